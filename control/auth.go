@@ -116,25 +116,13 @@ func (s session) RevokeKey(ctx context.Context, id string) error {
 	return s.store.RevokeKey(ctx, s.now(), s.by, id)
 }
 
-func (s session) Audit(ctx context.Context, f muster.AuditFilter) ([]muster.AuditEntry, error) {
-	if f.Wait <= 0 {
-		return s.store.Audit(ctx, f)
-	}
-	wait, cancel := context.WithTimeout(ctx, f.Wait)
-	defer cancel()
-	for after := f.After; ; {
-		es, err := s.store.Audit(ctx, f)
-		if err != nil || len(es) > 0 || wait.Err() != nil {
-			return es, err
-		}
-		// Entries about other subjects move the head: wait for what is beyond it.
-		if head, err := s.store.Head(ctx); err == nil && head > after {
-			after = head
-		}
-		if err := s.store.Wait(wait, after); err != nil {
-			return nil, err
-		}
-	}
+// Audit waits, if it is asked to, until there is an entry to tell.
+func (s session) Audit(ctx context.Context, f muster.AuditFilter) (es []muster.AuditEntry, err error) {
+	err = s.watch.until(ctx, f.Subject, f.Wait, func() (bool, error) {
+		es, err = s.store.Audit(ctx, f)
+		return len(es) > 0, err
+	})
+	return es, err
 }
 
 func (s session) VerifyAudit(ctx context.Context) (muster.AuditVerdict, error) {

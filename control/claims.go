@@ -11,27 +11,12 @@ func (s session) Claims(ctx context.Context, f muster.ClaimFilter) ([]muster.Cla
 }
 
 // Claim waits, if it is asked to, until the claim's state is another one.
-func (s session) Claim(ctx context.Context, id string, w muster.ClaimWait) (muster.Claim, error) {
-	if w.Wait <= 0 {
-		return s.store.Claim(ctx, id)
-	}
-	news, leave, err := s.watch.join(ctx, "claim/"+id)
-	if err != nil {
-		return muster.Claim{}, err
-	}
-	defer leave()
-	wait, cancel := context.WithTimeout(ctx, w.Wait)
-	defer cancel()
-	for {
-		c, err := s.store.Claim(ctx, id)
-		if err != nil || c.State != w.Unless || wait.Err() != nil {
-			return c, err
-		}
-		select {
-		case <-news:
-		case <-wait.Done():
-		}
-	}
+func (s session) Claim(ctx context.Context, id string, w muster.ClaimWait) (c muster.Claim, err error) {
+	err = s.watch.until(ctx, "claim/"+id, w.Wait, func() (bool, error) {
+		c, err = s.store.Claim(ctx, id)
+		return c.State != w.Unless, err
+	})
+	return c, err
 }
 
 func (s session) AddClaim(ctx context.Context, n muster.NewClaim) (muster.Claim, error) {

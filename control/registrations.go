@@ -86,38 +86,31 @@ func (s session) Register(ctx context.Context, r muster.RegisterRequest) (muster
 	return s.store.Register(ctx, now, s.by, r)
 }
 
-// RegisterStatus waits for the approval. Each look is a reading; the key is
-// made by the one that finds it due.
+// RegisterStatus waits for the approval.
 func (s session) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (muster.RegisterStatus, error) {
 	if b, err := hex.DecodeString(pollToken); err != nil || len(b) != 16 {
 		return muster.RegisterStatus{}, muster.Invalid("poll_token", "must be the 32 hex digits that registering gave")
 	}
-	waiting, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	for {
-		changed := s.store.Changed()
-		head, err := s.store.Head(ctx)
-		if err != nil {
-			return muster.RegisterStatus{}, err
-		}
-		status, err := s.store.RegisterStatus(ctx, s.now(), s.by, pollToken)
-		if muster.IsCode(err, muster.CodeNotFound) {
-			err = s.polls.fail(s.now(), s.by.Source, err) // 128 random bits: a right one always gets through
-		}
-		if err != nil || wait <= 0 || status.State != muster.Pending || waiting.Err() != nil {
-			return status, err
-		}
-		select {
-		case <-changed:
-		default:
-			if err := s.store.Wait(waiting, head); err != nil {
-				return status, err
-			}
-		}
-		if ctx.Err() != nil { // it went away, or we do
-			return status, nil
-		}
+	status, err := s.awaitApproval(ctx, pollToken, wait)
+	if muster.IsCode(err, muster.CodeNotFound) {
+		err = s.polls.fail(s.now(), s.by.Source, err) // 128 random bits: a right one always gets through
 	}
+	return status, err
+}
+
+// awaitApproval looks again when the feed speaks of this machine, and not at other
+// changes: a whole delivery may wait at once. The key is made by the look that
+// finds it due.
+func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status muster.RegisterStatus, err error) {
+	subject, err := s.store.PollSubject(ctx, pollToken)
+	if err != nil {
+		return status, err
+	}
+	err = s.watch.until(ctx, subject, wait, func() (bool, error) {
+		status, err = s.store.RegisterStatus(ctx, s.now(), s.by, pollToken)
+		return status.State != muster.Pending, err
+	})
+	return status, err
 }
 
 // Announce repeats the checks that the booter made; what it checks beyond the

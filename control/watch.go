@@ -18,7 +18,7 @@ type watch struct {
 
 	mu      sync.Mutex
 	here    int
-	waiting map[string]map[chan struct{}]struct{} // by node, or by the subject of a claim
+	waiting map[string]map[chan struct{}]struct{} // by what they have joined
 	stop    context.CancelFunc
 	work    sync.WaitGroup
 }
@@ -51,8 +51,39 @@ func (w *watch) attend(ctx context.Context) (leave func(), err error) {
 	}, nil
 }
 
-// join waits for changes of a node, or of a claim. Look at the store after joining: what came
-// before is not told.
+// anything is joined by whoever waits for entries of every subject.
+const anything = ""
+
+// until looks, and looks again at each change of what it is about, until a look is
+// content or fails. That the wait or ctx ends first is no error.
+func (w *watch) until(ctx context.Context, about string, wait time.Duration, look func() (content bool, err error)) error {
+	if wait <= 0 {
+		_, err := look()
+		return err
+	}
+	news, leave, err := w.join(ctx, about)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	over := time.After(wait)
+	for {
+		if content, err := look(); content || err != nil {
+			return err
+		}
+		select {
+		case <-news:
+		case <-over:
+			_, err := look()
+			return err
+		case <-ctx.Done(): // it went away, or we do
+			return nil
+		}
+	}
+}
+
+// join waits for entries of a subject or, by a node's bare id, for those that have
+// news for its host. Look at the store after joining: what came before is not told.
 func (w *watch) join(ctx context.Context, about string) (news <-chan struct{}, leave func(), err error) {
 	end, err := w.attend(ctx)
 	if err != nil {
@@ -102,9 +133,9 @@ func (w *watch) run(ctx context.Context, pos int64) {
 			pos = e.Seq
 			if id, wakes := Woken(e); wakes {
 				w.wake(id)
-			} else if strings.HasPrefix(e.Subject, "claim/") {
-				w.wake(e.Subject)
 			}
+			w.wake(e.Subject)
+			w.wake(anything)
 		}
 		if len(entries) == eventPage {
 			continue

@@ -340,6 +340,19 @@ func (s *Store) RegisterStatus(ctx context.Context, now time.Time, by muster.Cal
 	return status, err
 }
 
+// PollSubject is what the feed calls the registration of a poll token; not_found
+// if there is none.
+func (s *Store) PollSubject(ctx context.Context, pollToken string) (about string, err error) {
+	err = s.read(ctx, "polling a registration", func(r *reading) error {
+		reg, err := byPoll(r, hashed(pollToken))
+		if err == nil {
+			about = subject(reg.ServerUUID)
+		}
+		return err
+	})
+	return about, err
+}
+
 func statusOf(r *registration) muster.RegisterStatus {
 	return muster.RegisterStatus{State: r.State, Delivered: r.credential == lifecycle.Live}
 }
