@@ -107,7 +107,11 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 		}
 		d.holds = ""
 	default:
-		return m.raiseDisk(d, rest[0])
+		err := m.raiseDisk(w.plane.as(operator), d, rest[0])
+		if err == nil && rest[0] == "expunge" {
+			w.books.wrong(w) // what is on it is lost
+		}
+		return err
 	}
 	w.books.stir(w)
 	return nil
@@ -135,9 +139,8 @@ func (m *machine) mounted(d *drive) bool {
 }
 
 // raiseDisk is what an operator does to a disk of this machine.
-func (m *machine) raiseDisk(d *drive, event string) error {
+func (m *machine) raiseDisk(s muster.Fleet, d *drive, event string) error {
 	w := m.w
-	s := w.plane.as(operator)
 	if event == "adopt" {
 		_, err := s.AdoptDisk(w.ctx, m.nodeID, muster.AdoptDisk{Disk: d.is.Serial})
 		return err
@@ -153,7 +156,6 @@ func (m *machine) raiseDisk(d *drive, event string) error {
 		return fmt.Errorf("disk %s is not in service at %s", d.name, m.name)
 	}
 	if event == "expunge" {
-		w.books.wrong(w) // what is on it is lost
 		_, err = s.ExpungeDisk(w.ctx, all[at].ID, muster.Expunge{Confirm: all[at].ID, Reason: "a scenario says so"})
 		return err
 	}

@@ -3,7 +3,7 @@
 package world
 
 import (
-	"context"
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -11,30 +11,25 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
-	"sync"
+	"slices"
 	"testing"
 	"time"
 
 	"muster.internal"
 	process "muster.internal/bench/plane"
 	"muster.internal/client"
-	"muster.internal/credential"
 	"muster.internal/enrol"
-	"muster.internal/host"
+	"muster.internal/inventory"
 	"muster.internal/lifecycle"
-	"muster.internal/resource"
-	"muster.internal/sim"
 )
 
-var real = flag.Bool("real", false, "play the kept scenarios' operators against a real musterd, too")
+var real = flag.Bool("real", false, "play the kept scenarios against a real musterd, too")
 
-// TestReal plays what the operators of kept scenarios do against a real musterd,
-// with the same machines over real TLS, and compares what it comes to. Of times and
-// faults nothing is played: each step waits until the one before has come to rest.
+// TestReal plays the kept scenarios against a real musterd, with the same machines
+// over real TLS, and compares what it comes to. Of times only their order is played:
+// each step waits until the one before has come to rest.
 func TestReal(t *testing.T) {
 	if !*real {
 		t.Skip("-real plays it")
@@ -43,73 +38,75 @@ func TestReal(t *testing.T) {
 	if out, err := exec.Command("go", "build", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	for _, name := range []string{"first", "removed-and-back", "kept-free", "quiesced", "expunged"} {
-		t.Run(name, func(t *testing.T) {
-			f, err := os.Open(filepath.Join("testdata", name+".txt"))
-			if err != nil {
-				t.Fatal(err)
+	kept(t, func(t *testing.T, _, _ string, s Scenario) {
+		want, err := Run(t.Context(), s)
+		if err != nil || len(want.Wrong) > 0 {
+			t.Fatal(want.Wrong, err)
+		}
+		m, err := process.Start(t.Context(), program)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer m.Close()
+		r := &reality{T: t, m: m, imagined: &World{ctx: t.Context(), names: map[string]*machine{}, drives: map[string]*drive{}}, lives: map[string]*existence{}}
+		defer r.pause("all")
+		for _, step := range s.Steps {
+			r.pass(step.At)
+			t.Log(step)
+			r.patiently(func() error { return r.play(step.Words[0], step.Words[1:]) })
+		}
+		r.pass(s.Until + 24*time.Hour)
+		r.patiently(func() error {
+			if got := r.end(); !maps.Equal(got, want.end) {
+				return fmt.Errorf("it comes to\n%v\nand in the simulation to\n%v", got, want.end)
 			}
-			defer f.Close()
-			s, err := Parse(f)
-			if err != nil {
-				t.Fatal(err)
-			}
-			want := imagined(t, s)
-			m, err := process.Start(t.Context(), program)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer m.Close()
-			r := &reality{T: t, m: m, imagined: &World{names: map[string]*machine{}, drives: map[string]*drive{}}, lives: map[string]*existence{}, wanted: map[string]int{}}
-			defer r.close()
-			for _, step := range s.Steps {
-				r.play(step.Words)
-				r.rest()
-			}
-			if got := r.end(); !maps.Equal(got, want) {
-				t.Errorf("it comes to\n%v\nand in the simulation to\n%v", got, want)
-			}
+			return nil
 		})
-	}
-}
-
-// imagined is what the simulation comes to: how many machines are in each state,
-// and how many run each version of each module.
-func imagined(t *testing.T, s Scenario) map[string]int {
-	r, err := Run(t.Context(), s)
-	if err != nil || len(r.Wrong) > 0 {
-		t.Fatal(r.Wrong, err)
-	}
-	return r.end
+	})
 }
 
 // A reality is a musterd as a process, and machines that live by the real time.
 type reality struct {
 	*testing.T
 	m        *process.Musterd
+	dead     bool
 	imagined *World // for its hardware
 	lives    map[string]*existence
-	wanted   map[string]int
+	now      time.Duration // of the scenario
+	endings  []ending      // by time
 }
 
-// An existence is a machine's with its line: for package sim.
-type existence struct {
-	r        *reality
-	m        *machine
-	ctx      context.Context
-	stop     context.CancelFunc
-	done     sync.WaitGroup
-	began    time.Time
-	identity credential.Identity
-	byKey    *client.Client
-	line     *client.Client
-	mu       sync.Mutex // of what it is, which the test looks at
+// An ending is when something is over that a step began.
+type ending struct {
+	at time.Duration
+	do func()
 }
 
-func (r *reality) close() {
-	for _, e := range r.lives {
-		e.end()
+func (r *reality) after(d string, do func()) {
+	r.endings = append(r.endings, ending{r.now + span(d), do})
+	slices.SortStableFunc(r.endings, func(a, b ending) int { return cmp.Compare(a.at, b.at) })
+}
+
+// pass lets the scenario's time go on.
+func (r *reality) pass(to time.Duration) {
+	for ; len(r.endings) > 0 && r.endings[0].at <= to; r.endings = r.endings[1:] {
+		r.rest()
+		r.endings[0].do()
 	}
+	if to > r.now {
+		r.rest()
+	}
+	r.now = to
+}
+
+// patiently tries until it works: what looked like rest may be a host that backs off.
+func (r *reality) patiently(try func() error) {
+	r.Helper()
+	err := try()
+	for end := time.Now().Add(5 * time.Minute); err != nil && time.Now().Before(end); err = try() {
+		time.Sleep(time.Second)
+	}
+	r.must(err)
 }
 
 func (r *reality) must(err error) {
@@ -119,164 +116,151 @@ func (r *reality) must(err error) {
 	}
 }
 
-func (r *reality) play(words []string) {
-	ctx, rest := r.Context(), words[1:]
-	r.Log(strings.Join(words, " "))
-	switch words[0] {
-	case "want":
-		m, err := wanted(rest[0], number(rest[1]))
-		r.must(err)
-		_, err = r.m.Admin.AddModule(ctx, muster.NewModule{Module: *m})
-		r.must(err)
-		r.wanted[rest[0]] = number(rest[1])
-	case "unwant":
-		r.must(r.m.Admin.RemoveModule(ctx, rest[0]))
-	case "adopt":
-		r.adopt(rest[0], labels(rest[1:]))
-	case "readd":
-		e := r.lives[rest[0]]
-		n, err := r.m.Admin.Node(ctx, e.m.nodeID)
-		r.must(err)
-		if e.end(); n.Expunged != nil {
-			_, err := r.m.Admin.RaiseRegistration(ctx, e.m.node.Facts.UUID, lifecycle.Readmit)
-			r.must(err)
+// pause takes the power from a machine, or from all, until resume.
+func (r *reality) pause(name string) (resume func()) {
+	paused := map[string]*existence{}
+	for n, e := range r.lives {
+		if (name == "all" || name == n) && e.ctx.Err() == nil {
+			e.end()
+			paused[n] = e
 		}
-		e.m.node.Kept, e.m.node.Ground = nil, sim.NewGround()
-		r.adopt(rest[0], labels(rest[1:]))
-	case "node":
-		e := r.lives[rest[0]]
-		var err error
-		if rest[1] == "expunge" {
-			_, err = r.m.Admin.ExpungeNode(ctx, e.m.nodeID, muster.Expunge{Confirm: e.m.node.Facts.UUID, Reason: "a scenario says so"})
-		} else {
-			_, err = r.m.Admin.RaiseNode(ctx, e.m.nodeID, muster.Event(rest[1]))
+	}
+	return func() {
+		for n, e := range paused {
+			if r.lives[n] == e {
+				e.begin()
+			}
 		}
-		r.must(err)
 	}
 }
 
-func (r *reality) adopt(name string, labels map[string]string) {
-	m := r.imagined.names[name]
-	if m == nil {
-		m = r.imagined.rack(name)
+func (r *reality) play(verb string, rest []string) error {
+	switch verb {
+	case "want":
+		m, err := wanted(rest[0], number(rest[1]))
+		r.must(err)
+		_, err = r.m.Admin.AddModule(r.Context(), muster.NewModule{Module: *m})
+		return err
+	case "unwant":
+		return r.m.Admin.RemoveModule(r.Context(), rest[0])
+	case "adopt":
+		r.adopt(r.imagined.rack(rest[0]), labels(rest[1:]))
+	case "off", "away":
+		r.after(rest[1], r.pause(rest[0]))
+	case "kill":
+		r.must(r.m.Kill())
+		r.dead = true
+		r.after(rest[0], func() { r.must(r.m.Serve(r.Context())); r.dead = false })
+	case "kill_on_commit": // from outside no commit can be aimed at
+		r.after(rest[0], func() { r.must(errors.Join(r.m.Kill(), r.m.Serve(r.Context()))) })
+	default:
+		if len(rest) == 0 || r.lives[rest[0]] == nil {
+			r.Fatalf("%s is played in the simulation alone", verb)
+		}
+		return r.operate(r.lives[rest[0]], verb, rest[1:])
 	}
-	m.node.Ground.Changed = nil
+	return nil
+}
+
+// operate does what a step says of one machine.
+func (r *reality) operate(e *existence, verb string, rest []string) (err error) {
+	ctx, admin, m := r.Context(), r.m.Admin, e.m
+	switch verb {
+	case "label":
+		_, err = admin.LabelNode(ctx, m.nodeID, muster.LabelChange{Set: labels(rest)})
+	case "order":
+		_, err = admin.OrderNode(ctx, m.nodeID, muster.OrderKind(rest[0]))
+	case "disk":
+		err = m.raiseDisk(admin, m.drive(rest[0]), rest[1])
+	case "node":
+		if rest[0] == "expunge" {
+			_, err = admin.ExpungeNode(ctx, m.nodeID, muster.Expunge{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
+		} else {
+			_, err = admin.RaiseNode(ctx, m.nodeID, muster.Event(rest[0]))
+		}
+	case "claim":
+		c, err := admin.AddClaim(ctx, muster.NewClaim{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: 3600})
+		r.must(err)
+		r.after(rest[0], func() { _, err := admin.ReleaseClaim(ctx, c.ID); r.must(err) })
+	case "clone":
+		facts := m.node.Facts
+		facts.UUID, facts.Serial = "c10ec10e"+facts.UUID[8:], facts.Serial+"C"
+		if _, err := r.enrol(facts); !muster.IsCode(err, muster.CodeConflict) {
+			r.Fatalf("a stranger with the network card of %s hears %v", m.name, err)
+		}
+	case "readd":
+		n, err := admin.Node(ctx, m.nodeID)
+		if r.must(err); n.State != muster.NodeDecommissioned {
+			return fmt.Errorf("%s has not left", m.name)
+		}
+		if e.end(); n.Expunged != nil {
+			_, err := admin.RaiseRegistration(ctx, m.node.Facts.UUID, lifecycle.Readmit)
+			r.must(err)
+		}
+		m.wiped()
+		r.adopt(m, labels(rest))
+	default:
+		r.tamper(e, verb, rest)
+	}
+	return err
+}
+
+// tamper changes a machine while none runs: disks go from one to another.
+func (r *reality) tamper(e *existence, verb string, rest []string) {
+	defer r.pause("all")()
+	switch m := e.m; verb {
+	case "slow":
+		e.slow = min(span(rest[0]), time.Second)
+		r.after(rest[1], func() { defer r.pause(m.name)(); e.slow = 0 })
+	case "forget":
+		m.node.Kept = nil
+		m.node.Ground.LoseRecord()
+	case "lie":
+		m.node.Ground.Faults.Lies = number(rest[0])
+		for range number(rest[0]) { // a start stands in for the reconcile of ten minutes
+			r.after("24h", func() { r.pause(m.name)() })
+		}
+	case "pull":
+		m.drive(rest[0]).in = nil
+	case "plug":
+		m.drive(rest[0]).in = m
+	case "blank":
+		m.drive(rest[0]).holds = ""
+	default:
+		r.Fatalf("%s is played in the simulation alone", verb)
+	}
+	for _, m := range r.imagined.all {
+		m.refit()
+	}
+}
+
+func (r *reality) enrol(facts inventory.Facts) (muster.EnrolReply, error) {
 	issued, err := r.m.Admin.IssueEnrolmentToken(r.Context(), muster.NewEnrolmentToken{})
 	r.must(err)
 	token, err := enrol.Decode(issued.Token)
 	r.must(err)
-	anyone, err := r.m.Client("", client.Trust{CA: r.m.CA})
+	return r.m.Admin.WithToken("").Enrol(r.Context(), muster.EnrolRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
+		Nonce: fmt.Sprintf("%032x", rand.Uint64()), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
+}
+
+func (r *reality) adopt(m *machine, labels map[string]string) {
+	m.node.Ground.Changed, m.node.Holds = nil, nil // the simulation's books
+	reply, err := r.enrol(m.node.Facts)
 	r.must(err)
-	defer anyone.Close()
-	reply, err := anyone.Enrol(r.Context(), muster.EnrolRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret), Nonce: fmt.Sprintf("%032x", rand.Uint64()),
-		ServerUUID: m.node.Facts.UUID, Hostname: name, Sysinfo: m.node.Facts.Sysinfo()})
-	r.must(err)
-	m.nodeID, m.key = reply.NodeID, reply.APIKey
+	m.nodeID = reply.NodeID
 	_, err = r.m.Admin.LabelNode(r.Context(), m.nodeID, muster.LabelChange{Set: labels})
 	r.must(err)
-	e := &existence{r: r, m: m, began: time.Now()}
-	e.ctx, e.stop = context.WithCancel(context.Background())
-	e.byKey, err = r.m.Client(m.key, client.Trust{CA: r.m.CA})
+	e := &existence{r: r, m: m}
+	e.byKey, err = r.m.Client(reply.APIKey, client.Trust{CA: r.m.CA})
 	r.must(err)
-	r.lives[name] = e
-	e.done.Go(func() {
-		life := m.node.Live(e)
-		_ = host.Linked(&lookedAt{life, e})
-	})
-}
-
-func (e *existence) end() {
-	e.stop()
-	e.done.Wait()
-}
-
-// lookedAt is a life whose ground the test may look at between its acts, and whose
-// placements are up as soon as they run.
-type lookedAt struct {
-	*sim.Life
-	e *existence
-}
-
-func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	l.e.mu.Lock()
-	defer l.e.mu.Unlock()
-	r, err := l.Life.Apply(d, trigger)
-	found := make([]host.Probe, len(d.Checks))
-	for i := range found {
-		found[i] = host.Probe{Healthy: true, CaughtUp: true}
-	}
-	l.Watch.Saw(found, time.Now())
-	return r, err
-}
-
-func (e *existence) Moment() host.Moment {
-	return host.Moment{Wall: time.Now(), Boot: e.m.name, Up: time.Since(e.began)}
-}
-func (e *existence) Dice() float64 { return rand.Float64() }
-func (e *existence) Say(string)    {}
-func (e *existence) Node() string  { return e.identity.NodeID() }
-func (e *existence) Reboot() error { return errors.New("nobody restarts it") }
-func (e *existence) Forget() error { return nil }
-
-func (e *existence) Sleep(d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-e.ctx.Done():
-		return e.ctx.Err()
-	}
-}
-
-func (e *existence) Certify(anew, _ bool) (err error) {
-	if e.line != nil && !anew {
-		return nil
-	}
-	if e.identity.Key == nil {
-		if e.identity, err = credential.NewIdentity(); err != nil {
-			return err
-		}
-	}
-	csr, err := e.identity.Request()
-	if err != nil {
-		return err
-	}
-	c, err := e.byKey.LinkCertificate(e.ctx, muster.CertificateRequest{CSR: csr})
-	if err != nil {
-		return err
-	}
-	if e.identity, err = e.identity.WithPEM(c.Certificate); err != nil {
-		return err
-	}
-	e.line, err = e.r.m.Client("", client.Trust{CA: e.r.m.CA, Pair: e.identity.TLS()})
-	return err
-}
-
-func (e *existence) Call(what string, in, out any) (err error) {
-	switch v := in.(type) {
-	case muster.RefreshRequest:
-		_, err = e.byKey.Refresh(e.ctx, v)
-	case muster.Profile:
-		err = e.line.LinkProfile(e.ctx, v)
-	case muster.Hardware:
-		err = e.line.LinkHardware(e.ctx, v)
-	case []resource.Owned:
-		err = e.line.SetLinkOwned(e.ctx, v)
-	case []muster.PlacementHealth:
-		err = e.line.SetLinkHealth(e.ctx, v)
-	case resource.Report:
-		err = e.line.LinkReport(e.ctx, v)
-	case muster.LinkPoll:
-		*out.(*muster.LinkAnswer), err = e.line.LinkNext(e.ctx, v)
-	default:
-		*out.(*[]resource.Owned), err = e.line.LinkOwned(e.ctx)
-	}
-	return err
+	r.lives[m.name] = e
+	e.begin()
 }
 
 // rest waits until nobody has anything to do for a moment.
 func (r *reality) rest() {
 	var was string
-	for same, end := 0, time.Now().Add(5*time.Minute); same < 8; {
+	for same, end := 0, time.Now().Add(5*time.Minute); same < 8 && !r.dead; {
 		time.Sleep(500 * time.Millisecond)
 		nodes, err := r.m.Admin.Nodes(r.Context())
 		r.must(err)
@@ -297,7 +281,7 @@ func (r *reality) rest() {
 	}
 }
 
-// end is what it has come to, as imagined has it.
+// end is what it has come to, as the simulation counts it.
 func (r *reality) end() map[string]int {
 	all := map[string]int{}
 	nodes, err := r.m.Admin.Nodes(r.Context())
@@ -307,6 +291,11 @@ func (r *reality) end() map[string]int {
 		for _, e := range r.lives {
 			if e.m.nodeID != n.ID || n.State == muster.NodeDecommissioned {
 				continue
+			}
+			detail, err := r.m.Admin.Node(r.Context(), n.ID)
+			r.must(err)
+			for _, o := range detail.Orders {
+				all["not done: "+string(o.Kind)]++
 			}
 			e.mu.Lock()
 			for _, image := range e.m.images() {

@@ -13,8 +13,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the transcripts")
 
-// TestScenarios plays the kept scenarios. Each has its transcript below it.
-func TestScenarios(t *testing.T) {
+// kept runs a test of each scenario in testdata.
+func kept(t *testing.T, test func(t *testing.T, file, text string, s Scenario)) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatal("there are no scenarios", err)
@@ -30,24 +30,31 @@ func TestScenarios(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			r, err := Run(t.Context(), s)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, wrong := range r.Wrong {
-				t.Error(wrong)
-			}
-			t.Logf("%+v", r.Load)
-			got := s.String() + r.String()
-			if *update {
-				if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-					t.Fatal(err)
-				}
-			} else if got != string(text) {
-				t.Errorf("it came otherwise; -update rewrites the transcript:\n%s", difference(string(text), got))
-			}
+			test(t, file, string(text), s)
 		})
 	}
+}
+
+// TestScenarios plays the kept scenarios. Each has its transcript below it.
+func TestScenarios(t *testing.T) {
+	kept(t, func(t *testing.T, file, text string, s Scenario) {
+		r, err := Run(t.Context(), s)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, wrong := range r.Wrong {
+			t.Error(wrong)
+		}
+		t.Logf("%+v", r.Load)
+		got := s.String() + r.String()
+		if *update {
+			if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		} else if got != text {
+			t.Errorf("it came otherwise; -update rewrites the transcript:\n%s", difference(text, got))
+		}
+	})
 }
 
 // difference shows the first lines that differ.
@@ -78,6 +85,7 @@ func TestSeeds(t *testing.T) {
 	}
 	for _, seed := range list {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			s := Generate(seed)
 			r, err := Run(t.Context(), s)
 			if err != nil {
