@@ -16,11 +16,11 @@ import (
 )
 
 // TestRealCluster tells the same story to a real kube-apiserver with a real etcd.
-// scripts/kube-apiserver builds the one, Debian's etcd-server is the other.
+// Both are looked for on PATH.
 func TestRealCluster(t *testing.T) {
-	program := os.Getenv("MUSTER_KUBE_APISERVER")
-	if program == "" {
-		t.Skip("MUSTER_KUBE_APISERVER names no kube-apiserver (scripts/kube-apiserver DIR builds one)")
+	program, err := exec.LookPath("kube-apiserver")
+	if err != nil {
+		t.Skip("there is no kube-apiserver (conda-forge: kubernetes-server)")
 	}
 	if _, err := exec.LookPath("etcd"); err != nil {
 		t.Skip("there is no etcd (Debian: etcd-server)")
