@@ -221,7 +221,7 @@ func (a *app) teachWhatIsThere(root *cobra.Command) {
 	root.InitDefaultHelpCmd()
 	for _, c := range root.Commands() {
 		if c.Name() == "help" {
-			c.Run = nil
+			c.Run, c.Example = nil, "  muster help node expunge"
 			c.RunE = func(c *cobra.Command, args []string) error {
 				about, rest, err := c.Root().Find(args)
 				switch {

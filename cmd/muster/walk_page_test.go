@@ -10,7 +10,7 @@ import (
 var (
 	anyUUID    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
 	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
-	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}-[0-9a-f]{4}[ ,)\n]`)         // the beginning of an id
+	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,)\n]`)  // the beginning of an id
 	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a loaded machine takes minutes
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
 	anyMinutes = regexp.MustCompile(`\d+[mh]`)
@@ -44,7 +44,7 @@ func (w *walk) calm(out string) string {
 		if strings.HasPrefix(id, "5ca1ab1e") {
 			return id
 		}
-		return named[:13] + id[13:]
+		return named[:len(id)-1] + id[len(id)-1:]
 	})
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
 	out = anyAgo.ReplaceAllString(out, "now")
