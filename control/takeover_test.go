@@ -93,7 +93,7 @@ func (r *replicaSet) admin() *client.Client {
 }
 
 // TestControlPlanesAreKilled: three control planes on one database are killed at
-// random while policies, labels and modules change. In the end every node is
+// random while nodes come and policies, labels and modules change. In the end every node is
 // exactly what the target says, a plan of the end state changes nothing, and at no
 // time did anything run twice of which one is allowed.
 func TestControlPlanesAreKilled(t *testing.T) {
@@ -124,6 +124,10 @@ func TestControlPlanesAreKilled(t *testing.T) {
 	killed := 0
 	for n := range changes {
 		f.change(dice, n)
+		if n%20 == 3 { // a kill follows, at any step of its coming
+			admin = r.admin()
+			f.add(map[string]string{"rack": "r0"})
+		}
 		time.Sleep(time.Duration(dice.IntN(150)) * time.Millisecond)
 		if dice.IntN(4) == 0 || n%4 == 3 {
 			i := dice.IntN(3)

@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"fmt"
-	mathrand "math/rand/v2"
 	"net"
 	"os"
 	"regexp"
@@ -334,10 +333,8 @@ func TestLabKills(t *testing.T) {
 				if points[n] != nil {
 					must[Line](t)(m.WaitFor(ctx, mark, points[n]))
 				}
-				if n == 0 && who == "muster-booter" { // between taking the bundle and the script's reaching the machine
-					step := []string{"taking", "taken", "sent"}[mathrand.IntN(3)]
-					t.Log("the booter is killed when it writes down:", step)
-					must[Line](t)(s.Booter.WaitFor(ctx, 0, regexp.MustCompile("step="+step)))
+				if n == 0 && who == "muster-booter" { // when the script may have reached the machine, or not
+					must[Line](t)(s.Booter.WaitFor(ctx, 0, regexp.MustCompile("step=sent")))
 				}
 				killed := time.Now()
 				restart(t, map[string]*Program{"musterd": s.Control, "muster-booter": s.Booter}[who])

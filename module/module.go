@@ -149,9 +149,15 @@ type Hook struct {
 // Surges tells whether a new replica comes before the old one goes.
 func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
 
+// HoldsData tells whether a placement has something that another would have to
+// copy: it has a durable disk, or must catch up.
+func (m *Module) HoldsData() bool {
+	return m.Asks.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != ""
+}
+
 // Movable tells whether its placements can leave a node that is only quiesced:
 // nothing ties them to it.
-func (m *Module) Movable() bool { return m.Place.Replicas > 0 && m.Asks.DurableMiB == 0 }
+func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.HoldsData() }
 
 // Minimum is how many must stay available.
 func (m *Module) Minimum() int {

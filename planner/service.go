@@ -254,7 +254,7 @@ func (s *service) settle() {
 			p.wait(n.of(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), heir.Name, at.title(), at.notUp(heir, r.at))
 			continue
 		}
-		if why := p.spared(s.k, l.ref); why != "" {
+		if why := s.needed(l.ref); why != "" {
 			s.moving(l.ref)
 			p.wait(n.of(pl), "%s stays on %s for now: %s", pl.Name, n.title(), why)
 			continue
@@ -266,6 +266,26 @@ func (s *service) settle() {
 	}
 }
 
+// needed says why a replica cannot leave yet; empty: it can. Whatever the minimum,
+// data does not go while no other replica is known to have it.
+func (s *service) needed(r ref) string {
+	if why := s.p.spared(s.k, r); why != "" {
+		return why
+	}
+	n, pl := s.p.at(r)
+	others := s.k.available
+	if n.up[r.at] {
+		others--
+	}
+	switch {
+	case others > 0 || !s.k.want.HoldsData() || pl.Since == 0:
+		return ""
+	case s.k.want.Surges():
+		return "it holds data, and no other replica is up that has it"
+	}
+	return "it holds data, and no other replica is up that has it: let the module surge, or give the data up by expunging"
+}
+
 // spare lets go of what must leave, and needs no replacement: there are enough
 // without it.
 func (s *service) spare(l leaver) {
@@ -273,7 +293,7 @@ func (s *service) spare(l leaver) {
 	if len(s.staying) < s.k.want.Place.Replicas {
 		return // fill has said why nothing replaces it
 	}
-	if why := s.p.spared(s.k, l.ref); why != "" {
+	if why := s.needed(l.ref); why != "" {
 		s.p.wait(n.of(pl), "%s stays on %s for now: %s", pl.Name, n.title(), why)
 		return
 	}

@@ -17,7 +17,7 @@ import (
 
 const (
 	pollEvery  = 50 * time.Millisecond
-	pollWithin = 500 * time.Millisecond
+	pollWithin = 3 * time.Second // a slow replica is no dead one, and one that has stopped refuses at once
 )
 
 // ask opens a connection of its own and tells who answers there; empty: nobody.

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -64,43 +65,53 @@ func flowNoProvision(t *testing.T, f *realFleet) {
 	}
 	over()
 	m.raise(lifecycle.Resume)
-	f.until("it is placed", func() bool { text, err := m.inside("cat", "/etc/extra"); return err == nil && text == "one" })
+	f.until("it is placed", func() bool { return m.has("/etc/extra", "one") })
 }
 
 // What can move leaves, all else stops and keeps its room, and it is all there
 // again.
 func flowQuiesce(t *testing.T, f *realFleet) {
-	m := f.serving()[0]
-	if m == f.machines[withDisks] {
-		m = f.serving()[1]
-	}
+	f.want(`{"module": "cache", "place": {"replicas": 4}, "resources": [{"file": {"path": "/etc/cache", "content": "one"}}]}`)
+	f.until("all machines but one have a cache", func() bool { return f.placed("cache", 1) == 4 })
+	serving := f.serving()
+	m := serving[slices.IndexFunc(serving, func(m *realMachine) bool { return m != f.machines[withDisks] && m.has("/etc/cache", "one") })]
 	defer f.alwaysSo("two serve", func() string {
 		if n := len(f.serving()); n < 2 {
 			return fmt.Sprintf("%d serve", n)
 		}
 		return ""
 	})()
-	before := f.on(m)
 	m.raise(lifecycle.Quiesce)
 	f.until("it is quiesced", func() bool { return m.state() == muster.NodeQuiesced })
-	if left := m.do("sh", "-c", "ls /etc/motd.fleet /etc/systemd/system/db-* 2>/dev/null || true"); left != "" || m.serves() != "" {
+	if left := m.do("sh", "-c", "ls /etc/motd.fleet /etc/cache /etc/systemd/system/db-* 2>/dev/null || true"); left != "" || m.serves() != "" {
 		t.Errorf("on it is still %s", left)
 	}
 	if text := m.do("cat", "/etc/base"); text != "two" {
 		t.Errorf("its base module says %q", text)
 	}
-	if now := f.on(m); !strings.Contains(now, "motd reserved") {
+	if now := f.on(m); !strings.Contains(now, "motd reserved") || !strings.Contains(now, "db reserved") {
 		t.Errorf("what stops keeps its room, and it has %s", now)
 	}
-	f.until("three serve elsewhere", func() bool { return len(f.serving()) == 3 })
-	if all := f.placements("motd"); len(all) != len(f.machines) {
+	f.until("its cache is elsewhere", func() bool { return f.placed("cache", 1) == 4 })
+	if all := append(f.placements("motd"), f.placements("db")...); len(all) != len(f.machines)+3 {
 		t.Errorf("what stopped was made elsewhere: %v", all)
 	}
 	m.raise(lifecycle.Resume)
-	f.until("it is back", func() bool { return m.state() == muster.NodeInService && m.do("cat", "/etc/motd.fleet") == "one" })
-	if before == f.on(m) {
+	f.until("it is back", func() bool {
+		return m.state() == muster.NodeInService && m.has("/etc/motd.fleet", "one") && f.placed("db", 1) == 3
+	})
+	if m.has("/etc/cache", "one") {
 		t.Error("the replica that had left came back without a reason")
 	}
+	if err := f.admin.RemoveModule(t.Context(), "cache"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// has tells whether a file is on the machine, with this text.
+func (m *realMachine) has(path, want string) bool {
+	text, err := m.inside("cat", path)
+	return err == nil && text == want
 }
 
 // hooks collects what the control plane calls.

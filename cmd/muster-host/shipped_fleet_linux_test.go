@@ -207,8 +207,8 @@ func (f *realFleet) query(m *realMachine, q string) string {
 	return out
 }
 
-// PostgreSQL in three replicas over etcd, on machines with Debian: the machine of
-// the primary is removed gracefully, and that of the next one expunged while it is
+// PostgreSQL in three replicas over etcd, on machines with Debian: a follower's
+// is quiesced and back, that of the primary is removed gracefully, and that of the next one expunged while it is
 // cut off, and a client that writes all the while loses no row that was
 // acknowledged. It takes minutes, and runs by name: scripts/slow PlacedDatabase.
 func TestPlacedDatabase(t *testing.T) {
@@ -237,6 +237,15 @@ func TestPlacedDatabase(t *testing.T) {
 	f.machine(0).enrol(nil)
 	w := f.write()
 	time.Sleep(2 * time.Second)
+	follower := f.machines[slices.IndexFunc(f.machines, func(m *realMachine) bool { return m != first })]
+	t.Logf("%s is quiesced, and comes back", follower.name)
+	follower.raise(lifecycle.Quiesce)
+	f.until(follower.name+" is quiesced", func() bool { return follower.state() == muster.NodeQuiesced })
+	if on := f.on(f.machines[3]); on != "" {
+		t.Errorf("a quiesced node's data is copied to the spare one: %s", on)
+	}
+	follower.raise(lifecycle.Resume)
+	three("three replicas are up again")
 	t.Logf("%s is removed, where the primary is", first.name)
 	first.raise(lifecycle.GracefulRemove)
 	f.until(first.name+" is decommissioned", func() bool { return first.state() == muster.NodeDecommissioned })

@@ -10,7 +10,7 @@ place: {replicas: 3, minimum: 2}
 moves: surge
 needs: {service_manager: systemd, package_manager: apt}
 ports: {from: 2379, to: 2379}
-health: {path: /health}
+health: {path: /health, caught_up: /health} # it reads what a majority agrees on
 resources:
 - directory: {path: /etc/etcd}
 - file: {path: /etc/etcd/peers, template: "{{ peers.endpoints }}\n"}
@@ -22,7 +22,7 @@ resources:
       set -eu
       name={{ placement.name }}-{{ placement.id }} url=http://{{ node.address }}:2380
       data=/var/lib/etcd/{{ placement.id }}
-      [ ! -e /run/etcd-left-{{ placement.id }} ] || exit 1 # it is to go
+      while [ -e /run/etcd-left-{{ placement.id }} ]; do sleep 1; done # it has left, until it is kept again
 
       # members prints who is in the cluster, as a peer says that a majority agrees with.
       members() {
