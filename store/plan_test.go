@@ -63,13 +63,15 @@ func scansSQLite(t *testing.T, s *Store, q *query) (scanned []string) {
 		t.Fatalf("%s: %v", q.name, err)
 	}
 	defer rows.Close()
+	var steps []string // a subquery is one, and what it reads has steps of its own
 	for rows.Next() {
 		var detail string
 		if err := rows.Scan(new(int), new(int), new(int), &detail); err != nil {
 			t.Fatal(err)
 		}
+		steps = append(steps, detail)
 		m := regexp.MustCompile(`^SCAN (\w+)(?: USING (?:COVERING )?INDEX (\w+))?`).FindStringSubmatch(detail)
-		if m != nil && !given.MatchString(detail) && !partial(t, s, m[2]) {
+		if m != nil && !given.MatchString(detail) && !slices.Contains(steps, "CO-ROUTINE "+m[1]) && !partial(t, s, m[2]) {
 			scanned = append(scanned, m[1])
 		}
 	}
