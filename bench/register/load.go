@@ -35,6 +35,7 @@ type load struct {
 	roots      *x509.CertPool // nil: no TLS
 	body       func(i int) []byte
 	count      int
+	answers    [][]byte // if not nil, they are kept here
 }
 
 // put lays the load on a server, and counts what its process uses meanwhile.
@@ -63,7 +64,7 @@ func (l load) put(ctx context.Context, pid int) (work, error) {
 	for _, c := range clients {
 		all.Go(func() {
 			for i := next.Add(1) - 1; i < int64(l.count); i = next.Add(1) - 1 {
-				if err := l.one(ctx, c, bodies[i]); err != nil {
+				if err := l.one(ctx, c, int(i), bodies[i]); err != nil {
 					errs <- fmt.Errorf("request %d: %w", i, err)
 					return
 				}
@@ -95,7 +96,7 @@ func (l load) warm(ctx context.Context, c *http.Client) error {
 	return err
 }
 
-func (l load) one(ctx context.Context, c *http.Client, body []byte) error {
+func (l load) one(ctx context.Context, c *http.Client, i int, body []byte) error {
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, l.url, bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -110,6 +111,9 @@ func (l load) one(ctx context.Context, c *http.Client, body []byte) error {
 	}
 	defer answer.Body.Close()
 	text, err := io.ReadAll(answer.Body)
+	if l.answers != nil {
+		l.answers[i] = text
+	}
 	if err == nil && answer.StatusCode/100 != 2 {
 		err = fmt.Errorf("%s: %.200s", answer.Status, text)
 	}

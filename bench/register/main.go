@@ -36,7 +36,7 @@ const (
 func main() {
 	var s settings
 	flag.IntVar(&s.rounds, "rounds", 3, "rounds, each with a fresh store")
-	flag.IntVar(&s.machines, "machines", 1500, "registrations in a round; musterd takes 2,000 at once from strangers")
+	flag.IntVar(&s.machines, "machines", 1500, "registrations in a round, before 400 more; musterd takes 2,000 at once from strangers")
 	flag.IntVar(&s.beats, "beats", 20000, "heartbeats in a round")
 	flag.StringVar(&s.musterd, "musterd", "bin/musterd", "the control plane's `program`")
 	flag.StringVar(&s.etcd, "etcd", "/usr/bin/etcd", "etcd's `program`")
@@ -82,15 +82,17 @@ func spread(v []float64) string {
 
 // run measures turn by turn, and tells whether all bounds were met.
 func run(ctx context.Context, s settings) (met bool, err error) {
-	var ours, etcd, sealed, bare, beats series
+	var ours, late, etcd, sealed, bare, beats series
 	for range s.rounds {
-		w, b, err := roundOfMusterd(ctx, s)
+		r, err := roundOfMusterd(ctx, s)
 		if err != nil {
 			return false, fmt.Errorf("musterd: %w", err)
 		}
-		ours.add(w)
-		beats.add(b)
-		if w, err = roundOfEtcd(ctx, s, false); err != nil {
+		ours.add(r.registered)
+		late.add(r.late)
+		beats.add(r.beats)
+		w, err := roundOfEtcd(ctx, s, false)
+		if err != nil {
 			return false, fmt.Errorf("etcd: %w", err)
 		}
 		etcd.add(w)
@@ -104,6 +106,7 @@ func run(ctx context.Context, s settings) (met bool, err error) {
 		bare.add(w)
 	}
 	ours.print("registration, musterd")
+	late.print("while all those wait")
 	etcd.print("put, etcd")
 	sealed.print("put, etcd over TLS")
 	bare.print("the floor")

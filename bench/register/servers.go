@@ -54,45 +54,87 @@ func registration(i int) []byte {
 	return text
 }
 
+// A round is what musterd has done in one.
+type round struct{ beats, registered, late work }
+
+// latecomers register while all others wait for their approval.
+const latecomers = 400
+
 // roundOfMusterd has heartbeats first, while there is nothing else to be written.
-func roundOfMusterd(ctx context.Context, s settings) (registered, beats work, err error) {
+func roundOfMusterd(ctx context.Context, s settings) (r round, err error) {
 	m, err := plane.Start(ctx, s.musterd)
 	if err != nil {
-		return registered, beats, err
+		return r, err
 	}
 	defer m.Close()
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(m.CA) {
-		return registered, beats, errors.New("its authority cannot be read")
+		return r, errors.New("its authority cannot be read")
 	}
 	url := m.URL()
 	key, err := approved(ctx, m)
 	if err != nil {
-		return registered, beats, err
+		return r, err
 	}
 	heartbeats := load{url: url + "/v1/agent/heartbeat", token: key, roots: roots, count: s.beats, body: func(int) []byte { return []byte("{}") }}
 	if _, err := heartbeats.put(ctx, m.Pid()); err != nil {
-		return registered, beats, err
+		return r, err
 	}
 	before, err := settled(ctx, m.Pid()) // what was made at the first start is on the disk by now
 	if err != nil {
-		return registered, beats, err
+		return r, err
 	}
-	if beats, err = heartbeats.put(ctx, m.Pid()); err != nil {
-		return registered, beats, err
+	if r.beats, err = heartbeats.put(ctx, m.Pid()); err != nil {
+		return r, err
 	}
 	after, err := written(m.Pid())
 	if pages := (after - before) >> 12; err == nil && pages > int64(s.beats)/100 {
 		err = fmt.Errorf("%d heartbeats wrote %d pages: only when machines were last seen is kept, together, at a tick", s.beats, pages)
 	}
 	if err != nil {
-		return registered, beats, err
+		return r, err
 	}
-	registered, err = load{url: url + "/v1/agent/register", roots: roots, count: s.machines, body: registration}.put(ctx, m.Pid())
-	if err != nil {
-		return registered, beats, err
+	door := load{url: url + "/v1/agent/register", roots: roots, count: s.machines, body: registration, answers: make([][]byte, s.machines)}
+	if r.registered, err = door.put(ctx, m.Pid()); err != nil {
+		return r, err
 	}
-	return registered, beats, verify(ctx, m, s.machines)
+	waiting, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	if err := await(waiting, m, door.answers, stop); err != nil {
+		return r, err
+	}
+	door.count, door.answers, door.body = latecomers, nil, func(i int) []byte { return registration(s.machines + i) }
+	if r.late, err = door.put(waiting, m.Pid()); err != nil {
+		return r, err
+	}
+	stop(nil)
+	return r, verify(ctx, m, s.machines+latecomers)
+}
+
+// await has each machine that was answered wait for its approval until ctx ends, on a
+// connection of its own.
+func await(ctx context.Context, m *plane.Musterd, answers [][]byte, fail func(error)) error {
+	for _, text := range answers {
+		var reply muster.RegisterReply
+		if err := json.Unmarshal(text, &reply); err != nil {
+			return err
+		}
+		c, err := m.Client("", client.Trust{CA: m.CA})
+		if err != nil {
+			return err
+		}
+		if _, err := c.RegisterStatus(ctx, reply.PollToken, 0); err != nil { // its handshake is not measured
+			return err
+		}
+		go func() {
+			defer c.Close()
+			for err == nil {
+				_, err = c.RegisterStatus(ctx, reply.PollToken, time.Minute)
+			}
+			fail(err)
+		}()
+	}
+	return nil
 }
 
 // verify asks whether each registration is kept, with an entry of the audit.
