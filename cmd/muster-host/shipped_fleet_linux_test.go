@@ -253,7 +253,8 @@ func TestPlacedDatabase(t *testing.T) {
 	var second *realMachine
 	f.until("another takes writes, and a second one follows each", func() bool {
 		second = f.primary()
-		return second != nil && second != first && f.query(second, "select count(*) from pg_stat_replication where sync_state = 'sync'") == "1"
+		// PostgreSQL has a synchronous one some seconds before Patroni has written down which.
+		return second != nil && second != first && slices.ContainsFunc(f.machines, func(m *realMachine) bool { return ask(m.address+":8008/synchronous") != "" })
 	})
 	t.Logf("%s is cut off and expunged, where the primary is", second.name)
 	first.enrol(nil) // the hardware comes back, as another node
