@@ -63,6 +63,7 @@ type Fleet interface {
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
 
 	Exits
+	History
 	Declarations
 	Grants
 	Labelling

@@ -54,3 +54,9 @@ func (s session) Plan(_ ctx, w muster.WhatIf) (muster.DryPlan, error) {
 func (s session) Explain(_ ctx, kind muster.Subject, id string) (muster.Explained, error) {
 	return answer[muster.Explained](s.f, "Explain", kind, id)
 }
+func (s session) Moves(_ ctx, f muster.MoveFilter) ([]muster.MoveRecord, error) {
+	return answer[[]muster.MoveRecord](s.f, "Moves", f)
+}
+func (s session) RegistrationHistory(_ ctx, uuid string) ([]muster.Period, error) {
+	return answer[[]muster.Period](s.f, "RegistrationHistory", uuid)
+}

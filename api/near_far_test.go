@@ -294,6 +294,8 @@ var questions = []question{
 	q0("HookCalls", "viewer", func(e everything, c context.Context) ([]muster.HookCall, error) {
 		return e.HookCalls(c, muster.HookFilter{State: muster.HookGivenUp, After: "a", Limit: 9})
 	}),
+	q1("Moves", "viewer", everything.Moves),
+	q1("RegistrationHistory", "viewer", everything.RegistrationHistory),
 	q1("HandOver", "admin", everything.HandOver),
 	q1("LinkHardware", "node", none(everything.LinkHardware)),
 	q0("NodeInventory", "viewer", func(e everything, c context.Context) (muster.Collection, error) { return e.NodeInventory(c, "n", 4) }),

@@ -32,6 +32,17 @@ func (a *API) planning() {
 		func(ctx context.Context, s Session, in *id) (muster.PlacementDetail, error) {
 			return s.Placement(ctx, in.ID)
 		})
+	type moveFilter struct {
+		Node       string `query:"node" maxLength:"64" doc:"only from or to this node"`
+		ServerUUID string `query:"server_uuid" maxLength:"64" doc:"only from or to this machine, registered or not"`
+		After      string `query:"after" maxLength:"64"`
+		Limit      int    `query:"limit" minimum:"0" maximum:"1000"`
+	}
+	add(a, op{method: get, path: "/v1/moves", id: "list-moves", summary: "List moves of placements, and how they ended", acts: read},
+		func(ctx context.Context, s Session, in *moveFilter) (list[muster.MoveRecord], error) {
+			vs, err := s.Moves(ctx, muster.MoveFilter(*in))
+			return paged(vs, in.Limit, func(v muster.MoveRecord) string { return v.ID }, err)
+		})
 	type hookFilter struct {
 		State string `query:"state" maxLength:"64" doc:"waiting, done or given_up; absent: any"`
 		After string `query:"after" maxLength:"64"`

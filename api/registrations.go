@@ -42,6 +42,10 @@ func (a *API) registrations() {
 		func(ctx context.Context, s Session, in *uuid) (muster.Registration, error) {
 			return s.Registration(ctx, in.UUID)
 		})
+	add(a, op{method: get, path: "/v1/registrations/{uuid}/history", id: "get-registration-history", summary: "List the states that a machine was in, also after it was deleted", acts: read},
+		func(ctx context.Context, s Session, in *uuid) (list[muster.Period], error) {
+			return listed(s.RegistrationHistory(ctx, in.UUID))
+		})
 	do(a, op{method: remove, path: "/v1/registrations/{uuid}", id: "delete-registration", summary: "Delete a registration; absent is success", acts: change},
 		func(ctx context.Context, s Session, in *uuid) error { return s.DeleteRegistration(ctx, in.UUID) })
 	add(a, op{method: post, path: "/v1/registrations/{uuid}/plan-setup", id: "plan-setup", summary: "Show the pool that an approval would build", acts: may(muster.ActSetupPlan)},

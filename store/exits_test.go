@@ -106,9 +106,9 @@ func TestFactoryResetRefusals(t *testing.T) {
 			{"a service is moving", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.node.ID + "', '', 'web', 'service', 'moving', 1, 1)", "DELETE FROM placements", "still holds placements", "web (p1)"},
 			{"a reservation is in flight", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p2', '" + m.node.ID + "', '', 'db', 'service', 'reserved', 1, 1)", "DELETE FROM placements",
 				"about to land there: wait until it has, or withdraw it", "db (p2)"},
-			{"it is the source of a move", "INSERT INTO moves VALUES ('m1', 'p3', '" + m.node.ID + "', '" + o.node.ID + "', '', 1, NULL)", "DELETE FROM moves",
+			{"it is the source of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p3', '" + m.node.ID + "', '" + o.node.ID + "', '', 1, NULL)", "DELETE FROM moves",
 				"an unfinished move names its node: let the move end, or cancel it", "m1"},
-			{"it is the target of a move", "INSERT INTO moves VALUES ('m2', 'p3', '" + o.node.ID + "', '" + m.node.ID + "', '', 1, NULL)", "DELETE FROM moves", "an unfinished move", "m2"},
+			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.node.ID + "', '" + m.node.ID + "', '', 1, NULL)", "DELETE FROM moves", "an unfinished move", "m2"},
 			{"something foreign runs", "INSERT INTO foreign_workloads VALUES ('" + b.uuid + "', 'vm', 'theirs', 1, NULL, '')", "DELETE FROM foreign_workloads",
 				"acknowledge them (muster node acknowledge-foreign)", "vm theirs"},
 			{"no enrollment image is set", "", "", "the boot policy has no enrollment image", ""},
@@ -146,7 +146,7 @@ func TestFactoryResetRefusals(t *testing.T) {
 		place(t, s, m.node.ID, "p-old", "service", "removed")
 		place(t, s, m.node.ID, "p-lost", "service", "lost")
 		place(t, s, o.node.ID, "p-other", "service", "placed")
-		meddle(t, s, "INSERT INTO moves VALUES ('m3', 'p-old', '"+m.node.ID+"', '"+o.node.ID+"', 'done', 1, 2)")
+		meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m3', 'p-old', '"+m.node.ID+"', '"+o.node.ID+"', 'done', 1, 2)")
 		meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
 		d := must[muster.NodeDetail](t)(s.AcknowledgeForeign(ctx, start, ada, m.node.ID))
 		if len(d.Foreign) != 1 || d.Foreign[0].AcknowledgedBy != "operator:ada" {
@@ -177,7 +177,7 @@ func TestDelete(t *testing.T) {
 		place(t, s, m.node.ID, "p-base", "base", "placed")
 		place(t, s, m.node.ID, "p1", "service", "placed")
 		meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
-		meddle(t, s, "INSERT INTO moves VALUES ('m1', 'p1', '"+m.node.ID+"', 'n2', 'failed', 1, 2)")
+		meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', '"+m.node.ID+"', 'n2', 'failed', 1, 2)")
 		must[muster.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
 		err = s.DeleteRegistration(ctx, start, ada, b.uuid)
 		wantCode(t, err, muster.CodeConflict)

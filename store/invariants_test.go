@@ -173,6 +173,12 @@ func keepsPromises(t testing.TB, db *sql.DB) {
 // healthy checks what must be true of every store at every moment.
 func healthy(t testing.TB, s *Store) {
 	t.Helper()
+	intact(t, s)
+	historiesAgree(t, s)
+}
+
+func intact(t testing.TB, s *Store) {
+	t.Helper()
 	v, err := s.VerifyAudit(context.Background())
 	if err != nil {
 		t.Fatal(err)

@@ -44,7 +44,11 @@ WHERE placements.placement_id = given.column1 AND placements.state = given.colum
 	mayBePlaced = define("placements/may-be", `
 SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged' AND NOT by_hand`)
 	addMoves = defineMany("moves/add", func(n int) string {
-		return `INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at) VALUES ` + rows(n, 6)
+		return `
+INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, from_machine, to_machine)
+SELECT given.column1, given.column2, given.column3, given.column4, given.column5, given.column6,
+ COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column3), ''), COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column4), '')
+FROM (VALUES ` + rows(n, 6, "text", "text", "text", "text", "text", "bigint") + `) AS given`
 	})
 	endMoves = defineMany("moves/end", func(n int) string {
 		return `
@@ -232,9 +236,9 @@ func (f *follower) begin(w *placed, c placing) error {
 
 // endMove ends the move that brings a placement, once it is there or will not be.
 func (f *follower) endMove(w *placed, p *muster.BlueprintPlacement) {
-	outcome := map[muster.PlacementState]string{muster.PlacementPlaced: "done", muster.PlacementRemoved: "cancelled", muster.PlacementLost: "failed"}[p.State]
+	outcome := map[muster.PlacementState]muster.MoveOutcome{muster.PlacementPlaced: muster.MoveDone, muster.PlacementRemoved: muster.MoveCancelled, muster.PlacementLost: muster.MoveFailed}[p.State]
 	if outcome != "" {
-		w.over = append(w.over, p.ID, outcome, micro(f.now))
+		w.over = append(w.over, p.ID, string(outcome), micro(f.now))
 	}
 }
 

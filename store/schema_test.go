@@ -113,7 +113,10 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 				}
 				url := at(t)
 				before := load(t, e, url, version, string(text))
-				s := open(t, url)
+				s, healthy := open(t, url), healthy
+				if version == 2 { // it has a machine that was disabled past the audit
+					healthy = intact
+				}
 				healthy(t, s)
 				survived(t, before, s)
 				upgraded(t, s, version)

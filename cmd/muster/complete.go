@@ -172,7 +172,7 @@ func (c call) takes(on lifecycle.Subject) map[string]bool {
 // has ended.
 func (c call) reads() bool {
 	for p := c.command; p != nil; p = p.Parent() {
-		if slices.Contains([]string{"show", "explain", "inventory", "report", "declaration", "owned", "grants", "log", "ls", "export", "events"}, p.Name()) {
+		if slices.Contains([]string{"show", "explain", "inventory", "report", "declaration", "owned", "grants", "log", "ls", "moves", "export", "events"}, p.Name()) {
 			return true
 		}
 	}

@@ -48,7 +48,7 @@ var completions = map[string]lister{
 	"rm PART":         minimumParts,
 	"wanted VERSION":  versionWords,
 
-	"--node": nodeWords, "--as": nodeWords,
+	"--node": nodeWords, "--as": nodeWords, "moves --machine": machineWords,
 	"--module": moduleWords, "show --version": versionWords,
 	"--holder": holderWords, "--subject": subjectWords,
 	"--image": imageWords, "--enrollment-pi": imageWords, "--rescue-pi": imageWords,

@@ -20,7 +20,7 @@ func (a *app) placementCmd() *cobra.Command {
 says that it is up, placed then, moving while another takes its place, and removed
 or lost in the end. A placement is named by its id, the beginning of that, or its
 name.`,
-		a.placementLs(), a.placementShow(), a.placementHooks())
+		a.placementLs(), a.placementShow(), a.placementMoves(), a.placementHooks())
 }
 
 func (a *app) placementLs() *cobra.Command {

@@ -18,7 +18,7 @@ func (a *app) registrationCmd() *cobra.Command {
 its hardware reports. States: pending (waits for its claim code), awaiting_setup
 (announced itself from the enrollment image), setting_up (an approved install
 runs), approved (a member of the fleet), disabled.`,
-		a.registrationLs(), a.registrationShow(), a.registrationApprove(), a.registrationPlanSetup(),
+		a.registrationLs(), a.registrationShow(), a.registrationHistory(), a.registrationApprove(), a.registrationPlanSetup(),
 		a.registrationApproveSetup(), a.registrationWatch(), a.registrationLog(),
 		many(a.registrationRaise("cancel-setup", "Give up on the running setup: its key stops working at once",
 			`Give up on the setup that runs on a machine: its key stops working at once, and
