@@ -314,6 +314,9 @@ type Node struct {
 	Serial     string     `json:"serial,omitempty"` // of its machine
 	Policy     NodePolicy `json:"policy"`
 	State      NodeState  `json:"state"`
+	// Held is the state of its registration while that is not approved: it hears
+	// nothing, and what runs there is left running and counts as unavailable.
+	Held RegistrationState `json:"held,omitempty"`
 	// ByHand: people declare it, and nothing is placed on it until they hand it
 	// over.
 	ByHand    bool       `json:"declared_by_hand,omitempty"`

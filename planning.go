@@ -144,6 +144,8 @@ type PlacementRecord struct {
 	Transient string    `json:"transient_disk_id,omitempty"`
 	CreatedAt time.Time `json:"created_at"`
 	ChangedAt time.Time `json:"changed_at"` // its state
+	// NodeHeld is its node's Held, unless it has ended.
+	NodeHeld RegistrationState `json:"node_held,omitempty"`
 }
 
 // A PlacementFilter with a zero field does not filter by it, but for those that

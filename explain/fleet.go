@@ -58,7 +58,7 @@ func Fleet(k Known) muster.Explained {
 
 // unlinked: its host never spoke with the control plane, and still may.
 func (k *Known) unlinked() bool {
-	return k.Node.Link == nil && k.Node.State != muster.NodeDecommissioned && k.Node.Policy != muster.PolicyExpunged
+	return k.Node.Link == nil && k.Node.Held == "" && k.Node.State != muster.NodeDecommissioned && k.Node.Policy != muster.PolicyExpunged
 }
 
 // firstLink says what a node waits for that never spoke, and what can be done.
@@ -161,12 +161,26 @@ func Untold(u muster.Untold) string {
 	return fmt.Sprintf("it could not be told generation %d, tried %s: %s; it is tried again at %s", u.Generation, muster.Times(u.Tries), u.Error, u.AgainAt.UTC().Format(time.RFC3339))
 }
 
+// Held is what it means for a node that its registration is not approved.
+func Held(s muster.RegistrationState) string {
+	return fmt.Sprintf("held, since its registration is %s: it is told nothing, and what runs there is left running and counts as unavailable", s)
+}
+
+// standing is what is true of a node, and what is wanted.
+func standing(n muster.Node) string {
+	is := n.State.Words()
+	if n.Held != "" {
+		is = "held (else " + is + ")"
+	}
+	return fmt.Sprintf("node %s is %s, and %s", n.Title(), is, n.Policy.Words())
+}
+
 // host says what of the node matters to what is on it.
 func (k *Known) host() (is []string) {
 	n := &k.Node
 	title := n.Title()
 	if n.Policy != muster.PolicyInService || n.State != muster.NodeInService {
-		is = append(is, fmt.Sprintf("node %s is %s, and %s", title, n.State.Words(), n.Policy.Words()))
+		is = append(is, standing(n.Node))
 	}
 	if n.Expunged != nil {
 		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; that its power is off was not verified", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason))
@@ -175,6 +189,8 @@ func (k *Known) host() (is []string) {
 		return is
 	}
 	switch l := n.Link; {
+	case n.Held != "":
+		is = append(is, "node "+title+" is "+Held(n.Held)+"; the ways back and out: muster explain machine "+n.ServerUUID)
 	case l == nil:
 		is = append(is, fmt.Sprintf("the host of node %s was never linked: it hears nothing", title))
 	case !l.Linked:
@@ -190,7 +206,7 @@ func (k *Known) host() (is []string) {
 
 func (k *Known) node() (is []string) {
 	n := &k.Node
-	is = append(is, fmt.Sprintf("node %s is %s, and %s", n.Title(), n.State.Words(), n.Policy.Words()))
+	is = append(is, standing(n.Node))
 	for _, line := range k.host() {
 		if !slices.Contains(is, line) {
 			is = append(is, line)

@@ -13,12 +13,17 @@ import (
 )
 
 const nodeColumns = `node_id, server_uuid, hostname, policy, state, by_hand, created_at, last_seen, labels, reservoir, note,
- COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), '')`
+ COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
+ COALESCE((SELECT r.state FROM registrations r WHERE ` + isHeld + `), '')`
+
+// isHeld joins a node with its registration r, if that keeps it from serving.
+const isHeld = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 
 var (
-	nodesOf  = define("nodes/machine", `SELECT `+nodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
-	nodesAll = define("nodes/list", `SELECT `+nodeColumns+` FROM nodes ORDER BY created_at, node_id`)
-	addNode  = define("nodes/add", `
+	nodesOf   = define("nodes/machine", `SELECT `+nodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
+	nodesAll  = define("nodes/list", `SELECT `+nodeColumns+` FROM nodes ORDER BY created_at, node_id`)
+	nodesHeld = define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+isHeld)
+	addNode   = define("nodes/add", `
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	setNode = define("nodes/set", `
 UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5 WHERE node_id = $1 AND policy = $6 AND state = $7`)
@@ -48,7 +53,7 @@ func scanNode(scan func(...any) error) (muster.Node, error) {
 	var created int64
 	var seen *int64
 	var labels, reservoir string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.ByHand, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial); err != nil {
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.ByHand, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}
 	n.CreatedAt, n.LastSeen = fromMicro(created), fromMicroPtr(seen)
@@ -213,4 +218,26 @@ func (s *Store) Nodes(ctx context.Context) ([]muster.Node, error) {
 		})
 	})
 	return ns, err
+}
+
+// heldNodes are few, whatever the fleet's size.
+type heldNodes map[string]muster.RegistrationState
+
+func findHeld(from source) (heldNodes, error) {
+	all := heldNodes{}
+	err := from.each(nodesHeld, nil, func(scan func(...any) error) error {
+		var id string
+		var state muster.RegistrationState
+		err := scan(&id, &state)
+		all[id] = state
+		return err
+	})
+	return all, err
+}
+
+func (h heldNodes) mark(p muster.PlacementRecord) muster.PlacementRecord {
+	if !ended(p.State) {
+		p.NodeHeld = h[p.NodeID]
+	}
+	return p
 }

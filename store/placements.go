@@ -340,9 +340,13 @@ func (s *Store) Placements(ctx context.Context, f muster.PlacementFilter) (all [
 	}
 	err = s.read(ctx, "listing placements", func(r *reading) error {
 		all = []muster.PlacementRecord{}
+		held, err := findHeld(r)
+		if err != nil {
+			return err
+		}
 		return r.each(q, args, func(scan func(...any) error) error {
 			p, err := scanPlacement(scan)
-			all = append(all, p)
+			all = append(all, held.mark(p))
 			return err
 		})
 	})
@@ -355,9 +359,11 @@ func (s *Store) Placement(ctx context.Context, id string) (p muster.PlacementRec
 		found, err := findPlacement(r, id)
 		if err == nil && found == nil {
 			return muster.Problemf(muster.CodeNotFound, "there is no placement %.64q", id)
-		} else if err == nil {
-			p = *found
+		} else if err != nil {
+			return err
 		}
+		held, err := findHeld(r)
+		p = held.mark(*found)
 		return err
 	})
 	return p, err

@@ -236,7 +236,7 @@ func (m *memory) Placements(_ context.Context, f muster.PlacementFilter) (all []
 	}
 	for _, n := range b.Blueprint.Nodes {
 		for _, p := range n.Placements {
-			r := muster.PlacementRecord{Placement: p.Placement, NodeID: n.ID, Name: p.Name, Version: p.Version, Disk: p.Disk, CreatedAt: noon, ChangedAt: noon}
+			r := muster.PlacementRecord{Placement: p.Placement, NodeID: n.ID, Name: p.Name, Version: p.Version, Disk: p.Disk, CreatedAt: noon, ChangedAt: noon, NodeHeld: m.nodes[0].Held}
 			if p.ID > f.After && (f.Node == "" || f.Node == n.ID) && (f.Module == "" || f.Module == p.Module) &&
 				(f.State == p.State || f.State == muster.PlacementAny || f.State == "" && p.Declared()) {
 				all = append(all, r)

@@ -78,7 +78,7 @@ func (a *app) nodeLs() *cobra.Command {
 				short := brief(uuids)
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
-					rows[i] = []string{n.ID, dash(n.Hostname), dash(n.Serial), short(n.ServerUUID), said(string(n.Policy)), said(string(n.State)), a.linked(n.Link), a.ago(n.LastSeen), dash(labelText(n.Labels))}
+					rows[i] = []string{n.ID, dash(n.Hostname), dash(n.Serial), short(n.ServerUUID), said(string(n.Policy)), said(string(n.State)) + a.held(n.Held), a.linked(n.Link), a.ago(n.LastSeen), dash(labelText(n.Labels))}
 				}
 				grid(w, []string{"NODE", "HOST", "SERIAL", "UUID", "POLICY", "STATE", "LINK", "SEEN", "LABELS"}, rows)
 			})
@@ -87,6 +87,15 @@ func (a *app) nodeLs() *cobra.Command {
 	c.Flags().BoolVar(&all, "all", false, "decommissioned ones, too")
 	c.Flags().StringArrayVar(&labels, "label", nil, "only nodes with this label, as key=value; repeat it for several")
 	return c
+}
+
+// held goes behind the state of a node, or of what is on it, that its registration
+// keeps from serving.
+func (a *app) held(s muster.RegistrationState) string {
+	if s == "" {
+		return ""
+	}
+	return ", " + a.paint(yellow, "held ("+said(string(s))+")")
 }
 
 // drawHidden says how many a list leaves out that are no more.

@@ -77,8 +77,11 @@ func (a *app) drawNode(w io.Writer, d muster.NodeDetail) {
 		holds, version = fmt.Sprintf("generation %d", d.Link.Holds), said(d.Link.Version)
 	}
 	a.fields(w, "node", d.ID, "machine", d.ServerUUID, "host", said(d.Hostname), "serial", said(d.Serial),
-		"policy", said(string(d.Policy)), "state", said(string(d.State)), "made", a.ago(&d.CreatedAt), "seen", a.ago(d.LastSeen), "link", a.linked(d.Link), "holds", holds, "version", version, "declared", told,
+		"policy", said(string(d.Policy)), "state", said(string(d.State))+a.held(d.Held), "made", a.ago(&d.CreatedAt), "seen", a.ago(d.LastSeen), "link", a.linked(d.Link), "holds", holds, "version", version, "declared", told,
 		"labels", said(labelText(d.Labels)), "holds back", capacity(d.Reservoir), "note", said(d.Note))
+	if d.Held != "" {
+		a.warn(w, "it is %s", said(explain.Held(d.Held)))
+	}
 	for _, o := range d.Orders {
 		told := "and was not told yet"
 		if o.ToldAt != nil {
@@ -103,7 +106,11 @@ func (a *app) drawNode(w io.Writer, d muster.NodeDetail) {
 	if len(d.Placements) > 0 {
 		rows := make([][]string, len(d.Placements))
 		for i, p := range d.Placements {
-			rows[i] = append([]string{p.ID, said(p.Module), said(string(p.Kind)), said(string(p.State))}, a.health(d.Health, p.ID)...)
+			state := said(string(p.State))
+			if p.State != muster.PlacementLost {
+				state += a.held(d.Held)
+			}
+			rows[i] = append([]string{p.ID, said(p.Module), said(string(p.Kind)), state}, a.health(d.Health, p.ID)...)
 		}
 		fmt.Fprintln(w)
 		grid(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)

@@ -51,7 +51,7 @@ func (a *app) placementLs() *cobra.Command {
 				}
 				rows := make([][]string, len(ps))
 				for i, p := range ps {
-					rows[i] = []string{p.ID, dash(p.Name), said(p.Module), fmt.Sprint(p.Version), a.placementState(p.State), a.ago(&p.ChangedAt), a.title(c.Context(), f, p.NodeID)}
+					rows[i] = []string{p.ID, dash(p.Name), said(p.Module), fmt.Sprint(p.Version), a.placementState(p.State) + a.held(p.NodeHeld), a.ago(&p.ChangedAt), a.title(c.Context(), f, p.NodeID)}
 				}
 				grid(w, []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE"}, rows)
 			})
@@ -188,6 +188,9 @@ func again(at *time.Time) string {
 func (a *app) drawPlacement(w io.Writer, d muster.PlacementDetail) {
 	a.fields(w, "placement", d.ID, "name", said(d.Name), "module", fmt.Sprintf("%s version %d", said(d.Module), d.Version), "kind", said(string(d.Kind)),
 		"state", a.placementState(d.State)+", "+a.ago(&d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+said(d.Hostname)), "disk", said(d.Disk), "transient disk", said(d.Transient), "made", a.ago(&d.CreatedAt))
+	if d.NodeHeld != "" {
+		a.warn(w, "its node is %s", said(explain.Held(d.NodeHeld)))
+	}
 	if d.Health != nil {
 		fmt.Fprintf(w, "its host %s\n", said(explain.Health(*d.Health)))
 	}
