@@ -50,6 +50,10 @@ func Fleet(k Known) muster.Explained {
 		k.Dry.Refused = slices.Concat(k.Dry.Refused, Unsaid(k.Last.Report.Refused, k.Dry.Refused))
 	}
 	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Dry.Done, about), Lines(k.Dry.Waits, about), Lines(k.Dry.Refused, about), Lines(k.Dry.Notes, about)
+	if slices.ContainsFunc(k.Node.Orders, func(o muster.NodeOrder) bool { return o.Kind == muster.OrderRetire }) {
+		x.Waits = append(x.Waits, muster.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
+			"node %s leaves once its host has given everything up, and said so (muster node report %s); one that never does is expunged", k.Node.Title(), k.Node.ID)})
+	}
 	if k.unlinked() {
 		x.Waits = append(x.Waits, muster.PlanLine{Node: k.Node.ID, Text: k.firstLink()})
 	}

@@ -2,9 +2,11 @@ package store
 
 import (
 	"testing"
+	"time"
 
 	"muster.internal"
 	"muster.internal/lifecycle"
+	"muster.internal/resource"
 )
 
 // A node is held, with what is on it, while its machine is out and may come back.
@@ -35,4 +37,42 @@ func TestHeld(t *testing.T) {
 	is(muster.Pending)
 	must[muster.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, muster.Expunge{Confirm: b.uuid, Reason: "burnt"}))
 	is("")
+}
+
+// givesUp is the last report of a host that was asked to retire.
+func givesUp(t testing.TB, s *Store, node string) {
+	t.Helper()
+	r := report(time.Hour, resource.OutcomeOK)
+	r.Trigger = resource.TriggerRetire
+	if err := s.KeepReport(t.Context(), start.Add(time.Hour), muster.Caller{NodeID: node, Scope: muster.ScopeAgent}, r); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The key of a node that people declared lives until its host has given that up.
+func TestRemovalTakesBackWhatPeopleDeclared(t *testing.T) {
+	s, ctx := open(t, sqliteURL(t)), t.Context()
+	site(t, s)
+	for i, handedOver := range []bool{false, true} {
+		b := boxNo(i + 1)
+		k := member(t, s, b, start)
+		node := must[muster.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
+		linkUp(t, s, node)
+		if handedOver {
+			must[muster.Node](t)(s.HandOver(ctx, start, ada, node))
+		}
+		for _, e := range []muster.Event{lifecycle.GracefulRemove, lifecycle.Resume, lifecycle.GracefulRemove} {
+			must[muster.Node](t)(s.RaiseNode(ctx, start, ada, node, e))
+			s.mustTick(t, start)
+			s.mustTick(t, start)
+			if got := orders(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
+				t.Fatalf("handed over %v: after %s it is asked for %q", handedOver, e, got)
+			}
+			must[muster.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
+		}
+		givesUp(t, s, node)
+		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, muster.CodeUnauthenticated)
+	}
+	healthy(t, s)
 }

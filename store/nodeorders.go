@@ -90,13 +90,18 @@ func (s *Store) OrderNode(ctx context.Context, now time.Time, by muster.Caller, 
 			}
 		}
 		o = muster.NodeOrder{Kind: kind, AskedAt: t.now, AskedBy: by.String()}
-		if _, err := t.exec(addOrder, nodeID, string(kind), micro(t.now), o.AskedBy, string(wanted)); err != nil {
-			return err
-		}
-		_, err = t.record(ActionOrder, nodeSubject(nodeID), detail{"verb": kind})
-		return err
+		return t.order(nodeID, kind, wanted)
 	})
 	return o, err
+}
+
+// order writes down what a host is asked for, with what was wanted of its node.
+func (t *tx) order(nodeID string, kind muster.OrderKind, wanted muster.NodePolicy) error {
+	if _, err := t.exec(addOrder, nodeID, string(kind), micro(t.now), t.by.String(), string(wanted)); err != nil {
+		return err
+	}
+	_, err := t.record(ActionOrder, nodeSubject(nodeID), detail{"verb": kind})
+	return err
 }
 
 func findOrders(from source, q *query, nodeID string) (all []muster.NodeOrder, err error) {

@@ -297,6 +297,9 @@ func TestRebootOfALeavingNode(t *testing.T) {
 				t.Errorf("it is asked for %q", got)
 			}
 			s.mustTick(t, start.Add(time.Hour))
+			if !c.expunge {
+				givesUp(t, s, node)
+			}
 			if d := must[muster.NodeDetail](t)(s.Node(ctx, node)); d.State != muster.NodeDecommissioned || len(d.Orders) != 0 {
 				t.Errorf("%s, %+v", d.State, d.Orders)
 			}

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal"
 	"muster.internal/lifecycle"
+	"muster.internal/resource"
 )
 
 var nodesDue = define("clock/nodes", `
@@ -184,9 +185,9 @@ func (t *tx) settleNode(uuid string, gaveUp bool) (moved bool, err error) {
 		}
 		f := lifecycle.Facts{Inventory: m.reg.RefreshedAt != nil && !m.reg.RefreshedAt.Before(m.node.CreatedAt)}
 		h.facts(e, &f)
-		if e == lifecycle.DecommissionNode && m.node.Policy == muster.PolicyGracefulRemove {
-			if o, err := findOrder(t, m.node.ID, muster.OrderRetire); err != nil || o != nil {
-				return moved, err // its host gives everything up first, and says so
+		if e == lifecycle.DecommissionNode && m.node.Policy == muster.PolicyGracefulRemove && !gaveUp {
+			if waits, err := t.awaitHost(m, f); err != nil || waits {
+				return moved, err
 			}
 		}
 		was := m.node.State
@@ -196,4 +197,28 @@ func (t *tx) settleNode(uuid string, gaveUp bool) (moved bool, err error) {
 		moved = moved || m.node.State != was
 	}
 	return moved, nil
+}
+
+// awaitHost tells whether a node that leaves waits for its host to give everything
+// up. No blueprint takes back what people declared, and a host without a key would
+// enforce it for ever: so it is asked to retire. That cannot be taken back once it
+// was told, and is asked only when nothing else holds the removal up.
+func (t *tx) awaitHost(m *machine, f lifecycle.Facts) (bool, error) {
+	id := m.node.ID
+	if o, err := findOrder(t, id, muster.OrderRetire); err != nil || o != nil {
+		return true, err
+	}
+	if _, goes, _ := m.raiseNode(lifecycle.DecommissionNode, f); !goes {
+		return false, nil
+	}
+	if !m.node.ByHand { // it may have been handed over, and told nothing else since
+		besidePool := func(r resource.Resource) bool { return r.PoolMember == nil && r.FormerMember == nil }
+		if d, err := t.s.findDeclaration(t, id); err != nil || !slices.ContainsFunc(d.Declaration.Resources, besidePool) {
+			return false, err
+		}
+	}
+	if linked, err := t.get(everLinked, []any{id}, new(int)); err != nil || !linked {
+		return false, err
+	}
+	return true, t.order(id, muster.OrderRetire, m.node.Policy)
 }

@@ -170,7 +170,10 @@ func TestEnrolAgain(t *testing.T) {
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "three"))
 	p.reported(r, first, 3, "")
-	if _, err := p.admin.RaiseNode(t.Context(), first, lifecycle.GracefulRemove); err != nil {
+	if _, err := p.admin.RaiseRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
+		t.Fatal(err)
+	}
+	if err := p.admin.DeleteRegistration(t.Context(), machine); err != nil { // its host is told nothing
 		t.Fatal(err)
 	}
 	r.until(t, "it is decommissioned", func() bool { return p.live() == "" })
@@ -186,6 +189,16 @@ func TestEnrolAgain(t *testing.T) {
 	p.reported(r, second, 1, "")
 	if b.motd() != "" {
 		t.Errorf("%q is left", b.motd())
+	}
+	// In good order it leaves only once it has given up what people declared.
+	p.declare(b, second, strings.ReplaceAll(oneFile, "GENERATION", "four"))
+	p.reported(r, second, 2, "")
+	if _, err := p.admin.RaiseNode(t.Context(), second, lifecycle.GracefulRemove); err != nil {
+		t.Fatal(err)
+	}
+	r.until(t, "it has left", func() bool { return p.live() == "" })
+	if b.motd() != "" {
+		t.Errorf("it has left, and holds %q", b.motd())
 	}
 	if _, text := r.stop(); strings.Count(text, "enrolled anew") != 3 {
 		t.Errorf("it said %s", text)
