@@ -12,6 +12,9 @@ type Exits interface {
 	Node(ctx context.Context, nodeID string) (NodeDetail, error)
 	// RaiseNode raises no_provision, quiesce, resume or graceful_remove.
 	RaiseNode(ctx context.Context, nodeID string, e Event) (Node, error)
+	// RemoveNode raises graceful_remove with a choice, which can be changed until the
+	// node has left.
+	RemoveNode(ctx context.Context, nodeID string, r Removal) (Node, error)
 	// ExpungeNode cuts a node off for good.
 	ExpungeNode(ctx context.Context, nodeID string, x Expunge) (NodeDetail, error)
 	// AcknowledgeForeign says that the workloads which are not muster's, and run
@@ -122,6 +125,12 @@ type ForeignWorkload struct {
 	FirstSeen      time.Time  `json:"first_seen"`
 	AcknowledgedAt *time.Time `json:"acknowledged_at,omitempty"`
 	AcknowledgedBy string     `json:"acknowledged_by,omitempty"`
+}
+
+// A Removal is what can be chosen about a graceful one.
+type Removal struct {
+	// KeepBootRecords has the machine's enrolled boot records serve its image still.
+	KeepBootRecords bool `json:"keep_boot_records"`
 }
 
 // An Expunge names the machine a second time: its serial number, or its server

@@ -317,6 +317,8 @@ type Node struct {
 	// Held is the state of its registration while that is not approved: it hears
 	// nothing, and what runs there is left running and counts as unavailable.
 	Held RegistrationState `json:"held,omitempty"`
+	// KeepBootRecords was chosen with its graceful removal.
+	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
 	// ByHand: people declare it, and nothing is placed on it until they hand it
 	// over.
 	ByHand    bool       `json:"declared_by_hand,omitempty"`

@@ -45,6 +45,10 @@ func (a *API) exits() {
 		func(ctx context.Context, s Session, in *idBody[muster.Expunge]) (muster.NodeDetail, error) {
 			return s.ExpungeNode(ctx, in.ID, in.Body)
 		})
+	add(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", summary: "Remove a node gracefully, and say whether its boot records are kept", acts: change},
+		func(ctx context.Context, s Session, in *idBody[muster.Removal]) (muster.Node, error) {
+			return s.RemoveNode(ctx, in.ID, in.Body)
+		})
 	add(a, op{method: post, path: "/v1/nodes/{id}/acknowledge-foreign", id: "acknowledge-foreign", summary: "Say that workloads which are not muster's may be lost", acts: change},
 		func(ctx context.Context, s Session, in *id) (muster.NodeDetail, error) {
 			return s.AcknowledgeForeign(ctx, in.ID)

@@ -60,3 +60,6 @@ func (s session) Moves(_ ctx, f muster.MoveFilter) ([]muster.MoveRecord, error) 
 func (s session) RegistrationHistory(_ ctx, uuid string) ([]muster.Period, error) {
 	return answer[[]muster.Period](s.f, "RegistrationHistory", uuid)
 }
+func (s session) RemoveNode(_ ctx, id string, r muster.Removal) (muster.Node, error) {
+	return answer[muster.Node](s.f, "RemoveNode", id, r)
+}

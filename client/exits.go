@@ -20,6 +20,10 @@ func (c *Client) RaiseNode(ctx context.Context, nodeID string, e muster.Event) (
 	return fetch[muster.Node](ctx, c, post(nil, "/v1/nodes", nodeID, dashed(e)))
 }
 
+func (c *Client) RemoveNode(ctx context.Context, nodeID string, r muster.Removal) (muster.Node, error) {
+	return fetch[muster.Node](ctx, c, put(r, "/v1/nodes", nodeID, "removal"))
+}
+
 func (c *Client) ExpungeNode(ctx context.Context, nodeID string, x muster.Expunge) (muster.NodeDetail, error) {
 	return fetch[muster.NodeDetail](ctx, c, post(x, "/v1/nodes", nodeID, "expunge"))
 }

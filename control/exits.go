@@ -25,6 +25,10 @@ func (s session) RaiseNode(ctx context.Context, nodeID string, e muster.Event) (
 	return s.store.RaiseNode(ctx, s.now(), s.by, nodeID, e)
 }
 
+func (s session) RemoveNode(ctx context.Context, nodeID string, r muster.Removal) (muster.Node, error) {
+	return s.store.RemoveNode(ctx, s.now(), s.by, nodeID, r)
+}
+
 func (s session) ExpungeNode(ctx context.Context, nodeID string, x muster.Expunge) (muster.NodeDetail, error) {
 	return s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
 }

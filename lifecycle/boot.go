@@ -15,9 +15,9 @@ func bootRows() []*lifecycle {
 	type R = row[muster.BootState]
 	// gone is what the end of a machine does to its records: all of them, but
 	// for those that another machine holds.
-	gone := func(e muster.Event) []R {
+	gone := func(e muster.Event, when ...*Fact) []R {
 		return []R{
-			{On: e, From: in(disc, enring, enred), When: all(not(foreign)), To: decom},
+			{On: e, From: in(disc, enring, enred), When: append(all(not(foreign)), when...), To: decom},
 			{On: e, From: in(enring, enred), When: all(foreign), Stay: true, Doc: "another machine's record"},
 			{On: e, From: in(unseen, decom), Stay: true},
 		}
@@ -53,9 +53,11 @@ func bootRows() []*lifecycle {
 		{On: FactoryReset, From: in(enred), When: all(not(resets)), Stay: true},
 		{On: FactoryReset, From: in(unseen, disc, enring, decom), Stay: true},
 	}
-	for _, e := range []muster.Event{Delete, Expunge, DecommissionNode, Supersede} {
+	for _, e := range []muster.Event{Delete, Expunge, Supersede} {
 		rows = append(rows, gone(e)...)
 	}
+	rows = append(rows, gone(DecommissionNode, not(spared))...)
+	rows = append(rows, R{On: DecommissionNode, From: in(enred), When: all(spared), Stay: true, Doc: "it is served its own image still"})
 	return []*lifecycle{
 		define("boot record", "what one admin NIC is served when it asks the network for something to boot", perRecord,
 			func(s *State, m int) *muster.BootState { return &s.Boots[m].State },

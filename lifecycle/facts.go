@@ -41,6 +41,7 @@ type Facts struct {
 	Unclaimed     bool // no other scheduler holds a claim on the node or one of its disks
 	HostConfirmed bool // the host has confirmed that it no longer uses the disk, or is gone
 	PoolSpares    bool // the disk is not of its node's pool, or the pool keeps all its data readable without it
+	KeepRecords   bool // whoever removes the node chose to keep its boot records
 	CaseAllows    bool // the newcomer's case has this verb
 	Incumbent     bool // the machine that a newcomer is in conflict with is registered
 	OwnUUID       bool // a UUID of its own is there, or can be derived
@@ -214,6 +215,14 @@ var (
 			return s.Registration != muster.SettingUp && s.Image == Assigned && (b.State == muster.Discovered || b.State == muster.Enrolling) &&
 				b.Address == AddressReserved && b.Bound == Unbound
 		})
+	// spared picks the records that outlive their node. An expunge spares none,
+	// whatever was chosen before it.
+	spared = both("kept", "the record is enrolled for this machine, whose node is removed gracefully and keeps its boot records", "the record is not kept",
+		inside("may be kept", "the record is enrolled for this machine, whose node is removed gracefully", "the record is not enrolled for this machine, or its node is not removed gracefully",
+			func(s *State, m int) bool {
+				return s.NodePolicy == muster.PolicyGracefulRemove && resets.holds(s, m, nil)
+			}),
+		outside("keep records", "the operator chose to keep its boot records", "nobody chose to keep its boot records", func(f *Facts) *bool { return &f.KeepRecords }))
 	// resets picks the records that a factory reset sends back.
 	resets = inside("to be reset", "the record is enrolled and bound to this machine", "the record is not enrolled, or not bound to this machine",
 		func(s *State, m int) bool {
@@ -240,6 +249,6 @@ var (
 func (f *Facts) all() []*bool {
 	return []*bool{&f.Epoch, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Proof, &f.Surveyed, &f.PlanSeen,
 		&f.Layout, &f.Confirmed, &f.EnrollmentPI, &f.Code, &f.SameMachine, &f.Overdue, &f.WindowOpen, &f.Admitted, &f.TokenGood, &f.MayReplace, &f.ComesRemoved, &f.ComesQuiesced, &f.ComesKept, &f.AutoEnroll, &f.OnAllowlist,
-		&f.TagWanted, &f.NetworkKnown, &f.AddressFree, &f.NothingPlaced, &f.NoReservation, &f.NoMove, &f.Acknowledged, &f.Inventory, &f.NothingRuns, &f.Unclaimed, &f.HostConfirmed, &f.PoolSpares,
+		&f.TagWanted, &f.NetworkKnown, &f.AddressFree, &f.NothingPlaced, &f.NoReservation, &f.NoMove, &f.Acknowledged, &f.Inventory, &f.NothingRuns, &f.Unclaimed, &f.HostConfirmed, &f.PoolSpares, &f.KeepRecords,
 		&f.CaseAllows, &f.Incumbent, &f.OwnUUID, &f.Unwanted}
 }

@@ -159,10 +159,11 @@ var machineSteps = []stepPromise{
 		return s.e == Delete && !s.already() && !(s.info.By == Operator && s.f.NothingPlaced && s.f.Unclaimed && among(s.old.Registration, muster.Pending, muster.AwaitingSetup, muster.Disabled) &&
 			s.next.Registration == NoRegistration && gone(s.next))
 	}},
-	{"when a machine ends, its records serve nothing", func(s *step) bool {
+	{"when a machine ends, its records serve nothing, but for enrolled ones that a graceful removal was told to keep", func(s *step) bool {
 		return s.is(Delete, Expunge, DecommissionNode, Supersede) && !s.already() && s.anyBoot(func(old, next Boot) bool {
 			want := old
-			if old.Bound != BoundOther && old.State != Unseen {
+			keeps := s.e == DecommissionNode && s.f.KeepRecords && s.old.NodePolicy == muster.PolicyGracefulRemove && old.State == muster.Enrolled
+			if old.Bound != BoundOther && old.State != Unseen && !keeps {
 				want.State, want.Probe = muster.BootDecommissioned, ProbeOff
 			}
 			return next != want

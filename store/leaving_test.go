@@ -76,3 +76,35 @@ func TestRemovalTakesBackWhatPeopleDeclared(t *testing.T) {
 	}
 	healthy(t, s)
 }
+
+// Boot records are kept by the very removal that chose so, and by no expunge.
+func TestKeepBootRecords(t *testing.T) {
+	s, ctx := open(t, sqliteURL(t)), t.Context()
+	site(t, s)
+	for i, then := range []muster.Event{"", lifecycle.Resume, lifecycle.Expunge} {
+		b, want := boxNo(i+1), muster.BootDecommissioned
+		member(t, s, b, start)
+		node := must[muster.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
+		must[muster.Node](t)(s.RemoveNode(ctx, start, ada, node, muster.Removal{KeepBootRecords: true}))
+		switch then {
+		case lifecycle.Resume:
+			must[muster.Node](t)(s.RaiseNode(ctx, start, ada, node, then))
+			must[muster.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
+		case lifecycle.Expunge:
+			must[muster.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, muster.Expunge{Confirm: b.uuid, Reason: "stolen"}))
+		default:
+			want = muster.Enrolled
+		}
+		s.mustTick(t, start)
+		st, m := lookAt(t, s, b.uuid)
+		if st.NodeState != muster.NodeDecommissioned || st.Credential != lifecycle.NoCredential || st.Boots[m.boot(b.mac)].State != want {
+			t.Errorf("then %q: %+v", then, st)
+		}
+		_, err := s.RemoveNode(ctx, start, ada, node, muster.Removal{KeepBootRecords: then != ""})
+		wantCode(t, err, muster.CodeConflict)
+	}
+	// What was kept needs no reactivation to be set up anew.
+	must[muster.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.FactoryReset))
+	member(t, s, boxNo(1), start)
+	healthy(t, s)
+}

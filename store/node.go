@@ -12,7 +12,7 @@ import (
 	"muster.internal/lifecycle"
 )
 
-const nodeColumns = `node_id, server_uuid, hostname, policy, state, by_hand, created_at, last_seen, labels, reservoir, note,
+const nodeColumns = `node_id, server_uuid, hostname, policy, state, by_hand, keep_boot_records, created_at, last_seen, labels, reservoir, note,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + isHeld + `), '')`
 
@@ -53,9 +53,10 @@ func scanNode(scan func(...any) error) (muster.Node, error) {
 	var created int64
 	var seen *int64
 	var labels, reservoir string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.ByHand, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.ByHand, &n.KeepBootRecords, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}
+	n.KeepBootRecords = n.KeepBootRecords && n.Policy == muster.PolicyGracefulRemove
 	n.CreatedAt, n.LastSeen = fromMicro(created), fromMicroPtr(seen)
 	err := errors.Join(json.Unmarshal([]byte(labels), &n.Labels), json.Unmarshal([]byte(reservoir), &n.Reservoir))
 	if err != nil {

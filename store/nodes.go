@@ -92,6 +92,9 @@ func (s *Store) RaiseNode(ctx context.Context, now time.Time, by muster.Caller, 
 			}
 		}
 		n, err = m.node, t.moveNode(m, e, lifecycle.Facts{})
+		if err == nil && e == lifecycle.Resume {
+			err = t.keepRecords(m, false) // the choice was of that removal
+		}
 		if err == nil {
 			n = m.node
 		}

@@ -183,7 +183,7 @@ func (t *tx) settleNode(uuid string, gaveUp bool) (moved bool, err error) {
 		if !s.ripe(m.node, e) && !(gaveUp && e == lifecycle.DecommissionNode) {
 			continue
 		}
-		f := lifecycle.Facts{Inventory: m.reg.RefreshedAt != nil && !m.reg.RefreshedAt.Before(m.node.CreatedAt)}
+		f := lifecycle.Facts{Inventory: m.reg.RefreshedAt != nil && !m.reg.RefreshedAt.Before(m.node.CreatedAt), KeepRecords: m.node.KeepBootRecords}
 		h.facts(e, &f)
 		if e == lifecycle.DecommissionNode && m.node.Policy == muster.PolicyGracefulRemove && !gaveUp {
 			if waits, err := t.awaitHost(m, f); err != nil || waits {

@@ -62,6 +62,11 @@ func (m *memory) RaiseNode(_ context.Context, id string, e muster.Event) (muster
 	return *n, nil
 }
 
+func (m *memory) RemoveNode(ctx context.Context, id string, r muster.Removal) (muster.Node, error) {
+	m.nodes[0].KeepBootRecords = r.KeepBootRecords
+	return m.RaiseNode(ctx, id, lifecycle.GracefulRemove)
+}
+
 func (m *memory) ExpungeNode(ctx context.Context, id string, x muster.Expunge) (muster.NodeDetail, error) {
 	n, err := m.node(id)
 	if err != nil {

@@ -33,7 +33,14 @@ that fails stops no other.`,
 		many(a.nodeRaise("graceful-remove", "Replace everything on a node, then let it go",
 			`Replace everything on a node, then let it go: once nothing is left, the node and
 its disks are decommissioned, its key stops working and its boot records serve
-nothing. A node that holds nothing, and that no other scheduler claims, goes at once. Until then, resume takes it back.`,
+nothing. A node that holds nothing, and that no other scheduler claims, goes at once. Until then, resume takes it back.
+
+The host of a node that was declared by hand first gives that up, as by "muster node
+retire": once it was told to, it is too late to resume.
+
+With --keep-boot-records the machine is served its own image at its own address
+still, without a root password. It is no member, and nothing touches its disks
+before a factory reset and another approval.`,
 			"leaves once nothing is left on it", "it leaves the fleet as soon as nothing is placed on it")),
 		many(a.nodeRetire()), many(a.nodeRekey()), many(a.nodeExpunge()), many(a.nodeAcknowledge()))
 }

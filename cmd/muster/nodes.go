@@ -82,6 +82,7 @@ func (a *app) drawNode(w io.Writer, d muster.NodeDetail) {
 	if d.Held != "" {
 		a.warn(w, "it is %s", said(explain.Held(d.Held)))
 	}
+	drawKept(w, d.Node)
 	for _, o := range d.Orders {
 		told := "and was not told yet"
 		if o.ToldAt != nil {
@@ -147,6 +148,7 @@ func (a *app) health(all []muster.PlacementHealth, id string) []string {
 // ask for the machine to be named twice.
 func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Command {
 	e := raises(lifecycle.Nodes, verb)
+	var removal muster.Removal
 	var o repeated
 	c := &cobra.Command{
 		Use:     verb + " NODE",
@@ -164,7 +166,12 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 					return err
 				}
 			}
-			n, err := f.RaiseNode(c.Context(), n.ID, e)
+			var err error
+			if c.Flags().Changed("keep-boot-records") {
+				n, err = f.RemoveNode(c.Context(), n.ID, removal)
+			} else {
+				n, err = f.RaiseNode(c.Context(), n.ID, e)
+			}
 			if err != nil {
 				return err
 			}
@@ -178,6 +185,7 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 					does = "has left: it is decommissioned"
 				}
 				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, called(n), does)
+				drawKept(w, n)
 				if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
 					a.drawClaims(w, cs)
 					a.howFar(muster.SubjectNode, muster.ShortID(n.ID))
@@ -188,7 +196,16 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 	if warning != "" {
 		o.bind(c)
 	}
+	if e == lifecycle.GracefulRemove {
+		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "its enrolled boot records go on serving its image")
+	}
 	return c
+}
+
+func drawKept(w io.Writer, n muster.Node) {
+	if n.KeepBootRecords {
+		fmt.Fprintln(w, "its removal keeps its enrolled boot records")
+	}
 }
 
 func (a *app) nodeExpunge() *cobra.Command {
