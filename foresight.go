@@ -12,7 +12,7 @@ import (
 type Foresight interface {
 	// Plan is what the planner would do next, with one change assumed or none.
 	Plan(ctx context.Context, w WhatIf) (DryPlan, error)
-	// Explain says why a node, a disk or a placement is as it is, what would happen
+	// Explain says why a machine, a node, a disk or a placement is as it is, what would happen
 	// next, and what it waits for.
 	Explain(ctx context.Context, kind Subject, id string) (Explained, error)
 }
@@ -60,10 +60,12 @@ const (
 	SubjectNode      Subject = "node"
 	SubjectDisk      Subject = "disk"
 	SubjectPlacement Subject = "placement"
+	// SubjectMachine is named by its server UUID, its machine id or the id of its import.
+	SubjectMachine Subject = "machine"
 )
 
 // Subjects are all of them.
-var Subjects = []Subject{SubjectNode, SubjectDisk, SubjectPlacement}
+var Subjects = []Subject{SubjectNode, SubjectDisk, SubjectPlacement, SubjectMachine}
 
 // An Explained says of one thing why it is as it is.
 type Explained struct {
@@ -80,6 +82,14 @@ type Explained struct {
 	Waits   []PlanLine `json:"waits,omitempty"`
 	Refused []PlanLine `json:"refused,omitempty"`
 	Notes   []PlanLine `json:"notes,omitempty"`
+	// Ways are what an operator can do about a machine, the likeliest first.
+	Ways []Way `json:"ways,omitempty"`
+}
+
+// A Way is a command, and what comes of it.
+type Way struct {
+	Command string `json:"command"`
+	Does    string `json:"does"`
 }
 
 // An ExplainedChange is what a blueprint changed of something.

@@ -54,14 +54,14 @@ func (a *API) planning() {
 			return paged(cs, in.Limit, func(c muster.HookCall) string { return c.ID }, err)
 		})
 	type subject struct {
-		Kind string `path:"kind" maxLength:"64" doc:"node, disk or placement"`
+		Kind string `path:"kind" maxLength:"64" doc:"machine, node, disk or placement"`
 		ID   string `path:"id" maxLength:"64"`
 	}
 	add(a, op{method: post, path: "/v1/plan", id: "plan", summary: "Show what a plan made now would change, with a change assumed or none; nothing is changed", acts: read, limit: module.MaxBytes},
 		func(ctx context.Context, s Session, in *body[muster.WhatIf]) (muster.DryPlan, error) {
 			return s.Plan(ctx, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/explain/{kind}/{id}", id: "explain", summary: "Say why a node, a disk or a placement is as it is, what comes next, and what it waits for", acts: read},
+	add(a, op{method: get, path: "/v1/explain/{kind}/{id}", id: "explain", summary: "Say why a machine, a node, a disk or a placement is as it is, what comes next, and what it waits for", acts: read},
 		func(ctx context.Context, s Session, in *subject) (muster.Explained, error) {
 			return s.Explain(ctx, muster.Subject(in.Kind), in.ID)
 		})

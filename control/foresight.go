@@ -27,8 +27,15 @@ func (s session) Plan(ctx context.Context, w muster.WhatIf) (muster.DryPlan, err
 	return d, nil
 }
 
-// Explain says why a node, a disk or a placement is as it is.
+// Explain says why a machine, a node, a disk or a placement is as it is.
 func (s session) Explain(ctx context.Context, kind muster.Subject, id string) (muster.Explained, error) {
+	if kind == muster.SubjectMachine {
+		k, err := s.knownMachine(ctx, id)
+		if err != nil {
+			return muster.Explained{}, err
+		}
+		return explain.Machine(k), nil
+	}
 	k, err := s.knownOf(ctx, kind, id)
 	if err != nil {
 		return muster.Explained{}, err
@@ -86,5 +93,55 @@ func (s session) knownOf(ctx context.Context, kind muster.Subject, id string) (k
 		return k, muster.OneOf("kind", kind, muster.Subjects)
 	}
 	k.Node, err = s.Node(ctx, node)
+	return k, err
+}
+
+// knownMachine finds a machine by any of its ids.
+func (s session) knownMachine(ctx context.Context, id string) (k explain.KnownMachine, err error) {
+	switch m, err := s.store.Machine(ctx, id); {
+	case err == nil && m.ServerUUID == "":
+		return explain.KnownMachine{ID: id, Evidence: &m}, nil
+	case err == nil:
+		return s.knownByUUID(ctx, m.ServerUUID)
+	case !muster.IsCode(err, muster.CodeNotFound):
+		return k, err
+	}
+	all, err := s.store.ExpectedMachines(ctx)
+	if err != nil {
+		return k, err
+	}
+	for _, x := range all {
+		if x.ID == id && x.ServerUUID == "" {
+			return explain.KnownMachine{ID: id, Expected: &x}, nil
+		} else if x.ID == id {
+			return s.knownByUUID(ctx, x.ServerUUID)
+		}
+	}
+	uuid, err := muster.ParseUUID(id)
+	if err != nil {
+		return k, muster.Problemf(muster.CodeNotFound, "no machine has the UUID or the id %.64q", id)
+	}
+	return s.knownByUUID(ctx, uuid)
+}
+
+// knownByUUID reads what is known of a machine that is registered, or was.
+func (s session) knownByUUID(ctx context.Context, uuid string) (k explain.KnownMachine, err error) {
+	k.ID = uuid
+	if k.History, err = s.store.RegistrationHistory(ctx, uuid); err != nil {
+		return k, err
+	}
+	if k.Tombstone, err = s.store.Tombstone(ctx, uuid); err != nil {
+		return k, err
+	}
+	var machineID string
+	if k.State, machineID, err = s.store.Standing(ctx, uuid); err != nil || machineID == "" {
+		return k, err
+	}
+	r, err := s.Registration(ctx, uuid)
+	if err != nil {
+		return k, err
+	}
+	m, err := s.store.Machine(ctx, machineID)
+	k.ID, k.Registration, k.Evidence = r.ServerUUID, &r, &m
 	return k, err
 }

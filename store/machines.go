@@ -72,6 +72,24 @@ func (s *Store) Machine(ctx context.Context, id string) (muster.Machine, error) 
 	return found, err
 }
 
+// Standing is a machine as the rows see it, and the id of its evidence if it is
+// registered.
+func (s *Store) Standing(ctx context.Context, uuid string) (is lifecycle.State, machineID string, err error) {
+	err = s.snapshot(ctx, "reading how a machine stands", func(r *reading) error {
+		m, err := findMachine(r, uuid)
+		if err != nil {
+			return err
+		}
+		is = m.look()
+		h, err := findHardware(r, machineOf, m.uuid)
+		if h != nil {
+			machineID = h.ID
+		}
+		return err
+	})
+	return is, machineID, err
+}
+
 func noMachine(id string) error {
 	return muster.Problemf(muster.CodeNotFound, "no machine has the id %.64s: a newcomer that got in, was forgotten or fell silent has none", id)
 }

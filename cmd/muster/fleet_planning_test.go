@@ -301,6 +301,9 @@ func (m *memory) Plan(_ context.Context, w muster.WhatIf) (muster.DryPlan, error
 }
 
 func (m *memory) Explain(ctx context.Context, kind muster.Subject, id string) (muster.Explained, error) {
+	if kind == muster.SubjectMachine {
+		return explain.Machine(explain.KnownMachine{ID: id, Registration: m.regs[id]}), m.up()
+	}
 	dry, err := m.Plan(ctx, muster.WhatIf{})
 	if err != nil {
 		return muster.Explained{}, err

@@ -151,13 +151,34 @@ func (a *app) drawLastPlan(w io.Writer, d muster.DryPlan, title func(string) str
 }
 
 func (a *app) explainCmd() *cobra.Command {
-	return group("explain", "Why a node, a disk or a placement is as it is, and what comes next",
+	return group("explain", "Why a machine, a node, a disk or a placement is as it is, and what comes next",
 		`Say why a node, a disk or a placement is as it is: what is true of it, what was
 done about it last and why, what a plan made now would do, and what that waits for.
+Of a machine, also one that is expected, in conflict or forgotten: what led to its
+state, what happens if nobody acts and when, and the commands that lead out of it.
 Why a machine boots, or does not, is said by "muster boot explain".`,
+		explaining(a, muster.SubjectMachine, "MACHINE", "8CX2P53", anyMachine, func(id string) string { return id }),
 		explaining(a, muster.SubjectNode, "NODE", "8CX2P53", node, func(n muster.Node) string { return n.ID }),
 		explaining(a, muster.SubjectDisk, "DISK", "S4EVNX0R", disk, func(d muster.NodeDisk) string { return d.ID }),
 		explaining(a, muster.SubjectPlacement, "PLACEMENT", "db-2", placement, func(p muster.PlacementDetail) string { return p.ID }))
+}
+
+// anyMachine finds an id of a machine, however far it has come. One that is
+// registered wins: its explanation names those that wait because of it.
+func anyMachine(ctx context.Context, f muster.Fleet, ref string) (string, error) {
+	if r, err := machine(ctx, f, ref); !muster.IsCode(err, muster.CodeNotFound) {
+		return r.ServerUUID, err
+	}
+	if m, err := hardware(ctx, f, ref); !muster.IsCode(err, muster.CodeNotFound) {
+		return m.ID, err
+	}
+	if x, err := expected(ctx, f, ref); !muster.IsCode(err, muster.CodeNotFound) {
+		return x.ID, err
+	}
+	if uuid, err := muster.ParseUUID(ref); err == nil {
+		return uuid, nil
+	}
+	return "", &hinted{muster.Problemf(muster.CodeNotFound, "%q names no machine that is registered, in conflict or expected", ref), "muster machine ls; one that was forgotten is named by its whole UUID"}
 }
 
 func explaining[T any](a *app, kind muster.Subject, arg, example string,
@@ -194,8 +215,14 @@ func (a *app) drawExplained(w io.Writer, x muster.Explained) {
 	fmt.Fprintln(w)
 	if len(x.Next)+len(x.Waits)+len(x.Refused)+len(x.Notes) == 0 {
 		fmt.Fprintln(w, "nothing comes next, and it waits for nothing")
-		return
+	} else {
+		fmt.Fprintln(w, "next")
 	}
-	fmt.Fprintln(w, "next")
 	a.drawPlanReport(w, muster.PlanReport{Done: x.Next, Waits: x.Waits, Refused: x.Refused, Notes: x.Notes})
+	if len(x.Ways) > 0 {
+		fmt.Fprintln(w, "\nwhat you can do")
+	}
+	for _, way := range x.Ways {
+		fmt.Fprintf(w, "  %s\n      %s\n", said(way.Command), said(way.Does))
+	}
 }

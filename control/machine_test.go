@@ -1,0 +1,67 @@
+package control_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal"
+	"muster.internal/lifecycle"
+)
+
+// A machine is explained from before it comes until after it is forgotten.
+func TestExplainMachine(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	ctx := p.Context()
+	p.content()
+	did := func(_ any, err error) { t.Helper(); p.ok(err) }
+	in := func(d time.Duration) string { return p.clock().Add(d).UTC().Format(time.RFC3339) }
+	says := func(id string, words ...string) {
+		t.Helper()
+		x, err := p.admin.Explain(ctx, muster.SubjectMachine, id)
+		p.ok(err)
+		for _, w := range words {
+			if w, not := strings.CutPrefix(w, "!"); strings.Contains(fmt.Sprint(x), w) == not {
+				t.Errorf("%q (wanted: %v) in %v", w, !not, x)
+			}
+		}
+	}
+	m := p.bare(1)
+	_, err := p.admin.Explain(ctx, muster.SubjectMachine, m.uuid)
+	p.refused(err, muster.CodeNotFound)
+	did(p.admin.ImportMachines(ctx, muster.MachineImport{Rows: []muster.ExpectedRow{{Serial: m.serial}}}))
+	imported := must(p, p.admin.ExpectedMachines)[0].ID
+	says(imported, "is expected", "machine unexpect")
+	m.ready()
+	says(imported, "is awaiting setup since", "forgotten at "+in(lifecycle.LapseDeadline), "approve-setup "+m.uuid)
+	m.boot()
+	g := m.approved()
+	says(m.uuid, "is setting up", "nothing was sent", in(muster.SetupDeadline), "cancel-setup", "!forgotten")
+	p.ok(m.complete(m.opened(g.Epoch)))
+	node := p.registration(m.uuid).NodeID
+
+	twin := p.bare(2)
+	twin.uuid = m.uuid
+	twin.sighted()
+	_, err = twin.announce()
+	p.refused(err, muster.CodeConflict)
+	waiting, err := p.admin.Machines(ctx, muster.MachineFilter{State: muster.MachineConflict})
+	p.ok(err)
+	says(waiting[0].ID, "in conflict with machine "+m.uuid, in(lifecycle.ConflictDeadline), "machine separate")
+	says(m.uuid, "is approved", "explain machine "+waiting[0].ID, "!fetched")
+
+	did(p.admin.RaiseRegistration(ctx, m.uuid, lifecycle.Disable))
+	says(m.uuid, "(disable, by operator:", "is held", "token issue --as "+node)
+	did(p.admin.ExpungeNode(ctx, node, muster.Expunge{Confirm: m.serial, Reason: "stolen"}))
+	says(m.uuid, "stolen", "readmit", "!token issue")
+	p.ok(p.admin.DeleteRegistration(ctx, m.uuid))
+	says(m.uuid, "is forgotten", "stolen", "readmit", "!registration rm")
+
+	r := p.registered()
+	says(r.ServerUUID, "is pending", "good until "+in(time.Hour), "approve CODE", "!"+r.ClaimCode)
+	did(p.admin.ApproveCode(ctx, r.ClaimCode))
+	says(r.ServerUUID, "has not fetched its key")
+}
