@@ -31,7 +31,8 @@ is asked for (its UUID when it has none), and nothing happens without it.
 
 The approval is bound to the disks shown: if one differs by then, the machine
 refuses. It takes a person: no API key may do this. Scripts pass --yes and
---serial, with an operator's token.`,
+--serial, with an operator's token. With --selector each machine's plan is shown and
+its serial number asked for, one after the other; there is no --yes then.`,
 		Example: `  # look, confirm, install
   muster registration approve-setup 8CX2P53
 

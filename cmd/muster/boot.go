@@ -17,8 +17,12 @@ func (a *app) bootCmd() *cobra.Command {
 		`A boot record is the netboot identity of one admin network card, by its MAC
 address. States: discovered (served nothing), enrolling (the enrollment image),
 enrolled (its own image), decommissioned (nothing but rescue). A record is never
-deleted: that would lose its address. Decommission it, and reactivate it later.`,
-		a.bootLs(), a.bootShow(), a.bootExplain(), a.bootReplay(), a.bootSet(),
+deleted: that would lose its address. Decommission it, and reactivate it later.
+
+Verbs that change something take --selector in place of NIC: all records with this
+state, mode, network or image, or bound to a machine with this host, vendor, model,
+serial or label.`,
+		a.bootLs(), a.bootShow(), a.bootExplain(), a.bootReplay(), a.inBulk(a.bootSet(), "NIC", ofBootRecords, "address", "hostname", "uuid"),
 		a.bootRaise("enroll", "Reserve an address and serve the enrollment image",
 			"is enrolling", `  muster boot enroll 52:54:00:77:00:01`),
 		a.bootRaise("decommission", "Serve nothing any more (rescue excepted)",
@@ -234,7 +238,7 @@ func (o *bootFlags) change(c *cobra.Command, was muster.BootRecord) (muster.Boot
 
 func (a *app) bootRaise(verb, shortHelp, done, example string) *cobra.Command {
 	e := raises(lifecycle.BootRecords, verb)
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:     verb + " NIC",
 		Short:   shortHelp,
 		Example: example,
@@ -253,4 +257,5 @@ func (a *app) bootRaise(verb, shortHelp, done, example string) *cobra.Command {
 			})
 		}),
 	}
+	return a.inBulk(c, "NIC", ofBootRecords)
 }

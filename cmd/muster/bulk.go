@@ -24,8 +24,9 @@ type target struct {
 type finder func(ctx context.Context, f fleet) ([]target, error)
 
 // inBulk lets a verb about one thing be said of all that a selector finds, in
-// place of its name. What asks for each to be named twice still does.
-func (a *app) inBulk(c *cobra.Command, what string, find finder) *cobra.Command {
+// place of its name. What asks for each to be named twice still does. What is
+// named by two words has both in its id. Own are flags whose value no two may share.
+func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
 	var selector string
 	careful := c.Flags().Lookup("yes") != nil
@@ -38,7 +39,7 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder) *cobra.Command 
 		if selector == "" {
 			return args
 		}
-		return append([]string{what}, args...)
+		return append(strings.Fields(what), args...)
 	}
 	c.Args = func(c *cobra.Command, args []string) error {
 		if yes && selector == "" {
@@ -47,13 +48,20 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder) *cobra.Command 
 		if careful && selector != "" && c.Flags().Changed("yes") {
 			return usagef("--yes does not go with --selector here: each is confirmed by its serial number")
 		}
+		for _, name := range own {
+			if selector != "" && c.Flags().Changed(name) {
+				return usagef("--%s is for one alone, and does not go with --selector", name)
+			}
+		}
 		return check(c, given(args))
 	}
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if selector == "" {
 			return one(c, args)
 		}
-		return a.each(c, what, selector, find, yes, func(t target) error { return one(c, append([]string{t.id}, args...)) })
+		return a.each(c, what, selector, find, yes, func(t target) error {
+			return one(c, append(strings.SplitN(t.id, " ", len(strings.Fields(what))), args...))
+		})
 	}
 	return c
 }
@@ -92,7 +100,7 @@ func (a *app) each(c *cobra.Command, what, selector string, find finder, yes boo
 			if c.Context().Err() != nil {
 				return fmt.Errorf("stopped at %s, number %d of %d: %w", t.name, i+1, len(ts), err)
 			}
-			failed = append(failed, []string{t.id, dash(t.name), said(err.Error())})
+			failed = append(failed, []string{said(t.id), dash(t.name), said(err.Error())})
 		}
 	}
 	if len(failed) == 0 {
@@ -105,7 +113,7 @@ func (a *app) each(c *cobra.Command, what, selector string, find finder, yes boo
 // agree shows what a verb would be said of, and wants their number typed.
 func (a *app) agree(c *cobra.Command, ts []target, yes bool) error {
 	for _, t := range ts {
-		fmt.Fprintf(a.stderr, "%s  %s %s\n", c.CommandPath(), t.id, said(t.name))
+		fmt.Fprintf(a.stderr, "%s  %s %s\n", c.CommandPath(), said(t.id), said(t.name))
 	}
 	if yes {
 		return nil
@@ -125,7 +133,7 @@ func (a *app) agree(c *cobra.Command, ts []target, yes bool) error {
 }
 
 // ofNodes finds nodes that are not decommissioned: by their labels, and by
-// policy, state, host, vendor, model and serial.
+// policy, state, registration, host, vendor, model and serial.
 func ofNodes(ctx context.Context, f fleet) ([]target, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
@@ -150,7 +158,7 @@ func ofNodes(ctx context.Context, f fleet) ([]target, error) {
 }
 
 func properties(n muster.Node, r muster.Registration) map[string]string {
-	is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "host": n.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
+	is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "registration": string(r.State), "host": n.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
 	maps.Copy(is, n.Labels)
 	return is
 }
@@ -179,7 +187,7 @@ func ofDisks(ctx context.Context, f fleet) ([]target, error) {
 	return ts, err
 }
 
-// ofRegistrations finds machines: by state, door, host, vendor, model and serial,
+// ofRegistrations finds machines: by state, door, expunged, host, vendor, model and serial,
 // and by the labels of their nodes.
 func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
 	rs, err := allRegistrations(ctx, f, "")
@@ -193,9 +201,62 @@ func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
 	}
 	var ts []target
 	for _, r := range rs {
-		is := map[string]string{"state": string(r.State), "door": string(r.Door), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
+		is := map[string]string{"state": string(r.State), "door": string(r.Door), "expunged": yesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
 		maps.Copy(is, labels[r.NodeID])
 		ts = append(ts, target{r.ServerUUID, callable(r), is})
+	}
+	return ts, err
+}
+
+// ofUnadopted finds disks that can be adopted: by node, vendor and model, and by the
+// labels of their nodes. None is named by its path, which may be another's by then.
+func ofUnadopted(ctx context.Context, f fleet) ([]target, error) {
+	ns, err := f.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	nodes := map[string]muster.Node{}
+	for _, n := range ns {
+		nodes[n.ID] = n
+	}
+	ds, err := f.UnadoptedDisks(ctx)
+	var ts []target
+	for _, d := range ds {
+		if d.Refused != "" {
+			continue
+		}
+		n := nodes[d.NodeID]
+		host := cmp.Or(n.Hostname, n.Serial, d.NodeID)
+		is := map[string]string{}
+		maps.Copy(is, n.Labels) // a node's label "model" says nothing of a disk
+		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
+		ts = append(ts, target{d.NodeID + " " + cmp.Or(d.Disk.WWN, d.Disk.Serial), host + " " + d.Disk.Describe(), is})
+	}
+	return ts, err
+}
+
+// ofBootRecords finds records: by state, mode, network and image, and by what finds
+// the machine that they are bound to. Which machine a card claims to be counts for
+// nothing.
+func ofBootRecords(ctx context.Context, f fleet) ([]target, error) {
+	ms, err := ofRegistrations(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	machines := map[string]target{}
+	for _, m := range ms {
+		machines[m.id] = m
+	}
+	rs, err := allBootRecords(ctx, f, "")
+	var ts []target
+	for _, r := range rs {
+		m, is := machines[r.ServerUUID], map[string]string{}
+		maps.Copy(is, m.is)
+		is["state"], is["mode"], is["network"] = string(r.State), string(r.Mode), r.Network
+		if r.AssignedPI != nil {
+			is["image"] = r.AssignedPI.Name
+		}
+		ts = append(ts, target{r.MAC, cmp.Or(m.name, r.Address, r.MAC), is})
 	}
 	return ts, err
 }

@@ -129,6 +129,9 @@ func nodeOrDiskWords(ctx context.Context, f fleet, now call) ([]string, error) {
 
 // unadoptedWords are the disks of the node that was named which can be adopted.
 func unadoptedWords(ctx context.Context, f fleet, now call) ([]string, error) {
+	if len(now.args) == 0 { // a selector names no one node
+		return nil, nil
+	}
 	n, err := node(ctx, f, now.args[0])
 	if err != nil {
 		return nil, err
@@ -348,6 +351,9 @@ func collectionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 
 // ownedWords are the resources of the node that was named which are in conflict.
 func ownedWords(ctx context.Context, f fleet, now call) ([]string, error) {
+	if len(now.args) == 0 { // a selector names no one node
+		return nil, nil
+	}
 	n, err := node(ctx, f, now.args[0])
 	if err != nil {
 		return nil, err
@@ -368,7 +374,7 @@ func labelWordsOf(ctx context.Context, f fleet, now call) ([]string, error) {
 			seen[key+"="+value] = true
 		}
 	}
-	if now.command.Parent().Name() == "disk" {
+	if now.command.Parent().Name() == "disk" && now.command.Name() != "adopt" {
 		ds, err := f.Disks(ctx)
 		for _, d := range ds {
 			note(d.Labels)

@@ -19,6 +19,7 @@ import (
 
 func (a *app) nodeDeclare() *cobra.Command {
 	var dry bool
+	var d resource.Declaration
 	c := &cobra.Command{
 		Use:   "declare NODE FILE",
 		Short: "Tell a node what to be from now on",
@@ -36,11 +37,16 @@ machine with a bundle, or with a file and "muster-host apply".`,
 		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
   muster node declare 8CX2P53 web.yaml`,
 		Args: names("NODE", "FILE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			d, err := a.readDeclaration(args[1])
-			if err != nil {
-				return err
+		// It is read once, however many nodes are told.
+		PreRunE: func(c *cobra.Command, args []string) (err error) {
+			file := args[len(args)-1]
+			if file == "-" && c.Flags().Changed("selector") && !c.Flags().Changed("yes") {
+				return usagef("standard input is the declaration, so that nobody can be asked: name a file, or say --yes")
 			}
+			d, err = a.readDeclaration(file)
+			return err
+		},
+		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			n, err := node(c.Context(), f, args[0])
 			if err != nil {
 				return err

@@ -18,7 +18,7 @@ func (a *app) diskCmd() *cobra.Command {
 	return group("disk", "Disks that the fleet holds",
 		`The disks of its pool are adopted with a node, others by a word of yours. A disk is
 named by its id, the beginning of that, or its serial number.`,
-		a.diskLs(), a.diskAdopt(), many(a.diskLabel()),
+		a.diskLs(), a.inBulk(a.diskAdopt(), "NODE DISK", ofUnadopted), many(a.diskLabel()),
 		many(a.diskRemove()), a.diskReplace(),
 		many(a.diskRaise("keep", "Take back a removal that is not finished", "", "stays", nil)),
 		many(a.diskExpunge()))

@@ -108,6 +108,7 @@ is not expunged has none to lift: exit code 6.`,
 
 func (a *app) registrationRootPassword() *cobra.Command {
 	var fromStdin, clear bool
+	var p muster.RootPassword
 	c := &cobra.Command{
 		Use:   "root-password MACHINE",
 		Short: "Set the root password that a machine boots with",
@@ -122,11 +123,15 @@ and "openssl passwd -6" print it.`,
   mkpasswd -m sha-512 | muster registration root-password 8CX2P53 --hash-from-stdin
   muster registration root-password 8CX2P53 --clear`,
 		Args: names("MACHINE"),
-		PreRunE: func(*cobra.Command, []string) error {
+		PreRunE: func(c *cobra.Command, _ []string) (err error) {
 			if clear && fromStdin {
 				return usagef("--clear takes no hash")
 			}
-			return nil
+			// Before their number is asked for: a wrong answer to that is printed.
+			if !clear && c.Flags().Changed("selector") {
+				p, err = a.askRootPassword(c.Context(), "them all", fromStdin)
+			}
+			return err
 		},
 		RunE: on(a, machine, func(c *cobra.Command, f fleet, r muster.Registration) error {
 			if clear {
@@ -137,16 +142,11 @@ and "openssl passwd -6" print it.`,
 					a.said1(w, r, "has no root password; a running machine keeps the one it booted with")
 				})
 			}
-			var p muster.RootPassword
-			var err error
-			if fromStdin {
-				line, err := asked(c.Context(), func() (string, error) { return readLine(a.stdin) })
-				if err != nil {
-					return fmt.Errorf("no hash: %w", err)
+			if !c.Flags().Changed("selector") {
+				var err error
+				if p, err = a.askRootPassword(c.Context(), callable(r), fromStdin); err != nil {
+					return err
 				}
-				p.Hash = strings.TrimSpace(line)
-			} else if p.Password, err = a.secret(c.Context(), "root password of "+callable(r)+": "); err != nil {
-				return fmt.Errorf("no password: %w", err)
 			}
 			set, err := f.SetRootPassword(c.Context(), r.ServerUUID, p)
 			if err != nil {
@@ -158,6 +158,19 @@ and "openssl passwd -6" print it.`,
 	c.Flags().BoolVar(&fromStdin, "hash-from-stdin", false, "read a crypt(3) hash instead of asking for the password")
 	c.Flags().BoolVar(&clear, "clear", false, "forget it")
 	return c
+}
+
+func (a *app) askRootPassword(ctx context.Context, whose string, hash bool) (p muster.RootPassword, err error) {
+	if hash {
+		line, err := asked(ctx, func() (string, error) { return readLine(a.stdin) })
+		if err != nil {
+			return p, fmt.Errorf("no hash: %w", err)
+		}
+		p.Hash = strings.TrimSpace(line)
+	} else if p.Password, err = a.secret(ctx, "root password of "+whose+": "); err != nil {
+		return p, fmt.Errorf("no password: %w", err)
+	}
+	return p, nil
 }
 
 // drawTombstone says what keeps a machine out, and who knows of it.

@@ -59,7 +59,11 @@ func (m *memory) UnadoptedMachines(context.Context) ([]muster.UnadoptedMachine, 
 }
 
 func (m *memory) UnadoptedDisks(context.Context) ([]muster.UnadoptedDisk, error) {
-	return []muster.UnadoptedDisk{{NodeID: m.nodes[0].ID, Hostname: "web1", Disk: m.hardware().Disks[1], Refused: "it holds ext4 data"}}, m.up()
+	all := []muster.UnadoptedDisk{{NodeID: m.nodes[0].ID, Hostname: "web1", Disk: m.hardware().Disks[1], Refused: "it holds ext4 data"}}
+	if m.spare {
+		all = append(all, muster.UnadoptedDisk{NodeID: m.nodes[0].ID, Disk: muster.HardwareDisk{Disk: muster.Disk{Path: "/dev/sdy", Serial: "PHLJ9 B"}}})
+	}
+	return all, m.up()
 }
 
 func (m *memory) AdoptDisk(_ context.Context, id string, a muster.AdoptDisk) (d muster.AdoptedDisk, err error) {

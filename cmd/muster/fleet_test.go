@@ -61,6 +61,7 @@ type memory struct {
 	minimums    []muster.FirmwareMinimum
 	expected    []muster.ExpectedMachine
 	machineNote string // on the known machine
+	spare       bool   // an empty disk is plugged into the node
 	foreign     bool   // something runs on the node that is not muster's
 	// down stands for a control plane whose database is away.
 	down bool

@@ -209,7 +209,10 @@ can be placed on it. DISK is its serial number, WWN or path; "muster disk ls
 A disk that holds a pool, a file system or anything else is refused, whosever it
 is: look at it, and empty it first. So is one that is in service at another node.
 "muster policy set --adopt-disks auto" adopts disks by themselves that are empty
-and never were adopted at that node before.`,
+and never were adopted at that node before.
+
+--selector finds those that would not be refused: by node, vendor and model, and by
+the labels of their nodes.`,
 		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
 		Args:    names("NODE", "DISK"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {

@@ -21,11 +21,11 @@ its state what is true. A node is named by its id, or by its machine: serial
 number, host name, MAC address, UUID.
 
 Verbs that change something take --selector rack=r1,model="PowerEdge R640" in place
-of NODE: all nodes with these labels, or this policy, state, host, vendor, model or
-serial. What would be done is shown, and the number of nodes has to be typed; one
-that fails stops no other.`,
+of NODE: all nodes with these labels, or this policy, state, registration, host,
+vendor, model or serial. What would be done is shown, and the number of nodes has to
+be typed; one that fails stops no other.`,
 		a.nodeLs(), a.nodeShow(), many(a.nodeLabel()), many(a.nodeReservoir()), many(a.nodeNote()), a.nodeTicket(),
-		a.nodeDeclare(), a.nodeHandOver(), a.nodeDeclaration(), a.nodeReport(), a.nodeBriefing(), a.nodeOwned(), a.nodeHealth(), a.nodeResolve(), a.nodeGrant(), a.nodeGrants(), a.nodeRevoke(), a.nodeProfile(),
+		many(a.nodeDeclare()), many(a.nodeHandOver()), a.nodeDeclaration(), many(a.nodeReport()), a.nodeBriefing(), a.nodeOwned(), a.nodeHealth(), many(a.nodeResolve()), many(a.nodeGrant()), a.nodeGrants(), many(a.nodeRevoke()), a.nodeProfile(),
 		a.nodeInventory(), many(a.nodeReboot()),
 		many(a.nodeRaise("no-provision", "Place nothing new on a node", "Place nothing new on a node. What runs there is left alone. Resume takes it back.", "gets nothing new", "")),
 		many(a.nodeRaise("quiesce", "Move away what can move, stop the rest, for a while", "Move away what can move and stop the rest, for work on the machine. Resume takes it back.", "is to be quiet", "")),

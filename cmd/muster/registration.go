@@ -17,9 +17,13 @@ func (a *app) registrationCmd() *cobra.Command {
 		`A registration is what the control plane knows of one machine, by the UUID that
 its hardware reports. States: pending (waits for its claim code), awaiting_setup
 (announced itself from the enrollment image), setting_up (an approved install
-runs), approved (a member of the fleet), disabled.`,
+runs), approved (a member of the fleet), disabled.
+
+Verbs that change something take --selector in place of MACHINE: all with this state,
+door, expunged (yes or no), host, vendor, model or serial, or whose nodes have these
+labels.`,
 		a.registrationLs(), a.registrationShow(), a.registrationHistory(), a.registrationApprove(), a.registrationPlanSetup(),
-		a.registrationApproveSetup(), a.registrationWatch(), a.registrationLog(),
+		a.inBulk(a.registrationApproveSetup(), "MACHINE", ofRegistrations, "hostname"), a.registrationWatch(), a.registrationLog(),
 		many(a.registrationRaise("cancel-setup", "Give up on the running setup: its key stops working at once",
 			`Give up on the setup that runs on a machine: its key stops working at once, and
 the machine awaits another approval. A script that has reached the machine is
@@ -30,7 +34,7 @@ machine before you approve again.`,
 			`Take a machine out of service: its key stops working at once. What runs there is
 left running. It comes back by registering again, with a new code or setup.`,
 			"is disabled")),
-		many(a.registrationFactoryReset()), a.registrationReadmit(), a.registrationRootPassword(), a.registrationRm())
+		many(a.registrationFactoryReset()), a.inBulk(a.registrationReadmit(), "UUID", ofRegistrations), many(a.registrationRootPassword()), many(a.registrationRm()))
 	c.Aliases = []string{"reg"}
 	return c
 }

@@ -165,6 +165,8 @@ func (m *memory) knob(args []string) error {
 		m.outcome = strings.Join(args[1:], " ")
 	case "held":
 		m.regs[uuidWeb1].State, m.nodes[0].Held = muster.Disabled, muster.Disabled
+	case "spare":
+		m.spare = true
 	case "foreign":
 		m.foreign = true
 	case "heard": // its firmware has asked for five minutes
