@@ -18,6 +18,8 @@ type Fleet interface {
 	Registration(ctx context.Context, serverUUID string) (Registration, error)
 	// ApproveCode approves the pending registration that shows this claim code.
 	ApproveCode(ctx context.Context, code string) (Registration, error)
+	// ApproveMachine does so only if it is this machine that shows the code.
+	ApproveMachine(ctx context.Context, serverUUID, code string) (Registration, error)
 	// PlanSetup says what an approval would build, and changes nothing.
 	PlanSetup(ctx context.Context, serverUUID string, r SetupRequest) (SetupPlan, error)
 	// ApproveSetup is the only way into setting_up.

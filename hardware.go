@@ -170,7 +170,8 @@ type FirmwareMinimum struct {
 	SetBy   string    `json:"set_by,omitempty"`
 }
 
-// Inventories is what machines are made of, and were.
+// Inventories is what machines are made of, and were. In place of a node's id the
+// server UUID names a machine, also before it is adopted.
 type Inventories interface {
 	// NodeInventory is one collection of a node's machine; number 0: the newest.
 	NodeInventory(ctx context.Context, nodeID string, number int64) (Collection, error)

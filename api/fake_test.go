@@ -159,6 +159,9 @@ func (s session) Registrations(_ ctx, f muster.RegistrationFilter) ([]reg, error
 func (s session) Registration(_ ctx, u string) (reg, error) {
 	return answer[reg](s.f, "Registration", u)
 }
+func (s session) ApproveMachine(_ ctx, uuid, c string) (reg, error) {
+	return answer[reg](s.f, "ApproveMachine", uuid, c)
+}
 func (s session) ApproveCode(_ ctx, c string) (reg, error) { return answer[reg](s.f, "ApproveCode", c) }
 func (s session) IssueTicket(_ ctx, u string, r muster.TicketRequest) (muster.Ticket, error) {
 	return answer[muster.Ticket](s.f, "IssueTicket", u, r)

@@ -8,11 +8,11 @@ import (
 
 type (
 	collectionQuery struct {
-		ID     string `path:"id" maxLength:"64"`
+		ID     string `path:"id" maxLength:"64" doc:"of a node, or the server UUID of a machine, adopted or not"`
 		Number int64  `query:"number" minimum:"0" doc:"of the collection; 0: the newest"`
 	}
 	diffQuery struct {
-		ID   string `path:"id" maxLength:"64"`
+		ID   string `path:"id" maxLength:"64" doc:"of a node, or the server UUID of a machine, adopted or not"`
 		From int64  `query:"from" minimum:"0" doc:"number of the earlier collection; 0: the one before"`
 		To   int64  `query:"to" minimum:"0" doc:"number of the later one; 0: the newest"`
 	}
@@ -30,7 +30,7 @@ func (a *API) inventories() {
 		func(ctx context.Context, s Session, in *collectionQuery) (muster.Collection, error) {
 			return s.NodeInventory(ctx, in.ID, in.Number)
 		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/inventories", id: "list-inventories", summary: "List the collections of a node's machine, the newest first", acts: read},
+	add(a, op{method: get, path: "/v1/nodes/{id}/inventories", id: "list-inventories", summary: "List the collections of a node's machine, or of any by its server UUID, the newest first", acts: read},
 		func(ctx context.Context, s Session, in *id) (list[muster.Collection], error) {
 			return listed(s.NodeInventories(ctx, in.ID))
 		})

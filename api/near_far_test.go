@@ -297,6 +297,7 @@ var questions = []question{
 	q1("Moves", "viewer", everything.Moves),
 	q1("RegistrationHistory", "viewer", everything.RegistrationHistory),
 	q2("RemoveNode", "key-full", everything.RemoveNode),
+	q2("ApproveMachine", "admin", everything.ApproveMachine),
 	q1("HandOver", "admin", everything.HandOver),
 	q1("LinkHardware", "node", none(everything.LinkHardware)),
 	q0("NodeInventory", "viewer", func(e everything, c context.Context) (muster.Collection, error) { return e.NodeInventory(c, "n", 4) }),

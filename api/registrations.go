@@ -56,6 +56,10 @@ func (a *API) registrations() {
 		func(ctx context.Context, s Session, in *uuidBody[muster.SetupApproval]) (muster.SetupGrant, error) {
 			return s.ApproveSetup(ctx, in.UUID, in.Body)
 		})
+	add(a, op{method: post, path: "/v1/registrations/{uuid}/approve", id: "approve-machine", summary: "Approve a pending machine by the claim code that this very one shows", acts: may(muster.ActRegistrationApprove)},
+		func(ctx context.Context, s Session, in *uuidBody[claimCode]) (muster.Registration, error) {
+			return s.ApproveMachine(ctx, in.UUID, in.Body.Code)
+		})
 	add(a, op{method: post, path: "/v1/registrations/{uuid}/ticket", id: "issue-ticket", summary: "Make a short-lived ticket to a machine", acts: may(muster.ActTicketIssue)},
 		func(ctx context.Context, s Session, in *uuidBody[muster.TicketRequest]) (muster.Ticket, error) {
 			return s.IssueTicket(ctx, in.UUID, in.Body)

@@ -97,6 +97,10 @@ func (c *Client) ApproveCode(ctx context.Context, code string) (muster.Registrat
 	return fetch[muster.Registration](ctx, c, post(map[string]string{"code": code}, "/v1/claim-codes/approve"))
 }
 
+func (c *Client) ApproveMachine(ctx context.Context, serverUUID, code string) (muster.Registration, error) {
+	return fetch[muster.Registration](ctx, c, post(map[string]string{"code": code}, "/v1/registrations", serverUUID, "approve"))
+}
+
 func (c *Client) PlanSetup(ctx context.Context, serverUUID string, r muster.SetupRequest) (muster.SetupPlan, error) {
 	return fetch[muster.SetupPlan](ctx, c, post(r, "/v1/registrations", serverUUID, "plan-setup"))
 }

@@ -65,3 +65,29 @@ func TestExplainMachine(t *testing.T) {
 	did(p.admin.ApproveCode(ctx, r.ClaimCode))
 	says(r.ServerUUID, "has not fetched its key")
 }
+
+// A machine can be looked at before it is adopted, and is let in by no other's code.
+func TestBeforeAdoption(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	ctx := p.Context()
+	p.content()
+	m, r := p.bare(1), p.registered()
+	m.ready()
+	c, err := p.admin.NodeInventory(ctx, m.uuid, 0)
+	if p.ok(err); c.Source != muster.SourceSurvey || len(c.Hardware.Disks) != len(m.disks) {
+		t.Errorf("%+v", c)
+	}
+	d, err := p.admin.DiffInventory(ctx, m.uuid, 0, 0)
+	if p.ok(err); d.From.Source != muster.SourceSysinfo {
+		t.Errorf("%+v", d)
+	}
+	for uuid, code := range map[string]string{m.uuid: r.ClaimCode, r.ServerUUID: "AAA-AAA"} {
+		_, err = p.admin.ApproveMachine(ctx, uuid, code)
+		p.refused(err, muster.CodeNotFound)
+	}
+	in, err := p.admin.ApproveMachine(ctx, r.ServerUUID, r.ClaimCode)
+	if p.ok(err); in.State != muster.Approved {
+		t.Errorf("%+v", in)
+	}
+}

@@ -58,16 +58,28 @@ func (s session) Nodes(ctx context.Context) ([]muster.Node, error) {
 	return ns, err
 }
 
-// ApproveCode counts wrong codes by where they come from, and in all: a code is
+func (s session) ApproveCode(ctx context.Context, code string) (muster.Registration, error) {
+	return s.approve(ctx, "", code)
+}
+
+func (s session) ApproveMachine(ctx context.Context, serverUUID, code string) (muster.Registration, error) {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return muster.Registration{}, err
+	}
+	return s.approve(ctx, uuid, code)
+}
+
+// approve counts wrong codes by where they come from, and in all: a code is
 // 30 bits, and lives for an hour. Whoever approved one before, from there, is
 // not locked out by others.
-func (s session) ApproveCode(ctx context.Context, code string) (muster.Registration, error) {
+func (s session) approve(ctx context.Context, meant, code string) (muster.Registration, error) {
 	now := s.now()
 	forgive, err := s.codes.enter(now, s.by.Source, s.approvers.is(s.by.String(), s.by.Source))
 	if err != nil {
 		return muster.Registration{}, err
 	}
-	r, err := s.store.ApproveCode(ctx, now, s.by, code)
+	r, err := s.store.ApproveMachine(ctx, now, s.by, meant, code)
 	if !muster.IsCode(err, muster.CodeNotFound) {
 		forgive()
 	}

@@ -235,6 +235,12 @@ func (t *tx) bySecret(q *query, hash []byte) (uuid string, found bool, err error
 // ApproveCode lets in the machine that shows the code. Wrong and expired codes
 // get one answer; a code that was used is a conflict.
 func (s *Store) ApproveCode(ctx context.Context, now time.Time, by muster.Caller, code string) (muster.Registration, error) {
+	return s.ApproveMachine(ctx, now, by, "", code)
+}
+
+// ApproveMachine approves a code only if the machine that is meant shows it; empty
+// means any. Another machine's code is answered as one that nobody shows.
+func (s *Store) ApproveMachine(ctx context.Context, now time.Time, by muster.Caller, meant, code string) (muster.Registration, error) {
 	var approved muster.Registration
 	plain, err := muster.ParseClaimCode(code)
 	if err != nil {
@@ -244,6 +250,9 @@ func (s *Store) ApproveCode(ctx context.Context, now time.Time, by muster.Caller
 		uuid, found, err := t.bySecret(registrationByClaim, s.vault.claim(plain))
 		if err != nil {
 			return err
+		}
+		if meant != "" && !(found && muster.SameUUID(uuid, meant)) {
+			return muster.Problemf(muster.CodeNotFound, "machine %s does not show this claim code now: codes are used once and last an hour; read it again at that machine", meant)
 		}
 		if !found {
 			return t.wrongCode(plain)

@@ -12,7 +12,7 @@ import (
 	muster "muster.internal"
 )
 
-// approval is the only command that lets disks be destroyed. It never does
+// approval is the only thing that lets disks be destroyed. It never does
 // anything before the plan was shown and the machine's serial number was given.
 type approval struct {
 	setup             setupFlags
@@ -47,13 +47,17 @@ its serial number asked for, one after the other; there is no --yes then.`,
 			return a.approveSetup(c, f, r, &o)
 		}),
 	}
+	o.bind(a, c)
+	return c
+}
+
+func (o *approval) bind(a *app, c *cobra.Command) {
 	o.setup.bind(a, c)
 	f := c.Flags()
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan and stop")
 	f.BoolVar(&o.yes, "yes", false, "do not ask; needs --serial")
 	f.StringVar(&o.serial, "serial", "", "the machine's serial number, with --yes")
 	f.BoolVar(&o.wait, "wait", false, "wait until the machine is approved or the setup has failed")
-	return c
 }
 
 func (o *approval) check() error {

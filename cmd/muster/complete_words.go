@@ -30,12 +30,15 @@ var completions = map[string]lister{
 	"machine MACHINE": hardwareWords,
 	"NIC":             nicWords,
 	"NODE":            nodeWords,
+	"NODE|MACHINE":    machineWords,
 	"NODE|DISK":       nodeOrDiskWords,
 	"module NAME":     moduleWords,
 	"plan NAME":       moduleWords,
 	"operator NAME":   operatorWords,
 	"provider NAME":   providerWords,
 	"unexpect NAME":   expectedWords,
+	"add PART":        partWords,
+	"add SERIAL":      partWords,
 	"PLACEMENT":       placementWords,
 	"PROVIDER":        providerWords,
 	"RESOURCE":        ownedWords,
@@ -337,11 +340,11 @@ func blueprintWords(ctx context.Context, f fleet, _ call) ([]string, error) {
 
 // collectionWords are those of the inventory of the node that was named.
 func collectionWords(ctx context.Context, f fleet, now call) ([]string, error) {
-	n, err := node(ctx, f, now.args[0])
+	id, err := nodeOrMachine(ctx, f, now.args[0])
 	if err != nil {
 		return nil, err
 	}
-	cs, err := f.NodeInventories(ctx, n.ID)
+	cs, err := f.NodeInventories(ctx, id)
 	var words []string
 	for _, c := range cs {
 		words = append(words, strconv.FormatInt(c.Number, 10)+"\tby "+string(c.Source))

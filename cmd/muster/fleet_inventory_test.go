@@ -20,7 +20,7 @@ func (m *memory) hardware() muster.Hardware {
 }
 
 func (m *memory) NodeInventory(_ context.Context, id string, number int64) (c muster.Collection, err error) {
-	if _, err := m.node(id); err != nil {
+	if _, err := m.node(id); err != nil && m.regs[id] == nil {
 		return c, err
 	}
 	h := m.hardware()

@@ -81,3 +81,10 @@ func (m *memory) NetworkUsage(context.Context) ([]muster.NetworkUsage, error) {
 func (m *memory) NoiseLimits(context.Context) ([]muster.NoiseLimit, error) {
 	return []muster.NoiseLimit{{Name: "newcomers in conflict", Used: 1000, Cap: 1000, Expires: 86400, Note: "the cap bites"}}, m.up()
 }
+
+func (m *memory) ApproveMachine(ctx context.Context, uuid, code string) (muster.Registration, error) {
+	if m.codes[code] != uuid {
+		code = ""
+	}
+	return m.ApproveCode(ctx, code)
+}

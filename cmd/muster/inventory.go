@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"strconv"
@@ -16,7 +17,7 @@ func (a *app) nodeInventory() *cobra.Command {
 	var history, diff bool
 	var numbers [2]int64
 	c := &cobra.Command{
-		Use:   "inventory NODE [FROM TO]",
+		Use:   "inventory NODE|MACHINE [FROM TO]",
 		Short: "Show what a node's machine is made of, and what changed of it",
 		Long: `Show what a node's machine is made of, as its host said last: firmware,
 processors, memory modules by slot, network cards, disks by slot. Firmware below a
@@ -26,7 +27,8 @@ Each time that something is otherwise makes a collection, with the next number.
 --history lists those that are kept. --diff says what came, went and moved between
 two of them (the last two, or those whose numbers are given), and for a disk, which
 machine it went to or came from. Before a machine was a node, its boot image looked
-(sysinfo, survey), and its host does since: between them only what both see counts.`,
+(sysinfo, survey), and its host does since: between them only what both see counts.
+A machine that is no node yet can be named, too.`,
 		Example: `  muster node inventory 8CX2P53
   muster node inventory 8CX2P53 --history
   muster node inventory 8CX2P53 --diff
@@ -50,22 +52,22 @@ machine it went to or came from. Before a machine was a node, its boot image loo
 			}
 			return nil
 		},
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n muster.Node) error {
+		RunE: on(a, nodeOrMachine, func(c *cobra.Command, f fleet, id string) error {
 			switch {
 			case history:
-				cs, err := f.NodeInventories(c.Context(), n.ID)
+				cs, err := f.NodeInventories(c.Context(), id)
 				if err != nil {
 					return err
 				}
 				return a.show(list(cs), func(w io.Writer) { a.drawCollections(w, cs) })
 			case diff:
-				d, err := f.DiffInventory(c.Context(), n.ID, numbers[0], numbers[1])
+				d, err := f.DiffInventory(c.Context(), id, numbers[0], numbers[1])
 				if err != nil {
 					return err
 				}
 				return a.show(d, func(w io.Writer) { a.drawHardwareDiff(w, d) })
 			}
-			col, err := f.NodeInventory(c.Context(), n.ID, 0)
+			col, err := f.NodeInventory(c.Context(), id, 0)
 			if err != nil {
 				return err
 			}
@@ -75,6 +77,17 @@ machine it went to or came from. Before a machine was a node, its boot image loo
 	c.Flags().BoolVar(&history, "history", false, "list the collections that are kept")
 	c.Flags().BoolVar(&diff, "diff", false, "what differs between two collections")
 	return c
+}
+
+// nodeOrMachine is a node's id, or the UUID of a machine that has none.
+func nodeOrMachine(ctx context.Context, f muster.Fleet, ref string) (string, error) {
+	n, err := node(ctx, f, ref)
+	if muster.IsCode(err, muster.CodeNotFound) {
+		if r, err := machine(ctx, f, ref); !muster.IsCode(err, muster.CodeNotFound) {
+			return r.ServerUUID, err
+		}
+	}
+	return n.ID, err
 }
 
 func (a *app) drawCollections(w io.Writer, cs []muster.Collection) {

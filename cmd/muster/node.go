@@ -24,7 +24,7 @@ Verbs that change something take --selector rack=r1,model="PowerEdge R640" in pl
 of NODE: all nodes with these labels, or this policy, state, registration, host,
 vendor, model or serial. What would be done is shown, and the number of nodes has to
 be typed; one that fails stops no other.`,
-		a.nodeLs(), a.nodeShow(), many(a.nodeLabel()), many(a.nodeReservoir()), many(a.nodeNote()), a.nodeTicket(),
+		a.nodeLs(), a.nodeShow(), a.nodeAdd(), many(a.nodeLabel()), many(a.nodeReservoir()), many(a.nodeNote()), a.nodeTicket(),
 		many(a.nodeDeclare()), many(a.nodeHandOver()), a.nodeDeclaration(), many(a.nodeReport()), a.nodeBriefing(), a.nodeOwned(), a.nodeHealth(), many(a.nodeResolve()), many(a.nodeGrant()), a.nodeGrants(), many(a.nodeRevoke()), a.nodeProfile(),
 		a.nodeInventory(), many(a.nodeReboot()),
 		many(a.nodeRaise("no-provision", "Place nothing new on a node", "Place nothing new on a node. What runs there is left alone. Resume takes it back.", "gets nothing new", "")),
