@@ -86,7 +86,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 	if err := btrfsCall(f, btrfsFSInfo, unsafe.Pointer(&info)); err != nil {
 		return nil, fmt.Errorf("asking the btrfs at %s what it is: %w", b.dir(), err)
 	}
-	p := &inventory.Pool{Kind: muster.Btrfs, GUID: uuidOf(info.fsid[:]), Busy: b.busy(uuidOf(info.fsid[:]))}
+	p := &inventory.Pool{Kind: muster.Btrfs, GUID: uuidText(info.fsid[:]), Busy: b.busy(uuidText(info.fsid[:]))}
 	flags, err := btrfsFlags(f)
 	if err != nil {
 		return nil, fmt.Errorf("asking the btrfs at %s how its data is spread: %w", b.dir(), err)
@@ -146,10 +146,6 @@ func (b *btrfs) busy(fsid string) string {
 		return text
 	}
 	return ""
-}
-
-func uuidOf(b []byte) string {
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
 // leave moves what is on a disk to the others, and takes it out. The kernel refuses

@@ -24,8 +24,8 @@ import (
 // one that it has begun to make a file system on, once more.
 type dataDisks struct {
 	m *Machine
-	// begun is the directory of the marks that say so.
-	begun string
+	// stateDir is the host's state directory, which has the marks that say so.
+	stateDir string
 	// stateOn is where a disk is mounted that is to go and has the host's state.
 	stateOn string
 }
@@ -140,18 +140,13 @@ func (k *dataDisks) put(want *resource.DataDisk, is resource.State) error {
 	case is != nil:
 		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, is[resource.FieldFilesystem], orNone(is[resource.FieldID]), orNone(is[resource.FieldIdentity]))
 	}
-	d, err := k.find(want)
-	if err != nil {
+	d, f, err := k.m.openUnused(want.Identity)
+	if errors.Is(err, errUnplugged) {
+		return fmt.Errorf("disk %s (%s) is not there", want.ID, want.Identity)
+	} else if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(d.Path, os.O_RDONLY|unix.O_EXCL|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return fmt.Errorf("disk %s (%s) cannot be had for itself: %w", d.Path, d.Describe(), err)
-	}
 	defer f.Close()
-	if err := k.m.still(d)(f); err != nil {
-		return fmt.Errorf("disk %s: %w", d.Path, err)
-	}
 	if err := k.filesystem(want, d, f); err != nil {
 		return fmt.Errorf("disk %s (%s): %w", d.Path, d.Describe(), err)
 	}
@@ -165,28 +160,49 @@ func orNone(s string) string {
 	return s
 }
 
-// find is the one disk of that identity, which nothing uses.
-func (k *dataDisks) find(want *resource.DataDisk) (muster.Disk, error) {
-	all, err := ReadDisks(k.m.Sys, k.m.Proc, k.m.Dev)
+var errUnplugged = errors.New("it is not plugged in")
+
+// findDisk is the one disk of an identity.
+func (m *Machine) findDisk(identity string) (muster.Disk, error) {
+	all, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return muster.Disk{}, err
 	}
-	switch all = identified(all, want.Identity); {
+	switch all = identified(all, identity); {
 	case len(all) == 0:
-		return muster.Disk{}, fmt.Errorf("disk %s (%s) is not there", want.ID, want.Identity)
+		return muster.Disk{}, errUnplugged
 	case len(all) > 1:
-		return muster.Disk{}, fmt.Errorf("%d disks have the identity %q, %s and %s among them: neither is touched", len(all), want.Identity, all[0].Path, all[1].Path)
-	case len(all[0].Contents) > 0:
-		return all[0], fmt.Errorf("disk %s (%s) is in use: %s", all[0].Path, all[0].Describe(), all[0].Contents[0].Name)
+		return muster.Disk{}, fmt.Errorf("%d disks have the identity %q, %s and %s among them: neither is touched", len(all), identity, all[0].Path, all[1].Path)
 	}
 	return all[0], nil
+}
+
+// openUnused opens the one disk of an identity, which nothing uses, for reading and
+// so that nobody else can take it.
+func (m *Machine) openUnused(identity string) (muster.Disk, *os.File, error) {
+	d, err := m.findDisk(identity)
+	if err != nil {
+		return d, nil, err
+	}
+	if len(d.Contents) > 0 {
+		return d, nil, fmt.Errorf("disk %s (%s) is in use: %s", d.Path, d.Describe(), d.Contents[0].Name)
+	}
+	f, err := os.OpenFile(d.Path, os.O_RDONLY|unix.O_EXCL|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return d, nil, fmt.Errorf("disk %s (%s) cannot be had for itself: %w", d.Path, d.Describe(), err)
+	}
+	if err := m.still(d)(f); err != nil {
+		f.Close()
+		return d, nil, fmt.Errorf("disk %s: %w", d.Path, err)
+	}
+	return d, f, nil
 }
 
 // filesystem sees to it that the file system of that id is on the disk, which is
 // open and nobody else's. It is closed before one is made, since the tools want the
 // disk for themselves; another open end holds its name meanwhile.
 func (k *dataDisks) filesystem(want *resource.DataDisk, d muster.Disk, f *os.File) error {
-	mark := filepath.Join(k.begun, "formatting-"+want.ID)
+	mark := filepath.Join(k.stateDir, "formatting-"+want.ID)
 	begun, err := os.ReadFile(mark)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -234,7 +250,7 @@ func (k *dataDisks) filesystem(want *resource.DataDisk, d muster.Disk, f *os.Fil
 	if err := os.Remove(mark); err != nil {
 		return err
 	}
-	return durable.SyncDir(k.begun)
+	return durable.SyncDir(k.stateDir)
 }
 
 // makers are how each kind is made with a UUID. That a disk is blank was looked at
@@ -267,7 +283,7 @@ func blankThroughout(r io.ReaderAt, size int64) bool {
 
 // mount mounts the disk where it is declared, on a directory that no link leads to.
 func (k *dataDisks) mount(want *resource.DataDisk, d muster.Disk) error {
-	if state, err := filepath.EvalSymlinks(k.begun); err != nil {
+	if state, err := filepath.EvalSymlinks(k.stateDir); err != nil {
 		return err
 	} else if state == want.Path || strings.HasPrefix(state, want.Path+"/") {
 		return fmt.Errorf("a disk mounted at %s would hide the host's own state (%s): declare another path", want.Path, state)
@@ -294,10 +310,10 @@ func (k *dataDisks) mount(want *resource.DataDisk, d muster.Disk) error {
 // holdsState tells whether the host's own state is on the file system at a path.
 func (k *dataDisks) holdsState(at string) bool {
 	var state, there unix.Stat_t
-	if strings.HasPrefix(k.begun, at+"/") { // btrfs numbers each subvolume anew
+	if strings.HasPrefix(k.stateDir, at+"/") { // btrfs numbers each subvolume anew
 		return true
 	}
-	return unix.Stat(k.begun, &state) == nil && unix.Stat(at, &there) == nil && state.Dev == there.Dev
+	return unix.Stat(k.stateDir, &state) == nil && unix.Stat(at, &there) == nil && state.Dev == there.Dev
 }
 
 // remove lets a disk go, and what was mounted of one that is gone. What is on it
@@ -311,13 +327,13 @@ func (k *dataDisks) remove(at string) error {
 	if is[resource.FieldID] == resource.Gone {
 		how = unix.MNT_DETACH
 	} else if k.holdsState(at) {
-		b, err := stateBelow(k.begun, at)
+		b, err := stateBelow(k.stateDir, at)
 		if err != nil {
 			return err
 		}
 		b.close()
 		k.stateOn = at
-		return fmt.Errorf("the host's own state (%s) is on it; muster-host run moves that to the file system below %s first, and then lets the disk go", k.begun, at)
+		return fmt.Errorf("the host's own state (%s) is on it; muster-host run moves that to the file system below %s first, and then lets the disk go", k.stateDir, at)
 	}
 	if err := unix.Unmount(at, how); errors.Is(err, unix.EBUSY) {
 		return errors.New("something still uses it; it is tried again")

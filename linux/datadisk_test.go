@@ -33,11 +33,11 @@ func newShelf(t *testing.T) *shelf {
 	dir := t.TempDir()
 	sys := fstest.MapFS{"block": &fstest.MapFile{Mode: os.ModeDir | 0o755}}
 	m := &Machine{Log: slog.New(slog.DiscardHandler), Sys: sys, Proc: os.DirFS("/proc"), Dev: "/dev"}
-	begun := filepath.Join(dir, "state")
-	if err := os.Mkdir(begun, 0o700); err != nil {
+	state := filepath.Join(dir, "state")
+	if err := os.Mkdir(state, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	return &shelf{t, &dataDisks{m: m, begun: begun}, dir, sys}
+	return &shelf{t, &dataDisks{m: m, stateDir: state}, dir, sys}
 }
 
 // disk makes one, of as much as every file system wants at least; it is not
@@ -260,7 +260,7 @@ func TestDataDiskRefuses(t *testing.T) {
 		if s.state(a) != before {
 			t.Errorf("%s: it was written to", c.name)
 		}
-		if marks, _ := os.ReadDir(s.begun); len(marks) > 0 {
+		if marks, _ := os.ReadDir(s.stateDir); len(marks) > 0 {
 			t.Errorf("%s: %v", c.name, marks)
 		}
 	}
@@ -302,7 +302,7 @@ func TestDataDiskAfterACrash(t *testing.T) {
 	a := s.disk("a")
 	s.plug(a, "a")
 	d := s.want("a", "a", "ext4")
-	mark := filepath.Join(s.begun, "formatting-"+d.ID)
+	mark := filepath.Join(s.stateDir, "formatting-"+d.ID)
 	for _, c := range []struct {
 		name, mark string
 		made       func() error

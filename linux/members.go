@@ -6,9 +6,6 @@ import (
 	"os"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"muster.internal"
 	"muster.internal/inventory"
 	"muster.internal/layout"
 	"muster.internal/resource"
@@ -125,18 +122,12 @@ func (k poolMembers) replace(keep keeper, p *inventory.Pool, want *resource.Pool
 	if p.Busy != "" {
 		return fmt.Errorf("the pool is busy (%s); it is tried again", p.Busy)
 	}
-	all, err := ReadDisks(k.m.Sys, k.m.Proc, k.m.Dev)
+	d, f, err := k.m.openUnused(want.Identity)
 	if err != nil {
 		return err
 	}
-	switch all = identified(all, want.Identity); {
-	case len(all) == 0:
-		return errors.New("it is not plugged in")
-	case len(all) > 1:
-		return fmt.Errorf("%d disks have this identity, %s and %s among them: neither is touched", len(all), all[0].Path, all[1].Path)
-	}
-	d := all[0]
-	stale, err := k.free(p, d)
+	stale, err := freeForPool(p, f, d.Size)
+	f.Close() // the pool's tools want the disk for themselves
 	if err != nil {
 		return fmt.Errorf("disk %s (%s) is not taken: %w", d.Path, d.Describe(), err)
 	}
@@ -144,21 +135,10 @@ func (k poolMembers) replace(keep keeper, p *inventory.Pool, want *resource.Pool
 	return keep.replace(m, d.Path, stale)
 }
 
-// free sees that nothing uses a disk and nothing is on it, or stale, what an earlier
-// try, cut short, has left of this very pool.
-func (k poolMembers) free(p *inventory.Pool, d muster.Disk) (stale bool, err error) {
-	if len(d.Contents) > 0 {
-		return false, fmt.Errorf("it is in use: %s", d.Contents[0].Name)
-	}
-	f, err := os.OpenFile(d.Path, os.O_RDONLY|unix.O_EXCL|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return false, fmt.Errorf("it cannot be had alone: %w", err)
-	}
-	defer f.Close()
-	if err := k.m.still(d)(f); err != nil {
-		return false, err
-	}
-	found, err := Contents(f, d.Size)
+// freeForPool sees that nothing is on a disk, or stale, what an earlier try, cut short,
+// has left of this very pool.
+func freeForPool(p *inventory.Pool, f *os.File, size int64) (stale bool, err error) {
+	found, err := Contents(f, size)
 	if err != nil {
 		return false, err
 	}
@@ -170,7 +150,7 @@ func (k poolMembers) free(p *inventory.Pool, d muster.Disk) (stale bool, err err
 			return false, fmt.Errorf("it contains %s; empty it first", layout.Contains(c))
 		}
 	}
-	if !stale && (len(found) > 0 || !blankThroughout(f, d.Size)) {
+	if !stale && (len(found) > 0 || !blankThroughout(f, size)) {
 		return false, errors.New("it is not blank; empty it first")
 	}
 	if stale && p.Damaged != "" {

@@ -42,7 +42,7 @@ func stacked(t *testing.T, filesystem string) (s *shelf, state, at, device strin
 	if err := os.Chmod(filepath.Join(state, "originals/1"), 0o640); err != nil {
 		t.Fatal(err)
 	}
-	s.begun = state
+	s.stateDir = state
 	return s, state, u.Path, upper
 }
 
@@ -184,7 +184,7 @@ func TestStateIsNotMoved(t *testing.T) {
 	if err := unix.Mount(state, other, "", unix.MS_BIND, ""); err != nil {
 		t.Fatal(err)
 	}
-	s.begun = other
+	s.stateDir = other
 	if err := s.remove(at); err == nil || !strings.Contains(err.Error(), "by another mount") {
 		t.Errorf("by a bind mount: %v", err)
 	}
@@ -205,12 +205,12 @@ func TestStateIsNotMoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Unmount(again, unix.MNT_DETACH)
-	s.begun = filepath.Join(again, "host", "state")
+	s.stateDir = filepath.Join(again, "host", "state")
 	if err := s.remove(again); err == nil || !strings.Contains(err.Error(), "it is in memory") || s.stateOn != "" {
 		t.Errorf("above a file system in memory: %v", err)
 	}
-	s.begun = filepath.Join(s.dir, "disks", "b", "host")
-	if err := os.MkdirAll(s.begun, 0o700); err != nil {
+	s.stateDir = filepath.Join(s.dir, "disks", "b", "host")
+	if err := os.MkdirAll(s.stateDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	s.expect("a disk over the state", s.put(s.want("b", "b", "ext4")), "is in use") // still mounted above

@@ -31,7 +31,7 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 	if err != nil {
 		return nil, err
 	}
-	disks := &dataDisks{m: m, begun: filepath.Dir(originals)}
+	disks := &dataDisks{m: m, stateDir: filepath.Dir(originals)}
 	return &Resources{p, newPackages(), newServices(), newContainers(), disks, poolMembers{m}}, nil
 }
 
