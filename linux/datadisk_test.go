@@ -25,10 +25,8 @@ type shelf struct {
 	sys fstest.MapFS
 }
 
+// newShelf is for a test that has ownMounts.
 func newShelf(t *testing.T) *shelf {
-	if os.Getuid() != 0 {
-		t.Skip("it takes root to mount a disk")
-	}
 	tool(t, "losetup", "mkfs.xfs", "mkfs.ext4", "mkfs.btrfs")
 	dir := t.TempDir()
 	sys := fstest.MapFS{"block": &fstest.MapFile{Mode: os.ModeDir | 0o755}}
@@ -150,6 +148,9 @@ func (s *shelf) state(device string) string {
 // A blank disk gets its file system, is mounted, let go, mounted again with what
 // was on it, and pulled and plugged in again under another name.
 func TestDataDisk(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
 	for _, filesystem := range []string{"xfs", "ext4", "btrfs"} {
 		t.Run(filesystem, func(t *testing.T) {
 			s := newShelf(t)
@@ -210,6 +211,9 @@ func TestDataDisk(t *testing.T) {
 // Whatever is not blank, or not for the host alone, is left as it is, to the last
 // byte.
 func TestDataDiskRefuses(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
 	s := newShelf(t)
 	a, b := s.disk("a"), s.disk("b")
 	run := func(name string, args ...string) {
@@ -298,6 +302,9 @@ func TestDataDiskRefuses(t *testing.T) {
 // A crash at any step of making a file system leaves what the next apply makes
 // whole; but only on the disk that it was begun on.
 func TestDataDiskAfterACrash(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
 	s := newShelf(t)
 	a := s.disk("a")
 	s.plug(a, "a")

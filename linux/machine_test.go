@@ -103,6 +103,9 @@ func inside(t *testing.T, flags uintptr, before func(), leave func()) bool {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: flags}
 	out, err := cmd.CombinedOutput()
 	leave()
+	if err == nil && strings.Contains(string(out), "--- SKIP: "+t.Name()+" ") {
+		t.Skipf("%s", out)
+	}
 	if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
 		t.Errorf("%v\n%s", err, out)
 	}
@@ -118,6 +121,12 @@ func mount(t *testing.T, kind, on string, flags uintptr) {
 
 // private makes what is mounted from here on invisible to everybody else.
 func private(t *testing.T) { mount(t, "", "/", unix.MS_REC|unix.MS_PRIVATE) }
+
+// ownMounts is inside for a test that mounts. Every namespace that another test makes
+// meanwhile would get a copy of a mount in the machine's own, and keep its disk busy.
+func ownMounts(t *testing.T) bool {
+	return inside(t, syscall.CLONE_NEWNS, func() { private(t) }, func() {})
+}
 
 func TestNetworkUp(t *testing.T) {
 	tool(t, "ip")

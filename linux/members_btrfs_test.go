@@ -32,8 +32,8 @@ func TestBtrfsGroup(t *testing.T) {
 // TestMembersOfBtrfs: members of a real btrfs leave and are replaced, while all that
 // was written stays readable.
 func TestMembersOfBtrfs(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("it takes root to mount a btrfs")
+	if !ownMounts(t) {
+		return
 	}
 	tool(t, "mkfs.btrfs", "btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {

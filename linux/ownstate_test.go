@@ -91,6 +91,9 @@ func underneath(t *testing.T, at string) string {
 // The state is where its path leads once the disk is gone, and is on the disk no
 // more.
 func TestStateIsMovedOff(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
 	for _, filesystem := range []string{"ext4", "btrfs"} {
 		t.Run(filesystem, func(t *testing.T) {
 			s, state, at, device := stacked(t, filesystem)
@@ -133,6 +136,9 @@ func TestStateIsMovedOff(t *testing.T) {
 
 // What cannot be moved stays as it is.
 func TestStateIsNotMoved(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
 	s, state, at, device := stacked(t, "ext4")
 	before := allOf(t, state)
 	beneath := underneath(t, at)

@@ -305,8 +305,8 @@ func TestUnknownAccount(t *testing.T) {
 // Disks that are full or read-only and files that must not change are said, and
 // nothing is left half-done.
 func TestHardPlaces(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("root only: mounts and immutable files")
+	if !ownMounts(t) {
+		return
 	}
 	p, dir := hand(t)
 	small := filepath.Join(dir, "small")

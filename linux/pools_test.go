@@ -168,8 +168,8 @@ func TestSetupOnZFS(t *testing.T) {
 }
 
 func TestSetupOnBtrfs(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("it takes root to mount a btrfs")
+	if !ownMounts(t) {
+		return
 	}
 	tool(t, "mkfs.btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
