@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"slices"
 
 	"muster.internal"
 	"muster.internal/blueprint"
@@ -32,8 +33,12 @@ func Observe(r *blueprint.Renderer, nodeID string, h Heard) *Seen {
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
 	}
+	var mounted []string // disks by their ids: a ref has the path
 	for i := range h.Owned {
-		o.owned[h.Owned[i].Ref] = &h.Owned[i]
+		own := &h.Owned[i]
+		if o.owned[own.Ref] = own; own.Ref.Kind() == resource.KindDisk {
+			mounted = append(mounted, own.Applied[resource.FieldID])
+		}
 	}
 	if h.Report != nil {
 		for i := range h.Report.Lines {
@@ -43,7 +48,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Heard) *Seen {
 		s.Reconciled = o.reconciled(h.Report)
 	}
 	for _, id := range h.Disks {
-		s.Disks = append(s.Disks, SeenDisk{ID: id, InUse: o.there(resource.NewRef("disk", id))})
+		s.Disks = append(s.Disks, SeenDisk{ID: id, InUse: slices.Contains(mounted, id)})
 	}
 	for id, refs := range h.Pooled {
 		if s.Pooled == nil {

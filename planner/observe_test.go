@@ -147,7 +147,15 @@ func TestObserve(t *testing.T) {
 
 // TestObserveDisks: a disk is in use while its host owns it.
 func TestObserveDisks(t *testing.T) {
-	s := planner.Observe(observed(t), "n", planner.Heard{Disks: []string{"d1", "d2"}, Owned: []resource.Owned{{Ref: "disk:d2"}, {Ref: "disk:d3"}}})
+	mounted := func(id, path string) resource.Owned {
+		r := resource.Resource{Disk: &resource.DataDisk{ID: id, Path: path}}
+		is, err := r.Want(nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return resource.Owned{Ref: r.Ref(), Applied: is}
+	}
+	s := planner.Observe(observed(t), "n", planner.Heard{Disks: []string{"d1", "d2"}, Owned: []resource.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
 	want := []planner.SeenDisk{{ID: "d1"}, {ID: "d2", InUse: true}}
 	if !slices.Equal(s.Disks, want) {
 		t.Errorf("got %v, want %v", s.Disks, want)

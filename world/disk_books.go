@@ -118,7 +118,7 @@ func (b *diskBooks) decommissioned(w *World, d muster.NodeDisk) {
 		return
 	}
 	for ref, t := range m.node.Ground.There {
-		if ref == resource.NewRef(resource.KindDisk, d.ID) {
+		if ref.Kind() == resource.KindDisk && t.State[resource.FieldID] == d.ID {
 			w.fail("disk %s is decommissioned, and %s has it mounted", d.ID, m.name)
 		}
 		if _, name, runs := placed(t); runs && b.on[t.From.Container.Environment["PLACEMENT"]] == d.ID {
