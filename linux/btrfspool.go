@@ -92,6 +92,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		return nil, fmt.Errorf("asking the btrfs at %s how its data is spread: %w", b.dir(), err)
 	}
 	g := btrfsGroup(flags)
+	var ids []uint64
 	for id := uint64(0); id <= info.most; id++ { // 0 is a newcomer
 		var dev struct {
 			id   uint64
@@ -106,10 +107,10 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		}
 		m := inventory.PoolMember{Name: unix.ByteSliceToString(dev.path[:]), State: inventory.MemberOnline}
 		if !strings.HasPrefix(m.Name, "/") {
-			m.Name, m.State = fmt.Sprint(id), inventory.MemberAbsent
+			m.State = inventory.MemberAbsent
 		}
 		m.Newcomer = id == 0
-		g.Members = append(g.Members, m)
+		g.Members, ids = append(g.Members, m), append(ids, id)
 	}
 	p.Groups = []inventory.PoolGroup{g}
 	disks, err := b.m.poolDisks(layout.ContentBtrfs, p.GUID)
@@ -117,6 +118,12 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		return nil, err
 	}
 	disks.identify(p)
+	for i, id := range ids {
+		// The kernel keeps the path of a disk that was pulled: it leads nowhere, or to another.
+		if m := &p.Groups[0].Members[i]; m.State == inventory.MemberAbsent {
+			m.Name = fmt.Sprint(id)
+		}
+	}
 	return p, nil
 }
 

@@ -77,7 +77,7 @@ func (k poolMembers) putIn(want *resource.PoolMember) error {
 	if err != nil {
 		return err
 	}
-	switch g, m := p.Find(want.Identity); {
+	switch _, m := p.Find(want.Identity); {
 	case m == nil:
 		if err := k.replace(keep, p, want); err != nil {
 			return err
@@ -88,27 +88,26 @@ func (k poolMembers) putIn(want *resource.PoolMember) error {
 		}
 	case m.State != inventory.MemberOnline:
 		return fmt.Errorf("it is in the pool, which does not rely on it (%s): have yet another disk take the place, or look at this one", m.State)
-	case g.Uneven && !m.Newcomer:
-		if err := keep.level(); err != nil {
-			return err
-		}
 	}
-	return k.settle(keep, want.Identity)
+	return awaitWhole(k.open, want.Identity, patience)
 }
 
-// settle waits a little until a disk is a whole member, and says when that takes
+// awaitWhole waits a little until a disk is a whole member, and says when that takes
 // longer.
-func (k poolMembers) settle(keep keeper, identity string) error {
-	for end := time.Now().Add(patience); ; time.Sleep(200 * time.Millisecond) {
-		_, p, err := k.open()
+func awaitWhole(open func() (keeper, *inventory.Pool, error), identity string, within time.Duration) error {
+	levelled := false
+	for end := time.Now().Add(within); ; time.Sleep(200 * time.Millisecond) {
+		keep, p, err := open()
 		if err != nil || p.Holds(identity) {
 			return err
 		}
-		if g, m := p.Find(identity); m != nil && m.State == inventory.MemberOnline && !m.Newcomer && g.Uneven && p.Busy == "" {
+		switch g, m := p.Find(identity); {
+		case m != nil && m.State == inventory.MemberOnline && !m.Newcomer && g.Uneven && p.Busy == "" && !levelled:
 			if err := keep.level(); err != nil {
 				return err
 			}
-		} else if m == nil || time.Now().After(end) {
+			levelled = true // what that leaves is for the next apply
+		case m == nil || !time.Now().Before(end):
 			return errGoesOn
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"testing/fstest"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"muster.internal"
 )
 
@@ -135,6 +137,16 @@ func TestMembersOfBtrfs(t *testing.T) {
 		if _, p, _ := y.openPool(); p == nil || len(p.Groups) != 1 || p.Groups[0].Bears != 1 || p.Groups[0].Uneven {
 			t.Errorf("the pool is no mirror again: %+v", p)
 		}
+	})
+	t.Run("replaced, pulled while in use", func(t *testing.T) {
+		y, names := lay(t, "mirror", 2, "")
+		y.pulled(names[0])
+		if err := unix.Mount("/dev/null", "/dev/"+names[0], "", unix.MS_BIND, ""); err != nil { // its path leads to it no more
+			t.Fatal(err)
+		}
+		defer unix.Unmount("/dev/"+names[0], unix.MNT_DETACH)
+		y.put(2, 0, "")
+		y.health("whole")
 	})
 	t.Run("mirror of two, one pulled", func(t *testing.T) {
 		y, names := lay(t, "mirror", 2)

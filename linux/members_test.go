@@ -65,6 +65,28 @@ func TestADiskIsFreeForThePool(t *testing.T) {
 	}
 }
 
+// A vainKeeper levels a pool to no effect.
+type vainKeeper struct {
+	keeper
+	levelled int
+}
+
+func (k *vainKeeper) level() error {
+	if k.levelled++; k.levelled > 1 {
+		return errors.New("levelled again")
+	}
+	return nil
+}
+
+func TestAPoolThatStaysUnevenEndsTheWait(t *testing.T) {
+	keep := new(vainKeeper)
+	p := &inventory.Pool{Groups: []inventory.PoolGroup{{Uneven: true, Members: []inventory.PoolMember{{Identity: "a", State: inventory.MemberOnline}}}}}
+	err := awaitWhole(func() (keeper, *inventory.Pool, error) { return keep, p, nil }, "a", 0)
+	if !errors.Is(err, errGoesOn) || keep.levelled != 1 {
+		t.Errorf("%v, after levelling %d times", err, keep.levelled)
+	}
+}
+
 // A yard is a machine with a pool that was set up, and a file on it.
 type yard struct {
 	*testing.T
