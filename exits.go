@@ -72,6 +72,9 @@ type NodeDisk struct {
 	MissingSince *time.Time `json:"missing_since,omitempty"`
 	// ReplacedBy is the disk, by its id, that takes its place in the pool, or took it.
 	ReplacedBy string `json:"replaced_by,omitempty"`
+	// InsteadOf is the disk, by its id, whose place in the pool it was asked to take,
+	// until its host has said that it has. Of one that leaves, that was taken back.
+	InsteadOf string `json:"instead_of,omitempty"`
 }
 
 // A ReplaceDisk names the disk of the same node that takes another's place in its

@@ -265,6 +265,18 @@ func (l *NodeLink) Unhandy() string {
 	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to put another disk into it; update it, by declaring its package, for one", l.Version, l.Capability)
 }
 
+// takeBackCapability is that of the first hosts that leave a disk in the pool which
+// was withdrawn too late.
+const takeBackCapability = 6
+
+// CannotTakeBack is why this host cannot end the replacing of a disk safely; empty: it can.
+func (l *NodeLink) CannotTakeBack() string {
+	if l == nil || l.Capability >= takeBackCapability {
+		return l.BlindToPools()
+	}
+	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to look first; update it, by declaring its package, for one", l.Version, l.Capability)
+}
+
 // Unable is why this host checks no placements; empty: it does.
 func (l *NodeLink) Unable() string {
 	switch {

@@ -12,4 +12,5 @@ var Build = "unknown"
 //	3  disks; checks of placements, and their health over the link
 //	4  how the machine's pool is, and disks that leave it
 //	5  disks that take the place of others in it
-const Capability = 5
+//	6  a disk that is withdrawn stays if it has taken the other's place
+const Capability = 6

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"slices"
 	"time"
 
 	"muster.internal"
@@ -101,7 +102,8 @@ func inPool(from *store.FleetNode, d muster.NodeDisk) (refs []resource.Ref) {
 		return nil
 	}
 	p, identity := from.System.Pool, d.Disk.Identity()
-	stays := p == nil || p.Uses(identity)
+	former := resource.NewRef(resource.KindFormerMember, identity)
+	stays := p == nil || p.Uses(identity) || !reportedDone(from, former)
 	if by := substitute(from, d); by != "" {
 		stays = stays || !p.Holds(by)
 		refs = append(refs, resource.NewRef(resource.KindPoolMember, by))
@@ -109,7 +111,17 @@ func inPool(from *store.FleetNode, d muster.NodeDisk) (refs []resource.Ref) {
 	if !stays {
 		return nil
 	}
-	return append(refs, resource.NewRef(resource.KindFormerMember, identity))
+	return append(refs, former)
+}
+
+// reportedDone tells whether a host has applied what it was told last, and a resource
+// did not fail. What it said of its pool does not do alone: that comes after the
+// report, and may be from before a disk was put in.
+func reportedDone(from *store.FleetNode, ref resource.Ref) bool {
+	r := from.Report
+	return r != nil && r.Generation >= from.Declared && r.Trigger != resource.TriggerRevert && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
+		return (l.Ref == ref || l.Ref == resource.DeclarationRef) && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
+	})
 }
 
 // substitute is the disk that takes the place of another, by its identity.

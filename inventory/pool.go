@@ -107,23 +107,48 @@ func (p *Pool) Holds(identity string) bool {
 	return m != nil && m.State == MemberOnline && !m.Newcomer && !g.Uneven
 }
 
+// TookPlace tells whether a disk that was to take the place of an old one has: the pool
+// counts on it, and there is no way back to the other.
+func (p *Pool) TookPlace(identity, old string) bool {
+	_, m := p.Find(identity)
+	return m != nil && !m.Newcomer && !p.Uses(old)
+}
+
 // Place is the group and the member whose place another disk is to take: the disk
-// itself, or one that is missing, since nobody can tell which of those it was.
+// itself, or one that is missing. Nobody can tell which of those it was, which makes no
+// difference within one group; among several there is no place.
 func (p *Pool) Place(identity string) (*PoolGroup, *PoolMember) {
 	if g, m := p.Find(identity); m != nil {
 		return g, m
 	}
-	for i := range p.Groups {
-		g := &p.Groups[i]
-		for k := range g.Members {
-			m := &g.Members[k]
-			missing := m.State == MemberAbsent || m.State == MemberOffline // one that is used may have no identity, too
-			if missing && m.Identity == "" && !m.Newcomer {
-				return g, m
-			}
-		}
+	if short := p.short(); len(short) == 1 {
+		return short[0], short[0].missing()
 	}
 	return nil, nil
+}
+
+// short are the groups that miss a disk which another could stand for.
+func (p *Pool) short() (all []*PoolGroup) {
+	for i := range p.Groups {
+		if g := &p.Groups[i]; g.missing() != nil && !g.keepsNothing() {
+			all = append(all, g)
+		}
+	}
+	return all
+}
+
+func (g *PoolGroup) keepsNothing() bool { return g.Type == "cache" || g.Type == "spare" }
+
+// missing is the first of its members that no disk here is, or nil.
+func (g *PoolGroup) missing() *PoolMember {
+	for k := range g.Members {
+		m := &g.Members[k]
+		unused := m.State == MemberAbsent || m.State == MemberOffline // one that is used may have no identity, too
+		if unused && m.Identity == "" && !m.Newcomer {
+			return m
+		}
+	}
+	return nil
 }
 
 // Replaceable says why no other disk can take the place of this one; empty: one can.
@@ -132,9 +157,11 @@ func (p *Pool) Replaceable(identity string) string {
 		return why
 	}
 	switch g, m := p.Place(identity); {
+	case m == nil && len(p.short()) > 1:
+		return fmt.Sprintf("%d groups of its pool miss a disk, and nobody can tell which it was of: plug it in again, or make the others whole at the machine (zpool status, zpool replace)", len(p.short()))
 	case m == nil:
 		return "its pool does not use it, and misses no disk"
-	case g.Type == "cache" || g.Type == "spare":
+	case g.keepsNothing():
 		return "its pool keeps nothing on a " + g.Type + " disk: take it out (muster disk graceful-remove)"
 	}
 	return ""

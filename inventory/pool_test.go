@@ -157,6 +157,9 @@ func TestPoolReplaceable(t *testing.T) {
 		{poolOf("mirror/1/0 b+ ?-"), "?", ""},
 		{poolOf("mirror/1/0 b+ c+", "raidz1/1/0 d+ ?0 e+"), "?", ""},
 		{poolOf("mirror/1/0 a0 b+", "mirror/1/0 c+ ?-"), "a", ""},
+		{poolOf("mirror/1/0 b+ ?-", "mirror/1/0 c+ ?-"), "", "2 groups of its pool miss a disk"},
+		{poolOf("mirror/1/0 b+ ?-", "log/0/0 ?-"), "", "2 groups of its pool miss a disk"},
+		{poolOf("cache/0/0 ?-", "raidz2/2/0 b+ c+ ?- ?-"), "?", ""},
 		{poolOf("raidz1/1/0 ?+ d+"), "", "misses no disk"},
 		{poolOf("mirror/1/0 b+ c+"), "", "does not use it, and misses no disk"},
 		{poolOf("mirror/1/0 b+ c+ ?-*"), "", "misses no disk"},
@@ -203,5 +206,13 @@ func TestPoolHealth(t *testing.T) {
 	}
 	if p := poolOf("mirror/1/0 a0 b-"); p.Uses("a") || p.Uses("b") || p.Uses("") || p.Uses("c") {
 		t.Error("it uses what it does not")
+	}
+}
+
+func TestPoolTookPlace(t *testing.T) {
+	for members, want := range map[string]bool{"x+ b+": true, "x+ b!": true, "x+ a+": false, "x+ a+ b+*": false, "x+ ?- b+*": false, "x+ a+ b+": false} {
+		if poolOf("mirror/1/0 "+members).TookPlace("b", "a") != want {
+			t.Errorf("%s: %v", members, !want)
+		}
 	}
 }

@@ -34,7 +34,8 @@ func (k poolMembers) read(identity string) (resource.State, error) {
 }
 
 // takeOut takes a disk out, if the pool as it is now can do without.
-func (k poolMembers) takeOut(identity string) error {
+func (k poolMembers) takeOut(want *resource.FormerMember) error {
+	identity := want.Identity
 	keep, p, err := k.open()
 	if err != nil {
 		return err
@@ -42,6 +43,9 @@ func (k poolMembers) takeOut(identity string) error {
 	g, m := p.Find(identity)
 	if m == nil || !p.Uses(identity) {
 		return nil
+	}
+	if old := want.UnlessInsteadOf; old != "" && p.TookPlace(identity, old) {
+		return fmt.Errorf("it stays in the pool: it has taken the place of %s already, which cannot be taken back", old)
 	}
 	if why := p.Without(identity, nil); why != "" {
 		return fmt.Errorf("it stays in the pool: %s", why)

@@ -200,10 +200,10 @@ func (y *yard) out(i int, want bool) {
 // take takes a disk out, which must fail with a reason, or work when there is none.
 func (y *yard) take(i int, reason string) {
 	y.Helper()
-	err := y.members.takeOut(identity(i))
+	err := y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
 	for n := 0; err != nil && strings.Contains(err.Error(), "looked at again") && n < 60; n++ {
 		time.Sleep(time.Second)
-		err = y.members.takeOut(identity(i))
+		err = y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
 	}
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
 		y.Errorf("taking disk %d out: %v, not %q", i, err, reason)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal"
+	"muster.internal/resource"
 )
 
 const mirrorStatus = `  pool: zones
@@ -135,6 +136,10 @@ func TestMembersOfZFS(t *testing.T) {
 		t.Run("mirror of two", func(t *testing.T) {
 			y := lay(t, "mirror", "sda", "sdb")
 			y.health("whole")
+			late := &resource.FormerMember{Identity: identity(0), UnlessInsteadOf: identity(7)}
+			if err := y.members.takeOut(late); err == nil || !strings.Contains(err.Error(), "has taken the place") {
+				t.Errorf("withdrawn when the other has left the pool: %v", err)
+			}
 			y.out(0, false)
 			y.take(0, "")
 			y.out(0, true)
@@ -160,7 +165,7 @@ func TestMembersOfZFS(t *testing.T) {
 			if _, err := y.members.read(identity(0)); err == nil || !strings.Contains(err.Error(), "no open pool with its stamp") {
 				t.Errorf("a stranger's pool: %v", err)
 			}
-			if err := y.members.takeOut(identity(0)); err == nil {
+			if err := y.members.takeOut(&resource.FormerMember{Identity: identity(0)}); err == nil {
 				t.Error("a stranger took it out")
 			}
 			l.UUID = me

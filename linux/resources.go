@@ -91,7 +91,7 @@ func (m *Resources) put(r *resource.Resource, text string, is resource.State) er
 	case r.PoolMember != nil:
 		return m.members.putIn(r.PoolMember)
 	case r.FormerMember != nil:
-		return m.members.takeOut(r.FormerMember.Identity)
+		return m.members.takeOut(r.FormerMember)
 	}
 	return fmt.Errorf("%s cannot be made", r.Ref())
 }

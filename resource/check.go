@@ -198,6 +198,9 @@ func (r *Resource) check(values map[string]string, found finding) {
 		}
 	case r.FormerMember != nil:
 		checkIdentity(r.FormerMember.Identity, "identity", in)
+		if other := r.FormerMember.UnlessInsteadOf; other != "" {
+			checkIdentity(other, "unless_instead_of", in)
+		}
 		if r.Adopt {
 			found("adopt", "a member of the pool is the host's already")
 		}

@@ -224,6 +224,8 @@ type PoolMember struct {
 // place back, where the pool kept that.
 type FormerMember struct {
 	Identity string `json:"identity"` // as of a DataDisk
+	// UnlessInsteadOf is the disk whose place it was to take: if it has, it stays.
+	UnlessInsteadOf string `json:"unless_instead_of,omitempty"`
 }
 
 // Kind is which of them it is; empty when it is none, another word when this
@@ -325,11 +327,19 @@ func (d *Declaration) LocalOnly() []Ref {
 	return all
 }
 
+// since is the capability of the first hosts that know all of it.
+func (r *Resource) since() int {
+	if r.FormerMember != nil && r.FormerMember.UnlessInsteadOf != "" {
+		return 6
+	}
+	return since[r.Kind()]
+}
+
 // Beyond is what a host of that capability does not know.
 func (d *Declaration) Beyond(capability int) []Ref {
 	var all []Ref
 	for i := range d.Resources {
-		if r := &d.Resources[i]; since[r.Kind()] > capability {
+		if r := &d.Resources[i]; r.since() > capability {
 			all = append(all, r.Ref())
 		}
 	}

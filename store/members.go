@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,17 +15,18 @@ import (
 
 var (
 	setReplaced = define("disks/replaced", `UPDATE disks SET replaced_by = $2, seq = $3 WHERE disk_id = $1`)
-	setMember   = define("disks/member", `UPDATE disks SET member = true, seq = $2 WHERE disk_id = $1`)
+	setMember   = define("disks/member", `UPDATE disks SET member = true, instead_of = $2, seq = $3 WHERE disk_id = $1`)
 	servesOn    = define("placements/on-disk", `
 SELECT name, module, placement_id FROM placements
 WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving') AND (disk_id = $2 OR transient_id = $2) ORDER BY placement_id`)
 )
 
-// How the audit calls that another disk takes a disk's place, and that it shall not
-// after all.
+// How the audit calls that another disk takes a disk's place, that it shall not
+// after all, and that it has.
 const (
 	ActionReplaceDisk = "replace_disk"
 	ActionReplaceOver = "replace_disk_taken_back"
+	ActionReplaced    = "disk_replaced"
 )
 
 // ReplaceDisk has another disk of the same node take the place of one in its pool.
@@ -35,34 +37,42 @@ func (s *Store) ReplaceDisk(ctx context.Context, now time.Time, by muster.Caller
 		if err != nil {
 			return err
 		}
-		if d = old; d.ReplacedBy != "" {
+		d = old
+		other, unknown := t.namedDisk(m, r.By)
+		if d.ReplacedBy != "" {
 			was, err := diskOf(t, d.ReplacedBy)
-			if err != nil || slices.ContainsFunc([]string{was.ID, was.Disk.Serial, was.Disk.WWN, was.Disk.Identity()}, func(name string) bool { return name != "" && strings.EqualFold(name, r.By) }) {
+			if err != nil || goesBy(was, r.By) || unknown == nil && other.Identity() == was.Disk.Identity() {
 				return err
 			}
 		}
-		pool, err := t.replaceable(m, d)
-		if err != nil {
+		if err := cmp.Or(t.replaceable(m, d), unknown); err != nil {
 			return err
 		}
-		other, err := t.substitute(m, d, r.By)
-		if err != nil {
+		if err := t.fits(m, d, other); err != nil {
 			return err
 		}
-		return t.replace(m, at, &d, pool, other)
+		return t.replace(m, at, &d, other)
 	})
 	return d, err
 }
 
-// replaceable is the pool of a disk whose place another can take.
-func (t *tx) replaceable(m *machine, d muster.NodeDisk) (*inventory.Pool, error) {
-	refused := func(why string) (*inventory.Pool, error) {
+// goesBy tells whether a name is that of an adopted disk, plugged in or not.
+func goesBy(d muster.NodeDisk, name string) bool {
+	return name != "" && slices.ContainsFunc([]string{d.ID, d.Disk.Serial, d.Disk.WWN, d.Disk.Identity()}, func(own string) bool { return strings.EqualFold(own, name) })
+}
+
+// replaceable refuses a disk whose place no other can take.
+func (t *tx) replaceable(m *machine, d muster.NodeDisk) error {
+	refused := func(why string) error {
 		p := muster.Problemf(muster.CodeConflict, "disk %s cannot be replaced: %s", d.Title(), why)
 		p.State = string(d.State)
-		return nil, p
+		return p
 	}
 	if !d.Member {
 		return refused("it is not of its node's pool; what is placed on it goes elsewhere by muster disk graceful-remove")
+	}
+	if why := takesPlace(t, d); why != "" {
+		return refused(why)
 	}
 	leaves := m.node.Policy.Words()
 	if m.node.State == muster.NodeDecommissioned {
@@ -73,14 +83,14 @@ func (t *tx) replaceable(m *machine, d muster.NodeDisk) (*inventory.Pool, error)
 	}
 	link, err := findLink(t, d.NodeID)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if why := link.Unhandy(); why != "" {
 		return refused("of its pool: " + why)
 	}
 	pool, unknown, err := findPool(t, d.NodeID)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if unknown != "" {
 		return refused("of its pool: " + unknown)
@@ -88,11 +98,12 @@ func (t *tx) replaceable(m *machine, d muster.NodeDisk) (*inventory.Pool, error)
 	if why := pool.Replaceable(d.Disk.Identity()); why != "" {
 		return refused(why)
 	}
-	return pool, nil
+	return nil
 }
 
-// substitute is the disk of a node that an operator names to take another's place.
-func (t *tx) substitute(m *machine, old muster.NodeDisk, name string) (d muster.HardwareDisk, err error) {
+// namedDisk is the disk that an operator names, of those that are plugged into a node.
+// Of an id the beginning will do, as it is printed.
+func (t *tx) namedDisk(m *machine, name string) (d muster.HardwareDisk, err error) {
 	last, err := findNewest(t, m.uuid)
 	if err != nil {
 		return d, err
@@ -104,16 +115,25 @@ func (t *tx) substitute(m *machine, old muster.NodeDisk, name string) (d muster.
 	if err != nil {
 		return d, err
 	}
+	var found []string
 	for _, k := range m.disks {
-		if k.id == name && name != "" {
-			name = k.identity
+		if k.id != "" && len(name) >= len(muster.ShortID(k.id)) && strings.HasPrefix(k.id, strings.ToLower(name)) {
+			found = append(found, k.identity)
 		}
 	}
-	if d, err = pluggedAs(m.node, h, name); err != nil {
-		return d, err
+	switch len(found) {
+	case 0:
+		return pluggedAs(m.node, h, name)
+	case 1:
+		return pluggedAs(m.node, h, found[0])
 	}
-	refused := func(why string) (muster.HardwareDisk, error) {
-		return d, muster.Problemf(muster.CodeConflict, "disk %s of node %s cannot take the place of disk %s: %s", d.Describe(), m.node.Title(), old.Title(), why)
+	return d, muster.Problemf(muster.CodeConflict, "the ids of %d disks of node %s begin with %s: give more of it, or the serial number", len(found), m.node.Title(), name)
+}
+
+// fits refuses a disk that cannot take the place of an old one.
+func (t *tx) fits(m *machine, old muster.NodeDisk, d muster.HardwareDisk) error {
+	refused := func(why string) error {
+		return muster.Problemf(muster.CodeConflict, "disk %s of node %s cannot take the place of disk %s: %s", d.Describe(), m.node.Title(), old.Title(), why)
 	}
 	if d.Identity() == old.Disk.Identity() {
 		return refused("it is that disk")
@@ -124,7 +144,7 @@ func (t *tx) substitute(m *machine, old muster.NodeDisk, name string) (d muster.
 		}
 		why, err := t.serving(k.id)
 		if err != nil {
-			return d, err
+			return err
 		}
 		if why != "" {
 			return refused(why)
@@ -136,7 +156,7 @@ func (t *tx) substitute(m *machine, old muster.NodeDisk, name string) (d muster.
 	case d.Size < old.Disk.Size:
 		return refused(fmt.Sprintf("it is too small, with %d bytes: the other has %d", d.Size, old.Disk.Size))
 	}
-	return d, nil
+	return nil
 }
 
 // serving says what an adopted disk is for already; empty: nothing.
@@ -145,12 +165,10 @@ func (t *tx) serving(diskID string) (why string, err error) {
 	switch {
 	case err != nil:
 		return "", err
-	case d.Member:
-		of, err := takesPlace(t, d)
-		if err == nil && of != "" {
-			return "it is of the pool already, or on its way there, in the place of disk " + of, nil
-		}
-		return "it is of the pool already, or on its way there", err
+	case d.Member && d.InsteadOf != "" && !withdrawn(d):
+		return "it is of the pool already, or on its way there, in the place of disk " + d.InsteadOf, nil
+	case d.Member && !withdrawn(d):
+		return "it is of the pool already, or on its way there", nil
 	case d.Policy != muster.DiskPolicyInService:
 		return "it is on its way out; once it is decommissioned it can", nil
 	}
@@ -171,8 +189,8 @@ func (t *tx) serving(diskID string) (why string, err error) {
 }
 
 // replace has a disk that may take the place of another.
-func (t *tx) replace(m *machine, at int, d *muster.NodeDisk, pool *inventory.Pool, other muster.HardwareDisk) error {
-	if err := t.withdraw(m, *d, pool); err != nil {
+func (t *tx) replace(m *machine, at int, d *muster.NodeDisk, other muster.HardwareDisk) error {
+	if err := t.takeBack(m, *d); err != nil {
 		return err
 	}
 	id := ""
@@ -189,14 +207,14 @@ func (t *tx) replace(m *machine, at int, d *muster.NodeDisk, pool *inventory.Poo
 	if err != nil {
 		return err
 	}
-	if _, err := t.exec(setMember, id, seq); err != nil {
+	if _, err := t.exec(setMember, id, d.ID, seq); err != nil {
 		return err
 	}
 	if _, err := t.exec(setReplaced, d.ID, id, seq); err != nil {
 		return err
 	}
 	if d.ReplacedBy = id; d.State == muster.DiskInService && d.Policy == muster.DiskPolicyInService {
-		if err := t.leavePool(m, at); err != nil {
+		if err := t.raiseMember(m, at, lifecycle.RemoveDisk); err != nil {
 			return err
 		}
 		d.Policy = m.disks[at].policy
@@ -204,51 +222,17 @@ func (t *tx) replace(m *machine, at int, d *muster.NodeDisk, pool *inventory.Poo
 	return t.tellPool(m)
 }
 
-// leavePool lets a disk leave whose pool keeps all its data.
-func (t *tx) leavePool(m *machine, at int) error {
+// raiseMember lets a disk leave whose pool keeps all its data, or keeps it.
+func (t *tx) raiseMember(m *machine, at int, e muster.Event) error {
 	old := m.look()
-	next, err := lifecycle.Apply(old, lifecycle.RemoveDisk, at, lifecycle.Facts{PoolSpares: true})
+	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: true})
 	if err != nil || next.Equal(old) {
 		return refusal(err, "disk "+m.disks[at].id)
 	}
 	k := m.disks[at]
-	seq, err := t.record(string(lifecycle.RemoveDisk), "disk/"+k.id, detail{"node_id": m.node.ID, "server_uuid": m.uuid, "from": k.policy, "to": next.Disks[at].Policy})
+	seq, err := t.record(string(e), "disk/"+k.id, detail{"node_id": m.node.ID, "server_uuid": m.uuid, "from": k.policy, "to": next.Disks[at].Policy})
 	if err != nil {
 		return err
 	}
 	return t.putDisks(m, next, seq)
-}
-
-// withdraw lets the disk that was to take another's place leave again, unless it has
-// taken it.
-func (t *tx) withdraw(m *machine, d muster.NodeDisk, pool *inventory.Pool) error {
-	at := slices.IndexFunc(m.disks, func(k *disk) bool { return k.id == d.ReplacedBy && k.state == muster.DiskInService })
-	if d.ReplacedBy == "" || at < 0 {
-		return nil
-	}
-	if k := m.disks[at]; pool != nil && pool.Holds(k.identity) {
-		title := diskTitleOf(t, k.id)
-		return muster.Problemf(muster.CodeConflict, "disk %s has taken the place of disk %s in its pool already: that cannot be taken back; replace %s, if another is to be there", title, d.Title(), title)
-	}
-	seq, err := t.record(ActionReplaceOver, "disk/"+d.ID, detail{"node_id": d.NodeID, "server_uuid": m.uuid, "by": d.ReplacedBy})
-	if err != nil {
-		return err
-	}
-	if _, err := t.exec(setReplaced, d.ID, "", seq); err != nil {
-		return err
-	}
-	return t.leavePool(m, at)
-}
-
-// takesPlace is the disk whose place another is taking at the moment, by its id; empty:
-// it takes nobody's.
-func takesPlace(from source, d muster.NodeDisk) (of string, err error) {
-	err = from.each(disksShown, []any{d.NodeID}, func(scan func(...any) error) error {
-		other, err := scanNodeDisk(scan)
-		if other.ReplacedBy == d.ID && other.State == muster.DiskInService {
-			of = other.ID
-		}
-		return err
-	})
-	return of, err
 }

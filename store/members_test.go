@@ -6,10 +6,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal"
 	"muster.internal/inventory"
 	"muster.internal/lifecycle"
+	"muster.internal/resource"
 )
 
 // TestReplaceDisk: another disk takes a disk's place in its node's pool, if the pool,
@@ -82,15 +84,19 @@ func TestReplaceDisk(t *testing.T) {
 			t.Errorf("%+v", d)
 		}
 		head := must[int64](t)(s.Head(ctx))
-		if again := replace(disks[0].ID, "a1"); again.ReplacedBy != old.ReplacedBy || must[int64](t)(s.Head(ctx)) != head {
-			t.Errorf("said again it is %+v", again)
+		for _, name := range []string{"a1", a.Path, old.ReplacedBy, old.ReplacedBy[:28]} {
+			if again := replace(disks[0].ID, name); again.ReplacedBy != old.ReplacedBy || must[int64](t)(s.Head(ctx)) != head {
+				t.Errorf("said again, by %s, it is %+v", name, again)
+			}
 		}
+		refused(disks[0].ID, muster.ShortID(old.ReplacedBy), "give more of it") // two were adopted in one instant
+		refused(old.ReplacedBy, "B1", "it takes the place of disk")
 		_, err := s.RaiseDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
 		wantCode(t, err, muster.CodeConflict)
 
 		// Yet another, an adopted one: the first leaves before.
 		then := replace(disks[0].ID, data.ID)
-		told("former_member:" + x("A1") + ", pool_member:" + x("C1") + ", former_member:$0, after pool_member:" + x("C1"))
+		told("former_member:" + x("A1") + ", pool_member:" + x("C1") + ", after former_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("C1"))
 		if d := must[muster.NodeDisk](t)(diskIn(ctx, s, old.ReplacedBy)); d.Policy != muster.DiskPolicyGracefulRemove || then.ReplacedBy != data.ID {
 			t.Errorf("%+v %+v", d, then)
 		}
@@ -111,6 +117,95 @@ func TestReplaceDisk(t *testing.T) {
 		}
 		meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
 		must[muster.NodeDisk](t)(s.RaiseDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
+		healthy(t, s)
+	})
+}
+
+// A replacement ends as the host says, whatever was asked meanwhile, and is declared no
+// longer then.
+func TestReplacingEnds(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		ctx, g := t.Context(), newRig(t, s)
+		node := g.nodes[0]
+		disks := must[muster.NodeDetail](t)(s.Node(ctx, node)).Disks
+		var spare []muster.HardwareDisk
+		for _, name := range []string{"p", "q", "r", "s"} {
+			d := inSlot("sd"+name, name+"1")
+			d.Size = disks[0].Disk.Size
+			spare = append(spare, d)
+		}
+		g.says(0, spare...)
+		poolSays(t, s, node, 1, disks...)
+		now := func(id string) muster.NodeDisk { return must[muster.NodeDisk](t)(diskIn(ctx, s, id)) }
+		replace := func(d muster.NodeDisk, by string) muster.NodeDisk {
+			g.now = g.now.Add(time.Second)
+			return now(must[muster.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, d.ID, muster.ReplaceDisk{By: by})).ReplacedBy)
+		}
+		keep := func(d muster.NodeDisk, why string) {
+			t.Helper()
+			if _, err := s.RaiseDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (why == "") || !strings.Contains(fmt.Sprint(err), why) {
+				t.Fatalf("keeping %s: %v, not %q", d.Title(), err, why)
+			}
+		}
+		told := func(d muster.NodeDisk) resource.Resource {
+			for _, r := range must[News](t)(s.News(ctx, node, 0)).Newer.Resources {
+				if r.Ref().Key() == d.Disk.Identity() {
+					return r
+				}
+			}
+			return resource.Resource{}
+		}
+		guarded := func(d, old muster.NodeDisk) {
+			t.Helper()
+			if f := told(d).FormerMember; f == nil || f.UnlessInsteadOf != old.Disk.Identity() {
+				t.Errorf("of %s the host is told %+v", d.Title(), f)
+			}
+		}
+		took := func(d, old muster.NodeDisk) {
+			t.Helper()
+			poolSays(t, s, node, 1, disks[1], d)
+			if d, old = now(d.ID), now(old.ID); d.Policy != muster.DiskPolicyInService || d.InsteadOf != "" || old.Policy != muster.DiskPolicyGracefulRemove || old.ReplacedBy != d.ID {
+				t.Errorf("%+v\nin the place of %+v", d, old)
+			}
+			if r := told(d); r.Kind() != "" || told(old).FormerMember == nil {
+				t.Errorf("the host is told %+v and %+v", r, told(old))
+			}
+		}
+		decommission := func(d muster.NodeDisk) {
+			meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+d.ID+"'")
+		}
+
+		// Kept too late.
+		p := replace(disks[0], "p1")
+		replace(disks[0], p.ID[:18]) // as its title has it
+		linkedAs(t, s, node, muster.Capability, inventory.Profile{})
+		keep(disks[0], "has said nothing of an open pool")
+		linkedAs(t, s, node, 5, inventory.Profile{Pool: new(inventory.Pool)})
+		keep(disks[0], "too old")
+		poolSays(t, s, node, 1, disks...)
+		keep(disks[0], "")
+		guarded(p, disks[0])
+		keep(p, "taken back in time")
+		took(p, disks[0])
+
+		// Yet another, too late.
+		q, r := replace(p, "q1"), replace(p, "r1")
+		guarded(q, p)
+		took(q, p)
+		guarded(r, p)
+
+		// By one that is adopted again.
+		decommission(r)
+		r = replace(q, "r1")
+		last := replace(q, "s1")
+		guarded(r, q)
+
+		// That the old one is decommissioned does not say that the other is in.
+		decommission(q)
+		if err := s.TellPools(ctx, g.now, muster.Clock, []string{node}); err != nil || told(last).PoolMember == nil {
+			t.Errorf("%+v, %v", told(last), err)
+		}
+		took(last, q)
 		healthy(t, s)
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"muster.internal/lifecycle"
 )
 
-const diskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by`
+const diskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, instead_of`
 
 var (
 	diskByID   = define("disks/get", `SELECT `+diskColumns+` FROM disks WHERE disk_id = $1`)
@@ -209,15 +209,15 @@ func diskOf(from source, diskID string) (d muster.NodeDisk, err error) {
 }
 
 func scanNodeDisk(scan func(...any) error) (d muster.NodeDisk, err error) {
-	var document, labels string
+	var document, labels, insteadOf string
 	var created int64
 	var missing *int64
-	if err := scan(&d.ID, &d.NodeID, &document, &d.Policy, &d.State, &created, &labels, &d.Member, &missing, &d.ReplacedBy); err != nil {
+	if err := scan(&d.ID, &d.NodeID, &document, &d.Policy, &d.State, &created, &labels, &d.Member, &missing, &d.ReplacedBy, &insteadOf); err != nil {
 		return d, err
 	}
 	d.CreatedAt = fromMicro(created)
 	if d.State == muster.DiskInService {
-		d.MissingSince = fromMicroPtr(missing)
+		d.MissingSince, d.InsteadOf = fromMicroPtr(missing), insteadOf
 	}
 	if err := errors.Join(json.Unmarshal([]byte(document), &d.Disk), json.Unmarshal([]byte(labels), &d.Labels)); err != nil {
 		return d, fmt.Errorf("disk %s: %w", d.ID, err)
@@ -295,6 +295,11 @@ func (t *tx) moveDisk(diskID string, e muster.Event, confirm *muster.Expunge) (d
 		}
 		said["reason"] = confirm.Reason
 	}
+	if withdrawn(d) && e != lifecycle.RemoveDisk {
+		p := muster.Problemf(muster.CodeConflict, "disk %s can neither be kept nor expunged: %s", d.Title(), takesPlace(t, d))
+		p.State = string(d.State)
+		return d, p
+	}
 	why := ""
 	if takesOut(e) {
 		if why, err = poolNeeds(t, d); err != nil {
@@ -302,11 +307,7 @@ func (t *tx) moveDisk(diskID string, e muster.Event, confirm *muster.Expunge) (d
 		}
 	}
 	if e == lifecycle.KeepDisk && d.ReplacedBy != "" && d.State == muster.DiskInService {
-		pool, _, err := findPool(t, d.NodeID)
-		if err != nil {
-			return d, err
-		}
-		if err := t.withdraw(m, d, pool); err != nil {
+		if err := t.takeBack(m, d); err != nil {
 			return d, err
 		}
 		d.ReplacedBy = ""

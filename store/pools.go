@@ -28,11 +28,34 @@ func findPool(from source, nodeID string) (p *inventory.Pool, unknown string, er
 		return nil, "", err
 	}
 	var said muster.Profile
-	var is inventory.Profile
-	if json.Unmarshal([]byte(document), &said) != nil || json.Unmarshal(said.Profile, &is) != nil || is.Pool == nil {
+	if json.Unmarshal([]byte(document), &said) == nil {
+		p = poolIn(said)
+	}
+	if p == nil {
 		return nil, "its host has said nothing of an open pool with its machine's stamp, or cannot look at one", nil
 	}
-	return is.Pool, "", nil
+	return p, "", nil
+}
+
+// poolIn is the pool in what a host said of its machine, or nil.
+func poolIn(said muster.Profile) *inventory.Pool {
+	var is inventory.Profile
+	if json.Unmarshal(said.Profile, &is) != nil {
+		return nil
+	}
+	return is.Pool
+}
+
+// findMembers are the disks that are of a node's pool, or were.
+func findMembers(from source, nodeID string) (all []muster.NodeDisk, err error) {
+	err = from.each(disksShown, []any{nodeID}, func(scan func(...any) error) error {
+		d, err := scanNodeDisk(scan)
+		if d.Member {
+			all = append(all, d)
+		}
+		return err
+	})
+	return all, err
 }
 
 // poolNeeds says why a node's pool cannot do without one of its disks; empty: it
@@ -41,21 +64,20 @@ func poolNeeds(from source, d muster.NodeDisk) (why string, err error) {
 	if !d.Member || d.ReplacedBy != "" {
 		return "", nil
 	}
-	if of, err := takesPlace(from, d); err != nil || of != "" {
-		return "it takes the place of disk " + of + ", which can be kept (muster disk keep) or be replaced by yet another (muster disk replace)", err
+	if why := takesPlace(from, d); why != "" {
+		return why, nil
 	}
 	p, unknown, err := findPool(from, d.NodeID)
 	if err != nil || unknown != "" {
 		return unknown, err
 	}
+	members, err := findMembers(from, d.NodeID)
 	var leaving []string
-	err = from.each(disksShown, []any{d.NodeID}, func(scan func(...any) error) error {
-		other, err := scanNodeDisk(scan)
-		if other.Member && other.ID != d.ID && other.ReplacedBy == "" && other.Policy != muster.DiskPolicyInService && other.State == muster.DiskInService {
+	for _, other := range members {
+		if other.ID != d.ID && other.ReplacedBy == "" && other.Policy != muster.DiskPolicyInService && other.State == muster.DiskInService {
 			leaving = append(leaving, other.Disk.Identity())
 		}
-		return err
-	})
+	}
 	return p.Without(d.Disk.Identity(), leaving), err
 }
 
@@ -63,47 +85,67 @@ func poolNeeds(from source, d muster.NodeDisk) (why string, err error) {
 func takesOut(e muster.Event) bool { return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk }
 
 // membership are the disks that are to be no part of a node's pool any more, and
-// those that take their places there. One that somebody still claims waits; one that
-// is decommissioned stays out.
+// those that are taking their places there. One that has taken it is declared no
+// longer: that would allow its host to write over it whenever the pool has lost it.
 func membership(from source, nodeID string) (all []resource.Resource, err error) {
-	var disks []muster.NodeDisk
-	serves := map[string]bool{}
-	joins := map[string]string{} // by id
-	if err := from.each(disksShown, []any{nodeID}, func(scan func(...any) error) error {
-		d, err := scanNodeDisk(scan)
-		if d.Member && d.Policy == muster.DiskPolicyInService {
-			serves[d.Disk.Identity()], joins[d.ID] = true, d.Disk.Identity()
-		} else if d.Member {
-			disks = append(disks, d)
-		}
-		return err
-	}); err != nil || len(disks) == 0 {
+	disks, err := findMembers(from, nodeID)
+	if err != nil || !slices.ContainsFunc(disks, func(d muster.NodeDisk) bool { return d.Policy != muster.DiskPolicyInService }) {
 		return nil, err
 	}
 	claims, err := findClaims(from, claimsOf, nodeID)
 	if err != nil {
 		return nil, err
 	}
-	var members, left []resource.Resource
+	byID := map[string]muster.NodeDisk{}
 	for _, d := range disks {
-		identity := d.Disk.Identity()
-		claimed := d.Policy != muster.DiskPolicyExpunged && d.State == muster.DiskInService &&
-			slices.ContainsFunc(claims, func(c muster.Claim) bool { return c.DiskID == d.ID && c.Live() })
-		if claimed || identity == "" || serves[identity] {
-			continue
+		byID[d.ID] = d
+	}
+	replacing := func(d muster.NodeDisk) bool {
+		by := byID[d.ReplacedBy]
+		return by.InsteadOf == d.ID && by.Policy == muster.DiskPolicyInService
+	}
+	out := formerMembers(disks, claims, replacing)
+	var members, left []resource.Resource
+	for _, d := range out {
+		former := resource.Resource{FormerMember: &resource.FormerMember{Identity: d.Disk.Identity()}}
+		if withdrawn(d) {
+			former.FormerMember.UnlessInsteadOf = byID[d.InsteadOf].Disk.Identity()
 		}
-		serves[identity] = true // once
-		former := resource.Resource{FormerMember: &resource.FormerMember{Identity: identity}}
-		by := joins[d.ReplacedBy]
-		if by == "" { // one that was to take a place leaves before another does
+		if !replacing(d) {
 			all = append(all, former)
 			continue
 		}
-		member := resource.Resource{PoolMember: &resource.PoolMember{Identity: by, InsteadOf: identity}}
+		member := resource.Resource{PoolMember: &resource.PoolMember{Identity: byID[d.ReplacedBy].Disk.Identity(), InsteadOf: d.Disk.Identity()}}
+		for _, other := range out { // one that was to take the place leaves before another does
+			if other.InsteadOf == d.ID {
+				member.After = append(member.After, resource.NewRef(resource.KindFormerMember, other.Disk.Identity()))
+			}
+		}
 		former.After = []resource.Ref{member.Ref()}
 		members, left = append(members, member), append(left, former)
 	}
 	return slices.Concat(all, members, left), nil
+}
+
+// formerMembers are those of a pool's disks that are to be out of it, each identity
+// once. One that somebody still claims waits; one that is decommissioned stays out,
+// unless it was adopted again: then what is wanted of it now counts.
+func formerMembers(disks []muster.NodeDisk, claims []muster.Claim, replacing func(muster.NodeDisk) bool) (out []muster.NodeDisk) {
+	counts := map[string]muster.NodeDisk{} // by identity
+	for _, d := range disks {
+		was, known := counts[d.Disk.Identity()]
+		if !known || d.State == muster.DiskInService || was.State != muster.DiskInService && replacing(d) {
+			counts[d.Disk.Identity()] = d
+		}
+	}
+	for _, d := range disks {
+		claimed := d.Policy != muster.DiskPolicyExpunged && d.State == muster.DiskInService &&
+			slices.ContainsFunc(claims, func(c muster.Claim) bool { return c.DiskID == d.ID && c.Live() })
+		if identity := d.Disk.Identity(); identity != "" && counts[identity].ID == d.ID && d.Policy != muster.DiskPolicyInService && !claimed {
+			out = append(out, d)
+		}
+	}
+	return out
 }
 
 // whole is what a node is told: what was declared of it and, whoever did that, the

@@ -289,7 +289,9 @@ func (s *Store) NodeOwned(ctx context.Context, nodeID string) (muster.NodeOwned,
 
 // KeepProfile keeps what the host of the caller's node says of the machine.
 func (s *Store) KeepProfile(ctx context.Context, now time.Time, by muster.Caller, p muster.Profile) error {
-	return s.keepMirror(ctx, now, by, profileMirror, p, nil)
+	return s.keepMirror(ctx, now, by, profileMirror, p, func(t *tx, _ string) error {
+		return t.finishReplacing(by.NodeID, poolIn(p))
+	})
 }
 
 // NodeProfile is what a node's host said of its machine.
