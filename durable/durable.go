@@ -88,3 +88,7 @@ func SyncDir(dir string) error {
 	}
 	return nil
 }
+
+// CopyMark is the name of a file in a directory that is being filled as a copy of
+// another: while it is there, nothing beside it counts.
+const CopyMark = "moving"

@@ -31,7 +31,7 @@ type dataDisks struct {
 }
 
 // A mountLine is a line of the kernel's table of mounts (proc_pid_mountinfo(5)).
-type mountLine struct{ device, path, filesystem, source string }
+type mountLine struct{ device, root, path, filesystem, source string }
 
 // mounts are those at a path, the one on top last.
 func (m *Machine) mounts(at string) (all []mountLine, err error) {
@@ -40,7 +40,7 @@ func (m *Machine) mounts(at string) (all []mountLine, err error) {
 		f := strings.Fields(line)
 		i := slices.Index(f, "-")
 		if len(f) > 4 && f[4] == escapeMount(at) && i > 0 && i+2 < len(f) {
-			all = append(all, mountLine{f[2], f[4], f[i+1], f[i+2]})
+			all = append(all, mountLine{f[2], f[3], f[4], f[i+1], f[i+2]})
 		}
 	}
 	return all, err
@@ -80,13 +80,22 @@ func (m *Machine) number(d muster.Disk) string {
 	return attribute(m.Sys, path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"), "dev"))
 }
 
-// read tells which disk is mounted at a path; nil: nothing is.
+// read is what is mounted at a path. A disk that the host's old state is still on does
+// not pass for let go.
 func (k *dataDisks) read(at string) (resource.State, error) {
-	all, err := k.m.mounts(at)
+	if p, err := readMark(k.stateDir, movedMark); err == nil && p.Disk.Path == at {
+		return nil, errors.New("the host's own state was moved off it, and is not erased there yet; muster-host run does that")
+	}
+	return k.m.mountedAt(at)
+}
+
+// mountedAt tells which disk is mounted at a path; nil: nothing is.
+func (m *Machine) mountedAt(at string) (resource.State, error) {
+	all, err := m.mounts(at)
 	if err != nil || len(all) == 0 {
 		return nil, err
 	}
-	disks, err := ReadDisks(k.m.Sys, k.m.Proc, k.m.Dev)
+	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +103,7 @@ func (k *dataDisks) read(at string) (resource.State, error) {
 	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
 	for _, d := range disks {
 		// btrfs has device numbers of its own; its source tells the disk.
-		if k.m.number(d) != on.device && d.Path != on.source {
+		if m.number(d) != on.device && d.Path != on.source {
 			continue
 		}
 		s[resource.FieldIdentity] = d.Identity()
@@ -106,7 +115,7 @@ func (k *dataDisks) read(at string) (resource.State, error) {
 		_, s[resource.FieldID], err = superblock(f)
 		return s, err
 	}
-	if !strings.HasPrefix(on.source, k.m.Dev+"/") { // it never was a disk's
+	if !strings.HasPrefix(on.source, m.Dev+"/") { // it never was a disk's
 		s[resource.FieldID] = ""
 	}
 	return s, nil
@@ -327,11 +336,11 @@ func (k *dataDisks) remove(at string) error {
 	if is[resource.FieldID] == resource.Gone {
 		how = unix.MNT_DETACH
 	} else if k.holdsState(at) {
-		b, err := stateBelow(k.stateDir, at)
+		move, err := k.m.planMove(k.stateDir, at)
 		if err != nil {
 			return err
 		}
-		b.close()
+		move.close()
 		k.stateOn = at
 		return fmt.Errorf("the host's own state (%s) is on it; muster-host run moves that to the file system below %s first, and then lets the disk go", k.stateDir, at)
 	}

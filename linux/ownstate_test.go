@@ -1,6 +1,7 @@
 package linux
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -105,12 +106,12 @@ func TestStateIsMovedOff(t *testing.T) {
 			if err := os.MkdirAll(filepath.Join(half, "originals"), 0o700); err != nil {
 				t.Fatal(err)
 			}
-			for _, name := range []string{movedMark, "credential", "originals/stale"} {
+			for _, name := range []string{copyMark, "credential", "originals/stale"} {
 				if err := os.WriteFile(filepath.Join(half, name), []byte("half"), 0o600); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := MoveState(state, at); err != nil {
+			if err := s.m.MoveState(state, at); err != nil {
 				t.Fatal(err)
 			}
 			if all, err := s.m.mounts(at); len(all) > 0 || err != nil {
@@ -134,6 +135,83 @@ func TestStateIsMovedOff(t *testing.T) {
 	}
 }
 
+// Killed after any step, with or without a restart of the machine, the host finds its
+// whole state, can write to it, and gets it off the disk.
+func TestAMoveIsCutShort(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
+	for _, filesystem := range []string{"ext4", "btrfs"} {
+		t.Run(filesystem, func(t *testing.T) { cutMovesShort(t, filesystem) })
+	}
+}
+
+func cutMovesShort(t *testing.T, filesystem string) {
+	s, state, at, device := stacked(t, filesystem)
+	before, below := allOf(t, state), filepath.Join(underneath(t, at), "host", "state")
+	what := ""
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+	killAfter := func(steps int) {
+		v, err := s.m.planMove(state, at)
+		must(err)
+		defer v.close()
+		for _, step := range v.steps()[:steps] {
+			must(step())
+			if hasMark(below, copyMark) {
+				s.expect("a second host", fmt.Sprint(s.m.RecoverState(state)), "another muster-host")
+			}
+		}
+	}
+	const copied, unmounted, committed = 3, 4, 5
+	for steps := 1; steps <= committed; steps++ {
+		for _, restart := range []bool{false, true} {
+			what = fmt.Sprintf("after %d steps, restart %v", steps, restart)
+			if killAfter(steps); steps == copied { // in the middle of it
+				must(os.RemoveAll(filepath.Join(below, "originals")))
+			}
+			if restart && steps < unmounted {
+				must(unix.Unmount(at, 0))
+			}
+			must(s.m.RecoverState(state))
+			_, err := s.m.EraseOldState(state)
+			must(err)
+			must(os.WriteFile(filepath.Join(state, "credential"), []byte("secret"), 0o600))
+			if steps < committed {
+				must(s.m.MoveState(state, at))
+			}
+			if after := allOf(t, state); after != before {
+				t.Fatalf("%s: it is\n%s, not\n%s", what, after, before)
+			}
+			must(unix.Mount(device, at, filesystem, 0, ""))
+			if left := allOf(t, state); strings.Count(left, "\n") != 1 {
+				t.Fatalf("%s: the disk still has\n%s", what, left)
+			}
+			must(copyTree(below, state))
+			must(empty(below))
+		}
+	}
+	what = "with the disk pulled"
+	killAfter(unmounted)
+	s.pull(device)
+	s.expect(what, fmt.Sprint(s.m.RecoverState(state)), "unfinished copy")
+	s.plug(device, "b")
+	must(s.m.RecoverState(state))
+	killAfter(committed)
+	s.expect("let go", fmt.Sprint(s.remove(at)), "not erased there yet")
+	must(unix.Mount(device, at, filesystem, 0, ""))
+	s.expect("mounted by hand", fmt.Sprint(s.m.RecoverState(state)), "hides it")
+	must(unix.Unmount(at, 0))
+	s.pull(device)
+	_, err := s.m.EraseOldState(state)
+	s.expect(what, fmt.Sprint(err), "muster node rekey")
+	must(s.remove(at))
+}
+
 // What cannot be moved stays as it is.
 func TestStateIsNotMoved(t *testing.T) {
 	if !ownMounts(t) {
@@ -144,7 +222,7 @@ func TestStateIsNotMoved(t *testing.T) {
 	beneath := underneath(t, at)
 	refused := func(what, want string) {
 		t.Helper()
-		if err := MoveState(state, at); err == nil || !strings.Contains(err.Error(), want) {
+		if err := s.m.MoveState(state, at); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if all, err := s.m.mounts(at); len(all) != 1 || err != nil {
@@ -174,6 +252,19 @@ func TestStateIsNotMoved(t *testing.T) {
 	}
 	refused("somebody reads", "something still uses")
 	r.Close()
+	link := filepath.Join(at, "link")
+	if err := os.Symlink(state, link); err != nil {
+		t.Fatal(err)
+	}
+	s.expect("a link that leaves with the disk", fmt.Sprint(s.m.MoveState(link, at)), "by a link on it")
+	unitDirs = []string{t.TempDir()} // this process runs no other test
+	unit := filepath.Join(unitDirs[0], strings.NewReplacer("-", `\x2d`, "/", "-").Replace(at[1:])+".mount")
+	if err := os.WriteFile(unit, []byte("[Mount]\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	refused("systemd mounts it", "remove or mask the unit")
+	os.Truncate(unit, 0)
+	os.RemoveAll(filepath.Join(beneath, "host"))
 	theirs := filepath.Join(beneath, "host", "state")
 	if err := os.MkdirAll(theirs, 0o700); err != nil {
 		t.Fatal(err)

@@ -88,3 +88,32 @@ func (r Report) Sum() map[Outcome]int {
 	}
 	return n
 }
+
+// Then is the report of two applies in a row: how the second ended, and what the first
+// did that left the second nothing to do.
+func (r Report) Then(next Report) Report {
+	next.Started, next.Lines = r.Started, slices.Clone(next.Lines)
+	for _, l := range r.Lines {
+		if l.Did == "" {
+			continue
+		}
+		if at := next.line(l.Ref); at.Outcome == OutcomeOK && at.Did == "" {
+			*at, next.Outcome = l, Worst(next.Outcome, l.Outcome)
+		}
+	}
+	return next
+}
+
+// Fail says that a resource has failed, in place of what was said of it.
+func (r *Report) Fail(ref Ref, reason string) {
+	*r.line(ref), r.Outcome = Line{Ref: ref, Outcome: OutcomeFailed, Reason: reason}, OutcomeFailed
+}
+
+// line is that of a resource; one that says "ok" is added if there is none.
+func (r *Report) line(ref Ref) *Line {
+	i := slices.IndexFunc(r.Lines, func(l Line) bool { return l.Ref == ref })
+	if i < 0 {
+		i, r.Lines = len(r.Lines), append(r.Lines, Line{Ref: ref, Outcome: OutcomeOK})
+	}
+	return &r.Lines[i]
+}

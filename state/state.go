@@ -40,6 +40,9 @@ func Open(path string, wait time.Duration) (*Dir, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
+	if _, err := os.Lstat(filepath.Join(path, durable.CopyMark)); err == nil {
+		return nil, fmt.Errorf("%s is an unfinished copy of the host's state, which was being moved off a disk: start muster-host run, which sees to that", path)
+	}
 	f, err := lock(filepath.Join(path, "lock"))
 	if err != nil {
 		return nil, err

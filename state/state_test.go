@@ -7,12 +7,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
+	"muster.internal/durable"
 	"muster.internal/resource"
 )
 
@@ -252,5 +254,15 @@ func TestSweep(t *testing.T) {
 		if there, _ := filepath.Glob(filepath.Join(dir, pattern)); len(there) != want {
 			t.Errorf("%s: %v", pattern, there)
 		}
+	}
+}
+
+func TestAnUnfinishedCopyIsNotOpened(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, durable.CopyMark), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(dir, 0); err == nil || !strings.Contains(err.Error(), "unfinished copy") {
+		t.Error(err)
 	}
 }

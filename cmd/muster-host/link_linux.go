@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -32,7 +33,9 @@ const describeEvery = 10 * time.Minute
 // node is the life of a node with a store: it is told what to be, over the
 // link. It ends when it is told to, or with one of the errors of host.Linked.
 func node(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
-	l := &link{ctx: ctx, e: e, dir: dir, credential: c, restart: e.linux().Restart}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	l := &link{ctx: ctx, stop: stop, e: e, dir: dir, credential: c, restart: e.linux().Restart}
 	if err := l.alone(); err != nil {
 		return err
 	}
@@ -61,7 +64,8 @@ func node(ctx context.Context, e *env, dir string, c setup.Credential, supervise
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return host.Linked(l)
+	err = host.Linked(l)
+	return cmp.Or(l.ousted, err)
 }
 
 // alone sees to it that no other muster-host lives by the state directory.
@@ -90,6 +94,8 @@ type link struct {
 	e          *env
 	dir        string
 	end        func() error // of living by that directory
+	ousted     error        // why it may live by it no longer
+	stop       func()       // ends ctx
 	credential setup.Credential
 	next       *setup.Credential // was delivered, and was not put in its place yet
 	identity   credential.Identity
@@ -159,6 +165,9 @@ func (l *link) Say(text string) {
 
 // with works with the store, and leaves it to others afterwards.
 func (l *link) with(do func(*store) error) error {
+	if l.ousted != nil {
+		return l.ousted
+	}
 	s, err := openStore(l.dir)
 	if err != nil {
 		return err
@@ -201,18 +210,9 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer l.busy(muster.LinkBusyEvery, d.Generation)()
 	defer debug.FreeOSMemory() // the next one is minutes away
 	defer thrift(d)()
-	leaves := ""
-	apply := func(s *store) (err error) {
-		r, err = s.apply(l.e, host.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: muster.Build})
-		l.owned, leaves = digestOf(s.ledger.All()), s.leaves
-		return err
-	}
-	if err = l.with(apply); err == nil && leaves != "" {
-		var moved bool
-		if moved, err = l.moveState(leaves); moved && err == nil {
-			err = l.with(apply) // now the disk can go
-		}
-	}
+	r, err = l.applyMoving(l.e.linux(), func(s *store) (resource.Report, error) {
+		return s.apply(l.e, host.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: muster.Build})
+	})
 	l.watch.applied(d)
 	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.PoolMember != nil || r.FormerMember != nil }) {
 		l.describedAt = 0 // what the machine is made of is asked for, too; and how its pool is by now is waited for
@@ -221,18 +221,6 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.Say(news)
 	}
 	return r, err
-}
-
-// moveState moves what this host lives by off a disk that is to go.
-func (l *link) moveState(disk string) (moved bool, err error) {
-	l.end()
-	if why := linux.MoveState(l.dir, disk); why != nil {
-		l.e.say("the host's own state is still on the disk at %s: %v", disk, why)
-	} else {
-		moved = true
-		l.e.say("the host's own state (%s) was moved off the disk at %s, to the file system below", l.dir, disk)
-	}
-	return moved, l.alone()
 }
 
 // busy says now and then that this host is at work, until what it returns is

@@ -22,6 +22,13 @@ import (
 // platform image.
 const stateDir = "/var/lib/muster-host"
 
+// A stateMover moves the host's state off a disk, as linux.Machine does.
+type stateMover interface {
+	MoveState(state, at string) error
+	RecoverState(state string) error
+	EraseOldState(state string) (at string, err error)
+}
+
 // run lives as a node, with the credential of its state directory, once there
 // is one; or, in an initrd, as what the disks and the boot server say that it is.
 func run(ctx context.Context, e *env) error {
@@ -36,6 +43,11 @@ func run(ctx context.Context, e *env) error {
 	}
 	if boot {
 		return started(ctx, e)
+	}
+	if m, moves := e.machine.(stateMover); moves { // before anything is read of the state
+		if err := m.RecoverState(state); err != nil {
+			return err
+		}
 	}
 	for {
 		c, err := hosted(ctx, e, credentialFile(state))

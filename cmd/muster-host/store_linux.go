@@ -89,14 +89,19 @@ func (s *store) apply(e *env, w host.Work) (resource.Report, error) {
 	r, err := host.Apply(w, hands, s.ledger)
 	s.leaves = hands.StateOn()
 	if err == nil && !w.DryRun {
-		err = s.dir.Save(reportRecord, r)
-		if s.path == stateDir {
-			if e2 := note(noteFile, r); e2 != nil {
-				e.say("who logs in is not told how it went: %v", e2)
-			}
-		}
+		err = s.keepReport(e, r)
 	}
 	return r, err
+}
+
+func (s *store) keepReport(e *env, r resource.Report) error {
+	err := s.dir.Save(reportRecord, r)
+	if s.path == stateDir {
+		if err := note(noteFile, r); err != nil {
+			e.say("who logs in is not told how it went: %v", err)
+		}
+	}
+	return err
 }
 
 // noteFile is shown to everybody who logs in (pam_motd(8)).
