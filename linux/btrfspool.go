@@ -168,12 +168,13 @@ func (b *btrfs) leave(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
 // rejoin does nothing: what was taken out is no part of the file system any more.
 func (b *btrfs) rejoin(*inventory.PoolMember) error { return nil }
 
-func (b *btrfs) replace(m *inventory.PoolMember, path string, stale bool) error {
-	args := []string{"replace", "start", "-B"}
-	if stale {
-		args = append(args, "-f")
+func (b *btrfs) replace(m *inventory.PoolMember, d muster.Disk, stale bool) error {
+	if stale { // the tool takes a disk with the id of a mounted btrfs for mounted, even when forced
+		if err := wipe(d.Path, d.Size, b.m.still(d)); err != nil {
+			return fmt.Errorf("clearing what an earlier try has left on disk %s (%s): %w", d.Path, d.Describe(), err)
+		}
 	}
-	return b.m.begin("btrfs", append(args, m.Name, path, b.dir())...)
+	return b.m.begin("btrfs", "replace", "start", "-B", m.Name, d.Path, b.dir())
 }
 
 // level makes a mirror again of what the kernel could write to one disk alone.

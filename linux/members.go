@@ -135,7 +135,7 @@ func (k poolMembers) replace(keep keeper, p *inventory.Pool, want *resource.Pool
 		return fmt.Errorf("disk %s (%s) is not taken: %w", d.Path, d.Describe(), err)
 	}
 	_, m := p.Place(want.InsteadOf)
-	return keep.replace(m, d.Path, stale)
+	return keep.replace(m, d, stale)
 }
 
 // freeForPool sees that nothing is on a disk, or stale, what an earlier try, cut short,

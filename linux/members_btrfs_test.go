@@ -128,8 +128,8 @@ func TestMembersOfBtrfs(t *testing.T) {
 		after := y.write("after")
 		y.put(2, 0, "")
 		y.health("whole")
-		do(t, "wipefs", "-a", "/dev/"+names[0])
 		back()
+		y.put(0, 2, "") // it has an older part of the pool, as after a try that was cut short
 		y.again()
 		if y.read("after") != after {
 			t.Error("what was written while a disk was missing is not what it was")

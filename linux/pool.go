@@ -24,9 +24,9 @@ type keeper interface {
 	// leave takes out a member, and rejoin takes back one that was.
 	leave(g *inventory.PoolGroup, m *inventory.PoolMember) error
 	rejoin(m *inventory.PoolMember) error
-	// replace has a disk, by its path, take the place of a member; stale: there is an
+	// replace has a disk take the place of a member; stale: there is an
 	// older part of this very pool on it.
-	replace(m *inventory.PoolMember, path string, stale bool) error
+	replace(m *inventory.PoolMember, d muster.Disk, stale bool) error
 	// level spreads what was written while a disk was missing as the rest is.
 	level() error
 }
@@ -264,12 +264,12 @@ func (z *zfs) rejoin(m *inventory.PoolMember) error {
 	return err
 }
 
-func (z *zfs) replace(m *inventory.PoolMember, path string, stale bool) error {
+func (z *zfs) replace(m *inventory.PoolMember, d muster.Disk, stale bool) error {
 	args := []string{"replace"}
 	if stale {
 		args = append(args, "-f")
 	}
-	_, err := z.m.run("zpool", append(args, muster.PoolName, m.Name, path)...)
+	_, err := z.m.run("zpool", append(args, muster.PoolName, m.Name, d.Path)...)
 	return err
 }
 
