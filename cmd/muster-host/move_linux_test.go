@@ -44,7 +44,7 @@ func TestAMoveIsReported(t *testing.T) {
 		"": {meanwhile: rival},
 	} {
 		stopped, applies := false, 0
-		l := &link{e: &env{err: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, end: func() error { return nil }}
+		l := &link{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, end: func() error { return nil }}
 		r, err := l.applyMoving(m, func(s *store) (resource.Report, error) {
 			if applies++; applies > 1 {
 				return resource.Report{Outcome: "ok", Lines: []resource.Line{{Ref: "disk:/d", Outcome: "ok", Did: "forgotten"}, {Ref: "file:/new", Outcome: "ok"}}}, nil
