@@ -22,6 +22,9 @@ type Problem struct {
 	Errors []FieldError `json:"errors,omitempty"`
 	// RetryAfter is in seconds, with too_many_requests and unavailable.
 	RetryAfter int `json:"retry_after,omitempty"`
+	// Tombstone comes with TypeExpunged: the certificate authority's signature, in
+	// base64, that the caller's agent key is that of an expunged machine.
+	Tombstone string `json:"tombstone,omitempty"`
 }
 
 // Code is a problem's kind, for programs.

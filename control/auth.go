@@ -3,12 +3,14 @@ package control
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"muster.internal"
 	"muster.internal/api"
+	"muster.internal/credential"
 	"muster.internal/lifecycle"
 	"muster.internal/store"
 )
@@ -23,7 +25,24 @@ func (c *Control) Authenticate(ctx context.Context, proof api.Proof, source stri
 	if muster.IsCode(err, muster.CodeUnauthenticated) {
 		err = c.secrets.fail(now, source, err)
 	}
-	return caller, err
+	return caller, c.signTombstone(proof, err)
+}
+
+// signTombstone signs the refusal of an expunged machine, for the identity that it
+// has proved. Other errors pass as they are.
+func (c *Control) signTombstone(proof api.Proof, err error) error {
+	var p *muster.Problem
+	if !errors.As(err, &p) || p.Type != muster.TypeExpunged {
+		return err
+	}
+	keyID := credential.KeyID(proof.Bearer)
+	if proof.Certificate != nil {
+		keyID = proof.Certificate.Subject.SerialNumber
+	}
+	if p.Tombstone, err = credential.SignTombstone(c.authority.key, keyID); err != nil {
+		return err
+	}
+	return p
 }
 
 // whose finds who speaks with a secret, and how long that may be believed.

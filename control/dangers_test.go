@@ -50,7 +50,7 @@ func TestExpungedStarts(t *testing.T) {
 		"the mirror":  func() error { _, err := line.LinkOwned(t.Context()); return err },
 	} {
 		p := f.gone(what, call())
-		if p != nil && p.Type != muster.TypeExpunged {
+		if p != nil && (p.Type != muster.TypeExpunged || !w.Expunged(p.Tombstone)) {
 			t.Errorf("%s: %+v", what, p)
 		}
 	}

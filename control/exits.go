@@ -127,7 +127,7 @@ func (c *Control) Trusted(ctx context.Context, proof api.Proof, source string) e
 			return nil
 		}
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			return err
+			return c.signTombstone(proof, err)
 		}
 		again := time.NewTimer(max(until.Sub(now), trustAgain))
 		select {

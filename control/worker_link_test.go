@@ -39,6 +39,10 @@ func (w *worker) Recover() error      { return nil }
 func (w *worker) Proven() error       { return nil }
 func (w *worker) Updated() bool       { return false }
 
+func (w *worker) Expunged(tombstone string) bool {
+	return credential.VerifyTombstone(w.f.ca, w.key, tombstone)
+}
+
 func (w *worker) Pause(d time.Duration) error {
 	select {
 	case <-time.After(d / quicker):

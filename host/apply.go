@@ -31,8 +31,8 @@ type Resources interface {
 	// Keep copies an original before it is taken over, durably, and tells where.
 	Keep(ref resource.Ref) (string, error)
 	// Remove removes what the host made, and what a crash left of making it;
-	// Stop ends a service, Restore gives back what was there before it was
-	// adopted.
+	// Stop ends a service or container, if it is there, and keeps it from starting
+	// with the machine; Restore gives back what was there before it was adopted.
 	Remove(ref resource.Ref) error
 	Stop(ref resource.Ref) error
 	// Halt stops a service or container, which starts with the machine all the same.
@@ -124,6 +124,9 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 }
 
 func (a *applying) all() error {
+	if a.Trigger == TriggerCutOff {
+		return a.stopAll()
+	}
 	if !a.Local {
 		if err := a.removeUndeclared(); err != nil {
 			return err
@@ -265,7 +268,7 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 // free tells whether nobody else's thing is there. A service's unit is not the
 // host's to begin with, so one that neither runs nor starts by itself is free.
 func free(r *resource.Resource, is resource.State) bool {
-	return is == nil || r.Kind() == resource.KindService && is[resource.FieldEnabled] != resource.Yes && is[resource.FieldRunning] != resource.Yes
+	return is == nil || r.Kind() == resource.KindService && !active(is)
 }
 
 // write records a resource, and makes the record durable now and then. Files come

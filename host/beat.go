@@ -41,7 +41,7 @@ func NextBeat(next int, err error, failures int, dice float64) Pulse {
 	say := ""
 	if errors.As(err, &p) {
 		switch {
-		case refuses(p), p.Code == muster.CodeGone:
+		case refuses(p):
 			if failures == 0 {
 				say = fmt.Sprintf("the control plane refuses this machine's credential (%s); nothing here is changed, and it is asked again every few minutes", p.Error())
 			}
@@ -65,11 +65,5 @@ func NextBeat(next int, err error, failures int, dice float64) Pulse {
 
 // refuses tells whether the credential is what is refused.
 func refuses(p *muster.Problem) bool {
-	return p.Code == muster.CodeUnauthenticated || p.Code == muster.CodeForbidden
-}
-
-// cutOffForGood tells a tombstone from whatever else answers with "gone".
-func cutOffForGood(err error) bool {
-	var p *muster.Problem
-	return errors.As(err, &p) && p.Code == muster.CodeGone && p.Type == muster.TypeExpunged
+	return p.Code == muster.CodeUnauthenticated || p.Code == muster.CodeForbidden || p.Code == muster.CodeGone
 }

@@ -30,7 +30,8 @@ type Held struct {
 	Trial *Trial `json:"trial,omitempty"`
 	// Retiring: nothing is to be owned any more, and the identity goes then.
 	Retiring bool `json:"retiring,omitempty"`
-	// CutOff is why nothing is applied any more: this machine was cut off for good.
+	// CutOff is why nothing is applied any more, and what ran for the control plane
+	// is kept stopped: this machine has verified its tombstone.
 	CutOff string `json:"cut_off,omitempty"`
 }
 

@@ -61,6 +61,9 @@ type Link interface {
 	Recover() error
 	// Node is the node that this host speaks for, once Certify went well.
 	Node() string
+	// Expunged tells whether a tombstone was signed by this host's authority, for the
+	// identity that this host has.
+	Expunged(tombstone string) bool
 	// Describe says what the machine is, and Mirror what it owns; both say nothing
 	// when that was said.
 	Describe() error
@@ -86,9 +89,9 @@ var ErrUpdated = errors.New("another version of muster-host was installed: this 
 // Linked is the life of a node that is told what to be. It reconciles when it
 // starts, with every declaration, every ten minutes and when the control plane
 // is there again; whether that is there or not makes no difference to what it
-// holds. A refused credential changes nothing on it, for ever. It ends only when
-// it is told to, or with ErrRetired, ErrReplaced or
-// ErrUpdated.
+// holds. A refused credential changes nothing on it, for ever; only a signed
+// tombstone stops its work. It ends when it is told to, or with ErrRetired,
+// ErrReplaced or ErrUpdated.
 func Linked(l Link) error {
 	n := &node{l: l}
 	n.begin()
@@ -218,7 +221,10 @@ func (n *node) reconcile() {
 	}
 	n.rest()
 	switch {
-	case n.lost, n.unread != "", n.held.CutOff != "":
+	case n.held.CutOff != "":
+		n.stopWork()
+		return
+	case n.lost, n.unread != "":
 		return
 	case n.held.Declaration == nil:
 		if trigger == resource.TriggerAsked { // that there is nothing to apply is the answer
@@ -360,7 +366,7 @@ func (n *node) own() {
 // takes offence at what was said is no reason not to listen to it.
 func (n *node) told(err error) error {
 	var p *muster.Problem
-	if !errors.As(err, &p) || refuses(p) || cutOffForGood(p) {
+	if !errors.As(err, &p) || refuses(p) {
 		return err
 	}
 	switch p.Code {
@@ -373,6 +379,9 @@ func (n *node) told(err error) error {
 
 // reached ends a trial well, and a cut-off that is none any more.
 func (n *node) reached() {
+	if n.held.CutOff != "" {
+		n.trigger = triggerReconnect
+	}
 	if !n.proven {
 		n.proven = true
 		if err := n.l.Proven(); err != nil {
@@ -400,29 +409,23 @@ func (n *node) unheard(err error) error {
 	}
 	var problem *muster.Problem
 	refused := errors.As(err, &problem) && refuses(problem)
-	cutOff := cutOffForGood(err)
-	if (refused || cutOff) && n.held.Retiring && n.clean { // there is nobody to tell any more
+	cutOff := refused && problem.Type == muster.TypeExpunged && n.l.Expunged(problem.Tombstone)
+	if refused && n.held.Retiring && n.clean { // there is nobody to tell any more
 		return n.forget()
 	}
 	p := NextBeat(0, err, n.failures, n.l.Dice())
 	if problem == nil || problem.Code != muster.CodeTooMany { // who tells it to wait is there
 		n.failures++
 	}
+	refused = refused && !cutOff // no other certificate would help
 	if refused && !n.recertify {
 		p.After = orderPause // the certificate alone may be what is refused
 	}
 	n.tried, n.recertify = true, refused
 	n.askAt = n.l.Moment().Up + p.After
-	if cutOff && n.held.CutOff == "" {
-		h := n.held
-		h.CutOff, h.Trial = err.Error(), nil
-		if err := n.hold(h); err != nil {
-			n.l.Say(err.Error())
-			n.held = h
-		}
-		p.Say = "this machine was cut off for good: nothing is applied any more, and what is there stays as it is: " + err.Error()
-	}
-	if p.Say != "" {
+	if cutOff {
+		n.cutOff(err)
+	} else if p.Say != "" {
 		n.l.Say(p.Say)
 	}
 	return nil

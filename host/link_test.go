@@ -20,7 +20,7 @@ var (
 	errAway     = errors.New("no route")
 	errToldTo   = errors.New("told to end")
 	errRevoked  = muster.Problemf(muster.CodeUnauthenticated, "this key was disabled")
-	errExpunged = &muster.Problem{Code: muster.CodeGone, Type: muster.TypeExpunged, Detail: "expunged: stolen"}
+	errExpunged = &muster.Problem{Code: muster.CodeGone, Type: muster.TypeExpunged, Detail: "expunged: stolen", Tombstone: "its own"}
 )
 
 // declares is a declaration of one file, whose content says which it is.
@@ -110,6 +110,8 @@ func (l *life) Apply(d *resource.Declaration, trigger string) (resource.Report, 
 	}
 	return resource.Report{Generation: d.Generation, Trigger: trigger, Outcome: l.worst}, nil
 }
+func (l *life) Expunged(tombstone string) bool { return tombstone == errExpunged.Tombstone }
+
 func (l *life) Updated() bool { return l.updated != "" && l.updated == l.state }
 func (l *life) Proven() error { l.proven++; return nil }
 func (l *life) Reboot() error {
@@ -248,11 +250,13 @@ func TestLinked(t *testing.T) {
 			want: "0s apply 1 start; 3m11s report 1 start changed; 3m31s apply 1 reconnect; 5m11s report 1 reconnect changed"},
 		{name: "revoked for ever", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errRevoked), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer; 15m1s certify anew=true rekey=false; 20m0s apply 1 timer"},
-		{name: "cut off", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errExpunged), ends: time.Hour,
-			want: "0s apply 1 start"},
-		{name: "cut off, and started again", setUp: func(l *life) { l.held = holding(declares(1, "")); l.held.CutOff = "expunged" }, plane: always(errExpunged), ends: time.Hour, want: ""},
+		{name: "cut off", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errExpunged), ends: 11 * time.Minute,
+			want: "0s apply 1 start; 0s apply nothing cut_off; 10m0s apply nothing cut_off"},
+		{name: "cut off, and started again", setUp: func(l *life) { l.held = holding(declares(1, "")); l.held.CutOff = "expunged" }, plane: always(errAway), ends: time.Minute, want: "0s apply nothing cut_off"},
+		{name: "a tombstone that is not its own", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(&muster.Problem{Code: muster.CodeGone, Type: muster.TypeExpunged}), ends: 11 * time.Minute,
+			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
 		{name: "no tombstone: a proxy says that it is gone", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(muster.Problemf(muster.CodeGone, "")), ends: 11 * time.Minute,
-			want: "0s apply 1 start; 10m0s apply 1 timer"},
+			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
 		{name: "the store was lost", setUp: func(l *life) { l.lost = true; l.held = holding(declares(1, "")) }, plane: until(12*time.Minute, always(errAway), tells(declares(1, ""))), ends: 16 * time.Minute,
 			want: "12m29s recover; 12m29s apply 1 start; 12m29s report 1 start changed; 12m49s apply 1 reconnect; 14m29s report 1 reconnect changed"},
 		{name: "told to report", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), muster.OrderReportNow), ends: 9 * time.Minute,

@@ -138,6 +138,11 @@ func (n *nodeLine) Certify(anew, rekey bool) error {
 	return nil
 }
 
+// Expunged implements sim.Line.
+func (n *nodeLine) Expunged(tombstone string) bool {
+	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
+}
+
 // errRekeyed ends a life that goes on by the next agent key.
 var errRekeyed = errors.New("it has another agent key now")
 

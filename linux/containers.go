@@ -190,9 +190,7 @@ func (e *engine) putAway(former *instance, name string) error {
 	if former.ours() {
 		return e.remove(former)
 	}
-	never := struct{ RestartPolicy restartPolicy }{restartPolicy{Name: "no"}}
-	err := e.call("POST", "/containers/"+former.ID+"/update", nil, never, nil)
-	if err != nil && !refusedWith(err, http.StatusNotFound) && !refusedWith(err, http.StatusMethodNotAllowed) { // Podman has none before 5
+	if err := e.disable(former); err != nil {
 		return fmt.Errorf("the container that was replaced would start again with the machine: %w", err)
 	}
 	return e.rename(former, name+keptSuffix)
@@ -366,17 +364,4 @@ func (c *containers) remove(name string) error {
 		return err
 	}
 	return e.removeOurs(name)
-}
-
-// halt stops a container, and leaves it there.
-func (c *containers) halt(name string) error {
-	e, err := c.engine()
-	if err != nil {
-		return err
-	}
-	i, err := e.inspect(name)
-	if i == nil || err != nil {
-		return err
-	}
-	return e.stop(i)
 }

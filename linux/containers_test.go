@@ -38,6 +38,7 @@ func TestContainersForReal(t *testing.T) {
 			t.Run("declared", func(t *testing.T) { testDeclared(t, c) })
 			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
 			t.Run("somebody else's", func(t *testing.T) { testSomebodyElses(t, c) })
+			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
 			t.Run("cut short", func(t *testing.T) { testCutShort(t, c) })
 		})
 	}

@@ -120,8 +120,11 @@ func (m *Resources) Remove(ref resource.Ref) error {
 	return m.paths.remove(ref)
 }
 
-// Stop ends a service and keeps it from starting with the machine.
+// Stop ends a service or container and keeps it from starting with the machine.
 func (m *Resources) Stop(ref resource.Ref) error {
+	if ref.Kind() == resource.KindContainer {
+		return m.containers.stop(ref.Key())
+	}
 	m.paths.lasting.services()
 	return m.services.stop(ref.Key())
 }

@@ -195,6 +195,12 @@ func (g *Ground) Remove(ref resource.Ref) error {
 
 // Stop implements host.Resources.
 func (g *Ground) Stop(ref resource.Ref) error {
+	if g.There[ref].State == nil {
+		return nil
+	}
+	if ref.Kind() == resource.KindContainer {
+		return g.Halt(ref) // none starts by itself here
+	}
 	return g.effect(ref, Thing{State: resource.State{resource.FieldEnabled: "no", resource.FieldRunning: "no"}})
 }
 

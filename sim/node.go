@@ -35,6 +35,8 @@ type Line interface {
 	Certify(anew, rekey bool) error
 	// Node is who it is: the node that its certificate speaks for.
 	Node() string
+	// Expunged tells whether its authority has signed this tombstone for it.
+	Expunged(tombstone string) bool
 	// Forget drops who it is.
 	Forget() error
 	// Reboot restarts the machine, after it has returned.
@@ -165,6 +167,9 @@ func (l *Life) Certify(anew, rekey bool) error { return l.line.Certify(anew, rek
 
 // Node implements host.Link.
 func (l *Life) Node() string { return l.line.Node() }
+
+// Expunged implements host.Link.
+func (l *Life) Expunged(tombstone string) bool { return l.line.Expunged(tombstone) }
 
 // Recover implements host.Link.
 func (l *Life) Recover() error {

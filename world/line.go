@@ -68,6 +68,10 @@ func (l line) Certify(anew, rekey bool) error {
 
 func (l line) Node() string { return l.identity.NodeID() }
 
+func (l line) Expunged(tombstone string) bool {
+	return credential.VerifyTombstone(l.w.plane.ca, l.key, tombstone) || credential.VerifyTombstone(l.w.plane.ca, l.nextKey, tombstone)
+}
+
 func (l line) Forget() error {
 	l.identity, l.key = credential.Identity{}, ""
 	return nil

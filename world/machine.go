@@ -213,3 +213,14 @@ func (m *machine) atRest() bool {
 	}
 	return m.life.Last.Outcome != resource.OutcomeFailed
 }
+
+// ownsWhatRuns tells whether its host knows that it made all that runs there: one
+// that has lost its record may not.
+func (m *machine) ownsWhatRuns() bool {
+	for ref, t := range m.node.Ground.There {
+		if o, _ := m.node.Ground.Get(ref); t.Runs() && o.Origin != resource.OriginCreated {
+			return false
+		}
+	}
+	return true
+}

@@ -26,6 +26,7 @@ type plane struct {
 	w      *World
 	config control.Config
 	c      *control.Control // nil: it is dead
+	ca     []byte
 	anchor *store.Store
 	feed   int64 // everything up to here has been looked at
 	parked map[string][]*parked
@@ -86,6 +87,7 @@ func (p *plane) open() (err error) {
 	if p.c, err = control.Open(p.w.ctx, p.config); err != nil {
 		return err
 	}
+	p.ca = p.c.CA()
 	p.parked = map[string][]*parked{}
 	p.tick = 0
 	p.busy()

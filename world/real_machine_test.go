@@ -78,6 +78,10 @@ func (e *existence) Node() string  { return e.identity.NodeID() }
 func (e *existence) Reboot() error { e.reboots = true; return nil }
 func (e *existence) Forget() error { return nil }
 
+func (e *existence) Expunged(tombstone string) bool {
+	return credential.VerifyTombstone(e.r.m.CA, e.m.key, tombstone)
+}
+
 func (e *existence) Sleep(d time.Duration) error {
 	if e.reboots {
 		return errors.New("it restarts")

@@ -62,6 +62,9 @@ func (w *World) settledNode(n muster.Node, target *muster.Blueprint, refused boo
 	}
 	w.end["nodes "+string(n.State)]++
 	m := w.nodes[n.ID]
+	if m != nil && m.nodeID == n.ID && m.on && !m.away && n.Policy == muster.PolicyExpunged && len(m.there()) > 0 && m.ownsWhatRuns() {
+		w.fail("%s was expunged, and still runs %s", m.name, m.there())
+	}
 	if m == nil || m.nodeID != n.ID || n.State == muster.NodeDecommissioned {
 		return
 	}

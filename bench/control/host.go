@@ -192,6 +192,9 @@ func (h *simulated) Mirror() error {
 	return err
 }
 
+// Expunged is never so: what a host does then costs the control plane nothing.
+func (h *simulated) Expunged(string) bool { return false }
+
 // Health has nothing to say, and nothing of the machine wakes it.
 func (h *simulated) Health() error { return nil }
 func (h *simulated) Woken() string { return "" }

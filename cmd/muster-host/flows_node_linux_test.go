@@ -168,6 +168,12 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	f.until("its host has heard that it is cut off", func() bool {
 		return strings.Contains(m.do("journalctl", "-q", "-o", "cat", "-u", "muster-host"), "cut off for good")
 	})
+	f.until("its replica has stopped", func() bool { return m.serves() == "" })
+	m.powerOff()
+	m.powerOn()
+	f.until("it has stayed so over a restart", func() bool {
+		return strings.Contains(m.do("sh", "-c", "/shared/muster-host briefing || true"), "it stays stopped") && m.serves() == ""
+	})
 	if out, err := m.inside("sh", "-c", "/shared/muster-host enrol --again --token @/shared/"+m.name+"/token --uuid "+m.uuid); err == nil {
 		t.Errorf("it was let in again: %s", out)
 	}
@@ -199,7 +205,8 @@ func flowExpungeWithDisk(t *testing.T, m *realMachine) {
 	m.until("the node and its disk are decommissioned", func() bool {
 		return m.state() == muster.NodeDecommissioned && m.disk(id).State == muster.DiskDecommissioned
 	})
-	if !m.mounted(id) || m.volumes() != 1 {
+	m.until("what ran on the disk has stopped", func() bool { return m.volumes() == 0 })
+	if !m.mounted(id) {
 		t.Error("its host was told to let the disk go")
 	}
 	m.ok(m.admin.RaiseRegistration(t.Context(), m.uuid, lifecycle.Readmit))

@@ -27,7 +27,7 @@ func ownIdentity(dir string) (credential.Identity, error) {
 // does while a new one cannot be had.
 func (l *link) Certify(anew, rekey bool) error {
 	now := time.Now()
-	if c, err := credential.Load(credentialFile(l.dir)); anew && err == nil && c.APIKey != l.credential.APIKey {
+	if anew && l.replaced() {
 		return host.ErrReplaced
 	}
 	if l.next != nil {
@@ -52,6 +52,19 @@ func (l *link) Certify(anew, rekey bool) error {
 	}
 	l.late = false
 	return err
+}
+
+// replaced tells whether the machine was enrolled anew while this ran.
+func (l *link) replaced() bool {
+	c, err := credential.Load(credentialFile(l.dir))
+	return err == nil && c.APIKey != l.credential.APIKey
+}
+
+// Expunged knows the next key, too: a rekeying that was cut short may have made it
+// this machine's.
+func (l *link) Expunged(tombstone string) bool {
+	of := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
+	return !l.replaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
 }
 
 // certify has the key pair signed: by the certificate there is, however old, and

@@ -110,17 +110,46 @@ func TestLinkRevokedAndExpunged(t *testing.T) {
 	p.mu.Lock()
 	p.refusal = muster.Problemf(muster.CodeGone, "this machine was expunged: stolen")
 	p.refusal.Type = muster.TypeExpunged
-	n = len(p.asked)
+	p.refusal.Tombstone, _ = credential.SignTombstone(p.key, "planted")
 	p.mu.Unlock()
 	r = b.start(p)
-	p.until("it is refused", func() bool { return len(p.asked) > n })
-	time.Sleep(50 * time.Millisecond)
-	if code, text := r.stop(); code != 0 || !strings.Contains(text, "cut off for good") {
+	r.until(t, "it has stopped its work", func() bool {
+		_, text := b.run("", "briefing")
+		return strings.Contains(text, "(0 ok,")
+	})
+	if code, text := r.stop(); code != 0 || !strings.Contains(text, "cut off for good") || b.motd() != "one\n" {
 		t.Errorf("%d %s", code, text)
 	}
 	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
 	if code, text := b.run("", "reconcile"); code != exitFailed || !strings.Contains(text, "stolen") || b.motd() != "by hand\n" {
 		t.Errorf("%d %s", code, text)
+	}
+}
+
+func TestWhoseTombstone(t *testing.T) {
+	t.Parallel()
+	p, other := newLinkPlane(t), newLinkPlane(t)
+	l := &link{dir: t.TempDir(), credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}}
+	signed := func(by *linkPlane, keyID string) string {
+		s, err := credential.SignTombstone(by.key, keyID)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	if !l.Expunged(signed(p, "own")) || !l.Expunged(signed(p, "next")) {
+		t.Error("its own is not believed")
+	}
+	for what, s := range map[string]string{"none": "", "nonsense": "!", "another machine's": signed(p, "theirs"), "another authority's": signed(other, "own")} {
+		if l.Expunged(s) {
+			t.Errorf("%s is believed", what)
+		}
+	}
+	if err := credential.Store(credentialFile(l.dir), setup.Credential{URL: p.URL, APIKey: "mus_new_secret", ServerUUID: machine}); err != nil {
+		t.Fatal(err)
+	}
+	if l.Expunged(signed(p, "own")) {
+		t.Error("that of the node which it was before is believed")
 	}
 }
 
