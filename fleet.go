@@ -68,6 +68,7 @@ type Fleet interface {
 	History
 	Declarations
 	Grants
+	Secrets
 	Labelling
 	Claims
 	Planning

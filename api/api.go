@@ -126,6 +126,7 @@ func New(svc Service, o Options) *API {
 	a.exits()
 	a.declarations()
 	a.grants()
+	a.namedSecrets()
 	a.labels()
 	a.claims()
 	a.planning()

@@ -384,6 +384,18 @@ func (s session) Providers(ctx) ([]muster.Provider, error) {
 	return answer[[]muster.Provider](s.f, "Providers")
 }
 func (s session) RemoveProvider(_ ctx, name string) error { return s.f.note("RemoveProvider", name) }
+
+func (s session) SetSecret(_ ctx, name string, v muster.SecretValue) (muster.Secret, error) {
+	return answer[muster.Secret](s.f, "SetSecret", name, v)
+}
+
+func (s session) Secrets(_ ctx) ([]muster.Secret, error) {
+	return answer[[]muster.Secret](s.f, "Secrets")
+}
+
+func (s session) RemoveSecret(_ ctx, name string) error {
+	return s.f.note("RemoveSecret", name)
+}
 func (s session) GrantNode(_ ctx, id string, n muster.NewGrant) (muster.Grant, error) {
 	return answer[muster.Grant](s.f, "GrantNode", id, n)
 }

@@ -217,6 +217,9 @@ var questions = []question{
 	q1("AddProvider", "admin", everything.AddProvider),
 	q0("Providers", "viewer", everything.Providers),
 	q1("RemoveProvider", "admin", none(everything.RemoveProvider)),
+	q2("SetSecret", "key-full", everything.SetSecret),
+	q0("Secrets", "viewer", everything.Secrets),
+	q1("RemoveSecret", "key-full", none(everything.RemoveSecret)),
 	q2("GrantNode", "key-full", everything.GrantNode),
 	q1("Claims", "viewer", everything.Claims),
 	q0("Claim", "viewer", func(e everything, c context.Context) (muster.Claim, error) {

@@ -201,6 +201,12 @@ func (m *Module) Lists() [][]resource.Resource {
 	return [][]resource.Resource{m.Resources, m.HandOver.Leaving, m.HandOver.Arriving}
 }
 
+// Secrets are the names of those that it refers to, in order.
+func (m *Module) Secrets() []string {
+	all := resource.Declaration{Resources: slices.Concat(m.Lists()...)}
+	return all.Secrets()
+}
+
 // Names are the names with a dot that its templates use, in order.
 func (m *Module) Names() []string {
 	names := map[string]bool{}

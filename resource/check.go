@@ -236,6 +236,9 @@ func (f *File) check(values map[string]string, found finding) {
 	if err := checkTemplate(f.Template, values); err != nil {
 		found("template", "%v", err)
 	}
+	if !f.Secret && len(secretsIn(f.Template, values)) > 0 {
+		found("secret", "its template uses a secret, so it must be \"secret\": true")
+	}
 	if !f.Secret && usesGrant(f.Template) {
 		found("secret", "its template uses a grant, so it must be \"secret\": true")
 	}

@@ -108,6 +108,7 @@ func TestParseMistakes(t *testing.T) {
 		{`{"resource":[]}`, `d: it has an unknown field "resource"; there is generation, confirm, values, resources and checks`},
 		{`{"resources":{}}`, `d: resources: must be a list`},
 		{file(`"path":"/a","template":"{{ grant_app_password }}"`), `d: resource 1 (file:/a): file.secret: its template uses a grant, so it must be "secret": true`},
+		{file(`"path":"/a","template":"{{ secret_key }}"`), `d: resource 1 (file:/a): file.secret: its template uses a secret, so it must be "secret": true`},
 		{file(`"path":"/a","template":"{{ grant_app_salt }}","secret":true`), `d: resource 1 (file:/a): file.template: line 1: nothing is called "grant_app_salt"; there is address, arch, firmware, hostname, kernel, node_id, os, os_version, server_uuid`},
 		{`{"resources":[{}]}`, `d: resource 1: kind: it must be one of file, directory, package, service, container, action and disk, and is 0 of them`},
 		{`{"resources":[{"file":{"path":"/a"},"directory":{"path":"/b"}}]}`, `d: resource 1 (file:/a): kind: it must be one of file, directory, package, service, container, action and disk, and is 2 of them`},

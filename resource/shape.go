@@ -31,6 +31,7 @@ var (
 	accountNumber = shape{digits, "", 1, 10}
 	variableName  = shape{letters + "_", digits, 1, MaxBytes}
 	valueName     = shape{small, digits + "_.", 1, 64}
+	secretName    = shape{small, digits + "_", 1, 48}
 	providerName  = shape{small, digits + "_", 1, MaxBytes}
 )
 

@@ -85,6 +85,9 @@ func (s *Store) Declare(ctx context.Context, now time.Time, by muster.Caller, no
 		if seen != 0 && seen != was.Generation {
 			return muster.Problemf(muster.CodeConflict, "node %s is at generation %d, and this was made from %d: look at what was declared since (muster node declaration %s), then declare again", m.node.Title(), was.Generation, seen, muster.ShortID(nodeID))
 		}
+		if err := secretsThere(t, d.Secrets()); err != nil {
+			return err
+		}
 		d, text, err := s.whole(t, nodeID, d)
 		if err != nil {
 			return err
@@ -152,6 +155,9 @@ func (t *tx) putDeclaration(nodeID string, last int64, d resource.Declaration, t
 		return out, err
 	}
 	if _, err := t.exec(oldDeclarations, nodeID, next-declarationsKept); err != nil {
+		return out, err
+	}
+	if err := t.useSecrets(nodeID, d.Secrets()); err != nil {
 		return out, err
 	}
 	_, err = t.record(ActionDeclare, nodeSubject(nodeID), declaredDetail(d, next, sum[:]))
@@ -233,6 +239,9 @@ func (s *Store) News(ctx context.Context, nodeID string, holds int64) (n News, e
 		d, err := s.findDeclaration(r, nodeID)
 		if err == nil {
 			err = s.addGrants(r, nodeID, &d.Declaration)
+		}
+		if err == nil {
+			err = s.addSecrets(r, &d.Declaration)
 		}
 		n.Generation, n.Newer = d.Generation, &d.Declaration
 		return err

@@ -230,6 +230,8 @@ func fillMore(t testing.TB, s *Store) {
 	}
 	must[muster.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, start, ada, muster.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
 	must[muster.Node](t)(s.LabelNode(ctx, start, ada, node, muster.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	must[muster.Secret](t)(s.SetSecret(ctx, start, ada, "key", muster.SecretValue{Value: "a secret"}))
+	must[muster.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, referring("key")))
 	must[muster.Node](t)(s.HandOver(ctx, start, ada, node))
 	place(t, s, node, "p1", "service", "placed")
 	must[muster.Provider](t)(s.AddProvider(ctx, start, ada, appProvider))

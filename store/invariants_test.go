@@ -15,7 +15,7 @@ import (
 // states that are the same for people.
 var tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections", "disk_places", "firmware_minimums", "blueprint_target", "blueprints", "booters", "claims", "dead_keys", "disks", "enrolment_tokens", "evidence", "executions", "expected_evidence", "expected_machines", "foreign_workloads", "grants", "hook_calls", "images", "install_lines", "install_logs",
 	"machines", "machines_apart", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_orders", "node_reports",
-	"nodes", "operators", "placements", "providers", "registrations", "root_passwords", "sysinfos", "ticket_keys", "tokens", "tombstones", "windows"}
+	"nodes", "operators", "placements", "providers", "registrations", "root_passwords", "secrets", "secret_uses", "sysinfos", "ticket_keys", "tokens", "tombstones", "windows"}
 
 // dump is everything in the database, as text.
 func dump(t testing.TB, db *sql.DB) string {

@@ -146,7 +146,7 @@ func checkModule(m module.Module) error {
 	for _, list := range m.Lists() {
 		for i := range list {
 			if f := list[i].File; f != nil && f.Secret && f.Content != "" {
-				errs = append(errs, fmt.Errorf("module %s: resources: file %s holds its secret as it is, and blueprints, which people compare and keep, may hold none: grant the secret to the node, and name it in a template ({{ grant_PROVIDER_password }}); see muster grant --help", m.Name, f.Path))
+				errs = append(errs, fmt.Errorf("module %s: resources: file %s holds its secret as it is, and blueprints, which people compare and keep, may hold none: keep it with muster secret set NAME and name it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster node grant --help", m.Name, f.Path))
 			}
 		}
 	}
@@ -210,6 +210,9 @@ func (t *tx) want(v *muster.ModuleVersion) error {
 		return nil
 	}
 	if err := t.inCircle(v.Document); err != nil {
+		return err
+	}
+	if err := secretsThere(t, v.Document.Secrets()); err != nil {
 		return err
 	}
 	if from != 0 {

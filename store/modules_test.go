@@ -100,7 +100,7 @@ func TestModulesRefused(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	for want, r := range map[string]resource.Resource{
 		"no host takes one over the link": {Action: &resource.Action{Name: "x", Command: []string{"true"}}},
-		"muster grant --help":             {File: &resource.File{Path: "/etc/key", Secret: true, Content: "planted"}},
+		"muster secret set NAME":          {File: &resource.File{Path: "/etc/key", Secret: true, Content: "planted"}},
 		"must begin with /":               {File: &resource.File{Path: "relative", Content: "x"}},
 	} {
 		m := motd("x")

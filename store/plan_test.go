@@ -19,7 +19,7 @@ booters/followed booters/list disks/list collections/now firmware/list enrolment
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list
 claims/all images/users registrations/other-by-mac machines/unknown providers/all modules/list
 fleet/nodes fleet/addresses fleet/registrations fleet/reports fleet/mirrors fleet/generations executions/all
-expected/list
+expected/list secrets/all
 clock/tokens clock/windows clock/windows-old traces/most
 `)
 

@@ -36,6 +36,7 @@ var completions = map[string]lister{
 	"plan NAME":       moduleWords,
 	"operator NAME":   operatorWords,
 	"provider NAME":   providerWords,
+	"secret NAME":     secretWords,
 	"unexpect NAME":   expectedWords,
 	"add PART":        partWords,
 	"add SERIAL":      partWords,

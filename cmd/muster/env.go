@@ -26,6 +26,8 @@ type env struct {
 	colour bool
 	// terminal says that lines on standard output can be taken back.
 	terminal bool
+	// typed says that standard input is a terminal.
+	typed bool
 	// configDir holds what login keeps; empty: nothing can be kept.
 	configDir string
 	// controlDir is where a control plane of this very user, on this machine, has
@@ -112,6 +114,7 @@ func osEnv() env {
 		e.configDir = filepath.Join(dir, "muster")
 	}
 	if in := int(os.Stdin.Fd()); term.IsTerminal(in) {
+		e.typed = true
 		if shown, err := term.GetState(in); err == nil {
 			e.unhide = func() { term.Restore(in, shown) }
 		}

@@ -43,6 +43,7 @@ type memory struct {
 	booters   []muster.BooterStatus
 	nodes     []muster.Node
 	told      map[string]muster.NodeDeclaration
+	secrets   []muster.Secret
 	providers []muster.Provider
 	grants    []muster.Grant
 	claims    []muster.Claim
