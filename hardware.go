@@ -67,7 +67,7 @@ type HardwareDisk struct {
 
 // A ForeignName is a workload that is not muster's.
 type ForeignName struct {
-	Kind string `json:"kind"` // container, …
+	Kind string `json:"kind"` // container, vm, zone
 	Name string `json:"name"`
 }
 

@@ -56,7 +56,7 @@ type Machine struct {
 	Log     *slog.Logger
 	Sysinfo string // path of the program
 	UUID    string // overrides what sysinfo says
-	Root    string // where /system and /var are looked for
+	Root    string // where /system, /usr and /var are looked for
 
 	said []byte // what sysinfo printed last
 }
@@ -76,7 +76,7 @@ func (m *Machine) Identify(uuid string) { m.UUID = uuid }
 // Facts asks sysinfo what this machine is. The platform's UUID follows the
 // disks: the pool's stamp goes before the firmware's.
 func (m *Machine) Facts() (inventory.Facts, error) {
-	said, err := m.ask()
+	said, err := ask(m.Sysinfo)
 	if err != nil {
 		return inventory.Facts{}, err
 	}
@@ -100,23 +100,23 @@ func (m *Machine) odd(err error) error {
 	return fmt.Errorf("what %s says of this machine cannot be used: %w", m.Sysinfo, err)
 }
 
-// ask runs sysinfo.
-func (m *Machine) ask() ([]byte, error) {
+// ask runs one of the platform's programs.
+func ask(program string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sysinfoTime)
 	defer cancel()
 	out, bad := &capped{limit: maxSysinfo}, &capped{limit: 4 << 10}
-	cmd := exec.CommandContext(ctx, m.Sysinfo)
+	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
 	cmd.Stdout, cmd.Stderr = out, bad
 	cmd.WaitDelay = time.Second
 	err := cmd.Run()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, fmt.Errorf("there is no %s: muster-host knows SmartOS alone, not every illumos (%s names another program)", m.Sysinfo, SysinfoVar)
+		return nil, fmt.Errorf("there is no %s: muster-host knows SmartOS alone, not every illumos (%s names another program)", program, SysinfoVar)
 	case ctx.Err() != nil:
-		return nil, fmt.Errorf("%s did not answer within %v", m.Sysinfo, sysinfoTime)
+		return nil, fmt.Errorf("%s did not answer within %v", program, sysinfoTime)
 	case err != nil:
-		return nil, fmt.Errorf("%s failed: %v: %.400s", m.Sysinfo, err, strings.Join(strings.Fields(inventory.RedactLine(bad.kept.String())), " "))
+		return nil, fmt.Errorf("%s failed: %v: %.400s", program, err, strings.Join(strings.Fields(inventory.RedactLine(bad.kept.String())), " "))
 	}
 	return out.kept.Bytes(), nil
 }
@@ -194,7 +194,7 @@ func (m *Machine) Profile() inventory.Profile {
 	if _, err := os.Stat(filepath.Join(m.Root, "opt/local/bin/pkgin")); err == nil {
 		p.PackageManager = "pkgin"
 	}
-	said, err := m.ask()
+	said, err := ask(m.Sysinfo)
 	if err != nil {
 		m.Log.Warn("the profile is not whole", "error", err)
 		return p

@@ -173,3 +173,25 @@ func TestManifest(t *testing.T) {
 		}
 	}
 }
+
+// That there are no guests is said, and that nobody can tell is not taken for it.
+func TestForeign(t *testing.T) {
+	const id = "00112233-4455-6677-8899-aabbccddeea"
+	for script, want := range map[string]string{
+		"echo " + id + "1:OS; echo " + id + "2:BHYV": `[{"kind":"zone","name":"` + id + `1"},{"kind":"vm","name":"` + id + `2"}]`,
+		"true": "[]", "false": "null", "echo nonsense": "null",
+	} {
+		m := machine(t, `echo '{"UUID":"`+id+`0"}'`)
+		vmadm := filepath.Join(m.Root, "usr/sbin/vmadm")
+		f, err := m.Facts()
+		if err := errors.Join(err, os.MkdirAll(filepath.Dir(vmadm), 0o700), os.WriteFile(vmadm, []byte("#!/bin/sh\n"+script), 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		f.Foreign = m.Foreign()
+		said, _ := m.Describe(f)
+		f, err = inventory.Parse(said)
+		if got, _ := json.Marshal(f.Foreign); err != nil || string(got) != want {
+			t.Errorf("%s: %s, %v", script, got, err)
+		}
+	}
+}

@@ -13,7 +13,7 @@ import (
 
 // HardwareOf is what a machine said of itself at a door, as a collection has it.
 func HardwareOf(f Facts) muster.Hardware {
-	h := muster.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB}
+	h := muster.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB, Foreign: f.Foreign, Looked: f.Foreign != nil}
 	if f.CPUs > 0 {
 		h.CPUs = []muster.CPU{{Threads: f.CPUs}}
 	}

@@ -45,6 +45,9 @@ type Facts struct {
 	// RootMiB is the size of the file system that its root is on, where that is
 	// kept over a restart.
 	RootMiB int64
+	// Foreign are the workloads of a machine that has no link to name them over; nil:
+	// nobody looked.
+	Foreign []muster.ForeignName
 }
 
 // Parse reads a sysinfo object. Errors are *muster.Problem, invalid, and name
@@ -181,6 +184,7 @@ func stockDisks(r *reader, disks *reader) []muster.Disk {
 func (f *Facts) ours(r, m *reader) {
 	f.PublicKey, f.Version, f.Firmware = m.text("public_key"), m.text("version"), m.text("firmware")
 	f.RootMiB = m.number("root_mib")
+	f.beside(m)
 	for _, s := range m.texts("macs") {
 		mac, err := muster.ParseMAC(s)
 		if errors.Is(err, muster.ErrNoCard) {
@@ -288,6 +292,9 @@ func (f Facts) own() map[string]any {
 	own := map[string]any{"public_key": f.PublicKey, "version": f.Version, "macs": f.MACs, "boot_mac": f.AdminMAC, "firmware": f.Firmware, "disks": f.Disks}
 	if f.RootMiB > 0 {
 		own["root_mib"] = f.RootMiB
+	}
+	if f.Foreign != nil {
+		own["foreign"] = f.Foreign
 	}
 	return own
 }

@@ -17,8 +17,8 @@ import (
 	"muster.internal/layout"
 )
 
-// Hardware reads what this machine is made of, and what runs in containers here
-// that ours does not name. What cannot be read is left out.
+// Hardware reads what this machine is made of, its virtual machines, and the
+// containers that run here and that ours does not name. What cannot be read is left out.
 func (m *Machine) Hardware(ours func(container string) bool) (muster.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
 	for _, name := range physicalNICs(m.Sys) {
@@ -40,6 +40,7 @@ func (m *Machine) Hardware(ours func(container string) bool) (muster.Hardware, e
 		h.Disks = append(h.Disks, muster.HardwareDisk{Disk: d, Firmware: diskFirmware(m.Sys, path.Base(d.Path)), Slot: slotOf(m.Sys, path.Base(d.Path))})
 	}
 	h.Foreign, h.Looked = foreignContainers(engineSockets, ours)
+	h.Foreign = inventory.Foremost(append(h.Foreign, guests(m.Proc, os.DirFS(m.Root))...))
 	return h, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"testing"
 	"testing/fstest"
 
@@ -57,6 +58,8 @@ func TestHardwareWithoutSystemCalls(t *testing.T) {
 // Whatever machine this is, its hardware can be read, twice the same.
 func TestThisMachinesHardware(t *testing.T) {
 	m := New(slog.New(slog.NewTextHandler(io.Discard, nil)))
+	meminfo, _ := fs.ReadFile(m.Proc, "meminfo")
+	m.Proc = fstest.MapFS{"meminfo": {Data: meminfo}, "7/cmdline": {Data: []byte("kvm\x00-name\x00theirs\x00")}} // real guests come and go
 	ours := func(string) bool { return false }
 	a, err := m.Hardware(ours)
 	if err != nil {
@@ -66,7 +69,7 @@ func TestThisMachinesHardware(t *testing.T) {
 	if err != nil || !reflect.DeepEqual(a, b) {
 		t.Errorf("%v\n%+v\n%+v", err, a, b)
 	}
-	if a.MemoryMiB == 0 || len(a.CPUs) == 0 {
+	if a.MemoryMiB == 0 || len(a.CPUs) == 0 || !slices.Contains(a.Foreign, muster.ForeignName{Kind: "vm", Name: "theirs"}) {
 		t.Errorf("%+v", a)
 	}
 }

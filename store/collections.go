@@ -254,10 +254,10 @@ func (t *tx) missDisks(m *machine, h muster.Hardware) error {
 	return nil
 }
 
-// keepForeign notes which workloads run there that are not muster's, if its host
-// has looked.
+// keepForeign notes which workloads run there that are not muster's. None is
+// forgotten unless its host could look everywhere.
 func (t *tx) keepForeign(m *machine, h muster.Hardware) error {
-	if !h.Looked {
+	if !h.Looked && len(h.Foreign) == 0 {
 		return nil
 	}
 	held, err := findHoldings(t, m)
@@ -265,7 +265,7 @@ func (t *tx) keepForeign(m *machine, h muster.Hardware) error {
 		return err
 	}
 	for _, w := range held.foreign {
-		if !slices.Contains(h.Foreign, muster.ForeignName{Kind: w.Kind, Name: w.Name}) {
+		if h.Looked && !slices.Contains(h.Foreign, muster.ForeignName{Kind: w.Kind, Name: w.Name}) {
 			if _, err := t.exec(forgetForeign, m.uuid, w.Kind, w.Name); err != nil {
 				return err
 			}

@@ -306,6 +306,9 @@ func (t *tx) refresh(m *machine, q muster.RefreshRequest, what said) error {
 	if err := t.keepSysinfo(m, what); err != nil {
 		return err
 	}
+	if err := t.keepForeign(m, inventory.HardwareOf(what.facts)); err != nil {
+		return err
+	}
 	return t.confirm(m, len(what.redacted) > 0)
 }
 

@@ -27,9 +27,6 @@ import (
 	"muster.internal/state"
 )
 
-// describeEvery is how often a node looks whether it is still what it said.
-const describeEvery = 10 * time.Minute
-
 // node is the life of a node with a store: it is told what to be, over the
 // link. It ends when it is told to, or with one of the errors of host.Linked.
 func node(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
@@ -322,7 +319,7 @@ func (l *link) Describe() error {
 	}
 	p := muster.Profile{Profile: profile, Facts: l.e.nodeFacts(l.dir)}
 	if d := digestOf(p); d != l.described {
-		if err := (&line{l.ctx, l.e, l.key, l.credential.Epoch}).Refresh(); err != nil {
+		if err := (&line{ctx: l.ctx, e: l.e, api: l.key, epoch: l.credential.Epoch}).Refresh(); err != nil {
 			return err
 		}
 		if err := l.line.LinkProfile(l.ctx, p); err != nil {

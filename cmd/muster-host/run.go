@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 	"time"
 
 	"muster.internal"
@@ -111,7 +112,7 @@ func live(ctx context.Context, e *env, c setup.Credential, once bool) error {
 		return err
 	}
 	defer api.Close()
-	return host.Live(&line{ctx, e, api, c.Epoch}, once)
+	return host.Live(&line{ctx: ctx, e: e, api: api, epoch: c.Epoch}, once)
 }
 
 // A line is a node's line to its control plane, for package host.
@@ -120,13 +121,20 @@ type line struct {
 	e     *env
 	api   muster.ForHost
 	epoch int64
+
+	foreign []muster.ForeignName // as the control plane knows them
+	looked  time.Time            // for them
 }
+
+// describeEvery is how often a node looks whether it is still what it said.
+const describeEvery = 10 * time.Minute
 
 func (l *line) Refresh() error {
 	f, err := sysinfo(l.e)
 	if err != nil {
 		return err
 	}
+	f.Foreign = l.e.machine.Foreign()
 	r := muster.RefreshRequest{Epoch: l.epoch, Disks: f.Disks, Version: muster.Build}
 	if h, err := os.Hostname(); err == nil && h != "localhost" && muster.ValidHostname(h) {
 		r.Hostname = h // else it keeps the one that was chosen for it
@@ -134,11 +142,22 @@ func (l *line) Refresh() error {
 	if r.Sysinfo, err = l.e.machine.Describe(f); err != nil {
 		return err
 	}
-	_, err = l.api.Refresh(l.ctx, r)
+	if _, err = l.api.Refresh(l.ctx, r); err == nil {
+		l.foreign, l.looked = f.Foreign, time.Now()
+	}
 	return err
 }
 
+// Beat refreshes first when workloads have come or gone: a reset goes by them.
 func (l *line) Beat() (int, error) {
+	if time.Since(l.looked) >= describeEvery {
+		l.looked = time.Now()
+		if now := l.e.machine.Foreign(); now != nil && (l.foreign == nil || !slices.Equal(now, l.foreign)) {
+			if err := l.Refresh(); err != nil {
+				return 0, err
+			}
+		}
+	}
 	r, err := l.api.Heartbeat(l.ctx, muster.Heartbeat{Version: muster.Build})
 	return r.NextSeconds, err
 }

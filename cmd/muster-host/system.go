@@ -21,6 +21,8 @@ type system interface {
 	// Survey is the list that an approval to destroy may rest on, or an error
 	// where this system can give none.
 	Survey() ([]muster.Disk, error)
+	// Foreign are the workloads that a refresh is to name; nil: it says nothing of them.
+	Foreign() []muster.ForeignName
 	// Describe is the sysinfo object of facts, without secrets.
 	Describe(inventory.Facts) (json.RawMessage, error)
 	// Identify makes a UUID this machine's, whatever its firmware says.

@@ -51,6 +51,9 @@ func (m onLinux) Survey() ([]muster.Disk, error) { return m.Machine.Disks() }
 func (m onLinux) Identify(uuid string)           { m.UUID = uuid }
 func (m onLinux) Prepare() error                 { return nil }
 
+// Foreign are named over the link here, which knows what is the host's own.
+func (m onLinux) Foreign() []muster.ForeignName { return nil }
+
 func (m onLinux) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }
 
 func (m onLinux) Describe(f inventory.Facts) (json.RawMessage, error) {
