@@ -246,7 +246,7 @@ var keepsKeys = func() map[string]bool {
 		store.ActionClaim: true, store.ActionClaimDrain: true, store.ActionClaimKeep: true, store.ActionClaimRelease: true, store.ActionClaimBreak: true, store.ActionClaimExpire: true, store.ActionClaimEnd: true,
 		store.ActionGrant: true, store.ActionGrantLive: true, store.ActionGrantRevoke: true, store.ActionGrantRevoked: true, store.ActionGrantFailed: true, store.ActionLabel: true, "rebooted": true, store.ActionReservoir: true, store.ActionNote: true, store.ActionDiskMissing: true, store.ActionDiskBack: true, store.ActionReplaceDisk: true, store.ActionReplaceOver: true, store.ActionReplaced: true, store.ActionMinimum: true, store.ActionNoMinimum: true,
 		store.ActionExpect: true, store.ActionExpectOther: true, store.ActionExpectNoLonger: true, store.ActionExpectedCame: true, "apply_failed": true, "reverted": true, "placement_healthy": true, "placement_unhealthy": true, store.ActionFlapping: true,
-		store.ActionSetSecret: true, store.ActionRemoveSecret: true,
+		store.ActionSetSecret: true, store.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
 		store.ActionAddModule: true, store.ActionWantModule: true, store.ActionRemoveModule: true, store.ActionSetTarget: true, store.ActionPlanning: true,
 		store.ActionPruneBlueprints: true, store.ActionHandOver: true, store.ActionDeclareFailed: true, store.ActionHook: true, store.ActionHookDone: true, store.ActionHookFailed: true,
 		string(lifecycle.DecommissionDisk): true}

@@ -2,6 +2,8 @@ package inventory
 
 import (
 	"encoding/json"
+	"maps"
+	"slices"
 
 	"muster.internal"
 )
@@ -29,4 +31,39 @@ func (f *Facts) beside(m *reader) {
 		}
 	}
 	read("foreign", &f.Foreign, func() muster.Hardware { return muster.Hardware{Foreign: f.Foreign} })
+	read("revisions", &f.Revisions, func() muster.Hardware { return f.Revisions.alone() })
+}
+
+// Revisions are those of a machine's firmware. It says them at the door, so that who
+// lets it in can be warned.
+type Revisions struct {
+	BIOS  muster.BIOS       `json:"bios,omitzero"`
+	NICs  []muster.NIC      `json:"nics,omitempty"`
+	Disks map[string]string `json:"disks,omitempty"` // by path
+}
+
+// alone is hardware of which nothing else is known.
+func (r *Revisions) alone() muster.Hardware {
+	h := muster.Hardware{BIOS: r.BIOS, NICs: r.NICs}
+	for _, path := range slices.Sorted(maps.Keys(r.Disks)) {
+		h.Disks = append(h.Disks, muster.HardwareDisk{Disk: muster.Disk{Path: path}, Firmware: r.Disks[path]})
+	}
+	return h
+}
+
+// addTo gives the parts that there are their revisions.
+func (r *Revisions) addTo(h *muster.Hardware) {
+	if r == nil {
+		return
+	}
+	h.BIOS = r.BIOS
+	for i, n := range h.NICs {
+		if k := slices.IndexFunc(r.NICs, func(o muster.NIC) bool { return o.MAC == n.MAC }); k >= 0 {
+			h.NICs[i] = r.NICs[k]
+			h.NICs[i].Tags = n.Tags
+		}
+	}
+	for i, d := range h.Disks {
+		h.Disks[i].Firmware = r.Disks[d.Path]
+	}
 }

@@ -24,6 +24,7 @@ func HardwareOf(f Facts) muster.Hardware {
 		d.Contents = nil // nobody opened it
 		h.Disks = append(h.Disks, muster.HardwareDisk{Disk: d})
 	}
+	f.Revisions.addTo(&h)
 	return h
 }
 

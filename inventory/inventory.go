@@ -47,7 +47,8 @@ type Facts struct {
 	RootMiB int64
 	// Foreign are the workloads of a machine that has no link to name them over; nil:
 	// nobody looked.
-	Foreign []muster.ForeignName
+	Foreign   []muster.ForeignName
+	Revisions *Revisions
 }
 
 // Parse reads a sysinfo object. Errors are *muster.Problem, invalid, and name
@@ -295,6 +296,9 @@ func (f Facts) own() map[string]any {
 	}
 	if f.Foreign != nil {
 		own["foreign"] = f.Foreign
+	}
+	if f.Revisions != nil {
+		own["revisions"] = f.Revisions
 	}
 	return own
 }

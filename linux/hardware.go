@@ -21,16 +21,7 @@ import (
 // containers that run here and that ours does not name. What cannot be read is left out.
 func (m *Machine) Hardware(ours func(container string) bool) (muster.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
-	for _, name := range physicalNICs(m.Sys) {
-		n := nicFrom(m.Sys, name)
-		n.MAC = permanentMAC(m.Sys, name)
-		if n.MAC == "" {
-			continue
-		}
-		n.Driver, n.Firmware = driverOf(name)
-		h.NICs = append(h.NICs, n)
-	}
-	slices.SortFunc(h.NICs, func(a, b muster.NIC) int { return strings.Compare(a.MAC, b.MAC) })
+	h.NICs = m.nics()
 	disks, err := m.look()
 	if err != nil {
 		return h, err
@@ -42,6 +33,32 @@ func (m *Machine) Hardware(ours func(container string) bool) (muster.Hardware, e
 	h.Foreign, h.Looked = foreignContainers(engineSockets, ours)
 	h.Foreign = inventory.Foremost(append(h.Foreign, guests(m.Proc, os.DirFS(m.Root))...))
 	return h, nil
+}
+
+func (m *Machine) nics() (all []muster.NIC) {
+	for _, name := range physicalNICs(m.Sys) {
+		n := nicFrom(m.Sys, name)
+		n.MAC = permanentMAC(m.Sys, name)
+		if n.MAC == "" {
+			continue
+		}
+		n.Driver, n.Firmware = driverOf(name)
+		all = append(all, n)
+	}
+	slices.SortFunc(all, func(a, b muster.NIC) int { return strings.Compare(a.MAC, b.MAC) })
+	return all
+}
+
+// Revisions reads those of the machine's firmware, its cards' and these disks'. It
+// opens no disk.
+func (m *Machine) Revisions(disks []muster.Disk) *inventory.Revisions {
+	r := &inventory.Revisions{BIOS: hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root)).BIOS, NICs: m.nics(), Disks: map[string]string{}}
+	for _, d := range disks {
+		if rev := diskFirmware(m.Sys, path.Base(d.Path)); rev != "" {
+			r.Disks[d.Path] = rev
+		}
+	}
+	return r
 }
 
 // hardwareFrom reads everything that needs no system call.

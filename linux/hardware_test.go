@@ -13,6 +13,7 @@ import (
 	"testing/fstest"
 
 	"muster.internal"
+	"muster.internal/inventory"
 )
 
 func TestHardwareWithoutSystemCalls(t *testing.T) {
@@ -39,6 +40,12 @@ func TestHardwareWithoutSystemCalls(t *testing.T) {
 		CPUs: []muster.CPU{{Model: "Xeon Silver"}}, DIMMs: []muster.DIMM{{Slot: "A1", SizeMiB: 16384, Vendor: "Hynix", Serial: "S1", Part: "P1"}}}
 	if !reflect.DeepEqual(h, want) {
 		t.Errorf("got  %+v\nwant %+v", h, want)
+	}
+	f := inventory.Facts{UUID: "00112233-4455-6677-8899-aabbccddeea1", Disks: []muster.Disk{{Path: "/dev/sda"}}}
+	f.Revisions = (&Machine{Sys: sys, Proc: proc, Root: t.TempDir()}).Revisions(f.Disks)
+	f, err := inventory.Parse(f.Sysinfo())
+	if h := inventory.HardwareOf(f); err != nil || h.BIOS.Version != "2.8.1" || h.Disks[0].Firmware != "HPG1" {
+		t.Errorf("at a door it is %+v, %v", h, err)
 	}
 	if n := nicFrom(sys, "eth0"); n.Part != "8086:1521" || n.Vendor != "8086" {
 		t.Errorf("%+v", n)

@@ -169,9 +169,13 @@ func (t *tx) surveyed(m *machine, disks []muster.Disk) error {
 	if err != nil {
 		return fmt.Errorf("inventory of %s: %w", m.uuid, err)
 	}
+	firmware := map[[2]string]string{} // which a survey does not say
+	for _, d := range h.Disks {
+		firmware[[2]string{d.Path, d.Identity()}] = d.Firmware
+	}
 	h.Disks = nil
 	for _, d := range disks {
-		h.Disks = append(h.Disks, muster.HardwareDisk{Disk: layout.AtRest(d)})
+		h.Disks = append(h.Disks, muster.HardwareDisk{Disk: layout.AtRest(d), Firmware: firmware[[2]string{d.Path, d.Identity()}]})
 	}
 	if err := t.collect(m, muster.SourceSurvey, h); err != nil {
 		return err

@@ -268,7 +268,10 @@ func guarded(t *tx, run func(*tx) error) (err error) {
 			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
 		}
 	}()
-	return run(t)
+	if err := run(t); err != nil {
+		return err
+	}
+	return t.warnOfFirmware()
 }
 
 func (l *lane) drop() {

@@ -153,6 +153,7 @@ func (t *tx) putNode(m *machine, next lifecycle.State, seq int64) error {
 	if _, err = t.exec(addNode, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), micro(t.now), micro(t.now), seq); err != nil {
 		return err
 	}
+	t.adopted = append(t.adopted, *n)
 	return t.labelImported(n.ServerUUID)
 }
 

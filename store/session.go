@@ -94,6 +94,8 @@ type tx struct {
 	chain chain
 	wrote bool
 	heard bool // what is written is no more than when something was heard
+
+	adopted []muster.Node // the nodes that it has made
 }
 
 func (t *tx) exec(q *query, args ...any) (int64, error) {

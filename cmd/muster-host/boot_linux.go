@@ -161,6 +161,7 @@ func enroll(ctx context.Context, e *env, args host.Args, f inventory.Facts) erro
 			return err
 		}
 	}
+	f.Revisions = machine.Revisions(f.Disks)
 	said := false
 	var agent *bus.Agent
 	agent = &bus.Agent{

@@ -57,7 +57,7 @@ func (m onLinux) Foreign() []muster.ForeignName { return nil }
 func (m onLinux) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }
 
 func (m onLinux) Describe(f inventory.Facts) (json.RawMessage, error) {
-	f.RootMiB = linux.RootMiB()
+	f.RootMiB, f.Revisions = linux.RootMiB(), m.Revisions(f.Disks)
 	return inventory.Redact(f.Sysinfo())
 }
 
