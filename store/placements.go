@@ -84,11 +84,16 @@ func (t *tx) follow(was, is *muster.Blueprint, seq int64, target muster.Blueprin
 	byID := func(n muster.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
 	for i := range is.Nodes {
 		n := &is.Nodes[i]
-		var had []muster.BlueprintPlacement
+		had := &muster.BlueprintNode{}
 		if k, found := slices.BinarySearchFunc(was.Nodes, n.ID, byID); found {
-			had = was.Nodes[k].Placements
+			had = &was.Nodes[k]
 		}
-		f.node(n.ID, had, n.Placements)
+		if n.Generation > had.Generation {
+			if err := f.untaken(n); err != nil {
+				return err
+			}
+		}
+		f.node(n.ID, had.Placements, n.Placements)
 	}
 	for i := range was.Nodes {
 		if n := &was.Nodes[i]; len(n.Placements) > 0 {
@@ -103,6 +108,18 @@ func (t *tx) follow(was, is *muster.Blueprint, seq int64, target muster.Blueprin
 		}
 	}
 	return nil
+}
+
+// untaken refuses a generation that went to something else while the plan was made,
+// as to a secret's next value: the node would pass for told, and never be.
+func (f *follower) untaken(n *muster.BlueprintNode) error {
+	var newest int64
+	if _, err := f.get(newestGeneration, []any{n.ID}, &newest); err != nil || newest != n.Generation {
+		return err
+	}
+	p := muster.Problemf(muster.CodeConflict, "node %s was told generation %d while blueprint %s was made: it was discarded, and nothing was changed; plan again", titleOf(f.tx, n.ID), newest, f.is.ID)
+	p.State = f.target.ID
+	return p
 }
 
 // node goes through a node's placements. A list that was left alone is the very

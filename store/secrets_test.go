@@ -76,3 +76,37 @@ func TestOperatorsSecrets(t *testing.T) {
 		healthy(t, s)
 	})
 }
+
+// A secret's next value and a plan never give a node the same generation, whichever
+// is first.
+func TestSecretBesideAPlan(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		ctx, nodes := t.Context(), twoNodes(t, s)
+		set := func(value string) {
+			must[muster.Secret](t)(s.SetSecret(ctx, start, ada, "key", muster.SecretValue{Value: value}))
+		}
+		tell := func(b *muster.Blueprint) {
+			t.Helper()
+			d := referring("key")
+			d.Generation, d.Resources[0].File.Path = b.Nodes[0].Generation, "/"+b.ID
+			if err := s.Realise(ctx, start, muster.Clock, nodes[0], b.ID, d); err != nil {
+				t.Fatal(err)
+			}
+		}
+		b1 := s.mustSet(t, child(nil, "b1", nodes))
+		tell(b1)
+		b2 := child(b1, "b2", nodes)
+		b2.Nodes[0].Generation = 2
+		set("one")
+		_, err := s.SetTarget(ctx, start, ada, b2, muster.PlanReport{})
+		wantCode(t, err, muster.CodeConflict)
+
+		b2.Nodes[0].Generation = 3
+		s.mustSet(t, b2)
+		set("two")
+		tell(b2)
+		if n := must[News](t)(s.News(ctx, nodes[0], 2)); n.Newer.Values["secret_key"] != "two" {
+			t.Errorf("%+v", n.Newer)
+		}
+	})
+}
