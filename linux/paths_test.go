@@ -105,6 +105,22 @@ func TestPutFileKeepsLabels(t *testing.T) {
 	}
 }
 
+// A file that had its directory's label after a change could be closed to its service.
+func TestPutFileKeepsSELinuxLabel(t *testing.T) {
+	const name, label = "security.selinux", "system_u:object_r:etc_t:s0\x00"
+	p, dir := hand(t)
+	path := filepath.Join(dir, "a")
+	write(t, p, mine(path, "0644"), "one")
+	if err := unix.Setxattr(path, name, []byte(label), 0); err != nil {
+		t.Skipf("%s cannot be set here: %v", name, err)
+	}
+	write(t, p, mine(path, "0644"), "two")
+	b := make([]byte, 256)
+	if n, err := unix.Getxattr(path, name, b); err != nil || string(b[:n]) != label {
+		t.Errorf("its label is %q, %v", b[:max(n, 0)], err)
+	}
+}
+
 // What is not a file is not replaced by one, and what came meanwhile neither.
 func TestPutFileReplacesNothingElse(t *testing.T) {
 	p, dir := hand(t)

@@ -99,7 +99,7 @@ func TestFirstNodeInVM(t *testing.T) {
 	}
 }
 
-var update = flag.Bool("update", false, "record docs/first-node.md")
+var update = flag.Bool("update", false, "record docs/first-node.md and docs/lost-store.md")
 
 var bundles = []string{"embedded", "postgresql"}
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -166,6 +167,7 @@ func TestLostStoreForTrue(t *testing.T) {
 		return err == nil && len(n.Owned) == 2 && !n.Owned[0].Begun && !n.Owned[1].Begun
 	})
 	r.stop()
+	_, owned := b.run("", "owned")
 	if err := os.RemoveAll(b.state); err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +175,8 @@ func TestLostStoreForTrue(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.declare(b, id, "resources: []")
-	if code, out := b.enrol(p.token(id)); code != 0 || p.live() != id {
+	code, out := b.enrol(p.token(id))
+	if code != 0 || p.live() != id {
 		t.Fatalf("status %d: %s", code, out)
 	}
 	r = b.start(nil)
@@ -190,4 +193,41 @@ func TestLostStoreForTrue(t *testing.T) {
 	if left, _ := os.ReadFile(theirs); string(left) != "theirs\n" {
 		t.Errorf("what somebody else made by now is %q", left)
 	}
+	if *update && !t.Failed() {
+		owned = strings.Replace(owned, strings.Repeat(" ", len(b.dir)-len("/srv")), "", 1) // the heading was as wide as the path
+		text = regexp.MustCompile(`(?m)^time=.*a disk cannot be read.*\n`).ReplaceAllString(text, "")
+		page := strings.NewReplacer(b.state, stateDir, b.dir, "/srv", "DIR", "/srv").Replace(fmt.Sprintf(strings.ReplaceAll(lostStorePage, "'", "`"), owned, out, text, n.Report.Briefing().Text()))
+		if err := os.WriteFile("../../docs/lost-store.md", []byte(page), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
+
+const lostStorePage = `# A lost store
+
+What a real host and a real control plane said, in one process; temporary directories
+are given plain names, and warnings of disks that the test may not open are left out.
+It is recorded anew by
+'go test ./cmd/muster-host -run LostStoreForTrue -update'.
+
+The host has made two files:
+
+'''text
+# muster-host owned
+%s'''
+
+Then its state directory is lost, with its identity. While it is away, somebody writes
+something else to '/srv/theirs', and both files are declared no longer. The machine is
+let in as the node that it was, with a token of 'muster token issue --as NODE':
+
+'''text
+# muster-host enrol --token -
+%s# muster-host run
+%s'''
+
+What was still as the host had left it is removed; the other file stays. The control
+plane has this briefing:
+
+'''text
+%s'''
+`
