@@ -248,3 +248,18 @@ func (s *Store) News(ctx context.Context, nodeID string, holds int64) (n News, e
 	})
 	return n, err
 }
+
+// amend is putDeclaration for what the store itself adds: secrets, grants, a pool's
+// members. While the target has a generation that the node is yet to be told, they
+// come with that one: were its number taken, nobody would tell what was planned.
+func (t *tx) amend(n muster.Node, last int64, d resource.Declaration, text []byte) error {
+	of, err := t.s.shares(t)
+	if err != nil {
+		return err
+	}
+	if share := of(n.ID).share; share != nil && !n.ByHand && share.Generation > last {
+		return nil
+	}
+	_, err = t.putDeclaration(n.ID, last, d, text)
+	return err
+}

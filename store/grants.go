@@ -427,21 +427,13 @@ func (t *tx) declareAgain(nodeID string) error {
 	if err != nil || d.Generation == 0 {
 		return err
 	}
-	of, err := t.s.shares(t)
-	if err != nil {
-		return err
-	}
-	if share := of(nodeID).share; share != nil && !m.node.ByHand && share.Generation > d.Generation {
-		return nil // it comes with what the target is about to tell, whose number this must not take
-	}
 	last := d.Generation
 	d.Declaration.Generation = 0
 	text, err := json.Marshal(d.Declaration)
 	if err != nil {
 		return err
 	}
-	_, err = t.putDeclaration(nodeID, last, d.Declaration, text)
-	return err
+	return t.amend(m.node, last, d.Declaration, text)
 }
 
 // addGrants puts what a node is granted beside the values of its declaration.

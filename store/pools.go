@@ -181,8 +181,7 @@ func (t *tx) tellPool(m *machine) error {
 	if sum := sha256.Sum256(text); equal(was.digest, sum[:]) || was.Generation == 0 && len(d.Resources) == 0 {
 		return nil
 	}
-	_, err = t.putDeclaration(m.node.ID, was.Generation, d, text)
-	return err
+	return t.amend(m.node, was.Generation, d, text)
 }
 
 // TellPools sees to it that nodes know which disks are to leave their pools: also of

@@ -128,3 +128,24 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 		healthy(t, s)
 	})
 }
+
+// TestPoolBesideAPlan: a disk that leaves between a target and its telling takes no
+// generation from that, and is told with it.
+func TestPoolBesideAPlan(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		ctx, nodes := t.Context(), twoNodes(t, s)
+		disks := must[muster.NodeDetail](t)(s.Node(ctx, nodes[0])).Disks
+		poolSays(t, s, nodes[0], 1, disks...)
+		b := s.mustSet(t, child(nil, "b1", nodes))
+		if _, err := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.RemoveDisk, nil); err != nil {
+			t.Fatal(err)
+		}
+		planned := resource.Declaration{Generation: b.Nodes[0].Generation, Resources: []resource.Resource{{Package: &resource.Package{Name: "chrony"}}}}
+		if err := s.Realise(ctx, start, muster.Clock, nodes[0], b.ID, planned); err != nil {
+			t.Fatal(err)
+		}
+		if n := must[News](t)(s.News(ctx, nodes[0], 0)); len(n.Newer.Resources) != 2 {
+			t.Errorf("it is told %+v, and not both what was planned and that a disk leaves", n.Newer.Resources)
+		}
+	})
+}
