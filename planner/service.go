@@ -32,6 +32,9 @@ type service struct {
 	leaving []leaver
 	heirs   map[string]ref // of what leaves, by its id: what replaces it
 	unsure  int            // told to be gone, and may still be there
+	// stopped is the node where the data is while no replica is up to copy it from: a
+	// new one would begin empty, and be taken for its heir.
+	stopped string
 	choose  *chooser
 }
 
@@ -46,6 +49,9 @@ func (p *plan) sort(k *kind) *service {
 	var perhaps []ref
 	for _, r := range k.all {
 		n, pl := p.at(r)
+		if pl.Held && pl.Since > 0 && k.available == 0 && k.want.HoldsData() {
+			s.stopped = n.title()
+		}
 		if pl.Declared() || pl.Held {
 			if why := p.mustLeave(n, pl, k.want); why != "" {
 				s.leaving = append(s.leaving, leaver{r, why})
@@ -195,7 +201,7 @@ func (s *service) add(old *muster.BlueprintPlacement, why string) *muster.Bluepr
 	if !ok {
 		return nil
 	}
-	pl := muster.BlueprintPlacement{Held: !s.mayRun()}
+	pl := muster.BlueprintPlacement{Held: !s.mayRun() || s.stopped != ""}
 	if old != nil {
 		pl.Replaces = old.ID
 	}
@@ -353,7 +359,7 @@ func (s *service) leastMissed() []ref {
 		switch {
 		case n.up[r.at]:
 			all[i] = rank{ref: r, worth: 2}
-		case !pl.Held:
+		case pl.Since > 0: // it has run, and may have data
 			all[i] = rank{ref: r, worth: 1}
 		default:
 			all[i] = rank{ref: r}
@@ -391,6 +397,8 @@ func (s *service) comeBack() {
 		n, pl := s.p.at(r)
 		switch {
 		case !pl.Held:
+		case pl.Since == 0 && s.stopped != "":
+			s.p.wait(n.of(pl), "%s waits to begin on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
 		case !s.mayRun():
 			s.p.wait(n.of(pl), "%s waits to begin on %s: as many as were asked for may still be elsewhere", pl.Name, n.title())
 		default:
