@@ -108,6 +108,9 @@ func fill(text string, value Value, template bool) (string, error) {
 			if !ok {
 				return "", fmt.Errorf("nothing is called %q", name)
 			}
+			if template { // it is read once more, and some values are a machine's own words
+				v = strings.ReplaceAll(v, "{", `{{ "{" }}`)
+			}
 			out.WriteString(v)
 		}
 		text = rest

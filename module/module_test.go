@@ -201,6 +201,21 @@ func TestFill(t *testing.T) {
 	}
 }
 
+// TestValuesAreNoTemplates: a machine gets no secret by calling itself after it.
+func TestValuesAreNoTemplates(t *testing.T) {
+	for _, name := range []string{"{{secret_other}}", "{{", "{secret_other}}{", `"}}{{ secret_other }}`} {
+		file := resource.Resource{File: &resource.File{Path: "/a", Template: "{{ node.hostname }}{{ node.hostname }}{{ os }}"}}
+		filled, err := module.Fill([]resource.Resource{file}, func(string) (string, bool) { return name, true })
+		if err != nil {
+			t.Fatal(err)
+		}
+		d := resource.Declaration{Resources: filled}
+		if text, err := filled[0].File.Text(map[string]string{"os": "x"}); text != name+name+"x" || err != nil || len(d.Secrets()) > 0 {
+			t.Errorf("%s comes to %q with the secrets %v: %v", name, text, d.Secrets(), err)
+		}
+	}
+}
+
 // TestFillUnits: a unit that is named by its placement is called in full, as its
 // host calls it.
 func TestFillUnits(t *testing.T) {

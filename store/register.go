@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"regexp"
 	"time"
 
 	"muster.internal"
@@ -33,10 +34,13 @@ func read(serverUUID string, sysinfo []byte) (string, said, error) {
 	return uuid, said{f, redacted}, nil
 }
 
+// plainName is what is taken for a hostname: it goes into templates, scripts among them.
+var plainName = regexp.MustCompile(`^\w[\w.-]*$`)
+
 // take copies what was said into the registration.
 func (r *registration) take(s said) {
 	r.Manufacturer, r.Product, r.Serial = s.facts.Manufacturer, s.facts.Product, s.facts.Serial
-	if s.facts.Hostname != "" { // a bare machine says none, and keeps the one that it was approved with
+	if plainName.MatchString(s.facts.Hostname) { // a bare machine says none, and keeps the one that it was approved with
 		r.Hostname = s.facts.Hostname
 	}
 	r.MACs = append([]string{}, s.facts.MACs...)
