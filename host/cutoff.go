@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"errors"
 
 	"muster.internal/resource"
@@ -13,16 +14,18 @@ const TriggerCutOff = "cut_off"
 // cutOff takes a verified tombstone in. It is held before anything is stopped, so
 // that a host which is killed goes on with that, and starts nothing again.
 func (n *node) cutOff(why error) {
-	if n.held.CutOff != "" {
+	known := n.held.CutOff != ""
+	n.held.CutOff, n.held.Trial = cmp.Or(n.held.CutOff, why.Error()), nil
+	if !known || n.unsaved {
+		err := n.l.Hold(n.held)
+		if n.unsaved = err != nil; n.unsaved {
+			n.l.Say("that this machine was cut off cannot be kept here; it is tried again: " + err.Error())
+		}
+	}
+	if known {
 		return
 	}
-	h := n.held
-	h.CutOff, h.Trial = why.Error(), nil
-	if err := n.hold(h); err != nil {
-		n.l.Say(err.Error())
-		n.held = h
-	}
-	n.l.Say("this machine was cut off for good: what it ran for the fleet is stopped, its data stays, and nothing is applied any more: " + h.CutOff)
+	n.l.Say("this machine was cut off for good: what it ran for the fleet is stopped, its data stays, and nothing is applied any more: " + n.held.CutOff)
 	n.trigger = TriggerCutOff
 }
 

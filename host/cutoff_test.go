@@ -1,6 +1,7 @@
 package host
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -52,5 +53,30 @@ func TestCutOffGoesOnAfterFailures(t *testing.T) {
 	r, err := Apply(cutOffWork, m, l)
 	if got := lines(r); err == nil || got != "failed container:web\nchanged service:db.service stopped" {
 		t.Errorf("%v\n%s", err, got)
+	}
+}
+
+// A fullDisk takes nothing at first.
+type fullDisk struct {
+	Link
+	tries int
+}
+
+func (*fullDisk) Say(string) {}
+func (d *fullDisk) Hold(Held) error {
+	if d.tries++; d.tries == 1 {
+		return errors.New("no space left on device")
+	}
+	return nil
+}
+
+func TestATombstoneIsKeptOnceThereIsRoom(t *testing.T) {
+	d := new(fullDisk)
+	n := &node{l: d}
+	for range 3 {
+		n.cutOff(errors.New("expunged"))
+	}
+	if d.tries != 2 || n.trigger != TriggerCutOff {
+		t.Errorf("it was written %d times, and the trigger is %q", d.tries, n.trigger)
 	}
 }

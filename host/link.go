@@ -106,6 +106,7 @@ func Linked(l Link) error {
 type node struct {
 	l           Link
 	held        Held
+	unsaved     bool // that it was cut off is not on the disk yet
 	lost        bool
 	trigger     string        // why to reconcile now; empty: the timer decides
 	reconcileAt time.Duration // by the time since the kernel began
