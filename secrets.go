@@ -30,6 +30,9 @@ type Secret struct {
 	// Nodes, by id, and wanted Modules refer to it.
 	Nodes   []string `json:"nodes,omitempty"`
 	Modules []string `json:"modules,omitempty"`
+	// Unreached are those of Nodes that a new value does not reach for now: they are
+	// held, or cannot be told what is planned for them.
+	Unreached []string `json:"unreached,omitempty"`
 }
 
 // A SecretValue is text of at most MaxSecret bytes.

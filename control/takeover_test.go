@@ -155,7 +155,7 @@ func TestControlPlanesAreKilled(t *testing.T) {
 		killed++
 		f.until("one runs elsewhere", func() bool {
 			on := f.on("one")
-			return on != "" && !strings.Contains(on, fmt.Sprintf("w%d", from.n))
+			return on != "" && !slices.Contains(strings.Fields(on), fmt.Sprintf("w%d", from.n))
 		})
 		r.start(i)
 		from.raise(lifecycle.Resume)

@@ -37,14 +37,13 @@ func TestRealCluster(t *testing.T) {
 	certificate := filepath.Join(dir, "certs", "apiserver.crt")
 	base := "https://127.0.0.1:" + port
 	var ca []byte
+	pool := x509.NewCertPool()
 	waitFor(t, 3*time.Minute, "the API server made its certificate", func() bool {
 		var err error
 		ca, err = os.ReadFile(certificate)
-		return err == nil
+		return err == nil && pool.AppendCertsFromPEM(ca)
 	})
 	config := kubeconfigOf(t, base, ca)
-	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(ca)
 	waitFor(t, 3*time.Minute, "the API server is ready, with its default namespace", func() bool {
 		for _, path := range []string{"/readyz", "/api/v1/namespaces/default"} {
 			r, _ := http.NewRequest(http.MethodGet, base+path, nil)

@@ -144,7 +144,7 @@ func fresh(name string) string {
 // putFile writes a file beside its place and moves it there: whole or not at
 // all. When it is to replace one, that one's labels are kept.
 func (p *paths) putFile(f *resource.File, text string, is resource.State) error {
-	a, err := p.access(f.Mode, "0644", f.Owner, f.Group)
+	a, err := p.access(f.Mode, f.DefaultMode(), f.Owner, f.Group)
 	if err != nil {
 		return err
 	}

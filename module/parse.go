@@ -245,7 +245,7 @@ func (m *Module) checkResources(found finding) {
 			continue
 		}
 		for k := range list {
-			if list[k].PoolMember != nil || list[k].FormerMember != nil {
+			if list[k].OfPool() {
 				found(field, "resource %d (%s): a module says nothing of its nodes' pools: muster disk --help", k+1, list[k].Ref())
 				return
 			}

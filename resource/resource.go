@@ -133,7 +133,7 @@ type File struct {
 	// Source is a file with the content, beside the declaration's own; over the
 	// link nothing is beside it.
 	Source string `json:"source,omitempty"`
-	Mode   string `json:"mode,omitempty"`  // octal, "0644" when absent
+	Mode   string `json:"mode,omitempty"`  // octal, DefaultMode when absent
 	Owner  string `json:"owner,omitempty"` // name or number, "root" when absent
 	Group  string `json:"group,omitempty"`
 	// Secret contents are shown nowhere, only their hash.
@@ -300,8 +300,11 @@ func (r *Resource) RestartOn() []Ref {
 // OfDisks tells whether it says of a disk what that is: what is so already is the
 // host's, and that a disk comes and goes is nobody's work against it.
 func (r *Resource) OfDisks() bool {
-	return r.Disk != nil || r.PoolMember != nil || r.FormerMember != nil
+	return r.Disk != nil || r.OfPool()
 }
+
+// OfPool tells whether it says which disks a node's own pool has.
+func (r *Resource) OfPool() bool { return r.PoolMember != nil || r.FormerMember != nil }
 
 // Hides tells whether its content must not be shown.
 func (r *Resource) Hides() bool { return r.File != nil && r.File.Secret }

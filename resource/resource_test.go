@@ -155,3 +155,10 @@ func TestContainerState(t *testing.T) {
 		}
 	}
 }
+
+func TestASecretIsItsOwnersAlone(t *testing.T) {
+	r := Resource{File: &File{Path: "/a", Secret: true}}
+	if want, err := r.Want(nil); want["mode"] != "0600" {
+		t.Error(want, err)
+	}
+}

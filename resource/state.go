@@ -117,7 +117,7 @@ func (r *Resource) Want(names map[string]string) (State, error) {
 		if err != nil {
 			return nil, err
 		}
-		return pathState("file", r.File.Mode, "0644", r.File.Owner, r.File.Group, Hash(text)), nil
+		return pathState("file", r.File.Mode, r.File.DefaultMode(), r.File.Owner, r.File.Group, Hash(text)), nil
 	case r.Directory != nil:
 		return pathState("directory", r.Directory.Mode, "0755", r.Directory.Owner, r.Directory.Group, ""), nil
 	case r.Package != nil:
@@ -250,4 +250,12 @@ func orRoot(name string) string {
 		return "root"
 	}
 	return name
+}
+
+// DefaultMode is that of a file which says none: a secret is its owner's alone.
+func (f *File) DefaultMode() string {
+	if f.Secret {
+		return "0600"
+	}
+	return "0644"
 }

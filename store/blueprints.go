@@ -97,6 +97,11 @@ func (s *Store) setTarget(ctx context.Context, now time.Time, by muster.Caller, 
 		if was.ID != b.Parent {
 			return stale(b, was)
 		}
+		for i := 0; byHand && i < len(b.Modules); i++ { // an older one may have outlived its secrets
+			if err := secretsThere(t, b.Modules[i].Secrets()); err != nil {
+				return err
+			}
+		}
 		if err := mayFollow(was, byHand); err != nil {
 			return err
 		}

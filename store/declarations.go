@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -43,6 +44,10 @@ func declarationOwner(nodeID string, generation int64) string {
 	return fmt.Sprintf("declaration %s %d", nodeID, generation)
 }
 
+// errSealed is a declaration from before the master key was lost. Its generation is
+// known, so that another can take its place.
+var errSealed = errors.New("it cannot be opened")
+
 // findDeclaration is a node's newest; generation 0 when it has none.
 func (s *Store) findDeclaration(from source, nodeID string) (d declared, err error) {
 	var at int64
@@ -55,7 +60,8 @@ func (s *Store) findDeclaration(from source, nodeID string) (d declared, err err
 	d.DeclaredAt = fromMicro(at)
 	text, err := s.vault.open(sealed, declarationOwner(nodeID, d.Generation))
 	if err != nil {
-		return d, fmt.Errorf("declaration %d of node %s: %w (was the master key changed?)", d.Generation, nodeID, err)
+		d.digest = nil // nothing is the same as it
+		return d, errors.Join(errSealed, muster.Problemf(muster.CodeConflict, "declaration %d of node %s was sealed with another master key, and its host goes on with what it holds: declare the node again, or add a new version of a module that it has", d.Generation, muster.ShortID(nodeID)))
 	}
 	err = json.Unmarshal(text, &d.Declaration)
 	d.Declaration.Generation = d.Generation
@@ -79,7 +85,7 @@ func (s *Store) Declare(ctx context.Context, now time.Time, by muster.Caller, no
 			return err
 		}
 		was, err := s.findDeclaration(t, nodeID)
-		if err != nil {
+		if err != nil && !errors.Is(err, errSealed) {
 			return err
 		}
 		if seen != 0 && seen != was.Generation {

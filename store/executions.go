@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -67,7 +68,7 @@ func untoldOf(from source, nodeID string) (found *muster.Untold, err error) {
 func (s *Store) Realise(ctx context.Context, now time.Time, by muster.Caller, nodeID, blueprintID string, d resource.Declaration) error {
 	generation := d.Generation
 	stands := func(from source) (was declared, all resource.Declaration, text []byte, same bool, err error) {
-		if was, err = s.findDeclaration(from, nodeID); err != nil {
+		if was, err = s.findDeclaration(from, nodeID); err != nil && !errors.Is(err, errSealed) {
 			return was, all, nil, false, err
 		}
 		all, text, err = s.whole(from, nodeID, d)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base32"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/url"
@@ -424,6 +425,9 @@ func (t *tx) declareAgain(nodeID string) error {
 		return err
 	}
 	d, err := t.s.findDeclaration(t, nodeID)
+	if errors.Is(err, errSealed) {
+		return nil // it comes with the next one
+	}
 	if err != nil || d.Generation == 0 {
 		return err
 	}

@@ -55,7 +55,7 @@ func (s *Store) knowMaster(ctx context.Context, mark string) error {
 }
 
 // AdoptMaster makes a master key that the store was not made with its own,
-// when the old one is lost: open claim codes and kept ticket keys are lost
+// when the old one is lost: open claim codes and all that is sealed are lost
 // with it. The store is opened by it and closed again.
 func AdoptMaster(ctx context.Context, o Options, now time.Time, by muster.Caller) error {
 	o.anyMaster = true

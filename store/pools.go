@@ -156,7 +156,7 @@ func (s *Store) whole(from source, nodeID string, d resource.Declaration) (resou
 		return d, nil, err
 	}
 	d.Generation = 0
-	declared := slices.DeleteFunc(slices.Clone(d.Resources), func(r resource.Resource) bool { return r.PoolMember != nil || r.FormerMember != nil })
+	declared := slices.DeleteFunc(slices.Clone(d.Resources), func(r resource.Resource) bool { return r.OfPool() })
 	if d.Resources = append(declared, pool...); d.Resources == nil {
 		d.Resources = []resource.Resource{}
 	}

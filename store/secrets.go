@@ -22,7 +22,9 @@ ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.s
 	addSecretUse   = define("secret-uses/add", `INSERT INTO secret_uses (node_id, name) VALUES ($1, $2)`)
 	dropSecretUses = define("secret-uses/drop", `DELETE FROM secret_uses WHERE node_id = $1`)
 	secretUsers    = define("secret-uses/nodes", `
-SELECT u.node_id FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
+SELECT u.node_id, (SELECT count(*) FROM executions e WHERE e.node_id = u.node_id) > 0
+ OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
+FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
 WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id`)
 )
 
@@ -56,8 +58,13 @@ func findUses(from source, all ...*muster.Secret) error {
 			}
 		}
 		if err := from.each(secretUsers, []any{x.Name}, func(scan func(...any) error) error {
-			x.Nodes = append(x.Nodes, "")
-			return scan(&x.Nodes[len(x.Nodes)-1])
+			var node string
+			var unreached bool
+			err := scan(&node, &unreached)
+			if x.Nodes = append(x.Nodes, node); unreached {
+				x.Unreached = append(x.Unreached, node)
+			}
+			return err
 		}); err != nil {
 			return err
 		}

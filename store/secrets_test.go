@@ -108,5 +108,28 @@ func TestSecretBesideAPlan(t *testing.T) {
 		if n := must[News](t)(s.News(ctx, nodes[0], 2)); n.Newer.Values["secret_key"] != "two" {
 			t.Errorf("%+v", n.Newer)
 		}
+		unreached := func() int { return len(must[[]muster.Secret](t)(s.Secrets(ctx))[0].Unreached) }
+		before := unreached()
+		must[muster.Untold](t)(s.RealiseFailed(ctx, start, muster.Clock, nodes[0], 4, errLost))
+		if after := unreached(); before != 0 || after != 1 {
+			t.Errorf("%d are unreached, and %d once one cannot be told", before, after)
+		}
+	})
+}
+
+// After the master key was lost a secret can be set, and its node be declared, again.
+func TestSecretsAfterAnotherMasterKey(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		ctx, node := t.Context(), twoNodes(t, s)[0]
+		for i, value := range []string{"one", "two"} {
+			must[muster.Secret](t)(s.SetSecret(ctx, start, ada, "key", muster.SecretValue{Value: value}))
+			must[muster.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, referring("key")))
+			if n := must[News](t)(s.News(ctx, node, int64(i))); n.Newer == nil || n.Newer.Values["secret_key"] != value {
+				t.Fatalf("it hears %+v", n.Newer)
+			}
+			s.vault = must[vault](t)(newVault([]byte(strings.Repeat(value[:1], 32))))
+			_, err := s.Declaration(ctx, node)
+			wantCode(t, err, muster.CodeConflict)
+		}
 	})
 }

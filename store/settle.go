@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -212,8 +213,8 @@ func (t *tx) awaitHost(m *machine, f lifecycle.Facts) (bool, error) {
 		return false, nil
 	}
 	if !m.node.ByHand { // it may have been handed over, and told nothing else since
-		besidePool := func(r resource.Resource) bool { return r.PoolMember == nil && r.FormerMember == nil }
-		if d, err := t.s.findDeclaration(t, id); err != nil || !slices.ContainsFunc(d.Declaration.Resources, besidePool) {
+		besidePool := func(r resource.Resource) bool { return !r.OfPool() }
+		if d, err := t.s.findDeclaration(t, id); !errors.Is(err, errSealed) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, besidePool)) {
 			return false, err
 		}
 	}

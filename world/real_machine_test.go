@@ -103,7 +103,7 @@ func (e *existence) Certify(anew, rekey bool) (err error) {
 		if err != nil {
 			return err
 		}
-		e.byKey, e.identity = e.byKey.WithToken(k.APIKey), credential.Identity{}
+		e.m.key, e.byKey, e.identity = k.APIKey, e.byKey.WithToken(k.APIKey), credential.Identity{}
 	}
 	if e.identity.Key == nil {
 		if e.identity, err = credential.NewIdentity(); err != nil {

@@ -247,7 +247,7 @@ func (r *reality) adopt(m *machine, labels map[string]string) {
 	m.node.Ground.Changed, m.node.Holds = nil, nil // the simulation's books
 	reply, err := r.enrol(m.node.Facts)
 	r.must(err)
-	m.nodeID = reply.NodeID
+	m.nodeID, m.key = reply.NodeID, reply.APIKey
 	_, err = r.m.Admin.LabelNode(r.Context(), m.nodeID, muster.LabelChange{Set: labels})
 	r.must(err)
 	e := &existence{r: r, m: m}
@@ -289,7 +289,7 @@ func (r *reality) end() map[string]int {
 	for _, n := range nodes {
 		all["nodes "+string(n.State)]++
 		for _, e := range r.lives {
-			if e.m.nodeID != n.ID || n.State == muster.NodeDecommissioned {
+			if e.m.nodeID != n.ID { // of one that has left nothing may run, so that counts too
 				continue
 			}
 			detail, err := r.m.Admin.Node(r.Context(), n.ID)

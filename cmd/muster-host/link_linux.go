@@ -211,7 +211,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		return s.apply(l.e, host.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: muster.Build})
 	})
 	l.watch.applied(d)
-	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.PoolMember != nil || r.FormerMember != nil }) {
+	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.OfPool() }) {
 		l.describedAt = 0 // what the machine is made of is asked for, too; and how its pool is by now is waited for
 	}
 	if news := r.News(); news != "" && err == nil {

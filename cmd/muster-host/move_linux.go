@@ -12,6 +12,9 @@ func (l *link) applyMoving(m stateMover, apply func(*store) (resource.Report, er
 		return err
 	}
 	disk, why := m.EraseOldState(l.dir)
+	if why != nil {
+		l.e.say("%v", why) // the report may reach nobody
+	}
 	if err = l.with(once); err != nil || why == nil && leaves == "" {
 		return r, err
 	}

@@ -151,12 +151,13 @@ func (l *line) Refresh() error {
 // Beat refreshes first when workloads have come or gone: a reset goes by them.
 func (l *line) Beat() (int, error) {
 	if time.Since(l.looked) >= describeEvery {
-		l.looked = time.Now()
 		if now := l.e.machine.Foreign(); now != nil && (l.foreign == nil || !slices.Equal(now, l.foreign)) {
 			if err := l.Refresh(); err != nil {
+				l.looked = time.Now().Add(time.Minute - describeEvery) // soon again, with heartbeats between
 				return 0, err
 			}
 		}
+		l.looked = time.Now()
 	}
 	r, err := l.api.Heartbeat(l.ctx, muster.Heartbeat{Version: muster.Build})
 	return r.NextSeconds, err

@@ -55,6 +55,9 @@ and underlines.`,
 			}
 			return a.show(s, func(w io.Writer) {
 				fmt.Fprintf(w, "secret %s is at version %d, for %s; templates call it {{ %s%[1]s }}\n", said(s.Name), s.Version, muster.Count(len(s.Nodes), "node"), resource.SecretPrefix)
+				for _, node := range s.Unreached {
+					fmt.Fprintf(w, "one keeps the value that it has, for now: muster explain node %s\n", said(node))
+				}
 			})
 		}),
 	}

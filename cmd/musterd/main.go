@@ -159,7 +159,9 @@ func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
 func adoptMasterKey(cfg *control.Config) *cobra.Command {
 	return &cobra.Command{Use: "adopt-master-key", Short: "go on with another master key when the store's own is lost",
 		Long: "A store is opened only with the master.key that it was made with. When that file is lost, this takes the one\n" +
-			"in --dir, or makes it. Claim codes that wait for approval and ticket keys that are kept are lost. It is audited.",
+			"in --dir, or makes it. Claim codes that wait for approval and ticket keys that are kept are lost, and so are\n" +
+			"secrets, grants and declarations: hosts go on with what they hold. Set secrets and grants again, then declare\n" +
+			"nodes again or add new versions of their modules. It is audited.",
 		Args: cobra.NoArgs,
 		RunE: work(func(ctx context.Context, _ []string) error { return control.AdoptMasterKey(ctx, *cfg) })}
 }
