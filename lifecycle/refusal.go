@@ -52,7 +52,7 @@ func (r *Refusal) tell(s *State, i *Info, m int) {
 func (r *rules) refuse(s *State, i *Info, m int, unmet []*Fact) *Refusal {
 	l := r.hearing[i.Event][0].l
 	f := &Refusal{Event: i.Event, Lifecycle: l.name, State: l.at(s, m), Unmet: unmet, verb: i.Verb,
-		Allowed: r.allowed(s, i.By, i.Subject, m)}
+		Allowed: r.despite(unmet, s, m, r.allowed(s, i.By, i.Subject, m))}
 	f.tell(s, i, m)
 	if f.State == "" {
 		f.State = "none"
@@ -63,6 +63,24 @@ func (r *rules) refuse(s *State, i *Info, m int, unmet []*Fact) *Refusal {
 		}
 	}
 	return f
+}
+
+// despite keeps the events that would not be refused for what was just found unmet.
+func (r *rules) despite(unmet []*Fact, s *State, m int, es []muster.Event) []muster.Event {
+	if len(unmet) == 0 {
+		return es
+	}
+	f := everything
+	for _, u := range unmet {
+		if u.reads != nil && u.Field == "" { // a field can be right in the next request
+			*u.reads(&f) = false
+		}
+	}
+	return slices.DeleteFunc(es, func(e muster.Event) bool {
+		h := r.hearing[e][0]
+		row, _ := h.l.match(h.rows, s, m, &f)
+		return row == nil
+	})
 }
 
 // Error is a sentence: what cannot be done, to what, and why.
