@@ -170,8 +170,18 @@ func Held(s muster.RegistrationState) string {
 	return fmt.Sprintf("held, since its registration is %s: it is told nothing, and what runs there is left running and counts as unavailable", s)
 }
 
+// GivesUp is what a graceful removal does to a node that was declared by hand.
+const GivesUp = "what was declared by hand is removed from the machine: what its host made goes, services are stopped, adopted files get their originals back, packages stay"
+
 // standing is what is true of a node, and what is wanted.
-func standing(n muster.Node) string {
+func standing(n *muster.NodeDetail) string {
+	if n.State == muster.NodeDecommissioned && n.Expunged == nil {
+		how := "it left in good order"
+		if n.Policy == muster.PolicyExpunged { // as after a deletion, a factory reset or a readmission
+			how = "no tombstone of it keeps its machine out"
+		}
+		return fmt.Sprintf("node %s is decommissioned for good: %s (muster explain machine %s)", n.Title(), how, n.ServerUUID)
+	}
 	is := n.State.Words()
 	if n.Held != "" {
 		is = "held (else " + is + ")"
@@ -184,7 +194,7 @@ func (k *Known) host() (is []string) {
 	n := &k.Node
 	title := n.Title()
 	if n.Policy != muster.PolicyInService || n.State != muster.NodeInService {
-		is = append(is, standing(n.Node))
+		is = append(is, standing(n))
 	}
 	if n.Expunged != nil {
 		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; that its power is off was not verified", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason))
@@ -210,13 +220,19 @@ func (k *Known) host() (is []string) {
 
 func (k *Known) node() (is []string) {
 	n := &k.Node
-	is = append(is, standing(n.Node))
+	is = append(is, standing(n))
 	for _, line := range k.host() {
 		if !slices.Contains(is, line) {
 			is = append(is, line)
 		}
 	}
-	if n.ByHand {
+	switch {
+	case !n.ByHand:
+	case n.State == muster.NodeDecommissioned, n.Policy == muster.PolicyExpunged:
+		is = append(is, "it was declared by hand, and some of that may still be on the machine; what its host said last: muster node report "+n.ID)
+	case n.Policy == muster.PolicyGracefulRemove:
+		is = append(is, "before it leaves, "+GivesUp)
+	default:
 		is = append(is, fmt.Sprintf("it is declared by hand, so that nothing is placed on it: muster node hand-over %s", n.ID))
 	}
 	counts := map[muster.PlacementState]int{}
@@ -247,15 +263,15 @@ func (k *Known) diskTitle(id string) string {
 
 func (k *Known) disk() (is []string) {
 	d := k.Disk
+	if d.State == muster.DiskDecommissioned {
+		return k.formerDisk()
+	}
 	is = append(is, fmt.Sprintf("disk %s of node %s is %s, and %s", d.Title(), k.Node.Title(), d.State.Words(), d.Policy.Words()))
 	if d.Member {
 		is = append(is, "it is of its node's pool: nothing is placed on it alone")
 	}
-	switch {
-	case d.ReplacedBy != "" && d.State == muster.DiskInService:
+	if d.ReplacedBy != "" {
 		is = append(is, "disk "+k.diskTitle(d.ReplacedBy)+" takes its place there; it leaves once its host says that the other holds all that it held")
-	case d.ReplacedBy != "":
-		is = append(is, "disk "+k.diskTitle(d.ReplacedBy)+" took its place there, or is to")
 	}
 	var names []string
 	for _, p := range k.OnDisk {
@@ -265,6 +281,26 @@ func (k *Known) disk() (is []string) {
 	}
 	if len(names) > 0 {
 		is = append(is, "on it: "+strings.Join(names, ", "))
+	}
+	return append(is, k.host()...)
+}
+
+// formerDisk leaves the policy out: a disk that ended with its node has the policy
+// expunged, however the node left.
+func (k *Known) formerDisk() (is []string) {
+	d := k.Disk
+	is = append(is, fmt.Sprintf("disk %s of node %s is decommissioned for good, which does not erase it", d.Title(), k.Node.Title()))
+	if d.Member {
+		is = append(is, "it was of its node's pool")
+	}
+	for _, by := range k.Node.Disks {
+		switch {
+		case by.ID != d.ReplacedBy:
+		case by.InsteadOf != d.ID && by.Member:
+			is = append(is, "disk "+by.Title()+" took its place there")
+		case by.InsteadOf == d.ID && by.Policy == muster.DiskPolicyInService:
+			is = append(is, "disk "+by.Title()+" is to take its place there; its host has not said yet that it has")
+		}
 	}
 	return append(is, k.host()...)
 }

@@ -2,6 +2,7 @@ package explain_test
 
 import (
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 	"muster.internal"
 	"muster.internal/explain"
+	"muster.internal/lifecycle"
 )
 
 // TestFleet: what is said of a placement, a disk and a node, and which lines of a
@@ -73,7 +75,7 @@ func TestFleet(t *testing.T) {
 			"disk S1 (d1) of node web1 (n1) is in service, and is to leave in good order", "it is of its node's pool: nothing is placed on it alone", "on it: db-1, db-3",
 			"the host of node web1 (n1) is linked, and holds generation 4"}},
 		{"a node", explain.Known{Node: removing, Target: goes}, []string{"node web1 (n1) is in service, and is to leave in good order", "the host of node web1 (n1) was never linked: it hears nothing",
-			"it is declared by hand, so that nothing is placed on it: muster node hand-over n1", "placements on it: 2 placed, 1 moving"}},
+			"before it leaves, " + explain.GivesUp, "placements on it: 2 placed, 1 moving"}},
 		{"could not be told", explain.Known{Node: untold, Target: goes, Last: &muster.PlanMade{At: at}}, []string{"node web1 (n1) is in service, and is to serve", "the host of node web1 (n1) is linked, and holds generation 4",
 			"node web1 (n1): it could not be told generation 5, tried 3 times: its host is too old; it is tried again at 2026-05-04T10:00:00Z", "nothing is placed on it",
 			"the fleet was planned last at 2026-05-04T10:00:00Z: nothing was to be changed"}},
@@ -133,6 +135,34 @@ func TestFirstLink(t *testing.T) {
 	} {
 		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Waits); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
+		}
+	}
+}
+
+// TestWhatHasLeft: nothing is wanted of it any more, and nothing advised.
+func TestWhatHasLeft(t *testing.T) {
+	left := muster.NodeDetail{Node: muster.Node{ID: "n1", Policy: muster.PolicyGracefulRemove, State: muster.NodeDecommissioned, ByHand: true}, Disks: []muster.NodeDisk{{ID: "d2", Member: true}}}
+	deleted, serving := left, left
+	deleted.Policy = muster.PolicyExpunged
+	serving.Policy, serving.State = muster.PolicyInService, muster.NodeInService
+	disk := &muster.NodeDisk{ID: "d1", Policy: muster.DiskPolicyExpunged, State: muster.DiskDecommissioned, Member: true, ReplacedBy: "d2"}
+	machine := func(s muster.BootState) muster.Explained {
+		return explain.Machine(explain.KnownMachine{Registration: &muster.Registration{State: muster.Disabled}, State: lifecycle.State{Boots: []lifecycle.Boot{{State: s, Bound: lifecycle.BoundHere}}}})
+	}
+	for _, c := range []struct {
+		x           muster.Explained
+		says, never string
+	}{
+		{explain.Fleet(explain.Known{Node: serving}), "hand-over", "was declared"},
+		{explain.Fleet(explain.Known{Node: left}), "left in good order", "hand-over"},
+		{explain.Fleet(explain.Known{Node: deleted}), "no tombstone", "expunged"},
+		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "was of its node's pool", "expunged"},
+		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "took its place", "is to"},
+		{machine(muster.Enrolled), "still boots", "held"},
+		{machine(muster.BootDecommissioned), "disabled", "still boots"},
+	} {
+		if got := strings.Join(c.x.Is, "\n"); !strings.Contains(got, c.says) || strings.Contains(got, c.never) {
+			t.Errorf("want %q without %q:\n%s", c.says, c.never, got)
 		}
 	}
 }

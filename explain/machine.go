@@ -3,6 +3,7 @@ package explain
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -187,16 +188,22 @@ func (s *machineStory) settingUp(r *muster.Registration) {
 
 func (s *machineStory) disabled(r *muster.Registration) {
 	s.is("its key is dead; muster-host register, on the machine, makes it pending again")
+	forgets := "forgets it, unless it still holds something"
 	if r.ComesAs == nil || r.ComesAs.NodeID == "" {
 		s.way("token issue", "lets it in again, by muster-host enrol")
 	} else {
 		node := r.ComesAs.NodeID
+		forgets += "; its node and disks end with it, and nothing keeps it out: expunge a stolen one first"
 		s.is("its node is %s", Held(r.State))
 		s.way("token issue --as "+node, "lets it in again as that node, by muster-host enrol --again")
 		s.way("node expunge "+node+" --reason WHY", "gives it up for good: what is placed there is lost, and replaced")
 	}
 	s.verb("factory-reset", "sends it back to its first boot, unless it still holds something")
-	s.verb("rm", "forgets it, unless it still holds something")
+	s.verb("rm", forgets)
+	if slices.ContainsFunc(s.State.Boots, func(b lifecycle.Boot) bool { return b.State == muster.Enrolled && b.Bound == lifecycle.BoundHere }) {
+		s.is("its boot records were kept: it still boots its image over the network")
+		s.way("boot decommission "+s.ID, "ends its boots over the network")
+	}
 }
 
 func (s *machineStory) approved(r *muster.Registration) {

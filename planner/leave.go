@@ -101,7 +101,7 @@ func (p *plan) remove(i int) {
 	for d := range n.now.Disks {
 		n.editDisk(d).Ready = true
 	}
-	p.did(line{node: n.now.ID}, "node %s is decommissioned: nothing is left on it, and its power was not touched", n.title())
+	p.did(line{node: n.now.ID}, "node %s is decommissioned: nothing is placed on it, and its power was not touched", n.title())
 }
 
 // chosen tells whether a placement is one of replicas, which go elsewhere first.

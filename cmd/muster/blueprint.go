@@ -101,7 +101,7 @@ func aBlueprint(ctx context.Context, f muster.Fleet, ref string) (string, error)
 
 func (a *app) drawBlueprint(w io.Writer, d muster.BlueprintDetail, title func(string) string) {
 	a.fields(w, "blueprint", said(d.ID), "number", a.blueprintNumber(d.BlueprintEntry), "parent", said(d.Parent), "made", a.ago(&d.MadeAt), "by", said(d.MadeBy), "why", said(d.Why))
-	a.drawPlanReport(w, d.Report)
+	a.drawPlanLines(w, d.Report, "done")
 	var rows [][]string
 	for i := range d.Blueprint.Nodes {
 		n := &d.Blueprint.Nodes[i]
@@ -114,13 +114,16 @@ func (a *app) drawBlueprint(w io.Writer, d muster.BlueprintDetail, title func(st
 	grid(w, []string{"NODE", "STATE", "GENERATION", "PLACEMENT", "MODULE", "VERSION", "DISK"}, rows)
 }
 
-// drawPlanReport draws what a plan says, what stands still first.
-func (a *app) drawPlanReport(w io.Writer, r muster.PlanReport) {
+// drawPlanReport draws a plan of which nothing has happened yet.
+func (a *app) drawPlanReport(w io.Writer, r muster.PlanReport) { a.drawPlanLines(w, r, "planned") }
+
+// drawPlanLines draws what a plan says, what stands still first; steps labels its steps.
+func (a *app) drawPlanLines(w io.Writer, r muster.PlanReport, steps string) {
 	for _, part := range []struct {
 		title string
 		style style
 		lines []muster.PlanLine
-	}{{"refused", red, r.Refused}, {"waits", yellow, r.Waits}, {"done", green, r.Done}, {"note", dim, r.Notes}} {
+	}{{"refused", red, r.Refused}, {"waits", yellow, r.Waits}, {steps, green, r.Done}, {"note", dim, r.Notes}} {
 		for _, l := range part.lines {
 			fmt.Fprintf(w, "%s%s  %s\n", a.paint(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)), said(l.Text))
 		}

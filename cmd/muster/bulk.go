@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -66,12 +67,20 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) 
 	return c
 }
 
+func parseSelector(selector string) (map[string]string, error) {
+	want, err := selected(strings.Split(selector, ","))
+	if err != nil {
+		return nil, usagef("--selector %s: it is KEY=VALUE[,KEY=VALUE]...", selector)
+	}
+	return want, nil
+}
+
 // each does something with all that a selector finds, once somebody has said so,
 // and goes on after a failure.
 func (a *app) each(c *cobra.Command, what, selector string, find finder, yes bool, do func(target) error) error {
-	want, err := selected(strings.Split(selector, ","))
+	want, err := parseSelector(selector)
 	if err != nil {
-		return usagef("--selector %s: it is KEY=VALUE[,KEY=VALUE]...", selector)
+		return err
 	}
 	f, err := a.fleet(c.Context())
 	if err != nil {
@@ -139,22 +148,37 @@ func ofNodes(ctx context.Context, f fleet) ([]target, error) {
 	if err != nil {
 		return nil, err
 	}
-	rs, err := allRegistrations(ctx, f, "")
+	of, err := registrationsByUUID(ctx, f)
 	if err != nil {
 		return nil, err
-	}
-	of := map[string]muster.Registration{}
-	for _, r := range rs {
-		of[r.ServerUUID] = r
 	}
 	var ts []target
 	for _, n := range ns {
 		if n.State == muster.NodeDecommissioned {
 			continue
 		}
-		ts = append(ts, target{n.ID, cmp.Or(n.Hostname, n.ServerUUID), properties(n, of[n.ServerUUID])})
+		ts = append(ts, target{n.ID, strings.TrimSpace(n.Hostname + " " + cmp.Or(n.Serial, n.ServerUUID)), properties(n, of[n.ServerUUID])})
 	}
 	return ts, nil
+}
+
+func registrationsByUUID(ctx context.Context, f fleet) (map[string]muster.Registration, error) {
+	rs, err := allRegistrations(ctx, f, "")
+	of := map[string]muster.Registration{}
+	for _, r := range rs {
+		of[r.ServerUUID] = r
+	}
+	return of, err
+}
+
+// selectNodes keeps the nodes that a selector finds.
+func selectNodes(ctx context.Context, f fleet, ns []muster.Node, selector string) ([]muster.Node, error) {
+	want, err := parseSelector(selector)
+	if err != nil {
+		return nil, err
+	}
+	of, err := registrationsByUUID(ctx, f)
+	return slices.DeleteFunc(ns, func(n muster.Node) bool { return !module.Selects(want, properties(n, of[n.ServerUUID])) }), err
 }
 
 func properties(n muster.Node, r muster.Registration) map[string]string {

@@ -64,6 +64,7 @@ machine with a bundle, or with a file and "muster-host apply".`,
 				return err
 			}
 			return a.show(now, func(w io.Writer) {
+				defer a.warnHeld(n)
 				if now.Generation == was.Generation {
 					fmt.Fprintf(w, "%s (%s) is told this already, as generation %d\n", n.ID, called(n), now.Generation)
 					return
@@ -299,6 +300,7 @@ not be touched without "adopt"), unknown, failed. What is ok is counted. With
 					fmt.Fprintf(w, "\nbefore that, %s:\n", a.ago(&r.Notable.Finished))
 					a.drawReport(w, *r.Notable)
 				}
+				a.warnStale(c.Context(), f, n, r.Report.Generation)
 			})
 		}),
 	}
@@ -321,7 +323,10 @@ on the machine, and its JSON stays as it is.`,
 			if err != nil {
 				return err
 			}
-			return a.show(b, func(w io.Writer) { fmt.Fprint(w, safe(b).Text()) })
+			return a.show(b, func(w io.Writer) {
+				fmt.Fprint(w, safe(b).Text())
+				a.warnStale(c.Context(), f, n, b.Generation)
+			})
 		}),
 	}
 }
@@ -412,6 +417,7 @@ adopted, and what it found as declared. Nothing else on the machine is touched.`
 				return err
 			}
 			return a.show(o, func(w io.Writer) {
+				defer a.warnHeld(n)
 				if len(o.Owned) == 0 {
 					fmt.Fprintf(a.stderr, "the host of %s answers for nothing\n", o.NodeID)
 					return
@@ -444,6 +450,7 @@ changed: one that was up is down once it was found so three times in a row.`,
 				return err
 			}
 			return a.show(h, func(w io.Writer) {
+				defer a.warnHeld(n)
 				if h.Unable != "" {
 					fmt.Fprintf(a.stderr, "nothing is known of health on %s: %s\n", h.NodeID, h.Unable)
 				}
@@ -498,10 +505,13 @@ func poolHealth(p muster.Profile) string {
 }
 
 // linked says how a node's host is linked.
-func (a *app) linked(l *muster.NodeLink) string {
+func (a *app) linked(n muster.Node) string {
+	l := n.Link
 	switch {
-	case l == nil:
+	case l == nil, n.State == muster.NodeDecommissioned:
 		return "-"
+	case n.Held != "": // its key is dead, however lately it was heard
+		return a.paint(yellow, "cut off")
 	case l.Linked:
 		return a.paint(green, "linked")
 	}

@@ -28,8 +28,10 @@ func (m *memory) Node(_ context.Context, id string) (muster.NodeDetail, error) {
 	if err != nil {
 		return muster.NodeDetail{}, err
 	}
-	d := muster.NodeDetail{Node: *n, Expunged: m.regs[n.ServerUUID].Tombstone,
-		Disks: []muster.NodeDisk{}}
+	d := muster.NodeDetail{Node: *n, Disks: []muster.NodeDisk{}}
+	if r := m.regs[n.ServerUUID]; r != nil {
+		d.Expunged = r.Tombstone
+	}
 	k, err := m.disk(diskWeb1)
 	if err != nil {
 		return d, err

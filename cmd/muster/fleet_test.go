@@ -286,6 +286,11 @@ func (m *memory) DeleteRegistration(_ context.Context, uuid string) error {
 	if r := m.regs[uuid]; r != nil && (r.State == muster.Approved || r.State == muster.SettingUp) {
 		return conflict(string(r.State), "disable", "machine %s is a live member of the fleet and cannot be forgotten", uuid)
 	}
+	for i := range m.nodes {
+		if n := &m.nodes[i]; n.ServerUUID == uuid {
+			n.Policy, n.State, n.Serial, n.Held = muster.PolicyExpunged, muster.NodeDecommissioned, "", ""
+		}
+	}
 	delete(m.regs, uuid)
 	m.note("delete", "registration/"+uuid)
 	return m.up()

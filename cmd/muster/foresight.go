@@ -65,7 +65,7 @@ func (a *app) planCmd() *cobra.Command {
 		Short: "Show what the planner would do next, and what it waits for; nothing is changed",
 		Long: `Show what the planner would do next, and what it waits for; nothing is changed. The
 lines say what is refused until somebody acts, what waits and for what, and what is
-done; below them is what the next blueprint would differ by.
+planned; below them is what the next blueprint would differ by.
 
 Plans go in steps: a replica leaves only once another is up. The first is shown,
 and below it those that would come once hosts have done as they are told, if
@@ -175,10 +175,10 @@ func anyMachine(ctx context.Context, f muster.Fleet, ref string) (string, error)
 	if x, err := expected(ctx, f, ref); !muster.IsCode(err, muster.CodeNotFound) {
 		return x.ID, err
 	}
-	if uuid, err := muster.ParseUUID(ref); err == nil {
-		return uuid, nil
+	if uuid, err := pastUUID(ctx, f, ref); !muster.IsCode(err, muster.CodeNotFound) {
+		return uuid, err
 	}
-	return "", &hinted{muster.Problemf(muster.CodeNotFound, "%q names no machine that is registered, in conflict or expected", ref), "muster machine ls; one that was forgotten is named by its whole UUID"}
+	return "", &hinted{muster.Problemf(muster.CodeNotFound, "%q names no machine that is registered, in conflict or expected", ref), "muster machine ls; " + forgottenHint}
 }
 
 func explaining[T any](a *app, kind muster.Subject, arg, example string,

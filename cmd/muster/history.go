@@ -18,7 +18,8 @@ func (a *app) placementMoves() *cobra.Command {
 		Short: "List moves from one node to another, and how they ended",
 		Long: `List moves of placements from one node to another, the oldest first: under way, done,
 failed (what was to come was lost) or cancelled. They outlive their nodes; a machine
-that was forgotten is named by its whole UUID.`,
+that was forgotten is named by its whole UUID or, if it was a node, by the host name
+or the beginning of the UUID that "muster node ls --all" shows.`,
 		Example: `  muster placement moves --node 8CX2P53
   muster placement moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Args: names(),
@@ -32,7 +33,7 @@ that was forgotten is named by its whole UUID.`,
 				q.Node = n.ID
 			}
 			if q.ServerUUID != "" {
-				if q.ServerUUID, err = uuidOf(ctx, f, q.ServerUUID); err != nil {
+				if q.ServerUUID, err = pastUUID(ctx, f, q.ServerUUID); err != nil {
 					return err
 				}
 			}
@@ -78,11 +79,12 @@ func (a *app) registrationHistory() *cobra.Command {
 		Short: "List the states that a machine was in, and for how long",
 		Long: `List the states that a machine was in, for how long, and who or what brought it
 there. It is read from the audit, and so outlives the registration: a machine that
-was forgotten is named by its whole UUID.`,
+was forgotten is named by its whole UUID or, if it was a node, by the host name
+or the beginning of the UUID that "muster node ls --all" shows.`,
 		Example: `  muster registration history 8CX2P53
   muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
 		Args: names("MACHINE"),
-		RunE: on(a, uuidOf, func(c *cobra.Command, f fleet, uuid string) error {
+		RunE: on(a, pastUUID, func(c *cobra.Command, f fleet, uuid string) error {
 			ps, err := f.RegistrationHistory(c.Context(), uuid)
 			if err != nil {
 				return err

@@ -333,7 +333,7 @@ func (a *app) diskState(d muster.NodeDisk) string {
 }
 
 func inPool(d muster.NodeDisk) string {
-	if d.Member {
+	if d.Member && d.State != muster.DiskDecommissioned {
 		return "member"
 	}
 	return "-"
@@ -350,7 +350,7 @@ func (a *app) drawFleetDisks(w io.Writer, ds []muster.NodeDisk, title func(strin
 	})
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
-		rows[i] = []string{d.ID, title(d.NodeID), dash(d.Disk.Path), dash(d.Disk.Serial), size(d.Disk.Size), inPool(d), said(string(d.Policy)), a.diskState(d), dash(labelText(d.Labels))}
+		rows[i] = []string{d.ID, title(d.NodeID), dash(d.Disk.Path), dash(d.Disk.Serial), size(d.Disk.Size), inPool(d), diskPolicy(d), a.diskState(d), dash(labelText(d.Labels))}
 	}
 	grid(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
 	for _, d := range ds {

@@ -48,12 +48,14 @@ before a factory reset and another approval.`,
 func (a *app) nodeLs() *cobra.Command {
 	var labels []string
 	var all bool
+	var selector string
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List nodes; with --all those that are decommissioned, too",
 		Example: `  muster node ls
   muster node ls --all
-  muster node ls --label rack=r1`,
+  muster node ls --label rack=r1
+  muster node ls --selector rack=r1,policy=quiesce`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			want, err := selected(labels)
@@ -65,9 +67,19 @@ func (a *app) nodeLs() *cobra.Command {
 				return err
 			}
 			ns = slices.DeleteFunc(slices.Clone(ns), func(n muster.Node) bool { return !module.Selects(want, n.Labels) })
+			if selector != "" {
+				if ns, err = selectNodes(c.Context(), f, ns, selector); err != nil {
+					return err
+				}
+				labels = append(labels, strings.Split(selector, ",")...)
+			}
 			hidden := len(ns)
 			ns = slices.DeleteFunc(ns, func(n muster.Node) bool { return !all && n.State == muster.NodeDecommissioned })
 			hidden -= len(ns)
+			tombstones, err := tombstonesOf(c.Context(), f, ns)
+			if err != nil {
+				return err
+			}
 			return a.show(list(ns), func(w io.Writer) {
 				defer a.drawHidden(hidden, "node")
 				if len(ns) == 0 {
@@ -85,12 +97,13 @@ func (a *app) nodeLs() *cobra.Command {
 				short := brief(uuids)
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
-					rows[i] = []string{n.ID, dash(n.Hostname), dash(n.Serial), short(n.ServerUUID), said(string(n.Policy)), said(string(n.State)) + a.held(n.Held), a.linked(n.Link), a.ago(n.LastSeen), dash(labelText(n.Labels))}
+					rows[i] = []string{n.ID, dash(n.Hostname), dash(n.Serial), short(n.ServerUUID), nodePolicy(n, tombstones[n.ID]), said(string(n.State)) + a.held(n.Held), a.linked(n), a.ago(n.LastSeen), dash(labelText(n.Labels))}
 				}
 				grid(w, []string{"NODE", "HOST", "SERIAL", "UUID", "POLICY", "STATE", "LINK", "SEEN", "LABELS"}, rows)
 			})
 		}),
 	}
+	c.Flags().StringVar(&selector, "selector", "", "only nodes with these labels or properties, KEY=VALUE[,KEY=VALUE]...")
 	c.Flags().BoolVar(&all, "all", false, "decommissioned ones, too")
 	c.Flags().StringArrayVar(&labels, "label", nil, "only nodes with this label, as key=value; repeat it for several")
 	return c

@@ -39,7 +39,7 @@ func node(ctx context.Context, f muster.Fleet, ref string) (muster.Node, error) 
 	}
 	m, err := machine(ctx, f, ref)
 	if muster.IsCode(err, muster.CodeNotFound) {
-		return muster.Node{}, &hinted{muster.Problemf(muster.CodeNotFound, "%q is no node, and names no machine", ref), "muster node ls"}
+		return formerNode(ns, ref)
 	}
 	if err != nil {
 		return muster.Node{}, err
@@ -70,14 +70,14 @@ func (a *app) nodeShow() *cobra.Command {
 
 func (a *app) drawNode(w io.Writer, d muster.NodeDetail) {
 	holds, version, told := "", "", ""
-	if d.ByHand {
+	if d.ByHand && d.State != muster.NodeDecommissioned {
 		told = `by hand; nothing is placed on it before "muster node hand-over"`
 	}
 	if d.Link != nil {
 		holds, version = fmt.Sprintf("generation %d", d.Link.Holds), said(d.Link.Version)
 	}
 	a.fields(w, "node", d.ID, "machine", d.ServerUUID, "host", said(d.Hostname), "serial", said(d.Serial),
-		"policy", said(string(d.Policy)), "state", said(string(d.State))+a.held(d.Held), "made", a.ago(&d.CreatedAt), "seen", a.ago(d.LastSeen), "link", a.linked(d.Link), "holds", holds, "version", version, "declared", told,
+		"policy", nodePolicy(d.Node, d.Expunged), "state", said(string(d.State))+a.held(d.Held), "made", a.ago(&d.CreatedAt), "seen", a.ago(d.LastSeen), "link", a.linked(d.Node), "holds", holds, "version", version, "declared", told,
 		"labels", said(labelText(d.Labels)), "holds back", capacity(d.Reservoir), "note", said(d.Note))
 	if d.Held != "" {
 		a.warn(w, "it is %s", said(explain.Held(d.Held)))
@@ -99,7 +99,7 @@ func (a *app) drawNode(w io.Writer, d muster.NodeDetail) {
 		slices.SortStableFunc(d.Disks, func(a, b muster.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
 		rows := make([][]string, len(d.Disks))
 		for i, k := range d.Disks {
-			rows[i] = []string{k.ID, dash(k.Disk.Path), dash(k.Disk.Serial), size(k.Disk.Size), inPool(k), said(string(k.Policy)), a.diskState(k), dash(labelText(k.Labels))}
+			rows[i] = []string{k.ID, dash(k.Disk.Path), dash(k.Disk.Serial), size(k.Disk.Size), inPool(k), diskPolicy(k), a.diskState(k), dash(labelText(k.Labels))}
 		}
 		fmt.Fprintln(w)
 		grid(w, []string{"DISK", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
@@ -162,10 +162,15 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 				if err != nil {
 					return err
 				}
+				warning := warning
+				if d.ByHand && d.State != muster.NodeDecommissioned {
+					warning += "; before that, " + explain.GivesUp
+				}
 				if _, err := o.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, warning); err != nil {
 					return err
 				}
 			}
+			was := n
 			var err error
 			if c.Flags().Changed("keep-boot-records") {
 				n, err = f.RemoveNode(c.Context(), n.ID, removal)
@@ -186,6 +191,9 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 				}
 				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, called(n), does)
 				drawKept(w, n)
+				if n.State != muster.NodeDecommissioned {
+					a.warnHeld(was)
+				}
 				if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
 					a.drawClaims(w, cs)
 					a.howFar(muster.SubjectNode, muster.ShortID(n.ID))

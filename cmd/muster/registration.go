@@ -223,7 +223,12 @@ func (a *app) registrationRaise(verb, shortHelp, long, done string) *cobra.Comma
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) { a.said1(w, r, done) })
+			return a.show(r, func(w io.Writer) {
+				a.said1(w, r, done)
+				if e == lifecycle.Disable && r.Tombstone == nil {
+					fmt.Fprintf(a.stderr, "the way back: muster-host register on the machine, then approve its code; other ways: muster explain machine %s\n", callable(r))
+				}
+			})
 		}),
 	}
 }
@@ -244,15 +249,27 @@ func (a *app) registrationRm() *cobra.Command {
 		Short: "Forget a machine that is disabled, pending or awaiting setup",
 		Long: `Forget a machine that is disabled, pending or awaiting setup: its registration
 and keys go, its boot records are decommissioned, the audit stays. A UUID that
-is not there is no error.`,
+is not there is no error.
+
+If it has a node, that node and its disks are decommissioned for good. Nothing is
+erased, and nothing keeps the machine from coming again, as a new node. One that was
+stolen is to be expunged first (muster node expunge): afterwards it is too late.`,
 		Example: `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Args:    names("MACHINE"),
 		RunE: on(a, uuidOf, func(c *cobra.Command, f fleet, uuid string) error {
+			n, err := liveNodeOf(c.Context(), f, uuid)
+			if err != nil {
+				return err
+			}
 			if err := f.DeleteRegistration(c.Context(), uuid); err != nil {
 				return err
 			}
 			return a.show(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
 				fmt.Fprintf(w, "%s is forgotten\n", uuid)
+				if n != nil && n.Policy != muster.PolicyExpunged {
+					fmt.Fprintf(w, "its node %s and that node's disks are decommissioned for good; nothing was erased\n", muster.ShortID(n.ID))
+					fmt.Fprintln(a.stderr, "nothing keeps it from coming again, as a new node: a stolen machine is to be expunged before it is forgotten (muster node expunge)")
+				}
 			})
 		}),
 	}

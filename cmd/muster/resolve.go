@@ -82,6 +82,9 @@ func uuidOf(ctx context.Context, f muster.Fleet, ref string) (string, error) {
 		return uuid, nil
 	}
 	r, err := machine(ctx, f, ref)
+	if muster.IsCode(err, muster.CodeNotFound) {
+		err = &hinted{err, "muster registration ls shows the machines; " + forgottenHint}
+	}
 	return r.ServerUUID, err
 }
 

@@ -257,7 +257,7 @@ lines, and the ends of what the script said. Secrets are struck out.`,
 			}
 			if len(args) == 1 {
 				var err error
-				if q.ServerUUID, err = uuidOf(c.Context(), f, args[0]); err != nil {
+				if q.ServerUUID, err = pastUUID(c.Context(), f, args[0]); err != nil {
 					return err
 				}
 			}

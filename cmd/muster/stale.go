@@ -1,0 +1,31 @@
+package main
+
+import (
+	"context"
+
+	muster "muster.internal"
+	"muster.internal/explain"
+)
+
+// warnHeld says that a node hears nothing, whatever is wanted of it.
+func (a *app) warnHeld(n muster.Node) {
+	if n.Held != "" {
+		a.warn(a.stderr, "the node is %s; the ways back and out: muster explain machine %s", said(explain.Held(n.Held)), n.ServerUUID)
+	}
+}
+
+// warnStale says why what a host reported of a generation may not be how things stand.
+func (a *app) warnStale(ctx context.Context, f muster.Fleet, n muster.Node, generation int64) {
+	if n.State == muster.NodeDecommissioned {
+		a.warn(a.stderr, "the node is decommissioned: this is the last that its host said")
+		return
+	}
+	switch d, err := f.Declaration(ctx, n.ID); {
+	case muster.IsCode(err, muster.CodeNotFound):
+	case err != nil:
+		a.warn(a.stderr, "it is not known whether this is of the newest generation: %s", said(err.Error()))
+	case d.Generation > generation:
+		a.warn(a.stderr, "this is of generation %d; generation %d is declared, and its host has not reported on that", generation, d.Generation)
+	}
+	a.warnHeld(n)
+}
