@@ -7,7 +7,7 @@ import (
 	muster "muster.internal"
 )
 
-const forgottenHint = "a machine that was forgotten is named by its whole UUID: muster audit ls --after 0 has that beside its serial number"
+const forgottenHint = "a machine that was forgotten is named by its whole UUID: muster audit ls --after 0 -o json has that beside its serial number"
 
 // formerNode finds the newest decommissioned node by its host name or its machine's
 // UUID, which outlive the registration. What names two machines names none.
