@@ -173,16 +173,23 @@ func (n *node) turn() error {
 		if err := n.ask(); err != nil {
 			return err
 		}
-		if n.applied && n.held.Trial == nil { // and reported, if anybody is there
-			if n.applied = false; n.l.Updated() {
-				return ErrUpdated
-			}
+		if n.updated() { // though nobody took its report
+			return ErrUpdated
 		}
 	}
 	if wait := n.wait(); wait > 0 {
 		return n.l.Pause(wait)
 	}
 	return nil
+}
+
+// updated tells, once for each apply that stands, whether the program was replaced.
+func (n *node) updated() bool {
+	if !n.applied || n.held.Trial != nil {
+		return false
+	}
+	n.applied = false
+	return n.l.Updated()
 }
 
 // wait is how long nothing is due.
@@ -338,6 +345,9 @@ func (n *node) talk() (a muster.LinkAnswer, err error) {
 	if err := n.told(n.l.Health()); err != nil {
 		return a, err
 	}
+	if n.updated() { // all is said, and the next answer may take a minute
+		return a, ErrUpdated
+	}
 	if a, err = n.l.Next(n.held.holds()); err != nil {
 		return a, err
 	}
@@ -405,7 +415,7 @@ func (n *node) forget() error {
 
 // unheard decides after a failure. What ends the program is passed on.
 func (n *node) unheard(err error) error {
-	if errors.Is(err, ErrRetired) || errors.Is(err, ErrReplaced) {
+	if errors.Is(err, ErrRetired) || errors.Is(err, ErrReplaced) || errors.Is(err, ErrUpdated) {
 		return err
 	}
 	var problem *muster.Problem

@@ -273,6 +273,13 @@ func TestLinked(t *testing.T) {
 			want: "0s apply nothing retire; 0s report 1 retire failed"},
 		{name: "updated", setUp: func(l *life) { l.updated = "2" }, plane: tells(declares(2, "")),
 			want: "0s apply 2 declaration; 0s report 2 declaration changed", err: ErrUpdated},
+		{name: "updated, and waits for nothing more", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" },
+			plane: func(l *life, call string, _ int64) (a muster.LinkAnswer, _ error) {
+				if call == "next" {
+					l.note("waits")
+				}
+				return a, nil
+			}, want: "0s apply 2 start; 0s report 2 start changed", err: ErrUpdated},
 		{name: "updated, and nobody to tell", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" }, plane: always(errAway),
 			want: "0s apply 2 start", err: ErrUpdated},
 		{name: "a disk went", setUp: func(l *life) { l.held = holding(declares(1, "")) },
