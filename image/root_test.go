@@ -159,7 +159,7 @@ ExecStopPost=systemctl --no-block poweroff
 	if err := os.MkdirAll(filepath.Join(root, "etc/ssh/keys"), 0o700); err != nil { // as the initrd does
 		t.Fatal(err)
 	}
-	boot := exec.CommandContext(t.Context(), "systemd-nspawn", "-q", "-b", "-D", root, "--register=no", "--keep-unit", "--private-network", "--console=read-only",
+	boot := exec.CommandContext(t.Context(), "../scripts/nspawn", "-b", "-D", root, "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-root-%d", os.Getpid()), "--bind="+shared+":/shared", "systemd.wants=inside.service")
 	var said bytes.Buffer
 	boot.Stdout, boot.Stderr, boot.WaitDelay = &said, &said, 10*time.Second

@@ -80,7 +80,7 @@ func TestServicesForReal(t *testing.T) {
 	if out, err := exec.Command("cp", program, filepath.Join(shared, "test")).CombinedOutput(); err != nil {
 		t.Fatalf("%s", out)
 	}
-	boot := exec.Command("systemd-nspawn", "-q", "-b", "-D", root, "--volatile=overlay", "--register=no", "--keep-unit", "--private-network", "--console=read-only",
+	boot := exec.Command("../scripts/nspawn", "-b", "-D", root, "--volatile=overlay", "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-%d", os.Getpid()), "--bind="+shared+":/shared", "--bind-ro="+shared+"/inside.service:/etc/systemd/system/inside.service", "systemd.wants=inside.service")
 	said := &bytes.Buffer{}
 	boot.Stdout, boot.Stderr = said, said

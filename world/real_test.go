@@ -49,7 +49,7 @@ func TestReal(t *testing.T) {
 		}
 		defer m.Close()
 		r := &reality{T: t, m: m, imagined: &World{ctx: t.Context(), names: map[string]*machine{}, drives: map[string]*drive{}}, lives: map[string]*existence{}}
-		defer r.pause("all")
+		defer func() { r.pause("all") }()
 		for _, step := range s.Steps {
 			r.pass(step.At)
 			t.Log(step)

@@ -175,7 +175,7 @@ func onDisk(t *testing.T, disk, name string) string {
 // fetched leaves a package in the cache of a Debian's apt, with what it needs.
 func fetched(t *testing.T, root, name string) {
 	t.Helper()
-	must(t, exec.Command("systemd-nspawn", "-q", "-D", root, "--register=no", "--keep-unit", "--bind-ro=/etc/resolv.conf",
+	must(t, exec.Command("../../scripts/nspawn", "-D", root, "--bind-ro=/etc/resolv.conf",
 		"sh", "-euc", "apt-get -qq update; apt-get -qq -y install --download-only "+name))
 }
 
@@ -187,7 +187,7 @@ func bootDebian(t *testing.T, root, shared, want string, more ...string) {
 		t.Fatal(err)
 	}
 	os.Remove(filepath.Join(shared, "log"))
-	boot := exec.Command("systemd-nspawn", append([]string{"-q", "-b", "-D", root, "--register=no", "--keep-unit", "--private-network", "--console=read-only",
+	boot := exec.Command("../../scripts/nspawn", append([]string{"-b", "-D", root, "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-%d", os.Getpid()), "--bind=" + shared + ":/shared", "--bind-ro=" + shared + "/inside.service:/etc/systemd/system/inside.service"},
 		append(more, "systemd.wants=inside.service")...)...)
 	said := &bytes.Buffer{}

@@ -121,7 +121,7 @@ func (f *realFleet) machine(disks int) *realMachine {
 // powerOn starts the machine, and its host if it was let in.
 func (m *realMachine) powerOn() {
 	m.Helper()
-	args := []string{"-q", "-b", "-D", m.root, "--register=no", "--keep-unit", "--network-bridge=muster0", "--console=read-only", "--machine=" + m.name, "--hostname=" + m.name,
+	args := []string{"-b", "-D", m.root, "--network-bridge=muster0", "--console=read-only", "--machine=" + m.name, "--hostname=" + m.name,
 		"--uuid=" + strings.ReplaceAll(m.uuid, "-", ""), "--bind=" + m.shared + ":/shared"}
 	if !m.syncs {
 		args = append(args, "--suppress-sync=yes")
@@ -129,7 +129,7 @@ func (m *realMachine) powerOn() {
 	for _, d := range m.disks {
 		args = append(args, "--bind="+d.device)
 	}
-	m.system = exec.Command("systemd-nspawn", args...)
+	m.system = exec.Command("../../scripts/nspawn", args...)
 	m.system.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := m.system.Start(); err != nil {
 		m.Fatal(err)
