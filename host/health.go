@@ -1,8 +1,7 @@
 package host
 
 import (
-	"slices"
-	"strings"
+	"sort"
 	"time"
 
 	"muster.internal"
@@ -97,6 +96,6 @@ func (w *Watch) Health() (said []muster.PlacementHealth, ok bool) {
 	for id, o := range w.all {
 		all = append(all, muster.PlacementHealth{ID: id, Healthy: o.Healthy, CaughtUp: o.CaughtUp, Reason: o.Reason, Since: o.since.UTC()})
 	}
-	slices.SortFunc(all, func(a, b muster.PlacementHealth) int { return strings.Compare(a.ID, b.ID) })
+	sort.Slice(all, func(i, k int) bool { return all[i].ID < all[k].ID })
 	return all, len(all) == len(w.checks)
 }

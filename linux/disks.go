@@ -8,6 +8,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
 
@@ -31,7 +32,7 @@ func ReadDisks(sys, proc fs.FS, dev string) ([]muster.Disk, error) {
 			disks = append(disks, d)
 		}
 	}
-	slices.SortFunc(disks, func(a, b muster.Disk) int { return comparePaths(a.Path, b.Path) })
+	sort.Slice(disks, func(i, k int) bool { return comparePaths(disks[i].Path, disks[k].Path) < 0 })
 	return disks, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"sort"
 	"strings"
 	"sync"
 
@@ -45,7 +46,7 @@ func (m *Machine) nics() (all []muster.NIC) {
 		n.Driver, n.Firmware = driverOf(name)
 		all = append(all, n)
 	}
-	slices.SortFunc(all, func(a, b muster.NIC) int { return strings.Compare(a.MAC, b.MAC) })
+	sort.Slice(all, func(i, k int) bool { return all[i].MAC < all[k].MAC })
 	return all
 }
 
@@ -192,6 +193,6 @@ func foreignContainers(sockets []string, ours func(string) bool) (all []muster.F
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b muster.ForeignName) int { return strings.Compare(a.Name, b.Name) })
+	sort.Slice(all, func(i, k int) bool { return all[i].Name < all[k].Name })
 	return slices.Compact(all), true
 }
