@@ -2,7 +2,6 @@ package module
 
 import (
 	"encoding/json"
-	"maps"
 	"slices"
 	"strings"
 )
@@ -39,11 +38,15 @@ func (w *Words) UnmarshalJSON(b []byte) error {
 
 // Lacks says what a profile has not, for people; empty when it has everything.
 func (n Needs) Lacks(profile func(name string) string) string {
-	for _, name := range slices.Sorted(maps.Keys(n)) {
+	first := "" // by the alphabet; it is asked of every node, so nothing is sorted
+	for name, words := range n {
 		have := profile(name)
-		if !slices.Contains(n[name], have) && (have == "" || !slices.Contains(n[name], Any)) {
-			return name + " " + strings.Join(n[name], " or ")
+		if (first == "" || name < first) && !slices.Contains(words, have) && (have == "" || !slices.Contains(words, Any)) {
+			first = name
 		}
 	}
-	return ""
+	if first == "" {
+		return ""
+	}
+	return first + " " + strings.Join(n[first], " or ")
 }

@@ -240,9 +240,11 @@ func (p *plan) inOrder() {
 // nodesIn puts the nodes of parent and store together, by id.
 func (p *plan) nodesIn() {
 	in := p.in.Nodes
-	byID := func(a, b Node) int { return strings.Compare(a.ID, b.ID) }
-	if !slices.IsSortedFunc(in, byID) {
-		in = slices.SortedStableFunc(slices.Values(in), byID)
+	for i := 1; i < len(in); i++ { // by index: a node is too large to be copied for a look
+		if in[i-1].ID > in[i].ID {
+			in = slices.SortedStableFunc(slices.Values(in), func(a, b Node) int { return strings.Compare(a.ID, b.ID) })
+			break
+		}
 	}
 	var was []muster.BlueprintNode
 	if p.in.Parent != nil {
@@ -330,6 +332,9 @@ func (p *plan) index() {
 			pl := &n.now.Placements[at]
 			if last == nil || last.name != pl.Module {
 				last = p.kind(pl.Module)
+			}
+			if len(last.all) == cap(last.all) { // append would copy a long list many times
+				last.all = slices.Grow(last.all, 3*len(last.all))
 			}
 			last.all = append(last.all, ref{i, at})
 			if n.up[at] {

@@ -45,7 +45,7 @@ type leaver struct {
 }
 
 func (p *plan) sort(k *kind) *service {
-	s := &service{p: p, k: k, heirs: map[string]ref{}}
+	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), heirs: map[string]ref{}}
 	var perhaps []ref
 	for _, r := range k.all {
 		n, pl := p.at(r)

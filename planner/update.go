@@ -2,7 +2,6 @@ package planner
 
 import (
 	"fmt"
-	"slices"
 
 	"muster.internal"
 )
@@ -54,10 +53,12 @@ func (p *plan) updates() {
 		if k.want == nil || p.no.modules[k.name] {
 			continue
 		}
-		old := slices.DeleteFunc(slices.Clone(k.all), func(r ref) bool {
-			_, pl := p.at(r)
-			return pl.Version == k.want.Version || !pl.Declared() || pl.State == muster.PlacementMoving
-		})
+		var old []ref
+		for _, r := range k.all {
+			if _, pl := p.at(r); pl.Version != k.want.Version && pl.Declared() && pl.State != muster.PlacementMoving {
+				old = append(old, r)
+			}
+		}
 		if len(old) == 0 {
 			continue
 		}
