@@ -144,7 +144,7 @@ func flowRemove(t *testing.T, f *realFleet) {
 	}
 	f.until("three serve again", func() bool { return len(f.serving()) == 3 })
 	fewest, changes := probe.end(t)
-	if fewest < 2 {
+	if fewest != 2 {
 		t.Errorf("at one time %d answered, and 2 must", fewest)
 	}
 	recordProbe(t, changes)
