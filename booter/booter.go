@@ -100,7 +100,9 @@ func Listen(cfg Config) (*Booter, error) {
 	b.sight = newSightings(cfg.Name, cfg.Control, b.dir, b.log, b.tally)
 	b.quiet = newSilences(b.log, b.tally)
 	b.traces = newTraces(cfg.Name, cfg.Control, b.log, b.tally)
-	b.account()
+	b.watch, b.rivals = newWatch(), newRivals(b.log, b.tally, cfg.Proxy)
+	b.env = boot.Env{Server: b.cfg.Address, Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
+	b.dir.proxy = cfg.Proxy
 	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: cfg.Enroll, Log: b.log})
 	if err := b.bind(); err != nil {
 		b.Close()
@@ -352,14 +354,6 @@ func (b *Booter) decideAt(q boot.Request, now time.Time) (boot.Decision, *muster
 		m = &own
 	}
 	return boot.Decide(q, m, pol, env), &m.BootRecord
-}
-
-// account makes ready what decisions depend on and what is kept of them.
-func (b *Booter) account() {
-	b.watch, b.rivals = newWatch(), newRivals(b.log, b.tally, b.cfg.Proxy)
-	b.env = boot.Env{Server: b.cfg.Address, Proxy: b.cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has,
-		Loop: b.watch.Loop}
-	b.dir.proxy = b.cfg.Proxy
 }
 
 func firstAddress(name string) (netip.Addr, error) {

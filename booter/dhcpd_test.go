@@ -121,14 +121,12 @@ func TestCapturedFirmware(t *testing.T) {
 	}
 	cfg := loopback(t, p)
 	cfg.Ports = Ports{-1, -1, -1, -1, -1}
+	cfg.Address = netip.MustParseAddr("10.77.0.1") // the server that the captures name
 	b, err := Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Captures name their own server: take its address, as if it were us.
-	b.cfg.Address = netip.MustParseAddr("10.77.0.1")
 	b.site.HTTP = netip.MustParseAddrPort("10.77.0.1:80")
-	b.account()
 	start(t, b)
 	staged(t, b, ref)
 	r := newResponder(b, false)
@@ -265,19 +263,25 @@ func TestPacketPathMakesNoGarbage(t *testing.T) {
 	}
 }
 
-// deaf is a responder that knows 10,000 machines, without sockets.
-func deaf() *responder { return deafTo(10000) }
+// deaf is a booter as Listen makes it, without sockets.
+func deaf(t testing.TB, p *plane) *Booter {
+	t.Helper()
+	b, err := Listen(Config{Name: "b", Control: p, Enroll: p, Dir: t.TempDir(), Address: netip.MustParseAddr("10.77.0.1"),
+		Ports: Ports{DHCP: -1, TFTP: -1, HTTP: -1, Bus: -1}, BusUser: "guest", BusPassword: "s3cret"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
 
-func deafTo(machines int) *responder {
-	bo := &Booter{cfg: Config{Name: "b", Address: netip.MustParseAddr("10.77.0.1")}, now: time.Now, dir: newDirectory(), tally: &tally{}, loaders: &loaders{}}
+// knowing is a responder that knows so many enrolled machines.
+func knowing(t testing.TB, machines int) *responder {
 	p := newPlane()
+	bo := deaf(t, p)
 	ref := p.addImage("node-1", "kernel", "initrd")
 	i := p.images[ref.Digest]
-	bo.stage = &stage{images: map[string]*muster.Image{ref.Digest: &i}}
+	bo.stage.images = map[string]*muster.Image{ref.Digest: &i}
 	bo.loaders.files.Store(&map[string][]byte{"snponly.efi": {1}, "undionly.kpxe": {1}})
-	log := slog.New(slog.DiscardHandler)
-	bo.sight, bo.quiet = newSightings("b", p, bo.dir, log, bo.tally), newSilences(log, bo.tally)
-	bo.traces = newTraces("b", p, log, bo.tally)
 	pol := muster.DefaultBootPolicy()
 	pol.Networks = adminNetwork()
 	f := muster.BooterFeed{Policy: &pol}
@@ -285,7 +289,6 @@ func deafTo(machines int) *responder {
 		f.Records = append(f.Records, enrolled(n, ref))
 	}
 	bo.dir.Apply(0, f)
-	bo.account()
 	return newResponder(bo, false)
 }
 
@@ -296,7 +299,7 @@ func deafTo(machines int) *responder {
 func BenchmarkAnswer(b *testing.B) {
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	for _, records := range []int{10, 10000, 100000} {
-		r := deafTo(records)
+		r := knowing(b, records)
 		for _, asking := range slices.Compact([]int{10, records}) {
 			machines := make([]dhcp.MAC, asking)
 			addresses := make([][4]byte, asking)
@@ -348,7 +351,11 @@ func FuzzAnswer(f *testing.F) {
 	fw := &firmware{mac: dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 7}, arch: 7}
 	f.Add(fw.message(dhcp.Discover).Append(nil))
 	f.Add(fw.message(dhcp.Request).Append(nil))
-	r := deaf()
+	ofRival := fw.message(dhcp.Request)
+	ofRival.Set(dhcp.OptServerID, []byte{10, 77, 100, 1})
+	ofRival.Set(dhcp.OptRequestedIP, []byte{10, 77, 100, 2})
+	f.Add(ofRival.Append(nil))
+	r := knowing(f, 256) // whatever the last byte of a MAC is turned into
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		out, _ := r.answer(raw, src, 0)

@@ -117,7 +117,7 @@ func TestRootPasswordOnLinux(t *testing.T) {
 // that the machine has.
 func TestRootPasswordIsItsOwnMachines(t *testing.T) {
 	p := newPlane()
-	b := &Booter{cfg: Config{Address: netip.MustParseAddr("10.77.0.1"), Control: p}, tally: &tally{}, log: slog.New(slog.DiscardHandler), now: time.Now}
+	b := deaf(t, p)
 	m := dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1}
 	rec := enrolled(1, nil)
 	rec.RootPassword = true
