@@ -39,7 +39,10 @@ func takeLock(path, what string) (*lock, error) {
 	return &lock{f}, nil
 }
 
-func (l *lock) release() error { return l.f.Close() }
+// release unlocks first: a child that was forked just now has the file, too.
+func (l *lock) release() error {
+	return errors.Join(syscall.Flock(int(l.f.Fd()), syscall.LOCK_UN), l.f.Close())
+}
 
 // lockAll locks the directory, and the SQLite file when there is one. The
 // offline commands do not: SQLite's own locks suffice for one transaction.

@@ -95,14 +95,20 @@ func Live(path string) (end func() error, err error) {
 		}
 		return nil, err
 	}
-	return f.Close, nil
+	return func() error { return unlock(f) }, nil
+}
+
+// unlock does not leave that to closing: a child that was forked and has not run
+// its program yet has the file, too, and would keep the lock.
+func unlock(f *os.File) error {
+	return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close())
 }
 
 // ErrLived means that another muster-host lives by this state.
 var ErrLived = errors.New("another muster-host runs on this state directory, and a machine has one")
 
 // Close unlocks it.
-func (d *Dir) Close() error { return d.lock.Close() }
+func (d *Dir) Close() error { return unlock(d.lock) }
 
 // Originals is where the first contents of adopted files are kept.
 func (d *Dir) Originals() string { return filepath.Join(d.path, "originals") }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -264,5 +265,22 @@ func TestAnUnfinishedCopyIsNotOpened(t *testing.T) {
 	}
 	if _, err := Open(dir, 0); err == nil || !strings.Contains(err.Error(), "unfinished copy") {
 		t.Error(err)
+	}
+}
+
+// A forked child has a copy of each descriptor until it runs its program.
+func TestAChildKeepsNoLock(t *testing.T) {
+	dir := t.TempDir()
+	for range 2 {
+		d, err := Open(dir, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		childs, err := syscall.Dup(int(d.lock.Fd()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer syscall.Close(childs)
+		d.Close()
 	}
 }
