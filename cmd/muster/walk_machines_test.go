@@ -132,6 +132,8 @@ func (w *walk) direct(what string) {
 		w.stage.mu.Unlock()
 	case words[0] == "hours":
 		w.pass(time.Duration(number(1)) * time.Hour)
+	case words[0] == "holds":
+		w.holds(int64(number(1)))
 	case words[0] == "asks":
 		w.asks(sim.Hardware(number(1)))
 	case words[0] == "twin": // of a machine: its UUID is the same, and nothing else
@@ -148,6 +150,19 @@ func (w *walk) direct(what string) {
 		w.t.Fatalf("no stage direction %q", what)
 	}
 	w.note(was)
+}
+
+// holds waits until the first node asks for what follows a generation: it has applied
+// that by then, and said how its pool is.
+func (w *walk) holds(generation int64) {
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		n, err := w.dev.Fleet().Node(w.t.Context(), w.resolved("NODE(SIM00001)"))
+		w.ok(err)
+		if n.Link != nil && n.Link.Holds == generation {
+			return
+		}
+	}
+	w.t.Fatalf("the first node never holds generation %d", generation)
 }
 
 const claimant = "c1a1ab1e-0009-4000-8000-000000000009"
