@@ -81,6 +81,9 @@ func (s *Store) Declare(ctx context.Context, now time.Time, by muster.Caller, no
 		if err := m.over(); err != nil {
 			return err
 		}
+		if err := t.retiring(m.node); err != nil {
+			return err
+		}
 		if err := t.declaredByBlueprint(nodeID); err != nil {
 			return err
 		}

@@ -194,6 +194,21 @@ func (t *tx) resumable(n muster.Node) error {
 	return err
 }
 
+// retiring refuses to declare anything of a node whose host is to give everything up.
+func (t *tx) retiring(n muster.Node) error {
+	o, err := findOrder(t, n.ID, muster.OrderRetire)
+	if err != nil || o == nil {
+		return err
+	}
+	next := "take that back first (muster node resume " + muster.ShortID(n.ID) + ")"
+	if o.ToldAt != nil {
+		next = "once it is out, its machine comes in as a new node, by a token"
+	}
+	p := muster.Problemf(muster.CodeConflict, "node %s is being retired, so its host would apply nothing of this: %s", n.Title(), next)
+	p.State = string(n.State)
+	return p
+}
+
 // voidOrders ends what a node's host will not be asked any more. Of a node that is
 // no more that is everything; one that leaves is never quiet in order to come back,
 // so that it is not restarted drained, unless its host was told.

@@ -87,7 +87,15 @@ func TestRetire(t *testing.T) {
 				t.Fatalf("%+v", d)
 			}
 		}
+		undeclarable := func(wayOut string) {
+			t.Helper()
+			_, err := s.Declare(ctx, start, ada, node, resource.Declaration{Resources: []resource.Resource{}})
+			if !muster.IsCode(err, muster.CodeConflict) || !strings.Contains(err.Error(), wayOut) {
+				t.Errorf("declaring it: %v", err)
+			}
+		}
 		retire()
+		undeclarable("muster node resume")
 		must[muster.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
 		if got := orders(t, s, node); got != "" {
 			t.Errorf("taken back, it is asked for %q", got)
@@ -96,6 +104,7 @@ func TestRetire(t *testing.T) {
 		if err := s.TellOrders(ctx, start, by, "b1"); err != nil {
 			t.Fatal(err)
 		}
+		undeclarable("as a new node")
 		_, err := s.RaiseNode(ctx, start, ada, node, lifecycle.Resume)
 		wantCode(t, err, muster.CodeConflict)
 		for _, k := range []struct {

@@ -133,3 +133,15 @@ func TestSecretsAfterAnotherMasterKey(t *testing.T) {
 		}
 	})
 }
+
+func TestABlueprintThatOutlivedItsSecret(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		ctx, b := t.Context(), child(nil, "b1", twoNodes(t, s))
+		b.Modules[0].Resources = referring("key").Resources
+		must[muster.BlueprintTarget](t)(s.SetPlanning(ctx, start, ada, false, "by hand"))
+		_, err := s.SetTargetByHand(ctx, start, ada, b, muster.PlanReport{})
+		wantCode(t, err, muster.CodeInvalid)
+		must[muster.Secret](t)(s.SetSecret(ctx, start, ada, "key", muster.SecretValue{Value: "back"}))
+		must[muster.BlueprintEntry](t)(s.SetTargetByHand(ctx, start, ada, b, muster.PlanReport{}))
+	})
+}
