@@ -103,6 +103,9 @@ func (h Held) Accept(d resource.Declaration, now Moment) (Held, error) {
 		return refuse("%v", err)
 	}
 	next := Held{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: muster.Capability, Declaration: &d}
+	if h.Retiring { // a secret's next value makes a generation, and must bring nothing back
+		return next.Retired(), nil
+	}
 	if within := d.ConfirmWithin(); within > 0 {
 		next.Trial = &Trial{Before: h.Declaration, Within: within, Since: now}
 	}

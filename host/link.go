@@ -30,9 +30,9 @@ type Link interface {
 	Moment() Moment
 	Dice() float64 // in [0, 1)
 	Say(text string)
-	// Pause waits, and fails when the program is told to end. It ends early when
-	// the machine itself has news, as Next does; Woken takes what that is a reason to
-	// reconcile for, if it is one.
+	// Pause waits, and fails when the program is told to end, or with ErrReplaced. It
+	// ends early when the machine itself has news, as Next does; Woken takes what that
+	// is a reason to reconcile for, if it is one.
 	Pause(d time.Duration) error
 	Woken() (trigger string)
 
@@ -156,7 +156,8 @@ func (n *node) turn() error {
 	if n.unread != "" {
 		n.begin()
 	}
-	if t := n.held.Trial; t != nil && t.Left(n.l.Moment()) <= 0 {
+	// What has just come gets its turn, however long the disk took to hold it.
+	if t := n.held.Trial; t != nil && t.Left(n.l.Moment()) <= 0 && n.trigger != triggerDeclaration {
 		if t.Applied && !n.tried {
 			n.askAt = 0 // a machine that was off for long may well reach it
 		} else {

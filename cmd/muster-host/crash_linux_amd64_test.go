@@ -405,9 +405,12 @@ func TestApplyCutShort(t *testing.T) {
 		w.stride = map[fate]int{kill: 1, tear: 1, enospc: 1, eio: 1, erofs: 1}
 		empty := filepath.Join(w.dir, "empty")
 		w.copy(w.root, empty)
-		for _, s := range linked {
+		unconfirmed := step{"first again", linked[0].args} // as when the second is taken back
+		for _, s := range []step{linked[0], linked[1], unconfirmed} {
 			w.step(s)
 		}
+		w.do(linked[1])
+		w.step(linked[2])
 		w.copy(empty, w.root)
 		for _, s := range byHand {
 			w.step(s)

@@ -198,8 +198,9 @@ func TestConfirmForTrue(t *testing.T) {
 			if c.reached {
 				k.waitFor(t, "the second is reported", report(2, ""))
 				k.kill()
+				os.Remove(filepath.Join(b.dir, "motd"))
 				k = b.process(nil, "run")
-				k.waitFor(t, "it is linked", func() bool { return p.asks(id) })
+				k.waitFor(t, "it has applied what it holds", func() bool { return b.motd() != "" })
 				if b.motd() != "two\n" {
 					t.Errorf("it was reached, and now holds %q: %s", b.motd(), k.out.String())
 				}

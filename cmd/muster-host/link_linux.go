@@ -141,14 +141,23 @@ func momentOf(boot string) host.Moment {
 func (l *link) Node() string            { return l.identity.NodeID() }
 func (l *link) Dice() float64           { return rand.Float64() }
 func (l *link) Woken() (trigger string) { return l.watch.woken() }
+
+// replacedEvery is how often a host that pauses looks for another credential. One
+// that is refused pauses for minutes, and is the likeliest to be enrolled anew.
+const replacedEvery = 5 * time.Second
+
 func (l *link) Pause(d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-l.watch.news:
-	case <-l.ctx.Done():
-		return l.ctx.Err()
+	for ; d > 0; d -= replacedEvery {
+		select {
+		case <-time.After(min(d, replacedEvery)):
+		case <-l.watch.news:
+			return nil
+		case <-l.ctx.Done():
+			return l.ctx.Err()
+		}
+		if l.replaced() {
+			return host.ErrReplaced
+		}
 	}
 	return nil
 }

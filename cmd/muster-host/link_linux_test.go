@@ -126,6 +126,44 @@ func TestLinkRevokedAndExpunged(t *testing.T) {
 	}
 }
 
+// A host goes by a new credential without being restarted, whatever the control
+// plane of the old one does.
+func TestEnrolledAnewWhileItRuns(t *testing.T) {
+	t.Parallel()
+	refuse := func(p *linkPlane, why *muster.Problem, times int) {
+		p.mu.Lock()
+		p.refusal = why
+		n := len(p.asked)
+		p.mu.Unlock()
+		p.until("it is refused", func() bool { return len(p.asked) >= n+times })
+	}
+	for name, befall := range map[string]func(*linkPlane){
+		"linked":   func(*linkPlane) {},
+		"away":     func(p *linkPlane) { p.Close() },
+		"disabled": func(p *linkPlane) { refuse(p, muster.Problemf(muster.CodeUnauthenticated, "disabled"), 2) },
+		"expunged": func(p *linkPlane) {
+			why := muster.Problemf(muster.CodeGone, "expunged")
+			why.Type = muster.TypeExpunged
+			why.Tombstone, _ = credential.SignTombstone(p.key, "planted")
+			refuse(p, why, 1)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			old, next, b := newLinkPlane(t), newTruePlane(t, nil), newBench(t)
+			old.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "old"))
+			r := b.start(old)
+			old.reported(1, "declaration", resource.OutcomeChanged)
+			befall(old)
+			if code, out := b.enrol(next.token(""), "--again"); code != 0 {
+				t.Fatal(out)
+			}
+			next.declare(b, next.live(), strings.ReplaceAll(oneFile, "GENERATION", "new"))
+			r.until(t, "it is what the new one says", func() bool { return b.motd() == "new\n" })
+		})
+	}
+}
+
 func TestWhoseTombstone(t *testing.T) {
 	t.Parallel()
 	p, other := newLinkPlane(t), newLinkPlane(t)
