@@ -178,6 +178,9 @@ func stockDisks(r *reader, disks *reader) []muster.Disk {
 		}
 		all = append(all, d)
 	}
+	if err := CheckDisks(all); err != nil {
+		r.wrong("Disks", "%v", err)
+	}
 	return all
 }
 

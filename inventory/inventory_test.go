@@ -291,6 +291,9 @@ func FuzzParse(f *testing.F) {
 		f.Add([]byte(s))
 	}
 	f.Add([]byte(ours().Sysinfo()))
+	for _, name := range []string{"", "c1\x7f0d0"} {
+		f.Add([]byte(`{"UUID":"` + uuid + `","Disks":{"` + name + `":{}}}`))
+	}
 	f.Add([]byte(`{"UUID":"` + uuid + `","MiB of Memory":-1,"Disks":{"c1t5000CCA02203FAFDd0":{"Size in GB":"600"}},"x":"\u0000"}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		facts, err := inventory.Parse(b)
