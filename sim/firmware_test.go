@@ -187,6 +187,8 @@ func FuzzScript(f *testing.F) {
 		}
 	}
 	f.Add("#!ipxe\nset a b || && ||\nchain --name\nkernel --name x\n${")
+	f.Add("#!ipxe\nchain s || chain s")
+	f.Add("#!ipxe\n:a\nset x a${x}${x}\ngoto a")
 	f.Fuzz(func(t *testing.T, script string) {
 		p := &ipxe{wire: pageWire{"s": script}, vars: map[string]string{}}
 		_, _ = p.chain(t.Context(), "s")

@@ -16,13 +16,18 @@ type ipxe struct {
 	wire   Wire
 	vars   map[string]string
 	kernel *Boot
+	steps  int
 }
 
 // errReboot is how a script asks to start over by way of the firmware.
 var errReboot = errors.New("the boot script starts over")
 
-// maxSteps bounds one script: a loop without a pause is a mistake.
-const maxSteps = 10000
+const (
+	maxSteps = 10000   // lines of all scripts of one boot: a loop without a pause is a mistake
+	maxValue = 4 << 10 // bytes of a setting
+)
+
+var errEndless = errors.New("the boot script runs for ever")
 
 // chain loads a script and runs it.
 func (p *ipxe) chain(ctx context.Context, url string) (Boot, error) {
@@ -39,12 +44,12 @@ func (p *ipxe) chain(ctx context.Context, url string) (Boot, error) {
 // run goes through a script line by line. A line is commands joined by || and
 // &&; a command that fails ends the script unless || follows.
 func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
-	for at, steps := 0, 0; at < len(lines); steps++ {
+	for at := 0; at < len(lines); {
 		if err := ctx.Err(); err != nil {
 			return Boot{}, err
 		}
-		if steps > maxSteps {
-			return Boot{}, errors.New("the boot script runs for ever")
+		if p.steps++; p.steps > maxSteps {
+			return Boot{}, errEndless
 		}
 		line := strings.TrimSpace(lines[at])
 		at++
@@ -90,7 +95,7 @@ func (p *ipxe) line(ctx context.Context, line string) (label string, boot *Boot,
 			if label, boot, err = "", nil, nil; n > 0 {
 				label, boot, err = p.command(ctx, words[:n])
 			}
-			if label != "" || boot != nil || errors.Is(err, errReboot) || ctx.Err() != nil {
+			if label != "" || boot != nil || errors.Is(err, errReboot) || errors.Is(err, errEndless) || ctx.Err() != nil {
 				return label, boot, err
 			}
 		}
@@ -116,6 +121,9 @@ func (p *ipxe) command(ctx context.Context, words []string) (label string, boot 
 	case "echo":
 		p.wire.Say("iPXE: " + strings.Join(args, " "))
 	case "set":
+		if len(arg(1)) > maxValue {
+			return "", nil, fmt.Errorf("a setting has %d bytes at most", maxValue)
+		}
 		p.vars[variable(arg(0))] = arg(1)
 	case "inc":
 		n, _ := strconv.Atoi(p.vars[variable(arg(0))])
