@@ -57,14 +57,16 @@ func TestHugeBodiesOfPeople(t *testing.T) { synctest.Test(t, hugeBodiesOfPeople)
 func hugeBodiesOfPeople(t *testing.T) {
 	a := api.New(new(fake), api.Options{})
 	const at = "/v1/nodes/n1/declaration"
-	done := make(chan int, 3)
+	done := map[*io.PipeWriter]chan int{}
 	put := func() *io.PipeWriter {
 		r, w := io.Pipe()
 		req := httptest.NewRequest("PUT", at, r) // no length: it may become huge
 		req.Header.Set("Authorization", "Bearer admin")
 		req.Header.Set("Content-Type", "application/json")
 		out := httptest.NewRecorder()
-		go func() { a.ServeHTTP(out, req); done <- out.Code }()
+		code := make(chan int, 1)
+		done[w] = code
+		go func() { a.ServeHTTP(out, req); code <- out.Code }()
 		return w
 	}
 	first, second := put(), put()
@@ -85,17 +87,17 @@ func hugeBodiesOfPeople(t *testing.T) {
 	default:
 	}
 	first.Close()
-	if code := <-done; code != 400 {
+	if code := <-done[first]; code != 400 {
 		t.Errorf("a body cut short: %d", code)
 	}
 	if !<-read {
 		t.Error("the third is not read")
 	}
-	if code := <-done; code != 200 {
+	if code := <-done[third]; code != 200 {
 		t.Errorf("the third, when it is its turn: %d", code)
 	}
 	second.Close()
-	if code := <-done; code != 400 {
+	if code := <-done[second]; code != 400 {
 		t.Errorf("the other that is cut short: %d", code)
 	}
 }

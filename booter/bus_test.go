@@ -306,11 +306,13 @@ func FuzzBusMessages(f *testing.F) {
 	f.Add("ur.sysinfo."+uuidA+".1", []byte(sysinfo(uuidA, keyA)))
 	f.Add("ur.execute-reply."+uuidA+".1", []byte(`{"exit_status":"x","stdout":"[]"}`))
 	f.Add("ur.startup."+uuidA, []byte(`{"UUID":"`+uuidA+`","Muster":null}`))
+	f.Add("ur.startup."+uuidA, []byte(`{"UUID":"`+uuidA+`","x":1e999}`))
 	f.Fuzz(func(t *testing.T, key string, body []byte) {
 		_, err := parseSysinfo(uuidA, body)
 		if err == nil {
-			var m map[string]any
-			if json.Unmarshal(body, &m) != nil || !strings.EqualFold(strings.TrimSpace(m["UUID"].(string)), uuidA) {
+			var m map[string]json.RawMessage
+			var uuid string
+			if json.Unmarshal(body, &m) != nil || json.Unmarshal(m["UUID"], &uuid) != nil || !strings.EqualFold(strings.TrimSpace(uuid), uuidA) {
 				t.Fatalf("accepted %s", body)
 			}
 		}

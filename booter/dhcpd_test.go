@@ -246,17 +246,18 @@ func TestPacketPathMakesNoGarbage(t *testing.T) {
 	p.policy.Networks = adminNetwork()
 	p.set(enrolled(1, ref))
 	p.set(muster.BootRecord{MAC: mac(2), State: muster.BootDecommissioned})
-	b, _ := run(t, loopback(t, p))
+	b, stop := run(t, loopback(t, p))
 	staged(t, b, ref)
 	r := newResponder(b, false)
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
-	for name, f := range map[string]*firmware{"served": newFirmware(t, b, mac(1), 7), "silent": newFirmware(t, b, mac(2), 7)} {
+	machines := map[string]*firmware{"served": newFirmware(t, b, mac(1), 7), "silent": newFirmware(t, b, mac(2), 7)}
+	stop() // allocations are counted for the whole process
+	for name, f := range machines {
 		msg := f.message(dhcp.Discover).Append(nil)
 		got, _ := r.answer(msg, src, 0) // the first time there is something to report and to log
 		if (got != nil) != (name == "served") {
 			t.Fatalf("%s: %x", name, got)
 		}
-		until(t, "the sighting is told", func() bool { return len(p.sightings()) > 0 })
 		if n := testing.AllocsPerRun(100, func() { r.answer(msg, src, 0) }); n != 0 {
 			t.Errorf("%s: %v allocations for each packet", name, n)
 		}

@@ -167,7 +167,7 @@ func TestSizeProbe(t *testing.T) {
 		}
 		return p, src
 	}
-	probe := tftp.AppendRequest(nil, tftp.Request{Name: name, Mode: "octet", TSize: true, BlkSize: 1468, Window: 4})
+	probe := tftp.AppendRequest(nil, tftp.Request{Name: name, Mode: "octet", TSize: true, BlkSize: 1468, Window: 4, Timeout: 255}) // nothing is sent again
 	c.WriteToUDPAddrPort(probe, to)
 	c.WriteToUDPAddrPort(probe, to) // firmware may repeat itself: one transfer
 	p, src := read()

@@ -51,11 +51,12 @@ func TestTracesTellABoot(t *testing.T) {
 		silent.ask(silent.message(dhcp.Discover), 10*time.Millisecond)
 	}
 	var got, quiet muster.BootTrace
+	underWay := func(s muster.BootStep) bool { return s.Serve && s.Via != "DHCP" && s.Outcome == "" }
 	until(t, "the traces are told", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		got, quiet = p.traces[mac(1)], p.traces[mac(2)]
-		return len(got.Steps) == 10 && len(quiet.Steps) == 1 && quiet.Steps[0].Count == 5
+		return len(got.Steps) == 10 && !slices.ContainsFunc(got.Steps, underWay) && len(quiet.Steps) == 1 && quiet.Steps[0].Count == 5
 	})
 	var out []string
 	for _, s := range got.Steps {

@@ -119,6 +119,35 @@ func TestLabForeignPool(t *testing.T) {
 
 var buildsPool = regexp.MustCompile(`muster-host: setup .*building the pool`)
 
+// cutShort cuts a machine's power when its setup says something, and returns once it
+// waits again. The machine does not stand still for that: one that had stored its
+// credential by then is rightly a node, and the next is tried.
+func cutShort(t *testing.T, ctx context.Context, s *Site, at *regexp.Regexp) (m *Machine, epoch int64, r muster.Registration) {
+	t.Helper()
+	for n := 1; n <= 3; n++ {
+		m = s.machine(t, ctx, n, BIOS)
+		surveyed(t, ctx, s, m)
+		mark := m.Mark()
+		epoch = approve(t, ctx, s, m, muster.SetupRequest{Layout: "mirror"}).Epoch
+		must[Line](t)(m.WaitFor(ctx, mark, at))
+		m.Cut()
+		cut := time.Now()
+		if err := m.PowerOn(); err != nil {
+			t.Fatal(err)
+		}
+		r = must[muster.Registration](t)(s.WaitRegistration(ctx, m, "is back", func(r muster.Registration) bool {
+			return surveyedAfter(cut)(r) || refreshedAfter(cut)(r)
+		}))
+		if r.State == muster.AwaitingSetup {
+			return m, epoch, r
+		}
+		t.Logf("machine %d was faster than the cut", n)
+		m.Cut()
+	}
+	t.Fatalf("three machines had their credential when they said %q", at)
+	return
+}
+
 // The power goes in the middle of a setup. The machine comes back as another
 // session; the first approval is dead, and a second one goes through, over
 // whatever the first has left.
@@ -133,25 +162,15 @@ func TestLabPowerCut(t *testing.T) {
 		t.Run(at.name, func(t *testing.T) {
 			t.Parallel()
 			ctx, s := newLab(t, 15*time.Minute)
-			m := s.machine(t, ctx, 1, BIOS)
-			surveyed(t, ctx, s, m)
-			mark := m.Mark()
-			first := approve(t, ctx, s, m, muster.SetupRequest{Layout: "mirror"})
-			must[Line](t)(m.WaitFor(ctx, mark, at.seen))
-			m.Cut()
-			cut := time.Now()
-			if err := m.PowerOn(); err != nil {
-				t.Fatal(err)
-			}
-			r := must[muster.Registration](t)(s.WaitRegistration(ctx, m, "waits again", surveyedAfter(cut)))
+			m, epoch, r := cutShort(t, ctx, s, at.seen)
 			if r.LastSetupError == "" {
 				t.Error("the setup that was cut short has left no reason")
 			}
 			t.Log("the reason:", r.LastSetupError)
 			noKeys(t, ctx, s, m)
 			second := approve(t, ctx, s, m, muster.SetupRequest{Layout: "mirror", Rebuild: true})
-			if second.Epoch <= first.Epoch {
-				t.Errorf("epoch %d after %d", second.Epoch, first.Epoch)
+			if second.Epoch <= epoch {
+				t.Errorf("epoch %d after %d", second.Epoch, epoch)
 			}
 			cameBack(t, ctx, s, m)
 			m.Cut()

@@ -170,6 +170,11 @@ func lockSegment(name string) (*os.File, error) {
 		f.Close()
 		return nil, err
 	}
+	var st unix.Stat_t
+	if unix.Fstat(int(f.Fd()), &st) == nil && st.Nlink == 0 { // swept away before it was locked
+		f.Close()
+		return lockSegment(name)
+	}
 	return f, nil
 }
 

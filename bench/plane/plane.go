@@ -33,8 +33,8 @@ type Musterd struct {
 }
 
 // Start makes a new control plane in a directory of its own, and logs in.
-func Start(ctx context.Context, program string) (m *Musterd, err error) {
-	m = &Musterd{}
+func Start(ctx context.Context, program string) (_ *Musterd, err error) {
+	m := &Musterd{}
 	if m.program, err = filepath.Abs(program); err != nil {
 		return nil, err
 	}
@@ -46,7 +46,7 @@ func Start(ctx context.Context, program string) (m *Musterd, err error) {
 			m.Close()
 		}
 	}()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
+	free, err := net.Listen("tcp", "127.0.0.77:0") // where nobody else takes the port while musterd is down
 	if err != nil {
 		return nil, err
 	}
