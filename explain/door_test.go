@@ -117,3 +117,18 @@ func TestExplainOrders(t *testing.T) {
 		}
 	}
 }
+
+func TestSetUpIsNotYetRunning(t *testing.T) {
+	for want, c := range map[muster.ExplainVerdict]struct {
+		ago  time.Duration
+		back *time.Time
+	}{muster.BootUnderway: {time.Second, nil}, muster.BootStuck: {time.Hour, nil}, muster.BootRunning: {time.Hour, &noon}} {
+		at := noon.Add(-c.ago)
+		x := Boot(Evidence{Now: noon, Record: muster.BootRecord{MAC: "52:54:00:77:00:01", State: muster.Enrolled},
+			Machine: &muster.Registration{Serial: "8CX2P53", State: muster.Approved, Door: muster.DoorNetboot, LastSeen: at, ApprovedAt: &at, RefreshedAt: c.back},
+			Traces:  []muster.BootTrace{{Booter: "b1", Steps: []muster.BootStep{step(4000, "DHCP", "REQUEST", "loader", "")}}}})
+		if x.Verdict != want {
+			t.Errorf("%s, not %s: %s", x.Verdict, want, x.Summary)
+		}
+	}
+}

@@ -182,6 +182,7 @@ func (c *inquiry) settled() bool {
 			return false
 		}
 		c.set(muster.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its host was last heard %s ago.", name, span(c.Now.Sub(m.LastSeen))))
+		c.notBack(name)
 		at := c.last.At
 		c.x.Since = &at
 		for _, o := range c.Orders {
@@ -195,6 +196,23 @@ func (c *inquiry) settled() bool {
 		return false
 	}
 	return true
+}
+
+// restartWithin is what a server with much memory may take to restart.
+const restartWithin = 15 * time.Minute
+
+// notBack: a setup approves a machine before the restart that may fail.
+func (c *inquiry) notBack(name string) {
+	r := c.Machine
+	if r.Door != muster.DoorNetboot || r.ApprovedAt == nil || r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
+		return
+	}
+	verdict, ago := muster.BootUnderway, c.Now.Sub(*r.ApprovedAt)
+	if ago > restartWithin {
+		verdict = muster.BootStuck
+		c.advise("Look at its screen; network boot must be first in its boot order.", "")
+	}
+	c.set(verdict, "is_not_back", fmt.Sprintf("%s was set up %s ago, and has not come back from its restart with its own key.", name, span(ago)))
 }
 
 // booting: the last DHCP message came from something that wants to boot.
