@@ -100,7 +100,7 @@ is not expunged has none to lift: exit code 6.`,
 				return err
 			}
 			return a.show(r, func(w io.Writer) {
-				fmt.Fprintf(w, "%[1]s may register again, as a new node, by `muster-host register` or a token; to set it up anew over the network, `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then restart it\n", uuid)
+				fmt.Fprintf(w, "%[1]s may register again, as a new node, by a token (`muster-host enrol --again`); to set it up anew over the network, `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then restart it\n", uuid)
 			})
 		}),
 	}

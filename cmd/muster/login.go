@@ -29,7 +29,8 @@ The authority is a file (--ca, MUSTER_CA), or known by the fingerprint that
 
 Whoever owns the machine on which musterd runs needs none of this until the
 first password is changed (muster operator password): the password is in the
-file first-login of musterd's directory, and other commands log in with that.`,
+JSON file first-login of musterd's directory, and where that is the default one,
+other commands log in with it.`,
 		Example: `  MUSTER_CA=ca.pem muster login --url https://10.77.0.2:8443 --name admin
   muster login --url https://10.77.0.2:8443 --fingerprint 3f1c…
   export MUSTER_KEY=$(muster login --name admin --print < password-file)`,

@@ -226,7 +226,7 @@ func (a *app) registrationRaise(verb, shortHelp, long, done string) *cobra.Comma
 			return a.show(r, func(w io.Writer) {
 				a.said1(w, r, done)
 				if e == lifecycle.Disable && r.Tombstone == nil {
-					fmt.Fprintf(a.stderr, "the way back: muster-host register on the machine, then approve its code; other ways: muster explain machine %s\n", callable(r))
+					fmt.Fprintf(a.stderr, "the way back: muster token issue, then muster-host enrol --again on the machine; other ways: muster explain machine %s\n", callable(r))
 				}
 			})
 		}),

@@ -39,11 +39,18 @@ key, and for new hardware in the place of old: other hardware that redeems such
 a token is the node from then on, with its placements, disks and labels, and the
 old hardware is disabled in the same moment.`,
 		Example: `  muster token issue --comment 'rack 7' --expires 2d
-  muster token issue --as 0197a3c2-6d1b-7cc0-9d5e-2f1f6f0c9a11
+  muster token issue --as 8CX2P53
   umask 077; muster token issue > token; scp token new-machine:`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			n.ExpiresIn = int(expires)
+			if n.AsNode != "" {
+				as, err := node(c.Context(), f, n.AsNode)
+				if err != nil {
+					return err
+				}
+				n.AsNode = as.ID
+			}
 			t, err := f.IssueEnrolmentToken(c.Context(), n)
 			if err != nil {
 				return err

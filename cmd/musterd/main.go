@@ -68,8 +68,8 @@ func root(stdout, stderr io.Writer) *cobra.Command {
 		Short: "the control plane of muster",
 		Long: "musterd keeps what is known of the machines of a fleet, and answers operators, booters and hosts over HTTPS.\n" +
 			"At its first start it makes a CA, a master key and the operator \"admin\". The password is in DIR/first-login, a\n" +
-			"file for its owner alone: with that, \"muster\" on this machine logs in by itself, and whoever is to log in from\n" +
-			"elsewhere finds the password there. It goes when the password is changed.",
+			"JSON file for its owner alone. Where DIR is the default, \"muster\" on this machine logs in with that by itself;\n" +
+			"else give its \"password\" to \"muster login\". It goes when the password is changed.",
 		Args:          cobra.NoArgs,
 		SilenceUsage:  true,
 		SilenceErrors: true,
