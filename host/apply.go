@@ -59,6 +59,9 @@ type Ledger interface {
 
 // Work is what is to be applied, and how.
 type Work struct {
+	// StateDir is the host's own, where no file or directory may be declared.
+	StateDir string
+
 	Declaration *resource.Declaration
 	Names       map[string]string // facts and values, for templates
 	Trigger     string
@@ -229,6 +232,9 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 	want, err := r.Want(a.Names)
 	if err != nil {
 		return o, false, err
+	}
+	if a.StateDir != "" && (r.File != nil || r.Directory != nil) && strings.HasPrefix(r.Path()+"/", a.StateDir+"/") {
+		return o, false, fmt.Errorf("%s is the host's own state, by which it is reached; take this out of the declaration", a.StateDir)
 	}
 	o.Applied = want
 	if r.Kind() == resource.KindAction {

@@ -235,8 +235,10 @@ func TestResolveDeclared(t *testing.T) {
 	}{
 		{at(5, "take"), []func(*Work){by("keep")}, kept},
 		{at(5, "take"), nil, kept}, // the person at the machine spoke last
-		{at(6, "take"), nil, taken},
-		{at(7, "keep"), nil, same}, // there is no conflict any more
+		{at(6, "take"), nil, kept}, // a generation that changes something else is no new word
+		{at(7, ""), nil, kept},
+		{at(8, "take"), nil, taken},
+		{at(9, "keep"), nil, same}, // there is no conflict any more
 	} {
 		if got, _, _ := strings.Cut(lines(apply(t, m, l, c.text, c.how...)), "\n"); got != c.want {
 			t.Errorf("%s: %q, not %q", c.text, got, c.want)

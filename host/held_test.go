@@ -4,6 +4,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"muster.internal"
 )
 
 func TestNoDeclarationEndsARetirement(t *testing.T) {
@@ -21,8 +23,10 @@ func (d slowDisk) Hold(h Held) error {
 }
 
 func TestASlowDiskEndsNoTrial(t *testing.T) {
-	l := newLife(tells(declares(1, "30s")))
-	if err := Linked(slowDisk{l}); !errors.Is(err, errToldTo) || l.state != "1" {
-		t.Errorf("it is %s: %v\n%q", l.state, err, l.log)
+	for _, orders := range [][]muster.OrderKind{nil, {muster.OrderReportNow}} {
+		l := newLife(tells(declares(1, "30s"), orders...))
+		if err := Linked(slowDisk{l}); !errors.Is(err, errToldTo) || l.state != "1" {
+			t.Errorf("it is %s: %v\n%q", l.state, err, l.log)
+		}
 	}
 }

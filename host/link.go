@@ -108,6 +108,7 @@ type node struct {
 	held        Held
 	unsaved     bool // that it was cut off is not on the disk yet
 	lost        bool
+	accepted    bool          // a declaration, which has not had its turn yet
 	trigger     string        // why to reconcile now; empty: the timer decides
 	reconcileAt time.Duration // by the time since the kernel began
 	askAt       time.Duration
@@ -157,7 +158,7 @@ func (n *node) turn() error {
 		n.begin()
 	}
 	// What has just come gets its turn, however long the disk took to hold it.
-	if t := n.held.Trial; t != nil && t.Left(n.l.Moment()) <= 0 && n.trigger != triggerDeclaration {
+	if t := n.held.Trial; t != nil && t.Left(n.l.Moment()) <= 0 && !n.accepted {
 		if t.Applied && !n.tried {
 			n.askAt = 0 // a machine that was off for long may well reach it
 		} else {
@@ -247,7 +248,7 @@ func (n *node) reconcile() {
 
 // rest puts the next reconcile off by its usual time.
 func (n *node) rest() {
-	n.trigger = ""
+	n.trigger, n.accepted = "", false
 	n.reconcileAt = n.l.Moment().Up + reconcileEvery - reconcileEvery/10 + time.Duration(n.l.Dice()*float64(reconcileEvery/5))
 }
 

@@ -67,6 +67,12 @@ func (a *applying) one(r *resource.Resource, dirs map[string]resource.Ref) (reso
 	if !known {
 		return a.notOurs(r, is, want), nil
 	}
+	if o.Overruled && !a.Local && r.Resolve != resource.ResolveTake {
+		o.Overruled = false
+		if err := a.write(o); err != nil {
+			return resource.Line{}, err
+		}
+	}
 	return a.owned(r, o, is, want)
 }
 
@@ -157,6 +163,7 @@ func (a *applying) conflict(r *resource.Resource, o resource.Owned, is, want res
 		return line, err
 	case word == resource.ResolveKeep:
 		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, word, a.Declaration.Generation
+		o.Overruled = r.Resolve == resource.ResolveTake
 		line := a.notOurs(r, is, want)
 		line.Reason = keptByWord
 		return line, a.write(o)
@@ -174,6 +181,7 @@ func (a *applying) word(r *resource.Resource, o resource.Owned) resource.Resolut
 	switch w := a.Resolve[o.Ref]; {
 	case w != "":
 		return w
+	case o.Overruled && !a.Local:
 	case r.Resolve != "" && (o.Resolved == "" || a.Local || a.Declaration.Generation > o.Generation):
 		return r.Resolve
 	}
@@ -278,7 +286,7 @@ func (a *applying) drifted(o *resource.Owned, line *resource.Line, is resource.S
 	line.Reason = "it was as declared, and somebody else has changed it"
 	if o.Undone >= undoneMost && !a.Local {
 		line.Outcome, line.Did, line.Fought = resource.OutcomeKept, "", true
-		line.Reason = fmt.Sprintf("somebody else makes the same change again and again; after undoing it %d times the host leaves it. Find who does (another configuration tool?); a changed declaration, or `muster-host apply`, ends the truce", o.Undone)
+		line.Reason = fmt.Sprintf("somebody else makes the same change again and again; after undoing it %d times the host leaves it. Find who does (another configuration tool?); declaring this resource otherwise, or `muster-host apply`, ends the truce", o.Undone)
 		return true
 	}
 	o.Undone++

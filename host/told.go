@@ -24,7 +24,7 @@ func (n *node) declared(d resource.Declaration) {
 	if same { // an older version had understood all of it
 		return
 	}
-	n.trigger, n.askAt, n.refused = triggerDeclaration, 0, ""
+	n.trigger, n.accepted, n.askAt, n.refused = triggerDeclaration, true, 0, ""
 }
 
 // refuse reports a declaration that is not applied, once.

@@ -40,6 +40,9 @@ type Owned struct {
 	// Resolved is "keep" where a person decided, at Generation, that the
 	// machine's own stays.
 	Resolved Resolution `json:"resolved,omitempty"`
+	// Overruled: that was decided at the machine while the declaration said "take",
+	// which counts again only after a declaration that does not say so.
+	Overruled bool `json:"overruled,omitempty"`
 	// Halted: the host stopped it, for a disk that it comes after is not there, or the
 	// machine was expunged.
 	Halted bool `json:"halted,omitempty"`

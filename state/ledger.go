@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -318,4 +319,15 @@ func (l *Ledger) close() {
 			l.files[i] = nil
 		}
 	}
+}
+
+// LedgerWritten is when anybody last wrote the ledger of a state directory, which
+// need not be locked for that; zero: that cannot be told.
+func LedgerWritten(path string) (at time.Time) {
+	for _, file := range (&Dir{path: path}).copies(ledgerName) {
+		if i, err := os.Stat(file); err == nil && i.ModTime().After(at) {
+			at = i.ModTime()
+		}
+	}
+	return at
 }

@@ -80,18 +80,32 @@ func lock(path string) (*os.File, error) {
 
 // Live holds a state directory for the process that lives by it, beside those that
 // work on it now and then. ErrLived means that another one does.
-func Live(path string) (end func() error, err error) {
+func Live(path string) (end func() error, err error) { return alone(path, "live", ErrLived) }
+
+// Enrolling holds it from asking for a key to storing it: of two that were delivered
+// the first is dead, and might be stored last.
+func Enrolling(path string) (end func() error, err error) {
+	const name = "enrolling"
+	release, err := alone(path, name, errors.New("another muster-host is enrolling this machine"))
+	if err != nil {
+		return nil, err
+	}
+	// An enrolment that was refused leaves nothing behind.
+	return func() error { return errors.Join(os.Remove(filepath.Join(path, name)), release()) }, nil
+}
+
+func alone(path, name string, taken error) (end func() error, err error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
-	f, err := lock(filepath.Join(path, "live"))
+	f, err := lock(filepath.Join(path, name))
 	if err != nil {
 		return nil, err
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			err = fmt.Errorf("%w (it holds %s)", ErrLived, f.Name())
+			err = fmt.Errorf("%w (it holds %s)", taken, f.Name())
 		}
 		return nil, err
 	}

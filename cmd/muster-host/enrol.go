@@ -20,6 +20,7 @@ import (
 	"muster.internal/client"
 	tokens "muster.internal/enrol"
 	"muster.internal/setup"
+	"muster.internal/state"
 )
 
 const (
@@ -30,12 +31,12 @@ const (
 // enrol lets this machine in by an enrolment token.
 func enrol(ctx context.Context, e *env) error {
 	var from, uuid string
-	state, again := stateDir, false
+	dir, again := stateDir, false
 	err := e.flags("enrol", func(f *flag.FlagSet) {
 		f.Usage = func() { enrolHelp(f) }
 		f.BoolVar(&again, "again", false, "also when this machine is enrolled already: its credential is replaced, and what it owns stays owned")
 		f.StringVar(&from, "token", "", "where the enrolment token is: - for standard input, @FILE for a file; without it, it is asked for")
-		f.StringVar(&state, "state", stateDir, "directory to keep the credential in")
+		f.StringVar(&dir, "state", stateDir, "directory to keep the credential in")
 		f.StringVar(&uuid, "uuid", "", "the machine's UUID, where its firmware has none of its own")
 	})
 	if err != nil {
@@ -50,7 +51,7 @@ func enrol(ctx context.Context, e *env) error {
 		return exit{exitTokenDamaged, err}
 	}
 	if !again {
-		if err := enrolled(state, t); err != nil {
+		if err := enrolled(dir, t); err != nil {
 			return exit{exitEnrolled, err}
 		}
 	}
@@ -65,7 +66,7 @@ func enrol(ctx context.Context, e *env) error {
 	if err != nil {
 		return enrolRefused(err)
 	}
-	return e.redeem(ctx, t, ca, state)
+	return e.redeem(ctx, t, ca, dir)
 }
 
 // token reads the word from where it cannot be seen: whatever is an argument is
@@ -103,7 +104,7 @@ func readToken(r io.Reader) (string, error) {
 	return string(b), err
 }
 
-func (e *env) redeem(ctx context.Context, t tokens.Token, ca []byte, state string) error {
+func (e *env) redeem(ctx context.Context, t tokens.Token, ca []byte, dir string) error {
 	api, err := client.New(t.URL, "", client.Trust{CA: ca})
 	if err != nil {
 		return err
@@ -117,10 +118,15 @@ func (e *env) redeem(ctx context.Context, t tokens.Token, ca []byte, state strin
 	if f.Disks, err = e.machine.Devices(); err != nil {
 		return err
 	}
-	d := &door{ctx: ctx, e: e, api: api, facts: f, state: state, credential: setup.Credential{URL: t.URL, CA: string(ca), ServerUUID: f.UUID}}
+	d := &door{ctx: ctx, e: e, api: api, facts: f, state: dir, credential: setup.Credential{URL: t.URL, CA: string(ca), ServerUUID: f.UUID}}
 	if err := d.Ready(); err != nil {
 		return fmt.Errorf("the credential could not be stored here, so the token was not used: %w", err)
 	}
+	end, err := state.Enrolling(dir)
+	if err != nil {
+		return fmt.Errorf("the token was not used: %w", err)
+	}
+	defer end()
 	info, err := e.machine.Describe(f)
 	if err != nil {
 		return err
@@ -136,7 +142,7 @@ func (e *env) redeem(ctx context.Context, t tokens.Token, ca []byte, state strin
 	if err := d.Store(reply.APIKey); err != nil {
 		return fmt.Errorf("the key was delivered and could not be stored, and it is delivered once: have an operator issue a token for this node (muster token issue --as %s): %w", reply.NodeID, err)
 	}
-	e.say("let in as node %s; the credential is in %s", reply.NodeID, credentialFile(state))
+	e.say("let in as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
 	return nil
 }
 

@@ -90,7 +90,7 @@ func enrolled(state string, t tokens.Token) error {
 	if id, err := credential.LoadIdentity(identityFile(state)); err == nil && id.NodeID() != "" {
 		node = id.NodeID()
 	}
-	return fmt.Errorf("this machine has a credential already (%s), of the token's control plane; nothing was sent. If its registration was disabled, or the token names its node (muster token issue --as %s), it comes back with --again; to come as a new node, have it retired first (muster node retire %s)", path, node, node)
+	return fmt.Errorf("this machine has a credential already (%s), of the token's control plane; nothing was sent. If its registration was disabled, or the token names its node (muster token issue --as %s), it comes back with --again, and so it does, as a new node, if it was expunged and readmitted; for a live node to come as a new one, have it retired first (muster node retire %s)", path, node, node)
 }
 
 // sameFleet tells whether a CA is the one that a token names.

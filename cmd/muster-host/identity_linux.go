@@ -9,6 +9,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/credential"
 	"muster.internal/host"
+	"muster.internal/state"
 )
 
 // ownIdentity is this machine's key pair, which is made when there is none.
@@ -102,7 +103,7 @@ func (l *link) live(next credential.Identity, c muster.Certificate) error {
 	if err != nil {
 		return err
 	}
-	if err := next.Store(identityFile(l.dir)); err != nil {
+	if err := l.locked(func(*state.Dir) error { return next.Store(identityFile(l.dir)) }); err != nil {
 		return err
 	}
 	if l.identity.NodeID() != next.NodeID() {
@@ -131,8 +132,9 @@ func (l *link) rekey() error {
 	}
 	next := l.credential
 	next.APIKey = k.APIKey
-	if err := credential.Store(nextFile(l.dir), next); err != nil {
-		return err
+	if err := l.locked(func(*state.Dir) error { return credential.Store(nextFile(l.dir), next) }); err != nil {
+		l.Say("the next key cannot be kept here, so the present one stays in use: " + err.Error())
+		return nil // the order stands, and is told again
 	}
 	l.next = &next
 	return l.takeNext()
@@ -167,7 +169,7 @@ func (l *link) takeNext() error {
 	if err := l.live(id, c); err != nil {
 		return err
 	}
-	if err := credential.Store(credentialFile(l.dir), *l.next); err != nil {
+	if err := l.locked(func(*state.Dir) error { return credential.Store(credentialFile(l.dir), *l.next) }); err != nil {
 		return err
 	}
 	l.key.Close()

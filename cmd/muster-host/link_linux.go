@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -103,8 +104,9 @@ type link struct {
 	// at first.
 	program fs.FileInfo
 
-	owned       digest // of what the ledger held last
-	mirrored    digest // of what the control plane knows of it
+	owned       digest    // of what the ledger held last
+	ownedAt     time.Time // when the ledger was written then
+	mirrored    digest    // of what the control plane knows of it
 	described   digest
 	hardware    digest
 	restart     func() error // of the machine
@@ -142,18 +144,20 @@ func (l *link) Node() string            { return l.identity.NodeID() }
 func (l *link) Dice() float64           { return rand.Float64() }
 func (l *link) Woken() (trigger string) { return l.watch.woken() }
 
-// replacedEvery is how often a host that pauses looks for another credential. One
+// credentialEvery is how often a host that waits looks for another credential. One
 // that is refused pauses for minutes, and is the likeliest to be enrolled anew.
-const replacedEvery = 5 * time.Second
+const credentialEvery = 5 * time.Second
 
-func (l *link) Pause(d time.Duration) error {
-	for ; d > 0; d -= replacedEvery {
+func (l *link) Pause(d time.Duration) error { return l.wait(l.ctx, d) }
+
+func (l *link) wait(ctx context.Context, d time.Duration) error {
+	for ; d > 0; d -= credentialEvery {
 		select {
-		case <-time.After(min(d, replacedEvery)):
+		case <-time.After(min(d, credentialEvery)):
 		case <-l.watch.news:
 			return nil
-		case <-l.ctx.Done():
-			return l.ctx.Err()
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 		if l.replaced() {
 			return host.ErrReplaced
@@ -171,15 +175,32 @@ func (l *link) Say(text string) {
 
 // with works with the store, and leaves it to others afterwards.
 func (l *link) with(do func(*store) error) error {
+	return l.locked(func(d *state.Dir) error {
+		ledger, err := d.Ledger()
+		if err != nil {
+			return err
+		}
+		return errors.Join(do(&store{path: l.dir, dir: d, ledger: ledger}), ledger.Close())
+	})
+}
+
+// locked is the one way by which a link changes the machine or its state. An enrolment
+// takes the same lock: after it, nothing is done in the name of the node that was.
+func (l *link) locked(do func(*state.Dir) error) error {
 	if l.ousted != nil {
 		return l.ousted
 	}
-	s, err := openStore(l.dir)
+	d, err := state.Open(l.dir, lockWait)
 	if err != nil {
 		return err
 	}
-	err = do(s)
-	return errors.Join(err, s.close())
+	defer d.Close()
+	if l.replaced() {
+		l.ousted = host.ErrReplaced
+		l.stop()
+		return l.ousted
+	}
+	return do(d)
 }
 
 func (l *link) Held() (h host.Held, err error) {
@@ -260,7 +281,9 @@ func (l *link) Proven() error {
 }
 
 func (l *link) Reboot() error { return l.restart() }
-func (l *link) Forget() error { return forgetIdentity(l.dir) }
+func (l *link) Forget() error {
+	return l.locked(func(d *state.Dir) error { return forgetIdentity(l.dir, d) })
+}
 
 // Recover asks for the mirror and takes back what is still so.
 func (l *link) Recover() error {
@@ -293,6 +316,9 @@ func (l *link) Recover() error {
 }
 
 func (l *link) Mirror() error {
+	if at := state.LedgerWritten(l.dir); !at.Equal(l.ownedAt) { // maybe by a person's command
+		l.owned, l.ownedAt = digest{}, at
+	}
 	if l.owned == l.mirrored && l.owned != (digest{}) {
 		return nil
 	}
@@ -303,10 +329,12 @@ func (l *link) Mirror() error {
 	}); err != nil {
 		return err
 	}
+	if l.owned = digestOf(all); l.owned == l.mirrored {
+		return nil
+	}
 	if err := l.line.SetLinkOwned(l.ctx, all); err != nil {
 		return err
 	}
-	l.owned = digestOf(all)
 	l.mirrored = l.owned
 	return nil
 }
@@ -389,24 +417,22 @@ func (l *link) describeHardware() error {
 
 func (l *link) Report(r resource.Report) error { return l.line.LinkReport(l.ctx, r) }
 
-// Next waits no longer when the machine itself has news.
+// Next waits no longer when the machine itself has news, or another credential.
 func (l *link) Next(holds int64) (muster.LinkAnswer, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
-	woken := false
-	heard := make(chan struct{})
+	waited := make(chan error)
 	go func() {
-		defer close(heard)
-		select {
-		case <-l.watch.news:
-			woken = true
-			cancel()
-		case <-ctx.Done():
-		}
+		err := l.wait(ctx, math.MaxInt64)
+		cancel()
+		waited <- err
 	}()
 	a, err := l.line.LinkNext(ctx, l.poll(holds, false))
 	cancel()
-	<-heard
+	woken := <-waited == nil
+	if l.replaced() {
+		return muster.LinkAnswer{}, host.ErrReplaced
+	}
 	if err != nil && woken && l.ctx.Err() == nil {
 		return muster.LinkAnswer{NextSeconds: 1}, nil
 	}

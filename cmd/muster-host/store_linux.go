@@ -86,6 +86,9 @@ func (s *store) apply(e *env, w host.Work) (resource.Report, error) {
 	if err := loadFile(filepath.Join(s.path, rolledBackFile), &w.RolledBack); err != nil {
 		e.say("%v", err) // as if it were not there
 	}
+	if w.StateDir, err = filepath.Abs(s.path); err != nil {
+		return resource.Report{}, err
+	}
 	r, err := host.Apply(w, hands, s.ledger)
 	s.leaves = hands.StateOn()
 	if err == nil && !w.DryRun {
@@ -116,7 +119,7 @@ func note(file string, r resource.Report) error {
 
 // forgetIdentity is the end of being a node: its credential goes before its key pair
 // and what it was told, that it gives everything up: cut short, it is done again.
-func forgetIdentity(dir string) error {
+func forgetIdentity(dir string, d *state.Dir) error {
 	for _, file := range []string{candidateFile, provenFile} { // nothing is on trial where nothing is to be linked
 		if err := credential.Drop(filepath.Join(dir, file)); err != nil {
 			return err
@@ -125,7 +128,7 @@ func forgetIdentity(dir string) error {
 	if err := credential.Drop(credentialFile(dir)); err != nil {
 		return err
 	}
-	return forgetNode(dir)
+	return dropNode(dir, d)
 }
 
 // anew forgets the node that the machine was, and stores what it is now, while no
@@ -149,17 +152,8 @@ func anew(dir string, say func(string), store func() error) error {
 	return store()
 }
 
-// forgetNode drops what belongs to one identity and must not be taken for
+// dropNode drops what belongs to one identity and must not be taken for
 // another's. What is owned stays on record.
-func forgetNode(dir string) error {
-	d, err := state.Open(dir, lockWait)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return dropNode(dir, d)
-}
-
 func dropNode(dir string, d *state.Dir) error {
 	if err := credential.Drop(nextFile(dir)); err != nil {
 		return err
