@@ -91,11 +91,11 @@ func (s session) ResolveConflict(ctx context.Context, nodeID string, r muster.Co
 	if declared == nil || !open(mirror.Owned, r.Ref) {
 		return was, notOpen(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
 	}
+	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
+		return was, muster.Problemf(muster.CodeConflict, "somebody at node %s has kept %s although the declaration said take, so saying that again does nothing: resolve it (in its module, if it has one) with keep, and with take once the host has applied that; or say it at the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
+	}
 	if live, err := s.store.Placements(ctx, muster.PlacementFilter{Node: nodeID, Limit: 1}); err != nil || len(live) > 0 {
 		return was, resolveInModule(err, s.nodeTitle(ctx, nodeID), r)
-	}
-	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
-		return was, muster.Problemf(muster.CodeConflict, "somebody at node %s has kept %s although the declaration said take, so saying that again does nothing: resolve it with keep, and with take once the host has applied that; or say it at the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
 	}
 	declared.Resolve = r.Resolve
 	return s.Declare(ctx, nodeID, d) // of the generation that was read

@@ -182,7 +182,7 @@ func (c *inquiry) settled() bool {
 			return false
 		}
 		c.set(muster.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its host was last heard %s ago.", name, span(c.Now.Sub(m.LastSeen))))
-		c.notBack(name)
+		c.judgeRestart(name)
 		at := c.last.At
 		c.x.Since = &at
 		for _, o := range c.Orders {
@@ -201,8 +201,8 @@ func (c *inquiry) settled() bool {
 // restartWithin is what a server with much memory may take to restart.
 const restartWithin = 15 * time.Minute
 
-// notBack: a setup approves a machine before the restart that may fail.
-func (c *inquiry) notBack(name string) {
+// judgeRestart: a setup approves a machine before the restart that may fail.
+func (c *inquiry) judgeRestart(name string) {
 	r := c.Machine
 	if r.Door != muster.DoorNetboot || r.ApprovedAt == nil || r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
 		return

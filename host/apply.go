@@ -59,8 +59,8 @@ type Ledger interface {
 
 // Work is what is to be applied, and how.
 type Work struct {
-	// StateDir is the host's own, where no file or directory may be declared.
-	StateDir string
+	// StateDirs are the names of the host's own, where no file or directory may be declared.
+	StateDirs []string
 
 	Declaration *resource.Declaration
 	Names       map[string]string // facts and values, for templates
@@ -233,8 +233,10 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 	if err != nil {
 		return o, false, err
 	}
-	if a.StateDir != "" && (r.File != nil || r.Directory != nil) && strings.HasPrefix(r.Path()+"/", a.StateDir+"/") {
-		return o, false, fmt.Errorf("%s is the host's own state, by which it is reached; take this out of the declaration", a.StateDir)
+	for _, dir := range a.StateDirs {
+		if rest, in := strings.CutPrefix(r.Path(), dir); in && r.Disk == nil && (rest == "" || rest[0] == '/') {
+			return o, false, fmt.Errorf("%s is the host's own state, by which it is reached; take this out of the declaration", dir)
+		}
 	}
 	o.Applied = want
 	if r.Kind() == resource.KindAction {

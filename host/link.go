@@ -82,6 +82,10 @@ var ErrRetired = errors.New("this machine was retired: it owns nothing any more,
 // another credential by now, and is to live by that.
 var ErrReplaced = errors.New("this machine was enrolled anew")
 
+// ErrLost, of an apply or a mirror, means that the record of what is owned was lost
+// while this ran, and that neither was done.
+var ErrLost = errors.New("the record of what this machine owns is lost; nothing is applied before the control plane has given back what it knows of it")
+
 // ErrUpdated means that another version of this program is installed, which is
 // to be started in place of this one.
 var ErrUpdated = errors.New("another version of muster-host was installed: this one ends, to be started as that")
@@ -148,7 +152,7 @@ func (n *node) begin() {
 		n.l.Say("nothing is applied here: " + n.held.CutOff)
 	}
 	if n.lost && n.held.Declaration != nil {
-		n.l.Say("the record of what this machine owns is lost; nothing is applied before the control plane has given back what it knows of it")
+		n.l.Say(ErrLost.Error())
 	}
 }
 
@@ -255,6 +259,10 @@ func (n *node) rest() {
 // apply does so, and keeps the report until it is delivered.
 func (n *node) apply(trigger string, generation int64) {
 	r, err := n.l.Apply(n.held.Declaration, trigger)
+	if errors.Is(err, ErrLost) {
+		n.lose()
+		return
+	}
 	if err != nil {
 		n.l.Say(err.Error())
 		r.Trigger = trigger
@@ -275,6 +283,12 @@ func (n *node) apply(trigger string, generation int64) {
 	}
 }
 
+// lose has the record of what is owned asked for, before anything else.
+func (n *node) lose() {
+	n.l.Say(ErrLost.Error())
+	n.lost, n.clean, n.askAt = true, false, n.l.Moment().Up+orderPause
+}
+
 // takeBack applies what stood before a declaration that cut this machine off.
 func (n *node) takeBack() {
 	within := n.held.Trial.Within
@@ -292,6 +306,10 @@ func (n *node) takeBack() {
 // program's end.
 func (n *node) ask() error {
 	a, err := n.talk()
+	if errors.Is(err, ErrLost) {
+		n.lose()
+		return nil
+	}
 	if err != nil {
 		return n.unheard(err)
 	}

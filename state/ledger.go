@@ -331,3 +331,6 @@ func LedgerWritten(path string) (at time.Time) {
 	}
 	return at
 }
+
+// Len is how many resources are on record.
+func (l *Ledger) Len() int { return len(l.owned) }

@@ -109,6 +109,11 @@ func alone(path, name string, taken error) (end func() error, err error) {
 		}
 		return nil, err
 	}
+	var st unix.Stat_t
+	if unix.Fstat(int(f.Fd()), &st) == nil && st.Nlink == 0 { // removed by who had it until now
+		f.Close()
+		return nil, taken
+	}
 	return func() error { return unlock(f) }, nil
 }
 

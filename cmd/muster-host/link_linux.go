@@ -104,13 +104,14 @@ type link struct {
 	// at first.
 	program fs.FileInfo
 
-	owned       digest    // of what the ledger held last
-	ownedAt     time.Time // when the ledger was written then
-	mirrored    digest    // of what the control plane knows of it
-	described   digest
-	hardware    digest
-	restart     func() error // of the machine
-	describedAt time.Duration
+	owned         digest // of what the ledger held last
+	ledgerWritten time.Time
+	whole         bool   // the ledger, after the last apply
+	mirrored      digest // of what the control plane knows of it
+	described     digest
+	hardware      digest
+	restart       func() error // of the machine
+	describedAt   time.Duration
 	// describedDisks is what the watch saw of declared disks then: one that goes, or
 	// comes, is said at once.
 	describedDisks string
@@ -184,8 +185,8 @@ func (l *link) with(do func(*store) error) error {
 	})
 }
 
-// locked is the one way by which a link changes the machine or its state. An enrolment
-// takes the same lock: after it, nothing is done in the name of the node that was.
+// locked is how a link applies and stores. An enrolment takes the same lock: after
+// it, neither is done in the name of the node that was.
 func (l *link) locked(do func(*state.Dir) error) error {
 	if l.ousted != nil {
 		return l.ousted
@@ -238,6 +239,10 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer debug.FreeOSMemory() // the next one is minutes away
 	defer thrift(d)()
 	r, err = l.applyMoving(l.e.linux(), func(s *store) (resource.Report, error) {
+		if err := l.intact(s); err != nil {
+			return resource.Report{}, err
+		}
+		defer func() { l.whole = s.whole() }()
 		return s.apply(l.e, host.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: muster.Build})
 	})
 	l.watch.applied(d)
@@ -310,14 +315,26 @@ func (l *link) Recover() error {
 		for _, x := range left {
 			l.e.say("%s is nobody's now: %s", x.Ref, x.Reason)
 		}
-		l.owned = digestOf(s.ledger.All())
+		l.owned, l.whole = digestOf(s.ledger.All()), false
 		return s.ledger.Recovered()
 	})
 }
 
+// intact fails with host.ErrLost when the ledger was whole, and is damaged or gone by
+// now: an apply would own nothing, and a mirror of it overwrite the last copy.
+func (l *link) intact(s *store) error {
+	if l.whole && !s.whole() {
+		return host.ErrLost
+	}
+	return nil
+}
+
 func (l *link) Mirror() error {
-	if at := state.LedgerWritten(l.dir); !at.Equal(l.ownedAt) { // maybe by a person's command
-		l.owned, l.ownedAt = digest{}, at
+	if at := state.LedgerWritten(l.dir); !at.Equal(l.ledgerWritten) { // maybe by a person's command
+		if d, err := state.Open(l.dir, 0); err == nil { // which is not waited for
+			d.Close()
+			l.owned, l.ledgerWritten = digest{}, at
+		}
 	}
 	if l.owned == l.mirrored && l.owned != (digest{}) {
 		return nil
@@ -325,7 +342,7 @@ func (l *link) Mirror() error {
 	all := []resource.Owned{}
 	if err := l.with(func(s *store) error {
 		all = s.ledger.All()
-		return nil
+		return l.intact(s)
 	}); err != nil {
 		return err
 	}

@@ -69,8 +69,9 @@ func restore(_ context.Context, e *env) error {
 	case o.Origin != resource.OriginAdopted:
 		return fmt.Errorf("%s was %s by this host, not adopted: there is no original of it", ref, o.Origin)
 	}
-	o.Overruled = true // also where it cannot be told what is declared
-	if h, err := s.held(); err == nil && h.Declaration != nil {
+	if h, err := s.held(); err != nil {
+		o.Overruled = true // it may say take
+	} else if h.Declaration != nil {
 		r := h.Declaration.Find(ref)
 		o.Overruled = r != nil && r.Resolve == resource.ResolveTake
 	}

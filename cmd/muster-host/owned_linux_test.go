@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"muster.internal"
 	"muster.internal/resource"
+	"muster.internal/state"
 )
 
 const takenFile = "resources:\n- {file: {path: DIR/motd, content: ours, OWNED}, adopt: true, resolve: take}\n"
@@ -33,6 +35,8 @@ func TestARestoreIsMirrored(t *testing.T) {
 		p.declare(b, 1, takenFile)
 		b.start(p)
 		p.until("it is mirrored", func() bool { return len(p.owned) == 1 })
+		n := 0
+		p.until("it rests", func() bool { n = cmp.Or(n, len(p.polls)); return len(p.polls) > n+1 })
 	})
 	p.until("it is known to be kept", func() bool { return p.owned[0].Resolved == resource.ResolveKeep })
 }
@@ -44,10 +48,7 @@ func TestARestoreOutlastsAnOlderTake(t *testing.T) {
 	r := b.start(nil)
 	holds := func(generation int64, want string) {
 		t.Helper()
-		r.until(t, "it has said all of it", func() bool {
-			d, err := p.admin.Node(t.Context(), id)
-			return err == nil && d.Link != nil && d.Link.Holds == generation
-		})
+		p.holds(r, id, generation)
 		if b.motd() != want {
 			t.Fatalf("with generation %d it holds %q", generation, b.motd())
 		}
@@ -70,4 +71,55 @@ func TestARestoreOutlastsAnOlderTake(t *testing.T) {
 		t.Fatal(err)
 	}
 	holds(4, "ours")
+}
+
+// The control plane's copy is the last one then: removal still works by it.
+func TestALedgerIsLostUnderARunningHost(t *testing.T) {
+	t.Parallel()
+	for name, idle := range map[string]bool{"idle": true, "told to remove": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p, b := newTruePlane(t, nil), newBench(t)
+			id := p.node(b)
+			p.declare(b, id, oneFile)
+			r := b.start(nil)
+			p.holds(r, id, 1)
+			os.Remove(filepath.Join(b.state, "owned.a"))
+			os.Remove(filepath.Join(b.state, "owned.b"))
+			if idle { // an order that ends its poll, and applies nothing
+				p.order(id, muster.OrderRekey)
+				r.until(t, "it is recovered", func() bool { _, text := b.run("", "owned"); return strings.Contains(text, "motd") })
+			}
+			p.declare(b, id, "resources: []")
+			r.until(t, "its file is removed", func() bool { return b.motd() == "" })
+		})
+	}
+}
+
+func TestAMirrorWaitsForNoCommand(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	newTruePlane(t, nil).node(b)
+	l, _ := b.link()
+	if err := l.Mirror(); err != nil {
+		t.Fatal(err)
+	}
+	b.run(oneFile, "apply", "-")
+	d, err := state.Open(b.state, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	if err := l.Mirror(); err != nil {
+		t.Error(err)
+	}
+}
+
+// holds waits until a host has said all of a generation, and asks for the next.
+func (p *truePlane) holds(r *process, id string, generation int64) {
+	p.Helper()
+	r.until(p.T, "it asks for the next generation", func() bool {
+		d, err := p.admin.Node(p.Context(), id)
+		return err == nil && d.Link != nil && d.Link.Holds == generation
+	})
 }

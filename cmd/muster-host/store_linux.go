@@ -69,6 +69,9 @@ func openStore(path string) (*store, error) {
 
 func (s *store) close() error { return errors.Join(s.ledger.Close(), s.dir.Close()) }
 
+// whole tells whether the ledger is undamaged and holds anything.
+func (s *store) whole() bool { return s.ledger.Lost == "" && s.ledger.Len() > 0 }
+
 // held is what this machine was told, and is empty when it was told nothing.
 func (s *store) held() (h host.Held, err error) {
 	if err = s.dir.Load(heldRecord, &h); errors.Is(err, fs.ErrNotExist) {
@@ -86,8 +89,11 @@ func (s *store) apply(e *env, w host.Work) (resource.Report, error) {
 	if err := loadFile(filepath.Join(s.path, rolledBackFile), &w.RolledBack); err != nil {
 		e.say("%v", err) // as if it were not there
 	}
-	if w.StateDir, err = filepath.Abs(s.path); err != nil {
-		return resource.Report{}, err
+	if dir, err := filepath.Abs(s.path); err == nil {
+		w.StateDirs = []string{dir}
+		if target, err := filepath.EvalSymlinks(dir); err == nil {
+			w.StateDirs = append(w.StateDirs, target)
+		}
 	}
 	r, err := host.Apply(w, hands, s.ledger)
 	s.leaves = hands.StateOn()
