@@ -190,6 +190,13 @@ func (p *plan) comesAfter(m *module.Module, at line, what string) bool {
 			_, pl := p.at(r)
 			return pl.State == muster.PlacementPlaced || pl.State == muster.PlacementMoving
 		}) {
+			for _, r := range k.all {
+				if n, pl := p.at(r); pl.Held && n.in != nil && (n.in.Policy == muster.PolicyQuiesce || n.in.Policy == muster.PolicyGracefulRemove) { // which does not end by itself
+					at.node = cmp.Or(at.node, n.now.ID)
+					p.wait(at, "%s waits: it comes after %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
+					return true
+				}
+			}
 			p.wait(at, "%s waits: it comes after %s, of which none was up yet", what, name)
 			return true
 		}

@@ -448,7 +448,7 @@ func verifyNodes(t tester, in planner.Input, parent, b *muster.Blueprint) {
 		}
 		x := &in.Nodes[i]
 		fresh := false
-		var used module.Capacity
+		var used, added module.Capacity
 		disks := map[string]int64{}
 		for _, p := range n.Placements {
 			m := findModule(b, p.Module, p.Version)
@@ -461,7 +461,7 @@ func verifyNodes(t tester, in planner.Input, parent, b *muster.Blueprint) {
 			if old[p.ID] {
 				continue
 			}
-			fresh = true
+			fresh, added = true, added.Plus(m.Asks)
 			early := p.Kind == muster.PlacementBase || p.Kind == muster.PlacementPerDisk
 			may := x.Registration == muster.Approved && (x.Policy == muster.PolicyInService && x.State == muster.NodeInService ||
 				early && (x.Policy == muster.PolicyInService || x.Policy == muster.PolicyNoProvision) && (x.State == muster.NodeInService || x.State == muster.NodeInitializing))
@@ -479,7 +479,8 @@ func verifyNodes(t tester, in planner.Input, parent, b *muster.Blueprint) {
 			continue
 		}
 		free := x.Seen.Capacity.Minus(x.Reservoir).Minus(used)
-		if free.CPUMillis < 0 || free.MemoryMiB < 0 || free.DiskMiB < 0 {
+		// A reservoir may be raised over what is in use; then nothing more of that is given.
+		if free.CPUMillis < 0 && added.CPUMillis > 0 || free.MemoryMiB < 0 && added.MemoryMiB > 0 || free.DiskMiB < 0 && added.DiskMiB > 0 {
 			t.Errorf("node %s is overcommitted: %+v is left", n.ID, free)
 		}
 		for _, d := range x.Disks {

@@ -242,3 +242,76 @@ func words(all []muster.PlanLine) string {
 	}
 	return strings.Join(texts, "\n")
 }
+
+// What waits for a module that is stopped says which node has to be resumed.
+func TestComesAfterWhatIsStopped(t *testing.T) {
+	f, one := newFleet(t), strings.NewReplacer("VERSION", "1", "COUNT", "1")
+	f.want(one.Replace(templates["db"]))
+	f.add("n1", 1, "rack=r1")
+	f.add("n2", 0, "rack=r1,role=front")
+	f.converge()
+	f.node("n1").Policy = muster.PolicyQuiesce
+	f.converge()
+	f.want(one.Replace(templates["front"]))
+	f.converge()
+	if !strings.Contains(f.said(), "it comes after db, and db-1 is stopped until") {
+		t.Error(f.said())
+	}
+	f.node("n1").Policy = muster.PolicyInService
+	if f.converge(); len(f.where("front")) != 1 {
+		t.Error(f.said())
+	}
+}
+
+// A new version in the middle of a move begins no second move on top of it.
+func TestAnHeirGetsANewVersionWhereItIs(t *testing.T) {
+	f := newFleet(t)
+	want := func(version string) {
+		f.want(strings.NewReplacer("VERSION", version, "COUNT", "1").Replace(templates["share"]))
+	}
+	want("1")
+	for _, n := range []string{"n1", "n2", "n3"} {
+		f.add(n, 0, "")
+	}
+	f.converge()
+	f.node("n1").Policy = muster.PolicyQuiesce
+	f.plan()
+	want("2")
+	if f.plan(); !strings.Contains(f.said(), "share-2 on n2 gets version 2") || !strings.Contains(f.said(), "share-1 stays on n1 until share-2") {
+		t.Error(f.said())
+	}
+	f.converge()
+}
+
+// Each plan is made twice by the fleet, and the second must change nothing.
+func TestARolloutPassesANodeThatIsAway(t *testing.T) {
+	f := newFleet(t)
+	want := func(version string) {
+		f.want(strings.NewReplacer("VERSION", version, "COUNT", "2").Replace(templates["share"]))
+	}
+	want("1")
+	for _, n := range []string{"n1", "n2", "n3", "n4"} {
+		f.add(n, 0, "")
+	}
+	f.converge()
+	f.node("n3").Away, f.node("n4").Away = true, true
+	want("2")
+	if f.plan(); strings.Count(f.said(), "which has an old version") != 2 {
+		t.Error(f.said())
+	}
+}
+
+func TestFewerAreWantedDuringAMove(t *testing.T) {
+	f := newFleet(t)
+	f.want(strings.NewReplacer("VERSION", "1", "COUNT", "3").Replace(templates["share"]))
+	for _, n := range []string{"n1", "n2", "n3", "n4"} {
+		f.add(n, 0, "")
+	}
+	f.converge()
+	f.node("n1").Policy = muster.PolicyQuiesce
+	f.plan()
+	f.want(strings.NewReplacer("VERSION", "2", "COUNT", "2").Replace(templates["share"]))
+	if f.plan(); !strings.Contains(f.said(), "share-1 on n1 is removed: its node is quiesced, and there are enough without it") {
+		t.Error(f.said())
+	}
+}

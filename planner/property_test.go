@@ -233,6 +233,9 @@ func (w *world) rest() {
 	f := w.f
 	for _, l := range f.report.Waits {
 		resumes := l.Node != "" && (f.node(l.Node).Policy == muster.PolicyQuiesce || f.node(l.Node).Policy == muster.PolicyGracefulRemove)
+		resumes = resumes || slices.ContainsFunc(f.nodes, func(n planner.Node) bool { // another than its own
+			return (n.Policy == muster.PolicyQuiesce || n.Policy == muster.PolicyGracefulRemove) && strings.HasSuffix(l.Text, n.ID+": resume that node first")
+		})
 		if len(f.report.Refused) == 0 && !resumes {
 			w.Errorf("it waits, and nothing is refused: %s", l.Text)
 		}

@@ -18,8 +18,8 @@ func (p *plan) services() {
 		}
 		s := p.sort(k)
 		s.fill()
+		s.surplus() // first, since it may end an heir
 		s.settle()
-		s.surplus()
 		s.comeBack()
 	}
 }
@@ -96,10 +96,7 @@ func (p *plan) sort(k *kind) *service {
 func (s *service) disown() {
 	for _, l := range s.leaving {
 		n, pl := s.p.at(l.ref)
-		if pl.Replaces == "" || !slices.ContainsFunc(s.k.all, func(r ref) bool {
-			_, old := s.p.at(r)
-			return old.ID == pl.Replaces && (old.Declared() || old.Held)
-		}) {
+		if !s.inherits(pl) {
 			continue
 		}
 		pl = n.edit(l.at)
@@ -342,6 +339,9 @@ func (s *service) surplus() {
 		}
 		p.take(s.k, r, muster.PlacementRemoved, "there are more than the "+muster.Count(s.k.want.Place.Replicas, "replica")+" asked for")
 		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
+		if s.heirs[pl.Replaces] == r {
+			delete(s.heirs, pl.Replaces)
+		}
 	}
 }
 
@@ -407,6 +407,15 @@ func (s *service) comeBack() {
 	}
 }
 
+// inherits tells whether a replica is the heir of one that is still there, which
+// would be left without one if it were replaced itself.
+func (s *service) inherits(pl *muster.BlueprintPlacement) bool {
+	return pl.Replaces != "" && slices.ContainsFunc(s.k.all, func(r ref) bool {
+		_, old := s.p.at(r)
+		return old.ID == pl.Replaces && (old.Declared() || old.Held)
+	})
+}
+
 // update replaces those that have an old version by others with the wanted one,
 // which go where the fewest are that are not replaced themselves.
 func (s *service) update(old []ref, u *rollout) {
@@ -419,6 +428,10 @@ func (s *service) update(old []ref, u *rollout) {
 		case n.held():
 			p.wait(n.of(pl), "%s on %s stays at version %d: its node is held", pl.Name, n.title(), pl.Version)
 		case p.mustLeave(n, pl, k.want) != "": // it was said why it has not left
+		case s.inherits(pl) && !n.up[r.at]: // it serves nobody, and its version may be why
+			p.update(k, r, u)
+		case s.inherits(pl):
+			p.wait(n.of(pl), "%s on %s stays at version %d until what it replaces has left", pl.Name, n.title(), pl.Version)
 		case u.full() != "":
 			p.wait(n.of(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, u.full())
 		default:

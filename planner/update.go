@@ -53,24 +53,34 @@ func (p *plan) updates() {
 		if k.want == nil || p.no.modules[k.name] {
 			continue
 		}
-		var old []ref
-		for _, r := range k.all {
-			if _, pl := p.at(r); pl.Version != k.want.Version && pl.Declared() && pl.State != muster.PlacementMoving {
-				old = append(old, r)
-			}
-		}
-		if len(old) == 0 {
-			continue
-		}
-		u := p.rollout(k)
-		if k.want.Surges() {
-			p.sort(k).update(old, u)
-			continue
-		}
-		for _, r := range old {
-			p.update(k, r, u)
+		waits, refused := len(p.report.Waits), len(p.report.Refused)
+		for p.roll(k) {
+			p.report.Waits, p.report.Refused = p.report.Waits[:waits], p.report.Refused[:refused] // it says them again
 		}
 	}
+}
+
+// roll takes a rollout one step further. Again: a replacement went to a node that is
+// away, so it delays nobody, and the next may follow.
+func (p *plan) roll(k *kind) (again bool) {
+	var old []ref
+	for _, r := range k.all {
+		if _, pl := p.at(r); pl.Version != k.want.Version && pl.Declared() && pl.State != muster.PlacementMoving {
+			old = append(old, r)
+		}
+	}
+	if len(old) == 0 {
+		return false
+	}
+	u := p.rollout(k)
+	if k.want.Surges() {
+		p.sort(k).update(old, u)
+		return p.rollout(k).away > u.away
+	}
+	for _, r := range old {
+		p.update(k, r, u)
+	}
+	return false
 }
 
 // update gives a placement the new version where it is.
