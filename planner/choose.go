@@ -187,8 +187,8 @@ func (p *plan) comesAfter(m *module.Module, at line, what string) bool {
 			return true
 		}
 		if !slices.ContainsFunc(k.all, func(r ref) bool {
-			_, pl := p.at(r)
-			return pl.State == muster.PlacementPlaced || pl.State == muster.PlacementMoving
+			n, pl := p.at(r)
+			return pl.State == muster.PlacementPlaced || n.up[r.at] // what is moving may never have been up
 		}) {
 			for _, r := range k.all {
 				if n, pl := p.at(r); pl.Held && n.in != nil && (n.in.Policy == muster.PolicyQuiesce || n.in.Policy == muster.PolicyGracefulRemove) { // which does not end by itself

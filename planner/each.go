@@ -53,8 +53,14 @@ func (p *plan) take(k *kind, r ref, state muster.PlacementState, why string) {
 // spared says why a placement must not be taken away now: the rest would be less
 // than the minimum. Empty: it may.
 func (p *plan) spared(k *kind, r ref) string {
-	n, _ := p.at(r)
-	if k.want == nil || !n.up[r.at] || k.available-1 >= k.want.Minimum() {
+	n, pl := p.at(r)
+	others := k.available
+	if n.up[r.at] {
+		others--
+	} else if !n.mayServe(pl, r.at) {
+		return ""
+	}
+	if k.want == nil || others >= k.want.Minimum() {
 		return ""
 	}
 	return fmt.Sprintf("%d of %s are available, and %d must stay so", k.available, k.name, k.want.Minimum())
@@ -181,11 +187,16 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 	}
 }
 
+// takesBack tells whether what was stopped on a node may run there again.
+func (n *node) takesBack(k *kind) bool {
+	return !n.held() && !n.leftAlone() && !n.keeps.modules[k.name] && n.in.Policy != muster.PolicyQuiesce && n.in.Policy != muster.PolicyGracefulRemove
+}
+
 // comeBack tells a node again of what it was told no longer while it was
 // quiesced.
 func (p *plan) comeBack(k *kind, r ref) bool {
 	n, _ := p.at(r)
-	if n.held() || n.leftAlone() || n.keeps.modules[k.name] || n.in.Policy == muster.PolicyQuiesce || n.in.Policy == muster.PolicyGracefulRemove {
+	if !n.takesBack(k) {
 		return false
 	}
 	pl := n.edit(r.at)

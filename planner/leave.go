@@ -123,7 +123,7 @@ func (p *plan) disks(i int) {
 	}
 	for d := len(n.now.Disks) - 1; d >= 0; d-- {
 		id := n.now.Disks[d].ID
-		if in := n.disk(id); in != nil && (in.Policy == muster.DiskPolicyInService || in.State == muster.DiskDecommissioned) && !n.uses(id) {
+		if in := n.disk(id); in != nil && (in.Policy == muster.DiskPolicyInService || in.State == muster.DiskDecommissioned && !n.uses(id)) {
 			n.now.Disks, n.changed = slices.Delete(slices.Clone(n.now.Disks), d, d+1), true
 			what := "stays in use after all"
 			if in.State == muster.DiskDecommissioned {

@@ -138,6 +138,15 @@ func (n *node) available(pl *muster.BlueprintPlacement, at int) bool {
 	return o != nil && o.Healthy && o.CaughtUp && (pl.Disk == "" || n.there(pl.Disk)) && (pl.Transient == "" || n.there(pl.Transient))
 }
 
+// mayServe tells whether a placement was well when it was last seen, and does not
+// count only because its host has not applied the newest word on it. It is not
+// relied on, and not taken for dead either.
+func (n *node) mayServe(pl *muster.BlueprintPlacement, at int) bool {
+	before := *pl
+	before.Since = 0
+	return pl.State != muster.PlacementReserved && n.available(&before, at)
+}
+
 // notUp says why a placement is not available.
 func (n *node) notUp(pl *muster.BlueprintPlacement, at int) string {
 	switch s := n.seen(); {

@@ -49,7 +49,7 @@ func (p *plan) sort(k *kind) *service {
 	var perhaps []ref
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		if pl.Held && pl.Since > 0 && k.available == 0 && k.want.HoldsData() {
+		if pl.Held && pl.Since > 0 && k.available == 0 && k.want.HoldsData() && (!n.takesBack(k) || p.mustLeave(n, pl, k.want) != "") {
 			s.stopped = n.title()
 		}
 		if pl.Declared() || pl.Held {
@@ -119,6 +119,9 @@ func (s *service) stay(r ref) {
 	pl.State = muster.PlacementPlaced
 	s.p.did(n.of(pl), "%s stays on %s after all", pl.Name, n.title())
 	if live {
+		if n.up[r.at] {
+			s.k.available--
+		}
 		pl.Since, n.up[r.at] = n.tell(), false
 	}
 }
