@@ -83,7 +83,7 @@ var ErrRetired = errors.New("this machine was retired: it owns nothing any more,
 var ErrReplaced = errors.New("this machine was enrolled anew")
 
 // ErrLost, of an apply or a mirror, means that the record of what is owned was lost
-// while this ran, and that neither was done.
+// while this ran. Nothing was done then, but to take a trial back.
 var ErrLost = errors.New("the record of what this machine owns is lost; nothing is applied before the control plane has given back what it knows of it")
 
 // ErrUpdated means that another version of this program is installed, which is

@@ -239,11 +239,13 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer debug.FreeOSMemory() // the next one is minutes away
 	defer thrift(d)()
 	r, err = l.applyMoving(l.e.linux(), func(s *store) (resource.Report, error) {
-		if err := l.intact(s); err != nil {
-			return resource.Report{}, err
+		lost := l.intact(s)
+		if lost != nil && trigger != resource.TriggerRevert { // which may be the only way back to the mirror
+			return resource.Report{}, lost
 		}
-		defer func() { l.whole = s.whole() }()
-		return s.apply(l.e, host.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: muster.Build})
+		r, err := s.apply(l.e, host.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: muster.Build})
+		l.whole = lost != nil || s.whole()
+		return r, cmp.Or(lost, err)
 	})
 	l.watch.applied(d)
 	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.OfPool() }) {
