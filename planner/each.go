@@ -187,16 +187,11 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 	}
 }
 
-// takesBack tells whether what was stopped on a node may run there again.
-func (n *node) takesBack(k *kind) bool {
-	return !n.held() && !n.leftAlone() && !n.keeps.modules[k.name] && n.in.Policy != muster.PolicyQuiesce && n.in.Policy != muster.PolicyGracefulRemove
-}
-
 // comeBack tells a node again of what it was told no longer while it was
 // quiesced.
 func (p *plan) comeBack(k *kind, r ref) bool {
 	n, _ := p.at(r)
-	if !n.takesBack(k) {
+	if n.held() || n.leftAlone() || n.keeps.modules[k.name] || n.in.Policy == muster.PolicyQuiesce || n.in.Policy == muster.PolicyGracefulRemove {
 		return false
 	}
 	pl := n.edit(r.at)

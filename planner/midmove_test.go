@@ -149,3 +149,34 @@ func TestWhatWaitedForAStoppedReplicaBeginsWithIt(t *testing.T) {
 		t.Error(f.said())
 	}
 }
+
+// onlyCopy is a database of one replica on n2, and room on n1.
+func onlyCopy(t *testing.T) *fleet {
+	f := newFleet(t)
+	f.want(shaped("db", "1", "1"))
+	f.add("n2", 1, "rack=r2")
+	f.converge()
+	f.add("n1", 1, "rack=r1")
+	f.converge()
+	return f
+}
+
+func TestAMoveThatIsTakenBackKeepsTheData(t *testing.T) {
+	f := onlyCopy(t)
+	f.node("n2").Policy = muster.PolicyGracefulRemove
+	f.plan()
+	f.node("n2").Policy = muster.PolicyInService
+	if f.plan(); !strings.Contains(f.said(), "db-2 on n1 is removed") || strings.Contains(f.said(), "db-1 on n2 is removed") {
+		t.Error(f.said())
+	}
+}
+
+func TestWhatIsStoppedRunsAgainToHandOver(t *testing.T) {
+	f := onlyCopy(t)
+	f.node("n2").Policy = muster.PolicyQuiesce
+	f.converge()
+	f.node("n2").Disks[0].Policy, f.node("n2").Policy = muster.DiskPolicyGracefulRemove, muster.PolicyInService
+	if f.converge(); f.node("n2").Disks[0].State != muster.DiskDecommissioned || len(f.where("db")) != 1 {
+		t.Error(f.said())
+	}
+}

@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
@@ -44,14 +43,14 @@ type leaver struct {
 	why string
 }
 
+const oldVersion = "it has an old version"
+
 func (p *plan) sort(k *kind) *service {
 	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), heirs: map[string]ref{}}
+	s.findStopped()
 	var perhaps []ref
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		if pl.Held && pl.Since > 0 && k.available == 0 && k.want.HoldsData() && (!n.takesBack(k) || p.mustLeave(n, pl, k.want) != "") {
-			s.stopped = n.title()
-		}
 		if pl.Declared() || pl.Held {
 			if why := p.mustLeave(n, pl, k.want); why != "" {
 				s.leaving = append(s.leaving, leaver{r, why})
@@ -78,7 +77,7 @@ func (p *plan) sort(k *kind) *service {
 		n, pl := p.at(r)
 		_, has := s.heirs[pl.ID]
 		if has && pl.Version != k.want.Version && k.want.Surges() {
-			s.leaving = append(s.leaving, leaver{r, "it has an old version"})
+			s.leaving = append(s.leaving, leaver{r, oldVersion})
 			continue
 		}
 		if has && n.leftAlone() {
@@ -89,6 +88,17 @@ func (p *plan) sort(k *kind) *service {
 		s.staying = append(s.staying, r)
 	}
 	return s
+}
+
+func (s *service) findStopped() {
+	if s.stopped = ""; s.k.available > 0 || !s.k.want.HoldsData() {
+		return
+	}
+	for _, r := range s.k.all {
+		if n, pl := s.p.at(r); pl.Held && pl.Since > 0 {
+			s.stopped = n.title()
+		}
+	}
 }
 
 // disown takes the word back that a replica replaces another, of those that must
@@ -323,83 +333,27 @@ func (s *service) moving(r ref) {
 	}
 }
 
-// surplus ends what is more than was asked for: from where there are the most
-// of it, what is not up first.
-func (s *service) surplus() {
-	extra := len(s.staying) - s.k.want.Place.Replicas
-	if extra <= 0 {
-		return
-	}
-	p := s.p
-	for _, r := range s.leastMissed()[:extra] {
-		n, pl := p.at(r)
-		if n.leftAlone() {
-			continue
-		}
-		if why := p.spared(s.k, r); why != "" {
-			p.wait(n.of(pl), "%s on %s is one too many, and stays: %s", pl.Name, n.title(), why)
-			continue
-		}
-		p.take(s.k, r, muster.PlacementRemoved, "there are more than the "+muster.Count(s.k.want.Place.Replicas, "replica")+" asked for")
-		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
-		if s.heirs[pl.Replaces] == r {
-			delete(s.heirs, pl.Replaces)
-		}
-	}
-}
-
-// leastMissed orders those that stay: of each label's value, and of each node,
-// they are counted from the best on, and who has the highest count goes first.
-func (s *service) leastMissed() []ref {
-	p := s.p
-	type rank struct {
-		ref
-		worth, inNode, inGroup int
-	}
-	all := make([]rank, len(s.staying))
-	for i, r := range s.staying {
-		n, pl := p.at(r)
-		switch {
-		case n.up[r.at]:
-			all[i] = rank{ref: r, worth: 2}
-		case pl.Since > 0: // it has run, and may have data
-			all[i] = rank{ref: r, worth: 1}
-		default:
-			all[i] = rank{ref: r}
-		}
-	}
-	byPlace := func(a, b rank) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.at, b.at)) }
-	slices.SortFunc(all, func(a, b rank) int { return cmp.Or(-cmp.Compare(a.worth, b.worth), byPlace(a, b)) })
-	perNode, perGroup := map[int]int{}, map[string]int{}
-	for i := range all {
-		perNode[all[i].node]++
-		all[i].inNode = perNode[all[i].node]
-	}
-	slices.SortStableFunc(all, func(a, b rank) int { return cmp.Compare(a.inNode, b.inNode) })
-	for i := range all {
-		label := ""
-		if n := &p.nodes[all[i].node]; s.k.want.Place.Spread != "" && n.in != nil {
-			label = n.in.Labels[s.k.want.Place.Spread]
-		}
-		perGroup[label]++
-		all[i].inGroup = perGroup[label]
-	}
-	slices.SortFunc(all, func(a, b rank) int {
-		return cmp.Or(cmp.Compare(a.worth, b.worth), -cmp.Compare(a.inGroup, b.inGroup), -cmp.Compare(a.inNode, b.inNode), -byPlace(a, b))
-	})
-	out := make([]ref, len(all))
-	for i := range all {
-		out[i] = all[i].ref
-	}
-	return out
-}
-
-// comeBack declares what only has its room yet.
+// comeBack declares what only has its room yet: first what has run before, for it has
+// the data, even if it is only to hand that over.
 func (s *service) comeBack() {
+	s.declare(true)
+	for _, l := range s.leaving {
+		_, pl := s.p.at(l.ref)
+		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun() && s.p.comeBack(s.k, l.ref) {
+			if _, has := s.heirs[pl.ID]; has {
+				s.moving(l.ref)
+			}
+		}
+	}
+	s.findStopped()
+	s.declare(false)
+}
+
+func (s *service) declare(hasRun bool) {
 	for _, r := range s.staying {
 		n, pl := s.p.at(r)
 		switch {
-		case !pl.Held:
+		case !pl.Held || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
 			s.p.wait(n.of(pl), "%s waits to begin on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
 		case !s.mayRun():
@@ -431,6 +385,8 @@ func (s *service) update(old []ref, u *rollout) {
 		case n.held():
 			p.wait(n.of(pl), "%s on %s stays at version %d: its node is held", pl.Name, n.title(), pl.Version)
 		case p.mustLeave(n, pl, k.want) != "": // it was said why it has not left
+		case len(s.staying) > k.want.Place.Replicas:
+			p.wait(n.of(pl), "%s on %s stays at version %d while there are too many", pl.Name, n.title(), pl.Version)
 		case s.inherits(pl) && !n.up[r.at]: // it serves nobody, and its version may be why
 			p.update(k, r, u)
 		case s.inherits(pl):
