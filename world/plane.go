@@ -15,6 +15,7 @@ import (
 	"muster.internal"
 	"muster.internal/api"
 	"muster.internal/control"
+	"muster.internal/lifecycle"
 	"muster.internal/resource"
 	"muster.internal/sim"
 	"muster.internal/store"
@@ -341,6 +342,14 @@ func (p *plane) drop(q *parked) {
 	q.poll.Leave()
 }
 
+// cut ends a node's polls, as a revocation does with real ones.
+func (p *plane) cut(node string) {
+	for _, q := range slices.Clone(p.parked[node]) {
+		p.drop(q)
+		p.w.reply(q.m, q.turn, q.ask, nil, errReset)
+	}
+}
+
 // follow reads what is new in the feed and wakes whom it is about.
 func (p *plane) follow() {
 	for p.c != nil && p.heard {
@@ -353,6 +362,8 @@ func (p *plane) follow() {
 			p.w.books.entry(p.w, e)
 			if id, wakes := control.Woken(e); wakes {
 				woken = append(woken, id)
+			} else if e.Action == string(lifecycle.Expunge) {
+				p.cut(id)
 			}
 		}
 		if len(entries) == 0 {
