@@ -245,3 +245,24 @@ func TestExpungedWhileAdopting(t *testing.T) {
 		healthy(t, s)
 	})
 }
+
+// Also a card that the machine never booted by stays out until it is readmitted.
+func TestAnExpungedMachinesUnboundCard(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		ctx, b := t.Context(), boxNo(1)
+		site(t, s)
+		must[muster.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll))
+		token, secret, err := s.IssueEnrolmentToken(ctx, start, ada, muster.NewEnrolmentToken{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		node := must[muster.EnrolReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(token, secret, 0))).NodeID
+		must[muster.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, muster.Expunge{Confirm: b.uuid, Reason: "stolen"}))
+		must[Expired](t)(s.Expire(ctx, start))
+		if _, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate); err == nil || !strings.Contains(err.Error(), "readmit") {
+			t.Fatalf("reactivating it: %v", err)
+		}
+		must[muster.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit))
+		must[muster.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate))
+	})
+}

@@ -94,6 +94,15 @@ func (s *Store) RaiseBootRecord(ctx context.Context, now time.Time, by muster.Ca
 		if err != nil {
 			return err
 		}
+		if e == lifecycle.Reactivate && m.uuid == "" { // an expunged machine's other cards are bound to nothing
+			holder, err := t.holderOf(mac)
+			if err != nil {
+				return err
+			}
+			if m.tomb, err = findTombstone(t, holder); err != nil {
+				return err
+			}
+		}
 		c := &recordChange{t: t, m: m, i: i, r: m.boots[i]}
 		if e == lifecycle.Enroll {
 			err = c.enroll()

@@ -288,8 +288,13 @@ func (a *admission) known(mac string) (uuid string, err error) {
 	if _, is := a.shared.MAC(mac); is {
 		return "", nil
 	}
+	return a.t.holderOf(mac)
+}
+
+// holderOf is the only known machine with a card; empty: none has it, or several do.
+func (t *tx) holderOf(mac string) (uuid string, err error) {
 	n := 0
-	err = a.t.each(evidenceHolders, []any{"mac", mac}, func(scan func(...any) error) error {
+	err = t.each(evidenceHolders, []any{"mac", mac}, func(scan func(...any) error) error {
 		n++
 		return scan(&uuid)
 	})

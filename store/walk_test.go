@@ -85,6 +85,8 @@ func (w *walk) run(r *rapid.T) {
 			w.done++
 		case muster.IsCode(err, muster.CodeConflict), muster.IsCode(err, muster.CodeNotFound), muster.IsCode(err, muster.CodeInvalid), muster.IsCode(err, muster.CodeUnauthenticated):
 			w.refused++
+		case name == "authenticate" && muster.IsCode(err, muster.CodeGone): // the key of a machine that was expunged
+			w.refused++
 		default:
 			r.Fatalf("%s on %s: %v", name, b.uuid, err)
 		}
