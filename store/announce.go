@@ -246,7 +246,7 @@ func (t *tx) hear(m *machine, next lifecycle.State, a muster.Announcement, what 
 	}
 	r.LastSeen, r.bootMAC, r.publicKey = t.now, a.MAC, a.PublicKey
 	r.attach(a)
-	if moved {
+	if moved || r.surveySession != a.Session { // it may have come back during a setup that then failed
 		r.SurveyedAt, r.surveySession = nil, ""
 	}
 	seq := r.seq

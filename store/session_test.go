@@ -237,3 +237,32 @@ func TestAnnouncementsElsewhereOnlyMoveLastSeen(t *testing.T) {
 		wantCode(t, err, muster.CodeInvalid)
 	})
 }
+
+// A machine that came back during its setup has a session that no survey was made
+// over, and no approval goes by another's.
+func TestSurveyedAgainAfterASetupThatItCameBackIn(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		ctx, b := t.Context(), boxNo(1)
+		site(t, s)
+		ok := func(_ any, err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		approve := func(session string) {
+			t.Helper()
+			if got, err := s.Announce(ctx, start, booterCaller, b.announcement(session)); err != nil || !got.Survey {
+				t.Fatalf("no survey is asked for over %s: %v", session, err)
+			}
+			ok(nil, s.Survey(ctx, start, booterCaller, b.uuid, muster.Survey{Session: session, Disks: b.disks()}))
+			ok(s.ApproveSetup(ctx, start, ada, b.uuid, approvalOf(ctx, s, b, start)))
+		}
+		ok(s.Sight(ctx, start, booterCaller, "b1", []muster.Sighting{{MAC: b.mac}}))
+		approve("s1")
+		ok(s.TakeBundle(ctx, start, booterCaller, b.uuid, muster.TakeRequest{Epoch: 1, Session: "s1"}, new(kept).seal))
+		ok(s.Announce(ctx, start, booterCaller, b.announcement("s2")))
+		ok(nil, s.SetupFailed(ctx, start, booterCaller, b.uuid, muster.SetupOutcome{Epoch: 1, Reason: "the script never came"}))
+		approve("s2")
+	})
+}
