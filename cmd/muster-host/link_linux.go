@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
-	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -145,20 +144,18 @@ func (l *link) Node() string            { return l.identity.NodeID() }
 func (l *link) Dice() float64           { return rand.Float64() }
 func (l *link) Woken() (trigger string) { return l.watch.woken() }
 
-// credentialEvery is how often a host that waits looks for another credential. One
+// credentialEvery is how often a host that pauses looks for another credential. One
 // that is refused pauses for minutes, and is the likeliest to be enrolled anew.
 const credentialEvery = 5 * time.Second
 
-func (l *link) Pause(d time.Duration) error { return l.wait(l.ctx, d) }
-
-func (l *link) wait(ctx context.Context, d time.Duration) error {
+func (l *link) Pause(d time.Duration) error {
 	for ; d > 0; d -= credentialEvery {
 		select {
 		case <-time.After(min(d, credentialEvery)):
 		case <-l.watch.news:
 			return nil
-		case <-ctx.Done():
-			return ctx.Err()
+		case <-l.ctx.Done():
+			return l.ctx.Err()
 		}
 		if l.replaced() {
 			return host.ErrReplaced
@@ -436,19 +433,25 @@ func (l *link) describeHardware() error {
 
 func (l *link) Report(r resource.Report) error { return l.line.LinkReport(l.ctx, r) }
 
-// Next waits no longer when the machine itself has news, or another credential.
+// Next waits no longer when the machine itself has news. Another credential is looked
+// for only after the answer: a host that is linked and idle is to sleep.
 func (l *link) Next(holds int64) (muster.LinkAnswer, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
-	waited := make(chan error)
+	woken := false
+	heard := make(chan struct{})
 	go func() {
-		err := l.wait(ctx, math.MaxInt64)
-		cancel()
-		waited <- err
+		defer close(heard)
+		select {
+		case <-l.watch.news:
+			woken = true
+			cancel()
+		case <-ctx.Done():
+		}
 	}()
 	a, err := l.line.LinkNext(ctx, l.poll(holds, false))
 	cancel()
-	woken := <-waited == nil
+	<-heard
 	if l.replaced() {
 		return muster.LinkAnswer{}, host.ErrReplaced
 	}
