@@ -12,6 +12,17 @@ func shaped(name, version, count string) string {
 	return strings.NewReplacer("VERSION", version, "COUNT", count).Replace(templates[name])
 }
 
+// sharing is four nodes at rest, with so many replicas of a module that surges.
+func sharing(t *testing.T, count string) *fleet {
+	f := newFleet(t)
+	f.want(shaped("share", "1", count))
+	for _, n := range []string{"n1", "n2", "n3", "n4"} {
+		f.add(n, 0, "")
+	}
+	f.converge()
+	return f
+}
+
 // An heir is told its own resources once it has arrived, and serves meanwhile.
 func TestWhatHasJustArrivedIsNotStopped(t *testing.T) {
 	f := newFleet(t)
@@ -67,12 +78,7 @@ func TestComesAfterWhatIsStopped(t *testing.T) {
 
 // A new version in the middle of a move begins no second move on top of it.
 func TestAnHeirGetsANewVersionWhereItIs(t *testing.T) {
-	f := newFleet(t)
-	f.want(shaped("share", "1", "1"))
-	for _, n := range []string{"n1", "n2", "n3"} {
-		f.add(n, 0, "")
-	}
-	f.converge()
+	f := sharing(t, "1")
 	f.node("n1").Policy = muster.PolicyQuiesce
 	f.plan()
 	f.want(shaped("share", "2", "1"))
@@ -84,12 +90,7 @@ func TestAnHeirGetsANewVersionWhereItIs(t *testing.T) {
 
 // Each plan is made twice by the fleet, and the second must change nothing.
 func TestARolloutPassesANodeThatIsAway(t *testing.T) {
-	f := newFleet(t)
-	f.want(shaped("share", "1", "2"))
-	for _, n := range []string{"n1", "n2", "n3", "n4"} {
-		f.add(n, 0, "")
-	}
-	f.converge()
+	f := sharing(t, "2")
 	f.node("n3").Away, f.node("n4").Away = true, true
 	f.want(shaped("share", "2", "2"))
 	if f.plan(); strings.Count(f.said(), "which has an old version") != 2 {
@@ -98,12 +99,7 @@ func TestARolloutPassesANodeThatIsAway(t *testing.T) {
 }
 
 func TestFewerAreWantedDuringAMove(t *testing.T) {
-	f := newFleet(t)
-	f.want(shaped("share", "1", "3"))
-	for _, n := range []string{"n1", "n2", "n3", "n4"} {
-		f.add(n, 0, "")
-	}
-	f.converge()
+	f := sharing(t, "3")
 	f.node("n1").Policy = muster.PolicyQuiesce
 	f.plan()
 	f.want(shaped("share", "2", "2"))

@@ -67,6 +67,7 @@ func (w *walk) run(r *rapid.T) {
 	twin.uuid = w.boxes[0].uuid // two machines, one UUID
 	w.boxes = append(w.boxes, twin)
 	w.sessions, w.kept, w.replies = map[string]string{}, map[string]*kept{}, map[string]muster.RegisterReply{}
+	expunged := map[string]bool{} // ever: its key stays dead when it is readmitted
 	for range rapid.IntRange(1, w.steps).Draw(r, "steps") {
 		b := w.boxes[rapid.IntRange(0, 2).Draw(r, "machine")]
 		w.now = w.now.Add(time.Duration(rapid.IntRange(0, 1200).Draw(r, "seconds")) * time.Second)
@@ -83,9 +84,10 @@ func (w *walk) run(r *rapid.T) {
 		switch {
 		case err == nil:
 			w.done++
+			expunged[b.uuid] = expunged[b.uuid] || name == "expunge"
 		case muster.IsCode(err, muster.CodeConflict), muster.IsCode(err, muster.CodeNotFound), muster.IsCode(err, muster.CodeInvalid), muster.IsCode(err, muster.CodeUnauthenticated):
 			w.refused++
-		case name == "authenticate" && muster.IsCode(err, muster.CodeGone): // the key of a machine that was expunged
+		case name == "authenticate" && expunged[b.uuid] && muster.IsCode(err, muster.CodeGone):
 			w.refused++
 		default:
 			r.Fatalf("%s on %s: %v", name, b.uuid, err)
