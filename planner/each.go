@@ -176,7 +176,9 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 			}
 			return
 		default:
-			if pl.Held {
+			d := n.disk(pl.Disk)
+			leaves := d != nil && d.Policy == muster.DiskPolicyGracefulRemove && len(d.Claims) == 0
+			if pl.Held && !leaves { // it would come back only to be removed
 				p.comeBack(k, r)
 			}
 			return

@@ -176,3 +176,19 @@ func TestWhatIsStoppedRunsAgainToHandOver(t *testing.T) {
 		t.Error(f.said())
 	}
 }
+
+func TestNothingComesBackToADiskThatLeaves(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("time", "1", ""))
+	f.want(shaped("volume", "1", ""))
+	n := f.add("n1", 1, "")
+	f.converge()
+	n.Policy = muster.PolicyQuiesce
+	f.converge()
+	was := f.share("n1").Generation
+	n.Policy, n.Disks[0].Policy = muster.PolicyInService, muster.DiskPolicyGracefulRemove
+	f.converge()
+	if is := f.share("n1").Generation; is != was || n.Disks[0].State != muster.DiskDecommissioned {
+		t.Errorf("generation %d → %d, and the disk is %s", was, is, n.Disks[0].State)
+	}
+}
