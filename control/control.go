@@ -28,6 +28,7 @@ import (
 
 	"muster.internal"
 	"muster.internal/api"
+	"muster.internal/flock"
 	"muster.internal/image"
 	"muster.internal/provider"
 	"muster.internal/store"
@@ -64,7 +65,7 @@ type Control struct {
 	collecting sync.Mutex
 	authority  *Authority
 	keys       *authCache
-	locks      []*lock
+	locks      []*flock.Lock
 	secrets    *guard        // keys and operators' tokens
 	doubted    chan struct{} // secrets being looked up for sources that fail too often
 	logins     *guard        // passwords
@@ -246,7 +247,7 @@ func (c *Control) Close() error {
 			c.closed = errors.Join(c.store.FlushSeen(ctx, c.now()), c.KeepLinks(ctx), c.store.Close())
 		}
 		for _, l := range c.locks {
-			c.closed = errors.Join(c.closed, l.release())
+			c.closed = errors.Join(c.closed, l.Close())
 		}
 	})
 	return c.closed
@@ -260,7 +261,7 @@ func (c *Control) Kill() error {
 		c.watch.close()
 		c.closed = c.store.Close()
 		for _, l := range c.locks {
-			c.closed = errors.Join(c.closed, l.release())
+			c.closed = errors.Join(c.closed, l.Close())
 		}
 	})
 	return c.closed

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -13,11 +14,11 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
-	"golang.org/x/sys/unix"
+
+	"muster.internal/flock"
 
 	"muster.internal"
 )
@@ -139,25 +140,17 @@ func lockCache(ctx context.Context, dir string, say func(string, ...any)) (unloc
 	if err != nil {
 		return nil, err
 	}
-	for told := false; ; told = true {
-		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-		if err == nil {
-			return func() { f.Close() }, nil
-		}
-		if err != unix.EWOULDBLOCK && err != unix.EINTR {
-			f.Close()
-			return nil, fmt.Errorf("locking the package cache %s: %w", dir, err)
-		}
-		if !told {
-			say("another build uses the package cache %s; waiting for it", dir)
-		}
-		select {
-		case <-ctx.Done():
-			f.Close()
-			return nil, ctx.Err()
-		case <-time.After(200 * time.Millisecond):
+	l, err := flock.Take(f)
+	if errors.Is(err, flock.ErrHeld) {
+		say("another build uses the package cache %s; waiting for it", dir)
+		if f, err = os.OpenFile(f.Name(), os.O_RDWR, 0); err == nil {
+			l, err = flock.Wait(ctx, f)
 		}
 	}
+	if err != nil {
+		return nil, cmp.Or(ctx.Err(), err)
+	}
+	return func() { l.Close() }, nil
 }
 
 func (o *Options) complete() error {

@@ -15,6 +15,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"muster.internal/flock"
 )
 
 // A Segment is a network namespace with one bridge, on which machines boot.
@@ -23,7 +25,7 @@ type Segment struct {
 	Bridge string
 
 	*namespace
-	lock *os.File
+	lock *flock.Lock
 	once sync.Once
 	mu   sync.Mutex
 	taps int
@@ -161,21 +163,17 @@ func (s *Segment) Close() error {
 	return err
 }
 
-func lockSegment(name string) (*os.File, error) {
+func lockSegment(name string) (*flock.Lock, error) {
 	f, err := os.OpenFile(filepath.Join(segmentDir, name), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		return nil, err
-	}
-	var st unix.Stat_t
-	if unix.Fstat(int(f.Fd()), &st) == nil && st.Nlink == 0 { // swept away before it was locked
-		f.Close()
+	l, err := flock.Take(f)
+	if err == nil && l.Removed() { // swept away before it was locked
+		l.Close()
 		return lockSegment(name)
 	}
-	return f, nil
+	return l, err
 }
 
 // sweepSegments removes what runs that were killed have left. A living run

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/durable"
+	"muster.internal/flock"
 	"muster.internal/resource"
 )
 
@@ -32,10 +33,10 @@ type oldPlace struct {
 // a path leads to only one of them at a time.
 type stateMove struct {
 	oldPlace
-	state string   // as the host calls it
-	below int      // the file system under the mount point
-	old   int      // the mounted one
-	lock  *os.File // of where it goes
+	state string      // as the host calls it
+	below int         // the file system under the mount point
+	old   int         // the mounted one
+	lock  *flock.Lock // of where it goes
 }
 
 // openMove opens both places of a state that is on what is mounted at a path.
@@ -145,16 +146,16 @@ func (v *stateMove) steps() []func() error {
 }
 
 // lockMove keeps a host that starts meanwhile from taking a move for one that was cut short.
-func lockMove(dir string) (*os.File, error) {
+func lockMove(dir string) (*flock.Lock, error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("another muster-host is moving the host's state; try again: %w", err)
+	l, err := flock.Take(f)
+	if errors.Is(err, flock.ErrHeld) {
+		err = errors.New("another muster-host is moving the host's state; try again")
 	}
-	return f, nil
+	return l, err
 }
 
 // mark takes the new place. What is there and is no copy is somebody's, and is left alone.

@@ -9,6 +9,7 @@ package state
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
@@ -23,12 +24,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/durable"
+	"muster.internal/flock"
 )
 
 // A Dir is a host's state directory, locked for one process.
 type Dir struct {
 	path string
-	lock *os.File
+	lock *flock.Lock
 }
 
 // ErrBusy means that another muster-host works on this machine.
@@ -47,23 +49,18 @@ func Open(path string, wait time.Duration) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	for end := time.Now().Add(wait); ; time.Sleep(50 * time.Millisecond) {
-		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-		if err == nil {
-			d := &Dir{path, f}
-			durable.Sweep(d.path)
-			durable.Sweep(d.Originals())
-			return d, nil
-		}
-		if !errors.Is(err, unix.EWOULDBLOCK) && !errors.Is(err, unix.EINTR) {
-			f.Close()
-			return nil, fmt.Errorf("locking %s: %w", path, err)
-		}
-		if time.Now().After(end) {
-			f.Close()
-			return nil, fmt.Errorf("%w (it holds %s)", ErrBusy, f.Name())
-		}
+	ctx, cancel := context.WithTimeout(context.Background(), wait)
+	defer cancel()
+	l, err := flock.Wait(ctx, f)
+	if errors.Is(err, flock.ErrHeld) {
+		return nil, fmt.Errorf("%w (it holds %s)", ErrBusy, f.Name())
+	} else if err != nil {
+		return nil, err
 	}
+	d := &Dir{path, l}
+	durable.Sweep(d.path)
+	durable.Sweep(d.Originals())
+	return d, nil
 }
 
 // lock opens a file that can be locked. On a file system that is read-only it must
@@ -102,32 +99,24 @@ func alone(path, name string, taken error) (end func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			err = fmt.Errorf("%w (it holds %s)", taken, f.Name())
-		}
+	l, err := flock.Take(f)
+	switch {
+	case errors.Is(err, flock.ErrHeld):
+		return nil, fmt.Errorf("%w (it holds %s)", taken, f.Name())
+	case err != nil:
 		return nil, err
-	}
-	var st unix.Stat_t
-	if unix.Fstat(int(f.Fd()), &st) == nil && st.Nlink == 0 { // removed by who had it until now
-		f.Close()
+	case l.Removed():
+		l.Close()
 		return nil, taken
 	}
-	return func() error { return unlock(f) }, nil
-}
-
-// unlock does not leave that to closing: a child that was forked and has not run
-// its program yet has the file, too, and would keep the lock.
-func unlock(f *os.File) error {
-	return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close())
+	return l.Close, nil
 }
 
 // ErrLived means that another muster-host lives by this state.
 var ErrLived = errors.New("another muster-host runs on this state directory, and a machine has one")
 
 // Close unlocks it.
-func (d *Dir) Close() error { return unlock(d.lock) }
+func (d *Dir) Close() error { return d.lock.Close() }
 
 // Originals is where the first contents of adopted files are kept.
 func (d *Dir) Originals() string { return filepath.Join(d.path, "originals") }

@@ -8,8 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
+	"muster.internal/flock"
 	"muster.internal/host"
 	"muster.internal/setup"
 )
@@ -62,7 +61,7 @@ func trySetup(e *env) host.Result {
 }
 
 // only locks a file until it is closed or this process ends, however it ends.
-func only(name string) (*os.File, error) {
+func only(name string) (*flock.Lock, error) {
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
 		return nil, fmt.Errorf("locking setups: %w", err)
 	}
@@ -70,12 +69,9 @@ func only(name string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("locking setups: %w", err)
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, errors.New("another setup runs on this machine: wait for its end, or restart the machine, and approve again")
-		}
-		return nil, fmt.Errorf("locking setups: %w", err)
+	l, err := flock.Take(f)
+	if errors.Is(err, flock.ErrHeld) {
+		err = errors.New("another setup runs on this machine: wait for its end, or restart the machine, and approve again")
 	}
-	return f, nil
+	return l, err
 }

@@ -1,0 +1,120 @@
+package testbed
+
+import (
+	"bytes"
+	"database/sql"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"syscall"
+	"time"
+
+	_ "github.com/jackc/pgx/v5/stdlib" // the driver "pgx"
+)
+
+// ErrNoPostgres is the only reason to skip a test that needs one: a server that is
+// installed and does not start must not pass for that.
+var ErrNoPostgres = errors.New("PostgreSQL is not installed (package postgresql): its half of the suite is skipped")
+
+// A Postgres is a private server on loopback that trusts everybody, and keeps nothing
+// through a crash.
+type Postgres struct {
+	Admin *sql.DB // to make databases with
+
+	port   int
+	dir    string
+	server *os.Process
+	ended  chan struct{}
+}
+
+// StartPostgres returns when the server answers. It ends with Stop, or with this
+// process.
+func StartPostgres() (*Postgres, error) {
+	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
+	if len(installed) == 0 {
+		return nil, ErrNoPostgres
+	}
+	dir, err := os.MkdirTemp("", "muster-pg")
+	if err != nil {
+		return nil, err
+	}
+	p := &Postgres{port: Port(), dir: dir, ended: make(chan struct{})}
+	if err := p.start(filepath.Dir(installed[len(installed)-1])); err != nil {
+		p.Stop()
+		return nil, fmt.Errorf("starting PostgreSQL: %w", err)
+	}
+	return p, nil
+}
+
+// URL is the address of one of its databases.
+func (p *Postgres) URL(database string) string {
+	return fmt.Sprintf("postgres://muster@127.0.0.1:%d/%s?sslmode=disable", p.port, database)
+}
+
+// Stop ends the server, and removes its files.
+func (p *Postgres) Stop() {
+	if p.server != nil {
+		_ = p.server.Signal(syscall.SIGQUIT) // it may have ended by itself
+		<-p.ended
+	}
+	os.RemoveAll(p.dir)
+}
+
+func (p *Postgres) start(bin string) error {
+	as, err := unprivileged(p.dir)
+	if err != nil {
+		return err
+	}
+	command := func(name string, args ...string) *exec.Cmd {
+		cmd := exec.Command(filepath.Join(bin, name), append(args, "-D", filepath.Join(p.dir, "data"))...)
+		cmd.Dir, cmd.SysProcAttr = p.dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT, Credential: as}
+		return cmd
+	}
+	if out, err := command("initdb", "-A", "trust", "-U", "muster", "-N", "-E", "UTF8", "--locale=C").CombinedOutput(); err != nil {
+		return fmt.Errorf("initdb: %w: %s", err, out)
+	}
+	server := command("postgres", "-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories="+p.dir,
+		"--fsync=off", "--synchronous_commit=off", "--full_page_writes=off", "--wal_level=minimal", "--max_wal_senders=0",
+		"--max_connections=200", "--shared_buffers=32MB", "--autovacuum=off")
+	var said bytes.Buffer
+	server.Stdout, server.Stderr = &said, &said
+	if err := server.Start(); err != nil {
+		return err
+	}
+	p.server = server.Process
+	go func() { _ = server.Wait(); close(p.ended) }()
+	if p.Admin, err = sql.Open("pgx", p.URL("postgres")); err != nil {
+		return err
+	}
+	for tooLong := time.After(time.Minute); ; {
+		if err = p.Admin.Ping(); err == nil {
+			return nil
+		}
+		select {
+		case <-p.ended:
+			return fmt.Errorf("it has ended: %s", &said)
+		case <-tooLong:
+			return err
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+}
+
+// unprivileged hands a directory to the user whom root has the server run as, since it
+// refuses to be root. Anybody else runs it as themselves: nil.
+func unprivileged(dir string) (*syscall.Credential, error) {
+	if os.Geteuid() != 0 {
+		return nil, nil
+	}
+	u, err := user.Lookup("postgres")
+	if err != nil {
+		return nil, err
+	}
+	uid, _ := strconv.Atoi(u.Uid)
+	gid, _ := strconv.Atoi(u.Gid)
+	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, os.Chown(dir, uid, gid)
+}
