@@ -140,3 +140,19 @@ func TestFleetElsewhere(t *testing.T) {
 		t.Error("what the feed tells of is not seen")
 	}
 }
+
+// To ask what would be planned is not to have it planned.
+func TestAWholeReadingStartsNoPlanning(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		twoNodes(t, s)
+		f := s.NewFleetReader()
+		for range 2 {
+			if whole := must[FleetState](t)(f.ReadWhole(t.Context(), start)); len(whole.Nodes) != 2 {
+				t.Errorf("whole, it has %d nodes", len(whole.Nodes))
+			}
+			if is := must[FleetState](t)(f.Read(t.Context(), start)); is.Planned || len(is.Nodes) > 0 {
+				t.Errorf("planned %v, %d nodes", is.Planned, len(is.Nodes))
+			}
+		}
+	})
+}
