@@ -355,7 +355,9 @@ func verify(t tester, in planner.Input, b muster.Blueprint, report muster.PlanRe
 	}
 	next := in
 	next.Parent, next.ID = &b, "again"
-	if twice, r := planner.Plan(next); r.Blueprint != "" {
+	if twice, r := planner.Plan(next); r.Blueprint != "" && frees(report, r) {
+		verify(t, next, twice, r)
+	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))
 	}
 	parent := &muster.Blueprint{}

@@ -4,7 +4,8 @@
 // could not do.
 //
 // It is pure: no I/O, no clock, no dice. The same input makes the same bytes,
-// and a plan on its own result changes nothing. It never fails: what is wrong
+// and a plan on its own result changes nothing, unless that result has made valid
+// what a node could not be told before. It never fails: what is wrong
 // with one node or module is said in the report, and the rest goes on.
 //
 // The steps are the methods that Plan calls, in their order. Each looks at an
