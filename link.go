@@ -78,6 +78,9 @@ type LinkPoll struct {
 	// Busy says that the host is at a long apply, and only wants not to be taken
 	// for away: it is answered at once, with nothing.
 	Busy bool `json:"busy,omitempty"`
+	// Missed says that the host may have missed an answer: it has just started, or its
+	// last poll broke off. Orders that stand are told again at once.
+	Missed bool `json:"missed,omitempty"`
 }
 
 // A LinkAnswer holds what is new, if anything is.

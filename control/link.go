@@ -26,6 +26,9 @@ const (
 // for what is new.
 var linkPace = pace{every: time.Second, burst: 60}
 
+// linkSoon is after how many seconds a host asks again.
+func linkSoon() int { return 1 + rand.IntN(3) }
+
 // LinkNext answers when there is a newer declaration or an order, or when its
 // time is over.
 func (s session) LinkNext(ctx context.Context, p muster.LinkPoll) (muster.LinkAnswer, error) {
@@ -37,7 +40,15 @@ func (s session) LinkNext(ctx context.Context, p muster.LinkPoll) (muster.LinkAn
 	if p.Busy {
 		return muster.LinkAnswer{NextSeconds: int(muster.LinkBusyEvery / time.Second)}, nil
 	}
-	news, leave, err := s.watch.join(ctx, s.by.NodeID)
+	a, err := q.wait(ctx)
+	if err != nil && ctx.Err() != nil { // this control plane ends; the next is to be asked soon
+		return muster.LinkAnswer{NextSeconds: linkSoon()}, nil
+	}
+	return a, err
+}
+
+func (q *Poll) wait(ctx context.Context) (muster.LinkAnswer, error) {
+	news, leave, err := q.c.watch.join(ctx, q.by.NodeID)
 	if err != nil {
 		return muster.LinkAnswer{}, err
 	}
@@ -46,11 +57,8 @@ func (s session) LinkNext(ctx context.Context, p muster.LinkPoll) (muster.LinkAn
 	defer over.Stop()
 	for ended := false; ; {
 		a, tells, err := q.Look(ctx)
-		if err != nil && ctx.Err() == nil {
-			return muster.LinkAnswer{}, err
-		}
-		if tells || ended || ctx.Err() != nil {
-			return a, nil
+		if err != nil || tells || ended || ctx.Err() != nil {
+			return a, err
 		}
 		select {
 		case <-news:
@@ -81,8 +89,9 @@ func (c *Control) Arrive(by muster.Caller, p muster.LinkPoll) (*Poll, error) {
 	if err := checkGeneration("holds", p.Holds); err != nil {
 		return nil, err
 	}
-	p.Busy = false // which is nothing to remember
-	leave, err := c.presence.arrive(c.now, by.NodeID, p)
+	lasting := p
+	lasting.Busy, lasting.Missed = false, false // which are nothing to remember
+	leave, err := c.presence.arrive(c.now, by.NodeID, lasting)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +106,7 @@ func (q *Poll) Look(ctx context.Context) (a muster.LinkAnswer, tells bool, err e
 	if err != nil {
 		return a, false, err
 	}
-	a = muster.LinkAnswer{Generation: n.Generation, Declaration: n.Newer, NextSeconds: 1 + rand.IntN(3)}
+	a = muster.LinkAnswer{Generation: n.Generation, Declaration: n.Newer, NextSeconds: linkSoon()}
 	untold := false
 	for _, o := range n.Orders {
 		kind := o.Kind
@@ -118,7 +127,7 @@ func (q *Poll) Look(ctx context.Context) (a muster.LinkAnswer, tells bool, err e
 	if untold {
 		err = q.c.store.TellOrders(ctx, q.c.now(), q.by, q.said.BootID)
 	}
-	return a, untold || n.Newer != nil, err
+	return a, untold || q.said.Missed && len(a.Orders) > 0 || n.Newer != nil, err
 }
 
 // back ends the order to restart of a machine that was restarted.

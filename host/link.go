@@ -299,7 +299,7 @@ func (n *node) takeBack() {
 	n.l.Say(fmt.Sprintf("the control plane was not reached within %v after declaration %d was applied: it is taken back", within, n.held.Newest))
 	n.apply(resource.TriggerRevert, n.held.Newest)
 	n.rest()
-	n.askAt = 0
+	n.askAt, n.failures = 0, min(n.failures, 1) // the way is about to be back: no long pauses now
 }
 
 // ask delivers what is to be said, and hears what is new. Its error is the

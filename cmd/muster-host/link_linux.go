@@ -116,6 +116,7 @@ type link struct {
 	describedDisks string
 	watch          *watch
 	told           digest // of what the control plane knows of health
+	answered       bool   // the last poll was
 	late           bool   // the certificate could not be renewed in time
 }
 
@@ -449,7 +450,10 @@ func (l *link) Next(holds int64) (muster.LinkAnswer, error) {
 		case <-ctx.Done():
 		}
 	}()
-	a, err := l.line.LinkNext(ctx, l.poll(holds, false))
+	q := l.poll(holds, false)
+	q.Missed = !l.answered
+	a, err := l.line.LinkNext(ctx, q)
+	l.answered = err == nil
 	cancel()
 	<-heard
 	if l.replaced() {

@@ -431,3 +431,28 @@ func TestLinkRetiredAndRefused(t *testing.T) {
 		t.Errorf("%d %s", code, text)
 	}
 }
+
+// A host asks for what it may have missed when it starts and after a poll that failed.
+func TestLinkMissed(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	b.start(p)
+	var polls, asked int
+	p.until("it has asked twice", func() bool {
+		if polls, asked = len(p.polls), len(p.asked); polls >= 2 {
+			p.refusal = muster.Problemf(muster.CodeUnavailable, "not now")
+		}
+		return polls >= 2
+	})
+	p.until("it has asked in vain, and again", func() bool {
+		if len(p.asked) > asked {
+			p.refusal = nil
+		}
+		return len(p.polls) > polls
+	})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.polls[0].Missed || p.polls[1].Missed || !p.polls[polls].Missed {
+		t.Errorf("%+v", p.polls)
+	}
+}
