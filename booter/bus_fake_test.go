@@ -16,6 +16,7 @@ import (
 	"muster.internal"
 	"muster.internal/bus"
 	"muster.internal/setup"
+	"muster.internal/testbed"
 )
 
 const (
@@ -192,7 +193,7 @@ type testBus struct {
 
 func startBus(t *testing.T, o busOptions, control *fakeControl) *testBus {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", testbed.Address())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -228,7 +228,9 @@ func TestFilesLeaveByTurns(t *testing.T) {
 		t.Fatal(err)
 	}
 	spy := &spyListener{Listener: inner}
+	served := make(chan struct{})
 	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer close(served)
 		http.ServeContent(byTurns{w}, r, "", time.Time{}, f)
 		if n, err := io.CopyN(byTurns{httptest.NewRecorder()}, f, 5); n != 0 || err != io.EOF {
 			t.Errorf("past the end: %d bytes, %v", n, err)
@@ -237,6 +239,7 @@ func TestFilesLeaveByTurns(t *testing.T) {
 	go s.Serve(spy)
 	defer s.Close()
 	got := get(t, "http://"+inner.Addr().String(), 200)
+	<-served
 	if len(got) != size || !strings.HasSuffix(got, "\x00the end") {
 		t.Errorf("%d bytes of %d", len(got), size)
 	}

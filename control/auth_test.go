@@ -160,7 +160,7 @@ func TestCacheIsReadOnceForAll(t *testing.T) {
 func TestGuessesAreLimited(t *testing.T) {
 	c, now := opened(t)
 	k := newKey(t, c, muster.NewKey{Scope: muster.ScopeFull})
-	guess := k.Secret[:len(k.Secret)-4] + "AAAA"
+	guess := k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA"
 	var err error
 	for range 11 {
 		_, err = c.Authenticate(t.Context(), api.Proof{Bearer: guess}, "192.0.2.66")

@@ -213,6 +213,8 @@ func TestBooterGoneForGood(t *testing.T) {
 		// A booter that is silent is removed; nobody is in the first 45 seconds.
 		p.refused(p.admin.RemoveBooter(p.Context(), "b1"), muster.CodeConflict)
 		p.advance(store.BooterSilence)
+		m.reconnects() // or the clock may end its session first
+		r.hears(m)
 		p.ok(p.admin.RemoveBooter(p.Context(), "b1"))
 		if away := p.registration(m.uuid).Away; !strings.Contains(away, "booter b1, which held its connection, was removed") {
 			p.Errorf("its booter was removed: %q", away)

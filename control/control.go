@@ -63,6 +63,7 @@ type Control struct {
 	blobs  *image.Blobs
 	// collecting is held while a blob is wanted or removed.
 	collecting sync.Mutex
+	ticking    sync.Mutex // so that a Tick does not return while another is at what was due
 	authority  *Authority
 	keys       *authCache
 	locks      []*flock.Lock

@@ -24,6 +24,7 @@ import (
 	"muster.internal"
 	"muster.internal/client"
 	"muster.internal/control"
+	"muster.internal/testbed"
 )
 
 // raw sends bytes that no client of ours would.
@@ -203,7 +204,7 @@ type process struct {
 func spawn(t *testing.T, dir string, environ ...string) *process {
 	t.Helper()
 	pr := &process{cmd: exec.Command(os.Args[0])}
-	pr.cmd.Env = append(os.Environ(), "MUSTERD_TEST_DIR="+dir, "MUSTERD_TEST_LISTEN=127.0.0.1:0")
+	pr.cmd.Env = append(os.Environ(), "MUSTERD_TEST_DIR="+dir, "MUSTERD_TEST_LISTEN="+testbed.Address())
 	pr.cmd.Env = append(pr.cmd.Env, environ...)
 	out, err := pr.cmd.StderrPipe()
 	if err != nil {

@@ -21,6 +21,7 @@ import (
 	"muster.internal/image"
 	"muster.internal/provider"
 	"muster.internal/setup"
+	"muster.internal/testbed"
 )
 
 // A place is a control plane that serves, and the clients of everybody who
@@ -110,7 +111,7 @@ func (p *place) withViewer() {
 func (p *place) start() {
 	p.Helper()
 	c, err := control.Open(p.Context(), control.Config{
-		Dir: p.dir, Store: p.store, Listen: "127.0.0.1:0", Now: p.clock, Provider: p.provider,
+		Dir: p.dir, Store: p.store, Listen: testbed.Address(), Now: p.clock, Provider: p.provider,
 		Log: slog.New(slog.NewTextHandler(p.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {

@@ -214,17 +214,23 @@ func TestSlowFollower(t *testing.T) {
 	go func() { ended <- s.Events(t.Context(), q, listen) }()
 	<-first
 	const n = 700 // more than waits for one
-	for range n {
+	change := func() {
 		must(p, func(ctx context.Context) (muster.CreatedKey, error) {
 			return s.CreateKey(ctx, muster.NewKey{Scope: muster.ScopeReadOnly})
 		})
 	}
-	for { // until the hub has had enough of it: another follower hears the last one
-		done := errors.ErrUnsupported
-		head := must(p, p.c.As(muster.Caller{Operator: "ada", Role: muster.Admin}).VerifyAudit).VerifiedTo
-		if err := s.Events(t.Context(), muster.EventQuery{After: head}, func(muster.FeedEvent) error { return done }); errors.Is(err, done) {
-			break
+	for range n - 1 {
+		change()
+	}
+	// The hub has had enough of it once another follower hears the last one live.
+	done, lastChange := errors.New("heard"), sync.OnceFunc(change)
+	if err := s.Events(t.Context(), muster.EventQuery{After: must(p, s.VerifyAudit).VerifiedTo}, func(e muster.FeedEvent) error {
+		if lastChange(); e.Kind != "" {
+			return done
 		}
+		return nil
+	}); !errors.Is(err, done) {
+		t.Fatal(err)
 	}
 	close(stuck)
 	if err := <-ended; !muster.IsCode(err, muster.CodeUnavailable) {

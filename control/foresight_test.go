@@ -36,7 +36,11 @@ func TestForesight(t *testing.T) {
 	f.want(oneModule)
 	f.until("it is there", func() bool { return f.on("one") == "w1" })
 	b := f.add(nil)
-	f.until("both serve", func() bool { _, s := b.state(); return s == muster.NodeInService && len(f.target().Nodes) == 2 })
+	f.until("both serve", func() bool {
+		_, s := b.state()
+		return s == muster.NodeInService && len(f.target().Nodes) == 2 && b.share().State == muster.NodeInService &&
+			a.share().Address != "" && b.share().Address != "" && a.share().Placements[0].State == muster.PlacementPlaced
+	})
 	before, err := p.admin.Target(ctx)
 	f.ok(err)
 

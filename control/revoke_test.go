@@ -115,7 +115,7 @@ func TestGuessersLockNobodyOut(t *testing.T) {
 		p.bearer(seen.Secret)
 		codes := map[int]int{}
 		for i := range 40 {
-			guess := []string{"nonsense", seen.Secret[:len(seen.Secret)-3] + "AAA", "mus_" + strings.Repeat("a", 12) + "_" + strings.Repeat("A", 43)}[i%3]
+			guess := []string{"nonsense", seen.Secret[:len(seen.Secret)-12] + "AAAAAAAAAAAA", "mus_" + strings.Repeat("a", 12) + "_" + strings.Repeat("A", 43)}[i%3]
 			resp := p.bearer(guess)
 			codes[resp.StatusCode]++
 			if wait, err := strconv.Atoi(resp.Header.Get("Retry-After")); resp.StatusCode == 429 && (err != nil || wait < 1 || wait > 6) {

@@ -169,6 +169,8 @@ func (s session) SetupFailed(ctx context.Context, serverUUID string, o muster.Se
 // Tick ends what is overdue: setups, codes, keys, rescues, probes, windows, and
 // the bus sessions of booters that are gone.
 func (c *Control) Tick(ctx context.Context) error {
+	c.ticking.Lock()
+	defer c.ticking.Unlock()
 	now := c.now() // once: a clock that jumps must not end things out of their order
 	done, err := c.store.Expire(ctx, now)
 	if done != (store.Expired{}) {

@@ -6,13 +6,15 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"testing"
 	"time"
+
+	"muster.internal/testbed"
 )
 
 // TestRealCluster tells the same story to a real kube-apiserver with a real etcd.
@@ -26,7 +28,7 @@ func TestRealCluster(t *testing.T) {
 		t.Skip("there is no etcd (Debian: etcd-server)")
 	}
 	dir := t.TempDir()
-	etcd, peer, port := freePort(t), freePort(t), freePort(t)
+	etcd, peer, port := strconv.Itoa(testbed.Port()), strconv.Itoa(testbed.Port()), strconv.Itoa(testbed.Port())
 	start(t, dir, "etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", "http://127.0.0.1:"+etcd, "--advertise-client-urls", "http://127.0.0.1:"+etcd,
 		"--listen-peer-urls", "http://127.0.0.1:"+peer, "--initial-advertise-peer-urls", "http://127.0.0.1:"+peer, "--initial-cluster", "default=http://127.0.0.1:"+peer)
 	key := accountKey(t, dir)
@@ -71,17 +73,6 @@ func waitFor(t *testing.T, most time.Duration, what string, is func() bool) {
 			t.Fatalf("it is not so that %s", what)
 		}
 	}
-}
-
-func freePort(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	_, port, _ := net.SplitHostPort(l.Addr().String())
-	return port
 }
 
 func accountKey(t *testing.T, dir string) string {

@@ -11,7 +11,8 @@ import (
 	"testing"
 	"time"
 
-	muster "muster.internal"
+	"muster.internal"
+	"muster.internal/testbed"
 )
 
 // An installation is a Dev that runs, with ears.
@@ -43,6 +44,16 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
+var apis sync.Map
+
+// apiOf is where the installation in dir listens, each time that it is started.
+func apiOf(dir string) string {
+	if _, known := apis.LoadOrStore(dir, true); known {
+		return "" // where it was
+	}
+	return testbed.Address()
+}
+
 // patience bounds a test that would never end.
 const patience = 60 * time.Second
 
@@ -52,7 +63,7 @@ func start(t *testing.T, dir string, network int, cfg DevConfig) *installation {
 	in := &installation{t: t, news: make(chan struct{}, 1)}
 	cfg.Dir, cfg.Hurry = dir, 20
 	if cfg.API == "" {
-		cfg.API = "127.0.0.1:0"
+		cfg.API = apiOf(dir)
 	}
 	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(network), 0, 0}), 16)
 	cfg.Log = slog.New(slog.NewTextHandler(&in.log, &slog.HandlerOptions{Level: slog.LevelDebug}))

@@ -73,12 +73,12 @@ func approve(t *testing.T, ctx context.Context, s *Site, m *Machine, r muster.Se
 	return g
 }
 
-// cameBack waits for the end of a good setup and for the second boot after it.
+// cameBack waits for the end of a good setup and for the second boot after it. Both
+// may be over already.
 func cameBack(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
-	before := time.Now()
-	must[muster.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
-	must[muster.Registration](t)(s.WaitRegistration(ctx, m, "has come back with its own key", refreshedAfter(before)))
+	r := must[muster.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
+	must[muster.Registration](t)(s.WaitRegistration(ctx, m, "has come back with its own key", refreshedAfter(r.RegisteredAt)))
 	checkNode(t, ctx, s, m)
 }
 
@@ -152,6 +152,7 @@ func cutShort(t *testing.T, ctx context.Context, s *Site, at *regexp.Regexp) (m 
 // session; the first approval is dead, and a second one goes through, over
 // whatever the first has left.
 func TestLabPowerCut(t *testing.T) {
+	t.Parallel()
 	for _, at := range []struct {
 		name string
 		seen *regexp.Regexp
@@ -335,6 +336,7 @@ func TestLabStrangerIsRefused(t *testing.T) {
 // The programs are killed in the middle of an install, at several points; it
 // ends well, or fails cleanly and is approved again; and there is one node.
 func TestLabKills(t *testing.T) {
+	t.Parallel()
 	points := []*regexp.Regexp{
 		nil, // at once, after the approval
 		buildsPool,

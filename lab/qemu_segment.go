@@ -14,8 +14,6 @@ import (
 	"sync"
 	"syscall"
 
-	"golang.org/x/sys/unix"
-
 	"muster.internal/flock"
 )
 
@@ -60,7 +58,7 @@ func NewSegment(ctx context.Context) (*Segment, error) {
 			s.lock = f
 			break
 		}
-		if !errors.Is(err, unix.EWOULDBLOCK) {
+		if !errors.Is(err, flock.ErrHeld) {
 			return nil, err
 		}
 	}
@@ -188,7 +186,7 @@ func sweepSegments(ctx context.Context) error {
 			continue
 		}
 		f, err := lockSegment(e.Name())
-		if errors.Is(err, unix.EWOULDBLOCK) {
+		if errors.Is(err, flock.ErrHeld) {
 			continue
 		}
 		if err != nil {

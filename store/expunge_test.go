@@ -63,7 +63,7 @@ func TestExpunge(t *testing.T) {
 			if p := err.(*muster.Problem); p.Type != muster.TypeExpunged || p.Status != 410 {
 				t.Errorf("%s: %+v", when, p)
 			}
-			wrong := k.APIKey[:len(k.APIKey)-4] + "AAAA"
+			wrong := k.APIKey[:len(k.APIKey)-12] + "AAAAAAAAAAAA"
 			_, err = s.Authenticate(ctx, start, wrong, "")
 			wantCode(t, err, muster.CodeUnauthenticated)
 			for what, f := range map[string]func() error{

@@ -30,14 +30,10 @@ func unmigrated(t *testing.T, f func(t *testing.T, e engine, url func(testing.TB
 // emptyPostgres makes a database without a schema.
 func emptyPostgres(t testing.TB) string {
 	t.Helper()
-	started.Store(true)
-	c := startCluster()
-	if c.skip != "" {
-		t.Skip(c.skip)
-	}
+	c := clusterOrSkip(t)
 	name := fmt.Sprintf("t%d", databases.Add(1))
 	c.sql(t, "CREATE DATABASE "+name+" STRATEGY file_copy")
-	return c.url(name)
+	return c.URL(name)
 }
 
 // load makes the schema of a past version, fills it, and returns what it holds

@@ -174,7 +174,7 @@ func TestKeys(t *testing.T) {
 			t.Fatalf("authenticated as %+v, want %+v", c, want)
 		}
 		for name, secret := range map[string]string{
-			"another secret": k.Secret[:len(k.Secret)-4] + "AAAA", "no prefix": k.Secret[4:], "nothing": "", "cut": k.Secret[:20],
+			"another secret": k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA", "no prefix": k.Secret[4:], "nothing": "", "cut": k.Secret[:20],
 			"unknown id": "mus_aaaaaaaaaaaa" + k.Secret[16:],
 		} {
 			if _, err := s.Authenticate(ctx, start, secret, ""); !muster.IsCode(err, muster.CodeUnauthenticated) {

@@ -28,12 +28,15 @@ func TestRandomWalks(t *testing.T) {
 		if os.Getenv("MUSTER_SOAK") != "" {
 			w.steps, most = 60, 100
 		}
-		n := 0
+		n, failed := 0, false
 		rapid.Check(t, func(r *rapid.T) {
-			if n++; n > most {
+			if n >= most && !failed {
 				return
 			}
+			was := failed
+			failed = true // from one that does not return on, all are walked: it is shrunk by them
 			w.run(r)
+			n, failed = n+1, was || r.Failed()
 		})
 		healthy(t, s)
 		t.Logf("%d events, %d refused", w.done+w.refused, w.refused)

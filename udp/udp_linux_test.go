@@ -16,7 +16,7 @@ import (
 // TestConn: it waits as long as it may and no longer, and tells what the
 // kernel says.
 func TestConn(t *testing.T) {
-	far, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	far, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 78)}) // where nobody takes its port once it is closed
 	if err != nil {
 		t.Fatal(err)
 	}

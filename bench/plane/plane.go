@@ -19,6 +19,7 @@ import (
 
 	"muster.internal"
 	"muster.internal/client"
+	"muster.internal/testbed"
 )
 
 // A Musterd is the process, and an operator of it.
@@ -46,12 +47,7 @@ func Start(ctx context.Context, program string) (_ *Musterd, err error) {
 			m.Close()
 		}
 	}()
-	free, err := net.Listen("tcp", "127.0.0.77:0") // where nobody else takes the port while musterd is down
-	if err != nil {
-		return nil, err
-	}
-	m.address = free.Addr().String() // the same after a restart
-	free.Close()
+	m.address = testbed.Address() // the same after a restart
 	if err := m.Serve(ctx); err != nil {
 		return nil, err
 	}

@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -24,6 +23,7 @@ import (
 	"muster.internal/bench/plane"
 	"muster.internal/client"
 	"muster.internal/enrol"
+	"muster.internal/testbed"
 )
 
 // machine is the document of one: a server with six disks and four ports.
@@ -220,7 +220,7 @@ func roundOfEtcd(ctx context.Context, s settings, overTLS bool) (work, error) {
 		return work{}, err
 	}
 	defer os.RemoveAll(dir)
-	clients, peers := "http://"+free(), "http://"+free()
+	clients, peers := "http://"+testbed.Address(), "http://"+testbed.Address()
 	var roots *x509.CertPool
 	var secure []string
 	if overTLS {
@@ -245,15 +245,6 @@ func roundOfEtcd(ctx context.Context, s settings, overTLS bool) (work, error) {
 		uuid, sysinfo := machine(i)
 		return fmt.Appendf(nil, `{"key":%q,"value":%q}`, encode([]byte("/machines/"+uuid)), encode(sysinfo))
 	}}.put(ctx, c.Process.Pid)
-}
-
-func free() string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		panic(err) // loopback has no port left
-	}
-	defer l.Close()
-	return l.Addr().String()
 }
 
 func answers(ctx context.Context, url string, roots *x509.CertPool) (err error) {

@@ -85,6 +85,9 @@ func TestFramesAfterGivingUpRoot(t *testing.T) {
 	buf := make([]byte, 2048)
 	for {
 		n, err := unix.Read(fd, buf)
+		if err == unix.EINTR { // a socket with a timeout is not read again by itself
+			continue
+		}
 		if err != nil {
 			t.Fatal("no answer: ", err)
 		}

@@ -55,6 +55,7 @@ func changed(t *testing.T, word string, change func(*tokens.Token)) string {
 // Whatever is wrong with a token or a machine has its sentence and its status,
 // and leaves the machine as it was.
 func TestEnrolSaysWhatIsWrong(t *testing.T) {
+	t.Parallel()
 	var ahead atomic.Int64
 	p := newTruePlane(t, func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) })
 	other := newTruePlane(t, nil)
@@ -123,6 +124,7 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 // A certificate that is good only by another clock is no reason not to say so:
 // the handshake itself would fail with it.
 func TestEnrolWithAClockYearsOff(t *testing.T) {
+	t.Parallel()
 	const year = 365 * 24 * time.Hour
 	for name, ahead := range map[string]time.Duration{"behind": 30 * year, "ahead": -30 * year} {
 		t.Run(name, func(t *testing.T) {
@@ -145,6 +147,7 @@ func TestEnrolWithAClockYearsOff(t *testing.T) {
 // as the same one; hardware whose node is decommissioned as a new one. A host
 // that runs goes on by the new credential.
 func TestEnrolAgain(t *testing.T) {
+	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
 	first := p.node(b)
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "one"))

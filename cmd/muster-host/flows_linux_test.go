@@ -115,6 +115,7 @@ func flowAdd(t *testing.T, f *realFleet) {
 		}
 	}
 	f.until("three replicas serve", func() bool { return len(f.serving()) == 3 })
+	f.until("all of it is known", func() bool { return f.placed("motd", 1) == len(f.machines) && f.placed("db", 1) == 3 })
 }
 
 // serving are the machines on which a replica answers.

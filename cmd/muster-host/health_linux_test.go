@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/resource"
+	"muster.internal/testbed"
 )
 
 func portOf(t *testing.T, l net.Listener) int { t.Helper(); return l.Addr().(*net.TCPAddr).Port }
@@ -28,16 +29,14 @@ func TestProbe(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	six, err := net.Listen("tcp6", "[::1]:0")
+	six, err := net.Listen("tcp6", fmt.Sprintf("[::1]:%d", testbed.Port()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer six.Close()
 	mute := listen(t, "127.0.0.1:0") // takes a connection, and says nothing
 	defer mute.Close()
-	gone := listen(t, "127.0.0.1:0")
-	gone.Close()
-	up, silent, none := portOf(t, s.Listener), portOf(t, mute), portOf(t, gone)
+	up, silent, none := portOf(t, s.Listener), portOf(t, mute), testbed.Port()
 	var checks []resource.Check
 	var want []string
 	for _, c := range []struct {
@@ -74,10 +73,9 @@ func TestLinkHealth(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	gone := listen(t, "127.0.0.1:0") // so that it looks often
-	gone.Close()
+	none := testbed.Port() // so that it looks often
 	up := portOf(t, s.Listener)
-	p.declare(b, 1, fmt.Sprintf("resources: []\nchecks: [{id: p1, port: %d, path: /up}, {id: p2, port: %d}]", up, portOf(t, gone)))
+	p.declare(b, 1, fmt.Sprintf("resources: []\nchecks: [{id: p1, port: %d, path: /up}, {id: p2, port: %d}]", up, none))
 	r := b.start(p)
 	said := func() string {
 		text := ""

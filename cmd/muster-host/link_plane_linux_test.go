@@ -26,6 +26,7 @@ import (
 	"muster.internal/credential"
 	"muster.internal/resource"
 	"muster.internal/setup"
+	"muster.internal/testbed"
 )
 
 // A linkPlane speaks the control plane's half of the link, over TLS with a CA of
@@ -66,7 +67,7 @@ func newLinkPlane(t *testing.T) *linkPlane {
 		IsCA: true, BasicConstraintsValid: true, DNSNames: []string{"127.0.0.1"}}
 	p.ca = p.sign(of, of, &p.key.PublicKey)
 	p.caPEM = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.ca.Raw}))
-	p.start("127.0.0.1:0")
+	p.start(testbed.Address())
 	t.Cleanup(func() { p.Close() })
 	return p
 }
@@ -88,10 +89,8 @@ func (p *linkPlane) start(addr string) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	own := p.sign(&x509.Certificate{SerialNumber: big.NewInt(2), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IPAddresses: loopback}, p.ca, &key.PublicKey)
 	p.TLS = &tls.Config{ClientAuth: tls.RequestClientCert, Certificates: []tls.Certificate{{Certificate: [][]byte{own.Raw}, PrivateKey: key}}}
-	if addr != "127.0.0.1:0" {
-		p.Listener.Close()
-		p.Listener = listen(p.t, addr)
-	}
+	p.Listener.Close()
+	p.Listener = listen(p.t, addr)
 	p.StartTLS()
 }
 
@@ -161,7 +160,8 @@ type ownedList struct {
 
 var loopback = []net.IP{net.IPv4(127, 0, 0, 1)}
 
-// listen takes an address again that was just left.
+// listen takes an address, also one that was just left: a child that was forked then
+// has the old listener until it runs its program.
 func listen(t *testing.T, addr string) net.Listener {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {

@@ -137,6 +137,7 @@ func (p *truePlane) reported(r *process, id string, generation int64, trigger st
 
 // With a real control plane: a token, a declaration, its removal.
 func TestLinkForTrue(t *testing.T) {
+	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
 	id := p.node(b)
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
@@ -156,6 +157,7 @@ func TestLinkForTrue(t *testing.T) {
 // machine learns from its control plane what it owned, and removes what was
 // declared no longer while it was away; what has changed meanwhile stays.
 func TestLostStoreForTrue(t *testing.T) {
+	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
 	id := p.node(b)
 	theirs := filepath.Join(b.dir, "theirs")

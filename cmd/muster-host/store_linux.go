@@ -26,8 +26,9 @@ const (
 	resourceUsual = 1500
 )
 
-// thrift holds an apply to little memory, until the end that it returns.
-func thrift(d *resource.Declaration) (end func()) {
+// thrift holds an apply to little memory, until the end that it returns. That is the
+// whole process: tests that are many hosts and their control planes in one do without.
+var thrift = func(d *resource.Declaration) (end func()) {
 	percent := debug.SetGCPercent(garbage)
 	limit := debug.SetMemoryLimit(-1) // which only asks
 	if len(d.Resources) <= resourceUsual {

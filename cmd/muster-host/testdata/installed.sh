@@ -21,7 +21,8 @@ until_true() {
 says_hosted() { journalctl --quiet --unit muster-host.service | grep -q 'hosted: '; }
 another_runs() { # PID
 	now=$(running)
-	[ "$now" != 0 ] && [ "$now" != "$1" ] && systemctl --quiet is-active muster-host.service
+	[ "$now" != 0 ] && [ "$now" != "$1" ] && systemctl --quiet is-active muster-host.service &&
+		[ "$(readlink "/proc/$now/exe")" = /usr/bin/muster-host ]
 }
 
 # The first installation starts it, and it does nothing.
@@ -37,13 +38,13 @@ muster-host version | grep -F 'muster-host 0.0.1 '
 muster-host profile | grep 'services *systemd'
 muster-host inventory
 
-# What it costs while it waits: memory, and how often it woke in a minute.
+# What it costs while it waits: memory, and how often it woke in ten seconds.
 sleep 3
 grep -E '^(Pss|Pss_Anon):' "/proc/$pid/smaps_rollup"
-grep voluntary_ctxt_switches "/proc/$pid"/task/*/status >/run/before
-sleep 60
-grep voluntary_ctxt "/proc/$pid"/task/*/status >/run/after
-diff /run/before /run/after || true
+woke() { awk '/^voluntary_ctxt/ { n += $2 } END { print n }' "/proc/$pid"/task/*/status; }
+before=$(woke)
+sleep 10
+echo "woke $(($(woke) - before)) times"
 cut -d ' ' -f 14,15 "/proc/$pid/stat"
 
 # An upgrade leaves the running one alone; it is the new one once it has ended.
@@ -54,7 +55,6 @@ muster-host version | grep -F 'muster-host 0.0.2 '
 kill "$pid"
 until_true another_runs "$pid"
 pid=$(running)
-[ "$(readlink "/proc/$pid/exe")" = /usr/bin/muster-host ]
 
 # Downwards, too, and the same again.
 installed 0.0.2
