@@ -175,10 +175,11 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 				p.take(k, r, muster.PlacementRemoved, "the labels there are others now")
 			}
 			return
+		case pl.Held && n.disk(pl.Disk).released() && p.spared(k, r) == "": // it would come back only to go
+			p.take(k, r, muster.PlacementRemoved, "its disk is being removed")
+			return
 		default:
-			d := n.disk(pl.Disk)
-			leaves := d != nil && d.Policy == muster.DiskPolicyGracefulRemove && len(d.Claims) == 0
-			if pl.Held && !leaves { // it would come back only to be removed
+			if pl.Held {
 				p.comeBack(k, r)
 			}
 			return

@@ -354,8 +354,8 @@ func verify(t tester, in planner.Input, b muster.Blueprint, report muster.PlanRe
 		t.Errorf("lint: %s", l)
 	}
 	next := in
-	next.Parent, next.ID = &b, "again"
-	if twice, r := planner.Plan(next); r.Blueprint != "" && frees(report, r) {
+	next.Parent, next.ID = &b, in.ID+"again"
+	if twice, r := planner.Plan(next); r.Blueprint != "" && frees(report, r) && strings.Count(in.ID, "again") < len(in.Nodes) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))

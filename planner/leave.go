@@ -139,6 +139,11 @@ func (p *plan) disks(i int) {
 	}
 }
 
+// released tells whether there is a disk that is being removed, and that nobody claims.
+func (d *Disk) released() bool {
+	return d != nil && d.Policy == muster.DiskPolicyGracefulRemove && len(d.Claims) == 0
+}
+
 // uses tells whether something of a placement may be on a disk.
 func (n *node) uses(disk string) bool {
 	return slices.ContainsFunc(n.now.Placements, func(pl muster.BlueprintPlacement) bool {

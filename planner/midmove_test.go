@@ -192,3 +192,24 @@ func TestNothingComesBackToADiskThatLeaves(t *testing.T) {
 		t.Errorf("generation %d → %d, and the disk is %s", was, is, n.Disks[0].State)
 	}
 }
+
+// One that was told to stop runs until its host says otherwise.
+func TestWhatIsToStopMayStillRun(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("one", "1", "2"))
+	for _, n := range []string{"n1", "n2", "n3"} {
+		f.add(n, 0, "")
+	}
+	f.plan()
+	f.deploy()
+	f.plan()
+	on := f.where("one")
+	f.node(on[0]).Registration = muster.Disabled
+	f.node(on[1]).Policy = muster.PolicyGracefulRemove
+	f.plan()
+	f.node(on[0]).Policy = muster.PolicyQuiesce
+	f.plan()
+	if f.plan(); !strings.Contains(f.said(), "one-3 waits to begin") {
+		t.Error(f.said())
+	}
+}

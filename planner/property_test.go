@@ -29,7 +29,9 @@ func TestAnyLife(t *testing.T) {
 			w.step()
 		}
 		w.heal()
-		w.f.converge()
+		for w.f.converge(); w.readdress(); {
+			w.f.converge()
+		}
 		w.rest()
 	})
 }
@@ -226,6 +228,17 @@ func (w *world) heal() {
 		clear(h.stuck)
 		clear(h.pulled)
 	}
+}
+
+// readdress mends what the report says keeps a node from being told anything, and tells
+// whether there was such a node: what is on it does not come to rest before.
+func (w *world) readdress() (any bool) {
+	for i := range w.f.nodes {
+		if n := &w.f.nodes[i]; n.Address == "" && kept(w.f.report, n.ID) {
+			n.Address, any = fmt.Sprintf("10.2.0.%d", i+1), true
+		}
+	}
+	return any
 }
 
 // rest holds a fleet at rest against what must be true of it.

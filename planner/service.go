@@ -211,7 +211,7 @@ func (s *service) add(old *muster.BlueprintPlacement, why string) *muster.Bluepr
 	if !ok {
 		return nil
 	}
-	pl := muster.BlueprintPlacement{Held: !s.mayRun() || s.stopped != ""}
+	pl := muster.BlueprintPlacement{Held: !s.mayRun("") || s.stopped != ""}
 	if old != nil {
 		pl.Replaces = old.ID
 	}
@@ -234,15 +234,16 @@ func (s *service) add(old *muster.BlueprintPlacement, why string) *muster.Bluepr
 	return made
 }
 
-// mayRun tells whether one more may be told to begin: never, for what restarts,
-// while as many as were asked for may be there.
-func (s *service) mayRun() bool {
+// mayRun tells whether a replica, or with no id a new one, may be told to begin: never,
+// for what restarts, while as many others as were asked for may be there.
+func (s *service) mayRun(id string) bool {
 	if s.k.want.Surges() {
 		return true
 	}
 	there := s.unsure
 	for _, r := range s.k.all {
-		if _, pl := s.p.at(r); pl.Declared() {
+		_, pl := s.p.at(r)
+		if stopping := pl.Held && pl.AsOf > 0 && !pl.Ready; pl.Declared() || stopping && pl.ID != id {
 			there++
 		}
 	}
@@ -339,7 +340,7 @@ func (s *service) comeBack() {
 	s.declare(true)
 	for _, l := range s.leaving {
 		_, pl := s.p.at(l.ref)
-		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun() && s.p.comeBack(s.k, l.ref) {
+		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && s.p.comeBack(s.k, l.ref) {
 			if _, has := s.heirs[pl.ID]; has {
 				s.moving(l.ref)
 			}
@@ -356,7 +357,7 @@ func (s *service) declare(hasRun bool) {
 		case !pl.Held || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
 			s.p.wait(n.of(pl), "%s waits to begin on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
-		case !s.mayRun():
+		case !s.mayRun(pl.ID):
 			s.p.wait(n.of(pl), "%s waits to begin on %s: as many as were asked for may still be elsewhere", pl.Name, n.title())
 		default:
 			s.p.comeBack(s.k, r)

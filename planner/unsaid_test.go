@@ -147,10 +147,12 @@ func TestUnsaidTooMany(t *testing.T) {
 // frees tells whether a node that one plan could tell nothing new is told by the next:
 // what the others took meanwhile may make its own share another, and a valid one.
 func frees(first, next muster.PlanReport) bool {
-	kept := func(r muster.PlanReport, node string) bool {
-		return slices.ContainsFunc(r.Refused, func(l muster.PlanLine) bool {
-			return l.Node == node && strings.Contains(l.Text, "keeps what it was told")
-		})
-	}
 	return slices.ContainsFunc(next.Done, func(l muster.PlanLine) bool { return kept(first, l.Node) && !kept(next, l.Node) })
+}
+
+// kept tells whether a plan could tell a node nothing new.
+func kept(r muster.PlanReport, node string) bool {
+	return slices.ContainsFunc(r.Refused, func(l muster.PlanLine) bool {
+		return l.Node == node && strings.Contains(l.Text, "keeps what it was told, for")
+	})
 }
