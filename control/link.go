@@ -127,7 +127,8 @@ func (q *Poll) Look(ctx context.Context) (a muster.LinkAnswer, tells bool, err e
 	if untold {
 		err = q.c.store.TellOrders(ctx, q.c.now(), q.by, q.said.BootID)
 	}
-	return a, untold || q.said.Missed && len(a.Orders) > 0 || n.Newer != nil, err
+	again := q.said.Missed && len(a.Orders) > 0
+	return a, untold || again || n.Newer != nil, err
 }
 
 // back ends the order to restart of a machine that was restarted.

@@ -18,9 +18,8 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 
-	"muster.internal/flock"
-
 	"muster.internal"
+	"muster.internal/flock"
 )
 
 // Options say which Linux image to build. The zero value builds one for

@@ -48,10 +48,8 @@ var apis sync.Map
 
 // apiOf is where the installation in dir listens, each time that it is started.
 func apiOf(dir string) string {
-	if _, known := apis.LoadOrStore(dir, true); known {
-		return "" // where it was
-	}
-	return testbed.Address()
+	address, _ := apis.LoadOrStore(dir, testbed.Address())
+	return address.(string)
 }
 
 // patience bounds a test that would never end.

@@ -73,8 +73,9 @@ type Life struct {
 	// Watch judges what is found of the placements that are checked.
 	Watch host.Watch
 
-	line Line
-	said map[string][]byte // by call: what the control plane has taken in
+	line     Line
+	said     map[string][]byte // by call: what the control plane has taken in
+	answered bool              // the last poll got its answer
 }
 
 var _ host.Link = (*Life)(nil)
@@ -252,6 +253,8 @@ func (l *Life) Report(r resource.Report) error { return l.line.Call(CallReport, 
 
 // Next implements host.Link.
 func (l *Life) Next(holds int64) (a muster.LinkAnswer, err error) {
-	poll := muster.LinkPoll{Holds: holds, Version: muster.Build, Capability: muster.Capability, BootID: l.Moment().Boot}
-	return a, l.line.Call(CallNext, poll, &a)
+	poll := muster.LinkPoll{Holds: holds, Version: muster.Build, Capability: muster.Capability, BootID: l.Moment().Boot, Missed: !l.answered}
+	err = l.line.Call(CallNext, poll, &a)
+	l.answered = err == nil
+	return a, err
 }

@@ -118,7 +118,7 @@ func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (s
 		if _, err := r.get(headSeq, nil, &head); err != nil {
 			return err
 		}
-		if (f.last.Planned || whole && f.last.Nodes != nil) && f.head == head && f.changes == changes && (!f.s.engine.shared() || now.Sub(f.at).Abs() < elsewhereAfter) {
+		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.engine.shared() || now.Sub(f.at).Abs() < elsewhereAfter) {
 			state = f.last
 			state.Fresh = fresh
 			return nil
@@ -148,10 +148,12 @@ func (f *FleetReader) read(r *reading, state *FleetState, whole bool) (err error
 	for _, v := range wanted {
 		state.Modules = append(state.Modules, *v.Document)
 	}
-	if state.Planned = state.Blueprint != nil || len(wanted) > 0; !state.Planned {
-		if state.Planned, err = r.get(anyDiskLeaves, nil, new(int)); err != nil || !state.Planned && !whole {
-			return err
-		}
+	state.Planned = state.Blueprint != nil || len(wanted) > 0
+	if !state.Planned {
+		state.Planned, err = r.get(anyDiskLeaves, nil, new(int))
+	}
+	if err != nil || !state.Planned && !whole {
+		return err
 	}
 	state.Nodes, err = f.nodes(r, state.Blueprint)
 	return err

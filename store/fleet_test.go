@@ -123,6 +123,7 @@ func TestFleetElsewhere(t *testing.T) {
 	s := open(t, postgresURL(t))
 	n := twoNodes(t, s)
 	host := muster.Caller{NodeID: n[0]}
+	s.mustSet(t, child(nil, "b1", n, []string{"p1 placed"}, nil))
 	other := open(t, s.engine.(*postgres).pool.Config().ConnString())
 	f := s.NewFleetReader()
 	read := func(now time.Time) int64 { return must[FleetState](t)(f.ReadWhole(t.Context(), now)).Version }

@@ -35,7 +35,6 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(command(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 	}
-	thrift = func(*resource.Declaration) func() { return func() {} }
 	flag.Set("test.parallel", "6") // unless it is given: these wait more than they work
 	os.Exit(m.Run())
 }

@@ -116,7 +116,7 @@ type link struct {
 	describedDisks string
 	watch          *watch
 	told           digest // of what the control plane knows of health
-	answered       bool   // the last poll was
+	answered       bool   // the last poll got its answer
 	late           bool   // the certificate could not be renewed in time
 }
 

@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"muster.internal/resource"
 )
 
 // Who logs in reads how the machine's own last apply went. The paths are the real
@@ -34,3 +36,6 @@ func TestBriefingAtLogin(t *testing.T) {
 		t.Errorf("not everybody can read it: %v, %v", st, err)
 	}
 }
+
+// This process is many hosts at once, and their control planes.
+func init() { thrift = func(*resource.Declaration) func() { return func() {} } }
