@@ -49,6 +49,11 @@ func (s session) Explain(ctx context.Context, kind muster.Subject, id string) (m
 	if k.Target, _, err = s.store.Target(ctx); err != nil {
 		return muster.Explained{}, err
 	}
+	said, err := s.store.NodeReport(ctx, k.Node.ID)
+	if err != nil && !muster.IsCode(err, muster.CodeNotFound) {
+		return muster.Explained{}, err
+	}
+	k.Report = said.Report
 	k.Why, err = s.store.LastChange(ctx, kind, id)
 	return explain.Fleet(k), err
 }

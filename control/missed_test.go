@@ -3,9 +3,11 @@ package control_test
 import (
 	"context"
 	"slices"
+	"strings"
 	"testing"
 
 	"muster.internal"
+	"muster.internal/resource"
 )
 
 // An order may be told to a poll whose host has just died.
@@ -46,4 +48,30 @@ func TestAPollThatIsCutShortSaysWhenToAskAgain(t *testing.T) {
 	if a, err := s.LinkNext(ended, muster.LinkPoll{}); err != nil || a.NextSeconds < 1 || a.NextSeconds > 3 {
 		p.Errorf("%+v, %v", a, err)
 	}
+}
+
+func TestWhatWasTakenBackIsSaidAndCanBeTriedAgain(t *testing.T) {
+	engines(t, func(p *place) {
+		h := p.host(1)
+		p.declare(h.node, "a")
+		p.declare(h.node, "b")
+		// The report of the revert itself was never delivered.
+		for _, o := range []resource.Outcome{resource.OutcomeOK, resource.OutcomeChanged} {
+			p.ok(h.c.LinkReport(p.Context(), resource.Report{Generation: 1, TakenBack: 2, Trigger: "timer", Started: p.clock(), Finished: p.clock(), Version: "1", Outcome: o}))
+		}
+		x, err := p.admin.Explain(p.Context(), muster.SubjectNode, h.node)
+		if err != nil || !strings.Contains(strings.Join(x.Is, "\n"), "generation 2 was taken back") {
+			p.Errorf("%q, %v", x.Is, err)
+		}
+		all, err := p.admin.Audit(p.Context(), muster.AuditFilter{Subject: "node/" + h.node})
+		p.ok(err)
+		if all = slices.DeleteFunc(all, func(e muster.AuditEntry) bool { return e.Action != "reverted" }); len(all) != 1 {
+			p.Errorf("the revert is told as %+v", all)
+		}
+		for range 2 {
+			if d := p.declare(h.node, "b"); d.Generation != 3 {
+				p.Errorf("declared again, it is generation %d", d.Generation)
+			}
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal"
+	"muster.internal/resource"
 )
 
 // A Known is everything that is known of one thing of the fleet.
@@ -17,6 +18,7 @@ type Known struct {
 	OnDisk []muster.PlacementRecord // what has not ended on its node
 	Placed *muster.PlacementDetail  // of a placement
 	Wanted int64                    // the version of its module that is wanted; 0: none
+	Report resource.Report          // the newest of the node's host, if it has made one
 	Target muster.BlueprintTarget
 	Dry    muster.PlanReport       // of a plan made now
 	Last   *muster.PlanMade        // the last that was made in earnest; nil: none
@@ -211,6 +213,9 @@ func (k *Known) host() (is []string) {
 		is = append(is, fmt.Sprintf("the host of node %s is away, and was linked last at %s; muster never decides by itself that a node is gone for good: expunge it, or bring it back", title, l.LastLinked.UTC().Format(time.RFC3339)))
 	default:
 		is = append(is, fmt.Sprintf("the host of node %s is linked, and holds generation %d", title, l.Holds))
+	}
+	if g := k.Report.TakenBack; g > 0 {
+		is = append(is, "node "+title+": "+TakenBack(g))
 	}
 	if n.Untold != nil {
 		is = append(is, "node "+title+": "+Untold(*n.Untold))

@@ -110,7 +110,7 @@ func Linked(l Link) error {
 type node struct {
 	l           Link
 	held        Held
-	unsaved     bool // that it was cut off is not on the disk yet
+	unsaved     bool // what is held is not on the disk yet
 	lost        bool
 	accepted    bool          // a declaration, which has not had its turn yet
 	trigger     string        // why to reconcile now; empty: the timer decides
@@ -160,6 +160,9 @@ func (n *node) begin() {
 func (n *node) turn() error {
 	if n.unread != "" {
 		n.begin()
+	}
+	if n.unsaved {
+		n.unsaved = n.l.Hold(n.held) != nil
 	}
 	// What has just come gets its turn, however long the disk took to hold it.
 	if t := n.held.Trial; t != nil && t.Left(n.l.Moment()) <= 0 && !n.accepted {
@@ -220,8 +223,16 @@ func (n *node) hold(h Held) error {
 	if err := n.l.Hold(h); err != nil {
 		return fmt.Errorf("what the control plane declared cannot be kept here: %w", err)
 	}
-	n.held = h
+	n.held, n.unsaved = h, false
 	return nil
+}
+
+// holdAnyway goes on with h even where it cannot be saved; each turn tries that again.
+func (n *node) holdAnyway(h Held) {
+	if err := n.hold(h); err != nil {
+		n.l.Say(err.Error())
+		n.held, n.unsaved = h, true
+	}
 }
 
 // reconcile applies what is held, unless nothing may be.
@@ -269,6 +280,9 @@ func (n *node) apply(trigger string, generation int64) {
 		r = n.undone(r, err.Error())
 	}
 	r.Generation, n.applied = generation, true
+	if n.held.Declaration.Generation < n.held.Newest {
+		r.TakenBack = n.held.Newest
+	}
 	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
 	t := n.held.Trial
 	if t == nil || t.Applied {
@@ -277,10 +291,7 @@ func (n *node) apply(trigger string, generation int64) {
 	h, applied := n.held, *t
 	applied.Since, applied.Applied = n.l.Moment(), true
 	h.Trial, n.tried = &applied, false
-	if err := n.hold(h); err != nil {
-		n.l.Say(err.Error()) // it is on trial since before it was applied, then
-		n.held = h
-	}
+	n.holdAnyway(h) // unsaved, it is on trial since before it was applied
 }
 
 // lose has the record of what is owned asked for, before anything else.
@@ -292,10 +303,7 @@ func (n *node) lose() {
 // takeBack applies what stood before a declaration that cut this machine off.
 func (n *node) takeBack() {
 	within := n.held.Trial.Within
-	if err := n.hold(n.held.TakenBack()); err != nil {
-		n.l.Say(err.Error())
-		n.held = n.held.TakenBack() // the machine must come back all the same
-	}
+	n.holdAnyway(n.held.TakenBack()) // the machine must come back all the same
 	n.l.Say(fmt.Sprintf("the control plane was not reached within %v after declaration %d was applied: it is taken back", within, n.held.Newest))
 	n.apply(resource.TriggerRevert, n.held.Newest)
 	n.rest()
@@ -387,10 +395,7 @@ func (n *node) own() {
 		h, n.report = Held{}, nil
 	}
 	h.Node = is
-	if err := n.hold(h); err != nil {
-		n.l.Say(err.Error())
-		n.held = h
-	}
+	n.holdAnyway(h)
 }
 
 // told passes on what keeps the host from being heard. That the control plane
@@ -419,10 +424,7 @@ func (n *node) reached() {
 			n.l.Say("this version cannot be kept, for a later one to be rolled back to: " + err.Error())
 		}
 	}
-	if err := n.hold(n.held.Confirmed()); err != nil {
-		n.l.Say(err.Error())
-		n.held = n.held.Confirmed()
-	}
+	n.holdAnyway(n.held.Confirmed())
 }
 
 // forget is the end of a retirement.
@@ -451,6 +453,9 @@ func (n *node) unheard(err error) error {
 	refused = refused && !cutOff // no other certificate would help
 	if refused && !n.recertify {
 		p.After = orderPause // the certificate alone may be what is refused
+	}
+	if t := n.held.Trial; t != nil { // a control plane that is back in time must not be slept through
+		p.After = min(p.After, max(t.Left(n.l.Moment())/2, awayMin))
 	}
 	n.tried, n.recertify = true, refused
 	n.askAt = n.l.Moment().Up + p.After

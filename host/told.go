@@ -59,7 +59,7 @@ func (n *node) order(kind muster.OrderKind) {
 		n.rekey = true
 	case muster.OrderRetire:
 		if err := n.hold(n.held.Retired()); err != nil {
-			n.l.Say(err.Error())
+			n.refuse(n.held.Newest, fmt.Errorf("this machine cannot begin to retire: %w", err))
 			return
 		}
 		n.trigger = resource.TriggerRetire

@@ -1,6 +1,8 @@
 package host
 
 import (
+	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -27,5 +29,62 @@ func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
 	live(l)
 	if got := back - reverted; got != 3*time.Second {
 		t.Errorf("it asks again after %v", got)
+	}
+}
+
+// awayFor is a control plane that declares on trial, and is away that long afterwards.
+func awayFor(d time.Duration) *life {
+	return newLife(func(l *life, call string, holds int64) (muster.LinkAnswer, error) {
+		if l.state == "1" && l.now.Up < time.Hour+d {
+			return muster.LinkAnswer{}, errAway
+		}
+		return tells(declares(1, "2m"))(l, call, holds)
+	})
+}
+
+func TestAControlPlaneThatIsBackInTimeConfirms(t *testing.T) {
+	for away := time.Second; away < 118*time.Second; away += time.Second {
+		l := awayFor(away)
+		if live(l); l.state != "1" || l.heard.TakenBack != 0 {
+			t.Fatalf("away for %v of two minutes: %q", away, l.log)
+		}
+	}
+}
+
+func TestEveryReportSaysWhatWasTakenBack(t *testing.T) {
+	l := awayFor(time.Hour)
+	if live(l); l.heard.Trigger != triggerTimer || l.heard.TakenBack != 1 {
+		t.Errorf("%+v", l.heard)
+	}
+}
+
+// A cramped life's disk is full from one time until another.
+type cramped struct {
+	*life
+	from, until time.Duration
+}
+
+func (l cramped) Hold(h Held) error {
+	if up := l.now.Up - time.Hour; l.from <= up && up < l.until {
+		return errors.New("no space left")
+	}
+	return l.life.Hold(h)
+}
+
+func TestARevertIsSavedOnceThereIsRoom(t *testing.T) {
+	l := awayFor(time.Hour)
+	Linked(cramped{l, time.Minute, 10 * time.Minute})
+	if l.held.Trial != nil || named(l.held.Declaration) != "nothing" {
+		t.Errorf("a restart would go by %+v", l.held)
+	}
+}
+
+func TestARetirementThatCannotBeginIsReported(t *testing.T) {
+	l := newLife(func(*life, string, int64) (muster.LinkAnswer, error) {
+		return muster.LinkAnswer{Orders: []muster.OrderKind{muster.OrderRetire}}, nil
+	})
+	Linked(cramped{l, 0, 2 * time.Hour})
+	if l.gone || l.heard == nil || !strings.Contains(l.heard.Lines[0].Reason, "cannot begin to retire") {
+		t.Errorf("gone %v, %+v", l.gone, l.heard)
 	}
 }

@@ -69,7 +69,8 @@ func (s *Store) findDeclaration(from source, nodeID string) (d declared, err err
 }
 
 // Declare keeps what a node is told to be from now on. What stands already is
-// not declared again. A generation that is given must be the one that stands.
+// not declared again, unless its host has taken it back. A generation that is given
+// must be the one that stands.
 func (s *Store) Declare(ctx context.Context, now time.Time, by muster.Caller, nodeID string, d resource.Declaration) (muster.NodeDeclaration, error) {
 	seen := d.Generation
 	var out muster.NodeDeclaration
@@ -101,8 +102,12 @@ func (s *Store) Declare(ctx context.Context, now time.Time, by muster.Caller, no
 		if err != nil {
 			return err
 		}
+		said, err := findReport(t, nodeID, newestReport)
+		if err != nil {
+			return err
+		}
 		sum := sha256.Sum256(text)
-		if was.Generation > 0 && equal(was.digest, sum[:]) && m.node.ByHand {
+		if was.Generation > 0 && equal(was.digest, sum[:]) && m.node.ByHand && said.report.TakenBack != was.Generation {
 			out = was.NodeDeclaration
 			return nil
 		}
@@ -177,9 +182,11 @@ func (t *tx) putDeclaration(nodeID string, last int64, d resource.Declaration, t
 func (m *machine) over() error {
 	state, next := string(m.node.State), "enrol its machine again: it comes as a new node"
 	switch {
-	case m.node.Policy == muster.PolicyExpunged:
+	case m.node.Policy == muster.PolicyExpunged && m.tomb != nil:
 		state, next = string(m.node.Policy), "readmit its machine first, which then comes as a new node"
-	case m.node.State != muster.NodeDecommissioned:
+	case m.had == muster.AwaitingSetup && m.node.State == muster.NodeDecommissioned:
+		next = "its machine awaits a setup, as a new node, and is restarted by its power switch or its BMC"
+	case m.node.State != muster.NodeDecommissioned && m.node.Policy != muster.PolicyExpunged:
 		return nil
 	}
 	p := muster.Problemf(muster.CodeConflict, "node %s is %s: nothing can be declared of it any more; %s", m.node.Title(), state, next)

@@ -173,6 +173,10 @@ func (t *tx) tellReport(was, is resource.Report) error {
 			return err
 		}
 	}
+	if is.TakenBack > was.TakenBack && is.Trigger != resource.TriggerRevert { // whose own report never came
+		_, err := t.record("reverted", nodeSubject(t.by.NodeID), detail{"generation": is.TakenBack})
+		return err
+	}
 	return nil
 }
 

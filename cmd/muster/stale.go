@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 
-	muster "muster.internal"
+	"muster.internal"
 	"muster.internal/explain"
 )
 
@@ -20,10 +20,13 @@ func (a *app) warnStale(ctx context.Context, f muster.Fleet, n muster.Node, gene
 		a.warn(a.stderr, "the node is decommissioned: this is the last that its host said")
 		return
 	}
+	r, _ := f.NodeReport(ctx, n.ID) // without one, nothing is known to be taken back
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case muster.IsCode(err, muster.CodeNotFound):
 	case err != nil:
 		a.warn(a.stderr, "it is not known whether this is of the newest generation: %s", said(err.Error()))
+	case d.Generation == r.Report.TakenBack:
+		a.warn(a.stderr, "%s", explain.TakenBack(d.Generation))
 	case d.Generation > generation:
 		a.warn(a.stderr, "this is of generation %d; generation %d is declared, and its host has not reported on that", generation, d.Generation)
 	}
