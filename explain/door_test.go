@@ -132,3 +132,17 @@ func TestSetUpIsNotYetRunning(t *testing.T) {
 		}
 	}
 }
+
+// What was done to a machine since its last boot counts for more than that boot.
+func TestSinceItsLastBoot(t *testing.T) {
+	for cause, e := range map[string]Evidence{
+		"is_away":        {Record: muster.BootRecord{State: muster.Enrolling}, Machine: &muster.Registration{State: muster.AwaitingSetup, LastSeen: noon, Away: "it has not announced itself"}},
+		"decommissioned": {Record: muster.BootRecord{State: muster.BootDecommissioned}},
+	} {
+		e.Now, e.Record.MAC = noon, "52:54:00:77:00:01"
+		e.Traces = []muster.BootTrace{{Booter: "b1", Steps: []muster.BootStep{step(5, "HTTP", "initrd", "file", "done")}}}
+		if x := Boot(e); x.Cause != cause || len(x.Advice) == 0 {
+			t.Errorf("%s, not %s: %s", x.Cause, cause, x.Summary)
+		}
+	}
+}

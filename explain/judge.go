@@ -24,6 +24,9 @@ func (c *inquiry) judge() {
 		c.silent()
 	case !c.last.Serve && c.last.Via != boot.DHCP.String():
 		c.refused()
+	case c.Record.State == muster.BootDecommissioned && c.Record.Mode != muster.RescueMode:
+		c.set(muster.BootSilent, boot.Decommissioned.String(), "It was answered when it asked last, and would not be now: its boot record is decommissioned.")
+		c.decommissioned()
 	default:
 		c.progress()
 	}
@@ -152,6 +155,11 @@ func (c *inquiry) settled() bool {
 		if again {
 			return false
 		}
+		if why := c.Machine.Away; why != "" {
+			c.set(muster.BootWaiting, "is_away", fmt.Sprintf("%s awaits its setup, and is away: %s.", name, why))
+			c.advise("Unless it is back within a minute, restart it by its power switch or its BMC: nothing can be approved before it has announced itself.", "")
+			break
+		}
 		what := "is_awaiting_setup"
 		c.set(muster.BootWaiting, what, fmt.Sprintf("It booted, announced itself as %s, and waits for an operator's approval.", name))
 		at := m.LastSeen
@@ -176,7 +184,7 @@ func (c *inquiry) settled() bool {
 			return false
 		}
 		c.set(muster.BootWaiting, "is_disabled", fmt.Sprintf("%s booted, but it is disabled: its key does not work.", name))
-		c.advise("See what it is and what may become of it.", "muster registration show "+name)
+		c.advise("See what it is and what may become of it.", "muster explain machine "+name)
 	case muster.Approved:
 		if again {
 			return false

@@ -120,7 +120,7 @@ func checkPools(serverUUID string, rebuild bool, disks []muster.Disk) error {
 					d.Path, d.Describe(), c.Name, c.GUID, whose)
 			case !rebuild:
 				return muster.Problemf(muster.CodeConflict,
-					"disk %s (%s) holds this machine's own pool '%s' (guid %s): ask for a rebuild to replace it",
+					"disk %s (%s) holds this machine's own pool '%s' (guid %s): ask for a rebuild (--rebuild) to replace it",
 					d.Path, d.Describe(), c.Name, c.GUID)
 			}
 		}

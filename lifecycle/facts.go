@@ -136,7 +136,7 @@ var (
 	networkKnown  = outside("network", "it came in on one of the boot policy's networks", "it came in on none of the boot policy's networks", func(f *Facts) *bool { return &f.NetworkKnown })
 	addressFree   = outside("address free", "its network has a free address", "its network has no free address left", func(f *Facts) *bool { return &f.AddressFree })
 	nothingPlaced = outside("nothing placed", "nothing but base modules is placed on its node", "its node still holds placements: move them away or remove them, or expunge the node", func(f *Facts) *bool { return &f.NothingPlaced })
-	noReservation = outside("no reservation", "no placement is reserved on its node", "a placement is reserved on its node and about to land there: wait until it has, or withdraw it", func(f *Facts) *bool { return &f.NoReservation })
+	noReservation = outside("no reservation", "no placement is reserved on its node", "a placement is reserved on its node and about to land there: wait until it has, or want its module no longer (muster module rm)", func(f *Facts) *bool { return &f.NoReservation })
 	noMove        = outside("no move", "no unfinished move names its node", "an unfinished move names its node: let the move end, or cancel it", func(f *Facts) *bool { return &f.NoMove })
 	acknowledged  = outside("foreign acknowledged", "nothing foreign runs there that no operator has acknowledged", "workloads that are not muster's run there: look at them, then acknowledge them (muster node acknowledge-foreign)", func(f *Facts) *bool { return &f.Acknowledged })
 	inventoryIn   = outside("inventory", "its inventory has arrived", "its inventory has not arrived yet", func(f *Facts) *bool { return &f.Inventory })

@@ -50,6 +50,11 @@ func (s *Store) SetupGround(ctx context.Context, serverUUID string) (Ground, err
 		}
 		g = Ground{Registration: m.reg.Registration, Session: Session{m.reg.session, m.reg.publicKey}, Image: policy.EnrollmentPI}
 		g.Registration.Away = m.reg.away()
+		for _, b := range m.boots {
+			if b.State == muster.BootDecommissioned {
+				g.Warnings = append(g.Warnings, fmt.Sprintf("its network card %[1]s is decommissioned, and boots nothing after the setup: if it is the one to boot from, first muster boot reactivate %[1]s", b.MAC))
+			}
+		}
 		return g.look(r)
 	})
 	return g, err

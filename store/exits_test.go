@@ -105,7 +105,7 @@ func TestFactoryResetRefusals(t *testing.T) {
 				"its node still holds placements: move them away or remove them, or expunge the node", "web (p1)"},
 			{"a service is moving", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.node.ID + "', '', 'web', 'service', 'moving', 1, 1)", "DELETE FROM placements", "still holds placements", "web (p1)"},
 			{"a reservation is in flight", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p2', '" + m.node.ID + "', '', 'db', 'service', 'reserved', 1, 1)", "DELETE FROM placements",
-				"about to land there: wait until it has, or withdraw it", "db (p2)"},
+				"about to land there: wait until it has, or want its module no longer (muster module rm)", "db (p2)"},
 			{"it is the source of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p3', '" + m.node.ID + "', '" + o.node.ID + "', '', 1, NULL)", "DELETE FROM moves",
 				"an unfinished move names its node: let the move end, or cancel it", "m1"},
 			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.node.ID + "', '" + m.node.ID + "', '', 1, NULL)", "DELETE FROM moves", "an unfinished move", "m2"},

@@ -143,6 +143,7 @@ func (e *env) redeem(ctx context.Context, t tokens.Token, ca []byte, dir string)
 		return fmt.Errorf("the key was delivered and could not be stored, and it is delivered once: have an operator issue a token for this node (muster token issue --as %s): %w", reply.NodeID, err)
 	}
 	e.say("let in as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
+	e.say("it hears what to be while muster-host run runs, as the package's service does")
 	return nil
 }
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	muster "muster.internal"
+	"muster.internal"
 	"muster.internal/inventory"
 	"muster.internal/resource"
 )
@@ -27,10 +27,16 @@ func (a *app) nodeDeclare() *cobra.Command {
 containers, in order, in a file of JSON or YAML ("-": standard input). Its host
 takes the newest declaration whenever it reaches the control plane, however long
 it was away. What is declared no longer is taken back, if the host made it.
+What was there before is left alone, unless "adopt" stands beside its kind:
+
+    resources:
+      - file: {path: /etc/motd, content: "welcome\n"}
+        adopt: true
 
 The difference to what stands is shown first; with --dry-run, that is all. What
 is secret is compared and shown by its hash. Declaring what stands already
-changes nothing. A node that is declared so is left alone by the planner until
+changes nothing, unless its host took it back unconfirmed: then it is tried again.
+A node that is declared so is left alone by the planner until
 "muster node hand-over"; one on which modules are placed is told by the blueprint,
 and refuses. Actions, and files with a source, are refused: they come to a
 machine with a bundle, or with a file and "muster-host apply".`,

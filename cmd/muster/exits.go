@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	muster "muster.internal"
+	"muster.internal"
 	"muster.internal/lifecycle"
 )
 
@@ -76,7 +76,7 @@ and nobody has acknowledged them, or the boot policy has no enrollment image.`,
 			}
 			return a.show(r, func(w io.Writer) {
 				a.said1(w, r, "awaits its setup again")
-				fmt.Fprintln(a.stderr, "restart it: its next boot announces it, and nothing is lost before you approve it again; if it left the fleet gracefully, its network cards boot only after `muster boot reactivate MAC`")
+				fmt.Fprintln(a.stderr, "restart it by its power switch or its BMC: its next boot announces it, and nothing is lost before you approve it again (with --rebuild); if it left the fleet gracefully, its network cards boot only after `muster boot reactivate MAC`")
 			})
 		}),
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	muster "muster.internal"
+	"muster.internal"
 	"muster.internal/lifecycle"
 )
 
@@ -245,11 +245,13 @@ func raises(on lifecycle.Subject, verb string) muster.Event {
 
 func (a *app) registrationRm() *cobra.Command {
 	return &cobra.Command{
-		Use:   "rm MACHINE",
-		Short: "Forget a machine that is disabled, pending or awaiting setup",
+		Use:     "rm MACHINE",
+		Aliases: []string{"delete"}, // as refusals name it
+		Short:   "Forget a machine that is disabled, pending or awaiting setup",
 		Long: `Forget a machine that is disabled, pending or awaiting setup: its registration
 and keys go, its boot records are decommissioned, the audit stays. A UUID that
-is not there is no error.
+is not there is no error. It boots from the network again only after "muster boot
+reactivate MAC".
 
 If it has a node, that node and its disks are decommissioned for good. Nothing is
 erased, and nothing keeps the machine from coming again, as a new node. One that was
