@@ -23,17 +23,31 @@ func TestAnyLife(t *testing.T) {
 		f.Value.Set("40") // the rest is for the soak
 		defer f.Value.Set(f.DefValue)
 	}
-	rapid.Check(t, func(rt *rapid.T) {
-		w := newWorld(rt)
-		for range rapid.IntRange(5, 60).Draw(rt, "steps") {
-			w.step()
-		}
-		w.heal()
-		for w.f.converge(); w.readdress(); {
-			w.f.converge()
-		}
-		w.rest()
-	})
+	rapid.Check(t, anyLife)
+}
+
+// Lives in which something was wrong once. They are others when the draws change.
+func TestLivesThatFailed(t *testing.T) {
+	for _, name := range []string{"rapid.checks", "rapid.seed"} {
+		defer flag.Set(name, flag.Lookup(name).Value.String())
+	}
+	flag.Set("rapid.checks", "1")
+	for _, seed := range []string{"16529048482726621598", "10190978318019513870", "10171003426457686070", "13482226737846647654", "3976820875794214436", "9210843236995305778"} {
+		flag.Set("rapid.seed", seed)
+		rapid.Check(t, anyLife)
+	}
+}
+
+func anyLife(rt *rapid.T) {
+	w := newWorld(rt)
+	for range rapid.IntRange(5, 60).Draw(rt, "steps") {
+		w.step()
+	}
+	w.heal()
+	for w.f.converge(); w.readdress(); {
+		w.f.converge()
+	}
+	w.rest()
 }
 
 // A world is a fleet to which anything may happen.

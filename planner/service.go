@@ -320,7 +320,7 @@ func (s *service) spare(l leaver) {
 	}
 }
 
-// moving says that a replica has somewhere to go.
+// moving says that a replica, which has an heir, has somewhere to go.
 func (s *service) moving(r ref) {
 	n, pl := s.p.at(r)
 	if !pl.Declared() || pl.State == muster.PlacementMoving {
@@ -329,6 +329,10 @@ func (s *service) moving(r ref) {
 	live := s.hasHandOver(pl)
 	pl = n.edit(r.at)
 	pl.State = muster.PlacementMoving
+	at, heir := s.p.at(s.heirs[pl.ID])
+	if was := s.p.was(at.now.ID); was != nil && slices.ContainsFunc(was.Placements, func(o muster.BlueprintPlacement) bool { return o.ID == heir.ID }) {
+		s.p.did(n.of(pl), "%s on %s moves to %s, where %s is already", pl.Name, n.title(), at.title(), heir.Name) // a new heir says so itself
+	}
 	if live {
 		n.tell() // it is told its part of the hand-over, and serves meanwhile
 	}
