@@ -49,13 +49,22 @@ func (s session) Explain(ctx context.Context, kind muster.Subject, id string) (m
 	if k.Target, _, err = s.store.Target(ctx); err != nil {
 		return muster.Explained{}, err
 	}
-	said, err := s.store.NodeReport(ctx, k.Node.ID)
-	if err != nil && !muster.IsCode(err, muster.CodeNotFound) {
-		return muster.Explained{}, err
-	}
-	k.Report = said.Report
+	k.TakenBack = s.takenBack(ctx, k.Node.ID)
 	k.Why, err = s.store.LastChange(ctx, kind, id)
 	return explain.Fleet(k), err
+}
+
+// takenBack is the generation that stands if its host is known to have taken that
+// back, and else 0.
+func (s session) takenBack(ctx context.Context, node string) int64 {
+	said, err := s.store.NodeReport(ctx, node)
+	if err != nil || said.Report.TakenBack == 0 {
+		return 0
+	}
+	if d, err := s.store.Declaration(ctx, node); err != nil || d.Generation != said.Report.TakenBack {
+		return 0
+	}
+	return said.Report.TakenBack
 }
 
 // knownOf reads what is known of a subject.

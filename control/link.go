@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"sync"
@@ -149,7 +150,7 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if err := s.says(); err != nil {
 		return err
 	}
-	if err := checkGeneration("generation", r.Generation); err != nil {
+	if err := cmp.Or(checkGeneration("generation", r.Generation), checkGeneration("taken_back", r.TakenBack)); err != nil {
 		return err
 	}
 	if len(r.Lines) > 2*resource.MaxResources {

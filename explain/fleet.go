@@ -8,21 +8,20 @@ import (
 	"time"
 
 	"muster.internal"
-	"muster.internal/resource"
 )
 
 // A Known is everything that is known of one thing of the fleet.
 type Known struct {
-	Node   muster.NodeDetail        // that it is, or is on
-	Disk   *muster.NodeDisk         // of a disk
-	OnDisk []muster.PlacementRecord // what has not ended on its node
-	Placed *muster.PlacementDetail  // of a placement
-	Wanted int64                    // the version of its module that is wanted; 0: none
-	Report resource.Report          // the newest of the node's host, if it has made one
-	Target muster.BlueprintTarget
-	Dry    muster.PlanReport       // of a plan made now
-	Last   *muster.PlanMade        // the last that was made in earnest; nil: none
-	Why    *muster.ExplainedChange // the newest that was done about it
+	Node      muster.NodeDetail        // that it is, or is on
+	Disk      *muster.NodeDisk         // of a disk
+	OnDisk    []muster.PlacementRecord // what has not ended on its node
+	Placed    *muster.PlacementDetail  // of a placement
+	Wanted    int64                    // the version of its module that is wanted; 0: none
+	TakenBack int64                    // the generation that stands, if the node's host has taken that back
+	Target    muster.BlueprintTarget
+	Dry       muster.PlanReport       // of a plan made now
+	Last      *muster.PlanMade        // the last that was made in earnest; nil: none
+	Why       *muster.ExplainedChange // the newest that was done about it
 }
 
 // Fleet explains a node, a disk or a placement.
@@ -214,7 +213,7 @@ func (k *Known) host() (is []string) {
 	default:
 		is = append(is, fmt.Sprintf("the host of node %s is linked, and holds generation %d", title, l.Holds))
 	}
-	if g := k.Report.TakenBack; g > 0 {
+	if g := k.TakenBack; g > 0 {
 		is = append(is, "node "+title+": "+TakenBack(g))
 	}
 	if n.Untold != nil {

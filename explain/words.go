@@ -60,5 +60,5 @@ func span(d time.Duration) string {
 
 // TakenBack says what it means that a host has taken a generation back.
 func TakenBack(generation int64) string {
-	return fmt.Sprintf("generation %d was taken back, since its host did not reach the control plane in time to confirm it: the machine is as it was before; declare it again to try again", generation)
+	return fmt.Sprintf("generation %d was taken back, since its host did not reach the control plane in time to confirm it: it goes by what stood before; declare it again to try again", generation)
 }

@@ -63,6 +63,25 @@ func (t *Trial) Left(now Moment) time.Duration {
 	return t.Within - max(0, now.Wall.Sub(t.Since.Wall))
 }
 
+// pause is how long to wait, instead of the usual time, after a call that took so long
+// to fail. A control plane that is back in time must not be slept through, and a call
+// that would hang beyond the end must not put the revert off.
+func (t *Trial) pause(now Moment, usual, took time.Duration) time.Duration {
+	left := t.Left(now)
+	if left < took+beatMin {
+		return max(left, 0)
+	}
+	return min(usual, max((left-took)/2, beatMin))
+}
+
+// unconfirmed is the newest generation if that was taken back, and else 0.
+func (h Held) unconfirmed() int64 {
+	if h.Declaration != nil && h.Declaration.Generation < h.Newest {
+		return h.Newest
+	}
+	return 0
+}
+
 // holds is the generation to name when asking for a newer one. What an older
 // version of this program accepted is asked for again.
 func (h Held) holds() int64 {

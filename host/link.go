@@ -279,10 +279,7 @@ func (n *node) apply(trigger string, generation int64) {
 		r.Trigger = trigger
 		r = n.undone(r, err.Error())
 	}
-	r.Generation, n.applied = generation, true
-	if n.held.Declaration.Generation < n.held.Newest {
-		r.TakenBack = n.held.Newest
-	}
+	r.Generation, r.TakenBack, n.applied = generation, n.held.unconfirmed(), true
 	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
 	t := n.held.Trial
 	if t == nil || t.Applied {
@@ -313,13 +310,14 @@ func (n *node) takeBack() {
 // ask delivers what is to be said, and hears what is new. Its error is the
 // program's end.
 func (n *node) ask() error {
+	began := n.l.Moment().Up
 	a, err := n.talk()
 	if errors.Is(err, ErrLost) {
 		n.lose()
 		return nil
 	}
 	if err != nil {
-		return n.unheard(err)
+		return n.unheard(err, n.l.Moment().Up-began)
 	}
 	if n.failures > 0 {
 		n.l.Say("the control plane answers again")
@@ -435,8 +433,8 @@ func (n *node) forget() error {
 	return ErrRetired
 }
 
-// unheard decides after a failure. What ends the program is passed on.
-func (n *node) unheard(err error) error {
+// unheard decides after a failure that took so long. What ends the program is passed on.
+func (n *node) unheard(err error, took time.Duration) error {
 	if errors.Is(err, ErrRetired) || errors.Is(err, ErrReplaced) || errors.Is(err, ErrUpdated) {
 		return err
 	}
@@ -454,8 +452,8 @@ func (n *node) unheard(err error) error {
 	if refused && !n.recertify {
 		p.After = orderPause // the certificate alone may be what is refused
 	}
-	if t := n.held.Trial; t != nil { // a control plane that is back in time must not be slept through
-		p.After = min(p.After, max(t.Left(n.l.Moment())/2, awayMin))
+	if t := n.held.Trial; t != nil {
+		p.After = t.pause(n.l.Moment(), p.After, took)
 	}
 	n.tried, n.recertify = true, refused
 	n.askAt = n.l.Moment().Up + p.After

@@ -34,7 +34,7 @@ func (n *node) refuse(generation int64, why error) {
 	}
 	n.refused = why.Error()
 	n.l.Say(n.refused)
-	r := n.undone(resource.Report{Generation: generation, Trigger: triggerDeclaration}, n.refused)
+	r := n.undone(resource.Report{Generation: generation, Trigger: triggerDeclaration, TakenBack: n.held.unconfirmed()}, n.refused)
 	n.report = &r
 }
 

@@ -2,6 +2,7 @@ package host
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -86,5 +87,21 @@ func TestARetirementThatCannotBeginIsReported(t *testing.T) {
 	Linked(cramped{l, 0, 2 * time.Hour})
 	if l.gone || l.heard == nil || !strings.Contains(l.heard.Lines[0].Reason, "cannot begin to retire") {
 		t.Errorf("gone %v, %+v", l.gone, l.heard)
+	}
+}
+
+// A firewall that drops packets lets each call hang until its time is over.
+func TestCallsThatHangPutNoRevertOff(t *testing.T) {
+	for hangs := time.Second; hangs <= 90*time.Second; hangs += time.Second {
+		l := newLife(func(l *life, call string, holds int64) (muster.LinkAnswer, error) {
+			if l.state == "1" {
+				l.pass(hangs)
+				return muster.LinkAnswer{}, errAway
+			}
+			return tells(declares(1, "2m"))(l, call, holds)
+		})
+		if live(l); !slices.Contains(l.log, "2m0s apply nothing revert") {
+			t.Fatalf("calls hang for %v: %q", hangs, l.log)
+		}
 	}
 }

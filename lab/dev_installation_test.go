@@ -44,13 +44,8 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-var apis sync.Map
-
-// apiOf is where the installation in dir listens, each time that it is started.
-func apiOf(dir string) string {
-	address, _ := apis.LoadOrStore(dir, testbed.Address())
-	return address.(string)
-}
+// started are the directories in which an installation has been, and knows its address.
+var started sync.Map
 
 // patience bounds a test that would never end.
 const patience = 60 * time.Second
@@ -60,8 +55,8 @@ func start(t *testing.T, dir string, network int, cfg DevConfig) *installation {
 	t.Helper()
 	in := &installation{t: t, news: make(chan struct{}, 1)}
 	cfg.Dir, cfg.Hurry = dir, 20
-	if cfg.API == "" {
-		cfg.API = apiOf(dir)
+	if _, again := started.LoadOrStore(dir, true); cfg.API == "" && !again {
+		cfg.API = testbed.Address()
 	}
 	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(network), 0, 0}), 16)
 	cfg.Log = slog.New(slog.NewTextHandler(&in.log, &slog.HandlerOptions{Level: slog.LevelDebug}))

@@ -175,7 +175,7 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 				p.take(k, r, muster.PlacementRemoved, "the labels there are others now")
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).released() && p.spared(k, r) == "": // it would come back only to go
+		case pl.Held && n.disk(pl.Disk).released(): // it would come back only to go
 			p.take(k, r, muster.PlacementRemoved, "its disk is being removed")
 			return
 		default:

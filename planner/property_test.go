@@ -246,13 +246,13 @@ func (w *world) heal() {
 
 // readdress mends what the report says keeps a node from being told anything, and tells
 // whether there was such a node: what is on it does not come to rest before.
-func (w *world) readdress() (any bool) {
+func (w *world) readdress() (mended bool) {
 	for i := range w.f.nodes {
 		if n := &w.f.nodes[i]; n.Address == "" && kept(w.f.report, n.ID) {
-			n.Address, any = fmt.Sprintf("10.2.0.%d", i+1), true
+			n.Address, mended = fmt.Sprintf("10.2.0.%d", i+1), true
 		}
 	}
-	return any
+	return mended
 }
 
 // rest holds a fleet at rest against what must be true of it.

@@ -78,8 +78,8 @@ type Report struct {
 	Version    string    `json:"version"` // of the host that ran, not the one installed
 	Outcome    Outcome   `json:"outcome"`
 	Lines      []Line    `json:"lines,omitempty"`
-	// TakenBack is the generation of the newest declaration for as long as the machine is
-	// as it was before that one, which was not confirmed.
+	// TakenBack is the generation of the newest declaration for as long as the host goes
+	// by what stood before that one, which was not confirmed.
 	TakenBack int64 `json:"taken_back,omitempty"`
 }
 

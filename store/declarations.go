@@ -182,11 +182,11 @@ func (t *tx) putDeclaration(nodeID string, last int64, d resource.Declaration, t
 func (m *machine) over() error {
 	state, next := string(m.node.State), "enrol its machine again: it comes as a new node"
 	switch {
-	case m.node.Policy == muster.PolicyExpunged && m.tomb != nil:
+	case m.node.Policy == muster.PolicyExpunged && (m.tomb != nil || m.node.State != muster.NodeDecommissioned):
 		state, next = string(m.node.Policy), "readmit its machine first, which then comes as a new node"
 	case m.had == muster.AwaitingSetup && m.node.State == muster.NodeDecommissioned:
 		next = "its machine awaits a setup, as a new node, and is restarted by its power switch or its BMC"
-	case m.node.State != muster.NodeDecommissioned && m.node.Policy != muster.PolicyExpunged:
+	case m.node.State != muster.NodeDecommissioned:
 		return nil
 	}
 	p := muster.Problemf(muster.CodeConflict, "node %s is %s: nothing can be declared of it any more; %s", m.node.Title(), state, next)

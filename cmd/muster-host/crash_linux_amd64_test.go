@@ -21,10 +21,6 @@ import (
 	"muster.internal/resource"
 )
 
-// asHost makes this test program be muster-host, as a process that can be
-// killed: traced, or free.
-const asHost = "MUSTER_TEST_AS_HOST"
-
 func TestMain(m *testing.M) {
 	systemCommands["declared"] = declared
 	if as := os.Getenv(asHost); as != "" {

@@ -37,5 +37,13 @@ func TestBriefingAtLogin(t *testing.T) {
 	}
 }
 
-// This process is many hosts at once, and their control planes.
-func init() { thrift = func(*resource.Declaration) func() { return func() {} } }
+// asHost makes this test program be muster-host, as a process that can be
+// killed: traced, or free.
+const asHost = "MUSTER_TEST_AS_HOST"
+
+// A process that is no host itself is many hosts at once, and their control planes.
+func init() {
+	if os.Getenv(asHost) == "" {
+		thrift = func(*resource.Declaration) func() { return func() {} }
+	}
+}

@@ -62,6 +62,9 @@ machine with a bundle, or with a file and "muster-host apply".`,
 				return err
 			}
 			changes := declarationChanges(was.Declaration.Redacted(), d.Redacted())
+			if g := takenBack(c.Context(), f, n); g > 0 && g == was.Generation {
+				a.warn(a.stderr, "this is compared with generation %d, which its host took back unconfirmed: whatever is left of that is tried again", g)
+			}
 			if dry {
 				return a.show(map[string]any{"node_id": n.ID, "generation": was.Generation, "changes": list(changes)}, func(w io.Writer) { a.drawDifference(w, changes) })
 			}

@@ -20,15 +20,20 @@ func (a *app) warnStale(ctx context.Context, f muster.Fleet, n muster.Node, gene
 		a.warn(a.stderr, "the node is decommissioned: this is the last that its host said")
 		return
 	}
-	r, _ := f.NodeReport(ctx, n.ID) // without one, nothing is known to be taken back
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case muster.IsCode(err, muster.CodeNotFound):
 	case err != nil:
 		a.warn(a.stderr, "it is not known whether this is of the newest generation: %s", said(err.Error()))
-	case d.Generation == r.Report.TakenBack:
+	case d.Generation == takenBack(ctx, f, n):
 		a.warn(a.stderr, "%s", explain.TakenBack(d.Generation))
 	case d.Generation > generation:
 		a.warn(a.stderr, "this is of generation %d; generation %d is declared, and its host has not reported on that", generation, d.Generation)
 	}
 	a.warnHeld(n)
+}
+
+// takenBack is the generation that a node's host is known to have taken back, or 0.
+func takenBack(ctx context.Context, f muster.Fleet, n muster.Node) int64 {
+	r, _ := f.NodeReport(ctx, n.ID) // it is for a warning, and most new nodes have none
+	return r.Report.TakenBack
 }
