@@ -2,8 +2,10 @@
 # `make test` installs what the tests need and runs everything that CI runs.
 
 export CGO_ENABLED ?= 0
+# Builds and tests use the same flags, so that they share the build cache.
+export GOFLAGS += -trimpath
 VERSION ?= $(shell scripts/version)
-FLAGS   := -trimpath -ldflags '-s -w -X muster.internal.Build=$(VERSION)'
+FLAGS   := -trimpath -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 N       ?= 4
 SOAK    ?= 2m
@@ -20,7 +22,7 @@ build: ## the four programs, static, into bin/, and the host for SmartOS
 check: ## formatting, vet, staticcheck, the fast tests; no root needed
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }
 	go vet ./...
-	GOOS=illumos GOARCH=amd64 go vet ./cmd/muster-host ./illumos
+	GOOS=illumos GOARCH=amd64 go vet ./cmd/muster-host ./internal/host/illumos
 	go tool staticcheck ./...
 	go mod verify >/dev/null
 	go test -vet=off ./... # vet has seen them
@@ -43,13 +45,13 @@ soak: ## the long form of fuzzing, crash points and models; SOAK=10m for longer
 	scripts/soak $(SOAK)
 
 sim: ## whole fleets in one goroutine, from SEEDS seeds; one that fails prints a scenario to keep (SEEDS=100 FROM=1)
-	go test -count=1 -timeout 0 ./world -run Seeds -seeds $(or $(SEEDS),20) -from $(or $(FROM),1)
+	go test -count=1 -timeout 0 ./internal/sim/scenario -run Seeds -seeds $(or $(SEEDS),20) -from $(or $(FROM),1)
 
 lab: build ## a network namespace with virtual machines that PXE boot; needs root
 	bin/muster lab $(LAB)
 
 generate: ## rewrite what is derived from tables and types
-	go test . ./lifecycle ./api ./cmd/muster -run 'Golden|Docs|Document|Stale|TestAccess$$' -update
+	go test ./api ./internal/domain/lifecycle ./internal/control/httpapi ./internal/cli -run 'Golden|Docs|Document|Stale|TestAccess$$' -update
 
 package: build ## deb, rpm, Arch packages and tarballs, into dist/
 	scripts/package $(VERSION)

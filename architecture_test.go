@@ -6,6 +6,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,13 +16,48 @@ import (
 	"testing"
 )
 
-// The architecture is in ARCHITECTURE.md; this file holds the build to it.
+// This file enforces the import rules that ARCHITECTURE.md describes.
 
 const module = "muster.internal"
 
-// pure are the packages that decide and do nothing: no I/O, no clock, no dice,
-// no goroutines.
-var pure = []string{".", "dhcp", "tftp", "amqp", "lifecycle", "boot", "layout", "inventory", "setup", "ticket", "host", "sim", "explain", "capture", "audit", "resource", "module", "blueprint", "planner"}
+// A rule restricts the imports of the packages that match from. Patterns are
+// paths relative to the module; "p/..." matches p and everything below it.
+type rule struct {
+	from   []string
+	deny   []string
+	except []string // allowed although deny matches
+}
+
+const (
+	control = "internal/control"
+	fleet   = control + "/fleet"
+)
+
+var rules = []rule{
+	// The public packages do not depend on the implementation.
+	{from: []string{"api/...", "client"}, deny: []string{"internal/..."}},
+	// The programs share code only through domain, proto and sys.
+	{from: []string{control + "/..."}, deny: []string{"internal/booter/...", "internal/host/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
+	{from: []string{"internal/booter/..."}, deny: []string{control + "/...", "internal/host/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
+	{from: []string{"internal/host/..."}, deny: []string{control + "/...", "internal/booter/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
+	{from: []string{"internal/cli/..."}, deny: []string{control + "/...", "internal/booter/...", "internal/host/..."}, except: []string{control}},
+	{from: []string{"internal/domain/..."}, deny: []string{"..."}, except: []string{"internal/domain/...", "internal/proto/...", "api/..."}},
+	{from: []string{"internal/proto/..."}, deny: []string{"..."}, except: []string{"internal/proto/...", "api/..."}},
+	{from: []string{"internal/sys/..."}, deny: []string{"..."}, except: []string{"internal/sys/..."}},
+	// Imports run control, fleet, services, store, db. No service imports another.
+	{from: []string{fleet}, deny: []string{control, control + "/httpapi"}},
+	{from: []string{fleet + "/*"}, deny: []string{control, control + "/httpapi", fleet + "/..."}},
+	{from: []string{control + "/store/..."}, deny: []string{control, control + "/httpapi", fleet + "/..."}},
+	{from: []string{control + "/db/..."}, deny: []string{control + "/..."}, except: []string{control + "/db/..."}},
+	// The HTTP layer sees only the interfaces in api.
+	{from: []string{control + "/httpapi"}, deny: []string{control, fleet + "/...", control + "/store/...", control + "/db/..."}},
+}
+
+// pure lists the packages that have no I/O, clock, randomness or goroutines.
+var pure = []string{
+	"api/...", "internal/domain/...", "internal/host/agent", "internal/sim",
+	"internal/proto/dhcp", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/ticket",
+}
 
 // pureImports are what a pure package may import from outside this module. A
 // name that ends in a slash stands for all below it.
@@ -32,15 +68,15 @@ var pureImports = []string{
 
 // alsoImports are exceptions, and why.
 var alsoImports = map[string][]string{
-	"audit":     {"bufio", "crypto/sha256"},                                                                                              // chains entries, of an export too
-	"boot":      {"crypto/sha1"},                                                                                                         // the only hash that a SmartOS kernel knows
-	"setup":     {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
-	"inventory": {"crypto/sha256"},                                                                                                       // derives UUIDs
-	"resource":  {"crypto/sha256", "go.yaml.in/yaml/v3"},                                                                                 // contents appear as hashes; declarations by hand
-	"sim":       {"math/rand/v2"},                                                                                                        // dice with a seed
-	"planner":   {"crypto/sha256"},                                                                                                       // draws ids from seeds
-	"ticket":    {"github.com/golang-jwt/jwt/v5"},                                                                                        // bytes and values; takes its time as an argument
-	"capture":   {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // reads what it is handed
+	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // chains entries, of an export too
+	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that a SmartOS kernel knows
+	"internal/proto/setup":      {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
+	"internal/domain/inventory": {"crypto/sha256"},                                                                                                       // derives UUIDs
+	"api/resource":              {"crypto/sha256", "go.yaml.in/yaml/v3"},                                                                                 // contents appear as hashes; declarations by hand
+	"internal/sim":              {"math/rand/v2"},                                                                                                        // dice with a seed
+	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // draws ids from seeds
+	"internal/proto/ticket":     {"github.com/golang-jwt/jwt/v5"},                                                                                        // bytes and values; takes its time as an argument
+	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // reads what it is handed
 }
 
 // effects are the functions of harmless packages that are not.
@@ -53,8 +89,8 @@ var effects = map[string][]string{
 
 // mustNotCarry is what a program must not link, even through others.
 var mustNotCarry = map[string][]string{
-	"cmd/muster-host":   {"database/sql", "html/template", "net/http/pprof", module + "/store", module + "/control", module + "/api"},
-	"cmd/muster-booter": {"database/sql", module + "/store", module + "/control"},
+	"cmd/muster-host":   {"database/sql", "html/template", "net/http/pprof", module + "/" + control, module + "/" + control + "/store", module + "/" + control + "/httpapi"},
+	"cmd/muster-booter": {"database/sql", module + "/" + control, module + "/" + control + "/store"},
 }
 
 // A pkg is a package as the check sees it, by its path below the module.
@@ -66,22 +102,18 @@ type pkg struct {
 }
 
 func TestArchitecture(t *testing.T) {
-	text, err := os.ReadFile("ARCHITECTURE.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	floors, err := parseFloors(string(text))
-	if err != nil {
-		t.Fatal(err)
-	}
 	pkgs, err := list()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range inspect(floors, pkgs) {
+	for _, c := range inspect(pkgs) {
 		t.Error(c)
 	}
-	t.Logf("%d packages, each on its floor", len(pkgs))
+	for _, pattern := range slices.Concat(pure, slices.Collect(maps.Keys(alsoImports)), slices.Collect(maps.Keys(mustNotCarry))) {
+		if !slices.ContainsFunc(pkgs, func(p pkg) bool { return matches(p.path, pattern) }) {
+			t.Errorf("%s matches no package", pattern)
+		}
+	}
 }
 
 // list asks the go command for the module's packages.
@@ -127,60 +159,46 @@ func below(path string) string {
 	return rest
 }
 
-// parseFloors reads the block: a number and the packages on that floor a line.
-func parseFloors(text string) (map[string]int, error) {
-	_, block, ok := strings.Cut(text, "```floors\n")
-	block, _, closed := strings.Cut(block, "```")
-	if !ok || !closed {
-		return nil, fmt.Errorf("ARCHITECTURE.md has no floors block")
-	}
-	floors := map[string]int{}
-	for _, line := range strings.Split(strings.TrimSpace(block), "\n") {
-		words := strings.Fields(line)
-		n, err := strconv.Atoi(words[0])
-		if err != nil {
-			return nil, fmt.Errorf("floors: %q does not start with a number", line)
+// matches reports whether a package path matches any of the patterns. "p/*"
+// matches everything below p, but not p.
+func matches(path string, patterns ...string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		if parent, ok := strings.CutSuffix(pattern, "/*"); ok {
+			return strings.HasPrefix(path, parent+"/")
 		}
-		for _, p := range words[1:] {
-			if _, twice := floors[p]; twice {
-				return nil, fmt.Errorf("floors: %s is on two floors", p)
-			}
-			floors[p] = n
+		if parent, ok := strings.CutSuffix(pattern, "/..."); ok {
+			return path == parent || strings.HasPrefix(path, parent+"/")
 		}
-	}
-	return floors, nil
+		return pattern == "..." || pattern == path
+	})
 }
 
-// inspect says everything that is against the architecture.
-func inspect(floors map[string]int, pkgs []pkg) (complaints []string) {
-	say := func(format string, args ...any) { complaints = append(complaints, fmt.Sprintf(format, args...)) }
+// inspect returns every violation of the rules, sorted.
+func inspect(pkgs []pkg) (violations []string) {
+	report := func(format string, args ...any) { violations = append(violations, fmt.Sprintf(format, args...)) }
 	for _, p := range pkgs {
-		floor, ok := floors[p.path]
-		if !ok {
-			say("%s is on no floor of ARCHITECTURE.md", p.path)
-		}
 		for _, i := range p.imports {
-			if to := below(i); ok && to != "" && floors[to] >= floor {
-				say("%s (floor %d) must not import %s (floor %d)", p.path, floor, to, floors[to])
+			to := below(i)
+			if to != "" && slices.ContainsFunc(rules, func(r rule) bool {
+				return matches(p.path, r.from...) && matches(to, r.deny...) && !matches(to, r.except...)
+			}) {
+				report("%s must not import %s", p.path, to)
 			}
 		}
-		if slices.Contains(pure, p.path) {
-			impure(p, say)
+		if matches(p.path, pure...) {
+			impure(p, report)
 		}
 		for _, bad := range mustNotCarry[p.path] {
 			if slices.Contains(p.deps, bad) {
-				say("%s must not carry %s", p.path, bad)
+				report("%s must not link %s", p.path, bad)
 			}
 		}
-		documented(p, say)
-	}
-	for p := range floors {
-		if !slices.ContainsFunc(pkgs, func(q pkg) bool { return q.path == p }) {
-			say("ARCHITECTURE.md has %s on a floor, and there is no such package", p)
+		if len(p.files) > 0 {
+			documented(p, report)
 		}
 	}
-	slices.Sort(complaints)
-	return complaints
+	slices.Sort(violations)
+	return violations
 }
 
 // impure complains of imports and effects that a pure package must not have.
@@ -249,57 +267,36 @@ func TestArchitectureIsChecked(t *testing.T) {
 		return map[string]*ast.File{"a.go": f}
 	}
 	const good = "// Package a is good.\npackage a\n"
-	floors := map[string]int{"high": 2, "host": 1, "low": 1, "cmd/muster-host": 3}
-	fine := []pkg{
-		{"high", []string{"net/http", module + "/low"}, nil, file(good)},
-		{"host", []string{"strings", "time"}, nil, file(good + "import \"time\"\nvar t time.Time\nfunc f() time.Duration { return time.Second }\n")},
-		{"low", []string{"os"}, nil, file(good + "import \"time\"\nvar t = time.Now()\n")},
-		{"cmd/muster-host", nil, []string{"net/http"}, file(good)},
-	}
+	const agent = "internal/host/agent"
+	imports := func(from, to string) pkg { return pkg{from, []string{module + "/" + to}, nil, file(good)} }
 	for _, c := range []struct {
 		name string
-		bad  pkg
+		pkg  pkg
 		want string
 	}{
-		{"nothing is wrong", fine[0], ""},
-		{"no floor", pkg{"new", nil, nil, file(good)}, "new is on no floor of ARCHITECTURE.md"},
-		{"up", pkg{"low", []string{module + "/high"}, nil, file(good)}, "low (floor 1) must not import high (floor 2)"},
-		{"sideways", pkg{"low", []string{module + "/host"}, nil, file(good)}, "low (floor 1) must not import host (floor 1)"},
-		{"impure import", pkg{"host", []string{"os"}, nil, file(good)}, "host is pure and must not import os"},
-		{"impure crypto", pkg{"host", []string{"crypto/rand"}, nil, file(good)}, "host is pure and must not import crypto/rand"},
-		{"foreign import", pkg{"host", []string{"example.com/x"}, nil, file(good)}, "host is pure and must not import example.com/x"},
-		{"clock", pkg{"host", nil, nil, file(good + "import \"time\"\nvar t = time.Now()\n")}, "host is pure and must not use time.Now: a.go"},
-		{"clock by another name", pkg{"host", nil, nil, file(good + "import clock \"time\"\nvar t = clock.Now\n")}, "host is pure and must not use clock.Now: a.go"},
-		{"dice", pkg{"host", nil, nil, file(good + "import \"math/rand/v2\"\nvar n = rand.IntN(6)\n")}, "host is pure and must not use rand.IntN: a.go"},
-		{"goroutine", pkg{"host", nil, nil, file(good + "func f() { go f() }\n")}, "host is pure and must not start goroutines: a.go"},
-		{"printing", pkg{"host", nil, nil, file(good + "func f() { println() }\n")}, "host is pure and must not call println: a.go"},
-		{"cargo", pkg{"cmd/muster-host", nil, []string{"fmt", "database/sql"}, file(good)}, "cmd/muster-host must not carry database/sql"},
+		{"allowed import", imports(fleet+"/nodes", control+"/store"), ""},
+		{"allowed exception", imports("internal/cli", control), ""},
+		{"pure use of time", pkg{agent, []string{"time"}, nil, file(good + "import \"time\"\nvar d = time.Second\n")}, ""},
+		{"public imports internal", imports("client", "internal/image"), "client must not import internal/image"},
+		{"program imports program", imports("internal/host/linux", "internal/booter"), "internal/host/linux must not import internal/booter"},
+		{"domain imports I/O", imports("internal/domain/boot", "internal/sys/udp"), "internal/domain/boot must not import internal/sys/udp"},
+		{"service imports service", imports(fleet+"/nodes", fleet+"/auth"), fleet + "/nodes must not import " + fleet + "/auth"},
+		{"db imports store", imports(control+"/db", control+"/store"), control + "/db must not import " + control + "/store"},
+		{"httpapi imports store", imports(control+"/httpapi", control+"/store"), control + "/httpapi must not import " + control + "/store"},
+		{"impure import", pkg{agent, []string{"os"}, nil, file(good)}, agent + " is pure and must not import os"},
+		{"impure crypto", pkg{agent, []string{"crypto/rand"}, nil, file(good)}, agent + " is pure and must not import crypto/rand"},
+		{"third-party import", pkg{agent, []string{"example.com/x"}, nil, file(good)}, agent + " is pure and must not import example.com/x"},
+		{"clock", pkg{agent, nil, nil, file(good + "import \"time\"\nvar t = time.Now()\n")}, agent + " is pure and must not use time.Now: a.go"},
+		{"renamed clock", pkg{agent, nil, nil, file(good + "import clock \"time\"\nvar t = clock.Now\n")}, agent + " is pure and must not use clock.Now: a.go"},
+		{"randomness", pkg{agent, nil, nil, file(good + "import \"math/rand/v2\"\nvar n = rand.IntN(6)\n")}, agent + " is pure and must not use rand.IntN: a.go"},
+		{"goroutine", pkg{agent, nil, nil, file(good + "func f() { go f() }\n")}, agent + " is pure and must not start goroutines: a.go"},
+		{"printing", pkg{agent, nil, nil, file(good + "func f() { println() }\n")}, agent + " is pure and must not call println: a.go"},
+		{"linked package", pkg{"cmd/muster-host", nil, []string{"fmt", "database/sql"}, file(good)}, "cmd/muster-host must not link database/sql"},
 		{"no comment", pkg{"low", nil, nil, file("package a\n")}, "low has 0 package comments, not one: "},
 		{"two comments", pkg{"low", nil, nil, map[string]*ast.File{"a.go": file(good)["a.go"], "b.go": file(good)["a.go"]}}, "low has 2 package comments, not one: a.go, b.go"},
 	} {
-		pkgs := slices.DeleteFunc(slices.Clone(fine), func(p pkg) bool { return p.path == c.bad.path })
-		if got := strings.Join(inspect(floors, append(pkgs, c.bad)), "\n"); got != c.want {
-			t.Errorf("%s: complains of %q, want %q", c.name, got, c.want)
+		if got := strings.Join(inspect([]pkg{c.pkg}), "\n"); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
-	}
-	if got := inspect(floors, fine[1:]); len(got) != 1 || got[0] != "ARCHITECTURE.md has high on a floor, and there is no such package" {
-		t.Errorf("a floor without its package: %q", got)
-	}
-}
-
-func TestFloors(t *testing.T) {
-	for _, c := range []struct{ text, want string }{
-		{"no block", "ARCHITECTURE.md has no floors block"},
-		{"```floors\n1 a", "ARCHITECTURE.md has no floors block"},
-		{"```floors\na b\n```", `floors: "a b" does not start with a number`},
-		{"```floors\n1 a\n0 a\n```", "floors: a is on two floors"},
-	} {
-		if _, err := parseFloors(c.text); err == nil || err.Error() != c.want {
-			t.Errorf("%q: %v, want %s", c.text, err, c.want)
-		}
-	}
-	floors, err := parseFloors("# x\n```floors\n1 b c\n0 .\n```\n")
-	if err != nil || floors["b"] != 1 || floors["c"] != 1 || floors["."] != 0 || len(floors) != 3 {
-		t.Errorf("%v %v", floors, err)
 	}
 }

@@ -1,157 +1,115 @@
 package api_test
 
 import (
+	"bytes"
 	"fmt"
-	"io"
-	"maps"
-	"net/http"
-	"net/http/httptest"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
-
-	"muster.internal"
 	"muster.internal/api"
 )
 
-// callers are the columns of the access table: nobody, what does not
-// authenticate (a key that has expired or was revoked is not told apart from
-// garbage), operators by role, keys by scope.
-func callers() (columns [][2]string) {
-	columns = [][2]string{{"no key", ""}, {"expired", "expired"}, {"garbage", "🗑 garbage"},
-		{"admin", "admin"}, {"viewer", "viewer"}}
-	for _, s := range muster.Scopes {
-		columns = append(columns, [2]string{string(s), "key-" + string(s)})
-	}
-	columns = append(columns, [2]string{"node", "node"}, [2]string{"lapsed", "lapsed node"})
-	return columns
+// callers are everybody who may ask, and some who only look like it.
+var callers = []struct {
+	name string
+	api.Caller
+}{
+	{"nobody", api.Caller{Source: "10.0.0.1"}},
+	{"admin", api.Caller{Operator: "ann", Role: api.Admin}},
+	{"viewer", api.Caller{Operator: "vic", Role: api.Viewer}},
+	{"full", api.Caller{KeyID: "k", Scope: api.ScopeFull}},
+	{"read_only", api.Caller{KeyID: "k", Scope: api.ScopeReadOnly}},
+	{"audit_only", api.Caller{KeyID: "k", Scope: api.ScopeAuditOnly}},
+	{"agent", api.Caller{KeyID: "k", Scope: api.ScopeAgent}},
+	{"booter", api.Caller{KeyID: "k", Scope: api.ScopeBooter}},
+	{"ur_enroll", api.Caller{KeyID: "k", Scope: api.ScopeURenroll}},
+	{"node", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent}},
+	{"lapsed", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent, Lapsed: true}},
+	{"next key", api.Caller{KeyID: "k", Scope: api.ScopeAgent, Lapsed: true}},
+	{"clock", api.Clock},
+	{"no role", api.Caller{Operator: "eve"}},
+	{"odd role", api.Caller{Operator: "eve", Role: "root"}},
+	{"odd scope", api.Caller{KeyID: "k", Scope: "everything"}},
+	{"no key", api.Caller{Scope: api.ScopeFull}},
+	{"two hats", api.Caller{Operator: "vic", Role: api.Viewer, KeyID: "k", Scope: api.ScopeFull}},
 }
 
-// unread is a body that tells when somebody reads it.
-type unread struct{ read bool }
-
-func (u *unread) Read([]byte) (int, error) { u.read = true; return 0, io.EOF }
-
-const accessGolden = "../docs/access.md"
-
-// TestAccess asks for every route as every caller, and compares the answers
-// with the committed table. Who is refused is refused before a byte of the
-// body is read, and the service hears nothing of it.
-func TestAccess(t *testing.T) {
-	f := new(fake)
-	a := api.New(f, api.Options{})
-	b := new(strings.Builder)
-	b.WriteString("# Who may do what\n\nWritten by `go test ./api -run TestAccess -update` from what the server answers; the rules are in\n" +
-		"`access.go`. `yes`: the request is heard. `401`, `403`: it is refused before its body is read.\n\n| route |")
-	rule := "\n|---|"
-	for _, c := range callers() {
-		fmt.Fprintf(b, " %s |", c[0])
-		rule += "---|"
+// TestGoldenAccess shows every action for every caller.
+func TestGoldenAccess(t *testing.T) {
+	actions := api.Actions()
+	slices.Sort(actions)
+	out := new(bytes.Buffer)
+	fmt.Fprintf(out, "%-22s", "")
+	for _, c := range callers {
+		fmt.Fprintf(out, " %-10s", c.name)
 	}
-	b.WriteString(rule + "\n")
-	for _, r := range a.Routes() {
-		fmt.Fprintf(b, "| `%s %s` |", r.Method, r.Path)
-		for _, c := range callers() {
-			fmt.Fprintf(b, " %s |", askAs(t, f, a, r, c[1]))
+	fmt.Fprintln(out)
+	for _, a := range append(actions, "no_such_action") {
+		fmt.Fprintf(out, "%-22s", a)
+		for _, c := range callers {
+			fmt.Fprintf(out, " %-10s", map[bool]string{true: "yes", false: "-"}[c.May(a)])
 		}
-		b.WriteString("\n")
+		fmt.Fprintln(out)
 	}
-	if *update {
-		if err := os.WriteFile(accessGolden, []byte(b.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
+	lines := strings.Split(out.String(), "\n")
+	for i := range lines {
+		lines[i] = strings.TrimRight(lines[i], " ")
 	}
-	want, err := os.ReadFile(accessGolden)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(b.String(), "\n")); diff != "" {
-		t.Errorf("docs/access.md differs (-committed +answered):\n%s", diff)
-	}
-	t.Logf("%d routes × %d callers = %d requests", len(a.Routes()), len(callers()), len(a.Routes())*len(callers()))
+	golden(t, "access.golden", []byte(strings.Join(lines, "\n")))
+	t.Logf("%d actions, %d callers", len(actions), len(callers))
 }
 
-func askAs(t *testing.T, f *fake, a *api.API, r api.Route, token string) string {
-	t.Helper()
-	body := new(unread)
-	req := httptest.NewRequest(r.Method, strings.NewReplacer("{uuid}", "u", "{mac}", "m", "{event}", "e",
-		"{ref}", "r", "{digest}", "d", "{id}", "i").Replace(r.Path), body)
-	req.RemoteAddr = "192.0.2.1:999"
-	if token != "" {
-		req.Header.Set("Authorization", "Bearer "+token)
-	}
-	w := httptest.NewRecorder()
-	a.ServeHTTP(w, req)
-	calls := f.asked()
-	switch w.Code {
-	case http.StatusUnauthorized, http.StatusForbidden:
-		if body.read || len(calls) > 0 {
-			t.Errorf("%s %s as %q: refused, but read=%v and the service was asked %q", r.Method, r.Path, token, body.read, calls)
-		}
-		if w.Code == http.StatusUnauthorized && w.Header().Get("WWW-Authenticate") == "" {
-			t.Errorf("%s %s: 401 without WWW-Authenticate", r.Method, r.Path)
-		}
-		return fmt.Sprint(w.Code)
-	}
-	if w.Code >= 500 {
-		t.Errorf("%s %s as %q: %d %s", r.Method, r.Path, token, w.Code, w.Body)
-	}
-	return "yes"
-}
-
-// TestAccessAgreesWithRules checks the same against the rules themselves, and
-// that no rule is without a route and no operation without a rule.
-func TestAccessAgreesWithRules(t *testing.T) {
-	f := new(fake)
-	a := api.New(f, api.Options{})
-	used := map[muster.Action]bool{}
-	var routes []string
-	for _, r := range a.Routes() {
-		routes = append(routes, r.Method+" "+r.Path)
-		if len(r.Actions) == 0 {
-			t.Errorf("%s %s names no action", r.Method, r.Path)
-		}
-		for _, act := range r.Actions {
-			used[act] = true
-		}
-		for _, c := range callers() {
-			caller := bearers[c[1]]
-			want := http.StatusForbidden
-			if caller == (muster.Caller{}) {
-				want = http.StatusUnauthorized
-			}
-			if slices.ContainsFunc(r.Actions, caller.May) {
-				want = 0
-			}
-			got := askAs(t, f, a, r, c[1])
-			if want == 0 && got != "yes" || want != 0 && got != fmt.Sprint(want) {
-				t.Errorf("%s %s as %s: %s, want %d", r.Method, r.Path, c[0], got, want)
+// TestAccessPromises says what the table must never allow, apart from it.
+func TestAccessPromises(t *testing.T) {
+	inPerson := []api.Action{api.ActSetupApprove, api.ActDoorChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove}
+	anonymous := []api.Action{api.ActHealth, api.ActLogin, api.ActRegister}
+	for _, a := range api.Actions() {
+		read := strings.HasSuffix(string(a), "_read") || a == api.ActSetupPlan
+		open := slices.Contains(anonymous, a)
+		for _, c := range callers {
+			may := c.May(a)
+			admin := c.Operator != "" && c.Role == api.Admin
+			switch {
+			case !may && open:
+				t.Errorf("%s may not %s, and everybody may", c.name, a)
+			case !may || open:
+			case c.NodeID != "" && !strings.HasPrefix(string(a), "link"):
+				t.Errorf("%s may %s, which is not the link", c.name, a)
+			case c.Lapsed && a != "link_certificate":
+				t.Errorf("%s may %s, which takes a certificate that has not expired", c.name, a)
+			case c.Operator == "" && c.KeyID == "" || c.Role == "" && c.Scope == "":
+				t.Errorf("%s may %s", c.name, a)
+			case slices.Contains(inPerson, a) && !admin:
+				t.Errorf("%s may %s, which takes an admin in person", c.name, a)
+			case c.Role == api.Viewer && !read && a != api.ActPasswordChange:
+				t.Errorf("%s may %s, which is not reading", c.name, a)
+			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeReadOnly && !read:
+				t.Errorf("%s may %s, which is not reading", c.name, a)
+			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeAuditOnly && a != api.ActAuditRead:
+				t.Errorf("%s may %s, which is not the audit", c.name, a)
+			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeURenroll && a != api.ActAnnounce:
+				t.Errorf("%s may %s, which is more than announcing", c.name, a)
 			}
 		}
 	}
-	for _, act := range muster.Actions() {
-		if !used[act] {
-			t.Errorf("no route names action %s", act)
+	for _, c := range callers {
+		if c.May("no_such_action") {
+			t.Errorf("%s may do what is not in the table", c.name)
 		}
-	}
-	ops := documented(t)
-	slices.Sort(ops)
-	slices.Sort(routes)
-	if diff := cmp.Diff(ops, routes); diff != "" {
-		t.Errorf("operations of the document and routes under the table differ:\n%s", diff)
 	}
 }
 
-// TestPersonOnly spells out what no key may do, whatever the table says.
-func TestPersonOnly(t *testing.T) {
-	for _, act := range []muster.Action{muster.ActSetupApprove, muster.ActDoorChange, muster.ActKeyManage, muster.ActOperatorManage} {
-		for name, c := range maps.All(bearers) {
-			if may := c.May(act); may != (c.Role == muster.Admin) {
-				t.Errorf("%s may %s: %v", name, act, may)
-			}
+func TestCallerNames(t *testing.T) {
+	for want, c := range map[string]api.Caller{
+		"operator:ann": {Operator: "ann", Role: api.Admin},
+		"key:k1":       {KeyID: "k1", Scope: api.ScopeFull},
+		"node:n1":      {NodeID: "n1", KeyID: "k1", Scope: api.ScopeAgent},
+		"anonymous":    {Source: "10.0.0.1"},
+		"clock":        api.Clock,
+	} {
+		if got := c.String(); got != want {
+			t.Errorf("%+v is called %q, want %q", c, got, want)
 		}
 	}
 }

@@ -2,36 +2,90 @@ package api
 
 import (
 	"context"
+	"maps"
+	"strings"
 
-	"muster.internal"
-	"muster.internal/module"
+	"muster.internal/api/module"
 )
 
-// labels serves what people say of hardware.
-func (a *API) labels() {
-	change := may(muster.ActNodeChange)
-	add(a, op{method: patch, path: "/v1/nodes/{id}/labels", id: "label-node", summary: "Set and remove labels of a node", acts: change},
-		func(ctx context.Context, s Session, in *idBody[muster.LabelChange]) (muster.Node, error) {
-			return s.LabelNode(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: patch, path: "/v1/disks/{id}/labels", id: "label-disk", summary: "Set and remove labels of a disk", acts: change},
-		func(ctx context.Context, s Session, in *idBody[muster.LabelChange]) (muster.NodeDisk, error) {
-			return s.LabelDisk(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: put, path: "/v1/nodes/{id}/reservoir", id: "set-reservoir", summary: "Hold capacity of a node back from every placement; an empty one gives it free", acts: change},
-		func(ctx context.Context, s Session, in *idBody[module.Capacity]) (muster.Node, error) {
-			return s.SetReservoir(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: put, path: "/v1/nodes/{id}/note", id: "note-node", summary: "Keep a note on a node, for people; an empty one is none", acts: change},
-		func(ctx context.Context, s Session, in *idBody[muster.Note]) (muster.Node, error) {
-			return s.NoteNode(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: put, path: "/v1/machines/{id}/note", id: "note-machine", summary: "Keep a note on a machine, for people; an empty one is none", acts: may(muster.ActMachineChange)},
-		func(ctx context.Context, s Session, in *idBody[muster.Note]) (muster.Machine, error) {
-			return s.NoteMachine(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List the disks that the fleet holds or held, by node", acts: may(muster.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[muster.NodeDisk], error) {
-			return listed(s.Disks(ctx))
-		})
+// Labelling is what people say of hardware that no program finds out.
+type Labelling interface {
+	// LabelNode and LabelDisk set and remove labels, all or none. Labels are what
+	// modules are spread over and selected by.
+	LabelNode(ctx context.Context, nodeID string, c LabelChange) (Node, error)
+	LabelDisk(ctx context.Context, diskID string, c LabelChange) (NodeDisk, error)
+	// SetReservoir holds capacity of a node back from every placement; an empty
+	// one gives it free.
+	SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (Node, error)
+	// NoteNode and NoteMachine keep a few lines for people; an empty note is
+	// none.
+	NoteNode(ctx context.Context, nodeID string, n Note) (Node, error)
+	NoteMachine(ctx context.Context, machineID string, n Note) (Machine, error)
+	// Disks are all that the fleet holds or held, by node.
+	Disks(ctx context.Context) ([]NodeDisk, error)
+}
+
+// A LabelChange sets and removes labels; those that it does not name stay.
+type LabelChange struct {
+	Set    map[string]string `json:"set,omitempty"`
+	Remove []string          `json:"remove,omitempty"`
+}
+
+// A Note is a text for people, which nothing goes by.
+type Note struct {
+	Note string `json:"note"`
+}
+
+// Limits of what people say of hardware.
+const (
+	MaxLabels    = 64
+	MaxNoteBytes = 4096
+)
+
+const (
+	smallLetters = "abcdefghijklmnopqrstuvwxyz"
+	allLetters   = smallLetters + "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	digits       = "0123456789"
+)
+
+// isLabel tells whether a word can be a part of a label: 63 characters at most,
+// which ends are made of and, but at either end, the others, too.
+func isLabel(word, ends, others string) bool {
+	return word != "" && len(word) <= 63 && strings.Trim(word, ends+others) == "" &&
+		strings.Contains(ends, word[:1]) && strings.Contains(ends, word[len(word)-1:])
+}
+
+// CheckLabel tells whether key=value can be a label.
+func CheckLabel(key, value string) error {
+	if !isLabel(key, smallLetters+digits, "._/-") {
+		return Invalid("labels", "%.70q cannot be a label's name: at most 63 small letters, digits, dots, slashes, dashes and underlines, a letter or digit at either end", key)
+	}
+	if !isLabel(value, allLetters+digits, "._:/@+-") {
+		return Invalid("labels", "%.70q cannot be the value of label %s: at most 63 letters, digits and . _ : / @ + -, a letter or digit at either end", value, key)
+	}
+	return nil
+}
+
+// Apply returns the labels as they become, and whether any is otherwise.
+func (c LabelChange) Apply(labels map[string]string) (next map[string]string, changed bool, err error) {
+	next = maps.Clone(labels)
+	if next == nil {
+		next = map[string]string{}
+	}
+	for _, key := range c.Remove {
+		if _, both := c.Set[key]; both {
+			return nil, false, Invalid("labels", "label %.70q is both set and removed", key)
+		}
+		delete(next, key)
+	}
+	for key, value := range c.Set {
+		if err := CheckLabel(key, value); err != nil {
+			return nil, false, err
+		}
+		next[key] = value
+	}
+	if len(next) > MaxLabels {
+		return nil, false, Invalid("labels", "it would have %d labels, %d are the most", len(next), MaxLabels)
+	}
+	return next, !maps.Equal(next, labels), nil
 }

@@ -2,135 +2,291 @@ package api
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
+	"time"
 
-	"muster.internal"
-	"muster.internal/resource"
+	"muster.internal/api/resource"
 )
 
-// declarations serves what operators see and say of what nodes are told to be.
-func (a *API) declarations() {
-	read := may(muster.ActNodeRead)
-	add(a, op{method: put, path: "/v1/nodes/{id}/declaration", id: "declare", summary: "Tell a node what to be from now on", acts: may(muster.ActDeclare), limit: resource.MaxBytes},
-		func(ctx context.Context, s Session, in *idBody[resource.Declaration]) (muster.NodeDeclaration, error) {
-			return s.Declare(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/declaration", id: "get-declaration", summary: "Show what a node is told to be; of secrets, the hashes", acts: read},
-		func(ctx context.Context, s Session, in *id) (muster.NodeDeclaration, error) {
-			return s.Declaration(ctx, in.ID)
-		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/resolve", id: "resolve-conflict", summary: "Say whether an adopted resource becomes as declared, or stays the machine's own", acts: may(muster.ActDeclare)},
-		func(ctx context.Context, s Session, in *idBody[muster.ConflictResolution]) (muster.NodeDeclaration, error) {
-			return s.ResolveConflict(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/briefing", id: "get-briefing", summary: "Show the last apply of a node in four words: ok, kept, unknown, failed", acts: read},
-		func(ctx context.Context, s Session, in *id) (resource.Briefing, error) {
-			return s.NodeBriefing(ctx, in.ID)
-		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/orders", id: "order-node", summary: "Ask the host of a node for something (report_now, rekey, retire, reboot, reboot_drained)", acts: may(muster.ActNodeChange)},
-		func(ctx context.Context, s Session, in *idBody[orderBody]) (muster.NodeOrder, error) {
-			return s.OrderNode(ctx, in.ID, in.Body.Kind)
-		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/report", id: "get-report", summary: "Show how the last apply of a node went", acts: read},
-		func(ctx context.Context, s Session, in *id) (muster.NodeReport, error) {
-			return s.NodeReport(ctx, in.ID)
-		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/owned", id: "get-owned", summary: "Show what the host of a node answers for", acts: read},
-		func(ctx context.Context, s Session, in *id) (muster.NodeOwned, error) { return s.NodeOwned(ctx, in.ID) })
-	add(a, op{method: get, path: "/v1/nodes/{id}/profile", id: "get-profile", summary: "Show what the host of a node says of its machine", acts: read},
-		func(ctx context.Context, s Session, in *id) (muster.NodeProfile, error) {
-			return s.NodeProfile(ctx, in.ID)
-		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/health", id: "get-health", summary: "Show what the host of a node sees of the placements that it checks", acts: read},
-		func(ctx context.Context, s Session, in *id) (muster.NodeHealth, error) {
-			return s.NodeHealth(ctx, in.ID)
-		})
+// ForLink is what the host of a node asks of the control plane, once it has a
+// certificate. The certificate says which node speaks: there is no node in any
+// of it, so that none can speak for another.
+type ForLink interface {
+	// LinkCertificate signs a new certificate. It takes the agent key, or the
+	// certificate there is, also when it has expired; nothing else takes one that
+	// has.
+	LinkCertificate(ctx context.Context, r CertificateRequest) (Certificate, error)
+	// LinkNext waits until there is something new for this node, as long as the
+	// control plane finds right.
+	LinkNext(ctx context.Context, p LinkPoll) (LinkAnswer, error)
+	// LinkReport says how an apply went. One that is late or doubled is no error.
+	LinkReport(ctx context.Context, r resource.Report) error
+	// LinkProfile says what the machine is; the host says it when it has changed.
+	LinkProfile(ctx context.Context, p Profile) error
+	// LinkHardware says what the machine is made of; the host says it when it has
+	// changed.
+	LinkHardware(ctx context.Context, h Hardware) error
+	// SetLinkOwned mirrors the whole of what the host answers for, and LinkOwned
+	// gives the mirror back to a host that has lost its store.
+	SetLinkOwned(ctx context.Context, owned []resource.Owned) error
+	LinkOwned(ctx context.Context) ([]resource.Owned, error)
+	// SetLinkHealth says the whole of what the host sees of the placements that it
+	// checks; it says it when it has changed.
+	SetLinkHealth(ctx context.Context, all []PlacementHealth) error
+	// LinkKey gives a host that was asked to rekey its next agent key. It is good
+	// for LinkCertificate alone, and with that takes the place of the one there is.
+	LinkKey(ctx context.Context) (LinkKey, error)
 }
 
-type orderBody struct {
-	Kind muster.OrderKind `json:"verb" enum:"report_now,retire,rekey,reboot,reboot_drained"`
+// A LinkKey is a node's next agent key.
+type LinkKey struct {
+	APIKey string `json:"api_key"`
 }
 
-// grants serves what nodes may use outside of the control plane.
-func (a *API) grants() {
-	read, manage := may(muster.ActNodeRead), may(muster.ActProviderManage)
-	type provider struct {
-		Name string `path:"name" maxLength:"64"`
-	}
-	type grant struct {
-		ID       string `path:"id" maxLength:"64"`
-		Provider string `path:"provider" maxLength:"64"`
-	}
-	add(a, op{method: post, path: "/v1/providers", id: "add-provider", summary: "Keep where grants are made, with the credential to make them", acts: manage, status: 201},
-		func(ctx context.Context, s Session, in *body[muster.NewProvider]) (muster.Provider, error) {
-			return s.AddProvider(ctx, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/providers", id: "list-providers", summary: "List where grants are made", acts: read},
-		func(ctx context.Context, s Session, _ *nothing) ([]muster.Provider, error) { return s.Providers(ctx) })
-	do(a, op{method: remove, path: "/v1/providers/{name}", id: "remove-provider", summary: "Forget a provider at which no grant stands", acts: manage, status: 204},
-		func(ctx context.Context, s Session, in *provider) error { return s.RemoveProvider(ctx, in.Name) })
-	add(a, op{method: post, path: "/v1/nodes/{id}/grants", id: "grant-node", summary: "Make a node a credential of its own at a provider", acts: may(muster.ActNodeChange), status: 201},
-		func(ctx context.Context, s Session, in *idBody[muster.NewGrant]) (muster.Grant, error) {
-			return s.GrantNode(ctx, in.ID, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/grants", id: "list-grants", summary: "List what a node may use, and what it might", acts: read},
-		func(ctx context.Context, s Session, in *id) ([]muster.Grant, error) { return s.NodeGrants(ctx, in.ID) })
-	add(a, op{method: remove, path: "/v1/nodes/{id}/grants/{provider}", id: "revoke-grant", summary: "End what a node may use at a provider", acts: may(muster.ActNodeChange)},
-		func(ctx context.Context, s Session, in *grant) (muster.Grant, error) {
-			return s.RevokeGrant(ctx, in.ID, in.Provider)
-		})
+// LinkBusyEvery is how often a host says that it is busy.
+const LinkBusyEvery = 30 * time.Second
+
+// LinkAtMost is how long LinkNext waits at most.
+const LinkAtMost = time.Minute
+
+// CertificateLife is how long a node's certificate is good. It is renewed at
+// half of it.
+const CertificateLife = 30 * 24 * time.Hour
+
+// A CertificateRequest holds a PKCS #10 request (RFC 2986) in PEM. The key is
+// ECDSA on P-256; nothing else in it is heard.
+type CertificateRequest struct {
+	CSR string `json:"csr"`
 }
 
-// Limits of what a host says, in bytes: of each resource that a declaration can
-// have, some hundreds.
+// A Certificate speaks for one node, and dies with the agent key that it was
+// signed for.
+type Certificate struct {
+	Certificate string    `json:"certificate"` // PEM
+	NotAfter    time.Time `json:"not_after"`
+	RenewAfter  time.Time `json:"renew_after"`
+	NodeID      string    `json:"node_id"`
+}
+
+// A LinkPoll says how far the host is.
+type LinkPoll struct {
+	Holds      int64  `json:"holds"` // generation of the declaration that it holds; 0: none
+	Version    string `json:"version"`
+	Capability int    `json:"capability"`
+	BootID     string `json:"boot_id"` // of the machine's kernel
+	// Busy says that the host is at a long apply, and only wants not to be taken
+	// for away: it is answered at once, with nothing.
+	Busy bool `json:"busy,omitempty"`
+	// Missed says that the host may have missed an answer: it has just started, or its
+	// last poll broke off. Orders that stand are told again at once.
+	Missed bool `json:"missed,omitempty"`
+}
+
+// A LinkAnswer holds what is new, if anything is.
+type LinkAnswer struct {
+	Generation int64 `json:"generation"` // of the newest declaration; 0: there is none
+	// Declaration is there when it is newer than what the host holds.
+	Declaration *resource.Declaration `json:"declaration,omitempty"`
+	// Orders are called verbs on the wire: hosts that were built with that name
+	// would not hear another.
+	Orders []OrderKind `json:"verbs,omitempty"`
+	// NextSeconds is when to ask again. After an answer with something in it a
+	// host asks again once it has taken it in, without waiting.
+	NextSeconds int `json:"next_seconds"`
+}
+
+// An OrderKind asks a host for something. The list is closed: there is no way to
+// have a host run anything.
+type OrderKind string
+
 const (
-	mirrorLimit  = 32 << 20
-	profileLimit = 1 << 20
+	OrderReportNow OrderKind = "report_now" // apply, and report, changed or not
+	OrderRetire    OrderKind = "retire"     // give everything up, then drop the identity
+	OrderRekey     OrderKind = "rekey"      // make a new key pair, with a new agent key
+	OrderReboot    OrderKind = "reboot"     // restart the machine, once
+	// OrderRebootDrained is OrderReboot for its host, which is told so once nothing
+	// runs on the node any more; afterwards the node serves again.
+	OrderRebootDrained OrderKind = "reboot_drained"
 )
 
-type healthList struct {
-	Health []muster.PlacementHealth `json:"health" nullable:"false"`
+// OrderKinds are all of them.
+var OrderKinds = []OrderKind{OrderReportNow, OrderRetire, OrderRekey, OrderReboot, OrderRebootDrained}
+
+// Words say what a host is asked for.
+func (k OrderKind) Words() string {
+	switch k {
+	case OrderReportNow:
+		return "report"
+	case OrderRetire:
+		return "give everything up"
+	case OrderRekey:
+		return "make a new key pair"
+	case OrderReboot:
+		return "restart the machine"
+	case OrderRebootDrained:
+		return "restart the machine once nothing runs on it"
+	}
+	return string(k)
 }
 
-type ownedList struct {
-	Owned []resource.Owned `json:"owned" nullable:"false"`
+// A NodeOrder is what a host is asked for and has not done yet. It is told when
+// it comes, and again until it has done it.
+type NodeOrder struct {
+	Kind    OrderKind  `json:"verb"`
+	AskedAt time.Time  `json:"asked_at"`
+	AskedBy string     `json:"asked_by"`
+	ToldAt  *time.Time `json:"told_at,omitempty"`
 }
 
-// link serves the hosts of nodes, which their certificates speak for.
-func (a *API) link() {
-	mine := may(muster.ActLink)
-	add(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Have a host's key signed, or its certificate renewed", acts: may(muster.ActLinkCertificate), limit: loginLimit},
-		func(ctx context.Context, s Session, in *body[muster.CertificateRequest]) (muster.Certificate, error) {
-			return s.LinkCertificate(ctx, in.Body)
-		})
-	add(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for what is new for this node", acts: mine, long: true, lenient: true, limit: loginLimit},
-		func(ctx context.Context, s Session, in *body[muster.LinkPoll]) (muster.LinkAnswer, error) {
-			return s.LinkNext(ctx, in.Body)
-		})
-	add(a, op{method: post, path: "/v1/link/key", id: "link-key", summary: "Have the next agent key, when asked to rekey", acts: mine},
-		func(ctx context.Context, s Session, _ *nothing) (muster.LinkKey, error) { return s.LinkKey(ctx) })
-	do(a, op{method: post, path: "/v1/link/report", id: "link-report", summary: "Report how an apply went", acts: mine, lenient: true, limit: mirrorLimit},
-		func(ctx context.Context, s Session, in *body[resource.Report]) error {
-			return s.LinkReport(ctx, in.Body)
-		})
-	do(a, op{method: put, path: "/v1/link/profile", id: "link-profile", summary: "Say what the machine is", acts: mine, lenient: true, limit: profileLimit},
-		func(ctx context.Context, s Session, in *body[muster.Profile]) error {
-			return s.LinkProfile(ctx, in.Body)
-		})
-	do(a, op{method: put, path: "/v1/link/hardware", id: "link-hardware", summary: "Say what the machine is made of", acts: mine, lenient: true, limit: profileLimit},
-		func(ctx context.Context, s Session, in *body[muster.Hardware]) error {
-			return s.LinkHardware(ctx, in.Body)
-		})
-	do(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Mirror what the host answers for, whole", acts: mine, lenient: true, limit: mirrorLimit},
-		func(ctx context.Context, s Session, in *body[ownedList]) error {
-			return s.SetLinkOwned(ctx, in.Body.Owned)
-		})
-	do(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Say what the host sees of the placements that it checks, whole", acts: mine, lenient: true, limit: profileLimit},
-		func(ctx context.Context, s Session, in *body[healthList]) error {
-			return s.SetLinkHealth(ctx, in.Body.Health)
-		})
-	add(a, op{method: get, path: "/v1/link/owned", id: "link-owned", summary: "Give the mirror back to a host that lost its store", acts: mine},
-		func(ctx context.Context, s Session, _ *nothing) (ownedList, error) {
-			owned, err := s.LinkOwned(ctx)
-			return ownedList{owned}, err
-		})
+// MaxGeneration is the highest generation that a host is believed: the most that
+// whoever reads JSON counts exactly (RFC 8259, section 6). No node is ever told so
+// often.
+const MaxGeneration = 1<<53 - 1
+
+// A Profile is what a host says of its machine. Facts are the names that
+// templates can use.
+type Profile struct {
+	Profile json.RawMessage   `json:"profile,omitempty"`
+	Facts   map[string]string `json:"facts,omitempty"`
+}
+
+// Declarations is what operators see and say of what nodes are told to be.
+type Declarations interface {
+	// Declare tells a node what to be from now on. With a generation it must be
+	// the one that stands. Actions are refused: they come to a machine with a
+	// bundle or a file. One that says what stands already changes nothing.
+	Declare(ctx context.Context, nodeID string, d resource.Declaration) (NodeDeclaration, error)
+	// Declaration is the newest one, with hashes where contents are secret.
+	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
+	// ResolveConflict says a person's word on an adopted resource that is not as
+	// declared. It goes to the host with the next generation of the declaration.
+	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
+	// OrderNode asks the host of a node for something.
+	OrderNode(ctx context.Context, nodeID string, kind OrderKind) (NodeOrder, error)
+	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
+	// NodeBriefing is the newest report in four words.
+	NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error)
+	NodeOwned(ctx context.Context, nodeID string) (NodeOwned, error)
+	NodeProfile(ctx context.Context, nodeID string) (NodeProfile, error)
+	// NodeHealth is what its host sees of the placements that it checks, and why it
+	// sees nothing, if it cannot.
+	NodeHealth(ctx context.Context, nodeID string) (NodeHealth, error)
+}
+
+// A NodeDeclaration is what a node is told to be, as it is shown.
+type NodeDeclaration struct {
+	NodeID      string               `json:"node_id"`
+	Generation  int64                `json:"generation"`
+	DeclaredAt  time.Time            `json:"declared_at"`
+	DeclaredBy  string               `json:"declared_by"`
+	Declaration resource.Declaration `json:"declaration"`
+}
+
+// A ConflictResolution is a person's word on one resource of a node.
+type ConflictResolution struct {
+	Ref     resource.Ref        `json:"ref"`
+	Resolve resource.Resolution `json:"resolve"`
+}
+
+// A NodeReport is the newest that a node's host said of its applies.
+type NodeReport struct {
+	NodeID     string          `json:"node_id"`
+	ReportedAt time.Time       `json:"reported_at"` // when this was heard first
+	Report     resource.Report `json:"report"`
+	// Notable is the newest report in which something was not ok.
+	Notable *resource.Report `json:"notable,omitempty"`
+}
+
+// NodeOwned is what a node's host answers for, as it said last.
+type NodeOwned struct {
+	NodeID     string           `json:"node_id"`
+	MirroredAt time.Time        `json:"mirrored_at"`
+	Owned      []resource.Owned `json:"owned"`
+}
+
+// A PlacementHealth is what the host of a node sees of one placement that it is
+// told to check.
+type PlacementHealth struct {
+	ID       string    `json:"id"`
+	Healthy  bool      `json:"healthy"`
+	CaughtUp bool      `json:"caught_up"`        // also of one that has nothing to catch up with
+	Reason   string    `json:"reason,omitempty"` // why it is not
+	Since    time.Time `json:"since"`            // it is so, by the node's clock
+}
+
+// NodeHealth is what a node's host said last of the placements that it checks.
+type NodeHealth struct {
+	NodeID     string            `json:"node_id"`
+	SaidAt     time.Time         `json:"said_at"`          // when it was last otherwise
+	Unable     string            `json:"unable,omitempty"` // why its host checks nothing
+	Placements []PlacementHealth `json:"placements"`
+}
+
+// A NodeProfile is what a node's host says of its machine.
+type NodeProfile struct {
+	NodeID     string    `json:"node_id"`
+	ProfiledAt time.Time `json:"profiled_at"`
+	Profile
+}
+
+// A NodeLink says whether the host of a node is linked, or since when it is
+// away.
+type NodeLink struct {
+	Linked     bool      `json:"linked"`
+	LastLinked time.Time `json:"last_linked"` // away since then, unless linked
+	Holds      int64     `json:"holds"`       // generation of the declaration that it holds
+	Version    string    `json:"version,omitempty"`
+	Capability int       `json:"capability,omitempty"`
+}
+
+// checkCapability is that of the first hosts that check placements.
+const checkCapability = 3
+
+// poolCapability is that of the first hosts that say how their machine's pool is.
+const poolCapability = 4
+
+// BlindToPools is why this host says nothing of its machine's pool; empty: it does.
+func (l *NodeLink) BlindToPools() string {
+	switch {
+	case l == nil:
+		return "how it is was never said: its host was never linked"
+	case l.Capability < poolCapability:
+		return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to say how it is; update it, by declaring its package, for one", l.Version, l.Capability)
+	}
+	return ""
+}
+
+// replaceCapability is that of the first hosts that put a disk into a pool.
+const replaceCapability = 5
+
+// Unhandy is why this host puts no disk into its machine's pool; empty: it does.
+func (l *NodeLink) Unhandy() string {
+	if l == nil || l.Capability >= replaceCapability {
+		return l.BlindToPools()
+	}
+	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to put another disk into it; update it, by declaring its package, for one", l.Version, l.Capability)
+}
+
+// takeBackCapability is that of the first hosts that leave a disk in the pool which
+// was withdrawn too late.
+const takeBackCapability = 6
+
+// CannotTakeBack is why this host cannot end the replacing of a disk safely; empty: it can.
+func (l *NodeLink) CannotTakeBack() string {
+	if l == nil || l.Capability >= takeBackCapability {
+		return l.BlindToPools()
+	}
+	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to look first; update it, by declaring its package, for one", l.Version, l.Capability)
+}
+
+// Unable is why this host checks no placements; empty: it does.
+func (l *NodeLink) Unable() string {
+	switch {
+	case l == nil:
+		return "its host was never linked"
+	case l.Capability < checkCapability:
+		return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to check placements; update it, by declaring its package, for one", l.Version, l.Capability)
+	}
+	return ""
 }

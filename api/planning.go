@@ -2,159 +2,164 @@ package api
 
 import (
 	"context"
-	"reflect"
-	"strconv"
+	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
-	"muster.internal"
-	"muster.internal/module"
+	"muster.internal/api/module"
 )
 
-// planning serves what the fleet shall be.
-func (a *API) planning() {
-	a.modules()
-	a.blueprints()
-	read := may(muster.ActPlanRead)
-	type filter struct {
-		Node   string `query:"node" maxLength:"64"`
-		Module string `query:"module" maxLength:"64"`
-		State  string `query:"state" maxLength:"64" doc:"reserved, placed, moving, removed, lost or any; absent: those that have not ended"`
-		After  string `query:"after" maxLength:"64"`
-		Limit  int    `query:"limit" minimum:"0" maximum:"1000"`
-	}
-	add(a, op{method: get, path: "/v1/placements", id: "list-placements", summary: "List placements", acts: read},
-		func(ctx context.Context, s Session, in *filter) (list[muster.PlacementRecord], error) {
-			ps, err := s.Placements(ctx, muster.PlacementFilter{Node: in.Node, Module: in.Module, State: muster.PlacementState(in.State), After: in.After, Limit: in.Limit})
-			return paged(ps, in.Limit, func(p muster.PlacementRecord) string { return p.ID }, err)
-		})
-	add(a, op{method: get, path: "/v1/placements/{id}", id: "get-placement", summary: "Show a placement, and what the target says of it", acts: read},
-		func(ctx context.Context, s Session, in *id) (muster.PlacementDetail, error) {
-			return s.Placement(ctx, in.ID)
-		})
-	type moveFilter struct {
-		Node       string `query:"node" maxLength:"64" doc:"only from or to this node"`
-		ServerUUID string `query:"server_uuid" maxLength:"64" doc:"only from or to this machine, registered or not"`
-		After      string `query:"after" maxLength:"64"`
-		Limit      int    `query:"limit" minimum:"0" maximum:"1000"`
-	}
-	add(a, op{method: get, path: "/v1/moves", id: "list-moves", summary: "List moves of placements, and how they ended", acts: read},
-		func(ctx context.Context, s Session, in *moveFilter) (list[muster.MoveRecord], error) {
-			vs, err := s.Moves(ctx, muster.MoveFilter(*in))
-			return paged(vs, in.Limit, func(v muster.MoveRecord) string { return v.ID }, err)
-		})
-	type hookFilter struct {
-		State string `query:"state" maxLength:"64" doc:"waiting, done or given_up; absent: any"`
-		After string `query:"after" maxLength:"64"`
-		Limit int    `query:"limit" minimum:"0" maximum:"1000"`
-	}
-	add(a, op{method: get, path: "/v1/hook-calls", id: "list-hook-calls", summary: "List the calls of webhooks for placements that were lost", acts: read},
-		func(ctx context.Context, s Session, in *hookFilter) (list[muster.HookCall], error) {
-			cs, err := s.HookCalls(ctx, muster.HookFilter{State: muster.HookState(in.State), After: in.After, Limit: in.Limit})
-			return paged(cs, in.Limit, func(c muster.HookCall) string { return c.ID }, err)
-		})
-	type subject struct {
-		Kind string `path:"kind" maxLength:"64" doc:"machine, node, disk or placement"`
-		ID   string `path:"id" maxLength:"64"`
-	}
-	add(a, op{method: post, path: "/v1/plan", id: "plan", summary: "Show what a plan made now would change, with a change assumed or none; nothing is changed", acts: read, limit: module.MaxBytes},
-		func(ctx context.Context, s Session, in *body[muster.WhatIf]) (muster.DryPlan, error) {
-			return s.Plan(ctx, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/explain/{kind}/{id}", id: "explain", summary: "Say why a machine, a node, a disk or a placement is as it is, what comes next, and what it waits for", acts: read},
-		func(ctx context.Context, s Session, in *subject) (muster.Explained, error) {
-			return s.Explain(ctx, muster.Subject(in.Kind), in.ID)
-		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/hand-over", id: "hand-over", summary: "Let blueprints say what a node is to be, which people did", acts: may(muster.ActDeclare)},
-		func(ctx context.Context, s Session, in *id) (muster.Node, error) { return s.HandOver(ctx, in.ID) })
+// Planning is what a fleet shall be: modules, the blueprints that planners make of
+// them, and the one that is the target.
+type Planning interface {
+	// AddModule keeps a version of a module, and has the planner want it.
+	AddModule(ctx context.Context, n NewModule) (ModuleVersion, error)
+	// Modules are the newest version of each, or the one that is wanted; Module is
+	// every version of one, the newest first, with its document.
+	Modules(ctx context.Context) ([]ModuleVersion, error)
+	Module(ctx context.Context, name string) ([]ModuleVersion, error)
+	// WantModule has the planner want a version that is kept, and no other.
+	WantModule(ctx context.Context, name string, version int64) (ModuleVersion, error)
+	// RemoveModule has the planner want none: its placements leave. Its versions
+	// are kept.
+	RemoveModule(ctx context.Context, name string) error
+
+	// Blueprints are those that were the target, the newest first; with a number,
+	// those before it.
+	Blueprints(ctx context.Context, before int64, limit int) ([]BlueprintEntry, error)
+	// Blueprint is one by its number or id, or "target".
+	Blueprint(ctx context.Context, ref string) (BlueprintDetail, error)
+	// BlueprintDiff is what differs between two; from empty is the parent of to.
+	BlueprintDiff(ctx context.Context, from, to string) (BlueprintDiff, error)
+	Target(ctx context.Context) (BlueprintTarget, error)
+	// SetTarget makes what an older blueprint says the target again, as a child
+	// of the target: hosts refuse generations that are older than what they hold.
+	// It takes that planning is stopped, which would go on from what is wanted.
+	SetTarget(ctx context.Context, n NewTarget) (BlueprintEntry, error)
+	// SetPlanning allows planning, or stops it for a reason. What the target says
+	// goes on being made true.
+	SetPlanning(ctx context.Context, c PlanningChange) (BlueprintTarget, error)
+	// PruneBlueprints forgets all but the target and some of its ancestors.
+	PruneBlueprints(ctx context.Context, p BlueprintPrune) (BlueprintsPruned, error)
+
+	Placements(ctx context.Context, f PlacementFilter) ([]PlacementRecord, error)
+	Placement(ctx context.Context, id string) (PlacementDetail, error)
+	// HandOver lets blueprints say what a node is to be, which people did until
+	// now.
+	HandOver(ctx context.Context, nodeID string) (Node, error)
 }
 
-// moduleSchema has the document, and the check by it, say what module.Words reads:
-// one word alone needs no list.
-func (a *API) moduleSchema() {
-	all := a.huma.OpenAPI().Components.Schemas
-	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
-	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{
-		{Type: huma.TypeString}, {Type: huma.TypeBoolean}, {Type: huma.TypeArray, Items: &huma.Schema{Type: huma.TypeString}}}}
-	s.PrecomputeMessages()
+// A NewModule is a version of a module. Without a number it becomes the next
+// one, or is the newest if that says the same.
+type NewModule struct {
+	Module   module.Module
+	Unwanted bool // only keep it
 }
 
-func (a *API) modules() {
-	a.moduleSchema()
-	read, change := may(muster.ActPlanRead), may(muster.ActPlanChange)
-	type named struct {
-		Name string `path:"name" maxLength:"64"`
-	}
-	type added struct {
-		Unwanted bool `query:"unwanted" doc:"only keep it: the planner goes on wanting what it wants"`
-		Body     module.Module
-	}
-	type wanted struct {
-		Name string `path:"name" maxLength:"64"`
-		Body wantedBody
-	}
-	add(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a version of a module; without a number, the next one", acts: change, limit: module.MaxBytes, status: 201},
-		func(ctx context.Context, s Session, in *added) (muster.ModuleVersion, error) {
-			return s.AddModule(ctx, muster.NewModule{Module: in.Body, Unwanted: in.Unwanted})
-		})
-	add(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each in the version that is wanted, or its newest", acts: read},
-		func(ctx context.Context, s Session, _ *nothing) (list[muster.ModuleVersion], error) {
-			return listed(s.Modules(ctx))
-		})
-	add(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "Show every version of a module, the newest first", acts: read},
-		func(ctx context.Context, s Session, in *named) (list[muster.ModuleVersion], error) {
-			return listed(s.Module(ctx, in.Name))
-		})
-	add(a, op{method: put, path: "/v1/modules/{name}/wanted", id: "want-module", summary: "Have the planner want a version of a module that is kept", acts: change},
-		func(ctx context.Context, s Session, in *wanted) (muster.ModuleVersion, error) {
-			return s.WantModule(ctx, in.Name, in.Body.Version)
-		})
-	do(a, op{method: remove, path: "/v1/modules/{name}", id: "remove-module", summary: "Want a module no more: its placements leave, its versions are kept", acts: change},
-		func(ctx context.Context, s Session, in *named) error { return s.RemoveModule(ctx, in.Name) })
+// A NewTarget names the blueprint whose content is to be the target again.
+type NewTarget struct {
+	Blueprint string `json:"blueprint"` // number or id
+	Reason    string `json:"reason"`
 }
 
-type wantedBody struct {
-	Version int64 `json:"version" minimum:"1"`
+// A PlanningChange allows or stops planning. Whoever stops it says why.
+type PlanningChange struct {
+	Planning bool   `json:"planning"`
+	Reason   string `json:"reason,omitempty"`
 }
 
-func (a *API) blueprints() {
-	read, change := may(muster.ActPlanRead), may(muster.ActPlanChange)
-	type before struct {
-		Before int64 `query:"before" minimum:"0" doc:"a number: those before it"`
-		Limit  int   `query:"limit" minimum:"0" maximum:"1000"`
-	}
-	type ref struct {
-		Ref string `path:"ref" maxLength:"64" doc:"a number, an id, or target"`
-	}
-	type pair struct {
-		Ref  string `path:"ref" maxLength:"64" doc:"a number, an id, or target"`
-		From string `query:"from" maxLength:"64" doc:"a number, an id, or target; absent: the parent"`
-	}
-	add(a, op{method: get, path: "/v1/blueprints", id: "list-blueprints", summary: "List the blueprints that were the target, the newest first", acts: read},
-		func(ctx context.Context, s Session, in *before) (list[muster.BlueprintEntry], error) {
-			bs, err := s.Blueprints(ctx, in.Before, in.Limit)
-			return paged(bs, in.Limit, func(b muster.BlueprintEntry) string { return strconv.FormatInt(b.Number, 10) }, err)
-		})
-	add(a, op{method: get, path: "/v1/blueprints/{ref}", id: "get-blueprint", summary: "Show a blueprint, and the report of its plan", acts: read},
-		func(ctx context.Context, s Session, in *ref) (muster.BlueprintDetail, error) {
-			return s.Blueprint(ctx, in.Ref)
-		})
-	add(a, op{method: get, path: "/v1/blueprints/{ref}/diff", id: "diff-blueprint", summary: "Show what differs between two blueprints", acts: read},
-		func(ctx context.Context, s Session, in *pair) (muster.BlueprintDiff, error) {
-			return s.BlueprintDiff(ctx, in.From, in.Ref)
-		})
-	add(a, op{method: post, path: "/v1/blueprints/prune", id: "prune-blueprints", summary: "Forget old blueprints; the target always stays", acts: change},
-		func(ctx context.Context, s Session, in *body[muster.BlueprintPrune]) (muster.BlueprintsPruned, error) {
-			return s.PruneBlueprints(ctx, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/target", id: "get-target", summary: "Show which blueprint is to be made true, and whether there is planning", acts: read},
-		func(ctx context.Context, s Session, _ *nothing) (muster.BlueprintTarget, error) { return s.Target(ctx) })
-	add(a, op{method: put, path: "/v1/target", id: "set-target", summary: "Make what an older blueprint says the target again, while planning is stopped", acts: change},
-		func(ctx context.Context, s Session, in *body[muster.NewTarget]) (muster.BlueprintEntry, error) {
-			return s.SetTarget(ctx, in.Body)
-		})
-	add(a, op{method: put, path: "/v1/planning", id: "set-planning", summary: "Allow planning, or stop it for a reason", acts: change},
-		func(ctx context.Context, s Session, in *body[muster.PlanningChange]) (muster.BlueprintTarget, error) {
-			return s.SetPlanning(ctx, in.Body)
-		})
+// A BlueprintPrune says how many ancestors of the target are kept.
+type BlueprintPrune struct {
+	Keep int64 `json:"keep"`
 }
+
+// BlueprintsPruned says how many blueprints were forgotten.
+type BlueprintsPruned struct {
+	Forgotten int64 `json:"forgotten"`
+}
+
+// A PlacementDetail is a placement with what the target says of it.
+type PlacementDetail struct {
+	PlacementRecord
+	Hostname string `json:"hostname,omitempty"`
+	// Health is what its node's host sees of it; absent: it has said nothing.
+	Health *PlacementHealth `json:"health,omitempty"`
+	// Hooks are the calls of its module's webhooks, once it is lost.
+	Hooks []HookCall `json:"hooks,omitempty"`
+	// Target is absent once the target does not know it any more.
+	Target *BlueprintPlacement `json:"target,omitempty"`
+}
+
+// A ModuleVersion is one version of a module. What it says never changes.
+type ModuleVersion struct {
+	Name    string    `json:"module"`
+	Version int64     `json:"version"`
+	Wanted  bool      `json:"wanted,omitempty"` // by the planner; at most one version of each module
+	Place   string    `json:"place"`            // its rule, in words
+	AddedAt time.Time `json:"added_at"`
+	AddedBy string    `json:"added_by"`
+	// Document is the whole of it; lists go without.
+	Document *module.Module `json:"document,omitempty"`
+}
+
+// A BlueprintEntry is a blueprint as lists have it. Each was the target once;
+// they are numbered in the order in which they were.
+type BlueprintEntry struct {
+	Number int64     `json:"number"`
+	ID     string    `json:"blueprint_id"`
+	Parent string    `json:"parent_id,omitempty"`
+	MadeAt time.Time `json:"made_at"`
+	MadeBy string    `json:"made_by"`
+	Why    string    `json:"why,omitempty"`
+	// Changes are how many lines its report has of what was done.
+	Changes int64 `json:"changes"`
+	Target  bool  `json:"target,omitempty"`
+}
+
+// A BlueprintDetail is a blueprint with the report of its plan.
+type BlueprintDetail struct {
+	BlueprintEntry
+	Blueprint Blueprint  `json:"blueprint"`
+	Report    PlanReport `json:"report"`
+}
+
+// A BlueprintTarget says which blueprint is to be made true, and whether
+// planners may go on from it.
+type BlueprintTarget struct {
+	Number int64  `json:"number"`                 // 0: there is none yet
+	ID     string `json:"blueprint_id,omitempty"` // empty: there is none yet
+	// Planning is false when an operator stopped it, for a reason.
+	Planning bool       `json:"planning"`
+	SetAt    *time.Time `json:"set_at,omitempty"` // when planning was allowed or stopped last
+	SetBy    string     `json:"set_by,omitempty"`
+	Reason   string     `json:"reason,omitempty"`
+}
+
+// A PlacementRecord is a placement as the store has it, whether or not it is
+// still in a blueprint.
+type PlacementRecord struct {
+	Placement
+	NodeID    string    `json:"node_id"`
+	Name      string    `json:"name,omitempty"`
+	Version   int64     `json:"version,omitempty"`
+	Disk      string    `json:"disk_id,omitempty"`
+	Transient string    `json:"transient_disk_id,omitempty"`
+	CreatedAt time.Time `json:"created_at"`
+	ChangedAt time.Time `json:"changed_at"` // its state
+	// NodeHeld is its node's Held, unless it has ended.
+	NodeHeld RegistrationState `json:"node_held,omitempty"`
+}
+
+// A PlacementFilter with a zero field does not filter by it, but for those that
+// have ended: they are listed when they are asked for. Lists come ordered by id.
+type PlacementFilter struct {
+	Node   string
+	Module string
+	State  PlacementState // or PlacementAny
+	After  string
+	Limit  int // 0: 1000
+}
+
+// PlacementAny asks for placements in every state.
+const PlacementAny PlacementState = "any"
+
+// PlacementStates are all of them.
+var PlacementStates = []PlacementState{PlacementReserved, PlacementPlaced, PlacementMoving, PlacementRemoved, PlacementLost}

@@ -1,159 +1,116 @@
 package api
 
 import (
-	"context"
-	"encoding/json"
 	"errors"
-	"net/http"
-	"strconv"
+	"fmt"
 	"strings"
-
-	"github.com/danielgtaylor/huma/v2"
-
-	"muster.internal"
 )
 
-// Problem is muster.Problem with what huma asks of an error.
-type Problem muster.Problem
-
-func (p *Problem) Error() string { return (*muster.Problem)(p).Error() }
-
-// GetStatus is the HTTP status.
-func (p *Problem) GetStatus() int { return p.Status }
-
-// ContentType is that of RFC 9457 section 3.
-func (p *Problem) ContentType(string) string { return "application/problem+json" }
-
-// GetHeaders gives what a problem says in headers, too.
-func (p *Problem) GetHeaders() http.Header {
-	h := http.Header{}
-	if p.RetryAfter > 0 {
-		h.Set("Retry-After", strconv.Itoa(p.RetryAfter))
-	}
-	if p.Status == http.StatusUnauthorized {
-		h.Set("WWW-Authenticate", `Bearer realm="muster"`)
-	}
-	return h
+// A Problem is an error for people and for programs: the body of every HTTP
+// error (RFC 9457). Causes that are nobody's business go to the log instead.
+type Problem struct {
+	Type   string `json:"type,omitempty"`
+	Title  string `json:"title"`
+	Status int    `json:"status"`
+	Detail string `json:"detail,omitempty"`
+	Code   Code   `json:"code"`
+	// State and Allowed come with a conflict: what the subject is, and what
+	// could be done instead.
+	State   string   `json:"state,omitempty"`
+	Allowed []string `json:"allowed,omitempty"`
+	// Errors name the fields that are wrong.
+	Errors []FieldError `json:"errors,omitempty"`
+	// RetryAfter is in seconds, with too_many_requests and unavailable.
+	RetryAfter int `json:"retry_after,omitempty"`
+	// Tombstone comes with TypeExpunged: the certificate authority's signature, in
+	// base64, that the caller's agent key is that of an expunged machine.
+	Tombstone string `json:"tombstone,omitempty"`
 }
 
-// huma keeps its error constructor and its casing rule in package variables.
-func init() {
-	huma.NewError = newError
-	huma.ValidateStrictCasing = true
-}
+// Code is a problem's kind, for programs.
+type Code string
 
-// Bounds of what a problem says of a request: an answer must not be larger than
-// what was asked.
 const (
-	maxErrors = 20
-	maxName   = 128 // bytes of a field's name, which may come from outside
+	CodeInvalid         Code = "invalid"
+	CodeUnauthenticated Code = "unauthenticated"
+	CodeForbidden       Code = "forbidden"
+	CodeNotFound        Code = "not_found"
+	CodeNotAllowed      Code = "method_not_allowed"
+	CodeConflict        Code = "conflict"
+	CodeGone            Code = "gone"
+	CodeTooLarge        Code = "too_large"
+	CodeTooMany         Code = "too_many_requests"
+	CodeInternal        Code = "internal"
+	CodeUnavailable     Code = "unavailable"
 )
 
-// newError makes our problem of what huma finds wrong. Every way of being
-// wrong is 400, with the fields' names. Values are never repeated: they may be
-// secrets.
-func newError(status int, msg string, errs ...error) huma.StatusError {
-	if status == http.StatusUnsupportedMediaType {
-		return (*Problem)(muster.Invalid("Content-Type", "must be application/json"))
-	}
-	code := muster.CodeForStatus(status)
-	if msg == "cannot read request body" { // the peer went away, or lied about the length
-		code = muster.CodeInvalid
-	}
-	p := muster.Problemf(code, "%s", sentence(status, msg))
-	for _, err := range errs {
-		if err == nil || code == muster.CodeInternal || msg == "cannot read request body" {
-			continue
+var statuses = map[Code]int{
+	CodeInvalid:         400,
+	CodeUnauthenticated: 401,
+	CodeForbidden:       403,
+	CodeNotFound:        404,
+	CodeNotAllowed:      405,
+	CodeConflict:        409,
+	CodeGone:            410,
+	CodeTooLarge:        413,
+	CodeTooMany:         429,
+	CodeInternal:        500,
+	CodeUnavailable:     503,
+}
+
+// CodeForStatus is the code that goes with an HTTP status, or the nearest.
+func CodeForStatus(status int) Code {
+	for c, s := range statuses {
+		if s == status {
+			return c
 		}
-		if len(p.Errors) == maxErrors {
-			break
-		}
-		p.Errors = append(p.Errors, fieldOf(err))
 	}
-	if len(p.Errors) == 0 && code == muster.CodeInvalid {
-		p.Errors = []muster.FieldError{{Field: "body", Message: msg}}
+	if status >= 400 && status < 500 {
+		return CodeInvalid
 	}
-	return (*Problem)(p)
+	return CodeInternal
 }
 
-func sentence(status int, msg string) string {
-	switch status {
-	case http.StatusRequestEntityTooLarge:
-		return "the request's body is larger than this route takes"
-	case http.StatusRequestTimeout:
-		return "the request's body did not arrive in time"
-	}
-	if msg == "validation failed" || msg == "request body is required" {
-		return "the request is not valid"
-	}
-	return msg
+// A FieldError names one field of a request and what is wrong with it.
+type FieldError struct {
+	Field   string `json:"field"`
+	Message string `json:"message"`
 }
 
-const missing = "expected required property "
-
-// fieldOf names the field that an error of huma's is about.
-func fieldOf(err error) muster.FieldError {
-	var d huma.ErrorDetailer
-	if !errors.As(err, &d) {
-		return muster.FieldError{Field: "body", Message: err.Error()}
+func (p *Problem) Error() string {
+	b := new(strings.Builder)
+	b.WriteString(p.Detail)
+	if p.Detail == "" {
+		b.WriteString(p.Title)
 	}
-	detail := d.ErrorDetail()
-	field, msg := detail.Location, detail.Message
-	if f, m, ok := splitMark(msg); ok {
-		field, msg = "body."+f, m
+	for _, e := range p.Errors {
+		fmt.Fprintf(b, "; %s: %s", e.Field, e.Message)
 	}
-	if rest, ok := strings.CutPrefix(msg, missing); ok {
-		name, _, _ := strings.Cut(rest, " ")
-		field, msg = field+"."+name, "is required"
+	if len(p.Allowed) > 0 {
+		fmt.Fprintf(b, " (allowed now: %s)", strings.Join(p.Allowed, ", "))
 	}
-	for _, where := range []string{"body.", "query.", "path.", "header."} {
-		field = strings.TrimPrefix(field, where)
-	}
-	if msg == "unexpected property" {
-		msg = "is not a field of this request"
-	}
-	if len(field) > maxName {
-		field = strings.ToValidUTF8(field[:maxName], "") + "…"
-	}
-	return muster.FieldError{Field: field, Message: msg}
+	return b.String()
 }
 
-// problemOf makes a problem of whatever a service returns. Causes that are
-// nobody's business are logged and not shown.
-func (a *API) problemOf(ctx context.Context, err error) *Problem {
-	q, _ := ctx.Value(askedKey{}).(*asked)
-	if q != nil {
-		q.err = err
-	}
-	var p *muster.Problem
-	switch {
-	case errors.As(err, &p):
-		if p.Code == muster.CodeInternal {
-			a.log.Error("a request failed", "error", err)
-		}
-		return (*Problem)(p)
-	case a.drain.Err() != nil:
-		return unavailable("muster is shutting down; come again")
-	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return unavailable("the request was given up before it was answered; come again")
-	}
-	a.log.Error("a request failed", "error", err)
-	return (*Problem)(muster.Problemf(muster.CodeInternal, "muster failed at this request; its log says why"))
+// Problemf makes a problem of a kind; the sentence says what happened, to
+// which machine, why, and what to do next.
+func Problemf(c Code, format string, args ...any) *Problem {
+	return &Problem{Title: strings.ReplaceAll(string(c), "_", " "), Status: statuses[c], Code: c, Detail: fmt.Sprintf(format, args...)}
 }
 
-func unavailable(why string) *Problem {
-	p := muster.Problemf(muster.CodeUnavailable, "%s", why)
-	p.RetryAfter = 1
-	return (*Problem)(p)
+// TypeExpunged is the type of the problem that a machine gets which was cut off
+// for good and comes with a key of its own.
+const TypeExpunged = "urn:muster:problem:expunged"
+
+// Invalid is a request whose named field is wrong.
+func Invalid(field, format string, args ...any) *Problem {
+	p := Problemf(CodeInvalid, "the request is not valid")
+	p.Errors = []FieldError{{field, fmt.Sprintf(format, args...)}}
+	return p
 }
 
-// writeProblem writes a problem where huma is not at hand.
-func writeProblem(w http.ResponseWriter, p *muster.Problem) {
-	h := w.Header()
-	for k, v := range (*Problem)(p).GetHeaders() {
-		h[k] = v
-	}
-	h.Set("Content-Type", "application/problem+json")
-	w.WriteHeader(p.Status)
-	_ = json.NewEncoder(w).Encode(p) // the peer may be gone
+// IsCode tells whether err is a problem of kind c.
+func IsCode(err error, c Code) bool {
+	var p *Problem
+	return errors.As(err, &p) && p.Code == c
 }

@@ -2,27 +2,57 @@ package api
 
 import (
 	"context"
+	"strings"
+	"time"
+	"unicode/utf8"
 
-	"muster.internal"
+	"muster.internal/api/resource"
 )
 
-// namedSecrets serves those that templates name. Who may declare may set them: a declaration
-// can put any of them on a node.
-func (a *API) namedSecrets() {
-	const escaped = 8 * muster.MaxSecret // JSON takes up to six bytes for one
-	type secret struct {
-		Name string `path:"name" maxLength:"64"`
+// Secrets are values of the operator's own that templates of secret files refer to,
+// as {{ secret_NAME }}. A value is put in when a declaration is delivered to a node
+// that refers to it, and is in no other answer.
+type Secrets interface {
+	// SetSecret keeps a value, and tells the nodes that refer to it. The value that
+	// stands changes nothing.
+	SetSecret(ctx context.Context, name string, v SecretValue) (Secret, error)
+	Secrets(ctx context.Context) ([]Secret, error)
+	// RemoveSecret is refused while a node or a wanted module refers to it.
+	RemoveSecret(ctx context.Context, name string) error
+}
+
+// A Secret is what is shown of one.
+type Secret struct {
+	Name    string    `json:"name"`
+	Version int64     `json:"version"` // counts its values
+	SetAt   time.Time `json:"set_at"`
+	SetBy   string    `json:"set_by"`
+	// Nodes, by id, and wanted Modules refer to it.
+	Nodes   []string `json:"nodes,omitempty"`
+	Modules []string `json:"modules,omitempty"`
+	// Unreached are those of Nodes that a new value does not reach for now: they are
+	// held, or cannot be told what is planned for them.
+	Unreached []string `json:"unreached,omitempty"`
+}
+
+// A SecretValue is text of at most MaxSecret bytes.
+type SecretValue struct {
+	Value string `json:"value"`
+}
+
+// MaxSecret has room for a key with its chain of certificates.
+const MaxSecret = 64 << 10
+
+// Check tells why it cannot be kept under that name. It repeats neither: one may
+// have been given for the other.
+func (v SecretValue) Check(name string) error {
+	switch {
+	case !resource.IsSecretName(name):
+		return Invalid("name", "a secret's name has small letters, digits and underlines, at most 48, a letter first")
+	case v.Value == "" || len(v.Value) > MaxSecret:
+		return Invalid("value", "a secret has from 1 to %d bytes", MaxSecret)
+	case !utf8.ValidString(v.Value) || strings.ContainsRune(v.Value, 0):
+		return Invalid("value", "a secret is text in UTF-8: encode what is binary, as base64 or PEM")
 	}
-	type value struct {
-		Name string `path:"name" maxLength:"64"`
-		Body muster.SecretValue
-	}
-	add(a, op{method: put, path: "/v1/secrets/{name}", id: "set-secret", summary: "Keep a secret, and tell the nodes that refer to it", acts: may(muster.ActDeclare), limit: escaped},
-		func(ctx context.Context, s Session, in *value) (muster.Secret, error) {
-			return s.SetSecret(ctx, in.Name, in.Body)
-		})
-	add(a, op{method: get, path: "/v1/secrets", id: "list-secrets", summary: "List secrets and what refers to them, without their values", acts: may(muster.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) ([]muster.Secret, error) { return s.Secrets(ctx) })
-	do(a, op{method: remove, path: "/v1/secrets/{name}", id: "remove-secret", summary: "Forget a secret that nothing refers to", acts: may(muster.ActDeclare), status: 204},
-		func(ctx context.Context, s Session, in *secret) error { return s.RemoveSecret(ctx, in.Name) })
+	return nil
 }

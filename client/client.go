@@ -1,5 +1,5 @@
-// Package client is the API seen from afar: one struct that is a muster.Fleet,
-// a muster.ForBooter, a muster.ForHost and muster.Accounts, over HTTPS.
+// Package client is the API seen from afar: one struct that is a api.Fleet,
+// a api.ForBooter, a api.ForHost and api.Accounts, over HTTPS.
 //
 // The root process of every machine carries it, so it must never import the
 // server's side, SQL or HTML, and must never write a token into an error.
@@ -19,7 +19,7 @@ import (
 	"strings"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
 )
 
 // Limits of a call.
@@ -120,7 +120,7 @@ func (c *Client) do(ctx context.Context, k call) error {
 			return err
 		}
 		wait := time.Duration(try*try) * 200 * time.Millisecond
-		var p *muster.Problem
+		var p *api.Problem
 		if errors.As(err, &p) && p.RetryAfter > 0 {
 			wait = min(time.Duration(p.RetryAfter)*time.Second, 5*time.Second)
 		}
@@ -212,10 +212,10 @@ func (c *Client) unreachable(err error) error {
 // problem reads the problem of an error answer, or makes one for an answer
 // that is not muster's (a proxy's, say).
 func problem(resp *http.Response, k call) error {
-	p := new(muster.Problem)
+	p := new(api.Problem)
 	data, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if json.Unmarshal(data, p) != nil || p.Code == "" {
-		p = muster.Problemf(muster.CodeForStatus(resp.StatusCode), "%s %s was answered with %s", k.method, k.path, resp.Status)
+		p = api.Problemf(api.CodeForStatus(resp.StatusCode), "%s %s was answered with %s", k.method, k.path, resp.Status)
 	}
 	p.Status = resp.StatusCode
 	if s, err := strconv.Atoi(resp.Header.Get("Retry-After")); err == nil && p.RetryAfter == 0 {
@@ -229,7 +229,7 @@ func again(k call, err error) bool {
 	if k.stream != nil {
 		return false // the reader is spent
 	}
-	var p *muster.Problem
+	var p *api.Problem
 	safe := !k.once && (k.method == http.MethodGet || k.method == http.MethodHead)
 	if errors.As(err, &p) {
 		return safe && (p.Status == http.StatusServiceUnavailable || p.Status == http.StatusBadGateway)

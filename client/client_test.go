@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
 )
 
 // answering runs a server that answers the nth request (from 1) by h.
@@ -67,22 +67,22 @@ func TestRetries(t *testing.T) {
 		"PUT":          func(c *Client) error { return c.PutBlob(t.Context(), "x", 1, strings.NewReader("x")) },
 	} {
 		c, n := answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { problemWith(w, 503, away) })
-		if err := ask(c); !muster.IsCode(err, muster.CodeUnavailable) || n.Load() != 1 {
+		if err := ask(c); !api.IsCode(err, api.CodeUnavailable) || n.Load() != 1 {
 			t.Errorf("%s: %v after %d requests, want one", name, err, n.Load())
 		}
 	}
 
 	c, n = answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { problemWith(w, 503, away) })
-	if _, err := c.Nodes(t.Context()); !muster.IsCode(err, muster.CodeUnavailable) || n.Load() != tries {
+	if _, err := c.Nodes(t.Context()); !api.IsCode(err, api.CodeUnavailable) || n.Load() != tries {
 		t.Errorf("%v after %d requests, want %d", err, n.Load(), tries)
 	}
 	c, n = answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { problemWith(w, 404, `{"code":"not_found"}`) })
-	if _, err := c.Node404(t.Context()); !muster.IsCode(err, muster.CodeNotFound) || n.Load() != 1 {
+	if _, err := c.Node404(t.Context()); !api.IsCode(err, api.CodeNotFound) || n.Load() != 1 {
 		t.Errorf("%v after %d requests, want one", err, n.Load())
 	}
 }
 
-func (c *Client) Node404(ctx context.Context) (muster.Registration, error) {
+func (c *Client) Node404(ctx context.Context) (api.Registration, error) {
 	return c.Registration(ctx, "nobody")
 }
 
@@ -92,8 +92,8 @@ func TestForeignAnswers(t *testing.T) {
 		http.Error(w, "<html>go away", http.StatusForbidden)
 	})
 	_, err := c.Keys(t.Context())
-	var p *muster.Problem
-	if !errors.As(err, &p) || p.Status != 403 || p.Code != muster.CodeForbidden || strings.Contains(err.Error(), "html") {
+	var p *api.Problem
+	if !errors.As(err, &p) || p.Status != 403 || p.Code != api.CodeForbidden || strings.Contains(err.Error(), "html") {
 		t.Errorf("%v", err)
 	}
 	c, _ = answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte("<html>")) })
@@ -195,7 +195,7 @@ func TestStaysSmall(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dep := range strings.Fields(string(out)) {
-		for _, no := range []string{"database/sql", "html/template", "text/template", "github.com/", "muster.internal/api", "muster.internal/store"} {
+		for _, no := range []string{"database/sql", "html/template", "text/template", "github.com/", "muster.internal/internal/"} {
 			if strings.HasPrefix(dep, no) {
 				t.Errorf("client links %s", dep)
 			}

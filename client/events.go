@@ -12,18 +12,18 @@ import (
 	"strings"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
 )
 
-func (c *Client) SetupProgress(ctx context.Context, serverUUID string, p muster.SetupProgress) error {
+func (c *Client) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
 	return c.do(ctx, post(p, ofBooter, serverUUID, "progress"))
 }
 
-func (c *Client) InstallLog(ctx context.Context, q muster.InstallQuery) (muster.InstallLog, error) {
+func (c *Client) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	if q.OperationID != "" {
-		return fetch[muster.InstallLog](ctx, c, get("/v1/install-logs", q.OperationID).with(map[string]string{"after": number(q.After)}))
+		return fetch[api.InstallLog](ctx, c, get("/v1/install-logs", q.OperationID).with(map[string]string{"after": number(q.After)}))
 	}
-	return fetch[muster.InstallLog](ctx, c, get("/v1/registrations", q.ServerUUID, "progress").with(map[string]string{
+	return fetch[api.InstallLog](ctx, c, get("/v1/registrations", q.ServerUUID, "progress").with(map[string]string{
 		"epoch": number(q.Epoch), "after": number(q.After)}).waiting(q.Wait))
 }
 
@@ -37,13 +37,13 @@ const (
 // Events follows one stream until it ends: by ctx, by f, or by the server and
 // the network, which is an *Unreachable or a problem of code unavailable. Who
 // wants to go on then asks again after the last ID.
-func (c *Client) Events(ctx context.Context, q muster.EventQuery, f func(muster.FeedEvent) error) error {
+func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
 	streaming, cancel := context.WithCancel(ctx)
 	defer cancel()
 	silence := time.AfterFunc(streamSilence, cancel)
 	defer silence.Stop()
 	k := get("/v1/events").with(map[string]string{"subject": q.Subject, "kind": q.Kind})
-	if q.After != muster.FromNow {
+	if q.After != api.FromNow {
 		k.query.Set("after", number(q.After))
 	} else if q.Last > 0 {
 		k.query.Set("last", number(q.Last))
@@ -75,7 +75,7 @@ var errStream = errors.New("the event stream broke off")
 
 // readEvents reads server-sent events (WHATWG HTML, section 9.2). What comes
 // after the last blank line is no event.
-func readEvents(r io.Reader, alive func(), f func(muster.FeedEvent) error) error {
+func readEvents(r io.Reader, alive func(), f func(api.FeedEvent) error) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 16<<10), maxEventLine)
 	var kind, id string
@@ -110,10 +110,10 @@ func readEvents(r io.Reader, alive func(), f func(muster.FeedEvent) error) error
 	return errStream
 }
 
-func dispatch(kind, id string, data []byte, f func(muster.FeedEvent) error) error {
+func dispatch(kind, id string, data []byte, f func(api.FeedEvent) error) error {
 	switch {
 	case kind == "end":
-		p := new(muster.Problem)
+		p := new(api.Problem)
 		if json.Unmarshal(data, p) != nil || p.Code == "" {
 			return errStream
 		}
@@ -125,9 +125,9 @@ func dispatch(kind, id string, data []byte, f func(muster.FeedEvent) error) erro
 		if err != nil {
 			return nil
 		}
-		return f(muster.FeedEvent{ID: n})
+		return f(api.FeedEvent{ID: n})
 	}
-	var e muster.FeedEvent
+	var e api.FeedEvent
 	if err := json.Unmarshal(data, &e); err != nil {
 		return fmt.Errorf("an event cannot be decoded: %w", err)
 	}

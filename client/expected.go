@@ -3,15 +3,15 @@ package client
 import (
 	"context"
 
-	"muster.internal"
+	"muster.internal/api"
 )
 
-func (c *Client) ExpectedMachines(ctx context.Context) ([]muster.ExpectedMachine, error) {
-	return items[muster.ExpectedMachine](ctx, c, get("/v1/expected-machines"))
+func (c *Client) ExpectedMachines(ctx context.Context) ([]api.ExpectedMachine, error) {
+	return items[api.ExpectedMachine](ctx, c, get("/v1/expected-machines"))
 }
 
-func (c *Client) ImportMachines(ctx context.Context, i muster.MachineImport) (muster.ImportedMachines, error) {
-	return fetch[muster.ImportedMachines](ctx, c, post(i, "/v1/expected-machines"))
+func (c *Client) ImportMachines(ctx context.Context, i api.MachineImport) (api.ImportedMachines, error) {
+	return fetch[api.ImportedMachines](ctx, c, post(i, "/v1/expected-machines"))
 }
 
 func (c *Client) RemoveExpected(ctx context.Context, id string) error {

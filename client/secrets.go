@@ -3,15 +3,15 @@ package client
 import (
 	"context"
 
-	"muster.internal"
+	"muster.internal/api"
 )
 
-func (c *Client) SetSecret(ctx context.Context, name string, v muster.SecretValue) (muster.Secret, error) {
-	return fetch[muster.Secret](ctx, c, put(v, "/v1/secrets", name))
+func (c *Client) SetSecret(ctx context.Context, name string, v api.SecretValue) (api.Secret, error) {
+	return fetch[api.Secret](ctx, c, put(v, "/v1/secrets", name))
 }
 
-func (c *Client) Secrets(ctx context.Context) ([]muster.Secret, error) {
-	return fetch[[]muster.Secret](ctx, c, get("/v1/secrets"))
+func (c *Client) Secrets(ctx context.Context) ([]api.Secret, error) {
+	return fetch[[]api.Secret](ctx, c, get("/v1/secrets"))
 }
 
 func (c *Client) RemoveSecret(ctx context.Context, name string) error {

@@ -10,12 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/bench/plane"
 	"muster.internal/client"
-	"muster.internal/host"
-	"muster.internal/module"
-	"muster.internal/resource"
+	"muster.internal/internal/host/agent"
 )
 
 const (
@@ -159,7 +159,7 @@ func (f *fleet) live() {
 	for _, h := range f.hosts {
 		h.power = power
 		f.lives.Go(func() {
-			if err := host.Linked(h); power.Err() == nil {
+			if err := agent.Linked(h); power.Err() == nil {
 				fmt.Fprintf(os.Stderr, "host %d ended: %v\n", h.n, err)
 			}
 		})
@@ -220,7 +220,7 @@ func (f *fleet) want(version int64) error {
 		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
 			Path: fmt.Sprintf("/etc/service/%d.conf", i), Template: fmt.Sprintf("# of {{ node.hostname }}\nversion = %d\n%0200d\n", version, i)}})
 	}
-	if _, err := f.m.Admin.AddModule(f.ctx, muster.NewModule{Module: m}); err != nil {
+	if _, err := f.m.Admin.AddModule(f.ctx, api.NewModule{Module: m}); err != nil {
 		return err
 	}
 	return f.until(func() int { return f.count(func(h *simulated) bool { return h.reported.Load() < version }) })
@@ -280,7 +280,7 @@ func (f *fleet) verify() error {
 			if n.Link != nil && n.Link.Linked {
 				linked++
 			}
-			if n.State == muster.NodeInService {
+			if n.State == api.NodeInService {
 				serving++
 			}
 		}
@@ -296,7 +296,7 @@ func (f *fleet) verify() error {
 	}
 	placed := 0
 	for after := ""; ; {
-		page, err := f.m.Admin.Placements(f.ctx, muster.PlacementFilter{After: after, State: muster.PlacementPlaced})
+		page, err := f.m.Admin.Placements(f.ctx, api.PlacementFilter{After: after, State: api.PlacementPlaced})
 		if err != nil {
 			return err
 		}

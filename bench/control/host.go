@@ -14,16 +14,16 @@ import (
 	"sync/atomic"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/client"
-	"muster.internal/credential"
-	tokens "muster.internal/enrol"
-	"muster.internal/host"
-	"muster.internal/resource"
+	"muster.internal/internal/credential"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/proto/enrolltoken"
 )
 
 // A simulated host is a node without a machine: what it applies always works.
-// It is host.Link for package host.
+// It is agent.Link for package host.
 type simulated struct {
 	f        *fleet
 	n        int
@@ -35,7 +35,7 @@ type simulated struct {
 	identity credential.Identity
 	line     *client.Client
 
-	held                host.Held
+	held                agent.Held
 	owned               []resource.Owned
 	mirrored, described bool
 	runs                int64 // the version of the module that was applied
@@ -46,15 +46,15 @@ type simulated struct {
 
 // enrol redeems a token of its own.
 func (h *simulated) enrol(ctx context.Context) error {
-	issued, err := h.f.m.Admin.IssueEnrolmentToken(ctx, muster.NewEnrolmentToken{})
+	issued, err := h.f.m.Admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
 	if err != nil {
 		return err
 	}
-	t, err := tokens.Decode(issued.Token)
+	t, err := enrolltoken.Decode(issued.Token)
 	if err != nil {
 		return err
 	}
-	reply, err := h.f.anyone.Enrol(ctx, muster.EnrolRequest{
+	reply, err := h.f.anyone.Enrol(ctx, api.EnrolRequest{
 		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", h.n),
 		ServerUUID: h.uuid(), Hostname: h.hostname(), Sysinfo: h.sysinfo(),
 	})
@@ -69,20 +69,20 @@ func (h *simulated) sysinfo() []byte {
 	return fmt.Appendf(nil, `{"UUID":%q,"Serial Number":"B-%d"}`, h.uuid(), h.n)
 }
 
-func (h *simulated) Moment() host.Moment {
-	return host.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", h.boots), Up: time.Since(h.on)}
+func (h *simulated) Moment() agent.Moment {
+	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", h.boots), Up: time.Since(h.on)}
 }
-func (h *simulated) Dice() float64             { return rand.Float64() }
-func (h *simulated) Say(string)                {}
-func (h *simulated) Node() string              { return h.identity.NodeID() }
-func (h *simulated) Held() (host.Held, error)  { return h.held, nil }
-func (h *simulated) Hold(held host.Held) error { h.held = held; return nil }
-func (h *simulated) Lost() (bool, error)       { return false, nil }
-func (h *simulated) Reboot() error             { return errors.New("nobody restarts it") }
-func (h *simulated) Forget() error             { return errors.New("nobody retires it") }
-func (h *simulated) Recover() error            { return nil }
-func (h *simulated) Proven() error             { return nil }
-func (h *simulated) Updated() bool             { return false }
+func (h *simulated) Dice() float64              { return rand.Float64() }
+func (h *simulated) Say(string)                 {}
+func (h *simulated) Node() string               { return h.identity.NodeID() }
+func (h *simulated) Held() (agent.Held, error)  { return h.held, nil }
+func (h *simulated) Hold(held agent.Held) error { h.held = held; return nil }
+func (h *simulated) Lost() (bool, error)        { return false, nil }
+func (h *simulated) Reboot() error              { return errors.New("nobody restarts it") }
+func (h *simulated) Forget() error              { return errors.New("nobody retires it") }
+func (h *simulated) Recover() error             { return nil }
+func (h *simulated) Proven() error              { return nil }
+func (h *simulated) Updated() bool              { return false }
 
 // boot is a machine that starts again, with what is on its disk.
 func (h *simulated) boot() {
@@ -105,7 +105,7 @@ func (h *simulated) Pause(d time.Duration) error {
 
 func (h *simulated) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	now := time.Now()
-	r := resource.Report{Generation: d.Generation, Trigger: trigger, Started: now, Finished: now, Version: muster.Build, Outcome: resource.OutcomeOK}
+	r := resource.Report{Generation: d.Generation, Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
 	h.owned, h.mirrored, h.runs = nil, false, 0
 	for _, x := range d.Resources {
 		r.Lines = append(r.Lines, resource.Line{Ref: x.Ref(), Outcome: resource.OutcomeOK, Did: "created"})
@@ -140,12 +140,12 @@ func (h *simulated) certify() (err error) {
 	if h.identity, err = credential.NewIdentity(); err != nil {
 		return err
 	}
-	var q muster.CertificateRequest
+	var q api.CertificateRequest
 	if q.CSR, err = h.identity.Request(); err != nil {
 		return err
 	}
 	return h.byKey(func(c *client.Client) error {
-		signed, err := timed(h.f, func() (muster.Certificate, error) { return c.LinkCertificate(h.power, q) })
+		signed, err := timed(h.f, func() (api.Certificate, error) { return c.LinkCertificate(h.power, q) })
 		if err != nil {
 			return err
 		}
@@ -170,14 +170,14 @@ func (h *simulated) Describe() error {
 		return nil
 	}
 	if err := h.byKey(func(c *client.Client) error {
-		_, err := timed(h.f, func() (muster.Registration, error) {
-			return c.Refresh(h.power, muster.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: muster.Build})
+		_, err := timed(h.f, func() (api.Registration, error) {
+			return c.Refresh(h.power, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
 		})
 		return err
 	}); err != nil {
 		return err
 	}
-	p := muster.Profile{Profile: json.RawMessage(`{"arch":"amd64","os":"debian","service_manager":"systemd","package_manager":"apt"}`)}
+	p := api.Profile{Profile: json.RawMessage(`{"arch":"amd64","os":"debian","service_manager":"systemd","package_manager":"apt"}`)}
 	_, err := timed(h.f, func() (struct{}, error) { return struct{}{}, h.line.LinkProfile(h.power, p) })
 	h.described = err == nil
 	return err
@@ -207,13 +207,13 @@ func (h *simulated) Report(r resource.Report) error {
 	return err
 }
 
-func (h *simulated) Next(holds int64) (muster.LinkAnswer, error) {
+func (h *simulated) Next(holds int64) (api.LinkAnswer, error) {
 	ctx := httptrace.WithClientTrace(h.power, &httptrace.ClientTrace{WroteRequest: func(w httptrace.WroteRequestInfo) {
 		if w.Err == nil {
 			h.asked.Store(time.Now().UnixNano())
 		}
 	}})
-	a, err := h.line.LinkNext(ctx, muster.LinkPoll{Holds: holds, Version: muster.Build, Capability: muster.Capability, BootID: h.Moment().Boot})
+	a, err := h.line.LinkNext(ctx, api.LinkPoll{Holds: holds, Version: api.Build, Capability: api.Capability, BootID: h.Moment().Boot})
 	if err != nil {
 		h.f.unanswered.Add(1)
 	}

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"muster.internal/resource"
+	"muster.internal/api/resource"
 )
 
 // The floor and the declaration say the same, and the floor repairs.

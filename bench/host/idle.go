@@ -16,10 +16,10 @@ import (
 	"syscall"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/bench/measure"
 	"muster.internal/bench/plane"
-	"muster.internal/resource"
 )
 
 // What a host may cost that is linked and has nothing to do.
@@ -48,7 +48,7 @@ func watchIdle(s settings, dir, program string) (i idle, err error) {
 		return i, err
 	}
 	defer m.Close()
-	issued, err := m.Admin.IssueEnrolmentToken(ctx, muster.NewEnrolmentToken{})
+	issued, err := m.Admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
 	if err != nil {
 		return i, err
 	}

@@ -13,8 +13,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"muster.internal"
-	"muster.internal/image"
+	"muster.internal/api"
+	"muster.internal/internal/image"
 )
 
 // mac and address of the machine with this number.
@@ -49,7 +49,7 @@ func (b *bench) booterWith(name string, records int, loader, initrd []byte) (ser
 		}
 	}
 	kernel := []byte("a kernel")
-	i := muster.Image{Name: "bench", Kind: muster.LinuxImage, Variants: []muster.ImageVariant{{Arch: "amd64", Files: []muster.ImageFile{
+	i := api.Image{Name: "bench", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", Files: []api.ImageFile{
 		{Role: "kernel", Digest: image.DigestOf(kernel), Size: int64(len(kernel))},
 		{Role: "initrd", Digest: image.DigestOf(initrd), Size: int64(len(initrd))}}}}}
 	i.Digest = image.Digest(i)
@@ -62,12 +62,12 @@ func (b *bench) booterWith(name string, records int, loader, initrd []byte) (ser
 			return server{}, "", err
 		}
 	}
-	policy := muster.DefaultBootPolicy()
-	policy.EnrollmentPI = &muster.ImageRef{Name: i.Name, Digest: i.Digest}
-	policy.Networks = []muster.AdminNetwork{{Name: "bench", Prefix: "10.0.0.0/8", Start: addressText(0), End: addressText(1 << 20), Gateway: serverIP, Resolvers: []string{serverIP}}}
-	feed := muster.BooterFeed{Seq: 1, Policy: &policy}
+	policy := api.DefaultBootPolicy()
+	policy.EnrollmentPI = &api.ImageRef{Name: i.Name, Digest: i.Digest}
+	policy.Networks = []api.AdminNetwork{{Name: "bench", Prefix: "10.0.0.0/8", Start: addressText(0), End: addressText(1 << 20), Gateway: serverIP, Resolvers: []string{serverIP}}}
+	feed := api.BooterFeed{Seq: 1, Policy: &policy}
 	for n := range records {
-		feed.Records = append(feed.Records, muster.BootRecord{MAC: macText(n), State: muster.Enrolling, Mode: muster.NormalMode, Network: "bench", Address: addressText(n), Seq: 1})
+		feed.Records = append(feed.Records, api.BootRecord{MAC: macText(n), State: api.Enrolling, Mode: api.NormalMode, Network: "bench", Address: addressText(n), Seq: 1})
 	}
 	for file, v := range map[string]any{"directory.json": feed, "images/" + strings.TrimPrefix(i.Digest, "sha256:") + ".json": i} {
 		raw, err := json.Marshal(v)

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"muster.internal/bench/measure"
-	"muster.internal/udp"
+	"muster.internal/internal/sys/udp"
 )
 
 // dhcp compares DISCOVER, OFFER, REQUEST, ACK as firmware asks and a relay

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"muster.internal/boot"
-	"muster.internal/dhcp"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/proto/dhcp"
 )
 
 // The load must be what the booter takes for firmware, or it measures silence.

@@ -18,9 +18,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
 	"muster.internal/bench/measure"
-	"muster.internal/planner"
+	"muster.internal/internal/domain/planner"
 )
 
 func main() {
@@ -67,8 +67,8 @@ func compare(nodes, count, rounds int) (result, error) {
 	var first, none, expunged, bare []float64
 	for range rounds {
 		in := fleet(nodes, count)
-		var b, same, without muster.Blueprint
-		var report muster.PlanReport
+		var b, same, without api.Blueprint
+		var report api.PlanReport
 		first = append(first, cpu(func() { b, report = planner.Plan(in) }))
 		if got := placed(&b); got != count {
 			return r, fmt.Errorf("%d of %d were placed", got, count)
@@ -83,7 +83,7 @@ func compare(nodes, count, rounds int) (result, error) {
 		if report.Blueprint != "" || len(report.Waits) > 0 || same.ID != up.ID {
 			return r, fmt.Errorf("nothing had changed, and it says %d changes and %d waits", len(report.Done), len(report.Waits))
 		}
-		in.Nodes[nodes/2].Policy = muster.PolicyExpunged
+		in.Nodes[nodes/2].Policy = api.PolicyExpunged
 		expunged = append(expunged, cpu(func() { without, _ = planner.Plan(in) }))
 		if got := placed(&without); got != count {
 			return r, fmt.Errorf("%d of %d are placed without the expunged node", got, count)
@@ -114,13 +114,13 @@ func used() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func alike(a, b *muster.Blueprint) bool {
+func alike(a, b *api.Blueprint) bool {
 	x, errX := json.Marshal(a)
 	y, errY := json.Marshal(b)
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
 
-func placed(b *muster.Blueprint) (n int) {
+func placed(b *api.Blueprint) (n int) {
 	for i := range b.Nodes {
 		for k := range b.Nodes[i].Placements {
 			if b.Nodes[i].Placements[k].Declared() {

@@ -9,11 +9,11 @@ import (
 	"runtime"
 	"time"
 
-	"muster.internal"
-	"muster.internal/inventory"
-	"muster.internal/module"
-	"muster.internal/planner"
-	"muster.internal/resource"
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/planner"
 )
 
 const racks = 50
@@ -30,7 +30,7 @@ func fleet(nodes, count int) planner.Input {
 	}}}
 	for i := range nodes {
 		in.Nodes = append(in.Nodes, planner.Node{ID: id(i), Hostname: fmt.Sprintf("node-%d", i), Address: fmt.Sprintf("10.%d.%d.%d", i>>16, i>>8&255, i&255),
-			Registration: muster.Approved, Policy: muster.PolicyInService, State: muster.NodeInService,
+			Registration: api.Approved, Policy: api.PolicyInService, State: api.NodeInService,
 			Labels: map[string]string{"rack": fmt.Sprintf("r%02d", i%racks)},
 			Seen:   &planner.Seen{Profile: inventory.Profile{Arch: "amd64", OS: "debian"}, Capacity: module.Capacity{CPUMillis: 4000, MemoryMiB: 32_000, DiskMiB: 100 << 10}}})
 	}
@@ -41,7 +41,7 @@ func fleet(nodes, count int) planner.Input {
 func id(i int) string { return fmt.Sprintf("019a0000-%04x-7%03x-8000-%012x", i>>12, i&0xfff, i) }
 
 // carriedOut is the next input, once every host is as it was told.
-func carriedOut(in planner.Input, b *muster.Blueprint) planner.Input {
+func carriedOut(in planner.Input, b *api.Blueprint) planner.Input {
 	in.Parent, in.ID = b, "next"
 	nodes := make([]planner.Node, len(in.Nodes))
 	for i, n := range in.Nodes {

@@ -17,9 +17,9 @@ import (
 	"syscall"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/testbed"
+	"muster.internal/internal/testbed"
 )
 
 // A Musterd is the process, and an operator of it.
@@ -96,7 +96,7 @@ func (m *Musterd) login(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t, err := anyone.Login(ctx, muster.Login{Name: "admin", Password: strings.TrimSpace(string(out))})
+	t, err := anyone.Login(ctx, api.Login{Name: "admin", Password: strings.TrimSpace(string(out))})
 	if err != nil {
 		return err
 	}

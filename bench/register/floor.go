@@ -23,8 +23,8 @@ import (
 	modernc "modernc.org/sqlite"
 	lite "zombiezen.com/go/sqlite"
 
-	"muster.internal"
-	"muster.internal/inventory"
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 )
 
 // The floor is about the least that a registration can cost with the parts that
@@ -36,7 +36,7 @@ import (
 
 // A comer is a machine that waits to be kept.
 type comer struct {
-	q     muster.RegisterRequest
+	q     api.RegisterRequest
 	facts inventory.Facts
 	kept  []byte
 	done  chan struct{}
@@ -188,7 +188,7 @@ func serveFloor(dir string) error {
 		waiting <- c
 		<-c.done
 		w.Header().Set("Content-Type", "application/json")
-		json.NewEncoder(w).Encode(muster.RegisterReply{ServerUUID: c.q.ServerUUID, State: muster.Pending, PollToken: rand.Text()})
+		json.NewEncoder(w).Encode(api.RegisterReply{ServerUUID: c.q.ServerUUID, State: api.Pending, PollToken: rand.Text()})
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

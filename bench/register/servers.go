@@ -19,11 +19,11 @@ import (
 	"syscall"
 	"time"
 
-	"muster.internal"
+	"muster.internal/api"
 	"muster.internal/bench/plane"
 	"muster.internal/client"
-	"muster.internal/enrol"
-	"muster.internal/testbed"
+	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
 )
 
 // machine is the document of one: a server with six disks and four ports.
@@ -47,7 +47,7 @@ func machine(i int) (uuid string, sysinfo json.RawMessage) {
 // registration is what a machine says when it registers.
 func registration(i int) []byte {
 	uuid, sysinfo := machine(i)
-	text, err := json.Marshal(muster.RegisterRequest{ServerUUID: uuid, Hostname: fmt.Sprintf("n%d", i), Sysinfo: sysinfo})
+	text, err := json.Marshal(api.RegisterRequest{ServerUUID: uuid, Hostname: fmt.Sprintf("n%d", i), Sysinfo: sysinfo})
 	if err != nil {
 		panic(err) // it is the same document each time
 	}
@@ -115,7 +115,7 @@ func roundOfMusterd(ctx context.Context, s settings) (r round, err error) {
 // connection of its own.
 func await(ctx context.Context, m *plane.Musterd, answers [][]byte, fail func(error)) error {
 	for _, text := range answers {
-		var reply muster.RegisterReply
+		var reply api.RegisterReply
 		if err := json.Unmarshal(text, &reply); err != nil {
 			return err
 		}
@@ -141,7 +141,7 @@ func await(ctx context.Context, m *plane.Musterd, answers [][]byte, fail func(er
 func verify(ctx context.Context, m *plane.Musterd, want int) error {
 	found := 0
 	for after := int64(0); ; {
-		page, err := m.Admin.Audit(ctx, muster.AuditFilter{After: after, Limit: 1000})
+		page, err := m.Admin.Audit(ctx, api.AuditFilter{After: after, Limit: 1000})
 		if err != nil {
 			return err
 		}
@@ -162,11 +162,11 @@ func verify(ctx context.Context, m *plane.Musterd, want int) error {
 
 // approved lets one more machine in, for its key.
 func approved(ctx context.Context, m *plane.Musterd) (key string, err error) {
-	issued, err := m.Admin.IssueEnrolmentToken(ctx, muster.NewEnrolmentToken{})
+	issued, err := m.Admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
 	if err != nil {
 		return "", err
 	}
-	t, err := enrol.Decode(issued.Token)
+	t, err := enrolltoken.Decode(issued.Token)
 	if err != nil {
 		return "", err
 	}
@@ -175,7 +175,7 @@ func approved(ctx context.Context, m *plane.Musterd) (key string, err error) {
 		return "", err
 	}
 	uuid, sysinfo := machine(1 << 20)
-	reply, err := anyone.Enrol(ctx, muster.EnrolRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", 1), ServerUUID: uuid, Hostname: "beats", Sysinfo: sysinfo})
+	reply, err := anyone.Enrol(ctx, api.EnrolRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", 1), ServerUUID: uuid, Hostname: "beats", Sysinfo: sysinfo})
 	return reply.APIKey, err
 }
 

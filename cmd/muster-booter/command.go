@@ -14,9 +14,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"muster.internal"
-	"muster.internal/booter"
+	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/booter"
 )
 
 // settings are the flags.
@@ -43,7 +43,7 @@ machines keep booting while the control plane is away.
 It needs two keys, made with "muster key create": one of scope booter, one of
 scope ur_enroll. Started as root with --user it binds its sockets and then lives
 on as that user. With ports above 1023 it needs no privilege.`,
-		Args: cobra.NoArgs, SilenceUsage: true, SilenceErrors: true, Version: muster.Build,
+		Args: cobra.NoArgs, SilenceUsage: true, SilenceErrors: true, Version: api.Build,
 		RunE: func(c *cobra.Command, _ []string) error { return s.serve(c, stderr) },
 	}
 	f := c.Flags()

@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"muster.internal"
-	"muster.internal/dhcp"
+	"muster.internal/api"
+	"muster.internal/internal/proto/dhcp"
 )
 
 // TestFramesAfterGivingUpRoot: the packet socket that was opened as root goes
@@ -112,10 +112,10 @@ func htons(v uint16) uint16 { return v<<8 | v>>8 }
 // is away.
 func remembered(t *testing.T, dir string) {
 	t.Helper()
-	pol := muster.DefaultBootPolicy()
-	pol.Networks = []muster.AdminNetwork{{Name: "admin", Prefix: "10.77.0.0/24"}}
-	raw, err := json.Marshal(muster.BooterFeed{Seq: 1, Policy: &pol, Records: []muster.BootRecord{{MAC: "52:54:00:77:00:01", State: muster.Enrolled,
-		Mode: muster.NormalMode, Network: "admin", Address: "10.77.0.101"}}})
+	pol := api.DefaultBootPolicy()
+	pol.Networks = []api.AdminNetwork{{Name: "admin", Prefix: "10.77.0.0/24"}}
+	raw, err := json.Marshal(api.BooterFeed{Seq: 1, Policy: &pol, Records: []api.BootRecord{{MAC: "52:54:00:77:00:01", State: api.Enrolled,
+		Mode: api.NormalMode, Network: "admin", Address: "10.77.0.101"}}})
 	if err != nil {
 		t.Fatal(err)
 	}

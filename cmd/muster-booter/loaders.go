@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"muster.internal/image"
+	"muster.internal/internal/image"
 )
 
 // loaders fetches boot loaders for a Debian whose own package ipxe lacks some.

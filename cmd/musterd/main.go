@@ -15,8 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"muster.internal"
-	"muster.internal/control"
+	"muster.internal/api"
+	"muster.internal/internal/control"
 )
 
 // Exit codes.
@@ -101,7 +101,7 @@ func root(stdout, stderr io.Writer) *cobra.Command {
 func version(stdout io.Writer) *cobra.Command {
 	return &cobra.Command{Use: "version", Short: "print the version", Args: cobra.NoArgs,
 		RunE: work(func(context.Context, []string) error {
-			_, err := fmt.Fprintf(stdout, "musterd %s (capability %d)\n", muster.Build, muster.Capability)
+			_, err := fmt.Fprintf(stdout, "musterd %s (capability %d)\n", api.Build, api.Capability)
 			return err
 		})}
 }
@@ -134,7 +134,7 @@ func resetPassword(cfg *control.Config, stdout io.Writer) *cobra.Command {
 
 func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	cmd := &cobra.Command{Use: "key", Short: "API keys, made on the store itself", Args: cobra.NoArgs}
-	var n muster.NewKey
+	var n api.NewKey
 	create := &cobra.Command{Use: "create --scope SCOPE", Short: "make an API key and print its secret once",
 		Long: "It works on the store itself: this is how a booter on the same host gets its keys. It is audited.",
 		Args: cobra.NoArgs,

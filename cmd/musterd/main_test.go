@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"muster.internal"
+	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/control"
+	"muster.internal/internal/control"
 )
 
 // command runs a command line and gives what it said.
@@ -92,7 +92,7 @@ func TestServe(t *testing.T) {
 	}
 	defer c.Close()
 	v, err := c.Version(t.Context())
-	if err != nil || v.Version != muster.Build || !strings.Contains(v.URL, "muster.example") || !strings.Contains(pem, v.CA) {
+	if err != nil || v.Version != api.Build || !strings.Contains(v.URL, "muster.example") || !strings.Contains(pem, v.CA) {
 		t.Errorf("%+v %v", v, err)
 	}
 	stop()

@@ -1,0 +1,32 @@
+package module_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api/module"
+)
+
+func TestCircle(t *testing.T) {
+	for _, c := range []struct{ after, others, want string }{
+		{"", "", ""},
+		{"b", "", ""}, // nobody has added it yet
+		{"b", "b:", ""},
+		{"b", "b:a", "a b a"},
+		{"b c", "b: c:d d:e e:a", "a c d e a"},
+		{"b", "b:c c:b", ""}, // of others it is not asked
+		{"b c", "b:c c:b d:a", ""},
+		{"", "a:b b:a", ""}, // what it came after before
+		{"a", "", "a a"},
+	} {
+		m := module.Module{Name: "a", After: strings.Fields(c.after)}
+		var others []module.Module
+		for _, o := range strings.Fields(c.others) {
+			name, after, _ := strings.Cut(o, ":")
+			others = append(others, module.Module{Name: name, After: strings.FieldsFunc(after, func(r rune) bool { return r == ',' })})
+		}
+		if got := strings.Join(module.Circle(&m, others), " "); got != c.want {
+			t.Errorf("a after %q beside %q: %q, want %q", c.after, c.others, got, c.want)
+		}
+	}
+}

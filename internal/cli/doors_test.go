@@ -1,0 +1,60 @@
+package cli
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+)
+
+func (m *memory) Window(_ context.Context, k api.WindowKind) (api.Window, error) {
+	if w, ok := m.windows[k]; ok {
+		return w, m.up()
+	}
+	return api.Window{Kind: k}, m.up()
+}
+
+func (m *memory) OpenWindow(_ context.Context, k api.WindowKind, n api.NewWindow) (api.Window, error) {
+	at, seconds := noon, min(n.Duration, 86400)
+	closes := at.Add(time.Duration(seconds) * time.Second)
+	w := api.Window{Kind: k, Open: true, OpenedBy: "operator:admin", OpenedAt: &at, ClosesAt: &closes, Duration: seconds, Count: n.Count, Remaining: n.Count}
+	if m.windows == nil {
+		m.windows = map[api.WindowKind]api.Window{}
+	}
+	m.windows[k] = w
+	w.Clamped = seconds < n.Duration
+	return w, m.up()
+}
+
+func (m *memory) CloseWindow(_ context.Context, k api.WindowKind) error {
+	if w, ok := m.windows[k]; ok {
+		at := noon
+		w.Open, w.Ended, w.EndedAt = false, api.WindowClosed, &at
+		m.windows[k] = w
+	}
+	return m.up()
+}
+
+func (m *memory) EnrolmentTokens(context.Context) ([]api.EnrolmentToken, error) {
+	return m.tokens, m.up()
+}
+
+func (m *memory) IssueEnrolmentToken(_ context.Context, n api.NewEnrolmentToken) (api.IssuedEnrolmentToken, error) {
+	t := api.IssuedEnrolmentToken{Token: "musen1_planted", EnrolmentToken: api.EnrolmentToken{ID: "q2qywnguwzb4", State: api.TokenUnused,
+		Comment: n.Comment, AsNode: n.AsNode, CreatedAt: noon, CreatedBy: "operator:admin", ExpiresAt: noon.Add(time.Hour)}}
+	if n.AsNode != "" {
+		t.ComesAs = &api.ComesAs{Outcome: "same_node", NodeID: n.AsNode, Why: "it would be node " + n.AsNode + " again"}
+	}
+	m.tokens = append(m.tokens, t.EnrolmentToken)
+	return t, m.up()
+}
+
+func (m *memory) RevokeEnrolmentToken(_ context.Context, id string) error {
+	for i, t := range m.tokens {
+		if t.ID == id {
+			m.tokens[i].State = api.TokenRevoked
+			return m.up()
+		}
+	}
+	return api.Problemf(api.CodeNotFound, "there is no enrolment token %s", id)
+}

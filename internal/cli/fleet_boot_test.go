@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+)
+
+func (m *memory) BootRecords(_ context.Context, f api.BootFilter) ([]api.BootRecord, error) {
+	var out []api.BootRecord
+	for _, mac := range sortedKeys(m.recs) {
+		if r := m.recs[mac]; mac > f.After && (f.State == "" || r.State == f.State) {
+			out = append(out, *r)
+		}
+	}
+	return out, m.up()
+}
+
+func (m *memory) rec(mac string) *api.BootRecord {
+	if r := m.recs[mac]; r != nil {
+		return r
+	}
+	return &api.BootRecord{MAC: mac, State: api.Discovered, Mode: api.NormalMode, Synthesized: true}
+}
+
+func (m *memory) BootRecord(_ context.Context, mac string) (api.BootRecord, error) {
+	return *m.rec(mac), m.up()
+}
+
+func (m *memory) SetBootRecord(_ context.Context, mac string, c api.BootChange) (api.BootRecord, error) {
+	r := m.rec(mac)
+	r.Synthesized = false
+	if c.Mode != nil {
+		r.Mode = *c.Mode
+		until := noon.Add(4 * time.Hour)
+		if c.RescueFor != nil {
+			until = noon.Add(time.Duration(*c.RescueFor) * time.Second)
+		}
+		r.RescueUntil = &until
+	}
+	if c.AssignedPI != nil {
+		r.AssignedPI = imageRef(*c.AssignedPI)
+	}
+	if c.KernelArgs != nil {
+		r.KernelArgs = *c.KernelArgs
+	}
+	if c.Networking != nil {
+		r.Networking = c.Networking
+	}
+	m.recs[mac] = r
+	m.note("set", "boot-record/"+mac)
+	return *r, nil
+}
+
+func (m *memory) RaiseBootRecord(_ context.Context, mac string, e api.Event) (api.BootRecord, error) {
+	to := map[api.Event]api.BootState{"enroll": api.Enrolling, "decommission": api.BootDecommissioned, "reactivate": api.Discovered}
+	r := m.rec(mac)
+	if e == "reactivate" && r.State != api.BootDecommissioned {
+		return *r, conflict(string(r.State), "decommission set_mode", "boot record %s is not decommissioned", mac)
+	}
+	r.State, r.Synthesized = to[e], false
+	m.recs[mac] = r
+	m.note(string(e), "boot-record/"+mac)
+	return *r, nil
+}
+
+func (m *memory) BootPolicy(context.Context) (api.BootPolicy, error) { return m.policy, m.up() }
+
+func (m *memory) SetBootPolicy(_ context.Context, p api.BootPolicy) (api.BootPolicy, error) {
+	for _, n := range p.Networks {
+		if n.End == "" {
+			return p, api.Invalid("networks[0].end", "the last address of network %s is missing", n.Name)
+		}
+	}
+	m.policy = p
+	m.note("set", "boot-policy")
+	return p, nil
+}

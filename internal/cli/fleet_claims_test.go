@@ -1,0 +1,100 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+const claimWeb1 = "019add0c-7b00-7000-8000-0000000000c1"
+
+func (m *memory) Claims(_ context.Context, f api.ClaimFilter) (all []api.Claim, _ error) {
+	for _, c := range m.claims {
+		if (f.Ended || c.Live()) && (f.Holder == "" || f.Holder == c.Holder) {
+			all = append(all, c)
+		}
+	}
+	return all, m.up()
+}
+
+func (m *memory) claim(id string) (*api.Claim, error) {
+	i := slices.IndexFunc(m.claims, func(c api.Claim) bool { return c.ID == id })
+	if i < 0 {
+		return nil, api.Problemf(api.CodeNotFound, "there is no claim %q", id)
+	}
+	return &m.claims[i], m.up()
+}
+
+// Claim answers who waits with another state, at once.
+func (m *memory) Claim(_ context.Context, id string, w api.ClaimWait) (api.Claim, error) {
+	c, err := m.claim(id)
+	if err != nil {
+		return api.Claim{}, err
+	}
+	if w.Unless == c.State {
+		c.State, c.Why = api.ClaimDraining, "the node is to be quiesced"
+	}
+	return *c, nil
+}
+
+func (m *memory) AddClaim(_ context.Context, n api.NewClaim) (api.Claim, error) {
+	if n.Lease == 0 {
+		n.Lease = 600
+	}
+	c := api.Claim{ID: claimWeb1, NodeID: m.nodes[0].ID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimHeld, Since: noon, MadeAt: noon, MadeBy: "operator:admin",
+		Lease: n.Lease, ExpiresAt: noon.Add(time.Duration(n.Lease) * time.Second)}
+	m.claims = append(m.claims, c)
+	return c, m.up()
+}
+
+func (m *memory) RenewClaim(_ context.Context, id string, r api.ClaimRenewal) (api.Claim, error) {
+	c, err := m.claim(id)
+	if err != nil {
+		return api.Claim{}, err
+	}
+	c.Lease = r.Lease
+	c.ExpiresAt = noon.Add(time.Duration(r.Lease) * time.Second)
+	return *c, nil
+}
+
+func (m *memory) ReleaseClaim(_ context.Context, id string) (api.Claim, error) {
+	return m.endClaim(id, api.ClaimGivenUp, "its holder released it")
+}
+
+func (m *memory) BreakClaim(_ context.Context, id string, b api.ClaimBreak) (api.Claim, error) {
+	return m.endClaim(id, api.ClaimBroken, b.Reason)
+}
+
+func (m *memory) endClaim(id string, how api.ClaimEnd, why string) (api.Claim, error) {
+	c, err := m.claim(id)
+	if err != nil {
+		return api.Claim{}, err
+	}
+	c.State, c.Ended, c.Why = api.ClaimReleased, how, why
+	return *c, nil
+}
+
+// TestClaimEnd: when a claim ends is true of one that is overdue, too.
+func TestClaimEnd(t *testing.T) {
+	given := noon.Add(9 * time.Minute)
+	for _, c := range []struct {
+		expires time.Duration
+		given   *time.Time
+		state   api.ClaimState
+		want    string
+	}{
+		{5 * time.Minute, nil, api.ClaimHeld, "in 5m"},
+		{5 * time.Minute, &given, api.ClaimDraining, "in 5m"},
+		{-16 * time.Second, &given, api.ClaimHeld, "overdue, given another 9m"},
+		{-16 * time.Second, nil, api.ClaimHeld, "now"},
+		{-16 * time.Second, nil, api.ClaimReleased, "expired"},
+	} {
+		a := app{env: env{now: func() time.Time { return noon }}}
+		if got := a.claimEnd(api.Claim{State: c.state, Ended: api.ClaimExpired, ExpiresAt: noon.Add(c.expires), GivenUntil: c.given}); got != c.want {
+			t.Errorf("%+v: %q", c, got)
+		}
+	}
+}

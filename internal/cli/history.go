@@ -1,0 +1,101 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) placementMoves() *cobra.Command {
+	var q api.MoveFilter
+	c := &cobra.Command{
+		Use:   "moves",
+		Short: "List moves from one node to another, and how they ended",
+		Long: `List moves of placements from one node to another, the oldest first: under way, done,
+failed (what was to come was lost) or cancelled. They outlive their nodes; a machine
+that was forgotten is named by its whole UUID or, if it was a node, by the host name
+or the beginning of the UUID that "muster node ls --all" shows.`,
+		Example: `  muster placement moves --node 8CX2P53
+  muster placement moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
+		Args: names(),
+		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) (err error) {
+			ctx := c.Context()
+			if q.Node != "" {
+				n, err := node(ctx, f, q.Node)
+				if err != nil {
+					return err
+				}
+				q.Node = n.ID
+			}
+			if q.ServerUUID != "" {
+				if q.ServerUUID, err = pastUUID(ctx, f, q.ServerUUID); err != nil {
+					return err
+				}
+			}
+			vs, err := everyPage(func(after string) ([]api.MoveRecord, error) {
+				q.After, q.Limit = after, page
+				return f.Moves(ctx, q)
+			}, func(v api.MoveRecord) string { return v.ID })
+			if err != nil {
+				return err
+			}
+			slices.SortStableFunc(vs, func(a, b api.MoveRecord) int { return a.StartedAt.Compare(b.StartedAt) })
+			return a.show(list(vs), func(w io.Writer) { a.drawMoves(w, vs, a.titler(ctx, f)) })
+		}),
+	}
+	c.Flags().StringVar(&q.Node, "node", "", "only from or to this node")
+	c.Flags().StringVar(&q.ServerUUID, "machine", "", "only from or to this machine, whichever node it was")
+	return c
+}
+
+func (a *app) drawMoves(w io.Writer, vs []api.MoveRecord, title func(string) string) {
+	if len(vs) == 0 {
+		fmt.Fprintln(a.stderr, "there is none")
+		return
+	}
+	rows := make([][]string, len(vs))
+	for i, v := range vs {
+		rows[i] = []string{v.ID, said(first(v.Name, v.Placement)), title(v.From), title(v.To), a.ago(&v.StartedAt), a.lasted(v.StartedAt, v.EndedAt), said(first(string(v.Outcome), "under way"))}
+	}
+	grid(w, []string{"MOVE", "PLACEMENT", "FROM", "TO", "BEGAN", "TOOK", "OUTCOME"}, rows)
+}
+
+// lasted is how long something took, or has taken until now.
+func (a *app) lasted(since time.Time, until *time.Time) string {
+	if until == nil {
+		return span(max(0, a.now().Sub(since))) + " so far"
+	}
+	return span(max(0, until.Sub(since)))
+}
+
+func (a *app) registrationHistory() *cobra.Command {
+	return &cobra.Command{
+		Use:   "history MACHINE",
+		Short: "List the states that a machine was in, and for how long",
+		Long: `List the states that a machine was in, for how long, and who or what brought it
+there. It is read from the audit, and so outlives the registration: a machine that
+was forgotten is named by its whole UUID or, if it was a node, by the host name
+or the beginning of the UUID that "muster node ls --all" shows.`,
+		Example: `  muster registration history 8CX2P53
+  muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
+		Args: names("MACHINE"),
+		RunE: on(a, pastUUID, func(c *cobra.Command, f fleet, uuid string) error {
+			ps, err := f.RegistrationHistory(c.Context(), uuid)
+			if err != nil {
+				return err
+			}
+			return a.show(list(ps), func(w io.Writer) {
+				rows := make([][]string, len(ps))
+				for i, p := range ps {
+					rows[i] = []string{said(first(string(p.State), "forgotten")), p.Since.UTC().Format(time.DateTime), a.lasted(p.Since, p.Until), said(string(p.Event)), a.actor(c.Context(), f, p.By), dash(p.Reason)}
+				}
+				grid(w, []string{"STATE", "SINCE (UTC)", "FOR", "EVENT", "BY", "REASON"}, rows)
+			})
+		}),
+	}
+}

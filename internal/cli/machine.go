@@ -1,0 +1,310 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func (a *app) machineCmd() *cobra.Command {
+	return group("machine", "Machines: which hardware is which, and who waits in conflict",
+		machineLong(), a.machineLs(), a.machineShow(), a.machineNote(), a.machineImport(), a.machineUnexpect(),
+		a.machineRaise("accept", "It is the known machine: take its new evidence in",
+			"  muster machine accept 52:54:00:77:00:66"),
+		a.machineRaise("separate", "It is another machine: let it in under a UUID of its own",
+			"  muster machine separate 52:54:00:77:00:66"),
+		a.machineRaise("move-nic", "The network card is in this machine now: take it from the other",
+			"  muster machine move-nic 52:54:00:77:00:66"),
+		a.machineRaise("forget", "Drop a newcomer; it waits again if it comes again",
+			"  muster machine forget 52:54:00:77:00:66"),
+		a.sharedCmd())
+}
+
+// machineLong is drawn from the table that refusals go by.
+func machineLong() string {
+	b := new(strings.Builder)
+	b.WriteString(`A machine is known by its registration. A newcomer whose evidence (UUID, serial
+number, MAC addresses, disks) is, in part, another machine's has none, and waits:
+nothing of the other one changes. What is odd has a case, and each case the verbs
+that resolve it, the likeliest first:
+
+`)
+	for _, c := range inventory.Cases {
+		fmt.Fprintf(b, "  %-15s %s\n  %-15s   -> %s\n", c.Case, c.Looks, "", strings.Join(c.Verbs, ", "))
+	}
+	b.WriteString(`
+MACHINE is a machine id or its beginning, a UUID, a serial number or a MAC
+address. A newcomer that nobody resolves is forgotten after a day of silence.`)
+	return b.String()
+}
+
+// hardware finds the machine that ref names. Newcomers win over those that are
+// known: a verb about evidence is about who waits.
+func hardware(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
+	ms, err := allMachines(ctx, f, "")
+	if err != nil {
+		return api.Machine{}, err
+	}
+	low := strings.ToLower(strings.TrimSpace(ref))
+	mac, _ := api.ParseMAC(ref)
+	uuid, _ := api.ParseUUID(ref)
+	var found []api.Machine
+	for _, m := range ms {
+		if m.ID == low || len(low) >= least && strings.HasPrefix(m.ID, low) || uuid != "" && api.SameUUID(m.UUID, uuid) || len(low) >= least && strings.HasPrefix(m.UUID, low) ||
+			low != "" && strings.ToLower(m.Serial) == low || mac != "" && (m.BootMAC == mac || slices.Contains(m.MACs, mac)) {
+			found = append(found, m)
+		}
+	}
+	if waiting := slices.DeleteFunc(slices.Clone(found), func(m api.Machine) bool { return m.State != api.MachineConflict }); len(waiting) > 0 && len(found) > 1 {
+		found = waiting
+	}
+	switch len(found) {
+	case 1:
+		return f.Machine(ctx, found[0].ID)
+	case 0:
+		return api.Machine{}, &hinted{
+			err:  api.Problemf(api.CodeNotFound, "no machine has id, UUID, serial number or MAC address %q", ref),
+			hint: "muster machine ls shows who is known and who waits",
+		}
+	}
+	var ids []string
+	for _, m := range found {
+		ids = append(ids, m.ID)
+	}
+	return api.Machine{}, usagef("%q names %d machines: %s", ref, len(found), strings.Join(ids, ", "))
+}
+
+func (a *app) machineLs() *cobra.Command {
+	var state api.MachineState
+	var unadopted bool
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List machines; --state conflict shows who waits, --state expected who was imported",
+		Long: `List machines: those that are known by a registration, those that wait in
+conflict, and, below, those that were imported and have not come, with what was seen
+of them. --state expected lists all that were imported, also those that came; with
+--output json that is the only way to see them.`,
+		Example: `  muster machine ls
+  muster machine ls --state conflict
+  muster machine ls --state expected
+  muster machine ls --unadopted`,
+		Args: names(),
+		PreRunE: func(*cobra.Command, []string) error {
+			if unadopted && state != "" {
+				return usagef("--unadopted and --state exclude each other")
+			}
+			return nil
+		},
+		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+			if unadopted {
+				ms, err := f.UnadoptedMachines(c.Context())
+				if err != nil {
+					return err
+				}
+				return a.show(list(ms), func(w io.Writer) { a.drawUnadoptedMachines(w, ms) })
+			}
+			if state == stateExpected {
+				xs, err := f.ExpectedMachines(c.Context())
+				if err != nil {
+					return err
+				}
+				return a.show(list(xs), func(w io.Writer) { a.drawExpected(w, xs, a.machineTitles(c.Context(), f)) })
+			}
+			ms, err := allMachines(c.Context(), f, state)
+			if err != nil {
+				return err
+			}
+			var xs []api.ExpectedMachine
+			if state == "" && a.output != "json" {
+				if xs, err = f.ExpectedMachines(c.Context()); err != nil {
+					return err
+				}
+				xs = slices.DeleteFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID != "" })
+			}
+			return a.show(list(ms), func(w io.Writer) { a.drawMachines(w, ms, xs) })
+		}),
+	}
+	choiceVar(c, &state, "state", "", "only machines in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
+	c.Flags().BoolVar(&unadopted, "unadopted", false, "those that are known and not of the fleet, by vendor, part and serial number")
+	return c
+}
+
+// stateExpected is what is said of a machine that was imported and has not come.
+const stateExpected api.MachineState = "expected"
+
+func (a *app) drawMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMachine) {
+	if len(ms)+len(xs) == 0 {
+		fmt.Fprintln(a.stderr, "no machine is known, and none waits")
+		return
+	}
+	var rows [][]string
+	for _, m := range ms {
+		rows = append(rows, []string{m.ID, a.machineState(m.State), m.UUID, dash(m.Serial), dash(first(m.BootMAC, strings.Join(m.MACs, " "))),
+			dash(m.Case), dash(strings.Join(m.Verbs, ", ")), a.ago(&m.LastSeen)})
+	}
+	for _, x := range xs {
+		rows = append(rows, []string{said(inventory.ExpectedName(x.ExpectedRow)), string(stateExpected), "-", dash(x.Serial), dash(strings.Join(x.MACs, " ")),
+			"-", "-", first(said(x.Seen), "never")})
+	}
+	grid(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "WHAT TO DO", "SEEN"}, rows)
+}
+
+func (a *app) machineState(s api.MachineState) string {
+	if s == api.MachineConflict {
+		return a.paint(yellow, string(s))
+	}
+	return said(string(s))
+}
+
+func (a *app) machineShow() *cobra.Command {
+	return &cobra.Command{
+		Use:   "show MACHINE",
+		Short: "Show a machine's evidence, what is odd about it and what to do",
+		Long: `Show a machine's evidence, what is odd about it and what to do. Of one that was
+imported and has not come: what it is expected to be, by any name that "muster machine
+ls" has for it.`,
+		Example: `  muster machine show 52:54:00:77:00:66
+  muster machine show 019add0c`,
+		Args: names("MACHINE"),
+		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+			m, err := hardware(c.Context(), f, args[0])
+			if api.IsCode(err, api.CodeNotFound) {
+				if x, is := expected(c.Context(), f, args[0]); is == nil {
+					return a.showExpected(c, f, x)
+				}
+			}
+			if err != nil {
+				return err
+			}
+			return a.show(m, func(w io.Writer) { a.drawMachine(w, m) })
+		}),
+	}
+}
+
+func (a *app) drawMachine(w io.Writer, m api.Machine) {
+	a.fields(w,
+		"machine", m.ID,
+		"state", a.machineState(m.State),
+		"registration", m.ServerUUID,
+		"conflict with", m.Incumbent,
+		"uuid", m.UUID,
+		"serial", said(m.Serial),
+		"product", said(m.Product),
+		"mac", strings.Join(m.MACs, ", "),
+		"came by", said(strings.TrimSpace(m.BootMAC+" "+m.Source)),
+		"disks", said(strings.Join(m.Disks, ", ")),
+		"key", said(m.KeyID),
+		"case", m.Case,
+		"reason", said(m.Reason),
+		"seen", a.ago(&m.LastSeen),
+		"newcomers", strings.Join(m.Newcomers, ", "),
+		"note", said(m.Note),
+	)
+	for _, v := range m.Verbs {
+		fmt.Fprintf(w, "muster machine %s %s\n", v, m.ID)
+	}
+}
+
+func (a *app) machineRaise(verb, shortHelp, example string) *cobra.Command {
+	e := raises(lifecycle.Machines, verb)
+	return &cobra.Command{
+		Use:     verb + " MACHINE",
+		Short:   shortHelp,
+		Example: example,
+		Args:    names("MACHINE"),
+		RunE: on(a, hardware, func(c *cobra.Command, f fleet, m api.Machine) error {
+			m, err := f.RaiseMachine(c.Context(), m.ID, e)
+			if err != nil {
+				return err
+			}
+			return a.show(m, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", m.ID, said(first(m.Reason, "done"))) })
+		}),
+	}
+}
+
+func (a *app) sharedCmd() *cobra.Command {
+	return group("shared", "Values that many machines have, and that are no evidence",
+		`UUIDs that a vendor puts on every board, placeholders for serial numbers, and MAC
+addresses of docks and dongles that are passed around: they never tell which
+machine this is. Some come with muster; add those of your own. A MAC address may
+be a beginning: 00:50:b6 stands for every one that begins so.`,
+		a.sharedLs(), a.sharedAdd(), a.sharedRm())
+}
+
+func (a *app) sharedLs() *cobra.Command {
+	return &cobra.Command{
+		Use:     "ls",
+		Short:   "List shared UUIDs, serial numbers and MAC addresses",
+		Example: `  muster machine shared ls`,
+		Args:    names(),
+		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+			ss, err := f.SharedIdentities(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.show(list(ss), func(w io.Writer) {
+				rows := make([][]string, len(ss))
+				for i, s := range ss {
+					rows[i] = []string{string(s.Kind), said(s.Value), dash(s.Vendor), dash(s.Comment), first(said(s.AddedBy), "muster")}
+				}
+				grid(w, []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"}, rows)
+			})
+		}),
+	}
+}
+
+func (a *app) sharedAdd() *cobra.Command {
+	var s api.SharedIdentity
+	c := &cobra.Command{
+		Use:   "add uuid|serial|mac VALUE",
+		Short: "Say that a value is on many machines",
+		Example: `  muster machine shared add mac 00:e0:4c:36:12:ab --comment "the dongle of rack 3"
+  muster machine shared add uuid 03000200-0400-0500-0006-000700080009 --vendor Acme`,
+		Args: sharedArgs(&s.Kind),
+		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+			s.Value = args[1]
+			got, err := f.AddSharedIdentity(c.Context(), s)
+			if err != nil {
+				return err
+			}
+			return a.show(got, func(w io.Writer) { fmt.Fprintf(w, "%s %s is no evidence any more\n", got.Kind, said(got.Value)) })
+		}),
+	}
+	c.Flags().StringVar(&s.Vendor, "vendor", "", "whose boards or adapters have it")
+	c.Flags().StringVar(&s.Comment, "comment", "", "where that is known from")
+	return c
+}
+
+// sharedArgs takes in what kind of value it is.
+func sharedArgs(to *api.SharedKind) cobra.PositionalArgs {
+	return func(c *cobra.Command, args []string) (err error) {
+		if err = names("KIND", "VALUE")(c, args); err == nil {
+			*to, err = choiceArg("KIND", args[0], api.SharedKinds)
+		}
+		return err
+	}
+}
+
+func (a *app) sharedRm() *cobra.Command {
+	var kind api.SharedKind
+	return &cobra.Command{
+		Use:     "rm uuid|serial|mac VALUE",
+		Short:   "Make a value that an operator added evidence again",
+		Example: `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
+		Args:    sharedArgs(&kind),
+		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+			if err := f.RemoveSharedIdentity(c.Context(), kind, args[1]); err != nil {
+				return err
+			}
+			return a.show(struct{}{}, func(w io.Writer) { fmt.Fprintf(w, "%s %s is evidence\n", said(args[0]), said(args[1])) })
+		}),
+	}
+}

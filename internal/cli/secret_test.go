@@ -1,0 +1,37 @@
+package cli
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+func (m *memory) SetSecret(_ context.Context, name string, v api.SecretValue) (api.Secret, error) {
+	m.secrets = []api.Secret{{Name: name, Version: 1, SetAt: noon, SetBy: "operator:admin", Nodes: []string{"n1"}, Modules: []string{"mail"}}}
+	return m.secrets[0], v.Check(name)
+}
+
+func (m *memory) Secrets(_ context.Context) ([]api.Secret, error) {
+	return m.secrets, nil
+}
+
+func (m *memory) RemoveSecret(_ context.Context, name string) error {
+	m.secrets = nil
+	return nil
+}
+
+func TestSecretValue(t *testing.T) {
+	var a app
+	for in, want := range map[string]string{"a": "a", " a \n": " a ", "a\r\n": "a", "a\nb\n": "a\nb\n"} {
+		a.stdin = strings.NewReader(in)
+		if got, err := a.secretValue(t.Context(), "key", ""); got != want || err != nil {
+			t.Errorf("%q is read as %q, %v", in, got, err)
+		}
+	}
+	a.typed, a.readSecret = true, func(string) (string, error) { return "unseen", nil }
+	if got, err := a.secretValue(t.Context(), "key", ""); got != "unseen" || err != nil {
+		t.Errorf("at a terminal: %q, %v", got, err)
+	}
+}

@@ -1,0 +1,173 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"muster.internal/api"
+)
+
+// everyCommand calls do for each command that people see, the root too, with its path.
+func everyCommand(do func(path []string, c *cobra.Command)) {
+	var walk func(path []string, c *cobra.Command)
+	walk = func(path []string, c *cobra.Command) {
+		do(path, c)
+		for _, s := range c.Commands() {
+			if s.IsAvailableCommand() && s.Name() != "completion" {
+				walk(append(path[:len(path):len(path)], s.Name()), s)
+			}
+		}
+	}
+	walk(nil, (&app{env: env{getenv: func(string) string { return "" }}}).root())
+}
+
+// needed are the words of a command's usage that cannot be left out.
+func needed(c *cobra.Command) (all []string) {
+	use, _, _ := strings.Cut(c.Use, " --")
+	for _, w := range strings.Fields(use)[1:] {
+		if strings.HasPrefix(w, "[") {
+			break
+		}
+		all = append(all, w)
+	}
+	return all
+}
+
+// refusedAsUsage demands that a command line is refused as wrong use, in words and as
+// one JSON object, by exit code 2, with the help to look at and without a result.
+func refusedAsUsage(t *testing.T, args []string, says ...string) {
+	t.Helper()
+	for _, format := range []string{"table", "json"} {
+		var out bytes.Buffer
+		code, said := try(t, &out, append(append([]string{}, args...), "-o", format)...)
+		if code != exitUsage || out.Len() > 0 {
+			t.Errorf("%q (%s): exit %d, %.200s%.200s", args, format, code, said, out.String())
+			continue
+		}
+		if format == "json" {
+			var p struct {
+				api.Problem
+				Hint string `json:"hint"`
+			}
+			if err := json.Unmarshal([]byte(said), &p); err != nil || p.Code != api.CodeInvalid || p.Detail == "" || !strings.Contains(p.Hint, "--help") {
+				t.Errorf("%q: %v, %s", args, err, said)
+			}
+			said = p.Detail
+		} else if !strings.Contains(said, "muster: hint: muster") {
+			t.Errorf("%q: no help is named: %s", args, said)
+		}
+		for _, word := range says {
+			if !strings.Contains(said, word) {
+				t.Errorf("%q (%s) does not say %q: %s", args, format, word, said)
+			}
+		}
+	}
+}
+
+// TestWholeTree: every command teaches, and whatever is wrong in how it is called is
+// wrong use, in words and in JSON.
+func TestWholeTree(t *testing.T) {
+	everyCommand(func(path []string, c *cobra.Command) {
+		with := func(more ...string) []string { return append(append([]string{}, path...), more...) }
+		var out bytes.Buffer
+		if code, said := try(t, &out, with("--help")...); code != 0 || said != "" || !strings.Contains(out.String(), "Usage:") || !c.HasSubCommands() && c.Name() != "help" && !strings.Contains(out.String(), "Examples:") {
+			t.Errorf("%q --help: exit %d, %s%.200s", path, code, said, out.String())
+		}
+		if c.Name() == "help" {
+			return
+		}
+		refusedAsUsage(t, with("--no-such-flag"), "no-such-flag")
+		if c.HasSubCommands() {
+			for _, verb := range verbsOf(c) {
+				if !strings.Contains(out.String(), verb) {
+					t.Errorf("%q --help does not name %s", path, verb)
+				}
+			}
+			refusedAsUsage(t, with("no-such-verb"), "no-such-verb")
+			refusedAsUsage(t, with("no-such-verb", "--help"), "no-such-verb")
+			refusedAsUsage(t, append([]string{"help"}, with("no-such-verb")...), "no-such-verb")
+			if len(path) > 0 {
+				refusedAsUsage(t, path, verbsOf(c)...)
+				refusedAsUsage(t, with("no-such-verb"), verbsOf(c)...)
+			}
+			return
+		}
+		for n := range needed(c) {
+			refusedAsUsage(t, with(strings.Fields(strings.Repeat("x1y2 ", n))...))
+		}
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			if bad := badValue(f); bad != "" {
+				refusedAsUsage(t, with("--"+f.Name+"="+bad), "--"+f.Name)
+			}
+		})
+	})
+}
+
+// badValue is one that a flag does not take; empty: it takes any.
+func badValue(f *pflag.Flag) string {
+	if strings.HasPrefix(reflect.TypeOf(f.Value).Name(), "choice[") || f.Value.Type() != "string" && !strings.Contains(f.Value.Type(), "string") {
+		return "no-such-value"
+	}
+	return ""
+}
+
+// holdsDisks is a fleet with these disks.
+type holdsDisks struct {
+	*memory
+	all []api.NodeDisk
+}
+
+func (h holdsDisks) Disks(context.Context) ([]api.NodeDisk, error) {
+	return slices.Clone(h.all), nil
+}
+
+// TestListsLeaveOutWhatIsNoMore: nodes and disks that are decommissioned are asked for,
+// and how many there are is said; disks come as they are found in the rack.
+func TestListsLeaveOutWhatIsNoMore(t *testing.T) {
+	f := usual()
+	gone := f.nodes[0]
+	gone.ID, gone.Hostname, gone.State = "019add0c-7b00-7000-8000-00000000dead", "old1", api.NodeDecommissioned
+	f.nodes = append(f.nodes, gone)
+	ds, err := f.Disks(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, d := range []string{"/dev/sdz", "/dev/sdb"} {
+		k := ds[0]
+		k.ID, k.Disk.Path, k.Disk.Serial = "019add0c-7b00-7000-8000-00000000d"+d[len(d)-1:]+"00", d, "at"+d
+		ds = append(ds, k)
+	}
+	ds[0].State = api.DiskDecommissioned
+	list := func(args string) (out, said string) {
+		var o, e bytes.Buffer
+		code := run(t.Context(), env{stdin: strings.NewReader(""), stdout: &o, stderr: &e, now: func() time.Time { return noon }, dial: func(connection) (fleet, error) { return holdsDisks{f, ds}, nil },
+			getenv: func(k string) string { return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k] }}, strings.Fields(args))
+		if code != 0 {
+			t.Fatalf("%s: exit %d, %s", args, code, e.String())
+		}
+		return o.String(), e.String()
+	}
+	for _, c := range []struct{ args, gone, said string }{
+		{"node ls", "old1", "1 node not shown: --all shows"},
+		{"disk ls", "PHYG0123", "1 disk not shown: --all shows"},
+	} {
+		if out, said := list(c.args); strings.Contains(out, c.gone) || !strings.Contains(said, c.said) {
+			t.Errorf("%s: %s%s", c.args, out, said)
+		}
+		if out, said := list(c.args + " --all"); !strings.Contains(out, c.gone) || said != "" {
+			t.Errorf("%s --all: %s%s", c.args, out, said)
+		}
+	}
+	if out, _ := list("disk ls"); strings.Index(out, "/dev/sdb") > strings.Index(out, "/dev/sdz") {
+		t.Errorf("disks are not by their paths:\n%s", out)
+	}
+}

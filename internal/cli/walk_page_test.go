@@ -1,0 +1,108 @@
+package cli
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+var (
+	anyUUID    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
+	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
+	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,)\n]`)  // the beginning of an id
+	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a loaded machine takes minutes
+	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
+	anyMinutes = regexp.MustCompile(`\d+[mh]`)
+	anyHash    = regexp.MustCompile(`[0-9a-f]{64}`)
+	anyCount   = regexp.MustCompile(`\b\d+ (entries)|(entry|to) \d+\b`)
+	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
+	cellBreak  = regexp.MustCompile(` {2,}`)
+)
+
+// named is how the ids begin that stand for real ones.
+const named = "01980000-0000-7000-8000-"
+
+// calm replaces what differs from run to run, and sets tables anew.
+func (w *walk) calm(out string) string {
+	var pairs []string
+	for from, to := range w.names {
+		pairs = append(pairs, from, to)
+	}
+	out = strings.NewReplacer(append(pairs, w.dir, "/tmp/walk")...).Replace(out) // in one pass: addresses may change places
+	out = anyUUID.ReplaceAllStringFunc(out, func(id string) string {
+		if strings.HasPrefix(id, "5ca1ab1e") || strings.HasPrefix(id, named) || id == claimant {
+			return id
+		}
+		if w.names[id] == "" {
+			w.numbered++
+			w.names[id] = fmt.Sprintf("%s%012d", named, w.numbered)
+		}
+		return w.names[id]
+	})
+	out = anyShort.ReplaceAllStringFunc(out, func(id string) string {
+		if strings.HasPrefix(id, "5ca1ab1e") {
+			return id
+		}
+		return named[:len(id)-1] + id[len(id)-1:]
+	})
+	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
+	out = anyAgo.ReplaceAllString(out, "now")
+	out = anyLeft.ReplaceAllStringFunc(out, func(left string) string { return anyMinutes.ReplaceAllString(left, "a while") })
+	out = anyHash.ReplaceAllString(out, "…")
+	out = anyCount.ReplaceAllStringFunc(out, func(s string) string { return regexp.MustCompile(`\d+`).ReplaceAllString(s, "N") })
+	out = booters.ReplaceAllString(out, "confirmed by 1 of 1 booter")
+	return realign(out)
+}
+
+// TestWalkIsCalm: how long a step took does not show, not even in the widths of
+// columns.
+func TestWalkIsCalm(t *testing.T) {
+	for _, ago := range []string{"now", "9s ago", "59s ago", "3m ago", "2h ago"} {
+		var b strings.Builder
+		grid(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]string{{"c1a1ab1e", "-", ago, ""}, {"5ca1ab1e", "web1", "now", ""}})
+		got := (&walk{dir: t.TempDir()}).calm(b.String())
+		if want := "UUID      HOST  SEEN  NOTE\nc1a1ab1e  -     now\n5ca1ab1e  web1  now\n"; got != want {
+			t.Errorf("%s:\n%s", ago, got)
+		}
+	}
+}
+
+// realign sets the cells of consecutive lines with as many cells in columns.
+func realign(out string) string {
+	lines := strings.SplitAfter(out, "\n")
+	var b strings.Builder
+	for i := 0; i < len(lines); {
+		cells := cellBreak.Split(strings.TrimRight(lines[i], "\n"), -1)
+		end := i + 1
+		rows := [][]string{cells}
+		for ; end < len(lines) && len(cells) > 1; end++ {
+			next := cellBreak.Split(strings.TrimRight(lines[end], "\n"), -1)
+			if strings.ToUpper(lines[i]) == lines[i] && len(next) == len(cells)-1 && len(next) > 1 {
+				next = append(next, "") // the last column is empty here
+			}
+			if len(next) != len(cells) {
+				break
+			}
+			rows = append(rows, next)
+		}
+		if len(rows) == 1 || strings.HasPrefix(lines[i], " ") {
+			b.WriteString(lines[i])
+			i++
+			continue
+		}
+		for _, row := range rows {
+			padded := make([]string, len(row))
+			for c, cell := range row {
+				width := 0
+				for _, r := range rows {
+					width = max(width, len([]rune(r[c])))
+				}
+				padded[c] = cell + strings.Repeat(" ", width-len([]rune(cell))+2)
+			}
+			b.WriteString(strings.TrimRight(strings.Join(padded, ""), " ") + "\n")
+		}
+		i = end
+	}
+	return b.String()
+}

@@ -1,0 +1,175 @@
+package control
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
+)
+
+func (s session) AddModule(ctx context.Context, n api.NewModule) (api.ModuleVersion, error) {
+	return s.store.AddModule(ctx, s.now(), s.by, n.Module, !n.Unwanted)
+}
+
+func (s session) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
+	return s.store.Modules(ctx)
+}
+
+func (s session) Module(ctx context.Context, name string) ([]api.ModuleVersion, error) {
+	all, err := s.store.Module(ctx, name)
+	if err == nil && !s.by.May(api.ActPlanChange) {
+		for i := range all {
+			m := all[i].Document.Redacted()
+			all[i].Document = &m
+		}
+	}
+	return all, err
+}
+
+func (s session) WantModule(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
+	return s.store.WantModule(ctx, s.now(), s.by, name, version)
+}
+
+func (s session) RemoveModule(ctx context.Context, name string) error {
+	return s.store.RemoveModule(ctx, s.now(), s.by, name)
+}
+
+func (s session) Blueprints(ctx context.Context, before int64, limit int) ([]api.BlueprintEntry, error) {
+	return s.store.Blueprints(ctx, before, limit)
+}
+
+func (s session) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
+	d, err := s.store.Blueprint(ctx, ref)
+	if err == nil && !s.by.May(api.ActPlanChange) {
+		all := slices.Clone(d.Blueprint.Modules) // which others read, too
+		for i := range all {
+			all[i] = all[i].Redacted()
+		}
+		d.Blueprint.Modules = all
+	}
+	return d, err
+}
+
+func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
+	is, err := s.store.Blueprint(ctx, to)
+	if err != nil {
+		return api.BlueprintDiff{}, err
+	}
+	was := api.BlueprintDetail{}
+	if from == "" {
+		from = is.Parent
+	}
+	if from != "" {
+		if was, err = s.store.Blueprint(ctx, from); err != nil {
+			return api.BlueprintDiff{}, err
+		}
+	}
+	nodes, err := s.store.Nodes(ctx)
+	serials := map[string]string{}
+	for _, n := range nodes {
+		serials[n.ID] = n.Serial
+	}
+	return blueprint.Name(blueprint.Diff(&was.Blueprint, &is.Blueprint), func(id string) string { return serials[id] }), err
+}
+
+func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
+	is, _, err := s.store.Target(ctx)
+	return is, err
+}
+
+// SetTarget revives an older blueprint.
+func (s session) SetTarget(ctx context.Context, n api.NewTarget) (api.BlueprintEntry, error) {
+	none := api.BlueprintEntry{}
+	if strings.TrimSpace(n.Reason) == "" {
+		return none, api.Invalid("reason", "say why an older blueprint is the target again: whoever asks later is told")
+	}
+	old, err := s.store.Blueprint(ctx, n.Blueprint)
+	if err != nil {
+		return none, err
+	}
+	is, target, err := s.store.Target(ctx)
+	if err != nil {
+		return none, err
+	}
+	if old.ID == is.ID {
+		return old.BlueprintEntry, nil
+	}
+	floors, err := s.store.Generations(ctx)
+	if err != nil {
+		return none, err
+	}
+	id, err := s.store.NewBlueprintID(s.now())
+	if err != nil {
+		return none, err
+	}
+	b, report := blueprint.Revive(&old.Blueprint, target, id, s.now(), n.Reason, floors)
+	if len(report.Done) == 0 {
+		p := api.Problemf(api.CodeConflict, "nothing differs between blueprint %d and the target that could be taken back: nodes that came, went or are not in service since stay as they are", old.Number)
+		p.State = is.ID
+		return none, p
+	}
+	if found := blueprint.Lint(&b); len(found) > 0 {
+		p := api.Problemf(api.CodeConflict, "what blueprint %d says cannot be so again: %s; want the modules that it had instead (muster module wanted), and let planning go on", old.Number, found[0])
+		p.State = is.ID
+		return none, p
+	}
+	return s.store.SetTargetByHand(ctx, s.now(), s.by, &b, report)
+}
+
+func (s session) SetPlanning(ctx context.Context, c api.PlanningChange) (api.BlueprintTarget, error) {
+	return s.store.SetPlanning(ctx, s.now(), s.by, c.Planning, c.Reason)
+}
+
+func (s session) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
+	n, err := s.store.PruneBlueprints(ctx, s.now(), s.by, p.Keep)
+	return api.BlueprintsPruned{Forgotten: n}, err
+}
+
+func (s session) Placements(ctx context.Context, f api.PlacementFilter) ([]api.PlacementRecord, error) {
+	return s.store.Placements(ctx, f)
+}
+
+func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
+	p, err := s.store.Placement(ctx, id)
+	if err != nil {
+		return api.PlacementDetail{}, err
+	}
+	d := api.PlacementDetail{PlacementRecord: p}
+	if d.Hooks, err = s.store.HooksOf(ctx, id); err != nil {
+		return d, err
+	}
+	h, err := s.store.NodeHealth(ctx, p.NodeID)
+	if err != nil {
+		return d, err
+	}
+	if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == id }); i >= 0 {
+		d.Health = &h.Placements[i]
+	}
+	_, target, err := s.store.Target(ctx)
+	if err != nil || target == nil {
+		return d, err
+	}
+	for i := range target.Nodes {
+		n := &target.Nodes[i]
+		if n.ID != p.NodeID {
+			continue
+		}
+		d.Hostname = n.Hostname
+		for k := range n.Placements {
+			if n.Placements[k].ID == id {
+				d.Target = &n.Placements[k]
+			}
+		}
+	}
+	return d, nil
+}
+
+func (s session) HookCalls(ctx context.Context, f api.HookFilter) ([]api.HookCall, error) {
+	return s.store.HookCalls(ctx, f)
+}
+
+func (s session) HandOver(ctx context.Context, nodeID string) (api.Node, error) {
+	return s.store.HandOver(ctx, s.now(), s.by, nodeID)
+}

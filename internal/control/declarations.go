@@ -1,0 +1,168 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// checkDeclaration refuses what may not come over the link, and what a host
+// would refuse. It gives names in their full form.
+func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
+	text, err := json.Marshal(d)
+	if err != nil {
+		return d, err
+	}
+	if d, err = resource.Parse("declaration", text); err != nil {
+		p := api.Problemf(api.CodeInvalid, "the declaration is not valid")
+		for _, line := range strings.Split(err.Error(), "\n") {
+			p.Errors = append(p.Errors, api.FieldError{Field: "resources", Message: strings.TrimPrefix(line, "declaration: ")})
+		}
+		return d, p
+	}
+	if err := d.CheckRemote(); err != nil {
+		return d, api.Invalid("resources", "%v", err)
+	}
+	if err := d.CheckWhole(); err != nil {
+		return d, api.Invalid("resources", "%v", err)
+	}
+	return d, nil
+}
+
+func (s session) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
+	d, err := checkDeclaration(d)
+	if err != nil {
+		return api.NodeDeclaration{}, err
+	}
+	node, err := s.Node(ctx, nodeID)
+	if err != nil {
+		return api.NodeDeclaration{}, err
+	}
+	if err := tooOld(node.Node, d); err != nil {
+		return api.NodeDeclaration{}, err
+	}
+	n, err := s.store.Declare(ctx, s.now(), s.by, nodeID, d)
+	n.Declaration = n.Declaration.Redacted()
+	return n, err
+}
+
+// tooOld refuses what the host of a node would not know. Of a node that was
+// never linked nobody knows which host it will have.
+func tooOld(n api.Node, d resource.Declaration) error {
+	if n.Link == nil {
+		return nil
+	}
+	beyond := d.Beyond(n.Link.Capability)
+	if len(beyond) == 0 {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "the host of node %s, muster-host %s (capability %d), is too old for this declaration: it does not know %s. Update muster-host on it first, by declaring its package, for one", n.Title(), n.Link.Version, n.Link.Capability, beyond[0])
+	p.State = fmt.Sprintf("capability %d", n.Link.Capability)
+	return p
+}
+
+func (s session) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
+	n, err := s.store.Declaration(ctx, nodeID)
+	n.Declaration = n.Declaration.Redacted()
+	return n, err
+}
+
+// ResolveConflict is the standing declaration with a word in it.
+func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
+	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
+		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
+	}
+	was, err := s.store.Declaration(ctx, nodeID)
+	if err != nil {
+		return was, err
+	}
+	mirror, err := s.store.NodeOwned(ctx, nodeID)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return was, err
+	}
+	d := was.Declaration
+	d.Resources = slices.Clone(d.Resources)
+	declared := d.Find(r.Ref)
+	if declared == nil || !open(mirror.Owned, r.Ref) {
+		return was, notOpen(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
+	}
+	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
+		return was, api.Problemf(api.CodeConflict, "somebody at node %s has kept %s although the declaration said take, so saying that again does nothing: resolve it (in its module, if it has one) with keep, and with take once the host has applied that; or say it at the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
+	}
+	if live, err := s.store.Placements(ctx, api.PlacementFilter{Node: nodeID, Limit: 1}); err != nil || len(live) > 0 {
+		return was, resolveInModule(err, s.nodeTitle(ctx, nodeID), r)
+	}
+	declared.Resolve = r.Resolve
+	return s.Declare(ctx, nodeID, d) // of the generation that was read
+}
+
+// resolveInModule says where a word on a resource is said that a blueprint declares:
+// beside it, or at the machine.
+func resolveInModule(err error, title string, r api.ConflictResolution) error {
+	if err != nil {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "node %s is told what to be by modules, and so is %s: write resolve: %s beside adopt: true into the module that declares it, and add that as its next version (muster module add), which says it on each of its nodes; for this node alone, say it at the machine: muster-host adopt resolve %s %s",
+		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
+}
+
+// nodeTitle names a node to people, in a refusal.
+func (s session) nodeTitle(ctx context.Context, nodeID string) string {
+	if n, err := s.store.Node(ctx, nodeID); err == nil {
+		return n.Title()
+	}
+	return nodeID
+}
+
+// open tells whether a word on a resource changes anything: it is in conflict,
+// or was kept by such a word.
+func open(owned []resource.Owned, ref resource.Ref) bool {
+	return slices.ContainsFunc(owned, func(o resource.Owned) bool { return o.Ref == ref && (o.Conflict || o.Resolved != "") })
+}
+
+func notOpen(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
+	p := api.Problemf(api.CodeConflict, "%s of node %s is in no conflict, by what its host said last; muster node owned %s lists what is", ref, title, api.ShortID(nodeID))
+	p.State = "no conflict"
+	for _, o := range owned {
+		if open(owned, o.Ref) {
+			p.Allowed = append(p.Allowed, "resolve "+string(o.Ref))
+		}
+	}
+	return p
+}
+
+func (s session) NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error) {
+	r, err := s.store.NodeReport(ctx, nodeID)
+	return r.Report.Briefing(), err
+}
+
+func (s session) OrderNode(ctx context.Context, nodeID string, kind api.OrderKind) (api.NodeOrder, error) {
+	return s.store.OrderNode(ctx, s.now(), s.by, nodeID, kind)
+}
+
+func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
+	return s.store.NodeReport(ctx, nodeID)
+}
+
+func (s session) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
+	return s.store.NodeOwned(ctx, nodeID)
+}
+
+func (s session) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfile, error) {
+	return s.store.NodeProfile(ctx, nodeID)
+}
+
+func (s session) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
+	h, err := s.store.NodeHealth(ctx, nodeID)
+	if err != nil {
+		return h, err
+	}
+	node, err := s.Node(ctx, nodeID)
+	h.Unable = node.Link.Unable()
+	return h, err
+}

@@ -1,0 +1,62 @@
+package control_test
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+// What was imported for a machine is what its setup proposes, where an approval
+// says nothing else; its hostname is nobody else's, and firmware below its minimum
+// is said in the plan.
+func TestImportedMachinesAreSetUpAsWrittenDown(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	ctx := p.Context()
+	p.content()
+	m, other := p.bare(1), p.bare(2)
+	got := must(p, func(ctx context.Context) (api.ImportedMachines, error) {
+		return p.admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial, Hostname: "web1", Pool: api.Btrfs, Layout: "single", Rack: "r1"}}})
+	})
+	if len(got.Lines) != 1 || got.Lines[0].Outcome != api.ImportAdds {
+		t.Fatalf("%+v", got)
+	}
+	m.disks[0].Model = "Disk 9"
+	_, err := p.admin.SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: m.disks[0].Vendor, Part: "Disk 9", Version: "2"})
+	p.ok(err)
+	plan := m.ready()
+	if plan.Hostname != "web1" || plan.Pool != api.Btrfs || plan.Layout != "single" {
+		t.Errorf("proposed: %+v", plan)
+	}
+	if len(plan.Warnings) != 2 || !strings.Contains(plan.Warnings[1], "2 is the minimum") {
+		t.Errorf("warnings: %q", plan.Warnings)
+	}
+	for _, c := range []struct{ q, want api.SetupRequest }{
+		{api.SetupRequest{Hostname: "db1"}, api.SetupRequest{Hostname: "db1", Pool: api.Btrfs, Layout: "single"}},
+		{api.SetupRequest{Layout: "mirror"}, api.SetupRequest{Hostname: "web1", Pool: api.Btrfs, Layout: "mirror"}},
+		{api.SetupRequest{Pool: api.ZFS}, api.SetupRequest{Hostname: "web1", Pool: api.ZFS, Layout: "mirror"}}, // the rules' own
+	} {
+		plan, err := p.admin.PlanSetup(ctx, m.uuid, c.q)
+		p.ok(err)
+		if plan.Hostname != c.want.Hostname || plan.Pool != c.want.Pool || plan.Layout != c.want.Layout {
+			t.Errorf("%+v: %+v", c.q, plan)
+		}
+	}
+	other.ready()
+	_, err = p.admin.PlanSetup(ctx, other.uuid, api.SetupRequest{Hostname: "web1"})
+	p.refused(err, api.CodeConflict)
+
+	_, err = p.admin.ApproveSetup(ctx, m.uuid, api.SetupApproval{Plan: plan.Digest, Confirm: m.serial})
+	p.ok(err)
+	xs, err := p.admin.ExpectedMachines(ctx)
+	p.ok(err)
+	if len(xs) != 1 || xs[0].State != api.SettingUp || xs[0].ServerUUID != m.uuid {
+		t.Errorf("%+v", xs)
+	}
+	if r := p.registration(m.uuid); r.Hostname != "web1" {
+		t.Errorf("registration: %+v", r)
+	}
+}

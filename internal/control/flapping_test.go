@@ -1,0 +1,41 @@
+package control_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A health check that is up and down makes no more entries than are told at a pace,
+// and how it stands is known all the while.
+func TestFlappingHealthIsToldAtAPace(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, "") // the pace is no database's
+	h := p.host(1)
+	for i := range 70 {
+		p.advance(10 * time.Second)
+		p.ok(h.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: i%2 == 0, Since: p.clock()}}))
+	}
+	count := func() map[string]int {
+		all := map[string]int{}
+		for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
+			return p.admin.Audit(ctx, api.AuditFilter{Subject: "node/" + h.node, Limit: 500})
+		}) {
+			all[e.Action]++
+		}
+		return all
+	}
+	if n := count(); n["placement_healthy"]+n["placement_unhealthy"] > 62 || n["placements_flapping"] > 2 {
+		p.Errorf("%v", n)
+	}
+	if is := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, h.node) }); is.Placements[0].Healthy {
+		p.Errorf("it is down, and known as %+v", is)
+	}
+	p.advance(20 * time.Minute)
+	p.ok(p.c.Tick(p.Context()))
+	if n := count(); n["placements_flapping"] < 1 {
+		p.Errorf("nobody says that it goes on and off: %v", n)
+	}
+}

@@ -1,0 +1,161 @@
+package control
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/planner"
+)
+
+// Plan is what the planner would do next, with a change assumed or none.
+func (s session) Plan(ctx context.Context, w api.WhatIf) (api.DryPlan, error) {
+	var d api.DryPlan
+	in, untold, err := s.assumed(ctx, w)
+	if err != nil {
+		return d, err
+	}
+	is, _, err := s.store.Target(ctx)
+	if err != nil {
+		return d, err
+	}
+	d = planner.Dry(in)
+	d.Last, d.Untold = s.planning.last(), untold
+	if !is.Planning {
+		d.Stopped = is.SetBy + ": " + is.Reason
+	}
+	return d, nil
+}
+
+// Explain says why a machine, a node, a disk or a placement is as it is.
+func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.Explained, error) {
+	if kind == api.SubjectMachine {
+		k, err := s.knownMachine(ctx, id)
+		if err != nil {
+			return api.Explained{}, err
+		}
+		return explain.Machine(k), nil
+	}
+	k, err := s.knownOf(ctx, kind, id)
+	if err != nil {
+		return api.Explained{}, err
+	}
+	in, _, err := s.assumed(ctx, api.WhatIf{})
+	if err != nil {
+		return api.Explained{}, err
+	}
+	_, k.Dry = planner.Plan(in)
+	k.Last = s.planning.last()
+	if k.Target, _, err = s.store.Target(ctx); err != nil {
+		return api.Explained{}, err
+	}
+	k.TakenBack = s.takenBack(ctx, k.Node.ID)
+	k.Why, err = s.store.LastChange(ctx, kind, id)
+	return explain.Fleet(k), err
+}
+
+// takenBack is the generation that stands if its host is known to have taken that
+// back, and else 0.
+func (s session) takenBack(ctx context.Context, node string) int64 {
+	said, err := s.store.NodeReport(ctx, node)
+	if err != nil || said.Report.TakenBack == 0 {
+		return 0
+	}
+	if d, err := s.store.Declaration(ctx, node); err != nil || d.Generation != said.Report.TakenBack {
+		return 0
+	}
+	return said.Report.TakenBack
+}
+
+// knownOf reads what is known of a subject.
+func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k explain.Known, err error) {
+	node := id
+	switch kind {
+	case api.SubjectNode:
+	case api.SubjectDisk:
+		all, err := s.store.Disks(ctx)
+		if err != nil {
+			return k, err
+		}
+		for i := range all {
+			if all[i].ID == id {
+				k.Disk, node = &all[i], all[i].NodeID
+			}
+		}
+		if k.Disk == nil {
+			return k, api.Problemf(api.CodeNotFound, "there is no disk %.64q", id)
+		}
+		if k.OnDisk, err = s.store.Placements(ctx, api.PlacementFilter{Node: node}); err != nil {
+			return k, err
+		}
+	case api.SubjectPlacement:
+		p, err := s.Placement(ctx, id)
+		if err != nil {
+			return k, err
+		}
+		k.Placed, node = &p, p.NodeID
+		wanted, err := s.store.WantedModules(ctx)
+		if err != nil {
+			return k, err
+		}
+		for _, m := range wanted {
+			if m.Name == p.Module {
+				k.Wanted = m.Version
+			}
+		}
+	default:
+		return k, api.OneOf("kind", kind, api.Subjects)
+	}
+	k.Node, err = s.Node(ctx, node)
+	return k, err
+}
+
+// knownMachine finds a machine by any of its ids.
+func (s session) knownMachine(ctx context.Context, id string) (k explain.KnownMachine, err error) {
+	switch m, err := s.store.Machine(ctx, id); {
+	case err == nil && m.ServerUUID == "":
+		return explain.KnownMachine{ID: id, Evidence: &m}, nil
+	case err == nil:
+		return s.knownByUUID(ctx, m.ServerUUID)
+	case !api.IsCode(err, api.CodeNotFound):
+		return k, err
+	}
+	all, err := s.store.ExpectedMachines(ctx)
+	if err != nil {
+		return k, err
+	}
+	for _, x := range all {
+		if x.ID == id && x.ServerUUID == "" {
+			return explain.KnownMachine{ID: id, Expected: &x}, nil
+		} else if x.ID == id {
+			return s.knownByUUID(ctx, x.ServerUUID)
+		}
+	}
+	uuid, err := api.ParseUUID(id)
+	if err != nil {
+		return k, api.Problemf(api.CodeNotFound, "no machine has the UUID or the id %.64q", id)
+	}
+	return s.knownByUUID(ctx, uuid)
+}
+
+// knownByUUID reads what is known of a machine that is registered, or was.
+func (s session) knownByUUID(ctx context.Context, uuid string) (k explain.KnownMachine, err error) {
+	k.ID = uuid
+	if k.History, err = s.store.RegistrationHistory(ctx, uuid); err != nil {
+		return k, err
+	}
+	if k.Tombstone, err = s.store.Tombstone(ctx, uuid); err != nil {
+		return k, err
+	}
+	var machineID string
+	if k.State, machineID, err = s.store.Standing(ctx, uuid); err != nil || machineID == "" {
+		return k, err
+	}
+	r, err := s.Registration(ctx, uuid)
+	if err != nil {
+		return k, err
+	}
+	m, err := s.store.Machine(ctx, machineID)
+	k.ID, k.Registration, k.Evidence = r.ServerUUID, &r, &m
+	return k, err
+}

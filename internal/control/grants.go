@@ -1,0 +1,84 @@
+package control
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/store"
+)
+
+// grantWithin bounds one try at a provider.
+const grantWithin = 15 * time.Second
+
+func (s session) AddProvider(ctx context.Context, n api.NewProvider) (api.Provider, error) {
+	return s.store.AddProvider(ctx, s.now(), s.by, n)
+}
+
+func (s session) Providers(ctx context.Context) ([]api.Provider, error) {
+	return s.store.Providers(ctx)
+}
+
+func (s session) RemoveProvider(ctx context.Context, name string) error {
+	return s.store.RemoveProvider(ctx, s.now(), s.by, name)
+}
+
+func (s session) GrantNode(ctx context.Context, nodeID string, n api.NewGrant) (api.Grant, error) {
+	return s.store.GrantNode(ctx, s.now(), s.by, nodeID, n)
+}
+
+func (s session) NodeGrants(ctx context.Context, nodeID string) ([]api.Grant, error) {
+	return s.store.NodeGrants(ctx, nodeID)
+}
+
+func (s session) RevokeGrant(ctx context.Context, nodeID, provider string) (api.Grant, error) {
+	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider)
+}
+
+// WorkGrants tells providers what is due there, each on its own: one that does
+// not answer keeps no other waiting. Several control planes may do it at once.
+func (c *Control) WorkGrants(ctx context.Context) error {
+	due, err := c.store.GrantsDue(ctx, c.now())
+	if err != nil {
+		return err
+	}
+	at := map[string][]store.GrantWork{}
+	for _, w := range due {
+		at[w.Provider] = append(at[w.Provider], w)
+	}
+	var all sync.WaitGroup
+	for _, works := range at {
+		all.Go(func() {
+			for _, w := range works {
+				failure := c.workGrant(ctx, w)
+				if ctx.Err() != nil {
+					return
+				}
+				if err := c.store.GrantDone(ctx, c.now(), w, failure); err != nil {
+					c.log.Warn("how a grant went could not be kept; it is tried again", "provider", w.Provider, "role", w.Name, "error", err)
+				}
+				if failure != nil {
+					return // the others have their turn at the next tick
+				}
+			}
+		})
+	}
+	all.Wait()
+	return nil
+}
+
+func (c *Control) workGrant(ctx context.Context, w store.GrantWork) error {
+	ctx, cancel := context.WithTimeout(ctx, grantWithin)
+	defer cancel()
+	p, err := c.cfg.Provider(w.Kind, w.URL)
+	if err != nil {
+		return err
+	}
+	r := provider.Role{Name: w.Name, MemberOf: w.MemberOf, Password: w.Password}
+	if w.State == api.GrantRevoking {
+		return p.End(ctx, r)
+	}
+	return p.Make(ctx, r, func(ctx context.Context) error { return c.store.StillWanted(ctx, w) })
+}

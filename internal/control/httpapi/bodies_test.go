@@ -1,0 +1,103 @@
+package httpapi_test
+
+import (
+	"io"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"muster.internal/internal/control/httpapi"
+)
+
+// TestLargeBodiesOfANode come two at once: what one host sends at the same moment
+// must not fill the memory before anybody has counted how often it speaks.
+func TestLargeBodiesOfANode(t *testing.T) {
+	a := httpapi.New(new(fake), httpapi.Options{})
+	const at = "/v1/link/report"
+	report := func(bytes int) string {
+		return `{"generation":1,"trigger":"timer","started":"2026-01-01T00:00:00Z","finished":"2026-01-01T00:00:00Z","version":"v","outcome":"ok","lines":[{"ref":"file:/a","outcome":"ok","reason":"` +
+			strings.Repeat("x", bytes) + `"}]}`
+	}
+	var stalled []*io.PipeWriter
+	done := make(chan int, 2)
+	for range 2 {
+		r, w := io.Pipe()
+		req := httptest.NewRequest("POST", at, r) // no length: it may become large
+		req.Header.Set("Authorization", "Bearer node")
+		req.Header.Set("Content-Type", "application/json")
+		out := httptest.NewRecorder()
+		go func() { a.ServeHTTP(out, req); done <- out.Code }()
+		if _, err := w.Write([]byte("{")); err != nil { // returns when it is being read
+			t.Fatal(err)
+		}
+		stalled = append(stalled, w)
+	}
+	if w := send(a, "POST", at, "node", report(70_000)); w.Code != 503 || w.Header().Get("Retry-After") == "" {
+		t.Errorf("the third large body: %d %s", w.Code, w.Body)
+	}
+	if w := send(a, "POST", at, "node", report(10)); w.Code != 204 {
+		t.Errorf("a small body: %d %s", w.Code, w.Body)
+	}
+	for _, w := range stalled {
+		w.Close()
+		if code := <-done; code != 400 {
+			t.Errorf("a body cut short: %d", code)
+		}
+	}
+	if w := send(a, "POST", at, "node", report(2_000_000)); w.Code != 204 {
+		t.Errorf("a large body, later: %d %s", w.Code, w.Body)
+	}
+}
+
+// TestHugeBodiesOfPeople are taken two at once: the others are not read before
+// it is their turn, and nobody is refused.
+func TestHugeBodiesOfPeople(t *testing.T) { synctest.Test(t, hugeBodiesOfPeople) }
+
+func hugeBodiesOfPeople(t *testing.T) {
+	a := httpapi.New(new(fake), httpapi.Options{})
+	const at = "/v1/nodes/n1/declaration"
+	done := map[*io.PipeWriter]chan int{}
+	put := func() *io.PipeWriter {
+		r, w := io.Pipe()
+		req := httptest.NewRequest("PUT", at, r) // no length: it may become huge
+		req.Header.Set("Authorization", "Bearer admin")
+		req.Header.Set("Content-Type", "application/json")
+		out := httptest.NewRecorder()
+		code := make(chan int, 1)
+		done[w] = code
+		go func() { a.ServeHTTP(out, req); code <- out.Code }()
+		return w
+	}
+	first, second := put(), put()
+	for _, w := range []*io.PipeWriter{first, second} {
+		if _, err := w.Write([]byte("{")); err != nil { // returns when it is being read
+			t.Fatal(err)
+		}
+	}
+	third, read := put(), make(chan bool, 1)
+	go func() { _, err := third.Write([]byte(`{"resources":[]}`)); third.Close(); read <- err == nil }()
+	if w := send(a, "PUT", at, "admin", `{"resources":[]}`); w.Code != 200 {
+		t.Errorf("a small one: %d %s", w.Code, w.Body)
+	}
+	synctest.Wait()
+	select {
+	case <-read:
+		t.Error("the third is read while two are under way")
+	default:
+	}
+	first.Close()
+	if code := <-done[first]; code != 400 {
+		t.Errorf("a body cut short: %d", code)
+	}
+	if !<-read {
+		t.Error("the third is not read")
+	}
+	if code := <-done[third]; code != 200 {
+		t.Errorf("the third, when it is its turn: %d", code)
+	}
+	second.Close()
+	if code := <-done[second]; code != 400 {
+		t.Errorf("the other that is cut short: %d", code)
+	}
+}

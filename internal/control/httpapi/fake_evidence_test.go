@@ -1,0 +1,45 @@
+package httpapi_test
+
+import "muster.internal/api"
+
+func (s session) Machines(_ ctx, f api.MachineFilter) ([]api.Machine, error) {
+	return answer[[]api.Machine](s.f, "Machines", f)
+}
+
+func (s session) Machine(_ ctx, id string) (api.Machine, error) {
+	return answer[api.Machine](s.f, "Machine", id)
+}
+
+func (s session) RaiseMachine(_ ctx, id string, e api.Event) (api.Machine, error) {
+	return answer[api.Machine](s.f, "RaiseMachine", id, e)
+}
+
+func (s session) SharedIdentities(ctx) ([]api.SharedIdentity, error) {
+	return answer[[]api.SharedIdentity](s.f, "SharedIdentities")
+}
+
+func (s session) AddSharedIdentity(_ ctx, a api.SharedIdentity) (api.SharedIdentity, error) {
+	return answer[api.SharedIdentity](s.f, "AddSharedIdentity", a)
+}
+
+func (s session) RemoveSharedIdentity(_ ctx, kind api.SharedKind, value string) error {
+	return s.f.note("RemoveSharedIdentity", kind, value)
+}
+
+func (s session) NetworkUsage(ctx) ([]api.NetworkUsage, error) {
+	return answer[[]api.NetworkUsage](s.f, "NetworkUsage")
+}
+
+func (s session) NoiseLimits(ctx) ([]api.NoiseLimit, error) {
+	return answer[[]api.NoiseLimit](s.f, "NoiseLimits")
+}
+
+func (s session) ExpectedMachines(ctx) ([]api.ExpectedMachine, error) {
+	return answer[[]api.ExpectedMachine](s.f, "ExpectedMachines")
+}
+
+func (s session) ImportMachines(_ ctx, i api.MachineImport) (api.ImportedMachines, error) {
+	return answer[api.ImportedMachines](s.f, "ImportMachines", i)
+}
+
+func (s session) RemoveExpected(_ ctx, id string) error { return s.f.note("RemoveExpected", id) }

@@ -1,0 +1,19 @@
+package httpapi_test
+
+import (
+	"testing"
+
+	"muster.internal/internal/control/httpapi"
+)
+
+// TestNeedsWords: the check by the document takes what a module's file may say of
+// its needs, a word or a list.
+func TestNeedsWords(t *testing.T) {
+	a := httpapi.New(new(fake), httpapi.Options{})
+	for needs, status := range map[string]int{`"arm64"`: 201, `true`: 201, `["a","b"]`: 201, `7`: 400, `[7]`: 400} {
+		w := send(a, "POST", "/v1/modules", "admin", `{"module":"m","place":{"each_node":true},"needs":{"arch":`+needs+`},"resources":[]}`)
+		if w.Code != status {
+			t.Errorf("%s: %d %s", needs, w.Code, w.Body)
+		}
+	}
+}

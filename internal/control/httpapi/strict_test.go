@@ -1,0 +1,68 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+// What the parser reads is what Go's decoder reads, and what it refuses as no
+// JSON the decoder refuses too.
+func FuzzParser(f *testing.F) {
+	for _, text := range []string{
+		`{}`, `[]`, ` { "a" : [ 1 , -2.5e3, true,false , null ] } `, `"a\"bA😀\ud800"`, `0`, `-0`, `1e999`, `01`, `+1`, `.5`, `1.`, `tru`, `truee`, `nul`,
+		`{"a":{"b":{"c":[[],{}]}}}`, `{"a":1,}`, `{"a" 1}`, `{a:1}`, `{"a":1 "b":2}`, `[1,]`, `[1 2]`, `[`, `{`, `"`, `"\`, `"a` + "\n" + `"`, `{"a":1}x`, ``, ` `, `{"sysinfo":1}`, `{"sysinfo":"x"}`,
+		`{"":{"":""}}`, "{\"a\":\"\u2028\"}", "\"\"\x00", "{}\x00", "{}\x00{}", "[\x00]", "\x00", `["\u00"]`, `{"a":1}{}`, `[}`, `{]`, "\ufeff{}", `{"a":-}`, `"é"`,
+	} {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, text []byte) {
+		var ours, theirs any
+		err, want := unmarshalStrict(text, &ours), json.Unmarshal(text, &theirs)
+		if want != nil && err == nil {
+			t.Fatalf("%q is no JSON (%v), and was read as %#v", text, want, ours)
+		}
+		if err != nil {
+			if _, _, refused := splitMark(err.Error()); want == nil && !refused && err.Error() != "must be UTF-8" {
+				t.Fatalf("%q: %v", text, err)
+			}
+			return
+		}
+		if m, is := theirs.(map[string]any); is && m["sysinfo"] != nil {
+			return
+		}
+		if !reflect.DeepEqual(ours, theirs) {
+			t.Fatalf("%q was read as %#v, not %#v", text, ours, theirs)
+		}
+	})
+}
+
+func TestTheParserRefuses(t *testing.T) {
+	deep := func(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
+	for text, want := range map[string]string{
+		`{"a":1,"a":2}`:                                          "a is there more than once",
+		`{"a":{"b":[0,{"c":1,"c":2}]}}`:                          "a.b[1].c is there more than once",
+		`{"sysinfo":{"a":1,"a":2}}`:                              "",
+		`{"sysinfo":1,"sysinfo":2}`:                              "sysinfo is there more than once",
+		`{"sysinfo":{"a":["\u0000"]}}`:                           "sysinfo.a[0] may not contain NUL",
+		`{"sysinfo":{"a\u0000":1}}`:                              `sysinfo.a\0 may not contain NUL`,
+		`{"a":{"sysinfo":{"b":1,"b":2}}}`:                        "a.sysinfo.b is there more than once",
+		`["a","\u0000"]`:                                         "[1] may not contain NUL",
+		`"\u0000"`:                                               "body may not contain NUL",
+		`{"a":` + deep(maxDepth-1) + `}`:                         "",
+		`{"a":` + deep(maxDepth) + `}`:                           "a is nested more than 64 levels deep",
+		`{"sysinfo":` + deep(maxDepth) + `}`:                     "sysinfo is nested more than 64 levels deep",
+		`{"a":[` + strings.Repeat("0,", maxValues) + `0]}`:       "a holds more than 50000 values",
+		`{"sysinfo":[` + strings.Repeat("0,", maxValues) + `0]}`: "sysinfo holds more than 50000 values",
+	} {
+		got := ""
+		if err := unmarshalStrict([]byte(text), new(any)); err != nil {
+			field, why, _ := splitMark(err.Error())
+			got = field + " " + why
+		}
+		if got != want {
+			t.Errorf("%.60s: %q, not %q", text, got, want)
+		}
+	}
+}

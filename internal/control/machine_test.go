@@ -1,0 +1,93 @@
+package control_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// A machine is explained from before it comes until after it is forgotten.
+func TestExplainMachine(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	ctx := p.Context()
+	p.content()
+	did := func(_ any, err error) { t.Helper(); p.ok(err) }
+	in := func(d time.Duration) string { return p.clock().Add(d).UTC().Format(time.RFC3339) }
+	says := func(id string, words ...string) {
+		t.Helper()
+		x, err := p.admin.Explain(ctx, api.SubjectMachine, id)
+		p.ok(err)
+		for _, w := range words {
+			if w, not := strings.CutPrefix(w, "!"); strings.Contains(fmt.Sprint(x), w) == not {
+				t.Errorf("%q (wanted: %v) in %v", w, !not, x)
+			}
+		}
+	}
+	m := p.bare(1)
+	_, err := p.admin.Explain(ctx, api.SubjectMachine, m.uuid)
+	p.refused(err, api.CodeNotFound)
+	did(p.admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial}}}))
+	imported := must(p, p.admin.ExpectedMachines)[0].ID
+	says(imported, "is expected", "machine unexpect")
+	m.ready()
+	says(imported, "is awaiting setup since", "forgotten at "+in(lifecycle.LapseDeadline), "approve-setup "+m.uuid)
+	m.boot()
+	g := m.approved()
+	says(m.uuid, "is setting up", "nothing was sent", in(api.SetupDeadline), "cancel-setup", "!forgotten")
+	p.ok(m.complete(m.opened(g.Epoch)))
+	node := p.registration(m.uuid).NodeID
+
+	twin := p.bare(2)
+	twin.uuid = m.uuid
+	twin.sighted()
+	_, err = twin.announce()
+	p.refused(err, api.CodeConflict)
+	waiting, err := p.admin.Machines(ctx, api.MachineFilter{State: api.MachineConflict})
+	p.ok(err)
+	says(waiting[0].ID, "in conflict with machine "+m.uuid, in(lifecycle.ConflictDeadline), "machine separate")
+	says(m.uuid, "is approved", "explain machine "+waiting[0].ID, "!fetched")
+
+	did(p.admin.RaiseRegistration(ctx, m.uuid, lifecycle.Disable))
+	says(m.uuid, "(disable, by operator:", "is held", "token issue --as "+node)
+	did(p.admin.ExpungeNode(ctx, node, api.Expunge{Confirm: m.serial, Reason: "stolen"}))
+	says(m.uuid, "stolen", "readmit", "!token issue")
+	p.ok(p.admin.DeleteRegistration(ctx, m.uuid))
+	says(m.uuid, "is forgotten", "stolen", "readmit", "!registration rm")
+
+	r := p.registered()
+	says(r.ServerUUID, "is pending", "good until "+in(time.Hour), "approve CODE", "!"+r.ClaimCode)
+	did(p.admin.ApproveCode(ctx, r.ClaimCode))
+	says(r.ServerUUID, "has not fetched its key")
+}
+
+// A machine can be looked at before it is adopted, and is let in by no other's code.
+func TestBeforeAdoption(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	ctx := p.Context()
+	p.content()
+	m, r := p.bare(1), p.registered()
+	m.ready()
+	c, err := p.admin.NodeInventory(ctx, m.uuid, 0)
+	if p.ok(err); c.Source != api.SourceSurvey || len(c.Hardware.Disks) != len(m.disks) {
+		t.Errorf("%+v", c)
+	}
+	d, err := p.admin.DiffInventory(ctx, m.uuid, 0, 0)
+	if p.ok(err); d.From.Source != api.SourceSysinfo {
+		t.Errorf("%+v", d)
+	}
+	for uuid, code := range map[string]string{m.uuid: r.ClaimCode, r.ServerUUID: "AAA-AAA"} {
+		_, err = p.admin.ApproveMachine(ctx, uuid, code)
+		p.refused(err, api.CodeNotFound)
+	}
+	in, err := p.admin.ApproveMachine(ctx, r.ServerUUID, r.ClaimCode)
+	if p.ok(err); in.State != api.Approved {
+		t.Errorf("%+v", in)
+	}
+}

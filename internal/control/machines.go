@@ -1,0 +1,39 @@
+package control
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (s session) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
+	return s.store.Machines(ctx, f)
+}
+
+func (s session) Machine(ctx context.Context, id string) (api.Machine, error) {
+	return s.store.Machine(ctx, id)
+}
+
+func (s session) RaiseMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
+	return s.store.RaiseMachine(ctx, s.now(), s.by, id, e)
+}
+
+func (s session) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
+	return s.store.SharedIdentities(ctx)
+}
+
+func (s session) AddSharedIdentity(ctx context.Context, a api.SharedIdentity) (api.SharedIdentity, error) {
+	return s.store.AddSharedIdentity(ctx, s.now(), s.by, a)
+}
+
+func (s session) RemoveSharedIdentity(ctx context.Context, kind api.SharedKind, value string) error {
+	return s.store.RemoveSharedIdentity(ctx, s.now(), s.by, kind, value)
+}
+
+func (s session) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
+	return s.store.NetworkUsage(ctx)
+}
+
+func (s session) NoiseLimits(ctx context.Context) ([]api.NoiseLimit, error) {
+	return s.store.NoiseLimits(ctx)
+}

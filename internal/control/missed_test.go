@@ -1,0 +1,77 @@
+package control_test
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// An order may be told to a poll whose host has just died.
+func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, "")
+	h := p.host(1)
+	tells := func(missed bool) bool {
+		q, err := p.c.Arrive(api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
+		p.ok(err)
+		defer q.Leave()
+		_, tells, err := q.Look(p.Context())
+		p.ok(err)
+		return tells
+	}
+	if tells(true) {
+		p.Error("there was nothing to miss, and it does not wait")
+	}
+	p.ok(h.c.LinkProfile(p.Context(), api.Profile{Profile: []byte("{}")}))
+	_, err := p.admin.OrderNode(p.Context(), h.node, api.OrderRekey)
+	p.ok(err)
+	if d, err := p.admin.Node(p.Context(), h.node); err != nil || len(d.Orders) != 1 || d.Orders[0].ToldAt != nil {
+		p.Fatalf("nobody has asked yet: %+v, %v", d.Orders, err)
+	}
+	if got := []bool{tells(false), tells(false), tells(true)}; !slices.Equal(got, []bool{true, false, true}) {
+		p.Errorf("at first, once heard, once missed: %v", got)
+	}
+}
+
+// A host that is told no time waits for half a minute, and a restart takes a second.
+func TestAPollThatIsCutShortSaysWhenToAskAgain(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t, "")
+	h := p.host(1)
+	s := p.c.As(api.Caller{NodeID: h.node})
+	ended, cancel := context.WithCancel(p.Context())
+	cancel()
+	if a, err := s.LinkNext(ended, api.LinkPoll{}); err != nil || a.NextSeconds < 1 || a.NextSeconds > 3 {
+		p.Errorf("%+v, %v", a, err)
+	}
+}
+
+func TestWhatWasTakenBackIsSaidAndCanBeTriedAgain(t *testing.T) {
+	engines(t, func(p *place) {
+		h := p.host(1)
+		p.declare(h.node, "a")
+		p.declare(h.node, "b")
+		// The report of the revert itself was never delivered.
+		for _, o := range []resource.Outcome{resource.OutcomeOK, resource.OutcomeChanged} {
+			p.ok(h.c.LinkReport(p.Context(), resource.Report{Generation: 1, TakenBack: 2, Trigger: "timer", Started: p.clock(), Finished: p.clock(), Version: "1", Outcome: o}))
+		}
+		x, err := p.admin.Explain(p.Context(), api.SubjectNode, h.node)
+		if err != nil || !strings.Contains(strings.Join(x.Is, "\n"), "generation 2 was taken back") {
+			p.Errorf("%q, %v", x.Is, err)
+		}
+		all, err := p.admin.Audit(p.Context(), api.AuditFilter{Subject: "node/" + h.node})
+		p.ok(err)
+		if all = slices.DeleteFunc(all, func(e api.AuditEntry) bool { return e.Action != "reverted" }); len(all) != 1 {
+			p.Errorf("the revert is told as %+v", all)
+		}
+		for range 2 {
+			if d := p.declare(h.node, "b"); d.Generation != 3 {
+				p.Errorf("declared again, it is generation %d", d.Generation)
+			}
+		}
+	})
+}

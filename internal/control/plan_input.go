@@ -1,0 +1,135 @@
+package control
+
+import (
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+)
+
+// planInput is what a plan is made of, from one moment of the store and from who
+// is linked. The renderer is of the target, and nil while there is none.
+func planInput(state store.FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
+	in := planner.Input{Parent: state.Blueprint, ID: state.Fresh, MadeAt: now.UTC().Truncate(time.Microsecond), Why: "planned", Seed: state.Seed, Modules: state.Modules,
+		Nodes: make([]planner.Node, len(state.Nodes)), Cleaned: map[string]bool{}}
+	if r == nil {
+		r = blueprint.NewRenderer(&api.Blueprint{})
+	}
+	addresses := addressesOf(state.Nodes, state.Blueprint)
+	for i := range state.Nodes {
+		from := &state.Nodes[i]
+		n := &in.Nodes[i]
+		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].is, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
+			Labels: from.Labels, Reservoir: from.Reservoir, Away: from.Link == nil || !from.Link.Linked, Floor: from.Declared, ByHand: from.ByHand}
+		n.Disks = plannedDisks(from)
+		claimed(n, from.Claims)
+		if from.Arrived {
+			n.Seen = planner.Observe(r, from.ID, heard(from))
+		}
+	}
+	if b := state.Blueprint; b != nil {
+		for i := range b.Nodes {
+			for k := range b.Nodes[i].Placements {
+				// What is to be cleaned up after it was done with the target that says
+				// that it is gone.
+				if p := &b.Nodes[i].Placements[k]; p.Gone() {
+					in.Cleaned[p.ID] = true
+				}
+			}
+		}
+	}
+	return in
+}
+
+// claimed says who still needs a node or one of its disks.
+func claimed(n *planner.Node, claims []api.Claim) {
+	for _, c := range claims {
+		if c.DiskID == "" {
+			n.Claims = append(n.Claims, c.Holder)
+			continue
+		}
+		for i := range n.Disks {
+			if n.Disks[i].ID == c.DiskID {
+				n.Disks[i].Claims = append(n.Disks[i].Claims, c.Holder)
+			}
+		}
+	}
+}
+
+func plannedDisks(from *store.FleetNode) []planner.Disk {
+	if len(from.Disks) == 0 {
+		return nil
+	}
+	all := make([]planner.Disk, len(from.Disks))
+	for i, d := range from.Disks {
+		all[i] = planner.Disk{ID: d.ID, Title: d.Title(), Identity: d.Disk.Identity(), Policy: d.Policy, State: d.State, Labels: d.Labels, SizeMiB: d.Disk.Size >> 20, Member: d.Member, ReplacedBy: d.ReplacedBy}
+	}
+	return all
+}
+
+// heard is what the host of a node has said.
+func heard(from *store.FleetNode) planner.Heard {
+	h := planner.Heard{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
+	if from.Link != nil {
+		h.Holds = from.Link.Holds
+	}
+	if m := from.Machine; m != nil {
+		h.Capacity = module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}
+	}
+	for _, d := range from.Disks {
+		if d.MissingSince == nil {
+			h.Disks = append(h.Disks, d.ID)
+		}
+		if refs := inPool(from, d); refs != nil {
+			if h.Pooled == nil {
+				h.Pooled = map[string][]resource.Ref{}
+			}
+			h.Pooled[d.ID] = refs
+		}
+	}
+	return h
+}
+
+// inPool is what the host of a node is told so that a disk leaves its pool, while the
+// pool uses it, or may, or has nothing in its place yet; nil: the pool does without.
+func inPool(from *store.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
+	if !d.Member || d.Policy == api.DiskPolicyInService {
+		return nil
+	}
+	p, identity := from.System.Pool, d.Disk.Identity()
+	former := resource.NewRef(resource.KindFormerMember, identity)
+	stays := p == nil || p.Uses(identity) || !reportedDone(from, former)
+	if by := substitute(from, d); by != "" {
+		stays = stays || !p.Holds(by)
+		refs = append(refs, resource.NewRef(resource.KindPoolMember, by))
+	}
+	if !stays {
+		return nil
+	}
+	return append(refs, former)
+}
+
+// reportedDone tells whether a host has applied what it was told last, and a resource
+// did not fail. What it said of its pool does not do alone: that comes after the
+// report, and may be from before a disk was put in.
+func reportedDone(from *store.FleetNode, ref resource.Ref) bool {
+	r := from.Report
+	return r != nil && r.Generation >= from.Declared && r.Trigger != resource.TriggerRevert && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
+		return (l.Ref == ref || l.Ref == resource.DeclarationRef) && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
+	})
+}
+
+// substitute is the disk that takes the place of another, by its identity.
+func substitute(from *store.FleetNode, d api.NodeDisk) string {
+	for _, other := range from.Disks {
+		if other.ID == d.ReplacedBy && other.State == api.DiskInService {
+			return other.Disk.Identity()
+		}
+	}
+	return ""
+}

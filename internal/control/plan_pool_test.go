@@ -1,0 +1,26 @@
+package control
+
+import (
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+// A disk that its host did not take out is in the pool, whatever it said of that before.
+func TestAReportOutweighsAnOlderPool(t *testing.T) {
+	d := api.NodeDisk{Member: true, Policy: api.DiskPolicyGracefulRemove, Disk: api.Disk{WWN: "naa.5001"}}
+	for outcome, stays := range map[resource.Outcome]bool{resource.OutcomeOK: false, resource.OutcomeFailed: true, resource.OutcomeUnknown: true} {
+		n := new(store.FleetNode)
+		n.System.Pool = new(inventory.Pool)
+		n.Report = &resource.Report{Lines: []resource.Line{{Ref: resource.NewRef(resource.KindFormerMember, d.Disk.Identity()), Outcome: outcome}}}
+		if refs := inPool(n, d); (refs != nil) != stays {
+			t.Errorf("%s: %v", outcome, refs)
+		}
+		if n.Declared++; inPool(n, d) == nil {
+			t.Errorf("%s of an older declaration lets it go", outcome)
+		}
+	}
+}

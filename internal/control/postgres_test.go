@@ -1,0 +1,82 @@
+package control_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
+)
+
+// postgresURL makes a migrated database without rows in a private cluster, or
+// skips by name.
+func postgresURL(t testing.TB) string {
+	t.Helper()
+	pg, err := cluster()
+	if errors.Is(err, testbed.ErrNoPostgres) {
+		t.Skip(err)
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	name := fmt.Sprintf("t%d", databases.Add(1))
+	if _, err := pg.Admin.Exec("CREATE DATABASE " + name + " TEMPLATE migrated"); err != nil {
+		t.Fatal(err)
+	}
+	return pg.URL(name)
+}
+
+// migrated brings a database to the newest schema for others to be copied from,
+// which is faster than to migrate each, and has it forget the key that it was made with.
+func migrated(driver, url string) error {
+	s, err := store.Open(context.Background(), store.Options{URL: url, MasterKey: make([]byte, 32)})
+	if err != nil {
+		return err
+	}
+	if err := s.Close(); err != nil {
+		return err
+	}
+	db, err := sql.Open(driver, url)
+	if err != nil {
+		return err
+	}
+	_, err = db.Exec("DELETE FROM master_key")
+	return errors.Join(err, db.Close())
+}
+
+// migratedSQLite is the file that a control plane's directory begins with.
+var migratedSQLite = sync.OnceValues(func() ([]byte, error) {
+	dir, err := os.MkdirTemp("", "muster-control-sqlite")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	file := filepath.Join(dir, "muster.db")
+	if err := migrated("sqlite", file); err != nil {
+		return nil, err
+	}
+	return os.ReadFile(file)
+})
+
+var (
+	databases   atomic.Int64
+	stopCluster = func() {}
+)
+
+var cluster = sync.OnceValues(func() (*testbed.Postgres, error) {
+	pg, err := testbed.StartPostgres()
+	if err != nil {
+		return nil, err
+	}
+	stopCluster = pg.Stop
+	if _, err := pg.Admin.Exec("CREATE DATABASE migrated"); err != nil {
+		return nil, err
+	}
+	return pg, migrated("pgx", pg.URL("migrated"))
+})

@@ -1,0 +1,66 @@
+package control
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+)
+
+// Nodes are written down in parts. One that went, and is in the second part, is
+// forgotten with the first: that must not stop the second.
+func TestPresenceInParts(t *testing.T) {
+	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	p := &presence{nodes: map[string]*present{}}
+	said := api.LinkPoll{}
+	for _, node := range []string{"here", "gone"} {
+		leave, err := p.arrive(func() time.Time { return now }, node, said)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if node == "gone" {
+			leave()
+		}
+	}
+	now = now.Add(linkGrace + time.Minute)
+	seen := p.due(now)
+	if len(seen) != 2 {
+		t.Fatalf("%d nodes are to be written down, want 2", len(seen))
+	}
+	if seen[0].NodeID == "gone" {
+		seen[0], seen[1] = seen[1], seen[0]
+	}
+	p.done(now, seen[:1])
+	p.done(now, []store.NodeSeen{seen[1]})
+	if len(p.nodes) != 1 || p.nodes["here"] == nil {
+		t.Errorf("it knows %v, and should know the one that is here", p.nodes)
+	}
+}
+
+// TestPresenceAfterAClockThatWasAhead: what a control plane wrote while its clock was
+// a day ahead must not keep a node that is dead linked for that day, nor what its
+// host says now from being seen.
+func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
+	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	p := &presence{nodes: map[string]*present{}}
+	if _, err := p.arrive(func() time.Time { return now }, "here", api.LinkPoll{Holds: 7}); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		node   string
+		ahead  time.Duration
+		linked bool
+		holds  int64
+	}{
+		{"here", 24 * time.Hour, true, 7},
+		{"gone", 24 * time.Hour, false, 3},
+		{"elsewhere", time.Minute, true, 3}, // to a control plane whose clock differs a little
+		{"gone", -24 * time.Hour, false, 3},
+	} {
+		n := api.Node{ID: c.node, Link: &api.NodeLink{LastLinked: now.Add(c.ahead), Holds: 3}}
+		if p.show(now, &n); n.Link.Linked != c.linked || n.Link.Holds != c.holds {
+			t.Errorf("%s, %v ahead: linked %v, holds %d", c.node, c.ahead, n.Link.Linked, n.Link.Holds)
+		}
+	}
+}

@@ -1,0 +1,232 @@
+package control
+
+import (
+	"context"
+	"encoding/hex"
+	"net/netip"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/proto/setup"
+)
+
+// machineUUID is the canonical spelling of a UUID that came in a path.
+func machineUUID(s string) (string, error) {
+	uuid, err := api.ParseUUID(s)
+	if err != nil {
+		return "", api.Invalid("server_uuid", "%v", err)
+	}
+	return uuid, nil
+}
+
+func (s session) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
+	return s.store.Registrations(ctx, f)
+}
+
+func (s session) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return api.Registration{}, err
+	}
+	return s.store.Registration(ctx, uuid)
+}
+
+func (s session) RaiseRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return api.Registration{}, err
+	}
+	return s.store.RaiseRegistration(ctx, s.now(), s.by, uuid, e)
+}
+
+func (s session) DeleteRegistration(ctx context.Context, serverUUID string) error {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	return s.store.DeleteRegistration(ctx, s.now(), s.by, uuid)
+}
+
+func (s session) Nodes(ctx context.Context) ([]api.Node, error) {
+	ns, err := s.store.Nodes(ctx)
+	for i := range ns {
+		s.presence.show(s.now(), &ns[i])
+	}
+	return ns, err
+}
+
+func (s session) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
+	return s.approve(ctx, "", code)
+}
+
+func (s session) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return api.Registration{}, err
+	}
+	return s.approve(ctx, uuid, code)
+}
+
+// approve counts wrong codes by where they come from, and in all: a code is
+// 30 bits, and lives for an hour. Whoever approved one before, from there, is
+// not locked out by others.
+func (s session) approve(ctx context.Context, meant, code string) (api.Registration, error) {
+	now := s.now()
+	forgive, err := s.codes.enter(now, s.by.Source, s.approvers.is(s.by.String(), s.by.Source))
+	if err != nil {
+		return api.Registration{}, err
+	}
+	r, err := s.store.ApproveMachine(ctx, now, s.by, meant, code)
+	if !api.IsCode(err, api.CodeNotFound) {
+		forgive()
+	}
+	if err == nil {
+		s.approvers.add(s.by.String(), s.by.Source)
+	}
+	return r, err
+}
+
+func (s session) Register(ctx context.Context, r api.RegisterRequest) (api.RegisterReply, error) {
+	now := s.now()
+	if err := s.doors.check(now, s.by.Source); err != nil {
+		return api.RegisterReply{}, err
+	}
+	s.doors.failed(now, s.by.Source) // each one counts: it is a write that anybody can cause
+	return s.store.Register(ctx, now, s.by, r)
+}
+
+// RegisterStatus waits for the approval.
+func (s session) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (api.RegisterStatus, error) {
+	if b, err := hex.DecodeString(pollToken); err != nil || len(b) != 16 {
+		return api.RegisterStatus{}, api.Invalid("poll_token", "must be the 32 hex digits that registering gave")
+	}
+	status, err := s.awaitApproval(ctx, pollToken, wait)
+	if api.IsCode(err, api.CodeNotFound) {
+		err = s.polls.fail(s.now(), s.by.Source, err) // 128 random bits: a right one always gets through
+	}
+	return status, err
+}
+
+// awaitApproval looks again when the feed speaks of this machine, and not at other
+// changes: a whole delivery may wait at once. The key is made by the look that
+// finds it due.
+func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status api.RegisterStatus, err error) {
+	subject, err := s.store.PollSubject(ctx, pollToken)
+	if err != nil {
+		return status, err
+	}
+	err = s.watch.until(ctx, subject, wait, func() (bool, error) {
+		status, err = s.store.RegisterStatus(ctx, s.now(), s.by, pollToken)
+		return status.State != api.Pending, err
+	})
+	return status, err
+}
+
+// Announce repeats the checks that the booter made; what it checks beyond the
+// sysinfo is here, the rest is the store's.
+func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
+	if err := checkSession("session", a.Session); err != nil {
+		return api.Announced{}, err
+	}
+	if err := checkSource(a.Source); err != nil {
+		return api.Announced{}, err
+	}
+	if err := checkPublicKey(a.PublicKey); err != nil {
+		return api.Announced{}, err
+	}
+	return s.store.Announce(ctx, s.now(), s.by, a)
+}
+
+func checkSession(field, session string) error {
+	if b, err := hex.DecodeString(session); err != nil || len(b) != 16 {
+		return api.Invalid(field, "must be the 32 hex digits that name a connection")
+	}
+	return nil
+}
+
+func checkSource(source string) error {
+	if _, err := netip.ParseAddr(source); source != "" && err != nil {
+		return api.Invalid("source", "%.64q is not an address", source)
+	}
+	return nil
+}
+
+func checkPublicKey(key string) error {
+	if key == "" {
+		return nil
+	}
+	if _, err := setup.ParsePublicKey(key); err != nil {
+		return api.Invalid("public_key", "%v", err)
+	}
+	return nil
+}
+
+// maxText bounds a short text that a machine says of itself, in bytes: it is
+// written down, shown and compared.
+const maxText = 256
+
+func (s session) Survey(ctx context.Context, serverUUID string, v api.Survey) error {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	if err := checkSession("session", v.Session); err != nil {
+		return err
+	}
+	if err := checkDisks("disks", v.Disks); err != nil {
+		return err
+	}
+	return s.store.Survey(ctx, s.now(), s.by, uuid, v)
+}
+
+func checkDisks(field string, disks []api.Disk) error {
+	if err := inventory.CheckDisks(disks); err != nil {
+		return api.Invalid(field, "%v", err)
+	}
+	return nil
+}
+
+func checkText(field, s string) error {
+	if len(s) > maxText || !utf8.ValidString(s) {
+		return api.Invalid(field, "holds a text of more than %d bytes, or one that is not UTF-8", maxText)
+	}
+	for _, r := range s {
+		if !unicode.IsPrint(r) {
+			return api.Invalid(field, "holds a text with a control character")
+		}
+	}
+	return nil
+}
+
+func (s session) SessionChanged(ctx context.Context, serverUUID string, c api.SessionChange) error {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	for field, id := range map[string]string{"session": c.Session, "lost": c.Lost} {
+		if id == "" {
+			continue
+		}
+		if err := checkSession(field, id); err != nil {
+			return err
+		}
+	}
+	if err := checkSource(c.Source); err != nil {
+		return err
+	}
+	if err := checkPublicKey(c.PublicKey); err != nil {
+		return err
+	}
+	if c.MAC != "" {
+		if c.MAC, err = api.ParseMAC(c.MAC); err != nil {
+			return api.Invalid("mac", "%v", err)
+		}
+	}
+	if err := checkText("reason", c.Reason); err != nil {
+		return err
+	}
+	return s.store.SessionChanged(ctx, s.now(), s.by, uuid, c)
+}

@@ -1,0 +1,106 @@
+package control
+
+import (
+	"encoding/base64"
+	"fmt"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/proto/enrolltoken"
+)
+
+// TestPlanAtRest: a fleet that was planned is looked at again when something has
+// happened, be it that a node's link is otherwise or that somebody asks for
+// something, and not before.
+func TestPlanAtRest(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	c, err := Open(t.Context(), Config{Dir: t.TempDir(), Store: "memory:" + t.Name(), Now: func() time.Time { return now }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	operator := c.As(api.Caller{Operator: "ada", Role: api.Admin})
+	want := func(name string) {
+		t.Helper()
+		m, err := module.Parse(name, []byte(`{"module": "`+name+`", "version": 1, "place": {"replicas": 1}, "resources": [{"file": {"path": "/x", "content": "x"}}]}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := operator.AddModule(t.Context(), api.NewModule{Module: m}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	looked := func() (again bool) {
+		t.Helper()
+		c.planning.report.Parent = "nobody has looked"
+		if err := c.Plan(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return c.planning.report.Parent != "nobody has looked"
+	}
+	want("web")
+	node := enrolled(t, c)
+	if !looked() {
+		t.Fatal("a new fleet is not looked at")
+	}
+	for looked() { // what a plan writes is news for the next
+	}
+	if _, at := c.LastPlan(); !at.Equal(now) {
+		t.Errorf("the last plan is of %v", at)
+	}
+	for _, step := range []struct {
+		name string
+		do   func()
+	}{
+		{"a module is wanted", func() { want("db") }},
+		{"a node is linked", func() {
+			leave, err := c.presence.arrive(c.now, node, api.LinkPoll{Holds: 1})
+			if err != nil {
+				t.Fatal(err)
+			}
+			leave()
+		}},
+		{"it is away", func() { now = now.Add(2 * linkGrace) }},
+	} {
+		step.do()
+		if !looked() {
+			t.Errorf("%s, and nobody has looked", step.name)
+		}
+		for looked() {
+		}
+	}
+}
+
+// enrolled lets a machine in.
+func enrolled(t *testing.T, c *Control) (node string) {
+	t.Helper()
+	issued, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).IssueEnrolmentToken(t.Context(), api.NewEnrolmentToken{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	token, err := enrolltoken.Decode(issued.Token)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := c.As(api.Caller{Source: "192.0.2.9"}).Enrol(t.Context(), api.EnrolRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
+		Nonce: fmt.Sprintf("%032x", 1), ServerUUID: "6d757374-6572-4000-8000-000000000001", Hostname: "n1", Sysinfo: []byte(`{"UUID":"6d757374-6572-4000-8000-000000000001"}`)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r.NodeID
+}
+
+// TestPauseAfter: a large fleet is planned less often, more often while that changes
+// anything, and never left alone.
+func TestPauseAfter(t *testing.T) {
+	for took, want := range map[time.Duration][2]time.Duration{
+		0: {planPause, planPause}, time.Millisecond: {planPause, planPause}, 300 * time.Millisecond: {3 * time.Second, 900 * time.Millisecond}, time.Hour: {planLate, planLate},
+	} {
+		if got := [2]time.Duration{pauseAfter(took, false), pauseAfter(took, true)}; got != want {
+			t.Errorf("after %v it pauses %v, want %v", took, got, want)
+		}
+	}
+}

@@ -1,0 +1,115 @@
+package store
+
+import (
+	"bytes"
+	"encoding/json"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+)
+
+// Said is what a host has said, read.
+type Said struct {
+	Report  *resource.Report // nil: none
+	Owned   []resource.Owned
+	Profile *api.Profile      // nil: it was never linked
+	System  inventory.Profile // of that profile
+	Health  []api.PlacementHealth
+	Machine *Machinery // nil: its sysinfo was never seen, or cannot be read
+}
+
+// Machinery is what a machine is made of, as far as plans go.
+type Machinery struct {
+	CPUs, MemoryMiB, PoolMiB int64
+}
+
+// machinery is what the setup of a machine made of it. One that came with a system
+// of its own has the room that its root has.
+func machinery(layout *string) (*Machinery, error) {
+	m := new(Machinery)
+	if layout == nil {
+		return m, nil
+	}
+	var plan api.SetupPlan
+	err := json.Unmarshal([]byte(*layout), &plan)
+	m.PoolMiB = plan.Capacity >> 20
+	return m, err
+}
+
+// says reads what hosts have said since.
+func (f *FleetReader) says(r *reading, all []FleetNode, at map[string]int) error {
+	type news struct{ node, kind string }
+	var fresh []news
+	changed := func(kind string, was *[]byte, id string, digest []byte) {
+		if !bytes.Equal(*was, digest) {
+			fresh = append(fresh, news{id, kind})
+			*was = digest
+		}
+	}
+	if err := r.each(fleetReports, nil, func(scan func(...any) error) error {
+		var id string
+		var digest []byte
+		err := scan(&id, &digest)
+		if _, there := at[id]; there {
+			changed(newestReport, &f.of(id).report, id, digest)
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	if err := r.each(fleetMirrors, nil, func(scan func(...any) error) error {
+		var id, kind string
+		var digest []byte
+		err := scan(&id, &kind, &digest)
+		if _, there := at[id]; there {
+			k := f.of(id)
+			if was := map[string]*[]byte{ownedMirror: &k.owned, profileMirror: &k.profile, healthMirror: &k.health}[kind]; was != nil {
+				changed(kind, was, id, digest)
+			}
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	for _, n := range fresh {
+		if err := f.hear(r, n.node, n.kind); err != nil {
+			return err
+		}
+	}
+	for id, i := range at {
+		all[i].Said = f.of(id).said
+	}
+	return nil
+}
+
+// hear reads one thing that a host has said.
+func (f *FleetReader) hear(r *reading, node, kind string) error {
+	said := &f.of(node).said
+	if kind == newestReport {
+		kept, err := findReport(r, node, newestReport)
+		said.Report = &kept.report
+		return err
+	}
+	document := ""
+	if _, err := r.get(getMirror, []any{node, kind}, new(int64), new([]byte), &document); err != nil {
+		return err
+	}
+	switch kind {
+	case ownedMirror:
+		said.Owned = nil
+		return json.Unmarshal([]byte(document), &said.Owned)
+	case healthMirror:
+		said.Health = nil
+		return json.Unmarshal([]byte(document), &said.Health)
+	}
+	p := new(api.Profile)
+	if err := json.Unmarshal([]byte(document), p); err != nil {
+		return err
+	}
+	said.Profile, said.System = p, inventory.Profile{}
+	if len(p.Profile) > 0 && json.Unmarshal(p.Profile, &said.System) != nil {
+		said.System = inventory.Profile{} // a newer host's: what cannot be read is not there
+	}
+	return nil
+}

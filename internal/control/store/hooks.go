@@ -1,0 +1,211 @@
+package store
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+var (
+	addHook = define("hooks/add", `
+INSERT INTO hook_calls (call_id, placement_id, node_id, module, url, body, made_at, tries, again_at, error) VALUES ($1, $2, $3, $4, $5, $6, $7, 0, $7, '')
+ON CONFLICT (call_id) DO NOTHING`)
+	// So many of each receiver: one that does not answer keeps no other waiting.
+	hooksDue = define("hooks/due", `
+SELECT call_id, node_id, url, body, tries, again_at FROM (
+ SELECT call_id, node_id, url, body, tries, again_at, ROW_NUMBER() OVER (PARTITION BY url ORDER BY again_at, call_id) AS place
+ FROM hook_calls WHERE done_at IS NULL AND (again_at <= $1 OR again_at > $2)) due
+WHERE place <= 64 ORDER BY again_at, call_id`)
+	takeHook = define("hooks/take", `UPDATE hook_calls SET tries = tries + 1, again_at = $2 WHERE call_id = $1 AND again_at = $3 AND done_at IS NULL`)
+	// What a hook is called by begins with what its placement is, so that those of one
+	// follow upon it, however the database sorts.
+	hooksPage = define("hooks/list", `
+SELECT call_id, placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = hook_calls.placement_id), ''),
+ node_id, module, url, made_at, tries, again_at, error, done_at FROM hook_calls
+WHERE call_id > $1 AND ($2 = '' OR $2 = CASE WHEN done_at IS NOT NULL THEN 'done' WHEN again_at IS NULL THEN 'given_up' ELSE 'waiting' END)
+ORDER BY call_id LIMIT $3`)
+	setHook = define("hooks/set", `UPDATE hook_calls SET done_at = $2, again_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
+)
+
+// How the audit calls what happens to the calls of webhooks.
+const (
+	ActionHook       = "hook"
+	ActionHookDone   = "hook_done"
+	ActionHookFailed = "hook_failed"
+)
+
+// Pauses between tries to call a webhook, and how many there are: some ten hours.
+const (
+	hookLease    = time.Minute // for whoever has taken a call; past it, another does
+	hookAgain    = time.Second
+	hookAgainMax = 30 * time.Minute
+	hookBudget   = 30
+)
+
+// A HookCall is a webhook that is to be called, at least once.
+type HookCall struct {
+	ID     string // the receiver can tell a call by it that it has had already
+	NodeID string
+	URL    string
+	Body   []byte
+	Tries  int // this one included
+	again  int64
+}
+
+// hooks has the hooks of a module done for a placement that is lost. Named events
+// are done by it; calls wait for whoever delivers them.
+func (f *follower) hooks(node string, p *api.BlueprintPlacement) error {
+	m := moduleOf(f.is, p)
+	if m == nil {
+		m = moduleOf(f.was, p)
+	}
+	if m == nil {
+		return nil
+	}
+	said := detail{"placement_id": p.ID, "name": p.Name, "module": p.Module, "version": p.Version, "node_id": node, "blueprint_id": f.is.ID}
+	if p.Disk != "" {
+		said["disk_id"] = p.Disk
+	}
+	for i, h := range m.OnExpunge {
+		if h.Event != "" {
+			if _, err := f.record(h.Event, "placement/"+p.ID, said); err != nil {
+				return err
+			}
+			continue
+		}
+		// The place in the feed, too: what was lost can come back with an older
+		// blueprint, and be lost again.
+		id := fmt.Sprintf("%s.%d.%d", p.ID, f.seq, i+1)
+		body, err := json.Marshal(struct {
+			ID    string    `json:"id"`
+			Event string    `json:"event"`
+			At    time.Time `json:"at"`
+			Lost  detail    `json:"lost"`
+		}{id, string(api.PlacementLost) + "_placement", f.now, said})
+		if err != nil {
+			return err
+		}
+		n, err := f.exec(addHook, id, p.ID, node, p.Module, h.Webhook, string(body), micro(f.now))
+		if err != nil {
+			return err
+		}
+		if n == 0 {
+			continue // it is there already; those after it may not be
+		}
+		if _, err := f.record(ActionHook, "placement/"+p.ID, detail{"call": id, "node_id": node}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func moduleOf(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
+	for i := range b.Modules {
+		if m := &b.Modules[i]; m.Name == p.Module && m.Version == p.Version {
+			return m
+		}
+	}
+	return nil
+}
+
+// HooksDue are the calls that are to be tried.
+func (s *Store) HooksDue(ctx context.Context, now time.Time) (due []HookCall, err error) {
+	err = s.read(ctx, "looking for webhooks to call", func(r *reading) error {
+		due = due[:0]
+		return r.each(hooksDue, []any{micro(now), micro(beyond(now, hookAgainMax))}, func(scan func(...any) error) error {
+			var c HookCall
+			var body string
+			err := scan(&c.ID, &c.NodeID, &c.URL, &body, &c.Tries, &c.again)
+			c.Body = []byte(body)
+			due = append(due, c)
+			return err
+		})
+	})
+	return due, err
+}
+
+// HookCalls lists the calls of webhooks by id.
+func (s *Store) HookCalls(ctx context.Context, f api.HookFilter) (all []api.HookCall, err error) {
+	if f.State != "" {
+		if err := api.OneOf("state", f.State, api.HookStates); err != nil {
+			return nil, err
+		}
+	}
+	err = s.read(ctx, "listing the calls of webhooks", func(r *reading) error {
+		all = []api.HookCall{}
+		return r.each(hooksPage, []any{f.After, string(f.State), limit(f.Limit)}, func(scan func(...any) error) error {
+			c, err := scanHookCall(scan)
+			all = append(all, c)
+			return err
+		})
+	})
+	return all, err
+}
+
+// HooksOf are the calls for one placement.
+func (s *Store) HooksOf(ctx context.Context, placementID string) ([]api.HookCall, error) {
+	all, err := s.HookCalls(ctx, api.HookFilter{After: placementID})
+	i := slices.IndexFunc(all, func(c api.HookCall) bool { return c.Placement != placementID })
+	if i >= 0 {
+		all = all[:i]
+	}
+	return all, err
+}
+
+func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
+	var address string
+	var made int64
+	var again, done *int64
+	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.Module, &address, &made, &c.Tries, &again, &c.Error, &done)
+	c.Receiver, c.MadeAt, c.AgainAt, c.DoneAt = module.Receiver(address), fromMicro(made), fromMicroPtr(again), fromMicroPtr(done)
+	switch {
+	case done != nil:
+		c.State = api.HookDone
+	case again == nil:
+		c.State = api.HookGivenUp
+	default:
+		c.State = api.HookWaiting
+	}
+	return c, err
+}
+
+// TakeHook makes a call the caller's for a while, unless another control plane
+// was faster. Who dies with it loses it after that.
+func (s *Store) TakeHook(ctx context.Context, now time.Time, c HookCall) (taken bool, err error) {
+	err = s.write(ctx, "taking a webhook to call", now, api.Clock, func(t *tx) error {
+		n, err := t.exec(takeHook, c.ID, micro(t.now.Add(hookLease)), c.again)
+		taken = n == 1
+		return err
+	})
+	return taken, err
+}
+
+// HookDone notes how a call went that was taken.
+func (s *Store) HookDone(ctx context.Context, now time.Time, c HookCall, failure error) error {
+	return s.write(ctx, "noting how a webhook went", now, api.Clock, func(t *tx) error {
+		done, tries, text := micro(t.now), c.Tries+1, ""
+		if failure == nil {
+			if n, err := t.exec(setHook, c.ID, &done, nil, ""); err != nil || n == 0 {
+				return err
+			}
+			_, err := t.record(ActionHookDone, nodeSubject(c.NodeID), detail{"call": c.ID, "tries": tries})
+			return err
+		}
+		text = failure.Error()
+		again := micro(t.now.Add(min(hookAgain<<min(tries-1, 20), hookAgainMax)))
+		next := &again
+		if tries >= hookBudget {
+			next = nil
+		}
+		if n, err := t.exec(setHook, c.ID, nil, next, text); err != nil || n == 0 || tries != 1 && tries != hookBudget {
+			return err
+		}
+		_, err := t.record(ActionHookFailed, nodeSubject(c.NodeID), detail{"call": c.ID, "tries": tries, "error": text, "given_up": next == nil})
+		return err
+	})
+}

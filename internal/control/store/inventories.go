@@ -1,0 +1,175 @@
+package store
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+// An inventoried is a machine whose collections are asked for.
+type inventoried struct{ uuid, title string }
+
+// findInventoried takes a node's id, or the UUID of a machine, which need be no node.
+func findInventoried(from source, id string) (inventoried, error) {
+	n, err := nodeOf(from, id)
+	if uuid, bad := api.ParseUUID(id); bad == nil && api.IsCode(err, api.CodeNotFound) {
+		r, err := registered(from, uuid)
+		if err != nil {
+			return inventoried{}, err
+		}
+		if r != nil {
+			return inventoried{r.ServerUUID, "machine " + r.ServerUUID}, nil
+		}
+	}
+	return inventoried{n.ServerUUID, "the machine of node " + n.Title()}, err
+}
+
+// NodeInventory is one collection of a node's machine; number 0 is the newest.
+func (s *Store) NodeInventory(ctx context.Context, nodeID string, number int64) (c api.Collection, err error) {
+	err = s.snapshot(ctx, "reading an inventory", func(r *reading) error {
+		n, err := findInventoried(r, nodeID)
+		if err != nil {
+			return err
+		}
+		if number == 0 {
+			last, err := findNewest(r, n.uuid)
+			if err != nil {
+				return err
+			}
+			number = last.number
+		}
+		if c, err = findCollection(r, n, number); err != nil {
+			return err
+		}
+		minimums, err := findMinimums(r)
+		c.Warnings = inventory.BelowMinimum(*c.Hardware, minimums)
+		return err
+	})
+	return c, err
+}
+
+func findCollection(from source, n inventoried, number int64) (c api.Collection, err error) {
+	found := false
+	err = from.each(collectionBy, []any{n.uuid, number}, func(scan func(...any) error) error {
+		found = true
+		c, err = scanCollection(scan)
+		return err
+	})
+	switch {
+	case err != nil || found:
+	case number == 0:
+		err = api.Problemf(api.CodeNotFound, "nothing is known yet of what %s is made of: its host says it once it is linked", n.title)
+	default:
+		err = api.Problemf(api.CodeNotFound, "%s has no collection %d: the newest %d are kept", n.title, number, keptCollections)
+	}
+	return c, err
+}
+
+func scanCollection(scan func(...any) error) (c api.Collection, err error) {
+	var at int64
+	var document string
+	if err := scan(&c.ServerUUID, &c.Number, &c.NodeID, &c.Source, &at, &document); err != nil {
+		return c, err
+	}
+	c.CollectedAt, c.Hardware = fromMicro(at), new(api.Hardware)
+	if err := json.Unmarshal([]byte(document), c.Hardware); err != nil {
+		return c, fmt.Errorf("inventory %d of %s: %w", c.Number, c.ServerUUID, err)
+	}
+	return c, nil
+}
+
+// NodeInventories lists what is kept, the newest first.
+func (s *Store) NodeInventories(ctx context.Context, nodeID string) (cs []api.Collection, err error) {
+	err = s.snapshot(ctx, "listing inventories", func(r *reading) error {
+		n, err := findInventoried(r, nodeID)
+		if err != nil {
+			return err
+		}
+		cs = []api.Collection{}
+		return r.each(collectionsOf, []any{n.uuid}, func(scan func(...any) error) error {
+			c, err := scanCollection(scan)
+			c.Hardware = nil
+			cs = append(cs, c)
+			return err
+		})
+	})
+	return cs, err
+}
+
+// DiffInventory compares two collections of a node's machine. Without numbers
+// it is the newest with the one before it that the same source made.
+func (s *Store) DiffInventory(ctx context.Context, nodeID string, from, to int64) (d api.HardwareDiff, err error) {
+	if to == 0 || from == 0 {
+		all, err := s.NodeInventories(ctx, nodeID)
+		if err != nil {
+			return d, err
+		}
+		if from, to, err = lastTwo(nodeID, all, from, to); err != nil {
+			return d, err
+		}
+	}
+	err = s.snapshot(ctx, "comparing inventories", func(r *reading) error {
+		n, err := findInventoried(r, nodeID)
+		if err != nil {
+			return err
+		}
+		if d.From, err = findCollection(r, n, from); err != nil {
+			return err
+		}
+		if d.To, err = findCollection(r, n, to); err != nil {
+			return err
+		}
+		d.Changes = inventory.DiffCollections(d.From, d.To)
+		d.From.Hardware, d.To.Hardware = nil, nil
+		for i, c := range d.Changes {
+			if c.Identity != "" && (c.Change == "added" || c.Change == "removed") {
+				if d.Changes[i].Elsewhere, err = elsewhere(r, c.Identity, n.uuid); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	return d, err
+}
+
+func lastTwo(nodeID string, all []api.Collection, from, to int64) (int64, int64, error) {
+	if len(all) == 0 || from == 0 && len(all) < 2 {
+		return 0, 0, api.Problemf(api.CodeNotFound, "%s has %s: it takes two to compare", nodeID, api.Count(len(all), "collection"))
+	}
+	last := all[0]
+	if to == 0 {
+		to = last.Number
+	}
+	for _, c := range all {
+		if from == 0 && c.Number < to && c.Source == last.Source {
+			from = c.Number
+		}
+	}
+	if from == 0 {
+		from = all[1].Number
+	}
+	return from, to, nil
+}
+
+// elsewhere is another machine that has a disk, or else the last that had it.
+func elsewhere(from source, identity, but string) (at *api.Whereabouts, err error) {
+	if err = from.each(placesBy, []any{identity, but}, func(scan func(...any) error) error {
+		if at != nil {
+			return nil
+		}
+		at = new(api.Whereabouts)
+		var until *int64
+		err := scan(&at.ServerUUID, &at.Slot, &until)
+		at.Until = fromMicroPtr(until)
+		return err
+	}); err != nil || at == nil {
+		return nil, err
+	}
+	n, err := findNode(from, at.ServerUUID)
+	at.NodeID, at.Hostname = n.ID, n.Hostname
+	return at, err
+}

@@ -1,0 +1,387 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+const placementColumns = `
+SELECT placement_id, module, kind, state, node_id, name, version, disk_id, transient_id, created_at, changed_at FROM placements `
+
+// inState is for $2: a state, any of them, or those that have not ended.
+const inState = ` AND placement_id > $1 AND ($2 = 'any' OR state = $2 OR $2 = '' AND state IN ('reserved', 'placed', 'moving')) `
+
+var (
+	placementsPage  = define("placements/list", placementColumns+`WHERE placement_id <> ''`+inState+`ORDER BY placement_id LIMIT $3`)
+	placementsThere = define("placements/list-node", placementColumns+`WHERE node_id = $4`+inState+`AND ($5 = '' OR module = $5) ORDER BY placement_id LIMIT $3`)
+	placementsNamed = define("placements/list-module", placementColumns+`WHERE module = $4`+inState+`ORDER BY placement_id LIMIT $3`)
+	placementBy     = define("placements/by-id", placementColumns+`WHERE placement_id = $1`)
+	somePlacements  = defineMany("placements/some", func(n int) string {
+		return placementColumns + `WHERE placement_id IN (` + placeholders(1, n) + `)`
+	})
+	liveOnNode = define("placements/live", `
+SELECT count(*) FROM placements WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving')`)
+	// Nothing is placed on a node that was cut off, or declared by hand, since
+	// the plan was made.
+	addPlacements = defineMany("placements/add", func(n int) string {
+		return `
+INSERT INTO placements (placement_id, node_id, disk_id, transient_id, module, kind, name, version, state, created_at, changed_at, seq)
+SELECT given.column1, nodes.node_id, given.column3, given.column4, given.column5, given.column6, given.column7, given.column8, given.column9, given.column10, given.column10, given.column11
+FROM (VALUES ` + rows(n, 11, "text", "text", "text", "text", "text", "text", "text", "bigint", "text", "bigint", "bigint") + `) AS given
+JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged' AND NOT nodes.by_hand`
+	})
+	updatePlacements = defineMany("placements/update", func(n int) string {
+		return `
+UPDATE placements SET disk_id = given.column2, transient_id = given.column3, version = given.column4,
+ changed_at = CASE WHEN placements.state = given.column5 THEN placements.changed_at ELSE given.column6 END, state = given.column5, seq = given.column7
+FROM (VALUES ` + rows(n, 8, "text", "text", "text", "bigint", "text", "bigint", "bigint", "text") + `) AS given
+WHERE placements.placement_id = given.column1 AND placements.state = given.column8`
+	})
+	mayBePlaced = define("placements/may-be", `
+SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged' AND NOT by_hand`)
+	addMoves = defineMany("moves/add", func(n int) string {
+		return `
+INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, from_machine, to_machine)
+SELECT given.column1, given.column2, given.column3, given.column4, given.column5, given.column6,
+ COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column3), ''), COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column4), '')
+FROM (VALUES ` + rows(n, 6, "text", "text", "text", "text", "text", "bigint") + `) AS given`
+	})
+	endMoves = defineMany("moves/end", func(n int) string {
+		return `
+UPDATE moves SET outcome = given.column2, ended_at = given.column3 FROM (VALUES ` + rows(n, 3, "text", "text", "bigint") + `) AS given
+WHERE moves.move_id = given.column1 AND moves.outcome = ''`
+	})
+)
+
+// A follower makes placements and moves what a blueprint says, some at once.
+type follower struct {
+	*tx
+	was, is *api.Blueprint
+	seq     int64               // of the target's entry
+	target  api.BlueprintTarget // that it takes the place of
+	nodes   map[string]string   // of the placements that moves may begin at
+	changes []placing           // that are yet to be made
+}
+
+// A placing is a placement that is otherwise than the target before says.
+type placing struct {
+	node string
+	was  *api.BlueprintPlacement // nil: it came in
+	is   *api.BlueprintPlacement
+}
+
+// follow looks at what differs between two targets, so that placements that
+// stay as they are cost nothing.
+func (t *tx) follow(was, is *api.Blueprint, seq int64, target api.BlueprintTarget) error {
+	if was == nil {
+		was = &api.Blueprint{}
+	}
+	f := &follower{tx: t, was: was, is: is, seq: seq, target: target}
+	byID := func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
+	for i := range is.Nodes {
+		n := &is.Nodes[i]
+		had := &api.BlueprintNode{}
+		if k, found := slices.BinarySearchFunc(was.Nodes, n.ID, byID); found {
+			had = &was.Nodes[k]
+		}
+		if n.Generation > had.Generation {
+			if err := f.untaken(n); err != nil {
+				return err
+			}
+		}
+		f.node(n.ID, had.Placements, n.Placements)
+	}
+	for i := range was.Nodes {
+		if n := &was.Nodes[i]; len(n.Placements) > 0 {
+			if _, stays := slices.BinarySearchFunc(is.Nodes, n.ID, byID); !stays {
+				f.node(n.ID, n.Placements, nil)
+			}
+		}
+	}
+	for part := range slices.Chunk(f.changes, atOnce[0]) {
+		if err := f.turn(part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// untaken refuses a generation that went to something else while the plan was made,
+// as to a secret's next value: the node would pass for told, and never be.
+func (f *follower) untaken(n *api.BlueprintNode) error {
+	var newest int64
+	if _, err := f.get(newestGeneration, []any{n.ID}, &newest); err != nil || newest != n.Generation {
+		return err
+	}
+	p := api.Problemf(api.CodeConflict, "node %s was told generation %d while blueprint %s was made: it was discarded, and nothing was changed; plan again", titleOf(f.tx, n.ID), newest, f.is.ID)
+	p.State = f.target.ID
+	return p
+}
+
+// node goes through a node's placements. A list that was left alone is the very
+// same; otherwise what stays has its place, as a rule.
+func (f *follower) node(id string, was, is []api.BlueprintPlacement) {
+	if len(was) == len(is) && (len(is) == 0 || &was[0] == &is[0]) {
+		return
+	}
+	for i := range is {
+		p := &is[i]
+		old := in(was, p.ID, i)
+		if old == nil || old.State != p.State || old.Version != p.Version || old.Disk != p.Disk || old.Transient != p.Transient {
+			f.changes = append(f.changes, placing{id, old, p})
+		}
+	}
+	for i := range was {
+		if old := &was[i]; !ended(old.State) && in(is, old.ID, i) == nil {
+			gone := *old
+			gone.State = api.PlacementRemoved
+			f.changes = append(f.changes, placing{id, old, &gone})
+		}
+	}
+}
+
+func in(all []api.BlueprintPlacement, id string, at int) *api.BlueprintPlacement {
+	if at < len(all) && all[at].ID == id {
+		return &all[at]
+	}
+	i := slices.IndexFunc(all, func(p api.BlueprintPlacement) bool { return p.ID == id })
+	if i < 0 {
+		return nil
+	}
+	return &all[i]
+}
+
+func ended(s api.PlacementState) bool {
+	return s == api.PlacementRemoved || s == api.PlacementLost
+}
+
+// ActionPlacement is how the audit calls it that a placement comes to a state.
+func ActionPlacement(s api.PlacementState) string { return string(s) + "_placement" }
+
+// turn makes some changes, each with its entry.
+func (f *follower) turn(all []placing) error {
+	var ids []any
+	for _, c := range all {
+		ids = append(ids, c.is.ID)
+	}
+	had := map[string]*api.PlacementRecord{}
+	if err := f.eachOf(somePlacements, ids, func(scan func(...any) error) error {
+		p, err := scanPlacement(scan)
+		had[p.ID] = &p
+		return err
+	}); err != nil {
+		return err
+	}
+	w := new(placed)
+	for _, c := range all {
+		if err := f.decide(w, c, had[c.is.ID]); err != nil {
+			return err
+		}
+	}
+	if err := f.write(w); err != nil {
+		return err
+	}
+	for _, c := range all {
+		if c.is.State == api.PlacementLost && (c.was == nil || c.was.State != c.is.State) {
+			if err := f.hooks(c.node, c.is); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// A placed is rows that are yet to be written.
+type placed struct {
+	entries                    []any
+	begun, turned, moves, over []any
+	begins                     []placing
+}
+
+// decide says what becomes of one placement, which the store has as row, if at
+// all. One that comes in and was there before comes back with an older blueprint.
+// What the store has ended since the plan was made, such as with an expunged node,
+// has ended.
+func (f *follower) decide(w *placed, c placing, row *api.PlacementRecord) error {
+	p := c.is
+	switch {
+	case c.was == nil && ended(p.State), c.was != nil && row == nil:
+		return nil
+	case row == nil:
+		return f.begin(w, c)
+	case c.was != nil && ended(row.State) && !ended(c.was.State):
+		if !ended(p.State) {
+			return f.meanwhile("placement %s on node %s is %s meanwhile", p.Name, c.node, row.State)
+		}
+		f.endMove(w, p)
+		return nil
+	case ended(row.State) && !ended(p.State):
+		if may, err := f.get(mayBePlaced, []any{c.node}, new(int)); err != nil || !may {
+			return errors.Join(err, f.noPlace(c.node, p))
+		}
+	}
+	seq := f.seq
+	if row.State != p.State {
+		var err error
+		if seq, err = f.entry(w, c.node, p, row.State); err != nil {
+			return err
+		}
+		f.endMove(w, p)
+	}
+	w.turned = append(w.turned, p.ID, p.Disk, p.Transient, p.Version, string(p.State), micro(f.now), seq, string(row.State))
+	return nil
+}
+
+// begin is a placement that was never there.
+func (f *follower) begin(w *placed, c placing) error {
+	p := c.is
+	seq, err := f.entry(w, c.node, p, "")
+	if err != nil {
+		return err
+	}
+	w.begins = append(w.begins, c)
+	w.begun = append(w.begun, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), micro(f.now), seq)
+	if from := f.nodeOf(p.Replaces); from != "" && from != c.node {
+		w.moves = append(w.moves, p.ID, p.Replaces, from, c.node, "", micro(f.now))
+	}
+	return nil
+}
+
+// endMove ends the move that brings a placement, once it is there or will not be.
+func (f *follower) endMove(w *placed, p *api.BlueprintPlacement) {
+	outcome := map[api.PlacementState]api.MoveOutcome{api.PlacementPlaced: api.MoveDone, api.PlacementRemoved: api.MoveCancelled, api.PlacementLost: api.MoveFailed}[p.State]
+	if outcome != "" {
+		w.over = append(w.over, p.ID, string(outcome), micro(f.now))
+	}
+}
+
+func (f *follower) entry(w *placed, node string, p *api.BlueprintPlacement, from api.PlacementState) (int64, error) {
+	e, row, err := f.link(ActionPlacement(p.State), "placement/"+p.ID, detail{"module": p.Module, "name": p.Name, "node_id": node, "from": from, "to": p.State, "blueprint_id": f.is.ID})
+	w.entries = append(w.entries, row...)
+	return e.Seq, err
+}
+
+// write writes what was decided.
+func (f *follower) write(w *placed) error {
+	if _, err := f.execRows(addEntries, entryColumns, w.entries); err != nil {
+		return err
+	}
+	if n, err := f.execRows(addPlacements, 11, w.begun); err != nil {
+		return err
+	} else if n != int64(len(w.begins)) {
+		return f.barred(w.begins)
+	}
+	if n, err := f.execRows(updatePlacements, 8, w.turned); err != nil {
+		return err
+	} else if n != int64(len(w.turned)/8) {
+		return f.c.note(errLost)
+	}
+	if _, err := f.execRows(addMoves, 6, w.moves); err != nil {
+		return err
+	}
+	_, err := f.execRows(endMoves, 3, w.over)
+	return err
+}
+
+// barred names the first placement that found no place.
+func (f *follower) barred(all []placing) error {
+	for _, c := range all {
+		if may, err := f.get(mayBePlaced, []any{c.node}, new(int)); err != nil || !may {
+			return errors.Join(err, f.noPlace(c.node, c.is))
+		}
+	}
+	return f.c.note(errLost)
+}
+
+func (f *follower) noPlace(node string, p *api.BlueprintPlacement) error {
+	return f.meanwhile("nothing can be placed on node %s, and %s would be: it was cut off, decommissioned or declared by hand meanwhile", node, p.Name)
+}
+
+// meanwhile refuses a plan that knew less than the store does.
+func (f *follower) meanwhile(format string, args ...any) error {
+	p := api.Problemf(api.CodeConflict, format+"; nothing was changed: plan again", args...)
+	p.State = f.target.ID
+	return p
+}
+
+// nodeOf is where a placement is, or was until now.
+func (f *follower) nodeOf(placement string) string {
+	if placement == "" {
+		return ""
+	}
+	if f.nodes == nil {
+		f.nodes = map[string]string{}
+		for _, b := range []*api.Blueprint{f.was, f.is} {
+			for i := range b.Nodes {
+				for k := range b.Nodes[i].Placements {
+					f.nodes[b.Nodes[i].Placements[k].ID] = b.Nodes[i].ID
+				}
+			}
+		}
+	}
+	return f.nodes[placement]
+}
+
+func findPlacement(from source, id string) (found *api.PlacementRecord, err error) {
+	err = from.each(placementBy, []any{id}, func(scan func(...any) error) error {
+		p, err := scanPlacement(scan)
+		found = &p
+		return err
+	})
+	return found, err
+}
+
+func scanPlacement(scan func(...any) error) (p api.PlacementRecord, err error) {
+	var created, changed int64
+	err = scan(&p.ID, &p.Module, &p.Kind, &p.State, &p.NodeID, &p.Name, &p.Version, &p.Disk, &p.Transient, &created, &changed)
+	p.CreatedAt, p.ChangedAt = fromMicro(created), fromMicro(changed)
+	return p, err
+}
+
+// Placements lists them by id, without those that have ended unless they are
+// asked for.
+func (s *Store) Placements(ctx context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
+	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
+		return nil, api.OneOf("state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
+	}
+	q, args := placementsPage, []any{f.After, string(f.State), limit(f.Limit)}
+	switch {
+	case f.Node != "":
+		q, args = placementsThere, append(args, f.Node, f.Module)
+	case f.Module != "":
+		q, args = placementsNamed, append(args, f.Module)
+	}
+	err = s.read(ctx, "listing placements", func(r *reading) error {
+		all = []api.PlacementRecord{}
+		held, err := findHeld(r)
+		if err != nil {
+			return err
+		}
+		return r.each(q, args, func(scan func(...any) error) error {
+			p, err := scanPlacement(scan)
+			all = append(all, held.mark(p))
+			return err
+		})
+	})
+	return all, err
+}
+
+// Placement is one by its id.
+func (s *Store) Placement(ctx context.Context, id string) (p api.PlacementRecord, err error) {
+	err = s.read(ctx, "reading a placement", func(r *reading) error {
+		found, err := findPlacement(r, id)
+		if err == nil && found == nil {
+			return api.Problemf(api.CodeNotFound, "there is no placement %.64q", id)
+		} else if err != nil {
+			return err
+		}
+		held, err := findHeld(r)
+		p = held.mark(*found)
+		return err
+	})
+	return p, err
+}

@@ -1,0 +1,211 @@
+package store
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+var (
+	allSecrets = define("secrets/all", `SELECT name, version, set_at, set_by FROM secrets ORDER BY name`)
+	getSecret  = define("secrets/get", `SELECT version, set_at, set_by, sealed FROM secrets WHERE name = $1`)
+	putSecret  = define("secrets/put", `
+INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
+	dropSecret = define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
+
+	addSecretUse   = define("secret-uses/add", `INSERT INTO secret_uses (node_id, name) VALUES ($1, $2)`)
+	dropSecretUses = define("secret-uses/drop", `DELETE FROM secret_uses WHERE node_id = $1`)
+	secretUsers    = define("secret-uses/nodes", `
+SELECT u.node_id, (SELECT count(*) FROM executions e WHERE e.node_id = u.node_id) > 0
+ OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
+FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
+WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id`)
+)
+
+// How the audit calls what happens to secrets. It has not even a hash of one, which
+// would let a short one be guessed.
+const (
+	ActionSetSecret    = "set_secret"
+	ActionRemoveSecret = "remove_secret"
+)
+
+func secretOwner(name string) string { return "secret " + name }
+
+// findSecret has version 0 when there is none.
+func findSecret(from source, name string) (x api.Secret, sealed []byte, err error) {
+	var at int64
+	_, err = from.get(getSecret, []any{name}, &x.Version, &at, &x.SetBy, &sealed)
+	x.Name, x.SetAt = name, fromMicro(at)
+	return x, sealed, err
+}
+
+// findUses fills in who refers to each.
+func findUses(from source, all ...*api.Secret) error {
+	wanted, err := findModules(from, modulesWanted)
+	if err != nil {
+		return err
+	}
+	for _, x := range all {
+		for _, v := range wanted {
+			if slices.Contains(v.Document.Secrets(), x.Name) {
+				x.Modules = append(x.Modules, v.Name)
+			}
+		}
+		if err := from.each(secretUsers, []any{x.Name}, func(scan func(...any) error) error {
+			var node string
+			var unreached bool
+			err := scan(&node, &unreached)
+			if x.Nodes = append(x.Nodes, node); unreached {
+				x.Unreached = append(x.Unreached, node)
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SetSecret seals a value, and gives each node that refers to it a new generation.
+func (s *Store) SetSecret(ctx context.Context, now time.Time, by api.Caller, name string, v api.SecretValue) (x api.Secret, err error) {
+	if err := v.Check(name); err != nil {
+		return x, err
+	}
+	err = s.write(ctx, "setting a secret", now, by, func(t *tx) (err error) {
+		var sealed []byte
+		if x, sealed, err = findSecret(t, name); err != nil {
+			return err
+		}
+		if err := findUses(t, &x); err != nil {
+			return err
+		}
+		if was, err := s.vault.open(sealed, secretOwner(name)); err == nil && equal(was, []byte(v.Value)) {
+			return nil
+		}
+		nonce, err := s.random(s.vault.seals.NonceSize())
+		if err != nil {
+			return err
+		}
+		x.Version, x.SetAt, x.SetBy = x.Version+1, t.now, by.String()
+		if _, err := t.exec(putSecret, name, x.Version, s.vault.seal(nonce, []byte(v.Value), secretOwner(name)), micro(t.now), x.SetBy); err != nil {
+			return err
+		}
+		if _, err := t.record(ActionSetSecret, "secret/"+name, detail{"version": x.Version, "nodes": len(x.Nodes)}); err != nil {
+			return err
+		}
+		for _, node := range x.Nodes {
+			if err := t.declareAgain(node); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return x, err
+}
+
+// Secrets are all, without their values.
+func (s *Store) Secrets(ctx context.Context) (all []api.Secret, err error) {
+	err = s.snapshot(ctx, "listing secrets", func(r *reading) error {
+		var found []*api.Secret
+		if err := r.each(allSecrets, nil, func(scan func(...any) error) error {
+			var at int64
+			x := new(api.Secret)
+			err := scan(&x.Name, &x.Version, &at, &x.SetBy)
+			x.SetAt, found = fromMicro(at), append(found, x)
+			return err
+		}); err != nil {
+			return err
+		}
+		err := findUses(r, found...)
+		all = make([]api.Secret, len(found))
+		for i, x := range found {
+			all[i] = *x
+		}
+		return err
+	})
+	return all, err
+}
+
+// RemoveSecret forgets one that nothing refers to.
+func (s *Store) RemoveSecret(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.write(ctx, "removing a secret", now, by, func(t *tx) error {
+		x, _, err := findSecret(t, name)
+		if err == nil {
+			err = findUses(t, &x)
+		}
+		switch {
+		case err != nil:
+			return err
+		case x.Version == 0:
+			return api.Problemf(api.CodeNotFound, "there is no secret %.48q: muster secret ls", name)
+		case len(x.Modules) > 0:
+			return secretInUse("secret %s is referred to by module %s: add a version without it, or remove the module, first", name, strings.Join(x.Modules, ", "))
+		case len(x.Nodes) > 0:
+			return secretInUse("secret %s is referred to by %s, such as %s: declare them without it first, or wait until its placements have left", name, api.Count(len(x.Nodes), "node"), titleOf(t, x.Nodes[0]))
+		}
+		if err := t.change(dropSecret, name); err != nil {
+			return err
+		}
+		_, err = t.record(ActionRemoveSecret, "secret/"+name, nil)
+		return err
+	})
+}
+
+func secretInUse(format string, args ...any) error {
+	p := api.Problemf(api.CodeConflict, format, args...)
+	p.State = "in use"
+	return p
+}
+
+// secretsThere refuses what refers to a secret that is not set: a slip of the pen is
+// told to who made it, and not by a fleet that fails.
+func secretsThere(from source, names []string) error {
+	for _, name := range names {
+		if x, _, err := findSecret(from, name); err != nil {
+			return err
+		} else if x.Version == 0 {
+			return api.Invalid("resources", "there is no secret %s, which a template refers to: muster secret set %[1]s", name)
+		}
+	}
+	return nil
+}
+
+// useSecrets notes what a node's newest declaration refers to.
+func (t *tx) useSecrets(nodeID string, names []string) error {
+	_, err := t.exec(dropSecretUses, nodeID)
+	for _, name := range names {
+		if err == nil {
+			_, err = t.exec(addSecretUse, nodeID, name)
+		}
+	}
+	return err
+}
+
+// addSecrets puts what a declaration refers to beside its values. The file of one
+// that is not there fails alone, on its host, until it is set.
+func (s *Store) addSecrets(from source, d *resource.Declaration) error {
+	for _, name := range d.Secrets() {
+		x, sealed, err := findSecret(from, name)
+		if err != nil {
+			return err
+		}
+		if x.Version == 0 {
+			continue
+		}
+		value, err := s.vault.open(sealed, secretOwner(name))
+		if err != nil {
+			return fmt.Errorf("secret %s: %w (was the master key changed? Set it again)", name, err)
+		}
+		if d.Values == nil {
+			d.Values = map[string]string{}
+		}
+		d.Values[resource.SecretPrefix+name] = string(value)
+	}
+	return nil
+}

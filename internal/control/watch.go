@@ -1,0 +1,167 @@
+package control
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// A watch reads the change feed once for all who wait in this process, and wakes
+// those that a change is about. It runs while any waits.
+type watch struct {
+	c *Control
+
+	mu      sync.Mutex
+	here    int
+	waiting map[string]map[chan struct{}]struct{} // by what they have joined
+	stop    context.CancelFunc
+	work    sync.WaitGroup
+}
+
+func newWatch(c *Control) *watch {
+	return &watch{c: c, waiting: map[string]map[chan struct{}]struct{}{}}
+}
+
+// attend keeps the watch running, and with it what is known of secrets, until
+// leave.
+func (w *watch) attend(ctx context.Context) (leave func(), err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.here == 0 {
+		pos, err := w.c.store.Head(ctx)
+		if err != nil {
+			return nil, err
+		}
+		var running context.Context
+		running, w.stop = context.WithCancel(context.Background())
+		w.work.Go(func() { w.run(running, pos) })
+	}
+	w.here++
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if w.here--; w.here == 0 {
+			w.stop()
+		}
+	}, nil
+}
+
+// anything is joined by whoever waits for entries of every subject.
+const anything = ""
+
+// until looks, and looks again at each change of what it is about, until a look is
+// content or fails. That the wait or ctx ends first is no error.
+func (w *watch) until(ctx context.Context, about string, wait time.Duration, look func() (content bool, err error)) error {
+	if wait <= 0 {
+		_, err := look()
+		return err
+	}
+	news, leave, err := w.join(ctx, about)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	over := time.After(wait)
+	for {
+		if content, err := look(); content || err != nil {
+			return err
+		}
+		select {
+		case <-news:
+		case <-over:
+			_, err := look()
+			return err
+		case <-ctx.Done(): // it went away, or we do
+			return nil
+		}
+	}
+}
+
+// join waits for entries of a subject or, by a node's bare id, for those that have
+// news for its host. Look at the store after joining: what came before is not told.
+func (w *watch) join(ctx context.Context, about string) (news <-chan struct{}, leave func(), err error) {
+	end, err := w.attend(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	ch := make(chan struct{}, 1)
+	if w.waiting[about] == nil {
+		w.waiting[about] = map[chan struct{}]struct{}{}
+	}
+	w.waiting[about][ch] = struct{}{}
+	return ch, func() {
+		defer end()
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		delete(w.waiting[about], ch)
+		if len(w.waiting[about]) == 0 {
+			delete(w.waiting, about)
+		}
+	}, nil
+}
+
+// close waits until it runs no more; nobody may wait any longer.
+func (w *watch) close() {
+	w.mu.Lock()
+	if w.stop != nil {
+		w.stop()
+	}
+	w.mu.Unlock()
+	w.work.Wait()
+}
+
+func (w *watch) run(ctx context.Context, pos int64) {
+	for ctx.Err() == nil {
+		changed := w.c.store.Changed()
+		entries, err := w.c.store.Audit(ctx, api.AuditFilter{After: pos, Limit: eventPage})
+		if err != nil {
+			if ctx.Err() == nil {
+				w.c.log.Warn("waiting nodes cannot be told what is new; trying again", "error", err)
+				pauseFor(ctx, time.Second)
+			}
+			continue
+		}
+		w.c.keys.look(ctx, w.c.now())
+		for _, e := range entries {
+			pos = e.Seq
+			if id, wakes := Woken(e); wakes {
+				w.wake(id)
+			}
+			w.wake(e.Subject)
+			w.wake(anything)
+		}
+		if len(entries) == eventPage {
+			continue
+		}
+		select {
+		case <-changed:
+		case <-w.c.store.Elsewhere():
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Woken tells which node an entry of the feed has news for, if any.
+func Woken(e api.AuditEntry) (node string, wakes bool) {
+	id, of := strings.CutPrefix(e.Subject, "node/")
+	quiesced := e.Action == string(lifecycle.Quiesced) // and may be restarted now
+	return id, of && (e.Action == store.ActionDeclare || e.Action == store.ActionOrder || quiesced)
+}
+
+func (w *watch) wake(about string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for ch := range w.waiting[about] {
+		select {
+		case ch <- struct{}{}:
+		default: // it is told already
+		}
+	}
+}

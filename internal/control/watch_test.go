@@ -1,0 +1,69 @@
+package control
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"muster.internal/api"
+)
+
+// TestWaitersSleepThroughOthersChanges: what a registration costs does not grow with
+// the machines that wait for their approval, and each is woken by what is its own.
+func TestWaitersSleepThroughOthersChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		var looks atomic.Int64 // each asks for the time
+		c, err := Open(ctx, Config{Dir: t.TempDir(), Now: func() time.Time { looks.Add(1); return time.Now() }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		stranger, operator := c.As(api.Caller{Source: "192.0.2.9"}), c.As(api.Caller{Operator: "ada", Role: api.Admin})
+		register := func(i int) api.RegisterReply {
+			uuid := fmt.Sprintf("6d757374-6572-4000-8000-%012x", i+1)
+			r, err := stranger.Register(ctx, api.RegisterRequest{ServerUUID: uuid, Sysinfo: []byte(`{"UUID":"` + uuid + `"}`)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return r
+		}
+		const waiting = 20
+		var machines [waiting]api.RegisterReply
+		told := make(chan string, waiting)
+		for i := range machines {
+			machines[i] = register(i)
+			go func() {
+				s, err := stranger.RegisterStatus(ctx, machines[i].PollToken, time.Minute)
+				told <- fmt.Sprintf("%d: %q, unknown %t", i, s.State, api.IsCode(err, api.CodeNotFound))
+			}()
+			synctest.Wait()
+		}
+		looks.Store(0)
+		register(waiting)
+		if synctest.Wait(); looks.Load() >= waiting {
+			t.Errorf("%d looks for one registration beside %d that wait", looks.Load(), waiting)
+		}
+		woken := func(err error, want string) {
+			t.Helper()
+			if synctest.Wait(); err != nil || len(told) != 1 {
+				t.Fatalf("%d are woken (%v), want %s", len(told), err, want)
+			}
+			if got := <-told; got != want {
+				t.Errorf("woken is %s, want %s", got, want)
+			}
+		}
+		_, err = operator.ApproveCode(ctx, machines[0].ClaimCode)
+		woken(err, `0: "approved", unknown false`)
+		_, err = operator.RaiseRegistration(ctx, machines[1].ServerUUID, "disable")
+		woken(err, `1: "disabled", unknown false`)
+		woken(operator.DeleteRegistration(ctx, machines[2].ServerUUID), `2: "", unknown true`)
+		register(3)
+		woken(nil, `3: "", unknown true`)
+		for range waiting - 4 { // when their minute is over
+			<-told
+		}
+	})
+}

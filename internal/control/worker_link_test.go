@@ -1,0 +1,210 @@
+package control_test
+
+import (
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/client"
+	"muster.internal/internal/credential"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/agent"
+)
+
+func (w *worker) Moment() agent.Moment {
+	return agent.Moment{Wall: time.Now(), Boot: "b", Up: quicker * time.Since(w.f.began)}
+}
+func (w *worker) Dice() float64             { return 0.5 }
+func (w *worker) Say(string)                {}
+func (w *worker) Held() (agent.Held, error) { return w.held, nil }
+func (w *worker) Hold(held agent.Held) error {
+	w.f.mu.Lock()
+	defer w.f.mu.Unlock()
+	w.held, w.cutOff = held, held.CutOff
+	return nil
+}
+func (w *worker) Lost() (bool, error) { return false, nil }
+func (w *worker) Forget() error       { return nil }
+func (w *worker) Node() string        { return w.identity.NodeID() }
+func (w *worker) Reboot() error       { return errors.New("nobody restarts it") }
+func (w *worker) Recover() error      { return nil }
+func (w *worker) Proven() error       { return nil }
+func (w *worker) Updated() bool       { return false }
+
+func (w *worker) Expunged(tombstone string) bool {
+	return credential.VerifyTombstone(w.f.ca, w.key, tombstone)
+}
+
+func (w *worker) Pause(d time.Duration) error {
+	select {
+	case <-time.After(d / quicker):
+		return nil
+	case <-w.ctx.Done():
+		return w.ctx.Err()
+	}
+}
+
+// Apply makes what is declared, and reports as a real host does.
+func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	time.Sleep(rand.N(100 * time.Millisecond)) // what ends takes its time
+	if slow := w.slow.Load(); slow != nil {
+		select {
+		case <-*slow:
+		case <-w.ctx.Done():
+		}
+	}
+	w.f.mu.Lock()
+	defer w.f.mu.Unlock()
+	now := time.Now()
+	r := resource.Report{Generation: d.Generation, Trigger: trigger, Started: now, Version: api.Build}
+	declared := map[resource.Ref]bool{}
+	for i := range d.Resources {
+		declared[d.Resources[i].Ref()] = true
+	}
+	for _, ref := range slices.Sorted(maps.Keys(w.owned)) {
+		if declared[ref] {
+			continue
+		}
+		if why := w.stuck[ref]; why != "" {
+			r.Lines = append(r.Lines, resource.Line{Ref: ref, Outcome: resource.OutcomeFailed, Reason: why})
+			continue
+		}
+		delete(w.owned, ref)
+		r.Lines = append(r.Lines, resource.Line{Ref: ref, Outcome: resource.OutcomeChanged, Did: "removed"})
+	}
+	w.f.check()
+	for i := range d.Resources {
+		ref := d.Resources[i].Ref()
+		l := resource.Line{Ref: ref, Outcome: resource.OutcomeOK}
+		if why := w.wrong[ref]; why != "" {
+			l.Outcome, l.Reason = resource.OutcomeFailed, why
+		} else if _, has := w.owned[ref]; !has {
+			w.owned[ref] = resource.Owned{Ref: ref, Origin: resource.OriginCreated, Since: now, Generation: d.Generation}
+			l.Outcome, l.Did = resource.OutcomeChanged, "created"
+		}
+		r.Lines = append(r.Lines, l)
+	}
+	w.f.check()
+	w.mirrored = false
+	var outcomes []resource.Outcome
+	for _, l := range r.Lines {
+		outcomes = append(outcomes, l.Outcome)
+	}
+	r.Finished, r.Outcome = time.Now(), resource.Worst(outcomes...)
+	return r, nil
+}
+
+// to makes a call at a control plane that is up; when that fails, the next call
+// is another's.
+func (w *worker) to(pair *client.Trust, key string) (*client.Client, error) {
+	urls := w.f.urls()
+	if len(urls) == 0 {
+		return nil, errors.New("no control plane is up")
+	}
+	trust := client.Trust{CA: w.f.ca}
+	if pair != nil {
+		trust = *pair
+	}
+	return client.New(urls[(w.n+w.turn)%len(urls)], key, trust)
+}
+
+func (w *worker) Certify(anew, _ bool) (err error) {
+	if w.line != nil && !anew {
+		return nil
+	}
+	if w.identity, err = credential.NewIdentity(); err != nil {
+		return err
+	}
+	var q api.CertificateRequest
+	if q.CSR, err = w.identity.Request(); err != nil {
+		return err
+	}
+	byKey, err := w.to(nil, w.key)
+	if err != nil {
+		return err
+	}
+	defer byKey.Close()
+	c, err := byKey.LinkCertificate(w.ctx, q)
+	if err != nil {
+		w.turn++
+		return err
+	}
+	block, _ := pem.Decode([]byte(c.Certificate))
+	if w.identity, err = w.identity.With(block.Bytes); err != nil {
+		return err
+	}
+	return w.connect()
+}
+
+func (w *worker) connect() (err error) {
+	if w.line != nil {
+		w.line.Close()
+	}
+	w.line, err = w.to(&client.Trust{CA: w.f.ca, Pair: w.identity.TLS()}, "")
+	return err
+}
+
+// heard passes an error on; who does not answer is not asked again.
+func (w *worker) heard(err error) error {
+	var p *api.Problem
+	if err != nil && (!errors.As(err, &p) || p.Code == api.CodeUnavailable) && w.ctx.Err() == nil {
+		w.turn++
+		if e := w.connect(); e != nil {
+			return e
+		}
+	}
+	return err
+}
+
+func (w *worker) Describe() error {
+	if w.described {
+		return nil
+	}
+	byKey, err := w.to(nil, w.key)
+	if err != nil {
+		return err
+	}
+	defer byKey.Close()
+	if _, err := byKey.Refresh(w.ctx, api.RefreshRequest{Sysinfo: w.facts().Sysinfo(), Disks: w.disks, Version: api.Build}); err != nil {
+		return w.heard(err)
+	}
+	profile, _ := json.Marshal(inventory.Profile{Arch: "amd64", OS: "debian", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt"})
+	err = w.line.LinkProfile(w.ctx, api.Profile{Profile: profile, Facts: map[string]string{"address": fmt.Sprintf("10.0.0.%d", w.n)}})
+	w.described = err == nil
+	return w.heard(err)
+}
+
+func (w *worker) Mirror() error {
+	if w.mirrored {
+		return nil
+	}
+	w.f.mu.Lock()
+	all := slices.SortedFunc(maps.Values(w.owned), func(a, b resource.Owned) int { return strings.Compare(string(a.Ref), string(b.Ref)) })
+	w.f.mu.Unlock()
+	err := w.line.SetLinkOwned(w.ctx, all)
+	w.mirrored = err == nil
+	return w.heard(err)
+}
+
+func (w *worker) Health() error { return nil }
+func (w *worker) Woken() string { return "" }
+
+func (w *worker) Report(r resource.Report) error { return w.heard(w.line.LinkReport(w.ctx, r)) }
+
+func (w *worker) Next(holds int64) (api.LinkAnswer, error) {
+	a, err := w.line.LinkNext(w.ctx, api.LinkPoll{Holds: holds, Version: api.Build, Capability: api.Capability, BootID: "b"})
+	if err == nil && (a.Declaration != nil || len(a.Orders) > 0) {
+		w.told.Add(1)
+	}
+	return a, w.heard(err)
+}
+
+// runs are the nodes that have something of a module: a file below /MODULE/.

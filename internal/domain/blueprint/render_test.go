@@ -1,0 +1,54 @@
+package blueprint_test
+
+import (
+	"fmt"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
+)
+
+const object = `
+module: object
+version: 1
+place: {each_disk: true}
+ports: {from: 8080, to: 8081}
+health: {path: /up, caught_up: /caught-up}
+resources:
+- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/{{ disk.id }}", filesystem: xfs}
+- directory: {path: "/srv/{{ disk.id }}/objects"}
+  after: ["disk:/srv/{{ disk.id }}"]
+`
+
+// A node is told how to see that its placements are up, and how to find their
+// disks; of a placement that it is not told of, neither.
+func TestChecksAndDisks(t *testing.T) {
+	m, err := module.Parse("object.yaml", []byte(object))
+	if err != nil {
+		t.Fatal(err)
+	}
+	placed := func(id, disk string, port int) api.BlueprintPlacement {
+		return api.BlueprintPlacement{Placement: api.Placement{ID: id, Module: "object", State: api.PlacementPlaced}, Name: id, Version: 1, Disk: disk, DiskIdentity: "wwn of " + disk, Port: port}
+	}
+	gone := placed("p3", "d3", 8080)
+	gone.State = api.PlacementRemoved
+	d, err := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{
+		{ID: "n1", Generation: 2, Placements: []api.BlueprintPlacement{placed("p1", "d1", 8081), placed("p2", "d2", 8080), gone}},
+	}}).Declaration("n1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := fmt.Sprint(d.Checks), "[{p1 8081 /up /caught-up} {p2 8080 /up /caught-up}]"; got != want {
+		t.Errorf("checks %s, not %s", got, want)
+	}
+	if len(d.Resources) != 4 {
+		t.Fatalf("%d resources", len(d.Resources))
+	}
+	if got, want := fmt.Sprint(*d.Resources[2].Disk), "{d2 wwn of d2 /srv/d2 xfs}"; got != want {
+		t.Errorf("disk %s, not %s", got, want)
+	}
+	if got, want := fmt.Sprint(d.Resources[3].After), "[disk:/srv/d2]"; got != want {
+		t.Errorf("after %s, not %s", got, want)
+	}
+}

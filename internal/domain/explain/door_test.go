@@ -1,0 +1,148 @@
+package explain
+
+import (
+	"encoding/hex"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/dhcp"
+)
+
+// TestTheBusDoor: a machine that loaded everything is not known because strict
+// mode refuses it, or because it waits in conflict.
+func TestTheBusDoor(t *testing.T) {
+	loaded := step(500, "HTTP", "initrd", "file", "done")
+	loaded.Mode = "enroll"
+	twin := api.Machine{ID: "m1", State: api.MachineConflict, Incumbent: "4c4c4544-0043-5810-8032-b8c04f503533", Reason: "another serial number",
+		Verbs: []string{"separate", "forget"}, FirstSeen: noon.Add(-7 * time.Minute), LastSeen: noon.Add(-5 * time.Second)}
+	old := twin
+	old.LastSeen = noon.Add(-time.Hour)
+	for name, c := range map[string]struct {
+		strict, open bool
+		waiting      []api.Machine
+		verdict      api.ExplainVerdict
+		cause        string
+		command      string
+	}{
+		"takes in everybody":           {false, false, nil, api.BootStuck, "no_announce", ""},
+		"strict":                       {true, false, nil, api.BootStuck, "not_admitted", "muster window open enrollment --for 30m --count 1"},
+		"strict, a window is open":     {true, true, nil, api.BootStuck, "no_announce", ""},
+		"in conflict":                  {true, false, []api.Machine{twin}, api.BootWaiting, "in_conflict", "muster machine separate m1"},
+		"was in conflict, boots again": {false, false, []api.Machine{old}, api.BootStuck, "no_announce", ""},
+	} {
+		p := api.DefaultBootPolicy()
+		p.AutoEnroll = !c.strict
+		x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolling}, Policy: p, Waiting: c.waiting, Window: api.Window{Open: c.open},
+			Traces: []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{loaded}}}, Image: func(string) *api.Image { return nil }})
+		if x.Verdict != c.verdict || x.Cause != c.cause {
+			t.Errorf("%s: %s %s, want %s %s: %s", name, x.Verdict, x.Cause, c.verdict, c.cause, x.Summary)
+		}
+		if c.command != "" && !slices.ContainsFunc(x.Advice, func(a api.BootAdvice) bool { return a.Command == c.command }) {
+			t.Errorf("%s: %q is not among %+v", name, c.command, x.Advice)
+		}
+		if len(c.waiting) > 0 && c.cause == "in_conflict" && !strings.Contains(x.Summary, twin.Incumbent) {
+			t.Errorf("%s: %s", name, x.Summary)
+		}
+	}
+}
+
+// TestTombstone: a machine that was expunged is told so before all else, by its
+// registration, by its record, or by what its firmware says when both are gone.
+func TestTombstone(t *testing.T) {
+	const uuid = "4c4c4544-0043-5810-8032-b8c04f503533"
+	x := &api.Expunged{At: noon.Add(-3 * time.Hour), By: "operator:admin", Reason: "stolen from rack 4"}
+	asked := step(5, "DHCP", "DISCOVER", "", "")
+	asked.Serve, asked.Reason, asked.Packet = false, "decommissioned", discover(t, uuid)
+	waits := api.Registration{ServerUUID: uuid, State: api.Disabled}
+	for name, c := range map[string]struct {
+		record  api.BootRecord
+		machine *api.Registration
+		steps   []api.BootStep
+		verdict api.ExplainVerdict
+		cause   string
+		command string
+	}{
+		"registered":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, &waits, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster boot reactivate 52:54:00:77:00:01"},
+		"forgotten":                    {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
+		"forgotten, with another card": {api.BootRecord{State: api.Enrolling}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
+		"never came":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, nil, api.BootNeverSeen, "is_expunged", "muster registration readmit " + uuid},
+		"rescued":                      {api.BootRecord{State: api.BootDecommissioned, Mode: api.RescueMode, ServerUUID: uuid}, nil, []api.BootStep{step(2, "HTTP", "kernel", "file", "")}, api.BootUnderway, "", ""},
+		"another machine's card":       {api.BootRecord{State: api.BootDecommissioned, ServerUUID: "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77"}, nil, []api.BootStep{asked}, api.BootSilent, "decommissioned", ""},
+	} {
+		c.record.MAC = "52:54:00:77:00:01"
+		got := Boot(Evidence{Now: noon, Record: c.record, Machine: c.machine, Policy: api.DefaultBootPolicy(), Traces: []api.BootTrace{{Booter: "b1", Steps: c.steps}},
+			Image: func(string) *api.Image { return nil }, Tombstone: func(of string) *api.Expunged {
+				if of == uuid {
+					return x
+				}
+				return nil
+			}})
+		if got.Verdict != c.verdict || got.Cause != c.cause {
+			t.Errorf("%s: %s %s, want %s %s: %s", name, got.Verdict, got.Cause, c.verdict, c.cause, got.Summary)
+		}
+		if c.command != "" && (!slices.ContainsFunc(got.Advice, func(a api.BootAdvice) bool { return a.Command == c.command }) || !strings.Contains(got.Summary, "3 h ago by operator:admin (stolen from rack 4)")) {
+			t.Errorf("%s: %s %+v", name, got.Summary, got.Advice)
+		}
+	}
+}
+
+func discover(t *testing.T, uuid string) []byte {
+	t.Helper()
+	p := &dhcp.Packet{Op: dhcp.BootRequest, XID: 7}
+	p.SetMAC(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1})
+	p.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
+	p.Set(dhcp.OptClassID, []byte("PXEClient:Arch:00007:UNDI:003000"))
+	p.Set(dhcp.OptArch, []byte{0, 7})
+	raw, err := hex.DecodeString(strings.ReplaceAll(api.SwapUUID(uuid), "-", ""))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Set(dhcp.OptMachineID, append([]byte{0}, raw...))
+	return p.Append(nil)
+}
+
+// A machine that runs, and whose host has not done what it was asked for.
+func TestExplainOrders(t *testing.T) {
+	told := noon.Add(-time.Minute)
+	x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolled},
+		Machine: &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", State: api.Approved, LastSeen: noon.Add(-5 * time.Second), SurveyedAt: &told},
+		Traces:  []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(600, "DHCP", "DISCOVER", "loader", ""), step(599, "DHCP", "REQUEST", "loader", "")}}},
+		Orders:  []api.NodeOrder{{Kind: api.OrderRetire, AskedAt: noon.Add(-time.Hour), AskedBy: "operator:ada", ToldAt: &told}, {Kind: api.OrderRekey, AskedAt: noon.Add(-time.Minute), AskedBy: "operator:ada"}}})
+	for _, want := range []string{"by operator:ada to give everything up, and was told", "to make a new key pair, and was not told yet."} {
+		if x.Verdict != api.BootRunning || !strings.Contains(x.Summary, want) {
+			t.Errorf("%s: %s", x.Verdict, x.Summary)
+		}
+	}
+}
+
+func TestSetUpIsNotYetRunning(t *testing.T) {
+	for want, c := range map[api.ExplainVerdict]struct {
+		ago  time.Duration
+		back *time.Time
+	}{api.BootUnderway: {time.Second, nil}, api.BootStuck: {time.Hour, nil}, api.BootRunning: {time.Hour, &noon}} {
+		at := noon.Add(-c.ago)
+		x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolled},
+			Machine: &api.Registration{Serial: "8CX2P53", State: api.Approved, Door: api.DoorNetboot, LastSeen: at, ApprovedAt: &at, RefreshedAt: c.back},
+			Traces:  []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(4000, "DHCP", "REQUEST", "loader", "")}}}})
+		if x.Verdict != want {
+			t.Errorf("%s, not %s: %s", x.Verdict, want, x.Summary)
+		}
+	}
+}
+
+// What was done to a machine since its last boot counts for more than that boot.
+func TestSinceItsLastBoot(t *testing.T) {
+	for cause, e := range map[string]Evidence{
+		"is_away":        {Record: api.BootRecord{State: api.Enrolling}, Machine: &api.Registration{State: api.AwaitingSetup, LastSeen: noon, Away: "it has not announced itself"}},
+		"decommissioned": {Record: api.BootRecord{State: api.BootDecommissioned}},
+	} {
+		e.Now, e.Record.MAC = noon, "52:54:00:77:00:01"
+		e.Traces = []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(5, "HTTP", "initrd", "file", "done")}}}
+		if x := Boot(e); x.Cause != cause || len(x.Advice) == 0 {
+			t.Errorf("%s, not %s: %s", x.Cause, cause, x.Summary)
+		}
+	}
+}

@@ -1,0 +1,195 @@
+package inventory
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+)
+
+// said is what a table comes to, a line for each row.
+func said(steps []ImportStep) string {
+	var b strings.Builder
+	for _, st := range steps {
+		fmt.Fprintf(&b, "%d %s %s", st.Line.Line, st.Line.Name, st.Line.Outcome)
+		for _, c := range st.Line.Changes {
+			fmt.Fprintf(&b, " [%s: %s -> %s]", c.Field, c.From, c.To)
+		}
+		for _, e := range st.Line.Errors {
+			fmt.Fprintf(&b, " (%s: %s)", e.Field, e.Message)
+		}
+		b.WriteString("\n")
+	}
+	return b.String()
+}
+
+func TestPlanImport(t *testing.T) {
+	at := time.Date(2026, 3, 4, 5, 6, 7, 0, time.UTC)
+	before := []api.ExpectedMachine{
+		{ID: "x1", ImportedAt: at, ExpectedRow: api.ExpectedRow{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "web1", Labels: map[string]string{"rack": "r1"}}},
+		{ID: "x2", ImportedAt: at, ExpectedRow: api.ExpectedRow{Serial: "S2", Hostname: "web2"}, ServerUUID: "u2"},
+		{ID: "x3", ImportedAt: at, ExpectedRow: api.ExpectedRow{MACs: []string{"52:54:00:00:00:03"}}},
+	}
+	for _, c := range []struct {
+		what string
+		rows []api.ExpectedRow
+		want string
+	}{
+		{"the same again", []api.ExpectedRow{{Serial: "s1", MACs: []string{"5254.0000.0001"}, Hostname: "WEB1", Rack: "r1"}, {Serial: "S2", Hostname: "web2"}},
+			"1 WEB1 same\n2 web2 same\n"},
+		{"another spelling changes nothing", []api.ExpectedRow{{Serial: " S1 ", MACs: []string{"52-54-0-0-0-1", "525400000001"}, Hostname: "web1", Rack: "r1"}}, "1 web1 same\n"},
+		{"changed while it has not come", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "db1", Rack: "r2", Layout: "mirror", Pool: "btrfs"}},
+			"1 db1 change [hostname: web1 -> db1] [pool:  -> btrfs] [layout:  -> mirror] [labels: rack=r1 -> rack=r2]\n"},
+		{"by its card alone", []api.ExpectedRow{{MACs: []string{"52:54:00:00:00:03"}, Serial: "S3"}}, "1 S3 change [serial:  -> S3]\n"},
+		{"labels after it has come", []api.ExpectedRow{{Serial: "S2", Hostname: "web2", Labels: map[string]string{"role": "db"}}}, "1 web2 change [labels:  -> role=db]\n"},
+		{"more than labels after it has come", []api.ExpectedRow{{Serial: "S2", Hostname: "web3"}},
+			"1 web3 refused [hostname: web2 -> web3] (hostname: it was imported as \"web2\", and the machine has come meanwhile, as u2: only its labels can be changed (or muster machine unexpect web2 first))\n"},
+		{"two that trade hostnames", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "n3", Rack: "r1"}, {MACs: []string{"52:54:00:00:00:03"}, Hostname: "web1"}},
+			"1 n3 change [hostname: web1 -> n3]\n2 web1 change [hostname:  -> web1]\n"},
+		{"a hostname that another keeps", []api.ExpectedRow{{Serial: "S9", Hostname: "web1"}},
+			"1 web1 refused (hostname: hostname web1 is reserved to the machine with serial number S1, imported 2026-03-04)\n"},
+		{"twice in one table", []api.ExpectedRow{{Line: 7, Serial: "A1", Hostname: "h1"}, {Line: 9, Serial: "a1", MACs: []string{"52:54:00:00:00:09"}}, {Line: 11, MACs: []string{"52:54:00:00:00:09"}, Hostname: "h1"}},
+			"7 h1 refused (serial: serial number a1 is that of line 9, too) (hostname: hostname h1 is that of line 11, too)\n" +
+				"9 a1 refused (serial: serial number a1 is that of line 7, too) (macs: MAC address 52:54:00:00:00:09 is that of line 11, too)\n" +
+				"11 h1 refused (macs: MAC address 52:54:00:00:00:09 is that of line 9, too) (hostname: hostname h1 is that of line 7, too)\n"},
+		{"in part two that were imported", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:03"}}},
+			"1 S1 refused (macs: MAC address 52:54:00:00:00:03 was imported for 52:54:00:00:00:03, and the rest of this line for web1: remove one of them first (muster machine unexpect))\n"},
+		{"one that was imported, on two lines", []api.ExpectedRow{{Serial: "S1"}, {MACs: []string{"52:54:00:00:00:01"}}},
+			"1 S1 refused (serial: it was imported for web1, which line 2 is, too)\n2 52:54:00:00:00:01 refused (macs: MAC address 52:54:00:00:00:01 was imported for web1, which line 1 is, too)\n"},
+		{"a placeholder", []api.ExpectedRow{{Serial: "To be  filled by O.E.M.", MACs: []string{"52:54:00:00:00:09"}}},
+			"1 To be  filled by O.E.M. refused (serial: \"To be filled by O.E.M.\" is a placeholder that many machines have, and tells none from another: leave it empty and give its MAC addresses)\n"},
+		{"what a spreadsheet made of it", []api.ExpectedRow{{Serial: "1.23457E+11", Hostname: "h"}, {Serial: "#N/A", Hostname: "i"}, {Serial: `="00123"`, Hostname: "j"}, {Serial: "5E12", Hostname: "k"}},
+			"1 h refused (serial: \"1.23457E+11\" is what a spreadsheet makes of a serial number, and not the number itself: have the column hold text, and save the table again)\n" +
+				"2 i refused (serial: \"#N/A\" is what a spreadsheet makes of a serial number, and not the number itself: have the column hold text, and save the table again)\n" +
+				"3 j refused (serial: \"=\\\"00123\\\"\" is what a spreadsheet makes of a serial number, and not the number itself: have the column hold text, and save the table again)\n4 k add\n"},
+		{"nothing to know it by", []api.ExpectedRow{{Hostname: "h"}},
+			"1 h refused (serial: neither a serial number nor a MAC address: nothing would tell that this machine has come)\n"},
+		{"no card's address", []api.ExpectedRow{{MACs: []string{"ff:ff:ff:ff:ff:ff", "x"}}},
+			"1 ff:ff:ff:ff:ff:ff refused (macs: MAC address ff:ff:ff:ff:ff:ff is the broadcast address: no network card has such an address) (macs: \"x\" is not a MAC address)\n"},
+		{"a dongle's address", []api.ExpectedRow{{MACs: []string{"00:e0:4c:68:00:01"}}},
+			"1 00:e0:4c:68:00:01 refused (macs: 00:e0:4c:68:00:01 is on many machines (00:e0:4c:68:00:01), and tells none from another: muster machine shared ls)\n"},
+		{"words that are none", []api.ExpectedRow{{Serial: "A1", Hostname: "a.b", Pool: "ext4", Layout: "raid5", Rack: "r 1", Labels: map[string]string{"ROLE": "x"}}},
+			"1 a.b refused (hostname: \"a.b\" is not an RFC 1123 label: letters, digits and dashes, at most 63, no dots) (pool: \"ext4\" is none of zfs, btrfs) (layout: \"raid5\" is none of single, mirror, raidz1, raidz2, raidz3) " +
+				"(labels: \"ROLE\" cannot be a label's name: at most 63 small letters, digits, dots, slashes, dashes and underlines, a letter or digit at either end) " +
+				"(rack: \"r 1\" cannot be the value of label rack: at most 63 letters, digits and . _ : / @ + -, a letter or digit at either end)\n"},
+		{"what btrfs cannot be", []api.ExpectedRow{{Serial: "A1", Pool: "btrfs", Layout: "raidz1"}}, "1 A1 refused (layout: btrfs is built as single or mirror only, not raidz1)\n"},
+		{"two racks", []api.ExpectedRow{{Serial: "A1", Rack: "r1", Labels: map[string]string{"rack": "r2"}}}, "1 A1 refused (rack: it says \"r1\", and the label rack=r2 something else)\n"},
+	} {
+		if diff := cmp.Diff(c.want, said(builtin.PlanImport(before, c.rows))); diff != "" {
+			t.Errorf("%s (-want +have):\n%s", c.what, diff)
+		}
+	}
+}
+
+func TestMeets(t *testing.T) {
+	const m1, m2 = "52:54:00:00:00:01", "52:54:00:00:00:02"
+	row := func(serial string, macs ...string) api.ExpectedRow {
+		return api.ExpectedRow{Serial: serial, MACs: macs}
+	}
+	for _, c := range []struct {
+		x    api.ExpectedRow
+		e    Evidence
+		want Outcome
+	}{
+		{row("S", m1), Evidence{Serial: "s", MACs: []string{m2, m1}}, Same},
+		{row("S"), Evidence{Serial: "S", MACs: []string{m1}}, Same},
+		{row("S", m1), Evidence{Serial: "S"}, Same},
+		{row("", m1), Evidence{Serial: "T", MACs: []string{m1}}, Same},
+		{row("S", m1), Evidence{MACs: []string{m1}}, Same}, // its firmware says none
+		{row("S", m1), Evidence{Serial: "S", MACs: []string{m2}}, Conflict},
+		{row("S", m1), Evidence{Serial: "T", MACs: []string{m1}}, Conflict},
+		{row("S", m1), Evidence{Serial: "T", MACs: []string{m2}}, New},
+		{row("S"), Evidence{MACs: []string{m2}}, New},
+		{row("", m1), Evidence{Serial: "S"}, New},
+	} {
+		if v := Meets(c.x, c.e); v.Outcome != c.want || v.Outcome == Conflict && v.Case != ImportDiffers {
+			t.Errorf("%+v, %+v: %+v, want %s", c.x, c.e, v, c.want)
+		}
+	}
+}
+
+func TestParseTable(t *testing.T) {
+	want := []api.ExpectedRow{
+		{Line: 2, Serial: "A1", MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}, Rack: "r1", Hostname: "web1", Labels: map[string]string{"a": "1", "b": "2"}},
+		{Line: 4, Serial: "A2", Pool: "btrfs", Layout: "mirror"},
+	}
+	for what, text := range map[string]string{
+		"commas":     "serial,macs,rack,hostname,labels,pool,layout\nA1,52:54:00:00:00:01 52:54:00:00:00:02,r1,web1,a=1 b=2,,\n,,,,,,\nA2,,,,,btrfs,mirror\n",
+		"semicolons": "\ufeffHostname;MAC;Rack;Serial;labels;Layout;pool\r\nweb1;52:54:00:00:00:01, 52:54:00:00:00:02;r1;A1;\"a=1;b=2\";;\r\n;;;;;;\r\n;;;A2;;mirror;btrfs",
+		"tabs":       "serial\tmacs\track\thostname\tlabels\tpool\tlayout\nA1\t52:54:00:00:00:01 52:54:00:00:00:02\tr1\tweb1\ta=1 b=2\t\t\n\t\t\t\t\t\t\nA2\t\t\t\t\tbtrfs\tmirror\n",
+		"returns":    "serial,macs,rack,hostname,labels,pool,layout\rA1,52:54:00:00:00:01 52:54:00:00:00:02,r1,web1,a=1 b=2,,\r,,,,,,\rA2,,,,,btrfs,mirror\r",
+		"JSON":       "[\n{\"serial\": \"A1\", \"macs\": [\"52:54:00:00:00:01\", \"52:54:00:00:00:02\"], \"rack\": \"r1\", \"hostname\": \"web1\", \"labels\": {\"a\": \"1\", \"b\": \"2\"}},\n\n{\"serial\": \"A2\",\n \"pool\": \"btrfs\", \"layout\": \"mirror\"}]",
+	} {
+		rows, bad := ParseTable([]byte(text))
+		if diff := cmp.Diff(want, rows); diff != "" || len(bad) > 0 {
+			t.Errorf("%s: %+v (-want +have):\n%s", what, bad, diff)
+		}
+	}
+}
+
+func TestTableFaults(t *testing.T) {
+	for text, want := range map[string]string{
+		"":                                    "1 : it holds no machine: one line for each, below a line with the names of the columns (serial,macs,rack,labels,hostname,pool,layout)",
+		"serial\n":                            "1 : it holds no machine: one line for each, below a line with the names of the columns (serial,macs,rack,labels,hostname,pool,layout)",
+		"serial,cpu\nA,4\n":                   "1 cpu: no such column: the first line names those that follow, of serial, macs, rack, labels, hostname, pool, layout",
+		"mac,MACs\nA,B\n":                     "1 MACs: this column is there twice",
+		"serial,rack\nA\nB,r1,x\n":            "2 : it has 1 fields, and the first line names 2 columns|3 : it has 3 fields, and the first line names 2 columns",
+		"serial,labels\nA,role\nB,a=1 a=2\n":  "2 labels: \"role\" is no label: several of them are written as key=value other=value|3 labels: label \"a\" is there twice",
+		"serial,rack\nA,\"r1\nB,r2\n":         "3 : extraneous or missing \" in quoted-field (at character 6)",
+		"serial\nA\xff\n":                     "2 : it is not UTF-8: save the table as UTF-8 text",
+		"serial\nA\nB\x00\n":                  "3 : it holds a NUL, which no text does",
+		"[{\"serial\": \"A\"},\n5]":           "2 : each machine is an object, and this is not",
+		"[{\"serial\": 4}]":                   "1 serial: it is a number, and not string",
+		"[\n{\"serial\": \"A\", \"cpu\": 4}]": "2 : unknown field \"cpu\"",
+		"[{\"serial\": \"A\"}":                "1 : it is not JSON: EOF",
+		"[{\"serial\": \"A\"}] x":             "1 : something follows the list",
+	} {
+		_, bad := ParseTable([]byte(text))
+		var have []string
+		for _, l := range bad {
+			for _, e := range l.Errors {
+				have = append(have, fmt.Sprintf("%d %s: %s", l.Line, e.Field, e.Message))
+			}
+		}
+		if got := strings.Join(have, "|"); got != want {
+			t.Errorf("%q:\n%s\nwant\n%s", text, got, want)
+		}
+	}
+}
+
+// Whatever a table holds, it is read or refused, each line by its number, and
+// what is taken in says the same when it is taken in again.
+func FuzzTable(f *testing.F) {
+	f.Add([]byte("serial,macs,labels\nA1,52:54:00:00:00:01,a=1 b=2\n"))
+	f.Add([]byte("[{\"serial\": \"A\", \"rack\": \"r1\"}]"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		rows, bad := ParseTable(text)
+		for _, l := range bad {
+			if l.Line < 1 || len(l.Errors) == 0 {
+				t.Fatalf("%+v", l)
+			}
+		}
+		if len(bad) > 0 {
+			return
+		}
+		var kept []api.ExpectedMachine
+		for i, st := range builtin.PlanImport(nil, rows) {
+			if st.refused() {
+				if len(st.Line.Errors) == 0 {
+					t.Fatalf("refused for nothing: %+v", st)
+				}
+				return
+			}
+			kept = append(kept, api.ExpectedMachine{ID: fmt.Sprint(i), ExpectedRow: st.Row})
+		}
+		again := builtin.PlanImport(kept, rows)
+		if slices.ContainsFunc(again, func(st ImportStep) bool { return st.Line.Outcome != api.ImportSame }) {
+			t.Fatalf("not the same again:\n%s", said(again))
+		}
+	})
+}

@@ -1,0 +1,319 @@
+package inventory
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"muster.internal/api"
+)
+
+// HardwareOf is what a machine said of itself at a door, as a collection has it.
+func HardwareOf(f Facts) api.Hardware {
+	h := api.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB, Foreign: f.Foreign, Looked: f.Foreign != nil}
+	if f.CPUs > 0 {
+		h.CPUs = []api.CPU{{Threads: f.CPUs}}
+	}
+	for _, mac := range f.MACs {
+		h.NICs = append(h.NICs, api.NIC{MAC: mac, Tags: f.Tags[mac]})
+	}
+	for _, d := range f.Disks {
+		d.Contents = nil // nobody opened it
+		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d})
+	}
+	f.Revisions.addTo(&h)
+	return h
+}
+
+// CheckHardware tells what is wrong with what a host says of its hardware; nil:
+// nothing.
+func CheckHardware(h api.Hardware) error {
+	if len(h.CPUs) > maxModules || len(h.DIMMs) > maxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
+		return fmt.Errorf("a machine has at most %d processors, memory modules and cards, and %d workloads", maxModules, maxDisks)
+	}
+	words := []string{h.Vendor, h.Product, h.Serial, h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date}
+	for _, c := range h.CPUs {
+		words = append(words, c.Socket, c.Model)
+	}
+	for _, d := range h.DIMMs {
+		words = append(words, d.Slot, d.Vendor, d.Part, d.Serial)
+	}
+	for _, n := range h.NICs {
+		words = append(words, n.Name, n.MAC, n.Vendor, n.Part, n.Driver, n.Firmware)
+		words = append(words, n.Tags...)
+	}
+	disks := make([]api.Disk, len(h.Disks))
+	for i, d := range h.Disks {
+		disks[i] = d.Disk
+		words = append(words, d.Firmware, d.Slot)
+	}
+	for _, f := range h.Foreign {
+		words = append(words, f.Kind, f.Name)
+	}
+	for _, w := range words {
+		if len(w) > maxWord || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
+			return fmt.Errorf("%.40q is longer than %d bytes or cannot be printed", w, maxWord)
+		}
+	}
+	return CheckDisks(disks)
+}
+
+// DiffHardware is what differs from a to b: what went, what came, what is in
+// another slot, what is otherwise.
+func DiffHardware(a, b api.Hardware) []api.HardwareChange {
+	d := differ{all: []api.HardwareChange{}}
+	d.field("machine", "the machine", "vendor", a.Vendor, b.Vendor)
+	d.field("machine", "the machine", "product", a.Product, b.Product)
+	d.field("machine", "the machine", "serial", a.Serial, b.Serial)
+	d.field("bios", "the firmware", "version", a.BIOS.Version, b.BIOS.Version)
+	d.field("memory", "the memory", "size", mebibytes(a.MemoryMiB), mebibytes(b.MemoryMiB))
+	parts(&d, a.CPUs, b.CPUs, cpuParts)
+	parts(&d, a.DIMMs, b.DIMMs, dimmParts)
+	parts(&d, a.NICs, b.NICs, nicParts)
+	parts(&d, a.Disks, b.Disks, diskParts)
+	if a.Looked && b.Looked {
+		parts(&d, a.Foreign, b.Foreign, foreignParts)
+	}
+	return d.all
+}
+
+// DiffCollections is what differs between two collections. Where different ones
+// looked, it is only what both could see: a machine loses no card by that its boot
+// image read more of it than its host does.
+func DiffCollections(from, to api.Collection) []api.HardwareChange {
+	a, b := *from.Hardware, *to.Hardware
+	if from.Source != to.Source {
+		a, b = shared(a, b, from.Source != api.SourceSysinfo && to.Source != api.SourceSysinfo)
+	}
+	return DiffHardware(a, b)
+}
+
+// shared are two views of a machine without what one of them does not have. opened
+// says that both looked at what is on the disks.
+func shared(a, b api.Hardware, opened bool) (x, y api.Hardware) {
+	x, y = a, b
+	bothWords(&x.Vendor, &y.Vendor)
+	bothWords(&x.Product, &y.Product)
+	bothWords(&x.Serial, &y.Serial)
+	bothWords(&x.BIOS.Version, &y.BIOS.Version)
+	if x.MemoryMiB == 0 || y.MemoryMiB == 0 {
+		x.MemoryMiB, y.MemoryMiB = 0, 0
+	}
+	whole := func(cs []api.CPU) bool {
+		return slices.ContainsFunc(cs, func(c api.CPU) bool { return c.Socket == "" })
+	}
+	if whole(x.CPUs) || whole(y.CPUs) { // one of them counted all processors together
+		x.CPUs, y.CPUs = together(x.CPUs), together(y.CPUs)
+	}
+	x.CPUs, y.CPUs = bothHave(x.CPUs, y.CPUs, cpuParts, func(p, q *api.CPU) {
+		bothWords(&p.Model, &q.Model)
+		bothCount(&p.Cores, &q.Cores)
+		bothCount(&p.Threads, &q.Threads)
+	})
+	x.DIMMs, y.DIMMs = bothHave(x.DIMMs, y.DIMMs, dimmParts, func(p, q *api.DIMM) {})
+	x.NICs, y.NICs = bothHave(x.NICs, y.NICs, nicParts, func(p, q *api.NIC) {
+		bothWords(&p.Firmware, &q.Firmware)
+		if len(p.Tags) == 0 || len(q.Tags) == 0 {
+			p.Tags, q.Tags = nil, nil
+		}
+	})
+	x.Disks, y.Disks = bothHave(x.Disks, y.Disks, diskParts, func(p, q *api.HardwareDisk) {
+		bothWords(&p.Firmware, &q.Firmware)
+		bothCount(&p.Size, &q.Size)
+		if bothWords(&p.Slot, &q.Slot); p.Slot == "" { // a path is of the system that ran
+			p.Path, q.Path = "", ""
+		}
+		if !opened {
+			p.Contents, q.Contents = nil, nil
+		}
+	})
+	return x, y
+}
+
+// bothWords and bothCount empty what one of two does not know.
+func bothWords(a, b *string) {
+	if *a == "" || *b == "" {
+		*a, *b = "", ""
+	}
+}
+
+func bothCount(a, b *int64) {
+	if *a == 0 || *b == 0 {
+		*a, *b = 0, 0
+	}
+}
+
+// bothHave are the parts of two views, if both have parts of this kind at all; of
+// one that is in both, only what both know.
+func bothHave[T any](was, is []T, k kind[T], both func(p, q *T)) (x, y []T) {
+	if len(was) == 0 || len(is) == 0 {
+		return nil, nil
+	}
+	x, y = slices.Clone(was), slices.Clone(is)
+	free := map[string][]int{}
+	for i := range x {
+		free[k.id(x[i])] = append(free[k.id(x[i])], i)
+	}
+	for i := range y {
+		if at := free[k.id(y[i])]; len(at) > 0 {
+			free[k.id(y[i])] = at[1:]
+			both(&x[at[0]], &y[i])
+		}
+	}
+	return x, y
+}
+
+// together counts all processors as one.
+func together(cs []api.CPU) []api.CPU {
+	var all api.CPU
+	for _, c := range cs {
+		all.Threads += c.Threads
+	}
+	if all.Threads == 0 {
+		return nil
+	}
+	return []api.CPU{all}
+}
+
+type differ struct{ all []api.HardwareChange }
+
+func (d *differ) field(part, name, field, from, to string) {
+	if from != to {
+		d.all = append(d.all, api.HardwareChange{Part: part, Change: "changed", Name: name, Field: field, From: from, To: to})
+	}
+}
+
+// A kind says how parts of one kind are told apart and described.
+type kind[T any] struct {
+	part string
+	// key is by what one is known again; empty: by its place alone.
+	key, place, name, serial func(T) string
+	identity                 func(T) string // of a disk
+	fields                   func(T) [][2]string
+}
+
+// id is by what a part of one view is found in another.
+func (k kind[T]) id(t T) string {
+	if key := k.key(t); key != "" {
+		return "known " + key
+	}
+	return "in " + k.place(t)
+}
+
+func none[T any](T) string { return "" }
+
+var (
+	cpuParts = kind[api.CPU]{part: "cpu", key: none[api.CPU], place: func(c api.CPU) string { return c.Socket },
+		name: func(c api.CPU) string { return describe(c.Model, "processor", c.Socket) }, serial: none[api.CPU], identity: none[api.CPU],
+		fields: func(c api.CPU) [][2]string {
+			return [][2]string{{"model", c.Model}, {"cores", counted(c.Cores)}, {"threads", counted(c.Threads)}}
+		}}
+	dimmParts = kind[api.DIMM]{part: "dimm",
+		key: func(d api.DIMM) string {
+			if d.Serial == "" {
+				return ""
+			}
+			return strings.ToLower(d.Vendor + "|" + d.Part + "|" + d.Serial)
+		},
+		place: func(d api.DIMM) string { return d.Slot },
+		name: func(d api.DIMM) string {
+			return describe(strings.TrimSpace(mebibytes(d.SizeMiB)+" "+d.Vendor+" "+d.Part), "memory module", d.Slot)
+		},
+		serial: func(d api.DIMM) string { return d.Serial }, identity: none[api.DIMM],
+		fields: func(d api.DIMM) [][2]string {
+			return [][2]string{{"size", mebibytes(d.SizeMiB)}, {"part", d.Part}, {"serial", d.Serial}}
+		}}
+	nicParts = kind[api.NIC]{part: "nic", key: func(n api.NIC) string { return n.MAC }, place: none[api.NIC],
+		name: func(n api.NIC) string { return n.MAC }, serial: none[api.NIC], identity: none[api.NIC],
+		fields: func(n api.NIC) [][2]string {
+			return [][2]string{{"firmware", n.Firmware}, {"tags", strings.Join(n.Tags, " ")}}
+		}}
+	diskParts = kind[api.HardwareDisk]{part: "disk", key: func(d api.HardwareDisk) string { return d.Identity() },
+		place: func(d api.HardwareDisk) string { return cmp.Or(d.Slot, d.Path) },
+		name:  func(d api.HardwareDisk) string { return d.Describe() }, serial: func(d api.HardwareDisk) string { return d.Serial },
+		identity: func(d api.HardwareDisk) string { return d.Identity() },
+		fields: func(d api.HardwareDisk) [][2]string {
+			return [][2]string{{"size", counted(d.Size)}, {"firmware", d.Firmware}, {"contents", contents(d.Contents)}}
+		}}
+	foreignParts = kind[api.ForeignName]{part: "workload", key: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, place: none[api.ForeignName],
+		name: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, serial: none[api.ForeignName], identity: none[api.ForeignName],
+		fields: func(api.ForeignName) [][2]string { return nil }}
+)
+
+// parts compares the parts of one kind. One that is known again is the same
+// wherever it is; of others, the place tells which is which.
+func parts[T any](d *differ, was, is []T, k kind[T]) {
+	id := k.id
+	before := map[string][]T{}
+	for _, t := range was {
+		before[id(t)] = append(before[id(t)], t)
+	}
+	var came []api.HardwareChange
+	for _, t := range is {
+		same := before[id(t)]
+		if len(same) == 0 {
+			came = append(came, api.HardwareChange{Part: k.part, Change: "added", Name: k.name(t), Serial: k.serial(t), To: k.place(t), Identity: k.identity(t)})
+			continue
+		}
+		old := same[0]
+		before[id(t)] = same[1:]
+		if k.place(old) != k.place(t) {
+			came = append(came, api.HardwareChange{Part: k.part, Change: "moved", Name: k.name(t), Serial: k.serial(t), From: k.place(old), To: k.place(t), Identity: k.identity(t)})
+		}
+		then := k.fields(old)
+		for i, f := range k.fields(t) {
+			if then[i][1] != f[1] {
+				came = append(came, api.HardwareChange{Part: k.part, Change: "changed", Name: k.name(t), Serial: k.serial(t), Field: f[0], From: then[i][1], To: f[1]})
+			}
+		}
+	}
+	for _, t := range was {
+		if left := before[id(t)]; len(left) > 0 {
+			before[id(t)] = left[1:]
+			d.all = append(d.all, api.HardwareChange{Part: k.part, Change: "removed", Name: k.name(t), Serial: k.serial(t), From: k.place(t), Identity: k.identity(t)})
+		}
+	}
+	d.all = append(d.all, came...)
+}
+
+func mebibytes(n int64) string {
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d MiB", n)
+}
+
+func counted(n int64) string {
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprint(n)
+}
+
+func describe(name, otherwise, place string) string {
+	return strings.TrimSpace(cmp.Or(name, otherwise+" "+place))
+}
+
+// contents are those of a disk, in words.
+func contents(cs []api.Content) string {
+	var words []string
+	for _, c := range cs {
+		words = append(words, strings.TrimSpace(c.Kind+" "+c.Name))
+	}
+	return strings.Join(words, ", ")
+}
+
+// Occupied says why a disk cannot be adopted as it is; empty: it can. Whatever
+// is on it may be somebody's.
+func Occupied(d api.Disk) string {
+	if d.Identity() == "" {
+		return "it has neither a serial number nor a WWN, so that it could not be known again"
+	}
+	if len(d.Contents) == 0 {
+		return ""
+	}
+	return "it holds " + contents(d.Contents) + ": look whose that is, and empty it first"
+}

@@ -1,0 +1,216 @@
+package inventory
+
+import (
+	"bytes"
+	"encoding/csv"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"muster.internal/api"
+)
+
+// TableColumns are those that a table of machines may have, in the order in
+// which people read them.
+var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout"}
+
+// ParseTable reads a table of machines: JSON, a list of objects, if it begins
+// with a bracket; else CSV (RFC 4180) whose first line names the columns, in any
+// order. Spreadsheets separate by semicolons or tabs as well, and begin with a
+// mark of their encoding: both is understood. What is wrong is said of each line;
+// what it says is not looked at any further.
+func ParseTable(text []byte) ([]api.ExpectedRow, []api.ImportedLine) {
+	text = bytes.TrimPrefix(text, []byte("\xef\xbb\xbf"))
+	if !utf8.Valid(text) {
+		return nil, badLine(1+bytes.Count(text[:invalidAt(text)], []byte("\n")), "", "it is not UTF-8: save the table as UTF-8 text")
+	}
+	if at := bytes.IndexByte(text, 0); at >= 0 {
+		return nil, badLine(1+bytes.Count(text[:at], []byte("\n")), "", "it holds a NUL, which no text does")
+	}
+	if !bytes.Contains(text, []byte("\n")) {
+		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n")) // as old spreadsheets end a line
+	}
+	var rows []api.ExpectedRow
+	var bad []api.ImportedLine
+	if t := bytes.TrimLeft(text, " \t\r\n"); len(t) > 0 && t[0] == '[' {
+		rows, bad = parseJSON(text)
+	} else {
+		rows, bad = parseCSV(text)
+	}
+	if len(bad) == 0 && len(rows) == 0 {
+		bad = badLine(1, "", "it holds no machine: one line for each, below a line with the names of the columns (%s)", strings.Join(TableColumns, ","))
+	}
+	if len(rows) > api.MaxImportRows {
+		bad = append(bad, badLine(rows[api.MaxImportRows].Line, "", "%d machines are the most in one table", api.MaxImportRows)...)
+	}
+	return rows, bad
+}
+
+func invalidAt(text []byte) int {
+	for i := 0; i < len(text); {
+		r, n := utf8.DecodeRune(text[i:])
+		if r == utf8.RuneError && n == 1 {
+			return i
+		}
+		i += n
+	}
+	return len(text)
+}
+
+func badLine(line int, column, format string, args ...any) []api.ImportedLine {
+	return []api.ImportedLine{{Line: line, Outcome: api.ImportRefused, Errors: []api.FieldError{{Field: column, Message: fmt.Sprintf(format, args...)}}}}
+}
+
+// separator is the one that the first line has most of.
+func separator(text []byte) rune {
+	line, _, _ := bytes.Cut(text, []byte("\n"))
+	best := ','
+	for _, c := range ";\t" {
+		if bytes.Count(line, []byte(string(c))) > bytes.Count(line, []byte(string(best))) {
+			best = c
+		}
+	}
+	return best
+}
+
+func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
+	r := csv.NewReader(bytes.NewReader(text))
+	r.Comma, r.FieldsPerRecord = separator(text), -1
+	r.TrimLeadingSpace = r.Comma != '\t' // which is a blank itself
+	header, err := r.Read()
+	if errors.Is(err, io.EOF) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, unreadable(err)
+	}
+	for i, name := range header {
+		header[i] = strings.ToLower(strings.TrimSpace(name))
+		if header[i] == "mac" {
+			header[i] = "macs"
+		}
+		switch {
+		case !slices.Contains(TableColumns, header[i]):
+			bad = append(bad, badLine(1, name, "no such column: the first line names those that follow, of %s", strings.Join(TableColumns, ", "))...)
+		case slices.Contains(header[:i], header[i]):
+			bad = append(bad, badLine(1, name, "this column is there twice")...)
+		}
+	}
+	if len(bad) > 0 {
+		return nil, bad[:min(len(bad), 2*len(TableColumns))] // who reads so many has seen that this is no table
+	}
+	for {
+		fields, err := r.Read()
+		if errors.Is(err, io.EOF) {
+			return rows, bad
+		}
+		if err != nil {
+			return rows, append(bad, unreadable(err)...)
+		}
+		line, _ := r.FieldPos(0)
+		if strings.TrimSpace(strings.Join(fields, "")) == "" {
+			continue // a spreadsheet's empty row
+		}
+		if len(fields) != len(header) {
+			bad = append(bad, badLine(line, "", "it has %d fields, and the first line names %d columns", len(fields), len(header))...)
+			continue
+		}
+		row := api.ExpectedRow{Line: line}
+		for i, column := range header {
+			if err := put(&row, column, strings.TrimSpace(fields[i])); err != nil {
+				bad = append(bad, badLine(line, column, "%v", err)...)
+			}
+		}
+		rows = append(rows, row)
+	}
+}
+
+func unreadable(err error) []api.ImportedLine {
+	var p *csv.ParseError
+	if errors.As(err, &p) {
+		return badLine(p.Line, "", "%v (at character %d)", p.Err, p.Column)
+	}
+	return badLine(1, "", "%v", err)
+}
+
+// put takes one field into its row.
+func put(r *api.ExpectedRow, column, value string) error {
+	switch column {
+	case "serial":
+		r.Serial = value
+	case "macs":
+		if value != "" {
+			r.MACs = several(value)
+		}
+	case "rack":
+		r.Rack = value
+	case "hostname":
+		r.Hostname = value
+	case "pool":
+		r.Pool = api.PoolKind(value)
+	case "layout":
+		r.Layout = value
+	case "labels":
+		for _, word := range several(value) {
+			key, of, is := strings.Cut(word, "=")
+			if !is {
+				return fmt.Errorf("%.70q is no label: several of them are written as key=value other=value", word)
+			}
+			if _, twice := r.Labels[key]; twice {
+				return fmt.Errorf("label %.70q is there twice", key)
+			}
+			if r.Labels == nil {
+				r.Labels = map[string]string{}
+			}
+			r.Labels[key] = of
+		}
+	}
+	return nil
+}
+
+// several are the words of a field, by blanks, commas or semicolons.
+func several(value string) []string {
+	return strings.FieldsFunc(value, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;", c) })
+}
+
+func parseJSON(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
+	d := json.NewDecoder(bytes.NewReader(text))
+	line := func() int { return 1 + bytes.Count(text[:min(int(d.InputOffset()), len(text))], []byte("\n")) }
+	if _, err := d.Token(); err != nil {
+		return nil, badLine(line(), "", "it is not JSON: %v", err)
+	}
+	for d.More() {
+		var raw json.RawMessage
+		if err := d.Decode(&raw); err != nil {
+			return rows, append(bad, badLine(line(), "", "it is not JSON: %v", err)...)
+		}
+		at := line() - bytes.Count(raw, []byte("\n"))
+		strict := json.NewDecoder(bytes.NewReader(raw))
+		strict.DisallowUnknownFields()
+		var row api.ExpectedRow
+		if err := strict.Decode(&row); err != nil {
+			var wrong *json.UnmarshalTypeError
+			if errors.As(err, &wrong) && wrong.Field == "" {
+				bad = append(bad, badLine(at, "", "each machine is an object, and this is not")...)
+			} else if errors.As(err, &wrong) {
+				bad = append(bad, badLine(at, wrong.Field, "it is a %s, and not %s", wrong.Value, wrong.Type)...)
+			} else {
+				bad = append(bad, badLine(at, "", "%s", strings.TrimPrefix(err.Error(), "json: "))...)
+			}
+			continue
+		}
+		row.Line = at
+		rows = append(rows, row)
+	}
+	if _, err := d.Token(); err != nil {
+		bad = append(bad, badLine(line(), "", "it is not JSON: %v", err)...)
+	}
+	if d.More() {
+		bad = append(bad, badLine(line(), "", "something follows the list")...)
+	}
+	return rows, bad
+}

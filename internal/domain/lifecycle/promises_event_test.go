@@ -1,0 +1,144 @@
+package lifecycle
+
+import (
+	"slices"
+	"time"
+
+	"muster.internal/api"
+)
+
+// after is what must be true once an event was accepted, be it new or a
+// repetition.
+var after = map[api.Event]func(s *State, m int) bool{
+	Register:      func(s *State, _ int) bool { return among(s.Registration, api.Pending, api.Approved) },
+	Approve:       registered(api.Approved),
+	Redeem:        func(s *State, _ int) bool { return s.Registration == api.Approved && s.Credential == Live },
+	TakeOver:      func(s *State, _ int) bool { return s.Registration == api.Approved && s.Credential == Live },
+	Supersede:     registered(api.Disabled),
+	Deliver:       func(s *State, _ int) bool { return s.Credential == Live },
+	Announce:      func(s *State, _ int) bool { return s.Registration != NoRegistration },
+	Survey:        registered(api.AwaitingSetup),
+	ApproveSetup:  registered(api.SettingUp),
+	Take:          func(s *State, _ int) bool { return s.Bundle == BundleTaken && s.Credential == Live },
+	SetupComplete: registered(api.Approved),
+	Refresh:       registered(api.Approved),
+	SetupFailed:   registered(api.AwaitingSetup),
+	Void:          registered(api.AwaitingSetup),
+	Expire:        registered(api.AwaitingSetup),
+	CancelSetup:   registered(api.AwaitingSetup),
+	Disable:       registered(api.Disabled),
+	FactoryReset:  registered(api.AwaitingSetup),
+	Delete:        registered(NoRegistration),
+	Readmit:       func(s *State, _ int) bool { return s.Tombstone == NoTombstone },
+	ExpireCode:    func(s *State, _ int) bool { return s.Claim == NoClaim },
+	ExpireKey:     registered(api.Disabled),
+	Lapse:         registered(NoRegistration),
+
+	Contest:        waits(api.MachineConflict),
+	Accept:         func(s *State, _ int) bool { return s.Machine != api.MachineConflict },
+	Separate:       func(s *State, _ int) bool { return s.Machine != api.MachineConflict },
+	MoveNIC:        func(s *State, _ int) bool { return s.Machine != api.MachineConflict },
+	Forget:         func(s *State, _ int) bool { return s.Machine != api.MachineConflict },
+	ExpireConflict: waits(NoMachine),
+	ExpireRecord:   recorded(Unseen),
+
+	Sight:        func(s *State, m int) bool { return s.Boots[m].State != Unseen },
+	SetRecord:    func(s *State, m int) bool { return s.Boots[m].State != Unseen },
+	Admit:        recorded(api.Enrolling),
+	Enroll:       recorded(api.Enrolling),
+	Decommission: recorded(api.BootDecommissioned),
+	Reactivate:   recorded(Unseen, api.Discovered),
+	StartProbe:   func(s *State, m int) bool { return s.Boots[m].Probe == ProbeOn },
+	Dismiss:      func(s *State, m int) bool { return s.Boots[m].Probe == ProbeOff },
+	ExpireProbe:  func(s *State, m int) bool { return s.Boots[m].Probe == ProbeOff },
+	RescueOn:     func(s *State, m int) bool { return modeOf(s.Boots[m]) == api.RescueMode },
+	RescueOff:    func(s *State, m int) bool { return modeOf(s.Boots[m]) == api.NormalMode },
+	ExpireRescue: func(s *State, m int) bool { return modeOf(s.Boots[m]) == api.NormalMode },
+	Pin:          func(s *State, m int) bool { return s.Boots[m].Assigned == Assigned },
+	Unpin:        func(s *State, m int) bool { return s.Boots[m].Assigned == NoImage },
+	JoinCard:     func(s *State, m int) bool { return s.Boots[m].State != Unseen },
+
+	Confirm:          func(s *State, _ int) bool { return s.NodeState == api.NodeInService },
+	Quiesced:         func(s *State, _ int) bool { return s.NodeState == api.NodeQuiesced },
+	Resumed:          func(s *State, _ int) bool { return s.NodeState == api.NodeInService },
+	DecommissionNode: func(s *State, _ int) bool { return s.NodeState == api.NodeDecommissioned },
+	NoProvision:      func(s *State, _ int) bool { return s.NodePolicy == api.PolicyNoProvision },
+	Quiesce:          func(s *State, _ int) bool { return s.NodePolicy == api.PolicyQuiesce },
+	Resume:           func(s *State, _ int) bool { return s.NodePolicy == api.PolicyInService },
+	GracefulRemove:   func(s *State, _ int) bool { return s.NodePolicy == api.PolicyGracefulRemove },
+	Expunge:          func(s *State, _ int) bool { return s.NodePolicy == api.PolicyExpunged },
+
+	AdoptDisk:        func(s *State, m int) bool { return s.Disks[m].Policy == api.DiskPolicyInService },
+	RemoveDisk:       func(s *State, m int) bool { return s.Disks[m].Policy == api.DiskPolicyGracefulRemove },
+	KeepDisk:         func(s *State, m int) bool { return s.Disks[m].Policy == api.DiskPolicyInService },
+	ExpungeDisk:      func(s *State, m int) bool { return s.Disks[m].Policy == api.DiskPolicyExpunged },
+	DecommissionDisk: func(s *State, m int) bool { return s.Disks[m].State == api.DiskDecommissioned },
+}
+
+func registered(r api.RegistrationState) func(*State, int) bool {
+	return func(s *State, _ int) bool { return s.Registration == r }
+}
+
+func recorded(bs ...api.BootState) func(*State, int) bool {
+	return func(s *State, m int) bool { return slices.Contains(bs, s.Boots[m].State) }
+}
+
+// mustEnd are the states that are no rest: how long each may last (0: until
+// the control plane's next pass), and how an operator gets out before.
+var mustEnd = map[string]struct {
+	after time.Duration
+	out   api.Event
+}{
+	"registration/setting_up":     {45 * time.Minute, CancelSetup},
+	"credential/reserved":         {45 * time.Minute, CancelSetup},
+	"bundle/ready":                {45 * time.Minute, CancelSetup},
+	"bundle/taken":                {45 * time.Minute, CancelSetup},
+	"claim code/open":             {time.Hour, Disable},
+	"credential/undelivered":      {time.Hour, Disable},
+	"probe/on":                    {15 * time.Minute, Enroll},
+	"registration/pending":        {7 * 24 * time.Hour, Disable},
+	"registration/awaiting_setup": {7 * 24 * time.Hour, Delete},
+	"machine/conflict":            {24 * time.Hour, Forget},
+	"boot record/discovered":      {7 * 24 * time.Hour, Enroll},
+	"boot record/enrolling":       {30 * time.Minute, Decommission},
+	"mode/rescue":                 {4 * time.Hour, RescueOff},
+	"node policy/graceful_remove": {0, Resume},
+	"node policy/expunged":        {0, ""},
+	"disk policy/graceful_remove": {0, KeepDisk},
+	"disk policy/expunged":        {0, ""},
+}
+
+// mayRaise is the word of whom each event is.
+var mayRaise = map[Actor][]api.Event{
+	Operator: {Approve, ApproveSetup, CancelSetup, Disable, FactoryReset, Delete, Readmit,
+		SetRecord, Enroll, Decommission, Reactivate, RescueOn, RescueOff, Pin, Unpin, JoinCard,
+		NoProvision, Quiesce, Resume, GracefulRemove, Expunge, AdoptDisk, RemoveDisk, KeepDisk, ExpungeDisk,
+		Accept, Separate, MoveNIC, Forget},
+	Anonymous: {Register},
+	Poller:    {Deliver},
+	Redeemer:  {Redeem, Supersede, TakeOver},
+	Booter:    {Announce, Survey, Take, SetupComplete, SetupFailed, Sight},
+	Host:      {Refresh},
+	Clock:     {Expire, ExpireCode, ExpireKey, ExpireProbe, ExpireRescue, ExpireConflict, ExpireRecord, Lapse},
+	Control:   {Void, Admit, StartProbe, Dismiss, Confirm, Quiesced, Resumed, DecommissionNode, DecommissionDisk, Contest},
+}
+
+// repeatable are the events whose repetition, by people or by programs that
+// lost the answer, must succeed whatever else is so.
+var repeatable = []api.Event{CancelSetup, Disable, Delete, SetRecord, Enroll, Decommission, Reactivate,
+	RescueOn, RescueOff, Pin, Unpin, NoProvision, Quiesce, Resume, GracefulRemove, Expunge, AdoptDisk, RemoveDisk, KeepDisk, ExpungeDisk,
+	Announce, Sight, SetupComplete, SetupFailed, Admit, StartProbe, Dismiss, DecommissionNode, DecommissionDisk, Confirm, Quiesced, Resumed}
+
+// already tells whether the step was the repetition of what had been done.
+func (s *step) already() bool {
+	owner := s.rules.hearing[s.e][0]
+	row, _ := owner.l.match(owner.rows, s.old, s.m, s.f)
+	return row != nil && row.Already
+}
+
+func modeOf(b Boot) api.BootMode {
+	if b.Mode == "" {
+		return api.NormalMode
+	}
+	return b.Mode
+}

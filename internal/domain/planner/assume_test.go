@@ -1,0 +1,84 @@
+package planner_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/planner"
+)
+
+// TestAssume: what is assumed is in the plan, in no other input, and what cannot
+// be is refused in words.
+func TestAssume(t *testing.T) {
+	web := func(version int64, content string) *module.Module {
+		m, err := module.ParseDraft("a test", []byte(`{"module":"web","place":{"replicas":1},"resources":[{"file":{"path":"/web","content":"`+content+`"}}]}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.Version = version
+		return &m
+	}
+	input := func() planner.Input {
+		in := planner.Input{ID: "b1", Seed: 1, Modules: []module.Module{*web(1, "one")}}
+		for _, id := range []string{"n1", "n2"} {
+			in.Nodes = append(in.Nodes, planner.Node{ID: id, Hostname: id, Registration: api.Approved, Policy: api.PolicyInService, State: api.NodeInService,
+				Disks: []planner.Disk{{ID: id + "d1", Policy: api.DiskPolicyInService, State: api.DiskInService}}, Seen: &planner.Seen{}})
+		}
+		in.Nodes = append(in.Nodes, planner.Node{ID: "n3", Policy: api.PolicyInService, State: api.NodeDecommissioned})
+		return in
+	}
+	for _, c := range []struct {
+		w     api.WhatIf
+		check func(in *planner.Input) bool
+	}{
+		{api.WhatIf{}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyInService }},
+		{api.WhatIf{Event: "expunge", Node: "n2"}, func(in *planner.Input) bool {
+			return in.Nodes[1].Policy == api.PolicyExpunged && in.Nodes[1].Disks[0].Policy == api.DiskPolicyExpunged
+		}},
+		{api.WhatIf{Event: "graceful_remove", Node: "n1"}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyGracefulRemove }},
+		{api.WhatIf{Event: "quiesce", Node: "n1"}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyQuiesce }},
+		{api.WhatIf{Event: "no_provision", Node: "n1"}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyNoProvision }},
+		{api.WhatIf{Event: "resume", Node: "n1"}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyInService }},
+		{api.WhatIf{Event: "expunge", Disk: "n2d1"}, func(in *planner.Input) bool {
+			return in.Nodes[1].Disks[0].Policy == api.DiskPolicyExpunged && in.Nodes[1].Policy == api.PolicyInService
+		}},
+		{api.WhatIf{Event: "graceful_remove", Disk: "n1d1"}, func(in *planner.Input) bool { return in.Nodes[0].Disks[0].Policy == api.DiskPolicyGracefulRemove }},
+		{api.WhatIf{RemoveModule: "web"}, func(in *planner.Input) bool { return len(in.Modules) == 0 }},
+		{api.WhatIf{AddModule: web(0, "one")}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 1 }},
+		{api.WhatIf{AddModule: web(0, "two")}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 2 }},
+		{api.WhatIf{AddModule: web(9, "two")}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 9 }},
+	} {
+		in := input()
+		modules, disks := in.Modules, in.Nodes[1].Disks
+		if err := planner.Assume(&in, c.w); err != nil || !c.check(&in) {
+			t.Errorf("%+v: %v, and the input is %+v", c.w, err, in)
+		}
+		if modules[0].Version != 1 || disks[0].Policy != api.DiskPolicyInService {
+			t.Errorf("%+v: what others hold was written to", c.w)
+		}
+		planner.Plan(in)
+	}
+	bad := web(0, "x")
+	bad.Resources = nil
+	for _, c := range []struct {
+		w    api.WhatIf
+		code api.Code
+		want string
+	}{
+		{api.WhatIf{Event: "expunge"}, api.CodeInvalid, "which node or disk"},
+		{api.WhatIf{Event: "expunge", Node: "n9"}, api.CodeNotFound, `no node "n9"`},
+		{api.WhatIf{Event: "expunge", Node: "n3"}, api.CodeConflict, "nothing becomes of it any more"},
+		{api.WhatIf{Event: "explode", Node: "n1"}, api.CodeInvalid, `"explode" of a node cannot be assumed`},
+		{api.WhatIf{Event: "quiesce", Disk: "n1d1"}, api.CodeInvalid, `"quiesce" of a disk cannot be assumed`},
+		{api.WhatIf{Event: "expunge", Disk: "d9"}, api.CodeNotFound, `no disk "d9"`},
+		{api.WhatIf{RemoveModule: "db"}, api.CodeNotFound, `no version of module "db" is wanted`},
+		{api.WhatIf{AddModule: bad}, api.CodeInvalid, "must name at least one resource"},
+	} {
+		in := input()
+		if err := planner.Assume(&in, c.w); !api.IsCode(err, c.code) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%+v: %v, want %s: %s", c.w, err, c.code, c.want)
+		}
+	}
+}

@@ -1,0 +1,109 @@
+package planner
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
+)
+
+// stepsAhead bounds what is foreseen.
+const stepsAhead = 24
+
+// Dry says what a plan would change, and what would come after it if hosts did as
+// they are told and nothing else happened, until nothing changes any more.
+func Dry(in Input) api.DryPlan {
+	b, report := Plan(in)
+	d := api.DryPlan{Diff: in.difference(in.Parent, &b), Report: report}
+	quiet, id := 0, in.ID
+	if report.Blueprint == "" {
+		quiet = 1
+	}
+	for len(d.Then) < stepsAhead {
+		was := &b
+		in = in.after(was)
+		in.ID = fmt.Sprintf("%s+%d", id, len(d.Then)+1)
+		next, report := Plan(in)
+		if report.Blueprint == "" {
+			if quiet++; quiet > 1 { // the first may not have seen what the last step left to be noted
+				d.Rest = &report
+				return d
+			}
+			continue
+		}
+		quiet = 0
+		d.Then = append(d.Then, api.PlannedStep{Diff: in.difference(was, &next), Report: report})
+		b = next
+	}
+	return d
+}
+
+func (in *Input) difference(was, is *api.Blueprint) api.BlueprintDiff {
+	if was == nil {
+		was = &api.Blueprint{}
+	}
+	serials := make(map[string]string, len(in.Nodes))
+	for i := range in.Nodes {
+		serials[in.Nodes[i].ID] = in.Nodes[i].Serial
+	}
+	return blueprint.Name(blueprint.Diff(was, is), func(id string) string { return serials[id] })
+}
+
+// after is the input as it will be once a blueprint was made true.
+func (in Input) after(b *api.Blueprint) Input {
+	in.Parent, in.Nodes = b, slices.Clone(in.Nodes)
+	in.Cleaned = maps.Clone(in.Cleaned)
+	if in.Cleaned == nil {
+		in.Cleaned = map[string]bool{}
+	}
+	at := make(map[string]int, len(in.Nodes))
+	for i := range in.Nodes {
+		at[in.Nodes[i].ID] = i
+	}
+	for i := range b.Nodes {
+		share := &b.Nodes[i]
+		for k := range share.Placements {
+			if p := &share.Placements[k]; p.Gone() {
+				in.Cleaned[p.ID] = true
+			}
+		}
+		if k, there := at[share.ID]; there {
+			in.Nodes[k].obey(share)
+		}
+	}
+	return in
+}
+
+// obey makes a node what its share of a blueprint says. A host that is away, or
+// was cut off, does nothing.
+func (n *Node) obey(share *api.BlueprintNode) {
+	if leaves := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged; share.State != api.NodeDecommissioned || leaves {
+		n.State = share.State
+	}
+	n.Disks = slices.Clone(n.Disks)
+	for _, d := range share.Disks {
+		if k := slices.IndexFunc(n.Disks, func(x Disk) bool { return x.ID == d.ID }); d.Ready && k >= 0 {
+			n.Disks[k].State = api.DiskDecommissioned
+		}
+	}
+	if n.Seen == nil || n.Away || n.ByHand || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.Holds {
+		return
+	}
+	n.Floor = max(n.Floor, share.Generation)
+	seen := *n.Seen
+	seen.Holds, seen.Reconciled, seen.Placements = share.Generation, share.Generation, nil
+	used := map[string]bool{}
+	for i := range share.Placements {
+		if p := &share.Placements[i]; p.Declared() {
+			used[p.Disk], used[p.Transient] = true, true
+			seen.Placements = append(seen.Placements, SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true})
+		}
+	}
+	seen.Disks = slices.Clone(seen.Disks)
+	for i := range seen.Disks {
+		seen.Disks[i].InUse = used[seen.Disks[i].ID]
+	}
+	n.Seen = &seen
+}

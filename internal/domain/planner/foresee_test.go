@@ -1,0 +1,108 @@
+package planner_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
+)
+
+// lines is what a report says was done.
+func lines(r api.PlanReport) string {
+	var all []string
+	for _, l := range r.Done {
+		all = append(all, l.Text)
+	}
+	return strings.Join(all, "\n")
+}
+
+// TestDry: what is foreseen is, step by step, what comes when hosts do as they are
+// told; and looking changes nothing.
+func TestDry(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		change api.WhatIf
+		does   func(f *fleet)
+		least  int // steps
+	}{
+		{"nothing", api.WhatIf{}, func(*fleet) {}, 0},
+		{"a graceful removal", api.WhatIf{Event: "graceful_remove", Node: "n1"}, func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove }, 3},
+		{"an expunge", api.WhatIf{Event: "expunge", Node: "n2"}, func(f *fleet) {
+			f.node("n2").Policy = api.PolicyExpunged
+			for i := range f.node("n2").Disks {
+				f.node("n2").Disks[i].Policy = api.DiskPolicyExpunged
+			}
+		}, 2},
+		{"quiet for a while", api.WhatIf{Event: "quiesce", Node: "n3"}, func(f *fleet) { f.node("n3").Policy = api.PolicyQuiesce }, 2},
+		{"a disk that goes", api.WhatIf{Event: "graceful_remove", Disk: "n1d1"}, func(f *fleet) { f.disk("n1d1").Policy = api.DiskPolicyGracefulRemove }, 2},
+		{"a module that is wanted no more", api.WhatIf{RemoveModule: "db"}, func(f *fleet) { f.unwant("db") }, 2},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := newFleet(t)
+			for _, m := range []string{timeModule, diskModule, dbModule, oneModule} {
+				f.want(m)
+			}
+			for i := range 4 {
+				f.add(fmt.Sprintf("n%d", i+1), 2, fmt.Sprintf("rack=r%d", i))
+			}
+			f.converge()
+			in := f.input()
+			if err := planner.Assume(&in, c.change); err != nil {
+				t.Fatal(err)
+			}
+			before, _ := json.Marshal(f.input())
+			d := planner.Dry(in)
+			if after, _ := json.Marshal(f.input()); string(before) != string(after) {
+				t.Fatalf("looking changed something:\n%s\n%s", before, after)
+			}
+			if d.Rest == nil || len(d.Rest.Done) > 0 {
+				t.Fatalf("it does not come to rest: %+v", d.Rest)
+			}
+			foreseen := []string{lines(d.Report)}
+			for _, s := range d.Then {
+				foreseen = append(foreseen, lines(s.Report))
+			}
+			c.does(f)
+			var came []string
+			for still := 0; still < 3; {
+				if f.plan() {
+					came, still = append(came, lines(f.report)), 0
+				} else {
+					still++
+				}
+				f.deploy()
+			}
+			if len(came) == 0 {
+				came = []string{""}
+			}
+			if !slices.Equal(foreseen, came) || len(d.Then)+1 < c.least {
+				t.Errorf("foreseen:\n%s\n\nand what came:\n%s", strings.Join(foreseen, "\n--\n"), strings.Join(came, "\n--\n"))
+			}
+		})
+	}
+}
+
+// TestDryWaits: who is away does nothing, and what waits for it is said in the end.
+func TestDryWaits(t *testing.T) {
+	f := newFleet(t)
+	f.want(timeModule)
+	f.want(dbModule)
+	for i := range 4 {
+		f.add(fmt.Sprintf("n%d", i+1), 2, fmt.Sprintf("rack=r%d", i))
+	}
+	f.converge()
+	on := f.where("db")[0]
+	f.node(on).Away = true
+	in := f.input()
+	if err := planner.Assume(&in, api.WhatIf{Event: "graceful_remove", Node: on}); err != nil {
+		t.Fatal(err)
+	}
+	d := planner.Dry(in)
+	if d.Rest == nil || len(d.Rest.Waits) == 0 || !strings.Contains(fmt.Sprint(d.Rest.Waits), on) {
+		t.Errorf("%+v", d)
+	}
+}

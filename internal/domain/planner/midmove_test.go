@@ -1,0 +1,215 @@
+package planner_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+// shaped is one of the templates, with a version and a number of replicas.
+func shaped(name, version, count string) string {
+	return strings.NewReplacer("VERSION", version, "COUNT", count).Replace(templates[name])
+}
+
+// sharing is four nodes at rest, with so many replicas of a module that surges.
+func sharing(t *testing.T, count string) *fleet {
+	f := newFleet(t)
+	f.want(shaped("share", "1", count))
+	for _, n := range []string{"n1", "n2", "n3", "n4"} {
+		f.add(n, 0, "")
+	}
+	f.converge()
+	return f
+}
+
+// An heir is told its own resources once it has arrived, and serves meanwhile.
+func TestWhatHasJustArrivedIsNotStopped(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("db", "1", "3"))
+	for _, n := range []string{"1", "2", "3", "4"} {
+		f.add("n"+n, 1, "rack=r"+n)
+	}
+	f.converge()
+	f.node("n1").Policy, f.node("n2").Policy = api.PolicyGracefulRemove, api.PolicyQuiesce
+	f.plan()
+	f.deploy()
+	f.node("n4").Policy = api.PolicyQuiesce
+	for range 2 {
+		if f.plan(); !strings.Contains(f.said(), "db-4 on n4 does not stop yet") {
+			t.Fatal(f.said())
+		}
+	}
+}
+
+func TestWhatMovesBeforeItWasUpLetsNothingBegin(t *testing.T) {
+	f := newFleet(t)
+	f.add("n1", 1, "rack=r1,role=front")
+	f.add("n2", 1, "rack=r2")
+	f.converge()
+	f.want(shaped("front", "1", "1"))
+	for _, version := range []string{"1", "2"} {
+		f.want(shaped("db", version, "1"))
+		if f.plan(); len(f.where("front")) > 0 {
+			t.Fatal(f.said())
+		}
+	}
+}
+
+// What waits for a module that is stopped says which node has to be resumed.
+func TestComesAfterWhatIsStopped(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("db", "1", "1"))
+	f.add("n1", 1, "rack=r1")
+	f.add("n2", 0, "rack=r1,role=front")
+	f.converge()
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.converge()
+	f.want(shaped("front", "1", "1"))
+	f.converge()
+	if !strings.Contains(f.said(), "it comes after db, and db-1 is stopped until") {
+		t.Error(f.said())
+	}
+	f.node("n1").Policy = api.PolicyInService
+	if f.converge(); len(f.where("front")) != 1 {
+		t.Error(f.said())
+	}
+}
+
+// A new version in the middle of a move begins no second move on top of it.
+func TestAnHeirGetsANewVersionWhereItIs(t *testing.T) {
+	f := sharing(t, "1")
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.plan()
+	f.want(shaped("share", "2", "1"))
+	if f.plan(); !strings.Contains(f.said(), "share-2 on n2 gets version 2") || !strings.Contains(f.said(), "share-1 stays on n1 until share-2") {
+		t.Error(f.said())
+	}
+	f.converge()
+}
+
+// Each plan is made twice by the fleet, and the second must change nothing.
+func TestARolloutPassesANodeThatIsAway(t *testing.T) {
+	f := sharing(t, "2")
+	f.node("n3").Away, f.node("n4").Away = true, true
+	f.want(shaped("share", "2", "2"))
+	if f.plan(); strings.Count(f.said(), "which has an old version") != 2 {
+		t.Error(f.said())
+	}
+}
+
+func TestFewerAreWantedDuringAMove(t *testing.T) {
+	f := sharing(t, "3")
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.plan()
+	f.want(shaped("share", "2", "2"))
+	if f.plan(); !strings.Contains(f.said(), "share-1 on n1 is removed: its node is quiesced, and there are enough without it") {
+		t.Error(f.said())
+	}
+}
+
+// A disk that is kept at the last moment is not let go with something new on it.
+func TestADiskIsKeptWhenItWasReadyToGo(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("time", "1", ""))
+	f.want(shaped("volume", "1", ""))
+	f.add("n1", 1, "")
+	f.converge()
+	f.node("n1").Disks[0].Policy = api.DiskPolicyGracefulRemove
+	f.plan()
+	f.deploy()
+	if f.plan(); !strings.Contains(f.said(), "can be decommissioned") {
+		t.Fatal(f.said())
+	}
+	f.node("n1").Disks[0].Policy = api.DiskPolicyInService
+	if f.plan(); len(f.target.Nodes[0].Disks) > 0 || len(f.where("volume")) != 1 {
+		t.Error(f.said())
+	}
+}
+
+func TestWhatWaitedForAStoppedReplicaBeginsWithIt(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("db", "1", "2"))
+	for _, n := range []string{"1", "2", "3"} {
+		f.add("n"+n, 1, "rack=r"+n)
+	}
+	f.converge()
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.converge()
+	f.node("n2").Policy = api.PolicyExpunged
+	if f.converge(); !strings.Contains(f.said(), "resume that node first") {
+		t.Fatal(f.said())
+	}
+	f.node("n1").Policy = api.PolicyInService
+	if f.plan(); strings.Count(f.said(), "is told to be there") != 2 {
+		t.Error(f.said())
+	}
+}
+
+// onlyCopy is a database of one replica on n2, and room on n1.
+func onlyCopy(t *testing.T) *fleet {
+	f := newFleet(t)
+	f.want(shaped("db", "1", "1"))
+	f.add("n2", 1, "rack=r2")
+	f.converge()
+	f.add("n1", 1, "rack=r1")
+	f.converge()
+	return f
+}
+
+func TestAMoveThatIsTakenBackKeepsTheData(t *testing.T) {
+	f := onlyCopy(t)
+	f.node("n2").Policy = api.PolicyGracefulRemove
+	f.plan()
+	f.node("n2").Policy = api.PolicyInService
+	if f.plan(); !strings.Contains(f.said(), "db-2 on n1 is removed") || strings.Contains(f.said(), "db-1 on n2 is removed") {
+		t.Error(f.said())
+	}
+}
+
+func TestWhatIsStoppedRunsAgainToHandOver(t *testing.T) {
+	f := onlyCopy(t)
+	f.node("n2").Policy = api.PolicyQuiesce
+	f.converge()
+	f.node("n2").Disks[0].Policy, f.node("n2").Policy = api.DiskPolicyGracefulRemove, api.PolicyInService
+	if f.converge(); f.node("n2").Disks[0].State != api.DiskDecommissioned || len(f.where("db")) != 1 {
+		t.Error(f.said())
+	}
+}
+
+func TestNothingComesBackToADiskThatLeaves(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("time", "1", ""))
+	f.want(shaped("volume", "1", ""))
+	n := f.add("n1", 1, "")
+	f.converge()
+	n.Policy = api.PolicyQuiesce
+	f.converge()
+	was := f.share("n1").Generation
+	n.Policy, n.Disks[0].Policy = api.PolicyInService, api.DiskPolicyGracefulRemove
+	f.converge()
+	if is := f.share("n1").Generation; is != was || n.Disks[0].State != api.DiskDecommissioned {
+		t.Errorf("generation %d → %d, and the disk is %s", was, is, n.Disks[0].State)
+	}
+}
+
+// One that was told to stop runs until its host says otherwise.
+func TestWhatIsToStopMayStillRun(t *testing.T) {
+	f := newFleet(t)
+	f.want(shaped("one", "1", "2"))
+	for _, n := range []string{"n1", "n2", "n3"} {
+		f.add(n, 0, "")
+	}
+	f.plan()
+	f.deploy()
+	f.plan()
+	on := f.where("one")
+	f.node(on[0]).Registration = api.Disabled
+	f.node(on[1]).Policy = api.PolicyGracefulRemove
+	f.plan()
+	f.node(on[0]).Policy = api.PolicyQuiesce
+	f.plan()
+	if f.plan(); !strings.Contains(f.said(), "one-3 waits to begin") {
+		t.Error(f.said())
+	}
+}

@@ -1,0 +1,244 @@
+package planner_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/planner"
+)
+
+const (
+	timeModule = `{"module":"time","version":1,"base":true,"place":{"each_node":true},"resources":[{"package":{"name":"chrony"}},{"service":{"name":"chrony"}}]}`
+	diskModule = `{"module":"volume","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/etc/volumes/{{ disk.id }}","template":"{{ placement.name }}"}}]}`
+	webModule  = `{"module":"web","version":1,"place":{"replicas":3,"minimum":3},"moves":"surge","asks":{"memory_mib":1024},"resources":[{"container":{"name":"{{ placement.name }}","image":"web"}}]}`
+	dbModule   = `{"module":"db","version":1,"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","asks":{"durable_mib":1024},"after":["time"],
+		"resources":[{"directory":{"path":"/srv/db"}},{"file":{"path":"/srv/db/peers","template":"{{ peers.addresses }}"}},{"service":{"name":"db"}}]}`
+	oneModule = `{"module":"one","version":1,"place":{"replicas":1},"moves":"restart","resources":[{"service":{"name":"one"}}]}`
+)
+
+// three is a fleet of three nodes in three racks that is at rest.
+func three(t tester, modules ...string) *fleet {
+	f := newFleet(t)
+	for _, m := range append([]string{timeModule}, modules...) {
+		f.want(m)
+	}
+	for i, id := range []string{"n1", "n2", "n3"} {
+		f.add(id, 2, "rack=r"+string(rune('1'+i)))
+	}
+	f.converge()
+	return f
+}
+
+func TestFirst(t *testing.T) {
+	f := three(t, webModule, dbModule, diskModule)
+	if got := f.where("db"); !slices.Equal(got, []string{"n1", "n2", "n3"}) {
+		t.Errorf("db is on %v", got)
+	}
+	if got := f.where("web"); !slices.Equal(got, []string{"n1", "n2", "n3"}) {
+		t.Errorf("web is on %v", got)
+	}
+	if got := f.where("volume"); len(got) != 6 {
+		t.Errorf("volume is on %v", got)
+	}
+	for _, n := range f.nodes {
+		if n.State != api.NodeInService {
+			t.Errorf("node %s is %s", n.ID, n.State)
+		}
+	}
+	if f.said() != "" {
+		t.Errorf("a fleet at rest says %s", f.said())
+	}
+}
+
+func TestGracefulRemoval(t *testing.T) {
+	f := three(t, webModule, dbModule, diskModule, oneModule)
+	f.add("n4", 2, "rack=r1")
+	f.converge()
+	f.node("n1").Policy = api.PolicyGracefulRemove
+	f.converge()
+	if n := f.node("n1"); n.State != api.NodeDecommissioned {
+		t.Errorf("n1 is %s: %s", n.State, f.said())
+	}
+	if got := f.where("db"); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
+		t.Errorf("db is on %v", got)
+	}
+}
+
+func TestQuiesceAndBack(t *testing.T) {
+	f := three(t, webModule, dbModule, diskModule, oneModule)
+	before := f.target
+	f.node("n2").Policy = api.PolicyQuiesce
+	f.converge()
+	if n := f.node("n2"); n.State != api.NodeQuiesced {
+		t.Errorf("n2 is %s: %s", n.State, f.said())
+	}
+	f.node("n2").Policy = api.PolicyInService
+	f.converge()
+	if n := f.node("n2"); n.State != api.NodeInService {
+		t.Errorf("n2 is %s: %s", n.State, f.said())
+	}
+	if p, q := findPlacement(before, f.on("db", "n2").ID), f.on("db", "n2"); p == nil || q.State != api.PlacementPlaced {
+		t.Errorf("db did not come back: %+v", q)
+	}
+}
+
+func TestExpunge(t *testing.T) {
+	f := three(t, webModule, dbModule, diskModule, oneModule)
+	f.add("n4", 2, "rack=r1")
+	f.converge()
+	f.node("n1").Policy = api.PolicyExpunged
+	f.plan()
+	if got := f.where("db"); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
+		t.Errorf("db is on %v at once", got)
+	}
+	f.converge()
+	if f.share("n1") != nil {
+		t.Errorf("n1 is still in the blueprint: %+v", f.share("n1"))
+	}
+}
+
+// What has a port of its own gets the lowest that nothing on its node has, beside
+// modules whose ranges overlap and not beside one that has a number of it always;
+// and keeps it. There is no more room on a node than there are ports.
+func TestOwnPorts(t *testing.T) {
+	disks := `{"module":"objects","version":1,"place":{"each_disk":true},"ports":{"from":81,"to":84},"health":{},"resources":[{"file":{"path":"/srv/{{ disk.id }}","template":"{{ placement.port }}"}}]}`
+	web := `{"module":"web","version":VERSION,"place":{"replicas":5},"ports":{"from":80,"to":83},"health":{},"moves":"surge","resources":[{"container":{"name":"{{ placement.name }}","image":"web","ports":[{"container":80}]}}]}`
+	fixed := `{"module":"proxy","version":1,"place":{"each_node":true},"health":{"port":80},"resources":[{"file":{"path":"/srv/proxy"}}]}`
+	f := newFleet(t)
+	f.want(timeModule)
+	f.want(disks)
+	f.want(strings.Replace(web, "VERSION", "1", 1))
+	f.add("n1", 2, "")
+	f.add("n2", 1, "")
+	f.converge()
+	ports := func() (all []string) {
+		for _, n := range f.target.Nodes {
+			for _, p := range n.Placements {
+				if p.Port != 0 && !p.Gone() {
+					all = append(all, fmt.Sprintf("%s %s %d", n.ID, p.Name, p.Port))
+				}
+			}
+		}
+		return all
+	}
+	want := []string{"n1 objects-n1d1 81", "n1 objects-n1d2 82", "n1 web-2 80", "n1 web-4 83", "n2 objects-n2d1 81", "n2 web-1 80", "n2 web-3 82", "n2 web-5 83"}
+	if got := ports(); !slices.Equal(got, want) {
+		t.Errorf("%q, want\n%q", got, want)
+	}
+	f.want(fixed)
+	f.plan()
+	if !strings.Contains(f.said(), "proxy cannot be on n1, a node with a module that takes the same resource or port") {
+		t.Errorf("%s", f.said())
+	}
+	f.unwant("proxy")
+	other := strings.Replace(strings.Replace(web, "VERSION", "2", 1), `"to":83`, `"to":90`, 1)
+	f.want(other)
+	f.plan()
+	if !strings.Contains(f.said(), "module web version 2: version 1 has ports 80 to 83, and this one ports 80 to 90: placements keep theirs, so give it another name") {
+		t.Errorf("%s", f.said())
+	}
+	f.want(strings.Replace(web, "VERSION", "1", 1))
+	f.add("n3", 1, "")
+	f.node("n2").Policy = api.PolicyExpunged
+	f.converge()
+	want = []string{"n1 objects-n1d1 81", "n1 objects-n1d2 82", "n1 web-2 80", "n1 web-4 83", "n3 objects-n3d1 81", "n3 web-1 80", "n3 web-3 82", "n3 web-5 83"}
+	if got := ports(); !slices.Equal(got, want) {
+		t.Errorf("%q, want\n%q", got, want)
+	}
+}
+
+// The replica that came when there was no other is the first, and is so for as long
+// as it is there; whoever comes while others are there is not, whatever becomes of
+// those. When none is left, there is a first again.
+func TestFirstReplica(t *testing.T) {
+	f := three(t, webModule)
+	firsts := func() (all []string) {
+		for _, n := range f.target.Nodes {
+			for _, p := range n.Placements {
+				if p.First && (p.Declared() || p.Held) {
+					all = append(all, p.Name)
+				}
+			}
+		}
+		return all
+	}
+	if got := firsts(); !slices.Equal(got, []string{"web-1"}) {
+		t.Errorf("first is %v", got)
+	}
+	f.add("n4", 1, "")
+	f.node("n1").Policy = api.PolicyGracefulRemove
+	f.converge()
+	if got := firsts(); len(got) > 0 || len(f.where("web")) != 3 {
+		t.Errorf("first is %v of %v", got, f.where("web"))
+	}
+	for _, id := range []string{"n2", "n3", "n4"} {
+		f.node(id).Policy = api.PolicyExpunged
+	}
+	f.add("n5", 1, "")
+	f.converge()
+	if got := firsts(); len(got) != 1 {
+		t.Errorf("first is %v", got)
+	}
+}
+
+// Whose host is not believed to be where it says is named in the plan.
+func TestDisputedAddress(t *testing.T) {
+	f := three(t)
+	f.node("n2").Disputed = "its host says that it is at 10.0.0.1, which is not believed: that is reserved for node n1"
+	f.converge()
+	if want := "note: node n2 is at 10.0.0.2: its host says that it is at 10.0.0.1, which is not believed"; !strings.Contains(f.said(), want) {
+		t.Errorf("it says %s", f.said())
+	}
+}
+
+// TestFitsNoNode: a module that goes to each node or disk, and finds none, says so,
+// and why; one that is somewhere says nothing of the others.
+func TestFitsNoNode(t *testing.T) {
+	const rest = `,"resources":[{"file":{"path":"/srv/a","content":"x"}}]}`
+	for _, c := range []struct{ name, module, want string }{
+		{"labels", `{"module":"a","version":1,"place":{"each_node":true,"where":{"gpu":"yes"}}` + rest, "a fits no node: of 3 nodes 3 without the labels that it wants"},
+		{"needs", `{"module":"a","version":1,"place":{"each_node":true,"where":{"rack":"r1"}},"needs":{"arch":"riscv64"}` + rest, "a fits no node: of 3 nodes 2 without the labels that it wants, 1 without arch riscv64"},
+		{"base", `{"module":"a","version":1,"base":true,"place":{"each_node":true},"needs":{"arch":"riscv64"}` + rest, "a fits no node: of 3 nodes 3 without arch riscv64"},
+		{"no disk", `{"module":"a","version":1,"place":{"each_disk":true,"where":{"rack":"r3"}}` + rest, "a fits no node: of 3 nodes 2 without the labels that it wants, 1 without a disk in service that is not of its pool"},
+		{"disks' labels", `{"module":"a","version":1,"place":{"each_disk":true,"where_disk":{"fast":"yes"}}` + rest, "a fits no node: of 3 nodes 2 without a disk that has the labels that it wants, 1 without a disk in service that is not of its pool"},
+		{"it fits one", `{"module":"a","version":1,"place":{"each_node":true,"where":{"rack":"r1"}}` + rest, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := newFleet(t)
+			f.want(timeModule)
+			for i := range 3 {
+				f.add(fmt.Sprintf("n%d", i+1), 2-i, fmt.Sprintf("rack=r%d", i+1))
+			}
+			f.converge()
+			in := f.input()
+			m, err := module.Parse("test", []byte(c.module))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := planner.Assume(&in, api.WhatIf{AddModule: &m}); err != nil {
+				t.Fatal(err)
+			}
+			if d := planner.Dry(in); words(d.Report.Refused) != c.want || words(d.Rest.Refused) != c.want {
+				t.Errorf("it says %q, and in the end %q; want %q", words(d.Report.Refused), words(d.Rest.Refused), c.want)
+			}
+		})
+	}
+	f := newFleet(t)
+	f.want(timeModule)
+	_, report := planner.Plan(f.input())
+	if got, want := words(report.Refused), "time fits no node: there is no node"; got != want {
+		t.Errorf("it says %q, want %q", got, want)
+	}
+}
+
+func words(all []api.PlanLine) string {
+	var texts []string
+	for _, l := range all {
+		texts = append(texts, l.Text)
+	}
+	return strings.Join(texts, "\n")
+}

@@ -1,0 +1,103 @@
+package planner
+
+import (
+	"cmp"
+	"slices"
+
+	"muster.internal/api"
+)
+
+// surplus ends what is more than was asked for: from where there are the most
+// of it, what is not up first.
+func (s *service) surplus() {
+	extra := len(s.staying) - s.k.want.Place.Replicas
+	if extra <= 0 {
+		return
+	}
+	p := s.p
+	for _, r := range s.leastMissed()[:extra] {
+		n, pl := p.at(r)
+		if n.leftAlone() {
+			p.wait(n.of(pl), "%s on %s is one too many, and stays while its node can be told nothing", pl.Name, n.title())
+			continue
+		}
+		if why := s.needed(r); why != "" && !s.arriving(r) {
+			p.wait(n.of(pl), "%s on %s is one too many, and stays: %s", pl.Name, n.title(), why)
+			continue
+		}
+		p.take(s.k, r, api.PlacementRemoved, "there are more than the "+api.Count(s.k.want.Place.Replicas, "replica")+" asked for")
+		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
+		if s.heirs[pl.Replaces] == r && s.bereave(pl.Replaces) {
+			s.surplus()
+			return
+		}
+	}
+}
+
+// bereave notes that a replica has no heir any more. One that was leaving only for its
+// version stays, and is counted again.
+func (s *service) bereave(id string) (stays bool) {
+	delete(s.heirs, id)
+	for i, l := range s.leaving {
+		if _, pl := s.p.at(l.ref); pl.ID == id && l.why == oldVersion {
+			s.stay(l.ref)
+			s.staying, s.leaving = append(s.staying, l.ref), slices.Delete(s.leaving, i, i+1)
+			return true
+		}
+	}
+	return false
+}
+
+// arriving tells whether a replica has nothing yet that the one it replaces has not.
+func (s *service) arriving(r ref) bool {
+	n, pl := s.p.at(r)
+	return pl.State == api.PlacementReserved && !n.up[r.at] && s.inherits(pl)
+}
+
+// leastMissed orders those that stay: of each label's value, and of each node,
+// they are counted from the best on, and who has the highest count goes first.
+func (s *service) leastMissed() []ref {
+	p := s.p
+	type rank struct {
+		ref
+		worth, inNode, inGroup int
+	}
+	all := make([]rank, len(s.staying))
+	for i, r := range s.staying {
+		n, pl := p.at(r)
+		switch {
+		case n.up[r.at]:
+			all[i] = rank{ref: r, worth: 3}
+		case n.mayServe(pl, r.at):
+			all[i] = rank{ref: r, worth: 2}
+		case pl.Since > 0 && !s.arriving(r): // it has run, and may have data
+			all[i] = rank{ref: r, worth: 1}
+		default:
+			all[i] = rank{ref: r}
+		}
+	}
+	byPlace := func(a, b rank) int { return cmp.Or(cmp.Compare(a.node, b.node), cmp.Compare(a.at, b.at)) }
+	slices.SortFunc(all, func(a, b rank) int { return cmp.Or(-cmp.Compare(a.worth, b.worth), byPlace(a, b)) })
+	perNode, perGroup := map[int]int{}, map[string]int{}
+	for i := range all {
+		perNode[all[i].node]++
+		all[i].inNode = perNode[all[i].node]
+	}
+	slices.SortStableFunc(all, func(a, b rank) int { return cmp.Compare(a.inNode, b.inNode) })
+	for i := range all {
+		label := ""
+		if n := &p.nodes[all[i].node]; s.k.want.Place.Spread != "" && n.in != nil {
+			label = n.in.Labels[s.k.want.Place.Spread]
+		}
+		perGroup[label]++
+		all[i].inGroup = perGroup[label]
+	}
+	slices.SortFunc(all, func(a, b rank) int {
+		return cmp.Or(cmp.Compare(a.worth, b.worth), -cmp.Compare(a.inGroup, b.inGroup), -cmp.Compare(a.inNode, b.inNode), -byPlace(a, b))
+	})
+	out := make([]ref, len(all))
+	for i := range all {
+		out[i] = all[i].ref
+	}
+	return out
+}

@@ -1,0 +1,82 @@
+package agent
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"muster.internal/api/resource"
+)
+
+const fleetWork = `resources: [{file: {path: /a, content: data}}, {service: {name: db}}, {container: {name: web, image: web}},
+ {service: {name: adopted}, adopt: true}, {service: {name: found}}]`
+
+func working(t *testing.T) (*machine, *ledger) {
+	m := newFake()
+	l := newLedger(m.plug)
+	for _, ref := range []resource.Ref{"service:adopted.service", "service:found.service"} {
+		m.there[ref] = resource.State{"enabled": "yes", "running": "yes"}
+	}
+	apply(t, m, l, `resources: [{service: {name: local}}]`, local)
+	apply(t, m, l, fleetWork)
+	m.log = nil
+	return m, l
+}
+
+var cutOffWork = Work{Declaration: &resource.Declaration{}, Trigger: TriggerCutOff}
+
+// Wherever it is cut short, the fleet's own work ends and nothing else is touched.
+func TestCutOffStopsItsOwn(t *testing.T) {
+	for at, whole := 0, false; !whole; at++ {
+		m, l := working(t)
+		m.left = at
+		_, _ = Apply(cutOffWork, m, l)
+		whole, m.left = m.left >= 0, 1<<30
+		l.crash(false)
+		if _, err := Apply(cutOffWork, m, l); err != nil || active(m.there["service:db.service"]) || active(m.there["container:web"]) || len(l.All()) != 6 {
+			t.Fatalf("cut at %d: there is %v, of which it owns %d; %v", at, m.there, len(l.All()), err)
+		}
+		for _, did := range m.log {
+			if did != "stop container:web" && did != "stop service:db.service" {
+				t.Errorf("cut at %d: %s", at, did)
+			}
+		}
+		if got := lines(apply(t, m, l, fleetWork)); strings.Count(got, "started\n") != 2 {
+			t.Errorf("cut at %d, and a node again:\n%s", at, got)
+		}
+	}
+}
+
+func TestCutOffGoesOnAfterFailures(t *testing.T) {
+	m, l := working(t)
+	m.broken["container:web"], l.plug = "its runtime hangs", &plug{}
+	r, err := Apply(cutOffWork, m, l)
+	if got := lines(r); err == nil || got != "failed container:web\nchanged service:db.service stopped" {
+		t.Errorf("%v\n%s", err, got)
+	}
+}
+
+// A fullDisk takes nothing at first.
+type fullDisk struct {
+	Link
+	tries int
+}
+
+func (*fullDisk) Say(string) {}
+func (d *fullDisk) Hold(Held) error {
+	if d.tries++; d.tries == 1 {
+		return errors.New("no space left on device")
+	}
+	return nil
+}
+
+func TestATombstoneIsKeptOnceThereIsRoom(t *testing.T) {
+	d := new(fullDisk)
+	n := &node{l: d}
+	for range 3 {
+		n.cutOff(errors.New("expunged"))
+	}
+	if d.tries != 2 || n.trigger != TriggerCutOff {
+		t.Errorf("it was written %d times, and the trigger is %q", d.tries, n.trigger)
+	}
+}

@@ -1,0 +1,107 @@
+package agent
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A network that was put back takes a moment, and a trial's pauses have grown long.
+func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
+	var reverted, back time.Duration
+	cut := false
+	l := newLife(func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+		switch {
+		case l.state == "1":
+			cut = true
+			return api.LinkAnswer{}, errAway
+		case cut && reverted == 0:
+			reverted = l.now.Up
+			return api.LinkAnswer{}, errAway
+		case cut && back == 0:
+			back = l.now.Up
+		}
+		return tells(declares(1, "2m"))(l, call, holds)
+	})
+	live(l)
+	if got := back - reverted; got != 3*time.Second {
+		t.Errorf("it asks again after %v", got)
+	}
+}
+
+// awayFor is a control plane that declares on trial, and is away that long afterwards.
+func awayFor(d time.Duration) *life {
+	return newLife(func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+		if l.state == "1" && l.now.Up < time.Hour+d {
+			return api.LinkAnswer{}, errAway
+		}
+		return tells(declares(1, "2m"))(l, call, holds)
+	})
+}
+
+func TestAControlPlaneThatIsBackInTimeConfirms(t *testing.T) {
+	for away := time.Second; away < 118*time.Second; away += time.Second {
+		l := awayFor(away)
+		if live(l); l.state != "1" || l.heard.TakenBack != 0 {
+			t.Fatalf("away for %v of two minutes: %q", away, l.log)
+		}
+	}
+}
+
+func TestEveryReportSaysWhatWasTakenBack(t *testing.T) {
+	l := awayFor(time.Hour)
+	if live(l); l.heard.Trigger != triggerTimer || l.heard.TakenBack != 1 {
+		t.Errorf("%+v", l.heard)
+	}
+}
+
+// A cramped life's disk is full from one time until another.
+type cramped struct {
+	*life
+	from, until time.Duration
+}
+
+func (l cramped) Hold(h Held) error {
+	if up := l.now.Up - time.Hour; l.from <= up && up < l.until {
+		return errors.New("no space left")
+	}
+	return l.life.Hold(h)
+}
+
+func TestARevertIsSavedOnceThereIsRoom(t *testing.T) {
+	l := awayFor(time.Hour)
+	Linked(cramped{l, time.Minute, 10 * time.Minute})
+	if l.held.Trial != nil || named(l.held.Declaration) != "nothing" {
+		t.Errorf("a restart would go by %+v", l.held)
+	}
+}
+
+func TestARetirementThatCannotBeginIsReported(t *testing.T) {
+	l := newLife(func(*life, string, int64) (api.LinkAnswer, error) {
+		return api.LinkAnswer{Orders: []api.OrderKind{api.OrderRetire}}, nil
+	})
+	Linked(cramped{l, 0, 2 * time.Hour})
+	if l.gone || l.heard == nil || !strings.Contains(l.heard.Lines[0].Reason, "cannot begin to retire") {
+		t.Errorf("gone %v, %+v", l.gone, l.heard)
+	}
+}
+
+// A firewall that drops packets lets each call hang until its time is over.
+func TestCallsThatHangPutNoRevertOff(t *testing.T) {
+	for hangs := time.Second; hangs <= 90*time.Second; hangs += time.Second {
+		l := newLife(func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+			if l.state == "1" {
+				l.pass(hangs)
+				return api.LinkAnswer{}, errAway
+			}
+			return tells(declares(1, "2m"))(l, call, holds)
+		})
+		if live(l); !slices.Contains(l.log, "2m0s apply nothing revert") {
+			t.Fatalf("calls hang for %v: %q", hangs, l.log)
+		}
+	}
+}

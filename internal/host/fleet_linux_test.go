@@ -1,0 +1,330 @@
+package host
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// A realFleet is a real control plane, and Debians with systemd on one segment, in
+// each of which muster-host runs. Its operator has only the API.
+type realFleet struct {
+	*truePlane
+	whole    *testing.T // machines last for as long as this
+	shared   string     // what all machines see at /shared
+	debian   string
+	patience time.Duration // with each step
+	syncs    bool          // machines may write in step with their disks, as runc insists on
+	machines []*realMachine
+	left     *realMachine             // the last one that was let go, or expunged
+	always   map[string]func() string // what must hold all the way: says what does not
+}
+
+// A realMachine is one of them: its file system and its disks outlive its power.
+type realMachine struct {
+	*realFleet
+	name, address, uuid string
+	node                string // which one it is now
+	dir                 string // its own part of shared
+	root                string
+	disks               []realDisk
+	system              *exec.Cmd // nil: no power
+	leader              string    // the process that systemd is
+}
+
+// A realDisk is a loop device, which a machine's /sys shows as a disk while it is
+// plugged in.
+type realDisk struct{ device, wwn string }
+
+// diskSize is such that every file system can be on it.
+const diskSize = 400 << 20
+
+// segment is where the control plane answers.
+const segment = "10.99.0."
+
+// inNamespace runs a test again with a network and mounts of its own, and tells
+// whether this is that run.
+func inNamespace(t *testing.T) bool {
+	const mark = "MUSTER_TEST_FLEET"
+	if os.Getenv(mark) != "" {
+		return true
+	}
+	args := []string{"-test.run", "^" + t.Name() + "$", "-test.v"}
+	for _, arg := range os.Args[1:] {
+		if strings.HasPrefix(arg, "-test.artifacts") || strings.HasPrefix(arg, "-test.outputdir") || arg == "-update" {
+			args = append(args, arg)
+		}
+	}
+	again := exec.Command(os.Args[0], args...)
+	again.Env = append(os.Environ(), mark+"=1")
+	again.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	out, err := again.CombinedOutput()
+	if t.Logf("%s", out); err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {
+		t.Error(err)
+	}
+	return false
+}
+
+func newRealFleet(t *testing.T) *realFleet {
+	t.Helper()
+	if err := unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []string{"link set lo up", "link add muster0 type bridge", "addr add " + segment + "1/24 dev muster0", "link set muster0 up"} {
+		must(t, exec.Command("ip", strings.Fields(c)...))
+	}
+	f := &realFleet{whole: t, shared: t.TempDir(), debian: debian(t), patience: 2 * time.Minute, always: map[string]func() string{}}
+	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
+	f.truePlane = newTruePlaneAt(t, segment+"1:8443", nil)
+	return f
+}
+
+// machine puts a machine on the segment, with power and with disks that are not
+// plugged in yet.
+func (f *realFleet) machine(disks int) *realMachine {
+	f.Helper()
+	n := len(f.machines) + 1
+	m := &realMachine{realFleet: f, name: fmt.Sprintf("n%d", n), address: fmt.Sprint(segment, 10+n), uuid: fmt.Sprintf("5ca1ab1e-0000-4000-8000-0000000000%02d", n)}
+	m.dir, m.root = filepath.Join(f.shared, m.name), ownDebian(f.whole, f.debian)
+	unit := "[Service]\nExecStartPre=/bin/mount --bind " + "/shared/" + m.name + "/block /sys/block\nExecStart=/shared/muster-host run\n"
+	if err := errors.Join(os.MkdirAll(filepath.Join(m.dir, "block"), 0o755), os.WriteFile(filepath.Join(m.root, "etc/hostname"), []byte(m.name+"\n"), 0o644),
+		os.WriteFile(filepath.Join(m.root, "etc/systemd/system/muster-host.service"), []byte(unit), 0o644)); err != nil {
+		f.Fatal(err)
+	}
+	for i := range disks {
+		file := filepath.Join(f.whole.TempDir(), "disk")
+		must(f.T, exec.Command("truncate", "-s", fmt.Sprint(diskSize), file))
+		d := realDisk{strings.TrimSpace(must(f.T, exec.Command("losetup", "-f", "--show", file))), fmt.Sprintf("naa.5000c500000000%d%d", n, i)}
+		m.disks = append(m.disks, d)
+		f.whole.Cleanup(func() { exec.Command("losetup", "-d", d.device).Run() })
+	}
+	f.machines = append(f.machines, m)
+	f.whole.Cleanup(m.powerOff)
+	m.powerOn()
+	return m
+}
+
+// powerOn starts the machine, and its host if it was let in.
+func (m *realMachine) powerOn() {
+	m.Helper()
+	args := []string{"-b", "-D", m.root, "--network-bridge=muster0", "--console=read-only", "--machine=" + m.name, "--hostname=" + m.name,
+		"--uuid=" + strings.ReplaceAll(m.uuid, "-", ""), "--bind=" + m.shared + ":/shared"}
+	if !m.syncs {
+		args = append(args, "--suppress-sync=yes")
+	}
+	for _, d := range m.disks {
+		args = append(args, "--bind="+d.device)
+	}
+	m.system = exec.Command("../../scripts/nspawn", args...)
+	m.system.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := m.system.Start(); err != nil {
+		m.Fatal(err)
+	}
+	pid := m.system.Process.Pid
+	m.until(m.name+" has a network card", func() bool {
+		child, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
+		m.leader = strings.TrimSpace(string(child))
+		return m.leader != "" && m.outside("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0") == nil
+	})
+	if err := m.outside("-n", "ip", "link", "set", "host0", "up"); err != nil {
+		m.Fatal(err)
+	}
+	m.until("systemd has started "+m.name, func() bool {
+		_, err := m.inside("systemctl", "is-system-running")
+		return err == nil
+	})
+	if _, err := os.Lstat(filepath.Join(m.root, stateDir, "credential")); err == nil {
+		m.do("systemctl", "start", "muster-host")
+	}
+}
+
+// powerOff takes the power away.
+func (m *realMachine) powerOff() {
+	if m.system == nil {
+		return
+	}
+	exec.Command("kill", "-9", m.leader).Run()
+	m.system.Wait()
+	m.system = nil
+}
+
+// outside runs a program of this system in a namespace of the machine's.
+func (m *realMachine) outside(namespace string, args ...string) error {
+	out, err := exec.Command("nsenter", append([]string{"-t", m.leader, namespace}, args...)...).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("%v: %w: %s", args, err, out)
+	}
+	return nil
+}
+
+// inside runs a program on the machine.
+func (m *realMachine) inside(args ...string) (string, error) {
+	out, err := exec.Command("nsenter", append([]string{"-t", m.leader, "-m", "-u", "-i", "-n", "-p", "-C"}, args...)...).CombinedOutput()
+	return strings.TrimSpace(string(out)), err
+}
+
+func (m *realMachine) do(args ...string) string {
+	m.Helper()
+	out, err := m.inside(args...)
+	if err != nil {
+		m.Fatalf("%s: %v: %v: %s", m.name, args, err, out)
+	}
+	return out
+}
+
+// enrol lets the machine in, with labels, and starts its host anew.
+func (m *realMachine) enrol(labels map[string]string) {
+	m.Helper()
+	token := filepath.Join(m.dir, "token")
+	if err := os.WriteFile(token, []byte(m.token("")), 0o600); err != nil {
+		m.Fatal(err)
+	}
+	m.do("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)
+	nodes, err := m.admin.Nodes(m.Context())
+	if err != nil {
+		m.Fatal(err)
+	}
+	for _, n := range nodes {
+		if n.ServerUUID == m.uuid && n.State != api.NodeDecommissioned {
+			m.node = n.ID
+		}
+	}
+	if len(labels) > 0 {
+		m.ok(m.admin.LabelNode(m.Context(), m.node, api.LabelChange{Set: labels}))
+	}
+	m.do("systemctl", "restart", "muster-host")
+}
+
+// ok is for what an operator is not refused.
+func (f *realFleet) ok(_ any, err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+// plug has the machine see one of its disks, and pull see it no more.
+func (m *realMachine) plug(n int) {
+	m.Helper()
+	d := m.disks[n]
+	dir := filepath.Join(m.dir, "new")
+	var st unix.Stat_t
+	err := errors.Join(unix.Stat(d.device, &st), os.MkdirAll(dir+"/device", 0o755), os.MkdirAll(dir+"/queue", 0o755))
+	for name, text := range map[string]string{"device/type": "0", "device/vendor": "LAB", "device/model": "DISK", "size": fmt.Sprint(diskSize / 512), "queue/rotational": "1",
+		"device/wwid": d.wwn, "dev": fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))} {
+		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+	}
+	if err = errors.Join(err, os.Rename(dir, filepath.Join(m.dir, "block", filepath.Base(d.device)))); err != nil {
+		m.Fatal(err)
+	}
+}
+
+func (m *realMachine) pull(n int) {
+	if err := os.RemoveAll(filepath.Join(m.dir, "block", filepath.Base(m.disks[n].device))); err != nil {
+		m.Fatal(err)
+	}
+}
+
+// cable plugs the machine into the segment, or out of it.
+func (m *realMachine) cable(in bool) {
+	m.Helper()
+	must(m.T, exec.Command("ip", "link", "set", "vb-"+m.name, map[bool]string{true: "up", false: "down"}[in]))
+}
+
+// want adds a module.
+func (f *realFleet) want(text string) {
+	f.Helper()
+	m, err := module.ParseDraft("test", []byte(text))
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.ok(f.admin.AddModule(f.Context(), api.NewModule{Module: m}))
+}
+
+// until waits for something to be so, while all holds that always must.
+func (f *realFleet) until(what string, so func() bool) {
+	f.Helper()
+	began, slow := time.Now(), false
+	for ; ; time.Sleep(50 * time.Millisecond) {
+		done := so()
+		for _, holds := range f.always {
+			if wrong := holds(); wrong != "" {
+				f.Fatalf("while it is waited until %s: %s", what, wrong)
+			}
+		}
+		if done {
+			return
+		}
+		if took := time.Since(began); took > 20*time.Second && !slow {
+			f.Logf("it takes its time until %s", what)
+			f.explain()
+			slow = true
+		} else if took > f.patience {
+			f.explain()
+			f.Fatalf("waited in vain until %s", what)
+		}
+	}
+}
+
+// explain shows what could be the reason.
+func (f *realFleet) explain() {
+	report, _ := f.LastPlan()
+	for _, l := range append(report.Waits, report.Refused...) {
+		f.Log(l.Text)
+	}
+	for _, m := range f.machines {
+		if m.system != nil && m.node != "" {
+			log, _ := m.inside("journalctl", "-q", "-o", "cat", "-n", "60", "-u", "muster-host", "-u", "etcd", "-u", "patroni")
+			f.Logf("%s (%s): %s\n%s", m.name, m.node, f.on(m), log)
+		}
+	}
+}
+
+func (m *realMachine) detail() api.NodeDetail {
+	m.Helper()
+	d, err := m.admin.Node(m.Context(), m.node)
+	if err != nil {
+		m.Fatal(err)
+	}
+	return d
+}
+
+func (m *realMachine) state() api.NodeState { return m.detail().State }
+
+func (m *realMachine) raise(e api.Event) {
+	m.Helper()
+	m.ok(m.admin.RaiseNode(m.Context(), m.node, e))
+}
+
+func (m *realMachine) expunge() {
+	m.Helper()
+	m.ok(m.admin.ExpungeNode(m.Context(), m.node, api.Expunge{Confirm: m.uuid, Reason: "a test says so"}))
+}
+
+// on is what the records have on a machine: modules with states, but for what has
+// ended.
+func (f *realFleet) on(m *realMachine) string {
+	var all []string
+	for _, p := range m.detail().Placements {
+		all = append(all, p.Module+" "+string(p.State))
+	}
+	slices.Sort(all)
+	return strings.Join(all, ", ")
+}
+
+// serves is the service that answers on a machine, by its own word.
+func (m *realMachine) serves() string { return ask(net.JoinHostPort(m.address, "7000")) }

@@ -1,0 +1,120 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+const (
+	pollEvery  = 50 * time.Millisecond
+	pollWithin = 3 * time.Second // a slow replica is no dead one, and one that has stopped refuses at once
+)
+
+// ask opens a connection of its own and tells who answers there; empty: nobody.
+func ask(address string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), pollWithin)
+	defer cancel()
+	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address, nil)
+	if err != nil {
+		return ""
+	}
+	a, err := (&http.Transport{DisableKeepAlives: true, DialContext: (&net.Dialer{}).DialContext}).RoundTrip(q)
+	if err != nil {
+		return ""
+	}
+	defer a.Body.Close()
+	name, err := io.ReadAll(a.Body)
+	if err != nil || a.StatusCode != http.StatusOK {
+		return ""
+	}
+	return string(name)
+}
+
+// An outsider polls a service from outside, and knows nothing of muster but where
+// replicas could be.
+type outsider struct {
+	addresses []string
+	minimum   int
+	stop      chan struct{}
+	done      sync.WaitGroup
+	began     time.Time
+	polls     []poll
+}
+
+// A poll is who answered at one time.
+type poll struct {
+	at  time.Duration
+	who []string
+}
+
+// watchFrom begins to poll.
+func watchFrom(addresses []string, minimum int) *outsider {
+	o := &outsider{addresses: addresses, minimum: minimum, stop: make(chan struct{}), began: time.Now()}
+	o.done.Go(func() {
+		tick := time.NewTicker(pollEvery)
+		defer tick.Stop()
+		for {
+			o.polls = append(o.polls, o.poll())
+			select {
+			case <-tick.C:
+			case <-o.stop:
+				return
+			}
+		}
+	})
+	return o
+}
+
+func (o *outsider) poll() poll {
+	p := poll{at: time.Since(o.began)}
+	who := make([]string, len(o.addresses))
+	var all sync.WaitGroup
+	for i, address := range o.addresses {
+		all.Go(func() { who[i] = ask(address) })
+	}
+	all.Wait()
+	for i, name := range who {
+		if name != "" {
+			host, _, _ := net.SplitHostPort(o.addresses[i])
+			p.who = append(p.who, name+" at "+host)
+		}
+	}
+	return p
+}
+
+// end stops it and returns how few answered at any time, and each time that it saw
+// something else. Its log, with a line for each poll, is an artifact of the test
+// (go test -artifacts).
+func (o *outsider) end(t *testing.T) (fewest int, changes string) {
+	t.Helper()
+	close(o.stop)
+	o.done.Wait()
+	line := func(p poll) string {
+		return fmt.Sprintf("%8.3f s  %d answer, of which %d must: %s", p.at.Seconds(), len(p.who), o.minimum, strings.Join(p.who, ", "))
+	}
+	log, shown := new(strings.Builder), new(strings.Builder)
+	fewest = len(o.addresses)
+	for i, p := range o.polls {
+		fewest = min(fewest, len(p.who))
+		fmt.Fprintln(log, line(p))
+		if i == 0 || !slices.Equal(p.who, o.polls[i-1].who) {
+			fmt.Fprintln(shown, line(p))
+		}
+	}
+	sum := fmt.Sprintf("%d polls in %.1f s, fewest answering %d, minimum %d", len(o.polls), time.Since(o.began).Seconds(), fewest, o.minimum)
+	t.Logf("the probe saw:\n%s%s", shown, sum)
+	if err := os.WriteFile(filepath.Join(t.ArtifactDir(), "probe.log"), []byte(log.String()+sum+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return fewest, shown.String() + sum + "\n"
+}

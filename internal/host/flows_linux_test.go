@@ -1,0 +1,178 @@
+package host
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const (
+	baseModule = `
+module: base
+base: true
+place: {each_node: true}
+resources: [{file: {path: /etc/base, content: "one\n"}}]`
+	motdModule = `
+module: motd
+place: {each_node: true}
+resources: [{file: {path: /etc/motd.fleet, content: "one\n"}}]`
+	dbReplicas = `
+module: db
+place: {replicas: 3, minimum: 2}
+moves: restart
+health: {port: 7000, path: /up, caught_up: /caught-up}
+on_expunge: [{webhook: "http://10.99.0.1:9000/lost"}]
+resources:
+- file:
+    path: "/etc/systemd/system/{{ placement.name }}.service"
+    template: |
+      [Service]
+      ExecStart=/shared/replica :7000 {{ placement.name }}
+- service: {name: "{{ placement.name }}", enabled: false}
+  after: ["file:/etc/systemd/system/{{ placement.name }}.service"]`
+)
+
+// The machines of the fleet, by what is done to them.
+const (
+	withDisks = 0 // two disks, one after the other
+	withDisk  = 1
+	idle      = 4 // what it has is not wanted elsewhere
+)
+
+// Everything that an operator does with nodes, on machines that are real but for
+// their kernel: it takes about a minute.
+func TestFlowsForReal(t *testing.T) {
+	needReal(t)
+	debian(t) // while there is a network
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	for _, flow := range []struct {
+		name string
+		do   func(*testing.T, *realFleet)
+	}{
+		{"add nodes", flowAdd},
+		{"a disk comes and is pulled", flowDiskPulled},
+		{"no provision", flowNoProvision},
+		{"it is gone", flowDiskGone},
+		{"quiesce and back", flowQuiesce},
+		{"it is put back", flowDiskBack},
+		{"a disk is expunged", flowDiskExpunged},
+		{"a disk is removed gracefully", flowDiskRemoved},
+		{"graceful removal", flowRemove},
+		{"nodes are expunged", flowExpunge},
+		{"the same hardware four times", flowAgain},
+	} {
+		if !t.Run(flow.name, func(t *testing.T) { flow.do(t, f.in(t)) }) {
+			return
+		}
+	}
+}
+
+// in is the fleet for a part of the test.
+func (f *realFleet) in(t *testing.T) *realFleet {
+	f.truePlane.T = t
+	return f
+}
+
+// A node that comes has its base modules before it serves, and nothing else
+// before that.
+func flowAdd(t *testing.T, f *realFleet) {
+	f.want(baseModule)
+	f.want(motdModule)
+	f.want(dbReplicas)
+	for _, disks := range []int{withDisks: 2, withDisk: 1, idle: 0} {
+		f.machine(disks)
+	}
+	f.always["nothing but base modules comes before it serves"] = func() string {
+		for _, m := range f.machines {
+			if m.node == "" {
+				continue
+			}
+			if d := m.detail(); d.State == api.NodeInitializing {
+				for _, p := range d.Placements {
+					if p.Kind != api.PlacementBase {
+						return fmt.Sprintf("%s is initializing, and has %s", m.name, p.Module)
+					}
+				}
+			}
+		}
+		return ""
+	}
+	for i, m := range f.machines {
+		m.enrol(map[string]string{"rack": fmt.Sprint("r", i)})
+	}
+	for _, m := range f.machines {
+		f.until(m.name+" serves", func() bool { return m.state() == api.NodeInService })
+		if text := m.do("cat", "/etc/base"); text != "one" {
+			t.Errorf("%s serves, and its base module says %q", m.name, text)
+		}
+	}
+	f.until("three replicas serve", func() bool { return len(f.serving()) == 3 })
+	f.until("all of it is known", func() bool { return f.placed("motd", 1) == len(f.machines) && f.placed("db", 1) == 3 })
+}
+
+// serving are the machines on which a replica answers.
+func (f *realFleet) serving() (all []*realMachine) {
+	for _, m := range f.machines {
+		if m.system != nil && m.serves() != "" {
+			all = append(all, m)
+		}
+	}
+	return all
+}
+
+// Two of three replicas have to leave their nodes at the same time, and two must
+// answer all the while.
+func flowRemove(t *testing.T, f *realFleet) {
+	leave := f.serving()[:2]
+	var addresses []string
+	for _, m := range f.machines {
+		addresses = append(addresses, net.JoinHostPort(m.address, "7000"))
+	}
+	probe := watchFrom(addresses, 2)
+	for _, m := range leave {
+		m.raise(lifecycle.GracefulRemove)
+	}
+	for _, m := range leave {
+		f.until(m.name+" is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
+	}
+	f.until("three serve again", func() bool { return len(f.serving()) == 3 })
+	fewest, changes := probe.end(t)
+	if fewest != 2 {
+		t.Errorf("at one time %d answered, and 2 must", fewest)
+	}
+	recordProbe(t, changes)
+	f.left = leave[0]
+	for _, m := range leave {
+		if left := m.do("ls", "/etc/systemd/system"); strings.Contains(left, "db-") || m.serves() != "" {
+			t.Errorf("on %s is left: %s", m.name, left)
+		}
+	}
+}
+
+// recordProbe puts what the probe saw into the documentation, with -update.
+func recordProbe(t *testing.T, changes string) {
+	const page, begin, end = "../../docs/fleet.md", "\n```text\n", "```\n"
+	text, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, rest, found := strings.Cut(string(text), begin)
+	_, after, closed := strings.Cut(rest, end)
+	if !found || !closed {
+		t.Fatalf("%s has no place for what the probe saw", page)
+	}
+	if !*update || t.Failed() {
+		return
+	}
+	if err := os.WriteFile(page, []byte(before+begin+changes+end+after), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,43 @@
+package illumos
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+// Foreign are the zones and virtual machines that vmadm(8) knows, stopped ones too:
+// their data is on the pool. Nil: it cannot be told.
+func (m *Machine) Foreign() []api.ForeignName {
+	vmadm := filepath.Join(m.Root, "usr/sbin/vmadm")
+	if _, err := os.Stat(vmadm); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	said, err := ask(vmadm, "list", "-p", "-o", "uuid,type", "-s", "uuid")
+	if err != nil {
+		m.Log.Warn("this machine's zones cannot be listed", "error", err)
+		return nil
+	}
+	all := []api.ForeignName{}
+	for line := range strings.Lines(string(said)) {
+		id, sort, _ := strings.Cut(strings.TrimSpace(line), ":")
+		if id == "" {
+			continue
+		}
+		w := api.ForeignName{Kind: "zone"}
+		if w.Name, err = api.ParseUUID(id); err != nil {
+			m.Log.Warn("what vmadm lists cannot be read", "error", err)
+			return nil
+		}
+		if sort == "KVM" || sort == "BHYV" {
+			w.Kind = "vm"
+		}
+		all = append(all, w)
+	}
+	return inventory.Foremost(all)
+}

@@ -1,0 +1,82 @@
+package host
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// containersDebian is a Debian with Podman, set up for being in a container itself, and with busybox as the image that the
+// module of an instance names: nothing is fetched from a registry.
+func containersDebian(t *testing.T) string {
+	return cached(t, "debian-containers", "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
+		`--customize-hook=mkdir "$1/bb" && mkdir "$1/bb/bin" "$1/bb/www" && cp "$1/bin/busybox" "$1/bb/bin/" && ln -s busybox "$1/bb/bin/httpd" && tar -C "$1/bb" -cf "$1/root/busybox.tar" . && rm -r "$1/bb"`,
+		`--customize-hook=printf '[containers]\nkeyring=false\ndefault_ulimits=["nofile=1024:1024","nproc=1000:1000"]\n[engine]\nruntime="runc"\ncgroup_manager="cgroupfs"\nevents_logger="file"\n' >"$1/etc/containers/containers.conf"`,
+		`--customize-hook=printf '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\ngraphroot="/var/lib/containers/storage"\n' >"$1/etc/containers/storage.conf"`)
+}
+
+// A customer's instance in a container of Podman's: up on one machine, with its data
+// from that machine's disk; when that machine is removed gracefully it is up on
+// another one first, and whoever asks all the while is answered; in a new version;
+// and nothing is left of it in the end. It runs by name: scripts/slow PlacedInstance.
+func TestPlacedInstance(t *testing.T) {
+	needReal(t)
+	root := containersDebian(t) // while there is a network
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian, f.patience, f.syncs = root, 4*time.Minute, true
+	for range 2 {
+		m := f.machine(0)
+		m.do("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done") // nspawn lets nobody but systemd make groups
+		m.do("podman", "import", "--change", "ENV PATH=/bin", "/root/busybox.tar", "docker.io/library/busybox:1")
+		m.do("systemctl", "start", "podman.socket")
+	}
+	first, second := f.machines[0], f.machines[1]
+	first.enrol(nil)
+	f.ship("instance")
+	addresses := func(m *realMachine) (all []string) {
+		for port := range 2 { // the old one and the new one
+			all = append(all, fmt.Sprintf("%s:%d", m.address, 20100+port))
+		}
+		return all
+	}
+	at := func(m *realMachine) string {
+		said := ""
+		for _, a := range addresses(m) {
+			said += strings.TrimSpace(ask(a))
+		}
+		return said
+	}
+	up := func(m *realMachine, version int64) bool {
+		return f.placed("instance", version) == 1 && strings.HasPrefix(at(m), "instance-") && strings.Contains(at(m), " on "+m.name)
+	}
+	f.until("the instance is up on "+first.name, func() bool { return up(first, 1) })
+	second.enrol(nil)
+	f.until(second.name+" serves", func() bool { return second.state() == api.NodeInService })
+	probe := watchFrom(append(addresses(first), addresses(second)...), 1)
+	first.raise(lifecycle.GracefulRemove)
+	f.until(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
+	f.until("the instance is up on "+second.name, func() bool { return up(second, 1) })
+	nothingLeft := func(m *realMachine) bool {
+		ps, err := m.inside("podman", "ps", "-aq")
+		files, _ := filepath.Glob(filepath.Join(m.root, "srv/instance-*"))
+		return err == nil && ps == "" && len(files) == 0 && at(m) == ""
+	}
+	f.until("nothing is left on "+first.name, func() bool { return nothingLeft(first) })
+	f.ship("instance", " on {{ node.hostname }}", " anew on {{ node.hostname }}")
+	f.until("the instance is up in its new version", func() bool {
+		return up(second, 2) && strings.Count(at(second), "instance-") == 1 && strings.Contains(at(second), " anew on ")
+	})
+	if fewest, _ := probe.end(t); fewest < 1 {
+		t.Error("there was a time in which nobody answered")
+	}
+	f.ok(nil, f.admin.RemoveModule(t.Context(), "instance"))
+	f.until("nothing is left on "+second.name, func() bool { return nothingLeft(second) })
+}

@@ -1,0 +1,458 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/credential"
+	"muster.internal/internal/proto/setup"
+)
+
+const oneFile = `resources: [{file: {path: DIR/motd, content: "GENERATION\n", OWNED}}]`
+
+func (b *bench) motd() string {
+	text, _ := os.ReadFile(filepath.Join(b.dir, "motd"))
+	return string(text)
+}
+
+func TestLinkDeclareDriftAndBriefing(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	r := b.start(p)
+	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.until("it is mirrored", func() bool { return len(p.owned) == 1 && !p.owned[0].Begun })
+	if b.motd() != "one\n" {
+		t.Errorf("it holds %q", b.motd())
+	}
+	p.until("it is described", func() bool { return p.profile.Facts["node_id"] == "n1" && len(p.profile.Profile) > 0 })
+	// What others change is undone, and said.
+	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
+	p.mu.Lock()
+	p.orders = []api.OrderKind{api.OrderReportNow}
+	p.mu.Unlock()
+	drift := p.reported(1, "asked", resource.OutcomeChanged)
+	if b.motd() != "one\n" || len(drift.Lines) != 1 || !drift.Lines[0].Drift {
+		t.Errorf("it holds %q; %+v", b.motd(), drift)
+	}
+	if code, text := b.run("", "briefing"); code != 0 || !strings.Contains(text, "file:DIR/motd  updated: it was as declared") || !strings.Contains(text, "outcome: ok (1 ok, 0 kept, 0 unknown, 0 failed), generation 1") {
+		t.Errorf("%d %s", code, text)
+	}
+	if code, text := r.stop(); code != 0 || strings.Contains(text, "planted") {
+		t.Errorf("it ended with %d: %s", code, text)
+	}
+	// By hand, and with nobody to reach.
+	p.Close()
+	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
+	if code, text := b.run("", "reconcile"); code != 0 || b.motd() != "one\n" {
+		t.Errorf("%d %s", code, text)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, a := range p.asked {
+		if strings.Contains(a, "nobody") || strings.Contains(a, "stranger") || strings.HasPrefix(a, "link/") && strings.HasSuffix(a, "key") && !strings.HasPrefix(a, "link/certificate") {
+			t.Errorf("asked for %s", a)
+		}
+	}
+	if q := p.polls[len(p.polls)-1]; q.Holds != 1 || q.BootID == "" || q.Capability != api.Capability {
+		t.Errorf("it polls with %+v", q)
+	}
+}
+
+// A host that was away gets the newest; one that is started while its control
+// plane is away goes by its own store.
+func TestLinkAway(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+	r := b.start(p)
+	p.reported(1, "declaration", resource.OutcomeChanged)
+	r.stop()
+	addr := p.Listener.Addr().String()
+	p.Close()
+	os.Remove(filepath.Join(b.dir, "motd"))
+	r = b.start(p)
+	p.until("it is there again", func() bool { return b.motd() == "one\n" })
+	p.declare(b, 7, strings.ReplaceAll(oneFile, "GENERATION", "seven"))
+	p.start(addr)
+	p.reported(7, "declaration", resource.OutcomeChanged)
+	if _, text := r.stop(); b.motd() != "seven\n" {
+		t.Errorf("it holds %q and said %s", b.motd(), text)
+	}
+}
+
+// Revoked, it keeps what it has; expunged, it stops for good.
+func TestLinkRevokedAndExpunged(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+	r := b.start(p)
+	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.mu.Lock()
+	p.refusal = api.Problemf(api.CodeUnauthenticated, "the registration was disabled")
+	n := len(p.asked)
+	p.mu.Unlock()
+	p.until("it is refused", func() bool { return len(p.asked) > n+1 }) // and has taken it in
+	if code, text := r.stop(); code != 0 || !strings.Contains(text, "nothing here is changed") || b.motd() != "one\n" {
+		t.Errorf("%d %s", code, text)
+	}
+	p.mu.Lock()
+	p.refusal = api.Problemf(api.CodeGone, "this machine was expunged: stolen")
+	p.refusal.Type = api.TypeExpunged
+	p.refusal.Tombstone, _ = credential.SignTombstone(p.key, "planted")
+	p.mu.Unlock()
+	r = b.start(p)
+	r.until(t, "it has stopped its work", func() bool {
+		_, text := b.run("", "briefing")
+		return strings.Contains(text, "(0 ok,")
+	})
+	if code, text := r.stop(); code != 0 || !strings.Contains(text, "cut off for good") || b.motd() != "one\n" {
+		t.Errorf("%d %s", code, text)
+	}
+	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
+	if code, text := b.run("", "reconcile"); code != exitFailed || !strings.Contains(text, "stolen") || b.motd() != "by hand\n" {
+		t.Errorf("%d %s", code, text)
+	}
+}
+
+// A host goes by a new credential without being restarted, whatever the control
+// plane of the old one does.
+func TestEnrolledAnewWhileItRuns(t *testing.T) {
+	t.Parallel()
+	refuse := func(p *linkPlane, why *api.Problem, times int) {
+		p.mu.Lock()
+		p.refusal = why
+		n := len(p.asked)
+		p.mu.Unlock()
+		p.until("it is refused", func() bool { return len(p.asked) >= n+times })
+	}
+	for name, befall := range map[string]func(*linkPlane){
+		"linked":   func(*linkPlane) {},
+		"away":     func(p *linkPlane) { p.Close() },
+		"disabled": func(p *linkPlane) { refuse(p, api.Problemf(api.CodeUnauthenticated, "disabled"), 2) },
+		"expunged": func(p *linkPlane) {
+			why := api.Problemf(api.CodeGone, "expunged")
+			why.Type = api.TypeExpunged
+			why.Tombstone, _ = credential.SignTombstone(p.key, "planted")
+			refuse(p, why, 1)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			old, next, b := newLinkPlane(t), newTruePlane(t, nil), newBench(t)
+			old.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "old"))
+			r := b.start(old)
+			old.reported(1, "declaration", resource.OutcomeChanged)
+			befall(old)
+			if code, out := b.enrol(next.token(""), "--again"); code != 0 {
+				t.Fatal(out)
+			}
+			next.declare(b, next.live(), strings.ReplaceAll(oneFile, "GENERATION", "new"))
+			r.until(t, "it is what the new one says", func() bool { return b.motd() == "new\n" })
+		})
+	}
+}
+
+func TestWhoseTombstone(t *testing.T) {
+	t.Parallel()
+	p, other := newLinkPlane(t), newLinkPlane(t)
+	l := &link{dir: t.TempDir(), credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}}
+	signed := func(by *linkPlane, keyID string) string {
+		s, err := credential.SignTombstone(by.key, keyID)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	if !l.Expunged(signed(p, "own")) || !l.Expunged(signed(p, "next")) {
+		t.Error("its own is not believed")
+	}
+	for what, s := range map[string]string{"none": "", "nonsense": "!", "another machine's": signed(p, "theirs"), "another authority's": signed(other, "own")} {
+		if l.Expunged(s) {
+			t.Errorf("%s is believed", what)
+		}
+	}
+	if err := credential.Store(credentialFile(l.dir), setup.Credential{URL: p.URL, APIKey: "mus_new_secret", ServerUUID: machine}); err != nil {
+		t.Fatal(err)
+	}
+	if l.Expunged(signed(p, "own")) {
+		t.Error("that of the node which it was before is believed")
+	}
+}
+
+// The store is lost, and what the control plane knows of it comes back, but for
+// what has changed since; removal still works.
+func TestLinkLostStore(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	p.declare(b, 1, `resources: [{file: {path: DIR/motd, content: "one\n", OWNED}}, {file: {path: DIR/b, content: "b\n", OWNED}}]`)
+	r := b.start(p)
+	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.until("it is mirrored", func() bool { return len(p.owned) == 2 && !p.owned[0].Begun && !p.owned[1].Begun })
+	r.stop()
+	for _, name := range []string{"owned.a", "owned.b", "held.a", "held.b", "report.a", "report.b"} {
+		if err := os.Remove(filepath.Join(b.state, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	os.WriteFile(filepath.Join(b.dir, "b"), []byte("theirs\n"), 0o644)
+	p.declare(b, 2, `resources: []`)
+	r = b.start(p)
+	p.reported(2, "declaration", resource.OutcomeChanged)
+	_, text := r.stop()
+	if !strings.Contains(text, "knew of 2 resources, and 1 are as they were left") {
+		t.Errorf("it said %s", text)
+	}
+	if _, err := os.Lstat(filepath.Join(b.dir, "motd")); err == nil {
+		t.Error("what it made was not removed")
+	}
+	if text, _ := os.ReadFile(filepath.Join(b.dir, "b")); string(text) != "theirs\n" {
+		t.Error("what somebody else made by now was touched")
+	}
+}
+
+// A declaration that is to be confirmed is not by a connection from before: that
+// may be all that a new firewall lets through.
+func TestLinkConfirmedAnew(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	b.start(p)
+	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.declare(b, 1, "confirm: 1m\n"+strings.ReplaceAll(oneFile, "GENERATION", "one"))
+	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	at := slices.IndexFunc(p.from, func(s string) bool { return strings.HasPrefix(s, "link/report ") })
+	_, connection, _ := strings.Cut(p.from[at], " from ")
+	if slices.Contains(p.from[:at], "link/next from "+connection) {
+		t.Errorf("it is confirmed over the connection that brought it: %q", p.from)
+	}
+}
+
+// A declaration that cuts the machine off is taken back, also when it was killed
+// in between.
+func TestLinkConfirm(t *testing.T) {
+	t.Parallel()
+	for name, kill := range map[string]bool{"alive": false, "killed": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p, b := newLinkPlane(t), newBench(t)
+			p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+			r := b.start(p)
+			p.reported(1, "declaration", resource.OutcomeChanged)
+			p.declare(b, 2, "confirm: 1s\n"+strings.ReplaceAll(oneFile, "GENERATION", "two"))
+			p.reported(2, "declaration", resource.OutcomeChanged) // it is reached: this one stays
+			addr := p.Listener.Addr().String()
+			p.mu.Lock()
+			p.last = 3 // so that it cannot report it
+			p.mu.Unlock()
+			p.declare(b, 3, "confirm: 3s\n"+strings.ReplaceAll(oneFile, "GENERATION", "three"))
+			p.until("it is applied", func() bool { return b.motd() == "three\n" })
+			p.Close()
+			if kill {
+				r.stop()
+				r = b.start(p)
+			}
+			p.until("it is taken back", func() bool { return b.motd() == "two\n" })
+			p.mu.Lock()
+			p.refusal = nil
+			p.mu.Unlock()
+			p.start(addr)
+			p.reported(3, resource.TriggerRevert, resource.OutcomeChanged)
+			p.until("it is not sent again", func() bool { return p.polls[len(p.polls)-1].Holds == 3 })
+			if _, text := r.stop(); !strings.Contains(text, "declaration 3 was applied: it is taken back") {
+				t.Errorf("it said %s", text)
+			}
+		})
+	}
+}
+
+// The key pair stays, the certificate is renewed by it at half of its time and
+// after it; asked to, it makes another pair.
+func TestLinkCertificate(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	p.life = time.Minute + 2*time.Second // signed a minute ago: more than half of it is over
+	r := b.start(p)
+	p.until("it is renewed", func() bool { return p.issued >= 2 })
+	r.stop()
+	first, err := credential.LoadIdentity(identityFile(b.state))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.mu.Lock()
+	p.life, p.asked, p.polls = 30*24*time.Hour, nil, nil
+	p.mu.Unlock()
+	time.Sleep(time.Until(first.Certificate.NotAfter.Add(time.Second)))
+	r = b.start(p)
+	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.until("it was renewed by the key pair", func() bool {
+		return strings.Contains(strings.Join(p.asked, ","), "link/certificate by lapsed certificate")
+	})
+	p.mu.Lock()
+	n := p.issued
+	p.orders = []api.OrderKind{api.OrderRekey}
+	p.mu.Unlock()
+	p.until("another is signed", func() bool { return p.issued > n })
+	polls := -1
+	p.until("it polls", func() bool {
+		if polls < 0 {
+			polls = len(p.polls)
+		}
+		return len(p.polls) > polls
+	})
+	r.stop()
+	second, err := credential.LoadIdentity(identityFile(b.state))
+	if err != nil || second.Key.Equal(first.Key) {
+		t.Errorf("the key pair is the same: %v", err)
+	}
+}
+
+// Whoever is at a long apply says so now and then, and no more once it is done.
+func TestLinkBusy(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	r := b.start(p)
+	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	r.stop()
+	id, err := credential.LoadIdentity(identityFile(b.state))
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}}
+	l.busy(time.Millisecond, 7)() // no line yet
+	if err := l.connect(); err != nil {
+		t.Fatal(err)
+	}
+	defer l.hangUp()
+	done := l.busy(time.Millisecond, 7)
+	p.until("it says that it is busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.Holds == 7 })
+	done()
+	p.mu.Lock()
+	said := len(p.polls) // and one may be on its way still
+	p.mu.Unlock()
+	time.Sleep(20 * time.Millisecond)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.polls) > said+1 {
+		t.Error("it is done, and says that it is busy")
+	}
+}
+
+// Retired, it removes what it made, says so, and is no node any more.
+func TestOrderRetire(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+	r := b.start(p)
+	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.mu.Lock()
+	p.orders = []api.OrderKind{api.OrderRetire}
+	p.mu.Unlock()
+	p.reported(1, "retire", resource.OutcomeChanged)
+	p.until("its credential is gone", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
+	if code, text := r.stop(); code != 0 || !strings.Contains(text, "hosted") && !strings.Contains(text, "was retired") {
+		t.Errorf("%d %s", code, text)
+	}
+	for _, name := range []string{"credential", "identity.pem", "held.a", "held.b"} {
+		if _, err := os.Lstat(filepath.Join(b.state, name)); err == nil {
+			t.Errorf("%s is left", name)
+		}
+	}
+	if b.motd() != "" || len(p.owned) != 0 {
+		t.Errorf("%q is left, and %v", b.motd(), p.owned)
+	}
+}
+
+// Without a credential it waits, and it lives as a node as soon as one comes.
+func TestRunHosted(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	out := &until{word: "linked as node n1", end: cancel}
+	stored := make(chan error, 1)
+	waits := &until{word: "hosted:", end: sync.OnceFunc(func() {
+		go func() {
+			stored <- credential.Store(credentialFile(b.state), setup.Credential{URL: p.URL, CA: p.caPEM, APIKey: "mus_planted", ServerUUID: machine})
+		}()
+	})}
+	if code := command(ctx, []string{"run", "--state", b.state}, nil, io.MultiWriter(waits, out), io.Discard); code != 0 || !strings.HasPrefix(out.String(), "muster-host: hosted: ") {
+		t.Errorf("status %d: %s", code, out.String())
+	}
+	if err := <-stored; err != nil {
+		t.Error(err)
+	}
+	if n := strings.Count(out.String(), "hosted:"); n != 1 {
+		t.Errorf("it said %d times that it waits", n)
+	}
+	ctx, cancel = context.WithCancel(t.Context())
+	out = &until{word: "hosted:", end: cancel}
+	if code := command(ctx, []string{"run", "--state", t.TempDir()}, nil, out, io.Discard); code != 0 {
+		t.Errorf("told to end while it waits: status %d", code)
+	}
+}
+
+// Killed after it had said that it owns nothing more, and before it had dropped its
+// credential, which is refused by then: it drops it.
+func TestLinkRetiredAndRefused(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	r := b.start(p)
+	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	r.stop()
+	s, err := openStore(b.state)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h, err := s.held()
+	if err == nil {
+		err = errors.Join(s.dir.Save(heldRecord, h.Retired()), s.close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.mu.Lock()
+	p.refusal = api.Problemf(api.CodeUnauthenticated, "it was decommissioned")
+	p.mu.Unlock()
+	r = b.start(p)
+	p.until("its credential is gone", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
+	if code, text := r.stop(); code != 0 || !strings.Contains(text, "was retired") {
+		t.Errorf("%d %s", code, text)
+	}
+}
+
+// A host asks for what it may have missed when it starts and after a poll that failed.
+func TestLinkMissed(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	b.start(p)
+	var polls, asked int
+	p.until("it has asked twice", func() bool {
+		if polls, asked = len(p.polls), len(p.asked); polls >= 2 {
+			p.refusal = api.Problemf(api.CodeUnavailable, "not now")
+		}
+		return polls >= 2
+	})
+	p.until("it has asked in vain, and again", func() bool {
+		if len(p.asked) > asked {
+			p.refusal = nil
+		}
+		return len(p.polls) > polls
+	})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.polls[0].Missed || p.polls[1].Missed || !p.polls[polls].Missed {
+		t.Errorf("%+v", p.polls)
+	}
+}

@@ -1,0 +1,284 @@
+package host
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"math/big"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/credential"
+	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/testbed"
+)
+
+// A linkPlane speaks the control plane's half of the link, over TLS with a CA of
+// its own, and does as the test says.
+type linkPlane struct {
+	*httptest.Server
+	t      *testing.T
+	key    *ecdsa.PrivateKey
+	ca     *x509.Certificate
+	caPEM  string
+	mu     sync.Mutex
+	issued int64
+	life   time.Duration // of the certificates it signs
+
+	declaration *resource.Declaration
+	orders      []api.OrderKind
+	refusal     *api.Problem
+	last        int64 // the generation with whose delivery it is cut off
+	reports     []resource.Report
+	owned       []resource.Owned
+	profile     api.Profile
+	hardware    api.Hardware
+	health      [][]api.PlacementHealth // each time that it was said
+	asked       []string                // path and how the caller proved who it is
+	polls       []api.LinkPoll
+	from        []string // path and connection
+	onOwned     func()   // when it is asked for the mirror
+}
+
+func newLinkPlane(t *testing.T) *linkPlane {
+	t.Helper()
+	p := &linkPlane{t: t, life: 30 * 24 * time.Hour}
+	var err error
+	if p.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
+		t.Fatal(err)
+	}
+	of := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test CA"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		IsCA: true, BasicConstraintsValid: true, DNSNames: []string{"127.0.0.1"}}
+	p.ca = p.sign(of, of, &p.key.PublicKey)
+	p.caPEM = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.ca.Raw}))
+	p.start(testbed.Address())
+	t.Cleanup(func() { p.Close() })
+	return p
+}
+
+func (p *linkPlane) sign(of, by *x509.Certificate, key any) *x509.Certificate {
+	der, err := x509.CreateCertificate(rand.Reader, of, by, key, p.key)
+	if err != nil {
+		panic(err)
+	}
+	c, err := x509.ParseCertificate(der)
+	if err != nil {
+		panic(err)
+	}
+	return c
+}
+
+func (p *linkPlane) start(addr string) {
+	p.Server = httptest.NewUnstartedServer(http.HandlerFunc(p.serve))
+	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	own := p.sign(&x509.Certificate{SerialNumber: big.NewInt(2), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IPAddresses: loopback}, p.ca, &key.PublicKey)
+	p.TLS = &tls.Config{ClientAuth: tls.RequestClientCert, Certificates: []tls.Certificate{{Certificate: [][]byte{own.Raw}, PrivateKey: key}}}
+	p.Listener.Close()
+	p.Listener = listen(p.t, addr)
+	p.StartTLS()
+}
+
+// caller is "key", "certificate" or "lapsed certificate".
+func (p *linkPlane) caller(r *http.Request) string {
+	if len(r.TLS.PeerCertificates) > 0 {
+		c := r.TLS.PeerCertificates[0]
+		switch {
+		case c.CheckSignatureFrom(p.ca) != nil:
+			return "stranger"
+		case time.Now().After(c.NotAfter):
+			return "lapsed certificate"
+		}
+		return "certificate"
+	}
+	return map[bool]string{true: "key", false: "nobody"}[strings.HasPrefix(r.Header.Get("Authorization"), "Bearer mus_planted")]
+}
+
+func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	who := p.caller(r)
+	p.from = append(p.from, strings.TrimPrefix(r.URL.Path, "/v1/")+" from "+r.RemoteAddr)
+	p.asked = append(p.asked, strings.TrimPrefix(r.URL.Path, "/v1/")+" by "+who)
+	refuse := p.refusal
+	if refuse == nil && (who == "nobody" || who == "stranger" || who != "certificate" && strings.HasPrefix(r.URL.Path, "/v1/link/") && r.URL.Path != "/v1/link/certificate") {
+		refuse = api.Problemf(api.CodeUnauthenticated, "a certificate is needed, not a %s", who)
+	}
+	if refuse != nil {
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(refuse.Status)
+		json.NewEncoder(w).Encode(refuse)
+		return
+	}
+	switch r.Method + " " + r.URL.Path {
+	case "POST /v1/link/certificate":
+		json.NewEncoder(w).Encode(p.certificate(take[api.CertificateRequest](r)))
+	case "POST /v1/link/next":
+		json.NewEncoder(w).Encode(p.next(take[api.LinkPoll](r)))
+	case "POST /v1/link/report":
+		p.reports = append(p.reports, take[resource.Report](r))
+	case "POST /v1/link/key":
+		json.NewEncoder(w).Encode(api.LinkKey{APIKey: "mus_planted_next"})
+	case "PUT /v1/link/owned":
+		p.owned = take[ownedList](r).Owned
+	case "GET /v1/link/owned":
+		if p.onOwned != nil {
+			p.onOwned()
+		}
+		json.NewEncoder(w).Encode(ownedList{p.owned})
+	case "PUT /v1/link/health":
+		p.health = append(p.health, take[struct{ Health []api.PlacementHealth }](r).Health)
+	case "PUT /v1/link/profile":
+		p.profile = take[api.Profile](r)
+	case "PUT /v1/link/hardware":
+		p.hardware = take[api.Hardware](r)
+	case "POST /v1/agent/refresh":
+		json.NewEncoder(w).Encode(api.Registration{})
+	default:
+		p.t.Errorf("asked for %s %s", r.Method, r.URL.Path)
+	}
+}
+
+type ownedList struct {
+	Owned []resource.Owned `json:"owned"`
+}
+
+var loopback = []net.IP{net.IPv4(127, 0, 0, 1)}
+
+// listen takes an address, also one that was just left: a child that was forked then
+// has the old listener until it runs its program.
+func listen(t *testing.T, addr string) net.Listener {
+	t.Helper()
+	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+		l, err := net.Listen("tcp", addr)
+		if err == nil {
+			return l
+		}
+		if time.Now().After(end) {
+			t.Fatal(err)
+		}
+	}
+}
+
+func take[T any](r *http.Request) (v T) {
+	if err := json.NewDecoder(r.Body).Decode(&v); err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func (p *linkPlane) certificate(q api.CertificateRequest) api.Certificate {
+	block, _ := pem.Decode([]byte(q.CSR))
+	csr, err := x509.ParseCertificateRequest(block.Bytes)
+	if err != nil || csr.CheckSignature() != nil {
+		p.t.Errorf("the request: %v", err)
+	}
+	p.issued++
+	from := time.Now().Add(-time.Minute)
+	c := p.sign(&x509.Certificate{SerialNumber: big.NewInt(100 + p.issued), Subject: pkix.Name{CommonName: "n1"}, NotBefore: from, NotAfter: from.Add(p.life)}, p.ca, csr.PublicKey)
+	return api.Certificate{Certificate: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})), NodeID: "n1"}
+}
+
+func (p *linkPlane) next(q api.LinkPoll) api.LinkAnswer {
+	p.polls = append(p.polls, q)
+	a := api.LinkAnswer{NextSeconds: 1, Orders: p.orders}
+	p.orders = nil
+	if d := p.declaration; d != nil && d.Generation > q.Holds {
+		a.Generation, a.Declaration = d.Generation, d
+		if d.Generation == p.last {
+			p.refusal = api.Problemf(api.CodeUnavailable, "cut off")
+		}
+	}
+	return a
+}
+
+// declare tells the node what to be.
+func (p *linkPlane) declare(b *bench, generation int64, text string) {
+	p.t.Helper()
+	d, err := resource.Parse("test", []byte(b.fill(text)))
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	d.Generation = generation
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.declaration = &d
+}
+
+// until waits for something to be so.
+func (p *linkPlane) until(what string, so func() bool) {
+	p.t.Helper()
+	for end := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
+		p.mu.Lock()
+		ok := so()
+		p.mu.Unlock()
+		if ok {
+			return
+		}
+		if time.Now().After(end) {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.t.Fatalf("waited in vain until %s; asked %q, reports %+v", what, p.asked, p.reports)
+		}
+	}
+}
+
+// reported waits for a report of that generation, trigger and outcome.
+func (p *linkPlane) reported(generation int64, trigger string, outcome resource.Outcome) resource.Report {
+	p.t.Helper()
+	var got resource.Report
+	p.until(fmt.Sprintf("report %d %s %s", generation, trigger, outcome), func() bool {
+		for _, r := range p.reports {
+			if r.Generation == generation && r.Trigger == trigger && r.Outcome == outcome {
+				got = r
+				return true
+			}
+		}
+		return false
+	})
+	return got
+}
+
+// A process is a running muster-host.
+type process struct {
+	end  context.CancelFunc
+	done chan int
+	out  bytes.Buffer
+}
+
+func (b *bench) start(p *linkPlane) *process {
+	b.t.Helper()
+	if _, err := os.Lstat(credentialFile(b.state)); err != nil {
+		if err := credential.Store(credentialFile(b.state), setup.Credential{URL: p.URL, CA: p.caPEM, APIKey: "mus_planted", ServerUUID: machine}); err != nil {
+			b.t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithCancel(b.t.Context())
+	r := &process{end: cancel, done: make(chan int, 1)}
+	go func() { r.done <- command(ctx, []string{"run", "--state", b.state}, nil, &r.out, &r.out) }()
+	b.t.Cleanup(func() { r.stop() })
+	return r
+}
+
+// stop ends it and tells what it said.
+func (r *process) stop() (int, string) {
+	r.end()
+	code := <-r.done
+	r.done <- code
+	return code, r.out.String()
+}

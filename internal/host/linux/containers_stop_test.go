@@ -1,0 +1,23 @@
+package linux
+
+import (
+	"testing"
+
+	"muster.internal/api/resource"
+)
+
+// A container that is stopped for good stays, with what is in it.
+func testStopped(t *testing.T, c *containers, disables bool) {
+	have(t, c, &resource.Container{Name: "st", Image: "bb:1", Network: "none"})
+	defer c.remove("st")
+	before := idOf(t, c, "st")
+	for _, name := range []string{"st", "st", "not-there"} {
+		if err := c.stop(name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	is, err := c.read("st")
+	if err != nil || is[resource.FieldRunning] != resource.No || disables && is[resource.FieldRestart] != "no" || idOf(t, c, "st") != before {
+		t.Errorf("it is %v, %v", is, err)
+	}
+}

@@ -1,0 +1,16 @@
+package linux
+
+import (
+	"muster.internal/internal/credential"
+	"muster.internal/internal/proto/setup"
+)
+
+// WriteCredential stores the credential on the pool.
+func (m *Machine) WriteCredential(c setup.Credential) error {
+	return credential.Store(m.credentialPath(), c)
+}
+
+// ReadCredential reads it back.
+func (m *Machine) ReadCredential() (setup.Credential, error) {
+	return credential.Load(m.credentialPath())
+}

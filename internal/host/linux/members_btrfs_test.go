@@ -1,0 +1,166 @@
+package linux
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+)
+
+func TestBtrfsGroup(t *testing.T) {
+	const data, system, metadata, raid1, dup = 1, 2, 4, 1 << 4, 1 << 5
+	for want, flags := range map[string][]uint64{
+		"raid1 1 2":         {data | raid1, system | raid1, metadata | raid1},
+		"single 0 1":        {data, system | dup, metadata | dup},
+		"single 0 2":        {data | raid1, data, metadata | raid1}, // written while a disk was missing
+		"raid1c3 2 3":       {data | 1<<9},
+		"unknown 0 1048576": {data | 3<<5},
+		"disk 0 1":          nil,
+	} {
+		if g := btrfsGroup(flags); fmt.Sprint(g.Type, " ", g.Bears, " ", g.Least) != want {
+			t.Errorf("%+v, not %s", g, want)
+		}
+	}
+}
+
+// TestMembersOfBtrfs: members of a real btrfs leave and are replaced, while all that
+// was written stays readable.
+func TestMembersOfBtrfs(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
+	tool(t, "mkfs.btrfs", "btrfs", "losetup")
+	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
+		t.Skip("this kernel has no btrfs")
+	}
+	lay := func(t *testing.T, vdev string, n int, spare ...string) (*yard, []string) {
+		dir := t.TempDir()
+		var names []string
+		for i := range n + len(spare) {
+			out, err := exec.Command("losetup", "-f", "--show", sparse(t, filepath.Join(dir, fmt.Sprint(i)), poolDisk)).CombinedOutput()
+			if err != nil {
+				t.Skipf("there is no loop device: %v %s", err, out)
+			}
+			dev := strings.TrimSpace(string(out))
+			t.Cleanup(func() { exec.Command("losetup", "-d", dev).Run() })
+			names = append(names, filepath.Base(dev))
+		}
+		l, _ := newLab(dir, "/dev", names...)
+		l.Sys = overSys{l.Sys.(fstest.MapFS)}
+		t.Cleanup(func() { (&btrfs{l.Machine}).close("") })
+		return l.yard(t, api.Btrfs, vdev, names[:n]...), names
+	}
+	t.Run("mirror of three", func(t *testing.T) {
+		y, _ := lay(t, "mirror", 3)
+		y.health("whole")
+		y.out(0, false)
+		y.take(0, "")
+		y.out(0, true)
+		y.health("whole")
+		y.take(1, "cannot be made of fewer than 2")
+		y.again()
+		y.out(0, true)
+		if err := y.members.takeBack(identity(0)); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Run("killed in the middle", func(t *testing.T) {
+		y, names := lay(t, "mirror", 3)
+		cmd := exec.Command("btrfs", "device", "remove", "/dev/"+names[0], (&btrfs{y.Machine}).dir())
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(30 * time.Millisecond)
+		cmd.Process.Kill()
+		cmd.Wait()
+		y.take(0, "")
+		y.out(0, true)
+		y.again()
+	})
+	t.Run("single", func(t *testing.T) {
+		y, _ := lay(t, "", 1)
+		y.take(0, "has no redundancy")
+		y.again()
+	})
+	t.Run("replaced", func(t *testing.T) {
+		y, names := lay(t, "mirror", 2, "", "")
+		y.put(2, 7, "misses no disk")
+		do(t, "mkfs.ext4", "-q", "/dev/"+names[3])
+		y.put(3, 0, "it contains ext4")
+		y.put(4, 0, "it is not plugged in")
+		y.put(2, 0, "")
+		y.put(2, 0, "") // it is there
+		y.out(0, true)
+		y.health("whole")
+		y.again()
+		y.out(1, false)
+	})
+	t.Run("replaced, killed in the middle", func(t *testing.T) {
+		y, names := lay(t, "mirror", 2, "")
+		cmd := exec.Command("btrfs", "replace", "start", "-B", "/dev/"+names[0], "/dev/"+names[2], (&btrfs{y.Machine}).dir())
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(20 * time.Millisecond)
+		cmd.Process.Kill()
+		cmd.Wait()
+		y.put(2, 0, "")
+		y.health("whole")
+		y.again()
+	})
+	t.Run("replaced, pulled before", func(t *testing.T) {
+		y, names := lay(t, "mirror", 2, "")
+		pools, _ := y.Pools()
+		if err := y.Release(pools[0]); err != nil {
+			t.Fatal(err)
+		}
+		back := y.pulled(names[0])
+		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a start of the machine does
+		y.start()
+		after := y.write("after")
+		y.put(2, 0, "")
+		y.health("whole")
+		back()
+		y.put(0, 2, "") // it has an older part of the pool, as after a try that was cut short
+		y.again()
+		if y.read("after") != after {
+			t.Error("what was written while a disk was missing is not what it was")
+		}
+		if _, p, _ := y.openPool(); p == nil || len(p.Groups) != 1 || p.Groups[0].Bears != 1 || p.Groups[0].Uneven {
+			t.Errorf("the pool is no mirror again: %+v", p)
+		}
+	})
+	t.Run("replaced, pulled while in use", func(t *testing.T) {
+		y, names := lay(t, "mirror", 2, "")
+		y.pulled(names[0])
+		if err := unix.Mount("/dev/null", "/dev/"+names[0], "", unix.MS_BIND, ""); err != nil { // its path leads to it no more
+			t.Fatal(err)
+		}
+		defer unix.Unmount("/dev/"+names[0], unix.MNT_DETACH)
+		y.put(2, 0, "")
+		y.health("whole")
+	})
+	t.Run("mirror of two, one pulled", func(t *testing.T) {
+		y, names := lay(t, "mirror", 2)
+		y.take(0, "cannot be made of fewer than 2")
+		pools, _ := y.Pools()
+		if err := y.Release(pools[0]); err != nil {
+			t.Fatal(err)
+		}
+		back := y.pulled(names[0])
+		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a start of the machine does
+		y.start()
+		y.health("degraded")
+		y.out(0, true)
+		y.out(1, false)
+		back()
+	})
+}

@@ -1,0 +1,275 @@
+package linux
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+)
+
+func TestPartitionOf(t *testing.T) {
+	for c, want := range map[[2]string]bool{{"/dev/sda1", "/dev/sda"}: true, {"/dev/sda", "/dev/sda"}: false, {"/dev/sdab", "/dev/sda"}: false, {"/dev/sda0", "/dev/sda"}: false,
+		{"/dev/nvme0n1p2", "/dev/nvme0n1"}: true, {"/dev/nvme0n12", "/dev/nvme0n1"}: false, {"/dev/nvme0n1", "/dev/nvme0"}: false} {
+		if got := partitionOf(c[0], c[1]); got != want {
+			t.Errorf("%q: %v", c, got)
+		}
+	}
+}
+
+// A disk is taken into the pool only when nothing of anybody is on it, or what it has
+// is an older part of this very pool that the pool can do without.
+func TestADiskIsFreeForThePool(t *testing.T) {
+	const ours, others = "01010101-0101-0101-0101-010101010101", "02020202-0202-0202-0202-020202020202"
+	for _, c := range []struct {
+		what          string
+		super         byte // each byte of the id of the btrfs that is on it; 0: there is none
+		at            int64
+		damaged, want string
+		stale         bool
+	}{
+		{what: "blank"},
+		{what: "an older part of the pool", super: 1, stale: true},
+		{what: "an older part of a pool that has lost data", super: 1, damaged: "2 data errors", want: "what was lost may be on it"},
+		{what: "a blank disk for a pool that has lost data", damaged: "2 data errors"},
+		{what: "another's pool", super: 2, want: others},
+		{what: "nobody knows what", at: poolDisk / 2, want: "it is not blank"},
+	} {
+		f, err := os.OpenFile(sparse(t, filepath.Join(t.TempDir(), "sda"), poolDisk), os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if c.super != 0 {
+			f.WriteAt(bytes.Repeat([]byte{c.super}, 16), btrfsSuper+0x20)
+			f.WriteAt([]byte("_BHRfS_M"), btrfsSuper+0x40)
+		}
+		if c.at != 0 {
+			f.WriteAt([]byte("x"), c.at)
+		}
+		stale, err := freeForPool(&inventory.Pool{GUID: ours, Damaged: c.damaged}, f, poolDisk)
+		f.Close()
+		if stale != c.stale || (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v, %v; not %v, %q", c.what, stale, err, c.stale, c.want)
+		}
+	}
+}
+
+// A vainKeeper levels a pool to no effect.
+type vainKeeper struct {
+	keeper
+	levelled int
+}
+
+func (k *vainKeeper) level() error {
+	if k.levelled++; k.levelled > 1 {
+		return errors.New("levelled again")
+	}
+	return nil
+}
+
+func TestAPoolThatStaysUnevenEndsTheWait(t *testing.T) {
+	keep := new(vainKeeper)
+	p := &inventory.Pool{Groups: []inventory.PoolGroup{{Uneven: true, Members: []inventory.PoolMember{{Identity: "a", State: inventory.MemberOnline}}}}}
+	err := awaitWhole(func() (keeper, *inventory.Pool, error) { return keep, p, nil }, "a", 0)
+	if !errors.Is(err, errGoesOn) || keep.levelled != 1 {
+		t.Errorf("%v, after levelling %d times", err, keep.levelled)
+	}
+}
+
+// A yard is a machine with a pool that was set up, and a file on it.
+type yard struct {
+	*testing.T
+	*lab
+	members poolMembers
+	sum     string
+}
+
+// yard makes the pool as a setup does, and opens it as a start does.
+func (l *lab) yard(t *testing.T, kind api.PoolKind, vdev string, disks ...string) *yard {
+	t.Helper()
+	p := api.SetupPlan{ServerUUID: me, Pool: kind, Compression: "on", VDevs: []api.VDev{{Type: vdev}}}
+	all, err := l.Disks()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, d := range all {
+		for _, name := range disks {
+			if filepath.Base(d.Path) == name {
+				p.VDevs[0].Disks = append(p.VDevs[0].Disks, d)
+			}
+		}
+	}
+	for _, step := range []func(api.SetupPlan) error{l.Create, l.Stamp} {
+		if err := step(p); err != nil {
+			t.Fatal(err)
+		}
+	}
+	y := &yard{t, l, poolMembers{l.Machine}, ""}
+	y.sum = y.write("before")
+	return y
+}
+
+// write puts 8 MB there, and tells their sum.
+func (y *yard) write(name string) string {
+	y.Helper()
+	block := make([]byte, 1<<20)
+	for i := range block {
+		block[i] = byte(i*7 + i>>8)
+	}
+	f, err := os.Create(filepath.Join(y.varDir(), name))
+	for range 8 {
+		if err == nil {
+			_, err = f.Write(block)
+		}
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	if err != nil {
+		y.Fatal(err)
+	}
+	f.Close()
+	return y.read(name)
+}
+
+func (y *yard) read(name string) string {
+	y.Helper()
+	f, err := os.Open(filepath.Join(y.varDir(), name))
+	if err != nil {
+		y.Fatal(err)
+	}
+	defer f.Close()
+	h := sha256.New()
+	if _, err := io.Copy(h, f); err != nil {
+		y.Fatal(err)
+	}
+	return fmt.Sprintf("%x", h.Sum(nil))
+}
+
+// again closes the pool and opens it as a start of the machine does: what is read
+// then is read from the disks.
+func (y *yard) again() {
+	y.Helper()
+	pools, err := y.Pools()
+	if err != nil || len(pools) != 1 {
+		y.Fatalf("%+v, %v", pools, err)
+	}
+	if err := y.Release(pools[0]); err != nil {
+		y.Fatal(err)
+	}
+	y.start()
+}
+
+func (y *yard) start() {
+	y.Helper()
+	pools, err := y.Pools()
+	if err != nil || len(pools) != 1 {
+		y.Fatalf("%+v, %v", pools, err)
+	}
+	if err := y.Import(pools[0]); err != nil {
+		y.Fatal(err)
+	}
+	if now := y.read("before"); now != y.sum {
+		y.Errorf("what was written reads as %s, not %s", now, y.sum)
+	}
+}
+
+// identity is that of the i-th disk of the lab.
+func identity(i int) string { return fmt.Sprintf("wwn naa.500000000000000%d", i) }
+
+// out sees whether the host says that a disk is out of the pool.
+func (y *yard) out(i int, want bool) {
+	y.Helper()
+	is, err := y.members.read(identity(i))
+	if err != nil || (is != nil) != want {
+		y.Errorf("disk %d: %v, %v", i, is, err)
+	}
+}
+
+// take takes a disk out, which must fail with a reason, or work when there is none.
+func (y *yard) take(i int, reason string) {
+	y.Helper()
+	err := y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
+	for n := 0; err != nil && strings.Contains(err.Error(), "looked at again") && n < 60; n++ {
+		time.Sleep(time.Second)
+		err = y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
+	}
+	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
+		y.Errorf("taking disk %d out: %v, not %q", i, err, reason)
+	}
+}
+
+// put has disk new take the place of disk old, which must fail with a reason, or work
+// when there is none.
+func (y *yard) put(new, old int, reason string) {
+	y.Helper()
+	want := &resource.PoolMember{Identity: identity(new), InsteadOf: identity(old)}
+	err := y.members.putIn(want)
+	for n := 0; err != nil && reason == "" && n < 60 && (errors.Is(err, errGoesOn) || strings.Contains(err.Error(), "it is tried again")); n++ {
+		time.Sleep(500 * time.Millisecond)
+		err = y.members.putIn(want)
+	}
+	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
+		y.Errorf("putting disk %d in the place of %d: %v, not %q", new, old, err, reason)
+	}
+	if is, err := y.members.readMember(identity(new)); err != nil || (is != nil) != (reason == "") {
+		y.Errorf("disk %d in the pool: %v, %v", new, is, err)
+	}
+}
+
+func (y *yard) health(want string) {
+	y.Helper()
+	p, err := y.Pool()
+	for n := 0; err == nil && p != nil && p.Busy != "" && n < 60; n++ {
+		time.Sleep(500 * time.Millisecond)
+		p, err = y.Pool()
+	}
+	if err != nil || p == nil || !strings.HasPrefix(p.Health(), want) {
+		y.Errorf("the pool is %+v, %v; not %s", p, err, want)
+	}
+}
+
+// pulled is a disk that is not there any more: /sys does not know it.
+func (y *yard) pulled(name string) (back func()) {
+	sys := y.Sys.(overSys).MapFS
+	gone := fstest.MapFS{}
+	for k, v := range sys {
+		if strings.HasPrefix(k, "block/"+name+"/") {
+			gone[k] = v
+			delete(sys, k)
+		}
+	}
+	return func() {
+		for k, v := range gone {
+			sys[k] = v
+		}
+	}
+}
+
+// overSys is a /sys whose disks are the lab's, and whose file systems are real.
+type overSys struct{ fstest.MapFS }
+
+func (s overSys) Open(name string) (fs.File, error) {
+	if strings.HasPrefix(name, "fs/") {
+		return os.DirFS("/sys").Open(name)
+	}
+	return s.MapFS.Open(name)
+}
+
+func (s overSys) ReadFile(name string) ([]byte, error) {
+	if strings.HasPrefix(name, "fs/") {
+		return os.ReadFile("/sys/" + name)
+	}
+	return s.MapFS.ReadFile(name)
+}

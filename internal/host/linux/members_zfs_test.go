@@ -1,0 +1,259 @@
+package linux
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+const mirrorStatus = `  pool: zones
+ state: DEGRADED
+status: One or more devices has been taken offline by the administrator.
+  scan: resilver in progress since Mon Nov 30 18:37:36 2026
+config:
+
+	NAME                      STATE     READ WRITE CKSUM
+	zones                     DEGRADED     0     0     0
+	  mirror-0                DEGRADED     0     0     0
+	    /dev/sda1             ONLINE       0     0     0
+	    replacing-1           DEGRADED     0     0     0
+	      1234567890          UNAVAIL      0     0     0  was /dev/sdb1
+	      /dev/sdc1           ONLINE       0     0     0  (resilvering)
+	  raidz2-1                ONLINE       0     0     0
+	    /dev/nvme0n1p1        ONLINE       0     0     0
+	    sdd                   OFFLINE      0     0     0
+	    /dev/sde              FAULTED      3     0     0  too many errors
+	  /dev/sdf                REMOVED      0     0     0
+	special
+	  mirror-2                ONLINE       0     0     0
+	    /dev/sdg              ONLINE       0     0     0
+	    /dev/sdh              WHATEVER     0     0     0
+	logs
+	  /dev/sdi                ONLINE       0     0     0
+	cache
+	  /dev/sdj                ONLINE       0     0     0
+	spares
+	  /dev/sdk                AVAIL
+
+errors: 2 data errors, use '-v' for a list
+`
+
+func TestParseStatus(t *testing.T) {
+	p := parseStatus(mirrorStatus)
+	b := new(strings.Builder)
+	for _, g := range p.Groups {
+		fmt.Fprintf(b, "%s/%d", g.Type, g.Bears)
+		for _, m := range g.Members {
+			fmt.Fprintf(b, " %s:%s%s", filepath.Base(m.Name), m.State, map[bool]string{true: "+"}[m.Newcomer])
+		}
+		b.WriteString("\n")
+	}
+	want := `mirror/1 sda1:online 1234567890:absent sdc1:online+
+raidz2/2 nvme0n1p1:online sdd:offline sde:failing
+disk/0 sdf:absent
+mirror/1 sdg:online sdh:failing
+log/0 sdi:online
+cache/0 sdj:online
+spare/0 sdk:online
+`
+	if b.String() != want || p.Busy == "" || p.Damaged != "2 data errors, use '-v' for a list" {
+		t.Errorf("%s%+v", b, p)
+	}
+	if p := parseStatus(""); len(p.Groups) != 0 || p.Busy != "" {
+		t.Errorf("%+v", p)
+	}
+}
+
+// The disk whose place is taken may be alone in its group, or among others.
+func TestParseReplacing(t *testing.T) {
+	p := parseStatus("config:\n\n\tzones  ONLINE\n\t  replacing-0  ONLINE\n\t    sda  ONLINE\n\t    sdb  ONLINE\n\t  raidz1-1  ONLINE\n\t    sdc  ONLINE\n\t    replacing-1  ONLINE\n\t      sdd  OFFLINE\n\t      sde  ONLINE\n\t    sdf  ONLINE\n")
+	want := "[{disk 0 0 false [{ sda online false} { sdb online true}]} {raidz1 1 0 false [{ sdc online false} { sdd offline false} { sde online true} { sdf online false}]}]"
+	if got := fmt.Sprint(p.Groups); got != want || p.Busy == "" {
+		t.Errorf("%s, %s", got, p.Busy)
+	}
+}
+
+// poolsOfZFS runs a test in a namespace of its own, with something that makes a machine
+// with a pool of disks.
+func poolsOfZFS(t *testing.T, test func(lay func(t *testing.T, vdev string, names ...string) *yard)) {
+	t.Helper()
+	tool(t, "zfs-fuse", "zpool", "zfs")
+	dir := t.TempDir()
+	prepare := func() {
+		private(t)
+		mount(t, "proc", "/proc", 0)
+		mount(t, "tmpfs", "/run", 0)
+		mount(t, "tmpfs", dir, 0)
+		t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
+	}
+	if !inside(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWPID, prepare, func() { os.Remove("/zfs-kstat") }) {
+		return
+	}
+	lay := func(t *testing.T, vdev string, names ...string) *yard {
+		var spare []string
+		if i := slices.Index(names, "beside"); i >= 0 {
+			names, spare = names[:i], names[i+1:]
+		}
+		at, err := os.MkdirTemp(dir, "yard")
+		if err != nil {
+			t.Fatal(err)
+		}
+		os.Mkdir(filepath.Join(at, "dev"), 0o755)
+		all := slices.Concat(names, spare)
+		for _, n := range all {
+			sparse(t, filepath.Join(at, "dev", n), poolDisk)
+		}
+		l, _ := newLab(at, filepath.Join(at, "dev"), all...)
+		l.Sys = overSys{l.Sys.(fstest.MapFS)}
+		y := l.yard(t, api.ZFS, vdev, names...)
+		t.Cleanup(func() { // a busy machine may have it in use still
+			for n := 0; n < 60 && exec.Command("zpool", "list", api.PoolName).Run() == nil; n++ {
+				time.Sleep(time.Duration(min(n, 1)) * time.Second)
+				exec.Command("zpool", "destroy", "-f", api.PoolName).Run()
+			}
+		})
+		return y
+	}
+	test(lay)
+}
+
+// TestMembersOfZFS: members of a real pool of ZFS leave, and come back, while all
+// that was written stays readable; what it cannot do without stays.
+func TestMembersOfZFS(t *testing.T) {
+	poolsOfZFS(t, func(lay func(t *testing.T, vdev string, names ...string) *yard) {
+		t.Run("mirror of two", func(t *testing.T) {
+			y := lay(t, "mirror", "sda", "sdb")
+			y.health("whole")
+			late := &resource.FormerMember{Identity: identity(0), UnlessInsteadOf: identity(7)}
+			if err := y.members.takeOut(late); err == nil || !strings.Contains(err.Error(), "has taken the place") {
+				t.Errorf("withdrawn when the other has left the pool: %v", err)
+			}
+			y.out(0, false)
+			y.take(0, "")
+			y.out(0, true)
+			y.out(1, false)
+			y.take(0, "") // it is out
+			y.take(1, "no more than 1 can be missing")
+			after := y.write("after")
+			y.again() // it stays out
+			y.out(0, true)
+			y.health("degraded")
+			if err := y.members.takeBack(identity(0)); err != nil {
+				t.Error(err)
+			}
+			y.health("whole")
+			y.out(0, false)
+			y.take(1, "") // what was written meanwhile is on the first, too
+			y.again()
+			if y.read("after") != after {
+				t.Error("what was written while a disk was out is not what it was")
+			}
+			l := y.lab
+			l.UUID = stranger
+			if _, err := y.members.read(identity(0)); err == nil || !strings.Contains(err.Error(), "no open pool with its stamp") {
+				t.Errorf("a stranger's pool: %v", err)
+			}
+			if err := y.members.takeOut(&resource.FormerMember{Identity: identity(0)}); err == nil {
+				t.Error("a stranger took it out")
+			}
+			l.UUID = me
+		})
+	})
+}
+
+// TestMembersOfZFSForReal: and so of every kind of pool, and of one whose disk is
+// pulled.
+func TestMembersOfZFSForReal(t *testing.T) {
+	if os.Getenv("MUSTER_LAB") == "" {
+		t.Skip("makes many pools: set MUSTER_LAB=1 to run it")
+	}
+	poolsOfZFS(t, func(lay func(t *testing.T, vdev string, names ...string) *yard) {
+		t.Run("pulled", func(t *testing.T) {
+			y := lay(t, "mirror", "sda", "sdb")
+			dev := filepath.Join(y.Dev, "sda")
+			pools, _ := y.Pools()
+			if err := y.Release(pools[0]); err != nil {
+				t.Fatal(err)
+			}
+			back := y.pulled("sda")
+			if err := os.Rename(dev, dev+".gone"); err != nil {
+				t.Fatal(err)
+			}
+			y.start() // with one disk
+			y.health("degraded")
+			y.out(0, true)
+			y.take(0, "")
+			y.take(1, "no more than 1 can be missing")
+			back()
+			os.Rename(dev+".gone", dev)
+			y.again()
+			y.out(0, false) // plugged in again, the pool has it
+			y.take(0, "")   // and the next apply takes it out again
+			y.out(0, true)
+		})
+		t.Run("replaced", func(t *testing.T) {
+			y := lay(t, "mirror", "sda", "sdb", "beside", "sdc")
+			y.put(2, 7, "misses no disk")
+			y.take(0, "") // its place is kept
+			y.put(2, 0, "")
+			y.put(2, 0, "") // it is there
+			y.out(0, true)
+			y.health("whole")
+			y.take(1, "") // all is on the new one
+			y.again()
+			if err := y.members.takeBack(identity(1)); err != nil {
+				t.Error(err)
+			}
+			y.health("whole")
+		})
+		t.Run("replaced, pulled before", func(t *testing.T) {
+			y := lay(t, "raidz", "sda", "sdb", "sdc", "beside", "sdd")
+			dev := filepath.Join(y.Dev, "sda")
+			pools, _ := y.Pools()
+			if err := y.Release(pools[0]); err != nil {
+				t.Fatal(err)
+			}
+			y.pulled("sda")
+			if err := os.Rename(dev, dev+".gone"); err != nil {
+				t.Fatal(err)
+			}
+			y.start()
+			y.put(3, 0, "")
+			y.health("whole")
+			y.again()
+			y.take(1, "")
+			y.again()
+		})
+		t.Run("mirror of three", func(t *testing.T) {
+			y := lay(t, "mirror", "sda", "sdb", "sdc")
+			y.take(0, "")
+			y.take(1, "")
+			y.take(2, "no more than 2 can be missing")
+			y.again()
+		})
+		t.Run("raidz", func(t *testing.T) {
+			y := lay(t, "raidz", "sda", "sdb", "sdc")
+			y.take(2, "")
+			y.take(1, "no more than 1 can be missing")
+			y.again()
+		})
+		t.Run("single", func(t *testing.T) {
+			y := lay(t, "", "sda")
+			y.take(0, "has no redundancy")
+			y.take(5, "") // none of its disks
+			y.again()
+		})
+	})
+}

@@ -1,0 +1,306 @@
+package linux
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/inventory"
+)
+
+// A keeper takes disks out of this machine's open pool and puts them in. What takes
+// its time goes on by itself: it is looked at again.
+type keeper interface {
+	// leave takes out a member, and rejoin takes back one that was.
+	leave(g *inventory.PoolGroup, m *inventory.PoolMember) error
+	rejoin(m *inventory.PoolMember) error
+	// replace has a disk take the place of a member; stale: there is an
+	// older part of this very pool on it.
+	replace(m *inventory.PoolMember, d api.Disk, stale bool) error
+	// level spreads what was written while a disk was missing as the rest is.
+	level() error
+}
+
+// Pool is the machine's own pool as it is now; nil: it has none that is open.
+func (m *Machine) Pool() (*inventory.Pool, error) {
+	_, p, err := m.openPool()
+	return p, err
+}
+
+// openPool finds the pool without starting anything that is not there.
+func (m *Machine) openPool() (keeper, *inventory.Pool, error) {
+	if b := (&btrfs{m}); b.mounted() {
+		p, err := b.status()
+		return b, p, err
+	}
+	if _, err := exec.LookPath("zpool"); err != nil {
+		return nil, nil, nil
+	}
+	z := &zfs{m, !sysHas(m.Sys, "module/zfs")}
+	guid, err := z.imported()
+	if err != nil || guid == "" {
+		return nil, nil, nil // nobody answers for pools here
+	}
+	p, err := z.status(guid)
+	return z, p, err
+}
+
+// poolDisks finds the disks that pools call by their paths or partitions.
+type poolDisks struct {
+	m    *Machine
+	all  []api.Disk
+	kind string // of their contents
+	guid string // of the pool
+}
+
+func (m *Machine) poolDisks(kind, guid string) (*poolDisks, error) {
+	all, err := ReadDisks(m.Sys, m.Proc, m.Dev)
+	return &poolDisks{m, all, kind, guid}, err
+}
+
+// at is the disk that a pool calls by a name, if that disk carries this very pool:
+// another may have been plugged in where it was.
+func (k *poolDisks) at(name string) (d api.Disk, found bool) {
+	if !strings.HasPrefix(name, "/") {
+		name = path.Join(k.m.Dev, name)
+	}
+	if to, err := filepath.EvalSymlinks(name); err == nil {
+		name = to
+	}
+	i := slices.IndexFunc(k.all, func(d api.Disk) bool { return name == d.Path || partitionOf(name, d.Path) })
+	if i < 0 {
+		return d, false
+	}
+	found, _ = k.carries(k.all[i])
+	return k.all[i], found
+}
+
+func (k *poolDisks) carries(d api.Disk) (bool, error) {
+	all, err := readContents(d.Path, d.Size)
+	return slices.ContainsFunc(all, func(c api.Content) bool { return c.Kind == k.kind && c.GUID == k.guid }), err
+}
+
+// partitionOf tells whether a path is that of a partition: sda1, nvme0n1p1.
+func partitionOf(name, disk string) bool {
+	rest, is := strings.CutPrefix(name, disk)
+	if last := disk[len(disk)-1]; is && last >= '0' && last <= '9' {
+		rest, is = strings.CutPrefix(rest, "p")
+	}
+	n, err := strconv.Atoi(rest)
+	return is && err == nil && n > 0
+}
+
+var zfsStates = map[string]inventory.MemberState{
+	"ONLINE": inventory.MemberOnline, "AVAIL": inventory.MemberOnline, "INUSE": inventory.MemberOnline,
+	"OFFLINE": inventory.MemberOffline, "DEGRADED": inventory.MemberFailing, "FAULTED": inventory.MemberFailing,
+	"UNAVAIL": inventory.MemberAbsent, "REMOVED": inventory.MemberAbsent,
+}
+
+// A statusTree is what was read so far of the tree that `zpool status` draws by indents.
+type statusTree struct {
+	pool  inventory.Pool
+	class string
+	// replacing is how deep the disks are listed of which the last takes the place of
+	// the first; 0: none are. Second: the first was there.
+	replacing int
+	second    bool
+}
+
+// parseStatus reads what `zpool status` says of one pool.
+func parseStatus(text string) inventory.Pool {
+	t, config := statusTree{pool: inventory.Pool{Kind: api.ZFS}}, false
+	p := &t.pool
+	for line := range strings.Lines(text) {
+		line = strings.TrimRight(line, "\n")
+		word, rest, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		switch {
+		case word == "config:":
+			config = true
+		case word == "errors":
+			if config = false; rest != "No known data errors" {
+				p.Damaged = rest
+			}
+		case (word == "scan" || word == "scrub") && strings.HasPrefix(rest, "resilver in progress"):
+			p.Busy = "data is being copied to one of its disks"
+		case config && strings.HasPrefix(line, "\t"):
+			t.add(line[1:])
+		}
+	}
+	return *p
+}
+
+// classes are the headings of a pool's status; under others is data, too.
+var classes = map[string]string{"logs": "log", "cache": "cache", "spares": "spare"}
+
+// add reads one line of the tree.
+func (t *statusTree) add(line string) {
+	f := strings.Fields(line)
+	if len(f) == 0 {
+		return
+	}
+	p, depth := &t.pool, len(line)-len(strings.TrimLeft(line, " "))
+	kind, _, _ := strings.Cut(f[0], "-")
+	if depth < t.replacing {
+		t.replacing, t.second = 0, false
+	}
+	group := depth > 0 && !strings.Contains(f[0], "/") && (kind == "mirror" || strings.HasPrefix(kind, "raidz") || strings.HasPrefix(kind, "draid"))
+	switch {
+	case depth == 0:
+		t.class = classes[f[0]]
+		return
+	case group:
+		p.Groups = append(p.Groups, inventory.PoolGroup{Type: kind})
+		return
+	case kind == "replacing" || kind == "spare":
+		p.Busy = "another disk is taking the place of one of its disks"
+		if t.replacing, t.second = depth+2, false; depth == 2 {
+			p.Groups = append(p.Groups, inventory.PoolGroup{Type: "disk"})
+		}
+		return
+	case len(f) < 2:
+		return
+	case depth == 2:
+		p.Groups = append(p.Groups, inventory.PoolGroup{Type: cmp.Or(t.class, "disk")})
+	case len(p.Groups) == 0:
+		return
+	}
+	state, known := zfsStates[f[1]]
+	if !known {
+		state = inventory.MemberFailing
+	}
+	addMember(&p.Groups[len(p.Groups)-1], inventory.PoolMember{Name: f[0], State: state, Newcomer: t.second})
+	t.second = t.replacing > 0
+}
+
+// addMember puts a disk into a group of ZFS, and says what that bears.
+func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
+	if g.Members = append(g.Members, m); m.Newcomer {
+		return
+	}
+	switch parity := strings.TrimLeft(g.Type, "draiz"); { // draid2:4d:6c:0s
+	case g.Type == "mirror" && len(g.Members) > 1:
+		g.Bears++
+	case len(parity) < len(g.Type) && strings.Contains(g.Type, "raid"):
+		g.Bears, _ = strconv.Atoi(cmp.Or(parity, "1")[:1])
+	}
+}
+
+// identify says of each member which disk it is. One that no disk here is, and
+// that the pool still counts on, was pulled without the pool having noticed.
+func (k *poolDisks) identify(p *inventory.Pool) {
+	for i := range p.Groups {
+		for n := range p.Groups[i].Members {
+			m := &p.Groups[i].Members[n]
+			if m.State == inventory.MemberAbsent {
+				continue
+			}
+			if d, found := k.at(m.Name); found {
+				m.Identity = d.Identity()
+			} else if m.State != inventory.MemberOffline {
+				m.State = inventory.MemberAbsent
+			}
+		}
+	}
+}
+
+// status is the open pool; nil: it is another machine's.
+func (z *zfs) status(guid string) (*inventory.Pool, error) {
+	if !z.m.owns(z.stampOf()) {
+		return nil, nil
+	}
+	args := []string{"status"}
+	if !z.fuse {
+		args = append(args, "-P")
+	}
+	text, err := z.m.run("zpool", append(args, api.PoolName)...)
+	if err != nil {
+		return nil, err
+	}
+	p := parseStatus(text)
+	p.GUID = guid
+	disks, err := z.m.poolDisks(disklayout.ContentPool, guid)
+	if err != nil {
+		return nil, err
+	}
+	disks.identify(&p)
+	return &p, nil
+}
+
+// owns tells whether a stamp is this machine's.
+func (m *Machine) owns(stamp string) bool {
+	if m.UUID == "" {
+		_, _ = m.Facts() // without a UUID nothing is
+	}
+	return stamp != "" && m.UUID != "" && api.SameUUID(stamp, m.UUID)
+}
+
+// leave takes a disk out. A log, a cache and a spare leave the pool; what holds
+// data keeps its place, for a disk that replaces it. zpool judges itself whether
+// that may be.
+func (z *zfs) leave(g *inventory.PoolGroup, m *inventory.PoolMember) error {
+	how := "offline"
+	switch {
+	case m.Newcomer: // whose place it was taking keeps that
+		how = "detach"
+	case g.Auxiliary():
+		how = "remove"
+	}
+	_, err := z.m.run("zpool", how, api.PoolName, m.Name)
+	return err
+}
+
+func (z *zfs) rejoin(m *inventory.PoolMember) error {
+	_, err := z.m.run("zpool", "online", api.PoolName, m.Name)
+	return err
+}
+
+func (z *zfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
+	args := []string{"replace"}
+	if stale {
+		args = append(args, "-f")
+	}
+	_, err := z.m.run("zpool", append(args, api.PoolName, m.Name, d.Path)...)
+	return err
+}
+
+// level does nothing: ZFS copies what is missing by itself.
+func (z *zfs) level() error { return nil }
+
+// patience is how long is waited for what goes on by itself.
+const patience = 15 * time.Second
+
+var errGoesOn = errors.New("data is being copied from disk to disk, which goes on; it is looked at again")
+
+// begin starts a tool that may take hours, and waits a little for it.
+func (m *Machine) begin(name string, args ...string) error {
+	cmd := exec.Command(name, args...)
+	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	out := new(strings.Builder)
+	cmd.Stdout, cmd.Stderr = out, out
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	select {
+	case err := <-ended:
+		if err != nil {
+			text := strings.Join(strings.Fields(out.String()), " ")
+			return fmt.Errorf("%s %s: %s (%v)", name, args[0], text[:min(len(text), 400)], err)
+		}
+		return nil
+	case <-time.After(patience):
+		return errGoesOn
+	}
+}

@@ -1,0 +1,83 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/state"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+type fakeMover struct {
+	refuse, unerased error
+	meanwhile        func(dir string)
+}
+
+func (m fakeMover) RecoverState(string) error            { return nil }
+func (m fakeMover) EraseOldState(string) (string, error) { return "/d", m.unerased }
+func (m fakeMover) MoveState(dir, _ string) error {
+	if m.meanwhile != nil {
+		m.meanwhile(dir)
+	}
+	return m.refuse
+}
+
+func TestAMoveIsReported(t *testing.T) {
+	rival := func(dir string) {
+		end, err := state.Live(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { end() })
+	}
+	for want, m := range map[string]fakeMover{
+		"changed; disk:/d forgotten; file:/new created; file:/old removed": {},
+		"failed; file:/old removed; disk:/d no room; file:/new created":    {refuse: errors.New("no room")},
+		"failed; file:/old removed; disk:/d not erased; file:/new created": {unerased: errors.New("not erased")},
+		"": {meanwhile: rival},
+	} {
+		stopped, applies := false, 0
+		l := &link{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, end: func() error { return nil }}
+		r, err := l.applyMoving(m, func(s *store) (resource.Report, error) {
+			if applies++; applies > 1 {
+				return resource.Report{Outcome: "ok", Lines: []resource.Line{{Ref: "disk:/d", Outcome: "ok", Did: "forgotten"}, {Ref: "file:/new", Outcome: "ok"}}}, nil
+			}
+			s.leaves = "/d"
+			return resource.Report{Outcome: "failed", Lines: []resource.Line{
+				{Ref: "file:/old", Outcome: "changed", Did: "removed"}, {Ref: "disk:/d", Outcome: "failed"}, {Ref: "file:/new", Outcome: "changed", Did: "created"}}}, nil
+		})
+		l.end()
+		if want == "" {
+			if !errors.Is(err, state.ErrLived) || !stopped || applies != 1 {
+				t.Errorf("beside another host: %v, stopped %v, %d applies", err, stopped, applies)
+			}
+			continue
+		}
+		got := string(r.Outcome)
+		for _, line := range r.Lines {
+			got += fmt.Sprintf("; %s %s%s", line.Ref, line.Did, line.Reason)
+		}
+		if got != want || err != nil || stopped {
+			t.Errorf("%s, %v; not %s", got, err, want)
+		}
+	}
+}
+
+func TestAHostDoesNotLiveByHalfACopy(t *testing.T) {
+	dir, out := t.TempDir(), new(strings.Builder)
+	if err := os.Symlink(`{"disk":{"identity":"wwn none"}}`, filepath.Join(dir, atomicfile.CopyMark)); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // one that starts ends well at once
+	if code := command(ctx, []string{"run", "--state", dir}, nil, out, out); code == 0 || !strings.Contains(out.String(), "unfinished copy") {
+		t.Errorf("%d: %s", code, out)
+	}
+}

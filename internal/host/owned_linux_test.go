@@ -1,0 +1,125 @@
+package host
+
+import (
+	"cmp"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/state"
+)
+
+const takenFile = "resources:\n- {file: {path: DIR/motd, content: ours, OWNED}, adopt: true, resolve: take}\n"
+
+// restored is a machine whose owner has taken back a file that the host had taken.
+func (b *bench) restored(take func()) resource.Ref {
+	b.t.Helper()
+	path := filepath.Join(b.dir, "motd")
+	os.WriteFile(path, []byte("theirs"), 0o644)
+	if take(); b.motd() != "ours" {
+		b.t.Fatalf("taken, it holds %q", b.motd())
+	}
+	if code, text := b.run("", "restore", path); code != 0 {
+		b.t.Fatal(text)
+	}
+	return resource.RefOf(path)
+}
+
+func TestARestoreIsMirrored(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newBench(t)
+	b.restored(func() {
+		p.declare(b, 1, takenFile)
+		b.start(p)
+		p.until("it is mirrored", func() bool { return len(p.owned) == 1 })
+		n := 0
+		p.until("it rests", func() bool { n = cmp.Or(n, len(p.polls)); return len(p.polls) > n+1 })
+	})
+	p.until("it is known to be kept", func() bool { return p.owned[0].Resolved == resource.ResolveKeep })
+}
+
+func TestARestoreOutlastsAnOlderTake(t *testing.T) {
+	t.Parallel()
+	p, b := newTruePlane(t, nil), newBench(t)
+	id := p.node(b)
+	r := b.start(nil)
+	holds := func(generation int64, want string) {
+		t.Helper()
+		p.holds(r, id, generation)
+		if b.motd() != want {
+			t.Fatalf("with generation %d it holds %q", generation, b.motd())
+		}
+	}
+	ref := b.restored(func() { p.declare(b, id, takenFile); holds(1, "ours") })
+	p.declare(b, id, takenFile+"- {file: {path: DIR/other, content: x, OWNED}}\n")
+	holds(2, "theirs")
+	resolve := func(word resource.Resolution) error {
+		_, err := p.admin.ResolveConflict(t.Context(), id, api.ConflictResolution{Ref: ref, Resolve: word})
+		return err
+	}
+	if err := resolve(resource.ResolveTake); err == nil || !strings.Contains(err.Error(), "with keep") {
+		t.Fatalf("the same word again: %v", err)
+	}
+	if err := resolve(resource.ResolveKeep); err != nil {
+		t.Fatal(err)
+	}
+	holds(3, "theirs")
+	if err := resolve(resource.ResolveTake); err != nil {
+		t.Fatal(err)
+	}
+	holds(4, "ours")
+}
+
+// The control plane's copy is the last one then: removal still works by it.
+func TestALedgerIsLostUnderARunningHost(t *testing.T) {
+	t.Parallel()
+	for name, idle := range map[string]bool{"idle": true, "told to remove": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p, b := newTruePlane(t, nil), newBench(t)
+			id := p.node(b)
+			p.declare(b, id, oneFile)
+			r := b.start(nil)
+			p.holds(r, id, 1)
+			os.Remove(filepath.Join(b.state, "owned.a"))
+			os.Remove(filepath.Join(b.state, "owned.b"))
+			if idle { // an order that ends its poll, and applies nothing
+				p.order(id, api.OrderRekey)
+				r.until(t, "it is recovered", func() bool { _, text := b.run("", "owned"); return strings.Contains(text, "motd") })
+			}
+			p.declare(b, id, "resources: []")
+			r.until(t, "its file is removed", func() bool { return b.motd() == "" })
+		})
+	}
+}
+
+func TestAMirrorWaitsForNoCommand(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	newTruePlane(t, nil).node(b)
+	l, _ := b.link()
+	if err := l.Mirror(); err != nil {
+		t.Fatal(err)
+	}
+	b.run(oneFile, "apply", "-")
+	d, err := state.Open(b.state, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	if err := l.Mirror(); err != nil {
+		t.Error(err)
+	}
+}
+
+// holds waits until a host has said all of a generation, and asks for the next.
+func (p *truePlane) holds(r *process, id string, generation int64) {
+	p.Helper()
+	r.until(p.T, "it asks for the next generation", func() bool {
+		d, err := p.admin.Node(p.Context(), id)
+		return err == nil && d.Link != nil && d.Link.Holds == generation
+	})
+}

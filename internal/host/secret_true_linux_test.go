@@ -1,0 +1,46 @@
+package host
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// A module's secret comes to its file, and so does the next value; nothing that
+// people read has either.
+func TestSecretForTrue(t *testing.T) {
+	t.Parallel()
+	p, b, ctx := newTruePlane(t, nil), newBench(t), t.Context()
+	id := p.node(b)
+	shown := ""
+	show := func(v any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, _ := json.Marshal(v)
+		shown += string(text)
+	}
+	show(p.admin.SetSecret(ctx, "word", api.SecretValue{Value: "planted {{ one }}"}))
+	m, err := module.ParseDraft("test", []byte(b.fill(`
+module: motd
+place: {pinned: [`+id+`]}
+resources: [{file: {path: DIR/motd, template: "{{ secret_word }}", secret: true, OWNED}}]`)))
+	show(m, err)
+	show(p.admin.AddModule(ctx, api.NewModule{Module: m}))
+	r := b.start(nil)
+	r.until(t, "it is there", func() bool { return b.motd() == "planted {{ one }}" })
+	show(p.admin.SetSecret(ctx, "word", api.SecretValue{Value: "planted two"}))
+	r.until(t, "it has changed", func() bool { return b.motd() == "planted two" })
+	show(p.admin.Declaration(ctx, id))
+	show(p.admin.NodeReport(ctx, id))
+	show(p.admin.NodeOwned(ctx, id))
+	show(p.admin.Blueprint(ctx, "target"))
+	show(p.admin.Audit(ctx, api.AuditFilter{}))
+	if _, said := r.stop(); strings.Contains(shown+said, "planted") {
+		t.Errorf("it can be read in %s\n%s", shown, said)
+	}
+}

@@ -1,0 +1,274 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// ship adds a module that comes with muster, with texts of it changed.
+func (f *realFleet) ship(name string, change ...string) {
+	f.Helper()
+	text, err := os.ReadFile("../cli/modules/" + name + ".yaml")
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.want(strings.NewReplacer(change...).Replace(string(text)))
+}
+
+// placed is how many of a module are up as the planner has it, in a version, on
+// machines that are still of the fleet.
+func (f *realFleet) placed(module string, version int64) (n int) {
+	f.Helper()
+	b, err := f.admin.Blueprint(f.Context(), "target")
+	if err != nil {
+		return 0
+	}
+	for _, node := range b.Blueprint.Nodes {
+		if slices.ContainsFunc(f.machines, func(m *realMachine) bool { return m.node == node.ID && m.state() == api.NodeDecommissioned }) {
+			continue
+		}
+		for _, p := range node.Placements {
+			if p.Module == module && p.Version == version && p.State == api.PlacementPlaced {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// An object store on each of two disks of one machine, each at a port of its own:
+// up, in a new version with what was there before, and away. It takes minutes, and
+// runs by name: scripts/slow PlacedObjects.
+func TestPlacedObjects(t *testing.T) {
+	needReal(t)
+	root := modulesDebian(t) // while there is a network
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian, f.patience = root, 15*time.Minute // each machine installs packages
+	m := f.machine(2)
+	m.plug(0)
+	m.plug(1)
+	m.enrol(nil)
+	f.until("its host is asked what it sees", func() bool {
+		_, err := f.admin.OrderNode(t.Context(), m.node, api.OrderReportNow)
+		return err == nil
+	})
+	f.until("both disks can be adopted", func() bool {
+		all, err := f.admin.UnadoptedDisks(t.Context())
+		return err == nil && len(all) == 2
+	})
+	for _, d := range m.disks {
+		f.ok(f.admin.AdoptDisk(t.Context(), m.node, api.AdoptDisk{Disk: d.device}))
+	}
+	f.ship("objects")
+	owner := func(n int) string { return strings.TrimSpace(ask(fmt.Sprintf("%s:%d/owner", m.address, 20000+n))) }
+	up := func(version int64) bool {
+		return f.placed("objects", version) == 2 && strings.HasPrefix(owner(0), "objects-") && strings.HasPrefix(owner(1), "objects-") && owner(0) != owner(1)
+	}
+	f.until("an object store is up on each disk", func() bool { return up(1) })
+	m.do("sh", "-c", "for d in /srv/disks/*/objects; do echo kept >$d/one; mountpoint -q ${d%/objects}; done")
+	f.ship("objects", "Objects on disk", "Objects, anew, on disk")
+	f.until("each has its new version", func() bool { return up(2) })
+	for n := range m.disks {
+		if got := ask(fmt.Sprintf("%s:%d/one", m.address, 20000+n)); got != "kept\n" {
+			t.Errorf("disk %d has %q", n, got)
+		}
+	}
+	if err := f.admin.RemoveModule(t.Context(), "objects"); err != nil {
+		t.Fatal(err)
+	}
+	f.until("nothing is left of them", func() bool {
+		left, err := m.inside("sh", "-c", "! grep /srv/disks /proc/mounts && ! ls -d /etc/systemd/system/objects-*")
+		return err == nil && left != "" && owner(0)+owner(1) == ""
+	})
+}
+
+// modulesDebian is a Debian that has none of what modules install, and beside it
+// a repository from which its package manager can: machines have no other.
+func modulesDebian(t *testing.T) string {
+	return cached(t, "debian-repository", "systemd-sysv,dbus",
+		`--customize-hook=chroot "$1" apt-get -y --download-only install busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client`,
+		`--customize-hook=mkdir "$1/srv/packages" && mv "$1"/var/cache/apt/archives/*.deb "$1/srv/packages"`,
+		`--customize-hook=cd "$1/srv/packages" && dpkg-scanpackages --multiversion . >Packages`,
+		`--customize-hook=echo "deb [trusted=yes] file:/srv/packages ./" >"$1/etc/apt/sources.list"`)
+}
+
+// A writer adds rows to the database for as long as it is told to, by whichever
+// machine takes writes.
+type writer struct {
+	url   string
+	stop  chan struct{}
+	done  sync.WaitGroup
+	acked []int
+	tries int
+	gap   time.Duration // the longest without an acknowledged row
+}
+
+func (f *realFleet) write() *writer {
+	var addresses []string
+	for _, m := range f.machines {
+		addresses = append(addresses, m.address+":5432")
+	}
+	w := &writer{url: "postgres://postgres@" + strings.Join(addresses, ",") + "/postgres?target_session_attrs=read-write&connect_timeout=2", stop: make(chan struct{})}
+	w.done.Go(func() {
+		last := time.Now()
+		for {
+			select {
+			case <-w.stop:
+				return
+			default:
+			}
+			if w.insert() == nil {
+				w.acked = append(w.acked, w.tries)
+				w.gap, last = max(w.gap, time.Since(last)), time.Now()
+			}
+			w.tries++
+		}
+	})
+	return w
+}
+
+// insert adds rows over one connection until one is not acknowledged.
+func (w *writer) insert() error {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	c, err := pgx.Connect(ctx, w.url)
+	if err != nil {
+		time.Sleep(100 * time.Millisecond)
+		return err
+	}
+	defer c.Close(context.Background())
+	_, err = c.Exec(ctx, "insert into written values ($1)", w.tries)
+	return err
+}
+
+// end stops writing, and compares what was acknowledged with what is there.
+func (w *writer) end(t *testing.T) {
+	t.Helper()
+	close(w.stop)
+	w.done.Wait()
+	c, err := pgx.Connect(t.Context(), w.url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close(context.Background())
+	rows, err := c.Query(t.Context(), "select n from written order by n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	found, err := pgx.CollectRows(rows, pgx.RowTo[int])
+	if err != nil {
+		t.Fatal(err)
+	}
+	lost := 0
+	for _, n := range w.acked {
+		if _, there := slices.BinarySearch(found, n); !there {
+			lost++
+		}
+	}
+	t.Logf("%d rows written, %d acknowledged, %d found, %d lost; longest without an acknowledged one: %v", w.tries, len(w.acked), len(found), lost, w.gap.Round(100*time.Millisecond))
+	if lost > 0 || len(w.acked) == 0 {
+		t.Errorf("%d acknowledged rows are lost of %d", lost, len(w.acked))
+	}
+}
+
+// primary is the machine whose database takes writes; nil: none does.
+func (f *realFleet) primary() (found *realMachine) {
+	for _, m := range f.machines {
+		if m.system != nil && f.query(m, "select not pg_is_in_recovery()") == "t" {
+			if found != nil {
+				f.Errorf("%s and %s both take writes", found.name, m.name)
+			}
+			found = m
+		}
+	}
+	return found
+}
+
+// query asks the database on a machine, from within.
+func (f *realFleet) query(m *realMachine, q string) string {
+	out, err := m.inside("timeout", "10", "runuser", "-u", "postgres", "--", "psql", "-qtAXc", q)
+	if err != nil {
+		return ""
+	}
+	return out
+}
+
+// PostgreSQL in three replicas over etcd, on machines with Debian: a follower's
+// is quiesced and back, that of the primary is removed gracefully, and that of the next one expunged while it is
+// cut off, and a client that writes all the while loses no row that was
+// acknowledged. It takes minutes, and runs by name: scripts/slow PlacedDatabase.
+func TestPlacedDatabase(t *testing.T) {
+	needReal(t)
+	root := modulesDebian(t) // while there is a network
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.debian, f.patience = root, 15*time.Minute // each machine installs packages
+	f.ship("etcd")
+	f.ship("postgres")
+	for range 3 {
+		f.machine(0).enrol(nil)
+	}
+	three := func(what string) {
+		t.Helper()
+		f.until(what, func() bool { return f.placed("etcd", 1) == 3 && f.placed("postgres", 1) == 3 })
+	}
+	three("three replicas are up")
+	var first *realMachine
+	f.until("one takes writes", func() bool { first = f.primary(); return first != nil })
+	if f.query(first, "create table written (n integer primary key); insert into written values (-1); select 1") != "1" {
+		t.Fatal("no table was made")
+	}
+	f.machine(0).enrol(nil)
+	w := f.write()
+	time.Sleep(2 * time.Second)
+	follower := f.machines[slices.IndexFunc(f.machines, func(m *realMachine) bool { return m != first })]
+	t.Logf("%s is quiesced, and comes back", follower.name)
+	follower.raise(lifecycle.Quiesce)
+	f.until(follower.name+" is quiesced", func() bool { return follower.state() == api.NodeQuiesced })
+	if on := f.on(f.machines[3]); on != "" {
+		t.Errorf("a quiesced node's data is copied to the spare one: %s", on)
+	}
+	follower.raise(lifecycle.Resume)
+	three("three replicas are up again")
+	t.Logf("%s is removed, where the primary is", first.name)
+	first.raise(lifecycle.GracefulRemove)
+	f.until(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
+	three("three replicas are up without " + first.name)
+	var second *realMachine
+	f.until("another takes writes, and a second one follows each", func() bool {
+		second = f.primary()
+		// PostgreSQL has a synchronous one some seconds before Patroni has written down which.
+		return second != nil && second != first && slices.ContainsFunc(f.machines, func(m *realMachine) bool { return ask(m.address+":8008/synchronous") != "" })
+	})
+	t.Logf("%s is cut off and expunged, where the primary is", second.name)
+	first.enrol(nil) // the hardware comes back, as another node
+	second.cable(false)
+	second.expunge()
+	f.until(second.name+" is decommissioned", func() bool { return second.state() == api.NodeDecommissioned })
+	three("three replicas are up without " + second.name)
+	if said, err := second.inside("timeout", "5", "runuser", "-u", "postgres", "--", "psql", "-c", "insert into written values (-2)"); err == nil {
+		t.Errorf("%s is cut off, and has taken a row: %s", second.name, said)
+	}
+	var third *realMachine
+	f.until("another takes writes", func() bool { third = f.primary(); return third != nil && third != second })
+	w.end(t)
+	if f.query(third, "select count(*) from written where n = -1") != "1" {
+		t.Error("the row that was there first is not there")
+	}
+}

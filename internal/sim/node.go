@@ -1,0 +1,260 @@
+package sim
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/agent"
+)
+
+// The calls that a node makes of its control plane.
+const (
+	CallRefresh  = "refresh"  // api.RefreshRequest
+	CallProfile  = "profile"  // api.Profile
+	CallHardware = "hardware" // api.Hardware
+	CallOwned    = "owned"    // []resource.Owned
+	CallMirror   = "mirror"   // answered with []resource.Owned
+	CallHealth   = "health"   // []api.PlacementHealth
+	CallReport   = "report"   // resource.Report
+	CallNext     = "next"     // api.LinkPoll, answered with api.LinkAnswer
+)
+
+// A Line is everything between a node and its control plane: the network, who
+// it is there, and time.
+type Line interface {
+	// Call says something and waits for the answer, for as long as the line has
+	// patience.
+	Call(what string, in, out any) error
+	// Certify sees to it that the node can show who it is.
+	Certify(anew, rekey bool) error
+	// Node is who it is: the node that its certificate speaks for.
+	Node() string
+	// Expunged tells whether its authority has signed this tombstone for it.
+	Expunged(tombstone string) bool
+	// Forget drops who it is.
+	Forget() error
+	// Reboot restarts the machine, after it has returned.
+	Reboot() error
+	// Sleep waits; it fails when the machine is to end.
+	Sleep(d time.Duration) error
+	// Moment is the machine's own clock, and what it has run since it has power.
+	Moment() agent.Moment
+	Dice() float64 // in [0, 1)
+	Say(text string)
+}
+
+// A Node is an imaginary machine that lives by agent.Linked. It outlives a power
+// cut; a Life does not.
+type Node struct {
+	Facts   inventory.Facts   // what the machine is
+	Profile inventory.Profile // and its system
+	Address string
+	Ground  *Ground
+	// Kept is what it holds of what it was told, in JSON.
+	Kept []byte
+	// Hardware, if there is one, is what its host finds the machine made of.
+	Hardware func() api.Hardware
+	// Holds, if there is one, hears of what is held before it is.
+	Holds func(was, is agent.Held)
+}
+
+// A Life is what a node is between power and power cut. Host.Linked takes it.
+type Life struct {
+	it *Node
+	// Last is the report of what was applied last.
+	Last resource.Report
+
+	// Watch judges what is found of the placements that are checked.
+	Watch agent.Watch
+
+	line     Line
+	said     map[string][]byte // by call: what the control plane has taken in
+	answered bool              // the last poll got its answer
+}
+
+var _ agent.Link = (*Life)(nil)
+
+// Live gives a node power.
+func (n *Node) Live(l Line) *Life {
+	n.Ground.Clock = func() time.Time { return l.Moment().Wall }
+	return &Life{it: n, line: l, said: map[string][]byte{}}
+}
+
+// Moment implements agent.Link.
+func (l *Life) Moment() agent.Moment { return l.line.Moment() }
+
+// Dice implements agent.Link.
+func (l *Life) Dice() float64 { return l.line.Dice() }
+
+// Say implements agent.Link.
+func (l *Life) Say(text string) { l.line.Say(text) }
+
+// Pause implements agent.Link.
+func (l *Life) Pause(d time.Duration) error { return l.line.Sleep(d) }
+
+// Woken implements agent.Link.
+func (l *Life) Woken() string { return "" }
+
+// Health implements agent.Link.
+func (l *Life) Health() error {
+	all, looked := l.Watch.Health()
+	if !looked {
+		return nil
+	}
+	return l.once(CallHealth, all)
+}
+
+// Held implements agent.Link.
+func (l *Life) Held() (h agent.Held, err error) {
+	if l.it.Kept != nil {
+		err = json.Unmarshal(l.it.Kept, &h)
+	}
+	return h, err
+}
+
+// Hold implements agent.Link.
+func (l *Life) Hold(h agent.Held) error {
+	was, err := l.Held()
+	if err != nil {
+		return err
+	}
+	if l.it.Holds != nil {
+		l.it.Holds(was, h)
+	}
+	l.it.Kept, err = json.Marshal(h)
+	return err
+}
+
+// Lost implements agent.Link, as package linux's does.
+func (l *Life) Lost() (bool, error) { return len(l.it.Ground.All()) == 0, nil }
+
+// Apply implements agent.Link.
+func (l *Life) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
+	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.names(d), Trigger: trigger, Version: api.Build}, l.it.Ground, l.it.Ground)
+	l.Last = r
+	l.Watch.Applied(d.Checks, l.Moment())
+	return r, err
+}
+
+// names are those that its host fills in by itself, and what the node was given.
+func (l *Life) names(d *resource.Declaration) map[string]string {
+	p := l.it.Profile
+	names := map[string]string{"address": l.it.Address, "arch": p.Arch, "firmware": p.Firmware, "hostname": l.it.Facts.Hostname, "kernel": p.Kernel,
+		"node_id": l.line.Node(), "os": p.OS, "os_version": p.OSVersion, "server_uuid": l.it.Facts.UUID}
+	maps.Copy(names, d.Values)
+	return names
+}
+
+// Updated implements agent.Link: nobody has installed another version.
+func (l *Life) Updated() bool { return false }
+
+// Proven implements agent.Link.
+func (l *Life) Proven() error { return nil }
+
+// Reboot implements agent.Link.
+func (l *Life) Reboot() error { return l.line.Reboot() }
+
+// Forget implements agent.Link.
+func (l *Life) Forget() error { return l.line.Forget() }
+
+// Certify implements agent.Link.
+func (l *Life) Certify(anew, rekey bool) error { return l.line.Certify(anew, rekey) }
+
+// Node implements agent.Link.
+func (l *Life) Node() string { return l.line.Node() }
+
+// Expunged implements agent.Link.
+func (l *Life) Expunged(tombstone string) bool { return l.line.Expunged(tombstone) }
+
+// Recover implements agent.Link.
+func (l *Life) Recover() error {
+	var mirror []resource.Owned
+	if err := l.line.Call(CallMirror, nil, &mirror); err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return err
+	}
+	_, _, err := agent.Recover(mirror, l.it.Ground, l.it.Ground, func(string) bool { return true })
+	return err
+}
+
+// Pool is how a machine's pool is, as its host would find it: out are the disks
+// that were taken out of it.
+func (it *Node) Pool(p Pool) *inventory.Pool {
+	found := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
+	for _, v := range p.VDevs {
+		g := inventory.PoolGroup{Type: v.Type, Bears: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
+		for _, d := range v.Disks {
+			m := it.holder(inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline})
+			out := resource.Resource{FormerMember: &resource.FormerMember{Identity: m.Identity}}
+			if it.Ground.There[out.Ref()].State != nil {
+				m.State = inventory.MemberOffline
+			}
+			g.Members = append(g.Members, m)
+		}
+		found.Groups = append(found.Groups, g)
+	}
+	return found
+}
+
+// holder is who has the place of a pool's member by now: its host may have put one
+// disk after another there.
+func (it *Node) holder(m inventory.PoolMember) inventory.PoolMember {
+	there := it.Ground.There
+	for range there {
+		for _, ref := range slices.Sorted(maps.Keys(there)) {
+			in := there[ref].From
+			if in != nil && in.PoolMember != nil && in.PoolMember.InsteadOf == m.Identity && there[resource.NewRef(resource.KindFormerMember, ref.Key())].State == nil {
+				m.Identity, m.Name = ref.Key(), ref.Key()
+			}
+		}
+	}
+	return m
+}
+
+// once makes a call unless the very same was taken in.
+func (l *Life) once(what string, in any) error {
+	text, err := json.Marshal(in)
+	if err != nil || bytes.Equal(text, l.said[what]) {
+		return err
+	}
+	if err := l.line.Call(what, in, nil); err != nil {
+		return err
+	}
+	l.said[what] = text
+	return nil
+}
+
+// Describe implements agent.Link: first what the machine is, then its system, then what
+// it is made of.
+func (l *Life) Describe() error {
+	if err := l.once(CallRefresh, api.RefreshRequest{Hostname: l.it.Facts.Hostname, Sysinfo: l.it.Facts.Sysinfo(), Disks: l.it.Facts.Disks, Version: api.Build}); err != nil {
+		return err
+	}
+	system, err := json.Marshal(l.it.Profile)
+	if err != nil {
+		return err
+	}
+	if err := l.once(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.it.Address}}); err != nil || l.it.Hardware == nil {
+		return err
+	}
+	return l.once(CallHardware, l.it.Hardware())
+}
+
+// Mirror implements agent.Link.
+func (l *Life) Mirror() error { return l.once(CallOwned, l.it.Ground.All()) }
+
+// Report implements agent.Link.
+func (l *Life) Report(r resource.Report) error { return l.line.Call(CallReport, r, nil) }
+
+// Next implements agent.Link.
+func (l *Life) Next(holds int64) (a api.LinkAnswer, err error) {
+	poll := api.LinkPoll{Holds: holds, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Missed: !l.answered}
+	err = l.line.Call(CallNext, poll, &a)
+	l.answered = err == nil
+	return a, err
+}

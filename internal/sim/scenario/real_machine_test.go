@@ -1,0 +1,151 @@
+//go:build linux
+
+package scenario
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/client"
+	"muster.internal/internal/credential"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sim"
+)
+
+// An existence is a machine's with its line: for package sim.
+type existence struct {
+	r        *reality
+	m        *machine
+	ctx      context.Context
+	stop     context.CancelFunc
+	done     sync.WaitGroup
+	began    time.Time
+	reboots  bool
+	slow     time.Duration // each call
+	identity credential.Identity
+	byKey    *client.Client
+	line     *client.Client
+	mu       sync.Mutex // of what it is, which the test looks at
+}
+
+// begin gives it power. What is done to its machine is done between end and begin.
+func (e *existence) begin() {
+	e.ctx, e.stop = context.WithCancel(context.Background())
+	e.done.Go(func() {
+		for e.reboots = true; e.reboots; {
+			e.began, e.reboots = time.Now(), false
+			_ = agent.Linked(&lookedAt{e.m.node.Live(e), e})
+		}
+	})
+}
+
+func (e *existence) end() {
+	e.stop()
+	e.done.Wait()
+}
+
+// lookedAt is a life whose ground the test may look at between its acts, and whose
+// placements are up as soon as they run.
+type lookedAt struct {
+	*sim.Life
+	e *existence
+}
+
+func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	l.e.mu.Lock()
+	defer l.e.mu.Unlock()
+	r, err := l.Life.Apply(d, trigger)
+	found := make([]agent.Probe, len(d.Checks))
+	for i := range found {
+		found[i] = agent.Probe{Healthy: true, CaughtUp: true}
+	}
+	l.Watch.Saw(found, time.Now())
+	return r, err
+}
+
+func (e *existence) Moment() agent.Moment {
+	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint(e.began.UnixNano()), Up: time.Since(e.began)}
+}
+func (e *existence) Dice() float64 { return rand.Float64() }
+func (e *existence) Say(string)    {}
+func (e *existence) Node() string  { return e.identity.NodeID() }
+func (e *existence) Reboot() error { e.reboots = true; return nil }
+func (e *existence) Forget() error { return nil }
+
+func (e *existence) Expunged(tombstone string) bool {
+	return credential.VerifyTombstone(e.r.m.CA, e.m.key, tombstone)
+}
+
+func (e *existence) Sleep(d time.Duration) error {
+	if e.reboots {
+		return errors.New("it restarts")
+	}
+	select {
+	case <-time.After(d):
+		return nil
+	case <-e.ctx.Done():
+		return e.ctx.Err()
+	}
+}
+
+func (e *existence) Certify(anew, rekey bool) (err error) {
+	if e.line != nil && !anew && !rekey {
+		return nil
+	}
+	if rekey {
+		k, err := e.line.LinkKey(e.ctx)
+		if err != nil {
+			return err
+		}
+		e.m.key, e.byKey, e.identity = k.APIKey, e.byKey.WithToken(k.APIKey), credential.Identity{}
+	}
+	if e.identity.Key == nil {
+		if e.identity, err = credential.NewIdentity(); err != nil {
+			return err
+		}
+	}
+	csr, err := e.identity.Request()
+	if err != nil {
+		return err
+	}
+	c, err := e.byKey.LinkCertificate(e.ctx, api.CertificateRequest{CSR: csr})
+	if err != nil {
+		return err
+	}
+	if e.identity, err = e.identity.WithPEM(c.Certificate); err != nil {
+		return err
+	}
+	e.line, err = e.r.m.Client("", client.Trust{CA: e.r.m.CA, Pair: e.identity.TLS()})
+	return err
+}
+
+func (e *existence) Call(what string, in, out any) (err error) {
+	if err := e.Sleep(e.slow); err != nil {
+		return err
+	}
+	switch v := in.(type) {
+	case api.RefreshRequest:
+		_, err = e.byKey.Refresh(e.ctx, v)
+	case api.Profile:
+		err = e.line.LinkProfile(e.ctx, v)
+	case api.Hardware:
+		err = e.line.LinkHardware(e.ctx, v)
+	case []resource.Owned:
+		err = e.line.SetLinkOwned(e.ctx, v)
+	case []api.PlacementHealth:
+		err = e.line.SetLinkHealth(e.ctx, v)
+	case resource.Report:
+		err = e.line.LinkReport(e.ctx, v)
+	case api.LinkPoll:
+		*out.(*api.LinkAnswer), err = e.line.LinkNext(e.ctx, v)
+	default:
+		*out.(*[]resource.Owned), err = e.line.LinkOwned(e.ctx)
+	}
+	return err
+}

@@ -1,0 +1,308 @@
+//go:build linux
+
+package scenario
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	process "muster.internal/bench/plane"
+	"muster.internal/client"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/enrolltoken"
+)
+
+var real = flag.Bool("real", false, "play the kept scenarios against a real musterd, too")
+
+// TestReal plays the kept scenarios against a real musterd, with the same machines
+// over real TLS, and compares what it comes to. Of times only their order is played:
+// each step waits until the one before has come to rest.
+func TestReal(t *testing.T) {
+	if !*real {
+		t.Skip("-real plays it")
+	}
+	program := filepath.Join(t.TempDir(), "musterd")
+	if out, err := exec.Command("go", "build", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	kept(t, func(t *testing.T, _, _ string, s Scenario) {
+		want, err := Run(t.Context(), s)
+		if err != nil || len(want.Wrong) > 0 {
+			t.Fatal(want.Wrong, err)
+		}
+		m, err := process.Start(t.Context(), program)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer m.Close()
+		r := &reality{T: t, m: m, imagined: &World{ctx: t.Context(), names: map[string]*machine{}, drives: map[string]*drive{}}, lives: map[string]*existence{}}
+		defer func() { r.pause("all") }()
+		for _, step := range s.Steps {
+			r.pass(step.At)
+			t.Log(step)
+			r.patiently(func() error { return r.play(step.Words[0], step.Words[1:]) })
+		}
+		r.pass(s.Until + 24*time.Hour)
+		r.patiently(func() error {
+			if got := r.end(); !maps.Equal(got, want.end) {
+				return fmt.Errorf("it comes to\n%v\nand in the simulation to\n%v", got, want.end)
+			}
+			return nil
+		})
+	})
+}
+
+// A reality is a musterd as a process, and machines that live by the real time.
+type reality struct {
+	*testing.T
+	m        *process.Musterd
+	dead     bool
+	imagined *World // for its hardware
+	lives    map[string]*existence
+	now      time.Duration // of the scenario
+	endings  []ending      // by time
+}
+
+// An ending is when something is over that a step began.
+type ending struct {
+	at time.Duration
+	do func()
+}
+
+func (r *reality) after(d string, do func()) {
+	r.endings = append(r.endings, ending{r.now + span(d), do})
+	slices.SortStableFunc(r.endings, func(a, b ending) int { return cmp.Compare(a.at, b.at) })
+}
+
+// pass lets the scenario's time go on.
+func (r *reality) pass(to time.Duration) {
+	for ; len(r.endings) > 0 && r.endings[0].at <= to; r.endings = r.endings[1:] {
+		r.rest()
+		r.endings[0].do()
+	}
+	if to > r.now {
+		r.rest()
+	}
+	r.now = to
+}
+
+// patiently tries until it works: what looked like rest may be a host that backs off.
+func (r *reality) patiently(try func() error) {
+	r.Helper()
+	err := try()
+	for end := time.Now().Add(5 * time.Minute); err != nil && time.Now().Before(end); err = try() {
+		time.Sleep(time.Second)
+	}
+	r.must(err)
+}
+
+func (r *reality) must(err error) {
+	r.Helper()
+	if err != nil {
+		r.Fatal(err)
+	}
+}
+
+// pause takes the power from a machine, or from all, until resume.
+func (r *reality) pause(name string) (resume func()) {
+	paused := map[string]*existence{}
+	for n, e := range r.lives {
+		if (name == "all" || name == n) && e.ctx.Err() == nil {
+			e.end()
+			paused[n] = e
+		}
+	}
+	return func() {
+		for n, e := range paused {
+			if r.lives[n] == e {
+				e.begin()
+			}
+		}
+	}
+}
+
+func (r *reality) play(verb string, rest []string) error {
+	switch verb {
+	case "want":
+		m, err := wanted(rest[0], number(rest[1]))
+		r.must(err)
+		_, err = r.m.Admin.AddModule(r.Context(), api.NewModule{Module: *m})
+		return err
+	case "unwant":
+		return r.m.Admin.RemoveModule(r.Context(), rest[0])
+	case "adopt":
+		r.adopt(r.imagined.rack(rest[0]), labels(rest[1:]))
+	case "off", "away":
+		r.after(rest[1], r.pause(rest[0]))
+	case "kill":
+		r.must(r.m.Kill())
+		r.dead = true
+		r.after(rest[0], func() { r.must(r.m.Serve(r.Context())); r.dead = false })
+	case "kill_on_commit": // from outside no commit can be aimed at
+		r.after(rest[0], func() { r.must(errors.Join(r.m.Kill(), r.m.Serve(r.Context()))) })
+	default:
+		if len(rest) == 0 || r.lives[rest[0]] == nil {
+			r.Fatalf("%s is played in the simulation alone", verb)
+		}
+		return r.operate(r.lives[rest[0]], verb, rest[1:])
+	}
+	return nil
+}
+
+// operate does what a step says of one machine.
+func (r *reality) operate(e *existence, verb string, rest []string) (err error) {
+	ctx, admin, m := r.Context(), r.m.Admin, e.m
+	switch verb {
+	case "label":
+		_, err = admin.LabelNode(ctx, m.nodeID, api.LabelChange{Set: labels(rest)})
+	case "order":
+		_, err = admin.OrderNode(ctx, m.nodeID, api.OrderKind(rest[0]))
+	case "disk":
+		err = m.raiseDisk(admin, m.drive(rest[0]), rest[1])
+	case "node":
+		if rest[0] == "expunge" {
+			_, err = admin.ExpungeNode(ctx, m.nodeID, api.Expunge{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
+		} else {
+			_, err = admin.RaiseNode(ctx, m.nodeID, api.Event(rest[0]))
+		}
+	case "claim":
+		c, err := admin.AddClaim(ctx, api.NewClaim{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: 3600})
+		r.must(err)
+		r.after(rest[0], func() { _, err := admin.ReleaseClaim(ctx, c.ID); r.must(err) })
+	case "clone":
+		facts := m.node.Facts
+		facts.UUID, facts.Serial = "c10ec10e"+facts.UUID[8:], facts.Serial+"C"
+		if _, err := r.enrol(facts); !api.IsCode(err, api.CodeConflict) {
+			r.Fatalf("a stranger with the network card of %s hears %v", m.name, err)
+		}
+	case "readd":
+		n, err := admin.Node(ctx, m.nodeID)
+		if r.must(err); n.State != api.NodeDecommissioned {
+			return fmt.Errorf("%s has not left", m.name)
+		}
+		if e.end(); n.Expunged != nil {
+			_, err := admin.RaiseRegistration(ctx, m.node.Facts.UUID, lifecycle.Readmit)
+			r.must(err)
+		}
+		m.wiped()
+		r.adopt(m, labels(rest))
+	default:
+		r.tamper(e, verb, rest)
+	}
+	return err
+}
+
+// tamper changes a machine while none runs: disks go from one to another.
+func (r *reality) tamper(e *existence, verb string, rest []string) {
+	defer r.pause("all")()
+	switch m := e.m; verb {
+	case "slow":
+		e.slow = min(span(rest[0]), time.Second)
+		r.after(rest[1], func() { defer r.pause(m.name)(); e.slow = 0 })
+	case "forget":
+		m.node.Kept = nil
+		m.node.Ground.LoseRecord()
+	case "lie":
+		m.node.Ground.Faults.Lies = number(rest[0])
+		for range number(rest[0]) { // a start stands in for the reconcile of ten minutes
+			r.after("24h", func() { r.pause(m.name)() })
+		}
+	case "pull":
+		m.drive(rest[0]).in = nil
+	case "plug":
+		m.drive(rest[0]).in = m
+	case "blank":
+		m.drive(rest[0]).holds = ""
+	default:
+		r.Fatalf("%s is played in the simulation alone", verb)
+	}
+	for _, m := range r.imagined.all {
+		m.refit()
+	}
+}
+
+func (r *reality) enrol(facts inventory.Facts) (api.EnrolReply, error) {
+	issued, err := r.m.Admin.IssueEnrolmentToken(r.Context(), api.NewEnrolmentToken{})
+	r.must(err)
+	token, err := enrolltoken.Decode(issued.Token)
+	r.must(err)
+	return r.m.Admin.WithToken("").Enrol(r.Context(), api.EnrolRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
+		Nonce: fmt.Sprintf("%032x", rand.Uint64()), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
+}
+
+func (r *reality) adopt(m *machine, labels map[string]string) {
+	m.node.Ground.Changed, m.node.Holds = nil, nil // the simulation's books
+	reply, err := r.enrol(m.node.Facts)
+	r.must(err)
+	m.nodeID, m.key = reply.NodeID, reply.APIKey
+	_, err = r.m.Admin.LabelNode(r.Context(), m.nodeID, api.LabelChange{Set: labels})
+	r.must(err)
+	e := &existence{r: r, m: m}
+	e.byKey, err = r.m.Client(reply.APIKey, client.Trust{CA: r.m.CA})
+	r.must(err)
+	r.lives[m.name] = e
+	e.begin()
+}
+
+// rest waits until nobody has anything to do for a moment.
+func (r *reality) rest() {
+	var was string
+	for same, end := 0, time.Now().Add(5*time.Minute); same < 8 && !r.dead; {
+		time.Sleep(500 * time.Millisecond)
+		nodes, err := r.m.Admin.Nodes(r.Context())
+		r.must(err)
+		target, err := r.m.Admin.Target(r.Context())
+		r.must(err)
+		var is []any
+		for _, n := range nodes {
+			is = append(is, n.ID, n.State, n.Policy)
+		}
+		text, err := json.Marshal(append(is, target.Number, r.end()))
+		r.must(err)
+		if same++; string(text) != was {
+			same = 0
+		}
+		if was = string(text); time.Now().After(end) {
+			r.must(errors.New("it does not come to rest: " + was))
+		}
+	}
+}
+
+// end is what it has come to, as the simulation counts it.
+func (r *reality) end() map[string]int {
+	all := map[string]int{}
+	nodes, err := r.m.Admin.Nodes(r.Context())
+	r.must(err)
+	for _, n := range nodes {
+		all["nodes "+string(n.State)]++
+		for _, e := range r.lives {
+			if e.m.nodeID != n.ID { // of one that has left nothing may run, so that counts too
+				continue
+			}
+			detail, err := r.m.Admin.Node(r.Context(), n.ID)
+			r.must(err)
+			for _, o := range detail.Orders {
+				all["not done: "+string(o.Kind)]++
+			}
+			e.mu.Lock()
+			for _, image := range e.m.images() {
+				all[image]++
+			}
+			e.mu.Unlock()
+		}
+	}
+	return all
+}
