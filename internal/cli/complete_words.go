@@ -55,7 +55,7 @@ var completions = map[string]lister{
 	"--node": nodeWords, "--as": nodeWords, "moves --machine": machineWords,
 	"--module": moduleWords, "show --version": versionWords,
 	"--holder": holderWords, "--subject": subjectWords,
-	"--image": imageWords, "--enrollment-pi": imageWords, "--rescue-pi": imageWords,
+	"--image": imageWords, "--enrollment-image": imageWords, "--rescue-image": imageWords,
 	"--rm-network": networkWords, "--exclude": surveyedWords,
 	"--label": labelWordsOf, "--selector": labelWordsOf,
 }

@@ -65,7 +65,7 @@ func (a *app) drawPolicy(w io.Writer, p api.BootPolicy) {
 		fmt.Fprintf(w, "node.config       %s=%s\n", said(key), said(p.NodeConfig[key]))
 	}
 	if p.AutoEnroll && p.EnrollmentPI == nil {
-		a.warn(w, "no enrollment image is set: machines that enroll are served nothing (muster policy set --enrollment-pi NAME)")
+		a.warn(w, "no enrollment image is set: machines that enroll are served nothing (muster policy set --enrollment-image NAME)")
 	}
 	if len(p.Networks) == 0 {
 		a.warn(w, "no admin network is set: no address can be reserved (muster policy set --network name=…,prefix=…,range=…)")
@@ -132,7 +132,7 @@ replaced.
 SmartOS machines are given a node.config, which their services evaluate at every
 boot. --node-config adds to it what is the same for all (datacenter_name,
 dns_domain, ntp_hosts); values that would not come back as they are, are refused.`,
-		Example: `  muster policy set --enrollment-pi debian-12-3
+		Example: `  muster policy set --enrollment-image debian-12-3
   muster policy set --network name=rack1,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.1,interface=eno1
   muster policy set --allow tag:8CX2P53 --allow mac:52:54:00
   muster policy set --allow-all --auto-enroll=false
@@ -153,8 +153,8 @@ dns_domain, ntp_hosts); values that would not come back as they are, are refused
 	f := c.Flags()
 	f.BoolVar(&o.autoEnroll, "auto-enroll", true, "machines never seen enroll by themselves")
 	f.BoolVar(&o.onlyPXE, "answer-only-pxe", true, "leave clients alone that do not ask to boot")
-	f.StringVar(&o.enrollmentPI, "enrollment-pi", "", `image that enrolling machines boot; "" clears it`)
-	f.StringVar(&o.rescuePI, "rescue-pi", "", `image for rescue; "" clears it`)
+	f.StringVar(&o.enrollmentPI, "enrollment-image", "", `image that enrolling machines boot; "" clears it`)
+	f.StringVar(&o.rescuePI, "rescue-image", "", `image for rescue; "" clears it`)
 	f.StringArrayVar(&o.allow, "allow", nil, "tag:SERVICETAG or mac:PREFIX; repeat for more; replaces the list")
 	f.BoolVar(&o.allowAll, "allow-all", false, "empty the list: every machine is admitted")
 	f.StringArrayVar(&o.networks, "network", nil, "name=…,prefix=…,range=FIRST-LAST,…; repeat for more")
@@ -162,7 +162,7 @@ dns_domain, ntp_hosts); values that would not come back as they are, are refused
 	f.StringArrayVar(&o.nodeConfig, "node-config", nil, "KEY=VALUE for the node.config of SmartOS machines, KEY= to take it out; repeat for more")
 	choiceVar(c, &o.adoptDisks, "adopt-disks", "", "who takes a disk in that turns up in a node; explicit is you, auto: empty ones that are new there adopt themselves", api.DiskAdoptions...)
 	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy; - for standard input")
-	clears(c, "enrollment-pi", "rescue-pi")
+	clears(c, "enrollment-image", "rescue-image")
 	return c
 }
 
@@ -182,7 +182,7 @@ func (o *policyFlags) policy(a *app, c *cobra.Command, f fleet) (api.BootPolicy,
 }
 
 func (o *policyFlags) alone(c *cobra.Command) error {
-	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-pi", "rescue-pi", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
+	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
 		if c.Flags().Changed(n) {
 			return usagef("--file replaces the whole policy and goes without --%s", n)
 		}
@@ -193,7 +193,7 @@ func (o *policyFlags) alone(c *cobra.Command) error {
 func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	set := c.Flags().Changed
 	touched := false
-	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-pi", "rescue-pi", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
+	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
 		touched = touched || set(n)
 	}
 	if !touched {
@@ -208,10 +208,10 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	if set("adopt-disks") {
 		p.AdoptDisks = o.adoptDisks
 	}
-	if set("enrollment-pi") {
+	if set("enrollment-image") {
 		p.EnrollmentPI = imageRef(o.enrollmentPI)
 	}
-	if set("rescue-pi") {
+	if set("rescue-image") {
 		p.RescuePI = imageRef(o.rescuePI)
 	}
 	if o.allowAll {

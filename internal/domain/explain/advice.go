@@ -64,7 +64,7 @@ var reasonRows = map[string]func(c *inquiry){
 			c.advise("Assign one.", "muster boot set "+c.mac+" --image NAME")
 			return
 		}
-		c.advise("Name one in the boot policy.", "muster policy set --enrollment-pi NAME")
+		c.advise("Name one in the boot policy.", "muster policy set --enrollment-image NAME")
 	},
 	boot.BadStamp.String(): func(c *inquiry) {
 		c.advise("Add the image under a name of letters, digits, dots, hyphens and underscores, and assign that.", "muster image ls")
