@@ -54,7 +54,7 @@ func TestProbe(t *testing.T) {
 	} {
 		checks, want = append(checks, c.check), append(want, c.want)
 	}
-	for i, p := range probe(t.Context(), checks) {
+	for i, p := range probeAll(t.Context(), checks) {
 		if got := fmt.Sprint(p.Healthy, p.CaughtUp, " "+p.Reason); strings.Replace(got, "  ", " ", 1) != want[i] {
 			t.Errorf("%+v: %s, not %s", checks[i], got, want[i])
 		}
@@ -112,16 +112,16 @@ func TestWatchSleeps(t *testing.T) {
 		t.Fatal(err)
 	}
 	looked := make(chan struct{}, 10)
-	w := newWatch(boot, func([]resource.DataDisk) string { looked <- struct{}{}; return "" })
-	if _, any := w.next(); any {
+	w := newMonitor(boot, func([]resource.DataDisk) string { looked <- struct{}{}; return "" })
+	if _, any := w.nextDelay(); any {
 		t.Error("it would wake for nothing")
 	}
-	w.applied(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
-	if after, any := w.next(); !any || after != disksEvery || len(looked) != 1 {
+	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
+	if after, any := w.nextDelay(); !any || after != diskPollInterval || len(looked) != 1 {
 		t.Errorf("a disk is looked at %d times, and after %v, %v", len(looked), after, any)
 	}
-	w.applied(&resource.Declaration{})
-	if _, any := w.next(); any {
+	w.setDeclaration(&resource.Declaration{})
+	if _, any := w.nextDelay(); any {
 		t.Error("it still would")
 	}
 	if all, ok := w.health(); len(all) != 0 || !ok {
@@ -137,25 +137,25 @@ func TestWatchSeesDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	there := "here"
-	w := newWatch(boot, func([]resource.DataDisk) string { return there })
-	w.applied(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
-	w.look(context.Background())
-	if trigger := w.woken(); trigger != "" {
+	w := newMonitor(boot, func([]resource.DataDisk) string { return there })
+	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
+	w.probeOnce(context.Background())
+	if trigger := w.takeTrigger(); trigger != "" {
 		t.Errorf("nothing has changed: %s", trigger)
 	}
 	there = "gone"
-	w.look(context.Background())
+	w.probeOnce(context.Background())
 	select {
-	case <-w.news:
+	case <-w.updates:
 	case <-time.After(time.Minute):
 		t.Fatal("nobody is woken")
 	}
-	if a, b := w.woken(), w.woken(); a != "disk" || b != "" {
+	if a, b := w.takeTrigger(), w.takeTrigger(); a != "disk" || b != "" {
 		t.Errorf("it is woken for %q, then %q", a, b)
 	}
 	there = "here again" // and something else is declared before anybody looks
-	w.applied(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
-	if got := w.sees(); got != there {
+	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
+	if got := w.lastDiskPresence(); got != there {
 		t.Errorf("it sees %q, and the control plane is to hear of %q", got, there)
 	}
 }

@@ -20,7 +20,7 @@ import (
 func (b *bench) link() (*link, *strings.Builder) {
 	b.t.Helper()
 	said := new(strings.Builder)
-	l := &link{ctx: b.t.Context(), stop: func() {}, e: &env{out: said, err: said}, dir: b.state, watch: newWatch("", nil)}
+	l := &link{ctx: b.t.Context(), stop: func() {}, e: &env{out: said, err: said}, dir: b.state, monitor: newMonitor("", nil)}
 	var errs [3]error
 	l.credential, errs[0] = credential.Load(credentialFile(b.state))
 	l.identity, errs[1] = ownIdentity(b.state)

@@ -53,8 +53,8 @@ func node(ctx context.Context, e *env, dir string, c setup.Credential, supervise
 	if l.identity, err = ownIdentity(dir); err != nil {
 		return err
 	}
-	l.watch = newWatch(l.boot, e.linux().DisksThere)
-	defer l.watch.run(ctx)()
+	l.monitor = newMonitor(l.boot, e.linux().DisksThere)
+	defer l.monitor.run(ctx)()
 	defer func() { l.hangUp(); l.key.Close() }()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next
@@ -114,7 +114,7 @@ type link struct {
 	// describedDisks is what the watch saw of declared disks then: one that goes, or
 	// comes, is said at once.
 	describedDisks string
-	watch          *watch
+	monitor        *monitor
 	told           digest // of what the control plane knows of health
 	answered       bool   // the last poll got its answer
 	late           bool   // the certificate could not be renewed in time
@@ -143,7 +143,7 @@ func momentOf(boot string) agent.Moment {
 
 func (l *link) Node() string            { return l.identity.NodeID() }
 func (l *link) Dice() float64           { return rand.Float64() }
-func (l *link) Woken() (trigger string) { return l.watch.woken() }
+func (l *link) Woken() (trigger string) { return l.monitor.takeTrigger() }
 
 // credentialEvery is how often a host that pauses looks for another credential. One
 // that is refused pauses for minutes, and is the likeliest to be enrolled anew.
@@ -153,7 +153,7 @@ func (l *link) Pause(d time.Duration) error {
 	for ; d > 0; d -= credentialEvery {
 		select {
 		case <-time.After(min(d, credentialEvery)):
-		case <-l.watch.news:
+		case <-l.monitor.updates:
 			return nil
 		case <-l.ctx.Done():
 			return l.ctx.Err()
@@ -245,7 +245,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.whole = lost != nil || s.whole()
 		return r, cmp.Or(lost, err)
 	})
-	l.watch.applied(d)
+	l.monitor.setDeclaration(d)
 	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.OfPool() }) {
 		l.describedAt = 0 // what the machine is made of is asked for, too; and how its pool is by now is waited for
 	}
@@ -358,7 +358,7 @@ func (l *link) Mirror() error {
 
 func (l *link) Describe() error {
 	up := l.Moment().Up
-	disks := l.watch.sees()
+	disks := l.monitor.lastDiskPresence()
 	if l.describedAt != 0 && up-l.describedAt < describeEvery && disks == l.describedDisks {
 		return nil
 	}
@@ -390,7 +390,7 @@ func (l *link) Describe() error {
 
 // Health says what the watch has seen, when that was not said.
 func (l *link) Health() error {
-	all, looked := l.watch.health()
+	all, looked := l.monitor.health()
 	d := digestOf(all)
 	if !looked || d == l.told {
 		return nil
@@ -444,7 +444,7 @@ func (l *link) Next(holds int64) (api.LinkAnswer, error) {
 	go func() {
 		defer close(heard)
 		select {
-		case <-l.watch.news:
+		case <-l.monitor.updates:
 			woken = true
 			cancel()
 		case <-ctx.Done():

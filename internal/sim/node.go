@@ -70,8 +70,8 @@ type Life struct {
 	// Last is the report of what was applied last.
 	Last resource.Report
 
-	// Watch judges what is found of the placements that are checked.
-	Watch agent.Watch
+	// Tracker judges what is found of the placements that are checked.
+	Tracker agent.HealthTracker
 
 	line     Line
 	said     map[string][]byte // by call: what the control plane has taken in
@@ -103,7 +103,7 @@ func (l *Life) Woken() string { return "" }
 
 // Health implements agent.Link.
 func (l *Life) Health() error {
-	all, looked := l.Watch.Health()
+	all, looked := l.Tracker.Health()
 	if !looked {
 		return nil
 	}
@@ -138,7 +138,7 @@ func (l *Life) Lost() (bool, error) { return len(l.it.Ground.All()) == 0, nil }
 func (l *Life) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
 	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.names(d), Trigger: trigger, Version: api.Build}, l.it.Ground, l.it.Ground)
 	l.Last = r
-	l.Watch.Applied(d.Checks, l.Moment())
+	l.Tracker.Applied(d.Checks, l.Moment())
 	return r, err
 }
 

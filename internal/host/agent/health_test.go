@@ -25,12 +25,12 @@ func TestWatch(t *testing.T) {
 		{"^+1+1+1", "^..+..."}, // whatever is wrong counts
 		{"^11^11^111", "^........1"},
 	} {
-		w := &Watch{}
+		w := &HealthTracker{}
 		w.Applied([]resource.Check{{ID: "p"}}, Moment{})
 		said := ""
 		for i, f := range c.found {
 			p := Probe{Healthy: f == '+' || f == '^', CaughtUp: f == '^', Reason: strings.Trim(string(f), "+^")}
-			news := w.Saw([]Probe{p}, time.Unix(int64(i), 0))
+			news := w.Record([]Probe{p}, time.Unix(int64(i), 0))
 			word := "."
 			if news {
 				all, _ := w.Health()
@@ -57,14 +57,14 @@ func TestWatch(t *testing.T) {
 
 // What is checked no longer is forgotten, what goes on is not begun anew, and
 // without checks nobody wakes.
-func TestWatchOfAnotherDeclaration(t *testing.T) {
-	w := &Watch{}
-	if _, ok := w.Next(Moment{}, 0.5); ok {
+func TestHealthAcrossDeclarations(t *testing.T) {
+	w := &HealthTracker{}
+	if _, ok := w.NextProbe(Moment{}, 0.5); ok {
 		t.Error("it looks at nothing")
 	}
 	up := Probe{Healthy: true, CaughtUp: true}
 	w.Applied([]resource.Check{{ID: "b"}, {ID: "a"}}, Moment{})
-	w.Saw([]Probe{up, {Reason: "x"}}, time.Unix(1, 0))
+	w.Record([]Probe{up, {Reason: "x"}}, time.Unix(1, 0))
 	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC} {b true true  1970-01-01 00:00:01 +0000 UTC}] true" {
 		t.Error(got)
 	}
@@ -72,7 +72,7 @@ func TestWatchOfAnotherDeclaration(t *testing.T) {
 	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC}] false" {
 		t.Error(got)
 	}
-	if !w.Saw([]Probe{up}, time.Unix(2, 0)) {
+	if !w.Record([]Probe{up}, time.Unix(2, 0)) {
 		t.Error("the new one is no news")
 	}
 	if all, ok := w.Health(); !ok || len(all) != 2 || all[0].Since.Unix() != 1 || all[1].Since.Unix() != 2 {
@@ -86,11 +86,11 @@ func TestWatchOfAnotherDeclaration(t *testing.T) {
 
 // It is looked often after an apply, until all is up or the time for that is
 // over; never without spread.
-func TestWhenToLookAgain(t *testing.T) {
-	w := &Watch{}
+func TestNextProbe(t *testing.T) {
+	w := &HealthTracker{}
 	w.Applied([]resource.Check{{ID: "a"}}, Moment{Up: time.Hour})
 	next := func(after time.Duration, dice float64) time.Duration {
-		d, ok := w.Next(Moment{Up: time.Hour + after}, dice)
+		d, ok := w.NextProbe(Moment{Up: time.Hour + after}, dice)
 		if !ok {
 			t.Fatal("there is nothing to look at")
 		}
@@ -99,14 +99,14 @@ func TestWhenToLookAgain(t *testing.T) {
 	if a, b := next(0, 0), next(0, 1); a != 900*time.Millisecond || b != 1100*time.Millisecond {
 		t.Errorf("at first: %v to %v", a, b)
 	}
-	w.Saw([]Probe{{}}, time.Unix(1, 0))
-	if d := next(29*time.Second, 0.5); d != checkSoon {
+	w.Record([]Probe{{}}, time.Unix(1, 0))
+	if d := next(29*time.Second, 0.5); d != startupProbeInterval {
 		t.Errorf("while it comes up: %v", d)
 	}
-	if d := next(30*time.Second, 0.5); d != checkEvery {
+	if d := next(30*time.Second, 0.5); d != probeInterval {
 		t.Errorf("while it does not: %v", d)
 	}
-	w.Saw([]Probe{{Healthy: true, CaughtUp: true}}, time.Unix(1, 0))
+	w.Record([]Probe{{Healthy: true, CaughtUp: true}}, time.Unix(1, 0))
 	if a, b := next(0, 0), next(0, 1); a != 9*time.Second || b != 11*time.Second {
 		t.Errorf("when it is up: %v to %v", a, b)
 	}

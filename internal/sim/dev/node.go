@@ -83,11 +83,11 @@ func (l *linked) Describe() error {
 
 // Health implements agent.Link: whatever is there is healthy.
 func (l *linked) Health() error {
-	found := make([]agent.Probe, len(l.Watch.Checks()))
+	found := make([]agent.Probe, len(l.Tracker.Checks()))
 	for i := range found {
 		found[i] = agent.Probe{Healthy: true, CaughtUp: true}
 	}
-	l.Watch.Saw(found, l.Moment().Wall)
+	l.Tracker.Record(found, l.Moment().Wall)
 	return l.Life.Health()
 }
 

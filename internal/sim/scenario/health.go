@@ -66,7 +66,7 @@ func (w *World) serving(module string) (n int) {
 // lookSoon has the host look at what it is told to check, for as long as that is
 // on its way to somewhere. At rest nobody looks: it would find the same.
 func (m *machine) lookSoon() {
-	if !m.on || len(m.life.Watch.Checks()) == 0 {
+	if !m.on || len(m.life.Tracker.Checks()) == 0 {
 		return
 	}
 	m.looks++
@@ -74,7 +74,7 @@ func (m *machine) lookSoon() {
 }
 
 func (m *machine) look(which, same int) {
-	after, any := m.life.Watch.Next(m.life.Moment(), m.w.dice.Float64())
+	after, any := m.life.Tracker.NextProbe(m.life.Moment(), m.w.dice.Float64())
 	if !any || same > 3 { // more often than it takes to believe bad news
 		return
 	}
@@ -84,12 +84,12 @@ func (m *machine) look(which, same int) {
 		}
 		var found []agent.Probe
 		rest := true
-		for _, c := range m.life.Watch.Checks() {
+		for _, c := range m.life.Tracker.Checks() {
 			p := m.probe(c)
 			found = append(found, p)
 			rest = rest && p.CaughtUp
 		}
-		if m.life.Watch.Saw(found, m.life.Moment().Wall) {
+		if m.life.Tracker.Record(found, m.life.Moment().Wall) {
 			m.news()
 		}
 		if same++; !rest {

@@ -65,7 +65,7 @@ func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Repo
 	for i := range found {
 		found[i] = agent.Probe{Healthy: true, CaughtUp: true}
 	}
-	l.Watch.Saw(found, time.Now())
+	l.Tracker.Record(found, time.Now())
 	return r, err
 }
 
