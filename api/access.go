@@ -13,9 +13,9 @@ const (
 	Viewer Role = "viewer"
 )
 
-// Grantable are the scopes that a person can give: agent keys are made by
+// GrantableScopes are the scopes that a person can give: agent keys are made by
 // approvals alone.
-func Grantable() []Scope {
+func GrantableScopes() []Scope {
 	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return s == ScopeAgent })
 }
 
@@ -49,20 +49,20 @@ type Caller struct {
 	ServerUUID string
 	// NodeID is set for who comes with a node's certificate. Lapsed says that its
 	// time is over: it is good for a new one, and for nothing else.
-	NodeID string
-	Lapsed bool
-	Source string // network address, for limits and audit
+	NodeID  string
+	Expired bool
+	Source  string // network address, for limits and audit
 }
 
-// Machine tells a machine or a booter from who acts for people.
-func (c Caller) Machine() bool {
+// IsMachine tells a machine or a booter from who acts for people.
+func (c Caller) IsMachine() bool {
 	return c.NodeID != "" || c.Scope == ScopeAgent || c.Scope == ScopeBooter || c.Scope == ScopeURenroll
 }
 
 // String is how the audit names a caller.
 func (c Caller) String() string {
 	switch {
-	case c == Clock:
+	case c == SystemCaller:
 		return "clock"
 	case c.Operator != "":
 		return "operator:" + c.Operator
@@ -74,8 +74,8 @@ func (c Caller) String() string {
 	return "anonymous"
 }
 
-// Clock is the caller of what happens by itself.
-var Clock = Caller{KeyID: "clock"}
+// SystemCaller is the caller of what happens by itself.
+var SystemCaller = Caller{KeyID: "clock"}
 
 // An Action is something that is allowed or not, depending on the caller.
 type Action string
@@ -102,8 +102,8 @@ const (
 	ActExpunge             Action = "expunge"     // and readmit
 	ActRootPassword        Action = "root_password"
 	ActTicketIssue         Action = "ticket_issue"
-	ActDoorRead            Action = "door_read" // windows and enrolment tokens
-	ActDoorChange          Action = "door_change"
+	ActEnrollmentRead      Action = "door_read" // windows and enrolment tokens
+	ActEnrollmentChange    Action = "door_change"
 	ActImageRead           Action = "image_read"
 	ActImageChange         Action = "image_change"
 	ActKeyRead             Action = "key_read"
@@ -125,10 +125,10 @@ const (
 	ActLinkCertificate     Action = "link_certificate"
 )
 
-// access is the whole table: who may do what. A person in the role, a key of
+// accessTable is the whole table: who may do what. A person in the role, a key of
 // the scope, or a node by its certificate, which has lapsed or has not;
 // "anonymous" means anybody.
-var access = map[Action]struct {
+var accessTable = map[Action]struct {
 	anonymous    bool
 	roles        []Role
 	scopes       []Scope
@@ -155,8 +155,8 @@ var access = map[Action]struct {
 	ActExpunge:             {roles: []Role{Admin}},
 	ActRootPassword:        {roles: []Role{Admin}},
 	ActTicketIssue:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActDoorRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
-	ActDoorChange:          {roles: []Role{Admin}},
+	ActEnrollmentRead:      {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActEnrollmentChange:    {roles: []Role{Admin}},
 	ActImageRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
 	ActImageChange:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActKeyRead:             {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
@@ -181,7 +181,7 @@ var access = map[Action]struct {
 // May tells whether c may do a. An action that is not in the table is denied
 // to everybody.
 func (c Caller) May(a Action) bool {
-	row := access[a]
+	row := accessTable[a]
 	if row.anonymous {
 		return true
 	}
@@ -194,10 +194,10 @@ func (c Caller) May(a Action) bool {
 		return false
 	}
 	if c.NodeID != "" {
-		return row.node && (row.lapsed || !c.Lapsed)
+		return row.node && (row.lapsed || !c.Expired)
 	}
 	for _, s := range row.scopes {
-		if c.KeyID != "" && s == c.Scope && (row.lapsed || !c.Lapsed) {
+		if c.KeyID != "" && s == c.Scope && (row.lapsed || !c.Expired) {
 			return true
 		}
 	}
@@ -206,8 +206,8 @@ func (c Caller) May(a Action) bool {
 
 // Actions lists the table's actions, for those who document or test it.
 func Actions() []Action {
-	as := make([]Action, 0, len(access))
-	for a := range access {
+	as := make([]Action, 0, len(accessTable))
+	for a := range accessTable {
 		as = append(as, a)
 	}
 	return as
@@ -227,8 +227,8 @@ type APIKey struct {
 	OldUntil   *time.Time `json:"old_secret_until,omitempty"` // the secret before the last rotation is good until then
 }
 
-// NewKey asks for a key. Agent keys are made by approvals alone.
-type NewKey struct {
+// CreateKeyRequest asks for a key. Agent keys are made by approvals alone.
+type CreateKeyRequest struct {
 	Scope     Scope  `json:"scope"`
 	Comment   string `json:"comment,omitempty"`
 	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0: never
@@ -274,8 +274,8 @@ type PasswordChange struct {
 	New string `json:"new"`
 }
 
-// A NewOperator names a person and sets the first password.
-type NewOperator struct {
+// A CreateOperatorRequest names a person and sets the first password.
+type CreateOperatorRequest struct {
 	Name     string `json:"name"`
 	Role     Role   `json:"role"`
 	Password string `json:"password"`

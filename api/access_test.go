@@ -25,9 +25,9 @@ var callers = []struct {
 	{"booter", api.Caller{KeyID: "k", Scope: api.ScopeBooter}},
 	{"ur_enroll", api.Caller{KeyID: "k", Scope: api.ScopeURenroll}},
 	{"node", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent}},
-	{"lapsed", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent, Lapsed: true}},
-	{"next key", api.Caller{KeyID: "k", Scope: api.ScopeAgent, Lapsed: true}},
-	{"clock", api.Clock},
+	{"lapsed", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
+	{"next key", api.Caller{KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
+	{"clock", api.SystemCaller},
 	{"no role", api.Caller{Operator: "eve"}},
 	{"odd role", api.Caller{Operator: "eve", Role: "root"}},
 	{"odd scope", api.Caller{KeyID: "k", Scope: "everything"}},
@@ -62,7 +62,7 @@ func TestGoldenAccess(t *testing.T) {
 
 // TestAccessPromises says what the table must never allow, apart from it.
 func TestAccessPromises(t *testing.T) {
-	inPerson := []api.Action{api.ActSetupApprove, api.ActDoorChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove}
+	inPerson := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove}
 	anonymous := []api.Action{api.ActHealth, api.ActLogin, api.ActRegister}
 	for _, a := range api.Actions() {
 		read := strings.HasSuffix(string(a), "_read") || a == api.ActSetupPlan
@@ -76,7 +76,7 @@ func TestAccessPromises(t *testing.T) {
 			case !may || open:
 			case c.NodeID != "" && !strings.HasPrefix(string(a), "link"):
 				t.Errorf("%s may %s, which is not the link", c.name, a)
-			case c.Lapsed && a != "link_certificate":
+			case c.Expired && a != "link_certificate":
 				t.Errorf("%s may %s, which takes a certificate that has not expired", c.name, a)
 			case c.Operator == "" && c.KeyID == "" || c.Role == "" && c.Scope == "":
 				t.Errorf("%s may %s", c.name, a)
@@ -106,7 +106,7 @@ func TestCallerNames(t *testing.T) {
 		"key:k1":       {KeyID: "k1", Scope: api.ScopeFull},
 		"node:n1":      {NodeID: "n1", KeyID: "k1", Scope: api.ScopeAgent},
 		"anonymous":    {Source: "10.0.0.1"},
-		"clock":        api.Clock,
+		"clock":        api.SystemCaller,
 	} {
 		if got := c.String(); got != want {
 			t.Errorf("%+v is called %q, want %q", c, got, want)

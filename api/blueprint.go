@@ -9,10 +9,10 @@ import (
 // A Blueprint is what a whole fleet shall be. It never changes: whoever wants
 // something else makes its child.
 type Blueprint struct {
-	ID     string    `json:"blueprint_id"`
-	Parent string    `json:"parent_id,omitempty"` // empty: the first
-	MadeAt time.Time `json:"made_at"`
-	Why    string    `json:"why,omitempty"`
+	ID        string    `json:"blueprint_id"`
+	Parent    string    `json:"parent_id,omitempty"` // empty: the first
+	CreatedAt time.Time `json:"made_at"`
+	Reason    string    `json:"why,omitempty"`
 	// Modules are every version that one of its placements has, by name and
 	// version: a blueprint needs nothing else to be read.
 	Modules []module.Module `json:"modules"`
@@ -28,9 +28,9 @@ type BlueprintNode struct {
 	// Generation is that of its declaration; 0: it was never told anything. It
 	// grows with every change of what it is told, a module's version included.
 	Generation int64 `json:"generation"`
-	// Drawn counts the ids that came from this node's stream, so that none comes
+	// IDCounter counts the ids that came from this node's stream, so that none comes
 	// twice.
-	Drawn      int64                `json:"drawn"`
+	IDCounter  int64                `json:"drawn"`
 	Placements []BlueprintPlacement `json:"placements,omitempty"`
 	Disks      []BlueprintDisk      `json:"disks,omitempty"` // that are on their way out
 }

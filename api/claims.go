@@ -5,20 +5,20 @@ import (
 	"time"
 )
 
-// Claims are how other schedulers (Kubernetes, Nomad, a manager of virtual
+// ClaimService are how other schedulers (Kubernetes, Nomad, a manager of virtual
 // machines) say that they still need a node, or a disk. Quiescing and removing
 // wait for them, and tell them to drain; an expunge does not wait.
 //
 // A claim is its maker's: who made it renews and releases it. One that is not
 // renewed ends with its lease, whatever state it is in: no claim holds a node up
 // for longer than the maker lives, and one lease.
-type Claims interface {
+type ClaimService interface {
 	Claims(ctx context.Context, f ClaimFilter) ([]Claim, error)
 	// Claim is one claim; with w it waits until its state is another one.
 	Claim(ctx context.Context, id string, w ClaimWait) (Claim, error)
 	// AddClaim claims a node or a disk. What its maker holds there already is
 	// renewed.
-	AddClaim(ctx context.Context, n NewClaim) (Claim, error)
+	AddClaim(ctx context.Context, n CreateClaimRequest) (Claim, error)
 	RenewClaim(ctx context.Context, id string, r ClaimRenewal) (Claim, error)
 	// ReleaseClaim gives a claim up; what waits for it goes on.
 	ReleaseClaim(ctx context.Context, id string) (Claim, error)
@@ -45,45 +45,45 @@ var ClaimStates = []ClaimState{ClaimHeld, ClaimDraining, ClaimReleased}
 type ClaimEnd string
 
 const (
-	ClaimGivenUp ClaimEnd = "released" // by its maker
-	ClaimExpired ClaimEnd = "expired"
-	ClaimBroken  ClaimEnd = "broken" // by an operator
+	ClaimReleasedByOwner ClaimEnd = "released" // by its maker
+	ClaimExpired         ClaimEnd = "expired"
+	ClaimBroken          ClaimEnd = "broken" // by an operator
 	// ClaimGone: the node or disk was expunged, or is in the fleet no more.
 	ClaimGone ClaimEnd = "gone"
 )
 
 // How long a claim holds without being renewed.
 const (
-	ClaimLease    = 10 * time.Minute // if its maker does not say
-	ClaimLeaseMin = 10 * time.Second
-	ClaimLeaseMax = 24 * time.Hour
+	DefaultClaimLease = 10 * time.Minute // if its maker does not say
+	MinClaimLease     = 10 * time.Second
+	MaxClaimLease     = 24 * time.Hour
 )
 
 // A Claim is one scheduler's word that it still needs a node or a disk.
 type Claim struct {
-	ID     string     `json:"claim_id"`
-	NodeID string     `json:"node_id"`
-	DiskID string     `json:"disk_id,omitempty"` // empty: the whole node
-	Holder string     `json:"holder"`            // which scheduler, for people: kubernetes/prod
-	Reason string     `json:"reason,omitempty"`  // what it has there
-	State  ClaimState `json:"state"`
-	Since  time.Time  `json:"since"`         // it is in this state
-	Why    string     `json:"why,omitempty"` // it drains, or ended
-	Ended  ClaimEnd   `json:"ended,omitempty"`
-	MadeAt time.Time  `json:"made_at"`
-	MadeBy string     `json:"made_by"`
+	ID          string     `json:"claim_id"`
+	NodeID      string     `json:"node_id"`
+	DiskID      string     `json:"disk_id,omitempty"` // empty: the whole node
+	Holder      string     `json:"holder"`            // which scheduler, for people: kubernetes/prod
+	Reason      string     `json:"reason,omitempty"`  // what it has there
+	State       ClaimState `json:"state"`
+	Since       time.Time  `json:"since"`         // it is in this state
+	StateReason string     `json:"why,omitempty"` // it drains, or ended
+	Ended       ClaimEnd   `json:"ended,omitempty"`
+	CreatedAt   time.Time  `json:"made_at"`
+	CreatedBy   string     `json:"made_by"`
 	// Lease is how long it holds after each renewal, ExpiresAt when that is over.
 	Lease     int       `json:"lease_seconds"`
 	ExpiresAt time.Time `json:"expires_at"`
-	// GivenUntil is when it is over at the latest, if that is later: while no control
+	// GraceUntil is when it is over at the latest, if that is later: while no control
 	// plane was there nobody could renew it, so it is given a whole lease from then on.
-	GivenUntil *time.Time `json:"given_until,omitempty"`
+	GraceUntil *time.Time `json:"given_until,omitempty"`
 }
 
-// Ends is when it is over unless it is renewed.
-func (c Claim) Ends(now time.Time) time.Time {
-	if c.GivenUntil != nil && !now.Before(c.ExpiresAt) {
-		return *c.GivenUntil
+// Deadline is when it is over unless it is renewed.
+func (c Claim) Deadline(now time.Time) time.Time {
+	if c.GraceUntil != nil && !now.Before(c.ExpiresAt) {
+		return *c.GraceUntil
 	}
 	return c.ExpiresAt
 }
@@ -91,8 +91,8 @@ func (c Claim) Ends(now time.Time) time.Time {
 // Live tells whether something waits for it.
 func (c Claim) Live() bool { return c.State != ClaimReleased }
 
-// A NewClaim names a node or a disk. A holder has one claim on each.
-type NewClaim struct {
+// A CreateClaimRequest names a node or a disk. A holder has one claim on each.
+type CreateClaimRequest struct {
 	NodeID string `json:"node_id,omitempty"`
 	DiskID string `json:"disk_id,omitempty"`
 	Holder string `json:"holder"`

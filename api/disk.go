@@ -6,17 +6,17 @@ import "strings"
 // vendor, model and serial number. It is empty when the disk has neither; then
 // it may be shown, and not used.
 func (d Disk) Identity() string {
-	if w := squeeze(d.WWN); strings.Trim(w, "0.:- ") != "" {
+	if w := normalizeField(d.WWN); strings.Trim(w, "0.:- ") != "" {
 		return "wwn " + w
 	}
-	serial := squeeze(d.Serial)
+	serial := normalizeField(d.Serial)
 	if strings.Trim(serial, "0.- ") == "" {
 		return ""
 	}
-	return "serial " + strings.Join([]string{squeeze(d.Vendor), squeeze(d.Model), serial}, "|")
+	return "serial " + strings.Join([]string{normalizeField(d.Vendor), normalizeField(d.Model), serial}, "|")
 }
 
-func squeeze(s string) string { return strings.ToLower(strings.Join(strings.Fields(s), " ")) }
+func normalizeField(s string) string { return strings.ToLower(strings.Join(strings.Fields(s), " ")) }
 
 // Describe names a disk as people find it on the shelf.
 func (d Disk) Describe() string {

@@ -6,21 +6,21 @@ import (
 	"time"
 )
 
-// Doors are the ways in that an operator opens in advance: windows and
+// EnrollmentService are the ways in that an operator opens in advance: windows and
 // enrolment tokens. Opening one takes an admin in person.
-type Doors interface {
+type EnrollmentService interface {
 	// Window says how a window stands. One that was never opened is closed.
 	Window(ctx context.Context, k WindowKind) (Window, error)
 	// OpenWindow opens a window, in place of one that is open.
-	OpenWindow(ctx context.Context, k WindowKind, n NewWindow) (Window, error)
+	OpenWindow(ctx context.Context, k WindowKind, n OpenWindowRequest) (Window, error)
 	// CloseWindow closes a window; one that is closed stays closed.
 	CloseWindow(ctx context.Context, k WindowKind) error
 
-	// EnrolmentTokens lists every token that was issued, newest first.
-	EnrolmentTokens(ctx context.Context) ([]EnrolmentToken, error)
-	IssueEnrolmentToken(ctx context.Context, n NewEnrolmentToken) (IssuedEnrolmentToken, error)
-	// RevokeEnrolmentToken ends a token that was not used.
-	RevokeEnrolmentToken(ctx context.Context, id string) error
+	// EnrollmentTokens lists every token that was issued, newest first.
+	EnrollmentTokens(ctx context.Context) ([]EnrollmentToken, error)
+	IssueEnrollmentToken(ctx context.Context, n IssueEnrollmentTokenRequest) (IssuedEnrollmentToken, error)
+	// RevokeEnrollmentToken ends a token that was not used.
+	RevokeEnrollmentToken(ctx context.Context, id string) error
 }
 
 // WindowKind says what a window lets in.
@@ -38,11 +38,11 @@ const (
 // WindowKinds lists every kind.
 var WindowKinds = []WindowKind{AutoApproveWindow, EnrollmentWindow}
 
-// WindowAtMost is how long a window may be open; longer wishes are cut to it.
-const WindowAtMost = 24 * time.Hour
+// MaxWindowDuration is how long a window may be open; longer wishes are cut to it.
+const MaxWindowDuration = 24 * time.Hour
 
-// A NewWindow asks for a window. Without a count it is bounded by time alone.
-type NewWindow struct {
+// A OpenWindowRequest asks for a window. Without a count it is bounded by time alone.
+type OpenWindowRequest struct {
 	Duration int  `json:"duration_seconds"`
 	Count    *int `json:"count,omitempty"`
 }
@@ -59,7 +59,7 @@ type Window struct {
 	Clamped   bool        `json:"clamped,omitempty"`
 	Count     *int        `json:"count,omitempty"`     // absent: as many as come
 	Remaining *int        `json:"remaining,omitempty"` // of the count
-	Taken     int         `json:"taken,omitempty"`     // machines that came in by it
+	Used      int         `json:"taken,omitempty"`     // machines that came in by it
 	Ended     WindowEnded `json:"ended,omitempty"`     // how, when it is closed
 	EndedAt   *time.Time  `json:"ended_at,omitempty"`
 }
@@ -76,11 +76,11 @@ const (
 
 // Bounds of an enrolment token's life.
 const (
-	EnrolmentTokenLife   = time.Hour
-	EnrolmentTokenAtMost = 30 * 24 * time.Hour
-	// EnrolmentTokenRetry is how long the machine that redeemed a token may ask
+	DefaultEnrollmentTokenTTL = time.Hour
+	MaxEnrollmentTokenTTL     = 30 * 24 * time.Hour
+	// EnrollmentRetryWindow is how long the machine that redeemed a token may ask
 	// again because the answer was lost.
-	EnrolmentTokenRetry = 10 * time.Minute
+	EnrollmentRetryWindow = 10 * time.Minute
 )
 
 // TokenState says what has become of an enrolment token.
@@ -93,17 +93,17 @@ const (
 	TokenRevoked TokenState = "revoked"
 )
 
-// A NewEnrolmentToken asks for a token. AsNode names a live node: the
+// A IssueEnrollmentTokenRequest asks for a token. AsNode names a live node: the
 // machine that redeems the token is that node from then on. If it is other
 // hardware, the machine that was the node is out. The node's old key dies.
-type NewEnrolmentToken struct {
+type IssueEnrollmentTokenRequest struct {
 	Comment   string `json:"comment,omitempty"`
 	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0: an hour
 	AsNode    string `json:"as_node,omitempty"`
 }
 
-// An EnrolmentToken is a token as it is listed: without its secret.
-type EnrolmentToken struct {
+// An EnrollmentToken is a token as it is listed: without its secret.
+type EnrollmentToken struct {
 	ID        string     `json:"id"`
 	State     TokenState `json:"state"`
 	Comment   string     `json:"comment,omitempty"`
@@ -117,26 +117,26 @@ type EnrolmentToken struct {
 	RevokedBy string     `json:"revoked_by,omitempty"`
 }
 
-// An IssuedEnrolmentToken shows the token itself, once. ComesAs says what a
+// An IssuedEnrollmentToken shows the token itself, once. ComesAs says what a
 // machine that redeems it would be, where the token names a node.
-type IssuedEnrolmentToken struct {
-	EnrolmentToken
-	Token   string   `json:"token"`
-	ComesAs *ComesAs `json:"comes_as,omitempty"`
+type IssuedEnrollmentToken struct {
+	EnrollmentToken
+	Token             string             `json:"token"`
+	EnrollmentOutcome *EnrollmentOutcome `json:"comes_as,omitempty"`
 }
 
-// ComesAs says as what node a machine would come in, or came in: a new one, or
+// EnrollmentOutcome says as what node a machine would come in, or came in: a new one, or
 // the one that it was before.
-type ComesAs struct {
+type EnrollmentOutcome struct {
 	Outcome string `json:"outcome"` // new_node, same_node, replaces_hardware, refused_live, refused_expunged
 	NodeID  string `json:"node_id,omitempty"`
-	// Why is a sentence for people; it holds the ways out of a refusal.
-	Why string `json:"why"`
+	// Reason is a sentence for people; it holds the ways out of a refusal.
+	Reason string `json:"why"`
 }
 
-// An EnrolRequest redeems an enrolment token. Nonce is drawn anew for every
+// An EnrollRequest redeems an enrolment token. Nonce is drawn anew for every
 // enrolment, and repeated when the answer was lost.
-type EnrolRequest struct {
+type EnrollRequest struct {
 	TokenID     string          `json:"token_id"`
 	Secret      string          `json:"secret"`
 	Nonce       string          `json:"nonce"` // 32 hex digits
@@ -148,12 +148,12 @@ type EnrolRequest struct {
 	ConsolePin  string          `json:"console_tls_spki_sha256_hex,omitempty"`
 }
 
-// An EnrolReply carries the agent key, which was made in the transaction that
+// An EnrollReply carries the agent key, which was made in the transaction that
 // let the machine in and is kept nowhere.
-type EnrolReply struct {
-	ServerUUID string            `json:"server_uuid"`
-	State      RegistrationState `json:"state"`
-	NodeID     string            `json:"node_id"`
-	APIKey     string            `json:"api_key"`
-	ComesAs    ComesAs           `json:"comes_as"`
+type EnrollReply struct {
+	ServerUUID        string            `json:"server_uuid"`
+	State             RegistrationState `json:"state"`
+	NodeID            string            `json:"node_id"`
+	APIKey            string            `json:"api_key"`
+	EnrollmentOutcome EnrollmentOutcome `json:"comes_as"`
 }

@@ -11,12 +11,12 @@ type Executing interface {
 	HookCalls(ctx context.Context, f HookFilter) ([]HookCall, error)
 }
 
-// An Untold is a node that could not be told what the target says of it.
-type Untold struct {
+// An DeliveryFailure is a node that could not be told what the target says of it.
+type DeliveryFailure struct {
 	NodeID     string    `json:"node_id"`
 	Generation int64     `json:"generation"` // that it could not be told
-	Tries      int       `json:"tries"`
-	AgainAt    time.Time `json:"again_at"`
+	Attempts   int       `json:"tries"`
+	RetryAt    time.Time `json:"again_at"`
 	Error      string    `json:"error"`
 }
 
@@ -29,13 +29,13 @@ type HookCall struct {
 	Module    string `json:"module"`
 	// Receiver is the scheme and the host of the webhook's URL: the rest may hold a
 	// token, and is not shown.
-	Receiver string     `json:"receiver"`
-	State    HookState  `json:"state"`
-	MadeAt   time.Time  `json:"made_at"`
-	Tries    int        `json:"tries"`
-	AgainAt  *time.Time `json:"again_at,omitempty"` // absent: it is not called again
-	DoneAt   *time.Time `json:"done_at,omitempty"`
-	Error    string     `json:"error,omitempty"` // of the last try
+	Receiver  string     `json:"receiver"`
+	State     HookState  `json:"state"`
+	CreatedAt time.Time  `json:"made_at"`
+	Attempts  int        `json:"tries"`
+	RetryAt   *time.Time `json:"again_at,omitempty"` // absent: it is not called again
+	DoneAt    *time.Time `json:"done_at,omitempty"`
+	Error     string     `json:"error,omitempty"` // of the last try
 }
 
 // HookState is how far the call of a webhook is.
@@ -58,8 +58,8 @@ type HookFilter struct {
 	Limit int // 0: 1000
 }
 
-// A PlanMade is the last plan that the control plane which answers has made.
-type PlanMade struct {
+// A PlanRun is the last plan that the control plane which answers has made.
+type PlanRun struct {
 	At time.Time `json:"at"`
 	// Seed is what chances are drawn from, the same for a fleet for ever: a number,
 	// of more digits than some readers of JSON keep.

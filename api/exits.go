@@ -10,23 +10,23 @@ import (
 type Exits interface {
 	// Node is one node with what it holds; a decommissioned one, too.
 	Node(ctx context.Context, nodeID string) (NodeDetail, error)
-	// RaiseNode raises no_provision, quiesce, resume or graceful_remove.
-	RaiseNode(ctx context.Context, nodeID string, e Event) (Node, error)
+	// TransitionNode raises no_provision, quiesce, resume or graceful_remove.
+	TransitionNode(ctx context.Context, nodeID string, e Event) (Node, error)
 	// RemoveNode raises graceful_remove with a choice, which can be changed until the
 	// node has left.
-	RemoveNode(ctx context.Context, nodeID string, r Removal) (Node, error)
+	RemoveNode(ctx context.Context, nodeID string, r RemoveNodeRequest) (Node, error)
 	// ExpungeNode cuts a node off for good.
-	ExpungeNode(ctx context.Context, nodeID string, x Expunge) (NodeDetail, error)
+	ExpungeNode(ctx context.Context, nodeID string, x ExpungeRequest) (NodeDetail, error)
 	// AcknowledgeForeign says that the workloads which are not muster's, and run
 	// on a node now, may be lost.
 	AcknowledgeForeign(ctx context.Context, nodeID string) (NodeDetail, error)
-	// RaiseDisk raises remove_disk, keep_disk or expunge_disk.
-	RaiseDisk(ctx context.Context, diskID string, e Event) (NodeDisk, error)
+	// TransitionDisk raises remove_disk, keep_disk or expunge_disk.
+	TransitionDisk(ctx context.Context, diskID string, e Event) (NodeDisk, error)
 	// ExpungeDisk says that a disk is gone or must go, for good.
-	ExpungeDisk(ctx context.Context, diskID string, x Expunge) (NodeDisk, error)
+	ExpungeDisk(ctx context.Context, diskID string, x ExpungeRequest) (NodeDisk, error)
 	// ReplaceDisk has another disk of the same node take the place of one in its
 	// pool. It leaves once its host has said that the other holds all that it held.
-	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDisk) (NodeDisk, error)
+	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDiskRequest) (NodeDisk, error)
 
 	// SetRootPassword keeps the crypt(3) hash of a machine's root password, for
 	// its own boots and nobody else.
@@ -44,15 +44,15 @@ type NodeDetail struct {
 	Placements []Placement       `json:"placements"` // that are not removed
 	Moves      []Move            `json:"moves"`      // that are not finished
 	Foreign    []ForeignWorkload `json:"foreign"`
-	Orders     []NodeOrder       `json:"orders"` // that its host has not done yet
+	Commands   []NodeCommand     `json:"orders"` // that its host has not done yet
 	// Claims are those on the node itself that leaving waits for, and of a node
 	// that is no more those that were not waited for.
 	Claims []Claim `json:"claims"`
 	// Health is what its host sees of the placements that it checks.
 	Health []PlacementHealth `json:"health,omitempty"`
-	// Untold is set while it could not be told what the target says of it.
-	Untold   *Untold   `json:"untold,omitempty"`
-	Expunged *Expunged `json:"expunged,omitempty"`
+	// DeliveryFailure is set while it could not be told what the target says of it.
+	DeliveryFailure *DeliveryFailure `json:"untold,omitempty"`
+	Expunged        *Expunged        `json:"expunged,omitempty"`
 }
 
 // A NodeDisk is a disk that the fleet holds or held.
@@ -72,14 +72,14 @@ type NodeDisk struct {
 	MissingSince *time.Time `json:"missing_since,omitempty"`
 	// ReplacedBy is the disk, by its id, that takes its place in the pool, or took it.
 	ReplacedBy string `json:"replaced_by,omitempty"`
-	// InsteadOf is the disk, by its id, whose place in the pool it was asked to take,
+	// Replaces is the disk, by its id, whose place in the pool it was asked to take,
 	// until its host has said that it has. Of one that leaves, that was taken back.
-	InsteadOf string `json:"instead_of,omitempty"`
+	Replaces string `json:"instead_of,omitempty"`
 }
 
-// A ReplaceDisk names the disk of the same node that takes another's place in its
+// A ReplaceDiskRequest names the disk of the same node that takes another's place in its
 // pool: its serial number, WWN, path or, of an adopted one, its id.
-type ReplaceDisk struct {
+type ReplaceDiskRequest struct {
 	By string `json:"by"`
 }
 
@@ -130,15 +130,15 @@ type ForeignWorkload struct {
 	AcknowledgedBy string     `json:"acknowledged_by,omitempty"`
 }
 
-// A Removal is what can be chosen about a graceful one.
-type Removal struct {
+// A RemoveNodeRequest is what can be chosen about a graceful one.
+type RemoveNodeRequest struct {
 	// KeepBootRecords has the machine's enrolled boot records serve its image still.
 	KeepBootRecords bool `json:"keep_boot_records"`
 }
 
-// An Expunge names the machine a second time: its serial number, or its server
+// An ExpungeRequest names the machine a second time: its serial number, or its server
 // UUID when it has none; of a disk, its serial number or its id.
-type Expunge struct {
+type ExpungeRequest struct {
 	Confirm string `json:"confirm"`
 	Reason  string `json:"reason"` // one line, for whoever asks later
 }
@@ -178,8 +178,8 @@ type RootPasswordSet struct {
 	FetchedAt *time.Time `json:"fetched_at,omitempty"`
 }
 
-// KeyOverlapAtMost is how long two secrets of one key may be good.
-const KeyOverlapAtMost = 7 * 24 * time.Hour
+// MaxKeyOverlap is how long two secrets of one key may be good.
+const MaxKeyOverlap = 7 * 24 * time.Hour
 
 // A KeyRotation says how long the old secret is good beside the new one.
 type KeyRotation struct {

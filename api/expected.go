@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Expectations are machines that were written down before anybody has seen them.
+// ExpectedMachineService are machines that were written down before anybody has seen them.
 // Nothing is trusted for being expected: a machine that comes is let in by its
 // door, as any other.
-type Expectations interface {
+type ExpectedMachineService interface {
 	// ExpectedMachines lists what was imported, with what was seen of it since, by
 	// the time of the import.
 	ExpectedMachines(ctx context.Context) ([]ExpectedMachine, error)
@@ -101,9 +101,9 @@ type ExpectedMachine struct {
 	// ServerUUID is the machine that came and is it, since MetAt; State is of that
 	// one's registration.
 	ServerUUID string            `json:"server_uuid,omitempty"`
-	MetAt      *time.Time        `json:"met_at,omitempty"`
+	MatchedAt  *time.Time        `json:"met_at,omitempty"`
 	State      RegistrationState `json:"state,omitempty"`
 	NodeID     string            `json:"node_id,omitempty"`
-	// Seen says what is known of it while it has not come, or what is odd.
-	Seen string `json:"seen,omitempty"`
+	// Note says what is known of it while it has not come, or what is odd.
+	Note string `json:"seen,omitempty"`
 }

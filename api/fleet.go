@@ -24,17 +24,17 @@ type Fleet interface {
 	PlanSetup(ctx context.Context, serverUUID string, r SetupRequest) (SetupPlan, error)
 	// ApproveSetup is the only way into setting_up.
 	ApproveSetup(ctx context.Context, serverUUID string, a SetupApproval) (SetupGrant, error)
-	// RaiseRegistration raises an operator's event that needs no input: disable,
+	// TransitionRegistration raises an operator's event that needs no input: disable,
 	// factory_reset, cancel_setup, readmit.
-	RaiseRegistration(ctx context.Context, serverUUID string, e Event) (Registration, error)
+	TransitionRegistration(ctx context.Context, serverUUID string, e Event) (Registration, error)
 	DeleteRegistration(ctx context.Context, serverUUID string) error
 
 	BootRecords(ctx context.Context, f BootFilter) ([]BootRecord, error)
 	BootRecord(ctx context.Context, mac string) (BootRecord, error)
 	// SetBootRecord changes what an operator may set; nil leaves a field alone.
 	SetBootRecord(ctx context.Context, mac string, c BootChange) (BootRecord, error)
-	// RaiseBootRecord raises enroll, decommission or reactivate.
-	RaiseBootRecord(ctx context.Context, mac string, e Event) (BootRecord, error)
+	// TransitionBootRecord raises enroll, decommission or reactivate.
+	TransitionBootRecord(ctx context.Context, mac string, e Event) (BootRecord, error)
 
 	BootPolicy(ctx context.Context) (BootPolicy, error)
 	SetBootPolicy(ctx context.Context, p BootPolicy) (BootPolicy, error)
@@ -54,10 +54,10 @@ type Fleet interface {
 	AddImage(ctx context.Context, i Image) (Image, error)
 	RemoveImage(ctx context.Context, name string) error
 
-	Doors
+	EnrollmentService
 
 	Keys(ctx context.Context) ([]APIKey, error)
-	CreateKey(ctx context.Context, n NewKey) (CreatedKey, error)
+	CreateKey(ctx context.Context, n CreateKeyRequest) (CreatedKey, error)
 	RevokeKey(ctx context.Context, id string) error
 
 	// Audit returns entries with a sequence number above after, oldest first.
@@ -66,14 +66,14 @@ type Fleet interface {
 
 	Exits
 	History
-	Declarations
-	Grants
-	Secrets
+	DeclarationService
+	GrantService
+	SecretService
 	Labelling
-	Claims
+	ClaimService
 	Planning
-	Inventories
-	Expectations
+	InventoryService
+	ExpectedMachineService
 	Foresight
 	Executing
 
@@ -81,7 +81,7 @@ type Fleet interface {
 	// RemoveBooter forgets a booter that is gone for good, and the bus sessions
 	// that it held; one that still reports is refused.
 	RemoveBooter(ctx context.Context, name string) error
-	Machines
+	MachineService
 	Version(ctx context.Context) (Version, error)
 }
 
@@ -110,12 +110,12 @@ type AuditFilter struct {
 
 // A BootChange is what an operator may set on a boot record.
 type BootChange struct {
-	Mode       *BootMode   `json:"mode,omitempty"`
-	RescueFor  *int        `json:"rescue_seconds,omitempty"` // default 4 h, at most 24 h
-	AssignedPI *string     `json:"assigned_pi,omitempty"`    // image name; "" clears
-	KernelArgs *[]string   `json:"kernel_args,omitempty"`
-	Networking *Networking `json:"networking,omitempty"`
-	OwnUUID    *string     `json:"own_uuid,omitempty"` // "" clears
+	Mode          *BootMode   `json:"mode,omitempty"`
+	RescueFor     *int        `json:"rescue_seconds,omitempty"` // default 4 h, at most 24 h
+	AssignedImage *string     `json:"assigned_pi,omitempty"`    // image name; "" clears
+	KernelArgs    *[]string   `json:"kernel_args,omitempty"`
+	Networking    *Networking `json:"networking,omitempty"`
+	AssignedUUID  *string     `json:"own_uuid,omitempty"` // "" clears
 }
 
 // Version is what a server says of itself.
@@ -130,16 +130,16 @@ type Version struct {
 	Time *time.Time `json:"time,omitempty"`
 }
 
-// ForBooter is what a booter asks of the control plane. Two keys of different
+// BooterService is what a booter asks of the control plane. Two keys of different
 // reach serve it: ur_enroll announces and surveys, booter does the rest.
-type ForBooter interface {
+type BooterService interface {
 	Tracing
 	ForProgress
 
 	// Feed waits up to wait for a change after seq. After 0 it is everything.
 	Feed(ctx context.Context, booter string, after int64, wait time.Duration) (BooterFeed, error)
-	// Sight reports requests seen on the wire and returns the records they led to.
-	Sight(ctx context.Context, booter string, s []Sighting) ([]BootRecord, error)
+	// ReportSightings reports requests seen on the wire and returns the records they led to.
+	ReportSightings(ctx context.Context, booter string, s []Sighting) ([]BootRecord, error)
 	// ReportBooter says what is staged and how the booter fares.
 	ReportBooter(ctx context.Context, s BooterStatus) error
 	ImageByDigest(ctx context.Context, digest string) (Image, error)
@@ -196,15 +196,15 @@ type BooterStatus struct {
 	// Run names this run of the booter, and Sessions the bus sessions that it
 	// holds, as of Seq: those of another run, or not among them, are over. Held
 	// is how many there are: which, is not shown.
-	Run      string   `json:"run,omitempty"`
-	Sessions []string `json:"sessions,omitempty"`
-	Held     int      `json:"bus_sessions,omitempty"`
+	Run          string   `json:"run,omitempty"`
+	Sessions     []string `json:"sessions,omitempty"`
+	SessionCount int      `json:"bus_sessions,omitempty"`
 	// Stopped: this is the last report of its run, and none of its connections
 	// is left.
-	Stopped      bool             `json:"stopped,omitempty"`
-	OtherServers []OtherServer    `json:"other_servers,omitempty"`
-	Loops        []LoopingMachine `json:"loops,omitempty"`
-	LastSeen     *time.Time       `json:"last_seen,omitempty"`
+	Stopped      bool              `json:"stopped,omitempty"`
+	OtherServers []OtherDHCPServer `json:"other_servers,omitempty"`
+	Loops        []LoopingMachine  `json:"loops,omitempty"`
+	LastSeen     *time.Time        `json:"last_seen,omitempty"`
 }
 
 // An Announcement is a machine without a credential saying, over the boot bus,
@@ -242,13 +242,13 @@ type SessionChange struct {
 	Reason    string `json:"reason"`
 }
 
-// ForHost is what the host on a machine asks of the control plane.
-type ForHost interface {
+// AgentService is what the host on a machine asks of the control plane.
+type AgentService interface {
 	// Register, RegisterStatus and Enrol are anonymous.
 	Register(ctx context.Context, r RegisterRequest) (RegisterReply, error)
 	RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (RegisterStatus, error)
-	// Enrol redeems an enrolment token.
-	Enrol(ctx context.Context, r EnrolRequest) (EnrolReply, error)
+	// Enroll redeems an enrolment token.
+	Enroll(ctx context.Context, r EnrollRequest) (EnrollReply, error)
 	// Refresh and Heartbeat take the bound agent key.
 	Refresh(ctx context.Context, r RefreshRequest) (Registration, error)
 	Heartbeat(ctx context.Context, h Heartbeat) (HeartbeatReply, error)
@@ -302,12 +302,12 @@ type HeartbeatReply struct {
 	NextSeconds int `json:"next_seconds"`
 }
 
-// Accounts are the people who operate a fleet. Login is anonymous; the rest
+// OperatorService are the people who operate a fleet. Login is anonymous; the rest
 // takes an admin in person.
-type Accounts interface {
+type OperatorService interface {
 	Login(ctx context.Context, l Login) (Token, error)
 	Operators(ctx context.Context) ([]Operator, error)
-	CreateOperator(ctx context.Context, n NewOperator) (Operator, error)
+	CreateOperator(ctx context.Context, n CreateOperatorRequest) (Operator, error)
 	// ChangeOperator changes a person's role or password; tokens of the old
 	// password are dead. The last admin stays one.
 	ChangeOperator(ctx context.Context, name string, c OperatorChange) (Operator, error)

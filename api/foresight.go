@@ -11,10 +11,10 @@ import (
 // are. It changes nothing.
 type Foresight interface {
 	// Plan is what the planner would do next, with one change assumed or none.
-	Plan(ctx context.Context, w WhatIf) (DryPlan, error)
+	Plan(ctx context.Context, w WhatIf) (PlanPreview, error)
 	// Explain says why a machine, a node, a disk or a placement is as it is, what would happen
 	// next, and what it waits for.
-	Explain(ctx context.Context, kind Subject, id string) (Explained, error)
+	Explain(ctx context.Context, kind Subject, id string) (Explanation, error)
 }
 
 // A WhatIf is a change that a plan assumes and nobody has made: an operator's
@@ -28,23 +28,23 @@ type WhatIf struct {
 	RemoveModule string         `json:"remove_module,omitempty"`
 }
 
-// A DryPlan is the next blueprint as it would be, beside the target, and those that
+// A PlanPreview is the next blueprint as it would be, beside the target, and those that
 // would come after it.
-type DryPlan struct {
+type PlanPreview struct {
 	Diff   BlueprintDiff `json:"diff"`
 	Report PlanReport    `json:"report"`
-	// Then are the steps after that one, if hosts do as they are told and nothing
+	// LaterSteps are the steps after that one, if hosts do as they are told and nothing
 	// else happens. Rest is what is waited for and refused once nothing changes any
 	// more; it is absent where that is further away than is looked.
-	Then []PlannedStep `json:"then,omitempty"`
-	Rest *PlanReport   `json:"rest,omitempty"`
+	LaterSteps []PlannedStep `json:"then,omitempty"`
+	Final      *PlanReport   `json:"rest,omitempty"`
 	// Stopped says by whom and why planning was stopped: then none of it happens
 	// until it goes on.
 	Stopped string `json:"stopped,omitempty"`
 	// Last is the last plan that was made in earnest; absent: there is none. Untold are
 	// the nodes that could not be told what the target says of them.
-	Last   *PlanMade `json:"last,omitempty"`
-	Untold []Untold  `json:"untold,omitempty"`
+	Last             *PlanRun          `json:"last,omitempty"`
+	DeliveryFailures []DeliveryFailure `json:"untold,omitempty"`
 }
 
 // A PlannedStep is one blueprint of several, beside the one before it.
@@ -67,29 +67,29 @@ const (
 // Subjects are all of them.
 var Subjects = []Subject{SubjectNode, SubjectDisk, SubjectPlacement, SubjectMachine}
 
-// An Explained says of one thing why it is as it is.
-type Explained struct {
+// An Explanation says of one thing why it is as it is.
+type Explanation struct {
 	Kind  Subject `json:"kind"`
 	ID    string  `json:"id"`
 	Title string  `json:"title"` // for people
-	// Is are sentences on what it is now, the most important first.
-	Is []string `json:"is"`
-	// Why are the lines of the newest blueprint that did something about it.
-	Why *ExplainedChange `json:"why,omitempty"`
+	// Status are sentences on what it is now, the most important first.
+	Status []string `json:"is"`
+	// LastChange are the lines of the newest blueprint that did something about it.
+	LastChange *ExplainedChange `json:"why,omitempty"`
 	// Next are what a plan made now would do, Waits what that waits for, Refused
 	// what cannot be done unless somebody acts, Notes what people should know.
 	Next    []PlanLine `json:"next,omitempty"`
 	Waits   []PlanLine `json:"waits,omitempty"`
 	Refused []PlanLine `json:"refused,omitempty"`
 	Notes   []PlanLine `json:"notes,omitempty"`
-	// Ways are what an operator can do about a machine, the likeliest first.
-	Ways []Way `json:"ways,omitempty"`
+	// SuggestedActions are what an operator can do about a machine, the likeliest first.
+	SuggestedActions []SuggestedAction `json:"ways,omitempty"`
 }
 
-// A Way is a command, and what comes of it.
-type Way struct {
+// A SuggestedAction is a command, and what comes of it.
+type SuggestedAction struct {
 	Command string `json:"command"`
-	Does    string `json:"does"`
+	Effect  string `json:"does"`
 }
 
 // An ExplainedChange is what a blueprint changed of something.
@@ -97,6 +97,6 @@ type ExplainedChange struct {
 	Number int64      `json:"number"`
 	At     time.Time  `json:"at"`
 	By     string     `json:"by"`
-	Why    string     `json:"why,omitempty"`
+	Reason string     `json:"why,omitempty"`
 	Lines  []PlanLine `json:"lines"`
 }

@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// Grants is what nodes may use outside of the control plane. A grant is a
+// GrantService is what nodes may use outside of the control plane. A grant is a
 // credential of one node at a provider, so that ending it there cuts off a node
 // that nobody can reach any more.
-type Grants interface {
+type GrantService interface {
 	// AddProvider keeps where grants are made, with the credential to make them.
-	AddProvider(ctx context.Context, n NewProvider) (Provider, error)
+	AddProvider(ctx context.Context, n AddProviderRequest) (Provider, error)
 	Providers(ctx context.Context) ([]Provider, error)
 	// RemoveProvider is refused while a grant stands there.
 	RemoveProvider(ctx context.Context, name string) error
 	// GrantNode makes a credential for a node. It is delivered with the node's
 	// declaration, to templates of secret files.
-	GrantNode(ctx context.Context, nodeID string, n NewGrant) (Grant, error)
+	GrantNode(ctx context.Context, nodeID string, n CreateGrantRequest) (Grant, error)
 	// NodeGrants are all that a node has and had, its agent key and link first.
 	NodeGrants(ctx context.Context, nodeID string) ([]Grant, error)
 	// RevokeGrant ends one. It is over at the provider when it is revoked there.
@@ -44,9 +44,9 @@ type Provider struct {
 	AddedBy string       `json:"added_by"`
 }
 
-// A NewProvider has a URL with a credential that may make roles:
+// A AddProviderRequest has a URL with a credential that may make roles:
 // postgres://user:password@host:port/database.
-type NewProvider struct {
+type AddProviderRequest struct {
 	Name string       `json:"name"`
 	Kind ProviderKind `json:"kind"`
 	URL  string       `json:"url"`
@@ -56,7 +56,7 @@ type NewProvider struct {
 type GrantState string
 
 const (
-	GrantWanted   GrantState = "wanted" // not made at the provider yet
+	GrantPending  GrantState = "wanted" // not made at the provider yet
 	GrantLive     GrantState = "live"
 	GrantRevoking GrantState = "revoking" // to be ended at the provider
 	GrantRevoked  GrantState = "revoked"  // ended there
@@ -72,27 +72,27 @@ type Grant struct {
 	Name      string     `json:"name"`
 	MemberOf  string     `json:"member_of,omitempty"`
 	State     GrantState `json:"state"`
-	MadeAt    time.Time  `json:"made_at"`
-	MadeBy    string     `json:"made_by,omitempty"`
+	CreatedAt time.Time  `json:"made_at"`
+	CreatedBy string     `json:"made_by,omitempty"`
 	ChangedAt time.Time  `json:"changed_at"`
-	// Tries failed in a row, the last with Error; AgainAt is when the next is due.
-	Tries   int        `json:"tries,omitempty"`
-	Error   string     `json:"error,omitempty"`
-	AgainAt *time.Time `json:"again_at,omitempty"`
+	// Attempts failed in a row, the last with Error; AgainAt is when the next is due.
+	Attempts int        `json:"tries,omitempty"`
+	Error    string     `json:"error,omitempty"`
+	RetryAt  *time.Time `json:"again_at,omitempty"`
 }
 
-// A NewGrant names the provider and the role there whose rights the node gets.
-type NewGrant struct {
+// A CreateGrantRequest names the provider and the role there whose rights the node gets.
+type CreateGrantRequest struct {
 	Provider string `json:"provider"`
 	MemberOf string `json:"member_of"`
 }
 
 func isProviderName(name string) bool {
-	return name != "" && len(name) <= 31 && name[0] >= 'a' && name[0] <= 'z' && strings.Trim(name, smallLetters+digits+"_") == ""
+	return name != "" && len(name) <= 31 && name[0] >= 'a' && name[0] <= 'z' && strings.Trim(name, lowercaseLetters+digits+"_") == ""
 }
 
-// Check tells whether the name can be a provider's: templates use it.
-func (n NewProvider) Check() error {
+// Validate tells whether the name can be a provider's: templates use it.
+func (n AddProviderRequest) Validate() error {
 	switch {
 	case !isProviderName(n.Name):
 		return Invalid("name", "%.40q cannot be a provider's name: small letters, digits and underlines, at most 31, a letter first", n.Name)

@@ -19,8 +19,8 @@ type Hardware struct {
 	Disks     []HardwareDisk `json:"disks,omitempty"` // by path
 	// Foreign are workloads that run there and are not muster's. Looked says that
 	// somebody looked for them.
-	Foreign []ForeignName `json:"foreign,omitempty"`
-	Looked  bool          `json:"foreign_looked_for,omitempty"`
+	Foreign        []ForeignName `json:"foreign,omitempty"`
+	ForeignScanned bool          `json:"foreign_looked_for,omitempty"`
 }
 
 // A BIOS is a machine's firmware, legacy or UEFI.
@@ -112,13 +112,13 @@ type HardwareChange struct {
 	Field  string `json:"field,omitempty"` // that changed
 	From   string `json:"from,omitempty"`
 	To     string `json:"to,omitempty"`
-	// Elsewhere is the machine that a disk came from, or went to.
-	Elsewhere *Whereabouts `json:"elsewhere,omitempty"`
-	Identity  string       `json:"identity,omitempty"` // of a disk
+	// OtherLocation is the machine that a disk came from, or went to.
+	OtherLocation *DiskLocation `json:"elsewhere,omitempty"`
+	Identity      string        `json:"identity,omitempty"` // of a disk
 }
 
-// Whereabouts is where a disk was seen.
-type Whereabouts struct {
+// DiskLocation is where a disk was seen.
+type DiskLocation struct {
 	ServerUUID string     `json:"server_uuid"`
 	NodeID     string     `json:"node_id,omitempty"`
 	Hostname   string     `json:"hostname,omitempty"`
@@ -144,14 +144,14 @@ type UnadoptedDisk struct {
 	NodeID   string       `json:"node_id"`
 	Hostname string       `json:"hostname,omitempty"`
 	Disk     HardwareDisk `json:"disk"`
-	// Before is the disk that it was here before, if it was adopted once.
-	Before string `json:"before_disk_id,omitempty"`
+	// PreviousDiskID is the disk that it was here before, if it was adopted once.
+	PreviousDiskID string `json:"before_disk_id,omitempty"`
 	// Refused says why it cannot be adopted as it is.
 	Refused string `json:"refused,omitempty"`
 }
 
-// An AdoptDisk names a disk of a node: its serial number, WWN or path.
-type AdoptDisk struct {
+// An AdoptDiskRequest names a disk of a node: its serial number, WWN or path.
+type AdoptDiskRequest struct {
 	Disk string `json:"disk"`
 }
 
@@ -170,9 +170,9 @@ type FirmwareMinimum struct {
 	SetBy   string    `json:"set_by,omitempty"`
 }
 
-// Inventories is what machines are made of, and were. In place of a node's id the
+// InventoryService is what machines are made of, and were. In place of a node's id the
 // server UUID names a machine, also before it is adopted.
-type Inventories interface {
+type InventoryService interface {
 	// NodeInventory is one collection of a node's machine; number 0: the newest.
 	NodeInventory(ctx context.Context, nodeID string, number int64) (Collection, error)
 	// NodeInventories are all that are kept, the newest first.
@@ -183,7 +183,7 @@ type Inventories interface {
 	UnadoptedMachines(ctx context.Context) ([]UnadoptedMachine, error)
 	UnadoptedDisks(ctx context.Context) ([]UnadoptedDisk, error)
 	// AdoptDisk takes a disk that a node's inventory shows into the fleet.
-	AdoptDisk(ctx context.Context, nodeID string, a AdoptDisk) (AdoptedDisk, error)
+	AdoptDisk(ctx context.Context, nodeID string, a AdoptDiskRequest) (AdoptedDisk, error)
 
 	FirmwareMinimums(ctx context.Context) ([]FirmwareMinimum, error)
 	SetFirmwareMinimum(ctx context.Context, m FirmwareMinimum) (FirmwareMinimum, error)

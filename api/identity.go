@@ -13,11 +13,11 @@ import (
 func ParseUUID(s string) (string, error) {
 	t := strings.ToLower(strings.TrimSpace(s))
 	if len(t) != 36 || t[8] != '-' || t[13] != '-' || t[18] != '-' || t[23] != '-' {
-		return "", fmt.Errorf("%q is not a UUID", clip(s))
+		return "", fmt.Errorf("%q is not a UUID", truncateInput(s))
 	}
 	raw, err := hex.DecodeString(strings.ReplaceAll(t, "-", ""))
 	if err != nil || len(raw) != 16 {
-		return "", fmt.Errorf("%q is not a UUID", clip(s))
+		return "", fmt.Errorf("%q is not a UUID", truncateInput(s))
 	}
 	same := true
 	for _, b := range raw {
@@ -29,9 +29,9 @@ func ParseUUID(s string) (string, error) {
 	return t, nil
 }
 
-// ErrNoCard is why ParseMAC refuses what is spelled like an address and can be
+// ErrNotNICAddress is why ParseMAC refuses what is spelled like an address and can be
 // no network card's.
-var ErrNoCard = errors.New("no network card has such an address")
+var ErrNotNICAddress = errors.New("no network card has such an address")
 
 // ParseMAC returns the canonical spelling of a network card's Ethernet address
 // (lower case, colons, two digits an octet) from any usual one: colons, hyphens,
@@ -40,8 +40,8 @@ var ErrNoCard = errors.New("no network card has such an address")
 // are no card's: ErrNoCard.
 func ParseMAC(s string) (string, error) {
 	t := strings.ToLower(strings.TrimSpace(s))
-	if spelledAsMAC(t) {
-		return card(t)
+	if isCanonicalMAC(t) {
+		return validateNICAddress(t)
 	}
 	var octets []string
 	switch {
@@ -58,23 +58,23 @@ func ParseMAC(s string) (string, error) {
 		}
 	}
 	if len(octets) != 6 {
-		return "", fmt.Errorf("%q is not a MAC address", clip(s))
+		return "", fmt.Errorf("%q is not a MAC address", truncateInput(s))
 	}
 	for i, o := range octets {
 		if len(o) == 1 {
 			o = "0" + o
 		}
 		if _, err := hex.DecodeString(o); err != nil || len(o) != 2 {
-			return "", fmt.Errorf("%q is not a MAC address", clip(s))
+			return "", fmt.Errorf("%q is not a MAC address", truncateInput(s))
 		}
 		octets[i] = o
 	}
-	return card(strings.Join(octets, ":"))
+	return validateNICAddress(strings.Join(octets, ":"))
 }
 
-// spelledAsMAC tells whether an address is spelled canonically already, as most
+// isCanonicalMAC tells whether an address is spelled canonically already, as most
 // are.
-func spelledAsMAC(s string) bool {
+func isCanonicalMAC(s string) bool {
 	for i := range len(s) {
 		c := s[i]
 		if i%3 == 2 && c != ':' || i%3 != 2 && (c < '0' || c > '9') && (c < 'a' || c > 'f') {
@@ -84,21 +84,21 @@ func spelledAsMAC(s string) bool {
 	return len(s) == len("00:00:00:00:00:00")
 }
 
-// card refuses an address that no network card has.
-func card(mac string) (string, error) {
+// validateNICAddress refuses an address that no network card has.
+func validateNICAddress(mac string) (string, error) {
 	switch {
 	case mac == "00:00:00:00:00:00":
-		return "", fmt.Errorf("MAC address %s is all zeros: %w", mac, ErrNoCard)
+		return "", fmt.Errorf("MAC address %s is all zeros: %w", mac, ErrNotNICAddress)
 	case mac == "ff:ff:ff:ff:ff:ff":
-		return "", fmt.Errorf("MAC address %s is the broadcast address: %w", mac, ErrNoCard)
+		return "", fmt.Errorf("MAC address %s is the broadcast address: %w", mac, ErrNotNICAddress)
 	case strings.IndexByte("13579bdf", mac[1]) >= 0:
-		return "", fmt.Errorf("MAC address %s is a multicast address, its first octet is odd: %w", mac, ErrNoCard)
+		return "", fmt.Errorf("MAC address %s is a multicast address, its first octet is odd: %w", mac, ErrNotNICAddress)
 	}
 	return mac, nil
 }
 
-// alphanumeric tells whether a character is a letter or a digit of ASCII.
-func alphanumeric(r rune) bool {
+// isAlphanumeric tells whether a character is a letter or a digit of ASCII.
+func isAlphanumeric(r rune) bool {
 	return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
 }
 
@@ -109,7 +109,7 @@ func ValidStamp(s string) bool {
 		return false
 	}
 	for i, r := range s {
-		if !alphanumeric(r) && (i == 0 || r != '.' && r != '-' && r != '_') {
+		if !isAlphanumeric(r) && (i == 0 || r != '.' && r != '-' && r != '_') {
 			return false
 		}
 	}
@@ -126,7 +126,7 @@ func ValidArg(s string) bool {
 	}
 	for i := range len(s) {
 		c := s[i]
-		if !alphanumeric(rune(c)) && strings.IndexByte("._,:=/@+-%", c) < 0 {
+		if !isAlphanumeric(rune(c)) && strings.IndexByte("._,:=/@+-%", c) < 0 {
 			return false
 		}
 	}
@@ -140,7 +140,7 @@ func ValidHostname(s string) bool {
 		return false
 	}
 	for _, r := range s {
-		if !alphanumeric(r) && r != '-' {
+		if !isAlphanumeric(r) && r != '-' {
 			return false
 		}
 	}
@@ -160,8 +160,8 @@ func ClaimCode(random uint32) string {
 	return string(b)
 }
 
-// ShowClaimCode writes a code as people read it: XXX-XXX.
-func ShowClaimCode(code string) string { return code[:3] + "-" + code[3:] }
+// FormatClaimCode writes a code as people read it: XXX-XXX.
+func FormatClaimCode(code string) string { return code[:3] + "-" + code[3:] }
 
 // ParseClaimCode accepts a code in any case, with or without hyphen or space.
 // The letters that the alphabet leaves out are refused, not guessed.
@@ -178,7 +178,7 @@ func ParseClaimCode(s string) (string, error) {
 	return t, nil
 }
 
-func clip(s string) string {
+func truncateInput(s string) string {
 	if len(s) > 40 {
 		return s[:40] + "…"
 	}

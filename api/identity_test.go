@@ -70,7 +70,7 @@ func TestMACSpellings(t *testing.T) {
 			fmt.Sprintf("%02x%02x.%02x%02x.%02x%02x", b[0], b[1], b[2], b[3], b[4], b[5]),
 			" " + text + "\n",
 		} {
-			if got, err := api.ParseMAC(s); errors.Is(err, api.ErrNoCard) != noCard || (err != nil) != noCard || got != want {
+			if got, err := api.ParseMAC(s); errors.Is(err, api.ErrNotNICAddress) != noCard || (err != nil) != noCard || got != want {
 				t.Fatalf("%q: %q, %v, want %q", s, got, err, want)
 			}
 		}
@@ -109,7 +109,7 @@ func TestClaimCodes(t *testing.T) {
 		if bit := rapid.IntRange(0, 29).Draw(t, "bit"); api.ClaimCode(n^1<<bit) == code {
 			t.Fatalf("bit %d of %d does not count", bit, n)
 		}
-		shown := api.ShowClaimCode(code)
+		shown := api.FormatClaimCode(code)
 		if len(shown) != 7 || shown[3] != '-' {
 			t.Fatalf("shown as %q", shown)
 		}

@@ -43,9 +43,9 @@ const (
 )
 
 const (
-	smallLetters = "abcdefghijklmnopqrstuvwxyz"
-	allLetters   = smallLetters + "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
-	digits       = "0123456789"
+	lowercaseLetters = "abcdefghijklmnopqrstuvwxyz"
+	allLetters       = lowercaseLetters + "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	digits           = "0123456789"
 )
 
 // isLabel tells whether a word can be a part of a label: 63 characters at most,
@@ -55,9 +55,9 @@ func isLabel(word, ends, others string) bool {
 		strings.Contains(ends, word[:1]) && strings.Contains(ends, word[len(word)-1:])
 }
 
-// CheckLabel tells whether key=value can be a label.
-func CheckLabel(key, value string) error {
-	if !isLabel(key, smallLetters+digits, "._/-") {
+// ValidateLabel tells whether key=value can be a label.
+func ValidateLabel(key, value string) error {
+	if !isLabel(key, lowercaseLetters+digits, "._/-") {
 		return Invalid("labels", "%.70q cannot be a label's name: at most 63 small letters, digits, dots, slashes, dashes and underlines, a letter or digit at either end", key)
 	}
 	if !isLabel(value, allLetters+digits, "._:/@+-") {
@@ -79,7 +79,7 @@ func (c LabelChange) Apply(labels map[string]string) (next map[string]string, ch
 		delete(next, key)
 	}
 	for key, value := range c.Set {
-		if err := CheckLabel(key, value); err != nil {
+		if err := ValidateLabel(key, value); err != nil {
 			return nil, false, err
 		}
 		next[key] = value

@@ -16,13 +16,13 @@ func TestWords(t *testing.T) {
 	value := regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._:/@+-]{0,61}[A-Za-z0-9])?$`)
 	provider := regexp.MustCompile(`^[a-z][a-z0-9_]{0,30}$`)
 	check := func(word string) {
-		if got := api.CheckLabel(word, "v") == nil; got != key.MatchString(word) {
+		if got := api.ValidateLabel(word, "v") == nil; got != key.MatchString(word) {
 			t.Errorf("%q as a label's name: %t", word, got)
 		}
-		if got := api.CheckLabel("k", word) == nil; got != value.MatchString(word) {
+		if got := api.ValidateLabel("k", word) == nil; got != value.MatchString(word) {
 			t.Errorf("%q as a label's value: %t", word, got)
 		}
-		if got := (api.NewProvider{Name: word, Kind: api.ProviderPostgreSQL}).Check() == nil; got != provider.MatchString(word) {
+		if got := (api.AddProviderRequest{Name: word, Kind: api.ProviderPostgreSQL}).Validate() == nil; got != provider.MatchString(word) {
 			t.Errorf("%q as a provider: %t", word, got)
 		}
 	}

@@ -9,17 +9,17 @@ import (
 	"muster.internal/api/resource"
 )
 
-// ForLink is what the host of a node asks of the control plane, once it has a
+// LinkService is what the host of a node asks of the control plane, once it has a
 // certificate. The certificate says which node speaks: there is no node in any
 // of it, so that none can speak for another.
-type ForLink interface {
+type LinkService interface {
 	// LinkCertificate signs a new certificate. It takes the agent key, or the
 	// certificate there is, also when it has expired; nothing else takes one that
 	// has.
 	LinkCertificate(ctx context.Context, r CertificateRequest) (Certificate, error)
 	// LinkNext waits until there is something new for this node, as long as the
 	// control plane finds right.
-	LinkNext(ctx context.Context, p LinkPoll) (LinkAnswer, error)
+	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
 	// LinkReport says how an apply went. One that is late or doubled is no error.
 	LinkReport(ctx context.Context, r resource.Report) error
 	// LinkProfile says what the machine is; the host says it when it has changed.
@@ -44,15 +44,15 @@ type LinkKey struct {
 	APIKey string `json:"api_key"`
 }
 
-// LinkBusyEvery is how often a host says that it is busy.
-const LinkBusyEvery = 30 * time.Second
+// LinkBusyInterval is how often a host says that it is busy.
+const LinkBusyInterval = 30 * time.Second
 
-// LinkAtMost is how long LinkNext waits at most.
-const LinkAtMost = time.Minute
+// MaxLinkWait is how long LinkNext waits at most.
+const MaxLinkWait = time.Minute
 
-// CertificateLife is how long a node's certificate is good. It is renewed at
+// CertificateTTL is how long a node's certificate is good. It is renewed at
 // half of it.
-const CertificateLife = 30 * 24 * time.Hour
+const CertificateTTL = 30 * 24 * time.Hour
 
 // A CertificateRequest holds a PKCS #10 request (RFC 2986) in PEM. The key is
 // ECDSA on P-256; nothing else in it is heard.
@@ -71,10 +71,10 @@ type Certificate struct {
 
 // A LinkPoll says how far the host is.
 type LinkPoll struct {
-	Holds      int64  `json:"holds"` // generation of the declaration that it holds; 0: none
-	Version    string `json:"version"`
-	Capability int    `json:"capability"`
-	BootID     string `json:"boot_id"` // of the machine's kernel
+	CurrentGeneration int64  `json:"holds"` // generation of the declaration that it holds; 0: none
+	Version           string `json:"version"`
+	Capability        int    `json:"capability"`
+	BootID            string `json:"boot_id"` // of the machine's kernel
 	// Busy says that the host is at a long apply, and only wants not to be taken
 	// for away: it is answered at once, with nothing.
 	Busy bool `json:"busy,omitempty"`
@@ -83,60 +83,60 @@ type LinkPoll struct {
 	Missed bool `json:"missed,omitempty"`
 }
 
-// A LinkAnswer holds what is new, if anything is.
-type LinkAnswer struct {
+// A LinkResponse holds what is new, if anything is.
+type LinkResponse struct {
 	Generation int64 `json:"generation"` // of the newest declaration; 0: there is none
 	// Declaration is there when it is newer than what the host holds.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
-	// Orders are called verbs on the wire: hosts that were built with that name
+	// Commands are called verbs on the wire: hosts that were built with that name
 	// would not hear another.
-	Orders []OrderKind `json:"verbs,omitempty"`
+	Commands []CommandKind `json:"verbs,omitempty"`
 	// NextSeconds is when to ask again. After an answer with something in it a
 	// host asks again once it has taken it in, without waiting.
 	NextSeconds int `json:"next_seconds"`
 }
 
-// An OrderKind asks a host for something. The list is closed: there is no way to
+// An CommandKind asks a host for something. The list is closed: there is no way to
 // have a host run anything.
-type OrderKind string
+type CommandKind string
 
 const (
-	OrderReportNow OrderKind = "report_now" // apply, and report, changed or not
-	OrderRetire    OrderKind = "retire"     // give everything up, then drop the identity
-	OrderRekey     OrderKind = "rekey"      // make a new key pair, with a new agent key
-	OrderReboot    OrderKind = "reboot"     // restart the machine, once
-	// OrderRebootDrained is OrderReboot for its host, which is told so once nothing
+	CommandReportNow CommandKind = "report_now" // apply, and report, changed or not
+	CommandRetire    CommandKind = "retire"     // give everything up, then drop the identity
+	CommandRekey     CommandKind = "rekey"      // make a new key pair, with a new agent key
+	CommandReboot    CommandKind = "reboot"     // restart the machine, once
+	// CommandRebootDrained is OrderReboot for its host, which is told so once nothing
 	// runs on the node any more; afterwards the node serves again.
-	OrderRebootDrained OrderKind = "reboot_drained"
+	CommandRebootDrained CommandKind = "reboot_drained"
 )
 
-// OrderKinds are all of them.
-var OrderKinds = []OrderKind{OrderReportNow, OrderRetire, OrderRekey, OrderReboot, OrderRebootDrained}
+// CommandKinds are all of them.
+var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot, CommandRebootDrained}
 
-// Words say what a host is asked for.
-func (k OrderKind) Words() string {
+// Describe say what a host is asked for.
+func (k CommandKind) Describe() string {
 	switch k {
-	case OrderReportNow:
+	case CommandReportNow:
 		return "report"
-	case OrderRetire:
+	case CommandRetire:
 		return "give everything up"
-	case OrderRekey:
+	case CommandRekey:
 		return "make a new key pair"
-	case OrderReboot:
+	case CommandReboot:
 		return "restart the machine"
-	case OrderRebootDrained:
+	case CommandRebootDrained:
 		return "restart the machine once nothing runs on it"
 	}
 	return string(k)
 }
 
-// A NodeOrder is what a host is asked for and has not done yet. It is told when
+// A NodeCommand is what a host is asked for and has not done yet. It is told when
 // it comes, and again until it has done it.
-type NodeOrder struct {
-	Kind    OrderKind  `json:"verb"`
-	AskedAt time.Time  `json:"asked_at"`
-	AskedBy string     `json:"asked_by"`
-	ToldAt  *time.Time `json:"told_at,omitempty"`
+type NodeCommand struct {
+	Kind        CommandKind `json:"verb"`
+	RequestedAt time.Time   `json:"asked_at"`
+	RequestedBy string      `json:"asked_by"`
+	DeliveredAt *time.Time  `json:"told_at,omitempty"`
 }
 
 // MaxGeneration is the highest generation that a host is believed: the most that
@@ -151,8 +151,8 @@ type Profile struct {
 	Facts   map[string]string `json:"facts,omitempty"`
 }
 
-// Declarations is what operators see and say of what nodes are told to be.
-type Declarations interface {
+// DeclarationService is what operators see and say of what nodes are told to be.
+type DeclarationService interface {
 	// Declare tells a node what to be from now on. With a generation it must be
 	// the one that stands. Actions are refused: they come to a machine with a
 	// bundle or a file. One that says what stands already changes nothing.
@@ -162,8 +162,8 @@ type Declarations interface {
 	// ResolveConflict says a person's word on an adopted resource that is not as
 	// declared. It goes to the host with the next generation of the declaration.
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
-	// OrderNode asks the host of a node for something.
-	OrderNode(ctx context.Context, nodeID string, kind OrderKind) (NodeOrder, error)
+	// SendCommand asks the host of a node for something.
+	SendCommand(ctx context.Context, nodeID string, kind CommandKind) (NodeCommand, error)
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
 	// NodeBriefing is the newest report in four words.
 	NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error)
@@ -217,10 +217,10 @@ type PlacementHealth struct {
 
 // NodeHealth is what a node's host said last of the placements that it checks.
 type NodeHealth struct {
-	NodeID     string            `json:"node_id"`
-	SaidAt     time.Time         `json:"said_at"`          // when it was last otherwise
-	Unable     string            `json:"unable,omitempty"` // why its host checks nothing
-	Placements []PlacementHealth `json:"placements"`
+	NodeID            string            `json:"node_id"`
+	ReportedAt        time.Time         `json:"said_at"`          // when it was last otherwise
+	UnavailableReason string            `json:"unable,omitempty"` // why its host checks nothing
+	Placements        []PlacementHealth `json:"placements"`
 }
 
 // A NodeProfile is what a node's host says of its machine.
@@ -233,21 +233,21 @@ type NodeProfile struct {
 // A NodeLink says whether the host of a node is linked, or since when it is
 // away.
 type NodeLink struct {
-	Linked     bool      `json:"linked"`
-	LastLinked time.Time `json:"last_linked"` // away since then, unless linked
-	Holds      int64     `json:"holds"`       // generation of the declaration that it holds
-	Version    string    `json:"version,omitempty"`
-	Capability int       `json:"capability,omitempty"`
+	Linked            bool      `json:"linked"`
+	LastLinked        time.Time `json:"last_linked"` // away since then, unless linked
+	CurrentGeneration int64     `json:"holds"`       // generation of the declaration that it holds
+	Version           string    `json:"version,omitempty"`
+	Capability        int       `json:"capability,omitempty"`
 }
 
-// checkCapability is that of the first hosts that check placements.
-const checkCapability = 3
+// healthCheckCapability is that of the first hosts that check placements.
+const healthCheckCapability = 3
 
 // poolCapability is that of the first hosts that say how their machine's pool is.
 const poolCapability = 4
 
-// BlindToPools is why this host says nothing of its machine's pool; empty: it does.
-func (l *NodeLink) BlindToPools() string {
+// PoolStatusBlocker is why this host says nothing of its machine's pool; empty: it does.
+func (l *NodeLink) PoolStatusBlocker() string {
 	switch {
 	case l == nil:
 		return "how it is was never said: its host was never linked"
@@ -260,32 +260,32 @@ func (l *NodeLink) BlindToPools() string {
 // replaceCapability is that of the first hosts that put a disk into a pool.
 const replaceCapability = 5
 
-// Unhandy is why this host puts no disk into its machine's pool; empty: it does.
-func (l *NodeLink) Unhandy() string {
+// DiskReplaceBlocker is why this host puts no disk into its machine's pool; empty: it does.
+func (l *NodeLink) DiskReplaceBlocker() string {
 	if l == nil || l.Capability >= replaceCapability {
-		return l.BlindToPools()
+		return l.PoolStatusBlocker()
 	}
 	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to put another disk into it; update it, by declaring its package, for one", l.Version, l.Capability)
 }
 
-// takeBackCapability is that of the first hosts that leave a disk in the pool which
+// cancelReplaceCapability is that of the first hosts that leave a disk in the pool which
 // was withdrawn too late.
-const takeBackCapability = 6
+const cancelReplaceCapability = 6
 
-// CannotTakeBack is why this host cannot end the replacing of a disk safely; empty: it can.
-func (l *NodeLink) CannotTakeBack() string {
-	if l == nil || l.Capability >= takeBackCapability {
-		return l.BlindToPools()
+// CancelReplaceBlocker is why this host cannot end the replacing of a disk safely; empty: it can.
+func (l *NodeLink) CancelReplaceBlocker() string {
+	if l == nil || l.Capability >= cancelReplaceCapability {
+		return l.PoolStatusBlocker()
 	}
 	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to look first; update it, by declaring its package, for one", l.Version, l.Capability)
 }
 
-// Unable is why this host checks no placements; empty: it does.
-func (l *NodeLink) Unable() string {
+// HealthCheckBlocker is why this host checks no placements; empty: it does.
+func (l *NodeLink) HealthCheckBlocker() string {
 	switch {
 	case l == nil:
 		return "its host was never linked"
-	case l.Capability < checkCapability:
+	case l.Capability < healthCheckCapability:
 		return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to check placements; update it, by declaring its package, for one", l.Version, l.Capability)
 	}
 	return ""

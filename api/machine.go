@@ -38,13 +38,13 @@ type Machine struct {
 
 	// Case names what is odd, Reason says it for people, and Verbs are what an
 	// operator can do about it.
-	Case   string   `json:"case,omitempty"`
-	Reason string   `json:"reason,omitempty"`
-	Verbs  []string `json:"verbs,omitempty"`
+	Case    string   `json:"case,omitempty"`
+	Reason  string   `json:"reason,omitempty"`
+	Actions []string `json:"verbs,omitempty"`
 	// Incumbent is the registration that a newcomer is in conflict with.
 	Incumbent string `json:"incumbent,omitempty"`
-	// Newcomers are the machines that wait because of this one.
-	Newcomers []string `json:"newcomers,omitempty"`
+	// ConflictingMachines are the machines that wait because of this one.
+	ConflictingMachines []string `json:"newcomers,omitempty"`
 
 	BootMAC   string    `json:"boot_mac,omitempty"`
 	Source    string    `json:"source,omitempty"` // address that it spoke from
@@ -101,9 +101,9 @@ type NetworkUsage struct {
 	Note    string `json:"note,omitempty"` // what is wrong, for people
 }
 
-// A NoiseLimit is a bound on what machines that nobody approved may leave
+// A DiscoveryQuota is a bound on what machines that nobody approved may leave
 // behind.
-type NoiseLimit struct {
+type DiscoveryQuota struct {
 	Name    string `json:"name"`
 	Booter  string `json:"booter,omitempty"`
 	Used    int    `json:"used"`
@@ -112,13 +112,13 @@ type NoiseLimit struct {
 	Note    string `json:"note,omitempty"`        // set while the cap bites
 }
 
-// Machines is who is who: the evidence, its conflicts, and how much of it may
+// MachineService is who is who: the evidence, its conflicts, and how much of it may
 // be noise.
-type Machines interface {
+type MachineService interface {
 	Machines(ctx context.Context, f MachineFilter) ([]Machine, error)
 	Machine(ctx context.Context, id string) (Machine, error)
-	// RaiseMachine raises accept, separate, move-nic or forget.
-	RaiseMachine(ctx context.Context, id string, e Event) (Machine, error)
+	// TransitionMachine raises accept, separate, move-nic or forget.
+	TransitionMachine(ctx context.Context, id string, e Event) (Machine, error)
 
 	// SharedIdentities lists values that are no evidence, those that come with
 	// muster first.
@@ -127,5 +127,5 @@ type Machines interface {
 	RemoveSharedIdentity(ctx context.Context, kind SharedKind, value string) error
 
 	NetworkUsage(ctx context.Context) ([]NetworkUsage, error)
-	NoiseLimits(ctx context.Context) ([]NoiseLimit, error)
+	DiscoveryQuotas(ctx context.Context) ([]DiscoveryQuota, error)
 }

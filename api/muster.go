@@ -101,15 +101,15 @@ type Event string
 // that its hardware reports. Secrets (claim code, poll token, keys) are never
 // part of it.
 type Registration struct {
-	ServerUUID   string            `json:"server_uuid"`
-	State        RegistrationState `json:"state"`
-	Hostname     string            `json:"hostname,omitempty"`
-	Manufacturer string            `json:"manufacturer,omitempty"`
-	Product      string            `json:"product,omitempty"`
-	Serial       string            `json:"serial,omitempty"` // empty when the hardware has none or a placeholder
-	MACs         []string          `json:"macs,omitempty"`   // canonical, as the machine reported them
-	Door         Door              `json:"door"`             // how it came in
-	NodeID       string            `json:"node_id,omitempty"`
+	ServerUUID       string            `json:"server_uuid"`
+	State            RegistrationState `json:"state"`
+	Hostname         string            `json:"hostname,omitempty"`
+	Manufacturer     string            `json:"manufacturer,omitempty"`
+	Product          string            `json:"product,omitempty"`
+	Serial           string            `json:"serial,omitempty"` // empty when the hardware has none or a placeholder
+	MACs             []string          `json:"macs,omitempty"`   // canonical, as the machine reported them
+	EnrollmentMethod EnrollmentMethod  `json:"door"`             // how it came in
+	NodeID           string            `json:"node_id,omitempty"`
 
 	RegisteredAt time.Time  `json:"registered_at"`
 	LastSeen     time.Time  `json:"last_seen"`
@@ -124,11 +124,11 @@ type Registration struct {
 	BundleTaken    bool       `json:"bundle_taken,omitempty"`
 	OperationID    string     `json:"operation_id,omitempty"`
 	LastSetupError string     `json:"last_setup_error,omitempty"`
-	AssignedPI     *ImageRef  `json:"assigned_pi,omitempty"`
+	AssignedImage  *ImageRef  `json:"assigned_pi,omitempty"`
 	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // what was approved
 
-	// Away says why a machine that is to be set up is not on the boot bus.
-	Away string `json:"away,omitempty"`
+	// DisconnectReason says why a machine that is to be set up is not on the boot bus.
+	DisconnectReason string `json:"away,omitempty"`
 
 	Disks      []Disk     `json:"disks,omitempty"`       // as surveyed over the bus
 	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // nil: no approval can be offered yet
@@ -136,8 +136,8 @@ type Registration struct {
 	ConsolePort int    `json:"console_listen_port,omitempty"`
 	ConsolePin  string `json:"console_tls_spki_sha256_hex,omitempty"`
 
-	// ComesAs says as what node a machine that is not in would come in.
-	ComesAs *ComesAs `json:"comes_as,omitempty"`
+	// EnrollmentOutcome says as what node a machine that is not in would come in.
+	EnrollmentOutcome *EnrollmentOutcome `json:"comes_as,omitempty"`
 	// Tombstone is set while the machine is kept out because it was expunged.
 	Tombstone    *Expunged        `json:"tombstone,omitempty"`
 	RootPassword *RootPasswordSet `json:"root_password,omitempty"`
@@ -146,14 +146,14 @@ type Registration struct {
 	Sysinfo   json.RawMessage `json:"sysinfo,omitempty"` // redacted
 }
 
-// Door is the way by which a registration came into being.
-type Door string
+// EnrollmentMethod is the way by which a registration came into being.
+type EnrollmentMethod string
 
 const (
-	DoorNetboot Door = "netboot"
-	DoorClaim   Door = "claim"
-	DoorWindow  Door = "window" // an auto-approve window
-	DoorToken   Door = "token"  // an enrolment token
+	EnrollByNetboot   EnrollmentMethod = "netboot"
+	EnrollByClaimCode EnrollmentMethod = "claim"
+	EnrollByWindow    EnrollmentMethod = "window" // an auto-approve window
+	EnrollByToken     EnrollmentMethod = "token"  // an enrolment token
 )
 
 // A Conflict is another live machine that claims this one's identity. The
@@ -168,24 +168,24 @@ type Conflict struct {
 
 // A BootRecord is the netboot identity of one admin NIC.
 type BootRecord struct {
-	MAC         string      `json:"mac"` // canonical: lower case, colons
-	State       BootState   `json:"state"`
-	Mode        BootMode    `json:"mode"`
-	RescueUntil *time.Time  `json:"rescue_until,omitempty"`
-	ServerUUID  string      `json:"server_uuid,omitempty"` // bound at setup-complete
-	Network     string      `json:"network,omitempty"`     // name of the admin network
-	Address     string      `json:"address,omitempty"`     // reserved, without prefix length
-	Networking  *Networking `json:"networking,omitempty"`
-	AssignedPI  *ImageRef   `json:"assigned_pi,omitempty"`
-	KernelArgs  []string    `json:"kernel_args,omitempty"`
+	MAC           string      `json:"mac"` // canonical: lower case, colons
+	State         BootState   `json:"state"`
+	Mode          BootMode    `json:"mode"`
+	RescueUntil   *time.Time  `json:"rescue_until,omitempty"`
+	ServerUUID    string      `json:"server_uuid,omitempty"` // bound at setup-complete
+	Network       string      `json:"network,omitempty"`     // name of the admin network
+	Address       string      `json:"address,omitempty"`     // reserved, without prefix length
+	Networking    *Networking `json:"networking,omitempty"`
+	AssignedImage *ImageRef   `json:"assigned_pi,omitempty"`
+	KernelArgs    []string    `json:"kernel_args,omitempty"`
 	// Probe is set while only the first-stage script may be served, to learn
 	// the service tag that the allowlist wants.
 	Probe      bool   `json:"probe,omitempty"`
 	ServiceTag string `json:"service_tag,omitempty"`
 	SeenUUID   string `json:"seen_uuid,omitempty"` // option 97 or iPXE, as claimed
-	// OwnUUID is what the machine behind this NIC must call itself, where its
+	// AssignedUUID is what the machine behind this NIC must call itself, where its
 	// firmware says what other machines say, too.
-	OwnUUID string `json:"own_uuid,omitempty"`
+	AssignedUUID string `json:"own_uuid,omitempty"`
 	// AwaitsUUID is set while only the first-stage script may be served, to
 	// learn what a UUID of its own can be derived from.
 	AwaitsUUID bool       `json:"awaits_uuid,omitempty"`
@@ -211,12 +211,12 @@ type Networking struct {
 
 // A BootPolicy is the site's answer to a machine it has never seen.
 type BootPolicy struct {
-	AutoEnroll    bool           `json:"auto_enroll"`
-	AnswerOnlyPXE bool           `json:"answer_only_pxe"`
-	Allow         []AllowEntry   `json:"allow"` // empty admits all
-	EnrollmentPI  *ImageRef      `json:"enrollment_pi,omitempty"`
-	RescuePI      *ImageRef      `json:"rescue_pi,omitempty"`
-	Networks      []AdminNetwork `json:"networks"`
+	AutoEnroll      bool           `json:"auto_enroll"`
+	AnswerOnlyPXE   bool           `json:"answer_only_pxe"`
+	Allow           []AllowEntry   `json:"allow"` // empty admits all
+	EnrollmentImage *ImageRef      `json:"enrollment_pi,omitempty"`
+	RescueImage     *ImageRef      `json:"rescue_pi,omitempty"`
+	Networks        []AdminNetwork `json:"networks"`
 	// NodeConfig is written to the node.config of SmartOS machines, which their
 	// services evaluate at boot: datacenter_name, dns_domain, ntp_hosts, ….
 	NodeConfig map[string]string `json:"node_config,omitempty"`
@@ -319,9 +319,9 @@ type Node struct {
 	Held RegistrationState `json:"held,omitempty"`
 	// KeepBootRecords was chosen with its graceful removal.
 	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
-	// ByHand: people declare it, and nothing is placed on it until they hand it
+	// Manual: people declare it, and nothing is placed on it until they hand it
 	// over.
-	ByHand    bool       `json:"declared_by_hand,omitempty"`
+	Manual    bool       `json:"declared_by_hand,omitempty"`
 	CreatedAt time.Time  `json:"created_at"`
 	LastSeen  *time.Time `json:"last_seen,omitempty"`
 	Link      *NodeLink  `json:"link,omitempty"` // absent: it has never been linked
@@ -331,8 +331,8 @@ type Node struct {
 	Note      string            `json:"note,omitempty"`
 }
 
-// Words says what is wanted of a node: it "is to serve".
-func (p NodePolicy) Words() string {
+// Describe says what is wanted of a node: it "is to serve".
+func (p NodePolicy) Describe() string {
 	switch p {
 	case PolicyInService:
 		return "is to serve"
@@ -348,14 +348,14 @@ func (p NodePolicy) Words() string {
 	return "is told " + string(p)
 }
 
-// Words says what is true of a node: it "is in service".
-func (s NodeState) Words() string { return strings.ReplaceAll(string(s), "_", " ") }
+// Describe says what is true of a node: it "is in service".
+func (s NodeState) Describe() string { return strings.ReplaceAll(string(s), "_", " ") }
 
-// Words says what is wanted of a disk: it "is to serve".
-func (p DiskPolicy) Words() string { return NodePolicy(p).Words() }
+// Describe says what is wanted of a disk: it "is to serve".
+func (p DiskPolicy) Describe() string { return NodePolicy(p).Describe() }
 
-// Words says what is true of a disk: it "is in service".
-func (s DiskState) Words() string { return strings.ReplaceAll(string(s), "_", " ") }
+// Describe says what is true of a disk: it "is in service".
+func (s DiskState) Describe() string { return strings.ReplaceAll(string(s), "_", " ") }
 
 // Title names the node to people.
 func (n Node) Title() string { return NodeTitle(n.ID, n.Hostname, n.Serial) }

@@ -11,13 +11,13 @@ import (
 // them, and the one that is the target.
 type Planning interface {
 	// AddModule keeps a version of a module, and has the planner want it.
-	AddModule(ctx context.Context, n NewModule) (ModuleVersion, error)
+	AddModule(ctx context.Context, n AddModuleRequest) (ModuleVersion, error)
 	// Modules are the newest version of each, or the one that is wanted; Module is
 	// every version of one, the newest first, with its document.
 	Modules(ctx context.Context) ([]ModuleVersion, error)
 	Module(ctx context.Context, name string) ([]ModuleVersion, error)
-	// WantModule has the planner want a version that is kept, and no other.
-	WantModule(ctx context.Context, name string, version int64) (ModuleVersion, error)
+	// SetDesiredVersion has the planner want a version that is kept, and no other.
+	SetDesiredVersion(ctx context.Context, name string, version int64) (ModuleVersion, error)
 	// RemoveModule has the planner want none: its placements leave. Its versions
 	// are kept.
 	RemoveModule(ctx context.Context, name string) error
@@ -33,7 +33,7 @@ type Planning interface {
 	// SetTarget makes what an older blueprint says the target again, as a child
 	// of the target: hosts refuse generations that are older than what they hold.
 	// It takes that planning is stopped, which would go on from what is wanted.
-	SetTarget(ctx context.Context, n NewTarget) (BlueprintEntry, error)
+	SetTarget(ctx context.Context, n SetTargetRequest) (BlueprintEntry, error)
 	// SetPlanning allows planning, or stops it for a reason. What the target says
 	// goes on being made true.
 	SetPlanning(ctx context.Context, c PlanningChange) (BlueprintTarget, error)
@@ -47,15 +47,15 @@ type Planning interface {
 	HandOver(ctx context.Context, nodeID string) (Node, error)
 }
 
-// A NewModule is a version of a module. Without a number it becomes the next
+// A AddModuleRequest is a version of a module. Without a number it becomes the next
 // one, or is the newest if that says the same.
-type NewModule struct {
-	Module   module.Module
-	Unwanted bool // only keep it
+type AddModuleRequest struct {
+	Module    module.Module
+	StoreOnly bool // only keep it
 }
 
-// A NewTarget names the blueprint whose content is to be the target again.
-type NewTarget struct {
+// A SetTargetRequest names the blueprint whose content is to be the target again.
+type SetTargetRequest struct {
 	Blueprint string `json:"blueprint"` // number or id
 	Reason    string `json:"reason"`
 }
@@ -73,7 +73,7 @@ type BlueprintPrune struct {
 
 // BlueprintsPruned says how many blueprints were forgotten.
 type BlueprintsPruned struct {
-	Forgotten int64 `json:"forgotten"`
+	Deleted int64 `json:"forgotten"`
 }
 
 // A PlacementDetail is a placement with what the target says of it.
@@ -92,7 +92,7 @@ type PlacementDetail struct {
 type ModuleVersion struct {
 	Name    string    `json:"module"`
 	Version int64     `json:"version"`
-	Wanted  bool      `json:"wanted,omitempty"` // by the planner; at most one version of each module
+	Desired bool      `json:"wanted,omitempty"` // by the planner; at most one version of each module
 	Place   string    `json:"place"`            // its rule, in words
 	AddedAt time.Time `json:"added_at"`
 	AddedBy string    `json:"added_by"`
@@ -103,12 +103,12 @@ type ModuleVersion struct {
 // A BlueprintEntry is a blueprint as lists have it. Each was the target once;
 // they are numbered in the order in which they were.
 type BlueprintEntry struct {
-	Number int64     `json:"number"`
-	ID     string    `json:"blueprint_id"`
-	Parent string    `json:"parent_id,omitempty"`
-	MadeAt time.Time `json:"made_at"`
-	MadeBy string    `json:"made_by"`
-	Why    string    `json:"why,omitempty"`
+	Number    int64     `json:"number"`
+	ID        string    `json:"blueprint_id"`
+	Parent    string    `json:"parent_id,omitempty"`
+	CreatedAt time.Time `json:"made_at"`
+	CreatedBy string    `json:"made_by"`
+	Reason    string    `json:"why,omitempty"`
 	// Changes are how many lines its report has of what was done.
 	Changes int64 `json:"changes"`
 	Target  bool  `json:"target,omitempty"`

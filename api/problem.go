@@ -44,7 +44,7 @@ const (
 	CodeUnavailable     Code = "unavailable"
 )
 
-var statuses = map[Code]int{
+var httpStatusByCode = map[Code]int{
 	CodeInvalid:         400,
 	CodeUnauthenticated: 401,
 	CodeForbidden:       403,
@@ -60,7 +60,7 @@ var statuses = map[Code]int{
 
 // CodeForStatus is the code that goes with an HTTP status, or the nearest.
 func CodeForStatus(status int) Code {
-	for c, s := range statuses {
+	for c, s := range httpStatusByCode {
 		if s == status {
 			return c
 		}
@@ -95,7 +95,7 @@ func (p *Problem) Error() string {
 // Problemf makes a problem of a kind; the sentence says what happened, to
 // which machine, why, and what to do next.
 func Problemf(c Code, format string, args ...any) *Problem {
-	return &Problem{Title: strings.ReplaceAll(string(c), "_", " "), Status: statuses[c], Code: c, Detail: fmt.Sprintf(format, args...)}
+	return &Problem{Title: strings.ReplaceAll(string(c), "_", " "), Status: httpStatusByCode[c], Code: c, Detail: fmt.Sprintf(format, args...)}
 }
 
 // TypeExpunged is the type of the problem that a machine gets which was cut off

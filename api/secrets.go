@@ -9,10 +9,10 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Secrets are values of the operator's own that templates of secret files refer to,
+// SecretService are values of the operator's own that templates of secret files refer to,
 // as {{ secret_NAME }}. A value is put in when a declaration is delivered to a node
 // that refers to it, and is in no other answer.
-type Secrets interface {
+type SecretService interface {
 	// SetSecret keeps a value, and tells the nodes that refer to it. The value that
 	// stands changes nothing.
 	SetSecret(ctx context.Context, name string, v SecretValue) (Secret, error)
@@ -43,9 +43,9 @@ type SecretValue struct {
 // MaxSecret has room for a key with its chain of certificates.
 const MaxSecret = 64 << 10
 
-// Check tells why it cannot be kept under that name. It repeats neither: one may
+// Validate tells why it cannot be kept under that name. It repeats neither: one may
 // have been given for the other.
-func (v SecretValue) Check(name string) error {
+func (v SecretValue) Validate(name string) error {
 	switch {
 	case !resource.IsSecretName(name):
 		return Invalid("name", "a secret's name has small letters, digits and underlines, at most 48, a letter first")

@@ -2,9 +2,9 @@ package api
 
 import "time"
 
-// An OtherServer is a DHCP server besides the booter that was seen on a boot
+// An OtherDHCPServer is a DHCP server besides the booter that was seen on a boot
 // segment.
-type OtherServer struct {
+type OtherDHCPServer struct {
 	Address string `json:"address"` // its server identifier
 	// Same counts what it said that agrees with the boot records, as another
 	// booter does; Differs what does not, or was said to machines without one.
@@ -18,10 +18,10 @@ type OtherServer struct {
 	LastSeen  time.Time `json:"last_seen"`
 }
 
-// Unwanted are the servers that take machines away from this booter: those that
+// ConflictingServers are the servers that take machines away from this booter: those that
 // give other addresses than the boot records say, unless one is meant to.
-func (b *BooterStatus) Unwanted() []OtherServer {
-	var all []OtherServer
+func (b *BooterStatus) ConflictingServers() []OtherDHCPServer {
+	var all []OtherDHCPServer
 	for _, s := range b.OtherServers {
 		if s.Differs > 0 && !b.Proxy {
 			all = append(all, s)

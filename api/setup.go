@@ -79,7 +79,7 @@ type VDev struct {
 // An UnusedDisk is a disk that the plan leaves alone, and why.
 type UnusedDisk struct {
 	Disk
-	Why string `json:"why"`
+	Reason string `json:"why"`
 }
 
 // Members returns every disk that the plan would write to.

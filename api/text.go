@@ -8,18 +8,18 @@ import (
 	"unicode/utf8"
 )
 
-// Steers tells whether a character does something to the text around it instead of
+// IsControlOrFormat tells whether a character does something to the text around it instead of
 // being seen: it moves a cursor (Cc of Unicode), turns the direction of writing or
 // hides in a word (Cf), or breaks a line (Zl, Zp). A text with it may read
 // otherwise than it is.
-func Steers(r rune) bool {
+func IsControlOrFormat(r rune) bool {
 	return unicode.In(r, unicode.Cc, unicode.Cf, unicode.Zl, unicode.Zp)
 }
 
 // Printable tells whether a text is one line that reads as it is. What a person
 // writes is refused when it is not.
 func Printable(s string) bool {
-	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || Steers(r) })
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || IsControlOrFormat(r) })
 }
 
 // OneOf refuses a field's word that is none of those it may be, and names them all.
@@ -27,11 +27,11 @@ func OneOf[S ~string](field string, s S, of []S) error {
 	if slices.Contains(of, s) {
 		return nil
 	}
-	return Invalid(field, "%.40q is none of %s", s, Words(of))
+	return Invalid(field, "%.40q is none of %s", s, JoinList(of))
 }
 
-// Words names several words, as a list.
-func Words[S ~string](of []S) string {
+// JoinList names several words, as a list.
+func JoinList[S ~string](of []S) string {
 	all := make([]string, len(of))
 	for i, w := range of {
 		all[i] = string(w)
@@ -63,7 +63,7 @@ func Times[N ~int | ~int64](n N) string {
 // a machine says is kept all the same.
 func OneLine(s string) string {
 	return strings.Map(func(r rune) rune {
-		if r == utf8.RuneError || Steers(r) {
+		if r == utf8.RuneError || IsControlOrFormat(r) {
 			return ' '
 		}
 		return r

@@ -48,11 +48,11 @@ type BootStep struct {
 	Count int       `json:"count"`
 
 	Via       string `json:"via"`    // DHCP, TFTP or HTTP
-	Asked     string `json:"asked"`  // DISCOVER, a file's name, what an HTTP request is for
+	Request   string `json:"asked"`  // DISCOVER, a file's name, what an HTTP request is for
 	Source    string `json:"source"` // address and port that it came from
 	Interface string `json:"interface,omitempty"`
 	Packet    []byte `json:"packet,omitempty"` // DHCP: the message, up to TracePacket bytes
-	Answer    []byte `json:"answer,omitempty"` // DHCP: what was sent, up to TracePacket bytes
+	Reply     []byte `json:"answer,omitempty"` // DHCP: what was sent, up to TracePacket bytes
 	To        string `json:"to,omitempty"`     // DHCP: where the answer went
 
 	BootVerdict
@@ -72,7 +72,7 @@ type BootVerdict struct {
 	Reason  string    `json:"reason"` // "served", or why not, by its name
 	Rule    string    `json:"rule,omitempty"`
 	Quirk   string    `json:"quirk,omitempty"`  // the row of firmware quirks that applied
-	Why     string    `json:"why"`              // for people
+	Message string    `json:"why"`              // for people
 	Record  BootState `json:"record,omitempty"` // the boot record's state; empty: there was none
 	Mode    string    `json:"mode,omitempty"`
 	Stage   string    `json:"stage,omitempty"`
@@ -90,10 +90,10 @@ type BootExplanation struct {
 	Verdict ExplainVerdict `json:"verdict"`
 	// Cause is, with silent and refused, the decision's reason; else what holds
 	// the machine up, by name.
-	Cause   string     `json:"cause,omitempty"`
-	Summary string     `json:"summary"`         // one or two sentences
-	Since   *time.Time `json:"since,omitempty"` // the verdict holds since
-	LastAsk *time.Time `json:"last_ask,omitempty"`
+	Cause       string     `json:"cause,omitempty"`
+	Summary     string     `json:"summary"`         // one or two sentences
+	Since       *time.Time `json:"since,omitempty"` // the verdict holds since
+	LastRequest *time.Time `json:"last_ask,omitempty"`
 
 	Record   BootRecord        `json:"record"`
 	Machine  *ExplainedMachine `json:"machine,omitempty"`
@@ -136,16 +136,16 @@ type ExplainedMachine struct {
 
 // BootFirmware is what a DHCP message tells of who sent it.
 type BootFirmware struct {
-	Message string `json:"message"` // DISCOVER, REQUEST, …
-	Stage   string `json:"stage"`   // firmware, iPXE or an operating system
-	Arch    int    `json:"arch"`    // option 93; below 0: absent
-	Name    string `json:"name"`    // of the architecture
-	Class   string `json:"class,omitempty"`
-	UUID    string `json:"uuid,omitempty"`
-	Giaddr  string `json:"giaddr,omitempty"`
-	Circuit string `json:"circuit_id,omitempty"`
-	Server  string `json:"server,omitempty"` // option 54: the server that it chose
-	Claims  string `json:"claims,omitempty"` // the address that it asks for
+	Message          string `json:"message"` // DISCOVER, REQUEST, …
+	Stage            string `json:"stage"`   // firmware, iPXE or an operating system
+	Arch             int    `json:"arch"`    // option 93; below 0: absent
+	Name             string `json:"name"`    // of the architecture
+	Class            string `json:"class,omitempty"`
+	UUID             string `json:"uuid,omitempty"`
+	Giaddr           string `json:"giaddr,omitempty"`
+	Circuit          string `json:"circuit_id,omitempty"`
+	Server           string `json:"server,omitempty"` // option 54: the server that it chose
+	RequestedAddress string `json:"claims,omitempty"` // the address that it asks for
 }
 
 // An ExplainedBooter is how a booter fares, as far as this NIC is concerned.
@@ -155,7 +155,7 @@ type ExplainedBooter struct {
 	Alive    bool       `json:"alive"`  // it reported within the last two minutes
 	Behind   int64      `json:"behind"` // changes that it has not followed yet
 	Staged   bool       `json:"staged"` // it has the image that this NIC boots; true when there is none
-	Heard    bool       `json:"heard"`  // it heard this NIC
+	Seen     bool       `json:"heard"`  // it heard this NIC
 	Errors   []string   `json:"errors,omitempty"`
 }
 

@@ -18,7 +18,7 @@ func (c *Client) Claim(ctx context.Context, id string, w api.ClaimWait) (api.Cla
 	return fetch[api.Claim](ctx, c, get("/v1/claims", id).with(map[string]string{"unless": string(w.Unless)}).waiting(w.Wait))
 }
 
-func (c *Client) AddClaim(ctx context.Context, n api.NewClaim) (api.Claim, error) {
+func (c *Client) AddClaim(ctx context.Context, n api.CreateClaimRequest) (api.Claim, error) {
 	return fetch[api.Claim](ctx, c, post(n, "/v1/claims"))
 }
 

@@ -12,7 +12,7 @@ func (c *Client) Window(ctx context.Context, k api.WindowKind) (api.Window, erro
 	return fetch[api.Window](ctx, c, get("/v1", windowPath(k)))
 }
 
-func (c *Client) OpenWindow(ctx context.Context, k api.WindowKind, n api.NewWindow) (api.Window, error) {
+func (c *Client) OpenWindow(ctx context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	return fetch[api.Window](ctx, c, post(n, "/v1", windowPath(k)))
 }
 
@@ -20,20 +20,20 @@ func (c *Client) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	return c.do(ctx, remove("/v1", windowPath(k)))
 }
 
-func (c *Client) EnrolmentTokens(ctx context.Context) ([]api.EnrolmentToken, error) {
-	return items[api.EnrolmentToken](ctx, c, get("/v1/enrolment-tokens"))
+func (c *Client) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, error) {
+	return items[api.EnrollmentToken](ctx, c, get("/v1/enrolment-tokens"))
 }
 
-func (c *Client) IssueEnrolmentToken(ctx context.Context, n api.NewEnrolmentToken) (api.IssuedEnrolmentToken, error) {
-	return fetch[api.IssuedEnrolmentToken](ctx, c, post(n, "/v1/enrolment-tokens"))
+func (c *Client) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
+	return fetch[api.IssuedEnrollmentToken](ctx, c, post(n, "/v1/enrolment-tokens"))
 }
 
-func (c *Client) RevokeEnrolmentToken(ctx context.Context, id string) error {
+func (c *Client) RevokeEnrollmentToken(ctx context.Context, id string) error {
 	return c.do(ctx, remove("/v1/enrolment-tokens", id))
 }
 
-// Enrol is not tried again by itself: whoever calls it repeats it with the same
+// Enroll is not tried again by itself: whoever calls it repeats it with the same
 // nonce when the answer is lost.
-func (c *Client) Enrol(ctx context.Context, r api.EnrolRequest) (api.EnrolReply, error) {
-	return fetch[api.EnrolReply](ctx, c, post(r, "/v1/agent/enrol"))
+func (c *Client) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
+	return fetch[api.EnrollReply](ctx, c, post(r, "/v1/agent/enrol"))
 }

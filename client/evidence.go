@@ -15,7 +15,7 @@ func (c *Client) Machine(ctx context.Context, id string) (api.Machine, error) {
 	return fetch[api.Machine](ctx, c, get("/v1/machines", id))
 }
 
-func (c *Client) RaiseMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
+func (c *Client) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
 	return fetch[api.Machine](ctx, c, post(nil, "/v1/machines", id, dashed(e)))
 }
 
@@ -35,6 +35,6 @@ func (c *Client) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
 	return items[api.NetworkUsage](ctx, c, get("/v1/boot-networks"))
 }
 
-func (c *Client) NoiseLimits(ctx context.Context) ([]api.NoiseLimit, error) {
-	return items[api.NoiseLimit](ctx, c, get("/v1/limits"))
+func (c *Client) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
+	return items[api.DiscoveryQuota](ctx, c, get("/v1/limits"))
 }

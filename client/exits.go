@@ -16,15 +16,15 @@ func (c *Client) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	return fetch[api.NodeDetail](ctx, c, get("/v1/nodes", nodeID))
 }
 
-func (c *Client) RaiseNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
+func (c *Client) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
 	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, dashed(e)))
 }
 
-func (c *Client) RemoveNode(ctx context.Context, nodeID string, r api.Removal) (api.Node, error) {
+func (c *Client) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
 	return fetch[api.Node](ctx, c, put(r, "/v1/nodes", nodeID, "removal"))
 }
 
-func (c *Client) ExpungeNode(ctx context.Context, nodeID string, x api.Expunge) (api.NodeDetail, error) {
+func (c *Client) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	return fetch[api.NodeDetail](ctx, c, post(x, "/v1/nodes", nodeID, "expunge"))
 }
 
@@ -32,8 +32,8 @@ func (c *Client) AcknowledgeForeign(ctx context.Context, nodeID string) (api.Nod
 	return fetch[api.NodeDetail](ctx, c, post(nil, "/v1/nodes", nodeID, "acknowledge-foreign"))
 }
 
-// RaiseDisk spells the disk's events as its routes do: graceful-remove and keep.
-func (c *Client) RaiseDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
+// TransitionDisk spells the disk's events as its routes do: graceful-remove and keep.
+func (c *Client) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
 	verb := map[api.Event]string{"remove_disk": "graceful-remove", "keep_disk": "keep"}[e]
 	if verb == "" {
 		verb = dashed(e)
@@ -41,11 +41,11 @@ func (c *Client) RaiseDisk(ctx context.Context, diskID string, e api.Event) (api
 	return fetch[api.NodeDisk](ctx, c, post(nil, "/v1/disks", diskID, verb))
 }
 
-func (c *Client) ExpungeDisk(ctx context.Context, diskID string, x api.Expunge) (api.NodeDisk, error) {
+func (c *Client) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	return fetch[api.NodeDisk](ctx, c, post(x, "/v1/disks", diskID, "expunge"))
 }
 
-func (c *Client) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDisk) (api.NodeDisk, error) {
+func (c *Client) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	return fetch[api.NodeDisk](ctx, c, post(r, "/v1/disks", diskID, "replace"))
 }
 

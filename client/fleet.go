@@ -14,11 +14,11 @@ import (
 
 // The methods are those of the root package's interfaces and are described there.
 var (
-	_ api.Fleet     = (*Client)(nil)
-	_ api.ForBooter = (*Client)(nil)
-	_ api.ForHost   = (*Client)(nil)
-	_ api.ForLink   = (*Client)(nil)
-	_ api.Accounts  = (*Client)(nil)
+	_ api.Fleet           = (*Client)(nil)
+	_ api.BooterService   = (*Client)(nil)
+	_ api.AgentService    = (*Client)(nil)
+	_ api.LinkService     = (*Client)(nil)
+	_ api.OperatorService = (*Client)(nil)
 )
 
 // fetch makes a call whose answer is a T.
@@ -109,7 +109,7 @@ func (c *Client) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 	return fetch[api.SetupGrant](ctx, c, post(a, "/v1/registrations", serverUUID, "approve-setup"))
 }
 
-func (c *Client) RaiseRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
+func (c *Client) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
 	return fetch[api.Registration](ctx, c, post(nil, "/v1/registrations", serverUUID, dashed(e)))
 }
 
@@ -130,7 +130,7 @@ func (c *Client) SetBootRecord(ctx context.Context, mac string, b api.BootChange
 	return fetch[api.BootRecord](ctx, c, patch(b, "/v1/boot-records", mac))
 }
 
-func (c *Client) RaiseBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
+func (c *Client) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	return fetch[api.BootRecord](ctx, c, post(nil, "/v1/boot-records", mac, dashed(e)))
 }
 
@@ -187,7 +187,7 @@ func (c *Client) Keys(ctx context.Context) ([]api.APIKey, error) {
 	return items[api.APIKey](ctx, c, get("/v1/keys"))
 }
 
-func (c *Client) CreateKey(ctx context.Context, n api.NewKey) (api.CreatedKey, error) {
+func (c *Client) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	return fetch[api.CreatedKey](ctx, c, post(n, "/v1/keys"))
 }
 
@@ -225,6 +225,6 @@ func (c *Client) Operators(ctx context.Context) ([]api.Operator, error) {
 	return items[api.Operator](ctx, c, get("/v1/operators"))
 }
 
-func (c *Client) CreateOperator(ctx context.Context, n api.NewOperator) (api.Operator, error) {
+func (c *Client) CreateOperator(ctx context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
 	return fetch[api.Operator](ctx, c, post(n, "/v1/operators"))
 }

@@ -26,7 +26,7 @@ func (c *Client) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error
 	return items[api.UnadoptedDisk](ctx, c, get("/v1/inventory/disks"))
 }
 
-func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDisk) (api.AdoptedDisk, error) {
+func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
 	return fetch[api.AdoptedDisk](ctx, c, post(a, "/v1/nodes", nodeID, "disks"))
 }
 

@@ -23,8 +23,8 @@ func (c *Client) NodeBriefing(ctx context.Context, nodeID string) (resource.Brie
 	return fetch[resource.Briefing](ctx, c, get("/v1/nodes", nodeID, "briefing"))
 }
 
-func (c *Client) OrderNode(ctx context.Context, nodeID string, kind api.OrderKind) (api.NodeOrder, error) {
-	return fetch[api.NodeOrder](ctx, c, post(map[string]api.OrderKind{"verb": kind}, "/v1/nodes", nodeID, "orders"))
+func (c *Client) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
+	return fetch[api.NodeCommand](ctx, c, post(map[string]api.CommandKind{"verb": kind}, "/v1/nodes", nodeID, "orders"))
 }
 
 func (c *Client) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
@@ -43,7 +43,7 @@ func (c *Client) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth,
 	return fetch[api.NodeHealth](ctx, c, get("/v1/nodes", nodeID, "health"))
 }
 
-func (c *Client) AddProvider(ctx context.Context, n api.NewProvider) (api.Provider, error) {
+func (c *Client) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
 	return fetch[api.Provider](ctx, c, post(n, "/v1/providers"))
 }
 
@@ -55,7 +55,7 @@ func (c *Client) RemoveProvider(ctx context.Context, name string) error {
 	return c.do(ctx, remove("/v1/providers", name))
 }
 
-func (c *Client) GrantNode(ctx context.Context, nodeID string, n api.NewGrant) (api.Grant, error) {
+func (c *Client) GrantNode(ctx context.Context, nodeID string, n api.CreateGrantRequest) (api.Grant, error) {
 	return fetch[api.Grant](ctx, c, post(n, "/v1/nodes", nodeID, "grants"))
 }
 
@@ -79,12 +79,12 @@ func (k call) byPair() call {
 	return k
 }
 
-func (c *Client) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkAnswer, error) {
+func (c *Client) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
 	k := post(p, "/v1/link/next").byPair()
 	if !p.Busy {
-		k.wait = api.LinkAtMost
+		k.wait = api.MaxLinkWait
 	}
-	return fetch[api.LinkAnswer](ctx, c, k)
+	return fetch[api.LinkResponse](ctx, c, k)
 }
 
 func (c *Client) LinkKey(ctx context.Context) (api.LinkKey, error) {

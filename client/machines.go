@@ -15,7 +15,7 @@ func (c *Client) Feed(ctx context.Context, booter string, after int64, wait time
 		"booter": booter, "after": number(after)}).waiting(wait))
 }
 
-func (c *Client) Sight(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
+func (c *Client) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
 	in := struct {
 		Booter    string         `json:"booter"`
 		Sightings []api.Sighting `json:"sightings"`

@@ -6,9 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) AddModule(ctx context.Context, n api.NewModule) (api.ModuleVersion, error) {
+func (c *Client) AddModule(ctx context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
 	unwanted := ""
-	if n.Unwanted {
+	if n.StoreOnly {
 		unwanted = "true"
 	}
 	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").with(map[string]string{"unwanted": unwanted}))
@@ -22,7 +22,7 @@ func (c *Client) Module(ctx context.Context, name string) ([]api.ModuleVersion, 
 	return items[api.ModuleVersion](ctx, c, get("/v1/modules", name))
 }
 
-func (c *Client) WantModule(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
+func (c *Client) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
 	return fetch[api.ModuleVersion](ctx, c, put(map[string]int64{"version": version}, "/v1/modules", name, "wanted"))
 }
 
@@ -46,7 +46,7 @@ func (c *Client) Target(ctx context.Context) (api.BlueprintTarget, error) {
 	return fetch[api.BlueprintTarget](ctx, c, get("/v1/target"))
 }
 
-func (c *Client) SetTarget(ctx context.Context, n api.NewTarget) (api.BlueprintEntry, error) {
+func (c *Client) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
 	return fetch[api.BlueprintEntry](ctx, c, put(n, "/v1/target"))
 }
 
@@ -75,10 +75,10 @@ func (c *Client) HandOver(ctx context.Context, nodeID string) (api.Node, error) 
 	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, "hand-over"))
 }
 
-func (c *Client) Plan(ctx context.Context, w api.WhatIf) (api.DryPlan, error) {
-	return fetch[api.DryPlan](ctx, c, post(w, "/v1/plan"))
+func (c *Client) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
+	return fetch[api.PlanPreview](ctx, c, post(w, "/v1/plan"))
 }
 
-func (c *Client) Explain(ctx context.Context, kind api.Subject, id string) (api.Explained, error) {
-	return fetch[api.Explained](ctx, c, get("/v1/explain", string(kind), id))
+func (c *Client) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
+	return fetch[api.Explanation](ctx, c, get("/v1/explain", string(kind), id))
 }

@@ -220,7 +220,7 @@ func (f *fleet) want(version int64) error {
 		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
 			Path: fmt.Sprintf("/etc/service/%d.conf", i), Template: fmt.Sprintf("# of {{ node.hostname }}\nversion = %d\n%0200d\n", version, i)}})
 	}
-	if _, err := f.m.Admin.AddModule(f.ctx, api.NewModule{Module: m}); err != nil {
+	if _, err := f.m.Admin.AddModule(f.ctx, api.AddModuleRequest{Module: m}); err != nil {
 		return err
 	}
 	return f.until(func() int { return f.count(func(h *simulated) bool { return h.reported.Load() < version }) })

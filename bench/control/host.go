@@ -46,7 +46,7 @@ type simulated struct {
 
 // enrol redeems a token of its own.
 func (h *simulated) enrol(ctx context.Context) error {
-	issued, err := h.f.m.Admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
+	issued, err := h.f.m.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (h *simulated) enrol(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	reply, err := h.f.anyone.Enrol(ctx, api.EnrolRequest{
+	reply, err := h.f.anyone.Enroll(ctx, api.EnrollRequest{
 		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", h.n),
 		ServerUUID: h.uuid(), Hostname: h.hostname(), Sysinfo: h.sysinfo(),
 	})
@@ -207,13 +207,13 @@ func (h *simulated) Report(r resource.Report) error {
 	return err
 }
 
-func (h *simulated) Next(holds int64) (api.LinkAnswer, error) {
+func (h *simulated) Next(holds int64) (api.LinkResponse, error) {
 	ctx := httptrace.WithClientTrace(h.power, &httptrace.ClientTrace{WroteRequest: func(w httptrace.WroteRequestInfo) {
 		if w.Err == nil {
 			h.asked.Store(time.Now().UnixNano())
 		}
 	}})
-	a, err := h.line.LinkNext(ctx, api.LinkPoll{Holds: holds, Version: api.Build, Capability: api.Capability, BootID: h.Moment().Boot})
+	a, err := h.line.LinkNext(ctx, api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: h.Moment().Boot})
 	if err != nil {
 		h.f.unanswered.Add(1)
 	}

@@ -48,7 +48,7 @@ func watchIdle(s settings, dir, program string) (i idle, err error) {
 		return i, err
 	}
 	defer m.Close()
-	issued, err := m.Admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
+	issued, err := m.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		return i, err
 	}

@@ -63,7 +63,7 @@ func (b *bench) booterWith(name string, records int, loader, initrd []byte) (ser
 		}
 	}
 	policy := api.DefaultBootPolicy()
-	policy.EnrollmentPI = &api.ImageRef{Name: i.Name, Digest: i.Digest}
+	policy.EnrollmentImage = &api.ImageRef{Name: i.Name, Digest: i.Digest}
 	policy.Networks = []api.AdminNetwork{{Name: "bench", Prefix: "10.0.0.0/8", Start: addressText(0), End: addressText(1 << 20), Gateway: serverIP, Resolvers: []string{serverIP}}}
 	feed := api.BooterFeed{Seq: 1, Policy: &policy}
 	for n := range records {

@@ -162,7 +162,7 @@ func verify(ctx context.Context, m *plane.Musterd, want int) error {
 
 // approved lets one more machine in, for its key.
 func approved(ctx context.Context, m *plane.Musterd) (key string, err error) {
-	issued, err := m.Admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
+	issued, err := m.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		return "", err
 	}
@@ -175,7 +175,7 @@ func approved(ctx context.Context, m *plane.Musterd) (key string, err error) {
 		return "", err
 	}
 	uuid, sysinfo := machine(1 << 20)
-	reply, err := anyone.Enrol(ctx, api.EnrolRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", 1), ServerUUID: uuid, Hostname: "beats", Sysinfo: sysinfo})
+	reply, err := anyone.Enroll(ctx, api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", 1), ServerUUID: uuid, Hostname: "beats", Sysinfo: sysinfo})
 	return reply.APIKey, err
 }
 

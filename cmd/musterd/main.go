@@ -134,7 +134,7 @@ func resetPassword(cfg *control.Config, stdout io.Writer) *cobra.Command {
 
 func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	cmd := &cobra.Command{Use: "key", Short: "API keys, made on the store itself", Args: cobra.NoArgs}
-	var n api.NewKey
+	var n api.CreateKeyRequest
 	create := &cobra.Command{Use: "create --scope SCOPE", Short: "make an API key and print its secret once",
 		Long: "It works on the store itself: this is how a booter on the same host gets its keys. It is audited.",
 		Args: cobra.NoArgs,

@@ -32,7 +32,7 @@ type Config struct {
 	// Name is this booter's name in the control plane.
 	Name string
 	// Control speaks with the booter key, Enroll with the ur_enroll key.
-	Control, Enroll api.ForBooter
+	Control, Enroll api.BooterService
 	// Dir holds the cache, staged images and the install journal.
 	Dir string
 	// IPXE is the directory with the boot loaders, as Debian's package ipxe has them.
@@ -348,8 +348,8 @@ func (b *Booter) decideAt(q boot.Request, now time.Time) (boot.Decision, *api.Bo
 		// Its setup is over, and we know it before the control plane does.
 		own := *m
 		own.State = api.Enrolled
-		if own.AssignedPI == nil {
-			own.AssignedPI = pol.EnrollmentPI
+		if own.AssignedImage == nil {
+			own.AssignedImage = pol.EnrollmentImage
 		}
 		m = &own
 	}

@@ -26,7 +26,7 @@ func TestFirstBoot(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("enroll-1", "the kernel", "the initrd")
 	p.do(func() {
-		p.policy.EnrollmentPI, p.policy.Networks = ref, adminNetwork()
+		p.policy.EnrollmentImage, p.policy.Networks = ref, adminNetwork()
 		p.admit = func(s api.Sighting, r api.BootRecord) api.BootRecord {
 			if r.State == api.Discovered {
 				r.State, r.Network, r.Address = api.Enrolling, "admin", "10.77.0.101"
@@ -103,7 +103,7 @@ func TestProbe(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("enroll-1", "the kernel", "the initrd")
 	p.do(func() {
-		p.policy.EnrollmentPI, p.policy.Networks = ref, adminNetwork()
+		p.policy.EnrollmentImage, p.policy.Networks = ref, adminNetwork()
 		p.admit = func(s api.Sighting, r api.BootRecord) api.BootRecord {
 			switch {
 			case r.State != api.Discovered:

@@ -21,7 +21,7 @@ type busOptions struct {
 	User     string // what the boot parameters tell every machine
 	Password string
 	Machines *Directory
-	Control  api.ForBooter
+	Control  api.BooterService
 	Log      *slog.Logger
 
 	MaxConnections int           // in all; default 4096

@@ -56,7 +56,7 @@ type said struct {
 // fakeControl is a control plane that remembers what it was told. Down makes
 // it unreachable; refuse answers one kind of call with a problem.
 type fakeControl struct {
-	api.ForBooter // what the bus must not call
+	api.BooterService // what the bus must not call
 
 	mu     sync.Mutex
 	heard  []said

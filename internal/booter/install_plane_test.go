@@ -24,7 +24,7 @@ import (
 // approves whatever was surveyed. It keeps the rules of a setup: one epoch at a
 // time, bound to a session, the bundle taken once.
 type installPlane struct {
-	api.ForBooter
+	api.BooterService
 
 	mu        sync.Mutex
 	state     api.RegistrationState

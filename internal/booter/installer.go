@@ -19,7 +19,7 @@ type installerOptions struct {
 	Journal  string // file
 	Machines *Directory
 	Bus      *Bus
-	Control  api.ForBooter // with the booter key
+	Control  api.BooterService // with the booter key
 	Log      *slog.Logger
 	// Seen lists the MACs from which a machine asked to boot, in this boot.
 	Seen func(serverUUID string) []string

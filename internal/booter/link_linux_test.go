@@ -270,7 +270,7 @@ func TestRogueServerOnALink(t *testing.T) {
 		t.Errorf("warned %d times:\n%s", n, log)
 	}
 	poke(b.report)
-	var told []api.OtherServer
+	var told []api.OtherDHCPServer
 	until(t, "it is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -23,7 +23,7 @@ import (
 // A plane is a small true control plane for tests: it keeps records, policy
 // and images, answers the feed, and can be taken away.
 type plane struct {
-	api.ForBooter // what these tests never call
+	api.BooterService // what these tests never call
 
 	mu         sync.Mutex
 	changed    chan struct{}
@@ -125,7 +125,7 @@ func (p *plane) Feed(ctx context.Context, booter string, after int64, wait time.
 	}
 }
 
-func (p *plane) Sight(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
+func (p *plane) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
 	p.mu.Lock()
 	p.inFlight++
 	p.most = max(p.most, p.inFlight)
@@ -299,7 +299,7 @@ func mac(n int) string {
 
 func enrolled(n int, pi *api.ImageRef) api.BootRecord {
 	return api.BootRecord{MAC: mac(n), State: api.Enrolled, Mode: api.NormalMode, Network: "admin",
-		Address: fmt.Sprintf("10.%d.%d.%d", 77+n/20000, n/100%200, n%100+101), AssignedPI: pi}
+		Address: fmt.Sprintf("10.%d.%d.%d", 77+n/20000, n/100%200, n%100+101), AssignedImage: pi}
 }
 
 func adminNetwork() []api.AdminNetwork {

@@ -31,11 +31,11 @@ type rivals struct {
 	proxy bool // one is meant to be there
 
 	mu   sync.Mutex
-	seen map[netip.Addr]*api.OtherServer
+	seen map[netip.Addr]*api.OtherDHCPServer
 }
 
 func newRivals(log *slog.Logger, t *tally, proxy bool) *rivals {
-	return &rivals{log: log, tally: t, proxy: proxy, seen: map[netip.Addr]*api.OtherServer{}}
+	return &rivals{log: log, tally: t, proxy: proxy, seen: map[netip.Addr]*api.OtherDHCPServer{}}
 }
 
 // note takes in that a server gave, or was asked for, an address for a machine.
@@ -49,7 +49,7 @@ func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bo
 			r.tally.add(countServersUnlisted)
 			return
 		}
-		s = &api.OtherServer{Address: server.String(), FirstSeen: now}
+		s = &api.OtherDHCPServer{Address: server.String(), FirstSeen: now}
 		r.seen[server] = s
 	}
 	s.LastSeen = now
@@ -75,14 +75,14 @@ func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bo
 }
 
 // list is for the status.
-func (r *rivals) list() []api.OtherServer {
+func (r *rivals) list() []api.OtherDHCPServer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var all []api.OtherServer
+	var all []api.OtherDHCPServer
 	for _, s := range r.seen {
 		all = append(all, *s)
 	}
-	slices.SortFunc(all, func(a, b api.OtherServer) int {
+	slices.SortFunc(all, func(a, b api.OtherDHCPServer) int {
 		return netip.MustParseAddr(a.Address).Compare(netip.MustParseAddr(b.Address))
 	})
 	return all

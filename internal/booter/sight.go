@@ -26,7 +26,7 @@ const (
 // by the number of machines. Nothing here waits on the packet path.
 type sightings struct {
 	booter  string
-	control api.ForBooter
+	control api.BooterService
 	dir     *Directory
 	log     *slog.Logger
 	tally   *tally
@@ -50,7 +50,7 @@ type sighted struct {
 	hasArch  bool
 }
 
-func newSightings(booter string, control api.ForBooter, dir *Directory, log *slog.Logger, t *tally) *sightings {
+func newSightings(booter string, control api.BooterService, dir *Directory, log *slog.Logger, t *tally) *sightings {
 	return &sightings{booter: booter, control: control, dir: dir, log: log, tally: t,
 		seen: map[dhcp.MAC]*sighted{}, links: interfaceNames{}, more: make(chan struct{}, 1)}
 }
@@ -180,7 +180,7 @@ func (s *sightings) run(ctx context.Context) error {
 			}
 		}
 		call, cancel := context.WithTimeout(ctx, sightTimeout)
-		records, err := s.control.Sight(call, s.booter, batch)
+		records, err := s.control.ReportSightings(call, s.booter, batch)
 		cancel()
 		s.done(macs, err)
 		if err == nil {

@@ -25,7 +25,7 @@ import (
 type stage struct {
 	dir     string       // of manifests, each in a file named after its digest
 	blobs   *image.Blobs // opened when the booter runs
-	control api.ForBooter
+	control api.BooterService
 	machine *Directory
 	log     *slog.Logger
 	changed func()
@@ -35,7 +35,7 @@ type stage struct {
 	errs   map[string]string     // what goes wrong, by manifest digest
 }
 
-func newStage(dir string, control api.ForBooter, d *Directory, log *slog.Logger, changed func()) *stage {
+func newStage(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *stage {
 	return &stage{dir: dir, control: control, machine: d, log: log, changed: changed,
 		images: map[string]*api.Image{}, errs: map[string]string{}}
 }
@@ -260,10 +260,10 @@ func (d *Directory) wanted() map[string]string {
 			w[r.Digest] = r.Name
 		}
 	}
-	add(d.policy.EnrollmentPI)
-	add(d.policy.RescuePI)
+	add(d.policy.EnrollmentImage)
+	add(d.policy.RescueImage)
 	for _, r := range d.machines {
-		add(r.AssignedPI)
+		add(r.AssignedImage)
 	}
 	return w
 }

@@ -31,7 +31,7 @@ const (
 // What boot scripts and files say is never noted: they hold the bus password.
 type traces struct {
 	booter  string
-	control api.ForBooter
+	control api.BooterService
 	log     *slog.Logger
 	tally   *tally
 
@@ -82,7 +82,7 @@ type handle struct {
 	id  uint64
 }
 
-func newTraces(booter string, control api.ForBooter, log *slog.Logger, t *tally) *traces {
+func newTraces(booter string, control api.BooterService, log *slog.Logger, t *tally) *traces {
 	return &traces{booter: booter, control: control, log: log, tally: t, machines: map[dhcp.MAC]*traced{},
 		known: recent{most: tracedKnown}, strange: recent{most: tracedStrange}, more: make(chan struct{}, 1), links: interfaceNames{}}
 }
@@ -358,10 +358,10 @@ func (t *traces) tell(mac dhcp.MAC, steps []exchange) api.BootTrace {
 	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(steps))}
 	for i := range steps {
 		e := &steps[i]
-		s := api.BootStep{First: e.first.UTC(), At: e.at.UTC(), Count: e.count, Via: e.via.String(), Asked: e.asked, Source: e.src.String(),
+		s := api.BootStep{First: e.first.UTC(), At: e.at.UTC(), Count: e.count, Via: e.via.String(), Request: e.asked, Source: e.src.String(),
 			Interface: t.links.name(e.index), BootVerdict: e.d.Verdict(), Outcome: e.outcome, Sent: e.sent, Size: e.size, Millis: e.took.Milliseconds()}
 		if e.via == boot.DHCP {
-			s.Asked, s.Packet, s.Answer = e.typ.String(), e.packet, e.out
+			s.Request, s.Packet, s.Reply = e.typ.String(), e.packet, e.out
 			if len(e.out) > 0 {
 				s.To = e.dst.String()
 			}

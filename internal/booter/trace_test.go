@@ -60,12 +60,12 @@ func TestTracesTellABoot(t *testing.T) {
 	})
 	var out []string
 	for _, s := range got.Steps {
-		out = append(out, strings.TrimSpace(fmt.Sprint(s.Via, " ", s.Asked, " ", s.Stage, " ", s.Reason, " ", s.Outcome)))
-		if (s.Via == "DHCP") != (len(s.Packet) > 200 && len(s.Answer) >= dhcp.MinSize) {
-			t.Errorf("%s %s: %d bytes asked, %d answered", s.Via, s.Asked, len(s.Packet), len(s.Answer))
+		out = append(out, strings.TrimSpace(fmt.Sprint(s.Via, " ", s.Request, " ", s.Stage, " ", s.Reason, " ", s.Outcome)))
+		if (s.Via == "DHCP") != (len(s.Packet) > 200 && len(s.Reply) >= dhcp.MinSize) {
+			t.Errorf("%s %s: %d bytes asked, %d answered", s.Via, s.Request, len(s.Packet), len(s.Reply))
 		}
 		for _, secret := range []string{"s3cret", "ECRET", "hidden"} {
-			if strings.Contains(fmt.Sprintf("%s %s %+v", s.Packet, s.Answer, s), secret) {
+			if strings.Contains(fmt.Sprintf("%s %s %+v", s.Packet, s.Reply, s), secret) {
 				t.Errorf("a trace holds %s: %+v", secret, s)
 			}
 		}
@@ -76,7 +76,7 @@ func TestTracesTellABoot(t *testing.T) {
 	if !slices.Equal(out, want) {
 		t.Errorf("told:\n%s", strings.Join(out, "\n"))
 	}
-	if s := quiet.Steps[0]; s.Serve || s.Reason != "decommissioned" || s.Record != api.BootDecommissioned || !strings.Contains(s.Why, "muster boot reactivate") {
+	if s := quiet.Steps[0]; s.Serve || s.Reason != "decommissioned" || s.Record != api.BootDecommissioned || !strings.Contains(s.Message, "muster boot reactivate") {
 		t.Errorf("the silence: %+v", s)
 	}
 }

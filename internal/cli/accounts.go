@@ -34,7 +34,7 @@ here: only the machine may hold it.`,
 				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "nobody has the new secret: muster key rotate "+k.ID)
 		}),
 	}
-	lifetimeVar(c.Flags(), &overlap, "overlap", time.Second, api.KeyOverlapAtMost, "how long the old secret stays good beside the new one: 10m, 1h (default: not at all)")
+	lifetimeVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays good beside the new one: 10m, 1h (default: not at all)")
 	return c
 }
 

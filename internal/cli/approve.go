@@ -91,8 +91,8 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *app
 		w = a.stderr
 	}
 	a.drawPlan(w, r, p)
-	if r.Away != "" {
-		a.warn(a.stderr, "the machine is away, and no approval can be given until it is back: %s", said(r.Away))
+	if r.DisconnectReason != "" {
+		a.warn(a.stderr, "the machine is away, and no approval can be given until it is back: %s", said(r.DisconnectReason))
 	}
 	typed, err := a.confirm(ctx, p, o)
 	if err != nil {

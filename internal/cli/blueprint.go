@@ -47,7 +47,7 @@ func (a *app) blueprintLs() *cobra.Command {
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
-					rows[i] = []string{a.blueprintNumber(b), said(b.ID), fmt.Sprint(b.Changes), a.ago(&b.MadeAt), said(b.MadeBy), dash(b.Why)}
+					rows[i] = []string{a.blueprintNumber(b), said(b.ID), fmt.Sprint(b.Changes), a.ago(&b.CreatedAt), said(b.CreatedBy), dash(b.Reason)}
 				}
 				grid(w, []string{"NUMBER", "BLUEPRINT", "CHANGES", "MADE", "BY", "WHY"}, rows)
 			})
@@ -100,7 +100,7 @@ func aBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
 }
 
 func (a *app) drawBlueprint(w io.Writer, d api.BlueprintDetail, title func(string) string) {
-	a.fields(w, "blueprint", said(d.ID), "number", a.blueprintNumber(d.BlueprintEntry), "parent", said(d.Parent), "made", a.ago(&d.MadeAt), "by", said(d.MadeBy), "why", said(d.Why))
+	a.fields(w, "blueprint", said(d.ID), "number", a.blueprintNumber(d.BlueprintEntry), "parent", said(d.Parent), "made", a.ago(&d.CreatedAt), "by", said(d.CreatedBy), "why", said(d.Reason))
 	a.drawPlanLines(w, d.Report, "done")
 	var rows [][]string
 	for i := range d.Blueprint.Nodes {
@@ -226,7 +226,7 @@ that are not in service, are left as they are, and data that is gone is gone.`,
 			if err != nil {
 				return err
 			}
-			e, err := f.SetTarget(c.Context(), api.NewTarget{Blueprint: ref, Reason: reason})
+			e, err := f.SetTarget(c.Context(), api.SetTargetRequest{Blueprint: ref, Reason: reason})
 			if err != nil {
 				return err
 			}
@@ -293,7 +293,7 @@ the target's ancestors stay by themselves.`,
 				return err
 			}
 			return a.show(done, func(w io.Writer) {
-				fmt.Fprintf(w, "%s forgotten\n", api.Count(done.Forgotten, "blueprint is", "blueprints are"))
+				fmt.Fprintf(w, "%s forgotten\n", api.Count(done.Deleted, "blueprint is", "blueprints are"))
 			})
 		}),
 	}

@@ -58,7 +58,7 @@ func (a *app) bootLs() *cobra.Command {
 				rows := make([][]string, len(rs))
 				for i, r := range rs {
 					rows[i] = []string{r.MAC, a.bootState(r.State), a.bootMode(r), dash(r.Address),
-						dash(short(first(r.ServerUUID, r.SeenUUID))), dash(r.ServiceTag), imageName(r.AssignedPI), a.ago(r.LastSeen), said(r.Note)}
+						dash(short(first(r.ServerUUID, r.SeenUUID))), dash(r.ServiceTag), imageName(r.AssignedImage), a.ago(r.LastSeen), said(r.Note)}
 				}
 				grid(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "ASSIGNED", "SEEN", "NOTE"}, rows)
 			})
@@ -112,9 +112,9 @@ func (a *app) drawBootRecord(w io.Writer, r api.BootRecord) {
 		"resolvers", said(strings.Join(net.Resolvers, ", ")),
 		"host", said(net.Hostname),
 		"machine", first(r.ServerUUID, said(r.SeenUUID)),
-		"told to be", r.OwnUUID,
+		"told to be", r.AssignedUUID,
 		"serial", said(r.ServiceTag),
-		"image", strings.TrimPrefix(imageName(r.AssignedPI), "-"),
+		"image", strings.TrimPrefix(imageName(r.AssignedImage), "-"),
 		"kernel arguments", said(strings.Join(r.KernelArgs, " ")),
 		"came by", said(r.Provenance),
 		"seen", a.ago(r.LastSeen),
@@ -198,7 +198,7 @@ func (o *bootFlags) change(c *cobra.Command, was api.BootRecord) (api.BootChange
 		b.RescueFor = &s
 	}
 	if set("image") {
-		b.AssignedPI = &o.image
+		b.AssignedImage = &o.image
 	}
 	switch {
 	case set("kernel-arg") && o.clearArgs:
@@ -228,7 +228,7 @@ func (o *bootFlags) change(c *cobra.Command, was api.BootRecord) (api.BootChange
 		b.Networking = &n
 	}
 	if set("uuid") {
-		b.OwnUUID = &o.uuid
+		b.AssignedUUID = &o.uuid
 	}
 	if b == (api.BootChange{}) {
 		return b, usagef("nothing to set: name at least one of the flags")
@@ -244,7 +244,7 @@ func (a *app) bootRaise(verb, shortHelp, done, example string) *cobra.Command {
 		Example: example,
 		Args:    names("NIC"),
 		RunE: on(a, nic, func(c *cobra.Command, f fleet, mac string) error {
-			r, err := f.RaiseBootRecord(c.Context(), mac, e)
+			r, err := f.TransitionBootRecord(c.Context(), mac, e)
 			if err != nil {
 				return err
 			}

@@ -225,7 +225,7 @@ func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
 	}
 	var ts []target
 	for _, r := range rs {
-		is := map[string]string{"state": string(r.State), "door": string(r.Door), "expunged": yesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
+		is := map[string]string{"state": string(r.State), "door": string(r.EnrollmentMethod), "expunged": yesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
 		maps.Copy(is, labels[r.NodeID])
 		ts = append(ts, target{r.ServerUUID, callable(r), is})
 	}
@@ -277,8 +277,8 @@ func ofBootRecords(ctx context.Context, f fleet) ([]target, error) {
 		m, is := machines[r.ServerUUID], map[string]string{}
 		maps.Copy(is, m.is)
 		is["state"], is["mode"], is["network"] = string(r.State), string(r.Mode), r.Network
-		if r.AssignedPI != nil {
-			is["image"] = r.AssignedPI.Name
+		if r.AssignedImage != nil {
+			is["image"] = r.AssignedImage.Name
 		}
 		ts = append(ts, target{r.MAC, cmp.Or(m.name, r.Address, r.MAC), is})
 	}

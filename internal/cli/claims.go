@@ -45,7 +45,7 @@ func (a *app) claimEnd(c api.Claim) string {
 // claimLeft is how long a claim still holds, after a word such as in. One that is
 // overdue may be given more time, or ends as soon as it is looked at.
 func (a *app) claimLeft(c api.Claim, in string) string {
-	switch more := c.Ends(a.now()).Sub(a.now()); {
+	switch more := c.Deadline(a.now()).Sub(a.now()); {
 	case more <= 0:
 		return "now"
 	case c.ExpiresAt.After(a.now()):
@@ -83,7 +83,7 @@ func (a *app) claimLs() *cobra.Command {
 				}
 				rows := make([][]string, len(cs))
 				for i, k := range cs {
-					rows[i] = []string{k.ID, said(k.Holder), a.claimed(c.Context(), fl, k), string(k.State), a.ago(&k.Since), a.claimEnd(k), dash(said(k.Reason)), dash(said(k.Why))}
+					rows[i] = []string{k.ID, said(k.Holder), a.claimed(c.Context(), fl, k), string(k.State), a.ago(&k.Since), a.claimEnd(k), dash(said(k.Reason)), dash(said(k.StateReason))}
 				}
 				grid(w, []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "ENDS", "REASON", "WHY"}, rows)
 			})
@@ -113,7 +113,7 @@ func (a *app) claimShow() *cobra.Command {
 			}
 			return a.show(k, func(w io.Writer) {
 				a.fields(w, "claim", k.ID, "holder", said(k.Holder), "on", a.claimed(c.Context(), f, k), "reason", said(k.Reason), "state", string(k.State), "since", a.ago(&k.Since),
-					"why", said(k.Why), "ends", a.claimEnd(k), "made", a.ago(&k.MadeAt), "by", said(k.MadeBy))
+					"why", said(k.StateReason), "ends", a.claimEnd(k), "made", a.ago(&k.CreatedAt), "by", said(k.CreatedBy))
 			})
 		}),
 	}
@@ -122,11 +122,11 @@ func (a *app) claimShow() *cobra.Command {
 }
 
 func leaseVar(c *cobra.Command, to *lifetime, otherwise string) {
-	lifetimeVar(c.Flags(), to, "for", api.ClaimLeaseMin, api.ClaimLeaseMax, "how long it holds without being renewed, at most 24h (default "+otherwise+")")
+	lifetimeVar(c.Flags(), to, "for", api.MinClaimLease, api.MaxClaimLease, "how long it holds without being renewed, at most 24h (default "+otherwise+")")
 }
 
 func (a *app) claimAdd() *cobra.Command {
-	var n api.NewClaim
+	var n api.CreateClaimRequest
 	var lease lifetime
 	c := &cobra.Command{
 		Use:   "add NODE|DISK --holder HOLDER",
@@ -188,9 +188,9 @@ func (a *app) claimSaid(ctx context.Context, f fleet) func(api.Claim, error) err
 func (a *app) drawClaim(w io.Writer, k api.Claim, on string) {
 	switch {
 	case !k.Live():
-		fmt.Fprintf(w, "claim %s of %s on %s is over: %s\n", k.ID, said(k.Holder), on, said(k.Why))
+		fmt.Fprintf(w, "claim %s of %s on %s is over: %s\n", k.ID, said(k.Holder), on, said(k.StateReason))
 	case k.State == api.ClaimDraining:
-		fmt.Fprintf(w, "claim %s of %s on %s is to drain: %s; it ends %s\n", k.ID, said(k.Holder), on, said(k.Why), a.claimLeft(k, "in "))
+		fmt.Fprintf(w, "claim %s of %s on %s is to drain: %s; it ends %s\n", k.ID, said(k.Holder), on, said(k.StateReason), a.claimLeft(k, "in "))
 	default:
 		fmt.Fprintf(w, "claim %s of %s on %s holds for %s\n", k.ID, said(k.Holder), on, left(k.ExpiresAt.Sub(a.now())))
 	}

@@ -186,7 +186,7 @@ func hardwareWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	ms, err := allMachines(ctx, f, "")
 	var words []string
 	for _, m := range ms {
-		if now.takes(lifecycle.Machines) != nil && !slices.Contains(m.Verbs, now.command.Name()) {
+		if now.takes(lifecycle.Machines) != nil && !slices.Contains(m.Actions, now.command.Name()) {
 			continue
 		}
 		words = append(words, m.ID+"\t"+said(strings.TrimSpace(m.Serial+" "+string(m.State)+" "+m.Case)))
@@ -234,7 +234,7 @@ func keyWords(ctx context.Context, f fleet, now call) ([]string, error) {
 }
 
 func tokenWords(ctx context.Context, f fleet, _ call) ([]string, error) {
-	ts, err := f.EnrolmentTokens(ctx)
+	ts, err := f.EnrollmentTokens(ctx)
 	var words []string
 	for _, t := range ts {
 		if t.State == api.TokenUnused {
@@ -284,7 +284,7 @@ func moduleWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	vs, err := f.Modules(ctx)
 	var words []string
 	for _, v := range vs {
-		if leaves := now.command.Name() == "rm" || now.command.Name() == "plan"; v.Wanted || !leaves {
+		if leaves := now.command.Name() == "rm" || now.command.Name() == "plan"; v.Desired || !leaves {
 			words = append(words, v.Name+"\t"+said(v.Place))
 		}
 	}
@@ -300,7 +300,7 @@ func versionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	var words []string
 	for _, v := range vs {
 		is := "added by " + said(v.AddedBy)
-		if v.Wanted {
+		if v.Desired {
 			is = "wanted"
 		}
 		words = append(words, strconv.FormatInt(v.Version, 10)+"\t"+is)
@@ -334,7 +334,7 @@ func blueprintWords(ctx context.Context, f fleet, _ call) ([]string, error) {
 	bs, err := f.Blueprints(ctx, 0, 50)
 	words := []string{"target\tthe one that is being made true"}
 	for _, b := range bs {
-		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+said(b.Why))
+		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+said(b.Reason))
 	}
 	return words, err
 }

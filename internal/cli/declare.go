@@ -460,8 +460,8 @@ changed: one that was up is down once it was found so three times in a row.`,
 			}
 			return a.show(h, func(w io.Writer) {
 				defer a.warnHeld(n)
-				if h.Unable != "" {
-					fmt.Fprintf(a.stderr, "nothing is known of health on %s: %s\n", h.NodeID, h.Unable)
+				if h.UnavailableReason != "" {
+					fmt.Fprintf(a.stderr, "nothing is known of health on %s: %s\n", h.NodeID, h.UnavailableReason)
 				}
 				if len(h.Placements) == 0 {
 					fmt.Fprintf(a.stderr, "the host of %s has said nothing of the health of placements\n", h.NodeID)

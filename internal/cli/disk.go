@@ -64,7 +64,7 @@ func costs(ctx context.Context, f fleet, d api.NodeDisk) (string, error) {
 }
 
 func (a *app) diskReplace() *cobra.Command {
-	var r api.ReplaceDisk
+	var r api.ReplaceDiskRequest
 	c := &cobra.Command{
 		Use:   "replace DISK",
 		Short: "Have another disk take a disk's place in its node's pool",
@@ -117,7 +117,7 @@ func (a *app) diskRaise(verb, shortHelp, long, done string, before func(*cobra.C
 					return err
 				}
 			}
-			d, err := f.RaiseDisk(c.Context(), d.ID, e)
+			d, err := f.TransitionDisk(c.Context(), d.ID, e)
 			if err != nil {
 				return err
 			}
@@ -154,7 +154,7 @@ person, and the disk's serial number again.`,
 			if err != nil {
 				return err
 			}
-			d, err = f.ExpungeDisk(c.Context(), d.ID, api.Expunge{Confirm: typed, Reason: reason})
+			d, err = f.ExpungeDisk(c.Context(), d.ID, api.ExpungeRequest{Confirm: typed, Reason: reason})
 			if err != nil {
 				return err
 			}

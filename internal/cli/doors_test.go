@@ -14,7 +14,7 @@ func (m *memory) Window(_ context.Context, k api.WindowKind) (api.Window, error)
 	return api.Window{Kind: k}, m.up()
 }
 
-func (m *memory) OpenWindow(_ context.Context, k api.WindowKind, n api.NewWindow) (api.Window, error) {
+func (m *memory) OpenWindow(_ context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	at, seconds := noon, min(n.Duration, 86400)
 	closes := at.Add(time.Duration(seconds) * time.Second)
 	w := api.Window{Kind: k, Open: true, OpenedBy: "operator:admin", OpenedAt: &at, ClosesAt: &closes, Duration: seconds, Count: n.Count, Remaining: n.Count}
@@ -35,21 +35,21 @@ func (m *memory) CloseWindow(_ context.Context, k api.WindowKind) error {
 	return m.up()
 }
 
-func (m *memory) EnrolmentTokens(context.Context) ([]api.EnrolmentToken, error) {
+func (m *memory) EnrollmentTokens(context.Context) ([]api.EnrollmentToken, error) {
 	return m.tokens, m.up()
 }
 
-func (m *memory) IssueEnrolmentToken(_ context.Context, n api.NewEnrolmentToken) (api.IssuedEnrolmentToken, error) {
-	t := api.IssuedEnrolmentToken{Token: "musen1_planted", EnrolmentToken: api.EnrolmentToken{ID: "q2qywnguwzb4", State: api.TokenUnused,
+func (m *memory) IssueEnrollmentToken(_ context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
+	t := api.IssuedEnrollmentToken{Token: "musen1_planted", EnrollmentToken: api.EnrollmentToken{ID: "q2qywnguwzb4", State: api.TokenUnused,
 		Comment: n.Comment, AsNode: n.AsNode, CreatedAt: noon, CreatedBy: "operator:admin", ExpiresAt: noon.Add(time.Hour)}}
 	if n.AsNode != "" {
-		t.ComesAs = &api.ComesAs{Outcome: "same_node", NodeID: n.AsNode, Why: "it would be node " + n.AsNode + " again"}
+		t.EnrollmentOutcome = &api.EnrollmentOutcome{Outcome: "same_node", NodeID: n.AsNode, Reason: "it would be node " + n.AsNode + " again"}
 	}
-	m.tokens = append(m.tokens, t.EnrolmentToken)
+	m.tokens = append(m.tokens, t.EnrollmentToken)
 	return t, m.up()
 }
 
-func (m *memory) RevokeEnrolmentToken(_ context.Context, id string) error {
+func (m *memory) RevokeEnrollmentToken(_ context.Context, id string) error {
 	for i, t := range m.tokens {
 		if t.ID == id {
 			m.tokens[i].State = api.TokenRevoked

@@ -81,7 +81,7 @@ func (a *app) secret(ctx context.Context, prompt string) (string, error) {
 // fleet is what the commands need: the operator's interface, and the way in.
 type fleet interface {
 	api.Fleet
-	api.Accounts
+	api.OperatorService
 }
 
 // connection is where the control plane is, and as whom to speak.

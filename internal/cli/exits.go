@@ -70,7 +70,7 @@ and nobody has acknowledged them, or the boot policy has no enrollment image.`,
 			if _, err := o.ask(c.Context(), a, r.Serial, r.ServerUUID, "machine "+r.ServerUUID, "its keys stop working, and it leaves the fleet"); err != nil {
 				return err
 			}
-			r, err := f.RaiseRegistration(c.Context(), r.ServerUUID, lifecycle.FactoryReset)
+			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, lifecycle.FactoryReset)
 			if err != nil {
 				return err
 			}
@@ -95,7 +95,7 @@ is not expunged has none to lift: exit code 6.`,
 		Example: `  muster registration readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Args:    names("UUID"),
 		RunE: on(a, uuidOf, func(c *cobra.Command, f fleet, uuid string) error {
-			r, err := f.RaiseRegistration(c.Context(), uuid, lifecycle.Readmit)
+			r, err := f.TransitionRegistration(c.Context(), uuid, lifecycle.Readmit)
 			if err != nil {
 				return err
 			}

@@ -200,10 +200,10 @@ func (a *app) whatCame(x api.ExpectedMachine, titles map[string]string) string {
 		if x.NodeID != "" {
 			what += ", node " + api.ShortID(x.NodeID)
 		}
-		parts = append(parts, what+", "+a.ago(x.MetAt))
+		parts = append(parts, what+", "+a.ago(x.MatchedAt))
 	}
-	if x.Seen != "" {
-		parts = append(parts, said(x.Seen))
+	if x.Note != "" {
+		parts = append(parts, said(x.Note))
 	}
 	return strings.Join(parts, "; ")
 }

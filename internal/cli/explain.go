@@ -133,7 +133,7 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 		}
 		verdict := string(x.Verdict) + " " + x.Cause
 		if a.output == "json" {
-			if now := fmt.Sprint(verdict, x.LastAsk); now != said {
+			if now := fmt.Sprint(verdict, x.LastRequest); now != said {
 				said = now
 				if err := writeJSON(a.stdout, x); err != nil {
 					return err
@@ -145,7 +145,7 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 				said = verdict
 			}
 			for _, s := range x.Steps {
-				key := fmt.Sprint(s.Booter, s.First.UnixNano(), s.Via, s.Asked)
+				key := fmt.Sprint(s.Booter, s.First.UnixNano(), s.Via, s.Request)
 				mark := s.Count
 				if s.Outcome != "" {
 					mark = -s.Count

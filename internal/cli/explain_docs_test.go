@@ -72,7 +72,7 @@ func silences() []silence {
 		{title: "Its network is full", pcap: uefiCard, record: unadmitted("its network has no free address left")},
 		{title: "It came in on a network that the policy does not know", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted("it came in on none of the boot policy's networks")},
 		{title: "It is decommissioned", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State = api.BootDecommissioned })},
-		{title: "No image is set", pcap: uefiCard, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentPI = nil }},
+		{title: "No image is set", pcap: uefiCard, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentImage = nil }},
 		{title: "The booter has not staged the image", pcap: uefiCard, record: admitted, change: func(s *explain.Site) { s.Image = nil },
 			after: func(e *explain.Evidence) {
 				e.Booters[0].Staged, e.Booters[0].Errors = nil, []string{"staging debian-12-3: no space left on device"}
@@ -93,7 +93,7 @@ func silences() []silence {
 		{title: "It loaded its image, and strict mode refuses what it announces", pcap: uefiCard, record: admitted, loaded: true, policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
 		{title: "It loaded its image, and waits because its evidence is another machine's", pcap: uefiCard, record: admitted, loaded: true, after: func(e *explain.Evidence) {
 			e.Waiting = []api.Machine{{ID: "019add0c-7b00-7000-8000-000000000066", State: api.MachineConflict, Incumbent: uuidWeb1, Reason: "same UUID, other serial number and other disks",
-				Verbs: []string{"separate", "accept", "forget"}, FirstSeen: noon.Add(-4 * time.Minute), LastSeen: noon.Add(-20 * time.Second)}}
+				Actions: []string{"separate", "accept", "forget"}, FirstSeen: noon.Add(-4 * time.Minute), LastSeen: noon.Add(-20 * time.Second)}}
 		}},
 		{title: "It was expunged", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State, r.ServerUUID = api.BootDecommissioned, uuidWeb1 }),
 			after: func(e *explain.Evidence) {
@@ -119,7 +119,7 @@ func (c silence) explained(t *testing.T) api.BootExplanation {
 	m, _ := p.MAC()
 	image := api.Image{Name: "debian-12-3", Digest: "sha256:0123456789abcdef", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
 	pol := api.DefaultBootPolicy()
-	pol.EnrollmentPI = &api.ImageRef{Name: image.Name, Digest: image.Digest}
+	pol.EnrollmentImage = &api.ImageRef{Name: image.Name, Digest: image.Digest}
 	pol.Networks = []api.AdminNetwork{{Name: "rack1", Prefix: "10.77.0.0/24", Start: "10.77.0.101", End: "10.77.0.200"}}
 	if c.policy != nil {
 		c.policy(&pol)
@@ -145,7 +145,7 @@ func (c silence) explained(t *testing.T) api.BootExplanation {
 	if !ok || d.Serve != c.loaded {
 		t.Fatalf("%s: %+v", c.title, d.Verdict())
 	}
-	step := api.BootStep{First: noon.Add(-4 * time.Minute), At: noon.Add(-3 * time.Second), Count: 11, Via: "DHCP", Asked: p.Type().String(),
+	step := api.BootStep{First: noon.Add(-4 * time.Minute), At: noon.Add(-3 * time.Second), Count: 11, Via: "DHCP", Request: p.Type().String(),
 		Source: "0.0.0.0:68", Interface: "eth1", Packet: raw, BootVerdict: d.Verdict()}
 	steps := []api.BootStep{step}
 	if c.loaded {
@@ -161,7 +161,7 @@ func (c silence) wholeBoot(ask api.BootStep, image api.Image) []api.BootStep {
 	steps := []api.BootStep{ask}
 	for i, name := range []string{"vmlinuz", "initrd"} {
 		at := noon.Add(-5*time.Minute + time.Duration(i)*time.Second)
-		steps = append(steps, api.BootStep{First: at, At: at, Count: 1, Via: "HTTP", Asked: name, Outcome: "done",
+		steps = append(steps, api.BootStep{First: at, At: at, Count: 1, Via: "HTTP", Request: name, Outcome: "done",
 			BootVerdict: api.BootVerdict{Serve: true, Stage: boot.File.String(), Mode: boot.Enroll.String(), Image: &api.ImageRef{Name: image.Name, Digest: image.Digest}}})
 	}
 	return steps

@@ -75,8 +75,8 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 	add := func(name, value string) { fs = append(fs, name, value) }
 	if x.Since != nil {
 		since := a.ago(x.Since)
-		if x.LastAsk != nil {
-			since += ", last heard " + a.ago(x.LastAsk)
+		if x.LastRequest != nil {
+			since += ", last heard " + a.ago(x.LastRequest)
 		}
 		add("since", since)
 	}
@@ -120,8 +120,8 @@ func asks(f *api.BootFirmware) string {
 	if f.Server != "" {
 		s += ", to server " + f.Server
 	}
-	if f.Claims != "" {
-		s += ", for " + f.Claims
+	if f.RequestedAddress != "" {
+		s += ", for " + f.RequestedAddress
 	}
 	return s
 }
@@ -158,7 +158,7 @@ func (a *app) booterLine(b api.ExplainedBooter) string {
 	default:
 		s += "not heard since " + a.ago(b.LastSeen)
 	}
-	if b.Heard {
+	if b.Seen {
 		s += ", heard it"
 	} else {
 		s += ", never heard it"
@@ -212,7 +212,7 @@ func (a *app) drawSteps(w io.Writer, steps []api.ExplainedStep) {
 }
 
 func (a *app) stepCells(s api.ExplainedStep) []string {
-	asked := s.Via + " " + said(s.Asked)
+	asked := s.Via + " " + said(s.Request)
 	if s.Count > 1 {
 		asked += fmt.Sprintf(" ×%d", s.Count)
 	}

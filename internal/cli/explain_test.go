@@ -44,7 +44,7 @@ func heard(mac string) api.BootTrace {
 	p.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
 	p.Set(dhcp.OptClassID, []byte("PXEClient:Arch:00007:UNDI:003000"))
 	p.Set(dhcp.OptArch, []byte{0, 7})
-	s := api.BootStep{First: noon.Add(-5 * time.Minute), At: noon.Add(-3 * time.Second), Count: 9, Via: "DHCP", Asked: "DISCOVER", Source: "0.0.0.0:68",
+	s := api.BootStep{First: noon.Add(-5 * time.Minute), At: noon.Add(-3 * time.Second), Count: 9, Via: "DHCP", Request: "DISCOVER", Source: "0.0.0.0:68",
 		Interface: "eth1", Packet: p.Append(nil)}
 	d, _ := explain.Site{Now: noon, Policy: api.DefaultBootPolicy()}.Decide(p)
 	s.BootVerdict = d.Verdict()

@@ -76,12 +76,12 @@ func (a *app) drawAttempt(w io.Writer, t explain.Attempt) {
 		}
 	}
 	if v := t.Verdict; v != nil && !v.Serve {
-		fmt.Fprintln(w, "  "+wrapped("muster would not answer its last request: "+said(v.Why), 2, "  "))
+		fmt.Fprintln(w, "  "+wrapped("muster would not answer its last request: "+said(v.Message), 2, "  "))
 	}
 	if v := t.Admitted; v != nil && v.Serve {
 		fmt.Fprintln(w, "  "+wrapped("once the boot policy admits it, muster "+said(admitted(*v)), 2, "  "))
 	} else if v != nil {
-		fmt.Fprintln(w, "  "+wrapped("even if the boot policy admitted it, muster would not answer its first request: "+said(v.Why), 2, "  "))
+		fmt.Fprintln(w, "  "+wrapped("even if the boot policy admitted it, muster would not answer its first request: "+said(v.Message), 2, "  "))
 	}
 }
 

@@ -64,7 +64,7 @@ func (o choice[S]) Type() string   { return "string" }
 // chosen is the word that s is, of several.
 func chosen[S ~string](s string, of []S) (S, error) {
 	if !slices.Contains(of, S(s)) {
-		return "", fmt.Errorf("%.40q is none of %s", s, api.Words(of))
+		return "", fmt.Errorf("%.40q is none of %s", s, api.JoinList(of))
 	}
 	return S(s), nil
 }

@@ -39,8 +39,8 @@ func (m *memory) SetBootRecord(_ context.Context, mac string, c api.BootChange) 
 		}
 		r.RescueUntil = &until
 	}
-	if c.AssignedPI != nil {
-		r.AssignedPI = imageRef(*c.AssignedPI)
+	if c.AssignedImage != nil {
+		r.AssignedImage = imageRef(*c.AssignedImage)
 	}
 	if c.KernelArgs != nil {
 		r.KernelArgs = *c.KernelArgs
@@ -53,7 +53,7 @@ func (m *memory) SetBootRecord(_ context.Context, mac string, c api.BootChange) 
 	return *r, nil
 }
 
-func (m *memory) RaiseBootRecord(_ context.Context, mac string, e api.Event) (api.BootRecord, error) {
+func (m *memory) TransitionBootRecord(_ context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	to := map[api.Event]api.BootState{"enroll": api.Enrolling, "decommission": api.BootDecommissioned, "reactivate": api.Discovered}
 	r := m.rec(mac)
 	if e == "reactivate" && r.State != api.BootDecommissioned {

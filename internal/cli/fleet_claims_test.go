@@ -35,16 +35,16 @@ func (m *memory) Claim(_ context.Context, id string, w api.ClaimWait) (api.Claim
 		return api.Claim{}, err
 	}
 	if w.Unless == c.State {
-		c.State, c.Why = api.ClaimDraining, "the node is to be quiesced"
+		c.State, c.StateReason = api.ClaimDraining, "the node is to be quiesced"
 	}
 	return *c, nil
 }
 
-func (m *memory) AddClaim(_ context.Context, n api.NewClaim) (api.Claim, error) {
+func (m *memory) AddClaim(_ context.Context, n api.CreateClaimRequest) (api.Claim, error) {
 	if n.Lease == 0 {
 		n.Lease = 600
 	}
-	c := api.Claim{ID: claimWeb1, NodeID: m.nodes[0].ID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimHeld, Since: noon, MadeAt: noon, MadeBy: "operator:admin",
+	c := api.Claim{ID: claimWeb1, NodeID: m.nodes[0].ID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimHeld, Since: noon, CreatedAt: noon, CreatedBy: "operator:admin",
 		Lease: n.Lease, ExpiresAt: noon.Add(time.Duration(n.Lease) * time.Second)}
 	m.claims = append(m.claims, c)
 	return c, m.up()
@@ -61,7 +61,7 @@ func (m *memory) RenewClaim(_ context.Context, id string, r api.ClaimRenewal) (a
 }
 
 func (m *memory) ReleaseClaim(_ context.Context, id string) (api.Claim, error) {
-	return m.endClaim(id, api.ClaimGivenUp, "its holder released it")
+	return m.endClaim(id, api.ClaimReleasedByOwner, "its holder released it")
 }
 
 func (m *memory) BreakClaim(_ context.Context, id string, b api.ClaimBreak) (api.Claim, error) {
@@ -73,7 +73,7 @@ func (m *memory) endClaim(id string, how api.ClaimEnd, why string) (api.Claim, e
 	if err != nil {
 		return api.Claim{}, err
 	}
-	c.State, c.Ended, c.Why = api.ClaimReleased, how, why
+	c.State, c.Ended, c.StateReason = api.ClaimReleased, how, why
 	return *c, nil
 }
 
@@ -93,7 +93,7 @@ func TestClaimEnd(t *testing.T) {
 		{-16 * time.Second, nil, api.ClaimReleased, "expired"},
 	} {
 		a := app{env: env{now: func() time.Time { return noon }}}
-		if got := a.claimEnd(api.Claim{State: c.state, Ended: api.ClaimExpired, ExpiresAt: noon.Add(c.expires), GivenUntil: c.given}); got != c.want {
+		if got := a.claimEnd(api.Claim{State: c.state, Ended: api.ClaimExpired, ExpiresAt: noon.Add(c.expires), GraceUntil: c.given}); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

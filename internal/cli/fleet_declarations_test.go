@@ -17,7 +17,7 @@ func (m *memory) Declare(_ context.Context, id string, d resource.Declaration) (
 	if ps, _ := m.Placements(context.Background(), api.PlacementFilter{Node: id}); len(ps) > 0 {
 		return api.NodeDeclaration{}, api.Problemf(api.CodeConflict, "node %s has %d placements: pin a module to it", id, len(ps))
 	}
-	node.ByHand = true
+	node.Manual = true
 	if err := d.CheckRemote(); err != nil {
 		return api.NodeDeclaration{}, api.Invalid("resources", "%v", err)
 	}
@@ -47,13 +47,13 @@ func (m *memory) Declaration(_ context.Context, id string) (api.NodeDeclaration,
 	return d, nil
 }
 
-// OrderNode has a host that does everything at once.
-func (m *memory) OrderNode(_ context.Context, id string, kind api.OrderKind) (api.NodeOrder, error) {
+// SendCommand has a host that does everything at once.
+func (m *memory) SendCommand(_ context.Context, id string, kind api.CommandKind) (api.NodeCommand, error) {
 	if _, err := m.node(id); err != nil {
-		return api.NodeOrder{}, err
+		return api.NodeCommand{}, err
 	}
 	m.note("order", "node/"+id)
-	return api.NodeOrder{Kind: kind, AskedAt: noon, AskedBy: "operator:admin"}, nil
+	return api.NodeCommand{Kind: kind, RequestedAt: noon, RequestedBy: "operator:admin"}, nil
 }
 
 func (m *memory) NodeReport(_ context.Context, id string) (api.NodeReport, error) {
@@ -88,8 +88,8 @@ func (m *memory) ResolveConflict(ctx context.Context, id string, r api.ConflictR
 	return d, nil
 }
 
-func (m *memory) AddProvider(_ context.Context, n api.NewProvider) (api.Provider, error) {
-	if err := n.Check(); err != nil {
+func (m *memory) AddProvider(_ context.Context, n api.AddProviderRequest) (api.Provider, error) {
+	if err := n.Validate(); err != nil {
 		return api.Provider{}, err
 	}
 	p := api.Provider{Name: n.Name, Kind: n.Kind, Address: "db1:5432/app", AddedAt: noon, AddedBy: "operator:admin"}
@@ -107,8 +107,8 @@ func (m *memory) RemoveProvider(_ context.Context, name string) error {
 	return nil
 }
 
-func (m *memory) GrantNode(_ context.Context, id string, n api.NewGrant) (api.Grant, error) {
-	g := api.Grant{NodeID: id, Provider: n.Provider, Kind: api.ProviderPostgreSQL, Name: "muster_abc", MemberOf: n.MemberOf, State: api.GrantLive, MadeAt: noon, ChangedAt: noon}
+func (m *memory) GrantNode(_ context.Context, id string, n api.CreateGrantRequest) (api.Grant, error) {
+	g := api.Grant{NodeID: id, Provider: n.Provider, Kind: api.ProviderPostgreSQL, Name: "muster_abc", MemberOf: n.MemberOf, State: api.GrantLive, CreatedAt: noon, ChangedAt: noon}
 	m.grants = append(m.grants, g)
 	return g, nil
 }
@@ -123,7 +123,7 @@ func (m *memory) RevokeGrant(_ context.Context, id, provider string) (api.Grant,
 		return api.Grant{}, api.Problemf(api.CodeNotFound, "node %s has no grant at %q that is not over", id, provider)
 	}
 	g := &m.grants[0]
-	g.State, g.Tries, g.Error = api.GrantRevoking, 3, "no route to host"
+	g.State, g.Attempts, g.Error = api.GrantRevoking, 3, "no route to host"
 	return *g, nil
 }
 
@@ -141,7 +141,7 @@ func (m *memory) NodeHealth(_ context.Context, id string) (api.NodeHealth, error
 	if _, err := m.node(id); err != nil {
 		return api.NodeHealth{}, err
 	}
-	return api.NodeHealth{NodeID: id, SaidAt: noon, Placements: []api.PlacementHealth{
+	return api.NodeHealth{NodeID: id, ReportedAt: noon, Placements: []api.PlacementHealth{
 		{ID: "p1", Healthy: true, CaughtUp: true, Since: noon.Add(-time.Hour)},
 		{ID: "p2", Since: noon, Reason: "nothing answers at port 5432"},
 	}}, nil

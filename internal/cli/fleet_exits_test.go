@@ -44,7 +44,7 @@ func (m *memory) Node(_ context.Context, id string) (api.NodeDetail, error) {
 	return d, nil
 }
 
-func (m *memory) RaiseNode(_ context.Context, id string, e api.Event) (api.Node, error) {
+func (m *memory) TransitionNode(_ context.Context, id string, e api.Event) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
@@ -55,21 +55,21 @@ func (m *memory) RaiseNode(_ context.Context, id string, e api.Event) (api.Node,
 	n.Policy = map[api.Event]api.NodePolicy{lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Quiesce: api.PolicyQuiesce,
 		lifecycle.Resume: api.PolicyInService, lifecycle.GracefulRemove: api.PolicyGracefulRemove}[e]
 	for i := range m.claims {
-		m.claims[i].State, m.claims[i].Why = api.ClaimHeld, ""
+		m.claims[i].State, m.claims[i].StateReason = api.ClaimHeld, ""
 		if n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove {
-			m.claims[i].State, m.claims[i].Why = api.ClaimDraining, "the node is to leave the fleet"
+			m.claims[i].State, m.claims[i].StateReason = api.ClaimDraining, "the node is to leave the fleet"
 		}
 	}
 	m.note(string(e), "node/"+id)
 	return *n, nil
 }
 
-func (m *memory) RemoveNode(ctx context.Context, id string, r api.Removal) (api.Node, error) {
+func (m *memory) RemoveNode(ctx context.Context, id string, r api.RemoveNodeRequest) (api.Node, error) {
 	m.nodes[0].KeepBootRecords = r.KeepBootRecords
-	return m.RaiseNode(ctx, id, lifecycle.GracefulRemove)
+	return m.TransitionNode(ctx, id, lifecycle.GracefulRemove)
 }
 
-func (m *memory) ExpungeNode(ctx context.Context, id string, x api.Expunge) (api.NodeDetail, error) {
+func (m *memory) ExpungeNode(ctx context.Context, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.NodeDetail{}, err
@@ -170,7 +170,7 @@ func (m *memory) NoteMachine(ctx context.Context, id string, note api.Note) (api
 	return n, err
 }
 
-func (m *memory) RaiseDisk(_ context.Context, id string, e api.Event) (api.NodeDisk, error) {
+func (m *memory) TransitionDisk(_ context.Context, id string, e api.Event) (api.NodeDisk, error) {
 	d, err := m.disk(id)
 	if e == lifecycle.RemoveDisk {
 		d.Policy = api.DiskPolicyGracefulRemove
@@ -178,14 +178,14 @@ func (m *memory) RaiseDisk(_ context.Context, id string, e api.Event) (api.NodeD
 	return d, err
 }
 
-func (m *memory) ExpungeDisk(_ context.Context, id string, x api.Expunge) (api.NodeDisk, error) {
+func (m *memory) ExpungeDisk(_ context.Context, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	if x.Confirm != id {
 		return api.NodeDisk{}, api.Invalid("confirm", "this is not the serial number of disk %s", id)
 	}
 	return api.NodeDisk{ID: id, Disk: bareDisks()[0], Policy: api.DiskPolicyExpunged, State: api.DiskInService}, m.up()
 }
 
-func (m *memory) ReplaceDisk(_ context.Context, id string, r api.ReplaceDisk) (api.NodeDisk, error) {
+func (m *memory) ReplaceDisk(_ context.Context, id string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	d, err := m.disk(id)
 	d.Policy, d.ReplacedBy = api.DiskPolicyGracefulRemove, r.By
 	return d, err

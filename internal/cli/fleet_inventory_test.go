@@ -47,8 +47,8 @@ func (m *memory) DiffInventory(ctx context.Context, id string, from, to int64) (
 	until := noon.Add(-3 * time.Hour)
 	return api.HardwareDiff{From: cs[1], To: cs[0], Changes: []api.HardwareChange{
 		{Part: "dimm", Change: "removed", Name: "16384 MiB Hynix", From: "A2"},
-		{Part: "disk", Change: "removed", Name: "X serial s1", From: "ata1", Elsewhere: &api.Whereabouts{Hostname: "web2", Slot: "ata4"}},
-		{Part: "disk", Change: "added", Name: "X serial s2", To: "ata1", Elsewhere: &api.Whereabouts{Hostname: "web3", Until: &until}},
+		{Part: "disk", Change: "removed", Name: "X serial s1", From: "ata1", OtherLocation: &api.DiskLocation{Hostname: "web2", Slot: "ata4"}},
+		{Part: "disk", Change: "added", Name: "X serial s2", To: "ata1", OtherLocation: &api.DiskLocation{Hostname: "web3", Until: &until}},
 		{Part: "disk", Change: "moved", Name: "X serial s3", From: "ata2", To: "ata3"},
 		{Part: "bios", Change: "changed", Name: "the firmware", Field: "version", From: "2.7", To: "2.8.1"}}}, nil
 }
@@ -66,7 +66,7 @@ func (m *memory) UnadoptedDisks(context.Context) ([]api.UnadoptedDisk, error) {
 	return all, m.up()
 }
 
-func (m *memory) AdoptDisk(_ context.Context, id string, a api.AdoptDisk) (d api.AdoptedDisk, err error) {
+func (m *memory) AdoptDisk(_ context.Context, id string, a api.AdoptDiskRequest) (d api.AdoptedDisk, err error) {
 	if a.Disk == "PHLJ9" {
 		return d, conflict("", "", "disk PHLJ9 of node %s is not adopted: it holds ext4 data", id)
 	}

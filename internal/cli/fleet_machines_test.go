@@ -20,9 +20,9 @@ func (m *memory) machines() []api.Machine {
 	if m.newcomer == "" {
 		return []api.Machine{known}
 	}
-	known.Newcomers = []string{idNewcomer}
+	known.ConflictingMachines = []string{idNewcomer}
 	return []api.Machine{known, {ID: idNewcomer, State: api.MachineConflict, UUID: uuidWeb1, Serial: "8CX2P54", MACs: []string{"52:54:00:77:00:66"},
-		BootMAC: "52:54:00:77:00:66", Source: "10.77.0.166", Incumbent: uuidWeb1, Case: m.newcomer, Verbs: inventory.Case(m.newcomer).Verbs(),
+		BootMAC: "52:54:00:77:00:66", Source: "10.77.0.166", Incumbent: uuidWeb1, Case: m.newcomer, Actions: inventory.Case(m.newcomer).Verbs(),
 		Reason: "the UUID is the same, but the serial number is another", LastSeen: noon}}
 }
 
@@ -42,13 +42,13 @@ func (m *memory) Machine(_ context.Context, id string) (api.Machine, error) {
 	return api.Machine{}, api.Problemf(api.CodeNotFound, "no machine has the id %s", id)
 }
 
-func (m *memory) RaiseMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
+func (m *memory) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
 	n, err := m.Machine(ctx, id)
 	if err != nil {
 		return n, err
 	}
 	m.note(string(e), "machine/"+id)
-	if verb := string(e); !slices.Contains(n.Verbs, verb) && verb != "move_nic" {
+	if verb := string(e); !slices.Contains(n.Actions, verb) && verb != "move_nic" {
 		return n, conflict(string(n.State), "", "cannot %s machine %s: its case is not one that this resolves", verb, id)
 	}
 	m.newcomer, n.Reason = "", "it is a machine of its own: restart it"
@@ -78,8 +78,8 @@ func (m *memory) NetworkUsage(context.Context) ([]api.NetworkUsage, error) {
 	return []api.NetworkUsage{{Name: "rack1", Total: 100, Used: 100, Unannounced: 88, UnannouncedCap: 88, Note: "no address is free"}}, m.up()
 }
 
-func (m *memory) NoiseLimits(context.Context) ([]api.NoiseLimit, error) {
-	return []api.NoiseLimit{{Name: "newcomers in conflict", Used: 1000, Cap: 1000, Expires: 86400, Note: "the cap bites"}}, m.up()
+func (m *memory) DiscoveryQuotas(context.Context) ([]api.DiscoveryQuota, error) {
+	return []api.DiscoveryQuota{{Name: "newcomers in conflict", Used: 1000, Cap: 1000, Expires: 86400, Note: "the cap bites"}}, m.up()
 }
 
 func (m *memory) ApproveMachine(ctx context.Context, uuid, code string) (api.Registration, error) {

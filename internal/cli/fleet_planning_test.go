@@ -19,7 +19,7 @@ type fleetPlan struct {
 	versions   []api.ModuleVersion // newest first
 	blueprints []api.BlueprintDetail
 	target     api.BlueprintTarget
-	last       *api.PlanMade
+	last       *api.PlanRun
 	hooks      []api.HookCall
 }
 
@@ -27,7 +27,7 @@ func (m *memory) input() planner.Input {
 	p := &m.plan
 	in := planner.Input{ID: fmt.Sprintf("00000000-0000-4000-8000-%012d", len(p.blueprints)+1), MadeAt: noon, Why: "planned", Seed: 1}
 	for _, v := range p.versions {
-		if v.Wanted {
+		if v.Desired {
 			in.Modules = append(in.Modules, *v.Document)
 		}
 	}
@@ -35,7 +35,7 @@ func (m *memory) input() planner.Input {
 		in.Parent = &p.blueprints[n-1].Blueprint
 	}
 	for _, n := range m.nodes {
-		pn := planner.Node{ID: n.ID, Hostname: n.Hostname, Address: "10.77.0.101", Registration: api.Approved, Policy: n.Policy, State: n.State, Labels: n.Labels, ByHand: n.ByHand,
+		pn := planner.Node{ID: n.ID, Hostname: n.Hostname, Address: "10.77.0.101", Registration: api.Approved, Policy: n.Policy, State: n.State, Labels: n.Labels, ByHand: n.Manual,
 			Seen: &planner.Seen{Capacity: module.Capacity{CPUMillis: 8000, MemoryMiB: 1 << 16, DiskMiB: 1 << 20}}}
 		if in.Parent != nil {
 			for _, bn := range in.Parent.Nodes {
@@ -65,7 +65,7 @@ func (m *memory) replan() {
 
 func (m *memory) follow(b api.Blueprint, report api.PlanReport, by string) api.BlueprintEntry {
 	p := &m.plan
-	e := api.BlueprintEntry{Number: int64(len(p.blueprints) + 1), ID: b.ID, Parent: b.Parent, MadeAt: noon, MadeBy: by, Why: b.Why, Changes: int64(len(report.Done)), Target: true}
+	e := api.BlueprintEntry{Number: int64(len(p.blueprints) + 1), ID: b.ID, Parent: b.Parent, CreatedAt: noon, CreatedBy: by, Reason: b.Reason, Changes: int64(len(report.Done)), Target: true}
 	for i := range p.blueprints {
 		p.blueprints[i].Target = false
 	}
@@ -74,7 +74,7 @@ func (m *memory) follow(b api.Blueprint, report api.PlanReport, by string) api.B
 	return e
 }
 
-func (m *memory) AddModule(_ context.Context, n api.NewModule) (api.ModuleVersion, error) {
+func (m *memory) AddModule(_ context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
 	p := &m.plan
 	doc := n.Module
 	newest := int64(0)
@@ -86,7 +86,7 @@ func (m *memory) AddModule(_ context.Context, n api.NewModule) (api.ModuleVersio
 		same := doc
 		same.Version = v.Version
 		if v.Version == newest && v.Document.Equal(&same) {
-			return m.want(i, !n.Unwanted), m.up()
+			return m.want(i, !n.StoreOnly), m.up()
 		}
 	}
 	if doc.Version == 0 {
@@ -95,14 +95,14 @@ func (m *memory) AddModule(_ context.Context, n api.NewModule) (api.ModuleVersio
 	v := api.ModuleVersion{Name: doc.Name, Version: doc.Version, Place: doc.Place.String(), AddedAt: noon, AddedBy: "operator:admin", Document: &doc}
 	p.versions = slices.Insert(p.versions, 0, v)
 	m.note("add_module", "module/"+v.Name)
-	return m.want(0, !n.Unwanted), m.up()
+	return m.want(0, !n.StoreOnly), m.up()
 }
 
 func (m *memory) want(at int, want bool) api.ModuleVersion {
 	if want {
 		for i := range m.plan.versions {
 			if v := &m.plan.versions[i]; v.Name == m.plan.versions[at].Name {
-				v.Wanted = i == at
+				v.Desired = i == at
 			}
 		}
 		m.replan()
@@ -116,7 +116,7 @@ func (m *memory) Modules(context.Context) (all []api.ModuleVersion, err error) {
 		i := slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Name == v.Name })
 		if i < 0 {
 			all = append(all, v)
-		} else if v.Wanted {
+		} else if v.Desired {
 			all[i] = v
 		}
 	}
@@ -135,7 +135,7 @@ func (m *memory) Module(_ context.Context, name string) (all []api.ModuleVersion
 	return all, m.up()
 }
 
-func (m *memory) WantModule(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
+func (m *memory) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
 	if _, err := m.Module(ctx, name); err != nil {
 		return api.ModuleVersion{}, err
 	}
@@ -153,7 +153,7 @@ func (m *memory) RemoveModule(ctx context.Context, name string) error {
 	}
 	for i := range m.plan.versions {
 		if m.plan.versions[i].Name == name {
-			m.plan.versions[i].Wanted = false
+			m.plan.versions[i].Desired = false
 		}
 	}
 	m.replan()
@@ -199,7 +199,7 @@ func (m *memory) Target(context.Context) (api.BlueprintTarget, error) {
 	return m.plan.target, m.up()
 }
 
-func (m *memory) SetTarget(ctx context.Context, n api.NewTarget) (api.BlueprintEntry, error) {
+func (m *memory) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
 	old, err := m.Blueprint(ctx, n.Blueprint)
 	if err != nil {
 		return api.BlueprintEntry{}, err
@@ -223,7 +223,7 @@ func (m *memory) SetPlanning(_ context.Context, c api.PlanningChange) (api.Bluep
 func (m *memory) PruneBlueprints(_ context.Context, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
 	n := max(0, len(m.plan.blueprints)-1-int(p.Keep))
 	m.plan.blueprints = m.plan.blueprints[n:]
-	return api.BlueprintsPruned{Forgotten: int64(n)}, m.up()
+	return api.BlueprintsPruned{Deleted: int64(n)}, m.up()
 }
 
 func (m *memory) Placements(_ context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
@@ -281,16 +281,16 @@ func (m *memory) HandOver(_ context.Context, id string) (api.Node, error) {
 	if err != nil {
 		return api.Node{}, err
 	}
-	n.ByHand = false
+	n.Manual = false
 	m.note("hand_over", "node/"+id)
 	m.replan()
 	return *n, m.up()
 }
 
-func (m *memory) Plan(_ context.Context, w api.WhatIf) (api.DryPlan, error) {
+func (m *memory) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) {
 	in := m.input()
 	if err := planner.Assume(&in, w); err != nil {
-		return api.DryPlan{}, err
+		return api.PlanPreview{}, err
 	}
 	d := planner.Dry(in)
 	d.Last = m.plan.last
@@ -300,13 +300,13 @@ func (m *memory) Plan(_ context.Context, w api.WhatIf) (api.DryPlan, error) {
 	return d, m.up()
 }
 
-func (m *memory) Explain(ctx context.Context, kind api.Subject, id string) (api.Explained, error) {
+func (m *memory) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
 	if kind == api.SubjectMachine {
 		return explain.Machine(explain.KnownMachine{ID: id, Registration: m.regs[id]}), m.up()
 	}
 	dry, err := m.Plan(ctx, api.WhatIf{})
 	if err != nil {
-		return api.Explained{}, err
+		return api.Explanation{}, err
 	}
 	k := explain.Known{Target: m.plan.target, Dry: dry.Report, Last: dry.Last}
 	node := id
@@ -314,14 +314,14 @@ func (m *memory) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	case api.SubjectPlacement:
 		p, err := m.Placement(ctx, id)
 		if err != nil {
-			return api.Explained{}, err
+			return api.Explanation{}, err
 		}
 		k.Placed, node, k.Wanted = &p, p.NodeID, p.Version
-		k.Why = &api.ExplainedChange{Number: 2, At: noon, By: "key:clock", Why: "planned", Lines: []api.PlanLine{{Text: p.Name + " on web1 is up"}}}
+		k.Why = &api.ExplainedChange{Number: 2, At: noon, By: "key:clock", Reason: "planned", Lines: []api.PlanLine{{Text: p.Name + " on web1 is up"}}}
 	case api.SubjectDisk:
 		ds, err := m.Disks(ctx)
 		if err != nil {
-			return api.Explained{}, err
+			return api.Explanation{}, err
 		}
 		k.Disk, node = &ds[0], ds[0].NodeID
 	}

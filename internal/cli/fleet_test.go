@@ -51,7 +51,7 @@ type memory struct {
 
 	followed int // how often somebody asked for an explanation
 	windows  map[api.WindowKind]api.Window
-	tokens   []api.EnrolmentToken
+	tokens   []api.EnrollmentToken
 	// newcomer is the case of a machine that waits, if one does.
 	newcomer string
 	shared   []api.SharedIdentity
@@ -81,22 +81,22 @@ type memory struct {
 func usual() *memory {
 	seen := noon.Add(-42 * time.Second)
 	m := &memory{
-		plan: fleetPlan{target: api.BlueprintTarget{Planning: true}, last: &api.PlanMade{At: seen, Seed: "7", Report: api.PlanReport{Waits: []api.PlanLine{{Text: "hosts still have the time to come back"}}}},
-			hooks: []api.HookCall{{ID: "p1.1", Placement: "p1", Name: "db-7", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookWaiting, Tries: 3, MadeAt: seen, AgainAt: &noon, Error: "example.net answers 503"},
-				{ID: "p2.1", Placement: "p2", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookDone, Tries: 1, MadeAt: seen, DoneAt: &seen}}},
+		plan: fleetPlan{target: api.BlueprintTarget{Planning: true}, last: &api.PlanRun{At: seen, Seed: "7", Report: api.PlanReport{Waits: []api.PlanLine{{Text: "hosts still have the time to come back"}}}},
+			hooks: []api.HookCall{{ID: "p1.1", Placement: "p1", Name: "db-7", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookWaiting, Attempts: 3, CreatedAt: seen, RetryAt: &noon, Error: "example.net answers 503"},
+				{ID: "p2.1", Placement: "p2", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookDone, Attempts: 1, CreatedAt: seen, DoneAt: &seen}}},
 		told: map[string]api.NodeDeclaration{},
 		regs: map[string]*api.Registration{}, codes: map[string]string{"K7P2QX": uuidClaf},
 		recs: map[string]*api.BootRecord{}, blobs: map[string][]byte{}, policy: api.DefaultBootPolicy(),
 		people:  []api.Operator{{Name: "admin", Role: api.Admin, CreatedAt: noon.Add(-240 * time.Hour), LastLogin: &seen}},
 		booters: []api.BooterStatus{{Booter: "rack1", Seq: 7, Staged: []string{"sha256:1"}, LastSeen: &seen, Errors: []string{"disk 91 % full"}}},
 		nodes: []api.Node{{ID: "019add0c-7b00-7000-8000-000000000001", ServerUUID: uuidWeb1, Hostname: "web1", Serial: "8CX2P53", Policy: api.PolicyInService, State: api.NodeInService, LastSeen: &seen,
-			Link: &api.NodeLink{LastLinked: noon.Add(-2 * time.Hour), Holds: 1, Version: "1.0"}}},
+			Link: &api.NodeLink{LastLinked: noon.Add(-2 * time.Hour), CurrentGeneration: 1, Version: "1.0"}}},
 	}
 	m.regs[uuidWeb1] = &api.Registration{ServerUUID: uuidWeb1, State: api.Approved, Hostname: "web1", Manufacturer: "Dell Inc.", Product: "PowerEdge R640",
-		Serial: "8CX2P53", MACs: []string{"52:54:00:77:00:01"}, Door: api.DoorNetboot, LastSeen: seen, NodeID: m.nodes[0].ID, BoundKeyID: "Zk3vQ0aX91_b"}
+		Serial: "8CX2P53", MACs: []string{"52:54:00:77:00:01"}, EnrollmentMethod: api.EnrollByNetboot, LastSeen: seen, NodeID: m.nodes[0].ID, BoundKeyID: "Zk3vQ0aX91_b"}
 	m.regs[uuidBare] = &api.Registration{ServerUUID: uuidBare, State: api.AwaitingSetup, Manufacturer: "Dell Inc.", Product: "PowerEdge R640",
-		Serial: "8DZ6J93", MACs: []string{"52:54:00:77:00:02", "52:54:00:77:00:03"}, Door: api.DoorNetboot, LastSeen: seen, SurveyedAt: &seen, Disks: bareDisks()}
-	m.regs[uuidClaf] = &api.Registration{ServerUUID: uuidClaf, State: api.Pending, Hostname: "laptop", Product: "ThinkPad", Door: api.DoorClaim, LastSeen: seen}
+		Serial: "8DZ6J93", MACs: []string{"52:54:00:77:00:02", "52:54:00:77:00:03"}, EnrollmentMethod: api.EnrollByNetboot, LastSeen: seen, SurveyedAt: &seen, Disks: bareDisks()}
+	m.regs[uuidClaf] = &api.Registration{ServerUUID: uuidClaf, State: api.Pending, Hostname: "laptop", Product: "ThinkPad", EnrollmentMethod: api.EnrollByClaimCode, LastSeen: seen}
 	for i, uuid := range []string{uuidWeb1, "", ""} {
 		mac := fmt.Sprintf("52:54:00:77:00:%02x", i+1)
 		m.recs[mac] = &api.BootRecord{MAC: mac, State: api.Enrolling, Mode: api.NormalMode, ServerUUID: uuid, Network: "rack1",
@@ -152,7 +152,7 @@ func (m *memory) Login(_ context.Context, l api.Login) (api.Token, error) {
 
 func (m *memory) Operators(context.Context) ([]api.Operator, error) { return m.people, m.up() }
 
-func (m *memory) CreateOperator(_ context.Context, n api.NewOperator) (api.Operator, error) {
+func (m *memory) CreateOperator(_ context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
 	if len(n.Password) < 12 {
 		return api.Operator{}, api.Invalid("password", "at least 12 characters")
 	}
@@ -182,7 +182,7 @@ func (m *memory) Registration(_ context.Context, uuid string) (api.Registration,
 		return api.Registration{}, err
 	}
 	if len(m.leaving) > 0 {
-		r.Away, m.leaving = m.leaving[0], m.leaving[1:]
+		r.DisconnectReason, m.leaving = m.leaving[0], m.leaving[1:]
 		if len(m.leaving) == 0 { // it was back, and somebody approved it
 			r.State, r.SetupEpoch, m.watched = api.SettingUp, 1, true
 		}
@@ -227,7 +227,7 @@ func (m *memory) PlanSetup(_ context.Context, uuid string, q api.SetupRequest) (
 	var use []api.Disk
 	for _, d := range r.Disks {
 		if slices.Contains(q.Exclude, d.Path) {
-			p.Unused = append(p.Unused, api.UnusedDisk{Disk: d, Why: "excluded by the request"})
+			p.Unused = append(p.Unused, api.UnusedDisk{Disk: d, Reason: "excluded by the request"})
 			continue
 		}
 		use = append(use, d)
@@ -259,7 +259,7 @@ func (m *memory) ApproveSetup(ctx context.Context, uuid string, a api.SetupAppro
 	return api.SetupGrant{Registration: *r, OperationID: "op-1", Epoch: r.SetupEpoch, Deadline: noon.Add(api.SetupDeadline)}, nil
 }
 
-func (m *memory) RaiseRegistration(_ context.Context, uuid string, e api.Event) (api.Registration, error) {
+func (m *memory) TransitionRegistration(_ context.Context, uuid string, e api.Event) (api.Registration, error) {
 	r, err := m.reg(uuid)
 	if err != nil {
 		return api.Registration{}, err
@@ -337,7 +337,7 @@ func (m *memory) RemoveImage(ctx context.Context, name string) error {
 
 func (m *memory) Keys(context.Context) ([]api.APIKey, error) { return m.keys, m.up() }
 
-func (m *memory) CreateKey(_ context.Context, n api.NewKey) (api.CreatedKey, error) {
+func (m *memory) CreateKey(_ context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
 		return api.CreatedKey{}, api.Invalid("scope", "agent keys are made by approvals alone")
 	}

@@ -105,7 +105,7 @@ assumed that nobody has made:
 	return c
 }
 
-func (a *app) drawDryPlan(w io.Writer, d api.DryPlan, assumed string, title func(string) string) {
+func (a *app) drawDryPlan(w io.Writer, d api.PlanPreview, assumed string, title func(string) string) {
 	if d.Stopped != "" {
 		a.warn(w, "planning was stopped by %s; this is what it would do", said(d.Stopped))
 	}
@@ -120,23 +120,23 @@ func (a *app) drawDryPlan(w io.Writer, d api.DryPlan, assumed string, title func
 	}
 	a.drawPlanReport(w, d.Report)
 	a.drawBlueprintDiff(w, d.Diff)
-	for i, step := range d.Then {
+	for i, step := range d.LaterSteps {
 		fmt.Fprintf(w, "\nstep %d, once hosts have done that\n", i+2)
 		a.drawPlanReport(w, api.PlanReport{Done: step.Report.Done, Refused: step.Report.Refused})
 		a.drawBlueprintDiff(w, step.Diff)
 	}
 	switch {
-	case d.Rest == nil:
+	case d.Final == nil:
 		fmt.Fprintln(w, "\nand more steps after those")
-	case len(d.Then) > 0:
+	case len(d.LaterSteps) > 0:
 		fmt.Fprintln(w, "\nthen nothing changes any more")
-		a.drawPlanReport(w, api.PlanReport{Refused: d.Rest.Refused, Waits: d.Rest.Waits, Notes: d.Rest.Notes})
+		a.drawPlanReport(w, api.PlanReport{Refused: d.Final.Refused, Waits: d.Final.Waits, Notes: d.Final.Notes})
 	}
 }
 
 // drawLastPlan says what the planner did last, and what it said that a plan made now
 // does not; below it, whom it could not tell.
-func (a *app) drawLastPlan(w io.Writer, d api.DryPlan, title func(string) string) {
+func (a *app) drawLastPlan(w io.Writer, d api.PlanPreview, title func(string) string) {
 	if l := d.Last; l != nil {
 		result := "nothing was to be changed"
 		if l.Report.Blueprint != "" {
@@ -145,7 +145,7 @@ func (a *app) drawLastPlan(w io.Writer, d api.DryPlan, title func(string) string
 		fmt.Fprintf(w, "planned last %s, with seed %s: %s\n", a.ago(&l.At), said(l.Seed), result)
 		a.drawPlanReport(w, api.PlanReport{Waits: explain.Unsaid(l.Report.Waits, d.Report.Waits), Refused: explain.Unsaid(l.Report.Refused, d.Report.Refused)})
 	}
-	for _, u := range d.Untold {
+	for _, u := range d.DeliveryFailures {
 		a.warn(w, "node %s: %s", title(u.NodeID), said(explain.Untold(u)))
 	}
 }
@@ -198,17 +198,17 @@ func explaining[T any](a *app, kind api.Subject, arg, example string,
 	}
 }
 
-func (a *app) drawExplained(w io.Writer, x api.Explained) {
-	for _, line := range x.Is {
+func (a *app) drawExplained(w io.Writer, x api.Explanation) {
+	for _, line := range x.Status {
 		fmt.Fprintln(w, said(line))
 	}
-	if x.Why != nil {
+	if x.LastChange != nil {
 		why := ""
-		if x.Why.Why != "" {
-			why = ": " + said(x.Why.Why)
+		if x.LastChange.Reason != "" {
+			why = ": " + said(x.LastChange.Reason)
 		}
-		fmt.Fprintf(w, "\nlast, %s, in blueprint %d by %s%s\n", a.ago(&x.Why.At), x.Why.Number, said(x.Why.By), why)
-		for _, l := range x.Why.Lines {
+		fmt.Fprintf(w, "\nlast, %s, in blueprint %d by %s%s\n", a.ago(&x.LastChange.At), x.LastChange.Number, said(x.LastChange.By), why)
+		for _, l := range x.LastChange.Lines {
 			fmt.Fprintf(w, "  %s\n", said(l.Text))
 		}
 	}
@@ -219,10 +219,10 @@ func (a *app) drawExplained(w io.Writer, x api.Explained) {
 		fmt.Fprintln(w, "next")
 	}
 	a.drawPlanReport(w, api.PlanReport{Done: x.Next, Waits: x.Waits, Refused: x.Refused, Notes: x.Notes})
-	if len(x.Ways) > 0 {
+	if len(x.SuggestedActions) > 0 {
 		fmt.Fprintln(w, "\nwhat you can do")
 	}
-	for _, way := range x.Ways {
-		fmt.Fprintf(w, "  %s\n      %s\n", said(way.Command), said(way.Does))
+	for _, way := range x.SuggestedActions {
+		fmt.Fprintf(w, "  %s\n      %s\n", said(way.Command), said(way.Effect))
 	}
 }

@@ -37,7 +37,7 @@ underlines.`,
 			if err != nil {
 				return fmt.Errorf("no URL: %w", err)
 			}
-			p, err := f.AddProvider(c.Context(), api.NewProvider{Name: args[0], Kind: api.ProviderPostgreSQL, URL: u})
+			p, err := f.AddProvider(c.Context(), api.AddProviderRequest{Name: args[0], Kind: api.ProviderPostgreSQL, URL: u})
 			if err != nil {
 				return err
 			}
@@ -104,7 +104,7 @@ provider has done so, it is tried again, and "muster node grants" says why.`,
 			if err != nil {
 				return err
 			}
-			g, err := f.GrantNode(c.Context(), n.ID, api.NewGrant{Provider: args[1], MemberOf: args[2]})
+			g, err := f.GrantNode(c.Context(), n.ID, api.CreateGrantRequest{Provider: args[1], MemberOf: args[2]})
 			if err != nil {
 				return err
 			}
@@ -158,7 +158,7 @@ end at once with its registration, and what it was granted at providers. What is
 				for i, g := range gs {
 					why := "-"
 					if g.Error != "" {
-						why = fmt.Sprintf("tried %s: %s", api.Times(g.Tries), said(g.Error))
+						why = fmt.Sprintf("tried %s: %s", api.Times(g.Attempts), said(g.Error))
 					}
 					rows[i] = []string{said(g.Provider), dash(said(g.Name)), dash(said(g.MemberOf)), string(g.State), a.ago(&g.ChangedAt), why}
 				}

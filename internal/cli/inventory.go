@@ -195,7 +195,7 @@ func at(word, place string) string {
 
 // whence says where a disk is now, or was before.
 func (a *app) whence(c api.HardwareChange) string {
-	e := c.Elsewhere
+	e := c.OtherLocation
 	if e == nil {
 		return ""
 	}
@@ -233,7 +233,7 @@ the labels of their nodes.`,
 			if err != nil {
 				return err
 			}
-			d, err := f.AdoptDisk(c.Context(), n.ID, api.AdoptDisk{Disk: args[1]})
+			d, err := f.AdoptDisk(c.Context(), n.ID, api.AdoptDiskRequest{Disk: args[1]})
 			if err != nil {
 				return err
 			}
@@ -256,8 +256,8 @@ func (a *app) drawUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 	rows := make([][]string, len(ds))
 	for i, u := range ds {
 		next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + cmp.Or(u.Disk.Serial, u.Disk.WWN)
-		if u.Before != "" {
-			next = "was disk " + u.Before + "; " + next
+		if u.PreviousDiskID != "" {
+			next = "was disk " + u.PreviousDiskID + "; " + next
 		}
 		if u.Refused != "" {
 			next = "refused: " + u.Refused

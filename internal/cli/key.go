@@ -22,7 +22,7 @@ approve a setup or manage keys: that takes a person.`,
 }
 
 func (a *app) keyCreate() *cobra.Command {
-	var n api.NewKey
+	var n api.CreateKeyRequest
 	var expires lifetime
 	c := &cobra.Command{
 		Use:   "create",
@@ -34,7 +34,7 @@ about it goes to standard error.`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			if n.Scope == "" {
-				return usagef("--scope is needed: %s", oneOf(api.Grantable()))
+				return usagef("--scope is needed: %s", oneOf(api.GrantableScopes()))
 			}
 			n.ExpiresIn = int(expires)
 			k, err := f.CreateKey(c.Context(), n)
@@ -50,7 +50,7 @@ about it goes to standard error.`,
 		}),
 	}
 	f := c.Flags()
-	choiceVar(c, &n.Scope, "scope", "", "what it may do (needed)", api.Grantable()...)
+	choiceVar(c, &n.Scope, "scope", "", "what it may do (needed)", api.GrantableScopes()...)
 	f.StringVar(&n.Comment, "comment", "", "what it is for")
 	f.Var(&expires, "expires", "lifetime: 12h, 90d (default: never)")
 	return c

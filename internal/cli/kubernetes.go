@@ -61,6 +61,6 @@ MUSTER_KEY, a key of scope full.`,
 	c.Flags().StringVar(&context, "context", "", "which context of it (default its current one)")
 	c.Flags().StringVar(&holder, "holder", "", "what this cluster is called in claims, like kubernetes/prod (needed)")
 	c.Flags().StringVar(&label, "node-label", "muster.internal/node", "label of a Kubernetes node that names its machine")
-	lifetimeVar(c.Flags(), &lease, "for", api.ClaimLeaseMin, api.ClaimLeaseMax, "how long a claim holds without being renewed, at most 24h")
+	lifetimeVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "how long a claim holds without being renewed, at most 24h")
 	return c
 }

@@ -148,11 +148,11 @@ func (a *app) drawMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMachi
 	var rows [][]string
 	for _, m := range ms {
 		rows = append(rows, []string{m.ID, a.machineState(m.State), m.UUID, dash(m.Serial), dash(first(m.BootMAC, strings.Join(m.MACs, " "))),
-			dash(m.Case), dash(strings.Join(m.Verbs, ", ")), a.ago(&m.LastSeen)})
+			dash(m.Case), dash(strings.Join(m.Actions, ", ")), a.ago(&m.LastSeen)})
 	}
 	for _, x := range xs {
 		rows = append(rows, []string{said(inventory.ExpectedName(x.ExpectedRow)), string(stateExpected), "-", dash(x.Serial), dash(strings.Join(x.MACs, " ")),
-			"-", "-", first(said(x.Seen), "never")})
+			"-", "-", first(said(x.Note), "never")})
 	}
 	grid(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "WHAT TO DO", "SEEN"}, rows)
 }
@@ -205,10 +205,10 @@ func (a *app) drawMachine(w io.Writer, m api.Machine) {
 		"case", m.Case,
 		"reason", said(m.Reason),
 		"seen", a.ago(&m.LastSeen),
-		"newcomers", strings.Join(m.Newcomers, ", "),
+		"newcomers", strings.Join(m.ConflictingMachines, ", "),
 		"note", said(m.Note),
 	)
-	for _, v := range m.Verbs {
+	for _, v := range m.Actions {
 		fmt.Fprintf(w, "muster machine %s %s\n", v, m.ID)
 	}
 }
@@ -221,7 +221,7 @@ func (a *app) machineRaise(verb, shortHelp, example string) *cobra.Command {
 		Example: example,
 		Args:    names("MACHINE"),
 		RunE: on(a, hardware, func(c *cobra.Command, f fleet, m api.Machine) error {
-			m, err := f.RaiseMachine(c.Context(), m.ID, e)
+			m, err := f.TransitionMachine(c.Context(), m.ID, e)
 			if err != nil {
 				return err
 			}

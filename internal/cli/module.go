@@ -70,19 +70,19 @@ What it would change is said by "muster plan --what-if add-module FILE".`,
 			if err != nil {
 				return err
 			}
-			v, err := f.AddModule(c.Context(), api.NewModule{Module: m, Unwanted: unwanted})
+			v, err := f.AddModule(c.Context(), api.AddModuleRequest{Module: m, StoreOnly: unwanted})
 			if err != nil {
 				return err
 			}
 			same := slices.ContainsFunc(had, func(h api.ModuleVersion) bool {
-				return h.Name == v.Name && h.Version == v.Version && h.Wanted == v.Wanted
+				return h.Name == v.Name && h.Version == v.Version && h.Desired == v.Desired
 			})
 			return a.show(v, func(w io.Writer) {
 				if same {
 					fmt.Fprintf(w, "nothing changed: this is there already, as version %d\n", v.Version)
 				}
 				a.saidOfModule(w, v)
-				if v.Wanted {
+				if v.Desired {
 					fmt.Fprintf(a.stderr, "what comes of it: muster plan, muster placement ls --module %s\n", v.Name)
 				}
 			})
@@ -95,7 +95,7 @@ What it would change is said by "muster plan --what-if add-module FILE".`,
 
 func (a *app) saidOfModule(w io.Writer, v api.ModuleVersion) {
 	is := "is kept, and not wanted"
-	if v.Wanted {
+	if v.Desired {
 		is = "is wanted: " + said(v.Place)
 	}
 	fmt.Fprintf(w, "%s version %d %s\n", said(v.Name), v.Version, is)
@@ -152,7 +152,7 @@ func (a *app) drawModules(w io.Writer, vs []api.ModuleVersion) {
 	rows := make([][]string, len(vs))
 	for i, v := range vs {
 		wanted := a.paint(dim, "no")
-		if v.Wanted {
+		if v.Desired {
 			wanted = a.paint(green, "yes")
 		}
 		rows[i] = []string{said(v.Name), fmt.Sprint(v.Version), wanted, said(v.Place), a.ago(&v.AddedAt), said(v.AddedBy)}
@@ -177,7 +177,7 @@ the newest, or the one of --version. What is shown can be added again.`,
 			}
 			i := slices.IndexFunc(vs, func(v api.ModuleVersion) bool { return v.Version == version })
 			if version == 0 {
-				i = max(0, slices.IndexFunc(vs, func(v api.ModuleVersion) bool { return v.Wanted }))
+				i = max(0, slices.IndexFunc(vs, func(v api.ModuleVersion) bool { return v.Desired }))
 			}
 			if i < 0 || i >= len(vs) {
 				return api.Problemf(api.CodeNotFound, "module %s has no version %d", args[0], version)
@@ -212,7 +212,7 @@ so, too.`,
 			if err := (number[int64]{&version, 1, maxSeq}).Set(args[1]); err != nil {
 				return usagef("VERSION: %v", err)
 			}
-			v, err := f.WantModule(c.Context(), args[0], version)
+			v, err := f.SetDesiredVersion(c.Context(), args[0], version)
 			if err != nil {
 				return err
 			}

@@ -51,7 +51,7 @@ func (a *app) bootLimits() *cobra.Command {
 		Example: `  muster boot limits`,
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
-			ls, err := f.NoiseLimits(c.Context())
+			ls, err := f.DiscoveryQuotas(c.Context())
 			if err != nil {
 				return err
 			}

@@ -197,7 +197,7 @@ func (a *app) booterLs() *cobra.Command {
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
-					rows[i] = []string{dash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.Held), a.booterSeen(b)}
+					rows[i] = []string{dash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.booterSeen(b)}
 				}
 				grid(w, []string{"BOOTER", "FOLLOWED TO", "STAGED IMAGES", "ON THE BUS", "SEEN"}, rows)
 				for _, b := range bs {

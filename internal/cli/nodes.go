@@ -70,11 +70,11 @@ func (a *app) nodeShow() *cobra.Command {
 
 func (a *app) drawNode(w io.Writer, d api.NodeDetail) {
 	holds, version, told := "", "", ""
-	if d.ByHand && d.State != api.NodeDecommissioned {
+	if d.Manual && d.State != api.NodeDecommissioned {
 		told = `by hand; nothing is placed on it before "muster node hand-over"`
 	}
 	if d.Link != nil {
-		holds, version = fmt.Sprintf("generation %d", d.Link.Holds), said(d.Link.Version)
+		holds, version = fmt.Sprintf("generation %d", d.Link.CurrentGeneration), said(d.Link.Version)
 	}
 	a.fields(w, "node", d.ID, "machine", d.ServerUUID, "host", said(d.Hostname), "serial", said(d.Serial),
 		"policy", nodePolicy(d.Node, d.Expunged), "state", said(string(d.State))+a.held(d.Held), "made", a.ago(&d.CreatedAt), "seen", a.ago(d.LastSeen), "link", a.linked(d.Node), "holds", holds, "version", version, "declared", told,
@@ -83,15 +83,15 @@ func (a *app) drawNode(w io.Writer, d api.NodeDetail) {
 		a.warn(w, "it is %s", said(explain.Held(d.Held)))
 	}
 	drawKept(w, d.Node)
-	for _, o := range d.Orders {
+	for _, o := range d.Commands {
 		told := "and was not told yet"
-		if o.ToldAt != nil {
-			told = "and was told " + a.ago(o.ToldAt)
+		if o.DeliveredAt != nil {
+			told = "and was told " + a.ago(o.DeliveredAt)
 		}
-		fmt.Fprintf(w, "waiting for its host, which was asked %s by %s to %s, %s\n", a.ago(&o.AskedAt), said(o.AskedBy), o.Kind.Words(), told)
+		fmt.Fprintf(w, "waiting for its host, which was asked %s by %s to %s, %s\n", a.ago(&o.RequestedAt), said(o.RequestedBy), o.Kind.Describe(), told)
 	}
-	if d.Untold != nil {
-		a.warn(w, "%s", said(explain.Untold(*d.Untold)))
+	if d.DeliveryFailure != nil {
+		a.warn(w, "%s", said(explain.Untold(*d.DeliveryFailure)))
 	}
 	a.drawNodeClaims(w, d)
 	a.drawTombstone(w, d.Expunged)
@@ -148,7 +148,7 @@ func (a *app) health(all []api.PlacementHealth, id string) []string {
 // ask for the machine to be named twice.
 func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Command {
 	e := raises(lifecycle.Nodes, verb)
-	var removal api.Removal
+	var removal api.RemoveNodeRequest
 	var o repeated
 	c := &cobra.Command{
 		Use:     verb + " NODE",
@@ -163,7 +163,7 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 					return err
 				}
 				warning := warning
-				if d.ByHand && d.State != api.NodeDecommissioned {
+				if d.Manual && d.State != api.NodeDecommissioned {
 					warning += "; before that, " + explain.GivesUp
 				}
 				if _, err := o.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, warning); err != nil {
@@ -175,7 +175,7 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 			if c.Flags().Changed("keep-boot-records") {
 				n, err = f.RemoveNode(c.Context(), n.ID, removal)
 			} else {
-				n, err = f.RaiseNode(c.Context(), n.ID, e)
+				n, err = f.TransitionNode(c.Context(), n.ID, e)
 			}
 			if err != nil {
 				return err
@@ -218,7 +218,7 @@ func drawKept(w io.Writer, n api.Node) {
 
 func (a *app) nodeExpunge() *cobra.Command {
 	var o repeated
-	var x api.Expunge
+	var x api.ExpungeRequest
 	c := &cobra.Command{
 		Use:   "expunge NODE",
 		Short: "Cut a node off for good: it is gone, stolen, or must be treated so",

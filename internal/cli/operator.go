@@ -28,7 +28,7 @@ func (a *app) operatorCreate() *cobra.Command {
 			if err != nil {
 				return fmt.Errorf("no password: %w", err)
 			}
-			o, err := f.CreateOperator(c.Context(), api.NewOperator{Name: args[0], Role: role, Password: password})
+			o, err := f.CreateOperator(c.Context(), api.CreateOperatorRequest{Name: args[0], Role: role, Password: password})
 			if err != nil {
 				return err
 			}

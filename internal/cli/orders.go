@@ -23,7 +23,7 @@ says so until then.`,
 		Example: `  muster node rekey 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
-			return a.order(c.Context(), f, n, api.OrderRekey, "makes a new key pair")
+			return a.order(c.Context(), f, n, api.CommandRekey, "makes a new key pair")
 		}),
 	}
 }
@@ -52,9 +52,9 @@ it is back. That the power was off is not seen by anybody.`,
 		},
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
 			if drained {
-				return a.order(c.Context(), f, n, api.OrderRebootDrained, "restarts its machine once nothing runs there")
+				return a.order(c.Context(), f, n, api.CommandRebootDrained, "restarts its machine once nothing runs there")
 			}
-			return a.order(c.Context(), f, n, api.OrderReboot, "restarts its machine")
+			return a.order(c.Context(), f, n, api.CommandReboot, "restarts its machine")
 		}),
 	}
 	c.Flags().BoolVar(&drained, "drained", false, "quiesce the node first, and resume it afterwards")
@@ -90,7 +90,7 @@ instead ("muster node expunge").`,
 			if _, err := r.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "it gives up everything that it was told to be, and leaves the fleet"); err != nil {
 				return err
 			}
-			return a.order(c.Context(), f, n, api.OrderRetire, "gives everything up, then leaves")
+			return a.order(c.Context(), f, n, api.CommandRetire, "gives everything up, then leaves")
 		}),
 	}
 	r.bind(c)
@@ -98,8 +98,8 @@ instead ("muster node expunge").`,
 }
 
 // order asks the host of a node for something.
-func (a *app) order(ctx context.Context, f fleet, n api.Node, kind api.OrderKind, does string) error {
-	o, err := f.OrderNode(ctx, n.ID, kind)
+func (a *app) order(ctx context.Context, f fleet, n api.Node, kind api.CommandKind, does string) error {
+	o, err := f.SendCommand(ctx, n.ID, kind)
 	if err != nil {
 		return err
 	}
@@ -121,14 +121,14 @@ func (a *app) reportNow(ctx context.Context, f fleet, n api.Node) error {
 	if n.Link != nil && !n.Link.Linked {
 		return fmt.Errorf("the host of %s is away since %s UTC, and cannot report now", n.ID, n.Link.LastLinked.UTC().Format(time.DateTime))
 	}
-	asked, err := f.OrderNode(ctx, n.ID, api.OrderReportNow)
+	asked, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(a.stderr, "waiting for the report of %s (%s), which was asked for it at %s UTC\n", n.ID, called(n), asked.AskedAt.UTC().Format(time.DateTime))
+	fmt.Fprintf(a.stderr, "waiting for the report of %s (%s), which was asked for it at %s UTC\n", n.ID, called(n), asked.RequestedAt.UTC().Format(time.DateTime))
 	for end := time.Now().Add(reportWithin); ; {
 		d, err := f.Node(ctx, n.ID)
-		if err != nil || !slices.ContainsFunc(d.Orders, func(o api.NodeOrder) bool { return o.Kind == api.OrderReportNow }) {
+		if err != nil || !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {
 			return err
 		}
 		if time.Now().After(end) {

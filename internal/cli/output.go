@@ -101,7 +101,7 @@ func cells(ss []string) table.Row {
 // (Cf of Unicode) or break a line. The colours that this program put there stay.
 func clean(s string) string {
 	return strings.Map(func(r rune) rune {
-		if r != 0x1b && api.Steers(r) {
+		if r != 0x1b && api.IsControlOrFormat(r) {
 			return '·'
 		}
 		return r

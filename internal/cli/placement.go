@@ -158,7 +158,7 @@ know is told by hand then. Of the URL its host is shown: the rest may hold a tok
 				}
 				rows := make([][]string, len(cs))
 				for i, h := range cs {
-					rows[i] = []string{h.ID, dash(h.Name), said(h.Module), a.title(c.Context(), f, h.Node), said(h.Receiver), a.hookState(h.State), fmt.Sprint(h.Tries), dash(a.ago(h.DoneAt)), again(h.AgainAt), dash(h.Error)}
+					rows[i] = []string{h.ID, dash(h.Name), said(h.Module), a.title(c.Context(), f, h.Node), said(h.Receiver), a.hookState(h.State), fmt.Sprint(h.Attempts), dash(a.ago(h.DoneAt)), again(h.RetryAt), dash(h.Error)}
 				}
 				grid(w, []string{"CALL", "PLACEMENT", "MODULE", "NODE", "RECEIVER", "STATE", "TRIES", "DONE", "AGAIN", "ERROR"}, rows)
 			})

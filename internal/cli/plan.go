@@ -103,7 +103,7 @@ func (a *app) drawPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 	}
 	grid(w, header, rows)
 	for _, u := range p.Unused {
-		fmt.Fprintf(w, "%s is left alone: %s\n", said(u.Path), said(u.Why))
+		fmt.Fprintf(w, "%s is left alone: %s\n", said(u.Path), said(u.Reason))
 	}
 	if p.Rebuild {
 		a.warn(w, "an existing pool with this machine's own stamp would be replaced")

@@ -57,14 +57,14 @@ func (a *app) drawPolicy(w io.Writer, p api.BootPolicy) {
 	a.fields(w,
 		"admits", said(admit),
 		"answers only PXE", yesNo(p.AnswerOnlyPXE),
-		"enrollment image", imageName(p.EnrollmentPI),
-		"rescue image", imageName(p.RescuePI),
+		"enrollment image", imageName(p.EnrollmentImage),
+		"rescue image", imageName(p.RescueImage),
 		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "are adopted by themselves when they are empty"}[p.AdoptDisks],
 	)
 	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
 		fmt.Fprintf(w, "node.config       %s=%s\n", said(key), said(p.NodeConfig[key]))
 	}
-	if p.AutoEnroll && p.EnrollmentPI == nil {
+	if p.AutoEnroll && p.EnrollmentImage == nil {
 		a.warn(w, "no enrollment image is set: machines that enroll are served nothing (muster policy set --enrollment-image NAME)")
 	}
 	if len(p.Networks) == 0 {
@@ -209,10 +209,10 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 		p.AdoptDisks = o.adoptDisks
 	}
 	if set("enrollment-image") {
-		p.EnrollmentPI = imageRef(o.enrollmentPI)
+		p.EnrollmentImage = imageRef(o.enrollmentPI)
 	}
 	if set("rescue-image") {
-		p.RescuePI = imageRef(o.rescuePI)
+		p.RescueImage = imageRef(o.rescuePI)
 	}
 	if o.allowAll {
 		if set("allow") {

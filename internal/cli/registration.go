@@ -89,14 +89,14 @@ func (a *app) concern(r api.Registration) string {
 		return a.paint(red, fmt.Sprintf("%d other machine(s) claim this UUID", len(r.Conflicts)))
 	case r.LastSetupError != "":
 		return a.paint(red, "setup failed: "+said(r.LastSetupError))
-	case r.Away != "":
-		return "away: " + said(r.Away)
+	case r.DisconnectReason != "":
+		return "away: " + said(r.DisconnectReason)
 	case r.State == api.AwaitingSetup && r.SurveyedAt == nil:
 		return "disks not surveyed yet"
 	case r.State == api.SettingUp && r.SetupDeadline != nil:
 		return "deadline " + a.ago(r.SetupDeadline)
-	case r.ComesAs != nil && r.ComesAs.Outcome == "same_node":
-		return "comes back as node " + said(r.ComesAs.NodeID)
+	case r.EnrollmentOutcome != nil && r.EnrollmentOutcome.Outcome == "same_node":
+		return "comes back as node " + said(r.EnrollmentOutcome.NodeID)
 	}
 	return ""
 }
@@ -137,20 +137,20 @@ func (a *app) drawRegistration(w io.Writer, r api.Registration) {
 		"hardware", said(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
 		"serial", said(r.Serial),
 		"mac", said(strings.Join(r.MACs, ", ")),
-		"away", said(r.Away),
-		"came by", string(r.Door),
+		"away", said(r.DisconnectReason),
+		"came by", string(r.EnrollmentMethod),
 		"node", r.NodeID,
 		"seen", a.ago(&r.LastSeen),
 		"key", r.BoundKeyID,
 		"setup epoch", epoch,
 		"deadline", when,
 		"operation", r.OperationID,
-		"image", strings.TrimPrefix(imageName(r.AssignedPI), "-"),
+		"image", strings.TrimPrefix(imageName(r.AssignedImage), "-"),
 		"root password", password,
 	)
 	a.drawTombstone(w, r.Tombstone)
-	if r.ComesAs != nil {
-		fmt.Fprintf(w, "%s  %s\n", a.paint(dim, "let in"), said(r.ComesAs.Why))
+	if r.EnrollmentOutcome != nil {
+		fmt.Fprintf(w, "%s  %s\n", a.paint(dim, "let in"), said(r.EnrollmentOutcome.Reason))
 	}
 	if r.LastSetupError != "" {
 		fmt.Fprintln(w, a.paint(red, "last setup failed: "+said(r.LastSetupError)))
@@ -164,7 +164,7 @@ func (a *app) drawRegistration(w io.Writer, r api.Registration) {
 	} else if r.State == api.AwaitingSetup {
 		fmt.Fprintln(w, "its disks have not been surveyed yet: no approval can be offered")
 	}
-	if r.State == api.AwaitingSetup && r.Away != "" {
+	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
 		fmt.Fprintln(a.stderr, "\nno approval can be given until it is back: it comes by itself, within a minute of its booter, or restart it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
 		fmt.Fprintf(a.stderr, "\nit awaits an approval: muster registration approve-setup %s\n", callable(r))
@@ -196,13 +196,13 @@ never shown here.`,
 
 // cameAs says as what node a machine came in.
 func cameAs(r api.Registration) string {
-	if r.ComesAs == nil || r.ComesAs.NodeID == "" {
+	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
 		return ""
 	}
-	if r.ComesAs.Outcome == "same_node" {
-		return ", as node " + r.ComesAs.NodeID + " again"
+	if r.EnrollmentOutcome.Outcome == "same_node" {
+		return ", as node " + r.EnrollmentOutcome.NodeID + " again"
 	}
-	return ", as a new node " + r.ComesAs.NodeID
+	return ", as a new node " + r.EnrollmentOutcome.NodeID
 }
 
 // said1 is the one line that a change answers with.
@@ -219,7 +219,7 @@ func (a *app) registrationRaise(verb, shortHelp, long, done string) *cobra.Comma
 		Example: "  muster registration " + verb + " 8CX2P53",
 		Args:    names("MACHINE"),
 		RunE: on(a, machine, func(c *cobra.Command, f fleet, r api.Registration) error {
-			r, err := f.RaiseRegistration(c.Context(), r.ServerUUID, e)
+			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, e)
 			if err != nil {
 				return err
 			}

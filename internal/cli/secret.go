@@ -46,7 +46,7 @@ and underlines.`,
 				return fmt.Errorf("no value: %w", err)
 			}
 			v := api.SecretValue{Value: text}
-			if err := v.Check(args[0]); err != nil { // JSON would bend what is no text
+			if err := v.Validate(args[0]); err != nil { // JSON would bend what is no text
 				return err
 			}
 			s, err := f.SetSecret(c.Context(), args[0], v)

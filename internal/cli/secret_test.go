@@ -10,7 +10,7 @@ import (
 
 func (m *memory) SetSecret(_ context.Context, name string, v api.SecretValue) (api.Secret, error) {
 	m.secrets = []api.Secret{{Name: name, Version: 1, SetAt: noon, SetBy: "operator:admin", Nodes: []string{"n1"}, Modules: []string{"mail"}}}
-	return m.secrets[0], v.Check(name)
+	return m.secrets[0], v.Validate(name)
 }
 
 func (m *memory) Secrets(_ context.Context) ([]api.Secret, error) {

@@ -135,15 +135,15 @@ func (f farEnd) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.
 func (f farEnd) As(api.Caller) httpapi.Session {
 	return struct {
 		*memory
-		api.ForBooter
-		api.ForHost
-		api.ForLink
-	}{memory: f.m, ForBooter: withImages{m: f.m}}
+		api.BooterService
+		api.AgentService
+		api.LinkService
+	}{memory: f.m, BooterService: withImages{m: f.m}}
 }
 
 // withImages is what an operator asks of the booters' side.
 type withImages struct {
-	api.ForBooter
+	api.BooterService
 	m *memory
 }
 

@@ -23,7 +23,7 @@ good once, and for an hour unless told otherwise. On the machine:
 }
 
 func (a *app) tokenIssue() *cobra.Command {
-	var n api.NewEnrolmentToken
+	var n api.IssueEnrollmentTokenRequest
 	var expires lifetime
 	c := &cobra.Command{
 		Use:   "issue",
@@ -51,13 +51,13 @@ old hardware is disabled in the same moment.`,
 				}
 				n.AsNode = as.ID
 			}
-			t, err := f.IssueEnrolmentToken(c.Context(), n)
+			t, err := f.IssueEnrollmentToken(c.Context(), n)
 			if err != nil {
 				return err
 			}
 			about := fmt.Sprintf("enrolment token %s, good once, expires %s; it is not shown again", t.ID, a.ago(&t.ExpiresAt))
-			if t.ComesAs != nil {
-				about += "\n" + t.ComesAs.Why
+			if t.EnrollmentOutcome != nil {
+				about += "\n" + t.EnrollmentOutcome.Reason
 			}
 			return a.handOver(t, t.Token, about,
 				fmt.Sprintf("enrolment token %s was issued, but could not be written", t.ID), "nobody has it: muster token revoke "+t.ID)
@@ -65,7 +65,7 @@ old hardware is disabled in the same moment.`,
 	}
 	f := c.Flags()
 	f.StringVar(&n.Comment, "comment", "", "what it is for")
-	lifetimeVar(f, &expires, "expires", time.Minute, api.EnrolmentTokenAtMost, "lifetime: 10m, 2d (default: 1h, at most 30d)")
+	lifetimeVar(f, &expires, "expires", time.Minute, api.MaxEnrollmentTokenTTL, "lifetime: 10m, 2d (default: 1h, at most 30d)")
 	f.StringVar(&n.AsNode, "as", "", "the live node that whoever redeems it comes in as")
 	return c
 }
@@ -76,7 +76,7 @@ func (a *app) tokenLs() *cobra.Command {
 		Example: "  muster token ls",
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
-			ts, err := f.EnrolmentTokens(c.Context())
+			ts, err := f.EnrollmentTokens(c.Context())
 			if err != nil {
 				return err
 			}
@@ -101,8 +101,8 @@ func (a *app) tokenLs() *cobra.Command {
 
 // enrolmentToken finds a token by its id, or by the beginning of that.
 func enrolmentToken(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return beginsWith("enrolment token", "muster token ls", ref, func() ([]api.EnrolmentToken, error) { return f.EnrolmentTokens(ctx) },
-		func(t api.EnrolmentToken) string { return t.ID })
+	return beginsWith("enrolment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) { return f.EnrollmentTokens(ctx) },
+		func(t api.EnrollmentToken) string { return t.ID })
 }
 
 func (a *app) tokenRevoke() *cobra.Command {
@@ -111,7 +111,7 @@ func (a *app) tokenRevoke() *cobra.Command {
 		Example: "  muster token revoke q2qywnguwzb4",
 		Args:    names("ID"),
 		RunE: on(a, enrolmentToken, func(c *cobra.Command, f fleet, id string) error {
-			if err := f.RevokeEnrolmentToken(c.Context(), id); err != nil {
+			if err := f.RevokeEnrollmentToken(c.Context(), id); err != nil {
 				return err
 			}
 			return a.show(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {

@@ -69,7 +69,7 @@ func (w *walk) states() before {
 		of := "boot-record/" + r.MAC
 		all[[2]string{"boot record", of}] = string(r.State)
 		all[[2]string{"mode", of}] = string(r.Mode)
-		if r.AssignedPI != nil {
+		if r.AssignedImage != nil {
 			all[[2]string{"assigned image", of}] = string(lifecycle.Assigned)
 		}
 		// The machines are given addresses in the order in which they ask.

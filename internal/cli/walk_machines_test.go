@@ -26,12 +26,12 @@ import (
 // slowly stands between booter and control plane: a machine whose cable is not
 // plugged in is not seen, and bundles may take long.
 type slowly struct {
-	api.ForBooter
+	api.BooterService
 	w *walk
 }
 
-// Sight leaves out whose cable is not plugged in.
-func (s slowly) Sight(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
+// ReportSightings leaves out whose cable is not plugged in.
+func (s slowly) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	var plugged []api.Sighting
 	for _, x := range seen {
 		if !s.w.unplugged(x.MAC) {
@@ -41,7 +41,7 @@ func (s slowly) Sight(ctx context.Context, booter string, seen []api.Sighting) (
 	if len(plugged) == 0 {
 		return nil, nil
 	}
-	return s.ForBooter.Sight(ctx, booter, plugged)
+	return s.BooterService.ReportSightings(ctx, booter, plugged)
 }
 
 // TakeBundle waits as long as it is told to, as a slow machine would.
@@ -51,7 +51,7 @@ func (s slowly) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) 
 	case <-ctx.Done():
 		return api.TakenBundle{}, ctx.Err()
 	}
-	return s.ForBooter.TakeBundle(ctx, uuid, r)
+	return s.BooterService.TakeBundle(ctx, uuid, r)
 }
 
 // A stage is what the machines' goroutines read of a walk.
@@ -158,7 +158,7 @@ func (w *walk) holds(generation int64) {
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		n, err := w.dev.Fleet().Node(w.t.Context(), w.resolved("NODE(SIM00001)"))
 		w.ok(err)
-		if n.Link != nil && n.Link.Holds == generation {
+		if n.Link != nil && n.Link.CurrentGeneration == generation {
 			return
 		}
 	}
@@ -242,7 +242,7 @@ func (w *walk) redeems(m *sim.Machine) {
 	w.ok(m.PowerOn())
 	t, err := enrolltoken.Decode(w.ids["WORD"])
 	w.ok(err)
-	r, err := w.anyone().Enrol(w.t.Context(), api.EnrolRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
+	r, err := w.anyone().Enroll(w.t.Context(), api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
 		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: m.Name, Sysinfo: m.Sysinfo(api.Build)})
 	w.ok(err)
 	w.machineSays("muster-host enrol --token -", "let in as node "+r.NodeID+"\n")

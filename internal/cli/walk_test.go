@@ -87,7 +87,7 @@ func newWalk(t *testing.T) *walk {
 	ctx, stop := context.WithCancel(context.Background())
 	var err error
 	w.dev, err = dev.OpenDev(ctx, dev.DevConfig{Machines: 4, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(w.dir, "dev"), Hurry: 20, Now: w.stage.now, Hardware: w.hardware,
-		Between: func(f api.ForBooter) api.ForBooter { return slowly{f, w} }})
+		Between: func(f api.BooterService) api.BooterService { return slowly{f, w} }})
 	if err != nil {
 		t.Fatal(err)
 	}

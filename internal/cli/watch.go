@@ -59,7 +59,7 @@ func (a *app) epochToWatch(ctx context.Context, f api.Fleet, r api.Registration)
 		fmt.Fprintf(a.stderr, "it awaits its approval (muster registration approve-setup %s); watching begins then\n", callable(r))
 		before, away := r.SetupEpoch, ""
 		for r.State == api.AwaitingSetup && r.SetupEpoch == before {
-			away = a.tellAway(r.Away, away)
+			away = a.tellAway(r.DisconnectReason, away)
 			if err := a.wait(ctx, pollEvery); err != nil {
 				return 0, err
 			}

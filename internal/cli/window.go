@@ -47,7 +47,7 @@ func (a *app) windowOpen() *cobra.Command {
 			if life == 0 {
 				return usagef("--for is needed: how long, as in 2h (at most 24h)")
 			}
-			n := api.NewWindow{Duration: int(life)}
+			n := api.OpenWindowRequest{Duration: int(life)}
 			if c.Flags().Changed("count") {
 				n.Count = &count
 			}
@@ -82,14 +82,14 @@ func (a *app) windowLine(w api.Window) string {
 		default:
 			fmt.Fprintf(b, " %s", a.ago(w.EndedAt))
 		}
-		fmt.Fprintf(b, "; %d came in by it (opened by %s)", w.Taken, said(w.OpenedBy))
+		fmt.Fprintf(b, "; %d came in by it (opened by %s)", w.Used, said(w.OpenedBy))
 		return b.String()
 	}
 	fmt.Fprintf(b, "%s, closes %s", a.paint(green, "open"), a.ago(w.ClosesAt))
 	if w.Count != nil && w.Remaining != nil {
 		fmt.Fprintf(b, ", %d of %d slots left", *w.Remaining, *w.Count)
 	} else {
-		fmt.Fprintf(b, ", for as many as come (%d so far)", w.Taken)
+		fmt.Fprintf(b, ", for as many as come (%d so far)", w.Used)
 	}
 	fmt.Fprintf(b, "; opened by %s", said(w.OpenedBy))
 	return b.String()

@@ -67,7 +67,7 @@ func (c *Control) whose(ctx context.Context, now time.Time, proof httpapi.Proof,
 	}
 	mark := c.keys.mark()
 	caller, ends, err := c.store.AuthenticateUntil(ctx, now, bearer, source)
-	if err == nil && !caller.Lapsed { // what a key that has no place yet may do changes with its first use
+	if err == nil && !caller.Expired { // what a key that has no place yet may do changes with its first use
 		until = c.keys.put(now, mark, bearer, caller, ends)
 	}
 	return caller, until, err
@@ -121,13 +121,13 @@ func (s session) Operators(ctx context.Context) ([]api.Operator, error) {
 	return s.store.Operators(ctx)
 }
 
-func (s session) CreateOperator(ctx context.Context, n api.NewOperator) (api.Operator, error) {
+func (s session) CreateOperator(ctx context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
 	return s.store.CreateOperator(ctx, s.now(), s.by, n)
 }
 
 func (s session) Keys(ctx context.Context) ([]api.APIKey, error) { return s.store.Keys(ctx) }
 
-func (s session) CreateKey(ctx context.Context, n api.NewKey) (api.CreatedKey, error) {
+func (s session) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	return s.store.CreateKey(ctx, s.now(), s.by, n)
 }
 

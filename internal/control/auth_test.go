@@ -30,7 +30,7 @@ func opened(t *testing.T) (*Control, *time.Time) {
 
 var root = api.Caller{Operator: "ada", Role: api.Admin}
 
-func newKey(t *testing.T, c *Control, n api.NewKey) api.CreatedKey {
+func newKey(t *testing.T, c *Control, n api.CreateKeyRequest) api.CreatedKey {
 	t.Helper()
 	k, err := c.As(root).CreateKey(t.Context(), n)
 	if err != nil {
@@ -60,7 +60,7 @@ func TestRevokedAtOnce(t *testing.T) {
 			return err
 		},
 	} {
-		k := newKey(t, c, api.NewKey{Scope: api.ScopeBooter})
+		k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
 		for range 3 {
 			if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, "192.0.2.1"); err != nil {
 				t.Fatal(err)
@@ -110,7 +110,7 @@ func TestNoForgottenRevocation(t *testing.T) {
 // TestExpiredKey is believed no longer than the stated bound.
 func TestExpiredKey(t *testing.T) {
 	c, now := opened(t)
-	k := newKey(t, c, api.NewKey{Scope: api.ScopeFull, ExpiresIn: 60})
+	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull, ExpiresIn: 60})
 	*now = now.Add(59 * time.Second)
 	if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
@@ -124,7 +124,7 @@ func TestExpiredKey(t *testing.T) {
 // TestCacheNeedsTheStore: when it is away nobody is believed.
 func TestCacheNeedsTheStore(t *testing.T) {
 	c, now := opened(t)
-	k := newKey(t, c, api.NewKey{Scope: api.ScopeFull})
+	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	for range 2 {
 		if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err != nil {
 			t.Fatal(err)
@@ -141,13 +141,13 @@ func TestCacheNeedsTheStore(t *testing.T) {
 // again, whatever was committed since; who came later must.
 func TestCacheIsReadOnceForAll(t *testing.T) {
 	c, now := opened(t)
-	k := newKey(t, c, api.NewKey{Scope: api.ScopeFull})
+	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
 	came := c.keys.begun.Load()
 	c.keys.look(t.Context(), *now)
-	newKey(t, c, api.NewKey{Scope: api.ScopeBooter})
+	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
 	c.store.Close() // whoever reads fails
 	if !c.keys.catchUp(t.Context(), *now, came) {
 		t.Error("who came before the feed was read reads it again")
@@ -159,7 +159,7 @@ func TestCacheIsReadOnceForAll(t *testing.T) {
 
 func TestGuessesAreLimited(t *testing.T) {
 	c, now := opened(t)
-	k := newKey(t, c, api.NewKey{Scope: api.ScopeFull})
+	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	guess := k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA"
 	var err error
 	for range 11 {
@@ -220,7 +220,7 @@ func TestPasswordGuesses(t *testing.T) {
 
 func TestOffline(t *testing.T) {
 	dir := t.TempDir()
-	k, err := CreateKey(t.Context(), Config{Dir: dir}, api.NewKey{Scope: api.ScopeBooter})
+	k, err := CreateKey(t.Context(), Config{Dir: dir}, api.CreateKeyRequest{Scope: api.ScopeBooter})
 	if err != nil || !strings.HasPrefix(k.Secret, "mus_") {
 		t.Fatalf("%+v %v", k, err)
 	}

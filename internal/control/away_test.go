@@ -70,7 +70,7 @@ func TestBooterKilled(t *testing.T) {
 			m.sighted()
 			r.hears(m)
 			r.reports()
-			if away := p.registration(m.uuid).Away; away != "" {
+			if away := p.registration(m.uuid).DisconnectReason; away != "" {
 				p.Fatalf("it is there, and said to be away: %s", away)
 			}
 			return m, r
@@ -91,13 +91,13 @@ func TestBooterKilled(t *testing.T) {
 		m, _ := there()
 		next := p.run(2*n + 1)
 		next.reports()
-		says("away", p.registration(m.uuid).Away, "booter b1 was restarted")
+		says("away", p.registration(m.uuid).DisconnectReason, "booter b1 was restarted")
 		_, err := m.approve()
 		says("approving", p.refused(err, api.CodeConflict).Detail, "away", "booter b1 was restarted", "Nothing was approved", "restart it")
 		m.reconnects()
 		next.hears(m)
 		next.reports()
-		if _, err := m.approve(); err != nil || p.registration(m.uuid).Away != "" {
+		if _, err := m.approve(); err != nil || p.registration(m.uuid).DisconnectReason != "" {
 			p.Errorf("the machine is back: %v", err)
 		}
 
@@ -142,7 +142,7 @@ func TestBooterKilled(t *testing.T) {
 			p.Errorf("its booter stopped: %s", is.State)
 		} else {
 			says("a booter that stops", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on it: approve again when it is back")
-			says("away", is.Away, "booter b1 was stopped")
+			says("away", is.DisconnectReason, "booter b1 was stopped")
 		}
 
 		// After the bundle was taken: the machine that comes back in the same boot
@@ -187,12 +187,12 @@ func TestBooterGoneForGood(t *testing.T) {
 		r.reports()
 		p.advance(store.BooterSilence - time.Second)
 		p.ok(p.c.Tick(p.Context()))
-		if away := p.registration(m.uuid).Away; away != "" {
+		if away := p.registration(m.uuid).DisconnectReason; away != "" {
 			p.Errorf("too early: %s", away)
 		}
 		p.advance(2 * time.Second)
 		p.ok(p.c.Tick(p.Context()))
-		if away := p.registration(m.uuid).Away; !strings.Contains(away, "has not been heard for 45s") {
+		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "has not been heard for 45s") {
 			p.Errorf("away: %q", away)
 		}
 		_, err := m.approve()
@@ -203,7 +203,7 @@ func TestBooterGoneForGood(t *testing.T) {
 		m.reconnects()
 		r.hears(m)
 		p.ok(p.booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Seq: 1, Staged: []string{}, Run: "run-0"}))
-		if away := p.registration(m.uuid).Away; away != "" {
+		if away := p.registration(m.uuid).DisconnectReason; away != "" {
 			p.Errorf("an old report: %s", away)
 		}
 		bs := must(p, p.admin.Booters)
@@ -216,13 +216,13 @@ func TestBooterGoneForGood(t *testing.T) {
 		m.reconnects() // or the clock may end its session first
 		r.hears(m)
 		p.ok(p.admin.RemoveBooter(p.Context(), "b1"))
-		if away := p.registration(m.uuid).Away; !strings.Contains(away, "booter b1, which held its connection, was removed") {
+		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "booter b1, which held its connection, was removed") {
 			p.Errorf("its booter was removed: %q", away)
 		}
 		r.reports()
 		m.reconnects()
 		r.hears(m)
-		if bs := must(p, p.admin.Booters); len(bs) != 1 || p.registration(m.uuid).Away != "" {
+		if bs := must(p, p.admin.Booters); len(bs) != 1 || p.registration(m.uuid).DisconnectReason != "" {
 			p.Errorf("it is a booter again: %+v", bs)
 		}
 		// After a restart of the control plane nobody is away, and no booter is
@@ -232,7 +232,7 @@ func TestBooterGoneForGood(t *testing.T) {
 		p.start()
 		p.login()
 		p.ok(p.c.Tick(p.Context()))
-		if away := p.registration(m.uuid).Away; away != "" {
+		if away := p.registration(m.uuid).DisconnectReason; away != "" {
 			p.Errorf("after a restart of the control plane: %s", away)
 		}
 		if d := p.refused(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict).Detail; !strings.Contains(d, "is known 45s after its start") {

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-func (s session) AddModule(ctx context.Context, n api.NewModule) (api.ModuleVersion, error) {
-	return s.store.AddModule(ctx, s.now(), s.by, n.Module, !n.Unwanted)
+func (s session) AddModule(ctx context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
+	return s.store.AddModule(ctx, s.now(), s.by, n.Module, !n.StoreOnly)
 }
 
 func (s session) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
@@ -28,7 +28,7 @@ func (s session) Module(ctx context.Context, name string) ([]api.ModuleVersion, 
 	return all, err
 }
 
-func (s session) WantModule(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
+func (s session) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
 	return s.store.WantModule(ctx, s.now(), s.by, name, version)
 }
 
@@ -80,7 +80,7 @@ func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
 }
 
 // SetTarget revives an older blueprint.
-func (s session) SetTarget(ctx context.Context, n api.NewTarget) (api.BlueprintEntry, error) {
+func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
 	none := api.BlueprintEntry{}
 	if strings.TrimSpace(n.Reason) == "" {
 		return none, api.Invalid("reason", "say why an older blueprint is the target again: whoever asks later is told")
@@ -124,7 +124,7 @@ func (s session) SetPlanning(ctx context.Context, c api.PlanningChange) (api.Blu
 
 func (s session) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
 	n, err := s.store.PruneBlueprints(ctx, s.now(), s.by, p.Keep)
-	return api.BlueprintsPruned{Forgotten: n}, err
+	return api.BlueprintsPruned{Deleted: n}, err
 }
 
 func (s session) Placements(ctx context.Context, f api.PlacementFilter) ([]api.PlacementRecord, error) {

@@ -21,7 +21,7 @@ func (s session) SetBootRecord(ctx context.Context, mac string, c api.BootChange
 	return s.store.SetBootRecord(ctx, s.now(), s.by, mac, c)
 }
 
-func (s session) RaiseBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
+func (s session) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	return s.store.RaiseBootRecord(ctx, s.now(), s.by, mac, e)
 }
 
@@ -33,9 +33,9 @@ func (s session) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootP
 	return s.store.SetBootPolicy(ctx, s.now(), s.by, p)
 }
 
-// Sight checks what a booter reports, whole: a sighting that cannot be read is
+// ReportSightings checks what a booter reports, whole: a sighting that cannot be read is
 // the booter's mistake, and its name is told.
-func (s session) Sight(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
+func (s session) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	if err := checkBooter(booter); err != nil {
 		return nil, err
 	}

@@ -37,7 +37,7 @@ func (a *Authority) Sign(csr, nodeID, keyID string) (*x509.Certificate, error) {
 	now := a.now()
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: nodeID, SerialNumber: keyID},
-		NotBefore: now.Add(-backdated), NotAfter: now.Add(api.CertificateLife),
+		NotBefore: now.Add(-backdated), NotAfter: now.Add(api.CertificateTTL),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}
@@ -77,7 +77,7 @@ func (c *Control) whoseCertificate(ctx context.Context, now time.Time, cert *x50
 		return caller, now, err
 	}
 	var ends *time.Time
-	if caller.Lapsed = lapsed; !lapsed {
+	if caller.Expired = lapsed; !lapsed {
 		ends = &cert.NotAfter
 	}
 	return caller, c.keys.put(now, mark, known, caller, ends), nil
@@ -85,7 +85,7 @@ func (c *Control) whoseCertificate(ctx context.Context, now time.Time, cert *x50
 
 // LinkCertificate signs the key of a node's host.
 func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) (api.Certificate, error) {
-	if s.by.Lapsed && s.by.NodeID == "" { // it comes with its next key
+	if s.by.Expired && s.by.NodeID == "" { // it comes with its next key
 		if err := s.store.TakeKey(ctx, s.now(), s.by); err != nil {
 			return api.Certificate{}, err
 		}
@@ -105,5 +105,5 @@ func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 	if err := s.store.RecordCertificate(ctx, s.now(), s.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter); err != nil {
 		return api.Certificate{}, err
 	}
-	return api.Certificate{Certificate: string(certPEM(cert.Raw)), NotAfter: cert.NotAfter, RenewAfter: cert.NotAfter.Add(-api.CertificateLife / 2), NodeID: nodeID}, nil
+	return api.Certificate{Certificate: string(certPEM(cert.Raw)), NotAfter: cert.NotAfter, RenewAfter: cert.NotAfter.Add(-api.CertificateTTL / 2), NodeID: nodeID}, nil
 }

@@ -46,7 +46,7 @@ func TestClaimDoor(t *testing.T) {
 		if s := p.poll(reply.PollToken); s.State != api.Pending || s.APIKey != "" {
 			p.Fatalf("polled: %+v", s)
 		}
-		if r := p.registration(claimUUID); r.Serial != "CL-1" || r.Door != api.DoorClaim || r.ClaimCodeExpires == nil {
+		if r := p.registration(claimUUID); r.Serial != "CL-1" || r.EnrollmentMethod != api.EnrollByClaimCode || r.ClaimCodeExpires == nil {
 			p.Errorf("registration: %+v", r)
 		}
 
@@ -92,7 +92,7 @@ func TestClaimDoor(t *testing.T) {
 		// credential is dead.
 		node := r.NodeID
 		must(p, func(ctx context.Context) (api.Registration, error) {
-			return p.admin.RaiseRegistration(ctx, claimUUID, "disable")
+			return p.admin.TransitionRegistration(ctx, claimUUID, "disable")
 		})
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.refused(err, api.CodeUnauthenticated)

@@ -19,7 +19,7 @@ func (s session) Claim(ctx context.Context, id string, w api.ClaimWait) (c api.C
 	return c, err
 }
 
-func (s session) AddClaim(ctx context.Context, n api.NewClaim) (api.Claim, error) {
+func (s session) AddClaim(ctx context.Context, n api.CreateClaimRequest) (api.Claim, error) {
 	return s.store.AddClaim(ctx, s.now(), s.by, n)
 }
 

@@ -26,9 +26,9 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	ctx := p.Context()
 	node := must(p, p.admin.Nodes)[0].ID
 	c := must(p, func(ctx context.Context) (api.Claim, error) {
-		return p.full.AddClaim(ctx, api.NewClaim{NodeID: node, Holder: "kubernetes/prod", Lease: 60})
+		return p.full.AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60})
 	})
-	_, err := p.key(api.ScopeReadOnly).AddClaim(ctx, api.NewClaim{NodeID: node, Holder: "nomad"})
+	_, err := p.key(api.ScopeReadOnly).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})
 	p.refused(err, api.CodeForbidden)
 
 	var heard api.Claim
@@ -37,11 +37,11 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 		heard, err = q.admin.Claim(ctx, c.ID, api.ClaimWait{Unless: api.ClaimHeld, Wait: time.Minute})
 	})
 	must(p, func(ctx context.Context) (api.Node, error) {
-		return p.admin.RaiseNode(ctx, node, "graceful_remove")
+		return p.admin.TransitionNode(ctx, node, "graceful_remove")
 	})
 	wg.Wait()
 	p.ok(err)
-	if heard.State != api.ClaimDraining || heard.Why == "" {
+	if heard.State != api.ClaimDraining || heard.StateReason == "" {
 		t.Errorf("%+v", heard)
 	}
 
@@ -70,7 +70,7 @@ func TestClaimsPage(t *testing.T) {
 	m.sighted()
 	p.ok(m.complete(m.opened(m.approved().Epoch)))
 	k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-		return p.admin.CreateKey(ctx, api.NewKey{Scope: api.ScopeFull})
+		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
 	})
 	node, claim := must(p, p.admin.Nodes)[0].ID, "none yet"
 	examples := regexp.MustCompile("(?s)```http\n(\\S+) (\\S+)\n(.*?)```").FindAllStringSubmatch(string(page), -1)
@@ -86,7 +86,7 @@ func TestClaimsPage(t *testing.T) {
 			claim = c.ID
 		}
 	}
-	if c := must(p, func(ctx context.Context) (api.Claim, error) { return p.admin.Claim(ctx, claim, api.ClaimWait{}) }); c.Ended != api.ClaimGivenUp {
+	if c := must(p, func(ctx context.Context) (api.Claim, error) { return p.admin.Claim(ctx, claim, api.ClaimWait{}) }); c.Ended != api.ClaimReleasedByOwner {
 		t.Errorf("%+v", c)
 	}
 }

@@ -141,7 +141,7 @@ func (s session) NodeBriefing(ctx context.Context, nodeID string) (resource.Brie
 	return r.Report.Briefing(), err
 }
 
-func (s session) OrderNode(ctx context.Context, nodeID string, kind api.OrderKind) (api.NodeOrder, error) {
+func (s session) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
 	return s.store.OrderNode(ctx, s.now(), s.by, nodeID, kind)
 }
 
@@ -163,6 +163,6 @@ func (s session) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth,
 		return h, err
 	}
 	node, err := s.Node(ctx, nodeID)
-	h.Unable = node.Link.Unable()
+	h.UnavailableReason = node.Link.HealthCheckBlocker()
 	return h, err
 }

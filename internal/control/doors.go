@@ -12,7 +12,7 @@ func (s session) Window(ctx context.Context, k api.WindowKind) (api.Window, erro
 	return s.store.Window(ctx, s.now(), k)
 }
 
-func (s session) OpenWindow(ctx context.Context, k api.WindowKind, n api.NewWindow) (api.Window, error) {
+func (s session) OpenWindow(ctx context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	return s.store.OpenWindow(ctx, s.now(), s.by, k, n)
 }
 
@@ -20,32 +20,32 @@ func (s session) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	return s.store.CloseWindow(ctx, s.now(), s.by, k)
 }
 
-func (s session) EnrolmentTokens(ctx context.Context) ([]api.EnrolmentToken, error) {
+func (s session) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, error) {
 	return s.store.EnrolmentTokens(ctx, s.now())
 }
 
-// IssueEnrolmentToken puts the word together: the store has only a hash of it.
-func (s session) IssueEnrolmentToken(ctx context.Context, n api.NewEnrolmentToken) (api.IssuedEnrolmentToken, error) {
+// IssueEnrollmentToken puts the word together: the store has only a hash of it.
+func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
 	issued, secret, err := s.store.IssueEnrolmentToken(ctx, s.now(), s.by, n)
 	if err != nil {
 		return issued, err
 	}
 	print, err := hex.DecodeString(s.Fingerprint())
 	if err != nil {
-		return api.IssuedEnrolmentToken{}, err
+		return api.IssuedEnrollmentToken{}, err
 	}
 	issued.Token, err = enrolltoken.Token{URL: s.url, Fingerprint: print, ID: issued.ID, Secret: secret}.Encode()
 	return issued, err
 }
 
-func (s session) RevokeEnrolmentToken(ctx context.Context, id string) error {
+func (s session) RevokeEnrollmentToken(ctx context.Context, id string) error {
 	return s.store.RevokeEnrolmentToken(ctx, s.now(), s.by, id)
 }
 
-// Enrol counts wrong tokens by where they come from. One that is right lets its
+// Enroll counts wrong tokens by where they come from. One that is right lets its
 // machine in however many wrong ones came from there: its secret is 256 random
 // bits.
-func (s session) Enrol(ctx context.Context, r api.EnrolRequest) (api.EnrolReply, error) {
+func (s session) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
 	now := s.now()
 	reply, err := s.store.Enrol(ctx, now, s.by, r)
 	if api.IsCode(err, api.CodeUnauthenticated) {

@@ -29,13 +29,13 @@ func TestWindowDoor(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx, ten := p.Context(), 10
 		p.withViewer()
-		for _, c := range []*api.NewWindow{{Duration: 60}} {
+		for _, c := range []*api.OpenWindowRequest{{Duration: 60}} {
 			_, err := p.full.OpenWindow(ctx, api.AutoApproveWindow, *c)
 			p.refused(err, api.CodeForbidden) // it takes a person
 			_, err = p.viewer.OpenWindow(ctx, api.AutoApproveWindow, *c)
 			p.refused(err, api.CodeForbidden)
 		}
-		w, err := p.admin.OpenWindow(ctx, api.AutoApproveWindow, api.NewWindow{Duration: 48 * 3600, Count: &ten})
+		w, err := p.admin.OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 48 * 3600, Count: &ten})
 		p.ok(err)
 		if !w.Clamped || w.Duration != 86400 || w.OpenedBy != "operator:admin" {
 			p.Errorf("%+v", w)
@@ -68,7 +68,7 @@ func TestWindowDoor(t *testing.T) {
 		}
 		w, err = p.viewer.Window(ctx, api.AutoApproveWindow)
 		p.ok(err)
-		if w.Open || w.Ended != api.WindowUsedUp || w.Taken != 10 {
+		if w.Open || w.Ended != api.WindowUsedUp || w.Used != 10 {
 			p.Errorf("%+v", w)
 		}
 		p.ok(p.admin.CloseWindow(ctx, api.AutoApproveWindow))
@@ -79,9 +79,9 @@ func TestWindowDoor(t *testing.T) {
 func TestTokenDoor(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
-		_, err := p.full.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
+		_, err := p.full.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 		p.refused(err, api.CodeForbidden)
-		issued, err := p.admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{Comment: "rack 7"})
+		issued, err := p.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
 		p.ok(err)
 		tok, err := enrolltoken.Decode(issued.Token)
 		p.ok(err)
@@ -91,22 +91,22 @@ func TestTokenDoor(t *testing.T) {
 		if sum := sha256.Sum256(ca.Bytes); !bytes.Equal(sum[:], tok.Fingerprint) || tok.URL != p.c.URL() || tok.ID != issued.ID {
 			p.Fatalf("the token is for %s, %x", tok.URL, tok.Fingerprint)
 		}
-		q := api.EnrolRequest{TokenID: tok.ID, Secret: secret, Nonce: strings.Repeat("ab", 16), ServerUUID: doorUUID(1), Hostname: "box", Sysinfo: doorSysinfo(1)}
-		reply, err := p.anyone.Enrol(ctx, q)
+		q := api.EnrollRequest{TokenID: tok.ID, Secret: secret, Nonce: strings.Repeat("ab", 16), ServerUUID: doorUUID(1), Hostname: "box", Sysinfo: doorSysinfo(1)}
+		reply, err := p.anyone.Enroll(ctx, q)
 		p.ok(err)
 		p.keep(reply.APIKey)
 		host := p.anyone.WithToken(reply.APIKey)
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
 		// The answer was lost, say: asked again, the first key is dead at once.
-		again, err := p.anyone.Enrol(ctx, q)
+		again, err := p.anyone.Enroll(ctx, q)
 		p.ok(err)
 		p.keep(again.APIKey)
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.refused(err, api.CodeUnauthenticated)
 		_, err = p.anyone.WithToken(again.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
-		ts, err := p.admin.EnrolmentTokens(ctx)
+		ts, err := p.admin.EnrollmentTokens(ctx)
 		p.ok(err)
 		if len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != doorUUID(1) {
 			p.Errorf("%+v", ts)
@@ -120,15 +120,15 @@ func TestTokenDoor(t *testing.T) {
 func TestTokenGuessing(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
-		q := api.EnrolRequest{TokenID: "aaaaaaaaaaaa", Secret: base64.RawURLEncoding.EncodeToString(make([]byte, 32)),
+		q := api.EnrollRequest{TokenID: "aaaaaaaaaaaa", Secret: base64.RawURLEncoding.EncodeToString(make([]byte, 32)),
 			Nonce: strings.Repeat("ab", 16), ServerUUID: doorUUID(1), Sysinfo: doorSysinfo(1)}
 		for i := range 10 {
-			_, err := p.anyone.Enrol(ctx, q)
+			_, err := p.anyone.Enroll(ctx, q)
 			if !api.IsCode(err, api.CodeUnauthenticated) {
 				p.Fatalf("guess %d: %v", i, err)
 			}
 		}
-		_, err := p.anyone.Enrol(ctx, q)
+		_, err := p.anyone.Enroll(ctx, q)
 		wait := p.refused(err, api.CodeTooMany).RetryAfter
 		if wait != 6 {
 			p.Errorf("wait %d s", wait)
@@ -136,7 +136,7 @@ func TestTokenGuessing(t *testing.T) {
 		p.mu.Lock()
 		p.now = p.now.Add(time.Duration(wait) * time.Second)
 		p.mu.Unlock()
-		_, err = p.anyone.Enrol(ctx, q)
+		_, err = p.anyone.Enroll(ctx, q)
 		p.refused(err, api.CodeUnauthenticated)
 	})
 }

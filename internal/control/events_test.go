@@ -15,7 +15,7 @@ func TestOperatorEvents(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
 	key := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-		return p.admin.CreateKey(ctx, api.NewKey{Scope: api.ScopeFull})
+		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
 	}).Secret
 	const nobody, nic = "4c4c4544-0000-4000-8000-00000000dead", "52:54:00:77:de:ad"
 	for _, c := range []struct {

@@ -103,7 +103,7 @@ func (p *planning) tellPools(ctx context.Context, state store.FleetState) error 
 			nodes = append(nodes, state.Nodes[i].ID)
 		}
 	}
-	return p.c.store.TellPools(ctx, p.c.now(), api.Clock, nodes)
+	return p.c.store.TellPools(ctx, p.c.now(), api.SystemCaller, nodes)
 }
 
 // untold tells whether a node is to be told now what the target says of it.
@@ -112,7 +112,7 @@ func (p *planning) untold(n *store.FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.Declared, share.State == api.NodeDecommissioned:
 		return false
-	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged, n.ByHand:
+	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged, n.Manual:
 		return false
 	}
 	e := n.Untold
@@ -130,7 +130,7 @@ func (p *planning) tell(ctx context.Context, blueprintID string, t telling) erro
 			err = tooOld(t.node.Node, d)
 		}
 		if err == nil {
-			if err = p.c.store.Realise(ctx, p.c.now(), api.Clock, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
+			if err = p.c.store.Realise(ctx, p.c.now(), api.SystemCaller, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
 				return nil // the next pass sees why
 			}
 		}
@@ -138,7 +138,7 @@ func (p *planning) tell(ctx context.Context, blueprintID string, t telling) erro
 	if ctx.Err() != nil || api.IsCode(err, api.CodeUnavailable) {
 		return err // nobody could be told anything
 	}
-	_, kept := p.c.store.RealiseFailed(ctx, p.c.now(), api.Clock, t.node.ID, t.d.Generation, err)
+	_, kept := p.c.store.RealiseFailed(ctx, p.c.now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
 	return kept
 }
 
@@ -152,7 +152,7 @@ func (p *planning) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map
 				continue
 			}
 			tried = true
-			if err := p.c.store.DecommissionDisk(ctx, p.c.now(), api.Clock, d.ID, b.ID); err != nil && !api.IsCode(err, api.CodeConflict) {
+			if err := p.c.store.DecommissionDisk(ctx, p.c.now(), api.SystemCaller, d.ID, b.ID); err != nil && !api.IsCode(err, api.CodeConflict) {
 				failed.add("disk "+d.ID, err)
 			}
 		}

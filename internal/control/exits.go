@@ -21,15 +21,15 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	return d, err
 }
 
-func (s session) RaiseNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
+func (s session) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
 	return s.store.RaiseNode(ctx, s.now(), s.by, nodeID, e)
 }
 
-func (s session) RemoveNode(ctx context.Context, nodeID string, r api.Removal) (api.Node, error) {
+func (s session) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
 	return s.store.RemoveNode(ctx, s.now(), s.by, nodeID, r)
 }
 
-func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.Expunge) (api.NodeDetail, error) {
+func (s session) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	return s.store.ExpungeNode(ctx, s.now(), s.by, nodeID, x)
 }
 
@@ -37,11 +37,11 @@ func (s session) AcknowledgeForeign(ctx context.Context, nodeID string) (api.Nod
 	return s.store.AcknowledgeForeign(ctx, s.now(), s.by, nodeID)
 }
 
-func (s session) RaiseDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
+func (s session) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
 	return s.store.RaiseDisk(ctx, s.now(), s.by, diskID, e, nil)
 }
 
-func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.Expunge) (api.NodeDisk, error) {
+func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	return s.store.RaiseDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
 }
 
@@ -143,6 +143,6 @@ func (c *Control) Trusted(ctx context.Context, proof httpapi.Proof, source strin
 // nothing is known for longer.
 const trustAgain = time.Second
 
-func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDisk) (api.NodeDisk, error) {
+func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	return s.store.ReplaceDisk(ctx, s.now(), s.by, diskID, r)
 }

@@ -60,7 +60,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 		m.sighted()
 		secret := func(s api.Scope) string {
 			k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-				return p.admin.CreateKey(ctx, api.NewKey{Scope: s})
+				return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 			})
 			return k.Secret
 		}
@@ -276,7 +276,7 @@ func TestKill(t *testing.T) {
 		for range 4 {
 			wg.Go(func() {
 				for n := 0; ; n++ {
-					k, err := admin.CreateKey(t.Context(), api.NewKey{Scope: api.ScopeReadOnly})
+					k, err := admin.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 					if err != nil {
 						return // it was killed
 					}

@@ -98,7 +98,7 @@ func (p *place) first() {
 func (p *place) withViewer() {
 	p.Helper()
 	must(p, func(ctx context.Context) (api.Operator, error) {
-		return p.admin.CreateOperator(ctx, api.NewOperator{Name: "vic", Role: api.Viewer, Password: "a viewer's password"})
+		return p.admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "a viewer's password"})
 	})
 	tok := must(p, func(ctx context.Context) (api.Token, error) {
 		return p.anyone.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})
@@ -154,7 +154,7 @@ func (p *place) keep(secrets ...string) { p.secrets = append(p.secrets, secrets.
 func (p *place) key(s api.Scope) *client.Client {
 	p.Helper()
 	k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-		return p.admin.CreateKey(ctx, api.NewKey{Scope: s})
+		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 	})
 	p.keep(k.Secret)
 	return p.anyone.WithToken(k.Secret)
@@ -217,7 +217,7 @@ func (p *place) content() api.Image {
 	}
 	i = must(p, func(ctx context.Context) (api.Image, error) { return p.admin.AddImage(ctx, i) })
 	pol := api.DefaultBootPolicy()
-	pol.EnrollmentPI = &api.ImageRef{Name: i.Name}
+	pol.EnrollmentImage = &api.ImageRef{Name: i.Name}
 	pol.Networks = []api.AdminNetwork{{Name: "lab", Prefix: "10.77.0.0/24", Start: "10.77.0.100", End: "10.77.0.103", Gateway: "10.77.0.1", Interface: "br0"}}
 	must(p, func(ctx context.Context) (api.BootPolicy, error) { return p.admin.SetBootPolicy(ctx, pol) })
 	return i
@@ -260,7 +260,7 @@ var sessions atomic.Int64
 func (m *bare) sighted() api.BootRecord {
 	m.p.Helper()
 	rs := must(m.p, func(ctx context.Context) ([]api.BootRecord, error) {
-		return m.p.booter.Sight(ctx, "b1", []api.Sighting{{MAC: m.mac, Arch: 7, Interface: "br0", At: m.p.clock()}})
+		return m.p.booter.ReportSightings(ctx, "b1", []api.Sighting{{MAC: m.mac, Arch: 7, Interface: "br0", At: m.p.clock()}})
 	})
 	if len(rs) != 1 || rs[0].MAC != m.mac {
 		m.p.Fatalf("sighting %s led to %+v", m.mac, rs)

@@ -73,7 +73,7 @@ func followKilled(t *testing.T, dir string) {
 			for range 4 {
 				wg.Go(func() {
 					for ctx.Err() == nil {
-						if _, err := admin.CreateKey(ctx, api.NewKey{Scope: api.ScopeReadOnly}); err != nil {
+						if _, err := admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly}); err != nil {
 							return
 						}
 					}
@@ -216,7 +216,7 @@ func TestSlowFollower(t *testing.T) {
 	const n = 700 // more than waits for one
 	change := func() {
 		must(p, func(ctx context.Context) (api.CreatedKey, error) {
-			return s.CreateKey(ctx, api.NewKey{Scope: api.ScopeReadOnly})
+			return s.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 		})
 	}
 	for range n - 1 {

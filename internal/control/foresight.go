@@ -9,8 +9,8 @@ import (
 )
 
 // Plan is what the planner would do next, with a change assumed or none.
-func (s session) Plan(ctx context.Context, w api.WhatIf) (api.DryPlan, error) {
-	var d api.DryPlan
+func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
+	var d api.PlanPreview
 	in, untold, err := s.assumed(ctx, w)
 	if err != nil {
 		return d, err
@@ -20,7 +20,7 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.DryPlan, error) {
 		return d, err
 	}
 	d = planner.Dry(in)
-	d.Last, d.Untold = s.planning.last(), untold
+	d.Last, d.DeliveryFailures = s.planning.last(), untold
 	if !is.Planning {
 		d.Stopped = is.SetBy + ": " + is.Reason
 	}
@@ -28,26 +28,26 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.DryPlan, error) {
 }
 
 // Explain says why a machine, a node, a disk or a placement is as it is.
-func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.Explained, error) {
+func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
 	if kind == api.SubjectMachine {
 		k, err := s.knownMachine(ctx, id)
 		if err != nil {
-			return api.Explained{}, err
+			return api.Explanation{}, err
 		}
 		return explain.Machine(k), nil
 	}
 	k, err := s.knownOf(ctx, kind, id)
 	if err != nil {
-		return api.Explained{}, err
+		return api.Explanation{}, err
 	}
 	in, _, err := s.assumed(ctx, api.WhatIf{})
 	if err != nil {
-		return api.Explained{}, err
+		return api.Explanation{}, err
 	}
 	_, k.Dry = planner.Plan(in)
 	k.Last = s.planning.last()
 	if k.Target, _, err = s.store.Target(ctx); err != nil {
-		return api.Explained{}, err
+		return api.Explanation{}, err
 	}
 	k.TakenBack = s.takenBack(ctx, k.Node.ID)
 	k.Why, err = s.store.LastChange(ctx, kind, id)

@@ -59,7 +59,7 @@ func TestForesight(t *testing.T) {
 	f.ok(err)
 	x, err := p.admin.Explain(ctx, api.SubjectPlacement, placed[0].ID)
 	f.ok(err)
-	if x.Why == nil || !strings.Contains(fmt.Sprint(x.Why.Lines), "is up") || !strings.Contains(x.Is[0], "is placed since") || len(x.Next) != 0 {
+	if x.LastChange == nil || !strings.Contains(fmt.Sprint(x.LastChange.Lines), "is up") || !strings.Contains(x.Status[0], "is placed since") || len(x.Next) != 0 {
 		t.Errorf("the placement: %+v", x)
 	}
 	// What its host sees of it is shown with it, and on its node.
@@ -71,8 +71,8 @@ func TestForesight(t *testing.T) {
 	f.ok(err)
 	x, err = p.admin.Explain(ctx, api.SubjectPlacement, placed[0].ID)
 	f.ok(err)
-	if shown.Health == nil || shown.Health.Reason != "port 80 refuses" || len(whole.Health) != 1 || !strings.Contains(fmt.Sprint(x.Is), "its host has not found it up since") {
-		t.Errorf("health: %+v, %+v, %v", shown.Health, whole.Health, x.Is)
+	if shown.Health == nil || shown.Health.Reason != "port 80 refuses" || len(whole.Health) != 1 || !strings.Contains(fmt.Sprint(x.Status), "its host has not found it up since") {
+		t.Errorf("health: %+v, %+v, %v", shown.Health, whole.Health, x.Status)
 	}
 	// What a module declares is settled in the module, or at the machine.
 	declared, err := p.admin.Declaration(ctx, a.node)
@@ -100,7 +100,7 @@ func TestForesight(t *testing.T) {
 		}
 	}
 	f.until("the second version is up", version(2))
-	old := api.NewTarget{Blueprint: fmt.Sprint(before.Number), Reason: "the second is no good"}
+	old := api.SetTargetRequest{Blueprint: fmt.Sprint(before.Number), Reason: "the second is no good"}
 	if c := p.refused(func() error { _, err := p.admin.SetTarget(ctx, old); return err }(), api.CodeConflict); !strings.Contains(c.Detail, "muster blueprint disable") {
 		t.Errorf("it does not say what to do: %v", c)
 	}
@@ -111,9 +111,9 @@ func TestForesight(t *testing.T) {
 	f.until("its host has the first again", func() bool {
 		n, err := p.admin.Node(ctx, a.node)
 		f.ok(err)
-		return a.share().Placements[0].Version == 1 && n.Link != nil && n.Link.Holds == a.share().Generation
+		return a.share().Placements[0].Version == 1 && n.Link != nil && n.Link.CurrentGeneration == a.share().Generation
 	})
-	_, err = p.admin.SetTarget(ctx, api.NewTarget{Blueprint: set.ID, Reason: "again"})
+	_, err = p.admin.SetTarget(ctx, api.SetTargetRequest{Blueprint: set.ID, Reason: "again"})
 	f.ok(err) // it is the target already
 	diff, err := p.admin.BlueprintDiff(ctx, "", set.ID)
 	f.ok(err)

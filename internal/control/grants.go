@@ -13,7 +13,7 @@ import (
 // grantWithin bounds one try at a provider.
 const grantWithin = 15 * time.Second
 
-func (s session) AddProvider(ctx context.Context, n api.NewProvider) (api.Provider, error) {
+func (s session) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
 	return s.store.AddProvider(ctx, s.now(), s.by, n)
 }
 
@@ -25,7 +25,7 @@ func (s session) RemoveProvider(ctx context.Context, name string) error {
 	return s.store.RemoveProvider(ctx, s.now(), s.by, name)
 }
 
-func (s session) GrantNode(ctx context.Context, nodeID string, n api.NewGrant) (api.Grant, error) {
+func (s session) GrantNode(ctx context.Context, nodeID string, n api.CreateGrantRequest) (api.Grant, error) {
 	return s.store.GrantNode(ctx, s.now(), s.by, nodeID, n)
 }
 

@@ -44,10 +44,10 @@ func TestGrantPostgreSQL(t *testing.T) {
 	granter := *there
 	granter.User = url.UserPassword("granter", "planted-granter")
 	ctx := p.Context()
-	_, err = p.full.AddProvider(ctx, api.NewProvider{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
+	_, err = p.full.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
 	p.refused(err, api.CodeForbidden) // it takes a person
 	at := must(p, func(ctx context.Context) (api.Provider, error) {
-		return p.admin.AddProvider(ctx, api.NewProvider{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
+		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
 	})
 	if strings.Contains(fmt.Sprint(at), "planted") {
 		t.Errorf("%+v", at)
@@ -57,7 +57,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	p.ok(err)
 	must(p, func(ctx context.Context) (api.NodeDeclaration, error) { return p.full.Declare(ctx, h.node, d) })
 	must(p, func(ctx context.Context) (api.Grant, error) {
-		return p.full.GrantNode(ctx, h.node, api.NewGrant{Provider: "app", MemberOf: "app_rw"})
+		return p.full.GrantNode(ctx, h.node, api.CreateGrantRequest{Provider: "app", MemberOf: "app_rw"})
 	})
 	g := p.granted(h.node, api.GrantLive)
 	a, err := h.next(p, 1)
@@ -91,7 +91,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	}
 
 	must(p, func(ctx context.Context) (api.Registration, error) {
-		return p.admin.RaiseRegistration(ctx, h.uuid, "disable")
+		return p.admin.TransitionRegistration(ctx, h.uuid, "disable")
 	})
 	p.granted(h.node, api.GrantRevoked)
 	if err := c.QueryRowContext(ctx, "SELECT n FROM things").Scan(&n); err == nil {
@@ -165,11 +165,11 @@ func TestGrantEndedWhileItIsMade(t *testing.T) {
 	at, _ := url.Parse(there)
 	at.User = url.UserPassword("muster", "any")
 	must(p, func(ctx context.Context) (api.Provider, error) {
-		return p.admin.AddProvider(ctx, api.NewProvider{Name: "app", Kind: api.ProviderPostgreSQL, URL: at.String()})
+		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: at.String()})
 	})
 	n := p.host(1)
 	g := must(p, func(ctx context.Context) (api.Grant, error) {
-		return p.full.GrantNode(ctx, n.node, api.NewGrant{Provider: "app", MemberOf: "race_rw"})
+		return p.full.GrantNode(ctx, n.node, api.CreateGrantRequest{Provider: "app", MemberOf: "race_rw"})
 	})
 	<-h.begun
 	q := p.replica()

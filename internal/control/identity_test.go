@@ -55,7 +55,7 @@ func TestAMachineKeepsItsOwnRecord(t *testing.T) {
 		a, b := p.bare(1), p.bare(2)
 		b.ready()
 		must(p, func(ctx context.Context) ([]api.BootRecord, error) {
-			return p.booter.Sight(ctx, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, Interface: "br0", UUID: a.uuid, ServiceTag: a.serial}})
+			return p.booter.ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, Interface: "br0", UUID: a.uuid, ServiceTag: a.serial}})
 		})
 		grant := a.approved()
 		key := a.opened(grant.Epoch)

@@ -26,7 +26,7 @@ func (s session) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error
 	return s.store.UnadoptedDisks(ctx)
 }
 
-func (s session) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDisk) (api.AdoptedDisk, error) {
+func (s session) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
 	return s.store.AdoptDisk(ctx, s.now(), s.by, nodeID, a)
 }
 

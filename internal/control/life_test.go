@@ -28,7 +28,7 @@ func TestFirstLife(t *testing.T) {
 		}
 		feed, err := p.booter.Feed(ctx, "b1", 0, 0)
 		p.ok(err)
-		if len(feed.Records) != 1 || feed.Policy == nil || feed.Policy.EnrollmentPI.Digest != img.Digest || len(feed.Installs) != 0 {
+		if len(feed.Records) != 1 || feed.Policy == nil || feed.Policy.EnrollmentImage.Digest != img.Digest || len(feed.Installs) != 0 {
 			p.Fatalf("feed: %+v", feed)
 		}
 
@@ -42,7 +42,7 @@ func TestFirstLife(t *testing.T) {
 		p.refused(err, api.CodeConflict)
 		p.ok(m.survey())
 		r := p.registration(m.uuid)
-		if r.Serial != m.serial || len(r.Disks) != 2 || r.SurveyedAt == nil || r.Door != api.DoorNetboot || r.BoundKeyID != "" {
+		if r.Serial != m.serial || len(r.Disks) != 2 || r.SurveyedAt == nil || r.EnrollmentMethod != api.EnrollByNetboot || r.BoundKeyID != "" {
 			p.Fatalf("surveyed: %+v", r)
 		}
 		if strings.Contains(string(r.Sysinfo), bootPassword) {
@@ -133,7 +133,7 @@ func TestFirstLife(t *testing.T) {
 		if r.State != api.Approved || r.NodeID == "" || r.BoundKeyID == "" {
 			p.Errorf("complete: %+v", r)
 		}
-		if rec.State != api.Enrolled || rec.ServerUUID != m.uuid || rec.AssignedPI == nil || rec.AssignedPI.Digest != img.Digest {
+		if rec.State != api.Enrolled || rec.ServerUUID != m.uuid || rec.AssignedImage == nil || rec.AssignedImage.Digest != img.Digest {
 			p.Errorf("record: %+v", rec)
 		}
 		nodes := must(p, p.viewer.Nodes)
@@ -165,7 +165,7 @@ func TestFirstLife(t *testing.T) {
 
 		// Disabled: the next request fails.
 		must(p, func(ctx context.Context) (api.Registration, error) {
-			return p.admin.RaiseRegistration(ctx, m.uuid, "disable")
+			return p.admin.TransitionRegistration(ctx, m.uuid, "disable")
 		})
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.refused(err, api.CodeUnauthenticated)
@@ -265,7 +265,7 @@ func TestInstallsThatEndBadly(t *testing.T) {
 				p.Errorf("%s: after the second try: %+v", c.name, r)
 			}
 			must(p, func(ctx context.Context) (api.BootRecord, error) {
-				return p.admin.RaiseBootRecord(ctx, m.mac, "decommission")
+				return p.admin.TransitionBootRecord(ctx, m.mac, "decommission")
 			})
 			if n == 3 { // the network has four addresses
 				pol := must(p, p.admin.BootPolicy)
@@ -322,7 +322,7 @@ func TestRefreshIsProof(t *testing.T) {
 		p.refused(err, api.CodeInvalid)
 		_, err = p.admin.IssueTicket(p.Context(), m.uuid, api.TicketRequest{Kind: api.TicketConsole, Seconds: 61})
 		p.refused(err, api.CodeInvalid)
-		_, err = p.admin.RaiseRegistration(p.Context(), m.uuid, "disable")
+		_, err = p.admin.TransitionRegistration(p.Context(), m.uuid, "disable")
 		p.ok(err)
 		_, err = p.admin.IssueTicket(p.Context(), m.uuid, api.TicketRequest{Kind: api.TicketMetadata})
 		p.refused(err, api.CodeConflict)

@@ -32,26 +32,26 @@ func linkSoon() int { return 1 + rand.IntN(3) }
 
 // LinkNext answers when there is a newer declaration or an order, or when its
 // time is over.
-func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkAnswer, error) {
+func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
 	q, err := s.Arrive(s.by, p)
 	if err != nil {
-		return api.LinkAnswer{}, err
+		return api.LinkResponse{}, err
 	}
 	defer q.Leave()
 	if p.Busy {
-		return api.LinkAnswer{NextSeconds: int(api.LinkBusyEvery / time.Second)}, nil
+		return api.LinkResponse{NextSeconds: int(api.LinkBusyInterval / time.Second)}, nil
 	}
 	a, err := q.wait(ctx)
 	if err != nil && ctx.Err() != nil { // this control plane ends; the next is to be asked soon
-		return api.LinkAnswer{NextSeconds: linkSoon()}, nil
+		return api.LinkResponse{NextSeconds: linkSoon()}, nil
 	}
 	return a, err
 }
 
-func (q *Poll) wait(ctx context.Context) (api.LinkAnswer, error) {
+func (q *Poll) wait(ctx context.Context) (api.LinkResponse, error) {
 	news, leave, err := q.c.watch.join(ctx, q.by.NodeID)
 	if err != nil {
-		return api.LinkAnswer{}, err
+		return api.LinkResponse{}, err
 	}
 	defer leave()
 	over := time.NewTimer(linkWait + rand.N(10*time.Second))
@@ -87,7 +87,7 @@ func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 			return nil, err
 		}
 	}
-	if err := checkGeneration("holds", p.Holds); err != nil {
+	if err := checkGeneration("holds", p.CurrentGeneration); err != nil {
 		return nil, err
 	}
 	lasting := p
@@ -102,17 +102,17 @@ func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 // Look is what there is to answer now; unless it tells anything new, the poll
 // may wait. What its host was told before is in the answer, too: it may not have
 // heard it.
-func (q *Poll) Look(ctx context.Context) (a api.LinkAnswer, tells bool, err error) {
-	n, err := q.c.store.News(ctx, q.by.NodeID, q.said.Holds)
+func (q *Poll) Look(ctx context.Context) (a api.LinkResponse, tells bool, err error) {
+	n, err := q.c.store.News(ctx, q.by.NodeID, q.said.CurrentGeneration)
 	if err != nil {
 		return a, false, err
 	}
-	a = api.LinkAnswer{Generation: n.Generation, Declaration: n.Newer, NextSeconds: linkSoon()}
+	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Newer, NextSeconds: linkSoon()}
 	untold := false
 	for _, o := range n.Orders {
 		kind := o.Kind
-		if kind == api.OrderReboot || kind == api.OrderRebootDrained {
-			if o.ToldAt != nil {
+		if kind == api.CommandReboot || kind == api.CommandRebootDrained {
+			if o.DeliveredAt != nil {
 				back, err := q.back(ctx)
 				if err != nil {
 					return a, false, err
@@ -121,14 +121,14 @@ func (q *Poll) Look(ctx context.Context) (a api.LinkAnswer, tells bool, err erro
 					return q.Look(ctx) // without what is over
 				}
 			}
-			kind = api.OrderReboot
+			kind = api.CommandReboot
 		}
-		a.Orders, untold = append(a.Orders, kind), untold || o.ToldAt == nil
+		a.Commands, untold = append(a.Commands, kind), untold || o.DeliveredAt == nil
 	}
 	if untold {
 		err = q.c.store.TellOrders(ctx, q.c.now(), q.by, q.said.BootID)
 	}
-	again := q.said.Missed && len(a.Orders) > 0
+	again := q.said.Missed && len(a.Commands) > 0
 	return a, untold || again || n.Newer != nil, err
 }
 
@@ -319,7 +319,7 @@ func (p *presence) show(now time.Time, node *api.Node) {
 			at = now
 		}
 		if node.Link == nil || node.Link.LastLinked.Before(at) || node.Link.LastLinked.Sub(now) > linkGrace {
-			node.Link = &api.NodeLink{LastLinked: at, Holds: n.said.Holds, Version: n.said.Version, Capability: n.said.Capability}
+			node.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: n.said.CurrentGeneration, Version: n.said.Version, Capability: n.said.Capability}
 		}
 	}
 	if node.Link != nil {

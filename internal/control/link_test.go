@@ -80,8 +80,8 @@ func (p *place) declare(node, motd string) api.NodeDeclaration {
 	})
 }
 
-func (h *hosted) next(p *place, holds int64) (api.LinkAnswer, error) {
-	return h.c.LinkNext(p.Context(), api.LinkPoll{Holds: holds, Version: "1", Capability: api.Capability, BootID: "b"})
+func (h *hosted) next(p *place, holds int64) (api.LinkResponse, error) {
+	return h.c.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: holds, Version: "1", Capability: api.Capability, BootID: "b"})
 }
 
 // TestLink: over TLS, with certificates, from the first key to the revocation.
@@ -99,7 +99,7 @@ func TestLink(t *testing.T) {
 			p.Fatalf("the newest: %+v", n)
 		}
 		// What is declared while it waits comes at once; the other one's does not.
-		got := make(chan api.LinkAnswer, 1)
+		got := make(chan api.LinkResponse, 1)
 		go func() {
 			n, err := a.next(p, 3)
 			if err != nil {
@@ -130,7 +130,7 @@ func TestLink(t *testing.T) {
 		p.refused(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Reason: "\x1b[2J"}}), api.CodeInvalid)
 		for node, want := range map[string]string{a.node: "", b.node: "its host was never linked"} {
 			h := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, node) })
-			if h.Unable != want || len(h.Placements) != map[bool]int{true: 1}[node == b.node] {
+			if h.UnavailableReason != want || len(h.Placements) != map[bool]int{true: 1}[node == b.node] {
 				p.Errorf("health of %s: %+v", node, h)
 			}
 		}
@@ -145,12 +145,12 @@ func TestLink(t *testing.T) {
 		p.head()
 		began := time.Now()
 		must(p, func(ctx context.Context) (api.Registration, error) {
-			return p.admin.RaiseRegistration(ctx, a.uuid, "disable")
+			return p.admin.TransitionRegistration(ctx, a.uuid, "disable")
 		})
 		p.refused(<-ended, api.CodeUnauthenticated)
 		p.Logf("cut after %v", time.Since(began).Round(time.Millisecond))
 		must(p, func(ctx context.Context) (api.NodeDetail, error) {
-			return p.admin.ExpungeNode(ctx, b.node, api.Expunge{Confirm: "SN-0002", Reason: "stolen"})
+			return p.admin.ExpungeNode(ctx, b.node, api.ExpungeRequest{Confirm: "SN-0002", Reason: "stolen"})
 		})
 		_, err = b.next(p, 0)
 		p.refused(err, api.CodeGone)
@@ -192,7 +192,7 @@ func TestLinkOrders(t *testing.T) {
 		h := p.host(1)
 		p.ok(h.c.SetLinkOwned(p.Context(), []resource.Owned{}))
 		p.declare(h.node, "one")
-		got := make(chan api.LinkAnswer, 1)
+		got := make(chan api.LinkResponse, 1)
 		ask := func() {
 			go func() {
 				n, err := h.next(p, 1)
@@ -204,10 +204,10 @@ func TestLinkOrders(t *testing.T) {
 		}
 		ask()
 		p.head()
-		must(p, func(ctx context.Context) (api.NodeOrder, error) {
-			return p.full.OrderNode(ctx, h.node, api.OrderRekey)
+		must(p, func(ctx context.Context) (api.NodeCommand, error) {
+			return p.full.SendCommand(ctx, h.node, api.CommandRekey)
 		})
-		if n := <-got; len(n.Orders) != 1 || n.Orders[0] != api.OrderRekey {
+		if n := <-got; len(n.Commands) != 1 || n.Commands[0] != api.CommandRekey {
 			p.Fatalf("while it waited: %+v", n)
 		}
 		ask()
@@ -217,12 +217,12 @@ func TestLinkOrders(t *testing.T) {
 		case <-time.After(100 * time.Millisecond):
 		}
 		p.declare(h.node, "two")
-		if n := <-got; n.Declaration == nil || len(n.Orders) != 1 {
+		if n := <-got; n.Declaration == nil || len(n.Commands) != 1 {
 			p.Fatalf("with a declaration: %+v", n)
 		}
-		_, err := p.anyone.OrderNode(p.Context(), h.node, api.OrderRetire)
+		_, err := p.anyone.SendCommand(p.Context(), h.node, api.CommandRetire)
 		p.refused(err, api.CodeUnauthenticated)
-		_, err = h.c.OrderNode(p.Context(), h.node, api.OrderRetire)
+		_, err = h.c.SendCommand(p.Context(), h.node, api.CommandRetire)
 		p.refused(err, api.CodeForbidden)
 		// A key that has not taken the other's place yet can do that and no more.
 		k, err := h.c.LinkKey(p.Context())
@@ -385,7 +385,7 @@ func TestLinkOddities(t *testing.T) {
 // lapses: a certificate whose time is over is good for the next one alone.
 func (p *place) lapses(h *hosted) {
 	p.Helper()
-	p.advance(api.CertificateLife + time.Hour)
+	p.advance(api.CertificateTTL + time.Hour)
 	_, err := h.c.LinkOwned(p.Context())
 	p.refused(err, api.CodeForbidden)
 	cert := must(p, func(ctx context.Context) (api.Certificate, error) {
@@ -410,7 +410,7 @@ func TestTooOld(t *testing.T) {
 			p.Error(err)
 		}
 		seen := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, h.node) })
-		if !strings.Contains(seen.Unable, "muster-host 0.9 (capability 0), is too old to check placements") {
+		if !strings.Contains(seen.UnavailableReason, "muster-host 0.9 (capability 0), is too old to check placements") {
 			p.Errorf("%+v", seen)
 		}
 		_, err = h.next(p, 0)

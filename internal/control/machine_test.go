@@ -53,9 +53,9 @@ func TestExplainMachine(t *testing.T) {
 	says(waiting[0].ID, "in conflict with machine "+m.uuid, in(lifecycle.ConflictDeadline), "machine separate")
 	says(m.uuid, "is approved", "explain machine "+waiting[0].ID, "!fetched")
 
-	did(p.admin.RaiseRegistration(ctx, m.uuid, lifecycle.Disable))
+	did(p.admin.TransitionRegistration(ctx, m.uuid, lifecycle.Disable))
 	says(m.uuid, "(disable, by operator:", "is held", "token issue --as "+node)
-	did(p.admin.ExpungeNode(ctx, node, api.Expunge{Confirm: m.serial, Reason: "stolen"}))
+	did(p.admin.ExpungeNode(ctx, node, api.ExpungeRequest{Confirm: m.serial, Reason: "stolen"}))
 	says(m.uuid, "stolen", "readmit", "!token issue")
 	p.ok(p.admin.DeleteRegistration(ctx, m.uuid))
 	says(m.uuid, "is forgotten", "stolen", "readmit", "!registration rm")

@@ -14,7 +14,7 @@ func (s session) Machine(ctx context.Context, id string) (api.Machine, error) {
 	return s.store.Machine(ctx, id)
 }
 
-func (s session) RaiseMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
+func (s session) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
 	return s.store.RaiseMachine(ctx, s.now(), s.by, id, e)
 }
 
@@ -34,6 +34,6 @@ func (s session) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
 	return s.store.NetworkUsage(ctx)
 }
 
-func (s session) NoiseLimits(ctx context.Context) ([]api.NoiseLimit, error) {
+func (s session) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
 	return s.store.NoiseLimits(ctx)
 }

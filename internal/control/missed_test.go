@@ -27,10 +27,10 @@ func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
 		p.Error("there was nothing to miss, and it does not wait")
 	}
 	p.ok(h.c.LinkProfile(p.Context(), api.Profile{Profile: []byte("{}")}))
-	_, err := p.admin.OrderNode(p.Context(), h.node, api.OrderRekey)
+	_, err := p.admin.SendCommand(p.Context(), h.node, api.CommandRekey)
 	p.ok(err)
-	if d, err := p.admin.Node(p.Context(), h.node); err != nil || len(d.Orders) != 1 || d.Orders[0].ToldAt != nil {
-		p.Fatalf("nobody has asked yet: %+v, %v", d.Orders, err)
+	if d, err := p.admin.Node(p.Context(), h.node); err != nil || len(d.Commands) != 1 || d.Commands[0].DeliveredAt != nil {
+		p.Fatalf("nobody has asked yet: %+v, %v", d.Commands, err)
 	}
 	if got := []bool{tells(false), tells(false), tells(true)}; !slices.Equal(got, []bool{true, false, true}) {
 		p.Errorf("at first, once heard, once missed: %v", got)
@@ -60,8 +60,8 @@ func TestWhatWasTakenBackIsSaidAndCanBeTriedAgain(t *testing.T) {
 			p.ok(h.c.LinkReport(p.Context(), resource.Report{Generation: 1, TakenBack: 2, Trigger: "timer", Started: p.clock(), Finished: p.clock(), Version: "1", Outcome: o}))
 		}
 		x, err := p.admin.Explain(p.Context(), api.SubjectNode, h.node)
-		if err != nil || !strings.Contains(strings.Join(x.Is, "\n"), "generation 2 was taken back") {
-			p.Errorf("%q, %v", x.Is, err)
+		if err != nil || !strings.Contains(strings.Join(x.Status, "\n"), "generation 2 was taken back") {
+			p.Errorf("%q, %v", x.Status, err)
 		}
 		all, err := p.admin.Audit(p.Context(), api.AuditFilter{Subject: "node/" + h.node})
 		p.ok(err)

@@ -55,7 +55,7 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 
 // CreateKey makes an API key on the store itself. Before the first start it
 // makes the store.
-func CreateKey(ctx context.Context, cfg Config, n api.NewKey) (k api.CreatedKey, err error) {
+func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
 	err = offline(ctx, cfg, func(s *store.Store) error {
 		k, err = s.CreateKey(ctx, time.Now(), Local, n)
 		return err

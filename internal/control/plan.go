@@ -133,7 +133,7 @@ func (p *planning) show(state *store.FleetState) (same bool) {
 		p.c.presence.show(now, n)
 		p.links[i] = linked{away: true}
 		if n.Link != nil {
-			p.links[i] = linked{!n.Link.Linked, n.Link.Holds, n.Link.Capability}
+			p.links[i] = linked{!n.Link.Linked, n.Link.CurrentGeneration, n.Link.Capability}
 		}
 	}
 	return slices.Equal(was, p.links)
@@ -184,7 +184,7 @@ func (p *planning) next(ctx context.Context, state *store.FleetState, began time
 		p.say(report)
 		return nil
 	}
-	_, err := p.c.store.SetTarget(ctx, p.c.now(), api.Clock, &b, report)
+	_, err := p.c.store.SetTarget(ctx, p.c.now(), api.SystemCaller, &b, report)
 	if api.IsCode(err, api.CodeConflict) {
 		p.c.log.Debug("a plan was discarded", "why", err)
 		state.Blueprint = nil // nor is there a target that is known to stand
@@ -214,13 +214,13 @@ func (p *planning) sow(seed uint64) {
 }
 
 // last is the last plan that was made here; nil: there is none.
-func (p *planning) last() *api.PlanMade {
+func (p *planning) last() *api.PlanRun {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.at.IsZero() {
 		return nil
 	}
-	return &api.PlanMade{At: p.at, Seed: strconv.FormatUint(p.seed, 10), Report: p.report}
+	return &api.PlanRun{At: p.at, Seed: strconv.FormatUint(p.seed, 10), Report: p.report}
 }
 
 // again notes that the last plan would come out the same now.
@@ -240,7 +240,7 @@ func (c *Control) LastPlan() (api.PlanReport, time.Time) {
 
 // assumed is what is planned from: the fleet as it stands, with a change that is
 // made nowhere else. Untold are the nodes that could not be told the target.
-func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, untold []api.Untold, err error) {
+func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, untold []api.DeliveryFailure, err error) {
 	p := c.planning
 	p.pass.Lock()
 	defer p.pass.Unlock()

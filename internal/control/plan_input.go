@@ -25,7 +25,7 @@ func planInput(state store.FleetState, r *blueprint.Renderer, now time.Time) pla
 		from := &state.Nodes[i]
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].is, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
-			Labels: from.Labels, Reservoir: from.Reservoir, Away: from.Link == nil || !from.Link.Linked, Floor: from.Declared, ByHand: from.ByHand}
+			Labels: from.Labels, Reservoir: from.Reservoir, Away: from.Link == nil || !from.Link.Linked, Floor: from.Declared, ByHand: from.Manual}
 		n.Disks = plannedDisks(from)
 		claimed(n, from.Claims)
 		if from.Arrived {
@@ -76,7 +76,7 @@ func plannedDisks(from *store.FleetNode) []planner.Disk {
 func heard(from *store.FleetNode) planner.Heard {
 	h := planner.Heard{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
 	if from.Link != nil {
-		h.Holds = from.Link.Holds
+		h.Holds = from.Link.CurrentGeneration
 	}
 	if m := from.Machine; m != nil {
 		h.Capacity = module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}

@@ -44,7 +44,7 @@ func TestPresenceInParts(t *testing.T) {
 func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	p := &presence{nodes: map[string]*present{}}
-	if _, err := p.arrive(func() time.Time { return now }, "here", api.LinkPoll{Holds: 7}); err != nil {
+	if _, err := p.arrive(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -58,9 +58,9 @@ func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
 		{"elsewhere", time.Minute, true, 3}, // to a control plane whose clock differs a little
 		{"gone", -24 * time.Hour, false, 3},
 	} {
-		n := api.Node{ID: c.node, Link: &api.NodeLink{LastLinked: now.Add(c.ahead), Holds: 3}}
-		if p.show(now, &n); n.Link.Linked != c.linked || n.Link.Holds != c.holds {
-			t.Errorf("%s, %v ahead: linked %v, holds %d", c.node, c.ahead, n.Link.Linked, n.Link.Holds)
+		n := api.Node{ID: c.node, Link: &api.NodeLink{LastLinked: now.Add(c.ahead), CurrentGeneration: 3}}
+		if p.show(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.holds {
+			t.Errorf("%s, %v ahead: linked %v, holds %d", c.node, c.ahead, n.Link.Linked, n.Link.CurrentGeneration)
 		}
 	}
 }

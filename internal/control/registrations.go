@@ -34,7 +34,7 @@ func (s session) Registration(ctx context.Context, serverUUID string) (api.Regis
 	return s.store.Registration(ctx, uuid)
 }
 
-func (s session) RaiseRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
+func (s session) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
 	uuid, err := machineUUID(serverUUID)
 	if err != nil {
 		return api.Registration{}, err

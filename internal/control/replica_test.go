@@ -68,7 +68,7 @@ func TestTwoControlPlanes(t *testing.T) {
 		}
 	}
 	must(p, func(ctx context.Context) (api.Registration, error) {
-		return p.admin.RaiseRegistration(ctx, m.uuid, "disable")
+		return p.admin.TransitionRegistration(ctx, m.uuid, "disable")
 	})
 	q.advance(250 * time.Millisecond)
 	_, err = host.Heartbeat(ctx, api.Heartbeat{})

@@ -29,7 +29,7 @@ func TestPlanAtRest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := operator.AddModule(t.Context(), api.NewModule{Module: m}); err != nil {
+		if _, err := operator.AddModule(t.Context(), api.AddModuleRequest{Module: m}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -57,7 +57,7 @@ func TestPlanAtRest(t *testing.T) {
 	}{
 		{"a module is wanted", func() { want("db") }},
 		{"a node is linked", func() {
-			leave, err := c.presence.arrive(c.now, node, api.LinkPoll{Holds: 1})
+			leave, err := c.presence.arrive(c.now, node, api.LinkPoll{CurrentGeneration: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -77,7 +77,7 @@ func TestPlanAtRest(t *testing.T) {
 // enrolled lets a machine in.
 func enrolled(t *testing.T, c *Control) (node string) {
 	t.Helper()
-	issued, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).IssueEnrolmentToken(t.Context(), api.NewEnrolmentToken{})
+	issued, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func enrolled(t *testing.T, c *Control) (node string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := c.As(api.Caller{Source: "192.0.2.9"}).Enrol(t.Context(), api.EnrolRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
+	r, err := c.As(api.Caller{Source: "192.0.2.9"}).Enroll(t.Context(), api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
 		Nonce: fmt.Sprintf("%032x", 1), ServerUUID: "6d757374-6572-4000-8000-000000000001", Hostname: "n1", Sysinfo: []byte(`{"UUID":"6d757374-6572-4000-8000-000000000001"}`)})
 	if err != nil {
 		t.Fatal(err)

@@ -49,13 +49,13 @@ func TestRevocationEndsWhatIsOpen(t *testing.T) {
 				for door, end := range map[string]func() (*client.Client, func() error){
 					"a key": func() (*client.Client, func() error) {
 						k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-							return p.admin.CreateKey(ctx, api.NewKey{Scope: api.ScopeAuditOnly})
+							return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeAuditOnly})
 						})
 						return q.anyone.WithToken(k.Secret), func() error { return p.admin.RevokeKey(p.Context(), k.ID) }
 					},
 					"an operator": func() (*client.Client, func() error) {
 						must(p, func(ctx context.Context) (api.Operator, error) {
-							return p.admin.CreateOperator(ctx, api.NewOperator{Name: who, Role: api.Viewer, Password: "eve's password"})
+							return p.admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: who, Role: api.Viewer, Password: "eve's password"})
 						})
 						tok := must(q, func(ctx context.Context) (api.Token, error) {
 							return q.anyone.Login(ctx, api.Login{Name: who, Password: "eve's password"})
@@ -107,10 +107,10 @@ func (p *place) bearer(secret string) *http.Response {
 func TestGuessersLockNobodyOut(t *testing.T) {
 	engines(t, func(p *place) {
 		seen := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-			return p.admin.CreateKey(ctx, api.NewKey{Scope: api.ScopeReadOnly})
+			return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 		})
 		fresh := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-			return p.admin.CreateKey(ctx, api.NewKey{Scope: api.ScopeReadOnly})
+			return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 		})
 		p.bearer(seen.Secret)
 		codes := map[int]int{}
@@ -146,12 +146,12 @@ func TestNeighboursOfGuessers(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
 		redeem := func(id string, secret []byte) error {
-			_, err := p.anyone.Enrol(ctx, api.EnrolRequest{TokenID: id, Secret: base64.RawURLEncoding.EncodeToString(secret),
+			_, err := p.anyone.Enroll(ctx, api.EnrollRequest{TokenID: id, Secret: base64.RawURLEncoding.EncodeToString(secret),
 				Nonce: strings.Repeat("ab", 16), ServerUUID: doorUUID(1), Hostname: "box", Sysinfo: doorSysinfo(1)})
 			return err
 		}
-		issued := must(p, func(ctx context.Context) (api.IssuedEnrolmentToken, error) {
-			return p.admin.IssueEnrolmentToken(ctx, api.NewEnrolmentToken{})
+		issued := must(p, func(ctx context.Context) (api.IssuedEnrollmentToken, error) {
+			return p.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 		})
 		tok, err := enrolltoken.Decode(issued.Token)
 		p.ok(err)

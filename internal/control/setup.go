@@ -27,9 +27,9 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 	}
 	r := p.Registration
 	switch {
-	case r.SurveyedAt == nil && r.Away != "":
+	case r.SurveyedAt == nil && r.DisconnectReason != "":
 		return p, api.Problemf(api.CodeConflict,
-			"machine %s is away (%s), and its disks were not surveyed: power it on, or restart it, and look again when it has announced itself", uuid, r.Away)
+			"machine %s is away (%s), and its disks were not surveyed: power it on, or restart it, and look again when it has announced itself", uuid, r.DisconnectReason)
 	case r.SurveyedAt == nil:
 		return p, api.Problemf(api.CodeConflict,
 			"machine %s has announced itself, but its disks were not surveyed yet: wait until its booter has asked it, and look at the booter's log if that does not come", uuid)

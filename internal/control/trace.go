@@ -32,16 +32,16 @@ func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootT
 			return api.Invalid(at+".steps", "a trace holds up to %d steps", api.TraceSteps)
 		}
 		for _, st := range v.Steps {
-			if len(st.Packet) > api.TracePacket || len(st.Answer) > api.TracePacket {
+			if len(st.Packet) > api.TracePacket || len(st.Reply) > api.TracePacket {
 				return api.Invalid(at+".steps", "of a packet up to %d bytes are kept", api.TracePacket)
 			}
-			for _, text := range []string{st.Via, st.Asked, st.Source, st.Interface, st.To, st.Reason, st.Rule, st.Quirk, st.Mode, st.Stage,
+			for _, text := range []string{st.Via, st.Request, st.Source, st.Interface, st.To, st.Reason, st.Rule, st.Quirk, st.Mode, st.Stage,
 				st.Loader, st.Address, st.Outcome, string(st.Record)} {
 				if len(text) > maxTraceText {
 					return api.Invalid(at+".steps", "a word of a step is longer than %d bytes", maxTraceText)
 				}
 			}
-			if len(st.Why) > maxTraceWhy || st.Image != nil && len(st.Image.Name)+len(st.Image.Digest) > maxTraceText {
+			if len(st.Message) > maxTraceWhy || st.Image != nil && len(st.Image.Name)+len(st.Image.Digest) > maxTraceText {
 				return api.Invalid(at+".steps", "a step says more than %d bytes", maxTraceWhy)
 			}
 		}
@@ -76,7 +76,7 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 		if err != nil {
 			return api.BootExplanation{}, err
 		}
-		e.Orders = d.Orders
+		e.Orders = d.Commands
 	}
 	if e.Waiting, err = s.store.Newcomers(ctx, mac); err != nil {
 		return api.BootExplanation{}, err

@@ -37,12 +37,12 @@ func TestExplainBoot(t *testing.T) {
 		d.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
 		d.Set(dhcp.OptClassID, []byte("PXEClient:Arch:00007:UNDI:003000"))
 		d.Set(dhcp.OptArch, []byte{0, 7})
-		trace := api.BootTrace{MAC: rec.MAC, At: p.clock(), Steps: []api.BootStep{{First: p.clock().Add(-time.Minute), At: p.clock(), Count: 3, Via: "DHCP", Asked: "DISCOVER",
-			Source: "0.0.0.0:68", Packet: d.Append(nil), BootVerdict: api.BootVerdict{Reason: "not_staged", Why: rec.MAC + " is not staged", Mode: "enroll", Stage: "loader"}}}}
+		trace := api.BootTrace{MAC: rec.MAC, At: p.clock(), Steps: []api.BootStep{{First: p.clock().Add(-time.Minute), At: p.clock(), Count: 3, Via: "DHCP", Request: "DISCOVER",
+			Source: "0.0.0.0:68", Packet: d.Append(nil), BootVerdict: api.BootVerdict{Reason: "not_staged", Message: rec.MAC + " is not staged", Mode: "enroll", Stage: "loader"}}}}
 		p.ok(p.booter.ReportTraces(ctx, "b1", []api.BootTrace{trace}))
 		x := explain(rec.MAC)
 		if x.Verdict != api.BootSilent || x.Cause != "not_staged" || x.Now == nil || x.Now.Serve || x.Firmware == nil || x.Firmware.Arch != 7 ||
-			len(x.Steps) != 1 || len(x.Booters) != 1 || !x.Booters[0].Alive || !x.Booters[0].Heard || x.Booters[0].Staged {
+			len(x.Steps) != 1 || len(x.Booters) != 1 || !x.Booters[0].Alive || !x.Booters[0].Seen || x.Booters[0].Staged {
 			p.Errorf("%+v", x)
 		}
 		// Once it is staged the same packet would be served.
@@ -73,7 +73,7 @@ func TestExplainTombstone(t *testing.T) {
 		m := p.bare(1)
 		g := m.approved()
 		p.ok(m.complete(m.opened(g.Epoch)))
-		_, err := p.admin.ExpungeNode(ctx, p.registration(m.uuid).NodeID, api.Expunge{Confirm: m.serial, Reason: "stolen"})
+		_, err := p.admin.ExpungeNode(ctx, p.registration(m.uuid).NodeID, api.ExpungeRequest{Confirm: m.serial, Reason: "stolen"})
 		p.ok(err)
 		other := asked(p, "52:54:00:00:00:99", api.SwapUUID(m.uuid))
 		p.ok(p.booter.ReportTraces(ctx, "b1", []api.BootTrace{other, asked(p, m.mac, m.uuid)}))
@@ -89,7 +89,7 @@ func TestExplainTombstone(t *testing.T) {
 		expunged("registered", true)
 		p.ok(p.admin.DeleteRegistration(ctx, m.uuid))
 		expunged("forgotten", true)
-		_, err = p.admin.RaiseRegistration(ctx, m.uuid, lifecycle.Readmit)
+		_, err = p.admin.TransitionRegistration(ctx, m.uuid, lifecycle.Readmit)
 		p.ok(err)
 		expunged("readmitted", false)
 	})
@@ -108,6 +108,6 @@ func asked(p *place, mac, uuid string) api.BootTrace {
 	d.Set(dhcp.OptClassID, []byte("PXEClient:Arch:00007:UNDI:003000"))
 	d.Set(dhcp.OptArch, []byte{0, 7})
 	d.Set(dhcp.OptMachineID, append([]byte{0}, raw...))
-	return api.BootTrace{MAC: mac, At: p.clock(), Steps: []api.BootStep{{First: p.clock(), At: p.clock(), Count: 1, Via: "DHCP", Asked: "DISCOVER",
-		Source: "0.0.0.0:68", Packet: d.Append(nil), BootVerdict: api.BootVerdict{Reason: "unknown", Why: mac + " is unknown"}}}}
+	return api.BootTrace{MAC: mac, At: p.clock(), Steps: []api.BootStep{{First: p.clock(), At: p.clock(), Count: 1, Via: "DHCP", Request: "DISCOVER",
+		Source: "0.0.0.0:68", Packet: d.Append(nil), BootVerdict: api.BootVerdict{Reason: "unknown", Message: mac + " is unknown"}}}}
 }

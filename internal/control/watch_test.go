@@ -57,7 +57,7 @@ func TestWaitersSleepThroughOthersChanges(t *testing.T) {
 		}
 		_, err = operator.ApproveCode(ctx, machines[0].ClaimCode)
 		woken(err, `0: "approved", unknown false`)
-		_, err = operator.RaiseRegistration(ctx, machines[1].ServerUUID, "disable")
+		_, err = operator.TransitionRegistration(ctx, machines[1].ServerUUID, "disable")
 		woken(err, `1: "disabled", unknown false`)
 		woken(operator.DeleteRegistration(ctx, machines[2].ServerUUID), `2: "", unknown true`)
 		register(3)

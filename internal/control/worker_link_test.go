@@ -199,9 +199,9 @@ func (w *worker) Woken() string { return "" }
 
 func (w *worker) Report(r resource.Report) error { return w.heard(w.line.LinkReport(w.ctx, r)) }
 
-func (w *worker) Next(holds int64) (api.LinkAnswer, error) {
-	a, err := w.line.LinkNext(w.ctx, api.LinkPoll{Holds: holds, Version: api.Build, Capability: api.Capability, BootID: "b"})
-	if err == nil && (a.Declaration != nil || len(a.Orders) > 0) {
+func (w *worker) Next(holds int64) (api.LinkResponse, error) {
+	a, err := w.line.LinkNext(w.ctx, api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: "b"})
+	if err == nil && (a.Declaration != nil || len(a.Commands) > 0) {
 		w.told.Add(1)
 	}
 	return a, w.heard(err)

@@ -148,14 +148,14 @@ func (f *workers) add(labels map[string]string) *worker {
 func (w *worker) comes() {
 	f := w.f
 	f.Helper()
-	issued, err := f.admin().IssueEnrolmentToken(f.Context(), api.NewEnrolmentToken{})
+	issued, err := f.admin().IssueEnrollmentToken(f.Context(), api.IssueEnrollmentTokenRequest{})
 	f.ok(err)
 	t, err := enrolltoken.Decode(issued.Token)
 	f.ok(err)
 	anyone, err := client.New(f.urls()[0], "", client.Trust{CA: f.ca})
 	f.ok(err)
 	defer anyone.Close()
-	reply, err := anyone.Enrol(f.Context(), api.EnrolRequest{
+	reply, err := anyone.Enroll(f.Context(), api.EnrollRequest{
 		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", time.Now().UnixNano()),
 		ServerUUID: w.uuid, Hostname: fmt.Sprintf("w%d", w.n), Sysinfo: w.facts().Sysinfo(),
 	})
@@ -254,7 +254,7 @@ func (w *worker) raise(e api.Event) {
 
 func (w *worker) expunge() {
 	w.f.Helper()
-	_, err := w.f.s.ExpungeNode(w.f.Context(), time.Now(), ada, w.node, api.Expunge{Confirm: w.uuid, Reason: "it burns"})
+	_, err := w.f.s.ExpungeNode(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "it burns"})
 	w.f.ok(err)
 }
 

@@ -133,7 +133,7 @@ func (e *env) redeem(ctx context.Context, t enrolltoken.Token, ca []byte, dir st
 	}
 	nonce := make([]byte, 16)
 	rand.Read(nonce)
-	q := api.EnrolRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: hex.EncodeToString(nonce),
+	q := api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: hex.EncodeToString(nonce),
 		ServerUUID: f.UUID, Hostname: f.Hostname, AdminIP: f.AdminIP, Sysinfo: info}
 	reply, err := d.insist(q)
 	if err != nil {
@@ -149,9 +149,9 @@ func (e *env) redeem(ctx context.Context, t enrolltoken.Token, ca []byte, dir st
 
 // insist repeats a redemption whose answer did not come, with the same nonce:
 // the control plane knows it again and makes another key.
-func (d *door) insist(q api.EnrolRequest) (reply api.EnrolReply, err error) {
+func (d *door) insist(q api.EnrollRequest) (reply api.EnrollReply, err error) {
 	for try := 1; ; try++ {
-		reply, err = d.remote.Enrol(d.ctx, q)
+		reply, err = d.remote.Enroll(d.ctx, q)
 		var p *api.Problem
 		var cert *tls.CertificateVerificationError
 		if err == nil || try == enrolTries || errors.As(err, &p) && p.Status < 500 || errors.As(err, &cert) {

@@ -30,7 +30,7 @@ func (c *controlPlane) word(t *testing.T, change func(*enrolltoken.Token)) strin
 
 func TestEnrol(t *testing.T) {
 	c := newControlPlane(t)
-	c.reply["/v1/agent/enrol"] = api.EnrolReply{NodeID: "N1", APIKey: "mus_planted"}
+	c.reply["/v1/agent/enrol"] = api.EnrollReply{NodeID: "N1", APIKey: "mus_planted"}
 	file := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(file, []byte(c.word(t, nil)+"\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -69,10 +69,10 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := p.admin.RevokeEnrolmentToken(t.Context(), tok.ID); err != nil {
+	if err := p.admin.RevokeEnrollmentToken(t.Context(), tok.ID); err != nil {
 		t.Fatal(err)
 	}
-	short, err := p.admin.IssueEnrolmentToken(t.Context(), api.NewEnrolmentToken{ExpiresIn: 60})
+	short, err := p.admin.IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{ExpiresIn: 60})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -165,7 +165,7 @@ func TestEnrolAgain(t *testing.T) {
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "two"))
 	p.reported(r, first, 2, "")
-	if _, err := p.admin.RaiseRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
+	if _, err := p.admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
 	if id := again("disabled", p.token("")); id != first {
@@ -173,7 +173,7 @@ func TestEnrolAgain(t *testing.T) {
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "three"))
 	p.reported(r, first, 3, "")
-	if _, err := p.admin.RaiseRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
+	if _, err := p.admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.admin.DeleteRegistration(t.Context(), machine); err != nil { // its host is told nothing
@@ -196,7 +196,7 @@ func TestEnrolAgain(t *testing.T) {
 	// In good order it leaves only once it has given up what people declared.
 	p.declare(b, second, strings.ReplaceAll(oneFile, "GENERATION", "four"))
 	p.reported(r, second, 2, "")
-	if _, err := p.admin.RaiseNode(t.Context(), second, lifecycle.GracefulRemove); err != nil {
+	if _, err := p.admin.TransitionNode(t.Context(), second, lifecycle.GracefulRemove); err != nil {
 		t.Fatal(err)
 	}
 	r.until(t, "it has left", func() bool { return p.live() == "" })

@@ -252,7 +252,7 @@ func (f *realFleet) want(text string) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.ok(f.admin.AddModule(f.Context(), api.NewModule{Module: m}))
+	f.ok(f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m}))
 }
 
 // until waits for something to be so, while all holds that always must.
@@ -307,12 +307,12 @@ func (m *realMachine) state() api.NodeState { return m.detail().State }
 
 func (m *realMachine) raise(e api.Event) {
 	m.Helper()
-	m.ok(m.admin.RaiseNode(m.Context(), m.node, e))
+	m.ok(m.admin.TransitionNode(m.Context(), m.node, e))
 }
 
 func (m *realMachine) expunge() {
 	m.Helper()
-	m.ok(m.admin.ExpungeNode(m.Context(), m.node, api.Expunge{Confirm: m.uuid, Reason: "a test says so"}))
+	m.ok(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "a test says so"}))
 }
 
 // on is what the records have on a machine: modules with states, but for what has

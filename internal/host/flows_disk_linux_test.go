@@ -30,7 +30,7 @@ resources:
 // reported has a machine's host look at it anew.
 func (m *realMachine) reported() {
 	m.Helper()
-	m.order(m.node, api.OrderReportNow)
+	m.order(m.node, api.CommandReportNow)
 	m.until(m.name+" has reported", func() bool { return m.done(m.node) })
 }
 
@@ -53,7 +53,7 @@ func (m *realMachine) unadopted(n int) (refused string, found bool) {
 func (m *realMachine) adopt(n int) (id string) {
 	m.Helper()
 	m.until("the disk is seen, and empty", func() bool { refused, found := m.unadopted(n); return found && refused == "" })
-	d, err := m.admin.AdoptDisk(m.Context(), m.node, api.AdoptDisk{Disk: m.disks[n].wwn})
+	d, err := m.admin.AdoptDisk(m.Context(), m.node, api.AdoptDiskRequest{Disk: m.disks[n].wwn})
 	if err != nil {
 		m.Fatal(err)
 	}
@@ -155,7 +155,7 @@ func (f *realFleet) alwaysSo(name string, holds func() string) (until func()) {
 // expungeDisk expunges one by its id.
 func (m *realMachine) expungeDisk(id string) {
 	m.Helper()
-	m.ok(m.admin.ExpungeDisk(m.Context(), id, api.Expunge{Confirm: id, Reason: "a test says so"}))
+	m.ok(m.admin.ExpungeDisk(m.Context(), id, api.ExpungeRequest{Confirm: id, Reason: "a test says so"}))
 }
 
 // confirmed has a disk be in service until its host does not use it any more.
@@ -217,7 +217,7 @@ func flowDiskRemoved(t *testing.T, f *realFleet) {
 	m.do("systemctl", "stop", "muster-host")
 	m.do("sh", "-ec", "mv /var/lib/muster-host "+state+" && ln -s "+state+" /var/lib/muster-host")
 	m.do("systemctl", "start", "muster-host")
-	m.ok(m.admin.RaiseDisk(t.Context(), id, lifecycle.RemoveDisk))
+	m.ok(m.admin.TransitionDisk(t.Context(), id, lifecycle.RemoveDisk))
 	f.until("it is decommissioned", func() bool { return m.disk(id).State == api.DiskDecommissioned })
 	if all := m.do("ls", state); !strings.Contains(all, "credential") || strings.Contains(all, "moving") || m.mounted(id) {
 		t.Errorf("where the host's state was is now %q", all)

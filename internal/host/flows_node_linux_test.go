@@ -209,7 +209,7 @@ func flowExpungeWithDisk(t *testing.T, m *realMachine) {
 	if !m.mounted(id) {
 		t.Error("its host was told to let the disk go")
 	}
-	m.ok(m.admin.RaiseRegistration(t.Context(), m.uuid, lifecycle.Readmit))
+	m.ok(m.admin.TransitionRegistration(t.Context(), m.uuid, lifecycle.Readmit))
 	m.enrol(nil)
 	m.until("it serves, and has given up what it had", func() bool { return m.state() == api.NodeInService && !m.mounted(id) && m.volumes() == 0 })
 }
@@ -263,7 +263,7 @@ func flowAgain(t *testing.T, f *realFleet) {
 			f.until("it is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 		}
 		if m.detail().Expunged != nil {
-			m.ok(m.admin.RaiseRegistration(t.Context(), m.uuid, lifecycle.Readmit))
+			m.ok(m.admin.TransitionRegistration(t.Context(), m.uuid, lifecycle.Readmit))
 		}
 		m.enrol(nil)
 		if was[m.node] {
@@ -272,7 +272,7 @@ func flowAgain(t *testing.T, f *realFleet) {
 		was[m.node] = true
 		f.until("it serves", func() bool { return m.state() == api.NodeInService })
 		d := m.detail()
-		if len(d.Disks) > 0 || len(d.Labels) > 0 || d.Expunged != nil || len(d.Orders) > 0 {
+		if len(d.Disks) > 0 || len(d.Labels) > 0 || d.Expunged != nil || len(d.Commands) > 0 {
 			t.Errorf("of an earlier node it has %+v", d)
 		}
 		f.until("there is what is placed there, and nothing else", func() bool {

@@ -44,7 +44,7 @@ func (p *truePlane) toRekey(b *bench) (*link, *strings.Builder) {
 	if err := l.Mirror(); err != nil {
 		p.Fatal(err)
 	}
-	p.order(id, api.OrderRekey)
+	p.order(id, api.CommandRekey)
 	return l, said
 }
 

@@ -182,7 +182,7 @@ func TestConfirmForTrue(t *testing.T) {
 			k.waitFor(t, "the first is reported", report(1, ""))
 			k.waitFor(t, "it asks for the next", func() bool {
 				d, err := p.admin.Node(t.Context(), id)
-				return err == nil && d.Link != nil && d.Link.Holds == 1
+				return err == nil && d.Link != nil && d.Link.CurrentGeneration == 1
 			})
 			g.set(true)
 			p.declare(b, id, "confirm: 6s\n"+strings.ReplaceAll(oneFile, "GENERATION", "two"))

@@ -233,7 +233,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	if d.Confirm != "" { // a connection from before proves nothing: a firewall that takes no new one leaves it be
 		defer l.hangUp()
 	}
-	defer l.busy(api.LinkBusyEvery, d.Generation)()
+	defer l.busy(api.LinkBusyInterval, d.Generation)()
 	defer debug.FreeOSMemory() // the next one is minutes away
 	defer thrift(d)()
 	r, err = l.applyMoving(l.e.linux(), func(s *store) (resource.Report, error) {
@@ -436,7 +436,7 @@ func (l *link) Report(r resource.Report) error { return l.line.LinkReport(l.ctx,
 
 // Next waits no longer when the machine itself has news. Another credential is looked
 // for only after the answer: a host that is linked and idle is to sleep.
-func (l *link) Next(holds int64) (api.LinkAnswer, error) {
+func (l *link) Next(holds int64) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	woken := false
@@ -457,10 +457,10 @@ func (l *link) Next(holds int64) (api.LinkAnswer, error) {
 	cancel()
 	<-heard
 	if l.replaced() {
-		return api.LinkAnswer{}, agent.ErrReplaced
+		return api.LinkResponse{}, agent.ErrReplaced
 	}
 	if err != nil && woken && l.ctx.Err() == nil {
-		return api.LinkAnswer{NextSeconds: 1}, nil
+		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if err != nil {
 		l.told = digest{} // whoever answers next may know less
@@ -469,5 +469,5 @@ func (l *link) Next(holds int64) (api.LinkAnswer, error) {
 }
 
 func (l *link) poll(holds int64, busy bool) api.LinkPoll {
-	return api.LinkPoll{Holds: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Busy: busy}
+	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Busy: busy}
 }

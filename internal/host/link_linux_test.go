@@ -40,7 +40,7 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 	// What others change is undone, and said.
 	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
 	p.mu.Lock()
-	p.orders = []api.OrderKind{api.OrderReportNow}
+	p.orders = []api.CommandKind{api.CommandReportNow}
 	p.mu.Unlock()
 	drift := p.reported(1, "asked", resource.OutcomeChanged)
 	if b.motd() != "one\n" || len(drift.Lines) != 1 || !drift.Lines[0].Drift {
@@ -65,7 +65,7 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 			t.Errorf("asked for %s", a)
 		}
 	}
-	if q := p.polls[len(p.polls)-1]; q.Holds != 1 || q.BootID == "" || q.Capability != api.Capability {
+	if q := p.polls[len(p.polls)-1]; q.CurrentGeneration != 1 || q.BootID == "" || q.Capability != api.Capability {
 		t.Errorf("it polls with %+v", q)
 	}
 }
@@ -270,7 +270,7 @@ func TestLinkConfirm(t *testing.T) {
 			p.mu.Unlock()
 			p.start(addr)
 			p.reported(3, resource.TriggerRevert, resource.OutcomeChanged)
-			p.until("it is not sent again", func() bool { return p.polls[len(p.polls)-1].Holds == 3 })
+			p.until("it is not sent again", func() bool { return p.polls[len(p.polls)-1].CurrentGeneration == 3 })
 			if _, text := r.stop(); !strings.Contains(text, "declaration 3 was applied: it is taken back") {
 				t.Errorf("it said %s", text)
 			}
@@ -302,7 +302,7 @@ func TestLinkCertificate(t *testing.T) {
 	})
 	p.mu.Lock()
 	n := p.issued
-	p.orders = []api.OrderKind{api.OrderRekey}
+	p.orders = []api.CommandKind{api.CommandRekey}
 	p.mu.Unlock()
 	p.until("another is signed", func() bool { return p.issued > n })
 	polls := -1
@@ -337,7 +337,7 @@ func TestLinkBusy(t *testing.T) {
 	}
 	defer l.hangUp()
 	done := l.busy(time.Millisecond, 7)
-	p.until("it says that it is busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.Holds == 7 })
+	p.until("it says that it is busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
 	done()
 	p.mu.Lock()
 	said := len(p.polls) // and one may be on its way still
@@ -358,7 +358,7 @@ func TestOrderRetire(t *testing.T) {
 	r := b.start(p)
 	p.reported(1, "declaration", resource.OutcomeChanged)
 	p.mu.Lock()
-	p.orders = []api.OrderKind{api.OrderRetire}
+	p.orders = []api.CommandKind{api.CommandRetire}
 	p.mu.Unlock()
 	p.reported(1, "retire", resource.OutcomeChanged)
 	p.until("its credential is gone", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })

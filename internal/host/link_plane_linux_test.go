@@ -42,7 +42,7 @@ type linkPlane struct {
 	life   time.Duration // of the certificates it signs
 
 	declaration *resource.Declaration
-	orders      []api.OrderKind
+	orders      []api.CommandKind
 	refusal     *api.Problem
 	last        int64 // the generation with whose delivery it is cut off
 	reports     []resource.Report
@@ -194,11 +194,11 @@ func (p *linkPlane) certificate(q api.CertificateRequest) api.Certificate {
 	return api.Certificate{Certificate: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})), NodeID: "n1"}
 }
 
-func (p *linkPlane) next(q api.LinkPoll) api.LinkAnswer {
+func (p *linkPlane) next(q api.LinkPoll) api.LinkResponse {
 	p.polls = append(p.polls, q)
-	a := api.LinkAnswer{NextSeconds: 1, Orders: p.orders}
+	a := api.LinkResponse{NextSeconds: 1, Commands: p.orders}
 	p.orders = nil
-	if d := p.declaration; d != nil && d.Generation > q.Holds {
+	if d := p.declaration; d != nil && d.Generation > q.CurrentGeneration {
 		a.Generation, a.Declaration = d.Generation, d
 		if d.Generation == p.last {
 			p.refusal = api.Problemf(api.CodeUnavailable, "cut off")

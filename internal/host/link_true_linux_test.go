@@ -59,7 +59,7 @@ func newTruePlaneAt(t *testing.T, listen string, now func() time.Time) *truePlan
 // token issues one, for a node when that is named.
 func (p *truePlane) token(as string) string {
 	p.Helper()
-	issued, err := p.admin.IssueEnrolmentToken(p.Context(), api.NewEnrolmentToken{AsNode: as})
+	issued, err := p.admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: as})
 	if err != nil {
 		p.Fatal(err)
 	}

@@ -15,9 +15,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (p *truePlane) order(id string, kind api.OrderKind) {
+func (p *truePlane) order(id string, kind api.CommandKind) {
 	p.Helper()
-	if _, err := p.admin.OrderNode(p.Context(), id, kind); err != nil {
+	if _, err := p.admin.SendCommand(p.Context(), id, kind); err != nil {
 		p.Fatal(err)
 	}
 }
@@ -25,7 +25,7 @@ func (p *truePlane) order(id string, kind api.OrderKind) {
 // done tells whether its host has done what it was asked for.
 func (p *truePlane) done(id string) bool {
 	d, err := p.admin.Node(p.Context(), id)
-	return err == nil && len(d.Orders) == 0
+	return err == nil && len(d.Commands) == 0
 }
 
 func (b *bench) credential() (string, credential.Identity) {
@@ -50,9 +50,9 @@ func TestReportNowForTrue(t *testing.T) {
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(nil)
 	first := p.reported(r, id, 1, "")
-	p.order(id, api.OrderReportNow)
+	p.order(id, api.CommandReportNow)
 	second := p.reported(r, id, 1, resource.TriggerAsked)
-	p.order(id, api.OrderReportNow)
+	p.order(id, api.CommandReportNow)
 	r.until(t, "it has reported again", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)
 		return err == nil && n.ReportedAt.After(second.ReportedAt) && p.done(id)
@@ -72,7 +72,7 @@ func TestRekeyForTrue(t *testing.T) {
 	linked := func() bool { d, err := p.admin.Node(t.Context(), id); return err == nil && d.Link != nil }
 	r.until(t, "it is linked", linked)
 	key, was := b.credential()
-	p.order(id, api.OrderRekey)
+	p.order(id, api.CommandRekey)
 	r.until(t, "it has another key pair", func() bool { return p.done(id) })
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	p.reported(r, id, 1, "")
@@ -125,7 +125,7 @@ func TestRekeyCutShort(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			before, was := b.credential()
-			p.order(id, api.OrderRekey)
+			p.order(id, api.CommandRekey)
 			line, err := client.New(p.URL(), "", client.Trust{CA: p.CA(), Pair: was.TLS()})
 			if err != nil {
 				t.Fatal(err)
@@ -197,8 +197,8 @@ func TestRetireForTrue(t *testing.T) {
 	r := b.start(nil)
 	p.reported(r, id, 1, "")
 	r.stop()
-	p.order(id, api.OrderRetire) // it is away, though its last poll may still be told
-	if d, err := p.admin.Node(t.Context(), id); err != nil || len(d.Orders) != 1 || d.Policy != api.PolicyGracefulRemove {
+	p.order(id, api.CommandRetire) // it is away, though its last poll may still be told
+	if d, err := p.admin.Node(t.Context(), id); err != nil || len(d.Commands) != 1 || d.Policy != api.PolicyGracefulRemove {
 		t.Fatalf("%+v, %v", d, err)
 	}
 	r = b.start(nil)
@@ -217,7 +217,7 @@ func TestRetireForTrue(t *testing.T) {
 	if code, out := b.run("", "owned"); code != 0 || !strings.Contains(out, "own") {
 		t.Errorf("%d %s", code, out)
 	}
-	if _, err := p.admin.RaiseNode(t.Context(), id, lifecycle.Resume); !api.IsCode(err, api.CodeConflict) {
+	if _, err := p.admin.TransitionNode(t.Context(), id, lifecycle.Resume); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("it can be taken back: %v", err)
 	}
 }
@@ -238,7 +238,7 @@ func TestRetireWithSomethingInTheWay(t *testing.T) {
 	}
 	immutable("+")
 	t.Cleanup(func() { exec.Command("chattr", "-i", filepath.Join(b.dir, "motd")).Run() })
-	p.order(id, api.OrderRetire)
+	p.order(id, api.CommandRetire)
 	if n := p.reported(r, id, 1, resource.TriggerRetire); n.Report.Outcome != resource.OutcomeFailed || p.done(id) {
 		t.Errorf("%+v", n.Report)
 	}

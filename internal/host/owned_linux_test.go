@@ -87,7 +87,7 @@ func TestALedgerIsLostUnderARunningHost(t *testing.T) {
 			os.Remove(filepath.Join(b.state, "owned.a"))
 			os.Remove(filepath.Join(b.state, "owned.b"))
 			if idle { // an order that ends its poll, and applies nothing
-				p.order(id, api.OrderRekey)
+				p.order(id, api.CommandRekey)
 				r.until(t, "it is recovered", func() bool { _, text := b.run("", "owned"); return strings.Contains(text, "motd") })
 			}
 			p.declare(b, id, "resources: []")
@@ -120,6 +120,6 @@ func (p *truePlane) holds(r *process, id string, generation int64) {
 	p.Helper()
 	r.until(p.T, "it asks for the next generation", func() bool {
 		d, err := p.admin.Node(p.Context(), id)
-		return err == nil && d.Link != nil && d.Link.Holds == generation
+		return err == nil && d.Link != nil && d.Link.CurrentGeneration == generation
 	})
 }

@@ -118,7 +118,7 @@ func authority(ctx context.Context, url, fingerprint, file string) ([]byte, erro
 type door struct {
 	ctx        context.Context
 	e          *env
-	remote     api.ForHost
+	remote     api.AgentService
 	facts      inventory.Facts
 	start      time.Time
 	state      string

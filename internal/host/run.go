@@ -119,7 +119,7 @@ func live(ctx context.Context, e *env, c setup.Credential, once bool) error {
 type line struct {
 	ctx    context.Context
 	e      *env
-	remote api.ForHost
+	remote api.AgentService
 	epoch  int64
 
 	foreign []api.ForeignName // as the control plane knows them

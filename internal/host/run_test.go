@@ -14,7 +14,7 @@ import (
 // A landlord is a machine with guests, and the control plane that hears of them.
 type landlord struct {
 	system
-	api.ForHost
+	api.AgentService
 	guests []api.ForeignName
 	heard  []string
 }

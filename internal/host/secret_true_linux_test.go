@@ -30,7 +30,7 @@ module: motd
 place: {pinned: [`+id+`]}
 resources: [{file: {path: DIR/motd, template: "{{ secret_word }}", secret: true, OWNED}}]`)))
 	show(m, err)
-	show(p.admin.AddModule(ctx, api.NewModule{Module: m}))
+	show(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m}))
 	r := b.start(nil)
 	r.until(t, "it is there", func() bool { return b.motd() == "planted {{ one }}" })
 	show(p.admin.SetSecret(ctx, "word", api.SecretValue{Value: "planted two"}))

@@ -63,7 +63,7 @@ func TestPlacedObjects(t *testing.T) {
 	m.plug(1)
 	m.enrol(nil)
 	f.until("its host is asked what it sees", func() bool {
-		_, err := f.admin.OrderNode(t.Context(), m.node, api.OrderReportNow)
+		_, err := f.admin.SendCommand(t.Context(), m.node, api.CommandReportNow)
 		return err == nil
 	})
 	f.until("both disks can be adopted", func() bool {
@@ -71,7 +71,7 @@ func TestPlacedObjects(t *testing.T) {
 		return err == nil && len(all) == 2
 	})
 	for _, d := range m.disks {
-		f.ok(f.admin.AdoptDisk(t.Context(), m.node, api.AdoptDisk{Disk: d.device}))
+		f.ok(f.admin.AdoptDisk(t.Context(), m.node, api.AdoptDiskRequest{Disk: d.device}))
 	}
 	f.ship("objects")
 	owner := func(n int) string { return strings.TrimSpace(ask(fmt.Sprintf("%s:%d/owner", m.address, 20000+n))) }

@@ -35,8 +35,8 @@ func failedWith(words ...string) func(api.Registration) bool {
 func noKeys(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID))
-	if r.BoundKeyID != "" || r.BundleTaken || r.SetupDeadline != nil || r.AssignedPI != nil {
-		t.Errorf("the failed setup left key %q, taken %t, deadline %v, image %v", r.BoundKeyID, r.BundleTaken, r.SetupDeadline, r.AssignedPI)
+	if r.BoundKeyID != "" || r.BundleTaken || r.SetupDeadline != nil || r.AssignedImage != nil {
+		t.Errorf("the failed setup left key %q, taken %t, deadline %v, image %v", r.BoundKeyID, r.BundleTaken, r.SetupDeadline, r.AssignedImage)
 	}
 	for _, k := range must[[]api.APIKey](t)(s.Operator.Keys(ctx)) {
 		if k.Scope == api.ScopeAgent && k.ServerUUID == m.UUID {

@@ -261,7 +261,7 @@ func checkNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID))
 	b := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, m.MAC))
-	if b.State != api.Enrolled || b.ServerUUID != m.UUID || b.AssignedPI == nil || b.AssignedPI.Digest != s.Image.Digest {
+	if b.State != api.Enrolled || b.ServerUUID != m.UUID || b.AssignedImage == nil || b.AssignedImage.Digest != s.Image.Digest {
 		t.Errorf("boot record: %+v", b)
 	}
 	for n, d := range r.Disks { // as the machine itself reports them now

@@ -191,7 +191,7 @@ func (s *Site) setPolicy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.EnrollmentPI = &api.ImageRef{Name: s.Image.Name}
+	p.EnrollmentImage = &api.ImageRef{Name: s.Image.Name}
 	p.Networks = []api.AdminNetwork{{Name: AdminNetwork, Prefix: segmentPrefix4, Start: "10.77.0.101", End: "10.77.0.199", Interface: s.Bridge}}
 	_, err = s.Operator.SetBootPolicy(ctx, p)
 	return err
@@ -199,7 +199,7 @@ func (s *Site) setPolicy(ctx context.Context) error {
 
 func (s *Site) startBooter(ctx context.Context) error {
 	for _, scope := range []api.Scope{api.ScopeBooter, api.ScopeURenroll} {
-		k, err := s.Operator.CreateKey(ctx, api.NewKey{Scope: scope, Comment: "the lab's booter"})
+		k, err := s.Operator.CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "the lab's booter"})
 		if err != nil {
 			return err
 		}
@@ -309,7 +309,7 @@ func (s *Site) WaitRegistration(ctx context.Context, m *Machine, what string, wa
 // Surveyed waits until an approval can be offered.
 func (s *Site) Surveyed(ctx context.Context, m *Machine) (api.Registration, error) {
 	return s.WaitRegistration(ctx, m, "waits for its setup, with its disks surveyed", func(r api.Registration) bool {
-		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.Away == "" // the survey may be one of an earlier boot
+		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.DisconnectReason == "" // the survey may be one of an earlier boot
 	})
 }
 

@@ -99,8 +99,8 @@ func enrolling() *segment {
 	s := &segment{pol: api.DefaultBootPolicy(), files: map[string][]byte{k: []byte("KERNEL"), i: []byte("INITRD")},
 		rec: &api.BootRecord{MAC: "52:54:00:77:00:a1", State: api.Enrolling, Mode: api.NormalMode, Network: "n", Address: "10.77.0.101", Arch: 7}}
 	s.pol.Networks = []api.AdminNetwork{{Name: "n", Prefix: "10.77.0.0/24"}}
-	s.pol.EnrollmentPI = &api.ImageRef{Name: "enroll-1", Digest: "sha256:" + strings.Repeat("a", 64)}
-	s.image = api.Image{Name: "enroll-1", Digest: s.pol.EnrollmentPI.Digest, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64",
+	s.pol.EnrollmentImage = &api.ImageRef{Name: "enroll-1", Digest: "sha256:" + strings.Repeat("a", 64)}
+	s.image = api.Image{Name: "enroll-1", Digest: s.pol.EnrollmentImage.Digest, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64",
 		Files: []api.ImageFile{{Role: "kernel", Digest: k, Size: 6}, {Role: "initrd", Digest: i, Size: 6}}, Args: []string{"quiet"}}}}
 	return s
 }

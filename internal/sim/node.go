@@ -252,8 +252,8 @@ func (l *Life) Mirror() error { return l.once(CallOwned, l.it.Ground.All()) }
 func (l *Life) Report(r resource.Report) error { return l.line.Call(CallReport, r, nil) }
 
 // Next implements agent.Link.
-func (l *Life) Next(holds int64) (a api.LinkAnswer, err error) {
-	poll := api.LinkPoll{Holds: holds, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Missed: !l.answered}
+func (l *Life) Next(holds int64) (a api.LinkResponse, err error) {
+	poll := api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Missed: !l.answered}
 	err = l.line.Call(CallNext, poll, &a)
 	l.answered = err == nil
 	return a, err

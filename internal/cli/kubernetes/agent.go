@@ -33,7 +33,7 @@ const nodesEvery = 30 * time.Second
 // Fleet is what is asked of the control plane; a client is one.
 type Fleet interface {
 	Nodes(ctx context.Context) ([]api.Node, error)
-	api.Claims
+	api.ClaimService
 }
 
 // An Agent holds the claims of one cluster. Two with one holder's name and one
@@ -234,7 +234,7 @@ func (a *Agent) work(ctx context.Context, h held) (err error) {
 		}
 		return err
 	case h.claim.ID == "":
-		if h.claim, err = a.Fleet.AddClaim(ctx, api.NewClaim{NodeID: h.claim.NodeID, Holder: a.Holder, Reason: "in the cluster as " + h.name, Lease: int(a.Lease / time.Second)}); err != nil {
+		if h.claim, err = a.Fleet.AddClaim(ctx, api.CreateClaimRequest{NodeID: h.claim.NodeID, Holder: a.Holder, Reason: "in the cluster as " + h.name, Lease: int(a.Lease / time.Second)}); err != nil {
 			return err
 		}
 	}
@@ -286,7 +286,7 @@ func (a *Agent) drain(ctx context.Context, h held) error {
 			if err := a.Cluster.cordon(ctx, n, h.claim.ID); err != nil {
 				return err // a conflict, too
 			}
-			a.say(h.name, "it is to be drained: cordoned", "reason", h.claim.Why)
+			a.say(h.name, "it is to be drained: cordoned", "reason", h.claim.StateReason)
 		}
 		pods, held, err := a.empty(ctx, n.Meta.Name)
 		if err != nil {

@@ -107,7 +107,7 @@ func serverUUID(i int) string { return fmt.Sprintf("4c4c4544-0000-4000-8000-0000
 // join lets a machine in by a token.
 func (w *world) join(anyone httpapi.Session, i int) string {
 	w.Helper()
-	issued, err := w.fleet.IssueEnrolmentToken(w.Context(), api.NewEnrolmentToken{})
+	issued, err := w.fleet.IssueEnrollmentToken(w.Context(), api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		w.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func (w *world) join(anyone httpapi.Session, i int) string {
 	if err != nil {
 		w.Fatal(err)
 	}
-	r, err := anyone.Enrol(w.Context(), api.EnrolRequest{TokenID: issued.ID, Secret: base64.RawURLEncoding.EncodeToString(tok.Secret), Nonce: strings.Repeat("a", 31) + fmt.Sprint(i), ServerUUID: serverUUID(i), Hostname: fmt.Sprintf("worker-%d", i+1),
+	r, err := anyone.Enroll(w.Context(), api.EnrollRequest{TokenID: issued.ID, Secret: base64.RawURLEncoding.EncodeToString(tok.Secret), Nonce: strings.Repeat("a", 31) + fmt.Sprint(i), ServerUUID: serverUUID(i), Hostname: fmt.Sprintf("worker-%d", i+1),
 		Sysinfo: json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Hostname":"worker-%d","Serial Number":"SER%d"}`, serverUUID(i), i+1, i))})
 	if err != nil {
 		w.Fatal(err)
@@ -216,7 +216,7 @@ func (w *world) claim(node int) (c api.Claim) {
 
 func (w *world) raise(node int, e api.Event) {
 	w.Helper()
-	if _, err := w.fleet.RaiseNode(w.Context(), w.nodes[node], e); err != nil {
+	if _, err := w.fleet.TransitionNode(w.Context(), w.nodes[node], e); err != nil {
 		w.Fatal(err)
 	}
 }
@@ -245,7 +245,7 @@ func (w *world) drains() {
 	w.node("worker-2", "", object{})
 	w.node("elsewhere", "", object{})
 	w.until("both machines are claimed", func() bool { return w.claim(0).State == api.ClaimHeld && w.claim(1).State == api.ClaimHeld })
-	if c := w.claim(0); c.Holder != "kubernetes/prod" || c.Reason != "in the cluster as kube-1" || c.MadeBy != "key:kube" {
+	if c := w.claim(0); c.Holder != "kubernetes/prod" || c.Reason != "in the cluster as kube-1" || c.CreatedBy != "key:kube" {
 		w.Errorf("%+v", c)
 	}
 	w.pod("web-0", "kube-1", nil)
@@ -276,7 +276,7 @@ func (w *world) drains() {
 	// An administrator of the cluster cordons the other one: that is not ours.
 	w.do("PATCH", "/api/v1/nodes/worker-2", object{"spec": object{"unschedulable": true}})
 	w.raise(1, "quiesce")
-	w.until("the claim on an empty node is released", func() bool { return w.claim(1).Ended == api.ClaimGivenUp })
+	w.until("the claim on an empty node is released", func() bool { return w.claim(1).Ended == api.ClaimReleasedByOwner })
 	w.until("it is quiesced then", func() bool { return w.state(1) == api.NodeQuiesced })
 	w.raise(1, "resume")
 	w.until("it is claimed again", func() bool { return w.claim(1).State == api.ClaimHeld })
@@ -298,7 +298,7 @@ func (w *world) drains() {
 	if names := w.kubelet("kube-1"); fmt.Sprint(names) != "[agent-0 static-0]" {
 		w.Errorf("left are %v", names)
 	}
-	if c := w.claim(0); c.Ended != api.ClaimGivenUp {
+	if c := w.claim(0); c.Ended != api.ClaimReleasedByOwner {
 		w.Errorf("%+v", c)
 	}
 

@@ -147,7 +147,7 @@ func TestAccessAgreesWithRules(t *testing.T) {
 
 // TestPersonOnly spells out what no key may do, whatever the table says.
 func TestPersonOnly(t *testing.T) {
-	for _, act := range []api.Action{api.ActSetupApprove, api.ActDoorChange, api.ActKeyManage, api.ActOperatorManage} {
+	for _, act := range []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage} {
 		for name, c := range maps.All(bearers) {
 			if may := c.May(act); may != (c.Role == api.Admin) {
 				t.Errorf("%s may %s: %v", name, act, may)

@@ -58,7 +58,7 @@ func (a *API) accounts() {
 			return listed(s.Operators(ctx))
 		})
 	add(a, op{method: post, path: "/v1/operators", id: "create-operator", summary: "Name another operator", acts: may(api.ActOperatorManage), status: http.StatusCreated},
-		func(ctx context.Context, s Session, in *body[api.NewOperator]) (api.Operator, error) {
+		func(ctx context.Context, s Session, in *body[api.CreateOperatorRequest]) (api.Operator, error) {
 			return s.CreateOperator(ctx, in.Body)
 		})
 	add(a, op{method: get, path: "/v1/keys", id: "list-keys", summary: "List API keys, without their secrets", acts: may(api.ActKeyRead)},
@@ -66,7 +66,7 @@ func (a *API) accounts() {
 			return listed(s.Keys(ctx))
 		})
 	add(a, op{method: post, path: "/v1/keys", id: "create-key", summary: "Make an API key; its secret is shown once", acts: may(api.ActKeyManage), status: http.StatusCreated},
-		func(ctx context.Context, s Session, in *body[api.NewKey]) (api.CreatedKey, error) {
+		func(ctx context.Context, s Session, in *body[api.CreateKeyRequest]) (api.CreatedKey, error) {
 			return s.CreateKey(ctx, in.Body)
 		})
 	do(a, op{method: remove, path: "/v1/keys/{id}", id: "revoke-key", summary: "Revoke an API key", acts: may(api.ActKeyManage)},

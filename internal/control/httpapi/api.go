@@ -47,10 +47,10 @@ type Service interface {
 // A Session is one caller's view of everything that the API offers.
 type Session interface {
 	api.Fleet
-	api.ForBooter
-	api.ForHost
-	api.ForLink
-	api.Accounts
+	api.BooterService
+	api.AgentService
+	api.LinkService
+	api.OperatorService
 }
 
 // A Proof is what a request comes with to say who it is from: a token or key,
@@ -276,7 +276,7 @@ func (a *API) logRequest(r *http.Request, q *asked, status int, took time.Durati
 	switch {
 	case status >= 500 && status != http.StatusServiceUnavailable:
 		level = slog.LevelError
-	case status >= 400, !q.caller.Machine() && r.Method != http.MethodGet && r.Method != http.MethodHead:
+	case status >= 400, !q.caller.IsMachine() && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		level = slog.LevelInfo
 	}
 	if !a.log.Enabled(r.Context(), level) {

@@ -64,7 +64,7 @@ func (a *API) bootRecords() {
 			if err != nil {
 				return api.BootRecord{}, err
 			}
-			return s.RaiseBootRecord(ctx, in.MAC, e)
+			return s.TransitionBootRecord(ctx, in.MAC, e)
 		})
 	add(a, op{method: get, path: "/v1/boot-policy", id: "get-boot-policy", summary: "Show the boot policy", acts: may(api.ActPolicyRead)},
 		func(ctx context.Context, s Session, _ *nothing) (api.BootPolicy, error) { return s.BootPolicy(ctx) })

@@ -30,7 +30,7 @@ func (a *API) claims() {
 			return s.Claim(ctx, in.ID, api.ClaimWait{Unless: api.ClaimState(in.Unless), Wait: seconds(in.Wait)})
 		})
 	add(a, op{method: post, path: "/v1/claims", id: "add-claim", summary: "Claim a node or a disk; one's own is renewed", acts: claim, status: 201},
-		func(ctx context.Context, s Session, in *body[api.NewClaim]) (api.Claim, error) {
+		func(ctx context.Context, s Session, in *body[api.CreateClaimRequest]) (api.Claim, error) {
 			return s.AddClaim(ctx, in.Body)
 		})
 	add(a, op{method: post, path: "/v1/claims/{id}/renew", id: "renew-claim", summary: "Give one's claim another lease", acts: claim},

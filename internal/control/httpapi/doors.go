@@ -10,30 +10,30 @@ import (
 // doors serves windows and enrolment tokens: ways in that an admin opens in
 // person.
 func (a *API) doors() {
-	read, change := may(api.ActDoorRead), may(api.ActDoorChange)
+	read, change := may(api.ActEnrollmentRead), may(api.ActEnrollmentChange)
 	for _, k := range api.WindowKinds {
 		path, name := "/v1/"+string(k)+"-window", string(k)+"-window"
 		add(a, op{method: get, path: path, id: "get-" + name, summary: "Tell how the window stands", acts: read},
 			func(ctx context.Context, s Session, _ *nothing) (api.Window, error) { return s.Window(ctx, k) })
 		add(a, op{method: post, path: path, id: "open-" + name, summary: "Open the window for at most a day, in place of one that is open", acts: change},
-			func(ctx context.Context, s Session, in *body[api.NewWindow]) (api.Window, error) {
+			func(ctx context.Context, s Session, in *body[api.OpenWindowRequest]) (api.Window, error) {
 				return s.OpenWindow(ctx, k, in.Body)
 			})
 		do(a, op{method: remove, path: path, id: "close-" + name, summary: "Close the window; closed is success", acts: change},
 			func(ctx context.Context, s Session, _ *nothing) error { return s.CloseWindow(ctx, k) })
 	}
 	add(a, op{method: get, path: "/v1/enrolment-tokens", id: "list-enrolment-tokens", summary: "List enrolment tokens, without their secrets", acts: read},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.EnrolmentToken], error) {
-			return listed(s.EnrolmentTokens(ctx))
+		func(ctx context.Context, s Session, _ *nothing) (list[api.EnrollmentToken], error) {
+			return listed(s.EnrollmentTokens(ctx))
 		})
 	add(a, op{method: post, path: "/v1/enrolment-tokens", id: "issue-enrolment-token", summary: "Issue an enrolment token; it is shown once", acts: change, status: http.StatusCreated},
-		func(ctx context.Context, s Session, in *body[api.NewEnrolmentToken]) (api.IssuedEnrolmentToken, error) {
-			return s.IssueEnrolmentToken(ctx, in.Body)
+		func(ctx context.Context, s Session, in *body[api.IssueEnrollmentTokenRequest]) (api.IssuedEnrollmentToken, error) {
+			return s.IssueEnrollmentToken(ctx, in.Body)
 		})
 	do(a, op{method: remove, path: "/v1/enrolment-tokens/{id}", id: "revoke-enrolment-token", summary: "Revoke an enrolment token that was not used", acts: change},
-		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeEnrolmentToken(ctx, in.ID) })
+		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeEnrollmentToken(ctx, in.ID) })
 	add(a, op{method: post, path: "/v1/agent/enrol", id: "enrol", summary: "Redeem an enrolment token; the answer holds the machine's key", acts: may(api.ActRegister)},
-		func(ctx context.Context, s Session, in *body[api.EnrolRequest]) (api.EnrolReply, error) {
-			return s.Enrol(ctx, in.Body)
+		func(ctx context.Context, s Session, in *body[api.EnrollRequest]) (api.EnrollReply, error) {
+			return s.Enroll(ctx, in.Body)
 		})
 }

@@ -44,7 +44,7 @@ func (a *API) evidence() {
 			if err != nil {
 				return api.Machine{}, err
 			}
-			return s.RaiseMachine(ctx, in.ID, e)
+			return s.TransitionMachine(ctx, in.ID, e)
 		})
 	add(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines have", acts: read},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.SharedIdentity], error) {
@@ -63,7 +63,7 @@ func (a *API) evidence() {
 			return listed(s.NetworkUsage(ctx))
 		})
 	add(a, op{method: get, path: "/v1/limits", id: "list-limits", summary: "Show the caps on what nobody approved, and how near they are", acts: may(api.ActPolicyRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.NoiseLimit], error) {
-			return listed(s.NoiseLimits(ctx))
+		func(ctx context.Context, s Session, _ *nothing) (list[api.DiscoveryQuota], error) {
+			return listed(s.DiscoveryQuotas(ctx))
 		})
 }

@@ -42,11 +42,11 @@ func (a *API) exits() {
 	add(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Show a node and what it holds", acts: may(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *id) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
 	add(a, op{method: post, path: "/v1/nodes/{id}/expunge", id: "expunge-node", summary: "Cut a node off for good", acts: expunge},
-		func(ctx context.Context, s Session, in *idBody[api.Expunge]) (api.NodeDetail, error) {
+		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDetail, error) {
 			return s.ExpungeNode(ctx, in.ID, in.Body)
 		})
 	add(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", summary: "Remove a node gracefully, and say whether its boot records are kept", acts: change},
-		func(ctx context.Context, s Session, in *idBody[api.Removal]) (api.Node, error) {
+		func(ctx context.Context, s Session, in *idBody[api.RemoveNodeRequest]) (api.Node, error) {
 			return s.RemoveNode(ctx, in.ID, in.Body)
 		})
 	add(a, op{method: post, path: "/v1/nodes/{id}/acknowledge-foreign", id: "acknowledge-foreign", summary: "Say that workloads which are not muster's may be lost", acts: change},
@@ -59,14 +59,14 @@ func (a *API) exits() {
 			if err != nil {
 				return api.Node{}, err
 			}
-			return s.RaiseNode(ctx, in.ID, e)
+			return s.TransitionNode(ctx, in.ID, e)
 		})
 	add(a, op{method: post, path: "/v1/disks/{id}/expunge", id: "expunge-disk", summary: "Say that a disk is gone or must go, for good", acts: expunge},
-		func(ctx context.Context, s Session, in *idBody[api.Expunge]) (api.NodeDisk, error) {
+		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDisk, error) {
 			return s.ExpungeDisk(ctx, in.ID, in.Body)
 		})
 	add(a, op{method: post, path: "/v1/disks/{id}/replace", id: "replace-disk", summary: "Have another disk of the node take the place of one in its pool", acts: change},
-		func(ctx context.Context, s Session, in *idBody[api.ReplaceDisk]) (api.NodeDisk, error) {
+		func(ctx context.Context, s Session, in *idBody[api.ReplaceDiskRequest]) (api.NodeDisk, error) {
 			return s.ReplaceDisk(ctx, in.ID, in.Body)
 		})
 	add(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "raise-disk", summary: "Change what is wanted of a disk (graceful-remove, keep)", acts: change},
@@ -75,11 +75,11 @@ func (a *API) exits() {
 			if err != nil {
 				return api.NodeDisk{}, err
 			}
-			return s.RaiseDisk(ctx, in.ID, e)
+			return s.TransitionDisk(ctx, in.ID, e)
 		})
 	add(a, op{method: post, path: "/v1/registrations/{uuid}/readmit", id: "readmit", summary: "Lift the tombstone of an expunged machine", acts: expunge},
 		func(ctx context.Context, s Session, in *uuid) (api.Registration, error) {
-			return s.RaiseRegistration(ctx, in.UUID, lifecycle.Readmit)
+			return s.TransitionRegistration(ctx, in.UUID, lifecycle.Readmit)
 		})
 	a.secrets()
 }

@@ -10,7 +10,7 @@ func (s session) Machine(_ ctx, id string) (api.Machine, error) {
 	return answer[api.Machine](s.f, "Machine", id)
 }
 
-func (s session) RaiseMachine(_ ctx, id string, e api.Event) (api.Machine, error) {
+func (s session) TransitionMachine(_ ctx, id string, e api.Event) (api.Machine, error) {
 	return answer[api.Machine](s.f, "RaiseMachine", id, e)
 }
 
@@ -30,8 +30,8 @@ func (s session) NetworkUsage(ctx) ([]api.NetworkUsage, error) {
 	return answer[[]api.NetworkUsage](s.f, "NetworkUsage")
 }
 
-func (s session) NoiseLimits(ctx) ([]api.NoiseLimit, error) {
-	return answer[[]api.NoiseLimit](s.f, "NoiseLimits")
+func (s session) DiscoveryQuotas(ctx) ([]api.DiscoveryQuota, error) {
+	return answer[[]api.DiscoveryQuota](s.f, "NoiseLimits")
 }
 
 func (s session) ExpectedMachines(ctx) ([]api.ExpectedMachine, error) {

@@ -2,7 +2,7 @@ package httpapi_test
 
 import "muster.internal/api"
 
-func (s session) AddModule(_ ctx, n api.NewModule) (api.ModuleVersion, error) {
+func (s session) AddModule(_ ctx, n api.AddModuleRequest) (api.ModuleVersion, error) {
 	return answer[api.ModuleVersion](s.f, "AddModule", n)
 }
 func (s session) Modules(ctx) ([]api.ModuleVersion, error) {
@@ -11,7 +11,7 @@ func (s session) Modules(ctx) ([]api.ModuleVersion, error) {
 func (s session) Module(_ ctx, name string) ([]api.ModuleVersion, error) {
 	return answer[[]api.ModuleVersion](s.f, "Module", name)
 }
-func (s session) WantModule(_ ctx, name string, version int64) (api.ModuleVersion, error) {
+func (s session) SetDesiredVersion(_ ctx, name string, version int64) (api.ModuleVersion, error) {
 	return answer[api.ModuleVersion](s.f, "WantModule", name, version)
 }
 func (s session) RemoveModule(_ ctx, name string) error { return s.f.note("RemoveModule", name) }
@@ -27,7 +27,7 @@ func (s session) BlueprintDiff(_ ctx, from, to string) (api.BlueprintDiff, error
 func (s session) Target(ctx) (api.BlueprintTarget, error) {
 	return answer[api.BlueprintTarget](s.f, "Target")
 }
-func (s session) SetTarget(_ ctx, n api.NewTarget) (api.BlueprintEntry, error) {
+func (s session) SetTarget(_ ctx, n api.SetTargetRequest) (api.BlueprintEntry, error) {
 	return answer[api.BlueprintEntry](s.f, "SetTarget", n)
 }
 func (s session) SetPlanning(_ ctx, c api.PlanningChange) (api.BlueprintTarget, error) {
@@ -48,11 +48,11 @@ func (s session) HookCalls(_ ctx, f api.HookFilter) ([]api.HookCall, error) {
 func (s session) HandOver(_ ctx, id string) (api.Node, error) {
 	return answer[api.Node](s.f, "HandOver", id)
 }
-func (s session) Plan(_ ctx, w api.WhatIf) (api.DryPlan, error) {
-	return answer[api.DryPlan](s.f, "Plan", w)
+func (s session) Plan(_ ctx, w api.WhatIf) (api.PlanPreview, error) {
+	return answer[api.PlanPreview](s.f, "Plan", w)
 }
-func (s session) Explain(_ ctx, kind api.Subject, id string) (api.Explained, error) {
-	return answer[api.Explained](s.f, "Explain", kind, id)
+func (s session) Explain(_ ctx, kind api.Subject, id string) (api.Explanation, error) {
+	return answer[api.Explanation](s.f, "Explain", kind, id)
 }
 func (s session) Moves(_ ctx, f api.MoveFilter) ([]api.MoveRecord, error) {
 	return answer[[]api.MoveRecord](s.f, "Moves", f)
@@ -60,6 +60,6 @@ func (s session) Moves(_ ctx, f api.MoveFilter) ([]api.MoveRecord, error) {
 func (s session) RegistrationHistory(_ ctx, uuid string) ([]api.Period, error) {
 	return answer[[]api.Period](s.f, "RegistrationHistory", uuid)
 }
-func (s session) RemoveNode(_ ctx, id string, r api.Removal) (api.Node, error) {
+func (s session) RemoveNode(_ ctx, id string, r api.RemoveNodeRequest) (api.Node, error) {
 	return answer[api.Node](s.f, "RemoveNode", id, r)
 }

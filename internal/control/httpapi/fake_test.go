@@ -26,7 +26,7 @@ var bearers = map[string]api.Caller{
 func init() {
 	// These stand for certificates: a fake knows no others.
 	bearers["node"] = api.Caller{NodeID: "n", KeyID: "kn", Scope: api.ScopeAgent}
-	bearers["lapsed node"] = api.Caller{NodeID: "n", KeyID: "kn", Scope: api.ScopeAgent, Lapsed: true}
+	bearers["lapsed node"] = api.Caller{NodeID: "n", KeyID: "kn", Scope: api.ScopeAgent, Expired: true}
 	for _, s := range api.Scopes {
 		bearers["key-"+string(s)] = api.Caller{KeyID: "k" + string(s), Scope: s}
 	}
@@ -172,7 +172,7 @@ func (s session) PlanSetup(_ ctx, u string, r api.SetupRequest) (api.SetupPlan, 
 func (s session) ApproveSetup(_ ctx, u string, a api.SetupApproval) (api.SetupGrant, error) {
 	return answer[api.SetupGrant](s.f, "ApproveSetup", u, a)
 }
-func (s session) RaiseRegistration(_ ctx, u string, e api.Event) (reg, error) {
+func (s session) TransitionRegistration(_ ctx, u string, e api.Event) (reg, error) {
 	return answer[reg](s.f, "RaiseRegistration", u, e)
 }
 func (s session) DeleteRegistration(_ ctx, u string) error { return s.f.note("DeleteRegistration", u) }
@@ -189,7 +189,7 @@ func (s session) ReportTraces(_ ctx, b string, x []api.BootTrace) error {
 func (s session) SetBootRecord(_ ctx, m string, c api.BootChange) (rec, error) {
 	return answer[rec](s.f, "SetBootRecord", m, c)
 }
-func (s session) RaiseBootRecord(_ ctx, m string, e api.Event) (rec, error) {
+func (s session) TransitionBootRecord(_ ctx, m string, e api.Event) (rec, error) {
 	return answer[rec](s.f, "RaiseBootRecord", m, e)
 }
 func (s session) BootPolicy(ctx) (api.BootPolicy, error) {
@@ -220,7 +220,7 @@ func (s session) PutBlob(_ ctx, d string, size int64, r io.Reader) error {
 func (s session) AddImage(_ ctx, i img) (img, error) { return answer[img](s.f, "AddImage", i) }
 func (s session) RemoveImage(_ ctx, n string) error  { return s.f.note("RemoveImage", n) }
 func (s session) Keys(ctx) ([]api.APIKey, error)     { return answer[[]api.APIKey](s.f, "Keys") }
-func (s session) CreateKey(_ ctx, n api.NewKey) (api.CreatedKey, error) {
+func (s session) CreateKey(_ ctx, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	return answer[api.CreatedKey](s.f, "CreateKey", n)
 }
 func (s session) RevokeKey(_ ctx, id string) error { return s.f.note("RevokeKey", id) }
@@ -242,7 +242,7 @@ func (s session) Version(ctx) (api.Version, error)   { return answer[api.Version
 func (s session) Feed(_ ctx, b string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	return answer[api.BooterFeed](s.f, "Feed", b, after, wait)
 }
-func (s session) Sight(_ ctx, b string, x []api.Sighting) ([]rec, error) {
+func (s session) ReportSightings(_ ctx, b string, x []api.Sighting) ([]rec, error) {
 	return answer[[]rec](s.f, "Sight", b, x)
 }
 func (s session) ReportBooter(_ ctx, x api.BooterStatus) error { return s.f.note("ReportBooter", x) }
@@ -289,28 +289,28 @@ func (s session) Login(_ ctx, l api.Login) (api.Token, error) {
 func (s session) Operators(ctx) ([]api.Operator, error) {
 	return answer[[]api.Operator](s.f, "Operators")
 }
-func (s session) CreateOperator(_ ctx, n api.NewOperator) (api.Operator, error) {
+func (s session) CreateOperator(_ ctx, n api.CreateOperatorRequest) (api.Operator, error) {
 	return answer[api.Operator](s.f, "CreateOperator", n)
 }
 
 func (s session) Window(_ ctx, k api.WindowKind) (api.Window, error) {
 	return answer[api.Window](s.f, "Window", k)
 }
-func (s session) OpenWindow(_ ctx, k api.WindowKind, n api.NewWindow) (api.Window, error) {
+func (s session) OpenWindow(_ ctx, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	return answer[api.Window](s.f, "OpenWindow", k, n)
 }
 func (s session) CloseWindow(_ ctx, k api.WindowKind) error { return s.f.note("CloseWindow", k) }
-func (s session) EnrolmentTokens(ctx) ([]api.EnrolmentToken, error) {
-	return answer[[]api.EnrolmentToken](s.f, "EnrolmentTokens")
+func (s session) EnrollmentTokens(ctx) ([]api.EnrollmentToken, error) {
+	return answer[[]api.EnrollmentToken](s.f, "EnrolmentTokens")
 }
-func (s session) IssueEnrolmentToken(_ ctx, n api.NewEnrolmentToken) (api.IssuedEnrolmentToken, error) {
-	return answer[api.IssuedEnrolmentToken](s.f, "IssueEnrolmentToken", n)
+func (s session) IssueEnrollmentToken(_ ctx, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
+	return answer[api.IssuedEnrollmentToken](s.f, "IssueEnrolmentToken", n)
 }
-func (s session) RevokeEnrolmentToken(_ ctx, id string) error {
+func (s session) RevokeEnrollmentToken(_ ctx, id string) error {
 	return s.f.note("RevokeEnrolmentToken", id)
 }
-func (s session) Enrol(_ ctx, r api.EnrolRequest) (api.EnrolReply, error) {
-	return answer[api.EnrolReply](s.f, "Enrol", r)
+func (s session) Enroll(_ ctx, r api.EnrollRequest) (api.EnrollReply, error) {
+	return answer[api.EnrollReply](s.f, "Enrol", r)
 }
 
 type seekable struct{ *bytes.Reader }
@@ -324,22 +324,22 @@ func (f *fake) Trusted(c ctx, _ httpapi.Proof, _ string) error {
 func (s session) Node(_ ctx, id string) (api.NodeDetail, error) {
 	return answer[api.NodeDetail](s.f, "Node", id)
 }
-func (s session) RaiseNode(_ ctx, id string, e api.Event) (api.Node, error) {
+func (s session) TransitionNode(_ ctx, id string, e api.Event) (api.Node, error) {
 	return answer[api.Node](s.f, "RaiseNode", id, e)
 }
-func (s session) ExpungeNode(_ ctx, id string, x api.Expunge) (api.NodeDetail, error) {
+func (s session) ExpungeNode(_ ctx, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	return answer[api.NodeDetail](s.f, "ExpungeNode", id, x)
 }
 func (s session) AcknowledgeForeign(_ ctx, id string) (api.NodeDetail, error) {
 	return answer[api.NodeDetail](s.f, "AcknowledgeForeign", id)
 }
-func (s session) RaiseDisk(_ ctx, id string, e api.Event) (api.NodeDisk, error) {
+func (s session) TransitionDisk(_ ctx, id string, e api.Event) (api.NodeDisk, error) {
 	return answer[api.NodeDisk](s.f, "RaiseDisk", id, e)
 }
-func (s session) ExpungeDisk(_ ctx, id string, x api.Expunge) (api.NodeDisk, error) {
+func (s session) ExpungeDisk(_ ctx, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	return answer[api.NodeDisk](s.f, "ExpungeDisk", id, x)
 }
-func (s session) ReplaceDisk(_ ctx, id string, r api.ReplaceDisk) (api.NodeDisk, error) {
+func (s session) ReplaceDisk(_ ctx, id string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	return answer[api.NodeDisk](s.f, "ReplaceDisk", id, r)
 }
 func (s session) SetRootPassword(_ ctx, u string, p api.RootPassword) (api.RootPasswordSet, error) {
@@ -371,13 +371,13 @@ func (s session) ResolveConflict(_ ctx, id string, r api.ConflictResolution) (ap
 func (s session) NodeBriefing(_ ctx, id string) (resource.Briefing, error) {
 	return answer[resource.Briefing](s.f, "NodeBriefing", id)
 }
-func (s session) OrderNode(_ ctx, id string, v api.OrderKind) (api.NodeOrder, error) {
-	return answer[api.NodeOrder](s.f, "OrderNode", id, v)
+func (s session) SendCommand(_ ctx, id string, v api.CommandKind) (api.NodeCommand, error) {
+	return answer[api.NodeCommand](s.f, "OrderNode", id, v)
 }
 func (s session) LinkKey(ctx) (api.LinkKey, error) {
 	return answer[api.LinkKey](s.f, "LinkKey")
 }
-func (s session) AddProvider(_ ctx, n api.NewProvider) (api.Provider, error) {
+func (s session) AddProvider(_ ctx, n api.AddProviderRequest) (api.Provider, error) {
 	return answer[api.Provider](s.f, "AddProvider", n)
 }
 func (s session) Providers(ctx) ([]api.Provider, error) {
@@ -396,7 +396,7 @@ func (s session) Secrets(_ ctx) ([]api.Secret, error) {
 func (s session) RemoveSecret(_ ctx, name string) error {
 	return s.f.note("RemoveSecret", name)
 }
-func (s session) GrantNode(_ ctx, id string, n api.NewGrant) (api.Grant, error) {
+func (s session) GrantNode(_ ctx, id string, n api.CreateGrantRequest) (api.Grant, error) {
 	return answer[api.Grant](s.f, "GrantNode", id, n)
 }
 func (s session) Claims(_ ctx, f api.ClaimFilter) ([]api.Claim, error) {
@@ -405,7 +405,7 @@ func (s session) Claims(_ ctx, f api.ClaimFilter) ([]api.Claim, error) {
 func (s session) Claim(_ ctx, id string, w api.ClaimWait) (api.Claim, error) {
 	return answer[api.Claim](s.f, "Claim", id, w)
 }
-func (s session) AddClaim(_ ctx, n api.NewClaim) (api.Claim, error) {
+func (s session) AddClaim(_ ctx, n api.CreateClaimRequest) (api.Claim, error) {
 	return answer[api.Claim](s.f, "AddClaim", n)
 }
 func (s session) RenewClaim(_ ctx, id string, r api.ClaimRenewal) (api.Claim, error) {
@@ -438,8 +438,8 @@ func (s session) NodeHealth(_ ctx, id string) (api.NodeHealth, error) {
 func (s session) LinkCertificate(_ ctx, r api.CertificateRequest) (api.Certificate, error) {
 	return answer[api.Certificate](s.f, "LinkCertificate", r)
 }
-func (s session) LinkNext(_ ctx, p api.LinkPoll) (api.LinkAnswer, error) {
-	return answer[api.LinkAnswer](s.f, "LinkNext", p)
+func (s session) LinkNext(_ ctx, p api.LinkPoll) (api.LinkResponse, error) {
+	return answer[api.LinkResponse](s.f, "LinkNext", p)
 }
 func (s session) LinkReport(_ ctx, r resource.Report) error { return s.f.note("LinkReport", r) }
 func (s session) LinkProfile(_ ctx, p api.Profile) error    { return s.f.note("LinkProfile", p) }
@@ -486,7 +486,7 @@ func (s session) UnadoptedMachines(ctx) ([]api.UnadoptedMachine, error) {
 func (s session) UnadoptedDisks(ctx) ([]api.UnadoptedDisk, error) {
 	return answer[[]api.UnadoptedDisk](s.f, "UnadoptedDisks")
 }
-func (s session) AdoptDisk(_ ctx, id string, a api.AdoptDisk) (api.AdoptedDisk, error) {
+func (s session) AdoptDisk(_ ctx, id string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
 	return answer[api.AdoptedDisk](s.f, "AdoptDisk", id, a)
 }
 func (s session) FirmwareMinimums(ctx) ([]api.FirmwareMinimum, error) {

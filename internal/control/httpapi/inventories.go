@@ -47,7 +47,7 @@ func (a *API) inventories() {
 			return listed(s.UnadoptedDisks(ctx))
 		})
 	add(a, op{method: post, path: "/v1/nodes/{id}/disks", id: "adopt-disk", summary: "Take a disk that a node's inventory shows into the fleet", acts: change, status: 201},
-		func(ctx context.Context, s Session, in *idBody[api.AdoptDisk]) (api.AdoptedDisk, error) {
+		func(ctx context.Context, s Session, in *idBody[api.AdoptDiskRequest]) (api.AdoptedDisk, error) {
 			return s.AdoptDisk(ctx, in.ID, in.Body)
 		})
 	add(a, op{method: get, path: "/v1/firmware-minimums", id: "list-firmware-minimums", summary: "List the versions below which firmware is warned of", acts: read},

@@ -27,8 +27,8 @@ func (a *API) declarations() {
 			return s.NodeBriefing(ctx, in.ID)
 		})
 	add(a, op{method: post, path: "/v1/nodes/{id}/orders", id: "order-node", summary: "Ask the host of a node for something (report_now, rekey, retire, reboot, reboot_drained)", acts: may(api.ActNodeChange)},
-		func(ctx context.Context, s Session, in *idBody[orderBody]) (api.NodeOrder, error) {
-			return s.OrderNode(ctx, in.ID, in.Body.Kind)
+		func(ctx context.Context, s Session, in *idBody[orderBody]) (api.NodeCommand, error) {
+			return s.SendCommand(ctx, in.ID, in.Body.Kind)
 		})
 	add(a, op{method: get, path: "/v1/nodes/{id}/report", id: "get-report", summary: "Show how the last apply of a node went", acts: read},
 		func(ctx context.Context, s Session, in *id) (api.NodeReport, error) {
@@ -47,7 +47,7 @@ func (a *API) declarations() {
 }
 
 type orderBody struct {
-	Kind api.OrderKind `json:"verb" enum:"report_now,retire,rekey,reboot,reboot_drained"`
+	Kind api.CommandKind `json:"verb" enum:"report_now,retire,rekey,reboot,reboot_drained"`
 }
 
 // grants serves what nodes may use outside of the control plane.
@@ -61,7 +61,7 @@ func (a *API) grants() {
 		Provider string `path:"provider" maxLength:"64"`
 	}
 	add(a, op{method: post, path: "/v1/providers", id: "add-provider", summary: "Keep where grants are made, with the credential to make them", acts: manage, status: 201},
-		func(ctx context.Context, s Session, in *body[api.NewProvider]) (api.Provider, error) {
+		func(ctx context.Context, s Session, in *body[api.AddProviderRequest]) (api.Provider, error) {
 			return s.AddProvider(ctx, in.Body)
 		})
 	add(a, op{method: get, path: "/v1/providers", id: "list-providers", summary: "List where grants are made", acts: read},
@@ -69,7 +69,7 @@ func (a *API) grants() {
 	do(a, op{method: remove, path: "/v1/providers/{name}", id: "remove-provider", summary: "Forget a provider at which no grant stands", acts: manage, status: 204},
 		func(ctx context.Context, s Session, in *provider) error { return s.RemoveProvider(ctx, in.Name) })
 	add(a, op{method: post, path: "/v1/nodes/{id}/grants", id: "grant-node", summary: "Make a node a credential of its own at a provider", acts: may(api.ActNodeChange), status: 201},
-		func(ctx context.Context, s Session, in *idBody[api.NewGrant]) (api.Grant, error) {
+		func(ctx context.Context, s Session, in *idBody[api.CreateGrantRequest]) (api.Grant, error) {
 			return s.GrantNode(ctx, in.ID, in.Body)
 		})
 	add(a, op{method: get, path: "/v1/nodes/{id}/grants", id: "list-grants", summary: "List what a node may use, and what it might", acts: read},
@@ -103,7 +103,7 @@ func (a *API) link() {
 			return s.LinkCertificate(ctx, in.Body)
 		})
 	add(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for what is new for this node", acts: mine, long: true, lenient: true, limit: loginLimit},
-		func(ctx context.Context, s Session, in *body[api.LinkPoll]) (api.LinkAnswer, error) {
+		func(ctx context.Context, s Session, in *body[api.LinkPoll]) (api.LinkResponse, error) {
 			return s.LinkNext(ctx, in.Body)
 		})
 	add(a, op{method: post, path: "/v1/link/key", id: "link-key", summary: "Have the next agent key, when asked to rekey", acts: mine},

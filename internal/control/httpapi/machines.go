@@ -46,7 +46,7 @@ func (a *API) booters() {
 		})
 	add(a, op{method: post, path: "/v1/booter/sightings", id: "booter-sight", summary: "Report machines that asked for something to boot", acts: feed},
 		func(ctx context.Context, s Session, in *body[sightings]) (list[api.BootRecord], error) {
-			return listed(s.Sight(ctx, in.Body.Booter, in.Body.Sightings))
+			return listed(s.ReportSightings(ctx, in.Body.Booter, in.Body.Sightings))
 		})
 	do(a, op{method: post, path: "/v1/booter/traces", id: "booter-traces", summary: "Report what passed between the booter and machines", acts: feed, limit: traceLimit},
 		func(ctx context.Context, s Session, in *body[traces]) error {

@@ -47,10 +47,10 @@ func serve(t *testing.T, f *fake) (*httptest.Server, *client.Client, *httpapi.AP
 // everything is what all faces of muster offer together.
 type everything interface {
 	api.Fleet
-	api.ForBooter
-	api.ForHost
-	api.ForLink
-	api.Accounts
+	api.BooterService
+	api.AgentService
+	api.LinkService
+	api.OperatorService
 }
 
 // A question is one method asked with full arguments, and the token whose
@@ -98,7 +98,7 @@ var questions = []question{
 	q2("ApproveSetup", "admin", everything.ApproveSetup),
 	q2("IssueTicket", "admin", everything.IssueTicket),
 	q0("RaiseRegistration", "admin", func(e everything, c context.Context) (api.Registration, error) {
-		return e.RaiseRegistration(c, "u", "cancel_setup")
+		return e.TransitionRegistration(c, "u", "cancel_setup")
 	}),
 	q1("DeleteRegistration", "admin", none(everything.DeleteRegistration)),
 	q0("BootRecords", "viewer", func(e everything, c context.Context) ([]api.BootRecord, error) {
@@ -111,7 +111,7 @@ var questions = []question{
 	q2("ReportTraces", "key-booter", none2(everything.ReportTraces)),
 	q2("SetBootRecord", "admin", everything.SetBootRecord),
 	q2("RaiseBootRecord", "admin", func(e everything, c context.Context, m string, _ struct{}) (api.BootRecord, error) {
-		return e.RaiseBootRecord(c, m, "decommission")
+		return e.TransitionBootRecord(c, m, "decommission")
 	}),
 	q0("BootPolicy", "viewer", everything.BootPolicy),
 	q1("SetBootPolicy", "admin", everything.SetBootPolicy),
@@ -153,7 +153,7 @@ var questions = []question{
 	}),
 	q1("Machine", "viewer", everything.Machine),
 	q1("RaiseMachine", "admin", func(e everything, c context.Context, id string) (api.Machine, error) {
-		return e.RaiseMachine(c, id, "move_nic")
+		return e.TransitionMachine(c, id, "move_nic")
 	}),
 	q0("SharedIdentities", "viewer", everything.SharedIdentities),
 	q1("AddSharedIdentity", "admin", everything.AddSharedIdentity),
@@ -161,13 +161,15 @@ var questions = []question{
 		return nil, e.RemoveSharedIdentity(c, api.SharedMAC, "00:50:b6")
 	}),
 	q0("NetworkUsage", "viewer", everything.NetworkUsage),
-	q0("NoiseLimits", "viewer", everything.NoiseLimits),
+	q0("NoiseLimits", "viewer", everything.DiscoveryQuotas),
 	q0("Version", "", everything.Version),
 	q0("Feed", "key-booter", func(e everything, c context.Context) (api.BooterFeed, error) {
 		return e.Feed(c, "b1", 42, time.Second)
 	}),
-	q2("Sight", "key-booter", everything.Sight),
-	q0("Sight none", "key-booter", func(e everything, c context.Context) ([]api.BootRecord, error) { return e.Sight(c, "b1", nil) }),
+	q2("Sight", "key-booter", everything.ReportSightings),
+	q0("Sight none", "key-booter", func(e everything, c context.Context) ([]api.BootRecord, error) {
+		return e.ReportSightings(c, "b1", nil)
+	}),
 	q1("ReportBooter", "key-booter", none(everything.ReportBooter)),
 	q0("ReportBooter bare", "key-booter", func(e everything, c context.Context) (any, error) {
 		return nil, e.ReportBooter(c, api.BooterStatus{Booter: "b1"})
@@ -188,11 +190,11 @@ var questions = []question{
 	q0("Window auto-approve", "viewer", func(e everything, c context.Context) (api.Window, error) {
 		return e.Window(c, api.AutoApproveWindow)
 	}),
-	q1("OpenWindow", "admin", func(e everything, c context.Context, n api.NewWindow) (api.Window, error) {
+	q1("OpenWindow", "admin", func(e everything, c context.Context, n api.OpenWindowRequest) (api.Window, error) {
 		return e.OpenWindow(c, api.AutoApproveWindow, n)
 	}),
 	q0("OpenWindow enrollment", "admin", func(e everything, c context.Context) (api.Window, error) {
-		return e.OpenWindow(c, api.EnrollmentWindow, api.NewWindow{Duration: 5})
+		return e.OpenWindow(c, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 5})
 	}),
 	q0("CloseWindow", "admin", func(e everything, c context.Context) (any, error) {
 		return nil, e.CloseWindow(c, api.AutoApproveWindow)
@@ -200,10 +202,10 @@ var questions = []question{
 	q0("CloseWindow enrollment", "admin", func(e everything, c context.Context) (any, error) {
 		return nil, e.CloseWindow(c, api.EnrollmentWindow)
 	}),
-	q0("EnrolmentTokens", "viewer", everything.EnrolmentTokens),
-	q1("IssueEnrolmentToken", "admin", everything.IssueEnrolmentToken),
-	q1("RevokeEnrolmentToken", "admin", none(everything.RevokeEnrolmentToken)),
-	q1("Enrol", "", everything.Enrol),
+	q0("EnrolmentTokens", "viewer", everything.EnrollmentTokens),
+	q1("IssueEnrolmentToken", "admin", everything.IssueEnrollmentToken),
+	q1("RevokeEnrolmentToken", "admin", none(everything.RevokeEnrollmentToken)),
+	q1("Enrol", "", everything.Enroll),
 	q1("Refresh", "key-agent", everything.Refresh),
 	q1("Heartbeat", "key-agent", everything.Heartbeat),
 	q1("Login", "", everything.Login),
@@ -232,8 +234,8 @@ var questions = []question{
 	q1("NodeGrants", "viewer", everything.NodeGrants),
 	q0("RevokeGrant", "key-full", func(e everything, c context.Context) (api.Grant, error) { return e.RevokeGrant(c, "n", "db") }),
 	q1("NodeReport", "viewer", everything.NodeReport),
-	q0("OrderNode", "key-full", func(e everything, c context.Context) (api.NodeOrder, error) {
-		return e.OrderNode(c, "n", api.OrderRekey)
+	q0("OrderNode", "key-full", func(e everything, c context.Context) (api.NodeCommand, error) {
+		return e.SendCommand(c, "n", api.CommandRekey)
 	}),
 	q1("NodeOwned", "viewer", everything.NodeOwned),
 	q1("NodeProfile", "viewer", everything.NodeProfile),
@@ -247,20 +249,20 @@ var questions = []question{
 	q0("LinkOwned", "node", everything.LinkOwned),
 	q0("LinkKey", "node", everything.LinkKey),
 	q0("RaiseNode", "key-full", func(e everything, c context.Context) (api.Node, error) {
-		return e.RaiseNode(c, "n", "graceful_remove")
+		return e.TransitionNode(c, "n", "graceful_remove")
 	}),
 	q2("ExpungeNode", "admin", everything.ExpungeNode),
 	q1("AcknowledgeForeign", "admin", everything.AcknowledgeForeign),
 	q0("RaiseDisk", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
-		return e.RaiseDisk(c, "d", "remove_disk")
+		return e.TransitionDisk(c, "d", "remove_disk")
 	}),
 	q0("RaiseDisk keep", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
-		return e.RaiseDisk(c, "d", "keep_disk")
+		return e.TransitionDisk(c, "d", "keep_disk")
 	}),
 	q2("ExpungeDisk", "admin", everything.ExpungeDisk),
 	q2("ReplaceDisk", "admin", everything.ReplaceDisk),
 	q0("Readmit", "admin", func(e everything, c context.Context) (api.Registration, error) {
-		return e.RaiseRegistration(c, "u", "readmit")
+		return e.TransitionRegistration(c, "u", "readmit")
 	}),
 	q2("SetRootPassword", "admin", everything.SetRootPassword),
 	q1("ClearRootPassword", "admin", none(everything.ClearRootPassword)),
@@ -270,14 +272,14 @@ var questions = []question{
 	q1("RemoveOperator", "admin", none(everything.RemoveOperator)),
 	q0("AddModule", "key-full", func(e everything, c context.Context) (api.ModuleVersion, error) {
 		m := fullOf[module.Module]()
-		return e.AddModule(c, api.NewModule{Module: m, Unwanted: true})
+		return e.AddModule(c, api.AddModuleRequest{Module: m, StoreOnly: true})
 	}),
 	q0("AddModule small", "admin", func(e everything, c context.Context) (api.ModuleVersion, error) {
-		return e.AddModule(c, api.NewModule{Module: module.Module{Name: "m", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{}}})
+		return e.AddModule(c, api.AddModuleRequest{Module: module.Module{Name: "m", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{}}})
 	}),
 	q0("Modules", "viewer", everything.Modules),
 	q1("Module", "viewer", everything.Module),
-	q2("WantModule", "admin", everything.WantModule),
+	q2("WantModule", "admin", everything.SetDesiredVersion),
 	q1("RemoveModule", "admin", none(everything.RemoveModule)),
 	q0("Blueprints", "viewer", func(e everything, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 7, 5) }),
 	q0("Blueprints bare", "viewer", func(e everything, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 0, 0) }),
@@ -319,7 +321,7 @@ var questions = []question{
 	q0("ExpectedMachines", "viewer", everything.ExpectedMachines),
 	q1("ImportMachines", "key-full", everything.ImportMachines),
 	q1("RemoveExpected", "key-full", none(everything.RemoveExpected)),
-	q0("Plan", "viewer", func(e everything, c context.Context) (api.DryPlan, error) { return e.Plan(c, api.WhatIf{}) }),
+	q0("Plan", "viewer", func(e everything, c context.Context) (api.PlanPreview, error) { return e.Plan(c, api.WhatIf{}) }),
 	q1("Plan what if", "viewer", everything.Plan),
 	q2("Explain", "viewer", everything.Explain),
 	q2("LabelNode", "key-full", everything.LabelNode),

@@ -58,11 +58,11 @@ func (a *API) planning() {
 		ID   string `path:"id" maxLength:"64"`
 	}
 	add(a, op{method: post, path: "/v1/plan", id: "plan", summary: "Show what a plan made now would change, with a change assumed or none; nothing is changed", acts: read, limit: module.MaxBytes},
-		func(ctx context.Context, s Session, in *body[api.WhatIf]) (api.DryPlan, error) {
+		func(ctx context.Context, s Session, in *body[api.WhatIf]) (api.PlanPreview, error) {
 			return s.Plan(ctx, in.Body)
 		})
 	add(a, op{method: get, path: "/v1/explain/{kind}/{id}", id: "explain", summary: "Say why a machine, a node, a disk or a placement is as it is, what comes next, and what it waits for", acts: read},
-		func(ctx context.Context, s Session, in *subject) (api.Explained, error) {
+		func(ctx context.Context, s Session, in *subject) (api.Explanation, error) {
 			return s.Explain(ctx, api.Subject(in.Kind), in.ID)
 		})
 	add(a, op{method: post, path: "/v1/nodes/{id}/hand-over", id: "hand-over", summary: "Let blueprints say what a node is to be, which people did", acts: may(api.ActDeclare)},
@@ -95,7 +95,7 @@ func (a *API) modules() {
 	}
 	add(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a version of a module; without a number, the next one", acts: change, limit: module.MaxBytes, status: 201},
 		func(ctx context.Context, s Session, in *added) (api.ModuleVersion, error) {
-			return s.AddModule(ctx, api.NewModule{Module: in.Body, Unwanted: in.Unwanted})
+			return s.AddModule(ctx, api.AddModuleRequest{Module: in.Body, StoreOnly: in.Unwanted})
 		})
 	add(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each in the version that is wanted, or its newest", acts: read},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.ModuleVersion], error) {
@@ -107,7 +107,7 @@ func (a *API) modules() {
 		})
 	add(a, op{method: put, path: "/v1/modules/{name}/wanted", id: "want-module", summary: "Have the planner want a version of a module that is kept", acts: change},
 		func(ctx context.Context, s Session, in *wanted) (api.ModuleVersion, error) {
-			return s.WantModule(ctx, in.Name, in.Body.Version)
+			return s.SetDesiredVersion(ctx, in.Name, in.Body.Version)
 		})
 	do(a, op{method: remove, path: "/v1/modules/{name}", id: "remove-module", summary: "Want a module no more: its placements leave, its versions are kept", acts: change},
 		func(ctx context.Context, s Session, in *named) error { return s.RemoveModule(ctx, in.Name) })
@@ -150,7 +150,7 @@ func (a *API) blueprints() {
 	add(a, op{method: get, path: "/v1/target", id: "get-target", summary: "Show which blueprint is to be made true, and whether there is planning", acts: read},
 		func(ctx context.Context, s Session, _ *nothing) (api.BlueprintTarget, error) { return s.Target(ctx) })
 	add(a, op{method: put, path: "/v1/target", id: "set-target", summary: "Make what an older blueprint says the target again, while planning is stopped", acts: change},
-		func(ctx context.Context, s Session, in *body[api.NewTarget]) (api.BlueprintEntry, error) {
+		func(ctx context.Context, s Session, in *body[api.SetTargetRequest]) (api.BlueprintEntry, error) {
 			return s.SetTarget(ctx, in.Body)
 		})
 	add(a, op{method: put, path: "/v1/planning", id: "set-planning", summary: "Allow planning, or stop it for a reason", acts: change},

@@ -73,7 +73,7 @@ func (a *API) registrations() {
 			if e == lifecycle.Readmit { // it has a route of its own, for fewer callers
 				return api.Registration{}, api.Problemf(api.CodeForbidden, "to readmit takes an admin in person")
 			}
-			return s.RaiseRegistration(ctx, in.UUID, e)
+			return s.TransitionRegistration(ctx, in.UUID, e)
 		})
 	add(a, op{method: post, path: "/v1/claim-codes/approve", id: "approve-claim-code", summary: "Approve the pending registration that shows a claim code", acts: may(api.ActRegistrationApprove)},
 		func(ctx context.Context, s Session, in *body[claimCode]) (api.Registration, error) {

@@ -293,10 +293,10 @@ func reach(c api.Caller) string {
 	if c.Operator != "" {
 		return "an operator with role " + string(c.Role)
 	}
-	if c.Lapsed && c.NodeID == "" {
+	if c.Expired && c.NodeID == "" {
 		return "a key that takes another's place once a certificate was signed for it"
 	}
-	if c.Lapsed {
+	if c.Expired {
 		return "a node whose certificate has expired, which has it renewed first,"
 	}
 	if c.NodeID != "" {

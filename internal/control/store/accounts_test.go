@@ -12,7 +12,7 @@ import (
 func TestRotateKey(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
-		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeBooter, ExpiresIn: 7200}))
+		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeBooter, ExpiresIn: 7200}))
 		good := func(secret string, at time.Duration) bool {
 			_, until, err := s.AuthenticateUntil(ctx, start.Add(at), secret, "")
 			if err == nil && (until == nil || until.After(start.Add(2*time.Hour))) {
@@ -69,7 +69,7 @@ func TestOperatorsChange(t *testing.T) {
 		_, err := s.ChangeOperator(ctx, start, ada, "ada", api.OperatorChange{Role: api.Viewer})
 		last(err)
 
-		must[api.Operator](t)(s.CreateOperator(ctx, start, ada, api.NewOperator{Name: "vic", Role: api.Viewer, Password: old}))
+		must[api.Operator](t)(s.CreateOperator(ctx, start, ada, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: old}))
 		tok := must[string](t)(login("vic", old))
 		if o := must[api.Operator](t)(s.ChangeOperator(ctx, start, ada, "vic", api.OperatorChange{Role: api.Admin})); o.Role != api.Admin {
 			t.Errorf("changed: %+v", o)

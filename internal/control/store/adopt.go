@@ -31,7 +31,7 @@ const (
 
 // AdoptDisk takes a disk that a node's host sees into the fleet. One that was
 // decommissioned comes as a new disk.
-func (s *Store) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nodeID string, a api.AdoptDisk) (out api.AdoptedDisk, err error) {
+func (s *Store) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nodeID string, a api.AdoptDiskRequest) (out api.AdoptedDisk, err error) {
 	err = s.write(ctx, "adopting a disk", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
 		if err != nil {
@@ -212,7 +212,7 @@ func unadopted(seen []api.UnadoptedDisk, held []api.NodeDisk) []api.UnadoptedDis
 		if identity != "" && live[k] {
 			continue
 		}
-		u.Before = before[k]
+		u.PreviousDiskID = before[k]
 		if d, is := elsewhere[identity]; is && identity != "" && u.Refused == "" {
 			u.Refused = fmt.Sprintf("it is in service at node %s still, as disk %s", d.NodeID, d.ID)
 		}

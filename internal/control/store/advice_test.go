@@ -31,7 +31,7 @@ func TestWhatWasResetIsNotToBeReadmitted(t *testing.T) {
 		member(t, s, b, start)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
-		_, err := s.OrderNode(ctx, start, ada, node, api.OrderReboot)
+		_, err := s.OrderNode(ctx, start, ada, node, api.CommandReboot)
 		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "power switch") {
 			t.Error(err)
 		}

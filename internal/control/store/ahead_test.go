@@ -38,7 +38,7 @@ func TestPutOffByAClockAhead(t *testing.T) {
 		}
 
 		must[api.Provider](t)(s.AddProvider(ctx, start, ada, appProvider))
-		must[api.Grant](t)(s.GrantNode(ctx, start, ada, nodes[0], api.NewGrant{Provider: "app", MemberOf: "rw"}))
+		must[api.Grant](t)(s.GrantNode(ctx, start, ada, nodes[0], api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		if err := s.GrantDone(ctx, ahead, must[[]GrantWork](t)(s.GrantsDue(ctx, ahead))[0], errors.New("no answer")); err != nil {
 			t.Fatal(err)
 		}
@@ -46,12 +46,12 @@ func TestPutOffByAClockAhead(t *testing.T) {
 			t.Error("the grant waits")
 		}
 
-		late := must[api.Untold](t)(s.RealiseFailed(ctx, ahead, api.Clock, nodes[0], 3, errors.New("too old")))
+		late := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, ahead, api.SystemCaller, nodes[0], 3, errors.New("too old")))
 		if !Due(late, start) {
 			t.Error("the node waits to be told")
 		}
-		again := must[api.Untold](t)(s.RealiseFailed(ctx, start, api.Clock, nodes[0], 3, errors.New("too old")))
-		if again.Tries != 2 || Due(again, start) || !Due(again, again.AgainAt) {
+		again := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, nodes[0], 3, errors.New("too old")))
+		if again.Attempts != 2 || Due(again, start) || !Due(again, again.RetryAt) {
 			t.Errorf("after the next try: %+v", again)
 		}
 	})

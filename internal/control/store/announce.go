@@ -197,8 +197,8 @@ func waiting(err error, v inventory.Verdict) error {
 // to it that its next boot tells it another UUID.
 func (t *tx) defaultUUID(m *machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, what said) (refused, err error) {
 	own, ok := sh.Own(what.facts.Serial, mac)
-	if i := m.boot(mac); i >= 0 && m.boots[i].stored != lifecycle.Unseen && m.boots[i].OwnUUID != "" {
-		own, ok = m.boots[i].OwnUUID, true
+	if i := m.boot(mac); i >= 0 && m.boots[i].stored != lifecycle.Unseen && m.boots[i].AssignedUUID != "" {
+		own, ok = m.boots[i].AssignedUUID, true
 	} else if i >= 0 && ok && m.boots[i].stored != lifecycle.Unseen {
 		if err := t.give(m.boots[i], own, "its UUID "+uuid+" is on many boards"); err != nil {
 			return nil, err
@@ -216,7 +216,7 @@ func (t *tx) defaultUUID(m *machine, uuid string, row api.SharedIdentity, sh *in
 
 // give writes down which UUID the machine behind a card must call itself.
 func (t *tx) give(r *record, own, why string) error {
-	r.OwnUUID, r.AwaitsUUID = own, false
+	r.AssignedUUID, r.AwaitsUUID = own, false
 	seq, err := t.record("own_uuid", recordSubject(r.MAC), detail{"own_uuid": own, "why": why})
 	if err != nil {
 		return err
@@ -228,7 +228,7 @@ func (t *tx) give(r *record, own, why string) error {
 // is registered from its next boot on.
 func (t *tx) spell(m *machine, a api.Announcement) error {
 	i := m.boot(a.MAC)
-	if said, err := api.ParseUUID(a.ServerUUID); err != nil || said == m.uuid || i < 0 || m.boots[i].stored == lifecycle.Unseen || m.boots[i].OwnUUID != "" {
+	if said, err := api.ParseUUID(a.ServerUUID); err != nil || said == m.uuid || i < 0 || m.boots[i].stored == lifecycle.Unseen || m.boots[i].AssignedUUID != "" {
 		return nil
 	}
 	return t.give(m.boots[i], m.uuid, "it came in the other byte order")
@@ -242,7 +242,7 @@ func (t *tx) hear(m *machine, next lifecycle.State, a api.Announcement, what sai
 	moved := isNew || r.session != a.Session || r.publicKey != a.PublicKey
 	r.take(what)
 	if isNew {
-		r.Door = api.DoorNetboot
+		r.EnrollmentMethod = api.EnrollByNetboot
 	}
 	r.LastSeen, r.bootMAC, r.publicKey = t.now, a.MAC, a.PublicKey
 	r.attach(a)

@@ -48,8 +48,8 @@ func (s *Store) SetupGround(ctx context.Context, serverUUID string) (Ground, err
 		if err != nil {
 			return err
 		}
-		g = Ground{Registration: m.reg.Registration, Session: Session{m.reg.session, m.reg.publicKey}, Image: policy.EnrollmentPI}
-		g.Registration.Away = m.reg.away()
+		g = Ground{Registration: m.reg.Registration, Session: Session{m.reg.session, m.reg.publicKey}, Image: policy.EnrollmentImage}
+		g.Registration.DisconnectReason = m.reg.away()
 		for _, b := range m.boots {
 			if b.State == api.BootDecommissioned {
 				g.Warnings = append(g.Warnings, fmt.Sprintf("its network card %[1]s is decommissioned, and boots nothing after the setup: if it is the one to boot from, first muster boot reactivate %[1]s", b.MAC))
@@ -139,9 +139,9 @@ func (t *tx) approveSetup(m *machine, a Approval) (grant api.SetupGrant, err err
 		SessionAlive: r.session != "" && r.session == a.Session.Session && r.publicKey == a.Session.PublicKey,
 		Surveyed:     r.SurveyedAt != nil && r.surveySession == r.session,
 		Layout:       a.Layout,
-		PlanSeen:     a.Seen == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.Survey) && ref(a.Plan.Image) == ref(policy.EnrollmentPI),
+		PlanSeen:     a.Seen == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.Survey) && ref(a.Plan.Image) == ref(policy.EnrollmentImage),
 		Confirmed:    a.Confirm,
-		EnrollmentPI: policy.EnrollmentPI != nil,
+		EnrollmentPI: policy.EnrollmentImage != nil,
 	})
 	if err != nil {
 		return grant, m.stillAway(err)
@@ -154,7 +154,7 @@ func (t *tx) approveSetup(m *machine, a Approval) (grant api.SetupGrant, err err
 	}
 	r.SetupEpoch++
 	r.SetupDeadline, r.setupSession, r.setupKey = &a.Deadline, r.session, r.publicKey
-	r.AssignedPI, r.DiskLayout, r.LastSetupError = policy.EnrollmentPI, &a.Plan, ""
+	r.AssignedImage, r.DiskLayout, r.LastSetupError = policy.EnrollmentImage, &a.Plan, ""
 	if a.Plan.Hostname != "" {
 		r.Hostname = a.Plan.Hostname
 	}
@@ -168,7 +168,7 @@ func (t *tx) approveSetup(m *machine, a Approval) (grant api.SetupGrant, err err
 	}
 	seq, err := t.record(string(lifecycle.ApproveSetup), subject(m.uuid), detail{
 		"operation_id": r.OperationID, "setup_epoch": r.SetupEpoch, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
-		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedPI, "api_key": r.BoundKeyID,
+		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedImage, "api_key": r.BoundKeyID,
 		"address": r.source, "rebuild": a.Plan.Rebuild})
 	if err != nil {
 		return grant, err

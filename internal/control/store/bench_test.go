@@ -30,7 +30,7 @@ func BenchmarkRegister(b *testing.B) {
 // BenchmarkAuthenticate is what every request pays.
 func BenchmarkAuthenticate(b *testing.B) {
 	s := open(b, sqliteURL(b))
-	k, err := s.CreateKey(b.Context(), start, ada, api.NewKey{Scope: api.ScopeFull})
+	k, err := s.CreateKey(b.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
 	if err != nil {
 		b.Fatal(err)
 	}

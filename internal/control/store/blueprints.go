@@ -105,11 +105,11 @@ func (s *Store) setTarget(ctx context.Context, now time.Time, by api.Caller, b *
 		if err := mayFollow(was, byHand); err != nil {
 			return err
 		}
-		e = api.BlueprintEntry{Number: was.Number + 1, ID: b.ID, Parent: b.Parent, MadeAt: b.MadeAt, MadeBy: by.String(), Why: b.Why, Changes: int64(len(report.Done)), Target: true}
-		if _, err := t.exec(addBlueprint, e.Number, e.ID, e.Parent, micro(e.MadeAt), e.MadeBy, e.Why, e.Changes, document, said); err != nil {
+		e = api.BlueprintEntry{Number: was.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: by.String(), Reason: b.Reason, Changes: int64(len(report.Done)), Target: true}
+		if _, err := t.exec(addBlueprint, e.Number, e.ID, e.Parent, micro(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, document, said); err != nil {
 			return err
 		}
-		seq, err := t.record(ActionSetTarget, "blueprint/"+e.ID, detail{"number": e.Number, "parent": e.Parent, "why": e.Why, "changes": e.Changes})
+		seq, err := t.record(ActionSetTarget, "blueprint/"+e.ID, detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
 		if err != nil {
 			return err
 		}
@@ -244,8 +244,8 @@ func (s *Store) findBlueprint(r source, ref string) (d api.BlueprintDetail, err 
 
 func scanBlueprint(scan func(...any) error, more ...any) (e api.BlueprintEntry, err error) {
 	var at int64
-	err = scan(append([]any{&e.Number, &e.ID, &e.Parent, &at, &e.MadeBy, &e.Why, &e.Changes}, more...)...)
-	e.MadeAt = fromMicro(at)
+	err = scan(append([]any{&e.Number, &e.ID, &e.Parent, &at, &e.CreatedBy, &e.Reason, &e.Changes}, more...)...)
+	e.CreatedAt = fromMicro(at)
 	return e, err
 }
 
@@ -270,7 +270,7 @@ func (s *Store) LastChange(ctx context.Context, kind api.Subject, id string) (fo
 			c := &api.ExplainedChange{}
 			var at int64
 			var said []byte
-			if err := scan(&c.Number, &at, &c.By, &c.Why, &said); err != nil || found != nil {
+			if err := scan(&c.Number, &at, &c.By, &c.Reason, &said); err != nil || found != nil {
 				return err
 			}
 			var report api.PlanReport

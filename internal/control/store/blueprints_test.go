@@ -29,12 +29,12 @@ func twoNodes(t testing.TB, s *Store) (ids []string) {
 // child is a blueprint after another, with a placement "ID STATE" on each node
 // that is given some; "ID STATE REPLACED" replaces one.
 func child(parent *api.Blueprint, id string, nodes []string, on ...[]string) *api.Blueprint {
-	b := &api.Blueprint{ID: id, MadeAt: start, Why: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
+	b := &api.Blueprint{ID: id, CreatedAt: start, Reason: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
 	if parent != nil {
 		b.Parent = parent.ID
 	}
 	for i, n := range nodes {
-		bn := api.BlueprintNode{ID: n, State: api.NodeInService, Generation: 1, Drawn: 9}
+		bn := api.BlueprintNode{ID: n, State: api.NodeInService, Generation: 1, IDCounter: 9}
 		if i < len(on) {
 			for _, said := range on[i] {
 				words := append(strings.Fields(said), "")
@@ -114,7 +114,7 @@ func TestTarget(t *testing.T) {
 		}
 		for _, ref := range []string{"a", "1"} {
 			got := must[api.BlueprintDetail](t)(s.Blueprint(ctx, ref))
-			if diff := cmp.Diff(*a, got.Blueprint); diff != "" || got.Number != 1 || got.Target || got.Report.Done[0].Text != "done" || got.MadeBy != "operator ada" && got.MadeBy != ada.String() {
+			if diff := cmp.Diff(*a, got.Blueprint); diff != "" || got.Number != 1 || got.Target || got.Report.Done[0].Text != "done" || got.CreatedBy != "operator ada" && got.CreatedBy != ada.String() {
 				t.Errorf("%+v\n%s", got, diff)
 			}
 		}
@@ -222,7 +222,7 @@ func TestTargetRefused(t *testing.T) {
 		}
 
 		// One node is expunged in the operator's call, which ends what is there.
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, nodes[0], api.Expunge{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
 		refused(child(a, "x", nodes, []string{"p1 moving"}, []string{"p2 placed"}), "a", "placement web-p1 on node "+nodes[0]+" is lost meanwhile")
 		refused(child(a, "x", nodes, []string{"p1 placed", "p3 reserved"}, []string{"p2 placed"}), "a", "nothing can be placed on node "+nodes[0])
 		b := s.mustSet(t, child(a, "b", nodes, []string{"p1 lost"}, []string{"p2 placed"}))
@@ -257,7 +257,7 @@ func TestMovesEnd(t *testing.T) {
 			if c.to != "" {
 				s.mustSet(t, child(b, "c", nodes, []string{"p1 placed"}, []string{"p2 " + c.to}))
 			} else {
-				must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), start, ada, nodes[1], api.Expunge{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
+				must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), start, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
 			}
 			var outcome string
 			if err := s.reader.QueryRow("SELECT outcome FROM moves WHERE move_id = 'p2' AND ended_at > 0").Scan(&outcome); err != nil || outcome != c.outcome {
@@ -279,14 +279,14 @@ func TestByHand(t *testing.T) {
 			t.Errorf("it does not say what to do: %v", err)
 		}
 		must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, nodes[1], declaration(t, "x")))
-		if n := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); !n.ByHand {
+		if n := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); !n.Manual {
 			t.Errorf("%+v", n.Node)
 		}
 		b := child(a, "b", nodes, []string{"p1 placed"}, []string{"p2 reserved"})
 		_, err = s.SetTarget(ctx, start, ada, b, api.PlanReport{})
 		wantCode(t, err, api.CodeConflict)
 		for range 2 {
-			if n := must[api.Node](t)(s.HandOver(ctx, start, ada, nodes[1])); n.ByHand {
+			if n := must[api.Node](t)(s.HandOver(ctx, start, ada, nodes[1])); n.Manual {
 				t.Errorf("%+v", n)
 			}
 		}
@@ -417,7 +417,7 @@ func TestLastChange(t *testing.T) {
 			text   string
 		}{{api.SubjectNode, nodes[0], 2, "two"}, {api.SubjectNode, nodes[1], 3, "three"}, {api.SubjectPlacement, "p1", 1, "one"}, {api.SubjectDisk, "d1", 2, "two"}} {
 			got := must[*api.ExplainedChange](t)(s.LastChange(ctx, c.kind, c.id))
-			if got == nil || got.Number != c.number || len(got.Lines) != 1 || got.Lines[0].Text != c.text || got.By != ada.String() || got.Why != "a test" || !got.At.Equal(start) {
+			if got == nil || got.Number != c.number || len(got.Lines) != 1 || got.Lines[0].Text != c.text || got.By != ada.String() || got.Reason != "a test" || !got.At.Equal(start) {
 				t.Errorf("%s %s: %+v, want %q of %d", c.kind, c.id, got, c.text, c.number)
 			}
 		}

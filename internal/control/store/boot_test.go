@@ -77,7 +77,7 @@ func TestProbingForAServiceTag(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
 		p := testPolicy()
-		p.EnrollmentPI = nil
+		p.EnrollmentImage = nil
 		p.Allow = []api.AllowEntry{{ServiceTag: "abc123"}}
 		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
 		good, bad, mute := boxNo(1).mac, boxNo(2).mac, boxNo(3).mac
@@ -125,8 +125,8 @@ func TestOperatorsOnBootRecords(t *testing.T) {
 		net.Resolvers = []string{"10.77.0.2"}
 		image, rescue := "enroll", api.RescueMode
 		r = must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, mac, api.BootChange{
-			Mode: &rescue, AssignedPI: &image, KernelArgs: &[]string{"console=ttyS0"}, Networking: &net}))
-		if r.Mode != api.RescueMode || !r.RescueUntil.Equal(start.Add(lifecycle.RescueDefault)) || r.AssignedPI.Digest != digestNo(1) || r.KernelArgs[0] != "console=ttyS0" || r.Networking.Resolvers[0] != "10.77.0.2" {
+			Mode: &rescue, AssignedImage: &image, KernelArgs: &[]string{"console=ttyS0"}, Networking: &net}))
+		if r.Mode != api.RescueMode || !r.RescueUntil.Equal(start.Add(lifecycle.RescueDefault)) || r.AssignedImage.Digest != digestNo(1) || r.KernelArgs[0] != "console=ttyS0" || r.Networking.Resolvers[0] != "10.77.0.2" {
 			t.Fatalf("%+v", r)
 		}
 		net.Address = "10.78.0.101/24"
@@ -137,7 +137,7 @@ func TestOperatorsOnBootRecords(t *testing.T) {
 		}{
 			"destroys pools":  {api.BootChange{KernelArgs: &[]string{"quiet", "destroy_zpools=true"}}, "kernel_args[1]"},
 			"rescue for ever": {api.BootChange{Mode: &rescue, RescueFor: &day}, "rescue_seconds"},
-			"no such image":   {api.BootChange{AssignedPI: &none}, "assigned_pi"},
+			"no such image":   {api.BootChange{AssignedImage: &none}, "assigned_pi"},
 			"another address": {api.BootChange{Networking: &net}, "networking.address"},
 		} {
 			_, err := s.SetBootRecord(ctx, start, ada, mac, c.change)
@@ -196,8 +196,8 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 			}, "networks[1].name"},
 			"both entries": {func(p *api.BootPolicy) { p.Allow = []api.AllowEntry{{ServiceTag: "a", MACPrefix: "52:54"}} }, "allow[0]"},
 			"no prefix":    {func(p *api.BootPolicy) { p.Allow = []api.AllowEntry{{MACPrefix: "5:54"}} }, "allow[0].mac_prefix"},
-			"no image":     {func(p *api.BootPolicy) { p.EnrollmentPI = &api.ImageRef{Name: "gone"} }, "enrollment_pi"},
-			"wrong digest": {func(p *api.BootPolicy) { p.RescuePI = &api.ImageRef{Name: "enroll", Digest: digestNo(9)} }, "rescue_pi"},
+			"no image":     {func(p *api.BootPolicy) { p.EnrollmentImage = &api.ImageRef{Name: "gone"} }, "enrollment_pi"},
+			"wrong digest": {func(p *api.BootPolicy) { p.RescueImage = &api.ImageRef{Name: "enroll", Digest: digestNo(9)} }, "rescue_pi"},
 		} {
 			p := testPolicy()
 			c.change(&p)
@@ -211,8 +211,8 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 		must[api.Image](t)(s.AddImage(t.Context(), start, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
 		old := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
 		same := must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, old))
-		if *same.EnrollmentPI != *old.EnrollmentPI || same.EnrollmentPI.Digest != digestNo(1) {
-			t.Errorf("%+v became %+v", old.EnrollmentPI, same.EnrollmentPI)
+		if *same.EnrollmentImage != *old.EnrollmentImage || same.EnrollmentImage.Digest != digestNo(1) {
+			t.Errorf("%+v became %+v", old.EnrollmentImage, same.EnrollmentImage)
 		}
 		if i := must[api.Image](t)(s.Image(t.Context(), "enroll")); i.Digest != digestNo(2) {
 			t.Errorf("the name means %s", i.Digest)
@@ -289,8 +289,8 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 // booter is none, nor is the server that a proxying booter stands beside.
 func TestSecondServersAreTold(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
-		foreign := api.OtherServer{Address: "10.77.0.66", Differs: 1, MAC: "52:54:00:77:00:01", Offered: "10.77.0.201"}
-		again, peer := foreign, api.OtherServer{Address: "10.77.0.2", Same: 7}
+		foreign := api.OtherDHCPServer{Address: "10.77.0.66", Differs: 1, MAC: "52:54:00:77:00:01", Offered: "10.77.0.201"}
+		again, peer := foreign, api.OtherDHCPServer{Address: "10.77.0.2", Same: 7}
 		again.Differs, again.Offered = 900, "10.77.0.202"
 		for _, step := range []struct {
 			name   string
@@ -298,13 +298,13 @@ func TestSecondServersAreTold(t *testing.T) {
 			events int
 		}{
 			{"nobody", api.BooterStatus{Booter: "b1"}, 0},
-			{"another booter", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherServer{peer}}, 0},
-			{"seen", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherServer{peer, foreign}}, 1},
-			{"still there", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherServer{peer, again}}, 1},
-			{"where it is meant to be", api.BooterStatus{Booter: "b1", Proxy: true, OtherServers: []api.OtherServer{again}}, 1},
-			{"unwanted again", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherServer{again}}, 2},
+			{"another booter", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{peer}}, 0},
+			{"seen", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{peer, foreign}}, 1},
+			{"still there", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{peer, again}}, 1},
+			{"where it is meant to be", api.BooterStatus{Booter: "b1", Proxy: true, OtherServers: []api.OtherDHCPServer{again}}, 1},
+			{"unwanted again", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{again}}, 2},
 			{"gone", api.BooterStatus{Booter: "b1"}, 2},
-			{"back", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherServer{foreign}}, 3},
+			{"back", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{foreign}}, 3},
 		} {
 			if err := s.ReportBooter(t.Context(), start, booterCaller, step.b); err != nil {
 				t.Fatal(err)

@@ -84,7 +84,7 @@ func (s *Store) ReportBooter(ctx context.Context, now time.Time, by api.Caller, 
 			return err
 		}
 		b := b
-		b.LastSeen, b.Held, b.Sessions = nil, len(b.Sessions), nil
+		b.LastSeen, b.SessionCount, b.Sessions = nil, len(b.Sessions), nil
 		if err := t.noteServers(b); err != nil {
 			return err
 		}
@@ -100,7 +100,7 @@ func (s *Store) ReportBooter(ctx context.Context, now time.Time, by api.Caller, 
 // noteServers writes down which DHCP servers a booter is in the way of, or they
 // in its, that its last report did not name.
 func (t *tx) noteServers(b api.BooterStatus) error {
-	unwanted := b.Unwanted()
+	unwanted := b.ConflictingServers()
 	if len(unwanted) == 0 {
 		return nil
 	}
@@ -114,7 +114,7 @@ func (t *tx) noteServers(b api.BooterStatus) error {
 		return err
 	}
 	for _, o := range unwanted {
-		known := slices.ContainsFunc(was.Unwanted(), func(k api.OtherServer) bool { return k.Address == o.Address })
+		known := slices.ContainsFunc(was.ConflictingServers(), func(k api.OtherDHCPServer) bool { return k.Address == o.Address })
 		if known {
 			continue
 		}

@@ -107,8 +107,8 @@ func TestRemoveBooter(t *testing.T) {
 		}{
 			{waits, api.AwaitingSetup, why}, {approved, api.AwaitingSetup, why}, {taken, api.SettingUp, why}, {other, api.AwaitingSetup, ""},
 		} {
-			if r := must[api.Registration](t)(s.Registration(ctx, c.b.uuid)); r.State != c.state || r.Away != c.away {
-				t.Errorf("%s: %s, away: %q", c.b.serial, r.State, r.Away)
+			if r := must[api.Registration](t)(s.Registration(ctx, c.b.uuid)); r.State != c.state || r.DisconnectReason != c.away {
+				t.Errorf("%s: %s, away: %q", c.b.serial, r.State, r.DisconnectReason)
 			}
 		}
 		r := must[api.Registration](t)(s.Registration(ctx, approved.uuid))
@@ -159,8 +159,8 @@ func TestLoseSilent(t *testing.T) {
 				t.Errorf("%s after the booter's report %d sessions were lost, want %d", c.after, n, c.lost)
 			}
 		}
-		if r := must[api.Registration](t)(s.Registration(ctx, late.uuid)); r.Away != "" {
-			t.Errorf("the machine that was heard since is away: %s", r.Away)
+		if r := must[api.Registration](t)(s.Registration(ctx, late.uuid)); r.DisconnectReason != "" {
+			t.Errorf("the machine that was heard since is away: %s", r.DisconnectReason)
 		}
 	})
 }

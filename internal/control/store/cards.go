@@ -18,7 +18,7 @@ func (t *tx) giveCards(n *api.Machine, uuid, why string) error {
 			return err
 		}
 		foreign := r.ServerUUID != "" && r.ServerUUID != uuid
-		if r.stored == lifecycle.Unseen && mac != n.BootMAC || foreign && mac != n.BootMAC || r.OwnUUID == uuid {
+		if r.stored == lifecycle.Unseen && mac != n.BootMAC || foreign && mac != n.BootMAC || r.AssignedUUID == uuid {
 			continue
 		}
 		if foreign && r.State == api.Enrolled {
@@ -119,10 +119,10 @@ func (t *tx) startOver(mac, of string) error {
 		return err
 	}
 	c := &recordChange{t: t, m: m, i: i, r: m.boots[i]}
-	if c.r.stored == lifecycle.Unseen || c.r.ServerUUID != of && c.r.OwnUUID != of {
+	if c.r.stored == lifecycle.Unseen || c.r.ServerUUID != of && c.r.AssignedUUID != of {
 		return nil
 	}
-	c.r.OwnUUID, c.touched = "", true
+	c.r.AssignedUUID, c.touched = "", true
 	if c.r.ServerUUID == of {
 		for _, e := range []api.Event{lifecycle.Decommission, lifecycle.Reactivate} {
 			if _, err := c.raise(e, lifecycle.Facts{}); err != nil {
@@ -157,7 +157,7 @@ func (t *tx) joinCards(uuid string, cards []string) error {
 		if !c.touched {
 			continue
 		}
-		c.r.AssignedPI, c.r.Note = image, ""
+		c.r.AssignedImage, c.r.Note = image, ""
 		if err := c.put(lifecycle.JoinCard, detail{"state": c.r.State, "address": c.r.Address, "server_uuid": uuid, "assigned_pi": image}); err != nil {
 			return err
 		}
@@ -169,11 +169,11 @@ func (t *tx) joinCards(uuid string, cards []string) error {
 // may have changed since its setup, or else the one that its setup pinned.
 func (m *machine) image() *api.ImageRef {
 	for _, r := range m.boots {
-		if r.State == api.Enrolled && r.ServerUUID == m.uuid && r.AssignedPI != nil {
-			return r.AssignedPI
+		if r.State == api.Enrolled && r.ServerUUID == m.uuid && r.AssignedImage != nil {
+			return r.AssignedImage
 		}
 	}
-	return m.reg.AssignedPI
+	return m.reg.AssignedImage
 }
 
 // holder is the registered machine that has a card which another registered one

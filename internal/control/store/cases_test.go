@@ -120,8 +120,8 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 						}
 					}
 					again := p
-					if after.OwnUUID != "" {
-						again.uuid = after.OwnUUID
+					if after.AssignedUUID != "" {
+						again.uuid = after.AssignedUUID
 					}
 					got, err := s.Announce(ctx, start, booterCaller, again.announcement("again"))
 					switch verb {
@@ -137,7 +137,7 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 						if !slices.Contains(now.MACs, p.mac) || now.Serial != p.serial {
 							t.Errorf("its evidence was not taken in: %+v", now)
 						}
-						if after.State != api.Enrolled || after.ServerUUID != known.uuid || after.AssignedPI == nil || *after.AssignedPI != *card.AssignedPI {
+						if after.State != api.Enrolled || after.ServerUUID != known.uuid || after.AssignedImage == nil || *after.AssignedImage != *card.AssignedImage {
 							t.Errorf("the card is served something else than the machine's other: %+v", after)
 						}
 					default:

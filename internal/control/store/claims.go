@@ -45,8 +45,8 @@ func claimSubject(id string) string { return "claim/" + id }
 
 func scanClaim(scan func(...any) error) (c api.Claim, err error) {
 	var since, made, expires int64
-	err = scan(&c.ID, &c.NodeID, &c.DiskID, &c.Holder, &c.Reason, &c.State, &since, &c.Why, &c.Ended, &made, &c.MadeBy, &c.Lease, &expires)
-	c.Since, c.MadeAt, c.ExpiresAt = fromMicro(since), fromMicro(made), fromMicro(expires)
+	err = scan(&c.ID, &c.NodeID, &c.DiskID, &c.Holder, &c.Reason, &c.State, &since, &c.StateReason, &c.Ended, &made, &c.CreatedBy, &c.Lease, &expires)
+	c.Since, c.CreatedAt, c.ExpiresAt = fromMicro(since), fromMicro(made), fromMicro(expires)
 	return c, err
 }
 
@@ -120,16 +120,16 @@ func waitedFor(all []api.Claim, diskID string, over bool) []api.Claim {
 func leaseOf(seconds int, otherwise time.Duration) (time.Duration, error) {
 	d := otherwise
 	if seconds != 0 {
-		const most = int(api.ClaimLeaseMax/time.Second) + 1 // a larger number may be more than a duration holds
+		const most = int(api.MaxClaimLease/time.Second) + 1 // a larger number may be more than a duration holds
 		d = time.Duration(min(max(seconds, -1), most)) * time.Second
 	}
-	if d < api.ClaimLeaseMin || d > api.ClaimLeaseMax {
-		return 0, api.Invalid("lease_seconds", "a claim holds for %s at least and %s at most, and is renewed", api.ClaimLeaseMin, api.ClaimLeaseMax)
+	if d < api.MinClaimLease || d > api.MaxClaimLease {
+		return 0, api.Invalid("lease_seconds", "a claim holds for %s at least and %s at most, and is renewed", api.MinClaimLease, api.MaxClaimLease)
 	}
 	return d, nil
 }
 
-func checkClaim(n api.NewClaim) error {
+func checkClaim(n api.CreateClaimRequest) error {
 	switch {
 	case (n.NodeID == "") == (n.DiskID == ""):
 		return api.Invalid("node_id", "a claim is on one node or on one disk: give node_id or disk_id")
@@ -149,11 +149,11 @@ func checkHas(reason string) error {
 
 // AddClaim claims a node or a disk for a scheduler. What is to leave takes no
 // new claim: its leaving would never come to an end.
-func (s *Store) AddClaim(ctx context.Context, now time.Time, by api.Caller, n api.NewClaim) (c api.Claim, err error) {
+func (s *Store) AddClaim(ctx context.Context, now time.Time, by api.Caller, n api.CreateClaimRequest) (c api.Claim, err error) {
 	if err := checkClaim(n); err != nil {
 		return c, err
 	}
-	lease, err := leaseOf(n.Lease, api.ClaimLease)
+	lease, err := leaseOf(n.Lease, api.DefaultClaimLease)
 	if err != nil {
 		return c, err
 	}
@@ -187,8 +187,8 @@ func (s *Store) AddClaim(ctx context.Context, now time.Time, by api.Caller, n ap
 			return err
 		}
 		c = api.Claim{ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimHeld, Since: t.now,
-			MadeAt: t.now, MadeBy: by.String(), Lease: int(lease / time.Second), ExpiresAt: t.now.Add(lease)}
-		if _, err := t.exec(addClaim, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, micro(t.now), c.MadeBy, c.Lease, micro(c.ExpiresAt)); err != nil {
+			CreatedAt: t.now, CreatedBy: by.String(), Lease: int(lease / time.Second), ExpiresAt: t.now.Add(lease)}
+		if _, err := t.exec(addClaim, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, micro(t.now), c.CreatedBy, c.Lease, micro(c.ExpiresAt)); err != nil {
 			return err
 		}
 		_, err = t.record(ActionClaim, claimSubject(id), claimDetail(&c, detail{"reason": c.Reason, "lease_seconds": c.Lease}))
@@ -240,12 +240,12 @@ func (t *tx) claimAgain(c *api.Claim, lease time.Duration, reason string) error 
 
 // own refuses what is another's claim.
 func (t *tx) own(c *api.Claim) error {
-	if c.MadeBy == t.by.String() {
+	if c.CreatedBy == t.by.String() {
 		return nil
 	}
 	t.s.chance.give(c)
 	p := api.Problemf(api.CodeConflict, "claim %s of %s was made by %s, and only they can renew or release it: it ends at %s if they do not, and an operator can end it now (muster claim break)",
-		c.ID, c.Holder, c.MadeBy, c.Ends(t.now).Format(time.RFC3339))
+		c.ID, c.Holder, c.CreatedBy, c.Deadline(t.now).Format(time.RFC3339))
 	p.State = string(c.State)
 	return p
 }
@@ -283,7 +283,7 @@ func (s *Store) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller, 
 		if err := t.own(&c); err != nil {
 			return err
 		}
-		return t.endClaim(&c, api.ClaimGivenUp, "its holder released it")
+		return t.endClaim(&c, api.ClaimReleasedByOwner, "its holder released it")
 	})
 	return c, err
 }
@@ -303,7 +303,7 @@ func (s *Store) BreakClaim(ctx context.Context, now time.Time, by api.Caller, id
 }
 
 var claimEnds = map[api.ClaimEnd]string{
-	api.ClaimGivenUp: ActionClaimRelease, api.ClaimBroken: ActionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: ActionClaimEnd,
+	api.ClaimReleasedByOwner: ActionClaimRelease, api.ClaimBroken: ActionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: ActionClaimEnd,
 }
 
 func (t *tx) endClaim(c *api.Claim, how api.ClaimEnd, why string) error {
@@ -316,7 +316,7 @@ func (t *tx) moveClaim(c *api.Claim, to api.ClaimState, why, action string) erro
 	if c.State != to {
 		c.Since = t.now
 	}
-	c.State, c.Why = to, why
+	c.State, c.StateReason = to, why
 	if err := t.change(setClaim, c.ID, string(to), micro(c.Since), why, string(c.Ended), string(was)); err != nil {
 		return err
 	}
@@ -393,7 +393,7 @@ func (t *tx) tellClaims(nodeID string) error {
 		}
 		state, why := w.of(c.DiskID)
 		switch {
-		case state == c.State && why == c.Why:
+		case state == c.State && why == c.StateReason:
 			continue
 		case state == api.ClaimReleased:
 			err = t.endClaim(c, api.ClaimGone, why)
@@ -447,7 +447,7 @@ func (c *chance) give(k *api.Claim) {
 		return
 	}
 	if until := c.since.Add(time.Duration(k.Lease) * time.Second); until.After(k.ExpiresAt) {
-		k.GivenUntil = &until
+		k.GraceUntil = &until
 	}
 }
 
@@ -468,7 +468,7 @@ func (s *Store) expireClaims(ctx context.Context, now time.Time) (ended int, err
 			continue
 		}
 		over := false
-		if e := s.write(ctx, "ending a claim", now, api.Clock, func(t *tx) error {
+		if e := s.write(ctx, "ending a claim", now, api.SystemCaller, func(t *tx) error {
 			c, err := findClaim(t, d.ID)
 			if over = err == nil && c.Live() && !t.now.Before(c.ExpiresAt); !over {
 				return err

@@ -17,7 +17,7 @@ func claimed(t *testing.T, s *Store) (node string, c api.Claim) {
 	site(t, s)
 	member(t, s, boxNo(1), start)
 	_, m := lookAt(t, s, boxNo(1).uuid)
-	return m.node.ID, must[api.Claim](t)(s.AddClaim(t.Context(), start, scheduler, api.NewClaim{NodeID: m.node.ID, Holder: "kubernetes/prod", Reason: "12 pods"}))
+	return m.node.ID, must[api.Claim](t)(s.AddClaim(t.Context(), start, scheduler, api.CreateClaimRequest{NodeID: m.node.ID, Holder: "kubernetes/prod", Reason: "12 pods"}))
 }
 
 // TestClaims: a claim is its maker's; what it is on does not go before it is
@@ -26,10 +26,10 @@ func TestClaims(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
 		node, c := claimed(t, s)
-		if c.State != api.ClaimHeld || c.Lease != 600 || !c.ExpiresAt.Equal(start.Add(10*time.Minute)) || c.MadeBy != "key:kube" {
+		if c.State != api.ClaimHeld || c.Lease != 600 || !c.ExpiresAt.Equal(start.Add(10*time.Minute)) || c.CreatedBy != "key:kube" {
 			t.Errorf("%+v", c)
 		}
-		again := must[api.Claim](t)(s.AddClaim(ctx, start.Add(time.Minute), scheduler, api.NewClaim{NodeID: node, Holder: "kubernetes/prod", Lease: 60}))
+		again := must[api.Claim](t)(s.AddClaim(ctx, start.Add(time.Minute), scheduler, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60}))
 		if again.ID != c.ID || again.Lease != 60 || !again.ExpiresAt.Equal(start.Add(2*time.Minute)) {
 			t.Errorf("to claim again renews: %+v", again)
 		}
@@ -39,7 +39,7 @@ func TestClaims(t *testing.T) {
 			t.Errorf("a renewal is as long as the lease, and nobody's event: %+v", renewed)
 		}
 		for name, err := range map[string]error{
-			"another's claim":  second(s.AddClaim(ctx, start, ada, api.NewClaim{NodeID: node, Holder: "kubernetes/prod"})),
+			"another's claim":  second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})),
 			"another renews":   second(s.RenewClaim(ctx, start, ada, c.ID, api.ClaimRenewal{})),
 			"another gives up": second(s.ReleaseClaim(ctx, start, ada, c.ID)),
 		} {
@@ -47,14 +47,14 @@ func TestClaims(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.NewClaim{NodeID: node, Holder: "nomad"})) // beside it
+		must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})) // beside it
 		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{Holder: "kubernetes/prod"})); len(all) != 1 || all[0].ID != c.ID {
 			t.Errorf("%+v", all)
 		}
 
 		state := func(want api.ClaimState, why string) {
 			t.Helper()
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != want || !strings.Contains(c.Why, why) {
+			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != want || !strings.Contains(c.StateReason, why) {
 				t.Errorf("%+v, want %s: %s", c, want, why)
 			}
 		}
@@ -79,7 +79,7 @@ func TestClaims(t *testing.T) {
 		raise(lifecycle.GracefulRemove)
 		state(api.ClaimDraining, "leave the fleet")
 		is(api.NodeInService)
-		_, err := s.AddClaim(ctx, start, scheduler, api.NewClaim{NodeID: node, Holder: "another"})
+		_, err := s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "another"})
 		wantCode(t, err, api.CodeConflict) // what leaves takes no new one
 		_, err = s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.FactoryReset)
 		if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "kubernetes/prod ("+c.ID+")") {
@@ -91,13 +91,13 @@ func TestClaims(t *testing.T) {
 		_, err = s.BreakClaim(ctx, start, ada, nomad.ID, " ")
 		wantCode(t, err, api.CodeInvalid)
 		broken := must[api.Claim](t)(s.BreakClaim(ctx, start, ada, nomad.ID, "its cluster burnt"))
-		if broken.Ended != api.ClaimBroken || broken.Why != "its cluster burnt" {
+		if broken.Ended != api.ClaimBroken || broken.StateReason != "its cluster burnt" {
 			t.Errorf("%+v", broken)
 		}
 		is(api.NodeDecommissioned)
 		_, err = s.RenewClaim(ctx, start, scheduler, c.ID, api.ClaimRenewal{})
 		wantCode(t, err, api.CodeConflict)
-		if again := must[api.Claim](t)(s.ReleaseClaim(ctx, start, ada, c.ID)); again.Ended != api.ClaimGivenUp {
+		if again := must[api.Claim](t)(s.ReleaseClaim(ctx, start, ada, c.ID)); again.Ended != api.ClaimReleasedByOwner {
 			t.Errorf("%+v", again) // what is over can be said to be
 		}
 		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{NodeID: node, Ended: true})); len(all) != 2 {
@@ -117,7 +117,7 @@ func TestClaimsOfDisks(t *testing.T) {
 		ctx := t.Context()
 		node, onNode := claimed(t, s)
 		disk := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks[0].ID
-		c := must[api.Claim](t)(s.AddClaim(ctx, start, scheduler, api.NewClaim{DiskID: disk, Holder: "ceph"}))
+		c := must[api.Claim](t)(s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "ceph"}))
 		if c.NodeID != node || c.DiskID != disk {
 			t.Errorf("%+v", c)
 		}
@@ -129,7 +129,7 @@ func TestClaimsOfDisks(t *testing.T) {
 		if len(d.Claims) != 1 || d.Claims[0].State != api.ClaimDraining {
 			t.Errorf("%+v", d)
 		}
-		_, err := s.AddClaim(ctx, start, scheduler, api.NewClaim{DiskID: disk, Holder: "another"})
+		_, err := s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "another"})
 		wantCode(t, err, api.CodeConflict)
 		must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disk, lifecycle.KeepDisk, nil))
 		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
@@ -139,8 +139,8 @@ func TestClaimsOfDisks(t *testing.T) {
 		if n.State != api.NodeInService || len(n.Claims) != 0 || len(n.Disks[0].Claims) != 1 || n.Disks[0].Claims[0].State != api.ClaimDraining {
 			t.Errorf("%+v", n)
 		}
-		d = must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disk, lifecycle.ExpungeDisk, &api.Expunge{Confirm: disk, Reason: "burnt"}))
-		if len(d.Claims) != 1 || d.Claims[0].Ended != api.ClaimGone || !strings.Contains(d.Claims[0].Why, "waits for no claim") {
+		d = must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disk, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disk, Reason: "burnt"}))
+		if len(d.Claims) != 1 || d.Claims[0].Ended != api.ClaimGone || !strings.Contains(d.Claims[0].StateReason, "waits for no claim") {
 			t.Errorf("%+v", d)
 		}
 		healthy(t, s)
@@ -150,11 +150,11 @@ func TestClaimsOfDisks(t *testing.T) {
 func TestExpungeWaitsForNoClaim(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		node, c := claimed(t, s)
-		d := must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), start, ada, node, api.Expunge{Confirm: boxNo(1).uuid, Reason: "burnt"}))
+		d := must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "burnt"}))
 		if len(d.Claims) != 1 || d.Claims[0].ID != c.ID || d.Claims[0].Ended != api.ClaimGone {
 			t.Errorf("%+v", d.Claims)
 		}
-		_, err := s.AddClaim(t.Context(), start, scheduler, api.NewClaim{NodeID: node, Holder: "kubernetes/prod"})
+		_, err := s.AddClaim(t.Context(), start, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})
 		wantCode(t, err, api.CodeConflict)
 		healthy(t, s)
 	})
@@ -174,7 +174,7 @@ func TestClaimsExpire(t *testing.T) {
 			if look(at) != 0 {
 				t.Fatalf("it is over after %s", at)
 			}
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.GivenUntil != nil {
+			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.GraceUntil != nil {
 				t.Fatalf("it holds for its lease, and not longer: %+v", c)
 			}
 		}
@@ -184,7 +184,7 @@ func TestClaimsExpire(t *testing.T) {
 				t.Fatalf("it is over %s after a restart, and is good for ten minutes", at-time.Hour)
 			}
 			all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); !c.Ends(start.Add(at)).Equal(start.Add(70*time.Minute)) || !all[0].Ends(start.Add(at)).Equal(start.Add(70*time.Minute)) || !c.Ends(start).Equal(start.Add(10*time.Minute)) {
+			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); !c.Deadline(start.Add(at)).Equal(start.Add(70*time.Minute)) || !all[0].Deadline(start.Add(at)).Equal(start.Add(70*time.Minute)) || !c.Deadline(start).Equal(start.Add(10*time.Minute)) {
 				t.Fatalf("it is given until %s after the restart, and that is not said: %+v", start.Add(70*time.Minute), c)
 			}
 			if err := second(s.ReleaseClaim(ctx, start.Add(at), ada, c.ID)); !strings.Contains(err.Error(), "ends at "+start.Add(70*time.Minute).Format(time.RFC3339)) {
@@ -194,7 +194,7 @@ func TestClaimsExpire(t *testing.T) {
 		if look(70*time.Minute) != 1 {
 			t.Fatal("it is not over")
 		}
-		if c = must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != api.ClaimReleased || c.Ended != api.ClaimExpired || c.GivenUntil != nil {
+		if c = must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != api.ClaimReleased || c.Ended != api.ClaimExpired || c.GraceUntil != nil {
 			t.Errorf("%+v", c)
 		}
 		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "claim/" + c.ID}))
@@ -227,7 +227,7 @@ func TestChance(t *testing.T) {
 func TestClaimsRefused(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		node, c := claimed(t, s)
-		for name, n := range map[string]api.NewClaim{
+		for name, n := range map[string]api.CreateClaimRequest{
 			"on nothing":    {Holder: "x"},
 			"on both":       {NodeID: node, DiskID: "d", Holder: "x"},
 			"of nobody":     {NodeID: node, Holder: "  "},
@@ -243,7 +243,7 @@ func TestClaimsRefused(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		for _, n := range []api.NewClaim{{NodeID: "none", Holder: "x"}, {DiskID: "none", Holder: "x"}} {
+		for _, n := range []api.CreateClaimRequest{{NodeID: "none", Holder: "x"}, {DiskID: "none", Holder: "x"}} {
 			_, err := s.AddClaim(t.Context(), start, scheduler, n)
 			wantCode(t, err, api.CodeNotFound)
 		}

@@ -58,7 +58,7 @@ func (s *Store) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		})
 		for _, key := range keys {
 			ended := false
-			e := s.write(ctx, "ending what is overdue", now, api.Clock, func(t *tx) (err error) {
+			e := s.write(ctx, "ending what is overdue", now, api.SystemCaller, func(t *tx) (err error) {
 				ended, err = w.one(t, key)
 				return err
 			})

@@ -261,7 +261,7 @@ func (t *tx) missDisks(m *machine, h api.Hardware) error {
 // keepForeign notes which workloads run there that are not muster's. None is
 // forgotten unless its host could look everywhere.
 func (t *tx) keepForeign(m *machine, h api.Hardware) error {
-	if !h.Looked && len(h.Foreign) == 0 {
+	if !h.ForeignScanned && len(h.Foreign) == 0 {
 		return nil
 	}
 	held, err := findHoldings(t, m)
@@ -269,7 +269,7 @@ func (t *tx) keepForeign(m *machine, h api.Hardware) error {
 		return err
 	}
 	for _, w := range held.foreign {
-		if h.Looked && !slices.Contains(h.Foreign, api.ForeignName{Kind: w.Kind, Name: w.Name}) {
+		if h.ForeignScanned && !slices.Contains(h.Foreign, api.ForeignName{Kind: w.Kind, Name: w.Name}) {
 			if _, err := t.exec(forgetForeign, m.uuid, w.Kind, w.Name); err != nil {
 				return err
 			}

@@ -59,7 +59,7 @@ func (g *rig) says(i int, ds ...api.HardwareDisk) {
 
 func (g *rig) adopt(i int, disk string) (api.AdoptedDisk, error) {
 	g.now = g.now.Add(time.Second)
-	return g.s.AdoptDisk(g.t.Context(), g.now, ada, g.nodes[i], api.AdoptDisk{Disk: disk})
+	return g.s.AdoptDisk(g.t.Context(), g.now, ada, g.nodes[i], api.AdoptDiskRequest{Disk: disk})
 }
 
 // held is a disk of a node by its serial number, the newest.
@@ -77,7 +77,7 @@ func (g *rig) unadopted() (words []string) {
 	g.t.Helper()
 	for _, u := range must[[]api.UnadoptedDisk](g.t)(g.s.UnadoptedDisks(g.t.Context())) {
 		word := u.Disk.Serial
-		if u.Before != "" {
+		if u.PreviousDiskID != "" {
 			word += " again"
 		}
 		if u.Refused != "" {
@@ -99,7 +99,7 @@ func (g *rig) events(id string) (actions []string) {
 // decommission is what a host's confirmation will do.
 func (g *rig) decommission(id string) {
 	g.t.Helper()
-	must[api.NodeDisk](g.t)(g.s.RaiseDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.Expunge{Confirm: id, Reason: "reads fail"}))
+	must[api.NodeDisk](g.t)(g.s.RaiseDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
 	meddle(g.t, g.s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
 }
 
@@ -128,7 +128,7 @@ func TestCollections(t *testing.T) {
 		for i := range int64(3) {
 			h := plug(b, own(b)...)
 			h.MemoryMiB = 2048 << i
-			h.Looked, h.Foreign = true, []api.ForeignName{{Kind: "container", Name: "db"}}
+			h.ForeignScanned, h.Foreign = true, []api.ForeignName{{Kind: "container", Name: "db"}}
 			for range 2 {
 				if err := s.KeepHardware(ctx, start.Add(time.Duration(i)*time.Hour), by, h); err != nil {
 					t.Fatal(err)
@@ -162,7 +162,7 @@ func TestCollections(t *testing.T) {
 		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 {
 			t.Errorf("foreign: %+v", f)
 		}
-		h.Looked = true
+		h.ForeignScanned = true
 		if err := s.KeepHardware(ctx, start, by, h); err != nil {
 			t.Fatal(err)
 		}
@@ -272,7 +272,7 @@ func TestReadoptDisk(t *testing.T) {
 		g := newRig(t, s)
 		g.says(0, inSlot("sdx", "X1"))
 		first := must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
-		must[api.NodeDisk](t)(s.RaiseDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.Expunge{Confirm: "X1", Reason: "reads fail"}))
+		must[api.NodeDisk](t)(s.RaiseDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
 		if _, err := g.adopt(0, "X1"); !api.IsCode(err, api.CodeConflict) {
 			t.Errorf("before its host let go of it: %v", err)
 		}
@@ -322,11 +322,11 @@ func TestDiskInAnotherNode(t *testing.T) {
 			t.Errorf("unadopted: %q", got)
 		}
 		went := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[0], 0, 0))
-		if e := went.Changes[0].Elsewhere; went.Changes[0].Change != "removed" || e == nil || e.NodeID != g.nodes[1] || e.Until != nil || e.Slot != "sdy" {
+		if e := went.Changes[0].OtherLocation; went.Changes[0].Change != "removed" || e == nil || e.NodeID != g.nodes[1] || e.Until != nil || e.Slot != "sdy" {
 			t.Errorf("where it went: %+v %+v", went.Changes, e)
 		}
 		came := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[1], 0, 0))
-		if e := came.Changes[0].Elsewhere; came.Changes[0].Change != "added" || e == nil || e.NodeID != g.nodes[0] || e.Until == nil {
+		if e := came.Changes[0].OtherLocation; came.Changes[0].Change != "added" || e == nil || e.NodeID != g.nodes[0] || e.Until == nil {
 			t.Errorf("where it came from: %+v %+v", came.Changes, e)
 		}
 		g.decommission(first.ID)

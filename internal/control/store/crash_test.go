@@ -151,7 +151,7 @@ func crashLife() []step {
 		register, clock("expire_code", 2*time.Hour), register.again(), approve, clock("expire_key", 2*time.Hour),
 		set("rescue_on", api.BootChange{Mode: &rescue}), clock("expire_rescue", 5*time.Hour),
 		set("rescue_on", api.BootChange{Mode: &rescue}), set("rescue_off", api.BootChange{Mode: &normal}),
-		set("pin", api.BootChange{AssignedPI: &image}), set("set", api.BootChange{KernelArgs: &[]string{"console=ttyS0"}}),
+		set("pin", api.BootChange{AssignedImage: &image}), set("set", api.BootChange{KernelArgs: &[]string{"console=ttyS0"}}),
 		record(d, lifecycle.Enroll), record(d, lifecycle.Decommission), record(d, lifecycle.Reactivate),
 		{"set_policy", func(ctx context.Context, _ testing.TB, s *Store) error {
 			_, err := s.SetBootPolicy(ctx, start, ada, testPolicy())
@@ -165,7 +165,7 @@ func crashLife() []step {
 			return s.RemoveImage(ctx, start, ada, "other")
 		}},
 		{"create_key", func(ctx context.Context, _ testing.TB, s *Store) error {
-			_, err := s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeFull})
+			_, err := s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
 			return err
 		}},
 		{"create_operator", func(ctx context.Context, _ testing.TB, s *Store) error {

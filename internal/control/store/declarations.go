@@ -107,7 +107,7 @@ func (s *Store) Declare(ctx context.Context, now time.Time, by api.Caller, nodeI
 			return err
 		}
 		sum := sha256.Sum256(text)
-		if was.Generation > 0 && equal(was.digest, sum[:]) && m.node.ByHand && said.report.TakenBack != was.Generation {
+		if was.Generation > 0 && equal(was.digest, sum[:]) && m.node.Manual && said.report.TakenBack != was.Generation {
 			out = was.NodeDeclaration
 			return nil
 		}
@@ -139,10 +139,10 @@ func (s *Store) HandOver(ctx context.Context, now time.Time, by api.Caller, node
 		if err := m.over(); err != nil {
 			return err
 		}
-		if n = m.node; !n.ByHand {
+		if n = m.node; !n.Manual {
 			return nil
 		}
-		n.ByHand = false
+		n.Manual = false
 		if err := t.change(setByHand, nodeID, false); err != nil {
 			return err
 		}
@@ -239,7 +239,7 @@ func (s *Store) Declaration(ctx context.Context, nodeID string) (api.NodeDeclara
 type News struct {
 	Generation int64                 // of the newest declaration; 0: there is none
 	Newer      *resource.Declaration // if it is newer than what the host holds
-	Orders     []api.NodeOrder       // what it is asked for
+	Orders     []api.NodeCommand     // what it is asked for
 }
 
 // News is what is new for the caller's node, whose host holds a generation.
@@ -273,7 +273,7 @@ func (t *tx) amend(n api.Node, last int64, d resource.Declaration, text []byte) 
 	if err != nil {
 		return err
 	}
-	if share := of(n.ID).share; share != nil && !n.ByHand && share.Generation > last {
+	if share := of(n.ID).share; share != nil && !n.Manual && share.Generation > last {
 		return nil
 	}
 	_, err = t.putDeclaration(n.ID, last, d, text)

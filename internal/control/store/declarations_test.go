@@ -42,7 +42,7 @@ func linkUp(t testing.TB, s *Store, node string) {
 		s.KeepOwned(ctx, start, by, []resource.Owned{{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: start, Generation: 1}}),
 		s.KeepProfile(ctx, start, by, api.Profile{Facts: map[string]string{"os": "debian"}}),
 		keptHealth(s.KeepHealth(ctx, start, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: start}}, true)),
-		s.KeepLinks(ctx, start, []NodeSeen{{node, start, api.LinkPoll{Holds: 1, Version: "1", Capability: 1, BootID: "b"}}}),
+		s.KeepLinks(ctx, start, []NodeSeen{{node, start, api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
 	} {
 		if err != nil {
 			t.Fatal(err)
@@ -97,7 +97,7 @@ func TestDeclare(t *testing.T) {
 		}
 		// A store that was restored does not know the generation that the host holds.
 		by := api.Caller{NodeID: node}
-		if err := s.KeepLinks(ctx, start, []NodeSeen{{node, start, api.LinkPoll{Holds: 40}}}); err != nil {
+		if err := s.KeepLinks(ctx, start, []NodeSeen{{node, start, api.LinkPoll{CurrentGeneration: 40}}}); err != nil {
 			t.Fatal(err)
 		}
 		if n := must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, declaration(t, "restored"))); n.Generation != 41 {
@@ -114,7 +114,7 @@ func TestDeclare(t *testing.T) {
 		if text := dump(t, behind(t, s)); strings.Contains(text, fileSecret) {
 			t.Error("the secret is in the database, in the clear")
 		}
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: boxNo(1).uuid, Reason: "gone"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "gone"}))
 		_, err = s.Declare(ctx, start, ada, node, declaration(t, "too late"))
 		wantCode(t, err, api.CodeConflict)
 		_, err = s.Declare(ctx, start, ada, "nobody", declaration(t, "x"))
@@ -167,12 +167,12 @@ func TestACertificateDiesWithItsKey(t *testing.T) {
 			}
 		}
 		// A key that is no machine's is nobody's certificate.
-		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeFull}))
+		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		_, err := s.AuthenticateNode(ctx, start, "", k.ID, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.Disable))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, nodeB, api.Expunge{Confirm: boxNo(2).uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, nodeB, api.ExpungeRequest{Confirm: boxNo(2).uuid, Reason: "stolen"}))
 		for _, x := range []struct {
 			node, key, secret string
 			code              api.Code
@@ -303,7 +303,7 @@ func TestAwayAndBack(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 		seen := func(at time.Time) {
 			t.Helper()
-			if err := s.KeepLinks(ctx, at, []NodeSeen{{node, at, api.LinkPoll{Holds: 3, Version: "1.2", Capability: 4}}}); err != nil {
+			if err := s.KeepLinks(ctx, at, []NodeSeen{{node, at, api.LinkPoll{CurrentGeneration: 3, Version: "1.2", Capability: 4}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -313,7 +313,7 @@ func TestAwayAndBack(t *testing.T) {
 		seen(start.Add(24 * time.Hour)) // by a clock that was ahead: it does not stand against what is seen now
 		seen(start)
 		for _, n := range []api.Node{must[[]api.Node](t)(s.Nodes(ctx))[0], must[api.NodeDetail](t)(s.Node(ctx, node)).Node} {
-			if l := n.Link; l == nil || !l.LastLinked.Equal(start) || l.Holds != 3 || l.Version != "1.2" || l.Capability != 4 {
+			if l := n.Link; l == nil || !l.LastLinked.Equal(start) || l.CurrentGeneration != 3 || l.Version != "1.2" || l.Capability != 4 {
 				t.Fatalf("linked: %+v", l)
 			}
 		}
@@ -335,7 +335,7 @@ func TestAwayAndBack(t *testing.T) {
 		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "away back away") {
 			t.Errorf("the audit says %s", got)
 		}
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: boxNo(1).uuid, Reason: "gone"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "gone"}))
 		if n := must[int](t)(s.TellAway(ctx, start.Add(173*24*time.Hour))); n != 0 {
 			t.Errorf("a node that is out is said to be away")
 		}

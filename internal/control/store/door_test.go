@@ -160,7 +160,7 @@ func TestTheClock(t *testing.T) {
 			t.Fatalf("%+v", done)
 		}
 		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
-		if r.State != api.AwaitingSetup || r.LastSetupError != overdueReason || r.BoundKeyID != "" || r.AssignedPI != nil || r.DiskLayout != nil {
+		if r.State != api.AwaitingSetup || r.LastSetupError != overdueReason || r.BoundKeyID != "" || r.AssignedImage != nil || r.DiskLayout != nil {
 			t.Fatalf("%+v", r)
 		}
 		_, err := s.Authenticate(ctx, start, k.APIKey, "")

@@ -269,7 +269,7 @@ func (s *Store) knowMachines(ctx context.Context) error {
 		return err
 	}
 	for chunk := range slices.Chunk(uuids, 500) {
-		if err := s.write(ctx, "knowing machines", timeZero, api.Clock, func(t *tx) error {
+		if err := s.write(ctx, "knowing machines", timeZero, api.SystemCaller, func(t *tx) error {
 			for _, u := range chunk {
 				r, err := findRegistration(t, u)
 				if err != nil {

@@ -15,7 +15,7 @@ import (
 func knock(t testing.TB, s *Store, door string, b box) error {
 	t.Helper()
 	if door == "token" {
-		tok, secret := issue(t, s, api.NewEnrolmentToken{})
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		_, err := s.Enrol(t.Context(), start, nobody, b.enrolment(tok, secret, 1))
 		return err
 	}
@@ -94,8 +94,8 @@ func judgesAtTheDoor(t *testing.T, s *Store, door string) {
 		}
 	}
 	if door == "window" {
-		if w := must[api.Window](t)(s.Window(ctx, start, api.AutoApproveWindow)); w.Taken != 0 {
-			t.Errorf("%d slots are gone", w.Taken)
+		if w := must[api.Window](t)(s.Window(ctx, start, api.AutoApproveWindow)); w.Used != 0 {
+			t.Errorf("%d slots are gone", w.Used)
 		}
 	}
 	healthy(t, s)
@@ -125,11 +125,11 @@ func TestNoDoorRearmsAnExpungedMachine(t *testing.T) {
 		shown := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, again.request()))
 		openWindow(t, s, api.AutoApproveWindow, nil)
 		openWindow(t, s, api.EnrollmentWindow, nil)
-		named, namedSecret := map[string]api.IssuedEnrolmentToken{}, map[string][]byte{}
+		named, namedSecret := map[string]api.IssuedEnrollmentToken{}, map[string][]byte{}
 		for _, b := range []box{in, again} {
 			_, m := lookAt(t, s, b.uuid)
-			named[b.uuid], namedSecret[b.uuid] = issue(t, s, api.NewEnrolmentToken{AsNode: m.node.ID})
-			must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: b.uuid, Reason: "gone"}))
+			named[b.uuid], namedSecret[b.uuid] = issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: m.node.ID})
+			must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
 		}
 		_, err := s.ApproveCode(ctx, start, ada, shown.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
@@ -183,17 +183,17 @@ func TestListsSayWhatComes(t *testing.T) {
 		}
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, back.uuid, lifecycle.Disable))
 		_, m := lookAt(t, s, buried.uuid)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: buried.uuid, Reason: "gone"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: buried.uuid, Reason: "gone"}))
 		must[api.RegisterReply](t)(s.Register(ctx, start, nobody, boxNo(4).request()))
 		awaiting(t, s, boxNo(5), start)
 		want := map[string]string{back.uuid: "same_node", buried.uuid: "refused_expunged", boxNo(3).uuid: "", boxNo(4).uuid: "new_node", boxNo(5).uuid: "new_node"}
 		for _, r := range must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{})) {
-			one := must[api.Registration](t)(s.Registration(ctx, r.ServerUUID)).ComesAs
-			if diff := cmp.Diff(one, r.ComesAs); diff != "" {
+			one := must[api.Registration](t)(s.Registration(ctx, r.ServerUUID)).EnrollmentOutcome
+			if diff := cmp.Diff(one, r.EnrollmentOutcome); diff != "" {
 				t.Errorf("%s (-shown +listed):\n%s", r.ServerUUID, diff)
 			}
-			if w := want[r.ServerUUID]; w != "" && (r.ComesAs == nil || r.ComesAs.Outcome != w) || w == "" && r.ComesAs != nil {
-				t.Errorf("%s, %s: %+v, want %q", r.ServerUUID, r.State, r.ComesAs, w)
+			if w := want[r.ServerUUID]; w != "" && (r.EnrollmentOutcome == nil || r.EnrollmentOutcome.Outcome != w) || w == "" && r.EnrollmentOutcome != nil {
+				t.Errorf("%s, %s: %+v, want %q", r.ServerUUID, r.State, r.EnrollmentOutcome, w)
 			}
 		}
 	})
@@ -203,12 +203,12 @@ func TestListsSayWhatComes(t *testing.T) {
 func TestDoorsAreForgotten(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
-		used, secret := issue(t, s, api.NewEnrolmentToken{})
-		must[api.EnrolReply](t)(s.Enrol(ctx, start.Add(time.Minute), nobody, boxNo(1).enrolment(used, secret, 1)))
-		issue(t, s, api.NewEnrolmentToken{ExpiresIn: 3600})
-		back, _ := issue(t, s, api.NewEnrolmentToken{})
+		used, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
+		must[api.EnrollReply](t)(s.Enrol(ctx, start.Add(time.Minute), nobody, boxNo(1).enrolment(used, secret, 1)))
+		issue(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 3600})
+		back, _ := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		must[struct{}](t)(struct{}{}, s.RevokeEnrolmentToken(ctx, start, ada, back.ID))
-		issue(t, s, api.NewEnrolmentToken{ExpiresIn: 30 * 24 * 3600})
+		issue(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 30 * 24 * 3600})
 		openWindow(t, s, api.AutoApproveWindow, nil) // two hours
 		s.mustTick(t, start.Add(3*time.Hour))
 		for _, c := range []struct {
@@ -222,7 +222,7 @@ func TestDoorsAreForgotten(t *testing.T) {
 			if must[api.Window](t)(s.Window(ctx, start.Add(c.at), api.AutoApproveWindow)).Ended != "" {
 				kept = 1
 			}
-			if n := len(must[[]api.EnrolmentToken](t)(s.EnrolmentTokens(ctx, start.Add(c.at)))); n != c.tokens || kept != c.window {
+			if n := len(must[[]api.EnrollmentToken](t)(s.EnrolmentTokens(ctx, start.Add(c.at)))); n != c.tokens || kept != c.window {
 				t.Errorf("after %s: %d tokens, %d windows, want %d and %d", c.at, n, kept, c.tokens, c.window)
 			}
 		}

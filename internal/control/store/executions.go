@@ -34,14 +34,14 @@ const (
 	executeSeldom   = time.Hour
 )
 
-func scanUntold(scan func(...any) error) (e api.Untold, err error) {
+func scanUntold(scan func(...any) error) (e api.DeliveryFailure, err error) {
 	var again int64
-	err = scan(&e.NodeID, &e.Generation, &e.Tries, &again, &e.Error)
-	e.AgainAt = fromMicro(again)
+	err = scan(&e.NodeID, &e.Generation, &e.Attempts, &again, &e.Error)
+	e.RetryAt = fromMicro(again)
 	return e, err
 }
 
-func findUntold(from source) (all []api.Untold, err error) {
+func findUntold(from source) (all []api.DeliveryFailure, err error) {
 	err = from.each(allExecutions, nil, func(scan func(...any) error) error {
 		e, err := scanUntold(scan)
 		all = append(all, e)
@@ -51,7 +51,7 @@ func findUntold(from source) (all []api.Untold, err error) {
 }
 
 // untoldOf is nil for a node that was told everything.
-func untoldOf(from source, nodeID string) (found *api.Untold, err error) {
+func untoldOf(from source, nodeID string) (found *api.DeliveryFailure, err error) {
 	err = from.each(getExecution, []any{nodeID}, func(scan func(...any) error) error {
 		e, err := scanUntold(scan)
 		found = &e
@@ -95,7 +95,7 @@ func (s *Store) Realise(ctx context.Context, now time.Time, by api.Caller, nodeI
 		if err := m.over(); err != nil {
 			return err
 		}
-		if m.node.ByHand {
+		if m.node.Manual {
 			return api.Problemf(api.CodeConflict, "node %s is declared by hand: it is told nothing of blueprint %s until it is handed over", m.node.Title(), blueprintID)
 		}
 		was, all, text, told, err := stands(t)
@@ -125,34 +125,34 @@ func declarer(d declared) string {
 }
 
 // Due tells whether a node that could not be told is to be told now.
-func Due(e api.Untold, now time.Time) bool {
-	return !e.AgainAt.After(now) || e.AgainAt.After(beyond(now, executeSeldom))
+func Due(e api.DeliveryFailure, now time.Time) bool {
+	return !e.RetryAt.After(now) || e.RetryAt.After(beyond(now, executeSeldom))
 }
 
 // RealiseFailed notes that a node could not be told, and when it is tried again.
-func (s *Store) RealiseFailed(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.Untold, err error) {
+func (s *Store) RealiseFailed(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.DeliveryFailure, err error) {
 	err = s.write(ctx, "noting that a node could not be told", now, by, func(t *tx) error {
-		e = api.Untold{NodeID: nodeID}
+		e = api.DeliveryFailure{NodeID: nodeID}
 		if was, err := untoldOf(t, nodeID); err != nil {
 			return err
 		} else if was != nil {
 			e = *was
 		}
 		if e.Generation != generation {
-			e.Tries = 0
+			e.Attempts = 0
 		} else if !Due(e, t.now) {
 			return nil // another control plane tried at the same time
 		}
-		e.Generation, e.Error, e.Tries = generation, failure.Error(), e.Tries+1
-		pause := min(executeAgain<<min(e.Tries-1, 20), executeAgainMax)
-		if e.Tries >= executeBudget {
+		e.Generation, e.Error, e.Attempts = generation, failure.Error(), e.Attempts+1
+		pause := min(executeAgain<<min(e.Attempts-1, 20), executeAgainMax)
+		if e.Attempts >= executeBudget {
 			pause = executeSeldom
 		}
-		e.AgainAt = t.now.Add(pause)
-		if _, err := t.exec(putExecution, nodeID, generation, e.Tries, micro(e.AgainAt), e.Error); err != nil || e.Tries != 1 && e.Tries != executeBudget {
+		e.RetryAt = t.now.Add(pause)
+		if _, err := t.exec(putExecution, nodeID, generation, e.Attempts, micro(e.RetryAt), e.Error); err != nil || e.Attempts != 1 && e.Attempts != executeBudget {
 			return err
 		}
-		_, err := t.record(ActionDeclareFailed, nodeSubject(nodeID), detail{"generation": generation, "tries": e.Tries, "error": e.Error})
+		_, err := t.record(ActionDeclareFailed, nodeSubject(nodeID), detail{"generation": generation, "tries": e.Attempts, "error": e.Error})
 		return err
 	})
 	return e, err

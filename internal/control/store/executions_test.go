@@ -32,7 +32,7 @@ func TestRealise(t *testing.T) {
 		n := nodes[0]
 		b1 := s.mustSet(t, child(nil, "b1", nodes))
 		tell := func(blueprint string, d resource.Declaration) error {
-			return s.Realise(ctx, start, api.Clock, n, blueprint, d)
+			return s.Realise(ctx, start, api.SystemCaller, n, blueprint, d)
 		}
 		before := entries(t, s, "node/"+n, ActionDeclare)
 		for range 2 { // saying it again is success, and no entry
@@ -54,7 +54,7 @@ func TestRealise(t *testing.T) {
 			t.Fatal(err)
 		}
 		// What its host says it holds counts, too.
-		if err := s.KeepLinks(ctx, start, []NodeSeen{{NodeID: n, At: start, Said: api.LinkPoll{Holds: 8}}}); err != nil {
+		if err := s.KeepLinks(ctx, start, []NodeSeen{{NodeID: n, At: start, Said: api.LinkPoll{CurrentGeneration: 8}}}); err != nil {
 			t.Fatal(err)
 		}
 		wantCode(t, tell("b2", saysOf(t, 8, "eight")), api.CodeConflict)
@@ -62,7 +62,7 @@ func TestRealise(t *testing.T) {
 			t.Fatal(err)
 		}
 		gone := must[api.Node](t)(nodeOfTest(s, t, n))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, n, api.Expunge{Confirm: gone.ServerUUID, Reason: "it burns"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, n, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "it burns"}))
 		wantCode(t, tell("b2", saysOf(t, 10, "ten")), api.CodeConflict)
 		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 9 {
 			t.Errorf("an expunged node was told %d", d.Generation)
@@ -85,15 +85,15 @@ func TestRealiseFails(t *testing.T) {
 		now, last := start, time.Duration(0)
 		why := errors.New("its host is too old")
 		for try := 1; try <= executeBudget; try++ {
-			e := must[api.Untold](t)(s.RealiseFailed(ctx, now, api.Clock, n, 3, why))
-			pause := e.AgainAt.Sub(now)
-			if e.Tries != try || e.Error != why.Error() || pause < last {
+			e := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 3, why))
+			pause := e.RetryAt.Sub(now)
+			if e.Attempts != try || e.Error != why.Error() || pause < last {
 				t.Fatalf("try %d: %+v after %v", try, e, last)
 			}
-			if again := must[api.Untold](t)(s.RealiseFailed(ctx, now, api.Clock, n, 3, why)); again.Tries != try {
+			if again := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 3, why)); again.Attempts != try {
 				t.Fatalf("another control plane at the same time counts: %+v", again)
 			}
-			now, last = e.AgainAt, pause
+			now, last = e.RetryAt, pause
 		}
 		if last != executeSeldom {
 			t.Errorf("with its budget spent it is tried again after %v", last)
@@ -101,11 +101,11 @@ func TestRealiseFails(t *testing.T) {
 		if got := entries(t, s, "node/"+n, ActionDeclareFailed); got != 2 {
 			t.Errorf("it was told of %d times", got)
 		}
-		if e := must[api.Untold](t)(s.RealiseFailed(ctx, now, api.Clock, n, 4, why)); e.Tries != 1 {
+		if e := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 4, why)); e.Attempts != 1 {
 			t.Errorf("a new generation has a budget of its own: %+v", e)
 		}
 		s.mustSet(t, child(nil, "b1", []string{n}))
-		if err := s.Realise(ctx, now, api.Clock, n, "b1", saysOf(t, 4, "x")); err != nil {
+		if err := s.Realise(ctx, now, api.SystemCaller, n, "b1", saysOf(t, 4, "x")); err != nil {
 			t.Fatal(err)
 		}
 		state, err := s.NewFleetReader().Read(ctx, now)
@@ -165,7 +165,7 @@ func TestHooks(t *testing.T) {
 			t.Errorf("it was given up, and is due: %+v", due)
 		}
 		shown := must[[]api.HookCall](t)(s.HooksOf(ctx, "p1"))
-		if len(shown) != 1 || shown[0].State != api.HookGivenUp || shown[0].Tries != hookBudget || shown[0].AgainAt != nil || shown[0].Error != "example.net answers 500" || shown[0].Receiver != "https://example.net" {
+		if len(shown) != 1 || shown[0].State != api.HookGivenUp || shown[0].Attempts != hookBudget || shown[0].RetryAt != nil || shown[0].Error != "example.net answers 500" || shown[0].Receiver != "https://example.net" {
 			t.Errorf("%+v", shown)
 		}
 		if waiting := must[[]api.HookCall](t)(s.HookCalls(ctx, api.HookFilter{State: api.HookWaiting})); len(waiting) != 0 {

@@ -34,11 +34,11 @@ func TestFactoryReset(t *testing.T) {
 
 		r := must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
 		rowsSay(t, s, before, b.uuid, nothing, lifecycle.FactoryReset)
-		if r.State != api.AwaitingSetup || r.ApprovedAt != nil || r.AssignedPI != nil || r.DiskLayout != nil || r.SetupDeadline != nil ||
+		if r.State != api.AwaitingSetup || r.ApprovedAt != nil || r.AssignedImage != nil || r.DiskLayout != nil || r.SetupDeadline != nil ||
 			r.OperationID != "" || r.BoundKeyID != "" || r.NodeID != "" || r.SurveyedAt != nil || r.RootPassword != nil {
 			t.Errorf("something of the setup is left: %+v", r)
 		}
-		if g := must[Ground](t)(s.SetupGround(ctx, b.uuid)); g.Registration.Away == "" {
+		if g := must[Ground](t)(s.SetupGround(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
 			t.Error("nobody is told that it must announce itself before it can be approved")
 		}
 		_, err := s.Authenticate(ctx, start, k.APIKey, "")
@@ -49,7 +49,7 @@ func TestFactoryReset(t *testing.T) {
 		for i, now := range must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})) {
 			want := records[i]
 			if want.MAC == b.mac {
-				want.State, want.AssignedPI, want.Seq = api.Enrolling, nil, now.Seq
+				want.State, want.AssignedImage, want.Seq = api.Enrolling, nil, now.Seq
 			}
 			if diff := cmp.Diff(want, now); diff != "" {
 				t.Errorf("record %s (-want +have):\n%s", want.MAC, diff)
@@ -117,7 +117,7 @@ func TestFactoryResetRefusals(t *testing.T) {
 		} {
 			if c.write == "" {
 				p := testPolicy()
-				p.EnrollmentPI = nil
+				p.EnrollmentImage = nil
 				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
 			} else {
 				meddle(t, s, c.write)

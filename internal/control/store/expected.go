@@ -80,7 +80,7 @@ func findExpected(from source, q *query, args ...any) (all []api.ExpectedMachine
 		if err := scan(&x.ID, &document, &x.ServerUUID, &met, &at, &x.ImportedBy); err != nil {
 			return err
 		}
-		x.MetAt, x.ImportedAt = fromMicroPtr(met), fromMicro(at)
+		x.MatchedAt, x.ImportedAt = fromMicroPtr(met), fromMicro(at)
 		if err := json.Unmarshal([]byte(document), &x.ExpectedRow); err != nil {
 			return fmt.Errorf("expected machine %s: %w", x.ID, err)
 		}
@@ -120,7 +120,7 @@ func seenOfExpected(from source, at map[string]*api.ExpectedMachine) error {
 	if err := from.each(expectedSeen, nil, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b)
 		if x := at[id]; x.ServerUUID == "" {
-			x.Seen = fmt.Sprintf("network card %s asked to boot, and is %s", a, b)
+			x.Note = fmt.Sprintf("network card %s asked to boot, and is %s", a, b)
 		}
 		return err
 	}); err != nil {
@@ -129,7 +129,7 @@ func seenOfExpected(from source, at map[string]*api.ExpectedMachine) error {
 	return from.each(expectedOdd, []any{string(inventory.ImportDiffers)}, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b, &c)
 		if x := at[id]; x.ServerUUID != b {
-			x.Seen = fmt.Sprintf("machine %s has come: %s (muster machine show %s)", b, c, a)
+			x.Note = fmt.Sprintf("machine %s has come: %s (muster machine show %s)", b, c, a)
 		}
 		return err
 	})

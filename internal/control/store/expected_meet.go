@@ -83,7 +83,7 @@ func (t *tx) whichExpected(xs []api.ExpectedMachine, r *registration, sh *invent
 // cameAs ties a machine to its row. If it is a node already, that gets the labels;
 // one that is made later gets them then.
 func (t *tx) cameAs(x api.ExpectedMachine, r *registration, why string) error {
-	seq, err := t.record(ActionExpectedCame, expectedSubject(x.ID), detail{"server_uuid": r.ServerUUID, "why": why, "door": r.Door, "hostname": x.Hostname})
+	seq, err := t.record(ActionExpectedCame, expectedSubject(x.ID), detail{"server_uuid": r.ServerUUID, "why": why, "door": r.EnrollmentMethod, "hostname": x.Hostname})
 	if err != nil {
 		return err
 	}

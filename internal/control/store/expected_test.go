@@ -44,7 +44,7 @@ func TestAnImportedMachineComes(t *testing.T) {
 			api.ExpectedRow{Serial: claims.serial, Hostname: "web3", Rack: "r3"})
 
 		must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: boots.mac, Arch: 7, At: start}}))
-		if x := expectedAs(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Seen, boots.mac+" asked to boot, and is enrolling") {
+		if x := expectedAs(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Note, boots.mac+" asked to boot, and is enrolling") {
 			t.Errorf("its card was seen: %+v", x)
 		}
 		awaiting(t, s, boots, start)
@@ -55,13 +55,13 @@ func TestAnImportedMachineComes(t *testing.T) {
 		if g.Expected == nil || g.Expected.Hostname != "web1" || g.Expected.Pool != api.Btrfs || g.Expected.Layout != "mirror" {
 			t.Errorf("what its setup is planned from: %+v", g.Expected)
 		}
-		if x := expectedAs(t, s, "web1"); x.ServerUUID != boots.uuid || x.State != api.AwaitingSetup || x.MetAt == nil || x.Seen != "" {
+		if x := expectedAs(t, s, "web1"); x.ServerUUID != boots.uuid || x.State != api.AwaitingSetup || x.MatchedAt == nil || x.Note != "" {
 			t.Errorf("it has come: %+v", x)
 		}
 		install(t, s, boots, start)
 
-		tok, secret := issue(t, s, api.NewEnrolmentToken{})
-		must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, token.enrolment(tok, secret, 1)))
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
+		must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, token.enrolment(tok, secret, 1)))
 		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, claims.request()))
 		if reply.State != api.Pending {
 			t.Errorf("imported, and let in by that: %+v", reply)
@@ -81,7 +81,7 @@ func TestAnImportedMachineComes(t *testing.T) {
 		if err := s.DeleteRegistration(ctx, start, ada, claims.uuid); err != nil {
 			t.Fatal(err)
 		}
-		if x := expectedAs(t, s, "web3"); x.ServerUUID != "" || x.MetAt != nil {
+		if x := expectedAs(t, s, "web3"); x.ServerUUID != "" || x.MatchedAt != nil {
 			t.Errorf("deleted, and still there: %+v", x)
 		}
 		old := nodeNow(t, s, claims.uuid).ID
@@ -211,11 +211,11 @@ func TestImportDiffers(t *testing.T) {
 					api.ExpectedRow{Serial: "OTHER7", MACs: []string{b.mac}, Hostname: "web2", Rack: "r2"})
 				awaiting(t, s, b, start)
 				ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{}))
-				if len(ms) != 1 || ms[0].Case != "import_differs" || ms[0].ServerUUID != b.uuid || len(ms[0].Verbs) != 3 {
+				if len(ms) != 1 || ms[0].Case != "import_differs" || ms[0].ServerUUID != b.uuid || len(ms[0].Actions) != 3 {
 					t.Fatalf("no case: %+v", ms)
 				}
 				for _, name := range []string{"web1", "web2"} {
-					if x := expectedAs(t, s, name); x.ServerUUID != "" || !strings.Contains(x.Seen, "muster machine show "+ms[0].ID) {
+					if x := expectedAs(t, s, name); x.ServerUUID != "" || !strings.Contains(x.Note, "muster machine show "+ms[0].ID) {
 						t.Errorf("%s: %+v", name, x)
 					}
 				}
@@ -229,7 +229,7 @@ func TestImportDiffers(t *testing.T) {
 				x1, x2 := expectedAs(t, s, "web1"), expectedAs(t, s, "web2")
 				switch e {
 				case lifecycle.Accept: // by its serial number it is web1
-					if m.Case != "" || x1.ServerUUID != b.uuid || x2.ServerUUID != "" || x2.Seen != "" && !strings.Contains(x2.Seen, "asked to boot") {
+					if m.Case != "" || x1.ServerUUID != b.uuid || x2.ServerUUID != "" || x2.Note != "" && !strings.Contains(x2.Note, "asked to boot") {
 						t.Errorf("accepted: %+v, %+v, %+v", m, x1, x2)
 					}
 				case lifecycle.Separate, lifecycle.Forget:
@@ -248,10 +248,10 @@ func TestRoomOfANodeWithoutASetup(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx, b := t.Context(), boxNo(1)
 		site(t, s)
-		tok, secret := issue(t, s, api.NewEnrolmentToken{})
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		q := b.enrolment(tok, secret, 1)
 		q.Sysinfo = []byte(strings.Replace(string(b.sysinfo()), `{"UUID"`, `{"Muster":{"root_mib":20480},"UUID"`, 1))
-		must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, q))
+		must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
 		state := must[FleetState](t)(s.NewFleetReader().ReadWhole(ctx, start))
 		if len(state.Nodes) != 1 || state.Nodes[0].Machine == nil || state.Nodes[0].Machine.PoolMiB != 20480 {
 			t.Errorf("%+v", state.Nodes)

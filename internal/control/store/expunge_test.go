@@ -27,11 +27,11 @@ func TestExpunge(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err := s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: "another", Reason: "gone"})
+		_, err := s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: "another", Reason: "gone"})
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.ExpungeNode(ctx, start, ada, "no-such-node", api.Expunge{Confirm: b.serial, Reason: "gone"})
+		_, err = s.ExpungeNode(ctx, start, ada, "no-such-node", api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
 		wantCode(t, err, api.CodeNotFound)
-		d := must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: b.serial, Reason: "stolen"}))
+		d := must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "stolen"}))
 		rowsSay(t, s, before, b.uuid, nothing, lifecycle.Expunge)
 		if d.Policy != api.PolicyExpunged || d.Expunged == nil || d.Expunged.Reason != "stolen" || d.Placements[0].State != api.PlacementLost {
 			t.Errorf("expunged: %+v", d)
@@ -121,12 +121,12 @@ func TestExpungedAgain(t *testing.T) {
 			t.Error(err)
 		}
 		expunge := func(reason string) error {
-			_, err := s.ExpungeNode(ctx, start.Add(time.Hour), ada, m.node.ID, api.Expunge{Confirm: b.uuid, Reason: reason})
+			_, err := s.ExpungeNode(ctx, start.Add(time.Hour), ada, m.node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: reason})
 			return err
 		}
 		wantCode(t, expunge(""), api.CodeInvalid)
 		wantCode(t, expunge(" \t"), api.CodeInvalid)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: b.uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		head := must[int64](t)(s.Head(ctx))
 		if err := expunge("stolen"); err != nil {
 			t.Errorf("again: %v", err)
@@ -163,8 +163,8 @@ func TestExpungedAfterItsEnd(t *testing.T) {
 		}
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
 		head := must[int64](t)(s.Head(ctx))
-		_, node := s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: b.uuid, Reason: "stolen"})
-		_, disk := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.Expunge{Confirm: disks[0].ID, Reason: "stolen"})
+		_, node := s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"})
+		_, disk := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "stolen"})
 		for what, err := range map[string]error{"node " + m.node.ID: node, "disk " + disks[0].ID: disk} {
 			wantCode(t, err, api.CodeConflict)
 			if !strings.Contains(err.Error(), what+" ended") || !strings.Contains(err.Error(), "nothing keeps its machine out") {
@@ -192,7 +192,7 @@ func TestDisabledThenExpunged(t *testing.T) {
 		rowsSay(t, s, before, b.uuid, nothing, lifecycle.Disable)
 		_, err := s.Authenticate(ctx, start, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: b.uuid, Reason: "gone"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
 		_, err = s.Authenticate(ctx, start, k.APIKey, "")
 		wantCode(t, err, api.CodeGone)
 		healthy(t, s)
@@ -212,11 +212,11 @@ func TestExpungedWhileAdopting(t *testing.T) {
 			failed, now := make([]error, 3), g.now.Add(time.Second)
 			for who := range 2 {
 				all.Go(func() {
-					_, failed[who] = s.ExpungeNode(t.Context(), now, api.Caller{Operator: fmt.Sprint("client ", who), Role: api.Admin}, node, api.Expunge{Confirm: confirm, Reason: "it burns"})
+					_, failed[who] = s.ExpungeNode(t.Context(), now, api.Caller{Operator: fmt.Sprint("client ", who), Role: api.Admin}, node, api.ExpungeRequest{Confirm: confirm, Reason: "it burns"})
 				})
 			}
 			all.Go(func() {
-				_, failed[2] = s.AdoptDisk(t.Context(), now, ada, node, api.AdoptDisk{Disk: fmt.Sprint("X", i)})
+				_, failed[2] = s.AdoptDisk(t.Context(), now, ada, node, api.AdoptDiskRequest{Disk: fmt.Sprint("X", i)})
 			})
 			all.Wait()
 			for who, err := range failed {
@@ -252,12 +252,12 @@ func TestAnExpungedMachinesUnboundCard(t *testing.T) {
 		ctx, b := t.Context(), boxNo(1)
 		site(t, s)
 		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll))
-		token, secret, err := s.IssueEnrolmentToken(ctx, start, ada, api.NewEnrolmentToken{})
+		token, secret, err := s.IssueEnrolmentToken(ctx, start, ada, api.IssueEnrollmentTokenRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		node := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(token, secret, 0))).NodeID
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: b.uuid, Reason: "stolen"}))
+		node := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(token, secret, 0))).NodeID
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		must[Expired](t)(s.Expire(ctx, start))
 		if _, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate); err == nil || !strings.Contains(err.Error(), "readmit") {
 			t.Fatalf("reactivating it: %v", err)

@@ -12,7 +12,7 @@ func TestToldBeforeAnswered(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		for range 300 {
 			changed := s.Changed()
-			must[api.CreatedKey](t)(s.CreateKey(t.Context(), start, ada, api.NewKey{Scope: api.ScopeReadOnly}))
+			must[api.CreatedKey](t)(s.CreateKey(t.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeReadOnly}))
 			select {
 			case <-changed:
 			default:

@@ -33,10 +33,10 @@ func TestEveryDoorWarnsOfFirmware(t *testing.T) {
 
 		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, register(boxNo(1), "1.9").ClaimCode))
 
-		tok, secret := issue(t, s, api.NewEnrolmentToken{})
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		q := boxNo(2).enrolment(tok, secret, 1)
 		q.Sysinfo = sysinfo(boxNo(2), "1.9")
-		must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, q))
+		must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
 
 		b := boxNo(3)
 		must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, At: start}}))
@@ -51,7 +51,7 @@ func TestEveryDoorWarnsOfFirmware(t *testing.T) {
 		}
 		install(t, s, b, start)
 
-		must[api.Window](t)(s.OpenWindow(ctx, start, ada, api.AutoApproveWindow, api.NewWindow{Duration: 60}))
+		must[api.Window](t)(s.OpenWindow(ctx, start, ada, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 60}))
 		register(boxNo(4), "1.9")
 		register(boxNo(5), "1.10")
 

@@ -191,7 +191,7 @@ func fill(t testing.TB, s *Store) {
 	site(t, s)
 	must[bool](t)(s.FirstOperator(ctx, start, "ada", "correct horse battery"))
 	must[api.Token](t)(s.Login(ctx, start, "", api.Login{Name: "ada", Password: "correct horse battery"}))
-	must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeBooter}))
+	must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeBooter}))
 	awaiting(t, s, boxNo(1), start)
 	install(t, s, boxNo(1), start)
 	awaiting(t, s, boxNo(2), start)
@@ -207,18 +207,18 @@ func fill(t testing.TB, s *Store) {
 func fillMore(t testing.TB, s *Store) {
 	t.Helper()
 	ctx := t.Context()
-	must[api.Window](t)(s.OpenWindow(ctx, start, ada, api.EnrollmentWindow, api.NewWindow{Duration: 600}))
-	issue(t, s, api.NewEnrolmentToken{Comment: "rack 7"})
+	must[api.Window](t)(s.OpenWindow(ctx, start, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
+	issue(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
 	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, boxNo(1).uuid, api.RootPassword{Password: "a root password"}))
 	must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
-	if err := s.KeepTraces(ctx, start, booterCaller, "b1", []api.BootTrace{{MAC: boxNo(1).mac, At: start, Steps: []api.BootStep{{Asked: "discover", Packet: []byte{1, 2}}}}}); err != nil {
+	if err := s.KeepTraces(ctx, start, booterCaller, "b1", []api.BootTrace{{MAC: boxNo(1).mac, At: start, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
 		t.Fatal(err)
 	}
 	must[api.ImportedMachines](t)(s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: []api.ExpectedRow{
 		{Serial: boxNo(4).serial, Hostname: "box4"}, {Serial: "ABC123", MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "web9", Rack: "r9"}}}))
 	member(t, s, boxNo(4), start)
 	gone := must[api.Registration](t)(s.Registration(ctx, boxNo(4).uuid))
-	must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, gone.NodeID, api.Expunge{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
+	must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
 	node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 	linkUp(t, s, node)
 	if err := s.KeepHardware(ctx, start, api.Caller{NodeID: node}, plug(boxNo(1), own(boxNo(1))...)); err != nil {
@@ -231,12 +231,12 @@ func fillMore(t testing.TB, s *Store) {
 	must[api.Node](t)(s.HandOver(ctx, start, ada, node))
 	place(t, s, node, "p1", "service", "placed")
 	must[api.Provider](t)(s.AddProvider(ctx, start, ada, appProvider))
-	must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.NewGrant{Provider: "app", MemberOf: "rw"}))
-	must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.NewClaim{NodeID: node, Holder: "kubernetes/prod"}))
-	must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderRekey))
+	must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+	must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
+	must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
 	must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd("hello"), true))
 	s.mustSet(t, child(nil, "b1", []string{node}, []string{"p2 placed"}))
-	must[api.Untold](t)(s.RealiseFailed(ctx, start, api.Clock, node, 9, errors.New("its host is too old")))
+	must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, node, 9, errors.New("its host is too old")))
 	meddle(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
 	meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+boxNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")

@@ -54,7 +54,7 @@ type FleetNode struct {
 	Disks        []api.NodeDisk
 	Claims       []api.Claim // that other schedulers hold on it, or on a disk of it
 	Declared     int64       // the newest generation that it was told
-	Untold       *api.Untold
+	Untold       *api.DeliveryFailure
 	Said
 }
 

@@ -45,7 +45,7 @@ func TestFleetAtRest(t *testing.T) {
 		n := twoNodes(t, s)
 		host := api.Caller{NodeID: n[0]}
 		s.mustSet(t, child(nil, "b1", n, []string{"p1 placed"}, nil))
-		said := api.LinkPoll{Holds: 1, Version: "1", Capability: 1, BootID: "b"}
+		said := api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}
 		hear := func(now time.Time) error { return s.KeepLinks(ctx, now, []NodeSeen{{n[0], now, said}}) }
 		if err := hear(start); err != nil {
 			t.Fatal(err)
@@ -78,11 +78,11 @@ func TestFleetAtRest(t *testing.T) {
 				return s.KeepProfile(ctx, start, host, api.Profile{Profile: json.RawMessage(`{"arch":"amd64"}`)})
 			}},
 			{"a failure", func() error {
-				_, err := s.RealiseFailed(ctx, start, api.Clock, n[0], 3, errors.New("x"))
+				_, err := s.RealiseFailed(ctx, start, api.SystemCaller, n[0], 3, errors.New("x"))
 				return err
 			}},
 			{"the second, which is in no feed", func() error {
-				_, err := s.RealiseFailed(ctx, start.Add(time.Hour), api.Clock, n[0], 3, errors.New("y"))
+				_, err := s.RealiseFailed(ctx, start.Add(time.Hour), api.SystemCaller, n[0], 3, errors.New("y"))
 				return err
 			}},
 			{"a label", func() error {
@@ -90,7 +90,7 @@ func TestFleetAtRest(t *testing.T) {
 				return err
 			}},
 			{"a claim", func() (err error) {
-				claim, err = s.AddClaim(ctx, start, ada, api.NewClaim{NodeID: n[0], Holder: "k8s", Lease: 60})
+				claim, err = s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: n[0], Holder: "k8s", Lease: 60})
 				return err
 			}},
 			{"its renewal", func() error {
@@ -99,7 +99,7 @@ func TestFleetAtRest(t *testing.T) {
 			}},
 			{"its end", func() error { _, err := s.ReleaseClaim(ctx, start, ada, claim.ID); return err }},
 			{"a policy", func() error { _, err := s.RaiseNode(ctx, start, ada, n[0], "no_provision"); return err }},
-			{"a declaration", func() error { return s.Realise(ctx, start, api.Clock, n[1], "b1", saysOf(t, 1, "x")) }},
+			{"a declaration", func() error { return s.Realise(ctx, start, api.SystemCaller, n[1], "b1", saysOf(t, 1, "x")) }},
 			{"a target", func() error {
 				s.mustSet(t, child(must[*api.Blueprint](t)(s.target.Load(), nil), "b2", n))
 				return nil

@@ -62,8 +62,8 @@ func providerOwner(name string) string { return "provider " + name }
 func grantOwner(name string) string    { return "grant " + name }
 
 // AddProvider keeps a provider and its credential.
-func (s *Store) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.NewProvider) (p api.Provider, err error) {
-	if err := n.Check(); err != nil {
+func (s *Store) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
+	if err := n.Validate(); err != nil {
 		return p, err
 	}
 	u, err := url.Parse(n.URL)
@@ -150,7 +150,7 @@ func (s *Store) RemoveProvider(ctx context.Context, now time.Time, by api.Caller
 }
 
 // GrantNode keeps that a node is to have a role of its own.
-func (s *Store) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.NewGrant) (g api.Grant, err error) {
+func (s *Store) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
 	if n.MemberOf == "" || len(n.MemberOf) > 63 || strings.ContainsRune(n.MemberOf, 0) {
 		return g, api.Invalid("member_of", "name the role at the provider whose rights the node gets, of at most 63 bytes")
 	}
@@ -200,9 +200,9 @@ func (t *tx) makeGrant(nodeID string, at api.Provider, memberOf string) (g api.G
 	nonce, dice := dice[:t.s.vault.seals.NonceSize()], dice[t.s.vault.seals.NonceSize():]
 	words := base32.StdEncoding.WithPadding(base32.NoPadding)
 	g = api.Grant{NodeID: nodeID, Provider: at.Name, Kind: at.Kind, Name: "muster_" + strings.ToLower(words.EncodeToString(dice[:8])), MemberOf: memberOf,
-		State: api.GrantWanted, MadeAt: t.now, MadeBy: t.by.String(), ChangedAt: t.now, AgainAt: &t.now}
+		State: api.GrantPending, CreatedAt: t.now, CreatedBy: t.by.String(), ChangedAt: t.now, RetryAt: &t.now}
 	password := words.EncodeToString(dice[8:])
-	if _, err := t.exec(addGrant, g.Name, g.Provider, nodeID, memberOf, t.s.vault.seal(nonce, []byte(password), grantOwner(g.Name)), micro(t.now), g.MadeBy); err != nil {
+	if _, err := t.exec(addGrant, g.Name, g.Provider, nodeID, memberOf, t.s.vault.seal(nonce, []byte(password), grantOwner(g.Name)), micro(t.now), g.CreatedBy); err != nil {
 		return g, err
 	}
 	_, err = t.record(ActionGrant, nodeSubject(nodeID), detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})
@@ -213,10 +213,10 @@ func findGrants(from source, q *query, args ...any) (all []granted, err error) {
 	err = from.each(q, args, func(scan func(...any) error) error {
 		var g granted
 		var made, changed, again int64
-		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &made, &g.MadeBy, &changed, &g.Tries, &g.Error, &again, &g.secret, &g.provider)
-		g.MadeAt, g.ChangedAt = fromMicro(made), fromMicro(changed)
-		if g.State == api.GrantWanted || g.State == api.GrantRevoking {
-			g.AgainAt = fromMicroPtr(&again)
+		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &made, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &again, &g.secret, &g.provider)
+		g.CreatedAt, g.ChangedAt = fromMicro(made), fromMicro(changed)
+		if g.State == api.GrantPending || g.State == api.GrantRevoking {
+			g.RetryAt = fromMicroPtr(&again)
 		}
 		all = append(all, g)
 		return err
@@ -246,7 +246,7 @@ func (s *Store) NodeGrants(ctx context.Context, nodeID string) (all []api.Grant,
 		if _, err := r.get(keyOfNode, []any{nodeID}, &key); err != nil {
 			return err
 		}
-		own := api.Grant{NodeID: nodeID, Name: key, State: api.GrantLive, MadeAt: n.CreatedAt, ChangedAt: n.CreatedAt}
+		own := api.Grant{NodeID: nodeID, Name: key, State: api.GrantLive, CreatedAt: n.CreatedAt, ChangedAt: n.CreatedAt}
 		if key == "" || n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
 			own.State = api.GrantRevoked
 		}
@@ -287,7 +287,7 @@ func (t *tx) revoke(g *granted) (api.Grant, error) {
 	if g.State == api.GrantRevoking {
 		return g.Grant, nil
 	}
-	g.State, g.ChangedAt, g.Tries, g.Error, g.AgainAt = api.GrantRevoking, t.now, 0, "", &t.now
+	g.State, g.ChangedAt, g.Attempts, g.Error, g.RetryAt = api.GrantRevoking, t.now, 0, "", &t.now
 	if err := t.setGrant(g); err != nil {
 		return g.Grant, err
 	}
@@ -297,10 +297,10 @@ func (t *tx) revoke(g *granted) (api.Grant, error) {
 
 func (t *tx) setGrant(g *granted) error {
 	again := t.now
-	if g.AgainAt != nil {
-		again = *g.AgainAt
+	if g.RetryAt != nil {
+		again = *g.RetryAt
 	}
-	_, err := t.exec(setGrant, g.Name, string(g.State), micro(g.ChangedAt), g.Tries, micro(again), g.Error, g.secret)
+	_, err := t.exec(setGrant, g.Name, string(g.State), micro(g.ChangedAt), g.Attempts, micro(again), g.Error, g.secret)
 	return err
 }
 
@@ -325,7 +325,7 @@ func (s *Store) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, 
 	}
 	for _, g := range all {
 		password := []byte{}
-		if g.State == api.GrantWanted { // what is to be ended needs none
+		if g.State == api.GrantPending { // what is to be ended needs none
 			if password, err = s.vault.open(g.secret, grantOwner(g.Name)); err != nil {
 				return nil, fmt.Errorf("grant %s: %w (was the master key changed?)", g.Name, err)
 			}
@@ -343,7 +343,7 @@ func (s *Store) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, 
 func (s *Store) StillWanted(ctx context.Context, w GrantWork) error {
 	return s.read(ctx, "looking for a grant", func(r *reading) error {
 		all, err := findGrants(r, grantBy, w.Name)
-		if err == nil && (len(all) == 0 || all[0].State != api.GrantWanted) {
+		if err == nil && (len(all) == 0 || all[0].State != api.GrantPending) {
 			err = api.Problemf(api.CodeConflict, "role %s is not to be made any more", w.Name)
 		}
 		return err
@@ -359,7 +359,7 @@ func (s *Store) revokeOver(ctx context.Context, now time.Time) error {
 	}); err != nil || !any {
 		return err
 	}
-	return s.write(ctx, "revoking grants", now, api.Clock, func(t *tx) error {
+	return s.write(ctx, "revoking grants", now, api.SystemCaller, func(t *tx) error {
 		over, err := findGrants(t, grantsOver)
 		for i := range over {
 			if err == nil {
@@ -379,7 +379,7 @@ const (
 // GrantDone notes how a try at a provider went. What has become live, or is over,
 // comes to the node's host with a new generation of its declaration.
 func (s *Store) GrantDone(ctx context.Context, now time.Time, w GrantWork, failure error) error {
-	return s.write(ctx, "keeping how a grant went", now, api.Clock, func(t *tx) error {
+	return s.write(ctx, "keeping how a grant went", now, api.SystemCaller, func(t *tx) error {
 		all, err := findGrants(t, grantBy, w.Name)
 		if err != nil || len(all) == 0 || all[0].State != w.State {
 			return err // somebody else was faster
@@ -389,21 +389,21 @@ func (s *Store) GrantDone(ctx context.Context, now time.Time, w GrantWork, failu
 		d := detail{"provider": g.Provider, "role": g.Name}
 		switch {
 		case failure != nil:
-			g.Tries, g.Error = g.Tries+1, failure.Error()
-			again := t.now.Add(min(grantAgain<<min(g.Tries, 10), grantAgainMax))
-			g.AgainAt = &again
-			if err := t.setGrant(g); err != nil || g.Tries > 1 {
+			g.Attempts, g.Error = g.Attempts+1, failure.Error()
+			again := t.now.Add(min(grantAgain<<min(g.Attempts, 10), grantAgainMax))
+			g.RetryAt = &again
+			if err := t.setGrant(g); err != nil || g.Attempts > 1 {
 				return err
 			}
 			d["state"], d["error"] = g.State, g.Error
 			_, err := t.record(ActionGrantFailed, nodeSubject(g.NodeID), d)
 			return err
-		case g.State == api.GrantWanted:
+		case g.State == api.GrantPending:
 			g.State = api.GrantLive
 		default:
 			action, g.State, g.secret = ActionGrantRevoked, api.GrantRevoked, []byte{}
 		}
-		g.ChangedAt, g.Tries, g.Error, g.AgainAt = t.now, 0, "", nil
+		g.ChangedAt, g.Attempts, g.Error, g.RetryAt = t.now, 0, "", nil
 		if err := t.setGrant(g); err != nil {
 			return err
 		}

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var appProvider = api.NewProvider{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app"}
+var appProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app"}
 
 // A grant is made once, tried again ever later, delivered when it is live, and
 // revoked when its node may use nothing any more.
@@ -19,14 +19,14 @@ func TestGrants(t *testing.T) {
 		site(t, s)
 		member(t, s, boxNo(1), start)
 		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
-		for _, bad := range []api.NewProvider{
+		for _, bad := range []api.AddProviderRequest{
 			{Name: "App", Kind: api.ProviderPostgreSQL, URL: appProvider.URL}, {Name: "app", Kind: "mysql", URL: appProvider.URL},
 			{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://db1/app"}, {Name: "app", Kind: api.ProviderPostgreSQL, URL: "http://a:b@c/d"},
 		} {
 			_, err := s.AddProvider(ctx, start, ada, bad)
 			wantCode(t, err, api.CodeInvalid)
 		}
-		_, err := s.GrantNode(ctx, start, ada, node, api.NewGrant{Provider: "app", MemberOf: "rw"})
+		_, err := s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeNotFound)
 		if p := must[api.Provider](t)(s.AddProvider(ctx, start, ada, appProvider)); p.Address != "db1:6432/app" {
 			t.Errorf("%+v", p)
@@ -34,12 +34,12 @@ func TestGrants(t *testing.T) {
 		_, err = s.AddProvider(ctx, start, ada, appProvider)
 		wantCode(t, err, api.CodeConflict)
 
-		g := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.NewGrant{Provider: "app", MemberOf: "rw"}))
-		again := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.NewGrant{Provider: "app", MemberOf: "rw"}))
-		if again.Name != g.Name || g.State != api.GrantWanted {
+		g := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		again := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		if again.Name != g.Name || g.State != api.GrantPending {
 			t.Errorf("%+v, then %+v", g, again)
 		}
-		_, err = s.GrantNode(ctx, start, ada, node, api.NewGrant{Provider: "app", MemberOf: "ro"})
+		_, err = s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "ro"})
 		wantCode(t, err, api.CodeConflict)
 		wantCode(t, s.RemoveProvider(ctx, start, ada, "app"), api.CodeConflict)
 
@@ -52,7 +52,7 @@ func TestGrants(t *testing.T) {
 			}
 			now = now.Add(pause)
 			due := must[[]GrantWork](t)(s.GrantsDue(ctx, now))
-			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Password) != 39 || due[0].Tries != i {
+			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Password) != 39 || due[0].Attempts != i {
 				t.Fatalf("try %d: %+v", i, due)
 			}
 			if err := s.GrantDone(ctx, now, due[0], errors.New("no route to host")); err != nil {
@@ -60,7 +60,7 @@ func TestGrants(t *testing.T) {
 			}
 		}
 		all := must[[]api.Grant](t)(s.NodeGrants(ctx, node))
-		if len(all) != 3 || all[0].Kind != api.ProviderAPIKey || all[0].State != api.GrantLive || all[1].Kind != api.ProviderLink || all[2].Tries != 4 || all[2].Error != "no route to host" {
+		if len(all) != 3 || all[0].Kind != api.ProviderAPIKey || all[0].State != api.GrantLive || all[1].Kind != api.ProviderLink || all[2].Attempts != 4 || all[2].Error != "no route to host" {
 			t.Errorf("%+v", all)
 		}
 		now = now.Add(time.Hour)
@@ -91,7 +91,7 @@ func TestGrants(t *testing.T) {
 				t.Errorf("%+v", g)
 			}
 		}
-		_, err = s.GrantNode(ctx, now, ada, node, api.NewGrant{Provider: "app", MemberOf: "rw"})
+		_, err = s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeConflict) // a disabled one gets nothing
 		_, err = s.RevokeGrant(ctx, now, ada, node, "app")
 		wantCode(t, err, api.CodeNotFound)

@@ -105,7 +105,7 @@ func scanHardware(scan func(...any) error) (m api.Machine, seq int64, err error)
 	if err != nil {
 		return m, 0, fmt.Errorf("machine %s: %w", m.ID, err)
 	}
-	m.Verbs = inventory.Case(m.Case).Verbs()
+	m.Actions = inventory.Case(m.Case).Verbs()
 	return m, seq, nil
 }
 

@@ -51,7 +51,7 @@ func (s *Store) KeepHealth(ctx context.Context, now time.Time, by api.Caller, al
 // TellFlapping tells how often placements of a node were up and down since a time,
 // and which are up now.
 func (s *Store) TellFlapping(ctx context.Context, now time.Time, nodeID string, changes int, since time.Time) error {
-	return s.write(ctx, "telling that placements are up and down", now, api.Clock, func(t *tx) error {
+	return s.write(ctx, "telling that placements are up and down", now, api.SystemCaller, func(t *tx) error {
 		var document string
 		var is []api.PlacementHealth
 		found, err := t.get(getMirror, []any{nodeID, healthMirror}, new(int64), new([]byte), &document)
@@ -95,7 +95,7 @@ func (t *tx) tellHealth(action string, all []api.PlacementHealth) error {
 func (s *Store) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
 	at, _, _, err := s.mirror(ctx, nodeID, healthMirror, &out.Placements)
-	out.SaidAt = at
+	out.ReportedAt = at
 	return out, err
 }
 
@@ -110,7 +110,7 @@ func (s *Store) Health(ctx context.Context) (all []api.NodeHealth, err error) {
 			if err := scan(&h.NodeID, &said, &document); err != nil {
 				return err
 			}
-			h.SaidAt = fromMicro(said)
+			h.ReportedAt = fromMicro(said)
 			all = append(all, h)
 			return json.Unmarshal([]byte(document), &all[len(all)-1].Placements)
 		})

@@ -19,7 +19,7 @@ func TestHealth(t *testing.T) {
 		member(t, s, boxNo(2), start)
 		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
-		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); len(h.Placements) != 0 || !h.SaidAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
+		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
 			t.Fatalf("nothing was said: %+v", h)
 		}
 		p := func(id string, healthy bool) api.PlacementHealth {
@@ -63,7 +63,7 @@ func TestHealth(t *testing.T) {
 			if i == 1 {
 				want = start // it was said before
 			}
-			if fmt.Sprint(h.Placements) != fmt.Sprint(c.say) || !h.SaidAt.Equal(want) || fmt.Sprint(all) != fmt.Sprint([]api.NodeHealth{h}) {
+			if fmt.Sprint(h.Placements) != fmt.Sprint(c.say) || !h.ReportedAt.Equal(want) || fmt.Sprint(all) != fmt.Sprint([]api.NodeHealth{h}) {
 				t.Errorf("time %d: %+v, and of all %+v", i+1, h, all)
 			}
 		}

@@ -18,7 +18,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 		a := s.mustSet(t, child(nil, "a", nodes, []string{"p1 placed", "p3 placed"}))
 		b := s.mustSet(t, child(a, "b", nodes, []string{"p1 moving", "p3 moving"}, []string{"p2 reserved p1", "p4 reserved p3"}))
 		s.mustSet(t, child(b, "c", nodes, []string{"p1 removed", "p3 placed"}, []string{"p2 placed", "p4 removed"}))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start.Add(time.Hour), ada, n.ID, api.Expunge{Confirm: n.Serial, Reason: "burnt"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start.Add(time.Hour), ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
 		if err := s.DeleteRegistration(ctx, start.Add(3*time.Hour), ada, n.ServerUUID); err != nil {
 			t.Fatal(err)
 		}

@@ -161,8 +161,8 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	var address string
 	var made int64
 	var again, done *int64
-	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.Module, &address, &made, &c.Tries, &again, &c.Error, &done)
-	c.Receiver, c.MadeAt, c.AgainAt, c.DoneAt = module.Receiver(address), fromMicro(made), fromMicroPtr(again), fromMicroPtr(done)
+	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.Module, &address, &made, &c.Attempts, &again, &c.Error, &done)
+	c.Receiver, c.CreatedAt, c.RetryAt, c.DoneAt = module.Receiver(address), fromMicro(made), fromMicroPtr(again), fromMicroPtr(done)
 	switch {
 	case done != nil:
 		c.State = api.HookDone
@@ -177,7 +177,7 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 // TakeHook makes a call the caller's for a while, unless another control plane
 // was faster. Who dies with it loses it after that.
 func (s *Store) TakeHook(ctx context.Context, now time.Time, c HookCall) (taken bool, err error) {
-	err = s.write(ctx, "taking a webhook to call", now, api.Clock, func(t *tx) error {
+	err = s.write(ctx, "taking a webhook to call", now, api.SystemCaller, func(t *tx) error {
 		n, err := t.exec(takeHook, c.ID, micro(t.now.Add(hookLease)), c.again)
 		taken = n == 1
 		return err
@@ -187,7 +187,7 @@ func (s *Store) TakeHook(ctx context.Context, now time.Time, c HookCall) (taken 
 
 // HookDone notes how a call went that was taken.
 func (s *Store) HookDone(ctx context.Context, now time.Time, c HookCall, failure error) error {
-	return s.write(ctx, "noting how a webhook went", now, api.Clock, func(t *tx) error {
+	return s.write(ctx, "noting how a webhook went", now, api.SystemCaller, func(t *tx) error {
 		done, tries, text := micro(t.now), c.Tries+1, ""
 		if failure == nil {
 			if n, err := t.exec(setHook, c.ID, &done, nil, ""); err != nil || n == 0 {

@@ -34,7 +34,7 @@ func TestTwoMachinesWithOneUUIDStayApart(t *testing.T) {
 			t.Fatalf("%+v", ms)
 		}
 		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, lifecycle.Separate))
-		own := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)).OwnUUID
+		own := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)).AssignedUUID
 		if own == "" || api.SameUUID(own, a.uuid) {
 			t.Fatalf("told to be %q", own)
 		}
@@ -57,21 +57,21 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 				v.MAC, v.UUID = b.mac, shared
 				return must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{v}))[0]
 			}
-			if r := see(api.Sighting{}); !r.AwaitsUUID || r.OwnUUID != "" {
+			if r := see(api.Sighting{}); !r.AwaitsUUID || r.AssignedUUID != "" {
 				t.Fatalf("%+v", r)
 			}
 			r := see(api.Sighting{Script: true, ServiceTag: b.serial})
-			if r.AwaitsUUID || r.OwnUUID == "" || seen[r.OwnUUID] {
+			if r.AwaitsUUID || r.AssignedUUID == "" || seen[r.AssignedUUID] {
 				t.Fatalf("%+v", r)
 			}
-			seen[r.OwnUUID] = true
-			if again := see(api.Sighting{Script: true}); again.OwnUUID != r.OwnUUID {
-				t.Errorf("%s became %s", r.OwnUUID, again.OwnUUID)
+			seen[r.AssignedUUID] = true
+			if again := see(api.Sighting{Script: true}); again.AssignedUUID != r.AssignedUUID {
+				t.Errorf("%s became %s", r.AssignedUUID, again.AssignedUUID)
 			}
 			b.uuid = shared
 			_, err := s.Announce(ctx, start, booterCaller, b.announcement("s1"))
 			wantCode(t, err, api.CodeConflict)
-			b.uuid = r.OwnUUID
+			b.uuid = r.AssignedUUID
 			must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s2")))
 		}
 		healthy(t, s)

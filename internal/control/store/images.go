@@ -212,7 +212,7 @@ func (t *tx) users(digest string) ([]string, error) {
 		return nil, err
 	}
 	var users []string
-	if ref(p.EnrollmentPI).Digest == digest || ref(p.RescuePI).Digest == digest {
+	if ref(p.EnrollmentImage).Digest == digest || ref(p.RescueImage).Digest == digest {
 		users = append(users, "the boot policy")
 	}
 	err = t.each(imageUsers, []any{digest}, func(scan func(...any) error) error {

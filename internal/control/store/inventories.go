@@ -126,7 +126,7 @@ func (s *Store) DiffInventory(ctx context.Context, nodeID string, from, to int64
 		d.From.Hardware, d.To.Hardware = nil, nil
 		for i, c := range d.Changes {
 			if c.Identity != "" && (c.Change == "added" || c.Change == "removed") {
-				if d.Changes[i].Elsewhere, err = elsewhere(r, c.Identity, n.uuid); err != nil {
+				if d.Changes[i].OtherLocation, err = elsewhere(r, c.Identity, n.uuid); err != nil {
 					return err
 				}
 			}
@@ -156,12 +156,12 @@ func lastTwo(nodeID string, all []api.Collection, from, to int64) (int64, int64,
 }
 
 // elsewhere is another machine that has a disk, or else the last that had it.
-func elsewhere(from source, identity, but string) (at *api.Whereabouts, err error) {
+func elsewhere(from source, identity, but string) (at *api.DiskLocation, err error) {
 	if err = from.each(placesBy, []any{identity, but}, func(scan func(...any) error) error {
 		if at != nil {
 			return nil
 		}
-		at = new(api.Whereabouts)
+		at = new(api.DiskLocation)
 		var until *int64
 		err := scan(&at.ServerUUID, &at.Slot, &until)
 		at.Until = fromMicroPtr(until)

@@ -32,11 +32,11 @@ FROM api_keys ORDER BY created_at, id`)
 const keyAtMost = 100 * 365 * 24 * time.Hour
 
 // CreateKey makes a key for a program. Agent keys are made by approvals alone.
-func (s *Store) CreateKey(ctx context.Context, now time.Time, by api.Caller, n api.NewKey) (api.CreatedKey, error) {
+func (s *Store) CreateKey(ctx context.Context, now time.Time, by api.Caller, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
 		return api.CreatedKey{}, api.Invalid("scope", "an agent key is made by approving a machine, never by hand")
 	}
-	if err := api.OneOf("scope", n.Scope, api.Grantable()); err != nil {
+	if err := api.OneOf("scope", n.Scope, api.GrantableScopes()); err != nil {
 		return api.CreatedKey{}, err
 	}
 	if n.ExpiresIn < 0 {
@@ -205,7 +205,7 @@ func (s *Store) authenticateKey(ctx context.Context, now time.Time, id string, g
 		if !found {
 			n, found, err := findNext(r, id)
 			if err == nil && found && given != nil && equal(n.hash, given) {
-				c = api.Caller{KeyID: id, Scope: api.ScopeAgent, ServerUUID: n.uuid, Source: source, Lapsed: true}
+				c = api.Caller{KeyID: id, Scope: api.ScopeAgent, ServerUUID: n.uuid, Source: source, Expired: true}
 				return nil
 			}
 			if err != nil {

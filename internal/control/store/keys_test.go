@@ -15,14 +15,14 @@ func TestKeyLifetimes(t *testing.T) {
 		ctx := t.Context()
 		const most = 100 * 365 * 24 * 3600
 		for _, n := range []int{-1, most + 1, math.MaxInt64/int(time.Second) + 1, 18446744075, math.MaxInt64} {
-			_, err := s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeReadOnly, ExpiresIn: n})
+			_, err := s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeReadOnly, ExpiresIn: n})
 			wantCode(t, err, api.CodeInvalid)
 		}
-		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeReadOnly, ExpiresIn: most}))
+		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeReadOnly, ExpiresIn: most}))
 		if want := start.Add(most * time.Second); k.ExpiresAt == nil || !k.ExpiresAt.Equal(want) {
 			t.Errorf("expires %v, want %v", k.ExpiresAt, want)
 		}
-		for _, n := range []int{-1, int(api.KeyOverlapAtMost/time.Second) + 1, 18446744075, math.MaxInt64} {
+		for _, n := range []int{-1, int(api.MaxKeyOverlap/time.Second) + 1, 18446744075, math.MaxInt64} {
 			_, err := s.RotateKey(ctx, start, ada, k.ID, api.KeyRotation{Overlap: n})
 			wantCode(t, err, api.CodeInvalid)
 		}

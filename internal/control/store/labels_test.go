@@ -83,8 +83,8 @@ func TestLabels(t *testing.T) {
 			"a long note":          second(s.NoteNode(ctx, start, ada, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
 			"a note that paints":   second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "\x1b[31m"})),
 			"a note that turns":    second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "a\u202eb"})),
-			"a holder that turns":  second(s.AddClaim(ctx, start, ada, api.NewClaim{NodeID: node, Holder: "a\u2066b"})),
-			"a reason that breaks": second(s.AddClaim(ctx, start, ada, api.NewClaim{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
+			"a holder that turns":  second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
+			"a reason that breaks": second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
 		} {
 			if !api.IsCode(err, api.CodeInvalid) {
 				t.Errorf("%s: %v", what, err)

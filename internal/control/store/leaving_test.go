@@ -35,7 +35,7 @@ func TestHeld(t *testing.T) {
 	is(api.Disabled)
 	must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
 	is(api.Pending)
-	must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: b.uuid, Reason: "burnt"}))
+	must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
 	is("")
 }
 
@@ -85,13 +85,13 @@ func TestKeepBootRecords(t *testing.T) {
 		b, want := boxNo(i+1), api.BootDecommissioned
 		member(t, s, b, start)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
-		must[api.Node](t)(s.RemoveNode(ctx, start, ada, node, api.Removal{KeepBootRecords: true}))
+		must[api.Node](t)(s.RemoveNode(ctx, start, ada, node, api.RemoveNodeRequest{KeepBootRecords: true}))
 		switch then {
 		case lifecycle.Resume:
 			must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, then))
 			must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
 		case lifecycle.Expunge:
-			must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: b.uuid, Reason: "stolen"}))
+			must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		default:
 			want = api.Enrolled
 		}
@@ -100,7 +100,7 @@ func TestKeepBootRecords(t *testing.T) {
 		if st.NodeState != api.NodeDecommissioned || st.Credential != lifecycle.NoCredential || st.Boots[m.boot(b.mac)].State != want {
 			t.Errorf("then %q: %+v", then, st)
 		}
-		_, err := s.RemoveNode(ctx, start, ada, node, api.Removal{KeepBootRecords: then != ""})
+		_, err := s.RemoveNode(ctx, start, ada, node, api.RemoveNodeRequest{KeepBootRecords: then != ""})
 		wantCode(t, err, api.CodeConflict)
 	}
 	// What was kept needs no reactivation to be set up anew.

@@ -49,7 +49,7 @@ func (b box) plan(pi *api.ImageRef) api.SetupPlan {
 
 func testPolicy() api.BootPolicy {
 	p := api.DefaultBootPolicy()
-	p.EnrollmentPI = &api.ImageRef{Name: "enroll"}
+	p.EnrollmentImage = &api.ImageRef{Name: "enroll"}
 	p.Networks = []api.AdminNetwork{{Name: "admin", Prefix: "10.77.0.0/24", Start: "10.77.0.100", End: "10.77.0.199", Gateway: "10.77.0.1"}}
 	return p
 }
@@ -90,7 +90,7 @@ func approvalOf(ctx context.Context, s *Store, b box, now time.Time) Approval {
 	r, _ := s.Registration(ctx, b.uuid)
 	p, _ := s.BootPolicy(ctx)
 	g, _ := s.SetupGround(ctx, b.uuid)
-	a := Approval{Plan: b.plan(p.EnrollmentPI), Session: g.Session, Layout: true, Confirm: true, Deadline: now.Add(api.SetupDeadline)}
+	a := Approval{Plan: b.plan(p.EnrollmentImage), Session: g.Session, Layout: true, Confirm: true, Deadline: now.Add(api.SetupDeadline)}
 	a.Seen = a.Plan.Digest
 	if r.SurveyedAt != nil {
 		a.Survey = *r.SurveyedAt
@@ -142,7 +142,7 @@ func TestAWholeFirstLife(t *testing.T) {
 			t.Fatal("a boot secret was stored")
 		}
 		rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac))
-		if rec.State != api.Enrolled || rec.ServerUUID != b.uuid || rec.AssignedPI == nil || rec.AssignedPI.Digest != digestNo(1) || rec.Address != "10.77.0.100" {
+		if rec.State != api.Enrolled || rec.ServerUUID != b.uuid || rec.AssignedImage == nil || rec.AssignedImage.Digest != digestNo(1) || rec.Address != "10.77.0.100" {
 			t.Fatalf("boot record: %+v", rec)
 		}
 		ns := must[[]api.Node](t)(s.Nodes(ctx))

@@ -162,7 +162,7 @@ func (s *Store) LoseSilent(ctx context.Context, now time.Time) (lost int, err er
 	}); err != nil || lost == 0 {
 		return 0, err
 	}
-	err = s.write(ctx, "losing the sessions of a silent booter", now, api.Clock, func(t *tx) error {
+	err = s.write(ctx, "losing the sessions of a silent booter", now, api.SystemCaller, func(t *tx) error {
 		all, err := silent(t)
 		if err != nil {
 			return err
@@ -223,5 +223,5 @@ func (r *registration) goneBefore(a api.Announcement) string {
 func (r *registration) attach(a api.Announcement) {
 	r.session, r.source = a.Session, a.Source
 	r.link = link{booter: a.Booter, run: a.Run, seq: r.link.seq}
-	r.Away = ""
+	r.DisconnectReason = ""
 }

@@ -51,7 +51,7 @@ const clocksApart = 2 * time.Minute
 // KeepLinks writes when nodes were last linked. Of one that was told to be away
 // it records that it is back.
 func (s *Store) KeepLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
-	return s.write(ctx, "keeping when nodes were last linked", now, api.Clock, func(t *tx) error {
+	return s.write(ctx, "keeping when nodes were last linked", now, api.SystemCaller, func(t *tx) error {
 		t.heard = true
 		var keys, fresh []any
 		for _, n := range seen {
@@ -73,7 +73,7 @@ func (s *Store) KeepLinks(ctx context.Context, now time.Time, seen []NodeSeen) e
 			if was.at > micro(n.At) && was.at <= micro(now.Add(clocksApart)) {
 				continue // another control plane heard it later
 			}
-			fresh = append(fresh, n.NodeID, micro(n.At), 0, n.Said.Holds, n.Said.Version, n.Said.Capability, n.Said.BootID)
+			fresh = append(fresh, n.NodeID, micro(n.At), 0, n.Said.CurrentGeneration, n.Said.Version, n.Said.Capability, n.Said.BootID)
 			if was.told == 0 {
 				continue
 			}
@@ -112,7 +112,7 @@ func (s *Store) setLinksBack(ctx context.Context, now time.Time) error {
 	}); err != nil || !ahead {
 		return err
 	}
-	return s.write(ctx, "setting links of a clock that was ahead back", now, api.Clock, func(t *tx) error {
+	return s.write(ctx, "setting links of a clock that was ahead back", now, api.SystemCaller, func(t *tx) error {
 		_, err := t.exec(setBack, micro(now), ever)
 		return err
 	})
@@ -136,7 +136,7 @@ func (s *Store) tellAway(ctx context.Context, now time.Time, limit time.Duration
 	}); err != nil || len(due) == 0 {
 		return 0, err
 	}
-	err = s.write(ctx, "telling that nodes are away", now, api.Clock, func(t *tx) error {
+	err = s.write(ctx, "telling that nodes are away", now, api.SystemCaller, func(t *tx) error {
 		told = 0
 		for _, a := range due {
 			n, err := t.exec(tellLink, a.node, seconds, a.at)
@@ -159,7 +159,7 @@ func (s *Store) tellAway(ctx context.Context, now time.Time, limit time.Duration
 func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink
 	var at int64
-	err := scan(append(dest, &at, new(int64), &l.Holds, &l.Version, &l.Capability)...)
+	err := scan(append(dest, &at, new(int64), &l.CurrentGeneration, &l.Version, &l.Capability)...)
 	l.LastLinked = fromMicro(at)
 	return &l, err
 }

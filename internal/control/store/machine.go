@@ -104,7 +104,7 @@ func (m *machine) look() lifecycle.State {
 	if m.tomb != nil {
 		s.Tombstone = lifecycle.Tombstoned
 	}
-	if m.reg.AssignedPI != nil {
+	if m.reg.AssignedImage != nil {
 		s.Image = lifecycle.Assigned
 	}
 	for _, r := range m.boots {
@@ -150,7 +150,7 @@ func (t *tx) save(m *machine, next lifecycle.State, seq int64) error {
 		if next.Boots[i] == old.Boots[i] {
 			continue
 		}
-		r.settle(next.Boots[i], m.uuid, m.reg.AssignedPI)
+		r.settle(next.Boots[i], m.uuid, m.reg.AssignedImage)
 		if err := t.putRecord(r, seq); err != nil {
 			return err
 		}
@@ -201,7 +201,7 @@ func (t *tx) saveRegistration(m *machine, next lifecycle.State, seq int64) error
 		r.SetupDeadline = nil
 	}
 	if next.Image == lifecycle.NoImage {
-		r.AssignedPI = nil
+		r.AssignedImage = nil
 	}
 	if r.State == api.Approved && m.had != api.Approved {
 		r.ApprovedAt, r.LastSetupError = &t.now, ""

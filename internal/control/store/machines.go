@@ -65,7 +65,7 @@ func (s *Store) Machine(ctx context.Context, id string) (api.Machine, error) {
 		}
 		waiting, err := hardware(r, newcomersTo, m.ServerUUID)
 		for _, n := range waiting {
-			found.Newcomers = append(found.Newcomers, n.ID)
+			found.ConflictingMachines = append(found.ConflictingMachines, n.ID)
 		}
 		return err
 	})
@@ -130,7 +130,7 @@ func (t *tx) resolve(n *api.Machine, e api.Event) error {
 	if err != nil {
 		return err
 	}
-	f := lifecycle.Facts{CaseAllows: slices.Contains(n.Verbs, machineVerbs[e]), Incumbent: m.had != lifecycle.NoRegistration}
+	f := lifecycle.Facts{CaseAllows: slices.Contains(n.Actions, machineVerbs[e]), Incumbent: m.had != lifecycle.NoRegistration}
 	own := n.UUID
 	f.OwnUUID = true
 	if api.SameUUID(n.UUID, m.uuid) {
@@ -186,7 +186,7 @@ func unresolved(err error, n *api.Machine) error {
 	if !ok {
 		return err
 	}
-	if p.Allowed = n.Verbs; n.Case == "" {
+	if p.Allowed = n.Actions; n.Case == "" {
 		p.Detail = "machine " + n.ID + " is registered, and nothing about it is odd: there is nothing to resolve (muster machine ls --state conflict shows who waits)"
 	}
 	return p
@@ -196,7 +196,7 @@ func unresolved(err error, n *api.Machine) error {
 // machine: its key in other hardware, or the cards of another machine.
 func (t *tx) resolveKnown(n *api.Machine, e api.Event, of string, cards []string, seq int64) error {
 	imported := n.Case == string(inventory.ImportDiffers)
-	n.Case, n.Reason, n.Verbs = "", "", nil
+	n.Case, n.Reason, n.Actions = "", "", nil
 	if _, err := t.exec(setOddity, n.ServerUUID, "", "", seq); err != nil {
 		return err
 	}

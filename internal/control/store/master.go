@@ -38,7 +38,7 @@ func (s *Store) knowMaster(ctx context.Context, mark string) error {
 		return err
 	}
 	if known == "" {
-		if err := s.write(ctx, "keeping the master key's mark", time.Time{}, api.Clock, func(t *tx) error {
+		if err := s.write(ctx, "keeping the master key's mark", time.Time{}, api.SystemCaller, func(t *tx) error {
 			_, err := t.exec(addMark, mark)
 			return err
 		}); err != nil {

@@ -31,7 +31,7 @@ const (
 
 // ReplaceDisk has another disk of the same node take the place of one in its pool.
 // The other is adopted by that, if it was not. Repeating it changes nothing.
-func (s *Store) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, r api.ReplaceDisk) (d api.NodeDisk, err error) {
+func (s *Store) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, r api.ReplaceDiskRequest) (d api.NodeDisk, err error) {
 	err = s.write(ctx, "replacing a disk", now, by, func(t *tx) error {
 		old, m, at, err := t.disk(diskID)
 		if err != nil {
@@ -74,7 +74,7 @@ func (t *tx) replaceable(m *machine, d api.NodeDisk) error {
 	if why := takesPlace(t, d); why != "" {
 		return refused(why)
 	}
-	leaves := m.node.Policy.Words()
+	leaves := m.node.Policy.Describe()
 	if m.node.State == api.NodeDecommissioned {
 		leaves = "is decommissioned"
 	}
@@ -85,7 +85,7 @@ func (t *tx) replaceable(m *machine, d api.NodeDisk) error {
 	if err != nil {
 		return err
 	}
-	if why := link.Unhandy(); why != "" {
+	if why := link.DiskReplaceBlocker(); why != "" {
 		return refused("of its pool: " + why)
 	}
 	pool, unknown, err := findPool(t, d.NodeID)
@@ -165,8 +165,8 @@ func (t *tx) serving(diskID string) (why string, err error) {
 	switch {
 	case err != nil:
 		return "", err
-	case d.Member && d.InsteadOf != "" && !withdrawn(d):
-		return "it is of the pool already, or on its way there, in the place of disk " + d.InsteadOf, nil
+	case d.Member && d.Replaces != "" && !withdrawn(d):
+		return "it is of the pool already, or on its way there, in the place of disk " + d.Replaces, nil
 	case d.Member && !withdrawn(d):
 		return "it is of the pool already, or on its way there", nil
 	case d.Policy != api.DiskPolicyInService:

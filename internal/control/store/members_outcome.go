@@ -11,19 +11,19 @@ import (
 
 // withdrawn tells whether a disk was to take another's place, and shall not after all.
 func withdrawn(d api.NodeDisk) bool {
-	return d.InsteadOf != "" && d.Policy == api.DiskPolicyGracefulRemove
+	return d.Replaces != "" && d.Policy == api.DiskPolicyGracefulRemove
 }
 
 // takesPlace says that it is open whether a disk ends up in another's place, and what
 // can be done meanwhile; empty: it is not.
 func takesPlace(from source, d api.NodeDisk) string {
 	switch {
-	case d.InsteadOf == "":
+	case d.Replaces == "":
 		return ""
 	case withdrawn(d):
-		return "it was to take the place of disk " + diskTitleOf(from, d.InsteadOf) + ", and its host has not said yet whether that was taken back in time; wait for that (muster explain disk)"
+		return "it was to take the place of disk " + diskTitleOf(from, d.Replaces) + ", and its host has not said yet whether that was taken back in time; wait for that (muster explain disk)"
 	}
-	return "it takes the place of disk " + diskTitleOf(from, d.InsteadOf) + ", which can be kept (muster disk keep) or be replaced by yet another (muster disk replace)"
+	return "it takes the place of disk " + diskTitleOf(from, d.Replaces) + ", which can be kept (muster disk keep) or be replaced by yet another (muster disk replace)"
 }
 
 // liveDisk is the place of a disk that is not decommissioned among its machine's, or -1.
@@ -49,10 +49,10 @@ func (t *tx) takeBack(m *machine, d api.NodeDisk) error {
 	if err != nil {
 		return err
 	}
-	if by.InsteadOf != d.ID || pool != nil && pool.TookPlace(by.Disk.Identity(), d.Disk.Identity()) {
+	if by.Replaces != d.ID || pool != nil && pool.TookPlace(by.Disk.Identity(), d.Disk.Identity()) {
 		return api.Problemf(api.CodeConflict, "disk %s has taken the place of disk %s in its pool already: that cannot be taken back; replace %[1]s, if another is to be there", by.Title(), d.Title())
 	}
-	if why := cmp.Or(unknown, link.CannotTakeBack()); why != "" {
+	if why := cmp.Or(unknown, link.CancelReplaceBlocker()); why != "" {
 		return api.Problemf(api.CodeConflict, "disk %s may have taken the place of disk %s already, so that is not taken back: of its pool: %s", by.Title(), d.Title(), why)
 	}
 	return t.withdraw(m, d)
@@ -85,10 +85,10 @@ func (t *tx) finishReplacing(nodeID string, pool *inventory.Pool) error {
 		return err
 	}
 	for _, d := range members {
-		if d.InsteadOf == "" || d.Policy == api.DiskPolicyExpunged {
+		if d.Replaces == "" || d.Policy == api.DiskPolicyExpunged {
 			continue
 		}
-		old, err := diskOf(t, d.InsteadOf)
+		old, err := diskOf(t, d.Replaces)
 		if err != nil {
 			return err
 		}

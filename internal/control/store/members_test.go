@@ -24,13 +24,13 @@ func TestReplaceDisk(t *testing.T) {
 		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
 		refused := func(what, by, why string) {
 			t.Helper()
-			if _, err := s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDisk{By: by}); err == nil || !strings.Contains(err.Error(), why) {
+			if _, err := s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), why) {
 				t.Errorf("%s by %s: %v, not %q", what, by, err, why)
 			}
 		}
 		replace := func(what, by string) api.NodeDisk {
 			t.Helper()
-			return must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDisk{By: by}))
+			return must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDiskRequest{By: by}))
 		}
 		told := func(oneOf ...string) {
 			t.Helper()
@@ -70,7 +70,7 @@ func TestReplaceDisk(t *testing.T) {
 		refused("none", "A1", "there is no disk")
 		data := must[api.AdoptedDisk](t)(g.adopt(0, "C1"))
 		refused(data.ID, "A1", "it is not of its node's pool")
-		claim := must[api.Claim](t)(s.AddClaim(ctx, g.now, scheduler, api.NewClaim{DiskID: data.ID, Holder: "ceph"}))
+		claim := must[api.Claim](t)(s.AddClaim(ctx, g.now, scheduler, api.CreateClaimRequest{DiskID: data.ID, Holder: "ceph"}))
 		refused(disks[0].ID, data.ID, "it is claimed by ceph")
 		must[api.Claim](t)(s.ReleaseClaim(ctx, g.now, scheduler, claim.ID))
 		told("")
@@ -139,7 +139,7 @@ func TestReplacingEnds(t *testing.T) {
 		now := func(id string) api.NodeDisk { return must[api.NodeDisk](t)(diskIn(ctx, s, id)) }
 		replace := func(d api.NodeDisk, by string) api.NodeDisk {
 			g.now = g.now.Add(time.Second)
-			return now(must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, d.ID, api.ReplaceDisk{By: by})).ReplacedBy)
+			return now(must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, d.ID, api.ReplaceDiskRequest{By: by})).ReplacedBy)
 		}
 		keep := func(d api.NodeDisk, why string) {
 			t.Helper()
@@ -164,7 +164,7 @@ func TestReplacingEnds(t *testing.T) {
 		took := func(d, old api.NodeDisk) {
 			t.Helper()
 			poolSays(t, s, node, 1, disks[1], d)
-			if d, old = now(d.ID), now(old.ID); d.Policy != api.DiskPolicyInService || d.InsteadOf != "" || old.Policy != api.DiskPolicyGracefulRemove || old.ReplacedBy != d.ID {
+			if d, old = now(d.ID), now(old.ID); d.Policy != api.DiskPolicyInService || d.Replaces != "" || old.Policy != api.DiskPolicyGracefulRemove || old.ReplacedBy != d.ID {
 				t.Errorf("%+v\nin the place of %+v", d, old)
 			}
 			if r := told(d); r.Kind() != "" || told(old).FormerMember == nil {
@@ -202,7 +202,7 @@ func TestReplacingEnds(t *testing.T) {
 
 		// That the old one is decommissioned does not say that the other is in.
 		decommission(q)
-		if err := s.TellPools(ctx, g.now, api.Clock, []string{node}); err != nil || told(last).PoolMember == nil {
+		if err := s.TellPools(ctx, g.now, api.SystemCaller, []string{node}); err != nil || told(last).PoolMember == nil {
 			t.Errorf("%+v, %v", told(last), err)
 		}
 		took(last, q)

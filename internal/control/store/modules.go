@@ -45,7 +45,7 @@ func findModules(from source, q *query, args ...any) (all []api.ModuleVersion, e
 		var document string
 		var whole bool
 		var at int64
-		if err := scan(&v.Name, &v.Version, &document, &whole, &v.Place, &v.Wanted, &at, &v.AddedBy); err != nil {
+		if err := scan(&v.Name, &v.Version, &document, &whole, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
 			return err
 		}
 		v.AddedAt = fromMicro(at)
@@ -168,13 +168,13 @@ func checkSelectors(m module.Module) (errs []error) {
 		want  map[string]string
 	}{{"place.where", m.Place.Where}, {"place.where_disk", m.Place.WhereDisk}} {
 		for _, key := range slices.Sorted(maps.Keys(on.want)) {
-			if err := api.CheckLabel(key, on.want[key]); err != nil {
+			if err := api.ValidateLabel(key, on.want[key]); err != nil {
 				errs = append(errs, fmt.Errorf("module %s: %s: %s", m.Name, on.field, err.(*api.Problem).Errors[0].Message))
 			}
 		}
 	}
 	if s := m.Place.Spread; s != "" {
-		if err := api.CheckLabel(s, "any"); err != nil {
+		if err := api.ValidateLabel(s, "any"); err != nil {
 			errs = append(errs, fmt.Errorf("module %s: place.spread: %s", m.Name, err.(*api.Problem).Errors[0].Message))
 		}
 	}
@@ -202,11 +202,11 @@ func (t *tx) want(v *api.ModuleVersion) error {
 	}
 	from := int64(0)
 	for _, o := range all {
-		if o.Wanted {
+		if o.Desired {
 			from = o.Version
 		}
 	}
-	if v.Wanted = true; from == v.Version {
+	if v.Desired = true; from == v.Version {
 		return nil
 	}
 	if err := t.inCircle(v.Document); err != nil {
@@ -284,7 +284,7 @@ func (s *Store) RemoveModule(ctx context.Context, now time.Time, by api.Caller, 
 		if len(all) == 0 {
 			return noModule(name)
 		}
-		i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Wanted })
+		i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired })
 		if i < 0 {
 			return nil
 		}
@@ -306,7 +306,7 @@ func (s *Store) Modules(ctx context.Context) (all []api.ModuleVersion, err error
 			switch last := len(all) - 1; {
 			case last < 0 || all[last].Name != v.Name:
 				all = append(all, v)
-			case v.Wanted:
+			case v.Desired:
 				all[last] = v
 			}
 		}

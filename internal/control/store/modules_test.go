@@ -24,7 +24,7 @@ func TestModules(t *testing.T) {
 			return s.AddModule(ctx, start, ada, m, want)
 		}
 		before := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))
-		if v := must[api.ModuleVersion](t)(add(motd("one"), true)); v.Version != 1 || !v.Wanted || v.Place != "each node" || !v.AddedAt.Equal(start) {
+		if v := must[api.ModuleVersion](t)(add(motd("one"), true)); v.Version != 1 || !v.Desired || v.Place != "each node" || !v.AddedAt.Equal(start) {
 			t.Errorf("%+v", v)
 		}
 		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, start.Add(time.Hour), ada, motd("one"), true)); v.Version != 1 || !v.AddedAt.Equal(start) {
@@ -33,21 +33,21 @@ func TestModules(t *testing.T) {
 		if n := len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))) - len(before); n != 2 {
 			t.Errorf("%d audit entries for one that was added and is wanted", n)
 		}
-		if v := must[api.ModuleVersion](t)(add(motd("two"), false)); v.Version != 2 || v.Wanted {
+		if v := must[api.ModuleVersion](t)(add(motd("two"), false)); v.Version != 2 || v.Desired {
 			t.Errorf("%+v", v)
 		}
 		wanted := must[[]module.Module](t)(s.WantedModules(ctx))
 		if len(wanted) != 1 || wanted[0].Version != 1 || wanted[0].Resources[0].File.Content != "one" {
 			t.Errorf("%+v", wanted)
 		}
-		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Version != 1 || !all[0].Wanted || all[0].Document != nil {
+		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Version != 1 || !all[0].Desired || all[0].Document != nil {
 			t.Errorf("%+v", all)
 		}
 
 		// What a version says stays; a number of one's own is higher than all.
 		same := motd("two")
 		same.Version = 2
-		if v := must[api.ModuleVersion](t)(add(same, true)); v.Version != 2 || !v.Wanted {
+		if v := must[api.ModuleVersion](t)(add(same, true)); v.Version != 2 || !v.Desired {
 			t.Errorf("%+v", v)
 		}
 		other := motd("three")
@@ -65,7 +65,7 @@ func TestModules(t *testing.T) {
 		wantCode(t, err, api.CodeInvalid)
 
 		// Back to an older one, then to none.
-		if v := must[api.ModuleVersion](t)(s.WantModule(ctx, start, ada, "motd", 1)); v.Version != 1 || !v.Wanted {
+		if v := must[api.ModuleVersion](t)(s.WantModule(ctx, start, ada, "motd", 1)); v.Version != 1 || !v.Desired {
 			t.Errorf("%+v", v)
 		}
 		_, err = s.WantModule(ctx, start, ada, "motd", 3)
@@ -79,7 +79,7 @@ func TestModules(t *testing.T) {
 		}
 		wantCode(t, s.RemoveModule(ctx, start, ada, "nothing"), api.CodeNotFound)
 		all := must[[]api.ModuleVersion](t)(s.Module(ctx, "motd"))
-		if len(all) != 3 || all[0].Version != 7 || all[0].Wanted || all[2].Document.Resources[0].File.Content != "one" {
+		if len(all) != 3 || all[0].Version != 7 || all[0].Desired || all[2].Document.Resources[0].File.Content != "one" {
 			t.Errorf("%+v", all)
 		}
 		if wanted := must[[]module.Module](t)(s.WantedModules(ctx)); len(wanted) != 0 {
@@ -152,7 +152,7 @@ func TestModulesInACircle(t *testing.T) {
 				t.Errorf("%v", err)
 			}
 		}
-		if all := must[[]api.ModuleVersion](t)(s.Module(ctx, "c")); len(all) != 1 || all[0].Wanted {
+		if all := must[[]api.ModuleVersion](t)(s.Module(ctx, "c")); len(all) != 1 || all[0].Desired {
 			t.Errorf("what was refused is kept: %+v", all)
 		}
 		if err := s.RemoveModule(ctx, start, ada, "b"); err != nil {

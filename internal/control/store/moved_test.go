@@ -80,7 +80,7 @@ func TestPingRemembersAFailedWrite(t *testing.T) {
 // TestRevokeWantsAnID: a whole key in its place is not called gone.
 func TestRevokeWantsAnID(t *testing.T) {
 	s := open(t, filepath.Join(t.TempDir(), "m.db"))
-	k := must[api.CreatedKey](t)(s.CreateKey(t.Context(), start, ada, api.NewKey{Scope: api.ScopeFull}))
+	k := must[api.CreatedKey](t)(s.CreateKey(t.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 	for _, id := range []string{k.Secret, "", "mus_" + k.ID, k.ID + " "} {
 		wantCode(t, s.RevokeKey(t.Context(), start, ada, id), api.CodeInvalid)
 	}

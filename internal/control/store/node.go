@@ -53,7 +53,7 @@ func scanNode(scan func(...any) error) (api.Node, error) {
 	var created int64
 	var seen *int64
 	var labels, reservoir string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.ByHand, &n.KeepBootRecords, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.Manual, &n.KeepBootRecords, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove

@@ -71,7 +71,7 @@ func TestDiskVerbs(t *testing.T) {
 		member(t, s, b, start)
 		_, m := lookAt(t, s, b.uuid)
 		disks := must[api.NodeDetail](t)(s.Node(ctx, m.node.ID)).Disks
-		raise := func(e api.Event, x *api.Expunge, want api.DiskPolicy) {
+		raise := func(e api.Event, x *api.ExpungeRequest, want api.DiskPolicy) {
 			t.Helper()
 			if d := must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disks[0].ID, e, x)); d.Policy != want || d.State != api.DiskInService {
 				t.Errorf("%s: %+v", e, d)
@@ -81,12 +81,12 @@ func TestDiskVerbs(t *testing.T) {
 		poolSays(t, s, m.node.ID, 1, disks...)
 		raise(lifecycle.RemoveDisk, nil, api.DiskPolicyGracefulRemove)
 		raise(lifecycle.KeepDisk, nil, api.DiskPolicyInService)
-		_, err := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.Expunge{Confirm: disks[1].Disk.Serial, Reason: "gone"})
+		_, err := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[1].Disk.Serial, Reason: "gone"})
 		wantCode(t, err, api.CodeInvalid)
-		raise(lifecycle.ExpungeDisk, &api.Expunge{Confirm: disks[0].Disk.Serial, Reason: "gone"}, api.DiskPolicyExpunged)
-		raise(lifecycle.ExpungeDisk, &api.Expunge{Confirm: disks[0].ID, Reason: "gone"}, api.DiskPolicyExpunged)
+		raise(lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].Disk.Serial, Reason: "gone"}, api.DiskPolicyExpunged)
+		raise(lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "gone"}, api.DiskPolicyExpunged)
 		for reason, code := range map[string]api.Code{"": api.CodeInvalid, " ": api.CodeInvalid, "loud": api.CodeConflict} {
-			_, err = s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.Expunge{Confirm: disks[0].ID, Reason: reason})
+			_, err = s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: reason})
 			wantCode(t, err, code)
 		}
 		_, err = s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.KeepDisk, nil)

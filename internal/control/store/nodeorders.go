@@ -48,8 +48,8 @@ const (
 // OrderNode asks the host of a node for something. It is told when it comes; to
 // ask again for what it was asked for already changes nothing. To be retired, it
 // leaves the fleet gracefully, too.
-func (s *Store) OrderNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.OrderKind) (o api.NodeOrder, err error) {
-	if err := api.OneOf("verb", kind, api.OrderKinds); err != nil {
+func (s *Store) OrderNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
+	if err := api.OneOf("verb", kind, api.CommandKinds); err != nil {
 		return o, err
 	}
 	err = s.write(ctx, "asking a host", now, by, func(t *tx) error {
@@ -78,25 +78,25 @@ func (s *Store) OrderNode(ctx context.Context, now time.Time, by api.Caller, nod
 				return nil
 			}
 		}
-		if kind == api.OrderRetire {
+		if kind == api.CommandRetire {
 			if err := t.moveNode(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
 				return err
 			}
 		}
 		wanted := m.node.Policy
-		if kind == api.OrderRebootDrained {
+		if kind == api.CommandRebootDrained {
 			if err := t.moveNode(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
 				return err
 			}
 		}
-		o = api.NodeOrder{Kind: kind, AskedAt: t.now, AskedBy: by.String()}
+		o = api.NodeCommand{Kind: kind, RequestedAt: t.now, RequestedBy: by.String()}
 		return t.order(nodeID, kind, wanted)
 	})
 	return o, err
 }
 
 // order writes down what a host is asked for, with what was wanted of its node.
-func (t *tx) order(nodeID string, kind api.OrderKind, wanted api.NodePolicy) error {
+func (t *tx) order(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
 	if _, err := t.exec(addOrder, nodeID, string(kind), micro(t.now), t.by.String(), string(wanted)); err != nil {
 		return err
 	}
@@ -104,20 +104,20 @@ func (t *tx) order(nodeID string, kind api.OrderKind, wanted api.NodePolicy) err
 	return err
 }
 
-func findOrders(from source, q *query, nodeID string) (all []api.NodeOrder, err error) {
+func findOrders(from source, q *query, nodeID string) (all []api.NodeCommand, err error) {
 	err = from.each(q, []any{nodeID}, func(scan func(...any) error) error {
-		var o api.NodeOrder
+		var o api.NodeCommand
 		var asked int64
 		var told *int64
-		err := scan(&o.Kind, &asked, &o.AskedBy, &told)
-		o.AskedAt, o.ToldAt = fromMicro(asked), fromMicroPtr(told)
+		err := scan(&o.Kind, &asked, &o.RequestedBy, &told)
+		o.RequestedAt, o.DeliveredAt = fromMicro(asked), fromMicroPtr(told)
 		all = append(all, o)
 		return err
 	})
 	return all, err
 }
 
-func findOrder(from source, nodeID string, kind api.OrderKind) (*api.NodeOrder, error) {
+func findOrder(from source, nodeID string, kind api.CommandKind) (*api.NodeCommand, error) {
 	all, err := findOrders(from, ordersOf, nodeID)
 	for i := range all {
 		if all[i].Kind == kind {
@@ -138,12 +138,12 @@ func (s *Store) TellOrders(ctx context.Context, now time.Time, by api.Caller, bo
 
 // answers is what a report was asked for; empty: nothing, or it does not say
 // that it was done.
-func answers(r resource.Report) api.OrderKind {
+func answers(r resource.Report) api.CommandKind {
 	switch {
 	case r.Trigger == resource.TriggerAsked:
-		return api.OrderReportNow
+		return api.CommandReportNow
 	case r.Trigger == resource.TriggerRetire && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown:
-		return api.OrderRetire
+		return api.CommandRetire
 	}
 	return ""
 }
@@ -156,7 +156,7 @@ func (t *tx) fulfil(r resource.Report) error {
 		return nil
 	}
 	n, err := t.exec(dropOrder, t.by.NodeID, string(kind))
-	if err != nil || n == 0 || kind != api.OrderRetire {
+	if err != nil || n == 0 || kind != api.CommandRetire {
 		return err
 	}
 	if _, err := t.record("retired", nodeSubject(t.by.NodeID), detail{}); err != nil {
@@ -174,34 +174,34 @@ func (t *tx) fulfil(r resource.Report) error {
 // A host that was not told yet is told nothing.
 func (t *tx) resumable(n api.Node) error {
 	nodeID := n.ID
-	if drain, err := findOrder(t, nodeID, api.OrderRebootDrained); err != nil {
+	if drain, err := findOrder(t, nodeID, api.CommandRebootDrained); err != nil {
 		return err
-	} else if drain != nil && drain.ToldAt == nil {
-		if _, err := t.exec(dropOrder, nodeID, string(api.OrderRebootDrained)); err != nil {
+	} else if drain != nil && drain.DeliveredAt == nil {
+		if _, err := t.exec(dropOrder, nodeID, string(api.CommandRebootDrained)); err != nil {
 			return err
 		}
 	}
-	o, err := findOrder(t, nodeID, api.OrderRetire)
+	o, err := findOrder(t, nodeID, api.CommandRetire)
 	if err != nil || o == nil {
 		return err
 	}
-	if o.ToldAt != nil {
-		p := api.Problemf(api.CodeConflict, "the host of node %s was told at %s to give everything up, and cannot be told to stop: once it is out, its machine comes in as a new node, by a token", n.Title(), o.ToldAt.Format(time.RFC3339))
+	if o.DeliveredAt != nil {
+		p := api.Problemf(api.CodeConflict, "the host of node %s was told at %s to give everything up, and cannot be told to stop: once it is out, its machine comes in as a new node, by a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
 		p.State = string(n.State)
 		return p
 	}
-	_, err = t.exec(dropOrder, nodeID, string(api.OrderRetire))
+	_, err = t.exec(dropOrder, nodeID, string(api.CommandRetire))
 	return err
 }
 
 // retiring refuses to declare anything of a node whose host is to give everything up.
 func (t *tx) retiring(n api.Node) error {
-	o, err := findOrder(t, n.ID, api.OrderRetire)
+	o, err := findOrder(t, n.ID, api.CommandRetire)
 	if err != nil || o == nil {
 		return err
 	}
 	next := "take that back first (muster node resume " + api.ShortID(n.ID) + ")"
-	if o.ToldAt != nil {
+	if o.DeliveredAt != nil {
 		next = "once it is out, its machine comes in as a new node, by a token"
 	}
 	p := api.Problemf(api.CodeConflict, "node %s is being retired, so its host would apply nothing of this: %s", n.Title(), next)
@@ -222,13 +222,13 @@ func (t *tx) voidOrders(n *api.Node) error {
 		return err
 	}
 	for _, o := range all {
-		if !over && (o.Kind != api.OrderRebootDrained || o.ToldAt != nil) {
+		if !over && (o.Kind != api.CommandRebootDrained || o.DeliveredAt != nil) {
 			continue
 		}
 		if _, err := t.exec(dropOrder, n.ID, string(o.Kind)); err != nil {
 			return err
 		}
-		if _, err := t.record(ActionOrderVoid, nodeSubject(n.ID), detail{"verb": o.Kind, "told": o.ToldAt != nil, "policy": n.Policy}); err != nil {
+		if _, err := t.record(ActionOrderVoid, nodeSubject(n.ID), detail{"verb": o.Kind, "told": o.DeliveredAt != nil, "policy": n.Policy}); err != nil {
 			return err
 		}
 	}
@@ -257,7 +257,7 @@ func (s *Store) Rebooted(ctx context.Context, now time.Time, by api.Caller, boot
 			if _, err := t.record("rebooted", nodeSubject(by.NodeID), detail{"verb": r.kind}); err != nil {
 				return err
 			}
-			if r.kind != api.OrderRebootDrained || r.policy == api.PolicyQuiesce || m.node.Policy != api.PolicyQuiesce {
+			if r.kind != api.CommandRebootDrained || r.policy == api.PolicyQuiesce || m.node.Policy != api.PolicyQuiesce {
 				continue
 			}
 			if err := t.moveNode(m, lifecycle.Resume, lifecycle.Facts{}); err != nil {
@@ -275,7 +275,7 @@ func (s *Store) Rebooted(ctx context.Context, now time.Time, by api.Caller, boot
 
 // A reboot is an order to restart that a host was told.
 type reboot struct {
-	kind   api.OrderKind
+	kind   api.CommandKind
 	boot   string // in which it was told
 	policy api.NodePolicy
 }
@@ -308,7 +308,7 @@ func (s *Store) Back(ctx context.Context, nodeID, bootID string) (back bool, err
 // one; until then another call makes another.
 func (s *Store) NextKey(ctx context.Context, now time.Time, by api.Caller) (secret string, err error) {
 	err = s.write(ctx, "making a node's next key", now, by, func(t *tx) error {
-		o, err := findOrder(t, by.NodeID, api.OrderRekey)
+		o, err := findOrder(t, by.NodeID, api.CommandRekey)
 		if err != nil {
 			return err
 		}
@@ -362,7 +362,7 @@ func (s *Store) TakeKey(ctx context.Context, now time.Time, by api.Caller) error
 		if _, err := t.exec(addKey, by.KeyID, string(api.ScopeAgent), n.hash, "", n.uuid, micro(t.now), "node:"+n.nodeID, nil); err != nil {
 			return err
 		}
-		if _, err := t.exec(dropOrder, n.nodeID, string(api.OrderRekey)); err != nil {
+		if _, err := t.exec(dropOrder, n.nodeID, string(api.CommandRekey)); err != nil {
 			return err
 		}
 		if _, err := t.record("rekeyed", nodeSubject(n.nodeID), detail{"api_key": by.KeyID, "revoked_key": n.replaces}); err != nil {

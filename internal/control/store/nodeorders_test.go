@@ -28,13 +28,13 @@ func TestOrders(t *testing.T) {
 		member(t, s, boxNo(1), start)
 		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node, Scope: api.ScopeAgent}
-		_, err := s.OrderNode(ctx, start, ada, node, api.OrderReportNow)
+		_, err := s.OrderNode(ctx, start, ada, node, api.CommandReportNow)
 		wantCode(t, err, api.CodeConflict) // it never was linked
 		linkUp(t, s, node)
 		_, err = s.OrderNode(ctx, start, ada, node, "run")
 		wantCode(t, err, api.CodeInvalid)
 		for range 2 { // asking again is no other order
-			if o := must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderReportNow)); !o.AskedAt.Equal(start) || o.AskedBy != "operator:ada" {
+			if o := must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReportNow)); !o.RequestedAt.Equal(start) || o.RequestedBy != "operator:ada" {
 				t.Fatalf("%+v", o)
 			}
 		}
@@ -44,8 +44,8 @@ func TestOrders(t *testing.T) {
 		if err := s.TellOrders(ctx, start.Add(time.Second), by, "b1"); err != nil {
 			t.Fatal(err)
 		}
-		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Orders) != 1 || d.Orders[0].ToldAt == nil || !d.Orders[0].ToldAt.Equal(start.Add(time.Second)) {
-			t.Fatalf("%+v", d.Orders)
+		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(start.Add(time.Second)) {
+			t.Fatalf("%+v", d.Commands)
 		}
 		// A report by the timer says nothing of it; the one that answers is kept,
 		// though it says the same.
@@ -81,9 +81,9 @@ func TestRetire(t *testing.T) {
 		by := linked(t, s, k.APIKey, node)
 		retire := func() {
 			t.Helper()
-			must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderRetire))
+			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRetire))
 			must[Expired](t)(s.Expire(ctx, start.Add(time.Hour)))
-			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.Policy != api.PolicyGracefulRemove || d.State == api.NodeDecommissioned || len(d.Orders) != 1 {
+			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.Policy != api.PolicyGracefulRemove || d.State == api.NodeDecommissioned || len(d.Commands) != 1 {
 				t.Fatalf("%+v", d)
 			}
 		}
@@ -128,7 +128,7 @@ func TestRetire(t *testing.T) {
 		}
 		_, err = s.Authenticate(ctx, start, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.OrderNode(ctx, start, ada, node, api.OrderRekey)
+		_, err = s.OrderNode(ctx, start, ada, node, api.CommandRekey)
 		wantCode(t, err, api.CodeConflict)
 		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "retired decommission_node") {
 			t.Errorf("the audit says %s", got)
@@ -149,7 +149,7 @@ func TestRekey(t *testing.T) {
 		by := linked(t, s, k.APIKey, node)
 		_, err := s.NextKey(ctx, start, by)
 		wantCode(t, err, api.CodeConflict) // nobody has asked for it
-		must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderRekey))
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
 		lost := must[string](t)(s.NextKey(ctx, start, by)) // its answer did not come
 		second := must[string](t)(s.NextKey(ctx, start, by))
 		_, err = s.Authenticate(ctx, start, lost, "")
@@ -170,12 +170,12 @@ func TestRekey(t *testing.T) {
 		wantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.AuthenticateNode(ctx, start, node, by.KeyID, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		if now := linked(t, s, second, node); now.Lapsed || now.KeyID != c.KeyID || orders(t, s, node) != "" {
+		if now := linked(t, s, second, node); now.Expired || now.KeyID != c.KeyID || orders(t, s, node) != "" {
 			t.Errorf("%+v, asked for %q", now, orders(t, s, node))
 		}
 		healthy(t, s)
 
-		must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderRekey))
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
 		third := must[string](t)(s.NextKey(ctx, start, linked(t, s, second, node)))
 		if text := dump(t, behind(t, s)); strings.Contains(text, third[len(third)-20:]) {
 			t.Error("the key is in the database, in the clear")
@@ -216,7 +216,7 @@ func TestReboot(t *testing.T) {
 		}
 		policy := func() api.NodePolicy { return must[api.NodeDetail](t)(s.Node(ctx, node)).Policy }
 
-		must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderReboot))
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReboot))
 		back("b1", false) // nobody was told
 		tell("b1")
 		back("b1", false) // told, and not restarted yet
@@ -234,7 +234,7 @@ func TestReboot(t *testing.T) {
 				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, map[api.NodePolicy]api.Event{api.PolicyNoProvision: lifecycle.NoProvision, api.PolicyQuiesce: lifecycle.Quiesce}[before]))
 			}
 			place(t, s, node, "p-"+string(before), "service", "placed")
-			must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderRebootDrained))
+			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
 			tell("b2")
 			if got := orders(t, s, node); got != "" || policy() != api.PolicyQuiesce {
 				t.Errorf("%s: asked for %q while something runs there, policy %s", before, got, policy())
@@ -258,9 +258,9 @@ func TestReboot(t *testing.T) {
 		}
 
 		// Whoever takes the node back before its host was told wants no restart.
-		must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderRebootDrained))
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
 		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
-		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Orders) != 0 || d.Policy != api.PolicyInService {
+		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
 			t.Errorf("%+v", d)
 		}
 		healthy(t, s)
@@ -284,7 +284,7 @@ func TestRebootOfALeavingNode(t *testing.T) {
 			node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 			linkUp(t, s, node)
 			by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
-			must[api.NodeOrder](t)(s.OrderNode(ctx, start, ada, node, api.OrderRebootDrained))
+			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
 			if c.told {
 				s.mustTick(t, start.Add(time.Minute))
 				if err := s.TellOrders(ctx, start, by, "b1"); err != nil {
@@ -292,7 +292,7 @@ func TestRebootOfALeavingNode(t *testing.T) {
 				}
 			}
 			if c.expunge {
-				must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: boxNo(1).serial, Reason: "it burnt"}))
+				must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).serial, Reason: "it burnt"}))
 			} else {
 				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
 				if err := s.Rebooted(ctx, start, by, "b2"); err != nil {
@@ -309,8 +309,8 @@ func TestRebootOfALeavingNode(t *testing.T) {
 			if !c.expunge {
 				givesUp(t, s, node)
 			}
-			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.State != api.NodeDecommissioned || len(d.Orders) != 0 {
-				t.Errorf("%s, %+v", d.State, d.Orders)
+			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.State != api.NodeDecommissioned || len(d.Commands) != 0 {
+				t.Errorf("%s, %+v", d.State, d.Commands)
 			}
 			healthy(t, s)
 		})

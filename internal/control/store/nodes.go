@@ -139,7 +139,7 @@ func (s *Store) Node(ctx context.Context, nodeID string) (api.NodeDetail, error)
 		if err != nil {
 			return err
 		}
-		d = api.NodeDetail{Node: n, Disks: []api.NodeDisk{}, Placements: []api.Placement{}, Moves: []api.Move{}, Foreign: []api.ForeignWorkload{}, Orders: []api.NodeOrder{}, Claims: []api.Claim{}}
+		d = api.NodeDetail{Node: n, Disks: []api.NodeDisk{}, Placements: []api.Placement{}, Moves: []api.Move{}, Foreign: []api.ForeignWorkload{}, Commands: []api.NodeCommand{}, Claims: []api.Claim{}}
 		if at, ok := s.LastHeard(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
 			d.LastSeen = &at
 		}
@@ -180,8 +180,8 @@ func (s *Store) Node(ctx context.Context, nodeID string) (api.NodeDetail, error)
 			if err != nil {
 				return err
 			}
-			d.Orders = append(d.Orders, orders...)
-			if d.Untold, err = untoldOf(r, nodeID); err != nil {
+			d.Commands = append(d.Commands, orders...)
+			if d.DeliveryFailure, err = untoldOf(r, nodeID); err != nil {
 				return err
 			}
 		}
@@ -217,7 +217,7 @@ func scanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
 	}
 	d.CreatedAt = fromMicro(created)
 	if d.State == api.DiskInService {
-		d.MissingSince, d.InsteadOf = fromMicroPtr(missing), insteadOf
+		d.MissingSince, d.Replaces = fromMicroPtr(missing), insteadOf
 	}
 	if err := errors.Join(json.Unmarshal([]byte(document), &d.Disk), json.Unmarshal([]byte(labels), &d.Labels)); err != nil {
 		return d, fmt.Errorf("disk %s: %w", d.ID, err)
@@ -253,7 +253,7 @@ var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle
 
 // RaiseDisk raises an operator's event on one disk. With confirm it must be the
 // disk's serial number, or its id.
-func (s *Store) RaiseDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.Expunge) (api.NodeDisk, error) {
+func (s *Store) RaiseDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
 	var d api.NodeDisk
 	if !slices.Contains(diskEvents, e) || (e == lifecycle.ExpungeDisk) != (confirm != nil) {
 		return d, api.Problemf(api.CodeNotFound, "a disk has no event %s that needs no input", e)
@@ -280,7 +280,7 @@ func (t *tx) disk(diskID string) (d api.NodeDisk, m *machine, at int, err error)
 	return d, m, at, nil
 }
 
-func (t *tx) moveDisk(diskID string, e api.Event, confirm *api.Expunge) (d api.NodeDisk, err error) {
+func (t *tx) moveDisk(diskID string, e api.Event, confirm *api.ExpungeRequest) (d api.NodeDisk, err error) {
 	d, m, at, err := t.disk(diskID)
 	if err != nil {
 		return d, err

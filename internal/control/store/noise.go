@@ -226,8 +226,8 @@ func (p pool) usage(used map[netip.Addr]string, unannounced int) api.NetworkUsag
 }
 
 // NoiseLimits says how near the caps are.
-func (s *Store) NoiseLimits(ctx context.Context) ([]api.NoiseLimit, error) {
-	var all []api.NoiseLimit
+func (s *Store) NoiseLimits(ctx context.Context) ([]api.DiscoveryQuota, error) {
+	var all []api.DiscoveryQuota
 	err := s.snapshot(ctx, "counting noise", func(r *reading) error {
 		n, err := countNoise(r)
 		if err != nil {
@@ -242,13 +242,13 @@ func (s *Store) NoiseLimits(ctx context.Context) ([]api.NoiseLimit, error) {
 			return err
 		}
 		seconds := func(d time.Duration) int { return int(d / time.Second) }
-		all = []api.NoiseLimit{
+		all = []api.DiscoveryQuota{
 			{Name: "cards behind which no machine said who it is", Used: n.all, Cap: cardsInAll, Expires: seconds(lifecycle.UnannouncedDeadline)},
 			{Name: "machines that wait for an operator", Used: head.waiting, Cap: machinesWaiting, Expires: seconds(lifecycle.LapseDeadline)},
 			{Name: "newcomers in conflict", Used: newcomers, Cap: newcomersKept, Expires: seconds(lifecycle.ConflictDeadline)},
 		}
 		for _, b := range slices.Sorted(maps.Keys(n.byBooter)) {
-			all = append(all, api.NoiseLimit{Name: "cards without an address", Booter: b, Used: n.byBooter[b], Cap: cardsPerBooter, Expires: seconds(lifecycle.LapseDeadline)})
+			all = append(all, api.DiscoveryQuota{Name: "cards without an address", Booter: b, Used: n.byBooter[b], Cap: cardsPerBooter, Expires: seconds(lifecycle.LapseDeadline)})
 		}
 		for i := range all {
 			if all[i].Used >= all[i].Cap {
@@ -303,7 +303,7 @@ func (s *Store) expireCards(ctx context.Context, now time.Time) (int, error) {
 	n := 0
 	for chunk := range slices.Chunk(macs, cardsPerEntry) {
 		gone := 0
-		if e := s.write(ctx, "forgetting cards", now, api.Clock, func(t *tx) (err error) {
+		if e := s.write(ctx, "forgetting cards", now, api.SystemCaller, func(t *tx) (err error) {
 			gone, err = t.forgetCards(chunk)
 			return err
 		}); e != nil {

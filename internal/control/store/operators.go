@@ -46,12 +46,12 @@ var nobodysPassword = sync.OnceValue(func() string {
 // FirstOperator makes an admin when there is no operator yet, once in the life
 // of a store.
 func (s *Store) FirstOperator(ctx context.Context, now time.Time, name, password string) (made bool, err error) {
-	n := api.NewOperator{Name: name, Role: api.Admin, Password: password}
+	n := api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: password}
 	hash, err := checkOperator(n)
 	if err != nil {
 		return false, err
 	}
-	err = s.write(ctx, "making the first operator", now, api.Clock, func(t *tx) error {
+	err = s.write(ctx, "making the first operator", now, api.SystemCaller, func(t *tx) error {
 		var count int64
 		if _, err := t.get(operatorCount, nil, &count); err != nil {
 			return err
@@ -65,7 +65,7 @@ func (s *Store) FirstOperator(ctx context.Context, now time.Time, name, password
 }
 
 // CreateOperator makes a named person.
-func (s *Store) CreateOperator(ctx context.Context, now time.Time, by api.Caller, n api.NewOperator) (api.Operator, error) {
+func (s *Store) CreateOperator(ctx context.Context, now time.Time, by api.Caller, n api.CreateOperatorRequest) (api.Operator, error) {
 	hash, err := checkOperator(n)
 	if err != nil {
 		return api.Operator{}, err
@@ -83,7 +83,7 @@ func (s *Store) CreateOperator(ctx context.Context, now time.Time, by api.Caller
 	return o, err
 }
 
-func checkOperator(n api.NewOperator) ([]byte, error) {
+func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	if !api.ValidStamp(n.Name) {
 		return nil, api.Invalid("name", "a name is 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
@@ -96,7 +96,7 @@ func checkOperator(n api.NewOperator) ([]byte, error) {
 	return bcrypt.GenerateFromPassword([]byte(n.Password), passwordCost)
 }
 
-func (t *tx) addOperator(n api.NewOperator, hash []byte) error {
+func (t *tx) addOperator(n api.CreateOperatorRequest, hash []byte) error {
 	if _, err := t.exec(addOperator, n.Name, string(n.Role), string(hash), micro(t.now)); err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ var (
 // ResetPassword gives an operator another password. The tokens that the old
 // one gave are dead.
 func (s *Store) ResetPassword(ctx context.Context, now time.Time, by api.Caller, name, password string) error {
-	hash, err := checkOperator(api.NewOperator{Name: name, Role: api.Viewer, Password: password})
+	hash, err := checkOperator(api.CreateOperatorRequest{Name: name, Role: api.Viewer, Password: password})
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (s *Store) ChangeOperator(ctx context.Context, now time.Time, by api.Caller
 	if c.Role == "" && c.Password == "" {
 		return o, api.Invalid("role", "nothing is to be changed: a role or a password is needed")
 	}
-	check := api.NewOperator{Name: name, Role: c.Role, Password: c.Password}
+	check := api.CreateOperatorRequest{Name: name, Role: c.Role, Password: c.Password}
 	if c.Role == "" {
 		check.Role = api.Viewer
 	}
@@ -145,7 +145,7 @@ func (s *Store) RemoveOperator(ctx context.Context, now time.Time, by api.Caller
 // ChangePassword is for operators themselves: who knows the old one may set a
 // new one. Every token of theirs is dead.
 func (s *Store) ChangePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
-	fresh, err := checkOperator(api.NewOperator{Name: by.Operator, Role: api.Viewer, Password: c.New})
+	fresh, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
 	if api.IsCode(err, api.CodeInvalid) {
 		return api.Invalid("new", "a password has 12 to 72 bytes")
 	}

@@ -9,7 +9,7 @@ import (
 func TestResetPassword(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
-		must[api.Operator](t)(s.CreateOperator(ctx, start, ada, api.NewOperator{Name: "vic", Role: api.Viewer, Password: "the first password"}))
+		must[api.Operator](t)(s.CreateOperator(ctx, start, ada, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "the first password"}))
 		old := must[api.Token](t)(s.Login(ctx, start, "192.0.2.1", api.Login{Name: "vic", Password: "the first password"}))
 		if err := s.ResetPassword(ctx, start, ada, "vic", "the second password"); err != nil {
 			t.Fatal(err)

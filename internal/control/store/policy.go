@@ -56,10 +56,10 @@ func (s *Store) SetBootPolicy(ctx context.Context, now time.Time, by api.Caller,
 	err := s.write(ctx, "setting the boot policy", now, by, func(t *tx) error {
 		set = p
 		var err error
-		if set.EnrollmentPI, err = resolve(t, "enrollment_pi", p.EnrollmentPI); err != nil {
+		if set.EnrollmentImage, err = resolve(t, "enrollment_pi", p.EnrollmentImage); err != nil {
 			return err
 		}
-		if set.RescuePI, err = resolve(t, "rescue_pi", p.RescuePI); err != nil {
+		if set.RescueImage, err = resolve(t, "rescue_pi", p.RescueImage); err != nil {
 			return err
 		}
 		old, err := findPolicy(t)
@@ -136,7 +136,7 @@ func checkAllow(field string, a *api.AllowEntry) error {
 	}
 	octets := strings.Split(a.MACPrefix, ":")
 	whole, err := api.ParseMAC(a.MACPrefix + strings.Repeat(":01", max(6-len(octets), 0)))
-	if errors.Is(err, api.ErrNoCard) {
+	if errors.Is(err, api.ErrNotNICAddress) {
 		return api.Invalid(field+".mac_prefix", "no network card's address begins with %.20s: %v", a.MACPrefix, err)
 	}
 	if err != nil || len(a.MACPrefix) != 3*len(octets)-1 || !strings.HasPrefix(whole, strings.ToLower(a.MACPrefix)) {

@@ -20,7 +20,7 @@ func findPool(from source, nodeID string) (p *inventory.Pool, unknown string, er
 	if err != nil {
 		return nil, "", err
 	}
-	if why := link.BlindToPools(); why != "" {
+	if why := link.PoolStatusBlocker(); why != "" {
 		return nil, why, nil
 	}
 	document := ""
@@ -102,14 +102,14 @@ func membership(from source, nodeID string) (all []resource.Resource, err error)
 	}
 	replacing := func(d api.NodeDisk) bool {
 		by := byID[d.ReplacedBy]
-		return by.InsteadOf == d.ID && by.Policy == api.DiskPolicyInService
+		return by.Replaces == d.ID && by.Policy == api.DiskPolicyInService
 	}
 	out := formerMembers(disks, claims, replacing)
 	var members, left []resource.Resource
 	for _, d := range out {
 		former := resource.Resource{FormerMember: &resource.FormerMember{Identity: d.Disk.Identity()}}
 		if withdrawn(d) {
-			former.FormerMember.UnlessInsteadOf = byID[d.InsteadOf].Disk.Identity()
+			former.FormerMember.UnlessInsteadOf = byID[d.Replaces].Disk.Identity()
 		}
 		if !replacing(d) {
 			all = append(all, former)
@@ -117,7 +117,7 @@ func membership(from source, nodeID string) (all []resource.Resource, err error)
 		}
 		member := resource.Resource{PoolMember: &resource.PoolMember{Identity: byID[d.ReplacedBy].Disk.Identity(), InsteadOf: d.Disk.Identity()}}
 		for _, other := range out { // one that was to take the place leaves before another does
-			if other.InsteadOf == d.ID {
+			if other.Replaces == d.ID {
 				member.After = append(member.After, resource.NewRef(resource.KindFormerMember, other.Disk.Identity()))
 			}
 		}

@@ -53,9 +53,9 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 		refused := func(i int, why string) {
 			t.Helper()
 			for _, e := range []api.Event{lifecycle.RemoveDisk, lifecycle.ExpungeDisk} {
-				var x *api.Expunge
+				var x *api.ExpungeRequest
 				if e == lifecycle.ExpungeDisk {
-					x = &api.Expunge{Confirm: disks[i].ID, Reason: "gone"}
+					x = &api.ExpungeRequest{Confirm: disks[i].ID, Reason: "gone"}
 				}
 				_, err := s.RaiseDisk(ctx, start, ada, disks[i].ID, e, x)
 				wantCode(t, err, api.CodeConflict)
@@ -100,11 +100,11 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 		other := resource.Resource{FormerMember: &resource.FormerMember{Identity: "wwn 1"}}
 		must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, resource.Declaration{Resources: []resource.Resource{other, file}}))
 		told("[file:/etc/motd]")
-		c := must[api.Claim](t)(s.AddClaim(ctx, start, scheduler, api.NewClaim{DiskID: disks[0].ID, Holder: "ceph"}))
+		c := must[api.Claim](t)(s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{DiskID: disks[0].ID, Holder: "ceph"}))
 		must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.RemoveDisk, nil))
 		tell := func() {
 			t.Helper()
-			if err := s.TellPools(ctx, start, api.Clock, []string{node}); err != nil {
+			if err := s.TellPools(ctx, start, api.SystemCaller, []string{node}); err != nil {
 				t.Error(err)
 			}
 		}
@@ -141,7 +141,7 @@ func TestPoolBesideAPlan(t *testing.T) {
 			t.Fatal(err)
 		}
 		planned := resource.Declaration{Generation: b.Nodes[0].Generation, Resources: []resource.Resource{{Package: &resource.Package{Name: "chrony"}}}}
-		if err := s.Realise(ctx, start, api.Clock, nodes[0], b.ID, planned); err != nil {
+		if err := s.Realise(ctx, start, api.SystemCaller, nodes[0], b.ID, planned); err != nil {
 			t.Fatal(err)
 		}
 		if n := must[News](t)(s.News(ctx, nodes[0], 0)); len(n.Newer.Resources) != 2 {

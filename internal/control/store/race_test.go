@@ -141,7 +141,7 @@ func TestExpungeAndGracefulRemoveAtOnce(t *testing.T) {
 				_, err := s.RaiseNode(ctx, start, ada, m.node.ID, lifecycle.GracefulRemove)
 				return err
 			}
-			_, err := s.ExpungeNode(ctx, start, ada, m.node.ID, api.Expunge{Confirm: b.serial, Reason: "gone"})
+			_, err := s.ExpungeNode(ctx, start, ada, m.node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
 			return err
 		})
 		for i, err := range errs {
@@ -284,7 +284,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 	head := must[int64](t)(stores[0].Head(t.Context()))
 	heard := make(chan error)
 	go func() { heard <- stores[0].Wait(t.Context(), head) }()
-	must[api.CreatedKey](t)(stores[1].CreateKey(t.Context(), start, ada, api.NewKey{Scope: api.ScopeFull}))
+	must[api.CreatedKey](t)(stores[1].CreateKey(t.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 	select {
 	case err := <-heard:
 		if err != nil {

@@ -62,7 +62,7 @@ func (r *record) look(uuid string) lifecycle.Boot {
 	if r.Address != "" {
 		b.Address = lifecycle.AddressReserved
 	}
-	if r.AssignedPI != nil {
+	if r.AssignedImage != nil {
 		b.Assigned = lifecycle.Assigned
 	}
 	if r.probeSince != nil {
@@ -98,11 +98,11 @@ func (r *record) values() ([]any, error) {
 		}
 		networking = string(b)
 	}
-	pi := ref(r.AssignedPI)
+	pi := ref(r.AssignedImage)
 	return []any{
 		r.MAC, r.Seq, string(r.State), string(r.Mode), microPtr(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
 		string(list), microPtr(r.probeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, microPtr(r.FirstSeen), microPtr(r.LastSeen), r.Note,
-		r.OwnUUID, bit(r.AwaitsUUID), r.origin, bit(r.touched),
+		r.AssignedUUID, bit(r.AwaitsUUID), r.origin, bit(r.touched),
 	}, nil
 }
 
@@ -115,7 +115,7 @@ func scanRecord(scan func(...any) error) (*record, error) {
 	err := scan(
 		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
 		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
-		&r.OwnUUID, &awaits, &r.origin, &touched,
+		&r.AssignedUUID, &awaits, &r.origin, &touched,
 	)
 	if err != nil {
 		return nil, err
@@ -124,7 +124,7 @@ func scanRecord(scan func(...any) error) (*record, error) {
 	r.AwaitsUUID, r.touched = awaits != 0, touched != 0
 	r.RescueUntil, r.probeSince = fromMicroPtr(rescue), fromMicroPtr(probe)
 	r.FirstSeen, r.LastSeen = fromMicroPtr(first), fromMicroPtr(last)
-	r.AssignedPI, r.Probe = unref(piName, piDigest), r.probeSince != nil
+	r.AssignedImage, r.Probe = unref(piName, piDigest), r.probeSince != nil
 	if err := json.Unmarshal([]byte(args), &r.KernelArgs); err != nil {
 		return nil, fmt.Errorf("boot record %s: kernel arguments: %w", r.MAC, err)
 	}
@@ -203,9 +203,9 @@ func (r *record) settle(next lifecycle.Boot, uuid string, pinned *api.ImageRef) 
 	}
 	switch {
 	case next.Assigned == lifecycle.NoImage:
-		r.AssignedPI = nil
+		r.AssignedImage = nil
 	case pinned != nil:
-		r.AssignedPI = pinned
+		r.AssignedImage = pinned
 	}
 	if next.Address == lifecycle.NoAddress {
 		r.Address, r.Networking = "", nil

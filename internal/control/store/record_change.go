@@ -27,8 +27,8 @@ func checkChange(c api.BootChange) error {
 			return api.Invalid("rescue_seconds", "a rescue lasts from 60 to %d seconds", most)
 		}
 	}
-	if c.OwnUUID != nil && *c.OwnUUID != "" {
-		u, err := api.ParseUUID(*c.OwnUUID)
+	if c.AssignedUUID != nil && *c.AssignedUUID != "" {
+		u, err := api.ParseUUID(*c.AssignedUUID)
 		if err != nil {
 			return api.Invalid("own_uuid", "%v", err)
 		}
@@ -81,7 +81,7 @@ func (c *recordChange) put(e api.Event, d detail) error {
 	if !c.touched {
 		return nil // it was so before
 	}
-	if c.t.by != api.Clock {
+	if c.t.by != api.SystemCaller {
 		c.r.touched = true
 	}
 	seq, err := c.t.record(string(e), recordSubject(c.r.MAC), d)
@@ -136,12 +136,12 @@ func (c *recordChange) set(b api.BootChange) error {
 			return err
 		}
 	}
-	if b.AssignedPI != nil {
-		if err := c.pin(*b.AssignedPI); err != nil {
+	if b.AssignedImage != nil {
+		if err := c.pin(*b.AssignedImage); err != nil {
 			return err
 		}
 	}
-	if b.KernelArgs == nil && b.Networking == nil && b.OwnUUID == nil {
+	if b.KernelArgs == nil && b.Networking == nil && b.AssignedUUID == nil {
 		return nil
 	}
 	if _, err := c.raise(lifecycle.SetRecord, lifecycle.Facts{}); err != nil {
@@ -151,9 +151,9 @@ func (c *recordChange) set(b api.BootChange) error {
 	if b.KernelArgs != nil {
 		c.r.KernelArgs = *b.KernelArgs
 	}
-	if b.OwnUUID != nil {
-		c.r.OwnUUID, _ = api.ParseUUID(*b.OwnUUID) // was checked; "" stays ""
-		if c.r.OwnUUID != "" {
+	if b.AssignedUUID != nil {
+		c.r.AssignedUUID, _ = api.ParseUUID(*b.AssignedUUID) // was checked; "" stays ""
+		if c.r.AssignedUUID != "" {
 			c.r.AwaitsUUID, c.r.Note = false, ""
 		}
 	}
@@ -192,7 +192,7 @@ func (c *recordChange) pin(name string) error {
 	if _, err := c.raise(lifecycle.Pin, lifecycle.Facts{}); err != nil {
 		return err
 	}
-	c.r.AssignedPI, c.touched = pi, true
+	c.r.AssignedImage, c.touched = pi, true
 	return nil
 }
 

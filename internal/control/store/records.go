@@ -138,7 +138,7 @@ func (s *Store) SetBootRecord(ctx context.Context, now time.Time, by api.Caller,
 		if err := rc.set(c); err != nil {
 			return err
 		}
-		err = rc.put(lifecycle.SetRecord, detail{"change": c, "assigned_pi": rc.r.AssignedPI, "rescue_until": rc.r.RescueUntil})
+		err = rc.put(lifecycle.SetRecord, detail{"change": c, "assigned_pi": rc.r.AssignedImage, "rescue_until": rc.r.RescueUntil})
 		b = rc.r.public()
 		return err
 	})

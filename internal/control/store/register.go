@@ -144,12 +144,12 @@ func (t *tx) takeIn(m *machine, next lifecycle.State, w api.Window, q api.Regist
 	if q.Hostname != "" {
 		r.Hostname = q.Hostname
 	}
-	r.Door, r.LastSeen, r.source = api.DoorClaim, t.now, t.by.Source
+	r.EnrollmentMethod, r.LastSeen, r.source = api.EnrollByClaimCode, t.now, t.by.Source
 	r.ConsolePort, r.ConsolePin = q.ConsolePort, q.ConsolePin
 	r.claimUsed, r.pollHash = nil, hashed(token)
 	d := detail{"from": m.had, "to": next.Registration, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs}
 	if byWindow := next.Registration == api.Approved; byWindow {
-		r.Door = api.DoorWindow
+		r.EnrollmentMethod = api.EnrollByWindow
 		if r.BoundKeyID, err = t.s.newID(); err != nil {
 			return reply, err
 		}
@@ -188,7 +188,7 @@ func (t *tx) showCode(r *registration) (reply api.RegisterReply, err error) {
 	}
 	expires := t.now.Add(lifecycle.ClaimDeadline)
 	r.claimHash, r.ClaimCodeExpires = t.s.vault.claim(code), &expires
-	return api.RegisterReply{ClaimCode: api.ShowClaimCode(code), ClaimCodeExpires: &expires}, nil
+	return api.RegisterReply{ClaimCode: api.FormatClaimCode(code), ClaimCodeExpires: &expires}, nil
 }
 
 // contested tells whether whoever came waits as a newcomer: nothing but the
@@ -274,7 +274,7 @@ func (s *Store) ApproveMachine(ctx context.Context, now time.Time, by api.Caller
 		}
 		as.NodeID = m.node.ID
 		approved = m.reg.Registration
-		approved.ComesAs = &as
+		approved.EnrollmentOutcome = &as
 		return nil
 	})
 	return approved, err

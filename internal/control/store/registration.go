@@ -107,9 +107,9 @@ func (r *registration) values() ([]any, error) {
 	if r.DiskLayout != nil {
 		layout = text(r.DiskLayout)
 	}
-	pi := ref(r.AssignedPI)
+	pi := ref(r.AssignedImage)
 	return []any{
-		r.ServerUUID, r.rev, string(r.State), string(r.Door), r.Hostname, r.Manufacturer, r.Product, r.Serial, text(r.MACs), r.NodeID,
+		r.ServerUUID, r.rev, string(r.State), string(r.EnrollmentMethod), r.Hostname, r.Manufacturer, r.Product, r.Serial, text(r.MACs), r.NodeID,
 		micro(r.RegisteredAt), micro(r.LastSeen), microPtr(r.ApprovedAt), microPtr(r.RefreshedAt),
 		nilIfEmpty(r.claimHash), microPtr(r.ClaimCodeExpires), nilIfEmpty(r.claimUsed), nilIfEmpty(r.pollHash), r.BoundKeyID, string(r.credential),
 		r.bootMAC, r.session, r.source, r.publicKey,
@@ -134,7 +134,7 @@ func scanRegistration(scan func(...any) error) (*registration, error) {
 	var approved, refreshed, claim, deadline, surveyed *int64
 	var layout *string
 	err := scan(
-		&r.ServerUUID, &r.rev, &r.State, &r.Door, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, &macs, &r.NodeID,
+		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, &macs, &r.NodeID,
 		&registered, &seen, &approved, &refreshed,
 		&r.claimHash, &claim, &r.claimUsed, &r.pollHash, &r.BoundKeyID, &r.credential,
 		&r.bootMAC, &r.session, &r.source, &r.publicKey,
@@ -149,9 +149,9 @@ func scanRegistration(scan func(...any) error) (*registration, error) {
 	r.RegisteredAt, r.LastSeen = fromMicro(registered), fromMicro(seen)
 	r.ApprovedAt, r.RefreshedAt, r.ClaimCodeExpires = fromMicroPtr(approved), fromMicroPtr(refreshed), fromMicroPtr(claim)
 	r.SetupDeadline, r.SurveyedAt = fromMicroPtr(deadline), fromMicroPtr(surveyed)
-	r.AssignedPI = unref(piName, piDigest)
+	r.AssignedImage = unref(piName, piDigest)
 	r.BundleTaken = r.bundle == lifecycle.BundleTaken
-	r.Away = r.away()
+	r.DisconnectReason = r.away()
 	for _, d := range []struct {
 		text string
 		into any

@@ -38,7 +38,7 @@ func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) ([]
 			if err == nil {
 				p := s.public(reg)
 				p.Tombstone = expunged[p.ServerUUID]
-				p.ComesAs = listedAs(reg, live[p.ServerUUID], p.Tombstone)
+				p.EnrollmentOutcome = listedAs(reg, live[p.ServerUUID], p.Tombstone)
 				rs = append(rs, p)
 			}
 			return err
@@ -61,7 +61,7 @@ func (s *Store) Registration(ctx context.Context, serverUUID string) (api.Regist
 		found = s.public(m.reg)
 		if m.out() {
 			as := m.comesAs(false)
-			found.ComesAs = &as
+			found.EnrollmentOutcome = &as
 		}
 		if x := m.tomb; x != nil {
 			found.Tombstone = &x.Expunged
@@ -209,8 +209,8 @@ func (t *tx) reset(m *machine) error {
 	h.facts(lifecycle.FactoryReset, &f)
 	// Valid is one that is set and known: a reset machine with nothing to boot
 	// is a dead end.
-	if policy.EnrollmentPI != nil {
-		if f.EnrollmentPI, err = imageKnown(t, policy.EnrollmentPI.Digest); err != nil {
+	if policy.EnrollmentImage != nil {
+		if f.EnrollmentPI, err = imageKnown(t, policy.EnrollmentImage.Digest); err != nil {
 			return err
 		}
 	}
@@ -222,7 +222,7 @@ func (t *tx) reset(m *machine) error {
 		return err
 	}
 	r := m.reg
-	d := detail{"from": m.had, "to": next.Registration, "assigned_pi": r.AssignedPI}
+	d := detail{"from": m.had, "to": next.Registration, "assigned_pi": r.AssignedImage}
 	if m.node.ID != "" {
 		d["node_id"] = m.node.ID
 	}

@@ -12,7 +12,7 @@ var setKeepRecords = define("nodes/keep-records", `UPDATE nodes SET keep_boot_re
 
 // RemoveNode begins a graceful removal and notes what was chosen in one
 // transaction: a node that holds nothing is gone in the next.
-func (s *Store) RemoveNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.Removal) (n api.Node, err error) {
+func (s *Store) RemoveNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.RemoveNodeRequest) (n api.Node, err error) {
 	err = s.write(ctx, "removing a node", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
 		if err != nil {

@@ -103,7 +103,7 @@ func (s *Store) KeepReport(ctx context.Context, now time.Time, by api.Caller, r 
 		return err
 	}
 	var was keptReport
-	var asked *api.NodeOrder
+	var asked *api.NodeCommand
 	if err := s.read(ctx, "reading a report", func(from *reading) (err error) {
 		if asked, err = findOrder(from, by.NodeID, answers(r)); err == nil {
 			was, err = findReport(from, by.NodeID, newestReport)

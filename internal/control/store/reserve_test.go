@@ -16,7 +16,7 @@ import (
 // Three small networks, told apart by the relay that a request came through.
 func reservePolicy() api.BootPolicy {
 	p := api.DefaultBootPolicy()
-	p.EnrollmentPI = &api.ImageRef{Name: "enroll"}
+	p.EnrollmentImage = &api.ImageRef{Name: "enroll"}
 	for i := range 3 {
 		p.Networks = append(p.Networks, api.AdminNetwork{Name: fmt.Sprintf("rack%d", i), Prefix: fmt.Sprintf("10.9.%d.0/27", i), Gateway: fmt.Sprintf("10.9.%d.1", i),
 			Start: fmt.Sprintf("10.9.%d.8", i), End: fmt.Sprintf("10.9.%d.19", i), Giaddrs: []string{fmt.Sprintf("10.9.%d.1", i)}})

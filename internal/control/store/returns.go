@@ -10,24 +10,24 @@ import (
 
 // comesAs says as what node the machine would come in now, by any door. Named
 // says that a token names its live node.
-func (m *machine) comesAs(named bool) api.ComesAs {
+func (m *machine) comesAs(named bool) api.EnrollmentOutcome {
 	s := m.look()
 	r := lifecycle.Returns(s, named)
-	c := api.ComesAs{Outcome: string(r)}
+	c := api.EnrollmentOutcome{Outcome: string(r)}
 	if m.node.ID != "" && m.node.State != api.NodeDecommissioned {
 		c.NodeID = m.node.ID
 	}
 	switch r {
 	case lifecycle.AsSame:
-		c.Why = fmt.Sprintf("it would be node %s again, with its placements, disks and labels; its old key stays dead", c.NodeID)
+		c.Reason = fmt.Sprintf("it would be node %s again, with its placements, disks and labels; its old key stays dead", c.NodeID)
 	case lifecycle.RefusedLive:
-		c.Why = fmt.Sprintf("it is node %s, which is live: to let the machine in again as that node, disable its registration first or issue an enrolment token for the node (--as %s); to let it in as a new one, have the node decommissioned first", c.NodeID, c.NodeID)
+		c.Reason = fmt.Sprintf("it is node %s, which is live: to let the machine in again as that node, disable its registration first or issue an enrolment token for the node (--as %s); to let it in as a new one, have the node decommissioned first", c.NodeID, c.NodeID)
 	case lifecycle.RefusedExpunged:
-		c.Why = "it was expunged: an operator must readmit it first"
+		c.Reason = "it was expunged: an operator must readmit it first"
 	default:
-		c.Why = "it would be a new node"
+		c.Reason = "it would be a new node"
 		if m.node.ID != "" {
-			c.Why += fmt.Sprintf(": node %s, which it was, is decommissioned", m.node.ID)
+			c.Reason += fmt.Sprintf(": node %s, which it was, is decommissioned", m.node.ID)
 		}
 	}
 	return c
@@ -39,7 +39,7 @@ func (m *machine) waysIn(err error) error {
 	if !errors.As(err, &p) || p.Code != api.CodeConflict || m.had != api.Approved {
 		return err
 	}
-	p.Detail += ": " + m.comesAs(false).Why
+	p.Detail += ": " + m.comesAs(false).Reason
 	return err
 }
 
@@ -65,7 +65,7 @@ func liveNodes(from source) (map[string]api.Node, error) {
 }
 
 // listedAs is comesAs for a list, which leaves nodes of the past out.
-func listedAs(r *registration, live api.Node, buried *api.Expunged) *api.ComesAs {
+func listedAs(r *registration, live api.Node, buried *api.Expunged) *api.EnrollmentOutcome {
 	m := &machine{uuid: r.ServerUUID, reg: r, had: r.State, node: live}
 	if !m.out() {
 		return nil

@@ -19,8 +19,8 @@ WHERE id = $1`)
 func (s *Store) RotateKey(ctx context.Context, now time.Time, by api.Caller, id string, q api.KeyRotation) (api.CreatedKey, error) {
 	var k api.CreatedKey
 	overlap := time.Duration(q.Overlap) * time.Second
-	if q.Overlap < 0 || q.Overlap > int(api.KeyOverlapAtMost/time.Second) { // the seconds, whose product may overflow
-		return k, api.Invalid("overlap_seconds", "an overlap lasts from 0 to %d seconds", int(api.KeyOverlapAtMost/time.Second))
+	if q.Overlap < 0 || q.Overlap > int(api.MaxKeyOverlap/time.Second) { // the seconds, whose product may overflow
+		return k, api.Invalid("overlap_seconds", "an overlap lasts from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
 	}
 	err := s.write(ctx, "rotating a key", now, by, func(t *tx) error {
 		old, found, err := findKey(t, id)

@@ -21,7 +21,7 @@ func TestNoSecretIsKeptInTheClear(t *testing.T) {
 		password := "correct horse battery"
 		must[bool](t)(s.FirstOperator(ctx, start, "ada", password))
 		tok := must[api.Token](t)(s.Login(ctx, start, "", api.Login{Name: "ada", Password: password}))
-		key := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeFull}))
+		key := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		c := boxNo(2)
 		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, c.request()))
 		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))

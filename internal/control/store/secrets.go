@@ -74,7 +74,7 @@ func findUses(from source, all ...*api.Secret) error {
 
 // SetSecret seals a value, and gives each node that refers to it a new generation.
 func (s *Store) SetSecret(ctx context.Context, now time.Time, by api.Caller, name string, v api.SecretValue) (x api.Secret, err error) {
-	if err := v.Check(name); err != nil {
+	if err := v.Validate(name); err != nil {
 		return x, err
 	}
 	err = s.write(ctx, "setting a secret", now, by, func(t *tx) (err error) {

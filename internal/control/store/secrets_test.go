@@ -69,7 +69,7 @@ func TestOperatorsSecrets(t *testing.T) {
 			t.Error(err)
 		}
 		wantCode(t, s.RemoveSecret(ctx, start, ada, "key"), api.CodeNotFound)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: boxNo(1).uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "stolen"}))
 		if all := must[[]api.Secret](t)(s.Secrets(ctx)); len(all[0].Nodes) > 0 {
 			t.Errorf("an expunged node holds it: %+v", all)
 		}
@@ -89,7 +89,7 @@ func TestSecretBesideAPlan(t *testing.T) {
 			t.Helper()
 			d := referring("key")
 			d.Generation, d.Resources[0].File.Path = b.Nodes[0].Generation, "/"+b.ID
-			if err := s.Realise(ctx, start, api.Clock, nodes[0], b.ID, d); err != nil {
+			if err := s.Realise(ctx, start, api.SystemCaller, nodes[0], b.ID, d); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -110,7 +110,7 @@ func TestSecretBesideAPlan(t *testing.T) {
 		}
 		unreached := func() int { return len(must[[]api.Secret](t)(s.Secrets(ctx))[0].Unreached) }
 		before := unreached()
-		must[api.Untold](t)(s.RealiseFailed(ctx, start, api.Clock, nodes[0], 4, errLost))
+		must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, nodes[0], 4, errLost))
 		if after := unreached(); before != 0 || after != 1 {
 			t.Errorf("%d are unreached, and %d once one cannot be told", before, after)
 		}

@@ -111,7 +111,7 @@ func (s *Store) FlushSeen(ctx context.Context, now time.Time) error {
 	if len(keys)+len(machines)+len(booters) == 0 {
 		return nil
 	}
-	err := s.write(ctx, "keeping when machines were last seen", now, api.Clock, func(t *tx) error {
+	err := s.write(ctx, "keeping when machines were last seen", now, api.SystemCaller, func(t *tx) error {
 		t.heard = true
 		for id, at := range keys {
 			if _, err := t.exec(keyUsed, id, micro(at)); err != nil {

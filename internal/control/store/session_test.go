@@ -155,7 +155,7 @@ func TestSetupGround(t *testing.T) {
 		wantCode(t, err, api.CodeNotFound)
 		awaiting(t, s, b, start)
 		g := must[Ground](t)(s.SetupGround(ctx, b.uuid))
-		if g.Session.Session != "s1" || *g.Image != *p.EnrollmentPI || len(g.Registration.Disks) != len(b.disks()) {
+		if g.Session.Session != "s1" || *g.Image != *p.EnrollmentImage || len(g.Registration.Disks) != len(b.disks()) {
 			t.Errorf("%+v", g)
 		}
 		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))

@@ -56,7 +56,7 @@ func (s *Store) shares(from source) (of func(nodeID string) sharing, err error) 
 // placements on a node, it alone knows what really runs there. Without a target,
 // and for a node that people declare, the store's own rows decide.
 func (s sharing) ripe(n api.Node, e api.Event) bool {
-	if !s.planned || n.ByHand {
+	if !s.planned || n.Manual {
 		return true
 	}
 	state := api.NodeState("")
@@ -119,7 +119,7 @@ const settleAtOnce = 50
 // settleSome settles nodes in one transaction, or, if one of them stands in the
 // way, each in its own.
 func (s *Store) settleSome(ctx context.Context, now time.Time, some []api.Node) (settled int, err error) {
-	err = s.write(ctx, "settling what nodes are", now, api.Clock, func(t *tx) error {
+	err = s.write(ctx, "settling what nodes are", now, api.SystemCaller, func(t *tx) error {
 		settled = 0
 		for _, n := range some {
 			moved, err := t.settleNode(n.ServerUUID, false)
@@ -206,13 +206,13 @@ func (t *tx) settleNode(uuid string, gaveUp bool) (moved bool, err error) {
 // was told, and is asked only when nothing else holds the removal up.
 func (t *tx) awaitHost(m *machine, f lifecycle.Facts) (bool, error) {
 	id := m.node.ID
-	if o, err := findOrder(t, id, api.OrderRetire); err != nil || o != nil {
+	if o, err := findOrder(t, id, api.CommandRetire); err != nil || o != nil {
 		return true, err
 	}
 	if _, goes, _ := m.raiseNode(lifecycle.DecommissionNode, f); !goes {
 		return false, nil
 	}
-	if !m.node.ByHand { // it may have been handed over, and told nothing else since
+	if !m.node.Manual { // it may have been handed over, and told nothing else since
 		besidePool := func(r resource.Resource) bool { return !r.OfPool() }
 		if d, err := t.s.findDeclaration(t, id); !errors.Is(err, errSealed) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, besidePool)) {
 			return false, err
@@ -221,5 +221,5 @@ func (t *tx) awaitHost(m *machine, f lifecycle.Facts) (bool, error) {
 	if linked, err := t.get(everLinked, []any{id}, new(int)); err != nil || !linked {
 		return false, err
 	}
-	return true, t.order(id, api.OrderRetire, m.node.Policy)
+	return true, t.order(id, api.CommandRetire, m.node.Policy)
 }

@@ -56,7 +56,7 @@ func TestSettleMany(t *testing.T) {
 func TestSettleByHand(t *testing.T) {
 	n := api.Node{ID: "n", State: api.NodeInitializing}
 	for _, byHand := range []bool{false, true} {
-		n.ByHand = byHand
+		n.Manual = byHand
 		if got := (sharing{planned: true, planning: true}).ripe(n, lifecycle.Confirm); got != byHand {
 			t.Errorf("by hand %v: it may serve: %v", byHand, got)
 		}

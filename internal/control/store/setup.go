@@ -168,7 +168,7 @@ func parseMACs(macs []string) ([]string, error) {
 	var canonical []string
 	for _, m := range macs {
 		c, err := api.ParseMAC(m)
-		if errors.Is(err, api.ErrNoCard) {
+		if errors.Is(err, api.ErrNotNICAddress) {
 			continue // of a card that was given none yet
 		}
 		if err != nil {
@@ -195,7 +195,7 @@ func (t *tx) join(m *machine, next lifecycle.State, e api.Event, macs []string, 
 	}
 	m.reg.LastSeen = t.now
 	d := detail{"from": m.had, "to": next.Registration, "operation_id": m.reg.OperationID, "setup_epoch": m.reg.SetupEpoch,
-		"api_key": m.reg.BoundKeyID, "enrolled": enrolled, "assigned_pi": m.reg.AssignedPI}
+		"api_key": m.reg.BoundKeyID, "enrolled": enrolled, "assigned_pi": m.reg.AssignedImage}
 	if log != "" {
 		d["log"] = tail(log, 4096)
 	}

@@ -256,7 +256,7 @@ const awaitsUUID = "its UUID is on many boards: waiting for its first boot to te
 // UUID of its own. It is derived once and kept.
 func (a *admission) identify(r *record, v api.Sighting) (changed bool, err error) {
 	row, is := a.shared.UUID(v.UUID)
-	if v.UUID == "" || r.OwnUUID != "" || r.ServerUUID != "" || !is && !r.AwaitsUUID {
+	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !is && !r.AwaitsUUID {
 		return false, nil
 	}
 	was, note := r.AwaitsUUID, r.Note
@@ -275,7 +275,7 @@ func (a *admission) identify(r *record, v api.Sighting) (changed bool, err error
 		}
 	}
 	if own != "" {
-		r.OwnUUID, r.AwaitsUUID, r.Note = own, false, ""
+		r.AssignedUUID, r.AwaitsUUID, r.Note = own, false, ""
 	} else if r.State == api.Enrolling && r.Note == "" {
 		r.Note = awaitsUUID
 	}

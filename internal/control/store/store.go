@@ -136,7 +136,7 @@ func (s *Store) Ping(ctx context.Context) error {
 	}); err != nil || !s.sick.Load() {
 		return err
 	}
-	return s.write(ctx, "ping", time.Time{}, api.Clock, func(t *tx) error {
+	return s.write(ctx, "ping", time.Time{}, api.SystemCaller, func(t *tx) error {
 		_, err := t.exec(touchHead)
 		return err
 	})

@@ -168,7 +168,7 @@ func TestEveryStatementPreparesOnBothEngines(t *testing.T) {
 func TestKeys(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
-		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeBooter, Comment: "rack 1", ExpiresIn: 60}))
+		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "rack 1", ExpiresIn: 60}))
 		c := must[api.Caller](t)(s.Authenticate(ctx, start, k.Secret, "192.0.2.1"))
 		if want := (api.Caller{KeyID: k.ID, Scope: api.ScopeBooter, Source: "192.0.2.1"}); c != want {
 			t.Fatalf("authenticated as %+v, want %+v", c, want)
@@ -198,7 +198,7 @@ func TestKeys(t *testing.T) {
 		}
 		_, err = s.Authenticate(ctx, start, k.Secret, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeAgent})
+		_, err = s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeAgent})
 		wantCode(t, err, api.CodeInvalid)
 
 		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{}))
@@ -229,8 +229,8 @@ func TestOperators(t *testing.T) {
 		_, err = s.Authenticate(ctx, tok.ExpiresAt, tok.Token, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 
-		must[api.Operator](t)(s.CreateOperator(ctx, start, ada, api.NewOperator{Name: "vic", Role: api.Viewer, Password: "only looking here"}))
-		_, err = s.CreateOperator(ctx, start, ada, api.NewOperator{Name: "vic", Role: api.Admin, Password: "only looking here"})
+		must[api.Operator](t)(s.CreateOperator(ctx, start, ada, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "only looking here"}))
+		_, err = s.CreateOperator(ctx, start, ada, api.CreateOperatorRequest{Name: "vic", Role: api.Admin, Password: "only looking here"})
 		wantCode(t, err, api.CodeConflict)
 		if os := must[[]api.Operator](t)(s.Operators(ctx)); len(os) != 2 || os[1].Role != api.Viewer || !os[0].LastLogin.Equal(start) {
 			t.Fatalf("operators: %+v", os)
@@ -243,7 +243,7 @@ func TestVerifyNamesTheFirstBrokenEntry(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
 		for range 5 {
-			must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.NewKey{Scope: api.ScopeFull}))
+			must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		}
 		healthy(t, s)
 		for _, damage := range []struct {

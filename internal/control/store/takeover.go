@@ -16,7 +16,7 @@ UPDATE nodes SET server_uuid = $2, state = $4, seq = $5 WHERE node_id = $1 AND s
 // takeOver lets other hardware in as the node that its token names. The machine
 // that was the node is out in the same transaction: there is no moment at which
 // both are. Refused is what the machine is told when what it leads to is kept.
-func (t *tx) takeOver(old, m *machine, sh *inventory.Shared, e enrolment, q api.EnrolRequest, what said) (reply api.EnrolReply, refused, err error) {
+func (t *tx) takeOver(old, m *machine, sh *inventory.Shared, e enrolment, q api.EnrollRequest, what said) (reply api.EnrollReply, refused, err error) {
 	// The cards and disks of the hardware that it replaces are no evidence
 	// against it: a new board may hold them all.
 	incumbent, verdict, err := t.judge(m, sh, what, old.uuid)
@@ -45,8 +45,8 @@ func (t *tx) takeOver(old, m *machine, sh *inventory.Shared, e enrolment, q api.
 	if old, err = t.load(old.uuid); err != nil { // what it showed of a newcomer is gone
 		return reply, nil, err
 	}
-	as := api.ComesAs{Outcome: string(lifecycle.AsReplacement), NodeID: e.AsNode,
-		Why: fmt.Sprintf("it is node %s now, with its placements, disks and labels; machine %s, which was that node, is out and its key is dead", e.AsNode, old.uuid)}
+	as := api.EnrollmentOutcome{Outcome: string(lifecycle.AsReplacement), NodeID: e.AsNode,
+		Reason: fmt.Sprintf("it is node %s now, with its placements, disks and labels; machine %s, which was that node, is out and its key is dead", e.AsNode, old.uuid)}
 	was, layout := old.uuid, old.reg.DiskLayout
 	n := old.node
 	if err := t.supersede(old, f, m.uuid, e, what); err != nil {

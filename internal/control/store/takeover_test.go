@@ -35,14 +35,14 @@ func takesOver(t *testing.T, s *Store, policy api.Event) {
 	}
 	had := must[api.NodeDetail](t)(s.Node(ctx, node))
 	before, _ := lookAt(t, s, a.uuid)
-	tok, secret := issue(t, s, api.NewEnrolmentToken{AsNode: node})
-	if tok.ComesAs == nil || !strings.Contains(tok.ComesAs.Why, a.uuid) || !strings.Contains(tok.ComesAs.Why, "other hardware") {
-		t.Errorf("the operator is not told what it will be: %+v", tok.ComesAs)
+	tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
+	if tok.EnrollmentOutcome == nil || !strings.Contains(tok.EnrollmentOutcome.Reason, a.uuid) || !strings.Contains(tok.EnrollmentOutcome.Reason, "other hardware") {
+		t.Errorf("the operator is not told what it will be: %+v", tok.EnrollmentOutcome)
 	}
 	b.mac = a.mac // its card moved with it
 	q := b.enrolment(tok, secret, 1)
-	reply := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, q))
-	if reply.NodeID != node || reply.ComesAs.Outcome != "replaces_hardware" || reply.ServerUUID != b.uuid {
+	reply := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
+	if reply.NodeID != node || reply.EnrollmentOutcome.Outcome != "replaces_hardware" || reply.ServerUUID != b.uuid {
 		t.Fatalf("%+v", reply)
 	}
 	f := lifecycle.Facts{TokenGood: true, MayReplace: true}
@@ -79,7 +79,7 @@ func takesOver(t *testing.T, s *Store, policy api.Event) {
 		t.Errorf("after its inventory: %+v", n.Node)
 	}
 	// A lost answer is repeated as ever; the old hardware is nobody.
-	again := must[api.EnrolReply](t)(s.Enrol(ctx, start.Add(time.Minute), nobody, q))
+	again := must[api.EnrollReply](t)(s.Enrol(ctx, start.Add(time.Minute), nobody, q))
 	if again.NodeID != node || again.APIKey == reply.APIKey {
 		t.Errorf("%+v", again)
 	}
@@ -92,7 +92,7 @@ func takesOver(t *testing.T, s *Store, policy api.Event) {
 		t.Errorf("%d entries about the new hardware", n)
 	}
 	a.mac = "52:54:00:00:77:01" // its spare card
-	told := must[api.Registration](t)(s.Registration(ctx, a.uuid)).ComesAs
+	told := must[api.Registration](t)(s.Registration(ctx, a.uuid)).EnrollmentOutcome
 	r := must[api.RegisterReply](t)(s.Register(ctx, start.Add(time.Minute), nobody, a.request()))
 	back := must[api.Registration](t)(s.ApproveCode(ctx, start.Add(time.Minute), ada, r.ClaimCode))
 	if told == nil || told.Outcome != "new_node" || back.NodeID == node {
@@ -105,27 +105,27 @@ func takesOver(t *testing.T, s *Store, policy api.Event) {
 func TestHardwareThatWasANodeTakesOneOver(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx, a, b := t.Context(), boxNo(1), boxNo(2)
-		enrol := func(at time.Duration, b box, n api.NewEnrolmentToken) (api.EnrolReply, error) {
+		enrol := func(at time.Duration, b box, n api.IssueEnrollmentTokenRequest) (api.EnrollReply, error) {
 			tok, secret, err := s.IssueEnrolmentToken(ctx, start, ada, n)
 			if err != nil {
-				return api.EnrolReply{}, err
+				return api.EnrollReply{}, err
 			}
 			return s.Enrol(ctx, start.Add(at), nobody, b.enrolment(tok, secret, 1))
 		}
-		node := must[api.EnrolReply](t)(enrol(0, a, api.NewEnrolmentToken{})).NodeID
-		own := must[api.EnrolReply](t)(enrol(time.Second, b, api.NewEnrolmentToken{})).NodeID
-		_, err := enrol(time.Minute, b, api.NewEnrolmentToken{AsNode: node})
+		node := must[api.EnrollReply](t)(enrol(0, a, api.IssueEnrollmentTokenRequest{})).NodeID
+		own := must[api.EnrollReply](t)(enrol(time.Second, b, api.IssueEnrollmentTokenRequest{})).NodeID
+		_, err := enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "live node node-1 ("+api.ShortID(own)+")") || strings.Contains(err.Error(), own) || !strings.Contains(err.Error(), "decommissioned first") {
 			t.Errorf("live itself: %v", err)
 		}
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-		_, err = enrol(time.Minute, b, api.NewEnrolmentToken{AsNode: node})
+		_, err = enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict) // disabled, its node is there still
 		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
 			t.Fatal(err)
 		}
-		if r := must[api.EnrolReply](t)(enrol(time.Minute, b, api.NewEnrolmentToken{AsNode: node})); r.NodeID != node {
+		if r := must[api.EnrollReply](t)(enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})); r.NodeID != node {
 			t.Fatalf("%+v", r)
 		}
 		if _, m := lookAt(t, s, b.uuid); m.node.ID != node || m.reg.NodeID != node {
@@ -134,14 +134,14 @@ func TestHardwareThatWasANodeTakesOneOver(t *testing.T) {
 		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.NoProvision))
 		healthy(t, s)
 		// An expunged node is nobody's any more.
-		tok, secret := issue(t, s, api.NewEnrolmentToken{AsNode: node})
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.Expunge{Confirm: b.uuid, Reason: "gone"}))
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
 		_, err = s.Enrol(ctx, start, nobody, boxNo(3).enrolment(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "expunged") {
 			t.Errorf("%v", err)
 		}
-		_, err = enrol(0, boxNo(3), api.NewEnrolmentToken{AsNode: node})
+		_, err = enrol(0, boxNo(3), api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
 		healthy(t, s)
 	})
@@ -153,11 +153,11 @@ func TestTakingOverIsJudged(t *testing.T) {
 		ctx, a, third, b := t.Context(), boxNo(1), boxNo(2), boxNo(3)
 		var node string
 		for _, x := range []box{third, a} {
-			tok, secret := issue(t, s, api.NewEnrolmentToken{})
-			node = must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, x.enrolment(tok, secret, 1))).NodeID
+			tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
+			node = must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, x.enrolment(tok, secret, 1))).NodeID
 		}
 		b.mac = third.mac
-		tok, secret := issue(t, s, api.NewEnrolmentToken{AsNode: node})
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 		_, err := s.Enrol(ctx, start, nobody, b.enrolment(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict}))
@@ -168,7 +168,7 @@ func TestTakingOverIsJudged(t *testing.T) {
 			t.Errorf("the token is %s", st)
 		}
 		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, lifecycle.MoveNIC))
-		if r := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(tok, secret, 1))); r.NodeID != node {
+		if r := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(tok, secret, 1))); r.NodeID != node {
 			t.Errorf("%+v", r)
 		}
 		healthy(t, s)
@@ -180,13 +180,13 @@ func TestTakingOverIsJudged(t *testing.T) {
 func TestManyTakeOneNodeOver(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx := t.Context()
-		first, secret := issue(t, s, api.NewEnrolmentToken{})
-		r := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, boxNo(0).enrolment(first, secret, 1)))
+		first, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
+		r := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, boxNo(0).enrolment(first, secret, 1)))
 		const n = 12
 		keys := make([]string, n)
-		var toks [n]api.EnrolRequest
+		var toks [n]api.EnrollRequest
 		for i := range toks {
-			tok, secret := issue(t, s, api.NewEnrolmentToken{AsNode: r.NodeID})
+			tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: r.NodeID})
 			toks[i] = boxNo(i+1).enrolment(tok, secret, i)
 		}
 		var won atomic.Int64

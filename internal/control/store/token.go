@@ -31,7 +31,7 @@ UPDATE enrolment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND u
 
 // An enrolment is a token's row.
 type enrolment struct {
-	api.EnrolmentToken
+	api.EnrollmentToken
 	secretHash, nonceHash []byte
 	keyID                 string
 }
@@ -66,13 +66,13 @@ func findEnrolment(from source, id string, now time.Time) (e enrolment, found bo
 func enrolmentSubject(id string) string { return "enrolment-token/" + id }
 
 // EnrolmentTokens lists every token, newest first, without secrets.
-func (s *Store) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.EnrolmentToken, error) {
-	ts := []api.EnrolmentToken{}
+func (s *Store) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.EnrollmentToken, error) {
+	ts := []api.EnrollmentToken{}
 	err := s.read(ctx, "listing enrolment tokens", func(r *reading) error {
 		ts = ts[:0]
 		return r.each(enrolmentsAll, nil, func(scan func(...any) error) error {
 			e, err := scanEnrolment(scan, now)
-			ts = append(ts, e.EnrolmentToken)
+			ts = append(ts, e.EnrollmentToken)
 			return err
 		})
 	})
@@ -81,12 +81,12 @@ func (s *Store) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.Enrol
 
 // IssueEnrolmentToken makes a token and returns its secret, which is kept
 // nowhere. A node that it names must be there.
-func (s *Store) IssueEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, n api.NewEnrolmentToken) (issued api.IssuedEnrolmentToken, secret []byte, err error) {
+func (s *Store) IssueEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
 	life := time.Duration(n.ExpiresIn) * time.Second
 	switch {
 	case n.ExpiresIn == 0:
-		life = api.EnrolmentTokenLife
-	case n.ExpiresIn < 60 || n.ExpiresIn > int(api.EnrolmentTokenAtMost/time.Second):
+		life = api.DefaultEnrollmentTokenTTL
+	case n.ExpiresIn < 60 || n.ExpiresIn > int(api.MaxEnrollmentTokenTTL/time.Second):
 		return issued, nil, api.Invalid("expires_in_seconds", "a token lasts from a minute to 30 days (2592000 s)")
 	}
 	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
@@ -99,15 +99,15 @@ func (s *Store) IssueEnrolmentToken(ctx context.Context, now time.Time, by api.C
 	return issued, secret, err
 }
 
-func (t *tx) issue(n api.NewEnrolmentToken, life time.Duration) (issued api.IssuedEnrolmentToken, secret []byte, err error) {
+func (t *tx) issue(n api.IssueEnrollmentTokenRequest, life time.Duration) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
 	if n.AsNode != "" {
 		m, err := t.named(n.AsNode)
 		if err != nil {
 			return issued, nil, err
 		}
 		c := m.comesAs(true)
-		c.Why = fmt.Sprintf("machine %s would be node %s again; any other hardware takes the node over, with its placements, disks and labels, and machine %s is out, its key dead", m.uuid, n.AsNode, m.uuid)
-		issued.ComesAs = &c
+		c.Reason = fmt.Sprintf("machine %s would be node %s again; any other hardware takes the node over, with its placements, disks and labels, and machine %s is out, its key dead", m.uuid, n.AsNode, m.uuid)
+		issued.EnrollmentOutcome = &c
 	}
 	id, err := t.s.newID()
 	if err != nil {
@@ -116,7 +116,7 @@ func (t *tx) issue(n api.NewEnrolmentToken, life time.Duration) (issued api.Issu
 	if secret, err = t.s.random(32); err != nil {
 		return issued, nil, err
 	}
-	issued.EnrolmentToken = api.EnrolmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
+	issued.EnrollmentToken = api.EnrollmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
 		CreatedAt: t.now, CreatedBy: t.by.String(), ExpiresAt: t.now.Add(life)}
 	if _, err := t.exec(addEnrolment, id, hashed(string(secret)), n.Comment, n.AsNode, micro(t.now), issued.CreatedBy, micro(issued.ExpiresAt)); err != nil {
 		return issued, nil, err
@@ -173,7 +173,7 @@ func (s *Store) RevokeEnrolmentToken(ctx context.Context, now time.Time, by api.
 
 // Enrol is the token door: it lets a machine in and answers with its key. It
 // makes no boot record.
-func (s *Store) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.EnrolRequest) (reply api.EnrolReply, err error) {
+func (s *Store) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.EnrollRequest) (reply api.EnrollReply, err error) {
 	secret, err := checkEnrol(q)
 	if err != nil {
 		return reply, err
@@ -203,7 +203,7 @@ func (s *Store) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.E
 	return reply, err
 }
 
-func checkEnrol(q api.EnrolRequest) (secret []byte, err error) {
+func checkEnrol(q api.EnrollRequest) (secret []byte, err error) {
 	if !keyID.MatchString(q.TokenID) {
 		return nil, api.Invalid("token_id", "a token's id has 12 letters and digits")
 	}
@@ -228,7 +228,7 @@ func redeemable(from source, id string, secret []byte, now time.Time) (enrolment
 // enrol redeems a token. Whoever does not hold the secret learns nothing; who
 // does is told exactly why not. A token that lets nobody in stays good. Refused
 // is apart from the error, because the newcomer that it leads to is kept.
-func (t *tx) enrol(uuid string, q api.EnrolRequest, secret []byte, what said) (reply api.EnrolReply, refused, err error) {
+func (t *tx) enrol(uuid string, q api.EnrollRequest, secret []byte, what said) (reply api.EnrollReply, refused, err error) {
 	e, err := redeemable(t, q.TokenID, secret, t.now)
 	if err != nil {
 		return reply, nil, err
@@ -298,7 +298,7 @@ func (t *tx) enrol(uuid string, q api.EnrolRequest, secret []byte, what said) (r
 // time: the key that the lost answer held is replaced by another.
 func (e *enrolment) retriedBy(m *machine, nonce string, now time.Time) bool {
 	return e.State == api.TokenUsed && e.UsedBy == m.uuid && equal(e.nonceHash, hashed(nonce)) &&
-		now.Before(e.UsedAt.Add(api.EnrolmentTokenRetry)) && m.had == api.Approved && m.reg.BoundKeyID == e.keyID
+		now.Before(e.UsedAt.Add(api.EnrollmentRetryWindow)) && m.had == api.Approved && m.reg.BoundKeyID == e.keyID
 }
 
 // spent says what became of a token that is not good any more, and how the
@@ -322,16 +322,16 @@ func (e *enrolment) spent(m *machine) error {
 type redemption struct {
 	event    api.Event
 	token    enrolment
-	request  api.EnrolRequest
+	request  api.EnrollRequest
 	what     said
-	as       api.ComesAs
+	as       api.EnrollmentOutcome
 	retry    bool
 	replaces string // UUID of the hardware that was the node, if it is other
 }
 
 // redeem lets the machine in. Its node, if it takes over another's, is its own
 // already.
-func (t *tx) redeem(m *machine, next lifecycle.State, x redemption) (reply api.EnrolReply, err error) {
+func (t *tx) redeem(m *machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
 	e, q, what, as := x.token, x.request, x.what, x.as
 	r := m.reg
 	r.take(what)
@@ -352,7 +352,7 @@ func (t *tx) redeem(m *machine, next lifecycle.State, x redemption) (reply api.E
 		return reply, err
 	}
 	d["api_key"] = r.BoundKeyID
-	r.Door, r.LastSeen, r.source = api.DoorToken, t.now, t.by.Source
+	r.EnrollmentMethod, r.LastSeen, r.source = api.EnrollByToken, t.now, t.by.Source
 	r.ConsolePort, r.ConsolePin, r.claimUsed, r.pollHash = q.ConsolePort, q.ConsolePin, nil, nil
 	if reply.APIKey, err = t.mintAgentKey(m); err != nil {
 		return reply, err
@@ -373,7 +373,7 @@ func (t *tx) redeem(m *machine, next lifecycle.State, x redemption) (reply api.E
 	if err := t.save(m, next, seq); err != nil {
 		return reply, err
 	}
-	reply.ServerUUID, reply.State, reply.NodeID, reply.ComesAs = m.uuid, r.State, r.NodeID, as
-	reply.ComesAs.NodeID = m.node.ID
+	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.uuid, r.State, r.NodeID, as
+	reply.EnrollmentOutcome.NodeID = m.node.ID
 	return reply, t.keepSysinfo(m, what)
 }

@@ -12,12 +12,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (b box) enrolment(tok api.IssuedEnrolmentToken, secret []byte, nonce int) api.EnrolRequest {
-	return api.EnrolRequest{TokenID: tok.ID, Secret: base64.RawURLEncoding.EncodeToString(secret), Nonce: fmt.Sprintf("%032x", nonce),
+func (b box) enrolment(tok api.IssuedEnrollmentToken, secret []byte, nonce int) api.EnrollRequest {
+	return api.EnrollRequest{TokenID: tok.ID, Secret: base64.RawURLEncoding.EncodeToString(secret), Nonce: fmt.Sprintf("%032x", nonce),
 		ServerUUID: b.uuid, Hostname: "node-1", Sysinfo: b.sysinfo()}
 }
 
-func issue(t testing.TB, s *Store, n api.NewEnrolmentToken) (api.IssuedEnrolmentToken, []byte) {
+func issue(t testing.TB, s *Store, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, []byte) {
 	t.Helper()
 	tok, secret, err := s.IssueEnrolmentToken(t.Context(), start, ada, n)
 	if err != nil {
@@ -28,7 +28,7 @@ func issue(t testing.TB, s *Store, n api.NewEnrolmentToken) (api.IssuedEnrolment
 
 func tokenState(t testing.TB, s *Store, id string, at time.Duration) api.TokenState {
 	t.Helper()
-	for _, e := range must[[]api.EnrolmentToken](t)(s.EnrolmentTokens(t.Context(), start.Add(at))) {
+	for _, e := range must[[]api.EnrollmentToken](t)(s.EnrolmentTokens(t.Context(), start.Add(at))) {
 		if e.ID == id {
 			return e.State
 		}
@@ -40,7 +40,7 @@ func tokenState(t testing.TB, s *Store, id string, at time.Duration) api.TokenSt
 func TestTheTokenDoor(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx, b := t.Context(), boxNo(1)
-		tok, secret := issue(t, s, api.NewEnrolmentToken{Comment: "rack 7"})
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
 		if tok.State != api.TokenUnused || !tok.ExpiresAt.Equal(start.Add(time.Hour)) || tok.CreatedBy != "operator:ada" {
 			t.Fatalf("%+v", tok)
 		}
@@ -59,20 +59,20 @@ func TestTheTokenDoor(t *testing.T) {
 			t.Fatalf("a guess made it %s", st)
 		}
 
-		reply := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, q))
-		if reply.State != api.Approved || reply.NodeID == "" || reply.ComesAs.Outcome != "new_node" || reply.ComesAs.NodeID != reply.NodeID {
+		reply := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
+		if reply.State != api.Approved || reply.NodeID == "" || reply.EnrollmentOutcome.Outcome != "new_node" || reply.EnrollmentOutcome.NodeID != reply.NodeID {
 			t.Fatalf("%+v", reply)
 		}
 		c := must[api.Caller](t)(s.Authenticate(ctx, start, reply.APIKey, ""))
 		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
-		if c.ServerUUID != b.uuid || r.Door != api.DoorToken || r.BoundKeyID != c.KeyID || r.Hostname != "node-1" || r.NodeID != reply.NodeID {
+		if c.ServerUUID != b.uuid || r.EnrollmentMethod != api.EnrollByToken || r.BoundKeyID != c.KeyID || r.Hostname != "node-1" || r.NodeID != reply.NodeID {
 			t.Fatalf("%+v as %+v", r, c)
 		}
 		must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: b.sysinfo()}))
 		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
 			t.Errorf("this door made boot records: %+v", rs)
 		}
-		if ts := must[[]api.EnrolmentToken](t)(s.EnrolmentTokens(ctx, start)); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
+		if ts := must[[]api.EnrollmentToken](t)(s.EnrolmentTokens(ctx, start)); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
 			t.Errorf("%+v", ts)
 		}
 		// Used is used, for others and for itself.
@@ -93,10 +93,10 @@ func TestTheTokenDoor(t *testing.T) {
 func TestALostAnswer(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx, b := t.Context(), boxNo(1)
-		tok, secret := issue(t, s, api.NewEnrolmentToken{})
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		q := b.enrolment(tok, secret, 1)
-		lost := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, q))
-		again := must[api.EnrolReply](t)(s.Enrol(ctx, start.Add(api.EnrolmentTokenRetry-time.Second), nobody, q))
+		lost := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
+		again := must[api.EnrollReply](t)(s.Enrol(ctx, start.Add(api.EnrollmentRetryWindow-time.Second), nobody, q))
 		if again.NodeID != lost.NodeID || again.APIKey == lost.APIKey {
 			t.Fatalf("%+v after %+v", again, lost)
 		}
@@ -106,16 +106,16 @@ func TestALostAnswer(t *testing.T) {
 		stolen := boxNo(2).enrolment(tok, secret, 1) // the same nonce, another machine
 		_, err = s.Enrol(ctx, start, nobody, stolen)
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.Enrol(ctx, start.Add(api.EnrolmentTokenRetry), nobody, q)
+		_, err = s.Enrol(ctx, start.Add(api.EnrollmentRetryWindow), nobody, q)
 		wantCode(t, err, api.CodeConflict)
 
 		// Too late for that: a token for its node, or disabled and a plain one.
-		named, namedSecret := issue(t, s, api.NewEnrolmentToken{AsNode: lost.NodeID})
-		if named.ComesAs == nil || named.ComesAs.Outcome != "same_node" {
+		named, namedSecret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: lost.NodeID})
+		if named.EnrollmentOutcome == nil || named.EnrollmentOutcome.Outcome != "same_node" {
 			t.Errorf("issued: %+v", named)
 		}
-		third := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(named, namedSecret, 3)))
-		if third.NodeID != lost.NodeID || third.ComesAs.Outcome != "same_node" {
+		third := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(named, namedSecret, 3)))
+		if third.NodeID != lost.NodeID || third.EnrollmentOutcome.Outcome != "same_node" {
 			t.Fatalf("%+v", third)
 		}
 		_, err = s.Authenticate(ctx, start, again.APIKey, "")
@@ -126,8 +126,8 @@ func TestALostAnswer(t *testing.T) {
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
 		_, err = s.Enrol(ctx, start.Add(time.Second), nobody, b.enrolment(named, namedSecret, 3))
 		wantCode(t, err, api.CodeConflict)
-		plain, plainSecret := issue(t, s, api.NewEnrolmentToken{})
-		if last := must[api.EnrolReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(plain, plainSecret, 4))); last.NodeID != lost.NodeID {
+		plain, plainSecret := issue(t, s, api.IssueEnrollmentTokenRequest{})
+		if last := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(plain, plainSecret, 4))); last.NodeID != lost.NodeID {
 			t.Errorf("hardware that was only disabled came back as %+v", last)
 		}
 		healthy(t, s)
@@ -138,18 +138,18 @@ func TestTokensEnd(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		ctx, b := t.Context(), boxNo(1)
 		for _, n := range []int{-1, 1, 59, 30*24*3600 + 1} {
-			_, _, err := s.IssueEnrolmentToken(ctx, start, ada, api.NewEnrolmentToken{ExpiresIn: n})
+			_, _, err := s.IssueEnrolmentToken(ctx, start, ada, api.IssueEnrollmentTokenRequest{ExpiresIn: n})
 			wantCode(t, err, api.CodeInvalid)
 		}
-		_, _, err := s.IssueEnrolmentToken(ctx, start, ada, api.NewEnrolmentToken{AsNode: "nowhere"})
+		_, _, err := s.IssueEnrolmentToken(ctx, start, ada, api.IssueEnrollmentTokenRequest{AsNode: "nowhere"})
 		wantCode(t, err, api.CodeInvalid)
-		old, oldSecret := issue(t, s, api.NewEnrolmentToken{ExpiresIn: 60})
+		old, oldSecret := issue(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 60})
 		_, err = s.Enrol(ctx, start.Add(time.Minute), nobody, b.enrolment(old, oldSecret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if a, z := tokenState(t, s, old.ID, 59*time.Second), tokenState(t, s, old.ID, time.Minute); a != api.TokenUnused || z != api.TokenExpired {
 			t.Errorf("%s, then %s", a, z)
 		}
-		back, backSecret := issue(t, s, api.NewEnrolmentToken{})
+		back, backSecret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		for range 2 {
 			if err := s.RevokeEnrolmentToken(ctx, start, ada, back.ID); err != nil {
 				t.Fatal(err)
@@ -173,7 +173,7 @@ func TestTokensEnd(t *testing.T) {
 }
 
 func redeemRace(t *testing.T, stores ...*Store) {
-	tok, secret := issue(t, stores[0], api.NewEnrolmentToken{})
+	tok, secret := issue(t, stores[0], api.IssueEnrollmentTokenRequest{})
 	var won atomic.Int64
 	for _, err := range together(50, func(i int) error {
 		_, err := stores[i%len(stores)].Enrol(t.Context(), start, nobody, boxNo(i).enrolment(tok, secret, i))
@@ -208,19 +208,19 @@ func TestFiftyRedeemOneToken(t *testing.T) {
 func TestReturning(t *testing.T) {
 	clock := start
 	now := func() time.Time { clock = clock.Add(time.Second); return clock } // which of two nodes is newer
-	doors := map[string]func(t *testing.T, s *Store, b box) (api.ComesAs, error){
-		"claim": func(t *testing.T, s *Store, b box) (api.ComesAs, error) {
+	doors := map[string]func(t *testing.T, s *Store, b box) (api.EnrollmentOutcome, error){
+		"claim": func(t *testing.T, s *Store, b box) (api.EnrollmentOutcome, error) {
 			r, err := s.Register(t.Context(), now(), nobody, b.request())
 			if err != nil {
-				return api.ComesAs{}, err
+				return api.EnrollmentOutcome{}, err
 			}
 			reg := must[api.Registration](t)(s.ApproveCode(t.Context(), now(), ada, r.ClaimCode))
-			return *reg.ComesAs, nil
+			return *reg.EnrollmentOutcome, nil
 		},
-		"token": func(t *testing.T, s *Store, b box) (api.ComesAs, error) {
-			tok, secret := issue(t, s, api.NewEnrolmentToken{})
+		"token": func(t *testing.T, s *Store, b box) (api.EnrollmentOutcome, error) {
+			tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 			r, err := s.Enrol(t.Context(), now(), nobody, b.enrolment(tok, secret, 9))
-			return r.ComesAs, err
+			return r.EnrollmentOutcome, err
 		},
 	}
 	engines(t, func(t *testing.T, s *Store) {
@@ -237,7 +237,7 @@ func TestReturning(t *testing.T) {
 				t.Errorf("%s: a live one: %v", name, err)
 			}
 			must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-			told := must[api.Registration](t)(s.Registration(ctx, b.uuid)).ComesAs
+			told := must[api.Registration](t)(s.Registration(ctx, b.uuid)).EnrollmentOutcome
 			second, err := door(t, s, b)
 			if err != nil || told == nil || told.Outcome != "same_node" || second.Outcome != "same_node" || second.NodeID != first.NodeID {
 				t.Errorf("%s: disabled only: told %+v, came as %+v, %v", name, told, second, err)
@@ -247,14 +247,14 @@ func TestReturning(t *testing.T) {
 				t.Fatal(err)
 			}
 			third, err := door(t, s, b)
-			if err != nil || third.Outcome != "new_node" || third.NodeID == first.NodeID || !strings.Contains(third.Why, first.NodeID) {
+			if err != nil || third.Outcome != "new_node" || third.NodeID == first.NodeID || !strings.Contains(third.Reason, first.NodeID) {
 				t.Errorf("%s: decommissioned: %+v, %v", name, third, err)
 			}
 		}
 		// A token names one node, at the issue and when it is redeemed.
 		a, z := boxNo(1), boxNo(2)
 		node := must[api.Registration](t)(s.Registration(t.Context(), a.uuid)).NodeID
-		tok, secret := issue(t, s, api.NewEnrolmentToken{AsNode: node})
+		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 		_, err := s.Enrol(t.Context(), now(), nobody, z.enrolment(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "live node") {
@@ -266,16 +266,16 @@ func TestReturning(t *testing.T) {
 		}
 		_, err = s.Enrol(t.Context(), now(), nobody, a.enrolment(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
-		_, _, err = s.IssueEnrolmentToken(t.Context(), start, ada, api.NewEnrolmentToken{AsNode: node})
+		_, _, err = s.IssueEnrolmentToken(t.Context(), start, ada, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
 		// A machine that waits for its setup, or for its install, is not for tokens.
 		site(t, s)
 		w := boxNo(41)
 		awaiting(t, s, w, start)
-		if c := must[api.Registration](t)(s.Registration(t.Context(), w.uuid)).ComesAs; c == nil || c.Outcome != "new_node" {
+		if c := must[api.Registration](t)(s.Registration(t.Context(), w.uuid)).EnrollmentOutcome; c == nil || c.Outcome != "new_node" {
 			t.Errorf("awaiting setup: %+v", c)
 		}
-		plain, plainSecret := issue(t, s, api.NewEnrolmentToken{})
+		plain, plainSecret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		_, err = s.Enrol(t.Context(), now(), nobody, w.enrolment(plain, plainSecret, 1))
 		wantCode(t, err, api.CodeConflict)
 		healthy(t, s)

@@ -82,7 +82,7 @@ func tombstones(from source) (map[string]*api.Expunged, error) {
 // Expunge cuts a node off for good, in one transaction: policy, registration,
 // keys, boot records, disks and placements, and a tombstone that only an
 // operator's readmit lifts.
-func (s *Store) ExpungeNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, x api.Expunge) (api.NodeDetail, error) {
+func (s *Store) ExpungeNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	if err := checkReason(x.Reason); err != nil {
 		return api.NodeDetail{}, err
 	}

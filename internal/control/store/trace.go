@@ -104,7 +104,7 @@ func (s *Store) ExpireTraces(ctx context.Context, now time.Time) error {
 }
 
 func (s *Store) expireTraces(ctx context.Context, now time.Time, most int) error {
-	return s.write(ctx, "forgetting old boot traces", now, api.Clock, func(t *tx) error {
+	return s.write(ctx, "forgetting old boot traces", now, api.SystemCaller, func(t *tx) error {
 		limit := micro(now.Add(-traceKeep))
 		var mark int64
 		over, err := t.get(tracesMark, []any{most - 1}, &mark)

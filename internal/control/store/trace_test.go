@@ -17,14 +17,14 @@ func TestTraces(t *testing.T) {
 		at := func(sec int) time.Time { return start.Add(time.Duration(sec) * time.Second) }
 		keep := func(booter, mac string, sec int, asked string) {
 			t.Helper()
-			if err := s.KeepTraces(ctx, at(100), ada, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Asked: asked, Packet: []byte{1, 2}}}}}); err != nil {
+			if err := s.KeepTraces(ctx, at(100), ada, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Request: asked, Packet: []byte{1, 2}}}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		look := func(mac string) (out []string) {
 			t.Helper()
 			for _, v := range must[[]api.BootTrace](t)(s.Traces(ctx, mac)) {
-				out = append(out, fmt.Sprint(v.Booter, " ", v.MAC, " ", v.Steps[0].Asked, " ", v.At.Sub(start)))
+				out = append(out, fmt.Sprint(v.Booter, " ", v.MAC, " ", v.Steps[0].Request, " ", v.At.Sub(start)))
 			}
 			return out
 		}

@@ -63,7 +63,7 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 					t.Errorf("%d entries", n)
 				}
 				m := machineOfUUID(t, s, b.uuid)
-				if m.Case != string(inventory.NICTwice) || !strings.Contains(m.Reason, a.uuid) || !slices.Equal(m.Verbs, inventory.NICTwice.Verbs()) {
+				if m.Case != string(inventory.NICTwice) || !strings.Contains(m.Reason, a.uuid) || !slices.Equal(m.Actions, inventory.NICTwice.Verbs()) {
 					t.Fatalf("not flagged: %+v", m)
 				}
 				if x := machineOfUUID(t, s, a.uuid); x.Case != "" {
@@ -93,7 +93,7 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 					if slices.Contains(now.MACs, a.mac) || !slices.Contains(r.MACs, a.mac) || m.Case != "" {
 						t.Errorf("%v and %v, case %q", now.MACs, r.MACs, m.Case)
 					}
-					if after.State != api.Enrolled || after.ServerUUID != b.uuid || *after.AssignedPI != *card.AssignedPI {
+					if after.State != api.Enrolled || after.ServerUUID != b.uuid || *after.AssignedImage != *card.AssignedImage {
 						t.Errorf("the card's record: %+v", after)
 					}
 				case lifecycle.Separate:
@@ -135,7 +135,7 @@ func TestARegisteredMachineShowsAnothersCard(t *testing.T) {
 				return err
 			},
 			"token": func() error {
-				tok, secret := issue(t, s, api.NewEnrolmentToken{})
+				tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 				q := asks.enrolment(tok, secret, 1)
 				q.Sysinfo = asks.with(in.mac)
 				_, err := s.Enrol(ctx, start, nobody, q)
@@ -188,7 +188,7 @@ func TestEveryVerbOfKeyMoved(t *testing.T) {
 		other.uuid = b.uuid
 		must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
 		m := machineOfUUID(t, s, b.uuid)
-		if m.Case != string(inventory.KeyMoved) || !slices.Equal(m.Verbs, []string{inventory.VerbAccept}) {
+		if m.Case != string(inventory.KeyMoved) || !slices.Equal(m.Actions, []string{inventory.VerbAccept}) {
 			t.Fatalf("%+v", m)
 		}
 		for _, e := range []api.Event{lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
@@ -230,8 +230,8 @@ func TestEveryVerbOfDefaultUUID(t *testing.T) {
 				if got, err := s.Announce(ctx, start, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
 					t.Errorf("the one that has it: %+v, %v", got, err)
 				}
-				if r := must[api.BootRecord](t)(s.BootRecord(ctx, in.mac)); r.OwnUUID != "" {
-					t.Errorf("it is told to call itself %s", r.OwnUUID)
+				if r := must[api.BootRecord](t)(s.BootRecord(ctx, in.mac)); r.AssignedUUID != "" {
+					t.Errorf("it is told to call itself %s", r.AssignedUUID)
 				}
 				must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: twin.mac}}))
 				_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s3"))
@@ -241,7 +241,7 @@ func TestEveryVerbOfDefaultUUID(t *testing.T) {
 					t.Fatalf("%+v", w)
 				}
 				_, err = s.RaiseMachine(ctx, start, ada, w.ID, e)
-				own := must[api.BootRecord](t)(s.BootRecord(ctx, twin.mac)).OwnUUID
+				own := must[api.BootRecord](t)(s.BootRecord(ctx, twin.mac)).AssignedUUID
 				switch e {
 				case lifecycle.Accept, lifecycle.MoveNIC:
 					wantCode(t, err, api.CodeConflict)

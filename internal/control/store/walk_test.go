@@ -276,12 +276,12 @@ func (w *walk) raise(r *rapid.T, b box) (string, error) {
 	case 17:
 		if rapid.Bool().Draw(r, "open") {
 			count := rapid.IntRange(1, 3).Draw(r, "slots")
-			_, err := s.OpenWindow(ctx, now, ada, api.AutoApproveWindow, api.NewWindow{Duration: 600, Count: &count})
+			_, err := s.OpenWindow(ctx, now, ada, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 600, Count: &count})
 			return "window", err
 		}
 		return "window", s.CloseWindow(ctx, now, ada, api.AutoApproveWindow)
 	case 18:
-		n := api.NewEnrolmentToken{}
+		n := api.IssueEnrollmentTokenRequest{}
 		if reg, err := s.Registration(ctx, b.uuid); err == nil && rapid.Bool().Draw(r, "named") {
 			n.AsNode = reg.NodeID
 		}
@@ -306,7 +306,7 @@ func (w *walk) raise(r *rapid.T, b box) (string, error) {
 			_, err := s.RaiseRegistration(ctx, now, ada, b.uuid, lifecycle.Readmit)
 			return "readmit", err
 		}
-		_, err := s.ExpungeNode(ctx, now, ada, w.nodeOf(b.uuid), api.Expunge{Confirm: b.uuid, Reason: "gone"})
+		_, err := s.ExpungeNode(ctx, now, ada, w.nodeOf(b.uuid), api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"})
 		return "expunge", err
 	case 21:
 		e := rapid.SampledFrom(nodeEvents).Draw(r, "policy")

@@ -26,7 +26,7 @@ UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended
 )
 
 // longestWindow is in seconds.
-const longestWindow = int(api.WindowAtMost / time.Second)
+const longestWindow = int(api.MaxWindowDuration / time.Second)
 
 func windowSubject(k api.WindowKind) string { return "window/" + string(k) }
 
@@ -36,7 +36,7 @@ func findWindow(from source, k api.WindowKind, now time.Time) (api.Window, error
 	w := api.Window{Kind: k}
 	var opened, closes int64
 	var slots, ended *int64
-	found, err := from.get(getWindow, []any{string(k)}, &w.OpenedBy, &opened, &closes, &slots, &w.Taken, &w.Ended, &ended)
+	found, err := from.get(getWindow, []any{string(k)}, &w.OpenedBy, &opened, &closes, &slots, &w.Used, &w.Ended, &ended)
 	if err != nil || !found {
 		return w, err
 	}
@@ -45,7 +45,7 @@ func findWindow(from source, k api.WindowKind, now time.Time) (api.Window, error
 	w.Duration = int(closesAt.Sub(openedAt) / time.Second)
 	if slots != nil {
 		count := int(*slots)
-		left := count - w.Taken
+		left := count - w.Used
 		w.Count, w.Remaining = &count, &left
 	}
 	if w.Ended == "" && !now.Before(closesAt) {
@@ -57,7 +57,7 @@ func findWindow(from source, k api.WindowKind, now time.Time) (api.Window, error
 
 func checkKind(k api.WindowKind) error {
 	if !slices.Contains(api.WindowKinds, k) {
-		return api.Problemf(api.CodeNotFound, "there is no window %q: there are %s", k, api.Words(api.WindowKinds))
+		return api.Problemf(api.CodeNotFound, "there is no window %q: there are %s", k, api.JoinList(api.WindowKinds))
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (s *Store) Window(ctx context.Context, now time.Time, k api.WindowKind) (w 
 
 // OpenWindow opens a window in place of the one that is open. A longer
 // duration than a day is cut to it.
-func (s *Store) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind, n api.NewWindow) (api.Window, error) {
+func (s *Store) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	var w api.Window
 	if err := checkKind(k); err != nil {
 		return w, err
@@ -99,7 +99,7 @@ func (s *Store) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k 
 			d["asked_for_seconds"] = n.Duration
 		}
 		if old.Open {
-			d["replaces"] = detail{"opened_by": old.OpenedBy, "closes_at": old.ClosesAt, "taken": old.Taken, "remaining": old.Remaining}
+			d["replaces"] = detail{"opened_by": old.OpenedBy, "closes_at": old.ClosesAt, "taken": old.Used, "remaining": old.Remaining}
 		}
 		seq, err := t.record("open_window", windowSubject(k), d)
 		if err != nil {
@@ -134,7 +134,7 @@ func (s *Store) CloseWindow(ctx context.Context, now time.Time, by api.Caller, k
 }
 
 func (t *tx) endWindow(w api.Window, how api.WindowEnded, action string) error {
-	seq, err := t.record(action, windowSubject(w.Kind), detail{"opened_by": w.OpenedBy, "closes_at": w.ClosesAt, "taken": w.Taken, "remaining": w.Remaining})
+	seq, err := t.record(action, windowSubject(w.Kind), detail{"opened_by": w.OpenedBy, "closes_at": w.ClosesAt, "taken": w.Used, "remaining": w.Remaining})
 	if err != nil {
 		return err
 	}
@@ -158,8 +158,8 @@ func (t *tx) expireWindow(kind string) (bool, error) {
 // takeSlot takes one slot for a machine, in the transaction that lets it in.
 // The last one ends the window.
 func (t *tx) takeSlot(w api.Window, uuid string) error {
-	w.Taken++
-	d := detail{"server_uuid": uuid, "opened_by": w.OpenedBy, "taken": w.Taken}
+	w.Used++
+	d := detail{"server_uuid": uuid, "opened_by": w.OpenedBy, "taken": w.Used}
 	last := w.Remaining != nil && *w.Remaining == 1
 	if w.Remaining != nil {
 		left := *w.Remaining - 1

@@ -16,7 +16,7 @@ func slots(n int) *int { return &n }
 
 func openWindow(t testing.TB, s *Store, k api.WindowKind, count *int) api.Window {
 	t.Helper()
-	return must[api.Window](t)(s.OpenWindow(t.Context(), start, ada, k, api.NewWindow{Duration: 7200, Count: count}))
+	return must[api.Window](t)(s.OpenWindow(t.Context(), start, ada, k, api.OpenWindowRequest{Duration: 7200, Count: count}))
 }
 
 func TestWindows(t *testing.T) {
@@ -33,16 +33,16 @@ func TestWindows(t *testing.T) {
 			if err := s.CloseWindow(ctx, start, ada, k); err != nil {
 				t.Fatal(err)
 			}
-			for _, n := range []api.NewWindow{{}, {Duration: -1}, {Duration: 60, Count: slots(0)}, {Duration: 60, Count: slots(-3)}, {Duration: 60, Count: slots(1_000_001)}} {
+			for _, n := range []api.OpenWindowRequest{{}, {Duration: -1}, {Duration: 60, Count: slots(0)}, {Duration: 60, Count: slots(-3)}, {Duration: 60, Count: slots(1_000_001)}} {
 				_, err := s.OpenWindow(ctx, start, ada, k, n)
 				wantCode(t, err, api.CodeInvalid)
 			}
-			w := must[api.Window](t)(s.OpenWindow(ctx, start, ada, k, api.NewWindow{Duration: 30 * 24 * 3600}))
+			w := must[api.Window](t)(s.OpenWindow(ctx, start, ada, k, api.OpenWindowRequest{Duration: 30 * 24 * 3600}))
 			if !w.Open || !w.Clamped || w.Duration != 86400 || !w.ClosesAt.Equal(start.Add(24*time.Hour)) || w.Count != nil || w.Remaining != nil || w.OpenedBy != "operator:ada" {
 				t.Fatalf("clamped: %+v", w)
 			}
-			w = must[api.Window](t)(s.OpenWindow(ctx, start, ada, k, api.NewWindow{Duration: 60, Count: slots(3)}))
-			if w.Clamped || w.Duration != 60 || *w.Count != 3 || *w.Remaining != 3 || w.Taken != 0 {
+			w = must[api.Window](t)(s.OpenWindow(ctx, start, ada, k, api.OpenWindowRequest{Duration: 60, Count: slots(3)}))
+			if w.Clamped || w.Duration != 60 || *w.Count != 3 || *w.Remaining != 3 || w.Used != 0 {
 				t.Fatalf("replaced: %+v", w)
 			}
 			if !read(59 * time.Second).Open {
@@ -123,11 +123,11 @@ func registerRace(t *testing.T, stores ...*Store) {
 	w := must[api.Window](t)(s.Window(ctx, start, api.AutoApproveWindow))
 	taken := entries(t, s, windowSubject(api.AutoApproveWindow), "take_slot")
 	t.Logf("100 machines, 10 slots: %d approved, %d pending with a code, %d slots in the audit", len(approved), len(pending), taken)
-	if n != 10 || len(approved) != 10 || len(pending) != 90 || taken != 10 || w.Open || w.Ended != api.WindowUsedUp || w.Taken != 10 {
+	if n != 10 || len(approved) != 10 || len(pending) != 90 || taken != 10 || w.Open || w.Ended != api.WindowUsedUp || w.Used != 10 {
 		t.Errorf("%d told so; window %+v", n, w)
 	}
 	for _, r := range approved {
-		if r.Door != api.DoorWindow || r.NodeID == "" {
+		if r.EnrollmentMethod != api.EnrollByWindow || r.NodeID == "" {
 			t.Errorf("%+v", r)
 		}
 	}
@@ -157,7 +157,7 @@ func announceRace(t *testing.T, stores ...*Store) {
 	all := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{}))
 	w := must[api.Window](t)(s.Window(ctx, start, api.EnrollmentWindow))
 	t.Logf("100 machines, 10 slots: %d announced, %d refused", n, 100-n)
-	if n != 10 || len(all) != 10 || w.Open || w.Taken != 10 {
+	if n != 10 || len(all) != 10 || w.Open || w.Used != 10 {
 		t.Errorf("%d registrations, window %+v", len(all), w)
 	}
 	for _, r := range all {

@@ -18,7 +18,7 @@ func TestChecksSayWhatTheRowsSay(t *testing.T) {
 		"registrations.state":      lifecycle.Words("registration"),
 		"registrations.credential": orNone(lifecycle.Words("credential")),
 		"registrations.bundle":     orNone(lifecycle.Words("bundle")),
-		"registrations.door":       {string(api.DoorNetboot), string(api.DoorClaim)},
+		"registrations.door":       {string(api.EnrollByNetboot), string(api.EnrollByClaimCode)},
 		"boot_records.state":       lifecycle.Words("boot record"),
 		"boot_records.mode":        lifecycle.Words("mode"),
 		"nodes.policy":             lifecycle.Words("node policy"),

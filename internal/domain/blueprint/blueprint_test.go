@@ -83,12 +83,12 @@ func small(t testing.TB) *api.Blueprint {
 	}
 	store := placed("p4", "store-d9", "store", 1, api.PlacementPerDisk)
 	store.Disk = "d9"
-	return &api.Blueprint{ID: "small", MadeAt: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC),
+	return &api.Blueprint{ID: "small", CreatedAt: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC),
 		Modules: []module.Module{parse(t, dbModule), parse(t, namesText), parse(t, diskModule), parse(t, timeModule)},
 		Nodes: []api.BlueprintNode{
-			{ID: "n1", Hostname: "one", Address: "192.0.2.1", State: api.NodeInService, Generation: 3, Drawn: 9, Placements: []api.BlueprintPlacement{
+			{ID: "n1", Hostname: "one", Address: "192.0.2.1", State: api.NodeInService, Generation: 3, IDCounter: 9, Placements: []api.BlueprintPlacement{
 				placed("p1", "time-n1", "time", 1, api.PlacementBase), placed("p2", "names-n1", "names", 1, api.PlacementPerNode), db("p3", 1, "d1"), store}},
-			{ID: "n2", Hostname: "two", Address: "192.0.2.2", State: api.NodeInService, Generation: 5, Drawn: 9, Placements: []api.BlueprintPlacement{
+			{ID: "n2", Hostname: "two", Address: "192.0.2.2", State: api.NodeInService, Generation: 5, IDCounter: 9, Placements: []api.BlueprintPlacement{
 				placed("p5", "time-n2", "time", 1, api.PlacementBase), placed("p6", "names-n2", "names", 1, api.PlacementPerNode), db("p7", 2, "d2")}},
 		}}
 }
@@ -127,7 +127,7 @@ func TestLint(t *testing.T) {
 		{"module time version 1 is not in its place", func(b *api.Blueprint) { b.Modules = append(b.Modules, b.Modules[3]) }},
 		{"module time: resources: must name at least one resource", func(b *api.Blueprint) { b.Modules[3].Resources = nil }},
 		{"node n1: it is told something in generation 0", func(b *api.Blueprint) { n(b, 0).Generation = 0 }},
-		{"node n1: it has 4 placements, and drew 2 ids", func(b *api.Blueprint) { n(b, 0).Drawn = 2 }},
+		{"node n1: it has 4 placements, and drew 2 ids", func(b *api.Blueprint) { n(b, 0).IDCounter = 2 }},
 		{"node n1: names-n1 and other are both names", func(b *api.Blueprint) {
 			extra := *p(b, 0, 1)
 			extra.ID, extra.Name = "p9", "other"

@@ -71,8 +71,8 @@ func (l *linter) node(n *api.BlueprintNode) {
 	if n.Generation < 0 || n.Generation == 0 && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Declared() }) {
 		on("it is told something in generation %d", n.Generation)
 	}
-	if n.Drawn < int64(len(n.Placements)) {
-		on("it has %d placements, and drew %d ids", len(n.Placements), n.Drawn)
+	if n.IDCounter < int64(len(n.Placements)) {
+		on("it has %d placements, and drew %d ids", len(n.Placements), n.IDCounter)
 	}
 	ports := map[int]string{}
 	places := map[string]string{} // module, and disk: the placement that is declared there

@@ -21,7 +21,7 @@ func Revive(old, target *api.Blueprint, id string, at time.Time, why string, flo
 	r := &reviver{floors: floors, retold: map[string]bool{}}
 	r.report.Parent, r.report.Blueprint = target.ID, id
 	then := NewRenderer(old).nodes
-	b := api.Blueprint{ID: id, Parent: target.ID, MadeAt: at, Why: why, Nodes: slices.Clone(target.Nodes)}
+	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: why, Nodes: slices.Clone(target.Nodes)}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		title := api.NodeTitle(n.ID, n.Hostname, "")
@@ -110,7 +110,7 @@ func (r *reviver) node(was, n *api.BlueprintNode) {
 		}
 		all = append(all, p)
 	}
-	n.Placements, n.Drawn = all, max(n.Drawn, was.Drawn)
+	n.Placements, n.IDCounter = all, max(n.IDCounter, was.IDCounter)
 }
 
 // twin is what a placement is on its node now: itself, or, of what is there once

@@ -108,7 +108,7 @@ func TestRevive(t *testing.T) {
 			if diff := cmp.Diff(c.said, said); diff != "" {
 				t.Error(diff)
 			}
-			if b.ID != "again" || b.Parent != "now" || !b.MadeAt.Equal(at) || b.Why != "a reason" || report.Parent != "now" || report.Blueprint != "again" {
+			if b.ID != "again" || b.Parent != "now" || !b.CreatedAt.Equal(at) || b.Reason != "a reason" || report.Parent != "now" || report.Blueprint != "again" {
 				t.Errorf("%+v of %+v", b, report)
 			}
 			if found := blueprint.Lint(&b); len(found) > 0 {

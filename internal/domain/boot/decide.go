@@ -264,15 +264,15 @@ func (d *Decision) machine(q *Request, env *Env) Reason {
 func (d *Decision) image(m *Machine, pol *Policy, env *Env) Reason {
 	switch d.Mode {
 	case Enroll:
-		d.Named = pol.EnrollmentPI
+		d.Named = pol.EnrollmentImage
 	case Node:
-		d.Named = m.AssignedPI
+		d.Named = m.AssignedImage
 	case Rescue:
-		if d.Named = pol.RescuePI; d.Named == nil {
-			d.Named = m.AssignedPI
+		if d.Named = pol.RescueImage; d.Named == nil {
+			d.Named = m.AssignedImage
 		}
 		if d.Named == nil {
-			d.Named = pol.EnrollmentPI
+			d.Named = pol.EnrollmentImage
 		}
 	}
 	if d.Stage == Address || d.Mode == Probe {

@@ -51,14 +51,14 @@ func env(images ...*api.Image) Env {
 
 func policy() *api.BootPolicy {
 	p := api.DefaultBootPolicy()
-	p.EnrollmentPI = &api.ImageRef{Name: "enroll-1", Digest: digest("a")}
+	p.EnrollmentImage = &api.ImageRef{Name: "enroll-1", Digest: digest("a")}
 	p.Networks = []api.AdminNetwork{{Name: "admin", Prefix: "10.77.0.0/24", Gateway: "10.77.0.254", Resolvers: []string{"9.9.9.9", "::1", "1.1.1.1"}, Lease: 600}}
 	return &p
 }
 
 func rec(state api.BootState) *api.BootRecord {
 	return &api.BootRecord{MAC: mac.String(), State: state, Mode: api.NormalMode, Network: "admin", Address: "10.77.0.101",
-		AssignedPI: &api.ImageRef{Name: "node-1", Digest: digest("b")}}
+		AssignedImage: &api.ImageRef{Name: "node-1", Digest: digest("b")}}
 }
 
 func rescue(r *api.BootRecord, until time.Time) *api.BootRecord {
@@ -111,11 +111,11 @@ func TestDecide(t *testing.T) {
 		fmt.Fprintf(&out, "%s\n    %s [%s]%s\n    %s\n", name, verdict, d.Rule, map[bool]string{true: " sight"}[d.Sight], d.Why())
 	}
 	bare := policy()
-	bare.EnrollmentPI = nil
+	bare.EnrollmentImage = nil
 	open := policy()
 	open.AnswerOnlyPXE = false
 	saves := policy()
-	saves.RescuePI = &api.ImageRef{Name: "rescue-1", Digest: digest("c")}
+	saves.RescueImage = &api.ImageRef{Name: "rescue-1", Digest: digest("c")}
 	noNet := policy()
 	noNet.Networks = nil
 	with := func(q Request, f func(*Request)) Request { f(&q); return q }
@@ -131,8 +131,8 @@ func TestDecide(t *testing.T) {
 		show(string(s)+", rescue is over", discover(7), rescue(rec(s), now), saves, images)
 		show(string(s)+", rescue without an expiry", discover(7), mut(rec(s), func(r *api.BootRecord) { r.Mode = api.RescueMode }), saves, images)
 	}
-	show("rescue falls back to the enrollment image", discover(7), mut(rescue(rec(api.Enrolled), now.Add(time.Hour)), func(r *api.BootRecord) { r.AssignedPI = nil }), policy(), images)
-	show("rescue without any image", discover(7), mut(rescue(rec(api.BootDecommissioned), now.Add(time.Hour)), func(r *api.BootRecord) { r.AssignedPI = nil }), bare, images)
+	show("rescue falls back to the enrollment image", discover(7), mut(rescue(rec(api.Enrolled), now.Add(time.Hour)), func(r *api.BootRecord) { r.AssignedImage = nil }), policy(), images)
+	show("rescue without any image", discover(7), mut(rescue(rec(api.BootDecommissioned), now.Add(time.Hour)), func(r *api.BootRecord) { r.AssignedImage = nil }), bare, images)
 	show("rescue without an address", discover(7), mut(rescue(rec(api.Discovered), now.Add(time.Hour)), func(r *api.BootRecord) { r.Address = "" }), saves, images)
 	show("probe, firmware", discover(7), mut(rec(api.Discovered), func(r *api.BootRecord) { r.Probe = true }), policy(), images)
 	show("probe, first stage", Request{Via: HTTP, MAC: mac, Want: Start}, mut(rec(api.Discovered), func(r *api.BootRecord) { r.Probe = true }), policy(), images)
@@ -167,9 +167,9 @@ func TestDecide(t *testing.T) {
 		show(m.String(), with(discover(0), func(q *Request) { q.Type = m }), rec(api.Enrolled), policy(), images)
 	}
 	show("no enrollment image", discover(0), rec(api.Enrolling), bare, images)
-	show("no assigned image", discover(0), mut(rec(api.Enrolled), func(r *api.BootRecord) { r.AssignedPI = nil }), policy(), images)
-	show("image name with a newline", discover(0), mut(rec(api.Enrolled), func(r *api.BootRecord) { r.AssignedPI.Name = "x\nshell" }), policy(), images)
-	show("image without a digest", discover(0), mut(rec(api.Enrolled), func(r *api.BootRecord) { r.AssignedPI.Digest = "" }), policy(), images)
+	show("no assigned image", discover(0), mut(rec(api.Enrolled), func(r *api.BootRecord) { r.AssignedImage = nil }), policy(), images)
+	show("image name with a newline", discover(0), mut(rec(api.Enrolled), func(r *api.BootRecord) { r.AssignedImage.Name = "x\nshell" }), policy(), images)
+	show("image without a digest", discover(0), mut(rec(api.Enrolled), func(r *api.BootRecord) { r.AssignedImage.Digest = "" }), policy(), images)
 	show("image not staged", discover(0), rec(api.Enrolled), policy(), env())
 	show("no address", discover(0), mut(rec(api.Enrolled), func(r *api.BootRecord) { r.Address = "" }), policy(), images)
 	show("network gone", discover(0), rec(api.Enrolled), noNet, images)
@@ -212,10 +212,10 @@ func TestPromises(t *testing.T) {
 		var staged []*api.Image
 		p := policy()
 		if on(0) {
-			p.RescuePI = &api.ImageRef{Name: "rescue-1", Digest: digest("c")}
+			p.RescueImage = &api.ImageRef{Name: "rescue-1", Digest: digest("c")}
 		}
 		if on(1) {
-			p.EnrollmentPI = nil
+			p.EnrollmentImage = nil
 		}
 		for i, c := range []string{"a", "b", "c"} {
 			if on(2 + i) {
@@ -233,7 +233,7 @@ func TestPromises(t *testing.T) {
 					r.Address = ""
 				}
 				if on(7) {
-					r.AssignedPI = nil
+					r.AssignedImage = nil
 				}
 				p.AnswerOnlyPXE = on(8)
 				if state == "" {
@@ -275,7 +275,7 @@ func keepsPromises(t *testing.T, q Request, r *api.BootRecord, p *api.BootPolicy
 		fail("served what is not staged")
 	case inRescue != (d.Mode == Rescue):
 		fail("rescue goes before every state, and ends")
-	case d.Mode == Enroll && d.Named != p.EnrollmentPI, d.Mode == Node && d.Named != r.AssignedPI:
+	case d.Mode == Enroll && d.Named != p.EnrollmentImage, d.Mode == Node && d.Named != r.AssignedImage:
 		fail("the wrong image")
 	case q.Type == dhcp.Inform:
 		fail("an INFORM is answered")

@@ -6,7 +6,7 @@ import (
 
 // Verdict is the decision as it is kept and shown.
 func (d *Decision) Verdict() api.BootVerdict {
-	v := api.BootVerdict{Serve: d.Serve, Reason: d.Reason.String(), Rule: string(d.Rule), Quirk: d.Quirks.String(), Why: d.Why(), Record: d.State,
+	v := api.BootVerdict{Serve: d.Serve, Reason: d.Reason.String(), Rule: string(d.Rule), Quirk: d.Quirks.String(), Message: d.Why(), Record: d.State,
 		Mode: d.Mode.String(), Stage: d.Stage.String(), Arch: int(d.Arch), Loader: d.Loader}
 	if d.Named != nil {
 		named := *d.Named

@@ -126,7 +126,7 @@ func TestLoopIsTold(t *testing.T) {
 		t.Errorf("a file: %s", d.Why())
 	}
 	// Another image is another try at once.
-	r.rec.AssignedPI = &api.ImageRef{Name: "node-2", Digest: digest("c")}
+	r.rec.AssignedImage = &api.ImageRef{Name: "node-2", Digest: digest("c")}
 	if !r.boot(Loader) {
 		t.Error("another image is held back by the old one's loop")
 	}

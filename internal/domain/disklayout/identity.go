@@ -73,7 +73,7 @@ func Distinct(disks []api.Disk) (usable []api.Disk, unused []api.UnusedDisk) {
 		i, known := at[id]
 		switch {
 		case id == "":
-			unused = append(unused, api.UnusedDisk{Disk: d, Why: "it has no WWN, EUI or NGUID and no serial number: it could not be recognised again"})
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: "it has no WWN, EUI or NGUID and no serial number: it could not be recognised again"})
 		case !known:
 			at[id] = len(usable)
 			usable = append(usable, d)
@@ -92,7 +92,7 @@ func Distinct(disks []api.Disk) (usable []api.Disk, unused []api.UnusedDisk) {
 	usable = slices.DeleteFunc(usable, func(d api.Disk) bool {
 		why, bad := differs[d.Identity()]
 		if bad {
-			unused = append(unused, api.UnusedDisk{Disk: d, Why: why})
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: why})
 		}
 		return bad
 	})

@@ -39,7 +39,7 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (a
 	}
 	for _, d := range usable {
 		if why := setAside(d, q.Exclude); why != "" {
-			unused = append(unused, api.UnusedDisk{Disk: d, Why: why})
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: why})
 			continue
 		}
 		if err := checkForeign(d); err != nil {
@@ -62,7 +62,7 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (a
 	}
 	fill(&p, res, byPath)
 	for name, why := range res.Unused {
-		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Why: why})
+		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Reason: why})
 	}
 	slices.SortStableFunc(unused, func(a, b api.UnusedDisk) int { return comparePaths(a.Path, b.Path) })
 	p.Unused = unused

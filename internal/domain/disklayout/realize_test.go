@@ -175,7 +175,7 @@ func TestRealizeIsSound(t *testing.T) {
 		}
 		for _, d := range p.Unused {
 			count(d.Disk)
-			if d.Why == "" {
+			if d.Reason == "" {
 				t.Fatal("unused without a reason")
 			}
 		}

@@ -117,7 +117,7 @@ func badArgs(args []string) (bad []string) {
 // stagingErrors repeats what the booters that heard it say goes wrong.
 func (c *inquiry) stagingErrors() {
 	for _, b := range c.x.Booters {
-		if b.Heard && len(b.Errors) > 0 {
+		if b.Seen && len(b.Errors) > 0 {
 			c.x.Summary += fmt.Sprintf(" Booter %s says: %s.", b.Booter, strings.Join(b.Errors, "; "))
 		}
 	}

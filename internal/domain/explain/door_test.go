@@ -17,7 +17,7 @@ func TestTheBusDoor(t *testing.T) {
 	loaded := step(500, "HTTP", "initrd", "file", "done")
 	loaded.Mode = "enroll"
 	twin := api.Machine{ID: "m1", State: api.MachineConflict, Incumbent: "4c4c4544-0043-5810-8032-b8c04f503533", Reason: "another serial number",
-		Verbs: []string{"separate", "forget"}, FirstSeen: noon.Add(-7 * time.Minute), LastSeen: noon.Add(-5 * time.Second)}
+		Actions: []string{"separate", "forget"}, FirstSeen: noon.Add(-7 * time.Minute), LastSeen: noon.Add(-5 * time.Second)}
 	old := twin
 	old.LastSeen = noon.Add(-time.Hour)
 	for name, c := range map[string]struct {
@@ -110,7 +110,7 @@ func TestExplainOrders(t *testing.T) {
 	x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolled},
 		Machine: &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", State: api.Approved, LastSeen: noon.Add(-5 * time.Second), SurveyedAt: &told},
 		Traces:  []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(600, "DHCP", "DISCOVER", "loader", ""), step(599, "DHCP", "REQUEST", "loader", "")}}},
-		Orders:  []api.NodeOrder{{Kind: api.OrderRetire, AskedAt: noon.Add(-time.Hour), AskedBy: "operator:ada", ToldAt: &told}, {Kind: api.OrderRekey, AskedAt: noon.Add(-time.Minute), AskedBy: "operator:ada"}}})
+		Orders:  []api.NodeCommand{{Kind: api.CommandRetire, RequestedAt: noon.Add(-time.Hour), RequestedBy: "operator:ada", DeliveredAt: &told}, {Kind: api.CommandRekey, RequestedAt: noon.Add(-time.Minute), RequestedBy: "operator:ada"}}})
 	for _, want := range []string{"by operator:ada to give everything up, and was told", "to make a new key pair, and was not told yet."} {
 		if x.Verdict != api.BootRunning || !strings.Contains(x.Summary, want) {
 			t.Errorf("%s: %s", x.Verdict, x.Summary)
@@ -125,7 +125,7 @@ func TestSetUpIsNotYetRunning(t *testing.T) {
 	}{api.BootUnderway: {time.Second, nil}, api.BootStuck: {time.Hour, nil}, api.BootRunning: {time.Hour, &noon}} {
 		at := noon.Add(-c.ago)
 		x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolled},
-			Machine: &api.Registration{Serial: "8CX2P53", State: api.Approved, Door: api.DoorNetboot, LastSeen: at, ApprovedAt: &at, RefreshedAt: c.back},
+			Machine: &api.Registration{Serial: "8CX2P53", State: api.Approved, EnrollmentMethod: api.EnrollByNetboot, LastSeen: at, ApprovedAt: &at, RefreshedAt: c.back},
 			Traces:  []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(4000, "DHCP", "REQUEST", "loader", "")}}}})
 		if x.Verdict != want {
 			t.Errorf("%s, not %s: %s", x.Verdict, want, x.Summary)
@@ -136,7 +136,7 @@ func TestSetUpIsNotYetRunning(t *testing.T) {
 // What was done to a machine since its last boot counts for more than that boot.
 func TestSinceItsLastBoot(t *testing.T) {
 	for cause, e := range map[string]Evidence{
-		"is_away":        {Record: api.BootRecord{State: api.Enrolling}, Machine: &api.Registration{State: api.AwaitingSetup, LastSeen: noon, Away: "it has not announced itself"}},
+		"is_away":        {Record: api.BootRecord{State: api.Enrolling}, Machine: &api.Registration{State: api.AwaitingSetup, LastSeen: noon, DisconnectReason: "it has not announced itself"}},
 		"decommissioned": {Record: api.BootRecord{State: api.BootDecommissioned}},
 	} {
 		e.Now, e.Record.MAC = noon, "52:54:00:77:00:01"

@@ -22,7 +22,7 @@ type Evidence struct {
 	Record  api.BootRecord // Synthesized: there is none
 	Policy  api.BootPolicy
 	Machine *api.Registration // nil: none announced itself
-	Orders  []api.NodeOrder   // what its host is asked for and has not done
+	Orders  []api.NodeCommand // what its host is asked for and has not done
 	Waiting []api.Machine     // newcomers behind the NIC that wait, the latest last
 	Window  api.Window        // of enrollment
 	Traces  []api.BootTrace
@@ -94,7 +94,7 @@ func (c *inquiry) look() {
 		return
 	}
 	at := c.x.Steps[n-1].At
-	c.x.LastAsk = &at
+	c.x.LastRequest = &at
 	for i := n - 1; i >= 0; i-- {
 		s := &c.x.Steps[i]
 		if c.sibling(s) {
@@ -174,7 +174,7 @@ func (c *inquiry) booters() []api.ExplainedBooter {
 		e := api.ExplainedBooter{Booter: b.Booter, LastSeen: b.LastSeen, Errors: b.Errors, Behind: max(0, c.Head-b.Seq),
 			Alive:  !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < aliveFor,
 			Staged: wants == nil || slices.Contains(b.Staged, wants.Digest),
-			Heard:  slices.ContainsFunc(c.Traces, func(t api.BootTrace) bool { return t.Booter == b.Booter })}
+			Seen:   slices.ContainsFunc(c.Traces, func(t api.BootTrace) bool { return t.Booter == b.Booter })}
 		out = append(out, e)
 	}
 	return out

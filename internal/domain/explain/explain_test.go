@@ -29,7 +29,7 @@ func TestEveryReasonHasItsAdvice(t *testing.T) {
 // step is something that was served seconds before noon.
 func step(ago int, via, asked, stage, outcome string) api.BootStep {
 	at := noon.Add(-time.Duration(ago) * time.Second)
-	return api.BootStep{First: at, At: at, Count: 1, Via: via, Asked: asked, Outcome: outcome,
+	return api.BootStep{First: at, At: at, Count: 1, Via: via, Request: asked, Outcome: outcome,
 		BootVerdict: api.BootVerdict{Serve: true, Reason: "served", Stage: stage, Mode: "enroll", Loader: "snponly.efi", Image: &api.ImageRef{Name: "img"}}}
 }
 

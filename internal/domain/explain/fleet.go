@@ -20,38 +20,38 @@ type Known struct {
 	TakenBack int64                 // the generation that stands, if the node's host has taken that back
 	Target    api.BlueprintTarget
 	Dry       api.PlanReport       // of a plan made now
-	Last      *api.PlanMade        // the last that was made in earnest; nil: none
+	Last      *api.PlanRun         // the last that was made in earnest; nil: none
 	Why       *api.ExplainedChange // the newest that was done about it
 }
 
 // Fleet explains a node, a disk or a placement.
-func Fleet(k Known) api.Explained {
-	var x api.Explained
+func Fleet(k Known) api.Explanation {
+	var x api.Explanation
 	var about func(l api.PlanLine) bool
 	switch {
 	case k.Placed != nil:
-		x = api.Explained{Kind: api.SubjectPlacement, ID: k.Placed.ID, Title: cmp.Or(k.Placed.Name, k.Placed.ID), Is: k.placement()}
+		x = api.Explanation{Kind: api.SubjectPlacement, ID: k.Placed.ID, Title: cmp.Or(k.Placed.Name, k.Placed.ID), Status: k.placement()}
 		about = func(l api.PlanLine) bool {
 			return l.Placement == x.ID || l.Placement == "" && l.Module == k.Placed.Module && (l.Node == "" || l.Node == k.Node.ID)
 		}
 	case k.Disk != nil:
-		x = api.Explained{Kind: api.SubjectDisk, ID: k.Disk.ID, Title: k.Disk.Title(), Is: k.disk()}
+		x = api.Explanation{Kind: api.SubjectDisk, ID: k.Disk.ID, Title: k.Disk.Title(), Status: k.disk()}
 		about = func(l api.PlanLine) bool { return l.Disk == x.ID }
 	default:
-		x = api.Explained{Kind: api.SubjectNode, ID: k.Node.ID, Title: cmp.Or(k.Node.Hostname, k.Node.ID), Is: k.node()}
+		x = api.Explanation{Kind: api.SubjectNode, ID: k.Node.ID, Title: cmp.Or(k.Node.Hostname, k.Node.ID), Status: k.node()}
 		about = func(l api.PlanLine) bool { return l.Node == x.ID }
 	}
 	if !k.Target.Planning {
-		x.Is = append(x.Is, fmt.Sprintf("planning was stopped by %s: %s; what comes next comes only once it goes on (muster blueprint enable)", k.Target.SetBy, k.Target.Reason))
+		x.Status = append(x.Status, fmt.Sprintf("planning was stopped by %s: %s; what comes next comes only once it goes on (muster blueprint enable)", k.Target.SetBy, k.Target.Reason))
 	}
-	x.Why = k.Why
+	x.LastChange = k.Why
 	if k.Last != nil {
-		x.Is = append(x.Is, k.planned())
+		x.Status = append(x.Status, k.planned())
 		k.Dry.Waits = slices.Concat(k.Dry.Waits, Unsaid(k.Last.Report.Waits, k.Dry.Waits))
 		k.Dry.Refused = slices.Concat(k.Dry.Refused, Unsaid(k.Last.Report.Refused, k.Dry.Refused))
 	}
 	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Dry.Done, about), Lines(k.Dry.Waits, about), Lines(k.Dry.Refused, about), Lines(k.Dry.Notes, about)
-	if slices.ContainsFunc(k.Node.Orders, func(o api.NodeOrder) bool { return o.Kind == api.OrderRetire }) {
+	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
 			"node %s leaves once its host has given everything up, and said so (muster node report %s); one that never does is expunged", k.Node.Title(), k.Node.ID)})
 	}
@@ -149,21 +149,21 @@ func Health(h api.PlacementHealth) string {
 // Hook is what became of the call of a webhook.
 func Hook(c api.HookCall) string {
 	said := fmt.Sprintf("%s is told that it is lost (call %s), ", c.Receiver, c.ID)
-	tries := api.Times(c.Tries)
+	tries := api.Times(c.Attempts)
 	switch {
 	case c.State == api.HookDone:
 		return said + fmt.Sprintf("and took it at %s, called %s", c.DoneAt.UTC().Format(time.RFC3339), tries)
 	case c.State == api.HookGivenUp:
 		return said + fmt.Sprintf("and was given up, called %s: %s; tell it by hand", tries, c.Error)
-	case c.Tries == 0:
+	case c.Attempts == 0:
 		return said + "and is called next"
 	}
-	return said + fmt.Sprintf("called %s: %s; it is called again at %s", tries, cmp.Or(c.Error, "it has not answered yet"), c.AgainAt.UTC().Format(time.RFC3339))
+	return said + fmt.Sprintf("called %s: %s; it is called again at %s", tries, cmp.Or(c.Error, "it has not answered yet"), c.RetryAt.UTC().Format(time.RFC3339))
 }
 
 // Untold is what keeps a node from being told what the target says of it.
-func Untold(u api.Untold) string {
-	return fmt.Sprintf("it could not be told generation %d, tried %s: %s; it is tried again at %s", u.Generation, api.Times(u.Tries), u.Error, u.AgainAt.UTC().Format(time.RFC3339))
+func Untold(u api.DeliveryFailure) string {
+	return fmt.Sprintf("it could not be told generation %d, tried %s: %s; it is tried again at %s", u.Generation, api.Times(u.Attempts), u.Error, u.RetryAt.UTC().Format(time.RFC3339))
 }
 
 // Held is what it means for a node that its registration is not approved.
@@ -183,11 +183,11 @@ func standing(n *api.NodeDetail) string {
 		}
 		return fmt.Sprintf("node %s is decommissioned for good: %s (muster explain machine %s)", n.Title(), how, n.ServerUUID)
 	}
-	is := n.State.Words()
+	is := n.State.Describe()
 	if n.Held != "" {
 		is = "held (else " + is + ")"
 	}
-	return fmt.Sprintf("node %s is %s, and %s", n.Title(), is, n.Policy.Words())
+	return fmt.Sprintf("node %s is %s, and %s", n.Title(), is, n.Policy.Describe())
 }
 
 // host says what of the node matters to what is on it.
@@ -211,13 +211,13 @@ func (k *Known) host() (is []string) {
 	case !l.Linked:
 		is = append(is, fmt.Sprintf("the host of node %s is away, and was linked last at %s; muster never decides by itself that a node is gone for good: expunge it, or bring it back", title, l.LastLinked.UTC().Format(time.RFC3339)))
 	default:
-		is = append(is, fmt.Sprintf("the host of node %s is linked, and holds generation %d", title, l.Holds))
+		is = append(is, fmt.Sprintf("the host of node %s is linked, and holds generation %d", title, l.CurrentGeneration))
 	}
 	if g := k.TakenBack; g > 0 {
 		is = append(is, "node "+title+": "+TakenBack(g))
 	}
-	if n.Untold != nil {
-		is = append(is, "node "+title+": "+Untold(*n.Untold))
+	if n.DeliveryFailure != nil {
+		is = append(is, "node "+title+": "+Untold(*n.DeliveryFailure))
 	}
 	return is
 }
@@ -231,7 +231,7 @@ func (k *Known) node() (is []string) {
 		}
 	}
 	switch {
-	case !n.ByHand:
+	case !n.Manual:
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
 		is = append(is, "it was declared by hand, and some of that may still be on the machine; what its host said last: muster node report "+n.ID)
 	case n.Policy == api.PolicyGracefulRemove:
@@ -270,7 +270,7 @@ func (k *Known) disk() (is []string) {
 	if d.State == api.DiskDecommissioned {
 		return k.formerDisk()
 	}
-	is = append(is, fmt.Sprintf("disk %s of node %s is %s, and %s", d.Title(), k.Node.Title(), d.State.Words(), d.Policy.Words()))
+	is = append(is, fmt.Sprintf("disk %s of node %s is %s, and %s", d.Title(), k.Node.Title(), d.State.Describe(), d.Policy.Describe()))
 	if d.Member {
 		is = append(is, "it is of its node's pool: nothing is placed on it alone")
 	}
@@ -300,9 +300,9 @@ func (k *Known) formerDisk() (is []string) {
 	for _, by := range k.Node.Disks {
 		switch {
 		case by.ID != d.ReplacedBy:
-		case by.InsteadOf != d.ID && by.Member:
+		case by.Replaces != d.ID && by.Member:
 			is = append(is, "disk "+by.Title()+" took its place there")
-		case by.InsteadOf == d.ID && by.Policy == api.DiskPolicyInService:
+		case by.Replaces == d.ID && by.Policy == api.DiskPolicyInService:
 			is = append(is, "disk "+by.Title()+" is to take its place there; its host has not said yet that it has")
 		}
 	}

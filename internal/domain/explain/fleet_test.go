@@ -18,7 +18,7 @@ import (
 func TestFleet(t *testing.T) {
 	at := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
 	serving := func() api.NodeDetail {
-		return api.NodeDetail{Node: api.Node{ID: "n1", Hostname: "web1", Policy: api.PolicyInService, State: api.NodeInService, Link: &api.NodeLink{Linked: true, Holds: 4}}}
+		return api.NodeDetail{Node: api.Node{ID: "n1", Hostname: "web1", Policy: api.PolicyInService, State: api.NodeInService, Link: &api.NodeLink{Linked: true, CurrentGeneration: 4}}}
 	}
 	placed := func(state api.PlacementState, told *api.BlueprintPlacement) *api.PlacementDetail {
 		return &api.PlacementDetail{PlacementRecord: api.PlacementRecord{Placement: api.Placement{ID: "p1", Module: "db", State: state}, NodeID: "n1", Name: "db-1", Version: 2, ChangedAt: at}, Target: told}
@@ -28,19 +28,19 @@ func TestFleet(t *testing.T) {
 	}
 	goes := api.BlueprintTarget{Number: 3, ID: "b", Planning: true}
 	away, gone, removing := serving(), serving(), serving()
-	away.Link = &api.NodeLink{LastLinked: at, Holds: 4}
+	away.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: 4}
 	gone.Policy, gone.State, gone.Link = api.PolicyExpunged, api.NodeDecommissioned, nil
 	gone.Expunged = &api.Expunged{At: at, By: "ada", Reason: "it burnt"}
-	removing.Policy, removing.ByHand, removing.Link = api.PolicyGracefulRemove, true, nil
+	removing.Policy, removing.Manual, removing.Link = api.PolicyGracefulRemove, true, nil
 	removing.Placements = []api.Placement{{ID: "p1", State: api.PlacementPlaced}, {ID: "p2", State: api.PlacementMoving}, {ID: "p3", State: api.PlacementPlaced}, {ID: "p4", State: api.PlacementRemoved}}
 	held := told(0, 0, api.PlacementReserved)
 	held.Held = true
 	ready := told(1, 3, api.PlacementLost)
 	ready.Ready = true
 	untold := serving()
-	untold.Untold = &api.Untold{NodeID: "n1", Generation: 5, Tries: 3, AgainAt: at, Error: "its host is too old"}
+	untold.DeliveryFailure = &api.DeliveryFailure{NodeID: "n1", Generation: 5, Attempts: 3, RetryAt: at, Error: "its host is too old"}
 	lost := placed(api.PlacementLost, nil)
-	for i, c := range []api.HookCall{{State: api.HookDone, Tries: 1, DoneAt: &at}, {State: api.HookGivenUp, Tries: 30, Error: "h answers 503"}, {State: api.HookWaiting, AgainAt: &at}, {State: api.HookWaiting, AgainAt: &at, Tries: 2, Error: "h does not answer"}} {
+	for i, c := range []api.HookCall{{State: api.HookDone, Attempts: 1, DoneAt: &at}, {State: api.HookGivenUp, Attempts: 30, Error: "h answers 503"}, {State: api.HookWaiting, RetryAt: &at}, {State: api.HookWaiting, RetryAt: &at, Attempts: 2, Error: "h does not answer"}} {
 		c.ID, c.Receiver = "p1."+strconv.Itoa(i+1), "https://h"
 		lost.Hooks = append(lost.Hooks, c)
 	}
@@ -76,10 +76,10 @@ func TestFleet(t *testing.T) {
 			"the host of node web1 (n1) is linked, and holds generation 4"}},
 		{"a node", explain.Known{Node: removing, Target: goes}, []string{"node web1 (n1) is in service, and is to leave in good order", "the host of node web1 (n1) was never linked: it hears nothing",
 			"before it leaves, " + explain.GivesUp, "placements on it: 2 placed, 1 moving"}},
-		{"could not be told", explain.Known{Node: untold, Target: goes, Last: &api.PlanMade{At: at}}, []string{"node web1 (n1) is in service, and is to serve", "the host of node web1 (n1) is linked, and holds generation 4",
+		{"could not be told", explain.Known{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service, and is to serve", "the host of node web1 (n1) is linked, and holds generation 4",
 			"node web1 (n1): it could not be told generation 5, tried 3 times: its host is too old; it is tried again at 2026-05-04T10:00:00Z", "nothing is placed on it",
 			"the fleet was planned last at 2026-05-04T10:00:00Z: nothing was to be changed"}},
-		{"its loss is told", explain.Known{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanMade{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
+		{"its loss is told", explain.Known{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanRun{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
 			"db-1 is lost since 2026-05-04T10:00:00Z, on node web1 (n1)", "the target does not know it any more: it has ended, and everything of it was cleaned up after",
 			"https://h is told that it is lost (call p1.1), and took it at 2026-05-04T10:00:00Z, called once",
 			"https://h is told that it is lost (call p1.2), and was given up, called 30 times: h answers 503; tell it by hand",
@@ -88,7 +88,7 @@ func TestFleet(t *testing.T) {
 			"the host of node web1 (n1) is linked, and holds generation 4", "the fleet was planned last at 2026-05-04T10:00:00Z: blueprint b was made"}},
 		{"an empty node", explain.Known{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service, and is to serve", "the host of node web1 (n1) is linked, and holds generation 4", "nothing is placed on it"}},
 	} {
-		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Is); diff != "" {
+		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Status); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
 		}
 	}
@@ -103,7 +103,7 @@ func TestFleet(t *testing.T) {
 		case "disk":
 			k.Disk = disk
 		}
-		k.Last = &api.PlanMade{At: at, Report: api.PlanReport{Waits: append([]api.PlanLine{{Text: "just started", Node: "n1"}}, dry.Waits...)}}
+		k.Last = &api.PlanRun{At: at, Report: api.PlanReport{Waits: append([]api.PlanLine{{Text: "just started", Node: "n1"}}, dry.Waits...)}}
 		var got []string
 		x := explain.Fleet(k)
 		for _, l := range append(x.Next, x.Waits...) {
@@ -141,16 +141,16 @@ func TestFirstLink(t *testing.T) {
 
 // TestWhatHasLeft: nothing is wanted of it any more, and nothing advised.
 func TestWhatHasLeft(t *testing.T) {
-	left := api.NodeDetail{Node: api.Node{ID: "n1", Policy: api.PolicyGracefulRemove, State: api.NodeDecommissioned, ByHand: true}, Disks: []api.NodeDisk{{ID: "d2", Member: true}}}
+	left := api.NodeDetail{Node: api.Node{ID: "n1", Policy: api.PolicyGracefulRemove, State: api.NodeDecommissioned, Manual: true}, Disks: []api.NodeDisk{{ID: "d2", Member: true}}}
 	deleted, serving := left, left
 	deleted.Policy = api.PolicyExpunged
 	serving.Policy, serving.State = api.PolicyInService, api.NodeInService
 	disk := &api.NodeDisk{ID: "d1", Policy: api.DiskPolicyExpunged, State: api.DiskDecommissioned, Member: true, ReplacedBy: "d2"}
-	machine := func(s api.BootState) api.Explained {
+	machine := func(s api.BootState) api.Explanation {
 		return explain.Machine(explain.KnownMachine{Registration: &api.Registration{State: api.Disabled}, State: lifecycle.State{Boots: []lifecycle.Boot{{State: s, Bound: lifecycle.BoundHere}}}})
 	}
 	for _, c := range []struct {
-		x           api.Explained
+		x           api.Explanation
 		says, never string
 	}{
 		{explain.Fleet(explain.Known{Node: serving}), "hand-over", "was declared"},
@@ -161,7 +161,7 @@ func TestWhatHasLeft(t *testing.T) {
 		{machine(api.Enrolled), "still boots", "held"},
 		{machine(api.BootDecommissioned), "disabled", "still boots"},
 	} {
-		if got := strings.Join(c.x.Is, "\n"); !strings.Contains(got, c.says) || strings.Contains(got, c.never) {
+		if got := strings.Join(c.x.Status, "\n"); !strings.Contains(got, c.says) || strings.Contains(got, c.never) {
 			t.Errorf("want %q without %q:\n%s", c.says, c.never, got)
 		}
 	}

@@ -123,7 +123,7 @@ func (c *inquiry) conflict() bool {
 	at := n.FirstSeen
 	c.x.Since = &at
 	c.advise("See both.", "muster machine show "+n.ID)
-	for _, verb := range n.Verbs {
+	for _, verb := range n.Actions {
 		c.advise(verbSays[verb], "muster machine "+verb+" "+n.ID)
 	}
 	return true
@@ -155,7 +155,7 @@ func (c *inquiry) settled() bool {
 		if again {
 			return false
 		}
-		if why := c.Machine.Away; why != "" {
+		if why := c.Machine.DisconnectReason; why != "" {
 			c.set(api.BootWaiting, "is_away", fmt.Sprintf("%s awaits its setup, and is away: %s.", name, why))
 			c.advise("Unless it is back within a minute, restart it by its power switch or its BMC: nothing can be approved before it has announced itself.", "")
 			break
@@ -195,10 +195,10 @@ func (c *inquiry) settled() bool {
 		c.x.Since = &at
 		for _, o := range c.Orders {
 			told := "and was not told yet"
-			if o.ToldAt != nil {
-				told = fmt.Sprintf("and was told %s ago", span(c.Now.Sub(*o.ToldAt)))
+			if o.DeliveredAt != nil {
+				told = fmt.Sprintf("and was told %s ago", span(c.Now.Sub(*o.DeliveredAt)))
 			}
-			c.x.Summary += fmt.Sprintf(" It was asked %s ago by %s to %s, %s.", span(c.Now.Sub(o.AskedAt)), o.AskedBy, o.Kind.Words(), told)
+			c.x.Summary += fmt.Sprintf(" It was asked %s ago by %s to %s, %s.", span(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind.Describe(), told)
 		}
 	default:
 		return false
@@ -212,7 +212,7 @@ const restartWithin = 15 * time.Minute
 // judgeRestart: a setup approves a machine before the restart that may fail.
 func (c *inquiry) judgeRestart(name string) {
 	r := c.Machine
-	if r.Door != api.DoorNetboot || r.ApprovedAt == nil || r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
+	if r.EnrollmentMethod != api.EnrollByNetboot || r.ApprovedAt == nil || r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
 		return
 	}
 	verdict, ago := api.BootUnderway, c.Now.Sub(*r.ApprovedAt)
@@ -237,7 +237,7 @@ const (
 // looping: the same stage is served again and again, and nothing after it.
 func (c *inquiry) looping() bool {
 	if strings.Contains(c.last.Reason, "loop") {
-		c.set(api.BootLoop, c.last.Reason, upper(c.last.Why)+".")
+		c.set(api.BootLoop, c.last.Reason, upper(c.last.Message)+".")
 		c.reasonAdvice(c.last.Reason)
 		return true
 	}
@@ -251,7 +251,7 @@ func (c *inquiry) looping() bool {
 		if c.last.At.Sub(s.First) > loopTime {
 			break
 		}
-		if !s.Serve || s.Via == boot.DHCP.String() && s.Asked != "REQUEST" || s.Outcome == "aborted" {
+		if !s.Serve || s.Via == boot.DHCP.String() && s.Request != "REQUEST" || s.Outcome == "aborted" {
 			continue
 		}
 		if stage == "" {
@@ -261,7 +261,7 @@ func (c *inquiry) looping() bool {
 			break
 		}
 		if s.Stage == stage {
-			times[s.Via+s.Booter+s.Asked] += s.Count // kernel and initrd are one boot
+			times[s.Via+s.Booter+s.Request] += s.Count // kernel and initrd are one boot
 			first = s.First
 		}
 	}
@@ -305,7 +305,7 @@ func (c *inquiry) elsewhere() {
 func (c *inquiry) silent() {
 	why := c.last.Reason
 	c.since(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == why })
-	c.set(api.BootSilent, why, upper(c.last.Why)+".")
+	c.set(api.BootSilent, why, upper(c.last.Message)+".")
 	if asked := c.last.At.Sub(c.last.First); why == boot.Unknown.String() && c.Record.Synthesized && asked > patience {
 		c.x.Summary = fmt.Sprintf("It has asked for %s, and the control plane has no record of it yet: what the booter reports does not arrive.", span(asked))
 		c.x.Cause = "unreported"
@@ -314,11 +314,11 @@ func (c *inquiry) silent() {
 		// What held it up is over, or something else does.
 		c.x.Cause = now.Reason
 		if now.Serve {
-			c.x.Summary = fmt.Sprintf("It was not answered when it asked last (%s), but would be now: %s.", c.last.Reason, now.Why)
+			c.x.Summary = fmt.Sprintf("It was not answered when it asked last (%s), but would be now: %s.", c.last.Reason, now.Message)
 			c.advise("Wait for its next try, or start it anew.", "")
 			return
 		}
-		c.x.Summary = fmt.Sprintf("It was not answered when it asked last (%s), and would not be now: %s.", c.last.Reason, now.Why)
+		c.x.Summary = fmt.Sprintf("It was not answered when it asked last (%s), and would not be now: %s.", c.last.Reason, now.Message)
 	}
 	c.reasonAdvice(c.x.Cause)
 }
@@ -327,7 +327,7 @@ func (c *inquiry) silent() {
 func (c *inquiry) refused() {
 	why := c.last.Reason
 	c.since(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == why })
-	c.set(api.BootRefused, why, fmt.Sprintf("It asked by %s for its %s and was refused: %s.", c.last.Via, c.last.Asked, c.last.Why))
+	c.set(api.BootRefused, why, fmt.Sprintf("It asked by %s for its %s and was refused: %s.", c.last.Via, c.last.Request, c.last.Message))
 	c.reasonAdvice(why)
 }
 
@@ -337,16 +337,16 @@ func (c *inquiry) progress() {
 	quiet := c.age > patience
 	switch {
 	case s.Outcome == "lost" || s.Outcome == "cut":
-		c.stuck("transfer_"+s.Outcome, fmt.Sprintf("It began to load %s by %s and fell silent in the middle%s.", s.Asked, s.Via, sent(s)),
+		c.stuck("transfer_"+s.Outcome, fmt.Sprintf("It began to load %s by %s and fell silent in the middle%s.", s.Request, s.Via, sent(s)),
 			"Big packets are lost between them: compare the MTU of machine, switches and booter; a capture on the booter shows what is sent again and again.")
 	case s.Outcome == "failed":
-		c.stuck("booter_failed", fmt.Sprintf("The booter could not give it %s.", s.Asked), "The booter's log says why.")
+		c.stuck("booter_failed", fmt.Sprintf("The booter could not give it %s.", s.Request), "The booter's log says why.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Address.String():
 		c.set(api.BootBooted, "", "An operating system on it asks for its address, and gets it.")
 	case !quiet:
 		c.set(api.BootUnderway, "", fmt.Sprintf("It is booting: it asked by %s for its %s %s ago, and got it.", s.Via, what(s), span(c.age)))
 		c.advise("Watch it.", "muster boot explain "+c.mac+" --follow")
-	case s.Via == boot.DHCP.String() && s.Asked == "DISCOVER":
+	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":
 		c.stuck("offer_unheard", fmt.Sprintf("It asks, is offered %s each time, and does not take it: the offers do not reach it, or it takes another server's.", s.Address),
 			"Broadcasts from the booter must reach the machine's port, and through a relay the relay must pass answers on: look on both sides for the OFFER.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String():
@@ -356,10 +356,10 @@ func (c *inquiry) progress() {
 		c.stuck("script_unasked", "iPXE took its address and was told to load its script by HTTP, and never asked for it.",
 			"TCP port 80 of the booter must be open for it; the iPXE that it runs must have HTTP. Its screen names the error.")
 	case s.Via == boot.TFTP.String():
-		c.stuck("loader_silent", fmt.Sprintf("It loaded %s, and nothing came from it since.", s.Asked),
+		c.stuck("loader_silent", fmt.Sprintf("It loaded %s, and nothing came from it since.", s.Request),
 			"Secure Boot refuses iPXE without a word: switch it off. Else the loader has no driver for the card, or hangs: its screen says.")
 	case s.Stage == boot.Start.String(), s.Stage == boot.Script.String():
-		c.stuck(s.Stage+"_silent", fmt.Sprintf("It loaded %s, and did not go on.", s.Asked), "iPXE's screen says at which line it stopped.")
+		c.stuck(s.Stage+"_silent", fmt.Sprintf("It loaded %s, and did not go on.", s.Request), "iPXE's screen says at which line it stopped.")
 	default:
 		c.loaded()
 	}
@@ -397,7 +397,7 @@ func (c *inquiry) stuck(cause, summary, hint string) {
 // notes are what holds beside the verdict.
 func (c *inquiry) notes() {
 	for _, b := range c.x.Booters {
-		if !b.Heard {
+		if !b.Seen {
 			continue
 		}
 		if !b.Alive {

@@ -26,13 +26,13 @@ type KnownMachine struct {
 // A machineStory is an explanation while it is written.
 type machineStory struct {
 	KnownMachine
-	x api.Explained
+	x api.Explanation
 }
 
 // Machine says why a machine is as it is, what happens if nobody acts and when,
 // and what an operator can do.
-func Machine(k KnownMachine) api.Explained {
-	s := &machineStory{k, api.Explained{Kind: api.SubjectMachine, ID: k.ID, Title: k.ID}}
+func Machine(k KnownMachine) api.Explanation {
+	s := &machineStory{k, api.Explanation{Kind: api.SubjectMachine, ID: k.ID, Title: k.ID}}
 	switch {
 	case k.Expected != nil:
 		s.expected()
@@ -51,7 +51,7 @@ func Machine(k KnownMachine) api.Explained {
 func moment(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 func (s *machineStory) is(format string, args ...any) {
-	s.x.Is = append(s.x.Is, fmt.Sprintf(format, args...))
+	s.x.Status = append(s.x.Status, fmt.Sprintf(format, args...))
 }
 
 func (s *machineStory) waits(format string, args ...any) {
@@ -59,7 +59,7 @@ func (s *machineStory) waits(format string, args ...any) {
 }
 
 func (s *machineStory) way(command, does string) {
-	s.x.Ways = append(s.x.Ways, api.Way{Command: "muster " + command, Does: does})
+	s.x.SuggestedActions = append(s.x.SuggestedActions, api.SuggestedAction{Command: "muster " + command, Effect: does})
 }
 
 func (s *machineStory) verb(verb, does string) { s.way("registration "+verb+" "+s.ID, does) }
@@ -74,8 +74,8 @@ func (s *machineStory) expected() {
 	e := s.Expected
 	s.x.Title = inventory.ExpectedName(e.ExpectedRow)
 	s.is("machine %s is expected: it was imported by %s at %s, and has not come", s.x.Title, e.ImportedBy, moment(e.ImportedAt))
-	if e.Seen != "" {
-		s.is("%s", e.Seen)
+	if e.Note != "" {
+		s.is("%s", e.Note)
 	}
 	s.waits("a machine with %s is waited for without a deadline; it then needs an approval like any other", inventory.ExpectedEvidence(e.ExpectedRow))
 	for _, mac := range e.MACs {
@@ -111,8 +111,8 @@ func (s *machineStory) registration() {
 		s.verb("history", "lists what it was")
 		return
 	}
-	if r.ComesAs != nil {
-		s.is("if it is let in, %s", r.ComesAs.Why)
+	if r.EnrollmentOutcome != nil {
+		s.is("if it is let in, %s", r.EnrollmentOutcome.Reason)
 	}
 	switch r.State {
 	case api.Pending:
@@ -159,8 +159,8 @@ func (s *machineStory) awaiting(r *api.Registration) {
 		s.verb("log", "shows how its last setup ended")
 	}
 	switch {
-	case r.Away != "":
-		s.waits("no setup can be approved until it is back on the boot bus: %s", r.Away)
+	case r.DisconnectReason != "":
+		s.waits("no setup can be approved until it is back on the boot bus: %s", r.DisconnectReason)
 		s.way("boot explain "+s.ID, "says what it gets when it is restarted")
 	case r.SurveyedAt == nil:
 		s.waits("no setup can be approved until it has booted the enrollment image, and its disks were surveyed")
@@ -189,10 +189,10 @@ func (s *machineStory) settingUp(r *api.Registration) {
 func (s *machineStory) disabled(r *api.Registration) {
 	s.is("its key is dead; muster-host register, on the machine, makes it pending again")
 	forgets := "forgets it, unless it still holds something"
-	if r.ComesAs == nil || r.ComesAs.NodeID == "" {
+	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
 		s.way("token issue", "lets it in again, by muster-host enrol")
 	} else {
-		node := r.ComesAs.NodeID
+		node := r.EnrollmentOutcome.NodeID
 		forgets += "; its node and disks end with it, and nothing keeps it out: expunge a stolen one first"
 		s.is("its node is %s", Held(r.State))
 		s.way("token issue --as "+node, "lets it in again as that node, by muster-host enrol --again")
@@ -223,12 +223,12 @@ func (s *machineStory) evidence() {
 	if m.Case != "" {
 		s.is("its case is %s: %s", m.Case, m.Reason)
 	}
-	for _, verb := range m.Verbs {
+	for _, verb := range m.Actions {
 		if i, known := lifecycle.ByVerb(lifecycle.Machines, verb); known {
 			s.way("machine "+verb+" "+m.ID, i.Doc)
 		}
 	}
-	for _, id := range m.Newcomers {
+	for _, id := range m.ConflictingMachines {
 		s.is("another machine has some of its evidence, and waits: muster explain machine %s", id)
 	}
 }

@@ -34,7 +34,7 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 		if !ok {
 			continue
 		}
-		c := Change{MAC: mac, At: s.At, Via: s.Via, Asked: s.Asked, Then: &s.BootVerdict, Verdict: d.Verdict()}
+		c := Change{MAC: mac, At: s.At, Via: s.Via, Asked: s.Request, Then: &s.BootVerdict, Verdict: d.Verdict()}
 		c.Was, c.Now = InShort(s.BootVerdict), InShort(c.Verdict)
 		c.Changed = c.Was != c.Now
 		out = append(out, c)

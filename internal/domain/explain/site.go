@@ -71,9 +71,9 @@ func Firmware(p *dhcp.Packet) api.BootFirmware {
 		f.Server = a.String()
 	}
 	if a := p.Addr(dhcp.OptRequestedIP); a.IsValid() {
-		f.Claims = a.String()
+		f.RequestedAddress = a.String()
 	} else if !p.CIAddr.IsUnspecified() {
-		f.Claims = p.CIAddr.String()
+		f.RequestedAddress = p.CIAddr.String()
 	}
 	return f
 }

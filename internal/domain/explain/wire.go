@@ -221,8 +221,8 @@ func describe(f *api.BootFirmware) string {
 	if f.Server != "" {
 		s += ", to server " + f.Server
 	}
-	if f.Claims != "" {
-		s += ", for " + f.Claims
+	if f.RequestedAddress != "" {
+		s += ", for " + f.RequestedAddress
 	}
 	return s
 }
@@ -234,9 +234,9 @@ func (w *wiring) admitted(p *dhcp.Packet, mac string) *api.BootVerdict {
 	if s.Record != nil && s.Record.State != api.Discovered {
 		return nil
 	}
-	if pi := s.Policy.EnrollmentPI; pi == nil || s.staged(pi.Digest) == nil {
+	if pi := s.Policy.EnrollmentImage; pi == nil || s.staged(pi.Digest) == nil {
 		any := api.Image{Name: "any", Digest: "sha256:any", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}, {Arch: "arm64"}}}
-		s.Policy.EnrollmentPI = &api.ImageRef{Name: any.Name, Digest: any.Digest}
+		s.Policy.EnrollmentImage = &api.ImageRef{Name: any.Name, Digest: any.Digest}
 		s.Image = func(string) *api.Image { return &any }
 	}
 	s.Record = &api.BootRecord{MAC: mac, State: api.Enrolling, Mode: api.NormalMode, Address: "192.0.2.1",

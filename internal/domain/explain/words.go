@@ -20,7 +20,7 @@ func what(s *api.ExplainedStep) string {
 	if s.Via == boot.DHCP.String() {
 		return s.Stage
 	}
-	return s.Asked
+	return s.Request
 }
 
 func imageOf(s *api.ExplainedStep) string {

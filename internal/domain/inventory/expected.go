@@ -96,10 +96,10 @@ func (s *Shared) spell(st *ImportStep) {
 	}
 	r.Pool, r.Layout = api.PoolKind(strings.ToLower(string(r.Pool))), strings.ToLower(r.Layout)
 	if r.Pool != "" && !slices.Contains(api.PoolKinds, r.Pool) {
-		st.Refuse("pool", "%.20q is none of %s", r.Pool, api.Words(api.PoolKinds))
+		st.Refuse("pool", "%.20q is none of %s", r.Pool, api.JoinList(api.PoolKinds))
 	}
 	if r.Layout != "" && !slices.Contains(api.Layouts, r.Layout) {
-		st.Refuse("layout", "%.20q is none of %s", r.Layout, api.Words(api.Layouts))
+		st.Refuse("layout", "%.20q is none of %s", r.Layout, api.JoinList(api.Layouts))
 	} else if r.Pool == api.Btrfs && strings.HasPrefix(r.Layout, "raidz") {
 		st.Refuse("layout", "btrfs is built as single or mirror only, not %s", r.Layout)
 	}
@@ -142,7 +142,7 @@ func spellLabels(st *ImportStep) {
 		labels[api.RackLabel] = rack
 	}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		if err := api.CheckLabel(key, labels[key]); err != nil {
+		if err := api.ValidateLabel(key, labels[key]); err != nil {
 			column := "labels"
 			if key == api.RackLabel && r.Rack != "" {
 				column = "rack"

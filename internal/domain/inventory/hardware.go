@@ -13,7 +13,7 @@ import (
 
 // HardwareOf is what a machine said of itself at a door, as a collection has it.
 func HardwareOf(f Facts) api.Hardware {
-	h := api.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB, Foreign: f.Foreign, Looked: f.Foreign != nil}
+	h := api.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB, Foreign: f.Foreign, ForeignScanned: f.Foreign != nil}
 	if f.CPUs > 0 {
 		h.CPUs = []api.CPU{{Threads: f.CPUs}}
 	}
@@ -74,7 +74,7 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	parts(&d, a.DIMMs, b.DIMMs, dimmParts)
 	parts(&d, a.NICs, b.NICs, nicParts)
 	parts(&d, a.Disks, b.Disks, diskParts)
-	if a.Looked && b.Looked {
+	if a.ForeignScanned && b.ForeignScanned {
 		parts(&d, a.Foreign, b.Foreign, foreignParts)
 	}
 	return d.all

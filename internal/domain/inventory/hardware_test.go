@@ -50,9 +50,9 @@ func TestDiffHardware(t *testing.T) {
 			[]string{"changed bios the firmware () version 1.2 -> 1.3", "changed nic m () firmware 5 -> 6"}},
 		{"a processor", api.Hardware{CPUs: []api.CPU{{Socket: "CPU1", Model: "X", Cores: 8}}}, api.Hardware{CPUs: []api.CPU{{Socket: "CPU1", Model: "X", Cores: 6}, {Socket: "CPU2"}}},
 			[]string{"changed cpu X () cores 8 -> 6", "added cpu processor CPU2 ()   -> CPU2"}},
-		{"a workload that was looked for", api.Hardware{Looked: true}, api.Hardware{Looked: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}},
+		{"a workload that was looked for", api.Hardware{ForeignScanned: true}, api.Hardware{ForeignScanned: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}},
 			[]string{"added workload container db ()   -> "}},
-		{"a workload that nobody looked for", api.Hardware{Looked: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}}, api.Hardware{}, nil},
+		{"a workload that nobody looked for", api.Hardware{ForeignScanned: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}}, api.Hardware{}, nil},
 	} {
 		var got []string
 		for _, x := range inventory.DiffHardware(c.a, c.b) {

@@ -130,7 +130,7 @@ func (f *Facts) cards(r, nics *reader, tag string) {
 		nic := nics.child(name)
 		spelled := nic.text("MAC Address")
 		mac, err := api.ParseMAC(spelled)
-		if spelled != "" && err != nil && !errors.Is(err, api.ErrNoCard) { // a card that was given none yet says zeros
+		if spelled != "" && err != nil && !errors.Is(err, api.ErrNotNICAddress) { // a card that was given none yet says zeros
 			nic.wrong("MAC Address", "%v", err)
 		}
 		if err != nil {
@@ -191,7 +191,7 @@ func (f *Facts) ours(r, m *reader) {
 	f.beside(m)
 	for _, s := range m.texts("macs") {
 		mac, err := api.ParseMAC(s)
-		if errors.Is(err, api.ErrNoCard) {
+		if errors.Is(err, api.ErrNotNICAddress) {
 			continue
 		}
 		if err != nil {

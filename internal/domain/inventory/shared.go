@@ -98,7 +98,7 @@ func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 		return v, nil
 	case api.SharedMAC:
 		m, err := api.ParseMAC(value)
-		if err == nil || errors.Is(err, api.ErrNoCard) {
+		if err == nil || errors.Is(err, api.ErrNotNICAddress) {
 			return m, err
 		}
 		octets := strings.FieldsFunc(value, func(r rune) bool { return r == ':' || r == '-' })
@@ -109,7 +109,7 @@ func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 		}
 		return "", fmt.Errorf("%.40q is neither a MAC address nor the first two to five octets of some", value)
 	}
-	return "", fmt.Errorf("%.20q is none of %s", kind, api.Words(api.SharedKinds))
+	return "", fmt.Errorf("%.20q is none of %s", kind, api.JoinList(api.SharedKinds))
 }
 
 // UUIDKey is the same for both byte orders of a canonical UUID.

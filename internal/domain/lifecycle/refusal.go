@@ -33,7 +33,7 @@ func (r *Refusal) tell(s *State, i *Info, m int) {
 		if s.NodeState == NoNode {
 			return
 		}
-		r.State, r.is = string(s.NodeState), "it is "+s.NodeState.Words()+", and "+s.NodePolicy.Words()
+		r.State, r.is = string(s.NodeState), "it is "+s.NodeState.Describe()+", and "+s.NodePolicy.Describe()
 		if s.NodeState == api.NodeDecommissioned {
 			r.is = "it is decommissioned for good; its machine can only come in as a new node (muster token issue)"
 		}
@@ -42,7 +42,7 @@ func (r *Refusal) tell(s *State, i *Info, m int) {
 			return
 		}
 		d := s.Disks[m]
-		r.State, r.is = string(d.State), "it is "+d.State.Words()+", and "+d.Policy.Words()
+		r.State, r.is = string(d.State), "it is "+d.State.Describe()+", and "+d.Policy.Describe()
 		if d.State == api.DiskDecommissioned {
 			r.is = "it is decommissioned for good; a disk that is still plugged in is adopted as a new one (muster disk adopt)"
 		}

@@ -75,7 +75,7 @@ func (in *Input) assumeNode(id string, e api.Event) error {
 			continue
 		}
 		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
-			return api.Problemf(api.CodeConflict, "node %s is %s, and %s: nothing becomes of it any more", api.NodeTitle(id, n.Hostname, n.Serial), n.State.Words(), n.Policy.Words())
+			return api.Problemf(api.CodeConflict, "node %s is %s, and %s: nothing becomes of it any more", api.NodeTitle(id, n.Hostname, n.Serial), n.State.Describe(), n.Policy.Describe())
 		}
 		if n.Policy = policy; policy == api.PolicyExpunged {
 			n.Disks = slices.Clone(n.Disks)

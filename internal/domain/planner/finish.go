@@ -30,7 +30,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 			return *p.in.Parent, p.report
 		}
 	}
-	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, MadeAt: p.in.MadeAt, Why: p.in.Why, Nodes: make([]api.BlueprintNode, len(p.nodes))}
+	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.MadeAt, Reason: p.in.Why, Nodes: make([]api.BlueprintNode, len(p.nodes))}
 	for i := range p.nodes {
 		b.Nodes[i] = p.nodes[i].now
 	}

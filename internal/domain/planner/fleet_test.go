@@ -388,8 +388,8 @@ func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 			continue
 		}
 		now := &b.Nodes[k]
-		if now.Generation < old.Generation || now.Drawn < old.Drawn {
-			t.Errorf("node %s went back from generation %d to %d, from %d ids to %d", now.ID, old.Generation, now.Generation, old.Drawn, now.Drawn)
+		if now.Generation < old.Generation || now.IDCounter < old.IDCounter {
+			t.Errorf("node %s went back from generation %d to %d, from %d ids to %d", now.ID, old.Generation, now.Generation, old.IDCounter, now.IDCounter)
 		}
 		if err := is.Valid(now.ID, nil); err != nil && now.Generation != old.Generation && now.State != api.NodeDecommissioned {
 			t.Errorf("node %s is told what is not valid: %v", now.ID, err)

@@ -14,27 +14,27 @@ const stepsAhead = 24
 
 // Dry says what a plan would change, and what would come after it if hosts did as
 // they are told and nothing else happened, until nothing changes any more.
-func Dry(in Input) api.DryPlan {
+func Dry(in Input) api.PlanPreview {
 	b, report := Plan(in)
-	d := api.DryPlan{Diff: in.difference(in.Parent, &b), Report: report}
+	d := api.PlanPreview{Diff: in.difference(in.Parent, &b), Report: report}
 	quiet, id := 0, in.ID
 	if report.Blueprint == "" {
 		quiet = 1
 	}
-	for len(d.Then) < stepsAhead {
+	for len(d.LaterSteps) < stepsAhead {
 		was := &b
 		in = in.after(was)
-		in.ID = fmt.Sprintf("%s+%d", id, len(d.Then)+1)
+		in.ID = fmt.Sprintf("%s+%d", id, len(d.LaterSteps)+1)
 		next, report := Plan(in)
 		if report.Blueprint == "" {
 			if quiet++; quiet > 1 { // the first may not have seen what the last step left to be noted
-				d.Rest = &report
+				d.Final = &report
 				return d
 			}
 			continue
 		}
 		quiet = 0
-		d.Then = append(d.Then, api.PlannedStep{Diff: in.difference(was, &next), Report: report})
+		d.LaterSteps = append(d.LaterSteps, api.PlannedStep{Diff: in.difference(was, &next), Report: report})
 		b = next
 	}
 	return d

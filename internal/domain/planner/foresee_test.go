@@ -59,11 +59,11 @@ func TestDry(t *testing.T) {
 			if after, _ := json.Marshal(f.input()); string(before) != string(after) {
 				t.Fatalf("looking changed something:\n%s\n%s", before, after)
 			}
-			if d.Rest == nil || len(d.Rest.Done) > 0 {
-				t.Fatalf("it does not come to rest: %+v", d.Rest)
+			if d.Final == nil || len(d.Final.Done) > 0 {
+				t.Fatalf("it does not come to rest: %+v", d.Final)
 			}
 			foreseen := []string{lines(d.Report)}
-			for _, s := range d.Then {
+			for _, s := range d.LaterSteps {
 				foreseen = append(foreseen, lines(s.Report))
 			}
 			c.does(f)
@@ -79,7 +79,7 @@ func TestDry(t *testing.T) {
 			if len(came) == 0 {
 				came = []string{""}
 			}
-			if !slices.Equal(foreseen, came) || len(d.Then)+1 < c.least {
+			if !slices.Equal(foreseen, came) || len(d.LaterSteps)+1 < c.least {
 				t.Errorf("foreseen:\n%s\n\nand what came:\n%s", strings.Join(foreseen, "\n--\n"), strings.Join(came, "\n--\n"))
 			}
 		})
@@ -102,7 +102,7 @@ func TestDryWaits(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := planner.Dry(in)
-	if d.Rest == nil || len(d.Rest.Waits) == 0 || !strings.Contains(fmt.Sprint(d.Rest.Waits), on) {
+	if d.Final == nil || len(d.Final.Waits) == 0 || !strings.Contains(fmt.Sprint(d.Final.Waits), on) {
 		t.Errorf("%+v", d)
 	}
 }

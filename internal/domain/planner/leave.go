@@ -156,7 +156,7 @@ func (p *plan) diskLeaves(i int, in *Disk) {
 	d, found := slices.BinarySearchFunc(n.now.Disks, in.ID, func(d api.BlueprintDisk, id string) int { return compareID(d.ID, id) })
 	if !found {
 		n.now.Disks, n.changed = slices.Insert(slices.Clone(n.now.Disks), d, api.BlueprintDisk{ID: in.ID}), true
-		p.did(line{node: n.now.ID, disk: in.ID}, "disk %s of %s is on its way out: it %s%s", in.title(), n.title(), in.Policy.Words(), because(n.cost(in)))
+		p.did(line{node: n.now.ID, disk: in.ID}, "disk %s of %s is on its way out: it %s%s", in.title(), n.title(), in.Policy.Describe(), because(n.cost(in)))
 	}
 	if n.now.Disks[d].Ready {
 		return

@@ -202,9 +202,9 @@ func because(reason string) string {
 // draw takes the next id from a node's own stream: a UUID of version 8 (RFC
 // 9562, section 5.8).
 func (n *node) draw(seed uint64) string {
-	n.now.Drawn++
+	n.now.IDCounter++
 	b := binary.BigEndian.AppendUint64(nil, seed)
-	b = binary.BigEndian.AppendUint64(b, uint64(n.now.Drawn))
+	b = binary.BigEndian.AppendUint64(b, uint64(n.now.IDCounter))
 	sum := sha256.Sum256(append(b, n.now.ID...))
 	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80
 	id := make([]byte, 36)

@@ -295,7 +295,7 @@ func (p *plan) comesIn(in *Node) {
 	}
 	n := node{index: len(p.nodes), in: in, changed: true, keeps: p.no.nodes[in.ID], now: api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, Address: in.Address, State: in.State}}
 	p.nodes = append(p.nodes, n)
-	p.did(line{node: in.ID}, "node %s comes in, %s", n.title(), in.State.Words())
+	p.did(line{node: in.ID}, "node %s comes in, %s", n.title(), in.State.Describe())
 	p.keep(&n)
 }
 
@@ -315,11 +315,11 @@ func (p *plan) known(was *api.BlueprintNode, in *Node) {
 	leaves := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
 	if was.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !leaves {
 		n.now.State, n.changed = in.State, true
-		p.did(line{node: in.ID}, "node %s stays after all, and is %s", n.title(), in.State.Words())
+		p.did(line{node: in.ID}, "node %s stays after all, and is %s", n.title(), in.State.Describe())
 	}
 	if was.State == api.NodeInitializing && (in.State == api.NodeInService || in.State == api.NodeQuiesced) {
 		n.now.State, n.changed = in.State, true
-		p.did(line{node: in.ID}, "node %s is %s in the store", n.title(), in.State.Words())
+		p.did(line{node: in.ID}, "node %s is %s in the store", n.title(), in.State.Describe())
 	}
 }
 

@@ -222,8 +222,8 @@ func TestFitsNoNode(t *testing.T) {
 			if err := planner.Assume(&in, api.WhatIf{AddModule: &m}); err != nil {
 				t.Fatal(err)
 			}
-			if d := planner.Dry(in); words(d.Report.Refused) != c.want || words(d.Rest.Refused) != c.want {
-				t.Errorf("it says %q, and in the end %q; want %q", words(d.Report.Refused), words(d.Rest.Refused), c.want)
+			if d := planner.Dry(in); words(d.Report.Refused) != c.want || words(d.Final.Refused) != c.want {
+				t.Errorf("it says %q, and in the end %q; want %q", words(d.Report.Refused), words(d.Final.Refused), c.want)
 			}
 		})
 	}

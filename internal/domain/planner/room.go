@@ -57,10 +57,10 @@ func (n *node) mayHold(kind api.PlacementKind) string {
 	}
 	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
 	if n.in.Policy != api.PolicyInService && !(early && n.in.Policy == api.PolicyNoProvision) {
-		return "that " + n.in.Policy.Words()
+		return "that " + n.in.Policy.Describe()
 	}
 	if n.in.State != api.NodeInService && !(early && n.in.State == api.NodeInitializing) {
-		return "still " + n.in.State.Words()
+		return "still " + n.in.State.Describe()
 	}
 	if n.in.Seen == nil {
 		return "without an inventory"

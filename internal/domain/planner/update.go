@@ -93,7 +93,7 @@ func (p *plan) update(k *kind, r ref, u *rollout) {
 		return // it was said why
 	}
 	if n.held() || n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase || n.in.Policy == api.PolicyGracefulRemove {
-		stays("its node " + map[bool]string{true: "is held", false: n.in.Policy.Words()}[n.held()])
+		stays("its node " + map[bool]string{true: "is held", false: n.in.Policy.Describe()}[n.held()])
 		return
 	}
 	if n.in.Away {

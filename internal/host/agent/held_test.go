@@ -23,7 +23,7 @@ func (d slowDisk) Hold(h Held) error {
 }
 
 func TestASlowDiskEndsNoTrial(t *testing.T) {
-	for _, orders := range [][]api.OrderKind{nil, {api.OrderReportNow}} {
+	for _, orders := range [][]api.CommandKind{nil, {api.CommandReportNow}} {
 		l := newLife(tells(declares(1, "30s"), orders...))
 		if err := Linked(slowDisk{l}); !errors.Is(err, errToldTo) || l.state != "1" {
 			t.Errorf("it is %s: %v\n%q", l.state, err, l.log)

@@ -72,7 +72,7 @@ type Link interface {
 	Health() error
 	Report(r resource.Report) error
 	// Next waits for what is new.
-	Next(holds int64) (api.LinkAnswer, error)
+	Next(holds int64) (api.LinkResponse, error)
 }
 
 // ErrRetired means that the node owns nothing more and has no identity.
@@ -331,13 +331,13 @@ func (n *node) ask() error {
 	if d := a.Declaration; d != nil {
 		n.declared(*d)
 	}
-	for _, o := range a.Orders {
+	for _, o := range a.Commands {
 		n.order(o)
 	}
 	return nil
 }
 
-func (n *node) talk() (a api.LinkAnswer, err error) {
+func (n *node) talk() (a api.LinkResponse, err error) {
 	if err := n.l.Certify(n.recertify, n.rekey); err != nil {
 		return a, err
 	}

@@ -57,12 +57,12 @@ type life struct {
 	updated string
 	woken   string // what the machine is to be looked at for
 	proven  int
-	plane   func(l *life, call string, holds int64) (api.LinkAnswer, error)
+	plane   func(l *life, call string, holds int64) (api.LinkResponse, error)
 	log     []string
 	calls   []time.Duration // of Next
 }
 
-func newLife(plane func(l *life, call string, holds int64) (api.LinkAnswer, error)) *life {
+func newLife(plane func(l *life, call string, holds int64) (api.LinkResponse, error)) *life {
 	return &life{plug: plug{1 << 30}, now: Moment{time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC), "b1", time.Hour}, ends: 2 * time.Hour, plane: plane, worst: resource.OutcomeChanged}
 }
 
@@ -165,19 +165,19 @@ func (l *life) Report(r resource.Report) error {
 	}
 	return err
 }
-func (l *life) Next(holds int64) (api.LinkAnswer, error) {
+func (l *life) Next(holds int64) (api.LinkResponse, error) {
 	l.calls = append(l.calls, l.now.Up)
 	return l.plane(l, "next", holds)
 }
 
 // tells is a control plane that has declared this, and gives orders once.
-func tells(d *resource.Declaration, orders ...api.OrderKind) func(*life, string, int64) (api.LinkAnswer, error) {
-	return func(l *life, call string, holds int64) (a api.LinkAnswer, err error) {
+func tells(d *resource.Declaration, orders ...api.CommandKind) func(*life, string, int64) (api.LinkResponse, error) {
+	return func(l *life, call string, holds int64) (a api.LinkResponse, err error) {
 		a.NextSeconds = 100
 		if call != "next" {
 			return a, nil
 		}
-		if a.Orders, orders = orders, nil; a.Orders == nil && (d == nil || d.Generation == holds) {
+		if a.Commands, orders = orders, nil; a.Commands == nil && (d == nil || d.Generation == holds) {
 			l.pass(20 * time.Second) // it waits in vain
 		}
 		if d != nil && d.Generation > holds {
@@ -188,8 +188,8 @@ func tells(d *resource.Declaration, orders ...api.OrderKind) func(*life, string,
 }
 
 // until is one control plane before that time, and another after it.
-func until(end time.Duration, before, after func(*life, string, int64) (api.LinkAnswer, error)) func(*life, string, int64) (api.LinkAnswer, error) {
-	return func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+func until(end time.Duration, before, after func(*life, string, int64) (api.LinkResponse, error)) func(*life, string, int64) (api.LinkResponse, error) {
+	return func(l *life, call string, holds int64) (api.LinkResponse, error) {
 		if l.now.Up-time.Hour < end {
 			return before(l, call, holds)
 		}
@@ -197,15 +197,15 @@ func until(end time.Duration, before, after func(*life, string, int64) (api.Link
 	}
 }
 
-func always(err error) func(*life, string, int64) (api.LinkAnswer, error) {
-	return func(*life, string, int64) (api.LinkAnswer, error) { return api.LinkAnswer{}, err }
+func always(err error) func(*life, string, int64) (api.LinkResponse, error) {
+	return func(*life, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, err }
 }
 
 // refusing takes offence at one kind of call.
-func refusing(what string, then func(*life, string, int64) (api.LinkAnswer, error)) func(*life, string, int64) (api.LinkAnswer, error) {
-	return func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+func refusing(what string, then func(*life, string, int64) (api.LinkResponse, error)) func(*life, string, int64) (api.LinkResponse, error) {
+	return func(l *life, call string, holds int64) (api.LinkResponse, error) {
 		if call == what {
-			return api.LinkAnswer{}, api.Problemf(api.CodeTooLarge, "too much")
+			return api.LinkResponse{}, api.Problemf(api.CodeTooLarge, "too much")
 		}
 		return then(l, call, holds)
 	}
@@ -234,7 +234,7 @@ func TestLinked(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		setUp func(*life)
-		plane func(*life, string, int64) (api.LinkAnswer, error)
+		plane func(*life, string, int64) (api.LinkResponse, error)
 		ends  time.Duration
 		want  string
 		err   error
@@ -259,13 +259,13 @@ func TestLinked(t *testing.T) {
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
 		{name: "the store was lost", setUp: func(l *life) { l.lost = true; l.held = holding(declares(1, "")) }, plane: until(12*time.Minute, always(errAway), tells(declares(1, ""))), ends: 16 * time.Minute,
 			want: "12m29s recover; 12m29s apply 1 start; 12m29s report 1 start changed; 12m49s apply 1 reconnect; 14m29s report 1 reconnect changed"},
-		{name: "told to report", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.OrderReportNow), ends: 9 * time.Minute,
+		{name: "told to report", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.CommandReportNow), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 asked; 1s report 1 asked changed"},
-		{name: "told to report, with nothing declared", plane: tells(nil, api.OrderReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
-		{name: "told to change its key", plane: tells(nil, api.OrderRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
-		{name: "told to restart, and again until it does", plane: tells(nil, api.OrderReboot, api.OrderReboot), ends: time.Minute, want: "0s reboot"},
+		{name: "told to report, with nothing declared", plane: tells(nil, api.CommandReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
+		{name: "told to change its key", plane: tells(nil, api.CommandRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
+		{name: "told to restart, and again until it does", plane: tells(nil, api.CommandReboot, api.CommandReboot), ends: time.Minute, want: "0s reboot"},
 		{name: "told what it does not know", plane: tells(nil, "sing"), ends: time.Minute, want: ""},
-		{name: "retired", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.OrderRetire),
+		{name: "retired", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.CommandRetire),
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply nothing retire; 1s report 1 retire changed; 1s forget", err: ErrRetired},
 		{name: "retired, and revoked before it could say so", setUp: func(l *life) { l.held = holding(declares(1, "")).Retired() }, plane: always(errRevoked),
 			want: "0s apply nothing retire; 0s forget", err: ErrRetired},
@@ -274,7 +274,7 @@ func TestLinked(t *testing.T) {
 		{name: "updated", setUp: func(l *life) { l.updated = "2" }, plane: tells(declares(2, "")),
 			want: "0s apply 2 declaration; 0s report 2 declaration changed", err: ErrUpdated},
 		{name: "updated, and waits for nothing more", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" },
-			plane: func(l *life, call string, _ int64) (a api.LinkAnswer, _ error) {
+			plane: func(l *life, call string, _ int64) (a api.LinkResponse, _ error) {
 				if call == "next" {
 					l.note("waits")
 				}
@@ -283,7 +283,7 @@ func TestLinked(t *testing.T) {
 		{name: "updated, and nobody to tell", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" }, plane: always(errAway),
 			want: "0s apply 2 start", err: ErrUpdated},
 		{name: "a disk went", setUp: func(l *life) { l.held = holding(declares(1, "")) },
-			plane: func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
 				if call == "next" && l.now.Up == time.Hour {
 					l.woken = TriggerDisk
 				}
@@ -298,18 +298,18 @@ func TestLinked(t *testing.T) {
 		}, plane: tells(declares(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 declaration; 0s report 1 declaration changed"},
 		{name: "an older one", setUp: func(l *life) { l.held = holding(declares(7, "")) },
-			plane: func(l *life, call string, _ int64) (api.LinkAnswer, error) {
-				return api.LinkAnswer{Generation: 3, Declaration: declares(3, ""), NextSeconds: 100}, nil
+			plane: func(l *life, call string, _ int64) (api.LinkResponse, error) {
+				return api.LinkResponse{Generation: 3, Declaration: declares(3, ""), NextSeconds: 100}, nil
 			}, ends: 5 * time.Minute,
 			want: "0s apply 7 start; 0s report 7 start changed; 1m40s report 3 declaration failed"},
 		{name: "offended by reports", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: refusing("report", tells(declares(2, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s apply 2 declaration"},
 		{name: "told to wait with its report", setUp: func(l *life) { l.held = holding(declares(1, "")) },
-			plane: func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
 				if call == "report" && l.now.Up < time.Hour+70*time.Second {
 					p := api.Problemf(api.CodeTooMany, "too much")
 					p.RetryAfter = 60
-					return api.LinkAnswer{}, p
+					return api.LinkResponse{}, p
 				}
 				return tells(declares(1, ""))(l, call, holds)
 			}, ends: 3 * time.Minute,
@@ -320,17 +320,17 @@ func TestLinked(t *testing.T) {
 		{name: "confirmed", plane: tells(declares(1, "2m")), ends: 9 * time.Minute,
 			want: "0s apply 1 declaration; 0s report 1 declaration changed"},
 		{name: "not confirmed", setUp: func(l *life) { l.held = holding(declares(4, "")) }, ends: 9 * time.Minute,
-			plane: func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
 				if l.state == "5" {
-					return api.LinkAnswer{}, errAway
+					return api.LinkResponse{}, errAway
 				}
 				return tells(declares(5, "2m"))(l, call, holds)
 			},
 			want: "0s apply 4 start; 0s report 4 start changed; 0s apply 5 declaration; 2m0s apply 4 revert; 2m0s report 5 revert changed; 2m20s apply 4 reconnect; 4m0s report 4 reconnect changed"},
 		{name: "the first one is not confirmed", ends: 3 * time.Minute,
-			plane: func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
 				if l.state == "5" {
-					return api.LinkAnswer{}, errAway
+					return api.LinkResponse{}, errAway
 				}
 				return tells(declares(5, "2m"))(l, call, holds)
 			},
@@ -377,14 +377,14 @@ func TestLinked(t *testing.T) {
 // Whatever the control plane answers, it is not asked more often than it said,
 // but for what it sent that was new.
 func TestLinkedNeverStorms(t *testing.T) {
-	for name, plane := range map[string]func(*life, string, int64) (api.LinkAnswer, error){
-		"the same refused declaration": func(l *life, _ string, _ int64) (api.LinkAnswer, error) {
-			return api.LinkAnswer{Declaration: declares(3, ""), NextSeconds: 30}, nil
+	for name, plane := range map[string]func(*life, string, int64) (api.LinkResponse, error){
+		"the same refused declaration": func(l *life, _ string, _ int64) (api.LinkResponse, error) {
+			return api.LinkResponse{Declaration: declares(3, ""), NextSeconds: 30}, nil
 		},
-		"the same orders": func(l *life, _ string, _ int64) (api.LinkAnswer, error) {
-			return api.LinkAnswer{Orders: []api.OrderKind{api.OrderReportNow, api.OrderRekey}}, nil
+		"the same orders": func(l *life, _ string, _ int64) (api.LinkResponse, error) {
+			return api.LinkResponse{Commands: []api.CommandKind{api.CommandReportNow, api.CommandRekey}}, nil
 		},
-		"nothing, at once":  func(*life, string, int64) (api.LinkAnswer, error) { return api.LinkAnswer{NextSeconds: 1}, nil },
+		"nothing, at once":  func(*life, string, int64) (api.LinkResponse, error) { return api.LinkResponse{NextSeconds: 1}, nil },
 		"an error, at once": always(errAway),
 	} {
 		l := newLife(plane)
@@ -471,9 +471,9 @@ func TestLinkedCrash(t *testing.T) {
 		newest, away := int64(1), false
 		l := newLife(nil)
 		l.state = "nothing"
-		l.plane = func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+		l.plane = func(l *life, call string, holds int64) (api.LinkResponse, error) {
 			if away || bad[l.state] {
-				return api.LinkAnswer{}, errAway
+				return api.LinkResponse{}, errAway
 			}
 			return tells(declares(newest, "2m"))(l, call, holds)
 		}

@@ -51,19 +51,19 @@ func (n *node) undone(r resource.Report, why string) resource.Report {
 
 // order does what the host is asked for; what it does not know is a newer control
 // plane's.
-func (n *node) order(kind api.OrderKind) {
+func (n *node) order(kind api.CommandKind) {
 	switch kind {
-	case api.OrderReportNow:
+	case api.CommandReportNow:
 		n.trigger = resource.TriggerAsked
-	case api.OrderRekey:
+	case api.CommandRekey:
 		n.rekey = true
-	case api.OrderRetire:
+	case api.CommandRetire:
 		if err := n.hold(n.held.Retired()); err != nil {
 			n.refuse(n.held.Newest, fmt.Errorf("this machine cannot begin to retire: %w", err))
 			return
 		}
 		n.trigger = resource.TriggerRetire
-	case api.OrderReboot:
+	case api.CommandReboot:
 		if n.rebooting { // it is told again until the machine is back
 			return
 		}

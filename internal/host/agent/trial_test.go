@@ -14,14 +14,14 @@ import (
 func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
 	var reverted, back time.Duration
 	cut := false
-	l := newLife(func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+	l := newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {
 		switch {
 		case l.state == "1":
 			cut = true
-			return api.LinkAnswer{}, errAway
+			return api.LinkResponse{}, errAway
 		case cut && reverted == 0:
 			reverted = l.now.Up
-			return api.LinkAnswer{}, errAway
+			return api.LinkResponse{}, errAway
 		case cut && back == 0:
 			back = l.now.Up
 		}
@@ -35,9 +35,9 @@ func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
 
 // awayFor is a control plane that declares on trial, and is away that long afterwards.
 func awayFor(d time.Duration) *life {
-	return newLife(func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+	return newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {
 		if l.state == "1" && l.now.Up < time.Hour+d {
-			return api.LinkAnswer{}, errAway
+			return api.LinkResponse{}, errAway
 		}
 		return tells(declares(1, "2m"))(l, call, holds)
 	})
@@ -81,8 +81,8 @@ func TestARevertIsSavedOnceThereIsRoom(t *testing.T) {
 }
 
 func TestARetirementThatCannotBeginIsReported(t *testing.T) {
-	l := newLife(func(*life, string, int64) (api.LinkAnswer, error) {
-		return api.LinkAnswer{Orders: []api.OrderKind{api.OrderRetire}}, nil
+	l := newLife(func(*life, string, int64) (api.LinkResponse, error) {
+		return api.LinkResponse{Commands: []api.CommandKind{api.CommandRetire}}, nil
 	})
 	Linked(cramped{l, 0, 2 * time.Hour})
 	if l.gone || l.heard == nil || !strings.Contains(l.heard.Lines[0].Reason, "cannot begin to retire") {
@@ -93,10 +93,10 @@ func TestARetirementThatCannotBeginIsReported(t *testing.T) {
 // A firewall that drops packets lets each call hang until its time is over.
 func TestCallsThatHangPutNoRevertOff(t *testing.T) {
 	for hangs := time.Second; hangs <= 90*time.Second; hangs += time.Second {
-		l := newLife(func(l *life, call string, holds int64) (api.LinkAnswer, error) {
+		l := newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {
 			if l.state == "1" {
 				l.pass(hangs)
-				return api.LinkAnswer{}, errAway
+				return api.LinkResponse{}, errAway
 			}
 			return tells(declares(1, "2m"))(l, call, holds)
 		})

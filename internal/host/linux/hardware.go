@@ -31,7 +31,7 @@ func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, erro
 		d = disklayout.AtRest(d)
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d, Firmware: diskFirmware(m.Sys, path.Base(d.Path)), Slot: slotOf(m.Sys, path.Base(d.Path))})
 	}
-	h.Foreign, h.Looked = foreignContainers(engineSockets, ours)
+	h.Foreign, h.ForeignScanned = foreignContainers(engineSockets, ours)
 	h.Foreign = inventory.Foremost(append(h.Foreign, guests(m.Proc, os.DirFS(m.Root))...))
 	return h, nil
 }

@@ -28,7 +28,7 @@ import (
 
 // waits holds announcements back until it is let go.
 type waits struct {
-	api.ForBooter
+	api.BooterService
 	goOn <-chan struct{}
 }
 
@@ -38,7 +38,7 @@ func (w waits) Announce(ctx context.Context, a api.Announcement) (api.Announced,
 	case <-ctx.Done():
 		return api.Announced{}, ctx.Err()
 	}
-	return w.ForBooter.Announce(ctx, a)
+	return w.BooterService.Announce(ctx, a)
 }
 
 // second runs another booter of the installation, as another host would, and
@@ -52,7 +52,7 @@ func (in *installation) second() (*booter.Booter, *wire) {
 		}
 		return strings.TrimSpace(string(b))
 	}
-	keyed := func(scope api.Scope) api.ForBooter {
+	keyed := func(scope api.Scope) api.BooterService {
 		c, err := in.d.client(read(string(scope) + ".key"))
 		if err != nil {
 			in.t.Fatal(err)
@@ -142,7 +142,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	goOn := make(chan struct{})
 	letGo := sync.OnceFunc(func() { close(goOn) })
 	t.Cleanup(letGo)
-	in := start(t, t.TempDir(), 118, DevConfig{Machines: 1, Between: func(f api.ForBooter) api.ForBooter { return waits{f, goOn} }})
+	in := start(t, t.TempDir(), 118, DevConfig{Machines: 1, Between: func(f api.BooterService) api.BooterService { return waits{f, goOn} }})
 	m := in.d.machines[0]
 	uuid := m.hw.UUID
 	nic, err := dhcp.ParseMAC(m.hw.MACs[0])

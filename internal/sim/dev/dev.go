@@ -41,7 +41,7 @@ type DevConfig struct {
 	// Tell hears what happens; it is called by many goroutines, one at a time.
 	Tell func(Happening)
 	// Between stands between the booter and the control plane; nil: nothing does.
-	Between func(api.ForBooter) api.ForBooter
+	Between func(api.BooterService) api.BooterService
 	// Hardware makes the n-th machine, counted from 1; nil: sim.Hardware.
 	Hardware func(n int) *sim.Machine
 }
@@ -74,7 +74,7 @@ func OpenDev(ctx context.Context, cfg DevConfig) (*Dev, error) {
 		cfg.Tell = func(Happening) {}
 	}
 	if cfg.Between == nil {
-		cfg.Between = func(f api.ForBooter) api.ForBooter { return f }
+		cfg.Between = func(f api.BooterService) api.BooterService { return f }
 	}
 	if cfg.Hardware == nil {
 		cfg.Hardware = sim.Hardware
@@ -243,7 +243,7 @@ func (d *Dev) client(token string) (*client.Client, error) {
 func (d *Dev) openBooter(ctx context.Context) error {
 	keyed := func(scope api.Scope) (*client.Client, error) {
 		secret, err := keepSecret(filepath.Join(d.cfg.Dir, "booter", string(scope)+".key"), func() (string, error) {
-			k, err := d.admin().CreateKey(ctx, api.NewKey{Scope: scope, Comment: "muster dev"})
+			k, err := d.admin().CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "muster dev"})
 			return k.Secret, err
 		})
 		if err != nil {
@@ -287,8 +287,8 @@ func (d *Dev) openPolicy(ctx context.Context) error {
 		return err
 	}
 	changed := false
-	if p.EnrollmentPI == nil {
-		p.EnrollmentPI, changed = ref, true
+	if p.EnrollmentImage == nil {
+		p.EnrollmentImage, changed = ref, true
 	}
 	if len(p.Networks) == 0 {
 		p.Networks, changed = []api.AdminNetwork{{Name: "dev", Prefix: d.cfg.Net.String(), Start: d.host(16).String(),

@@ -117,8 +117,8 @@ func TestTwoMachinesWithOneUUIDAreNeverMerged(t *testing.T) {
 	uuid := twins(1).UUID
 	taking, came := make(chan struct{}), make(chan struct{})
 	take, twin := sync.OnceFunc(func() { close(taking) }), sync.OnceFunc(func() { close(came) })
-	in := start(t, t.TempDir(), 102, DevConfig{Machines: 2, Hardware: twins, Between: func(f api.ForBooter) api.ForBooter {
-		return gate{ForBooter: f, take: func() { take(); <-came }, announce: func(err error) {
+	in := start(t, t.TempDir(), 102, DevConfig{Machines: 2, Hardware: twins, Between: func(f api.BooterService) api.BooterService {
+		return gate{BooterService: f, take: func() { take(); <-came }, announce: func(err error) {
 			select {
 			case <-taking:
 				if api.IsCode(err, api.CodeConflict) {
@@ -199,7 +199,7 @@ func TestTwoBoardsWithADefaultUUID(t *testing.T) {
 // gate stands between booter and control plane: it holds calls up, and hears
 // their answers. A nil hook does nothing.
 type gate struct {
-	api.ForBooter
+	api.BooterService
 	take, complete func()
 	announce       func(error)
 }
@@ -208,18 +208,18 @@ func (g gate) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (a
 	if g.take != nil {
 		g.take()
 	}
-	return g.ForBooter.TakeBundle(ctx, uuid, r)
+	return g.BooterService.TakeBundle(ctx, uuid, r)
 }
 
 func (g gate) SetupComplete(ctx context.Context, uuid string, o api.SetupOutcome) error {
 	if g.complete != nil {
 		g.complete()
 	}
-	return g.ForBooter.SetupComplete(ctx, uuid, o)
+	return g.BooterService.SetupComplete(ctx, uuid, o)
 }
 
 func (g gate) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
-	r, err := g.ForBooter.Announce(ctx, a)
+	r, err := g.BooterService.Announce(ctx, a)
 	if g.announce != nil {
 		g.announce(err)
 	}
@@ -231,8 +231,8 @@ func (g gate) Announce(ctx context.Context, a api.Announcement) (api.Announced, 
 func TestAnImpostorGetsNothing(t *testing.T) {
 	t.Parallel()
 	held, release := make(chan struct{}, 8), make(chan struct{})
-	in := start(t, t.TempDir(), 103, DevConfig{Machines: 1, Between: func(f api.ForBooter) api.ForBooter {
-		return gate{ForBooter: f, take: func() { held <- struct{}{}; <-release }}
+	in := start(t, t.TempDir(), 103, DevConfig{Machines: 1, Between: func(f api.BooterService) api.BooterService {
+		return gate{BooterService: f, take: func() { held <- struct{}{}; <-release }}
 	}})
 	uuid := sim.Hardware(1).UUID
 	in.approve(uuid, api.SetupRequest{})
@@ -299,8 +299,8 @@ func speakAs(t *testing.T, in *installation, rec api.BootRecord) (scripts func()
 func TestTheControlPlaneGoesAwayInTheMiddle(t *testing.T) {
 	t.Parallel()
 	finished, release := make(chan struct{}, 1), make(chan struct{})
-	in := start(t, t.TempDir(), 104, DevConfig{Machines: 1, Between: func(f api.ForBooter) api.ForBooter {
-		return gate{ForBooter: f, complete: func() {
+	in := start(t, t.TempDir(), 104, DevConfig{Machines: 1, Between: func(f api.BooterService) api.BooterService {
+		return gate{BooterService: f, complete: func() {
 			select {
 			case finished <- struct{}{}:
 			default:
@@ -362,14 +362,14 @@ func TestAForgottenMachineAnnouncesItself(t *testing.T) {
 	in := start(t, dir, 106, DevConfig{Machines: 1, Auto: true})
 	in.until("a node", func() bool { return in.count("", member) > 0 })
 	ctx, f := t.Context(), in.d.Fleet()
-	if _, err := f.RaiseRegistration(ctx, uuid, lifecycle.Disable); err != nil {
+	if _, err := f.TransitionRegistration(ctx, uuid, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
 	if err := f.DeleteRegistration(ctx, uuid); err != nil {
 		t.Fatal(err)
 	}
 	for _, e := range []api.Event{lifecycle.Reactivate, lifecycle.Enroll} {
-		if _, err := f.RaiseBootRecord(ctx, mac, e); err != nil {
+		if _, err := f.TransitionBootRecord(ctx, mac, e); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -394,7 +394,7 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 		if machines == 1 {
 			m := module.Module{Name: "web", Place: module.Rule{EachNode: true}, Needs: module.Needs{"package_manager": {"apt"}}, Health: &module.Health{Port: 80},
 				Resources: []resource.Resource{{File: &resource.File{Path: "/etc/web", Template: "{{ node.hostname }} {{ hostname }}\n"}}}}
-			if _, err := c.AddModule(t.Context(), api.NewModule{Module: m}); err != nil {
+			if _, err := c.AddModule(t.Context(), api.AddModuleRequest{Module: m}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -415,7 +415,7 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 			m.mu.Unlock()
 		}
 		joined := in.count("", member)
-		if _, err := c.OrderNode(t.Context(), nodes[0].ID, api.OrderRekey); err != nil {
+		if _, err := c.SendCommand(t.Context(), nodes[0].ID, api.CommandRekey); err != nil {
 			t.Fatal(err)
 		}
 		in.until("the node is let in by its next key", func() bool { return in.count("", member) > joined })
@@ -437,7 +437,7 @@ func (in *installation) replaced(node, by string) {
 			old = d.Disks[0].ID
 		}
 		if err == nil {
-			_, err = c.ReplaceDisk(ctx, old, api.ReplaceDisk{By: by})
+			_, err = c.ReplaceDisk(ctx, old, api.ReplaceDiskRequest{By: by})
 		}
 		return err == nil
 	})

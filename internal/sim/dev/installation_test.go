@@ -196,7 +196,7 @@ func (in *installation) settled(n int) {
 		}
 		bound := 0
 		for _, b := range recs {
-			if b.ServerUUID == r.ServerUUID && b.State == api.Enrolled && b.AssignedPI != nil {
+			if b.ServerUUID == r.ServerUUID && b.State == api.Enrolled && b.AssignedImage != nil {
 				bound++
 			}
 		}

@@ -304,7 +304,7 @@ func (m *machine) serve(ctx context.Context, cred setup.Credential, once bool) e
 type line struct {
 	ctx   context.Context
 	m     *machine
-	api   api.ForHost
+	api   api.AgentService
 	epoch int64
 	letIn func() // hears that the control plane has accepted it
 }

@@ -106,7 +106,7 @@ func (n *nodeLine) Call(what string, in, out any) (err error) {
 	case resource.Report:
 		err = n.by.LinkReport(n.ctx, v)
 	case api.LinkPoll:
-		*out.(*api.LinkAnswer), err = n.by.LinkNext(n.ctx, v)
+		*out.(*api.LinkResponse), err = n.by.LinkNext(n.ctx, v)
 	case nil:
 		*out.(*[]resource.Owned), err = n.by.LinkOwned(n.ctx)
 	default:

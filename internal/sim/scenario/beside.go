@@ -13,7 +13,7 @@ import (
 // claim has another scheduler need this machine for a time.
 func (m *machine) claim(d time.Duration) error {
 	w := m.w
-	c, err := w.plane.as(operator).AddClaim(w.ctx, api.NewClaim{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: int(min(max(2*d, api.ClaimLeaseMin), api.ClaimLeaseMax) / time.Second)})
+	c, err := w.plane.as(operator).AddClaim(w.ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: int(min(max(2*d, api.MinClaimLease), api.MaxClaimLease) / time.Second)})
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (l line) certified(id credential.Identity, key string) error {
 func (w *World) ordered(m *machine) {
 	n, err := w.plane.as(operator).Node(w.ctx, m.nodeID)
 	w.must(err)
-	for _, o := range n.Orders {
+	for _, o := range n.Commands {
 		w.fail("%s was asked for %s and has not done it", m.name, o.Kind)
 	}
 }

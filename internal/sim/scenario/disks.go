@@ -142,7 +142,7 @@ func (m *machine) mounted(d *drive) bool {
 func (m *machine) raiseDisk(s api.Fleet, d *drive, event string) error {
 	w := m.w
 	if event == "adopt" {
-		_, err := s.AdoptDisk(w.ctx, m.nodeID, api.AdoptDisk{Disk: d.is.Serial})
+		_, err := s.AdoptDisk(w.ctx, m.nodeID, api.AdoptDiskRequest{Disk: d.is.Serial})
 		return err
 	}
 	all, err := s.Disks(w.ctx)
@@ -156,10 +156,10 @@ func (m *machine) raiseDisk(s api.Fleet, d *drive, event string) error {
 		return fmt.Errorf("disk %s is not in service at %s", d.name, m.name)
 	}
 	if event == "expunge" {
-		_, err = s.ExpungeDisk(w.ctx, all[at].ID, api.Expunge{Confirm: all[at].ID, Reason: "a scenario says so"})
+		_, err = s.ExpungeDisk(w.ctx, all[at].ID, api.ExpungeRequest{Confirm: all[at].ID, Reason: "a scenario says so"})
 		return err
 	}
 	e := map[string]api.Event{"remove": lifecycle.RemoveDisk, "keep": lifecycle.KeepDisk}[event]
-	_, err = s.RaiseDisk(w.ctx, all[at].ID, e)
+	_, err = s.TransitionDisk(w.ctx, all[at].ID, e)
 	return err
 }

@@ -285,7 +285,7 @@ func (p *plane) next(m *machine, turn int, a ask, by api.Caller) {
 	}
 	m.poll = q
 	switch {
-	case len(answer.Orders) > 0:
+	case len(answer.Commands) > 0:
 		p.remind(q)
 	case !m.atRest():
 		p.w.after(p.w.between(10*time.Minute, 12*time.Minute), func() { p.over(q) })
@@ -293,7 +293,7 @@ func (p *plane) next(m *machine, turn int, a ask, by api.Caller) {
 }
 
 // say answers a poll.
-func (p *plane) say(q *parked, a api.LinkAnswer, err error) {
+func (p *plane) say(q *parked, a api.LinkResponse, err error) {
 	if err == nil && a.Declaration != nil {
 		if q.m.gone && q.node == q.m.nodeID {
 			p.w.fail("%s is told generation %d, and was expunged", q.m.name, a.Generation)
@@ -314,7 +314,7 @@ func (p *plane) look(q *parked, over bool) {
 	if tells || over || err != nil {
 		p.drop(q)
 		p.say(q, a, err)
-	} else if len(a.Orders) > 0 { // another poll was told, which may have nobody who listens
+	} else if len(a.Commands) > 0 { // another poll was told, which may have nobody who listens
 		p.remind(q)
 	}
 }

@@ -77,7 +77,7 @@ func span(text string) time.Duration { d, _ := time.ParseDuration(text); return 
 func (w *World) want(name string, version int) error {
 	m, err := wanted(name, version)
 	w.must(err)
-	if _, err = w.plane.as(operator).AddModule(w.ctx, api.NewModule{Module: *m}); err == nil {
+	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m}); err == nil {
 		w.books.wanted[name] = m
 	}
 	return err
@@ -99,7 +99,7 @@ func (m *machine) play(verb string, rest []string) {
 	case "clone":
 		m.clone()
 	case "order":
-		_, err := w.plane.as(operator).OrderNode(w.ctx, m.nodeID, api.OrderKind(rest[0]))
+		_, err := w.plane.as(operator).SendCommand(w.ctx, m.nodeID, api.CommandKind(rest[0]))
 		w.refused(err)
 	case "claim":
 		w.refused(m.claim(span(rest[0])))
@@ -147,9 +147,9 @@ func (m *machine) adopt(labels map[string]string) error {
 }
 
 // enrol redeems a token for a machine that is this one, but for what is given.
-func (m *machine) enrol(uuid, serial string, macs []string) (r api.EnrolReply, err error) {
+func (m *machine) enrol(uuid, serial string, macs []string) (r api.EnrollReply, err error) {
 	w := m.w
-	issued, err := w.plane.as(operator).IssueEnrolmentToken(w.ctx, api.NewEnrolmentToken{})
+	issued, err := w.plane.as(operator).IssueEnrollmentToken(w.ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		return r, err
 	}
@@ -159,7 +159,7 @@ func (m *machine) enrol(uuid, serial string, macs []string) (r api.EnrolReply, e
 	}
 	facts := m.node.Facts
 	facts.UUID, facts.Serial, facts.MACs, facts.AdminMAC = uuid, serial, macs, macs[0]
-	return w.plane.as(api.Caller{Source: m.node.Address}).Enrol(w.ctx, api.EnrolRequest{
+	return w.plane.as(api.Caller{Source: m.node.Address}).Enroll(w.ctx, api.EnrollRequest{
 		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", w.dice.Uint64()),
 		ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 }
@@ -167,10 +167,10 @@ func (m *machine) enrol(uuid, serial string, macs []string) (r api.EnrolReply, e
 func (m *machine) policy(event string) error {
 	s := m.w.plane.as(operator)
 	if event != "expunge" {
-		_, err := s.RaiseNode(m.w.ctx, m.nodeID, api.Event(event))
+		_, err := s.TransitionNode(m.w.ctx, m.nodeID, api.Event(event))
 		return err
 	}
-	_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.Expunge{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
+	_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
 	if err == nil {
 		m.leaves()
 	}
@@ -195,7 +195,7 @@ func (m *machine) readd(labels map[string]string) error {
 		return fmt.Errorf("%s has not left: it is %s, %s", m.name, n.Policy, n.State)
 	}
 	if n.Expunged != nil {
-		if _, err := s.RaiseRegistration(w.ctx, m.node.Facts.UUID, lifecycle.Readmit); err != nil {
+		if _, err := s.TransitionRegistration(w.ctx, m.node.Facts.UUID, lifecycle.Readmit); err != nil {
 			return err
 		}
 	}

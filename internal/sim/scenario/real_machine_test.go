@@ -143,7 +143,7 @@ func (e *existence) Call(what string, in, out any) (err error) {
 	case resource.Report:
 		err = e.line.LinkReport(e.ctx, v)
 	case api.LinkPoll:
-		*out.(*api.LinkAnswer), err = e.line.LinkNext(e.ctx, v)
+		*out.(*api.LinkResponse), err = e.line.LinkNext(e.ctx, v)
 	default:
 		*out.(*[]resource.Owned), err = e.line.LinkOwned(e.ctx)
 	}

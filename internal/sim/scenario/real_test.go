@@ -139,7 +139,7 @@ func (r *reality) play(verb string, rest []string) error {
 	case "want":
 		m, err := wanted(rest[0], number(rest[1]))
 		r.must(err)
-		_, err = r.m.Admin.AddModule(r.Context(), api.NewModule{Module: *m})
+		_, err = r.m.Admin.AddModule(r.Context(), api.AddModuleRequest{Module: *m})
 		return err
 	case "unwant":
 		return r.m.Admin.RemoveModule(r.Context(), rest[0])
@@ -169,17 +169,17 @@ func (r *reality) operate(e *existence, verb string, rest []string) (err error) 
 	case "label":
 		_, err = admin.LabelNode(ctx, m.nodeID, api.LabelChange{Set: labels(rest)})
 	case "order":
-		_, err = admin.OrderNode(ctx, m.nodeID, api.OrderKind(rest[0]))
+		_, err = admin.SendCommand(ctx, m.nodeID, api.CommandKind(rest[0]))
 	case "disk":
 		err = m.raiseDisk(admin, m.drive(rest[0]), rest[1])
 	case "node":
 		if rest[0] == "expunge" {
-			_, err = admin.ExpungeNode(ctx, m.nodeID, api.Expunge{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
+			_, err = admin.ExpungeNode(ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
 		} else {
-			_, err = admin.RaiseNode(ctx, m.nodeID, api.Event(rest[0]))
+			_, err = admin.TransitionNode(ctx, m.nodeID, api.Event(rest[0]))
 		}
 	case "claim":
-		c, err := admin.AddClaim(ctx, api.NewClaim{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: 3600})
+		c, err := admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: 3600})
 		r.must(err)
 		r.after(rest[0], func() { _, err := admin.ReleaseClaim(ctx, c.ID); r.must(err) })
 	case "clone":
@@ -194,7 +194,7 @@ func (r *reality) operate(e *existence, verb string, rest []string) (err error) 
 			return fmt.Errorf("%s has not left", m.name)
 		}
 		if e.end(); n.Expunged != nil {
-			_, err := admin.RaiseRegistration(ctx, m.node.Facts.UUID, lifecycle.Readmit)
+			_, err := admin.TransitionRegistration(ctx, m.node.Facts.UUID, lifecycle.Readmit)
 			r.must(err)
 		}
 		m.wiped()
@@ -234,12 +234,12 @@ func (r *reality) tamper(e *existence, verb string, rest []string) {
 	}
 }
 
-func (r *reality) enrol(facts inventory.Facts) (api.EnrolReply, error) {
-	issued, err := r.m.Admin.IssueEnrolmentToken(r.Context(), api.NewEnrolmentToken{})
+func (r *reality) enrol(facts inventory.Facts) (api.EnrollReply, error) {
+	issued, err := r.m.Admin.IssueEnrollmentToken(r.Context(), api.IssueEnrollmentTokenRequest{})
 	r.must(err)
 	token, err := enrolltoken.Decode(issued.Token)
 	r.must(err)
-	return r.m.Admin.WithToken("").Enrol(r.Context(), api.EnrolRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
+	return r.m.Admin.WithToken("").Enroll(r.Context(), api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret),
 		Nonce: fmt.Sprintf("%032x", rand.Uint64()), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 }
 
@@ -294,7 +294,7 @@ func (r *reality) end() map[string]int {
 			}
 			detail, err := r.m.Admin.Node(r.Context(), n.ID)
 			r.must(err)
-			for _, o := range detail.Orders {
+			for _, o := range detail.Commands {
 				all["not done: "+string(o.Kind)]++
 			}
 			e.mu.Lock()
