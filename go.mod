@@ -6,6 +6,7 @@ go 1.26.0
 require (
 	github.com/coreos/go-systemd/v22 v22.7.0 // services, over D-Bus
 	github.com/danielgtaylor/huma/v2 v2.37.2 // OpenAPI 3.1 and validation from the Go types
+	github.com/go-crypt/x v0.4.17 // SHA-512 crypt(3), for root passwords
 	github.com/golang-jwt/jwt/v5 v5.3.1 // tickets (HS256)
 	github.com/google/uuid v1.6.0 // node ids (UUIDv7)
 	github.com/gopacket/gopacket v1.7.7 // packet captures, pcap and pcapng
@@ -21,7 +22,6 @@ require (
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
 	golang.org/x/term v0.48.0 // passwords without echo, how wide a terminal is
 	modernc.org/sqlite v1.62.0 // the embedded store, without C
-	zombiezen.com/go/sqlite v1.4.2 // the same store, without database/sql between it and whoever writes
 )
 
 // What only the tests need.

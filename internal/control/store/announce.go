@@ -166,9 +166,6 @@ func (t *tx) admitted() (slot *api.Window, ok bool, err error) {
 // whose cards it shows for the first time. Nil: nothing speaks against it.
 // The machines of but are passed over.
 func (t *tx) judge(m *machine, sh *inventory.Shared, what said, but ...string) (*machine, inventory.Verdict, error) {
-	if m.reg.stranger {
-		return nil, inventory.Verdict{}, nil
-	}
 	if m.had == lifecycle.NoRegistration {
 		return t.rival(m.uuid, sh, sh.Evidence(what.facts), but...)
 	}

@@ -133,11 +133,9 @@ func (t *tx) collect(m *machine, from api.CollectionSource, h api.Hardware) erro
 	if err != nil {
 		return err
 	}
-	var last lastCollection
-	if !m.reg.stranger {
-		if last, err = findNewest(t, m.uuid); err != nil {
-			return err
-		}
+	last, err := findNewest(t, m.uuid)
+	if err != nil {
+		return err
 	}
 	node, kept := m.node.ID, int64(keptCollections)
 	if m.node.State == api.NodeDecommissioned {

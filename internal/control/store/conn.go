@@ -6,50 +6,51 @@ import (
 	"database/sql/driver"
 )
 
-// A conn is a connection that only the lane uses. It prepares each statement
-// once.
-type conn interface {
-	// do runs a statement that has neither arguments nor rows.
-	do(ctx context.Context, text string) error
-	exec(ctx context.Context, q *query, args []any) (changed int64, err error)
-	rows(ctx context.Context, q *query, args []any) (cursor, error)
-	// close closes the connection itself, whatever is under way on it: the
-	// database rolls back what was open.
-	close()
+// A conn is a connection reserved for writing. It prepares each statement once.
+type conn struct {
+	engine engine
+	sql    *sql.Conn
+	stmts  map[*query]*sql.Stmt
 }
 
-// A cursor walks along rows, as *sql.Rows does.
-type cursor interface {
-	Next() bool
-	Scan(into ...any) error
-	Err() error
-	Close() error
+func newConn(ctx context.Context, e engine, pool *sql.DB) (*conn, error) {
+	c, err := pool.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &conn{engine: e, sql: c, stmts: map[*query]*sql.Stmt{}}, nil
 }
 
-// A pooled conn is on loan from a pool of database/sql.
-type pooled struct {
-	loan  *sql.Conn
-	stmts map[*query]*sql.Stmt
+// statementContext returns the context for one statement. SQLite waits only for
+// locks, which its busy timeout bounds, and watching for cancellation would cost
+// a goroutine per statement.
+func (c *conn) statementContext(ctx context.Context) context.Context {
+	if c.engine.shared() {
+		return ctx
+	}
+	return context.Background()
 }
 
-func (p *pooled) do(ctx context.Context, text string) error {
-	_, err := p.loan.ExecContext(ctx, text)
+// do runs a statement that has neither arguments nor rows.
+func (c *conn) do(ctx context.Context, text string) error {
+	_, err := c.sql.ExecContext(c.statementContext(ctx), text)
 	return err
 }
 
-func (p *pooled) prepare(ctx context.Context, q *query) (*sql.Stmt, error) {
-	if st := p.stmts[q]; st != nil {
+func (c *conn) prepare(ctx context.Context, q *query) (*sql.Stmt, error) {
+	if st := c.stmts[q]; st != nil {
 		return st, nil
 	}
-	st, err := p.loan.PrepareContext(ctx, q.text)
+	st, err := c.sql.PrepareContext(ctx, c.engine.rewrite(q.text))
 	if err == nil {
-		p.stmts[q] = st
+		c.stmts[q] = st
 	}
 	return st, err
 }
 
-func (p *pooled) exec(ctx context.Context, q *query, args []any) (int64, error) {
-	st, err := p.prepare(ctx, q)
+func (c *conn) exec(ctx context.Context, q *query, args []any) (changed int64, err error) {
+	ctx = c.statementContext(ctx)
+	st, err := c.prepare(ctx, q)
 	if err != nil {
 		return 0, err
 	}
@@ -60,15 +61,25 @@ func (p *pooled) exec(ctx context.Context, q *query, args []any) (int64, error) 
 	return r.RowsAffected()
 }
 
-func (p *pooled) rows(ctx context.Context, q *query, args []any) (cursor, error) {
-	st, err := p.prepare(ctx, q)
+func (c *conn) rows(ctx context.Context, q *query, args []any) (*sql.Rows, error) {
+	ctx = c.statementContext(ctx)
+	st, err := c.prepare(ctx, q)
 	if err != nil {
 		return nil, err
 	}
 	return st.QueryContext(ctx, args...)
 }
 
-func (p *pooled) close() {
-	p.loan.Raw(func(any) error { return driver.ErrBadConn })
-	p.loan.Close()
+// close discards the connection instead of returning it to the pool, so the
+// database rolls back any open transaction.
+func (c *conn) close() {
+	// SQLite keeps the write lock until the last prepared statement is closed.
+	// PostgreSQL drops them with the connection, which may be unresponsive.
+	if !c.engine.shared() {
+		for _, st := range c.stmts {
+			st.Close()
+		}
+	}
+	c.sql.Raw(func(any) error { return driver.ErrBadConn })
+	c.sql.Close()
 }

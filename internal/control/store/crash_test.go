@@ -268,7 +268,7 @@ func crashEverywhere(t *testing.T, s *Store, db *sql.DB, st step, first, stride 
 // process leaves them, and reads it as the next process would.
 func kill(t *testing.T, s *Store, c *session) (left string) {
 	if s.engine.shared() {
-		c.conn.(*pooled).loan.Raw(func(dc any) error { return dc.(*stdlib.Conn).Conn().PgConn().Conn().Close() })
+		c.conn.sql.Raw(func(dc any) error { return dc.(*stdlib.Conn).Conn().PgConn().Conn().Close() })
 		return ""
 	}
 	return picture(t, s)

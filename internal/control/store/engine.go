@@ -17,7 +17,6 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
 	modernc "modernc.org/sqlite"
-	lite "zombiezen.com/go/sqlite"
 )
 
 // An engine is what differs between the two databases.
@@ -25,7 +24,7 @@ type engine interface {
 	// open opens the pools for migrations and for readings.
 	open(ctx context.Context, url string) (writer, reader *sql.DB, err error)
 	// connect makes a connection for the lane.
-	connect(ctx context.Context) (conn, error)
+	connect(ctx context.Context) (*conn, error)
 	close() error
 	dialect() goose.Dialect
 	// rewrite turns $1 into the engine's own placeholder.
@@ -57,7 +56,7 @@ const (
 type sqlite struct {
 	path   string
 	uri    string
-	setup  []string    // pragmas of whoever writes
+	writer *sql.DB
 	file   os.FileInfo // of the database, as it was opened; nil: it is in memory
 	anchor *sql.Conn   // keeps a database in memory while no other connection does
 }
@@ -124,8 +123,8 @@ const busyTimeout = 10 * time.Second
 
 func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, reader *sql.DB, err error) {
 	common := []string{fmt.Sprintf("busy_timeout(%d)", busyTimeout.Milliseconds()), "foreign_keys(1)"}
-	e.setup = append(append(journal, "temp_store(MEMORY)"), common...)
-	w := url.Values{"_txlock": {"immediate"}, "_dqs": {"0"}, "_pragma": e.setup}
+	pragmas := append(append(journal, "temp_store(MEMORY)"), common...)
+	w := url.Values{"_txlock": {"immediate"}, "_dqs": {"0"}, "_pragma": pragmas}
 	r := url.Values{"_dqs": {"0"}, "_pragma": append([]string{"query_only(1)"}, common...)}
 	with := "?"
 	if strings.Contains(e.uri, "?") {
@@ -135,7 +134,7 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 		return nil, nil, err
 	}
 	writer.SetMaxOpenConns(1)
-	writer.SetMaxIdleConns(0) // the lane has its own, once the migrations are done
+	writer.SetMaxIdleConns(0)
 	if err := writer.PingContext(ctx); err != nil {
 		writer.Close()
 		return nil, nil, fmt.Errorf("%s: %w", e.uri, err)
@@ -146,10 +145,11 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 	}
 	reader.SetMaxOpenConns(4)
 	reader.SetMaxIdleConns(4)
+	e.writer = writer
 	return writer, reader, nil
 }
 
-func (e *sqlite) connect(context.Context) (conn, error) { return openEmbedded(e.uri, e.setup) }
+func (e *sqlite) connect(ctx context.Context) (*conn, error) { return newConn(ctx, e, e.writer) }
 
 // sqliteName spells a path as SQLite's URI wants it.
 func sqliteName(path string) string {
@@ -178,14 +178,12 @@ func (*sqlite) shared() bool           { return false }
 func (*sqlite) rewrite(text string) string { return strings.ReplaceAll(text, "$", "?") }
 
 func (*sqlite) classify(err error) failure {
-	var e *modernc.Error // of a reading
-	code := int(lite.ErrCode(err))
-	if errors.As(err, &e) {
-		code = e.Code()
-	}
-	switch code & 0xff { // the primary result code
-	case 1: // ERROR, or nothing of SQLite's
+	var e *modernc.Error
+	if !errors.As(err, &e) {
 		return connection(err)
+	}
+	code := e.Code()
+	switch code & 0xff { // the primary result code
 	case 5, 6: // BUSY, LOCKED
 		return busy
 	case 13: // FULL
@@ -225,12 +223,11 @@ func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error)
 	return p.db, p.db, nil
 }
 
-func (p *postgres) connect(ctx context.Context) (conn, error) {
-	loan, err := p.db.Conn(ctx)
+func (p *postgres) connect(ctx context.Context) (*conn, error) {
+	c, err := newConn(ctx, p, p.db)
 	if err != nil {
 		return nil, err
 	}
-	c := &pooled{loan: loan, stmts: map[*query]*sql.Stmt{}}
 	for _, set := range []string{
 		// It keeps the plan that it made while a table was small, which is to read all
 		// of it. There is an index for all that is looked for here.

@@ -43,13 +43,9 @@ func (t *tx) keepMachine(r *registration) error {
 		return nil
 	}
 	r.evidence = now
-	var m *api.Machine
-	var err error
-	first := r.stranger && r.rev == 0
-	if !first {
-		if m, err = findHardware(t, machineOf, r.ServerUUID); err != nil {
-			return err
-		}
+	m, err := findHardware(t, machineOf, r.ServerUUID)
+	if err != nil {
+		return err
 	}
 	fresh := m == nil
 	if fresh {
@@ -61,7 +57,7 @@ func (t *tx) keepMachine(r *registration) error {
 	}
 	m.UUID, m.Serial, m.MACs, m.Disks = r.ServerUUID, r.Serial, r.MACs, diskIdentities(r.Disks)
 	m.KeyID, m.Product, m.BootMAC, m.Source, m.LastSeen = r.BoundKeyID, r.Product, r.bootMAC, r.source, r.LastSeen
-	if err := t.putHardware(m, r.seq, fresh); err != nil || first {
+	if err := t.putHardware(m, r.seq, fresh); err != nil {
 		return err
 	}
 	return t.meet(m.ID, r)
@@ -219,9 +215,6 @@ func (t *tx) roomForNewcomer(mac string) (bool, error) {
 
 // settledIn forgets that a machine waited: it has a registration now.
 func (t *tx) settledIn(m *machine, mac string) error {
-	if m.reg.stranger {
-		return nil
-	}
 	n, err := findHardware(t, newcomerOf, inventory.UUIDKey(m.uuid), mac)
 	if err != nil || n == nil {
 		return err

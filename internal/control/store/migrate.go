@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"embed"
 	"io/fs"
-	"log/slog"
 
 	"github.com/pressly/goose/v3"
 	"github.com/pressly/goose/v3/lock"
@@ -17,22 +16,14 @@ import (
 var migrations embed.FS
 
 // migrate brings the schema up to date. On PostgreSQL a session lock keeps two
-// control planes that start together from doing it twice. What SQLite alone has
-// otherwise has no number: each opening looks whether it is done.
-func migrate(ctx context.Context, db *sql.DB, e engine, log *slog.Logger) error {
+// control planes that start together from doing it twice.
+func migrate(ctx context.Context, db *sql.DB, e engine) error {
 	p, err := migrator(db, e)
 	if err != nil {
 		return err
 	}
-	if _, err = p.Up(ctx); err != nil || e.shared() {
-		return err
-	}
-	if err := packTables(ctx, db); e.classify(err) == full {
-		log.Warn("a table is not packed for want of room, which makes it larger and slower, and no worse: free as much as the database has, then restart", "cause", err)
-	} else if err != nil {
-		return err
-	}
-	return spellChecks(ctx, db)
+	_, err = p.Up(ctx)
+	return err
 }
 
 func migrator(db *sql.DB, e engine) (*goose.Provider, error) {

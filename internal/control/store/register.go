@@ -91,10 +91,7 @@ func checkRegister(q api.RegisterRequest) error {
 }
 
 func (t *tx) register(uuid string, q api.RegisterRequest, what said) (reply api.RegisterReply, refused, err error) {
-	m, err := t.stranger(uuid, what)
-	if err == nil && m == nil {
-		m, err = t.load(uuid)
-	}
+	m, err := t.load(uuid)
 	if err != nil {
 		return reply, nil, err
 	}

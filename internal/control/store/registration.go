@@ -90,7 +90,6 @@ type registration struct {
 	hostVersion   string
 	wasDisabled   bool // since a person let it in last
 	seq           int64
-	stranger      bool   // it is new, and nothing else speaks of the machine
 	evidence      string // as it was written down last, in one text
 }
 

@@ -80,7 +80,7 @@ func (s *Store) rootHash(p api.RootPassword) (string, error) {
 	for i := range b {
 		salt[i] = cryptLetters[b[i]&63]
 	}
-	return sha512crypt(p.Password, string(salt), cryptRounds), nil
+	return sha512crypt(p.Password, string(salt)), nil
 }
 
 // ClearRootPassword forgets it; that there was none is success.

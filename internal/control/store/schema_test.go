@@ -2,6 +2,7 @@ package store
 
 import (
 	"crypto/sha256"
+	"database/sql"
 	"encoding/hex"
 	"fmt"
 	"io/fs"
@@ -134,6 +135,36 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Earlier versions rewrote the SQLite schema after migrating it. Such a database
+// must still open and accept writes.
+func TestRewrittenSQLiteSchemaOpens(t *testing.T) {
+	file := emptySQLite(t)
+	raw := must[*sql.DB](t)(sql.Open("sqlite", sqliteName(file)))
+	for _, fixture := range []string{"testdata/sqlite-rewritten-00027.sql", fixtureOf(27)} {
+		must[sql.Result](t)(raw.Exec("BEGIN;\n" + string(must[[]byte](t)(os.ReadFile(fixture))) + "COMMIT"))
+	}
+	before := map[string][]row{"audit": rowsOf(t, raw, "audit"), "evidence": rowsOf(t, raw, "evidence")}
+	if err := raw.Close(); err != nil {
+		t.Fatal(err)
+	}
+	s := open(t, file)
+	healthy(t, s)
+	survived(t, before, s)
+	member(t, s, boxNo(40), start)
+	must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, boxNo(1).uuid, lifecycle.Disable))
+	healthy(t, s)
+}
+
+// The database rejects a value that a CHECK constraint does not list.
+func TestCheckConstraintRejectsUnknownEvidenceKind(t *testing.T) {
+	engines(t, func(t *testing.T, s *Store) {
+		meddle(t, s, "INSERT INTO evidence VALUES ('mac', '1', 'm')")
+		if _, err := behind(t, s).Exec("INSERT INTO evidence VALUES ('nose', '2', 'm')"); err == nil {
+			t.Error("evidence of an unknown kind was accepted")
+		}
+	})
 }
 
 // survived looks for every row that was there, by the columns that it had.

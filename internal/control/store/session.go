@@ -16,7 +16,7 @@ import (
 // A session is the lane's connection.
 type session struct {
 	s       *Store
-	conn    conn
+	conn    *conn
 	trouble error // the first error of the engine: the transaction is lost
 }
 
@@ -67,7 +67,7 @@ func (c *session) exec(ctx context.Context, q *query, args ...any) (int64, error
 	return n, c.note(err)
 }
 
-func (c *session) rows(ctx context.Context, q *query, args []any) (cursor, error) {
+func (c *session) rows(ctx context.Context, q *query, args []any) (*sql.Rows, error) {
 	if err := checkText(args); err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (t *tx) each(q *query, args []any, f func(scan func(...any) error) error) e
 }
 
 // one reads a single row; no row is not an error.
-func one(rows cursor, dest []any) (bool, error) {
+func one(rows *sql.Rows, dest []any) (bool, error) {
 	defer rows.Close()
 	if !rows.Next() {
 		return false, rows.Err()
@@ -144,7 +144,7 @@ func one(rows cursor, dest []any) (bool, error) {
 	return true, rows.Close()
 }
 
-func all(rows cursor, f func(scan func(...any) error) error) error {
+func all(rows *sql.Rows, f func(scan func(...any) error) error) error {
 	defer rows.Close()
 	for rows.Next() {
 		if err := f(rows.Scan); err != nil {

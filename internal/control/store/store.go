@@ -96,7 +96,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if s.writer, s.reader, err = s.engine.open(ctx, o.URL); err != nil {
 		return nil, fmt.Errorf("open the store: %w", err)
 	}
-	if err := migrate(ctx, s.writer, s.engine, s.log); err != nil {
+	if err := migrate(ctx, s.writer, s.engine); err != nil {
 		s.closePools()
 		return nil, fmt.Errorf("migrate the store: %w", err)
 	}
