@@ -2,8 +2,8 @@ package lifecycle
 
 import "muster.internal/api"
 
-// The boot record of one NIC, and what it carries: mode, binding, address,
-// image, probe.
+// bootRows returns the lifecycles of one NIC's boot record: state, mode, binding,
+// address, image and probe.
 func bootRows() []*lifecycle {
 	const (
 		unseen = Unseen
@@ -13,8 +13,8 @@ func bootRows() []*lifecycle {
 		decom  = api.BootDecommissioned
 	)
 	type R = row[api.BootState]
-	// gone is what the end of a machine does to its records: all of them, but
-	// for those that another machine holds.
+	// gone returns the rows for an event that removes a machine. It decommissions every
+	// record not bound to another machine.
 	gone := func(e api.Event, when ...*Fact) []R {
 		return []R{
 			{On: e, From: in(disc, enring, enred), When: append(all(not(foreign)), when...), To: decom},
@@ -24,7 +24,7 @@ func bootRows() []*lifecycle {
 	}
 	rows := []R{
 		{On: Sight, From: in(unseen), To: disc},
-		{On: Sight, From: in(disc, enring, enred, decom), Stay: true, Doc: "last_seen moves"},
+		{On: Sight, From: in(disc, enring, enred, decom), Stay: true, Doc: "updates last_seen"},
 		{On: Admit, From: in(disc), Needs: all(autoEnroll, onAllowlist, onNetwork, addressable), To: enring},
 		{On: Admit, From: in(enring), Already: true},
 		{On: SetRecord, From: in(unseen), To: disc},
@@ -35,7 +35,7 @@ func bootRows() []*lifecycle {
 		{On: Decommission, From: in(decom), Already: true},
 		{On: Reactivate, From: in(decom), Needs: all(untombstoned), To: disc},
 		{On: Reactivate, From: in(unseen, disc), Already: true},
-		{On: ExpireRecord, From: in(disc, enring), Needs: all(overdue, unwanted, plain), To: unseen, Doc: "it is made again when the card is seen again"},
+		{On: ExpireRecord, From: in(disc, enring), Needs: all(overdue, unwanted, plain), To: unseen, Doc: "recreated when the NIC is seen again"},
 		{On: RescueOn, From: in(unseen), To: disc},
 		{On: RescueOn, From: in(disc, enring, enred, decom), Stay: true},
 		{On: Pin, From: in(unseen), To: disc},
@@ -47,7 +47,7 @@ func bootRows() []*lifecycle {
 		{On: Refresh, From: in(enring), When: all(not(enrolls)), Stay: true},
 		{On: Refresh, From: in(unseen, disc, enred, decom), Stay: true},
 		{On: JoinCard, From: in(disc, enring), When: all(joins), To: enred},
-		{On: JoinCard, From: in(disc, enring), When: all(not(joins)), Stay: true, Doc: "the end of a setup enrolls it, or an operator"},
+		{On: JoinCard, From: in(disc, enring), When: all(not(joins)), Stay: true, Doc: "enrolled later, when setup completes or by an operator"},
 		{On: JoinCard, From: in(enred, decom), Stay: true},
 		{On: FactoryReset, From: in(enred), When: all(resets), To: enring},
 		{On: FactoryReset, From: in(enred), When: all(not(resets)), Stay: true},
@@ -57,18 +57,18 @@ func bootRows() []*lifecycle {
 		rows = append(rows, gone(e)...)
 	}
 	rows = append(rows, gone(DecommissionNode, not(spared))...)
-	rows = append(rows, R{On: DecommissionNode, From: in(enred), When: all(spared), Stay: true, Doc: "it is served its own image still"})
+	rows = append(rows, R{On: DecommissionNode, From: in(enred), When: all(spared), Stay: true, Doc: "still boots its assigned image"})
 	return []*lifecycle{
-		define("boot record", "what one admin NIC is served when it asks the network for something to boot", perRecord,
+		define("boot record", "determines what an admin NIC is served when it boots from the network", perRecord,
 			func(s *State, m int) *api.BootState { return &s.Boots[m].State },
 			[]place[api.BootState]{
-				{State: unseen, Doc: "never reported; reads as discovered"},
-				{State: disc, Doc: "seen; served nothing", End: &end[api.BootState]{
+				{State: unseen, Doc: "never seen; displayed as discovered"},
+				{State: disc, Doc: "seen, but not served", End: &end[api.BootState]{
 					After: LapseDeadline, Raises: ExpireRecord, Leads: unseen, Out: Enroll, Unless: settled}},
 				{State: enring, Doc: "served the boot policy's enrollment image", End: &end[api.BootState]{
 					After: UnannouncedDeadline, Raises: ExpireRecord, Leads: unseen, Out: Decommission, Unless: settled}},
 				{State: enred, Doc: "served its own assigned image"},
-				{State: decom, Doc: "served nothing, until an operator reactivates it"},
+				{State: decom, Doc: "not served until an operator reactivates it"},
 			}, rows),
 		modeRows(), bindingRows(), addressRows(), assignedRows(), probeRows(),
 	}
@@ -76,16 +76,16 @@ func bootRows() []*lifecycle {
 
 func modeRows() *lifecycle {
 	type R = row[api.BootMode]
-	return define("mode", "stands beside the boot record's state: rescue is honoured in every one", perRecord,
+	return define("mode", "overrides the boot record's state, so rescue works in every state", perRecord,
 		func(s *State, m int) *api.BootMode { return &s.Boots[m].Mode },
 		[]place[api.BootMode]{
-			{State: api.NormalMode, Doc: "as the state says"},
-			{State: api.RescueMode, Doc: "served the rescue image, whatever the state", End: &end[api.BootMode]{
+			{State: api.NormalMode, Doc: "served according to its state"},
+			{State: api.RescueMode, Doc: "served the rescue image in any state", End: &end[api.BootMode]{
 				After: RescueDefault, Raises: ExpireRescue, Leads: api.NormalMode, Out: RescueOff}},
 		},
 		[]R{
 			{On: RescueOn, From: in(api.NormalMode), To: api.RescueMode},
-			{On: RescueOn, From: in(api.RescueMode), Stay: true, Doc: "its time starts anew"},
+			{On: RescueOn, From: in(api.RescueMode), Stay: true, Doc: "restarts the rescue timer"},
 			{On: RescueOff, From: in(api.RescueMode), To: api.NormalMode},
 			{On: RescueOff, From: in(api.NormalMode), Already: true},
 			{On: ExpireRescue, From: in(api.RescueMode), Needs: all(overdue), To: api.NormalMode},
@@ -104,12 +104,12 @@ func bindingRows() *lifecycle {
 		R{On: JoinCard, From: in(Unbound), When: all(joins), To: BoundHere},
 		R{On: JoinCard, From: in(Unbound, BoundHere, BoundOther), When: all(not(joins)), Stay: true},
 		R{On: Reactivate, From: in(Unbound, BoundHere, BoundOther), To: Unbound})
-	return define("binding", "which machine a boot record belongs to", perRecord,
+	return define("binding", "the machine that a boot record belongs to", perRecord,
 		func(s *State, m int) *Binding { return &s.Boots[m].Bound },
 		[]place[Binding]{
-			{State: Unbound, Doc: "to none yet"},
-			{State: BoundHere, Doc: "to this machine"},
-			{State: BoundOther, Doc: "to another one: nothing that happens to this machine touches it"},
+			{State: Unbound, Doc: "not bound yet"},
+			{State: BoundHere, Doc: "bound to this machine"},
+			{State: BoundOther, Doc: "bound to another machine; events on this machine do not affect it"},
 		}, rows)
 }
 
@@ -118,11 +118,11 @@ func addressRows() *lifecycle {
 	return define("address", "the address reserved for a NIC", perRecord,
 		func(s *State, m int) *Address { return &s.Boots[m].Address },
 		[]place[Address]{
-			{State: NoAddress, Doc: "none: nothing can be served"},
+			{State: NoAddress, Doc: "no address, so the NIC cannot be served"},
 			{State: AddressReserved, Doc: "reserved; kept when the record is decommissioned and reactivated"},
 		},
 		[]R{
-			{On: Admit, From: in(NoAddress, AddressReserved), To: AddressReserved, Doc: "the lowest free one of its network, unless it has one"},
+			{On: Admit, From: in(NoAddress, AddressReserved), To: AddressReserved, Doc: "keeps an existing address, or takes the lowest free one on its network"},
 			{On: Enroll, From: in(NoAddress, AddressReserved), To: AddressReserved},
 			{On: StartProbe, From: in(NoAddress, AddressReserved), To: AddressReserved},
 			{On: Dismiss, From: in(AddressReserved), To: NoAddress},
@@ -137,24 +137,24 @@ func assignedRows() *lifecycle {
 	var rows []R
 	for _, e := range []api.Event{SetupComplete, Refresh} {
 		rows = append(rows,
-			R{On: e, From: both, When: all(enrolls), To: Assigned, Doc: "the image that the approval pinned"},
+			R{On: e, From: both, When: all(enrolls), To: Assigned, Doc: "the image pinned at approval"},
 			R{On: e, From: both, When: all(not(enrolls)), Stay: true})
 	}
 	rows = append(rows,
-		R{On: JoinCard, From: both, When: all(joins), To: Assigned, Doc: "the image of the machine's others"},
+		R{On: JoinCard, From: both, When: all(joins), To: Assigned, Doc: "the same image as the machine's other NICs"},
 		R{On: JoinCard, From: both, When: all(not(joins)), Stay: true},
 		R{On: FactoryReset, From: in(Assigned), When: all(resets), To: NoImage},
 		R{On: FactoryReset, From: both, When: all(not(resets)), Stay: true},
 		R{On: Reactivate, From: both, To: NoImage},
 		R{On: Pin, From: in(NoImage), To: Assigned},
-		R{On: Pin, From: in(Assigned), Stay: true, Doc: "another image"},
+		R{On: Pin, From: in(Assigned), Stay: true, Doc: "replaces the image"},
 		R{On: Unpin, From: in(Assigned), Needs: all(imageUnneeded), To: NoImage},
 		R{On: Unpin, From: in(NoImage), Already: true})
 	return define("assigned image", "a boot record's own image", perRecord,
 		func(s *State, m int) *Image { return &s.Boots[m].Assigned },
 		[]place[Image]{
 			{State: NoImage, Doc: "none"},
-			{State: Assigned, Doc: "what the record is served once it is enrolled"},
+			{State: Assigned, Doc: "served once the record is enrolled"},
 		}, rows)
 }
 
@@ -173,7 +173,7 @@ func probeRows() *lifecycle {
 	for _, e := range []api.Event{Admit, Enroll, Decommission, Delete, Expunge, DecommissionNode, Supersede} {
 		rows = append(rows, R{On: e, From: both, To: ProbeOff})
 	}
-	return define("probe", "whether a NIC may boot just far enough to tell its service tag", perRecord,
+	return define("probe", "lets a NIC boot just far enough to report its service tag", perRecord,
 		func(s *State, m int) *Probe { return &s.Boots[m].Probe },
 		[]place[Probe]{
 			{State: ProbeOff, Doc: "no"},

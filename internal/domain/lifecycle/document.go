@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// draw is the lifecycle as a Mermaid diagram. What leaves the state as it is,
-// is not drawn.
+// mermaid returns the lifecycle as a Mermaid diagram, omitting rows that do not change
+// the state.
 func (l *lifecycle) draw() string {
 	b := new(strings.Builder)
 	b.WriteString("stateDiagram-v2\n")
@@ -34,7 +34,7 @@ func (l *lifecycle) draw() string {
 	return b.String()
 }
 
-// word is a state by name.
+// stateName returns the display name of a state.
 func word(state string) string {
 	if state == "" {
 		return "none"
@@ -42,16 +42,16 @@ func word(state string) string {
 	return state
 }
 
-// Document is everything that the rows say, for people, as Markdown.
+// Document returns the Markdown reference page generated from the transition table.
 func Document() string {
 	d := &document{}
 	d.line("# Lifecycles")
 	d.line("")
-	d.line("A machine does not have one lifecycle, it has several, on different keys. They advance on their own and meet only in the [joints](#joints). " +
-		"All of them hear an event and look only at the state before it; the event's owner must accept it, the others follow. " +
-		"Whoever repeats what has been done succeeds, and nothing changes. Whoever is refused is told the state, the reason, and what could be done instead.")
+	d.line("A machine has several lifecycles, such as registration, boot record, node and disk. They advance independently and interact only through [cross-lifecycle transactions](#cross-lifecycle-transactions). " +
+		"Each event has an owning lifecycle that accepts or rejects it. If it is accepted, the other lifecycles follow, each based on the state before the event. " +
+		"Repeating a completed operation succeeds and changes nothing. A rejection reports the current state, the reason and the operations that are allowed.")
 	d.line("")
-	d.line("This page is generated from the rows in package `lifecycle`, which are what the programs run: `go test ./lifecycle -run Docs -update` rewrites it.")
+	d.line("This page is generated from the transition table that the programs use. To regenerate it, run `go test ./internal/domain/lifecycle -run Docs -update`.")
 	d.raised()
 	d.deadlines()
 	d.joints()
@@ -65,12 +65,10 @@ type document struct{ strings.Builder }
 
 func (d *document) line(format string, args ...any) { fmt.Fprintf(d, format+"\n", args...) }
 
-// title starts a section.
 func (d *document) title(level int, format string, args ...any) {
 	d.line("\n%s %s\n", strings.Repeat("#", level), fmt.Sprintf(format, args...))
 }
 
-// head starts a table.
 func (d *document) head(columns ...string) {
 	d.row(columns...)
 	d.line("|%s", strings.Repeat("---|", len(columns)))
@@ -79,11 +77,11 @@ func (d *document) head(columns ...string) {
 func (d *document) row(cells ...string) { d.line("| %s |", strings.Join(cells, " | ")) }
 
 func (d *document) raised() {
-	d.title(2, "Who may raise what")
-	d.line("The route is what an operator says to the API, `POST /v1/<subject>/<key>/<verb>` unless a method is named; the command line uses the same verbs, and `rm` for `DELETE`. What has none is said by the programs among themselves, or not yet.")
+	d.title(2, "Events by actor")
+	d.line("Operators trigger an event with `POST /v1/<subject>/<key>/<verb>`, unless the route column names another method. The CLI uses the same verbs, and `rm` for `DELETE`. Events without a route are internal or not exposed yet.")
 	for _, by := range Actors {
 		d.title(3, "%s", sentence(string(by)))
-		d.head("event", "about", "route", "what it does")
+		d.head("event", "subject", "route", "description")
 		for _, i := range table.events {
 			if i.By == by {
 				d.row(mono(i.Event), subjects[i.Subject], i.route(), sentence(i.Doc))
@@ -94,7 +92,7 @@ func (d *document) raised() {
 
 var subjects = map[Subject]string{Registrations: "registration", BootRecords: "boot record", Nodes: "node", Disks: "disk", Machines: "machine"}
 
-// route is how the API spells an event.
+// route returns the event's API route, formatted as Markdown.
 func (i Info) route() string {
 	switch i.Verb {
 	case "":
@@ -111,9 +109,9 @@ func (i Info) route() string {
 
 func (d *document) deadlines() {
 	d.title(2, "Deadlines")
-	d.line("Whatever is not at rest has an end. A clock ends these:")
+	d.line("Every transitional state has an exit. These states time out:")
 	d.line("")
-	d.head("lifecycle", "state", "lasts", "then", "which leads to", "a way out before")
+	d.head("lifecycle", "state", "timeout", "event", "next state", "operator exit")
 	for _, l := range table.lifecycles {
 		for _, p := range l.places {
 			if e := p.End; e != nil && e.After > 0 {
@@ -125,12 +123,12 @@ func (d *document) deadlines() {
 			}
 		}
 	}
-	d.line("\nA rescue may be given another time, at most %s. These wait for the world, and the control plane tries again on every pass:\n", duration(RescueAtMost))
-	d.head("lifecycle", "state", "until", "by", "a way out before")
+	d.line("\nThe rescue timeout is configurable, up to %s. The following states wait for a condition, which the control plane checks on every pass:\n", duration(RescueAtMost))
+	d.head("lifecycle", "state", "until", "event", "operator exit")
 	for _, l := range table.lifecycles {
 		for _, p := range l.places {
 			if p.End != nil && p.End.After == 0 {
-				out := "none: it is one-way"
+				out := "none (irreversible)"
 				if p.End.Out != "" {
 					out = mono(p.End.Out)
 				}
@@ -140,12 +138,12 @@ func (d *document) deadlines() {
 	}
 }
 
-// joints are the events that move more than one lifecycle.
+// writeTransactions lists the events that change more than one lifecycle.
 func (d *document) joints() {
-	d.title(2, "Joints")
-	d.line("These events move more than one lifecycle, in one transaction:")
+	d.title(2, "Cross-lifecycle transactions")
+	d.line("These events change several lifecycles in one transaction:")
 	d.line("")
-	d.head("event", "moves")
+	d.head("event", "changes")
 	for _, i := range table.events {
 		var moves []string
 		for _, h := range table.hearing[i.Event] {
@@ -161,21 +159,21 @@ func (d *document) joints() {
 
 func (d *document) lifecycle(l *lifecycle) {
 	d.title(2, "%s", sentence(l.name))
-	d.line("%s: one %s.\n", sentence(l.doc), [...]string{"per machine", "per NIC", "per disk"}[l.scope])
+	d.line("%s (one %s).\n", sentence(l.doc), [...]string{"per machine", "per NIC", "per disk"}[l.scope])
 	d.line("```mermaid\n%s```\n", l.draw())
 	d.head("state", "meaning")
 	for _, p := range l.places {
 		d.row(mono(word(p.State)), p.Doc)
 	}
 	d.line("")
-	d.head("event", "from", "to", "if", "remarks")
+	d.head("event", "from", "to", "conditions", "notes")
 	for _, r := range l.rows {
 		to := mono(word(r.To))
 		switch {
 		case r.Already:
-			to = "(done already)"
+			to = "(already done)"
 		case r.Stay:
-			to = "(stays)"
+			to = "(unchanged)"
 		}
 		d.row(mono(r.On), monos(r.From), to, conditions(r), r.Doc)
 	}
@@ -208,8 +206,8 @@ func duration(d time.Duration) string {
 	return fmt.Sprintf("%d min", d/time.Minute)
 }
 
-// Help is an operator's events about a subject that have a verb, for the
-// command line and the API: the verb and its sentence.
+// Help returns the operator events on a subject that have a verb, for CLI help and API
+// descriptions.
 func Help(on Subject) []Info {
 	var is []Info
 	for _, i := range table.events {

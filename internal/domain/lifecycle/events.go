@@ -2,34 +2,35 @@ package lifecycle
 
 import "muster.internal/api"
 
-// An Actor is one who may raise events.
+// An Actor is a kind of caller that can trigger events.
 type Actor string
 
 const (
-	Operator  Actor = "operator"             // a person, or a key that acts for one
-	Anonymous Actor = "anonymous machine"    // without a credential
+	Operator  Actor = "operator"             // a person, or an API key acting for one
+	Anonymous Actor = "anonymous machine"    // has no credential
 	Poller    Actor = "polling machine"      // holds the poll token of its registration
-	Redeemer  Actor = "machine with a token" // an enrolment token, which an operator issued
+	Redeemer  Actor = "machine with a token" // holds an enrollment token issued by an operator
 	Booter    Actor = "booter"
-	Host      Actor = "host" // authenticated by the bound key
+	Host      Actor = "host" // the agent, authenticated by the machine's key
 	Clock     Actor = "clock"
-	Control   Actor = "control plane" // what it decides by itself, from policy and reports
+	Control   Actor = "control plane" // automatic decisions based on policy and reports
 )
 
-// Actors lists every actor, in the order in which people should read them.
+// Actors lists every actor in documentation order.
 var Actors = []Actor{Operator, Anonymous, Poller, Redeemer, Booter, Host, Clock, Control}
 
-// A Subject is what an event is about, and the first segment of its route.
+// A Subject is the kind of object that an event applies to. It is also the first
+// segment of the event's route.
 type Subject string
 
 const (
-	Registrations Subject = "registrations" // member -1
+	Registrations Subject = "registrations" // the member index is -1
 	BootRecords   Subject = "boot-records"  // member indexes State.Boots
-	Nodes         Subject = "nodes"         // member -1
+	Nodes         Subject = "nodes"         // the member index is -1
 	Disks         Subject = "disks"         // member indexes State.Disks
 )
 
-// Events by their names in audit and feed.
+// Events, named as in the audit log and the event feed.
 const (
 	Register      api.Event = "register"
 	Redeem        api.Event = "redeem"
@@ -48,9 +49,9 @@ const (
 	FactoryReset  api.Event = "factory_reset"
 	Delete        api.Event = "delete"
 	Readmit       api.Event = "readmit"
-	Expire        api.Event = "expire"      // an overdue setup
-	ExpireCode    api.Event = "expire_code" // a claim code that nobody approved
-	ExpireKey     api.Event = "expire_key"  // a key that nobody fetched
+	Expire        api.Event = "expire"      // a setup timed out
+	ExpireCode    api.Event = "expire_code" // a claim code was not approved in time
+	ExpireKey     api.Event = "expire_key"  // a key was not fetched in time
 
 	Sight        api.Event = "sight"
 	Admit        api.Event = "admit"
@@ -85,10 +86,10 @@ const (
 	DecommissionDisk api.Event = "decommission_disk"
 )
 
-// Info is what is said of an event: who raises it, what it is about, and which
-// lifecycle must accept it. Verb is how an operator says it: the last segment
-// of the route, or the method where the route has none. It is empty when
-// nobody can say it (yet).
+// Info describes an event: the actor that triggers it, its subject, and the lifecycle
+// that must accept it (Owner). Verb is the last segment of the operator's route, or the
+// name of the method if the route has no such segment. It is empty if operators cannot
+// trigger the event.
 type Info struct {
 	Event   api.Event
 	By      Actor
@@ -98,60 +99,60 @@ type Info struct {
 	Doc     string
 }
 
-// events is the list, in the order in which people should read it.
+// events returns every event in documentation order.
 func events() []Info {
 	return append([]Info{
-		{Register, Anonymous, Registrations, "registration", "", "ask to be let in: by an open auto-approve window, else a claim code is shown at the machine"},
-		{Redeem, Redeemer, Registrations, "registration", "", "come in by an enrolment token; the key is in the answer"},
-		{Approve, Operator, Registrations, "registration", "approve", "let in the machine that shows this claim code"},
-		{Deliver, Poller, Registrations, "credential", "", "hand the new agent key to the machine that polls for it, once"},
-		{Announce, Booter, Registrations, "registration", "", "a bare machine says over the boot bus what it is"},
-		{Survey, Booter, Registrations, "registration", "", "report what a read-only look at the machine's disks found"},
-		{ApproveSetup, Operator, Registrations, "registration", "approve-setup", "destroy what is on the planned disks and install the machine"},
-		{Take, Booter, Registrations, "registration", "", "fetch the bundle for the one live connection that the approval is bound to"},
-		{SetupComplete, Booter, Registrations, "registration", "", "report the proof that the install worked"},
-		{SetupFailed, Booter, Registrations, "registration", "", "report that the install failed, and why"},
-		{Void, Control, Registrations, "registration", "", "withdraw an approval because another connection claims the machine's name, or its own ended before the bundle was taken"},
-		{CancelSetup, Operator, Registrations, "registration", "cancel-setup", "give up on the running setup; its key stops working"},
-		{Expire, Clock, Registrations, "registration", "", "give up on a setup that did not report in time"},
-		{Refresh, Host, Registrations, "registration", "", "the installed machine itself reports, with its key"},
+		{Register, Anonymous, Registrations, "registration", "", "request to join; approved at once in an auto-approve window, otherwise the machine shows a claim code"},
+		{Redeem, Redeemer, Registrations, "registration", "", "join with an enrollment token; the response contains the agent key"},
+		{Approve, Operator, Registrations, "registration", "approve", "approve the machine that shows this claim code"},
+		{Deliver, Poller, Registrations, "credential", "", "deliver the new agent key, once, to the machine that polls for it"},
+		{Announce, Booter, Registrations, "registration", "", "a bare machine reports its hardware over the boot bus"},
+		{Survey, Booter, Registrations, "registration", "", "report the result of a read-only inspection of the machine's disks"},
+		{ApproveSetup, Operator, Registrations, "registration", "approve-setup", "destroy the data on the planned disks and install the machine"},
+		{Take, Booter, Registrations, "registration", "", "fetch the setup bundle for the bus session that the approval is bound to"},
+		{SetupComplete, Booter, Registrations, "registration", "", "report a successful install, with proof"},
+		{SetupFailed, Booter, Registrations, "registration", "", "report a failed install and its reason"},
+		{Void, Control, Registrations, "registration", "", "cancel an approval because another connection claims the machine's name, or its session ended before the bundle was fetched"},
+		{CancelSetup, Operator, Registrations, "registration", "cancel-setup", "cancel the running setup and revoke its key"},
+		{Expire, Clock, Registrations, "registration", "", "cancel a setup that did not report in time"},
+		{Refresh, Host, Registrations, "registration", "", "the installed machine reports in with its agent key"},
 		{Disable, Operator, Registrations, "registration", "disable", "take the machine out of service and revoke its key"},
-		{FactoryReset, Operator, Registrations, "registration", "factory-reset", "send the machine back to its first boot, as a new node; no data is destroyed before the next approval"},
-		{Delete, Operator, Registrations, "registration", "delete", "forget the machine; its boot records stop serving"},
-		{Readmit, Operator, Registrations, "tombstone", "readmit", "lift the tombstone of an expunged machine"},
-		{ExpireCode, Clock, Registrations, "claim code", "", "withdraw a claim code that nobody approved"},
-		{ExpireKey, Clock, Registrations, "registration", "", "withdraw an approval whose key nobody fetched"},
+		{FactoryReset, Operator, Registrations, "registration", "factory-reset", "reset the machine so that it is set up again as a new node; no data is destroyed until the next approval"},
+		{Delete, Operator, Registrations, "registration", "delete", "delete the registration and decommission its boot records"},
+		{Readmit, Operator, Registrations, "tombstone", "readmit", "remove the tombstone of an expunged machine so that it can register again"},
+		{ExpireCode, Clock, Registrations, "claim code", "", "expire a claim code that was not approved in time"},
+		{ExpireKey, Clock, Registrations, "registration", "", "cancel an approval whose key was not fetched in time"},
 
-		{Sight, Booter, BootRecords, "boot record", "", "a NIC asked the network for something to boot"},
-		{Admit, Control, BootRecords, "boot record", "", "enroll the NIC as the boot policy says"},
-		{StartProbe, Control, BootRecords, "probe", "", "let the NIC boot just far enough to tell its service tag"},
-		{Dismiss, Control, BootRecords, "probe", "", "the service tag is not on the allowlist: take the address back"},
-		{ExpireProbe, Clock, BootRecords, "probe", "", "give up on a NIC that never told its service tag"},
+		{Sight, Booter, BootRecords, "boot record", "", "a NIC sent a network boot request"},
+		{Admit, Control, BootRecords, "boot record", "", "enroll the NIC automatically, according to the boot policy"},
+		{StartProbe, Control, BootRecords, "probe", "", "let the NIC boot just far enough to report its service tag"},
+		{Dismiss, Control, BootRecords, "probe", "", "release the address because the service tag is not on the allowlist"},
+		{ExpireProbe, Clock, BootRecords, "probe", "", "stop probing a NIC that did not report its service tag in time"},
 		{SetRecord, Operator, BootRecords, "boot record", "set", "set kernel arguments or networking"},
 		{Enroll, Operator, BootRecords, "boot record", "enroll", "serve the enrollment image to this NIC"},
-		{Decommission, Operator, BootRecords, "boot record", "decommission", "serve nothing to this NIC any more"},
-		{Reactivate, Operator, BootRecords, "boot record", "reactivate", "let a decommissioned NIC start again"},
-		{RescueOn, Operator, BootRecords, "mode", "set", "boot the rescue image, for a while"},
-		{RescueOff, Operator, BootRecords, "mode", "set", "boot as usual again"},
-		{ExpireRescue, Clock, BootRecords, "mode", "", "end a rescue whose time is over"},
-		{Pin, Operator, BootRecords, "assigned image", "set", "give the record an image of its own"},
-		{Unpin, Operator, BootRecords, "assigned image", "set", "take the record's own image away"},
-		{JoinCard, Operator, BootRecords, "boot record", "", "an operator said that the NIC is in this machine: serve it what the machine's others are served"},
+		{Decommission, Operator, BootRecords, "boot record", "decommission", "stop serving this NIC"},
+		{Reactivate, Operator, BootRecords, "boot record", "reactivate", "return a decommissioned NIC to the discovered state"},
+		{RescueOn, Operator, BootRecords, "mode", "set", "boot the rescue image for a limited time"},
+		{RescueOff, Operator, BootRecords, "mode", "set", "return to normal boot"},
+		{ExpireRescue, Clock, BootRecords, "mode", "", "end rescue mode after its timeout"},
+		{Pin, Operator, BootRecords, "assigned image", "set", "assign an image to the record"},
+		{Unpin, Operator, BootRecords, "assigned image", "set", "remove the record's assigned image"},
+		{JoinCard, Operator, BootRecords, "boot record", "", "attach the NIC to this machine and serve it the same image as the machine's other NICs"},
 
-		{Confirm, Control, Nodes, "node state", "", "the node's inventory has arrived: it may serve"},
-		{NoProvision, Operator, Nodes, "node policy", "no-provision", "place nothing new on the node"},
-		{Quiesce, Operator, Nodes, "node policy", "quiesce", "move away what can move, stop the rest"},
-		{Quiesced, Control, Nodes, "node state", "", "nothing runs on the node any more"},
-		{Resume, Operator, Nodes, "node policy", "resume", "take the node back into service"},
-		{Resumed, Control, Nodes, "node state", "", "the node serves again"},
-		{GracefulRemove, Operator, Nodes, "node policy", "graceful-remove", "replace everything on the node, then let it go"},
-		{Expunge, Operator, Nodes, "node policy", "expunge", "the machine is gone or must go: cut it off at once, for good"},
-		{DecommissionNode, Control, Nodes, "node state", "", "nothing is left on a node that leaves"},
+		{Confirm, Control, Nodes, "node state", "", "put the node in service once its inventory has arrived"},
+		{NoProvision, Operator, Nodes, "node policy", "no-provision", "cordon the node: schedule nothing new on it"},
+		{Quiesce, Operator, Nodes, "node policy", "quiesce", "drain the node: move the workloads that can move and stop the rest"},
+		{Quiesced, Control, Nodes, "node state", "", "mark the node quiesced once all its workloads have stopped"},
+		{Resume, Operator, Nodes, "node policy", "resume", "return the node to service"},
+		{Resumed, Control, Nodes, "node state", "", "mark a resumed node as in service"},
+		{GracefulRemove, Operator, Nodes, "node policy", "graceful-remove", "move all workloads off the node, then decommission it"},
+		{Expunge, Operator, Nodes, "node policy", "expunge", "remove a lost or untrusted node immediately and permanently"},
+		{DecommissionNode, Control, Nodes, "node state", "", "decommission a node marked for removal once it is empty"},
 
-		{AdoptDisk, Operator, Disks, "disk policy", "", "take the disk into the fleet"},
-		{RemoveDisk, Operator, Disks, "disk policy", "graceful-remove", "replace what is on the disk, then let it go"},
-		{KeepDisk, Operator, Disks, "disk policy", "keep", "take back a removal that is not finished"},
-		{ExpungeDisk, Operator, Disks, "disk policy", "expunge", "the disk is gone or must go, for good"},
-		{DecommissionDisk, Control, Disks, "disk state", "", "the host has confirmed that it no longer uses the disk"},
+		{AdoptDisk, Operator, Disks, "disk policy", "", "add the disk to the fleet"},
+		{RemoveDisk, Operator, Disks, "disk policy", "graceful-remove", "move all workloads off the disk, then decommission it"},
+		{KeepDisk, Operator, Disks, "disk policy", "keep", "cancel an unfinished removal"},
+		{ExpungeDisk, Operator, Disks, "disk policy", "expunge", "remove a lost or failed disk permanently"},
+		{DecommissionDisk, Control, Disks, "disk state", "", "decommission the disk once the agent confirms that it is unused"},
 	}, append(identityEvents(), replaceEvents()...)...)
 }

@@ -2,57 +2,58 @@ package lifecycle
 
 import "muster.internal/api"
 
-// Facts are what the caller found out for this event, outside the State. What
-// is not said is not so: the zero value refuses.
+// Facts are the conditions outside State that the caller checked for an event.
+// Unchecked facts are false, so the zero value satisfies no precondition.
 type Facts struct {
-	Epoch         bool // the caller names the epoch of the running (or last) approval
-	Session       bool // the caller names the bus session that the approval, or the announcement, is bound to
+	Epoch         bool // the request has the epoch of the current or last approval
+	Session       bool // the request has the bus session that the approval or announcement is bound to
 	SessionAlive  bool // the announced bus session is still connected
 	SessionOver   bool // the bus session that the approval is bound to has ended
 	OtherSession  bool // another session holds, or tried to hold, the machine's queue name
 	OtherKey      bool // that other session announced another public key
-	Proof         bool // the proof of the sentinel line is right
+	Proof         bool // the proof in the setup's sentinel line is valid
 	Surveyed      bool // the disks were surveyed over the announced session
-	PlanSeen      bool // the plan's digest is the one that the operator saw
+	PlanSeen      bool // the plan's digest matches the one the operator reviewed
 	Layout        bool // the layout can be built from these disks
-	Confirmed     bool // the operator repeated the machine's serial number
+	Confirmed     bool // the operator confirmed the machine's serial number
 	EnrollmentPI  bool // the boot policy has an enrollment image
-	Code          bool // the claim code is the one that the machine shows
-	SameMachine   bool // the evidence does not say that it is another machine
+	Code          bool // the claim code matches the one the machine shows
+	SameMachine   bool // the evidence does not match another machine
 	Overdue       bool // the deadline has passed, or there is none
 	WindowOpen    bool // an auto-approve window is open, with a free slot
-	Admitted      bool // the boot policy takes in machines by itself, or an enrollment window has a free slot
-	TokenGood     bool // the enrolment token was issued, and is not used, revoked or over
-	MayReplace    bool // the token names the machine's node, or made the key that it replaces
-	ComesRemoved  bool // the node that the token brings was told to leave
-	ComesQuiesced bool // the node that the token brings was told to quiesce
-	ComesKept     bool // the node that the token brings was told to take nothing new
-	AutoEnroll    bool // the boot policy takes in machines by itself
+	Admitted      bool // auto_enroll is on, or an enrollment window has a free slot
+	TokenGood     bool // the enrollment token exists and is not used, revoked or expired
+	MayReplace    bool // the token names the machine's node, or created the key being replaced
+	ComesRemoved  bool // the token's node is marked for removal
+	ComesQuiesced bool // the token's node has policy quiesce
+	ComesKept     bool // the token's node has policy no_provision
+	AutoEnroll    bool // the boot policy has auto_enroll on
 	OnAllowlist   bool // the allowlist is empty or has this MAC or service tag
 	TagWanted     bool // the allowlist has service tags, and this machine's is not known
 	NetworkKnown  bool // the request came from one of the boot policy's networks
 	AddressFree   bool // that network has a free address
-	NothingPlaced bool // nothing but base, per-node and per-disk modules is placed on the node
+	NothingPlaced bool // the node has only base, per-node and per-disk modules
 	NoReservation bool // no placement is reserved on the node, waiting to be placed
 	NoMove        bool // no unfinished move names the node
 	Acknowledged  bool // an operator has acknowledged every foreign workload that runs there
 	Inventory     bool // the node's inventory has arrived
-	NothingRuns   bool // the host reports that it stopped what could not move
+	NothingRuns   bool // the agent reports that it stopped the workloads that could not move
 	Unclaimed     bool // no other scheduler holds a claim on the node or one of its disks
-	HostConfirmed bool // the host has confirmed that it no longer uses the disk, or is gone
-	PoolSpares    bool // the disk is not of its node's pool, or the pool keeps all its data readable without it
-	KeepRecords   bool // whoever removes the node chose to keep its boot records
-	CaseAllows    bool // the newcomer's case has this verb
-	Incumbent     bool // the machine that a newcomer is in conflict with is registered
-	OwnUUID       bool // a UUID of its own is there, or can be derived
-	Unwanted      bool // no machine said who it is behind the NIC, and no operator touched the record
+	HostConfirmed bool // the agent confirmed that it no longer uses the disk, or the agent is gone
+	PoolSpares    bool // the disk is not in its node's pool, or the pool stays readable without it
+	KeepRecords   bool // the operator removing the node chose to keep its boot records
+	CaseAllows    bool // the verb is a valid resolution for this kind of conflict
+	Incumbent     bool // the other machine in the conflict is still registered
+	OwnUUID       bool // the machine has a unique UUID, or one can be derived
+	Unwanted      bool // no machine announced itself through the NIC, and no operator edited the record
 }
 
-// A Fact is a named question about a machine, with a sentence for people
-// whether it holds or not. Field, if any, is the field of the request that is
-// wrong when it does not hold: then the refusal is a bad request, not a
-// conflict. Closed says that it is about a gate that somebody must open first:
-// then the refusal is forbidden.
+// A Fact is a named condition on a machine. Is describes it when true and Else when
+// false.
+//
+// An unmet fact normally yields a conflict error. If Field is set, it names the invalid
+// request field and the error is a bad request. If Closed is set, an operator must
+// first allow the operation and the error is forbidden.
 type Fact struct {
 	Name   string
 	Is     string
@@ -61,117 +62,119 @@ type Fact struct {
 	Closed bool
 
 	holds func(s *State, m int, f *Facts) bool
-	// reads is the outside fact that it looks at, if any.
+	// reads returns the field of Facts that the condition depends on. It is nil if
+	// there is none.
 	reads func(*Facts) *bool
 }
 
-// outside is a fact that the caller must find out.
+// callerFact returns a fact that the caller supplies in Facts.
 func outside(name, is, otherwise string, at func(*Facts) *bool) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: at,
 		holds: func(_ *State, _ int, f *Facts) bool { return *at(f) }}
 }
 
-// input is an outside fact about a field of the request.
+// fieldFact returns a caller-supplied fact about a request field.
 func input(field, name, is, otherwise string, at func(*Facts) *bool) *Fact {
 	f := outside(name, is, otherwise, at)
 	f.Field = field
 	return f
 }
 
-// gate is an outside fact that somebody must bring about first.
+// gateFact returns a caller-supplied fact that makes the request forbidden when false.
 func gate(name, is, otherwise string, at func(*Facts) *bool) *Fact {
 	f := outside(name, is, otherwise, at)
 	f.Closed = true
 	return f
 }
 
-// inside is a fact that can be read off the state; m is the member.
+// stateFact returns a fact derived from the state. m is the member index.
 func inside(name, is, otherwise string, holds func(s *State, m int) bool) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise,
 		holds: func(s *State, m int, _ *Facts) bool { return holds(s, m) }}
 }
 
-// either holds when a does, or else b: a looks at the state, b outside.
+// either returns the fact "a or b". Only b may read Facts.
 func either(name, is, otherwise string, a, b *Fact) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: b.reads,
 		holds: func(s *State, m int, f *Facts) bool { return a.holds(s, m, f) || b.holds(s, m, f) }}
 }
 
-// both holds when a and b do: a looks at the state, b outside.
+// both returns the fact "a and b". Only b may read Facts.
 func both(name, is, otherwise string, a, b *Fact) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: b.reads,
 		holds: func(s *State, m int, f *Facts) bool { return a.holds(s, m, f) && b.holds(s, m, f) }}
 }
 
-// not is the opposite.
+// not returns the negation of a.
 func not(a *Fact) *Fact {
 	return &Fact{Name: "not " + a.Name, Is: a.Else, Else: a.Is, reads: a.reads,
 		holds: func(s *State, m int, f *Facts) bool { return !a.holds(s, m, f) }}
 }
 
-// Facts that come from outside.
+// Facts supplied by the caller.
 var (
-	epoch         = outside("epoch", "the setup epoch is that of the approval", "the setup epoch is not that of the approval", func(f *Facts) *bool { return &f.Epoch })
-	session       = outside("session", "the bus session is the one it is bound to", "the bus session is another one", func(f *Facts) *bool { return &f.Session })
-	sessionAlive  = outside("session alive", "the machine is connected to the boot bus", "the machine is not connected to the boot bus any more", func(f *Facts) *bool { return &f.SessionAlive })
-	sessionOver   = outside("session over", "the bus session that the approval is bound to is over", "the bus session that the approval is bound to is not known to be over", func(f *Facts) *bool { return &f.SessionOver })
+	epoch         = outside("epoch", "the setup epoch matches the approval", "the setup epoch does not match the approval", func(f *Facts) *bool { return &f.Epoch })
+	session       = outside("session", "the bus session matches", "the bus session does not match", func(f *Facts) *bool { return &f.Session })
+	sessionAlive  = outside("session alive", "the machine is connected to the boot bus", "the machine is no longer connected to the boot bus", func(f *Facts) *bool { return &f.SessionAlive })
+	sessionOver   = outside("session over", "the approved bus session has ended", "the approved bus session is not known to have ended", func(f *Facts) *bool { return &f.SessionOver })
 	otherSession  = outside("other session", "another connection claims the machine's name on the boot bus", "no other connection claims the machine's name on the boot bus", func(f *Facts) *bool { return &f.OtherSession })
-	otherKey      = outside("other key", "the newcomer announced another public key", "the newcomer announced the same public key", func(f *Facts) *bool { return &f.OtherKey })
-	proof         = outside("proof", "the proof is right", "the proof is not the one that this setup's bundle leads to", func(f *Facts) *bool { return &f.Proof })
+	otherKey      = outside("other key", "the other connection announced a different public key", "the other connection announced the same public key", func(f *Facts) *bool { return &f.OtherKey })
+	proof         = outside("proof", "the proof is valid", "the proof does not match this setup's bundle", func(f *Facts) *bool { return &f.Proof })
 	surveyed      = outside("surveyed", "its disks have been surveyed", "its disks have not been surveyed yet", func(f *Facts) *bool { return &f.Surveyed })
-	planSeen      = outside("plan seen", "the disks are those that the operator saw", "the disks are not those that the operator saw: plan again", func(f *Facts) *bool { return &f.PlanSeen })
+	planSeen      = outside("plan seen", "the disks match the reviewed plan", "the disks have changed since the plan was reviewed; plan again", func(f *Facts) *bool { return &f.PlanSeen })
 	layout        = input("layout", "layout", "the layout can be built from its disks", "the layout cannot be built from its disks", func(f *Facts) *bool { return &f.Layout })
-	confirmed     = input("confirm", "confirmed", "the operator repeated its serial number", "this is not the machine's serial number", func(f *Facts) *bool { return &f.Confirmed })
+	confirmed     = input("confirm", "confirmed", "the operator confirmed its serial number", "does not match the machine's serial number", func(f *Facts) *bool { return &f.Confirmed })
 	enrollmentPI  = outside("enrollment image", "the boot policy has an enrollment image", "the boot policy has no enrollment image", func(f *Facts) *bool { return &f.EnrollmentPI })
-	code          = outside("code", "the claim code is the one that the machine shows", "the claim code is not the one that the machine shows", func(f *Facts) *bool { return &f.Code })
-	sameMachine   = outside("same machine", "nothing says that it is another machine", "the evidence says that it is, or claims to be, another machine", func(f *Facts) *bool { return &f.SameMachine })
-	overdue       = outside("overdue", "its time is over, or has no end", "its time is not over yet", func(f *Facts) *bool { return &f.Overdue })
-	windowOpen    = outside("window open", "an auto-approve window is open, with a free slot", "no auto-approve window is open, or it has no free slot", func(f *Facts) *bool { return &f.WindowOpen })
-	admitted      = gate("admitted", "the boot policy takes in machines by itself, or an enrollment window has a free slot", "the boot policy does not take in new machines by itself (auto_enroll is off) and no enrollment window has a free slot: an admin opens one with \"muster window open enrollment\"", func(f *Facts) *bool { return &f.Admitted })
-	tokenGood     = outside("token good", "its enrolment token is good", "its enrolment token is used, revoked or over", func(f *Facts) *bool { return &f.TokenGood })
-	mayReplace    = outside("may replace", "the token names its node, or made its present key", "its node is live, and the token does not name it: disable its registration first, or issue a token for that very node (--as)", func(f *Facts) *bool { return &f.MayReplace })
-	autoEnroll    = outside("auto enroll", "the boot policy takes in machines by itself", "the boot policy does not take in machines by itself (auto_enroll is off)", func(f *Facts) *bool { return &f.AutoEnroll })
-	onAllowlist   = outside("on allowlist", "the allowlist admits it", "the allowlist has neither its service tag nor its MAC prefix", func(f *Facts) *bool { return &f.OnAllowlist })
-	tagWanted     = outside("tag wanted", "the allowlist goes by service tag, and its own is not known yet", "its service tag is known, or nothing asks for it", func(f *Facts) *bool { return &f.TagWanted })
-	networkKnown  = outside("network", "it came in on one of the boot policy's networks", "it came in on none of the boot policy's networks", func(f *Facts) *bool { return &f.NetworkKnown })
+	code          = outside("code", "the claim code matches", "the claim code does not match the one the machine shows", func(f *Facts) *bool { return &f.Code })
+	sameMachine   = outside("same machine", "its identity does not conflict with another machine", "its identity conflicts with another machine", func(f *Facts) *bool { return &f.SameMachine })
+	overdue       = outside("overdue", "its deadline has passed or is not set", "its deadline has not passed", func(f *Facts) *bool { return &f.Overdue })
+	windowOpen    = outside("window open", "an auto-approve window is open, with a free slot", "no auto-approve window is open with a free slot", func(f *Facts) *bool { return &f.WindowOpen })
+	admitted      = gate("admitted", "auto_enroll is on, or an enrollment window has a free slot", "auto_enroll is off in the boot policy and no enrollment window has a free slot; an admin can open one with \"muster window open enrollment\"", func(f *Facts) *bool { return &f.Admitted })
+	tokenGood     = outside("token good", "its enrollment token is valid", "its enrollment token is used, revoked or expired", func(f *Facts) *bool { return &f.TokenGood })
+	mayReplace    = outside("may replace", "the token names its node or created its current key", "its node is active and the token does not name it; disable its registration first, or issue a token for that node (--as)", func(f *Facts) *bool { return &f.MayReplace })
+	autoEnroll    = outside("auto enroll", "auto_enroll is on in the boot policy", "auto_enroll is off in the boot policy", func(f *Facts) *bool { return &f.AutoEnroll })
+	onAllowlist   = outside("on allowlist", "it matches the allowlist", "neither its service tag nor its MAC prefix is on the allowlist", func(f *Facts) *bool { return &f.OnAllowlist })
+	tagWanted     = outside("tag wanted", "the allowlist uses service tags and its tag is not known yet", "its service tag is already known or not needed", func(f *Facts) *bool { return &f.TagWanted })
+	networkKnown  = outside("network", "it is on one of the boot policy's networks", "it is not on any of the boot policy's networks", func(f *Facts) *bool { return &f.NetworkKnown })
 	addressFree   = outside("address free", "its network has a free address", "its network has no free address left", func(f *Facts) *bool { return &f.AddressFree })
-	nothingPlaced = outside("nothing placed", "nothing but base modules is placed on its node", "its node still holds placements: move them away or remove them, or expunge the node", func(f *Facts) *bool { return &f.NothingPlaced })
-	noReservation = outside("no reservation", "no placement is reserved on its node", "a placement is reserved on its node and about to land there: wait until it has, or want its module no longer (muster module rm)", func(f *Facts) *bool { return &f.NoReservation })
-	noMove        = outside("no move", "no unfinished move names its node", "an unfinished move names its node: let the move end, or cancel it", func(f *Facts) *bool { return &f.NoMove })
-	acknowledged  = outside("foreign acknowledged", "nothing foreign runs there that no operator has acknowledged", "workloads that are not muster's run there: look at them, then acknowledge them (muster node acknowledge-foreign)", func(f *Facts) *bool { return &f.Acknowledged })
+	nothingPlaced = outside("nothing placed", "its node has only base modules", "its node still has placements; move or remove them, or expunge the node", func(f *Facts) *bool { return &f.NothingPlaced })
+	noReservation = outside("no reservation", "no placement is reserved on its node", "a placement is reserved on its node; wait until it is placed, or remove its module (muster module rm)", func(f *Facts) *bool { return &f.NoReservation })
+	noMove        = outside("no move", "its node has no move in progress", "its node has a move in progress; wait for the move or cancel it", func(f *Facts) *bool { return &f.NoMove })
+	acknowledged  = outside("foreign acknowledged", "all foreign workloads on its node are acknowledged", "its node runs workloads that muster does not manage; review and acknowledge them (muster node acknowledge-foreign)", func(f *Facts) *bool { return &f.Acknowledged })
 	inventoryIn   = outside("inventory", "its inventory has arrived", "its inventory has not arrived yet", func(f *Facts) *bool { return &f.Inventory })
-	nothingRuns   = outside("nothing runs", "nothing runs on it any more", "something still runs on it", func(f *Facts) *bool { return &f.NothingRuns })
-	unclaimed     = outside("unclaimed", "no other scheduler holds a claim on its node or one of its disks", "another scheduler still holds a claim on its node or one of its disks: wait until it has released it, or break the claim (muster claim break)", func(f *Facts) *bool { return &f.Unclaimed })
-	poolSpares    = outside("pool spares it", "its node's pool stays readable without it, or it is not of that", "its node's pool is not known to do without it", func(f *Facts) *bool { return &f.PoolSpares })
-	hostConfirmed = outside("host confirmed", "its host has confirmed that it no longer uses the disk", "its host has not confirmed yet that it no longer uses the disk", func(f *Facts) *bool { return &f.HostConfirmed })
+	nothingRuns   = outside("nothing runs", "all its workloads have stopped", "it still runs workloads", func(f *Facts) *bool { return &f.NothingRuns })
+	unclaimed     = outside("unclaimed", "no other scheduler holds a claim on its node or one of its disks", "another scheduler still holds a claim on its node or one of its disks; wait for it to be released, or break the claim (muster claim break)", func(f *Facts) *bool { return &f.Unclaimed })
+	poolSpares    = outside("pool spares it", "it is not in its node's pool, or the pool stays readable without it", "its node's pool may not be readable without it", func(f *Facts) *bool { return &f.PoolSpares })
+	hostConfirmed = outside("host confirmed", "the agent has confirmed that it no longer uses the disk", "the agent has not yet confirmed that it no longer uses the disk", func(f *Facts) *bool { return &f.HostConfirmed })
 )
 
 // Facts about the machine.
 var (
-	neverDisabled = inside("never disabled", "it was never disabled", "it was disabled once",
+	neverDisabled = inside("never disabled", "it was never disabled", "it was previously disabled",
 		func(s *State, _ int) bool { return s.Past == NoPast && s.Registration != api.Disabled })
-	claimOpen = inside("claim open", "its claim code is open", "its claim code has lapsed",
+	claimOpen = inside("claim open", "its claim code is open", "its claim code has expired",
 		func(s *State, _ int) bool { return s.Claim == ClaimOpen })
-	// letsIn picks what an open window takes: a machine that was never disabled.
-	letsIn  = both("let in", "an auto-approve window has a free slot, and the machine was never disabled", "no auto-approve window has a free slot, or the machine was disabled once", neverDisabled, windowOpen)
-	keyLive = inside("key live", "its key works", "its key does not work",
+	// autoApproved holds if an auto-approve window accepts the machine. A window never
+	// accepts a previously disabled machine.
+	letsIn  = both("let in", "an auto-approve window has a free slot, and the machine was never disabled", "no auto-approve window has a free slot, or the machine was previously disabled", neverDisabled, windowOpen)
+	keyLive = inside("key live", "its key is active", "its key is not active",
 		func(s *State, _ int) bool { return s.Credential == Live })
-	keyUndelivered = inside("key undelivered", "nobody has fetched its key", "its key has been fetched",
+	keyUndelivered = inside("key undelivered", "its key has not been fetched", "its key has been fetched",
 		func(s *State, _ int) bool { return s.Credential == Undelivered })
-	bundleReady = inside("bundle ready", "the bundle has not been taken", "the bundle has been taken",
+	bundleReady = inside("bundle ready", "the bundle has not been fetched", "the bundle has already been fetched",
 		func(s *State, _ int) bool { return s.Bundle == BundleReady })
-	bundleTaken = inside("bundle taken", "the bundle has been taken", "the bundle has not been taken",
+	bundleTaken = inside("bundle taken", "the bundle has already been fetched", "the bundle has not been fetched",
 		func(s *State, _ int) bool { return s.Bundle == BundleTaken })
-	untombstoned = inside("no tombstone", "it was not expunged", "it was expunged: an operator must readmit it first",
+	untombstoned = inside("no tombstone", "it was not expunged", "it was expunged; an operator must readmit it first",
 		func(s *State, _ int) bool { return s.Tombstone == NoTombstone })
 	nodeGone = inside("node gone", "its node is decommissioned", "its node is not decommissioned",
 		func(s *State, _ int) bool { return s.NodeState == NoNode || s.NodeState == api.NodeDecommissioned })
 	nodeLive  = not(nodeGone)
-	nodeStays = inside("node stays", "it has a node that was not told to leave", "it has no node, or one that was told to leave",
+	nodeStays = inside("node stays", "it has a node that is not marked for removal", "it has no node, or its node is marked for removal",
 		func(s *State, m int) bool {
 			return !nodeGone.holds(s, m, nil) && !nodeLeaving.holds(s, m, nil)
 		})
-	nodeLeaving = inside("node leaving", "its node was told to leave", "nobody told its node to leave",
+	nodeLeaving = inside("node leaving", "its node is marked for removal", "its node is not marked for removal",
 		func(s *State, _ int) bool {
 			return s.NodePolicy == api.PolicyGracefulRemove || s.NodePolicy == api.PolicyExpunged
 		})
@@ -181,8 +184,8 @@ var (
 		func(s *State, _ int) bool {
 			return s.NodePolicy == api.PolicyInService || s.NodePolicy == api.PolicyNoProvision
 		})
-	mayVoid = either("void", "the bundle has not been taken, or the newcomer announced another public key",
-		"the bundle has been taken, and the newcomer announced the same public key: it is the machine that came back", bundleReady, otherKey)
+	mayVoid = either("void", "the bundle has not been fetched, or the other connection announced a different public key",
+		"the bundle has been fetched and the other connection announced the same public key, so it is the same machine reconnecting", bundleReady, otherKey)
 )
 
 // Facts about one boot record.
@@ -191,39 +194,38 @@ var (
 		func(s *State, m int) bool { return s.Boots[m].Address == AddressReserved })
 	onNetwork     = either("on network", networkKnown.Is, networkKnown.Else, hasAddress, networkKnown)
 	addressable   = either("addressable", "it has an address, or its network has a free one", addressFree.Else, hasAddress, addressFree)
-	imageUnneeded = inside("image unneeded", "it is not enrolled", "an enrolled record needs its image: set another one, or decommission the record",
+	imageUnneeded = inside("image unneeded", "it is not enrolled", "an enrolled record needs an image; set another one or decommission the record",
 		func(s *State, m int) bool { return s.Boots[m].State != api.Enrolled })
 	isDiscovered = inside("discovered", "it is discovered", "it is not discovered",
 		func(s *State, m int) bool { return s.Boots[m].State == api.Discovered })
-	foreign = inside("another's", "it is bound to another machine", "it is bound to no other machine",
+	foreign = inside("another's", "it is bound to another machine", "it is not bound to another machine",
 		func(s *State, m int) bool { return s.Boots[m].Bound == BoundOther })
-	// enrolls picks the records that the end of a setup enrolls: every
-	// enrolling one that is bound to no other machine, if there is an image
-	// to stamp on it.
-	enrolls = inside("to be enrolled", "the machine was being set up with a pinned image, and the record is enrolling and bound to no other",
-		"the machine was not being set up, no image was pinned, or the record is not enrolling or another's",
+	// enrolls selects the records that a completed setup enrolls: those that are
+	// enrolling and not bound to another machine, provided an image is pinned.
+	enrolls = inside("to be enrolled", "the machine was being set up with a pinned image, and the record is enrolling and not bound to another machine",
+		"the machine was not being set up, no image was pinned, or the record is not enrolling or is bound to another machine",
 		func(s *State, m int) bool {
 			b := s.Boots[m]
 			return s.Registration == api.SettingUp && s.Image == Assigned && b.State == api.Enrolling && b.Bound != BoundOther
 		})
-	// joins picks the cards that an operator finds in a machine that is set up:
-	// whatever the machine was set up with is theirs, too.
-	joins = inside("to join", "the machine was set up with a pinned image, and the record is discovered or enrolling, with an address, and bound to no machine",
+	// joins selects the NICs that an operator can attach to an installed machine. They
+	// get the machine's pinned image.
+	joins = inside("to join", "the machine was set up with a pinned image, and the record is unbound, has an address, and is discovered or enrolling",
 		"the machine is not set up with a pinned image, or the record has no address, is not discovered or enrolling, or is bound to a machine",
 		func(s *State, m int) bool {
 			b := s.Boots[m]
 			return s.Registration != api.SettingUp && s.Image == Assigned && (b.State == api.Discovered || b.State == api.Enrolling) &&
 				b.Address == AddressReserved && b.Bound == Unbound
 		})
-	// spared picks the records that outlive their node. An expunge spares none,
-	// whatever was chosen before it.
-	spared = both("kept", "the record is enrolled for this machine, whose node is removed gracefully and keeps its boot records", "the record is not kept",
+	// spared selects the records that outlive their node. An expunge keeps none, even
+	// if an earlier graceful removal asked to.
+	spared = both("kept", "the record is enrolled for this machine, and the graceful removal keeps boot records", "the record is not kept",
 		inside("may be kept", "the record is enrolled for this machine, whose node is removed gracefully", "the record is not enrolled for this machine, or its node is not removed gracefully",
 			func(s *State, m int) bool {
 				return s.NodePolicy == api.PolicyGracefulRemove && resets.holds(s, m, nil)
 			}),
-		outside("keep records", "the operator chose to keep its boot records", "nobody chose to keep its boot records", func(f *Facts) *bool { return &f.KeepRecords }))
-	// resets picks the records that a factory reset sends back.
+		outside("keep records", "the operator chose to keep its boot records", "the operator did not choose to keep its boot records", func(f *Facts) *bool { return &f.KeepRecords }))
+	// resets selects the records that a factory reset returns to enrolling.
 	resets = inside("to be reset", "the record is enrolled and bound to this machine", "the record is not enrolled, or not bound to this machine",
 		func(s *State, m int) bool {
 			return s.Boots[m].State == api.Enrolled && s.Boots[m].Bound == BoundHere
@@ -232,20 +234,20 @@ var (
 
 // Facts about one disk.
 var (
-	// adopts picks the disks that the end of a setup takes into the fleet.
+	// adopts selects the disks that a completed setup adds to the fleet.
 	adopts = inside("to be adopted", "the machine was being set up, and the disk is in the plan", "the machine was not being set up, or the disk is not in the plan",
 		func(s *State, m int) bool { return s.Registration == api.SettingUp && s.Disks[m].Planned })
 	diskGone = inside("disk gone", "the disk is decommissioned or was never adopted", "the disk is in the fleet",
 		func(s *State, m int) bool { return s.Disks[m].State != api.DiskInService })
 	diskLive = inside("disk live", "the disk is in the fleet", "the disk is decommissioned or was never adopted",
 		func(s *State, m int) bool { return s.Disks[m].State == api.DiskInService })
-	diskLeaving = inside("disk leaving", "the disk was told to leave", "nobody told the disk to leave",
+	diskLeaving = inside("disk leaving", "the disk is marked for removal", "the disk is not marked for removal",
 		func(s *State, m int) bool {
 			return s.Disks[m].Policy == api.DiskPolicyGracefulRemove || s.Disks[m].Policy == api.DiskPolicyExpunged
 		})
 )
 
-// all points to every fact, for those who set them all.
+// all returns a pointer to every field.
 func (f *Facts) all() []*bool {
 	return []*bool{&f.Epoch, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Proof, &f.Surveyed, &f.PlanSeen,
 		&f.Layout, &f.Confirmed, &f.EnrollmentPI, &f.Code, &f.SameMachine, &f.Overdue, &f.WindowOpen, &f.Admitted, &f.TokenGood, &f.MayReplace, &f.ComesRemoved, &f.ComesQuiesced, &f.ComesKept, &f.AutoEnroll, &f.OnAllowlist,

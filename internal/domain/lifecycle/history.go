@@ -8,9 +8,10 @@ import (
 	"muster.internal/api"
 )
 
-// Extend adds to a registration's history what the next of its audit entries
-// changed. Not every entry names a state, and none can be written again: so the
-// rows say where its event led, and the entry only where they leave a choice.
+// Extend appends to a registration's history the state change made by its next audit
+// entry. Audit entries are immutable and not all of them name a state, so the new state
+// comes from the transition table. The entry decides only when the table allows
+// several.
 func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	was := none
 	if len(history) > 0 {
@@ -31,7 +32,7 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	if slices.Contains(could, said.To) {
 		is = said.To
 	} else if slices.Contains(could, api.Pending) {
-		is = api.Pending // it registered before there were windows
+		is = api.Pending // the entry predates auto-approve windows
 	}
 	if is == was {
 		return history, nil
@@ -42,7 +43,8 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	return append(history, api.Period{State: is, Since: e.At, Event: api.Event(e.Action), By: e.Actor, Reason: said.Reason, Seq: e.Seq}), nil
 }
 
-// leads are the states that the rows bring a registration to by an event.
+// nextStates returns the registration states that event e can lead to from the given
+// state.
 func leads(from api.RegistrationState, e api.Event) (to []api.RegistrationState) {
 	for _, h := range table.hearing[e] {
 		for _, r := range h.rows {

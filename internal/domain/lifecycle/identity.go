@@ -6,18 +6,18 @@ import (
 	"muster.internal/api"
 )
 
-// Times after which what nobody approved is forgotten, counted from its last
-// sign of life.
+// Timeouts after which unapproved records are deleted, counted from when they were last
+// seen.
 const (
-	ConflictDeadline    = 24 * time.Hour     // of a newcomer that waits
-	LapseDeadline       = 7 * 24 * time.Hour // of a machine that asked to be let in, and of a card that was served nothing
-	UnannouncedDeadline = 30 * time.Minute   // of an address that policy reserved for a card behind which no machine said who it is
+	ConflictDeadline    = 24 * time.Hour     // for a conflicting machine
+	LapseDeadline       = 7 * 24 * time.Hour // for an unapproved machine, or a NIC that was never served
+	UnannouncedDeadline = 30 * time.Minute   // for an automatically reserved address whose machine never announced itself
 )
 
-// NoMachine is the machine of a State that nobody has heard of.
+// NoMachine is the state of a machine that has never been seen.
 const NoMachine api.MachineState = ""
 
-// Events of evidence and of noise.
+// Events for identity conflicts and for expiring unapproved records.
 const (
 	Contest        api.Event = "contest"
 	Accept         api.Event = "accept"
@@ -29,33 +29,34 @@ const (
 	ExpireRecord   api.Event = "expire_record"
 )
 
-// Machines is what the verbs about evidence are about: member -1.
+// Machines is the subject of identity conflict events. The member index is -1.
 const Machines Subject = "machines"
 
 func identityEvents() []Info {
 	return []Info{
-		{Contest, Control, Machines, "machine", "", "the evidence says that a newcomer is, or claims to be, another machine: it waits"},
-		{Accept, Operator, Machines, "machine", "accept", "it is the known machine: take its new evidence in, keep node and registration"},
-		{Separate, Operator, Machines, "machine", "separate", "it is another machine: let it in under a UUID of its own"},
-		{MoveNIC, Operator, Machines, "machine", "move-nic", "the network card is in this machine now: take it from the one that had it"},
-		{Forget, Operator, Machines, "machine", "forget", "drop the newcomer; it waits again if it comes again"},
-		{ExpireConflict, Clock, Machines, "machine", "", "forget a newcomer that is not heard any more"},
-		{Lapse, Clock, Registrations, "registration", "", "forget a machine that nobody approved and that is not heard any more"},
-		{ExpireRecord, Clock, BootRecords, "boot record", "", "forget a network card that nobody wanted, and free its address"},
+		{Contest, Control, Machines, "machine", "", "hold a new machine for review because its identity conflicts with a known machine"},
+		{Accept, Operator, Machines, "machine", "accept", "treat it as the known machine: update the evidence and keep the node and registration"},
+		{Separate, Operator, Machines, "machine", "separate", "treat it as a different machine and give it its own UUID"},
+		{MoveNIC, Operator, Machines, "machine", "move-nic", "reassign the NIC from its previous machine to this one"},
+		{Forget, Operator, Machines, "machine", "forget", "discard the conflict; it is recorded again if the machine reappears"},
+		{ExpireConflict, Clock, Machines, "machine", "", "delete a conflicting machine that has not been seen recently"},
+		{Lapse, Clock, Registrations, "registration", "", "delete an unapproved machine that has not been seen recently"},
+		{ExpireRecord, Clock, BootRecords, "boot record", "", "delete an unused boot record and release its address"},
 	}
 }
 
-// Facts from outside about evidence and noise.
+// Caller-supplied facts about identity conflicts and unapproved records.
 var (
-	caseAllows = outside("case allows", "its case is one that this resolves", "its case is not one that this resolves", func(f *Facts) *bool { return &f.CaseAllows })
-	incumbent  = outside("incumbent", "the machine that it is in conflict with is still registered", "the machine that it was in conflict with is not registered any more: it gets in by itself", func(f *Facts) *bool { return &f.Incumbent })
-	ownUUID    = outside("own UUID", "it has a serial number or a MAC address of its own, or its own UUID", "neither its serial number nor its MAC address is its own, so no UUID can be derived: set one with muster boot set NIC --uuid UUID", func(f *Facts) *bool { return &f.OwnUUID })
-	unwanted   = outside("unwanted", "no machine said who it is behind it, and no operator touched it", "a machine said who it is behind it, or an operator touched it", func(f *Facts) *bool { return &f.Unwanted })
+	caseAllows = outside("case allows", "this resolution applies to its kind of conflict", "this resolution does not apply to its kind of conflict", func(f *Facts) *bool { return &f.CaseAllows })
+	incumbent  = outside("incumbent", "the machine it conflicts with is still registered", "the machine it conflicted with is no longer registered, so it can register normally", func(f *Facts) *bool { return &f.Incumbent })
+	ownUUID    = outside("own UUID", "it has a unique serial number, MAC address or UUID", "neither its serial number nor its MAC address is unique, so no UUID can be derived; set one with muster boot set NIC --uuid UUID", func(f *Facts) *bool { return &f.OwnUUID })
+	unwanted   = outside("unwanted", "no machine announced itself through it, and no operator edited it", "a machine announced itself through it, or an operator edited it", func(f *Facts) *bool { return &f.Unwanted })
 )
 
-// neverIn is a machine that can be forgotten without a trace; plain a record.
+// neverIn holds for a machine, and plain for a boot record, that can be deleted without
+// losing anything.
 var (
-	neverIn = inside("never in", "it has no node, was never disabled, and no boot record is bound to it", "it has a node, was disabled once, or a boot record is bound to it",
+	neverIn = inside("never in", "it has no node, was never disabled, and no boot record is bound to it", "it has a node, was previously disabled, or has a bound boot record",
 		func(s *State, _ int) bool {
 			for _, b := range s.Boots {
 				if b.Bound == BoundHere {
@@ -65,7 +66,7 @@ var (
 			return nodeGone.holds(s, -1, nil) && s.Past == NoPast
 		})
 	wasIn = not(neverIn)
-	plain = inside("plain", "it is bound to no machine, in normal mode, without an image of its own, and not probed", "it is bound to a machine, in rescue, has an image of its own, or is probed",
+	plain = inside("plain", "it is unbound, in normal mode, has no assigned image, and is not being probed", "it is bound to a machine, in rescue mode, has an assigned image, or is being probed",
 		func(s *State, m int) bool {
 			b := s.Boots[m]
 			return b.Bound == Unbound && b.Mode != api.RescueMode && b.Assigned == NoImage && b.Probe == ProbeOff
@@ -73,16 +74,17 @@ var (
 	settled = not(plain)
 )
 
-// machineRows: a machine is known by its registration, or waits as a newcomer.
+// machineRows returns the machine lifecycle: a machine is either registered or held in
+// an identity conflict.
 func machineRows() []*lifecycle {
 	type R = row[api.MachineState]
 	const known, conflict = api.MachineKnown, api.MachineConflict
-	return []*lifecycle{define("machine", "whether a piece of hardware is one by itself, or claims to be one that is there already", perMachine,
+	return []*lifecycle{define("machine", "whether the hardware is a distinct machine or conflicts with a known one", perMachine,
 		func(s *State, _ int) *api.MachineState { return &s.Machine },
 		[]place[api.MachineState]{
-			{State: NoMachine, Doc: "nobody has heard of it"},
+			{State: NoMachine, Doc: "never seen"},
 			{State: known, Doc: "it has a registration"},
-			{State: conflict, Doc: "a newcomer whose evidence is, in part, another machine's: it has no registration, and waits", End: &end[api.MachineState]{
+			{State: conflict, Doc: "part of its evidence matches another machine; it has no registration and awaits an operator", End: &end[api.MachineState]{
 				After: ConflictDeadline, Raises: ExpireConflict, Leads: NoMachine, Out: Forget}},
 		},
 		[]R{
@@ -92,20 +94,20 @@ func machineRows() []*lifecycle {
 			{On: Redeem, From: in(known), Stay: true},
 			{On: TakeOver, From: in(NoMachine, conflict), To: known},
 			{On: TakeOver, From: in(known), Stay: true},
-			{On: Announce, From: in(NoMachine, conflict), To: known, Doc: "nothing speaks against a newcomer any more"},
+			{On: Announce, From: in(NoMachine, conflict), To: known, Doc: "the conflict no longer exists"},
 			{On: Announce, From: in(known), Stay: true},
-			{On: Delete, From: in(known), To: NoMachine, Doc: "those that waited because of it wait no more"},
+			{On: Delete, From: in(known), To: NoMachine, Doc: "releases the machines that conflicted with it"},
 			{On: Lapse, From: in(known), To: NoMachine},
 			{On: Contest, From: in(NoMachine), To: conflict},
 			{On: Contest, From: in(conflict), Stay: true},
-			{On: Accept, From: in(conflict), Needs: all(caseAllows, incumbent), To: NoMachine, Doc: "its evidence becomes the known machine's, whose UUID it is told at its next boot"},
-			{On: Accept, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "a node's key in other hardware: that is right"},
-			{On: Separate, From: in(conflict), Needs: all(caseAllows, ownUUID), To: NoMachine, Doc: "at its next boot it comes as a machine of its own"},
-			{On: Separate, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "two machines have one MAC address: that is right"},
-			{On: MoveNIC, From: in(conflict), Needs: all(caseAllows, incumbent), To: NoMachine, Doc: "the record starts over, with its address"},
-			{On: MoveNIC, From: in(known), Needs: all(caseAllows, incumbent), Stay: true, Doc: "the card is its own from now on"},
+			{On: Accept, From: in(conflict), Needs: all(caseAllows, incumbent), To: NoMachine, Doc: "its evidence is merged into the known machine, whose UUID it gets at its next boot"},
+			{On: Accept, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "confirms that the node's key moved to different hardware"},
+			{On: Separate, From: in(conflict), Needs: all(caseAllows, ownUUID), To: NoMachine, Doc: "it registers as a separate machine at its next boot"},
+			{On: Separate, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "confirms that two machines share a MAC address"},
+			{On: MoveNIC, From: in(conflict), Needs: all(caseAllows, incumbent), To: NoMachine, Doc: "the record is reset and keeps its address"},
+			{On: MoveNIC, From: in(known), Needs: all(caseAllows, incumbent), Stay: true, Doc: "the NIC now belongs to this machine"},
 			{On: Forget, From: in(conflict), To: NoMachine},
-			{On: Forget, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "what is odd about it is written down again when it is seen again"},
+			{On: Forget, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "the anomaly is recorded again if it recurs"},
 			{On: ExpireConflict, From: in(conflict), Needs: all(overdue), To: NoMachine},
 		})}
 }

@@ -2,16 +2,17 @@ package lifecycle
 
 import "muster.internal/api"
 
-// The node that a machine is: an operator's intent, and what is true.
+// nodeRows returns a node's lifecycles: its policy (operator intent) and its state
+// (observed).
 func nodeRows() []*lifecycle {
 	return []*lifecycle{policyRows(), nodeStateRows()}
 }
 
-// adopting are the events at which a registration becomes approved: the
-// machine's live node is found again, or a new one is made.
+// adopting lists the events that approve a registration. They reuse the machine's
+// active node or create one.
 var adopting = []api.Event{Approve, Redeem, SetupComplete, Refresh}
 
-// ending are the events after which the machine's node is no more.
+// ending lists the events that end the machine's node.
 var ending = []api.Event{FactoryReset, Delete}
 
 func policyRows() *lifecycle {
@@ -31,7 +32,7 @@ func policyRows() *lifecycle {
 		{On: GracefulRemove, From: in(serve, noProv, quiesce), To: remove},
 		{On: GracefulRemove, From: in(remove), Already: true},
 		{On: Resume, From: in(noProv, quiesce), To: serve},
-		{On: Resume, From: in(remove), Needs: all(nodeLive), To: serve, Doc: "as long as the removal is not finished"},
+		{On: Resume, From: in(remove), Needs: all(nodeLive), To: serve, Doc: "only while the removal is unfinished"},
 		{On: Resume, From: in(serve), Already: true},
 		{On: Expunge, From: in(serve, noProv, quiesce), To: gone},
 		{On: Expunge, From: in(remove), Needs: all(nodeLive), To: gone},
@@ -39,16 +40,17 @@ func policyRows() *lifecycle {
 	}
 	for _, e := range adopting {
 		rows = append(rows, R{On: e, From: in(NoPolicy), To: serve, Doc: "a new node"})
-		if e == SetupComplete { // a machine that is being set up has no live node
-			rows = append(rows, R{On: e, From: in(remove, gone), To: serve, Doc: "the machine comes back as a new node"})
+		if e == SetupComplete { // a machine in setup has no active node
+			rows = append(rows, R{On: e, From: in(remove, gone), To: serve, Doc: "the machine rejoins as a new node"})
 			continue
 		}
 		rows = append(rows,
-			R{On: e, From: in(remove, gone), When: all(nodeGone), To: serve, Doc: "the machine comes back as a new node"},
+			R{On: e, From: in(remove, gone), When: all(nodeGone), To: serve, Doc: "the machine rejoins as a new node"},
 			R{On: e, From: in(remove), When: all(nodeLive), Stay: true},
 			R{On: e, From: in(serve, noProv, quiesce), Stay: true, Doc: "the same node"})
 	}
-	// A window takes no machine that has a node: it would have been disabled.
+	// A window never approves a machine with an active node, because such a machine
+	// must have been disabled.
 	rows = append(rows,
 		R{On: Register, From: in(NoPolicy, remove, gone), When: all(letsIn), To: serve, Doc: "a new node"},
 		R{On: Register, From: in(NoPolicy, serve, noProv, quiesce, remove, gone), When: all(not(letsIn)), Stay: true})
@@ -60,16 +62,16 @@ func policyRows() *lifecycle {
 			R{On: e, From: in(NoPolicy, gone), Stay: true})
 	}
 	rows = append(rows, replacePolicy()...)
-	return define("node policy", "what an operator wants of a node", perMachine,
+	return define("node policy", "the operator's intent for a node", perMachine,
 		func(s *State, _ int) *api.NodePolicy { return &s.NodePolicy },
 		[]place[api.NodePolicy]{
 			{State: NoPolicy, Doc: "there is no node"},
-			{State: serve, Doc: "it may be given anything"},
-			{State: noProv, Doc: "nothing new"},
-			{State: quiesce, Doc: "nothing at all, for a while"},
-			{State: remove, Doc: "replace everything, then let it go", End: &end[api.NodePolicy]{
+			{State: serve, Doc: "accepts any placement"},
+			{State: noProv, Doc: "cordoned: accepts no new placements"},
+			{State: quiesce, Doc: "drained: temporarily runs nothing"},
+			{State: remove, Doc: "move all workloads away, then decommission", End: &end[api.NodePolicy]{
 				Raises: DecommissionNode, Leads: remove, Out: Resume, Unless: nodeGone}},
-			{State: gone, Doc: "it is gone, or must be treated so", End: &end[api.NodePolicy]{
+			{State: gone, Doc: "permanently lost, or treated as lost", End: &end[api.NodePolicy]{
 				Raises: DecommissionNode, Leads: gone, Unless: nodeGone}},
 		}, rows)
 }
@@ -110,18 +112,18 @@ func nodeStateRows() *lifecycle {
 			R{On: e, From: in(NoNode, decom), Stay: true})
 	}
 	rows = append(rows, replaceNode()...)
-	return define("node state", "what is true of a node", perMachine,
+	return define("node state", "the actual state of a node", perMachine,
 		func(s *State, _ int) *api.NodeState { return &s.NodeState },
 		[]place[api.NodeState]{
 			{State: NoNode, Doc: "there is no node"},
-			{State: initial, Doc: "made, and its inventory awaited"},
-			{State: serving, Doc: "it serves"},
-			{State: quiesced, Doc: "nothing runs on it"},
-			{State: decom, Doc: "it is no more; the machine would come back as a new node"},
+			{State: initial, Doc: "created; waiting for its inventory"},
+			{State: serving, Doc: "ready to run workloads"},
+			{State: quiesced, Doc: "all workloads have stopped"},
+			{State: decom, Doc: "permanently removed; the machine can rejoin only as a new node"},
 		}, rows)
 }
 
-// The disks of a node, in the same two words.
+// diskRows returns a disk's lifecycles: policy and state, as for nodes.
 func diskRows() []*lifecycle {
 	const (
 		serve  = api.DiskPolicyInService
@@ -157,7 +159,7 @@ func diskRows() []*lifecycle {
 			S{On: e, From: in(NoDisk, decom), When: all(adopts), To: live},
 			S{On: e, From: in(NoDisk, decom), When: all(not(adopts)), Stay: true})
 	}
-	// Only a machine that is being set up has no disk in service for certain.
+	// Refresh also occurs outside setup, when disks may already be in service.
 	policy = append(policy, P{On: Refresh, From: in(serve), Stay: true})
 	state = append(state, S{On: Refresh, From: in(live), Stay: true})
 	for _, e := range []api.Event{Expunge, DecommissionNode, FactoryReset, Delete} {
@@ -167,32 +169,32 @@ func diskRows() []*lifecycle {
 			P{On: e, From: in(remove), When: all(diskGone), Stay: true},
 			P{On: e, From: in(NoDiskPolicy, gone), Stay: true})
 		if e == Expunge {
-			continue // its disks stay in service until the host confirms, or the node is decommissioned
+			continue // disks stay in service until the agent confirms or the node is decommissioned
 		}
 		state = append(state,
 			S{On: e, From: in(live), To: decom},
 			S{On: e, From: in(NoDisk, decom), Stay: true})
 	}
-	// The disks go with their node.
+	// The disks move with their node.
 	policy = append(policy, P{On: Supersede, From: in(NoDiskPolicy, serve, remove, gone), To: NoDiskPolicy})
 	state = append(state, S{On: Supersede, From: in(NoDisk, live, decom), To: NoDisk})
 	return []*lifecycle{
-		define("disk policy", "what an operator wants of a disk", perDisk,
+		define("disk policy", "the operator's intent for a disk", perDisk,
 			func(s *State, m int) *api.DiskPolicy { return &s.Disks[m].Policy },
 			[]place[api.DiskPolicy]{
 				{State: NoDiskPolicy, Doc: "not adopted"},
 				{State: serve, Doc: "in use"},
-				{State: remove, Doc: "replace what is on it, then let it go", End: &end[api.DiskPolicy]{
+				{State: remove, Doc: "move all workloads away, then decommission", End: &end[api.DiskPolicy]{
 					Raises: DecommissionDisk, Leads: remove, Out: KeepDisk, Unless: diskGone}},
-				{State: gone, Doc: "it is gone, or must be treated so", End: &end[api.DiskPolicy]{
+				{State: gone, Doc: "permanently lost, or treated as lost", End: &end[api.DiskPolicy]{
 					Raises: DecommissionDisk, Leads: gone, Unless: diskGone}},
 			}, policy),
-		define("disk state", "what is true of a disk", perDisk,
+		define("disk state", "the actual state of a disk", perDisk,
 			func(s *State, m int) *api.DiskState { return &s.Disks[m].State },
 			[]place[api.DiskState]{
 				{State: NoDisk, Doc: "not adopted"},
 				{State: live, Doc: "in use"},
-				{State: decom, Doc: "no longer in use; adopted again it is a new disk"},
+				{State: decom, Doc: "no longer in use; adopting it again creates a new disk"},
 			}, state),
 	}
 }

@@ -8,25 +8,25 @@ import (
 	"muster.internal/api"
 )
 
-// A Refusal says why an event cannot happen now, and what could instead. It is
-// the body of a 409.
+// A Refusal explains why an event is not allowed in the current state and lists the
+// events that are. It is usually returned as a 409.
 type Refusal struct {
 	Event     api.Event
-	Lifecycle string  // the event's owner
-	State     string  // that it is in; "none" when there is nothing
-	Unmet     []*Fact // what would have to hold, the state being right
+	Lifecycle string  // the lifecycle that owns the event
+	State     string  // the current state, or "none"
+	Unmet     []*Fact // the failed preconditions; empty if the state itself is wrong
 	Allowed   []api.Event
-	// Subject is the machine, record or disk by name, for the sentence. The
-	// rows do not know it; whoever does may fill it in.
+	// Subject names the machine, record or disk in the message. The caller may set it;
+	// Apply does not know the name.
 	Subject string
 
 	verb  string
 	verbs []string
-	is    string // the state in words, where the lifecycle's name and state are none
+	is    string // describes the state of a node or disk, replacing the generic message
 }
 
-// tell replaces a policy, which is what somebody wants, by the state, which is what
-// is true, and says both.
+// describeState reports the actual state of a node or disk in place of its policy, and
+// describes both in the message.
 func (r *Refusal) tell(s *State, i *Info, m int) {
 	switch i.Subject {
 	case Nodes:
@@ -35,7 +35,7 @@ func (r *Refusal) tell(s *State, i *Info, m int) {
 		}
 		r.State, r.is = string(s.NodeState), "it is "+s.NodeState.Describe()+", and "+s.NodePolicy.Describe()
 		if s.NodeState == api.NodeDecommissioned {
-			r.is = "it is decommissioned for good; its machine can only come in as a new node (muster token issue)"
+			r.is = "it is permanently decommissioned; its machine can rejoin only as a new node (muster token issue)"
 		}
 	case Disks:
 		if m < 0 || s.Disks[m].State == NoDisk {
@@ -44,7 +44,7 @@ func (r *Refusal) tell(s *State, i *Info, m int) {
 		d := s.Disks[m]
 		r.State, r.is = string(d.State), "it is "+d.State.Describe()+", and "+d.Policy.Describe()
 		if d.State == api.DiskDecommissioned {
-			r.is = "it is decommissioned for good; a disk that is still plugged in is adopted as a new one (muster disk adopt)"
+			r.is = "it is permanently decommissioned; if it is still attached, adopt it as a new disk (muster disk adopt)"
 		}
 	}
 }
@@ -65,14 +65,14 @@ func (r *rules) refuse(s *State, i *Info, m int, unmet []*Fact) *Refusal {
 	return f
 }
 
-// despite keeps the events that would not be refused for what was just found unmet.
+// withoutBlocked removes from es the events that the unmet facts would also reject.
 func (r *rules) despite(unmet []*Fact, s *State, m int, es []api.Event) []api.Event {
 	if len(unmet) == 0 {
 		return es
 	}
 	f := everything
 	for _, u := range unmet {
-		if u.reads != nil && u.Field == "" { // a field can be right in the next request
+		if u.reads != nil && u.Field == "" { // the next request can correct a field
 			*u.reads(&f) = false
 		}
 	}
@@ -83,7 +83,7 @@ func (r *rules) despite(unmet []*Fact, s *State, m int, es []api.Event) []api.Ev
 	})
 }
 
-// Error is a sentence: what cannot be done, to what, and why.
+// Error returns a message of the form "cannot VERB SUBJECT: REASON".
 func (r *Refusal) Error() string {
 	b := new(strings.Builder)
 	verb := r.verb
@@ -112,16 +112,15 @@ func (r *Refusal) Error() string {
 	return b.String()
 }
 
-// Reason is the sentence without what was tried, for a note on the subject.
+// Reason returns the message without its "cannot VERB SUBJECT: " prefix.
 func (r *Refusal) Reason() string {
 	_, reason, _ := strings.Cut(r.Error(), ": ")
 	return reason
 }
 
-// Problem is the refusal for whoever asked: a conflict with state, reason and
-// the verbs that the same actor could use now; or, when nothing but fields of
-// the request is wrong, a bad request that names them; or, when a gate is
-// closed, forbidden.
+// Problem converts the refusal to an API error. By default it is a conflict that
+// carries the state and the verbs available to the same actor. It is a bad request if
+// only request fields are wrong, and forbidden if an unmet fact is Closed.
 func (r *Refusal) Problem() *api.Problem {
 	var fields []api.FieldError
 	for _, f := range r.Unmet {

@@ -6,9 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-// Times that the rows count.
+// Timeouts of transitional states.
 const (
-	ClaimDeadline = time.Hour // of a claim code, and of a key that nobody fetched
+	ClaimDeadline = time.Hour // for approving a claim code, and for fetching the key afterwards
 	ProbeDeadline = 15 * time.Minute
 	RescueDefault = 4 * time.Hour
 	RescueAtMost  = 24 * time.Hour
@@ -16,8 +16,8 @@ const (
 
 const none api.RegistrationState = NoRegistration
 
-// The registration, and what hangs on it: claim code, key, bundle, pinned
-// image, tombstone. Names that many rows use are short.
+// registrationRows returns the registration lifecycle and those that depend on it:
+// claim code, credential, bundle, pinned image, tombstone and past.
 func registrationRows() []*lifecycle {
 	const (
 		pending  = api.Pending
@@ -29,43 +29,43 @@ func registrationRows() []*lifecycle {
 	type R = row[api.RegistrationState]
 	type P = place[api.RegistrationState]
 	return []*lifecycle{
-		define("registration", "how far the control plane knows and trusts a machine", perMachine,
+		define("registration", "the control plane's trust in a machine", perMachine,
 			func(s *State, _ int) *api.RegistrationState { return &s.Registration },
 			[]P{
-				{State: none, Doc: "nobody has heard of the machine, or it was deleted"},
-				{State: pending, Doc: "it asked to be let in, and waits for an operator", End: &end[api.RegistrationState]{
+				{State: none, Doc: "never seen, or deleted"},
+				{State: pending, Doc: "requested to join; waiting for an operator's approval", End: &end[api.RegistrationState]{
 					After: LapseDeadline, Raises: Lapse, Leads: none, Out: Disable, Unless: wasIn}},
-				{State: awaiting, Doc: "a bare machine announced itself; it holds nothing, and waits for an operator", End: &end[api.RegistrationState]{
+				{State: awaiting, Doc: "a bare machine announced itself; it has no credential and is waiting for setup approval", End: &end[api.RegistrationState]{
 					After: LapseDeadline, Raises: Lapse, Leads: none, Out: Delete, Unless: wasIn}},
-				{State: setting, Doc: "an operator approved the destructive install, and it runs", End: &end[api.RegistrationState]{
+				{State: setting, Doc: "an operator approved the destructive install, which is now running", End: &end[api.RegistrationState]{
 					After: api.SetupDeadline, Raises: Expire, Leads: awaiting, Out: CancelSetup}},
 				{State: appr, Doc: "a member of the fleet"},
-				{State: disabled, Doc: "an operator took it out of service; its key is dead, its record kept"},
+				{State: disabled, Doc: "taken out of service; its key is revoked and its record is kept"},
 			},
 			append(replaceRegistration(), []R{
-				{On: Register, From: in(none, pending), When: all(letsIn), Needs: all(untombstoned, sameMachine), To: appr, Doc: "it takes a slot of the window"},
+				{On: Register, From: in(none, pending), When: all(letsIn), Needs: all(untombstoned, sameMachine), To: appr, Doc: "uses one slot of the window"},
 				{On: Register, From: in(none, pending, disabled), When: all(not(letsIn)), Needs: all(untombstoned, sameMachine), To: pending, Doc: "a new claim code and poll token each time"},
-				{On: Redeem, From: in(none, pending, disabled), Needs: all(untombstoned, sameMachine, tokenGood), To: appr, Doc: "a token is used once"},
-				{On: Redeem, From: in(appr), Needs: all(sameMachine, tokenGood, mayReplace), Stay: true, Doc: "the same node; the old key is dead"},
+				{On: Redeem, From: in(none, pending, disabled), Needs: all(untombstoned, sameMachine, tokenGood), To: appr, Doc: "tokens are single-use"},
+				{On: Redeem, From: in(appr), Needs: all(sameMachine, tokenGood, mayReplace), Stay: true, Doc: "the same node; the old key is revoked"},
 				{On: Approve, From: in(pending), Needs: all(claimOpen, code), To: appr},
-				{On: ExpireKey, From: in(appr), Needs: all(keyUndelivered, overdue), To: disabled, Doc: "the machine registers again"},
+				{On: ExpireKey, From: in(appr), Needs: all(keyUndelivered, overdue), To: disabled, Doc: "the machine must register again"},
 
 				{On: Announce, From: in(none), Needs: all(untombstoned, sameMachine, admitted), To: awaiting},
 				{On: Announce, From: in(awaiting), Needs: all(sameMachine), Stay: true, Doc: "sysinfo is refreshed"},
-				{On: Announce, From: in(pending, appr, setting), Needs: all(sameMachine), Stay: true, Doc: "only last_seen moves"},
-				{On: Announce, From: in(disabled), Needs: all(untombstoned, sameMachine), Stay: true, Doc: "only last_seen moves"},
-				{On: Survey, From: in(awaiting), Needs: all(session), Stay: true, Doc: "the disks are written down"},
+				{On: Announce, From: in(pending, appr, setting), Needs: all(sameMachine), Stay: true, Doc: "updates only last_seen"},
+				{On: Announce, From: in(disabled), Needs: all(untombstoned, sameMachine), Stay: true, Doc: "updates only last_seen"},
+				{On: Survey, From: in(awaiting), Needs: all(session), Stay: true, Doc: "records the disks"},
 
-				{On: ApproveSetup, From: in(awaiting), Needs: all(sessionAlive, surveyed, layout, planSeen, confirmed), To: setting, Doc: "the only way in; a new epoch"},
-				{On: Take, From: in(setting), Needs: all(bundleReady, epoch, session), Stay: true, Doc: "once an epoch"},
+				{On: ApproveSetup, From: in(awaiting), Needs: all(sessionAlive, surveyed, layout, planSeen, confirmed), To: setting, Doc: "the only way to start a setup; begins a new epoch"},
+				{On: Take, From: in(setting), Needs: all(bundleReady, epoch, session), Stay: true, Doc: "once per epoch"},
 				{On: SetupComplete, From: in(setting), Needs: all(bundleTaken, epoch, proof), To: appr},
 				{On: SetupComplete, From: in(appr), Needs: all(epoch, proof), Already: true},
-				{On: Refresh, From: in(setting), Needs: all(bundleTaken, epoch), To: appr, Doc: "the key proves what a lost report would have"},
+				{On: Refresh, From: in(setting), Needs: all(bundleTaken, epoch), To: appr, Doc: "the key proves success if the completion report was lost"},
 				{On: Refresh, From: in(appr), Needs: all(keyLive), Stay: true, Doc: "inventory is refreshed"},
 				{On: SetupFailed, From: in(setting), Needs: all(epoch), To: awaiting},
 				{On: SetupFailed, From: in(awaiting), Needs: all(epoch), Already: true},
 				{On: Void, From: in(setting), When: all(otherSession), Needs: all(mayVoid), To: awaiting},
-				{On: Void, From: in(setting), When: all(not(otherSession)), Needs: all(sessionOver, bundleReady), To: awaiting, Doc: "an approval is good for one connection alone"},
+				{On: Void, From: in(setting), When: all(not(otherSession)), Needs: all(sessionOver, bundleReady), To: awaiting, Doc: "an approval is valid for one connection only"},
 				{On: Expire, From: in(setting), Needs: all(overdue), To: awaiting},
 				{On: CancelSetup, From: in(setting), To: awaiting},
 				{On: CancelSetup, From: in(awaiting), Already: true},
@@ -85,15 +85,15 @@ func registrationRows() []*lifecycle {
 
 func claimRows() *lifecycle {
 	type R = row[Claim]
-	return define("claim code", "the six characters by which an operator lets in a pending machine", perMachine,
+	return define("claim code", "the six-character code that an operator enters to approve a pending machine", perMachine,
 		func(s *State, _ int) *Claim { return &s.Claim },
 		[]place[Claim]{
-			{State: NoClaim, Doc: "there is none: the machine registers again to get one"},
-			{State: ClaimOpen, Doc: "it is shown at the machine", End: &end[Claim]{After: ClaimDeadline, Raises: ExpireCode, Leads: NoClaim, Out: Disable}},
+			{State: NoClaim, Doc: "no code; the machine must register again to get one"},
+			{State: ClaimOpen, Doc: "displayed on the machine", End: &end[Claim]{After: ClaimDeadline, Raises: ExpireCode, Leads: NoClaim, Out: Disable}},
 		},
 		[]R{
-			{On: Register, From: in(NoClaim, ClaimOpen), When: all(not(letsIn)), To: ClaimOpen, Doc: "an older code is dead"},
-			{On: Register, From: in(NoClaim, ClaimOpen), When: all(letsIn), To: NoClaim, Doc: "none is needed"},
+			{On: Register, From: in(NoClaim, ClaimOpen), When: all(not(letsIn)), To: ClaimOpen, Doc: "invalidates any earlier code"},
+			{On: Register, From: in(NoClaim, ClaimOpen), When: all(letsIn), To: NoClaim, Doc: "no code is needed"},
 			{On: Redeem, From: in(NoClaim, ClaimOpen), To: NoClaim},
 			{On: TakeOver, From: in(NoClaim, ClaimOpen), To: NoClaim},
 			{On: Supersede, From: in(NoClaim, ClaimOpen), To: NoClaim},
@@ -113,24 +113,24 @@ func credentialRows() *lifecycle {
 		func(s *State, _ int) *Credential { return &s.Credential },
 		[]place[Credential]{
 			{State: NoCredential, Doc: "no key"},
-			{State: Reserved, Doc: "an id; the secret is made when the booter takes the bundle", End: &end[Credential]{
+			{State: Reserved, Doc: "has an ID; the secret is generated when the booter fetches the bundle", End: &end[Credential]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoCredential, Out: CancelSetup}},
-			{State: Undelivered, Doc: "an id; the secret is made when the machine polls for it", End: &end[Credential]{
+			{State: Undelivered, Doc: "has an ID; the secret is generated when the machine polls for it", End: &end[Credential]{
 				After: ClaimDeadline, Raises: ExpireKey, Leads: NoCredential, Out: Disable}},
-			{State: Live, Doc: "it authenticates the machine"},
+			{State: Live, Doc: "authenticates the machine"},
 		},
 		[]R{
 			{On: Register, From: in(NoCredential), When: all(letsIn), To: Undelivered},
 			{On: Register, From: in(NoCredential), When: all(not(letsIn)), Stay: true},
-			{On: Redeem, From: in(NoCredential, Undelivered), To: Live, Doc: "the plaintext leaves once, in the answer"},
-			{On: Redeem, From: in(Live), Stay: true, Doc: "another key in its place"},
-			{On: TakeOver, From: in(NoCredential), To: Live, Doc: "the plaintext leaves once, in the answer"},
-			{On: Supersede, From: in(NoCredential, Undelivered, Live), To: NoCredential, Doc: "dead at once"},
+			{On: Redeem, From: in(NoCredential, Undelivered), To: Live, Doc: "the secret is sent once, in the response"},
+			{On: Redeem, From: in(Live), Stay: true, Doc: "replaces the key"},
+			{On: TakeOver, From: in(NoCredential), To: Live, Doc: "the secret is sent once, in the response"},
+			{On: Supersede, From: in(NoCredential, Undelivered, Live), To: NoCredential, Doc: "revoked immediately"},
 			{On: Approve, From: in(NoCredential), To: Undelivered},
-			{On: Deliver, From: in(Undelivered), To: Live, Doc: "the plaintext leaves once"},
+			{On: Deliver, From: in(Undelivered), To: Live, Doc: "the secret is sent once"},
 			{On: ExpireKey, From: in(Undelivered), To: NoCredential},
 			{On: ApproveSetup, From: in(NoCredential), To: Reserved},
-			{On: Take, From: in(Reserved), To: Live, Doc: "the plaintext leaves once, sealed"},
+			{On: Take, From: in(Reserved), To: Live, Doc: "the secret is sent once, encrypted"},
 			{On: SetupFailed, From: in(Reserved, Live), To: NoCredential},
 			{On: Void, From: in(Reserved, Live), To: NoCredential},
 			{On: Expire, From: in(Reserved, Live), To: NoCredential},
@@ -144,13 +144,13 @@ func credentialRows() *lifecycle {
 
 func bundleRows() *lifecycle {
 	type R = row[Bundle]
-	return define("bundle", "what an approved setup hands to the machine", perMachine,
+	return define("bundle", "the configuration and secrets that an approved setup delivers to the machine", perMachine,
 		func(s *State, _ int) *Bundle { return &s.Bundle },
 		[]place[Bundle]{
 			{State: NoBundle, Doc: "no setup is approved"},
-			{State: BundleReady, Doc: "the booter may take it, once", End: &end[Bundle]{
+			{State: BundleReady, Doc: "the booter may fetch it once", End: &end[Bundle]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoBundle, Out: CancelSetup}},
-			{State: BundleTaken, Doc: "the booter has it, and the install may be running", End: &end[Bundle]{
+			{State: BundleTaken, Doc: "the booter has fetched it; the install may be running", End: &end[Bundle]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoBundle, Out: CancelSetup}},
 		},
 		[]R{
@@ -172,8 +172,8 @@ func imageRows() *lifecycle {
 	return define("pinned image", "the image that the machine will boot once it is set up", perMachine,
 		func(s *State, _ int) *Image { return &s.Image },
 		[]place[Image]{
-			{State: NoImage, Doc: "none: the end of a setup enrolls no boot record"},
-			{State: Assigned, Doc: "the policy's enrollment image as it was at the approval"},
+			{State: NoImage, Doc: "no image; completing setup enrolls no boot record"},
+			{State: Assigned, Doc: "the policy's enrollment image at the time of approval"},
 		},
 		[]R{
 			{On: ApproveSetup, From: in(NoImage), When: all(enrollmentPI), To: Assigned},
@@ -192,11 +192,11 @@ func imageRows() *lifecycle {
 
 func tombstoneRows() *lifecycle {
 	type R = row[Tombstone]
-	return define("tombstone", "what keeps an expunged machine out", perMachine,
+	return define("tombstone", "prevents an expunged machine from registering", perMachine,
 		func(s *State, _ int) *Tombstone { return &s.Tombstone },
 		[]place[Tombstone]{
-			{State: NoTombstone, Doc: "nothing keeps it out"},
-			{State: Tombstoned, Doc: "it was expunged: nothing but an operator's readmit lets it register again; outlives the registration"},
+			{State: NoTombstone, Doc: "the machine may register"},
+			{State: Tombstoned, Doc: "expunged; cannot register until an operator readmits it, even if the registration is deleted"},
 		},
 		[]R{
 			{On: Expunge, From: in(NoTombstone), To: Tombstoned},
@@ -207,11 +207,11 @@ func tombstoneRows() *lifecycle {
 func pastRows() *lifecycle {
 	type R = row[Past]
 	both := in(NoPast, WasDisabled)
-	return define("past", "what an auto-approve window must remember of a machine", perMachine,
+	return define("past", "whether a machine is eligible for auto-approval", perMachine,
 		func(s *State, _ int) *Past { return &s.Past },
 		[]place[Past]{
-			{State: NoPast, Doc: "an open window may let it in"},
-			{State: WasDisabled, Doc: "it was taken out once: it takes a person's word to let it in again"},
+			{State: NoPast, Doc: "an open window may approve it"},
+			{State: WasDisabled, Doc: "previously disabled; rejoining requires an operator's approval"},
 		},
 		[]R{
 			{On: Disable, From: both, To: WasDisabled},
@@ -219,10 +219,10 @@ func pastRows() *lifecycle {
 			{On: Expunge, From: both, To: WasDisabled},
 			{On: DecommissionNode, From: both, To: WasDisabled},
 			{On: Supersede, From: both, To: WasDisabled},
-			{On: TakeOver, From: both, To: NoPast, Doc: "a person's word"},
-			{On: Approve, From: both, To: NoPast, Doc: "a person's word"},
-			{On: Redeem, From: both, To: NoPast, Doc: "a person's word"},
-			{On: ApproveSetup, From: both, To: NoPast, Doc: "a person's word"},
+			{On: TakeOver, From: both, To: NoPast, Doc: "authorized by an operator"},
+			{On: Approve, From: both, To: NoPast, Doc: "authorized by an operator"},
+			{On: Redeem, From: both, To: NoPast, Doc: "authorized by an operator"},
+			{On: ApproveSetup, From: both, To: NoPast, Doc: "authorized by an operator"},
 			{On: Delete, From: both, To: NoPast},
 		})
 }

@@ -2,11 +2,10 @@ package lifecycle
 
 import "muster.internal/api"
 
-// One node goes on in other hardware, because an operator's token says so: two
-// events in one transaction, Supersede for the machine that the node leaves and
-// TakeOver for the one that it goes on in. The rows see one machine at a time;
-// what keeps a node from being two machines is that neither half is ever
-// written without the other.
+// Events that move a node to replacement hardware, authorized by an operator's token.
+// Supersede applies to the old machine and TakeOver to the new one. The table sees one
+// machine at a time, so the caller must commit both in one transaction; otherwise a
+// node could end up on two machines.
 const (
 	Supersede api.Event = "supersede"
 	TakeOver  api.Event = "take_over"
@@ -14,19 +13,19 @@ const (
 
 func replaceEvents() []Info {
 	return []Info{
-		{Supersede, Redeemer, Registrations, "registration", "", "its node goes on in other hardware, as an operator's token says: it is out, and without a node"},
-		{TakeOver, Redeemer, Registrations, "registration", "", "come in as the node that a token names, whose hardware this replaces; the key is in the answer"},
+		{Supersede, Redeemer, Registrations, "registration", "", "disable the machine because an operator's token moved its node to replacement hardware"},
+		{TakeOver, Redeemer, Registrations, "registration", "", "join as replacement hardware for the node that a token names; the response contains the agent key"},
 	}
 }
 
-// What an operator wants of the node that comes with the token. Without any it
-// may be given anything.
+// Facts that carry the node's policy over to the replacement hardware. If none holds,
+// the policy is in_service.
 var (
-	comesRemoved  = outside("comes to leave", "its node was told to leave", "its node was not told to leave", func(f *Facts) *bool { return &f.ComesRemoved })
-	comesQuiesced = outside("comes to rest", "its node was told to quiesce", "its node was not told to quiesce", func(f *Facts) *bool { return &f.ComesQuiesced })
-	comesKept     = outside("comes to be given nothing", "its node was told to take nothing new", "its node was not told to take nothing new", func(f *Facts) *bool { return &f.ComesKept })
+	comesRemoved  = outside("comes to leave", "its node is marked for removal", "its node is not marked for removal", func(f *Facts) *bool { return &f.ComesRemoved })
+	comesQuiesced = outside("comes to rest", "its node's policy is quiesce", "its node's policy is not quiesce", func(f *Facts) *bool { return &f.ComesQuiesced })
+	comesKept     = outside("comes to be given nothing", "its node's policy is no_provision", "its node's policy is not no_provision", func(f *Facts) *bool { return &f.ComesKept })
 
-	noOwnNode = inside("no node of its own", "it is no live node itself", "it is a live node itself: have that node decommissioned first, or issue the token for it",
+	noOwnNode = inside("no node of its own", "it has no active node", "it already has an active node; decommission that node first, or issue the token for it",
 		func(s *State, m int) bool { return nodeGone.holds(s, m, nil) })
 )
 
@@ -34,7 +33,7 @@ func replaceRegistration() []row[api.RegistrationState] {
 	type R = row[api.RegistrationState]
 	return []R{
 		{On: Supersede, From: in(api.Pending, api.Approved, api.Disabled), Needs: all(untombstoned, nodeLive, tokenGood, mayReplace), To: api.Disabled, Doc: "it may register again, as a new node"},
-		{On: TakeOver, From: in(none, api.Pending, api.Disabled), Needs: all(untombstoned, sameMachine, tokenGood, noOwnNode), To: api.Approved, Doc: "as the node that the token names; the key of the hardware before is dead"},
+		{On: TakeOver, From: in(none, api.Pending, api.Disabled), Needs: all(untombstoned, sameMachine, tokenGood, noOwnNode), To: api.Approved, Doc: "as the node that the token names; the old hardware's key is revoked"},
 	}
 }
 
@@ -42,8 +41,8 @@ func replacePolicy() []row[api.NodePolicy] {
 	type R = row[api.NodePolicy]
 	left := in(NoPolicy, api.PolicyGracefulRemove, api.PolicyExpunged)
 	return []R{
-		{On: Supersede, From: in(api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce, api.PolicyGracefulRemove), To: NoPolicy, Doc: "the node is other hardware's"},
-		{On: TakeOver, From: left, When: all(comesRemoved), To: api.PolicyGracefulRemove, Doc: "an operator's wish comes with the node"},
+		{On: Supersede, From: in(api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce, api.PolicyGracefulRemove), To: NoPolicy, Doc: "the node moves to the replacement hardware"},
+		{On: TakeOver, From: left, When: all(comesRemoved), To: api.PolicyGracefulRemove, Doc: "the node keeps its policy"},
 		{On: TakeOver, From: left, When: all(not(comesRemoved), comesQuiesced), To: api.PolicyQuiesce},
 		{On: TakeOver, From: left, When: all(not(comesRemoved), not(comesQuiesced), comesKept), To: api.PolicyNoProvision},
 		{On: TakeOver, From: left, When: all(not(comesRemoved), not(comesQuiesced), not(comesKept)), To: api.PolicyInService},
@@ -53,7 +52,7 @@ func replacePolicy() []row[api.NodePolicy] {
 func replaceNode() []row[api.NodeState] {
 	type R = row[api.NodeState]
 	return []R{
-		{On: Supersede, From: in(api.NodeInitializing, api.NodeInService, api.NodeQuiesced), To: NoNode, Doc: "the node is other hardware's"},
-		{On: TakeOver, From: in(NoNode, api.NodeDecommissioned), To: api.NodeInitializing, Doc: "the node that the token names; the inventory of its new hardware is awaited"},
+		{On: Supersede, From: in(api.NodeInitializing, api.NodeInService, api.NodeQuiesced), To: NoNode, Doc: "the node moves to the replacement hardware"},
+		{On: TakeOver, From: in(NoNode, api.NodeDecommissioned), To: api.NodeInitializing, Doc: "the node that the token names; waiting for the new hardware's inventory"},
 	}
 }

@@ -2,26 +2,26 @@ package lifecycle
 
 import "muster.internal/api"
 
-// A Return says as what node a machine would come in, if it were let in as
-// things are: the one rule of re-enrolling, for every door.
+// An EnrollmentOutcome is the result of enrolling a machine in its current state. It is
+// the same for every enrollment method.
 type Return string
 
 const (
-	AsNew  Return = "new_node"  // it has no node, or one that is decommissioned
-	AsSame Return = "same_node" // its node is there still: placements, disks and labels are kept
-	// AsReplacement is other hardware that takes a node over, by a token that
-	// names it. Returns never says so: it looks at one machine.
+	AsNew  Return = "new_node"  // it has no node, or its node is decommissioned
+	AsSame Return = "same_node" // it resumes its node, keeping placements, disks and labels
+	// AsReplacement means that new hardware takes over the node named by a token.
+	// PredictEnrollment never returns it, because it sees only one machine.
 	AsReplacement   Return = "replaces_hardware"
 	RefusedLive     Return = "refused_live"
 	RefusedExpunged Return = "refused_expunged"
 )
 
-// Refused tells that it would not come in at all.
+// Refused reports whether the enrollment would be rejected.
 func (r Return) Refused() bool { return r == RefusedLive || r == RefusedExpunged }
 
-// Returns is the rule. Named says that an operator's token names the machine's
-// live node. A machine that is being installed, or waits for it, comes in by
-// its setup alone.
+// PredictEnrollment returns the outcome of enrolling a machine in state s. named
+// reports whether an operator's token names the machine's active node. A machine in or
+// awaiting setup can join only by completing setup.
 func Returns(s State, named bool) Return {
 	switch {
 	case s.Tombstone == Tombstoned:

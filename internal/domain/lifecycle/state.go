@@ -1,12 +1,10 @@
-// Package lifecycle is what may happen to a machine: every lifecycle it has
-// (registration, keys, boot records, node, disks) as one table of typed rows,
-// and the functions that read it. From the rows come the checks in the store's
-// transactions, the refusals with their reasons and alternatives, the routes,
-// and the documentation. An exhaustive checker in the tests explores them.
+// Package lifecycle defines a machine's state machines (registration, keys, boot
+// records, node, disks) as one transition table. The table drives validation in the
+// store, rejection messages, API routes and the documentation. The tests model-check it
+// exhaustively.
 //
-// It is pure. It must never look at a clock, throw dice or reach for anything
-// outside its arguments: whoever calls it loads the state, finds the facts,
-// and writes the result down in one transaction.
+// The package is pure: it uses no clock, randomness or I/O. The caller loads the state,
+// determines the facts, and saves the result in one transaction.
 package lifecycle
 
 import (
@@ -15,11 +13,11 @@ import (
 	"muster.internal/api"
 )
 
-// A State is all that the rows may look at about one machine: everything that
-// is keyed by its server UUID, the boot records of its NICs, and its disks.
-// The zero value is a machine that nobody has heard of.
+// A State is the input to the transition table for one machine: the data keyed by its
+// server UUID, its NICs' boot records, and its disks. The zero value is an unknown
+// machine.
 type State struct {
-	Registration api.RegistrationState // NoRegistration: no row
+	Registration api.RegistrationState // NoRegistration if there is none
 	Claim        Claim
 	Credential   Credential
 	Bundle       Bundle
@@ -27,33 +25,33 @@ type State struct {
 	Tombstone    Tombstone
 	Machine      api.MachineState
 	Past         Past
-	NodePolicy   api.NodePolicy // of its node, the newest if it had several
-	NodeState    api.NodeState  // NoNode: it never had one
-	// Boots are the records bound to this machine and those of the MACs that
-	// it reported, whoever they are bound to.
+	NodePolicy   api.NodePolicy // policy of the machine's newest node
+	NodeState    api.NodeState  // NoNode if it never had a node
+	// Boots holds the records bound to this machine and the records of every MAC
+	// address it reported, even if bound to another machine.
 	Boots []Boot
-	// Disks are those of its newest node and those of its approved plan.
+	// Disks holds the disks of its newest node and of its approved setup plan.
 	Disks []Disk
 }
 
-// A Boot is what the rows may look at about one boot record.
+// A Boot is the lifecycle state of one boot record.
 type Boot struct {
-	State    api.BootState // Unseen: no row; people read "discovered"
+	State    api.BootState // Unseen if no record is stored; displayed as "discovered"
 	Mode     api.BootMode
 	Bound    Binding
 	Address  Address
-	Assigned Image // its own assigned_pi
+	Assigned Image // the record's assigned image
 	Probe    Probe
 }
 
-// A Disk is what the rows may look at about one disk.
+// A Disk is the lifecycle state of one disk.
 type Disk struct {
-	Policy  api.DiskPolicy // NoDisk: not adopted
+	Policy  api.DiskPolicy // NoDiskPolicy if not adopted
 	State   api.DiskState
-	Planned bool // a member of the approved setup plan; the rows never change it
+	Planned bool // in the approved setup plan; transitions never change it
 }
 
-// What is not there has no name: these are the empty states of the nouns.
+// The empty state of each lifecycle means that the object does not exist.
 const (
 	NoRegistration api.RegistrationState = ""
 	NoNode         api.NodeState         = ""
@@ -68,7 +66,7 @@ type Claim string
 
 const (
 	NoClaim   Claim = ""
-	ClaimOpen Claim = "open" // a code is out, and can be approved
+	ClaimOpen Claim = "open" // a code has been issued and can be approved
 )
 
 // Credential is the agent key that is bound to the machine.
@@ -76,12 +74,13 @@ type Credential string
 
 const (
 	NoCredential Credential = ""
-	Reserved     Credential = "reserved"    // an id; the secret is made when the bundle is taken
-	Undelivered  Credential = "undelivered" // an id; the secret is made when the machine polls
-	Live         Credential = "live"        // it authenticates
+	Reserved     Credential = "reserved"    // has an ID; the secret is generated when the bundle is fetched
+	Undelivered  Credential = "undelivered" // has an ID; the secret is generated when the machine polls
+	Live         Credential = "live"        // valid for authentication
 )
 
-// Bundle is what an approved setup hands to the machine, once.
+// Bundle is the delivery state of an approved setup's bundle, which can be fetched
+// once.
 type Bundle string
 
 const (
@@ -90,8 +89,8 @@ const (
 	BundleTaken Bundle = "taken"
 )
 
-// Image is an assigned_pi: the registration's, pinned by the approval, or a
-// boot record's own.
+// Image records whether an image is assigned, either to a registration (pinned at
+// approval) or to a boot record.
 type Image string
 
 const (
@@ -107,7 +106,8 @@ const (
 	Tombstoned  Tombstone = "tombstoned"
 )
 
-// Past is what an auto-approve window must remember of a machine.
+// Past records whether a machine was disabled before, which excludes it from
+// auto-approval.
 type Past string
 
 const (
@@ -115,7 +115,7 @@ const (
 	WasDisabled Past = "was disabled"
 )
 
-// Binding is whose a boot record is, seen from the machine of the State.
+// Binding is the owner of a boot record, relative to the State's machine.
 type Binding string
 
 const (
@@ -141,12 +141,12 @@ const (
 	ProbeOn  Probe = "on"
 )
 
-// Equal tells whether nothing differs.
+// Equal reports whether s and o are the same state.
 func (s State) Equal(o State) bool {
 	return s.core() == o.core() && slices.Equal(s.Boots, o.Boots) && slices.Equal(s.Disks, o.Disks)
 }
 
-// core is the comparable part.
+// core is the comparable part of a State.
 type core struct {
 	r  api.RegistrationState
 	c  Claim

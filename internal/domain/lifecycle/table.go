@@ -8,7 +8,7 @@ import (
 	"muster.internal/api"
 )
 
-// scope says how many there are of a lifecycle.
+// scope is whether a lifecycle exists per machine, per boot record or per disk.
 type scope int
 
 const (
@@ -17,44 +17,45 @@ const (
 	perDisk
 )
 
-// A row is one thing that may happen in one lifecycle, as it is written down.
-// The words are typed, so that a state of another lifecycle does not compile.
+// A row is one transition of one lifecycle. States are typed, so using another
+// lifecycle's state does not compile.
 type row[S ~string] struct {
 	On   api.Event
 	From []S
-	// When chooses among rows: without it the row is not there. An owner's
-	// row may also have Needs: without them the event is refused.
+	// When selects among rows: the row applies only if all these facts hold. Needs are
+	// preconditions: if one fails, the event is rejected. Only the owning lifecycle may
+	// have Needs.
 	When  []*Fact
 	Needs []*Fact
 	To    S
-	// Stay leaves the state as it is; what the event brings (a report, a
-	// later deadline) is written down all the same.
+	// Stay keeps the state unchanged. The event's data, such as a report or a new
+	// deadline, is still saved.
 	Stay bool
-	// Already is the repetition of what has been done: success, and nothing
-	// changes anywhere.
+	// Already marks an idempotent repeat: the event succeeds and no lifecycle changes.
 	Already bool
 	Doc     string
 }
 
-// A place is one state of a lifecycle. It is a rest unless it has an end.
+// A stateDef defines one state of a lifecycle. The state is stable unless it has an
+// End.
 type place[S ~string] struct {
 	State S
 	Doc   string
 	End   *end[S]
 }
 
-// An end says what a state waits for: a time, after which Raises happens, or,
-// without a time, the control plane, which raises it again on every pass.
-// Unless names what makes the state a rest after all.
+// A stateExit defines how a transitional state ends. The event Raises fires once After
+// has elapsed or, if After is zero, on every control plane pass. The state is stable
+// while Unless holds.
 type end[S ~string] struct {
 	After  time.Duration
 	Raises api.Event
 	Leads  S
-	Out    api.Event // an operator's way out before that
+	Out    api.Event // the operator event that leaves the state early
 	Unless *Fact
 }
 
-// The same without types, as the machinery reads it.
+// Untyped forms of row, stateDef and stateExit, used at run time.
 type (
 	anyRow struct {
 		On            api.Event
@@ -77,7 +78,7 @@ type (
 	}
 )
 
-// A lifecycle is a named table of rows, and the place where its state is kept.
+// A lifecycle is a named state machine with accessors for its field of State.
 type lifecycle struct {
 	name   string
 	doc    string
@@ -88,14 +89,14 @@ type lifecycle struct {
 	rows   []anyRow
 }
 
-// define forgets the types.
+// define builds an untyped lifecycle from typed states and rows.
 func define[S ~string](name, doc string, sc scope, at func(s *State, m int) *S, places []place[S], rows []row[S]) *lifecycle {
 	l := &lifecycle{name: name, doc: doc, scope: sc,
 		at:  func(s *State, m int) string { return string(*at(s, m)) },
 		set: func(s *State, m int, to string) { *at(s, m) = S(to) },
 	}
 	if !slices.ContainsFunc(places, func(p place[S]) bool { return p.State == "" }) {
-		// A state that was never said is the first one.
+		// An unset state means the first state.
 		first, said := string(places[0].State), l.at
 		l.at = func(s *State, m int) string {
 			if at := said(s, m); at != "" {
@@ -121,14 +122,14 @@ func define[S ~string](name, doc string, sc scope, at func(s *State, m int) *S, 
 	return l
 }
 
-// in lists states.
+// in builds a list of states.
 func in[S ~string](states ...S) []S { return states }
 
-// all lists facts.
+// all builds a list of facts.
 func all(facts ...*Fact) []*Fact { return facts }
 
-// match finds the row of l that e takes in old. Without one, unmet says what a
-// row would need whose state is right.
+// match returns the row that applies in state old. If there is none, unmet lists the
+// failed preconditions of the rows whose From state matched.
 func (l *lifecycle) match(rows []*anyRow, old *State, m int, f *Facts) (row *anyRow, unmet []*Fact) {
 	at := l.at(old, m)
 	for _, r := range rows {
@@ -156,24 +157,24 @@ func every(facts []*Fact, s *State, m int, f *Facts) bool {
 	return true
 }
 
-// Rules are lifecycles that share events.
+// rules is a set of lifecycles indexed by event.
 type rules struct {
 	events     []Info
 	lifecycles []*lifecycle
 
 	info map[api.Event]*Info
-	// hearing has an event's hearers, the owner first.
+	// handlers maps an event to the lifecycles that handle it, owner first.
 	hearing map[api.Event][]hearer
 }
 
-// A hearer is a lifecycle with the rows that an event has in it.
+// A handler is a lifecycle together with its rows for one event.
 type hearer struct {
 	l     *lifecycle
 	rows  []*anyRow
 	owner bool
 }
 
-// table is what everybody reads.
+// table is the transition table.
 var table = compile(events(), lifecycles())
 
 func compile(events []Info, ls []*lifecycle) *rules {
@@ -199,16 +200,15 @@ func compile(events []Info, ls []*lifecycle) *rules {
 	return r
 }
 
-// lifecycles is the whole table.
+// lifecycles returns every lifecycle.
 func lifecycles() []*lifecycle {
 	return slices.Concat(registrationRows(), machineRows(), bootRows(), nodeRows(), diskRows())
 }
 
-// Apply returns the state after e. Every lifecycle hears the event and looks
-// only at the old state; the event's owner must accept it, the others follow.
-// The member is the index of the boot record or disk that the event is about,
-// -1 when it is about the machine. The error is a *Refusal, unless the event
-// or the member does not exist.
+// Apply returns the state after event e. The owning lifecycle must accept the event;
+// the others then follow, each evaluated against the old state. member is the index of
+// the boot record or disk that the event applies to, or -1 for the machine. The error
+// is a *Refusal unless the event or member does not exist.
 func Apply(old State, e api.Event, member int, facts Facts) (State, error) {
 	return table.apply(old, e, member, &facts)
 }
@@ -216,10 +216,10 @@ func Apply(old State, e api.Event, member int, facts Facts) (State, error) {
 func (r *rules) apply(old State, e api.Event, member int, f *Facts) (State, error) {
 	info := r.info[e]
 	if info == nil {
-		return old, fmt.Errorf("no such event: %q", e)
+		return old, fmt.Errorf("unknown event %q", e)
 	}
 	if n := info.members(&old); n >= 0 && (member < 0 || member >= n) || n < 0 && member != -1 {
-		return old, fmt.Errorf("%s is about %s, and there is no number %d of them", e, info.Subject, member)
+		return old, fmt.Errorf("event %s: %s index %d is out of range", e, info.Subject, member)
 	}
 	next, accepted, unmet := r.step(&old, info, member, f)
 	if !accepted {
@@ -228,7 +228,7 @@ func (r *rules) apply(old State, e api.Event, member int, f *Facts) (State, erro
 	return next, nil
 }
 
-// step is apply for an event and a member that exist.
+// step is like apply, but assumes that the event and member exist.
 func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, accepted bool, unmet []*Fact) {
 	hs := r.hearing[info.Event]
 	row, unmet := hs[0].l.match(hs[0].rows, old, member, f)
@@ -249,8 +249,8 @@ func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, 
 	return next, true, nil
 }
 
-// members is how many of the event's subject there are, -1 if it is about the
-// machine as a whole.
+// members returns the number of boot records or disks that the event can apply to, or
+// -1 if it applies to the machine.
 func (i *Info) members(s *State) int {
 	switch i.Subject {
 	case BootRecords:
@@ -261,8 +261,8 @@ func (i *Info) members(s *State) int {
 	return -1
 }
 
-// targets yields the members of l that hear an event: all of them when it is
-// about the machine, the one that it names when it is about that one.
+// targets yields the members of l that an event affects: all of them for a machine
+// event, otherwise only the named member.
 func (l *lifecycle) targets(s *State, i *Info, member int) func(yield func(int) bool) {
 	return func(yield func(int) bool) {
 		switch {
@@ -286,8 +286,8 @@ func (l *lifecycle) targets(s *State, i *Info, member int) func(yield func(int) 
 	}
 }
 
-// allowed lists what by may raise about a subject in s, the outside facts
-// permitting, without what has been done already.
+// allowed returns the events that actor by could trigger on a subject in s if all
+// caller-supplied facts held. It omits idempotent repeats.
 func (r *rules) allowed(s *State, by Actor, on Subject, member int) (es []api.Event) {
 	for i := range r.events {
 		info := &r.events[i]
@@ -306,7 +306,7 @@ func (r *rules) allowed(s *State, by Actor, on Subject, member int) (es []api.Ev
 	return es
 }
 
-// everything holds, as far as the outside goes.
+// allFacts has every fact set to true.
 var everything = func() (f Facts) {
 	for _, p := range f.all() {
 		*p = true
@@ -314,10 +314,10 @@ var everything = func() (f Facts) {
 	return f
 }()
 
-// Events lists every event, in the order in which people should read them.
+// Events returns every event in documentation order.
 func Events() []Info { return slices.Clone(table.events) }
 
-// Lookup finds an event.
+// Lookup returns the description of e and whether it exists.
 func Lookup(e api.Event) (Info, bool) {
 	if i := table.info[e]; i != nil {
 		return *i, true
@@ -325,7 +325,7 @@ func Lookup(e api.Event) (Info, bool) {
 	return Info{}, false
 }
 
-// ByVerb finds the operator's event behind the last segment of a route.
+// ByVerb returns the operator event for the last segment of a route.
 func ByVerb(on Subject, verb string) (Info, bool) {
 	for _, i := range table.events {
 		if i.Subject == on && i.Verb == verb && verb != "" {
@@ -335,7 +335,8 @@ func ByVerb(on Subject, verb string) (Info, bool) {
 	return Info{}, false
 }
 
-// Words lists the states of a lifecycle that have a name, for CHECKs in SQL.
+// StateNames returns the non-empty states of the named lifecycle, for SQL CHECK
+// constraints.
 func Words(name string) []string {
 	var words []string
 	for _, l := range table.lifecycles {

@@ -2,17 +2,16 @@ package lifecycle
 
 import "muster.internal/api"
 
-// A Transition is one change of state that an event makes in the lifecycle that
-// owns it.
+// A Transition is a state change that an event causes in its owning lifecycle.
 type Transition struct {
 	Event    api.Event
 	Subject  Subject
-	Verb     string // how an operator says it; empty: nobody can, yet
+	Verb     string // the operator's verb; empty if the event is not exposed
 	From, To string
 }
 
-// Transitions lists what an actor's events change, in the order of the rows;
-// what leaves the state as it is, is not listed.
+// Transitions returns the state changes that an actor can cause, in table order. It
+// omits rows that leave the state unchanged.
 func Transitions(by Actor) []Transition {
 	var all []Transition
 	seen := map[Transition]bool{}
