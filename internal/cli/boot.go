@@ -171,7 +171,7 @@ stays. A record is made for a card that was never seen. Rescue ends by itself
 	}
 	f := c.Flags()
 	choiceVar(c, &o.mode, "mode", "", "how it boots", api.BootModes...)
-	lifetimeVar(f, &o.rescueFor, "for", time.Minute, lifecycle.RescueAtMost, "how long rescue lasts, with --mode rescue (default: 4h, at most 24h)")
+	lifetimeVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "how long rescue lasts, with --mode rescue (default: 4h, at most 24h)")
 	f.StringVar(&o.image, "image", "", `image by name; "" clears it`)
 	f.StringArrayVar(&o.args, "kernel-arg", nil, "a kernel argument; repeat for more; replaces those there")
 	f.BoolVar(&o.clearArgs, "no-kernel-args", false, "remove all kernel arguments")

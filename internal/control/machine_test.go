@@ -36,7 +36,7 @@ func TestExplainMachine(t *testing.T) {
 	imported := must(p, p.admin.ExpectedMachines)[0].ID
 	says(imported, "is expected", "machine unexpect")
 	m.ready()
-	says(imported, "is awaiting setup since", "forgotten at "+in(lifecycle.LapseDeadline), "approve-setup "+m.uuid)
+	says(imported, "is awaiting setup since", "forgotten at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.uuid)
 	m.boot()
 	g := m.approved()
 	says(m.uuid, "is setting up", "nothing was sent", in(api.SetupDeadline), "cancel-setup", "!forgotten")

@@ -136,12 +136,12 @@ func (t *tx) approveSetup(m *machine, a Approval) (grant api.SetupGrant, err err
 	}
 	r := m.reg
 	next, _, err := m.raise(lifecycle.ApproveSetup, lifecycle.Facts{
-		SessionAlive: r.session != "" && r.session == a.Session.Session && r.publicKey == a.Session.PublicKey,
-		Surveyed:     r.SurveyedAt != nil && r.surveySession == r.session,
-		Layout:       a.Layout,
-		PlanSeen:     a.Seen == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.Survey) && ref(a.Plan.Image) == ref(policy.EnrollmentImage),
-		Confirmed:    a.Confirm,
-		EnrollmentPI: policy.EnrollmentImage != nil,
+		SessionAlive:    r.session != "" && r.session == a.Session.Session && r.publicKey == a.Session.PublicKey,
+		Surveyed:        r.SurveyedAt != nil && r.surveySession == r.session,
+		Layout:          a.Layout,
+		PlanSeen:        a.Seen == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.Survey) && ref(a.Plan.Image) == ref(policy.EnrollmentImage),
+		Confirmed:       a.Confirm,
+		EnrollmentImage: policy.EnrollmentImage != nil,
 	})
 	if err != nil {
 		return grant, m.stillAway(err)

@@ -151,14 +151,14 @@ func (t *tx) joinCards(uuid string, cards []string) error {
 		if _, is := sh.MAC(mac); is || c.r.stored == lifecycle.Unseen {
 			continue
 		}
-		if _, err := c.raise(lifecycle.JoinCard, lifecycle.Facts{}); err != nil {
+		if _, err := c.raise(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil {
 			return err
 		}
 		if !c.touched {
 			continue
 		}
 		c.r.AssignedImage, c.r.Note = image, ""
-		if err := c.put(lifecycle.JoinCard, detail{"state": c.r.State, "address": c.r.Address, "server_uuid": uuid, "assigned_pi": image}); err != nil {
+		if err := c.put(lifecycle.JoinNIC, detail{"state": c.r.State, "address": c.r.Address, "server_uuid": uuid, "assigned_pi": image}); err != nil {
 			return err
 		}
 	}

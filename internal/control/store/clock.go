@@ -46,7 +46,7 @@ func (s *Store) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{windowsOld, now.Add(-doorKeep), &done.Tokens, (*tx).forgetWindow},
 		{claimsOld, now.Add(-doorKeep), &done.Tokens, (*tx).forgetClaim},
 		{conflictsDue, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, (*tx).expireConflict},
-		{lapsesDue, now.Add(-lifecycle.LapseDeadline), &done.Lapsed, (*tx).lapse},
+		{lapsesDue, now.Add(-lifecycle.UnapprovedDeadline), &done.Lapsed, (*tx).lapse},
 	} {
 		var keys []string
 		err := s.read(ctx, "looking for what is overdue", func(r *reading) error {

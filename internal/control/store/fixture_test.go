@@ -278,7 +278,7 @@ func rowsSay(t testing.TB, s *Store, before lifecycle.State, uuid string, f life
 	healthy(t, s)
 }
 
-var nothing = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentPI: true, Inventory: true, NothingRuns: true, Unclaimed: true}
+var nothing = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
 
 // member brings a machine to approved, refreshed, with its node in service.
 func member(t testing.TB, s *Store, b box, now time.Time) kept {

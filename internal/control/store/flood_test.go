@@ -34,7 +34,7 @@ func TestAFloodLeavesRoom(t *testing.T) {
 			t.Errorf("the real machine's record became %+v", r)
 		}
 		healthy(t, s)
-		if _, err := s.Expire(ctx, start.Add(lifecycle.LapseDeadline-1)); err != nil {
+		if _, err := s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline-1)); err != nil {
 			t.Fatal(err)
 		}
 		if u := must[[]api.NetworkUsage](t)(s.NetworkUsage(ctx))[0]; u.Used != 2 || u.Unannounced != 0 {

@@ -101,7 +101,7 @@ func TestNoiseExpires(t *testing.T) {
 			t.Errorf("%+v", u)
 		}
 		healthy(t, s)
-		done, err = s.Expire(ctx, start.Add(lifecycle.LapseDeadline))
+		done, err = s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline))
 		if err != nil || done.Lapsed != 1 {
 			t.Fatal(done, err)
 		}

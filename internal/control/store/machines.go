@@ -132,9 +132,9 @@ func (t *tx) resolve(n *api.Machine, e api.Event) error {
 	}
 	f := lifecycle.Facts{CaseAllows: slices.Contains(n.Actions, machineVerbs[e]), Incumbent: m.had != lifecycle.NoRegistration}
 	own := n.UUID
-	f.OwnUUID = true
+	f.UniqueUUID = true
 	if api.SameUUID(n.UUID, m.uuid) {
-		own, f.OwnUUID = sh.Own(n.Serial, n.BootMAC)
+		own, f.UniqueUUID = sh.Own(n.Serial, n.BootMAC)
 	}
 	if _, err := lifecycle.Apply(lifecycle.State{Machine: n.State}, e, -1, f); err != nil {
 		return unresolved(refusal(err, "machine "+n.ID), n)

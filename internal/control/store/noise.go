@@ -101,7 +101,7 @@ func (t *tx) roomForMachine(mac string) error {
 	}
 	n := t.chain.waiting
 	if n >= machinesWaiting {
-		p := api.Problemf(api.CodeTooMany, "%d machines wait for an operator already, which is the most that are kept: approve or delete some; those that fall silent lapse after %s", n, days(lifecycle.LapseDeadline))
+		p := api.Problemf(api.CodeTooMany, "%d machines wait for an operator already, which is the most that are kept: approve or delete some; those that fall silent lapse after %s", n, days(lifecycle.UnapprovedDeadline))
 		p.RetryAfter = 600
 		return p
 	}
@@ -244,11 +244,11 @@ func (s *Store) NoiseLimits(ctx context.Context) ([]api.DiscoveryQuota, error) {
 		seconds := func(d time.Duration) int { return int(d / time.Second) }
 		all = []api.DiscoveryQuota{
 			{Name: "cards behind which no machine said who it is", Used: n.all, Cap: cardsInAll, Expires: seconds(lifecycle.UnannouncedDeadline)},
-			{Name: "machines that wait for an operator", Used: head.waiting, Cap: machinesWaiting, Expires: seconds(lifecycle.LapseDeadline)},
+			{Name: "machines that wait for an operator", Used: head.waiting, Cap: machinesWaiting, Expires: seconds(lifecycle.UnapprovedDeadline)},
 			{Name: "newcomers in conflict", Used: newcomers, Cap: newcomersKept, Expires: seconds(lifecycle.ConflictDeadline)},
 		}
 		for _, b := range slices.Sorted(maps.Keys(n.byBooter)) {
-			all = append(all, api.DiscoveryQuota{Name: "cards without an address", Booter: b, Used: n.byBooter[b], Cap: cardsPerBooter, Expires: seconds(lifecycle.LapseDeadline)})
+			all = append(all, api.DiscoveryQuota{Name: "cards without an address", Booter: b, Used: n.byBooter[b], Cap: cardsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
 		}
 		for i := range all {
 			if all[i].Used >= all[i].Cap {
@@ -282,7 +282,7 @@ func (t *tx) lapse(uuid string) (bool, error) {
 	if err != nil || m.had == lifecycle.NoRegistration {
 		return false, err
 	}
-	due := !t.now.Before(m.reg.LastSeen.Add(lifecycle.LapseDeadline))
+	due := !t.now.Before(m.reg.LastSeen.Add(lifecycle.UnapprovedDeadline))
 	return true, t.end(m, lifecycle.Lapse, lifecycle.Facts{Overdue: due}, "nobody approved it, and it was not heard any more")
 }
 
@@ -295,7 +295,7 @@ func (s *Store) expireCards(ctx context.Context, now time.Time) (int, error) {
 	var macs []string
 	err := s.read(ctx, "looking for cards that nobody wanted", func(r *reading) error {
 		macs = macs[:0]
-		return r.each(cardsDue, []any{micro(now.Add(-lifecycle.UnannouncedDeadline)), micro(now.Add(-lifecycle.LapseDeadline))}, func(scan func(...any) error) error {
+		return r.each(cardsDue, []any{micro(now.Add(-lifecycle.UnannouncedDeadline)), micro(now.Add(-lifecycle.UnapprovedDeadline))}, func(scan func(...any) error) error {
 			macs = append(macs, "")
 			return scan(&macs[len(macs)-1])
 		})
@@ -327,7 +327,7 @@ func (t *tx) forgetCards(macs []string) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		after := lifecycle.LapseDeadline
+		after := lifecycle.UnapprovedDeadline
 		if r.State == api.Enrolling {
 			after = lifecycle.UnannouncedDeadline
 		}

@@ -19,7 +19,7 @@ func checkChange(c api.BootChange) error {
 		}
 	}
 	if c.RescueFor != nil {
-		most := int(lifecycle.RescueAtMost / time.Second)
+		most := int(lifecycle.MaxRescue / time.Second)
 		if c.Mode == nil || *c.Mode != api.RescueMode {
 			return api.Invalid("rescue_seconds", "it goes with mode rescue")
 		}

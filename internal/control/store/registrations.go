@@ -210,7 +210,7 @@ func (t *tx) reset(m *machine) error {
 	// Valid is one that is set and known: a reset machine with nothing to boot
 	// is a dead end.
 	if policy.EnrollmentImage != nil {
-		if f.EnrollmentPI, err = imageKnown(t, policy.EnrollmentImage.Digest); err != nil {
+		if f.EnrollmentImage, err = imageKnown(t, policy.EnrollmentImage.Digest); err != nil {
 			return err
 		}
 	}

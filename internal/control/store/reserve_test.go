@@ -110,7 +110,7 @@ func TestNoAddressIsGivenTwice(t *testing.T) {
 		healthy(t, s)
 		// Nobody wants them any more: every address is free again, but for those
 		// that an operator touched.
-		if _, err := s.Expire(ctx, start.Add(lifecycle.LapseDeadline)); err != nil {
+		if _, err := s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline)); err != nil {
 			t.Fatal(err)
 		}
 		reserved(t, s)

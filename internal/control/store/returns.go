@@ -12,7 +12,7 @@ import (
 // says that a token names its live node.
 func (m *machine) comesAs(named bool) api.EnrollmentOutcome {
 	s := m.look()
-	r := lifecycle.Returns(s, named)
+	r := lifecycle.PredictEnrollment(s, named)
 	c := api.EnrollmentOutcome{Outcome: string(r)}
 	if m.node.ID != "" && m.node.State != api.NodeDecommissioned {
 		c.NodeID = m.node.ID

@@ -86,7 +86,7 @@ func TestChecksNameTheStatesOfTheRows(t *testing.T) {
 		for _, w := range strings.Split(m[1], ", ") {
 			have = append(have, strings.Trim(w, "'"))
 		}
-		want := lifecycle.Words(c.lifecycle)
+		want := lifecycle.StateNames(c.lifecycle)
 		if c.empty {
 			want = append(want, "")
 		}

@@ -23,10 +23,10 @@ func (t *tx) takeOver(old, m *machine, sh *inventory.Shared, e enrolment, q api.
 	if err != nil {
 		return reply, nil, err
 	}
-	f := lifecycle.Facts{TokenGood: true, MayReplace: true, SameMachine: incumbent == nil,
-		ComesRemoved:  old.node.Policy == api.PolicyGracefulRemove,
-		ComesQuiesced: old.node.Policy == api.PolicyQuiesce,
-		ComesKept:     old.node.Policy == api.PolicyNoProvision}
+	f := lifecycle.Facts{TokenValid: true, MayReplace: true, SameMachine: incumbent == nil,
+		InheritsRemoval:     old.node.Policy == api.PolicyGracefulRemove,
+		InheritsQuiesce:     old.node.Policy == api.PolicyQuiesce,
+		InheritsNoProvision: old.node.Policy == api.PolicyNoProvision}
 	next, _, err := m.raise(lifecycle.TakeOver, f)
 	if err != nil {
 		if incumbent != nil && m.onlyEvidence(lifecycle.TakeOver, f) {

@@ -45,7 +45,7 @@ func takesOver(t *testing.T, s *Store, policy api.Event) {
 	if reply.NodeID != node || reply.EnrollmentOutcome.Outcome != "replaces_hardware" || reply.ServerUUID != b.uuid {
 		t.Fatalf("%+v", reply)
 	}
-	f := lifecycle.Facts{TokenGood: true, MayReplace: true}
+	f := lifecycle.Facts{TokenValid: true, MayReplace: true}
 	want, err := lifecycle.Apply(before, lifecycle.Supersede, -1, f)
 	if err != nil {
 		t.Fatal(err)

@@ -257,7 +257,7 @@ func (t *tx) enrol(uuid string, q api.EnrollRequest, secret []byte, what said) (
 			return t.takeOver(old, m, sh, e, q, what)
 		}
 	}
-	f := lifecycle.Facts{TokenGood: true, SameMachine: true, MayReplace: e.AsNode != "" || retry}
+	f := lifecycle.Facts{TokenValid: true, SameMachine: true, MayReplace: e.AsNode != "" || retry}
 	var incumbent *machine
 	var verdict inventory.Verdict
 	if e.AsNode == "" {

@@ -15,16 +15,16 @@ import (
 func TestChecksSayWhatTheRowsSay(t *testing.T) {
 	orNone := func(words []string) []string { return append(words, "") }
 	want := map[string][]string{
-		"registrations.state":      lifecycle.Words("registration"),
-		"registrations.credential": orNone(lifecycle.Words("credential")),
-		"registrations.bundle":     orNone(lifecycle.Words("bundle")),
+		"registrations.state":      lifecycle.StateNames("registration"),
+		"registrations.credential": orNone(lifecycle.StateNames("credential")),
+		"registrations.bundle":     orNone(lifecycle.StateNames("bundle")),
 		"registrations.door":       {string(api.EnrollByNetboot), string(api.EnrollByClaimCode)},
-		"boot_records.state":       lifecycle.Words("boot record"),
-		"boot_records.mode":        lifecycle.Words("mode"),
-		"nodes.policy":             lifecycle.Words("node policy"),
-		"nodes.state":              lifecycle.Words("node state"),
-		"disks.policy":             lifecycle.Words("disk policy"),
-		"disks.state":              lifecycle.Words("disk state"),
+		"boot_records.state":       lifecycle.StateNames("boot record"),
+		"boot_records.mode":        lifecycle.StateNames("mode"),
+		"nodes.policy":             lifecycle.StateNames("node policy"),
+		"nodes.state":              lifecycle.StateNames("node state"),
+		"disks.policy":             lifecycle.StateNames("disk policy"),
+		"disks.state":              lifecycle.StateNames("disk state"),
 		"operators.role":           {string(api.Admin), string(api.Viewer)},
 	}
 	for _, s := range api.Scopes {

@@ -127,7 +127,7 @@ func (s *machineStory) registration() {
 		s.approved(r)
 	}
 	if s.may(lifecycle.Lapse) {
-		s.waits("unless it is approved or heard again, it is forgotten at %s", moment(r.LastSeen.Add(lifecycle.LapseDeadline)))
+		s.waits("unless it is approved or heard again, it is forgotten at %s", moment(r.LastSeen.Add(lifecycle.UnapprovedDeadline)))
 	}
 }
 

@@ -7,13 +7,13 @@ import (
 	"muster.internal/api"
 )
 
-// TestFirstLife tells the life that most machines have, from the first request
+// TestFirstBootToInService tells the life that most machines have, from the first request
 // on the wire to the approved node.
-func TestFirstLife(t *testing.T) {
+func TestFirstBootToInService(t *testing.T) {
 	s := State{Boots: []Boot{{}}, Disks: []Disk{{Planned: true}, {}}}
 	step := func(e api.Event, m int) {
 		t.Helper()
-		next, err := Apply(s, e, m, everything)
+		next, err := Apply(s, e, m, allFacts)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,7 +38,7 @@ func TestFirstLife(t *testing.T) {
 		t.Errorf("came to\n%+v, want\n%+v", s, want)
 	}
 
-	_, err := Apply(s, Delete, -1, everything)
+	_, err := Apply(s, Delete, -1, allFacts)
 	var r *Refusal
 	if !errors.As(err, &r) {
 		t.Fatal(err)
@@ -49,14 +49,14 @@ func TestFirstLife(t *testing.T) {
 	}
 }
 
-// TestApplyLeavesTheOldStateAlone: callers compare before and after.
-func TestApplyLeavesTheOldStateAlone(t *testing.T) {
+// TestApplyDoesNotModifyInput: callers compare before and after.
+func TestApplyDoesNotModifyInput(t *testing.T) {
 	old := State{
 		Registration: api.SettingUp, Credential: Live, Bundle: BundleTaken, Image: Assigned,
 		Boots: []Boot{{State: api.Enrolling, Address: AddressReserved}}, Disks: []Disk{{Planned: true}},
 	}
 	before := old.clone()
-	next, err := Apply(old, SetupComplete, -1, everything)
+	next, err := Apply(old, SetupComplete, -1, allFacts)
 	if err != nil || next.Equal(old) {
 		t.Fatal(next, err)
 	}

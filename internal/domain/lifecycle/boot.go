@@ -46,9 +46,9 @@ func bootRows() []*lifecycle {
 		{On: Refresh, From: in(enring), When: all(enrolls), To: enred},
 		{On: Refresh, From: in(enring), When: all(not(enrolls)), Stay: true},
 		{On: Refresh, From: in(unseen, disc, enred, decom), Stay: true},
-		{On: JoinCard, From: in(disc, enring), When: all(joins), To: enred},
-		{On: JoinCard, From: in(disc, enring), When: all(not(joins)), Stay: true, Doc: "enrolled later, when setup completes or by an operator"},
-		{On: JoinCard, From: in(enred, decom), Stay: true},
+		{On: JoinNIC, From: in(disc, enring), When: all(joins), To: enred},
+		{On: JoinNIC, From: in(disc, enring), When: all(not(joins)), Stay: true, Doc: "enrolled later, when setup completes or by an operator"},
+		{On: JoinNIC, From: in(enred, decom), Stay: true},
 		{On: FactoryReset, From: in(enred), When: all(resets), To: enring},
 		{On: FactoryReset, From: in(enred), When: all(not(resets)), Stay: true},
 		{On: FactoryReset, From: in(unseen, disc, enring, decom), Stay: true},
@@ -61,11 +61,11 @@ func bootRows() []*lifecycle {
 	return []*lifecycle{
 		define("boot record", "determines what an admin NIC is served when it boots from the network", perRecord,
 			func(s *State, m int) *api.BootState { return &s.Boots[m].State },
-			[]place[api.BootState]{
+			[]stateDef[api.BootState]{
 				{State: unseen, Doc: "never seen; displayed as discovered"},
-				{State: disc, Doc: "seen, but not served", End: &end[api.BootState]{
-					After: LapseDeadline, Raises: ExpireRecord, Leads: unseen, Out: Enroll, Unless: settled}},
-				{State: enring, Doc: "served the boot policy's enrollment image", End: &end[api.BootState]{
+				{State: disc, Doc: "seen, but not served", End: &stateExit[api.BootState]{
+					After: UnapprovedDeadline, Raises: ExpireRecord, Leads: unseen, Out: Enroll, Unless: settled}},
+				{State: enring, Doc: "served the boot policy's enrollment image", End: &stateExit[api.BootState]{
 					After: UnannouncedDeadline, Raises: ExpireRecord, Leads: unseen, Out: Decommission, Unless: settled}},
 				{State: enred, Doc: "served its own assigned image"},
 				{State: decom, Doc: "not served until an operator reactivates it"},
@@ -78,9 +78,9 @@ func modeRows() *lifecycle {
 	type R = row[api.BootMode]
 	return define("mode", "overrides the boot record's state, so rescue works in every state", perRecord,
 		func(s *State, m int) *api.BootMode { return &s.Boots[m].Mode },
-		[]place[api.BootMode]{
+		[]stateDef[api.BootMode]{
 			{State: api.NormalMode, Doc: "served according to its state"},
-			{State: api.RescueMode, Doc: "served the rescue image in any state", End: &end[api.BootMode]{
+			{State: api.RescueMode, Doc: "served the rescue image in any state", End: &stateExit[api.BootMode]{
 				After: RescueDefault, Raises: ExpireRescue, Leads: api.NormalMode, Out: RescueOff}},
 		},
 		[]R{
@@ -101,12 +101,12 @@ func bindingRows() *lifecycle {
 			R{On: e, From: in(Unbound, BoundHere, BoundOther), When: all(not(enrolls)), Stay: true})
 	}
 	rows = append(rows,
-		R{On: JoinCard, From: in(Unbound), When: all(joins), To: BoundHere},
-		R{On: JoinCard, From: in(Unbound, BoundHere, BoundOther), When: all(not(joins)), Stay: true},
+		R{On: JoinNIC, From: in(Unbound), When: all(joins), To: BoundHere},
+		R{On: JoinNIC, From: in(Unbound, BoundHere, BoundOther), When: all(not(joins)), Stay: true},
 		R{On: Reactivate, From: in(Unbound, BoundHere, BoundOther), To: Unbound})
 	return define("binding", "the machine that a boot record belongs to", perRecord,
 		func(s *State, m int) *Binding { return &s.Boots[m].Bound },
-		[]place[Binding]{
+		[]stateDef[Binding]{
 			{State: Unbound, Doc: "not bound yet"},
 			{State: BoundHere, Doc: "bound to this machine"},
 			{State: BoundOther, Doc: "bound to another machine; events on this machine do not affect it"},
@@ -117,7 +117,7 @@ func addressRows() *lifecycle {
 	type R = row[Address]
 	return define("address", "the address reserved for a NIC", perRecord,
 		func(s *State, m int) *Address { return &s.Boots[m].Address },
-		[]place[Address]{
+		[]stateDef[Address]{
 			{State: NoAddress, Doc: "no address, so the NIC cannot be served"},
 			{State: AddressReserved, Doc: "reserved; kept when the record is decommissioned and reactivated"},
 		},
@@ -141,8 +141,8 @@ func assignedRows() *lifecycle {
 			R{On: e, From: both, When: all(not(enrolls)), Stay: true})
 	}
 	rows = append(rows,
-		R{On: JoinCard, From: both, When: all(joins), To: Assigned, Doc: "the same image as the machine's other NICs"},
-		R{On: JoinCard, From: both, When: all(not(joins)), Stay: true},
+		R{On: JoinNIC, From: both, When: all(joins), To: Assigned, Doc: "the same image as the machine's other NICs"},
+		R{On: JoinNIC, From: both, When: all(not(joins)), Stay: true},
 		R{On: FactoryReset, From: in(Assigned), When: all(resets), To: NoImage},
 		R{On: FactoryReset, From: both, When: all(not(resets)), Stay: true},
 		R{On: Reactivate, From: both, To: NoImage},
@@ -152,7 +152,7 @@ func assignedRows() *lifecycle {
 		R{On: Unpin, From: in(NoImage), Already: true})
 	return define("assigned image", "a boot record's own image", perRecord,
 		func(s *State, m int) *Image { return &s.Boots[m].Assigned },
-		[]place[Image]{
+		[]stateDef[Image]{
 			{State: NoImage, Doc: "none"},
 			{State: Assigned, Doc: "served once the record is enrolled"},
 		}, rows)
@@ -167,17 +167,17 @@ func probeRows() *lifecycle {
 		{On: Dismiss, From: in(ProbeOn), Needs: all(not(onAllowlist)), To: ProbeOff},
 		{On: Dismiss, From: in(ProbeOff), Already: true},
 		{On: ExpireProbe, From: in(ProbeOn), Needs: all(overdue), To: ProbeOff},
-		{On: JoinCard, From: both, When: all(joins), To: ProbeOff},
-		{On: JoinCard, From: both, When: all(not(joins)), Stay: true},
+		{On: JoinNIC, From: both, When: all(joins), To: ProbeOff},
+		{On: JoinNIC, From: both, When: all(not(joins)), Stay: true},
 	}
 	for _, e := range []api.Event{Admit, Enroll, Decommission, Delete, Expunge, DecommissionNode, Supersede} {
 		rows = append(rows, R{On: e, From: both, To: ProbeOff})
 	}
 	return define("probe", "lets a NIC boot just far enough to report its service tag", perRecord,
 		func(s *State, m int) *Probe { return &s.Boots[m].Probe },
-		[]place[Probe]{
+		[]stateDef[Probe]{
 			{State: ProbeOff, Doc: "no"},
-			{State: ProbeOn, Doc: "an address is reserved, and only the first-stage script is served", End: &end[Probe]{
+			{State: ProbeOn, Doc: "an address is reserved, and only the first-stage script is served", End: &stateExit[Probe]{
 				After: ProbeDeadline, Raises: ExpireProbe, Leads: ProbeOff, Out: Enroll}},
 		}, rows)
 }

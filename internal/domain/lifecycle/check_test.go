@@ -48,20 +48,20 @@ type checker struct {
 	stop       bool
 	now        step
 	next       State
-	complaints []complaint
+	violations []violation
 	states     int
 	steps      int
 	sizes      []string // of each world, for people
 }
 
-// A complaint is what is wrong, and the shortest story that shows it.
-type complaint struct{ what, story string }
+// A violation is what is wrong, and the shortest story that shows it.
+type violation struct{ message, trace string }
 
 // check explores every world; with stop, it ends at the first complaint.
-func check(r *rules, ws []world, stop bool) *checker {
+func check(r *rules, ws []model, stop bool) *checker {
 	c := &checker{r: r, stop: stop, used: map[*anyRow]uint64{},
 		reached: map[string]bool{}}
-	if c.form(); len(c.complaints) > 0 {
+	if c.checkStructure(); len(c.violations) > 0 {
 		return c // rules without form cannot be explored
 	}
 	for _, w := range ws {
@@ -73,19 +73,19 @@ func check(r *rules, ws []world, stop bool) *checker {
 	if !c.done() {
 		for _, w := range ws {
 			for _, sc := range w.covers {
-				c.dead(sc)
+				c.checkUnusedRows(sc)
 			}
 		}
 	}
 	return c
 }
 
-func (c *checker) done() bool { return c.stop && len(c.complaints) > 0 }
+func (c *checker) done() bool { return c.stop && len(c.violations) > 0 }
 
-// say keeps the first story for a complaint, which is the shortest.
-func (c *checker) say(what, story string) {
-	if !slices.ContainsFunc(c.complaints, func(k complaint) bool { return k.what == what }) {
-		c.complaints = append(c.complaints, complaint{what, story})
+// fail keeps the first story for a complaint, which is the shortest.
+func (c *checker) fail(what, trace string) {
+	if !slices.ContainsFunc(c.violations, func(k violation) bool { return k.message == what }) {
+		c.violations = append(c.violations, violation{what, trace})
 	}
 }
 
@@ -94,14 +94,14 @@ func (c *checker) say(what, story string) {
 var combos = func() map[api.Event][]Facts {
 	m := map[api.Event][]Facts{}
 	for _, i := range table.events {
-		m[i.Event] = combinations(table.hearing[i.Event])
+		m[i.Event] = combinations(table.handlers[i.Event])
 	}
 	return m
 }()
 
 // combinations lists every way in which the outside facts that an event's rows
 // read may hold or not.
-func combinations(hs []hearer) []Facts {
+func combinations(hs []handler) []Facts {
 	var facts Facts
 	var bits []*bool
 	for _, h := range hs {
@@ -129,7 +129,7 @@ type path struct {
 	step *step
 }
 
-func (c *checker) explore(w world) {
+func (c *checker) explore(w model) {
 	before := c.steps
 	var states []*State
 	var paths []path
@@ -151,7 +151,7 @@ func (c *checker) explore(w world) {
 		}
 		return i
 	}
-	story := func(i int, last string) string {
+	trace := func(i int, last string) string {
 		var words []string
 		if last != "" {
 			words = append(words, last)
@@ -167,36 +167,36 @@ func (c *checker) explore(w world) {
 	}
 	for i := 0; i < len(states) && !c.done(); i++ {
 		s := states[i]
-		for _, p := range promised.never {
+		for _, p := range invariants.never {
 			if p.broken(s) {
-				c.say(p.name, story(i, ""))
+				c.fail(p.name, trace(i, ""))
 			}
 		}
-		c.wedged(s, func(what string) { c.say(what, story(i, "")) })
+		c.checkExits(s, func(what string) { c.fail(what, trace(i, "")) })
 		for n := range c.r.events {
 			info := &c.r.events[n]
 			if slices.Contains(w.skip, info.Event) {
 				continue
 			}
-			c.try(s, info, func(st *step) {
+			c.tryEvent(s, info, func(st *step) {
 				c.steps++
-				if done := after[st.e]; !done(st.next, st.m) {
-					c.say(fmt.Sprintf("%s does not lead where it should", st.e), story(i, st.String()))
+				if done := postconditions[st.e]; !done(st.next, st.m) {
+					c.fail(fmt.Sprintf("%s does not lead where it should", st.e), trace(i, st.String()))
 				}
-				for _, p := range promised.step {
+				for _, p := range invariants.step {
 					if p.broken(st) {
-						c.say(p.name, story(i, st.String()))
+						c.fail(p.name, trace(i, st.String()))
 					}
 				}
-				c.listen(st, func(what string) { c.say(what, story(i, st.String())) })
+				c.checkHandlers(st, func(what string) { c.fail(what, trace(i, st.String())) })
 				j := add(st.next, path{i, st})
 				if !slices.Contains(edges[i], int32(j)) {
 					edges[i] = append(edges[i], int32(j))
 				}
 			}, func(st *step) {
-				for _, p := range promised.possible {
+				for _, p := range invariants.possible {
 					if p.broken(st) {
-						c.say(p.name, story(i, st.String()))
+						c.fail(p.name, trace(i, st.String()))
 					}
 				}
 			})
@@ -207,21 +207,21 @@ func (c *checker) explore(w world) {
 	if c.done() || len(w.skip) > 0 {
 		return
 	}
-	for _, p := range promised.always {
+	for _, p := range invariants.always {
 		if i := unreachable(states, edges, p.is, p.excused); i >= 0 {
-			c.say(p.name, story(i, ""))
+			c.fail(p.name, trace(i, ""))
 		}
 	}
 }
 
-// try raises one event on every member and under every combination of facts.
+// tryEvent raises one event on every member and under every combination of facts.
 // The step that it hands on is good until the next.
-func (c *checker) try(s *State, info *Info, accepted, refused func(*step)) {
+func (c *checker) tryEvent(s *State, info *Info, accepted, refused func(*step)) {
 	from, to := -1, 0
-	if n := info.members(s); n >= 0 {
+	if n := info.memberCount(s); n >= 0 {
 		from, to = 0, n
 	}
-	owner := c.r.hearing[info.Event][0]
+	owner := c.r.handlers[info.Event][0]
 	for m := from; m < to; m++ {
 		combos := combos[info.Event]
 		at := owner.l.at(s, m)
@@ -250,26 +250,26 @@ func (s *step) String() string {
 	return t
 }
 
-// listen checks that no follower is deaf, that no two rows compete, and notes
+// checkHandlers checks that no follower is deaf, that no two rows compete, and notes
 // which rows were used.
-func (c *checker) listen(st *step, say func(string)) {
-	hs := c.r.hearing[st.e]
+func (c *checker) checkHandlers(st *step, fail func(string)) {
+	hs := c.r.handlers[st.e]
 	already := false
 	for _, h := range hs {
-		for m := range h.l.targets(st.old, st.info, st.m) {
+		for m := range h.l.affectedMembers(st.old, st.info, st.m) {
 			at, found := h.l.at(st.old, m), 0
 			for _, row := range h.rows {
-				if i := slices.Index(row.From, at); i >= 0 && every(row.When, st.old, m, st.f) {
+				if i := slices.Index(row.From, at); i >= 0 && allHold(row.When, st.old, m, st.f) {
 					found++
 					c.used[row] |= 1 << i
 					already = already || row.Already
 				}
 			}
 			if found == 0 {
-				say(fmt.Sprintf("%s is deaf to %s in %q", h.l.name, st.e, at))
+				fail(fmt.Sprintf("%s is deaf to %s in %q", h.l.name, st.e, at))
 			}
 			if found > 1 {
-				say(fmt.Sprintf("%s has two rows for %s in %q", h.l.name, st.e, at))
+				fail(fmt.Sprintf("%s has two rows for %s in %q", h.l.name, st.e, at))
 			}
 		}
 		if already {
@@ -278,8 +278,8 @@ func (c *checker) listen(st *step, say func(string)) {
 	}
 }
 
-// dead complains of rows, and of states, that never happen.
-func (c *checker) dead(sc scope) {
+// checkUnusedRows complains of rows, and of states, that never happen.
+func (c *checker) checkUnusedRows(sc scope) {
 	for _, l := range c.r.lifecycles {
 		if l.scope != sc {
 			continue
@@ -288,51 +288,51 @@ func (c *checker) dead(sc scope) {
 			row := &l.rows[i]
 			for i, from := range row.From {
 				if c.used[row]>>i&1 == 0 {
-					c.say(fmt.Sprintf("never happens: %s in %q hears %s", l.name, from, row.On), row.Doc)
+					c.fail(fmt.Sprintf("never happens: %s in %q hears %s", l.name, from, row.On), row.Doc)
 				}
 			}
 		}
-		for _, p := range l.places {
+		for _, p := range l.states {
 			if !c.reached[l.name+"/"+p.State] {
-				c.say(fmt.Sprintf("never reached: %s %q", l.name, p.State), "")
+				c.fail(fmt.Sprintf("never reached: %s %q", l.name, p.State), "")
 			}
 		}
 	}
 }
 
-// form checks what can be seen without exploring: who owns, who may refuse.
-func (c *checker) form() {
+// checkStructure checks what can be seen without exploring: who owns, who may refuse.
+func (c *checker) checkStructure() {
 	for _, i := range c.r.events {
-		if hs := c.r.hearing[i.Event]; len(hs) == 0 || !hs[0].owner || len(hs[0].rows) == 0 {
-			c.say(fmt.Sprintf("nobody owns %s", i.Event), "")
+		if hs := c.r.handlers[i.Event]; len(hs) == 0 || !hs[0].owner || len(hs[0].rows) == 0 {
+			c.fail(fmt.Sprintf("nobody owns %s", i.Event), "")
 		}
 	}
 	for _, i := range c.r.events {
 		if !slices.Contains(mayRaise[i.By], i.Event) {
-			c.say(fmt.Sprintf("%s is not for %s to raise", i.Event, i.By), "")
+			c.fail(fmt.Sprintf("%s is not for %s to raise", i.Event, i.By), "")
 		}
 	}
 	for _, l := range c.r.lifecycles {
-		for _, p := range l.places {
+		for _, p := range l.states {
 			var after time.Duration
 			if p.End != nil {
 				after = p.End.After
 			}
 			want, ends := mustEnd[l.name+"/"+p.State]
 			if p.End != nil && after == 0 && p.End.Unless == nil {
-				c.say(fmt.Sprintf("%s in %q never rests", l.name, p.State), "")
+				c.fail(fmt.Sprintf("%s in %q never rests", l.name, p.State), "")
 			}
 			if ends != (p.End != nil) || after != want.after || ends && p.End.Out != want.out {
-				c.say(fmt.Sprintf("%s in %q does not end as promised", l.name, p.State), "")
+				c.fail(fmt.Sprintf("%s in %q does not end as promised", l.name, p.State), "")
 			}
 		}
 		for _, row := range l.rows {
 			i := c.r.info[row.On]
 			switch {
 			case i == nil:
-				c.say(fmt.Sprintf("%s hears %s, which is no event", l.name, row.On), "")
+				c.fail(fmt.Sprintf("%s hears %s, which is no event", l.name, row.On), "")
 			case i.Owner != l.name && (len(row.Needs) > 0 || row.Already):
-				c.say(fmt.Sprintf("%s has conditions on %s and does not own it", l.name, row.On), "")
+				c.fail(fmt.Sprintf("%s has conditions on %s and does not own it", l.name, row.On), "")
 			}
 		}
 	}

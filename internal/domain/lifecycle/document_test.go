@@ -32,11 +32,11 @@ func TestDocs(t *testing.T) {
 	}
 }
 
-// TestWords: the rows know the words that the nouns list, and no others.
-func TestWords(t *testing.T) {
+// TestStateNames: the rows know the words that the nouns list, and no others.
+func TestStateNames(t *testing.T) {
 	same := func(name string, want ...string) {
 		t.Helper()
-		have := Words(name)
+		have := StateNames(name)
 		slices.Sort(have)
 		slices.Sort(want)
 		if !slices.Equal(have, want) {
@@ -60,9 +60,9 @@ func words[S ~string](list []S) (ws []string) {
 	return ws
 }
 
-// TestSentences: whatever people read is a sentence, and no two facts have one
+// TestDescriptions: whatever people read is a sentence, and no two facts have one
 // name.
-func TestSentences(t *testing.T) {
+func TestDescriptions(t *testing.T) {
 	names := map[string]*Fact{}
 	for _, i := range Events() {
 		if i.Doc == "" || strings.HasSuffix(i.Doc, ".") {
@@ -70,7 +70,7 @@ func TestSentences(t *testing.T) {
 		}
 	}
 	for _, l := range table.lifecycles {
-		for _, p := range l.places {
+		for _, p := range l.states {
 			if p.Doc == "" {
 				t.Errorf("%s %q says nothing of itself", l.name, p.State)
 			}

@@ -67,7 +67,7 @@ const (
 	ExpireRescue api.Event = "expire_rescue"
 	Pin          api.Event = "pin"
 	Unpin        api.Event = "unpin"
-	JoinCard     api.Event = "join_card"
+	JoinNIC      api.Event = "join_card"
 
 	Confirm          api.Event = "confirm"
 	Quiesced         api.Event = "quiesced"
@@ -99,8 +99,8 @@ type Info struct {
 	Doc     string
 }
 
-// events returns every event in documentation order.
-func events() []Info {
+// allEvents returns every event in documentation order.
+func allEvents() []Info {
 	return append([]Info{
 		{Register, Anonymous, Registrations, "registration", "", "request to join; approved at once in an auto-approve window, otherwise the machine shows a claim code"},
 		{Redeem, Redeemer, Registrations, "registration", "", "join with an enrollment token; the response contains the agent key"},
@@ -137,7 +137,7 @@ func events() []Info {
 		{ExpireRescue, Clock, BootRecords, "mode", "", "end rescue mode after its timeout"},
 		{Pin, Operator, BootRecords, "assigned image", "set", "assign an image to the record"},
 		{Unpin, Operator, BootRecords, "assigned image", "set", "remove the record's assigned image"},
-		{JoinCard, Operator, BootRecords, "boot record", "", "attach the NIC to this machine and serve it the same image as the machine's other NICs"},
+		{JoinNIC, Operator, BootRecords, "boot record", "", "attach the NIC to this machine and serve it the same image as the machine's other NICs"},
 
 		{Confirm, Control, Nodes, "node state", "", "put the node in service once its inventory has arrived"},
 		{NoProvision, Operator, Nodes, "node policy", "no-provision", "cordon the node: schedule nothing new on it"},

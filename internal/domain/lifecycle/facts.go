@@ -5,47 +5,47 @@ import "muster.internal/api"
 // Facts are the conditions outside State that the caller checked for an event.
 // Unchecked facts are false, so the zero value satisfies no precondition.
 type Facts struct {
-	Epoch         bool // the request has the epoch of the current or last approval
-	Session       bool // the request has the bus session that the approval or announcement is bound to
-	SessionAlive  bool // the announced bus session is still connected
-	SessionOver   bool // the bus session that the approval is bound to has ended
-	OtherSession  bool // another session holds, or tried to hold, the machine's queue name
-	OtherKey      bool // that other session announced another public key
-	Proof         bool // the proof in the setup's sentinel line is valid
-	Surveyed      bool // the disks were surveyed over the announced session
-	PlanSeen      bool // the plan's digest matches the one the operator reviewed
-	Layout        bool // the layout can be built from these disks
-	Confirmed     bool // the operator confirmed the machine's serial number
-	EnrollmentPI  bool // the boot policy has an enrollment image
-	Code          bool // the claim code matches the one the machine shows
-	SameMachine   bool // the evidence does not match another machine
-	Overdue       bool // the deadline has passed, or there is none
-	WindowOpen    bool // an auto-approve window is open, with a free slot
-	Admitted      bool // auto_enroll is on, or an enrollment window has a free slot
-	TokenGood     bool // the enrollment token exists and is not used, revoked or expired
-	MayReplace    bool // the token names the machine's node, or created the key being replaced
-	ComesRemoved  bool // the token's node is marked for removal
-	ComesQuiesced bool // the token's node has policy quiesce
-	ComesKept     bool // the token's node has policy no_provision
-	AutoEnroll    bool // the boot policy has auto_enroll on
-	OnAllowlist   bool // the allowlist is empty or has this MAC or service tag
-	TagWanted     bool // the allowlist has service tags, and this machine's is not known
-	NetworkKnown  bool // the request came from one of the boot policy's networks
-	AddressFree   bool // that network has a free address
-	NothingPlaced bool // the node has only base, per-node and per-disk modules
-	NoReservation bool // no placement is reserved on the node, waiting to be placed
-	NoMove        bool // no unfinished move names the node
-	Acknowledged  bool // an operator has acknowledged every foreign workload that runs there
-	Inventory     bool // the node's inventory has arrived
-	NothingRuns   bool // the agent reports that it stopped the workloads that could not move
-	Unclaimed     bool // no other scheduler holds a claim on the node or one of its disks
-	HostConfirmed bool // the agent confirmed that it no longer uses the disk, or the agent is gone
-	PoolSpares    bool // the disk is not in its node's pool, or the pool stays readable without it
-	KeepRecords   bool // the operator removing the node chose to keep its boot records
-	CaseAllows    bool // the verb is a valid resolution for this kind of conflict
-	Incumbent     bool // the other machine in the conflict is still registered
-	OwnUUID       bool // the machine has a unique UUID, or one can be derived
-	Unwanted      bool // no machine announced itself through the NIC, and no operator edited the record
+	Epoch               bool // the request has the epoch of the current or last approval
+	Session             bool // the request has the bus session that the approval or announcement is bound to
+	SessionAlive        bool // the announced bus session is still connected
+	SessionOver         bool // the bus session that the approval is bound to has ended
+	OtherSession        bool // another session holds, or tried to hold, the machine's queue name
+	OtherKey            bool // that other session announced another public key
+	Proof               bool // the proof in the setup's sentinel line is valid
+	Surveyed            bool // the disks were surveyed over the announced session
+	PlanSeen            bool // the plan's digest matches the one the operator reviewed
+	Layout              bool // the layout can be built from these disks
+	Confirmed           bool // the operator confirmed the machine's serial number
+	EnrollmentImage     bool // the boot policy has an enrollment image
+	Code                bool // the claim code matches the one the machine shows
+	SameMachine         bool // the evidence does not match another machine
+	Overdue             bool // the deadline has passed, or there is none
+	WindowOpen          bool // an auto-approve window is open, with a free slot
+	Admitted            bool // auto_enroll is on, or an enrollment window has a free slot
+	TokenValid          bool // the enrollment token exists and is not used, revoked or expired
+	MayReplace          bool // the token names the machine's node, or created the key being replaced
+	InheritsRemoval     bool // the token's node is marked for removal
+	InheritsQuiesce     bool // the token's node has policy quiesce
+	InheritsNoProvision bool // the token's node has policy no_provision
+	AutoEnroll          bool // the boot policy has auto_enroll on
+	OnAllowlist         bool // the allowlist is empty or has this MAC or service tag
+	TagWanted           bool // the allowlist has service tags, and this machine's is not known
+	NetworkKnown        bool // the request came from one of the boot policy's networks
+	AddressFree         bool // that network has a free address
+	NothingPlaced       bool // the node has only base, per-node and per-disk modules
+	NoReservation       bool // no placement is reserved on the node, waiting to be placed
+	NoMove              bool // no unfinished move names the node
+	Acknowledged        bool // an operator has acknowledged every foreign workload that runs there
+	Inventory           bool // the node's inventory has arrived
+	NothingRuns         bool // the agent reports that it stopped the workloads that could not move
+	Unclaimed           bool // no other scheduler holds a claim on the node or one of its disks
+	HostConfirmed       bool // the agent confirmed that it no longer uses the disk, or the agent is gone
+	PoolSpares          bool // the disk is not in its node's pool, or the pool stays readable without it
+	KeepRecords         bool // the operator removing the node chose to keep its boot records
+	CaseAllows          bool // the verb is a valid resolution for this kind of conflict
+	Incumbent           bool // the other machine in the conflict is still registered
+	UniqueUUID          bool // the machine has a unique UUID, or one can be derived
+	Unwanted            bool // no machine announced itself through the NIC, and no operator edited the record
 }
 
 // A Fact is a named condition on a machine. Is describes it when true and Else when
@@ -68,27 +68,27 @@ type Fact struct {
 }
 
 // callerFact returns a fact that the caller supplies in Facts.
-func outside(name, is, otherwise string, at func(*Facts) *bool) *Fact {
+func callerFact(name, is, otherwise string, at func(*Facts) *bool) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise, reads: at,
 		holds: func(_ *State, _ int, f *Facts) bool { return *at(f) }}
 }
 
 // fieldFact returns a caller-supplied fact about a request field.
-func input(field, name, is, otherwise string, at func(*Facts) *bool) *Fact {
-	f := outside(name, is, otherwise, at)
+func fieldFact(field, name, is, otherwise string, at func(*Facts) *bool) *Fact {
+	f := callerFact(name, is, otherwise, at)
 	f.Field = field
 	return f
 }
 
 // gateFact returns a caller-supplied fact that makes the request forbidden when false.
-func gate(name, is, otherwise string, at func(*Facts) *bool) *Fact {
-	f := outside(name, is, otherwise, at)
+func gateFact(name, is, otherwise string, at func(*Facts) *bool) *Fact {
+	f := callerFact(name, is, otherwise, at)
 	f.Closed = true
 	return f
 }
 
 // stateFact returns a fact derived from the state. m is the member index.
-func inside(name, is, otherwise string, holds func(s *State, m int) bool) *Fact {
+func stateFact(name, is, otherwise string, holds func(s *State, m int) bool) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise,
 		holds: func(s *State, m int, _ *Facts) bool { return holds(s, m) }}
 }
@@ -113,74 +113,74 @@ func not(a *Fact) *Fact {
 
 // Facts supplied by the caller.
 var (
-	epoch         = outside("epoch", "the setup epoch matches the approval", "the setup epoch does not match the approval", func(f *Facts) *bool { return &f.Epoch })
-	session       = outside("session", "the bus session matches", "the bus session does not match", func(f *Facts) *bool { return &f.Session })
-	sessionAlive  = outside("session alive", "the machine is connected to the boot bus", "the machine is no longer connected to the boot bus", func(f *Facts) *bool { return &f.SessionAlive })
-	sessionOver   = outside("session over", "the approved bus session has ended", "the approved bus session is not known to have ended", func(f *Facts) *bool { return &f.SessionOver })
-	otherSession  = outside("other session", "another connection claims the machine's name on the boot bus", "no other connection claims the machine's name on the boot bus", func(f *Facts) *bool { return &f.OtherSession })
-	otherKey      = outside("other key", "the other connection announced a different public key", "the other connection announced the same public key", func(f *Facts) *bool { return &f.OtherKey })
-	proof         = outside("proof", "the proof is valid", "the proof does not match this setup's bundle", func(f *Facts) *bool { return &f.Proof })
-	surveyed      = outside("surveyed", "its disks have been surveyed", "its disks have not been surveyed yet", func(f *Facts) *bool { return &f.Surveyed })
-	planSeen      = outside("plan seen", "the disks match the reviewed plan", "the disks have changed since the plan was reviewed; plan again", func(f *Facts) *bool { return &f.PlanSeen })
-	layout        = input("layout", "layout", "the layout can be built from its disks", "the layout cannot be built from its disks", func(f *Facts) *bool { return &f.Layout })
-	confirmed     = input("confirm", "confirmed", "the operator confirmed its serial number", "does not match the machine's serial number", func(f *Facts) *bool { return &f.Confirmed })
-	enrollmentPI  = outside("enrollment image", "the boot policy has an enrollment image", "the boot policy has no enrollment image", func(f *Facts) *bool { return &f.EnrollmentPI })
-	code          = outside("code", "the claim code matches", "the claim code does not match the one the machine shows", func(f *Facts) *bool { return &f.Code })
-	sameMachine   = outside("same machine", "its identity does not conflict with another machine", "its identity conflicts with another machine", func(f *Facts) *bool { return &f.SameMachine })
-	overdue       = outside("overdue", "its deadline has passed or is not set", "its deadline has not passed", func(f *Facts) *bool { return &f.Overdue })
-	windowOpen    = outside("window open", "an auto-approve window is open, with a free slot", "no auto-approve window is open with a free slot", func(f *Facts) *bool { return &f.WindowOpen })
-	admitted      = gate("admitted", "auto_enroll is on, or an enrollment window has a free slot", "auto_enroll is off in the boot policy and no enrollment window has a free slot; an admin can open one with \"muster window open enrollment\"", func(f *Facts) *bool { return &f.Admitted })
-	tokenGood     = outside("token good", "its enrollment token is valid", "its enrollment token is used, revoked or expired", func(f *Facts) *bool { return &f.TokenGood })
-	mayReplace    = outside("may replace", "the token names its node or created its current key", "its node is active and the token does not name it; disable its registration first, or issue a token for that node (--as)", func(f *Facts) *bool { return &f.MayReplace })
-	autoEnroll    = outside("auto enroll", "auto_enroll is on in the boot policy", "auto_enroll is off in the boot policy", func(f *Facts) *bool { return &f.AutoEnroll })
-	onAllowlist   = outside("on allowlist", "it matches the allowlist", "neither its service tag nor its MAC prefix is on the allowlist", func(f *Facts) *bool { return &f.OnAllowlist })
-	tagWanted     = outside("tag wanted", "the allowlist uses service tags and its tag is not known yet", "its service tag is already known or not needed", func(f *Facts) *bool { return &f.TagWanted })
-	networkKnown  = outside("network", "it is on one of the boot policy's networks", "it is not on any of the boot policy's networks", func(f *Facts) *bool { return &f.NetworkKnown })
-	addressFree   = outside("address free", "its network has a free address", "its network has no free address left", func(f *Facts) *bool { return &f.AddressFree })
-	nothingPlaced = outside("nothing placed", "its node has only base modules", "its node still has placements; move or remove them, or expunge the node", func(f *Facts) *bool { return &f.NothingPlaced })
-	noReservation = outside("no reservation", "no placement is reserved on its node", "a placement is reserved on its node; wait until it is placed, or remove its module (muster module rm)", func(f *Facts) *bool { return &f.NoReservation })
-	noMove        = outside("no move", "its node has no move in progress", "its node has a move in progress; wait for the move or cancel it", func(f *Facts) *bool { return &f.NoMove })
-	acknowledged  = outside("foreign acknowledged", "all foreign workloads on its node are acknowledged", "its node runs workloads that muster does not manage; review and acknowledge them (muster node acknowledge-foreign)", func(f *Facts) *bool { return &f.Acknowledged })
-	inventoryIn   = outside("inventory", "its inventory has arrived", "its inventory has not arrived yet", func(f *Facts) *bool { return &f.Inventory })
-	nothingRuns   = outside("nothing runs", "all its workloads have stopped", "it still runs workloads", func(f *Facts) *bool { return &f.NothingRuns })
-	unclaimed     = outside("unclaimed", "no other scheduler holds a claim on its node or one of its disks", "another scheduler still holds a claim on its node or one of its disks; wait for it to be released, or break the claim (muster claim break)", func(f *Facts) *bool { return &f.Unclaimed })
-	poolSpares    = outside("pool spares it", "it is not in its node's pool, or the pool stays readable without it", "its node's pool may not be readable without it", func(f *Facts) *bool { return &f.PoolSpares })
-	hostConfirmed = outside("host confirmed", "the agent has confirmed that it no longer uses the disk", "the agent has not yet confirmed that it no longer uses the disk", func(f *Facts) *bool { return &f.HostConfirmed })
+	epoch              = callerFact("epoch", "the setup epoch matches the approval", "the setup epoch does not match the approval", func(f *Facts) *bool { return &f.Epoch })
+	session            = callerFact("session", "the bus session matches", "the bus session does not match", func(f *Facts) *bool { return &f.Session })
+	sessionAlive       = callerFact("session alive", "the machine is connected to the boot bus", "the machine is no longer connected to the boot bus", func(f *Facts) *bool { return &f.SessionAlive })
+	sessionOver        = callerFact("session over", "the approved bus session has ended", "the approved bus session is not known to have ended", func(f *Facts) *bool { return &f.SessionOver })
+	otherSession       = callerFact("other session", "another connection claims the machine's name on the boot bus", "no other connection claims the machine's name on the boot bus", func(f *Facts) *bool { return &f.OtherSession })
+	otherKey           = callerFact("other key", "the other connection announced a different public key", "the other connection announced the same public key", func(f *Facts) *bool { return &f.OtherKey })
+	proof              = callerFact("proof", "the proof is valid", "the proof does not match this setup's bundle", func(f *Facts) *bool { return &f.Proof })
+	surveyed           = callerFact("surveyed", "its disks have been surveyed", "its disks have not been surveyed yet", func(f *Facts) *bool { return &f.Surveyed })
+	planSeen           = callerFact("plan seen", "the disks match the reviewed plan", "the disks have changed since the plan was reviewed; plan again", func(f *Facts) *bool { return &f.PlanSeen })
+	layout             = fieldFact("layout", "layout", "the layout can be built from its disks", "the layout cannot be built from its disks", func(f *Facts) *bool { return &f.Layout })
+	confirmed          = fieldFact("confirm", "confirmed", "the operator confirmed its serial number", "does not match the machine's serial number", func(f *Facts) *bool { return &f.Confirmed })
+	hasEnrollmentImage = callerFact("enrollment image", "the boot policy has an enrollment image", "the boot policy has no enrollment image", func(f *Facts) *bool { return &f.EnrollmentImage })
+	code               = callerFact("code", "the claim code matches", "the claim code does not match the one the machine shows", func(f *Facts) *bool { return &f.Code })
+	sameMachine        = callerFact("same machine", "its identity does not conflict with another machine", "its identity conflicts with another machine", func(f *Facts) *bool { return &f.SameMachine })
+	overdue            = callerFact("overdue", "its deadline has passed or is not set", "its deadline has not passed", func(f *Facts) *bool { return &f.Overdue })
+	windowOpen         = callerFact("window open", "an auto-approve window is open, with a free slot", "no auto-approve window is open with a free slot", func(f *Facts) *bool { return &f.WindowOpen })
+	admitted           = gateFact("admitted", "auto_enroll is on, or an enrollment window has a free slot", "auto_enroll is off in the boot policy and no enrollment window has a free slot; an admin can open one with \"muster window open enrollment\"", func(f *Facts) *bool { return &f.Admitted })
+	tokenValid         = callerFact("token good", "its enrollment token is valid", "its enrollment token is used, revoked or expired", func(f *Facts) *bool { return &f.TokenValid })
+	mayReplace         = callerFact("may replace", "the token names its node or created its current key", "its node is active and the token does not name it; disable its registration first, or issue a token for that node (--as)", func(f *Facts) *bool { return &f.MayReplace })
+	autoEnroll         = callerFact("auto enroll", "auto_enroll is on in the boot policy", "auto_enroll is off in the boot policy", func(f *Facts) *bool { return &f.AutoEnroll })
+	onAllowlist        = callerFact("on allowlist", "it matches the allowlist", "neither its service tag nor its MAC prefix is on the allowlist", func(f *Facts) *bool { return &f.OnAllowlist })
+	tagWanted          = callerFact("tag wanted", "the allowlist uses service tags and its tag is not known yet", "its service tag is already known or not needed", func(f *Facts) *bool { return &f.TagWanted })
+	networkKnown       = callerFact("network", "it is on one of the boot policy's networks", "it is not on any of the boot policy's networks", func(f *Facts) *bool { return &f.NetworkKnown })
+	addressFree        = callerFact("address free", "its network has a free address", "its network has no free address left", func(f *Facts) *bool { return &f.AddressFree })
+	nothingPlaced      = callerFact("nothing placed", "its node has only base modules", "its node still has placements; move or remove them, or expunge the node", func(f *Facts) *bool { return &f.NothingPlaced })
+	noReservation      = callerFact("no reservation", "no placement is reserved on its node", "a placement is reserved on its node; wait until it is placed, or remove its module (muster module rm)", func(f *Facts) *bool { return &f.NoReservation })
+	noMove             = callerFact("no move", "its node has no move in progress", "its node has a move in progress; wait for the move or cancel it", func(f *Facts) *bool { return &f.NoMove })
+	acknowledged       = callerFact("foreign acknowledged", "all foreign workloads on its node are acknowledged", "its node runs workloads that muster does not manage; review and acknowledge them (muster node acknowledge-foreign)", func(f *Facts) *bool { return &f.Acknowledged })
+	inventoryIn        = callerFact("inventory", "its inventory has arrived", "its inventory has not arrived yet", func(f *Facts) *bool { return &f.Inventory })
+	nothingRuns        = callerFact("nothing runs", "all its workloads have stopped", "it still runs workloads", func(f *Facts) *bool { return &f.NothingRuns })
+	unclaimed          = callerFact("unclaimed", "no other scheduler holds a claim on its node or one of its disks", "another scheduler still holds a claim on its node or one of its disks; wait for it to be released, or break the claim (muster claim break)", func(f *Facts) *bool { return &f.Unclaimed })
+	poolSpares         = callerFact("pool spares it", "it is not in its node's pool, or the pool stays readable without it", "its node's pool may not be readable without it", func(f *Facts) *bool { return &f.PoolSpares })
+	hostConfirmed      = callerFact("host confirmed", "the agent has confirmed that it no longer uses the disk", "the agent has not yet confirmed that it no longer uses the disk", func(f *Facts) *bool { return &f.HostConfirmed })
 )
 
 // Facts about the machine.
 var (
-	neverDisabled = inside("never disabled", "it was never disabled", "it was previously disabled",
+	neverDisabled = stateFact("never disabled", "it was never disabled", "it was previously disabled",
 		func(s *State, _ int) bool { return s.Past == NoPast && s.Registration != api.Disabled })
-	claimOpen = inside("claim open", "its claim code is open", "its claim code has expired",
+	claimOpen = stateFact("claim open", "its claim code is open", "its claim code has expired",
 		func(s *State, _ int) bool { return s.Claim == ClaimOpen })
 	// autoApproved holds if an auto-approve window accepts the machine. A window never
 	// accepts a previously disabled machine.
-	letsIn  = both("let in", "an auto-approve window has a free slot, and the machine was never disabled", "no auto-approve window has a free slot, or the machine was previously disabled", neverDisabled, windowOpen)
-	keyLive = inside("key live", "its key is active", "its key is not active",
+	autoApproved = both("let in", "an auto-approve window has a free slot, and the machine was never disabled", "no auto-approve window has a free slot, or the machine was previously disabled", neverDisabled, windowOpen)
+	keyLive      = stateFact("key live", "its key is active", "its key is not active",
 		func(s *State, _ int) bool { return s.Credential == Live })
-	keyUndelivered = inside("key undelivered", "its key has not been fetched", "its key has been fetched",
+	keyUndelivered = stateFact("key undelivered", "its key has not been fetched", "its key has been fetched",
 		func(s *State, _ int) bool { return s.Credential == Undelivered })
-	bundleReady = inside("bundle ready", "the bundle has not been fetched", "the bundle has already been fetched",
+	bundleReady = stateFact("bundle ready", "the bundle has not been fetched", "the bundle has already been fetched",
 		func(s *State, _ int) bool { return s.Bundle == BundleReady })
-	bundleTaken = inside("bundle taken", "the bundle has already been fetched", "the bundle has not been fetched",
+	bundleTaken = stateFact("bundle taken", "the bundle has already been fetched", "the bundle has not been fetched",
 		func(s *State, _ int) bool { return s.Bundle == BundleTaken })
-	untombstoned = inside("no tombstone", "it was not expunged", "it was expunged; an operator must readmit it first",
+	untombstoned = stateFact("no tombstone", "it was not expunged", "it was expunged; an operator must readmit it first",
 		func(s *State, _ int) bool { return s.Tombstone == NoTombstone })
-	nodeGone = inside("node gone", "its node is decommissioned", "its node is not decommissioned",
+	nodeGone = stateFact("node gone", "its node is decommissioned", "its node is not decommissioned",
 		func(s *State, _ int) bool { return s.NodeState == NoNode || s.NodeState == api.NodeDecommissioned })
 	nodeLive  = not(nodeGone)
-	nodeStays = inside("node stays", "it has a node that is not marked for removal", "it has no node, or its node is marked for removal",
+	nodeStays = stateFact("node stays", "it has a node that is not marked for removal", "it has no node, or its node is marked for removal",
 		func(s *State, m int) bool {
 			return !nodeGone.holds(s, m, nil) && !nodeLeaving.holds(s, m, nil)
 		})
-	nodeLeaving = inside("node leaving", "its node is marked for removal", "its node is not marked for removal",
+	nodeLeaving = stateFact("node leaving", "its node is marked for removal", "its node is not marked for removal",
 		func(s *State, _ int) bool {
 			return s.NodePolicy == api.PolicyGracefulRemove || s.NodePolicy == api.PolicyExpunged
 		})
-	toQuiesce = inside("to quiesce", "its policy is quiesce", "its policy is not quiesce",
+	toQuiesce = stateFact("to quiesce", "its policy is quiesce", "its policy is not quiesce",
 		func(s *State, _ int) bool { return s.NodePolicy == api.PolicyQuiesce })
-	toServe = inside("to serve", "its policy is in_service or no_provision", "its policy is neither in_service nor no_provision",
+	toServe = stateFact("to serve", "its policy is in_service or no_provision", "its policy is neither in_service nor no_provision",
 		func(s *State, _ int) bool {
 			return s.NodePolicy == api.PolicyInService || s.NodePolicy == api.PolicyNoProvision
 		})
@@ -190,19 +190,19 @@ var (
 
 // Facts about one boot record.
 var (
-	hasAddress = inside("has address", "an address is reserved for it", "no address is reserved for it",
+	hasAddress = stateFact("has address", "an address is reserved for it", "no address is reserved for it",
 		func(s *State, m int) bool { return s.Boots[m].Address == AddressReserved })
 	onNetwork     = either("on network", networkKnown.Is, networkKnown.Else, hasAddress, networkKnown)
 	addressable   = either("addressable", "it has an address, or its network has a free one", addressFree.Else, hasAddress, addressFree)
-	imageUnneeded = inside("image unneeded", "it is not enrolled", "an enrolled record needs an image; set another one or decommission the record",
+	imageUnneeded = stateFact("image unneeded", "it is not enrolled", "an enrolled record needs an image; set another one or decommission the record",
 		func(s *State, m int) bool { return s.Boots[m].State != api.Enrolled })
-	isDiscovered = inside("discovered", "it is discovered", "it is not discovered",
+	isDiscovered = stateFact("discovered", "it is discovered", "it is not discovered",
 		func(s *State, m int) bool { return s.Boots[m].State == api.Discovered })
-	foreign = inside("another's", "it is bound to another machine", "it is not bound to another machine",
+	foreign = stateFact("another's", "it is bound to another machine", "it is not bound to another machine",
 		func(s *State, m int) bool { return s.Boots[m].Bound == BoundOther })
 	// enrolls selects the records that a completed setup enrolls: those that are
 	// enrolling and not bound to another machine, provided an image is pinned.
-	enrolls = inside("to be enrolled", "the machine was being set up with a pinned image, and the record is enrolling and not bound to another machine",
+	enrolls = stateFact("to be enrolled", "the machine was being set up with a pinned image, and the record is enrolling and not bound to another machine",
 		"the machine was not being set up, no image was pinned, or the record is not enrolling or is bound to another machine",
 		func(s *State, m int) bool {
 			b := s.Boots[m]
@@ -210,7 +210,7 @@ var (
 		})
 	// joins selects the NICs that an operator can attach to an installed machine. They
 	// get the machine's pinned image.
-	joins = inside("to join", "the machine was set up with a pinned image, and the record is unbound, has an address, and is discovered or enrolling",
+	joins = stateFact("to join", "the machine was set up with a pinned image, and the record is unbound, has an address, and is discovered or enrolling",
 		"the machine is not set up with a pinned image, or the record has no address, is not discovered or enrolling, or is bound to a machine",
 		func(s *State, m int) bool {
 			b := s.Boots[m]
@@ -220,13 +220,13 @@ var (
 	// spared selects the records that outlive their node. An expunge keeps none, even
 	// if an earlier graceful removal asked to.
 	spared = both("kept", "the record is enrolled for this machine, and the graceful removal keeps boot records", "the record is not kept",
-		inside("may be kept", "the record is enrolled for this machine, whose node is removed gracefully", "the record is not enrolled for this machine, or its node is not removed gracefully",
+		stateFact("may be kept", "the record is enrolled for this machine, whose node is removed gracefully", "the record is not enrolled for this machine, or its node is not removed gracefully",
 			func(s *State, m int) bool {
 				return s.NodePolicy == api.PolicyGracefulRemove && resets.holds(s, m, nil)
 			}),
-		outside("keep records", "the operator chose to keep its boot records", "the operator did not choose to keep its boot records", func(f *Facts) *bool { return &f.KeepRecords }))
+		callerFact("keep records", "the operator chose to keep its boot records", "the operator did not choose to keep its boot records", func(f *Facts) *bool { return &f.KeepRecords }))
 	// resets selects the records that a factory reset returns to enrolling.
-	resets = inside("to be reset", "the record is enrolled and bound to this machine", "the record is not enrolled, or not bound to this machine",
+	resets = stateFact("to be reset", "the record is enrolled and bound to this machine", "the record is not enrolled, or not bound to this machine",
 		func(s *State, m int) bool {
 			return s.Boots[m].State == api.Enrolled && s.Boots[m].Bound == BoundHere
 		})
@@ -235,13 +235,13 @@ var (
 // Facts about one disk.
 var (
 	// adopts selects the disks that a completed setup adds to the fleet.
-	adopts = inside("to be adopted", "the machine was being set up, and the disk is in the plan", "the machine was not being set up, or the disk is not in the plan",
+	adopts = stateFact("to be adopted", "the machine was being set up, and the disk is in the plan", "the machine was not being set up, or the disk is not in the plan",
 		func(s *State, m int) bool { return s.Registration == api.SettingUp && s.Disks[m].Planned })
-	diskGone = inside("disk gone", "the disk is decommissioned or was never adopted", "the disk is in the fleet",
+	diskGone = stateFact("disk gone", "the disk is decommissioned or was never adopted", "the disk is in the fleet",
 		func(s *State, m int) bool { return s.Disks[m].State != api.DiskInService })
-	diskLive = inside("disk live", "the disk is in the fleet", "the disk is decommissioned or was never adopted",
+	diskLive = stateFact("disk live", "the disk is in the fleet", "the disk is decommissioned or was never adopted",
 		func(s *State, m int) bool { return s.Disks[m].State == api.DiskInService })
-	diskLeaving = inside("disk leaving", "the disk is marked for removal", "the disk is not marked for removal",
+	diskLeaving = stateFact("disk leaving", "the disk is marked for removal", "the disk is not marked for removal",
 		func(s *State, m int) bool {
 			return s.Disks[m].Policy == api.DiskPolicyGracefulRemove || s.Disks[m].Policy == api.DiskPolicyExpunged
 		})
@@ -250,7 +250,7 @@ var (
 // all returns a pointer to every field.
 func (f *Facts) all() []*bool {
 	return []*bool{&f.Epoch, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Proof, &f.Surveyed, &f.PlanSeen,
-		&f.Layout, &f.Confirmed, &f.EnrollmentPI, &f.Code, &f.SameMachine, &f.Overdue, &f.WindowOpen, &f.Admitted, &f.TokenGood, &f.MayReplace, &f.ComesRemoved, &f.ComesQuiesced, &f.ComesKept, &f.AutoEnroll, &f.OnAllowlist,
+		&f.Layout, &f.Confirmed, &f.EnrollmentImage, &f.Code, &f.SameMachine, &f.Overdue, &f.WindowOpen, &f.Admitted, &f.TokenValid, &f.MayReplace, &f.InheritsRemoval, &f.InheritsQuiesce, &f.InheritsNoProvision, &f.AutoEnroll, &f.OnAllowlist,
 		&f.TagWanted, &f.NetworkKnown, &f.AddressFree, &f.NothingPlaced, &f.NoReservation, &f.NoMove, &f.Acknowledged, &f.Inventory, &f.NothingRuns, &f.Unclaimed, &f.HostConfirmed, &f.PoolSpares, &f.KeepRecords,
-		&f.CaseAllows, &f.Incumbent, &f.OwnUUID, &f.Unwanted}
+		&f.CaseAllows, &f.Incumbent, &f.UniqueUUID, &f.Unwanted}
 }

@@ -13,40 +13,40 @@ import (
 // comes from the transition table. The entry decides only when the table allows
 // several.
 func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
-	was := none
+	from := none
 	if len(history) > 0 {
-		was = history[len(history)-1].State
+		from = history[len(history)-1].State
 	}
-	could := leads(was, api.Event(e.Action))
-	if len(could) == 0 {
+	candidates := nextStates(from, api.Event(e.Action))
+	if len(candidates) == 0 {
 		return history, nil
 	}
-	var said struct {
+	var detail struct {
 		To     api.RegistrationState
 		Reason string
 	}
-	if err := json.Unmarshal(e.Detail, &said); err != nil {
+	if err := json.Unmarshal(e.Detail, &detail); err != nil {
 		return history, fmt.Errorf("audit entry %d: %w", e.Seq, err)
 	}
-	is := could[0]
-	if slices.Contains(could, said.To) {
-		is = said.To
-	} else if slices.Contains(could, api.Pending) {
-		is = api.Pending // the entry predates auto-approve windows
+	to := candidates[0]
+	if slices.Contains(candidates, detail.To) {
+		to = detail.To
+	} else if slices.Contains(candidates, api.Pending) {
+		to = api.Pending // the entry predates auto-approve windows
 	}
-	if is == was {
+	if to == from {
 		return history, nil
 	}
 	if len(history) > 0 {
 		history[len(history)-1].Until = &e.At
 	}
-	return append(history, api.Period{State: is, Since: e.At, Event: api.Event(e.Action), By: e.Actor, Reason: said.Reason, Seq: e.Seq}), nil
+	return append(history, api.Period{State: to, Since: e.At, Event: api.Event(e.Action), By: e.Actor, Reason: detail.Reason, Seq: e.Seq}), nil
 }
 
 // nextStates returns the registration states that event e can lead to from the given
 // state.
-func leads(from api.RegistrationState, e api.Event) (to []api.RegistrationState) {
-	for _, h := range table.hearing[e] {
+func nextStates(from api.RegistrationState, e api.Event) (to []api.RegistrationState) {
+	for _, h := range table.handlers[e] {
 		for _, r := range h.rows {
 			if h.l.name == "registration" && !r.Stay && !r.Already && slices.Contains(r.From, string(from)) {
 				to = append(to, api.RegistrationState(r.To))

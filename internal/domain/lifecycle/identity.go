@@ -10,7 +10,7 @@ import (
 // seen.
 const (
 	ConflictDeadline    = 24 * time.Hour     // for a conflicting machine
-	LapseDeadline       = 7 * 24 * time.Hour // for an unapproved machine, or a NIC that was never served
+	UnapprovedDeadline  = 7 * 24 * time.Hour // for an unapproved machine, or a NIC that was never served
 	UnannouncedDeadline = 30 * time.Minute   // for an automatically reserved address whose machine never announced itself
 )
 
@@ -47,16 +47,16 @@ func identityEvents() []Info {
 
 // Caller-supplied facts about identity conflicts and unapproved records.
 var (
-	caseAllows = outside("case allows", "this resolution applies to its kind of conflict", "this resolution does not apply to its kind of conflict", func(f *Facts) *bool { return &f.CaseAllows })
-	incumbent  = outside("incumbent", "the machine it conflicts with is still registered", "the machine it conflicted with is no longer registered, so it can register normally", func(f *Facts) *bool { return &f.Incumbent })
-	ownUUID    = outside("own UUID", "it has a unique serial number, MAC address or UUID", "neither its serial number nor its MAC address is unique, so no UUID can be derived; set one with muster boot set NIC --uuid UUID", func(f *Facts) *bool { return &f.OwnUUID })
-	unwanted   = outside("unwanted", "no machine announced itself through it, and no operator edited it", "a machine announced itself through it, or an operator edited it", func(f *Facts) *bool { return &f.Unwanted })
+	caseAllows = callerFact("case allows", "this resolution applies to its kind of conflict", "this resolution does not apply to its kind of conflict", func(f *Facts) *bool { return &f.CaseAllows })
+	incumbent  = callerFact("incumbent", "the machine it conflicts with is still registered", "the machine it conflicted with is no longer registered, so it can register normally", func(f *Facts) *bool { return &f.Incumbent })
+	uniqueUUID = callerFact("own UUID", "it has a unique serial number, MAC address or UUID", "neither its serial number nor its MAC address is unique, so no UUID can be derived; set one with muster boot set NIC --uuid UUID", func(f *Facts) *bool { return &f.UniqueUUID })
+	unwanted   = callerFact("unwanted", "no machine announced itself through it, and no operator edited it", "a machine announced itself through it, or an operator edited it", func(f *Facts) *bool { return &f.Unwanted })
 )
 
 // neverIn holds for a machine, and plain for a boot record, that can be deleted without
 // losing anything.
 var (
-	neverIn = inside("never in", "it has no node, was never disabled, and no boot record is bound to it", "it has a node, was previously disabled, or has a bound boot record",
+	neverIn = stateFact("never in", "it has no node, was never disabled, and no boot record is bound to it", "it has a node, was previously disabled, or has a bound boot record",
 		func(s *State, _ int) bool {
 			for _, b := range s.Boots {
 				if b.Bound == BoundHere {
@@ -66,7 +66,7 @@ var (
 			return nodeGone.holds(s, -1, nil) && s.Past == NoPast
 		})
 	wasIn = not(neverIn)
-	plain = inside("plain", "it is unbound, in normal mode, has no assigned image, and is not being probed", "it is bound to a machine, in rescue mode, has an assigned image, or is being probed",
+	plain = stateFact("plain", "it is unbound, in normal mode, has no assigned image, and is not being probed", "it is bound to a machine, in rescue mode, has an assigned image, or is being probed",
 		func(s *State, m int) bool {
 			b := s.Boots[m]
 			return b.Bound == Unbound && b.Mode != api.RescueMode && b.Assigned == NoImage && b.Probe == ProbeOff
@@ -81,10 +81,10 @@ func machineRows() []*lifecycle {
 	const known, conflict = api.MachineKnown, api.MachineConflict
 	return []*lifecycle{define("machine", "whether the hardware is a distinct machine or conflicts with a known one", perMachine,
 		func(s *State, _ int) *api.MachineState { return &s.Machine },
-		[]place[api.MachineState]{
+		[]stateDef[api.MachineState]{
 			{State: NoMachine, Doc: "never seen"},
 			{State: known, Doc: "it has a registration"},
-			{State: conflict, Doc: "part of its evidence matches another machine; it has no registration and awaits an operator", End: &end[api.MachineState]{
+			{State: conflict, Doc: "part of its evidence matches another machine; it has no registration and awaits an operator", End: &stateExit[api.MachineState]{
 				After: ConflictDeadline, Raises: ExpireConflict, Leads: NoMachine, Out: Forget}},
 		},
 		[]R{
@@ -102,7 +102,7 @@ func machineRows() []*lifecycle {
 			{On: Contest, From: in(conflict), Stay: true},
 			{On: Accept, From: in(conflict), Needs: all(caseAllows, incumbent), To: NoMachine, Doc: "its evidence is merged into the known machine, whose UUID it gets at its next boot"},
 			{On: Accept, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "confirms that the node's key moved to different hardware"},
-			{On: Separate, From: in(conflict), Needs: all(caseAllows, ownUUID), To: NoMachine, Doc: "it registers as a separate machine at its next boot"},
+			{On: Separate, From: in(conflict), Needs: all(caseAllows, uniqueUUID), To: NoMachine, Doc: "it registers as a separate machine at its next boot"},
 			{On: Separate, From: in(known), Needs: all(caseAllows), Stay: true, Doc: "confirms that two machines share a MAC address"},
 			{On: MoveNIC, From: in(conflict), Needs: all(caseAllows, incumbent), To: NoMachine, Doc: "the record is reset and keeps its address"},
 			{On: MoveNIC, From: in(known), Needs: all(caseAllows, incumbent), Stay: true, Doc: "the NIC now belongs to this machine"},

@@ -7,9 +7,9 @@ import (
 	"muster.internal/api"
 )
 
-// after is what must be true once an event was accepted, be it new or a
+// postconditions is what must be true once an event was accepted, be it new or a
 // repetition.
-var after = map[api.Event]func(s *State, m int) bool{
+var postconditions = map[api.Event]func(s *State, m int) bool{
 	Register:      func(s *State, _ int) bool { return among(s.Registration, api.Pending, api.Approved) },
 	Approve:       registered(api.Approved),
 	Redeem:        func(s *State, _ int) bool { return s.Registration == api.Approved && s.Credential == Live },
@@ -56,7 +56,7 @@ var after = map[api.Event]func(s *State, m int) bool{
 	ExpireRescue: func(s *State, m int) bool { return modeOf(s.Boots[m]) == api.NormalMode },
 	Pin:          func(s *State, m int) bool { return s.Boots[m].Assigned == Assigned },
 	Unpin:        func(s *State, m int) bool { return s.Boots[m].Assigned == NoImage },
-	JoinCard:     func(s *State, m int) bool { return s.Boots[m].State != Unseen },
+	JoinNIC:      func(s *State, m int) bool { return s.Boots[m].State != Unseen },
 
 	Confirm:          func(s *State, _ int) bool { return s.NodeState == api.NodeInService },
 	Quiesced:         func(s *State, _ int) bool { return s.NodeState == api.NodeQuiesced },
@@ -111,7 +111,7 @@ var mustEnd = map[string]struct {
 // mayRaise is the word of whom each event is.
 var mayRaise = map[Actor][]api.Event{
 	Operator: {Approve, ApproveSetup, CancelSetup, Disable, FactoryReset, Delete, Readmit,
-		SetRecord, Enroll, Decommission, Reactivate, RescueOn, RescueOff, Pin, Unpin, JoinCard,
+		SetRecord, Enroll, Decommission, Reactivate, RescueOn, RescueOff, Pin, Unpin, JoinNIC,
 		NoProvision, Quiesce, Resume, GracefulRemove, Expunge, AdoptDisk, RemoveDisk, KeepDisk, ExpungeDisk,
 		Accept, Separate, MoveNIC, Forget},
 	Anonymous: {Register},
@@ -131,8 +131,8 @@ var repeatable = []api.Event{CancelSetup, Disable, Delete, SetRecord, Enroll, De
 
 // already tells whether the step was the repetition of what had been done.
 func (s *step) already() bool {
-	owner := s.rules.hearing[s.e][0]
-	row, _ := owner.l.match(owner.rows, s.old, s.m, s.f)
+	owner := s.rules.handlers[s.e][0]
+	row, _ := owner.l.matchRow(owner.rows, s.old, s.m, s.f)
 	return row != nil && row.Already
 }
 

@@ -7,7 +7,7 @@ func waits(m api.MachineState) func(*State, int) bool {
 }
 
 // What is promised of evidence and of noise.
-var identitySteps = []stepPromise{
+var identitySteps = []stepInvariant{
 	{"whatever is done about a newcomer moves nothing else", func(s *step) bool {
 		if s.info.Subject != Machines {
 			return false
@@ -31,7 +31,7 @@ var identitySteps = []stepPromise{
 		case Accept, MoveNIC:
 			return s.info.By != Operator || !s.f.CaseAllows || !s.f.Incumbent
 		case Separate:
-			return s.info.By != Operator || !s.f.CaseAllows || !s.f.OwnUUID
+			return s.info.By != Operator || !s.f.CaseAllows || !s.f.UniqueUUID
 		case Forget:
 			return s.info.By != Operator
 		case ExpireConflict:
@@ -68,7 +68,7 @@ var identitySteps = []stepPromise{
 	}},
 }
 
-var identityPossible = []stepPromise{
+var identityPossible = []stepInvariant{
 	{"a newcomer can wait wherever there is no registration", func(s *step) bool {
 		return s.e == Contest && s.old.Registration == NoRegistration
 	}},
@@ -76,13 +76,13 @@ var identityPossible = []stepPromise{
 		return s.old.Machine == api.MachineConflict && (s.e == Forget || s.e == ExpireConflict && s.f.Overdue)
 	}},
 	{"a newcomer whose case allows it can be accepted, separated, and given the card", func(s *step) bool {
-		return s.old.Machine == api.MachineConflict && s.f.CaseAllows && (s.is(Accept, MoveNIC) && s.f.Incumbent || s.e == Separate && s.f.OwnUUID)
+		return s.old.Machine == api.MachineConflict && s.f.CaseAllows && (s.is(Accept, MoveNIC) && s.f.Incumbent || s.e == Separate && s.f.UniqueUUID)
 	}},
 	{"what is odd about a known machine can be resolved as its case says", func(s *step) bool {
 		return s.old.Machine == api.MachineKnown && s.f.CaseAllows && (s.is(Accept, Separate, Forget) || s.e == MoveNIC && s.f.Incumbent)
 	}},
 	{"a card that was seen can join its machine", func(s *step) bool {
-		return s.e == JoinCard && s.old.Boots[s.m].State != Unseen
+		return s.e == JoinNIC && s.old.Boots[s.m].State != Unseen
 	}},
 	{"a machine that nobody approved can lapse", func(s *step) bool {
 		return s.e == Lapse && s.f.Overdue && gone(s.old) && s.old.Past == NoPast && among(s.old.Registration, api.Pending, api.AwaitingSetup) &&

@@ -5,7 +5,7 @@ import (
 )
 
 // What is promised of steps that move a registration and what hangs on it.
-var machineSteps = []stepPromise{
+var machineSteps = []stepInvariant{
 	{"nothing but an operator's approve-setup leads into setting_up, and only from awaiting_setup", func(s *step) bool {
 		return s.enters(api.SettingUp) && (s.e != ApproveSetup || s.info.By != Operator || s.old.Registration != api.AwaitingSetup)
 	}},
@@ -14,7 +14,7 @@ var machineSteps = []stepPromise{
 	}},
 	{"an approval starts one setup: key reserved, bundle ready, the policy's image pinned", func(s *step) bool {
 		return s.e == ApproveSetup && !(s.enters(api.SettingUp) && s.next.Credential == Reserved && s.next.Bundle == BundleReady &&
-			(s.next.Image == Assigned) == s.f.EnrollmentPI)
+			(s.next.Image == Assigned) == s.f.EnrollmentImage)
 	}},
 	{"the bundle is taken once, by the booter, for the approved epoch and session", func(s *step) bool {
 		taken := s.old.Bundle != BundleTaken && s.next.Bundle == BundleTaken
@@ -63,7 +63,7 @@ var machineSteps = []stepPromise{
 		want := *s.old
 		want.Registration, want.Credential, want.Claim, want.Past, want.Machine = api.Approved, Live, NoClaim, NoPast, api.MachineKnown
 		want.NodePolicy, want.NodeState = s.next.NodePolicy, s.next.NodeState
-		return s.e == Redeem && !(s.info.By == Redeemer && s.f.TokenGood && s.f.SameMachine && s.old.Tombstone == NoTombstone && s.next.Equal(want) &&
+		return s.e == Redeem && !(s.info.By == Redeemer && s.f.TokenValid && s.f.SameMachine && s.old.Tombstone == NoTombstone && s.next.Equal(want) &&
 			(among(s.old.Registration, NoRegistration, api.Pending, api.Disabled) ||
 				s.f.MayReplace && s.old.Registration == api.Approved && s.next.NodePolicy == s.old.NodePolicy && s.next.NodeState == s.old.NodeState))
 	}},
@@ -71,11 +71,11 @@ var machineSteps = []stepPromise{
 		if s.old.Registration != api.Approved && !s.enters(api.Approved) || !s.is(Register, Redeem, Approve, SetupComplete, Refresh) || s.e == Refresh && !s.enters(api.Approved) || s.already() {
 			return false
 		}
-		was, is := Returns(*s.old, s.f.MayReplace), s.next.NodeState == s.old.NodeState && s.next.NodePolicy == s.old.NodePolicy
+		was, is := PredictEnrollment(*s.old, s.f.MayReplace), s.next.NodeState == s.old.NodeState && s.next.NodePolicy == s.old.NodePolicy
 		return was.Refused() || (was == AsSame) != is
 	}},
 	{"who would be refused is refused", func(s *step) bool {
-		return s.is(Register, Redeem, Approve) && Returns(*s.old, s.f.MayReplace).Refused()
+		return s.is(Register, Redeem, Approve) && PredictEnrollment(*s.old, s.f.MayReplace).Refused()
 	}},
 	{"what was disabled is forgotten by a person's word alone", func(s *step) bool {
 		return s.old.Past == WasDisabled && s.next.Past == NoPast && !(s.is(Approve, ApproveSetup, Delete) && s.info.By == Operator || s.is(Redeem, TakeOver))
@@ -195,5 +195,5 @@ var machineSteps = []stepPromise{
 
 // mayReset is what has to be so outside for a factory reset.
 func mayReset(f *Facts) bool {
-	return f.NothingPlaced && f.Unclaimed && f.NoReservation && f.NoMove && f.Acknowledged && f.EnrollmentPI
+	return f.NothingPlaced && f.Unclaimed && f.NoReservation && f.NoMove && f.Acknowledged && f.EnrollmentImage
 }

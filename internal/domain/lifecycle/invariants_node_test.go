@@ -5,7 +5,7 @@ import (
 )
 
 // What is promised of steps that move nodes and disks.
-var nodeSteps = []stepPromise{
+var nodeSteps = []stepInvariant{
 	{"a node is made, or found again, when its machine becomes approved", func(s *step) bool {
 		if !s.enters(api.Approved) || s.e == TakeOver {
 			return false

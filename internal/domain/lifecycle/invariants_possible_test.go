@@ -5,12 +5,12 @@ import (
 )
 
 // possible says what must not be refused.
-var possible = []stepPromise{
+var possible = []stepInvariant{
 	{"a machine may ask to be let in unless it is known and alive, or tombstoned", func(s *step) bool {
 		return s.e == Register && s.f.SameMachine && s.old.Tombstone == NoTombstone && among(s.old.Registration, NoRegistration, api.Pending, api.Disabled)
 	}},
 	{"a good token lets in a machine that is not known, waits or is disabled, or whose node it names", func(s *step) bool {
-		return s.e == Redeem && s.f.TokenGood && s.f.SameMachine && s.old.Tombstone == NoTombstone &&
+		return s.e == Redeem && s.f.TokenValid && s.f.SameMachine && s.old.Tombstone == NoTombstone &&
 			(among(s.old.Registration, NoRegistration, api.Pending, api.Disabled) || s.f.MayReplace && s.old.Registration == api.Approved)
 	}},
 	{"an open claim code can be approved", func(s *step) bool {
@@ -128,7 +128,7 @@ var possible = []stepPromise{
 }
 
 // always says what stays within reach from every state.
-var always = []alwaysPromise{
+var always = []reachabilityInvariant{
 	{"every machine can be approved", func(s *State) bool { return s.Registration == api.Approved && s.Credential == Live }, nil},
 	{"every machine can be forgotten", func(s *State) bool { return s.Registration == NoRegistration && s.Tombstone == NoTombstone }, nil},
 	{"every node can be out of service for good", func(s *State) bool { return s.NodeState == api.NodeDecommissioned }, nil},

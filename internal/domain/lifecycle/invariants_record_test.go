@@ -5,15 +5,15 @@ import (
 )
 
 // What is promised of steps that move boot records.
-var recordSteps = []stepPromise{
+var recordSteps = []stepInvariant{
 	{"a record is enrolled by the end of a setup, or because an operator found the card in a machine that is set up, and bound to this machine", func(s *step) bool {
 		return s.anyBoot(func(old, next Boot) bool {
 			return old.State != api.Enrolled && next.State == api.Enrolled &&
-				!(s.is(SetupComplete, Refresh) && old.State == api.Enrolling && next.Bound == BoundHere || s.e == JoinCard && s.info.By == Operator)
+				!(s.is(SetupComplete, Refresh) && old.State == api.Enrolling && next.Bound == BoundHere || s.e == JoinNIC && s.info.By == Operator)
 		})
 	}},
 	{"a card joins a machine that is set up with what the machine's others have, unless it is another's, decommissioned or without an address", func(s *step) bool {
-		if s.e != JoinCard {
+		if s.e != JoinNIC {
 			return false
 		}
 		old, next := s.boot()

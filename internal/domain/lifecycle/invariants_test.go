@@ -10,29 +10,29 @@ import (
 
 type (
 	// a neverPromise is broken by a state.
-	neverPromise struct {
+	stateInvariant struct {
 		name   string
 		broken func(s *State) bool
 	}
 	// a stepPromise is broken by something that the rules let happen (or, in
 	// promised.possible, by something that they refuse).
-	stepPromise struct {
+	stepInvariant struct {
 		name   string
 		broken func(s *step) bool
 	}
 	// an alwaysPromise says what stays within reach, but for the excused.
-	alwaysPromise struct {
+	reachabilityInvariant struct {
 		name    string
 		is      func(s *State) bool
 		excused func(s *State) bool
 	}
 )
 
-var promised = struct {
-	never    []neverPromise
-	step     []stepPromise
-	possible []stepPromise
-	always   []alwaysPromise
+var invariants = struct {
+	never    []stateInvariant
+	step     []stepInvariant
+	possible []stepInvariant
+	always   []reachabilityInvariant
 }{states, slices.Concat(machineSteps, identitySteps, replaceSteps, recordSteps, nodeSteps, allSteps), slices.Concat(possible, identityPossible, replacePossible), always}
 
 // anyBoot and anyDisk say what must be true of no member.
@@ -57,7 +57,7 @@ func stays(s *State) bool {
 
 func among[S comparable](s S, list ...S) bool { return slices.Contains(list, s) }
 
-var states = []neverPromise{
+var states = []stateInvariant{
 	{"a machine is known exactly while it has a registration", func(s *State) bool {
 		return (s.Machine == api.MachineKnown) != (s.Registration != NoRegistration)
 	}},
@@ -170,7 +170,7 @@ func (s *step) enters(r api.RegistrationState) bool {
 }
 
 // allSteps are promised of whatever happens.
-var allSteps = []stepPromise{
+var allSteps = []stepInvariant{
 	{"repeating is success without change, or refused", func(s *step) bool {
 		again, ok, _ := s.rules.step(s.next, s.info, s.m, s.f)
 		return ok && !again.Equal(*s.next)

@@ -17,52 +17,52 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestPromises explores every state that the rows can lead to and wants every
+// TestInvariants explores every state that the rows can lead to and wants every
 // promise kept. A complaint comes with the shortest story that leads to it.
-func TestPromises(t *testing.T) {
+func TestInvariants(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
-	c := check(table, worlds(), false)
+	c := check(table, allModels(), false)
 	n := 0
 	promise := func(name string) {
 		n++
 		t.Run(name, func(t *testing.T) {
-			for _, k := range c.complaints {
-				if k.what == name {
-					t.Error(k.story)
+			for _, k := range c.violations {
+				if k.message == name {
+					t.Error(k.trace)
 				}
 			}
 		})
-		c.complaints = slices.DeleteFunc(c.complaints, func(k complaint) bool { return k.what == name })
+		c.violations = slices.DeleteFunc(c.violations, func(k violation) bool { return k.message == name })
 	}
-	for _, p := range promised.never {
+	for _, p := range invariants.never {
 		promise(p.name)
 	}
-	for _, p := range slices.Concat(promised.step, promised.possible) {
+	for _, p := range slices.Concat(invariants.step, invariants.possible) {
 		promise(p.name)
 	}
-	for _, p := range promised.always {
+	for _, p := range invariants.always {
 		promise(p.name)
 	}
 	t.Run("nothing wedges, no row is deaf, dead or in another's way", func(t *testing.T) {
-		for _, k := range c.complaints {
-			t.Errorf("%s: %s", k.what, k.story)
+		for _, k := range c.violations {
+			t.Errorf("%s: %s", k.message, k.trace)
 		}
 	})
 	for _, s := range c.sizes {
 		t.Log(s)
 	}
 	t.Logf("%d states, %d steps; %d promises, what each of %d events leads to, and how %d states end; %v",
-		c.states, c.steps, n, len(after), len(mustEnd), time.Since(start).Round(time.Millisecond))
+		c.states, c.steps, n, len(postconditions), len(mustEnd), time.Since(start).Round(time.Millisecond))
 }
 
-// TestPromisesAreEnough breaks the rules in every small way and wants the
+// TestInvariantsCatchMutants breaks the rules in every small way and wants the
 // checker to notice each time.
-func TestPromisesAreEnough(t *testing.T) {
+func TestInvariantsCatchMutants(t *testing.T) {
 	t.Parallel()
 	for _, sc := range []scope{perMachine, perRecord, perDisk} {
-		if c := check(table, smallWorlds(sc), false); len(c.complaints) > 0 {
-			t.Fatal("the rules themselves break a promise in a small world:", c.complaints)
+		if c := check(table, smallModels(sc), false); len(c.violations) > 0 {
+			t.Fatal("the rules themselves break a promise in a small world:", c.violations)
 		}
 	}
 	start := time.Now()
@@ -77,7 +77,7 @@ func TestPromisesAreEnough(t *testing.T) {
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for m := range work {
-				noticed, whole := notice(m)
+				noticed, whole := detectMutant(m)
 				lock.Lock()
 				r := results[m.kind]
 				if r == nil {
@@ -121,14 +121,14 @@ func TestPromisesAreEnough(t *testing.T) {
 		all.mutants, len(all.unnoticed), all.whole, time.Since(start).Round(time.Millisecond))
 }
 
-// notice tells whether the checker complains of a mutant, and whether it took
+// detectMutant tells whether the checker complains of a mutant, and whether it took
 // the whole check.
-func notice(m mutant) (noticed, whole bool) {
-	r := compile(m.events, m.rows)
-	for _, w := range smallWorlds(m.scope) {
-		if len(check(r, []world{w}, true).complaints) > 0 {
+func detectMutant(m mutant) (noticed, whole bool) {
+	r := compileRules(m.events, m.rows)
+	for _, w := range smallModels(m.scope) {
+		if len(check(r, []model{w}, true).violations) > 0 {
 			return true, false
 		}
 	}
-	return len(check(r, worlds(), false).complaints) > 0, true
+	return len(check(r, allModels(), false).violations) > 0, true
 }

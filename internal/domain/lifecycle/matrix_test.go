@@ -40,8 +40,8 @@ expunge_disk      -                   Es  Ed              Es  -               = 
 decommission_disk -                   -   =               Rd  =               Ed  =
 `
 
-// favourable are facts that all hold.
-func favourable() (f Facts) {
+// allTrueFacts are facts that all hold.
+func allTrueFacts() (f Facts) {
 	for v, i := reflect.ValueOf(&f).Elem(), 0; i < v.NumField(); i++ {
 		v.Field(i).SetBool(true)
 	}
@@ -87,7 +87,7 @@ func TestNodeProducts(t *testing.T) {
 			if p == api.PolicyExpunged {
 				old.Tombstone = Tombstoned
 			}
-			next, err := Apply(old, e, -1, favourable())
+			next, err := Apply(old, e, -1, allTrueFacts())
 			if got := outcome(err, next.NodePolicy == p && next.NodeState == s, policyLetter[next.NodePolicy], stateLetter[next.NodeState]); got != cell {
 				t.Errorf("%s of a node that is %s, told %s: %s, want %s (%v)", e, s, p, got, cell, err)
 			}
@@ -115,7 +115,7 @@ func TestDiskProducts(t *testing.T) {
 		}
 		for n, d := range disks {
 			old := State{Registration: api.Approved, Credential: Live, NodePolicy: api.PolicyInService, NodeState: api.NodeInService, Machine: api.MachineKnown, Disks: []Disk{d}}
-			next, err := Apply(old, e, 0, favourable())
+			next, err := Apply(old, e, 0, allTrueFacts())
 			is := next.Disks[0]
 			if got := outcome(err, is.Policy == d.Policy && is.State == d.State, policyLetter[is.Policy], stateLetter[is.State]); got != want[n] {
 				t.Errorf("%s of a disk that is %s, told %s: %s, want %s (%v)", e, d.State, d.Policy, got, want[n], err)

@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// A world is one set of starting states that the checker explores to the end.
-type world struct {
+// A model is one set of starting states that the checker explores to the end.
+type model struct {
 	name   string
 	starts []State
 	skip   []api.Event // events that are left out, to keep the product small
@@ -44,42 +44,42 @@ func disks(d ...Disk) State { return State{Disks: d} }
 // nothing of the machine, and neither looks at the other (promises say so):
 // each of these is enough for the rows of its own scope.
 var (
-	alone     = world{"no record, no disk", []State{{}}, nil, []scope{perMachine}}
-	oneDisk   = world{"one disk", []State{disks(Disk{Planned: true}), disks(Disk{})}, nil, []scope{perDisk}}
-	oneRecord = world{"one record", records(), nil, []scope{perRecord}}
+	alone     = model{"no record, no disk", []State{{}}, nil, []scope{perMachine}}
+	oneDisk   = model{"one disk", []State{disks(Disk{Planned: true}), disks(Disk{})}, nil, []scope{perDisk}}
+	oneRecord = model{"one record", records(), nil, []scope{perRecord}}
 )
 
-// worlds have none, one and two records and disks. The second member's worlds
+// allModels have none, one and two records and disks. The second member's worlds
 // leave out the events that look at nothing but one member, or at no member,
 // which the worlds of one member explore in full.
-func worlds() []world {
+func allModels() []model {
 	planned, other := Disk{Planned: true}, Disk{}
-	return []world{alone, oneDisk, oneRecord,
+	return []model{alone, oneDisk, oneRecord,
 		{"two disks", []State{disks(planned, other), disks(planned, planned)}, slices.Concat(ownNode, ownMachine), nil},
 		{"two records", records(Boot{}), slices.Concat(ownRecord, ownNode, ownMachine), nil},
 		{"two records and two disks", []State{{Boots: []Boot{{}, {}}, Disks: []Disk{planned, other}}}, slices.Concat(ownRecord, ownNode, ownMachine, ownDisk), nil},
 	}
 }
 
-// smallWorlds are enough to notice nearly everything, and quick: mutants meet
+// smallModels are enough to notice nearly everything, and quick: mutants meet
 // them first, one after the other. The scope is that of the row that was
 // changed.
-func smallWorlds(sc scope) []world {
+func smallModels(sc scope) []model {
 	var machine []api.Event
-	for _, i := range events() {
+	for _, i := range allEvents() {
 		if i.Subject != BootRecords {
 			machine = append(machine, i.Event)
 		}
 	}
-	record := world{"one record and no machine", records(), machine, nil}
-	bare := world{"one record, bare", records(), slices.Concat(ownNode, ownMachine, []api.Event{Register, Redeem, Approve, Disable}), nil}
-	plain := world{"one record, plain", records(), slices.Concat(ownRecord, ownNode, ownMachine), nil}
-	disk := world{"one disk, plain", []State{disks(Disk{Planned: true}), disks(Disk{})}, slices.Concat(ownNode, ownMachine, []api.Event{Register, Redeem, Approve}), nil}
+	record := model{"one record and no machine", records(), machine, nil}
+	bare := model{"one record, bare", records(), slices.Concat(ownNode, ownMachine, []api.Event{Register, Redeem, Approve, Disable}), nil}
+	plain := model{"one record, plain", records(), slices.Concat(ownRecord, ownNode, ownMachine), nil}
+	disk := model{"one disk, plain", []State{disks(Disk{Planned: true}), disks(Disk{})}, slices.Concat(ownNode, ownMachine, []api.Event{Register, Redeem, Approve}), nil}
 	switch sc {
 	case perRecord:
-		return []world{record, plain, bare}
+		return []model{record, plain, bare}
 	case perDisk:
-		return []world{disk, oneDisk}
+		return []model{disk, oneDisk}
 	}
-	return []world{alone, plain, disk, bare}
+	return []model{alone, plain, disk, bare}
 }

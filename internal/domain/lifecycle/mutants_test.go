@@ -20,25 +20,25 @@ type mutant struct {
 // conditions dropped, its target changed, one more state let in; an event
 // given to somebody else; the end of a state forgotten or sent elsewhere.
 func mutants(yield func(mutant)) {
-	for i := range events() {
+	for i := range allEvents() {
 		for _, by := range Actors {
-			es := events()
+			es := allEvents()
 			if was := es[i].By; by != was {
 				es[i].By = by
-				yield(mutant{"who raises it", fmt.Sprintf("%s raised by %s instead of %s", es[i].Event, by, was), perMachine, es, lifecycles()})
+				yield(mutant{"who raises it", fmt.Sprintf("%s raised by %s instead of %s", es[i].Event, by, was), perMachine, es, allLifecycles()})
 			}
 		}
 	}
-	for i, l := range lifecycles() {
+	for i, l := range allLifecycles() {
 		mutateRows(l, func(what string, rows []anyRow) {
-			ls := lifecycles()
+			ls := allLifecycles()
 			ls[i].rows = rows
-			yield(mutant{l.name, l.name + ": " + what, l.scope, events(), ls})
+			yield(mutant{l.name, l.name + ": " + what, l.scope, allEvents(), ls})
 		})
-		mutateEnds(l, func(what string, places []anyPlace) {
-			ls := lifecycles()
-			ls[i].places = places
-			yield(mutant{l.name, l.name + ": " + what, l.scope, events(), ls})
+		mutateEnds(l, func(what string, places []anyStateDef) {
+			ls := allLifecycles()
+			ls[i].states = places
+			yield(mutant{l.name, l.name + ": " + what, l.scope, allEvents(), ls})
 		})
 	}
 }
@@ -65,7 +65,7 @@ func mutateRows(l *lifecycle, yield func(string, []anyRow)) {
 			change("without need of "+f.Name, func(r *anyRow) { r.Needs = slices.Delete(slices.Clone(r.Needs), k, k+1) })
 			change("needing not "+f.Name, func(r *anyRow) { r.Needs = slices.Clone(r.Needs); r.Needs[k] = not(f) })
 		}
-		for _, p := range l.places {
+		for _, p := range l.states {
 			if !(r.Stay || r.Already) && p.State != r.To || (r.Stay || r.Already) && !slices.Equal(r.From, []string{p.State}) {
 				change(fmt.Sprintf("and goes to %q", p.State), func(r *anyRow) { r.To, r.Stay, r.Already = p.State, false, false })
 			}
@@ -82,33 +82,33 @@ func mutateRows(l *lifecycle, yield func(string, []anyRow)) {
 	}
 }
 
-func mutateEnds(l *lifecycle, yield func(string, []anyPlace)) {
-	for j, p := range l.places {
+func mutateEnds(l *lifecycle, yield func(string, []anyStateDef)) {
+	for j, p := range l.states {
 		if p.End == nil {
 			continue
 		}
-		change := func(what string, change func(*anyPlace)) {
-			places := slices.Clone(l.places)
+		change := func(what string, change func(*anyStateDef)) {
+			places := slices.Clone(l.states)
 			end := *p.End
 			places[j].End = &end
 			change(&places[j])
 			yield(fmt.Sprintf("%q %s", p.State, what), places)
 		}
-		change("never ends", func(p *anyPlace) { p.End = nil })
-		change("ends by nobody", func(p *anyPlace) { p.End.Raises = Sight })
+		change("never ends", func(p *anyStateDef) { p.End = nil })
+		change("ends by nobody", func(p *anyStateDef) { p.End.Raises = Sight })
 		if p.End.Out != "" {
-			change("has no way out", func(p *anyPlace) { p.End.Out = "" })
-			change("has another way out", func(p *anyPlace) { p.End.Out = SetRecord })
+			change("has no way out", func(p *anyStateDef) { p.End.Out = "" })
+			change("has another way out", func(p *anyStateDef) { p.End.Out = SetRecord })
 		}
-		change("may last another time", func(p *anyPlace) { p.End.After += 1 })
-		for _, q := range l.places {
+		change("may last another time", func(p *anyStateDef) { p.End.After += 1 })
+		for _, q := range l.states {
 			if q.State != p.End.Leads {
-				change(fmt.Sprintf("leads to %q", q.State), func(p *anyPlace) { p.End.Leads = q.State })
+				change(fmt.Sprintf("leads to %q", q.State), func(p *anyStateDef) { p.End.Leads = q.State })
 			}
 		}
 		if p.End.Unless != nil {
-			change("never rests", func(p *anyPlace) { p.End.Unless = nil })
-			change("rests too early", func(p *anyPlace) { p.End.Unless = not(p.End.Unless) })
+			change("never rests", func(p *anyStateDef) { p.End.Unless = nil })
+			change("rests too early", func(p *anyStateDef) { p.End.Unless = not(p.End.Unless) })
 		}
 	}
 }

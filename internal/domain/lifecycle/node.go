@@ -52,8 +52,8 @@ func policyRows() *lifecycle {
 	// A window never approves a machine with an active node, because such a machine
 	// must have been disabled.
 	rows = append(rows,
-		R{On: Register, From: in(NoPolicy, remove, gone), When: all(letsIn), To: serve, Doc: "a new node"},
-		R{On: Register, From: in(NoPolicy, serve, noProv, quiesce, remove, gone), When: all(not(letsIn)), Stay: true})
+		R{On: Register, From: in(NoPolicy, remove, gone), When: all(autoApproved), To: serve, Doc: "a new node"},
+		R{On: Register, From: in(NoPolicy, serve, noProv, quiesce, remove, gone), When: all(not(autoApproved)), Stay: true})
 	for _, e := range ending {
 		rows = append(rows,
 			R{On: e, From: in(serve, noProv, quiesce), To: gone},
@@ -64,14 +64,14 @@ func policyRows() *lifecycle {
 	rows = append(rows, replacePolicy()...)
 	return define("node policy", "the operator's intent for a node", perMachine,
 		func(s *State, _ int) *api.NodePolicy { return &s.NodePolicy },
-		[]place[api.NodePolicy]{
+		[]stateDef[api.NodePolicy]{
 			{State: NoPolicy, Doc: "there is no node"},
 			{State: serve, Doc: "accepts any placement"},
 			{State: noProv, Doc: "cordoned: accepts no new placements"},
 			{State: quiesce, Doc: "drained: temporarily runs nothing"},
-			{State: remove, Doc: "move all workloads away, then decommission", End: &end[api.NodePolicy]{
+			{State: remove, Doc: "move all workloads away, then decommission", End: &stateExit[api.NodePolicy]{
 				Raises: DecommissionNode, Leads: remove, Out: Resume, Unless: nodeGone}},
-			{State: gone, Doc: "permanently lost, or treated as lost", End: &end[api.NodePolicy]{
+			{State: gone, Doc: "permanently lost, or treated as lost", End: &stateExit[api.NodePolicy]{
 				Raises: DecommissionNode, Leads: gone, Unless: nodeGone}},
 		}, rows)
 }
@@ -104,8 +104,8 @@ func nodeStateRows() *lifecycle {
 			R{On: e, From: in(initial, serving, quiesced), Stay: true, Doc: "the same node"})
 	}
 	rows = append(rows,
-		R{On: Register, From: in(NoNode, decom), When: all(letsIn), To: initial, Doc: "a new node"},
-		R{On: Register, From: in(NoNode, initial, serving, quiesced, decom), When: all(not(letsIn)), Stay: true})
+		R{On: Register, From: in(NoNode, decom), When: all(autoApproved), To: initial, Doc: "a new node"},
+		R{On: Register, From: in(NoNode, initial, serving, quiesced, decom), When: all(not(autoApproved)), Stay: true})
 	for _, e := range ending {
 		rows = append(rows,
 			R{On: e, From: in(initial, serving, quiesced), To: decom},
@@ -114,7 +114,7 @@ func nodeStateRows() *lifecycle {
 	rows = append(rows, replaceNode()...)
 	return define("node state", "the actual state of a node", perMachine,
 		func(s *State, _ int) *api.NodeState { return &s.NodeState },
-		[]place[api.NodeState]{
+		[]stateDef[api.NodeState]{
 			{State: NoNode, Doc: "there is no node"},
 			{State: initial, Doc: "created; waiting for its inventory"},
 			{State: serving, Doc: "ready to run workloads"},
@@ -181,17 +181,17 @@ func diskRows() []*lifecycle {
 	return []*lifecycle{
 		define("disk policy", "the operator's intent for a disk", perDisk,
 			func(s *State, m int) *api.DiskPolicy { return &s.Disks[m].Policy },
-			[]place[api.DiskPolicy]{
+			[]stateDef[api.DiskPolicy]{
 				{State: NoDiskPolicy, Doc: "not adopted"},
 				{State: serve, Doc: "in use"},
-				{State: remove, Doc: "move all workloads away, then decommission", End: &end[api.DiskPolicy]{
+				{State: remove, Doc: "move all workloads away, then decommission", End: &stateExit[api.DiskPolicy]{
 					Raises: DecommissionDisk, Leads: remove, Out: KeepDisk, Unless: diskGone}},
-				{State: gone, Doc: "permanently lost, or treated as lost", End: &end[api.DiskPolicy]{
+				{State: gone, Doc: "permanently lost, or treated as lost", End: &stateExit[api.DiskPolicy]{
 					Raises: DecommissionDisk, Leads: gone, Unless: diskGone}},
 			}, policy),
 		define("disk state", "the actual state of a disk", perDisk,
 			func(s *State, m int) *api.DiskState { return &s.Disks[m].State },
-			[]place[api.DiskState]{
+			[]stateDef[api.DiskState]{
 				{State: NoDisk, Doc: "not adopted"},
 				{State: live, Doc: "in use"},
 				{State: decom, Doc: "no longer in use; adopting it again creates a new disk"},

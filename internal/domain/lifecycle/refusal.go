@@ -20,40 +20,40 @@ type Refusal struct {
 	// Apply does not know the name.
 	Subject string
 
-	verb  string
-	verbs []string
-	is    string // describes the state of a node or disk, replacing the generic message
+	verb      string
+	verbs     []string
+	stateText string // describes the state of a node or disk, replacing the generic message
 }
 
 // describeState reports the actual state of a node or disk in place of its policy, and
 // describes both in the message.
-func (r *Refusal) tell(s *State, i *Info, m int) {
+func (r *Refusal) describeState(s *State, i *Info, m int) {
 	switch i.Subject {
 	case Nodes:
 		if s.NodeState == NoNode {
 			return
 		}
-		r.State, r.is = string(s.NodeState), "it is "+s.NodeState.Describe()+", and "+s.NodePolicy.Describe()
+		r.State, r.stateText = string(s.NodeState), "it is "+s.NodeState.Describe()+", and "+s.NodePolicy.Describe()
 		if s.NodeState == api.NodeDecommissioned {
-			r.is = "it is permanently decommissioned; its machine can rejoin only as a new node (muster token issue)"
+			r.stateText = "it is permanently decommissioned; its machine can rejoin only as a new node (muster token issue)"
 		}
 	case Disks:
 		if m < 0 || s.Disks[m].State == NoDisk {
 			return
 		}
 		d := s.Disks[m]
-		r.State, r.is = string(d.State), "it is "+d.State.Describe()+", and "+d.Policy.Describe()
+		r.State, r.stateText = string(d.State), "it is "+d.State.Describe()+", and "+d.Policy.Describe()
 		if d.State == api.DiskDecommissioned {
-			r.is = "it is permanently decommissioned; if it is still attached, adopt it as a new disk (muster disk adopt)"
+			r.stateText = "it is permanently decommissioned; if it is still attached, adopt it as a new disk (muster disk adopt)"
 		}
 	}
 }
 
-func (r *rules) refuse(s *State, i *Info, m int, unmet []*Fact) *Refusal {
-	l := r.hearing[i.Event][0].l
+func (r *rules) newRefusal(s *State, i *Info, m int, unmet []*Fact) *Refusal {
+	l := r.handlers[i.Event][0].l
 	f := &Refusal{Event: i.Event, Lifecycle: l.name, State: l.at(s, m), Unmet: unmet, verb: i.Verb,
-		Allowed: r.despite(unmet, s, m, r.allowed(s, i.By, i.Subject, m))}
-	f.tell(s, i, m)
+		Allowed: r.withoutBlocked(unmet, s, m, r.allowedEvents(s, i.By, i.Subject, m))}
+	f.describeState(s, i, m)
 	if f.State == "" {
 		f.State = "none"
 	}
@@ -66,19 +66,19 @@ func (r *rules) refuse(s *State, i *Info, m int, unmet []*Fact) *Refusal {
 }
 
 // withoutBlocked removes from es the events that the unmet facts would also reject.
-func (r *rules) despite(unmet []*Fact, s *State, m int, es []api.Event) []api.Event {
+func (r *rules) withoutBlocked(unmet []*Fact, s *State, m int, es []api.Event) []api.Event {
 	if len(unmet) == 0 {
 		return es
 	}
-	f := everything
+	f := allFacts
 	for _, u := range unmet {
 		if u.reads != nil && u.Field == "" { // the next request can correct a field
 			*u.reads(&f) = false
 		}
 	}
 	return slices.DeleteFunc(es, func(e api.Event) bool {
-		h := r.hearing[e][0]
-		row, _ := h.l.match(h.rows, s, m, &f)
+		h := r.handlers[e][0]
+		row, _ := h.l.matchRow(h.rows, s, m, &f)
 		return row == nil
 	})
 }
@@ -95,8 +95,8 @@ func (r *Refusal) Error() string {
 		subject = "this machine"
 	}
 	fmt.Fprintf(b, "cannot %s %s: ", verb, subject)
-	if r.is != "" && (len(r.Unmet) == 0 || r.State == string(api.NodeDecommissioned)) {
-		b.WriteString(r.is)
+	if r.stateText != "" && (len(r.Unmet) == 0 || r.State == string(api.NodeDecommissioned)) {
+		b.WriteString(r.stateText)
 		return b.String()
 	}
 	if len(r.Unmet) == 0 {

@@ -11,7 +11,7 @@ import (
 // TestRefusals shows what people read when something cannot happen now.
 func TestRefusals(t *testing.T) {
 	without := func(change func(*Facts)) Facts {
-		f := everything
+		f := allFacts
 		change(&f)
 		return f
 	}
@@ -27,10 +27,10 @@ func TestRefusals(t *testing.T) {
 		verbs  string
 	}{
 		{"a live machine is deleted",
-			State{Registration: api.Approved, Credential: Live, NodePolicy: api.PolicyInService, NodeState: api.NodeInService}, Delete, -1, everything,
+			State{Registration: api.Approved, Credential: Live, NodePolicy: api.PolicyInService, NodeState: api.NodeInService}, Delete, -1, allFacts,
 			409, "cannot delete M: the registration is approved", "approved", "disable factory-reset"},
 		{"an approval is replayed",
-			State{Registration: api.SettingUp, Credential: Reserved, Bundle: BundleReady}, ApproveSetup, -1, everything,
+			State{Registration: api.SettingUp, Credential: Reserved, Bundle: BundleReady}, ApproveSetup, -1, allFacts,
 			409, "cannot approve-setup M: the registration is setting_up", "setting_up", "cancel-setup"},
 		{"the machine went away, and its disks changed",
 			State{Registration: api.AwaitingSetup}, ApproveSetup, -1, without(func(f *Facts) { f.SessionAlive, f.PlanSeen = false, false }),
@@ -45,40 +45,40 @@ func TestRefusals(t *testing.T) {
 			State{Registration: api.SettingUp, Credential: Reserved, Bundle: BundleReady}, Take, -1, without(func(f *Facts) { f.Epoch = false }),
 			409, "cannot take M: the setup epoch does not match the approval", "setting_up", ""},
 		{"a bundle twice",
-			State{Registration: api.SettingUp, Credential: Live, Bundle: BundleTaken}, Take, -1, everything,
+			State{Registration: api.SettingUp, Credential: Live, Bundle: BundleTaken}, Take, -1, allFacts,
 			409, "cannot take M: the bundle has already been fetched", "setting_up", ""},
 		{"a refresh before the bundle was taken",
-			State{Registration: api.SettingUp, Credential: Reserved, Bundle: BundleReady}, Refresh, -1, everything,
+			State{Registration: api.SettingUp, Credential: Reserved, Bundle: BundleReady}, Refresh, -1, allFacts,
 			409, "cannot refresh M: the bundle has not been fetched", "setting_up", ""},
 		{"a stranger registers as a live machine",
-			State{Registration: api.Approved, Credential: Live}, Register, -1, everything,
+			State{Registration: api.Approved, Credential: Live}, Register, -1, allFacts,
 			409, "cannot register M: the registration is approved", "approved", ""},
 		{"an expunged machine registers",
-			State{Registration: api.Disabled, Tombstone: Tombstoned}, Register, -1, everything,
+			State{Registration: api.Disabled, Tombstone: Tombstoned}, Register, -1, allFacts,
 			409, "cannot register M: it was expunged; an operator must readmit it first", "disabled", ""},
 		{"a node that left is to be quiet",
-			State{NodePolicy: api.PolicyGracefulRemove, NodeState: api.NodeDecommissioned}, Quiesce, -1, everything,
+			State{NodePolicy: api.PolicyGracefulRemove, NodeState: api.NodeDecommissioned}, Quiesce, -1, allFacts,
 			409, "cannot quiesce M: it is permanently decommissioned; its machine can rejoin only as a new node (muster token issue)", "decommissioned", ""},
 		{"a node that left is to serve",
-			State{NodePolicy: api.PolicyGracefulRemove, NodeState: api.NodeDecommissioned}, Resume, -1, everything,
+			State{NodePolicy: api.PolicyGracefulRemove, NodeState: api.NodeDecommissioned}, Resume, -1, allFacts,
 			409, "cannot resume M: it is permanently decommissioned; its machine can rejoin only as a new node (muster token issue)", "decommissioned", ""},
 		{"a node that leaves is to be quiet",
-			State{NodePolicy: api.PolicyGracefulRemove, NodeState: api.NodeInService}, Quiesce, -1, everything,
+			State{NodePolicy: api.PolicyGracefulRemove, NodeState: api.NodeInService}, Quiesce, -1, allFacts,
 			409, "cannot quiesce M: it is in service, and is to leave in good order", "in_service", "resume expunge"},
 		{"a disk that is no more is kept",
-			State{Disks: []Disk{{Policy: api.DiskPolicyExpunged, State: api.DiskDecommissioned}}}, KeepDisk, 0, everything,
+			State{Disks: []Disk{{Policy: api.DiskPolicyExpunged, State: api.DiskDecommissioned}}}, KeepDisk, 0, allFacts,
 			409, "cannot keep M: it is permanently decommissioned; if it is still attached, adopt it as a new disk (muster disk adopt)", "decommissioned", ""},
 		{"an expunged disk that its host still uses is kept",
-			State{Disks: []Disk{{Policy: api.DiskPolicyExpunged, State: api.DiskInService}}}, KeepDisk, 0, everything,
+			State{Disks: []Disk{{Policy: api.DiskPolicyExpunged, State: api.DiskInService}}}, KeepDisk, 0, allFacts,
 			409, "cannot keep M: it is in service, and is expunged", "in_service", ""},
 		{"a full network",
 			State{Boots: []Boot{{State: api.Discovered}}}, Admit, 0, without(func(f *Facts) { f.AddressFree = false }),
 			409, "cannot admit M: its network has no free address left", "discovered", ""},
 		{"enrolling what was decommissioned",
-			State{Boots: []Boot{{State: api.BootDecommissioned}}}, Enroll, 0, everything,
+			State{Boots: []Boot{{State: api.BootDecommissioned}}}, Enroll, 0, allFacts,
 			409, "cannot enroll M: the boot record is decommissioned", "decommissioned", "set reactivate"},
 		{"taking an enrolled record's image away",
-			State{Boots: []Boot{{State: api.Enrolled, Bound: BoundHere, Address: AddressReserved, Assigned: Assigned}}}, Unpin, 0, everything,
+			State{Boots: []Boot{{State: api.Enrolled, Bound: BoundHere, Address: AddressReserved, Assigned: Assigned}}}, Unpin, 0, allFacts,
 			409, "cannot set M: an enrolled record needs an image; set another one or decommission the record", "assigned", "set decommission"},
 	} {
 		_, err := Apply(c.s, c.e, c.m, c.f)
@@ -99,13 +99,13 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestNoSuch: what does not exist is an error, not a refusal.
-func TestNoSuch(t *testing.T) {
+// TestUnknownEventOrMember: what does not exist is an error, not a refusal.
+func TestUnknownEventOrMember(t *testing.T) {
 	for _, c := range []struct {
 		e api.Event
 		m int
 	}{{"explode", -1}, {Sight, -1}, {Sight, 1}, {Disable, 0}, {AdoptDisk, 0}} {
-		_, err := Apply(State{Boots: []Boot{{}}}, c.e, c.m, everything)
+		_, err := Apply(State{Boots: []Boot{{}}}, c.e, c.m, allFacts)
 		var r *Refusal
 		if err == nil || errors.As(err, &r) {
 			t.Errorf("%s %d: %v", c.e, c.m, err)

@@ -11,7 +11,7 @@ const (
 	ClaimDeadline = time.Hour // for approving a claim code, and for fetching the key afterwards
 	ProbeDeadline = 15 * time.Minute
 	RescueDefault = 4 * time.Hour
-	RescueAtMost  = 24 * time.Hour
+	MaxRescue     = 24 * time.Hour
 )
 
 const none api.RegistrationState = NoRegistration
@@ -27,26 +27,26 @@ func registrationRows() []*lifecycle {
 		setting  = api.SettingUp
 	)
 	type R = row[api.RegistrationState]
-	type P = place[api.RegistrationState]
+	type P = stateDef[api.RegistrationState]
 	return []*lifecycle{
 		define("registration", "the control plane's trust in a machine", perMachine,
 			func(s *State, _ int) *api.RegistrationState { return &s.Registration },
 			[]P{
 				{State: none, Doc: "never seen, or deleted"},
-				{State: pending, Doc: "requested to join; waiting for an operator's approval", End: &end[api.RegistrationState]{
-					After: LapseDeadline, Raises: Lapse, Leads: none, Out: Disable, Unless: wasIn}},
-				{State: awaiting, Doc: "a bare machine announced itself; it has no credential and is waiting for setup approval", End: &end[api.RegistrationState]{
-					After: LapseDeadline, Raises: Lapse, Leads: none, Out: Delete, Unless: wasIn}},
-				{State: setting, Doc: "an operator approved the destructive install, which is now running", End: &end[api.RegistrationState]{
+				{State: pending, Doc: "requested to join; waiting for an operator's approval", End: &stateExit[api.RegistrationState]{
+					After: UnapprovedDeadline, Raises: Lapse, Leads: none, Out: Disable, Unless: wasIn}},
+				{State: awaiting, Doc: "a bare machine announced itself; it has no credential and is waiting for setup approval", End: &stateExit[api.RegistrationState]{
+					After: UnapprovedDeadline, Raises: Lapse, Leads: none, Out: Delete, Unless: wasIn}},
+				{State: setting, Doc: "an operator approved the destructive install, which is now running", End: &stateExit[api.RegistrationState]{
 					After: api.SetupDeadline, Raises: Expire, Leads: awaiting, Out: CancelSetup}},
 				{State: appr, Doc: "a member of the fleet"},
 				{State: disabled, Doc: "taken out of service; its key is revoked and its record is kept"},
 			},
 			append(replaceRegistration(), []R{
-				{On: Register, From: in(none, pending), When: all(letsIn), Needs: all(untombstoned, sameMachine), To: appr, Doc: "uses one slot of the window"},
-				{On: Register, From: in(none, pending, disabled), When: all(not(letsIn)), Needs: all(untombstoned, sameMachine), To: pending, Doc: "a new claim code and poll token each time"},
-				{On: Redeem, From: in(none, pending, disabled), Needs: all(untombstoned, sameMachine, tokenGood), To: appr, Doc: "tokens are single-use"},
-				{On: Redeem, From: in(appr), Needs: all(sameMachine, tokenGood, mayReplace), Stay: true, Doc: "the same node; the old key is revoked"},
+				{On: Register, From: in(none, pending), When: all(autoApproved), Needs: all(untombstoned, sameMachine), To: appr, Doc: "uses one slot of the window"},
+				{On: Register, From: in(none, pending, disabled), When: all(not(autoApproved)), Needs: all(untombstoned, sameMachine), To: pending, Doc: "a new claim code and poll token each time"},
+				{On: Redeem, From: in(none, pending, disabled), Needs: all(untombstoned, sameMachine, tokenValid), To: appr, Doc: "tokens are single-use"},
+				{On: Redeem, From: in(appr), Needs: all(sameMachine, tokenValid, mayReplace), Stay: true, Doc: "the same node; the old key is revoked"},
 				{On: Approve, From: in(pending), Needs: all(claimOpen, code), To: appr},
 				{On: ExpireKey, From: in(appr), Needs: all(keyUndelivered, overdue), To: disabled, Doc: "the machine must register again"},
 
@@ -72,7 +72,7 @@ func registrationRows() []*lifecycle {
 
 				{On: Disable, From: in(pending, appr), To: disabled},
 				{On: Disable, From: in(disabled), Already: true},
-				{On: FactoryReset, From: in(appr, disabled), Needs: all(untombstoned, nothingPlaced, noReservation, noMove, unclaimed, acknowledged, enrollmentPI), To: awaiting},
+				{On: FactoryReset, From: in(appr, disabled), Needs: all(untombstoned, nothingPlaced, noReservation, noMove, unclaimed, acknowledged, hasEnrollmentImage), To: awaiting},
 				{On: Delete, From: in(pending, awaiting, disabled), Needs: all(nothingPlaced, unclaimed), To: none},
 				{On: Delete, From: in(none), Already: true},
 				{On: Lapse, From: in(pending, awaiting), Needs: all(overdue, neverIn), To: none},
@@ -87,13 +87,13 @@ func claimRows() *lifecycle {
 	type R = row[Claim]
 	return define("claim code", "the six-character code that an operator enters to approve a pending machine", perMachine,
 		func(s *State, _ int) *Claim { return &s.Claim },
-		[]place[Claim]{
+		[]stateDef[Claim]{
 			{State: NoClaim, Doc: "no code; the machine must register again to get one"},
-			{State: ClaimOpen, Doc: "displayed on the machine", End: &end[Claim]{After: ClaimDeadline, Raises: ExpireCode, Leads: NoClaim, Out: Disable}},
+			{State: ClaimOpen, Doc: "displayed on the machine", End: &stateExit[Claim]{After: ClaimDeadline, Raises: ExpireCode, Leads: NoClaim, Out: Disable}},
 		},
 		[]R{
-			{On: Register, From: in(NoClaim, ClaimOpen), When: all(not(letsIn)), To: ClaimOpen, Doc: "invalidates any earlier code"},
-			{On: Register, From: in(NoClaim, ClaimOpen), When: all(letsIn), To: NoClaim, Doc: "no code is needed"},
+			{On: Register, From: in(NoClaim, ClaimOpen), When: all(not(autoApproved)), To: ClaimOpen, Doc: "invalidates any earlier code"},
+			{On: Register, From: in(NoClaim, ClaimOpen), When: all(autoApproved), To: NoClaim, Doc: "no code is needed"},
 			{On: Redeem, From: in(NoClaim, ClaimOpen), To: NoClaim},
 			{On: TakeOver, From: in(NoClaim, ClaimOpen), To: NoClaim},
 			{On: Supersede, From: in(NoClaim, ClaimOpen), To: NoClaim},
@@ -111,17 +111,17 @@ func credentialRows() *lifecycle {
 	type R = row[Credential]
 	return define("credential", "the agent key that is bound to the machine, with its ticket keys", perMachine,
 		func(s *State, _ int) *Credential { return &s.Credential },
-		[]place[Credential]{
+		[]stateDef[Credential]{
 			{State: NoCredential, Doc: "no key"},
-			{State: Reserved, Doc: "has an ID; the secret is generated when the booter fetches the bundle", End: &end[Credential]{
+			{State: Reserved, Doc: "has an ID; the secret is generated when the booter fetches the bundle", End: &stateExit[Credential]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoCredential, Out: CancelSetup}},
-			{State: Undelivered, Doc: "has an ID; the secret is generated when the machine polls for it", End: &end[Credential]{
+			{State: Undelivered, Doc: "has an ID; the secret is generated when the machine polls for it", End: &stateExit[Credential]{
 				After: ClaimDeadline, Raises: ExpireKey, Leads: NoCredential, Out: Disable}},
 			{State: Live, Doc: "authenticates the machine"},
 		},
 		[]R{
-			{On: Register, From: in(NoCredential), When: all(letsIn), To: Undelivered},
-			{On: Register, From: in(NoCredential), When: all(not(letsIn)), Stay: true},
+			{On: Register, From: in(NoCredential), When: all(autoApproved), To: Undelivered},
+			{On: Register, From: in(NoCredential), When: all(not(autoApproved)), Stay: true},
 			{On: Redeem, From: in(NoCredential, Undelivered), To: Live, Doc: "the secret is sent once, in the response"},
 			{On: Redeem, From: in(Live), Stay: true, Doc: "replaces the key"},
 			{On: TakeOver, From: in(NoCredential), To: Live, Doc: "the secret is sent once, in the response"},
@@ -146,11 +146,11 @@ func bundleRows() *lifecycle {
 	type R = row[Bundle]
 	return define("bundle", "the configuration and secrets that an approved setup delivers to the machine", perMachine,
 		func(s *State, _ int) *Bundle { return &s.Bundle },
-		[]place[Bundle]{
+		[]stateDef[Bundle]{
 			{State: NoBundle, Doc: "no setup is approved"},
-			{State: BundleReady, Doc: "the booter may fetch it once", End: &end[Bundle]{
+			{State: BundleReady, Doc: "the booter may fetch it once", End: &stateExit[Bundle]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoBundle, Out: CancelSetup}},
-			{State: BundleTaken, Doc: "the booter has fetched it; the install may be running", End: &end[Bundle]{
+			{State: BundleTaken, Doc: "the booter has fetched it; the install may be running", End: &stateExit[Bundle]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoBundle, Out: CancelSetup}},
 		},
 		[]R{
@@ -171,13 +171,13 @@ func imageRows() *lifecycle {
 	both := in(NoImage, Assigned)
 	return define("pinned image", "the image that the machine will boot once it is set up", perMachine,
 		func(s *State, _ int) *Image { return &s.Image },
-		[]place[Image]{
+		[]stateDef[Image]{
 			{State: NoImage, Doc: "no image; completing setup enrolls no boot record"},
 			{State: Assigned, Doc: "the policy's enrollment image at the time of approval"},
 		},
 		[]R{
-			{On: ApproveSetup, From: in(NoImage), When: all(enrollmentPI), To: Assigned},
-			{On: ApproveSetup, From: in(NoImage), When: all(not(enrollmentPI)), Stay: true},
+			{On: ApproveSetup, From: in(NoImage), When: all(hasEnrollmentImage), To: Assigned},
+			{On: ApproveSetup, From: in(NoImage), When: all(not(hasEnrollmentImage)), Stay: true},
 			{On: SetupFailed, From: both, To: NoImage},
 			{On: Void, From: both, To: NoImage},
 			{On: Expire, From: both, To: NoImage},
@@ -194,7 +194,7 @@ func tombstoneRows() *lifecycle {
 	type R = row[Tombstone]
 	return define("tombstone", "prevents an expunged machine from registering", perMachine,
 		func(s *State, _ int) *Tombstone { return &s.Tombstone },
-		[]place[Tombstone]{
+		[]stateDef[Tombstone]{
 			{State: NoTombstone, Doc: "the machine may register"},
 			{State: Tombstoned, Doc: "expunged; cannot register until an operator readmits it, even if the registration is deleted"},
 		},
@@ -209,7 +209,7 @@ func pastRows() *lifecycle {
 	both := in(NoPast, WasDisabled)
 	return define("past", "whether a machine is eligible for auto-approval", perMachine,
 		func(s *State, _ int) *Past { return &s.Past },
-		[]place[Past]{
+		[]stateDef[Past]{
 			{State: NoPast, Doc: "an open window may approve it"},
 			{State: WasDisabled, Doc: "previously disabled; rejoining requires an operator's approval"},
 		},

@@ -21,19 +21,19 @@ func replaceEvents() []Info {
 // Facts that carry the node's policy over to the replacement hardware. If none holds,
 // the policy is in_service.
 var (
-	comesRemoved  = outside("comes to leave", "its node is marked for removal", "its node is not marked for removal", func(f *Facts) *bool { return &f.ComesRemoved })
-	comesQuiesced = outside("comes to rest", "its node's policy is quiesce", "its node's policy is not quiesce", func(f *Facts) *bool { return &f.ComesQuiesced })
-	comesKept     = outside("comes to be given nothing", "its node's policy is no_provision", "its node's policy is not no_provision", func(f *Facts) *bool { return &f.ComesKept })
+	inheritsRemoval     = callerFact("comes to leave", "its node is marked for removal", "its node is not marked for removal", func(f *Facts) *bool { return &f.InheritsRemoval })
+	inheritsQuiesce     = callerFact("comes to rest", "its node's policy is quiesce", "its node's policy is not quiesce", func(f *Facts) *bool { return &f.InheritsQuiesce })
+	inheritsNoProvision = callerFact("comes to be given nothing", "its node's policy is no_provision", "its node's policy is not no_provision", func(f *Facts) *bool { return &f.InheritsNoProvision })
 
-	noOwnNode = inside("no node of its own", "it has no active node", "it already has an active node; decommission that node first, or issue the token for it",
+	noOwnNode = stateFact("no node of its own", "it has no active node", "it already has an active node; decommission that node first, or issue the token for it",
 		func(s *State, m int) bool { return nodeGone.holds(s, m, nil) })
 )
 
 func replaceRegistration() []row[api.RegistrationState] {
 	type R = row[api.RegistrationState]
 	return []R{
-		{On: Supersede, From: in(api.Pending, api.Approved, api.Disabled), Needs: all(untombstoned, nodeLive, tokenGood, mayReplace), To: api.Disabled, Doc: "it may register again, as a new node"},
-		{On: TakeOver, From: in(none, api.Pending, api.Disabled), Needs: all(untombstoned, sameMachine, tokenGood, noOwnNode), To: api.Approved, Doc: "as the node that the token names; the old hardware's key is revoked"},
+		{On: Supersede, From: in(api.Pending, api.Approved, api.Disabled), Needs: all(untombstoned, nodeLive, tokenValid, mayReplace), To: api.Disabled, Doc: "it may register again, as a new node"},
+		{On: TakeOver, From: in(none, api.Pending, api.Disabled), Needs: all(untombstoned, sameMachine, tokenValid, noOwnNode), To: api.Approved, Doc: "as the node that the token names; the old hardware's key is revoked"},
 	}
 }
 
@@ -42,10 +42,10 @@ func replacePolicy() []row[api.NodePolicy] {
 	left := in(NoPolicy, api.PolicyGracefulRemove, api.PolicyExpunged)
 	return []R{
 		{On: Supersede, From: in(api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce, api.PolicyGracefulRemove), To: NoPolicy, Doc: "the node moves to the replacement hardware"},
-		{On: TakeOver, From: left, When: all(comesRemoved), To: api.PolicyGracefulRemove, Doc: "the node keeps its policy"},
-		{On: TakeOver, From: left, When: all(not(comesRemoved), comesQuiesced), To: api.PolicyQuiesce},
-		{On: TakeOver, From: left, When: all(not(comesRemoved), not(comesQuiesced), comesKept), To: api.PolicyNoProvision},
-		{On: TakeOver, From: left, When: all(not(comesRemoved), not(comesQuiesced), not(comesKept)), To: api.PolicyInService},
+		{On: TakeOver, From: left, When: all(inheritsRemoval), To: api.PolicyGracefulRemove, Doc: "the node keeps its policy"},
+		{On: TakeOver, From: left, When: all(not(inheritsRemoval), inheritsQuiesce), To: api.PolicyQuiesce},
+		{On: TakeOver, From: left, When: all(not(inheritsRemoval), not(inheritsQuiesce), inheritsNoProvision), To: api.PolicyNoProvision},
+		{On: TakeOver, From: left, When: all(not(inheritsRemoval), not(inheritsQuiesce), not(inheritsNoProvision)), To: api.PolicyInService},
 	}
 }
 

@@ -38,16 +38,16 @@ type row[S ~string] struct {
 
 // A stateDef defines one state of a lifecycle. The state is stable unless it has an
 // End.
-type place[S ~string] struct {
+type stateDef[S ~string] struct {
 	State S
 	Doc   string
-	End   *end[S]
+	End   *stateExit[S]
 }
 
 // A stateExit defines how a transitional state ends. The event Raises fires once After
 // has elapsed or, if After is zero, on every control plane pass. The state is stable
 // while Unless holds.
-type end[S ~string] struct {
+type stateExit[S ~string] struct {
 	After  time.Duration
 	Raises api.Event
 	Leads  S
@@ -65,11 +65,11 @@ type (
 		Stay, Already bool
 		Doc           string
 	}
-	anyPlace struct {
+	anyStateDef struct {
 		State, Doc string
-		End        *anyEnd
+		End        *anyStateExit
 	}
-	anyEnd struct {
+	anyStateExit struct {
 		After  time.Duration
 		Raises api.Event
 		Leads  string
@@ -85,32 +85,32 @@ type lifecycle struct {
 	scope  scope
 	at     func(s *State, m int) string
 	set    func(s *State, m int, to string)
-	places []anyPlace
+	states []anyStateDef
 	rows   []anyRow
 }
 
 // define builds an untyped lifecycle from typed states and rows.
-func define[S ~string](name, doc string, sc scope, at func(s *State, m int) *S, places []place[S], rows []row[S]) *lifecycle {
+func define[S ~string](name, doc string, sc scope, at func(s *State, m int) *S, places []stateDef[S], rows []row[S]) *lifecycle {
 	l := &lifecycle{name: name, doc: doc, scope: sc,
 		at:  func(s *State, m int) string { return string(*at(s, m)) },
 		set: func(s *State, m int, to string) { *at(s, m) = S(to) },
 	}
-	if !slices.ContainsFunc(places, func(p place[S]) bool { return p.State == "" }) {
+	if !slices.ContainsFunc(places, func(p stateDef[S]) bool { return p.State == "" }) {
 		// An unset state means the first state.
-		first, said := string(places[0].State), l.at
+		first, stored := string(places[0].State), l.at
 		l.at = func(s *State, m int) string {
-			if at := said(s, m); at != "" {
+			if at := stored(s, m); at != "" {
 				return at
 			}
 			return first
 		}
 	}
 	for _, p := range places {
-		q := anyPlace{State: string(p.State), Doc: p.Doc}
+		q := anyStateDef{State: string(p.State), Doc: p.Doc}
 		if p.End != nil {
-			q.End = &anyEnd{p.End.After, p.End.Raises, string(p.End.Leads), p.End.Out, p.End.Unless}
+			q.End = &anyStateExit{p.End.After, p.End.Raises, string(p.End.Leads), p.End.Out, p.End.Unless}
 		}
-		l.places = append(l.places, q)
+		l.states = append(l.states, q)
 	}
 	for _, r := range rows {
 		q := anyRow{r.On, nil, r.When, r.Needs, string(r.To), r.Stay, r.Already, r.Doc}
@@ -128,15 +128,15 @@ func in[S ~string](states ...S) []S { return states }
 // all builds a list of facts.
 func all(facts ...*Fact) []*Fact { return facts }
 
-// match returns the row that applies in state old. If there is none, unmet lists the
+// matchRow returns the row that applies in state old. If there is none, unmet lists the
 // failed preconditions of the rows whose From state matched.
-func (l *lifecycle) match(rows []*anyRow, old *State, m int, f *Facts) (row *anyRow, unmet []*Fact) {
+func (l *lifecycle) matchRow(rows []*anyRow, old *State, m int, f *Facts) (row *anyRow, unmet []*Fact) {
 	at := l.at(old, m)
 	for _, r := range rows {
-		if !slices.Contains(r.From, at) || !every(r.When, old, m, f) {
+		if !slices.Contains(r.From, at) || !allHold(r.When, old, m, f) {
 			continue
 		}
-		if every(r.Needs, old, m, f) {
+		if allHold(r.Needs, old, m, f) {
 			return r, nil
 		}
 		for _, n := range r.Needs {
@@ -148,7 +148,7 @@ func (l *lifecycle) match(rows []*anyRow, old *State, m int, f *Facts) (row *any
 	return nil, unmet
 }
 
-func every(facts []*Fact, s *State, m int, f *Facts) bool {
+func allHold(facts []*Fact, s *State, m int, f *Facts) bool {
 	for _, c := range facts {
 		if !c.holds(s, m, f) {
 			return false
@@ -164,26 +164,26 @@ type rules struct {
 
 	info map[api.Event]*Info
 	// handlers maps an event to the lifecycles that handle it, owner first.
-	hearing map[api.Event][]hearer
+	handlers map[api.Event][]handler
 }
 
 // A handler is a lifecycle together with its rows for one event.
-type hearer struct {
+type handler struct {
 	l     *lifecycle
 	rows  []*anyRow
 	owner bool
 }
 
 // table is the transition table.
-var table = compile(events(), lifecycles())
+var table = compileRules(allEvents(), allLifecycles())
 
-func compile(events []Info, ls []*lifecycle) *rules {
-	r := &rules{events: events, lifecycles: ls, info: map[api.Event]*Info{}, hearing: map[api.Event][]hearer{}}
+func compileRules(events []Info, ls []*lifecycle) *rules {
+	r := &rules{events: events, lifecycles: ls, info: map[api.Event]*Info{}, handlers: map[api.Event][]handler{}}
 	for i := range events {
 		e := &events[i]
 		r.info[e.Event] = e
 		for _, l := range ls {
-			h := hearer{l: l, owner: l.name == e.Owner}
+			h := handler{l: l, owner: l.name == e.Owner}
 			for j := range l.rows {
 				if l.rows[j].On == e.Event {
 					h.rows = append(h.rows, &l.rows[j])
@@ -191,17 +191,17 @@ func compile(events []Info, ls []*lifecycle) *rules {
 			}
 			switch {
 			case h.owner:
-				r.hearing[e.Event] = append([]hearer{h}, r.hearing[e.Event]...)
+				r.handlers[e.Event] = append([]handler{h}, r.handlers[e.Event]...)
 			case len(h.rows) > 0:
-				r.hearing[e.Event] = append(r.hearing[e.Event], h)
+				r.handlers[e.Event] = append(r.handlers[e.Event], h)
 			}
 		}
 	}
 	return r
 }
 
-// lifecycles returns every lifecycle.
-func lifecycles() []*lifecycle {
+// allLifecycles returns every lifecycle.
+func allLifecycles() []*lifecycle {
 	return slices.Concat(registrationRows(), machineRows(), bootRows(), nodeRows(), diskRows())
 }
 
@@ -218,20 +218,20 @@ func (r *rules) apply(old State, e api.Event, member int, f *Facts) (State, erro
 	if info == nil {
 		return old, fmt.Errorf("unknown event %q", e)
 	}
-	if n := info.members(&old); n >= 0 && (member < 0 || member >= n) || n < 0 && member != -1 {
+	if n := info.memberCount(&old); n >= 0 && (member < 0 || member >= n) || n < 0 && member != -1 {
 		return old, fmt.Errorf("event %s: %s index %d is out of range", e, info.Subject, member)
 	}
 	next, accepted, unmet := r.step(&old, info, member, f)
 	if !accepted {
-		return old, r.refuse(&old, info, member, unmet)
+		return old, r.newRefusal(&old, info, member, unmet)
 	}
 	return next, nil
 }
 
 // step is like apply, but assumes that the event and member exist.
 func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, accepted bool, unmet []*Fact) {
-	hs := r.hearing[info.Event]
-	row, unmet := hs[0].l.match(hs[0].rows, old, member, f)
+	hs := r.handlers[info.Event]
+	row, unmet := hs[0].l.matchRow(hs[0].rows, old, member, f)
 	switch {
 	case row == nil:
 		return *old, false, unmet
@@ -240,8 +240,8 @@ func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, 
 	}
 	next = old.clone()
 	for _, h := range hs {
-		for m := range h.l.targets(old, info, member) {
-			if row, _ := h.l.match(h.rows, old, m, f); row != nil && !row.Stay {
+		for m := range h.l.affectedMembers(old, info, member) {
+			if row, _ := h.l.matchRow(h.rows, old, m, f); row != nil && !row.Stay {
 				h.l.set(&next, m, row.To)
 			}
 		}
@@ -249,9 +249,9 @@ func (r *rules) step(old *State, info *Info, member int, f *Facts) (next State, 
 	return next, true, nil
 }
 
-// members returns the number of boot records or disks that the event can apply to, or
+// memberCount returns the number of boot records or disks that the event can apply to, or
 // -1 if it applies to the machine.
-func (i *Info) members(s *State) int {
+func (i *Info) memberCount(s *State) int {
 	switch i.Subject {
 	case BootRecords:
 		return len(s.Boots)
@@ -261,9 +261,9 @@ func (i *Info) members(s *State) int {
 	return -1
 }
 
-// targets yields the members of l that an event affects: all of them for a machine
+// affectedMembers yields the members of l that an event affects: all of them for a machine
 // event, otherwise only the named member.
-func (l *lifecycle) targets(s *State, i *Info, member int) func(yield func(int) bool) {
+func (l *lifecycle) affectedMembers(s *State, i *Info, member int) func(yield func(int) bool) {
 	return func(yield func(int) bool) {
 		switch {
 		case l.scope == perMachine:
@@ -286,20 +286,20 @@ func (l *lifecycle) targets(s *State, i *Info, member int) func(yield func(int) 
 	}
 }
 
-// allowed returns the events that actor by could trigger on a subject in s if all
+// allowedEvents returns the events that actor by could trigger on a subject in s if all
 // caller-supplied facts held. It omits idempotent repeats.
-func (r *rules) allowed(s *State, by Actor, on Subject, member int) (es []api.Event) {
+func (r *rules) allowedEvents(s *State, by Actor, on Subject, member int) (es []api.Event) {
 	for i := range r.events {
 		info := &r.events[i]
-		hs := r.hearing[info.Event]
+		hs := r.handlers[info.Event]
 		if info.By != by || info.Subject != on {
 			continue
 		}
-		if n := info.members(s); n >= 0 && (member < 0 || member >= n) {
+		if n := info.memberCount(s); n >= 0 && (member < 0 || member >= n) {
 			continue
 		}
-		f := everything
-		if row, _ := hs[0].l.match(hs[0].rows, s, member, &f); row != nil && !row.Already {
+		f := allFacts
+		if row, _ := hs[0].l.matchRow(hs[0].rows, s, member, &f); row != nil && !row.Already {
 			es = append(es, info.Event)
 		}
 	}
@@ -307,7 +307,7 @@ func (r *rules) allowed(s *State, by Actor, on Subject, member int) (es []api.Ev
 }
 
 // allFacts has every fact set to true.
-var everything = func() (f Facts) {
+var allFacts = func() (f Facts) {
 	for _, p := range f.all() {
 		*p = true
 	}
@@ -337,13 +337,13 @@ func ByVerb(on Subject, verb string) (Info, bool) {
 
 // StateNames returns the non-empty states of the named lifecycle, for SQL CHECK
 // constraints.
-func Words(name string) []string {
+func StateNames(name string) []string {
 	var words []string
 	for _, l := range table.lifecycles {
 		if l.name != name {
 			continue
 		}
-		for _, p := range l.places {
+		for _, p := range l.states {
 			if p.State != "" {
 				words = append(words, p.State)
 			}
