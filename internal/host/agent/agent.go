@@ -1,11 +1,10 @@
-// Package agent is the brain of muster-host: in which order a setup is done and
-// when it must not be, what a machine is when it has started, how it asks to be
-// let in, when it speaks again, how it is made as it was declared, and how a
-// linked node lives.
+// Package agent contains the decision logic of muster-host: the order and preconditions
+// of setup, the role of a machine at boot, enrollment by claim code, heartbeat timing,
+// applying declarations, and the main loop of a connected node.
 //
-// It must never touch the machine itself: everything that has an effect goes
-// through Hands, which package linux implements for real machines and package
-// sim for imaginary ones. No I/O, no clock, no dice, no goroutine.
+// The package never touches the machine. All side effects go through interfaces such as
+// SetupDriver and Resources, which package linux implements for real machines and
+// package sim for simulated ones. It uses no I/O, clock, randomness or goroutines.
 package agent
 
 import (
@@ -15,44 +14,45 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A Pool is a storage pool found on the machine's disks, imported or not.
+// A Pool is a storage pool found on the machine's disks, whether or not it is imported.
 type Pool struct {
 	Kind     api.PoolKind
 	Name     string
 	GUID     string
-	Stamp    string // the server UUID written on it; empty: foreign
-	Imported bool   // in use now
+	Stamp    string // server UUID written on the pool; empty for a foreign pool
+	Imported bool   // whether the pool is in use
 }
 
-// Hands do what the brain decides. Each call is one effect or one reading;
-// errors are for people, and none holds a secret.
+// A SetupDriver performs the steps of Setup on a machine. Each call performs one change
+// or one read. Errors are shown to operators and must not contain secrets.
 type Hands interface {
-	// ServerUUID is what this machine announced as.
+	// ServerUUID returns the UUID that this machine announced.
 	ServerUUID() string
-	// PrivateKey is the key pair's half that this boot keeps to itself.
+	// PrivateKey returns the private half of the key pair generated for this boot.
 	PrivateKey() []byte
 	Now() time.Time
 	SetClock(t time.Time) error
-	// Disks surveys disks and what is on them, and changes nothing.
+	// Disks surveys the disks and their contents without changing anything.
 	Disks() ([]api.Disk, error)
-	// Pools finds pools by the name of ours, imported or importable.
+	// Pools returns the imported and importable pools that have muster's pool name.
 	Pools() ([]Pool, error)
-	// DryRun checks that the plan's pool could be built, and changes nothing.
+	// DryRun checks that the planned pool could be created, without changing anything.
 	DryRun(p api.SetupPlan) error
-	// Destroy gives up a pool of this machine.
+	// Destroy destroys a pool that belongs to this machine.
 	Destroy(p Pool) error
-	// Wipe removes what the approval says is on the planned disks.
+	// Wipe erases the approved contents of the planned disks.
 	Wipe(p api.SetupPlan) error
-	// Create builds the pool, marked from its first moment as this machine's.
+	// Create creates the pool, marked from the start as belonging to this machine.
 	Create(p api.SetupPlan) error
-	// Stamp makes the file system that holds the machine's state, and writes
-	// the server UUID on it.
+	// Stamp creates the file system for the machine's state and writes the server UUID
+	// on it.
 	Stamp(p api.SetupPlan) error
-	// WriteCredential stores it on the pool so that it survives a power cut.
+	// WriteCredential durably stores the credential on the pool.
 	WriteCredential(c setup.Credential) error
-	// Export closes the pool; what was written is on the disks then.
+	// Export flushes all writes and closes the pool.
 	Export(p api.SetupPlan) error
 }
 
-// clockTolerance is how far the clock may be from what it was set to, once set.
+// clockTolerance is the allowed difference between the time that was set and the time
+// read back.
 const clockTolerance = 5 * time.Second

@@ -11,44 +11,47 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Resources is the machine's hand for them. Each call is one effect
-// or one reading; errors are for people and hold no secret. An effect that was
-// cut short leaves the old or the new, never half of each.
+// Resources reads and changes the resources of a machine. Each call performs one change
+// or one read. An interrupted change must leave either the old state or the new one,
+// never a mix. Errors are shown to operators and must not contain secrets.
 type Resources interface {
-	// Read tells what stands there, nil when nothing does. It is not asked
-	// about actions.
+	// Read returns the current state of ref, or nil if it does not exist. It is never
+	// called for actions.
 	Read(ref resource.Ref) (resource.State, error)
-	// Create makes what was not there, and fails when something is by now.
+	// Create creates a missing resource. It fails if the resource has appeared in the
+	// meantime.
 	Create(r *resource.Resource, text string) error
-	// Update changes what is there to be as declared. A thing of another type
-	// at its place is an error.
+	// Update changes an existing resource to match its declaration. It fails if an
+	// object of another type is in its place.
 	Update(r *resource.Resource, text string, is resource.State) error
-	// Restart starts a service or container anew.
+	// Restart restarts a service or container.
 	Restart(ref resource.Ref) error
-	// Done tells whether an action need not run; Run runs it.
+	// Done reports whether an action can be skipped. Run runs it.
 	Done(a *resource.Action) (bool, error)
 	Run(a *resource.Action) error
-	// Keep copies an original before it is taken over, durably, and tells where.
+	// Backup durably copies the original of a resource before it is adopted, and
+	// returns the location of the copy.
 	Keep(ref resource.Ref) (string, error)
-	// Remove removes what the host made, and what a crash left of making it;
-	// Stop ends a service or container, if it is there, and keeps it from starting
-	// with the machine; Restore gives back what was there before it was adopted.
+	// Remove deletes a resource that the agent created, including leftovers of an
+	// interrupted creation. Stop stops a service or container, if it exists, and
+	// disables it at boot.
 	Remove(ref resource.Ref) error
 	Stop(ref resource.Ref) error
-	// Halt stops a service or container, which starts with the machine all the same.
+	// Halt stops a service or container but leaves it enabled at boot. Restore returns
+	// an adopted resource to its original state.
 	Halt(ref resource.Ref) error
 	Restore(o resource.Owned) error
-	// Sync makes what was changed survive a power cut.
+	// Sync makes all changes durable across a power loss.
 	Sync() error
 	Now() time.Time
 }
 
-// ErrNotEmpty means that a directory holds what the host did not make.
-var ErrNotEmpty = errors.New("it is not empty; what is in it is not the host's")
+// ErrNotEmpty means that a directory contains files that the agent did not create.
+var ErrNotEmpty = errors.New("the directory contains files that the agent does not manage")
 
-// A Ledger is the record of what the host owns. Nothing of what Write and Forget
-// are told is on the disk before Sync, which makes it survive a power cut, in the
-// order of their calls: so the record of a change is never there without it.
+// A Ledger records the resources that the agent owns. Write and Forget only buffer
+// their changes. Sync makes them durable in call order, so the record of a change never
+// reaches the disk before the change itself.
 type Ledger interface {
 	Get(ref resource.Ref) (resource.Owned, bool)
 	All() []resource.Owned
@@ -57,50 +60,51 @@ type Ledger interface {
 	Sync() error
 }
 
-// Work is what is to be applied, and how.
+// Work holds a declaration and the options for applying it.
 type Work struct {
-	// StateDirs are the names of the host's own, where no file or directory may be declared.
+	// StateDirs lists the paths of the agent's state directory. No file or directory
+	// may be declared inside them.
 	StateDirs []string
 
 	Declaration *resource.Declaration
-	Names       map[string]string // facts and values, for templates
+	Names       map[string]string // facts and values available to templates
 	Trigger     string
-	Version     string // of the running host
-	// RolledBack is the version of this program that is not installed again.
+	Version     string // version of the running agent
+	// RolledBack is the agent version that was rolled back and must not be reinstalled.
 	RolledBack RolledBack
-	// Local work comes from a person at the machine: what it does not name
-	// stays, and what it makes is recorded as local.
+	// Local marks an apply started by an operator on the machine. Undeclared resources
+	// are not removed, and new resources are recorded as local.
 	Local bool
-	// DryRun changes nothing, and its report says what would be.
+	// DryRun reports what would change without changing anything.
 	DryRun  bool
 	Resolve map[resource.Ref]resource.Resolution
-	// Begin, if there is one, hears of each resource before it is looked at.
+	// Begin, if not nil, is called before each resource is read.
 	Begin func(index int, ref resource.Ref)
 }
 
-// syncEvery is after how many records of files all is made durable in between.
-// Intents are durable before the first effect, so a crash in between costs
-// nothing but looking again.
+// syncInterval is the number of file records written between syncs. Intents are durable
+// before the first change, so a crash between syncs only means reading those resources
+// again.
 const syncEvery = 64
 
-// An applying is one apply in progress.
+// An applier holds the state of one apply.
 type applying struct {
 	Work
 	m         Resources
 	ledger    Ledger
-	bad       map[resource.Ref]resource.Outcome // what dependents must not build on
-	lost      map[resource.Ref]bool             // disks that are not there, and what comes after them
-	triggered map[resource.Ref][]resource.Ref   // by trigger, what it restarts
-	intended  map[resource.Ref]bool             // what this apply is the first to make
+	bad       map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
+	lost      map[resource.Ref]bool             // missing disks and the resources that depend on them
+	triggered map[resource.Ref][]resource.Ref   // maps a trigger to the resources it restarts
+	intended  map[resource.Ref]bool             // resources whose intent was first recorded by this apply
 	unsynced  int
 	report    resource.Report
 }
 
-// Apply makes the machine as declared: it removes what is declared no longer,
-// then goes through the list. Each resource is read, compared, changed only
-// when it differs, read back and recorded. A failure stops only what depends
-// on it. The ledger's error is returned; it ends the apply, because what
-// cannot be recorded must not be done.
+// Apply makes the machine match the declaration. It first removes resources that are no
+// longer declared, then processes the list in order. Each resource is read, changed if
+// it differs, read back and recorded. A failure blocks only its dependents. A ledger
+// error aborts the apply and is returned, because a change that cannot be recorded must
+// not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	a := &applying{Work: w, m: m, ledger: ledger, bad: map[resource.Ref]resource.Outcome{}, lost: map[resource.Ref]bool{}, triggered: map[resource.Ref][]resource.Ref{}, intended: map[resource.Ref]bool{}}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
@@ -148,7 +152,7 @@ func (a *applying) all() error {
 		}
 		line, err := a.one(r, dirs)
 		if err != nil {
-			return fmt.Errorf("%s: it cannot be recorded: %w", ref, err)
+			return fmt.Errorf("cannot record %s in the ledger: %w", ref, err)
 		}
 		line.Ref = ref
 		if line.Outcome == resource.OutcomeFailed || line.Outcome == resource.OutcomeUnknown {
@@ -162,7 +166,7 @@ func (a *applying) all() error {
 	return nil
 }
 
-// declaredDirectories are the directories and disks, by path.
+// declaredDirectories returns the declared directories and disks, keyed by path.
 func (a *applying) declaredDirectories() map[string]resource.Ref {
 	dirs := map[string]resource.Ref{}
 	for i := range a.Declaration.Resources {
@@ -173,8 +177,7 @@ func (a *applying) declaredDirectories() map[string]resource.Ref {
 	return dirs
 }
 
-// blocked names an earlier resource that this one depends on and that did not
-// work.
+// failedDependency returns an earlier resource that r depends on and that failed.
 func (a *applying) blocked(r *resource.Resource, dirs map[string]resource.Ref) (resource.Ref, bool) {
 	if len(a.bad) == 0 {
 		return "", false
@@ -196,10 +199,9 @@ func (a *applying) blocked(r *resource.Resource, dirs map[string]resource.Ref) (
 	return "", false
 }
 
-// intend looks at every resource that the host has no record of, before
-// anything is changed, and records what it is about to make or take over. So a
-// service that its own package starts is known to be the host's, and a file
-// that is found after a crash, too.
+// recordIntents runs before any change. It reads each resource that is not in the
+// ledger and records that the agent is about to create or adopt it. This lets the agent
+// recognize as its own a service that its package started, or a file left by a crash.
 func (a *applying) intend() error {
 	if a.DryRun {
 		return nil
@@ -216,17 +218,18 @@ func (a *applying) intend() error {
 		}
 		o, owned, err := a.claim(r)
 		if err != nil || !owned {
-			continue // one says why when its turn comes
+			continue // applyResource reports the reason later
 		}
 		if err := a.write(o); err != nil {
-			return fmt.Errorf("%s: it cannot be recorded: %w", ref, err)
+			return fmt.Errorf("cannot record %s in the ledger: %w", ref, err)
 		}
 	}
-	// Always: intents that an earlier run wrote may not be durable yet.
+	// Sync even if nothing was written: the intents of an earlier run may not be
+	// durable yet.
 	return a.sync()
 }
 
-// claim decides whether the host may own a resource that it has no record of.
+// claimResource decides whether the agent may own a resource that is not in the ledger.
 func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.m.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Begun: true}
 	want, err := r.Want(a.Names)
@@ -235,7 +238,7 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 	}
 	for _, dir := range a.StateDirs {
 		if rest, in := strings.CutPrefix(r.Path(), dir); in && r.Disk == nil && (rest == "" || rest[0] == '/') {
-			return o, false, fmt.Errorf("%s is the host's own state, by which it is reached; take this out of the declaration", dir)
+			return o, false, fmt.Errorf("%s is the agent's state directory, which it needs to stay reachable; remove this resource from the declaration", dir)
 		}
 	}
 	o.Applied = want
@@ -250,11 +253,11 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 		a.intended[o.Ref] = true
 		return o, true, nil
 	case r.Adopt && r.Path() != "" && is[resource.FieldType] != string(r.Kind()):
-		return o, false, fmt.Errorf("what is there is no %s (its type is %s), so it cannot be taken over", r.Kind(), is[resource.FieldType])
+		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), is[resource.FieldType])
 	case r.Adopt:
 		o.Origin, o.Found, o.Begun = resource.OriginAdopted, is, false
 		if o.Conflict = !is.Satisfies(want); o.Conflict {
-			o.Applied = is // nothing was
+			o.Applied = is // nothing has been applied yet
 		}
 		if a.DryRun {
 			return o, true, nil
@@ -263,7 +266,7 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 			o.Original, err = a.m.Keep(r.Ref())
 		}
 		return o, err == nil, err
-	case is.Satisfies(want) && r.OfDisks(): // its id makes it the host's
+	case is.Satisfies(want) && r.OfDisks(): // its ID proves that the agent owns it
 		o.Begun = false
 		return o, true, nil
 	case is.Satisfies(want):
@@ -273,14 +276,16 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 	return o, false, nil
 }
 
-// free tells whether nobody else's thing is there. A service's unit is not the
-// host's to begin with, so one that neither runs nor starts by itself is free.
+// isUnclaimed reports whether the agent can create r without touching anything it does
+// not own. The agent never owns a service's unit file, so a service that is stopped and
+// disabled counts as unclaimed.
 func free(r *resource.Resource, is resource.State) bool {
 	return is == nil || r.Kind() == resource.KindService && !active(is)
 }
 
-// write records a resource, and makes the record durable now and then. Files come
-// by the thousand; what else there is takes its time, and is not done twice.
+// record writes a ledger entry and syncs when needed. Files and directories can number
+// in the thousands, so their syncs are batched. Other kinds are slow to apply and are
+// synced at once, so that the work is not repeated.
 func (a *applying) write(o resource.Owned) error {
 	if a.DryRun {
 		return nil
@@ -295,20 +300,21 @@ func (a *applying) write(o resource.Owned) error {
 	return nil
 }
 
-// sync makes what was changed durable, then the record of it.
+// sync makes the changes durable, then the ledger.
 func (a *applying) sync() error {
 	a.unsynced = 0
 	if err := a.m.Sync(); err != nil {
-		return fmt.Errorf("what was changed cannot be made durable: %w", err)
+		return fmt.Errorf("cannot sync changes to disk: %w", err)
 	}
 	return a.ledger.Sync()
 }
 
-// removalOrder is in which order things go: what runs before what it runs from.
+// removalOrder lists kinds in the order of removal: workloads go before the things they
+// need.
 var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindDirectory, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
 
-// removeUndeclared does with each owned resource that is declared no longer
-// what the removal table says.
+// removeUndeclared applies the removal table to each owned resource that is no longer
+// declared.
 func (a *applying) removeUndeclared() error {
 	declared := map[resource.Ref]bool{}
 	for i := range a.Declaration.Resources {
@@ -322,42 +328,42 @@ func (a *applying) removeUndeclared() error {
 		case !o.Local:
 			gone = append(gone, o)
 		case a.Trigger == resource.TriggerRetire:
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: "it was made here, by a file, and stays with the machine"})
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: "created by a local apply, so it stays on the machine"})
 		}
 	}
 	slices.SortFunc(gone, func(x, y resource.Owned) int {
 		if d := slices.Index(removalOrder, x.Ref.Kind()) - slices.Index(removalOrder, y.Ref.Kind()); d != 0 {
 			return d
 		}
-		return strings.Compare(y.Ref.Key(), x.Ref.Key()) // what is deeper first
+		return strings.Compare(y.Ref.Key(), x.Ref.Key()) // deeper paths first
 	})
 	went, unclear := map[resource.Ref]bool{}, a.Declaration.Unclear()
 	for _, o := range gone {
 		if unclear != "" {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("it is declared no longer, but %s may stand for it, which this version of muster-host does not know; it is looked at again by one that does", unclear)})
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
 			continue
 		}
 		if in, holds := held(o, all, went); holds {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("it goes once %s, which is in it, is the host's no longer", in)})
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
 			continue
 		}
 		line := Remove(o, a.m, a.DryRun)
 		a.report.Lines = append(a.report.Lines, line)
 		if line.Outcome == resource.OutcomeFailed {
-			continue // it is tried again next time
+			continue // retried on the next apply
 		}
 		if went[o.Ref] = true; a.DryRun {
 			continue
 		}
 		if err := a.ledger.Forget(o.Ref); err != nil {
-			return fmt.Errorf("%s: it cannot be recorded: %w", o.Ref, err)
+			return fmt.Errorf("cannot record %s in the ledger: %w", o.Ref, err)
 		}
 	}
 	return nil
 }
 
-// held tells whether something that the host owns, and that did not go, is in a
-// directory that it made.
+// findOwnedChild returns an owned resource that still exists inside o, a directory that
+// the agent created.
 func held(o resource.Owned, all []resource.Owned, went map[resource.Ref]bool) (resource.Ref, bool) {
 	if o.Ref.Kind() != resource.KindDirectory || o.Removal() != resource.RemovalRemove {
 		return "", false

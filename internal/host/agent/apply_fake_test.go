@@ -11,10 +11,10 @@ import (
 	"muster.internal/api/resource"
 )
 
-// errCut is what every call says once the power is gone.
-var errCut = errors.New("the power is gone")
+// errPowerLost is returned by every call after a simulated power loss.
+var errCut = errors.New("power lost")
 
-// A plug is pulled after a number of effects.
+// A powerSupply fails after a set number of side effects.
 type plug struct{ left int }
 
 func (p *plug) pull() bool {
@@ -22,19 +22,19 @@ func (p *plug) pull() bool {
 	return p.left < 0
 }
 
-// machine is a machine in memory: what stands there, by reference, and what
-// was kept of originals. An effect happens whole or not at all.
+// machine is an in-memory Resources that holds resource states and backups. Each change
+// is atomic.
 type machine struct {
 	*plug
 	there  map[resource.Ref]resource.State
-	before map[resource.Ref]resource.State // how what was changed since the last sync stood then
+	before map[resource.Ref]resource.State // state at the last sync of each resource changed since
 	kept   map[resource.Ref]resource.State
-	done   map[string]int // actions, and how often each ran
+	done   map[string]int // run count of each action
 	starts map[resource.Ref]int
-	reads  map[resource.Ref]string // what a service read from /srv/a when it was started
-	broken map[resource.Ref]string // whatever is done to it fails
-	stays  map[resource.Ref]bool   // it is there after its removal, too
-	blind  map[resource.Ref]int    // how often it cannot be read yet
+	reads  map[resource.Ref]string // content of /srv/a when each service started
+	broken map[resource.Ref]string // every change fails with this message
+	stays  map[resource.Ref]bool   // resources that survive removal
+	blind  map[resource.Ref]int    // number of reads that will fail
 	now    time.Time
 	log    []string
 }
@@ -67,7 +67,7 @@ func (m *machine) Sync() error {
 	return nil
 }
 
-// powerCut undoes of what was not durable what back says.
+// powerCut rolls back the unsynced changes that back selects.
 func (m *machine) powerCut(back func(resource.Ref) bool) {
 	for _, ref := range slices.Sorted(maps.Keys(m.before)) {
 		switch was := m.before[ref]; {
@@ -94,7 +94,7 @@ func (m *machine) Read(ref resource.Ref) (resource.State, error) {
 	}
 	if m.blind[ref] > 0 {
 		m.blind[ref]--
-		return nil, errors.New("nobody answers")
+		return nil, errors.New("no response")
 	}
 	return maps.Clone(m.there[ref]), nil
 }
@@ -115,11 +115,11 @@ func (m *machine) want(r *resource.Resource, text string) resource.State {
 
 func (m *machine) Create(r *resource.Resource, text string) error {
 	if m.there[r.Ref()] != nil {
-		return fmt.Errorf("%s is there", r.Ref())
+		return fmt.Errorf("%s already exists", r.Ref())
 	}
 	return m.effect(r.Ref(), "create", func() {
 		m.there[r.Ref()] = m.want(r, text)
-		if r.Package != nil { // as Debian does: what is installed runs
+		if r.Package != nil { // as on Debian, installing a package starts its service
 			unit := resource.NewRef(resource.KindService, r.Package.Name+".service")
 			m.there[unit] = resource.State{"enabled": "yes", "running": "yes"}
 			m.start(unit)
@@ -155,7 +155,7 @@ func (m *machine) Keep(ref resource.Ref) (string, error) {
 
 func (m *machine) Remove(ref resource.Ref) error {
 	if m.there[ref] == nil && m.left >= 0 {
-		return nil // there is nothing to do
+		return nil
 	}
 	return m.effect(ref, "remove", func() {
 		if !m.stays[ref] {
@@ -176,7 +176,7 @@ func (m *machine) Restore(o resource.Owned) error {
 	return m.effect(o.Ref, "restore", func() { m.there[o.Ref] = maps.Clone(o.Found) })
 }
 
-// ledger loses what was not synced when the power goes, or the process.
+// ledger is an in-memory Ledger that loses unsynced entries in a crash.
 type ledger struct {
 	*plug
 	now, written, durable map[resource.Ref]resource.Owned
@@ -219,7 +219,8 @@ func (l *ledger) Sync() error {
 	return nil
 }
 
-// crash leaves what is durable, or what the last sync had begun to write.
+// crash resets the ledger to its durable entries or, if written is set, to those the
+// last sync had started writing.
 func (l *ledger) crash(written bool) {
 	l.now = maps.Clone(l.durable)
 	if written {

@@ -9,20 +9,21 @@ import (
 )
 
 const (
-	// undoneMost is how often the same change by somebody else is undone; then
-	// it is left, and said.
+	// maxDriftReverts is how many times the agent reverts the same external change.
+	// After that it reports the change and leaves it.
 	undoneMost = 2
-	// undoneRest is after how long without it the count begins anew.
+	// driftResetAfter is how long the change must stay away for the count to reset.
 	undoneRest = 24 * time.Hour
 )
 
-// self is the host's own service.
+// agentService is the agent's own service.
 var self = resource.NewRef(resource.KindService, "muster-host.service")
 
-// one makes one resource as declared. The error is the ledger's.
+// applyResource makes one resource match its declaration. It returns only ledger
+// errors.
 func (a *applying) one(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
 	if r.Unread != nil {
-		return failed("this version of muster-host does not know %s; update it", r.Unread.Why), nil
+		return failed("this version of muster-host does not support %s; update it", r.Unread.Why), nil
 	}
 	ref := r.Ref()
 	if on, is := a.blocked(r, dirs); is {
@@ -30,13 +31,13 @@ func (a *applying) one(r *resource.Resource, dirs map[string]resource.Ref) (reso
 			a.lost[ref] = true
 			return a.halt(r, on)
 		}
-		return unknown("not tried: it depends on %s, which did not work", on), nil
+		return unknown("skipped: dependency %s failed", on), nil
 	}
 	if r.Action != nil {
 		return a.action(r)
 	}
 	if ref == self {
-		return failed("it is this host, which neither stops nor restarts itself: its package enables it, and it ends by itself, to be started anew, when its program has changed. Take it out of the declaration"), nil
+		return failed("the agent cannot manage its own service: its package enables it, and it restarts by itself when its binary changes; remove it from the declaration"), nil
 	}
 	want, err := r.Want(a.Names)
 	if err != nil {
@@ -44,13 +45,13 @@ func (a *applying) one(r *resource.Resource, dirs map[string]resource.Ref) (reso
 	}
 	is, err := a.m.Read(ref)
 	if err != nil {
-		return unknown("it cannot be read: %v", err), nil
+		return unknown("cannot read its state: %v", err), nil
 	}
 	if b := a.RolledBack; b.refuses(r, is) {
-		return failed("version %s was rolled back on %s and is not installed again: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
+		return failed("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
 	o, known := a.ledger.Get(ref)
-	if !known && (is == nil || a.DryRun || r.Adopt) { // it could not be looked at or kept when this began, or it went since
+	if !known && (is == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back it up, or it has since disappeared
 		claimed, may, err := a.claim(r)
 		if err != nil {
 			return failed("%v", err), nil
@@ -84,10 +85,10 @@ func unknown(format string, args ...any) resource.Line {
 	return resource.Line{Outcome: resource.OutcomeUnknown, Reason: fmt.Sprintf(format, args...)}
 }
 
-// halt stops what the host runs on a disk that is not there; it is started again
-// when the disk is. What is not the host's is left to find out by itself.
+// haltDependent stops a managed workload whose disk is missing. It is restarted when
+// the disk returns. Workloads that the agent does not own are left alone.
 func (a *applying) halt(r *resource.Resource, on resource.Ref) (resource.Line, error) {
-	line := unknown("not tried: it depends on %s, which did not work", on)
+	line := unknown("skipped: dependency %s failed", on)
 	o, known := a.ledger.Get(r.Ref())
 	if !known || o.Origin == resource.OriginFound || o.Conflict || r.Service == nil && r.Container == nil || r.Ref() == self {
 		return line, nil
@@ -107,25 +108,27 @@ func (a *applying) halt(r *resource.Resource, on resource.Ref) (resource.Line, e
 		return line, err
 	}
 	if err := a.m.Halt(r.Ref()); err != nil {
-		return failed("it depends on %s, which did not work, and cannot be stopped: %v", on, err), nil
+		return failed("dependency %s failed, and stopping this resource also failed: %v", on, err), nil
 	}
 	return line, nil
 }
 
-// notOurs is the line of something that is there and was never the host's.
+// unmanagedLine returns the report line for an existing resource that the agent has
+// never owned.
 func (a *applying) notOurs(r *resource.Resource, is, want resource.State) resource.Line {
 	if is == nil {
-		return unknown("it was there a moment ago, and now is not; it is looked at again next time")
+		return unknown("it disappeared during the apply; the next apply will check again")
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(is, want)}
-	line.Reason = fmt.Sprintf("this %s was there before and is not the host's; \"adopt\": true would take it over", r.Kind())
+	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; set \"adopt\": true to manage it", r.Kind())
 	return line
 }
 
-// owned makes a resource that the host has a record of as declared.
+// applyOwned applies a resource that is in the ledger.
 func (a *applying) owned(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
 	if o.Begun && is != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !is.Satisfies(o.Applied) && !is.Satisfies(want) {
-		// The host said that nothing was there, and something else came.
+		// The agent recorded an intent to create it, but something else appeared there
+		// first.
 		line := a.notOurs(r, is, want)
 		if a.DryRun {
 			return line, nil
@@ -134,7 +137,7 @@ func (a *applying) owned(r *resource.Resource, o resource.Owned, is, want resour
 	}
 	if o.Origin == resource.OriginFound && !is.Satisfies(want) {
 		line := a.notOurs(r, is, want)
-		line.Reason = fmt.Sprintf("this %s was as declared before the host came, so it is not the host's, and has changed; \"adopt\": true would take it over", r.Kind())
+		line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())
 		if o.Resolved == resource.ResolveKeep {
 			line.Reason = keptByWord
 		}
@@ -149,8 +152,8 @@ func (a *applying) owned(r *resource.Resource, o resource.Owned, is, want resour
 	return a.change(r, o, is, want)
 }
 
-// conflict is an adopted resource that is not as declared: the machine's own
-// stays until a person resolves it.
+// applyConflict handles an adopted resource that differs from its declaration. The
+// existing state stays until an operator resolves the conflict.
 func (a *applying) conflict(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
 	word := a.word(r, o)
 	switch {
@@ -169,14 +172,14 @@ func (a *applying) conflict(r *resource.Resource, o resource.Owned, is, want res
 		return line, a.write(o)
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Did: "adopted", Differences: resource.Differences(is, want)}
-	line.Reason = "it is adopted and differs from the declaration; the machine's own stays until a person decides: take or keep, by `muster-host adopt resolve` or `muster node resolve`"
+	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster node resolve`"
 	return line, nil
 }
 
-const keptByWord = "the machine's own was kept, as a person decided; `muster-host adopt resolve` or `muster node resolve` can take it over"
+const keptByWord = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster node resolve` to apply the declaration instead"
 
-// word is the last that a person said of a conflict: at the machine, in a newer
-// declaration, or before.
+// resolution returns the latest operator decision about a conflict. In order of
+// precedence it comes from the local command, a newer declaration, or the ledger.
 func (a *applying) word(r *resource.Resource, o resource.Owned) resource.Resolution {
 	switch w := a.Resolve[o.Ref]; {
 	case w != "":
@@ -188,21 +191,22 @@ func (a *applying) word(r *resource.Resource, o resource.Owned) resource.Resolut
 	return o.Resolved
 }
 
-// settled is a resource that is as wanted; only its record may have to follow.
+// applyUnchanged handles a resource that already matches its declaration. It may still
+// need a restart or a ledger update.
 func (a *applying) settled(r *resource.Resource, o resource.Owned, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	local := o.Local && a.Local
 	stale := o.Begun || o.Halted || o.Local != local || !want.Satisfies(o.Applied) || !o.Applied.Satisfies(want)
 	if o.Begun {
 		line.Outcome, line.Did = resource.OutcomeChanged, "created"
-		if !a.intended[o.Ref] { // else a resource before it did, as a package that starts its service
-			line.Reason = "an earlier apply was cut short after it"
+		if !a.intended[o.Ref] { // otherwise an earlier resource created it, such as a package that starts its service
+			line.Reason = "created by an earlier apply that was interrupted"
 		}
 	}
 	restart, triggers, err := a.restart(r, o)
 	switch {
 	case err != nil:
-		return failed("it is as declared, and could not be restarted: %v", err), nil
+		return failed("matches the declaration, but the restart failed: %v", err), nil
 	case restart:
 		line.Outcome, line.Did, line.Reason = resource.OutcomeChanged, "restarted", ""
 	}
@@ -214,7 +218,7 @@ func (a *applying) settled(r *resource.Resource, o resource.Owned, want resource
 	return line, nil
 }
 
-// change puts a resource in its declared state, and reads it back.
+// applyChange puts a resource into its declared state and reads it back.
 func (a *applying) change(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeChanged, Did: "updated", Differences: resource.Differences(is, want)}
 	switch {
@@ -247,19 +251,18 @@ func (a *applying) change(r *resource.Resource, o resource.Owned, is, want resou
 	}
 	now, err := a.m.Read(r.Ref())
 	if err != nil {
-		return unknown("it was changed and cannot be read back: %v", err), nil
+		return unknown("cannot read its state after changing it: %v", err), nil
 	}
 	if !now.Satisfies(want) {
-		line = failed("it was changed and reads back otherwise: %s", spell(resource.Differences(now, want)))
+		line = failed("still differs after being changed: %s", spell(resource.Differences(now, want)))
 		return line, nil
 	}
 	o.Halted = false
 	o.Begun, o.Conflict, o.Local, o.Applied, o.Generation = false, false, a.Local && (o.Local || line.Did == "created" || line.Did == "mounted"), want, a.Declaration.Generation
-	o.Triggers = a.triggers(r) // what has just been started needs no restart
+	o.Triggers = a.triggers(r) // it was just started, so it needs no restart
 	return line, a.write(o)
 }
 
-// put creates or updates.
 func (a *applying) put(r *resource.Resource, is resource.State) error {
 	text := ""
 	if r.File != nil {
@@ -274,31 +277,31 @@ func (a *applying) put(r *resource.Resource, is resource.State) error {
 	return a.m.Update(r, text, is)
 }
 
-// drifted counts that somebody else has changed what the host made. The same
-// change again and again is undone twice; then it is left as it is and said, so
-// that two tools do not fight for ever.
+// recordDrift counts an external change to a managed resource, and reports whether to
+// leave it in place. The same change is reverted twice and after that only reported, so
+// that two tools do not fight forever.
 func (a *applying) drifted(o *resource.Owned, line *resource.Line, is resource.State) (left bool) {
 	now := a.m.Now()
 	what := resource.Hash(spell(resource.Differences(is, o.Applied)))
 	if o.Drift != what || o.UndoneAt == nil || now.Sub(*o.UndoneAt) > undoneRest {
 		o.Drift, o.Undone = what, 0
 	}
-	line.Reason = "it was as declared, and somebody else has changed it"
+	line.Reason = "changed outside muster since it was last applied"
 	if o.Undone >= undoneMost && !a.Local {
 		line.Outcome, line.Did, line.Fought = resource.OutcomeKept, "", true
-		line.Reason = fmt.Sprintf("somebody else makes the same change again and again; after undoing it %d times the host leaves it. Find who does (another configuration tool?); declaring this resource otherwise, or `muster-host apply`, ends the truce", o.Undone)
+		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. Find its source (another configuration tool?). To enforce this resource again, change its declaration or run `muster-host apply`", o.Undone)
 		return true
 	}
 	o.Undone++
 	o.UndoneAt = &now
 	if line.Fought = o.Undone > 1; line.Fought {
-		line.Reason = fmt.Sprintf("somebody else has made the same change again after the host undid it; undone %d times now", o.Undone)
+		line.Reason = fmt.Sprintf("the same external change recurred after the agent reverted it; reverted %d times so far", o.Undone)
 	}
 	return false
 }
 
-// soil marks what a resource's change must restart, durably, before it changes:
-// so a crash in between forgets no restart.
+// markRestartPending durably marks the resources that must restart when ref changes. It
+// runs before the change, so that a crash cannot lose a restart.
 func (a *applying) soil(ref resource.Ref) error {
 	wrote := false
 	for _, s := range a.triggered[ref] {
@@ -316,8 +319,8 @@ func (a *applying) soil(ref resource.Ref) error {
 	return nil
 }
 
-// triggers is what a resource's restart_on stands at: what was last applied of
-// each. A trigger that the host does not own counts as it is named.
+// triggerDigest hashes the last applied state of each restart_on trigger of r. A
+// trigger that the agent does not own contributes only its name.
 func (a *applying) triggers(r *resource.Resource) string {
 	refs := r.RestartOn()
 	if len(refs) == 0 {
@@ -331,8 +334,8 @@ func (a *applying) triggers(r *resource.Resource) string {
 	return resource.Hash(b.String())
 }
 
-// restart starts it anew when one of its triggers has changed since it was
-// last started. What was found running, and not adopted, is not touched.
+// restartIfTriggered restarts r if one of its triggers has changed since it last
+// started. A workload that was found running and not adopted is left alone.
 func (a *applying) restart(r *resource.Resource, o resource.Owned) (bool, string, error) {
 	now := a.triggers(r)
 	if now == o.Triggers {
@@ -348,8 +351,8 @@ func (a *applying) restart(r *resource.Resource, o resource.Owned) (bool, string
 	return true, now, a.m.Restart(r.Ref())
 }
 
-// action runs an action that is not done yet. One without "unless" runs once
-// for each form of its command.
+// applyAction runs an action that is not done yet. An action without "unless" runs once
+// for each distinct command.
 func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 	act := r.Action
 	o, known := a.ledger.Get(r.Ref())
@@ -359,11 +362,11 @@ func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 	case len(act.Unless) > 0:
 		var err error
 		if done, err = a.m.Done(act); err != nil {
-			return unknown("whether it is done cannot be told: %v", err), nil
+			return unknown("cannot determine whether it is done: %v", err), nil
 		}
 	case known && o.Applied.Satisfies(form):
 		if o.Begun {
-			return unknown("it was begun and cut short, and nothing tells whether it is done; it is not run twice. Give it an \"unless\", or run it by hand"), nil
+			return unknown("interrupted with an unknown result, and will not be run twice; add an \"unless\" check or run it manually"), nil
 		}
 		done = true
 	}
@@ -388,7 +391,7 @@ func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 		return line, err
 	}
 	if err := a.m.Run(act); err != nil {
-		e := a.ledger.Forget(o.Ref) // it may be tried again
+		e := a.ledger.Forget(o.Ref) // allow a retry
 		if e == nil {
 			e = a.sync()
 		}
@@ -398,7 +401,9 @@ func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 	return line, a.write(o)
 }
 
-// spell says differences in a line.
+// formatDifferences formats differences on one line. The ledger stores hashes of this
+// text (Triggers and Drift), so changing the wording would restart services after an
+// agent upgrade.
 func spell(all []resource.Difference) string {
 	b := new(strings.Builder)
 	for i, d := range all {

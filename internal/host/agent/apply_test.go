@@ -40,7 +40,7 @@ func apply(t rapid.TB, m *machine, l *ledger, text string, more ...func(*Work)) 
 func local(w *Work)  { w.Local = true }
 func dryRun(w *Work) { w.DryRun = true }
 
-// lines spells a report, without what is long.
+// summarize formats a report without reasons or differences.
 func lines(r resource.Report) string {
 	b := new(strings.Builder)
 	for _, l := range r.Lines {
@@ -65,7 +65,7 @@ func expect(t *testing.T, r resource.Report, outcome resource.Outcome, want ...s
 		t.Error(diff)
 	}
 	if r.Outcome != outcome {
-		t.Errorf("the outcome is %s, not %s", r.Outcome, outcome)
+		t.Errorf("outcome = %s, want %s", r.Outcome, outcome)
 	}
 }
 
@@ -80,21 +80,21 @@ func TestApply(t *testing.T) {
 	l := newLedger(m.plug)
 	expect(t, apply(t, m, l, base), "changed",
 		"changed directory:/etc/app created", "changed file:/etc/app/a created", "changed package:chrony created",
-		// Its package started it, and nobody knows whether it read the file.
+		// The package started the service, which may not have read the file.
 		"changed service:chrony.service restarted")
 	m.log = nil
 	expect(t, apply(t, m, l, base), "ok", "ok directory:/etc/app", "ok file:/etc/app/a", "ok package:chrony", "ok service:chrony.service")
 	if len(m.log) != 0 {
-		t.Errorf("nothing was to be done, and it did %v", m.log)
+		t.Errorf("want no changes, got %v", m.log)
 	}
 	// A changed file restarts its service, once.
 	starts := m.starts["service:chrony.service"]
 	expect(t, apply(t, m, l, strings.Replace(base, `"1"`, `"2"`, 1)), "changed",
 		"ok directory:/etc/app", "changed file:/etc/app/a updated", "ok package:chrony", "changed service:chrony.service restarted")
 	if n := m.starts["service:chrony.service"] - starts; n != 1 {
-		t.Errorf("%d restarts, not one", n)
+		t.Errorf("%d restarts, want 1", n)
 	}
-	// Declared no longer: by the table, the package stays.
+	// When nothing is declared, the removal table leaves the package installed.
 	expect(t, apply(t, m, l, `{"resources":[]}`), "changed",
 		"changed service:chrony.service stopped", "changed file:/etc/app/a removed", "changed directory:/etc/app removed", "ok package:chrony forgotten")
 	if len(l.now) != 0 || m.there["package:chrony"] == nil {
@@ -102,22 +102,22 @@ func TestApply(t *testing.T) {
 	}
 }
 
-// A service that its package starts was made by this apply, which was not cut
-// short, whatever its intent says.
+// A service started by its package is reported as created by this apply, not by an
+// interrupted one, even though its intent is still pending.
 func TestServiceStartedByItsPackage(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
 	r := apply(t, m, l, `{"resources":[{"package":{"name":"chrony"}},{"service":{"name":"chrony"}}]}`)
 	expect(t, r, "changed", "changed package:chrony created", "changed service:chrony.service created")
 	if why := r.Lines[1].Reason; why != "" {
-		t.Errorf("it gives the reason %q", why)
+		t.Errorf("unexpected reason %q", why)
 	}
 	if o, _ := l.Get("service:chrony.service"); o.Begun {
-		t.Error("its record says that it is not finished")
+		t.Error("the ledger entry is still pending")
 	}
 }
 
-// What was there before is not touched, and says so.
+// Existing resources are left unchanged and reported as kept.
 func TestApplyKeepsWhatIsNotOurs(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
@@ -147,8 +147,8 @@ func theirs() *machine {
 	return m
 }
 
-// Adopting keeps the original first, and changes nothing where the machine
-// differs, until a person says so. Undeclared, all is as it was found.
+// Adopting backs up the original and changes nothing until an operator resolves the
+// conflict. Removing the declaration restores the original.
 func TestAdopt(t *testing.T) {
 	m := theirs()
 	was := maps.Clone(m.there)
@@ -178,7 +178,7 @@ func TestAdoptKeep(t *testing.T) {
 	if o := l.now["file:/etc/a"]; o.Conflict || o.Origin != resource.OriginFound {
 		t.Errorf("%+v", o)
 	}
-	// It is a word that stays.
+	// The decision persists.
 	for range 2 {
 		expect(t, apply(t, m, l, adopting), "kept", "kept file:/etc/a", "ok service:web.service")
 		if o := l.now["file:/etc/a"]; o.Conflict || o.Resolved != resource.ResolveKeep {
@@ -191,8 +191,8 @@ func TestAdoptKeep(t *testing.T) {
 	}
 }
 
-// A word that comes with a declaration counts until a newer one, or a person at
-// the machine, says otherwise; without any, what was said before does.
+// A resolution in a declaration holds until a newer declaration or a local operator
+// overrides it. Without one, the previous resolution holds.
 func TestResolveDeclared(t *testing.T) {
 	m := theirs()
 	was := maps.Clone(m.there)
@@ -221,7 +221,7 @@ func TestResolveDeclared(t *testing.T) {
 		{at(3, ""), nil, same},
 	} {
 		if got, _, _ := strings.Cut(lines(apply(t, m, l, c.text, c.how...)), "\n"); got != c.want {
-			t.Errorf("%s: %q, not %q", c.text, got, c.want)
+			t.Errorf("%s: got %q, want %q", c.text, got, c.want)
 		}
 	}
 	apply(t, m, l, `{"generation":4,"resources":[]}`)
@@ -234,20 +234,20 @@ func TestResolveDeclared(t *testing.T) {
 		want string
 	}{
 		{at(5, "take"), []func(*Work){by("keep")}, kept},
-		{at(5, "take"), nil, kept}, // the person at the machine spoke last
-		{at(6, "take"), nil, kept}, // a generation that changes something else is no new word
+		{at(5, "take"), nil, kept}, // the local decision is the latest
+		{at(6, "take"), nil, kept}, // a generation with unrelated changes is not a new decision
 		{at(7, ""), nil, kept},
 		{at(8, "take"), nil, taken},
-		{at(9, "keep"), nil, same}, // there is no conflict any more
+		{at(9, "keep"), nil, same}, // the conflict is already resolved
 	} {
 		if got, _, _ := strings.Cut(lines(apply(t, m, l, c.text, c.how...)), "\n"); got != c.want {
-			t.Errorf("%s: %q, not %q", c.text, got, c.want)
+			t.Errorf("%s: got %q, want %q", c.text, got, c.want)
 		}
 	}
 }
 
-// The same change by somebody else is undone twice and then left; another one
-// is undone again, and a person's word ends the truce.
+// The same external change is reverted twice and then left. A different change is
+// reverted again, and a local apply resumes enforcement.
 func TestDrift(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
@@ -266,7 +266,7 @@ func TestDrift(t *testing.T) {
 	} {
 		change(c.by)
 		if got := lines(apply(t, m, l, text)); got != c.want {
-			t.Errorf("after %s: %s, not %s", c.by, got, c.want)
+			t.Errorf("after %s: got %s, want %s", c.by, got, c.want)
 		}
 	}
 	change("a person")
@@ -291,12 +291,12 @@ func TestFailureStopsDependents(t *testing.T) {
 	 {"directory":{"path":"/etc/app"}},{"file":{"path":"/etc/app/x/a","content":"1"}},
 	 {"file":{"path":"/etc/b"}},{"service":{"name":"web"},"after":["file:/etc/app/x/a"]},{"service":{"name":"db"}}]}`)
 	expect(t, r, "failed", "failed directory:/etc/app", "unknown file:/etc/app/x/a", "changed file:/etc/b created", "unknown service:web.service", "changed service:db.service created")
-	if got := r.Lines[1].Reason; got != "not tried: it depends on directory:/etc/app, which did not work" {
+	if got := r.Lines[1].Reason; got != "skipped: dependency directory:/etc/app failed" {
 		t.Error(got)
 	}
 }
 
-// What a person applies by hand stays until a declaration names it.
+// A locally applied resource stays until a declaration takes it over.
 func TestLocal(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
@@ -304,17 +304,17 @@ func TestLocal(t *testing.T) {
 	expect(t, apply(t, m, l, `{"resources":[{"file":{"path":"/etc/mine","content":"1"}}]}`, local), "changed", "changed file:/etc/mine created")
 	apply(t, m, l, base)
 	if m.there["file:/etc/mine"] == nil || !l.now["file:/etc/mine"].Local {
-		t.Error("what was applied by hand is gone")
+		t.Error("the locally applied file was removed")
 	}
 	expect(t, apply(t, m, l, `{"resources":[]}`, func(w *Work) { w.Trigger = resource.TriggerRetire; w.DryRun = true }), "kept",
 		"kept file:/etc/mine", "changed service:chrony.service stopped", "changed file:/etc/app/a removed", "changed directory:/etc/app removed", "ok package:chrony forgotten")
 	apply(t, m, l, `{"resources":[{"file":{"path":"/etc/mine","content":"1"}}]}`)
 	if l.now["file:/etc/mine"].Local {
-		t.Error("a declaration names it, and it is local still")
+		t.Error("the file is still local after being declared")
 	}
 	apply(t, m, l, `{"resources":[]}`)
 	if m.there["file:/etc/mine"] != nil {
-		t.Error("declared no longer, and there")
+		t.Error("the file still exists after being undeclared")
 	}
 }
 
@@ -329,7 +329,7 @@ func TestDryRun(t *testing.T) {
 	}
 }
 
-// An action without "unless" runs once; cut short, it is not run twice.
+// An action without "unless" runs once, and is not repeated if interrupted.
 func TestAction(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
@@ -342,7 +342,8 @@ func TestAction(t *testing.T) {
 	if m.done["migrate"] != 2 {
 		t.Errorf("it ran %d times", m.done["migrate"])
 	}
-	// One that was cut short by hand, and says that it is done, is the link's.
+	// An interrupted local action whose "unless" passes is taken over by the
+	// declaration.
 	l.now["action:migrate"] = resource.Owned{Ref: "action:migrate", Applied: resource.State{"command": "x"}, Begun: true, Local: true}
 	expect(t, apply(t, m, l, strings.Replace(text, `"command"`, `"unless":["x"],"command"`, 1)), "ok", "ok action:migrate")
 	if o := l.now["action:migrate"]; o.Begun || o.Local {
@@ -351,8 +352,8 @@ func TestAction(t *testing.T) {
 	expect(t, apply(t, m, l, `{"resources":[]}`), "ok", "ok action:migrate forgotten")
 }
 
-// What is gone already, never was changed, or is something else by now is not
-// removed.
+// Removal skips resources that are already gone, were never changed, or have changed
+// type.
 func TestRemoveLooksFirst(t *testing.T) {
 	ours := resource.State{"type": "file", "mode": "0644", "owner": "root", "group": "root", "content": resource.Hash("1")}
 	for _, c := range []struct {
@@ -372,15 +373,16 @@ func TestRemoveLooksFirst(t *testing.T) {
 			m.there["file:/a"] = c.is
 		}
 		if got := lines(apply(t, m, l, `{"resources":[]}`)); got != c.want {
-			t.Errorf("%+v: %s, not %s", c.o, got, c.want)
+			t.Errorf("%+v: got %s, want %s", c.o, got, c.want)
 		}
 		if len(m.log) != 0 || len(l.now) != 0 {
-			t.Errorf("it did %v, and knows %v", m.log, l.now)
+			t.Errorf("changes %v, ledger %v; want none", m.log, l.now)
 		}
 	}
 }
 
-// A directory is the host's as long as something in it is, and goes after it.
+// A directory stays managed while it contains managed resources, and is removed after
+// them.
 func TestRemoveDirectoryAfterWhatIsInIt(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
@@ -397,7 +399,7 @@ func TestRemoveDirectoryAfterWhatIsInIt(t *testing.T) {
 	}
 }
 
-// What cannot be removed now is tried again, and is not forgotten meanwhile.
+// A failed removal stays in the ledger and is retried.
 func TestRemoveAgain(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
@@ -411,8 +413,8 @@ func TestRemoveAgain(t *testing.T) {
 	expect(t, apply(t, m, l, `{"resources":[]}`), "changed", "changed file:/a removed")
 }
 
-// A container cannot be looked at before its runtime, which the same
-// declaration brings, is up. Then nothing is there, and it is made.
+// A container cannot be read until its runtime, installed by the same declaration, is
+// running. It is then found missing and created.
 func TestSeenOnlyInItsTurn(t *testing.T) {
 	const text = `{"resources":[{"package":{"name":"podman"}},{"container":{"name":"web","image":"i"}}]}`
 	m := newFake()
@@ -427,19 +429,19 @@ func TestSeenOnlyInItsTurn(t *testing.T) {
 	expect(t, apply(t, m, l, `{"resources":[{"container":{"name":"other","image":"i"}}]}`, local), resource.OutcomeKept, "kept container:other")
 }
 
-// The host is never told to stop or restart itself, whoever says so and
-// whatever is recorded.
+// The agent never stops or restarts its own service, whatever the declaration or the
+// ledger contains.
 func TestItself(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
 	for _, more := range [][]func(*Work){nil, {local}, {dryRun}} {
 		r := apply(t, m, l, `{"resources":[{"file":{"path":"/etc/f","content":"x"}},{"service":{"name":"muster-host","running":false,"restart_on":["file:/etc/f"]},"adopt":true}]}`, more...)
-		if line := r.Lines[1]; line.Outcome != resource.OutcomeFailed || !strings.Contains(line.Reason, "it is this host") {
+		if line := r.Lines[1]; line.Outcome != resource.OutcomeFailed || !strings.Contains(line.Reason, "cannot manage its own service") {
 			t.Errorf("%+v", line)
 		}
 	}
 	if o, known := l.Get(self); known {
-		t.Errorf("it owns itself: %+v", o)
+		t.Errorf("the agent's service is in the ledger: %+v", o)
 	}
 	m.there[self] = resource.State{resource.FieldEnabled: "yes", resource.FieldRunning: "yes"}
 	line := Remove(resource.Owned{Ref: self, Origin: resource.OriginCreated, Applied: resource.State{resource.FieldRunning: "yes"}}, m, false)
@@ -448,8 +450,8 @@ func TestItself(t *testing.T) {
 	}
 }
 
-// What a newer control plane declares and this version does not know fails
-// alone. What depends on it is not tried, and what it may stand for stays.
+// An unknown resource from a newer control plane fails on its own. Its dependents are
+// skipped, and resources that it might replace are kept.
 func TestApplyUnread(t *testing.T) {
 	for _, c := range []struct {
 		text string
@@ -472,12 +474,12 @@ func TestApplyUnread(t *testing.T) {
 		r := apply(t, m, l, `{"resources":[]}`, func(w *Work) { w.Declaration = &d })
 		expect(t, r, resource.OutcomeFailed, c.want...)
 		for _, line := range r.Lines {
-			if line.Outcome == resource.OutcomeFailed && !strings.Contains(line.Reason, "this version of muster-host does not know") {
+			if line.Outcome == resource.OutcomeFailed && !strings.Contains(line.Reason, "this version of muster-host does not support") {
 				t.Errorf("%+v", line)
 			}
 		}
 		if m.there["file:/a"] == nil || l.now["file:/a"].Origin != resource.OriginCreated {
-			t.Errorf("after %s it holds %v", c.text, m.there)
+			t.Errorf("after %s the machine has %v", c.text, m.there)
 		}
 	}
 }

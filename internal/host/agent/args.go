@@ -13,33 +13,34 @@ import (
 	"muster.internal/api"
 )
 
-// Args are what the boot server tells a machine on the kernel's command line.
+// Args holds the parameters that the booter passes on the kernel command line.
 type Args struct {
-	MAC     string // of the NIC it booted from, canonical
+	MAC     string // canonical MAC address of the boot NIC
 	Address netip.Prefix
-	Gateway netip.Addr // may be invalid: none
-	Mode    string     // enroll, node, rescue
-	Time    time.Time  // of the boot server, when it rendered this
-	// UUID is what the machine must call itself; empty: what its firmware says.
+	Gateway netip.Addr // invalid if there is no gateway
+	Mode    string     // enroll, node or rescue
+	Time    time.Time  // the booter's clock when it rendered the command line
+	// UUID is the server UUID that the machine must use. If empty, it uses the
+	// firmware's.
 	UUID string
-	// Once is the URL at which this boot, and no other, finds the hash of the
-	// machine's root password; empty: it has none.
+	// Once is a URL, valid only for this boot, that serves the hash of the root
+	// password. It is empty if the machine has no root password.
 	Once string
-	// Root is the URL of the root file system that a node lives in, and ends in
-	// its SHA-256, RootSum; empty: the node lives in its initrd.
+	// Root is the URL of the node's root file system, and ends in its SHA-256, RootSum.
+	// If Root is empty, the node runs from its initrd.
 	Root, RootSum string
-	// Resolvers are for that root. Leased: its address is a lease of the site's
-	// DHCP server, and must be renewed there.
+	// Resolvers are the DNS servers for the root file system. Leased means that the
+	// address is leased from the site's DHCP server and must be renewed there.
 	Resolvers []netip.Addr
 	Leased    bool
-	// The boot bus.
+	// Address and credentials of the boot bus.
 	BusAddr     string // address:port
 	BusUser     string
 	BusPassword string
 }
 
-// ParseArgs reads the muster.* words of a kernel command line; the last of a
-// name counts. An error never quotes the password.
+// ParseArgs parses the muster.* parameters of a kernel command line. If a parameter is
+// repeated, the last one wins. Errors never include the password.
 func ParseArgs(cmdline string) (Args, error) {
 	said := map[string]string{}
 	for _, w := range strings.Fields(cmdline) {
@@ -49,7 +50,7 @@ func ParseArgs(cmdline string) (Args, error) {
 	}
 	var a Args
 	if len(said) == 0 {
-		return a, fmt.Errorf("the kernel's command line has no muster.* words: this machine was not started by muster")
+		return a, fmt.Errorf("the kernel command line has no muster.* parameters: this machine was not booted by muster")
 	}
 	var err error
 	if a.MAC, err = api.ParseMAC(said["muster.mac"]); err != nil {
@@ -66,7 +67,7 @@ func ParseArgs(cmdline string) (Args, error) {
 	switch a.Mode = said["muster.mode"]; Role(a.Mode) {
 	case RoleEnroll, RoleNode, RoleRescue:
 	default:
-		return Args{}, fmt.Errorf("muster.mode=%q is none of enroll, node, rescue", a.Mode)
+		return Args{}, fmt.Errorf("muster.mode=%q must be enroll, node or rescue", a.Mode)
 	}
 	secs, err := strconv.ParseInt(said["muster.time"], 10, 64)
 	if err != nil || secs < 0 || secs > 253402300799 {
@@ -96,7 +97,7 @@ func ParseArgs(cmdline string) (Args, error) {
 	return a, nil
 }
 
-// parseRoot reads what is said of a root file system.
+// parseRoot parses the parameters that describe the root file system.
 func (a *Args) parseRoot(said map[string]string) error {
 	if a.Root = said["muster.root"]; a.Root == "" {
 		return nil
@@ -117,8 +118,8 @@ func (a *Args) parseRoot(said map[string]string) error {
 	return nil
 }
 
-// parseAddress reads an address with the length of its network's prefix or, as
-// a boot loader knows it, with its mask.
+// parseAddress parses an address followed by a prefix length or, as boot loaders write
+// it, a netmask.
 func parseAddress(s string) (netip.Prefix, error) {
 	addr, mask, _ := strings.Cut(s, "/")
 	m, err := netip.ParseAddr(mask)
@@ -128,7 +129,7 @@ func parseAddress(s string) (netip.Prefix, error) {
 	b := m.As4()
 	ones := bits.LeadingZeros32(^binary.BigEndian.Uint32(b[:]))
 	if binary.BigEndian.Uint32(b[:])<<ones != 0 {
-		return netip.Prefix{}, fmt.Errorf("%s is no network mask", mask)
+		return netip.Prefix{}, fmt.Errorf("%s is not a valid netmask", mask)
 	}
 	a, err := netip.ParseAddr(addr)
 	if err != nil {

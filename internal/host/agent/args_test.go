@@ -66,7 +66,7 @@ func FuzzParseArgs(f *testing.F) {
 	f.Add(line)
 	f.Fuzz(func(t *testing.T, s string) {
 		if a, err := agent.ParseArgs(s); err == nil && (a.MAC == "" || !a.Address.IsValid() || a.BusAddr == "") {
-			t.Errorf("half understood: %+v", a)
+			t.Errorf("partially parsed: %+v", a)
 		}
 	})
 }

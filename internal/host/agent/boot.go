@@ -7,26 +7,26 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Role is what a machine is, for this boot.
+// Role is the mode that a machine runs in for one boot.
 type Role string
 
 const (
-	// RoleEnroll: announce on the boot bus and wait for a setup.
+	// RoleEnroll announces the machine on the boot bus and waits for setup.
 	RoleEnroll Role = "enroll"
-	// RoleNode: this machine belongs to the fleet; authenticate.
+	// RoleNode authenticates as a member of the fleet.
 	RoleNode Role = "node"
-	// RoleRescue: import nothing, start nothing.
+	// RoleRescue imports no pools and starts nothing.
 	RoleRescue Role = "rescue"
 )
 
-// A Boot is what was decided at start, and why.
+// A Boot is the role chosen at startup and the reason for it.
 type Boot struct {
 	Role   Role
-	Pool   Pool // the machine's own, when it is a node
+	Pool   Pool // the machine's pool, if it is a node
 	Reason string
 }
 
-// A Keeper opens pools and reads what is kept on them.
+// A PoolOpener opens pools and reads the credential stored on them.
 type Keeper interface {
 	Pools() ([]Pool, error)
 	Import(p Pool) error
@@ -34,20 +34,20 @@ type Keeper interface {
 	Release(p Pool) error
 }
 
-// Start decides what this machine is. A machine that finds its own pool with a
-// credential on it is a node, even when it was told to enroll: the report of
-// its setup may have been lost. It never wipes and never writes.
+// Start chooses the machine's role. A machine that finds a credential on its own pool
+// is a node even if it was booted to enroll, because its setup report may have been
+// lost. Start never wipes or writes.
 func Start(mode, serverUUID string, k Keeper) (Boot, setup.Credential) {
 	none := setup.Credential{}
 	if mode == string(RoleRescue) {
-		return Boot{Role: RoleRescue, Reason: "it was started for rescue"}, none
+		return Boot{Role: RoleRescue, Reason: "booted in rescue mode"}, none
 	}
 	enroll := func(format string, args ...any) (Boot, setup.Credential) {
 		return Boot{Role: RoleEnroll, Reason: fmt.Sprintf(format, args...)}, none
 	}
 	pools, err := k.Pools()
 	if err != nil {
-		return enroll("its pools cannot be read: %v", err)
+		return enroll("cannot list pools: %v", err)
 	}
 	var own []Pool
 	for _, p := range pools {
@@ -57,26 +57,26 @@ func Start(mode, serverUUID string, k Keeper) (Boot, setup.Credential) {
 	}
 	switch {
 	case len(own) == 0 && len(pools) == 0:
-		return enroll("it has no pool '%s'", api.PoolName)
+		return enroll("no pool '%s' found", api.PoolName)
 	case len(own) == 0:
-		return enroll("its pool '%s' (guid %s) does not carry this machine's stamp", pools[0].Name, pools[0].GUID)
+		return enroll("pool '%s' (guid %s) is not stamped with this machine's UUID", pools[0].Name, pools[0].GUID)
 	case len(own) > 1:
-		return enroll("two pools '%s' (guid %s and %s) carry its stamp: take one of them out", api.PoolName, own[0].GUID, own[1].GUID)
+		return enroll("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them", api.PoolName, own[0].GUID, own[1].GUID)
 	}
 	p := own[0]
 	if err := k.Import(p); err != nil {
-		return enroll("its pool '%s' (guid %s) cannot be imported: %v", p.Name, p.GUID, err)
+		return enroll("cannot import pool '%s' (guid %s): %v", p.Name, p.GUID, err)
 	}
 	c, err := k.ReadCredential()
 	if err == nil && !api.SameUUID(c.ServerUUID, serverUUID) {
 		err = fmt.Errorf("it belongs to machine %s", c.ServerUUID)
 	}
 	if err == nil {
-		return Boot{Role: RoleNode, Pool: p, Reason: fmt.Sprintf("its pool '%s' (guid %s) holds its credential", p.Name, p.GUID)}, c
+		return Boot{Role: RoleNode, Pool: p, Reason: fmt.Sprintf("pool '%s' (guid %s) contains this machine's credential", p.Name, p.GUID)}, c
 	}
-	why := fmt.Sprintf("its pool '%s' (guid %s) holds no usable credential: %v", p.Name, p.GUID, err)
+	why := fmt.Sprintf("pool '%s' (guid %s) has no usable credential: %v", p.Name, p.GUID, err)
 	if err := k.Release(p); err != nil {
-		why += fmt.Sprintf("; and the pool cannot be closed again: %v", err)
+		why += fmt.Sprintf("; closing the pool also failed: %v", err)
 	}
 	return enroll("%s", why)
 }

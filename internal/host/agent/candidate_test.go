@@ -31,12 +31,12 @@ func TestCandidate(t *testing.T) {
 		"failed at once":                    {Candidate{}, "two", "one", RolledBack{}, true, now, Candidate{"two", now, 1}, OnTrial, ""},
 		"failed twice":                      {Candidate{"two", now, 1}, "two", "one", RolledBack{}, true, at(time.Second), Candidate{"two", now, 2}, OnTrial, ""},
 		"failed three times":                {Candidate{"two", now, 2}, "two", "one", RolledBack{}, true, at(time.Second), Candidate{"two", now, 3}, Refused, "failed 3 times"},
-		"failed, and the power went":        {Candidate{"two", now, 2}, "two", "one", RolledBack{}, false, other, Candidate{"two", other, 2}, OnTrial, ""},
-		"failed before and after the power": {Candidate{"two", now, 2}, "two", "one", RolledBack{}, true, other, Candidate{"two", other, 3}, Refused, "failed 3 times"},
-		"not linked, just in time":          {two, "two", "one", RolledBack{}, false, at(CandidateWithin - time.Second), two, OnTrial, ""},
-		"not linked":                        {two, "two", "one", RolledBack{}, false, at(CandidateWithin), two, Overdue, "within 5m"},
+		"failed, then rebooted":             {Candidate{"two", now, 2}, "two", "one", RolledBack{}, false, other, Candidate{"two", other, 2}, OnTrial, ""},
+		"failed before and after a reboot":  {Candidate{"two", now, 2}, "two", "one", RolledBack{}, true, other, Candidate{"two", other, 3}, Refused, "failed 3 times"},
+		"not connected, before the timeout": {two, "two", "one", RolledBack{}, false, at(CandidateWithin - time.Second), two, OnTrial, ""},
+		"not connected":                     {two, "two", "one", RolledBack{}, false, at(CandidateWithin), two, Overdue, "within 5m"},
 		"switched off for a month":          {two, "two", "one", RolledBack{}, false, other, Candidate{"two", other, 0}, OnTrial, ""},
-		"rolled back before":                {Candidate{}, "two", "one", RolledBack{Digest: "two", Reason: "it crashed"}, false, now, Candidate{}, Refused, "before: it crashed"},
+		"rolled back before":                {Candidate{}, "two", "one", RolledBack{Digest: "two", Reason: "it crashed"}, false, now, Candidate{}, Refused, "already rolled back: it crashed"},
 		"another was rolled back":           {Candidate{}, "three", "one", RolledBack{Digest: "two"}, false, now, Candidate{"three", now, 0}, OnTrial, ""},
 	} {
 		got, verdict, why := k.c.Judge(k.installed, k.proven, k.last, k.failed, CandidateWithin, k.now)
@@ -46,21 +46,21 @@ func TestCandidate(t *testing.T) {
 	}
 }
 
-// A version that was rolled back is not installed again, and that is said, until
-// the declaration names another one.
+// A version that was rolled back is reported as failed and not reinstalled until the
+// declaration names another version.
 func TestRolledBackPackage(t *testing.T) {
 	bad := RolledBack{Digest: "two", Package: "0.0.2", Reason: "it failed 3 times"}
 	with := func(w *Work) { w.RolledBack = bad }
 	for name, k := range map[string]struct {
 		installed, text, want string
 	}{
-		"the same":     {"0.0.2", `{"name":"muster-host","version":"0.0.2"}`, "failed"},
-		"any":          {"0.0.2", `{"name":"muster-host"}`, "failed"},
-		"by hand":      {"0.0.3", `{"name":"muster-host","version":"0.0.2"}`, "failed"},
-		"any, by hand": {"0.0.3", `{"name":"muster-host"}`, "ok"},
-		"another":      {"0.0.2", `{"name":"muster-host","version":"0.0.3"}`, "changed"},
-		"it is not it": {"0.0.1", `{"name":"muster-host","version":"0.0.1"}`, "ok"},
-		"not the host": {"0.0.2", `{"name":"chrony","version":"0.0.2"}`, "ok"},
+		"the same":                {"0.0.2", `{"name":"muster-host","version":"0.0.2"}`, "failed"},
+		"any":                     {"0.0.2", `{"name":"muster-host"}`, "failed"},
+		"manual":                  {"0.0.3", `{"name":"muster-host","version":"0.0.2"}`, "failed"},
+		"any, installed manually": {"0.0.3", `{"name":"muster-host"}`, "ok"},
+		"another":                 {"0.0.2", `{"name":"muster-host","version":"0.0.3"}`, "changed"},
+		"different version":       {"0.0.1", `{"name":"muster-host","version":"0.0.1"}`, "ok"},
+		"different package":       {"0.0.2", `{"name":"chrony","version":"0.0.2"}`, "ok"},
 	} {
 		m := newFake()
 		for _, name := range []string{"muster-host", "chrony"} {

@@ -9,37 +9,37 @@ import (
 )
 
 const (
-	// ClaimFor is how long a machine waits for its code to be approved.
+	// ClaimTimeout is how long a machine waits for its claim code to be approved.
 	ClaimFor  = time.Hour
-	claimWait = 30 * time.Second // one long poll
-	claimRest = time.Second      // between polls
-	claimSore = 5 * time.Second  // after an error that may pass
+	claimWait = 30 * time.Second // duration of one long poll
+	claimRest = time.Second      // delay between polls
+	claimSore = 5 * time.Second  // delay after a transient error
 )
 
-// A Door is the claim-code door, as a machine sees it.
+// A ClaimClient provides the operations that a machine needs to enroll by claim code.
 type Door interface {
 	Register() (api.RegisterReply, error)
 	Status(pollToken string, wait time.Duration) (api.RegisterStatus, error)
-	// Ready fails when a key could not be stored: it is asked before one is
-	// handed out, for it is handed out once.
+	// Ready returns an error if a key could not be stored. It is called before
+	// requesting the key, which is delivered only once.
 	Ready() error
 	Store(apiKey string) error
 	ShowCode(code string)
 	HideCode()
 	Say(text string)
-	Elapsed() time.Duration // since the start
-	// Pause waits, and fails when the program is told to end.
+	Elapsed() time.Duration // time since the claim began
+	// Pause sleeps for d. It returns an error if the program is asked to stop.
 	Pause(d time.Duration) error
 }
 
-// ErrNotApproved means that nobody approved the code in time.
-var ErrNotApproved = errors.New("nobody approved the code within an hour; register again for a new code")
+// ErrNotApproved means that the claim code was not approved in time.
+var ErrNotApproved = errors.New("the claim code was not approved within an hour; register again to get a new code")
 
-// Claim registers this machine and waits for an operator to approve its code.
-// The code is taken down again however it ends.
+// Claim registers this machine and waits for an operator to approve its claim code. It
+// always hides the code before returning.
 func Claim(d Door) error {
 	if err := d.Ready(); err != nil {
-		return fmt.Errorf("the credential could not be stored here, so none is asked for: %w", err)
+		return fmt.Errorf("not requesting a credential because it could not be stored: %w", err)
 	}
 	var reply api.RegisterReply
 	err := insist(d, func() (err error) { reply, err = d.Register(); return err })
@@ -58,16 +58,16 @@ func Claim(d Door) error {
 		var s api.RegisterStatus
 		err := insist(d, func() (err error) { s, err = d.Status(reply.PollToken, min(claimWait, left)); return err })
 		if err != nil {
-			return fmt.Errorf("asking for the approval: %w", err)
+			return fmt.Errorf("polling for approval: %w", err)
 		}
 		switch {
 		case s.APIKey != "":
 			if err := d.Store(s.APIKey); err != nil {
-				return fmt.Errorf("the key was delivered and could not be stored, and it is delivered once: have an operator disable this registration, then register again: %w", err)
+				return fmt.Errorf("cannot store the key, which is delivered only once; ask an operator to disable this registration, then register again: %w", err)
 			}
 			return nil
 		case s.Delivered:
-			return errors.New("the key of this approval was delivered before, and is lost: have an operator disable this registration, then register again")
+			return errors.New("the key for this approval was already delivered and has been lost; ask an operator to disable this registration, then register again")
 		case s.State == api.Disabled:
 			return errors.New("an operator disabled this registration; register again if that was a mistake")
 		}
@@ -77,8 +77,7 @@ func Claim(d Door) error {
 	}
 }
 
-// insist repeats what fails for a reason that may pass, as long as the hour
-// lasts.
+// retryTransient retries fn after transient errors until ClaimTimeout expires.
 func insist(d Door, ask func() error) error {
 	said := false
 	for {
@@ -91,10 +90,10 @@ func insist(d Door, ask func() error) error {
 			return err
 		}
 		if d.Elapsed()+rest >= ClaimFor {
-			return fmt.Errorf("the control plane did not answer: %w", err)
+			return fmt.Errorf("the control plane did not respond: %w", err)
 		}
 		if !said {
-			d.Say(fmt.Sprintf("the control plane does not answer, trying again: %v", err))
+			d.Say(fmt.Sprintf("the control plane is not responding, retrying: %v", err))
 			said = true
 		}
 		if err := d.Pause(rest); err != nil {
@@ -103,11 +102,11 @@ func insist(d Door, ask func() error) error {
 	}
 }
 
-// passing tells whether an error may go away by itself, and when to ask again.
+// retryDelay returns how long to wait before retrying, and whether err is transient.
 func passing(err error) (time.Duration, bool) {
 	var p *api.Problem
 	if !errors.As(err, &p) {
-		return claimSore, true // nobody answered
+		return claimSore, true // no response
 	}
 	switch p.Code {
 	case api.CodeUnavailable, api.CodeInternal, api.CodeTooMany:

@@ -11,8 +11,7 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// A door is a control plane that answers from a list, and a machine whose time
-// passes as it waits.
+// A fakeClaimClient returns scripted responses and advances a fake clock when it waits.
 type door struct {
 	registers []any // RegisterReply or error
 	answers   []any // RegisterStatus or error
@@ -51,7 +50,7 @@ func (d *door) Status(token string, wait time.Duration) (api.RegisterStatus, err
 	case error:
 		return api.RegisterStatus{}, v
 	}
-	panic("a door answers with a status or an error")
+	panic("a scripted answer must be a status or an error")
 }
 
 func (d *door) Ready() error { return d.notReady }
@@ -75,7 +74,7 @@ func TestClaim(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		door door
-		want string // in the error; "" is success
+		want string // substring of the error; empty for success
 		did  []string
 	}{
 		{"approved at once", door{answers: []any{approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
@@ -83,13 +82,13 @@ func TestClaim(t *testing.T) {
 		{"control plane comes up late", door{registers: []any{errors.New("refused"), away}, answers: []any{approved}}, "", []string{"register", "register", "register", "show ABC-123", "store mus_k", "hide"}},
 		{"no code, a window was open", door{registers: []any{api.RegisterReply{State: api.Approved, PollToken: "t"}}, answers: []any{approved}}, "", []string{"register", "store mus_k", "hide"}},
 		{"refused: already approved", door{registers: []any{api.Problemf(api.CodeConflict, "it is approved")}}, "it is approved", []string{"register"}},
-		{"nobody approves", door{}, "within an hour", []string{"register", "show ABC-123", "hide"}},
+		{"never approved", door{}, "within an hour", []string{"register", "show ABC-123", "hide"}},
 		{"token is unknown", door{answers: []any{api.Problemf(api.CodeNotFound, "no such token")}}, "no such token", []string{"register", "show ABC-123", "hide"}},
 		{"disabled", door{answers: []any{pending, api.RegisterStatus{State: api.Disabled}}}, "disabled", []string{"register", "show ABC-123", "hide"}},
-		{"key was lost", door{answers: []any{api.RegisterStatus{State: api.Approved, Delivered: true}}}, "delivered before", []string{"register", "show ABC-123", "hide"}},
+		{"key was lost", door{answers: []any{api.RegisterStatus{State: api.Approved, Delivered: true}}}, "already delivered", []string{"register", "show ABC-123", "hide"}},
 		{"nowhere to store", door{notReady: errors.New("read-only file system")}, "read-only", nil},
-		{"storing fails", door{storeErr: errors.New("disk full"), answers: []any{approved}}, "delivered once: have an operator disable", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"never answers", door{registers: forever(2000, errors.New("refused"))}, "did not answer", nil},
+		{"storing fails", door{storeErr: errors.New("disk full"), answers: []any{approved}}, "delivered only once; ask an operator to disable", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"never answers", door{registers: forever(2000, errors.New("refused"))}, "did not respond", nil},
 	} {
 		err := agent.Claim(&c.door)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
@@ -130,14 +129,14 @@ func TestNextBeat(t *testing.T) {
 		lo, hi   time.Duration
 		say      string
 	}{
-		{"as told", 60, nil, 0, 54 * time.Second, 66 * time.Second, ""},
-		{"not told", 0, nil, 0, 27 * time.Second, 33 * time.Second, ""},
-		{"told nonsense", 1 << 40, nil, 0, 9 * time.Minute, 11 * time.Minute, ""},
-		{"first failure", 0, errors.New("refused"), 0, time.Second, 3 * time.Second, "waiting for it: refused"},
+		{"server interval", 60, nil, 0, 54 * time.Second, 66 * time.Second, ""},
+		{"default interval", 0, nil, 0, 27 * time.Second, 33 * time.Second, ""},
+		{"absurd interval", 1 << 40, nil, 0, 9 * time.Minute, 11 * time.Minute, ""},
+		{"first failure", 0, errors.New("refused"), 0, time.Second, 3 * time.Second, "retrying: refused"},
 		{"fourth failure", 0, errors.New("refused"), 3, time.Second, 17 * time.Second, ""},
 		{"for days", 0, errors.New("refused"), 100000, time.Second, 61 * time.Second, ""},
-		{"told to wait", 0, busy, 7, 20 * time.Second, 40 * time.Second, ""},
-		{"refused", 0, refused, 0, 5 * time.Minute, 10 * time.Minute, "refuses this machine's credential"},
+		{"Retry-After", 0, busy, 7, 20 * time.Second, 40 * time.Second, ""},
+		{"refused", 0, refused, 0, 5 * time.Minute, 10 * time.Minute, "rejected this machine's credential"},
 		{"still refused", 0, refused, 9, 5 * time.Minute, 10 * time.Minute, ""},
 	} {
 		for _, dice := range []float64{0, 0.5, 0.999} {

@@ -7,11 +7,11 @@ import (
 	"muster.internal/api/resource"
 )
 
-// declared takes a declaration in and applies it.
+// handleDeclaration accepts a declaration and schedules its apply.
 func (n *node) declared(d resource.Declaration) {
 	h, err := n.held.Accept(d, n.l.Moment())
 	if err == nil && h.Same(n.held) {
-		return // doubled on its way
+		return // duplicate delivery
 	}
 	same := err == nil && h.Digest == n.held.Digest
 	if err == nil {
@@ -21,13 +21,14 @@ func (n *node) declared(d resource.Declaration) {
 		n.refuse(d.Generation, err)
 		return
 	}
-	if same { // an older version had understood all of it
+	if same { // the previous agent version had already understood all of it
 		return
 	}
 	n.trigger, n.accepted, n.askAt, n.refused = triggerDeclaration, true, 0, ""
 }
 
-// refuse reports a declaration that is not applied, once.
+// reportRejection reports a declaration that will not be applied. Repeats of the same
+// reason are suppressed.
 func (n *node) refuse(generation int64, why error) {
 	if n.refused == why.Error() {
 		return
@@ -38,8 +39,8 @@ func (n *node) refuse(generation int64, why error) {
 	n.report = &r
 }
 
-// undone is the report of what was not applied to its end, with a line that says
-// why: a disk that is full is known elsewhere, too.
+// failedReport marks r as failed and adds a line with the reason, so that local
+// problems such as a full disk are visible on the control plane.
 func (n *node) undone(r resource.Report, why string) resource.Report {
 	r.Finished, r.Version, r.Outcome = n.l.Moment().Wall, api.Build, resource.OutcomeFailed
 	if r.Started.IsZero() {
@@ -49,8 +50,8 @@ func (n *node) undone(r resource.Report, why string) resource.Report {
 	return r
 }
 
-// order does what the host is asked for; what it does not know is a newer control
-// plane's.
+// handleCommand carries out a command from the control plane. Unknown commands come
+// from a newer control plane and are only logged.
 func (n *node) order(kind api.CommandKind) {
 	switch kind {
 	case api.CommandReportNow:
@@ -59,22 +60,22 @@ func (n *node) order(kind api.CommandKind) {
 		n.rekey = true
 	case api.CommandRetire:
 		if err := n.hold(n.held.Retired()); err != nil {
-			n.refuse(n.held.Newest, fmt.Errorf("this machine cannot begin to retire: %w", err))
+			n.refuse(n.held.Newest, fmt.Errorf("cannot start retiring this machine: %w", err))
 			return
 		}
 		n.trigger = resource.TriggerRetire
 	case api.CommandReboot:
-		if n.rebooting { // it is told again until the machine is back
+		if n.rebooting { // the command is resent until the machine has rebooted
 			return
 		}
 		if err := n.l.Reboot(); err != nil {
-			n.l.Say("this machine was asked to restart, and cannot: " + err.Error())
+			n.l.Say("cannot reboot as requested: " + err.Error())
 			return
 		}
-		n.l.Say("this machine restarts: its operator asks for it")
+		n.l.Say("rebooting at an operator's request")
 		n.rebooting = true
 	default:
-		n.l.Say(fmt.Sprintf("the control plane asks for %q, which this version does not know", kind))
+		n.l.Say(fmt.Sprintf("ignoring command %q from the control plane: this version does not support it", kind))
 		return
 	}
 	n.askAt = min(n.askAt, n.l.Moment().Up+orderPause)

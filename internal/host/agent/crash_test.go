@@ -11,9 +11,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Whatever instant the power goes, and however often: what was there before
-// stays, what is declared comes to stand, no service misses a restart, and an
-// empty declaration leaves the machine as it was found.
+// After any number of crashes at any point, existing resources are untouched, the
+// declaration is eventually applied, no restart is missed, and an empty declaration
+// restores the original machine.
 func TestCrashAnywhere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := theirs()
@@ -47,14 +47,14 @@ func TestCrashAnywhere(t *testing.T) {
 				}
 			}
 			if a := m.there["file:/srv/a"]["content"]; m.reads["service:db.service"] != a {
-				t.Fatal("the service has not read its file as it is now")
+				t.Fatal("the service has not loaded the current file")
 			}
 			if again, _ := Apply(Work{Declaration: d}, m, l); again.Sum()["changed"] != 0 {
-				t.Fatalf("it does not come to rest: %s", lines(again))
+				t.Fatalf("apply does not converge: %s", lines(again))
 			}
 			for ref := range found {
 				if o, is := l.now[ref]; (!is || o.Conflict || o.Origin == "found") && !maps.Equal(m.there[ref], found[ref]) {
-					t.Fatalf("%s was there before and is changed: %v", ref, m.there[ref])
+					t.Fatalf("existing resource %s was changed: %v", ref, m.there[ref])
 				}
 			}
 		}
@@ -67,35 +67,35 @@ func TestCrashAnywhere(t *testing.T) {
 		if _, err := Apply(Work{Declaration: declare(t, `{"resources":[]}`)}, m, l); err != nil {
 			t.Fatal(err)
 		}
-		delete(m.there, "package:db") // forgotten, as the table says
+		delete(m.there, "package:db") // the removal table leaves packages installed
 		if s := m.there["service:db.service"]; s["running"] != "no" {
-			t.Fatalf("the service runs: %v", s)
+			t.Fatalf("the service is still running: %v", s)
 		}
 		delete(m.there, "service:db.service")
 		if diff := cmp.Diff(found, m.there); diff != "" || len(l.now) != 0 {
-			t.Fatalf("not as it was found: %s%v", diff, l.now)
+			t.Fatalf("the machine was not restored: %s%v", diff, l.now)
 		}
 	})
 }
 
-// crash kills the host, or cuts the power: then files may go back to how they stood
-// when all was made durable last.
+// crash simulates a killed agent or a power loss. After a power loss, files may roll
+// back to their state at the last sync.
 func crash(t *rapid.T, m *machine, l *ledger) {
-	if rapid.Bool().Draw(t, "the power goes, too") {
-		m.powerCut(func(ref resource.Ref) bool { return rapid.Bool().Draw(t, string(ref)+" goes back") })
+	if rapid.Bool().Draw(t, "power loss") {
+		m.powerCut(func(ref resource.Ref) bool { return rapid.Bool().Draw(t, string(ref)+" rolls back") })
 	}
-	l.crash(rapid.Bool().Draw(t, "the journal got further"))
+	l.crash(rapid.Bool().Draw(t, "journal was written"))
 }
 
-// A crash between a file's repair and its service's restart forgets no restart,
-// even though the file is then as it was declared all along.
+// A crash between repairing a file and restarting its service does not lose the
+// restart, even though the file then matches its declaration.
 func TestCrashBeforeRestart(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
 	text := `{"resources":[{"file":{"path":"/srv/a","content":"1"}},{"service":{"name":"db","restart_on":["file:/srv/a"]}}]}`
 	apply(t, m, l, text)
-	m.there["file:/srv/a"]["content"] = resource.Hash("by hand")
-	m.start("service:db.service") // reads what was changed
+	m.there["file:/srv/a"]["content"] = resource.Hash("manual")
+	m.start("service:db.service") // loads the modified file
 	for left := 0; m.reads["service:db.service"] != resource.Hash("1"); left++ {
 		if left > 100 {
 			t.Fatal("the service never read the repaired file")
@@ -105,12 +105,12 @@ func TestCrashBeforeRestart(t *testing.T) {
 		m.left = 1 << 30
 		l.crash(false)
 		if err == nil && m.reads["service:db.service"] != resource.Hash("1") {
-			t.Fatalf("after a crash at effect %d the restart is forgotten", left-1)
+			t.Fatalf("the restart was lost after a crash at effect %d", left-1)
 		}
 	}
 }
 
-// Something else came to the place after the host said that nothing was there.
+// Another file appears after the agent has recorded its intent to create one.
 func TestIntentOverrun(t *testing.T) {
 	text := `{"resources":[{"file":{"path":"/etc/a","content":"ours"}}]}`
 	for _, next := range []string{text, `{"resources":[]}`} {

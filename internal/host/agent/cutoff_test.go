@@ -25,7 +25,8 @@ func working(t *testing.T) (*machine, *ledger) {
 
 var cutOffWork = Work{Declaration: &resource.Declaration{}, Trigger: TriggerCutOff}
 
-// Wherever it is cut short, the fleet's own work ends and nothing else is touched.
+// Wherever a cut-off is interrupted, the fleet's workloads end up stopped and nothing
+// else is touched.
 func TestCutOffStopsItsOwn(t *testing.T) {
 	for at, whole := 0, false; !whole; at++ {
 		m, l := working(t)
@@ -34,15 +35,15 @@ func TestCutOffStopsItsOwn(t *testing.T) {
 		whole, m.left = m.left >= 0, 1<<30
 		l.crash(false)
 		if _, err := Apply(cutOffWork, m, l); err != nil || active(m.there["service:db.service"]) || active(m.there["container:web"]) || len(l.All()) != 6 {
-			t.Fatalf("cut at %d: there is %v, of which it owns %d; %v", at, m.there, len(l.All()), err)
+			t.Fatalf("crash at %d: machine has %v, ledger has %d entries; %v", at, m.there, len(l.All()), err)
 		}
 		for _, did := range m.log {
 			if did != "stop container:web" && did != "stop service:db.service" {
-				t.Errorf("cut at %d: %s", at, did)
+				t.Errorf("crash at %d: unexpected %s", at, did)
 			}
 		}
 		if got := lines(apply(t, m, l, fleetWork)); strings.Count(got, "started\n") != 2 {
-			t.Errorf("cut at %d, and a node again:\n%s", at, got)
+			t.Errorf("crash at %d, after re-enrolling:\n%s", at, got)
 		}
 	}
 }
@@ -56,7 +57,7 @@ func TestCutOffGoesOnAfterFailures(t *testing.T) {
 	}
 }
 
-// A fullDisk takes nothing at first.
+// A fullDisk fails its first Save.
 type fullDisk struct {
 	Link
 	tries int
@@ -77,6 +78,6 @@ func TestATombstoneIsKeptOnceThereIsRoom(t *testing.T) {
 		n.cutOff(errors.New("expunged"))
 	}
 	if d.tries != 2 || n.trigger != TriggerCutOff {
-		t.Errorf("it was written %d times, and the trigger is %q", d.tries, n.trigger)
+		t.Errorf("%d save attempts, trigger %q", d.tries, n.trigger)
 	}
 }

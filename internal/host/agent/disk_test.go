@@ -21,9 +21,9 @@ const onDisk = `resources:
   after: ["disk:/srv/d"]
 `
 
-// A disk that goes takes along what the host runs on it, once, and nothing else;
-// when it is back they are started, and nobody is said to have changed anything,
-// however often that is so.
+// When a disk disappears, only the managed workloads that depend on it are stopped,
+// once. They restart when it returns, and no drift is reported however often this
+// happens.
 func TestDiskGoesAndComesBack(t *testing.T) {
 	m, l := newFake(), newLedger(&plug{1 << 30})
 	m.there["service:found.service"] = resource.State{"enabled": "yes", "running": "yes"}
@@ -40,7 +40,7 @@ func TestDiskGoesAndComesBack(t *testing.T) {
 		text := ""
 		for _, line := range r.Lines {
 			if line.Drift || line.Fought {
-				t.Errorf("somebody else changed %s", line.Ref)
+				t.Errorf("drift reported for %s", line.Ref)
 			}
 			if line.Outcome != resource.OutcomeOK {
 				text += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Did)
@@ -63,29 +63,30 @@ func TestDiskGoesAndComesBack(t *testing.T) {
 	for range 4 {
 		delete(m.there, "disk:/srv/d")
 		m.broken["disk:/srv/d"] = "it is not there"
-		check("what would be", apply(true), "changed disk:/srv/d mounted; ")
-		check("it is gone", apply(false), lost("stopped")+"halt service:objects.service, halt container:cc")
+		check("dry run", apply(true), "changed disk:/srv/d mounted; ")
+		check("disk missing", apply(false), lost("stopped")+"halt service:objects.service, halt container:cc")
 		check("still", apply(false), lost(""))
 		if o, _ := l.Get("service:objects.service"); !o.Halted {
-			t.Error("nothing says why it does not run")
+			t.Error("the service is not marked as halted")
 		}
 		delete(m.broken, "disk:/srv/d")
-		check("it is back", apply(false), "changed disk:/srv/d mounted; changed service:objects.service started; changed container:cc started; create disk:/srv/d, update service:objects.service, update container:cc")
+		check("disk returned", apply(false), "changed disk:/srv/d mounted; changed service:objects.service started; changed container:cc started; create disk:/srv/d, update service:objects.service, update container:cc")
 		check("then", apply(false), "")
 	}
-	// One that cannot be told from a good one stops nothing.
+	// A disk whose state cannot be read stops nothing.
 	m.blind["disk:/srv/d"] = 1
 	if got := apply(false); strings.Contains(got, "halt") || !strings.Contains(got, "unknown disk:/srv/d") {
 		t.Error(got)
 	}
-	// What is mounted there is let go with the declaration, unless it is another's.
+	// Removing the declaration unmounts the disk, unless another file system is mounted
+	// there.
 	d.Resources = []resource.Resource{}
 	check("removed", apply(false), "changed container:cc removed; changed service:other.service stopped; changed service:objects.service stopped; changed directory:/srv/d/objects removed; changed disk:/srv/d unmounted; "+
 		"remove container:cc, stop service:other.service, stop service:objects.service, remove directory:/srv/d/objects, remove disk:/srv/d")
 }
 
-// A disk that was mounted before the host knew of it is the host's, since it
-// carries its id; and where another is mounted by now nothing is unmounted.
+// A disk that is already mounted with the declared ID is owned by the agent. A
+// different file system mounted at that path is never unmounted.
 func TestDiskThatIsThere(t *testing.T) {
 	d, err := resource.Parse("d", []byte(strings.SplitAfter(onDisk, "xfs}\n")[0]))
 	if err != nil {
@@ -95,10 +96,10 @@ func TestDiskThatIsThere(t *testing.T) {
 		there         func(resource.State)
 		outcome, gone string
 	}{
-		"as declared":     {func(resource.State) {}, "ok", "unmounted"},
-		"another":         {func(s resource.State) { s["id"] = "x" }, "kept", ""},
-		"another by then": {nil, "ok", "forgotten"},
-		"gone by then":    {nil, "ok", "unmounted"},
+		"as declared":             {func(resource.State) {}, "ok", "unmounted"},
+		"another":                 {func(s resource.State) { s["id"] = "x" }, "kept", ""},
+		"replaced before removal": {nil, "ok", "forgotten"},
+		"gone before removal":     {nil, "ok", "unmounted"},
 	} {
 		m, l := newFake(), newLedger(&plug{1 << 30})
 		is, err := d.Resources[0].Want(nil)
@@ -114,9 +115,9 @@ func TestDiskThatIsThere(t *testing.T) {
 			t.Errorf("%s: %+v %v", name, r, err)
 		}
 		switch name {
-		case "another by then":
+		case "replaced before removal":
 			is["id"] = "x"
-		case "gone by then":
+		case "gone before removal":
 			is["id"], is["identity"] = resource.Gone, ""
 		}
 		r, err = Apply(Work{Declaration: &resource.Declaration{}}, m, l)

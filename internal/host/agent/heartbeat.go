@@ -7,26 +7,26 @@ import (
 	"muster.internal/api"
 )
 
-// A Line is a node's line to its control plane.
+// A Transport is the connection to the control plane that RunHeartbeat uses.
 type Line interface {
-	// Refresh says what this machine is now; Beat says that it lives, and
-	// returns the seconds until it should again.
+	// Refresh sends the machine's current inventory. Beat sends a heartbeat and returns
+	// the number of seconds until the next one.
 	Refresh() error
 	Beat() (int, error)
 	Say(text string)
 	Dice() float64 // in [0, 1)
-	// Pause waits, and fails when the program is told to end.
+	// Pause sleeps for d. It returns an error if the program is asked to stop.
 	Pause(d time.Duration) error
 }
 
-// ErrRefused means that the control plane does not accept the credential.
-var ErrRefused = errors.New("the control plane refuses this machine's credential")
+// ErrRefused means that the control plane rejected the credential.
+var ErrRefused = errors.New("the control plane rejected this machine's credential")
 
-// Live is the life of a node: refresh until it was accepted, then beat. It ends
-// only when it is told to; a control plane that is away is waited for, and one
-// that refuses is asked again, slowly, for ever. With once it returns
-// ErrRefused instead when the very first answer is a refusal, or that the machine
-// was expunged: a key that died so is not accepted after a readmission either.
+// RunHeartbeat sends a refresh until one is accepted, then sends heartbeats until the
+// program is asked to stop. It waits for an unreachable control plane, and slowly
+// retries a rejected credential indefinitely. If once is set, it instead returns
+// ErrRefused when the first response rejects the credential or reports that the machine
+// was expunged, since an expunged key stays invalid even after readmission.
 func Live(l Line, once bool) error {
 	failures, refreshed := 0, false
 	for {
@@ -48,11 +48,11 @@ func Live(l Line, once bool) error {
 			failures++
 		case !refreshed:
 			refreshed, failures = true, 0
-			l.Say("refreshed: a node of the fleet")
-			p.After = 0 // the first beat tells the pace
+			l.Say("refreshed: this machine is a node of the fleet")
+			p.After = 0 // the first heartbeat returns the interval
 		case failures > 0:
 			failures = 0
-			l.Say("the control plane answers again")
+			l.Say("reconnected to the control plane")
 		}
 		if p.After > 0 {
 			if err := l.Pause(p.After); err != nil {

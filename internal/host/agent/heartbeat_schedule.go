@@ -12,22 +12,22 @@ const (
 	beatDefault = 30 * time.Second
 	beatMin     = time.Second
 	beatMax     = 10 * time.Minute
-	awayMin     = 2 * time.Second // first retry while nobody answers
-	awayMax     = time.Minute     // and the longest pause between them
-	refusedRest = 5 * time.Minute // after a 401: slowly, for ever
+	awayMin     = 2 * time.Second // initial backoff while the control plane is unreachable
+	awayMax     = time.Minute     // maximum backoff
+	refusedRest = 5 * time.Minute // retry interval after a 401; retries never stop
 )
 
-// A Pulse is when to speak to the control plane again, and what to tell a
-// person about it, if anything new.
+// A NextHeartbeat holds the delay before the next request to the control plane, and a
+// message to log if there is anything new.
 type Pulse struct {
 	After time.Duration
 	Say   string
 }
 
-// NextBeat decides after a heartbeat or refresh. failures counts those in a row
-// before this one; dice is in [0, 1) and spreads a fleet that was cut off at
-// once. A machine waits for a missing control plane for ever, and a refused
-// credential changes nothing on it.
+// ScheduleHeartbeat returns the delay that follows a heartbeat or refresh. failures is
+// the number of consecutive failures before this attempt. jitter is in [0, 1) and
+// spreads out machines that were disconnected together. An unreachable control plane is
+// retried indefinitely, and a rejected credential changes nothing on the machine.
 func NextBeat(next int, err error, failures int, dice float64) Pulse {
 	if err == nil {
 		after := time.Duration(min(next, 3600)) * time.Second
@@ -43,7 +43,7 @@ func NextBeat(next int, err error, failures int, dice float64) Pulse {
 		switch {
 		case refuses(p):
 			if failures == 0 {
-				say = fmt.Sprintf("the control plane refuses this machine's credential (%s); nothing here is changed, and it is asked again every few minutes", p.Error())
+				say = fmt.Sprintf("the control plane rejected this machine's credential (%s); leaving the machine unchanged and retrying every few minutes", p.Error())
 			}
 			return Pulse{refusedRest + time.Duration(dice*float64(refusedRest)), say}
 		case p.Code == api.CodeTooMany, p.Code == api.CodeUnavailable:
@@ -54,7 +54,7 @@ func NextBeat(next int, err error, failures int, dice float64) Pulse {
 		}
 	}
 	if failures == 0 {
-		say = fmt.Sprintf("the control plane does not answer as it should, waiting for it: %v", err)
+		say = fmt.Sprintf("request to the control plane failed, retrying: %v", err)
 	}
 	limit := awayMax
 	if failures < 5 {
@@ -63,7 +63,8 @@ func NextBeat(next int, err error, failures int, dice float64) Pulse {
 	return Pulse{beatMin + time.Duration(dice*float64(limit)), say}
 }
 
-// refuses tells whether the credential is what is refused.
+// isCredentialRejected reports whether p rejects the credential rather than the
+// request.
 func refuses(p *api.Problem) bool {
 	return p.Code == api.CodeUnauthenticated || p.Code == api.CodeForbidden || p.Code == api.CodeGone
 }

@@ -11,9 +11,9 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-var errEnd = errors.New("told to end")
+var errEnd = errors.New("asked to stop")
 
-// A wire answers from a list, and ends the program after it.
+// A fakeTransport returns scripted responses, then stops the program.
 type wire struct {
 	answers []any // int: seconds; error
 	did     []string
@@ -52,15 +52,15 @@ func TestLive(t *testing.T) {
 		want    error
 		did     string
 	}{
-		{"a quiet life", false, []any{0, 10, 20}, errEnd, "refresh say beat beat"},
+		{"no errors", false, []any{0, 10, 20}, errEnd, "refresh say beat beat"},
 		{"control plane comes late", false, []any{away, away, 0, 10}, errEnd, "refresh say refresh refresh say beat"},
-		{"goes and returns", false, []any{0, 10, away, away, 10, 10}, errEnd, "refresh say beat beat say beat beat say beat"},
-		{"disabled, and taken back", false, []any{0, refused, refused, 10}, errEnd, "refresh say beat say beat beat say"},
+		{"disconnects and reconnects", false, []any{0, 10, away, away, 10, 10}, errEnd, "refresh say beat beat say beat beat say beat"},
+		{"disabled, then enabled again", false, []any{0, refused, refused, 10}, errEnd, "refresh say beat say beat beat say"},
 		{"refused for ever", false, []any{refused, refused, refused}, errEnd, "refresh say refresh refresh"},
 		{"refused, and may announce instead", true, []any{refused}, agent.ErrRefused, "refresh"},
 		{"was expunged, and may announce instead", true, []any{gone}, agent.ErrRefused, "refresh"},
 		{"was expunged, and may not", false, []any{gone, gone}, errEnd, "refresh say refresh"},
-		{"may announce, but only nobody answers", true, []any{away, 0, 10}, errEnd, "refresh say refresh say beat"},
+		{"may announce, but only unreachable", true, []any{away, 0, 10}, errEnd, "refresh say refresh say beat"},
 		{"may announce, but was accepted before", true, []any{0, refused}, errEnd, "refresh say beat say"},
 	} {
 		w := &wire{answers: c.answers}

@@ -9,93 +9,97 @@ import (
 	"muster.internal/api/resource"
 )
 
-// The triggers of an apply, as its report names them.
+// Apply triggers, as named in reports.
 const (
 	triggerStart       = "start"
 	triggerDeclaration = "declaration"
 	triggerTimer       = "timer"
 	triggerReconnect   = "reconnect"
-	// TriggerDisk: a declared disk has gone, or is there again.
+	// TriggerDisk means that a declared disk has disappeared or returned.
 	TriggerDisk = "disk"
 )
 
 const (
-	reconcileEvery = 10 * time.Minute // a tenth more or less
-	orderPause     = time.Second      // before asking again after an order: no order is a reason to storm
+	reconcileEvery = 10 * time.Minute // with 10% jitter
+	orderPause     = time.Second      // minimum delay after a command, so that commands cannot cause a request storm
 )
 
-// A Link is what a linked node lives by: its store, its hands and its line to
-// the control plane. Errors are for people and hold no secret.
+// A Link gives Run access to the node's state store, its resource drivers and its
+// connection to the control plane. Errors are shown to operators and must not contain
+// secrets.
 type Link interface {
 	Moment() Moment
 	Dice() float64 // in [0, 1)
 	Say(text string)
-	// Pause waits, and fails when the program is told to end, or with ErrReplaced. It
-	// ends early when the machine itself has news, as Next does; Woken takes what that
-	// is a reason to reconcile for, if it is one.
+	// Pause sleeps for d. It returns an error if the program is asked to stop, or
+	// ErrReplaced. Like Next, it returns early on a local event. TakeTrigger returns
+	// and clears the reconcile trigger that the event caused, if any.
 	Pause(d time.Duration) error
 	Woken() (trigger string)
 
-	// Held is what was held last, and Hold holds it from now on: durably, before
-	// it returns.
+	// Load returns the last saved state. Save replaces it, and the new state is durable
+	// when Save returns.
 	Held() (Held, error)
 	Hold(h Held) error
-	// Lost tells whether the record of what is owned is not there, or not whole.
+	// LedgerLost reports whether the ledger is missing or incomplete.
 	Lost() (bool, error)
-	// Apply makes the machine as declared.
+	// Apply makes the machine match d.
 	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
-	// Updated tells whether this program was replaced by another version, and
-	// somebody starts that when this one ends.
+	// Updated reports whether another agent version has been installed and a supervisor
+	// will start it when this process exits.
 	Updated() bool
-	// Proven notes that this version is one that can link.
+	// MarkProven records that this version can connect to the control plane.
 	Proven() error
-	// Reboot restarts the machine in good order; it returns before that happens.
+	// Reboot starts an orderly reboot and returns without waiting for it.
 	Reboot() error
-	// Forget drops the identity: key pair, certificate and credential.
+	// DeleteIdentity deletes the key pair, certificate and credential.
 	Forget() error
 
-	// Certify sees to it that there is a certificate that is good; anew: that it
-	// is another one, with another key pair where rekey says so.
+	// Certify ensures that the node has a valid certificate. renew forces a new
+	// certificate, and rekey a new key pair as well.
 	Certify(anew, rekey bool) error
-	// Recover takes back from the control plane's mirror what is still so.
+	// Recover rebuilds the ledger from the entries of the control plane's mirror that
+	// are still accurate.
 	Recover() error
-	// Node is the node that this host speaks for, once Certify went well.
+	// Node returns the ID of this node. It is valid after Certify succeeds.
 	Node() string
-	// Expunged tells whether a tombstone was signed by this host's authority, for the
-	// identity that this host has.
+	// Expunged reports whether tombstone was signed by this node's CA for this node's
+	// identity.
 	Expunged(tombstone string) bool
-	// Describe says what the machine is, and Mirror what it owns; both say nothing
-	// when that was said.
+	// Describe sends the machine's profile, and Mirror sends its ledger. Both do
+	// nothing if the data was already sent.
 	Describe() error
 	Mirror() error
-	// Health says what has changed of the placements that are checked.
+	// Health sends changes in the health of checked placements.
 	Health() error
 	Report(r resource.Report) error
-	// Next waits for what is new.
+	// Next long-polls for a newer declaration or for commands.
 	Next(holds int64) (api.LinkResponse, error)
 }
 
-// ErrRetired means that the node owns nothing more and has no identity.
-var ErrRetired = errors.New("this machine was retired: it owns nothing any more, and is no node")
+// ErrRetired means that the node has released all its resources and deleted its
+// identity.
+var ErrRetired = errors.New("this machine was retired: it has no managed resources and is no longer a node")
 
-// ErrReplaced means that the machine was enrolled anew while this ran: it has
-// another credential by now, and is to live by that.
-var ErrReplaced = errors.New("this machine was enrolled anew")
+// ErrReplaced means that the machine was re-enrolled while the agent was running. The
+// agent must start over with the new credential.
+var ErrReplaced = errors.New("this machine was re-enrolled")
 
-// ErrLost, of an apply or a mirror, means that the record of what is owned was lost
-// while this ran. Nothing was done then, but to take a trial back.
-var ErrLost = errors.New("the record of what this machine owns is lost; nothing is applied before the control plane has given back what it knows of it")
+// ErrLost is returned by Apply or Mirror if the ledger was lost while the agent was
+// running. Nothing was applied, unless the apply was a revert of an unconfirmed
+// declaration.
+var ErrLost = errors.New("the ledger of managed resources is lost; nothing will be applied until it is recovered from the control plane")
 
-// ErrUpdated means that another version of this program is installed, which is
-// to be started in place of this one.
-var ErrUpdated = errors.New("another version of muster-host was installed: this one ends, to be started as that")
+// ErrUpdated means that another agent version was installed and should be started in
+// place of this one.
+var ErrUpdated = errors.New("another version of muster-host was installed; exiting so that it can start")
 
-// Linked is the life of a node that is told what to be. It reconciles when it
-// starts, with every declaration, every ten minutes and when the control plane
-// is there again; whether that is there or not makes no difference to what it
-// holds. A refused credential changes nothing on it, for ever; only a signed
-// tombstone stops its work. It ends when it is told to, or with ErrRetired,
-// ErrReplaced or ErrUpdated.
+// Run is the main loop of a node that applies declarations. It reconciles at startup,
+// on each new declaration, every ten minutes and after reconnecting. The saved
+// declaration stays in effect whether or not the control plane is reachable. A rejected
+// credential never changes the machine; only a signed tombstone stops its workloads.
+// Run returns when the program is asked to stop, or with ErrRetired, ErrReplaced or
+// ErrUpdated.
 func Linked(l Link) error {
 	n := &node{l: l}
 	n.begin()
@@ -106,31 +110,31 @@ func Linked(l Link) error {
 	}
 }
 
-// A node is a linked node, between two turns of its life.
+// A node holds the state of Run between iterations.
 type node struct {
 	l           Link
 	held        Held
-	unsaved     bool // what is held is not on the disk yet
+	unsaved     bool // state has not been written to disk yet
 	lost        bool
-	accepted    bool          // a declaration, which has not had its turn yet
-	trigger     string        // why to reconcile now; empty: the timer decides
-	reconcileAt time.Duration // by the time since the kernel began
+	accepted    bool          // a new declaration is waiting for its first apply
+	trigger     string        // reason to reconcile now; if empty, wait for the timer
+	reconcileAt time.Duration // measured as time since boot
 	askAt       time.Duration
-	report      *resource.Report // that was not delivered yet
-	clean       bool             // what was applied last left nothing undone
-	failures    int              // to reach the control plane, in a row
-	tried       bool             // to reach it, since what is on trial was applied
+	report      *resource.Report // report awaiting delivery
+	clean       bool             // the last apply had no failed or unknown resources
+	failures    int              // consecutive failures to reach the control plane
+	tried       bool             // a connection was attempted since the unconfirmed declaration was applied
 	recertify   bool
-	rebooting   bool // this machine restarts
+	rebooting   bool // a reboot is in progress
 	rekey       bool
-	refused     string // the last refusal that was reported
-	unread      string // why the state cannot be read
-	applied     bool   // since it was looked whether this program was replaced
+	refused     string // last declaration rejection that was reported
+	unread      string // why the saved state cannot be read
+	applied     bool   // an apply has run since the last check for an agent update
 	proven      bool
 }
 
-// begin reads what this machine was told and owns. While that cannot be read, nothing
-// is applied and nothing accepted: what is on trial would be forgotten.
+// loadState reads the saved state and checks the ledger. Until that succeeds the node
+// applies and accepts nothing, since it could lose track of a pending confirmation.
 func (n *node) begin() {
 	held, err := n.l.Held()
 	lost := false
@@ -138,7 +142,7 @@ func (n *node) begin() {
 		lost, err = n.l.Lost()
 	}
 	if err != nil {
-		why := fmt.Sprintf("what this machine was told and owns cannot be read, so nothing is applied: %v", err)
+		why := fmt.Sprintf("cannot read the agent's state, so nothing will be applied: %v", err)
 		if n.unread != why {
 			n.l.Say(why)
 			r := n.undone(resource.Report{Trigger: triggerStart}, why)
@@ -149,14 +153,14 @@ func (n *node) begin() {
 	}
 	n.held, n.lost, n.unread = held, lost, ""
 	if n.trigger = triggerStart; n.held.CutOff != "" {
-		n.l.Say("nothing is applied here: " + n.held.CutOff)
+		n.l.Say("not applying declarations: " + n.held.CutOff)
 	}
 	if n.lost && n.held.Declaration != nil {
 		n.l.Say(ErrLost.Error())
 	}
 }
 
-// turn does what is due, then waits for what is next.
+// runOnce performs the work that is due, then waits for the next event.
 func (n *node) turn() error {
 	if n.unread != "" {
 		n.begin()
@@ -164,10 +168,11 @@ func (n *node) turn() error {
 	if n.unsaved {
 		n.unsaved = n.l.Hold(n.held) != nil
 	}
-	// What has just come gets its turn, however long the disk took to hold it.
+	// A newly received declaration is always applied once, however long it took to
+	// save.
 	if t := n.held.Trial; t != nil && t.Left(n.l.Moment()) <= 0 && !n.accepted {
 		if t.Applied && !n.tried {
-			n.askAt = 0 // a machine that was off for long may well reach it
+			n.askAt = 0 // try once before reverting: the machine may just have been off for a long time
 		} else {
 			n.takeBack()
 		}
@@ -182,7 +187,7 @@ func (n *node) turn() error {
 		if err := n.ask(); err != nil {
 			return err
 		}
-		if n.updated() { // though nobody took its report
+		if n.updated() { // even though the report was not delivered
 			return ErrUpdated
 		}
 	}
@@ -192,7 +197,8 @@ func (n *node) turn() error {
 	return nil
 }
 
-// updated tells, once for each apply that stands, whether the program was replaced.
+// wasUpdated reports whether the agent binary was replaced. It checks once per apply,
+// and not while a confirmation is pending.
 func (n *node) updated() bool {
 	if !n.applied || n.held.Trial != nil {
 		return false
@@ -201,7 +207,7 @@ func (n *node) updated() bool {
 	return n.l.Updated()
 }
 
-// wait is how long nothing is due.
+// idleTime returns the time until the next work is due.
 func (n *node) wait() time.Duration {
 	now := n.l.Moment()
 	wait := n.askAt - now.Up
@@ -215,19 +221,19 @@ func (n *node) wait() time.Duration {
 	return wait
 }
 
-// hold saves what is held, and goes on with it only when that is durable.
+// save persists h, and adopts it only once it is durable.
 func (n *node) hold(h Held) error {
 	if h.Same(n.held) {
 		return nil
 	}
 	if err := n.l.Hold(h); err != nil {
-		return fmt.Errorf("what the control plane declared cannot be kept here: %w", err)
+		return fmt.Errorf("cannot save the declaration from the control plane: %w", err)
 	}
 	n.held, n.unsaved = h, false
 	return nil
 }
 
-// holdAnyway goes on with h even where it cannot be saved; each turn tries that again.
+// saveBestEffort adopts h even if it cannot be saved. Each iteration retries the save.
 func (n *node) holdAnyway(h Held) {
 	if err := n.hold(h); err != nil {
 		n.l.Say(err.Error())
@@ -235,11 +241,11 @@ func (n *node) holdAnyway(h Held) {
 	}
 }
 
-// reconcile applies what is held, unless nothing may be.
+// reconcile applies the saved declaration, if applying is allowed.
 func (n *node) reconcile() {
 	trigger := n.trigger
 	switch {
-	case n.held.Retiring: // whatever caused it: its report says that it is done
+	case n.held.Retiring: // whatever the trigger, the report must show that retirement is complete
 		trigger = resource.TriggerRetire
 	case trigger == "":
 		trigger = triggerTimer
@@ -252,7 +258,7 @@ func (n *node) reconcile() {
 	case n.lost, n.unread != "":
 		return
 	case n.held.Declaration == nil:
-		if trigger == resource.TriggerAsked { // that there is nothing to apply is the answer
+		if trigger == resource.TriggerAsked { // answer with an empty report
 			now := n.l.Moment().Wall
 			n.report = &resource.Report{Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
 		}
@@ -261,13 +267,13 @@ func (n *node) reconcile() {
 	n.apply(trigger, n.held.Declaration.Generation)
 }
 
-// rest puts the next reconcile off by its usual time.
+// scheduleReconcile schedules the next periodic reconcile.
 func (n *node) rest() {
 	n.trigger, n.accepted = "", false
 	n.reconcileAt = n.l.Moment().Up + reconcileEvery - reconcileEvery/10 + time.Duration(n.l.Dice()*float64(reconcileEvery/5))
 }
 
-// apply does so, and keeps the report until it is delivered.
+// apply applies the saved declaration and keeps the report until it is delivered.
 func (n *node) apply(trigger string, generation int64) {
 	r, err := n.l.Apply(n.held.Declaration, trigger)
 	if errors.Is(err, ErrLost) {
@@ -288,27 +294,26 @@ func (n *node) apply(trigger string, generation int64) {
 	h, applied := n.held, *t
 	applied.Since, applied.Applied = n.l.Moment(), true
 	h.Trial, n.tried = &applied, false
-	n.holdAnyway(h) // unsaved, it is on trial since before it was applied
+	n.holdAnyway(h) // if the save fails, the period on disk counts from before the apply
 }
 
-// lose has the record of what is owned asked for, before anything else.
+// markLedgerLost makes ledger recovery the next thing that the node does.
 func (n *node) lose() {
 	n.l.Say(ErrLost.Error())
 	n.lost, n.clean, n.askAt = true, false, n.l.Moment().Up+orderPause
 }
 
-// takeBack applies what stood before a declaration that cut this machine off.
+// revert restores the declaration that preceded the one that disconnected this machine.
 func (n *node) takeBack() {
 	within := n.held.Trial.Within
-	n.holdAnyway(n.held.TakenBack()) // the machine must come back all the same
-	n.l.Say(fmt.Sprintf("the control plane was not reached within %v after declaration %d was applied: it is taken back", within, n.held.Newest))
+	n.holdAnyway(n.held.TakenBack()) // the machine must reconnect even if the save fails
+	n.l.Say(fmt.Sprintf("could not reach the control plane within %v of applying declaration %d; reverting it", within, n.held.Newest))
 	n.apply(resource.TriggerRevert, n.held.Newest)
 	n.rest()
-	n.askAt, n.failures = 0, min(n.failures, 1) // the way is about to be back: no long pauses now
+	n.askAt, n.failures = 0, min(n.failures, 1) // connectivity should return shortly, so reset the backoff
 }
 
-// ask delivers what is to be said, and hears what is new. Its error is the
-// program's end.
+// poll sends pending reports and handles the response. An error from poll ends Run.
 func (n *node) ask() error {
 	began := n.l.Moment().Up
 	a, err := n.talk()
@@ -320,7 +325,7 @@ func (n *node) ask() error {
 		return n.unheard(err, n.l.Moment().Up-began)
 	}
 	if n.failures > 0 {
-		n.l.Say("the control plane answers again")
+		n.l.Say("reconnected to the control plane")
 		n.failures, n.trigger = 0, triggerReconnect
 	}
 	n.askAt = n.l.Moment().Up + NextBeat(a.NextSeconds, nil, 0, n.l.Dice()).After
@@ -348,7 +353,7 @@ func (n *node) talk() (a api.LinkResponse, err error) {
 			return a, err
 		}
 		n.lost, n.trigger = false, triggerStart
-		n.reconcile() // now, and not after the next answer, which may take its time
+		n.reconcile() // do not wait for the next long poll to return
 	}
 	if n.report != nil {
 		if err := n.told(n.l.Report(*n.report)); err != nil {
@@ -371,7 +376,7 @@ func (n *node) talk() (a api.LinkResponse, err error) {
 	if err := n.told(n.l.Health()); err != nil {
 		return a, err
 	}
-	if n.updated() { // all is said, and the next answer may take a minute
+	if n.updated() { // everything is reported, and the long poll could take a minute
 		return a, ErrUpdated
 	}
 	if a, err = n.l.Next(n.held.holds()); err != nil {
@@ -381,23 +386,24 @@ func (n *node) talk() (a api.LinkResponse, err error) {
 	return a, nil
 }
 
-// own drops what another node was told: this machine was it before somebody gave
-// it the credential of the one that it is.
+// dropForeignState discards state that was sent to another node. This happens when the
+// machine has been given a different node's credential.
 func (n *node) own() {
 	h, is := n.held, n.l.Node()
 	if h.Node == is || is == "" || n.unread != "" {
 		return
 	}
 	if h.Node != "" {
-		n.l.Say(fmt.Sprintf("what is held here was told to node %s, and this machine is node %s by now: it is dropped, and asked for anew", h.Node, is))
+		n.l.Say(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; discarding it and requesting a new one", h.Node, is))
 		h, n.report = Held{}, nil
 	}
 	h.Node = is
 	n.holdAnyway(h)
 }
 
-// told passes on what keeps the host from being heard. That the control plane
-// takes offence at what was said is no reason not to listen to it.
+// ignoreRejection logs and drops errors in which the control plane rejects the content
+// of a report, so that the agent still receives declarations. It returns all other
+// errors.
 func (n *node) told(err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || refuses(p) {
@@ -405,13 +411,14 @@ func (n *node) told(err error) error {
 	}
 	switch p.Code {
 	case api.CodeInvalid, api.CodeNotFound, api.CodeNotAllowed, api.CodeConflict, api.CodeTooLarge:
-		n.l.Say("the control plane does not take what this machine says of itself: " + p.Error())
+		n.l.Say("the control plane rejected a report from this machine: " + p.Error())
 		return nil
 	}
 	return err
 }
 
-// reached ends a trial well, and a cut-off that is none any more.
+// markConnected confirms a pending declaration and lifts a cut-off that no longer
+// applies.
 func (n *node) reached() {
 	if n.held.CutOff != "" {
 		n.trigger = triggerReconnect
@@ -419,21 +426,22 @@ func (n *node) reached() {
 	if !n.proven {
 		n.proven = true
 		if err := n.l.Proven(); err != nil {
-			n.l.Say("this version cannot be kept, for a later one to be rolled back to: " + err.Error())
+			n.l.Say("cannot save this version as the rollback target: " + err.Error())
 		}
 	}
 	n.holdAnyway(n.held.Confirmed())
 }
 
-// forget is the end of a retirement.
+// finishRetirement deletes the node's identity and returns ErrRetired.
 func (n *node) forget() error {
 	if err := n.l.Forget(); err != nil {
-		return fmt.Errorf("this machine owns nothing any more, and its identity cannot be dropped: %w", err)
+		return fmt.Errorf("all resources were released, but this machine's identity cannot be deleted: %w", err)
 	}
 	return ErrRetired
 }
 
-// unheard decides after a failure that took so long. What ends the program is passed on.
+// handleFailure schedules a retry after a request that failed in took. It returns only
+// the errors that end Run.
 func (n *node) unheard(err error, took time.Duration) error {
 	if errors.Is(err, ErrRetired) || errors.Is(err, ErrReplaced) || errors.Is(err, ErrUpdated) {
 		return err
@@ -441,16 +449,16 @@ func (n *node) unheard(err error, took time.Duration) error {
 	var problem *api.Problem
 	refused := errors.As(err, &problem) && refuses(problem)
 	cutOff := refused && problem.Type == api.TypeExpunged && n.l.Expunged(problem.Tombstone)
-	if refused && n.held.Retiring && n.clean { // there is nobody to tell any more
+	if refused && n.held.Retiring && n.clean { // the final report can no longer be delivered
 		return n.forget()
 	}
 	p := NextBeat(0, err, n.failures, n.l.Dice())
-	if problem == nil || problem.Code != api.CodeTooMany { // who tells it to wait is there
+	if problem == nil || problem.Code != api.CodeTooMany { // a rate limit shows that the control plane is reachable
 		n.failures++
 	}
-	refused = refused && !cutOff // no other certificate would help
+	refused = refused && !cutOff // a new certificate would not help
 	if refused && !n.recertify {
-		p.After = orderPause // the certificate alone may be what is refused
+		p.After = orderPause // perhaps only the certificate was rejected
 	}
 	if t := n.held.Trial; t != nil {
 		p.After = t.pause(n.l.Moment(), p.After, took)

@@ -18,17 +18,17 @@ import (
 
 var (
 	errAway     = errors.New("no route")
-	errToldTo   = errors.New("told to end")
+	errToldTo   = errors.New("asked to stop")
 	errRevoked  = api.Problemf(api.CodeUnauthenticated, "this key was disabled")
 	errExpunged = &api.Problem{Code: api.CodeGone, Type: api.TypeExpunged, Detail: "expunged: stolen", Tombstone: "its own"}
 )
 
-// declares is a declaration of one file, whose content says which it is.
+// newDeclaration returns a declaration of one file whose content is the generation.
 func declares(generation int64, confirm string) *resource.Declaration {
 	return &resource.Declaration{Generation: generation, Confirm: confirm, Resources: []resource.Resource{{File: &resource.File{Path: "/a", Content: fmt.Sprint(generation)}}}}
 }
 
-// named is a declaration in a log.
+// declarationName returns the name of d in the test log.
 func named(d *resource.Declaration) string {
 	if d == nil || len(d.Resources) == 0 {
 		return "nothing"
@@ -36,30 +36,30 @@ func named(d *resource.Declaration) string {
 	return d.Resources[0].File.Content
 }
 
-// A life is an imaginary node's, in imaginary time, with a control plane whose
-// behaviour is a function.
+// A fakeLink simulates a node in virtual time. The function plane acts as its control
+// plane.
 type life struct {
-	plug   // pulled at an effect that lasts
+	plug   // fails at a durable side effect
 	is     string
-	unread error // why the state cannot be read, until then
+	unread error // returned by Load until readAt
 	readAt time.Duration
 	now    Moment
 	ends   time.Duration
 	held   Held
 	lost   bool
-	gone   bool   // the identity
-	state  string // what the machine is made to be
+	gone   bool   // the identity was deleted
+	state  string // name of the applied declaration
 	worst  resource.Outcome
-	full   error            // why nothing can be applied
-	heard  *resource.Report // the last that was delivered
-	// The declaration that brings another version; and how often this one was
-	// proven.
+	full   error            // if set, Apply fails with it
+	heard  *resource.Report // last delivered report
+	// updated names the declaration that installs another agent version. proven counts
+	// calls to MarkProven.
 	updated string
-	woken   string // what the machine is to be looked at for
+	woken   string // pending reconcile trigger
 	proven  int
 	plane   func(l *life, call string, holds int64) (api.LinkResponse, error)
 	log     []string
-	calls   []time.Duration // of Next
+	calls   []time.Duration // times at which Next was called
 }
 
 func newLife(plane func(l *life, call string, holds int64) (api.LinkResponse, error)) *life {
@@ -170,7 +170,7 @@ func (l *life) Next(holds int64) (api.LinkResponse, error) {
 	return l.plane(l, "next", holds)
 }
 
-// tells is a control plane that has declared this, and gives orders once.
+// serving returns a control plane that serves d and sends the commands once.
 func tells(d *resource.Declaration, orders ...api.CommandKind) func(*life, string, int64) (api.LinkResponse, error) {
 	return func(l *life, call string, holds int64) (a api.LinkResponse, err error) {
 		a.NextSeconds = 100
@@ -178,7 +178,7 @@ func tells(d *resource.Declaration, orders ...api.CommandKind) func(*life, strin
 			return a, nil
 		}
 		if a.Commands, orders = orders, nil; a.Commands == nil && (d == nil || d.Generation == holds) {
-			l.pass(20 * time.Second) // it waits in vain
+			l.pass(20 * time.Second) // the long poll times out
 		}
 		if d != nil && d.Generation > holds {
 			a.Generation, a.Declaration = d.Generation, d
@@ -187,7 +187,8 @@ func tells(d *resource.Declaration, orders ...api.CommandKind) func(*life, strin
 	}
 }
 
-// until is one control plane before that time, and another after it.
+// switchAt returns a control plane that acts as before until end, and as after from
+// then on.
 func until(end time.Duration, before, after func(*life, string, int64) (api.LinkResponse, error)) func(*life, string, int64) (api.LinkResponse, error) {
 	return func(l *life, call string, holds int64) (api.LinkResponse, error) {
 		if l.now.Up-time.Hour < end {
@@ -201,7 +202,7 @@ func always(err error) func(*life, string, int64) (api.LinkResponse, error) {
 	return func(*life, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, err }
 }
 
-// refusing takes offence at one kind of call.
+// rejecting returns a control plane that rejects one kind of call.
 func refusing(what string, then func(*life, string, int64) (api.LinkResponse, error)) func(*life, string, int64) (api.LinkResponse, error) {
 	return func(l *life, call string, holds int64) (api.LinkResponse, error) {
 		if call == what {
@@ -240,49 +241,49 @@ func TestLinked(t *testing.T) {
 		err   error
 	}{
 		{name: "new, and nothing is declared", plane: tells(nil), want: ""},
-		{name: "new, and told what to be", plane: tells(declares(1, "")), ends: 12 * time.Minute,
+		{name: "new, with a declaration", plane: tells(declares(1, "")), ends: 12 * time.Minute,
 			want: "0s apply 1 declaration; 0s report 1 declaration changed; 10m0s apply 1 timer; 10m0s report 1 timer changed"},
 		{name: "started again", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, "")), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed"},
-		{name: "the control plane is away", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errAway), ends: 21 * time.Minute,
+		{name: "control plane unreachable", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errAway), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 10m0s apply 1 timer; 20m0s apply 1 timer"},
-		{name: "and comes back", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: until(3*time.Minute, always(errAway), tells(declares(1, ""))), ends: 9 * time.Minute,
+		{name: "control plane returns", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: until(3*time.Minute, always(errAway), tells(declares(1, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 3m11s report 1 start changed; 3m31s apply 1 reconnect; 5m11s report 1 reconnect changed"},
-		{name: "revoked for ever", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errRevoked), ends: 21 * time.Minute,
+		{name: "permanently revoked", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errRevoked), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer; 15m1s certify anew=true rekey=false; 20m0s apply 1 timer"},
 		{name: "cut off", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errExpunged), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 0s apply nothing cut_off; 10m0s apply nothing cut_off"},
 		{name: "cut off, and started again", setUp: func(l *life) { l.held = holding(declares(1, "")); l.held.CutOff = "expunged" }, plane: always(errAway), ends: time.Minute, want: "0s apply nothing cut_off"},
-		{name: "a tombstone that is not its own", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(&api.Problem{Code: api.CodeGone, Type: api.TypeExpunged}), ends: 11 * time.Minute,
+		{name: "tombstone for another node", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(&api.Problem{Code: api.CodeGone, Type: api.TypeExpunged}), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
-		{name: "no tombstone: a proxy says that it is gone", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(api.Problemf(api.CodeGone, "")), ends: 11 * time.Minute,
+		{name: "410 from a proxy, without a tombstone", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(api.Problemf(api.CodeGone, "")), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
 		{name: "the store was lost", setUp: func(l *life) { l.lost = true; l.held = holding(declares(1, "")) }, plane: until(12*time.Minute, always(errAway), tells(declares(1, ""))), ends: 16 * time.Minute,
 			want: "12m29s recover; 12m29s apply 1 start; 12m29s report 1 start changed; 12m49s apply 1 reconnect; 14m29s report 1 reconnect changed"},
-		{name: "told to report", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.CommandReportNow), ends: 9 * time.Minute,
+		{name: "report command", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.CommandReportNow), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 asked; 1s report 1 asked changed"},
-		{name: "told to report, with nothing declared", plane: tells(nil, api.CommandReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
-		{name: "told to change its key", plane: tells(nil, api.CommandRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
-		{name: "told to restart, and again until it does", plane: tells(nil, api.CommandReboot, api.CommandReboot), ends: time.Minute, want: "0s reboot"},
-		{name: "told what it does not know", plane: tells(nil, "sing"), ends: time.Minute, want: ""},
+		{name: "report command with nothing declared", plane: tells(nil, api.CommandReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
+		{name: "rekey command", plane: tells(nil, api.CommandRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
+		{name: "repeated reboot command", plane: tells(nil, api.CommandReboot, api.CommandReboot), ends: time.Minute, want: "0s reboot"},
+		{name: "unknown command", plane: tells(nil, "sing"), ends: time.Minute, want: ""},
 		{name: "retired", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.CommandRetire),
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply nothing retire; 1s report 1 retire changed; 1s forget", err: ErrRetired},
-		{name: "retired, and revoked before it could say so", setUp: func(l *life) { l.held = holding(declares(1, "")).Retired() }, plane: always(errRevoked),
+		{name: "retired, and revoked before reporting", setUp: func(l *life) { l.held = holding(declares(1, "")).Retired() }, plane: always(errRevoked),
 			want: "0s apply nothing retire; 0s forget", err: ErrRetired},
 		{name: "retired, and something cannot be removed", setUp: func(l *life) { l.held = holding(declares(1, "")).Retired(); l.worst = resource.OutcomeFailed }, plane: tells(declares(1, "")), ends: 5 * time.Minute,
 			want: "0s apply nothing retire; 0s report 1 retire failed"},
 		{name: "updated", setUp: func(l *life) { l.updated = "2" }, plane: tells(declares(2, "")),
 			want: "0s apply 2 declaration; 0s report 2 declaration changed", err: ErrUpdated},
-		{name: "updated, and waits for nothing more", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" },
+		{name: "updated, exits without polling", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" },
 			plane: func(l *life, call string, _ int64) (a api.LinkResponse, _ error) {
 				if call == "next" {
 					l.note("waits")
 				}
 				return a, nil
 			}, want: "0s apply 2 start; 0s report 2 start changed", err: ErrUpdated},
-		{name: "updated, and nobody to tell", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" }, plane: always(errAway),
+		{name: "updated while disconnected", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" }, plane: always(errAway),
 			want: "0s apply 2 start", err: ErrUpdated},
-		{name: "a disk went", setUp: func(l *life) { l.held = holding(declares(1, "")) },
+		{name: "a disk disappeared", setUp: func(l *life) { l.held = holding(declares(1, "")) },
 			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
 				if call == "next" && l.now.Up == time.Hour {
 					l.woken = TriggerDisk
@@ -290,21 +291,21 @@ func TestLinked(t *testing.T) {
 				return tells(declares(1, ""))(l, call, holds)
 			}, ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 20s apply 1 disk; 2m0s report 1 disk changed"},
-		{name: "updated, and told nothing else", setUp: func(l *life) { l.held = holding(declares(1, "")); l.held.Capability = 0 }, plane: tells(declares(1, "")), ends: 5 * time.Minute,
+		{name: "updated, same declaration resent", setUp: func(l *life) { l.held = holding(declares(1, "")); l.held.Capability = 0 }, plane: tells(declares(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed"},
-		{name: "updated, and told what it had passed over", setUp: func(l *life) {
+		{name: "updated, declaration has previously ignored fields", setUp: func(l *life) {
 			l.held = holding(declares(1, ""))
 			l.held.Capability, l.held.Digest = 0, "of less"
 		}, plane: tells(declares(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "an older one", setUp: func(l *life) { l.held = holding(declares(7, "")) },
+		{name: "older declaration", setUp: func(l *life) { l.held = holding(declares(7, "")) },
 			plane: func(l *life, call string, _ int64) (api.LinkResponse, error) {
 				return api.LinkResponse{Generation: 3, Declaration: declares(3, ""), NextSeconds: 100}, nil
 			}, ends: 5 * time.Minute,
 			want: "0s apply 7 start; 0s report 7 start changed; 1m40s report 3 declaration failed"},
-		{name: "offended by reports", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: refusing("report", tells(declares(2, ""))), ends: 9 * time.Minute,
+		{name: "reports rejected", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: refusing("report", tells(declares(2, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s apply 2 declaration"},
-		{name: "told to wait with its report", setUp: func(l *life) { l.held = holding(declares(1, "")) },
+		{name: "report rate limited", setUp: func(l *life) { l.held = holding(declares(1, "")) },
 			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
 				if call == "report" && l.now.Up < time.Hour+70*time.Second {
 					p := api.Problemf(api.CodeTooMany, "too much")
@@ -314,7 +315,7 @@ func TestLinked(t *testing.T) {
 				return tells(declares(1, ""))(l, call, holds)
 			}, ends: 3 * time.Minute,
 			want: "0s apply 1 start; 1m30s report 1 start changed"},
-		{name: "offended by the profile and the mirror", plane: refusing("mirror", refusing("describe", refusing("health", tells(declares(2, ""))))), ends: 9 * time.Minute,
+		{name: "profile and mirror rejected", plane: refusing("mirror", refusing("describe", refusing("health", tells(declares(2, ""))))), ends: 9 * time.Minute,
 			want: "0s apply 2 declaration; 0s report 2 declaration changed"},
 
 		{name: "confirmed", plane: tells(declares(1, "2m")), ends: 9 * time.Minute,
@@ -335,24 +336,24 @@ func TestLinked(t *testing.T) {
 				return tells(declares(5, "2m"))(l, call, holds)
 			},
 			want: "0s apply 5 declaration; 2m0s apply nothing revert; 2m0s report 5 revert changed; 2m20s apply nothing reconnect"},
-		{name: "started again on trial, and reached", setUp: func(l *life) { l.held = trial }, plane: tells(trial.Declaration), ends: 9 * time.Minute,
+		{name: "restarted while unconfirmed, reachable", setUp: func(l *life) { l.held = trial }, plane: tells(trial.Declaration), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s report 5 start changed"},
-		{name: "started again on trial, and not reached", setUp: func(l *life) { l.held = trial }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "restarted while unconfirmed, unreachable", setUp: func(l *life) { l.held = trial }, plane: always(errAway), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "another boot on trial, and not reached", setUp: func(l *life) { l.held = rebooted }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "rebooted while unconfirmed, unreachable", setUp: func(l *life) { l.held = rebooted }, plane: always(errAway), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "another boot, long after, and reached", setUp: func(l *life) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: tells(trial.Declaration), ends: 9 * time.Minute,
+		{name: "rebooted much later, reachable", setUp: func(l *life) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: tells(trial.Declaration), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s report 5 start changed"},
-		{name: "another boot, long after, and not reached", setUp: func(l *life) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "rebooted much later, unreachable", setUp: func(l *life) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: always(errAway), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s apply 4 revert"},
-		{name: "the wall clock was set, and does not count", setUp: func(l *life) { l.held = trial; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "wall clock change is ignored", setUp: func(l *life) { l.held = trial; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: always(errAway), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "what it holds cannot be read for a while", setUp: func(l *life) { l.held = trial; l.unread, l.readAt = errors.New("read-only"), time.Hour+150*time.Second },
+		{name: "state temporarily unreadable", setUp: func(l *life) { l.held = trial; l.unread, l.readAt = errors.New("read-only"), time.Hour+150*time.Second },
 			plane: tells(trial.Declaration), ends: 9 * time.Minute,
 			want: "0s report 0 start failed; 3m0s apply 5 start; 3m0s report 5 start changed"},
-		{name: "told to another node", setUp: func(l *life) { l.held = holding(declares(9, "")); l.held.Node, l.is = "n1", "n2" }, plane: tells(declares(1, "")), ends: 9 * time.Minute,
+		{name: "state belongs to another node", setUp: func(l *life) { l.held = holding(declares(9, "")); l.held.Node, l.is = "n1", "n2" }, plane: tells(declares(1, "")), ends: 9 * time.Minute,
 			want: "0s apply 9 start; 0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "never applied to its end", setUp: func(l *life) { l.held = cutShort }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "apply never finished", setUp: func(l *life) { l.held = cutShort }, plane: always(errAway), ends: 9 * time.Minute,
 			want: "0s apply 4 revert"},
 	} {
 		l := newLife(c.plane)
@@ -366,7 +367,7 @@ func TestLinked(t *testing.T) {
 			c.err = errToldTo
 		}
 		if err := Linked(l); !errors.Is(err, c.err) {
-			t.Errorf("%s: it ended with %v", c.name, err)
+			t.Errorf("%s: Run returned %v", c.name, err)
 		}
 		if diff := cmp.Diff(strings.Split(c.want, "; "), strings.Split(strings.Join(l.log, "; "), "; ")); diff != "" {
 			t.Errorf("%s: %s", c.name, diff)
@@ -374,14 +375,14 @@ func TestLinked(t *testing.T) {
 	}
 }
 
-// Whatever the control plane answers, it is not asked more often than it said,
-// but for what it sent that was new.
+// Whatever the control plane returns, the agent polls no faster than instructed, except
+// after receiving something new.
 func TestLinkedNeverStorms(t *testing.T) {
 	for name, plane := range map[string]func(*life, string, int64) (api.LinkResponse, error){
 		"the same refused declaration": func(l *life, _ string, _ int64) (api.LinkResponse, error) {
 			return api.LinkResponse{Declaration: declares(3, ""), NextSeconds: 30}, nil
 		},
-		"the same orders": func(l *life, _ string, _ int64) (api.LinkResponse, error) {
+		"the same commands": func(l *life, _ string, _ int64) (api.LinkResponse, error) {
 			return api.LinkResponse{Commands: []api.CommandKind{api.CommandReportNow, api.CommandRekey}}, nil
 		},
 		"nothing, at once":  func(*life, string, int64) (api.LinkResponse, error) { return api.LinkResponse{NextSeconds: 1}, nil },
@@ -393,7 +394,7 @@ func TestLinkedNeverStorms(t *testing.T) {
 		Linked(l)
 		for i := 1; i < len(l.calls); i++ {
 			if d := l.calls[i] - l.calls[i-1]; d < 900*time.Millisecond {
-				t.Errorf("%s: asked again after %v", name, d)
+				t.Errorf("%s: polled again after %v", name, d)
 				break
 			}
 		}
@@ -416,13 +417,13 @@ func TestAccept(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		d    *resource.Declaration
-		want string // of the refusal
+		want string // substring of the error
 		held int64
 	}{
 		"newer":         {declares(6, ""), "", 6},
 		"doubled":       {declares(5, ""), "", 5},
-		"older":         {declares(4, ""), "which is newer", 5},
-		"another":       {other, "another one of that number", 5},
+		"older":         {declares(4, ""), "already has the newer generation", 5},
+		"another":       {other, "different declaration with the same generation", 5},
 		"none":          {declares(0, ""), "no generation", 5},
 		"an action":     {action, "action:x", 5},
 		"a source":      {source, "file:/x", 5},
@@ -432,7 +433,7 @@ func TestAccept(t *testing.T) {
 	} {
 		got, err := h.Accept(*c.d, Moment{})
 		if got.Newest != c.held || (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: it holds %d, %v", name, got.Newest, err)
+			t.Errorf("%s: newest = %d, %v", name, got.Newest, err)
 		}
 	}
 }
@@ -444,27 +445,27 @@ func TestTrialLeft(t *testing.T) {
 		now  Moment
 		left time.Duration
 	}{
-		"at once":                       {Moment{wall, "a", time.Hour}, 2 * time.Minute},
-		"a minute later":                {Moment{wall.Add(time.Minute), "a", time.Hour + time.Minute}, time.Minute},
-		"the clock was set ahead":       {Moment{wall.Add(time.Hour), "a", time.Hour + time.Minute}, time.Minute},
-		"the clock was set back":        {Moment{wall.Add(-time.Hour), "a", time.Hour + time.Minute}, time.Minute},
-		"over":                          {Moment{wall, "a", time.Hour + 3*time.Minute}, -time.Minute},
-		"another boot":                  {Moment{wall.Add(time.Minute), "b", time.Second}, time.Minute},
-		"another boot, long after":      {Moment{wall.Add(time.Hour), "b", time.Second}, -58 * time.Minute},
-		"another boot, its clock is 70": {Moment{time.Unix(0, 0), "b", time.Second}, 2 * time.Minute},
+		"at once":                           {Moment{wall, "a", time.Hour}, 2 * time.Minute},
+		"a minute later":                    {Moment{wall.Add(time.Minute), "a", time.Hour + time.Minute}, time.Minute},
+		"the clock was set ahead":           {Moment{wall.Add(time.Hour), "a", time.Hour + time.Minute}, time.Minute},
+		"the clock was set back":            {Moment{wall.Add(-time.Hour), "a", time.Hour + time.Minute}, time.Minute},
+		"over":                              {Moment{wall, "a", time.Hour + 3*time.Minute}, -time.Minute},
+		"another boot":                      {Moment{wall.Add(time.Minute), "b", time.Second}, time.Minute},
+		"another boot, long after":          {Moment{wall.Add(time.Hour), "b", time.Second}, -58 * time.Minute},
+		"another boot, clock reset to 1970": {Moment{time.Unix(0, 0), "b", time.Second}, 2 * time.Minute},
 	} {
 		if got := trial.Left(c.now); got != c.left {
-			t.Errorf("%s: %v left, not %v", name, got, c.left)
+			t.Errorf("%s: %v left, want %v", name, got, c.left)
 		}
 	}
 }
 
-// Cut the power at any effect, any number of times, with a control plane that
-// comes and goes: the machine ends up as the newest declaration that does not
-// cut it off, and what was confirmed is never taken back.
+// With repeated power losses and an intermittent control plane, the machine ends up
+// with the newest declaration that does not disconnect it, and never reverts a
+// confirmed one.
 func TestLinkedCrash(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		bad := map[string]bool{} // declarations that cut the machine off
+		bad := map[string]bool{} // declarations that disconnect the machine
 		for g := range 4 {
 			bad[fmt.Sprint(g+1)] = rapid.Bool().Draw(t, fmt.Sprintf("%d cuts off", g+1))
 		}
@@ -505,12 +506,12 @@ func TestLinkedCrash(t *testing.T) {
 		away, l.left, l.ends = false, 1<<30, l.now.Up+time.Hour
 		live(l)
 		if !slices.Contains(want, l.state) || l.held.Trial != nil {
-			t.Fatalf("it is %s, and should be %v; %v cut it off; %s", l.state, want, bad, strings.Join(l.log, "; "))
+			t.Fatalf("applied %s, want one of %v; disconnecting declarations %v; %s", l.state, want, bad, strings.Join(l.log, "; "))
 		}
 	})
 }
 
-// live lives until the power goes.
+// runUntilCrash calls Run until it returns or power is lost.
 func live(l *life) {
 	defer func() {
 		if v := recover(); v != nil && v != errCut {
@@ -528,30 +529,31 @@ func TestConfirm(t *testing.T) {
 		o    resource.Owned
 		is   resource.State
 		kept bool
-		want string // of the refusal
+		want string // substring of the error
 		then resource.Origin
 	}{
-		"as it was left":            {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: applied, then: resource.OriginCreated},
-		"made, and not said so":     {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied, Begun: true}, is: applied, then: resource.OriginCreated},
-		"gone":                      {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, want: "nothing is there"},
-		"changed since":             {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: found, want: "content is sha256:0 and should be sha256:1"},
-		"adopted":                   {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, is: applied, kept: true, then: resource.OriginAdopted},
-		"adopted, and nothing kept": {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, is: applied, then: resource.OriginFound},
-		"in conflict":               {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1", Conflict: true}, is: found, kept: true, then: resource.OriginAdopted},
-		"a mirror that says little": {o: resource.Owned{Ref: file, Origin: resource.OriginCreated}, is: applied, want: "does not say"},
-		"an action":                 {o: resource.Owned{Ref: "action:x", Applied: resource.State{"command": "x"}}, is: applied, want: "action"},
+		"as it was left":               {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: applied, then: resource.OriginCreated},
+		"created but still pending":    {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied, Begun: true}, is: applied, then: resource.OriginCreated},
+		"gone":                         {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, want: "it no longer exists"},
+		"changed since":                {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: found, want: "content is sha256:0 and should be sha256:1"},
+		"adopted":                      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, is: applied, kept: true, then: resource.OriginAdopted},
+		"adopted, backup missing":      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, is: applied, then: resource.OriginFound},
+		"in conflict":                  {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1", Conflict: true}, is: found, kept: true, then: resource.OriginAdopted},
+		"mirror without applied state": {o: resource.Owned{Ref: file, Origin: resource.OriginCreated}, is: applied, want: "does not record"},
+		"an action":                    {o: resource.Owned{Ref: "action:x", Applied: resource.State{"command": "x"}}, is: applied, want: "action"},
 	} {
 		got, err := Confirm(c.o, c.is, c.kept)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if err == nil && (got.Origin != c.then || got.Begun || got.Origin == resource.OriginFound && got.Original != "") {
-			t.Errorf("%s: taken as %+v", name, got)
+			t.Errorf("%s: restored as %+v", name, got)
 		}
 	}
 }
 
-// What the ledger knows counts more than the mirror; what cannot be read is left.
+// The ledger takes precedence over the mirror, and unreadable resources are not
+// restored.
 func TestRecover(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.plug)
@@ -568,15 +570,15 @@ func TestRecover(t *testing.T) {
 	m.blind["file:/blind"] = 1
 	taken, left, err := Recover(mirror, m, l, func(string) bool { return false })
 	if err != nil || taken != 1 || len(left) != 2 || l.durable["file:/taken"].Origin != resource.OriginCreated || l.now["file:/known"].Origin != resource.OriginFound {
-		t.Errorf("took %d, left %v, %v: %v", taken, left, err, l.now)
+		t.Errorf("restored %d, skipped %v, %v: %v", taken, left, err, l.now)
 	}
 	l = newLedger(&plug{0})
 	if _, _, err := Recover(mirror[1:2], m, l, nil); !errors.Is(err, errCut) {
-		t.Errorf("the record cannot be written: %v", err)
+		t.Errorf("with an unwritable ledger: %v", err)
 	}
 }
 
-// Where nothing can be applied, the control plane hears why.
+// When nothing can be applied, the reason is reported to the control plane.
 func TestApplyThatCannotBeRecorded(t *testing.T) {
 	l := newLife(tells(declares(3, "")))
 	l.ends, l.full = l.now.Up+time.Minute, errors.New("no space left on device")

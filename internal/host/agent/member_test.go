@@ -9,9 +9,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A disk that is to be no part of the pool is taken out, however often the pool has it
-// again; one that is out already is the host's as well; and what is declared no longer
-// has its place again.
+// A former member is detached every time the pool picks it up again. One that is
+// already detached is also owned by the agent. Removing the declaration returns the
+// disk to the pool.
 func TestFormerMember(t *testing.T) {
 	m, l := newFake(), newLedger(&plug{1 << 30})
 	const one, two = resource.Ref("former_member:wwn 1"), resource.Ref("former_member:wwn 2")
@@ -31,7 +31,7 @@ func TestFormerMember(t *testing.T) {
 		said := ""
 		for _, line := range r.Lines {
 			if line.Drift || line.Fought {
-				t.Errorf("somebody else is said to have changed %s", line.Ref)
+				t.Errorf("drift reported for %s", line.Ref)
 			}
 			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Did)
 		}
@@ -46,7 +46,7 @@ func TestFormerMember(t *testing.T) {
 	const both = "resources:\n- former_member: {identity: wwn 1}\n- former_member: {identity: wwn 2}\n"
 	check("declared", apply(both), "changed former_member:wwn 1 taken out; ok former_member:wwn 2 ; create former_member:wwn 1")
 	check("again", apply(both), "ok former_member:wwn 1 ; ok former_member:wwn 2 ; ")
-	for range 4 { // each time that it is plugged in, or that the machine starts
+	for range 4 { // each time the disk is plugged in or the machine boots
 		delete(m.there, two)
 		check("the pool has it again", apply(both), "ok former_member:wwn 1 ; changed former_member:wwn 2 taken out; create former_member:wwn 2")
 	}
@@ -55,9 +55,8 @@ func TestFormerMember(t *testing.T) {
 	check("the pool has it", apply("resources: []\n"), "ok former_member:wwn 2 forgotten; ")
 }
 
-// A disk whose place another takes is taken out only once that holds all of it; what
-// the pool was found to have is not put there again, and what is declared no longer
-// stays.
+// A disk being replaced is detached only after its data has been copied. An existing
+// member is not added again, and an undeclared member stays in the pool.
 func TestPoolMember(t *testing.T) {
 	m, l := newFake(), newLedger(&plug{1 << 30})
 	apply := func(text string) string {
@@ -74,7 +73,7 @@ func TestPoolMember(t *testing.T) {
 		said := ""
 		for _, line := range r.Lines {
 			if line.Drift || line.Fought {
-				t.Errorf("somebody else is said to have changed %s", line.Ref)
+				t.Errorf("drift reported for %s", line.Ref)
 			}
 			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Did)
 		}

@@ -6,25 +6,25 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Confirm tells whether a host that has lost its record takes this entry of the
-// control plane's mirror back: only when what stands there is what the entry
-// says that the host left. What is not so may be anybody's by now. kept tells
-// whether the first content of an adopted file is still here; without it the
-// file cannot be given back, and is left as it is.
+// Confirm decides whether an agent that has lost its ledger may restore entry o from
+// the control plane's mirror. It may only if the current state matches what the entry
+// records; otherwise the resource may belong to someone else by now. kept reports
+// whether the backup of an adopted file still exists. Without the backup the file
+// cannot be restored, so it is recorded as found.
 func Confirm(o resource.Owned, is resource.State, kept bool) (resource.Owned, error) {
 	left := o.Applied
-	if o.Conflict { // it was taken over and never changed
+	if o.Conflict { // adopted but never changed
 		left = o.Found
 	}
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
-		return o, fmt.Errorf("nothing can be read of what an action did")
+		return o, fmt.Errorf("the effect of an action cannot be verified")
 	case is == nil:
-		return o, fmt.Errorf("nothing is there")
+		return o, fmt.Errorf("it no longer exists")
 	case len(left) == 0:
-		return o, fmt.Errorf("the mirror does not say what this host left there")
+		return o, fmt.Errorf("the mirror does not record its applied state")
 	case !is.Satisfies(left):
-		return o, fmt.Errorf("it is not as this host left it: %s", spell(resource.Differences(is, left)))
+		return o, fmt.Errorf("it has changed since the agent applied it: %s", spell(resource.Differences(is, left)))
 	}
 	if o.Original != "" && !kept {
 		o.Origin, o.Original = resource.OriginFound, ""
@@ -33,8 +33,9 @@ func Confirm(o resource.Owned, is resource.State, kept bool) (resource.Owned, er
 	return o, nil
 }
 
-// Recover takes back from the mirror what a reading confirms and the ledger
-// does not know better, and tells of each entry that is not taken why.
+// Recover restores the mirror entries that are missing from the ledger and that match
+// the machine's current state. It returns the number restored, and a line with the
+// reason for each entry that was rejected.
 func Recover(mirror []resource.Owned, m Resources, ledger Ledger, kept func(original string) bool) (taken int, left []resource.Line, err error) {
 	for _, o := range mirror {
 		if _, known := ledger.Get(o.Ref); known {

@@ -7,13 +7,13 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Remove does with an owned resource what the removal table says, and tells
-// how it fared. The caller forgets it unless that failed, so what is removed is
-// read back: nobody would look for it again.
+// Remove applies the removal table to an owned resource and returns the result. Unless
+// the result is a failure, the caller deletes the ledger entry and nothing checks the
+// resource again, so Remove verifies each deletion.
 func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged}
 	how := o.Removal()
-	if o.Conflict || o.Ref == self { // it never was changed
+	if o.Conflict || o.Ref == self { // the agent never changed it
 		how = resource.RemovalForget
 	}
 	if how == resource.RemovalForget {
@@ -23,28 +23,28 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	is, err := m.Read(o.Ref)
 	switch {
 	case err != nil:
-		line.Outcome, line.Reason = resource.OutcomeFailed, fmt.Sprintf("it cannot be read: %v", err)
+		line.Outcome, line.Reason = resource.OutcomeFailed, fmt.Sprintf("cannot read its state: %v", err)
 		return line
 	case is == nil && how != resource.RemovalRestore:
-		line.Outcome, line.Did, line.Reason = resource.OutcomeOK, "forgotten", "it was gone already"
+		line.Outcome, line.Did, line.Reason = resource.OutcomeOK, "forgotten", "already removed"
 		if how == resource.RemovalRejoin {
 			line.Reason = "the pool uses it"
 		}
-		if how == resource.RemovalRemove && !dryRun { // what a crash left of making it
+		if how == resource.RemovalRemove && !dryRun { // clean up after an interrupted creation
 			if err := m.Remove(o.Ref); err != nil {
 				line.Outcome, line.Did, line.Reason = resource.OutcomeFailed, "", err.Error()
 			}
 		}
 		return line
 	case o.Begun && how != resource.RemovalRestore && !is.Satisfies(o.Applied) && o.Ref.Kind() != resource.KindService:
-		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", "it is not what this host was about to make"
+		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", "it is not the resource that the agent was about to create"
 		return line
 	case how == resource.RemovalUnmount && is[resource.FieldID] != o.Applied[resource.FieldID] && is[resource.FieldID] != resource.Gone:
-		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", "something else is mounted there by now"
+		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", "another file system is now mounted there"
 		return line
 	case is != nil && o.Applied[resource.FieldType] != is[resource.FieldType]:
 		line.Outcome, line.Did = resource.OutcomeKept, "forgotten"
-		line.Reason = fmt.Sprintf("the host made a %s there, and now it is a %s", o.Applied[resource.FieldType], is[resource.FieldType])
+		line.Reason = fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], is[resource.FieldType])
 		return line
 	}
 	if line.Did = dids[how]; dryRun {
@@ -63,7 +63,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", err.Error()
 	case err == nil && how == resource.RemovalRemove:
 		if is, err = m.Read(o.Ref); err == nil && is != nil {
-			err = errors.New("it was removed and is there all the same; it is tried again")
+			err = errors.New("still exists after removal; will retry")
 		}
 	}
 	if err != nil && line.Outcome == resource.OutcomeChanged {

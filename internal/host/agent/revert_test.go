@@ -10,7 +10,8 @@ import (
 	"muster.internal/api"
 )
 
-// A network that was put back takes a moment, and a trial's pauses have grown long.
+// After a revert the network takes a moment to recover, and the retry must not wait out
+// the backoff that has built up.
 func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
 	var reverted, back time.Duration
 	cut := false
@@ -29,11 +30,12 @@ func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
 	})
 	live(l)
 	if got := back - reverted; got != 3*time.Second {
-		t.Errorf("it asks again after %v", got)
+		t.Errorf("retried after %v", got)
 	}
 }
 
-// awayFor is a control plane that declares on trial, and is away that long afterwards.
+// unreachableFor returns a node whose control plane sends a declaration that needs
+// confirmation and is then unreachable for d.
 func awayFor(d time.Duration) *life {
 	return newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {
 		if l.state == "1" && l.now.Up < time.Hour+d {
@@ -47,7 +49,7 @@ func TestAControlPlaneThatIsBackInTimeConfirms(t *testing.T) {
 	for away := time.Second; away < 118*time.Second; away += time.Second {
 		l := awayFor(away)
 		if live(l); l.state != "1" || l.heard.TakenBack != 0 {
-			t.Fatalf("away for %v of two minutes: %q", away, l.log)
+			t.Fatalf("unreachable for %v of two minutes: %q", away, l.log)
 		}
 	}
 }
@@ -59,7 +61,7 @@ func TestEveryReportSaysWhatWasTakenBack(t *testing.T) {
 	}
 }
 
-// A cramped life's disk is full from one time until another.
+// A fullDiskLink cannot save between from and until.
 type cramped struct {
 	*life
 	from, until time.Duration
@@ -76,7 +78,7 @@ func TestARevertIsSavedOnceThereIsRoom(t *testing.T) {
 	l := awayFor(time.Hour)
 	Linked(cramped{l, time.Minute, 10 * time.Minute})
 	if l.held.Trial != nil || named(l.held.Declaration) != "nothing" {
-		t.Errorf("a restart would go by %+v", l.held)
+		t.Errorf("saved state is %+v", l.held)
 	}
 }
 
@@ -85,12 +87,12 @@ func TestARetirementThatCannotBeginIsReported(t *testing.T) {
 		return api.LinkResponse{Commands: []api.CommandKind{api.CommandRetire}}, nil
 	})
 	Linked(cramped{l, 0, 2 * time.Hour})
-	if l.gone || l.heard == nil || !strings.Contains(l.heard.Lines[0].Reason, "cannot begin to retire") {
+	if l.gone || l.heard == nil || !strings.Contains(l.heard.Lines[0].Reason, "cannot start retiring") {
 		t.Errorf("gone %v, %+v", l.gone, l.heard)
 	}
 }
 
-// A firewall that drops packets lets each call hang until its time is over.
+// A firewall that drops packets makes each call hang until it times out.
 func TestCallsThatHangPutNoRevertOff(t *testing.T) {
 	for hangs := time.Second; hangs <= 90*time.Second; hangs += time.Second {
 		l := newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {

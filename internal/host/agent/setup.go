@@ -12,46 +12,46 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A Progress tells where a setup is. Steps count from 1.
+// A Progress identifies the current step of a setup. Steps count from 1.
 type Progress struct {
 	Step, Of int
-	Name     string // one short word, for programs
+	Name     string // short machine-readable name
 	Text     string
 }
 
-// A Result is how a setup ended: the one line that the booter looks for, and
-// the exit status.
+// A Result is the outcome of a setup: the output line that the booter parses, and the
+// exit status.
 type Result struct {
 	Line string
 	Exit int
 	OK   bool
 }
 
-// A job is one setup on its way.
+// A setupJob holds the state of one setup.
 type job struct {
 	Hands
 	order  setup.Order
 	bundle setup.Bundle
-	plan   api.SetupPlan // with the paths that the disks have now
-	own    *Pool         // to be replaced
-	built  bool          // the new pool is there, and open
+	plan   api.SetupPlan // the plan with the disks' current paths
+	own    *Pool         // this machine's existing pool, to be replaced
+	built  bool          // the new pool exists and is open
 }
 
-// step is one act of a setup; text is what a person at the screen reads.
+// A setupStep is one step of a setup. text is shown on the console.
 type step struct {
 	name, text string
 	do         func(*job) error
 }
 
-// steps is the order of a setup. Everything that can refuse comes before
-// anything that destroys; the credential is the last thing written.
+// setupSteps lists the steps in order. Every check comes before the first destructive
+// step, and the credential is written last.
 var steps = []step{
 	{"clock", "setting the clock", (*job).clock},
 	{"bundle", "opening the setup bundle", (*job).open},
 	{"disks", "comparing the disks with the approved plan", (*job).disks},
 	{"pools", "looking for existing pools", (*job).pools},
-	{"dry-run", "trying the pool without building it", func(j *job) error { return j.DryRun(j.plan) }},
-	{"give-up", "giving up this machine's old pool", (*job).giveUp},
+	{"dry-run", "checking that the pool can be built", func(j *job) error { return j.DryRun(j.plan) }},
+	{"give-up", "destroying this machine's old pool", (*job).giveUp},
 	{"wipe", "clearing the planned disks", func(j *job) error { return j.Wipe(j.plan) }},
 	{"build", "building the pool", (*job).build},
 	{"stamp", "stamping the pool", func(j *job) error { return j.Stamp(j.plan) }},
@@ -59,15 +59,14 @@ var steps = []step{
 	{"close", "closing the pool", func(j *job) error { return j.Export(j.plan) }},
 }
 
-// Setup does what an order says, or refuses. It says each step before it does
-// it. A power cut at any point leaves a machine that Boot and another approval
-// can deal with.
+// Setup carries out a setup order, or rejects it. It calls progress before each step.
+// After a power loss at any point, Start and a new approval can recover the machine.
 func Setup(o setup.Order, h Hands, say func(Progress)) Result {
 	j := &job{Hands: h, order: o}
 	for i, s := range steps {
 		say(Progress{i + 1, len(steps), s.name, s.text})
 		if err := s.do(j); err != nil {
-			if j.built { // closed, so that a survey sees what is there
+			if j.built { // close the pool so that a survey can see its contents
 				err = errors.Join(err, j.Export(j.plan))
 			}
 			return Failed(fmt.Errorf("%s: %w", s.text, err))
@@ -79,24 +78,24 @@ func Setup(o setup.Order, h Hands, say func(Progress)) Result {
 	}
 }
 
-// Failed is the result of a setup that did not happen.
+// Failed returns the result of a setup that failed with err.
 func Failed(err error) Result { return Result{Line: setup.FailureLine(err.Error()), Exit: 1} }
 
-// clock fails closed: with a wrong clock no certificate can be judged, and the
-// machine would come up unable to speak to anybody.
+// setClock fails closed. With a wrong clock the machine could not validate
+// certificates, and so could not connect after booting.
 func (j *job) clock() error {
 	if err := j.SetClock(j.order.Time); err != nil {
 		return err
 	}
 	if off := j.Now().Sub(j.order.Time); off < -clockTolerance || off > clockTolerance {
-		return fmt.Errorf("it was set to %s, and reads %s", j.order.Time.Format(time.RFC3339), j.Now().UTC().Format(time.RFC3339))
+		return fmt.Errorf("the clock was set to %s but reads %s", j.order.Time.Format(time.RFC3339), j.Now().UTC().Format(time.RFC3339))
 	}
 	return nil
 }
 
 func (j *job) open() error {
 	if me := j.ServerUUID(); !api.SameUUID(me, j.order.ServerUUID) {
-		return fmt.Errorf("the order is for machine %s, this is %s", j.order.ServerUUID, me)
+		return fmt.Errorf("the setup order is for machine %s, but this is %s", j.order.ServerUUID, me)
 	}
 	b, err := setup.Open(j.PrivateKey(), j.order.Bundle)
 	if err != nil {
@@ -106,8 +105,8 @@ func (j *job) open() error {
 	return j.order.Check(b)
 }
 
-// disks finds each planned disk again by its identity, wherever it is now, and
-// refuses when one differs from what the operator saw.
+// verifyDisks finds each planned disk by identity, whatever its current path, and fails
+// if one differs from what the operator approved.
 func (j *job) disks() error {
 	found, err := j.Disks()
 	if err != nil {
@@ -123,9 +122,9 @@ func (j *job) disks() error {
 		now, there := byID[d.Identity()]
 		switch {
 		case d.Identity() == "":
-			wrong = append(wrong, fmt.Sprintf("%s cannot be recognised again", d.Path))
+			wrong = append(wrong, fmt.Sprintf("%s has no stable identity", d.Path))
 		case !there:
-			wrong = append(wrong, fmt.Sprintf("%s (%s) is gone", d.Path, d.Describe()))
+			wrong = append(wrong, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe()))
 		default:
 			if why := disklayout.Same(d, now); why != "" {
 				wrong = append(wrong, fmt.Sprintf("%s (%s): %s", d.Path, d.Describe(), why))
@@ -137,12 +136,12 @@ func (j *job) disks() error {
 		wrong = append(wrong, "the plan has no disks")
 	}
 	if len(wrong) > 0 {
-		return fmt.Errorf("they are not what was approved: %s", strings.Join(wrong, "; "))
+		return fmt.Errorf("the disks differ from the approved plan: %s", strings.Join(wrong, "; "))
 	}
 	return nil
 }
 
-// onto makes the same plan with other disks.
+// mapDisks returns a copy of p with each disk d replaced by now(d).
 func onto(p api.SetupPlan, now func(api.Disk) api.Disk) api.SetupPlan {
 	all := func(ds []api.Disk) []api.Disk {
 		var out []api.Disk
@@ -160,8 +159,8 @@ func onto(p api.SetupPlan, now func(api.Disk) api.Disk) api.SetupPlan {
 	return p
 }
 
-// pools refuses when there is a pool by the name of ours that is not this
-// machine's, or that the approval does not replace.
+// checkPools fails if a pool with muster's pool name belongs to another machine, or if
+// the approval does not allow replacing it.
 func (j *job) pools() error {
 	pools, err := j.Pools()
 	if err != nil {
@@ -173,16 +172,16 @@ func (j *job) pools() error {
 		}
 		switch {
 		case p.Stamp == "":
-			return fmt.Errorf("there is a %s pool '%s' (guid %s) without a stamp: it is not this machine's to replace", p.Kind, p.Name, p.GUID)
+			return fmt.Errorf("found %s pool '%s' (guid %s) without a stamp; refusing to replace a pool that may not belong to this machine", p.Kind, p.Name, p.GUID)
 		case !api.SameUUID(p.Stamp, j.order.ServerUUID):
-			return fmt.Errorf("there is a %s pool '%s' (guid %s) of machine %s: it is not this machine's to replace", p.Kind, p.Name, p.GUID, p.Stamp)
+			return fmt.Errorf("found %s pool '%s' (guid %s) of machine %s; refusing to replace another machine's pool", p.Kind, p.Name, p.GUID, p.Stamp)
 		case !j.plan.Rebuild:
-			return fmt.Errorf("this machine already has its %s pool '%s' (guid %s), and the approval does not say rebuild", p.Kind, p.Name, p.GUID)
+			return fmt.Errorf("this machine already has %s pool '%s' (guid %s), and the approval does not allow a rebuild", p.Kind, p.Name, p.GUID)
 		case j.own != nil:
-			return fmt.Errorf("two pools '%s' (guid %s and %s) carry this machine's stamp: take one of them out", p.Name, j.own.GUID, p.GUID)
+			return fmt.Errorf("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them", p.Name, j.own.GUID, p.GUID)
 		}
 		if !shows(j.plan, p) {
-			return fmt.Errorf("this machine's %s pool '%s' (guid %s) was not there when the setup was approved: look at the plan again", p.Kind, p.Name, p.GUID)
+			return fmt.Errorf("this machine's %s pool '%s' (guid %s) was not present when the setup was approved; review the plan again", p.Kind, p.Name, p.GUID)
 		}
 		own := p
 		j.own = &own
@@ -190,8 +189,8 @@ func (j *job) pools() error {
 	return nil
 }
 
-// shows tells whether a plan names a pool as on one of the disks, used or not,
-// that the operator saw: a rebuild gives up no other.
+// planShowsPool reports whether pool was on one of the disks, used or unused, that the
+// operator saw in the plan. A rebuild destroys no other pool.
 func shows(p api.SetupPlan, pool Pool) bool {
 	seen := p.Members()
 	for _, u := range p.Unused {

@@ -19,28 +19,28 @@ const (
 
 var errPower = errors.New("the power went out")
 
-// A machine is a small true model of one: what is on its disks outlives a power
-// cut, what is in memory does not.
+// A machine models what setup relies on: disk contents survive a power loss and memory
+// does not.
 type machine struct {
 	uuid    string
 	private []byte
 	public  []byte
 	clock   time.Time
 
-	disks []api.Disk       // Contents hold what is neither a pool nor empty
+	disks []api.Disk       // Contents excludes pools
 	pools map[string]*pool // by guid
-	log   []string         // effects, in order
-	made  int              // pools made so far, for guids
+	log   []string         // side effects, in order
+	made  int              // number of pools created, used for GUIDs
 
-	cut      int // power goes out at this effect, counted from 1; 0: never
+	cut      int // 1-based index of the effect at which power is lost; 0 for never
 	fail     map[string]error
 	badClock bool
-	always   bool // its operator says rebuild, whatever is there
+	always   bool // the operator always approves a rebuild
 }
 
 type pool struct {
 	agent.Pool
-	members    []string // identities
+	members    []string // disk identities
 	credential *setup.Credential
 }
 
@@ -50,7 +50,7 @@ func newMachine(disks ...api.Disk) *machine {
 	return m
 }
 
-// boot forgets what memory held.
+// boot resets all in-memory state.
 func (m *machine) boot() {
 	var err error
 	if m.private, m.public, err = setup.GenerateKey(); err != nil {
@@ -62,8 +62,8 @@ func (m *machine) boot() {
 	}
 }
 
-// effect is one thing that a power cut can come before. It returns an error for
-// what a test wants to fail.
+// effect logs a side effect, before which power may be lost. It returns the error that
+// the test has injected for it.
 func (m *machine) effect(name string) error {
 	if m.log = append(m.log, name); m.cut == len(m.log) {
 		panic(errPower)

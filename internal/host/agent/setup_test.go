@@ -25,8 +25,8 @@ func twoDisks() []api.Disk {
 
 var epoch int64
 
-// approve is what the control plane does: survey, plan, seal. rebuild is asked
-// for when the plan says that it is needed.
+// approve acts as the control plane: it surveys, plans and seals. It requests a rebuild
+// if the plan needs one.
 func approve(m *machine) (setup.Order, error) {
 	disks, err := m.Disks()
 	if err != nil {
@@ -47,7 +47,7 @@ func approve(m *machine) (setup.Order, error) {
 	return setup.Order{ServerUUID: m.uuid, Epoch: epoch, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, err
 }
 
-// run does a setup; cut tells that the power went out instead.
+// runSetup runs a setup. cut reports whether a power loss interrupted it.
 func run(m *machine, o setup.Order) (r agent.Result, said []string, cut bool) {
 	defer func() {
 		if e := recover(); e != nil {
@@ -79,7 +79,7 @@ func TestSetup(t *testing.T) {
 		t.Errorf("effects %q, want %q", m.log, want)
 	}
 	if len(said) != 11 || said[0] != "1/11 setting the clock" {
-		t.Errorf("said %q", said)
+		t.Errorf("progress %q", said)
 	}
 	if m.clock.Before(o.Time) {
 		t.Error("the clock was not set")
@@ -87,17 +87,17 @@ func TestSetup(t *testing.T) {
 	m.boot()
 	b, c := agent.Start("node", me, m)
 	if b.Role != agent.RoleNode || c.Epoch != o.Epoch || c.APIKey == "" || c.ServerUUID != me || c.Hostname != "n1" {
-		t.Errorf("after its setup it starts as %+v", b)
+		t.Errorf("after setup, Start returned %+v", b)
 	}
 	if b, _ := agent.Start("enroll", me, m); b.Role != agent.RoleNode {
-		t.Errorf("told to enroll, it forgets that it is a node: %+v", b)
+		t.Errorf("in enroll mode, Start did not recognize the node: %+v", b)
 	}
 	if b, _ := agent.Start("rescue", me, m); b.Role != agent.RoleRescue || m.imported() == nil {
 		t.Errorf("in rescue: %+v", b)
 	}
 }
 
-// Every refusal comes before anything is destroyed, and says what is wrong.
+// Every rejection happens before anything is destroyed, and explains the problem.
 func TestSetupRefuses(t *testing.T) {
 	add := func(m *machine, guid, name, stamp string, ids ...string) {
 		m.pools[guid] = &pool{Pool: agent.Pool{Kind: api.ZFS, Name: name, GUID: guid, Stamp: stamp}, members: ids}
@@ -109,7 +109,7 @@ func TestSetupRefuses(t *testing.T) {
 		want   string
 	}{
 		{"clock cannot be set", nil, func(m *machine, o *setup.Order) { m.fail["clock"] = errors.New("no permission") }, "setting the clock: no permission"},
-		{"clock does not keep", nil, func(m *machine, o *setup.Order) { m.badClock = true }, "it was set to 2023-11-14T22:13:20Z, and reads 1970"},
+		{"clock does not hold its time", nil, func(m *machine, o *setup.Order) { m.badClock = true }, "the clock was set to 2023-11-14T22:13:20Z but reads 1970"},
 		{"another machine", nil, func(m *machine, o *setup.Order) { m.uuid = other }, "this is " + other},
 		{"another boot's key", nil, func(m *machine, o *setup.Order) { m.boot() }, "not sealed for this boot"},
 		{"another plan than sealed", nil, func(m *machine, o *setup.Order) {
@@ -117,16 +117,16 @@ func TestSetupRefuses(t *testing.T) {
 			o.Plan.Digest = setup.PlanDigest(o.Plan)
 		}, "another plan"},
 		{"another epoch", nil, func(m *machine, o *setup.Order) { o.Epoch++ }, "epoch"},
-		{"a disk pulled", nil, func(m *machine, o *setup.Order) { m.disks = m.disks[:1] }, "/dev/vdc (serial B) is gone"},
-		{"a disk swapped", nil, func(m *machine, o *setup.Order) { m.disks[1].Serial = "Z" }, "/dev/vdc (serial B) is gone"},
+		{"a disk pulled", nil, func(m *machine, o *setup.Order) { m.disks = m.disks[:1] }, "/dev/vdc (serial B) is missing"},
+		{"a disk swapped", nil, func(m *machine, o *setup.Order) { m.disks[1].Serial = "Z" }, "/dev/vdc (serial B) is missing"},
 		{"a disk grown", nil, func(m *machine, o *setup.Order) { m.disks[1].Size++ }, "4000000001 bytes, not 4000000000"},
 		{"a disk written to", nil, func(m *machine, o *setup.Order) { m.disks[1].Contents = []api.Content{{Kind: "xfs"}} }, "now contains xfs, not nothing"},
 		{"survey fails", nil, func(m *machine, o *setup.Order) { m.fail["survey"] = errors.New("I/O error") }, "I/O error"},
 		{"foreign pool plugged in", nil, func(m *machine, o *setup.Order) { add(m, "77", "zones", other) }, "'zones' (guid 77) of machine " + other},
 		{"pool without stamp", nil, func(m *machine, o *setup.Order) { add(m, "78", "zones", "") }, "(guid 78) without a stamp"},
-		{"own pool, no rebuild", nil, func(m *machine, o *setup.Order) { add(m, "79", "zones", me) }, "does not say rebuild"},
+		{"own pool, no rebuild", nil, func(m *machine, o *setup.Order) { add(m, "79", "zones", me) }, "does not allow a rebuild"},
 		{"two own pools", func(m *machine) { add(m, "80", "zones", me, m.disks[0].Identity()) }, func(m *machine, o *setup.Order) { add(m, "81", "zones", me) }, "guid 80 and 81"},
-		{"own pool that the operator never saw", func(m *machine) { m.always = true }, func(m *machine, o *setup.Order) { add(m, "82", "zones", me) }, "(guid 82) was not there when the setup was approved"},
+		{"own pool that the operator never saw", func(m *machine) { m.always = true }, func(m *machine, o *setup.Order) { add(m, "82", "zones", me) }, "(guid 82) was not present when the setup was approved"},
 		{"dry run", nil, func(m *machine, o *setup.Order) { m.fail["dry run"] = errors.New("one disk is in use") }, "in use"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -162,7 +162,7 @@ func TestDisksAreFoundOnOtherPaths(t *testing.T) {
 	if r, _, _ := run(m, o); !r.OK {
 		t.Fatal(r.Line)
 	}
-	if want := "wipe /dev/vdc"; m.log[1] != want { // the first of the plan is A, now at vdc
+	if want := "wipe /dev/vdc"; m.log[1] != want { // the plan's first disk, A, is now vdc
 		t.Errorf("effects %q", m.log)
 	}
 }
@@ -181,9 +181,9 @@ func TestFailuresNameTheStep(t *testing.T) {
 	}
 }
 
-// A power cut at every effect, of a first setup and of a rebuild: afterwards
-// the machine is a node with its credential, or another approval makes it one,
-// or it refuses cleanly because a pool cannot be told to be its own.
+// Power is lost at each side effect of a first setup and of a rebuild. Afterward the
+// machine is a node with its credential, becomes one after another approval, or cleanly
+// rejects a pool that it cannot identify as its own.
 func TestPowerCutAtEveryEffect(t *testing.T) {
 	for _, first := range []bool{true, false} {
 		for cut := 1; ; cut++ {
@@ -204,7 +204,7 @@ func TestPowerCutAtEveryEffect(t *testing.T) {
 			r, _, was := run(m, o)
 			if !was {
 				if !r.OK || cut < 9 {
-					t.Fatalf("cut %d never came: %+v", cut, r)
+					t.Fatalf("effect %d was never reached: %+v", cut, r)
 				}
 				break
 			}
@@ -216,9 +216,9 @@ func TestPowerCutAtEveryEffect(t *testing.T) {
 				if at != "export" {
 					t.Errorf("cut before %s: already a node", at)
 				}
-				continue // the refresh proves the setup
+				continue // the refresh confirms the setup
 			case b.Role == agent.RoleNode:
-				// The old setup of a machine that was to be rebuilt: unharmed.
+				// The rebuild had not started, so the old setup is intact.
 				if first || at != "clock" && at != "destroy" {
 					t.Errorf("cut before %s: the old credential is still there", at)
 				}
@@ -258,15 +258,15 @@ func TestStart(t *testing.T) {
 		role  agent.Role
 		want  string
 	}{
-		{"bare", nil, "", agent.RoleEnroll, "it has no pool"},
-		{"node", map[string]*pool{"1": mk(me, good)}, "", agent.RoleNode, "holds its credential"},
-		{"foreign", map[string]*pool{"1": mk(other, good)}, "", agent.RoleEnroll, "guid 1) does not carry"},
-		{"no stamp", map[string]*pool{"1": mk("", good)}, "", agent.RoleEnroll, "does not carry"},
+		{"bare", nil, "", agent.RoleEnroll, "no pool"},
+		{"node", map[string]*pool{"1": mk(me, good)}, "", agent.RoleNode, "contains this machine's credential"},
+		{"foreign", map[string]*pool{"1": mk(other, good)}, "", agent.RoleEnroll, "guid 1) is not stamped"},
+		{"no stamp", map[string]*pool{"1": mk("", good)}, "", agent.RoleEnroll, "is not stamped"},
 		{"no credential", map[string]*pool{"1": mk(me, nil)}, "", agent.RoleEnroll, "no usable credential: there is none"},
 		{"another's credential", map[string]*pool{"1": mk(me, &setup.Credential{ServerUUID: other})}, "", agent.RoleEnroll, "belongs to machine " + other},
 		{"two", map[string]*pool{"1": mk(me, good), "2": {Pool: agent.Pool{Name: "zones", GUID: "2", Stamp: me}}}, "", agent.RoleEnroll, "two pools"},
-		{"import fails", map[string]*pool{"1": mk(me, good)}, "import", agent.RoleEnroll, "cannot be imported: boom"},
-		{"pools unreadable", nil, "pools", agent.RoleEnroll, "cannot be read: boom"},
+		{"import fails", map[string]*pool{"1": mk(me, good)}, "import", agent.RoleEnroll, "cannot import pool 'zones' (guid 1): boom"},
+		{"pools unreadable", nil, "pools", agent.RoleEnroll, "cannot list pools: boom"},
 	} {
 		m := newMachine()
 		m.pools = c.pools

@@ -10,52 +10,53 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Held is what a host keeps of what its control plane told it. It is saved
-// before anything is applied, and is all that a restart goes by.
+// PersistedState is the agent's record of what the control plane has sent. It is saved
+// before anything is applied, and a restarted agent relies on nothing else.
 type Held struct {
-	// Node is whose it is: what one node was told is nothing to another.
+	// Node is the node that this state was sent to. It is not valid for any other node.
 	Node string `json:"node,omitempty"`
-	// Newest is the generation of the newest declaration that was accepted, and
-	// Digest what it says.
+	// Newest is the generation of the newest accepted declaration, and Digest is the
+	// hash of its content.
 	Newest int64  `json:"newest"`
 	Digest string `json:"digest,omitempty"`
-	// Capability is that of the version that accepted it, which may have passed over
-	// what a later one knows.
+	// Capability is the capability level of the agent version that accepted the
+	// declaration. That version may have ignored fields that a later one understands.
 	Capability int `json:"capability,omitempty"`
-	// Declaration is what is applied: the newest, or what stood before it when
-	// that was taken back.
+	// Declaration is the declaration in effect: the newest, or its predecessor if the
+	// newest was reverted.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
-	// Trial is there until the control plane was reached after the newest was
-	// applied, if that asks for it.
+	// PendingConfirm is set if the newest declaration requires confirmation. It is
+	// cleared when the agent reaches the control plane after applying it.
 	Trial *Trial `json:"trial,omitempty"`
-	// Retiring: nothing is to be owned any more, and the identity goes then.
+	// Retiring means that the agent must release all its resources and then delete its
+	// identity.
 	Retiring bool `json:"retiring,omitempty"`
-	// CutOff is why nothing is applied any more, and what ran for the control plane
-	// is kept stopped: this machine has verified its tombstone.
+	// CutOff is set to the reason once this machine has verified its tombstone. From
+	// then on nothing is applied and the fleet's workloads stay stopped.
 	CutOff string `json:"cut_off,omitempty"`
 }
 
-// A Trial is a declaration that is taken back unless the control plane is
-// reached after it was applied.
+// A PendingConfirm tracks a commit-confirmed declaration, which is reverted unless the
+// agent reaches the control plane after applying it.
 type Trial struct {
-	Before *resource.Declaration `json:"before,omitempty"` // nil: there was none
+	Before *resource.Declaration `json:"before,omitempty"` // nil if there was no previous declaration
 	Within time.Duration         `json:"within"`
-	// Since is when it began to be applied and, once Applied, when that ended.
+	// Since is when the apply began or, once Applied is set, when it ended.
 	Since   Moment `json:"since"`
 	Applied bool   `json:"applied,omitempty"`
 }
 
-// A Moment is a point in time that is known again after a restart of the
-// machine, although its clock may be wrong then.
+// A Moment is a point in time that remains meaningful across a reboot, even if the wall
+// clock is wrong afterward.
 type Moment struct {
 	Wall time.Time     `json:"wall"`
-	Boot string        `json:"boot"` // names the run of the kernel
-	Up   time.Duration `json:"up"`   // since that began, asleep or awake
+	Boot string        `json:"boot"` // the kernel's boot ID
+	Up   time.Duration `json:"up"`   // time since boot, including suspend
 }
 
-// Left is how much of the trial is left. Within one run of the kernel the wall
-// clock does not count, since anybody may set it; from one to the next there is
-// nothing else, so it can end the trial early but never prolong it.
+// Remaining returns the time left to confirm. Within one boot it ignores the wall
+// clock, which anyone can set. Across boots only the wall clock is available, so it may
+// shorten the period but never extend it.
 func (t *Trial) Left(now Moment) time.Duration {
 	if t.Since.Boot == now.Boot {
 		return t.Within - (now.Up - t.Since.Up)
@@ -63,9 +64,9 @@ func (t *Trial) Left(now Moment) time.Duration {
 	return t.Within - max(0, now.Wall.Sub(t.Since.Wall))
 }
 
-// pause is how long to wait, instead of the usual time, after a call that took so long
-// to fail. A control plane that is back in time must not be slept through, and a call
-// that would hang beyond the end must not put the revert off.
+// retryDelay returns the delay to use in place of usual after a request that failed in
+// took. The agent must not sleep through a control plane that returns before the
+// deadline, and a request that would hang past the deadline must not delay the revert.
 func (t *Trial) pause(now Moment, usual, took time.Duration) time.Duration {
 	left := t.Left(now)
 	if left < took+beatMin {
@@ -74,7 +75,7 @@ func (t *Trial) pause(now Moment, usual, took time.Duration) time.Duration {
 	return min(usual, max((left-took)/2, beatMin))
 }
 
-// unconfirmed is the newest generation if that was taken back, and else 0.
+// revertedGeneration returns the newest generation if it was reverted, and 0 otherwise.
 func (h Held) unconfirmed() int64 {
 	if h.Declaration != nil && h.Declaration.Generation < h.Newest {
 		return h.Newest
@@ -82,8 +83,8 @@ func (h Held) unconfirmed() int64 {
 	return 0
 }
 
-// holds is the generation to name when asking for a newer one. What an older
-// version of this program accepted is asked for again.
+// currentGeneration returns the generation to send when polling for a newer one. A
+// declaration accepted by an older agent version is requested again.
 func (h Held) holds() int64 {
 	if h.Capability < api.Capability && !h.Retiring {
 		return max(0, h.Newest-1)
@@ -91,14 +92,13 @@ func (h Held) holds() int64 {
 	return h.Newest
 }
 
-// Accept is what is held once d has come over the link. It refuses what no
-// control plane that is in its right mind sends: what is older than what was
-// accepted, what has the same number and says something else, what cannot be
-// applied, and what comes with a bundle or a file alone. A resource that this
-// version cannot read is accepted with the rest.
+// Accept returns the state after receiving d over the link. It rejects what a healthy
+// control plane never sends: an older generation, the same generation with different
+// content, an invalid declaration, and resources that are allowed only in a bundle or
+// local file. A resource that this version cannot decode does not cause rejection.
 func (h Held) Accept(d resource.Declaration, now Moment) (Held, error) {
 	refuse := func(format string, args ...any) (Held, error) {
-		return h, fmt.Errorf("declaration %d is refused: %s", d.Generation, fmt.Sprintf(format, args...))
+		return h, fmt.Errorf("declaration %d rejected: %s", d.Generation, fmt.Sprintf(format, args...))
 	}
 	text, err := json.Marshal(d)
 	if err != nil {
@@ -109,20 +109,20 @@ func (h Held) Accept(d resource.Declaration, now Moment) (Held, error) {
 	case d.Generation < 1:
 		return refuse("it has no generation")
 	case d.Generation < h.Newest:
-		return refuse("this machine holds %d, which is newer; was the control plane put back to an older state? Declare anew until it counts further than that", h.Newest)
+		return refuse("this machine already has the newer generation %d; if the control plane was restored from a backup, declare again until its generation is higher", h.Newest)
 	case d.Generation == h.Newest && digest == h.Digest:
 		h.Capability = api.Capability
 		return h, nil
 	case d.Generation == h.Newest && h.Capability >= api.Capability:
-		return refuse("this machine holds another one of that number; was the control plane put back to an older state? Declare anew")
+		return refuse("this machine has a different declaration with the same generation; if the control plane was restored from a backup, declare again")
 	case len(d.LocalOnly()) > 0:
-		return refuse("it has %s, which never comes over the link", d.LocalOnly()[0])
+		return refuse("it contains %s, which is not allowed over the link", d.LocalOnly()[0])
 	}
 	if err := d.Check(); err != nil {
 		return refuse("%v", err)
 	}
 	next := Held{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d}
-	if h.Retiring { // a secret's next value makes a generation, and must bring nothing back
+	if h.Retiring { // rotating a secret creates a generation, which must not bring resources back
 		return next.Retired(), nil
 	}
 	if within := d.ConfirmWithin(); within > 0 {
@@ -131,7 +131,7 @@ func (h Held) Accept(d resource.Declaration, now Moment) (Held, error) {
 	return next, nil
 }
 
-// Confirmed is what is held once the control plane was reached.
+// Confirmed returns the state after the agent has reached the control plane.
 func (h Held) Confirmed() Held {
 	if h.Trial != nil && h.Trial.Applied {
 		h.Trial = nil
@@ -140,8 +140,9 @@ func (h Held) Confirmed() Held {
 	return h
 }
 
-// TakenBack is what is held once a trial is over: what stood before, and that
-// the newest was seen, so that it is not sent again.
+// Reverted returns the state after the confirmation period expires. The previous
+// declaration is in effect again, and Newest is kept so that the reverted one is not
+// sent again.
 func (h Held) TakenBack() Held {
 	h.Declaration = h.Trial.Before
 	if h.Declaration == nil {
@@ -151,14 +152,14 @@ func (h Held) TakenBack() Held {
 	return h
 }
 
-// Retired is what is held by a machine that is to own nothing any more.
+// Retired returns the state of a machine that must release all its resources.
 func (h Held) Retired() Held {
 	h.Declaration = &resource.Declaration{Generation: h.Newest, Resources: []resource.Resource{}}
 	h.Trial, h.Retiring = nil, true
 	return h
 }
 
-// Same tells whether both are the same, for what need not be saved again.
+// Equal reports whether h and o are identical, in which case a save can be skipped.
 func (h Held) Same(o Held) bool {
 	a, errA := json.Marshal(h)
 	b, errB := json.Marshal(o)
