@@ -159,7 +159,7 @@ func (f *fleet) live() {
 	for _, h := range f.hosts {
 		h.power = power
 		f.lives.Go(func() {
-			if err := agent.Linked(h); power.Err() == nil {
+			if err := agent.Run(h); power.Err() == nil {
 				fmt.Fprintf(os.Stderr, "host %d ended: %v\n", h.n, err)
 			}
 		})

@@ -35,7 +35,7 @@ type simulated struct {
 	identity credential.Identity
 	line     *client.Client
 
-	held                agent.Held
+	held                agent.PersistedState
 	owned               []resource.Owned
 	mirrored, described bool
 	runs                int64 // the version of the module that was applied
@@ -72,17 +72,17 @@ func (h *simulated) sysinfo() []byte {
 func (h *simulated) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", h.boots), Up: time.Since(h.on)}
 }
-func (h *simulated) Dice() float64              { return rand.Float64() }
-func (h *simulated) Say(string)                 {}
-func (h *simulated) Node() string               { return h.identity.NodeID() }
-func (h *simulated) Held() (agent.Held, error)  { return h.held, nil }
-func (h *simulated) Hold(held agent.Held) error { h.held = held; return nil }
-func (h *simulated) Lost() (bool, error)        { return false, nil }
-func (h *simulated) Reboot() error              { return errors.New("nobody restarts it") }
-func (h *simulated) Forget() error              { return errors.New("nobody retires it") }
-func (h *simulated) Recover() error             { return nil }
-func (h *simulated) Proven() error              { return nil }
-func (h *simulated) Updated() bool              { return false }
+func (h *simulated) Rand() float64                        { return rand.Float64() }
+func (h *simulated) Log(string)                           {}
+func (h *simulated) Node() string                         { return h.identity.NodeID() }
+func (h *simulated) Load() (agent.PersistedState, error)  { return h.held, nil }
+func (h *simulated) Save(held agent.PersistedState) error { h.held = held; return nil }
+func (h *simulated) LedgerLost() (bool, error)            { return false, nil }
+func (h *simulated) Reboot() error                        { return errors.New("nobody restarts it") }
+func (h *simulated) DeleteIdentity() error                { return errors.New("nobody retires it") }
+func (h *simulated) Recover() error                       { return nil }
+func (h *simulated) MarkProven() error                    { return nil }
+func (h *simulated) Updated() bool                        { return false }
 
 // boot is a machine that starts again, with what is on its disk.
 func (h *simulated) boot() {
@@ -196,8 +196,8 @@ func (h *simulated) Mirror() error {
 func (h *simulated) Expunged(string) bool { return false }
 
 // Health has nothing to say, and nothing of the machine wakes it.
-func (h *simulated) Health() error { return nil }
-func (h *simulated) Woken() string { return "" }
+func (h *simulated) Health() error       { return nil }
+func (h *simulated) TakeTrigger() string { return "" }
 
 func (h *simulated) Report(r resource.Report) error {
 	_, err := timed(h.f, func() (struct{}, error) { return struct{}{}, h.line.LinkReport(h.power, r) })

@@ -22,22 +22,22 @@ import (
 func (w *worker) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: "b", Up: quicker * time.Since(w.f.began)}
 }
-func (w *worker) Dice() float64             { return 0.5 }
-func (w *worker) Say(string)                {}
-func (w *worker) Held() (agent.Held, error) { return w.held, nil }
-func (w *worker) Hold(held agent.Held) error {
+func (w *worker) Rand() float64                       { return 0.5 }
+func (w *worker) Log(string)                          {}
+func (w *worker) Load() (agent.PersistedState, error) { return w.held, nil }
+func (w *worker) Save(held agent.PersistedState) error {
 	w.f.mu.Lock()
 	defer w.f.mu.Unlock()
 	w.held, w.cutOff = held, held.CutOff
 	return nil
 }
-func (w *worker) Lost() (bool, error) { return false, nil }
-func (w *worker) Forget() error       { return nil }
-func (w *worker) Node() string        { return w.identity.NodeID() }
-func (w *worker) Reboot() error       { return errors.New("nobody restarts it") }
-func (w *worker) Recover() error      { return nil }
-func (w *worker) Proven() error       { return nil }
-func (w *worker) Updated() bool       { return false }
+func (w *worker) LedgerLost() (bool, error) { return false, nil }
+func (w *worker) DeleteIdentity() error     { return nil }
+func (w *worker) Node() string              { return w.identity.NodeID() }
+func (w *worker) Reboot() error             { return errors.New("nobody restarts it") }
+func (w *worker) Recover() error            { return nil }
+func (w *worker) MarkProven() error         { return nil }
+func (w *worker) Updated() bool             { return false }
 
 func (w *worker) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(w.f.ca, w.key, tombstone)
@@ -194,8 +194,8 @@ func (w *worker) Mirror() error {
 	return w.heard(err)
 }
 
-func (w *worker) Health() error { return nil }
-func (w *worker) Woken() string { return "" }
+func (w *worker) Health() error       { return nil }
+func (w *worker) TakeTrigger() string { return "" }
 
 func (w *worker) Report(r resource.Report) error { return w.heard(w.line.LinkReport(w.ctx, r)) }
 

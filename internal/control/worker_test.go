@@ -63,7 +63,7 @@ type worker struct {
 	line     *client.Client
 	turn     int
 
-	held                agent.Held
+	held                agent.PersistedState
 	mirrored, described bool
 
 	owned  map[resource.Ref]resource.Owned // under f.mu, as what follows
@@ -160,7 +160,7 @@ func (w *worker) comes() {
 		ServerUUID: w.uuid, Hostname: fmt.Sprintf("w%d", w.n), Sysinfo: w.facts().Sysinfo(),
 	})
 	f.ok(err)
-	w.node, w.key, w.held, w.line, w.mirrored, w.described = reply.NodeID, reply.APIKey, agent.Held{}, nil, false, false
+	w.node, w.key, w.held, w.line, w.mirrored, w.described = reply.NodeID, reply.APIKey, agent.PersistedState{}, nil, false, false
 	w.on()
 }
 
@@ -174,7 +174,7 @@ func (w *worker) on() {
 	ctx, ended := w.ctx, make(chan error, 1)
 	w.ended = ended
 	go func() {
-		err := agent.Linked(w)
+		err := agent.Run(w)
 		if ctx.Err() == nil {
 			w.f.Logf("w%d: %v", w.n, err)
 		}

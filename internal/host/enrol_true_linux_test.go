@@ -233,7 +233,7 @@ func TestEnrolledWhileBusy(t *testing.T) {
 	if _, err := os.Lstat(credentialFile(b.state)); err == nil {
 		t.Error("it was stored beside the other one's work")
 	}
-	if err := d.Save(heldRecord, agent.Held{Newest: 57}); err != nil {
+	if err := d.Save(heldRecord, agent.PersistedState{Newest: 57}); err != nil {
 		t.Fatal(err)
 	}
 	d.Close()

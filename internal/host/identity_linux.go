@@ -133,7 +133,7 @@ func (l *link) rekey() error {
 	next := l.credential
 	next.APIKey = k.APIKey
 	if err := l.locked(func(*state.Dir) error { return credential.Store(nextFile(l.dir), next) }); err != nil {
-		l.Say("the next key cannot be kept here, so the present one stays in use: " + err.Error())
+		l.Log("the next key cannot be kept here, so the present one stays in use: " + err.Error())
 		return nil // the order stands, and is told again
 	}
 	l.next = &next

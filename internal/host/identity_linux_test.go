@@ -60,10 +60,10 @@ func TestNothingIsDoneForTheFleetThatWasLeft(t *testing.T) {
 	was := files(t, b.state)
 	for what, do := range map[string]func() error{
 		"hear":   func() error { _, err := l.Next(0); return err },
-		"hold":   func() error { return l.Hold(agent.Held{Newest: 1}) },
+		"hold":   func() error { return l.Save(agent.PersistedState{Newest: 1}) },
 		"renew":  l.certify,
 		"rekey":  l.rekey,
-		"retire": l.Forget,
+		"retire": l.DeleteIdentity,
 	} {
 		l.ousted = nil
 		if err := do(); !errors.Is(errors.Join(err, l.ousted), agent.ErrReplaced) {

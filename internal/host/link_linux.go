@@ -61,7 +61,7 @@ func node(ctx context.Context, e *env, dir string, c setup.Credential, supervise
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	err = agent.Linked(l)
+	err = agent.Run(l)
 	return cmp.Or(l.ousted, err)
 }
 
@@ -141,9 +141,9 @@ func momentOf(boot string) agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: boot, Up: time.Duration(t.Nano())}
 }
 
-func (l *link) Node() string            { return l.identity.NodeID() }
-func (l *link) Dice() float64           { return rand.Float64() }
-func (l *link) Woken() (trigger string) { return l.monitor.takeTrigger() }
+func (l *link) Node() string                  { return l.identity.NodeID() }
+func (l *link) Rand() float64                 { return rand.Float64() }
+func (l *link) TakeTrigger() (trigger string) { return l.monitor.takeTrigger() }
 
 // credentialEvery is how often a host that pauses looks for another credential. One
 // that is refused pauses for minutes, and is the likeliest to be enrolled anew.
@@ -165,8 +165,8 @@ func (l *link) Pause(d time.Duration) error {
 	return nil
 }
 
-// Say tells a person; what fails because everything ends is no news.
-func (l *link) Say(text string) {
+// Log tells a person; what fails because everything ends is no news.
+func (l *link) Log(text string) {
 	if l.ctx.Err() == nil {
 		l.e.say("%s", text)
 	}
@@ -202,25 +202,25 @@ func (l *link) locked(do func(*state.Dir) error) error {
 	return do(d)
 }
 
-func (l *link) Held() (h agent.Held, err error) {
+func (l *link) Load() (h agent.PersistedState, err error) {
 	err = l.with(func(s *store) (err error) {
 		h, err = s.held()
 		return err
 	})
 	if errors.Is(err, state.ErrDamaged) {
 		l.e.say("what this machine was told is lost, and is asked for again: %v", err)
-		return agent.Held{}, nil
+		return agent.PersistedState{}, nil
 	}
 	return h, err
 }
 
-func (l *link) Hold(h agent.Held) error {
+func (l *link) Save(h agent.PersistedState) error {
 	return l.with(func(s *store) error { return s.dir.Save(heldRecord, h) })
 }
 
-// Lost takes an empty record for a lost one: a node that owns nothing learns
+// LedgerLost takes an empty record for a lost one: a node that owns nothing learns
 // that from its control plane, too. One that has given everything up need not.
-func (l *link) Lost() (lost bool, err error) {
+func (l *link) LedgerLost() (lost bool, err error) {
 	err = l.with(func(s *store) error {
 		h, err := s.held()
 		lost = s.ledger.Lost != "" || len(s.ledger.All()) == 0 && (err != nil || !h.Retiring)
@@ -250,7 +250,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.describedAt = 0 // what the machine is made of is asked for, too; and how its pool is by now is waited for
 	}
 	if news := r.News(); news != "" && err == nil {
-		l.Say(news)
+		l.Log(news)
 	}
 	return r, err
 }
@@ -278,7 +278,7 @@ func (l *link) Updated() bool {
 	return l.program != nil && err == nil && !os.SameFile(now, l.program)
 }
 
-func (l *link) Proven() error {
+func (l *link) MarkProven() error {
 	if l.program == nil {
 		return nil
 	}
@@ -286,7 +286,7 @@ func (l *link) Proven() error {
 }
 
 func (l *link) Reboot() error { return l.restart() }
-func (l *link) Forget() error {
+func (l *link) DeleteIdentity() error {
 	return l.locked(func(d *state.Dir) error { return forgetIdentity(l.dir, d) })
 }
 
@@ -418,7 +418,7 @@ func (l *link) describeHardware() error {
 	}
 	h, err := l.e.linux().Hardware(func(name string) bool { return ours[name] })
 	if err != nil {
-		l.Say("what this machine is made of cannot be read: " + err.Error())
+		l.Log("what this machine is made of cannot be read: " + err.Error())
 		return nil
 	}
 	d := digestOf(h)

@@ -149,7 +149,7 @@ func (d *door) Ready() error {
 // delivered once.
 func (d *door) Store(key string) error {
 	d.credential.APIKey = key
-	return anew(d.state, d.Say, func() error { return credential.Store(credentialFile(d.state), d.credential) })
+	return anew(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
 }
 
 func (d *door) codeFile() string { return filepath.Join(d.state, "claim-code") }
@@ -163,6 +163,6 @@ func (d *door) ShowCode(code string) {
 }
 
 func (d *door) HideCode()                   { os.Remove(d.codeFile()) }
-func (d *door) Say(text string)             { d.e.say("%s", text) }
+func (d *door) Log(text string)             { d.e.say("%s", text) }
 func (d *door) Elapsed() time.Duration      { return time.Since(d.start) }
 func (d *door) Pause(t time.Duration) error { return pause(d.ctx, t) }

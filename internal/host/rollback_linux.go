@@ -70,7 +70,7 @@ flags:
 		}
 		f.StringVar(&r.dir, "state", stateDir, "the host's state directory")
 		f.StringVar(&r.program, "program", installed, "the installed program")
-		f.DurationVar(&r.within, "within", agent.CandidateWithin, "how long a version may be without having linked")
+		f.DurationVar(&r.within, "within", agent.CandidateTimeout, "how long a version may be without having linked")
 	}); err != nil {
 		return err
 	}
@@ -102,13 +102,13 @@ func (r *rollback) judge(ctx context.Context) (err error) {
 	if verdict == agent.Overdue {
 		if err := r.links(ctx); err != nil {
 			r.e.say("the installed version was not linked within %v, and neither can this one: %v", r.within, err)
-			verdict = agent.OnTrial
+			verdict = agent.Probation
 		} else if now, err := digestFile(filepath.Join(r.dir, provenFile)); err != nil || now != r.proven {
 			return err // the other one was linked at last, while this one tried to
 		}
 	}
 	switch {
-	case verdict == agent.Refused || verdict == agent.Overdue:
+	case verdict == agent.Rejected || verdict == agent.Overdue:
 		return r.replace(why)
 	case verdict == agent.Proven:
 		return credential.Drop(filepath.Join(r.dir, candidateFile))

@@ -112,7 +112,7 @@ func live(ctx context.Context, e *env, c setup.Credential, once bool) error {
 		return err
 	}
 	defer remote.Close()
-	return agent.Live(&line{ctx: ctx, e: e, remote: remote, epoch: c.Epoch}, once)
+	return agent.RunHeartbeat(&line{ctx: ctx, e: e, remote: remote, epoch: c.Epoch}, once)
 }
 
 // A line is a node's line to its control plane, for package host.
@@ -163,8 +163,8 @@ func (l *line) Beat() (int, error) {
 	return r.NextSeconds, err
 }
 
-func (l *line) Say(text string)             { l.e.say("%s", text) }
-func (l *line) Dice() float64               { return rand.Float64() }
+func (l *line) Log(text string)             { l.e.say("%s", text) }
+func (l *line) Rand() float64               { return rand.Float64() }
 func (l *line) Pause(d time.Duration) error { return pause(l.ctx, d) }
 
 func pause(ctx context.Context, d time.Duration) error {

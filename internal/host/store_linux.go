@@ -74,9 +74,9 @@ func (s *store) close() error { return errors.Join(s.ledger.Close(), s.dir.Close
 func (s *store) whole() bool { return s.ledger.Lost == "" && s.ledger.Len() > 0 }
 
 // held is what this machine was told, and is empty when it was told nothing.
-func (s *store) held() (h agent.Held, err error) {
+func (s *store) held() (h agent.PersistedState, err error) {
 	if err = s.dir.Load(heldRecord, &h); errors.Is(err, fs.ErrNotExist) {
-		return agent.Held{}, nil
+		return agent.PersistedState{}, nil
 	}
 	return h, err
 }

@@ -182,8 +182,8 @@ func (g *Ground) Run(a *resource.Action) error {
 	return g.effect(ref, Thing{State: resource.State{resource.FieldDone: resource.Yes}})
 }
 
-// Keep implements agent.Resources.
-func (g *Ground) Keep(ref resource.Ref) (string, error) { return "originals/" + ref.Key(), nil }
+// Backup implements agent.Resources.
+func (g *Ground) Backup(ref resource.Ref) (string, error) { return "originals/" + ref.Key(), nil }
 
 // Remove implements agent.Resources.
 func (g *Ground) Remove(ref resource.Ref) error {

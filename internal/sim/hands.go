@@ -21,8 +21,8 @@ func (m *Machine) Hands() *Hands { return &Hands{m} }
 type Hands struct{ m *Machine }
 
 var (
-	_ agent.Hands  = (*Hands)(nil)
-	_ agent.Keeper = (*Hands)(nil)
+	_ agent.SetupDriver = (*Hands)(nil)
+	_ agent.PoolOpener  = (*Hands)(nil)
 )
 
 // ServerUUID implements agent.Hands.

@@ -45,8 +45,8 @@ type Line interface {
 	Sleep(d time.Duration) error
 	// Moment is the machine's own clock, and what it has run since it has power.
 	Moment() agent.Moment
-	Dice() float64 // in [0, 1)
-	Say(text string)
+	Rand() float64 // in [0, 1)
+	Log(text string)
 }
 
 // A Node is an imaginary machine that lives by agent.Linked. It outlives a power
@@ -61,7 +61,7 @@ type Node struct {
 	// Hardware, if there is one, is what its host finds the machine made of.
 	Hardware func() api.Hardware
 	// Holds, if there is one, hears of what is held before it is.
-	Holds func(was, is agent.Held)
+	Holds func(was, is agent.PersistedState)
 }
 
 // A Life is what a node is between power and power cut. Host.Linked takes it.
@@ -89,17 +89,17 @@ func (n *Node) Live(l Line) *Life {
 // Moment implements agent.Link.
 func (l *Life) Moment() agent.Moment { return l.line.Moment() }
 
-// Dice implements agent.Link.
-func (l *Life) Dice() float64 { return l.line.Dice() }
+// Rand implements agent.Link.
+func (l *Life) Rand() float64 { return l.line.Rand() }
 
-// Say implements agent.Link.
-func (l *Life) Say(text string) { l.line.Say(text) }
+// Log implements agent.Link.
+func (l *Life) Log(text string) { l.line.Log(text) }
 
 // Pause implements agent.Link.
 func (l *Life) Pause(d time.Duration) error { return l.line.Sleep(d) }
 
-// Woken implements agent.Link.
-func (l *Life) Woken() string { return "" }
+// TakeTrigger implements agent.Link.
+func (l *Life) TakeTrigger() string { return "" }
 
 // Health implements agent.Link.
 func (l *Life) Health() error {
@@ -110,17 +110,17 @@ func (l *Life) Health() error {
 	return l.once(CallHealth, all)
 }
 
-// Held implements agent.Link.
-func (l *Life) Held() (h agent.Held, err error) {
+// Load implements agent.Link.
+func (l *Life) Load() (h agent.PersistedState, err error) {
 	if l.it.Kept != nil {
 		err = json.Unmarshal(l.it.Kept, &h)
 	}
 	return h, err
 }
 
-// Hold implements agent.Link.
-func (l *Life) Hold(h agent.Held) error {
-	was, err := l.Held()
+// Save implements agent.Link.
+func (l *Life) Save(h agent.PersistedState) error {
+	was, err := l.Load()
 	if err != nil {
 		return err
 	}
@@ -131,8 +131,8 @@ func (l *Life) Hold(h agent.Held) error {
 	return err
 }
 
-// Lost implements agent.Link, as package linux's does.
-func (l *Life) Lost() (bool, error) { return len(l.it.Ground.All()) == 0, nil }
+// LedgerLost implements agent.Link, as package linux's does.
+func (l *Life) LedgerLost() (bool, error) { return len(l.it.Ground.All()) == 0, nil }
 
 // Apply implements agent.Link.
 func (l *Life) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
@@ -154,14 +154,14 @@ func (l *Life) names(d *resource.Declaration) map[string]string {
 // Updated implements agent.Link: nobody has installed another version.
 func (l *Life) Updated() bool { return false }
 
-// Proven implements agent.Link.
-func (l *Life) Proven() error { return nil }
+// MarkProven implements agent.Link.
+func (l *Life) MarkProven() error { return nil }
 
 // Reboot implements agent.Link.
 func (l *Life) Reboot() error { return l.line.Reboot() }
 
-// Forget implements agent.Link.
-func (l *Life) Forget() error { return l.line.Forget() }
+// DeleteIdentity implements agent.Link.
+func (l *Life) DeleteIdentity() error { return l.line.Forget() }
 
 // Certify implements agent.Link.
 func (l *Life) Certify(anew, rekey bool) error { return l.line.Certify(anew, rekey) }

@@ -25,7 +25,7 @@ type Pool struct {
 
 // A SetupDriver performs the steps of Setup on a machine. Each call performs one change
 // or one read. Errors are shown to operators and must not contain secrets.
-type Hands interface {
+type SetupDriver interface {
 	// ServerUUID returns the UUID that this machine announced.
 	ServerUUID() string
 	// PrivateKey returns the private half of the key pair generated for this boot.

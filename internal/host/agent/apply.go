@@ -31,7 +31,7 @@ type Resources interface {
 	Run(a *resource.Action) error
 	// Backup durably copies the original of a resource before it is adopted, and
 	// returns the location of the copy.
-	Keep(ref resource.Ref) (string, error)
+	Backup(ref resource.Ref) (string, error)
 	// Remove deletes a resource that the agent created, including leftovers of an
 	// interrupted creation. Stop stops a service or container, if it exists, and
 	// disables it at boot.
@@ -85,15 +85,15 @@ type Work struct {
 // syncInterval is the number of file records written between syncs. Intents are durable
 // before the first change, so a crash between syncs only means reading those resources
 // again.
-const syncEvery = 64
+const syncInterval = 64
 
 // An applier holds the state of one apply.
-type applying struct {
+type applier struct {
 	Work
-	m         Resources
+	machine   Resources
 	ledger    Ledger
-	bad       map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
-	lost      map[resource.Ref]bool             // missing disks and the resources that depend on them
+	failures  map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
+	missing   map[resource.Ref]bool             // missing disks and the resources that depend on them
 	triggered map[resource.Ref][]resource.Ref   // maps a trigger to the resources it restarts
 	intended  map[resource.Ref]bool             // resources whose intent was first recorded by this apply
 	unsynced  int
@@ -106,7 +106,7 @@ type applying struct {
 // error aborts the apply and is returned, because a change that cannot be recorded must
 // not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
-	a := &applying{Work: w, m: m, ledger: ledger, bad: map[resource.Ref]resource.Outcome{}, lost: map[resource.Ref]bool{}, triggered: map[resource.Ref][]resource.Ref{}, intended: map[resource.Ref]bool{}}
+	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, triggered: map[resource.Ref][]resource.Ref{}, intended: map[resource.Ref]bool{}}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
 	for i := range w.Declaration.Resources {
 		r := &w.Declaration.Resources[i]
@@ -114,7 +114,7 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 			a.triggered[t] = append(a.triggered[t], r.Ref())
 		}
 	}
-	err := a.all()
+	err := a.applyAll()
 	if e := a.sync(); err == nil {
 		err = e
 	}
@@ -130,7 +130,7 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	return a.report, err
 }
 
-func (a *applying) all() error {
+func (a *applier) applyAll() error {
 	if a.Trigger == TriggerCutOff {
 		return a.stopAll()
 	}
@@ -139,7 +139,7 @@ func (a *applying) all() error {
 			return err
 		}
 	}
-	if err := a.intend(); err != nil {
+	if err := a.recordIntents(); err != nil {
 		return err
 	}
 	dirs := a.declaredDirectories()
@@ -150,15 +150,15 @@ func (a *applying) all() error {
 		if a.Begin != nil {
 			a.Begin(i, ref)
 		}
-		line, err := a.one(r, dirs)
+		line, err := a.applyResource(r, dirs)
 		if err != nil {
 			return fmt.Errorf("cannot record %s in the ledger: %w", ref, err)
 		}
 		line.Ref = ref
 		if line.Outcome == resource.OutcomeFailed || line.Outcome == resource.OutcomeUnknown {
-			a.bad[line.Ref] = line.Outcome
+			a.failures[line.Ref] = line.Outcome
 			if r.Disk != nil && line.Outcome == resource.OutcomeFailed {
-				a.lost[line.Ref] = true
+				a.missing[line.Ref] = true
 			}
 		}
 		a.report.Lines = append(a.report.Lines, line)
@@ -167,7 +167,7 @@ func (a *applying) all() error {
 }
 
 // declaredDirectories returns the declared directories and disks, keyed by path.
-func (a *applying) declaredDirectories() map[string]resource.Ref {
+func (a *applier) declaredDirectories() map[string]resource.Ref {
 	dirs := map[string]resource.Ref{}
 	for i := range a.Declaration.Resources {
 		if r := &a.Declaration.Resources[i]; r.Kind() == resource.KindDirectory || r.Kind() == resource.KindDisk {
@@ -178,12 +178,12 @@ func (a *applying) declaredDirectories() map[string]resource.Ref {
 }
 
 // failedDependency returns an earlier resource that r depends on and that failed.
-func (a *applying) blocked(r *resource.Resource, dirs map[string]resource.Ref) (resource.Ref, bool) {
-	if len(a.bad) == 0 {
+func (a *applier) failedDependency(r *resource.Resource, dirs map[string]resource.Ref) (resource.Ref, bool) {
+	if len(a.failures) == 0 {
 		return "", false
 	}
 	for _, ref := range r.After {
-		if a.bad[ref] != "" {
+		if a.failures[ref] != "" {
 			return ref, true
 		}
 	}
@@ -192,7 +192,7 @@ func (a *applying) blocked(r *resource.Resource, dirs map[string]resource.Ref) (
 		return "", false
 	}
 	for dir := path.Dir(p); dir != "/"; dir = path.Dir(dir) {
-		if ref := dirs[dir]; a.bad[ref] != "" {
+		if ref := dirs[dir]; a.failures[ref] != "" {
 			return ref, true
 		}
 	}
@@ -202,25 +202,25 @@ func (a *applying) blocked(r *resource.Resource, dirs map[string]resource.Ref) (
 // recordIntents runs before any change. It reads each resource that is not in the
 // ledger and records that the agent is about to create or adopt it. This lets the agent
 // recognize as its own a service that its package started, or a file left by a crash.
-func (a *applying) intend() error {
+func (a *applier) recordIntents() error {
 	if a.DryRun {
 		return nil
 	}
 	for i := range a.Declaration.Resources {
 		r := &a.Declaration.Resources[i]
 		ref := r.Ref()
-		if ref == self || r.Unread != nil {
+		if ref == agentService || r.Unread != nil {
 			continue
 		}
 		o, known := a.ledger.Get(ref)
-		if known && (o.Origin != resource.OriginFound || !r.Adopt || a.word(r, o) == resource.ResolveKeep) {
+		if known && (o.Origin != resource.OriginFound || !r.Adopt || a.resolution(r, o) == resource.ResolveKeep) {
 			continue
 		}
-		o, owned, err := a.claim(r)
+		o, owned, err := a.claimResource(r)
 		if err != nil || !owned {
 			continue // applyResource reports the reason later
 		}
-		if err := a.write(o); err != nil {
+		if err := a.record(o); err != nil {
 			return fmt.Errorf("cannot record %s in the ledger: %w", ref, err)
 		}
 	}
@@ -230,8 +230,8 @@ func (a *applying) intend() error {
 }
 
 // claimResource decides whether the agent may own a resource that is not in the ledger.
-func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
-	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.m.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Begun: true}
+func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, error) {
+	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Begun: true}
 	want, err := r.Want(a.Names)
 	if err != nil {
 		return o, false, err
@@ -245,11 +245,11 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 	if r.Kind() == resource.KindAction {
 		return o, false, nil // recorded when it runs
 	}
-	is, err := a.m.Read(r.Ref())
+	is, err := a.machine.Read(r.Ref())
 	switch {
 	case err != nil:
 		return o, false, err
-	case free(r, is):
+	case isUnclaimed(r, is):
 		a.intended[o.Ref] = true
 		return o, true, nil
 	case r.Adopt && r.Path() != "" && is[resource.FieldType] != string(r.Kind()):
@@ -263,7 +263,7 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 			return o, true, nil
 		}
 		if r.Path() != "" {
-			o.Original, err = a.m.Keep(r.Ref())
+			o.Original, err = a.machine.Backup(r.Ref())
 		}
 		return o, err == nil, err
 	case is.Satisfies(want) && r.OfDisks(): // its ID proves that the agent owns it
@@ -279,14 +279,14 @@ func (a *applying) claim(r *resource.Resource) (resource.Owned, bool, error) {
 // isUnclaimed reports whether the agent can create r without touching anything it does
 // not own. The agent never owns a service's unit file, so a service that is stopped and
 // disabled counts as unclaimed.
-func free(r *resource.Resource, is resource.State) bool {
-	return is == nil || r.Kind() == resource.KindService && !active(is)
+func isUnclaimed(r *resource.Resource, is resource.State) bool {
+	return is == nil || r.Kind() == resource.KindService && !isActive(is)
 }
 
 // record writes a ledger entry and syncs when needed. Files and directories can number
 // in the thousands, so their syncs are batched. Other kinds are slow to apply and are
 // synced at once, so that the work is not repeated.
-func (a *applying) write(o resource.Owned) error {
+func (a *applier) record(o resource.Owned) error {
 	if a.DryRun {
 		return nil
 	}
@@ -294,16 +294,16 @@ func (a *applying) write(o resource.Owned) error {
 		return err
 	}
 	a.unsynced++
-	if k := o.Ref.Kind(); !o.Begun && k != resource.KindFile && k != resource.KindDirectory || a.unsynced >= syncEvery {
+	if k := o.Ref.Kind(); !o.Begun && k != resource.KindFile && k != resource.KindDirectory || a.unsynced >= syncInterval {
 		return a.sync()
 	}
 	return nil
 }
 
 // sync makes the changes durable, then the ledger.
-func (a *applying) sync() error {
+func (a *applier) sync() error {
 	a.unsynced = 0
-	if err := a.m.Sync(); err != nil {
+	if err := a.machine.Sync(); err != nil {
 		return fmt.Errorf("cannot sync changes to disk: %w", err)
 	}
 	return a.ledger.Sync()
@@ -315,7 +315,7 @@ var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService,
 
 // removeUndeclared applies the removal table to each owned resource that is no longer
 // declared.
-func (a *applying) removeUndeclared() error {
+func (a *applier) removeUndeclared() error {
 	declared := map[resource.Ref]bool{}
 	for i := range a.Declaration.Resources {
 		declared[a.Declaration.Resources[i].Ref()] = true
@@ -337,22 +337,22 @@ func (a *applying) removeUndeclared() error {
 		}
 		return strings.Compare(y.Ref.Key(), x.Ref.Key()) // deeper paths first
 	})
-	went, unclear := map[resource.Ref]bool{}, a.Declaration.Unclear()
+	removed, unclear := map[resource.Ref]bool{}, a.Declaration.Unclear()
 	for _, o := range gone {
 		if unclear != "" {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
 			continue
 		}
-		if in, holds := held(o, all, went); holds {
+		if in, generation := findOwnedChild(o, all, removed); generation {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
 			continue
 		}
-		line := Remove(o, a.m, a.DryRun)
+		line := Remove(o, a.machine, a.DryRun)
 		a.report.Lines = append(a.report.Lines, line)
 		if line.Outcome == resource.OutcomeFailed {
 			continue // retried on the next apply
 		}
-		if went[o.Ref] = true; a.DryRun {
+		if removed[o.Ref] = true; a.DryRun {
 			continue
 		}
 		if err := a.ledger.Forget(o.Ref); err != nil {
@@ -364,13 +364,13 @@ func (a *applying) removeUndeclared() error {
 
 // findOwnedChild returns an owned resource that still exists inside o, a directory that
 // the agent created.
-func held(o resource.Owned, all []resource.Owned, went map[resource.Ref]bool) (resource.Ref, bool) {
+func findOwnedChild(o resource.Owned, all []resource.Owned, removed map[resource.Ref]bool) (resource.Ref, bool) {
 	if o.Ref.Kind() != resource.KindDirectory || o.Removal() != resource.RemovalRemove {
 		return "", false
 	}
 	for _, in := range all {
 		k := in.Ref.Kind()
-		if (k == resource.KindFile || k == resource.KindDirectory) && !went[in.Ref] && in.Removal() == resource.RemovalRemove && strings.HasPrefix(in.Ref.Key(), o.Ref.Key()+"/") {
+		if (k == resource.KindFile || k == resource.KindDirectory) && !removed[in.Ref] && in.Removal() == resource.RemovalRemove && strings.HasPrefix(in.Ref.Key(), o.Ref.Key()+"/") {
 			return in.Ref, true
 		}
 	}

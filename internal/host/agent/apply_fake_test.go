@@ -12,12 +12,12 @@ import (
 )
 
 // errPowerLost is returned by every call after a simulated power loss.
-var errCut = errors.New("power lost")
+var errPowerLost = errors.New("power lost")
 
 // A powerSupply fails after a set number of side effects.
-type plug struct{ left int }
+type powerSupply struct{ left int }
 
-func (p *plug) pull() bool {
+func (p *powerSupply) consume() bool {
 	p.left--
 	return p.left < 0
 }
@@ -25,35 +25,35 @@ func (p *plug) pull() bool {
 // machine is an in-memory Resources that holds resource states and backups. Each change
 // is atomic.
 type machine struct {
-	*plug
-	there  map[resource.Ref]resource.State
-	before map[resource.Ref]resource.State // state at the last sync of each resource changed since
-	kept   map[resource.Ref]resource.State
-	done   map[string]int // run count of each action
-	starts map[resource.Ref]int
-	reads  map[resource.Ref]string // content of /srv/a when each service started
-	broken map[resource.Ref]string // every change fails with this message
-	stays  map[resource.Ref]bool   // resources that survive removal
-	blind  map[resource.Ref]int    // number of reads that will fail
-	now    time.Time
-	log    []string
+	*powerSupply
+	resources  map[resource.Ref]resource.State
+	before     map[resource.Ref]resource.State // state at the last sync of each resource changed since
+	kept       map[resource.Ref]resource.State
+	done       map[string]int // run count of each action
+	starts     map[resource.Ref]int
+	reads      map[resource.Ref]string // content of /srv/a when each service started
+	broken     map[resource.Ref]string // every change fails with this message
+	stays      map[resource.Ref]bool   // resources that survive removal
+	unreadable map[resource.Ref]int    // number of reads that will fail
+	now        time.Time
+	log        []string
 }
 
 func newFake() *machine {
-	return &machine{plug: &plug{1 << 30}, there: map[resource.Ref]resource.State{}, before: map[resource.Ref]resource.State{}, kept: map[resource.Ref]resource.State{}, done: map[string]int{},
-		starts: map[resource.Ref]int{}, reads: map[resource.Ref]string{}, broken: map[resource.Ref]string{}, blind: map[resource.Ref]int{}, now: time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC)}
+	return &machine{powerSupply: &powerSupply{1 << 30}, resources: map[resource.Ref]resource.State{}, before: map[resource.Ref]resource.State{}, kept: map[resource.Ref]resource.State{}, done: map[string]int{},
+		starts: map[resource.Ref]int{}, reads: map[resource.Ref]string{}, broken: map[resource.Ref]string{}, unreadable: map[resource.Ref]int{}, now: time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC)}
 }
 
 func (m *machine) effect(ref resource.Ref, what string, do func()) error {
-	if m.pull() {
-		return errCut
+	if m.consume() {
+		return errPowerLost
 	}
-	if why := m.broken[ref]; why != "" {
-		return errors.New(why)
+	if reason := m.broken[ref]; reason != "" {
+		return errors.New(reason)
 	}
 	m.log = append(m.log, what+" "+string(ref))
 	if _, known := m.before[ref]; !known && (ref.Kind() == resource.KindFile || ref.Kind() == resource.KindDirectory) {
-		m.before[ref] = maps.Clone(m.there[ref])
+		m.before[ref] = maps.Clone(m.resources[ref])
 	}
 	do()
 	return nil
@@ -61,7 +61,7 @@ func (m *machine) effect(ref resource.Ref, what string, do func()) error {
 
 func (m *machine) Sync() error {
 	if m.left < 0 {
-		return errCut
+		return errPowerLost
 	}
 	clear(m.before)
 	return nil
@@ -73,9 +73,9 @@ func (m *machine) powerCut(back func(resource.Ref) bool) {
 		switch was := m.before[ref]; {
 		case !back(ref):
 		case was == nil:
-			delete(m.there, ref)
+			delete(m.resources, ref)
 		default:
-			m.there[ref] = was
+			m.resources[ref] = was
 		}
 	}
 	clear(m.before)
@@ -83,20 +83,20 @@ func (m *machine) powerCut(back func(resource.Ref) bool) {
 
 func (m *machine) start(ref resource.Ref) {
 	m.starts[ref]++
-	m.reads[ref] = m.there["file:/srv/a"]["content"]
+	m.reads[ref] = m.resources["file:/srv/a"]["content"]
 }
 
 func (m *machine) Now() time.Time { return m.now }
 
 func (m *machine) Read(ref resource.Ref) (resource.State, error) {
 	if m.left < 0 {
-		return nil, errCut
+		return nil, errPowerLost
 	}
-	if m.blind[ref] > 0 {
-		m.blind[ref]--
+	if m.unreadable[ref] > 0 {
+		m.unreadable[ref]--
 		return nil, errors.New("no response")
 	}
-	return maps.Clone(m.there[ref]), nil
+	return maps.Clone(m.resources[ref]), nil
 }
 
 func (m *machine) want(r *resource.Resource, text string) resource.State {
@@ -114,14 +114,14 @@ func (m *machine) want(r *resource.Resource, text string) resource.State {
 }
 
 func (m *machine) Create(r *resource.Resource, text string) error {
-	if m.there[r.Ref()] != nil {
+	if m.resources[r.Ref()] != nil {
 		return fmt.Errorf("%s already exists", r.Ref())
 	}
 	return m.effect(r.Ref(), "create", func() {
-		m.there[r.Ref()] = m.want(r, text)
+		m.resources[r.Ref()] = m.want(r, text)
 		if r.Package != nil { // as on Debian, installing a package starts its service
 			unit := resource.NewRef(resource.KindService, r.Package.Name+".service")
-			m.there[unit] = resource.State{"enabled": "yes", "running": "yes"}
+			m.resources[unit] = resource.State{"enabled": "yes", "running": "yes"}
 			m.start(unit)
 		}
 		if r.Service != nil || r.Container != nil {
@@ -135,7 +135,7 @@ func (m *machine) Update(r *resource.Resource, text string, is resource.State) e
 		if r.Service != nil && is["running"] != "yes" {
 			m.start(r.Ref())
 		}
-		m.there[r.Ref()] = m.want(r, text)
+		m.resources[r.Ref()] = m.want(r, text)
 	})
 }
 
@@ -149,40 +149,40 @@ func (m *machine) Run(a *resource.Action) error {
 	return m.effect(resource.NewRef(resource.KindAction, a.Name), "run", func() { m.done[a.Name]++ })
 }
 
-func (m *machine) Keep(ref resource.Ref) (string, error) {
-	return "originals/" + ref.Key(), m.effect(ref, "keep", func() { m.kept[ref] = maps.Clone(m.there[ref]) })
+func (m *machine) Backup(ref resource.Ref) (string, error) {
+	return "originals/" + ref.Key(), m.effect(ref, "keep", func() { m.kept[ref] = maps.Clone(m.resources[ref]) })
 }
 
 func (m *machine) Remove(ref resource.Ref) error {
-	if m.there[ref] == nil && m.left >= 0 {
+	if m.resources[ref] == nil && m.left >= 0 {
 		return nil
 	}
 	return m.effect(ref, "remove", func() {
 		if !m.stays[ref] {
-			delete(m.there, ref)
+			delete(m.resources, ref)
 		}
 	})
 }
 
 func (m *machine) Stop(ref resource.Ref) error {
-	return m.effect(ref, "stop", func() { m.there[ref] = resource.State{"enabled": "no", "running": "no"} })
+	return m.effect(ref, "stop", func() { m.resources[ref] = resource.State{"enabled": "no", "running": "no"} })
 }
 
 func (m *machine) Halt(ref resource.Ref) error {
-	return m.effect(ref, "halt", func() { m.there[ref]["running"] = "no" })
+	return m.effect(ref, "halt", func() { m.resources[ref]["running"] = "no" })
 }
 
 func (m *machine) Restore(o resource.Owned) error {
-	return m.effect(o.Ref, "restore", func() { m.there[o.Ref] = maps.Clone(o.Found) })
+	return m.effect(o.Ref, "restore", func() { m.resources[o.Ref] = maps.Clone(o.Found) })
 }
 
 // ledger is an in-memory Ledger that loses unsynced entries in a crash.
 type ledger struct {
-	*plug
+	*powerSupply
 	now, written, durable map[resource.Ref]resource.Owned
 }
 
-func newLedger(p *plug) *ledger {
+func newLedger(p *powerSupply) *ledger {
 	return &ledger{p, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}}
 }
 
@@ -193,16 +193,16 @@ func (l *ledger) All() []resource.Owned {
 }
 
 func (l *ledger) Write(o resource.Owned) error {
-	if l.pull() {
-		return errCut
+	if l.consume() {
+		return errPowerLost
 	}
 	l.now[o.Ref] = o
 	return nil
 }
 
 func (l *ledger) Forget(ref resource.Ref) error {
-	if l.pull() {
-		return errCut
+	if l.consume() {
+		return errPowerLost
 	}
 	delete(l.now, ref)
 	return nil
@@ -212,8 +212,8 @@ func (l *ledger) Sync() error {
 	if l.left >= 0 {
 		l.written = maps.Clone(l.now)
 	}
-	if l.pull() {
-		return errCut
+	if l.consume() {
+		return errPowerLost
 	}
 	l.durable = maps.Clone(l.now)
 	return nil

@@ -11,50 +11,50 @@ import (
 const (
 	// maxDriftReverts is how many times the agent reverts the same external change.
 	// After that it reports the change and leaves it.
-	undoneMost = 2
+	maxDriftReverts = 2
 	// driftResetAfter is how long the change must stay away for the count to reset.
-	undoneRest = 24 * time.Hour
+	driftResetAfter = 24 * time.Hour
 )
 
 // agentService is the agent's own service.
-var self = resource.NewRef(resource.KindService, "muster-host.service")
+var agentService = resource.NewRef(resource.KindService, "muster-host.service")
 
 // applyResource makes one resource match its declaration. It returns only ledger
 // errors.
-func (a *applying) one(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
+func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
 	if r.Unread != nil {
-		return failed("this version of muster-host does not support %s; update it", r.Unread.Why), nil
+		return failedLine("this version of muster-host does not support %s; update it", r.Unread.Why), nil
 	}
 	ref := r.Ref()
-	if on, is := a.blocked(r, dirs); is {
-		if a.lost[on] {
-			a.lost[ref] = true
-			return a.halt(r, on)
+	if on, is := a.failedDependency(r, dirs); is {
+		if a.missing[on] {
+			a.missing[ref] = true
+			return a.haltDependent(r, on)
 		}
-		return unknown("skipped: dependency %s failed", on), nil
+		return unknownLine("skipped: dependency %s failed", on), nil
 	}
 	if r.Action != nil {
-		return a.action(r)
+		return a.applyAction(r)
 	}
-	if ref == self {
-		return failed("the agent cannot manage its own service: its package enables it, and it restarts by itself when its binary changes; remove it from the declaration"), nil
+	if ref == agentService {
+		return failedLine("the agent cannot manage its own service: its package enables it, and it restarts by itself when its binary changes; remove it from the declaration"), nil
 	}
 	want, err := r.Want(a.Names)
 	if err != nil {
-		return failed("%v", err), nil
+		return failedLine("%v", err), nil
 	}
-	is, err := a.m.Read(ref)
+	is, err := a.machine.Read(ref)
 	if err != nil {
-		return unknown("cannot read its state: %v", err), nil
+		return unknownLine("cannot read its state: %v", err), nil
 	}
-	if b := a.RolledBack; b.refuses(r, is) {
-		return failed("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
+	if b := a.RolledBack; b.blocksInstall(r, is) {
+		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
 	o, known := a.ledger.Get(ref)
 	if !known && (is == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back it up, or it has since disappeared
-		claimed, may, err := a.claim(r)
+		claimed, may, err := a.claimResource(r)
 		if err != nil {
-			return failed("%v", err), nil
+			return failedLine("%v", err), nil
 		}
 		if o, known = claimed, may; may && !a.DryRun {
 			if err := a.ledger.Write(o); err != nil {
@@ -66,34 +66,34 @@ func (a *applying) one(r *resource.Resource, dirs map[string]resource.Ref) (reso
 		}
 	}
 	if !known {
-		return a.notOurs(r, is, want), nil
+		return a.unmanagedLine(r, is, want), nil
 	}
 	if o.Overruled && !a.Local && r.Resolve != resource.ResolveTake {
 		o.Overruled = false
-		if err := a.write(o); err != nil {
+		if err := a.record(o); err != nil {
 			return resource.Line{}, err
 		}
 	}
-	return a.owned(r, o, is, want)
+	return a.applyOwned(r, o, is, want)
 }
 
-func failed(format string, args ...any) resource.Line {
+func failedLine(format string, args ...any) resource.Line {
 	return resource.Line{Outcome: resource.OutcomeFailed, Reason: fmt.Sprintf(format, args...)}
 }
 
-func unknown(format string, args ...any) resource.Line {
+func unknownLine(format string, args ...any) resource.Line {
 	return resource.Line{Outcome: resource.OutcomeUnknown, Reason: fmt.Sprintf(format, args...)}
 }
 
 // haltDependent stops a managed workload whose disk is missing. It is restarted when
 // the disk returns. Workloads that the agent does not own are left alone.
-func (a *applying) halt(r *resource.Resource, on resource.Ref) (resource.Line, error) {
-	line := unknown("skipped: dependency %s failed", on)
+func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource.Line, error) {
+	line := unknownLine("skipped: dependency %s failed", on)
 	o, known := a.ledger.Get(r.Ref())
-	if !known || o.Origin == resource.OriginFound || o.Conflict || r.Service == nil && r.Container == nil || r.Ref() == self {
+	if !known || o.Origin == resource.OriginFound || o.Conflict || r.Service == nil && r.Container == nil || r.Ref() == agentService {
 		return line, nil
 	}
-	is, err := a.m.Read(r.Ref())
+	is, err := a.machine.Read(r.Ref())
 	if err != nil || is[resource.FieldRunning] != resource.Yes {
 		return line, nil
 	}
@@ -107,17 +107,17 @@ func (a *applying) halt(r *resource.Resource, on resource.Ref) (resource.Line, e
 	if err := a.ledger.Sync(); err != nil {
 		return line, err
 	}
-	if err := a.m.Halt(r.Ref()); err != nil {
-		return failed("dependency %s failed, and stopping this resource also failed: %v", on, err), nil
+	if err := a.machine.Halt(r.Ref()); err != nil {
+		return failedLine("dependency %s failed, and stopping this resource also failed: %v", on, err), nil
 	}
 	return line, nil
 }
 
 // unmanagedLine returns the report line for an existing resource that the agent has
 // never owned.
-func (a *applying) notOurs(r *resource.Resource, is, want resource.State) resource.Line {
+func (a *applier) unmanagedLine(r *resource.Resource, is, want resource.State) resource.Line {
 	if is == nil {
-		return unknown("it disappeared during the apply; the next apply will check again")
+		return unknownLine("it disappeared during the apply; the next apply will check again")
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(is, want)}
 	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; set \"adopt\": true to manage it", r.Kind())
@@ -125,62 +125,62 @@ func (a *applying) notOurs(r *resource.Resource, is, want resource.State) resour
 }
 
 // applyOwned applies a resource that is in the ledger.
-func (a *applying) owned(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
+func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
 	if o.Begun && is != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !is.Satisfies(o.Applied) && !is.Satisfies(want) {
 		// The agent recorded an intent to create it, but something else appeared there
 		// first.
-		line := a.notOurs(r, is, want)
+		line := a.unmanagedLine(r, is, want)
 		if a.DryRun {
 			return line, nil
 		}
 		return line, a.ledger.Forget(o.Ref)
 	}
 	if o.Origin == resource.OriginFound && !is.Satisfies(want) {
-		line := a.notOurs(r, is, want)
+		line := a.unmanagedLine(r, is, want)
 		line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())
 		if o.Resolved == resource.ResolveKeep {
-			line.Reason = keptByWord
+			line.Reason = reasonKeptByOperator
 		}
 		return line, nil
 	}
 	if o.Conflict {
-		return a.conflict(r, o, is, want)
+		return a.applyConflict(r, o, is, want)
 	}
 	if is.Satisfies(want) {
-		return a.settled(r, o, want)
+		return a.applyUnchanged(r, o, want)
 	}
-	return a.change(r, o, is, want)
+	return a.applyChange(r, o, is, want)
 }
 
 // applyConflict handles an adopted resource that differs from its declaration. The
 // existing state stays until an operator resolves the conflict.
-func (a *applying) conflict(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
-	word := a.word(r, o)
+func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
+	word := a.resolution(r, o)
 	switch {
 	case is.Satisfies(want):
 		o.Conflict = false
-		return a.settled(r, o, want)
+		return a.applyUnchanged(r, o, want)
 	case word == resource.ResolveTake:
 		o.Conflict = false
-		line, err := a.change(r, o, is, want)
+		line, err := a.applyChange(r, o, is, want)
 		return line, err
 	case word == resource.ResolveKeep:
 		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, word, a.Declaration.Generation
 		o.Overruled = r.Resolve == resource.ResolveTake
-		line := a.notOurs(r, is, want)
-		line.Reason = keptByWord
-		return line, a.write(o)
+		line := a.unmanagedLine(r, is, want)
+		line.Reason = reasonKeptByOperator
+		return line, a.record(o)
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Did: "adopted", Differences: resource.Differences(is, want)}
 	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster node resolve`"
 	return line, nil
 }
 
-const keptByWord = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster node resolve` to apply the declaration instead"
+const reasonKeptByOperator = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster node resolve` to apply the declaration instead"
 
 // resolution returns the latest operator decision about a conflict. In order of
 // precedence it comes from the local command, a newer declaration, or the ledger.
-func (a *applying) word(r *resource.Resource, o resource.Owned) resource.Resolution {
+func (a *applier) resolution(r *resource.Resource, o resource.Owned) resource.Resolution {
 	switch w := a.Resolve[o.Ref]; {
 	case w != "":
 		return w
@@ -193,7 +193,7 @@ func (a *applying) word(r *resource.Resource, o resource.Owned) resource.Resolut
 
 // applyUnchanged handles a resource that already matches its declaration. It may still
 // need a restart or a ledger update.
-func (a *applying) settled(r *resource.Resource, o resource.Owned, want resource.State) (resource.Line, error) {
+func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	local := o.Local && a.Local
 	stale := o.Begun || o.Halted || o.Local != local || !want.Satisfies(o.Applied) || !o.Applied.Satisfies(want)
@@ -203,23 +203,23 @@ func (a *applying) settled(r *resource.Resource, o resource.Owned, want resource
 			line.Reason = "created by an earlier apply that was interrupted"
 		}
 	}
-	restart, triggers, err := a.restart(r, o)
+	restart, triggers, err := a.restartIfTriggered(r, o)
 	switch {
 	case err != nil:
-		return failed("matches the declaration, but the restart failed: %v", err), nil
+		return failedLine("matches the declaration, but the restart failed: %v", err), nil
 	case restart:
 		line.Outcome, line.Did, line.Reason = resource.OutcomeChanged, "restarted", ""
 	}
 	if stale || restart || triggers != o.Triggers {
 		o.Halted = false
 		o.Begun, o.Local, o.Applied, o.Triggers, o.Generation = false, local, want, triggers, a.Declaration.Generation
-		return line, a.write(o)
+		return line, a.record(o)
 	}
 	return line, nil
 }
 
 // applyChange puts a resource into its declared state and reads it back.
-func (a *applying) change(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
+func (a *applier) applyChange(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeChanged, Did: "updated", Differences: resource.Differences(is, want)}
 	switch {
 	case r.Disk != nil:
@@ -234,36 +234,36 @@ func (a *applying) change(r *resource.Resource, o resource.Owned, is, want resou
 		line.Did = "created"
 	}
 	if line.Drift = !o.Begun && !o.Halted && !r.OfDisks() && !o.Conflict && o.Applied.Satisfies(want) && want.Satisfies(o.Applied); line.Drift {
-		if left := a.drifted(&o, &line, is); left {
+		if left := a.recordDrift(&o, &line, is); left {
 			return line, nil
 		}
 	}
 	if a.DryRun {
 		return line, nil
 	}
-	if err := a.soil(r.Ref()); err != nil {
+	if err := a.markRestartPending(r.Ref()); err != nil {
 		return line, err
 	}
-	if err := a.put(r, is); err != nil {
-		bad := failed("%v", err)
+	if err := a.createOrUpdate(r, is); err != nil {
+		bad := failedLine("%v", err)
 		bad.Differences, bad.Drift = line.Differences, line.Drift
 		return bad, nil
 	}
-	now, err := a.m.Read(r.Ref())
+	now, err := a.machine.Read(r.Ref())
 	if err != nil {
-		return unknown("cannot read its state after changing it: %v", err), nil
+		return unknownLine("cannot read its state after changing it: %v", err), nil
 	}
 	if !now.Satisfies(want) {
-		line = failed("still differs after being changed: %s", spell(resource.Differences(now, want)))
+		line = failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(now, want)))
 		return line, nil
 	}
 	o.Halted = false
 	o.Begun, o.Conflict, o.Local, o.Applied, o.Generation = false, false, a.Local && (o.Local || line.Did == "created" || line.Did == "mounted"), want, a.Declaration.Generation
-	o.Triggers = a.triggers(r) // it was just started, so it needs no restart
-	return line, a.write(o)
+	o.Triggers = a.triggerDigest(r) // it was just started, so it needs no restart
+	return line, a.record(o)
 }
 
-func (a *applying) put(r *resource.Resource, is resource.State) error {
+func (a *applier) createOrUpdate(r *resource.Resource, is resource.State) error {
 	text := ""
 	if r.File != nil {
 		var err error
@@ -272,22 +272,22 @@ func (a *applying) put(r *resource.Resource, is resource.State) error {
 		}
 	}
 	if is == nil {
-		return a.m.Create(r, text)
+		return a.machine.Create(r, text)
 	}
-	return a.m.Update(r, text, is)
+	return a.machine.Update(r, text, is)
 }
 
 // recordDrift counts an external change to a managed resource, and reports whether to
 // leave it in place. The same change is reverted twice and after that only reported, so
 // that two tools do not fight forever.
-func (a *applying) drifted(o *resource.Owned, line *resource.Line, is resource.State) (left bool) {
-	now := a.m.Now()
-	what := resource.Hash(spell(resource.Differences(is, o.Applied)))
-	if o.Drift != what || o.UndoneAt == nil || now.Sub(*o.UndoneAt) > undoneRest {
+func (a *applier) recordDrift(o *resource.Owned, line *resource.Line, is resource.State) (left bool) {
+	now := a.machine.Now()
+	what := resource.Hash(formatDifferences(resource.Differences(is, o.Applied)))
+	if o.Drift != what || o.UndoneAt == nil || now.Sub(*o.UndoneAt) > driftResetAfter {
 		o.Drift, o.Undone = what, 0
 	}
 	line.Reason = "changed outside muster since it was last applied"
-	if o.Undone >= undoneMost && !a.Local {
+	if o.Undone >= maxDriftReverts && !a.Local {
 		line.Outcome, line.Did, line.Fought = resource.OutcomeKept, "", true
 		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. Find its source (another configuration tool?). To enforce this resource again, change its declaration or run `muster-host apply`", o.Undone)
 		return true
@@ -302,7 +302,7 @@ func (a *applying) drifted(o *resource.Owned, line *resource.Line, is resource.S
 
 // markRestartPending durably marks the resources that must restart when ref changes. It
 // runs before the change, so that a crash cannot lose a restart.
-func (a *applying) soil(ref resource.Ref) error {
+func (a *applier) markRestartPending(ref resource.Ref) error {
 	wrote := false
 	for _, s := range a.triggered[ref] {
 		if o, known := a.ledger.Get(s); known && o.Triggers != "" {
@@ -321,7 +321,7 @@ func (a *applying) soil(ref resource.Ref) error {
 
 // triggerDigest hashes the last applied state of each restart_on trigger of r. A
 // trigger that the agent does not own contributes only its name.
-func (a *applying) triggers(r *resource.Resource) string {
+func (a *applier) triggerDigest(r *resource.Resource) string {
 	refs := r.RestartOn()
 	if len(refs) == 0 {
 		return ""
@@ -329,15 +329,15 @@ func (a *applying) triggers(r *resource.Resource) string {
 	b := new(strings.Builder)
 	for _, ref := range refs {
 		o, _ := a.ledger.Get(ref)
-		fmt.Fprintln(b, ref, spell(resource.Differences(nil, o.Applied)))
+		fmt.Fprintln(b, ref, formatDifferences(resource.Differences(nil, o.Applied)))
 	}
 	return resource.Hash(b.String())
 }
 
 // restartIfTriggered restarts r if one of its triggers has changed since it last
 // started. A workload that was found running and not adopted is left alone.
-func (a *applying) restart(r *resource.Resource, o resource.Owned) (bool, string, error) {
-	now := a.triggers(r)
+func (a *applier) restartIfTriggered(r *resource.Resource, o resource.Owned) (bool, string, error) {
+	now := a.triggerDigest(r)
 	if now == o.Triggers {
 		return false, now, nil
 	}
@@ -348,12 +348,12 @@ func (a *applying) restart(r *resource.Resource, o resource.Owned) (bool, string
 	if a.DryRun {
 		return true, now, nil
 	}
-	return true, now, a.m.Restart(r.Ref())
+	return true, now, a.machine.Restart(r.Ref())
 }
 
 // applyAction runs an action that is not done yet. An action without "unless" runs once
 // for each distinct command.
-func (a *applying) action(r *resource.Resource) (resource.Line, error) {
+func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 	act := r.Action
 	o, known := a.ledger.Get(r.Ref())
 	form := resource.State{resource.FieldCommand: strings.Join(act.Command, "\x00")}
@@ -361,12 +361,12 @@ func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 	switch {
 	case len(act.Unless) > 0:
 		var err error
-		if done, err = a.m.Done(act); err != nil {
-			return unknown("cannot determine whether it is done: %v", err), nil
+		if done, err = a.machine.Done(act); err != nil {
+			return unknownLine("cannot determine whether it is done: %v", err), nil
 		}
 	case known && o.Applied.Satisfies(form):
 		if o.Begun {
-			return unknown("interrupted with an unknown result, and will not be run twice; add an \"unless\" check or run it manually"), nil
+			return unknownLine("interrupted with an unknown result, and will not be run twice; add an \"unless\" check or run it manually"), nil
 		}
 		done = true
 	}
@@ -374,7 +374,7 @@ func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 		var err error
 		if local := o.Local && a.Local; known && (o.Begun || o.Local != local) {
 			o.Begun, o.Local = false, local
-			err = a.write(o)
+			err = a.record(o)
 		}
 		return resource.Line{Outcome: resource.OutcomeOK}, err
 	}
@@ -382,7 +382,7 @@ func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 	if a.DryRun {
 		return line, nil
 	}
-	o = resource.Owned{Ref: r.Ref(), Origin: resource.OriginCreated, Local: a.Local, Since: a.m.Now(), Generation: a.Declaration.Generation, Applied: form, Begun: true}
+	o = resource.Owned{Ref: r.Ref(), Origin: resource.OriginCreated, Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Applied: form, Begun: true}
 	err := a.ledger.Write(o)
 	if err == nil {
 		err = a.sync()
@@ -390,21 +390,21 @@ func (a *applying) action(r *resource.Resource) (resource.Line, error) {
 	if err != nil {
 		return line, err
 	}
-	if err := a.m.Run(act); err != nil {
+	if err := a.machine.Run(act); err != nil {
 		e := a.ledger.Forget(o.Ref) // allow a retry
 		if e == nil {
 			e = a.sync()
 		}
-		return failed("%v", err), e
+		return failedLine("%v", err), e
 	}
 	o.Begun = false
-	return line, a.write(o)
+	return line, a.record(o)
 }
 
 // formatDifferences formats differences on one line. The ledger stores hashes of this
 // text (Triggers and Drift), so changing the wording would restart services after an
 // agent upgrade.
-func spell(all []resource.Difference) string {
+func formatDifferences(all []resource.Difference) string {
 	b := new(strings.Builder)
 	for i, d := range all {
 		if i > 0 {

@@ -15,7 +15,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-func declare(t rapid.TB, text string) *resource.Declaration {
+func parseDeclaration(t rapid.TB, text string) *resource.Declaration {
 	t.Helper()
 	d, err := resource.Parse("test", []byte(text))
 	if err != nil {
@@ -26,7 +26,7 @@ func declare(t rapid.TB, text string) *resource.Declaration {
 
 func apply(t rapid.TB, m *machine, l *ledger, text string, more ...func(*Work)) resource.Report {
 	t.Helper()
-	w := Work{Declaration: declare(t, text), Names: map[string]string{"hostname": "db1"}, Trigger: "declaration"}
+	w := Work{Declaration: parseDeclaration(t, text), Names: map[string]string{"hostname": "db1"}, Trigger: "declaration"}
 	for _, f := range more {
 		f(&w)
 	}
@@ -41,7 +41,7 @@ func local(w *Work)  { w.Local = true }
 func dryRun(w *Work) { w.DryRun = true }
 
 // summarize formats a report without reasons or differences.
-func lines(r resource.Report) string {
+func summarize(r resource.Report) string {
 	b := new(strings.Builder)
 	for _, l := range r.Lines {
 		fmt.Fprintf(b, "%s %s", l.Outcome, l.Ref)
@@ -61,7 +61,7 @@ func lines(r resource.Report) string {
 
 func expect(t *testing.T, r resource.Report, outcome resource.Outcome, want ...string) {
 	t.Helper()
-	if diff := cmp.Diff(strings.Join(want, "\n"), lines(r)); diff != "" {
+	if diff := cmp.Diff(strings.Join(want, "\n"), summarize(r)); diff != "" {
 		t.Error(diff)
 	}
 	if r.Outcome != outcome {
@@ -77,7 +77,7 @@ const base = `{"resources":[
 
 func TestApply(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	expect(t, apply(t, m, l, base), "changed",
 		"changed directory:/etc/app created", "changed file:/etc/app/a created", "changed package:chrony created",
 		// The package started the service, which may not have read the file.
@@ -97,8 +97,8 @@ func TestApply(t *testing.T) {
 	// When nothing is declared, the removal table leaves the package installed.
 	expect(t, apply(t, m, l, `{"resources":[]}`), "changed",
 		"changed service:chrony.service stopped", "changed file:/etc/app/a removed", "changed directory:/etc/app removed", "ok package:chrony forgotten")
-	if len(l.now) != 0 || m.there["package:chrony"] == nil {
-		t.Errorf("left: %v, %v", l.now, m.there)
+	if len(l.now) != 0 || m.resources["package:chrony"] == nil {
+		t.Errorf("left: %v, %v", l.now, m.resources)
 	}
 }
 
@@ -106,11 +106,11 @@ func TestApply(t *testing.T) {
 // interrupted one, even though its intent is still pending.
 func TestServiceStartedByItsPackage(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	r := apply(t, m, l, `{"resources":[{"package":{"name":"chrony"}},{"service":{"name":"chrony"}}]}`)
 	expect(t, r, "changed", "changed package:chrony created", "changed service:chrony.service created")
-	if why := r.Lines[1].Reason; why != "" {
-		t.Errorf("unexpected reason %q", why)
+	if reason := r.Lines[1].Reason; reason != "" {
+		t.Errorf("unexpected reason %q", reason)
 	}
 	if o, _ := l.Get("service:chrony.service"); o.Begun {
 		t.Error("the ledger entry is still pending")
@@ -118,41 +118,41 @@ func TestServiceStartedByItsPackage(t *testing.T) {
 }
 
 // Existing resources are left unchanged and reported as kept.
-func TestApplyKeepsWhatIsNotOurs(t *testing.T) {
+func TestApplyKeepsUnmanagedResources(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	theirs := map[resource.Ref]resource.State{
 		"directory:/etc/app":     {"type": "directory", "mode": "0700", "owner": "app", "group": "app"},
 		"file:/etc/app/a":        {"type": "file", "mode": "0644", "owner": "root", "group": "root", "content": resource.Hash("theirs")},
 		"package:chrony":         {"type": "installed", "version": "4.3"},
 		"service:chrony.service": {"enabled": "yes", "running": "yes"},
 	}
-	m.there = maps.Clone(theirs)
+	m.resources = maps.Clone(theirs)
 	for range 2 {
 		expect(t, apply(t, m, l, base), "kept",
 			"kept directory:/etc/app", "kept file:/etc/app/a", "ok package:chrony", "ok service:chrony.service")
 	}
 	apply(t, m, l, `{"resources":[]}`)
-	if diff := cmp.Diff(theirs, m.there); diff != "" || len(m.log) != 0 {
+	if diff := cmp.Diff(theirs, m.resources); diff != "" || len(m.log) != 0 {
 		t.Errorf("%v %s", m.log, diff)
 	}
 }
 
 const adopting = `{"resources":[{"file":{"path":"/etc/a","content":"ours"},"adopt":true},{"service":{"name":"web"},"adopt":true}]}`
 
-func theirs() *machine {
+func machineWithExistingResources() *machine {
 	m := newFake()
-	m.there["file:/etc/a"] = resource.State{"type": "file", "mode": "0600", "owner": "root", "group": "root", "content": resource.Hash("theirs")}
-	m.there["service:web.service"] = resource.State{"enabled": "yes", "running": "yes"}
+	m.resources["file:/etc/a"] = resource.State{"type": "file", "mode": "0600", "owner": "root", "group": "root", "content": resource.Hash("theirs")}
+	m.resources["service:web.service"] = resource.State{"enabled": "yes", "running": "yes"}
 	return m
 }
 
 // Adopting backs up the original and changes nothing until an operator resolves the
 // conflict. Removing the declaration restores the original.
 func TestAdopt(t *testing.T) {
-	m := theirs()
-	was := maps.Clone(m.there)
-	l := newLedger(m.plug)
+	m := machineWithExistingResources()
+	was := maps.Clone(m.resources)
+	l := newLedger(m.powerSupply)
 	for range 2 {
 		expect(t, apply(t, m, l, adopting), "kept", "kept file:/etc/a adopted", "ok service:web.service")
 	}
@@ -163,15 +163,15 @@ func TestAdopt(t *testing.T) {
 	expect(t, apply(t, m, l, adopting, take), "changed", "changed file:/etc/a updated", "ok service:web.service")
 	expect(t, apply(t, m, l, adopting), "ok", "ok file:/etc/a", "ok service:web.service")
 	expect(t, apply(t, m, l, `{"resources":[]}`), "changed", "changed service:web.service restored", "changed file:/etc/a restored")
-	if diff := cmp.Diff(was, m.there); diff != "" {
+	if diff := cmp.Diff(was, m.resources); diff != "" {
 		t.Error(diff)
 	}
 }
 
 func TestAdoptKeep(t *testing.T) {
-	m := theirs()
-	was := maps.Clone(m.there)
-	l := newLedger(m.plug)
+	m := machineWithExistingResources()
+	was := maps.Clone(m.resources)
+	l := newLedger(m.powerSupply)
 	apply(t, m, l, adopting)
 	keep := func(w *Work) { w.Resolve = map[resource.Ref]resource.Resolution{"file:/etc/a": resource.ResolveKeep} }
 	expect(t, apply(t, m, l, adopting, keep), "kept", "kept file:/etc/a", "ok service:web.service")
@@ -186,7 +186,7 @@ func TestAdoptKeep(t *testing.T) {
 		}
 	}
 	apply(t, m, l, `{"resources":[]}`)
-	if diff := cmp.Diff(was, m.there); diff != "" {
+	if diff := cmp.Diff(was, m.resources); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -194,9 +194,9 @@ func TestAdoptKeep(t *testing.T) {
 // A resolution in a declaration holds until a newer declaration or a local operator
 // overrides it. Without one, the previous resolution holds.
 func TestResolveDeclared(t *testing.T) {
-	m := theirs()
-	was := maps.Clone(m.there)
-	l := newLedger(m.plug)
+	m := machineWithExistingResources()
+	was := maps.Clone(m.resources)
+	l := newLedger(m.powerSupply)
 	at := func(generation int, word string) string {
 		s := strings.Replace(adopting, `"adopt":true`, `"adopt":true,"resolve":"`+word+`"`, 1)
 		if word == "" {
@@ -220,12 +220,12 @@ func TestResolveDeclared(t *testing.T) {
 		{at(3, ""), []func(*Work){by("take")}, taken},
 		{at(3, ""), nil, same},
 	} {
-		if got, _, _ := strings.Cut(lines(apply(t, m, l, c.text, c.how...)), "\n"); got != c.want {
+		if got, _, _ := strings.Cut(summarize(apply(t, m, l, c.text, c.how...)), "\n"); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.text, got, c.want)
 		}
 	}
 	apply(t, m, l, `{"generation":4,"resources":[]}`)
-	if diff := cmp.Diff(was, m.there); diff != "" {
+	if diff := cmp.Diff(was, m.resources); diff != "" {
 		t.Error(diff)
 	}
 	for _, c := range []struct {
@@ -240,7 +240,7 @@ func TestResolveDeclared(t *testing.T) {
 		{at(8, "take"), nil, taken},
 		{at(9, "keep"), nil, same}, // the conflict is already resolved
 	} {
-		if got, _, _ := strings.Cut(lines(apply(t, m, l, c.text, c.how...)), "\n"); got != c.want {
+		if got, _, _ := strings.Cut(summarize(apply(t, m, l, c.text, c.how...)), "\n"); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.text, got, c.want)
 		}
 	}
@@ -250,11 +250,11 @@ func TestResolveDeclared(t *testing.T) {
 // reverted again, and a local apply resumes enforcement.
 func TestDrift(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	text := `{"resources":[{"file":{"path":"/etc/a","content":"ours"}}]}`
 	apply(t, m, l, text)
 	change := func(content string) {
-		m.there["file:/etc/a"]["content"] = resource.Hash(content)
+		m.resources["file:/etc/a"]["content"] = resource.Hash(content)
 		m.now = m.now.Add(10 * time.Minute)
 	}
 	for _, c := range []struct{ by, want string }{
@@ -265,7 +265,7 @@ func TestDrift(t *testing.T) {
 		{"a person", "changed file:/etc/a updated drift"},
 	} {
 		change(c.by)
-		if got := lines(apply(t, m, l, text)); got != c.want {
+		if got := summarize(apply(t, m, l, text)); got != c.want {
 			t.Errorf("after %s: got %s, want %s", c.by, got, c.want)
 		}
 	}
@@ -273,12 +273,12 @@ func TestDrift(t *testing.T) {
 	apply(t, m, l, text)
 	change("a person")
 	apply(t, m, l, text)
-	if got := lines(apply(t, m, l, text, local)); got != "changed file:/etc/a updated drift fought" {
+	if got := summarize(apply(t, m, l, text, local)); got != "changed file:/etc/a updated drift fought" {
 		t.Error(got)
 	}
 	m.now = m.now.Add(25 * time.Hour)
 	change("a person")
-	if got := lines(apply(t, m, l, text)); got != "changed file:/etc/a updated drift" {
+	if got := summarize(apply(t, m, l, text)); got != "changed file:/etc/a updated drift" {
 		t.Errorf("a day later: %s", got)
 	}
 }
@@ -287,7 +287,7 @@ func TestDrift(t *testing.T) {
 func TestFailureStopsDependents(t *testing.T) {
 	m := newFake()
 	m.broken["directory:/etc/app"] = "the disk is full"
-	r := apply(t, m, newLedger(m.plug), `{"resources":[
+	r := apply(t, m, newLedger(m.powerSupply), `{"resources":[
 	 {"directory":{"path":"/etc/app"}},{"file":{"path":"/etc/app/x/a","content":"1"}},
 	 {"file":{"path":"/etc/b"}},{"service":{"name":"web"},"after":["file:/etc/app/x/a"]},{"service":{"name":"db"}}]}`)
 	expect(t, r, "failed", "failed directory:/etc/app", "unknown file:/etc/app/x/a", "changed file:/etc/b created", "unknown service:web.service", "changed service:db.service created")
@@ -299,11 +299,11 @@ func TestFailureStopsDependents(t *testing.T) {
 // A locally applied resource stays until a declaration takes it over.
 func TestLocal(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	apply(t, m, l, base)
 	expect(t, apply(t, m, l, `{"resources":[{"file":{"path":"/etc/mine","content":"1"}}]}`, local), "changed", "changed file:/etc/mine created")
 	apply(t, m, l, base)
-	if m.there["file:/etc/mine"] == nil || !l.now["file:/etc/mine"].Local {
+	if m.resources["file:/etc/mine"] == nil || !l.now["file:/etc/mine"].Local {
 		t.Error("the locally applied file was removed")
 	}
 	expect(t, apply(t, m, l, `{"resources":[]}`, func(w *Work) { w.Trigger = resource.TriggerRetire; w.DryRun = true }), "kept",
@@ -313,14 +313,14 @@ func TestLocal(t *testing.T) {
 		t.Error("the file is still local after being declared")
 	}
 	apply(t, m, l, `{"resources":[]}`)
-	if m.there["file:/etc/mine"] != nil {
+	if m.resources["file:/etc/mine"] != nil {
 		t.Error("the file still exists after being undeclared")
 	}
 }
 
 func TestDryRun(t *testing.T) {
-	m := theirs()
-	l := newLedger(m.plug)
+	m := machineWithExistingResources()
+	l := newLedger(m.powerSupply)
 	expect(t, apply(t, m, l, base, dryRun), "changed",
 		"changed directory:/etc/app created", "changed file:/etc/app/a created", "changed package:chrony created", "changed service:chrony.service created")
 	expect(t, apply(t, m, l, adopting, dryRun), "kept", "kept file:/etc/a adopted", "ok service:web.service")
@@ -332,7 +332,7 @@ func TestDryRun(t *testing.T) {
 // An action without "unless" runs once, and is not repeated if interrupted.
 func TestAction(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	text := `{"resources":[{"action":{"name":"migrate","command":["x"]}}]}`
 	expect(t, apply(t, m, l, text), "changed", "changed action:migrate ran")
 	expect(t, apply(t, m, l, text), "ok", "ok action:migrate")
@@ -354,7 +354,7 @@ func TestAction(t *testing.T) {
 
 // Removal skips resources that are already gone, were never changed, or have changed
 // type.
-func TestRemoveLooksFirst(t *testing.T) {
+func TestRemoveChecksCurrentState(t *testing.T) {
 	ours := resource.State{"type": "file", "mode": "0644", "owner": "root", "group": "root", "content": resource.Hash("1")}
 	for _, c := range []struct {
 		o    resource.Owned
@@ -367,12 +367,12 @@ func TestRemoveLooksFirst(t *testing.T) {
 		{resource.Owned{Ref: "file:/a", Origin: "found", Applied: ours}, ours, "ok file:/a forgotten"},
 	} {
 		m := newFake()
-		l := newLedger(m.plug)
+		l := newLedger(m.powerSupply)
 		l.now["file:/a"] = c.o
 		if c.is != nil {
-			m.there["file:/a"] = c.is
+			m.resources["file:/a"] = c.is
 		}
-		if got := lines(apply(t, m, l, `{"resources":[]}`)); got != c.want {
+		if got := summarize(apply(t, m, l, `{"resources":[]}`)); got != c.want {
 			t.Errorf("%+v: got %s, want %s", c.o, got, c.want)
 		}
 		if len(m.log) != 0 || len(l.now) != 0 {
@@ -383,9 +383,9 @@ func TestRemoveLooksFirst(t *testing.T) {
 
 // A directory stays managed while it contains managed resources, and is removed after
 // them.
-func TestRemoveDirectoryAfterWhatIsInIt(t *testing.T) {
+func TestRemoveDirectoryAfterContents(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	apply(t, m, l, `{"resources":[{"directory":{"path":"/a"}},{"directory":{"path":"/a/b"}},{"file":{"path":"/a/b/c"}}]}`)
 	m.broken["file:/a/b/c"] = "input/output error"
 	expect(t, apply(t, m, l, `{"resources":[]}`), "failed", "failed file:/a/b/c", "ok directory:/a/b", "ok directory:/a")
@@ -394,15 +394,15 @@ func TestRemoveDirectoryAfterWhatIsInIt(t *testing.T) {
 	for _, more := range []func(*Work){dryRun, func(*Work) {}} {
 		expect(t, apply(t, m, l, `{"resources":[]}`, more), "changed", "changed file:/a/b/c removed", "changed directory:/a/b removed", "changed directory:/a removed")
 	}
-	if len(m.there) != 0 || len(l.now) != 0 {
-		t.Errorf("left: %v, %v", m.there, l.now)
+	if len(m.resources) != 0 || len(l.now) != 0 {
+		t.Errorf("left: %v, %v", m.resources, l.now)
 	}
 }
 
 // A failed removal stays in the ledger and is retried.
-func TestRemoveAgain(t *testing.T) {
+func TestRemoveIsRetried(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	apply(t, m, l, `{"resources":[{"file":{"path":"/a"}}]}`)
 	m.broken["file:/a"] = "read-only file system"
 	expect(t, apply(t, m, l, `{"resources":[]}`), "failed", "failed file:/a")
@@ -415,36 +415,36 @@ func TestRemoveAgain(t *testing.T) {
 
 // A container cannot be read until its runtime, installed by the same declaration, is
 // running. It is then found missing and created.
-func TestSeenOnlyInItsTurn(t *testing.T) {
+func TestContainerUnreadableUntilRuntimeInstalled(t *testing.T) {
 	const text = `{"resources":[{"package":{"name":"podman"}},{"container":{"name":"web","image":"i"}}]}`
 	m := newFake()
-	l := newLedger(m.plug)
-	m.blind["container:web"] = 1
+	l := newLedger(m.powerSupply)
+	m.unreadable["container:web"] = 1
 	expect(t, apply(t, m, l, text), resource.OutcomeChanged, "changed package:podman created", "changed container:web created")
 	if o, known := l.durable["container:web"]; !known || o.Begun || o.Origin != resource.OriginCreated {
 		t.Errorf("%+v", o)
 	}
-	m.there["container:other"] = resource.State{"image": "theirs:1"}
-	m.blind["container:other"] = 1
+	m.resources["container:other"] = resource.State{"image": "theirs:1"}
+	m.unreadable["container:other"] = 1
 	expect(t, apply(t, m, l, `{"resources":[{"container":{"name":"other","image":"i"}}]}`, local), resource.OutcomeKept, "kept container:other")
 }
 
 // The agent never stops or restarts its own service, whatever the declaration or the
 // ledger contains.
-func TestItself(t *testing.T) {
+func TestAgentServiceIsNeverManaged(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	for _, more := range [][]func(*Work){nil, {local}, {dryRun}} {
 		r := apply(t, m, l, `{"resources":[{"file":{"path":"/etc/f","content":"x"}},{"service":{"name":"muster-host","running":false,"restart_on":["file:/etc/f"]},"adopt":true}]}`, more...)
 		if line := r.Lines[1]; line.Outcome != resource.OutcomeFailed || !strings.Contains(line.Reason, "cannot manage its own service") {
 			t.Errorf("%+v", line)
 		}
 	}
-	if o, known := l.Get(self); known {
+	if o, known := l.Get(agentService); known {
 		t.Errorf("the agent's service is in the ledger: %+v", o)
 	}
-	m.there[self] = resource.State{resource.FieldEnabled: "yes", resource.FieldRunning: "yes"}
-	line := Remove(resource.Owned{Ref: self, Origin: resource.OriginCreated, Applied: resource.State{resource.FieldRunning: "yes"}}, m, false)
+	m.resources[agentService] = resource.State{resource.FieldEnabled: "yes", resource.FieldRunning: "yes"}
+	line := Remove(resource.Owned{Ref: agentService, Origin: resource.OriginCreated, Applied: resource.State{resource.FieldRunning: "yes"}}, m, false)
 	if line.Outcome != resource.OutcomeOK || line.Did != "forgotten" {
 		t.Errorf("%+v", line)
 	}
@@ -452,7 +452,7 @@ func TestItself(t *testing.T) {
 
 // An unknown resource from a newer control plane fails on its own. Its dependents are
 // skipped, and resources that it might replace are kept.
-func TestApplyUnread(t *testing.T) {
+func TestApplyUnknownResource(t *testing.T) {
 	for _, c := range []struct {
 		text string
 		want []string
@@ -465,7 +465,7 @@ func TestApplyUnread(t *testing.T) {
 			[]string{"kept file:/b", "kept file:/a", "failed link:/b", "changed file:/c created", "unknown file:/e"}},
 	} {
 		m := newFake()
-		l := newLedger(m.plug)
+		l := newLedger(m.powerSupply)
 		apply(t, m, l, `{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/b"}}]}`)
 		var d resource.Declaration
 		if err := errors.Join(json.Unmarshal([]byte(c.text), &d), d.Check()); err != nil {
@@ -478,8 +478,8 @@ func TestApplyUnread(t *testing.T) {
 				t.Errorf("%+v", line)
 			}
 		}
-		if m.there["file:/a"] == nil || l.now["file:/a"].Origin != resource.OriginCreated {
-			t.Errorf("after %s the machine has %v", c.text, m.there)
+		if m.resources["file:/a"] == nil || l.now["file:/a"].Origin != resource.OriginCreated {
+			t.Errorf("after %s the machine has %v", c.text, m.resources)
 		}
 	}
 }

@@ -42,50 +42,50 @@ type Args struct {
 // ParseArgs parses the muster.* parameters of a kernel command line. If a parameter is
 // repeated, the last one wins. Errors never include the password.
 func ParseArgs(cmdline string) (Args, error) {
-	said := map[string]string{}
+	params := map[string]string{}
 	for _, w := range strings.Fields(cmdline) {
 		if k, v, ok := strings.Cut(w, "="); ok && strings.HasPrefix(k, "muster.") {
-			said[k] = v
+			params[k] = v
 		}
 	}
 	var a Args
-	if len(said) == 0 {
+	if len(params) == 0 {
 		return a, fmt.Errorf("the kernel command line has no muster.* parameters: this machine was not booted by muster")
 	}
 	var err error
-	if a.MAC, err = api.ParseMAC(said["muster.mac"]); err != nil {
+	if a.MAC, err = api.ParseMAC(params["muster.mac"]); err != nil {
 		return Args{}, fmt.Errorf("muster.mac: %w", err)
 	}
-	if a.Address, err = parseAddress(said["muster.ip"]); err != nil || !a.Address.Addr().Is4() {
-		return Args{}, fmt.Errorf("muster.ip=%q is not an IPv4 address with its prefix length", said["muster.ip"])
+	if a.Address, err = parseAddress(params["muster.ip"]); err != nil || !a.Address.Addr().Is4() {
+		return Args{}, fmt.Errorf("muster.ip=%q is not an IPv4 address with its prefix length", params["muster.ip"])
 	}
-	if gw := said["muster.gw"]; gw != "" {
+	if gw := params["muster.gw"]; gw != "" {
 		if a.Gateway, err = netip.ParseAddr(gw); err != nil || !a.Gateway.Is4() {
 			return Args{}, fmt.Errorf("muster.gw=%q is not an IPv4 address", gw)
 		}
 	}
-	switch a.Mode = said["muster.mode"]; Role(a.Mode) {
+	switch a.Mode = params["muster.mode"]; Role(a.Mode) {
 	case RoleEnroll, RoleNode, RoleRescue:
 	default:
 		return Args{}, fmt.Errorf("muster.mode=%q must be enroll, node or rescue", a.Mode)
 	}
-	secs, err := strconv.ParseInt(said["muster.time"], 10, 64)
+	secs, err := strconv.ParseInt(params["muster.time"], 10, 64)
 	if err != nil || secs < 0 || secs > 253402300799 {
-		return Args{}, fmt.Errorf("muster.time=%q is not a time in seconds since 1970", said["muster.time"])
+		return Args{}, fmt.Errorf("muster.time=%q is not a time in seconds since 1970", params["muster.time"])
 	}
 	a.Time = time.Unix(secs, 0).UTC()
-	if u := said["muster.uuid"]; u != "" {
+	if u := params["muster.uuid"]; u != "" {
 		if a.UUID, err = api.ParseUUID(u); err != nil {
 			return Args{}, fmt.Errorf("muster.uuid: %w", err)
 		}
 	}
-	if a.Once = said["muster.once"]; a.Once != "" && !strings.HasPrefix(a.Once, "http://") {
+	if a.Once = params["muster.once"]; a.Once != "" && !strings.HasPrefix(a.Once, "http://") {
 		return Args{}, fmt.Errorf("muster.once is not an http URL")
 	}
-	if err := a.parseRoot(said); err != nil {
+	if err := a.parseRoot(params); err != nil {
 		return Args{}, err
 	}
-	bus := strings.Split(said["muster.bus"], ":")
+	bus := strings.Split(params["muster.bus"], ":")
 	if len(bus) != 4 || bus[0] == "" || bus[1] == "" {
 		return Args{}, fmt.Errorf("muster.bus is not USER:PASSWORD:ADDRESS:PORT")
 	}
@@ -98,8 +98,8 @@ func ParseArgs(cmdline string) (Args, error) {
 }
 
 // parseRoot parses the parameters that describe the root file system.
-func (a *Args) parseRoot(said map[string]string) error {
-	if a.Root = said["muster.root"]; a.Root == "" {
+func (a *Args) parseRoot(params map[string]string) error {
+	if a.Root = params["muster.root"]; a.Root == "" {
 		return nil
 	}
 	at, sum := path.Split(a.Root)
@@ -107,11 +107,11 @@ func (a *Args) parseRoot(said map[string]string) error {
 	if !http || len(server) < 2 || len(sum) != 64 || strings.Trim(sum, "0123456789abcdef") != "" {
 		return fmt.Errorf("muster.root=%q is not an http URL that ends in a SHA-256", a.Root)
 	}
-	a.RootSum, a.Leased = sum, said["muster.dhcp"] != ""
-	for _, s := range strings.FieldsFunc(said["muster.dns"], func(r rune) bool { return r == ',' }) {
+	a.RootSum, a.Leased = sum, params["muster.dhcp"] != ""
+	for _, s := range strings.FieldsFunc(params["muster.dns"], func(r rune) bool { return r == ',' }) {
 		addr, err := netip.ParseAddr(s)
 		if err != nil {
-			return fmt.Errorf("muster.dns=%q is not a list of addresses", said["muster.dns"])
+			return fmt.Errorf("muster.dns=%q is not a list of addresses", params["muster.dns"])
 		}
 		a.Resolvers = append(a.Resolvers, addr)
 	}

@@ -27,7 +27,7 @@ type Boot struct {
 }
 
 // A PoolOpener opens pools and reads the credential stored on them.
-type Keeper interface {
+type PoolOpener interface {
 	Pools() ([]Pool, error)
 	Import(p Pool) error
 	ReadCredential() (setup.Credential, error)
@@ -37,7 +37,7 @@ type Keeper interface {
 // Start chooses the machine's role. A machine that finds a credential on its own pool
 // is a node even if it was booted to enroll, because its setup report may have been
 // lost. Start never wipes or writes.
-func Start(mode, serverUUID string, k Keeper) (Boot, setup.Credential) {
+func Start(mode, serverUUID string, k PoolOpener) (Boot, setup.Credential) {
 	none := setup.Credential{}
 	if mode == string(RoleRescue) {
 		return Boot{Role: RoleRescue, Reason: "booted in rescue mode"}, none
@@ -74,9 +74,9 @@ func Start(mode, serverUUID string, k Keeper) (Boot, setup.Credential) {
 	if err == nil {
 		return Boot{Role: RoleNode, Pool: p, Reason: fmt.Sprintf("pool '%s' (guid %s) contains this machine's credential", p.Name, p.GUID)}, c
 	}
-	why := fmt.Sprintf("pool '%s' (guid %s) has no usable credential: %v", p.Name, p.GUID, err)
+	reason := fmt.Sprintf("pool '%s' (guid %s) has no usable credential: %v", p.Name, p.GUID, err)
 	if err := k.Release(p); err != nil {
-		why += fmt.Sprintf("; closing the pool also failed: %v", err)
+		reason += fmt.Sprintf("; closing the pool also failed: %v", err)
 	}
-	return enroll("%s", why)
+	return enroll("%s", reason)
 }

@@ -10,8 +10,8 @@ import (
 const (
 	// CandidateTimeout is how long a new version may run without connecting before the
 	// previous version checks whether it can connect.
-	CandidateWithin   = 5 * time.Minute
-	candidateFailures = 3 // abnormal exits before a rollback
+	CandidateTimeout     = 5 * time.Minute
+	maxCandidateFailures = 3 // abnormal exits before a rollback
 )
 
 // A Candidate is an installed agent version that has not yet connected to the control
@@ -34,10 +34,10 @@ type RolledBack struct {
 type Verdict int
 
 const (
-	Proven  Verdict = iota // it has connected before, or no version has
-	OnTrial                // it still has time to connect
-	Overdue                // roll back if the previous version can connect now
-	Refused                // roll back to the previous version
+	Proven    Verdict = iota // it has connected before, or no version has
+	Probation                // it still has time to connect
+	Overdue                  // roll back if the previous version can connect now
+	Rejected                 // roll back to the previous version
 )
 
 // Judge compares the installed version with the proven one, and returns the updated
@@ -49,7 +49,7 @@ func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool,
 	case proven == "" || installed == proven:
 		return Candidate{}, Proven, ""
 	case installed == last.Digest:
-		return Candidate{}, Refused, "it was already rolled back: " + last.Reason
+		return Candidate{}, Rejected, "it was already rolled back: " + last.Reason
 	case installed != c.Digest:
 		c = Candidate{Digest: installed, Since: now}
 	case c.Since.Boot != now.Boot:
@@ -59,12 +59,12 @@ func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool,
 		c.Failures++
 	}
 	switch {
-	case c.Failures >= candidateFailures:
-		return c, Refused, fmt.Sprintf("it failed %d times and never connected", c.Failures)
+	case c.Failures >= maxCandidateFailures:
+		return c, Rejected, fmt.Sprintf("it failed %d times and never connected", c.Failures)
 	case now.Up-c.Since.Up >= within:
 		return c, Overdue, fmt.Sprintf("it did not connect within %v, but the previous version can", within)
 	}
-	return c, OnTrial, ""
+	return c, Probation, ""
 }
 
 // ownPackage is the package that installs the agent.
@@ -72,7 +72,7 @@ var ownPackage = resource.NewRef(resource.KindPackage, "muster-host")
 
 // blocksInstall reports whether r declares the version that was rolled back. That
 // version is never reinstalled, whatever an operator has installed since.
-func (b RolledBack) refuses(r *resource.Resource, is resource.State) bool {
+func (b RolledBack) blocksInstall(r *resource.Resource, is resource.State) bool {
 	return b.Package != "" && r.Ref() == ownPackage &&
 		(r.Package.Version == b.Package || r.Package.Version == "" && is[resource.FieldVersion] == b.Package)
 }

@@ -25,23 +25,23 @@ func TestCandidate(t *testing.T) {
 	}{
 		"nothing is proven yet":             {Candidate{}, "one", "", RolledBack{}, true, now, Candidate{}, Proven, ""},
 		"the proven one":                    {two, "one", "one", RolledBack{}, true, at(time.Hour), Candidate{}, Proven, ""},
-		"a new one":                         {Candidate{}, "two", "one", RolledBack{}, false, now, two, OnTrial, ""},
-		"another new one":                   {Candidate{"three", at(-time.Hour), 2}, "two", "one", RolledBack{}, false, now, two, OnTrial, ""},
-		"started again":                     {two, "two", "one", RolledBack{}, false, at(time.Minute), two, OnTrial, ""},
-		"failed at once":                    {Candidate{}, "two", "one", RolledBack{}, true, now, Candidate{"two", now, 1}, OnTrial, ""},
-		"failed twice":                      {Candidate{"two", now, 1}, "two", "one", RolledBack{}, true, at(time.Second), Candidate{"two", now, 2}, OnTrial, ""},
-		"failed three times":                {Candidate{"two", now, 2}, "two", "one", RolledBack{}, true, at(time.Second), Candidate{"two", now, 3}, Refused, "failed 3 times"},
-		"failed, then rebooted":             {Candidate{"two", now, 2}, "two", "one", RolledBack{}, false, other, Candidate{"two", other, 2}, OnTrial, ""},
-		"failed before and after a reboot":  {Candidate{"two", now, 2}, "two", "one", RolledBack{}, true, other, Candidate{"two", other, 3}, Refused, "failed 3 times"},
-		"not connected, before the timeout": {two, "two", "one", RolledBack{}, false, at(CandidateWithin - time.Second), two, OnTrial, ""},
-		"not connected":                     {two, "two", "one", RolledBack{}, false, at(CandidateWithin), two, Overdue, "within 5m"},
-		"switched off for a month":          {two, "two", "one", RolledBack{}, false, other, Candidate{"two", other, 0}, OnTrial, ""},
-		"rolled back before":                {Candidate{}, "two", "one", RolledBack{Digest: "two", Reason: "it crashed"}, false, now, Candidate{}, Refused, "already rolled back: it crashed"},
-		"another was rolled back":           {Candidate{}, "three", "one", RolledBack{Digest: "two"}, false, now, Candidate{"three", now, 0}, OnTrial, ""},
+		"a new one":                         {Candidate{}, "two", "one", RolledBack{}, false, now, two, Probation, ""},
+		"another new one":                   {Candidate{"three", at(-time.Hour), 2}, "two", "one", RolledBack{}, false, now, two, Probation, ""},
+		"started again":                     {two, "two", "one", RolledBack{}, false, at(time.Minute), two, Probation, ""},
+		"failed at once":                    {Candidate{}, "two", "one", RolledBack{}, true, now, Candidate{"two", now, 1}, Probation, ""},
+		"failed twice":                      {Candidate{"two", now, 1}, "two", "one", RolledBack{}, true, at(time.Second), Candidate{"two", now, 2}, Probation, ""},
+		"failed three times":                {Candidate{"two", now, 2}, "two", "one", RolledBack{}, true, at(time.Second), Candidate{"two", now, 3}, Rejected, "failed 3 times"},
+		"failed, then rebooted":             {Candidate{"two", now, 2}, "two", "one", RolledBack{}, false, other, Candidate{"two", other, 2}, Probation, ""},
+		"failed before and after a reboot":  {Candidate{"two", now, 2}, "two", "one", RolledBack{}, true, other, Candidate{"two", other, 3}, Rejected, "failed 3 times"},
+		"not connected, before the timeout": {two, "two", "one", RolledBack{}, false, at(CandidateTimeout - time.Second), two, Probation, ""},
+		"not connected":                     {two, "two", "one", RolledBack{}, false, at(CandidateTimeout), two, Overdue, "within 5m"},
+		"switched off for a month":          {two, "two", "one", RolledBack{}, false, other, Candidate{"two", other, 0}, Probation, ""},
+		"rolled back before":                {Candidate{}, "two", "one", RolledBack{Digest: "two", Reason: "it crashed"}, false, now, Candidate{}, Rejected, "already rolled back: it crashed"},
+		"another was rolled back":           {Candidate{}, "three", "one", RolledBack{Digest: "two"}, false, now, Candidate{"three", now, 0}, Probation, ""},
 	} {
-		got, verdict, why := k.c.Judge(k.installed, k.proven, k.last, k.failed, CandidateWithin, k.now)
-		if got != k.want || verdict != k.verdict || !strings.Contains(why, k.says) || (why == "") != (k.says == "") {
-			t.Errorf("%s: %+v, %d, %q; want %+v, %d, %q", name, got, verdict, why, k.want, k.verdict, k.says)
+		got, verdict, reason := k.c.Judge(k.installed, k.proven, k.last, k.failed, CandidateTimeout, k.now)
+		if got != k.want || verdict != k.verdict || !strings.Contains(reason, k.says) || (reason == "") != (k.says == "") {
+			t.Errorf("%s: %+v, %d, %q; want %+v, %d, %q", name, got, verdict, reason, k.want, k.verdict, k.says)
 		}
 	}
 }
@@ -64,9 +64,9 @@ func TestRolledBackPackage(t *testing.T) {
 	} {
 		m := newFake()
 		for _, name := range []string{"muster-host", "chrony"} {
-			m.there[resource.NewRef(resource.KindPackage, name)] = resource.State{resource.FieldType: "installed", resource.FieldVersion: k.installed}
+			m.resources[resource.NewRef(resource.KindPackage, name)] = resource.State{resource.FieldType: "installed", resource.FieldVersion: k.installed}
 		}
-		r := apply(t, m, newLedger(m.plug), `{"resources":[{"adopt":true,"resolve":"take","package":`+k.text+`}]}`, with)
+		r := apply(t, m, newLedger(m.powerSupply), `{"resources":[{"adopt":true,"resolve":"take","package":`+k.text+`}]}`, with)
 		if len(r.Lines) != 1 || string(r.Lines[0].Outcome) != k.want || k.want == "failed" && !strings.Contains(r.Lines[0].Reason, "it failed 3 times") {
 			t.Errorf("%s: %+v", name, r.Lines)
 		}

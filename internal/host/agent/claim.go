@@ -10,14 +10,14 @@ import (
 
 const (
 	// ClaimTimeout is how long a machine waits for its claim code to be approved.
-	ClaimFor  = time.Hour
-	claimWait = 30 * time.Second // duration of one long poll
-	claimRest = time.Second      // delay between polls
-	claimSore = 5 * time.Second  // delay after a transient error
+	ClaimTimeout      = time.Hour
+	claimPollTimeout  = 30 * time.Second // duration of one long poll
+	claimPollInterval = time.Second      // delay between polls
+	claimRetryDelay   = 5 * time.Second  // delay after a transient error
 )
 
 // A ClaimClient provides the operations that a machine needs to enroll by claim code.
-type Door interface {
+type ClaimClient interface {
 	Register() (api.RegisterReply, error)
 	Status(pollToken string, wait time.Duration) (api.RegisterStatus, error)
 	// Ready returns an error if a key could not be stored. It is called before
@@ -26,7 +26,7 @@ type Door interface {
 	Store(apiKey string) error
 	ShowCode(code string)
 	HideCode()
-	Say(text string)
+	Log(text string)
 	Elapsed() time.Duration // time since the claim began
 	// Pause sleeps for d. It returns an error if the program is asked to stop.
 	Pause(d time.Duration) error
@@ -37,12 +37,12 @@ var ErrNotApproved = errors.New("the claim code was not approved within an hour;
 
 // Claim registers this machine and waits for an operator to approve its claim code. It
 // always hides the code before returning.
-func Claim(d Door) error {
+func Claim(d ClaimClient) error {
 	if err := d.Ready(); err != nil {
 		return fmt.Errorf("not requesting a credential because it could not be stored: %w", err)
 	}
 	var reply api.RegisterReply
-	err := insist(d, func() (err error) { reply, err = d.Register(); return err })
+	err := retryTransient(d, func() (err error) { reply, err = d.Register(); return err })
 	if err != nil {
 		return fmt.Errorf("registering: %w", err)
 	}
@@ -51,12 +51,12 @@ func Claim(d Door) error {
 		d.ShowCode(reply.ClaimCode)
 	}
 	for {
-		left := ClaimFor - d.Elapsed()
+		left := ClaimTimeout - d.Elapsed()
 		if left <= 0 {
 			return ErrNotApproved
 		}
 		var s api.RegisterStatus
-		err := insist(d, func() (err error) { s, err = d.Status(reply.PollToken, min(claimWait, left)); return err })
+		err := retryTransient(d, func() (err error) { s, err = d.Status(reply.PollToken, min(claimPollTimeout, left)); return err })
 		if err != nil {
 			return fmt.Errorf("polling for approval: %w", err)
 		}
@@ -71,46 +71,46 @@ func Claim(d Door) error {
 		case s.State == api.Disabled:
 			return errors.New("an operator disabled this registration; register again if that was a mistake")
 		}
-		if err := d.Pause(claimRest); err != nil {
+		if err := d.Pause(claimPollInterval); err != nil {
 			return err
 		}
 	}
 }
 
 // retryTransient retries fn after transient errors until ClaimTimeout expires.
-func insist(d Door, ask func() error) error {
-	said := false
+func retryTransient(d ClaimClient, fn func() error) error {
+	logged := false
 	for {
-		err := ask()
+		err := fn()
 		if err == nil {
 			return nil
 		}
-		rest, passes := passing(err)
-		if !passes {
+		delay, transient := retryDelay(err)
+		if !transient {
 			return err
 		}
-		if d.Elapsed()+rest >= ClaimFor {
+		if d.Elapsed()+delay >= ClaimTimeout {
 			return fmt.Errorf("the control plane did not respond: %w", err)
 		}
-		if !said {
-			d.Say(fmt.Sprintf("the control plane is not responding, retrying: %v", err))
-			said = true
+		if !logged {
+			d.Log(fmt.Sprintf("the control plane is not responding, retrying: %v", err))
+			logged = true
 		}
-		if err := d.Pause(rest); err != nil {
+		if err := d.Pause(delay); err != nil {
 			return err
 		}
 	}
 }
 
 // retryDelay returns how long to wait before retrying, and whether err is transient.
-func passing(err error) (time.Duration, bool) {
+func retryDelay(err error) (time.Duration, bool) {
 	var p *api.Problem
 	if !errors.As(err, &p) {
-		return claimSore, true // no response
+		return claimRetryDelay, true // no response
 	}
 	switch p.Code {
 	case api.CodeUnavailable, api.CodeInternal, api.CodeTooMany:
-		return max(claimSore, time.Duration(min(p.RetryAfter, 600))*time.Second), true
+		return max(claimRetryDelay, time.Duration(min(p.RetryAfter, 600))*time.Second), true
 	}
 	return 0, false
 }

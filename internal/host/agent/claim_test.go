@@ -12,7 +12,7 @@ import (
 )
 
 // A fakeClaimClient returns scripted responses and advances a fake clock when it waits.
-type door struct {
+type fakeClaimClient struct {
 	registers []any // RegisterReply or error
 	answers   []any // RegisterStatus or error
 	notReady  error
@@ -22,7 +22,7 @@ type door struct {
 	shown     string
 }
 
-func (d *door) next(list *[]any) any {
+func (d *fakeClaimClient) next(list *[]any) any {
 	if len(*list) == 0 {
 		d.now += 30 * time.Second
 		return api.RegisterStatus{State: api.Pending}
@@ -32,7 +32,7 @@ func (d *door) next(list *[]any) any {
 	return v
 }
 
-func (d *door) Register() (api.RegisterReply, error) {
+func (d *fakeClaimClient) Register() (api.RegisterReply, error) {
 	d.did = append(d.did, "register")
 	switch v := d.next(&d.registers).(type) {
 	case api.RegisterReply:
@@ -43,7 +43,7 @@ func (d *door) Register() (api.RegisterReply, error) {
 	return api.RegisterReply{State: api.Pending, ClaimCode: "ABC-123", PollToken: "t"}, nil
 }
 
-func (d *door) Status(token string, wait time.Duration) (api.RegisterStatus, error) {
+func (d *fakeClaimClient) Status(token string, wait time.Duration) (api.RegisterStatus, error) {
 	switch v := d.next(&d.answers).(type) {
 	case api.RegisterStatus:
 		return v, nil
@@ -53,16 +53,16 @@ func (d *door) Status(token string, wait time.Duration) (api.RegisterStatus, err
 	panic("a scripted answer must be a status or an error")
 }
 
-func (d *door) Ready() error { return d.notReady }
-func (d *door) Store(key string) error {
+func (d *fakeClaimClient) Ready() error { return d.notReady }
+func (d *fakeClaimClient) Store(key string) error {
 	d.did = append(d.did, "store "+key)
 	return d.storeErr
 }
-func (d *door) ShowCode(code string)   { d.did, d.shown = append(d.did, "show "+code), code }
-func (d *door) HideCode()              { d.did, d.shown = append(d.did, "hide"), "" }
-func (d *door) Say(s string)           {}
-func (d *door) Elapsed() time.Duration { return d.now }
-func (d *door) Pause(t time.Duration) error {
+func (d *fakeClaimClient) ShowCode(code string)   { d.did, d.shown = append(d.did, "show "+code), code }
+func (d *fakeClaimClient) HideCode()              { d.did, d.shown = append(d.did, "hide"), "" }
+func (d *fakeClaimClient) Log(s string)           {}
+func (d *fakeClaimClient) Elapsed() time.Duration { return d.now }
+func (d *fakeClaimClient) Pause(t time.Duration) error {
 	d.now += t
 	return nil
 }
@@ -73,22 +73,22 @@ func TestClaim(t *testing.T) {
 	away := api.Problemf(api.CodeUnavailable, "not now")
 	for _, c := range []struct {
 		name string
-		door door
+		door fakeClaimClient
 		want string // substring of the error; empty for success
 		did  []string
 	}{
-		{"approved at once", door{answers: []any{approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"approved after a while", door{answers: []any{pending, errors.New("reset"), away, pending, approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"control plane comes up late", door{registers: []any{errors.New("refused"), away}, answers: []any{approved}}, "", []string{"register", "register", "register", "show ABC-123", "store mus_k", "hide"}},
-		{"no code, a window was open", door{registers: []any{api.RegisterReply{State: api.Approved, PollToken: "t"}}, answers: []any{approved}}, "", []string{"register", "store mus_k", "hide"}},
-		{"refused: already approved", door{registers: []any{api.Problemf(api.CodeConflict, "it is approved")}}, "it is approved", []string{"register"}},
-		{"never approved", door{}, "within an hour", []string{"register", "show ABC-123", "hide"}},
-		{"token is unknown", door{answers: []any{api.Problemf(api.CodeNotFound, "no such token")}}, "no such token", []string{"register", "show ABC-123", "hide"}},
-		{"disabled", door{answers: []any{pending, api.RegisterStatus{State: api.Disabled}}}, "disabled", []string{"register", "show ABC-123", "hide"}},
-		{"key was lost", door{answers: []any{api.RegisterStatus{State: api.Approved, Delivered: true}}}, "already delivered", []string{"register", "show ABC-123", "hide"}},
-		{"nowhere to store", door{notReady: errors.New("read-only file system")}, "read-only", nil},
-		{"storing fails", door{storeErr: errors.New("disk full"), answers: []any{approved}}, "delivered only once; ask an operator to disable", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"never answers", door{registers: forever(2000, errors.New("refused"))}, "did not respond", nil},
+		{"approved at once", fakeClaimClient{answers: []any{approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"approved after a while", fakeClaimClient{answers: []any{pending, errors.New("reset"), away, pending, approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"control plane comes up late", fakeClaimClient{registers: []any{errors.New("refused"), away}, answers: []any{approved}}, "", []string{"register", "register", "register", "show ABC-123", "store mus_k", "hide"}},
+		{"no code, a window was open", fakeClaimClient{registers: []any{api.RegisterReply{State: api.Approved, PollToken: "t"}}, answers: []any{approved}}, "", []string{"register", "store mus_k", "hide"}},
+		{"refused: already approved", fakeClaimClient{registers: []any{api.Problemf(api.CodeConflict, "it is approved")}}, "it is approved", []string{"register"}},
+		{"never approved", fakeClaimClient{}, "within an hour", []string{"register", "show ABC-123", "hide"}},
+		{"token is unknown", fakeClaimClient{answers: []any{api.Problemf(api.CodeNotFound, "no such token")}}, "no such token", []string{"register", "show ABC-123", "hide"}},
+		{"disabled", fakeClaimClient{answers: []any{pending, api.RegisterStatus{State: api.Disabled}}}, "disabled", []string{"register", "show ABC-123", "hide"}},
+		{"key was lost", fakeClaimClient{answers: []any{api.RegisterStatus{State: api.Approved, Delivered: true}}}, "already delivered", []string{"register", "show ABC-123", "hide"}},
+		{"nowhere to store", fakeClaimClient{notReady: errors.New("read-only file system")}, "read-only", nil},
+		{"storing fails", fakeClaimClient{storeErr: errors.New("disk full"), answers: []any{approved}}, "delivered only once; ask an operator to disable", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"never answers", fakeClaimClient{registers: repeatValue(2000, errors.New("refused"))}, "did not respond", nil},
 	} {
 		err := agent.Claim(&c.door)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
@@ -100,7 +100,7 @@ func TestClaim(t *testing.T) {
 		if c.door.shown != "" {
 			t.Errorf("%s: the code is still shown", c.name)
 		}
-		if c.door.now > agent.ClaimFor+time.Minute {
+		if c.door.now > agent.ClaimTimeout+time.Minute {
 			t.Errorf("%s: it took %v", c.name, c.door.now)
 		}
 		if err != nil && strings.Contains(err.Error(), "mus_k") {
@@ -109,7 +109,7 @@ func TestClaim(t *testing.T) {
 	}
 }
 
-func forever(n int, v any) []any {
+func repeatValue(n int, v any) []any {
 	all := make([]any, n)
 	for i := range all {
 		all[i] = v
@@ -117,7 +117,7 @@ func forever(n int, v any) []any {
 	return all
 }
 
-func TestNextBeat(t *testing.T) {
+func TestScheduleHeartbeat(t *testing.T) {
 	refused := api.Problemf(api.CodeUnauthenticated, "unknown key")
 	busy := api.Problemf(api.CodeUnavailable, "busy")
 	busy.RetryAfter = 20
@@ -140,8 +140,8 @@ func TestNextBeat(t *testing.T) {
 		{"still refused", 0, refused, 9, 5 * time.Minute, 10 * time.Minute, ""},
 	} {
 		for _, dice := range []float64{0, 0.5, 0.999} {
-			p := agent.NextBeat(c.next, c.err, c.failures, dice)
-			if p.After < c.lo || p.After > c.hi || c.say == "" && p.Say != "" || !strings.Contains(p.Say, c.say) {
+			p := agent.ScheduleHeartbeat(c.next, c.err, c.failures, dice)
+			if p.After < c.lo || p.After > c.hi || c.say == "" && p.Message != "" || !strings.Contains(p.Message, c.say) {
 				t.Errorf("%s: got %+v, want %v to %v, %q", c.name, p, c.lo, c.hi, c.say)
 			}
 		}

@@ -8,59 +8,59 @@ import (
 )
 
 // handleDeclaration accepts a declaration and schedules its apply.
-func (n *node) declared(d resource.Declaration) {
-	h, err := n.held.Accept(d, n.l.Moment())
-	if err == nil && h.Same(n.held) {
+func (n *node) handleDeclaration(d resource.Declaration) {
+	h, err := n.state.Accept(d, n.link.Moment())
+	if err == nil && h.Equal(n.state) {
 		return // duplicate delivery
 	}
-	same := err == nil && h.Digest == n.held.Digest
+	same := err == nil && h.Digest == n.state.Digest
 	if err == nil {
-		err = n.hold(h)
+		err = n.save(h)
 	}
 	if err != nil {
-		n.refuse(d.Generation, err)
+		n.reportRejection(d.Generation, err)
 		return
 	}
 	if same { // the previous agent version had already understood all of it
 		return
 	}
-	n.trigger, n.accepted, n.askAt, n.refused = triggerDeclaration, true, 0, ""
+	n.trigger, n.accepted, n.pollAt, n.lastRejection = triggerDeclaration, true, 0, ""
 }
 
 // reportRejection reports a declaration that will not be applied. Repeats of the same
 // reason are suppressed.
-func (n *node) refuse(generation int64, why error) {
-	if n.refused == why.Error() {
+func (n *node) reportRejection(generation int64, reason error) {
+	if n.lastRejection == reason.Error() {
 		return
 	}
-	n.refused = why.Error()
-	n.l.Say(n.refused)
-	r := n.undone(resource.Report{Generation: generation, Trigger: triggerDeclaration, TakenBack: n.held.unconfirmed()}, n.refused)
+	n.lastRejection = reason.Error()
+	n.link.Log(n.lastRejection)
+	r := n.failedReport(resource.Report{Generation: generation, Trigger: triggerDeclaration, TakenBack: n.state.revertedGeneration()}, n.lastRejection)
 	n.report = &r
 }
 
 // failedReport marks r as failed and adds a line with the reason, so that local
 // problems such as a full disk are visible on the control plane.
-func (n *node) undone(r resource.Report, why string) resource.Report {
-	r.Finished, r.Version, r.Outcome = n.l.Moment().Wall, api.Build, resource.OutcomeFailed
+func (n *node) failedReport(r resource.Report, reason string) resource.Report {
+	r.Finished, r.Version, r.Outcome = n.link.Moment().Wall, api.Build, resource.OutcomeFailed
 	if r.Started.IsZero() {
 		r.Started = r.Finished
 	}
-	r.Lines = append(r.Lines, resource.Line{Ref: resource.DeclarationRef, Outcome: resource.OutcomeFailed, Reason: why})
+	r.Lines = append(r.Lines, resource.Line{Ref: resource.DeclarationRef, Outcome: resource.OutcomeFailed, Reason: reason})
 	return r
 }
 
 // handleCommand carries out a command from the control plane. Unknown commands come
 // from a newer control plane and are only logged.
-func (n *node) order(kind api.CommandKind) {
+func (n *node) handleCommand(kind api.CommandKind) {
 	switch kind {
 	case api.CommandReportNow:
 		n.trigger = resource.TriggerAsked
 	case api.CommandRekey:
 		n.rekey = true
 	case api.CommandRetire:
-		if err := n.hold(n.held.Retired()); err != nil {
-			n.refuse(n.held.Newest, fmt.Errorf("cannot start retiring this machine: %w", err))
+		if err := n.save(n.state.Retired()); err != nil {
+			n.reportRejection(n.state.Newest, fmt.Errorf("cannot start retiring this machine: %w", err))
 			return
 		}
 		n.trigger = resource.TriggerRetire
@@ -68,15 +68,15 @@ func (n *node) order(kind api.CommandKind) {
 		if n.rebooting { // the command is resent until the machine has rebooted
 			return
 		}
-		if err := n.l.Reboot(); err != nil {
-			n.l.Say("cannot reboot as requested: " + err.Error())
+		if err := n.link.Reboot(); err != nil {
+			n.link.Log("cannot reboot as requested: " + err.Error())
 			return
 		}
-		n.l.Say("rebooting at an operator's request")
+		n.link.Log("rebooting at an operator's request")
 		n.rebooting = true
 	default:
-		n.l.Say(fmt.Sprintf("ignoring command %q from the control plane: this version does not support it", kind))
+		n.link.Log(fmt.Sprintf("ignoring command %q from the control plane: this version does not support it", kind))
 		return
 	}
-	n.askAt = min(n.askAt, n.l.Moment().Up+orderPause)
+	n.pollAt = min(n.pollAt, n.link.Moment().Up+commandDelay)
 }

@@ -16,10 +16,10 @@ import (
 // restores the original machine.
 func TestCrashAnywhere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := theirs()
-		m.there["directory:/srv"] = resource.State{"type": "directory", "mode": "0711", "owner": "root", "group": "root"}
-		found := maps.Clone(m.there)
-		l := newLedger(m.plug)
+		m := machineWithExistingResources()
+		m.resources["directory:/srv"] = resource.State{"type": "directory", "mode": "0711", "owner": "root", "group": "root"}
+		found := maps.Clone(m.resources)
+		l := newLedger(m.powerSupply)
 		generations := []string{
 			`{"generation":1,"resources":[{"directory":{"path":"/srv"}},{"file":{"path":"/srv/a","content":"1"}},{"package":{"name":"db"}},{"service":{"name":"db","restart_on":["file:/srv/a"]}},
 			 {"file":{"path":"/etc/a","content":"ours"},"adopt":true},{"action":{"name":"once","command":["x"],"unless":["y"]}}]}`,
@@ -28,10 +28,10 @@ func TestCrashAnywhere(t *testing.T) {
 			`{"generation":3,"resources":[{"file":{"path":"/srv/a","content":"3"}},{"package":{"name":"db"}},{"service":{"name":"db","restart_on":["file:/srv/a"]}},{"container":{"name":"cc","image":"i"}}]}`,
 		}
 		for _, text := range generations {
-			d := declare(t, text)
+			d := parseDeclaration(t, text)
 			for range rapid.IntRange(0, 3).Draw(t, "crashes") {
 				m.left = rapid.IntRange(0, 40).Draw(t, "effects")
-				if _, err := Apply(Work{Declaration: d}, m, l); err != nil && !errors.Is(err, errCut) {
+				if _, err := Apply(Work{Declaration: d}, m, l); err != nil && !errors.Is(err, errPowerLost) {
 					t.Fatal(err)
 				}
 				m.left = 1 << 30
@@ -46,33 +46,33 @@ func TestCrashAnywhere(t *testing.T) {
 					t.Fatalf("%s\n%+v", text, x)
 				}
 			}
-			if a := m.there["file:/srv/a"]["content"]; m.reads["service:db.service"] != a {
+			if a := m.resources["file:/srv/a"]["content"]; m.reads["service:db.service"] != a {
 				t.Fatal("the service has not loaded the current file")
 			}
 			if again, _ := Apply(Work{Declaration: d}, m, l); again.Sum()["changed"] != 0 {
-				t.Fatalf("apply does not converge: %s", lines(again))
+				t.Fatalf("apply does not converge: %s", summarize(again))
 			}
 			for ref := range found {
-				if o, is := l.now[ref]; (!is || o.Conflict || o.Origin == "found") && !maps.Equal(m.there[ref], found[ref]) {
-					t.Fatalf("existing resource %s was changed: %v", ref, m.there[ref])
+				if o, is := l.now[ref]; (!is || o.Conflict || o.Origin == "found") && !maps.Equal(m.resources[ref], found[ref]) {
+					t.Fatalf("existing resource %s was changed: %v", ref, m.resources[ref])
 				}
 			}
 		}
 		for range rapid.IntRange(0, 3).Draw(t, "crashes") {
 			m.left = rapid.IntRange(0, 20).Draw(t, "effects")
-			_, _ = Apply(Work{Declaration: declare(t, `{"resources":[]}`)}, m, l)
+			_, _ = Apply(Work{Declaration: parseDeclaration(t, `{"resources":[]}`)}, m, l)
 			m.left = 1 << 30
 			crash(t, m, l)
 		}
-		if _, err := Apply(Work{Declaration: declare(t, `{"resources":[]}`)}, m, l); err != nil {
+		if _, err := Apply(Work{Declaration: parseDeclaration(t, `{"resources":[]}`)}, m, l); err != nil {
 			t.Fatal(err)
 		}
-		delete(m.there, "package:db") // the removal table leaves packages installed
-		if s := m.there["service:db.service"]; s["running"] != "no" {
+		delete(m.resources, "package:db") // the removal table leaves packages installed
+		if s := m.resources["service:db.service"]; s["running"] != "no" {
 			t.Fatalf("the service is still running: %v", s)
 		}
-		delete(m.there, "service:db.service")
-		if diff := cmp.Diff(found, m.there); diff != "" || len(l.now) != 0 {
+		delete(m.resources, "service:db.service")
+		if diff := cmp.Diff(found, m.resources); diff != "" || len(l.now) != 0 {
 			t.Fatalf("the machine was not restored: %s%v", diff, l.now)
 		}
 	})
@@ -91,17 +91,17 @@ func crash(t *rapid.T, m *machine, l *ledger) {
 // restart, even though the file then matches its declaration.
 func TestCrashBeforeRestart(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	text := `{"resources":[{"file":{"path":"/srv/a","content":"1"}},{"service":{"name":"db","restart_on":["file:/srv/a"]}}]}`
 	apply(t, m, l, text)
-	m.there["file:/srv/a"]["content"] = resource.Hash("manual")
+	m.resources["file:/srv/a"]["content"] = resource.Hash("manual")
 	m.start("service:db.service") // loads the modified file
 	for left := 0; m.reads["service:db.service"] != resource.Hash("1"); left++ {
 		if left > 100 {
 			t.Fatal("the service never read the repaired file")
 		}
 		m.left = left
-		_, err := Apply(Work{Declaration: declare(t, text)}, m, l)
+		_, err := Apply(Work{Declaration: parseDeclaration(t, text)}, m, l)
 		m.left = 1 << 30
 		l.crash(false)
 		if err == nil && m.reads["service:db.service"] != resource.Hash("1") {
@@ -111,22 +111,22 @@ func TestCrashBeforeRestart(t *testing.T) {
 }
 
 // Another file appears after the agent has recorded its intent to create one.
-func TestIntentOverrun(t *testing.T) {
+func TestForeignFileAppearsAfterIntent(t *testing.T) {
 	text := `{"resources":[{"file":{"path":"/etc/a","content":"ours"}}]}`
 	for _, next := range []string{text, `{"resources":[]}`} {
 		m := newFake()
-		l := newLedger(m.plug)
+		l := newLedger(m.powerSupply)
 		m.left = 2 // the intent and its sync
-		if _, err := Apply(Work{Declaration: declare(t, text)}, m, l); err == nil || !l.now["file:/etc/a"].Begun {
+		if _, err := Apply(Work{Declaration: parseDeclaration(t, text)}, m, l); err == nil || !l.now["file:/etc/a"].Begun {
 			t.Fatalf("%v %+v", err, l.now)
 		}
 		m.left = 1 << 30
 		theirs := resource.State{"type": "file", "mode": "0644", "owner": "root", "group": "root", "content": resource.Hash("theirs")}
-		m.there["file:/etc/a"] = maps.Clone(theirs)
+		m.resources["file:/etc/a"] = maps.Clone(theirs)
 		if r := apply(t, m, l, next); r.Outcome != "kept" {
 			t.Errorf("%+v", r)
 		}
-		if diff := cmp.Diff(theirs, m.there["file:/etc/a"]); diff != "" || len(l.now) != 0 {
+		if diff := cmp.Diff(theirs, m.resources["file:/etc/a"]); diff != "" || len(l.now) != 0 {
 			t.Errorf("%s %v", diff, l.now)
 		}
 	}

@@ -24,9 +24,9 @@ const onDisk = `resources:
 // When a disk disappears, only the managed workloads that depend on it are stopped,
 // once. They restart when it returns, and no drift is reported however often this
 // happens.
-func TestDiskGoesAndComesBack(t *testing.T) {
-	m, l := newFake(), newLedger(&plug{1 << 30})
-	m.there["service:found.service"] = resource.State{"enabled": "yes", "running": "yes"}
+func TestDiskDisappearsAndReturns(t *testing.T) {
+	m, l := newFake(), newLedger(&powerSupply{1 << 30})
+	m.resources["service:found.service"] = resource.State{"enabled": "yes", "running": "yes"}
 	d, err := resource.Parse("d", []byte(onDisk))
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func TestDiskGoesAndComesBack(t *testing.T) {
 	}
 	check("at first", apply(false), first)
 	for range 4 {
-		delete(m.there, "disk:/srv/d")
+		delete(m.resources, "disk:/srv/d")
 		m.broken["disk:/srv/d"] = "it is not there"
 		check("dry run", apply(true), "changed disk:/srv/d mounted; ")
 		check("disk missing", apply(false), lost("stopped")+"halt service:objects.service, halt container:cc")
@@ -74,7 +74,7 @@ func TestDiskGoesAndComesBack(t *testing.T) {
 		check("then", apply(false), "")
 	}
 	// A disk whose state cannot be read stops nothing.
-	m.blind["disk:/srv/d"] = 1
+	m.unreadable["disk:/srv/d"] = 1
 	if got := apply(false); strings.Contains(got, "halt") || !strings.Contains(got, "unknown disk:/srv/d") {
 		t.Error(got)
 	}
@@ -87,7 +87,7 @@ func TestDiskGoesAndComesBack(t *testing.T) {
 
 // A disk that is already mounted with the declared ID is owned by the agent. A
 // different file system mounted at that path is never unmounted.
-func TestDiskThatIsThere(t *testing.T) {
+func TestDiskAlreadyMounted(t *testing.T) {
 	d, err := resource.Parse("d", []byte(strings.SplitAfter(onDisk, "xfs}\n")[0]))
 	if err != nil {
 		t.Fatal(err)
@@ -101,7 +101,7 @@ func TestDiskThatIsThere(t *testing.T) {
 		"replaced before removal": {nil, "ok", "forgotten"},
 		"gone before removal":     {nil, "ok", "unmounted"},
 	} {
-		m, l := newFake(), newLedger(&plug{1 << 30})
+		m, l := newFake(), newLedger(&powerSupply{1 << 30})
 		is, err := d.Resources[0].Want(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -109,7 +109,7 @@ func TestDiskThatIsThere(t *testing.T) {
 		if c.there != nil {
 			c.there(is)
 		}
-		m.there["disk:/srv/d"] = is
+		m.resources["disk:/srv/d"] = is
 		r, err := Apply(Work{Declaration: &d}, m, l)
 		if err != nil || string(r.Outcome) != c.outcome {
 			t.Errorf("%s: %+v %v", name, r, err)
@@ -125,7 +125,7 @@ func TestDiskThatIsThere(t *testing.T) {
 		if len(r.Lines) > 0 {
 			did = r.Lines[0].Did
 		}
-		if err != nil || did != c.gone || (m.there["disk:/srv/d"] == nil) != (did == "unmounted") {
+		if err != nil || did != c.gone || (m.resources["disk:/srv/d"] == nil) != (did == "unmounted") {
 			t.Errorf("%s: removed: %+v %v", name, r, err)
 		}
 	}

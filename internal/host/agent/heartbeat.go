@@ -8,13 +8,13 @@ import (
 )
 
 // A Transport is the connection to the control plane that RunHeartbeat uses.
-type Line interface {
+type Transport interface {
 	// Refresh sends the machine's current inventory. Beat sends a heartbeat and returns
 	// the number of seconds until the next one.
 	Refresh() error
 	Beat() (int, error)
-	Say(text string)
-	Dice() float64 // in [0, 1)
+	Log(text string)
+	Rand() float64 // in [0, 1)
 	// Pause sleeps for d. It returns an error if the program is asked to stop.
 	Pause(d time.Duration) error
 }
@@ -27,7 +27,7 @@ var ErrRefused = errors.New("the control plane rejected this machine's credentia
 // retries a rejected credential indefinitely. If once is set, it instead returns
 // ErrRefused when the first response rejects the credential or reports that the machine
 // was expunged, since an expunged key stays invalid even after readmission.
-func Live(l Line, once bool) error {
+func RunHeartbeat(l Transport, once bool) error {
 	failures, refreshed := 0, false
 	for {
 		next, err := 0, error(nil)
@@ -39,20 +39,20 @@ func Live(l Line, once bool) error {
 		if once && !refreshed && (api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeGone)) {
 			return ErrRefused
 		}
-		p := NextBeat(next, err, failures, l.Dice())
-		if p.Say != "" {
-			l.Say(p.Say)
+		p := ScheduleHeartbeat(next, err, failures, l.Rand())
+		if p.Message != "" {
+			l.Log(p.Message)
 		}
 		switch {
 		case err != nil:
 			failures++
 		case !refreshed:
 			refreshed, failures = true, 0
-			l.Say("refreshed: this machine is a node of the fleet")
+			l.Log("refreshed: this machine is a node of the fleet")
 			p.After = 0 // the first heartbeat returns the interval
 		case failures > 0:
 			failures = 0
-			l.Say("reconnected to the control plane")
+			l.Log("reconnected to the control plane")
 		}
 		if p.After > 0 {
 			if err := l.Pause(p.After); err != nil {

@@ -14,13 +14,13 @@ import (
 var errEnd = errors.New("asked to stop")
 
 // A fakeTransport returns scripted responses, then stops the program.
-type wire struct {
+type fakeTransport struct {
 	answers []any // int: seconds; error
 	did     []string
 	pauses  []time.Duration
 }
 
-func (w *wire) take(what string) (int, error) {
+func (w *fakeTransport) take(what string) (int, error) {
 	w.did = append(w.did, what)
 	v := w.answers[0]
 	w.answers = w.answers[1:]
@@ -30,11 +30,11 @@ func (w *wire) take(what string) (int, error) {
 	return v.(int), nil
 }
 
-func (w *wire) Refresh() error     { _, err := w.take("refresh"); return err }
-func (w *wire) Beat() (int, error) { return w.take("beat") }
-func (w *wire) Say(s string)       { w.did = append(w.did, "say "+s) }
-func (w *wire) Dice() float64      { return 0 }
-func (w *wire) Pause(d time.Duration) error {
+func (w *fakeTransport) Refresh() error     { _, err := w.take("refresh"); return err }
+func (w *fakeTransport) Beat() (int, error) { return w.take("beat") }
+func (w *fakeTransport) Log(s string)       { w.did = append(w.did, "say "+s) }
+func (w *fakeTransport) Rand() float64      { return 0 }
+func (w *fakeTransport) Pause(d time.Duration) error {
 	w.pauses = append(w.pauses, d)
 	if len(w.answers) == 0 {
 		return errEnd
@@ -42,7 +42,7 @@ func (w *wire) Pause(d time.Duration) error {
 	return nil
 }
 
-func TestLive(t *testing.T) {
+func TestRunHeartbeat(t *testing.T) {
 	away, refused := errors.New("no route"), api.Problemf(api.CodeUnauthenticated, "unknown key")
 	gone := api.Problemf(api.CodeGone, "expunged: this key is dead for ever")
 	for _, c := range []struct {
@@ -63,8 +63,8 @@ func TestLive(t *testing.T) {
 		{"may announce, but only unreachable", true, []any{away, 0, 10}, errEnd, "refresh say refresh say beat"},
 		{"may announce, but was accepted before", true, []any{0, refused}, errEnd, "refresh say beat say"},
 	} {
-		w := &wire{answers: c.answers}
-		if err := agent.Live(w, c.once); !errors.Is(err, c.want) {
+		w := &fakeTransport{answers: c.answers}
+		if err := agent.RunHeartbeat(w, c.once); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v", c.name, err)
 		}
 		var did []string
@@ -75,8 +75,8 @@ func TestLive(t *testing.T) {
 			t.Errorf("%s: did %q, want %q", c.name, got, c.did)
 		}
 	}
-	w := &wire{answers: []any{0, 10, refused, away}}
-	agent.Live(w, false)
+	w := &fakeTransport{answers: []any{0, 10, refused, away}}
+	agent.RunHeartbeat(w, false)
 	if want := []time.Duration{9 * time.Second, 5 * time.Minute, time.Second}; !reflect.DeepEqual(w.pauses, want) {
 		t.Errorf("paused %v, want %v", w.pauses, want)
 	}

@@ -20,8 +20,8 @@ const (
 )
 
 const (
-	reconcileEvery = 10 * time.Minute // with 10% jitter
-	orderPause     = time.Second      // minimum delay after a command, so that commands cannot cause a request storm
+	reconcileInterval = 10 * time.Minute // with 10% jitter
+	commandDelay      = time.Second      // minimum delay after a command, so that commands cannot cause a request storm
 )
 
 // A Link gives Run access to the node's state store, its resource drivers and its
@@ -29,31 +29,31 @@ const (
 // secrets.
 type Link interface {
 	Moment() Moment
-	Dice() float64 // in [0, 1)
-	Say(text string)
+	Rand() float64 // in [0, 1)
+	Log(text string)
 	// Pause sleeps for d. It returns an error if the program is asked to stop, or
 	// ErrReplaced. Like Next, it returns early on a local event. TakeTrigger returns
 	// and clears the reconcile trigger that the event caused, if any.
 	Pause(d time.Duration) error
-	Woken() (trigger string)
+	TakeTrigger() (trigger string)
 
 	// Load returns the last saved state. Save replaces it, and the new state is durable
 	// when Save returns.
-	Held() (Held, error)
-	Hold(h Held) error
+	Load() (PersistedState, error)
+	Save(h PersistedState) error
 	// LedgerLost reports whether the ledger is missing or incomplete.
-	Lost() (bool, error)
+	LedgerLost() (bool, error)
 	// Apply makes the machine match d.
 	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
 	// Updated reports whether another agent version has been installed and a supervisor
 	// will start it when this process exits.
 	Updated() bool
 	// MarkProven records that this version can connect to the control plane.
-	Proven() error
+	MarkProven() error
 	// Reboot starts an orderly reboot and returns without waiting for it.
 	Reboot() error
 	// DeleteIdentity deletes the key pair, certificate and credential.
-	Forget() error
+	DeleteIdentity() error
 
 	// Certify ensures that the node has a valid certificate. renew forces a new
 	// certificate, and rekey a new key pair as well.
@@ -100,11 +100,11 @@ var ErrUpdated = errors.New("another version of muster-host was installed; exiti
 // credential never changes the machine; only a signed tombstone stops its workloads.
 // Run returns when the program is asked to stop, or with ErrRetired, ErrReplaced or
 // ErrUpdated.
-func Linked(l Link) error {
-	n := &node{l: l}
-	n.begin()
+func Run(l Link) error {
+	n := &node{link: l}
+	n.loadState()
 	for {
-		if err := n.turn(); err != nil {
+		if err := n.runOnce(); err != nil {
 			return err
 		}
 	}
@@ -112,132 +112,132 @@ func Linked(l Link) error {
 
 // A node holds the state of Run between iterations.
 type node struct {
-	l           Link
-	held        Held
-	unsaved     bool // state has not been written to disk yet
-	lost        bool
-	accepted    bool          // a new declaration is waiting for its first apply
-	trigger     string        // reason to reconcile now; if empty, wait for the timer
-	reconcileAt time.Duration // measured as time since boot
-	askAt       time.Duration
-	report      *resource.Report // report awaiting delivery
-	clean       bool             // the last apply had no failed or unknown resources
-	failures    int              // consecutive failures to reach the control plane
-	tried       bool             // a connection was attempted since the unconfirmed declaration was applied
-	recertify   bool
-	rebooting   bool // a reboot is in progress
-	rekey       bool
-	refused     string // last declaration rejection that was reported
-	unread      string // why the saved state cannot be read
-	applied     bool   // an apply has run since the last check for an agent update
-	proven      bool
+	link          Link
+	state         PersistedState
+	unsaved       bool // state has not been written to disk yet
+	ledgerLost    bool
+	accepted      bool          // a new declaration is waiting for its first apply
+	trigger       string        // reason to reconcile now; if empty, wait for the timer
+	reconcileAt   time.Duration // measured as time since boot
+	pollAt        time.Duration
+	report        *resource.Report // report awaiting delivery
+	clean         bool             // the last apply had no failed or unknown resources
+	failures      int              // consecutive failures to reach the control plane
+	tried         bool             // a connection was attempted since the unconfirmed declaration was applied
+	recertify     bool
+	rebooting     bool // a reboot is in progress
+	rekey         bool
+	lastRejection string // last declaration rejection that was reported
+	loadError     string // why the saved state cannot be read
+	applied       bool   // an apply has run since the last check for an agent update
+	proven        bool
 }
 
 // loadState reads the saved state and checks the ledger. Until that succeeds the node
 // applies and accepts nothing, since it could lose track of a pending confirmation.
-func (n *node) begin() {
-	held, err := n.l.Held()
+func (n *node) loadState() {
+	held, err := n.link.Load()
 	lost := false
 	if err == nil {
-		lost, err = n.l.Lost()
+		lost, err = n.link.LedgerLost()
 	}
 	if err != nil {
-		why := fmt.Sprintf("cannot read the agent's state, so nothing will be applied: %v", err)
-		if n.unread != why {
-			n.l.Say(why)
-			r := n.undone(resource.Report{Trigger: triggerStart}, why)
+		reason := fmt.Sprintf("cannot read the agent's state, so nothing will be applied: %v", err)
+		if n.loadError != reason {
+			n.link.Log(reason)
+			r := n.failedReport(resource.Report{Trigger: triggerStart}, reason)
 			n.report = &r
 		}
-		n.unread = why
+		n.loadError = reason
 		return
 	}
-	n.held, n.lost, n.unread = held, lost, ""
-	if n.trigger = triggerStart; n.held.CutOff != "" {
-		n.l.Say("not applying declarations: " + n.held.CutOff)
+	n.state, n.ledgerLost, n.loadError = held, lost, ""
+	if n.trigger = triggerStart; n.state.CutOff != "" {
+		n.link.Log("not applying declarations: " + n.state.CutOff)
 	}
-	if n.lost && n.held.Declaration != nil {
-		n.l.Say(ErrLost.Error())
+	if n.ledgerLost && n.state.Declaration != nil {
+		n.link.Log(ErrLost.Error())
 	}
 }
 
 // runOnce performs the work that is due, then waits for the next event.
-func (n *node) turn() error {
-	if n.unread != "" {
-		n.begin()
+func (n *node) runOnce() error {
+	if n.loadError != "" {
+		n.loadState()
 	}
 	if n.unsaved {
-		n.unsaved = n.l.Hold(n.held) != nil
+		n.unsaved = n.link.Save(n.state) != nil
 	}
 	// A newly received declaration is always applied once, however long it took to
 	// save.
-	if t := n.held.Trial; t != nil && t.Left(n.l.Moment()) <= 0 && !n.accepted {
+	if t := n.state.PendingConfirm; t != nil && t.Remaining(n.link.Moment()) <= 0 && !n.accepted {
 		if t.Applied && !n.tried {
-			n.askAt = 0 // try once before reverting: the machine may just have been off for a long time
+			n.pollAt = 0 // try once before reverting: the machine may just have been off for a long time
 		} else {
-			n.takeBack()
+			n.revert()
 		}
 	}
-	if t := n.l.Woken(); t != "" && n.trigger == "" {
+	if t := n.link.TakeTrigger(); t != "" && n.trigger == "" {
 		n.trigger = t
 	}
-	if n.trigger != "" || n.l.Moment().Up >= n.reconcileAt {
+	if n.trigger != "" || n.link.Moment().Up >= n.reconcileAt {
 		n.reconcile()
 	}
-	if n.l.Moment().Up >= n.askAt {
-		if err := n.ask(); err != nil {
+	if n.link.Moment().Up >= n.pollAt {
+		if err := n.poll(); err != nil {
 			return err
 		}
-		if n.updated() { // even though the report was not delivered
+		if n.wasUpdated() { // even though the report was not delivered
 			return ErrUpdated
 		}
 	}
-	if wait := n.wait(); wait > 0 {
-		return n.l.Pause(wait)
+	if wait := n.idleTime(); wait > 0 {
+		return n.link.Pause(wait)
 	}
 	return nil
 }
 
 // wasUpdated reports whether the agent binary was replaced. It checks once per apply,
 // and not while a confirmation is pending.
-func (n *node) updated() bool {
-	if !n.applied || n.held.Trial != nil {
+func (n *node) wasUpdated() bool {
+	if !n.applied || n.state.PendingConfirm != nil {
 		return false
 	}
 	n.applied = false
-	return n.l.Updated()
+	return n.link.Updated()
 }
 
 // idleTime returns the time until the next work is due.
-func (n *node) wait() time.Duration {
-	now := n.l.Moment()
-	wait := n.askAt - now.Up
+func (n *node) idleTime() time.Duration {
+	now := n.link.Moment()
+	wait := n.pollAt - now.Up
 	if n.trigger != "" {
 		return 0
 	}
 	wait = min(wait, n.reconcileAt-now.Up)
-	if t := n.held.Trial; t != nil {
-		wait = min(wait, max(t.Left(now), 0))
+	if t := n.state.PendingConfirm; t != nil {
+		wait = min(wait, max(t.Remaining(now), 0))
 	}
 	return wait
 }
 
 // save persists h, and adopts it only once it is durable.
-func (n *node) hold(h Held) error {
-	if h.Same(n.held) {
+func (n *node) save(h PersistedState) error {
+	if h.Equal(n.state) {
 		return nil
 	}
-	if err := n.l.Hold(h); err != nil {
+	if err := n.link.Save(h); err != nil {
 		return fmt.Errorf("cannot save the declaration from the control plane: %w", err)
 	}
-	n.held, n.unsaved = h, false
+	n.state, n.unsaved = h, false
 	return nil
 }
 
 // saveBestEffort adopts h even if it cannot be saved. Each iteration retries the save.
-func (n *node) holdAnyway(h Held) {
-	if err := n.hold(h); err != nil {
-		n.l.Say(err.Error())
-		n.held, n.unsaved = h, true
+func (n *node) saveBestEffort(h PersistedState) {
+	if err := n.save(h); err != nil {
+		n.link.Log(err.Error())
+		n.state, n.unsaved = h, true
 	}
 }
 
@@ -245,173 +245,173 @@ func (n *node) holdAnyway(h Held) {
 func (n *node) reconcile() {
 	trigger := n.trigger
 	switch {
-	case n.held.Retiring: // whatever the trigger, the report must show that retirement is complete
+	case n.state.Retiring: // whatever the trigger, the report must show that retirement is complete
 		trigger = resource.TriggerRetire
 	case trigger == "":
 		trigger = triggerTimer
 	}
-	n.rest()
+	n.scheduleReconcile()
 	switch {
-	case n.held.CutOff != "":
+	case n.state.CutOff != "":
 		n.stopWork()
 		return
-	case n.lost, n.unread != "":
+	case n.ledgerLost, n.loadError != "":
 		return
-	case n.held.Declaration == nil:
+	case n.state.Declaration == nil:
 		if trigger == resource.TriggerAsked { // answer with an empty report
-			now := n.l.Moment().Wall
+			now := n.link.Moment().Wall
 			n.report = &resource.Report{Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
 		}
 		return
 	}
-	n.apply(trigger, n.held.Declaration.Generation)
+	n.apply(trigger, n.state.Declaration.Generation)
 }
 
 // scheduleReconcile schedules the next periodic reconcile.
-func (n *node) rest() {
+func (n *node) scheduleReconcile() {
 	n.trigger, n.accepted = "", false
-	n.reconcileAt = n.l.Moment().Up + reconcileEvery - reconcileEvery/10 + time.Duration(n.l.Dice()*float64(reconcileEvery/5))
+	n.reconcileAt = n.link.Moment().Up + reconcileInterval - reconcileInterval/10 + time.Duration(n.link.Rand()*float64(reconcileInterval/5))
 }
 
 // apply applies the saved declaration and keeps the report until it is delivered.
 func (n *node) apply(trigger string, generation int64) {
-	r, err := n.l.Apply(n.held.Declaration, trigger)
+	r, err := n.link.Apply(n.state.Declaration, trigger)
 	if errors.Is(err, ErrLost) {
-		n.lose()
+		n.markLedgerLost()
 		return
 	}
 	if err != nil {
-		n.l.Say(err.Error())
+		n.link.Log(err.Error())
 		r.Trigger = trigger
-		r = n.undone(r, err.Error())
+		r = n.failedReport(r, err.Error())
 	}
-	r.Generation, r.TakenBack, n.applied = generation, n.held.unconfirmed(), true
+	r.Generation, r.TakenBack, n.applied = generation, n.state.revertedGeneration(), true
 	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
-	t := n.held.Trial
+	t := n.state.PendingConfirm
 	if t == nil || t.Applied {
 		return
 	}
-	h, applied := n.held, *t
-	applied.Since, applied.Applied = n.l.Moment(), true
-	h.Trial, n.tried = &applied, false
-	n.holdAnyway(h) // if the save fails, the period on disk counts from before the apply
+	h, applied := n.state, *t
+	applied.Since, applied.Applied = n.link.Moment(), true
+	h.PendingConfirm, n.tried = &applied, false
+	n.saveBestEffort(h) // if the save fails, the period on disk counts from before the apply
 }
 
 // markLedgerLost makes ledger recovery the next thing that the node does.
-func (n *node) lose() {
-	n.l.Say(ErrLost.Error())
-	n.lost, n.clean, n.askAt = true, false, n.l.Moment().Up+orderPause
+func (n *node) markLedgerLost() {
+	n.link.Log(ErrLost.Error())
+	n.ledgerLost, n.clean, n.pollAt = true, false, n.link.Moment().Up+commandDelay
 }
 
 // revert restores the declaration that preceded the one that disconnected this machine.
-func (n *node) takeBack() {
-	within := n.held.Trial.Within
-	n.holdAnyway(n.held.TakenBack()) // the machine must reconnect even if the save fails
-	n.l.Say(fmt.Sprintf("could not reach the control plane within %v of applying declaration %d; reverting it", within, n.held.Newest))
-	n.apply(resource.TriggerRevert, n.held.Newest)
-	n.rest()
-	n.askAt, n.failures = 0, min(n.failures, 1) // connectivity should return shortly, so reset the backoff
+func (n *node) revert() {
+	within := n.state.PendingConfirm.Within
+	n.saveBestEffort(n.state.Reverted()) // the machine must reconnect even if the save fails
+	n.link.Log(fmt.Sprintf("could not reach the control plane within %v of applying declaration %d; reverting it", within, n.state.Newest))
+	n.apply(resource.TriggerRevert, n.state.Newest)
+	n.scheduleReconcile()
+	n.pollAt, n.failures = 0, min(n.failures, 1) // connectivity should return shortly, so reset the backoff
 }
 
 // poll sends pending reports and handles the response. An error from poll ends Run.
-func (n *node) ask() error {
-	began := n.l.Moment().Up
-	a, err := n.talk()
+func (n *node) poll() error {
+	began := n.link.Moment().Up
+	a, err := n.exchange()
 	if errors.Is(err, ErrLost) {
-		n.lose()
+		n.markLedgerLost()
 		return nil
 	}
 	if err != nil {
-		return n.unheard(err, n.l.Moment().Up-began)
+		return n.handleFailure(err, n.link.Moment().Up-began)
 	}
 	if n.failures > 0 {
-		n.l.Say("reconnected to the control plane")
+		n.link.Log("reconnected to the control plane")
 		n.failures, n.trigger = 0, triggerReconnect
 	}
-	n.askAt = n.l.Moment().Up + NextBeat(a.NextSeconds, nil, 0, n.l.Dice()).After
-	if n.unread != "" {
-		n.askAt = n.l.Moment().Up + awayMax
+	n.pollAt = n.link.Moment().Up + ScheduleHeartbeat(a.NextSeconds, nil, 0, n.link.Rand()).After
+	if n.loadError != "" {
+		n.pollAt = n.link.Moment().Up + maxBackoff
 		return nil
 	}
 	if d := a.Declaration; d != nil {
-		n.declared(*d)
+		n.handleDeclaration(*d)
 	}
 	for _, o := range a.Commands {
-		n.order(o)
+		n.handleCommand(o)
 	}
 	return nil
 }
 
-func (n *node) talk() (a api.LinkResponse, err error) {
-	if err := n.l.Certify(n.recertify, n.rekey); err != nil {
+func (n *node) exchange() (a api.LinkResponse, err error) {
+	if err := n.link.Certify(n.recertify, n.rekey); err != nil {
 		return a, err
 	}
 	n.recertify, n.rekey = false, false
-	n.own()
-	if n.lost {
-		if err := n.l.Recover(); err != nil {
+	n.dropForeignState()
+	if n.ledgerLost {
+		if err := n.link.Recover(); err != nil {
 			return a, err
 		}
-		n.lost, n.trigger = false, triggerStart
+		n.ledgerLost, n.trigger = false, triggerStart
 		n.reconcile() // do not wait for the next long poll to return
 	}
 	if n.report != nil {
-		if err := n.told(n.l.Report(*n.report)); err != nil {
+		if err := n.ignoreRejection(n.link.Report(*n.report)); err != nil {
 			return a, err
 		}
 		n.report = nil
-		n.reached()
+		n.markConnected()
 	}
-	if n.unread == "" {
-		if err := n.told(n.l.Mirror()); err != nil {
+	if n.loadError == "" {
+		if err := n.ignoreRejection(n.link.Mirror()); err != nil {
 			return a, err
 		}
 	}
-	if n.held.Retiring && n.clean {
-		return a, n.forget()
+	if n.state.Retiring && n.clean {
+		return a, n.finishRetirement()
 	}
-	if err := n.told(n.l.Describe()); err != nil {
+	if err := n.ignoreRejection(n.link.Describe()); err != nil {
 		return a, err
 	}
-	if err := n.told(n.l.Health()); err != nil {
+	if err := n.ignoreRejection(n.link.Health()); err != nil {
 		return a, err
 	}
-	if n.updated() { // everything is reported, and the long poll could take a minute
+	if n.wasUpdated() { // everything is reported, and the long poll could take a minute
 		return a, ErrUpdated
 	}
-	if a, err = n.l.Next(n.held.holds()); err != nil {
+	if a, err = n.link.Next(n.state.currentGeneration()); err != nil {
 		return a, err
 	}
-	n.reached()
+	n.markConnected()
 	return a, nil
 }
 
 // dropForeignState discards state that was sent to another node. This happens when the
 // machine has been given a different node's credential.
-func (n *node) own() {
-	h, is := n.held, n.l.Node()
-	if h.Node == is || is == "" || n.unread != "" {
+func (n *node) dropForeignState() {
+	h, is := n.state, n.link.Node()
+	if h.Node == is || is == "" || n.loadError != "" {
 		return
 	}
 	if h.Node != "" {
-		n.l.Say(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; discarding it and requesting a new one", h.Node, is))
-		h, n.report = Held{}, nil
+		n.link.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; discarding it and requesting a new one", h.Node, is))
+		h, n.report = PersistedState{}, nil
 	}
 	h.Node = is
-	n.holdAnyway(h)
+	n.saveBestEffort(h)
 }
 
 // ignoreRejection logs and drops errors in which the control plane rejects the content
 // of a report, so that the agent still receives declarations. It returns all other
 // errors.
-func (n *node) told(err error) error {
+func (n *node) ignoreRejection(err error) error {
 	var p *api.Problem
-	if !errors.As(err, &p) || refuses(p) {
+	if !errors.As(err, &p) || isCredentialRejected(p) {
 		return err
 	}
 	switch p.Code {
 	case api.CodeInvalid, api.CodeNotFound, api.CodeNotAllowed, api.CodeConflict, api.CodeTooLarge:
-		n.l.Say("the control plane rejected a report from this machine: " + p.Error())
+		n.link.Log("the control plane rejected a report from this machine: " + p.Error())
 		return nil
 	}
 	return err
@@ -419,22 +419,22 @@ func (n *node) told(err error) error {
 
 // markConnected confirms a pending declaration and lifts a cut-off that no longer
 // applies.
-func (n *node) reached() {
-	if n.held.CutOff != "" {
+func (n *node) markConnected() {
+	if n.state.CutOff != "" {
 		n.trigger = triggerReconnect
 	}
 	if !n.proven {
 		n.proven = true
-		if err := n.l.Proven(); err != nil {
-			n.l.Say("cannot save this version as the rollback target: " + err.Error())
+		if err := n.link.MarkProven(); err != nil {
+			n.link.Log("cannot save this version as the rollback target: " + err.Error())
 		}
 	}
-	n.holdAnyway(n.held.Confirmed())
+	n.saveBestEffort(n.state.Confirmed())
 }
 
 // finishRetirement deletes the node's identity and returns ErrRetired.
-func (n *node) forget() error {
-	if err := n.l.Forget(); err != nil {
+func (n *node) finishRetirement() error {
+	if err := n.link.DeleteIdentity(); err != nil {
 		return fmt.Errorf("all resources were released, but this machine's identity cannot be deleted: %w", err)
 	}
 	return ErrRetired
@@ -442,33 +442,33 @@ func (n *node) forget() error {
 
 // handleFailure schedules a retry after a request that failed in took. It returns only
 // the errors that end Run.
-func (n *node) unheard(err error, took time.Duration) error {
+func (n *node) handleFailure(err error, took time.Duration) error {
 	if errors.Is(err, ErrRetired) || errors.Is(err, ErrReplaced) || errors.Is(err, ErrUpdated) {
 		return err
 	}
 	var problem *api.Problem
-	refused := errors.As(err, &problem) && refuses(problem)
-	cutOff := refused && problem.Type == api.TypeExpunged && n.l.Expunged(problem.Tombstone)
-	if refused && n.held.Retiring && n.clean { // the final report can no longer be delivered
-		return n.forget()
+	refused := errors.As(err, &problem) && isCredentialRejected(problem)
+	cutOff := refused && problem.Type == api.TypeExpunged && n.link.Expunged(problem.Tombstone)
+	if refused && n.state.Retiring && n.clean { // the final report can no longer be delivered
+		return n.finishRetirement()
 	}
-	p := NextBeat(0, err, n.failures, n.l.Dice())
+	p := ScheduleHeartbeat(0, err, n.failures, n.link.Rand())
 	if problem == nil || problem.Code != api.CodeTooMany { // a rate limit shows that the control plane is reachable
 		n.failures++
 	}
 	refused = refused && !cutOff // a new certificate would not help
 	if refused && !n.recertify {
-		p.After = orderPause // perhaps only the certificate was rejected
+		p.After = commandDelay // perhaps only the certificate was rejected
 	}
-	if t := n.held.Trial; t != nil {
-		p.After = t.pause(n.l.Moment(), p.After, took)
+	if t := n.state.PendingConfirm; t != nil {
+		p.After = t.retryDelay(n.link.Moment(), p.After, took)
 	}
 	n.tried, n.recertify = true, refused
-	n.askAt = n.l.Moment().Up + p.After
+	n.pollAt = n.link.Moment().Up + p.After
 	if cutOff {
 		n.cutOff(err)
-	} else if p.Say != "" {
-		n.l.Say(p.Say)
+	} else if p.Message != "" {
+		n.link.Log(p.Message)
 	}
 	return nil
 }

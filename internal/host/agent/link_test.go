@@ -17,19 +17,19 @@ import (
 )
 
 var (
-	errAway     = errors.New("no route")
-	errToldTo   = errors.New("asked to stop")
-	errRevoked  = api.Problemf(api.CodeUnauthenticated, "this key was disabled")
-	errExpunged = &api.Problem{Code: api.CodeGone, Type: api.TypeExpunged, Detail: "expunged: stolen", Tombstone: "its own"}
+	errUnreachable = errors.New("no route")
+	errStopped     = errors.New("asked to stop")
+	errRevoked     = api.Problemf(api.CodeUnauthenticated, "this key was disabled")
+	errExpunged    = &api.Problem{Code: api.CodeGone, Type: api.TypeExpunged, Detail: "expunged: stolen", Tombstone: "its own"}
 )
 
 // newDeclaration returns a declaration of one file whose content is the generation.
-func declares(generation int64, confirm string) *resource.Declaration {
+func newDeclaration(generation int64, confirm string) *resource.Declaration {
 	return &resource.Declaration{Generation: generation, Confirm: confirm, Resources: []resource.Resource{{File: &resource.File{Path: "/a", Content: fmt.Sprint(generation)}}}}
 }
 
 // declarationName returns the name of d in the test log.
-func named(d *resource.Declaration) string {
+func declarationName(d *resource.Declaration) string {
 	if d == nil || len(d.Resources) == 0 {
 		return "nothing"
 	}
@@ -38,149 +38,149 @@ func named(d *resource.Declaration) string {
 
 // A fakeLink simulates a node in virtual time. The function plane acts as its control
 // plane.
-type life struct {
-	plug   // fails at a durable side effect
-	is     string
-	unread error // returned by Load until readAt
-	readAt time.Duration
-	now    Moment
-	ends   time.Duration
-	held   Held
-	lost   bool
-	gone   bool   // the identity was deleted
-	state  string // name of the applied declaration
-	worst  resource.Outcome
-	full   error            // if set, Apply fails with it
-	heard  *resource.Report // last delivered report
+type fakeLink struct {
+	powerSupply // fails at a durable side effect
+	nodeID      string
+	unread      error // returned by Load until readAt
+	readAt      time.Duration
+	now         Moment
+	ends        time.Duration
+	held        PersistedState
+	lost        bool
+	gone        bool   // the identity was deleted
+	state       string // name of the applied declaration
+	worst       resource.Outcome
+	full        error            // if set, Apply fails with it
+	lastReport  *resource.Report // last delivered report
 	// updated names the declaration that installs another agent version. proven counts
 	// calls to MarkProven.
 	updated string
 	woken   string // pending reconcile trigger
 	proven  int
-	plane   func(l *life, call string, holds int64) (api.LinkResponse, error)
+	plane   func(l *fakeLink, call string, holds int64) (api.LinkResponse, error)
 	log     []string
 	calls   []time.Duration // times at which Next was called
 }
 
-func newLife(plane func(l *life, call string, holds int64) (api.LinkResponse, error)) *life {
-	return &life{plug: plug{1 << 30}, now: Moment{time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC), "b1", time.Hour}, ends: 2 * time.Hour, plane: plane, worst: resource.OutcomeChanged}
+func newFakeLink(plane func(l *fakeLink, call string, generation int64) (api.LinkResponse, error)) *fakeLink {
+	return &fakeLink{powerSupply: powerSupply{1 << 30}, now: Moment{time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC), "b1", time.Hour}, ends: 2 * time.Hour, plane: plane, worst: resource.OutcomeChanged}
 }
 
-func (l *life) note(format string, args ...any) {
+func (l *fakeLink) logEvent(format string, args ...any) {
 	l.log = append(l.log, fmt.Sprintf("%s ", (l.now.Up-time.Hour).Round(time.Second))+fmt.Sprintf(format, args...))
 }
 
-func (l *life) pass(d time.Duration) { l.now.Up += d; l.now.Wall = l.now.Wall.Add(d) }
+func (l *fakeLink) advance(d time.Duration) { l.now.Up += d; l.now.Wall = l.now.Wall.Add(d) }
 
-func (l *life) Moment() Moment { return l.now }
-func (l *life) Dice() float64  { return 0.5 }
-func (l *life) Say(s string)   {}
-func (l *life) Pause(d time.Duration) error {
+func (l *fakeLink) Moment() Moment { return l.now }
+func (l *fakeLink) Rand() float64  { return 0.5 }
+func (l *fakeLink) Log(s string)   {}
+func (l *fakeLink) Pause(d time.Duration) error {
 	if l.woken != "" {
 		return nil
 	}
-	if l.pass(d); l.now.Up > l.ends {
-		return errToldTo
+	if l.advance(d); l.now.Up > l.ends {
+		return errStopped
 	}
 	return nil
 }
-func (l *life) Held() (Held, error) {
+func (l *fakeLink) Load() (PersistedState, error) {
 	if l.unread != nil && l.now.Up < l.readAt {
-		return Held{}, l.unread
+		return PersistedState{}, l.unread
 	}
 	return l.held, nil
 }
-func (l *life) Hold(h Held) error {
-	if l.pull() {
-		panic(errCut)
+func (l *fakeLink) Save(h PersistedState) error {
+	if l.consume() {
+		panic(errPowerLost)
 	}
 	l.held = h
 	return nil
 }
-func (l *life) Lost() (bool, error) { return l.lost, nil }
-func (l *life) Node() string        { return l.is }
-func (l *life) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	if l.pull() {
-		panic(errCut)
+func (l *fakeLink) LedgerLost() (bool, error) { return l.lost, nil }
+func (l *fakeLink) Node() string              { return l.nodeID }
+func (l *fakeLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	if l.consume() {
+		panic(errPowerLost)
 	}
-	l.state = named(d)
-	l.note("apply %s %s", l.state, trigger)
+	l.state = declarationName(d)
+	l.logEvent("apply %s %s", l.state, trigger)
 	if l.full != nil {
 		return resource.Report{}, l.full
 	}
 	return resource.Report{Generation: d.Generation, Trigger: trigger, Outcome: l.worst}, nil
 }
-func (l *life) Expunged(tombstone string) bool { return tombstone == errExpunged.Tombstone }
+func (l *fakeLink) Expunged(tombstone string) bool { return tombstone == errExpunged.Tombstone }
 
-func (l *life) Updated() bool { return l.updated != "" && l.updated == l.state }
-func (l *life) Proven() error { l.proven++; return nil }
-func (l *life) Reboot() error {
-	l.note("reboot")
+func (l *fakeLink) Updated() bool     { return l.updated != "" && l.updated == l.state }
+func (l *fakeLink) MarkProven() error { l.proven++; return nil }
+func (l *fakeLink) Reboot() error {
+	l.logEvent("reboot")
 	return nil
 }
 
-func (l *life) Forget() error {
-	if l.pull() {
-		panic(errCut)
+func (l *fakeLink) DeleteIdentity() error {
+	if l.consume() {
+		panic(errPowerLost)
 	}
 	l.gone = true
-	l.note("forget")
+	l.logEvent("forget")
 	return nil
 }
-func (l *life) call(what string) error {
-	if l.pull() {
-		panic(errCut)
+func (l *fakeLink) call(what string) error {
+	if l.consume() {
+		panic(errPowerLost)
 	}
 	_, err := l.plane(l, what, 0)
 	return err
 }
-func (l *life) Certify(anew, rekey bool) error {
+func (l *fakeLink) Certify(renew, rekey bool) error {
 	what := "certify"
-	if anew || rekey {
-		what += fmt.Sprintf(" anew=%v rekey=%v", anew, rekey)
-		l.note("%s", what)
+	if renew || rekey {
+		what += fmt.Sprintf(" anew=%v rekey=%v", renew, rekey)
+		l.logEvent("%s", what)
 	}
 	return l.call(what)
 }
-func (l *life) Recover() error {
-	l.note("recover")
+func (l *fakeLink) Recover() error {
+	l.logEvent("recover")
 	err := l.call("recover")
 	if err == nil {
 		l.lost = false
 	}
 	return err
 }
-func (l *life) Describe() error { return l.call("describe") }
-func (l *life) Mirror() error   { return l.call("mirror") }
-func (l *life) Health() error   { return l.call("health") }
-func (l *life) Woken() string {
+func (l *fakeLink) Describe() error { return l.call("describe") }
+func (l *fakeLink) Mirror() error   { return l.call("mirror") }
+func (l *fakeLink) Health() error   { return l.call("health") }
+func (l *fakeLink) TakeTrigger() string {
 	defer func() { l.woken = "" }()
 	return l.woken
 }
-func (l *life) Report(r resource.Report) error {
+func (l *fakeLink) Report(r resource.Report) error {
 	err := l.call("report")
 	if err == nil {
-		l.heard = &r
-		l.note("report %d %s %s", r.Generation, r.Trigger, r.Outcome)
+		l.lastReport = &r
+		l.logEvent("report %d %s %s", r.Generation, r.Trigger, r.Outcome)
 	}
 	return err
 }
-func (l *life) Next(holds int64) (api.LinkResponse, error) {
+func (l *fakeLink) Next(generation int64) (api.LinkResponse, error) {
 	l.calls = append(l.calls, l.now.Up)
-	return l.plane(l, "next", holds)
+	return l.plane(l, "next", generation)
 }
 
 // serving returns a control plane that serves d and sends the commands once.
-func tells(d *resource.Declaration, orders ...api.CommandKind) func(*life, string, int64) (api.LinkResponse, error) {
-	return func(l *life, call string, holds int64) (a api.LinkResponse, err error) {
+func serving(d *resource.Declaration, orders ...api.CommandKind) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(l *fakeLink, call string, generation int64) (a api.LinkResponse, err error) {
 		a.NextSeconds = 100
 		if call != "next" {
 			return a, nil
 		}
-		if a.Commands, orders = orders, nil; a.Commands == nil && (d == nil || d.Generation == holds) {
-			l.pass(20 * time.Second) // the long poll times out
+		if a.Commands, orders = orders, nil; a.Commands == nil && (d == nil || d.Generation == generation) {
+			l.advance(20 * time.Second) // the long poll times out
 		}
-		if d != nil && d.Generation > holds {
+		if d != nil && d.Generation > generation {
 			a.Generation, a.Declaration = d.Generation, d
 		}
 		return a, nil
@@ -189,174 +189,180 @@ func tells(d *resource.Declaration, orders ...api.CommandKind) func(*life, strin
 
 // switchAt returns a control plane that acts as before until end, and as after from
 // then on.
-func until(end time.Duration, before, after func(*life, string, int64) (api.LinkResponse, error)) func(*life, string, int64) (api.LinkResponse, error) {
-	return func(l *life, call string, holds int64) (api.LinkResponse, error) {
+func switchAt(end time.Duration, before, after func(*fakeLink, string, int64) (api.LinkResponse, error)) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 		if l.now.Up-time.Hour < end {
-			return before(l, call, holds)
+			return before(l, call, generation)
 		}
-		return after(l, call, holds)
+		return after(l, call, generation)
 	}
 }
 
-func always(err error) func(*life, string, int64) (api.LinkResponse, error) {
-	return func(*life, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, err }
+func failingWith(err error) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(*fakeLink, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, err }
 }
 
 // rejecting returns a control plane that rejects one kind of call.
-func refusing(what string, then func(*life, string, int64) (api.LinkResponse, error)) func(*life, string, int64) (api.LinkResponse, error) {
-	return func(l *life, call string, holds int64) (api.LinkResponse, error) {
+func rejecting(what string, then func(*fakeLink, string, int64) (api.LinkResponse, error)) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 		if call == what {
 			return api.LinkResponse{}, api.Problemf(api.CodeTooLarge, "too much")
 		}
-		return then(l, call, holds)
+		return then(l, call, generation)
 	}
 }
 
-func holding(d *resource.Declaration) Held {
-	h, err := Held{}.Accept(*d, Moment{})
+func stateWith(d *resource.Declaration) PersistedState {
+	h, err := PersistedState{}.Accept(*d, Moment{})
 	if err != nil {
 		panic(err)
 	}
 	return h
 }
 
-func TestLinked(t *testing.T) {
-	trial := holding(declares(5, "2m"))
-	trial.Trial.Before = declares(4, "")
-	trial.Trial.Since, trial.Trial.Applied = Moment{time.Date(2026, 11, 30, 7, 59, 0, 0, time.UTC), "b1", 59 * time.Minute}, true
+func TestRun(t *testing.T) {
+	trial := stateWith(newDeclaration(5, "2m"))
+	trial.PendingConfirm.Before = newDeclaration(4, "")
+	trial.PendingConfirm.Since, trial.PendingConfirm.Applied = Moment{time.Date(2026, 11, 30, 7, 59, 0, 0, time.UTC), "b1", 59 * time.Minute}, true
 	rebooted := trial
-	of := *trial.Trial
-	rebooted.Trial = &of
-	rebooted.Trial.Since.Boot = "b0"
+	of := *trial.PendingConfirm
+	rebooted.PendingConfirm = &of
+	rebooted.PendingConfirm.Since.Boot = "b0"
 	cutShort := trial
-	of2 := *trial.Trial
+	of2 := *trial.PendingConfirm
 	of2.Applied, of2.Since.Up = false, 50*time.Minute
-	cutShort.Trial = &of2
+	cutShort.PendingConfirm = &of2
 	for _, c := range []struct {
 		name  string
-		setUp func(*life)
-		plane func(*life, string, int64) (api.LinkResponse, error)
+		setUp func(*fakeLink)
+		plane func(*fakeLink, string, int64) (api.LinkResponse, error)
 		ends  time.Duration
 		want  string
 		err   error
 	}{
-		{name: "new, and nothing is declared", plane: tells(nil), want: ""},
-		{name: "new, with a declaration", plane: tells(declares(1, "")), ends: 12 * time.Minute,
+		{name: "new, and nothing is declared", plane: serving(nil), want: ""},
+		{name: "new, with a declaration", plane: serving(newDeclaration(1, "")), ends: 12 * time.Minute,
 			want: "0s apply 1 declaration; 0s report 1 declaration changed; 10m0s apply 1 timer; 10m0s report 1 timer changed"},
-		{name: "started again", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, "")), ends: 9 * time.Minute,
+		{name: "started again", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, "")), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed"},
-		{name: "control plane unreachable", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errAway), ends: 21 * time.Minute,
+		{name: "control plane unreachable", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(errUnreachable), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 10m0s apply 1 timer; 20m0s apply 1 timer"},
-		{name: "control plane returns", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: until(3*time.Minute, always(errAway), tells(declares(1, ""))), ends: 9 * time.Minute,
+		{name: "control plane returns", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: switchAt(3*time.Minute, failingWith(errUnreachable), serving(newDeclaration(1, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 3m11s report 1 start changed; 3m31s apply 1 reconnect; 5m11s report 1 reconnect changed"},
-		{name: "permanently revoked", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errRevoked), ends: 21 * time.Minute,
+		{name: "permanently revoked", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(errRevoked), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer; 15m1s certify anew=true rekey=false; 20m0s apply 1 timer"},
-		{name: "cut off", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(errExpunged), ends: 11 * time.Minute,
+		{name: "cut off", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(errExpunged), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 0s apply nothing cut_off; 10m0s apply nothing cut_off"},
-		{name: "cut off, and started again", setUp: func(l *life) { l.held = holding(declares(1, "")); l.held.CutOff = "expunged" }, plane: always(errAway), ends: time.Minute, want: "0s apply nothing cut_off"},
-		{name: "tombstone for another node", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(&api.Problem{Code: api.CodeGone, Type: api.TypeExpunged}), ends: 11 * time.Minute,
+		{name: "cut off, and started again", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")); l.held.CutOff = "expunged" }, plane: failingWith(errUnreachable), ends: time.Minute, want: "0s apply nothing cut_off"},
+		{name: "tombstone for another node", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(&api.Problem{Code: api.CodeGone, Type: api.TypeExpunged}), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
-		{name: "410 from a proxy, without a tombstone", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: always(api.Problemf(api.CodeGone, "")), ends: 11 * time.Minute,
+		{name: "410 from a proxy, without a tombstone", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(api.Problemf(api.CodeGone, "")), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
-		{name: "the store was lost", setUp: func(l *life) { l.lost = true; l.held = holding(declares(1, "")) }, plane: until(12*time.Minute, always(errAway), tells(declares(1, ""))), ends: 16 * time.Minute,
+		{name: "the store was lost", setUp: func(l *fakeLink) { l.lost = true; l.held = stateWith(newDeclaration(1, "")) }, plane: switchAt(12*time.Minute, failingWith(errUnreachable), serving(newDeclaration(1, ""))), ends: 16 * time.Minute,
 			want: "12m29s recover; 12m29s apply 1 start; 12m29s report 1 start changed; 12m49s apply 1 reconnect; 14m29s report 1 reconnect changed"},
-		{name: "report command", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.CommandReportNow), ends: 9 * time.Minute,
+		{name: "report command", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, ""), api.CommandReportNow), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 asked; 1s report 1 asked changed"},
-		{name: "report command with nothing declared", plane: tells(nil, api.CommandReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
-		{name: "rekey command", plane: tells(nil, api.CommandRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
-		{name: "repeated reboot command", plane: tells(nil, api.CommandReboot, api.CommandReboot), ends: time.Minute, want: "0s reboot"},
-		{name: "unknown command", plane: tells(nil, "sing"), ends: time.Minute, want: ""},
-		{name: "retired", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: tells(declares(1, ""), api.CommandRetire),
+		{name: "report command with nothing declared", plane: serving(nil, api.CommandReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
+		{name: "rekey command", plane: serving(nil, api.CommandRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
+		{name: "repeated reboot command", plane: serving(nil, api.CommandReboot, api.CommandReboot), ends: time.Minute, want: "0s reboot"},
+		{name: "unknown command", plane: serving(nil, "sing"), ends: time.Minute, want: ""},
+		{name: "retired", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, ""), api.CommandRetire),
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply nothing retire; 1s report 1 retire changed; 1s forget", err: ErrRetired},
-		{name: "retired, and revoked before reporting", setUp: func(l *life) { l.held = holding(declares(1, "")).Retired() }, plane: always(errRevoked),
+		{name: "retired, and revoked before reporting", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")).Retired() }, plane: failingWith(errRevoked),
 			want: "0s apply nothing retire; 0s forget", err: ErrRetired},
-		{name: "retired, and something cannot be removed", setUp: func(l *life) { l.held = holding(declares(1, "")).Retired(); l.worst = resource.OutcomeFailed }, plane: tells(declares(1, "")), ends: 5 * time.Minute,
+		{name: "retired, and something cannot be removed", setUp: func(l *fakeLink) {
+			l.held = stateWith(newDeclaration(1, "")).Retired()
+			l.worst = resource.OutcomeFailed
+		}, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
 			want: "0s apply nothing retire; 0s report 1 retire failed"},
-		{name: "updated", setUp: func(l *life) { l.updated = "2" }, plane: tells(declares(2, "")),
+		{name: "updated", setUp: func(l *fakeLink) { l.updated = "2" }, plane: serving(newDeclaration(2, "")),
 			want: "0s apply 2 declaration; 0s report 2 declaration changed", err: ErrUpdated},
-		{name: "updated, exits without polling", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" },
-			plane: func(l *life, call string, _ int64) (a api.LinkResponse, _ error) {
+		{name: "updated, exits without polling", setUp: func(l *fakeLink) { l.held, l.updated = stateWith(newDeclaration(2, "")), "2" },
+			plane: func(l *fakeLink, call string, _ int64) (a api.LinkResponse, _ error) {
 				if call == "next" {
-					l.note("waits")
+					l.logEvent("waits")
 				}
 				return a, nil
 			}, want: "0s apply 2 start; 0s report 2 start changed", err: ErrUpdated},
-		{name: "updated while disconnected", setUp: func(l *life) { l.held, l.updated = holding(declares(2, "")), "2" }, plane: always(errAway),
+		{name: "updated while disconnected", setUp: func(l *fakeLink) { l.held, l.updated = stateWith(newDeclaration(2, "")), "2" }, plane: failingWith(errUnreachable),
 			want: "0s apply 2 start", err: ErrUpdated},
-		{name: "a disk disappeared", setUp: func(l *life) { l.held = holding(declares(1, "")) },
-			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
+		{name: "a disk disappeared", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) },
+			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if call == "next" && l.now.Up == time.Hour {
 					l.woken = TriggerDisk
 				}
-				return tells(declares(1, ""))(l, call, holds)
+				return serving(newDeclaration(1, ""))(l, call, generation)
 			}, ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 20s apply 1 disk; 2m0s report 1 disk changed"},
-		{name: "updated, same declaration resent", setUp: func(l *life) { l.held = holding(declares(1, "")); l.held.Capability = 0 }, plane: tells(declares(1, "")), ends: 5 * time.Minute,
+		{name: "updated, same declaration resent", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")); l.held.Capability = 0 }, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed"},
-		{name: "updated, declaration has previously ignored fields", setUp: func(l *life) {
-			l.held = holding(declares(1, ""))
+		{name: "updated, declaration has previously ignored fields", setUp: func(l *fakeLink) {
+			l.held = stateWith(newDeclaration(1, ""))
 			l.held.Capability, l.held.Digest = 0, "of less"
-		}, plane: tells(declares(1, "")), ends: 5 * time.Minute,
+		}, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "older declaration", setUp: func(l *life) { l.held = holding(declares(7, "")) },
-			plane: func(l *life, call string, _ int64) (api.LinkResponse, error) {
-				return api.LinkResponse{Generation: 3, Declaration: declares(3, ""), NextSeconds: 100}, nil
+		{name: "older declaration", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(7, "")) },
+			plane: func(l *fakeLink, call string, _ int64) (api.LinkResponse, error) {
+				return api.LinkResponse{Generation: 3, Declaration: newDeclaration(3, ""), NextSeconds: 100}, nil
 			}, ends: 5 * time.Minute,
 			want: "0s apply 7 start; 0s report 7 start changed; 1m40s report 3 declaration failed"},
-		{name: "reports rejected", setUp: func(l *life) { l.held = holding(declares(1, "")) }, plane: refusing("report", tells(declares(2, ""))), ends: 9 * time.Minute,
+		{name: "reports rejected", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: rejecting("report", serving(newDeclaration(2, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s apply 2 declaration"},
-		{name: "report rate limited", setUp: func(l *life) { l.held = holding(declares(1, "")) },
-			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
+		{name: "report rate limited", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) },
+			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if call == "report" && l.now.Up < time.Hour+70*time.Second {
 					p := api.Problemf(api.CodeTooMany, "too much")
 					p.RetryAfter = 60
 					return api.LinkResponse{}, p
 				}
-				return tells(declares(1, ""))(l, call, holds)
+				return serving(newDeclaration(1, ""))(l, call, generation)
 			}, ends: 3 * time.Minute,
 			want: "0s apply 1 start; 1m30s report 1 start changed"},
-		{name: "profile and mirror rejected", plane: refusing("mirror", refusing("describe", refusing("health", tells(declares(2, ""))))), ends: 9 * time.Minute,
+		{name: "profile and mirror rejected", plane: rejecting("mirror", rejecting("describe", rejecting("health", serving(newDeclaration(2, ""))))), ends: 9 * time.Minute,
 			want: "0s apply 2 declaration; 0s report 2 declaration changed"},
 
-		{name: "confirmed", plane: tells(declares(1, "2m")), ends: 9 * time.Minute,
+		{name: "confirmed", plane: serving(newDeclaration(1, "2m")), ends: 9 * time.Minute,
 			want: "0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "not confirmed", setUp: func(l *life) { l.held = holding(declares(4, "")) }, ends: 9 * time.Minute,
-			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
+		{name: "not confirmed", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(4, "")) }, ends: 9 * time.Minute,
+			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if l.state == "5" {
-					return api.LinkResponse{}, errAway
+					return api.LinkResponse{}, errUnreachable
 				}
-				return tells(declares(5, "2m"))(l, call, holds)
+				return serving(newDeclaration(5, "2m"))(l, call, generation)
 			},
 			want: "0s apply 4 start; 0s report 4 start changed; 0s apply 5 declaration; 2m0s apply 4 revert; 2m0s report 5 revert changed; 2m20s apply 4 reconnect; 4m0s report 4 reconnect changed"},
 		{name: "the first one is not confirmed", ends: 3 * time.Minute,
-			plane: func(l *life, call string, holds int64) (api.LinkResponse, error) {
+			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if l.state == "5" {
-					return api.LinkResponse{}, errAway
+					return api.LinkResponse{}, errUnreachable
 				}
-				return tells(declares(5, "2m"))(l, call, holds)
+				return serving(newDeclaration(5, "2m"))(l, call, generation)
 			},
 			want: "0s apply 5 declaration; 2m0s apply nothing revert; 2m0s report 5 revert changed; 2m20s apply nothing reconnect"},
-		{name: "restarted while unconfirmed, reachable", setUp: func(l *life) { l.held = trial }, plane: tells(trial.Declaration), ends: 9 * time.Minute,
+		{name: "restarted while unconfirmed, reachable", setUp: func(l *fakeLink) { l.held = trial }, plane: serving(trial.Declaration), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s report 5 start changed"},
-		{name: "restarted while unconfirmed, unreachable", setUp: func(l *life) { l.held = trial }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "restarted while unconfirmed, unreachable", setUp: func(l *fakeLink) { l.held = trial }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "rebooted while unconfirmed, unreachable", setUp: func(l *life) { l.held = rebooted }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "rebooted while unconfirmed, unreachable", setUp: func(l *fakeLink) { l.held = rebooted }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "rebooted much later, reachable", setUp: func(l *life) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: tells(trial.Declaration), ends: 9 * time.Minute,
+		{name: "rebooted much later, reachable", setUp: func(l *fakeLink) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: serving(trial.Declaration), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s report 5 start changed"},
-		{name: "rebooted much later, unreachable", setUp: func(l *life) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "rebooted much later, unreachable", setUp: func(l *fakeLink) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s apply 4 revert"},
-		{name: "wall clock change is ignored", setUp: func(l *life) { l.held = trial; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "wall clock change is ignored", setUp: func(l *fakeLink) { l.held = trial; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "state temporarily unreadable", setUp: func(l *life) { l.held = trial; l.unread, l.readAt = errors.New("read-only"), time.Hour+150*time.Second },
-			plane: tells(trial.Declaration), ends: 9 * time.Minute,
+		{name: "state temporarily unreadable", setUp: func(l *fakeLink) {
+			l.held = trial
+			l.unread, l.readAt = errors.New("read-only"), time.Hour+150*time.Second
+		},
+			plane: serving(trial.Declaration), ends: 9 * time.Minute,
 			want: "0s report 0 start failed; 3m0s apply 5 start; 3m0s report 5 start changed"},
-		{name: "state belongs to another node", setUp: func(l *life) { l.held = holding(declares(9, "")); l.held.Node, l.is = "n1", "n2" }, plane: tells(declares(1, "")), ends: 9 * time.Minute,
+		{name: "state belongs to another node", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(9, "")); l.held.Node, l.nodeID = "n1", "n2" }, plane: serving(newDeclaration(1, "")), ends: 9 * time.Minute,
 			want: "0s apply 9 start; 0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "apply never finished", setUp: func(l *life) { l.held = cutShort }, plane: always(errAway), ends: 9 * time.Minute,
+		{name: "apply never finished", setUp: func(l *fakeLink) { l.held = cutShort }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 4 revert"},
 	} {
-		l := newLife(c.plane)
+		l := newFakeLink(c.plane)
 		if c.setUp != nil {
 			c.setUp(l)
 		}
@@ -364,9 +370,9 @@ func TestLinked(t *testing.T) {
 			l.ends = time.Hour + c.ends
 		}
 		if c.err == nil {
-			c.err = errToldTo
+			c.err = errStopped
 		}
-		if err := Linked(l); !errors.Is(err, c.err) {
+		if err := Run(l); !errors.Is(err, c.err) {
 			t.Errorf("%s: Run returned %v", c.name, err)
 		}
 		if diff := cmp.Diff(strings.Split(c.want, "; "), strings.Split(strings.Join(l.log, "; "), "; ")); diff != "" {
@@ -377,21 +383,21 @@ func TestLinked(t *testing.T) {
 
 // Whatever the control plane returns, the agent polls no faster than instructed, except
 // after receiving something new.
-func TestLinkedNeverStorms(t *testing.T) {
-	for name, plane := range map[string]func(*life, string, int64) (api.LinkResponse, error){
-		"the same refused declaration": func(l *life, _ string, _ int64) (api.LinkResponse, error) {
-			return api.LinkResponse{Declaration: declares(3, ""), NextSeconds: 30}, nil
+func TestRunLimitsPollRate(t *testing.T) {
+	for name, plane := range map[string]func(*fakeLink, string, int64) (api.LinkResponse, error){
+		"the same refused declaration": func(l *fakeLink, _ string, _ int64) (api.LinkResponse, error) {
+			return api.LinkResponse{Declaration: newDeclaration(3, ""), NextSeconds: 30}, nil
 		},
-		"the same commands": func(l *life, _ string, _ int64) (api.LinkResponse, error) {
+		"the same commands": func(l *fakeLink, _ string, _ int64) (api.LinkResponse, error) {
 			return api.LinkResponse{Commands: []api.CommandKind{api.CommandReportNow, api.CommandRekey}}, nil
 		},
-		"nothing, at once":  func(*life, string, int64) (api.LinkResponse, error) { return api.LinkResponse{NextSeconds: 1}, nil },
-		"an error, at once": always(errAway),
+		"nothing, at once":  func(*fakeLink, string, int64) (api.LinkResponse, error) { return api.LinkResponse{NextSeconds: 1}, nil },
+		"an error, at once": failingWith(errUnreachable),
 	} {
-		l := newLife(plane)
-		l.held = holding(declares(7, ""))
+		l := newFakeLink(plane)
+		l.held = stateWith(newDeclaration(7, ""))
 		l.ends = 90 * time.Minute
-		Linked(l)
+		Run(l)
 		for i := 1; i < len(l.calls); i++ {
 			if d := l.calls[i] - l.calls[i-1]; d < 900*time.Millisecond {
 				t.Errorf("%s: polled again after %v", name, d)
@@ -402,14 +408,14 @@ func TestLinkedNeverStorms(t *testing.T) {
 }
 
 func TestAccept(t *testing.T) {
-	h := holding(declares(5, ""))
-	other := declares(5, "")
+	h := stateWith(newDeclaration(5, ""))
+	other := newDeclaration(5, "")
 	other.Resources[0].File.Content = "other"
-	action := declares(6, "")
+	action := newDeclaration(6, "")
 	action.Resources = append(action.Resources, resource.Resource{Action: &resource.Action{Name: "x", Command: []string{"/bin/true"}}})
-	source := declares(6, "")
+	source := newDeclaration(6, "")
 	source.Resources = append(source.Resources, resource.Resource{File: &resource.File{Path: "/x", Source: "x"}})
-	broken := declares(6, "")
+	broken := newDeclaration(6, "")
 	broken.Resources[0].File.Path = "relative"
 	unread := new(resource.Declaration)
 	if err := json.Unmarshal([]byte(`{"generation":6,"resources":[{"user":{"name":"x"}}]}`), unread); err != nil {
@@ -420,11 +426,11 @@ func TestAccept(t *testing.T) {
 		want string // substring of the error
 		held int64
 	}{
-		"newer":         {declares(6, ""), "", 6},
-		"doubled":       {declares(5, ""), "", 5},
-		"older":         {declares(4, ""), "already has the newer generation", 5},
+		"newer":         {newDeclaration(6, ""), "", 6},
+		"doubled":       {newDeclaration(5, ""), "", 5},
+		"older":         {newDeclaration(4, ""), "already has the newer generation", 5},
 		"another":       {other, "different declaration with the same generation", 5},
-		"none":          {declares(0, ""), "no generation", 5},
+		"none":          {newDeclaration(0, ""), "no generation", 5},
 		"an action":     {action, "action:x", 5},
 		"a source":      {source, "file:/x", 5},
 		"not valid":     {broken, "file.path", 5},
@@ -438,9 +444,9 @@ func TestAccept(t *testing.T) {
 	}
 }
 
-func TestTrialLeft(t *testing.T) {
+func TestPendingConfirmRemaining(t *testing.T) {
 	wall := time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC)
-	trial := &Trial{Within: 2 * time.Minute, Since: Moment{wall, "a", time.Hour}}
+	trial := &PendingConfirm{Within: 2 * time.Minute, Since: Moment{wall, "a", time.Hour}}
 	for name, c := range map[string]struct {
 		now  Moment
 		left time.Duration
@@ -454,7 +460,7 @@ func TestTrialLeft(t *testing.T) {
 		"another boot, long after":          {Moment{wall.Add(time.Hour), "b", time.Second}, -58 * time.Minute},
 		"another boot, clock reset to 1970": {Moment{time.Unix(0, 0), "b", time.Second}, 2 * time.Minute},
 	} {
-		if got := trial.Left(c.now); got != c.left {
+		if got := trial.Remaining(c.now); got != c.left {
 			t.Errorf("%s: %v left, want %v", name, got, c.left)
 		}
 	}
@@ -463,20 +469,20 @@ func TestTrialLeft(t *testing.T) {
 // With repeated power losses and an intermittent control plane, the machine ends up
 // with the newest declaration that does not disconnect it, and never reverts a
 // confirmed one.
-func TestLinkedCrash(t *testing.T) {
+func TestRunSurvivesCrashes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		bad := map[string]bool{} // declarations that disconnect the machine
 		for g := range 4 {
 			bad[fmt.Sprint(g+1)] = rapid.Bool().Draw(t, fmt.Sprintf("%d cuts off", g+1))
 		}
 		newest, away := int64(1), false
-		l := newLife(nil)
+		l := newFakeLink(nil)
 		l.state = "nothing"
-		l.plane = func(l *life, call string, holds int64) (api.LinkResponse, error) {
+		l.plane = func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 			if away || bad[l.state] {
-				return api.LinkResponse{}, errAway
+				return api.LinkResponse{}, errUnreachable
 			}
-			return tells(declares(newest, "2m"))(l, call, holds)
+			return serving(newDeclaration(newest, "2m"))(l, call, generation)
 		}
 		for i := range rapid.IntRange(1, 12).Draw(t, "lives") {
 			switch rapid.IntRange(0, 3).Draw(t, "what happens") {
@@ -490,35 +496,35 @@ func TestLinkedCrash(t *testing.T) {
 			if rapid.Bool().Draw(t, "reboot") {
 				l.now.Boot, l.now.Up, l.ends = fmt.Sprint("reboot", i), 0, 5*time.Minute
 			}
-			live(l)
+			runUntilCrash(l)
 		}
 		var want []string
 		if last := fmt.Sprint(newest); newest > l.held.Newest && !bad[last] {
 			want = []string{last}
 		} else {
-			if on := named(l.held.Declaration); !bad[on] {
+			if on := declarationName(l.held.Declaration); !bad[on] {
 				want = append(want, on)
 			}
-			if l.held.Trial != nil { // its confirmation, if any, was not saved
-				want = append(want, named(l.held.Trial.Before))
+			if l.held.PendingConfirm != nil { // its confirmation, if any, was not saved
+				want = append(want, declarationName(l.held.PendingConfirm.Before))
 			}
 		}
 		away, l.left, l.ends = false, 1<<30, l.now.Up+time.Hour
-		live(l)
-		if !slices.Contains(want, l.state) || l.held.Trial != nil {
+		runUntilCrash(l)
+		if !slices.Contains(want, l.state) || l.held.PendingConfirm != nil {
 			t.Fatalf("applied %s, want one of %v; disconnecting declarations %v; %s", l.state, want, bad, strings.Join(l.log, "; "))
 		}
 	})
 }
 
 // runUntilCrash calls Run until it returns or power is lost.
-func live(l *life) {
+func runUntilCrash(l *fakeLink) {
 	defer func() {
-		if v := recover(); v != nil && v != errCut {
+		if v := recover(); v != nil && v != errPowerLost {
 			panic(v)
 		}
 	}()
-	Linked(l)
+	Run(l)
 }
 
 func TestConfirm(t *testing.T) {
@@ -556,39 +562,39 @@ func TestConfirm(t *testing.T) {
 // restored.
 func TestRecover(t *testing.T) {
 	m := newFake()
-	l := newLedger(m.plug)
+	l := newLedger(m.powerSupply)
 	state := resource.State{"type": "file"}
 	mirror := []resource.Owned{}
 	for _, p := range []string{"/known", "/taken", "/gone", "/blind"} {
 		ref := resource.NewRef(resource.KindFile, p)
 		mirror = append(mirror, resource.Owned{Ref: ref, Origin: resource.OriginCreated, Applied: state})
 		if p != "/gone" {
-			m.there[ref] = state
+			m.resources[ref] = state
 		}
 	}
 	l.Write(resource.Owned{Ref: "file:/known", Origin: resource.OriginFound})
-	m.blind["file:/blind"] = 1
+	m.unreadable["file:/blind"] = 1
 	taken, left, err := Recover(mirror, m, l, func(string) bool { return false })
 	if err != nil || taken != 1 || len(left) != 2 || l.durable["file:/taken"].Origin != resource.OriginCreated || l.now["file:/known"].Origin != resource.OriginFound {
 		t.Errorf("restored %d, skipped %v, %v: %v", taken, left, err, l.now)
 	}
-	l = newLedger(&plug{0})
-	if _, _, err := Recover(mirror[1:2], m, l, nil); !errors.Is(err, errCut) {
+	l = newLedger(&powerSupply{0})
+	if _, _, err := Recover(mirror[1:2], m, l, nil); !errors.Is(err, errPowerLost) {
 		t.Errorf("with an unwritable ledger: %v", err)
 	}
 }
 
 // When nothing can be applied, the reason is reported to the control plane.
 func TestApplyThatCannotBeRecorded(t *testing.T) {
-	l := newLife(tells(declares(3, "")))
+	l := newFakeLink(serving(newDeclaration(3, "")))
 	l.ends, l.full = l.now.Up+time.Minute, errors.New("no space left on device")
-	if err := Linked(l); !errors.Is(err, errToldTo) {
+	if err := Run(l); !errors.Is(err, errStopped) {
 		t.Fatal(err)
 	}
-	at := l.heard.Finished
+	at := l.lastReport.Finished
 	want := &resource.Report{Generation: 3, Trigger: triggerDeclaration, Started: at, Finished: at, Version: api.Build, Outcome: resource.OutcomeFailed,
 		Lines: []resource.Line{{Ref: "declaration", Outcome: resource.OutcomeFailed, Reason: "no space left on device"}}}
-	if diff := cmp.Diff(want, l.heard); diff != "" || at.IsZero() {
+	if diff := cmp.Diff(want, l.lastReport); diff != "" || at.IsZero() {
 		t.Error(diff)
 	}
 }

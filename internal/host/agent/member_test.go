@@ -13,10 +13,10 @@ import (
 // already detached is also owned by the agent. Removing the declaration returns the
 // disk to the pool.
 func TestFormerMember(t *testing.T) {
-	m, l := newFake(), newLedger(&plug{1 << 30})
+	m, l := newFake(), newLedger(&powerSupply{1 << 30})
 	const one, two = resource.Ref("former_member:wwn 1"), resource.Ref("former_member:wwn 2")
 	out := resource.State{resource.FieldType: string(resource.KindFormerMember)}
-	m.there[two] = out // it was pulled
+	m.resources[two] = out // it was pulled
 	apply := func(text string) string {
 		t.Helper()
 		d, err := resource.Parse("d", []byte(text))
@@ -47,18 +47,18 @@ func TestFormerMember(t *testing.T) {
 	check("declared", apply(both), "changed former_member:wwn 1 taken out; ok former_member:wwn 2 ; create former_member:wwn 1")
 	check("again", apply(both), "ok former_member:wwn 1 ; ok former_member:wwn 2 ; ")
 	for range 4 { // each time the disk is plugged in or the machine boots
-		delete(m.there, two)
+		delete(m.resources, two)
 		check("the pool has it again", apply(both), "ok former_member:wwn 1 ; changed former_member:wwn 2 taken out; create former_member:wwn 2")
 	}
 	check("kept", apply("resources:\n- former_member: {identity: wwn 2}\n"), "changed former_member:wwn 1 taken back; ok former_member:wwn 2 ; remove former_member:wwn 1")
-	delete(m.there, two)
+	delete(m.resources, two)
 	check("the pool has it", apply("resources: []\n"), "ok former_member:wwn 2 forgotten; ")
 }
 
 // A disk being replaced is detached only after its data has been copied. An existing
 // member is not added again, and an undeclared member stays in the pool.
 func TestPoolMember(t *testing.T) {
-	m, l := newFake(), newLedger(&plug{1 << 30})
+	m, l := newFake(), newLedger(&powerSupply{1 << 30})
 	apply := func(text string) string {
 		t.Helper()
 		d, err := resource.Parse("d", []byte(text))

@@ -24,7 +24,7 @@ func Confirm(o resource.Owned, is resource.State, kept bool) (resource.Owned, er
 	case len(left) == 0:
 		return o, fmt.Errorf("the mirror does not record its applied state")
 	case !is.Satisfies(left):
-		return o, fmt.Errorf("it has changed since the agent applied it: %s", spell(resource.Differences(is, left)))
+		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(is, left)))
 	}
 	if o.Original != "" && !kept {
 		o.Origin, o.Original = resource.OriginFound, ""
@@ -42,15 +42,15 @@ func Recover(mirror []resource.Owned, m Resources, ledger Ledger, kept func(orig
 			continue
 		}
 		var is resource.State
-		why := error(nil)
+		reason := error(nil)
 		if o.Ref.Kind() != resource.KindAction {
-			is, why = m.Read(o.Ref)
+			is, reason = m.Read(o.Ref)
 		}
-		if why == nil {
-			o, why = Confirm(o, is, o.Original != "" && kept(o.Original))
+		if reason == nil {
+			o, reason = Confirm(o, is, o.Original != "" && kept(o.Original))
 		}
-		if why != nil {
-			left = append(left, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: why.Error()})
+		if reason != nil {
+			left = append(left, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason.Error()})
 			continue
 		}
 		if err := ledger.Write(o); err != nil {

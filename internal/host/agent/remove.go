@@ -13,7 +13,7 @@ import (
 func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged}
 	how := o.Removal()
-	if o.Conflict || o.Ref == self { // the agent never changed it
+	if o.Conflict || o.Ref == agentService { // the agent never changed it
 		how = resource.RemovalForget
 	}
 	if how == resource.RemovalForget {
@@ -47,7 +47,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		line.Reason = fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], is[resource.FieldType])
 		return line
 	}
-	if line.Did = dids[how]; dryRun {
+	if line.Did = removalActions[how]; dryRun {
 		return line
 	}
 	switch how {
@@ -72,4 +72,4 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	return line
 }
 
-var dids = map[resource.Removal]string{resource.RemovalUnmount: "unmounted", resource.RemovalRejoin: "taken back", resource.RemovalRemove: "removed", resource.RemovalStop: "stopped", resource.RemovalRestore: "restored"}
+var removalActions = map[resource.Removal]string{resource.RemovalUnmount: "unmounted", resource.RemovalRejoin: "taken back", resource.RemovalRemove: "removed", resource.RemovalStop: "stopped", resource.RemovalRestore: "restored"}

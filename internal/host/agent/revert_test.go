@@ -12,23 +12,23 @@ import (
 
 // After a revert the network takes a moment to recover, and the retry must not wait out
 // the backoff that has built up.
-func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
+func TestReconnectsPromptlyAfterRevert(t *testing.T) {
 	var reverted, back time.Duration
 	cut := false
-	l := newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {
+	l := newFakeLink(func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 		switch {
 		case l.state == "1":
 			cut = true
-			return api.LinkResponse{}, errAway
+			return api.LinkResponse{}, errUnreachable
 		case cut && reverted == 0:
 			reverted = l.now.Up
-			return api.LinkResponse{}, errAway
+			return api.LinkResponse{}, errUnreachable
 		case cut && back == 0:
 			back = l.now.Up
 		}
-		return tells(declares(1, "2m"))(l, call, holds)
+		return serving(newDeclaration(1, "2m"))(l, call, generation)
 	})
-	live(l)
+	runUntilCrash(l)
 	if got := back - reverted; got != 3*time.Second {
 		t.Errorf("retried after %v", got)
 	}
@@ -36,73 +36,73 @@ func TestAHostIsBackSoonAfterItTookAChangeBack(t *testing.T) {
 
 // unreachableFor returns a node whose control plane sends a declaration that needs
 // confirmation and is then unreachable for d.
-func awayFor(d time.Duration) *life {
-	return newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {
+func unreachableFor(d time.Duration) *fakeLink {
+	return newFakeLink(func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 		if l.state == "1" && l.now.Up < time.Hour+d {
-			return api.LinkResponse{}, errAway
+			return api.LinkResponse{}, errUnreachable
 		}
-		return tells(declares(1, "2m"))(l, call, holds)
+		return serving(newDeclaration(1, "2m"))(l, call, generation)
 	})
 }
 
-func TestAControlPlaneThatIsBackInTimeConfirms(t *testing.T) {
+func TestReconnectBeforeDeadlineConfirms(t *testing.T) {
 	for away := time.Second; away < 118*time.Second; away += time.Second {
-		l := awayFor(away)
-		if live(l); l.state != "1" || l.heard.TakenBack != 0 {
+		l := unreachableFor(away)
+		if runUntilCrash(l); l.state != "1" || l.lastReport.TakenBack != 0 {
 			t.Fatalf("unreachable for %v of two minutes: %q", away, l.log)
 		}
 	}
 }
 
-func TestEveryReportSaysWhatWasTakenBack(t *testing.T) {
-	l := awayFor(time.Hour)
-	if live(l); l.heard.Trigger != triggerTimer || l.heard.TakenBack != 1 {
-		t.Errorf("%+v", l.heard)
+func TestReportsIncludeRevertedGeneration(t *testing.T) {
+	l := unreachableFor(time.Hour)
+	if runUntilCrash(l); l.lastReport.Trigger != triggerTimer || l.lastReport.TakenBack != 1 {
+		t.Errorf("%+v", l.lastReport)
 	}
 }
 
 // A fullDiskLink cannot save between from and until.
-type cramped struct {
-	*life
+type fullDiskLink struct {
+	*fakeLink
 	from, until time.Duration
 }
 
-func (l cramped) Hold(h Held) error {
+func (l fullDiskLink) Save(h PersistedState) error {
 	if up := l.now.Up - time.Hour; l.from <= up && up < l.until {
 		return errors.New("no space left")
 	}
-	return l.life.Hold(h)
+	return l.fakeLink.Save(h)
 }
 
-func TestARevertIsSavedOnceThereIsRoom(t *testing.T) {
-	l := awayFor(time.Hour)
-	Linked(cramped{l, time.Minute, 10 * time.Minute})
-	if l.held.Trial != nil || named(l.held.Declaration) != "nothing" {
+func TestRevertSaveIsRetried(t *testing.T) {
+	l := unreachableFor(time.Hour)
+	Run(fullDiskLink{l, time.Minute, 10 * time.Minute})
+	if l.held.PendingConfirm != nil || declarationName(l.held.Declaration) != "nothing" {
 		t.Errorf("saved state is %+v", l.held)
 	}
 }
 
-func TestARetirementThatCannotBeginIsReported(t *testing.T) {
-	l := newLife(func(*life, string, int64) (api.LinkResponse, error) {
+func TestFailedRetirementIsReported(t *testing.T) {
+	l := newFakeLink(func(*fakeLink, string, int64) (api.LinkResponse, error) {
 		return api.LinkResponse{Commands: []api.CommandKind{api.CommandRetire}}, nil
 	})
-	Linked(cramped{l, 0, 2 * time.Hour})
-	if l.gone || l.heard == nil || !strings.Contains(l.heard.Lines[0].Reason, "cannot start retiring") {
-		t.Errorf("gone %v, %+v", l.gone, l.heard)
+	Run(fullDiskLink{l, 0, 2 * time.Hour})
+	if l.gone || l.lastReport == nil || !strings.Contains(l.lastReport.Lines[0].Reason, "cannot start retiring") {
+		t.Errorf("gone %v, %+v", l.gone, l.lastReport)
 	}
 }
 
 // A firewall that drops packets makes each call hang until it times out.
-func TestCallsThatHangPutNoRevertOff(t *testing.T) {
+func TestHangingCallsDoNotDelayRevert(t *testing.T) {
 	for hangs := time.Second; hangs <= 90*time.Second; hangs += time.Second {
-		l := newLife(func(l *life, call string, holds int64) (api.LinkResponse, error) {
+		l := newFakeLink(func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 			if l.state == "1" {
-				l.pass(hangs)
-				return api.LinkResponse{}, errAway
+				l.advance(hangs)
+				return api.LinkResponse{}, errUnreachable
 			}
-			return tells(declares(1, "2m"))(l, call, holds)
+			return serving(newDeclaration(1, "2m"))(l, call, generation)
 		})
-		if live(l); !slices.Contains(l.log, "2m0s apply nothing revert") {
+		if runUntilCrash(l); !slices.Contains(l.log, "2m0s apply nothing revert") {
 			t.Fatalf("calls hang for %v: %q", hangs, l.log)
 		}
 	}

@@ -28,43 +28,43 @@ type Result struct {
 }
 
 // A setupJob holds the state of one setup.
-type job struct {
-	Hands
-	order  setup.Order
-	bundle setup.Bundle
-	plan   api.SetupPlan // the plan with the disks' current paths
-	own    *Pool         // this machine's existing pool, to be replaced
-	built  bool          // the new pool exists and is open
+type setupJob struct {
+	SetupDriver
+	order   setup.Order
+	bundle  setup.Bundle
+	plan    api.SetupPlan // the plan with the disks' current paths
+	oldPool *Pool         // this machine's existing pool, to be replaced
+	built   bool          // the new pool exists and is open
 }
 
 // A setupStep is one step of a setup. text is shown on the console.
-type step struct {
+type setupStep struct {
 	name, text string
-	do         func(*job) error
+	do         func(*setupJob) error
 }
 
 // setupSteps lists the steps in order. Every check comes before the first destructive
 // step, and the credential is written last.
-var steps = []step{
-	{"clock", "setting the clock", (*job).clock},
-	{"bundle", "opening the setup bundle", (*job).open},
-	{"disks", "comparing the disks with the approved plan", (*job).disks},
-	{"pools", "looking for existing pools", (*job).pools},
-	{"dry-run", "checking that the pool can be built", func(j *job) error { return j.DryRun(j.plan) }},
-	{"give-up", "destroying this machine's old pool", (*job).giveUp},
-	{"wipe", "clearing the planned disks", func(j *job) error { return j.Wipe(j.plan) }},
-	{"build", "building the pool", (*job).build},
-	{"stamp", "stamping the pool", func(j *job) error { return j.Stamp(j.plan) }},
-	{"credential", "storing the credential", (*job).credential},
-	{"close", "closing the pool", func(j *job) error { return j.Export(j.plan) }},
+var setupSteps = []setupStep{
+	{"clock", "setting the clock", (*setupJob).setClock},
+	{"bundle", "opening the setup bundle", (*setupJob).openBundle},
+	{"disks", "comparing the disks with the approved plan", (*setupJob).verifyDisks},
+	{"pools", "looking for existing pools", (*setupJob).checkPools},
+	{"dry-run", "checking that the pool can be built", func(j *setupJob) error { return j.DryRun(j.plan) }},
+	{"give-up", "destroying this machine's old pool", (*setupJob).destroyOldPool},
+	{"wipe", "clearing the planned disks", func(j *setupJob) error { return j.Wipe(j.plan) }},
+	{"build", "building the pool", (*setupJob).buildPool},
+	{"stamp", "stamping the pool", func(j *setupJob) error { return j.Stamp(j.plan) }},
+	{"credential", "storing the credential", (*setupJob).storeCredential},
+	{"close", "closing the pool", func(j *setupJob) error { return j.Export(j.plan) }},
 }
 
 // Setup carries out a setup order, or rejects it. It calls progress before each step.
 // After a power loss at any point, Start and a new approval can recover the machine.
-func Setup(o setup.Order, h Hands, say func(Progress)) Result {
-	j := &job{Hands: h, order: o}
-	for i, s := range steps {
-		say(Progress{i + 1, len(steps), s.name, s.text})
+func Setup(o setup.Order, h SetupDriver, progress func(Progress)) Result {
+	j := &setupJob{SetupDriver: h, order: o}
+	for i, s := range setupSteps {
+		progress(Progress{i + 1, len(setupSteps), s.name, s.text})
 		if err := s.do(j); err != nil {
 			if j.built { // close the pool so that a survey can see its contents
 				err = errors.Join(err, j.Export(j.plan))
@@ -83,7 +83,7 @@ func Failed(err error) Result { return Result{Line: setup.FailureLine(err.Error(
 
 // setClock fails closed. With a wrong clock the machine could not validate
 // certificates, and so could not connect after booting.
-func (j *job) clock() error {
+func (j *setupJob) setClock() error {
 	if err := j.SetClock(j.order.Time); err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (j *job) clock() error {
 	return nil
 }
 
-func (j *job) open() error {
+func (j *setupJob) openBundle() error {
 	if me := j.ServerUUID(); !api.SameUUID(me, j.order.ServerUUID) {
 		return fmt.Errorf("the setup order is for machine %s, but this is %s", j.order.ServerUUID, me)
 	}
@@ -107,7 +107,7 @@ func (j *job) open() error {
 
 // verifyDisks finds each planned disk by identity, whatever its current path, and fails
 // if one differs from what the operator approved.
-func (j *job) disks() error {
+func (j *setupJob) verifyDisks() error {
 	found, err := j.Disks()
 	if err != nil {
 		return err
@@ -118,7 +118,7 @@ func (j *job) disks() error {
 		byID[d.Identity()] = d
 	}
 	var wrong []string
-	j.plan = onto(j.order.Plan, func(d api.Disk) api.Disk {
+	j.plan = mapDisks(j.order.Plan, func(d api.Disk) api.Disk {
 		now, there := byID[d.Identity()]
 		switch {
 		case d.Identity() == "":
@@ -126,8 +126,8 @@ func (j *job) disks() error {
 		case !there:
 			wrong = append(wrong, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe()))
 		default:
-			if why := disklayout.Same(d, now); why != "" {
-				wrong = append(wrong, fmt.Sprintf("%s (%s): %s", d.Path, d.Describe(), why))
+			if reason := disklayout.Same(d, now); reason != "" {
+				wrong = append(wrong, fmt.Sprintf("%s (%s): %s", d.Path, d.Describe(), reason))
 			}
 		}
 		return now
@@ -142,7 +142,7 @@ func (j *job) disks() error {
 }
 
 // mapDisks returns a copy of p with each disk d replaced by now(d).
-func onto(p api.SetupPlan, now func(api.Disk) api.Disk) api.SetupPlan {
+func mapDisks(p api.SetupPlan, now func(api.Disk) api.Disk) api.SetupPlan {
 	all := func(ds []api.Disk) []api.Disk {
 		var out []api.Disk
 		for _, d := range ds {
@@ -161,7 +161,7 @@ func onto(p api.SetupPlan, now func(api.Disk) api.Disk) api.SetupPlan {
 
 // checkPools fails if a pool with muster's pool name belongs to another machine, or if
 // the approval does not allow replacing it.
-func (j *job) pools() error {
+func (j *setupJob) checkPools() error {
 	pools, err := j.Pools()
 	if err != nil {
 		return err
@@ -177,21 +177,21 @@ func (j *job) pools() error {
 			return fmt.Errorf("found %s pool '%s' (guid %s) of machine %s; refusing to replace another machine's pool", p.Kind, p.Name, p.GUID, p.Stamp)
 		case !j.plan.Rebuild:
 			return fmt.Errorf("this machine already has %s pool '%s' (guid %s), and the approval does not allow a rebuild", p.Kind, p.Name, p.GUID)
-		case j.own != nil:
-			return fmt.Errorf("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them", p.Name, j.own.GUID, p.GUID)
+		case j.oldPool != nil:
+			return fmt.Errorf("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them", p.Name, j.oldPool.GUID, p.GUID)
 		}
-		if !shows(j.plan, p) {
+		if !planShowsPool(j.plan, p) {
 			return fmt.Errorf("this machine's %s pool '%s' (guid %s) was not present when the setup was approved; review the plan again", p.Kind, p.Name, p.GUID)
 		}
 		own := p
-		j.own = &own
+		j.oldPool = &own
 	}
 	return nil
 }
 
 // planShowsPool reports whether pool was on one of the disks, used or unused, that the
 // operator saw in the plan. A rebuild destroys no other pool.
-func shows(p api.SetupPlan, pool Pool) bool {
+func planShowsPool(p api.SetupPlan, pool Pool) bool {
 	seen := p.Members()
 	for _, u := range p.Unused {
 		seen = append(seen, u.Disk)
@@ -201,20 +201,20 @@ func shows(p api.SetupPlan, pool Pool) bool {
 	})
 }
 
-func (j *job) giveUp() error {
-	if j.own == nil {
+func (j *setupJob) destroyOldPool() error {
+	if j.oldPool == nil {
 		return nil
 	}
-	return j.Destroy(*j.own)
+	return j.Destroy(*j.oldPool)
 }
 
-func (j *job) build() error {
+func (j *setupJob) buildPool() error {
 	err := j.Create(j.plan)
 	j.built = err == nil
 	return err
 }
 
-func (j *job) credential() error {
+func (j *setupJob) storeCredential() error {
 	c := j.bundle.Credential()
 	c.Hostname = j.order.Hostname
 	return j.WriteCredential(c)

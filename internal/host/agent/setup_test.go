@@ -48,7 +48,7 @@ func approve(m *machine) (setup.Order, error) {
 }
 
 // runSetup runs a setup. cut reports whether a power loss interrupted it.
-func run(m *machine, o setup.Order) (r agent.Result, said []string, cut bool) {
+func runSetup(m *machine, o setup.Order) (r agent.Result, said []string, cut bool) {
 	defer func() {
 		if e := recover(); e != nil {
 			if e != errPower {
@@ -67,7 +67,7 @@ func TestSetup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, said, _ := run(m, o)
+	r, said, _ := runSetup(m, o)
 	if !r.OK || r.Exit != setup.ExitReboot {
 		t.Fatalf("%+v", r)
 	}
@@ -140,7 +140,7 @@ func TestSetupRefuses(t *testing.T) {
 			}
 			c.spoil(m, &o)
 			n := len(m.pools)
-			r, _, _ := run(m, o)
+			r, _, _ := runSetup(m, o)
 			reason, failed := setup.ParseFailure(r.Line)
 			if r.OK || r.Exit == 0 || r.Exit == setup.ExitReboot || !failed || !strings.Contains(reason, c.want) {
 				t.Errorf("got %+v, want a failure with %q", r, c.want)
@@ -159,7 +159,7 @@ func TestDisksAreFoundOnOtherPaths(t *testing.T) {
 	m := newMachine(twoDisks()...)
 	o, _ := approve(m)
 	m.disks[0].Path, m.disks[1].Path = "/dev/vdc", "/dev/vdb"
-	if r, _, _ := run(m, o); !r.OK {
+	if r, _, _ := runSetup(m, o); !r.OK {
 		t.Fatal(r.Line)
 	}
 	if want := "wipe /dev/vdc"; m.log[1] != want { // the plan's first disk, A, is now vdc
@@ -172,7 +172,7 @@ func TestFailuresNameTheStep(t *testing.T) {
 		m := newMachine(twoDisks()...)
 		o, _ := approve(m)
 		m.fail[name] = errors.New("boom")
-		if r, _, _ := run(m, o); r.OK || !strings.Contains(r.Line, want) {
+		if r, _, _ := runSetup(m, o); r.OK || !strings.Contains(r.Line, want) {
 			t.Errorf("%s: %q", name, r.Line)
 		}
 		if m.imported() != nil && name != "export" {
@@ -190,7 +190,7 @@ func TestPowerCutAtEveryEffect(t *testing.T) {
 			m := newMachine(twoDisks()...)
 			if !first {
 				o, _ := approve(m)
-				if r, _, _ := run(m, o); !r.OK {
+				if r, _, _ := runSetup(m, o); !r.OK {
 					t.Fatal(r.Line)
 				}
 				m.boot()
@@ -201,7 +201,7 @@ func TestPowerCutAtEveryEffect(t *testing.T) {
 				t.Fatal(err)
 			}
 			m.cut = cut
-			r, _, was := run(m, o)
+			r, _, was := runSetup(m, o)
 			if !was {
 				if !r.OK || cut < 9 {
 					t.Fatalf("effect %d was never reached: %+v", cut, r)
@@ -235,7 +235,7 @@ func TestPowerCutAtEveryEffect(t *testing.T) {
 				t.Errorf("cut before %s: no second approval: %v", at, err)
 				continue
 			}
-			if r, _, _ := run(m, o); !r.OK {
+			if r, _, _ := runSetup(m, o); !r.OK {
 				t.Errorf("cut before %s: the second try failed: %s", at, r.Line)
 			}
 			m.boot()

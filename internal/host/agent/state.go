@@ -12,7 +12,7 @@ import (
 
 // PersistedState is the agent's record of what the control plane has sent. It is saved
 // before anything is applied, and a restarted agent relies on nothing else.
-type Held struct {
+type PersistedState struct {
 	// Node is the node that this state was sent to. It is not valid for any other node.
 	Node string `json:"node,omitempty"`
 	// Newest is the generation of the newest accepted declaration, and Digest is the
@@ -27,7 +27,7 @@ type Held struct {
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
 	// PendingConfirm is set if the newest declaration requires confirmation. It is
 	// cleared when the agent reaches the control plane after applying it.
-	Trial *Trial `json:"trial,omitempty"`
+	PendingConfirm *PendingConfirm `json:"trial,omitempty"`
 	// Retiring means that the agent must release all its resources and then delete its
 	// identity.
 	Retiring bool `json:"retiring,omitempty"`
@@ -38,7 +38,7 @@ type Held struct {
 
 // A PendingConfirm tracks a commit-confirmed declaration, which is reverted unless the
 // agent reaches the control plane after applying it.
-type Trial struct {
+type PendingConfirm struct {
 	Before *resource.Declaration `json:"before,omitempty"` // nil if there was no previous declaration
 	Within time.Duration         `json:"within"`
 	// Since is when the apply began or, once Applied is set, when it ended.
@@ -57,7 +57,7 @@ type Moment struct {
 // Remaining returns the time left to confirm. Within one boot it ignores the wall
 // clock, which anyone can set. Across boots only the wall clock is available, so it may
 // shorten the period but never extend it.
-func (t *Trial) Left(now Moment) time.Duration {
+func (t *PendingConfirm) Remaining(now Moment) time.Duration {
 	if t.Since.Boot == now.Boot {
 		return t.Within - (now.Up - t.Since.Up)
 	}
@@ -67,16 +67,16 @@ func (t *Trial) Left(now Moment) time.Duration {
 // retryDelay returns the delay to use in place of usual after a request that failed in
 // took. The agent must not sleep through a control plane that returns before the
 // deadline, and a request that would hang past the deadline must not delay the revert.
-func (t *Trial) pause(now Moment, usual, took time.Duration) time.Duration {
-	left := t.Left(now)
-	if left < took+beatMin {
+func (t *PendingConfirm) retryDelay(now Moment, usual, took time.Duration) time.Duration {
+	left := t.Remaining(now)
+	if left < took+minHeartbeat {
 		return max(left, 0)
 	}
-	return min(usual, max((left-took)/2, beatMin))
+	return min(usual, max((left-took)/2, minHeartbeat))
 }
 
 // revertedGeneration returns the newest generation if it was reverted, and 0 otherwise.
-func (h Held) unconfirmed() int64 {
+func (h PersistedState) revertedGeneration() int64 {
 	if h.Declaration != nil && h.Declaration.Generation < h.Newest {
 		return h.Newest
 	}
@@ -85,7 +85,7 @@ func (h Held) unconfirmed() int64 {
 
 // currentGeneration returns the generation to send when polling for a newer one. A
 // declaration accepted by an older agent version is requested again.
-func (h Held) holds() int64 {
+func (h PersistedState) currentGeneration() int64 {
 	if h.Capability < api.Capability && !h.Retiring {
 		return max(0, h.Newest-1)
 	}
@@ -96,8 +96,8 @@ func (h Held) holds() int64 {
 // control plane never sends: an older generation, the same generation with different
 // content, an invalid declaration, and resources that are allowed only in a bundle or
 // local file. A resource that this version cannot decode does not cause rejection.
-func (h Held) Accept(d resource.Declaration, now Moment) (Held, error) {
-	refuse := func(format string, args ...any) (Held, error) {
+func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedState, error) {
+	refuse := func(format string, args ...any) (PersistedState, error) {
 		return h, fmt.Errorf("declaration %d rejected: %s", d.Generation, fmt.Sprintf(format, args...))
 	}
 	text, err := json.Marshal(d)
@@ -121,20 +121,20 @@ func (h Held) Accept(d resource.Declaration, now Moment) (Held, error) {
 	if err := d.Check(); err != nil {
 		return refuse("%v", err)
 	}
-	next := Held{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d}
+	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d}
 	if h.Retiring { // rotating a secret creates a generation, which must not bring resources back
 		return next.Retired(), nil
 	}
 	if within := d.ConfirmWithin(); within > 0 {
-		next.Trial = &Trial{Before: h.Declaration, Within: within, Since: now}
+		next.PendingConfirm = &PendingConfirm{Before: h.Declaration, Within: within, Since: now}
 	}
 	return next, nil
 }
 
 // Confirmed returns the state after the agent has reached the control plane.
-func (h Held) Confirmed() Held {
-	if h.Trial != nil && h.Trial.Applied {
-		h.Trial = nil
+func (h PersistedState) Confirmed() PersistedState {
+	if h.PendingConfirm != nil && h.PendingConfirm.Applied {
+		h.PendingConfirm = nil
 	}
 	h.CutOff = ""
 	return h
@@ -143,24 +143,24 @@ func (h Held) Confirmed() Held {
 // Reverted returns the state after the confirmation period expires. The previous
 // declaration is in effect again, and Newest is kept so that the reverted one is not
 // sent again.
-func (h Held) TakenBack() Held {
-	h.Declaration = h.Trial.Before
+func (h PersistedState) Reverted() PersistedState {
+	h.Declaration = h.PendingConfirm.Before
 	if h.Declaration == nil {
 		h.Declaration = &resource.Declaration{Resources: []resource.Resource{}}
 	}
-	h.Trial = nil
+	h.PendingConfirm = nil
 	return h
 }
 
 // Retired returns the state of a machine that must release all its resources.
-func (h Held) Retired() Held {
+func (h PersistedState) Retired() PersistedState {
 	h.Declaration = &resource.Declaration{Generation: h.Newest, Resources: []resource.Resource{}}
-	h.Trial, h.Retiring = nil, true
+	h.PendingConfirm, h.Retiring = nil, true
 	return h
 }
 
 // Equal reports whether h and o are identical, in which case a save can be skipped.
-func (h Held) Same(o Held) bool {
+func (h PersistedState) Equal(o PersistedState) bool {
 	a, errA := json.Marshal(h)
 	b, errB := json.Marshal(o)
 	return errA == nil && errB == nil && bytes.Equal(a, b)

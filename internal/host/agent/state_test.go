@@ -8,24 +8,24 @@ import (
 	"muster.internal/api"
 )
 
-func TestNoDeclarationEndsARetirement(t *testing.T) {
-	h, err := Held{Newest: 1}.Retired().Accept(*declares(2, "2m"), Moment{})
-	if err != nil || !h.Retiring || h.Trial != nil || named(h.Declaration) != "nothing" || h.holds() != 2 {
-		t.Errorf("state has %s: %+v, %v", named(h.Declaration), h, err)
+func TestDeclarationDoesNotCancelRetirement(t *testing.T) {
+	h, err := PersistedState{Newest: 1}.Retired().Accept(*newDeclaration(2, "2m"), Moment{})
+	if err != nil || !h.Retiring || h.PendingConfirm != nil || declarationName(h.Declaration) != "nothing" || h.currentGeneration() != 2 {
+		t.Errorf("state has %s: %+v, %v", declarationName(h.Declaration), h, err)
 	}
 }
 
-type slowDisk struct{ *life }
+type slowDisk struct{ *fakeLink }
 
-func (d slowDisk) Hold(h Held) error {
-	d.pass(time.Minute)
-	return d.life.Hold(h)
+func (d slowDisk) Save(h PersistedState) error {
+	d.advance(time.Minute)
+	return d.fakeLink.Save(h)
 }
 
-func TestASlowDiskEndsNoTrial(t *testing.T) {
+func TestSlowDiskDoesNotCauseRevert(t *testing.T) {
 	for _, orders := range [][]api.CommandKind{nil, {api.CommandReportNow}} {
-		l := newLife(tells(declares(1, "30s"), orders...))
-		if err := Linked(slowDisk{l}); !errors.Is(err, errToldTo) || l.state != "1" {
+		l := newFakeLink(serving(newDeclaration(1, "30s"), orders...))
+		if err := Run(slowDisk{l}); !errors.Is(err, errStopped) || l.state != "1" {
 			t.Errorf("applied %s: %v\n%q", l.state, err, l.log)
 		}
 	}

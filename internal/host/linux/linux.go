@@ -51,8 +51,8 @@ func New(log *slog.Logger) *Machine {
 	return &Machine{Log: log, Sys: os.DirFS("/sys"), Proc: os.DirFS("/proc"), Dev: "/dev", Root: "/", Run: "/run/muster-host"}
 }
 
-var _ agent.Hands = (*Machine)(nil)
-var _ agent.Keeper = (*Machine)(nil)
+var _ agent.SetupDriver = (*Machine)(nil)
+var _ agent.PoolOpener = (*Machine)(nil)
 
 // pooler builds and opens pools of one kind. It works on the pool named
 // api.PoolName alone.

@@ -104,8 +104,8 @@ func (m *Resources) Restart(ref resource.Ref) error {
 	return m.services.restart(ref.Key())
 }
 
-// Keep copies an original.
-func (m *Resources) Keep(ref resource.Ref) (string, error) { return m.paths.keep(ref) }
+// Backup copies an original.
+func (m *Resources) Backup(ref resource.Ref) (string, error) { return m.paths.keep(ref) }
 
 // Remove removes what the host made.
 func (m *Resources) Remove(ref resource.Ref) error {

@@ -293,7 +293,7 @@ func (m *machine) serve(ctx context.Context, cred setup.Credential, once bool) e
 	if m.linked {
 		l.letIn = sync.OnceFunc(func() { beside.Go(func() { m.link(ctx, cut, l, cred) }) })
 	}
-	err = agent.Live(l, once)
+	err = agent.RunHeartbeat(l, once)
 	if why := gone(ctx); why != nil {
 		return why
 	}
@@ -331,15 +331,15 @@ func (l *line) Beat() (int, error) {
 	return r.NextSeconds, err
 }
 
-// Say implements agent.Line. What fails because everything ends is no news.
-func (l *line) Say(text string) {
+// Log implements agent.Line. What fails because everything ends is no news.
+func (l *line) Log(text string) {
 	if l.ctx.Err() == nil {
 		l.m.say(StageNode, "%s", text)
 	}
 }
 
-// Dice implements agent.Line.
-func (l *line) Dice() float64 { return rand.Float64() }
+// Rand implements agent.Line.
+func (l *line) Rand() float64 { return rand.Float64() }
 
 // Pause implements agent.Line.
 func (l *line) Pause(d time.Duration) error { return sleep(l.ctx, d) }

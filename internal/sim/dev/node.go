@@ -52,7 +52,7 @@ func (m *machine) link(ctx context.Context, cut context.CancelCauseFunc, l *line
 	m.mu.Unlock()
 	m.boots++
 	n := &nodeLine{line: &line{ctx, m, l.api, l.epoch, nil}, cut: cut, cred: cred, on: time.Now()}
-	err := agent.Linked(&linked{m.node.Live(n), n})
+	err := agent.Run(&linked{m.node.Live(n), n})
 	if n.by != nil {
 		n.by.Close()
 	}
@@ -65,7 +65,7 @@ func (m *machine) link(ctx context.Context, cut context.CancelCauseFunc, l *line
 func (l *linked) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := l.Life.Apply(d, trigger)
 	if err == nil && r.News() != "" {
-		l.line.Say(fmt.Sprintf("makes what generation %d of its declaration says: %s, %s", d.Generation, counted(len(d.Resources), "resource"), r.Outcome))
+		l.line.Log(fmt.Sprintf("makes what generation %d of its declaration says: %s, %s", d.Generation, counted(len(d.Resources), "resource"), r.Outcome))
 	}
 	return r, err
 }

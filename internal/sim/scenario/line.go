@@ -92,6 +92,6 @@ func (l line) Moment() agent.Moment {
 	return agent.Moment{Wall: l.w.now.Add(l.skew), Boot: fmt.Sprint(l.name, " ", l.boots), Up: l.w.now.Sub(l.since)}
 }
 
-func (l line) Dice() float64 { return l.w.dice.Float64() }
+func (l line) Rand() float64 { return l.w.dice.Float64() }
 
-func (l line) Say(text string) { l.w.say("%s says: %s", l.name, l.w.named(text)) }
+func (l line) Log(text string) { l.w.say("%s says: %s", l.name, l.w.named(text)) }

@@ -84,7 +84,7 @@ func (w *World) rack(name string) *machine {
 // wiped is a machine on which nothing is any more.
 func (m *machine) wiped() {
 	m.node.Kept, m.node.Ground = nil, sim.NewGround()
-	m.node.Holds = func(was, is agent.Held) {
+	m.node.Holds = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
 			m.w.fail("%s goes from generation %d to the older %d", m.name, was.Newest, is.Newest)
 		}
@@ -120,7 +120,7 @@ func (m *machine) powerOn() {
 			}
 			return m.reply
 		}
-		m.ended = agent.Linked(m.life)
+		m.ended = agent.Run(m.life)
 	})
 	m.resume(reply{})
 }

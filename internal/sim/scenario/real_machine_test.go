@@ -40,7 +40,7 @@ func (e *existence) begin() {
 	e.done.Go(func() {
 		for e.reboots = true; e.reboots; {
 			e.began, e.reboots = time.Now(), false
-			_ = agent.Linked(&lookedAt{e.m.node.Live(e), e})
+			_ = agent.Run(&lookedAt{e.m.node.Live(e), e})
 		}
 	})
 }
@@ -72,8 +72,8 @@ func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Repo
 func (e *existence) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint(e.began.UnixNano()), Up: time.Since(e.began)}
 }
-func (e *existence) Dice() float64 { return rand.Float64() }
-func (e *existence) Say(string)    {}
+func (e *existence) Rand() float64 { return rand.Float64() }
+func (e *existence) Log(string)    {}
 func (e *existence) Node() string  { return e.identity.NodeID() }
 func (e *existence) Reboot() error { e.reboots = true; return nil }
 func (e *existence) Forget() error { return nil }

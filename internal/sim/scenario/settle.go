@@ -72,7 +72,7 @@ func (w *World) settledNode(n api.Node, target *api.Blueprint, refused bool) {
 	if target != nil {
 		if i := slices.IndexFunc(target.Nodes, func(b api.BlueprintNode) bool { return b.ID == n.ID }); i >= 0 {
 			should = declared(&target.Nodes[i])
-			h, err := m.life.Held()
+			h, err := m.life.Load()
 			w.must(err)
 			w.holds(m, h, target.Nodes[i].Generation)
 		}
@@ -88,7 +88,7 @@ func (w *World) settledNode(n api.Node, target *api.Blueprint, refused bool) {
 	}
 }
 
-func (w *World) holds(m *machine, h agent.Held, generation int64) {
+func (w *World) holds(m *machine, h agent.PersistedState, generation int64) {
 	if h.Newest != generation {
 		w.fail("%s holds generation %d, and the target says %d", m.name, h.Newest, generation)
 	}
