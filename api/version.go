@@ -13,4 +13,5 @@ var Build = "unknown"
 //	4  how the machine's pool is, and disks that leave it
 //	5  disks that take the place of others in it
 //	6  a disk that is withdrawn stays if it has taken the other's place
-const Capability = 6
+//	7  packages that replace conflicting packages
+const Capability = 7

@@ -176,6 +176,12 @@ func (r *Resource) check(values map[string]string, found finding) {
 		if v := r.Package.Version; v != "" && !versionText.fits(v) {
 			in("version", "%q is no version", v)
 		}
+		for _, name := range r.Package.Replaces {
+			checkWord(name, packageName, "replaces", "a package", in)
+			if name == r.Package.Name {
+				in("replaces", "a package cannot replace itself")
+			}
+		}
 	case r.Service != nil:
 		checkWord(r.Service.Name, unitName, "name", "a unit", in)
 	case r.Container != nil:

@@ -135,6 +135,7 @@ func TestParseMistakes(t *testing.T) {
 		{`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a/b"}}]}`, `d: resource 2 (file:/a/b): file.path: it is inside of /a, which resource 1 makes a file`},
 		{`{"resources":[{"package":{"name":"a b"}}]}`, `d: resource 1 (package:a b): package.name: "a b" cannot be the name of a package`},
 		{`{"resources":[{"package":{"name":"-y"}}]}`, `d: resource 1 (package:-y): package.name: "-y" cannot be the name of a package`},
+		{`{"resources":[{"package":{"name":"a","replaces":["a"]}}]}`, `d: resource 1 (package:a): package.replaces: a package cannot replace itself`},
 		{`{"resources":[{"package":{"name":"a","version":"--force"}}]}`, `d: resource 1 (package:a): package.version: "--force" is no version`},
 		{`{"resources":[{"service":{"name":"a/b"}}]}`, `d: resource 1 (service:a/b.service): service.name: "a/b.service" cannot be the name of a unit`},
 		{`{"resources":[{"service":{"name":"a","running":"yes"}}]}`, `d: resource 1 (service:a): service.running: must be true or false, not a string`},

@@ -152,6 +152,9 @@ type Directory struct {
 type Package struct {
 	Name    string `json:"name"`
 	Version string `json:"version,omitempty"` // any when absent
+	// Replaces names the packages that may be removed if they conflict with this
+	// one. No other package is ever removed. Only apt supports it.
+	Replaces []string `json:"replaces,omitempty"`
 }
 
 // A Service is a unit of the machine's service manager.
@@ -332,6 +335,9 @@ func (d *Declaration) LocalOnly() []Ref {
 
 // since is the capability of the first hosts that know all of it.
 func (r *Resource) since() int {
+	if r.Package != nil && len(r.Package.Replaces) > 0 {
+		return 7
+	}
 	if r.FormerMember != nil && r.FormerMember.UnlessInsteadOf != "" {
 		return 6
 	}

@@ -100,3 +100,13 @@ func TestBeyond(t *testing.T) {
 		t.Errorf("the first hosts, those that know disks, and those that know pools do not know %s", got)
 	}
 }
+
+func TestReplacesNeedsCapability7(t *testing.T) {
+	d, err := Parse("d", []byte(`{"resources":[{"package":{"name":"a"}},{"package":{"name":"b","replaces":["c"]}}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := fmt.Sprint(d.Beyond(6), d.Beyond(7)); got != "[package:b] []" {
+		t.Errorf("resources unknown at capabilities 6 and 7 = %s", got)
+	}
+}

@@ -4,7 +4,7 @@ module: chrony
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}
 resources:
-- package: {name: chrony}
+- package: {name: chrony, replaces: [systemd-timesyncd]}
 - file:
     path: /etc/chrony/sources.d/muster.sources
     content: |

@@ -22,6 +22,15 @@ type manager struct {
 	refresh []string
 	// install puts a package on the machine, of one version or of any.
 	install func(name, version string) []string
+	// conflict matches the output of an install that would have to remove another
+	// package. replace is the same install with removals allowed, or a dry run of
+	// it, and removals finds the packages in the dry run's output. Only apt has them.
+	conflict pattern
+	replace  func(name, version string, dryRun bool) []string
+	removals func(output string) []string
+	// fetchFailed matches a line in which refresh reports a repository that it could
+	// not read, even though it exits with status 0.
+	fetchFailed pattern
 	// unknown is said when a package is not in the lists.
 	unknown pattern
 	// locked is said when another one is at work; locks are what it holds then.
@@ -42,7 +51,7 @@ func (p pattern) in(output string) bool {
 	return p != "" && regexp.MustCompile(string(p)).MatchString(output)
 }
 
-// aptGet never removes another package and keeps the machine's own
+// aptGet keeps the machine's own
 // configuration files. It waits for dpkg's lock by itself, a short while.
 var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
 	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0"}
@@ -50,20 +59,23 @@ var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-conf
 // managers are those that the host knows, by the name in a profile.
 var managers = map[string]*manager{
 	"apt": {
-		list:    readDpkg,
-		refresh: append(slices.Clone(aptGet), "update"),
-		install: func(name, version string) []string {
-			command := append(slices.Clone(aptGet), "--no-remove")
-			if version != "" {
-				return append(command, "--allow-downgrades", "install", name+"="+version)
+		list:     readDpkg,
+		refresh:  append(slices.Clone(aptGet), "update"),
+		install:  func(name, version string) []string { return aptInstall(name, version, "--no-remove") },
+		conflict: `Packages need to be removed but remove is disabled`,
+		replace: func(name, version string, dryRun bool) []string {
+			if dryRun {
+				return aptInstall(name, version, "--simulate")
 			}
-			return append(command, "install", name)
+			return aptInstall(name, version)
 		},
-		unknown: `Unable to locate package|has no installation candidate|Version '.*' for '.*' was not found|Unable to fetch some archives`,
-		locked:  `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg frontend lock`,
-		locks:   []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
-		broken:  `dpkg was interrupted`,
-		repair:  []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
+		removals:    parseAptRemovals,
+		fetchFailed: `^[WE]: Failed to fetch `,
+		unknown:     `Unable to locate package|has no installation candidate|Version '.*' for '.*' was not found|Unable to fetch some archives`,
+		locked:      `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg frontend lock`,
+		locks:       []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
+		broken:      `dpkg was interrupted`,
+		repair:      []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
 		environment: []string{"DEBIAN_FRONTEND=noninteractive", "DEBIAN_PRIORITY=critical", "APT_LISTCHANGES_FRONTEND=none",
 			"NEEDRESTART_SUSPEND=1"}, // it would restart services, and this host among them
 	},
@@ -97,6 +109,24 @@ var managers = map[string]*manager{
 		locked:  `Unable to lock database`,
 		locks:   []string{"/lib/apk/db/lock"},
 	},
+}
+
+func aptInstall(name, version string, options ...string) []string {
+	command := slices.Concat(aptGet, options)
+	if version != "" {
+		return append(command, "--allow-downgrades", "install", name+"="+version)
+	}
+	return append(command, "install", name)
+}
+
+// parseAptRemovals returns the packages that "apt-get --simulate" would remove.
+func parseAptRemovals(output string) (names []string) {
+	for line := range strings.Lines(output) {
+		if f := strings.Fields(line); len(f) > 1 && (f[0] == "Remv" || f[0] == "Purg") {
+			names = append(names, f[1])
+		}
+	}
+	return names
 }
 
 func joined(name, by, version string) string {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -33,6 +34,7 @@ type packages struct {
 	wait        time.Duration
 	installed   map[string]string
 	refreshed   bool
+	refreshErr  error // why the refresh failed, if it did
 }
 
 func newPackages() *packages { return &packages{root: "/", wait: lockWait} }
@@ -76,19 +78,20 @@ func (p *packages) install(want *resource.Package) error {
 	}
 	p.installed = nil
 	command := m.install(want.Name, want.Version)
-	out, err := p.run(m, command)
+	out, err := p.tryInstall(m, want)
 	if err != nil && m.broken.in(out) {
 		if out, err := p.run(m, m.repair); err != nil {
 			return withOutput(fmt.Errorf("an earlier run was cut short, and %s could not end it: %w", strings.Join(m.repair, " "), err), out)
 		}
-		out, err = p.run(m, command)
+		out, err = p.tryInstall(m, want)
 	}
 	if err != nil && m.unknown.in(out) && !p.refreshed {
-		p.refreshed = true
-		if out, err := p.run(m, m.refresh); err != nil {
-			return withOutput(fmt.Errorf("%s does not know %s, and its lists could not be fetched anew: %w", p.name, joined(want.Name, " ", want.Version), err), out)
-		}
-		out, err = p.run(m, command)
+		// Retry even after a failure: the repository that failed may not be the one needed.
+		p.refreshed, p.refreshErr = true, p.refreshIndex(m)
+		out, err = p.tryInstall(m, want)
+	}
+	if err != nil && m.unknown.in(out) && p.refreshErr != nil {
+		return fmt.Errorf("cannot install %s: refreshing the package index failed; check the node's gateway, resolver and mirror: %w", joined(want.Name, " ", want.Version), p.refreshErr)
 	}
 	if err != nil {
 		return withOutput(fmt.Errorf("%s: %w", command[0], err), out)
@@ -97,6 +100,45 @@ func (p *packages) install(want *resource.Package) error {
 		return fmt.Errorf("%s ended well, and no package is called %s now; if that is a name that others provide, declare the one that is meant", command[0], want.Name)
 	}
 	return nil
+}
+
+// tryInstall runs the install command and returns its output. If the package
+// conflicts with installed ones, it removes them only if want.Replaces names them all.
+func (p *packages) tryInstall(m *manager, want *resource.Package) (string, error) {
+	out, err := p.run(m, m.install(want.Name, want.Version))
+	if err != nil && m.replace == nil && len(want.Replaces) > 0 {
+		return out, fmt.Errorf(`%w ("replaces" works with apt only)`, err)
+	}
+	if err == nil || !m.conflict.in(out) {
+		return out, err
+	}
+	// Keep the whole output: a removal that was cut off would go unchecked.
+	plan := &tail{most: 16 << 20}
+	if err := runTo(plan, m.replace(want.Name, want.Version, true), installWithin, slices.Concat(p.environment, m.environment)); err != nil {
+		return plan.String(), err
+	}
+	removals := m.removals(plan.String())
+	if len(removals) == 0 {
+		return out, err
+	}
+	forbidden := slices.DeleteFunc(removals, func(name string) bool { return slices.Contains(want.Replaces, name) })
+	if len(forbidden) > 0 {
+		return "", fmt.Errorf(`installing %s would remove %s; to allow that, declare it with "replaces: [%s]"`,
+			want.Name, strings.Join(forbidden, ", "), strings.Join(slices.Concat(want.Replaces, forbidden), ", "))
+	}
+	return p.run(m, m.replace(want.Name, want.Version, false))
+}
+
+// refreshIndex downloads the package index. It returns an error if any repository
+// could not be read.
+func (p *packages) refreshIndex(m *manager) error {
+	out, err := p.run(m, m.refresh)
+	for line := range strings.Lines(out) {
+		if m.fetchFailed.in(line) {
+			return withOutput(errors.New(m.refresh[0]), line)
+		}
+	}
+	return withOutput(err, out)
 }
 
 // run runs one command of the manager, and waits while another run holds its

@@ -205,6 +205,53 @@ func TestApt(t *testing.T) {
 	}
 }
 
+func TestAptReplacesOnlyNamedPackages(t *testing.T) {
+	p, root := apt(t)
+	const daemon = "\nVersion: 1\nProvides: time-daemon\nConflicts: time-daemon"
+	offer(t, root, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: addon\nVersion: 1\nDepends: timesyncd", "Package: bystander\nVersion: 1")
+	install(t, p, "addon", "")
+	install(t, p, "bystander", "")
+	installed := func() (names []string) {
+		for _, name := range []string{"timesyncd", "addon", "bystander", "chrony"} {
+			if state, _ := p.read(name); state != nil {
+				names = append(names, name)
+			}
+		}
+		return names
+	}
+
+	err := p.install(&resource.Package{Name: "chrony", Replaces: []string{"timesyncd"}})
+	if want := `would remove addon; to allow that, declare it with "replaces: [timesyncd, addon]"`; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got error %v, want one containing %q", err, want)
+	}
+	if d := cmp.Diff([]string{"timesyncd", "addon", "bystander"}, installed()); d != "" {
+		t.Errorf("after the refused install: %s", d)
+	}
+
+	// A named package that does not conflict stays.
+	if err := p.install(&resource.Package{Name: "chrony", Replaces: []string{"timesyncd", "addon", "bystander", "absent"}}); err != nil {
+		t.Fatal(err)
+	}
+	if d := cmp.Diff([]string{"bystander", "chrony"}, installed()); d != "" {
+		t.Errorf("after the install: %s", d)
+	}
+}
+
+func TestAptReportsFailedIndexRefresh(t *testing.T) {
+	p, root := apt(t)
+	offer(t, root, "Package: tool\nVersion: 1")
+	for name, text := range map[string]string{
+		"etc/apt/sources.list":       "deb [trusted=yes] http://127.0.0.1:1/debian ./\ndeb [trusted=yes] file:" + root + "/repo ./\n",
+		"etc/apt/apt.conf.d/retries": "Acquire::Retries \"0\";\nAcquire::http::Proxy \"DIRECT\";\n",
+	} {
+		if err := os.WriteFile(filepath.Join(root, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	install(t, p, "tool", "") // from the repository that works
+	refused(t, p, "chrony", "", "refreshing the package index failed", "Failed to fetch http://127.0.0.1:1/debian")
+}
+
 func TestAptHeldPackage(t *testing.T) {
 	p, root := apt(t)
 	offer(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
