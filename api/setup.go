@@ -1,6 +1,9 @@
 package api
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // PoolKind chooses the storage pool that setup builds.
 type PoolKind string
@@ -10,8 +13,18 @@ const (
 	Btrfs PoolKind = "btrfs"
 )
 
-// PoolKinds lists every kind; the first is the default.
+// PoolKinds lists every pool kind.
 var PoolKinds = []PoolKind{ZFS, Btrfs}
+
+// DefaultPool returns the pool kind for a setup that does not choose one. Linux
+// images get btrfs, because their ZFS is usually zfs-fuse, which is too old and slow
+// for production. SmartOS and the raidz layouts require ZFS.
+func DefaultPool(image ImageKind, layout string) PoolKind {
+	if image == SmartOSImage || strings.HasPrefix(layout, "raidz") {
+		return ZFS
+	}
+	return Btrfs
+}
 
 // PoolName is the pool that every node has; its stamp says whose it is.
 const PoolName = "zones"
@@ -32,7 +45,7 @@ const SetupDeadline = 45 * time.Minute
 // A SetupRequest is what an operator chooses about a setup. The zero value
 // lets the layout rules choose.
 type SetupRequest struct {
-	Pool        PoolKind `json:"pool,omitempty"`   // default zfs
+	Pool        PoolKind `json:"pool,omitempty"`   // default: see DefaultPool
 	Layout      string   `json:"layout,omitempty"` // single, mirror, raidz1, raidz2, raidz3
 	Spares      *int     `json:"spares,omitempty"`
 	Width       *int     `json:"width,omitempty"`

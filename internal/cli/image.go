@@ -25,26 +25,31 @@ func (a *app) imageBuild() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "build [DIR]",
 		Short: "Build a Linux platform image out of Debian's packages",
-		Long: `Build a Linux platform image: Debian's kernel, and an initrd with muster-host as
-init, the modules it needs, and the pool tools. It takes apt and a network (or
-what an earlier build has kept), and neither root nor anything installed.
+		Long: `Build a Linux image from Debian's packages. It has three parts: the kernel, an
+initrd with muster-host and the disk tools, and a root file system with systemd.
+The build needs apt, a network (or the cache of an earlier build) and mmdebstrap,
+which runs as root or in a user namespace.
 
-The image boots virtual machines by default; --kernel generic also boots real
-hardware. OpenZFS needs its modules built for that kernel, in a directory.
+The default kernel boots virtual machines. Use --kernel generic for real hardware.
 
-With --root the image is for machines that serve, too: it carries a Debian with
-systemd, built by mmdebstrap (of the package of that name; as root, or where
-users may have namespaces). A node of such an image fetches that root file system
-once, checks its hash, keeps it on its pool and lives there: muster-host is a
-unit, and what is declared is applied. Without --root a node lives in its initrd
-and does no more than say that it is there. What a root holds that was neither
-declared nor put below /srv or /home stays behind in that root when the machine is
-given another image. The same packages make the same bytes; --mirror with an
-archive of one day (snapshot.debian.org) fixes them. For arm64 on amd64, or the
-other way round, the package qemu-user-static is needed as well.`,
+A node downloads the root file system once, verifies its hash and unpacks it on
+its pool. Each image gets a root of its own. When a node changes to another image,
+it keeps /home, /srv and the agent's state, and applies its declaration again.
+Everything else, including /var/lib, stays behind in the old root.
+
+--initrd-only leaves out the root file system and needs neither mmdebstrap nor
+root. Such an image can set up or rescue a machine, but its nodes cannot apply
+declarations or run modules.
+
+Pools are btrfs by default. For ZFS pools the image includes zfs-fuse, which is
+too slow for production; --zfs openzfs takes kernel modules that you have built.
+
+The same packages produce the same bytes; pin them with --mirror and a dated
+archive from snapshot.debian.org. Building a root file system for another
+architecture requires the package qemu-user-static.`,
 		Example: `  muster image build
-  muster image build ./serving --root --root-package nftables --root-package vim-tiny
-  muster image build ./both --arch amd64,arm64
+  muster image build ./serving --root-package nftables --root-package vim-tiny
+  muster image build ./rescue --initrd-only --arch amd64,arm64
   muster image build ./metal --kernel generic --zfs openzfs --zfs-modules ./zfs-6.1
   muster image add ./metal`,
 		Args: cobra.MaximumNArgs(1),
@@ -73,8 +78,8 @@ other way round, the package qemu-user-static is needed as well.`,
 	choiceVar(c, &o.ZFS, "zfs", "", "whose ZFS (default: fuse; none for arm64, where pools are btrfs)", "fuse", "openzfs", "none")
 	f.StringVar(&o.ZFSModules, "zfs-modules", "", "directory with OpenZFS's modules for that kernel, with --zfs openzfs")
 	f.StringVar(&o.Host, "host", "", "the static muster-host to boot (default: beside this program)")
-	f.BoolVar(&o.Root, "root", false, "add a root file system with systemd, for nodes to live in")
-	f.StringSliceVar(&o.RootPackages, "root-package", nil, "a package for that root file system; repeat for more")
+	f.BoolVar(&o.InitrdOnly, "initrd-only", false, "leave out the root file system; nodes of such an image cannot apply declarations")
+	f.StringSliceVar(&o.RootPackages, "root-package", nil, "extra package for the root file system (repeatable)")
 	f.StringVar(&o.Mirror, "mirror", "", "Debian's archive to take packages from (default: those that apt uses here)")
 	choiceVar(c, &o.Compress, "compress", "zstd", "how it is compressed", "zstd", "gzip")
 	f.StringArrayVar(&o.Args, "arg", nil, "a kernel argument after the usual ones; repeat for more")

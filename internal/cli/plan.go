@@ -20,7 +20,7 @@ type setupFlags struct {
 
 func (s *setupFlags) bind(a *app, c *cobra.Command) {
 	f := c.Flags()
-	choiceVar(c, &s.req.Pool, "pool", "", "kind of the pool (default: zfs)", api.PoolKinds...)
+	choiceVar(c, &s.req.Pool, "pool", "", "pool kind (default: btrfs; zfs for SmartOS and raidz layouts)", api.PoolKinds...)
 	choiceVar(c, &s.req.Layout, "layout", "", "how its disks are joined (default: by the rules)", api.Layouts...)
 	numberVar(f, &s.spares, "spares", 0, 0, 1024, "hot spares (default: by the rules)")
 	numberVar(f, &s.width, "width", 0, 1, 1024, "disks in each group (default: by the rules)")

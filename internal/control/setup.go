@@ -34,9 +34,18 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 		return p, api.Problemf(api.CodeConflict,
 			"machine %s has announced itself, but its disks were not surveyed yet: wait until its booter has asked it, and look at the booter's log if that does not come", uuid)
 	}
-	if x := p.Expected; x != nil {
-		q = imported(q, x.ExpectedRow)
+	kind := api.LinuxImage
+	if p.Image != nil {
+		image, err := s.store.Image(ctx, cmp.Or(p.Image.Digest, p.Image.Name))
+		if err != nil {
+			return p, err
+		}
+		kind = image.Kind
 	}
+	if x := p.Expected; x != nil {
+		q = imported(q, x.ExpectedRow, kind)
+	}
+	q.Pool = cmp.Or(q.Pool, api.DefaultPool(kind, q.Layout))
 	if err := s.store.HostnameFree(ctx, q.Hostname, uuid); err != nil {
 		return p, err
 	}
@@ -52,11 +61,11 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 // imported fills in what was imported for a machine where a request says nothing.
 // A layout is of a kind of pool: with another kind than was imported it is the
 // rules' to choose.
-func imported(q api.SetupRequest, x api.ExpectedRow) api.SetupRequest {
+func imported(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
 	if q.Hostname == "" {
 		q.Hostname = x.Hostname
 	}
-	if q.Layout == "" && (q.Pool == "" || q.Pool == cmp.Or(x.Pool, api.ZFS)) {
+	if q.Layout == "" && (q.Pool == "" || q.Pool == cmp.Or(x.Pool, api.DefaultPool(image, x.Layout))) {
 		q.Layout = x.Layout
 	}
 	if q.Pool == "" {

@@ -22,8 +22,8 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// Options say which Linux image to build. The zero value builds one for
-// virtual machines, with zfs-fuse and btrfs, into the directory NAME.
+// Options describe the Linux image to build. The zero value builds an image for
+// virtual machines, with a root file system, into the directory NAME.
 type Options struct {
 	Name   string   // of the image; default linux-FLAVOUR-KERNELVERSION
 	Out    string   // directory to make; default: the image's name
@@ -39,9 +39,10 @@ type Options struct {
 	// program, as muster-host or muster-host-ARCH, else built by go when run in
 	// muster's source tree. A named one is for the architecture that it is for.
 	Host string
-	// Root adds a root file system with systemd, for nodes to live in, of
-	// Debian's packages and RootPackages. Its host is the same.
-	Root         bool
+	// InitrdOnly leaves out the root file system (Debian with systemd, the agent
+	// and RootPackages). Such an image can set up a machine, but its nodes cannot
+	// apply declarations.
+	InitrdOnly   bool
 	RootPackages []string
 	Mirror       string   // of Debian; default: what apt uses on this system
 	Compress     string   // "zstd" (default) or "gzip"
@@ -61,7 +62,7 @@ func defaultArgs(arch string) []string {
 }
 
 // Build makes an image directory in one go and returns it. It needs apt and a
-// network (or a filled cache), and neither root nor anything installed.
+// network (or a filled cache), and mmdebstrap unless o.InitrdOnly is set.
 func Build(ctx context.Context, o Options) (string, error) {
 	if err := o.complete(); err != nil {
 		return "", err
@@ -127,7 +128,7 @@ func (o Options) gather(ctx context.Context, arch string, say func(string, ...an
 		return nil, err
 	}
 	v.version = strings.TrimPrefix(kernel, "linux-image-")
-	if v.root, err = a.unpack(ctx, v.debs); err == nil && o.Root {
+	if v.root, err = a.unpack(ctx, v.debs); err == nil && !o.InitrdOnly {
 		v.rootfs, err = v.makeRoot(ctx, a, say)
 	}
 	return v, err
@@ -191,11 +192,8 @@ func (o *Options) complete() error {
 	if o.Name != "" && !api.ValidStamp(o.Name) {
 		return fmt.Errorf("%q is not an image name: letters, digits, dots, hyphens and underscores, at most 64", o.Name)
 	}
-	if _, err := exec.LookPath("mmdebstrap"); err != nil && o.Root {
-		return errors.New("mmdebstrap is not here, and root file systems are built with it: install the package mmdebstrap")
-	}
-	if len(o.RootPackages) > 0 && !o.Root {
-		return fmt.Errorf("packages are named for a root file system, and the image is to have none: say root as well")
+	if len(o.RootPackages) > 0 && o.InitrdOnly {
+		return errors.New("cannot add root packages to an initrd-only image: it has no root file system")
 	}
 	for _, p := range o.RootPackages {
 		if !packageName.MatchString(p) {
@@ -209,6 +207,9 @@ func (o *Options) complete() error {
 		if !api.ValidArg(arg) {
 			return fmt.Errorf("%q is not a kernel argument that a boot script can carry", arg)
 		}
+	}
+	if _, err := exec.LookPath("mmdebstrap"); err != nil && !o.InitrdOnly {
+		return errors.New("cannot build the root file system: install the package mmdebstrap, or use --initrd-only for an image that cannot apply declarations")
 	}
 	return nil
 }

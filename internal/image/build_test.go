@@ -197,18 +197,18 @@ func TestBuildWithoutAPackage(t *testing.T) {
 	host := staticHost(t)
 	t.Setenv("PATH", bin)
 	out := filepath.Join(t.TempDir(), "out")
-	_, err := Build(t.Context(), Options{Host: host, Cache: t.TempDir(), Out: out})
+	_, err := Build(t.Context(), Options{Host: host, InitrdOnly: true, Cache: t.TempDir(), Out: out})
 	if err == nil || !strings.Contains(err.Error(), "resolving deb.example.org") {
 		t.Error(err)
 	}
 	if _, err := os.Stat(out); !os.IsNotExist(err) {
 		t.Error("something was made:", err)
 	}
-	if _, err := Build(t.Context(), Options{Host: host, Root: true, Cache: t.TempDir(), Out: out}); err == nil || !strings.Contains(err.Error(), "install the package mmdebstrap") {
+	if _, err := Build(t.Context(), Options{Host: host, Cache: t.TempDir(), Out: out}); err == nil || !strings.Contains(err.Error(), "install the package mmdebstrap") {
 		t.Error(err)
 	}
 	t.Setenv("PATH", t.TempDir())
-	if _, err := Build(t.Context(), Options{Host: host, Cache: t.TempDir(), Out: out}); err == nil || !strings.Contains(err.Error(), "Debian") {
+	if _, err := Build(t.Context(), Options{Host: host, InitrdOnly: true, Cache: t.TempDir(), Out: out}); err == nil || !strings.Contains(err.Error(), "Debian") {
 		t.Error(err)
 	}
 }
@@ -225,8 +225,8 @@ func TestOptionsAreChecked(t *testing.T) {
 		"compression":  {Compress: "rar"},
 		"name":         {Name: "a b"},
 		"argument":     {Args: []string{"a b"}},
-		"say root":     {RootPackages: []string{"vim"}},
-		"of a package": {Root: true, RootPackages: []string{"vim; rm"}},
+		"initrd-only":  {InitrdOnly: true, RootPackages: []string{"vim"}},
+		"of a package": {RootPackages: []string{"vim; rm"}},
 		"mirror":       {Mirror: "/srv/debian"},
 	} {
 		o.Cache = t.TempDir()
@@ -264,7 +264,7 @@ func TestBuildForReal(t *testing.T) {
 	var digests []string
 	for range 2 {
 		out := t.TempDir()
-		if _, err := Build(t.Context(), Options{Name: "test", Host: host, Cache: cache, Out: out, Progress: t.Output()}); err != nil {
+		if _, err := Build(t.Context(), Options{Name: "test", Host: host, InitrdOnly: true, Cache: cache, Out: out, Progress: t.Output()}); err != nil {
 			t.Fatal(err)
 		}
 		i, blobs, err := ReadDir(out)

@@ -122,7 +122,7 @@ func TestRootForReal(t *testing.T) {
 		t.Skip("starts a system in a container, which needs root")
 	}
 	out, shared, root := t.TempDir(), t.TempDir(), t.TempDir()
-	if _, err := Build(t.Context(), Options{Name: "test", Root: true, Cache: os.Getenv("MUSTER_LAB_CACHE"), Out: out, Progress: t.Output()}); err != nil {
+	if _, err := Build(t.Context(), Options{Name: "test", Cache: os.Getenv("MUSTER_LAB_CACHE"), Out: out, Progress: t.Output()}); err != nil {
 		t.Fatal(err)
 	}
 	i, blobs, err := ReadDir(out)

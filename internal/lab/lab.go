@@ -43,14 +43,14 @@ func RunLab(ctx context.Context, c LabConfig) error {
 		return err
 	}
 	defer s.Close()
-	names, pools := map[string]string{}, map[string]api.PoolKind{}
+	names := map[string]string{}
 	for n := range c.Machines {
 		m, err := s.NewMachine(setup, n+1, kinds[n%len(kinds)])
 		if err != nil {
 			return err
 		}
 		m.Lifetime = 24 * time.Hour
-		names[m.UUID], names[m.MAC], pools[m.UUID] = m.Name, m.Name, m.Pool()
+		names[m.UUID], names[m.MAC] = m.Name, m.Name
 		if err := m.PowerOn(); err != nil {
 			return err
 		}
@@ -62,7 +62,7 @@ func RunLab(ctx context.Context, c LabConfig) error {
 	}
 	fmt.Fprintf(c.Out, labHelp, s.URL, filepath.Join(dir, "lab.env"), s.program("muster"), s.program("muster"),
 		filepath.Join(dir, "*", "console.log"), s.Name)
-	follow(ctx, s, v, names, pools, c.Auto)
+	follow(ctx, s, v, names, c.Auto)
 	v.say("switching everything off")
 	return nil
 }
@@ -162,7 +162,7 @@ func (v *viewer) console(who string, l Line) {
 }
 
 // follow tells what the control plane writes into its audit, until ctx ends.
-func follow(ctx context.Context, s *Site, v *viewer, names map[string]string, pools map[string]api.PoolKind, auto bool) {
+func follow(ctx context.Context, s *Site, v *viewer, names map[string]string, auto bool) {
 	after := int64(0)
 	for ctx.Err() == nil {
 		es, err := s.Operator.Audit(ctx, api.AuditFilter{After: after, Wait: 2 * time.Second})
@@ -182,13 +182,13 @@ func follow(ctx context.Context, s *Site, v *viewer, names map[string]string, po
 			v.say("%-12s control: %s", name, dev.Printable(text))
 		}
 		if auto {
-			approveAll(ctx, s, v, pools)
+			approveAll(ctx, s, v)
 		}
 	}
 }
 
 // approveAll approves what can be approved and has not failed before.
-func approveAll(ctx context.Context, s *Site, v *viewer, pools map[string]api.PoolKind) {
+func approveAll(ctx context.Context, s *Site, v *viewer) {
 	rs, err := s.Operator.Registrations(ctx, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
 		return
@@ -198,9 +198,6 @@ func approveAll(ctx context.Context, s *Site, v *viewer, pools map[string]api.Po
 			continue
 		}
 		how := api.SetupRequest{}
-		if pools[r.ServerUUID] == api.Btrfs {
-			how.Pool = api.Btrfs
-		}
 		plan, err := s.Operator.PlanSetup(ctx, r.ServerUUID, how)
 		if err == nil {
 			_, err = s.Operator.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: how, Plan: plan.Digest, Confirm: r.Serial})

@@ -33,7 +33,7 @@ var built = sync.OnceValues(func() (b struct{ programs, image string }, err erro
 	} else if err = buildPrograms(b.programs); err != nil {
 		return
 	}
-	_, err = image.Build(context.Background(), image.Options{Name: "lab", Arches: arches(Firmwares), Out: b.image, Cache: labCache(),
+	_, err = image.Build(context.Background(), image.Options{Name: "lab", InitrdOnly: true, Arches: arches(Firmwares), Out: b.image, Cache: labCache(),
 		Host: filepath.Join(b.programs, "muster-host"), Progress: os.Stderr})
 	return
 })

@@ -75,8 +75,8 @@ func (s *Segment) NewMachine(ctx context.Context, dir string, spec MachineSpec) 
 	return m, err
 }
 
-// Pool is the kind of pool that it is to get. Debian has zfs-fuse for amd64, and
-// for arm64 only btrfs.
+// Pool returns the pool kind that Site.Approve gives the machine. amd64 machines get
+// ZFS, so that the tests cover both kinds; Debian has no zfs-fuse for arm64.
 func (m *Machine) Pool() api.PoolKind {
 	if m.PoolKind != "" {
 		return m.PoolKind

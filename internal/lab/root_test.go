@@ -23,7 +23,7 @@ var rootImage = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return image.Build(context.Background(), image.Options{Name: "lab-root", Root: true, Out: filepath.Join(builtDir, "image-root"), Cache: labCache(),
+	return image.Build(context.Background(), image.Options{Name: "lab-root", Out: filepath.Join(builtDir, "image-root"), Cache: labCache(),
 		Host: filepath.Join(b.programs, "muster-host"), Progress: os.Stderr})
 })
 

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -75,7 +76,7 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 	s := &Site{Dir: c.Dir, Programs: c.Programs, CA: filepath.Join(c.Dir, "ca.pem"), watch: c.Watch}
 	if c.ImageDir == "" {
 		fmt.Fprintln(c.Say, "building the image that machines boot")
-		c.ImageDir, err = image.Build(ctx, image.Options{Name: "lab", Arches: c.Arches, Out: filepath.Join(c.Dir, "image"), Cache: c.Cache,
+		c.ImageDir, err = image.Build(ctx, image.Options{Name: "lab", InitrdOnly: true, Arches: c.Arches, Out: filepath.Join(c.Dir, "image"), Cache: c.Cache,
 			Host: filepath.Join(c.Programs, "muster-host"), Progress: c.Say})
 		if err != nil {
 			return nil, err
@@ -315,6 +316,7 @@ func (s *Site) Surveyed(ctx context.Context, m *Machine) (api.Registration, erro
 
 // Approve does what an operator does: looks at the plan, and approves exactly it.
 func (s *Site) Approve(ctx context.Context, m *Machine, r api.SetupRequest) (api.SetupPlan, api.SetupGrant, error) {
+	r.Pool = cmp.Or(r.Pool, m.Pool())
 	plan, err := s.Operator.PlanSetup(ctx, m.UUID, r)
 	if err != nil {
 		return plan, api.SetupGrant{}, err

@@ -73,7 +73,7 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (a
 // checkRequest fills in defaults and refuses what no disks could satisfy.
 func checkRequest(q *api.SetupRequest) error {
 	if q.Pool == "" {
-		q.Pool = api.ZFS
+		q.Pool = api.ZFS // the layout rules are ZFS's; the control plane passes api.DefaultPool
 	}
 	if q.Compression == "" {
 		q.Compression = api.Compressions[0]
@@ -94,7 +94,7 @@ func checkRequest(q *api.SetupRequest) error {
 	case !slices.Contains(btrfsCompressions, q.Compression):
 		return api.Invalid("disk_compress", "btrfs has none of %q; it has %s", q.Compression, strings.Join(btrfsCompressions, ", "))
 	case q.Spares != nil && *q.Spares > 0:
-		return api.Invalid("spares", "btrfs has no spare disks")
+		return api.Invalid("spares", "btrfs has no spare disks; they require a zfs pool")
 	case q.Width != nil:
 		return api.Invalid("width", "a btrfs mirror spans all its disks; it has no width")
 	}
