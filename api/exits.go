@@ -53,6 +53,9 @@ type NodeDetail struct {
 	// DeliveryFailure is set while it could not be told what the target says of it.
 	DeliveryFailure *DeliveryFailure `json:"untold,omitempty"`
 	Expunged        *Expunged        `json:"expunged,omitempty"`
+	// InitrdOnlyImage is the name of the image that the node boots, if that image has
+	// no root file system. See [NodeDetail.ImageProblem].
+	InitrdOnlyImage string `json:"initrd_only_image,omitempty"`
 }
 
 // A NodeDisk is a disk that the fleet holds or held.

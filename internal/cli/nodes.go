@@ -82,6 +82,9 @@ func (a *app) drawNode(w io.Writer, d api.NodeDetail) {
 	if d.Held != "" {
 		a.warn(w, "it is %s", said(explain.Held(d.Held)))
 	}
+	if reason := d.ImageProblem(); reason != "" {
+		a.warn(w, "%s", said(reason))
+	}
 	drawKept(w, d.Node)
 	for _, o := range d.Commands {
 		told := "and was not told yet"

@@ -43,6 +43,9 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 	if err != nil {
 		return api.NodeDeclaration{}, err
 	}
+	if err := checkNodeImage(node, "declare"); err != nil {
+		return api.NodeDeclaration{}, err
+	}
 	if err := tooOld(node.Node, d); err != nil {
 		return api.NodeDeclaration{}, err
 	}
@@ -137,16 +140,41 @@ func notOpen(title, nodeID string, ref resource.Ref, owned []resource.Owned) err
 }
 
 func (s session) NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error) {
-	r, err := s.store.NodeReport(ctx, nodeID)
+	r, err := s.NodeReport(ctx, nodeID)
 	return r.Report.Briefing(), err
 }
 
 func (s session) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
+	node, err := s.Node(ctx, nodeID)
+	if err != nil {
+		return api.NodeCommand{}, err
+	}
+	if err := checkNodeImage(node, "send a command to"); err != nil {
+		return api.NodeCommand{}, err
+	}
 	return s.store.OrderNode(ctx, s.now(), s.by, nodeID, kind)
 }
 
 func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
-	return s.store.NodeReport(ctx, nodeID)
+	r, err := s.store.NodeReport(ctx, nodeID)
+	if api.IsCode(err, api.CodeNotFound) {
+		if n, err := s.Node(ctx, nodeID); err == nil && n.ImageProblem() != "" {
+			return r, api.Problemf(api.CodeNotFound, "node %s has no report: %s", n.Title(), n.ImageProblem())
+		}
+	}
+	return r, err
+}
+
+// checkNodeImage returns a conflict if the node's image has no agent that could
+// carry out the operation.
+func checkNodeImage(n api.NodeDetail, operation string) error {
+	reason := n.ImageProblem()
+	if reason == "" {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "cannot %s node %s: %s", operation, n.Title(), reason)
+	p.State = string(n.State)
+	return p
 }
 
 func (s session) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {

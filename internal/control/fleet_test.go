@@ -209,7 +209,7 @@ func (p *place) head() string {
 func (p *place) content() api.Image {
 	p.Helper()
 	i := api.Image{Name: "linux-1", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
-	for _, role := range []string{"kernel", "initrd"} {
+	for _, role := range []string{"kernel", "initrd", "rootfs"} {
 		b := []byte("the content of " + role)
 		d := image.DigestOf(b)
 		p.ok(p.admin.PutBlob(p.Context(), d, int64(len(b)), bytes.NewReader(b)))

@@ -26,6 +26,9 @@ func planInput(state store.FleetState, r *blueprint.Renderer, now time.Time) pla
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].is, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
 			Labels: from.Labels, Reservoir: from.Reservoir, Away: from.Link == nil || !from.Link.Linked, Floor: from.Declared, ByHand: from.Manual}
+		if n.Away {
+			n.InitrdOnlyImage = from.InitrdOnlyImage
+		}
 		n.Disks = plannedDisks(from)
 		claimed(n, from.Claims)
 		if from.Arrived {

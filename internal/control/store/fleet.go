@@ -56,6 +56,8 @@ type FleetNode struct {
 	Declared     int64       // the newest generation that it was told
 	Untold       *api.DeliveryFailure
 	Said
+
+	InitrdOnlyImage string // as in api.NodeDetail
 }
 
 // A FleetReader reads the fleet again and again. While nothing has happened it
@@ -236,6 +238,13 @@ func (f *FleetReader) registrations(r *reading, all []FleetNode) error {
 		return err
 	}); err != nil {
 		return err
+	}
+	images, err := findInitrdOnlyImages(r, fleetImages)
+	if err != nil {
+		return err
+	}
+	for uuid, i := range of {
+		all[i].InitrdOnlyImage = images[uuid]
 	}
 	var fresh []int
 	if err := r.each(fleetRegistrations, nil, func(scan func(...any) error) error {

@@ -23,11 +23,46 @@ INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ($1,
 ON CONFLICT (digest) DO UPDATE SET current = true`)
 	dropImage = define("images/drop", `DELETE FROM images WHERE digest = $1`)
 
+	machineImages = define("images/of-machine", setupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)
+	fleetImages   = define("fleet/images", setupImages+` ORDER BY b.mac`)
+
 	imageUsers = define("images/users", `
 SELECT 'boot record ' || mac FROM boot_records WHERE pi_digest = $1 AND state <> 'decommissioned'
 UNION ALL SELECT 'machine ' || server_uuid FROM registrations WHERE pi_digest = $1
 ORDER BY 1 LIMIT 4`)
 )
+
+// setupImages selects the image of every enrolled boot record whose machine was set
+// up by muster. A machine that enrolled from an installed system boots that system.
+const setupImages = `
+SELECT b.server_uuid, b.pi_digest FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
+WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> ''`
+
+// findInitrdOnlyImages returns, by server UUID, the image name of each machine that
+// boots an initrd-only image from all its NICs. q is machineImages or fleetImages.
+func findInitrdOnlyImages(from source, q *query, args ...any) (map[string]string, error) {
+	initrdOnly := map[string]string{} // image name by digest
+	err := from.each(imagesKept, nil, func(scan func(...any) error) error {
+		i, err := scanImage(scan)
+		if i.InitrdOnly() {
+			initrdOnly[i.Digest] = i.Name
+		}
+		return err
+	})
+	if err != nil || len(initrdOnly) == 0 {
+		return nil, err
+	}
+	names := map[string]string{}
+	err = from.each(q, args, func(scan func(...any) error) error {
+		var uuid, digest string
+		err := scan(&uuid, &digest)
+		if name, seen := names[uuid]; !seen || name != "" {
+			names[uuid] = initrdOnly[digest]
+		}
+		return err
+	})
+	return names, err
+}
 
 func scanImage(scan func(...any) error) (i api.Image, err error) {
 	var manifest, digest string

@@ -176,6 +176,13 @@ func (s *Store) Node(ctx context.Context, nodeID string) (api.NodeDetail, error)
 				return err
 			}
 			d.Foreign = h.foreign
+			if n.Policy != api.PolicyExpunged {
+				images, err := findInitrdOnlyImages(r, machineImages, n.ServerUUID)
+				if err != nil {
+					return err
+				}
+				d.InitrdOnlyImage = images[n.ServerUUID]
+			}
 			orders, err := findOrders(r, ordersOf, nodeID)
 			if err != nil {
 				return err

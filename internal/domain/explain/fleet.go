@@ -55,7 +55,7 @@ func Fleet(k Known) api.Explanation {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
 			"node %s leaves once its host has given everything up, and said so (muster node report %s); one that never does is expunged", k.Node.Title(), k.Node.ID)})
 	}
-	if k.unlinked() {
+	if k.unlinked() && k.Node.ImageProblem() == "" {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.firstLink()})
 	}
 	return x
@@ -206,6 +206,8 @@ func (k *Known) host() (is []string) {
 	switch l := n.Link; {
 	case n.Held != "":
 		is = append(is, "node "+title+" is "+Held(n.Held)+"; the ways back and out: muster explain machine "+n.ServerUUID)
+	case n.ImageProblem() != "":
+		is = append(is, "node "+title+": "+n.ImageProblem())
 	case l == nil:
 		is = append(is, fmt.Sprintf("the host of node %s was never linked: it hears nothing", title))
 	case !l.Linked:

@@ -287,6 +287,9 @@ func (p *plan) notInitialized(n *node) string {
 		if !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
 			return pl.Module == k.name && pl.State == api.PlacementPlaced
 		}) {
+			if image := n.in.InitrdOnlyImage; image != "" {
+				return "it needs " + k.name + ", and its image " + image + " cannot apply declarations"
+			}
 			return k.name + " is not up there yet"
 		}
 	}

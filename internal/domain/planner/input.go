@@ -45,6 +45,10 @@ type Node struct {
 	Floor        int64           // the newest generation that was declared of it, by whomever
 	ByHand       bool            // people say what it is to be: nothing is placed on it
 	Seen         *Seen           // nil: nothing was ever heard
+
+	// InitrdOnlyImage is the name of the node's image if that image cannot apply
+	// declarations. Nothing is placed on such a node.
+	InitrdOnlyImage string
 }
 
 // A Disk is an adopted disk.

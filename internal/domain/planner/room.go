@@ -52,6 +52,8 @@ func (n *node) mayHold(kind api.PlacementKind) string {
 		return "gone"
 	case n.in.ByHand:
 		return "declared by hand"
+	case n.in.InitrdOnlyImage != "":
+		return "with image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
 	case n.leftAlone():
 		return "that keeps what it was told"
 	}

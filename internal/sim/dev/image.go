@@ -34,7 +34,7 @@ func addDevImage(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	}
 	i := api.Image{Name: devImage, Kind: api.LinuxImage, Comment: "for simulated machines: boots nothing real",
 		Variants: []api.ImageVariant{{Arch: "amd64", Args: []string{"quiet"}}}}
-	for _, role := range []string{"kernel", "initrd"} {
+	for _, role := range []string{"kernel", "initrd", "rootfs"} {
 		content := bytes.Repeat([]byte("this "+role+" is for simulated machines\n"), 4096)
 		file := api.ImageFile{Role: role, Digest: image.DigestOf(content), Size: int64(len(content))}
 		if err := f.PutBlob(ctx, file.Digest, file.Size, bytes.NewReader(content)); err != nil {

@@ -1,0 +1,30 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+)
+
+// InitrdOnly reports whether i is a Linux image without a root file system.
+// A node that boots such an image stays in its initrd, where the agent neither
+// opens a link nor applies declarations.
+func (i Image) InitrdOnly() bool {
+	hasRoot := func(v ImageVariant) bool {
+		return slices.ContainsFunc(v.Files, func(f ImageFile) bool { return f.Role == "rootfs" })
+	}
+	return i.Kind == LinuxImage && len(i.Variants) > 0 && !slices.ContainsFunc(i.Variants, hasRoot)
+}
+
+// ImageProblem explains why the node's image keeps it from applying declarations
+// and running commands, and how to fix that. It returns "" if the image is no
+// obstacle. A connected agent is proof of that: an initrd-only image assigned to
+// a running node only takes effect at the next boot.
+func (d NodeDetail) ImageProblem() string {
+	if d.InitrdOnlyImage == "" || d.Link != nil && d.Link.Linked {
+		return ""
+	}
+	return fmt.Sprintf(`its image %s has no root file system, so the node cannot apply declarations or run commands; `+
+		`build an image without --initrd-only, assign it with "muster boot set %s --image NAME", and power-cycle the machine`,
+		d.InitrdOnlyImage, cmp.Or(d.Serial, d.ServerUUID))
+}
