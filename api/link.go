@@ -213,6 +213,9 @@ type PlacementHealth struct {
 	CaughtUp bool      `json:"caught_up"`        // also of one that has nothing to catch up with
 	Reason   string    `json:"reason,omitempty"` // why it is not
 	Since    time.Time `json:"since"`            // it is so, by the node's clock
+	// Generation is the declaration that had been applied when the placement was
+	// probed. It is 0 between an apply and the next probe.
+	Generation int64 `json:"generation,omitempty"`
 }
 
 // NodeHealth is what a node's host said last of the placements that it checks.

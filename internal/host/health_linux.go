@@ -22,47 +22,49 @@ import (
 
 const (
 	probeTimeout        = 2 * time.Second
-	maxConcurrentProbes = 8 // at once
+	maxConcurrentProbes = 8
 	diskPollInterval    = 10 * time.Second
 )
 
-// A monitor looks at placements and at declared disks while the node waits for its
-// control plane. Where neither is declared it never wakes.
+// A monitor probes placements and polls declared disks in the background. It sets
+// no timer while the declaration has neither.
 type monitor struct {
 	boot         string
-	diskPresence func([]resource.DataDisk) string // says of disks whether they are there
-	updates      chan struct{}                    // there is something to say, or to do
-	reconfigured chan struct{}                    // what is to be looked at
+	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
+	updates      chan struct{}                    // signals new health to report, or a reason to reconcile
+	reconfigured chan struct{}                    // signals a new declaration
 
 	mu       sync.Mutex
 	tracker  agent.HealthTracker
 	disks    []resource.DataDisk
-	presence string // of the disks, when they were applied last
+	presence string // result of the last diskPresence call
 	trigger  string
+	applies  int // counts calls of setDeclaration
 }
 
-func newMonitor(boot string, there func([]resource.DataDisk) string) *monitor {
-	return &monitor{boot: boot, diskPresence: there, updates: make(chan struct{}, 1), reconfigured: make(chan struct{}, 1)}
+func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *monitor {
+	return &monitor{boot: boot, diskPresence: diskPresence, updates: make(chan struct{}, 1), reconfigured: make(chan struct{}, 1)}
 }
 
-// run looks until what it returns is called.
-func (w *monitor) run(ctx context.Context) (stop func()) {
+// run probes in the background until stop is called.
+func (m *monitor) run(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		for w.waitUntilDue(ctx) {
-			w.probeOnce(ctx)
+		for m.waitUntilDue(ctx) {
+			m.probeOnce(ctx)
 		}
 	}()
 	return func() { cancel(); <-ended }
 }
 
-// waitUntilDue returns when it is time to look, or false at the end.
-func (w *monitor) waitUntilDue(ctx context.Context) bool {
+// waitUntilDue blocks until the next probes are due. It returns false if ctx ends
+// first.
+func (m *monitor) waitUntilDue(ctx context.Context) bool {
 	for {
 		var due <-chan time.Time
-		if after, any := w.nextDelay(); any {
+		if after, ok := m.nextDelay(); ok {
 			t := time.NewTimer(after)
 			defer t.Stop()
 			due = t.C
@@ -70,50 +72,52 @@ func (w *monitor) waitUntilDue(ctx context.Context) bool {
 		select {
 		case <-due:
 			return true
-		case <-w.reconfigured:
+		case <-m.reconfigured:
 		case <-ctx.Done():
 			return false
 		}
 	}
 }
 
-func (w *monitor) nextDelay() (time.Duration, bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	after, any := w.tracker.NextProbe(momentOf(w.boot), rand.Float64())
-	if len(w.disks) > 0 && (!any || after > diskPollInterval) {
+func (m *monitor) nextDelay() (time.Duration, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	after, ok := m.tracker.NextProbe(momentOf(m.boot), rand.Float64())
+	if len(m.disks) > 0 && (!ok || after > diskPollInterval) {
 		return diskPollInterval, true
 	}
-	return after, any
+	return after, ok
 }
 
-// setDeclaration tells what is to be looked at from now on.
-func (w *monitor) setDeclaration(d *resource.Declaration) {
+// setDeclaration starts monitoring the checks and disks of d, which was applied with
+// the result r.
+func (m *monitor) setDeclaration(d *resource.Declaration, r resource.Report) {
 	var disks []resource.DataDisk
 	for _, r := range d.Resources {
 		if r.Disk != nil {
 			disks = append(disks, *r.Disk)
 		}
 	}
-	seen := ""
+	presence := ""
 	if len(disks) > 0 {
-		seen = w.diskPresence(disks)
+		presence = m.diskPresence(disks)
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.tracker.Applied(d.Checks, momentOf(w.boot))
-	w.disks, w.presence = disks, seen
-	notify(w.reconfigured)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.tracker.Applied(d, r, momentOf(m.boot))
+	m.applies++
+	m.disks, m.presence = disks, presence
+	notify(m.reconfigured)
 }
 
-// lastDiskPresence is what was seen of the disks when they were applied last.
-func (w *monitor) lastDiskPresence() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.presence
+// lastDiskPresence returns the most recent summary of which declared disks are present.
+func (m *monitor) lastDiskPresence() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.presence
 }
 
-// notify leaves one word, unless one is there.
+// notify signals c unless a signal is already pending.
 func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -121,58 +125,56 @@ func notify(c chan struct{}) {
 	}
 }
 
-func (w *monitor) probeOnce(ctx context.Context) {
-	w.mu.Lock()
-	checks, disks := w.tracker.Checks(), w.disks
-	w.mu.Unlock()
-	found := probeAll(ctx, checks)
-	seen := ""
+func (m *monitor) probeOnce(ctx context.Context) {
+	m.mu.Lock()
+	checks, disks, applies := m.tracker.Checks(), m.disks, m.applies
+	m.mu.Unlock()
+	results := probeAll(ctx, checks)
+	presence := ""
 	if len(disks) > 0 {
-		seen = w.diskPresence(disks)
+		presence = m.diskPresence(disks)
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if ctx.Err() != nil || !same(checks, w.tracker.Checks()) || !same(disks, w.disks) {
-		return // something else was declared meanwhile
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if ctx.Err() != nil || m.applies != applies {
+		return // the results predate the latest apply
 	}
-	if w.tracker.Record(found, time.Now()) {
-		notify(w.updates)
+	if m.tracker.Record(results, time.Now()) {
+		notify(m.updates)
 	}
-	if seen != w.presence {
-		w.presence, w.trigger = seen, agent.TriggerDisk
-		notify(w.updates)
+	if presence != m.presence {
+		m.presence, m.trigger = presence, agent.TriggerDisk
+		notify(m.updates)
 	}
 }
 
-func same[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
-
-func (w *monitor) takeTrigger() (trigger string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	trigger, w.trigger = w.trigger, ""
+func (m *monitor) takeTrigger() (trigger string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	trigger, m.trigger = m.trigger, ""
 	return trigger
 }
 
-func (w *monitor) health() ([]api.PlacementHealth, bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.tracker.Health()
+func (m *monitor) health() ([]api.PlacementHealth, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.tracker.Health()
 }
 
-// probeAll looks at each once.
+// probeAll runs every check once.
 func probeAll(ctx context.Context, checks []resource.Check) []agent.Probe {
-	found := make([]agent.Probe, len(checks))
-	turns := make(chan struct{}, maxConcurrentProbes)
+	results := make([]agent.Probe, len(checks))
+	slots := make(chan struct{}, maxConcurrentProbes)
 	var all sync.WaitGroup
 	for i, c := range checks {
-		turns <- struct{}{}
+		slots <- struct{}{}
 		all.Go(func() {
-			found[i] = probeOne(ctx, c)
-			<-turns
+			results[i] = probeOne(ctx, c)
+			<-slots
 		})
 	}
 	all.Wait()
-	return found
+	return results
 }
 
 func probeOne(ctx context.Context, c resource.Check) (p agent.Probe) {
@@ -187,8 +189,8 @@ func probeOne(ctx context.Context, c resource.Check) (p agent.Probe) {
 	return p
 }
 
-// probeEndpoint tells why a port takes no connection or, with a path, does not answer
-// that with success; empty: it does.
+// probeEndpoint connects to port and, if path is set, expects a 2xx response to a GET.
+// It returns the reason for a failure, or "" on success.
 func probeEndpoint(ctx context.Context, port int, path string) string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -202,24 +204,24 @@ func probeEndpoint(ctx context.Context, port int, path string) string {
 	}
 	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost:"+strconv.Itoa(port)+path, nil)
 	if err != nil {
-		return "the path cannot be asked for: " + err.Error()
+		return "invalid health check path: " + err.Error()
 	}
 	q.Header.Set("User-Agent", "muster-host")
-	way := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dialLocal(ctx, port) }}
-	a, err := way.RoundTrip(q) // which follows nothing
+	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dialLocal(ctx, port) }}
+	a, err := transport.RoundTrip(q) // does not follow redirects
 	if err != nil {
 		return describeProbeError(port, err)
 	}
 	defer a.Body.Close()
-	io.CopyN(io.Discard, a.Body, 4<<10) // so that it is not taken for gone at once
+	io.CopyN(io.Discard, a.Body, 4<<10) // drain, so that the server does not see an aborted request
 	if a.StatusCode/100 != 2 {
-		return fmt.Sprintf("GET %s at port %d is answered with %d", path, port, a.StatusCode)
+		return fmt.Sprintf("GET %s on port %d returned %d", path, port, a.StatusCode)
 	}
 	return ""
 }
 
-// dialLocal connects to a port of this machine, by whichever of its addresses takes
-// it: loopback, or what others reach it by.
+// dialLocal connects to a port on this machine, trying loopback first and then the
+// machine's primary address.
 func dialLocal(ctx context.Context, port int) (c net.Conn, err error) {
 	var d net.Dialer
 	for _, a := range []string{"127.0.0.1", "::1", linux.Address()} {
@@ -227,19 +229,20 @@ func dialLocal(ctx context.Context, port int) (c net.Conn, err error) {
 		if e == nil {
 			return c, nil
 		}
-		err = cmp.Or(err, e) // the first says the most
+		err = cmp.Or(err, e) // the first error is the most informative
 	}
 	return nil, err
 }
 
-// describeProbeError says why nothing was heard, in the same words each time.
+// describeProbeError returns a stable description of err, so that a repeated failure
+// does not look like a change.
 func describeProbeError(port int, err error) string {
 	var timeout net.Error
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return fmt.Sprintf("nothing listens at port %d", port)
+		return fmt.Sprintf("connection refused on port %d", port)
 	case errors.As(err, &timeout) && timeout.Timeout(), errors.Is(err, context.DeadlineExceeded):
-		return fmt.Sprintf("port %d does not answer within %v", port, probeTimeout)
+		return fmt.Sprintf("port %d timed out after %v", port, probeTimeout)
 	}
-	return fmt.Sprintf("port %d does not answer as it should", port)
+	return fmt.Sprintf("port %d closed the connection or sent an invalid response", port)
 }

@@ -17,7 +17,7 @@ import (
 
 func portOf(t *testing.T, l net.Listener) int { t.Helper(); return l.Addr().(*net.TCPAddr).Port }
 
-// What can be found of a placement, in the words that are said.
+// TestProbe checks the result and reason for each kind of endpoint.
 func TestProbe(t *testing.T) {
 	t.Parallel()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -34,7 +34,7 @@ func TestProbe(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer six.Close()
-	mute := listen(t, "127.0.0.1:0") // takes a connection, and says nothing
+	mute := listen(t, "127.0.0.1:0") // accepts connections and never responds
 	defer mute.Close()
 	up, silent, none := portOf(t, s.Listener), portOf(t, mute), testbed.Port()
 	var checks []resource.Check
@@ -46,23 +46,23 @@ func TestProbe(t *testing.T) {
 		{resource.Check{Port: up}, "true true "},
 		{resource.Check{Port: portOf(t, six)}, "true true "},
 		{resource.Check{Port: silent}, "true true "},
-		{resource.Check{Port: none}, fmt.Sprintf("false false nothing listens at port %d", none)},
+		{resource.Check{Port: none}, fmt.Sprintf("false false connection refused on port %d", none)},
 		{resource.Check{Port: up, Path: "/up", CaughtUp: "/up"}, "true true "},
-		{resource.Check{Port: up, Path: "/up", CaughtUp: "/busy"}, fmt.Sprintf("true false GET /busy at port %d is answered with 503", up)},
-		{resource.Check{Port: up, Path: "/away"}, fmt.Sprintf("false false GET /away at port %d is answered with 302", up)},
-		{resource.Check{Port: silent, Path: "/up"}, fmt.Sprintf("false false port %d does not answer within 2s", silent)},
+		{resource.Check{Port: up, Path: "/up", CaughtUp: "/busy"}, fmt.Sprintf("true false GET /busy on port %d returned 503", up)},
+		{resource.Check{Port: up, Path: "/away"}, fmt.Sprintf("false false GET /away on port %d returned 302", up)},
+		{resource.Check{Port: silent, Path: "/up"}, fmt.Sprintf("false false port %d timed out after 2s", silent)},
 	} {
 		checks, want = append(checks, c.check), append(want, c.want)
 	}
 	for i, p := range probeAll(t.Context(), checks) {
 		if got := fmt.Sprint(p.Healthy, p.CaughtUp, " "+p.Reason); strings.Replace(got, "  ", " ", 1) != want[i] {
-			t.Errorf("%+v: %s, not %s", checks[i], got, want[i])
+			t.Errorf("%+v: got %s, want %s", checks[i], got, want[i])
 		}
 	}
 }
 
-// A host says what it sees, whole, when it has looked at everything, and again
-// only when it has changed.
+// The agent reports health once every placement has been probed, and afterwards only on
+// change.
 func TestLinkHealth(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -73,7 +73,7 @@ func TestLinkHealth(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	none := testbed.Port() // so that it looks often
+	none := testbed.Port() // a failing check keeps the probe interval short
 	up := portOf(t, s.Listener)
 	p.declare(b, 1, fmt.Sprintf("resources: []\nchecks: [{id: p1, port: %d, path: /up}, {id: p2, port: %d}]", up, none))
 	r := b.start(p)
@@ -87,24 +87,24 @@ func TestLinkHealth(t *testing.T) {
 		}
 		return text
 	}
-	p.until("it says what it sees", func() bool { return said() == "; p1=true/true p2=false/false;" })
+	p.until("health is reported", func() bool { return said() == "; p1=true/true p2=false/false;" })
 	down.Store(true)
-	p.until("it says what has changed", func() bool {
+	p.until("the change is reported", func() bool {
 		return said() == "; p1=true/true p2=false/false; p1=false/false p2=false/false;"
 	})
 	p.mu.Lock()
-	if got, want := p.health[2][0].Reason, fmt.Sprintf("GET /up at port %d is answered with 500", up); got != want {
+	if got, want := p.health[2][0].Reason, fmt.Sprintf("GET /up on port %d returned 500", up); got != want {
 		t.Errorf("%q, not %q", got, want)
 	}
 	p.mu.Unlock()
 	p.declare(b, 2, `resources: []`)
-	p.until("it checks nothing any more", func() bool { return strings.HasSuffix(said(), "p2=false/false;;") })
+	p.until("empty health is reported", func() bool { return strings.HasSuffix(said(), "p2=false/false;;") })
 	if code, text := r.stop(); code != 0 {
 		t.Errorf("%d %s", code, text)
 	}
 }
 
-// While nothing is to be looked at, a watch does not wake.
+// A monitor without checks or disks sets no timer.
 func TestWatchSleeps(t *testing.T) {
 	t.Parallel()
 	boot, err := bootID()
@@ -114,13 +114,13 @@ func TestWatchSleeps(t *testing.T) {
 	looked := make(chan struct{}, 10)
 	w := newMonitor(boot, func([]resource.DataDisk) string { looked <- struct{}{}; return "" })
 	if _, any := w.nextDelay(); any {
-		t.Error("it would wake for nothing")
+		t.Error("an idle monitor set a timer")
 	}
-	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
+	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}}, resource.Report{})
 	if after, any := w.nextDelay(); !any || after != diskPollInterval || len(looked) != 1 {
-		t.Errorf("a disk is looked at %d times, and after %v, %v", len(looked), after, any)
+		t.Errorf("disks polled %d times; next delay %v, %v", len(looked), after, any)
 	}
-	w.setDeclaration(&resource.Declaration{})
+	w.setDeclaration(&resource.Declaration{}, resource.Report{})
 	if _, any := w.nextDelay(); any {
 		t.Error("it still would")
 	}
@@ -129,7 +129,7 @@ func TestWatchSleeps(t *testing.T) {
 	}
 }
 
-// A disk that goes, or comes, is a reason to reconcile.
+// A disk that disappears or returns triggers a reconcile.
 func TestWatchSeesDisks(t *testing.T) {
 	t.Parallel()
 	boot, err := bootID()
@@ -138,10 +138,10 @@ func TestWatchSeesDisks(t *testing.T) {
 	}
 	there := "here"
 	w := newMonitor(boot, func([]resource.DataDisk) string { return there })
-	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
+	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}}, resource.Report{})
 	w.probeOnce(context.Background())
 	if trigger := w.takeTrigger(); trigger != "" {
-		t.Errorf("nothing has changed: %s", trigger)
+		t.Errorf("trigger %s without a change", trigger)
 	}
 	there = "gone"
 	w.probeOnce(context.Background())
@@ -151,11 +151,11 @@ func TestWatchSeesDisks(t *testing.T) {
 		t.Fatal("nobody is woken")
 	}
 	if a, b := w.takeTrigger(), w.takeTrigger(); a != "disk" || b != "" {
-		t.Errorf("it is woken for %q, then %q", a, b)
+		t.Errorf("got triggers %q, then %q", a, b)
 	}
-	there = "here again" // and something else is declared before anybody looks
-	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}})
+	there = "here again" // a new declaration arrives before the next poll
+	w.setDeclaration(&resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{ID: "d"}}}}, resource.Report{})
 	if got := w.lastDiskPresence(); got != there {
-		t.Errorf("it sees %q, and the control plane is to hear of %q", got, there)
+		t.Errorf("disk presence is %q, want %q", got, there)
 	}
 }

@@ -245,7 +245,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		l.whole = lost != nil || s.whole()
 		return r, cmp.Or(lost, err)
 	})
-	l.monitor.setDeclaration(d)
+	l.monitor.setDeclaration(d, r)
 	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.OfPool() }) {
 		l.describedAt = 0 // what the machine is made of is asked for, too; and how its pool is by now is waited for
 	}

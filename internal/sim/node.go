@@ -138,7 +138,7 @@ func (l *Life) LedgerLost() (bool, error) { return len(l.it.Ground.All()) == 0, 
 func (l *Life) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
 	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.names(d), Trigger: trigger, Version: api.Build}, l.it.Ground, l.it.Ground)
 	l.Last = r
-	l.Tracker.Applied(d.Checks, l.Moment())
+	l.Tracker.Applied(d, r, l.Moment())
 	return r, err
 }
 

@@ -96,6 +96,9 @@ type SeenPlacement struct {
 	Healthy  bool
 	CaughtUp bool
 	Reason   string // why it is not
+	// Outdated means that Healthy and CaughtUp come from a probe made before the
+	// placement's current revision was applied.
+	Outdated bool
 }
 
 // need is a field of a profile by the name that modules use.

@@ -135,7 +135,7 @@ func (n *node) available(pl *api.BlueprintPlacement, at int) bool {
 		return false
 	}
 	o := s.observed(pl.ID, at)
-	return o != nil && o.Healthy && o.CaughtUp && (pl.Disk == "" || n.there(pl.Disk)) && (pl.Transient == "" || n.there(pl.Transient))
+	return o != nil && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && (pl.Disk == "" || n.there(pl.Disk)) && (pl.Transient == "" || n.there(pl.Transient))
 }
 
 // mayServe tells whether a placement was well when it was last seen, and does not
@@ -171,6 +171,8 @@ func (n *node) notUp(pl *api.BlueprintPlacement, at int) string {
 		switch {
 		case o == nil:
 			return "there is nothing of it on its node"
+		case o.Outdated:
+			return "its agent has not probed it since the last apply; if this persists, update muster-host"
 		case !o.Healthy:
 			return "it is not healthy" + because(o.Reason)
 		}

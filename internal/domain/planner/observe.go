@@ -114,7 +114,7 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 			}
 			if seen, any := o.up(p, now, besides); any {
 				if r.Checked(p) {
-					o.checked(&seen)
+					o.checked(&seen, p.Since)
 				}
 				all = append(all, seen)
 			}
@@ -169,16 +169,17 @@ func (o *observer) up(p *api.BlueprintPlacement, now, besides []resource.Ref) (s
 }
 
 // checked adds what the host sees of a placement that it is told to check.
-func (o *observer) checked(seen *SeenPlacement) {
+func (o *observer) checked(seen *SeenPlacement, since int64) {
 	if !seen.Healthy {
 		return
 	}
 	h := o.health[seen.ID]
 	if h == nil {
-		seen.Healthy, seen.CaughtUp, seen.Reason = false, false, "its host has not said whether it is up; one that is too old never does"
+		seen.Healthy, seen.CaughtUp, seen.Reason = false, false, "its agent has not reported its health; check that muster-host is up to date"
 		return
 	}
 	seen.Healthy, seen.CaughtUp = h.Healthy, h.Healthy && h.CaughtUp
+	seen.Outdated = h.Generation < since
 	if !seen.CaughtUp {
 		seen.Reason = h.Reason
 	}

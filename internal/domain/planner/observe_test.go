@@ -178,11 +178,12 @@ func TestObserveHealth(t *testing.T) {
 		health     []api.PlacementHealth
 		want       planner.SeenPlacement
 	}{
-		{"nothing was said", "ok", nil, planner.SeenPlacement{ID: "1", Reason: "its host has not said whether it is up; one that is too old never does"}},
-		{"it is up", "ok", []api.PlacementHealth{{ID: "2"}, {ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true}},
-		{"it is behind", "ok", []api.PlacementHealth{{ID: "1", Healthy: true, Reason: "503"}}, planner.SeenPlacement{ID: "1", Healthy: true, Reason: "503"}},
-		{"it is down", "ok", []api.PlacementHealth{{ID: "1", CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
-		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed"}},
+		{"nothing was said", "ok", nil, planner.SeenPlacement{ID: "1", Reason: "its agent has not reported its health; check that muster-host is up to date"}},
+		{"it is up", "ok", []api.PlacementHealth{{ID: "2"}, {ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true}},
+		{"probed before the apply", "ok", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true}},
+		{"it is behind", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, Reason: "503"}}, planner.SeenPlacement{ID: "1", Healthy: true, Reason: "503"}},
+		{"it is down", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
+		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed"}},
 	} {
 		s := planner.Observe(r, "n", planner.Heard{Report: saidReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
 		if len(s.Placements) != 1 || s.Placements[0] != c.want {

@@ -9,93 +9,110 @@ import (
 )
 
 const (
-	// failureThreshold is how often in a row a placement that was up must be found
-	// otherwise before it is said: one lost answer is no outage.
+	// failureThreshold is the number of consecutive failed probes that make a healthy
+	// placement unhealthy. A single lost response is not an outage.
 	failureThreshold = 3
 	probeInterval    = 10 * time.Second
-	// startupProbeInterval is how often it is looked after an apply, for checkEager, while
-	// something is not up yet: it is probably starting.
+	// For startupPeriod after an apply, placements that are not yet known to be
+	// healthy are probed every startupProbeInterval.
 	startupProbeInterval = time.Second
 	startupPeriod        = 30 * time.Second
 )
 
-// A Probe is what one look at a placement found.
+// A Probe is the result of checking one placement once.
 type Probe struct {
 	Healthy  bool
 	CaughtUp bool
-	Reason   string // why it is not
+	Reason   string // why the placement is unhealthy or behind
 }
 
-// A HealthTracker judges what is found of the placements that a host checks. The zero
-// one has checked nothing.
+// A HealthTracker turns probe results into a verdict for each placement. The zero
+// value tracks nothing.
 type HealthTracker struct {
-	checks    []resource.Check
-	appliedAt time.Duration // by the time since the kernel began
-	verdicts  map[string]*verdict
+	checks     []resource.Check
+	generation int64         // of the declaration applied last
+	appliedAt  time.Duration // time since boot
+	verdicts   map[string]*verdict
 }
 
 type verdict struct {
 	Probe
-	since  time.Time
-	misses int // in a row, that found it otherwise
+	generation int64 // applied when the placement was probed; 0 if an apply has outdated the verdict
+	since      time.Time
+	misses     int // consecutive probes that disagree with the verdict
 }
 
-// Applied tells the watch that a declaration with these checks was applied.
-func (w *HealthTracker) Applied(checks []resource.Check, now Moment) {
-	w.checks, w.appliedAt = checks, now.Up
-	is := map[string]*verdict{}
-	for _, c := range checks {
-		if o := w.verdicts[c.ID]; o != nil {
-			is[c.ID] = o
+// Applied records that d was applied with the result r. A new generation, or an
+// apply that may have restarted something, outdates every verdict: it describes
+// processes that may no longer run.
+func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now Moment) {
+	outcomes := r.Sum()
+	outdated := d.Generation != t.generation || outcomes[resource.OutcomeChanged]+outcomes[resource.OutcomeFailed] > 0
+	t.checks, t.generation, t.appliedAt = d.Checks, d.Generation, now.Up
+	kept := map[string]*verdict{}
+	for _, c := range d.Checks {
+		if v := t.verdicts[c.ID]; v != nil {
+			if outdated {
+				v.generation = 0
+			}
+			kept[c.ID] = v
 		}
 	}
-	w.verdicts = is
+	t.verdicts = kept
 }
 
-// Checks are what is to be looked at.
-func (w *HealthTracker) Checks() []resource.Check { return w.checks }
+// Checks returns the checks of the declaration applied last.
+func (t *HealthTracker) Checks() []resource.Check { return t.checks }
 
-// NextProbe is when to look again, with a dice in [0, 1); ok: there is anything to
-// look at.
-func (w *HealthTracker) NextProbe(now Moment, dice float64) (after time.Duration, ok bool) {
-	if len(w.checks) == 0 {
+// NextProbe returns the delay before the next probes, spread by jitter in [0, 1).
+// ok is false if there is nothing to probe.
+func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Duration, ok bool) {
+	if len(t.checks) == 0 {
 		return 0, false
 	}
-	every := probeInterval
-	for _, c := range w.checks {
-		if o := w.verdicts[c.ID]; (o == nil || !o.Healthy || !o.CaughtUp) && now.Up-w.appliedAt < startupPeriod {
-			every = startupProbeInterval
+	interval := probeInterval
+	for _, c := range t.checks {
+		v := t.verdicts[c.ID]
+		if (v == nil || v.generation == 0 || !v.Healthy || !v.CaughtUp) && now.Up-t.appliedAt < startupPeriod {
+			interval = startupProbeInterval
 		}
 	}
-	return every - every/10 + time.Duration(dice*float64(every/5)), true
+	return interval - interval/10 + time.Duration(jitter*float64(interval/5)), true
 }
 
-// Record takes in what was found of each check, and tells whether anything is to be
-// said. Good news is believed at once, and so is the first of all.
-func (w *HealthTracker) Record(found []Probe, now time.Time) (news bool) {
-	for i, c := range w.checks[:min(len(w.checks), len(found))] {
-		p, o := found[i], w.verdicts[c.ID]
-		switch better := o != nil && (p.Healthy && !o.Healthy || p.Healthy && p.CaughtUp && !o.CaughtUp); {
-		case o == nil:
-			w.verdicts[c.ID], news = &verdict{Probe: p, since: now}, true
-		case o.Probe == p:
-			o.misses = 0
-		case better || o.misses+1 == failureThreshold:
-			o.Probe, o.since, o.misses, news = p, now, 0, true
+// Record stores one probe result per check, in the order of Checks, and reports
+// whether a verdict changed. An improvement takes effect at once, and so does the
+// first result after a verdict was outdated.
+func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
+	for i, c := range t.checks[:min(len(t.checks), len(results))] {
+		p, v := results[i], t.verdicts[c.ID]
+		if v == nil {
+			v = &verdict{Probe: p, since: now}
+			t.verdicts[c.ID] = v
+		}
+		outdated := v.generation == 0
+		improved := p.Healthy && (!v.Healthy || p.CaughtUp && !v.CaughtUp)
+		switch {
+		case v.Probe == p:
+			v.misses = 0
+		case outdated || improved || v.misses+1 == failureThreshold:
+			v.Probe, v.since, v.misses, changed = p, now, 0, true
 		default:
-			o.misses++
+			v.misses++
 		}
+		v.generation, changed = t.generation, changed || outdated
 	}
-	return news
+	return changed
 }
 
-// Health is what there is to say, by placement; ok: each was looked at. What was
-// not must not be taken for down.
-func (w *HealthTracker) Health() (said []api.PlacementHealth, ok bool) {
-	all := make([]api.PlacementHealth, 0, len(w.verdicts))
-	for id, o := range w.verdicts {
-		all = append(all, api.PlacementHealth{ID: id, Healthy: o.Healthy, CaughtUp: o.CaughtUp, Reason: o.Reason, Since: o.since.UTC()})
+// Health returns the verdicts, sorted by placement. complete is false until every
+// placement has been probed; an incomplete list must not be reported, because a
+// missing placement would be taken for unhealthy.
+func (t *HealthTracker) Health() (all []api.PlacementHealth, complete bool) {
+	all = make([]api.PlacementHealth, 0, len(t.verdicts))
+	for id, v := range t.verdicts {
+		all = append(all, api.PlacementHealth{ID: id, Generation: v.generation, Healthy: v.Healthy, CaughtUp: v.CaughtUp, Reason: v.Reason, Since: v.since.UTC()})
 	}
 	sort.Slice(all, func(i, k int) bool { return all[i].ID < all[k].ID })
-	return all, len(all) == len(w.checks)
+	return all, len(all) == len(t.checks)
 }

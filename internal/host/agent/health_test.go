@@ -9,24 +9,24 @@ import (
 	"muster.internal/api/resource"
 )
 
-// What is found, look by look, and what is said of it then: "+" is up, "^" is up
-// and has caught up, a digit a reason why it is not; "." says nothing.
-func TestWatch(t *testing.T) {
+// Each character is one probe, or the verdict reported after it: "+" is healthy, "^" is
+// healthy and caught up, a digit is a failure reason, and "." is no report.
+func TestHealthVerdicts(t *testing.T) {
 	for _, c := range []struct{ found, said string }{
 		{"^", "^"},
 		{"^^^^^", "^...."},
-		{"111^1^11^11^", "1..^........"}, // two in a row are no outage
+		{"111^1^11^11^", "1..^........"}, // two consecutive failures are not an outage
 		{"^111", "^..1"},
-		{"^121111", "^..1..."}, // the last of three counts
-		{"^122221", "^..2..."}, // and is held on to
-		{"1222", "1..2"},       // also of a reason
+		{"^121111", "^..1..."}, // the third failure gives the reason
+		{"^122221", "^..2..."}, // the reason then stays
+		{"1222", "1..2"},       // a new reason also needs three probes
 		{"1212121", "1......"}, // that stays
-		{"1+^+++^", "1+^..+^"}, // behind is said after three, caught up at once
-		{"^+1+1+1", "^..+..."}, // whatever is wrong counts
+		{"1+^+++^", "1+^..+^"}, // falling behind takes three probes, catching up one
+		{"^+1+1+1", "^..+..."}, // different failures add up
 		{"^11^11^111", "^........1"},
 	} {
 		w := &HealthTracker{}
-		w.Applied([]resource.Check{{ID: "p"}}, Moment{})
+		w.Applied(withChecks(1, "p"), resource.Report{}, Moment{})
 		said := ""
 		for i, f := range c.found {
 			p := Probe{Healthy: f == '+' || f == '^', CaughtUp: f == '^', Reason: strings.Trim(string(f), "+^")}
@@ -44,70 +44,110 @@ func TestWatch(t *testing.T) {
 					word = h.Reason
 				}
 				if h.Since.Unix() != int64(i) {
-					t.Errorf("%s: at %d it is so since %d", c.found, i, h.Since.Unix())
+					t.Errorf("%s: at probe %d, Since is %d", c.found, i, h.Since.Unix())
 				}
 			}
 			said += word
 		}
 		if said != c.said {
-			t.Errorf("found %s: said %s, not %s", c.found, said, c.said)
+			t.Errorf("probes %s: reported %s, want %s", c.found, said, c.said)
 		}
 	}
 }
 
-// What is checked no longer is forgotten, what goes on is not begun anew, and
-// without checks nobody wakes.
+// A new declaration drops the verdicts of removed checks and keeps the others.
 func TestHealthAcrossDeclarations(t *testing.T) {
 	w := &HealthTracker{}
 	if _, ok := w.NextProbe(Moment{}, 0.5); ok {
-		t.Error("it looks at nothing")
+		t.Error("probes are scheduled without checks")
 	}
 	up := Probe{Healthy: true, CaughtUp: true}
-	w.Applied([]resource.Check{{ID: "b"}, {ID: "a"}}, Moment{})
+	w.Applied(withChecks(1, "b", "a"), resource.Report{}, Moment{})
 	w.Record([]Probe{up, {Reason: "x"}}, time.Unix(1, 0))
-	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC} {b true true  1970-01-01 00:00:01 +0000 UTC}] true" {
+	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC 1} {b true true  1970-01-01 00:00:01 +0000 UTC 1}] true" {
 		t.Error(got)
 	}
-	w.Applied([]resource.Check{{ID: "c"}, {ID: "b"}}, Moment{})
-	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC}] false" {
+	w.Applied(withChecks(1, "c", "b"), resource.Report{}, Moment{})
+	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC 1}] false" {
 		t.Error(got)
 	}
 	if !w.Record([]Probe{up}, time.Unix(2, 0)) {
-		t.Error("the new one is no news")
+		t.Error("the first verdict of a new check was not a change")
 	}
 	if all, ok := w.Health(); !ok || len(all) != 2 || all[0].Since.Unix() != 1 || all[1].Since.Unix() != 2 {
 		t.Errorf("%v %v", all, ok)
 	}
-	w.Applied(nil, Moment{})
+	w.Applied(withChecks(2), resource.Report{}, Moment{})
 	if all, ok := w.Health(); !ok || all == nil || len(all) != 0 {
 		t.Errorf("%v %v", all, ok)
 	}
 }
 
-// It is looked often after an apply, until all is up or the time for that is
-// over; never without spread.
+// Probes are frequent after an apply, until everything is healthy or the startup period
+// ends, and always jittered.
 func TestNextProbe(t *testing.T) {
 	w := &HealthTracker{}
-	w.Applied([]resource.Check{{ID: "a"}}, Moment{Up: time.Hour})
+	w.Applied(withChecks(1, "a"), resource.Report{}, Moment{Up: time.Hour})
 	next := func(after time.Duration, dice float64) time.Duration {
 		d, ok := w.NextProbe(Moment{Up: time.Hour + after}, dice)
 		if !ok {
-			t.Fatal("there is nothing to look at")
+			t.Fatal("no probe is scheduled")
 		}
 		return d
 	}
 	if a, b := next(0, 0), next(0, 1); a != 900*time.Millisecond || b != 1100*time.Millisecond {
-		t.Errorf("at first: %v to %v", a, b)
+		t.Errorf("before the first probe: %v to %v", a, b)
 	}
 	w.Record([]Probe{{}}, time.Unix(1, 0))
 	if d := next(29*time.Second, 0.5); d != startupProbeInterval {
-		t.Errorf("while it comes up: %v", d)
+		t.Errorf("during startup: %v", d)
 	}
 	if d := next(30*time.Second, 0.5); d != probeInterval {
-		t.Errorf("while it does not: %v", d)
+		t.Errorf("after the startup period: %v", d)
 	}
 	w.Record([]Probe{{Healthy: true, CaughtUp: true}}, time.Unix(1, 0))
 	if a, b := next(0, 0), next(0, 1); a != 9*time.Second || b != 11*time.Second {
-		t.Errorf("when it is up: %v to %v", a, b)
+		t.Errorf("when healthy: %v to %v", a, b)
+	}
+}
+
+func withChecks(generation int64, ids ...string) *resource.Declaration {
+	d := &resource.Declaration{Generation: generation}
+	for _, id := range ids {
+		d.Checks = append(d.Checks, resource.Check{ID: id})
+	}
+	return d
+}
+
+// A verdict from before an apply says nothing about the processes that the apply started.
+func TestApplyOutdatesHealth(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		generation int64
+		outcome    resource.Outcome
+		outdated   bool
+	}{
+		{"new generation", 2, resource.OutcomeOK, true},
+		{"retry that restarts a service", 1, resource.OutcomeChanged, true},
+		{"failed apply", 1, resource.OutcomeFailed, true},
+		{"periodic apply without changes", 1, resource.OutcomeOK, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			var tracker HealthTracker
+			expect := func(healthy bool, generation int64) {
+				t.Helper()
+				if all, _ := tracker.Health(); all[0].Healthy != healthy || all[0].Generation != generation {
+					t.Errorf("got %+v, want healthy=%v at generation %d", all[0], healthy, generation)
+				}
+			}
+			tracker.Applied(withChecks(1, "p"), resource.Report{}, Moment{})
+			tracker.Record([]Probe{{Healthy: true, CaughtUp: true}}, time.Unix(1, 0))
+			tracker.Applied(withChecks(c.generation, "p"), resource.Report{Lines: []resource.Line{{Outcome: c.outcome}}}, Moment{})
+			if c.outdated {
+				expect(true, 0)
+			}
+			tracker.Record([]Probe{{Reason: "refused"}}, time.Unix(2, 0))
+			expect(!c.outdated, c.generation)
+		})
 	}
 }

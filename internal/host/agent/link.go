@@ -355,6 +355,11 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 		n.ledgerLost, n.trigger = false, triggerStart
 		n.reconcile() // do not wait for the next long poll to return
 	}
+	// Health goes first: the control plane must learn that an apply has outdated the
+	// verdicts before it learns that the apply succeeded.
+	if err := n.ignoreRejection(n.link.Health()); err != nil {
+		return a, err
+	}
 	if n.report != nil {
 		if err := n.ignoreRejection(n.link.Report(*n.report)); err != nil {
 			return a, err
@@ -371,9 +376,6 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 		return a, n.finishRetirement()
 	}
 	if err := n.ignoreRejection(n.link.Describe()); err != nil {
-		return a, err
-	}
-	if err := n.ignoreRejection(n.link.Health()); err != nil {
 		return a, err
 	}
 	if n.wasUpdated() { // everything is reported, and the long poll could take a minute

@@ -59,15 +59,17 @@ func (b *books) changed(m *machine, was, is sim.Thing) {
 	b.stir(m.w)
 	before, name, ran := placed(was)
 	of, now, runs := placed(is)
-	switch {
-	case ran && runs && name == now:
-		return
-	case ran:
+	if ran && runs && name == now && was.From.Container.Image == is.From.Container.Image {
+		return // not restarted
+	}
+	if runs {
+		m.started(is) // first, so that a restarting replica does not count as serving
+	}
+	if ran {
 		b.count(m.w, before, name, -1)
 		b.available(m, before, name)
 	}
 	if runs {
-		m.started(is)
 		b.count(m.w, of, now, 1)
 	}
 }

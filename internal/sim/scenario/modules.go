@@ -14,6 +14,7 @@ var catalogue = map[string]string{
 	"agent":  `"place":{"each_node":true},"after":["time"]`,
 	"db":     `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`,
 	"web":    `"place":{"replicas":2,"minimum":1}`,
+	"cache":  `"place":{"replicas":3,"minimum":2},"health":{"port":6379,"path":"/up","caught_up":"/caught-up"}`,
 	"one":    `"place":{"replicas":1,"minimum":0}`,
 	"volume": `"place":{"each_disk":true}`,
 	"vault":  `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`,
