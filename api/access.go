@@ -1,9 +1,6 @@
 package api
 
-import (
-	"slices"
-	"time"
-)
+import "slices"
 
 // Role is what an operator may do.
 type Role string
@@ -211,72 +208,4 @@ func Actions() []Action {
 		as = append(as, a)
 	}
 	return as
-}
-
-// An APIKey is a key as it is listed: without its secret.
-type APIKey struct {
-	ID         string     `json:"id"`
-	Scope      Scope      `json:"scope"`
-	Comment    string     `json:"comment,omitempty"`
-	ServerUUID string     `json:"server_uuid,omitempty"` // an agent key's machine
-	CreatedAt  time.Time  `json:"created_at"`
-	CreatedBy  string     `json:"created_by"`
-	ExpiresAt  *time.Time `json:"expires_at,omitempty"`
-	LastUsed   *time.Time `json:"last_used,omitempty"`
-	RotatedAt  *time.Time `json:"rotated_at,omitempty"`
-	OldUntil   *time.Time `json:"old_secret_until,omitempty"` // the secret before the last rotation is good until then
-}
-
-// CreateKeyRequest asks for a key. Agent keys are made by approvals alone.
-type CreateKeyRequest struct {
-	Scope     Scope  `json:"scope"`
-	Comment   string `json:"comment,omitempty"`
-	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0: never
-}
-
-// A CreatedKey shows the secret, once.
-type CreatedKey struct {
-	APIKey
-	Secret string `json:"secret"`
-}
-
-// A Login exchanges a password for an operator's token.
-type Login struct {
-	Name     string `json:"name"`
-	Password string `json:"password"`
-}
-
-// A Token speaks for an operator until it expires.
-type Token struct {
-	Token     string    `json:"token"`
-	Operator  string    `json:"operator"`
-	Role      Role      `json:"role"`
-	ExpiresAt time.Time `json:"expires_at"`
-}
-
-// An Operator is a named person.
-type Operator struct {
-	Name      string     `json:"name"`
-	Role      Role       `json:"role"`
-	CreatedAt time.Time  `json:"created_at"`
-	LastLogin *time.Time `json:"last_login,omitempty"`
-}
-
-// An OperatorChange leaves alone what is empty.
-type OperatorChange struct {
-	Role     Role   `json:"role,omitempty"`
-	Password string `json:"password,omitempty"`
-}
-
-// A PasswordChange proves that who changes the password knew the old one.
-type PasswordChange struct {
-	Old string `json:"old"`
-	New string `json:"new"`
-}
-
-// A CreateOperatorRequest names a person and sets the first password.
-type CreateOperatorRequest struct {
-	Name     string `json:"name"`
-	Role     Role   `json:"role"`
-	Password string `json:"password"`
 }

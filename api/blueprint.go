@@ -1,10 +1,32 @@
 package api
 
 import (
+	"context"
 	"time"
 
 	"muster.internal/api/module"
 )
+
+// BlueprintService manages blueprints and the target, which is the blueprint being executed.
+type BlueprintService interface {
+	// Blueprints returns up to limit current and former targets, newest first. If before is not 0,
+	// it returns only lower numbers.
+	Blueprints(ctx context.Context, before int64, limit int) ([]BlueprintEntry, error)
+	// Blueprint returns a blueprint by number, by ID, or by the name "target".
+	Blueprint(ctx context.Context, ref string) (BlueprintDetail, error)
+	// BlueprintDiff compares two blueprints. An empty from selects the parent of to.
+	BlueprintDiff(ctx context.Context, from, to string) (BlueprintDiff, error)
+	// Target returns the current target and whether planning is enabled.
+	Target(ctx context.Context) (BlueprintTarget, error)
+	// SetTarget restores the content of an older blueprint. It creates a child of the current
+	// target, because agents reject generations older than their own. Planning must be stopped, or
+	// the planner would return to the desired modules.
+	SetTarget(ctx context.Context, n SetTargetRequest) (BlueprintEntry, error)
+	// SetPlanning enables or stops planning. The target is executed either way.
+	SetPlanning(ctx context.Context, c PlanningChange) (BlueprintTarget, error)
+	// PruneBlueprints deletes all blueprints except the target and p.Keep of its ancestors.
+	PruneBlueprints(ctx context.Context, p BlueprintPrune) (BlueprintsPruned, error)
+}
 
 // A Blueprint is what a whole fleet shall be. It never changes: whoever wants
 // something else makes its child.
@@ -83,29 +105,6 @@ type BlueprintDisk struct {
 	Ready  bool   `json:"ready,omitempty"`
 }
 
-// A PlanReport says what a plan changed, and why, and everything that it could
-// not do.
-type PlanReport struct {
-	Parent    string `json:"parent_id,omitempty"`
-	Blueprint string `json:"blueprint_id,omitempty"` // empty: nothing changed, and there is none
-	// Done are the changes, Waits what will go on by itself once something else
-	// has happened, Refused what will not unless somebody does something, Notes
-	// what people should know.
-	Done    []PlanLine `json:"done,omitempty"`
-	Waits   []PlanLine `json:"waits,omitempty"`
-	Refused []PlanLine `json:"refused,omitempty"`
-	Notes   []PlanLine `json:"notes,omitempty"`
-}
-
-// A PlanLine is one sentence of a report, and what it is about.
-type PlanLine struct {
-	Node      string `json:"node_id,omitempty"`
-	Disk      string `json:"disk_id,omitempty"`
-	Module    string `json:"module,omitempty"`
-	Placement string `json:"placement_id,omitempty"`
-	Text      string `json:"text"`
-}
-
 // A BlueprintDiff is what differs between two blueprints.
 type BlueprintDiff struct {
 	From    string                `json:"from"`
@@ -136,4 +135,59 @@ type FieldChange struct {
 	Field string `json:"field"`
 	From  string `json:"from,omitempty"`
 	To    string `json:"to,omitempty"`
+}
+
+// A SetTargetRequest names the blueprint whose content is to be the target again.
+type SetTargetRequest struct {
+	Blueprint string `json:"blueprint"` // number or id
+	Reason    string `json:"reason"`
+}
+
+// A PlanningChange allows or stops planning. Whoever stops it says why.
+type PlanningChange struct {
+	Planning bool   `json:"planning"`
+	Reason   string `json:"reason,omitempty"`
+}
+
+// A BlueprintPrune says how many ancestors of the target are kept.
+type BlueprintPrune struct {
+	Keep int64 `json:"keep"`
+}
+
+// BlueprintsPruned says how many blueprints were forgotten.
+type BlueprintsPruned struct {
+	Deleted int64 `json:"forgotten"`
+}
+
+// A BlueprintEntry is a blueprint as lists have it. Each was the target once;
+// they are numbered in the order in which they were.
+type BlueprintEntry struct {
+	Number    int64     `json:"number"`
+	ID        string    `json:"blueprint_id"`
+	Parent    string    `json:"parent_id,omitempty"`
+	CreatedAt time.Time `json:"made_at"`
+	CreatedBy string    `json:"made_by"`
+	Reason    string    `json:"why,omitempty"`
+	// Changes are how many lines its report has of what was done.
+	Changes int64 `json:"changes"`
+	Target  bool  `json:"target,omitempty"`
+}
+
+// A BlueprintDetail is a blueprint with the report of its plan.
+type BlueprintDetail struct {
+	BlueprintEntry
+	Blueprint Blueprint  `json:"blueprint"`
+	Report    PlanReport `json:"report"`
+}
+
+// A BlueprintTarget says which blueprint is to be made true, and whether
+// planners may go on from it.
+type BlueprintTarget struct {
+	Number int64  `json:"number"`                 // 0: there is none yet
+	ID     string `json:"blueprint_id,omitempty"` // empty: there is none yet
+	// Planning is false when an operator stopped it, for a reason.
+	Planning bool       `json:"planning"`
+	SetAt    *time.Time `json:"set_at,omitempty"` // when planning was allowed or stopped last
+	SetBy    string     `json:"set_by,omitempty"`
+	Reason   string     `json:"reason,omitempty"`
 }

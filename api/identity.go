@@ -203,3 +203,12 @@ func SwapUUID(uuid string) string {
 
 // SameUUID tells whether two canonical UUIDs are one, in either byte order.
 func SameUUID(a, b string) bool { return a == b || a == SwapUUID(b) }
+
+// ShortID is the beginning of an id that names what is meant in one fleet: of a
+// UUID, the time at which it was made (version 7 of RFC 9562).
+func ShortID(id string) string {
+	if _, err := ParseUUID(id); err != nil {
+		return id
+	}
+	return id[:13]
+}

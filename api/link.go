@@ -2,40 +2,37 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 
 	"muster.internal/api/resource"
 )
 
-// LinkService is what the host of a node asks of the control plane, once it has a
-// certificate. The certificate says which node speaks: there is no node in any
-// of it, so that none can speak for another.
+// LinkService is the API that a node's agent calls once it has a certificate. The certificate
+// identifies the node. No method takes a node ID, so an agent cannot act for another node.
 type LinkService interface {
-	// LinkCertificate signs a new certificate. It takes the agent key, or the
-	// certificate there is, also when it has expired; nothing else takes one that
-	// has.
+	// LinkCertificate signs a new certificate. It accepts the agent key or the current
+	// certificate, and is the only method that accepts an expired one.
 	LinkCertificate(ctx context.Context, r CertificateRequest) (Certificate, error)
-	// LinkNext waits until there is something new for this node, as long as the
-	// control plane finds right.
+	// LinkNext waits for a new declaration or command. The control plane chooses the timeout, up
+	// to MaxLinkWait.
 	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
-	// LinkReport says how an apply went. One that is late or doubled is no error.
+	// LinkReport submits the result of an apply. A late or duplicate report is not an error.
 	LinkReport(ctx context.Context, r resource.Report) error
-	// LinkProfile says what the machine is; the host says it when it has changed.
+	// LinkProfile submits the machine's profile. The agent calls it when the profile changes.
 	LinkProfile(ctx context.Context, p Profile) error
-	// LinkHardware says what the machine is made of; the host says it when it has
-	// changed.
+	// LinkHardware submits the machine's hardware inventory. The agent calls it when the hardware
+	// changes.
 	LinkHardware(ctx context.Context, h Hardware) error
-	// SetLinkOwned mirrors the whole of what the host answers for, and LinkOwned
-	// gives the mirror back to a host that has lost its store.
+	// SetLinkOwned replaces the control plane's copy of the resources that the agent manages.
 	SetLinkOwned(ctx context.Context, owned []resource.Owned) error
+	// LinkOwned returns that copy to an agent that has lost its local state.
 	LinkOwned(ctx context.Context) ([]resource.Owned, error)
-	// SetLinkHealth says the whole of what the host sees of the placements that it
-	// checks; it says it when it has changed.
+	// SetLinkHealth replaces the results of all placement health checks. The agent calls it when a
+	// result changes.
 	SetLinkHealth(ctx context.Context, all []PlacementHealth) error
-	// LinkKey gives a host that was asked to rekey its next agent key. It is good
-	// for LinkCertificate alone, and with that takes the place of the one there is.
+	// LinkKey returns the next agent key to an agent that was asked to rekey. The key is valid
+	// only for LinkCertificate, which makes it replace the current key.
 	LinkKey(ctx context.Context) (LinkKey, error)
 }
 
@@ -94,143 +91,6 @@ type LinkResponse struct {
 	// NextSeconds is when to ask again. After an answer with something in it a
 	// host asks again once it has taken it in, without waiting.
 	NextSeconds int `json:"next_seconds"`
-}
-
-// An CommandKind asks a host for something. The list is closed: there is no way to
-// have a host run anything.
-type CommandKind string
-
-const (
-	CommandReportNow CommandKind = "report_now" // apply, and report, changed or not
-	CommandRetire    CommandKind = "retire"     // give everything up, then drop the identity
-	CommandRekey     CommandKind = "rekey"      // make a new key pair, with a new agent key
-	CommandReboot    CommandKind = "reboot"     // restart the machine, once
-	// CommandRebootDrained is OrderReboot for its host, which is told so once nothing
-	// runs on the node any more; afterwards the node serves again.
-	CommandRebootDrained CommandKind = "reboot_drained"
-)
-
-// CommandKinds are all of them.
-var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot, CommandRebootDrained}
-
-// Describe say what a host is asked for.
-func (k CommandKind) Describe() string {
-	switch k {
-	case CommandReportNow:
-		return "report"
-	case CommandRetire:
-		return "give everything up"
-	case CommandRekey:
-		return "make a new key pair"
-	case CommandReboot:
-		return "restart the machine"
-	case CommandRebootDrained:
-		return "restart the machine once nothing runs on it"
-	}
-	return string(k)
-}
-
-// A NodeCommand is what a host is asked for and has not done yet. It is told when
-// it comes, and again until it has done it.
-type NodeCommand struct {
-	Kind        CommandKind `json:"verb"`
-	RequestedAt time.Time   `json:"asked_at"`
-	RequestedBy string      `json:"asked_by"`
-	DeliveredAt *time.Time  `json:"told_at,omitempty"`
-}
-
-// MaxGeneration is the highest generation that a host is believed: the most that
-// whoever reads JSON counts exactly (RFC 8259, section 6). No node is ever told so
-// often.
-const MaxGeneration = 1<<53 - 1
-
-// A Profile is what a host says of its machine. Facts are the names that
-// templates can use.
-type Profile struct {
-	Profile json.RawMessage   `json:"profile,omitempty"`
-	Facts   map[string]string `json:"facts,omitempty"`
-}
-
-// DeclarationService is what operators see and say of what nodes are told to be.
-type DeclarationService interface {
-	// Declare tells a node what to be from now on. With a generation it must be
-	// the one that stands. Actions are refused: they come to a machine with a
-	// bundle or a file. One that says what stands already changes nothing.
-	Declare(ctx context.Context, nodeID string, d resource.Declaration) (NodeDeclaration, error)
-	// Declaration is the newest one, with hashes where contents are secret.
-	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
-	// ResolveConflict says a person's word on an adopted resource that is not as
-	// declared. It goes to the host with the next generation of the declaration.
-	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
-	// SendCommand asks the host of a node for something.
-	SendCommand(ctx context.Context, nodeID string, kind CommandKind) (NodeCommand, error)
-	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
-	// NodeBriefing is the newest report in four words.
-	NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error)
-	NodeOwned(ctx context.Context, nodeID string) (NodeOwned, error)
-	NodeProfile(ctx context.Context, nodeID string) (NodeProfile, error)
-	// NodeHealth is what its host sees of the placements that it checks, and why it
-	// sees nothing, if it cannot.
-	NodeHealth(ctx context.Context, nodeID string) (NodeHealth, error)
-}
-
-// A NodeDeclaration is what a node is told to be, as it is shown.
-type NodeDeclaration struct {
-	NodeID      string               `json:"node_id"`
-	Generation  int64                `json:"generation"`
-	DeclaredAt  time.Time            `json:"declared_at"`
-	DeclaredBy  string               `json:"declared_by"`
-	Declaration resource.Declaration `json:"declaration"`
-}
-
-// A ConflictResolution is a person's word on one resource of a node.
-type ConflictResolution struct {
-	Ref     resource.Ref        `json:"ref"`
-	Resolve resource.Resolution `json:"resolve"`
-}
-
-// A NodeReport is the newest that a node's host said of its applies.
-type NodeReport struct {
-	NodeID     string          `json:"node_id"`
-	ReportedAt time.Time       `json:"reported_at"` // when this was heard first
-	Report     resource.Report `json:"report"`
-	// Notable is the newest report in which something was not ok.
-	Notable *resource.Report `json:"notable,omitempty"`
-}
-
-// NodeOwned is what a node's host answers for, as it said last.
-type NodeOwned struct {
-	NodeID     string           `json:"node_id"`
-	MirroredAt time.Time        `json:"mirrored_at"`
-	Owned      []resource.Owned `json:"owned"`
-}
-
-// A PlacementHealth is what the host of a node sees of one placement that it is
-// told to check.
-type PlacementHealth struct {
-	ID       string    `json:"id"`
-	Healthy  bool      `json:"healthy"`
-	CaughtUp bool      `json:"caught_up"`        // also of one that has nothing to catch up with
-	Reason   string    `json:"reason,omitempty"` // why it is not
-	Since    time.Time `json:"since"`            // it is so, by the node's clock
-	// Generation is the declaration that had been applied when the placement was
-	// probed. It is 0 between an apply and the next probe.
-	Generation int64 `json:"generation,omitempty"`
-}
-
-// NodeHealth is what a node's host said last of the placements that it checks.
-type NodeHealth struct {
-	NodeID            string            `json:"node_id"`
-	ReportedAt        time.Time         `json:"said_at"`          // when it was last otherwise
-	UnavailableReason string            `json:"unable,omitempty"` // why its host checks nothing
-	Placements        []PlacementHealth `json:"placements"`
-}
-
-// A NodeProfile is what a node's host says of its machine.
-type NodeProfile struct {
-	NodeID     string    `json:"node_id"`
-	ProfiledAt time.Time `json:"profiled_at"`
-	Profile
 }
 
 // A NodeLink says whether the host of a node is linked, or since when it is

@@ -5,6 +5,26 @@ import (
 	"time"
 )
 
+// MachineService manages machine identities: the evidence that identifies each machine,
+// conflicts between machines, and values that do not count as evidence.
+type MachineService interface {
+	// Machines returns one page of machines, ordered by machine ID.
+	Machines(ctx context.Context, f MachineFilter) ([]Machine, error)
+	// Machine returns one machine.
+	Machine(ctx context.Context, id string) (Machine, error)
+	// TransitionMachine resolves an identity conflict with the event accept, separate, move_nic or
+	// forget.
+	TransitionMachine(ctx context.Context, id string, e Event) (Machine, error)
+	// NoteMachine sets a machine's note. An empty note removes it.
+	NoteMachine(ctx context.Context, machineID string, n Note) (Machine, error)
+	// SharedIdentities returns the values that do not identify a machine, built-in ones first.
+	SharedIdentities(ctx context.Context) ([]SharedIdentity, error)
+	// AddSharedIdentity stops a value from counting as identity evidence.
+	AddSharedIdentity(ctx context.Context, s SharedIdentity) (SharedIdentity, error)
+	// RemoveSharedIdentity makes a value count as identity evidence again.
+	RemoveSharedIdentity(ctx context.Context, kind SharedKind, value string) error
+}
+
 // MachineState says whether a machine is one by itself, or claims to be one
 // that is there already.
 type MachineState string
@@ -82,50 +102,4 @@ type SharedIdentity struct {
 	Builtin bool       `json:"builtin,omitempty"`
 	AddedBy string     `json:"added_by,omitempty"`
 	AddedAt *time.Time `json:"added_at,omitempty"`
-}
-
-// A NetworkUsage counts the addresses of one admin network.
-type NetworkUsage struct {
-	Name  string `json:"name"`
-	Total int    `json:"total"` // that may be given out
-	Used  int    `json:"used"`
-	Free  int    `json:"free"`
-	// Unannounced are reservations made by policy for cards behind which no
-	// machine has said who it is. They are at most UnannouncedCap, so that
-	// operators can still enroll a card by hand, and expire.
-	Unannounced    int `json:"unannounced"`
-	UnannouncedCap int `json:"unannounced_cap"`
-	// Outside are records of this network whose address is not in its range any
-	// more.
-	Outside int    `json:"outside,omitempty"`
-	Note    string `json:"note,omitempty"` // what is wrong, for people
-}
-
-// A DiscoveryQuota is a bound on what machines that nobody approved may leave
-// behind.
-type DiscoveryQuota struct {
-	Name    string `json:"name"`
-	Booter  string `json:"booter,omitempty"`
-	Used    int    `json:"used"`
-	Cap     int    `json:"cap"`
-	Expires int    `json:"expires_after_seconds"` // without a sign of life
-	Note    string `json:"note,omitempty"`        // set while the cap bites
-}
-
-// MachineService is who is who: the evidence, its conflicts, and how much of it may
-// be noise.
-type MachineService interface {
-	Machines(ctx context.Context, f MachineFilter) ([]Machine, error)
-	Machine(ctx context.Context, id string) (Machine, error)
-	// TransitionMachine raises accept, separate, move-nic or forget.
-	TransitionMachine(ctx context.Context, id string, e Event) (Machine, error)
-
-	// SharedIdentities lists values that are no evidence, those that come with
-	// muster first.
-	SharedIdentities(ctx context.Context) ([]SharedIdentity, error)
-	AddSharedIdentity(ctx context.Context, s SharedIdentity) (SharedIdentity, error)
-	RemoveSharedIdentity(ctx context.Context, kind SharedKind, value string) error
-
-	NetworkUsage(ctx context.Context) ([]NetworkUsage, error)
-	DiscoveryQuotas(ctx context.Context) ([]DiscoveryQuota, error)
 }

@@ -1,9 +1,21 @@
 package api
 
 import (
+	"context"
 	"strings"
 	"time"
 )
+
+// SetupService plans, approves and monitors the setup of a machine's disks.
+type SetupService interface {
+	// PlanSetup returns the pool that an approval would build. It changes nothing.
+	PlanSetup(ctx context.Context, serverUUID string, r SetupRequest) (SetupPlan, error)
+	// ApproveSetup authorizes destroying the data on the planned disks. It is the only transition
+	// into setting_up.
+	ApproveSetup(ctx context.Context, serverUUID string, a SetupApproval) (SetupGrant, error)
+	// InstallLog returns the log of a running or finished setup.
+	InstallLog(ctx context.Context, q InstallQuery) (InstallLog, error)
+}
 
 // PoolKind chooses the storage pool that setup builds.
 type PoolKind string

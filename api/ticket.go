@@ -1,6 +1,15 @@
 package api
 
-import "time"
+import (
+	"context"
+	"time"
+)
+
+// TicketService issues tickets.
+type TicketService interface {
+	// IssueTicket creates a short-lived ticket for access to an approved machine.
+	IssueTicket(ctx context.Context, serverUUID string, r TicketRequest) (Ticket, error)
+}
 
 // TicketKind says what a ticket opens; a machine keeps one key for each.
 type TicketKind string

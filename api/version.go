@@ -1,5 +1,28 @@
 package api
 
+import (
+	"context"
+	"time"
+)
+
+// VersionService describes the server.
+type VersionService interface {
+	// Version returns the server's version, address and CA. It needs no credentials.
+	Version(ctx context.Context) (Version, error)
+}
+
+// Version is what a server says of itself.
+type Version struct {
+	Version    string `json:"version"`
+	Capability int    `json:"capability"`
+	// URL and CA are what a machine needs to reach this control plane: CA is
+	// PEM, its fingerprint is what tokens carry.
+	URL string `json:"url,omitempty"`
+	CA  string `json:"ca,omitempty"`
+	// Time is what the control plane's clock says: its certificates go by it.
+	Time *time.Time `json:"time,omitempty"`
+}
+
 // Build is the version of these programs, set by the linker.
 var Build = "unknown"
 

@@ -53,7 +53,7 @@ func (f *fake) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.C
 	return api.Caller{}, api.Problemf(api.CodeUnauthenticated, "this key is not known, has expired or was revoked")
 }
 
-func (f *fake) As(api.Caller) httpapi.Session { return session{f} }
+func (f *fake) As(api.Caller) httpapi.Session { return session{f: f} }
 func (f *fake) Ready(context.Context) error   { return f.ready }
 func (f *fake) asked() (calls []string) {
 	f.mu.Lock()
@@ -144,7 +144,12 @@ func fullOf[T any]() T {
 	return v
 }
 
-type session struct{ f *fake }
+// session is the fake's httpapi.Session. It embeds the interface, so that a new method needs
+// no stub until a test calls it.
+type session struct {
+	httpapi.Session
+	f *fake
+}
 
 type (
 	ctx = context.Context

@@ -157,3 +157,14 @@ func writeProblem(w http.ResponseWriter, p *api.Problem) {
 	w.WriteHeader(p.Status)
 	_ = json.NewEncoder(w).Encode(p) // the peer may be gone
 }
+
+func (a *API) refuse(ctx huma.Context, p *api.Problem) {
+	for k, vs := range (*Problem)(p).GetHeaders() {
+		for _, v := range vs {
+			ctx.SetHeader(k, v)
+		}
+	}
+	ctx.SetHeader("Content-Type", "application/problem+json")
+	ctx.SetStatus(p.Status)
+	_ = a.huma.Marshal(ctx.BodyWriter(), "application/json", p) // the peer may be gone
+}

@@ -1,0 +1,71 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+)
+
+// AgentService is the API that an agent calls to enroll and to report in with its agent key.
+// See LinkService for the calls that use the node certificate.
+type AgentService interface {
+	// Register requests a claim code. It needs no credentials.
+	Register(ctx context.Context, r RegisterRequest) (RegisterReply, error)
+	// RegisterStatus waits up to wait for the registration to be approved. It needs only the poll
+	// token.
+	RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (RegisterStatus, error)
+	// Enroll redeems an enrollment token. It needs no other credentials.
+	Enroll(ctx context.Context, r EnrollRequest) (EnrollReply, error)
+	// Refresh updates the machine's registration. It needs the machine's agent key.
+	Refresh(ctx context.Context, r RefreshRequest) (Registration, error)
+	// Heartbeat reports that the machine is alive. It needs the machine's agent key.
+	Heartbeat(ctx context.Context, h Heartbeat) (HeartbeatReply, error)
+}
+
+// A RegisterRequest is the claim-code door. Console port and pin come together
+// or not at all.
+type RegisterRequest struct {
+	ServerUUID  string          `json:"server_uuid"`
+	Hostname    string          `json:"hostname"`
+	AdminIP     string          `json:"admin_ip,omitempty"`
+	Sysinfo     json.RawMessage `json:"sysinfo"`
+	ConsolePort int             `json:"console_listen_port,omitempty"`
+	ConsolePin  string          `json:"console_tls_spki_sha256_hex,omitempty"`
+}
+
+// A RegisterReply carries the code for people and the token for the machine.
+type RegisterReply struct {
+	ServerUUID       string            `json:"server_uuid"`
+	State            RegistrationState `json:"state"`
+	ClaimCode        string            `json:"claim_code,omitempty"` // XXX-XXX
+	ClaimCodeExpires *time.Time        `json:"claim_code_expires_at,omitempty"`
+	PollToken        string            `json:"poll_token"`
+}
+
+// A RegisterStatus delivers the agent key exactly once.
+type RegisterStatus struct {
+	State  RegistrationState `json:"state"`
+	APIKey string            `json:"api_key,omitempty"`
+	// Delivered says that the key has been handed out before: who asks again
+	// has lost it, and registers again.
+	Delivered bool `json:"delivered,omitempty"`
+}
+
+// A RefreshRequest replaces what the control plane knows of a live machine.
+type RefreshRequest struct {
+	Hostname string          `json:"hostname,omitempty"`
+	Epoch    int64           `json:"setup_epoch,omitempty"` // of the setup that made this credential
+	Sysinfo  json.RawMessage `json:"sysinfo,omitempty"`
+	Disks    []Disk          `json:"disks,omitempty"`
+	Version  string          `json:"version,omitempty"` // of the running host
+}
+
+// A Heartbeat says that the machine lives.
+type Heartbeat struct {
+	Version string `json:"version,omitempty"`
+}
+
+// A HeartbeatReply sets when to come again.
+type HeartbeatReply struct {
+	NextSeconds int `json:"next_seconds"`
+}

@@ -1,0 +1,45 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+)
+
+// AuditService reads the audit log.
+type AuditService interface {
+	// Audit returns the entries with a sequence number above f.After, oldest first.
+	Audit(ctx context.Context, f AuditFilter) ([]AuditEntry, error)
+	// VerifyAudit verifies the hash chain of the audit log.
+	VerifyAudit(ctx context.Context) (AuditVerdict, error)
+}
+
+// An AuditEntry is one link of the chain. Seq is also the position in the
+// change feed.
+type AuditEntry struct {
+	Seq      int64           `json:"seq"`
+	At       time.Time       `json:"at"`
+	Actor    string          `json:"actor"`   // operator:NAME, key:ID, anonymous, clock
+	Action   string          `json:"action"`  // the lifecycle event or the name of the change
+	Subject  string          `json:"subject"` // registration/UUID, boot-record/MAC, …
+	Detail   json.RawMessage `json:"detail,omitempty"`
+	PrevHash string          `json:"prev_hash"`
+	Hash     string          `json:"hash"`
+}
+
+// An AuditVerdict is what a walk along the chain found.
+type AuditVerdict struct {
+	OK         bool   `json:"ok"`
+	VerifiedTo int64  `json:"verified_to"`         // the last entry that is proved
+	BrokenAt   int64  `json:"broken_at,omitempty"` // the first that is not
+	Reason     string `json:"reason,omitempty"`
+	Head       string `json:"head,omitempty"` // hash of VerifiedTo
+}
+
+// An AuditFilter selects entries; Wait lets the call wait for new ones.
+type AuditFilter struct {
+	After   int64
+	Subject string
+	Limit   int
+	Wait    time.Duration
+}

@@ -1,0 +1,66 @@
+package api
+
+import (
+	"context"
+	"time"
+)
+
+// OperatorService manages operator accounts. Login needs no credentials and ChangePassword is
+// open to every operator. The other methods require an admin operator, not an API key.
+type OperatorService interface {
+	// Login exchanges a name and password for a token.
+	Login(ctx context.Context, l Login) (Token, error)
+	// Operators returns all operators.
+	Operators(ctx context.Context) ([]Operator, error)
+	// CreateOperator creates an operator.
+	CreateOperator(ctx context.Context, n CreateOperatorRequest) (Operator, error)
+	// ChangeOperator changes an operator's role or password. A new password invalidates the
+	// operator's tokens. The last admin cannot be demoted.
+	ChangeOperator(ctx context.Context, name string, c OperatorChange) (Operator, error)
+	// RemoveOperator deletes an operator, ending their access immediately. The last admin cannot
+	// be removed.
+	RemoveOperator(ctx context.Context, name string) error
+	// ChangePassword changes the caller's own password.
+	ChangePassword(ctx context.Context, c PasswordChange) error
+}
+
+// A Login exchanges a password for an operator's token.
+type Login struct {
+	Name     string `json:"name"`
+	Password string `json:"password"`
+}
+
+// A Token speaks for an operator until it expires.
+type Token struct {
+	Token     string    `json:"token"`
+	Operator  string    `json:"operator"`
+	Role      Role      `json:"role"`
+	ExpiresAt time.Time `json:"expires_at"`
+}
+
+// An Operator is a named person.
+type Operator struct {
+	Name      string     `json:"name"`
+	Role      Role       `json:"role"`
+	CreatedAt time.Time  `json:"created_at"`
+	LastLogin *time.Time `json:"last_login,omitempty"`
+}
+
+// An OperatorChange leaves alone what is empty.
+type OperatorChange struct {
+	Role     Role   `json:"role,omitempty"`
+	Password string `json:"password,omitempty"`
+}
+
+// A PasswordChange proves that who changes the password knew the old one.
+type PasswordChange struct {
+	Old string `json:"old"`
+	New string `json:"new"`
+}
+
+// A CreateOperatorRequest names a person and sets the first password.
+type CreateOperatorRequest struct {
+	Name     string `json:"name"`
+	Role     Role   `json:"role"`
+	Password string `json:"password"`
+}

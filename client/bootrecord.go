@@ -1,0 +1,28 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (c *Client) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
+	return items[api.BootRecord](ctx, c, get("/v1/boot-records").with(map[string]string{
+		"state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+}
+
+func (c *Client) BootRecord(ctx context.Context, mac string) (api.BootRecord, error) {
+	return fetch[api.BootRecord](ctx, c, get("/v1/boot-records", mac))
+}
+
+func (c *Client) SetBootRecord(ctx context.Context, mac string, b api.BootChange) (api.BootRecord, error) {
+	return fetch[api.BootRecord](ctx, c, patch(b, "/v1/boot-records", mac))
+}
+
+func (c *Client) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
+	return fetch[api.BootRecord](ctx, c, post(nil, "/v1/boot-records", mac, dashed(e)))
+}
+
+func (c *Client) ExplainBoot(ctx context.Context, mac string) (api.BootExplanation, error) {
+	return fetch[api.BootExplanation](ctx, c, get("/v1/boot-records", mac, "explain"))
+}

@@ -1,0 +1,40 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (c *Client) Disks(ctx context.Context) ([]api.NodeDisk, error) {
+	return items[api.NodeDisk](ctx, c, get("/v1/disks"))
+}
+
+func (c *Client) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error) {
+	return items[api.UnadoptedDisk](ctx, c, get("/v1/inventory/disks"))
+}
+
+func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
+	return fetch[api.AdoptedDisk](ctx, c, post(a, "/v1/nodes", nodeID, "disks"))
+}
+
+// TransitionDisk spells the disk's events as its routes do: graceful-remove and keep.
+func (c *Client) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
+	verb := map[api.Event]string{"remove_disk": "graceful-remove", "keep_disk": "keep"}[e]
+	if verb == "" {
+		verb = dashed(e)
+	}
+	return fetch[api.NodeDisk](ctx, c, post(nil, "/v1/disks", diskID, verb))
+}
+
+func (c *Client) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	return fetch[api.NodeDisk](ctx, c, post(x, "/v1/disks", diskID, "expunge"))
+}
+
+func (c *Client) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
+	return fetch[api.NodeDisk](ctx, c, post(r, "/v1/disks", diskID, "replace"))
+}
+
+func (c *Client) LabelDisk(ctx context.Context, diskID string, l api.LabelChange) (api.NodeDisk, error) {
+	return fetch[api.NodeDisk](ctx, c, patch(l, "/v1/disks", diskID, "labels"))
+}

@@ -1,0 +1,35 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (c *Client) NodeInventory(ctx context.Context, nodeID string, n int64) (api.Collection, error) {
+	return fetch[api.Collection](ctx, c, get("/v1/nodes", nodeID, "inventory").with(map[string]string{"number": number(n)}))
+}
+
+func (c *Client) NodeInventories(ctx context.Context, nodeID string) ([]api.Collection, error) {
+	return items[api.Collection](ctx, c, get("/v1/nodes", nodeID, "inventories"))
+}
+
+func (c *Client) DiffInventory(ctx context.Context, nodeID string, from, to int64) (api.HardwareDiff, error) {
+	return fetch[api.HardwareDiff](ctx, c, get("/v1/nodes", nodeID, "inventory-diff").with(map[string]string{"from": number(from), "to": number(to)}))
+}
+
+func (c *Client) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine, error) {
+	return items[api.UnadoptedMachine](ctx, c, get("/v1/inventory/machines"))
+}
+
+func (c *Client) FirmwareMinimums(ctx context.Context) ([]api.FirmwareMinimum, error) {
+	return items[api.FirmwareMinimum](ctx, c, get("/v1/firmware-minimums"))
+}
+
+func (c *Client) SetFirmwareMinimum(ctx context.Context, m api.FirmwareMinimum) (api.FirmwareMinimum, error) {
+	return fetch[api.FirmwareMinimum](ctx, c, put(m, "/v1/firmware-minimums"))
+}
+
+func (c *Client) RemoveFirmwareMinimum(ctx context.Context, vendor, part string) error {
+	return c.do(ctx, remove("/v1/firmware-minimums").with(map[string]string{"vendor": vendor, "part": part}))
+}

@@ -1,0 +1,36 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (c *Client) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
+	return items[api.Machine](ctx, c, get("/v1/machines").with(map[string]string{
+		"state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+}
+
+func (c *Client) Machine(ctx context.Context, id string) (api.Machine, error) {
+	return fetch[api.Machine](ctx, c, get("/v1/machines", id))
+}
+
+func (c *Client) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
+	return fetch[api.Machine](ctx, c, post(nil, "/v1/machines", id, dashed(e)))
+}
+
+func (c *Client) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
+	return items[api.SharedIdentity](ctx, c, get("/v1/shared-identities"))
+}
+
+func (c *Client) AddSharedIdentity(ctx context.Context, s api.SharedIdentity) (api.SharedIdentity, error) {
+	return fetch[api.SharedIdentity](ctx, c, post(s, "/v1/shared-identities"))
+}
+
+func (c *Client) RemoveSharedIdentity(ctx context.Context, kind api.SharedKind, value string) error {
+	return c.do(ctx, remove("/v1/shared-identities", string(kind), value))
+}
+
+func (c *Client) NoteMachine(ctx context.Context, machineID string, n api.Note) (api.Machine, error) {
+	return fetch[api.Machine](ctx, c, put(n, "/v1/machines", machineID, "note"))
+}

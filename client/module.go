@@ -1,0 +1,31 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (c *Client) AddModule(ctx context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
+	unwanted := ""
+	if n.StoreOnly {
+		unwanted = "true"
+	}
+	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").with(map[string]string{"unwanted": unwanted}))
+}
+
+func (c *Client) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
+	return items[api.ModuleVersion](ctx, c, get("/v1/modules"))
+}
+
+func (c *Client) Module(ctx context.Context, name string) ([]api.ModuleVersion, error) {
+	return items[api.ModuleVersion](ctx, c, get("/v1/modules", name))
+}
+
+func (c *Client) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
+	return fetch[api.ModuleVersion](ctx, c, put(map[string]int64{"version": version}, "/v1/modules", name, "wanted"))
+}
+
+func (c *Client) RemoveModule(ctx context.Context, name string) error {
+	return c.do(ctx, remove("/v1/modules", name))
+}

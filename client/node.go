@@ -1,0 +1,52 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+func (c *Client) Nodes(ctx context.Context) ([]api.Node, error) {
+	return items[api.Node](ctx, c, get("/v1/nodes"))
+}
+
+func (c *Client) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+	return fetch[api.NodeDetail](ctx, c, get("/v1/nodes", nodeID))
+}
+
+func (c *Client) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
+	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, dashed(e)))
+}
+
+func (c *Client) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
+	return fetch[api.Node](ctx, c, put(r, "/v1/nodes", nodeID, "removal"))
+}
+
+func (c *Client) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
+	return fetch[api.NodeDetail](ctx, c, post(x, "/v1/nodes", nodeID, "expunge"))
+}
+
+func (c *Client) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+	return fetch[api.NodeDetail](ctx, c, post(nil, "/v1/nodes", nodeID, "acknowledge-foreign"))
+}
+
+func (c *Client) HandOver(ctx context.Context, nodeID string) (api.Node, error) {
+	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, "hand-over"))
+}
+
+func (c *Client) LabelNode(ctx context.Context, nodeID string, l api.LabelChange) (api.Node, error) {
+	return fetch[api.Node](ctx, c, patch(l, "/v1/nodes", nodeID, "labels"))
+}
+
+func (c *Client) SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (api.Node, error) {
+	return fetch[api.Node](ctx, c, put(r, "/v1/nodes", nodeID, "reservoir"))
+}
+
+func (c *Client) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.Node, error) {
+	return fetch[api.Node](ctx, c, put(n, "/v1/nodes", nodeID, "note"))
+}
+
+func (c *Client) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
+	return fetch[api.NodeCommand](ctx, c, post(map[string]api.CommandKind{"verb": kind}, "/v1/nodes", nodeID, "orders"))
+}

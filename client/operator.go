@@ -1,0 +1,32 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+// Login exchanges a password for a token; WithToken makes the client that uses it.
+func (c *Client) Login(ctx context.Context, l api.Login) (api.Token, error) {
+	return fetch[api.Token](ctx, c, post(l, "/v1/login"))
+}
+
+func (c *Client) Operators(ctx context.Context) ([]api.Operator, error) {
+	return items[api.Operator](ctx, c, get("/v1/operators"))
+}
+
+func (c *Client) CreateOperator(ctx context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
+	return fetch[api.Operator](ctx, c, post(n, "/v1/operators"))
+}
+
+func (c *Client) ChangeOperator(ctx context.Context, name string, o api.OperatorChange) (api.Operator, error) {
+	return fetch[api.Operator](ctx, c, patch(o, "/v1/operators", name))
+}
+
+func (c *Client) RemoveOperator(ctx context.Context, name string) error {
+	return c.do(ctx, remove("/v1/operators", name))
+}
+
+func (c *Client) ChangePassword(ctx context.Context, p api.PasswordChange) error {
+	return c.do(ctx, post(p, "/v1/password"))
+}

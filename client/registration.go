@@ -1,0 +1,36 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (c *Client) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
+	return items[api.Registration](ctx, c, get("/v1/registrations").with(map[string]string{
+		"state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+}
+
+func (c *Client) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {
+	return fetch[api.Registration](ctx, c, get("/v1/registrations", serverUUID))
+}
+
+func (c *Client) RegistrationHistory(ctx context.Context, serverUUID string) ([]api.Period, error) {
+	return items[api.Period](ctx, c, get("/v1/registrations", serverUUID, "history"))
+}
+
+func (c *Client) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
+	return fetch[api.Registration](ctx, c, post(map[string]string{"code": code}, "/v1/claim-codes/approve"))
+}
+
+func (c *Client) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
+	return fetch[api.Registration](ctx, c, post(map[string]string{"code": code}, "/v1/registrations", serverUUID, "approve"))
+}
+
+func (c *Client) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
+	return fetch[api.Registration](ctx, c, post(nil, "/v1/registrations", serverUUID, dashed(e)))
+}
+
+func (c *Client) DeleteRegistration(ctx context.Context, serverUUID string) error {
+	return c.do(ctx, remove("/v1/registrations", serverUUID))
+}

@@ -1,0 +1,23 @@
+package client
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func (c *Client) PlanSetup(ctx context.Context, serverUUID string, r api.SetupRequest) (api.SetupPlan, error) {
+	return fetch[api.SetupPlan](ctx, c, post(r, "/v1/registrations", serverUUID, "plan-setup"))
+}
+
+func (c *Client) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
+	return fetch[api.SetupGrant](ctx, c, post(a, "/v1/registrations", serverUUID, "approve-setup"))
+}
+
+func (c *Client) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
+	if q.OperationID != "" {
+		return fetch[api.InstallLog](ctx, c, get("/v1/install-logs", q.OperationID).with(map[string]string{"after": number(q.After)}))
+	}
+	return fetch[api.InstallLog](ctx, c, get("/v1/registrations", q.ServerUUID, "progress").with(map[string]string{
+		"epoch": number(q.Epoch), "after": number(q.After)}).waiting(q.Wait))
+}

@@ -1,0 +1,144 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"muster.internal/api"
+)
+
+type sessionKey struct{}
+
+func sessionOf(ctx context.Context) Session { return ctx.Value(sessionKey{}).(Session) }
+
+// admit is the one place where access is decided, before a body is read. A
+// route that is open to anybody never looks at the bearer.
+func (a *API) admit(ctx huma.Context, next func(huma.Context)) {
+	acts, _ := ctx.Operation().Metadata[actionsKey].([]api.Action)
+	caller := api.Caller{Source: source(ctx.RemoteAddr())}
+	if !mayAny(caller, acts) {
+		proof, ok := proofOf(ctx)
+		if !ok {
+			a.refuse(ctx, api.Problemf(api.CodeUnauthenticated,
+				"this takes an operator's token or an API key (Authorization: Bearer …), or the certificate of a node"))
+			return
+		}
+		c, err := a.svc.Authenticate(ctx.Context(), proof, caller.Source)
+		if err != nil {
+			a.refuse(ctx, (*api.Problem)(a.problemOf(ctx.Context(), err)))
+			return
+		}
+		c.Source = caller.Source
+		caller = c
+		ctx = huma.WithValue(ctx, heldKey{}, held{proof, caller.Source})
+	}
+	if q, ok := ctx.Context().Value(askedKey{}).(*asked); ok {
+		q.caller = caller
+	}
+	if !mayAny(caller, acts) {
+		a.refuse(ctx, api.Problemf(api.CodeForbidden, "%s may not do this (%s)", reach(caller), acts[0]))
+		return
+	}
+	leave, p := a.place(ctx, caller)
+	if p != nil {
+		a.refuse(ctx, p)
+		return
+	}
+	defer leave()
+	next(huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)))
+}
+
+func mayAny(c api.Caller, acts []api.Action) bool {
+	for _, act := range acts {
+		if c.May(act) {
+			return true
+		}
+	}
+	return false
+}
+
+func reach(c api.Caller) string {
+	if c.Operator != "" {
+		return "an operator with role " + string(c.Role)
+	}
+	if c.Expired && c.NodeID == "" {
+		return "a key that takes another's place once a certificate was signed for it"
+	}
+	if c.Expired {
+		return "a node whose certificate has expired, which has it renewed first,"
+	}
+	if c.NodeID != "" {
+		return "a node"
+	}
+	return "an API key of scope " + string(c.Scope)
+}
+
+// proofOf is what a request comes with. A token counts before a certificate:
+// whoever sends one means it.
+func proofOf(ctx huma.Context) (Proof, bool) {
+	if bearer, ok := bearerOf(ctx.Header("Authorization")); ok {
+		return Proof{Bearer: bearer}, true
+	}
+	if t := ctx.TLS(); t != nil && len(t.PeerCertificates) > 0 {
+		return Proof{Certificate: t.PeerCertificates[0]}, true
+	}
+	return Proof{}, false
+}
+
+func bearerOf(header string) (string, bool) {
+	scheme, token, ok := strings.Cut(header, " ")
+	token = strings.TrimSpace(token)
+	return token, ok && strings.EqualFold(scheme, "Bearer") && token != ""
+}
+
+func source(remote string) string {
+	if host, _, err := net.SplitHostPort(remote); err == nil {
+		return host
+	}
+	return remote
+}
+
+// A held bearer is what a request came with, for those who wait.
+type held struct {
+	proof  Proof
+	source string
+}
+
+type heldKey struct{}
+
+// whileTrusted ends ctx when the caller's key or token does: nobody waits, or
+// is answered, with a secret that was revoked meanwhile. Call it for everything
+// that goes on for long.
+func (a *API) whileTrusted(ctx context.Context) (context.Context, context.CancelFunc) {
+	h, ok := ctx.Value(heldKey{}).(held)
+	if !ok { // anonymous
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := a.svc.Trusted(ctx, h.proof, h.source); err != nil {
+			cancel(lostTrust{err})
+		}
+	}()
+	return ctx, func() { cancel(nil); <-done }
+}
+
+// lostTrust is the cause of an end by whileTrusted.
+type lostTrust struct{ error }
+
+func (l lostTrust) Unwrap() error { return l.error }
+
+// distrusted is why the caller may not be answered any more, or nil.
+func distrusted(ctx context.Context) error {
+	var l lostTrust
+	if errors.As(context.Cause(ctx), &l) {
+		return l.error
+	}
+	return nil
+}

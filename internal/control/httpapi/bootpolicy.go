@@ -1,0 +1,25 @@
+package httpapi
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+// registerBootPolicyRoutes registers the routes of api.BootPolicyService.
+func (a *API) registerBootPolicyRoutes() {
+	add(a, op{method: get, path: "/v1/boot-policy", id: "get-boot-policy", summary: "Show the boot policy", acts: may(api.ActPolicyRead)},
+		func(ctx context.Context, s Session, _ *nothing) (api.BootPolicy, error) { return s.BootPolicy(ctx) })
+	add(a, op{method: put, path: "/v1/boot-policy", id: "set-boot-policy", summary: "Replace the boot policy", acts: may(api.ActPolicyChange)},
+		func(ctx context.Context, s Session, in *body[api.BootPolicy]) (api.BootPolicy, error) {
+			return s.SetBootPolicy(ctx, in.Body)
+		})
+	add(a, op{method: get, path: "/v1/boot-networks", id: "list-boot-networks", summary: "Count the addresses of every admin network", acts: may(api.ActPolicyRead)},
+		func(ctx context.Context, s Session, _ *nothing) (list[api.NetworkUsage], error) {
+			return listed(s.NetworkUsage(ctx))
+		})
+	add(a, op{method: get, path: "/v1/limits", id: "list-limits", summary: "Show the caps on what nobody approved, and how near they are", acts: may(api.ActPolicyRead)},
+		func(ctx context.Context, s Session, _ *nothing) (list[api.DiscoveryQuota], error) {
+			return listed(s.DiscoveryQuotas(ctx))
+		})
+}

@@ -1,0 +1,69 @@
+package httpapi
+
+import (
+	"context"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+type bootQuery struct {
+	State string `query:"state" enum:"discovered,enrolling,enrolled,decommissioned" doc:"only those in this state"`
+	After string `query:"after" maxLength:"64" doc:"cursor: the last MAC of the page before"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"default 1000"`
+}
+
+type mac struct {
+	MAC string `path:"mac" maxLength:"64"`
+}
+
+type macChange struct {
+	MAC  string `path:"mac" maxLength:"64"`
+	Body api.BootChange
+}
+
+type macEvent struct {
+	MAC   string `path:"mac" maxLength:"64"`
+	Event string `path:"event" maxLength:"64" doc:"enroll, decommission or reactivate"`
+}
+
+// registerBootRecordRoutes registers the routes of api.BootRecordService.
+func (a *API) registerBootRecordRoutes() {
+	add(a, op{method: get, path: "/v1/boot-records", id: "list-boot-records", summary: "List boot records", acts: may(api.ActBootRead)},
+		func(ctx context.Context, s Session, in *bootQuery) (list[api.BootRecord], error) {
+			rs, err := s.BootRecords(ctx, api.BootFilter{State: api.BootState(in.State), After: in.After, Limit: in.Limit})
+			return paged(rs, in.Limit, func(r api.BootRecord) string { return r.MAC }, err)
+		})
+	add(a, op{method: get, path: "/v1/boot-records/{mac}", id: "get-boot-record", summary: "Show a boot record; one never seen is made up as discovered", acts: may(api.ActBootRead)},
+		func(ctx context.Context, s Session, in *mac) (api.BootRecord, error) {
+			return s.BootRecord(ctx, in.MAC)
+		})
+	add(a, op{method: get, path: "/v1/boot-records/{mac}/explain", id: "explain-boot", summary: "Say why this card boots, or does not, and what can be done", acts: may(api.ActBootRead)},
+		func(ctx context.Context, s Session, in *mac) (api.BootExplanation, error) {
+			return s.ExplainBoot(ctx, in.MAC)
+		})
+	add(a, op{method: patch, path: "/v1/boot-records/{mac}", id: "set-boot-record", summary: "Change mode, image, kernel arguments or networking", acts: may(api.ActBootChange)},
+		func(ctx context.Context, s Session, in *macChange) (api.BootRecord, error) {
+			return s.SetBootRecord(ctx, in.MAC, in.Body)
+		})
+	stream(a, op{method: remove, path: "/v1/boot-records/{mac}", id: "delete-boot-record", summary: "Not possible: decommission, or reactivate", acts: may(api.ActBootRead)},
+		func(_ context.Context, _ Session, in *mac) (func(huma.Context), error) {
+			p := api.Problemf(api.CodeNotAllowed,
+				"boot record %s cannot be deleted, it would lose its address: decommission it to stop serving it, reactivate it to start over", in.MAC)
+			p.Allowed = []string{"decommission", "reactivate"}
+			return func(ctx huma.Context) {
+				ctx.SetHeader("Allow", "GET, HEAD, PATCH")
+				a.refuse(ctx, p)
+			}, nil
+		})
+	add(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "raise-boot-record", summary: "Raise enroll, decommission or reactivate", acts: may(api.ActBootChange)},
+		func(ctx context.Context, s Session, in *macEvent) (api.BootRecord, error) {
+			e, err := event(lifecycle.BootRecords, "a boot record", in.Event)
+			if err != nil {
+				return api.BootRecord{}, err
+			}
+			return s.TransitionBootRecord(ctx, in.MAC, e)
+		})
+}

@@ -1,0 +1,33 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"muster.internal/api"
+)
+
+// registerEnrollmentRoutes registers the routes for enrollment windows and tokens.
+func (a *API) registerEnrollmentRoutes() {
+	for _, k := range api.WindowKinds {
+		path, name := "/v1/"+string(k)+"-window", string(k)+"-window"
+		add(a, op{method: get, path: path, id: "get-" + name, summary: "Tell how the window stands", acts: may(api.ActEnrollmentRead)},
+			func(ctx context.Context, s Session, _ *nothing) (api.Window, error) { return s.Window(ctx, k) })
+		add(a, op{method: post, path: path, id: "open-" + name, summary: "Open the window for at most a day, in place of one that is open", acts: may(api.ActEnrollmentChange)},
+			func(ctx context.Context, s Session, in *body[api.OpenWindowRequest]) (api.Window, error) {
+				return s.OpenWindow(ctx, k, in.Body)
+			})
+		do(a, op{method: remove, path: path, id: "close-" + name, summary: "Close the window; closed is success", acts: may(api.ActEnrollmentChange)},
+			func(ctx context.Context, s Session, _ *nothing) error { return s.CloseWindow(ctx, k) })
+	}
+	add(a, op{method: get, path: "/v1/enrolment-tokens", id: "list-enrolment-tokens", summary: "List enrolment tokens, without their secrets", acts: may(api.ActEnrollmentRead)},
+		func(ctx context.Context, s Session, _ *nothing) (list[api.EnrollmentToken], error) {
+			return listed(s.EnrollmentTokens(ctx))
+		})
+	add(a, op{method: post, path: "/v1/enrolment-tokens", id: "issue-enrolment-token", summary: "Issue an enrolment token; it is shown once", acts: may(api.ActEnrollmentChange), status: http.StatusCreated},
+		func(ctx context.Context, s Session, in *body[api.IssueEnrollmentTokenRequest]) (api.IssuedEnrollmentToken, error) {
+			return s.IssueEnrollmentToken(ctx, in.Body)
+		})
+	do(a, op{method: remove, path: "/v1/enrolment-tokens/{id}", id: "revoke-enrolment-token", summary: "Revoke an enrolment token that was not used", acts: may(api.ActEnrollmentChange)},
+		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeEnrollmentToken(ctx, in.ID) })
+}

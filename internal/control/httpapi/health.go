@@ -1,0 +1,45 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"muster.internal/api"
+)
+
+type healthAnswer struct {
+	Status string `json:"status"`
+}
+
+// registerHealthRoutes registers the health probes, the version and the OpenAPI document.
+func (a *API) registerHealthRoutes() {
+	add(a, op{method: get, path: "/healthz", id: "healthz", summary: "Tell that the process lives", acts: may(api.ActHealth)},
+		func(context.Context, Session, *nothing) (healthAnswer, error) { return healthAnswer{"ok"}, nil })
+	add(a, op{method: get, path: "/readyz", id: "readyz", summary: "Tell whether requests can be answered", acts: may(api.ActHealth)},
+		func(ctx context.Context, _ Session, _ *nothing) (healthAnswer, error) {
+			if a.drain.Err() != nil {
+				return healthAnswer{}, (*api.Problem)(unavailable("muster is shutting down"))
+			}
+			if err := a.svc.Ready(ctx); err != nil {
+				a.log.Warn("not ready", "error", err)
+				if p := new(api.Problem); errors.As(err, &p) && p.Code == api.CodeUnavailable {
+					return healthAnswer{}, p // whose words are for everybody
+				}
+				return healthAnswer{}, (*api.Problem)(unavailable("the store cannot be reached"))
+			}
+			return healthAnswer{"ok"}, nil
+		})
+	stream(a, op{method: get, path: "/openapi.json", id: "openapi", summary: "This document", acts: may(api.ActHealth)},
+		func(context.Context, Session, *nothing) (func(huma.Context), error) {
+			return func(ctx huma.Context) {
+				ctx.SetHeader("Content-Type", "application/openapi+json")
+				ctx.SetStatus(http.StatusOK)
+				_, _ = ctx.BodyWriter().Write(a.spec)
+			}, nil
+		})
+	add(a, op{method: get, path: "/v1/version", id: "version", summary: "Tell version, address and CA", acts: may(api.ActHealth)},
+		func(ctx context.Context, s Session, _ *nothing) (api.Version, error) { return s.Version(ctx) })
+}

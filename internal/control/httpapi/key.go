@@ -1,0 +1,30 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"muster.internal/api"
+)
+
+type keyID struct {
+	ID string `path:"id" maxLength:"64"`
+}
+
+// registerKeyRoutes registers the routes of api.KeyService.
+func (a *API) registerKeyRoutes() {
+	add(a, op{method: get, path: "/v1/keys", id: "list-keys", summary: "List API keys, without their secrets", acts: may(api.ActKeyRead)},
+		func(ctx context.Context, s Session, _ *nothing) (list[api.APIKey], error) {
+			return listed(s.Keys(ctx))
+		})
+	add(a, op{method: post, path: "/v1/keys", id: "create-key", summary: "Make an API key; its secret is shown once", acts: may(api.ActKeyManage), status: http.StatusCreated},
+		func(ctx context.Context, s Session, in *body[api.CreateKeyRequest]) (api.CreatedKey, error) {
+			return s.CreateKey(ctx, in.Body)
+		})
+	add(a, op{method: post, path: "/v1/keys/{id}/rotate", id: "rotate-key", summary: "Give an API key another secret, shown once", acts: may(api.ActKeyManage)},
+		func(ctx context.Context, s Session, in *idBody[api.KeyRotation]) (api.CreatedKey, error) {
+			return s.RotateKey(ctx, in.ID, in.Body)
+		})
+	do(a, op{method: remove, path: "/v1/keys/{id}", id: "revoke-key", summary: "Revoke an API key", acts: may(api.ActKeyManage)},
+		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeKey(ctx, in.ID) })
+}

@@ -1,0 +1,65 @@
+package httpapi
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+type machineQuery struct {
+	State string `query:"state" enum:"known,conflict" doc:"only those in this state"`
+	After string `query:"after" maxLength:"64" doc:"cursor: the last machine id of the page before"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"default 1000"`
+}
+
+type machineID struct {
+	ID string `path:"id" maxLength:"64"`
+}
+
+type machineEvent struct {
+	ID    string `path:"id" maxLength:"64"`
+	Event string `path:"event" maxLength:"64" doc:"accept, separate, move-nic or forget"`
+}
+
+type sharedValue struct {
+	Kind  string `path:"kind" enum:"uuid,serial,mac"`
+	Value string `path:"value" maxLength:"128"`
+}
+
+// registerMachineRoutes registers the routes of api.MachineService.
+func (a *API) registerMachineRoutes() {
+	add(a, op{method: get, path: "/v1/machines", id: "list-machines", summary: "List machines: what is registered, and what waits in conflict", acts: may(api.ActMachineRead)},
+		func(ctx context.Context, s Session, in *machineQuery) (list[api.Machine], error) {
+			ms, err := s.Machines(ctx, api.MachineFilter{State: api.MachineState(in.State), After: in.After, Limit: in.Limit})
+			return paged(ms, in.Limit, func(m api.Machine) string { return m.ID }, err)
+		})
+	add(a, op{method: get, path: "/v1/machines/{id}", id: "get-machine", summary: "Show a machine, with its evidence and who waits because of it", acts: may(api.ActMachineRead)},
+		func(ctx context.Context, s Session, in *machineID) (api.Machine, error) {
+			return s.Machine(ctx, in.ID)
+		})
+	add(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "raise-machine", summary: "Resolve a conflict: accept, separate, move-nic or forget", acts: may(api.ActMachineChange)},
+		func(ctx context.Context, s Session, in *machineEvent) (api.Machine, error) {
+			e, err := event(lifecycle.Machines, "a machine", in.Event)
+			if err != nil {
+				return api.Machine{}, err
+			}
+			return s.TransitionMachine(ctx, in.ID, e)
+		})
+	add(a, op{method: put, path: "/v1/machines/{id}/note", id: "note-machine", summary: "Keep a note on a machine, for people; an empty one is none", acts: may(api.ActMachineChange)},
+		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Machine, error) {
+			return s.NoteMachine(ctx, in.ID, in.Body)
+		})
+	add(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines have", acts: may(api.ActMachineRead)},
+		func(ctx context.Context, s Session, _ *nothing) (list[api.SharedIdentity], error) {
+			return listed(s.SharedIdentities(ctx))
+		})
+	add(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Say that a UUID, serial number or MAC address is no evidence", acts: may(api.ActMachineChange)},
+		func(ctx context.Context, s Session, in *body[api.SharedIdentity]) (api.SharedIdentity, error) {
+			return s.AddSharedIdentity(ctx, in.Body)
+		})
+	do(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", summary: "Make a value evidence again", acts: may(api.ActMachineChange)},
+		func(ctx context.Context, s Session, in *sharedValue) error {
+			return s.RemoveSharedIdentity(ctx, api.SharedKind(in.Kind), in.Value)
+		})
+}

@@ -1,0 +1,59 @@
+package httpapi
+
+import (
+	"context"
+	"reflect"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+type wantedBody struct {
+	Version int64 `json:"version" minimum:"1"`
+}
+
+// registerModuleRoutes registers the routes of api.ModuleService.
+func (a *API) registerModuleRoutes() {
+	a.moduleSchema()
+	type named struct {
+		Name string `path:"name" maxLength:"64"`
+	}
+	type added struct {
+		Unwanted bool `query:"unwanted" doc:"only keep it: the planner goes on wanting what it wants"`
+		Body     module.Module
+	}
+	type wanted struct {
+		Name string `path:"name" maxLength:"64"`
+		Body wantedBody
+	}
+	add(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a version of a module; without a number, the next one", acts: may(api.ActPlanChange), limit: module.MaxBytes, status: 201},
+		func(ctx context.Context, s Session, in *added) (api.ModuleVersion, error) {
+			return s.AddModule(ctx, api.AddModuleRequest{Module: in.Body, StoreOnly: in.Unwanted})
+		})
+	add(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each in the version that is wanted, or its newest", acts: may(api.ActPlanRead)},
+		func(ctx context.Context, s Session, _ *nothing) (list[api.ModuleVersion], error) {
+			return listed(s.Modules(ctx))
+		})
+	add(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "Show every version of a module, the newest first", acts: may(api.ActPlanRead)},
+		func(ctx context.Context, s Session, in *named) (list[api.ModuleVersion], error) {
+			return listed(s.Module(ctx, in.Name))
+		})
+	add(a, op{method: put, path: "/v1/modules/{name}/wanted", id: "want-module", summary: "Have the planner want a version of a module that is kept", acts: may(api.ActPlanChange)},
+		func(ctx context.Context, s Session, in *wanted) (api.ModuleVersion, error) {
+			return s.SetDesiredVersion(ctx, in.Name, in.Body.Version)
+		})
+	do(a, op{method: remove, path: "/v1/modules/{name}", id: "remove-module", summary: "Want a module no more: its placements leave, its versions are kept", acts: may(api.ActPlanChange)},
+		func(ctx context.Context, s Session, in *named) error { return s.RemoveModule(ctx, in.Name) })
+}
+
+// moduleSchema has the document, and the check by it, say what module.Words reads:
+// one word alone needs no list.
+func (a *API) moduleSchema() {
+	all := a.huma.OpenAPI().Components.Schemas
+	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
+	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{
+		{Type: huma.TypeString}, {Type: huma.TypeBoolean}, {Type: huma.TypeArray, Items: &huma.Schema{Type: huma.TypeString}}}}
+	s.PrecomputeMessages()
+}

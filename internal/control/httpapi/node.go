@@ -1,0 +1,66 @@
+package httpapi
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+type nodeEvent struct {
+	ID    string `path:"id" maxLength:"64"`
+	Event string `path:"event" maxLength:"64" doc:"no-provision, quiesce, resume or graceful-remove"`
+}
+
+type orderBody struct {
+	Kind api.CommandKind `json:"verb" enum:"report_now,retire,rekey,reboot,reboot_drained"`
+}
+
+// registerNodeRoutes registers the routes of api.NodeService.
+func (a *API) registerNodeRoutes() {
+	add(a, op{method: get, path: "/v1/nodes", id: "list-nodes", summary: "List nodes", acts: may(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *nothing) (list[api.Node], error) {
+			return listed(s.Nodes(ctx))
+		})
+	add(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Show a node and what it holds", acts: may(api.ActNodeRead)},
+		func(ctx context.Context, s Session, in *id) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
+	add(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "raise-node", summary: "Change what is wanted of a node (no-provision, quiesce, resume, graceful-remove)", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *nodeEvent) (api.Node, error) {
+			e, err := event(lifecycle.Nodes, "a node", in.Event)
+			if err != nil {
+				return api.Node{}, err
+			}
+			return s.TransitionNode(ctx, in.ID, e)
+		})
+	add(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", summary: "Remove a node gracefully, and say whether its boot records are kept", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idBody[api.RemoveNodeRequest]) (api.Node, error) {
+			return s.RemoveNode(ctx, in.ID, in.Body)
+		})
+	add(a, op{method: post, path: "/v1/nodes/{id}/expunge", id: "expunge-node", summary: "Cut a node off for good", acts: may(api.ActExpunge)},
+		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDetail, error) {
+			return s.ExpungeNode(ctx, in.ID, in.Body)
+		})
+	add(a, op{method: post, path: "/v1/nodes/{id}/acknowledge-foreign", id: "acknowledge-foreign", summary: "Say that workloads which are not muster's may be lost", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *id) (api.NodeDetail, error) {
+			return s.AcknowledgeForeign(ctx, in.ID)
+		})
+	add(a, op{method: post, path: "/v1/nodes/{id}/hand-over", id: "hand-over", summary: "Let blueprints say what a node is to be, which people did", acts: may(api.ActDeclare)},
+		func(ctx context.Context, s Session, in *id) (api.Node, error) { return s.HandOver(ctx, in.ID) })
+	add(a, op{method: patch, path: "/v1/nodes/{id}/labels", id: "label-node", summary: "Set and remove labels of a node", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.Node, error) {
+			return s.LabelNode(ctx, in.ID, in.Body)
+		})
+	add(a, op{method: put, path: "/v1/nodes/{id}/reservoir", id: "set-reservoir", summary: "Hold capacity of a node back from every placement; an empty one gives it free", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idBody[module.Capacity]) (api.Node, error) {
+			return s.SetReservoir(ctx, in.ID, in.Body)
+		})
+	add(a, op{method: put, path: "/v1/nodes/{id}/note", id: "note-node", summary: "Keep a note on a node, for people; an empty one is none", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Node, error) {
+			return s.NoteNode(ctx, in.ID, in.Body)
+		})
+	add(a, op{method: post, path: "/v1/nodes/{id}/orders", id: "order-node", summary: "Ask the host of a node for something (report_now, rekey, retire, reboot, reboot_drained)", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idBody[orderBody]) (api.NodeCommand, error) {
+			return s.SendCommand(ctx, in.ID, in.Body.Kind)
+		})
+}

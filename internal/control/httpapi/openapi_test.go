@@ -1,0 +1,93 @@
+package httpapi_test
+
+import (
+	"encoding/json"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/httpapi"
+)
+
+// TestStatesInTheDocument: what a list may be filtered by is what the nouns list.
+func TestStatesInTheDocument(t *testing.T) {
+	var d struct {
+		Paths map[string]struct {
+			Get struct {
+				Parameters []struct {
+					Name   string
+					Schema struct{ Enum []string }
+				}
+			}
+		}
+	}
+	if err := json.Unmarshal(httpapi.New(new(fake), httpapi.Options{}).Document(), &d); err != nil {
+		t.Fatal(err)
+	}
+	state := func(path string) []string {
+		for _, p := range d.Paths[path].Get.Parameters {
+			if p.Name == "state" {
+				return slices.Sorted(slices.Values(p.Schema.Enum))
+			}
+		}
+		return nil
+	}
+	if got, want := state("/v1/registrations"), sorted(api.RegistrationStates); !slices.Equal(got, want) {
+		t.Errorf("registrations can be listed by %q, the states are %q", got, want)
+	}
+	if got, want := state("/v1/boot-records"), sorted(api.BootStates); !slices.Equal(got, want) {
+		t.Errorf("boot records can be listed by %q, the states are %q", got, want)
+	}
+}
+
+func sorted[S ~string](words []S) (out []string) {
+	for _, w := range words {
+		out = append(out, string(w))
+	}
+	slices.Sort(out)
+	return out
+}
+
+const golden = "../../../docs/openapi.json"
+
+// documented lists the operations of the committed document as mux patterns.
+func documented(t *testing.T) (ops []string) {
+	t.Helper()
+	b, err := os.ReadFile(golden)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var doc struct {
+		Paths map[string]map[string]json.RawMessage `json:"paths"`
+	}
+	if err := json.Unmarshal(b, &doc); err != nil {
+		t.Fatal(err)
+	}
+	for path, methods := range doc.Paths {
+		for m := range methods {
+			ops = append(ops, strings.ToUpper(m)+" "+path)
+		}
+	}
+	return ops
+}
+
+// TestDocument compares the document that is served with the committed one.
+func TestDocument(t *testing.T) {
+	got := httpapi.New(new(fake), httpapi.Options{Version: "1"}).Document()
+	if *update {
+		if err := os.WriteFile(golden, got, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(golden)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(string(got), "\n")); diff != "" {
+		t.Errorf("docs/openapi.json is stale; rewrite it with: go test ./api -run TestDocument -update\n%s", diff)
+	}
+}

@@ -1,0 +1,72 @@
+package httpapi
+
+import (
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Inputs that many routes share.
+type (
+	nothing     struct{}
+	body[T any] struct{ Body T }
+	uuid        struct {
+		UUID string `path:"uuid" maxLength:"64"`
+	}
+	uuidBody[T any] struct {
+		UUID string `path:"uuid" maxLength:"64"`
+		Body T
+	}
+)
+
+type id struct {
+	ID string `path:"id" maxLength:"64"`
+}
+
+type idBody[T any] struct {
+	ID   string `path:"id" maxLength:"64"`
+	Body T
+}
+
+type macBody[T any] struct {
+	MAC  string `path:"mac" maxLength:"64"`
+	Body T
+}
+
+// event is the operator's event that the last segment of a path stands for.
+func event(on lifecycle.Subject, what, verb string) (api.Event, error) {
+	i, ok := lifecycle.ByVerb(on, verb)
+	if !ok {
+		return "", api.Problemf(api.CodeNotFound, "%s has no event %q that an operator may raise", what, verb)
+	}
+	return i.Event, nil
+}
+
+// A list is how many things are answered: an object, so that it can grow.
+// Next is the cursor of the page after this one, given as after.
+type list[T any] struct {
+	Items []T    `json:"items" nullable:"false"`
+	Next  string `json:"next,omitempty"`
+}
+
+func listed[T any](items []T, err error) (list[T], error) {
+	if items == nil {
+		items = []T{}
+	}
+	return list[T]{Items: items}, err
+}
+
+// paged adds the cursor when the page is full.
+func paged[T any](items []T, limit int, key func(T) string, err error) (list[T], error) {
+	l, err := listed(items, err)
+	if limit == 0 {
+		limit = 1000
+	}
+	if n := len(items); n > 0 && n >= limit {
+		l.Next = key(items[n-1])
+	}
+	return l, err
+}
+
+func seconds(n int) time.Duration { return time.Duration(n) * time.Second }

@@ -1,0 +1,24 @@
+package httpapi
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// registerPlanRoutes registers the routes of api.PlanService.
+func (a *API) registerPlanRoutes() {
+	type subject struct {
+		Kind string `path:"kind" maxLength:"64" doc:"machine, node, disk or placement"`
+		ID   string `path:"id" maxLength:"64"`
+	}
+	add(a, op{method: post, path: "/v1/plan", id: "plan", summary: "Show what a plan made now would change, with a change assumed or none; nothing is changed", acts: may(api.ActPlanRead), limit: module.MaxBytes},
+		func(ctx context.Context, s Session, in *body[api.WhatIf]) (api.PlanPreview, error) {
+			return s.Plan(ctx, in.Body)
+		})
+	add(a, op{method: get, path: "/v1/explain/{kind}/{id}", id: "explain", summary: "Say why a machine, a node, a disk or a placement is as it is, what comes next, and what it waits for", acts: may(api.ActPlanRead)},
+		func(ctx context.Context, s Session, in *subject) (api.Explanation, error) {
+			return s.Explain(ctx, api.Subject(in.Kind), in.ID)
+		})
+}
