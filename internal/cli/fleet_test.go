@@ -31,6 +31,8 @@ const (
 // allowed is refused in the control plane's words. The zero value is empty;
 // usual fills it.
 type memory struct {
+	fleet // nil; embedded so that a new API method needs no stub
+
 	regs      map[string]*api.Registration
 	codes     map[string]string // claim code to UUID
 	recs      map[string]*api.BootRecord
