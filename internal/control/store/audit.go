@@ -64,16 +64,16 @@ const entryColumns = 8
 
 // record writes one audit entry and returns its position, which is that of the
 // change in the feed. Detail must hold nothing secret.
-func (t *tx) record(action, subject string, d detail) (int64, error) {
+func (t *dbTx) record(action, subject string, d detail) (int64, error) {
 	e, row, err := t.link(action, subject, d)
 	if err == nil {
-		_, err = t.execRows(addEntries, entryColumns, row)
+		err = t.writeAuditRows(row)
 	}
 	return e.Seq, err
 }
 
 // link makes the next entry of the chain, and its row, which is yet to be written.
-func (t *tx) link(action, subject string, d detail) (e api.AuditEntry, row []any, err error) {
+func (t *dbTx) link(action, subject string, d detail) (e api.AuditEntry, row []any, err error) {
 	if err := t.readHead(); err != nil {
 		return e, nil, err
 	}
@@ -95,7 +95,24 @@ func (t *tx) link(action, subject string, d detail) (e api.AuditEntry, row []any
 	return e, []any{e.Seq, micro(e.At), e.Actor, e.Action, e.Subject, string(raw), e.PrevHash, e.Hash}, nil
 }
 
-func (t *tx) readHead() error {
+// writeAuditRows inserts the concatenated rows that NextAuditEntry returned.
+func (t *dbTx) writeAuditRows(rows []any) error {
+	_, err := t.execRows(addEntries, entryColumns, rows)
+	return err
+}
+
+// waitingMachines returns the number of unapproved machines, which is stored
+// with the head of the audit chain.
+func (t *dbTx) waitingMachines() (int, error) {
+	err := t.readHead()
+	return t.chain.waiting, err
+}
+
+// addWaitingMachines adjusts the number of unapproved machines. The transaction
+// must already have appended an audit entry.
+func (t *dbTx) addWaitingMachines(delta int) { t.chain.waiting += delta }
+
+func (t *dbTx) readHead() error {
 	if t.chain.read {
 		return nil
 	}
@@ -113,9 +130,9 @@ func (t *tx) readHead() error {
 }
 
 // Audit returns entries above f.After, oldest first: 1000 when no limit is set.
-func (s *Store) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
+func (d *DB) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
 	es := []api.AuditEntry{}
-	err := s.read(ctx, "listing the audit", func(r *reading) error {
+	err := d.read(ctx, "listing the audit", func(r *reading) error {
 		es = es[:0]
 		q, args := entriesAfter, []any{f.After, limit(f.Limit)}
 		if f.Subject != "" {
@@ -148,9 +165,9 @@ func limit(n int) int {
 
 // VerifyAudit walks the chain from its beginning and names the first entry
 // that is not what was written.
-func (s *Store) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
+func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	var v api.AuditVerdict
-	err := s.snapshot(ctx, "verifying the audit", func(r *reading) error {
+	err := d.snapshot(ctx, "verifying the audit", func(r *reading) error {
 		v = api.AuditVerdict{OK: true}
 		var head chain
 		if found, err := r.get(getHead, nil, &head.seq, &head.hash, &head.waiting); err != nil {
@@ -184,9 +201,9 @@ func (s *Store) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 }
 
 // Head is the position of the last change that is durable.
-func (s *Store) Head(ctx context.Context) (int64, error) {
+func (d *DB) Head(ctx context.Context) (int64, error) {
 	var seq int64
-	err := s.read(ctx, "reading the feed's position", func(r *reading) error {
+	err := d.read(ctx, "reading the feed's position", func(r *reading) error {
 		_, err := r.get(headSeq, nil, &seq)
 		return err
 	})

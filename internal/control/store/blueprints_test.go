@@ -1,6 +1,7 @@
 package store
 
 import (
+	"database/sql"
 	"errors"
 	"fmt"
 	"slices"
@@ -159,8 +160,8 @@ func TestTargetRace(t *testing.T) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
 		other := s // SQLite has one process; PostgreSQL several
-		if p, ok := s.engine.(*postgres); ok {
-			other = open(t, p.pool.Config().ConnString())
+		if s.Shared() {
+			other = open(t, s.DataSource())
 		}
 		target := s.mustSet(t, child(nil, "first", nodes))
 		for round := range 50 {
@@ -260,7 +261,7 @@ func TestMovesEnd(t *testing.T) {
 				must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), start, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
 			}
 			var outcome string
-			if err := s.reader.QueryRow("SELECT outcome FROM moves WHERE move_id = 'p2' AND ended_at > 0").Scan(&outcome); err != nil || outcome != c.outcome {
+			if err := s.ReadPool().QueryRow("SELECT outcome FROM moves WHERE move_id = 'p2' AND ended_at > 0").Scan(&outcome); err != nil || outcome != c.outcome {
 				t.Errorf("%q %v, want %q", outcome, err, c.outcome)
 			}
 		})
@@ -316,9 +317,9 @@ func TestTargetCost(t *testing.T) {
 	a := s.mustSet(t, child(nil, "a", nodes, many))
 	b := child(a, "b", nodes, slices.Clone(many), []string{"q placed"})
 	statements := 0
-	s.fault = func(*session, string) error { statements++; return nil }
+	s.InjectFault(func(*sql.Conn, string) error { statements++; return nil })
 	s.mustSet(t, b)
-	if s.fault = nil; statements > 25 {
+	if s.InjectFault(nil); statements > 25 {
 		t.Errorf("one new placement beside %d takes %d statements", len(many), statements)
 	}
 }
@@ -344,9 +345,9 @@ func TestTargetManyCost(t *testing.T) {
 			}
 			b := child(last, id, nodes, lists...)
 			statements = 0
-			s.fault = func(*session, string) error { statements++; return nil }
+			s.InjectFault(func(*sql.Conn, string) error { statements++; return nil })
 			last = s.mustSet(t, b)
-			if s.fault = nil; statements > 2*n/10 {
+			if s.InjectFault(nil); statements > 2*n/10 {
 				t.Errorf("%s: %d changes take %d statements", id, n, statements)
 			}
 		}
@@ -362,7 +363,7 @@ func TestTargetManyCost(t *testing.T) {
 			t.Errorf("placements %v", count)
 		}
 		var moves int
-		if err := s.reader.QueryRow("SELECT count(*) FROM moves WHERE outcome = 'cancelled'").Scan(&moves); err != nil || moves != n {
+		if err := s.ReadPool().QueryRow("SELECT count(*) FROM moves WHERE outcome = 'cancelled'").Scan(&moves); err != nil || moves != n {
 			t.Errorf("%d moves were cancelled, want %d: %v", moves, n, err)
 		}
 		healthy(t, s)

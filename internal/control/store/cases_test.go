@@ -70,7 +70,7 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 		for _, c := range namedCases {
 			for _, verb := range []string{inventory.VerbAccept, inventory.VerbSeparate, inventory.VerbMoveNIC, inventory.VerbForget} {
 				t.Run(c.name+"/"+verb, func(t *testing.T) {
-					if n += 2; s.engine.shared() && !slow && n/2%5 != 0 {
+					if n += 2; s.Shared() && !slow && n/2%5 != 0 {
 						t.Skip("PostgreSQL takes all of them in the slow suite")
 					}
 					known, other := boxNo(n), boxNo(n+1)

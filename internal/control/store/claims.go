@@ -176,7 +176,7 @@ func (s *Store) AddClaim(ctx context.Context, now time.Time, by api.Caller, n ap
 		}
 		for _, c = range live {
 			if c.Live() && c.DiskID == n.DiskID && c.Holder == n.Holder {
-				return t.claimAgain(&c, lease, n.Reason)
+				return s.claimAgain(t, &c, lease, n.Reason)
 			}
 		}
 		if err := t.claimable(m, n.DiskID); err != nil {
@@ -227,8 +227,8 @@ func (t *tx) claimable(m *machine, diskID string) error {
 }
 
 // claimAgain renews what the caller holds. Nobody holds it twice.
-func (t *tx) claimAgain(c *api.Claim, lease time.Duration, reason string) error {
-	if err := t.own(c); err != nil {
+func (s *Store) claimAgain(t *tx, c *api.Claim, lease time.Duration, reason string) error {
+	if err := s.own(t, c); err != nil {
 		return err
 	}
 	c.Lease, c.ExpiresAt = int(lease/time.Second), t.now.Add(lease)
@@ -239,11 +239,11 @@ func (t *tx) claimAgain(c *api.Claim, lease time.Duration, reason string) error 
 }
 
 // own refuses what is another's claim.
-func (t *tx) own(c *api.Claim) error {
+func (s *Store) own(t *tx, c *api.Claim) error {
 	if c.CreatedBy == t.by.String() {
 		return nil
 	}
-	t.s.chance.give(c)
+	s.chance.give(c)
 	p := api.Problemf(api.CodeConflict, "claim %s of %s was made by %s, and only they can renew or release it: it ends at %s if they do not, and an operator can end it now (muster claim break)",
 		c.ID, c.Holder, c.CreatedBy, c.Deadline(t.now).Format(time.RFC3339))
 	p.State = string(c.State)
@@ -268,7 +268,7 @@ func (s *Store) RenewClaim(ctx context.Context, now time.Time, by api.Caller, id
 		if err != nil {
 			return err
 		}
-		return t.claimAgain(&c, lease, r.Reason)
+		return s.claimAgain(t, &c, lease, r.Reason)
 	})
 	return c, err
 }
@@ -280,7 +280,7 @@ func (s *Store) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller, 
 		if c, err = findClaim(t, id); err != nil || !c.Live() {
 			return err
 		}
-		if err := t.own(&c); err != nil {
+		if err := s.own(t, &c); err != nil {
 			return err
 		}
 		return t.endClaim(&c, api.ClaimReleasedByOwner, "its holder released it")

@@ -189,7 +189,7 @@ func TestACrashBetweenAnyTwoStatementsChangesNothing(t *testing.T) {
 		db := behind(t, s)
 		points := 0
 		for i, st := range crashLife() {
-			if st.undisturbed() || s.engine.shared() && !slow && i%3 != 0 {
+			if st.undisturbed() || s.Shared() && !slow && i%3 != 0 {
 				if err := st.do(t.Context(), t, s); err != nil {
 					t.Fatalf("%s: %v", st.name, err)
 				}
@@ -212,7 +212,7 @@ func stride(s *Store) int {
 	switch {
 	case os.Getenv("MUSTER_SOAK") != "":
 		return 1
-	case s.engine.shared():
+	case s.Shared():
 		return 24 // about one in each event: the statements are the same, and a new connection is slow
 	case !slow:
 		return 11
@@ -226,7 +226,7 @@ func crashEverywhere(t *testing.T, s *Store, db *sql.DB, st step, first, stride 
 	for at := first; ; at += stride {
 		seen, crashed := 0, ""
 		var left string
-		s.fault = func(c *session, point string) error {
+		s.InjectFault(func(c *sql.Conn, point string) error {
 			// The loss of the answer to the commit is the last crash of each
 			// event, whatever the stride.
 			if seen++; crashed != "" || seen != at && point != "committed" {
@@ -234,9 +234,9 @@ func crashEverywhere(t *testing.T, s *Store, db *sql.DB, st step, first, stride 
 			}
 			crashed, left = point, kill(t, s, c)
 			return errCrash
-		}
+		})
 		err := st.do(t.Context(), t, s)
-		s.fault = nil
+		s.InjectFault(nil)
 		if crashed == "" {
 			if err != nil {
 				t.Fatalf("%s: %v", st.name, err)
@@ -266,9 +266,9 @@ func crashEverywhere(t *testing.T, s *Store, db *sql.DB, st step, first, stride 
 // kill ends the process as far as the database can tell. On PostgreSQL the
 // connection breaks; for SQLite it takes a picture of the files as a killed
 // process leaves them, and reads it as the next process would.
-func kill(t *testing.T, s *Store, c *session) (left string) {
-	if s.engine.shared() {
-		c.conn.sql.Raw(func(dc any) error { return dc.(*stdlib.Conn).Conn().PgConn().Conn().Close() })
+func kill(t *testing.T, s *Store, c *sql.Conn) (left string) {
+	if s.Shared() {
+		c.Raw(func(dc any) error { return dc.(*stdlib.Conn).Conn().PgConn().Conn().Close() })
 		return ""
 	}
 	return picture(t, s)

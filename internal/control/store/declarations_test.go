@@ -92,7 +92,7 @@ func TestDeclare(t *testing.T) {
 		_, err = s.Declare(ctx, start, ada, node, stale)
 		wantCode(t, err, api.CodeConflict)
 		var kept int
-		if err := s.reader.QueryRow("SELECT count(*) FROM declarations").Scan(&kept); err != nil || kept != declarationsKept {
+		if err := s.ReadPool().QueryRow("SELECT count(*) FROM declarations").Scan(&kept); err != nil || kept != declarationsKept {
 			t.Fatalf("%d declarations are kept (%v), want %d", kept, err, declarationsKept)
 		}
 		// A store that was restored does not know the generation that the host holds.

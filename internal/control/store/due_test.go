@@ -10,7 +10,7 @@ import (
 func TestDueByIndex(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	for q, index := range map[*query]string{keysDue: "registrations_undelivered", nodesDue: "nodes_by_policy"} {
-		rows, err := s.reader.QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.engine.rewrite(q.text), make([]any, arguments(q))...)
+		rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, arguments(q))...)
 		if err != nil {
 			t.Fatal(err)
 		}

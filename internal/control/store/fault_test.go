@@ -28,7 +28,8 @@ func TestAFullDisk(t *testing.T) {
 	limit := func(pages int) {
 		t.Helper()
 		if err := s.write(t.Context(), "limiting", start, ada, func(x *tx) error {
-			return x.c.conn.do(x.ctx, fmt.Sprintf("PRAGMA max_page_count = %d", pages))
+			_, err := x.exec(&query{name: "limit", text: fmt.Sprintf("PRAGMA max_page_count = %d", pages)})
+			return err
 		}); err != nil {
 			t.Fatal(err)
 		}

@@ -32,14 +32,14 @@ func (r *ring) next() <-chan struct{} {
 
 // Changed returns a channel that is closed by the next commit of this process.
 // Take it before reading what is to be waited on.
-func (s *Store) Changed() <-chan struct{} { return s.feed.next() }
+func (d *DB) Changed() <-chan struct{} { return d.feed.next() }
 
 // Wait returns once the feed has moved past after, or when ctx ends, which is
 // not an error. It hears other processes on the same database too.
-func (s *Store) Wait(ctx context.Context, after int64) error {
+func (d *DB) Wait(ctx context.Context, after int64) error {
 	for {
-		changed := s.Changed()
-		seq, err := s.Head(ctx)
+		changed := d.Changed()
+		seq, err := d.Head(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -47,7 +47,7 @@ func (s *Store) Wait(ctx context.Context, after int64) error {
 			return err
 		}
 		var tick <-chan time.Time
-		if s.engine.shared() {
+		if d.engine.shared() {
 			tick = time.After(otherWriters)
 		}
 		select {
@@ -61,8 +61,8 @@ func (s *Store) Wait(ctx context.Context, after int64) error {
 
 // Elsewhere returns a channel that tells when it is time to look for what other
 // processes on the same database did; nil if there can be none.
-func (s *Store) Elsewhere() <-chan time.Time {
-	if s.engine.shared() {
+func (d *DB) Elsewhere() <-chan time.Time {
+	if d.engine.shared() {
 		return time.After(otherWriters)
 	}
 	return nil

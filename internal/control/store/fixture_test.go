@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/pressly/goose/v3"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
@@ -22,9 +23,9 @@ import (
 var update = flag.Bool("update", false, "rewrite golden files; a schema's fixture is only ever added")
 
 // unmigrated runs one test on a new database of each engine, without a schema.
-func unmigrated(t *testing.T, f func(t *testing.T, e engine, url func(testing.TB) string)) {
-	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(t, &sqlite{}, emptySQLite) })
-	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(t, &postgres{}, emptyPostgres) })
+func unmigrated(t *testing.T, f func(t *testing.T, shared bool, url func(testing.TB) string)) {
+	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(t, false, emptySQLite) })
+	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(t, true, emptyPostgres) })
 }
 
 // emptyPostgres makes a database without a schema.
@@ -40,31 +41,24 @@ func emptyPostgres(t testing.TB) string {
 // then. A fixture is written
 // in the SQL that both engines read, but for binary values: x'00' is SQLite's
 // spelling.
-func load(t testing.TB, e engine, url string, version int64, text string) (rows map[string][]row) {
+func load(t testing.TB, shared bool, url string, version int64, text string) (rows map[string][]row) {
 	t.Helper()
-	db, reader, err := e.open(t.Context(), url)
-	if err != nil {
+	if err := WithMigrator(t.Context(), url, func(p *goose.Provider, db *sql.DB) {
+		if _, err := p.UpTo(t.Context(), version); err != nil {
+			t.Fatal(err)
+		}
+		if shared {
+			text = regexp.MustCompile(`x'([0-9a-f]*)'`).ReplaceAllString(text, `'\x$1'`)
+		}
+		if _, err := db.Exec("BEGIN;\n" + text + "COMMIT"); err != nil {
+			t.Fatal(err)
+		}
+		rows = map[string][]row{}
+		for _, m := range regexp.MustCompile(`(?m)^INSERT INTO (\w+) `).FindAllStringSubmatch(text, -1) {
+			rows[m[1]] = rowsOf(t, db, m[1])
+		}
+	}); err != nil {
 		t.Fatal(err)
-	}
-	defer e.close()
-	defer reader.Close()
-	defer db.Close()
-	p, err := migrator(db, e)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := p.UpTo(t.Context(), version); err != nil {
-		t.Fatal(err)
-	}
-	if e.shared() {
-		text = regexp.MustCompile(`x'([0-9a-f]*)'`).ReplaceAllString(text, `'\x$1'`)
-	}
-	if _, err := db.Exec("BEGIN;\n" + text + "COMMIT"); err != nil {
-		t.Fatal(err)
-	}
-	rows = map[string][]row{}
-	for _, m := range regexp.MustCompile(`(?m)^INSERT INTO (\w+) `).FindAllStringSubmatch(text, -1) {
-		rows[m[1]] = rowsOf(t, db, m[1])
 	}
 	return rows
 }

@@ -114,13 +114,13 @@ func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (s
 	if err != nil {
 		return state, err
 	}
-	changes := f.s.changes.Load() // before anything is read
+	changes := f.s.ChangeCount() // before anything is read
 	err = f.s.snapshot(ctx, "reading the fleet", func(r *reading) error {
 		var head int64
 		if _, err := r.get(headSeq, nil, &head); err != nil {
 			return err
 		}
-		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.engine.shared() || now.Sub(f.at).Abs() < elsewhereAfter) {
+		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.Shared() || now.Sub(f.at).Abs() < elsewhereAfter) {
 			state = f.last
 			state.Fresh = fresh
 			return nil

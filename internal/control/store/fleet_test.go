@@ -124,7 +124,7 @@ func TestFleetElsewhere(t *testing.T) {
 	n := twoNodes(t, s)
 	host := api.Caller{NodeID: n[0]}
 	s.mustSet(t, child(nil, "b1", n, []string{"p1 placed"}, nil))
-	other := open(t, s.engine.(*postgres).pool.Config().ConnString())
+	other := open(t, s.DataSource())
 	f := s.NewFleetReader()
 	read := func(now time.Time) int64 { return must[FleetState](t)(f.ReadWhole(t.Context(), now)).Version }
 	was := read(start)

@@ -63,7 +63,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 // in, whatever a test has done to it: no change of state is missing from the audit.
 func historiesAgree(t testing.TB, s *Store) {
 	t.Helper()
-	rows, err := s.reader.Query(`SELECT a.subject, a.action, a.detail, COALESCE(r.state, '') FROM audit a
+	rows, err := s.ReadPool().Query(`SELECT a.subject, a.action, a.detail, COALESCE(r.state, '') FROM audit a
 LEFT JOIN registrations r ON r.server_uuid = substr(a.subject, 14) WHERE a.subject LIKE 'registration/%' ORDER BY a.seq`)
 	if err != nil {
 		t.Fatal(err)

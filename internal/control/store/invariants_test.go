@@ -186,5 +186,5 @@ func intact(t testing.TB, s *Store) {
 	if !v.OK {
 		t.Fatalf("the audit chain is broken: %+v", v)
 	}
-	keepsPromises(t, s.reader)
+	keepsPromises(t, s.ReadPool())
 }

@@ -24,7 +24,7 @@ const (
 // one after another. Should one be refused that has written something already,
 // all are applied once more, each in a savepoint of its own.
 type lane struct {
-	s    *Store
+	db   *DB
 	jobs chan *job
 	quit chan struct{}
 	gone chan struct{}
@@ -38,13 +38,13 @@ type job struct {
 	name string
 	now  time.Time
 	by   api.Caller
-	run  func(*tx) error
+	run  func(*dbTx) error
 	err  error
 	done chan struct{}
 }
 
-func newLane(s *Store) *lane {
-	l := &lane{s: s, jobs: make(chan *job, groupSize), quit: make(chan struct{}), gone: make(chan struct{})}
+func newLane(d *DB) *lane {
+	l := &lane{db: d, jobs: make(chan *job, groupSize), quit: make(chan struct{}), gone: make(chan struct{})}
 	go l.loop()
 	return l
 }
@@ -56,19 +56,19 @@ func (l *lane) close() {
 
 // write runs f in a transaction of its own and returns once that is durable.
 // f may run more than once, so it assigns results and never adds to them.
-func (s *Store) write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*tx) error) error {
+func (d *DB) write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*dbTx) error) error {
 	j := &job{ctx: ctx, name: name, now: now, by: by, run: f, done: make(chan struct{})}
 	select {
-	case <-s.lane.quit:
+	case <-d.lane.quit:
 		return errClosed()
 	case <-ctx.Done():
 		return ctx.Err()
-	case s.lane.jobs <- j:
+	case d.lane.jobs <- j:
 	}
 	select {
 	case <-j.done:
 		return j.err
-	case <-s.lane.gone:
+	case <-d.lane.gone:
 		select {
 		case <-j.done:
 			return j.err
@@ -128,13 +128,13 @@ func (l *lane) settle(group []*job) {
 		}
 		return
 	}
-	l.s.sick.Store(err != nil)
+	l.db.sick.Store(err != nil)
 	// First: whoever revoked a key may be sure that nobody here believes it any
 	// more.
-	l.s.feed.wake()
+	l.db.feed.wake()
 	for _, j := range group {
 		if err != nil {
-			j.err = l.s.explain(j.name, err)
+			j.err = l.db.explain(j.name, err)
 		}
 		close(j.done)
 	}
@@ -149,7 +149,7 @@ func (l *lane) persist(group []*job) error {
 		if err == nil {
 			return nil
 		}
-		switch f := l.s.engine.classify(err); {
+		switch f := l.db.engine.classify(err); {
 		case (f == again || f == lostRow) && try < raceTries:
 			time.Sleep(time.Duration(rand.Int64N(int64(time.Millisecond) << min(try, 6))))
 		case f == gone && !unsure && !reconnected:
@@ -178,18 +178,18 @@ func (l *lane) attempt(group []*job, apart bool) (unsure bool, err error) {
 			l.drop() // which rolls back: a connection in doubt is never used again
 		}
 	}()
-	if err = l.s.engine.present(); err != nil {
+	if err = l.db.engine.present(); err != nil {
 		return false, err
 	}
 	if l.conn == nil {
-		c, err := l.s.engine.connect(ctx)
+		c, err := l.db.engine.connect(ctx)
 		if err != nil {
 			return false, err
 		}
-		l.conn = &session{s: l.s, conn: c}
+		l.conn = &session{db: l.db, conn: c}
 	}
 	c := l.conn
-	if err = c.do(ctx, l.s.engine.begin()); err != nil {
+	if err = c.do(ctx, l.db.engine.begin()); err != nil {
 		return false, err
 	}
 	var chain chain
@@ -198,7 +198,7 @@ func (l *lane) attempt(group []*job, apart bool) (unsure bool, err error) {
 		if j.err = j.ctx.Err(); j.err != nil {
 			continue
 		}
-		t := &tx{ctx: ctx, s: l.s, c: c, now: j.now.UTC().Truncate(time.Microsecond), by: j.by, chain: chain}
+		t := &dbTx{ctx: ctx, c: c, now: j.now.UTC().Truncate(time.Microsecond), by: j.by, chain: chain}
 		if err = l.apply(t, j, apart, len(group) == 1); err == errHalf {
 			if err = c.do(ctx, "ROLLBACK"); err == nil {
 				return l.attempt(group, true)
@@ -217,18 +217,18 @@ func (l *lane) attempt(group []*job, apart bool) (unsure bool, err error) {
 	if err = chain.keep(ctx, c); err != nil {
 		return false, err
 	}
-	if err = l.s.engine.present(); err != nil {
+	if err = l.db.engine.present(); err != nil {
 		return false, err
 	}
 	err = c.do(ctx, "COMMIT")
 	if changed {
-		l.s.changes.Add(1) // though it is in doubt: it may have happened
+		l.db.changes.Add(1) // though it is in doubt: it may have happened
 	}
 	if err != nil {
-		return l.s.engine.classify(err) == gone, err
+		return l.db.engine.classify(err) == gone, err
 	}
-	if l.s.fault != nil {
-		if err = l.s.fault(c, "committed"); err != nil {
+	if l.db.fault != nil {
+		if err = l.db.fault(c.conn.sql, "committed"); err != nil {
 			return true, errCrash
 		}
 	}
@@ -236,7 +236,7 @@ func (l *lane) attempt(group []*job, apart bool) (unsure bool, err error) {
 }
 
 // apply runs one job. An error is the whole group's.
-func (l *lane) apply(t *tx, j *job, apart, alone bool) error {
+func (l *lane) apply(t *dbTx, j *job, apart, alone bool) error {
 	if apart {
 		if err := t.c.do(t.ctx, "SAVEPOINT job"); err != nil {
 			return err
@@ -249,7 +249,7 @@ func (l *lane) apply(t *tx, j *job, apart, alone bool) error {
 	if err != nil && t.wrote && !apart && !alone {
 		return errHalf
 	}
-	j.err = l.s.explain(j.name, err)
+	j.err = l.db.explain(j.name, err)
 	if !apart {
 		return nil
 	}
@@ -262,16 +262,13 @@ func (l *lane) apply(t *tx, j *job, apart, alone bool) error {
 }
 
 // guarded turns a panic in a caller's function into an error of that caller.
-func guarded(t *tx, run func(*tx) error) (err error) {
+func guarded(t *dbTx, run func(*dbTx) error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
 		}
 	}()
-	if err := run(t); err != nil {
-		return err
-	}
-	return t.warnOfFirmware()
+	return run(t)
 }
 
 func (l *lane) drop() {
@@ -282,7 +279,7 @@ func (l *lane) drop() {
 }
 
 // explain turns an error into what callers may know; the cause is logged.
-func (s *Store) explain(name string, err error) error {
+func (d *DB) explain(name string, err error) error {
 	var p *api.Problem
 	if err == nil || errors.As(err, &p) || errors.Is(err, errCrash) {
 		return err
@@ -290,8 +287,8 @@ func (s *Store) explain(name string, err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	s.log.Error("the store failed", "operation", name, "cause", err.Error())
-	switch f := s.engine.classify(err); {
+	d.log.Error("the store failed", "operation", name, "cause", err.Error())
+	switch f := d.engine.classify(err); {
 	case errors.Is(err, errUnsure):
 		p = api.Problemf(api.CodeUnavailable, "the database went away while the change was being kept, so it may or may not have happened: ask for the current state, then try again")
 	case errors.Is(err, errMoved):

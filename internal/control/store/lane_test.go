@@ -56,7 +56,7 @@ func TestOneRefusalInAGroup(t *testing.T) {
 			done := make(chan error, 1)
 			all = append(all, done)
 			go func() { done <- s.write(ctx, fmt.Sprint("job ", i), start, ada, j.run) }()
-			for len(s.lane.jobs) <= i {
+			for s.QueuedWrites() <= i {
 				time.Sleep(time.Millisecond)
 			}
 		}

@@ -246,7 +246,7 @@ func (t *tx) countWaiting(was, is api.RegistrationState) {
 		}
 		return 0
 	}
-	t.chain.waiting += waits(is) - waits(was)
+	t.addWaitingMachines(waits(is) - waits(was))
 }
 
 // dropCredential ends the agent key and the ticket keys: from the commit on

@@ -12,7 +12,10 @@ type many [len(atOnce)]*query
 
 // atOnce are how many rows are written, or keys looked for, by one statement. What
 // is left over goes by the next smaller.
-var atOnce = [...]int{100, 10, 6, 3, 1}
+var atOnce = [...]int{maxBatchRows, 10, 6, 3, 1}
+
+// maxBatchRows is the most rows that one batch statement handles.
+const maxBatchRows = 100
 
 // defineMany defines what text makes of each number of rows.
 func defineMany(name string, text func(n int) string) *many {
@@ -58,7 +61,7 @@ func (m *many) parts(columns int, args []any, run func(q *query, args []any) err
 }
 
 // execRows is exec for rows of so many columns, one after another in args.
-func (t *tx) execRows(m *many, columns int, args []any) (changed int64, err error) {
+func (t *dbTx) execRows(m *many, columns int, args []any) (changed int64, err error) {
 	err = m.parts(columns, args, func(q *query, part []any) error {
 		n, err := t.exec(q, part...)
 		changed += n
@@ -68,6 +71,6 @@ func (t *tx) execRows(m *many, columns int, args []any) (changed int64, err erro
 }
 
 // eachOf is each for keys.
-func (t *tx) eachOf(m *many, keys []any, f func(scan func(...any) error) error) error {
+func (t *dbTx) eachOf(m *many, keys []any, f func(scan func(...any) error) error) error {
 	return m.parts(1, keys, func(q *query, part []any) error { return t.each(q, part, f) })
 }

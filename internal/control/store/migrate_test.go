@@ -1,7 +1,10 @@
 package store
 
 import (
+	"database/sql"
 	"testing"
+
+	"github.com/pressly/goose/v3"
 
 	"muster.internal/api"
 )
@@ -10,28 +13,21 @@ import (
 // earlier one was there still opens, and is whole.
 func TestALateMigrationIsCaughtUp(t *testing.T) {
 	for _, order := range [][]int64{{6}, {7, 6}, {6, 7}} {
-		unmigrated(t, func(t *testing.T, e engine, at func(testing.TB) string) {
+		unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
 			url := at(t)
 			ctx := t.Context()
-			db, reader, err := e.open(ctx, url)
-			if err != nil {
-				t.Fatal(err)
-			}
-			p, err := migrator(db, e)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if _, err := p.UpTo(ctx, 4); err != nil {
-				t.Fatal(err)
-			}
-			for _, v := range order {
-				if _, err := p.ApplyVersion(ctx, v, true); err != nil {
-					t.Fatalf("version %d before 5: %v", v, err)
+			if err := WithMigrator(ctx, url, func(p *goose.Provider, _ *sql.DB) {
+				if _, err := p.UpTo(ctx, 4); err != nil {
+					t.Fatal(err)
 				}
+				for _, v := range order {
+					if _, err := p.ApplyVersion(ctx, v, true); err != nil {
+						t.Fatalf("version %d before 5: %v", v, err)
+					}
+				}
+			}); err != nil {
+				t.Fatal(err)
 			}
-			reader.Close()
-			db.Close()
-			e.close()
 			s := open(t, url)
 			site(t, s)
 			awaiting(t, s, boxNo(1), start)

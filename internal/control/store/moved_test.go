@@ -1,6 +1,7 @@
 package store
 
 import (
+	"database/sql"
 	"os"
 	"path/filepath"
 	"testing"
@@ -58,12 +59,12 @@ func TestPingRemembersAFailedWrite(t *testing.T) {
 	s := open(t, filepath.Join(t.TempDir(), "m.db"))
 	site(t, s)
 	broken := true
-	s.fault = func(_ *session, point string) error {
+	s.InjectFault(func(_ *sql.Conn, point string) error {
 		if broken && point == "COMMIT" {
 			return errCrash
 		}
 		return nil
-	}
+	})
 	if _, err := s.Register(t.Context(), start, nobody, boxNo(1).request()); err == nil {
 		t.Fatal("the write did not fail")
 	}

@@ -96,10 +96,10 @@ func (a *admission) roomForCard() (bool, error) {
 
 // roomForMachine refuses one more unapproved machine when there are too many.
 func (t *tx) roomForMachine(mac string) error {
-	if err := t.readHead(); err != nil {
+	n, err := t.waitingMachines()
+	if err != nil {
 		return err
 	}
-	n := t.chain.waiting
 	if n >= machinesWaiting {
 		p := api.Problemf(api.CodeTooMany, "%d machines wait for an operator already, which is the most that are kept: approve or delete some; those that fall silent lapse after %s", n, days(lifecycle.UnapprovedDeadline))
 		p.RetryAfter = 600

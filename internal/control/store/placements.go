@@ -102,7 +102,7 @@ func (t *tx) follow(was, is *api.Blueprint, seq int64, target api.BlueprintTarge
 			}
 		}
 	}
-	for part := range slices.Chunk(f.changes, atOnce[0]) {
+	for part := range slices.Chunk(f.changes, maxBatchRows) {
 		if err := f.turn(part); err != nil {
 			return err
 		}
@@ -267,7 +267,7 @@ func (f *follower) entry(w *placed, node string, p *api.BlueprintPlacement, from
 
 // write writes what was decided.
 func (f *follower) write(w *placed) error {
-	if _, err := f.execRows(addEntries, entryColumns, w.entries); err != nil {
+	if err := f.writeAuditRows(w.entries); err != nil {
 		return err
 	}
 	if n, err := f.execRows(addPlacements, 11, w.begun); err != nil {
@@ -278,7 +278,7 @@ func (f *follower) write(w *placed) error {
 	if n, err := f.execRows(updatePlacements, 8, w.turned); err != nil {
 		return err
 	} else if n != int64(len(w.turned)/8) {
-		return f.c.note(errLost)
+		return f.lostRace()
 	}
 	if _, err := f.execRows(addMoves, 6, w.moves); err != nil {
 		return err
@@ -294,7 +294,7 @@ func (f *follower) barred(all []placing) error {
 			return errors.Join(err, f.noPlace(c.node, c.is))
 		}
 	}
-	return f.c.note(errLost)
+	return f.lostRace()
 }
 
 func (f *follower) noPlace(node string, p *api.BlueprintPlacement) error {

@@ -37,10 +37,10 @@ func TestNoStatementScansATable(t *testing.T) {
 	})
 	engines(t, func(t *testing.T, s *Store) {
 		explain := scansSQLite
-		if s.engine.shared() {
+		if s.Shared() {
 			explain = scansPostgres
 		}
-		for _, q := range queries {
+		for _, q := range Queries() {
 			scanned := explain(t, s, q)
 			if len(scanned) > 0 {
 				found.Store(q.name, true)
@@ -58,7 +58,7 @@ var given = regexp.MustCompile(`^SCAN (\d+-ROW VALUES|(\d+ )?CONSTANT ROW|given$
 // scansSQLite names the tables that a statement reads from end to end. A
 // partial index read so is fine: it holds what is asked for alone.
 func scansSQLite(t *testing.T, s *Store, q *query) (scanned []string) {
-	rows, err := s.reader.QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.engine.rewrite(q.text), make([]any, arguments(q))...)
+	rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, arguments(q))...)
 	if err != nil {
 		t.Fatalf("%s: %v", q.name, err)
 	}
@@ -93,11 +93,11 @@ func arguments(q *query) (n int) {
 // partial tells whether an index holds some of the rows alone.
 func partial(t *testing.T, s *Store, index string) bool {
 	text := "SELECT count(*) FROM sqlite_schema WHERE type = 'index' AND name = ? AND sql LIKE '% WHERE %'"
-	if s.engine.shared() {
+	if s.Shared() {
 		text = "SELECT count(*) FROM pg_indexes WHERE indexname = $1 AND indexdef LIKE '% WHERE %'"
 	}
 	var n int
-	if err := s.reader.QueryRowContext(t.Context(), text, index).Scan(&n); err != nil {
+	if err := s.ReadPool().QueryRowContext(t.Context(), text, index).Scan(&n); err != nil {
 		t.Fatal(err)
 	}
 	return n > 0
@@ -113,7 +113,7 @@ type planned struct {
 }
 
 func scansPostgres(t *testing.T, s *Store, q *query) (scanned []string) {
-	c, err := s.reader.Conn(t.Context())
+	c, err := s.ReadPool().Conn(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -122,7 +122,7 @@ func TestNoAddressIsGivenTwice(t *testing.T) {
 func TestTenThousandCards(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		cards := 10_000
-		if s.engine.shared() { // the same statements, and each goes over a connection
+		if s.Shared() { // the same statements, and each goes over a connection
 			cards = 2_000
 		}
 		ctx := t.Context()

@@ -108,12 +108,12 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 			continue
 		}
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
-			unmigrated(t, func(t *testing.T, e engine, at func(testing.TB) string) {
-				if e.shared() && !slow && version%8 != 1 && version != newest(t) {
+			unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
+				if shared && !slow && version%8 != 1 && version != newest(t) {
 					t.Skip("PostgreSQL takes all of them in the slow suite")
 				}
 				url := at(t)
-				before := load(t, e, url, version, string(text))
+				before := load(t, shared, url, version, string(text))
 				s, healthy := open(t, url), healthy
 				if version == 2 { // it has a machine that was disabled past the audit
 					healthy = intact
@@ -140,8 +140,8 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 // Earlier versions rewrote the SQLite schema after migrating it. Such a database
 // must still open and accept writes.
 func TestRewrittenSQLiteSchemaOpens(t *testing.T) {
-	file := emptySQLite(t)
-	raw := must[*sql.DB](t)(sql.Open("sqlite", sqliteName(file)))
+	file := path.Join(t.TempDir(), "muster.db")
+	raw := must[*sql.DB](t)(sql.Open("sqlite", file))
 	for _, fixture := range []string{"testdata/sqlite-rewritten-00027.sql", fixtureOf(27)} {
 		must[sql.Result](t)(raw.Exec("BEGIN;\n" + string(must[[]byte](t)(os.ReadFile(fixture))) + "COMMIT"))
 	}
@@ -152,7 +152,8 @@ func TestRewrittenSQLiteSchemaOpens(t *testing.T) {
 	s := open(t, file)
 	healthy(t, s)
 	survived(t, before, s)
-	member(t, s, boxNo(40), start)
+	awaiting(t, s, boxNo(40), start)
+	install(t, s, boxNo(40), start)
 	must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, boxNo(1).uuid, lifecycle.Disable))
 	healthy(t, s)
 }
@@ -210,7 +211,7 @@ func upgraded(t *testing.T, s *Store, version int64) {
 			continue
 		}
 		var have int64
-		if err := s.reader.QueryRow(c.text).Scan(&have); err != nil {
+		if err := s.ReadPool().QueryRow(c.text).Scan(&have); err != nil {
 			t.Fatal(err)
 		}
 		if have != c.want {
@@ -229,7 +230,7 @@ func TestANodeHasOneLiveRegistration(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(t.Context(), boxNo(1).uuid)).NodeID
 		take := "UPDATE registrations SET node_id = '" + node + "' WHERE server_uuid = '" + boxNo(2).uuid + "'"
 		_, err := behind(t, s).Exec(take)
-		if err == nil || s.engine.classify(err) != lostRow {
+		if err == nil || !s.IsUniqueViolation(err) {
 			t.Fatalf("a second live registration of a node: %v", err)
 		}
 		must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, boxNo(1).uuid, lifecycle.Disable))

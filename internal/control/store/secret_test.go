@@ -54,7 +54,7 @@ func TestNoSecretIsKeptInTheClear(t *testing.T) {
 			"console key": string(k.Tickets.Console), "move key": string(k.Tickets.Move), "metadata key": string(k.Tickets.Metadata), "proof key": string(k.ProofKey),
 		}
 		haystacks := map[string]string{"the tables": dump(t, behind(t, s))}
-		if !s.engine.shared() {
+		if !s.Shared() {
 			file := sqliteFile(t, s)
 			for _, suffix := range []string{"", "-wal"} {
 				b, err := os.ReadFile(file + suffix)
@@ -77,7 +77,7 @@ func TestNoSecretIsKeptInTheClear(t *testing.T) {
 		if got := must[OwnKey](t)(s.TicketKey(ctx, start, ada, b.uuid, "console")).Key; !bytes.Equal(got, k.Tickets.Console) {
 			t.Error("the console key does not come back")
 		}
-		if s.engine.shared() {
+		if s.Shared() {
 			return
 		}
 		stranger, err := Open(ctx, Options{URL: sqliteFile(t, s), MasterKey: bytes.Repeat([]byte{8}, 32), anyMaster: true})

@@ -2,6 +2,7 @@ package store
 
 import (
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -110,7 +111,7 @@ func TestSecretBesideAPlan(t *testing.T) {
 		}
 		unreached := func() int { return len(must[[]api.Secret](t)(s.Secrets(ctx))[0].Unreached) }
 		before := unreached()
-		must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, nodes[0], 4, errLost))
+		must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, nodes[0], 4, errors.New("delivery failed")))
 		if after := unreached(); before != 0 || after != 1 {
 			t.Errorf("%d are unreached, and %d once one cannot be told", before, after)
 		}

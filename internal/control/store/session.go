@@ -15,7 +15,7 @@ import (
 
 // A session is the lane's connection.
 type session struct {
-	s       *Store
+	db      *DB
 	conn    *conn
 	trouble error // the first error of the engine: the transaction is lost
 }
@@ -30,7 +30,7 @@ func (c *session) note(err error) error {
 
 // point is where a test may crash the process.
 func (c *session) point(name string) error {
-	if c.s.fault != nil && c.s.fault(c, name) != nil {
+	if c.db.fault != nil && c.db.fault(c.conn.sql, name) != nil {
 		return c.note(errCrash)
 	}
 	return nil
@@ -85,37 +85,38 @@ type source interface {
 }
 
 // A tx is one job's share of the group's transaction.
-type tx struct {
+type dbTx struct {
 	ctx   context.Context
-	s     *Store
 	c     *session
 	now   time.Time
 	by    api.Caller
 	chain chain
 	wrote bool
 	heard bool // what is written is no more than when something was heard
-
-	adopted []api.Node // the nodes that it has made
 }
 
-func (t *tx) exec(q *query, args ...any) (int64, error) {
+func (t *dbTx) exec(q *query, args ...any) (int64, error) {
 	t.wrote = true
 	return t.c.exec(t.ctx, q, args...)
 }
 
 // change is exec for a conditional update of one row that this transaction has
 // read. If it is not there any more another process was faster.
-func (t *tx) change(q *query, args ...any) error {
+func (t *dbTx) change(q *query, args ...any) error {
 	n, err := t.exec(q, args...)
 	if err == nil && n != 1 {
-		return t.c.note(errLost)
+		return t.lostRace()
 	}
 	return err
 }
 
+// lostRace aborts the transaction because another process changed a row that it
+// had read. The transaction is retried.
+func (t *dbTx) lostRace() error { return t.c.note(errLost) }
+
 var errLost = errors.New("a row changed under the transaction that had read it")
 
-func (t *tx) get(q *query, args []any, dest ...any) (bool, error) {
+func (t *dbTx) get(q *query, args []any, dest ...any) (bool, error) {
 	rows, err := t.c.rows(t.ctx, q, args)
 	if err != nil {
 		return false, err
@@ -124,7 +125,7 @@ func (t *tx) get(q *query, args []any, dest ...any) (bool, error) {
 	return found, t.c.note(err)
 }
 
-func (t *tx) each(q *query, args []any, f func(scan func(...any) error) error) error {
+func (t *dbTx) each(q *query, args []any, f func(scan func(...any) error) error) error {
 	rows, err := t.c.rows(t.ctx, q, args)
 	if err != nil {
 		return err
@@ -190,28 +191,28 @@ func (r *reading) each(q *query, args []any, f func(scan func(...any) error) err
 const readTimeout = 10 * time.Second
 
 // read runs f outside a transaction: right for what one statement answers.
-func (s *Store) read(caller context.Context, name string, f func(*reading) error) error {
+func (d *DB) read(caller context.Context, name string, f func(*reading) error) error {
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
 	r := &reading{ctx: ctx, rows: func(q *query, args []any) (*sql.Rows, error) {
-		st, err := s.prepared(ctx, q)
+		st, err := d.prepared(ctx, q)
 		if err != nil {
 			return nil, err
 		}
 		return st.QueryContext(ctx, args...)
 	}}
-	return s.reason(caller, name, s.patiently(ctx, func() error { return f(r) }))
+	return d.reason(caller, name, d.patiently(ctx, func() error { return f(r) }))
 }
 
 // patiently reads again when the connection turns out to be dead: a pool may
 // hold several that died with their server.
-func (s *Store) patiently(ctx context.Context, f func() error) error {
-	if err := s.engine.present(); err != nil {
+func (d *DB) patiently(ctx context.Context, f func() error) error {
+	if err := d.engine.present(); err != nil {
 		return err
 	}
 	err := f()
 	for range 3 {
-		if err == nil || s.engine.classify(err) != gone || ctx.Err() != nil {
+		if err == nil || d.engine.classify(err) != gone || ctx.Err() != nil {
 			break
 		}
 		err = f()
@@ -220,27 +221,27 @@ func (s *Store) patiently(ctx context.Context, f func() error) error {
 }
 
 // reason is explain for a reading, which ends with its caller.
-func (s *Store) reason(ctx context.Context, name string, err error) error {
+func (d *DB) reason(ctx context.Context, name string, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}
 	if errors.Is(err, context.DeadlineExceeded) { // ours
 		err = errSilent
 	}
-	return s.explain(name, err)
+	return d.explain(name, err)
 }
 
 var errSilent = fmt.Errorf("no answer in %s: %w", readTimeout, driver.ErrBadConn)
 
-func (s *Store) prepared(ctx context.Context, q *query) (*sql.Stmt, error) {
-	if st, ok := s.reads.Load(q); ok {
+func (d *DB) prepared(ctx context.Context, q *query) (*sql.Stmt, error) {
+	if st, ok := d.reads.Load(q); ok {
 		return st.(*sql.Stmt), nil
 	}
-	st, err := s.reader.PrepareContext(ctx, s.engine.rewrite(q.text))
+	st, err := d.reader.PrepareContext(ctx, d.engine.rewrite(q.text))
 	if err != nil {
 		return nil, err
 	}
-	if old, lost := s.reads.LoadOrStore(q, st); lost {
+	if old, lost := d.reads.LoadOrStore(q, st); lost {
 		st.Close()
 		return old.(*sql.Stmt), nil
 	}
@@ -248,12 +249,12 @@ func (s *Store) prepared(ctx context.Context, q *query) (*sql.Stmt, error) {
 }
 
 // snapshot runs f on one consistent state of the store.
-func (s *Store) snapshot(ctx context.Context, name string, f func(*reading) error) error {
-	return s.reason(ctx, name, s.patiently(ctx, func() error { return s.snap(ctx, f) }))
+func (d *DB) snapshot(ctx context.Context, name string, f func(*reading) error) error {
+	return d.reason(ctx, name, d.patiently(ctx, func() error { return d.snap(ctx, f) }))
 }
 
-func (s *Store) snap(ctx context.Context, f func(*reading) error) (err error) {
-	c, err := s.reader.Conn(ctx)
+func (d *DB) snap(ctx context.Context, f func(*reading) error) (err error) {
+	c, err := d.reader.Conn(ctx)
 	if err != nil {
 		return err
 	}
@@ -265,11 +266,11 @@ func (s *Store) snap(ctx context.Context, f func(*reading) error) (err error) {
 		}
 		c.Close()
 	}()
-	if _, err := c.ExecContext(ctx, s.engine.beginRead()); err != nil {
+	if _, err := c.ExecContext(ctx, d.engine.beginRead()); err != nil {
 		return err
 	}
 	if err := f(&reading{ctx: ctx, rows: func(q *query, args []any) (*sql.Rows, error) {
-		return c.QueryContext(ctx, s.engine.rewrite(q.text), args...)
+		return c.QueryContext(ctx, d.engine.rewrite(q.text), args...)
 	}}); err != nil {
 		return err
 	}

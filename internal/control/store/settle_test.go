@@ -1,6 +1,7 @@
 package store
 
 import (
+	"database/sql"
 	"testing"
 
 	"muster.internal/api"
@@ -23,14 +24,14 @@ func TestSettleMany(t *testing.T) {
 		for _, id := range ids {
 			must[api.Node](t)(s.RaiseNode(t.Context(), start, ada, id, e))
 		}
-		s.fault = func(_ *session, point string) error {
+		s.InjectFault(func(_ *sql.Conn, point string) error {
 			if point == "COMMIT" {
 				commits++
 			}
 			return nil
-		}
+		})
 		_, err := s.settleNodes(t.Context(), start)
-		s.fault = nil
+		s.InjectFault(nil)
 		settled := 0
 		for _, node := range must[[]api.Node](t)(s.Nodes(t.Context())) {
 			if node.State == is {

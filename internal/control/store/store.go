@@ -17,12 +17,10 @@ package store
 import (
 	"context"
 	"crypto/rand"
-	"database/sql"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,31 +46,17 @@ type Options struct {
 
 // A Store is open until Close. Its methods may be called from any goroutine.
 type Store struct {
-	engine engine
-	writer *sql.DB // for migrations; PostgreSQL: the one pool
-	reader *sql.DB
-	lane   *lane
-	vault  vault
-	log    *slog.Logger
+	*DB
+	vault vault
 
 	dice   io.Reader
 	diceMu sync.Mutex
 
-	reads sync.Map // *query → *sql.Stmt, prepared on reader
-	seen  seen
-	sick  atomic.Bool // the last write failed
-	feed  *ring
-	// changes counts commits of this process that wrote more than when something
-	// was heard.
-	changes atomic.Uint64
+	seen seen
 	// target is the blueprint that was the target last, decoded.
 	target atomic.Pointer[api.Blueprint]
 
 	chance chance
-
-	// fault, when set by a test, is called before every statement and commit
-	// of a write; an error is a crash at that point.
-	fault func(c *session, point string) error
 }
 
 // Open opens the store, creating and migrating it as needed.
@@ -81,26 +65,14 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{vault: v, log: o.Log, dice: o.Dice, feed: newRing()}
-	if s.log == nil {
-		s.log = slog.New(slog.DiscardHandler)
+	d, err := openDB(ctx, o.URL, o.Log)
+	if err != nil {
+		return nil, err
 	}
+	s := &Store{DB: d, vault: v, dice: o.Dice}
 	if s.dice == nil {
 		s.dice = rand.Reader
 	}
-	if strings.HasPrefix(o.URL, "postgres://") || strings.HasPrefix(o.URL, "postgresql://") {
-		s.engine = &postgres{}
-	} else {
-		s.engine = &sqlite{}
-	}
-	if s.writer, s.reader, err = s.engine.open(ctx, o.URL); err != nil {
-		return nil, fmt.Errorf("open the store: %w", err)
-	}
-	if err := migrate(ctx, s.writer, s.engine); err != nil {
-		s.closePools()
-		return nil, fmt.Errorf("migrate the store: %w", err)
-	}
-	s.lane = newLane(s)
 	if !o.anyMaster {
 		if err := s.knowMaster(ctx, markOf(o.MasterKey)); err != nil {
 			return nil, errors.Join(fmt.Errorf("open the store: %w", err), s.Close())
@@ -112,34 +84,22 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	return s, nil
 }
 
-// Close waits for the transactions that are under way and closes the store.
-func (s *Store) Close() error {
-	s.lane.close()
-	return s.closePools()
+// A tx is a write transaction with access to the machine aggregate.
+type tx struct {
+	*dbTx
+	s *Store
+
+	adopted []api.Node // nodes created in this transaction
 }
 
-func (s *Store) closePools() error {
-	err := s.writer.Close()
-	if s.reader != s.writer {
-		err = errors.Join(err, s.reader.Close())
-	}
-	return errors.Join(err, s.engine.close())
-}
-
-// Ping tells whether the database answers and, when the last write failed,
-// whether it can be written again.
-func (s *Store) Ping(ctx context.Context) error {
-	if err := s.read(ctx, "ping", func(r *reading) error {
-		var n int64
-		_, err := r.get(headSeq, nil, &n)
-		return err
-	}); err != nil || !s.sick.Load() {
-		return err
-	}
-	return s.write(ctx, "ping", time.Time{}, api.SystemCaller, func(t *tx) error {
-		_, err := t.exec(touchHead)
-		return err
+// write runs f in a transaction and returns once it is durable. f may run more
+// than once, so it must assign its results rather than accumulate them.
+func (s *Store) write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*tx) error) error {
+	return s.DB.write(ctx, name, now, by, func(inner *dbTx) error {
+		t := &tx{dbTx: inner, s: s}
+		if err := f(t); err != nil {
+			return err
+		}
+		return t.warnOfFirmware()
 	})
 }
-
-var touchHead = define("audit/touch", `UPDATE audit_head SET seq = seq WHERE id = 1`)

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"muster.internal/api"
 )
 
@@ -92,14 +94,12 @@ func open(t testing.TB, url string) *Store {
 // behind opens the database behind the store's back.
 func behind(t testing.TB, s *Store) *sql.DB {
 	t.Helper()
-	if p, ok := s.engine.(*postgres); ok {
-		return startCluster().behind(p.pool.Config().ConnConfig.Database)
+	if s.Shared() {
+		return startCluster().behind(must[*pgx.ConnConfig](t)(pgx.ParseConfig(s.DataSource())).Database)
 	}
-	name := ""
-	if in, is := strings.CutPrefix(s.engine.(*sqlite).path, Memory); is {
-		name = memoryName(in) + "&"
-	} else {
-		name = sqliteName(sqliteFile(t, s)) + "?"
+	name := s.DataSource() + "?"
+	if strings.Contains(s.DataSource(), "?") {
+		name = s.DataSource() + "&"
 	}
 	db, err := sql.Open("sqlite", name+"_pragma=busy_timeout(5000)")
 	if err != nil {
@@ -118,7 +118,7 @@ func meddle(t testing.TB, s *Store, text string) {
 
 func sqliteFile(t testing.TB, s *Store) (file string) {
 	t.Helper()
-	if err := s.reader.QueryRow("PRAGMA database_list").Scan(new(int), new(string), &file); err != nil {
+	if err := s.ReadPool().QueryRow("PRAGMA database_list").Scan(new(int), new(string), &file); err != nil {
 		t.Fatal(err)
 	}
 	if file == "" {
@@ -150,12 +150,12 @@ func wantCode(t testing.TB, err error, c api.Code) {
 func TestEveryStatementPreparesOnBothEngines(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		names := map[string]bool{}
-		for _, q := range queries {
+		for _, q := range Queries() {
 			if names[q.name] {
 				t.Errorf("two statements are called %s", q.name)
 			}
 			names[q.name] = true
-			st, err := s.reader.PrepareContext(t.Context(), s.engine.rewrite(q.text))
+			st, err := s.ReadPool().PrepareContext(t.Context(), s.SQL(q))
 			if err != nil {
 				t.Errorf("%s: %v", q.name, err)
 				continue

@@ -22,7 +22,7 @@ func TestRandomWalks(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
 		site(t, s)
 		w, most := &walk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, 40
-		if s.engine.shared() {
+		if s.Shared() {
 			most = 10 // the rows are the same, and this engine is slower
 		}
 		if os.Getenv("MUSTER_SOAK") != "" {
@@ -96,7 +96,7 @@ func (w *walk) run(r *rapid.T) {
 			r.Fatalf("%s on %s: %v", name, b.uuid, err)
 		}
 	}
-	keepsPromises(w.outer, w.s.reader)
+	keepsPromises(w.outer, w.s.ReadPool())
 	if w.outer.Failed() {
 		r.Fatal("a promise was broken")
 	}
