@@ -8,9 +8,10 @@ import (
 	"muster.internal/api"
 )
 
-// reserve gives the record an address and what it is configured with.
+// reserve assigns an address to the record, along with the network's gateway and
+// resolvers.
 func (r *record) reserve(net *api.AdminNetwork, at netip.Addr) {
-	prefix := netip.MustParsePrefix(net.Prefix) // was checked when the policy was set
+	prefix := netip.MustParsePrefix(net.Prefix) // validated when the policy was set
 	r.Network, r.Address = net.Name, at.String()
 	hostname := ""
 	if r.Networking != nil {
@@ -21,8 +22,9 @@ func (r *record) reserve(net *api.AdminNetwork, at netip.Addr) {
 	}
 }
 
-// network chooses the admin network of a request: by option 82, by relay, by
-// interface; a policy's only network may leave all of them out.
+// network selects the admin network for a request by DHCP option 82, then by relay,
+// then by interface. If the policy has a single network with no selector, that network
+// is the default.
 func (a *admission) network(v api.Sighting) *api.AdminNetwork {
 	ns := a.policy.Networks
 	by := func(is func(n *api.AdminNetwork) bool) *api.AdminNetwork {
@@ -55,8 +57,8 @@ func (a *admission) network(v api.Sighting) *api.AdminNetwork {
 	return nil
 }
 
-// lowestFree finds the lowest address of the network that nobody holds. The
-// lane, and the index on the addresses, keep it from being given twice.
+// lowestFree returns the lowest unreserved address in the network. The single writer
+// and the unique index on addresses prevent an address from being assigned twice.
 func (a *admission) lowestFree(n *api.AdminNetwork) (netip.Addr, error) {
 	if a.taken == nil {
 		a.taken = map[netip.Addr]bool{}
@@ -88,8 +90,9 @@ func (a *admission) lowestFree(n *api.AdminNetwork) (netip.Addr, error) {
 	return netip.Addr{}, nil
 }
 
-// forPolicy is lowestFree for a card that nobody asked for: those behind which
-// no machine said who it is leave some of a network to operators.
+// forPolicy returns the lowest free address for an automatically discovered NIC. NICs
+// with no identified machine may not use the part of the network that is reserved for
+// operators; in that case it returns a reason instead of an address.
 func (a *admission) forPolicy(n *api.AdminNetwork) (free netip.Addr, crowded string, err error) {
 	free, err = a.lowestFree(n)
 	if err != nil || !free.IsValid() {
@@ -101,7 +104,7 @@ func (a *admission) forPolicy(n *api.AdminNetwork) (free netip.Addr, crowded str
 	}
 	p := newPool(n, a.hosts)
 	if held := count.onNet[n.Name]; held >= p.total-p.reserve {
-		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by cards behind which no machine said who it is, and the rest is kept for operators: muster boot enroll %s gets one of those", held, n.Name, "NIC"), nil
+		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by NICs with no identified machine, and the rest are reserved for operators; run muster boot enroll %s to assign a reserved one", held, n.Name, "NIC"), nil
 	}
 	return free, "", nil
 }

@@ -23,14 +23,14 @@ ON CONFLICT (vendor, part) DO UPDATE SET version = excluded.version, set_at = ex
 	dropMinimum = define("firmware/drop", `DELETE FROM firmware_minimums WHERE vendor = $1 AND part = $2`)
 )
 
-// How the audit calls what is stated of firmware.
+// Audit actions for firmware minimums.
 const (
 	ActionMinimum   = "set_firmware_minimum"
 	ActionNoMinimum = "remove_firmware_minimum"
 )
 
-// AdoptDisk takes a disk that a node's host sees into the fleet. One that was
-// decommissioned comes as a new disk.
+// AdoptDisk adds a disk reported by a node's agent to the fleet. A previously
+// decommissioned disk gets a new ID.
 func (s *Store) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nodeID string, a api.AdoptDiskRequest) (out api.AdoptedDisk, err error) {
 	err = s.write(ctx, "adopting a disk", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
@@ -42,7 +42,7 @@ func (s *Store) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nod
 			return err
 		}
 		if last.source != api.SourceHost {
-			return api.Problemf(api.CodeConflict, "the host of node %s has not said yet which disks it has: it does once it is linked", m.node.Title())
+			return api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", m.node.Title())
 		}
 		h, err := last.hardware()
 		if err != nil {
@@ -53,8 +53,8 @@ func (s *Store) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nod
 			return err
 		}
 		serves := slices.ContainsFunc(m.disks, func(k *disk) bool { return k.identity == d.Identity() && k.state == api.DiskInService })
-		if why := inventory.Occupied(d.Disk); why != "" && !serves { // what is on one that serves is ours
-			return api.Problemf(api.CodeConflict, "disk %s of node %s is not adopted: %s", d.Describe(), m.node.Title(), why)
+		if why := inventory.Occupied(d.Disk); why != "" && !serves { // the data on an in-service disk is muster's own
+			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Describe(), m.node.Title(), why)
 		}
 		id, err := t.adopt(m, d)
 		if err != nil {
@@ -70,8 +70,7 @@ func (s *Store) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, nod
 	return out, err
 }
 
-// pluggedAs finds the disk that an operator names by serial number, WWN, identity
-// or path.
+// pluggedAs finds an attached disk by serial number, WWN, identity or path.
 func pluggedAs(n api.Node, h api.Hardware, name string) (d api.HardwareDisk, err error) {
 	var found []api.HardwareDisk
 	for _, d := range h.Disks {
@@ -86,13 +85,14 @@ func pluggedAs(n api.Node, h api.Hardware, name string) (d api.HardwareDisk, err
 	case 1:
 		return found[0], nil
 	case 0:
-		return d, api.Problemf(api.CodeNotFound, "node %s has no disk with the serial number, WWN or path %.80q: muster disk ls --unadopted", n.Title(), name)
+		return d, api.Problemf(api.CodeNotFound, "node %s has no disk with the serial number, WWN or path %.80q; see muster disk ls --unadopted", n.Title(), name)
 	}
-	return d, api.Problemf(api.CodeConflict, "%.80q names %d disks of node %s: name one by its WWN or path", name, len(found), n.Title())
+	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; use the WWN or path instead", name, len(found), n.Title())
 }
 
-// adopt raises the event on a disk that nothing stands in the way of but the
-// rows, and another node that still has it.
+// adopt applies the adopt event to a disk that the caller has found to be unoccupied.
+// It fails if the transition table forbids the event or the disk is in service on
+// another node.
 func (t *tx) adopt(m *machine, d api.HardwareDisk) (id string, err error) {
 	identity := d.Identity()
 	other, err := heldElsewhere(t, identity, m.node.ID)
@@ -100,7 +100,7 @@ func (t *tx) adopt(m *machine, d api.HardwareDisk) (id string, err error) {
 		return "", err
 	}
 	if other != "" {
-		return "", api.Problemf(api.CodeConflict, "disk %s is in service at another node still, as disk %s: expunge it there first, or put it back", d.Describe(), diskTitleOf(t, other))
+		return "", api.Problemf(api.CodeConflict, "disk %s is still in service on another node, as disk %s; expunge it there first, or put it back", d.Describe(), diskTitleOf(t, other))
 	}
 	at := slices.IndexFunc(m.disks, func(k *disk) bool { return k.identity == identity })
 	if at < 0 {
@@ -132,8 +132,8 @@ func (t *tx) adopt(m *machine, d api.HardwareDisk) (id string, err error) {
 	return id, t.putDisks(m, next, seq)
 }
 
-// heldElsewhere is the disk that is in service at another node and is the same
-// one.
+// heldElsewhere returns the ID of an in-service disk with the same identity on another
+// node, or "".
 func heldElsewhere(from source, identity, but string) (id string, err error) {
 	err = from.each(disksByIdentity, []any{identity}, func(scan func(...any) error) error {
 		var disk, node string
@@ -147,8 +147,9 @@ func heldElsewhere(from source, identity, but string) (id string, err error) {
 	return id, err
 }
 
-// adoptByPolicy takes in what is new, where the site's policy says so. A disk
-// that was adopted here once went for a reason; only an operator takes it back.
+// adoptByPolicy adopts new disks if the boot policy enables automatic adoption. It
+// skips disks that this node held before: they were removed for a reason, so only an
+// operator may adopt them again.
 func (t *tx) adoptByPolicy(m *machine, h api.Hardware) error {
 	p, err := findPolicy(t)
 	if err != nil || p.AdoptDisks != api.AdoptAuto {
@@ -166,9 +167,10 @@ func (t *tx) adoptByPolicy(m *machine, h api.Hardware) error {
 	return nil
 }
 
-// UnadoptedDisks are plugged into nodes, and not of the fleet.
+// UnadoptedDisks returns the disks that are attached to nodes but are not part of the
+// fleet.
 func (s *Store) UnadoptedDisks(ctx context.Context) (all []api.UnadoptedDisk, err error) {
-	err = s.snapshot(ctx, "looking for unadopted disks", func(r *reading) error {
+	err = s.snapshot(ctx, "listing unadopted disks", func(r *reading) error {
 		all = []api.UnadoptedDisk{}
 		return r.each(collectionsNow, nil, func(scan func(...any) error) error {
 			var node, hostname, document string
@@ -195,7 +197,8 @@ func (s *Store) UnadoptedDisks(ctx context.Context) (all []api.UnadoptedDisk, er
 	return unadopted(all, held), nil
 }
 
-// unadopted leaves out what the fleet holds, and says which were held once.
+// unadopted filters out in-service disks, and annotates disks that were adopted before
+// or are in service elsewhere.
 func unadopted(seen []api.UnadoptedDisk, held []api.NodeDisk) []api.UnadoptedDisk {
 	type key struct{ node, identity string }
 	live, before, elsewhere := map[key]bool{}, map[key]string{}, map[string]api.NodeDisk{}
@@ -214,14 +217,14 @@ func unadopted(seen []api.UnadoptedDisk, held []api.NodeDisk) []api.UnadoptedDis
 		}
 		u.PreviousDiskID = before[k]
 		if d, is := elsewhere[identity]; is && identity != "" && u.Refused == "" {
-			u.Refused = fmt.Sprintf("it is in service at node %s still, as disk %s", d.NodeID, d.ID)
+			u.Refused = fmt.Sprintf("it is still in service on node %s, as disk %s", d.NodeID, d.ID)
 		}
 		all = append(all, u)
 	}
 	return all
 }
 
-// UnadoptedMachines are known, and not of the fleet.
+// UnadoptedMachines returns the machines that are known but are not part of the fleet.
 func (s *Store) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine, error) {
 	all := []api.UnadoptedMachine{}
 	for after := ""; ; {
@@ -248,14 +251,15 @@ func (s *Store) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine, 
 	return all, err
 }
 
-// wayIn is what takes a machine in.
+// wayIn maps a registration state to the next step that brings the machine into the
+// fleet.
 var wayIn = map[api.RegistrationState]string{
-	api.Pending:       "muster registration approve CODE, which it shows",
+	api.Pending:       "muster registration approve CODE, with the code the machine displays",
 	api.AwaitingSetup: "muster registration approve-setup",
-	api.SettingUp:     "its setup runs",
+	api.SettingUp:     "wait for its setup to finish",
 }
 
-// FirmwareMinimums lists what is stated.
+// FirmwareMinimums returns all configured firmware minimums.
 func (s *Store) FirmwareMinimums(ctx context.Context) (all []api.FirmwareMinimum, err error) {
 	err = s.read(ctx, "listing firmware minimums", func(r *reading) error {
 		all, err = findMinimums(r)
@@ -277,17 +281,16 @@ func findMinimums(from source) ([]api.FirmwareMinimum, error) {
 	return all, err
 }
 
-// SetFirmwareMinimum states the least firmware of a part; the same again changes
-// nothing.
+// SetFirmwareMinimum sets the minimum firmware version for a part. It is idempotent.
 func (s *Store) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.Caller, m api.FirmwareMinimum) (api.FirmwareMinimum, error) {
 	m.Vendor, m.Part = oneLine(m.Vendor), oneLine(m.Part)
 	if err := checkLines("vendor", m.Vendor, "part", m.Part, "version", m.Version); err != nil {
 		return m, err
 	}
 	if m.Part == "" || m.Version == "" || len(m.Vendor)+len(m.Part)+len(m.Version) > 512 {
-		return m, api.Invalid("part", "a minimum is of a part, by its vendor's name for it, and a version; together at most 512 bytes")
+		return m, api.Invalid("part", "a firmware minimum needs the vendor's part name and a version, at most 512 bytes in total")
 	}
-	err := s.write(ctx, "stating a firmware minimum", now, by, func(t *tx) error {
+	err := s.write(ctx, "setting a firmware minimum", now, by, func(t *tx) error {
 		all, err := findMinimums(t)
 		if err != nil {
 			return err
@@ -310,7 +313,7 @@ func (s *Store) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.Ca
 
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
 
-// RemoveFirmwareMinimum states none any more.
+// RemoveFirmwareMinimum removes the minimum firmware version for a part.
 func (s *Store) RemoveFirmwareMinimum(ctx context.Context, now time.Time, by api.Caller, vendor, part string) error {
 	vendor, part = oneLine(vendor), oneLine(part)
 	return s.write(ctx, "removing a firmware minimum", now, by, func(t *tx) error {
@@ -319,7 +322,7 @@ func (s *Store) RemoveFirmwareMinimum(ctx context.Context, now time.Time, by api
 			return err
 		}
 		if n == 0 {
-			return api.Problemf(api.CodeNotFound, "no minimum is stated for %.80q of %.80q", part, vendor)
+			return api.Problemf(api.CodeNotFound, "no firmware minimum is set for part %.80q of vendor %.80q", part, vendor)
 		}
 		_, err = t.record(ActionNoMinimum, "firmware", detail{"vendor": vendor, "part": part})
 		return err

@@ -14,15 +14,17 @@ import (
 )
 
 const (
-	// conflictsKept is how many newcomers are remembered with an incumbent.
+	// conflictsKept is the maximum number of conflicting machines recorded on one
+	// registration.
 	conflictsKept = 8
-	// conflictAgain is how long one newcomer, who announces itself every
-	// minute, is not written down again.
+	// conflictAgain is the minimum interval between audit entries for one conflicting
+	// machine, which announces itself every minute.
 	conflictAgain = time.Hour
 )
 
-// Announce hears a machine that says over the boot bus what it is. A machine
-// that the evidence says is another one is refused, and noted on the incumbent.
+// Announce processes a machine's announcement from the boot bus. If the hardware
+// evidence conflicts with a registered machine, the announcement is rejected and the
+// conflict is recorded on the existing registration.
 func (s *Store) Announce(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
 	var reply api.Announced
 	uuid, what, err := read(a.ServerUUID, a.Sysinfo)
@@ -30,13 +32,13 @@ func (s *Store) Announce(ctx context.Context, now time.Time, by api.Caller, a ap
 		return reply, err
 	}
 	if what.facts.UUID != uuid {
-		return reply, api.Invalid("sysinfo.UUID", "it says %s, but the machine came as %s", what.facts.UUID, uuid)
+		return reply, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", what.facts.UUID, uuid)
 	}
 	if a.MAC, err = api.ParseMAC(a.MAC); err != nil {
 		return reply, api.Invalid("mac", "%v", err)
 	}
 	if a.Session == "" {
-		return reply, api.Invalid("session", "an announcement comes over a bus session")
+		return reply, api.Invalid("session", "an announcement requires a bus session")
 	}
 	if err := checkLines("session", a.Session, "source", a.Source, "public_key", a.PublicKey, "booter", a.Booter, "run", a.Run); err != nil {
 		return reply, err
@@ -59,19 +61,20 @@ func (s *Store) Announce(ctx context.Context, now time.Time, by api.Caller, a ap
 	return reply, err
 }
 
-// checkLines refuses, by its field's name, what is not one short printable
-// line. It takes fields and texts in turn.
+// checkLines validates that each value is a single short printable line. Its arguments
+// alternate between field name and value.
 func checkLines(pairs ...string) error {
 	for i := 0; i < len(pairs); i += 2 {
 		if s := pairs[i+1]; len(s) > 512 || !api.Printable(s) {
-			return api.Invalid(pairs[i], "it is not one printable line of at most 512 bytes")
+			return api.Invalid(pairs[i], "must be one printable line of at most 512 bytes")
 		}
 	}
 	return nil
 }
 
-// announce returns a refusal apart from the error, because what it leads to is
-// kept: the conflict on the incumbent, and the void of an approval.
+// announce applies an announcement. It returns a rejection separately from err because
+// a rejection's side effects must be committed: the conflict on the existing
+// registration, and the voiding of an approval.
 func (t *tx) announce(uuid string, a api.Announcement, what said) (reply api.Announced, refused, err error) {
 	m, err := t.load(uuid, a.MAC)
 	if err != nil {
@@ -96,9 +99,9 @@ func (t *tx) announce(uuid string, a api.Announcement, what said) (reply api.Ann
 			return reply, nil, err
 		}
 	}
-	// Another machine that speaks for itself, by its own NIC, is a newcomer who
-	// waits: nothing of the incumbent's setup is ever sent to it, and if it
-	// could end that setup, two machines with one UUID could never be set up.
+	// A different machine on its own NIC only waits as a conflicting machine. It never
+	// receives anything from the existing machine's setup, and it must not be able to
+	// end that setup: otherwise two machines with one UUID could never be set up.
 	if f.SameMachine || a.MAC == m.reg.bootMAC {
 		if err := t.newcomer(m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.reg.goneBefore(a)); err != nil {
 			return reply, nil, err
@@ -128,8 +131,8 @@ func (t *tx) announce(uuid string, a api.Announcement, what said) (reply api.Ann
 	return reply, nil, err
 }
 
-// listen keeps what a machine announces that may: one that waits for its setup says
-// all of itself, of any other it is enough that it is there.
+// listen stores an accepted announcement. In awaiting_setup it stores the full sysinfo.
+// In other states it updates last_seen, and rebinds the bus session during setup.
 func (t *tx) listen(m *machine, next lifecycle.State, a api.Announcement, what said) (reply api.Announced, err error) {
 	reply.State = next.Registration
 	if next.Registration == api.AwaitingSetup {
@@ -140,15 +143,15 @@ func (t *tx) listen(m *machine, next lifecycle.State, a api.Announcement, what s
 		return reply, err
 	}
 	if m.had == api.SettingUp && m.reg.session != a.Session {
-		// The machine came back while its install runs.
+		// The machine reconnected during its setup.
 		return reply, t.rebind(m, a)
 	}
 	return reply, nil
 }
 
-// admitted tells whether a new machine may announce itself: by the policy, or
-// by a slot of an enrollment window, which it then takes. Neither approves
-// anything.
+// admitted reports whether a new machine may announce itself, either because the policy
+// allows it or because an enrollment window is open. In the second case it returns the
+// window, and the caller takes a slot. Admission does not approve the machine.
 func (t *tx) admitted() (slot *api.Window, ok bool, err error) {
 	p, err := findPolicy(t)
 	if err != nil || p.AutoEnroll {
@@ -161,10 +164,10 @@ func (t *tx) admitted() (slot *api.Window, ok bool, err error) {
 	return &w, true, nil
 }
 
-// judge finds the machine that the one of m is in conflict with: the holder of
-// its UUID, or whose cards or disks it has, or, when it is registered itself,
-// whose cards it shows for the first time. Nil: nothing speaks against it.
-// The machines of but are passed over.
+// judge returns the registered machine that the announcing machine conflicts with, or
+// nil. That is the owner of its UUID, NICs or disks or, if m is already registered, the
+// owner of a NIC that m reports for the first time. Machines whose UUID is in the
+// trailing arguments are ignored.
 func (t *tx) judge(m *machine, sh *inventory.Shared, what said, but ...string) (*machine, inventory.Verdict, error) {
 	if m.had == lifecycle.NoRegistration {
 		return t.rival(m.uuid, sh, sh.Evidence(what.facts), but...)
@@ -177,41 +180,41 @@ func (t *tx) judge(m *machine, sh *inventory.Shared, what said, but ...string) (
 	return h, v, err
 }
 
-// waiting tells a newcomer, and whoever reads it, why it waits and what can be
-// done about it.
+// waiting adds the reason for a conflict, and the actions that resolve it, to a
+// rejection.
 func waiting(err error, v inventory.Verdict) error {
 	var p *api.Problem
 	if !errors.As(err, &p) {
 		return err
 	}
 	q := *p
-	q.Detail = fmt.Sprintf("%s: %s. It waits for an operator's word: see muster machine ls, then say one of %s", p.Detail, v.Reason, strings.Join(v.Case.Verbs(), ", "))
+	q.Detail = fmt.Sprintf("%s: %s. An operator must resolve the conflict: see muster machine ls, then choose one of %s", p.Detail, v.Reason, strings.Join(v.Case.Verbs(), ", "))
 	q.Allowed = v.Case.Verbs()
 	return &q
 }
 
-// defaultUUID refuses a machine that calls itself what many boards do, and sees
-// to it that its next boot tells it another UUID.
+// defaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
+// UUID for its next boot.
 func (t *tx) defaultUUID(m *machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, what said) (refused, err error) {
 	own, ok := sh.Own(what.facts.Serial, mac)
 	if i := m.boot(mac); i >= 0 && m.boots[i].stored != lifecycle.Unseen && m.boots[i].AssignedUUID != "" {
 		own, ok = m.boots[i].AssignedUUID, true
 	} else if i >= 0 && ok && m.boots[i].stored != lifecycle.Unseen {
-		if err := t.give(m.boots[i], own, "its UUID "+uuid+" is on many boards"); err != nil {
+		if err := t.give(m.boots[i], own, "its UUID "+uuid+" is shared by many boards"); err != nil {
 			return nil, err
 		}
 	}
 	vendor := row.Vendor
 	if vendor == "" {
-		vendor = "an operator marked it so"
+		vendor = "marked by an operator"
 	}
 	if !ok {
-		return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s), and neither the machine's serial number nor its MAC address is its own: give it one with muster boot set %s --uuid UUID, and restart it", uuid, vendor, mac), nil
+		return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s), and neither the machine's serial number nor its MAC address is unique; assign a UUID with muster boot set %s --uuid UUID, and restart the machine", uuid, vendor, mac), nil
 	}
-	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s): restart the machine, it is told to call itself %s", uuid, vendor, own), nil
+	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); restart the machine so that it uses its assigned UUID %s", uuid, vendor, own), nil
 }
 
-// give writes down which UUID the machine behind a card must call itself.
+// give records the UUID that the machine behind a NIC must use.
 func (t *tx) give(r *record, own, why string) error {
 	r.AssignedUUID, r.AwaitsUUID = own, false
 	seq, err := t.record("own_uuid", recordSubject(r.MAC), detail{"own_uuid": own, "why": why})
@@ -221,18 +224,19 @@ func (t *tx) give(r *record, own, why string) error {
 	return t.putRecord(r, seq)
 }
 
-// spell sees to it that a machine that came in the other byte order comes as it
-// is registered from its next boot on.
+// spell handles a machine that announced its UUID in the opposite byte order, by
+// assigning it the registered form for its next boot.
 func (t *tx) spell(m *machine, a api.Announcement) error {
 	i := m.boot(a.MAC)
 	if said, err := api.ParseUUID(a.ServerUUID); err != nil || said == m.uuid || i < 0 || m.boots[i].stored == lifecycle.Unseen || m.boots[i].AssignedUUID != "" {
 		return nil
 	}
-	return t.give(m.boots[i], m.uuid, "it came in the other byte order")
+	return t.give(m.boots[i], m.uuid, "it announced its UUID in the opposite byte order")
 }
 
-// hear writes down what a bare machine said. Its disks must be surveyed over
-// the session that it speaks on now.
+// hear stores the announcement of a machine that awaits setup. It reports whether a
+// disk survey is needed: a survey is valid only for the bus session that it was made
+// on.
 func (t *tx) hear(m *machine, next lifecycle.State, a api.Announcement, what said) (survey bool, err error) {
 	r := m.reg
 	isNew := m.had == lifecycle.NoRegistration
@@ -243,7 +247,7 @@ func (t *tx) hear(m *machine, next lifecycle.State, a api.Announcement, what sai
 	}
 	r.LastSeen, r.bootMAC, r.publicKey = t.now, a.MAC, a.PublicKey
 	r.attach(a)
-	if moved || r.surveySession != a.Session { // it may have come back during a setup that then failed
+	if moved || r.surveySession != a.Session { // it may have reconnected during a setup that then failed
 		r.SurveyedAt, r.surveySession = nil, ""
 	}
 	seq := r.seq
@@ -263,8 +267,7 @@ func (t *tx) hear(m *machine, next lifecycle.State, a api.Announcement, what sai
 	return r.SurveyedAt == nil, t.keepSysinfo(m, what)
 }
 
-// rebind notes the session of a machine that came back in the middle of its
-// own install.
+// rebind records the new bus session of a machine that reconnected during its setup.
 func (t *tx) rebind(m *machine, a api.Announcement) error {
 	m.reg.LastSeen = t.now
 	m.reg.attach(a)
@@ -276,7 +279,7 @@ func (t *tx) rebind(m *machine, a api.Announcement) error {
 	if err := t.putRegistration(m.reg, m.had); err != nil {
 		return err
 	}
-	return t.tellSetup(m, "the machine is back on the boot bus, at booter "+a.Booter)
+	return t.tellSetup(m, "the machine reconnected to the boot bus at booter "+a.Booter)
 }
 
 func (t *tx) noteConflict(m *machine, c api.Conflict) error {
@@ -301,9 +304,9 @@ func (t *tx) noteConflict(m *machine, c api.Conflict) error {
 	return t.putRegistration(r, m.had)
 }
 
-// Survey writes down what a read-only look at a machine's disks found.
+// Survey stores the result of a read-only inspection of a machine's disks.
 func (s *Store) Survey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, v api.Survey) error {
-	return s.write(ctx, "keeping a disk survey", now, by, func(t *tx) error {
+	return s.write(ctx, "saving a disk survey", now, by, func(t *tx) error {
 		m, err := t.load(serverUUID)
 		if err != nil {
 			return err
@@ -331,13 +334,13 @@ func (s *Store) Survey(ctx context.Context, now time.Time, by api.Caller, server
 	})
 }
 
-// SessionChanged hears that a machine's bus session ended, or that another
-// connection holds or tried to hold the machine's name.
+// SessionChanged records that a machine's bus session ended, or that another connection
+// took or tried to take the machine's name.
 func (s *Store) SessionChanged(ctx context.Context, now time.Time, by api.Caller, serverUUID string, c api.SessionChange) error {
 	if err := checkLines("session", c.Session, "lost", c.Lost, "mac", c.MAC, "source", c.Source, "public_key", c.PublicKey, "reason", c.Reason); err != nil {
 		return err
 	}
-	return s.write(ctx, "hearing of a bus session", now, by, func(t *tx) error {
+	return s.write(ctx, "recording a bus session change", now, by, func(t *tx) error {
 		m, err := t.load(serverUUID)
 		if err != nil || m.had == lifecycle.NoRegistration {
 			return err
@@ -354,7 +357,7 @@ func (s *Store) SessionChanged(ctx context.Context, now time.Time, by api.Caller
 		if c.Lost == "" || c.Lost != m.reg.session {
 			return nil
 		}
-		// An approval needs a machine that is there.
+		// An approval requires a connected machine.
 		return t.lost(m, c.Reason, detail{"mac": c.MAC, "address": c.Source, "booter": m.reg.link.booter})
 	})
 }

@@ -10,28 +10,28 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A Session is one bus session of a machine.
+// Session identifies one boot bus session of a machine.
 type Session struct {
-	Session   string // empty: not connected
+	Session   string // empty if the machine is not connected
 	PublicKey string
 }
 
-// A Ground is all that a setup of one machine is planned from, as of one moment.
+// Ground is a consistent snapshot of the inputs for planning one machine's setup.
 type Ground struct {
 	Registration api.Registration
-	Session      Session       // that an approval would be bound to
-	Image        *api.ImageRef // that it would pin
-	// Expected is what was imported for this machine; nil: nothing.
+	Session      Session       // the session that an approval would be bound to
+	Image        *api.ImageRef // the image that an approval would pin
+	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
-	// Warnings are about what is odd of the machine, and its firmware.
+	// Warnings describe identity anomalies and outdated firmware.
 	Warnings []string
 }
 
-// SetupGround reads what a setup would be planned from. A machine whose state
-// allows no approval has none: the error is the rows' refusal.
+// SetupGround returns the inputs for planning a setup. If the machine's state does not
+// allow an approval, it returns the lifecycle error.
 func (s *Store) SetupGround(ctx context.Context, serverUUID string) (Ground, error) {
 	var g Ground
-	err := s.snapshot(ctx, "reading what a setup is planned from", func(r *reading) error {
+	err := s.snapshot(ctx, "reading setup inputs", func(r *reading) error {
 		m, err := findMachine(r, serverUUID)
 		if err != nil {
 			return err
@@ -39,7 +39,7 @@ func (s *Store) SetupGround(ctx context.Context, serverUUID string) (Ground, err
 		if m.had == lifecycle.NoRegistration {
 			return unknownMachine(serverUUID)
 		}
-		// Only the state is asked about: all else is to be found out yet.
+		// Check only the state. The other preconditions are checked at approval.
 		if _, _, err := m.raise(lifecycle.ApproveSetup, lifecycle.Facts{
 			SessionAlive: true, Surveyed: true, Layout: true, PlanSeen: true, Confirmed: true}); err != nil {
 			return err
@@ -52,7 +52,7 @@ func (s *Store) SetupGround(ctx context.Context, serverUUID string) (Ground, err
 		g.Registration.DisconnectReason = m.reg.away()
 		for _, b := range m.boots {
 			if b.State == api.BootDecommissioned {
-				g.Warnings = append(g.Warnings, fmt.Sprintf("its network card %[1]s is decommissioned, and boots nothing after the setup: if it is the one to boot from, first muster boot reactivate %[1]s", b.MAC))
+				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
 			}
 		}
 		return g.look(r)
@@ -60,7 +60,7 @@ func (s *Store) SetupGround(ctx context.Context, serverUUID string) (Ground, err
 	return g, err
 }
 
-// look adds what was imported for the machine, and what is to be warned of.
+// look adds the machine's imported row and its warnings.
 func (g *Ground) look(r *reading) error {
 	uuid := g.Registration.ServerUUID
 	xs, err := findExpected(r, expectedMet, uuid)
@@ -75,14 +75,15 @@ func (g *Ground) look(r *reading) error {
 		return err
 	}
 	if n != nil && n.Case == string(inventory.ImportDiffers) {
-		g.Warnings = append(g.Warnings, fmt.Sprintf("it is not what was imported: %s (muster machine show %s)", n.Reason, n.ID))
+		g.Warnings = append(g.Warnings, fmt.Sprintf("the machine differs from its imported row: %s (muster machine show %s)", n.Reason, n.ID))
 	}
 	below, err := belowMinimum(r, uuid)
 	g.Warnings = append(g.Warnings, below...)
 	return err
 }
 
-// belowMinimum warns of a machine's firmware, as it was collected last.
+// belowMinimum checks the machine's latest inventory against the firmware minimums and
+// returns warnings.
 func belowMinimum(from source, uuid string) ([]string, error) {
 	minimums, err := findMinimums(from)
 	if err != nil || len(minimums) == 0 {
@@ -96,20 +97,20 @@ func belowMinimum(from source, uuid string) ([]string, error) {
 	return inventory.BelowMinimum(h, minimums), err
 }
 
-// An Approval is what an operator approved, computed and checked by the
-// caller. The store binds it to the session that it was computed for.
+// Approval is an operator's approval of a setup plan, computed and validated by the
+// caller. The store binds it to the bus session that it was computed for.
 type Approval struct {
 	Plan     api.SetupPlan
-	Seen     string  // the plan's digest as the operator saw it
-	Session  Session // of the survey that the plan was made from
+	Seen     string  // digest of the plan that the operator saw
+	Session  Session // session of the survey that the plan is based on
 	Survey   time.Time
 	Layout   bool // the layout can be built from the surveyed disks
-	Confirm  bool // the operator repeated the serial number
+	Confirm  bool // the operator confirmed the serial number
 	Deadline time.Time
 }
 
-// ApproveSetup is the only way into setting_up. It mints nothing but ids: the
-// secrets are made when the bundle is taken.
+// ApproveSetup approves a setup. It is the only transition into setting_up. It
+// generates only IDs; secrets are generated when the bundle is fetched.
 func (s *Store) ApproveSetup(ctx context.Context, now time.Time, by api.Caller, serverUUID string, a Approval) (api.SetupGrant, error) {
 	var grant api.SetupGrant
 	err := s.write(ctx, "approving a setup", now, by, func(t *tx) error {

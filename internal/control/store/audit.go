@@ -32,19 +32,19 @@ SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit
 WHERE seq > $1 AND subject = $2 ORDER BY seq LIMIT $3`)
 )
 
-// chain is the end of the audit chain inside a group's transaction. It is read
-// when the first entry is written, so that what writes none depends on none.
-// With it is a number that would take a reading of many rows: its row is what
-// every change reads and writes in any case.
+// chain is the head of the audit chain within a batch's transaction. It is read lazily
+// with the first entry, so a transaction that writes no entry does not depend on it. It
+// also carries a counter that would otherwise need a table scan, because every change
+// reads and writes this row anyway.
 type chain struct {
 	read    bool
 	first   int64
 	seq     int64
 	hash    string
-	waiting int // machines that nobody approved, see machinesWaiting
+	waiting int // number of unapproved machines
 }
 
-// keep stores the new end of the chain.
+// keep stores the new head of the chain.
 func (h chain) keep(ctx context.Context, c *session) error {
 	if h.seq == h.first {
 		return nil
@@ -56,14 +56,14 @@ func (h chain) keep(ctx context.Context, c *session) error {
 	return err
 }
 
-// detail is what an audit entry says beside who did what to whom. Its JSON has
-// sorted keys.
+// detail holds an audit entry's data besides actor, action and subject. Its JSON
+// encoding has sorted keys.
 type detail map[string]any
 
 const entryColumns = 8
 
-// record writes one audit entry and returns its position, which is that of the
-// change in the feed. Detail must hold nothing secret.
+// record appends an audit entry and returns its sequence number, which is also the
+// change's position in the feed. The detail must not contain secrets.
 func (t *dbTx) record(action, subject string, d detail) (int64, error) {
 	e, row, err := t.link(action, subject, d)
 	if err == nil {
@@ -72,7 +72,7 @@ func (t *dbTx) record(action, subject string, d detail) (int64, error) {
 	return e.Seq, err
 }
 
-// link makes the next entry of the chain, and its row, which is yet to be written.
+// link builds the next entry of the chain and its row. The caller must insert the row.
 func (t *dbTx) link(action, subject string, d detail) (e api.AuditEntry, row []any, err error) {
 	if err := t.readHead(); err != nil {
 		return e, nil, err
@@ -122,17 +122,17 @@ func (t *dbTx) readHead() error {
 		return err
 	}
 	if !found {
-		return fmt.Errorf("the audit chain has lost its head")
+		return fmt.Errorf("the audit head row is missing")
 	}
 	h.first = h.seq
 	t.chain = h
 	return nil
 }
 
-// Audit returns entries above f.After, oldest first: 1000 when no limit is set.
+// Audit returns the entries after f.After, oldest first. The default limit is 1000.
 func (d *DB) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
 	es := []api.AuditEntry{}
-	err := d.read(ctx, "listing the audit", func(r *reading) error {
+	err := d.read(ctx, "listing the audit log", func(r *reading) error {
 		es = es[:0]
 		q, args := entriesAfter, []any{f.After, limit(f.Limit)}
 		if f.Subject != "" {
@@ -163,17 +163,16 @@ func limit(n int) int {
 	return n
 }
 
-// VerifyAudit walks the chain from its beginning and names the first entry
-// that is not what was written.
+// VerifyAudit checks the whole hash chain and reports the first entry that was altered.
 func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	var v api.AuditVerdict
-	err := d.snapshot(ctx, "verifying the audit", func(r *reading) error {
+	err := d.snapshot(ctx, "verifying the audit log", func(r *reading) error {
 		v = api.AuditVerdict{OK: true}
 		var head chain
 		if found, err := r.get(getHead, nil, &head.seq, &head.hash, &head.waiting); err != nil {
 			return err
 		} else if !found {
-			v.OK, v.BrokenAt, v.Reason = false, 1, "the record of the chain's end is missing"
+			v.OK, v.BrokenAt, v.Reason = false, 1, "the audit head row is missing"
 			return nil
 		}
 		for v.OK {
@@ -200,21 +199,22 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	return v, err
 }
 
-// Head is the position of the last change that is durable.
+// Head returns the sequence number of the last committed change.
 func (d *DB) Head(ctx context.Context) (int64, error) {
 	var seq int64
-	err := d.read(ctx, "reading the feed's position", func(r *reading) error {
+	err := d.read(ctx, "reading the feed position", func(r *reading) error {
 		_, err := r.get(headSeq, nil, &seq)
 		return err
 	})
 	return seq, err
 }
 
-// Times are stored as microseconds since 1970, which both engines keep exactly.
+// micro converts t to microseconds since the Unix epoch, which both engines store
+// exactly.
 func micro(t time.Time) int64     { return t.UnixMicro() }
 func fromMicro(n int64) time.Time { return time.UnixMicro(n).UTC() }
 
-// Optional times are NULL or microseconds.
+// microPtr converts an optional time to microseconds or NULL.
 func microPtr(t *time.Time) any {
 	if t == nil {
 		return nil

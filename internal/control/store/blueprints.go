@@ -23,46 +23,46 @@ var (
 	addBlueprint   = define("blueprints/add", `
 INSERT INTO blueprints (number, blueprint_id, parent_id, made_at, made_by, why, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
 	oldBlueprints = define("blueprints/forget", `DELETE FROM blueprints WHERE number < $1`)
-	// Whoever set the target first wins: the parent must be it still.
+	// Compare-and-swap: the parent must still be the target.
 	setTarget   = define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
 	setPlanning = define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
 )
 
-// How the audit calls what happens to blueprints.
+// Audit actions for blueprints.
 const (
 	ActionSetTarget       = "set_target"
 	ActionPlanning        = "planning"
 	ActionPruneBlueprints = "prune_blueprints"
 )
 
-// theTargetRef names the blueprint that is the target, where one is asked for.
+// theTargetRef is the blueprint reference that selects the current target.
 const theTargetRef = "target"
 
 func findTarget(from source) (t api.BlueprintTarget, err error) {
 	var at *int64
 	found, err := from.get(theTarget, nil, &t.Number, &t.ID, &t.Planning, &at, &t.SetBy, &t.Reason)
 	if err == nil && !found {
-		err = fmt.Errorf("the row of the target is gone")
+		err = fmt.Errorf("the blueprint target row is missing")
 	}
 	t.SetAt = fromMicroPtr(at)
 	return t, err
 }
 
-// NewBlueprintID is the id of a blueprint that is about to be made.
+// NewBlueprintID returns an ID for a new blueprint.
 func (s *Store) NewBlueprintID(now time.Time) (string, error) { return s.newUUID(now.UnixMilli()) }
 
-// SetTarget makes the target's child the target, and the placements and moves
-// what it says, in one transaction. It is refused with a conflict whose state is
-// the target's id when the parent is not the target any more, when planning was
-// stopped, and when a node that is to get something was meanwhile cut off or
-// declared by hand: then the plan is made again. Nobody may write to b
+// SetTarget makes b, a child of the current target, the new target, and updates
+// placements and moves to match in the same transaction. It returns a conflict, with
+// the current target's ID as its state, if the parent is no longer the target, if
+// planning is stopped, or if a node that gains a placement has since been expunged or
+// become manually managed. The caller should then plan again. b must not be modified
 // afterwards.
 func (s *Store) SetTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
 	return s.setTarget(ctx, now, by, b, report, false)
 }
 
-// SetTargetByHand is SetTarget while planning is stopped: of what an operator
-// made of an older blueprint.
+// SetTargetByHand is like SetTarget, but requires planning to be stopped. Operators use
+// it to restore an older blueprint.
 func (s *Store) SetTargetByHand(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
 	return s.setTarget(ctx, now, by, b, report, true)
 }
@@ -97,7 +97,7 @@ func (s *Store) setTarget(ctx context.Context, now time.Time, by api.Caller, b *
 		if was.ID != b.Parent {
 			return stale(b, was)
 		}
-		for i := 0; byHand && i < len(b.Modules); i++ { // an older one may have outlived its secrets
+		for i := 0; byHand && i < len(b.Modules); i++ { // an older blueprint may refer to deleted secrets
 			if err := secretsThere(t, b.Modules[i].Secrets()); err != nil {
 				return err
 			}
@@ -129,14 +129,15 @@ func (s *Store) setTarget(ctx context.Context, now time.Time, by api.Caller, b *
 	return e, err
 }
 
-// mayFollow: either planners set the target or people do.
+// mayFollow checks that the planner sets the target only while planning is enabled, and
+// operators only while it is stopped.
 func mayFollow(was api.BlueprintTarget, byHand bool) error {
 	if was.Planning != byHand {
 		return nil
 	}
 	p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s", was.SetBy, was.Reason, named(was))
 	if byHand {
-		p = api.Problemf(api.CodeConflict, "planning goes on, and the next plan would make of the fleet what is wanted again: stop it first (muster blueprint disable --reason WHY), or want other modules (muster module wanted)")
+		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster blueprint disable --reason WHY), or select other modules (muster module wanted)")
 	}
 	p.State = was.ID
 	return p
@@ -149,10 +150,9 @@ func named(t api.BlueprintTarget) string {
 	return fmt.Sprintf("blueprint %d (%s)", t.Number, t.ID)
 }
 
-// stale says that somebody else was faster, or the parent older than its author
-// knew.
+// stale returns the conflict for a blueprint whose parent is no longer the target.
 func stale(b *api.Blueprint, is api.BlueprintTarget) error {
-	p := api.Problemf(api.CodeConflict, "blueprint %s was made from %s, and the target is %s: it was discarded, and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), named(is))
+	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; it was discarded and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), named(is))
 	p.State = is.ID
 	return p
 }
@@ -175,8 +175,8 @@ func (s *Store) staleNow(ctx context.Context, b *api.Blueprint) error {
 	return stale(b, is)
 }
 
-// Target is which blueprint is to be made true, and that blueprint, nil when
-// there is none yet. It is shared: nobody may write to it.
+// Target returns the target and its blueprint, which is nil if there is none yet. The
+// blueprint is shared and must not be modified.
 func (s *Store) Target(ctx context.Context) (is api.BlueprintTarget, b *api.Blueprint, err error) {
 	err = s.snapshot(ctx, "reading the target", func(r *reading) (err error) {
 		is, b, err = s.findTargetBlueprint(r)
@@ -199,7 +199,7 @@ func (s *Store) findTargetBlueprint(r source) (is api.BlueprintTarget, b *api.Bl
 	return is, &d.Blueprint, err
 }
 
-// Blueprint is one by its id or its number, or the target.
+// Blueprint returns a blueprint by ID, by number, or by the reference "target".
 func (s *Store) Blueprint(ctx context.Context, ref string) (d api.BlueprintDetail, err error) {
 	err = s.snapshot(ctx, "reading a blueprint", func(r *reading) (err error) {
 		d, err = s.findBlueprint(r, ref)
@@ -235,9 +235,9 @@ func (s *Store) findBlueprint(r source, ref string) (d api.BlueprintDetail, err 
 	})
 	if d.Target = d.Number == is.Number; err == nil && !found {
 		if ref == theTargetRef {
-			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet: the first is made once a node or a module is there, and planning is allowed")
+			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
 		}
-		err = api.Problemf(api.CodeNotFound, "there is no blueprint %.64q: name one by its number or id, or say target; old ones are pruned", ref)
+		err = api.Problemf(api.CodeNotFound, "there is no blueprint %.64q; use a number, an ID or \"target\" (old blueprints are pruned)", ref)
 	}
 	return d, err
 }
@@ -249,22 +249,22 @@ func scanBlueprint(scan func(...any) error, more ...any) (e api.BlueprintEntry, 
 	return e, err
 }
 
-// blueprintsKept is how many of the target's ancestors stay by themselves, give or
-// take a hundred.
+// blueprintsKept is the number of the target's ancestors that automatic pruning
+// retains. Pruning runs once per 100 blueprints.
 const blueprintsKept = 1000
 
-// lookBack is how many blueprints are searched for what was done last.
+// lookBack is the number of recent blueprints searched for a subject's last change.
 const lookBack = 200
 
-// LastChange is what the newest blueprint did that did anything about a node, a
-// disk or a placement; nil: none of the newest did.
+// LastChange returns the most recent planned change to a node, disk or placement, or
+// nil if no recent blueprint changed it.
 func (s *Store) LastChange(ctx context.Context, kind api.Subject, id string) (found *api.ExplainedChange, err error) {
 	about := map[api.Subject]func(l *api.PlanLine) bool{
 		api.SubjectNode:      func(l *api.PlanLine) bool { return l.Node == id },
 		api.SubjectDisk:      func(l *api.PlanLine) bool { return l.Disk == id },
 		api.SubjectPlacement: func(l *api.PlanLine) bool { return l.Placement == id },
 	}[kind]
-	err = s.read(ctx, "looking for the last change", func(r *reading) error {
+	err = s.read(ctx, "finding the last change", func(r *reading) error {
 		found = nil
 		return r.each(reportsBack, []any{lookBack}, func(scan func(...any) error) error {
 			c := &api.ExplainedChange{}
@@ -291,8 +291,8 @@ func (s *Store) LastChange(ctx context.Context, kind api.Subject, id string) (fo
 	return found, err
 }
 
-// Blueprints are those numbered below before, the newest first; 0: from the
-// newest on.
+// Blueprints returns the blueprints numbered below before, newest first. If before is
+// 0, it starts at the newest.
 func (s *Store) Blueprints(ctx context.Context, before int64, most int) (all []api.BlueprintEntry, err error) {
 	if before <= 0 {
 		before = 1<<63 - 1
@@ -313,14 +313,14 @@ func (s *Store) Blueprints(ctx context.Context, before int64, most int) (all []a
 	return all, err
 }
 
-// SetPlanning allows or stops planning. Whoever stops it says why.
+// SetPlanning enables or stops planning. Stopping requires a reason.
 func (s *Store) SetPlanning(ctx context.Context, now time.Time, by api.Caller, on bool, reason string) (is api.BlueprintTarget, err error) {
 	if !on || reason != "" {
 		if err := checkReason(reason); err != nil {
 			return is, err
 		}
 	}
-	err = s.write(ctx, "allowing or stopping planning", now, by, func(t *tx) error {
+	err = s.write(ctx, "enabling or stopping planning", now, by, func(t *tx) error {
 		if is, err = findTarget(t); err != nil || is.Planning == on && is.Reason == reason {
 			return err
 		}
@@ -334,7 +334,8 @@ func (s *Store) SetPlanning(ctx context.Context, now time.Time, by api.Caller, o
 	return is, err
 }
 
-// Generations are the newest that each node was declared, by whomever.
+// Generations returns each node's latest declared generation, whether planned or
+// manual.
 func (s *Store) Generations(ctx context.Context) (all map[string]int64, err error) {
 	err = s.read(ctx, "reading generations", func(r *reading) error {
 		all = map[string]int64{}
@@ -349,13 +350,13 @@ func (s *Store) Generations(ctx context.Context) (all map[string]int64, err erro
 	return all, err
 }
 
-// PruneBlueprints forgets all but the target and the newest of its ancestors,
-// and tells how many those were.
+// PruneBlueprints deletes all blueprints except the target and its most recent
+// ancestors. It returns the number deleted.
 func (s *Store) PruneBlueprints(ctx context.Context, now time.Time, by api.Caller, ancestors int64) (forgotten int64, err error) {
 	if ancestors < 0 {
-		return 0, api.Invalid("keep", "keep 0 ancestors or more: the target itself always stays")
+		return 0, api.Invalid("keep", "must be 0 or more; the target itself is always kept")
 	}
-	err = s.write(ctx, "forgetting old blueprints", now, by, func(t *tx) error {
+	err = s.write(ctx, "pruning blueprints", now, by, func(t *tx) error {
 		is, err := findTarget(t)
 		if err != nil {
 			return err
@@ -369,8 +370,8 @@ func (s *Store) PruneBlueprints(ctx context.Context, now time.Time, by api.Calle
 	return forgotten, err
 }
 
-// pack is a document as it is kept: of ten thousand placements it is a tenth of
-// its length.
+// pack encodes v as gzipped JSON. A blueprint with 10,000 placements shrinks to a tenth
+// of its size.
 func pack(v any) ([]byte, error) {
 	text, err := json.Marshal(v)
 	if err != nil {

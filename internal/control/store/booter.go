@@ -25,12 +25,11 @@ ON CONFLICT (name) DO UPDATE SET document = excluded.document, last_seen = exclu
 	bootersAll   = define("booters/list", `SELECT document, last_seen FROM booters ORDER BY name`)
 )
 
-// BooterFeed returns what changed after a position, as of one moment. A
-// position that this store has never reached (it was restored from a backup)
-// counts as none.
+// BooterFeed returns a consistent snapshot of the changes after a feed position. A
+// position beyond the head, as after a restore from backup, is treated as 0.
 func (s *Store) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, error) {
 	var f api.BooterFeed
-	err := s.snapshot(ctx, "reading the booter's feed", func(r *reading) error {
+	err := s.snapshot(ctx, "reading the booter feed", func(r *reading) error {
 		f = api.BooterFeed{Installs: []api.Install{}}
 		from := after
 		if _, err := r.get(headSeq, nil, &f.Seq); err != nil {
@@ -72,14 +71,14 @@ func (s *Store) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, er
 	return f, err
 }
 
-// ReportBooter keeps a booter's last word about itself. It is a report, not a
-// change: it stays out of audit and feed. A DHCP server that it did not know of
-// the last time is one, and so is the end of a machine's bus session.
+// ReportBooter stores a booter's latest status. The status itself is not audited and
+// does not advance the feed. A newly detected DHCP server and the end of a machine's
+// bus session are audited.
 func (s *Store) ReportBooter(ctx context.Context, now time.Time, by api.Caller, b api.BooterStatus) error {
 	if !api.ValidStamp(b.Booter) {
-		return api.Invalid("booter", "a booter's name is 1 to 64 letters, digits, dots, hyphens or underscores")
+		return api.Invalid("booter", "a booter name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
-	return s.write(ctx, "keeping a booter's status", now, by, func(t *tx) error {
+	return s.write(ctx, "saving a booter's status", now, by, func(t *tx) error {
 		if err := t.settleLinks(b); err != nil {
 			return err
 		}
@@ -97,8 +96,8 @@ func (s *Store) ReportBooter(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
-// noteServers writes down which DHCP servers a booter is in the way of, or they
-// in its, that its last report did not name.
+// noteServers audits each competing DHCP server that was absent from the booter's
+// previous report.
 func (t *tx) noteServers(b api.BooterStatus) error {
 	unwanted := b.ConflictingServers()
 	if len(unwanted) == 0 {
@@ -125,8 +124,9 @@ func (t *tx) noteServers(b api.BooterStatus) error {
 	return nil
 }
 
-// RemoveBooter forgets a booter that is gone for good: what it held is over, and
-// nobody waits for its confirmation. Should it report again, it is a booter again.
+// RemoveBooter deletes a booter that has been permanently shut down. Its bus sessions
+// end, and changes no longer wait for its confirmation. If it reports again, it is
+// added again.
 func (s *Store) RemoveBooter(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	err := s.write(ctx, "removing a booter", now, by, func(t *tx) error {
 		var document string
@@ -140,14 +140,14 @@ func (s *Store) RemoveBooter(ctx context.Context, now time.Time, by api.Caller, 
 			return api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster booter ls\" lists them", name)
 		}
 		if err := json.Unmarshal([]byte(document), &b); err != nil {
-			return fmt.Errorf("booter's status: %w", err)
+			return fmt.Errorf("decoding booter status: %w", err)
 		}
 		seen := fromMicro(last)
 		if p, ok := s.seen.position(name); ok && p.at.After(seen) {
 			seen = p.at
 		}
 		if ago := t.now.Sub(seen); !b.Stopped && ago < BooterSilence {
-			p := api.Problemf(api.CodeConflict, "booter %s is not gone: it was last heard %s ago. Stop it, and make sure that nothing starts it again; it can be removed once it said that it stops, or was silent for %s",
+			p := api.Problemf(api.CodeConflict, "cannot remove booter %s: it last reported %s ago. Stop it and make sure nothing restarts it; it can be removed once it has reported its shutdown or been silent for %s",
 				name, ago.Round(time.Second), BooterSilence)
 			p.State = "reporting"
 			return p
@@ -172,7 +172,7 @@ func (s *Store) RemoveBooter(ctx context.Context, now time.Time, by api.Caller, 
 	return err
 }
 
-// Booters lists every booter that reported and was not removed since.
+// Booters returns every booter that has reported and has not been removed.
 func (s *Store) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 	bs := []api.BooterStatus{}
 	err := s.read(ctx, "listing booters", func(r *reading) error {
@@ -185,7 +185,7 @@ func (s *Store) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 				return err
 			}
 			if err := json.Unmarshal([]byte(document), &b); err != nil {
-				return fmt.Errorf("booter's status: %w", err)
+				return fmt.Errorf("decoding booter status: %w", err)
 			}
 			at := fromMicro(seen)
 			b.LastSeen = &at

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// giveCards tells the machine behind a newcomer's cards its UUID: all that were
-// seen and are no other machine's, and the one that it came by in any case.
+// giveCards assigns a UUID to a conflicting machine's NICs: the boot NIC, and every
+// other NIC that has been seen and does not belong to another machine.
 func (t *tx) giveCards(n *api.Machine, uuid, why string) error {
 	for _, mac := range cardsOf(n) {
 		r, err := findRecord(t, mac)
@@ -22,7 +22,7 @@ func (t *tx) giveCards(n *api.Machine, uuid, why string) error {
 			continue
 		}
 		if foreign && r.State == api.Enrolled {
-			return api.Problemf(api.CodeConflict, "network card %s boots for machine %s: first muster boot decommission %s and muster boot reactivate %s", mac, r.ServerUUID, mac, mac)
+			return api.Problemf(api.CodeConflict, "NIC %s boots machine %s; first run muster boot decommission %s and muster boot reactivate %s", mac, r.ServerUUID, mac, mac)
 		}
 		if r.stored == lifecycle.Unseen {
 			next, err := r.raise(lifecycle.SetRecord, lifecycle.Facts{})
@@ -39,7 +39,7 @@ func (t *tx) giveCards(n *api.Machine, uuid, why string) error {
 	return nil
 }
 
-// cardsOf are all that a newcomer showed, the one that it came by included.
+// cardsOf returns the MAC addresses that a machine reported, including its boot NIC.
 func cardsOf(n *api.Machine) []string {
 	if n.BootMAC == "" || slices.Contains(n.MACs, n.BootMAC) {
 		return n.MACs
@@ -47,14 +47,15 @@ func cardsOf(n *api.Machine) []string {
 	return append(slices.Clone(n.MACs), n.BootMAC)
 }
 
-// moveNIC takes the newcomer's cards from the known machine.
+// moveNIC removes a conflicting machine's NICs from the registered machine that owned
+// them.
 func (t *tx) moveNIC(n *api.Machine, of string) error {
-	n.Reason = "its network cards are its own now: it gets in when it speaks again"
+	n.Reason = "it now owns its NICs and will be admitted at its next announcement"
 	return t.takeCards(n, of)
 }
 
-// moveToKnown gives a registered machine the cards that it shows and another
-// one had.
+// moveToKnown transfers NICs from another machine to the registered machine that now
+// reports them.
 func (t *tx) moveToKnown(n *api.Machine, of string, cards []string) error {
 	n.MACs = cards
 	if err := t.takeCards(n, of); err != nil {
@@ -70,15 +71,15 @@ func (t *tx) moveToKnown(n *api.Machine, of string, cards []string) error {
 	if m.reg.seq, err = t.record("evidence", subject(m.uuid), detail{"macs": m.reg.MACs, "from": of}); err != nil {
 		return err
 	}
-	n.MACs, n.Reason = m.reg.MACs, "the card is its own from now on"
+	n.MACs, n.Reason = m.reg.MACs, "it now owns the NIC"
 	if err := t.putRegistration(m.reg, m.had); err != nil {
 		return err
 	}
 	return t.joinCards(m.uuid, cards)
 }
 
-// takeCards takes from the known machine the cards that the newcomer shows.
-// Their records start over, with their addresses.
+// takeCards removes the NICs that n reports from their previous owner. Their boot
+// records are reset and keep their addresses.
 func (t *tx) takeCards(n *api.Machine, of string) error {
 	m, err := t.load(of, n.MACs...)
 	if err != nil {
@@ -111,8 +112,8 @@ func (t *tx) takeCards(n *api.Machine, of string) error {
 	return nil
 }
 
-// startOver brings a bound record back to discovered: decommissioned, and
-// reactivated.
+// startOver resets a bound boot record to discovered by decommissioning and
+// reactivating it.
 func (t *tx) startOver(mac, of string) error {
 	m, i, err := t.onRecord(mac)
 	if err != nil {
@@ -133,9 +134,9 @@ func (t *tx) startOver(mac, of string) error {
 	return c.put(lifecycle.MoveNIC, detail{"state": c.r.State, "address": c.r.Address, "from": of})
 }
 
-// joinCards serves a machine's new cards what its others are served, if it is
-// set up: nothing else ever would, for it is not set up again. A card that is
-// passed around joins nobody.
+// joinCards enrolls new NICs of a machine that is already set up, with the same image
+// as its other NICs. Nothing else would enroll them, because setup does not run again.
+// NICs marked as shared are skipped.
 func (t *tx) joinCards(uuid string, cards []string) error {
 	sh, err := t.shared()
 	if err != nil {
@@ -165,8 +166,8 @@ func (t *tx) joinCards(uuid string, cards []string) error {
 	return nil
 }
 
-// image is what the machine boots: its enrolled records' own, which an operator
-// may have changed since its setup, or else the one that its setup pinned.
+// image returns the image that the machine boots: that of its enrolled boot records,
+// which an operator may have changed, or else the one pinned at setup.
 func (m *machine) image() *api.ImageRef {
 	for _, r := range m.boots {
 		if r.State == api.Enrolled && r.ServerUUID == m.uuid && r.AssignedImage != nil {
@@ -176,8 +177,8 @@ func (m *machine) image() *api.ImageRef {
 	return m.reg.AssignedImage
 }
 
-// holder is the registered machine that has a card which another registered one
-// shows and never had; nil: there is none. The cards are that machine's.
+// holder returns the registered machine that owns a NIC which m reports for the first
+// time, along with the affected NICs. It returns nil if there is none.
 func (t *tx) holder(m *machine, sh *inventory.Shared, what said, but ...string) (*machine, []string, inventory.Verdict, error) {
 	new := slices.DeleteFunc(sh.Evidence(what.facts).MACs, func(mac string) bool { return slices.Contains(m.reg.MACs, mac) })
 	h, v, err := t.rival(m.uuid, sh, inventory.Evidence{UUID: m.uuid, MACs: new}, but...)
@@ -185,13 +186,13 @@ func (t *tx) holder(m *machine, sh *inventory.Shared, what said, but ...string) 
 		return nil, nil, v, err
 	}
 	cards := slices.DeleteFunc(new, func(mac string) bool { return !slices.Contains(h.reg.MACs, mac) })
-	v.Case, v.Reason = inventory.NICTwice, fmt.Sprintf("NIC %s is machine %s's, and machine %s shows it, which is registered itself: the card or dongle moved, or two machines have one MAC address",
+	v.Case, v.Reason = inventory.NICTwice, fmt.Sprintf("NIC %s belongs to machine %s, but registered machine %s also reports it; the NIC or dongle was moved, or two machines share a MAC address",
 		cards[0], h.uuid, m.uuid)
 	return h, cards, v, nil
 }
 
-// withhold takes from what a machine says the cards that others have, for as
-// long as no operator said whose they are. It returns what is odd about that.
+// withhold removes NICs owned by other machines from a machine's report, until an
+// operator decides who owns them. It returns the resulting anomaly.
 func (t *tx) withhold(m *machine, sh *inventory.Shared, what *said) (odd inventory.Verdict, err error) {
 	for {
 		h, cards, v, err := t.holder(m, sh, *what)
@@ -210,9 +211,9 @@ func (t *tx) withhold(m *machine, sh *inventory.Shared, what *said) (odd invento
 	}
 }
 
-// odd writes down what is odd about a machine that shows its key: that other
-// hardware uses it than it was given to, for the key proves more than the
-// hardware does; or that it shows cards that another machine has.
+// odd records identity anomalies of a machine that authenticated with its key: the key
+// is used on different hardware (the key is stronger evidence, so the machine is still
+// accepted), or the machine reports another machine's NICs.
 func (t *tx) odd(m *machine, what *said) error {
 	if len(what.redacted) == 0 {
 		return nil
@@ -233,9 +234,8 @@ func (t *tx) odd(m *machine, what *said) error {
 	return t.noteOddity(m.uuid, odd, what.facts)
 }
 
-// noteOddity keeps what is odd about a registered machine. That it shows
-// another's card is over when it does not any more; the rest waits for an
-// operator.
+// noteOddity stores a registered machine's identity anomaly. A duplicate NIC anomaly
+// clears when the machine stops reporting the NIC; other anomalies need an operator.
 func (t *tx) noteOddity(uuid string, v inventory.Verdict, f inventory.Facts) error {
 	n, err := findHardware(t, machineOf, uuid)
 	if err != nil || n == nil || n.Case == string(v.Case) && n.Reason == v.Reason || v.Case == "" && n.Case != string(inventory.NICTwice) {
@@ -252,8 +252,9 @@ func (t *tx) noteOddity(uuid string, v inventory.Verdict, f inventory.Facts) err
 	return err
 }
 
-// twice finds, for a registered machine that shows another's card, the other one
-// and the cards, from what it said last. There is none when the other is gone.
+// twice uses a registered machine's latest sysinfo to find the other machine whose NICs
+// it reports, and those NICs. It returns an empty machine if the other one no longer
+// exists.
 func (t *tx) twice(n *api.Machine, sh *inventory.Shared) (*machine, []string, error) {
 	none := &machine{reg: &registration{}}
 	var document string

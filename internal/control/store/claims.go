@@ -29,16 +29,16 @@ VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
 	disksWant  = define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)
 )
 
-// How the audit calls what happens to claims. A renewal is not among it: it
-// changes nothing that anybody waits for.
+// Audit actions for claims. Renewals are not audited, because no watcher depends on
+// them.
 const (
 	ActionClaim        = "claim"
 	ActionClaimDrain   = "drain_claim"
-	ActionClaimKeep    = "keep_claim" // it is to drain no longer
+	ActionClaimKeep    = "keep_claim" // the drain request was withdrawn
 	ActionClaimRelease = "release_claim"
 	ActionClaimBreak   = "break_claim"
 	ActionClaimExpire  = "expire_claim"
-	ActionClaimEnd     = "end_claim" // with what it was on
+	ActionClaimEnd     = "end_claim" // the claimed node or disk left the fleet
 )
 
 func claimSubject(id string) string { return "claim/" + id }
@@ -63,7 +63,7 @@ func findClaims(from source, q *query, args ...any) (all []api.Claim, err error)
 func findClaim(from source, id string) (api.Claim, error) {
 	all, err := findClaims(from, claimByID, id)
 	if err == nil && len(all) == 0 {
-		err = api.Problemf(api.CodeNotFound, "there is no claim %.64q; one that ended is kept for %d days", id, doorKeep/(24*time.Hour))
+		err = api.Problemf(api.CodeNotFound, "there is no claim %.64q; ended claims are kept for %d days", id, doorKeep/(24*time.Hour))
 	}
 	if err != nil {
 		return api.Claim{}, err
@@ -71,7 +71,8 @@ func findClaim(from source, id string) (api.Claim, error) {
 	return all[0], nil
 }
 
-// Claims are those that somebody waits for, by node, or all that are kept.
+// Claims returns the active claims, ordered by node. With f.Ended it also returns ended
+// claims that are still retained.
 func (s *Store) Claims(ctx context.Context, f api.ClaimFilter) (all []api.Claim, err error) {
 	q, args := claimsLive, []any{}
 	switch {
@@ -94,7 +95,7 @@ func (s *Store) Claims(ctx context.Context, f api.ClaimFilter) (all []api.Claim,
 	return all, err
 }
 
-// Claim is one claim; one that has ended is kept for a while.
+// Claim returns a claim by ID. Ended claims are retained for a limited time.
 func (s *Store) Claim(ctx context.Context, id string) (c api.Claim, err error) {
 	err = s.read(ctx, "reading a claim", func(r *reading) error {
 		c, err = findClaim(r, id)
@@ -104,8 +105,8 @@ func (s *Store) Claim(ctx context.Context, id string) (c api.Claim, err error) {
 	return c, err
 }
 
-// waitedFor are the claims on a node, or on one of its disks, that its leaving
-// waits for; once that is over, those that it did not wait for.
+// waitedFor returns the claims that block the removal of a node or of one of its disks.
+// After the removal it returns the claims that the removal ended.
 func waitedFor(all []api.Claim, diskID string, over bool) []api.Claim {
 	found := []api.Claim{}
 	for _, c := range all {
@@ -116,15 +117,15 @@ func waitedFor(all []api.Claim, diskID string, over bool) []api.Claim {
 	return found
 }
 
-// leaseOf is how long a claim is to hold; none: otherwise.
+// leaseOf validates a requested lease in seconds. Zero selects the given default.
 func leaseOf(seconds int, otherwise time.Duration) (time.Duration, error) {
 	d := otherwise
 	if seconds != 0 {
-		const most = int(api.MaxClaimLease/time.Second) + 1 // a larger number may be more than a duration holds
+		const most = int(api.MaxClaimLease/time.Second) + 1 // larger values could overflow a Duration
 		d = time.Duration(min(max(seconds, -1), most)) * time.Second
 	}
 	if d < api.MinClaimLease || d > api.MaxClaimLease {
-		return 0, api.Invalid("lease_seconds", "a claim holds for %s at least and %s at most, and is renewed", api.MinClaimLease, api.MaxClaimLease)
+		return 0, api.Invalid("lease_seconds", "a lease must be between %s and %s; renew the claim to hold it longer", api.MinClaimLease, api.MaxClaimLease)
 	}
 	return d, nil
 }
@@ -132,23 +133,23 @@ func leaseOf(seconds int, otherwise time.Duration) (time.Duration, error) {
 func checkClaim(n api.CreateClaimRequest) error {
 	switch {
 	case (n.NodeID == "") == (n.DiskID == ""):
-		return api.Invalid("node_id", "a claim is on one node or on one disk: give node_id or disk_id")
+		return api.Invalid("node_id", "a claim applies to one node or one disk: set either node_id or disk_id")
 	case strings.TrimSpace(n.Holder) == "" || len(n.Holder) > 64 || !api.Printable(n.Holder):
-		return api.Invalid("holder", "say which scheduler this is, like kubernetes/prod: one line of at most 64 bytes")
+		return api.Invalid("holder", "name the scheduler, such as kubernetes/prod, in one line of at most 64 bytes")
 	}
 	return checkHas(n.Reason)
 }
 
-// checkHas looks at what a holder says that it has there.
+// checkHas validates the reason given for a claim.
 func checkHas(reason string) error {
 	if len(reason) > 512 || !api.Printable(reason) {
-		return api.Invalid("reason", "a reason is one line of at most 512 bytes")
+		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
 	}
 	return nil
 }
 
-// AddClaim claims a node or a disk for a scheduler. What is to leave takes no
-// new claim: its leaving would never come to an end.
+// AddClaim claims a node or disk for a scheduler. A node or disk that is draining
+// accepts no new claims, because the drain would never finish.
 func (s *Store) AddClaim(ctx context.Context, now time.Time, by api.Caller, n api.CreateClaimRequest) (c api.Claim, err error) {
 	if err := checkClaim(n); err != nil {
 		return c, err
@@ -205,7 +206,7 @@ func claimDetail(c *api.Claim, d detail) detail {
 	return d
 }
 
-// claimable refuses a claim on what is gone, or is to leave.
+// claimable returns an error if the node or disk has been removed or is draining.
 func (t *tx) claimable(m *machine, diskID string) error {
 	if err := m.over(); err != nil {
 		return err
@@ -219,14 +220,14 @@ func (t *tx) claimable(m *machine, diskID string) error {
 		what = "disk " + diskTitleOf(t, diskID)
 	}
 	if state, why := w.of(diskID); state != api.ClaimHeld {
-		p := api.Problemf(api.CodeConflict, "%s takes no new claim: %s", what, why)
+		p := api.Problemf(api.CodeConflict, "cannot claim %s: %s", what, why)
 		p.State = string(m.node.State)
 		return p
 	}
 	return nil
 }
 
-// claimAgain renews what the caller holds. Nobody holds it twice.
+// claimAgain renews the caller's existing claim instead of creating a duplicate.
 func (s *Store) claimAgain(t *tx, c *api.Claim, lease time.Duration, reason string) error {
 	if err := s.own(t, c); err != nil {
 		return err
@@ -238,19 +239,19 @@ func (s *Store) claimAgain(t *tx, c *api.Claim, lease time.Duration, reason stri
 	return t.change(renewClaim, c.ID, c.Lease, micro(c.ExpiresAt), c.Reason)
 }
 
-// own refuses what is another's claim.
+// own returns an error unless the caller created the claim.
 func (s *Store) own(t *tx, c *api.Claim) error {
 	if c.CreatedBy == t.by.String() {
 		return nil
 	}
 	s.chance.give(c)
-	p := api.Problemf(api.CodeConflict, "claim %s of %s was made by %s, and only they can renew or release it: it ends at %s if they do not, and an operator can end it now (muster claim break)",
+	p := api.Problemf(api.CodeConflict, "claim %s of %s was created by %s, and only its creator can renew or release it; it expires at %s unless renewed, and an operator can end it now (muster claim break)",
 		c.ID, c.Holder, c.CreatedBy, c.Deadline(t.now).Format(time.RFC3339))
 	p.State = string(c.State)
 	return p
 }
 
-// RenewClaim gives a claim another lease, from now on.
+// RenewClaim starts a new lease for a claim, beginning now.
 func (s *Store) RenewClaim(ctx context.Context, now time.Time, by api.Caller, id string, r api.ClaimRenewal) (c api.Claim, err error) {
 	if err := checkHas(r.Reason); err != nil {
 		return c, err
@@ -260,7 +261,7 @@ func (s *Store) RenewClaim(ctx context.Context, now time.Time, by api.Caller, id
 			return err
 		}
 		if !c.Live() {
-			p := api.Problemf(api.CodeConflict, "claim %s is over (%s) since %s: make another one", id, c.Ended, c.Since.Format(time.RFC3339))
+			p := api.Problemf(api.CodeConflict, "claim %s ended (%s) at %s; create a new one", id, c.Ended, c.Since.Format(time.RFC3339))
 			p.State = string(c.State)
 			return p
 		}
@@ -273,8 +274,7 @@ func (s *Store) RenewClaim(ctx context.Context, now time.Time, by api.Caller, id
 	return c, err
 }
 
-// ReleaseClaim is its maker's word that the claim is over. Saying it again
-// changes nothing.
+// ReleaseClaim ends a claim at its creator's request. It is idempotent.
 func (s *Store) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller, id string) (c api.Claim, err error) {
 	err = s.write(ctx, "releasing a claim", now, by, func(t *tx) error {
 		if c, err = findClaim(t, id); err != nil || !c.Live() {
@@ -288,10 +288,10 @@ func (s *Store) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller, 
 	return c, err
 }
 
-// BreakClaim ends a claim by an operator's word.
+// BreakClaim ends a claim at an operator's request.
 func (s *Store) BreakClaim(ctx context.Context, now time.Time, by api.Caller, id, reason string) (c api.Claim, err error) {
 	if strings.TrimSpace(reason) == "" || len(reason) > 512 || !api.Printable(reason) {
-		return c, api.Invalid("reason", "say in one line of at most 512 bytes why it is broken: its holder is told")
+		return c, api.Invalid("reason", "give a reason for breaking the claim, in one line of at most 512 bytes; it is shown to the holder")
 	}
 	err = s.write(ctx, "breaking a claim", now, by, func(t *tx) error {
 		if c, err = findClaim(t, id); err != nil || !c.Live() {
@@ -324,7 +324,7 @@ func (t *tx) moveClaim(c *api.Claim, to api.ClaimState, why, action string) erro
 	return err
 }
 
-// wants is what operators want of a node and its disks.
+// wants holds the policy and state of a node and its disks.
 type wants struct {
 	policy api.NodePolicy
 	state  api.NodeState
@@ -350,31 +350,31 @@ func (t *tx) claimWants(nodeID string) (w wants, err error) {
 	})
 }
 
-// of is what a claim on the node or one of its disks comes to. Released: what
-// it was on is gone.
+// of returns the state that a claim on the node or one of its disks should have, and
+// the reason. A claim on a removed node or disk is released.
 func (w *wants) of(diskID string) (api.ClaimState, string) {
 	d, found := w.disks[diskID]
 	switch {
 	case w.policy == api.PolicyExpunged:
-		return api.ClaimReleased, "the node was expunged, which waits for no claim"
+		return api.ClaimReleased, "the node was expunged, which does not wait for claims"
 	case w.state == api.NodeDecommissioned:
 		return api.ClaimReleased, "the node is decommissioned"
 	case diskID != "" && (!found || d.policy == api.DiskPolicyExpunged):
-		return api.ClaimReleased, "the disk was expunged, which waits for no claim"
+		return api.ClaimReleased, "the disk was expunged, which does not wait for claims"
 	case d.state == api.DiskDecommissioned:
 		return api.ClaimReleased, "the disk is decommissioned"
 	case w.policy == api.PolicyGracefulRemove:
-		return api.ClaimDraining, "the node is to leave the fleet"
+		return api.ClaimDraining, "the node is being removed from the fleet"
 	case w.policy == api.PolicyQuiesce:
-		return api.ClaimDraining, "the node is to be quiesced"
+		return api.ClaimDraining, "the node is being quiesced"
 	case d.policy == api.DiskPolicyGracefulRemove:
-		return api.ClaimDraining, "the disk is to leave the fleet"
+		return api.ClaimDraining, "the disk is being removed from the fleet"
 	}
 	return api.ClaimHeld, ""
 }
 
-// tellClaims lets the claims on a node and its disks follow what is wanted of
-// these now.
+// tellClaims updates the claims on a node and its disks to match their current
+// policies.
 func (t *tx) tellClaims(nodeID string) error {
 	all, err := findClaims(t, claimsOf, nodeID)
 	if err != nil {
@@ -409,22 +409,23 @@ func (t *tx) tellClaims(nodeID string) error {
 	return nil
 }
 
-// A chance is how long holders had the chance to renew: since when this process
-// has looked at claims without a pause. While no control plane runs, or none
-// reaches its store, nobody can renew.
+// chance tracks how long this process has been checking claims without interruption.
+// Holders cannot renew while the control plane or its database is down, so leases get a
+// grace period after an outage.
 type chance struct {
 	mu          sync.Mutex
 	since, last time.Time
 }
 
-// chancePause is how long looking may pause and still count as going on.
+// chancePause is the longest gap between checks that does not count as an outage.
 const chancePause = time.Minute
 
-// look tells since when holders had their chance.
+// look records a successful check and returns the time since which holders have been
+// able to renew.
 func (c *chance) look(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now = now.Round(0) // leases end by the clock on the wall: when that leaps, nobody had the time in between to renew
+	now = now.Round(0) // use the wall clock, as leases do: if it jumps, holders had no time to renew
 	if c.last.IsZero() || now.Sub(c.last) > chancePause || now.Before(c.last) {
 		c.since = now
 	}
@@ -432,14 +433,14 @@ func (c *chance) look(now time.Time) time.Time {
 	return c.since
 }
 
-// fail says that the store could not be looked at.
+// fail records that a check could not reach the database.
 func (c *chance) fail() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = time.Time{}
 }
 
-// give says of a claim how long it is given beyond its lease.
+// give sets the end of the grace period on a claim, if that is later than its lease.
 func (c *chance) give(k *api.Claim) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -451,11 +452,11 @@ func (c *chance) give(k *api.Claim) {
 	}
 }
 
-// expireClaims ends the claims whose lease is over, and whose holders had a
-// whole lease's time to renew.
+// expireClaims ends claims whose lease has expired, provided the holder had a full
+// lease period in which to renew.
 func (s *Store) expireClaims(ctx context.Context, now time.Time) (ended int, err error) {
 	var due []api.Claim
-	if err := s.read(ctx, "looking for claims that are over", func(r *reading) (err error) {
+	if err := s.read(ctx, "finding expired claims", func(r *reading) (err error) {
 		due, err = findClaims(r, claimsDue, micro(now))
 		return err
 	}); err != nil {

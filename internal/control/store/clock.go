@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Expired says what the clock ended.
+// Expired counts the items that one expiry pass ended.
 type Expired struct {
 	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
 	Conflicts, Lapsed, Cards, Tokens, Claims             int
@@ -22,11 +22,11 @@ var (
 	probesDue  = define("clock/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
 )
 
-// overdueReason is shown until the next approval.
-const overdueReason = "the setup did not finish in time: the machine did not report, or was switched off; check its console, then approve again"
+// overdueReason is the setup error shown after a timeout, until the next approval.
+const overdueReason = "the setup did not finish in time: the machine did not report or was powered off; check its console, then approve again"
 
-// Expire is the clock: it ends whatever has lasted too long. Each machine is a
-// transaction of its own, so that one failure does not hold up the others.
+// Expire ends everything whose deadline has passed. Each item gets its own transaction,
+// so that one failure does not block the others.
 func (s *Store) Expire(ctx context.Context, now time.Time) (Expired, error) {
 	var done Expired
 	var first error
@@ -49,7 +49,7 @@ func (s *Store) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{lapsesDue, now.Add(-lifecycle.UnapprovedDeadline), &done.Lapsed, (*tx).lapse},
 	} {
 		var keys []string
-		err := s.read(ctx, "looking for what is overdue", func(r *reading) error {
+		err := s.read(ctx, "finding overdue items", func(r *reading) error {
 			keys = keys[:0]
 			return r.each(w.q, []any{micro(w.until)}, func(scan func(...any) error) error {
 				keys = append(keys, "")
@@ -58,7 +58,7 @@ func (s *Store) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		})
 		for _, key := range keys {
 			ended := false
-			e := s.write(ctx, "ending what is overdue", now, api.SystemCaller, func(t *tx) (err error) {
+			e := s.write(ctx, "expiring an overdue item", now, api.SystemCaller, func(t *tx) (err error) {
 				ended, err = w.one(t, key)
 				return err
 			})
@@ -104,7 +104,7 @@ func (t *tx) expireCode(uuid string) (bool, error) {
 		return false, err
 	}
 	at := m.reg.ClaimCodeExpires
-	return at != nil, t.end(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.now.Before(*at)}, "nobody approved the claim code in time")
+	return at != nil, t.end(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.now.Before(*at)}, "the claim code was not approved in time")
 }
 
 func (t *tx) expireKey(uuid string) (bool, error) {

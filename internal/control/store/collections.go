@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// How many collections are kept of a machine; of one that nobody let in, few:
-// it may say what it likes.
+// Inventory collections retained per machine. Unapproved machines get fewer, because
+// their reports are untrusted.
 const (
 	keptCollections = 50
 	keptUnadopted   = 5
@@ -30,7 +30,7 @@ SELECT number, source, digest, document FROM collections WHERE server_uuid = $1 
 	collectionsOf  = define("collections/of", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
 	addCollection  = define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
 	trimCollection = define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
-	// Of a machine that was a node once, they tell what that was.
+	// Keep the collections of a former node as its history.
 	dropCollections = define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
 	collectionsNow = define("collections/now", `
@@ -52,22 +52,22 @@ INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged
 	forgetForeign = define("foreign/forget", `DELETE FROM foreign_workloads WHERE server_uuid = $1 AND kind = $2 AND name = $3`)
 )
 
-// What is told of disks that the fleet holds.
+// Audit actions for adopted disks that disappear and reappear.
 const (
 	ActionDiskMissing = "disk_missing"
 	ActionDiskBack    = "disk_back"
 )
 
-// digested is a document with its digest.
+// digested returns the JSON encoding of h and its SHA-256 digest.
 func digested(h api.Hardware) (document string, digest []byte, err error) {
 	b, err := json.Marshal(h)
 	sum := sha256.Sum256(b)
 	return string(b), sum[:], err
 }
 
-// A lastCollection is a machine's last collection.
+// lastCollection is a machine's most recent inventory collection.
 type lastCollection struct {
-	number   int64 // 0: there is none
+	number   int64 // 0 if there is none
 	source   api.CollectionSource
 	digest   []byte
 	document string
@@ -86,8 +86,8 @@ func (n lastCollection) hardware() (h api.Hardware, err error) {
 	return h, err
 }
 
-// KeepHardware keeps what the host of the caller's node says that its machine is
-// made of, when it is otherwise than before.
+// KeepHardware stores the hardware inventory reported by the caller's agent, if it has
+// changed.
 func (s *Store) KeepHardware(ctx context.Context, now time.Time, by api.Caller, h api.Hardware) error {
 	_, digest, err := digested(h)
 	if err != nil {
@@ -105,7 +105,7 @@ func (s *Store) KeepHardware(ctx context.Context, now time.Time, by api.Caller, 
 	}); err != nil || same {
 		return err
 	}
-	return s.write(ctx, "keeping an inventory", now, by, func(t *tx) error {
+	return s.write(ctx, "saving an inventory", now, by, func(t *tx) error {
 		m, err := t.onNode(by.NodeID)
 		if err != nil {
 			return err
@@ -126,8 +126,8 @@ func (s *Store) KeepHardware(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
-// collect keeps one more collection, if it says something else than the last.
-// A node's host sees more than its machine says at a door.
+// collect adds an inventory collection if it differs from the previous one. Once a
+// node's agent has reported, the less detailed enrollment sources are ignored.
 func (t *tx) collect(m *machine, from api.CollectionSource, h api.Hardware) error {
 	document, digest, err := digested(h)
 	if err != nil {
@@ -157,7 +157,7 @@ func (t *tx) collect(m *machine, from api.CollectionSource, h api.Hardware) erro
 	return err
 }
 
-// surveyed keeps what a survey found, beside what the machine had said.
+// surveyed merges the surveyed disks into the machine's latest inventory.
 func (t *tx) surveyed(m *machine, disks []api.Disk) error {
 	last, err := findNewest(t, m.uuid)
 	if err != nil {
@@ -167,7 +167,7 @@ func (t *tx) surveyed(m *machine, disks []api.Disk) error {
 	if err != nil {
 		return fmt.Errorf("inventory of %s: %w", m.uuid, err)
 	}
-	firmware := map[[2]string]string{} // which a survey does not say
+	firmware := map[[2]string]string{} // a survey does not report firmware
 	for _, d := range h.Disks {
 		firmware[[2]string{d.Path, d.Identity()}] = d.Firmware
 	}
@@ -181,7 +181,7 @@ func (t *tx) surveyed(m *machine, disks []api.Disk) error {
 	return t.placeDisks(m, h)
 }
 
-// placeDisks notes where each disk is, and was.
+// placeDisks updates the location history of the machine's disks.
 func (t *tx) placeDisks(m *machine, h api.Hardware) error {
 	type place struct {
 		slot string
@@ -224,9 +224,8 @@ func (t *tx) placeDisks(m *machine, h api.Hardware) error {
 	return nil
 }
 
-// missDisks notes which disks of the node are not there, and which are again. It
-// changes neither their policy nor their state: a disk that was pulled may be
-// put back.
+// missDisks records which of the node's disks have gone missing or reappeared. It
+// changes neither policy nor state, because a pulled disk may be put back.
 func (t *tx) missDisks(m *machine, h api.Hardware) error {
 	slots := map[string]string{}
 	for _, d := range h.Disks {
@@ -256,8 +255,8 @@ func (t *tx) missDisks(m *machine, h api.Hardware) error {
 	return nil
 }
 
-// keepForeign notes which workloads run there that are not muster's. None is
-// forgotten unless its host could look everywhere.
+// keepForeign records the workloads on a machine that muster does not manage. It
+// deletes entries only if the agent's scan was complete.
 func (t *tx) keepForeign(m *machine, h api.Hardware) error {
 	if !h.ForeignScanned && len(h.Foreign) == 0 {
 		return nil

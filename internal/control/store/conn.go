@@ -31,7 +31,7 @@ func (c *conn) statementContext(ctx context.Context) context.Context {
 	return context.Background()
 }
 
-// do runs a statement that has neither arguments nor rows.
+// do runs a statement that takes no arguments and returns no rows.
 func (c *conn) do(ctx context.Context, text string) error {
 	_, err := c.sql.ExecContext(c.statementContext(ctx), text)
 	return err

@@ -66,7 +66,7 @@ func (d *DB) Shared() bool { return d.engine.shared() }
 // than last-seen times.
 func (d *DB) ChangeCount() uint64 { return d.changes.Load() }
 
-// Close waits for the transactions that are under way and closes the store.
+// Close waits for running transactions and closes the store.
 func (d *DB) Close() error {
 	d.lane.close()
 	return d.closePools()
@@ -80,8 +80,8 @@ func (d *DB) closePools() error {
 	return errors.Join(err, d.engine.close())
 }
 
-// Ping tells whether the database answers and, when the last write failed,
-// whether it can be written again.
+// Ping checks that the database responds and, if the last write failed, that it is
+// writable again.
 func (d *DB) Ping(ctx context.Context) error {
 	if err := d.read(ctx, "ping", func(r *reading) error {
 		var n int64

@@ -24,17 +24,17 @@ INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest,
 	oldDeclarations = define("declarations/forget", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
 )
 
-// How the audit calls it that a node is declared by hand, and is not any more.
+// Audit actions for declaring a node and for returning it to the planner.
 const (
 	ActionDeclare  = "declare"
 	ActionHandOver = "hand_over"
 )
 
-// declarationsKept is how many of a node's declarations stay, for whoever has to
-// find out what it was told before.
+// declarationsKept is the number of declarations retained per node, for
+// troubleshooting.
 const declarationsKept = 10
 
-// A declared is a declaration's row.
+// declared is a row of the declarations table.
 type declared struct {
 	api.NodeDeclaration
 	digest []byte
@@ -44,11 +44,12 @@ func declarationOwner(nodeID string, generation int64) string {
 	return fmt.Sprintf("declaration %s %d", nodeID, generation)
 }
 
-// errSealed is a declaration from before the master key was lost. Its generation is
-// known, so that another can take its place.
-var errSealed = errors.New("it cannot be opened")
+// errSealed marks a declaration that was encrypted with a lost master key. Its
+// generation is still known, so it can be replaced.
+var errSealed = errors.New("cannot decrypt the declaration")
 
-// findDeclaration is a node's newest; generation 0 when it has none.
+// findDeclaration returns a node's latest declaration. The generation is 0 if there is
+// none.
 func (s *Store) findDeclaration(from source, nodeID string) (d declared, err error) {
 	var at int64
 	var sealed []byte
@@ -60,17 +61,17 @@ func (s *Store) findDeclaration(from source, nodeID string) (d declared, err err
 	d.DeclaredAt = fromMicro(at)
 	text, err := s.vault.open(sealed, declarationOwner(nodeID, d.Generation))
 	if err != nil {
-		d.digest = nil // nothing is the same as it
-		return d, errors.Join(errSealed, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and its host goes on with what it holds: declare the node again, or add a new version of a module that it has", d.Generation, api.ShortID(nodeID)))
+		d.digest = nil // never compares equal to a new declaration
+		return d, errors.Join(errSealed, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again, or add a new version of one of its modules", d.Generation, api.ShortID(nodeID)))
 	}
 	err = json.Unmarshal(text, &d.Declaration)
 	d.Declaration.Generation = d.Generation
 	return d, err
 }
 
-// Declare keeps what a node is told to be from now on. What stands already is
-// not declared again, unless its host has taken it back. A generation that is given
-// must be the one that stands.
+// Declare stores a manual declaration for a node. An unchanged declaration does not
+// create a generation, unless the agent has reverted it. If d has a generation, it must
+// equal the current one.
 func (s *Store) Declare(ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
 	seen := d.Generation
 	var out api.NodeDeclaration
@@ -93,7 +94,7 @@ func (s *Store) Declare(ctx context.Context, now time.Time, by api.Caller, nodeI
 			return err
 		}
 		if seen != 0 && seen != was.Generation {
-			return api.Problemf(api.CodeConflict, "node %s is at generation %d, and this was made from %d: look at what was declared since (muster node declaration %s), then declare again", m.node.Title(), was.Generation, seen, api.ShortID(nodeID))
+			return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", m.node.Title(), was.Generation, seen, api.ShortID(nodeID))
 		}
 		if err := secretsThere(t, d.Secrets()); err != nil {
 			return err
@@ -120,18 +121,19 @@ func (s *Store) Declare(ctx context.Context, now time.Time, by api.Caller, nodeI
 	return out, err
 }
 
-// declaredByBlueprint refuses a declaration by hand where the target has its own.
+// declaredByBlueprint rejects a manual declaration for a node that has placements in
+// the target.
 func (t *tx) declaredByBlueprint(nodeID string) error {
 	live := 0
 	if _, err := t.get(liveOnNode, []any{nodeID}, &live); err != nil || live == 0 {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "node %s has %s (muster placement ls --node %s), and is told what to be by the blueprint: what it alone is to have is a module that is pinned to it (place: {pinned: [%s]}; muster module add --help)", titleOf(t, nodeID), api.Count(live, "placement"), api.ShortID(nodeID), nodeID)
+	return api.Problemf(api.CodeConflict, "node %s has %s (muster placement ls --node %s) and is managed by the blueprint; to configure this node alone, pin a module to it (place: {pinned: [%s]}; muster module add --help)", titleOf(t, nodeID), api.Count(live, "placement"), api.ShortID(nodeID), nodeID)
 }
 
-// HandOver lets blueprints say what a node is to be, which people did until now.
+// HandOver returns a manually managed node to the planner.
 func (s *Store) HandOver(ctx context.Context, now time.Time, by api.Caller, nodeID string) (n api.Node, err error) {
-	err = s.write(ctx, "handing a node over", now, by, func(t *tx) error {
+	err = s.write(ctx, "handing a node over to the planner", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
 		if err != nil {
 			return err
@@ -152,7 +154,8 @@ func (s *Store) HandOver(ctx context.Context, now time.Time, by api.Caller, node
 	return n, err
 }
 
-// putDeclaration keeps d, whose text has no generation, as the next after last.
+// putDeclaration stores d as the generation after last. text is d's JSON encoding
+// without a generation.
 func (t *tx) putDeclaration(nodeID string, last int64, d resource.Declaration, text []byte) (out api.NodeDeclaration, err error) {
 	next, err := t.nextGeneration(nodeID, last)
 	if err != nil {
@@ -178,24 +181,26 @@ func (t *tx) putDeclaration(nodeID string, last int64, d resource.Declaration, t
 	return out, err
 }
 
-// over tells why nothing can be declared of a machine's node any more, or nil.
+// over returns an error if the machine's node is expunged or decommissioned, and so can
+// no longer be configured.
 func (m *machine) over() error {
-	state, next := string(m.node.State), "enrol its machine again: it comes as a new node"
+	state, next := string(m.node.State), "enroll its machine again to create a new node"
 	switch {
 	case m.node.Policy == api.PolicyExpunged && (m.tomb != nil || m.node.State != api.NodeDecommissioned):
-		state, next = string(m.node.Policy), "readmit its machine first, which then comes as a new node"
+		state, next = string(m.node.Policy), "readmit its machine first, which creates a new node"
 	case m.had == api.AwaitingSetup && m.node.State == api.NodeDecommissioned:
-		next = "its machine awaits a setup, as a new node, and is restarted by its power switch or its BMC"
+		next = "its machine awaits setup as a new node; restart it with its power switch or BMC"
 	case m.node.State != api.NodeDecommissioned:
 		return nil
 	}
-	p := api.Problemf(api.CodeConflict, "node %s is %s: nothing can be declared of it any more; %s", m.node.Title(), state, next)
+	p := api.Problemf(api.CodeConflict, "node %s is %s and can no longer be configured; %s", m.node.Title(), state, next)
 	p.State = state
 	return p
 }
 
-// nextGeneration is above every one that the node may have heard of: a store
-// that was restored from a backup does not know of the last ones.
+// nextGeneration returns a generation above any that the agent may have received. A
+// database restored from backup may lack the most recent declarations, so the agent's
+// reports count too.
 func (t *tx) nextGeneration(nodeID string, last int64) (int64, error) {
 	var held, reported int64
 	if _, err := t.get(heldGeneration, []any{nodeID}, &held); err != nil {
@@ -205,7 +210,8 @@ func (t *tx) nextGeneration(nodeID string, last int64) (int64, error) {
 	return max(last, held, reported) + 1, err
 }
 
-// declaredDetail is what the audit says: counts and hashes, and no content.
+// declaredDetail returns a declaration's audit detail: counts and a digest, but no
+// content.
 func declaredDetail(d resource.Declaration, generation int64, sum []byte) detail {
 	kinds := map[resource.Kind]int{}
 	for i := range d.Resources {
@@ -218,7 +224,7 @@ func declaredDetail(d resource.Declaration, generation int64, sum []byte) detail
 	return said
 }
 
-// Declaration is a node's newest, with its secrets.
+// Declaration returns a node's latest declaration, including sensitive values.
 func (s *Store) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
 	var d declared
 	err := s.read(ctx, "reading a declaration", func(r *reading) error {
@@ -228,23 +234,23 @@ func (s *Store) Declaration(ctx context.Context, nodeID string) (api.NodeDeclara
 		}
 		d, err = s.findDeclaration(r, nodeID)
 		if err == nil && d.Generation == 0 {
-			err = api.Problemf(api.CodeNotFound, "nothing was declared of node %s yet", n.Title())
+			err = api.Problemf(api.CodeNotFound, "node %s has no declaration yet", n.Title())
 		}
 		return err
 	})
 	return d.NodeDeclaration, err
 }
 
-// News is what a node's host does not know yet.
+// News holds the updates that a node's agent has not received yet.
 type News struct {
-	Generation int64                 // of the newest declaration; 0: there is none
-	Newer      *resource.Declaration // if it is newer than what the host holds
-	Orders     []api.NodeCommand     // what it is asked for
+	Generation int64                 // generation of the latest declaration, or 0
+	Newer      *resource.Declaration // set if newer than the agent's current generation
+	Orders     []api.NodeCommand     // commands waiting for the agent
 }
 
-// News is what is new for the caller's node, whose host holds a generation.
+// News returns the pending updates for a node, given its agent's current generation.
 func (s *Store) News(ctx context.Context, nodeID string, holds int64) (n News, err error) {
-	err = s.read(ctx, "looking for what is new for a node", func(r *reading) (err error) {
+	err = s.read(ctx, "reading a node's pending updates", func(r *reading) (err error) {
 		n = News{}
 		if n.Orders, err = findOrders(r, ordersDue, nodeID); err != nil {
 			return err
@@ -265,9 +271,10 @@ func (s *Store) News(ctx context.Context, nodeID string, holds int64) (n News, e
 	return n, err
 }
 
-// amend is putDeclaration for what the store itself adds: secrets, grants, a pool's
-// members. While the target has a generation that the node is yet to be told, they
-// come with that one: were its number taken, nobody would tell what was planned.
+// amend publishes a new generation for changes that originate in the store: secrets,
+// grants and pool members. If the target has an undelivered generation for the node, it
+// does nothing and the changes arrive with that generation. Using up that number would
+// prevent the planned declaration from being delivered.
 func (t *tx) amend(n api.Node, last int64, d resource.Declaration, text []byte) error {
 	of, err := t.s.shares(t)
 	if err != nil {

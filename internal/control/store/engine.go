@@ -19,54 +19,55 @@ import (
 	modernc "modernc.org/sqlite"
 )
 
-// An engine is what differs between the two databases.
+// engine abstracts the differences between SQLite and PostgreSQL.
 type engine interface {
-	// open opens the pools for migrations and for readings.
+	// open opens the connection pools for migrations and for reads.
 	open(ctx context.Context, url string) (writer, reader *sql.DB, err error)
-	// connect makes a connection for the lane.
+	// connect opens the writer's connection.
 	connect(ctx context.Context) (*conn, error)
 	close() error
 	dialect() goose.Dialect
-	// rewrite turns $1 into the engine's own placeholder.
+	// rewrite converts $1 placeholders to the engine's syntax.
 	rewrite(text string) string
-	begin() string     // starts a write transaction
-	beginRead() string // starts a consistent reading
+	begin() string     // statement that starts a write transaction
+	beginRead() string // statement that starts a snapshot read
 	classify(err error) failure
-	// present tells whether what was opened is still what would be opened.
+	// present returns an error if the open database was removed or replaced.
 	present() error
-	// shared tells that other processes may write to the same database.
+	// shared reports whether other processes may write to the same database.
 	shared() bool
 }
 
-// A failure is what an engine's error means for who asked.
+// failure classifies a database error.
 type failure int
 
 const (
-	broken  failure = iota // nobody's business but the log's
-	again                  // lost a race: the transaction may be run again
-	gone                   // the connection or the server is away
-	full                   // no room to write
-	busy                   // somebody else holds the lock
-	lostRow                // a uniqueness rule refused the row
+	broken  failure = iota // internal error; details go only to the log
+	again                  // serialization conflict; the transaction can be retried
+	gone                   // the connection or server is unavailable
+	full                   // out of disk space or memory
+	busy                   // another process holds the lock
+	lostRow                // a unique constraint rejected the row
 )
 
-// sqlite is the embedded engine: WAL, synchronous FULL, one writer. In memory it
-// has neither a log nor anything to be durable on: whoever reads waits for who
-// writes.
+// sqlite is the embedded engine. It uses WAL mode, synchronous=FULL and a single
+// writer. An in-memory database has no WAL and no durability, and its readers wait for
+// the writer.
 type sqlite struct {
 	path   string
 	uri    string
 	writer *sql.DB
-	file   os.FileInfo // of the database, as it was opened; nil: it is in memory
-	anchor *sql.Conn   // keeps a database in memory while no other connection does
+	file   os.FileInfo // the database file when it was opened; nil if in memory
+	anchor *sql.Conn   // keeps an in-memory database alive between connections
 }
 
-// Memory is how the URL of a store in memory begins; the rest is its name. It
-// is there for as long as any Store of this process has it open.
+// Memory is the URL prefix of an in-memory database; the rest of the URL is its name.
+// The database exists for as long as this process has it open.
 const Memory = "memory:"
 
-// errMoved: what is written to a file without a name is lost with the process.
-var errMoved = errors.New("the database's file was removed or replaced while it was open")
+// errMoved prevents writes to an unlinked file, which would be lost when the process
+// exits.
+var errMoved = errors.New("the database file was removed or replaced while it was open")
 
 func (e *sqlite) present() error {
 	if e.file == nil {
@@ -87,7 +88,7 @@ func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error
 	if name, is := strings.CutPrefix(path, Memory); is {
 		return e.openMemory(ctx, name)
 	}
-	// The file is made here so that nobody else can read it, whatever the umask.
+	// Create the file here so that only the owner can read it, regardless of the umask.
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, nil, err
@@ -97,8 +98,8 @@ func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error
 	if err := errors.Join(err, f.Close()); err != nil {
 		return nil, nil, err
 	}
-	// As Linux distributions build SQLite: a file's times are not worth waiting
-	// for, its data and length are.
+	// Use fdatasync, as Linux distributions' SQLite builds do: a file's data and length
+	// must be durable, its timestamps need not be.
 	if _, err := modernc.Fdatasync(true); err != nil && !errors.Is(err, modernc.ErrFdatasyncUnavailable) {
 		return nil, nil, err
 	}
@@ -106,7 +107,7 @@ func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error
 	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", "cache_size(-16000)")
 }
 
-// openMemory opens a database that all connections of this process share.
+// openMemory opens an in-memory database shared by all connections of this process.
 func (e *sqlite) openMemory(ctx context.Context, name string) (writer, reader *sql.DB, err error) {
 	e.path, e.uri = Memory+name, memoryName(name)
 	if writer, reader, err = e.openPools(ctx, "journal_mode(MEMORY)", "synchronous(OFF)"); err != nil {
@@ -118,7 +119,7 @@ func (e *sqlite) openMemory(ctx context.Context, name string) (writer, reader *s
 	return writer, reader, nil
 }
 
-// busyTimeout is how long a lock of another process is waited for.
+// busyTimeout is how long to wait for another process's lock.
 const busyTimeout = 10 * time.Second
 
 func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, reader *sql.DB, err error) {
@@ -151,12 +152,13 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 
 func (e *sqlite) connect(ctx context.Context) (*conn, error) { return newConn(ctx, e, e.writer) }
 
-// sqliteName spells a path as SQLite's URI wants it.
+// sqliteName formats a path as a SQLite URI.
 func sqliteName(path string) string {
 	return "file:" + (&url.URL{Path: path}).EscapedPath()
 }
 
-// memoryName spells the name of a database in memory: the slash has it shared.
+// memoryName returns the URI of an in-memory database. The leading slash makes it
+// shared.
 func memoryName(name string) string {
 	return "file:/" + url.PathEscape(name) + "?vfs=memdb"
 }
@@ -173,8 +175,8 @@ func (*sqlite) begin() string          { return "BEGIN IMMEDIATE" }
 func (*sqlite) beginRead() string      { return "BEGIN DEFERRED" }
 func (*sqlite) shared() bool           { return false }
 
-// rewrite relies on SQLite's ?n, which binds by number as PostgreSQL's $n does;
-// SQLite's own $n binds by first appearance.
+// rewrite converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
+// $n binds in order of first appearance.
 func (*sqlite) rewrite(text string) string { return strings.ReplaceAll(text, "$", "?") }
 
 func (*sqlite) classify(err error) failure {
@@ -198,7 +200,8 @@ func (*sqlite) classify(err error) failure {
 	return broken
 }
 
-// postgres is the shared engine: SERIALIZABLE is the net between processes.
+// postgres is the engine for multiple replicas. SERIALIZABLE isolation keeps their
+// writes consistent.
 type postgres struct {
 	pool *pgxpool.Pool
 	db   *sql.DB
@@ -207,7 +210,7 @@ type postgres struct {
 func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error) {
 	c, err := pgxpool.ParseConfig(u)
 	if err != nil {
-		// pgx repeats the URL without its password.
+		// pgx redacts the password when it quotes the URL.
 		return nil, nil, err
 	}
 	c.ConnConfig.RuntimeParams["application_name"] = "muster"
@@ -229,11 +232,12 @@ func (p *postgres) connect(ctx context.Context) (*conn, error) {
 		return nil, err
 	}
 	for _, set := range []string{
-		// It keeps the plan that it made while a table was small, which is to read all
-		// of it. There is an index for all that is looked for here.
+		// PostgreSQL caches a sequential scan planned while a table was small. Every
+		// lookup on this connection has an index.
 		"SET enable_seqscan = off",
-		// A plan that reads all of a table counts as so dear then that PostgreSQL would
-		// compile it first, for a hundred times as long as it runs.
+		// With sequential scans disabled, a plan that needs one looks so costly that
+		// PostgreSQL would JIT-compile it, which takes a hundred times longer than
+		// running it.
 		"SET jit = off",
 	} {
 		if err := c.do(ctx, set); err != nil {
@@ -261,14 +265,14 @@ func (*postgres) classify(err error) failure {
 	case "40001", "40P01":
 		return again
 	case "23505":
-		// Two processes that took the same position in the chain.
+		// Two processes took the same audit sequence number.
 		if e.TableName == "audit" {
 			return again
 		}
 		return lostRow
 	case "53100", "53200": // disk full, out of memory
 		return full
-	case "25006": // read only: a standby, or a server that is failing over
+	case "25006": // read-only: a standby, or a server that is failing over
 		return gone
 	}
 	switch e.Code[:2] {
@@ -278,7 +282,7 @@ func (*postgres) classify(err error) failure {
 	return broken
 }
 
-// connection recognises errors that come from below SQL.
+// connection classifies errors that do not come from the SQL engine.
 func connection(err error) failure {
 	var n net.Error
 	var c *pgconn.ConnectError

@@ -11,12 +11,13 @@ import (
 )
 
 const (
-	newcomersKept  = 1000 // that wait, in all
-	newcomersOfMAC = 4    // behind one network card
-	evidenceAsked  = 64   // of a machine's cards and of its disks, when others are looked for
+	newcomersKept  = 1000 // maximum number of conflicting machines in total
+	newcomersOfMAC = 4    // maximum number of conflicting machines per boot NIC
+	evidenceAsked  = 64   // maximum NICs, and disks, per machine checked for conflicts
 )
 
-// evidenceText is a registration's evidence as one text, to notice that it changed.
+// evidenceText encodes a registration's identity evidence as one string, for change
+// detection.
 func (r *registration) evidenceText() string {
 	var ids []string
 	for _, d := range r.Disks {
@@ -35,8 +36,8 @@ func diskIdentities(ds []api.Disk) []string {
 	return ids
 }
 
-// keepMachine writes down the machine behind a registration, when its evidence
-// is news. A registration belongs to one machine.
+// keepMachine updates the machine row of a registration if its evidence changed. Each
+// registration has exactly one machine row.
 func (t *tx) keepMachine(r *registration) error {
 	now := r.evidenceText()
 	if now == r.evidence {
@@ -63,8 +64,8 @@ func (t *tx) keepMachine(r *registration) error {
 	return t.meet(m.ID, r)
 }
 
-// dropMachine forgets the machine of a registration that ends, and who waited
-// because of it: they get in by themselves when they speak again.
+// dropMachine deletes the machine row of a registration that is ending, and the
+// machines that conflicted with it. Those are admitted at their next announcement.
 func (t *tx) dropMachine(uuid string) error {
 	m, err := findHardware(t, machineOf, uuid)
 	if err != nil {
@@ -89,9 +90,9 @@ func (t *tx) dropMachine(uuid string) error {
 	return err
 }
 
-// rival is the registered machine that a newcomer without a registration is in
-// conflict with, by its cards and disks; nil: there is none. The machines of
-// but are passed over.
+// rival returns the registered machine whose NICs or disks conflict with an
+// unregistered machine's evidence, or nil. Machines whose UUID is in the trailing
+// arguments are ignored.
 func (t *tx) rival(uuid string, sh *inventory.Shared, new inventory.Evidence, but ...string) (*machine, inventory.Verdict, error) {
 	var holders []string
 	ask := func(kind, value string) error {
@@ -116,7 +117,7 @@ func (t *tx) rival(uuid string, sh *inventory.Shared, new inventory.Evidence, bu
 			}
 		}
 	}
-	slices.Sort(holders) // a map was walked
+	slices.Sort(holders) // map iteration order is random
 	for _, h := range holders {
 		if api.SameUUID(h, uuid) || slices.Contains(but, h) {
 			continue
@@ -142,11 +143,11 @@ func (t *tx) rival(uuid string, sh *inventory.Shared, new inventory.Evidence, bu
 	return nil, inventory.Verdict{}, nil
 }
 
-// contest makes a newcomer wait: a machine without a registration. The
-// incumbent shows the conflict when a booter heard it, and nothing else of it
-// changes.
+// contest records a conflicting machine, which waits without a registration. If a
+// booter relayed the announcement, the conflict is also listed on the existing
+// registration, which is otherwise unchanged.
 func (t *tx) contest(m *machine, uuid string, what said, v inventory.Verdict, mac, from string) error {
-	// Nobody anonymous writes anything into another machine's registration.
+	// Anonymous callers may not write to another machine's registration.
 	if t.by.KeyID != "" {
 		if err := t.noteConflict(m, api.Conflict{MAC: mac, Serial: what.facts.Serial, Source: from, Reason: v.Reason, At: t.now}); err != nil {
 			return err
@@ -192,9 +193,9 @@ func (t *tx) contest(m *machine, uuid string, what said, v inventory.Verdict, ma
 	return t.putHardware(n, seq, fresh)
 }
 
-// roomForNewcomer keeps noise within bounds: of the newcomers behind one card
-// the one that was silent longest goes; when too many wait in all, no more is
-// written down, and refusals still say why.
+// roomForNewcomer enforces the limits on conflicting machines and reports whether
+// another may be stored. At the per-NIC limit it evicts the least recently seen. At the
+// overall limit nothing is stored, but the rejection still gives the reason.
 func (t *tx) roomForNewcomer(mac string) (bool, error) {
 	same, err := hardware(t, newcomersBy, mac)
 	if err != nil {
@@ -213,7 +214,7 @@ func (t *tx) roomForNewcomer(mac string) (bool, error) {
 	return n < newcomersKept, err
 }
 
-// settledIn forgets that a machine waited: it has a registration now.
+// settledIn deletes the pending conflict of a machine that now has a registration.
 func (t *tx) settledIn(m *machine, mac string) error {
 	n, err := findHardware(t, newcomerOf, inventory.UUIDKey(m.uuid), mac)
 	if err != nil || n == nil {
@@ -222,8 +223,8 @@ func (t *tx) settledIn(m *machine, mac string) error {
 	if n.Incumbent != m.uuid {
 		return t.forgetNewcomer(n)
 	}
-	// It waited for the very machine that it comes in as, which the caller holds
-	// and will write.
+	// The conflict was with this same registration, which the caller has loaded and
+	// will save.
 	m.reg.Conflicts = withoutNewcomer(m.reg.Conflicts, n)
 	return t.dropHardware(n.ID)
 }
@@ -232,7 +233,8 @@ func withoutNewcomer(cs []api.Conflict, n *api.Machine) []api.Conflict {
 	return slices.DeleteFunc(slices.Clone(cs), func(c api.Conflict) bool { return c.MAC == n.BootMAC })
 }
 
-// forgetNewcomer drops a newcomer and what its incumbent shows of it.
+// forgetNewcomer deletes a conflicting machine and its entry on the existing
+// registration.
 func (t *tx) forgetNewcomer(n *api.Machine) error {
 	if err := t.dropHardware(n.ID); err != nil {
 		return err
@@ -249,10 +251,11 @@ func (t *tx) forgetNewcomer(n *api.Machine) error {
 	return t.putRegistration(reg, reg.State)
 }
 
-// knowMachines makes the machines of registrations that are older than they.
+// knowMachines backfills machine rows for registrations that predate the machines
+// table.
 func (s *Store) knowMachines(ctx context.Context) error {
 	var uuids []string
-	if err := s.read(ctx, "looking for machines", func(r *reading) error {
+	if err := s.read(ctx, "finding registrations without a machine row", func(r *reading) error {
 		uuids = uuids[:0]
 		return r.each(unknownYet, nil, func(scan func(...any) error) error {
 			uuids = append(uuids, "")
@@ -262,7 +265,7 @@ func (s *Store) knowMachines(ctx context.Context) error {
 		return err
 	}
 	for chunk := range slices.Chunk(uuids, 500) {
-		if err := s.write(ctx, "knowing machines", timeZero, api.SystemCaller, func(t *tx) error {
+		if err := s.write(ctx, "backfilling machine rows", timeZero, api.SystemCaller, func(t *tx) error {
 			for _, u := range chunk {
 				r, err := findRegistration(t, u)
 				if err != nil {

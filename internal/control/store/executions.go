@@ -22,11 +22,11 @@ ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, tries = ex
 	dropExecution = define("executions/drop", `DELETE FROM executions WHERE node_id = $1`)
 )
 
-// ActionDeclareFailed is how the audit calls it.
+// ActionDeclareFailed is the audit action for a failed declaration delivery.
 const ActionDeclareFailed = "declare_failed"
 
-// Pauses between tries to tell a node. Once the budget is spent it is tried
-// seldom, and at once when the target says something newer of it.
+// Backoff for delivering a declaration. After the attempt budget is spent, retries are
+// infrequent. A newer generation in the target is attempted immediately.
 const (
 	executeAgain    = 2 * time.Second
 	executeAgainMax = 5 * time.Minute
@@ -50,7 +50,7 @@ func findUntold(from source) (all []api.DeliveryFailure, err error) {
 	return all, err
 }
 
-// untoldOf is nil for a node that was told everything.
+// untoldOf returns a node's delivery failure, or nil if there is none.
 func untoldOf(from source, nodeID string) (found *api.DeliveryFailure, err error) {
 	err = from.each(getExecution, []any{nodeID}, func(scan func(...any) error) error {
 		e, err := scanUntold(scan)
@@ -60,11 +60,10 @@ func untoldOf(from source, nodeID string) (found *api.DeliveryFailure, err error
 	return found, err
 }
 
-// Realise tells a node what the blueprint says of it, with exactly the
-// generation of d. It is refused with a conflict when the blueprint is not the
-// target any more, when the node may be told nothing, and when it was told
-// something newer, or the same generation with another content. To say it again
-// changes nothing.
+// Realise publishes a blueprint's declaration for a node, with exactly d's generation.
+// It returns a conflict if the blueprint is no longer the target, if the node cannot
+// receive planned declarations, or if the node already has a newer generation or the
+// same generation with different content. It is idempotent.
 func (s *Store) Realise(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
 	generation := d.Generation
 	stands := func(from source) (was declared, all resource.Declaration, text []byte, same bool, err error) {
@@ -82,11 +81,11 @@ func (s *Store) Realise(ctx context.Context, now time.Time, by api.Caller, nodeI
 	}); err != nil || told {
 		return err
 	}
-	return s.write(ctx, "telling a node what it shall be", now, by, func(t *tx) error {
+	return s.write(ctx, "publishing a declaration", now, by, func(t *tx) error {
 		if is, err := findTarget(t); err != nil {
 			return err
 		} else if is.ID != blueprintID {
-			return api.Problemf(api.CodeConflict, "blueprint %s is not the target any more, which is %s: node %s is told nothing of it", blueprintID, named(is), titleOf(t, nodeID))
+			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, named(is), titleOf(t, nodeID))
 		}
 		m, err := t.onNode(nodeID)
 		if err != nil {
@@ -96,7 +95,7 @@ func (s *Store) Realise(ctx context.Context, now time.Time, by api.Caller, nodeI
 			return err
 		}
 		if m.node.Manual {
-			return api.Problemf(api.CodeConflict, "node %s is declared by hand: it is told nothing of blueprint %s until it is handed over", m.node.Title(), blueprintID)
+			return api.Problemf(api.CodeConflict, "node %s is manually managed; it receives nothing from blueprint %s until it is handed over", m.node.Title(), blueprintID)
 		}
 		was, all, text, told, err := stands(t)
 		if err != nil || told {
@@ -107,7 +106,7 @@ func (s *Store) Realise(ctx context.Context, now time.Time, by api.Caller, nodeI
 			return err
 		}
 		if generation < next {
-			return api.Problemf(api.CodeConflict, "node %s has heard of generation %d, by %s, and generation %d of blueprint %s is not newer: the next plan gives it a newer one", m.node.Title(), next-1, declarer(was), generation, blueprintID)
+			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, and generation %d of blueprint %s is not newer; the next plan assigns a newer one", m.node.Title(), next-1, declarer(was), generation, blueprintID)
 		}
 		if _, err := t.exec(dropExecution, nodeID); err != nil {
 			return err
@@ -119,19 +118,19 @@ func (s *Store) Realise(ctx context.Context, now time.Time, by api.Caller, nodeI
 
 func declarer(d declared) string {
 	if d.DeclaredBy == "" {
-		return "its own word"
+		return "its own report"
 	}
 	return d.DeclaredBy
 }
 
-// Due tells whether a node that could not be told is to be told now.
+// Due reports whether a failed delivery should be retried now.
 func Due(e api.DeliveryFailure, now time.Time) bool {
 	return !e.RetryAt.After(now) || e.RetryAt.After(beyond(now, executeSeldom))
 }
 
-// RealiseFailed notes that a node could not be told, and when it is tried again.
+// RealiseFailed records a failed delivery and schedules the retry.
 func (s *Store) RealiseFailed(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.DeliveryFailure, err error) {
-	err = s.write(ctx, "noting that a node could not be told", now, by, func(t *tx) error {
+	err = s.write(ctx, "recording a delivery failure", now, by, func(t *tx) error {
 		e = api.DeliveryFailure{NodeID: nodeID}
 		if was, err := untoldOf(t, nodeID); err != nil {
 			return err
@@ -141,7 +140,7 @@ func (s *Store) RealiseFailed(ctx context.Context, now time.Time, by api.Caller,
 		if e.Generation != generation {
 			e.Attempts = 0
 		} else if !Due(e, t.now) {
-			return nil // another control plane tried at the same time
+			return nil // another replica recorded a concurrent attempt
 		}
 		e.Generation, e.Error, e.Attempts = generation, failure.Error(), e.Attempts+1
 		pause := min(executeAgain<<min(e.Attempts-1, 20), executeAgainMax)
@@ -158,12 +157,12 @@ func (s *Store) RealiseFailed(ctx context.Context, now time.Time, by api.Caller,
 	return e, err
 }
 
-// DecommissionDisk says that a disk's host does not use it any more, as its
-// blueprint knows. Repeating it changes nothing.
+// DecommissionDisk records that, according to the given blueprint, the agent no longer
+// uses the disk. It is idempotent.
 func (s *Store) DecommissionDisk(ctx context.Context, now time.Time, by api.Caller, diskID, blueprintID string) error {
 	return s.write(ctx, "decommissioning a disk", now, by, func(t *tx) error {
 		if is, err := findTarget(t); err != nil || is.ID != blueprintID {
-			return err // whoever has the target does it
+			return err // left to the replica that executes the current target
 		}
 		d, m, at, err := t.disk(diskID)
 		if err != nil || d.State == api.DiskDecommissioned {

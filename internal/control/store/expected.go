@@ -20,7 +20,7 @@ var (
 	expectedByID     = define("expected/get", `SELECT `+expectedColumns+` FROM expected_machines WHERE expected_id = $1`)
 	expectedMet      = define("expected/met", `SELECT `+expectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
 	expectedHostname = define("expected/hostname", `SELECT `+expectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
-	// By the evidence that a machine showed, and the other way round.
+	// Lookups by hardware evidence: from a machine to imported rows, and the reverse.
 	expectedOf = define("expected/of-machine", `
 SELECT x.expected_id, x.document, x.server_uuid, x.met_at, x.imported_at, x.imported_by
 FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
@@ -37,8 +37,8 @@ ON CONFLICT (expected_id) DO UPDATE SET document = excluded.document, hostname =
 	dropExpectedEvidence = define("expected/evidence-drop", `DELETE FROM expected_evidence WHERE expected_id = $1`)
 	hostnamesNow         = define("expected/hostnames", `SELECT node_id, server_uuid, hostname FROM nodes WHERE state <> 'decommissioned' AND hostname <> ''`)
 
-	// What was seen of those that have not come, and of those that did. Each is
-	// looked up: as a join, PostgreSQL may read all registrations for a few of them.
+	// Progress of expected machines. These use subqueries because with a join
+	// PostgreSQL may scan all registrations to find a few.
 	expectedRegistered = define("expected/registered", `
 SELECT expected_id, state, node_id FROM (
 	SELECT x.expected_id, (SELECT r.state FROM registrations r WHERE r.server_uuid = x.server_uuid) AS state,
@@ -53,7 +53,7 @@ FROM machines m JOIN evidence e ON e.machine_id = m.machine_id JOIN expected_evi
 WHERE m.oddity = $1 AND m.oddity <> '' ORDER BY m.machine_id`)
 )
 
-// How the audit calls what happens to what was imported.
+// Audit actions for expected machines.
 const (
 	ActionExpect         = "expect"
 	ActionExpectOther    = "change_expected"
@@ -63,8 +63,9 @@ const (
 
 func expectedSubject(id string) string { return "expected-machine/" + id }
 
-// expectedFor are those that have evidence of a machine, by their ids. They are
-// put in order here: each registration asks, and seldom gets one.
+// expectedFor returns the expected machines that share evidence with a machine, sorted
+// by ID. Sorting in Go is cheaper than in SQL: every registration runs this query, and
+// it rarely returns rows.
 func expectedFor(from source, machineID string) ([]api.ExpectedMachine, error) {
 	all, err := findExpected(from, expectedOf, machineID)
 	slices.SortFunc(all, func(a, b api.ExpectedMachine) int { return strings.Compare(a.ID, b.ID) })
@@ -90,7 +91,8 @@ func findExpected(from source, q *query, args ...any) (all []api.ExpectedMachine
 	return all, err
 }
 
-// ExpectedMachines lists what was imported, and what was seen of it since.
+// ExpectedMachines returns the imported machines and what has been observed of each
+// since.
 func (s *Store) ExpectedMachines(ctx context.Context) (all []api.ExpectedMachine, err error) {
 	err = s.snapshot(ctx, "listing expected machines", func(r *reading) error {
 		if all, err = findExpected(r, expectedAll); err != nil {
@@ -120,7 +122,7 @@ func seenOfExpected(from source, at map[string]*api.ExpectedMachine) error {
 	if err := from.each(expectedSeen, nil, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b)
 		if x := at[id]; x.ServerUUID == "" {
-			x.Note = fmt.Sprintf("network card %s asked to boot, and is %s", a, b)
+			x.Note = fmt.Sprintf("NIC %s requested a network boot and is %s", a, b)
 		}
 		return err
 	}); err != nil {
@@ -129,20 +131,20 @@ func seenOfExpected(from source, at map[string]*api.ExpectedMachine) error {
 	return from.each(expectedOdd, []any{string(inventory.ImportDiffers)}, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b, &c)
 		if x := at[id]; x.ServerUUID != b {
-			x.Note = fmt.Sprintf("machine %s has come: %s (muster machine show %s)", b, c, a)
+			x.Note = fmt.Sprintf("machine %s has appeared: %s (muster machine show %s)", b, c, a)
 		}
 		return err
 	})
 }
 
-// errOnlyTried takes back what was done to see what would come of it.
-var errOnlyTried = api.Problemf(api.CodeConflict, "nothing was changed: it was only tried")
+// errOnlyTried rolls back the transaction of a dry run or a rejected import.
+var errOnlyTried = api.Problemf(api.CodeConflict, "dry run: nothing was changed")
 
-// ImportMachines takes in all rows, or none. What a dry run would lead to is found
-// out by doing it, and taken back.
+// ImportMachines imports all rows or none. A dry run performs the import and rolls it
+// back.
 func (s *Store) ImportMachines(ctx context.Context, now time.Time, by api.Caller, i api.MachineImport) (out api.ImportedMachines, err error) {
 	if len(i.Rows) == 0 || len(i.Rows) > api.MaxImportRows {
-		return out, api.Invalid("rows", "an import is of 1 to %d machines", api.MaxImportRows)
+		return out, api.Invalid("rows", "an import must contain 1 to %d machines", api.MaxImportRows)
 	}
 	err = s.write(ctx, "importing machines", now, by, func(t *tx) error {
 		out = api.ImportedMachines{DryRun: i.DryRun}
@@ -164,20 +166,20 @@ func (s *Store) ImportMachines(ctx context.Context, now time.Time, by api.Caller
 	return out, refusedImport(out)
 }
 
-// maxRefusals is how many faults of a table are named: whoever mends those finds the
-// rest, and a dry run has all of them.
+// maxRefusals is the maximum number of errors listed for a rejected import. A dry run
+// lists all of them.
 const maxRefusals = 100
 
-// refusedImport names what is refused, by line and column.
+// refusedImport returns an error that lists the rejected values by line and column.
 func refusedImport(m api.ImportedMachines) error {
-	p := api.Problemf(api.CodeInvalid, "nothing was imported: %d of %s cannot be taken in", m.Refused(), api.Count(len(m.Lines), "line"))
+	p := api.Problemf(api.CodeInvalid, "nothing was imported: %d of %s rejected", m.Refused(), api.Count(len(m.Lines), "line"))
 	for _, l := range m.Lines {
 		for _, e := range l.Errors {
 			p.Errors = append(p.Errors, api.FieldError{Field: fmt.Sprintf("line %d, %s", l.Line, e.Field), Message: e.Message})
 		}
 	}
 	if n := len(p.Errors); n > maxRefusals {
-		p.Errors = append(p.Errors[:maxRefusals], api.FieldError{Field: "rows", Message: fmt.Sprintf("and %s more: a dry run names all of them", api.Count(n-maxRefusals, "fault"))})
+		p.Errors = append(p.Errors[:maxRefusals], api.FieldError{Field: "rows", Message: fmt.Sprintf("and %s more; a dry run lists all of them", api.Count(n-maxRefusals, "fault"))})
 	}
 	return p
 }
@@ -198,7 +200,7 @@ func (t *tx) importMachines(rows []api.ExpectedRow) ([]inventory.ImportStep, err
 	changing := func(st *inventory.ImportStep) bool {
 		return st.Line.Outcome == api.ImportAdds || st.Line.Outcome == api.ImportChanges
 	}
-	for i := range steps { // first: two rows may trade a card
+	for i := range steps { // delete old evidence first, because two rows may swap a NIC
 		if st := &steps[i]; st.Old != nil && changing(st) {
 			if _, err := t.exec(dropExpectedEvidence, st.Old.ID); err != nil {
 				return steps, err
@@ -215,7 +217,7 @@ func (t *tx) importMachines(rows []api.ExpectedRow) ([]inventory.ImportStep, err
 	return steps, nil
 }
 
-// refuseNamesakes keeps the hostnames of nodes that are there from others.
+// refuseNamesakes rejects rows whose hostname belongs to a different existing node.
 func (t *tx) refuseNamesakes(steps []inventory.ImportStep) error {
 	type holder struct{ node, uuid string }
 	of := map[string]holder{}
@@ -239,14 +241,14 @@ func (t *tx) refuseNamesakes(steps []inventory.ImportStep) error {
 			return err
 		}
 		if m != nil && inventory.Meets(st.Row, inventory.Evidence{Serial: m.Serial, MACs: m.MACs}).Outcome == inventory.Same {
-			continue // it is that node
+			continue // the row describes that node
 		}
 		st.Refuse("hostname", "node %s has the hostname %s", h.node, st.Row.Hostname)
 	}
 	return nil
 }
 
-// expect writes one row down, and looks whether its machine is known already.
+// expect stores one imported row and matches it against known machines.
 func (t *tx) expect(st *inventory.ImportStep, sh *inventory.Shared) error {
 	r := st.Row
 	r.Line = 0
@@ -292,8 +294,8 @@ func (t *tx) putExpectedEvidence(x api.ExpectedMachine) error {
 	return nil
 }
 
-// relabel changes a node's labels as an import changes them. What people have set
-// otherwise, or taken off, stays so.
+// relabel applies a change in imported labels to the node. Labels that an operator has
+// changed or removed are left alone.
 func (t *tx) relabel(uuid string, was, now map[string]string) error {
 	n, err := findNode(t, uuid)
 	if err != nil || n.ID == "" || n.State == api.NodeDecommissioned {
@@ -318,7 +320,7 @@ func (t *tx) relabel(uuid string, was, now map[string]string) error {
 	return t.say(ActionLabel, nodeSubject(n.ID), labelDetail(c), setNodeLabels, n.ID, next)
 }
 
-// RemoveExpected forgets a row. Removing what is absent succeeds.
+// RemoveExpected deletes an expected machine. It succeeds if the row does not exist.
 func (s *Store) RemoveExpected(ctx context.Context, now time.Time, by api.Caller, id string) error {
 	return s.write(ctx, "removing an expected machine", now, by, func(t *tx) error {
 		xs, err := findExpected(t, expectedByID, id)

@@ -14,10 +14,9 @@ var (
 	unsetExpectedMet = define("expected/unmeet", `UPDATE expected_machines SET server_uuid = '', met_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
 )
 
-// meet looks whether a machine that came is one that was imported. That lets
-// nobody in and changes nothing of its registration: what was written down is
-// proposed when somebody approves it. Where the evidence is in part another's,
-// the machine shows a case.
+// meet matches a registered machine against the imported rows. A match neither approves
+// the machine nor changes its registration; the imported values become the defaults at
+// approval. A partial match is recorded as an identity anomaly.
 func (t *tx) meet(machineID string, r *registration) error {
 	xs, err := expectedFor(t, machineID)
 	if err != nil || len(xs) == 0 {
@@ -39,7 +38,8 @@ func (t *tx) meet(machineID string, r *registration) error {
 	return nil
 }
 
-// whichExpected is the row that a machine is, or the conflict with one.
+// whichExpected returns the imported row that matches a machine, or a verdict
+// describing a conflict.
 func (t *tx) whichExpected(xs []api.ExpectedMachine, r *registration, sh *inventory.Shared) (is api.ExpectedMachine, odd inventory.Verdict, err error) {
 	e := sh.EvidenceOf(r.Registration)
 	is, odd = api.ExpectedMachine{}, inventory.Verdict{Outcome: inventory.New}
@@ -64,9 +64,9 @@ func (t *tx) whichExpected(xs []api.ExpectedMachine, r *registration, sh *invent
 		case v.Outcome == inventory.New:
 			continue
 		case v.Outcome == inventory.Same && x.ServerUUID != "":
-			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("%s was imported for %s, which has come as machine %s already", v.Reason, name, x.ServerUUID)}
+			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("%s was imported for %s, which is already matched to machine %s", v.Reason, name, x.ServerUUID)}
 		case v.Outcome == inventory.Same && is.ID != "":
-			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("it is, in part, two machines that were imported: %s and, by its %s, %s", inventory.ExpectedName(is.ExpectedRow), v.Reason, name)}
+			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("it partly matches two imported machines: %s and, by its %s, %s", inventory.ExpectedName(is.ExpectedRow), v.Reason, name)}
 		case v.Outcome == inventory.Same:
 			is, odd = x, v
 			continue
@@ -75,13 +75,13 @@ func (t *tx) whichExpected(xs []api.ExpectedMachine, r *registration, sh *invent
 		return is, v, nil
 	}
 	if met {
-		odd = inventory.Verdict{Outcome: inventory.New} // it is what it was
+		odd = inventory.Verdict{Outcome: inventory.New} // the existing match still holds
 	}
 	return is, odd, nil
 }
 
-// cameAs ties a machine to its row. If it is a node already, that gets the labels;
-// one that is made later gets them then.
+// cameAs binds a machine to its imported row. An existing node gets the row's labels
+// now; otherwise they are applied when the node is created.
 func (t *tx) cameAs(x api.ExpectedMachine, r *registration, why string) error {
 	seq, err := t.record(ActionExpectedCame, expectedSubject(x.ID), detail{"server_uuid": r.ServerUUID, "why": why, "door": r.EnrollmentMethod, "hostname": x.Hostname})
 	if err != nil {
@@ -93,7 +93,7 @@ func (t *tx) cameAs(x api.ExpectedMachine, r *registration, why string) error {
 	return t.relabel(r.ServerUUID, nil, x.Labels)
 }
 
-// labelImported gives a new node the labels that were imported for its machine.
+// labelImported applies the machine's imported labels to its new node.
 func (t *tx) labelImported(uuid string) error {
 	xs, err := findExpected(t, expectedMet, uuid)
 	if err != nil || len(xs) == 0 {
@@ -102,8 +102,8 @@ func (t *tx) labelImported(uuid string) error {
 	return t.relabel(uuid, nil, xs[0].Labels)
 }
 
-// knownAlready ties a row to its machine if that came before it was imported, and
-// refuses the row if it speaks, in part, of another.
+// knownAlready binds a row to a machine that registered before the import. It rejects a
+// row that partly matches another machine.
 func (t *tx) knownAlready(x *api.ExpectedMachine, st *inventory.ImportStep, sh *inventory.Shared) error {
 	type known struct{ machine, uuid string }
 	var all []known
@@ -129,7 +129,7 @@ func (t *tx) knownAlready(x *api.ExpectedMachine, st *inventory.ImportStep, sh *
 		case err != nil:
 			return err
 		case v.Outcome == inventory.Conflict:
-			st.Refuse(columnOf(*x), "machine %s is known already, and %s", k.uuid, v.Reason)
+			st.Refuse(columnOf(*x), "machine %s is already known, and %s", k.uuid, v.Reason)
 		case v.Outcome == inventory.Same && is.ID == x.ID:
 			st.Line.ServerUUID = k.uuid
 			if err := t.cameAs(*x, r, v.Reason); err != nil {
@@ -140,7 +140,7 @@ func (t *tx) knownAlready(x *api.ExpectedMachine, st *inventory.ImportStep, sh *
 	return nil
 }
 
-// columnOf is the column that a row is known by.
+// columnOf returns the name of the column that identifies a row.
 func columnOf(x api.ExpectedMachine) string {
 	if x.Serial != "" {
 		return "serial"
@@ -148,8 +148,8 @@ func columnOf(x api.ExpectedMachine) string {
 	return "macs"
 }
 
-// settleExpected does what an operator says of a machine that is in part an
-// imported one: it is (accept), or it is none of those (separate).
+// settleExpected applies an operator's decision about a machine that partly matches
+// imported rows: it is the imported machine (accept), or it is none of them (separate).
 func (t *tx) settleExpected(n *api.Machine, same bool) error {
 	xs, err := expectedFor(t, n.ID)
 	if err != nil {
@@ -160,18 +160,18 @@ func (t *tx) settleExpected(n *api.Machine, same bool) error {
 		return err
 	}
 	xs = slices.DeleteFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID })
-	// Of several, the serial number tells which one it is.
+	// If there are several rows, the serial number selects one.
 	at := slices.IndexFunc(xs, func(x api.ExpectedMachine) bool {
 		return x.Serial != "" && inventory.Meets(api.ExpectedRow{Serial: x.Serial}, inventory.Evidence{Serial: r.Serial}).Outcome == inventory.Same
 	})
 	at = max(at, 0)
-	n.Reason = "it is none of those that were imported"
+	n.Reason = "it is not one of the imported machines"
 	for i, x := range xs {
 		if same && i == at {
 			if _, err := t.exec(unsetExpectedMet, r.ServerUUID); err != nil {
 				return err
 			}
-			if err := t.cameAs(x, r, "an operator said so"); err != nil {
+			if err := t.cameAs(x, r, "confirmed by an operator"); err != nil {
 				return err
 			}
 			n.Reason = "it is " + inventory.ExpectedName(x.ExpectedRow) + ", as imported"
@@ -184,15 +184,15 @@ func (t *tx) settleExpected(n *api.Machine, same bool) error {
 	return nil
 }
 
-// HostnameFree refuses a hostname that was imported for another machine.
+// HostnameFree returns a conflict if the hostname was imported for another machine.
 func (s *Store) HostnameFree(ctx context.Context, hostname, uuid string) error {
 	if hostname == "" {
 		return nil
 	}
-	return s.read(ctx, "looking whether a hostname is reserved", func(r *reading) error { return reservedTo(r, hostname, uuid) })
+	return s.read(ctx, "checking a hostname reservation", func(r *reading) error { return reservedTo(r, hostname, uuid) })
 }
 
-// reservedTo refuses a hostname that was imported for another machine.
+// HostnameFree returns a conflict if the hostname was imported for another machine.
 func reservedTo(from source, hostname, uuid string) error {
 	xs, err := findExpected(from, expectedHostname, inventory.Hostname(hostname))
 	if err != nil {

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// otherWriters is how often a waiter looks for changes of other processes.
+// otherWriters is the interval at which waiters poll for changes by other processes.
 const otherWriters = 250 * time.Millisecond
 
-// A ring wakes everybody who waits for a change.
+// ring wakes all goroutines that are waiting for a change.
 type ring struct {
 	mu sync.Mutex
 	ch chan struct{}
@@ -30,12 +30,12 @@ func (r *ring) next() <-chan struct{} {
 	return r.ch
 }
 
-// Changed returns a channel that is closed by the next commit of this process.
-// Take it before reading what is to be waited on.
+// Changed returns a channel that is closed by this process's next commit. Call it
+// before reading the state to wait on, so that no change is missed.
 func (d *DB) Changed() <-chan struct{} { return d.feed.next() }
 
-// Wait returns once the feed has moved past after, or when ctx ends, which is
-// not an error. It hears other processes on the same database too.
+// Wait blocks until the feed advances past after or ctx ends, which is not an error. It
+// also detects changes by other processes on the same database.
 func (d *DB) Wait(ctx context.Context, after int64) error {
 	for {
 		changed := d.Changed()
@@ -59,8 +59,8 @@ func (d *DB) Wait(ctx context.Context, after int64) error {
 	}
 }
 
-// Elsewhere returns a channel that tells when it is time to look for what other
-// processes on the same database did; nil if there can be none.
+// Elsewhere returns a channel that fires when it is time to poll for changes by other
+// processes. It returns nil if the database is not shared.
 func (d *DB) Elsewhere() <-chan time.Time {
 	if d.engine.shared() {
 		return time.After(otherWriters)

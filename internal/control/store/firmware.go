@@ -1,11 +1,12 @@
 package store
 
-// ActionFirmwareWarning is told of a node that comes with firmware which is below a
-// stated minimum, or not known.
+// ActionFirmwareWarning is the audit action for a new node whose firmware is unknown or
+// below a configured minimum.
 const ActionFirmwareWarning = "firmware_warning"
 
-// warnOfFirmware is the last of a transaction: some doors make the node before they
-// keep what its machine said. It is an event, since at most doors no person waits.
+// warnOfFirmware audits firmware warnings for the nodes created in this transaction. It
+// runs last, because some enrollment methods create the node before they store its
+// inventory. The warning is an event because most enrollment methods are unattended.
 func (t *tx) warnOfFirmware() error {
 	for _, n := range t.adopted {
 		below, err := belowMinimum(t, n.ServerUUID)

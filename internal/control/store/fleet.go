@@ -30,64 +30,64 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 	firstEntry       = define("audit/first", `SELECT hash FROM audit WHERE seq = 1`)
 )
 
-// A FleetState is everything that a plan is made of, as it stood at one moment.
-// What it points to is shared with later ones: nobody may write to it, but for
-// whoever has the reader, to the links of nodes.
+// FleetState is a consistent snapshot of the planner's inputs. The data it points to is
+// shared with later snapshots and must not be modified, except that the reader's owner
+// may update the nodes' links.
 type FleetState struct {
-	Planned   bool // false: there is nothing to plan
+	Planned   bool // false if there is nothing to plan
 	Target    api.BlueprintTarget
-	Blueprint *api.Blueprint  // nil: there is none yet
-	Modules   []module.Module // that are wanted
-	Seed      uint64          // the same for this fleet for ever
-	Fresh     string          // the id of the blueprint that is made of it, if one is
-	Nodes     []FleetNode     // that are in the fleet, or in the blueprint, by id
-	Version   int64           // of this state; the same as long as nothing of it has changed
+	Blueprint *api.Blueprint  // nil if there is no target yet
+	Modules   []module.Module // the desired module versions
+	Seed      uint64          // constant for the lifetime of the fleet
+	Fresh     string          // ID for a blueprint planned from this state
+	Nodes     []FleetNode     // nodes in the fleet or in the blueprint, sorted by ID
+	Version   int64           // unchanged for as long as the state is unchanged
 }
 
-// A FleetNode is a node, with the newest that its host has said.
+// FleetNode is a node together with its agent's latest reports.
 type FleetNode struct {
 	api.Node
 	Registration api.RegistrationState
-	Reserved     string // the address of its boot record
-	Source       string // the address that it registered from
-	Arrived      bool   // its inventory, since it is this node
+	Reserved     string // address reserved in its boot record
+	Source       string // address that it registered from
+	Arrived      bool   // the machine has reported inventory since this node was created
 	Disks        []api.NodeDisk
-	Claims       []api.Claim // that other schedulers hold on it, or on a disk of it
-	Declared     int64       // the newest generation that it was told
+	Claims       []api.Claim // claims by other schedulers on the node or its disks
+	Declared     int64       // latest published generation
 	Untold       *api.DeliveryFailure
 	Said
 
 	InitrdOnlyImage string // as in api.NodeDetail
 }
 
-// A FleetReader reads the fleet again and again. While nothing has happened it
-// reads nothing but that; otherwise it remembers what hosts have said, and reads
-// what is new, and lists. It is for one goroutine at a time.
+// FleetReader reads the fleet state incrementally. If nothing has changed, it reads
+// only the audit head. Otherwise it lists the rows and decodes only the reports that
+// changed. It is not safe for concurrent use.
 type FleetReader struct {
 	s     *Store
-	known map[string]*known // by node
+	known map[string]*known // keyed by node ID
 	disks map[string]api.NodeDisk
 	seed  uint64
 
 	last    FleetState
 	at      time.Time
-	head    int64  // of the audit then
-	changes uint64 // and of this process
+	head    int64  // audit head at the last read
+	changes uint64 // this process's commit count at the last read
 }
 
-// elsewhereAfter is for how long nothing is taken to have happened, as far as the
-// audit knows, in a database that other processes write to: what hosts say to
-// those is not in it.
+// elsewhereAfter is how long a cached state is reused on a shared database while the
+// audit head is unchanged. Agent reports to other replicas do not advance the head.
 const elsewhereAfter = 10 * time.Second
 
-// A known is what was read of a node, and of what.
+// known caches a node's decoded reports, with the revision and digests that they came
+// from.
 type known struct {
 	reg                            int64
 	report, owned, profile, health []byte // digests
 	said                           Said
 }
 
-// NewFleetReader makes one that knows nothing yet.
+// NewFleetReader returns a reader with an empty cache.
 func (s *Store) NewFleetReader() *FleetReader {
 	f := &FleetReader{s: s}
 	f.forget()
@@ -98,13 +98,13 @@ func (f *FleetReader) forget() {
 	f.known, f.disks, f.last = map[string]*known{}, map[string]api.NodeDisk{}, FleetState{Version: f.last.Version}
 }
 
-// Read is the fleet as it stands. Of one in which nothing was ever to be planned
-// it says no more than that.
+// Read returns the current fleet state. If there has never been anything to plan, it
+// omits the nodes.
 func (f *FleetReader) Read(ctx context.Context, now time.Time) (state FleetState, err error) {
 	return f.reading(ctx, now, false)
 }
 
-// ReadWhole is Read, of whatever fleet.
+// ReadWhole is like Read, but always includes the nodes.
 func (f *FleetReader) ReadWhole(ctx context.Context, now time.Time) (state FleetState, err error) {
 	return f.reading(ctx, now, true)
 }
@@ -114,7 +114,7 @@ func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (s
 	if err != nil {
 		return state, err
 	}
-	changes := f.s.ChangeCount() // before anything is read
+	changes := f.s.ChangeCount() // load before reading anything
 	err = f.s.snapshot(ctx, "reading the fleet", func(r *reading) error {
 		var head int64
 		if _, err := r.get(headSeq, nil, &head); err != nil {
@@ -127,7 +127,7 @@ func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (s
 		}
 		state = FleetState{Fresh: fresh, Version: f.last.Version + 1}
 		if err := f.read(r, &state, whole); err != nil {
-			f.forget() // what was read half is read again
+			f.forget() // the cache may be partly updated
 			return err
 		}
 		f.last, f.at, f.head, f.changes = state, now, head, changes
@@ -161,8 +161,8 @@ func (f *FleetReader) read(r *reading, state *FleetState, whole bool) (err error
 	return err
 }
 
-// readSeed derives it from the first entry of the audit, which no two fleets
-// have in common and which never changes.
+// readSeed derives the planner's seed from the first audit entry, which is unique to a
+// fleet and never changes.
 func (f *FleetReader) readSeed(r *reading) (uint64, error) {
 	if f.seed != 0 {
 		return f.seed, nil
@@ -177,7 +177,7 @@ func (f *FleetReader) readSeed(r *reading) (uint64, error) {
 }
 
 func (f *FleetReader) nodes(r *reading, b *api.Blueprint) ([]FleetNode, error) {
-	at := map[string]int{} // by id
+	at := map[string]int{} // index by node ID
 	var all []FleetNode
 	add := func(scan func(...any) error) error {
 		n, err := scanNode(scan)
@@ -221,9 +221,9 @@ func (f *FleetReader) nodes(r *reading, b *api.Blueprint) ([]FleetNode, error) {
 	return all, nil
 }
 
-// registrations reads what each node's machine is.
+// registrations fills in each node's registration state, addresses and capacity.
 func (f *FleetReader) registrations(r *reading, all []FleetNode) error {
-	of := map[string]int{} // the live node of a machine
+	of := map[string]int{} // index of each machine's live node
 	for i := range all {
 		if all[i].State != api.NodeDecommissioned {
 			of[all[i].ServerUUID] = i
@@ -285,7 +285,7 @@ func (f *FleetReader) registrations(r *reading, all []FleetNode) error {
 		m := f.of(all[i].ID).said.Machine
 		facts, err := inventory.Parse([]byte(document))
 		if err != nil {
-			continue // whoever took it in has said so
+			continue // the parse error was reported on receipt
 		}
 		m.CPUs, m.MemoryMiB, m.PoolMiB = facts.CPUs, facts.MemoryMiB, cmp.Or(m.PoolMiB, facts.RootMiB)
 	}
@@ -301,7 +301,7 @@ func (f *FleetReader) of(node string) *known {
 	return k
 }
 
-// links reads when each node was linked, and what it was told.
+// links fills in each node's link, published generation, claims and delivery failure.
 func (f *FleetReader) links(r *reading, all []FleetNode, at map[string]int) error {
 	linked, err := findLinks(r)
 	if err != nil {
@@ -339,8 +339,7 @@ func (f *FleetReader) links(r *reading, all []FleetNode, at map[string]int) erro
 	return err
 }
 
-// allDisks reads those that are in service, and those that the blueprint still
-// names.
+// allDisks fills in the disks that are in service or still named by the blueprint.
 func (f *FleetReader) allDisks(r *reading, all []FleetNode, at map[string]int, b *api.Blueprint) error {
 	var fresh []string
 	seen := map[string]bool{}

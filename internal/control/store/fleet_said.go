@@ -9,23 +9,23 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Said is what a host has said, read.
+// Said holds the decoded reports of a node's agent.
 type Said struct {
-	Report  *resource.Report // nil: none
+	Report  *resource.Report // nil if there is no report
 	Owned   []resource.Owned
-	Profile *api.Profile      // nil: it was never linked
-	System  inventory.Profile // of that profile
+	Profile *api.Profile      // nil if the agent has never connected
+	System  inventory.Profile // decoded from Profile
 	Health  []api.PlacementHealth
-	Machine *Machinery // nil: its sysinfo was never seen, or cannot be read
+	Machine *Machinery // nil if the sysinfo is missing or unreadable
 }
 
-// Machinery is what a machine is made of, as far as plans go.
+// Machinery is a machine's capacity as the planner sees it.
 type Machinery struct {
 	CPUs, MemoryMiB, PoolMiB int64
 }
 
-// machinery is what the setup of a machine made of it. One that came with a system
-// of its own has the room that its root has.
+// machinery returns the pool capacity from a machine's setup plan. Without a plan the
+// capacity is zero, and the caller uses the size of the root file system.
 func machinery(layout *string) (*Machinery, error) {
 	m := new(Machinery)
 	if layout == nil {
@@ -37,7 +37,7 @@ func machinery(layout *string) (*Machinery, error) {
 	return m, err
 }
 
-// says reads what hosts have said since.
+// says reloads the agent reports whose digests have changed.
 func (f *FleetReader) says(r *reading, all []FleetNode, at map[string]int) error {
 	type news struct{ node, kind string }
 	var fresh []news
@@ -83,7 +83,7 @@ func (f *FleetReader) says(r *reading, all []FleetNode, at map[string]int) error
 	return nil
 }
 
-// hear reads one thing that a host has said.
+// hear loads and decodes one kind of report for a node.
 func (f *FleetReader) hear(r *reading, node, kind string) error {
 	said := &f.of(node).said
 	if kind == newestReport {
@@ -109,7 +109,7 @@ func (f *FleetReader) hear(r *reading, node, kind string) error {
 	}
 	said.Profile, said.System = p, inventory.Profile{}
 	if len(p.Profile) > 0 && json.Unmarshal(p.Profile, &said.System) != nil {
-		said.System = inventory.Profile{} // a newer host's: what cannot be read is not there
+		said.System = inventory.Profile{} // from a newer agent; treat an unreadable profile as absent
 	}
 	return nil
 }

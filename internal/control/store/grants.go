@@ -30,8 +30,7 @@ VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
 UPDATE grants SET state = $2, changed_at = $3, tries = $4, again_at = $5, error = $6, sealed = $7 WHERE name = $1`)
 	grantsOf = define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.made_at, g.name`)
 	grantBy  = define("grants/by-name", grantColumns+` WHERE g.name = $1`)
-	// A node that is none any more, or whose registration is not approved, may
-	// use nothing.
+	// Grants of nodes that have left the fleet or whose registration is not approved.
 	grantsOver = define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
  SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
  WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
@@ -43,7 +42,7 @@ const grantColumns = `
 SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.made_at, g.made_by, g.changed_at, g.tries, g.error, g.again_at, g.sealed, p.sealed
 FROM grants g JOIN providers p ON p.name = g.provider`
 
-// How the audit calls what happens to grants.
+// Audit actions for grants.
 const (
 	ActionGrant        = "grant"
 	ActionGrantLive    = "grant_live"
@@ -52,23 +51,24 @@ const (
 	ActionGrantFailed  = "grant_failed"
 )
 
-// A granted is a grant's row, and what its provider is told.
+// granted is a row of the grants table, with the credentials needed to call its
+// provider.
 type granted struct {
 	api.Grant
-	secret, provider []byte // sealed
+	secret, provider []byte // encrypted
 }
 
 func providerOwner(name string) string { return "provider " + name }
 func grantOwner(name string) string    { return "grant " + name }
 
-// AddProvider keeps a provider and its credential.
+// AddProvider stores a provider and its encrypted credential.
 func (s *Store) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
 	if err := n.Validate(); err != nil {
 		return p, err
 	}
 	u, err := url.Parse(n.URL)
 	if err != nil || u.Scheme != "postgres" || u.Host == "" || u.User == nil || strings.Trim(u.Path, "/") == "" {
-		return p, api.Invalid("url", "it must be postgres://USER:PASSWORD@HOST:PORT/DATABASE") // and is not repeated: it holds a password
+		return p, api.Invalid("url", "must have the form postgres://USER:PASSWORD@HOST:PORT/DATABASE") // do not quote the URL: it contains a password
 	}
 	err = s.write(ctx, "adding a provider", now, by, func(t *tx) error {
 		found, err := t.provider(n.Name)
@@ -76,7 +76,7 @@ func (s *Store) AddProvider(ctx context.Context, now time.Time, by api.Caller, n
 			return err
 		}
 		if found != nil {
-			return api.Problemf(api.CodeConflict, "there is a provider %s already, at %s: remove it first, or take another name", n.Name, found.Address)
+			return api.Problemf(api.CodeConflict, "provider %s already exists, at %s; remove it first, or choose another name", n.Name, found.Address)
 		}
 		nonce, err := s.random(s.vault.seals.NonceSize())
 		if err != nil {
@@ -108,7 +108,7 @@ func (t *tx) provider(name string) (found *api.Provider, err error) {
 	return found, err
 }
 
-// Providers are all, without their credentials.
+// Providers returns all providers, without their credentials.
 func (s *Store) Providers(ctx context.Context) (all []api.Provider, err error) {
 	err = s.read(ctx, "listing providers", func(r *reading) error {
 		all = []api.Provider{}
@@ -121,7 +121,7 @@ func (s *Store) Providers(ctx context.Context) (all []api.Provider, err error) {
 	return all, err
 }
 
-// RemoveProvider forgets a provider and the grants that were revoked there.
+// RemoveProvider deletes a provider and its revoked grants.
 func (s *Store) RemoveProvider(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.write(ctx, "removing a provider", now, by, func(t *tx) error {
 		found, err := t.provider(name)
@@ -136,7 +136,7 @@ func (s *Store) RemoveProvider(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		if standing > 0 {
-			return api.Problemf(api.CodeConflict, "%s at provider %s: revoke first, and wait until it is over there", api.Count(standing, "grant stands", "grants stand"), name)
+			return api.Problemf(api.CodeConflict, "%s at provider %s; revoke first, and wait for the revocation to finish", api.Count(standing, "grant is active", "grants are active"), name)
 		}
 		if _, err := t.exec(dropRevoked, name); err != nil {
 			return err
@@ -149,10 +149,10 @@ func (s *Store) RemoveProvider(ctx context.Context, now time.Time, by api.Caller
 	})
 }
 
-// GrantNode keeps that a node is to have a role of its own.
+// GrantNode requests a dedicated role for a node at a provider.
 func (s *Store) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
 	if n.MemberOf == "" || len(n.MemberOf) > 63 || strings.ContainsRune(n.MemberOf, 0) {
-		return g, api.Invalid("member_of", "name the role at the provider whose rights the node gets, of at most 63 bytes")
+		return g, api.Invalid("member_of", "name the provider role whose privileges the node receives, in at most 63 bytes")
 	}
 	err = s.write(ctx, "granting", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
@@ -163,7 +163,7 @@ func (s *Store) GrantNode(ctx context.Context, now time.Time, by api.Caller, nod
 			return err
 		}
 		if m.reg.State != api.Approved {
-			p := api.Problemf(api.CodeConflict, "the registration of node %s is %s: it may use nothing", m.node.Title(), m.reg.State)
+			p := api.Problemf(api.CodeConflict, "cannot grant access to node %s: its registration is %s", m.node.Title(), m.reg.State)
 			p.State = string(m.reg.State)
 			return p
 		}
@@ -180,9 +180,9 @@ func (s *Store) GrantNode(ctx context.Context, now time.Time, by api.Caller, nod
 		}
 		if standing != nil {
 			if g = standing.Grant; g.MemberOf == n.MemberOf && g.State != api.GrantRevoking {
-				return nil // it was said already
+				return nil // the same grant already exists
 			}
-			p := api.Problemf(api.CodeConflict, "node %s has a grant of %s at %s, which is %s: revoke it first, and wait until it is over there", m.node.Title(), g.MemberOf, n.Provider, g.State)
+			p := api.Problemf(api.CodeConflict, "node %s already has a grant of %s at %s, which is %s; revoke it first, and wait for the revocation to finish", m.node.Title(), g.MemberOf, n.Provider, g.State)
 			p.State = string(g.State)
 			return p
 		}
@@ -224,7 +224,7 @@ func findGrants(from source, q *query, args ...any) (all []granted, err error) {
 	return all, err
 }
 
-// findStanding is the grant of a node at a provider that is not over, or nil.
+// findStanding returns the node's unrevoked grant at a provider, or nil.
 func findStanding(from source, nodeID, provider string) (*granted, error) {
 	all, err := findGrants(from, grantsOf, nodeID)
 	for i := range all {
@@ -235,7 +235,8 @@ func findStanding(from source, nodeID, provider string) (*granted, error) {
 	return nil, err
 }
 
-// NodeGrants are a node's key and link, and what it was granted.
+// NodeGrants returns a node's grants, starting with the implicit ones for its API key
+// and link.
 func (s *Store) NodeGrants(ctx context.Context, nodeID string) (all []api.Grant, err error) {
 	err = s.snapshot(ctx, "listing grants", func(r *reading) error {
 		n, err := nodeOf(r, nodeID)
@@ -264,7 +265,7 @@ func (s *Store) NodeGrants(ctx context.Context, nodeID string) (all []api.Grant,
 	return all, err
 }
 
-// RevokeGrant ends a grant of a node; saying it again changes nothing.
+// RevokeGrant starts revoking a node's grant. It is idempotent.
 func (s *Store) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, provider string) (g api.Grant, err error) {
 	err = s.write(ctx, "revoking a grant", now, by, func(t *tx) error {
 		if _, err := nodeOf(t, nodeID); err != nil {
@@ -275,7 +276,7 @@ func (s *Store) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, n
 			return err
 		}
 		if standing == nil {
-			return api.Problemf(api.CodeNotFound, "node %s has no grant at %.40q that is not over", titleOf(t, nodeID), provider)
+			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", titleOf(t, nodeID), provider)
 		}
 		g, err = t.revoke(standing)
 		return err
@@ -304,20 +305,21 @@ func (t *tx) setGrant(g *granted) error {
 	return err
 }
 
-// A GrantWork is what a provider is to be told.
+// GrantWork is a pending role creation or revocation, with the credentials to carry it
+// out.
 type GrantWork struct {
 	api.Grant
 	URL, Password string
 }
 
-// GrantsDue revokes what nodes have that may use nothing any more, and returns
-// what providers are due to be told.
+// GrantsDue revokes the grants of nodes that have lost access, and returns the provider
+// operations that are due.
 func (s *Store) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, err error) {
 	if err := s.revokeOver(ctx, now); err != nil {
 		return nil, err
 	}
 	var all []granted
-	if err := s.read(ctx, "looking for grants", func(r *reading) (err error) {
+	if err := s.read(ctx, "finding due grants", func(r *reading) (err error) {
 		all, err = findGrants(r, grantsDue, micro(now), micro(beyond(now, grantAgainMax)))
 		return err
 	}); err != nil {
@@ -325,7 +327,7 @@ func (s *Store) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, 
 	}
 	for _, g := range all {
 		password := []byte{}
-		if g.State == api.GrantPending { // what is to be ended needs none
+		if g.State == api.GrantPending { // revocation needs no password
 			if password, err = s.vault.open(g.secret, grantOwner(g.Name)); err != nil {
 				return nil, fmt.Errorf("grant %s: %w (was the master key changed?)", g.Name, err)
 			}
@@ -339,12 +341,13 @@ func (s *Store) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, 
 	return due, nil
 }
 
-// StillWanted fails when a grant that was to be made is not to be any more.
+// StillWanted returns an error if a grant that was due for creation is no longer
+// desired.
 func (s *Store) StillWanted(ctx context.Context, w GrantWork) error {
-	return s.read(ctx, "looking for a grant", func(r *reading) error {
+	return s.read(ctx, "reading a grant", func(r *reading) error {
 		all, err := findGrants(r, grantBy, w.Name)
 		if err == nil && (len(all) == 0 || all[0].State != api.GrantPending) {
-			err = api.Problemf(api.CodeConflict, "role %s is not to be made any more", w.Name)
+			err = api.Problemf(api.CodeConflict, "role %s no longer needs to be created", w.Name)
 		}
 		return err
 	})
@@ -352,7 +355,7 @@ func (s *Store) StillWanted(ctx context.Context, w GrantWork) error {
 
 func (s *Store) revokeOver(ctx context.Context, now time.Time) error {
 	any := false
-	if err := s.read(ctx, "looking for grants that are over", func(r *reading) error {
+	if err := s.read(ctx, "finding grants to revoke", func(r *reading) error {
 		over, err := findGrants(r, grantsOver)
 		any = len(over) > 0
 		return err
@@ -370,19 +373,19 @@ func (s *Store) revokeOver(ctx context.Context, now time.Time) error {
 	})
 }
 
-// Pauses between tries at a provider.
+// Backoff for provider operations.
 const (
 	grantAgain    = time.Second
 	grantAgainMax = time.Minute
 )
 
-// GrantDone notes how a try at a provider went. What has become live, or is over,
-// comes to the node's host with a new generation of its declaration.
+// GrantDone records the result of a provider operation. When a grant becomes live or
+// revoked, the agent receives the change in a new generation of its declaration.
 func (s *Store) GrantDone(ctx context.Context, now time.Time, w GrantWork, failure error) error {
-	return s.write(ctx, "keeping how a grant went", now, api.SystemCaller, func(t *tx) error {
+	return s.write(ctx, "recording a grant's result", now, api.SystemCaller, func(t *tx) error {
 		all, err := findGrants(t, grantBy, w.Name)
 		if err != nil || len(all) == 0 || all[0].State != w.State {
-			return err // somebody else was faster
+			return err // the grant changed in the meantime
 		}
 		g := &all[0]
 		action := ActionGrantLive
@@ -414,19 +417,19 @@ func (s *Store) GrantDone(ctx context.Context, now time.Time, w GrantWork, failu
 	})
 }
 
-// declareAgain gives what a node is told to be a new generation: what its
-// templates use has changed.
+// declareAgain republishes a node's declaration under a new generation, because values
+// that its templates use have changed.
 func (t *tx) declareAgain(nodeID string) error {
 	m, err := t.onNode(nodeID)
 	if api.IsCode(err, api.CodeConflict) || err == nil && m.over() != nil {
-		return nil // nobody is told anything there
+		return nil // the node no longer receives declarations
 	}
 	if err != nil {
 		return err
 	}
 	d, err := t.s.findDeclaration(t, nodeID)
 	if errors.Is(err, errSealed) {
-		return nil // it comes with the next one
+		return nil // the change arrives with the next declaration
 	}
 	if err != nil || d.Generation == 0 {
 		return err
@@ -440,7 +443,8 @@ func (t *tx) declareAgain(nodeID string) error {
 	return t.amend(m.node, last, d.Declaration, text)
 }
 
-// addGrants puts what a node is granted beside the values of its declaration.
+// addGrants adds the credentials of a node's live grants to the values of its
+// declaration.
 func (s *Store) addGrants(from source, nodeID string, d *resource.Declaration) error {
 	all, err := findGrants(from, grantsOf, nodeID)
 	if err != nil {
@@ -460,7 +464,7 @@ func (s *Store) addGrants(from source, nodeID string, d *resource.Declaration) e
 		}
 		u, err := url.Parse(string(address))
 		if err != nil {
-			return fmt.Errorf("provider %s: its URL cannot be read", g.Provider)
+			return fmt.Errorf("provider %s: cannot parse its URL", g.Provider)
 		}
 		port := u.Port()
 		if port == "" {

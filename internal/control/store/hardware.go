@@ -42,7 +42,8 @@ SELECT server_uuid FROM registrations r WHERE NOT EXISTS (SELECT 1 FROM machines
 
 func machineSubject(id string) string { return "machine/" + id }
 
-// putHardware writes a machine and its evidence; a fresh one is not there yet.
+// putHardware writes a machine row and its evidence. fresh indicates that the row does
+// not exist yet.
 func (t *tx) putHardware(m *api.Machine, seq int64, fresh bool) error {
 	macs, err := json.Marshal(m.MACs)
 	if err != nil {
@@ -119,7 +120,7 @@ func hardware(from source, q *query, args ...any) ([]api.Machine, error) {
 	return ms, err
 }
 
-// findHardware returns nil when there is none.
+// findHardware returns the first machine that q selects, or nil.
 func findHardware(from source, q *query, args ...any) (*api.Machine, error) {
 	ms, err := hardware(from, q, args...)
 	if err != nil || len(ms) == 0 {

@@ -11,13 +11,14 @@ import (
 
 var allMirrors = define("mirrors/all", `SELECT node_id, said_at, document FROM node_mirrors WHERE kind = $1 ORDER BY node_id`)
 
-// ActionFlapping is how the audit calls that placements of a node are up and down
-// more often than it tells one by one.
+// ActionFlapping is the audit action that summarizes a node's health changes when they
+// are too frequent to audit individually.
 const ActionFlapping = "placements_flapping"
 
-// KeepHealth keeps what the host of the caller's node sees of the placements that
-// it checks, whole, and tells, unless it shall not, which are up now and which are
-// no longer: so many changed. One that was never up is only coming.
+// KeepHealth stores the complete placement health report of the caller's agent, and
+// returns the number of placements whose health changed. It audits the changes unless
+// the caller suppresses that. A placement that has never been healthy is still starting
+// and does not count as a change.
 func (s *Store) KeepHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, tells bool) (changes int, err error) {
 	err = s.keepMirror(ctx, now, by, healthMirror, all, func(t *tx, document string) error {
 		var was []api.PlacementHealth
@@ -48,15 +49,15 @@ func (s *Store) KeepHealth(ctx context.Context, now time.Time, by api.Caller, al
 	return changes, err
 }
 
-// TellFlapping tells how often placements of a node were up and down since a time,
-// and which are up now.
+// TellFlapping audits how often a node's placements changed health since a given time,
+// and their current health.
 func (s *Store) TellFlapping(ctx context.Context, now time.Time, nodeID string, changes int, since time.Time) error {
-	return s.write(ctx, "telling that placements are up and down", now, api.SystemCaller, func(t *tx) error {
+	return s.write(ctx, "recording flapping placements", now, api.SystemCaller, func(t *tx) error {
 		var document string
 		var is []api.PlacementHealth
 		found, err := t.get(getMirror, []any{nodeID, healthMirror}, new(int64), new([]byte), &document)
 		if err != nil || !found {
-			return err // the node is deleted
+			return err // the node was deleted
 		}
 		if err := json.Unmarshal([]byte(document), &is); err != nil {
 			return fmt.Errorf("health of node %s: %w", nodeID, err)
@@ -91,7 +92,7 @@ func (t *tx) tellHealth(action string, all []api.PlacementHealth) error {
 	return err
 }
 
-// NodeHealth is what a node's host said last of the placements that it checks.
+// NodeHealth returns the placement health that a node's agent last reported.
 func (s *Store) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
 	at, _, _, err := s.mirror(ctx, nodeID, healthMirror, &out.Placements)
@@ -99,7 +100,8 @@ func (s *Store) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, 
 	return out, err
 }
 
-// Health is that of every node whose host has said anything of it, by node.
+// Health returns the placement health of every node that has reported it, sorted by
+// node ID.
 func (s *Store) Health(ctx context.Context) (all []api.NodeHealth, err error) {
 	err = s.read(ctx, "reading the health of placements", func(r *reading) error {
 		all = nil

@@ -21,7 +21,8 @@ var (
 SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE subject IN ($1, $2) ORDER BY seq`)
 )
 
-// Moves lists them by id. A machine is found in either byte order of its UUID.
+// Moves returns moves sorted by ID. The machine filter matches either byte order of the
+// UUID.
 func (s *Store) Moves(ctx context.Context, f api.MoveFilter) (all []api.MoveRecord, err error) {
 	q, args := movesPage, []any{f.After, limit(f.Limit)}
 	switch {
@@ -45,8 +46,9 @@ func (s *Store) Moves(ctx context.Context, f api.MoveFilter) (all []api.MoveReco
 	return all, err
 }
 
-// RegistrationHistory is read from the audit alone, which outlives the row. A
-// machine that was deleted may have come back in the other byte order.
+// RegistrationHistory reconstructs a registration's history from the audit log, which
+// outlives the registration. It matches both byte orders of the UUID, because a deleted
+// machine may have returned with the other one.
 func (s *Store) RegistrationHistory(ctx context.Context, uuid string) (all []api.Period, err error) {
 	err = s.read(ctx, "reading a registration's history", func(r *reading) error {
 		all = nil
@@ -59,7 +61,7 @@ func (s *Store) RegistrationHistory(ctx context.Context, uuid string) (all []api
 		})
 	})
 	if err == nil && len(all) == 0 {
-		err = api.Problemf(api.CodeNotFound, "no machine with UUID %s ever was registered", uuid)
+		err = api.Problemf(api.CodeNotFound, "no machine with UUID %s was ever registered", uuid)
 	}
 	return all, err
 }

@@ -23,16 +23,16 @@ UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE se
 	dropForeign = define("foreign/drop", `DELETE FROM foreign_workloads WHERE server_uuid = $1`)
 )
 
-// Holdings are what stands in the way of a machine that is to leave.
+// holdings lists everything that can block the removal of a machine.
 type holdings struct {
 	placements []api.Placement
 	moves      []api.Move
 	foreign    []api.ForeignWorkload
-	claims     []api.Claim // that are not over
+	claims     []api.Claim // active claims only
 }
 
-// findHoldings reads what a machine's live node holds. A node that is no more
-// holds nothing.
+// findHoldings loads the removal blockers of a machine. A decommissioned node
+// contributes none.
 func findHoldings(from source, m *machine) (h holdings, err error) {
 	if m.node.ID != "" && m.node.State != api.NodeDecommissioned {
 		if err = h.ofNode(from, m.node.ID); err != nil {
@@ -81,7 +81,8 @@ func (h *holdings) ofNode(from source, nodeID string) error {
 	})
 }
 
-// services names the placements in one of the states that would be missed.
+// services returns the names of the service placements that are in one of the given
+// states.
 func (h *holdings) services(states ...api.PlacementState) (names []string) {
 	for _, p := range h.placements {
 		for _, s := range states {
@@ -102,8 +103,8 @@ func (h *holdings) unacknowledged() (names []string) {
 	return names
 }
 
-// facts says what of it stands in the way of e. Reserved is placed, but where
-// the rows ask for both.
+// facts sets the lifecycle facts that can block e. A reserved placement counts as
+// placed, except for a factory reset, whose rule checks reservations separately.
 func (h *holdings) facts(e api.Event, f *lifecycle.Facts) {
 	placed := h.services(api.PlacementPlaced, api.PlacementMoving)
 	reserved := h.services(api.PlacementReserved)
@@ -112,7 +113,7 @@ func (h *holdings) facts(e api.Event, f *lifecycle.Facts) {
 	f.NothingRuns, f.Unclaimed = len(placed) == 0, len(h.claims) == 0
 }
 
-// name adds to a refusal what it is that stands in the way.
+// name appends the list of blockers to a conflict error.
 func (h *holdings) name(err error) error {
 	p, is := err.(*api.Problem)
 	if !is || p.Code != api.CodeConflict {
@@ -142,8 +143,8 @@ func (h *holdings) name(err error) error {
 	return err
 }
 
-// leave ends every placement of a node: what came with the node is removed,
-// what is lost is an event of its own. What was to come here does not.
+// leave moves every placement of a node to the given final state, with one audit entry
+// each, and fails the moves that target the node.
 func (t *tx) leave(m *machine, to api.PlacementState) error {
 	var h holdings
 	if m.node.ID == "" {

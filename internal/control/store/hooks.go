@@ -15,15 +15,16 @@ var (
 	addHook = define("hooks/add", `
 INSERT INTO hook_calls (call_id, placement_id, node_id, module, url, body, made_at, tries, again_at, error) VALUES ($1, $2, $3, $4, $5, $6, $7, 0, $7, '')
 ON CONFLICT (call_id) DO NOTHING`)
-	// So many of each receiver: one that does not answer keeps no other waiting.
+	// Limit the calls per receiver, so that an unresponsive one cannot starve the
+	// others.
 	hooksDue = define("hooks/due", `
 SELECT call_id, node_id, url, body, tries, again_at FROM (
  SELECT call_id, node_id, url, body, tries, again_at, ROW_NUMBER() OVER (PARTITION BY url ORDER BY again_at, call_id) AS place
  FROM hook_calls WHERE done_at IS NULL AND (again_at <= $1 OR again_at > $2)) due
 WHERE place <= 64 ORDER BY again_at, call_id`)
 	takeHook = define("hooks/take", `UPDATE hook_calls SET tries = tries + 1, again_at = $2 WHERE call_id = $1 AND again_at = $3 AND done_at IS NULL`)
-	// What a hook is called by begins with what its placement is, so that those of one
-	// follow upon it, however the database sorts.
+	// A call ID starts with its placement ID, so one placement's calls sort directly
+	// after that ID in any collation.
 	hooksPage = define("hooks/list", `
 SELECT call_id, placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = hook_calls.placement_id), ''),
  node_id, module, url, made_at, tries, again_at, error, done_at FROM hook_calls
@@ -32,33 +33,33 @@ ORDER BY call_id LIMIT $3`)
 	setHook = define("hooks/set", `UPDATE hook_calls SET done_at = $2, again_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
 )
 
-// How the audit calls what happens to the calls of webhooks.
+// Audit actions for webhook calls.
 const (
 	ActionHook       = "hook"
 	ActionHookDone   = "hook_done"
 	ActionHookFailed = "hook_failed"
 )
 
-// Pauses between tries to call a webhook, and how many there are: some ten hours.
+// Backoff and attempt budget for webhook calls. Retries span about ten hours.
 const (
-	hookLease    = time.Minute // for whoever has taken a call; past it, another does
+	hookLease    = time.Minute // after this, another replica may take the call
 	hookAgain    = time.Second
 	hookAgainMax = 30 * time.Minute
 	hookBudget   = 30
 )
 
-// A HookCall is a webhook that is to be called, at least once.
+// HookCall is a pending webhook call. Delivery is at least once.
 type HookCall struct {
-	ID     string // the receiver can tell a call by it that it has had already
+	ID     string // lets the receiver detect duplicates
 	NodeID string
 	URL    string
 	Body   []byte
-	Tries  int // this one included
+	Tries  int // number of attempts
 	again  int64
 }
 
-// hooks has the hooks of a module done for a placement that is lost. Named events
-// are done by it; calls wait for whoever delivers them.
+// hooks triggers a module's hooks for a lost placement. Event hooks are audited
+// immediately; webhook calls are queued for delivery.
 func (f *follower) hooks(node string, p *api.BlueprintPlacement) error {
 	m := moduleOf(f.is, p)
 	if m == nil {
@@ -78,8 +79,8 @@ func (f *follower) hooks(node string, p *api.BlueprintPlacement) error {
 			}
 			continue
 		}
-		// The place in the feed, too: what was lost can come back with an older
-		// blueprint, and be lost again.
+		// Include the feed position: restoring an older blueprint can bring a lost
+		// placement back, and it can then be lost again.
 		id := fmt.Sprintf("%s.%d.%d", p.ID, f.seq, i+1)
 		body, err := json.Marshal(struct {
 			ID    string    `json:"id"`
@@ -95,7 +96,7 @@ func (f *follower) hooks(node string, p *api.BlueprintPlacement) error {
 			return err
 		}
 		if n == 0 {
-			continue // it is there already; those after it may not be
+			continue // already queued, but later hooks may not be
 		}
 		if _, err := f.record(ActionHook, "placement/"+p.ID, detail{"call": id, "node_id": node}); err != nil {
 			return err
@@ -113,9 +114,9 @@ func moduleOf(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
 	return nil
 }
 
-// HooksDue are the calls that are to be tried.
+// HooksDue returns the webhook calls that are due for an attempt.
 func (s *Store) HooksDue(ctx context.Context, now time.Time) (due []HookCall, err error) {
-	err = s.read(ctx, "looking for webhooks to call", func(r *reading) error {
+	err = s.read(ctx, "finding due webhook calls", func(r *reading) error {
 		due = due[:0]
 		return r.each(hooksDue, []any{micro(now), micro(beyond(now, hookAgainMax))}, func(scan func(...any) error) error {
 			var c HookCall
@@ -129,14 +130,14 @@ func (s *Store) HooksDue(ctx context.Context, now time.Time) (due []HookCall, er
 	return due, err
 }
 
-// HookCalls lists the calls of webhooks by id.
+// HookCalls returns webhook calls sorted by ID.
 func (s *Store) HookCalls(ctx context.Context, f api.HookFilter) (all []api.HookCall, err error) {
 	if f.State != "" {
 		if err := api.OneOf("state", f.State, api.HookStates); err != nil {
 			return nil, err
 		}
 	}
-	err = s.read(ctx, "listing the calls of webhooks", func(r *reading) error {
+	err = s.read(ctx, "listing webhook calls", func(r *reading) error {
 		all = []api.HookCall{}
 		return r.each(hooksPage, []any{f.After, string(f.State), limit(f.Limit)}, func(scan func(...any) error) error {
 			c, err := scanHookCall(scan)
@@ -147,7 +148,7 @@ func (s *Store) HookCalls(ctx context.Context, f api.HookFilter) (all []api.Hook
 	return all, err
 }
 
-// HooksOf are the calls for one placement.
+// HooksOf returns the webhook calls for one placement.
 func (s *Store) HooksOf(ctx context.Context, placementID string) ([]api.HookCall, error) {
 	all, err := s.HookCalls(ctx, api.HookFilter{After: placementID})
 	i := slices.IndexFunc(all, func(c api.HookCall) bool { return c.Placement != placementID })
@@ -174,10 +175,10 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	return c, err
 }
 
-// TakeHook makes a call the caller's for a while, unless another control plane
-// was faster. Who dies with it loses it after that.
+// TakeHook leases a call to the caller, and reports false if another replica took it
+// first. If the caller dies, the lease expires.
 func (s *Store) TakeHook(ctx context.Context, now time.Time, c HookCall) (taken bool, err error) {
-	err = s.write(ctx, "taking a webhook to call", now, api.SystemCaller, func(t *tx) error {
+	err = s.write(ctx, "leasing a webhook call", now, api.SystemCaller, func(t *tx) error {
 		n, err := t.exec(takeHook, c.ID, micro(t.now.Add(hookLease)), c.again)
 		taken = n == 1
 		return err
@@ -185,9 +186,9 @@ func (s *Store) TakeHook(ctx context.Context, now time.Time, c HookCall) (taken 
 	return taken, err
 }
 
-// HookDone notes how a call went that was taken.
+// HookDone records the result of a leased call.
 func (s *Store) HookDone(ctx context.Context, now time.Time, c HookCall, failure error) error {
-	return s.write(ctx, "noting how a webhook went", now, api.SystemCaller, func(t *tx) error {
+	return s.write(ctx, "recording a webhook's result", now, api.SystemCaller, func(t *tx) error {
 		done, tries, text := micro(t.now), c.Tries+1, ""
 		if failure == nil {
 			if n, err := t.exec(setHook, c.ID, &done, nil, ""); err != nil || n == 0 {

@@ -87,7 +87,7 @@ func findImage(from source, q *query, key string) (i api.Image, found bool, err 
 	return i, found, err
 }
 
-// imageKnown tells whether a manifest is there to boot from.
+// imageKnown reports whether a manifest with the given digest exists.
 func imageKnown(from source, digest string) (bool, error) {
 	_, found, err := findImage(from, imageByDigest, digest)
 	return found, err
@@ -101,9 +101,9 @@ func byReference(from source, ref string) (api.Image, bool, error) {
 	return findImage(from, imageCurrent, ref)
 }
 
-// resolve turns an image's name into name and digest. A digest that comes with
-// the name must be what some manifest of that name has: a policy that is read,
-// edited and written back keeps its images.
+// resolve completes an image reference with both name and digest. If both are given,
+// the digest may be any manifest of that name, so a policy that is read, edited and
+// written back keeps its images.
 func resolve(from source, field string, r *api.ImageRef) (*api.ImageRef, error) {
 	if r == nil || r.Name == "" && r.Digest == "" {
 		return nil, nil
@@ -117,12 +117,12 @@ func resolve(from source, field string, r *api.ImageRef) (*api.ImageRef, error) 
 		return nil, err
 	}
 	if !found || r.Name != "" && i.Name != r.Name {
-		return nil, api.Invalid(field, "there is no image %s: muster image ls shows those there are", strings.TrimSpace(r.Name+" "+r.Digest))
+		return nil, api.Invalid(field, "there is no image %s; list images with muster image ls", strings.TrimSpace(r.Name+" "+r.Digest))
 	}
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 }
 
-// Images lists the newest image of each name.
+// Images returns the newest image of each name.
 func (s *Store) Images(ctx context.Context) ([]api.Image, error) {
 	is := []api.Image{}
 	err := s.read(ctx, "listing images", func(r *reading) error {
@@ -136,8 +136,8 @@ func (s *Store) Images(ctx context.Context) ([]api.Image, error) {
 	return is, err
 }
 
-// Manifests lists every image there is, those too whose name means a newer one:
-// whoever had resolved the name boots the old one still.
+// Manifests returns every image, including those superseded by a newer image of the
+// same name. Machines that resolved the name earlier still boot the old one.
 func (s *Store) Manifests(ctx context.Context) ([]api.Image, error) {
 	var is []api.Image
 	err := s.read(ctx, "listing manifests", func(r *reading) error {
@@ -165,15 +165,15 @@ func (s *Store) Image(ctx context.Context, ref string) (api.Image, error) {
 	return i, err
 }
 
-// AddImage stores a manifest, whose digest and blobs the caller has checked. A
-// name that is used again means the new image from now on; whoever had resolved
-// it keeps the old one.
+// AddImage stores a manifest whose digest and blobs the caller has verified. Reusing a
+// name makes it refer to the new image; references that were already resolved keep the
+// old one.
 func (s *Store) AddImage(ctx context.Context, now time.Time, by api.Caller, i api.Image) (api.Image, error) {
 	if !api.ValidStamp(i.Name) {
-		return api.Image{}, api.Invalid("name", "a name is 1 to 64 letters, digits, dots, hyphens or underscores")
+		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	if !strings.HasPrefix(i.Digest, "sha256:") || len(i.Digest) != len("sha256:")+64 {
-		return api.Image{}, api.Invalid("digest", "a manifest's digest is sha256: and 64 hexadecimal digits")
+		return api.Image{}, api.Invalid("digest", "a manifest digest must be sha256: followed by 64 hexadecimal digits")
 	}
 	var added api.Image
 	err := s.write(ctx, "adding an image", now, by, func(t *tx) error {
@@ -184,7 +184,7 @@ func (s *Store) AddImage(ctx context.Context, now time.Time, by api.Caller, i ap
 			return err
 		} else if found {
 			if old.Name != i.Name {
-				return api.Problemf(api.CodeConflict, "this image is there already, as %s", old.Name)
+				return api.Problemf(api.CodeConflict, "this image already exists as %s", old.Name)
 			}
 			added = old
 			if newest, _, err := findImage(t, imageCurrent, i.Name); err != nil || newest.Digest == i.Digest {
@@ -207,7 +207,8 @@ func (s *Store) AddImage(ctx context.Context, now time.Time, by api.Caller, i ap
 	return added, err
 }
 
-// RemoveImage forgets every image of a name, unless something would boot one.
+// RemoveImage deletes every image with the given name. It fails if any of them is in
+// use.
 func (s *Store) RemoveImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.write(ctx, "removing an image", now, by, func(t *tx) error {
 		var gone []api.Image
@@ -228,7 +229,7 @@ func (s *Store) RemoveImage(ctx context.Context, now time.Time, by api.Caller, n
 				return err
 			}
 			if len(users) > 0 {
-				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s: give them another image first", name, i.Digest, strings.Join(users, ", "))
+				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; assign another image first", name, i.Digest, strings.Join(users, ", "))
 			}
 			if _, err := t.exec(dropImage, i.Digest); err != nil {
 				return err
@@ -240,7 +241,7 @@ func (s *Store) RemoveImage(ctx context.Context, now time.Time, by api.Caller, n
 	})
 }
 
-// users names a few of those that would boot the image.
+// users returns a few of the policies, boot records and machines that use the image.
 func (t *tx) users(digest string) ([]string, error) {
 	p, err := findPolicy(t)
 	if err != nil {

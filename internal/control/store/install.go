@@ -11,13 +11,13 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// What is kept of one install: the first lines and the last ones, and the ends
-// of what its script answered, in bytes.
+// Retention limits for an install log: the number of leading and trailing lines, and
+// the trailing bytes of the script's output.
 const (
 	logHead   = 50
 	logTail   = 200
 	logOutput = 8 << 10
-	logsKept  = 16 // installs of one machine
+	logsKept  = 16 // logs per machine
 )
 
 const logColumns = `operation_id, server_uuid, setup_epoch, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr`
@@ -66,9 +66,9 @@ func scanLog(scan func(...any) error) (api.InstallLog, error) {
 	return l, err
 }
 
-// logSetup keeps the log in step with the registration: it begins with the
-// approval and ends with the setup, in the same transaction. Every way out of
-// setting_up leads through here.
+// logSetup opens the install log when a registration enters setting_up and closes it
+// when the registration leaves, in the same transaction. Every such transition passes
+// through here.
 func (t *tx) logSetup(m *machine, was, is api.RegistrationState) error {
 	switch {
 	case was != api.SettingUp && is == api.SettingUp:
@@ -106,7 +106,7 @@ func (t *tx) beginLog(m *machine) error {
 
 func (t *tx) finishLog(m *machine, is api.RegistrationState) error {
 	l, err := findLog(t, runningLog, m.uuid)
-	if err != nil || l == nil { // a setup that was approved before there were logs
+	if err != nil || l == nil { // the setup was approved before install logs existed
 		return err
 	}
 	outcome, reason, percent := api.InstallFailed, m.reg.LastSetupError, l.Percent
@@ -114,9 +114,9 @@ func (t *tx) finishLog(m *machine, is api.RegistrationState) error {
 	switch {
 	case is == api.Approved:
 		outcome, reason, percent = api.InstallComplete, "", 100
-		last = api.SetupStep{At: t.now, Step: "complete", Percent: 100, Text: "the setup is proved"}
+		last = api.SetupStep{At: t.now, Step: "complete", Percent: 100, Text: "the setup is verified"}
 	case reason == "":
-		reason = "the registration left the setup by an event of " + t.by.String()
+		reason = "the setup was ended by " + t.by.String()
 	}
 	if outcome == api.InstallFailed {
 		last.Text = reason
@@ -128,7 +128,7 @@ func (t *tx) finishLog(m *machine, is api.RegistrationState) error {
 	return err
 }
 
-// appendLines writes lines at the end of the log of a machine's running setup.
+// appendLines appends lines to the log of a machine's running setup.
 func (t *tx) appendLines(uuid string, steps []api.SetupStep, dropped int) error {
 	l, err := findLog(t, runningLog, uuid)
 	if err != nil || l == nil {
@@ -158,10 +158,11 @@ func (t *tx) appendLines(uuid string, steps []api.SetupStep, dropped int) error 
 	return t.change(moveLog, l.OperationID, l.Step, l.StepText, l.Percent, l.Last, before)
 }
 
-// lineText is one line of what a machine said, fit to be kept and shown.
+// lineText redacts, sanitizes and truncates a line of machine output for storage and
+// display.
 func lineText(s string) string {
 	if _, _, secret := setup.ParseSentinel(s); secret {
-		return "(the proof of success)"
+		return "(success token redacted)"
 	}
 	s = api.OneLine(inventory.RedactLine(s))
 	if len(s) > api.MaxProgressText {
@@ -170,10 +171,10 @@ func lineText(s string) string {
 	return s
 }
 
-// SetupProgress takes in lines of a setup on its way. They are a report, not a
-// change: they stay out of audit and feed.
+// SetupProgress appends progress lines to a running setup's log. They are not audited
+// and do not advance the feed.
 func (s *Store) SetupProgress(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.SetupProgress) error {
-	return s.write(ctx, "keeping an install's progress", now, by, func(t *tx) error {
+	return s.write(ctx, "saving setup progress", now, by, func(t *tx) error {
 		r, err := registered(t, serverUUID)
 		if err != nil {
 			return err
@@ -182,13 +183,13 @@ func (s *Store) SetupProgress(ctx context.Context, now time.Time, by api.Caller,
 			return unknownMachine(serverUUID)
 		}
 		if r.State != api.SettingUp || r.SetupEpoch != p.Epoch || r.bundle != lifecycle.BundleTaken || p.Session == "" || r.setupSession != p.Session {
-			return api.Problemf(api.CodeConflict, "machine %s runs no setup %d over that session; its log takes nothing more", serverUUID, p.Epoch)
+			return api.Problemf(api.CodeConflict, "cannot append to the install log: machine %s is not running setup %d on that session", serverUUID, p.Epoch)
 		}
 		return t.appendLines(r.ServerUUID, p.Steps, min(max(p.Dropped, 0), 1<<20))
 	})
 }
 
-// InstallLog reads a log, with its lines above q.After.
+// InstallLog returns an install log with its lines after q.After.
 func (s *Store) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	var l api.InstallLog
 	err := s.snapshot(ctx, "reading an install log", func(r *reading) error {
@@ -222,9 +223,9 @@ func noLog(q api.InstallQuery) error {
 	case q.OperationID != "":
 		return api.Problemf(api.CodeNotFound, "no install log has operation %s", q.OperationID)
 	case q.Epoch > 0:
-		return api.Problemf(api.CodeNotFound, "machine %s has no log of a setup %d; of each machine the last %d are kept", q.ServerUUID, q.Epoch, logsKept)
+		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup %d; the last %d logs of each machine are kept", q.ServerUUID, q.Epoch, logsKept)
 	}
-	return api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup of it was ever approved", q.ServerUUID)
+	return api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup was ever approved for it", q.ServerUUID)
 }
 
 func linesOf(from source, operation string, after int64) ([]api.InstallLine, error) {
@@ -240,9 +241,9 @@ func linesOf(from source, operation string, after int64) ([]api.InstallLine, err
 	return lines, err
 }
 
-// Progressed returns the lines that came to running installs since seen, which
-// holds the number of the last line by operation. What ended meanwhile is told
-// to its end; next is what seen becomes.
+// Progressed returns the lines added to running installs since seen, which maps
+// operation IDs to the last line number read. Installs that ended in the meantime are
+// returned through their last line. Pass next as seen in the following call.
 func (s *Store) Progressed(ctx context.Context, seen map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
 	err = s.snapshot(ctx, "following installs", func(r *reading) error {
 		logs, next = nil, map[string]int64{}

@@ -9,10 +9,10 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// An inventoried is a machine whose collections are asked for.
+// inventoried identifies the machine whose inventory is requested.
 type inventoried struct{ uuid, title string }
 
-// findInventoried takes a node's id, or the UUID of a machine, which need be no node.
+// findInventoried resolves a node ID, or the UUID of a machine that need not be a node.
 func findInventoried(from source, id string) (inventoried, error) {
 	n, err := nodeOf(from, id)
 	if uuid, bad := api.ParseUUID(id); bad == nil && api.IsCode(err, api.CodeNotFound) {
@@ -27,7 +27,8 @@ func findInventoried(from source, id string) (inventoried, error) {
 	return inventoried{n.ServerUUID, "the machine of node " + n.Title()}, err
 }
 
-// NodeInventory is one collection of a node's machine; number 0 is the newest.
+// NodeInventory returns one inventory collection of a node's machine. Number 0 selects
+// the newest.
 func (s *Store) NodeInventory(ctx context.Context, nodeID string, number int64) (c api.Collection, err error) {
 	err = s.snapshot(ctx, "reading an inventory", func(r *reading) error {
 		n, err := findInventoried(r, nodeID)
@@ -61,7 +62,7 @@ func findCollection(from source, n inventoried, number int64) (c api.Collection,
 	switch {
 	case err != nil || found:
 	case number == 0:
-		err = api.Problemf(api.CodeNotFound, "nothing is known yet of what %s is made of: its host says it once it is linked", n.title)
+		err = api.Problemf(api.CodeNotFound, "%s has no inventory yet; its agent reports one when it connects", n.title)
 	default:
 		err = api.Problemf(api.CodeNotFound, "%s has no collection %d: the newest %d are kept", n.title, number, keptCollections)
 	}
@@ -81,7 +82,8 @@ func scanCollection(scan func(...any) error) (c api.Collection, err error) {
 	return c, nil
 }
 
-// NodeInventories lists what is kept, the newest first.
+// NodeInventories returns the retained collections, newest first and without their
+// hardware.
 func (s *Store) NodeInventories(ctx context.Context, nodeID string) (cs []api.Collection, err error) {
 	err = s.snapshot(ctx, "listing inventories", func(r *reading) error {
 		n, err := findInventoried(r, nodeID)
@@ -99,8 +101,8 @@ func (s *Store) NodeInventories(ctx context.Context, nodeID string) (cs []api.Co
 	return cs, err
 }
 
-// DiffInventory compares two collections of a node's machine. Without numbers
-// it is the newest with the one before it that the same source made.
+// DiffInventory compares two collections of a node's machine. By default it compares
+// the newest with the previous one from the same source.
 func (s *Store) DiffInventory(ctx context.Context, nodeID string, from, to int64) (d api.HardwareDiff, err error) {
 	if to == 0 || from == 0 {
 		all, err := s.NodeInventories(ctx, nodeID)
@@ -138,7 +140,7 @@ func (s *Store) DiffInventory(ctx context.Context, nodeID string, from, to int64
 
 func lastTwo(nodeID string, all []api.Collection, from, to int64) (int64, int64, error) {
 	if len(all) == 0 || from == 0 && len(all) < 2 {
-		return 0, 0, api.Problemf(api.CodeNotFound, "%s has %s: it takes two to compare", nodeID, api.Count(len(all), "collection"))
+		return 0, 0, api.Problemf(api.CodeNotFound, "%s has %s; a comparison needs two", nodeID, api.Count(len(all), "collection"))
 	}
 	last := all[0]
 	if to == 0 {
@@ -155,7 +157,8 @@ func lastTwo(nodeID string, all []api.Collection, from, to int64) (int64, int64,
 	return from, to, nil
 }
 
-// elsewhere is another machine that has a disk, or else the last that had it.
+// elsewhere returns the other machine that has a disk now or had it most recently, or
+// nil.
 func elsewhere(from source, identity, but string) (at *api.DiskLocation, err error) {
 	if err = from.each(placesBy, []any{identity, but}, func(scan func(...any) error) error {
 		if at != nil {

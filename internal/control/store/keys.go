@@ -27,26 +27,27 @@ FROM api_keys ORDER BY created_at, id`)
 	keyUsed      = define("keys/used", `UPDATE api_keys SET last_used = $2 WHERE id = $1`)
 )
 
-// keyAtMost bounds a key's lifetime: with more, the sum of seconds overflows, and
-// the key expires at some other time than the one that was asked for.
+// keyAtMost is the maximum key lifetime. A much larger value would overflow and give
+// the key the wrong expiry.
 const keyAtMost = 100 * 365 * 24 * time.Hour
 
-// CreateKey makes a key for a program. Agent keys are made by approvals alone.
+// CreateKey creates an API key for a program. Agent keys are created only by approving
+// a machine.
 func (s *Store) CreateKey(ctx context.Context, now time.Time, by api.Caller, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
-		return api.CreatedKey{}, api.Invalid("scope", "an agent key is made by approving a machine, never by hand")
+		return api.CreatedKey{}, api.Invalid("scope", "agent keys are created by approving a machine and cannot be created manually")
 	}
 	if err := api.OneOf("scope", n.Scope, api.GrantableScopes()); err != nil {
 		return api.CreatedKey{}, err
 	}
 	if n.ExpiresIn < 0 {
-		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key cannot have expired before it is made")
+		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime must not be negative")
 	}
 	if n.ExpiresIn > int(keyAtMost/time.Second) {
-		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key that expires does so within a hundred years (%d s): leave it out for one that never does", int(keyAtMost/time.Second))
+		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(keyAtMost/time.Second))
 	}
 	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
-		return api.CreatedKey{}, api.Invalid("comment", "a comment is one line of at most 200 bytes")
+		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
 	}
 	var k api.CreatedKey
 	err := s.write(ctx, "creating a key", now, by, func(t *tx) error {
@@ -70,8 +71,8 @@ func (s *Store) CreateKey(ctx context.Context, now time.Time, by api.Caller, n a
 
 var keyID = regexp.MustCompile(`^[a-z2-7]{12}$`)
 
-// mintKey makes the secret of a key and stores its hash: the secret exists in
-// what the caller returns and nowhere else.
+// mintKey generates a key's secret and stores its hash. The returned secret is the only
+// copy.
 func (t *tx) mintKey(k api.APIKey) (secret string, err error) {
 	secret, hash, err := t.s.newSecret(keyPrefix, k.ID)
 	if err != nil {
@@ -81,7 +82,7 @@ func (t *tx) mintKey(k api.APIKey) (secret string, err error) {
 	return secret, err
 }
 
-// Keys lists every key, oldest first, without secrets.
+// Keys returns every key, oldest first, without secrets.
 func (s *Store) Keys(ctx context.Context) ([]api.APIKey, error) {
 	ks := []api.APIKey{}
 	err := s.read(ctx, "listing keys", func(r *reading) error {
@@ -104,11 +105,11 @@ func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {
 	return k, hash, err
 }
 
-// RevokeKey ends a key at once. The key of a machine ends with the machine's
-// registration: it is disabled, not revoked. A key that is gone stays gone.
+// RevokeKey revokes a key immediately, and succeeds if the key does not exist. An agent
+// key cannot be revoked directly; disable the machine's registration instead.
 func (s *Store) RevokeKey(ctx context.Context, now time.Time, by api.Caller, id string) error {
-	if !keyID.MatchString(id) { // a whole key, say: calling that gone would leave it alive
-		return api.Invalid("id", "a key's id has 12 letters and digits, as muster key ls shows them: the part between mus_ and the next underscore")
+	if !keyID.MatchString(id) { // probably a whole key: reporting success would leave it valid
+		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster key ls")
 	}
 	return s.write(ctx, "revoking a key", now, by, func(t *tx) error {
 		k, found, err := findKey(t, id)
@@ -116,7 +117,7 @@ func (s *Store) RevokeKey(ctx context.Context, now time.Time, by api.Caller, id 
 			return err
 		}
 		if k.Scope == api.ScopeAgent {
-			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s: disable its registration instead, which revokes the key", id, k.ServerUUID)
+			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s; disable its registration instead, which revokes the key", id, k.ServerUUID)
 		}
 		if _, err := t.exec(dropKey, id); err != nil {
 			return err
@@ -140,16 +141,16 @@ func findKeyHash(r source, id string) (k api.APIKey, hash []byte, found bool, er
 	return k, hash, found, err
 }
 
-// Authenticate finds who speaks with a secret: an API key or an operator's
-// token. Whatever is wrong with it, the answer is the same, but for a key that
-// died with an expunged machine.
+// Authenticate returns the caller identified by an API key or operator token. All
+// failures return the same error, except for a key that was revoked when its machine
+// was expunged.
 func (s *Store) Authenticate(ctx context.Context, now time.Time, secret, source string) (api.Caller, error) {
 	c, _, err := s.AuthenticateUntil(ctx, now, secret, source)
 	return c, err
 }
 
-// AuthenticateUntil is Authenticate that also says when the secret ends by
-// itself; nil: never.
+// AuthenticateUntil is like Authenticate, and also returns when the secret expires, or
+// nil if it never does.
 func (s *Store) AuthenticateUntil(ctx context.Context, now time.Time, secret, source string) (c api.Caller, until *time.Time, err error) {
 	if id, ok := splitSecret(keyPrefix, secret); ok {
 		return s.authenticateKey(ctx, now, id, hashed(secret), source)
@@ -161,11 +162,12 @@ func (s *Store) AuthenticateUntil(ctx context.Context, now time.Time, secret, so
 }
 
 func unauthenticated() error {
-	return api.Problemf(api.CodeUnauthenticated, "this key or token is not known, has expired, or was revoked")
+	return api.Problemf(api.CodeUnauthenticated, "this key or token is unknown, has expired, or was revoked")
 }
 
-// AuthenticateNode finds who speaks with a certificate of ours, which names its
-// node and the agent key that it was signed for. The two die together.
+// AuthenticateNode returns the caller identified by a node certificate, which names the
+// node and the agent key that it was issued for. Revoking the key invalidates the
+// certificate.
 func (s *Store) AuthenticateNode(ctx context.Context, now time.Time, nodeID, keyID, source string) (api.Caller, error) {
 	c, _, err := s.authenticateKey(ctx, now, keyID, nil, source)
 	if err != nil {
@@ -182,20 +184,20 @@ func (s *Store) AuthenticateNode(ctx context.Context, now time.Time, nodeID, key
 	return c, nil
 }
 
-// NodeOf is the node of an agent key's machine; empty: it has none.
+// NodeOf returns the ID of the node that an agent key belongs to, or "".
 func (s *Store) NodeOf(ctx context.Context, c api.Caller) (nodeID string, err error) {
 	if c.Scope != api.ScopeAgent || c.ServerUUID == "" {
 		return "", nil
 	}
-	err = s.read(ctx, "looking for a key's node", func(r *reading) error {
+	err = s.read(ctx, "finding a key's node", func(r *reading) error {
 		_, err := r.get(nodeOfKey, []any{c.ServerUUID, c.KeyID}, &nodeID)
 		return err
 	})
 	return nodeID, err
 }
 
-// authenticateKey finds whose a key is. Without the hash of its secret, who
-// speaks has been proved in another way.
+// authenticateKey returns the caller for a key ID. A nil hash means that the caller was
+// already authenticated by other means.
 func (s *Store) authenticateKey(ctx context.Context, now time.Time, id string, given []byte, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.read(ctx, "authenticating", func(r *reading) error {
 		k, hash, found, err := findKeyHash(r, id)

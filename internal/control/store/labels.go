@@ -18,15 +18,14 @@ var (
 	setMachineNote = define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
 )
 
-// How the audit calls what people say of hardware.
+// Audit actions for labels, reservoirs and notes.
 const (
 	ActionLabel     = "label"
 	ActionReservoir = "reservoir"
 	ActionNote      = "note"
 )
 
-// LabelNode sets and removes labels of a node; what it has already changes
-// nothing.
+// LabelNode sets and removes labels on a node. It is idempotent.
 func (s *Store) LabelNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, c api.LabelChange) (api.Node, error) {
 	return s.sayOfNode(ctx, now, by, nodeID, func(t *tx, n *api.Node) error {
 		next, changed, err := c.Apply(n.Labels)
@@ -38,14 +37,14 @@ func (s *Store) LabelNode(ctx context.Context, now time.Time, by api.Caller, nod
 	})
 }
 
-// SetReservoir holds back capacity of a node.
+// SetReservoir sets the node capacity that is withheld from the planner.
 func (s *Store) SetReservoir(ctx context.Context, now time.Time, by api.Caller, nodeID string, r module.Capacity) (api.Node, error) {
 	const most = 1 << 50
 	if r.DurableMiB != 0 || r.TransientMiB != 0 {
-		return api.Node{}, api.Invalid("reservoir", "a reservoir is of the node itself: cpu_millis, memory_mib and disk_mib (of its pool)")
+		return api.Node{}, api.Invalid("reservoir", "a reservoir accepts only cpu_millis, memory_mib and disk_mib (of the node's pool)")
 	}
 	if min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0 || max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > most {
-		return api.Node{}, api.Invalid("reservoir", "it is not below zero, and at most %d", int64(most))
+		return api.Node{}, api.Invalid("reservoir", "values must be between 0 and %d", int64(most))
 	}
 	return s.sayOfNode(ctx, now, by, nodeID, func(t *tx, n *api.Node) error {
 		if n.Reservoir == r {
@@ -57,7 +56,7 @@ func (s *Store) SetReservoir(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
-// NoteNode keeps a note on a node.
+// NoteNode sets the note on a node.
 func (s *Store) NoteNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, note api.Note) (api.Node, error) {
 	text, err := noteText(note)
 	if err != nil {
@@ -72,15 +71,15 @@ func (s *Store) NoteNode(ctx context.Context, now time.Time, by api.Caller, node
 	})
 }
 
-// sayOfNode lets f say something of a node that is one still.
+// sayOfNode runs f on a node in a write transaction. It rejects decommissioned nodes.
 func (s *Store) sayOfNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, f func(*tx, *api.Node) error) (n api.Node, err error) {
-	err = s.write(ctx, "saying something of a node", now, by, func(t *tx) error {
+	err = s.write(ctx, "updating a node", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
 		if err != nil {
 			return err
 		}
 		if n = m.node; n.State == api.NodeDecommissioned {
-			p := api.Problemf(api.CodeConflict, "node %s is decommissioned: what is said of it would change nothing any more", n.Title())
+			p := api.Problemf(api.CodeConflict, "cannot update node %s: it is decommissioned", n.Title())
 			p.State = string(n.State)
 			return p
 		}
@@ -89,14 +88,14 @@ func (s *Store) sayOfNode(ctx context.Context, now time.Time, by api.Caller, nod
 	return n, err
 }
 
-// LabelDisk sets and removes labels of a disk.
+// LabelDisk sets and removes labels on a disk.
 func (s *Store) LabelDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, c api.LabelChange) (d api.NodeDisk, err error) {
-	err = s.write(ctx, "labelling a disk", now, by, func(t *tx) error {
+	err = s.write(ctx, "labeling a disk", now, by, func(t *tx) error {
 		if d, err = diskOf(t, diskID); err != nil {
 			return err
 		}
 		if d.State == api.DiskDecommissioned {
-			p := api.Problemf(api.CodeConflict, "disk %s is decommissioned: what is said of it would change nothing any more", d.Title())
+			p := api.Problemf(api.CodeConflict, "cannot update disk %s: it is decommissioned", d.Title())
 			p.State = string(d.State)
 			return p
 		}
@@ -110,14 +109,14 @@ func (s *Store) LabelDisk(ctx context.Context, now time.Time, by api.Caller, dis
 	return d, err
 }
 
-// NoteMachine keeps a note on a machine.
+// NoteMachine sets the note on a machine.
 func (s *Store) NoteMachine(ctx context.Context, now time.Time, by api.Caller, id string, note api.Note) (api.Machine, error) {
 	var found api.Machine
 	text, err := noteText(note)
 	if err != nil {
 		return found, err
 	}
-	err = s.write(ctx, "noting something of a machine", now, by, func(t *tx) error {
+	err = s.write(ctx, "setting a machine's note", now, by, func(t *tx) error {
 		m, err := findHardware(t, getMachine, id)
 		if err != nil {
 			return err
@@ -134,7 +133,7 @@ func (s *Store) NoteMachine(ctx context.Context, now time.Time, by api.Caller, i
 	return found, err
 }
 
-// Disks lists all that the fleet holds or held, by node.
+// Disks returns all current and former disks of the fleet, ordered by node.
 func (s *Store) Disks(ctx context.Context) (ds []api.NodeDisk, err error) {
 	err = s.snapshot(ctx, "listing disks", func(r *reading) error {
 		ds = []api.NodeDisk{}
@@ -156,7 +155,7 @@ func (s *Store) Disks(ctx context.Context) (ds []api.NodeDisk, err error) {
 	return ds, err
 }
 
-// say writes the audit's entry, and the value that q sets, as JSON.
+// say writes an audit entry, then runs q to store value as JSON.
 func (t *tx) say(action, subject string, d detail, q *query, id string, value any) error {
 	seq, err := t.record(action, subject, d)
 	if err != nil {
@@ -169,7 +168,7 @@ func (t *tx) say(action, subject string, d detail, q *query, id string, value an
 	return t.change(q, id, string(text), seq)
 }
 
-// note is say of a text, which the audit holds too.
+// note stores a note and writes an audit entry that includes its text.
 func (t *tx) note(subject string, q *query, id, text string) error {
 	seq, err := t.record(ActionNote, subject, detail{"note": text})
 	if err != nil {
@@ -189,11 +188,11 @@ func labelDetail(c api.LabelChange) detail {
 	return d
 }
 
-// noteText is a note without the blanks around it.
+// noteText validates a note and returns it without surrounding white space.
 func noteText(n api.Note) (string, error) {
 	text := strings.TrimSpace(n.Note)
 	if len(text) > api.MaxNoteBytes || !api.Printable(strings.NewReplacer("\n", " ", "\t", " ").Replace(text)) {
-		return "", api.Invalid("note", "a note is text of at most %d bytes, without control characters and others that nobody sees", api.MaxNoteBytes)
+		return "", api.Invalid("note", "a note must be at most %d bytes, without control or invisible characters", api.MaxNoteBytes)
 	}
 	return text, nil
 }

@@ -14,25 +14,25 @@ import (
 )
 
 const (
-	groupSize    = 64               // transactions that share one commit
-	raceTries    = 12               // of a group that loses against another process
-	groupTimeout = 30 * time.Second // after which a group is given up
+	groupSize    = 64               // maximum transactions per commit
+	raceTries    = 12               // maximum attempts after conflicts with another process
+	groupTimeout = 30 * time.Second // time limit for one attempt
 )
 
-// A lane is the one place in a process where the store is written. Callers
-// that wait at the same time share one commit: their transactions are applied
-// one after another. Should one be refused that has written something already,
-// all are applied once more, each in a savepoint of its own.
+// lane performs all of a process's database writes, using group commit. The
+// transactions of concurrent callers run one after another and share a commit. If one
+// fails after it has written, the whole batch is rerun with a savepoint around each
+// transaction.
 type lane struct {
 	db   *DB
 	jobs chan *job
 	quit chan struct{}
 	gone chan struct{}
 	once sync.Once
-	conn *session // nil until needed and after trouble
+	conn *session // nil before first use and after an error
 }
 
-// A job is one caller's transaction.
+// job is one caller's transaction.
 type job struct {
 	ctx  context.Context
 	name string
@@ -54,8 +54,8 @@ func (l *lane) close() {
 	<-l.gone
 }
 
-// write runs f in a transaction of its own and returns once that is durable.
-// f may run more than once, so it assigns results and never adds to them.
+// write runs f atomically and returns once the result is durable. f may run more than
+// once, so it must assign its results rather than append to them.
 func (d *DB) write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*dbTx) error) error {
 	j := &job{ctx: ctx, name: name, now: now, by: by, run: f, done: make(chan struct{})}
 	select {
@@ -79,7 +79,7 @@ func (d *DB) write(ctx context.Context, name string, now time.Time, by api.Calle
 }
 
 func errClosed() error {
-	return api.Problemf(api.CodeUnavailable, "the control plane is shutting down: ask again")
+	return api.Problemf(api.CodeUnavailable, "the control plane is shutting down; try again")
 }
 
 func (l *lane) loop() {
@@ -102,8 +102,8 @@ func (l *lane) loop() {
 	}
 }
 
-// gather takes whoever waits already, and whoever is about to: nobody waits for
-// company, but who can run comes first.
+// gather yields once so that runnable callers can enqueue, then takes up to a full
+// batch of jobs without blocking.
 func (l *lane) gather(first *job) []*job {
 	runtime.Gosched()
 	group := []*job{first}
@@ -118,19 +118,19 @@ func (l *lane) gather(first *job) []*job {
 	return group
 }
 
-// settle brings every job of a group to its end.
+// settle commits a batch and completes each of its jobs.
 func (l *lane) settle(group []*job) {
 	err := l.persist(group)
 	if err != nil && len(group) > 1 && !errors.Is(err, errCrash) {
-		// One of them may be the cause: let each stand alone.
+		// One job may have caused the failure, so run each on its own.
 		for _, j := range group {
 			l.settle([]*job{j})
 		}
 		return
 	}
 	l.db.sick.Store(err != nil)
-	// First: whoever revoked a key may be sure that nobody here believes it any
-	// more.
+	// Wake watchers first, so that a revoked key is no longer cached when the
+	// revocation returns.
 	l.db.feed.wake()
 	for _, j := range group {
 		if err != nil {
@@ -140,8 +140,8 @@ func (l *lane) settle(group []*job) {
 	}
 }
 
-// persist runs a group again for as long as it loses races, and once more on a
-// new connection when the old one is found dead before the commit.
+// persist commits a batch, retrying on serialization conflicts. It also reconnects once
+// if the connection fails before the commit.
 func (l *lane) persist(group []*job) error {
 	reconnected := false
 	for try := 1; ; try++ {
@@ -165,17 +165,18 @@ func (l *lane) persist(group []*job) error {
 var (
 	errUnsure = errors.New("the connection broke during a commit")
 	errCrash  = errors.New("crash injected by a test")
-	errHalf   = errors.New("one of a group was refused half way")
+	errHalf   = errors.New("a job in the batch failed after writing")
 )
 
-// attempt runs a group in one transaction, apart with a savepoint for each. An
-// error means that nothing of it was kept, unless unsure.
+// attempt runs a batch in one database transaction, optionally with a savepoint per
+// job. After an error nothing was committed, unless the first result reports that the
+// outcome is unknown.
 func (l *lane) attempt(group []*job, apart bool) (unsure bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), groupTimeout)
 	defer cancel()
 	defer func() {
 		if err != nil {
-			l.drop() // which rolls back: a connection in doubt is never used again
+			l.drop() // rolls back; a suspect connection is never reused
 		}
 	}()
 	if err = l.db.engine.present(); err != nil {
@@ -222,7 +223,7 @@ func (l *lane) attempt(group []*job, apart bool) (unsure bool, err error) {
 	}
 	err = c.do(ctx, "COMMIT")
 	if changed {
-		l.db.changes.Add(1) // though it is in doubt: it may have happened
+		l.db.changes.Add(1) // count it even on error: the commit may have succeeded
 	}
 	if err != nil {
 		return l.db.engine.classify(err) == gone, err
@@ -235,7 +236,7 @@ func (l *lane) attempt(group []*job, apart bool) (unsure bool, err error) {
 	return false, nil
 }
 
-// apply runs one job. An error is the whole group's.
+// apply runs one job. A returned error fails the whole batch.
 func (l *lane) apply(t *dbTx, j *job, apart, alone bool) error {
 	if apart {
 		if err := t.c.do(t.ctx, "SAVEPOINT job"); err != nil {
@@ -261,7 +262,7 @@ func (l *lane) apply(t *dbTx, j *job, apart, alone bool) error {
 	return t.c.do(t.ctx, "RELEASE SAVEPOINT job")
 }
 
-// guarded turns a panic in a caller's function into an error of that caller.
+// guarded runs a job's function and converts a panic into that job's error.
 func guarded(t *dbTx, run func(*dbTx) error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -278,7 +279,8 @@ func (l *lane) drop() {
 	}
 }
 
-// explain turns an error into what callers may know; the cause is logged.
+// explain converts a database error into one that is safe to show to callers, and logs
+// the cause.
 func (d *DB) explain(name string, err error) error {
 	var p *api.Problem
 	if err == nil || errors.As(err, &p) || errors.Is(err, errCrash) {
@@ -287,20 +289,20 @@ func (d *DB) explain(name string, err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	d.log.Error("the store failed", "operation", name, "cause", err.Error())
+	d.log.Error("database operation failed", "operation", name, "cause", err.Error())
 	switch f := d.engine.classify(err); {
 	case errors.Is(err, errUnsure):
-		p = api.Problemf(api.CodeUnavailable, "the database went away while the change was being kept, so it may or may not have happened: ask for the current state, then try again")
+		p = api.Problemf(api.CodeUnavailable, "the database connection was lost during the commit, so the change may or may not have happened; check the current state, then try again")
 	case errors.Is(err, errMoved):
-		p = api.Problemf(api.CodeUnavailable, "%v; nothing was changed: put it back, or restart musterd on the one that is there", errMoved)
+		p = api.Problemf(api.CodeUnavailable, "%v; nothing was changed: restore the file, or restart musterd to use the new one", errMoved)
 	case f == full:
-		p = api.Problemf(api.CodeUnavailable, "the database has no room left; nothing was changed: free disk space on its host, then try again")
+		p = api.Problemf(api.CodeUnavailable, "the database is out of space; nothing was changed: free disk space on its host, then try again")
 	case f == gone:
-		p = api.Problemf(api.CodeUnavailable, "the database does not answer; nothing was changed: try again")
+		p = api.Problemf(api.CodeUnavailable, "the database is not responding; nothing was changed: try again")
 	case f == busy || f == again || f == lostRow:
-		p = api.Problemf(api.CodeUnavailable, "the database is held up by other writers; nothing was changed: try again")
+		p = api.Problemf(api.CodeUnavailable, "the database is busy with other writers; nothing was changed: try again")
 	default:
-		return api.Problemf(api.CodeInternal, "%s failed inside the control plane; nothing was changed: its log has the cause", name)
+		return api.Problemf(api.CodeInternal, "%s failed with an internal error; nothing was changed: see the musterd log for the cause", name)
 	}
 	p.RetryAfter = 2
 	return p

@@ -12,15 +12,15 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// BooterSilence is how long a booter may say nothing before what it held counts
-// as lost: three of its reports.
+// BooterSilence is how long a booter may go without reporting before its bus sessions
+// count as lost. It is three report intervals.
 const BooterSilence = 45 * time.Second
 
-// A link says whose bus session a machine announced itself over, and, when that
-// session is over, why.
+// link identifies the booter that holds a machine's bus session and, once the session
+// has ended, the reason.
 type link struct {
 	booter, run string
-	seq         int64 // of the announcement: a report from before it says nothing of it
+	seq         int64 // feed position of the announcement; older booter reports do not cover it
 	over        string
 }
 
@@ -34,20 +34,20 @@ WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup
  AND r.last_seen <= $1 AND COALESCE(b.last_seen, 0) <= $1 ORDER BY server_uuid`)
 )
 
-// away says why a machine that is to be set up cannot be reached; empty: it can,
-// or need not be.
+// away returns the reason why a machine that awaits or is running setup is unreachable.
+// It returns "" if the machine is connected or in another state.
 func (r *registration) away() string {
 	switch {
 	case r.session != "" || r.State != api.AwaitingSetup && r.State != api.SettingUp:
 		return ""
 	case r.link.over == "":
-		return "it has not announced itself over the boot bus since it came to this state"
+		return "it has not announced itself on the boot bus since it entered this state"
 	}
 	return r.link.over
 }
 
-// stillAway makes a refused approval of a machine that is away say so, and what
-// to do.
+// stillAway replaces a rejected approval's message with the reason and remedy if the
+// machine is disconnected.
 func (m *machine) stillAway(err error) error {
 	why := m.reg.away()
 	var p *api.Problem
@@ -55,14 +55,14 @@ func (m *machine) stillAway(err error) error {
 		return err
 	}
 	q := *p
-	q.Detail = fmt.Sprintf("machine %s is away: %s. Nothing was approved. If it is still switched on it comes back by itself, within a minute of its booter; otherwise restart it. "+
-		"\"muster registration show\" says when it is there: then plan again", m.uuid, why)
+	q.Detail = fmt.Sprintf("machine %s is disconnected: %s. Nothing was approved. If it is powered on, it reconnects within a minute of its booter's return; otherwise restart it. "+
+		"When \"muster registration show\" reports it connected, plan again", m.uuid, why)
 	return &q
 }
 
-// lose notes that a machine's bus session is over, and with it an approval whose
-// bundle nobody took: nobody can any more. A setup that may be running goes on:
-// what becomes of it is for the machine that comes back to say, or the deadline.
+// lose records that a machine's bus session ended. It voids an approval whose bundle
+// was not fetched, since the bundle can no longer be fetched. A setup that may be
+// running continues until the machine reconnects or the deadline passes.
 func (t *tx) lose(uuid, why string) error {
 	m, err := t.load(uuid)
 	if err != nil {
@@ -84,12 +84,12 @@ func (t *tx) lost(m *machine, why string, d detail) error {
 	}
 	if m.had == api.SettingUp && !m.reg.BundleTaken {
 		return t.end(m, lifecycle.Void, lifecycle.Facts{SessionOver: true}, setup.CutReason(fmt.Sprintf(
-			"after the approval %s; an approval is good for one connection alone, and nothing was run on it: approve again when it is back", why)))
+			"after the approval %s; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects", why)))
 	}
-	return t.tellSetup(m, "the machine is away from the boot bus: "+m.reg.link.over)
+	return t.tellSetup(m, "the machine disconnected from the boot bus: "+m.reg.link.over)
 }
 
-// tellSetup writes a line to the log of a running setup, for those who watch.
+// tellSetup appends a status line to the log of a running setup.
 func (t *tx) tellSetup(m *machine, text string) error {
 	if m.had != api.SettingUp {
 		return nil
@@ -97,11 +97,11 @@ func (t *tx) tellSetup(m *machine, text string) error {
 	return t.appendLines(m.uuid, []api.SetupStep{{At: t.now, Text: text}}, 0)
 }
 
-// A held session is one that a machine announced itself over, as far as is known.
+// held is a bus session that a machine announced itself on and that is believed to be
+// open.
 type held struct{ uuid, booter, session, run string }
 
-// heldBy lists the sessions that were announced over a booter up to a place in
-// the feed.
+// heldBy returns the sessions announced through a booter up to a feed position.
 func (t *tx) heldBy(booter string, upTo int64) (all []held, err error) {
 	err = t.each(linksOf, []any{booter, upTo}, func(scan func(...any) error) error {
 		h := held{booter: booter}
@@ -112,17 +112,18 @@ func (t *tx) heldBy(booter string, upTo int64) (all []held, err error) {
 	return all, err
 }
 
-// settleLinks loses the sessions that a booter should hold and does not.
+// settleLinks ends the sessions that are attributed to a booter but missing from its
+// report.
 func (t *tx) settleLinks(b api.BooterStatus) error {
 	if b.Run == "" {
-		return nil // it does not say what it holds
+		return nil // the report does not list sessions
 	}
 	all, err := t.heldBy(b.Booter, b.Seq)
 	if err != nil {
 		return err
 	}
 	for _, h := range all {
-		why := fmt.Sprintf("booter %s does not hold its connection any more", b.Booter)
+		why := fmt.Sprintf("booter %s no longer holds its connection", b.Booter)
 		switch {
 		case slices.Contains(b.Sessions, h.session):
 			continue
@@ -142,8 +143,8 @@ func restarted(booter string) string {
 	return fmt.Sprintf("booter %s was restarted, which ended the machine's connection to it", booter)
 }
 
-// LoseSilent loses the sessions of booters that have not been heard for
-// BooterSilence. Call it only once they had the time to speak.
+// LoseSilent ends the sessions of booters that have not reported for BooterSilence.
+// After startup, give booters time to report before calling it.
 func (s *Store) LoseSilent(ctx context.Context, now time.Time) (lost int, err error) {
 	since := micro(now.Add(-BooterSilence))
 	silent := func(from source) (all []held, err error) {
@@ -155,21 +156,21 @@ func (s *Store) LoseSilent(ctx context.Context, now time.Time) (lost int, err er
 		})
 		return all, err
 	}
-	if err := s.read(ctx, "looking for silent booters", func(r *reading) error {
+	if err := s.read(ctx, "finding silent booters", func(r *reading) error {
 		found, err := silent(r)
 		lost = len(found)
 		return err
 	}); err != nil || lost == 0 {
 		return 0, err
 	}
-	err = s.write(ctx, "losing the sessions of a silent booter", now, api.SystemCaller, func(t *tx) error {
+	err = s.write(ctx, "ending a silent booter's sessions", now, api.SystemCaller, func(t *tx) error {
 		all, err := silent(t)
 		if err != nil {
 			return err
 		}
 		lost = len(all)
 		for _, h := range all {
-			if err := t.lose(h.uuid, fmt.Sprintf("booter %s, which held its connection, has not been heard for %s", h.booter, BooterSilence)); err != nil {
+			if err := t.lose(h.uuid, fmt.Sprintf("booter %s, which held its connection, has not reported for %s", h.booter, BooterSilence)); err != nil {
 				return err
 			}
 		}
@@ -178,27 +179,27 @@ func (s *Store) LoseSilent(ctx context.Context, now time.Time) (lost int, err er
 	return lost, err
 }
 
-// newcomer voids an approval when another connection claims the machine's
-// name, as far as the rows let it. Gone says why the approved connection is
-// known to be over; empty: for all that is known it still stands.
+// newcomer voids an approval when another connection claims the machine's name, if the
+// lifecycle rules allow it. The last argument is the reason why the approved connection
+// ended, or "" if it may still be open.
 func (t *tx) newcomer(m *machine, c api.SessionChange, gone string) error {
 	if m.had != api.SettingUp || c.Session != "" && (c.Session == m.reg.setupSession || c.Session == m.reg.session) {
 		return nil
 	}
 	f := lifecycle.Facts{OtherSession: true, OtherKey: c.PublicKey != "" && c.PublicKey != m.reg.setupKey}
 	if _, _, err := m.raise(lifecycle.Void, f); api.IsCode(err, api.CodeConflict) {
-		return nil // it is the machine itself that came back
+		return nil // the same machine reconnected
 	}
 	reason := fmt.Sprintf("another connection from %s (NIC %s) claimed this machine's name on the boot bus after the approval", c.Source, c.MAC)
 	if gone != "" {
-		reason = fmt.Sprintf("after the approval %s; an approval is good for one connection alone, and the machine came back over another, from %s (NIC %s)", gone, c.Source, c.MAC)
+		reason = fmt.Sprintf("after the approval %s; an approval is valid for one connection only, and the machine reconnected from %s (NIC %s)", gone, c.Source, c.MAC)
 		switch {
 		case !m.reg.BundleTaken && f.OtherKey:
-			reason += ", in another boot; nothing was run on it: look at its disks and approve again"
+			reason += ", after a reboot; nothing was run on it: check its disks and approve again"
 		case !m.reg.BundleTaken:
 			reason += "; nothing was run on it: approve again"
 		default:
-			reason += ", in another boot, while its setup may have been running: look at its disks before you approve again"
+			reason += ", after a reboot, while its setup may have been running: check its disks before you approve again"
 		}
 	}
 	if c.Reason != "" {
@@ -207,8 +208,8 @@ func (t *tx) newcomer(m *machine, c api.SessionChange, gone string) error {
 	return t.end(m, lifecycle.Void, f, setup.CutReason(reason))
 }
 
-// goneBefore says why the connection that a machine had is known to be over when
-// it announces itself over another one.
+// goneBefore returns the reason why a machine's previous connection ended, or "" if it
+// may still be open.
 func (r *registration) goneBefore(a api.Announcement) string {
 	switch {
 	case r.session == "":
@@ -219,7 +220,7 @@ func (r *registration) goneBefore(a api.Announcement) string {
 	return ""
 }
 
-// attach notes over whose session a machine speaks now.
+// attach binds the registration to the announcement's bus session.
 func (r *registration) attach(a api.Announcement) {
 	r.session, r.source = a.Session, a.Source
 	r.link = link{booter: a.Booter, run: a.Run, seq: r.link.seq}

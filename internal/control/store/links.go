@@ -29,29 +29,29 @@ WHERE l.linked_at <= $1 AND l.told < $2 AND n.state <> 'decommissioned' AND n.po
 	tellLink   = define("links/tell", `UPDATE node_links SET told = $2 WHERE node_id = $1 AND told < $2 AND linked_at = $3`)
 )
 
-// beyond is later than anything can be put off to that is tried again after the
-// longest pause, at most: what is, was put off by a clock that was ahead, and would
-// wait for as long as that was.
+// beyond returns the latest plausible retry time, given the longest backoff. A later
+// time was written by a clock that was ahead, and must be treated as due or it would
+// wait out the clock error.
 func beyond(now time.Time, longest time.Duration) time.Time { return now.Add(longest + clocksApart) }
 
-// A NodeSeen is a node that was linked, and what its host said then.
+// NodeSeen records when a node's agent last polled its link, and the poll's contents.
 type NodeSeen struct {
 	NodeID string
 	At     time.Time
 	Said   api.LinkPoll
 }
 
-// AwayAfter are the times after which a node that is not linked is told of.
+// AwayAfter lists the durations of disconnection after which an event is emitted.
 var AwayAfter = []time.Duration{5 * time.Minute, time.Hour, 24 * time.Hour, 7 * 24 * time.Hour}
 
-// clocksApart is by how much the clocks of control planes may differ. What is of a
-// later time was written by one whose clock was ahead, and has been set right since.
+// clocksApart is the tolerated clock skew between replicas. A timestamp further in the
+// future came from a clock that was ahead and has since been corrected.
 const clocksApart = 2 * time.Minute
 
-// KeepLinks writes when nodes were last linked. Of one that was told to be away
-// it records that it is back.
+// KeepLinks stores when nodes were last connected. It emits a reconnection event for
+// nodes that were reported as disconnected.
 func (s *Store) KeepLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
-	return s.write(ctx, "keeping when nodes were last linked", now, api.SystemCaller, func(t *tx) error {
+	return s.write(ctx, "saving node link times", now, api.SystemCaller, func(t *tx) error {
 		t.heard = true
 		var keys, fresh []any
 		for _, n := range seen {
@@ -71,7 +71,7 @@ func (s *Store) KeepLinks(ctx context.Context, now time.Time, seen []NodeSeen) e
 		for _, n := range seen {
 			was := had[n.NodeID]
 			if was.at > micro(n.At) && was.at <= micro(now.Add(clocksApart)) {
-				continue // another control plane heard it later
+				continue // another replica has a later timestamp
 			}
 			fresh = append(fresh, n.NodeID, micro(n.At), 0, n.Said.CurrentGeneration, n.Said.Version, n.Said.Capability, n.Said.BootID)
 			if was.told == 0 {
@@ -86,13 +86,13 @@ func (s *Store) KeepLinks(ctx context.Context, now time.Time, seen []NodeSeen) e
 	})
 }
 
-// TellAway records of each node that is away for so long that it is worth
-// telling, once for each of AwayAfter. It tells how many it told of.
+// TellAway emits an event for each disconnected node, once per threshold in AwayAfter.
+// It returns the number of events.
 func (s *Store) TellAway(ctx context.Context, now time.Time) (told int, err error) {
 	if err := s.setLinksBack(ctx, now); err != nil {
 		return 0, err
 	}
-	for _, limit := range slices.Backward(AwayAfter) { // whoever is away for a week is not told to be away for an hour
+	for _, limit := range slices.Backward(AwayAfter) { // longest first, so a node that is gone for a week gets no one-hour event
 		n, err := s.tellAway(ctx, now, limit)
 		if told += n; err != nil {
 			return told, err
@@ -101,18 +101,17 @@ func (s *Store) TellAway(ctx context.Context, now time.Time) (told int, err erro
 	return told, nil
 }
 
-// setLinksBack has whoever was last linked at a time that is yet to come be away
-// from now on: that was written by a clock that was ahead, and when it really was,
-// nobody knows.
+// setLinksBack resets link times that lie in the future to now. They came from a clock
+// that was ahead, so the true time is unknown.
 func (s *Store) setLinksBack(ctx context.Context, now time.Time) error {
 	ahead, ever := false, micro(now.Add(clocksApart))
-	if err := s.read(ctx, "looking for links of a clock that was ahead", func(r *reading) (err error) {
+	if err := s.read(ctx, "finding link times in the future", func(r *reading) (err error) {
 		ahead, err = r.get(linksAhead, []any{ever}, new(int))
 		return err
 	}); err != nil || !ahead {
 		return err
 	}
-	return s.write(ctx, "setting links of a clock that was ahead back", now, api.SystemCaller, func(t *tx) error {
+	return s.write(ctx, "resetting link times in the future", now, api.SystemCaller, func(t *tx) error {
 		_, err := t.exec(setBack, micro(now), ever)
 		return err
 	})
@@ -125,7 +124,7 @@ func (s *Store) tellAway(ctx context.Context, now time.Time, limit time.Duration
 	}
 	var due []away
 	seconds := int64(limit / time.Second)
-	if err := s.read(ctx, "looking for nodes that are away", func(r *reading) error {
+	if err := s.read(ctx, "finding disconnected nodes", func(r *reading) error {
 		due = due[:0]
 		return r.each(linksAway, []any{micro(now.Add(-limit)), seconds}, func(scan func(...any) error) error {
 			var a away
@@ -136,7 +135,7 @@ func (s *Store) tellAway(ctx context.Context, now time.Time, limit time.Duration
 	}); err != nil || len(due) == 0 {
 		return 0, err
 	}
-	err = s.write(ctx, "telling that nodes are away", now, api.SystemCaller, func(t *tx) error {
+	err = s.write(ctx, "recording disconnected nodes", now, api.SystemCaller, func(t *tx) error {
 		told = 0
 		for _, a := range due {
 			n, err := t.exec(tellLink, a.node, seconds, a.at)
@@ -144,7 +143,7 @@ func (s *Store) tellAway(ctx context.Context, now time.Time, limit time.Duration
 				return err
 			}
 			if n == 0 {
-				continue // it is back, or another control plane was faster
+				continue // it reconnected, or another replica emitted the event
 			}
 			told++
 			if _, err := t.record("away", nodeSubject(a.node), detail{"since": fromMicro(a.at), "seconds": seconds}); err != nil {
@@ -164,7 +163,7 @@ func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	return &l, err
 }
 
-// findLinks are the links of all nodes that were ever linked.
+// findLinks returns the link of every node that has ever connected.
 func findLinks(from source) (map[string]*api.NodeLink, error) {
 	all := map[string]*api.NodeLink{}
 	err := from.each(allLinks, nil, func(scan func(...any) error) error {
@@ -176,7 +175,7 @@ func findLinks(from source) (map[string]*api.NodeLink, error) {
 	return all, err
 }
 
-// findLink is one node's; nil: it was never linked.
+// findLink returns a node's link, or nil if it has never connected.
 func findLink(from source, nodeID string) (l *api.NodeLink, err error) {
 	err = from.each(getLink, []any{nodeID}, func(scan func(...any) error) error {
 		l, err = scanLink(scan)
@@ -185,7 +184,7 @@ func findLink(from source, nodeID string) (l *api.NodeLink, err error) {
 	return l, err
 }
 
-// RecordCertificate keeps in the audit that a node got a certificate.
+// RecordCertificate audits the issuance of a node certificate.
 func (s *Store) RecordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time) error {
 	return s.write(ctx, "recording a certificate", now, by, func(t *tx) error {
 		_, err := t.record("sign_certificate", nodeSubject(nodeID), detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})

@@ -8,25 +8,25 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A machine is everything that the rows may look at about one machine, as it
-// stands in the open transaction. Nothing is decided here: what may happen is
-// lifecycle's to say.
+// machine is the aggregate that the lifecycle rules operate on: a machine's
+// registration, boot records, node, disks and tombstone, as loaded in the current
+// transaction. Package lifecycle decides which transitions are allowed.
 type machine struct {
 	uuid  string
 	reg   *registration
-	had   api.RegistrationState // as stored; lifecycle.NoRegistration: no row
+	had   api.RegistrationState // stored state; lifecycle.NoRegistration if there is no row
 	boots []*record
 	node  api.Node
 	disks []*disk
-	tomb  *tombstone // nil: nothing keeps it out
+	tomb  *tombstone // nil unless the machine is expunged
 
-	reason string // of the expunge that is being written
-	// The ends of what a setup's script answered, for its log.
+	reason string // reason for the expunge being saved
+	// The tail of the setup script's output, for the install log.
 	stdout, stderr string
 }
 
-// load reads a machine with the records bound to it, those of the MACs it
-// reported, and those of macs.
+// load reads a machine with its bound boot records, the records of the MACs it
+// reported, and the records of macs.
 func (t *tx) load(uuid string, macs ...string) (*machine, error) {
 	m, err := findMachine(t, uuid, macs...)
 	if err == nil && m.had == lifecycle.NoRegistration {
@@ -44,7 +44,8 @@ func findMachine(from source, uuid string, macs ...string) (*machine, error) {
 	if reg != nil {
 		uuid, m.uuid = reg.ServerUUID, reg.ServerUUID
 	} else {
-		// A tombstone outlives its registration, in every spelling.
+		// A tombstone outlives its registration and applies to both byte orders of the
+		// UUID.
 		other := api.SwapUUID(uuid)
 		buried, err := findTombstone(from, other)
 		if err != nil {
@@ -83,7 +84,7 @@ func (m *machine) boot(mac string) int {
 	return slices.IndexFunc(m.boots, func(r *record) bool { return r.MAC == mac })
 }
 
-// look is the machine as the rows see it.
+// look returns the machine's lifecycle state.
 func (m *machine) look() lifecycle.State {
 	s := lifecycle.State{
 		Registration: m.had,
@@ -116,15 +117,15 @@ func (m *machine) look() lifecycle.State {
 	return s
 }
 
-// raise asks the rows what becomes of the machine. changed is false when the
-// event leaves every lifecycle where it is.
+// raise returns the lifecycle state that results from an event, without saving it.
+// changed is false if the event has no effect.
 func (m *machine) raise(e api.Event, f lifecycle.Facts) (next lifecycle.State, changed bool, err error) {
 	old := m.look()
 	next, err = lifecycle.Apply(old, e, -1, f)
 	return next, err == nil && !next.Equal(old), refusal(err, "machine "+m.uuid)
 }
 
-// refusal makes a refused event the problem that the caller gets.
+// refusal converts a lifecycle rejection into an API problem about subject.
 func refusal(err error, subject string) error {
 	var r *lifecycle.Refusal
 	if !errors.As(err, &r) {
@@ -134,8 +135,8 @@ func refusal(err error, subject string) error {
 	return r.Problem()
 }
 
-// save writes the difference between the machine and next, and whatever else
-// was changed in its registration, at seq in the feed.
+// save writes the transition from the machine's current state to next, along with any
+// other changes to its registration, at feed position seq.
 func (t *tx) save(m *machine, next lifecycle.State, seq int64) error {
 	old := m.look()
 	if err := t.saveTombstone(m, next, seq); err != nil {
@@ -168,8 +169,8 @@ func (t *tx) save(m *machine, next lifecycle.State, seq int64) error {
 	return t.logSetup(m, was, next.Registration)
 }
 
-// leaves tells whether the machine is no longer the member that it was: what it
-// comes back as, if it does, has no password from before.
+// leaves reports whether a transition ends the machine's membership in the fleet. If
+// the machine returns, it must not inherit its old root password.
 func leaves(old, next lifecycle.State) bool {
 	return next.Registration == lifecycle.NoRegistration ||
 		next.Registration == api.AwaitingSetup && (old.Registration == api.Approved || old.Registration == api.Disabled) ||
@@ -180,8 +181,8 @@ func leaves(old, next lifecycle.State) bool {
 func (t *tx) saveRegistration(m *machine, next lifecycle.State, seq int64) error {
 	r := m.reg
 	if r.credential != lifecycle.NoCredential && next.Credential == lifecycle.NoCredential {
-		// A machine that was a member may be expunged later, and must then be
-		// told so when it comes with its key.
+		// Remember the revoked key of an approved machine: if the machine is expunged
+		// later, a request with that key must get the expunged error.
 		if m.had == api.Approved {
 			if _, err := t.exec(buryKey, m.uuid, micro(t.now)); err != nil {
 				return err
@@ -238,7 +239,7 @@ func (t *tx) saveRegistration(m *machine, next lifecycle.State, seq int64) error
 	return t.putRegistration(r, was)
 }
 
-// countWaiting keeps the number of machines that nobody approved.
+// countWaiting updates the count of unapproved machines.
 func (t *tx) countWaiting(was, is api.RegistrationState) {
 	waits := func(s api.RegistrationState) int {
 		if s == api.Pending || s == api.AwaitingSetup {
@@ -249,8 +250,8 @@ func (t *tx) countWaiting(was, is api.RegistrationState) {
 	t.addWaitingMachines(waits(is) - waits(was))
 }
 
-// dropCredential ends the agent key and the ticket keys: from the commit on
-// they authenticate nobody.
+// dropCredential deletes a machine's agent key and ticket keys, which are invalid from
+// the commit on.
 func (t *tx) dropCredential(uuid string) error {
 	if _, err := t.exec(dropAgentKey, uuid); err != nil {
 		return err

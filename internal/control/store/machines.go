@@ -15,7 +15,7 @@ var (
 	listMachinesIn = define("machines/list-state", `SELECT `+machineColumns+`, note FROM machines WHERE state = $1 AND machine_id > $2 ORDER BY machine_id LIMIT $3`)
 )
 
-// Machines lists hardware by machine id: what is registered, and what waits.
+// Machines returns registered and conflicting machines, sorted by ID.
 func (s *Store) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
 	if f.State != "" {
 		if err := api.OneOf("state", f.State, api.MachineStates); err != nil {
@@ -34,21 +34,22 @@ func (s *Store) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machin
 	return ms, err
 }
 
-// Newcomers are those that wait behind a network card, the latest last.
+// Newcomers returns the conflicting machines that booted from a NIC, most recently seen
+// last.
 func (s *Store) Newcomers(ctx context.Context, mac string) ([]api.Machine, error) {
 	mac, err := parseMAC(mac)
 	if err != nil {
 		return nil, err
 	}
 	var ms []api.Machine
-	err = s.read(ctx, "looking for newcomers", func(r *reading) (err error) {
+	err = s.read(ctx, "listing conflicting machines", func(r *reading) (err error) {
 		ms, err = hardware(r, newcomersBy, mac)
 		return err
 	})
 	return ms, err
 }
 
-// Machine finds one, and who waits because of it.
+// Machine returns a machine by ID, with the IDs of the machines that conflict with it.
 func (s *Store) Machine(ctx context.Context, id string) (api.Machine, error) {
 	var found api.Machine
 	err := s.snapshot(ctx, "reading a machine", func(r *reading) error {
@@ -72,10 +73,10 @@ func (s *Store) Machine(ctx context.Context, id string) (api.Machine, error) {
 	return found, err
 }
 
-// Standing is a machine as the rows see it, and the id of its evidence if it is
-// registered.
+// Standing returns a machine's lifecycle state and, if it is registered, its machine
+// ID.
 func (s *Store) Standing(ctx context.Context, uuid string) (is lifecycle.State, machineID string, err error) {
-	err = s.snapshot(ctx, "reading how a machine stands", func(r *reading) error {
+	err = s.snapshot(ctx, "reading a machine's state", func(r *reading) error {
 		m, err := findMachine(r, uuid)
 		if err != nil {
 			return err
@@ -91,7 +92,7 @@ func (s *Store) Standing(ctx context.Context, uuid string) (is lifecycle.State, 
 }
 
 func noMachine(id string) error {
-	return api.Problemf(api.CodeNotFound, "no machine has the id %.64s: a newcomer that got in, was forgotten or fell silent has none", id)
+	return api.Problemf(api.CodeNotFound, "no machine has the ID %.64s; a conflicting machine loses its ID once it is admitted, forgotten or expired", id)
 }
 
 var machineVerbs = map[api.Event]string{
@@ -99,8 +100,8 @@ var machineVerbs = map[api.Event]string{
 	lifecycle.MoveNIC: inventory.VerbMoveNIC, lifecycle.Forget: inventory.VerbForget,
 }
 
-// RaiseMachine resolves a conflict as an operator says. The machine comes back
-// as it was, with what happens next as its reason.
+// RaiseMachine applies an operator's resolution to a conflict. It returns the machine
+// as it was before, with Reason describing what happens next.
 func (s *Store) RaiseMachine(ctx context.Context, now time.Time, by api.Caller, id string, e api.Event) (api.Machine, error) {
 	var found api.Machine
 	if machineVerbs[e] == "" {
@@ -120,7 +121,8 @@ func (s *Store) RaiseMachine(ctx context.Context, now time.Time, by api.Caller, 
 	return found, err
 }
 
-// resolve asks the rows, and does what the verb says.
+// resolve validates a conflict resolution against the lifecycle rules and carries it
+// out.
 func (t *tx) resolve(n *api.Machine, e api.Event) error {
 	sh, err := t.shared()
 	if err != nil {
@@ -162,12 +164,12 @@ func (t *tx) resolve(n *api.Machine, e api.Event) error {
 	case lifecycle.MoveNIC:
 		return t.moveNIC(n, of)
 	}
-	n.Reason = "it is forgotten; if it speaks again it waits again"
+	n.Reason = "it is forgotten; if it announces itself again, the conflict is recorded again"
 	return nil
 }
 
-// against is the machine that the evidence of n speaks of, and the cards that
-// are in question when n is registered itself.
+// against returns the machine that n conflicts with and, if n is itself registered, the
+// disputed NICs.
 func (t *tx) against(n *api.Machine, sh *inventory.Shared) (m *machine, cards []string, err error) {
 	switch {
 	case n.State == api.MachineConflict:
@@ -180,20 +182,20 @@ func (t *tx) against(n *api.Machine, sh *inventory.Shared) (m *machine, cards []
 	return m, nil, err
 }
 
-// unresolved says of a refused verb which ones the case has.
+// unresolved adds the valid resolutions to the error for a rejected one.
 func unresolved(err error, n *api.Machine) error {
 	p, ok := err.(*api.Problem)
 	if !ok {
 		return err
 	}
 	if p.Allowed = n.Actions; n.Case == "" {
-		p.Detail = "machine " + n.ID + " is registered, and nothing about it is odd: there is nothing to resolve (muster machine ls --state conflict shows who waits)"
+		p.Detail = "machine " + n.ID + " is registered and has no identity anomaly, so there is nothing to resolve (muster machine ls --state conflict lists conflicts)"
 	}
 	return p
 }
 
-// resolveKnown does what the verb says about what is odd of a registered
-// machine: its key in other hardware, or the cards of another machine.
+// resolveKnown resolves a registered machine's identity anomaly, such as its key on
+// different hardware or another machine's NICs.
 func (t *tx) resolveKnown(n *api.Machine, e api.Event, of string, cards []string, seq int64) error {
 	imported := n.Case == string(inventory.ImportDiffers)
 	n.Case, n.Reason, n.Actions = "", "", nil
@@ -205,7 +207,7 @@ func (t *tx) resolveKnown(n *api.Machine, e api.Event, of string, cards []string
 	}
 	switch e {
 	case lifecycle.Separate:
-		n.Reason = "both machines may have the card: it is no evidence between the two"
+		n.Reason = "both machines may report the NIC; it no longer counts as a conflict between them"
 		if of == "" {
 			return nil
 		}
@@ -214,13 +216,13 @@ func (t *tx) resolveKnown(n *api.Machine, e api.Event, of string, cards []string
 	case lifecycle.MoveNIC:
 		return t.moveToKnown(n, of, cards)
 	case lifecycle.Forget:
-		n.Reason = "it is forgotten; if the machine shows the card again it is written down again"
+		n.Reason = "the anomaly is cleared; it is recorded again if the machine reports the NIC again"
 	}
 	return nil
 }
 
-// acceptNewcomer takes the newcomer's evidence into the known machine, which
-// keeps node and registration. Its cards are told the machine's UUID.
+// acceptNewcomer merges a conflicting machine's evidence into the registered machine,
+// which keeps its node and registration. The NICs are assigned the registered UUID.
 func (t *tx) acceptNewcomer(n *api.Machine, of string) error {
 	m, err := t.load(of, n.MACs...)
 	if err != nil {
@@ -238,9 +240,9 @@ func (t *tx) acceptNewcomer(n *api.Machine, of string) error {
 	if err := t.putRegistration(m.reg, m.had); err != nil {
 		return err
 	}
-	n.Reason = "it is machine " + m.uuid + ": it gets in when it speaks again"
+	n.Reason = "it is machine " + m.uuid + " and will be admitted at its next announcement"
 	if n.UUID != m.uuid {
-		n.Reason = "it is machine " + m.uuid + ": restart it, and it calls itself so"
+		n.Reason = "it is machine " + m.uuid + "; restart it so that it uses that UUID"
 		if err := t.giveCards(n, m.uuid, "an operator accepted it as machine "+m.uuid); err != nil {
 			return err
 		}
@@ -248,29 +250,29 @@ func (t *tx) acceptNewcomer(n *api.Machine, of string) error {
 	return t.joinCards(m.uuid, cardsOf(n))
 }
 
-// separate lets the newcomer in as a machine of its own: under a UUID of its
-// own when it came with another's, with the cards that it shows, and from then on
-// judged apart.
+// separate admits a conflicting machine as a distinct machine. It gets a new UUID if it
+// had another machine's, takes the NICs that it reports, and no longer conflicts with
+// the other machine.
 func (t *tx) separate(n *api.Machine, of, own string) error {
 	if held, err := findRegistration(t, own); err != nil {
 		return err
 	} else if held != nil && own != n.UUID {
-		return api.Problemf(api.CodeConflict, "the UUID that would be derived for it, %s, is registered already: accept it as that machine, or set another with muster boot set %s --uuid UUID", own, n.BootMAC)
+		return api.Problemf(api.CodeConflict, "its derived UUID %s is already registered; accept it as that machine, or assign another with muster boot set %s --uuid UUID", own, n.BootMAC)
 	}
 	if _, err := t.exec(setApart, of, inventory.UUIDKey(own)); err != nil {
 		return err
 	}
-	// With one MAC address on two machines the card stays where it is; else the
-	// newcomer shows that it has it now.
+	// If two machines share a MAC address, the boot record stays where it is. Otherwise
+	// the NIC has moved to the new machine.
 	if n.Case != string(inventory.NICTwice) {
 		if err := t.takeCards(n, of); err != nil {
 			return err
 		}
 	}
 	if own == n.UUID {
-		n.Reason = "it is a machine of its own: it gets in when it speaks again"
+		n.Reason = "it is a separate machine and will be admitted at its next announcement"
 		return nil
 	}
-	n.Reason = "it is a machine of its own: restart it, and it calls itself " + own + " (one that does not boot from the network: muster-host register --uuid " + own + ")"
+	n.Reason = "it is a separate machine; restart it so that it uses the UUID " + own + " (if it does not boot from the network, run muster-host register --uuid " + own + ")"
 	return t.giveCards(&api.Machine{BootMAC: n.BootMAC}, own, "an operator separated it from machine "+of)
 }

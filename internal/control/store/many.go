@@ -5,19 +5,18 @@ import (
 	"strings"
 )
 
-// A many is one statement for several rows, or for several keys, at once: it is
-// the statements and their answers, not the rows, that cost time, above all over
-// a network. There is one of it for each of atOnce.
+// many is a statement that handles several rows or keys at once, prepared in one
+// variant per batch size. Round trips cost more than rows, especially over a network.
 type many [len(atOnce)]*query
 
-// atOnce are how many rows are written, or keys looked for, by one statement. What
-// is left over goes by the next smaller.
+// atOnce lists the batch sizes in descending order. A remainder uses the next smaller
+// size.
 var atOnce = [...]int{maxBatchRows, 10, 6, 3, 1}
 
 // maxBatchRows is the most rows that one batch statement handles.
 const maxBatchRows = 100
 
-// defineMany defines what text makes of each number of rows.
+// defineMany defines a batch statement. text returns the SQL for n rows.
 func defineMany(name string, text func(n int) string) *many {
 	m := new(many)
 	for i, n := range atOnce {
@@ -26,8 +25,8 @@ func defineMany(name string, text func(n int) string) *many {
 	return m
 }
 
-// rows spells n rows of arguments. Where no column says what they are, as in a
-// list that is joined, casts does.
+// rows returns the placeholders for n rows of values. casts gives the column types
+// where the database cannot infer them, as in a joined VALUES list.
 func rows(n, columns int, casts ...string) string {
 	b := new(strings.Builder)
 	for i := range n * columns {
@@ -48,7 +47,7 @@ func rows(n, columns int, casts ...string) string {
 	return b.String() + ")"
 }
 
-// parts runs a statement for all of args, some rows at once.
+// parts splits args into batches and calls run with each batch and its statement.
 func (m *many) parts(columns int, args []any, run func(q *query, args []any) error) error {
 	for i, n := range atOnce {
 		for n *= columns; len(args) >= n; args = args[n:] {
@@ -60,7 +59,7 @@ func (m *many) parts(columns int, args []any, run func(q *query, args []any) err
 	return nil
 }
 
-// execRows is exec for rows of so many columns, one after another in args.
+// execRows executes a batch statement. args holds the rows' values in row-major order.
 func (t *dbTx) execRows(m *many, columns int, args []any) (changed int64, err error) {
 	err = m.parts(columns, args, func(q *query, part []any) error {
 		n, err := t.exec(q, part...)
@@ -70,7 +69,7 @@ func (t *dbTx) execRows(m *many, columns int, args []any) (changed int64, err er
 	return changed, err
 }
 
-// eachOf is each for keys.
+// eachOf runs a batch query for keys and calls f for each result row.
 func (t *dbTx) eachOf(m *many, keys []any, f func(scan func(...any) error) error) error {
 	return m.parts(1, keys, func(q *query, part []any) error { return t.each(q, part, f) })
 }

@@ -16,20 +16,21 @@ var (
 	setMark    = define("master/set", `UPDATE master_key SET mark = $1 WHERE id = 1`)
 )
 
-// errMasterKey is a store that was made with another master key.
-var errMasterKey = errors.New("this store belongs to another master key: copy master.key from the control plane that made it, or from where you keep your secrets; when it is lost, musterd adopt-master-key goes on without it")
+// errMasterKey is returned for a database that was created with a different master key.
+var errMasterKey = errors.New("this store belongs to another master key; copy master.key from the control plane that created it or from your secret storage; if it is lost, run musterd adopt-master-key to continue without it")
 
-// markOf tells master keys apart and nothing about them.
+// markOf returns a fingerprint that identifies a master key without revealing it.
 func markOf(master []byte) string {
 	return hex.EncodeToString(derive(master, "muster master key mark")[:16])
 }
 
-// knowMaster refuses a master key that is not the store's. With another one
-// claim codes would not be found, and ticket keys not be opened.
+// knowMaster verifies the master key against the stored fingerprint, and stores the
+// fingerprint on first use. With the wrong key, claim codes would not match and secrets
+// would not decrypt.
 func (s *Store) knowMaster(ctx context.Context, mark string) error {
 	var known string
 	look := func() error {
-		return s.read(ctx, "comparing the master key", func(r *reading) error {
+		return s.read(ctx, "verifying the master key", func(r *reading) error {
 			_, err := r.get(masterMark, nil, &known)
 			return err
 		})
@@ -38,7 +39,7 @@ func (s *Store) knowMaster(ctx context.Context, mark string) error {
 		return err
 	}
 	if known == "" {
-		if err := s.write(ctx, "keeping the master key's mark", time.Time{}, api.SystemCaller, func(t *tx) error {
+		if err := s.write(ctx, "saving the master key fingerprint", time.Time{}, api.SystemCaller, func(t *tx) error {
 			_, err := t.exec(addMark, mark)
 			return err
 		}); err != nil {
@@ -54,9 +55,9 @@ func (s *Store) knowMaster(ctx context.Context, mark string) error {
 	return nil
 }
 
-// AdoptMaster makes a master key that the store was not made with its own,
-// when the old one is lost: open claim codes and all that is sealed are lost
-// with it. The store is opened by it and closed again.
+// AdoptMaster switches the store to a new master key after the old one is lost. Open
+// claim codes and all encrypted data are lost with the old key. It opens and closes the
+// store itself.
 func AdoptMaster(ctx context.Context, o Options, now time.Time, by api.Caller) error {
 	o.anyMaster = true
 	s, err := Open(ctx, o)

@@ -21,16 +21,15 @@ SELECT name, module, placement_id FROM placements
 WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving') AND (disk_id = $2 OR transient_id = $2) ORDER BY placement_id`)
 )
 
-// How the audit calls that another disk takes a disk's place, that it shall not
-// after all, and that it has.
+// Audit actions for starting, canceling and completing a disk replacement.
 const (
 	ActionReplaceDisk = "replace_disk"
 	ActionReplaceOver = "replace_disk_taken_back"
 	ActionReplaced    = "disk_replaced"
 )
 
-// ReplaceDisk has another disk of the same node take the place of one in its pool.
-// The other is adopted by that, if it was not. Repeating it changes nothing.
+// ReplaceDisk starts replacing a pool member with another disk of the same node,
+// adopting that disk if necessary. It is idempotent.
 func (s *Store) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, r api.ReplaceDiskRequest) (d api.NodeDisk, err error) {
 	err = s.write(ctx, "replacing a disk", now, by, func(t *tx) error {
 		old, m, at, err := t.disk(diskID)
@@ -56,12 +55,13 @@ func (s *Store) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller, d
 	return d, err
 }
 
-// goesBy tells whether a name is that of an adopted disk, plugged in or not.
+// goesBy reports whether name identifies an adopted disk, whether or not the disk is
+// attached.
 func goesBy(d api.NodeDisk, name string) bool {
 	return name != "" && slices.ContainsFunc([]string{d.ID, d.Disk.Serial, d.Disk.WWN, d.Disk.Identity()}, func(own string) bool { return strings.EqualFold(own, name) })
 }
 
-// replaceable refuses a disk whose place no other can take.
+// replaceable returns an error if the disk cannot be replaced.
 func (t *tx) replaceable(m *machine, d api.NodeDisk) error {
 	refused := func(why string) error {
 		p := api.Problemf(api.CodeConflict, "disk %s cannot be replaced: %s", d.Title(), why)
@@ -69,7 +69,7 @@ func (t *tx) replaceable(m *machine, d api.NodeDisk) error {
 		return p
 	}
 	if !d.Member {
-		return refused("it is not of its node's pool; what is placed on it goes elsewhere by muster disk graceful-remove")
+		return refused("it is not in its node's pool; to move its placements, use muster disk graceful-remove")
 	}
 	if why := takesPlace(t, d); why != "" {
 		return refused(why)
@@ -86,14 +86,14 @@ func (t *tx) replaceable(m *machine, d api.NodeDisk) error {
 		return err
 	}
 	if why := link.DiskReplaceBlocker(); why != "" {
-		return refused("of its pool: " + why)
+		return refused("its pool cannot be checked or changed: " + why)
 	}
 	pool, unknown, err := findPool(t, d.NodeID)
 	if err != nil {
 		return err
 	}
 	if unknown != "" {
-		return refused("of its pool: " + unknown)
+		return refused("its pool cannot be checked or changed: " + unknown)
 	}
 	if why := pool.Replaceable(d.Disk.Identity()); why != "" {
 		return refused(why)
@@ -101,15 +101,15 @@ func (t *tx) replaceable(m *machine, d api.NodeDisk) error {
 	return nil
 }
 
-// namedDisk is the disk that an operator names, of those that are plugged into a node.
-// Of an id the beginning will do, as it is printed.
+// namedDisk finds the attached disk that an operator named. It also accepts a disk ID
+// prefix at least as long as the short ID.
 func (t *tx) namedDisk(m *machine, name string) (d api.HardwareDisk, err error) {
 	last, err := findNewest(t, m.uuid)
 	if err != nil {
 		return d, err
 	}
 	if last.source != api.SourceHost {
-		return d, api.Problemf(api.CodeConflict, "the host of node %s has not said yet which disks it has: it does once it is linked", m.node.Title())
+		return d, api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", m.node.Title())
 	}
 	h, err := last.hardware()
 	if err != nil {
@@ -127,16 +127,16 @@ func (t *tx) namedDisk(m *machine, name string) (d api.HardwareDisk, err error) 
 	case 1:
 		return pluggedAs(m.node, h, found[0])
 	}
-	return d, api.Problemf(api.CodeConflict, "the ids of %d disks of node %s begin with %s: give more of it, or the serial number", len(found), m.node.Title(), name)
+	return d, api.Problemf(api.CodeConflict, "the IDs of %d disks of node %s begin with %s; use a longer prefix or the serial number", len(found), m.node.Title(), name)
 }
 
-// fits refuses a disk that cannot take the place of an old one.
+// fits returns an error if d cannot replace old.
 func (t *tx) fits(m *machine, old api.NodeDisk, d api.HardwareDisk) error {
 	refused := func(why string) error {
-		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot take the place of disk %s: %s", d.Describe(), m.node.Title(), old.Title(), why)
+		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Describe(), m.node.Title(), old.Title(), why)
 	}
 	if d.Identity() == old.Disk.Identity() {
-		return refused("it is that disk")
+		return refused("it is the same disk")
 	}
 	for _, k := range m.disks {
 		if k.identity != d.Identity() || k.state != api.DiskInService {
@@ -154,23 +154,23 @@ func (t *tx) fits(m *machine, old api.NodeDisk, d api.HardwareDisk) error {
 	case why != "":
 		return refused(why)
 	case d.Size < old.Disk.Size:
-		return refused(fmt.Sprintf("it is too small, with %d bytes: the other has %d", d.Size, old.Disk.Size))
+		return refused(fmt.Sprintf("it is too small: it has %d bytes and needs %d", d.Size, old.Disk.Size))
 	}
 	return nil
 }
 
-// serving says what an adopted disk is for already; empty: nothing.
+// serving returns a description of how an adopted disk is in use, or "" if it is free.
 func (t *tx) serving(diskID string) (why string, err error) {
 	d, err := diskOf(t, diskID)
 	switch {
 	case err != nil:
 		return "", err
 	case d.Member && d.Replaces != "" && !withdrawn(d):
-		return "it is of the pool already, or on its way there, in the place of disk " + d.Replaces, nil
+		return "it is already in the pool, or joining it, as the replacement for disk " + d.Replaces, nil
 	case d.Member && !withdrawn(d):
-		return "it is of the pool already, or on its way there", nil
+		return "it is already in the pool, or joining it", nil
 	case d.Policy != api.DiskPolicyInService:
-		return "it is on its way out; once it is decommissioned it can", nil
+		return "it is being removed; wait until it is decommissioned", nil
 	}
 	claims, err := findClaims(t, claimsOf, d.NodeID)
 	if err != nil {
@@ -182,13 +182,14 @@ func (t *tx) serving(diskID string) (why string, err error) {
 	err = t.each(servesOn, []any{d.NodeID, diskID}, func(scan func(...any) error) error {
 		var name, module, id string
 		err := scan(&name, &module, &id)
-		why = "module " + module + " is placed on it (" + id + "): let it go first (muster disk graceful-remove)"
+		why = "module " + module + " is placed on it (" + id + "); drain it first (muster disk graceful-remove)"
 		return err
 	})
 	return why, err
 }
 
-// replace has a disk that may take the place of another.
+// replace starts a validated disk replacement, canceling any earlier one for the same
+// disk.
 func (t *tx) replace(m *machine, at int, d *api.NodeDisk, other api.HardwareDisk) error {
 	if err := t.takeBack(m, *d); err != nil {
 		return err
@@ -222,7 +223,7 @@ func (t *tx) replace(m *machine, at int, d *api.NodeDisk, other api.HardwareDisk
 	return t.tellPool(m)
 }
 
-// raiseMember lets a disk leave whose pool keeps all its data, or keeps it.
+// raiseMember removes or keeps a pool member when the pool is known not to lose data.
 func (t *tx) raiseMember(m *machine, at int, e api.Event) error {
 	old := m.look()
 	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: true})

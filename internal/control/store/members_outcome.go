@@ -9,30 +9,31 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// withdrawn tells whether a disk was to take another's place, and shall not after all.
+// withdrawn reports whether d was to replace another disk but the replacement was
+// canceled.
 func withdrawn(d api.NodeDisk) bool {
 	return d.Replaces != "" && d.Policy == api.DiskPolicyGracefulRemove
 }
 
-// takesPlace says that it is open whether a disk ends up in another's place, and what
-// can be done meanwhile; empty: it is not.
+// takesPlace describes the unfinished replacement in which d is the new disk, and the
+// operator's options. It returns "" if there is none.
 func takesPlace(from source, d api.NodeDisk) string {
 	switch {
 	case d.Replaces == "":
 		return ""
 	case withdrawn(d):
-		return "it was to take the place of disk " + diskTitleOf(from, d.Replaces) + ", and its host has not said yet whether that was taken back in time; wait for that (muster explain disk)"
+		return "it was to replace disk " + diskTitleOf(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster explain disk)"
 	}
-	return "it takes the place of disk " + diskTitleOf(from, d.Replaces) + ", which can be kept (muster disk keep) or be replaced by yet another (muster disk replace)"
+	return "it is replacing disk " + diskTitleOf(from, d.Replaces) + ", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
 }
 
-// liveDisk is the place of a disk that is not decommissioned among its machine's, or -1.
+// liveDisk returns the index of an in-service disk in the machine's disk list, or -1.
 func (m *machine) liveDisk(id string) int {
 	return slices.IndexFunc(m.disks, func(k *disk) bool { return id != "" && k.id == id && k.state == api.DiskInService })
 }
 
-// takeBack withdraws the disk that was to take another's place, unless it is known to
-// have taken it. What is known is minutes old, so the host has the last word.
+// takeBack cancels the replacement of d, unless it is known to be complete. The pool
+// report may be minutes old, so the agent makes the final decision.
 func (t *tx) takeBack(m *machine, d api.NodeDisk) error {
 	if m.liveDisk(d.ReplacedBy) < 0 {
 		return nil
@@ -50,15 +51,15 @@ func (t *tx) takeBack(m *machine, d api.NodeDisk) error {
 		return err
 	}
 	if by.Replaces != d.ID || pool != nil && pool.TookPlace(by.Disk.Identity(), d.Disk.Identity()) {
-		return api.Problemf(api.CodeConflict, "disk %s has taken the place of disk %s in its pool already: that cannot be taken back; replace %[1]s, if another is to be there", by.Title(), d.Title())
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Title(), d.Title())
 	}
 	if why := cmp.Or(unknown, link.CancelReplaceBlocker()); why != "" {
-		return api.Problemf(api.CodeConflict, "disk %s may have taken the place of disk %s already, so that is not taken back: of its pool: %s", by.Title(), d.Title(), why)
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), why)
 	}
 	return t.withdraw(m, d)
 }
 
-// withdraw lets the disk that was to take another's place leave again.
+// withdraw cancels the replacement of d and starts removing the new disk.
 func (t *tx) withdraw(m *machine, d api.NodeDisk) error {
 	at := m.liveDisk(d.ReplacedBy)
 	if at < 0 {
@@ -74,8 +75,8 @@ func (t *tx) withdraw(m *machine, d api.NodeDisk) error {
 	return t.raiseMember(m, at, lifecycle.RemoveDisk)
 }
 
-// finishReplacing takes from what a host says of its pool which disks have taken the
-// places of others.
+// finishReplacing records the disk replacements that the agent's pool report shows as
+// done.
 func (t *tx) finishReplacing(nodeID string, pool *inventory.Pool) error {
 	if pool == nil {
 		return nil
@@ -103,8 +104,8 @@ func (t *tx) finishReplacing(nodeID string, pool *inventory.Pool) error {
 	return nil
 }
 
-// tookPlace notes that a disk is in the place of an old one. Until the pool is even,
-// its host has work to do for it.
+// tookPlace records that d has replaced old in the pool. The replacement stays open
+// until the pool is balanced, because the agent still has work to do.
 func (t *tx) tookPlace(d, old api.NodeDisk, even bool) error {
 	m, err := t.onNode(d.NodeID)
 	if err != nil {
@@ -127,14 +128,14 @@ func (t *tx) tookPlace(d, old api.NodeDisk, even bool) error {
 	return t.tellPool(m)
 }
 
-// reinstate keeps a disk that was withdrawn too late. The old one leaves after all, and
-// so does one that was asked to take its place since.
+// reinstate keeps a replacement disk whose cancellation came too late. The old disk is
+// removed after all, as is any disk chosen to replace it since.
 func (t *tx) reinstate(m *machine, d, old api.NodeDisk) error {
 	if err := t.withdraw(m, old); err != nil {
 		return err
 	}
 	seq, err := t.record(ActionReplaceDisk, "disk/"+old.ID, detail{"node_id": d.NodeID, "server_uuid": m.uuid, "serial": old.Disk.Serial, "by": d.ID, "by_serial": d.Disk.Serial,
-		"reason": "it was taken back too late: the pool had done it already"})
+		"reason": "the cancellation came too late: the pool had already replaced the disk"})
 	if err != nil {
 		return err
 	}

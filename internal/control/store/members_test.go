@@ -65,7 +65,7 @@ func TestReplaceDisk(t *testing.T) {
 		refused(disks[0].ID, "none", "no disk with the serial number")
 		refused(disks[0].ID, "S1", "too small")
 		refused(disks[0].ID, "F1", "it holds ext4")
-		refused(disks[0].ID, disks[0].ID, "it is that disk")
+		refused(disks[0].ID, disks[0].ID, "it is the same disk")
 		refused(disks[0].ID, disks[1].ID, "it is of the pool already")
 		refused("none", "A1", "there is no disk")
 		data := must[api.AdoptedDisk](t)(g.adopt(0, "C1"))

@@ -10,7 +10,7 @@ import (
 	"github.com/pressly/goose/v3/lock"
 )
 
-// Migrations are forward only: a file that was released is never edited.
+// Migrations are forward-only: a released file is never edited.
 //
 //go:embed migrations/*.sql
 var migrations embed.FS
@@ -31,8 +31,8 @@ func migrator(db *sql.DB, e engine) (*goose.Provider, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A store of a version between two releases may have run a later file
-	// before an earlier one was there, which is then caught up.
+	// A database from a build between two releases may have run a later migration
+	// before an earlier one existed. Apply the missing one.
 	opts := []goose.ProviderOption{goose.WithAllowOutofOrder(true)}
 	if e.shared() {
 		l, err := lock.NewPostgresSessionLocker()

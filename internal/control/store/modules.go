@@ -13,8 +13,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// Documents can be long: lists go without, but for a version whose place was not
-// kept when it was added.
+// Module documents can be large, so listings omit them, except for versions that were
+// stored without a place summary.
 const (
 	moduleWhole  = `SELECT name, version, document, true, place, wanted, added_at, added_by FROM modules `
 	moduleListed = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, wanted, added_at, added_by FROM modules `
@@ -31,7 +31,7 @@ var (
 	wantModule    = define("modules/want", `UPDATE modules SET wanted = true WHERE name = $1 AND version = $2`)
 )
 
-// How the audit calls what happens to modules.
+// Audit actions for modules.
 const (
 	ActionAddModule    = "add_module"
 	ActionWantModule   = "want_module"
@@ -64,7 +64,7 @@ func findModules(from source, q *query, args ...any) (all []api.ModuleVersion, e
 	return all, err
 }
 
-// wholeModule reads what a version says.
+// wholeModule loads the document of a module version.
 func wholeModule(from source, v *api.ModuleVersion) error {
 	all, err := findModules(from, moduleVersion, v.Name, v.Version)
 	if err == nil && len(all) == 1 {
@@ -73,9 +73,9 @@ func wholeModule(from source, v *api.ModuleVersion) error {
 	return err
 }
 
-// AddModule keeps a version of a module, and has the planner want it unless it
-// is only to be kept. Without a version it is the next one, or the newest if that
-// says the same.
+// AddModule stores a module version and optionally makes it the desired one. A module
+// without a version number gets the next number, or reuses the newest version if the
+// content is identical.
 func (s *Store) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, want bool) (v api.ModuleVersion, err error) {
 	err = s.write(ctx, "adding a module", now, by, func(t *tx) error {
 		all, err := findModules(t, modulesNamed, m.Name)
@@ -104,8 +104,8 @@ func (s *Store) AddModule(ctx context.Context, now time.Time, by api.Caller, m m
 	return v, err
 }
 
-// sameAs is the version that a module may say the same as: the one that it
-// names, else the newest; -1: there is none.
+// sameAs returns the index of the version that m could duplicate: the one it names, or
+// else the newest. It returns -1 if there is none.
 func sameAs(m module.Module, all []api.ModuleVersion) int {
 	if m.Version == 0 {
 		return min(len(all), 1) - 1
@@ -113,8 +113,8 @@ func sameAs(m module.Module, all []api.ModuleVersion) int {
 	return slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Version == m.Version })
 }
 
-// nextVersion is the module as the version that it becomes, or the version that
-// says the same already. What sameAs names has its document.
+// nextVersion assigns m its version number, or returns the existing version with
+// identical content. The version that m could duplicate must have its document loaded.
 func nextVersion(m module.Module, all []api.ModuleVersion) (is module.Module, found *api.ModuleVersion, err error) {
 	newest := int64(0)
 	if len(all) > 0 {
@@ -127,26 +127,26 @@ func nextVersion(m module.Module, all []api.ModuleVersion) (is module.Module, fo
 			return m, &all[i], nil
 		}
 		if m.Version != 0 {
-			return m, nil, api.Problemf(api.CodeConflict, "version %d of module %s says something else, and what a version says never changes: leave the version out, and it becomes version %d", m.Version, m.Name, newest+1)
+			return m, nil, api.Problemf(api.CodeConflict, "version %d of module %s already exists with different content; omit the version to create version %d", m.Version, m.Name, newest+1)
 		}
 	}
 	switch {
 	case m.Version == 0:
 		m.Version = newest + 1
 	case m.Version < newest:
-		return m, nil, api.Invalid("version", "module %s is at version %d: a new one has a higher number, or none, and becomes version %d", m.Name, newest, newest+1)
+		return m, nil, api.Invalid("version", "module %s is at version %d; use a higher number, or omit the version to create version %d", m.Name, newest, newest+1)
 	}
 	return m, nil, checkModule(m)
 }
 
-// checkModule says everything that is wrong with a module, a secret in it
-// included: whoever may read a blueprint could read it.
+// checkModule validates a module and reports all errors. It rejects literal secrets,
+// because anyone who can read a blueprint could read them.
 func checkModule(m module.Module) error {
 	errs := append(m.Check(), checkSelectors(m)...)
 	for _, list := range m.Lists() {
 		for i := range list {
 			if f := list[i].File; f != nil && f.Secret && f.Content != "" {
-				errs = append(errs, fmt.Errorf("module %s: resources: file %s holds its secret as it is, and blueprints, which people compare and keep, may hold none: keep it with muster secret set NAME and name it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster node grant --help", m.Name, f.Path))
+				errs = append(errs, fmt.Errorf("module %s: resources: file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster node grant --help", m.Name, f.Path))
 			}
 		}
 	}
@@ -161,7 +161,7 @@ func checkModule(m module.Module) error {
 	return p
 }
 
-// checkSelectors says which labels a module wants that nothing can ever have.
+// checkSelectors reports label selectors that are invalid and so could never match.
 func checkSelectors(m module.Module) (errs []error) {
 	for _, on := range []struct {
 		field string
@@ -194,7 +194,7 @@ func (t *tx) putModule(m module.Module) (v api.ModuleVersion, err error) {
 	return v, err
 }
 
-// want has the planner want this version of a module and no other.
+// want makes v the only desired version of its module.
 func (t *tx) want(v *api.ModuleVersion) error {
 	all, err := findModules(t, modulesNamed, v.Name)
 	if err != nil {
@@ -227,7 +227,7 @@ func (t *tx) want(v *api.ModuleVersion) error {
 	return err
 }
 
-// inCircle refuses a module that would come after itself: it could never begin.
+// inCircle rejects a module that would create a dependency cycle.
 func (t *tx) inCircle(m *module.Module) error {
 	if m == nil || len(m.After) == 0 {
 		return nil
@@ -241,14 +241,14 @@ func (t *tx) inCircle(m *module.Module) error {
 		wanted = append(wanted, *v.Document)
 	}
 	if circle := module.Circle(m, wanted); circle != nil {
-		return api.Invalid("after", "%s: each of these comes after the next, so that none would ever begin; leave one of them out of the one before it", strings.Join(circle, " after "))
+		return api.Invalid("after", "dependency cycle: %s; none of these modules could start, so remove one of the dependencies", strings.Join(circle, " after "))
 	}
 	return nil
 }
 
-// WantModule has the planner want a version that is kept already.
+// WantModule makes an existing version the desired version of its module.
 func (s *Store) WantModule(ctx context.Context, now time.Time, by api.Caller, name string, version int64) (v api.ModuleVersion, err error) {
-	err = s.write(ctx, "wanting a module", now, by, func(t *tx) error {
+	err = s.write(ctx, "selecting a module version", now, by, func(t *tx) error {
 		all, err := findModules(t, modulesNamed, name)
 		if err != nil {
 			return err
@@ -258,7 +258,7 @@ func (s *Store) WantModule(ctx context.Context, now time.Time, by api.Caller, na
 		case len(all) == 0:
 			return noModule(name)
 		case i < 0:
-			return api.Problemf(api.CodeNotFound, "module %s has no version %d: its newest is %d", name, version, all[0].Version)
+			return api.Problemf(api.CodeNotFound, "module %s has no version %d; the newest is %d", name, version, all[0].Version)
 		}
 		v = all[i]
 		if err := wholeModule(t, &v); err != nil {
@@ -273,8 +273,8 @@ func noModule(name string) error {
 	return api.Problemf(api.CodeNotFound, "there is no module %.64q", name)
 }
 
-// RemoveModule has the planner want no version of a module: its placements leave.
-// Its versions are kept.
+// RemoveModule leaves a module with no desired version, so the planner removes its
+// placements. The versions are retained.
 func (s *Store) RemoveModule(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.write(ctx, "removing a module", now, by, func(t *tx) error {
 		all, err := findModules(t, modulesNamed, name)
@@ -296,8 +296,8 @@ func (s *Store) RemoveModule(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
-// Modules are the newest version of each module, or the one that is wanted,
-// without their documents.
+// Modules returns each module's desired version, or its newest if none is desired,
+// without documents.
 func (s *Store) Modules(ctx context.Context) (all []api.ModuleVersion, err error) {
 	err = s.read(ctx, "listing modules", func(r *reading) error {
 		found, err := findModules(r, modulesAll)
@@ -315,7 +315,7 @@ func (s *Store) Modules(ctx context.Context) (all []api.ModuleVersion, err error
 	return all, err
 }
 
-// Module is every version of one module, the newest first.
+// Module returns every version of a module, newest first.
 func (s *Store) Module(ctx context.Context, name string) (all []api.ModuleVersion, err error) {
 	err = s.read(ctx, "reading a module", func(r *reading) (err error) {
 		if all, err = findModules(r, moduleShown, name); err == nil && len(all) == 0 {
@@ -326,9 +326,9 @@ func (s *Store) Module(ctx context.Context, name string) (all []api.ModuleVersio
 	return all, err
 }
 
-// WantedModules are what the planner is to see to, by name.
+// WantedModules returns the desired module versions, sorted by name.
 func (s *Store) WantedModules(ctx context.Context) (all []module.Module, err error) {
-	err = s.read(ctx, "reading the modules that are wanted", func(r *reading) error {
+	err = s.read(ctx, "reading the desired modules", func(r *reading) error {
 		found, err := findModules(r, modulesWanted)
 		all = make([]module.Module, 0, len(found))
 		for _, v := range found {

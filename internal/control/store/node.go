@@ -16,7 +16,8 @@ const nodeColumns = `node_id, server_uuid, hostname, policy, state, by_hand, kee
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + isHeld + `), '')`
 
-// isHeld joins a node with its registration r, if that keeps it from serving.
+// isHeld is the SQL condition that joins a node to its registration r when that
+// registration prevents the node from serving.
 const isHeld = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 
 var (
@@ -36,14 +37,14 @@ INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_
 UPDATE disks SET policy = $2, state = $3, seq = $4 WHERE disk_id = $1 AND policy = $5 AND state = $6`)
 )
 
-// A disk is one that the fleet holds or held, or one that a plan would use.
+// disk is a current or former disk of a node, or one that a setup plan would use.
 type disk struct {
-	id       string // empty: not adopted
+	id       string // empty if not adopted
 	identity string
 	planned  *api.Disk
-	found    *api.Disk // and is to be adopted now, under the id next
+	found    *api.Disk // set if it is being adopted now, under the ID in the next field
 	next     string
-	missing  *time.Time // since when it is not there
+	missing  *time.Time // when it went missing
 	policy   api.DiskPolicy
 	state    api.DiskState
 }
@@ -65,8 +66,8 @@ func scanNode(scan func(...any) error) (api.Node, error) {
 	return n, nil
 }
 
-// findNode is the machine's live node, or else its newest. One that it took
-// over may be older than those that it was itself.
+// findNode returns the machine's live node, or else its newest. Liveness comes first
+// because a node that the machine took over may be older than its own former nodes.
 func findNode(from source, uuid string) (n api.Node, err error) {
 	live := func(n api.Node) int {
 		if n.State == api.NodeDecommissioned {
@@ -84,8 +85,8 @@ func findNode(from source, uuid string) (n api.Node, err error) {
 	return n, err
 }
 
-// findDisks are those of the node, the newest of each identity, and those of
-// the plan.
+// findDisks returns the node's disks, keeping the newest of each identity, plus the
+// disks of the setup plan.
 func findDisks(from source, nodeID string, plan *api.SetupPlan) ([]*disk, error) {
 	var ds []*disk
 	at := map[string]*disk{}
@@ -98,7 +99,7 @@ func findDisks(from source, nodeID string, plan *api.SetupPlan) ([]*disk, error)
 			}
 			d.missing = fromMicroPtr(missing)
 			if old := at[d.identity]; old != nil {
-				*old = *d // adopted again: the older one is history
+				*old = *d // adopted again: the newer row supersedes the older
 				return nil
 			}
 			at[d.identity] = d
@@ -123,7 +124,7 @@ func findDisks(from source, nodeID string, plan *api.SetupPlan) ([]*disk, error)
 	return ds, nil
 }
 
-// putNode makes the node that the rows call for, or moves the one there is.
+// putNode creates or updates the machine's node to match next.
 func (t *tx) putNode(m *machine, next lifecycle.State, seq int64) error {
 	n := &m.node
 	if next.NodeState == n.State && next.NodePolicy == n.Policy && (n.ID == "" || n.Hostname == m.reg.Hostname || m.reg.Hostname == "") {
@@ -157,8 +158,8 @@ func (t *tx) putNode(m *machine, next lifecycle.State, seq int64) error {
 	return t.labelImported(n.ServerUUID)
 }
 
-// putDisks does the same for its disks. A disk that was decommissioned and
-// serves again is a new one.
+// putDisks creates or updates the machine's disks to match next. A decommissioned disk
+// that returns to service gets a new row.
 func (t *tx) putDisks(m *machine, next lifecycle.State, seq int64) error {
 	told := false
 	for i, d := range m.disks {
@@ -176,7 +177,7 @@ func (t *tx) putDisks(m *machine, next lifecycle.State, seq int64) error {
 		}
 		adopted := cmp.Or(d.found, d.planned)
 		if adopted == nil || m.node.ID == "" {
-			return fmt.Errorf("machine %s: a disk is to be adopted that no plan names, or without a node", m.reg.ServerUUID)
+			return fmt.Errorf("machine %s: cannot adopt a disk that is in no plan or has no node", m.reg.ServerUUID)
 		}
 		document, err := json.Marshal(adopted)
 		if err != nil {
@@ -200,7 +201,7 @@ func (t *tx) putDisks(m *machine, next lifecycle.State, seq int64) error {
 	return nil
 }
 
-// Nodes lists every node, oldest first, decommissioned ones too.
+// Nodes returns every node, oldest first, including decommissioned ones.
 func (s *Store) Nodes(ctx context.Context) ([]api.Node, error) {
 	ns := []api.Node{}
 	err := s.read(ctx, "listing nodes", func(r *reading) error {
@@ -222,7 +223,8 @@ func (s *Store) Nodes(ctx context.Context) ([]api.Node, error) {
 	return ns, err
 }
 
-// heldNodes are few, whatever the fleet's size.
+// heldNodes maps the nodes that their registration prevents from serving to its state.
+// There are few, regardless of fleet size.
 type heldNodes map[string]api.RegistrationState
 
 func findHeld(from source) (heldNodes, error) {

@@ -10,8 +10,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A node is told to retire once nothing is placed on it any more, and nobody
-// claims it; to restart drained, once it is quiesced.
+// dueNow is the SQL condition for a command that may be delivered. Retire waits until
+// the node has no placements or claims; a drained reboot waits until the node is
+// quiesced.
 const dueNow = `(o.verb <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
  AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')) AND (o.verb <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
@@ -21,7 +22,8 @@ var (
 	ordersDue = define("node-orders/due", `
 SELECT verb, asked_at, asked_by, told_at FROM node_orders o WHERE node_id = $1 AND `+dueNow+`
 ORDER BY verb`)
-	// A link is written down some time after what comes over it.
+	// Check the mirrors too: link times are saved later than the reports that arrive
+	// over the link.
 	everLinked = define("node-orders/linked", `
 SELECT 1 FROM nodes n WHERE node_id = $1 AND (EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = n.node_id) OR EXISTS (SELECT 1 FROM node_links l WHERE l.node_id = n.node_id))`)
 	addOrder  = define("node-orders/add", `INSERT INTO node_orders (node_id, verb, asked_at, asked_by, policy) VALUES ($1, $2, $3, $4, $5)`)
@@ -31,28 +33,27 @@ UPDATE node_orders AS o SET told_at = $2, boot_id = $3 WHERE node_id = $1 AND to
 	toldReboots = define("node-orders/reboots", `
 SELECT verb, boot_id, policy FROM node_orders WHERE node_id = $1 AND verb IN ('reboot', 'reboot_drained') AND told_at IS NOT NULL ORDER BY verb`)
 	setNextKey = define("node-orders/key", `UPDATE node_orders SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND verb = 'rekey'`)
-	// The next key is good only for as long as the one that it replaces.
+	// The pending key is valid only while the key that it replaces is.
 	nextKey = define("node-orders/next-key", `
 SELECT o.node_id, o.key_hash, o.replaces, r.server_uuid FROM node_orders o JOIN registrations r ON r.node_id = o.node_id
 WHERE o.key_id = $1 AND o.key_id <> '' AND o.replaces <> '' AND r.key_id = o.replaces
  AND r.node_id <> '' AND r.state IN ('approved', 'setting_up')`)
 )
 
-// How the audit calls it that a host was asked for something, and that it will not
-// be asked any more.
+// Audit actions for issuing and canceling a command to an agent.
 const (
 	ActionOrder     = "order"
 	ActionOrderVoid = "order_void"
 )
 
-// OrderNode asks the host of a node for something. It is told when it comes; to
-// ask again for what it was asked for already changes nothing. To be retired, it
-// leaves the fleet gracefully, too.
+// OrderNode queues a command for a node's agent, to be delivered when it next polls.
+// Repeating a pending command has no effect. Retire also starts the node's graceful
+// removal.
 func (s *Store) OrderNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
 	if err := api.OneOf("verb", kind, api.CommandKinds); err != nil {
 		return o, err
 	}
-	err = s.write(ctx, "asking a host", now, by, func(t *tx) error {
+	err = s.write(ctx, "queuing a node command", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
 		if err != nil {
 			return err
@@ -65,7 +66,7 @@ func (s *Store) OrderNode(ctx context.Context, now time.Time, by api.Caller, nod
 			return err
 		}
 		if !linked {
-			p := api.Problemf(api.CodeConflict, "the host of node %s never was linked, so there is nobody to ask: to let the node go, use graceful-remove", m.node.Title())
+			p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; to remove the node, use graceful-remove", m.node.Title())
 			p.State = string(m.node.State)
 			return p
 		}
@@ -95,7 +96,7 @@ func (s *Store) OrderNode(ctx context.Context, now time.Time, by api.Caller, nod
 	return o, err
 }
 
-// order writes down what a host is asked for, with what was wanted of its node.
+// order stores a command, with the node policy that was in effect when it was issued.
 func (t *tx) order(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
 	if _, err := t.exec(addOrder, nodeID, string(kind), micro(t.now), t.by.String(), string(wanted)); err != nil {
 		return err
@@ -127,17 +128,16 @@ func findOrder(from source, nodeID string, kind api.CommandKind) (*api.NodeComma
 	return nil, err
 }
 
-// TellOrders notes that a node's host is told what it is asked for, in this boot
-// of its machine.
+// TellOrders marks the due commands of the caller's node as delivered during the given
+// boot.
 func (s *Store) TellOrders(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
-	return s.write(ctx, "telling a host what it is asked for", now, by, func(t *tx) error {
+	return s.write(ctx, "marking commands as delivered", now, by, func(t *tx) error {
 		_, err := t.exec(tellOrder, by.NodeID, micro(t.now), bootID)
 		return err
 	})
 }
 
-// answers is what a report was asked for; empty: nothing, or it does not say
-// that it was done.
+// answers returns the command that a report completes, or "" if there is none.
 func answers(r resource.Report) api.CommandKind {
 	switch {
 	case r.Trigger == resource.TriggerAsked:
@@ -148,8 +148,8 @@ func answers(r resource.Report) api.CommandKind {
 	return ""
 }
 
-// fulfil ends the order that a report answers. A host that has given everything
-// up is let go.
+// fulfil deletes the command that a report completes. After a completed retire, it
+// advances the node's removal.
 func (t *tx) fulfil(r resource.Report) error {
 	kind := answers(r)
 	if kind == "" {
@@ -170,8 +170,8 @@ func (t *tx) fulfil(r resource.Report) error {
 	return err
 }
 
-// resumable refuses to take a node back whose host gives everything up already.
-// A host that was not told yet is told nothing.
+// resumable rejects resuming a node whose agent has already received a retire command.
+// Otherwise it cancels undelivered retire and drained reboot commands.
 func (t *tx) resumable(n api.Node) error {
 	nodeID := n.ID
 	if drain, err := findOrder(t, nodeID, api.CommandRebootDrained); err != nil {
@@ -186,7 +186,7 @@ func (t *tx) resumable(n api.Node) error {
 		return err
 	}
 	if o.DeliveredAt != nil {
-		p := api.Problemf(api.CodeConflict, "the host of node %s was told at %s to give everything up, and cannot be told to stop: once it is out, its machine comes in as a new node, by a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
+		p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; after the removal, enroll its machine as a new node with a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
 		p.State = string(n.State)
 		return p
 	}
@@ -194,24 +194,24 @@ func (t *tx) resumable(n api.Node) error {
 	return err
 }
 
-// retiring refuses to declare anything of a node whose host is to give everything up.
+// retiring rejects a declaration for a node that has a retire command.
 func (t *tx) retiring(n api.Node) error {
 	o, err := findOrder(t, n.ID, api.CommandRetire)
 	if err != nil || o == nil {
 		return err
 	}
-	next := "take that back first (muster node resume " + api.ShortID(n.ID) + ")"
+	next := "cancel the retirement first (muster node resume " + api.ShortID(n.ID) + ")"
 	if o.DeliveredAt != nil {
-		next = "once it is out, its machine comes in as a new node, by a token"
+		next = "after the removal, enroll its machine as a new node with a token"
 	}
-	p := api.Problemf(api.CodeConflict, "node %s is being retired, so its host would apply nothing of this: %s", n.Title(), next)
+	p := api.Problemf(api.CodeConflict, "node %s is being retired, so its agent would not apply this declaration; %s", n.Title(), next)
 	p.State = string(n.State)
 	return p
 }
 
-// voidOrders ends what a node's host will not be asked any more. Of a node that is
-// no more that is everything; one that leaves is never quiet in order to come back,
-// so that it is not restarted drained, unless its host was told.
+// voidOrders cancels commands that no longer apply. For an expunged or decommissioned
+// node that is all of them. A node that is being removed never becomes quiesced, so its
+// drained reboot is canceled unless already delivered.
 func (t *tx) voidOrders(n *api.Node) error {
 	over := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
 	if !over && n.Policy != api.PolicyGracefulRemove {
@@ -235,10 +235,10 @@ func (t *tx) voidOrders(n *api.Node) error {
 	return nil
 }
 
-// Rebooted ends the orders to restart of a machine that is in another boot than
-// the one in which its host was told. What was drained for it serves again.
+// Rebooted completes the reboot commands that were delivered during an earlier boot. A
+// node that was drained for the reboot returns to its previous policy.
 func (s *Store) Rebooted(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
-	return s.write(ctx, "hearing that a machine was restarted", now, by, func(t *tx) error {
+	return s.write(ctx, "recording a reboot", now, by, func(t *tx) error {
 		m, err := t.onNode(by.NodeID)
 		if err != nil {
 			return err
@@ -273,14 +273,14 @@ func (s *Store) Rebooted(ctx context.Context, now time.Time, by api.Caller, boot
 	})
 }
 
-// A reboot is an order to restart that a host was told.
+// reboot is a reboot command that has been delivered.
 type reboot struct {
 	kind   api.CommandKind
-	boot   string // in which it was told
+	boot   string // boot ID at delivery
 	policy api.NodePolicy
 }
 
-// over tells whether the machine was restarted since.
+// over reports whether the machine has rebooted since the delivery.
 func (r reboot) over(bootID string) bool { return r.boot != "" && bootID != "" && r.boot != bootID }
 
 func findReboots(from source, nodeID string) (all []reboot, err error) {
@@ -293,9 +293,10 @@ func findReboots(from source, nodeID string) (all []reboot, err error) {
 	return all, err
 }
 
-// Back tells whether a machine was restarted since its host was told to.
+// Back reports whether a node's machine has rebooted since it received a reboot
+// command.
 func (s *Store) Back(ctx context.Context, nodeID, bootID string) (back bool, err error) {
-	err = s.read(ctx, "looking whether a machine was restarted", func(r *reading) error {
+	err = s.read(ctx, "checking for a reboot", func(r *reading) error {
 		told, err := findReboots(r, nodeID)
 		back = slices.ContainsFunc(told, func(r reboot) bool { return r.over(bootID) })
 		return err
@@ -303,17 +304,17 @@ func (s *Store) Back(ctx context.Context, nodeID, bootID string) (back bool, err
 	return back, err
 }
 
-// NextKey gives a host that was asked for another key pair the agent key that
-// goes with it. The one there is dies when a certificate is signed for the new
-// one; until then another call makes another.
+// NextKey issues a pending agent key to a node that has a rekey command. The current
+// key is revoked when a certificate is signed for the new one. Until then, each call
+// replaces the pending key.
 func (s *Store) NextKey(ctx context.Context, now time.Time, by api.Caller) (secret string, err error) {
-	err = s.write(ctx, "making a node's next key", now, by, func(t *tx) error {
+	err = s.write(ctx, "creating a node's next key", now, by, func(t *tx) error {
 		o, err := findOrder(t, by.NodeID, api.CommandRekey)
 		if err != nil {
 			return err
 		}
 		if o == nil {
-			return api.Problemf(api.CodeConflict, "nobody has asked node %s for another key (muster node rekey)", by.NodeID)
+			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster node rekey)", by.NodeID)
 		}
 		id, err := s.newID()
 		if err != nil {
@@ -332,7 +333,7 @@ func (s *Store) NextKey(ctx context.Context, now time.Time, by api.Caller) (secr
 	return secret, err
 }
 
-// A next is a key that takes another's place once it was used.
+// next is a pending agent key, which replaces the current key on first use.
 type next struct {
 	nodeID, replaces, uuid string
 	hash                   []byte
@@ -343,14 +344,13 @@ func findNext(from source, id string) (n next, found bool, err error) {
 	return n, found, err
 }
 
-// TakeKey makes the key that the caller came with its machine's: the one that it
-// replaces is dead from the commit on, and so is every certificate that was
-// signed for that.
+// TakeKey makes the caller's pending key its machine's agent key. The old key, and
+// every certificate issued for it, is invalid from the commit on.
 func (s *Store) TakeKey(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.write(ctx, "changing a node's key", now, by, func(t *tx) error {
 		n, found, err := findNext(t, by.KeyID)
 		if err != nil || !found {
-			return err // it was taken a moment ago
+			return err // a concurrent request already activated it
 		}
 		m, err := t.load(n.uuid)
 		if err != nil {

@@ -22,7 +22,8 @@ var (
 
 func nodeSubject(id string) string { return "node/" + id }
 
-// onNode loads the machine of a node that is its newest one.
+// onNode loads a node's machine. It fails if the machine has since become a different
+// node.
 func (t *tx) onNode(nodeID string) (*machine, error) {
 	n, err := nodeOf(t, nodeID)
 	if err != nil {
@@ -30,7 +31,7 @@ func (t *tx) onNode(nodeID string) (*machine, error) {
 	}
 	m, err := t.load(n.ServerUUID)
 	if err == nil && m.node.ID != nodeID {
-		p := api.Problemf(api.CodeConflict, "node %s is decommissioned for good: its machine %s came back as node %s", n.Title(), n.ServerUUID, m.node.ID)
+		p := api.Problemf(api.CodeConflict, "node %s is permanently decommissioned: its machine %s is now node %s", n.Title(), n.ServerUUID, m.node.ID)
 		p.State = string(n.State)
 		return nil, p
 	}
@@ -50,7 +51,8 @@ func nodeOf(from source, nodeID string) (n api.Node, err error) {
 	return n, err
 }
 
-// titleOf names a node to people, in a refusal; by its id, if it cannot be read.
+// titleOf returns a node's display name for error messages, or its ID if the node
+// cannot be read.
 func titleOf(from source, nodeID string) string {
 	if n, err := nodeOf(from, nodeID); err == nil {
 		return n.Title()
@@ -58,7 +60,8 @@ func titleOf(from source, nodeID string) string {
 	return nodeID
 }
 
-// diskTitleOf names a disk to people in the same way.
+// diskTitleOf returns a disk's display name for error messages, or its ID if the disk
+// cannot be read.
 func diskTitleOf(from source, diskID string) string {
 	if d, err := diskOf(from, diskID); err == nil {
 		return d.Title()
@@ -66,7 +69,8 @@ func diskTitleOf(from source, diskID string) string {
 	return diskID
 }
 
-// raiseNode is raise, whose refusal speaks of the node.
+// raiseNode returns the lifecycle state that results from an event. Its errors name the
+// node rather than the machine.
 func (m *machine) raiseNode(e api.Event, f lifecycle.Facts) (next lifecycle.State, changed bool, err error) {
 	old := m.look()
 	next, err = lifecycle.Apply(old, e, -1, f)
@@ -75,11 +79,11 @@ func (m *machine) raiseNode(e api.Event, f lifecycle.Facts) (next lifecycle.Stat
 
 var nodeEvents = []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, lifecycle.GracefulRemove}
 
-// RaiseNode raises an operator's event that needs no input on a node.
+// RaiseNode applies an operator event that takes no parameters to a node.
 func (s *Store) RaiseNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, e api.Event) (api.Node, error) {
 	var n api.Node
 	if !slices.Contains(nodeEvents, e) {
-		return n, api.Problemf(api.CodeNotFound, "a node has no event %s that needs no input", e)
+		return n, api.Problemf(api.CodeNotFound, "a node has no parameterless event %s", e)
 	}
 	err := s.write(ctx, string(e), now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
@@ -93,7 +97,7 @@ func (s *Store) RaiseNode(ctx context.Context, now time.Time, by api.Caller, nod
 		}
 		n, err = m.node, t.moveNode(m, e, lifecycle.Facts{})
 		if err == nil && e == lifecycle.Resume {
-			err = t.keepRecords(m, false) // the choice was of that removal
+			err = t.keepRecords(m, false) // that option applied only to the canceled removal
 		}
 		if err == nil {
 			n = m.node
@@ -103,7 +107,7 @@ func (s *Store) RaiseNode(ctx context.Context, now time.Time, by api.Caller, nod
 	return n, err
 }
 
-// moveNode raises an event that changes a node's policy or state.
+// moveNode applies, audits and saves an event that changes a node's policy or state.
 func (t *tx) moveNode(m *machine, e api.Event, f lifecycle.Facts) error {
 	next, changed, err := m.raiseNode(e, f)
 	if err != nil || !changed {
@@ -131,7 +135,7 @@ func (t *tx) moveNode(m *machine, e api.Event, f lifecycle.Facts) error {
 	return t.save(m, next, seq)
 }
 
-// Node is one node with all that it holds.
+// Node returns a node with its disks, placements, moves, claims and commands.
 func (s *Store) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	var d api.NodeDetail
 	err := s.snapshot(ctx, "reading a node", func(r *reading) error {
@@ -232,7 +236,7 @@ func scanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
 	return d, nil
 }
 
-// AcknowledgeForeign says that what runs on a node and is not ours may be lost.
+// AcknowledgeForeign records that the unmanaged workloads on a node may be lost.
 func (s *Store) AcknowledgeForeign(ctx context.Context, now time.Time, by api.Caller, nodeID string) (api.NodeDetail, error) {
 	err := s.write(ctx, "acknowledging foreign workloads", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
@@ -258,12 +262,12 @@ func (s *Store) AcknowledgeForeign(ctx context.Context, now time.Time, by api.Ca
 
 var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk}
 
-// RaiseDisk raises an operator's event on one disk. With confirm it must be the
-// disk's serial number, or its id.
+// RaiseDisk applies an operator event to a disk. An expunge requires confirm, which
+// must hold the disk's serial number or ID.
 func (s *Store) RaiseDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
 	var d api.NodeDisk
 	if !slices.Contains(diskEvents, e) || (e == lifecycle.ExpungeDisk) != (confirm != nil) {
-		return d, api.Problemf(api.CodeNotFound, "a disk has no event %s that needs no input", e)
+		return d, api.Problemf(api.CodeNotFound, "a disk has no parameterless event %s", e)
 	}
 	err := s.write(ctx, string(e), now, by, func(t *tx) (err error) {
 		d, err = t.moveDisk(diskID, e, confirm)
@@ -272,7 +276,7 @@ func (s *Store) RaiseDisk(ctx context.Context, now time.Time, by api.Caller, dis
 	return d, err
 }
 
-// disk is one by its id, with its machine and its place there.
+// disk loads a disk, its machine, and its index in the machine's disk list.
 func (t *tx) disk(diskID string) (d api.NodeDisk, m *machine, at int, err error) {
 	if d, err = diskOf(t, diskID); err != nil {
 		return d, nil, 0, err
@@ -282,7 +286,7 @@ func (t *tx) disk(diskID string) (d api.NodeDisk, m *machine, at int, err error)
 	}
 	at = slices.IndexFunc(m.disks, func(k *disk) bool { return k.id == diskID })
 	if at < 0 {
-		return d, nil, 0, api.Problemf(api.CodeConflict, "disk %s was adopted again since, as another one", d.Title())
+		return d, nil, 0, api.Problemf(api.CodeConflict, "disk %s has since been adopted again under a new ID", d.Title())
 	}
 	return d, m, at, nil
 }
@@ -303,7 +307,7 @@ func (t *tx) moveDisk(diskID string, e api.Event, confirm *api.ExpungeRequest) (
 		said["reason"] = confirm.Reason
 	}
 	if withdrawn(d) && e != lifecycle.RemoveDisk {
-		p := api.Problemf(api.CodeConflict, "disk %s can neither be kept nor expunged: %s", d.Title(), takesPlace(t, d))
+		p := api.Problemf(api.CodeConflict, "cannot keep or expunge disk %s: %s", d.Title(), takesPlace(t, d))
 		p.State = string(d.State)
 		return d, p
 	}

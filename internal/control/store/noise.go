@@ -13,18 +13,18 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Caps on what machines that nobody approved may leave behind. They keep a
-// flood of made-up addresses from filling the disk; each ends by itself.
+// Quotas on the records that unapproved machines can create. They stop a flood of
+// spoofed addresses from filling the disk. All such records expire.
 const (
-	cardsPerBooter  = 5000  // discovered cards that one booter saw first
-	cardsInAll      = 10000 // discovered or enrolling ones behind which no machine said who it is
-	machinesWaiting = 10000 // pending or awaiting_setup
-	machinesOfMAC   = 64    // of those, behind one card: a dongle that is passed around
-	reserveAtMost   = 64    // addresses of a network that policy leaves to operators; an eighth of a small one
+	cardsPerBooter  = 5000  // discovered NICs per booter that first saw them
+	cardsInAll      = 10000 // discovered or enrolling NICs with no identified machine
+	machinesWaiting = 10000 // machines in pending or awaiting_setup
+	machinesOfMAC   = 64    // such machines per boot NIC, as with a shared dongle
+	reserveAtMost   = 64    // addresses per network reserved for operators, up to an eighth of the range
 )
 
-// An unannounced card is one that no operator touched, that is bound to no
-// machine, and that no machine has named as its own.
+// unannounced is the SQL condition for a NIC that no operator has modified, that is
+// bound to no machine, and that no machine has reported.
 const unannounced = `touched = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
  AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
 
@@ -45,11 +45,11 @@ SELECT server_uuid FROM registrations r WHERE state IN ('pending', 'awaiting_set
 	networksInUse = define("networks/use", `SELECT network, address FROM boot_records WHERE address <> ''`)
 )
 
-// noise counts unannounced cards.
+// noise holds the counts of unannounced NICs.
 type noise struct {
 	all      int
-	byBooter map[string]int // discovered
-	onNet    map[string]int // with an address
+	byBooter map[string]int // NICs without an address, by booter
+	onNet    map[string]int // NICs with an address, by network
 }
 
 func countNoise(from source) (noise, error) {
@@ -71,7 +71,7 @@ func countNoise(from source) (noise, error) {
 	return n, err
 }
 
-// count loads the noise once a transaction.
+// count returns the counts of unannounced NICs, loading them once per transaction.
 func (a *admission) count() (*noise, error) {
 	if a.noise == nil {
 		n, err := countNoise(a.t)
@@ -83,7 +83,7 @@ func (a *admission) count() (*noise, error) {
 	return a.noise, nil
 }
 
-// roomForCard tells whether one more card may be written down.
+// roomForCard reports whether the quotas allow another NIC, and counts it if so.
 func (a *admission) roomForCard() (bool, error) {
 	n, err := a.count()
 	if err != nil || n.all >= cardsInAll || n.byBooter[a.booter] >= cardsPerBooter {
@@ -94,14 +94,15 @@ func (a *admission) roomForCard() (bool, error) {
 	return true, nil
 }
 
-// roomForMachine refuses one more unapproved machine when there are too many.
+// roomForMachine returns an error if the quotas do not allow another unapproved
+// machine.
 func (t *tx) roomForMachine(mac string) error {
 	n, err := t.waitingMachines()
 	if err != nil {
 		return err
 	}
 	if n >= machinesWaiting {
-		p := api.Problemf(api.CodeTooMany, "%d machines wait for an operator already, which is the most that are kept: approve or delete some; those that fall silent lapse after %s", n, days(lifecycle.UnapprovedDeadline))
+		p := api.Problemf(api.CodeTooMany, "%d machines are already waiting for approval, which is the limit; approve or delete some, or wait: inactive ones expire after %s", n, days(lifecycle.UnapprovedDeadline))
 		p.RetryAfter = 600
 		return p
 	}
@@ -111,24 +112,24 @@ func (t *tx) roomForMachine(mac string) error {
 	if _, err := t.get(noiseOfMAC, []any{mac}, &n); err != nil || n < machinesOfMAC {
 		return err
 	}
-	p := api.Problemf(api.CodeTooMany, "%d machines that came by network card %s wait for an operator already, which is the most that are kept of one card", n, mac)
+	p := api.Problemf(api.CodeTooMany, "%d machines that booted from NIC %s are already waiting for approval, which is the limit per NIC", n, mac)
 	p.RetryAfter = 600
 	return p
 }
 
 func days(d time.Duration) string { return fmt.Sprintf("%d days", d/(24*time.Hour)) }
 
-// A pool is the addresses of one network that may be given out.
+// pool is the assignable address range of one network.
 type pool struct {
 	net      *api.AdminNetwork
 	from, to netip.Addr
-	never    map[netip.Addr]bool // in the range, and somebody's already
+	never    map[netip.Addr]bool // addresses in the range that infrastructure uses
 	total    int
-	reserve  int // left to operators
+	reserve  int // addresses reserved for operators
 }
 
-// newPool: the addresses of gateway, resolvers, relays and booters are never
-// given, nor those of network and broadcast, which no range may hold.
+// newPool returns a network's address pool, excluding the gateway, resolvers, relays
+// and booters. A validated range never includes the network or broadcast address.
 func newPool(n *api.AdminNetwork, booters []string) pool {
 	p := pool{net: n, from: netip.MustParseAddr(n.Start), to: netip.MustParseAddr(n.End), never: map[netip.Addr]bool{}}
 	for _, s := range slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, booters) {
@@ -149,7 +150,8 @@ func size(from, to netip.Addr) int {
 	return n(b) - n(a) + 1
 }
 
-// booterAddresses are where booters serve: they are never given to a machine.
+// booterAddresses returns the booters' own addresses, which are never assigned to
+// machines.
 func booterAddresses(from source) ([]string, error) {
 	var all []string
 	err := from.each(bootersAll, nil, func(scan func(...any) error) error {
@@ -167,7 +169,7 @@ func booterAddresses(from source) ([]string, error) {
 	return all, err
 }
 
-// NetworkUsage counts the addresses of every admin network.
+// NetworkUsage returns address usage for every admin network.
 func (s *Store) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
 	var all []api.NetworkUsage
 	err := s.snapshot(ctx, "counting addresses", func(r *reading) error {
@@ -218,17 +220,17 @@ func (p pool) usage(used map[netip.Addr]string, unannounced int) api.NetworkUsag
 	u.Free = u.Total - u.Used
 	switch {
 	case u.Free == 0:
-		u.Note = "no address is free: new machines are met with silence; widen start to end, or wait until unused reservations expire"
+		u.Note = "no address is free, so new machines get no DHCP answer; widen the range from start to end, or wait until unused reservations expire"
 	case u.Unannounced >= u.UnannouncedCap:
-		u.Note = fmt.Sprintf("%d addresses are held by cards behind which no machine said who it is: the rest is kept for muster boot enroll, and new cards are met with silence until some expire", u.Unannounced)
+		u.Note = fmt.Sprintf("%d addresses are held by NICs with no identified machine, and the rest are reserved for muster boot enroll; new NICs get no DHCP answer until some expire", u.Unannounced)
 	}
 	return u
 }
 
-// NoiseLimits says how near the caps are.
+// NoiseLimits returns the usage of each discovery quota.
 func (s *Store) NoiseLimits(ctx context.Context) ([]api.DiscoveryQuota, error) {
 	var all []api.DiscoveryQuota
-	err := s.snapshot(ctx, "counting noise", func(r *reading) error {
+	err := s.snapshot(ctx, "reading discovery quotas", func(r *reading) error {
 		n, err := countNoise(r)
 		if err != nil {
 			return err
@@ -243,16 +245,16 @@ func (s *Store) NoiseLimits(ctx context.Context) ([]api.DiscoveryQuota, error) {
 		}
 		seconds := func(d time.Duration) int { return int(d / time.Second) }
 		all = []api.DiscoveryQuota{
-			{Name: "cards behind which no machine said who it is", Used: n.all, Cap: cardsInAll, Expires: seconds(lifecycle.UnannouncedDeadline)},
-			{Name: "machines that wait for an operator", Used: head.waiting, Cap: machinesWaiting, Expires: seconds(lifecycle.UnapprovedDeadline)},
-			{Name: "newcomers in conflict", Used: newcomers, Cap: newcomersKept, Expires: seconds(lifecycle.ConflictDeadline)},
+			{Name: "NICs with no identified machine", Used: n.all, Cap: cardsInAll, Expires: seconds(lifecycle.UnannouncedDeadline)},
+			{Name: "machines waiting for approval", Used: head.waiting, Cap: machinesWaiting, Expires: seconds(lifecycle.UnapprovedDeadline)},
+			{Name: "conflicting machines", Used: newcomers, Cap: newcomersKept, Expires: seconds(lifecycle.ConflictDeadline)},
 		}
 		for _, b := range slices.Sorted(maps.Keys(n.byBooter)) {
-			all = append(all, api.DiscoveryQuota{Name: "cards without an address", Booter: b, Used: n.byBooter[b], Cap: cardsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
+			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.byBooter[b], Cap: cardsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
 		}
 		for i := range all {
 			if all[i].Used >= all[i].Cap {
-				all[i].Note = "the cap bites: nothing new is written down until some are approved, removed or expire"
+				all[i].Note = "limit reached: nothing new is recorded until some are approved, removed or expire"
 			}
 		}
 		return nil
@@ -260,7 +262,7 @@ func (s *Store) NoiseLimits(ctx context.Context) ([]api.DiscoveryQuota, error) {
 	return all, err
 }
 
-// expireConflict forgets a newcomer that is not heard any more.
+// expireConflict deletes a conflicting machine that has stopped announcing itself.
 func (t *tx) expireConflict(id string) (bool, error) {
 	n, err := findHardware(t, getMachine, id)
 	if err != nil || n == nil || n.State != api.MachineConflict {
@@ -276,24 +278,23 @@ func (t *tx) expireConflict(id string) (bool, error) {
 	return true, t.forgetNewcomer(n)
 }
 
-// lapse forgets a machine that nobody approved and that fell silent.
+// lapse deletes an unapproved machine that has stopped contacting the control plane.
 func (t *tx) lapse(uuid string) (bool, error) {
 	m, err := t.load(uuid)
 	if err != nil || m.had == lifecycle.NoRegistration {
 		return false, err
 	}
 	due := !t.now.Before(m.reg.LastSeen.Add(lifecycle.UnapprovedDeadline))
-	return true, t.end(m, lifecycle.Lapse, lifecycle.Facts{Overdue: due}, "nobody approved it, and it was not heard any more")
+	return true, t.end(m, lifecycle.Lapse, lifecycle.Facts{Overdue: due}, "it was never approved and has stopped reporting")
 }
 
-// A batch of cards that are forgotten has one entry in the audit.
+// cardsPerEntry is the maximum number of expired NICs per transaction and audit entry.
 const cardsPerEntry = 500
 
-// expireCards forgets cards that nobody wanted, many in one transaction, and
-// frees their addresses.
+// expireCards deletes expired unannounced NICs in batches, which frees their addresses.
 func (s *Store) expireCards(ctx context.Context, now time.Time) (int, error) {
 	var macs []string
-	err := s.read(ctx, "looking for cards that nobody wanted", func(r *reading) error {
+	err := s.read(ctx, "finding expired NICs", func(r *reading) error {
 		macs = macs[:0]
 		return r.each(cardsDue, []any{micro(now.Add(-lifecycle.UnannouncedDeadline)), micro(now.Add(-lifecycle.UnapprovedDeadline))}, func(scan func(...any) error) error {
 			macs = append(macs, "")
@@ -303,7 +304,7 @@ func (s *Store) expireCards(ctx context.Context, now time.Time) (int, error) {
 	n := 0
 	for chunk := range slices.Chunk(macs, cardsPerEntry) {
 		gone := 0
-		if e := s.write(ctx, "forgetting cards", now, api.SystemCaller, func(t *tx) (err error) {
+		if e := s.write(ctx, "deleting expired NICs", now, api.SystemCaller, func(t *tx) (err error) {
 			gone, err = t.forgetCards(chunk)
 			return err
 		}); e != nil {
@@ -333,7 +334,7 @@ func (t *tx) forgetCards(macs []string) (int, error) {
 		}
 		next, err := r.raise(lifecycle.ExpireRecord, lifecycle.Facts{Overdue: over(t.now, r.LastSeen, after), Unwanted: !announced && !r.touched})
 		if err != nil || next.State != lifecycle.Unseen {
-			continue // it was seen, or touched, since
+			continue // seen or modified since the query
 		}
 		if err := t.change(dropRecord, mac, string(r.stored), r.storedSeq); err != nil {
 			return 0, err

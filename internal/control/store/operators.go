@@ -27,31 +27,30 @@ SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators 
 	dropOldTokens = define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
 )
 
-// tokenLife is how long an operator's token lasts.
+// tokenLife is the lifetime of an operator token.
 const tokenLife = 12 * time.Hour
 
-// passwordCost makes one guess cost about a twentieth of a second.
+// passwordCost is the bcrypt cost. One guess takes about 50 ms.
 const passwordCost = 10
 
-// nobodysPassword is compared with when there is no such operator, so that the
-// answer takes as long.
+// nobodysPassword is the hash checked for unknown operators, so that the response takes
+// the same time.
 var nobodysPassword = sync.OnceValue(func() string {
 	h, err := bcrypt.GenerateFromPassword([]byte("nobody"), passwordCost)
 	if err != nil {
-		panic(err) // a constant cost that bcrypt refuses is a mistake in this file
+		panic(err) // bcrypt rejects only an invalid cost, which is a constant
 	}
 	return string(h)
 })
 
-// FirstOperator makes an admin when there is no operator yet, once in the life
-// of a store.
+// FirstOperator creates an admin if no operator exists yet, and reports whether it did.
 func (s *Store) FirstOperator(ctx context.Context, now time.Time, name, password string) (made bool, err error) {
 	n := api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: password}
 	hash, err := checkOperator(n)
 	if err != nil {
 		return false, err
 	}
-	err = s.write(ctx, "making the first operator", now, api.SystemCaller, func(t *tx) error {
+	err = s.write(ctx, "creating the first operator", now, api.SystemCaller, func(t *tx) error {
 		var count int64
 		if _, err := t.get(operatorCount, nil, &count); err != nil {
 			return err
@@ -64,7 +63,7 @@ func (s *Store) FirstOperator(ctx context.Context, now time.Time, name, password
 	return made && err == nil, err
 }
 
-// CreateOperator makes a named person.
+// CreateOperator creates an operator account.
 func (s *Store) CreateOperator(ctx context.Context, now time.Time, by api.Caller, n api.CreateOperatorRequest) (api.Operator, error) {
 	hash, err := checkOperator(n)
 	if err != nil {
@@ -76,7 +75,7 @@ func (s *Store) CreateOperator(ctx context.Context, now time.Time, by api.Caller
 		if _, _, found, err := findOperator(t, n.Name); err != nil {
 			return err
 		} else if found {
-			return api.Problemf(api.CodeConflict, "there is an operator %s already: choose another name", n.Name)
+			return api.Problemf(api.CodeConflict, "operator %s already exists; choose another name", n.Name)
 		}
 		return t.addOperator(n, hash)
 	})
@@ -85,13 +84,13 @@ func (s *Store) CreateOperator(ctx context.Context, now time.Time, by api.Caller
 
 func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	if !api.ValidStamp(n.Name) {
-		return nil, api.Invalid("name", "a name is 1 to 64 letters, digits, dots, hyphens or underscores")
+		return nil, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	if err := api.OneOf("role", n.Role, api.Roles); err != nil {
 		return nil, err
 	}
 	if len(n.Password) < 12 || len(n.Password) > 72 {
-		return nil, api.Invalid("password", "a password has 12 to 72 bytes")
+		return nil, api.Invalid("password", "a password must be 12 to 72 bytes long")
 	}
 	return bcrypt.GenerateFromPassword([]byte(n.Password), passwordCost)
 }
@@ -104,7 +103,7 @@ func (t *tx) addOperator(n api.CreateOperatorRequest, hash []byte) error {
 	return err
 }
 
-// Operators lists everybody by name.
+// Operators returns all operators, sorted by name.
 func (s *Store) Operators(ctx context.Context) ([]api.Operator, error) {
 	os := []api.Operator{}
 	err := s.read(ctx, "listing operators", func(r *reading) error {
@@ -135,8 +134,8 @@ func findOperator(r source, name string) (o api.Operator, hash string, found boo
 	return o, hash, found, err
 }
 
-// Login exchanges a password for a token. A wrong name and a wrong password
-// get the same answer after the same time.
+// Login exchanges a password for a token. An unknown name and a wrong password return
+// the same error and take the same time.
 func (s *Store) Login(ctx context.Context, now time.Time, source string, l api.Login) (api.Token, error) {
 	var o api.Operator
 	hash := nobodysPassword()

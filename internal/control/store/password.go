@@ -14,8 +14,7 @@ var (
 	dropTokensOf = define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
 )
 
-// ResetPassword gives an operator another password. The tokens that the old
-// one gave are dead.
+// ResetPassword sets an operator's password and revokes their tokens.
 func (s *Store) ResetPassword(ctx context.Context, now time.Time, by api.Caller, name, password string) error {
 	hash, err := checkOperator(api.CreateOperatorRequest{Name: name, Role: api.Viewer, Password: password})
 	if err != nil {
@@ -52,7 +51,7 @@ func (t *tx) operator(name string) (api.Operator, string, error) {
 	return o, hash, err
 }
 
-// lastAdmin refuses what would leave nobody who can manage the others.
+// lastAdmin rejects a change that would leave no admin.
 func (t *tx) lastAdmin(o api.Operator, what string) error {
 	var others int64
 	if o.Role != api.Admin {
@@ -61,15 +60,15 @@ func (t *tx) lastAdmin(o api.Operator, what string) error {
 	if _, err := t.get(otherAdmins, []any{o.Name}, &others); err != nil || others > 0 {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: nobody else is an admin; make another admin first", o.Name, what)
+	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin; create another admin first", o.Name, what)
 }
 
-// ChangeOperator changes somebody's role or password. Their tokens are dead
-// with the old password; with the old role, they speak with the new one.
+// ChangeOperator changes an operator's role or password. A password change revokes
+// their tokens; a role change applies to existing tokens.
 func (s *Store) ChangeOperator(ctx context.Context, now time.Time, by api.Caller, name string, c api.OperatorChange) (api.Operator, error) {
 	var o api.Operator
 	if c.Role == "" && c.Password == "" {
-		return o, api.Invalid("role", "nothing is to be changed: a role or a password is needed")
+		return o, api.Invalid("role", "nothing to change: give a role or a password")
 	}
 	check := api.CreateOperatorRequest{Name: name, Role: c.Role, Password: c.Password}
 	if c.Role == "" {
@@ -121,7 +120,7 @@ func (s *Store) ChangeOperator(ctx context.Context, now time.Time, by api.Caller
 	return o, err
 }
 
-// RemoveOperator ends somebody's access: their tokens are dead at once.
+// RemoveOperator deletes an operator and revokes their tokens immediately.
 func (s *Store) RemoveOperator(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.write(ctx, "removing an operator", now, by, func(t *tx) error {
 		o, _, err := t.operator(name)
@@ -142,12 +141,12 @@ func (s *Store) RemoveOperator(ctx context.Context, now time.Time, by api.Caller
 	})
 }
 
-// ChangePassword is for operators themselves: who knows the old one may set a
-// new one. Every token of theirs is dead.
+// ChangePassword changes the caller's own password, given the old one, and revokes all
+// their tokens.
 func (s *Store) ChangePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
 	fresh, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
 	if api.IsCode(err, api.CodeInvalid) {
-		return api.Invalid("new", "a password has 12 to 72 bytes")
+		return api.Invalid("new", "a password must be 12 to 72 bytes long")
 	}
 	if err != nil {
 		return err
@@ -168,7 +167,7 @@ func (s *Store) ChangePassword(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		if hash != old {
-			return api.Problemf(api.CodeConflict, "the password of %s was changed meanwhile: log in again", o.Name)
+			return api.Problemf(api.CodeConflict, "the password of %s was changed in the meantime; log in again", o.Name)
 		}
 		if err := t.change(setOperator, o.Name, string(o.Role), string(fresh), string(o.Role), hash); err != nil {
 			return err

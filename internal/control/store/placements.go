@@ -12,7 +12,8 @@ import (
 const placementColumns = `
 SELECT placement_id, module, kind, state, node_id, name, version, disk_id, transient_id, created_at, changed_at FROM placements `
 
-// inState is for $2: a state, any of them, or those that have not ended.
+// inState is the SQL condition for paging ($1) and the state filter ($2): one state,
+// "any", or "" for active placements.
 const inState = ` AND placement_id > $1 AND ($2 = 'any' OR state = $2 OR $2 = '' AND state IN ('reserved', 'placed', 'moving')) `
 
 var (
@@ -25,8 +26,8 @@ var (
 	})
 	liveOnNode = define("placements/live", `
 SELECT count(*) FROM placements WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving')`)
-	// Nothing is placed on a node that was cut off, or declared by hand, since
-	// the plan was made.
+	// The join skips nodes that were expunged, decommissioned or made manual since the
+	// plan was computed.
 	addPlacements = defineMany("placements/add", func(n int) string {
 		return `
 INSERT INTO placements (placement_id, node_id, disk_id, transient_id, module, kind, name, version, state, created_at, changed_at, seq)
@@ -57,25 +58,25 @@ WHERE moves.move_id = given.column1 AND moves.outcome = ''`
 	})
 )
 
-// A follower makes placements and moves what a blueprint says, some at once.
+// follower updates the placements and moves tables to match a new target, in batches.
 type follower struct {
 	*tx
 	was, is *api.Blueprint
-	seq     int64               // of the target's entry
-	target  api.BlueprintTarget // that it takes the place of
-	nodes   map[string]string   // of the placements that moves may begin at
-	changes []placing           // that are yet to be made
+	seq     int64               // sequence number of the new target's audit entry
+	target  api.BlueprintTarget // the previous target
+	nodes   map[string]string   // node ID by placement ID, for finding a move's source
+	changes []placing           // changes not yet written
 }
 
-// A placing is a placement that is otherwise than the target before says.
+// placing is a placement that differs from the previous target.
 type placing struct {
 	node string
-	was  *api.BlueprintPlacement // nil: it came in
+	was  *api.BlueprintPlacement // nil if the placement is new
 	is   *api.BlueprintPlacement
 }
 
-// follow looks at what differs between two targets, so that placements that
-// stay as they are cost nothing.
+// follow writes the placement differences between two targets. Unchanged placements
+// cost no queries.
 func (t *tx) follow(was, is *api.Blueprint, seq int64, target api.BlueprintTarget) error {
 	if was == nil {
 		was = &api.Blueprint{}
@@ -110,20 +111,21 @@ func (t *tx) follow(was, is *api.Blueprint, seq int64, target api.BlueprintTarge
 	return nil
 }
 
-// untaken refuses a generation that went to something else while the plan was made,
-// as to a secret's next value: the node would pass for told, and never be.
+// untaken rejects a plan whose generation for a node was used during planning, for
+// example by a secret update. The planned declaration would otherwise look delivered
+// and never be sent.
 func (f *follower) untaken(n *api.BlueprintNode) error {
 	var newest int64
 	if _, err := f.get(newestGeneration, []any{n.ID}, &newest); err != nil || newest != n.Generation {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "node %s was told generation %d while blueprint %s was made: it was discarded, and nothing was changed; plan again", titleOf(f.tx, n.ID), newest, f.is.ID)
+	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", titleOf(f.tx, n.ID), newest, f.is.ID)
 	p.State = f.target.ID
 	return p
 }
 
-// node goes through a node's placements. A list that was left alone is the very
-// same; otherwise what stays has its place, as a rule.
+// node collects the changed placements of one node. An unchanged list is the same slice
+// in both blueprints; otherwise a placement usually keeps its index.
 func (f *follower) node(id string, was, is []api.BlueprintPlacement) {
 	if len(was) == len(is) && (len(is) == 0 || &was[0] == &is[0]) {
 		return
@@ -159,10 +161,11 @@ func ended(s api.PlacementState) bool {
 	return s == api.PlacementRemoved || s == api.PlacementLost
 }
 
-// ActionPlacement is how the audit calls it that a placement comes to a state.
+// ActionPlacement returns the audit action for a placement entering state s.
 func ActionPlacement(s api.PlacementState) string { return string(s) + "_placement" }
 
-// turn makes some changes, each with its entry.
+// turn writes a batch of placement changes with their audit entries, and triggers hooks
+// for lost placements.
 func (f *follower) turn(all []placing) error {
 	var ids []any
 	for _, c := range all {
@@ -195,17 +198,17 @@ func (f *follower) turn(all []placing) error {
 	return nil
 }
 
-// A placed is rows that are yet to be written.
+// placed buffers the rows of one batch of placement changes.
 type placed struct {
 	entries                    []any
 	begun, turned, moves, over []any
 	begins                     []placing
 }
 
-// decide says what becomes of one placement, which the store has as row, if at
-// all. One that comes in and was there before comes back with an older blueprint.
-// What the store has ended since the plan was made, such as with an expunged node,
-// has ended.
+// decide buffers the writes for one placement, given its stored row or nil. A new
+// placement that already has a row is being restored from an older blueprint. A
+// placement that ended after planning, for example because its node was expunged, stays
+// ended.
 func (f *follower) decide(w *placed, c placing, row *api.PlacementRecord) error {
 	p := c.is
 	switch {
@@ -215,7 +218,7 @@ func (f *follower) decide(w *placed, c placing, row *api.PlacementRecord) error 
 		return f.begin(w, c)
 	case c.was != nil && ended(row.State) && !ended(c.was.State):
 		if !ended(p.State) {
-			return f.meanwhile("placement %s on node %s is %s meanwhile", p.Name, c.node, row.State)
+			return f.meanwhile("placement %s on node %s became %s during planning", p.Name, c.node, row.State)
 		}
 		f.endMove(w, p)
 		return nil
@@ -236,7 +239,7 @@ func (f *follower) decide(w *placed, c placing, row *api.PlacementRecord) error 
 	return nil
 }
 
-// begin is a placement that was never there.
+// begin buffers the rows for a new placement.
 func (f *follower) begin(w *placed, c placing) error {
 	p := c.is
 	seq, err := f.entry(w, c.node, p, "")
@@ -251,7 +254,8 @@ func (f *follower) begin(w *placed, c placing) error {
 	return nil
 }
 
-// endMove ends the move that brings a placement, once it is there or will not be.
+// endMove ends the move that targets a placement, once the placement is placed, removed
+// or lost.
 func (f *follower) endMove(w *placed, p *api.BlueprintPlacement) {
 	outcome := map[api.PlacementState]api.MoveOutcome{api.PlacementPlaced: api.MoveDone, api.PlacementRemoved: api.MoveCancelled, api.PlacementLost: api.MoveFailed}[p.State]
 	if outcome != "" {
@@ -265,7 +269,7 @@ func (f *follower) entry(w *placed, node string, p *api.BlueprintPlacement, from
 	return e.Seq, err
 }
 
-// write writes what was decided.
+// write executes the buffered writes.
 func (f *follower) write(w *placed) error {
 	if err := f.writeAuditRows(w.entries); err != nil {
 		return err
@@ -287,7 +291,8 @@ func (f *follower) write(w *placed) error {
 	return err
 }
 
-// barred names the first placement that found no place.
+// barred returns an error for the first new placement whose node no longer accepts
+// placements.
 func (f *follower) barred(all []placing) error {
 	for _, c := range all {
 		if may, err := f.get(mayBePlaced, []any{c.node}, new(int)); err != nil || !may {
@@ -298,17 +303,17 @@ func (f *follower) barred(all []placing) error {
 }
 
 func (f *follower) noPlace(node string, p *api.BlueprintPlacement) error {
-	return f.meanwhile("nothing can be placed on node %s, and %s would be: it was cut off, decommissioned or declared by hand meanwhile", node, p.Name)
+	return f.meanwhile("node %s cannot receive %s: it was expunged, decommissioned or became manually managed during planning", node, p.Name)
 }
 
-// meanwhile refuses a plan that knew less than the store does.
+// meanwhile returns the conflict for a plan that is based on outdated state.
 func (f *follower) meanwhile(format string, args ...any) error {
 	p := api.Problemf(api.CodeConflict, format+"; nothing was changed: plan again", args...)
 	p.State = f.target.ID
 	return p
 }
 
-// nodeOf is where a placement is, or was until now.
+// nodeOf returns the node of a placement in the new or the previous target.
 func (f *follower) nodeOf(placement string) string {
 	if placement == "" {
 		return ""
@@ -342,8 +347,8 @@ func scanPlacement(scan func(...any) error) (p api.PlacementRecord, err error) {
 	return p, err
 }
 
-// Placements lists them by id, without those that have ended unless they are
-// asked for.
+// Placements returns placements sorted by ID. Ended ones are omitted unless the filter
+// selects them.
 func (s *Store) Placements(ctx context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
 	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
 		return nil, api.OneOf("state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
@@ -370,7 +375,7 @@ func (s *Store) Placements(ctx context.Context, f api.PlacementFilter) (all []ap
 	return all, err
 }
 
-// Placement is one by its id.
+// Placement returns a placement by ID.
 func (s *Store) Placement(ctx context.Context, id string) (p api.PlacementRecord, err error) {
 	err = s.read(ctx, "reading a placement", func(r *reading) error {
 		found, err := findPlacement(r, id)

@@ -20,7 +20,7 @@ INSERT INTO boot_policy (id, document, seq) VALUES (1, $1, $2)
 ON CONFLICT (id) DO UPDATE SET document = excluded.document, seq = excluded.seq`)
 )
 
-// findPolicy is the default policy until one was set.
+// findPolicy returns the boot policy, or the default if none was set.
 func findPolicy(from source) (api.BootPolicy, error) {
 	p := api.DefaultBootPolicy()
 	var document string
@@ -37,7 +37,7 @@ func findPolicy(from source) (api.BootPolicy, error) {
 	return p, nil
 }
 
-// BootPolicy is the site's policy.
+// BootPolicy returns the site's boot policy.
 func (s *Store) BootPolicy(ctx context.Context) (p api.BootPolicy, err error) {
 	err = s.read(ctx, "reading the boot policy", func(r *reading) error {
 		p, err = findPolicy(r)
@@ -46,8 +46,8 @@ func (s *Store) BootPolicy(ctx context.Context) (p api.BootPolicy, err error) {
 	return p, err
 }
 
-// SetBootPolicy replaces the policy. Image names are resolved to digests now,
-// and both are kept.
+// SetBootPolicy replaces the boot policy. It resolves image names to digests and stores
+// both.
 func (s *Store) SetBootPolicy(ctx context.Context, now time.Time, by api.Caller, p api.BootPolicy) (api.BootPolicy, error) {
 	if err := checkPolicy(&p); err != nil {
 		return api.BootPolicy{}, err
@@ -81,7 +81,7 @@ func (s *Store) SetBootPolicy(ctx context.Context, now time.Time, by api.Caller,
 	return set, err
 }
 
-// checkPolicy checks what needs no database, and spells it canonically.
+// checkPolicy normalizes a policy and runs the validations that need no database.
 func checkPolicy(p *api.BootPolicy) error {
 	p.Allow = append([]api.AllowEntry{}, p.Allow...)
 	p.Networks = append([]api.AdminNetwork{}, p.Networks...)
@@ -126,10 +126,10 @@ func checkPolicy(p *api.BootPolicy) error {
 func checkAllow(field string, a *api.AllowEntry) error {
 	a.ServiceTag = strings.TrimSpace(a.ServiceTag)
 	if (a.ServiceTag == "") == (a.MACPrefix == "") {
-		return api.Invalid(field, "an entry has either a service_tag or a mac_prefix")
+		return api.Invalid(field, "an entry must have either a service_tag or a mac_prefix")
 	}
 	if len(a.ServiceTag) > 64 || !api.Printable(a.ServiceTag) {
-		return api.Invalid(field+".service_tag", "a service tag has at most 64 printable characters")
+		return api.Invalid(field+".service_tag", "a service tag must be at most 64 printable characters")
 	}
 	if a.MACPrefix == "" {
 		return nil
@@ -137,10 +137,10 @@ func checkAllow(field string, a *api.AllowEntry) error {
 	octets := strings.Split(a.MACPrefix, ":")
 	whole, err := api.ParseMAC(a.MACPrefix + strings.Repeat(":01", max(6-len(octets), 0)))
 	if errors.Is(err, api.ErrNotNICAddress) {
-		return api.Invalid(field+".mac_prefix", "no network card's address begins with %.20s: %v", a.MACPrefix, err)
+		return api.Invalid(field+".mac_prefix", "no NIC address can begin with %.20s: %v", a.MACPrefix, err)
 	}
 	if err != nil || len(a.MACPrefix) != 3*len(octets)-1 || !strings.HasPrefix(whole, strings.ToLower(a.MACPrefix)) {
-		return api.Invalid(field+".mac_prefix", "%q is not the beginning of a MAC address in canonical form, like 52:54:00", a.MACPrefix)
+		return api.Invalid(field+".mac_prefix", "%q is not a MAC address prefix in canonical form, like 52:54:00", a.MACPrefix)
 	}
 	a.MACPrefix = strings.ToLower(a.MACPrefix)
 	return nil
@@ -149,7 +149,7 @@ func checkAllow(field string, a *api.AllowEntry) error {
 func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 	none := netip.Prefix{}
 	if !api.ValidStamp(n.Name) {
-		return none, api.Invalid(field+".name", "a name is 1 to 64 letters, digits, dots, hyphens or underscores")
+		return none, api.Invalid(field+".name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	prefix, err := netip.ParsePrefix(n.Prefix)
 	if isIPv6(n.Prefix) {
@@ -159,7 +159,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		return none, api.Invalid(field+".prefix", "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", n.Prefix)
 	}
 	if prefix != prefix.Masked() {
-		return none, api.Invalid(field+".prefix", "%s has bits set behind its length: did you mean %s?", prefix, prefix.Masked())
+		return none, api.Invalid(field+".prefix", "%s has host bits set; did you mean %s?", prefix, prefix.Masked())
 	}
 	inside := func(name, s string) (netip.Addr, error) {
 		a, err := ipv4(field+"."+name, s)
@@ -167,7 +167,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 			return a, err
 		}
 		if !prefix.Contains(a) || a == prefix.Addr() || a == broadcast(prefix) {
-			return a, api.Invalid(field+"."+name, "%s is not the address of a host in %s", a, prefix)
+			return a, api.Invalid(field+"."+name, "%s is not a host address in %s", a, prefix)
 		}
 		return a, nil
 	}
@@ -180,7 +180,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		return none, err
 	}
 	if to.Less(from) {
-		return none, api.Invalid(field+".end", "%s comes before start, %s", to, from)
+		return none, api.Invalid(field+".end", "%s is lower than the start address %s", to, from)
 	}
 	if n.Gateway != "" {
 		if _, err := inside("gateway", n.Gateway); err != nil {
@@ -195,7 +195,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		}
 	}
 	if n.Lease < 0 || n.Lease != 0 && n.Lease < 60 {
-		return none, api.Invalid(field+".lease_seconds", "a lease lasts a minute or more")
+		return none, api.Invalid(field+".lease_seconds", "a lease must last at least a minute")
 	}
 	if len(n.Interface) > 15 || len(n.CircuitID) > 255 || !api.Printable(n.Interface+n.CircuitID) {
 		return none, api.Invalid(field+".interface", "interface or circuit_id is too long or not printable")
@@ -203,7 +203,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 	return prefix, nil
 }
 
-// ipv4 reads an address, and says plainly that the other kind will not do.
+// ipv4 parses an IPv4 address. An IPv6 address gets a specific error.
 func ipv4(field, s string) (netip.Addr, error) {
 	a, err := netip.ParseAddr(s)
 	switch {
@@ -215,12 +215,12 @@ func ipv4(field, s string) (netip.Addr, error) {
 	return a, nil
 }
 
-// isIPv6 tells whether somebody meant an address of the other kind, with a
-// prefix length, in brackets or with a zone as may be.
+// isIPv6 reports whether s looks like an IPv6 address, with or without a prefix length,
+// brackets or a zone.
 func isIPv6(s string) bool { return strings.Count(s, ":") >= 2 }
 
 func noIPv6(field, s string) error {
-	return api.Invalid(field, "%.64s is an IPv6 address: machines boot and are administered over IPv4 alone, give an IPv4 address", s)
+	return api.Invalid(field, "%.64s is an IPv6 address; machines boot and are managed over IPv4 only, so give an IPv4 address", s)
 }
 
 func broadcast(p netip.Prefix) netip.Addr {

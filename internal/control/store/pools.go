@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// findPool is what the host of a node said last of its pool, or why nothing is
-// known of it.
+// findPool returns the pool that a node's agent last reported, or the reason why it is
+// unknown.
 func findPool(from source, nodeID string) (p *inventory.Pool, unknown string, err error) {
 	link, err := findLink(from, nodeID)
 	if err != nil {
@@ -32,12 +32,12 @@ func findPool(from source, nodeID string) (p *inventory.Pool, unknown string, er
 		p = poolIn(said)
 	}
 	if p == nil {
-		return nil, "its host has said nothing of an open pool with its machine's stamp, or cannot look at one", nil
+		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
 	}
 	return p, "", nil
 }
 
-// poolIn is the pool in what a host said of its machine, or nil.
+// poolIn returns the pool in an agent's profile, or nil.
 func poolIn(said api.Profile) *inventory.Pool {
 	var is inventory.Profile
 	if json.Unmarshal(said.Profile, &is) != nil {
@@ -46,7 +46,7 @@ func poolIn(said api.Profile) *inventory.Pool {
 	return is.Pool
 }
 
-// findMembers are the disks that are of a node's pool, or were.
+// findMembers returns the current and former members of a node's pool.
 func findMembers(from source, nodeID string) (all []api.NodeDisk, err error) {
 	err = from.each(disksShown, []any{nodeID}, func(scan func(...any) error) error {
 		d, err := scanNodeDisk(scan)
@@ -58,8 +58,8 @@ func findMembers(from source, nodeID string) (all []api.NodeDisk, err error) {
 	return all, err
 }
 
-// poolNeeds says why a node's pool cannot do without one of its disks; empty: it
-// can, or the disk is none of its members.
+// poolNeeds returns the reason why a disk cannot leave its node's pool. It returns ""
+// if it can, or if it is not a member.
 func poolNeeds(from source, d api.NodeDisk) (why string, err error) {
 	if !d.Member || d.ReplacedBy != "" {
 		return "", nil
@@ -81,12 +81,12 @@ func poolNeeds(from source, d api.NodeDisk) (why string, err error) {
 	return p.Without(d.Disk.Identity(), leaving), err
 }
 
-// takesOut tells whether an event is one that takes a disk out of its pool.
+// takesOut reports whether an event removes a disk from its pool.
 func takesOut(e api.Event) bool { return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk }
 
-// membership are the disks that are to be no part of a node's pool any more, and
-// those that are taking their places there. One that has taken it is declared no
-// longer: that would allow its host to write over it whenever the pool has lost it.
+// membership returns the resources that declare which disks leave a node's pool and
+// which replace them. A completed replacement is no longer declared: that would let the
+// agent overwrite the new disk whenever the pool loses it.
 func membership(from source, nodeID string) (all []resource.Resource, err error) {
 	disks, err := findMembers(from, nodeID)
 	if err != nil || !slices.ContainsFunc(disks, func(d api.NodeDisk) bool { return d.Policy != api.DiskPolicyInService }) {
@@ -116,7 +116,7 @@ func membership(from source, nodeID string) (all []resource.Resource, err error)
 			continue
 		}
 		member := resource.Resource{PoolMember: &resource.PoolMember{Identity: byID[d.ReplacedBy].Disk.Identity(), InsteadOf: d.Disk.Identity()}}
-		for _, other := range out { // one that was to take the place leaves before another does
+		for _, other := range out { // a canceled replacement must leave before the new one joins
 			if other.Replaces == d.ID {
 				member.After = append(member.After, resource.NewRef(resource.KindFormerMember, other.Disk.Identity()))
 			}
@@ -127,11 +127,11 @@ func membership(from source, nodeID string) (all []resource.Resource, err error)
 	return slices.Concat(all, members, left), nil
 }
 
-// formerMembers are those of a pool's disks that are to be out of it, each identity
-// once. One that somebody still claims waits; one that is decommissioned stays out,
-// unless it was adopted again: then what is wanted of it now counts.
+// formerMembers returns the disks that must be out of the pool, one per identity. A
+// claimed disk waits. A decommissioned disk stays out unless it was adopted again, in
+// which case the new row's policy applies.
 func formerMembers(disks []api.NodeDisk, claims []api.Claim, replacing func(api.NodeDisk) bool) (out []api.NodeDisk) {
-	counts := map[string]api.NodeDisk{} // by identity
+	counts := map[string]api.NodeDisk{} // the deciding row for each identity
 	for _, d := range disks {
 		was, known := counts[d.Disk.Identity()]
 		if !known || d.State == api.DiskInService || was.State != api.DiskInService && replacing(d) {
@@ -148,8 +148,8 @@ func formerMembers(disks []api.NodeDisk, claims []api.Claim, replacing func(api.
 	return out
 }
 
-// whole is what a node is told: what was declared of it and, whoever did that, the
-// disks that leave its pool or come to it. Its text has no generation.
+// whole returns a node's complete declaration: d plus the pool membership changes. It
+// also returns the JSON encoding, without a generation.
 func (s *Store) whole(from source, nodeID string, d resource.Declaration) (resource.Declaration, []byte, error) {
 	pool, err := membership(from, nodeID)
 	if err != nil {
@@ -164,8 +164,7 @@ func (s *Store) whole(from source, nodeID string, d resource.Declaration) (resou
 	return d, text, err
 }
 
-// tellPool declares a node anew when other disks are to leave its pool than it was
-// told.
+// tellPool publishes a new generation for a node if its pool membership changed.
 func (t *tx) tellPool(m *machine) error {
 	if m.over() != nil {
 		return nil
@@ -184,12 +183,12 @@ func (t *tx) tellPool(m *machine) error {
 	return t.amend(m.node, was.Generation, d, text)
 }
 
-// TellPools sees to it that nodes know which disks are to leave their pools: also of
-// those whose claims ended.
+// TellPools brings the pool membership in the given nodes' declarations up to date,
+// including disks whose claims have ended.
 func (s *Store) TellPools(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	for _, id := range nodeIDs {
 		told := false
-		if err := s.read(ctx, "looking whether a node knows which disks leave its pool", func(r *reading) error {
+		if err := s.read(ctx, "checking declared pool membership", func(r *reading) error {
 			was, err := s.findDeclaration(r, id)
 			if err != nil {
 				return err
@@ -204,7 +203,7 @@ func (s *Store) TellPools(ctx context.Context, now time.Time, by api.Caller, nod
 		if told {
 			continue
 		}
-		if err := s.write(ctx, "telling a node which disks leave its pool", now, by, func(t *tx) error {
+		if err := s.write(ctx, "publishing pool membership", now, by, func(t *tx) error {
 			m, err := t.onNode(id)
 			if err != nil {
 				return err
@@ -217,12 +216,11 @@ func (s *Store) TellPools(ctx context.Context, now time.Time, by api.Caller, nod
 	return nil
 }
 
-// needed adds to a refusal why the pool cannot do without a disk, and what can be
-// done.
+// needed adds to a conflict the reason why the pool needs a disk, and the alternatives.
 func needed(err error, why string) error {
 	p, is := err.(*api.Problem)
 	if is && p.Code == api.CodeConflict && why != "" {
-		p.Detail += ": " + why + ". Another disk can take its place (muster disk replace), or the whole machine be taken out (muster node graceful-remove)"
+		p.Detail += ": " + why + ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
 		p.Allowed = append(slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" }), "replace")
 	}
 	return err

@@ -2,8 +2,8 @@ package store
 
 import "time"
 
-// doorKeep is how long a token, a window or a claim is shown after its end. What it did
-// stays in the audit.
+// doorKeep is how long an ended token, window or claim is retained. Its audit entries
+// are kept.
 const doorKeep = 30 * 24 * time.Hour
 
 var (
@@ -19,8 +19,8 @@ func (t *tx) forgetToken(id string) (bool, error) { return t.forgetDoor(dropToke
 
 func (t *tx) forgetWindow(kind string) (bool, error) { return t.forgetDoor(dropWindow, kind) }
 
-// forgetDoor looks at the time again: another process may have opened the
-// window anew.
+// forgetDoor deletes an ended token, window or claim. It rechecks the time, because
+// another process may have reopened the window.
 func (t *tx) forgetDoor(drop *query, key string) (bool, error) {
 	n, err := t.exec(drop, key, micro(t.now.Add(-doorKeep)))
 	return n > 0, err

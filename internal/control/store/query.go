@@ -1,16 +1,15 @@
 package store
 
-// A query is one statement, in one text for both engines: $n for arguments,
-// portable types only, no $ in a literal. A column whose index leaves empty
-// values out must be compared with the empty string too: otherwise no engine
-// knows that the index holds what is asked for.
+// query is a SQL statement that runs unchanged on both engines. It must use $n
+// placeholders and portable types, and have no $ in literals. To use a partial index
+// that excludes empty values, it must also compare the column with the empty string;
+// otherwise neither engine can tell that the index applies.
 type query struct{ name, text string }
 
-// queries is every statement there is, so that a test can prepare each on both
-// engines.
+// queries lists every statement, so that a test can prepare each on both engines.
 var queries []*query
 
-// define runs while the package's variables are initialised, and never after.
+// define registers a statement. Call it only during package initialization.
 func define(name, text string) *query {
 	q := &query{name, text}
 	queries = append(queries, q)

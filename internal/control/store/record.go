@@ -34,22 +34,23 @@ UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1
 	addressesTaken = define("boot-records/addresses", `SELECT address FROM boot_records WHERE address <> ''`)
 )
 
-// A record is one boot record, or the place of one that was never reported:
-// then its State is lifecycle.Unseen.
+// record is a boot record, or a placeholder with state lifecycle.Unseen for a NIC that
+// was never reported.
 type record struct {
 	api.BootRecord
-	stored     api.BootState // as in its row; lifecycle.Unseen: there is none
+	stored     api.BootState // stored state; lifecycle.Unseen if there is no row
 	storedSeq  int64
 	probeSince *time.Time
-	origin     string // the booter that saw it first
-	touched    bool   // an operator set something, or made it
+	origin     string // the booter that first saw the NIC
+	touched    bool   // an operator created or modified the record
 }
 
 func newRecord(mac string) *record {
 	return &record{BootRecord: api.BootRecord{MAC: mac, State: lifecycle.Unseen, Mode: api.NormalMode}}
 }
 
-// look is what the rows may see of it, from the machine of uuid.
+// look returns the record's lifecycle state relative to the machine with the given
+// UUID.
 func (r *record) look(uuid string) lifecycle.Boot {
 	b := lifecycle.Boot{State: r.State, Mode: r.Mode}
 	switch {
@@ -71,7 +72,7 @@ func (r *record) look(uuid string) lifecycle.Boot {
 	return b
 }
 
-// public is the record as people see it: what was never reported reads as
+// public returns the record's API form. A NIC that was never reported appears as
 // discovered.
 func (r *record) public() api.BootRecord {
 	b := r.BootRecord
@@ -139,7 +140,7 @@ func scanRecord(scan func(...any) error) (*record, error) {
 	return r, nil
 }
 
-// findRecord returns the place of a record when there is none.
+// findRecord returns a NIC's boot record, or a placeholder if there is none.
 func findRecord(from source, mac string) (*record, error) {
 	r := newRecord(mac)
 	err := from.each(getRecord, []any{mac}, func(scan func(...any) error) (err error) {
@@ -159,11 +160,11 @@ func records(from source, q *query, args ...any) ([]*record, error) {
 	return rs, err
 }
 
-// putRecord writes the record at its new position in the feed.
+// putRecord writes the record at a new feed position.
 func (t *tx) putRecord(r *record, seq int64) error {
 	was, wasSeq := r.stored, r.storedSeq
 	if was == lifecycle.Unseen && r.FirstSeen == nil {
-		r.FirstSeen, r.Provenance = &t.now, "made by "+t.by.String()
+		r.FirstSeen, r.Provenance = &t.now, "created by "+t.by.String()
 		r.touched = true
 	}
 	r.Seq, r.Probe = seq, r.probeSince != nil
@@ -180,7 +181,7 @@ func (t *tx) putRecord(r *record, seq int64) error {
 	return err
 }
 
-// bit is a truth as both engines keep it.
+// bit encodes a boolean as an integer, which both engines can store.
 func bit(is bool) int64 {
 	if is {
 		return 1
@@ -188,8 +189,8 @@ func bit(is bool) int64 {
 	return 0
 }
 
-// settle moves the record to what the rows say, as far as that needs nothing
-// from outside: image and address come with the event that brings them.
+// settle updates the record to a new lifecycle state. It allocates nothing: a new image
+// or address is supplied by the event that needs it.
 func (r *record) settle(next lifecycle.Boot, uuid string, pinned *api.ImageRef) {
 	r.State, r.Mode = next.State, next.Mode
 	if next.Mode == api.NormalMode {

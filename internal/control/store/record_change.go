@@ -21,10 +21,10 @@ func checkChange(c api.BootChange) error {
 	if c.RescueFor != nil {
 		most := int(lifecycle.MaxRescue / time.Second)
 		if c.Mode == nil || *c.Mode != api.RescueMode {
-			return api.Invalid("rescue_seconds", "it goes with mode rescue")
+			return api.Invalid("rescue_seconds", "requires mode rescue")
 		}
 		if *c.RescueFor < 60 || *c.RescueFor > most {
-			return api.Invalid("rescue_seconds", "a rescue lasts from 60 to %d seconds", most)
+			return api.Invalid("rescue_seconds", "a rescue must last from 60 to %d seconds", most)
 		}
 	}
 	if c.AssignedUUID != nil && *c.AssignedUUID != "" {
@@ -43,7 +43,7 @@ func checkChange(c api.BootChange) error {
 	}
 	if c.KernelArgs != nil {
 		if len(*c.KernelArgs) > 64 {
-			return api.Invalid("kernel_args", "there are more than 64")
+			return api.Invalid("kernel_args", "at most 64 arguments are allowed")
 		}
 		for i, a := range *c.KernelArgs {
 			if err := boot.CheckArg(a); err != nil {
@@ -54,7 +54,7 @@ func checkChange(c api.BootChange) error {
 	return nil
 }
 
-// A recordChange is one record on its way to another state.
+// recordChange accumulates changes to one boot record.
 type recordChange struct {
 	t       *tx
 	m       *machine
@@ -79,7 +79,7 @@ func (c *recordChange) raise(e api.Event, f lifecycle.Facts) (lifecycle.Boot, er
 
 func (c *recordChange) put(e api.Event, d detail) error {
 	if !c.touched {
-		return nil // it was so before
+		return nil // nothing changed
 	}
 	if c.t.by != api.SystemCaller {
 		c.r.touched = true
@@ -91,8 +91,8 @@ func (c *recordChange) put(e api.Event, d detail) error {
 	return c.t.putRecord(c.r, seq)
 }
 
-// enroll reserves an address, unless the record has one, and serves it the
-// enrollment image.
+// enroll moves the record to enrolling, so that it boots the enrollment image. It
+// reserves an address if the record has none.
 func (c *recordChange) enroll() error {
 	policy, err := findPolicy(c.t)
 	if err != nil {
@@ -152,7 +152,7 @@ func (c *recordChange) set(b api.BootChange) error {
 		c.r.KernelArgs = *b.KernelArgs
 	}
 	if b.AssignedUUID != nil {
-		c.r.AssignedUUID, _ = api.ParseUUID(*b.AssignedUUID) // was checked; "" stays ""
+		c.r.AssignedUUID, _ = api.ParseUUID(*b.AssignedUUID) // already validated; "" clears it
 		if c.r.AssignedUUID != "" {
 			c.r.AwaitsUUID, c.r.Note = false, ""
 		}
@@ -198,14 +198,14 @@ func (c *recordChange) pin(name string) error {
 
 func (c *recordChange) setNetworking(n api.Networking) error {
 	if c.r.Address == "" {
-		p := api.Problemf(api.CodeConflict, "boot record %s has no address yet, and networking hangs on it: first muster boot enroll %s, which reserves one", c.r.MAC, c.r.MAC)
+		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; reserve one first with muster boot enroll %s", c.r.MAC, c.r.MAC)
 		p.State = string(c.r.State)
 		return p
 	}
 	if n.Address == "" {
 		n.Address = c.r.Networking.Address
 	}
-	p := netip.MustParsePrefix(n.Address) // was checked
+	p := netip.MustParsePrefix(n.Address) // already validated
 	if at := p.Addr().String(); at != c.r.Address {
 		if err := c.choose(p); err != nil {
 			return err
@@ -216,9 +216,9 @@ func (c *recordChange) setNetworking(n api.Networking) error {
 	return nil
 }
 
-// choose checks an address that an operator wants for a record in place of the
-// reserved one: a host's on the record's network, and nobody's. The index on
-// addresses is the net below.
+// choose validates an address that an operator chose to replace the reserved one. It
+// must be an unused host address in the record's network. The unique index on addresses
+// is the final safeguard.
 func (c *recordChange) choose(want netip.Prefix) error {
 	policy, err := findPolicy(c.t)
 	if err != nil {
@@ -226,7 +226,7 @@ func (c *recordChange) choose(want netip.Prefix) error {
 	}
 	i := slices.IndexFunc(policy.Networks, func(n api.AdminNetwork) bool { return n.Name == c.r.Network })
 	if i < 0 {
-		return api.Invalid("networking.address", "the record's network, %q, is not in the boot policy any more", c.r.Network)
+		return api.Invalid("networking.address", "the record's network %q is no longer in the boot policy", c.r.Network)
 	}
 	n := policy.Networks[i]
 	on, at := netip.MustParsePrefix(n.Prefix), want.Addr()
@@ -236,14 +236,14 @@ func (c *recordChange) choose(want netip.Prefix) error {
 	}
 	switch {
 	case !on.Contains(at) || want.Bits() != on.Bits() || at == on.Addr() || at == broadcast(on):
-		return api.Invalid("networking.address", "%s is not the address of a host in %s, the record's network %s", want, on, n.Name)
+		return api.Invalid("networking.address", "%s is not a host address in %s, the record's network %s", want, on, n.Name)
 	case slices.Contains(slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, hosts), at.String()):
-		return api.Invalid("networking.address", "%s is a gateway's, name server's, relay's or booter's", at)
+		return api.Invalid("networking.address", "%s is used by a gateway, name server, relay or booter", at)
 	}
 	var holder string
 	taken, err := c.t.get(addressHolder, []any{at.String()}, &holder)
 	if err == nil && taken && holder != c.r.MAC {
-		err = api.Problemf(api.CodeConflict, "%s is reserved for network card %s", at, holder)
+		err = api.Problemf(api.CodeConflict, "%s is reserved for NIC %s", at, holder)
 	}
 	return err
 }
@@ -254,7 +254,7 @@ func checkNetworking(n *api.Networking) error {
 	if isIPv6(n.Address) {
 		return noIPv6("networking.address", n.Address)
 	}
-	// Without one the record keeps what it has.
+	// An empty address keeps the current one.
 	if _, err := netip.ParsePrefix(n.Address); err != nil && n.Address != "" {
 		return api.Invalid("networking.address", "%q is not an IPv4 address with its prefix length, like 10.77.0.101/24", n.Address)
 	}

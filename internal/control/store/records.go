@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// BootRecords lists what was reported, by MAC.
+// BootRecords returns the stored boot records, sorted by MAC address.
 func (s *Store) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
 	if f.State != "" {
 		if err := api.OneOf("state", f.State, api.BootStates); err != nil {
@@ -36,8 +36,8 @@ func bare(found []*record) []api.BootRecord {
 	return rs
 }
 
-// BootRecord finds the record of a NIC. One that was never reported reads as
-// discovered; no row is written.
+// BootRecord returns a NIC's boot record. A NIC that was never reported appears as
+// discovered, and no row is written.
 func (s *Store) BootRecord(ctx context.Context, mac string) (api.BootRecord, error) {
 	var b api.BootRecord
 	mac, err := parseMAC(mac)
@@ -62,8 +62,8 @@ func parseMAC(mac string) (string, error) {
 	return c, nil
 }
 
-// onRecord loads the machine that a record belongs to, and finds the record in
-// it: an event about one record may look at its machine.
+// onRecord loads the machine that a boot record belongs to and returns the record's
+// index in it. The rules for a record's events may depend on its machine.
 func (t *tx) onRecord(mac string) (*machine, int, error) {
 	r, err := findRecord(t, mac)
 	if err != nil {
@@ -79,7 +79,7 @@ func (t *tx) onRecord(mac string) (*machine, int, error) {
 	return m, m.boot(mac), nil
 }
 
-// RaiseBootRecord raises enroll, decommission or reactivate.
+// RaiseBootRecord applies an enroll, decommission or reactivate event to a boot record.
 func (s *Store) RaiseBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, e api.Event) (api.BootRecord, error) {
 	var b api.BootRecord
 	mac, err := parseMAC(mac)
@@ -94,7 +94,7 @@ func (s *Store) RaiseBootRecord(ctx context.Context, now time.Time, by api.Calle
 		if err != nil {
 			return err
 		}
-		if e == lifecycle.Reactivate && m.uuid == "" { // an expunged machine's other cards are bound to nothing
+		if e == lifecycle.Reactivate && m.uuid == "" { // an expunged machine's other NICs are unbound, so find it by evidence
 			holder, err := t.holderOf(mac)
 			if err != nil {
 				return err
@@ -119,7 +119,7 @@ func (s *Store) RaiseBootRecord(ctx context.Context, now time.Time, by api.Calle
 	return b, err
 }
 
-// SetBootRecord changes what an operator may set. All of it happens, or none.
+// SetBootRecord applies an operator's changes to a boot record atomically.
 func (s *Store) SetBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, c api.BootChange) (api.BootRecord, error) {
 	var b api.BootRecord
 	mac, err := parseMAC(mac)
@@ -167,7 +167,7 @@ func (t *tx) expireRecord(mac string, e api.Event, due func(*record) bool) (bool
 		return false, err
 	}
 	if e == lifecycle.ExpireProbe {
-		c.r.Note = "it never told its service tag, which the allowlist asks for"
+		c.r.Note = "it never reported its service tag, which the allowlist requires"
 	}
 	return c.touched, c.put(e, detail{"state": c.r.State})
 }

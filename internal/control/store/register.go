@@ -12,13 +12,14 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// said is what a machine says of itself, checked and redacted.
+// said is a machine's sysinfo report, validated and redacted.
 type said struct {
 	facts    inventory.Facts
 	redacted []byte
 }
 
-// read checks a machine's sysinfo against the UUID under which it came.
+// read parses a machine's sysinfo and checks it against the UUID that the machine
+// presented.
 func read(serverUUID string, sysinfo []byte) (string, said, error) {
 	uuid, err := api.ParseUUID(serverUUID)
 	if err != nil {
@@ -29,26 +30,27 @@ func read(serverUUID string, sysinfo []byte) (string, said, error) {
 		return "", said{}, err
 	}
 	if !api.SameUUID(f.UUID, uuid) {
-		return "", said{}, api.Invalid("sysinfo.UUID", "it says %s, but the machine came as %s", f.UUID, uuid)
+		return "", said{}, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", f.UUID, uuid)
 	}
 	return uuid, said{f, redacted}, nil
 }
 
-// plainName is what is taken for a hostname: it goes into templates, scripts among them.
+// plainName matches acceptable reported hostnames. Hostnames are inserted into
+// templates, including scripts.
 var plainName = regexp.MustCompile(`^\w[\w.-]*$`)
 
-// take copies what was said into the registration.
+// take copies the reported facts into the registration.
 func (r *registration) take(s said) {
 	r.Manufacturer, r.Product, r.Serial = s.facts.Manufacturer, s.facts.Product, s.facts.Serial
-	if plainName.MatchString(s.facts.Hostname) { // a bare machine says none, and keeps the one that it was approved with
+	if plainName.MatchString(s.facts.Hostname) { // a bare machine reports no hostname and keeps its approved one
 		r.Hostname = s.facts.Hostname
 	}
 	r.MACs = append([]string{}, s.facts.MACs...)
 	r.addMAC(s.facts.AdminMAC)
 }
 
-// Register is the claim-code door: anonymous, and it makes no boot record. While
-// an auto-approve window is open, it takes a slot instead of showing a code.
+// Register starts enrollment by claim code. It is anonymous and creates no boot record.
+// While an auto-approve window is open, it takes a slot instead of issuing a code.
 func (s *Store) Register(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
 	var reply api.RegisterReply
 	uuid, what, err := read(q.ServerUUID, q.Sysinfo)
@@ -71,13 +73,13 @@ func (s *Store) Register(ctx context.Context, now time.Time, by api.Caller, q ap
 
 func checkRegister(q api.RegisterRequest) error {
 	if (q.ConsolePort == 0) != (q.ConsolePin == "") {
-		return api.Invalid("console_listen_port", "console_listen_port and console_tls_spki_sha256_hex come together or not at all")
+		return api.Invalid("console_listen_port", "console_listen_port and console_tls_spki_sha256_hex must be set together")
 	}
 	if q.ConsolePort < 0 || q.ConsolePort > 65535 {
 		return api.Invalid("console_listen_port", "%d is not a TCP port", q.ConsolePort)
 	}
 	if pin, err := hex.DecodeString(q.ConsolePin); err != nil || q.ConsolePin != "" && len(pin) != 32 {
-		return api.Invalid("console_tls_spki_sha256_hex", "a SHA-256 in hexadecimal has 64 digits")
+		return api.Invalid("console_tls_spki_sha256_hex", "a SHA-256 digest must be 64 hexadecimal digits")
 	}
 	if q.AdminIP != "" {
 		if _, err := ipv4("admin_ip", q.AdminIP); err != nil {
@@ -126,8 +128,8 @@ func (t *tx) register(uuid string, q api.RegisterRequest, what said) (reply api.
 	return reply, nil, err
 }
 
-// takeIn writes down a machine that may register: with the slot of an open window
-// or with a claim code to show.
+// takeIn stores an accepted registration, either approving it with a window slot or
+// issuing a claim code.
 func (t *tx) takeIn(m *machine, next lifecycle.State, w api.Window, q api.RegisterRequest, what said) (reply api.RegisterReply, err error) {
 	if err := t.settledIn(m, bootMACOf(what)); err != nil {
 		return reply, err
@@ -171,13 +173,13 @@ func (t *tx) takeIn(m *machine, next lifecycle.State, w api.Window, q api.Regist
 	return reply, nil
 }
 
-// sharedUUID refuses, at a door without a boot record, a machine that calls
-// itself what many boards do.
+// sharedUUID returns the error for a machine with a vendor default UUID that enrolls
+// without a boot record.
 func sharedUUID(uuid string, row api.SharedIdentity) error {
-	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s): run muster-host register --uuid with one of its own", uuid, row.Vendor)
+	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); run muster-host register --uuid with a unique UUID", uuid, row.Vendor)
 }
 
-// showCode gives the machine a claim code to show.
+// showCode issues a claim code for the machine to display.
 func (t *tx) showCode(r *registration) (reply api.RegisterReply, err error) {
 	code, err := t.freeCode()
 	if err != nil {
@@ -188,14 +190,15 @@ func (t *tx) showCode(r *registration) (reply api.RegisterReply, err error) {
 	return api.RegisterReply{ClaimCode: api.FormatClaimCode(code), ClaimCodeExpires: &expires}, nil
 }
 
-// contested tells whether whoever came waits as a newcomer: nothing but the
-// evidence keeps it out, or it calls itself what a live machine is.
+// contested reports whether a rejected machine should be recorded as a conflict: either
+// only its evidence blocks it, or it uses the UUID of a live machine.
 func (m *machine) contested(e api.Event, f lifecycle.Facts) bool {
 	live := m.had == api.Approved || m.had == api.SettingUp || m.had == api.AwaitingSetup
 	return live || m.onlyEvidence(e, f)
 }
 
-// onlyEvidence tells whether nothing but the evidence keeps a machine out.
+// onlyEvidence reports whether the event would be allowed if the machine's evidence
+// matched.
 func (m *machine) onlyEvidence(e api.Event, f lifecycle.Facts) bool {
 	f.SameMachine = true
 	_, _, err := m.raise(e, f)
@@ -209,7 +212,7 @@ func bootMACOf(what said) string {
 	return what.facts.AdminMAC
 }
 
-// freeCode draws a code that no other machine shows.
+// freeCode generates a claim code that is not in use.
 func (t *tx) freeCode() (string, error) {
 	for range 100 {
 		n, err := t.s.randomCode()
@@ -222,25 +225,25 @@ func (t *tx) freeCode() (string, error) {
 			return code, err
 		}
 	}
-	return "", errors.New("no claim code is free after 100 draws")
+	return "", errors.New("no unused claim code found in 100 attempts")
 }
 
-// bySecret finds the machine that a hash belongs to. The index narrows it down;
-// the last word has a comparison in constant time.
+// bySecret finds the machine that a secret's hash belongs to. It confirms the index
+// lookup with a constant-time comparison.
 func (t *tx) bySecret(q *query, hash []byte) (uuid string, found bool, err error) {
 	var kept []byte
 	found, err = t.get(q, []any{hash}, &uuid, &kept)
 	return uuid, found && equal(kept, hash), err
 }
 
-// ApproveCode lets in the machine that shows the code. Wrong and expired codes
-// get one answer; a code that was used is a conflict.
+// ApproveCode approves the machine that displays the claim code. Wrong and expired
+// codes return the same error; a used code returns a conflict.
 func (s *Store) ApproveCode(ctx context.Context, now time.Time, by api.Caller, code string) (api.Registration, error) {
 	return s.ApproveMachine(ctx, now, by, "", code)
 }
 
-// ApproveMachine approves a code only if the machine that is meant shows it; empty
-// means any. Another machine's code is answered as one that nobody shows.
+// ApproveMachine approves a claim code only if it belongs to the given machine; an
+// empty UUID matches any. Another machine's code is treated as unknown.
 func (s *Store) ApproveMachine(ctx context.Context, now time.Time, by api.Caller, meant, code string) (api.Registration, error) {
 	var approved api.Registration
 	plain, err := api.ParseClaimCode(code)
@@ -253,7 +256,7 @@ func (s *Store) ApproveMachine(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		if meant != "" && !(found && api.SameUUID(uuid, meant)) {
-			return api.Problemf(api.CodeNotFound, "machine %s does not show this claim code now: codes are used once and last an hour; read it again at that machine", meant)
+			return api.Problemf(api.CodeNotFound, "machine %s is not showing this claim code; codes are single-use and last an hour, so check the code on that machine", meant)
 		}
 		if !found {
 			return t.wrongCode(plain)
@@ -277,7 +280,8 @@ func (s *Store) ApproveMachine(ctx context.Context, now time.Time, by api.Caller
 	return approved, err
 }
 
-// wrongCode tells whoever came second that the code was good, and is used.
+// wrongCode returns the error for a claim code that is not open, distinguishing one
+// that was already used.
 func (t *tx) wrongCode(code string) error {
 	uuid, found, err := t.bySecret(registrationByUsed, t.s.vault.claim(code))
 	if err != nil {
@@ -290,13 +294,13 @@ func (t *tx) wrongCode(code string) error {
 	if err != nil || reg == nil {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "this claim code was used already, for machine %s: codes are used once", uuid)
+	p := api.Problemf(api.CodeConflict, "this claim code was already used, for machine %s; codes are single-use", uuid)
 	p.State = string(reg.State)
 	return p
 }
 
 func wrongCode() error {
-	return api.Problemf(api.CodeNotFound, "no machine shows this claim code now: codes are used once and last an hour; read it again at the machine")
+	return api.Problemf(api.CodeNotFound, "no machine is showing this claim code; codes are single-use and last an hour, so check the code on the machine")
 }
 
 func (t *tx) approve(m *machine) error {
@@ -316,8 +320,8 @@ func (t *tx) approve(m *machine) error {
 	return t.save(m, next, seq)
 }
 
-// RegisterStatus answers a machine that polls. When its approval has come, the
-// agent key is made here, in the transaction that delivers it, once.
+// RegisterStatus answers a machine's poll. After approval, the first poll creates the
+// agent key and returns it; the key is delivered only once.
 func (s *Store) RegisterStatus(ctx context.Context, now time.Time, by api.Caller, pollToken string) (api.RegisterStatus, error) {
 	hash := hashed(pollToken)
 	var status api.RegisterStatus
@@ -336,7 +340,7 @@ func (s *Store) RegisterStatus(ctx context.Context, now time.Time, by api.Caller
 		if err != nil {
 			return err
 		}
-		if reg.credential != lifecycle.Undelivered { // another poll was faster
+		if reg.credential != lifecycle.Undelivered { // a concurrent poll received the key
 			status = statusOf(reg)
 			return nil
 		}
@@ -350,8 +354,8 @@ func (s *Store) RegisterStatus(ctx context.Context, now time.Time, by api.Caller
 	return status, err
 }
 
-// PollSubject is what the feed calls the registration of a poll token; not_found
-// if there is none.
+// PollSubject returns the feed subject of the registration that a poll token belongs
+// to, or a not_found error.
 func (s *Store) PollSubject(ctx context.Context, pollToken string) (about string, err error) {
 	err = s.read(ctx, "polling a registration", func(r *reading) error {
 		reg, err := byPoll(r, hashed(pollToken))
@@ -374,7 +378,7 @@ func byPoll(from source, hash []byte) (*registration, error) {
 	if err != nil {
 		return nil, err
 	}
-	unknown := api.Problemf(api.CodeNotFound, "this poll token is not known (any more): register again")
+	unknown := api.Problemf(api.CodeNotFound, "this poll token is unknown or no longer valid; register again")
 	if !found || !equal(kept, hash) {
 		return nil, unknown
 	}
@@ -404,7 +408,7 @@ func (t *tx) deliver(m *machine) (status api.RegisterStatus, err error) {
 	return api.RegisterStatus{State: m.reg.State, APIKey: secret}, nil
 }
 
-// mintAgentKey makes the secret for the id that the approval reserved.
+// mintAgentKey generates the secret for the key ID that the approval reserved.
 func (t *tx) mintAgentKey(m *machine) (secret string, err error) {
 	return t.mintKey(api.APIKey{ID: m.reg.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.uuid, CreatedAt: t.now, CreatedBy: t.by.String()})
 }

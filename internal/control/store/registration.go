@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// registrationColumns is the row in the order in which it is read and written;
-// $1 is the key and $2 the revision.
+// registrationColumns lists the columns in scan and write order. $1 is the key and $2
+// the revision.
 const registrationColumns = `server_uuid, rev, state, door, hostname, manufacturer, product, serial, macs, node_id,
  registered_at, last_seen, approved_at, refreshed_at,
  claim_hash, claim_expires, claim_used, poll_hash, key_id, credential,
@@ -58,7 +58,7 @@ ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
 	dropTickets = define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
 )
 
-// placeholders spells $from, …, $to.
+// placeholders returns "$from, …, $to".
 func placeholders(from, to int) string {
 	ps := make([]string, 0, to-from+1)
 	for i := from; i <= to; i++ {
@@ -67,30 +67,31 @@ func placeholders(from, to int) string {
 	return strings.Join(ps, ", ")
 }
 
-// A registration is the row: what everybody may read, and what nobody may.
+// registration is a row of the registrations table: the public fields plus private
+// state.
 type registration struct {
 	api.Registration
 	rev        int64
 	claimHash  []byte
-	claimUsed  []byte // of the last approval: whoever comes second is told so
+	claimUsed  []byte // hash of the last approved code, to detect reuse
 	pollHash   []byte
 	credential lifecycle.Credential
 	bundle     lifecycle.Bundle
 
 	bootMAC   string
-	session   string // the bus session that announced it last and is alive
-	source    string // its address
-	publicKey string // that it announced
-	link      link   // whose session that is or was
+	session   string // the open bus session of its last announcement
+	source    string // its network address
+	publicKey string // the public key that it announced
+	link      link   // the booter that holds or held the session
 
-	setupSession  string // that the approval is bound to
-	setupKey      string // that the bundle is sealed to
+	setupSession  string // the session that the approval is bound to
+	setupKey      string // the public key that the bundle is sealed to
 	proofHash     string
 	surveySession string
 	hostVersion   string
-	wasDisabled   bool // since a person let it in last
+	wasDisabled   bool // disabled since an operator last approved it
 	seq           int64
-	evidence      string // as it was written down last, in one text
+	evidence      string // last stored evidence, for change detection
 }
 
 func (r *registration) values() ([]any, error) {
@@ -168,8 +169,7 @@ func scanRegistration(scan func(...any) error) (*registration, error) {
 	return r, nil
 }
 
-// registered finds a registration by its UUID in either byte order; nil: there
-// is none.
+// registered returns the registration for a UUID in either byte order, or nil.
 func registered(from source, uuid string) (*registration, error) {
 	r, err := findRegistration(from, uuid)
 	if other := api.SwapUUID(uuid); err == nil && r == nil && other != uuid {
@@ -178,7 +178,7 @@ func registered(from source, uuid string) (*registration, error) {
 	return r, err
 }
 
-// findRegistration returns nil when there is none.
+// findHardware returns the first machine that q selects, or nil.
 func findRegistration(from source, uuid string) (r *registration, err error) {
 	err = from.each(getRegistration, []any{uuid}, func(scan func(...any) error) error {
 		r, err = scanRegistration(scan)
@@ -187,8 +187,7 @@ func findRegistration(from source, uuid string) (r *registration, err error) {
 	return r, err
 }
 
-// put writes the row: a new one if it was never read, else over the one that
-// was.
+// putRegistration inserts a new registration, or updates the revision that was read.
 func (t *tx) putRegistration(r *registration, was api.RegistrationState) error {
 	if err := t.keepMachine(r); err != nil {
 		return err
@@ -227,7 +226,8 @@ func unref(name, digest string) *api.ImageRef {
 	return &api.ImageRef{Name: name, Digest: digest}
 }
 
-// public is the registration as people see it at now.
+// public returns the registration's API form, including heartbeats that are not yet
+// flushed.
 func (s *Store) public(r *registration) api.Registration {
 	p := r.Registration
 	if at, ok := s.LastHeard(p.ServerUUID); ok && at.After(p.LastSeen) {
@@ -236,7 +236,8 @@ func (s *Store) public(r *registration) api.Registration {
 	return p
 }
 
-// over tells whether what began at has lasted for its time; without a beginning it has.
+// over reports whether the given duration has elapsed since at. It reports true if at
+// is nil.
 func over(now time.Time, at *time.Time, within time.Duration) bool {
 	return at == nil || !now.Before(at.Add(within))
 }

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Registrations lists machines by server UUID. Lists leave sysinfo out.
+// Registrations returns registrations sorted by server UUID, without sysinfo.
 func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
 	if f.State != "" {
 		if err := api.OneOf("state", f.State, api.RegistrationStates); err != nil {
@@ -47,7 +47,7 @@ func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) ([]
 	return rs, err
 }
 
-// Registration finds one machine, sysinfo included.
+// Registration returns one registration, including its sysinfo.
 func (s *Store) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {
 	var found api.Registration
 	err := s.snapshot(ctx, "reading a registration", func(r *reading) error {
@@ -86,20 +86,21 @@ func unknownMachine(uuid string) error {
 	return api.Problemf(api.CodeNotFound, "no machine with UUID %s is registered", uuid)
 }
 
-// operatorEvents are those that need no input, with the reason that people are
-// shown afterwards.
+// operatorEvents maps the operator events that take no parameters to the reason shown
+// afterwards.
 var operatorEvents = map[api.Event]string{
 	lifecycle.Disable:      "",
 	lifecycle.FactoryReset: "",
 	lifecycle.Readmit:      "",
-	lifecycle.CancelSetup:  "the setup was cancelled by an operator",
+	lifecycle.CancelSetup:  "the setup was canceled by an operator",
 }
 
-// RaiseRegistration raises an operator's event that needs no input.
+// RaiseRegistration applies an operator event that takes no parameters to a
+// registration.
 func (s *Store) RaiseRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string, e api.Event) (api.Registration, error) {
 	reason, known := operatorEvents[e]
 	if !known {
-		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s that needs no input", e)
+		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no parameterless event %s", e)
 	}
 	var found api.Registration
 	err := s.write(ctx, string(e), now, by, func(t *tx) error {
@@ -107,7 +108,7 @@ func (s *Store) RaiseRegistration(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		if e == lifecycle.Readmit && m.tomb != nil { // it outlives the registration
+		if e == lifecycle.Readmit && m.tomb != nil { // a tombstone outlives the registration
 			err = t.readmit(m)
 			found = m.reg.Registration
 			return err
@@ -119,7 +120,7 @@ func (s *Store) RaiseRegistration(ctx context.Context, now time.Time, by api.Cal
 		case lifecycle.FactoryReset:
 			err = t.reset(m)
 		case lifecycle.Readmit:
-			err = api.Problemf(api.CodeConflict, "machine %s is not expunged: there is no tombstone to lift", m.uuid)
+			err = api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.uuid)
 			err.(*api.Problem).State = string(m.had)
 		default:
 			err = t.end(m, e, lifecycle.Facts{}, reason)
@@ -133,8 +134,8 @@ func (s *Store) RaiseRegistration(ctx context.Context, now time.Time, by api.Cal
 	return found, err
 }
 
-// end raises an event that takes something from a machine: its setup, its key.
-// The reason is kept until the next approval. Repeating it changes nothing.
+// end applies an event that ends a machine's setup or revokes its key. The reason is
+// kept until the next approval. It is idempotent.
 func (t *tx) end(m *machine, e api.Event, f lifecycle.Facts, reason string) error {
 	next, changed, err := m.raise(e, f)
 	if err != nil || !changed {
@@ -160,7 +161,7 @@ func (t *tx) end(m *machine, e api.Event, f lifecycle.Facts, reason string) erro
 	return t.save(m, next, seq)
 }
 
-// DeleteRegistration forgets a machine. Deleting what is absent succeeds.
+// DeleteRegistration deletes a machine's registration. It succeeds if there is none.
 func (s *Store) DeleteRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
 	return s.write(ctx, "deleting a registration", now, by, func(t *tx) error {
 		m, err := t.load(serverUUID)
@@ -195,7 +196,8 @@ func (s *Store) DeleteRegistration(ctx context.Context, now time.Time, by api.Ca
 	})
 }
 
-// reset sends a machine back to its first boot. It destroys no data itself.
+// reset performs a factory reset, returning a machine to awaiting setup. It erases no
+// data itself.
 func (t *tx) reset(m *machine) error {
 	policy, err := findPolicy(t)
 	if err != nil {
@@ -207,8 +209,8 @@ func (t *tx) reset(m *machine) error {
 	}
 	f := lifecycle.Facts{}
 	h.facts(lifecycle.FactoryReset, &f)
-	// Valid is one that is set and known: a reset machine with nothing to boot
-	// is a dead end.
+	// The enrollment image must be set and exist; otherwise the reset machine would
+	// have nothing to boot.
 	if policy.EnrollmentImage != nil {
 		if f.EnrollmentImage, err = imageKnown(t, policy.EnrollmentImage.Digest); err != nil {
 			return err
@@ -229,7 +231,7 @@ func (t *tx) reset(m *machine) error {
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
 	}
-	// The epoch stays: one that was used is never used again.
+	// Keep the setup epoch, so that an epoch is never reused.
 	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""
 	r.setupSession, r.setupKey, r.proofHash = "", "", ""
 	r.session, r.publicKey, r.surveySession, r.SurveyedAt, r.RefreshedAt = "", "", "", nil, nil
@@ -241,7 +243,7 @@ func (t *tx) reset(m *machine) error {
 	return t.save(m, next, seq)
 }
 
-// keepSysinfo keeps what a machine says of itself, with secrets struck out.
+// keepSysinfo stores a machine's redacted sysinfo and adds it to the inventory.
 func (t *tx) keepSysinfo(m *machine, what said) error {
 	if len(what.redacted) == 0 {
 		return nil
@@ -252,14 +254,14 @@ func (t *tx) keepSysinfo(m *machine, what said) error {
 	return t.collect(m, api.SourceSysinfo, inventory.HardwareOf(what.facts))
 }
 
-// An OwnKey is a ticket key with the UUID that its machine knows itself by.
+// OwnKey is a ticket key together with the UUID that its machine uses.
 type OwnKey struct {
 	ServerUUID string
 	Key        []byte
 }
 
-// TicketKey opens one of a machine's ticket keys (console, metadata or move) to
-// make a ticket with, and puts on record who asked.
+// TicketKey decrypts one of a machine's ticket keys (console, metadata or move) so that
+// the caller can issue a ticket. The request is audited.
 func (s *Store) TicketKey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, kind api.TicketKind) (OwnKey, error) {
 	k := OwnKey{ServerUUID: serverUUID}
 	err := s.write(ctx, "issuing a ticket", now, by, func(t *tx) error {

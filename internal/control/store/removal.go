@@ -10,8 +10,8 @@ import (
 
 var setKeepRecords = define("nodes/keep-records", `UPDATE nodes SET keep_boot_records = $2 WHERE node_id = $1`)
 
-// RemoveNode begins a graceful removal and notes what was chosen in one
-// transaction: a node that holds nothing is gone in the next.
+// RemoveNode starts a graceful removal and stores its options in the same transaction,
+// because an empty node may be decommissioned by the very next one.
 func (s *Store) RemoveNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.RemoveNodeRequest) (n api.Node, err error) {
 	err = s.write(ctx, "removing a node", now, by, func(t *tx) error {
 		m, err := t.onNode(nodeID)
@@ -34,7 +34,7 @@ func (t *tx) keepRecords(m *machine, keep bool) error {
 		return nil
 	}
 	if n.State == api.NodeDecommissioned {
-		p := api.Problemf(api.CodeConflict, "node %s has left, and it is too late to choose: change its boot records themselves (muster boot reactivate, muster boot decommission)", n.Title())
+		p := api.Problemf(api.CodeConflict, "node %s has already been removed; change its boot records directly (muster boot reactivate, muster boot decommission)", n.Title())
 		p.State = string(n.State)
 		return p
 	}

@@ -27,7 +27,7 @@ INSERT INTO node_mirrors (node_id, kind, said_at, digest, document) VALUES ($1, 
 ON CONFLICT (node_id, kind) DO UPDATE SET said_at = excluded.said_at, digest = excluded.digest, document = excluded.document`)
 )
 
-// Slots of reports, and kinds of mirrors.
+// Report slots and mirror kinds.
 const (
 	newestReport  = "newest"
 	notableReport = "notable"
@@ -36,15 +36,16 @@ const (
 	healthMirror  = "health"
 )
 
-// A report that was made before the one that is kept was overtaken on its way, or
-// its host's clock was set back. It can be on its way for a short time only, and be
-// a little older; all others are of such hosts, and are believed.
+// Limits for detecting reordered reports. A report older than the stored one was either
+// delayed in transit or made after the machine's clock was set back. It counts as
+// delayed only if it is slightly older and arrives soon after; otherwise it is
+// accepted.
 const (
 	lateReport = time.Hour
 	lateWithin = 2 * time.Minute
 )
 
-// A keptReport is a report's row.
+// keptReport is a row of the node_reports table.
 type keptReport struct {
 	there      bool
 	generation int64
@@ -67,27 +68,27 @@ func findReport(from source, nodeID, slot string) (k keptReport, err error) {
 	return k, nil
 }
 
-// late tells whether a report may have come after one that was made after it. One
-// of a newer declaration did not: its host's clock was set back between the two.
+// late reports whether r may have been overtaken by the stored report. A report for a
+// newer generation was not: the machine's clock was set back in between.
 func (k keptReport) late(r resource.Report, now time.Time) bool {
 	return k.there && r.Generation <= k.generation && r.Finished.Before(k.finished) && k.finished.Sub(r.Finished) < lateReport &&
 		now.Sub(k.reported).Abs() < lateWithin
 }
 
-// overtaken is the answer to a report that is late. Of the same declaration it may
-// be the newest after all: whoever still waits for the answer says it again.
+// overtaken returns the response to a late report. A report for the same generation may
+// still be the newest, so the agent is asked to retry if it is still waiting.
 func (k keptReport) overtaken(r resource.Report, now time.Time) error {
 	if r.Generation < k.generation {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "this report was made at %s, and the newest one of this node at %s: it was overtaken on its way, or the clock of the machine was set back. If that is so, say it again in a moment",
+	p := api.Problemf(api.CodeTooMany, "this report is from %s, but the node's latest is from %s: it was delayed in transit, or the machine's clock was set back. If the clock was set back, retry shortly",
 		r.Finished.UTC().Format(time.RFC3339), k.finished.UTC().Format(time.RFC3339))
 	p.RetryAfter = int((lateWithin-now.Sub(k.reported).Abs())/time.Second) + 1
 	return p
 }
 
-// says is a report's digest, without its times and what caused it: of an apply
-// that finds what the one before it left, there is no more to say.
+// says returns a report's digest, excluding its times and trigger, so that repeated
+// applies with the same result compare equal.
 func says(r resource.Report) ([]byte, error) {
 	r.Started, r.Finished, r.Trigger = time.Time{}, time.Time{}, ""
 	text, err := json.Marshal(r)
@@ -95,8 +96,8 @@ func says(r resource.Report) ([]byte, error) {
 	return sum[:], err
 }
 
-// KeepReport keeps what the host of the caller's node says, if it is new. One
-// that is doubled, or overtaken by a later one, changes nothing.
+// KeepReport stores an apply report from the caller's agent. A duplicate or overtaken
+// report changes nothing.
 func (s *Store) KeepReport(ctx context.Context, now time.Time, by api.Caller, r resource.Report) error {
 	digest, err := says(r)
 	if err != nil {
@@ -116,7 +117,7 @@ func (s *Store) KeepReport(ctx context.Context, now time.Time, by api.Caller, r 
 	if err != nil {
 		return err
 	}
-	return s.write(ctx, "keeping a report", now, by, func(t *tx) error {
+	return s.write(ctx, "saving a report", now, by, func(t *tx) error {
 		was, err := findReport(t, by.NodeID, newestReport)
 		if err != nil || was.there && equal(was.digest, digest) && asked == nil {
 			return err
@@ -140,16 +141,15 @@ func (s *Store) KeepReport(ctx context.Context, now time.Time, by api.Caller, r 
 	})
 }
 
-// How many resources an event names, and of how many bytes each: the audit is
-// kept for good, and a host says what it likes.
+// Limits on the number and byte length of resource names in an event. The audit log is
+// permanent, and agent reports are untrusted.
 const (
 	maxTold    = 20
 	maxToldRef = 256
 )
 
-// tellReport records what a report says that the one before it did not: that the
-// host and somebody else undo each other's changes, that something failed, that
-// a declaration was taken back.
+// tellReport emits events for the conditions that are new since the previous report:
+// recurring drift, failed resources and reverted declarations.
 func (t *tx) tellReport(was, is resource.Report) error {
 	for _, e := range []struct {
 		action string
@@ -173,14 +173,14 @@ func (t *tx) tellReport(was, is resource.Report) error {
 			return err
 		}
 	}
-	if is.TakenBack > was.TakenBack && is.Trigger != resource.TriggerRevert { // whose own report never came
+	if is.TakenBack > was.TakenBack && is.Trigger != resource.TriggerRevert { // the revert's own report never arrived
 		_, err := t.record("reverted", nodeSubject(t.by.NodeID), detail{"generation": is.TakenBack})
 		return err
 	}
 	return nil
 }
 
-// told are resources as an event names them.
+// told returns resource names for an event, limited in number and length.
 func told(all []resource.Ref) []string {
 	names := make([]string, min(len(all), maxTold))
 	for i := range names {
@@ -191,7 +191,8 @@ func told(all []resource.Ref) []string {
 	return names
 }
 
-// refs are the resources of the lines that are so; nil when there is none.
+// refs returns a function that selects the resources of a report's matching lines, or
+// nil if none match.
 func refs(so func(resource.Line) bool) func(resource.Report) []resource.Ref {
 	return func(r resource.Report) (all []resource.Ref) {
 		for _, l := range r.Lines {
@@ -203,8 +204,8 @@ func refs(so func(resource.Line) bool) func(resource.Report) []resource.Ref {
 	}
 }
 
-// NodeReport is the newest that a node's host said, and the newest that was not
-// ok throughout.
+// NodeReport returns a node's latest apply report, and the latest one whose outcome was
+// not ok.
 func (s *Store) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
 	out := api.NodeReport{NodeID: nodeID}
 	err := s.snapshot(ctx, "reading a report", func(r *reading) error {
@@ -217,7 +218,7 @@ func (s *Store) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, 
 			return err
 		}
 		if !newest.there {
-			return api.Problemf(api.CodeNotFound, "the host of node %s has reported nothing yet", n.Title())
+			return api.Problemf(api.CodeNotFound, "the agent of node %s has not reported yet", n.Title())
 		}
 		notable, err := findReport(r, nodeID, notableReport)
 		out.ReportedAt, out.Report, out.Notable = newest.reported, newest.report, nil
@@ -229,8 +230,8 @@ func (s *Store) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, 
 	return out, err
 }
 
-// keepMirror keeps a document that a host says, if it is another one. tell, if
-// there is one, records what has changed of it.
+// keepMirror stores a document reported by an agent, if it has changed. The optional
+// callback runs in the same transaction and receives the previous document.
 func (s *Store) keepMirror(ctx context.Context, now time.Time, by api.Caller, kind string, v any, tell func(t *tx, was string) error) error {
 	document, err := json.Marshal(v)
 	if err != nil {
@@ -238,13 +239,13 @@ func (s *Store) keepMirror(ctx context.Context, now time.Time, by api.Caller, ki
 	}
 	sum := sha256.Sum256(document)
 	var digest []byte
-	if err := s.read(ctx, "reading what a host said", func(r *reading) error {
+	if err := s.read(ctx, "reading an agent's reported state", func(r *reading) error {
 		_, err := r.get(getMirror, []any{by.NodeID, kind}, new(int64), &digest, new(string))
 		return err
 	}); err != nil || equal(digest, sum[:]) {
 		return err
 	}
-	return s.write(ctx, "keeping what a host says", now, by, func(t *tx) error {
+	return s.write(ctx, "saving an agent's reported state", now, by, func(t *tx) error {
 		if tell != nil {
 			was := "null"
 			if _, err := t.get(getMirror, []any{by.NodeID, kind}, new(int64), new([]byte), &was); err != nil {
@@ -259,9 +260,9 @@ func (s *Store) keepMirror(ctx context.Context, now time.Time, by api.Caller, ki
 	})
 }
 
-// mirror reads what a host said, into v.
+// mirror decodes a document reported by a node's agent into v.
 func (s *Store) mirror(ctx context.Context, nodeID, kind string, v any) (at time.Time, title string, found bool, err error) {
-	err = s.read(ctx, "reading what a host said", func(r *reading) error {
+	err = s.read(ctx, "reading an agent's reported state", func(r *reading) error {
 		n, err := nodeOf(r, nodeID)
 		if err != nil {
 			return err
@@ -278,12 +279,13 @@ func (s *Store) mirror(ctx context.Context, nodeID, kind string, v any) (at time
 	return at, title, found, err
 }
 
-// KeepOwned mirrors what the host of the caller's node answers for, whole.
+// KeepOwned stores the complete list of resources that the caller's agent manages.
 func (s *Store) KeepOwned(ctx context.Context, now time.Time, by api.Caller, owned []resource.Owned) error {
 	return s.keepMirror(ctx, now, by, ownedMirror, owned, nil)
 }
 
-// NodeOwned is the mirror; what was never mirrored is empty, as of no time.
+// NodeOwned returns the resources that a node's agent manages. If the agent has never
+// reported them, the list is empty and the time is zero.
 func (s *Store) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
 	out := api.NodeOwned{NodeID: nodeID, Owned: []resource.Owned{}}
 	at, _, _, err := s.mirror(ctx, nodeID, ownedMirror, &out.Owned)
@@ -291,19 +293,19 @@ func (s *Store) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, er
 	return out, err
 }
 
-// KeepProfile keeps what the host of the caller's node says of the machine.
+// KeepProfile stores the machine profile reported by the caller's agent.
 func (s *Store) KeepProfile(ctx context.Context, now time.Time, by api.Caller, p api.Profile) error {
 	return s.keepMirror(ctx, now, by, profileMirror, p, func(t *tx, _ string) error {
 		return t.finishReplacing(by.NodeID, poolIn(p))
 	})
 }
 
-// NodeProfile is what a node's host said of its machine.
+// NodeProfile returns the machine profile that a node's agent last reported.
 func (s *Store) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfile, error) {
 	out := api.NodeProfile{NodeID: nodeID}
 	at, title, found, err := s.mirror(ctx, nodeID, profileMirror, &out.Profile)
 	if out.ProfiledAt = at; err == nil && !found {
-		err = api.Problemf(api.CodeNotFound, "the host of node %s has said nothing of its machine yet", title)
+		err = api.Problemf(api.CodeNotFound, "the agent of node %s has not reported a profile yet", title)
 	}
 	return out, err
 }

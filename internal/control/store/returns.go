@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// comesAs says as what node the machine would come in now, by any door. Named
-// says that a token names its live node.
+// comesAs predicts which node the machine would become if it enrolled now, by any
+// method. named indicates that its token names its live node.
 func (m *machine) comesAs(named bool) api.EnrollmentOutcome {
 	s := m.look()
 	r := lifecycle.PredictEnrollment(s, named)
@@ -19,21 +19,22 @@ func (m *machine) comesAs(named bool) api.EnrollmentOutcome {
 	}
 	switch r {
 	case lifecycle.AsSame:
-		c.Reason = fmt.Sprintf("it would be node %s again, with its placements, disks and labels; its old key stays dead", c.NodeID)
+		c.Reason = fmt.Sprintf("it would be node %s again, with its placements, disks and labels; its old key stays revoked", c.NodeID)
 	case lifecycle.RefusedLive:
-		c.Reason = fmt.Sprintf("it is node %s, which is live: to let the machine in again as that node, disable its registration first or issue an enrolment token for the node (--as %s); to let it in as a new one, have the node decommissioned first", c.NodeID, c.NodeID)
+		c.Reason = fmt.Sprintf("it is node %s, which is live; to re-enroll the machine as that node, disable its registration first or issue an enrollment token for the node (--as %s); to enroll it as a new node, decommission this one first", c.NodeID, c.NodeID)
 	case lifecycle.RefusedExpunged:
-		c.Reason = "it was expunged: an operator must readmit it first"
+		c.Reason = "it was expunged; an operator must readmit it first"
 	default:
 		c.Reason = "it would be a new node"
 		if m.node.ID != "" {
-			c.Reason += fmt.Sprintf(": node %s, which it was, is decommissioned", m.node.ID)
+			c.Reason += fmt.Sprintf(": its former node %s is decommissioned", m.node.ID)
 		}
 	}
 	return c
 }
 
-// waysIn adds the ways out to the refusal of a machine whose node is live.
+// waysIn adds the re-enrollment options to the rejection of a machine whose node is
+// live.
 func (m *machine) waysIn(err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Code != api.CodeConflict || m.had != api.Approved {
@@ -43,12 +44,12 @@ func (m *machine) waysIn(err error) error {
 	return err
 }
 
-// out tells whether the machine could be let in: it is neither in nor about to
-// be.
+// out reports whether the machine could enroll, meaning that it is neither approved nor
+// being set up.
 func (m *machine) out() bool { return m.had != api.Approved && m.had != api.SettingUp }
 
-// nodesOfOut are the live nodes of machines that are out: few, whatever the
-// fleet's size.
+// nodesOfOut selects the live nodes of pending and disabled machines. There are few,
+// regardless of fleet size.
 var nodesOfOut = define("nodes/of-out", `
 SELECT n.server_uuid, n.node_id, n.state FROM registrations r JOIN nodes n ON n.server_uuid = r.server_uuid AND n.state <> 'decommissioned'
 WHERE r.state IN ('pending', 'disabled')`)
@@ -64,7 +65,8 @@ func liveNodes(from source) (map[string]api.Node, error) {
 	return all, err
 }
 
-// listedAs is comesAs for a list, which leaves nodes of the past out.
+// listedAs predicts a machine's enrollment outcome for a listing. It ignores
+// decommissioned nodes.
 func listedAs(r *registration, live api.Node, buried *api.Expunged) *api.EnrollmentOutcome {
 	m := &machine{uuid: r.ServerUUID, reg: r, had: r.State, node: live}
 	if !m.out() {

@@ -22,8 +22,8 @@ ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = exclu
 
 const rootPurpose = "root-password"
 
-// SetRootPassword keeps the hash of a machine's root password, encrypted. It is
-// never shown again, and leaves only with a boot of that machine.
+// SetRootPassword stores the encrypted hash of a machine's root password. The hash is
+// never displayed, and is released only to a boot of that machine.
 func (s *Store) SetRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
 	var set api.RootPasswordSet
 	hash, err := s.rootHash(p)
@@ -39,12 +39,12 @@ func (s *Store) SetRootPassword(ctx context.Context, now time.Time, by api.Calle
 			if m.had == lifecycle.NoRegistration {
 				return unknownMachine(serverUUID)
 			}
-			p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s, and only a member of the fleet has one: set it once the machine is approved", serverUUID, m.had)
+			p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", serverUUID, m.had)
 			p.State = string(m.had)
 			return p
 		}
 		if m.tomb != nil {
-			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and boots nothing of ours", serverUUID)
+			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", serverUUID)
 		}
 		nonce, err := s.random(s.vault.seals.NonceSize())
 		if err != nil {
@@ -59,18 +59,18 @@ func (s *Store) SetRootPassword(ctx context.Context, now time.Time, by api.Calle
 	return set, err
 }
 
-// rootHash is the hash that was given, or of the password that was.
+// rootHash validates the given hash, or hashes the given password.
 func (s *Store) rootHash(p api.RootPassword) (string, error) {
 	switch {
 	case (p.Password == "") == (p.Hash == ""):
-		return "", api.Invalid("password", "either a password or its hash is needed, and not both")
+		return "", api.Invalid("password", "give either a password or its hash, not both")
 	case p.Hash != "":
 		if !cryptHash.MatchString(p.Hash) {
-			return "", api.Invalid("hash", "this is not a SHA-512 crypt(3) hash: $6$SALT$ and 86 letters, without rounds=, as mkpasswd -m sha-512 or openssl passwd -6 prints it")
+			return "", api.Invalid("hash", "not a SHA-512 crypt(3) hash: expected $6$SALT$ and 86 characters, without rounds=, as printed by mkpasswd -m sha-512 or openssl passwd -6")
 		}
 		return p.Hash, nil
 	case len(p.Password) < 8 || len(p.Password) > 128 || !api.Printable(p.Password):
-		return "", api.Invalid("password", "a root password has 8 to 128 bytes, on one line")
+		return "", api.Invalid("password", "a root password must be one line of 8 to 128 bytes")
 	}
 	b, err := s.random(16)
 	if err != nil {
@@ -83,7 +83,7 @@ func (s *Store) rootHash(p api.RootPassword) (string, error) {
 	return sha512crypt(p.Password, string(salt)), nil
 }
 
-// ClearRootPassword forgets it; that there was none is success.
+// ClearRootPassword deletes a machine's root password. It succeeds if there is none.
 func (s *Store) ClearRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
 	return s.write(ctx, "clearing a root password", now, by, func(t *tx) error {
 		m, err := t.load(serverUUID)
@@ -100,8 +100,8 @@ func (s *Store) ClearRootPassword(ctx context.Context, now time.Time, by api.Cal
 	})
 }
 
-// passwordChanged puts it on record, and tells the booters of the machine's
-// records that there is one now, or none.
+// passwordChanged audits a root password change and republishes the machine's boot
+// records, so that booters learn of it.
 func (t *tx) passwordChanged(m *machine, action string) error {
 	seq, err := t.record(action, subject(m.uuid), nil)
 	if err != nil {
@@ -132,8 +132,8 @@ func findRootPassword(from source, uuid string) (*api.RootPasswordSet, error) {
 	return p, nil
 }
 
-// markPasswords says of the records that booters get whether their machine has
-// a root password.
+// markPasswords sets RootPassword on each enrolled boot record whose machine has a root
+// password.
 func markPasswords(from source, rs []api.BootRecord) error {
 	have := map[string]bool{}
 	err := from.each(haveRootPassword, nil, func(scan func(...any) error) error {
@@ -148,17 +148,19 @@ func markPasswords(from source, rs []api.BootRecord) error {
 	return err
 }
 
-// MarkPasswords does so for records that a booter gets ahead of the feed.
+// MarkPasswords sets RootPassword on boot records that are returned to a booter outside
+// the feed.
 func (s *Store) MarkPasswords(ctx context.Context, rs []api.BootRecord) error {
 	for _, r := range rs {
 		if r.State == api.Enrolled {
-			return s.read(ctx, "reading who has a root password", func(r *reading) error { return markPasswords(r, rs) })
+			return s.read(ctx, "listing machines with a root password", func(r *reading) error { return markPasswords(r, rs) })
 		}
 	}
 	return nil
 }
 
-// TakeRootPassword hands the hash to one boot of the machine's own enrolled NIC.
+// TakeRootPassword returns the root password hash, once per boot, for an enrolled NIC
+// of the machine.
 func (s *Store) TakeRootPassword(ctx context.Context, now time.Time, by api.Caller, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
 	var secret api.BootSecret
 	mac, err := parseMAC(mac)
@@ -166,15 +168,15 @@ func (s *Store) TakeRootPassword(ctx context.Context, now time.Time, by api.Call
 		return secret, err
 	}
 	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
-		return secret, api.Invalid("nonce", "must be the 32 hex digits that name a boot")
+		return secret, api.Invalid("nonce", "must be the 32 hex digits that identify a boot")
 	}
-	err = s.write(ctx, "handing out a root password", now, by, func(t *tx) error {
+	err = s.write(ctx, "delivering a root password", now, by, func(t *tx) error {
 		b, err := findRecord(t, mac)
 		if err != nil {
 			return err
 		}
 		if b.State != api.Enrolled || b.Mode != api.NormalMode {
-			p := api.Problemf(api.CodeConflict, "boot record %s is %s in mode %s: only the boot of an enrolled one gets a root password", mac, b.public().State, b.Mode)
+			p := api.Problemf(api.CodeConflict, "boot record %s is %s in mode %s; only a normal boot of an enrolled record receives the root password", mac, b.public().State, b.Mode)
 			p.State = string(b.public().State)
 			return p
 		}
@@ -191,10 +193,10 @@ func (s *Store) TakeRootPassword(ctx context.Context, now time.Time, by api.Call
 			return err
 		}
 		if !found || reg == nil || reg.State != api.Approved {
-			return api.Problemf(api.CodeNotFound, "machine %s of boot record %s has no root password, or is no member of the fleet now", b.ServerUUID, mac)
+			return api.Problemf(api.CodeNotFound, "machine %s of boot record %s has no root password, or is not approved", b.ServerUUID, mac)
 		}
 		if equal(last, hashed(q.Nonce)) {
-			return api.Problemf(api.CodeConflict, "this boot of %s has had its root password: it is given once", mac)
+			return api.Problemf(api.CodeConflict, "this boot of %s has already received the root password, which is delivered only once", mac)
 		}
 		hash, err := s.vault.open(sealed, ticketOwner(b.ServerUUID, rootPurpose))
 		if err != nil {

@@ -14,13 +14,13 @@ WHERE id = $1`)
 	oldSecret = define("keys/old", `SELECT old_hash, old_until FROM api_keys WHERE id = $1`)
 )
 
-// RotateKey gives a key another secret. The old one is dead at once, or good
-// for the overlap that the operator chose; one from before that is dead.
+// RotateKey gives a key a new secret. The previous secret stays valid for the requested
+// overlap, which may be zero. Any older secret is revoked.
 func (s *Store) RotateKey(ctx context.Context, now time.Time, by api.Caller, id string, q api.KeyRotation) (api.CreatedKey, error) {
 	var k api.CreatedKey
 	overlap := time.Duration(q.Overlap) * time.Second
-	if q.Overlap < 0 || q.Overlap > int(api.MaxKeyOverlap/time.Second) { // the seconds, whose product may overflow
-		return k, api.Invalid("overlap_seconds", "an overlap lasts from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
+	if q.Overlap < 0 || q.Overlap > int(api.MaxKeyOverlap/time.Second) { // compare seconds, because the Duration may overflow
+		return k, api.Invalid("overlap_seconds", "an overlap must last from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
 	}
 	err := s.write(ctx, "rotating a key", now, by, func(t *tx) error {
 		old, found, err := findKey(t, id)
@@ -29,11 +29,11 @@ func (s *Store) RotateKey(ctx context.Context, now time.Time, by api.Caller, id 
 		}
 		switch {
 		case !found:
-			return api.Problemf(api.CodeNotFound, "there is no key %.64q: it was revoked before, or never was", id)
+			return api.Problemf(api.CodeNotFound, "there is no key %.64q: it was revoked or never existed", id)
 		case old.Scope == api.ScopeAgent:
-			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s, and only the machine may ever hold its secret: disable its registration and let it register again, which makes another key", id, old.ServerUUID)
+			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s, and only that machine may hold its secret; to replace the key, disable its registration and register it again", id, old.ServerUUID)
 		case old.ExpiresAt != nil && !t.now.Before(*old.ExpiresAt):
-			return api.Problemf(api.CodeConflict, "key %s has expired: make another one", id)
+			return api.Problemf(api.CodeConflict, "key %s has expired; create a new one", id)
 		}
 		secret, hash, err := s.newSecret(keyPrefix, id)
 		if err != nil {
@@ -54,8 +54,8 @@ func (s *Store) RotateKey(ctx context.Context, now time.Time, by api.Caller, id 
 	return k, err
 }
 
-// secretEnds says when a secret of a key that is there ends: the one of now
-// with the key, the one before with the overlap. Another one is nobody's.
+// secretEnds returns when a presented secret expires: the current secret with its key,
+// the previous one at the end of the overlap. Any other secret is rejected.
 func secretEnds(from source, k api.APIKey, now, given []byte) (*time.Time, error) {
 	if equal(now, given) {
 		return k.ExpiresAt, nil

@@ -28,8 +28,8 @@ FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
 WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id`)
 )
 
-// How the audit calls what happens to secrets. It has not even a hash of one, which
-// would let a short one be guessed.
+// Audit actions for secrets. The entries do not even hold a hash of the value, which
+// would let a short secret be guessed.
 const (
 	ActionSetSecret    = "set_secret"
 	ActionRemoveSecret = "remove_secret"
@@ -37,7 +37,8 @@ const (
 
 func secretOwner(name string) string { return "secret " + name }
 
-// findSecret has version 0 when there is none.
+// findSecret returns a secret and its encrypted value. The version is 0 if it does not
+// exist.
 func findSecret(from source, name string) (x api.Secret, sealed []byte, err error) {
 	var at int64
 	_, err = from.get(getSecret, []any{name}, &x.Version, &at, &x.SetBy, &sealed)
@@ -45,7 +46,7 @@ func findSecret(from source, name string) (x api.Secret, sealed []byte, err erro
 	return x, sealed, err
 }
 
-// findUses fills in who refers to each.
+// findUses fills in the modules and nodes that refer to each secret.
 func findUses(from source, all ...*api.Secret) error {
 	wanted, err := findModules(from, modulesWanted)
 	if err != nil {
@@ -72,7 +73,8 @@ func findUses(from source, all ...*api.Secret) error {
 	return nil
 }
 
-// SetSecret seals a value, and gives each node that refers to it a new generation.
+// SetSecret encrypts and stores a value, and publishes a new generation for each node
+// that refers to it.
 func (s *Store) SetSecret(ctx context.Context, now time.Time, by api.Caller, name string, v api.SecretValue) (x api.Secret, err error) {
 	if err := v.Validate(name); err != nil {
 		return x, err
@@ -109,7 +111,7 @@ func (s *Store) SetSecret(ctx context.Context, now time.Time, by api.Caller, nam
 	return x, err
 }
 
-// Secrets are all, without their values.
+// Secrets returns all secrets, without their values.
 func (s *Store) Secrets(ctx context.Context) (all []api.Secret, err error) {
 	err = s.snapshot(ctx, "listing secrets", func(r *reading) error {
 		var found []*api.Secret
@@ -132,7 +134,7 @@ func (s *Store) Secrets(ctx context.Context) (all []api.Secret, err error) {
 	return all, err
 }
 
-// RemoveSecret forgets one that nothing refers to.
+// RemoveSecret deletes a secret. It fails if a module or node refers to it.
 func (s *Store) RemoveSecret(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.write(ctx, "removing a secret", now, by, func(t *tx) error {
 		x, _, err := findSecret(t, name)
@@ -143,11 +145,11 @@ func (s *Store) RemoveSecret(ctx context.Context, now time.Time, by api.Caller, 
 		case err != nil:
 			return err
 		case x.Version == 0:
-			return api.Problemf(api.CodeNotFound, "there is no secret %.48q: muster secret ls", name)
+			return api.Problemf(api.CodeNotFound, "there is no secret %.48q; see muster secret ls", name)
 		case len(x.Modules) > 0:
-			return secretInUse("secret %s is referred to by module %s: add a version without it, or remove the module, first", name, strings.Join(x.Modules, ", "))
+			return secretInUse("secret %s is used by module %s; first add a version without it, or remove the module", name, strings.Join(x.Modules, ", "))
 		case len(x.Nodes) > 0:
-			return secretInUse("secret %s is referred to by %s, such as %s: declare them without it first, or wait until its placements have left", name, api.Count(len(x.Nodes), "node"), titleOf(t, x.Nodes[0]))
+			return secretInUse("secret %s is used by %s, such as %s; first declare them without it, or wait until the placements that use it are removed", name, api.Count(len(x.Nodes), "node"), titleOf(t, x.Nodes[0]))
 		}
 		if err := t.change(dropSecret, name); err != nil {
 			return err
@@ -163,20 +165,20 @@ func secretInUse(format string, args ...any) error {
 	return p
 }
 
-// secretsThere refuses what refers to a secret that is not set: a slip of the pen is
-// told to who made it, and not by a fleet that fails.
+// secretsThere rejects references to secrets that do not exist, so that a typo is
+// reported to its author instead of failing across the fleet.
 func secretsThere(from source, names []string) error {
 	for _, name := range names {
 		if x, _, err := findSecret(from, name); err != nil {
 			return err
 		} else if x.Version == 0 {
-			return api.Invalid("resources", "there is no secret %s, which a template refers to: muster secret set %[1]s", name)
+			return api.Invalid("resources", "a template refers to secret %s, which does not exist; run muster secret set %[1]s", name)
 		}
 	}
 	return nil
 }
 
-// useSecrets notes what a node's newest declaration refers to.
+// useSecrets records the secrets that a node's latest declaration refers to.
 func (t *tx) useSecrets(nodeID string, names []string) error {
 	_, err := t.exec(dropSecretUses, nodeID)
 	for _, name := range names {
@@ -187,8 +189,8 @@ func (t *tx) useSecrets(nodeID string, names []string) error {
 	return err
 }
 
-// addSecrets puts what a declaration refers to beside its values. The file of one
-// that is not there fails alone, on its host, until it is set.
+// addSecrets adds the secrets that a declaration refers to to its values. A missing
+// secret is skipped, so only the file that uses it fails on the node.
 func (s *Store) addSecrets(from source, d *resource.Declaration) error {
 	for _, name := range d.Secrets() {
 		x, sealed, err := findSecret(from, name)

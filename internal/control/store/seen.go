@@ -15,9 +15,9 @@ UPDATE registrations SET last_seen = $2 WHERE server_uuid = $1 AND last_seen < $
 UPDATE nodes SET last_seen = $2 WHERE server_uuid = $1 AND state <> 'decommissioned'`)
 )
 
-// seen gathers what is true but not worth a transaction of its own: when a key
-// was last used and when a machine was last heard. A crash loses at most what
-// came since the last flush.
+// seen buffers updates that do not justify their own transaction: when keys were last
+// used, when machines were last seen, and booters' feed positions. A crash loses at
+// most the updates since the last flush.
 type seen struct {
 	mu       sync.Mutex
 	keys     map[string]time.Time
@@ -25,11 +25,11 @@ type seen struct {
 	booters  map[string]position
 }
 
-// A position is how far a booter has followed the feed, and when it said so.
+// position is a booter's feed position and the time it was reported.
 type position struct {
 	seq   int64
 	at    time.Time
-	moved bool // since the last flush
+	moved bool // changed since the last flush
 }
 
 func (s *seen) booter(name string, seq int64, now time.Time) {
@@ -55,7 +55,7 @@ func (s *seen) forget(booter string) {
 	delete(s.booters, booter)
 }
 
-// movedBooters takes those that have moved since it was asked last.
+// movedBooters returns the positions that changed since the previous call.
 func (s *seen) movedBooters() map[string]position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,12 +91,13 @@ func (s *seen) take() (keys, machines map[string]time.Time) {
 	return keys, machines
 }
 
-// Heartbeat notes that a machine lives. It writes nothing; FlushSeen does.
+// Heartbeat records in memory that a machine is alive. A periodic flush writes it to
+// the database.
 func (s *Store) Heartbeat(now time.Time, serverUUID string) {
 	s.seen.note(&s.seen.machines, serverUUID, now)
 }
 
-// LastHeard is what is known of a machine since the last flush.
+// LastHeard returns the time of a machine's latest heartbeat that has not been flushed.
 func (s *Store) LastHeard(serverUUID string) (time.Time, bool) {
 	s.seen.mu.Lock()
 	defer s.seen.mu.Unlock()
@@ -104,14 +105,14 @@ func (s *Store) LastHeard(serverUUID string) (time.Time, bool) {
 	return at, ok
 }
 
-// FlushSeen writes what was gathered, outside the audit chain.
+// FlushSeen writes the buffered timestamps and positions, without audit entries.
 func (s *Store) FlushSeen(ctx context.Context, now time.Time) error {
 	keys, machines := s.seen.take()
 	booters := s.seen.movedBooters()
 	if len(keys)+len(machines)+len(booters) == 0 {
 		return nil
 	}
-	err := s.write(ctx, "keeping when machines were last seen", now, api.SystemCaller, func(t *tx) error {
+	err := s.write(ctx, "saving last-seen times", now, api.SystemCaller, func(t *tx) error {
 		t.heard = true
 		for id, at := range keys {
 			if _, err := t.exec(keyUsed, id, micro(at)); err != nil {

@@ -13,14 +13,14 @@ import (
 	"muster.internal/api"
 )
 
-// A session is the lane's connection.
+// session is the writer's connection, with its error state.
 type session struct {
 	db      *DB
 	conn    *conn
-	trouble error // the first error of the engine: the transaction is lost
+	trouble error // first database error; once set, the transaction is lost
 }
 
-// note keeps the first error that came from the engine.
+// note records the first database error and returns err.
 func (c *session) note(err error) error {
 	if err != nil && c.trouble == nil {
 		c.trouble = err
@@ -28,7 +28,7 @@ func (c *session) note(err error) error {
 	return err
 }
 
-// point is where a test may crash the process.
+// point is a fault injection point, where a test may simulate a crash.
 func (c *session) point(name string) error {
 	if c.db.fault != nil && c.db.fault(c.conn.sql, name) != nil {
 		return c.note(errCrash)
@@ -43,12 +43,12 @@ func (c *session) do(ctx context.Context, text string) error {
 	return c.note(c.conn.do(ctx, text))
 }
 
-// checkText refuses what PostgreSQL cannot keep in a text, for both engines
-// alike. Whoever takes in text checks it with its field's name; this is the net.
+// checkText rejects, on both engines, strings that PostgreSQL cannot store as text. It
+// is a safeguard: callers should validate their input and name the field.
 func checkText(args []any) error {
 	for _, a := range args {
 		if s, ok := a.(string); ok && !keepable(s) {
-			return api.Problemf(api.CodeInvalid, "a text holds a NUL or is not UTF-8: %.40q", s)
+			return api.Problemf(api.CodeInvalid, "text contains a NUL or is not UTF-8: %.40q", s)
 		}
 	}
 	return nil
@@ -78,13 +78,13 @@ func (c *session) rows(ctx context.Context, q *query, args []any) (*sql.Rows, er
 	return r, c.note(err)
 }
 
-// A source is where rows are read from: the open transaction or a reading.
+// source runs queries. Both write transactions and reads implement it.
 type source interface {
 	get(q *query, args []any, dest ...any) (found bool, err error)
 	each(q *query, args []any, f func(scan func(...any) error) error) error
 }
 
-// A tx is one job's share of the group's transaction.
+// tx is one job's view of the batch's database transaction.
 type dbTx struct {
 	ctx   context.Context
 	c     *session
@@ -92,7 +92,7 @@ type dbTx struct {
 	by    api.Caller
 	chain chain
 	wrote bool
-	heard bool // what is written is no more than when something was heard
+	heard bool // only last-seen times were written
 }
 
 func (t *dbTx) exec(q *query, args ...any) (int64, error) {
@@ -100,8 +100,8 @@ func (t *dbTx) exec(q *query, args ...any) (int64, error) {
 	return t.c.exec(t.ctx, q, args...)
 }
 
-// change is exec for a conditional update of one row that this transaction has
-// read. If it is not there any more another process was faster.
+// change runs a conditional update of one row that this transaction has read. If no row
+// matches, another process changed it and the transaction is retried.
 func (t *dbTx) change(q *query, args ...any) error {
 	n, err := t.exec(q, args...)
 	if err == nil && n != 1 {
@@ -114,7 +114,7 @@ func (t *dbTx) change(q *query, args ...any) error {
 // had read. The transaction is retried.
 func (t *dbTx) lostRace() error { return t.c.note(errLost) }
 
-var errLost = errors.New("a row changed under the transaction that had read it")
+var errLost = errors.New("a row was modified concurrently after the transaction read it")
 
 func (t *dbTx) get(q *query, args []any, dest ...any) (bool, error) {
 	rows, err := t.c.rows(t.ctx, q, args)
@@ -133,7 +133,7 @@ func (t *dbTx) each(q *query, args []any, f func(scan func(...any) error) error)
 	return t.c.note(all(rows, f))
 }
 
-// one reads a single row; no row is not an error.
+// one scans a single row and reports whether there was one.
 func one(rows *sql.Rows, dest []any) (bool, error) {
 	defer rows.Close()
 	if !rows.Next() {
@@ -158,7 +158,7 @@ func all(rows *sql.Rows, f func(scan func(...any) error) error) error {
 	return rows.Close()
 }
 
-// A reading reads outside the lane.
+// reading runs read-only queries, independently of the writer.
 type reading struct {
 	ctx  context.Context
 	rows func(*query, []any) (*sql.Rows, error)
@@ -186,11 +186,12 @@ func (r *reading) each(q *query, args []any, f func(scan func(...any) error) err
 	return all(rows, f)
 }
 
-// readTimeout is after which a database that is connected and silent counts as
-// away: nobody else would end the wait.
+// readTimeout is how long a read waits for a connected but unresponsive database.
+// Nothing else would end the wait.
 const readTimeout = 10 * time.Second
 
-// read runs f outside a transaction: right for what one statement answers.
+// read runs f without a transaction. It suits results that come from a single
+// statement.
 func (d *DB) read(caller context.Context, name string, f func(*reading) error) error {
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
@@ -204,8 +205,8 @@ func (d *DB) read(caller context.Context, name string, f func(*reading) error) e
 	return d.reason(caller, name, d.patiently(ctx, func() error { return f(r) }))
 }
 
-// patiently reads again when the connection turns out to be dead: a pool may
-// hold several that died with their server.
+// patiently runs f and retries if the connection is dead. After a server restart, a
+// pool may hold several dead connections.
 func (d *DB) patiently(ctx context.Context, f func() error) error {
 	if err := d.engine.present(); err != nil {
 		return err
@@ -220,18 +221,19 @@ func (d *DB) patiently(ctx context.Context, f func() error) error {
 	return err
 }
 
-// reason is explain for a reading, which ends with its caller.
+// reason converts a read error for the caller. If the caller's context has ended, it
+// returns the context's error.
 func (d *DB) reason(ctx context.Context, name string, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if errors.Is(err, context.DeadlineExceeded) { // ours
+	if errors.Is(err, context.DeadlineExceeded) { // the read timeout, not the caller's deadline
 		err = errSilent
 	}
 	return d.explain(name, err)
 }
 
-var errSilent = fmt.Errorf("no answer in %s: %w", readTimeout, driver.ErrBadConn)
+var errSilent = fmt.Errorf("no response within %s: %w", readTimeout, driver.ErrBadConn)
 
 func (d *DB) prepared(ctx context.Context, q *query) (*sql.Stmt, error) {
 	if st, ok := d.reads.Load(q); ok {
@@ -248,7 +250,7 @@ func (d *DB) prepared(ctx context.Context, q *query) (*sql.Stmt, error) {
 	return st, nil
 }
 
-// snapshot runs f on one consistent state of the store.
+// snapshot runs f on a consistent snapshot of the database.
 func (d *DB) snapshot(ctx context.Context, name string, f func(*reading) error) error {
 	return d.reason(ctx, name, d.patiently(ctx, func() error { return d.snap(ctx, f) }))
 }

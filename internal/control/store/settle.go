@@ -21,14 +21,14 @@ SELECT `+nodeColumns+` FROM nodes WHERE state = 'initializing' AND policy IN ('i
 
 var anyWanted = define("modules/any-wanted", `SELECT 1 FROM modules WHERE wanted LIMIT 1`)
 
-// A sharing is what the target says of one node, where it says anything.
+// sharing is the target's view of one node.
 type sharing struct {
-	planned  bool               // there is a target, or one is about to be made
-	planning bool               // and it goes on from there
-	share    *api.BlueprintNode // nil: the target does not know it
+	planned  bool               // a target exists or is about to be created
+	planning bool               // planning is enabled
+	share    *api.BlueprintNode // nil if the node is not in the target
 }
 
-// shares tells what the target says of each node.
+// shares returns a function that looks up the target's view of a node.
 func (s *Store) shares(from source) (of func(nodeID string) sharing, err error) {
 	is, b, err := s.findTargetBlueprint(from)
 	if err != nil {
@@ -52,9 +52,9 @@ func (s *Store) shares(from source) (of func(nodeID string) sharing, err error) 
 	}, nil
 }
 
-// ripe tells whether the target agrees that an event may be raised: while it has
-// placements on a node, it alone knows what really runs there. Without a target,
-// and for a node that people declare, the store's own rows decide.
+// ripe reports whether the target allows a node transition. While the target has
+// placements on a node, only it knows what runs there. Without a target, or for a
+// manually managed node, the stored state alone decides.
 func (s sharing) ripe(n api.Node, e api.Event) bool {
 	if !s.planned || n.Manual {
 		return true
@@ -78,11 +78,11 @@ func (s sharing) ripe(n api.Node, e api.Event) bool {
 
 var settling = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
 
-// settleNodes makes true what operators want of nodes, once it can be. A node
-// that still waits for the target costs no transaction.
+// settleNodes advances nodes toward their policies where possible. A node that is still
+// waiting for the target costs no transaction.
 func (s *Store) settleNodes(ctx context.Context, now time.Time) (settled int, err error) {
 	var due []api.Node
-	if err := s.read(ctx, "looking for nodes that are to become something else", func(r *reading) error {
+	if err := s.read(ctx, "finding nodes to advance", func(r *reading) error {
 		due = due[:0]
 		if err := r.each(nodesDue, nil, func(scan func(...any) error) error {
 			n, err := scanNode(scan)
@@ -112,14 +112,14 @@ func (s *Store) settleNodes(ctx context.Context, now time.Time) (settled int, er
 	return settled, err
 }
 
-// settleAtOnce is how many nodes share a transaction: of a fleet of thousands that
-// comes at once each would wait for a commit of its own.
+// settleAtOnce is the number of nodes advanced per transaction. Without batching,
+// thousands of nodes that join together would each wait for a commit.
 const settleAtOnce = 50
 
-// settleSome settles nodes in one transaction, or, if one of them stands in the
-// way, each in its own.
+// settleSome advances nodes in one transaction. If that fails, it retries each node in
+// its own.
 func (s *Store) settleSome(ctx context.Context, now time.Time, some []api.Node) (settled int, err error) {
-	err = s.write(ctx, "settling what nodes are", now, api.SystemCaller, func(t *tx) error {
+	err = s.write(ctx, "advancing nodes", now, api.SystemCaller, func(t *tx) error {
 		settled = 0
 		for _, n := range some {
 			moved, err := t.settleNode(n.ServerUUID, false)
@@ -150,7 +150,7 @@ func (s *Store) settleSome(ctx context.Context, now time.Time, some []api.Node) 
 	return settled, err
 }
 
-// raises tells whether an event could change anything of a node.
+// raises reports whether an event could change the node.
 func raises(n api.Node, e api.Event) bool {
 	switch e {
 	case lifecycle.Confirm:
@@ -163,9 +163,9 @@ func raises(n api.Node, e api.Event) bool {
 	return n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
 }
 
-// settleNode is the control plane's part of a node's life: what an operator
-// wants becomes true once it can be. Of a node whose host has given up everything
-// nothing is left, whatever the target says.
+// settleNode applies the transitions that move a node toward its policy, as far as
+// their preconditions allow. If its agent has retired, the node can be decommissioned
+// regardless of the target.
 func (t *tx) settleNode(uuid string, gaveUp bool) (moved bool, err error) {
 	m, err := t.load(uuid)
 	if err != nil {
@@ -200,10 +200,10 @@ func (t *tx) settleNode(uuid string, gaveUp bool) (moved bool, err error) {
 	return moved, nil
 }
 
-// awaitHost tells whether a node that leaves waits for its host to give everything
-// up. No blueprint takes back what people declared, and a host without a key would
-// enforce it for ever: so it is asked to retire. That cannot be taken back once it
-// was told, and is asked only when nothing else holds the removal up.
+// awaitHost reports whether a node's removal must wait for its agent to retire, and
+// queues the retire command. No blueprint removes manually declared resources, and an
+// agent without a key would enforce them forever. A delivered retire cannot be
+// canceled, so it is queued only when nothing else blocks the removal.
 func (t *tx) awaitHost(m *machine, f lifecycle.Facts) (bool, error) {
 	id := m.node.ID
 	if o, err := findOrder(t, id, api.CommandRetire); err != nil || o != nil {
@@ -212,7 +212,7 @@ func (t *tx) awaitHost(m *machine, f lifecycle.Facts) (bool, error) {
 	if _, goes, _ := m.raiseNode(lifecycle.DecommissionNode, f); !goes {
 		return false, nil
 	}
-	if !m.node.Manual { // it may have been handed over, and told nothing else since
+	if !m.node.Manual { // it may have been handed over and still have its manual declaration
 		besidePool := func(r resource.Resource) bool { return !r.OfPool() }
 		if d, err := t.s.findDeclaration(t, id); !errors.Is(err, errSealed) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, besidePool)) {
 			return false, err

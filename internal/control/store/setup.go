@@ -13,22 +13,23 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Secrets are made in the transaction that hands them out, and leave it only
-// sealed to the machine.
+// Secrets holds a machine's setup secrets. They are generated in the transaction that
+// delivers them, and leave it only encrypted for the machine.
 type Secrets struct {
 	APIKey   string
 	ProofKey []byte
 	Tickets  setup.TicketKeys
 }
 
-// A Sealer makes what is sent to the machine of r out of its fresh secrets,
-// sealed to publicKey. It keeps none, and may be called more than once.
+// Sealer builds the setup bundle for r from its new secrets, encrypted to publicKey. It
+// must not retain the secrets, and may be called more than once.
 type Sealer func(r api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error)
 
-// TakeBundle hands out the bundle of an approved setup, once.
+// TakeBundle returns the bundle of an approved setup. A bundle can be fetched only
+// once.
 func (s *Store) TakeBundle(ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer) (api.TakenBundle, error) {
 	var taken api.TakenBundle
-	err := s.write(ctx, "taking a setup bundle", now, by, func(t *tx) error {
+	err := s.write(ctx, "fetching a setup bundle", now, by, func(t *tx) error {
 		m, err := t.load(serverUUID)
 		if err != nil {
 			return err
@@ -58,7 +59,7 @@ func (s *Store) TakeBundle(ctx context.Context, now time.Time, by api.Caller, se
 		if err := t.save(m, next, seq); err != nil {
 			return err
 		}
-		return t.appendLines(m.uuid, []api.SetupStep{{At: t.now, Step: "taken", Text: "the booter takes the sealed bundle"}}, 0)
+		return t.appendLines(m.uuid, []api.SetupStep{{At: t.now, Step: "taken", Text: "the booter fetched the sealed bundle"}}, 0)
 	})
 	return taken, err
 }
@@ -89,8 +90,8 @@ func (t *tx) mintSecrets(m *machine) (v Secrets, err error) {
 	return v, nil
 }
 
-// SetupComplete ends a setup that worked: the registration is approved, its
-// records enrolled, its node and disks adopted, all at once.
+// SetupComplete finishes a successful setup. In one transaction it approves the
+// registration, enrolls its boot records, and adopts its node and disks.
 func (s *Store) SetupComplete(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
 	macs, err := parseMACs(o.MACs)
 	if err != nil {
@@ -122,9 +123,9 @@ func (s *Store) SetupComplete(ctx context.Context, now time.Time, by api.Caller,
 	})
 }
 
-// leaveOut drops the cards of another machine that claims the same UUID: a card
-// that was seen to boot, and that the machine itself did not report, is its own
-// only if its firmware told the machine's serial number too.
+// leaveOut drops the NICs of another machine that uses the same UUID. A NIC that was
+// seen booting, but that the machine did not report, counts as its own only if the
+// firmware sent the machine's serial number too.
 func (m *machine) leaveOut(macs []string) []string {
 	foreign := func(b *record) bool {
 		if b.ServerUUID == m.uuid || slices.Contains(m.reg.MACs, b.MAC) {
@@ -146,9 +147,9 @@ func (m *machine) leaveOut(macs []string) []string {
 var machineByMAC = define("registrations/other-by-mac", `
 SELECT server_uuid FROM registrations WHERE server_uuid <> $1 AND macs LIKE $2 LIMIT 1`)
 
-// unclaimed leaves out the NICs that another machine says are its own. Which
-// NICs asked to boot under a UUID is hearsay: anybody on the segment can ask in
-// the name of two machines, and would tie one's record to the other.
+// unclaimed drops the NICs that another machine has reported as its own. The UUID in a
+// boot request is untrusted: anyone on the segment could combine one machine's MAC with
+// another's UUID and so bind the record to the wrong machine.
 func (t *tx) unclaimed(uuid string, macs []string) ([]string, error) {
 	var left []string
 	for _, mac := range macs {
@@ -169,7 +170,7 @@ func parseMACs(macs []string) ([]string, error) {
 	for _, m := range macs {
 		c, err := api.ParseMAC(m)
 		if errors.Is(err, api.ErrNotNICAddress) {
-			continue // of a card that was given none yet
+			continue // a NIC that has no address yet
 		}
 		if err != nil {
 			return nil, api.Invalid("macs", "%v", err)
@@ -179,7 +180,8 @@ func parseMACs(macs []string) ([]string, error) {
 	return canonical, nil
 }
 
-// join is the one place where a setup's end meets boot records, node and disks.
+// join saves the end of a successful setup. It is the only place where that updates
+// boot records, node and disks.
 func (t *tx) join(m *machine, next lifecycle.State, e api.Event, macs []string, log string) error {
 	old := m.look()
 	var enrolled []string
@@ -206,8 +208,8 @@ func (t *tx) join(m *machine, next lifecycle.State, e api.Event, macs []string, 
 	return t.save(m, next, seq)
 }
 
-// tail is the last part of what a script said, at most n bytes. Lines that
-// carry the proof are left out.
+// tail returns at most the last n bytes of a script's output, redacted and without the
+// lines that carry the proof.
 func tail(log string, n int) string {
 	var lines []string
 	for _, l := range strings.Split(strings.ToValidUTF8(log, "\ufffd"), "\n") {
@@ -222,14 +224,14 @@ func tail(log string, n int) string {
 	return strings.ReplaceAll(inventory.RedactLine(log), "\x00", "\ufffd")
 }
 
-// SetupFailed ends a setup that did not work: back to awaiting_setup, and no
-// key is left.
+// SetupFailed ends a failed setup. The registration returns to awaiting_setup and its
+// keys are revoked.
 func (s *Store) SetupFailed(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
 	reason := setup.CutReason(inventory.RedactLine(o.Reason))
 	if reason == "" {
 		reason = "the setup failed and gave no reason"
 	}
-	return s.write(ctx, "failing a setup", now, by, func(t *tx) error {
+	return s.write(ctx, "recording a failed setup", now, by, func(t *tx) error {
 		m, err := t.load(serverUUID)
 		if err != nil {
 			return err
@@ -242,8 +244,8 @@ func (s *Store) SetupFailed(ctx context.Context, now time.Time, by api.Caller, s
 	})
 }
 
-// Refresh hears the installed machine itself, with its bound key. It is the
-// other way out of setting_up.
+// Refresh processes a report from an installed machine, authenticated with its agent
+// key. It can also complete a setup, if the booter's report of success has not arrived.
 func (s *Store) Refresh(ctx context.Context, now time.Time, by api.Caller, q api.RefreshRequest) (api.Registration, error) {
 	var what said
 	var err error
@@ -262,7 +264,7 @@ func (s *Store) Refresh(ctx context.Context, now time.Time, by api.Caller, q api
 			return err
 		}
 		if m.had == lifecycle.NoRegistration || m.reg.BoundKeyID != by.KeyID || m.reg.credential != lifecycle.Live {
-			return unauthenticated() // revoked since it was checked
+			return unauthenticated() // revoked since the request was authenticated
 		}
 		if err := t.refresh(m, q, what); err != nil {
 			return err
@@ -312,7 +314,8 @@ func (t *tx) refresh(m *machine, q api.RefreshRequest, what said) error {
 	return t.confirm(m, len(what.redacted) > 0)
 }
 
-// confirm lets a node serve once its inventory is in, unless a target says when.
+// confirm puts an initializing node into service once its inventory has arrived, unless
+// the target must allow that first.
 func (t *tx) confirm(m *machine, arrived bool) error {
 	if m.node.State != api.NodeInitializing {
 		return nil
@@ -322,7 +325,7 @@ func (t *tx) confirm(m *machine, arrived bool) error {
 	}
 	next, changed, err := m.raise(lifecycle.Confirm, lifecycle.Facts{Inventory: arrived})
 	if api.IsCode(err, api.CodeConflict) || err == nil && !changed {
-		return nil // not yet, or long since
+		return nil // not ready yet, or already confirmed
 	}
 	if err != nil {
 		return err

@@ -30,14 +30,15 @@ func sharedRows(from source) ([]api.SharedIdentity, error) {
 	return rows, err
 }
 
-// shared is everything that is no evidence, as it stands in the open
-// transaction.
+// shared returns the identity values that many machines share, which do not count as
+// evidence.
 func (t *tx) shared() (*inventory.Shared, error) {
 	rows, err := sharedRows(t)
 	return inventory.BuiltinShared().With(rows), err
 }
 
-// SharedIdentities lists values that are no evidence.
+// SharedIdentities returns the built-in and operator-defined values that do not count
+// as identity evidence.
 func (s *Store) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
 	all := inventory.BuiltinShared().Rows()
 	err := s.read(ctx, "listing shared identities", func(r *reading) error {
@@ -48,7 +49,7 @@ func (s *Store) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, err
 	return all, err
 }
 
-// sharedValue is a value as it is kept; what is wrong names its field.
+// sharedValue validates a shared identity value and returns its canonical form.
 func sharedValue(kind api.SharedKind, value string) (string, error) {
 	if err := api.OneOf("kind", kind, api.SharedKinds); err != nil {
 		return "", err
@@ -60,7 +61,8 @@ func sharedValue(kind api.SharedKind, value string) (string, error) {
 	return v, nil
 }
 
-// AddSharedIdentity says that a value is no evidence. Repeating it succeeds.
+// AddSharedIdentity marks a value as shared, so that it does not count as identity
+// evidence. It is idempotent.
 func (s *Store) AddSharedIdentity(ctx context.Context, now time.Time, by api.Caller, a api.SharedIdentity) (api.SharedIdentity, error) {
 	value, err := sharedValue(a.Kind, a.Value)
 	if err != nil {
@@ -80,8 +82,8 @@ func (s *Store) AddSharedIdentity(ctx context.Context, now time.Time, by api.Cal
 	return a, err
 }
 
-// RemoveSharedIdentity makes a value evidence again; those that come with
-// muster stay.
+// RemoveSharedIdentity makes a value count as evidence again. Built-in values cannot be
+// removed.
 func (s *Store) RemoveSharedIdentity(ctx context.Context, now time.Time, by api.Caller, kind api.SharedKind, value string) error {
 	v, err := sharedValue(kind, value)
 	if err != nil {
@@ -95,7 +97,7 @@ func (s *Store) RemoveSharedIdentity(ctx context.Context, now time.Time, by api.
 		if n == 0 {
 			for _, r := range inventory.BuiltinShared().Rows() {
 				if r.Kind == kind && r.Value == v {
-					return api.Problemf(api.CodeConflict, "%s %s comes with muster and stays", kind, v)
+					return api.Problemf(api.CodeConflict, "cannot remove %s %s: it is built in", kind, v)
 				}
 			}
 			return nil

@@ -13,9 +13,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Sight takes in what a booter saw on the wire, applies the boot policy, and
-// returns the records it led to. A sighting that cannot be read is refused
-// whole: the booter checks before it reports.
+// Sight records the boot requests that a booter saw, applies the boot policy, and
+// returns the resulting boot records. One invalid sighting rejects the whole call,
+// since booters validate before they report.
 func (s *Store) Sight(ctx context.Context, now time.Time, by api.Caller, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	if err := checkLines("booter", booter); err != nil {
 		return nil, err
@@ -29,7 +29,7 @@ func (s *Store) Sight(ctx context.Context, now time.Time, by api.Caller, booter 
 		v.MAC = mac
 		v.ServiceTag = strings.TrimSpace(v.ServiceTag)
 		if len(v.ServiceTag) > 64 || !api.Printable(v.ServiceTag) {
-			v.ServiceTag = "" // firmware says what it likes; this is not a tag
+			v.ServiceTag = "" // firmware data is untrusted; ignore an invalid tag
 		}
 		if id, err := api.ParseUUID(v.UUID); err == nil {
 			v.UUID = id
@@ -39,7 +39,7 @@ func (s *Store) Sight(ctx context.Context, now time.Time, by api.Caller, booter 
 		canonical[i] = v
 	}
 	var found []api.BootRecord
-	err := s.write(ctx, "taking in sightings", now, by, func(t *tx) error {
+	err := s.write(ctx, "recording sightings", now, by, func(t *tx) error {
 		found = found[:0]
 		policy, err := findPolicy(t)
 		if err != nil {
@@ -65,18 +65,18 @@ func (s *Store) Sight(ctx context.Context, now time.Time, by api.Caller, booter 
 	return found, err
 }
 
-// admission is the boot policy at work in one transaction.
+// admission applies the boot policy within one transaction.
 type admission struct {
 	t      *tx
 	policy api.BootPolicy
 	booter string
-	taken  map[netip.Addr]bool // every reserved address, once it was asked for
+	taken  map[netip.Addr]bool // all reserved addresses, loaded on first use
 	shared *inventory.Shared
-	noise  *noise   // once it was asked for
-	hosts  []string // booters' own addresses, likewise
+	noise  *noise   // loaded on first use
+	hosts  []string // the booters' own addresses, loaded on first use
 }
 
-// sight moves one record as far as the rows let it.
+// sight applies one sighting, advancing its record as far as the lifecycle rules allow.
 func (a *admission) sight(v api.Sighting) (*record, error) {
 	r, err := findRecord(a.t, v.MAC)
 	if err != nil {
@@ -85,7 +85,7 @@ func (a *admission) sight(v api.Sighting) (*record, error) {
 	fresh := r.stored == lifecycle.Unseen
 	if fresh {
 		if room, err := a.roomForCard(); err != nil || !room {
-			return nil, err // muster boot limits says so
+			return nil, err // over quota; muster boot limits shows this
 		}
 	}
 	next, err := r.raise(lifecycle.Sight, lifecycle.Facts{})
@@ -119,7 +119,7 @@ func (a *admission) sight(v api.Sighting) (*record, error) {
 		}
 	}
 	if e == "" && !fresh && !tagged && !identified {
-		// Nothing is new but that it lives.
+		// Only the last-seen data changed, so write no audit entry.
 		_, err := a.t.exec(recordSeen, r.MAC, micro(at), r.Arch, r.SeenUUID)
 		return r, err
 	}
@@ -129,7 +129,7 @@ func (a *admission) sight(v api.Sighting) (*record, error) {
 	return r, a.put(r, e)
 }
 
-// put writes the record down with its audit entry.
+// put writes the record and its audit entry.
 func (a *admission) put(r *record, e api.Event) error {
 	seq, err := a.t.record(string(e), recordSubject(r.MAC), detail{
 		"state": r.State, "address": r.Address, "network": r.Network, "service_tag": r.ServiceTag, "uuid": r.SeenUUID,
@@ -140,9 +140,9 @@ func (a *admission) put(r *record, e api.Event) error {
 	return a.t.putRecord(r, seq)
 }
 
-// admit tries what the policy may do with a discovered record, in order. It
-// returns the event that happened, or none; sight when all that is new is the
-// reason for serving nothing.
+// admit tries the policy's transitions on a discovered record, in order. It returns the
+// event that was applied, or "". It returns the sight event if only the reason for not
+// serving the NIC changed.
 func (a *admission) admit(r *record, net *api.AdminNetwork) (api.Event, error) {
 	f := lifecycle.Facts{AutoEnroll: a.policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
 	f.OnAllowlist, f.TagWanted = a.allowed(r)
@@ -159,7 +159,7 @@ func (a *admission) admit(r *record, net *api.AdminNetwork) (api.Event, error) {
 	second := lifecycle.StartProbe
 	if r.probeSince != nil {
 		if f.TagWanted {
-			return "", nil // its tag is still to come
+			return "", nil // still waiting for its service tag
 		}
 		second = lifecycle.Dismiss
 	}
@@ -213,14 +213,15 @@ func (a *admission) apply(r *record, e api.Event, next lifecycle.Boot, net *api.
 	}
 	switch e {
 	case lifecycle.StartProbe:
-		r.probeSince, r.Note = &a.t.now, "waiting for its first boot to tell its service tag"
+		r.probeSince, r.Note = &a.t.now, "waiting for its first boot to report its service tag"
 	case lifecycle.Dismiss:
 		r.Note = note
 	}
 	r.Probe = r.probeSince != nil
 }
 
-// raise asks the rows what becomes of a record on its own.
+// raise returns the state that results from applying an event to the record alone,
+// without its machine.
 func (r *record) raise(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
 	next, err := lifecycle.Apply(lifecycle.State{Boots: []lifecycle.Boot{r.look(r.ServerUUID)}}, e, 0, f)
 	var no *lifecycle.Refusal
@@ -233,8 +234,8 @@ func (r *record) raise(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
 	return next.Boots[0], nil
 }
 
-// allowed tells whether the allowlist admits the record, and whether that
-// hangs on a service tag that is not known.
+// allowed reports whether the allowlist admits the record, and whether the answer
+// depends on a service tag that is not known yet.
 func (a *admission) allowed(r *record) (on, tagWanted bool) {
 	if len(a.policy.Allow) == 0 {
 		return true, false
@@ -250,10 +251,10 @@ func (a *admission) allowed(r *record) (on, tagWanted bool) {
 	return false, tags && r.ServiceTag == ""
 }
 
-const awaitsUUID = "its UUID is on many boards: waiting for its first boot to tell its serial number, which another is derived from"
+const awaitsUUID = "its UUID is shared by many boards; waiting for its first boot to report its serial number, from which a unique UUID is derived"
 
-// identify sees to it that a machine whose firmware says what many do is told a
-// UUID of its own. It is derived once and kept.
+// identify assigns a unique UUID to a machine whose firmware reports a vendor default.
+// The UUID is derived once and stored.
 func (a *admission) identify(r *record, v api.Sighting) (changed bool, err error) {
 	row, is := a.shared.UUID(v.UUID)
 	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !is && !r.AwaitsUUID {
@@ -271,7 +272,7 @@ func (a *admission) identify(r *record, v api.Sighting) (changed bool, err error
 	if own == "" && (v.Script || v.ServiceTag != "") {
 		own, _ = a.shared.Own(v.ServiceTag, r.MAC)
 		if own == "" {
-			r.Note = fmt.Sprintf("its UUID is on many boards (%s), and neither serial number nor MAC address is its own: muster boot set %s --uuid UUID", row.Vendor, r.MAC)
+			r.Note = fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC)
 		}
 	}
 	if own != "" {
@@ -282,8 +283,8 @@ func (a *admission) identify(r *record, v api.Sighting) (changed bool, err error
 	return was != r.AwaitsUUID || note != r.Note || own != "", nil
 }
 
-// known is the machine that has named a card as its own, if the card is one
-// machine's.
+// known returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
+// or has no single owner.
 func (a *admission) known(mac string) (uuid string, err error) {
 	if _, is := a.shared.MAC(mac); is {
 		return "", nil
@@ -291,7 +292,8 @@ func (a *admission) known(mac string) (uuid string, err error) {
 	return a.t.holderOf(mac)
 }
 
-// holderOf is the only known machine with a card; empty: none has it, or several do.
+// holderOf returns the UUID of the only registered machine that has a NIC, or "" if
+// none or several do.
 func (t *tx) holderOf(mac string) (uuid string, err error) {
 	n := 0
 	err = t.each(evidenceHolders, []any{"mac", mac}, func(scan func(...any) error) error {

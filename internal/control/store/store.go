@@ -1,17 +1,15 @@
-// Package store keeps muster's state in SQL: an embedded SQLite file by
-// default, PostgreSQL when several control planes share it. One text of SQL
-// serves both.
+// Package store keeps muster's state in SQL: an embedded SQLite file by default, or
+// PostgreSQL when several replicas share it. The same SQL runs on both.
 //
-// Exported methods own their transaction; lower-case functions take the open
-// one. A change, its audit entry and its position in the change feed are one
-// transaction, and the audit's sequence is the feed's: gapless, in commit
-// order. Heartbeats and sightings of what is known stay out of it.
+// A change and its audit entry are written in one transaction. The audit sequence is
+// also the change feed: it has no gaps and follows commit order. Heartbeats and
+// repeated sightings are not audited.
 //
-// The store never decides what may happen to a machine: it loads what package
-// lifecycle looks at, applies the event, and writes the difference as a
-// conditional update. It never reads the clock (time is an argument) and never
-// keeps a secret in the clear: what can be asked for again is hashed, what
-// must be read again is encrypted with the master key.
+// The store does not decide which transitions are allowed. It loads a machine, applies
+// the event with package lifecycle, and writes the difference as a conditional update.
+// It never reads the clock, since time is an argument. It never stores a secret in the
+// clear: secrets that are only verified are hashed, and those that must be read back
+// are encrypted with the master key.
 package store
 
 import (
@@ -28,23 +26,25 @@ import (
 	"muster.internal/api"
 )
 
-// Options say where the store is and what it works with.
+// Options configures a store.
 type Options struct {
 	// URL is postgres://… (or postgresql://…), the path of a SQLite file, or
 	// memory:NAME.
 	URL string
-	// MasterKey (32 bytes) encrypts ticket keys and keys the hash of claim
-	// codes. Losing it loses those, and nothing else.
+	// MasterKey is 32 bytes. It encrypts stored secrets and declarations, and keys the
+	// hash of claim codes. Losing it loses only those.
 	MasterKey []byte
-	// Dice is where secrets and ids come from; nil means crypto/rand.
+	// Dice is the source of randomness for secrets and IDs. If nil, crypto/rand is
+	// used.
 	Dice io.Reader
-	// Log hears the causes that callers are not told; nil discards them.
+	// Log receives the error causes that are hidden from callers. If nil, they are
+	// discarded.
 	Log *slog.Logger
 
-	anyMaster bool // do not compare the master key
+	anyMaster bool // skip verifying the master key
 }
 
-// A Store is open until Close. Its methods may be called from any goroutine.
+// Store is an open database. It is safe for concurrent use.
 type Store struct {
 	*DB
 	vault vault
@@ -53,7 +53,7 @@ type Store struct {
 	diceMu sync.Mutex
 
 	seen seen
-	// target is the blueprint that was the target last, decoded.
+	// target caches the most recent target blueprint.
 	target atomic.Pointer[api.Blueprint]
 
 	chance chance

@@ -9,16 +9,16 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// The condition makes a node leave the machine that it was on, once.
+// The condition ensures that a node moves from its old machine only once.
 var handNode = define("nodes/hand", `
 UPDATE nodes SET server_uuid = $2, state = $4, seq = $5 WHERE node_id = $1 AND server_uuid = $3 AND state <> 'decommissioned'`)
 
-// takeOver lets other hardware in as the node that its token names. The machine
-// that was the node is out in the same transaction: there is no moment at which
-// both are. Refused is what the machine is told when what it leads to is kept.
+// takeOver enrolls different hardware as the node that its token names. The old machine
+// is removed in the same transaction, so the two are never both that node. A rejection
+// is returned separately from err when its side effects must be committed.
 func (t *tx) takeOver(old, m *machine, sh *inventory.Shared, e enrolment, q api.EnrollRequest, what said) (reply api.EnrollReply, refused, err error) {
-	// The cards and disks of the hardware that it replaces are no evidence
-	// against it: a new board may hold them all.
+	// Ignore conflicts with the replaced machine: a new board may carry all its NICs
+	// and disks.
 	incumbent, verdict, err := t.judge(m, sh, what, old.uuid)
 	if err != nil {
 		return reply, nil, err
@@ -42,24 +42,24 @@ func (t *tx) takeOver(old, m *machine, sh *inventory.Shared, e enrolment, q api.
 	if err := t.settledIn(m, bootMACOf(what)); err != nil {
 		return reply, nil, err
 	}
-	if old, err = t.load(old.uuid); err != nil { // what it showed of a newcomer is gone
+	if old, err = t.load(old.uuid); err != nil { // reload: its conflict entry may have been removed
 		return reply, nil, err
 	}
 	as := api.EnrollmentOutcome{Outcome: string(lifecycle.AsReplacement), NodeID: e.AsNode,
-		Reason: fmt.Sprintf("it is node %s now, with its placements, disks and labels; machine %s, which was that node, is out and its key is dead", e.AsNode, old.uuid)}
+		Reason: fmt.Sprintf("it is now node %s, with its placements, disks and labels; the node's previous machine %s has left the fleet and its key is revoked", e.AsNode, old.uuid)}
 	was, layout := old.uuid, old.reg.DiskLayout
 	n := old.node
 	if err := t.supersede(old, f, m.uuid, e, what); err != nil {
 		return reply, nil, err
 	}
 	n.ServerUUID, n.State = m.uuid, next.NodeState
-	m.node, m.disks = n, nil // they come with their node, and nothing of them changes
+	m.node, m.disks = n, nil // the disks move with their node, unchanged
 	m.reg.NodeID, m.reg.DiskLayout, m.reg.RefreshedAt = n.ID, layout, nil
 	reply, err = t.redeem(m, next, redemption{event: lifecycle.TakeOver, token: e, request: q, what: what, as: as, replaces: was})
 	return reply, nil, err
 }
 
-// supersede takes the node from the machine that it was, which is out.
+// supersede detaches a node from its old machine and revokes that machine's access.
 func (t *tx) supersede(old *machine, f lifecycle.Facts, by string, e enrolment, what said) error {
 	next, _, err := old.raise(lifecycle.Supersede, f)
 	if err != nil {
@@ -96,9 +96,9 @@ func (t *tx) supersede(old *machine, f lifecycle.Facts, by string, e enrolment, 
 	return nil
 }
 
-// giveUp takes from a machine's evidence the cards and disks that the hardware
-// which replaces it reports, so that neither is taken for the other later. It
-// returns the cards.
+// giveUp removes the NICs and disks that the replacement hardware reports from a
+// machine's evidence, so that the two do not conflict later. It returns the removed
+// NICs.
 func (m *machine) giveUp(what said) (cards []string) {
 	for _, mac := range what.facts.MACs {
 		if i := m.boot(mac); slices.Contains(m.reg.MACs, mac) || i >= 0 && m.boots[i].ServerUUID == m.uuid {
@@ -111,12 +111,12 @@ func (m *machine) giveUp(what said) (cards []string) {
 	return cards
 }
 
-// busy says why hardware cannot become the node that its token names.
+// busy explains a rejected takeover by a machine that is already a live node.
 func (m *machine) busy(e enrolment, old *machine, err error) error {
 	if m.node.ID == "" || m.node.State == api.NodeDecommissioned {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "enrolment token %s is for node %s, which is machine %s, and this is machine %s, which is live node %s itself: have node %s decommissioned first, or redeem a token for that node (muster token issue --as %s)",
+	p := api.Problemf(api.CodeConflict, "enrollment token %s is for node %s (machine %s), but this machine, %s, is already live node %s; decommission node %s first, or redeem a token for that node (muster token issue --as %s)",
 		e.ID, old.node.Title(), old.uuid, m.uuid, m.node.Title(), m.node.Title(), api.ShortID(m.node.ID))
 	p.State = string(m.had)
 	return p

@@ -19,7 +19,7 @@ var (
 INSERT INTO enrolment_tokens (`+enrolmentColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
 	getEnrolment  = define("enrolment-tokens/get", `SELECT `+enrolmentColumns+` FROM enrolment_tokens WHERE id = $1`)
 	enrolmentsAll = define("enrolment-tokens/list", `SELECT `+enrolmentColumns+` FROM enrolment_tokens ORDER BY created_at DESC, id`)
-	// The condition makes a token single-use, whoever has read it before.
+	// The condition makes a token single-use, even with concurrent redemptions.
 	useEnrolment = define("enrolment-tokens/use", `
 UPDATE enrolment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
@@ -29,7 +29,7 @@ UPDATE enrolment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND u
 	nodeByID = define("nodes/get", `SELECT `+nodeColumns+` FROM nodes WHERE node_id = $1`)
 )
 
-// An enrolment is a token's row.
+// enrolment is the row of an enrollment token.
 type enrolment struct {
 	api.EnrollmentToken
 	secretHash, nonceHash []byte
@@ -65,10 +65,10 @@ func findEnrolment(from source, id string, now time.Time) (e enrolment, found bo
 
 func enrolmentSubject(id string) string { return "enrolment-token/" + id }
 
-// EnrolmentTokens lists every token, newest first, without secrets.
+// EnrolmentTokens returns every enrollment token, newest first, without secrets.
 func (s *Store) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.EnrollmentToken, error) {
 	ts := []api.EnrollmentToken{}
-	err := s.read(ctx, "listing enrolment tokens", func(r *reading) error {
+	err := s.read(ctx, "listing enrollment tokens", func(r *reading) error {
 		ts = ts[:0]
 		return r.each(enrolmentsAll, nil, func(scan func(...any) error) error {
 			e, err := scanEnrolment(scan, now)
@@ -79,20 +79,20 @@ func (s *Store) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.Enrol
 	return ts, err
 }
 
-// IssueEnrolmentToken makes a token and returns its secret, which is kept
-// nowhere. A node that it names must be there.
+// IssueEnrolmentToken creates an enrollment token and returns its secret, which is not
+// stored. If the token names a node, that node must be live.
 func (s *Store) IssueEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
 	life := time.Duration(n.ExpiresIn) * time.Second
 	switch {
 	case n.ExpiresIn == 0:
 		life = api.DefaultEnrollmentTokenTTL
 	case n.ExpiresIn < 60 || n.ExpiresIn > int(api.MaxEnrollmentTokenTTL/time.Second):
-		return issued, nil, api.Invalid("expires_in_seconds", "a token lasts from a minute to 30 days (2592000 s)")
+		return issued, nil, api.Invalid("expires_in_seconds", "a token's lifetime must be from a minute to 30 days (2592000 s)")
 	}
 	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
-		return issued, nil, api.Invalid("comment", "a comment is one line of at most 200 bytes")
+		return issued, nil, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
 	}
-	err = s.write(ctx, "issuing an enrolment token", now, by, func(t *tx) error {
+	err = s.write(ctx, "issuing an enrollment token", now, by, func(t *tx) error {
 		issued, secret, err = t.issue(n, life)
 		return err
 	})
@@ -106,7 +106,7 @@ func (t *tx) issue(n api.IssueEnrollmentTokenRequest, life time.Duration) (issue
 			return issued, nil, err
 		}
 		c := m.comesAs(true)
-		c.Reason = fmt.Sprintf("machine %s would be node %s again; any other hardware takes the node over, with its placements, disks and labels, and machine %s is out, its key dead", m.uuid, n.AsNode, m.uuid)
+		c.Reason = fmt.Sprintf("machine %s would be node %s again; any other hardware takes over the node, with its placements, disks and labels, and machine %s leaves the fleet with its key revoked", m.uuid, n.AsNode, m.uuid)
 		issued.EnrollmentOutcome = &c
 	}
 	id, err := t.s.newID()
@@ -125,7 +125,8 @@ func (t *tx) issue(n api.IssueEnrollmentTokenRequest, life time.Duration) (issue
 	return issued, secret, err
 }
 
-// named finds the machine of a node that a token names, as long as it is there.
+// named loads the machine of the node that a token names. The node must not be
+// decommissioned or expunged.
 func (t *tx) named(node string) (*machine, error) {
 	var n api.Node
 	if err := t.each(nodeByID, []any{node}, func(scan func(...any) error) (err error) {
@@ -135,32 +136,32 @@ func (t *tx) named(node string) (*machine, error) {
 		return nil, err
 	}
 	if n.ID == "" {
-		return nil, api.Invalid("as_node", "there is no node %.64q: muster node ls shows them", node)
+		return nil, api.Invalid("as_node", "there is no node %.64q; list nodes with muster node ls", node)
 	}
 	if n.State == api.NodeDecommissioned {
-		return nil, api.Problemf(api.CodeConflict, "node %s is decommissioned: its machine can only come in as a new node, by a token that names none", n.Title())
+		return nil, api.Problemf(api.CodeConflict, "node %s is decommissioned; its machine can only enroll as a new node, with a token that names no node", n.Title())
 	}
 	if n.Policy == api.PolicyExpunged {
-		return nil, api.Problemf(api.CodeConflict, "node %s is expunged: nothing comes in as that node again; have its machine readmitted (muster registration readmit %s), and let it in as a new one", n.Title(), n.ServerUUID)
+		return nil, api.Problemf(api.CodeConflict, "node %s is expunged and cannot be enrolled again; readmit its machine (muster registration readmit %s), and enroll it as a new node", n.Title(), n.ServerUUID)
 	}
 	return t.load(n.ServerUUID)
 }
 
-// RevokeEnrolmentToken ends a token that was not used. Revoking it again is no
-// error; one that was used has done what it could.
+// RevokeEnrolmentToken revokes an unused token. It is idempotent, and returns a
+// conflict for a used token.
 func (s *Store) RevokeEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, id string) error {
 	if !keyID.MatchString(id) {
-		return api.Invalid("id", "a token's id has 12 letters and digits, as muster token ls shows them")
+		return api.Invalid("id", "a token ID is 12 letters and digits; see muster token ls")
 	}
-	return s.write(ctx, "revoking an enrolment token", now, by, func(t *tx) error {
+	return s.write(ctx, "revoking an enrollment token", now, by, func(t *tx) error {
 		e, found, err := findEnrolment(t, id, t.now)
 		switch {
 		case err != nil:
 			return err
 		case !found:
-			return api.Problemf(api.CodeNotFound, "there is no enrolment token %s: muster token ls shows them", id)
+			return api.Problemf(api.CodeNotFound, "there is no enrollment token %s; list tokens with muster token ls", id)
 		case e.State == api.TokenUsed:
-			return api.Problemf(api.CodeConflict, "enrolment token %s was used, by machine %s: to undo that, disable the machine's registration", id, e.UsedBy)
+			return api.Problemf(api.CodeConflict, "enrollment token %s was already used by machine %s; to undo that, disable the machine's registration", id, e.UsedBy)
 		case e.RevokedAt != nil:
 			return nil
 		}
@@ -171,15 +172,15 @@ func (s *Store) RevokeEnrolmentToken(ctx context.Context, now time.Time, by api.
 	})
 }
 
-// Enrol is the token door: it lets a machine in and answers with its key. It
-// makes no boot record.
+// Enrol enrolls a machine with a token and returns its agent key. It creates no boot
+// record.
 func (s *Store) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.EnrollRequest) (reply api.EnrollReply, err error) {
 	secret, err := checkEnrol(q)
 	if err != nil {
 		return reply, err
 	}
-	// Wrong tokens are told so by a reading: guessers must not take up the lane.
-	if err := s.read(ctx, "looking at an enrolment token", func(r *reading) error {
+	// Reject wrong tokens with a read, so that guessing cannot occupy the writer.
+	if err := s.read(ctx, "checking an enrollment token", func(r *reading) error {
 		_, err := redeemable(r, q.TokenID, secret, now)
 		return err
 	}); err != nil {
@@ -193,7 +194,7 @@ func (s *Store) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.E
 		return reply, err
 	}
 	var refused error
-	err = s.write(ctx, "redeeming an enrolment token", now, by, func(t *tx) error {
+	err = s.write(ctx, "redeeming an enrollment token", now, by, func(t *tx) error {
 		reply, refused, err = t.enrol(uuid, q, secret, what)
 		return err
 	})
@@ -205,29 +206,30 @@ func (s *Store) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.E
 
 func checkEnrol(q api.EnrollRequest) (secret []byte, err error) {
 	if !keyID.MatchString(q.TokenID) {
-		return nil, api.Invalid("token_id", "a token's id has 12 letters and digits")
+		return nil, api.Invalid("token_id", "a token ID is 12 letters and digits")
 	}
 	if secret, err = base64.RawURLEncoding.DecodeString(q.Secret); err != nil || len(secret) != 32 {
-		return nil, api.Invalid("secret", "a token's secret is 32 bytes in base64url without padding")
+		return nil, api.Invalid("secret", "a token secret must be 32 bytes in base64url without padding")
 	}
 	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
-		return nil, api.Invalid("nonce", "must be 32 hex digits, drawn anew for each enrolment")
+		return nil, api.Invalid("nonce", "must be 32 hex digits, generated anew for each enrollment")
 	}
 	return secret, nil
 }
 
-// redeemable finds the token that this is the secret of, used or not.
+// redeemable returns the token that matches id and secret, whatever its state.
 func redeemable(from source, id string, secret []byte, now time.Time) (enrolment, error) {
 	e, found, err := findEnrolment(from, id, now)
 	if err == nil && (!equal(e.secretHash, hashed(string(secret))) || !found) {
-		err = api.Problemf(api.CodeUnauthenticated, "this enrolment token is not known: have an operator issue one (muster token issue)")
+		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster token issue)")
 	}
 	return e, err
 }
 
-// enrol redeems a token. Whoever does not hold the secret learns nothing; who
-// does is told exactly why not. A token that lets nobody in stays good. Refused
-// is apart from the error, because the newcomer that it leads to is kept.
+// enrol redeems a token. A caller without the secret learns nothing; a caller with it
+// gets the exact reason for a rejection. A rejected attempt does not use up the token.
+// A conflict is returned separately from err because the conflicting machine must be
+// committed.
 func (t *tx) enrol(uuid string, q api.EnrollRequest, secret []byte, what said) (reply api.EnrollReply, refused, err error) {
 	e, err := redeemable(t, q.TokenID, secret, t.now)
 	if err != nil {
@@ -265,7 +267,7 @@ func (t *tx) enrol(uuid string, q api.EnrollRequest, secret []byte, what said) (
 			return reply, nil, err
 		}
 		f.SameMachine = incumbent == nil
-	} else { // a person's word about the node's hardware, but not about others'
+	} else { // the token vouches for the node's hardware, but not for other machines' NICs
 		odd, err := t.withhold(m, sh, &what)
 		if err == nil {
 			err = t.noteOddity(m.uuid, odd, what.facts)
@@ -294,31 +296,30 @@ func (t *tx) enrol(uuid string, q api.EnrollRequest, secret []byte, what said) (
 	return reply, nil, err
 }
 
-// retriedBy tells whether the machine that redeemed the token asks again, in
-// time: the key that the lost answer held is replaced by another.
+// retriedBy reports whether this is a timely retry by the machine that redeemed the
+// token. The key in the lost response is then replaced.
 func (e *enrolment) retriedBy(m *machine, nonce string, now time.Time) bool {
 	return e.State == api.TokenUsed && e.UsedBy == m.uuid && equal(e.nonceHash, hashed(nonce)) &&
 		now.Before(e.UsedAt.Add(api.EnrollmentRetryWindow)) && m.had == api.Approved && m.reg.BoundKeyID == e.keyID
 }
 
-// spent says what became of a token that is not good any more, and how the
-// machine gets in all the same.
+// spent returns the error for a revoked, expired or used token, with the next step.
 func (e *enrolment) spent(m *machine) error {
-	p := api.Problemf(api.CodeConflict, "enrolment token %s was revoked: have an operator issue another", e.ID)
+	p := api.Problemf(api.CodeConflict, "enrollment token %s was revoked; ask an operator to issue another", e.ID)
 	switch e.State {
 	case api.TokenExpired:
-		p.Detail = fmt.Sprintf("enrolment token %s expired at %s: have an operator issue another", e.ID, e.ExpiresAt.Format(time.RFC3339))
+		p.Detail = fmt.Sprintf("enrollment token %s expired at %s; ask an operator to issue another", e.ID, e.ExpiresAt.Format(time.RFC3339))
 	case api.TokenUsed:
-		p.Detail = fmt.Sprintf("enrolment token %s was used already, by machine %s: tokens are used once; have an operator issue another", e.ID, e.UsedBy)
+		p.Detail = fmt.Sprintf("enrollment token %s was already used by machine %s; tokens are single-use, so ask an operator to issue another", e.ID, e.UsedBy)
 		if e.UsedBy == m.uuid && m.node.ID != "" {
-			p.Detail = fmt.Sprintf("enrolment token %s was used already, by this machine: if it lost the answer, have an operator issue another for its node (muster token issue --as %s)", e.ID, m.node.ID)
+			p.Detail = fmt.Sprintf("enrollment token %s was already used by this machine; if the response was lost, ask an operator to issue another for its node (muster token issue --as %s)", e.ID, m.node.ID)
 		}
 	}
 	p.State = string(e.State)
 	return p
 }
 
-// A redemption is a token that is good, and what it lets a machine in as.
+// redemption holds a validated token and the enrollment that it authorizes.
 type redemption struct {
 	event    api.Event
 	token    enrolment
@@ -326,11 +327,11 @@ type redemption struct {
 	what     said
 	as       api.EnrollmentOutcome
 	retry    bool
-	replaces string // UUID of the hardware that was the node, if it is other
+	replaces string // UUID of the node's previous machine, for a takeover
 }
 
-// redeem lets the machine in. Its node, if it takes over another's, is its own
-// already.
+// redeem completes an enrollment by token. For a takeover, the node must already be
+// attached to m.
 func (t *tx) redeem(m *machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
 	e, q, what, as := x.token, x.request, x.what, x.as
 	r := m.reg

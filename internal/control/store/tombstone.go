@@ -27,7 +27,7 @@ SELECT id, secret_hash, server_uuid, $2, FALSE FROM api_keys WHERE server_uuid =
 	booterMoved  = define("booters/moved", `UPDATE booters SET followed = $2, last_seen = $3 WHERE name = $1`)
 )
 
-// A tombstone keeps a machine out.
+// tombstone prevents an expunged machine from enrolling again.
 type tombstone struct {
 	api.Expunged
 	nodeID string
@@ -44,8 +44,7 @@ func findTombstone(from source, uuid string) (*tombstone, error) {
 	return &x, nil
 }
 
-// Tombstone is what keeps a machine out, in whichever byte order its UUID is
-// spelled; nil: nothing does.
+// Tombstone returns the tombstone for a UUID in either byte order, or nil.
 func (s *Store) Tombstone(ctx context.Context, uuid string) (*api.Expunged, error) {
 	var found *api.Expunged
 	err := s.read(ctx, "reading a tombstone", func(r *reading) error {
@@ -65,7 +64,7 @@ func (s *Store) Tombstone(ctx context.Context, uuid string) (*api.Expunged, erro
 	return found, err
 }
 
-// tombstones are all there are, by machine; an operator expunges few.
+// tombstones returns all tombstones, keyed by machine UUID. There are few.
 func tombstones(from source) (map[string]*api.Expunged, error) {
 	all := map[string]*api.Expunged{}
 	err := from.each(allTombstones, nil, func(scan func(...any) error) error {
@@ -79,9 +78,9 @@ func tombstones(from source) (map[string]*api.Expunged, error) {
 	return all, err
 }
 
-// Expunge cuts a node off for good, in one transaction: policy, registration,
-// keys, boot records, disks and placements, and a tombstone that only an
-// operator's readmit lifts.
+// ExpungeNode permanently removes a node. In one transaction it updates the policy,
+// registration, keys, boot records, disks and placements, and adds a tombstone that
+// only a readmit removes.
 func (s *Store) ExpungeNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	if err := checkReason(x.Reason); err != nil {
 		return api.NodeDetail{}, err
@@ -109,10 +108,11 @@ func (s *Store) ExpungeNode(ctx context.Context, now time.Time, by api.Caller, n
 	return s.Node(ctx, nodeID)
 }
 
-// expungedAgain lets a repetition with the same reason pass: its answer may have
-// been lost. Another reason would be lost with it, and its author should know
-// who came first. What a factory reset or a deletion ended was never expunged, and
-// whoever says so now must not believe that the machine is kept out.
+// expungedAgain handles a repeated expunge. It succeeds if the reason is the same,
+// since the first response may have been lost. A different reason would not be stored,
+// so the caller is told who expunged first. If a factory reset or deletion ended the
+// subject instead, it returns a conflict: the caller must not assume that the machine
+// is locked out.
 func (t *tx) expungedAgain(e api.Event, subject, reason string) error {
 	var at int64
 	var by, text string
@@ -122,7 +122,7 @@ func (t *tx) expungedAgain(e api.Event, subject, reason string) error {
 	}
 	what := strings.Replace(subject, "/", " ", 1)
 	if !found {
-		p := api.Problemf(api.CodeConflict, "%s ended with its node or its registration, without being expunged: nothing was changed, and nothing keeps its machine out; if the machine comes back, expunge the node it is then", what)
+		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", what)
 		p.State = string(api.PolicyExpunged)
 		return p
 	}
@@ -130,7 +130,7 @@ func (t *tx) expungedAgain(e api.Event, subject, reason string) error {
 	if err := json.Unmarshal([]byte(text), &d); err != nil || d.Reason == reason {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "%s is expunged already, since %s, by %s, for this reason: %s; nothing was changed",
+	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
 		what, fromMicro(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
 	p.State = string(api.PolicyExpunged)
 	return p
@@ -138,15 +138,16 @@ func (t *tx) expungedAgain(e api.Event, subject, reason string) error {
 
 func checkReason(reason string) error {
 	if strings.TrimSpace(reason) == "" {
-		return api.Invalid("reason", "say why: whoever asks later is told")
+		return api.Invalid("reason", "a reason is required; it is recorded and shown later")
 	}
 	if len(reason) > 512 || !api.Printable(reason) {
-		return api.Invalid("reason", "a reason is one line of at most 512 bytes")
+		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
 	}
 	return nil
 }
 
-// confirmed compares what the operator repeated.
+// confirmed checks an operator's confirmation against the machine's serial number or
+// UUID.
 func (m *machine) confirmed(said string) error {
 	want, what := m.reg.Serial, "serial number"
 	if want == "" {
@@ -177,8 +178,7 @@ func (t *tx) expunge(m *machine, next lifecycle.State, reason string) error {
 	return t.save(m, next, seq)
 }
 
-// saveTombstone writes the difference between the tombstone there is and the
-// one that the rows call for.
+// saveTombstone adds or removes the machine's tombstone to match next.
 func (t *tx) saveTombstone(m *machine, next lifecycle.State, seq int64) error {
 	switch {
 	case next.Tombstone == lifecycle.Tombstoned && m.tomb == nil:
@@ -192,8 +192,8 @@ func (t *tx) saveTombstone(m *machine, next lifecycle.State, seq int64) error {
 	return nil
 }
 
-// readmit lifts the tombstone, whether there still is a registration or not.
-// The keys that died with it stay dead.
+// readmit removes a machine's tombstone, whether or not it still has a registration.
+// Its revoked keys stay revoked.
 func (t *tx) readmit(m *machine) error {
 	next, changed, err := m.raise(lifecycle.Readmit, lifecycle.Facts{})
 	if err != nil || !changed {
@@ -206,9 +206,9 @@ func (t *tx) readmit(m *machine) error {
 	return t.save(m, next, seq)
 }
 
-// expunged tells whoever comes with a key that died with its machine so, or with
-// a certificate of it, which has no secret. It is not a guesser, and waits for
-// nothing.
+// expunged returns the error for an unknown key. If the key, or a certificate issued
+// for it, belonged to an expunged machine, the error reports that. Such a caller is not
+// guessing, and should stop retrying.
 func expunged(r source, id string, given []byte) error {
 	var hash []byte
 	var uuid string
@@ -220,16 +220,16 @@ func expunged(r source, id string, given []byte) error {
 	if given != nil && !equal(hash, given) || !found || !gone {
 		return unauthenticated()
 	}
-	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet: this key is dead for ever; once an operator has readmitted the machine, it registers again without it", uuid)
+	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; after an operator readmits the machine, register it again without the key", uuid)
 	p.Type = api.TypeExpunged
 	return p
 }
 
-// Followed notes how far a booter has followed the feed: it asks for what comes
-// after. It writes nothing; FlushSeen does.
+// Followed records a booter's feed position in memory. A periodic flush writes it to
+// the database.
 func (s *Store) Followed(now time.Time, booter string, seq int64) { s.seen.booter(booter, seq, now) }
 
-// confirmations says which booters have followed the feed to seq.
+// confirmations reports, for each booter, whether it has followed the feed up to seq.
 func (s *Store) confirmations(from source, seq int64) ([]api.BooterConfirmation, error) {
 	cs := []api.BooterConfirmation{}
 	err := from.each(bootersKnown, nil, func(scan func(...any) error) error {

@@ -9,15 +9,15 @@ import (
 	"muster.internal/api"
 )
 
-// How long a trace is kept, and how many there may be: the oldest go first.
+// Retention limits for boot traces, by age and count. The oldest are deleted first.
 const (
 	traceKeep = 14 * 24 * time.Hour
 	traceMost = 20_000
 )
 
 var (
-	// The clocks of booters differ, their own does not: a report that was
-	// overtaken by a later one of the same booter changes nothing.
+	// Ignore a report that is older than the same booter's stored one. Timestamps are
+	// comparable only within one booter.
 	setTrace = define("traces/set", `
 INSERT INTO boot_traces (booter, mac, at, document) VALUES ($1, $2, $3, $4)
 ON CONFLICT (booter, mac) DO UPDATE SET at = excluded.at, document = excluded.document WHERE boot_traces.at <= excluded.at`)
@@ -29,18 +29,19 @@ ON CONFLICT (booter, mac) DO UPDATE SET at = excluded.at, document = excluded.do
 	machineOfCard = define("traces/machine", `SELECT server_uuid FROM registrations WHERE boot_mac = $1 AND boot_mac <> '' ORDER BY last_seen DESC, server_uuid LIMIT 1`)
 )
 
-// MachineOfCard is the machine that announced itself from a NIC last; "": none.
+// MachineOfCard returns the UUID of the machine that last announced itself from a NIC,
+// or "".
 func (s *Store) MachineOfCard(ctx context.Context, mac string) (uuid string, err error) {
-	err = s.read(ctx, "looking for a card's machine", func(r *reading) error {
+	err = s.read(ctx, "finding a NIC's machine", func(r *reading) error {
 		_, err := r.get(machineOfCard, []any{mac}, &uuid)
 		return err
 	})
 	return uuid, err
 }
 
-// KeepTraces takes in what a booter saw. It is a report, not a change: it stays
-// out of audit and feed. A time that is still to come reads as now, so that a
-// booter with a wrong clock does not hold its rows for ever.
+// KeepTraces stores a booter's boot traces. They are not audited and do not advance the
+// feed. Future times are clamped to now, so that rows from a booter with a wrong clock
+// still expire.
 func (s *Store) KeepTraces(ctx context.Context, now time.Time, by api.Caller, booter string, ts []api.BootTrace) error {
 	type row struct {
 		mac, document string
@@ -62,7 +63,7 @@ func (s *Store) KeepTraces(ctx context.Context, now time.Time, by api.Caller, bo
 		}
 		rows = append(rows, row{mac, string(document), v.At})
 	}
-	return s.write(ctx, "keeping boot traces", now, by, func(t *tx) error {
+	return s.write(ctx, "saving boot traces", now, by, func(t *tx) error {
 		for _, r := range rows {
 			if _, err := t.exec(setTrace, booter, r.mac, micro(r.at), r.document); err != nil {
 				return err
@@ -72,7 +73,7 @@ func (s *Store) KeepTraces(ctx context.Context, now time.Time, by api.Caller, bo
 	})
 }
 
-// Traces returns what every booter last saw of a NIC.
+// Traces returns each booter's latest trace for a NIC.
 func (s *Store) Traces(ctx context.Context, mac string) ([]api.BootTrace, error) {
 	mac, err := parseMAC(mac)
 	if err != nil {
@@ -97,14 +98,14 @@ func (s *Store) Traces(ctx context.Context, mac string) ([]api.BootTrace, error)
 	return ts, err
 }
 
-// ExpireTraces forgets what is old, and the oldest of what is too much. It
-// writes nothing when there is nothing to forget.
+// ExpireTraces deletes the traces that exceed the age or count limit. It writes nothing
+// if there are none.
 func (s *Store) ExpireTraces(ctx context.Context, now time.Time) error {
 	return s.expireTraces(ctx, now, traceMost)
 }
 
 func (s *Store) expireTraces(ctx context.Context, now time.Time, most int) error {
-	return s.write(ctx, "forgetting old boot traces", now, api.SystemCaller, func(t *tx) error {
+	return s.write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *tx) error {
 		limit := micro(now.Add(-traceKeep))
 		var mark int64
 		over, err := t.get(tracesMark, []any{most - 1}, &mark)

@@ -17,9 +17,9 @@ import (
 	"github.com/google/uuid"
 )
 
-// A vault holds the two keys that come from the master key.
+// vault holds the two keys derived from the master key.
 type vault struct {
-	codes []byte // keys the hash of claim codes, which are short enough to guess
+	codes []byte // HMAC key for claim codes, which are short enough to guess
 	seals cipher.AEAD
 }
 
@@ -38,7 +38,7 @@ func newVault(master []byte) (vault, error) {
 	return vault{codes: derive(master, "muster claim codes"), seals: gcm}, nil
 }
 
-// derive makes one key per purpose, so that none is used in two ways.
+// derive derives a separate key for each purpose, so that no key has two uses.
 func derive(master []byte, purpose string) []byte {
 	m := hmac.New(sha256.New, master)
 	io.WriteString(m, purpose)
@@ -51,7 +51,8 @@ func (v vault) claim(code string) []byte {
 	return m.Sum(nil)
 }
 
-// seal encrypts a secret for one owner: moved to another row, it does not open.
+// seal encrypts a secret and binds it to owner, so that it cannot be decrypted if moved
+// to another row.
 func (v vault) seal(nonce, secret []byte, owner string) []byte {
 	return v.seals.Seal(nonce, nonce, secret, []byte(owner))
 }
@@ -59,7 +60,7 @@ func (v vault) seal(nonce, secret []byte, owner string) []byte {
 func (v vault) open(sealed []byte, owner string) ([]byte, error) {
 	n := v.seals.NonceSize()
 	if len(sealed) < n {
-		return nil, fmt.Errorf("sealed secret of %s is cut short", owner)
+		return nil, fmt.Errorf("sealed secret of %s is truncated", owner)
 	}
 	return v.seals.Open(nil, sealed[:n], sealed[n:], []byte(owner))
 }
@@ -71,13 +72,13 @@ func hashed(secret string) []byte {
 
 func equal(a, b []byte) bool { return subtle.ConstantTimeCompare(a, b) == 1 }
 
-// random reads n bytes from the dice. Dice that fail stop the transaction.
+// random returns n random bytes. An error aborts the transaction.
 func (s *Store) random(n int) ([]byte, error) {
 	b := make([]byte, n)
 	s.diceMu.Lock()
 	defer s.diceMu.Unlock()
 	if _, err := io.ReadFull(s.dice, b); err != nil {
-		return nil, fmt.Errorf("no random numbers: %w", err)
+		return nil, fmt.Errorf("reading random bytes: %w", err)
 	}
 	return b, nil
 }
@@ -95,20 +96,20 @@ func (s *Store) randomHex(n int) (string, error) {
 	return hex.EncodeToString(b), err
 }
 
-// Prefixes tell what a secret is, for people and for scanners of leaks.
+// Prefixes identify the kind of a secret to people and to leak scanners.
 const (
 	keyPrefix   = "mus_"
 	tokenPrefix = "musop_"
 )
 
-// newID makes the public half of a key: 12 characters, none of which looks
-// like an option on a command line.
+// newID returns the public part of a key: 12 characters that cannot be mistaken for a
+// command-line option.
 func (s *Store) newID() (string, error) {
 	b, err := s.random(8)
 	return strings.ToLower(base32.StdEncoding.EncodeToString(b))[:12], err
 }
 
-// newSecret makes the whole secret for an id, and the hash that is kept.
+// newSecret returns a full secret for an ID, and the hash to store.
 func (s *Store) newSecret(prefix, id string) (secret string, hash []byte, err error) {
 	b, err := s.random(32)
 	if err != nil {
@@ -118,8 +119,8 @@ func (s *Store) newSecret(prefix, id string) (secret string, hash []byte, err er
 	return secret, hashed(secret), nil
 }
 
-// splitSecret finds the id in PREFIX_ID_SECRET. Ids and secrets may contain
-// underscores, so it goes by length.
+// splitSecret extracts the ID from PREFIX_ID_SECRET. It splits by length, because the
+// parts may contain underscores.
 func splitSecret(prefix, s string) (id string, ok bool) {
 	rest, ok := strings.CutPrefix(s, prefix)
 	if !ok || len(rest) != 12+1+43 || rest[12] != '_' {
@@ -128,8 +129,8 @@ func splitSecret(prefix, s string) (id string, ok bool) {
 	return rest[:12], true
 }
 
-// newUUID makes a version 7 UUID (RFC 9562, section 5.7) out of the
-// transaction's time and the store's dice.
+// newUUID returns a version 7 UUID (RFC 9562, section 5.7) for a time in Unix
+// milliseconds, using the store's random source.
 func (s *Store) newUUID(milli int64) (string, error) {
 	b, err := s.random(16)
 	if err != nil {

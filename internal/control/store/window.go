@@ -16,7 +16,7 @@ INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, taken, ended,
 VALUES ($1, $2, $3, $4, $5, 0, '', NULL, $6)
 ON CONFLICT (kind) DO UPDATE SET opened_by = excluded.opened_by, opened_at = excluded.opened_at,
  closes_at = excluded.closes_at, slots = excluded.slots, taken = 0, ended = '', ended_at = NULL, seq = excluded.seq`)
-	// The condition, and not what was read before, is what makes a slot one's own.
+	// The WHERE condition, not an earlier read, guarantees that the slot is available.
 	takeSlot = define("windows/take", `
 UPDATE windows SET taken = taken + 1, seq = $3
 WHERE kind = $1 AND ended = '' AND closes_at > $2 AND (slots IS NULL OR taken < slots)`)
@@ -25,13 +25,13 @@ UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended
 	windowsDue = define("clock/windows", `SELECT kind FROM windows WHERE ended = '' AND closes_at <= $1 ORDER BY kind`)
 )
 
-// longestWindow is in seconds.
+// longestWindow is the maximum window duration in seconds.
 const longestWindow = int(api.MaxWindowDuration / time.Second)
 
 func windowSubject(k api.WindowKind) string { return "window/" + string(k) }
 
-// findWindow is a window as it stands at now: closed when its time is over,
-// whether the clock has looked at it or not.
+// findWindow returns a window's state at now. A window past its closing time is closed,
+// even if the expiry loop has not processed it yet.
 func findWindow(from source, k api.WindowKind, now time.Time) (api.Window, error) {
 	w := api.Window{Kind: k}
 	var opened, closes int64
@@ -57,12 +57,12 @@ func findWindow(from source, k api.WindowKind, now time.Time) (api.Window, error
 
 func checkKind(k api.WindowKind) error {
 	if !slices.Contains(api.WindowKinds, k) {
-		return api.Problemf(api.CodeNotFound, "there is no window %q: there are %s", k, api.JoinList(api.WindowKinds))
+		return api.Problemf(api.CodeNotFound, "there is no window %q; the windows are %s", k, api.JoinList(api.WindowKinds))
 	}
 	return nil
 }
 
-// Window says how a window stands at now.
+// Window returns a window's state at now.
 func (s *Store) Window(ctx context.Context, now time.Time, k api.WindowKind) (w api.Window, err error) {
 	if err := checkKind(k); err != nil {
 		return w, err
@@ -74,18 +74,18 @@ func (s *Store) Window(ctx context.Context, now time.Time, k api.WindowKind) (w 
 	return w, err
 }
 
-// OpenWindow opens a window in place of the one that is open. A longer
-// duration than a day is cut to it.
+// OpenWindow opens a window, replacing any open window of that kind. The duration is
+// capped at one day.
 func (s *Store) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	var w api.Window
 	if err := checkKind(k); err != nil {
 		return w, err
 	}
 	if n.Duration < 1 {
-		return w, api.Invalid("duration_seconds", "a window is open for at least a second, and at most %d", longestWindow)
+		return w, api.Invalid("duration_seconds", "a window must be open for 1 to %d seconds", longestWindow)
 	}
 	if n.Count != nil && (*n.Count < 1 || *n.Count > 1_000_000) {
-		return w, api.Invalid("count", "a window has 1 to 1000000 slots; leave count out to bound it by time alone")
+		return w, api.Invalid("count", "a window must have 1 to 1000000 slots; omit count to limit it by time only")
 	}
 	seconds := min(n.Duration, longestWindow)
 	err := s.write(ctx, "opening a window", now, by, func(t *tx) error {
@@ -119,7 +119,7 @@ func (s *Store) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k 
 	return w, err
 }
 
-// CloseWindow closes a window. One that is not open stays as it is.
+// CloseWindow closes a window. It does nothing if the window is not open.
 func (s *Store) CloseWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind) error {
 	if err := checkKind(k); err != nil {
 		return err
@@ -145,8 +145,8 @@ func (t *tx) endWindow(w api.Window, how api.WindowEnded, action string) error {
 	return t.change(endWindow, string(w.Kind), string(how), micro(at), seq)
 }
 
-// expireWindow puts on record that a window's time is over. Nothing depends on
-// it: whoever uses a window looks at the time.
+// expireWindow records that a window has expired. This is only for the audit log, since
+// every use of a window checks the time.
 func (t *tx) expireWindow(kind string) (bool, error) {
 	w, err := findWindow(t, api.WindowKind(kind), t.now)
 	if err != nil || w.Ended != api.WindowExpired {
@@ -155,8 +155,8 @@ func (t *tx) expireWindow(kind string) (bool, error) {
 	return true, t.endWindow(w, api.WindowExpired, "expire_window")
 }
 
-// takeSlot takes one slot for a machine, in the transaction that lets it in.
-// The last one ends the window.
+// takeSlot uses one window slot for a machine, in the transaction that admits it.
+// Taking the last slot ends the window.
 func (t *tx) takeSlot(w api.Window, uuid string) error {
 	w.Used++
 	d := detail{"server_uuid": uuid, "opened_by": w.OpenedBy, "taken": w.Used}
