@@ -20,7 +20,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// golden compares with a file in testdata.
+// golden compares got with a file in testdata.
 func golden(t *testing.T, name, got string) {
 	t.Helper()
 	file := filepath.Join("testdata", name)
@@ -71,7 +71,7 @@ resources:
 `
 )
 
-// small is a fleet of two nodes with something of every kind.
+// smallBlueprint returns a two-node blueprint with every kind of placement.
 func small(t testing.TB) *api.Blueprint {
 	placed := func(id, name, mod string, version int64, kind api.PlacementKind) api.BlueprintPlacement {
 		return api.BlueprintPlacement{Placement: api.Placement{ID: id, Module: mod, Kind: kind, State: api.PlacementPlaced}, Name: name, Version: version, Since: 1}
@@ -93,7 +93,7 @@ func small(t testing.TB) *api.Blueprint {
 		}}
 }
 
-// clone lets a case write to a blueprint.
+// clone returns a deep copy of b.
 func clone(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	t.Helper()
 	text, err := json.Marshal(b)
@@ -107,10 +107,10 @@ func clone(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	return out
 }
 
-// TestLint provokes every sentence once, and finds nothing in what is right.
+// TestLint triggers each finding once and checks that a valid blueprint has none.
 func TestLint(t *testing.T) {
 	if found := blueprint.Lint(small(t)); len(found) > 0 {
-		t.Fatalf("nothing is wrong with it: %q", found)
+		t.Fatalf("valid blueprint has findings: %q", found)
 	}
 	n := func(b *api.Blueprint, i int) *api.BlueprintNode { return &b.Nodes[i] }
 	p := func(b *api.Blueprint, i, at int) *api.BlueprintPlacement { return &b.Nodes[i].Placements[at] }
@@ -118,52 +118,52 @@ func TestLint(t *testing.T) {
 		want  string
 		spoil func(b *api.Blueprint)
 	}{
-		{"node n1 is not in its place: nodes are in order, each once", func(b *api.Blueprint) { slices.Reverse(b.Nodes) }},
+		{"node n1 is out of order or duplicated", func(b *api.Blueprint) { slices.Reverse(b.Nodes) }},
 		{"nodes n1 and n2 have the same address 192.0.2.1", func(b *api.Blueprint) { n(b, 1).Address = "192.0.2.1" }},
-		{"module db version 2 is there, and no placement has it", func(b *api.Blueprint) {
+		{"module db version 2 has no placement", func(b *api.Blueprint) {
 			n(b, 0).Placements = slices.Delete(n(b, 0).Placements, 2, 3)
 			n(b, 1).Placements = n(b, 1).Placements[:2]
 		}},
-		{"module time version 1 is not in its place", func(b *api.Blueprint) { b.Modules = append(b.Modules, b.Modules[3]) }},
+		{"module time version 1 is out of order or duplicated", func(b *api.Blueprint) { b.Modules = append(b.Modules, b.Modules[3]) }},
 		{"module time: resources: must name at least one resource", func(b *api.Blueprint) { b.Modules[3].Resources = nil }},
-		{"node n1: it is told something in generation 0", func(b *api.Blueprint) { n(b, 0).Generation = 0 }},
-		{"node n1: it has 4 placements, and drew 2 ids", func(b *api.Blueprint) { n(b, 0).IDCounter = 2 }},
-		{"node n1: names-n1 and other are both names", func(b *api.Blueprint) {
+		{"node n1: invalid generation 0", func(b *api.Blueprint) { n(b, 0).Generation = 0 }},
+		{"node n1: has 4 placements but its ID counter is 2", func(b *api.Blueprint) { n(b, 0).IDCounter = 2 }},
+		{"node n1: names-n1 and other are both placements of names", func(b *api.Blueprint) {
 			extra := *p(b, 0, 1)
 			extra.ID, extra.Name = "p9", "other"
 			n(b, 0).Placements = append(n(b, 0).Placements, extra)
 		}},
 		{"node n1: time-n1 and names-n1 both have port 80", func(b *api.Blueprint) { p(b, 0, 0).Port, p(b, 0, 1).Port = 80, 80 }},
-		{"node n1: time-n1: port 80 is none of its module's, ports 81 to 82", func(b *api.Blueprint) {
+		{"node n1: time-n1: port 80 is outside its module's ports 81 to 82", func(b *api.Blueprint) {
 			b.Modules[3].Ports, p(b, 0, 0).Port = &module.PortRange{From: 81, To: 82}, 80
 		}},
-		{"node n1: disk d5 is not in its place", func(b *api.Blueprint) { n(b, 0).Disks = []api.BlueprintDisk{{ID: "d6"}, {ID: "d5"}} }},
-		{"node n1: disk d5 is unused as of generation 4, which is yet to come", func(b *api.Blueprint) { n(b, 0).Disks = []api.BlueprintDisk{{ID: "d5", AsOf: 4}} }},
-		{"node n1: disk d1 is ready to be decommissioned, and db-1 is on it", func(b *api.Blueprint) {
+		{"node n1: disk d5 is out of order or duplicated", func(b *api.Blueprint) { n(b, 0).Disks = []api.BlueprintDisk{{ID: "d6"}, {ID: "d5"}} }},
+		{"node n1: disk d5 is unused as of future generation 4", func(b *api.Blueprint) { n(b, 0).Disks = []api.BlueprintDisk{{ID: "d5", AsOf: 4}} }},
+		{"node n1: disk d1 is ready to be decommissioned but still has db-1", func(b *api.Blueprint) {
 			n(b, 0).Disks = []api.BlueprintDisk{{ID: "d1", Unused: true, AsOf: 1, Ready: true}}
 		}},
-		{"node n1: time-n1 and names-n1 both declare file:/etc/hosts.fleet, and not alike", func(b *api.Blueprint) {
+		{"node n1: time-n1 and names-n1 have conflicting declarations of file:/etc/hosts.fleet", func(b *api.Blueprint) {
 			b.Modules[3].Resources = parse(t, `{module: x, version: 1, place: {each_node: true}, resources: [{file: {path: /etc/hosts.fleet, content: mine}}]}`).Resources
 		}},
-		{"node n2: time-n2: its id p1 is another's, too", func(b *api.Blueprint) { p(b, 1, 0).ID = "p1" }},
-		{"node n2: time-n1: its name is also that of p1", func(b *api.Blueprint) { p(b, 1, 0).Name = "time-n1" }},
+		{"node n2: time-n2: duplicate ID p1", func(b *api.Blueprint) { p(b, 1, 0).ID = "p1" }},
+		{"node n2: time-n1: same name as placement p1", func(b *api.Blueprint) { p(b, 1, 0).Name = "time-n1" }},
 		{"node n1: time-n1: its module time version 7 is not in the blueprint", func(b *api.Blueprint) { p(b, 0, 0).Version = 7 }},
-		{"node n1: time-n1: it is service, and its module base", func(b *api.Blueprint) { p(b, 0, 0).Kind = api.PlacementService }},
-		{"node n1: store-d9: it names no disk", func(b *api.Blueprint) { p(b, 0, 3).Disk = "" }},
-		{"node n1: db-1: it names no disk", func(b *api.Blueprint) { p(b, 0, 2).Transient = "" }},
-		{`node n1: time-n1: "here" is no state`, func(b *api.Blueprint) { p(b, 0, 0).State = "here" }},
-		{"node n1: time-n1: it is placed and declared, and gone as of generation 2", func(b *api.Blueprint) { p(b, 0, 0).AsOf = 2 }},
-		{"node n1: time-n1: declared since generation 4, gone as of 0, and its node is at 3", func(b *api.Blueprint) { p(b, 0, 0).Since = 4 }},
-		{"node n1: time-n1: declared since generation 0, gone as of 0, and its node is at 3", func(b *api.Blueprint) { p(b, 0, 0).Since = 0 }},
+		{"node n1: time-n1: kind is service, but its module's is base", func(b *api.Blueprint) { p(b, 0, 0).Kind = api.PlacementService }},
+		{"node n1: store-d9: required disk is not set", func(b *api.Blueprint) { p(b, 0, 3).Disk = "" }},
+		{"node n1: db-1: required disk is not set", func(b *api.Blueprint) { p(b, 0, 2).Transient = "" }},
+		{`node n1: time-n1: unknown state "here"`, func(b *api.Blueprint) { p(b, 0, 0).State = "here" }},
+		{"node n1: time-n1: placed and declared, but gone as of generation 2", func(b *api.Blueprint) { p(b, 0, 0).AsOf = 2 }},
+		{"node n1: time-n1: declared since generation 4 and gone as of 0, but its node is at generation 3", func(b *api.Blueprint) { p(b, 0, 0).Since = 4 }},
+		{"node n1: time-n1: declared since generation 0 and gone as of 0, but its node is at generation 3", func(b *api.Blueprint) { p(b, 0, 0).Since = 0 }},
 		{"node n1: time-n1: declared since generation 3 and gone as of 2", func(b *api.Blueprint) {
 			p(b, 0, 0).State, p(b, 0, 0).Since, p(b, 0, 0).AsOf = api.PlacementRemoved, 3, 2
 		}},
-		{"node n1: time-n1: it is lost, and no generation says so", func(b *api.Blueprint) { p(b, 0, 0).State = api.PlacementLost }},
-		{"node n1: time-n1: it is placed, and its node is not told of it", func(b *api.Blueprint) { p(b, 0, 0).Held = true }},
-		{"node n2: time-n2: it is placed on a decommissioned node", func(b *api.Blueprint) { n(b, 1).State = api.NodeDecommissioned }},
-		{"node n2: names-n2: it is declared on a quiesced node", func(b *api.Blueprint) { n(b, 1).State = api.NodeQuiesced }},
+		{"node n1: time-n1: lost without a removal generation", func(b *api.Blueprint) { p(b, 0, 0).State = api.PlacementLost }},
+		{"node n1: time-n1: placed but held", func(b *api.Blueprint) { p(b, 0, 0).Held = true }},
+		{"node n2: time-n2: placed on a decommissioned node", func(b *api.Blueprint) { n(b, 1).State = api.NodeDecommissioned }},
+		{"node n2: names-n2: declared on a quiesced node", func(b *api.Blueprint) { n(b, 1).State = api.NodeQuiesced }},
 		{"db-1 and db-2 both replace p8", func(b *api.Blueprint) { p(b, 0, 2).Replaces, p(b, 1, 2).Replaces = "p8", "p8" }},
-		{"db-1 moves, and nothing replaces it", func(b *api.Blueprint) { p(b, 0, 2).State = api.PlacementMoving }},
+		{"db-1 is moving but has no replacement", func(b *api.Blueprint) { p(b, 0, 2).State = api.PlacementMoving }},
 	} {
 		b := clone(t, small(t))
 		c.spoil(b)
@@ -173,8 +173,8 @@ func TestLint(t *testing.T) {
 	}
 }
 
-// TestRender: what nodes are told, also of a live move, and why one is told
-// nothing.
+// TestRender checks rendered declarations, including both ends of a live move, and
+// rendering errors.
 func TestRender(t *testing.T) {
 	b := small(t)
 	tell := func(b *api.Blueprint, node string) string {
@@ -211,7 +211,7 @@ func TestRender(t *testing.T) {
 	golden(t, "untold.txt", said.String())
 }
 
-// TestDiff: every kind of difference, and none.
+// TestDiff covers every kind of difference, and identical blueprints.
 func TestDiff(t *testing.T) {
 	from := small(t)
 	to := clone(t, from)
@@ -232,10 +232,10 @@ func TestDiff(t *testing.T) {
 	golden(t, "diff.txt", blueprint.Text(d))
 	golden(t, "diff.json", string(text)+"\n")
 	golden(t, "diff-back.txt", blueprint.Text(blueprint.Diff(to, from)))
-	if got := blueprint.Text(blueprint.Diff(from, clone(t, from))); got != "nothing differs\n" {
-		t.Errorf("of the same: %q", got)
+	if got := blueprint.Text(blueprint.Diff(from, clone(t, from))); got != "no changes\n" {
+		t.Errorf("diff of identical blueprints = %q", got)
 	}
 	if got := blueprint.Text(blueprint.Diff(&api.Blueprint{}, from)); strings.Contains(got, "peers") {
-		t.Errorf("it shows what a resource holds:\n%s", got)
+		t.Errorf("diff shows resource content:\n%s", got)
 	}
 }

@@ -11,15 +11,15 @@ import (
 	"muster.internal/api/module"
 )
 
-// What became of something.
+// Kinds of change in a diff.
 const (
 	Added   = "added"
 	Removed = "removed"
 	Changed = "changed"
 )
 
-// Diff is what differs between two blueprints. It holds no content of any
-// resource.
+// Diff returns the differences between two blueprints. It never includes resource
+// content.
 func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 	d := api.BlueprintDiff{From: from.ID, To: to.ID}
 	d.Modules = merge(from.Modules, to.Modules,
@@ -48,8 +48,8 @@ func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 	return d
 }
 
-// Name calls the nodes of a difference that have no host name as serial does: by the
-// serial numbers of their machines, which no blueprint holds.
+// NameBySerial names the nodes in d that have no hostname by their serial numbers,
+// which blueprints do not store.
 func Name(d api.BlueprintDiff, serial func(nodeID string) string) api.BlueprintDiff {
 	for i := range d.Nodes {
 		if n := &d.Nodes[i]; n.Name == n.ID {
@@ -65,7 +65,7 @@ func byID(all []api.BlueprintPlacement) []api.BlueprintPlacement {
 
 func comparePlacements(a, b *api.BlueprintPlacement) int { return strings.Compare(a.ID, b.ID) }
 
-// A field is one of those that are compared, as text.
+// A field is a compared field, formatted as text.
 type field struct{ name, value string }
 
 func nodeNames(n *api.BlueprintNode) (string, string) {
@@ -101,7 +101,7 @@ func yes(b bool) string {
 	return ""
 }
 
-// merge compares two lists in order.
+// diffLists compares two sorted lists.
 func merge[T any](from, to []T, order func(a, b *T) int, names func(*T) (string, string), fields func(*T) []field) (all []api.BlueprintDifference) {
 	both(from, to, order, func(a, b *T) {
 		if d := difference(a, b, names, fields); d.Change != "" {
@@ -111,7 +111,8 @@ func merge[T any](from, to []T, order func(a, b *T) int, names func(*T) (string,
 	return all
 }
 
-// both walks two lists in order, and hands over what is the same thing together.
+// walkSorted walks two sorted lists and calls do for each matching pair. It passes nil
+// for a missing side.
 func both[T any](from, to []T, order func(a, b *T) int, do func(a, b *T)) {
 	i, k := 0, 0
 	for i < len(from) || k < len(to) {
@@ -160,8 +161,8 @@ func difference[T any](a, b *T, names func(*T) (string, string), fields func(*T)
 
 var marks = map[string]string{Added: "+", Removed: "-", Changed: "~"}
 
-// Text is a difference as people read it. A line begins with +, - or ~, by which
-// it can be coloured.
+// Text formats a diff for display. Each line begins with +, - or ~ so that it can be
+// colored.
 func Text(d api.BlueprintDiff) string {
 	t := new(strings.Builder)
 	for _, m := range d.Modules {
@@ -178,7 +179,7 @@ func Text(d api.BlueprintDiff) string {
 		}
 	}
 	if t.Len() == 0 {
-		return "nothing differs\n"
+		return "no changes\n"
 	}
 	return t.String()
 }

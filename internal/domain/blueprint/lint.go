@@ -8,8 +8,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// Lint says everything that must not be so in a blueprint, whatever the fleet is
-// like. Every plan in every test goes through it.
+// Lint returns the blueprint's internal inconsistencies, sorted. The planner's tests
+// run it on every plan.
 func Lint(b *api.Blueprint) []string {
 	l := &linter{b: b, r: NewRenderer(b), ids: map[string]*api.BlueprintPlacement{}, names: map[string]string{}, firsts: map[string]string{}, used: map[key]bool{}, twice: map[key]bool{}}
 	l.modules()
@@ -17,7 +17,7 @@ func Lint(b *api.Blueprint) []string {
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		if i > 0 && b.Nodes[i-1].ID >= n.ID {
-			l.say("node %s is not in its place: nodes are in order, each once", n.ID)
+			l.say("node %s is out of order or duplicated", n.ID)
 		}
 		if other, taken := addresses[n.Address]; taken && n.Address != "" && n.State != api.NodeDecommissioned {
 			l.say("nodes %s and %s have the same address %s", other, n.ID, n.Address)
@@ -29,7 +29,7 @@ func Lint(b *api.Blueprint) []string {
 	l.moves()
 	for k := range l.r.modules {
 		if !l.used[k] {
-			l.say("module %s version %d is there, and no placement has it", k.name, k.version)
+			l.say("module %s version %d has no placement", k.name, k.version)
 		}
 	}
 	slices.Sort(l.found)
@@ -41,9 +41,9 @@ type linter struct {
 	r      *Renderer
 	ids    map[string]*api.BlueprintPlacement
 	names  map[string]string
-	firsts map[string]string // of each module
+	firsts map[string]string // name of each module's first replica
 	used   map[key]bool
-	twice  map[key]bool // what can be on one node twice
+	twice  map[key]bool // modules that may have several replicas on one node
 	found  []string
 }
 
@@ -56,7 +56,7 @@ func (l *linter) modules() {
 		m := &l.b.Modules[i]
 		if i > 0 {
 			if o := &l.b.Modules[i-1]; o.Name > m.Name || o.Name == m.Name && o.Version >= m.Version {
-				l.say("module %s version %d is not in its place", m.Name, m.Version)
+				l.say("module %s version %d is out of order or duplicated", m.Name, m.Version)
 			}
 		}
 		l.twice[key{m.Name, m.Version}] = m.Place.Replicas > 0 && m.Twice()
@@ -69,13 +69,13 @@ func (l *linter) modules() {
 func (l *linter) node(n *api.BlueprintNode) {
 	on := func(format string, args ...any) { l.say("node "+n.ID+": "+format, args...) }
 	if n.Generation < 0 || n.Generation == 0 && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Declared() }) {
-		on("it is told something in generation %d", n.Generation)
+		on("invalid generation %d", n.Generation)
 	}
 	if n.IDCounter < int64(len(n.Placements)) {
-		on("it has %d placements, and drew %d ids", len(n.Placements), n.IDCounter)
+		on("has %d placements but its ID counter is %d", len(n.Placements), n.IDCounter)
 	}
 	ports := map[int]string{}
-	places := map[string]string{} // module, and disk: the placement that is declared there
+	places := map[string]string{} // placement name by module and disk
 	for i := range n.Placements {
 		p := &n.Placements[i]
 		l.placement(n, p, func(format string, args ...any) { on(p.Name+": "+format, args...) })
@@ -93,20 +93,20 @@ func (l *linter) node(n *api.BlueprintNode) {
 			place += " on disk " + p.Disk
 		}
 		if other, twice := places[place]; twice {
-			on("%s and %s are both %s", other, p.Name, place)
+			on("%s and %s are both placements of %s", other, p.Name, place)
 		}
 		places[place] = p.Name
 	}
 	for i, d := range n.Disks {
 		if i > 0 && n.Disks[i-1].ID >= d.ID {
-			on("disk %s is not in its place", d.ID)
+			on("disk %s is out of order or duplicated", d.ID)
 		}
 		if d.AsOf > n.Generation {
-			on("disk %s is unused as of generation %d, which is yet to come", d.ID, d.AsOf)
+			on("disk %s is unused as of future generation %d", d.ID, d.AsOf)
 		}
 		for _, p := range n.Placements {
 			if d.Ready && !p.Gone() && (p.Disk == d.ID || p.Transient == d.ID) {
-				on("disk %s is ready to be decommissioned, and %s is on it", d.ID, p.Name)
+				on("disk %s is ready to be decommissioned but still has %s", d.ID, p.Name)
 			}
 		}
 	}
@@ -117,19 +117,19 @@ func (l *linter) node(n *api.BlueprintNode) {
 	}
 }
 
-// placement looks at one alone.
+// checkPlacement checks a single placement.
 func (l *linter) placement(n *api.BlueprintNode, p *api.BlueprintPlacement, say func(string, ...any)) {
 	if l.ids[p.ID] != nil {
-		say("its id %s is another's, too", p.ID)
+		say("duplicate ID %s", p.ID)
 	}
 	l.ids[p.ID] = p
 	if other, taken := l.names[p.Name]; taken {
-		say("its name is also that of %s", other)
+		say("same name as placement %s", other)
 	} else if !p.Gone() {
 		l.names[p.Name] = p.ID
 	}
 	if other, taken := l.firsts[p.Module]; taken && p.First && (p.Declared() || p.Held) {
-		say("it is the first of its module, and so is %s", other)
+		say("marked as the first replica, but so is %s", other)
 	} else if p.First && (p.Declared() || p.Held) {
 		l.firsts[p.Module] = p.Name
 	}
@@ -140,36 +140,36 @@ func (l *linter) placement(n *api.BlueprintNode, p *api.BlueprintPlacement, say 
 		return
 	}
 	if want := KindOf(m); p.Kind != want {
-		say("it is %s, and its module %s", p.Kind, want)
+		say("kind is %s, but its module's is %s", p.Kind, want)
 	}
 	if (m.Place.EachDisk || m.Asks.DurableMiB > 0) && p.Disk == "" || m.Asks.TransientMiB > 0 && p.Transient == "" {
-		say("it names no disk")
+		say("required disk is not set")
 	}
 	if r := m.Ports; r != nil && (p.Port < r.From || p.Port > r.To) {
-		say("port %d is none of its module's, %s", p.Port, r)
+		say("port %d is outside its module's %s", p.Port, r)
 	}
 	ended := p.State == api.PlacementRemoved || p.State == api.PlacementLost
 	switch {
 	case !ended && !slices.Contains([]api.PlacementState{api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving}, p.State):
-		say("%q is no state", p.State)
+		say("unknown state %q", p.State)
 	case p.Declared() && (p.AsOf != 0 || p.Ready):
-		say("it is %s and declared, and gone as of generation %d", p.State, p.AsOf)
+		say("%s and declared, but gone as of generation %d", p.State, p.AsOf)
 	case p.Declared() && p.Since < 1, p.Since > n.Generation, p.AsOf > n.Generation:
-		say("declared since generation %d, gone as of %d, and its node is at %d", p.Since, p.AsOf, n.Generation)
+		say("declared since generation %d and gone as of %d, but its node is at generation %d", p.Since, p.AsOf, n.Generation)
 	case p.AsOf != 0 && p.AsOf < p.Since:
 		say("declared since generation %d and gone as of %d", p.Since, p.AsOf)
 	case ended && p.Since > 0 && p.AsOf == 0:
-		say("it is %s, and no generation says so", p.State)
+		say("%s without a removal generation", p.State)
 	case p.Held && p.State != api.PlacementReserved && !ended:
-		say("it is %s, and its node is not told of it", p.State)
+		say("%s but held", p.State)
 	case n.State == api.NodeDecommissioned && !p.Gone():
-		say("it is %s on a decommissioned node", p.State)
+		say("%s on a decommissioned node", p.State)
 	case n.State == api.NodeQuiesced && p.Declared() && p.Kind != api.PlacementBase:
-		say("it is declared on a quiesced node")
+		say("declared on a quiesced node")
 	}
 }
 
-// moves sees that what moves has somewhere to go.
+// checkMoves checks that each moving placement has exactly one replacement.
 func (l *linter) moves() {
 	to := map[string]*api.BlueprintPlacement{}
 	for _, p := range l.ids {
@@ -183,12 +183,12 @@ func (l *linter) moves() {
 	}
 	for id, p := range l.ids {
 		if p.State == api.PlacementMoving && to[id] == nil {
-			l.say("%s moves, and nothing replaces it", p.Name)
+			l.say("%s is moving but has no replacement", p.Name)
 		}
 	}
 }
 
-// KindOf tells what a node brings with itself from what was put there.
+// KindOf returns the kind of a module's placements.
 func KindOf(m *module.Module) api.PlacementKind {
 	switch {
 	case m.Base:

@@ -1,8 +1,7 @@
-// Package blueprint reads blueprints: what one node's share is as a declaration,
-// what differs between two of them, and what must hold of every one. Package
-// planner makes them.
+// Package blueprint renders a blueprint into per-node declarations, and compares,
+// validates and restores blueprints. Package planner creates them.
 //
-// It decides nothing: no I/O, no clock, no dice.
+// The package is pure: it uses no I/O, clock or randomness.
 package blueprint
 
 import (
@@ -18,13 +17,13 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Renderer makes declarations of one blueprint.
+// A Renderer renders the declarations of one blueprint.
 type Renderer struct {
 	b       *api.Blueprint
 	modules map[key]*module.Module
-	order   []*module.Module    // dependencies first, base modules before all
-	lists   map[string]string   // by name, such as "db.addresses"
-	members map[string][]member // of each module, by name
+	order   []*module.Module    // base modules first, then dependency order
+	lists   map[string]string   // cached member lists, by a name such as "db.addresses"
+	members map[string][]member // by module name
 	nodes   map[string]*api.BlueprintNode
 }
 
@@ -33,13 +32,13 @@ type key struct {
 	version int64
 }
 
-// A member is a placement that templates can speak of.
+// A member is a placement as it appears in template lists.
 type member struct {
 	id, name, address string
 	number, port      int
 }
 
-// NewRenderer prepares a blueprint.
+// NewRenderer returns a Renderer for b.
 func NewRenderer(b *api.Blueprint) *Renderer {
 	r := &Renderer{b: b, modules: map[key]*module.Module{}, lists: map[string]string{}, members: map[string][]member{}, nodes: map[string]*api.BlueprintNode{}}
 	for i := range b.Modules {
@@ -64,8 +63,8 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 	return r
 }
 
-// inOrder puts modules after those that they come after; base modules are first,
-// and what has no reason to be anywhere is where its name says.
+// sortModules returns the modules in dependency order. Base modules come first, and
+// ties are broken by name.
 func inOrder(all []module.Module) (order []*module.Module) {
 	sorted := make([]*module.Module, len(all))
 	for i := range all {
@@ -83,7 +82,7 @@ func inOrder(all []module.Module) (order []*module.Module) {
 		if done[name] {
 			return
 		}
-		done[name] = true // also of one that waits for itself: the planner refuses it
+		done[name] = true // also breaks dependency cycles, which the planner rejects
 		for _, m := range sorted {
 			if m.Name == name {
 				for _, before := range m.After {
@@ -103,9 +102,10 @@ func inOrder(all []module.Module) (order []*module.Module) {
 	return order
 }
 
-// Declaration is what a node is told: the resources of its placements,
-// dependencies first, and how its host sees that they are up. What two of them declare alike is there once; what they
-// declare differently is an error, and so is a node that may be told nothing.
+// Declaration returns a node's declaration: the resources of its placements in
+// dependency order, and their health checks. A resource that two placements declare
+// identically appears once. It returns an error if they declare it differently, or if
+// the node is unknown or decommissioned.
 func (r *Renderer) Declaration(nodeID string) (resource.Declaration, error) {
 	n, err := r.told(nodeID)
 	if err != nil {
@@ -114,20 +114,20 @@ func (r *Renderer) Declaration(nodeID string) (resource.Declaration, error) {
 	return r.render(n, nil)
 }
 
-// told is a node that may be told something.
+// activeNode returns the node, or an error if it is unknown or decommissioned.
 func (r *Renderer) told(nodeID string) (*api.BlueprintNode, error) {
 	n := r.nodes[nodeID]
 	switch {
 	case n == nil:
 		return nil, fmt.Errorf("blueprint %s has no node %s", r.b.ID, nodeID)
 	case n.State == api.NodeDecommissioned:
-		return nil, fmt.Errorf("node %s is decommissioned: it is told nothing", nodeID)
+		return nil, fmt.Errorf("node %s is decommissioned and has no declaration", nodeID)
 	}
 	return n, nil
 }
 
-// Valid says why a node's host would not take what the blueprint says of it, some
-// placements left out.
+// Validate returns the error with which the agent would reject the node's declaration.
+// The placements in without are left out.
 func (r *Renderer) Valid(nodeID string, without map[string]bool) error {
 	n, err := r.told(nodeID)
 	if err != nil {
@@ -162,7 +162,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 				there[ref], owner[ref] = len(d.Resources), p.Name
 				d.Resources = append(d.Resources, filled[i])
 			} else if !module.Same(&d.Resources[k], &filled[i]) {
-				return d, fmt.Errorf("node %s: %s and %s both declare %s, and not alike", n.ID, owner[ref], p.Name, ref)
+				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, owner[ref], p.Name, ref)
 			}
 		}
 	}
@@ -170,9 +170,9 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 	return d, nil
 }
 
-// directoriesFirst puts directories, and disks, before what other placements have
-// inside of them, and with them what they come after; all else stays where it is. A
-// host refuses what is declared before its directory. at is where each one is.
+// directoriesFirst moves directories and disks, with their dependencies, ahead of the
+// resources inside them, because the agent rejects a resource declared before its
+// directory. The order is otherwise unchanged. at maps each resource to its index.
 func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resource.Resource {
 	directories := map[string]int{}
 	for i := range all {
@@ -212,7 +212,7 @@ func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resour
 	return out
 }
 
-// sorted are the declared placements in the order in which the node has them.
+// sortedPlacements returns the node's declared placements in declaration order.
 func (r *Renderer) sorted(n *api.BlueprintNode) (all []*api.BlueprintPlacement) {
 	place := map[key]int{}
 	for i, m := range r.order {
@@ -230,8 +230,8 @@ func (r *Renderer) sorted(n *api.BlueprintNode) (all []*api.BlueprintPlacement) 
 	return all
 }
 
-// Refs are what a node may have of one of its placements: first what the
-// placement declares now, then what it declares at other times of a move.
+// Refs returns the resources that a placement may have on its node: those it declares
+// now, and those it declares in any phase of a live move.
 func (r *Renderer) Refs(n *api.BlueprintNode, p *api.BlueprintPlacement) (now, besides []resource.Ref, err error) {
 	m := r.modules[key{p.Module, p.Version}]
 	if m == nil {
@@ -256,16 +256,17 @@ func refs(all []resource.Resource, value module.Value) ([]resource.Ref, error) {
 	return out, nil
 }
 
-// Checked tells whether a placement's host is told to see whether it is up.
+// HasHealthCheck reports whether the placement's module has a health check.
 func (r *Renderer) Checked(p *api.BlueprintPlacement) bool {
 	m := r.modules[key{p.Module, p.Version}]
 	return m != nil && m.Health != nil
 }
 
-// Node is one node's share, or nil.
+// Node returns the node with the given ID, or nil.
 func (r *Renderer) Node(id string) *api.BlueprintNode { return r.nodes[id] }
 
-// list is what a placement declares now: both ends of a live move have their own.
+// currentResources returns the resources that a placement declares now. Each end of a
+// live move has its own list.
 func list(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 	switch {
 	case m.Moves == module.Live && p.State == api.PlacementMoving:
@@ -276,7 +277,7 @@ func list(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 	return m.Resources
 }
 
-// value is what is known of a placement and of those that it speaks of.
+// templateValues returns the template variable lookup for a placement.
 func (r *Renderer) value(n *api.BlueprintNode, p *api.BlueprintPlacement) module.Value {
 	return func(name string) (string, bool) {
 		if of, what, is := module.ListOf(name); is {
@@ -331,7 +332,7 @@ func endpoint(address string, port int) string {
 	return address + ":" + strconv.Itoa(port)
 }
 
-// said lists members but one.
+// formatMembers formats a member list, omitting the member whose ID is exclude.
 func said(what string, all []member, but string) string {
 	var words []string
 	for _, m := range all {
@@ -339,7 +340,7 @@ func said(what string, all []member, but string) string {
 		case m.id == but:
 		case what == "names":
 			words = append(words, m.name)
-		case m.address == "": // it has none yet
+		case m.address == "": // no address yet
 		case what == "endpoints":
 			if m.port != 0 {
 				words = append(words, endpoint(m.address, m.port))

@@ -21,8 +21,8 @@ resources:
   after: ["disk:/srv/{{ disk.id }}"]
 `
 
-// A node is told how to see that its placements are up, and how to find their
-// disks; of a placement that it is not told of, neither.
+// A declaration includes the health checks and disk identities of declared placements
+// only.
 func TestChecksAndDisks(t *testing.T) {
 	m, err := module.Parse("object.yaml", []byte(object))
 	if err != nil {
@@ -40,15 +40,15 @@ func TestChecksAndDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, want := fmt.Sprint(d.Checks), "[{p1 8081 /up /caught-up} {p2 8080 /up /caught-up}]"; got != want {
-		t.Errorf("checks %s, not %s", got, want)
+		t.Errorf("checks = %s, want %s", got, want)
 	}
 	if len(d.Resources) != 4 {
 		t.Fatalf("%d resources", len(d.Resources))
 	}
 	if got, want := fmt.Sprint(*d.Resources[2].Disk), "{d2 wwn of d2 /srv/d2 xfs}"; got != want {
-		t.Errorf("disk %s, not %s", got, want)
+		t.Errorf("disk = %s, want %s", got, want)
 	}
 	if got, want := fmt.Sprint(d.Resources[3].After), "[disk:/srv/d2]"; got != want {
-		t.Errorf("after %s, not %s", got, want)
+		t.Errorf("after = %s, want %s", got, want)
 	}
 }

@@ -11,12 +11,12 @@ import (
 	"muster.internal/api/module"
 )
 
-// Revive is what an older blueprint says, as a child of the target: nodes that
-// are told otherwise now are told what they were told then, in a generation above
-// every one that they may have heard of, which floors has. What is true now stays
-// true: a node that came in since, or that is not in service, is left as it is,
-// and what is there of a placement is not taken for gone. The report tells what
-// changes.
+// Restore returns a child of target that has the placements of the older blueprint old,
+// and a report of the changes. Each changed node gets a generation above
+// floors[nodeID], the newest that its agent may have received.
+//
+// Restore preserves current facts: nodes that joined later or are out of service are
+// unchanged, and no placement is assumed gone without confirmation.
 func Revive(old, target *api.Blueprint, id string, at time.Time, why string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
 	r := &reviver{floors: floors, retold: map[string]bool{}}
 	r.report.Parent, r.report.Blueprint = target.ID, id
@@ -27,9 +27,9 @@ func Revive(old, target *api.Blueprint, id string, at time.Time, why string, flo
 		title := api.NodeTitle(n.ID, n.Hostname, "")
 		switch was := then[n.ID]; {
 		case n.State != api.NodeInService && n.State != api.NodeInitializing:
-			r.note(n, "node %s is %s, and is left as it is", title, n.State)
+			r.note(n, "node %s is %s; leaving it unchanged", title, n.State)
 		case was == nil:
-			r.note(n, "node %s came in since, and is left as it is", title)
+			r.note(n, "node %s joined later; leaving it unchanged", title)
 		case !slices.EqualFunc(told(was), told(n), sameWord):
 			r.node(was, n)
 		}
@@ -41,7 +41,7 @@ func Revive(old, target *api.Blueprint, id string, at time.Time, why string, flo
 
 type reviver struct {
 	floors map[string]int64
-	retold map[string]bool // which nodes have a new generation
+	retold map[string]bool // nodes that have a new generation
 	report api.PlanReport
 }
 
@@ -53,7 +53,7 @@ func (r *reviver) did(n *api.BlueprintNode, p *api.BlueprintPlacement, format st
 	r.report.Done = append(r.report.Done, api.PlanLine{Node: n.ID, Module: p.Module, Placement: p.ID, Text: fmt.Sprintf(format, args...)})
 }
 
-// told are the placements that a node is to have, by id.
+// intendedPlacements returns a node's declared and held placements, sorted by ID.
 func told(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
 		if p.Declared() || p.Held {
@@ -63,12 +63,12 @@ func told(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	return byID(all)
 }
 
-// sameWord tells whether two say the same of a placement, however far it is.
+// sameIntent reports whether two placements are the same, ignoring their progress.
 func sameWord(a, b api.BlueprintPlacement) bool {
 	return a.ID == b.ID && a.Version == b.Version && a.Disk == b.Disk && a.Transient == b.Transient && a.Held == b.Held
 }
 
-// node gives a node what it had, and takes what came since.
+// restoreNode restores the placements that a node had and removes those added since.
 func (r *reviver) node(was, n *api.BlueprintNode) {
 	title := api.NodeTitle(n.ID, n.Hostname, "")
 	next := r.next(n)
@@ -94,7 +94,7 @@ func (r *reviver) node(was, n *api.BlueprintNode) {
 		} else if p.Held {
 			p.Since = 0
 		}
-		r.did(n, &p, "%s on %s is as it was: version %d", p.Name, title, p.Version)
+		r.did(n, &p, "%s on %s is restored to version %d", p.Name, title, p.Version)
 		all = append(all, p)
 	}
 	for _, p := range n.Placements {
@@ -103,18 +103,18 @@ func (r *reviver) node(was, n *api.BlueprintNode) {
 		}
 		if p.Declared() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
-			r.did(n, &p, "%s came to %s since, and leaves", p.Name, title)
+			r.did(n, &p, "%s on %s is removed: it was added later", p.Name, title)
 		} else if p.Held {
 			p.State, p.Held, p.Ready = api.PlacementRemoved, false, p.Ready || p.AsOf == 0
-			r.did(n, &p, "%s was to come to %s, and does not", p.Name, title)
+			r.did(n, &p, "%s on %s is canceled: it was reserved later", p.Name, title)
 		}
 		all = append(all, p)
 	}
 	n.Placements, n.IDCounter = all, max(n.IDCounter, was.IDCounter)
 }
 
-// twin is what a placement is on its node now: itself, or, of what is there once
-// for the node or a disk, the one that came in its stead.
+// counterpart returns the node's current version of p: the placement with the same ID
+// or, for a per-node or per-disk module, its successor.
 func twin(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.BlueprintPlacement) {
 	for i := range n.Placements {
 		now := &n.Placements[i]
@@ -128,7 +128,7 @@ func twin(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.Blueprint
 	return found
 }
 
-// next is the generation in which a node hears of all that changes.
+// bumpGeneration returns the node's new generation, allocating it on first use.
 func (r *reviver) next(n *api.BlueprintNode) int64 {
 	if !r.retold[n.ID] {
 		n.Generation, r.retold[n.ID] = max(n.Generation, r.floors[n.ID])+1, true
@@ -136,7 +136,7 @@ func (r *reviver) next(n *api.BlueprintNode) int64 {
 	return n.Generation
 }
 
-// settle lets nothing move that nothing replaces any more.
+// cancelOrphanedMoves cancels the moves whose replacement was removed.
 func (r *reviver) settle(b *api.Blueprint) {
 	heirs := map[string]bool{}
 	for i := range b.Nodes {
@@ -156,13 +156,13 @@ func (r *reviver) settle(b *api.Blueprint) {
 			if !own {
 				n.Placements, own = slices.Clone(n.Placements), true
 			}
-			n.Placements[at].State, n.Placements[at].Since = api.PlacementPlaced, r.next(n) // a live move's leaving end is told something else
-			r.did(n, &p, "%s stays on %s: nothing replaces it any more", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
+			n.Placements[at].State, n.Placements[at].Since = api.PlacementPlaced, r.next(n) // the leaving end of a live move gets a different declaration
+			r.did(n, &p, "%s stays on %s: its replacement was removed", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
 		}
 	}
 }
 
-// modulesOf are the versions that some placement has.
+// modulesOf returns the module versions that have a placement in b.
 func modulesOf(b *api.Blueprint, from ...*api.Blueprint) (all []module.Module) {
 	used := map[key]bool{}
 	for i := range b.Nodes {

@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// shares is what each node is told, for people.
+// summarize returns one line per node that lists its placements.
 func shares(b *api.Blueprint) (all []string) {
 	for _, n := range b.Nodes {
 		line := fmt.Sprintf("%s %s %d:", n.ID, n.State, n.Generation)
@@ -34,8 +34,8 @@ func shares(b *api.Blueprint) (all []string) {
 	return all
 }
 
-// TestRevive: what an older blueprint says, in generations above, as far as it
-// can be.
+// TestRestore checks that an older blueprint is restored as far as possible, with new
+// generations.
 func TestRevive(t *testing.T) {
 	at := time.Date(2026, 5, 5, 10, 0, 0, 0, time.UTC)
 	drop := func(n *api.BlueprintNode, names ...string) {
@@ -43,7 +43,7 @@ func TestRevive(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name   string
-		since  func(b *api.Blueprint) // what happened since
+		since  func(b *api.Blueprint) // changes made after the old blueprint
 		floors map[string]int64
 		nodes  []string
 		said   []string
@@ -51,7 +51,7 @@ func TestRevive(t *testing.T) {
 		{"nothing happened", func(*api.Blueprint) {}, nil, []string{
 			"n1 in_service 3: time-n1 v1 placed since 1, names-n1 v1 placed since 1, db-1 v2 placed since 1, store-d9 v1 placed since 1",
 			"n2 in_service 5: time-n2 v1 placed since 1, names-n2 v1 placed since 1, db-2 v2 placed since 1"}, nil},
-		{"one has left and is gone, another came", func(b *api.Blueprint) {
+		{"one placement removed, another added", func(b *api.Blueprint) {
 			n := &b.Nodes[0]
 			drop(n, "names-n1")
 			n.Generation = 6
@@ -61,14 +61,14 @@ func TestRevive(t *testing.T) {
 		}, map[string]int64{"n1": 8}, []string{
 			"n1 in_service 9: time-n1 v1 placed since 1, names-n1 v1 reserved since 9, db-1 v2 placed since 1, store-d9 v1 placed since 1, new-n1 v1 removed as of 9",
 			"n2 in_service 5: time-n2 v1 placed since 1, names-n2 v1 placed since 1, db-2 v2 placed since 1"}, []string{
-			"names-n1 on one (n1) is as it was: version 1", "new-n1 came to one (n1) since, and leaves"}},
-		{"it was removed and came again with another id", func(b *api.Blueprint) {
+			"names-n1 on one (n1) is restored to version 1", "new-n1 on one (n1) is removed: it was added later"}},
+		{"placement recreated with another ID", func(b *api.Blueprint) {
 			n := &b.Nodes[0]
 			n.Generation, n.Placements[1].ID, n.Placements[1].Name = 6, "p8", "names-n1b"
 		}, nil, []string{
 			"n1 in_service 7: time-n1 v1 placed since 1, names-n1b v1 placed since 1, db-1 v2 placed since 1, store-d9 v1 placed since 1",
 			"n2 in_service 5: time-n2 v1 placed since 1, names-n2 v1 placed since 1, db-2 v2 placed since 1"}, nil},
-		{"it is being removed, and what is held goes", func(b *api.Blueprint) {
+		{"one placement being removed, another held", func(b *api.Blueprint) {
 			n := &b.Nodes[1]
 			n.Generation, n.Placements[1].State, n.Placements[1].AsOf = 6, api.PlacementRemoved, 6
 			n.Placements = append(n.Placements, api.BlueprintPlacement{Placement: api.Placement{ID: "p8", Module: "store", Kind: api.PlacementPerDisk, State: api.PlacementReserved},
@@ -76,7 +76,7 @@ func TestRevive(t *testing.T) {
 		}, nil, []string{
 			"n1 in_service 3: time-n1 v1 placed since 1, names-n1 v1 placed since 1, db-1 v2 placed since 1, store-d9 v1 placed since 1",
 			"n2 in_service 7: time-n2 v1 placed since 1, names-n2 v1 reserved since 7, db-2 v2 placed since 1, store-d8 v1 removed as of 0"}, []string{
-			"names-n2 on two (n2) is as it was: version 1", "store-d8 was to come to two (n2), and does not"}},
+			"names-n2 on two (n2) is restored to version 1", "store-d8 on two (n2) is canceled: it was reserved later"}},
 		{"a move is under way", func(b *api.Blueprint) {
 			b.Nodes[0].Placements[2].State = api.PlacementMoving
 			came := b.Nodes[0].Placements[2]
@@ -85,12 +85,12 @@ func TestRevive(t *testing.T) {
 		}, nil, []string{
 			"n1 in_service 4: time-n1 v1 placed since 1, names-n1 v1 placed since 1, db-1 v2 placed since 4, store-d9 v1 placed since 1",
 			"n2 in_service 7: time-n2 v1 placed since 1, names-n2 v1 placed since 1, db-2 v2 placed since 1, db-3 v2 removed as of 7"}, []string{
-			"db-3 came to two (n2) since, and leaves", "db-1 stays on one (n1): nothing replaces it any more"}},
-		{"a node came, one is quiet, one is gone", func(b *api.Blueprint) {
+			"db-3 on two (n2) is removed: it was added later", "db-1 stays on one (n1): its replacement was removed"}},
+		{"nodes added, quiesced and removed", func(b *api.Blueprint) {
 			b.Nodes[0].State, b.Nodes[0].Placements = api.NodeQuiesced, nil
 			b.Nodes[1] = api.BlueprintNode{ID: "n3", Hostname: "three", State: api.NodeInService}
 		}, nil, []string{"n1 quiesced 3:", "n3 in_service 0:"}, []string{
-			"node one (n1) is quiesced, and is left as it is", "node three (n3) came in since, and is left as it is"}},
+			"node one (n1) is quiesced; leaving it unchanged", "node three (n3) joined later; leaving it unchanged"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			old, target := small(t), clone(t, small(t))
@@ -109,13 +109,13 @@ func TestRevive(t *testing.T) {
 				t.Error(diff)
 			}
 			if b.ID != "again" || b.Parent != "now" || !b.CreatedAt.Equal(at) || b.Reason != "a reason" || report.Parent != "now" || report.Blueprint != "again" {
-				t.Errorf("%+v of %+v", b, report)
+				t.Errorf("blueprint %+v, report %+v", b, report)
 			}
 			if found := blueprint.Lint(&b); len(found) > 0 {
-				t.Errorf("it must not be: %q", found)
+				t.Errorf("lint findings: %q", found)
 			}
 			if diff := cmp.Diff(before, target); diff != "" {
-				t.Errorf("the target was written to:\n%s", diff)
+				t.Errorf("Restore modified the target:\n%s", diff)
 			}
 		})
 	}

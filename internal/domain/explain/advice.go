@@ -161,7 +161,7 @@ func (c *inquiry) discovered() {
 		} else {
 			c.advise("Or put its MAC prefix on the allowlist; --allow replaces the list, so name the others too.", "muster policy set --allow mac:"+c.mac[:min(8, len(c.mac))])
 		}
-	case has("none of the boot policy's networks"):
+	case has("of the boot policy's networks"):
 		c.x.Cause = "network_unknown"
 		c.advise("Give the boot policy a network for where it came in"+c.cameIn()+".", "muster policy set --network 'name=…,prefix=…,range=FIRST-LAST'")
 		c.advise("See the networks that there are.", "muster policy show")

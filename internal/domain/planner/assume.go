@@ -8,15 +8,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Assume puts a change into an input that nobody has made, so that the plan tells
-// what would come of it.
+// Assume applies a hypothetical change to in, so that planning shows its effect. It
+// returns an *api.Problem if the change is invalid or its subject does not exist.
 func Assume(in *Input, w api.WhatIf) error {
 	switch {
 	case w.AddModule != nil:
 		return in.assumeModule(*w.AddModule)
 	case w.RemoveModule != "":
 		if module.Find(in.Modules, w.RemoveModule) == nil {
-			return api.Problemf(api.CodeNotFound, "no version of module %.64q is wanted", w.RemoveModule)
+			return api.Problemf(api.CodeNotFound, "module %.64q has no desired version", w.RemoveModule)
 		}
 		in.Modules = slices.DeleteFunc(slices.Clone(in.Modules), func(m module.Module) bool { return m.Name == w.RemoveModule })
 		return nil
@@ -25,12 +25,13 @@ func Assume(in *Input, w api.WhatIf) error {
 	case w.Disk != "":
 		return in.assumeDisk(w.Disk, w.Event)
 	case w.Event != "":
-		return api.Invalid("event", "say which node or disk it is about")
+		return api.Invalid("event", "requires a node or a disk")
 	}
 	return nil
 }
 
-// assumeModule wants a module in the next version, or in the one that it names.
+// assumeModule makes m the desired version. If m has no version, it takes the next one,
+// or the current one if the content is unchanged.
 func (in *Input) assumeModule(m module.Module) error {
 	newest := int64(0)
 	if in.Parent != nil {
@@ -67,7 +68,7 @@ var assumedPolicies = map[api.Event]api.NodePolicy{lifecycle.Expunge: api.Policy
 func (in *Input) assumeNode(id string, e api.Event) error {
 	policy, known := assumedPolicies[e]
 	if !known {
-		return api.Invalid("event", "%.64q of a node cannot be assumed: expunge, graceful_remove, quiesce, no_provision and resume can", e)
+		return api.Invalid("event", "cannot preview %.64q for a node; use expunge, graceful_remove, quiesce, no_provision or resume", e)
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -75,7 +76,7 @@ func (in *Input) assumeNode(id string, e api.Event) error {
 			continue
 		}
 		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
-			return api.Problemf(api.CodeConflict, "node %s is %s, and %s: nothing becomes of it any more", api.NodeTitle(id, n.Hostname, n.Serial), n.State.Describe(), n.Policy.Describe())
+			return api.Problemf(api.CodeConflict, "cannot change node %s: its state is %s and its policy is %s", api.NodeTitle(id, n.Hostname, n.Serial), n.State, n.Policy)
 		}
 		if n.Policy = policy; policy == api.PolicyExpunged {
 			n.Disks = slices.Clone(n.Disks)
@@ -85,21 +86,21 @@ func (in *Input) assumeNode(id string, e api.Event) error {
 		}
 		return nil
 	}
-	return api.Problemf(api.CodeNotFound, "there is no node %.64q in the fleet", id)
+	return api.Problemf(api.CodeNotFound, "node %.64q not found", id)
 }
 
 func (in *Input) assumeDisk(id string, e api.Event) error {
 	policies := map[api.Event]api.DiskPolicy{lifecycle.Expunge: api.DiskPolicyExpunged, lifecycle.GracefulRemove: api.DiskPolicyGracefulRemove}
 	policy, known := policies[e]
 	if !known {
-		return api.Invalid("event", "%.64q of a disk cannot be assumed: expunge and graceful_remove can", e)
+		return api.Invalid("event", "cannot preview %.64q for a disk; use expunge or graceful_remove", e)
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		for k := range n.Disks {
 			if n.Disks[k].ID == id {
 				if why := n.keeps(&n.Disks[k]); why != "" {
-					return api.Problemf(api.CodeConflict, "disk %s of node %s cannot be taken out: %s. Another disk can take its place (muster disk replace)", n.Disks[k].title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), why)
+					return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", n.Disks[k].title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), why)
 				}
 				n.Disks = slices.Clone(n.Disks)
 				n.Disks[k].Policy = policy
@@ -107,16 +108,17 @@ func (in *Input) assumeDisk(id string, e api.Event) error {
 			}
 		}
 	}
-	return api.Problemf(api.CodeNotFound, "there is no disk %.64q in the fleet", id)
+	return api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
 }
 
-// keeps says why a node's pool cannot do without one of its disks.
+// poolNeeds returns the reason that the node's pool cannot lose disk d, or "" if it
+// can.
 func (n *Node) keeps(d *Disk) string {
 	switch {
 	case !d.Member || d.Policy != api.DiskPolicyInService || d.State != api.DiskInService:
 		return ""
 	case n.Seen == nil || n.Seen.Profile.Pool == nil:
-		return "its host has not said how its pool is"
+		return "the agent has not reported the pool's status"
 	}
 	var leaving []string
 	for _, other := range n.Disks {

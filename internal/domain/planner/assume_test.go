@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// TestAssume: what is assumed is in the plan, in no other input, and what cannot
-// be is refused in words.
+// TestAssume checks that a hypothetical change affects only its own input and that
+// invalid changes are rejected with a reason.
 func TestAssume(t *testing.T) {
 	web := func(version int64, content string) *module.Module {
 		m, err := module.ParseDraft("a test", []byte(`{"module":"web","place":{"replicas":1},"resources":[{"file":{"path":"/web","content":"`+content+`"}}]}`))
@@ -53,10 +53,10 @@ func TestAssume(t *testing.T) {
 		in := input()
 		modules, disks := in.Modules, in.Nodes[1].Disks
 		if err := planner.Assume(&in, c.w); err != nil || !c.check(&in) {
-			t.Errorf("%+v: %v, and the input is %+v", c.w, err, in)
+			t.Errorf("%+v: err = %v, input = %+v", c.w, err, in)
 		}
 		if modules[0].Version != 1 || disks[0].Policy != api.DiskPolicyInService {
-			t.Errorf("%+v: what others hold was written to", c.w)
+			t.Errorf("%+v: modified shared data", c.w)
 		}
 		planner.Plan(in)
 	}
@@ -67,13 +67,13 @@ func TestAssume(t *testing.T) {
 		code api.Code
 		want string
 	}{
-		{api.WhatIf{Event: "expunge"}, api.CodeInvalid, "which node or disk"},
-		{api.WhatIf{Event: "expunge", Node: "n9"}, api.CodeNotFound, `no node "n9"`},
-		{api.WhatIf{Event: "expunge", Node: "n3"}, api.CodeConflict, "nothing becomes of it any more"},
-		{api.WhatIf{Event: "explode", Node: "n1"}, api.CodeInvalid, `"explode" of a node cannot be assumed`},
-		{api.WhatIf{Event: "quiesce", Disk: "n1d1"}, api.CodeInvalid, `"quiesce" of a disk cannot be assumed`},
-		{api.WhatIf{Event: "expunge", Disk: "d9"}, api.CodeNotFound, `no disk "d9"`},
-		{api.WhatIf{RemoveModule: "db"}, api.CodeNotFound, `no version of module "db" is wanted`},
+		{api.WhatIf{Event: "expunge"}, api.CodeInvalid, "requires a node or a disk"},
+		{api.WhatIf{Event: "expunge", Node: "n9"}, api.CodeNotFound, `node "n9" not found`},
+		{api.WhatIf{Event: "expunge", Node: "n3"}, api.CodeConflict, "cannot change node n3"},
+		{api.WhatIf{Event: "explode", Node: "n1"}, api.CodeInvalid, `cannot preview "explode" for a node`},
+		{api.WhatIf{Event: "quiesce", Disk: "n1d1"}, api.CodeInvalid, `cannot preview "quiesce" for a disk`},
+		{api.WhatIf{Event: "expunge", Disk: "d9"}, api.CodeNotFound, `disk "d9" not found`},
+		{api.WhatIf{RemoveModule: "db"}, api.CodeNotFound, `module "db" has no desired version`},
 		{api.WhatIf{AddModule: bad}, api.CodeInvalid, "must name at least one resource"},
 	} {
 		in := input()

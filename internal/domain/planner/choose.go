@@ -12,11 +12,11 @@ import (
 	"muster.internal/api/module"
 )
 
-// A chooser says where the next replica of a module goes: over the values of the
-// label that it is spread over, where the fewest of it stay; there, on the node
-// where the fewest of it stay, then with the fewest of it, then with the fewest
-// placements in all, then with the lowest id. It looks at each node once, so that
-// many replicas cost little more than one.
+// A chooser picks the node for a module's next replica. It first picks the value of the
+// spread label with the fewest staying replicas. Among those nodes it prefers the
+// fewest staying replicas, then the fewest replicas, then the fewest placements, then
+// the lowest ID. It scans the nodes once and keeps heaps, so placing many replicas
+// costs little more than placing one.
 type chooser struct {
 	p      *plan
 	k      *kind
@@ -25,14 +25,14 @@ type chooser struct {
 	of     map[string]*group
 }
 
-// A group is the nodes with one value of the label.
+// A group is the set of nodes with the same value of the spread label.
 type group struct {
 	label   string
 	staying int
 	nodes   candidates
 }
 
-// A candidate is a node that can take one more.
+// A candidate is a node that can take another replica.
 type candidate struct{ node, staying, count, total int }
 
 func (c candidate) compare(o candidate) int {
@@ -65,8 +65,8 @@ func (p *plan) newChooser(k *kind, staying []ref) *chooser {
 	return c
 }
 
-// counts is how many of the module each node has, those included that may still
-// be there.
+// replicaCounts returns the number of replicas on each node, including removed ones not
+// yet confirmed gone.
 func (c *chooser) counts() []int {
 	count := make([]int, len(c.p.nodes))
 	for _, r := range c.k.all {
@@ -90,7 +90,8 @@ func (c *chooser) group(n *node) *group {
 	return g
 }
 
-// why says why a node cannot take one more, with so many there; empty: it can.
+// rejectReason returns why a node with count replicas cannot take another, or "" if it
+// can.
 func (c *chooser) why(n *node, count int) string {
 	if why := n.mayHold(api.PlacementService); why != "" {
 		return why
@@ -99,12 +100,12 @@ func (c *chooser) why(n *node, count int) string {
 		return why
 	}
 	if count > 0 && !c.twice {
-		return "with one of it already"
+		return "already hosting a replica"
 	}
 	return c.p.full(n, c.k.want)
 }
 
-// next is the best node, or false when there is none.
+// next returns the best node, or false if there is none.
 func (c *chooser) next() (int, bool) {
 	if len(c.groups) == 0 {
 		return 0, false
@@ -112,7 +113,7 @@ func (c *chooser) next() (int, bool) {
 	return c.groups[0].nodes[0].node, true
 }
 
-// took says that the best node has been given one.
+// commitChoice records that the node returned by next received a replica.
 func (c *chooser) took() {
 	g := c.groups[0]
 	best := &g.nodes[0]
@@ -126,16 +127,18 @@ func (c *chooser) took() {
 	heap.Fix(&c.groups, 0)
 }
 
-// shortage counts why no node can take one more.
+// explainShortage summarizes why no node can take another replica.
 func (c *chooser) shortage() string {
 	count := c.counts()
 	return c.p.tally(func(i int) string { return c.why(&c.p.nodes[i], count[i]) })
 }
 
-// tally counts nodes by why something cannot be on them.
+// summarizeRejections counts the nodes by rejection reason, as in "0/3 nodes available:
+// 2 cordoned, 1 short of memory". The reasons must read well both after a count and
+// after "node is".
 func (p *plan) tally(why func(node int) string) string {
 	if len(p.nodes) == 0 {
-		return "there is no node"
+		return "the fleet has no nodes"
 	}
 	reasons := map[string]int{}
 	for i := range p.nodes {
@@ -148,7 +151,7 @@ func (p *plan) tally(why func(node int) string) string {
 	for i, w := range words {
 		words[i] = fmt.Sprintf("%d %s", reasons[w], w)
 	}
-	return fmt.Sprintf("of %s %s", api.Count(len(p.nodes), "node"), strings.Join(words, ", "))
+	return fmt.Sprintf("0/%d nodes available: %s", len(p.nodes), strings.Join(words, ", "))
 }
 
 type candidates []candidate
@@ -177,27 +180,28 @@ func (h *groups) Pop() any {
 	return x
 }
 
-// comesAfter tells whether something that a module comes after was never up,
-// and says so in the report: it waits, or, for what nobody wants, is refused.
+// blockedByDependency reports whether one of m's dependencies has never been up, and
+// adds a wait to the report. If the dependency is not a desired module, it adds a
+// refusal instead.
 func (p *plan) comesAfter(m *module.Module, at line, what string) bool {
 	for _, name := range m.After {
 		k := p.kinds[name]
 		if k == nil || k.want == nil && len(k.all) == 0 {
-			p.refuse(at, "%s cannot be: it comes after %s, which nobody wants", what, name)
+			p.refuse(at, "cannot place %s: it depends on %s, which is not a desired module", what, name)
 			return true
 		}
 		if !slices.ContainsFunc(k.all, func(r ref) bool {
 			n, pl := p.at(r)
-			return pl.State == api.PlacementPlaced || n.up[r.at] // what is moving may never have been up
+			return pl.State == api.PlacementPlaced || n.up[r.at] // a moving placement may never have been up
 		}) {
 			for _, r := range k.all {
-				if n, pl := p.at(r); pl.Held && n.in != nil && (n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove) { // which does not end by itself
+				if n, pl := p.at(r); pl.Held && n.in != nil && (n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove) { // this wait needs an operator
 					at.node = cmp.Or(at.node, n.now.ID)
-					p.wait(at, "%s waits: it comes after %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
+					p.wait(at, "%s is pending: it depends on %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
 					return true
 				}
 			}
-			p.wait(at, "%s waits: it comes after %s, of which none was up yet", what, name)
+			p.wait(at, "%s is pending: it depends on %s, which is not up yet", what, name)
 			return true
 		}
 	}

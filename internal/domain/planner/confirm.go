@@ -6,9 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-// confirm takes from the inventory what has come true since: what was reserved
-// is placed, what had to go is gone. Nothing is undone by it: an inventory that
-// is too old says nothing.
+// confirmProgress advances placements from the inventory: reserved ones become placed
+// and removed ones become gone. It never moves one backwards, because the inventory may
+// be stale.
 func (p *plan) confirm(n *node) {
 	p.drop(n)
 	n.up = make([]bool, len(n.now.Placements))
@@ -18,7 +18,7 @@ func (p *plan) confirm(n *node) {
 			continue
 		}
 		switch {
-		case n.gone(): // expunge says what becomes of it
+		case n.gone(): // handled by handleExpunged
 		case pl.Declared() && n.up[at]:
 			p.place(n, at)
 		case pl.Declared() && pl.State == api.PlacementReserved:
@@ -31,7 +31,7 @@ func (p *plan) confirm(n *node) {
 	}
 }
 
-// drop forgets what is gone and cleaned up after.
+// dropCleaned removes placements that are gone and cleaned up.
 func (p *plan) drop(n *node) {
 	clean := func(pl api.BlueprintPlacement) bool { return pl.Gone() && p.in.Cleaned[pl.ID] }
 	if len(p.in.Cleaned) == 0 || !slices.ContainsFunc(n.now.Placements, clean) {
@@ -42,13 +42,13 @@ func (p *plan) drop(n *node) {
 		if pl := &n.now.Placements[at]; !clean(*pl) {
 			left = append(left, *pl)
 		} else {
-			p.did(n.of(pl), "%s is gone from %s and cleaned up after: it leaves the blueprint", pl.Name, n.title())
+			p.did(n.of(pl), "%s on %s is cleaned up and dropped from the blueprint", pl.Name, n.title())
 		}
 	}
 	n.now.Placements, n.own, n.changed = left, true, true
 }
 
-// place says that a reserved placement is there.
+// markPlaced marks a reserved placement as placed.
 func (p *plan) place(n *node, at int) {
 	m := p.defs[key{n.now.Placements[at].Module, n.now.Placements[at].Version}]
 	arrived := m != nil && m.HandOver != nil && n.now.Placements[at].Replaces != ""
@@ -57,20 +57,21 @@ func (p *plan) place(n *node, at int) {
 	}
 	pl := n.edit(at)
 	if arrived {
-		pl.Since = n.tell() // it is told the module's own resources now
+		pl.Since = n.tell() // switch from the hand-over resources to the module's own
 	}
 	pl.State = api.PlacementPlaced
 	p.did(n.of(pl), "%s on %s is up", pl.Name, n.title())
 }
 
-// ready says that what its node is told of no longer is gone.
+// confirmGone marks a removed placement ready for cleanup once the agent confirms that
+// it is gone.
 func (p *plan) ready(n *node, at int) {
 	pl, s := &n.now.Placements[at], n.seen()
 	switch {
 	case s == nil || s.Reconciled < pl.AsOf:
-		p.wait(n.of(pl), "%s must be gone from %s before anything of it is used again: %s", pl.Name, n.title(), n.behind(pl.AsOf))
+		p.wait(n.of(pl), "%s is still being removed from %s: %s", pl.Name, n.title(), n.behind(pl.AsOf))
 	case s.observed(pl.ID, at) != nil:
-		p.wait(n.of(pl), "%s must be gone from %s before anything of it is used again: its host still sees it%s", pl.Name, n.title(), because(s.observed(pl.ID, at).Reason))
+		p.wait(n.of(pl), "%s is still being removed from %s: the agent still reports it%s", pl.Name, n.title(), because(s.observed(pl.ID, at).Reason))
 	default:
 		pl = n.edit(at)
 		pl.Ready = true
@@ -78,8 +79,8 @@ func (p *plan) ready(n *node, at int) {
 	}
 }
 
-// expunge ends everything on a node that is gone, all at once, and whatever was
-// on a disk that is.
+// handleExpunged ends all placements on an expunged or decommissioned node, and those
+// on an expunged disk.
 func (p *plan) expunge(n *node) {
 	if n.gone() {
 		p.expungeNode(n)
@@ -96,12 +97,12 @@ func (p *plan) expunge(n *node) {
 }
 
 func (p *plan) expungeNode(n *node) {
-	left := n.in.Policy == api.PolicyGracefulRemove // its host has given up everything
+	left := n.in.Policy == api.PolicyGracefulRemove // the agent has already removed everything
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.Gone() {
 			continue
 		} else if (pl.Declared() || pl.Held) && left {
-			p.did(n.of(pl), "%s on %s is gone with its node, which has left", pl.Name, n.title())
+			p.did(n.of(pl), "%s on %s is removed: its node has left the fleet", pl.Name, n.title())
 			p.end(n, at, api.PlacementRemoved)
 		} else if pl.Declared() || pl.Held {
 			p.lose(n, at, "with its node")
@@ -118,20 +119,20 @@ func (p *plan) expungeNode(n *node) {
 		n.now.State, n.changed = api.NodeDecommissioned, true
 		why := "expunged"
 		if n.in.Policy != api.PolicyExpunged {
-			why = "decommissioned in the store"
+			why = "removed"
 		}
-		p.did(line{node: n.now.ID}, "node %s is %s, and decommissioned: nothing is sent to it, and nothing was asked of its power", n.title(), why)
+		p.did(line{node: n.now.ID}, "node %s is %s and decommissioned: it gets no more declarations, and was not powered off", n.title(), why)
 	}
 }
 
-// lose says that a placement is no more, by nobody's plan.
+// markLost records the unplanned loss of a placement.
 func (p *plan) lose(n *node, at int, how string) {
 	pl := n.edit(at)
 	p.did(n.of(pl), "%s on %s is lost %s", pl.Name, n.title(), how)
 	p.end(n, at, api.PlacementLost)
 }
 
-// end takes a placement out of what its node is told.
+// endPlacement removes a placement from its node's declaration.
 func (p *plan) end(n *node, at int, state api.PlacementState) {
 	pl := n.edit(at)
 	told := pl.Declared()
@@ -140,14 +141,14 @@ func (p *plan) end(n *node, at int, state api.PlacementState) {
 	case told:
 		pl.AsOf, n.up[at] = n.tell(), false
 		p.kind(pl.Module).move(n.index)
-	case pl.AsOf == 0: // nobody was ever told of it
+	case pl.AsOf == 0: // never declared, so there is nothing to confirm
 		pl.Ready = true
 	}
 	pl.Held = false
 }
 
-// expungeDisk loses what is on a disk. What had only its transient disk there
-// gets another one on the same node, if that has one.
+// expungeDisk marks the placements on a disk as lost. A placement that used it only as
+// its transient disk restarts with another disk of the same node, if one has space.
 func (p *plan) expungeDisk(n *node, d *Disk) {
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
@@ -158,12 +159,13 @@ func (p *plan) expungeDisk(n *node, d *Disk) {
 		case pl.Disk == d.ID:
 			p.lose(n, at, "with its disk "+d.title())
 		case pl.Transient == d.ID && !p.otherTransient(n, at, "its transient disk "+d.title()+" is expunged"):
-			p.lose(n, at, "with its transient disk "+d.title()+", for its node has no other with room")
+			p.lose(n, at, "with its transient disk "+d.title()+"; no other disk on the node has enough space")
 		}
 	}
 }
 
-// otherTransient restarts a placement with another transient disk.
+// switchTransient restarts a placement with another transient disk. It reports whether
+// one was available.
 func (p *plan) otherTransient(n *node, at int, why string) bool {
 	pl := &n.now.Placements[at]
 	m := p.defs[key{pl.Module, pl.Version}]
@@ -179,6 +181,6 @@ func (p *plan) otherTransient(n *node, at int, why string) bool {
 	if !pl.Held {
 		pl.Since, n.up[at] = n.tell(), false
 	}
-	p.did(n.of(pl), "%s on %s is started again on disk %s: %s", pl.Name, n.title(), n.diskTitle(other), why)
+	p.did(n.of(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(other), why)
 	return true
 }

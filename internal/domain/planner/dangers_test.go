@@ -15,29 +15,29 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// What has gone wrong in fleets like this one, and the test that shows that it
-// does not here. D-13 has none: it needs the quorum, which is to come; the joint is
-// lifecycle.Expunge, in whose transaction the membership then changes.
+// Known failure modes of fleet managers, and the tests that cover them. D-13 has no
+// test because the trust quorum is not implemented; its membership will change in the
+// lifecycle.Expunge transaction.
 //
-//	D-1   every request on every policy and state    lifecycle.TestNodeProducts, TestDiskProducts
-//	D-2   a node expunged twice while a disk of it is adopted store.TestExpungedWhileAdopting
-//	D-3   the same hardware comes back four times    TestComesBack; world/testdata/removed-and-back; muster-host.TestFlowsForReal
-//	D-4   a disk put back before and after expunging testdata/disk-pulled, TestDiskComesBack; store.TestReplug, TestReadoptDisk, TestDiskInAnotherNode; muster-host.TestFlowsForReal
-//	D-5   an old declaration after a newer one       fleet.tell, in every test; TestSetBack; store.TestRealise
-//	D-6   one generation, two contents               fleet.tell and verifyGenerations, in every test; store.TestRealise
-//	D-7   a disk expunged before any blueprint       TestDiskOutsideBlueprints; control.TestDiskBeforeAnyBlueprint
-//	D-8   a disk expunged on a host that is away     testdata/replaced-at-once; muster-host.TestFlowsForReal
-//	D-9   taken in, and not reconciled               testdata/gone-for-certain, TestObserve
-//	D-10  two planners with different inventories    TestTwoPlanners, testdata/stale
-//	D-11  a host that dies between its two ledgers   host.TestCrashAnywhere, cmd/muster-host.TestApplyCutShort
-//	D-12  an end at every step of adding a node      TestAnyLife; control.TestControlPlanesAreKilled
-//	D-13  a node expunged that is in the quorum
-//	D-14  an expunged node that starts               control.TestExpungedStarts; muster-host.TestFlowsForReal
-//	D-15  one node that never answers                TestOneNeverAnswers, TestUpdatePassesTheDead
-//	D-16  a disk pulled under what runs on it        testdata/disk-pulled; muster-host.TestFlowsForReal
+//	D-1   every request on every policy and state     lifecycle.TestNodeProducts, TestDiskProducts
+//	D-2   node expunged twice while adopting a disk   store.TestExpungedWhileAdopting
+//	D-3   the same hardware rejoins four times        TestHardwareRejoinsAsNewNode; scenario/testdata/removed-and-back; host.TestFlowsForReal
+//	D-4   disk reinserted before and after expunge    testdata/disk-pulled, TestDiskReadopted; store.TestReplug, TestReadoptDisk, TestDiskInAnotherNode; host.TestFlowsForReal
+//	D-5   an old declaration after a newer one        fleet.deliver, in every test; TestRestoredBlueprintGenerations; store.TestRealise
+//	D-6   one generation with two contents            fleet.deliver and verifyGenerations, in every test; store.TestRealise
+//	D-7   disk expunged before any blueprint          TestDiskOutsideBlueprints; control.TestDiskBeforeAnyBlueprint
+//	D-8   disk expunged on a disconnected node        testdata/replaced-at-once; host.TestFlowsForReal
+//	D-9   declaration received but not reconciled     testdata/gone-for-certain, TestObserve
+//	D-10  two planners with different inventories     TestTwoPlanners, testdata/stale
+//	D-11  agent crashes between its two ledgers       agent.TestCrashAnywhere, host.TestApplyCutShort
+//	D-12  a crash at every step of adding a node      TestRandomHistories; control.TestControlPlanesAreKilled
+//	D-13  a quorum member is expunged
+//	D-14  an expunged node boots                      control.TestExpungedStarts; host.TestFlowsForReal
+//	D-15  one node never responds                     TestUnresponsiveNodeDelaysOnlyItself, TestRolloutSkipsDeadNodes
+//	D-16  a disk is pulled while in use               testdata/disk-pulled; host.TestFlowsForReal
 
-// TestComesBack: hardware that left comes back as a new node, with nothing of the
-// old one, as often as it likes.
+// Removed hardware can rejoin any number of times, each time as a new node that shares
+// nothing with the old one.
 func TestComesBack(t *testing.T) {
 	f := three(t, dbModule, diskModule)
 	seen := map[string]bool{}
@@ -47,20 +47,19 @@ func TestComesBack(t *testing.T) {
 		f.converge()
 		for _, p := range f.share(id).Placements {
 			if seen[p.ID] {
-				t.Errorf("%s had its id before", p.Name)
+				t.Errorf("%s reuses a placement ID", p.Name)
 			}
 			seen[p.ID] = true
 		}
 		f.node(id).Policy = []api.NodePolicy{api.PolicyExpunged, api.PolicyGracefulRemove}[i%2]
 		f.converge()
 		if f.share(id) != nil {
-			t.Fatalf("%s did not leave: %s", id, f.said())
+			t.Fatalf("%s was not removed: %s", id, f.said())
 		}
 	}
 }
 
-// TestDiskComesBack: an expunged disk that was confirmed is a new disk when it
-// is adopted again, and is given things again.
+// A decommissioned disk that is adopted again is a new disk and receives placements.
 func TestDiskComesBack(t *testing.T) {
 	f := three(t, diskModule)
 	f.disk("n1d1").Policy = api.DiskPolicyExpunged
@@ -77,8 +76,7 @@ func TestDiskComesBack(t *testing.T) {
 	}
 }
 
-// TestDiskOutsideBlueprints: a disk that was expunged before a blueprint had
-// anything on it is decommissioned all the same.
+// A disk that is expunged before any blueprint uses it is still decommissioned.
 func TestDiskOutsideBlueprints(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)
@@ -86,12 +84,12 @@ func TestDiskOutsideBlueprints(t *testing.T) {
 	f.disk("n1d2").Policy = api.DiskPolicyExpunged
 	f.converge()
 	if s := f.disk("n1d2").State; s != api.DiskDecommissioned {
-		t.Errorf("it is %s: %s", s, f.said())
+		t.Errorf("disk state = %s: %s", s, f.said())
 	}
 }
 
-// TestDiskOfPool: a disk of a pool is decommissioned only when its host has said that
-// the pool does without it.
+// A pool disk is decommissioned only after the agent confirms that it has left the
+// pool.
 func TestDiskOfPool(t *testing.T) {
 	n := planner.Node{ID: "n1", Registration: api.Approved, Policy: api.PolicyInService, State: api.NodeInService,
 		Disks: []planner.Disk{{ID: "d1", Policy: api.DiskPolicyExpunged, State: api.DiskInService, Member: true}},
@@ -112,8 +110,8 @@ func TestDiskOfPool(t *testing.T) {
 	}
 }
 
-// TestDiskReplaced: the plan says which disk takes whose place, and what it costs the
-// pool when none does, also of what is only assumed; what it cannot do without is refused.
+// The plan names a pool disk's replacement, or the redundancy lost without one, also in
+// previews. Removing a disk that the pool needs is rejected.
 func TestDiskReplaced(t *testing.T) {
 	pool := inventory.Pool{Groups: []inventory.PoolGroup{{Type: "mirror", Bears: 1, Members: []inventory.PoolMember{
 		{Identity: "wwn 1", Name: "sda", State: inventory.MemberOnline}, {Identity: "wwn 2", Name: "sdb", State: inventory.MemberOnline}}}}}
@@ -131,28 +129,28 @@ func TestDiskReplaced(t *testing.T) {
 		return planner.Assume(in, api.WhatIf{Event: "graceful_remove", Disk: "d1"})
 	}
 	for want, change := range map[string]func(*planner.Input) error{
-		"disk d9 takes its place in the pool": func(in *planner.Input) error {
+		"disk d9 replaces it in the pool": func(in *planner.Input) error {
 			in.Nodes[0].Disks[0].Policy, in.Nodes[0].Disks[0].ReplacedBy = api.DiskPolicyGracefulRemove, "d9"
 			return nil
 		},
 		"its mirror of 2 disks is one short": assume,
-		"cannot be taken out: of its pool's mirror of 2 disks, 2 are online, no more than 1 can be missing, with 1 other that is on the way out": func(in *planner.Input) error {
+		"cannot remove disk d1 of node n1: of its pool's mirror of 2 disks, 2 are online, no more than 1 can be missing, with 1 other that is on the way out": func(in *planner.Input) error {
 			in.Nodes[0].Disks[1].Policy = api.DiskPolicyGracefulRemove
 			return assume(in)
 		},
-		"cannot be taken out: its host has not said how its pool is": func(in *planner.Input) error {
+		"cannot remove disk d1 of node n1: the agent has not reported the pool's status": func(in *planner.Input) error {
 			in.Nodes[0].Seen = nil
 			return assume(in)
 		},
 	} {
 		if got := said(change); !strings.Contains(got, want) {
-			t.Errorf("%s, not %s", got, want)
+			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }
 
-// TestSetBack: when an old blueprint is made the target again, its word comes
-// with generations that hosts take.
+// When an old blueprint becomes the target again, its declarations get generations that
+// agents accept.
 func TestSetBack(t *testing.T) {
 	f := three(t)
 	old := *f.target
@@ -163,13 +161,13 @@ func TestSetBack(t *testing.T) {
 	f.converge()
 	for _, n := range f.target.Nodes {
 		if h := f.hosts[n.ID]; h.holds > n.Generation {
-			t.Errorf("%s holds generation %d, and its blueprint says %d", n.ID, h.holds, n.Generation)
+			t.Errorf("%s has generation %d, but the blueprint has %d", n.ID, h.holds, n.Generation)
 		}
 	}
 }
 
-// TestTwoPlanners: two planners, one of them always behind, take turns for fifty
-// rounds. They come to rest, and make at most twice as many blueprints as one.
+// Two planners alternate for fifty rounds, one always with a stale inventory. They must
+// converge and create at most twice as many blueprints as one planner.
 func TestTwoPlanners(t *testing.T) {
 	life := func(behind bool) int {
 		f := three(t, dbModule, diskModule)
@@ -197,11 +195,10 @@ func TestTwoPlanners(t *testing.T) {
 		return f.made - made
 	}
 	if one, two := life(false), life(true); two > 2*one {
-		t.Errorf("two planners made %d blueprints, one %d", two, one)
+		t.Errorf("two planners created %d blueprints, one planner %d", two, one)
 	}
 }
 
-// TestOneNeverAnswers: a dead host delays itself alone.
 func TestOneNeverAnswers(t *testing.T) {
 	f := three(t, dbModule)
 	f.hosts["n3"].dead = true
@@ -214,26 +211,25 @@ func TestOneNeverAnswers(t *testing.T) {
 	}
 	for _, l := range f.report.Waits {
 		if l.Node != "n3" {
-			t.Errorf("more than n3 waits: %s", l.Text)
+			t.Errorf("a node other than n3 is waiting: %s", l.Text)
 		}
 	}
 }
 
-// TestUpdatePassesTheDead: a new version reaches all others, whether a host was dead
-// before or dies with it; when as many die with it as may be in flight, and one more,
-// the rest is spared.
+// A rollout continues past nodes that were already dead or die during it. It stops once
+// more updated nodes are unreachable than may be in flight.
 func TestUpdatePassesTheDead(t *testing.T) {
 	const at = `{"module":"motd","version":%d,"place":{"each_node":true},"resources":[{"file":{"path":"/etc/motd","content":"%[1]d"}}]}`
 	for name, c := range map[string]struct {
-		before, with []string // who is dead before the new version, and who dies with it
-		get          int      // how many are told of it
+		before, with []string // nodes dead before the rollout, and nodes that die when updated
+		get          int      // number of nodes that get the new version
 		waits        string
 	}{
 		"nobody":                    {nil, nil, 5, ""},
-		"one was dead":              {[]string{"n1"}, nil, 4, "motd-%s on n1 stays at version 1: its node is not linked"},
+		"one was dead":              {[]string{"n1"}, nil, 4, "motd-%s on n1 stays at version 1: its node is disconnected"},
 		"the first dies":            {nil, []string{"n1"}, 5, ""},
-		"one was dead and one dies": {[]string{"n1"}, []string{"n2"}, 4, "motd-%s on n1 stays at version 1: its node is not linked"},
-		"two die":                   {nil, []string{"n1", "n2"}, 2, "motd-%s on n3 stays at version 1: 2 nodes with the new version cannot be reached, and that may be its fault"},
+		"one was dead and one dies": {[]string{"n1"}, []string{"n2"}, 4, "motd-%s on n1 stays at version 1: its node is disconnected"},
+		"two die":                   {nil, []string{"n1", "n2"}, 2, "motd-%s on n3 stays at version 1: rollout paused because the new version is on 2 unreachable nodes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := three(t)
@@ -265,7 +261,7 @@ func TestUpdatePassesTheDead(t *testing.T) {
 				f.deploy()
 			}
 			if got := told(); len(got) != c.get {
-				t.Errorf("%v are told of the new version, and %d should be: %s", got, c.get, f.said())
+				t.Errorf("%v have the new version, want %d nodes: %s", got, c.get, f.said())
 			}
 			waits := ""
 			for _, l := range f.report.Waits {
@@ -275,14 +271,14 @@ func TestUpdatePassesTheDead(t *testing.T) {
 				}
 			}
 			if waits != c.waits {
-				t.Errorf("it waits: %q, want %q", waits, c.waits)
+				t.Errorf("wait = %q, want %q", waits, c.waits)
 			}
 		})
 	}
 }
 
-// TestAddingReshufflesNothing: what is on each node from its own stream is the
-// same, whoever else is there.
+// Each node has its own ID stream, so its placement IDs do not depend on the other
+// nodes.
 func TestAddingReshufflesNothing(t *testing.T) {
 	ids := func(nodes ...string) map[string]string {
 		f := newFleet(t)
@@ -303,14 +299,13 @@ func TestAddingReshufflesNothing(t *testing.T) {
 	few, many := ids("n2", "n4"), ids("n1", "n2", "n3", "n4", "n5")
 	for name, id := range few {
 		if many[name] != id {
-			t.Errorf("%s is %s among few and %s among many", name, id, many[name])
+			t.Errorf("%s has ID %s in the small fleet and %s in the large one", name, id, many[name])
 		}
 	}
 }
 
-// TestDoubled: a replica that went where one was already, while a node was kept
-// free, stays there, until one more is wanted for a while: that goes to the free
-// node, and then the second on its node is the one too many.
+// Two replicas that share a node because another was cordoned are not rebalanced.
+// Scaling up then uses the free node, and scaling down removes one of the pair.
 func TestDoubled(t *testing.T) {
 	f := newFleet(t)
 	want := func(version, replicas int, nodes ...string) {
@@ -332,8 +327,8 @@ func TestDoubled(t *testing.T) {
 	want(3, 3, "n1", "n2", "n3")
 }
 
-// TestSurgeSpreads: a new version comes beside the old one, and does not end with
-// two replicas on one node and none on another, even where the old one had come to that.
+// A surge rollout ends evenly spread, even if the old version had two replicas on one
+// node.
 func TestSurgeSpreads(t *testing.T) {
 	f := newFleet(t)
 	for _, id := range []string{"n1", "n2", "n3"} {
@@ -354,22 +349,22 @@ func TestSurgeSpreads(t *testing.T) {
 	}
 }
 
-// Who looks at a plan is told when a service is below its minimum.
+// The plan reports a service that is below its minimum.
 func TestBelowMinimum(t *testing.T) {
 	f := newFleet(t)
 	f.add("n1", 0, "")
 	f.add("n2", 0, "")
 	f.want(`{"module":"web","version":1,"place":{"replicas":3,"minimum":3},"moves":"surge","resources":[{"container":{"name":"web","image":"web"}}]}`)
 	f.converge()
-	want := "web has 2 of 3 replicas, below its minimum of 3, and no node can take one more: of 2 nodes 2 with one of it already"
+	want := "web has 2/3 replicas, below its minimum of 3; 0/2 nodes available: 2 already hosting a replica"
 	if !slices.ContainsFunc(f.report.Refused, func(l api.PlanLine) bool { return l.Text == want }) {
 		t.Errorf("%+v", f.report.Refused)
 	}
 }
 
-// TestPlacement holds each choice against a look at every node: over the label's
-// values where the fewest are, then the node with the fewest of the kind, then
-// the fewest in all, then the lowest id; and no place only when there is none.
+// TestPlacement compares the chooser with a brute-force search: fewest replicas per
+// label value, then fewest on the node, then fewest placements, then lowest ID. A
+// replica is left unplaced only if no node fits.
 func TestPlacement(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := newFleet(t)
@@ -410,25 +405,25 @@ func TestPlacement(t *testing.T) {
 	})
 }
 
-// TestCheckedApart: replicas that are checked are checked at one port, so each has
-// a node of its own, though what they declare could be on one together.
+// Replicas with a health check on a fixed port need separate nodes, even if their
+// resources could share one.
 func TestCheckedApart(t *testing.T) {
 	f := three(t, `{"module":"job","version":1,"place":{"replicas":4},"health":{"port":80},"resources":[{"container":{"name":"{{ placement.name }}","image":"job"}}]}`)
 	if got := f.where("job"); len(got) != 3 {
-		t.Errorf("four of them are on %v, and there are three nodes", got)
+		t.Errorf("replicas are on %v, want one on each of the three nodes", got)
 	}
 }
 
-// TestModules refused, each with its reason, and the rest goes on.
+// Invalid modules are rejected with a reason and do not affect other modules.
 func TestModulesRefused(t *testing.T) {
 	f := three(t, dbModule)
-	f.modules[0].Resources = slices.Clone(f.modules[0].Resources[:1]) // time: version 1, with another content
+	f.modules[0].Resources = slices.Clone(f.modules[0].Resources[:1]) // time version 1 with different content
 	f.modules = append(f.modules, module.Module{Name: "web", Version: 1})
 	f.modules = append(f.modules, f.modules[1])
 	f.plan()
 	want := []string{
-		"module db version 1: it is wanted twice",
-		"module time version 1: this version says something else in the blueprint: give the new content a version of its own",
+		"module db version 1: it is listed twice",
+		"module time version 1: the blueprint has this version with different content; use a new version number",
 		"module web version 1: module web: place: must be one of each_node, each_disk, replicas and pinned, and is 0 of them",
 	}
 	var got []string
@@ -439,6 +434,6 @@ func TestModulesRefused(t *testing.T) {
 		t.Errorf("refused %q, want %q", got, want)
 	}
 	if len(f.where("time")) != 3 || len(f.where("db")) != 3 {
-		t.Errorf("something went: %s", f.said())
+		t.Errorf("placements were removed: %s", f.said())
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"muster.internal/api/module"
 )
 
-// endUnwanted ends the placements of modules that nobody wants any more.
+// removeUnwanted removes the placements of modules that are no longer desired.
 func (p *plan) endUnwanted() {
 	var names []string
 	for name, k := range p.kinds {
@@ -19,18 +19,18 @@ func (p *plan) endUnwanted() {
 	slices.Sort(names)
 	for _, name := range names {
 		if by := p.neededBy(name); by != "" {
-			p.refuse(line{module: name}, "module %s is not wanted any more, and %s comes after it: it stays until that is not wanted either", name, by)
+			p.refuse(line{module: name}, "cannot remove module %s: %s depends on it; remove that module first", name, by)
 			continue
 		}
 		for _, r := range p.kinds[name].all {
 			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.keeps.what < keepsAll {
-				p.take(p.kinds[name], r, api.PlacementRemoved, "its module is not wanted any more")
+				p.take(p.kinds[name], r, api.PlacementRemoved, "its module is no longer desired")
 			}
 		}
 	}
 }
 
-// neededBy is a wanted module that comes after this one.
+// neededBy returns a desired module that depends on the named one, or "".
 func (p *plan) neededBy(name string) string {
 	for _, k := range p.order {
 		if k.want != nil && slices.Contains(k.want.After, name) {
@@ -40,7 +40,7 @@ func (p *plan) neededBy(name string) string {
 	return ""
 }
 
-// take ends a placement by plan.
+// removePlacement ends a placement deliberately and reports the reason.
 func (p *plan) take(k *kind, r ref, state api.PlacementState, why string) {
 	n, pl := p.at(r)
 	if n.up[r.at] {
@@ -50,8 +50,8 @@ func (p *plan) take(k *kind, r ref, state api.PlacementState, why string) {
 	p.end(n, r.at, state)
 }
 
-// spared says why a placement must not be taken away now: the rest would be less
-// than the minimum. Empty: it may.
+// minimumBlocks returns a reason if stopping the placement would take its module below
+// its minimum, and "" otherwise.
 func (p *plan) spared(k *kind, r ref) string {
 	n, pl := p.at(r)
 	others := k.available
@@ -63,10 +63,11 @@ func (p *plan) spared(k *kind, r ref) string {
 	if k.want == nil || others >= k.want.Minimum() {
 		return ""
 	}
-	return fmt.Sprintf("%d of %s are available, and %d must stay so", k.available, k.name, k.want.Minimum())
+	return fmt.Sprintf("%[2]s has %[1]d available and needs at least %[3]d", k.available, k.name, k.want.Minimum())
 }
 
-// eachPlace sees to the modules that go to each node, or each disk.
+// placeEverywhere plans the modules of the given kind that run on each node or each
+// disk.
 func (p *plan) eachPlace(kind api.PlacementKind) {
 	for _, k := range p.order {
 		if k.want != nil && len(k.want.Place.Pinned) == 0 && k.want.Place.Replicas == 0 && kindOf(k.want) == kind {
@@ -76,7 +77,7 @@ func (p *plan) eachPlace(kind api.PlacementKind) {
 }
 
 func (p *plan) each(k *kind) {
-	next, was := 0, k.all // they are in the order of nodes, but for what is created here
+	next, was := 0, k.all // sorted by node, except for the placements created below
 	for i := range p.nodes {
 		from := next
 		for next < len(was) && was[next].node == i {
@@ -87,8 +88,8 @@ func (p *plan) each(k *kind) {
 	p.nowhere(k)
 }
 
-// nowhere says why a module is on no node, if none fits. Where one fits, it has
-// begun, or it was said why it has not.
+// reportNoFit reports a module that has no placement and fits no node. If some node
+// fits, the module was placed or the reason is already in the report.
 func (p *plan) nowhere(k *kind) {
 	if slices.ContainsFunc(k.all, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
 		return
@@ -98,11 +99,11 @@ func (p *plan) nowhere(k *kind) {
 			return
 		}
 	}
-	p.refuse(line{module: k.name}, "%s fits no node: %s", k.name, p.tally(func(i int) string { return p.unfitting(&p.nodes[i], k.want) }))
+	p.refuse(line{module: k.name}, "cannot place %s: %s", k.name, p.tally(func(i int) string { return p.unfitting(&p.nodes[i], k.want) }))
 }
 
-// unfitting says why a module that goes to each node, or each disk, does not go
-// to this one.
+// misfitReason returns why a per-node or per-disk module does not fit node n, or "" if
+// it does.
 func (p *plan) unfitting(n *node, m *module.Module) string {
 	if why := n.mayHold(kindOf(m)); why != "" {
 		return why
@@ -121,12 +122,12 @@ func (p *plan) unfitting(n *node, m *module.Module) string {
 		}
 	}
 	if usable {
-		return "without a disk that has the labels that it wants"
+		return "missing a disk with the required labels"
 	}
-	return "without a disk in service that is not of its pool"
+	return "missing an in-service disk outside the pool"
 }
 
-// eachOn sees to one node.
+// placeOnNode plans a per-node or per-disk module on node i.
 func (p *plan) eachOn(k *kind, i int, there []ref) {
 	n, m := &p.nodes[i], k.want
 	if n.leftAlone() || n.gone() {
@@ -148,13 +149,12 @@ func (p *plan) eachOn(k *kind, i int, there []ref) {
 		case len(here) > 0 || n.usable(disk):
 			p.onePlace(k, i, disk.ID, here)
 		case absent && n.mayHold(kindOf(m)) == "":
-			p.wait(line{node: n.now.ID, disk: disk.ID, module: k.name}, "%s waits to be on disk %s of %s: it is not plugged in", k.name, disk.title(), n.title())
+			p.wait(line{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
 		}
 	}
 }
 
-// onePlace sees to the one placement of a module on a node, or on one of its
-// disks.
+// reconcileSlot plans a module's single placement on a node, or on one of its disks.
 func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 	n, m := &p.nodes[i], k.want
 	selected := module.Selects(m.Place.Where, n.in.Labels)
@@ -170,12 +170,12 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 			going = true
 		case !selected:
 			if why := p.spared(k, r); why != "" {
-				p.wait(n.of(pl), "%s on %s must go, for the labels there are others now, and stays: %s", pl.Name, n.title(), why)
+				p.wait(n.of(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), why)
 			} else {
-				p.take(k, r, api.PlacementRemoved, "the labels there are others now")
+				p.take(k, r, api.PlacementRemoved, "the labels no longer match")
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).released(): // it would come back only to go
+		case pl.Held && n.disk(pl.Disk).released(): // no point in restarting it just to remove it
 			p.take(k, r, api.PlacementRemoved, "its disk is being removed")
 			return
 		default:
@@ -190,8 +190,8 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 	}
 }
 
-// comeBack tells a node again of what it was told no longer while it was
-// quiesced.
+// startHeld declares a held placement, such as one that was stopped while its node was
+// quiesced. It reports whether it did.
 func (p *plan) comeBack(k *kind, r ref) bool {
 	n, _ := p.at(r)
 	if n.held() || n.leftAlone() || n.keeps.modules[k.name] || n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove {
@@ -200,11 +200,11 @@ func (p *plan) comeBack(k *kind, r ref) bool {
 	pl := n.edit(r.at)
 	pl.Held, pl.AsOf, pl.Ready, pl.Version, pl.Since = false, 0, false, k.want.Version, n.tell()
 	k.move(r.node)
-	p.did(n.of(pl), "%s on %s is told to be there", pl.Name, n.title())
+	p.did(n.of(pl), "%s is starting on %s", pl.Name, n.title())
 	return true
 }
 
-// begin places a module on a node for the first time.
+// placeNew places a module on a node or disk for the first time.
 func (p *plan) begin(k *kind, i int, disk string) {
 	n, m := &p.nodes[i], k.want
 	d := n.disk(disk)
@@ -214,7 +214,7 @@ func (p *plan) begin(k *kind, i int, disk string) {
 	at := line{node: n.now.ID, disk: disk, module: k.name}
 	if kindOf(m) == api.PlacementPerDisk {
 		if why := p.notInitialized(n); why != "" {
-			p.wait(at, "%s waits to be on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), why)
+			p.wait(at, "%s is pending on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), why)
 			return
 		}
 	}
@@ -225,11 +225,11 @@ func (p *plan) begin(k *kind, i int, disk string) {
 	why := p.full(n, m)
 	if why == "" && d != nil {
 		if free, _ := p.diskRoom(n, d); free < m.Asks.DurableMiB {
-			why = "with too little room on disk " + d.title()
+			why = "short of space on disk " + d.title()
 		}
 	}
 	if why != "" {
-		p.refuse(at, "%s cannot be on %s, a node %s", k.name, n.title(), why)
+		p.refuse(at, "cannot place %s on %s: node is %s", k.name, n.title(), why)
 		return
 	}
 	pl := p.create(i, k, api.BlueprintPlacement{Disk: disk})
@@ -237,10 +237,11 @@ func (p *plan) begin(k *kind, i int, disk string) {
 	if disk != "" {
 		where += ", disk " + n.diskTitle(disk)
 	}
-	p.did(n.of(pl), "%s begins on %s: %s goes %s", pl.Name, where, k.name, place(m))
+	p.did(n.of(pl), "%s is scheduled on %s: %s runs %s", pl.Name, where, k.name, place(m))
 }
 
-// beginService lets nodes serve on which every base module is up.
+// activateNodes puts nodes in service once all their base modules are up, and after
+// they are resumed.
 func (p *plan) beginService() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -250,35 +251,35 @@ func (p *plan) beginService() {
 		switch {
 		case n.now.State == api.NodeQuiesced && (n.in.Policy == api.PolicyInService || n.in.Policy == api.PolicyNoProvision):
 			n.now.State, n.changed = api.NodeInService, true
-			p.did(line{node: n.now.ID}, "node %s serves again", n.title())
+			p.did(line{node: n.now.ID}, "node %s is back in service", n.title())
 		case n.now.State != api.NodeInitializing:
 		default:
 			if why := p.notInitialized(n); why != "" {
-				p.wait(line{node: n.now.ID}, "node %s does not serve yet: %s", n.title(), why)
+				p.wait(line{node: n.now.ID}, "node %s is not in service yet: %s", n.title(), why)
 				continue
 			}
 			n.now.State, n.changed = api.NodeInService, true
-			why := "every base module is up there"
+			why := "all base modules are up"
 			if n.in.ByHand {
-				why = "its inventory has arrived, and people declare it"
+				why = "its inventory has arrived and it is manually managed"
 			}
-			p.did(line{node: n.now.ID}, "node %s serves: %s", n.title(), why)
+			p.did(line{node: n.now.ID}, "node %s is in service: %s", n.title(), why)
 		}
 	}
 }
 
-// notInitialized says which base module is not up on a node yet.
+// notInitialized returns why a node is still initializing, or "" if it is ready.
 func (p *plan) notInitialized(n *node) string {
 	switch {
 	case n.now.State != api.NodeInitializing:
 		return ""
 	case n.held():
-		return "it is held: its registration is " + string(n.in.Registration)
+		return "its registration is " + string(n.in.Registration)
 	case n.in.Seen == nil:
-		return "nothing was heard of it yet"
+		return "its agent has not reported yet"
 	}
 	if n.in.ByHand {
-		return "" // whoever declares it sees to that
+		return "" // base modules do not apply to manually managed nodes
 	}
 	for _, k := range p.order {
 		if k.want == nil || !k.want.Base || p.lacks(n, k.want) != "" && !n.keeps.modules[k.name] {
@@ -290,13 +291,13 @@ func (p *plan) notInitialized(n *node) string {
 			if image := n.in.InitrdOnlyImage; image != "" {
 				return "it needs " + k.name + ", and its image " + image + " cannot apply declarations"
 			}
-			return k.name + " is not up there yet"
+			return k.name + " is not up yet"
 		}
 	}
 	return ""
 }
 
-// pinned sees to the modules that say themselves where they are.
+// placePinned plans the modules that are pinned to specific nodes.
 func (p *plan) pinned() {
 	for _, k := range p.order {
 		if k.want == nil || len(k.want.Place.Pinned) == 0 {
@@ -318,10 +319,10 @@ func (p *plan) pinned() {
 			n, pl := p.at(r)
 			if (pl.Declared() || pl.Held) && n.keeps.what < keepsAll && !slices.Contains(k.want.Place.Pinned, n.now.ID) {
 				if why := p.spared(k, r); why != "" {
-					p.wait(n.of(pl), "%s is not pinned to %s any more, and stays: %s", pl.Name, n.title(), why)
+					p.wait(n.of(pl), "%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), why)
 					continue
 				}
-				p.take(k, r, api.PlacementRemoved, "it is not pinned there any more")
+				p.take(k, r, api.PlacementRemoved, "it is no longer pinned there")
 			}
 		}
 	}
@@ -331,10 +332,10 @@ func (p *plan) pinnedOn(k *kind, i int, there []ref) {
 	n := &p.nodes[i]
 	if !slices.ContainsFunc(there, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
 		if why := n.mayHold(api.PlacementService); why != "" {
-			p.refuse(line{node: n.now.ID, module: k.name}, "%s is pinned to %s, a node %s", k.name, n.title(), why)
+			p.refuse(line{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), why)
 			return
 		} else if why := p.lacks(n, k.want); why != "" {
-			p.refuse(line{node: n.now.ID, module: k.name}, "%s is pinned to %s, a node %s", k.name, n.title(), why)
+			p.refuse(line{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), why)
 			return
 		}
 	}

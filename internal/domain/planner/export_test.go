@@ -1,6 +1,7 @@
 package planner
 
-// Tries is how often all was planned the last time, if anything could not be said.
+// Attempts returns the number of passes in the last plan, or 0 if no declaration was
+// invalid.
 func (k *Planner) Tries() int {
 	if k.known == nil {
 		return 0

@@ -9,7 +9,7 @@ import (
 	"muster.internal/api/module"
 )
 
-// finish numbers what is told, and puts the blueprint together.
+// finish assigns the new generations and assembles the blueprint.
 func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	p.tellMembers()
 	p.insist()
@@ -39,7 +39,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	return b, p.report
 }
 
-// used are the modules that some placement has.
+// usedModules returns the module versions that have a placement.
 func (p *plan) used() []module.Module {
 	used := map[key]bool{}
 	var last key
@@ -63,8 +63,8 @@ func (p *plan) used() []module.Module {
 	return all
 }
 
-// tellMembers sees that nodes hear of changes elsewhere that their templates
-// speak of.
+// bumpDependents gives a new generation to nodes whose templates refer to something
+// that changed.
 func (p *plan) tellMembers() {
 	lists, own := p.affected()
 	if len(lists)+len(own) == 0 {
@@ -86,22 +86,22 @@ func (p *plan) tellMembers() {
 	}
 }
 
-// insist gives a generation that hosts take to what was said before: theirs is
-// newer where an older blueprint was made the target again, or where somebody
-// has declared something else since.
+// bumpSuperseded gives a new generation to nodes whose agent may have a newer one than
+// the blueprint. This happens after an older blueprint is restored, or after a manual
+// declaration.
 func (p *plan) insist() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.told > 0 || n.in == nil || n.gone() || n.in.ByHand || n.now.Generation == 0 || n.floor() <= n.now.Generation {
 			continue
 		}
-		p.did(line{node: n.now.ID}, "node %s is told again what it shall be: it was told generation %d since, which is newer than %d", n.title(), n.floor(), n.now.Generation)
+		p.did(line{node: n.now.ID}, "node %s gets its declaration again: generation %d has superseded the blueprint's generation %d", n.title(), n.floor(), n.now.Generation)
 		n.tell()
 	}
 }
 
-// affected are the modules whose templates speak of members that have changed,
-// and those that speak of the node they are on.
+// affectedModules returns the modules whose templates use a member list that changed,
+// and those that use their own node's address or hostname.
 func (p *plan) affected() (lists, own map[key]bool) {
 	lists, own = map[key]bool{}, map[key]bool{}
 	any := false
@@ -128,8 +128,8 @@ func (p *plan) affected() (lists, own map[key]bool) {
 	return lists, own
 }
 
-// alone tells whether all that has changed of a placement's module is itself,
-// which is none of its peers.
+// onlySelfChanged reports whether pl is the only changed member of its module, in which
+// case its peer list is unchanged.
 func (p *plan) alone(i int, pl *api.BlueprintPlacement) bool {
 	m := p.defs[key{pl.Module, pl.Version}]
 	if p.kinds[pl.Module].moved != moved(i) {

@@ -16,9 +16,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// A fleet is the smallest world in which plans can be made and carried out: a
-// store, hosts that do as they are told, and an executor that writes down what
-// has come true.
+// A fleet is a minimal environment for the planner: a store, agents that apply their
+// declarations, and an executor that records the results.
 type fleet struct {
 	t       tester
 	modules []module.Module
@@ -30,7 +29,7 @@ type fleet struct {
 	made    int
 }
 
-// tester is what *testing.T and *rapid.T have in common.
+// tester is the common subset of *testing.T and *rapid.T.
 type tester interface {
 	Helper()
 	Fatalf(format string, args ...any)
@@ -38,16 +37,16 @@ type tester interface {
 	Logf(format string, args ...any)
 }
 
-// A host is what really is on a node.
+// A host is the actual state of a node.
 type host struct {
 	holds, reconciled int64
-	told              []byte            // what it holds
-	runs              map[string]int64  // placements that there is something of: the version
-	sick              map[string]string // placements that are not healthy, and why
+	told              []byte            // the current declaration
+	runs              map[string]int64  // version of each running placement
+	sick              map[string]string // reason for each unhealthy placement
 	behind            map[string]bool   // placements that have not caught up
-	stuck             map[string]bool   // placements that cannot be ended
-	pulled            map[string]bool   // disks
-	dead              bool              // it hears and says nothing
+	stuck             map[string]bool   // placements that cannot be removed
+	pulled            map[string]bool   // detached disks
+	dead              bool              // the agent does not respond
 }
 
 func newFleet(t tester) *fleet {
@@ -56,7 +55,7 @@ func newFleet(t tester) *fleet {
 
 var plenty = module.Capacity{CPUMillis: 16_000, MemoryMiB: 65_536, DiskMiB: 1 << 20}
 
-// add makes a node with some disks of 1 TiB, approved and initializing.
+// add creates an approved, initializing node with the given number of 1 TiB disks.
 func (f *fleet) add(id string, disks int, labels string) *planner.Node {
 	n := planner.Node{ID: id, Hostname: id, Address: fmt.Sprintf("10.0.%d.%d", len(f.nodes)/250, len(f.nodes)%250+1), Registration: api.Approved,
 		Policy: api.PolicyInService, State: api.NodeInitializing, Labels: labelsOf(labels)}
@@ -86,7 +85,7 @@ func (f *fleet) node(id string) *planner.Node {
 	f.t.Helper()
 	i := slices.IndexFunc(f.nodes, func(n planner.Node) bool { return n.ID == id })
 	if i < 0 {
-		f.t.Fatalf("there is no node %s", id)
+		f.t.Fatalf("unknown node %s", id)
 	}
 	return &f.nodes[i]
 }
@@ -100,11 +99,11 @@ func (f *fleet) disk(id string) *planner.Disk {
 			}
 		}
 	}
-	f.t.Fatalf("there is no disk %s", id)
+	f.t.Fatalf("unknown disk %s", id)
 	return nil
 }
 
-// want parses a module and wants it, instead of any other version.
+// want parses a module and makes it the desired version.
 func (f *fleet) want(text string) {
 	f.t.Helper()
 	m, err := module.Parse("test", []byte(text))
@@ -119,7 +118,7 @@ func (f *fleet) unwant(name string) {
 	f.modules = slices.DeleteFunc(f.modules, func(m module.Module) bool { return m.Name == name })
 }
 
-// input is what a planner is given now.
+// input returns the current planner input.
 func (f *fleet) input() planner.Input {
 	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), MadeAt: time.Unix(int64(f.made), 0).UTC(), Why: "test", Seed: 7, Modules: slices.Clone(f.modules),
 		Nodes: slices.Clone(f.nodes), Cleaned: map[string]bool{}}
@@ -129,8 +128,7 @@ func (f *fleet) input() planner.Input {
 	return in
 }
 
-// plan makes the next target, and holds it against everything that must be true
-// of every plan.
+// plan computes and verifies the next target. It reports whether the target changed.
 func (f *fleet) plan() bool {
 	f.t.Helper()
 	return f.planOn(f.input())
@@ -149,7 +147,7 @@ func (f *fleet) planOn(in planner.Input) bool {
 	return changed
 }
 
-// look takes a node's inventory.
+// collectInventory refreshes a node's inventory.
 func (f *fleet) look(id string) {
 	n, h := f.node(id), f.hosts[id]
 	if h.dead || n.Policy == api.PolicyExpunged {
@@ -182,8 +180,8 @@ func (f *fleet) look(id string) {
 	n.Seen = s
 }
 
-// tell hands a node its declaration, by the host's rules: no older generation,
-// and none with another content.
+// deliver sends a node its declaration. Like the agent, it ignores older generations
+// and rejects a known generation with different content.
 func (f *fleet) tell(id string) {
 	f.t.Helper()
 	b := f.share(id)
@@ -197,7 +195,7 @@ func (f *fleet) tell(id string) {
 	}
 	text, _ := json.Marshal(d)
 	if b.Generation == h.holds && h.told != nil && !bytes.Equal(text, h.told) {
-		f.t.Fatalf("node %s: generation %d was %s, and is %s", id, h.holds, h.told, text)
+		f.t.Fatalf("node %s: generation %d changed from %s to %s", id, h.holds, h.told, text)
 	}
 	h.holds, h.told = b.Generation, text
 }
@@ -213,7 +211,7 @@ func (f *fleet) share(id string) *api.BlueprintNode {
 	return &f.target.Nodes[i]
 }
 
-// reconcile makes a node what it was told to be.
+// reconcile applies a node's declaration.
 func (f *fleet) reconcile(id string) {
 	b, h := f.share(id), f.hosts[id]
 	if b == nil || h.dead || b.Generation != h.holds {
@@ -236,7 +234,8 @@ func (f *fleet) reconcile(id string) {
 	h.reconciled = h.holds
 }
 
-// deploy carries the target out on these nodes, or on all, and looks at them.
+// deploy applies the target on the given nodes (default all) and refreshes their
+// inventories.
 func (f *fleet) deploy(ids ...string) {
 	f.t.Helper()
 	if len(ids) == 0 {
@@ -252,7 +251,7 @@ func (f *fleet) deploy(ids ...string) {
 	f.execute()
 }
 
-// execute writes down in the store what the target says has come true.
+// execute copies node and disk states from the target to the store.
 func (f *fleet) execute() {
 	if f.target == nil {
 		return
@@ -264,7 +263,7 @@ func (f *fleet) execute() {
 		}
 		n := &f.nodes[i]
 		if leaves := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged; b.State != api.NodeDecommissioned || leaves {
-			n.State = b.State // the lifecycle lets no other go
+			n.State = b.State // the lifecycle decommissions only nodes marked for removal
 		}
 		for _, d := range b.Disks {
 			if k := slices.IndexFunc(n.Disks, func(x planner.Disk) bool { return x.ID == d.ID }); d.Ready && k >= 0 {
@@ -279,23 +278,23 @@ func (f *fleet) execute() {
 	}
 }
 
-// converge plans and deploys until nothing changes any more.
+// converge plans and deploys until nothing changes. It returns the number of rounds.
 func (f *fleet) converge() int {
 	f.t.Helper()
 	still := 0
 	for round := range 80 {
 		if f.plan() {
 			still = 0
-		} else if still++; still == 2 { // what the first saw was not yet written down
+		} else if still++; still == 2 { // the first unchanged plan may predate the executor's last write
 			return round
 		}
 		f.deploy()
 	}
-	f.t.Fatalf("it does not come to rest; last: %s", f.said())
+	f.t.Fatalf("did not converge; last report: %s", f.said())
 	return 0
 }
 
-// said is the report in one text.
+// lastReport returns the last plan report as text.
 func (f *fleet) said() string { return reportText(f.report) }
 
 func reportText(r api.PlanReport) string {
@@ -311,7 +310,7 @@ func reportText(r api.PlanReport) string {
 	return t.String()
 }
 
-// where are the placements of a module that are declared: node, name, state.
+// where returns the node ID of each declared placement of a module.
 func (f *fleet) where(name string) (all []string) {
 	if f.target == nil {
 		return nil
@@ -326,7 +325,7 @@ func (f *fleet) where(name string) (all []string) {
 	return all
 }
 
-// on is a module's placement on a node, the newest that is not gone.
+// on returns a module's newest placement on a node that is not gone.
 func (f *fleet) on(name, id string) *api.BlueprintPlacement {
 	f.t.Helper()
 	b := f.share(id)
@@ -338,8 +337,7 @@ func (f *fleet) on(name, id string) *api.BlueprintPlacement {
 	return nil
 }
 
-// verify holds a plan against everything that must be true of every plan: see
-// each line.
+// verify checks the invariants that every plan must satisfy.
 func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) {
 	t.Helper()
 	text, err := json.Marshal(b)
@@ -348,7 +346,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	}
 	again, _ := planner.Plan(in)
 	if other, _ := json.Marshal(again); !bytes.Equal(text, other) {
-		t.Fatalf("the same input made two blueprints:\n%s\n%s", text, other)
+		t.Fatalf("the same input produced different blueprints:\n%s\n%s", text, other)
 	}
 	for _, l := range blueprint.Lint(&b) {
 		t.Errorf("lint: %s", l)
@@ -365,10 +363,10 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 		parent = in.Parent
 	}
 	if report.Blueprint != "" && len(report.Done) == 0 {
-		t.Errorf("it changed something and says nothing of it:\n%s", blueprint.Text(blueprint.Diff(parent, &b)))
+		t.Errorf("the blueprint changed, but the report lists no change:\n%s", blueprint.Text(blueprint.Diff(parent, &b)))
 	}
 	if report.Blueprint == "" && len(report.Done) > 0 {
-		t.Errorf("it changed nothing, and says %v", report.Done)
+		t.Errorf("the blueprint is unchanged, but the report lists %v", report.Done)
 	}
 	verifyGenerations(t, in, parent, &b)
 	verifyNodes(t, in, parent, &b)
@@ -376,8 +374,8 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyMinimum(t, in, parent, &b)
 }
 
-// verifyGenerations: what a node is told changes only with its generation, which
-// never goes back.
+// verifyGenerations checks that a declaration changes only with its generation, and
+// that generations never decrease.
 func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 	t.Helper()
 	was, is := blueprint.NewRenderer(parent), blueprint.NewRenderer(b)
@@ -389,15 +387,15 @@ func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 		}
 		now := &b.Nodes[k]
 		if now.Generation < old.Generation || now.IDCounter < old.IDCounter {
-			t.Errorf("node %s went back from generation %d to %d, from %d ids to %d", now.ID, old.Generation, now.Generation, old.IDCounter, now.IDCounter)
+			t.Errorf("node %s regressed: generation %d to %d, ID counter %d to %d", now.ID, old.Generation, now.Generation, old.IDCounter, now.IDCounter)
 		}
 		if err := is.Valid(now.ID, nil); err != nil && now.Generation != old.Generation && now.State != api.NodeDecommissioned {
-			t.Errorf("node %s is told what is not valid: %v", now.ID, err)
+			t.Errorf("node %s has an invalid declaration: %v", now.ID, err)
 		}
 		x, errX := was.Declaration(old.ID)
 		y, errY := is.Declaration(now.ID)
 		if errX != nil || errY != nil {
-			continue // decommissioned; lint has looked at the rest
+			continue // decommissioned; Lint covers other errors
 		}
 		x.Generation, y.Generation = 0, 0
 		same := sameDeclaration(x, y) && declared(old) == declared(now)
@@ -409,7 +407,7 @@ func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 	}
 }
 
-// declared are the placements that a node is told of, with all that is told.
+// declared summarizes a node's declared placements for comparison.
 func declared(n *api.BlueprintNode) (s string) {
 	for _, p := range n.Placements {
 		if p.Declared() {
@@ -425,16 +423,16 @@ func sameDeclaration(a, b resource.Declaration) bool {
 	return bytes.Equal(x, y)
 }
 
-// speaksOfOthers: where templates list others, a change of those may be one that
-// the list does not show.
+// usesMemberLists reports whether any module has a hand-over or a member list. These
+// can get a new generation with unchanged content.
 func speaksOfOthers(b *api.Blueprint) bool {
 	return slices.ContainsFunc(b.Modules, func(m module.Module) bool {
 		return m.HandOver != nil || slices.ContainsFunc(m.Names(), func(name string) bool { _, _, is := module.ListOf(name); return is })
 	})
 }
 
-// verifyNodes: nothing is new where nothing may be, nothing is overcommitted, and
-// what is new is where it may be.
+// verifyNodes checks that new placements are on eligible nodes and disks, and that
+// nothing is overcommitted.
 func verifyNodes(t tester, in planner.Input, parent, b *api.Blueprint) {
 	t.Helper()
 	old := map[string]bool{}
@@ -481,7 +479,8 @@ func verifyNodes(t tester, in planner.Input, parent, b *api.Blueprint) {
 			continue
 		}
 		free := x.Seen.Capacity.Minus(x.Reservoir).Minus(used)
-		// A reservoir may be raised over what is in use; then nothing more of that is given.
+		// The reservoir may have been raised above current use. Then only new requests
+		// count as overcommit.
 		if free.CPUMillis < 0 && added.CPUMillis > 0 || free.MemoryMiB < 0 && added.MemoryMiB > 0 || free.DiskMiB < 0 && added.DiskMiB > 0 {
 			t.Errorf("node %s is overcommitted: %+v is left", n.ID, free)
 		}
@@ -493,20 +492,20 @@ func verifyNodes(t tester, in planner.Input, parent, b *api.Blueprint) {
 	}
 }
 
-// verifyPorts: a placement's own port is its module's, stays as it was, and is
-// nobody else's on its node for as long as there may be something of it.
+// verifyPorts checks that an allocated port is in the module's range, never changes,
+// and is unique on its node until the placement is gone.
 func verifyPorts(t tester, parent, b *api.Blueprint) {
 	t.Helper()
 	for _, n := range b.Nodes {
 		holder := map[int]string{}
 		for _, p := range n.Placements {
 			if old := findPlacement(parent, p.ID); old != nil && old.Port != p.Port {
-				t.Errorf("%s on %s has port %d, and had %d", p.Name, n.ID, p.Port, old.Port)
+				t.Errorf("%s on %s has port %d, previously %d", p.Name, n.ID, p.Port, old.Port)
 			}
 			if m := findModule(b, p.Module, p.Version); m == nil || m.Ports == nil || p.Gone() {
 				continue
 			} else if p.Port < m.Ports.From || p.Port > m.Ports.To {
-				t.Errorf("%s on %s has port %d, not one of its module's, %s", p.Name, n.ID, p.Port, m.Ports)
+				t.Errorf("%s on %s has port %d, outside its module's %s", p.Name, n.ID, p.Port, m.Ports)
 			}
 			if other, taken := holder[p.Port]; taken {
 				t.Errorf("%s and %s on %s both have port %d", other, p.Name, n.ID, p.Port)
@@ -524,7 +523,7 @@ func verifyDisk(t tester, x *planner.Node, name, id string) {
 	i := slices.IndexFunc(x.Disks, func(d planner.Disk) bool { return d.ID == id })
 	there := slices.ContainsFunc(x.Seen.Disks, func(d planner.SeenDisk) bool { return d.ID == id })
 	if i < 0 || x.Disks[i].Policy != api.DiskPolicyInService || x.Disks[i].State != api.DiskInService || x.Disks[i].Member || !there {
-		t.Errorf("%s is new on disk %s, which must not be given anything", name, id)
+		t.Errorf("%s is new on ineligible disk %s", name, id)
 	}
 }
 
@@ -536,8 +535,8 @@ func findModule(b *api.Blueprint, name string, version int64) *module.Module {
 	return &b.Modules[i]
 }
 
-// verifyMinimum: by what a plan itself takes away, no module comes below its
-// minimum, nor further below it.
+// verifyMinimum checks that a plan never takes a module below its minimum, or further
+// below it.
 func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 	t.Helper()
 	for i := range in.Modules {
@@ -559,7 +558,7 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 			}
 		}
 		if after < before && after < m.Minimum() {
-			t.Errorf("module %s: %d were available, the plan leaves %d, and %d must stay", m.Name, before, after, m.Minimum())
+			t.Errorf("module %s: availability dropped from %d to %d, minimum %d", m.Name, before, after, m.Minimum())
 		}
 	}
 }

@@ -9,11 +9,12 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// stepsAhead bounds what is foreseen.
+// maxPreviewSteps limits how far Preview looks ahead.
 const stepsAhead = 24
 
-// Dry says what a plan would change, and what would come after it if hosts did as
-// they are told and nothing else happened, until nothing changes any more.
+// Preview returns the changes of the next plan and of the plans that would follow until
+// the fleet converges. It assumes that connected agents apply every declaration and
+// nothing else changes.
 func Dry(in Input) api.PlanPreview {
 	b, report := Plan(in)
 	d := api.PlanPreview{Diff: in.difference(in.Parent, &b), Report: report}
@@ -27,7 +28,7 @@ func Dry(in Input) api.PlanPreview {
 		in.ID = fmt.Sprintf("%s+%d", id, len(d.LaterSteps)+1)
 		next, report := Plan(in)
 		if report.Blueprint == "" {
-			if quiet++; quiet > 1 { // the first may not have seen what the last step left to be noted
+			if quiet++; quiet > 1 { // the first unchanged plan may predate the last step's effects
 				d.Final = &report
 				return d
 			}
@@ -51,7 +52,7 @@ func (in *Input) difference(was, is *api.Blueprint) api.BlueprintDiff {
 	return blueprint.Name(blueprint.Diff(was, is), func(id string) string { return serials[id] })
 }
 
-// after is the input as it will be once a blueprint was made true.
+// afterApplying returns the input as it would be once b is applied.
 func (in Input) after(b *api.Blueprint) Input {
 	in.Parent, in.Nodes = b, slices.Clone(in.Nodes)
 	in.Cleaned = maps.Clone(in.Cleaned)
@@ -76,8 +77,8 @@ func (in Input) after(b *api.Blueprint) Input {
 	return in
 }
 
-// obey makes a node what its share of a blueprint says. A host that is away, or
-// was cut off, does nothing.
+// simulateApply updates the node as if it had applied its part of a blueprint. A
+// disconnected or expunged agent applies nothing.
 func (n *Node) obey(share *api.BlueprintNode) {
 	if leaves := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged; share.State != api.NodeDecommissioned || leaves {
 		n.State = share.State

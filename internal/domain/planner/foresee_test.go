@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// lines is what a report says was done.
+// doneText returns the changes in a report, one per line.
 func lines(r api.PlanReport) string {
 	var all []string
 	for _, l := range r.Done {
@@ -20,14 +20,14 @@ func lines(r api.PlanReport) string {
 	return strings.Join(all, "\n")
 }
 
-// TestDry: what is foreseen is, step by step, what comes when hosts do as they are
-// told; and looking changes nothing.
+// TestPreview checks that a preview matches the real plans step by step and does not
+// modify its input.
 func TestDry(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change api.WhatIf
 		does   func(f *fleet)
-		least  int // steps
+		least  int // minimum number of steps
 	}{
 		{"nothing", api.WhatIf{}, func(*fleet) {}, 0},
 		{"a graceful removal", api.WhatIf{Event: "graceful_remove", Node: "n1"}, func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove }, 3},
@@ -37,9 +37,9 @@ func TestDry(t *testing.T) {
 				f.node("n2").Disks[i].Policy = api.DiskPolicyExpunged
 			}
 		}, 2},
-		{"quiet for a while", api.WhatIf{Event: "quiesce", Node: "n3"}, func(f *fleet) { f.node("n3").Policy = api.PolicyQuiesce }, 2},
-		{"a disk that goes", api.WhatIf{Event: "graceful_remove", Disk: "n1d1"}, func(f *fleet) { f.disk("n1d1").Policy = api.DiskPolicyGracefulRemove }, 2},
-		{"a module that is wanted no more", api.WhatIf{RemoveModule: "db"}, func(f *fleet) { f.unwant("db") }, 2},
+		{"a quiesce", api.WhatIf{Event: "quiesce", Node: "n3"}, func(f *fleet) { f.node("n3").Policy = api.PolicyQuiesce }, 2},
+		{"a disk removal", api.WhatIf{Event: "graceful_remove", Disk: "n1d1"}, func(f *fleet) { f.disk("n1d1").Policy = api.DiskPolicyGracefulRemove }, 2},
+		{"a module removal", api.WhatIf{RemoveModule: "db"}, func(f *fleet) { f.unwant("db") }, 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFleet(t)
@@ -57,10 +57,10 @@ func TestDry(t *testing.T) {
 			before, _ := json.Marshal(f.input())
 			d := planner.Dry(in)
 			if after, _ := json.Marshal(f.input()); string(before) != string(after) {
-				t.Fatalf("looking changed something:\n%s\n%s", before, after)
+				t.Fatalf("the preview modified its input:\n%s\n%s", before, after)
 			}
 			if d.Final == nil || len(d.Final.Done) > 0 {
-				t.Fatalf("it does not come to rest: %+v", d.Final)
+				t.Fatalf("did not converge: %+v", d.Final)
 			}
 			foreseen := []string{lines(d.Report)}
 			for _, s := range d.LaterSteps {
@@ -80,13 +80,14 @@ func TestDry(t *testing.T) {
 				came = []string{""}
 			}
 			if !slices.Equal(foreseen, came) || len(d.LaterSteps)+1 < c.least {
-				t.Errorf("foreseen:\n%s\n\nand what came:\n%s", strings.Join(foreseen, "\n--\n"), strings.Join(came, "\n--\n"))
+				t.Errorf("preview:\n%s\n\nactual:\n%s", strings.Join(foreseen, "\n--\n"), strings.Join(came, "\n--\n"))
 			}
 		})
 	}
 }
 
-// TestDryWaits: who is away does nothing, and what waits for it is said in the end.
+// A disconnected node applies nothing, and the preview's final report lists the
+// resulting waits.
 func TestDryWaits(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)

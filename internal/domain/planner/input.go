@@ -9,42 +9,42 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// An Input is everything that a plan is made of.
+// An Input holds everything that a plan depends on.
 type Input struct {
-	// Parent is the blueprint that is the target now; nil: there is none yet.
+	// Parent is the current target blueprint, or nil if there is none.
 	Parent *api.Blueprint
-	// ID, MadeAt and Why are those of the blueprint that is made, if one is.
+	// ID, MadeAt and Why are copied to the new blueprint, if one is created.
 	ID     string
 	MadeAt time.Time
 	Why    string
-	// Seed is what ids are drawn from, one stream a node.
+	// Seed determines placement IDs. Each node has its own stream.
 	Seed uint64
-	// Modules are what is wanted, one version of each.
+	// Modules holds the desired version of each module.
 	Modules []module.Module
 	Nodes   []Node
-	// Cleaned are the placements that are gone and have been cleaned up after.
-	// They leave the blueprint.
+	// Cleaned holds the IDs of placements that are gone and cleaned up. They are
+	// dropped from the blueprint.
 	Cleaned map[string]bool
 }
 
-// A Node is what the store knows of a node, and what was last heard of it.
+// A Node is a node's stored record and its latest observed state.
 type Node struct {
 	ID           string
 	Hostname     string
-	Serial       string // of its machine: how people call it when it has no host name
+	Serial       string // machine serial number; names a node without a hostname
 	Address      string
-	Disputed     string                // why what its host says of its address is not believed
-	Registration api.RegistrationState // other than approved: it is held
+	Disputed     string                // why the address reported by the agent was rejected, if it was
+	Registration api.RegistrationState // the node is frozen unless this is approved
 	Policy       api.NodePolicy
 	State        api.NodeState
 	Labels       map[string]string
-	Reservoir    module.Capacity // is never given to anybody
-	Disks        []Disk          // that were adopted
-	Claims       []string        // of other schedulers: who still needs it, or a disk of it
-	Away         bool            // its host is not linked
-	Floor        int64           // the newest generation that was declared of it, by whomever
-	ByHand       bool            // people say what it is to be: nothing is placed on it
-	Seen         *Seen           // nil: nothing was ever heard
+	Reservoir    module.Capacity // reserved capacity, never allocated to placements
+	Disks        []Disk          // adopted disks
+	Claims       []string        // other schedulers that still need the node or one of its disks
+	Away         bool            // the agent is not connected
+	Floor        int64           // the newest generation declared for the node from any source
+	ByHand       bool            // manually managed; gets no placements
+	Seen         *Seen           // nil if the agent has never reported
 
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.
@@ -54,54 +54,55 @@ type Node struct {
 // A Disk is an adopted disk.
 type Disk struct {
 	ID       string
-	Identity string // by which its node's host finds it
-	Title    string // by which people do; empty: by its id
+	Identity string // hardware identity by which the agent finds the disk
+	Title    string // display name; defaults to ID
 	Policy   api.DiskPolicy
 	State    api.DiskState
 	Labels   map[string]string
 	SizeMiB  int64
-	Member   bool // of the node's pool: not for placements
-	// ReplacedBy is the disk, by its id, that takes its place there.
+	Member   bool // in the node's pool, so not available to placements
+	// ReplacedBy is the ID of the disk that replaces this one in the pool.
 	ReplacedBy string
-	Claims     []string // of other schedulers
+	Claims     []string // other schedulers that still need the disk
 }
 
-// Seen is one node's part of an inventory. It may be old: every decision on it
-// asks first whether it is old enough to be wrong.
+// Seen is a node's observed state. It may be stale, so every decision based on it must
+// check its generation first.
 type Seen struct {
-	Holds      int64 // the generation that the host has taken in
-	Reconciled int64 // the generation that it has applied and read back
+	Holds      int64 // the generation that the agent has received
+	Reconciled int64 // the generation that the agent has applied and verified
 	Profile    inventory.Profile
 	Capacity   module.Capacity
-	Disks      []SeenDisk // that are plugged in
+	Disks      []SeenDisk // attached disks
 	Placements []SeenPlacement
-	// Pooled are disks, by id, that the node's pool uses or may use, and why it does.
+	// Pooled maps the ID of each disk that the pool may still use to the reason.
 	Pooled map[string]string
 }
 
-// A SeenDisk is there; InUse: the host uses it.
+// A SeenDisk is an attached disk. InUse reports whether the agent uses it.
 type SeenDisk struct {
 	ID    string
 	InUse bool
 }
 
-// A SeenPlacement is one that there is something of. CaughtUp is also said of
-// one that has nothing to catch up with. Of a module with a health check a host
-// that cannot check, because it is too old, leaves its placements neither healthy
-// nor caught up, with that for the reason: what nobody has seen up does not count
-// as available, so nothing of that module is moved or updated on its account
-// until the host is.
+// A SeenPlacement is a placement that exists on the node, at least in part. CaughtUp is
+// also true if it has nothing to catch up with.
+//
+// An agent too old to run health checks leaves checked placements neither healthy nor
+// caught up. They count as unavailable, so no move or update relies on them until the
+// agent is upgraded.
 type SeenPlacement struct {
 	ID       string
 	Healthy  bool
 	CaughtUp bool
-	Reason   string // why it is not
+	Reason   string // why it is unhealthy or not caught up
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied.
 	Outdated bool
 }
 
-// need is a field of a profile by the name that modules use.
+// profileLookup returns a function that reads a profile field by the name used in a
+// module's needs.
 func need(p *inventory.Profile) func(string) string {
 	return func(name string) string {
 		switch name {

@@ -11,10 +11,9 @@ import (
 	"muster.internal/api"
 )
 
-// TestLoop closes the loop: a planner with a clock, hosts that take their time,
-// and a network that delays, doubles, loses and reorders what both say. After
-// each event what really runs is held against what was promised; when the
-// network is well again, everything must come to what operators asked for.
+// TestLoop simulates a periodic planner, slow agents, and a network that delays,
+// duplicates, drops and reorders messages. It checks the invariants against what really
+// runs after each event. Once the network recovers, the fleet must converge.
 func TestLoop(t *testing.T) {
 	seeds := 3
 	if os.Getenv("MUSTER_SOAK") != "" {
@@ -31,7 +30,7 @@ func TestLoop(t *testing.T) {
 	}
 }
 
-// A loop is a fleet in time. Times are seconds.
+// A loop is a discrete-event simulation of a fleet. Times are in seconds.
 type loop struct {
 	t     *testing.T
 	f     *fleet
@@ -40,7 +39,7 @@ type loop struct {
 	loss  float64
 	queue events
 	count int
-	held  map[string]api.BlueprintNode // what each host was told last
+	held  map[string]api.BlueprintNode // the last declaration each agent received
 }
 
 type event struct {
@@ -86,7 +85,7 @@ func (l *loop) every(seconds int, do func()) {
 	l.after(seconds, func() { do(); l.every(seconds, do) })
 }
 
-// send has something happen after a while, twice, or not at all.
+// send runs do after a random delay: once, twice or never.
 func (l *loop) send(do func()) {
 	for range 1 + l.dice.IntN(2) {
 		if l.dice.Float64() >= l.loss {
@@ -105,8 +104,7 @@ func (l *loop) run(until int) {
 	l.now = until
 }
 
-// plan plans, and sends what the target says to everybody: level by level, never
-// once for all.
+// plan plans and resends the whole target to every node (level-triggered).
 func (l *loop) plan() {
 	l.f.plan()
 	if l.f.target == nil {
@@ -119,7 +117,7 @@ func (l *loop) plan() {
 	}
 }
 
-// take is a host that hears a declaration: never an older one.
+// receive delivers a declaration to an agent, which ignores older generations.
 func (l *loop) take(b api.BlueprintNode) {
 	h := l.f.hosts[b.ID]
 	if b.Generation <= h.holds {
@@ -132,7 +130,7 @@ func (l *loop) take(b api.BlueprintNode) {
 func (l *loop) reconcile(b api.BlueprintNode) {
 	h := l.f.hosts[b.ID]
 	if h.holds != b.Generation {
-		return // it has been told something newer meanwhile
+		return // a newer declaration arrived meanwhile
 	}
 	clear := map[string]bool{}
 	for p := range h.runs {
@@ -143,7 +141,7 @@ func (l *loop) reconcile(b api.BlueprintNode) {
 			continue
 		}
 		delete(clear, p.ID)
-		if h.runs[p.ID] != p.Version { // it starts, and catches up
+		if h.runs[p.ID] != p.Version { // start it; it catches up later
 			h.runs[p.ID], h.behind[p.ID] = p.Version, true
 			l.after(5+l.dice.IntN(60), func() { delete(h.behind, p.ID) })
 		}
@@ -154,7 +152,7 @@ func (l *loop) reconcile(b api.BlueprintNode) {
 	h.reconciled = b.Generation
 }
 
-// report takes an inventory, which may come late, and after a newer one.
+// report sends an inventory, which may arrive late or out of order.
 func (l *loop) report(id string) {
 	n := l.f.node(id)
 	before := n.Seen
@@ -164,8 +162,8 @@ func (l *loop) report(id string) {
 	l.send(func() { l.f.node(id).Seen = seen })
 }
 
-// promised: of the database as many really serve as must stay available, once
-// there were as many; of what may not be there twice there is one at most.
+// checkInvariants checks that db keeps its minimum after startup and that the singleton
+// never runs twice.
 func (l *loop) promised() {
 	serving, ones := 0, 0
 	for id, h := range l.f.hosts {
@@ -182,18 +180,18 @@ func (l *loop) promised() {
 		}
 	}
 	if l.now > 500 && serving < 2 {
-		l.t.Fatalf("at %d s %d replicas of db serve: %s", l.now, serving, l.f.said())
+		l.t.Fatalf("at %d s only %d db replicas are serving: %s", l.now, serving, l.f.said())
 	}
 	if ones > 1 {
-		l.t.Fatalf("at %d s %d of what may be there once run: %s", l.now, ones, l.f.said())
+		l.t.Fatalf("at %d s the singleton has %d instances: %s", l.now, ones, l.f.said())
 	}
 }
 
-// settled holds the fleet at the end against what operators asked for.
+// checkConverged checks that the fleet reached the requested state.
 func (l *loop) settled() {
 	f := l.f
 	if f.plan() || len(f.report.Waits)+len(f.report.Refused) > 0 {
-		l.t.Errorf("it has not come to rest: %s", f.said())
+		l.t.Errorf("did not converge: %s", f.said())
 	}
 	for id, want := range map[string]api.NodeState{"n1": api.NodeDecommissioned, "n2": api.NodeInService, "n3": api.NodeInService, "n4": api.NodeDecommissioned} {
 		if got := f.node(id).State; got != want {

@@ -7,12 +7,13 @@ import (
 	"muster.internal/api"
 )
 
-// shaped is one of the templates, with a version and a number of replicas.
+// moduleText fills in a template's version and replica count.
 func shaped(name, version, count string) string {
 	return strings.NewReplacer("VERSION", version, "COUNT", count).Replace(templates[name])
 }
 
-// sharing is four nodes at rest, with so many replicas of a module that surges.
+// surgeFleet returns a converged fleet of four nodes with count replicas of a surging
+// module.
 func sharing(t *testing.T, count string) *fleet {
 	f := newFleet(t)
 	f.want(shaped("share", "1", count))
@@ -23,7 +24,8 @@ func sharing(t *testing.T, count string) *fleet {
 	return f
 }
 
-// An heir is told its own resources once it has arrived, and serves meanwhile.
+// A replacement switches to the module's own resources once it has arrived, and keeps
+// serving meanwhile.
 func TestWhatHasJustArrivedIsNotStopped(t *testing.T) {
 	f := newFleet(t)
 	f.want(shaped("db", "1", "3"))
@@ -36,7 +38,7 @@ func TestWhatHasJustArrivedIsNotStopped(t *testing.T) {
 	f.deploy()
 	f.node("n4").Policy = api.PolicyQuiesce
 	for range 2 {
-		if f.plan(); !strings.Contains(f.said(), "db-4 on n4 does not stop yet") {
+		if f.plan(); !strings.Contains(f.said(), "db-4 on n4 cannot be stopped yet") {
 			t.Fatal(f.said())
 		}
 	}
@@ -56,7 +58,7 @@ func TestWhatMovesBeforeItWasUpLetsNothingBegin(t *testing.T) {
 	}
 }
 
-// What waits for a module that is stopped says which node has to be resumed.
+// A wait for a stopped dependency names the node to resume.
 func TestComesAfterWhatIsStopped(t *testing.T) {
 	f := newFleet(t)
 	f.want(shaped("db", "1", "1"))
@@ -67,7 +69,7 @@ func TestComesAfterWhatIsStopped(t *testing.T) {
 	f.converge()
 	f.want(shaped("front", "1", "1"))
 	f.converge()
-	if !strings.Contains(f.said(), "it comes after db, and db-1 is stopped until") {
+	if !strings.Contains(f.said(), "it depends on db, and db-1 is stopped until") {
 		t.Error(f.said())
 	}
 	f.node("n1").Policy = api.PolicyInService
@@ -76,19 +78,19 @@ func TestComesAfterWhatIsStopped(t *testing.T) {
 	}
 }
 
-// A new version in the middle of a move begins no second move on top of it.
+// A new version during a move does not start a second move.
 func TestAnHeirGetsANewVersionWhereItIs(t *testing.T) {
 	f := sharing(t, "1")
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.plan()
 	f.want(shaped("share", "2", "1"))
-	if f.plan(); !strings.Contains(f.said(), "share-2 on n2 gets version 2") || !strings.Contains(f.said(), "share-1 stays on n1 until share-2") {
+	if f.plan(); !strings.Contains(f.said(), "share-2 on n2 is updated to version 2") || !strings.Contains(f.said(), "share-1 stays on n1 until share-2") {
 		t.Error(f.said())
 	}
 	f.converge()
 }
 
-// Each plan is made twice by the fleet, and the second must change nothing.
+// The fleet runs each plan twice, and the second must change nothing.
 func TestARolloutPassesANodeThatIsAway(t *testing.T) {
 	f := sharing(t, "2")
 	f.node("n3").Away, f.node("n4").Away = true, true
@@ -103,12 +105,13 @@ func TestFewerAreWantedDuringAMove(t *testing.T) {
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.plan()
 	f.want(shaped("share", "2", "2"))
-	if f.plan(); !strings.Contains(f.said(), "share-1 on n1 is removed: its node is quiesced, and there are enough without it") {
+	if f.plan(); !strings.Contains(f.said(), "share-1 on n1 is removed: its node is quiesced, and enough replicas remain") {
 		t.Error(f.said())
 	}
 }
 
-// A disk that is kept at the last moment is not let go with something new on it.
+// Canceling a disk's removal at the last moment must not decommission it under a new
+// placement.
 func TestADiskIsKeptWhenItWasReadyToGo(t *testing.T) {
 	f := newFleet(t)
 	f.want(shaped("time", "1", ""))
@@ -141,12 +144,13 @@ func TestWhatWaitedForAStoppedReplicaBeginsWithIt(t *testing.T) {
 		t.Fatal(f.said())
 	}
 	f.node("n1").Policy = api.PolicyInService
-	if f.plan(); strings.Count(f.said(), "is told to be there") != 2 {
+	if f.plan(); strings.Count(f.said(), "is starting on") != 2 {
 		t.Error(f.said())
 	}
 }
 
-// onlyCopy is a database of one replica on n2, and room on n1.
+// onlyCopy returns a fleet with a single database replica on n2 and free capacity on
+// n1.
 func onlyCopy(t *testing.T) *fleet {
 	f := newFleet(t)
 	f.want(shaped("db", "1", "1"))
@@ -189,11 +193,11 @@ func TestNothingComesBackToADiskThatLeaves(t *testing.T) {
 	n.Policy, n.Disks[0].Policy = api.PolicyInService, api.DiskPolicyGracefulRemove
 	f.converge()
 	if is := f.share("n1").Generation; is != was || n.Disks[0].State != api.DiskDecommissioned {
-		t.Errorf("generation %d → %d, and the disk is %s", was, is, n.Disks[0].State)
+		t.Errorf("generation %d → %d, disk state %s", was, is, n.Disks[0].State)
 	}
 }
 
-// One that was told to stop runs until its host says otherwise.
+// A stopped replica counts as running until the agent confirms.
 func TestWhatIsToStopMayStillRun(t *testing.T) {
 	f := newFleet(t)
 	f.want(shaped("one", "1", "2"))
@@ -209,7 +213,7 @@ func TestWhatIsToStopMayStillRun(t *testing.T) {
 	f.plan()
 	f.node(on[0]).Policy = api.PolicyQuiesce
 	f.plan()
-	if f.plan(); !strings.Contains(f.said(), "one-3 waits to begin") {
+	if f.plan(); !strings.Contains(f.said(), "one-3 is pending") {
 		t.Error(f.said())
 	}
 }

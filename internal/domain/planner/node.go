@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 )
 
-// title names the node to people.
+// title returns the node's display name.
 func (n *node) title() string {
 	serial := ""
 	if n.in != nil {
@@ -20,10 +20,10 @@ func (n *node) title() string {
 	return api.NodeTitle(n.now.ID, n.now.Hostname, serial)
 }
 
-// title names the disk to people.
+// title returns the disk's display name.
 func (d *Disk) title() string { return cmp.Or(d.Title, d.ID) }
 
-// diskTitle names a disk of the node to people.
+// diskTitle returns the display name of one of the node's disks.
 func (n *node) diskTitle(id string) string {
 	if d := n.disk(id); d != nil {
 		return d.title()
@@ -31,7 +31,7 @@ func (n *node) diskTitle(id string) string {
 	return id
 }
 
-// edit is a placement that may be written to.
+// editPlacement returns a writable placement, copying the parent's list on first use.
 func (n *node) edit(at int) *api.BlueprintPlacement {
 	if !n.own {
 		n.now.Placements, n.own = slices.Clone(n.now.Placements), true
@@ -40,9 +40,9 @@ func (n *node) edit(at int) *api.BlueprintPlacement {
 	return &n.now.Placements[at]
 }
 
-// tell is the generation with which the node hears of a change. It is beyond
-// whatever its host may have heard: a blueprint that was set back must get its
-// way.
+// bumpGeneration returns the generation of the node's new declaration, allocating it on
+// first use. It exceeds every generation the agent may have received, so that even a
+// restored blueprint is accepted.
 func (n *node) tell() int64 {
 	if n.told == 0 {
 		n.told, n.changed = max(n.now.Generation, n.floor())+1, true
@@ -50,7 +50,7 @@ func (n *node) tell() int64 {
 	return n.told
 }
 
-// floor is the newest generation that the node's host may have heard of.
+// generationFloor returns the newest generation that the agent may have received.
 func (n *node) floor() int64 {
 	if n.in == nil {
 		return 0
@@ -68,19 +68,20 @@ func (n *node) seen() *Seen {
 	return n.in.Seen
 }
 
-// held: nobody speaks with it, and what runs there is left alone.
+// isFrozen reports whether the node is unknown or not approved. It gets no
+// declarations, and its workloads keep running.
 func (n *node) held() bool { return n.in == nil || n.in.Registration != api.Approved }
 
-// leftAlone: its placements stay as they are.
+// keepsPlacements reports whether this plan must leave the node's placements unchanged.
 func (n *node) leftAlone() bool { return n.in == nil || n.keeps.what >= keepsAll }
 
-// gone: it is no more, or must be treated so.
+// isGone reports whether the node is expunged or decommissioned.
 func (n *node) gone() bool {
 	return n.in != nil && (n.in.Policy == api.PolicyExpunged || n.in.State == api.NodeDecommissioned)
 }
 
-// observed is what the inventory says of a placement, or nil. As a rule both
-// lists have one order.
+// findPlacement returns a placement's observed state, or nil. at is a hint: both lists
+// usually have the same order.
 func (s *Seen) observed(id string, at int) *SeenPlacement {
 	if at < len(s.Placements) && s.Placements[at].ID == id {
 		return &s.Placements[at]
@@ -92,7 +93,7 @@ func (s *Seen) observed(id string, at int) *SeenPlacement {
 	return &s.Placements[i]
 }
 
-// disk is one of its adopted disks, or nil.
+// disk returns the adopted disk with the given ID, or nil.
 func (n *node) disk(id string) *Disk {
 	if n.in == nil || id == "" {
 		return nil
@@ -105,7 +106,7 @@ func (n *node) disk(id string) *Disk {
 	return nil
 }
 
-// identity is that of one of its adopted disks.
+// diskIdentity returns the hardware identity of an adopted disk.
 func (n *node) identity(id string) string {
 	if d := n.disk(id); d != nil {
 		return d.Identity
@@ -113,19 +114,19 @@ func (n *node) identity(id string) string {
 	return ""
 }
 
-// there tells whether a disk is plugged in.
+// diskAttached reports whether the agent sees the disk.
 func (n *node) there(id string) bool {
 	s := n.seen()
 	return s != nil && slices.ContainsFunc(s.Disks, func(d SeenDisk) bool { return d.ID == id })
 }
 
-// usable: a disk may be given something.
+// diskUsable reports whether d can take new placements.
 func (n *node) usable(d *Disk) bool {
 	return d.Policy == api.DiskPolicyInService && d.State == api.DiskInService && !d.Member && n.there(d.ID)
 }
 
-// available tells whether a placement counts: it is told to be there, and was
-// seen well by an inventory that is not older than that word.
+// isAvailable reports whether a placement is declared and was seen healthy in an
+// inventory no older than that declaration.
 func (n *node) available(pl *api.BlueprintPlacement, at int) bool {
 	if !pl.Declared() || n.held() || n.in.Away {
 		return false
@@ -138,59 +139,59 @@ func (n *node) available(pl *api.BlueprintPlacement, at int) bool {
 	return o != nil && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && (pl.Disk == "" || n.there(pl.Disk)) && (pl.Transient == "" || n.there(pl.Transient))
 }
 
-// mayServe tells whether a placement was well when it was last seen, and does not
-// count only because its host has not applied the newest word on it. It is not
-// relied on, and not taken for dead either.
+// mayServe reports whether a placement was healthy when last seen and is unavailable
+// only because the agent has not applied its latest declaration. The planner neither
+// relies on it nor treats it as down.
 func (n *node) mayServe(pl *api.BlueprintPlacement, at int) bool {
 	before := *pl
 	before.Since = 0
 	return pl.State != api.PlacementReserved && n.available(&before, at)
 }
 
-// notUp says why a placement is not available.
+// unavailableReason returns why a placement is not available.
 func (n *node) notUp(pl *api.BlueprintPlacement, at int) string {
 	switch s := n.seen(); {
 	case n.in == nil:
-		return "the store does not know its node"
+		return "its node is not in the database"
 	case pl.Held:
-		return "it is not told to be there yet"
+		return "it has not been started yet"
 	case n.held():
-		return fmt.Sprintf("its node is held: its registration is %s", n.in.Registration)
+		return fmt.Sprintf("its node's registration is %s", n.in.Registration)
 	case n.in.Away:
-		return "its node is not linked"
+		return "its node is disconnected"
 	case s == nil:
-		return "nothing was heard of its node yet"
+		return "the agent has not reported yet"
 	case s.Reconciled < pl.Since:
 		return n.behind(pl.Since)
 	case pl.Disk != "" && !n.there(pl.Disk):
-		return fmt.Sprintf("its disk %s is not plugged in", n.diskTitle(pl.Disk))
+		return fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
 	case pl.Transient != "" && !n.there(pl.Transient):
-		return fmt.Sprintf("its transient disk %s is not plugged in", n.diskTitle(pl.Transient))
+		return fmt.Sprintf("its transient disk %s is not attached", n.diskTitle(pl.Transient))
 	default:
 		o := s.observed(pl.ID, at)
 		switch {
 		case o == nil:
-			return "there is nothing of it on its node"
+			return "the agent does not report it"
 		case o.Outdated:
 			return "its agent has not probed it since the last apply; if this persists, update muster-host"
 		case !o.Healthy:
-			return "it is not healthy" + because(o.Reason)
+			return "it is unhealthy" + because(o.Reason)
 		}
 		return "it has not caught up" + because(o.Reason)
 	}
 }
 
-// behind says that a host is not as far as a generation.
+// lagReason explains why the agent has not reconciled the given generation.
 func (n *node) behind(generation int64) string {
 	switch s := n.seen(); {
 	case n.held():
-		return "its node is held, and hears nothing"
+		return "its node's registration is not approved, so it gets no declarations"
 	case s == nil:
-		return "nothing was heard of its node yet"
+		return "the agent has not reported yet"
 	case s.Holds >= generation:
-		return fmt.Sprintf("its host holds generation %d and has not reconciled it (last %d)", s.Holds, s.Reconciled)
+		return fmt.Sprintf("the agent has received generation %d but has only applied %d", s.Holds, s.Reconciled)
 	default:
-		return fmt.Sprintf("its host has reconciled generation %d, not yet %d", s.Reconciled, generation)
+		return fmt.Sprintf("the agent is at generation %d and needs %d", s.Reconciled, generation)
 	}
 }
 
@@ -201,8 +202,8 @@ func because(reason string) string {
 	return ": " + reason
 }
 
-// draw takes the next id from a node's own stream: a UUID of version 8 (RFC
-// 9562, section 5.8).
+// nextID returns the next ID from the node's own stream: a version 8 UUID (RFC 9562,
+// section 5.8).
 func (n *node) draw(seed uint64) string {
 	n.now.IDCounter++
 	b := binary.BigEndian.AppendUint64(nil, seed)

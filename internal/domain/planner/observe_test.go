@@ -13,9 +13,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// observed is a blueprint of one node: web-1 and web-2 are declared since
-// generations 5 and 7, web-3 is told to be gone as of 7, web-4 was there before
-// and is gone.
+// observedFixture returns a one-node blueprint. web-1 and web-2 are declared since
+// generations 5 and 7, web-3 is removed as of 7, and web-4 is already gone.
 func observed(t *testing.T) *blueprint.Renderer {
 	t.Helper()
 	m, err := module.Parse("web", []byte(`
@@ -41,7 +40,7 @@ func webPlacement(n int, state api.PlacementState, since, asOf int64, ready bool
 		Name: fmt.Sprintf("web-%d", n), Number: n, Version: 1, Since: since, AsOf: asOf, Ready: ready}
 }
 
-// saidReport reads a report as the table below spells it: "7 timer: ok file:/a, failed file:/b because".
+// parseReport parses a report in the form "7 timer: ok file:/a, failed file:/b reason".
 func saidReport(t *testing.T, text string) *resource.Report {
 	t.Helper()
 	if text == "" {
@@ -73,42 +72,42 @@ func TestObserve(t *testing.T) {
 		holds               int64
 		wantHolds           int64
 		reconciled          int64
-		want                string // of each placement that there is something of
+		want                string // state of each observed placement
 	}{
-		{name: "nothing was heard", want: ""},
-		{name: "all is well", holds: 7, report: "7 timer: ok package:nginx, ok file:/etc/web-1, changed file:/etc/web-2, removed file:/etc/web-3", owned: all,
+		{name: "no report", want: ""},
+		{name: "all healthy", holds: 7, report: "7 timer: ok package:nginx, ok file:/etc/web-1, changed file:/etc/web-2, removed file:/etc/web-3", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
-		{name: "a report that leaves out what is ok", holds: 7, report: "7 timer:", owned: all, wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
-		{name: "and that owns less than it was told", holds: 7, report: "7 timer:", owned: "package:nginx file:/etc/web-1", wantHolds: 7, reconciled: 7,
+		{name: "report omits ok resources", holds: 7, report: "7 timer:", owned: all, wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
+		{name: "agent owns less than was declared", holds: 7, report: "7 timer:", owned: "package:nginx file:/etc/web-1", wantHolds: 7, reconciled: 7,
 			want: "1 up; 2 its host says nothing of file:/etc/web-2"},
-		{name: "told and not yet applied", holds: 7, report: "6 timer: ok package:nginx, ok file:/etc/web-1, ok file:/etc/web-3", owned: "package:nginx file:/etc/web-1 file:/etc/web-3",
+		{name: "received but not applied", holds: 7, report: "6 timer: ok package:nginx, ok file:/etc/web-1, ok file:/etc/web-3", owned: "package:nginx file:/etc/web-1 file:/etc/web-3",
 			wantHolds: 7, reconciled: 6, want: "1 up; 2 its host says nothing of file:/etc/web-2; 3 left file:/etc/web-3"},
-		{name: "the link has not said yet what the report says", holds: 6, report: "7 declaration: ok file:/etc/web-1, ok file:/etc/web-2, ok package:nginx", owned: all,
+		{name: "report is ahead of the link", holds: 6, report: "7 declaration: ok file:/etc/web-1, ok file:/etc/web-2, ok package:nginx", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
-		{name: "a mirror that is older than the report still has it", holds: 7, report: "7 timer: ok package:nginx, ok file:/etc/web-1, ok file:/etc/web-2, removed file:/etc/web-3",
+		{name: "stale ownership list still has a removed resource", holds: 7, report: "7 timer: ok package:nginx, ok file:/etc/web-1, ok file:/etc/web-2, removed file:/etc/web-3",
 			owned: "package:nginx file:/etc/web-1 file:/etc/web-3", wantHolds: 7, reconciled: 7, want: "1 up; 2 up; 3 left file:/etc/web-3"},
-		{name: "a mirror that is so old that it never had it, and it does not go", holds: 7, owned: "package:nginx",
+		{name: "stale ownership list lacks a resource whose removal fails", holds: 7, owned: "package:nginx",
 			report: "7 timer: ok package:nginx, ok file:/etc/web-1, ok file:/etc/web-2, failed file:/etc/web-3 it is busy", wantHolds: 7, reconciled: 7,
 			want: "1 up; 2 up; 3 left file:/etc/web-3: it is busy"},
-		{name: "a directory that goes later", holds: 7, owned: all, report: "7 timer: ok file:/etc/web-3 it goes once /x does", wantHolds: 7, reconciled: 7,
+		{name: "deferred removal", holds: 7, owned: all, report: "7 timer: ok file:/etc/web-3 it goes once /x does", wantHolds: 7, reconciled: 7,
 			want: "1 up; 2 up; 3 left file:/etc/web-3: it goes once /x does"},
-		{name: "what the two share stays for the one that is declared", holds: 7, report: "7 timer: ok package:nginx, forgotten file:/etc/web-3", owned: all,
+		{name: "shared resource stays for a declared placement", holds: 7, report: "7 timer: ok package:nginx, forgotten file:/etc/web-3", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
-		{name: "one line is not ok", holds: 7, report: "7 timer: ok package:nginx, kept file:/etc/web-1 somebody else's, failed file:/etc/web-2 no room", owned: all,
+		{name: "resources not ok", holds: 7, report: "7 timer: ok package:nginx, kept file:/etc/web-1 somebody else's, failed file:/etc/web-2 no room", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 file:/etc/web-1 is kept: somebody else's; 2 file:/etc/web-2 is failed: no room"},
-		{name: "what they share is not ok", holds: 7, report: "7 timer: failed package:nginx locked", owned: all,
+		{name: "shared resource not ok", holds: 7, report: "7 timer: failed package:nginx locked", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 package:nginx is failed: locked; 2 package:nginx is failed: locked"},
-		{name: "a word of a newer host is no yes", holds: 7, report: "7 timer: wonderful package:nginx", owned: all,
+		{name: "unknown outcome is not healthy", holds: 7, report: "7 timer: wonderful package:nginx", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 package:nginx is wonderful; 2 package:nginx is wonderful"},
-		{name: "refused, or not applied to its end", holds: 7, report: "7 declaration: ok package:nginx, failed declaration the disk is full", owned: all,
+		{name: "declaration rejected or incomplete", holds: 7, report: "7 declaration: ok package:nginx, failed declaration the disk is full", owned: all,
 			wantHolds: 7, reconciled: 0, want: "1 up; 2 up"},
-		{name: "taken back", holds: 7, report: "7 revert: ok package:nginx, ok file:/etc/web-1", owned: "package:nginx file:/etc/web-1",
+		{name: "reverted", holds: 7, report: "7 revert: ok package:nginx, ok file:/etc/web-1", owned: "package:nginx file:/etc/web-1",
 			wantHolds: 7, reconciled: 0, want: "1 up; 2 its host says nothing of file:/etc/web-2"},
-		{name: "told by hand to be something else", holds: 9, report: "9 declaration: removed file:/etc/web-1, forgotten package:nginx, ok file:/etc/motd", owned: "file:/etc/motd",
+		{name: "replaced by a manual declaration", holds: 9, report: "9 declaration: removed file:/etc/web-1, forgotten package:nginx, ok file:/etc/motd", owned: "file:/etc/motd",
 			wantHolds: 9, reconciled: 9, want: "1 its host has let go of package:nginx; 2 its host has let go of package:nginx"},
-		{name: "begun, and in conflict", holds: 7, report: "7 timer:", owned: "package:nginx begun:file:/etc/web-1 conflict:file:/etc/web-2", wantHolds: 7, reconciled: 7,
+		{name: "pending and conflicting resources", holds: 7, report: "7 timer:", owned: "package:nginx begun:file:/etc/web-1 conflict:file:/etc/web-2", wantHolds: 7, reconciled: 7,
 			want: "1 its host has begun to make file:/etc/web-1, and has not said that it is there; 2 file:/etc/web-2 is not as declared, and nobody has said which of the two it shall be"},
-		{name: "made by a person at the machine", holds: 7, report: "7 timer:", owned: all + " local:file:/etc/web-3", wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
+		{name: "created locally", holds: 7, report: "7 timer:", owned: all + " local:file:/etc/web-3", wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := planner.Heard{Holds: c.holds, Report: saidReport(t, c.report)}
@@ -123,7 +122,7 @@ func TestObserve(t *testing.T) {
 			}
 			s := planner.Observe(observed(t), "n", h)
 			if s.Holds != c.wantHolds || s.Reconciled != c.reconciled {
-				t.Errorf("holds %d, reconciled %d, want %d and %d", s.Holds, s.Reconciled, c.wantHolds, c.reconciled)
+				t.Errorf("received %d, reconciled %d, want %d and %d", s.Holds, s.Reconciled, c.wantHolds, c.reconciled)
 			}
 			var got []string
 			for _, p := range s.Placements {
@@ -145,7 +144,7 @@ func TestObserve(t *testing.T) {
 	}
 }
 
-// TestObserveDisks: a disk is in use while its host owns it.
+// A disk is in use while the agent owns it.
 func TestObserveDisks(t *testing.T) {
 	mounted := func(id, path string) resource.Owned {
 		r := resource.Resource{Disk: &resource.DataDisk{ID: id, Path: path}}
@@ -161,12 +160,11 @@ func TestObserveDisks(t *testing.T) {
 		t.Errorf("got %v, want %v", s.Disks, want)
 	}
 	if s := planner.Observe(observed(t), "unknown", planner.Heard{Holds: 3}); s.Holds != 3 || s.Placements != nil {
-		t.Errorf("of a node that the blueprint has not: %+v", s)
+		t.Errorf("node not in the blueprint: %+v", s)
 	}
 }
 
-// TestObserveHealth: of a placement that its host is told to check, being as
-// declared is not enough.
+// A placement with a health check must pass it; matching the declaration is not enough.
 func TestObserveHealth(t *testing.T) {
 	m, err := module.Parse("web", []byte(`{"module": "web", "version": 1, "place": {"replicas": 1}, "health": {"port": 80}, "resources": [{"file": {"path": "/etc/web", "content": "x"}}]}`))
 	if err != nil {
@@ -178,7 +176,7 @@ func TestObserveHealth(t *testing.T) {
 		health     []api.PlacementHealth
 		want       planner.SeenPlacement
 	}{
-		{"nothing was said", "ok", nil, planner.SeenPlacement{ID: "1", Reason: "its agent has not reported its health; check that muster-host is up to date"}},
+		{"no health report", "ok", nil, planner.SeenPlacement{ID: "1", Reason: "its agent has not reported its health; check that muster-host is up to date"}},
 		{"it is up", "ok", []api.PlacementHealth{{ID: "2"}, {ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true}},
 		{"probed before the apply", "ok", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true}},
 		{"it is behind", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, Reason: "503"}}, planner.SeenPlacement{ID: "1", Healthy: true, Reason: "503"}},
@@ -192,7 +190,7 @@ func TestObserveHealth(t *testing.T) {
 	}
 }
 
-// TestObserveHandOver: of a live move, each end has what it has at any time of it.
+// A placement in a live move is observed by the resources of every phase of the move.
 func TestObserveHandOver(t *testing.T) {
 	m, err := module.Parse("vm", []byte(`
 module: vm
@@ -218,8 +216,8 @@ hand_over:
 	}
 }
 
-// A disk of the pool is in use until the host has said otherwise, and its report says
-// why.
+// A pool disk is in use until the agent reports otherwise, and the reason comes from
+// its report.
 func TestObservePool(t *testing.T) {
 	h := planner.Heard{Pooled: map[string][]resource.Ref{"d1": {"former_member:wwn 1"}, "d2": {"former_member:wwn 2"}, "d3": {"pool_member:wwn 4", "former_member:wwn 3"}}, Report: &resource.Report{Generation: 1, Lines: []resource.Line{
 		{Ref: "former_member:wwn 1", Outcome: resource.OutcomeFailed, Reason: "it stays in the pool"},

@@ -7,9 +7,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// What cannot be at one path together is not placed on one node: its host would
-// refuse all that it is told, and nothing else that is placed there would come or
-// go any more.
+// Modules with conflicting paths must not share a node. The agent would reject the
+// whole declaration, blocking every other change there.
 func TestPathsOfTwoModules(t *testing.T) {
 	one := func(name, resource string) string {
 		return `{"module":"` + name + `","version":1,"place":{"each_node":true},"resources":[` + resource + `]}`
@@ -33,17 +32,17 @@ func TestPathsOfTwoModules(t *testing.T) {
 		f.add("n1", 0, "")
 		f.converge()
 		if got := len(f.where("a")) + len(f.where("b")); (got == 1) != c.apart || got == 0 {
-			t.Errorf("%s: %d of the two are there: %s", c.what, got, f.said())
+			t.Errorf("%s: %d of the two modules were placed: %s", c.what, got, f.said())
 		}
-		if c.apart && !strings.Contains(f.said(), "takes the same resource or port") {
-			t.Errorf("%s: it is not said why: %s", c.what, f.said())
+		if c.apart && !strings.Contains(f.said(), "running a module with a conflicting resource or port") {
+			t.Errorf("%s: the report gives no reason: %s", c.what, f.said())
 		}
 		d, err := blueprint.NewRenderer(f.target).Declaration("n1")
 		if err == nil {
 			err = d.Check()
 		}
 		if err != nil {
-			t.Errorf("%s: its host refuses what it is told: %v", c.what, err)
+			t.Errorf("%s: invalid declaration: %v", c.what, err)
 		}
 	}
 }

@@ -1,16 +1,14 @@
-// Package planner says what a fleet shall be next: from the blueprint that is
-// the target now, the inventory, the operators' policy and a seed it makes the
-// next blueprint, and a report that explains every change and everything that it
-// could not do.
+// Package planner is muster's scheduler. From the current target blueprint, the
+// inventory, operator policy and a seed, it computes the next blueprint and a report
+// that explains every change, wait and refusal.
 //
-// It is pure: no I/O, no clock, no dice. The same input makes the same bytes,
-// and a plan on its own result changes nothing, unless that result has made valid
-// what a node could not be told before. It never fails: what is wrong
-// with one node or module is said in the report, and the rest goes on.
+// Planning is pure: it uses no I/O, clock or randomness, and the same input yields the
+// same bytes. Planning again on the result changes nothing, unless the result made a
+// previously invalid declaration valid. Planning never fails: a problem with one node
+// or module goes in the report and does not affect the rest.
 //
-// The steps are the methods that Plan calls, in their order. Each looks at an
-// inventory that may be old, so whatever it takes from there it compares first
-// with the generation as of which the parent says it.
+// planOnce lists the steps in order. The inventory may be stale, so each step compares
+// its generation with the blueprint's before trusting it.
 package planner
 
 import (
@@ -24,12 +22,12 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// Plan makes the next blueprint. When nothing is to change it is the parent. What
-// a node could not be told is found once all is planned; then all is planned again,
-// without that.
+// Plan returns the next blueprint, or the parent if nothing needs to change. If the
+// result has invalid declarations, it plans again without the changes that caused them.
 func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(in) }
 
-// once goes through all steps; found: there is more that could not be said.
+// planOnce runs every planning step. found reports whether it discovered new invalid
+// declarations.
 func once(in *Input, no *unsaid) (b api.Blueprint, report api.PlanReport, found bool) {
 	p := &plan{in: in, no: no, kinds: map[string]*kind{}, defs: map[key]*module.Module{}}
 	p.modules()
@@ -67,9 +65,9 @@ type plan struct {
 	defs   map[key]*module.Module
 	report api.PlanReport
 
-	dropped   bool                       // a node of the parent is not in it any more
-	roomMade  bool                       // free and total of each node are reckoned
-	conflicts map[string]map[string]bool // which modules cannot be on one node
+	dropped   bool                       // a node of the parent was dropped
+	roomMade  bool                       // each node's free and total are computed
+	conflicts map[string]map[string]bool // pairs of modules that cannot share a node
 }
 
 type key struct {
@@ -77,32 +75,33 @@ type key struct {
 	version int64
 }
 
-// A node is one node while it is planned.
+// A node is the working state of one node during planning.
 type node struct {
 	index   int
-	in      *Node // nil: the store does not know it
+	in      *Node // nil if the node is not in the database
 	now     api.BlueprintNode
-	own     bool // now's placements are a copy
-	changed bool // now is not as in the parent
+	own     bool // now.Placements has been copied and may be modified
+	changed bool // now differs from the parent
 	keeps   keeping
-	told    int64  // the new generation, when what it is told changes; else 0
-	up      []bool // of each placement: it is available
+	told    int64  // the new generation, or 0 if the declaration is unchanged
+	up      []bool // availability of each placement
 	free    module.Capacity
-	total   int // placements that take room
+	total   int // number of placements that use capacity
 }
 
-// A kind is a module with all of its placements.
+// A moduleState is a module and all its placements during planning.
 type kind struct {
 	name      string
-	want      *module.Module // nil: it is not wanted any more
+	want      *module.Module // desired version, or nil if the module is no longer desired
 	all       []ref
 	available int
-	moved     moved        // whether who is a member, or where, has changed
-	numbers   map[int]bool // that are taken
-	lowest    int          // no lower number is free
+	moved     moved        // where the module's membership changed
+	numbers   map[int]bool // replica numbers in use
+	lowest    int          // all lower replica numbers are in use
 }
 
-// Moved says on which nodes the members of a module have changed.
+// moved is the index of the one node where a module's membership changed, or nowhere or
+// several.
 type moved int
 
 const (
@@ -118,7 +117,7 @@ func (k *kind) move(node int) {
 	}
 }
 
-// A ref is where a placement is.
+// A ref locates a placement by node index and placement index.
 type ref struct{ node, at int }
 
 func (p *plan) at(r ref) (*node, *api.BlueprintPlacement) {
@@ -126,7 +125,7 @@ func (p *plan) at(r ref) (*node, *api.BlueprintPlacement) {
 	return n, &n.now.Placements[r.at]
 }
 
-// modules takes in what is wanted, and refuses what cannot be.
+// loadModules loads the desired modules and rejects invalid ones.
 func (p *plan) modules() {
 	if b := p.in.Parent; b != nil {
 		for i := range b.Modules {
@@ -150,14 +149,14 @@ func (p *plan) modules() {
 		}
 		p.kind(m.Name).want = p.defs[k]
 		if p.no.modules[m.Name] {
-			p.refuse(line{module: m.Name}, "module %s version %d: on each node that was tried, what the node would be told is not valid: nothing of it is begun, nor brought to this version", m.Name, m.Version)
+			p.refuse(line{module: m.Name}, "module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out", m.Name, m.Version)
 		}
 	}
 	p.inOrder()
 }
 
-// newest is the newest version that the parent has, so that a module whose new
-// version is refused stays as it is.
+// newestVersion returns the newest known version of a module, which stays in use if the
+// desired one is rejected.
 func (p *plan) newest(name string) (m *module.Module) {
 	for k, d := range p.defs {
 		if k.name == name && (m == nil || d.Version > m.Version) {
@@ -169,10 +168,10 @@ func (p *plan) newest(name string) (m *module.Module) {
 
 func (p *plan) unfit(m *module.Module) string {
 	if p.kinds[m.Name] != nil {
-		return "it is wanted twice"
+		return "it is listed twice"
 	}
 	if d := p.defs[key{m.Name, m.Version}]; d != nil && !d.Equal(m) {
-		return "this version says something else in the blueprint: give the new content a version of its own"
+		return "the blueprint has this version with different content; use a new version number"
 	} else if d != nil {
 		return ""
 	}
@@ -180,29 +179,29 @@ func (p *plan) unfit(m *module.Module) string {
 		return errs[0].Error()
 	}
 	if old := p.newest(m.Name); old != nil && place(old) != place(m) {
-		return fmt.Sprintf("version %d goes %s, and this one %s: give it another name", old.Version, place(old), place(m))
+		return fmt.Sprintf("version %d runs %s, but this one runs %s; use a different module name", old.Version, place(old), place(m))
 	} else if old != nil && old.Ports.String() != m.Ports.String() {
-		return fmt.Sprintf("version %d has %s, and this one %s: placements keep theirs, so give it another name", old.Version, old.Ports, m.Ports)
+		return fmt.Sprintf("version %d has %s, but this one has %s; existing placements keep their ports, so use a different module name", old.Version, old.Ports, m.Ports)
 	}
 	return ""
 }
 
-// place is the rule in words.
+// describePlacement describes where a module runs.
 func place(m *module.Module) string {
 	switch {
 	case m.Base:
-		return "to each node as a base module"
+		return "on every node as a base module"
 	case m.Place.EachNode:
-		return "to each node"
+		return "on every node"
 	case m.Place.EachDisk:
-		return "to each disk"
+		return "on every disk"
 	case len(m.Place.Pinned) > 0:
-		return "where it is pinned"
+		return "on its pinned nodes"
 	}
-	return "to nodes that are chosen"
+	return "as replicas"
 }
 
-// inOrder puts the modules after those that they come after.
+// sortModules orders the modules so that dependencies come first, and reports cycles.
 func (p *plan) inOrder() {
 	const visiting, done = 1, 2
 	state := map[string]int{}
@@ -221,7 +220,7 @@ func (p *plan) inOrder() {
 			}
 		}
 		if round {
-			p.refuse(line{module: k.name}, "module %s comes after itself, through %s: it is left as it is", k.name, strings.Join(k.want.After, ", "))
+			p.refuse(line{module: k.name}, "module %s is left unchanged: it has a dependency cycle through %s", k.name, strings.Join(k.want.After, ", "))
 		} else {
 			p.order = append(p.order, k)
 		}
@@ -238,10 +237,10 @@ func (p *plan) inOrder() {
 	}
 }
 
-// nodesIn puts the nodes of parent and store together, by id.
+// loadNodes merges the parent's nodes with the input's, by ID.
 func (p *plan) nodesIn() {
 	in := p.in.Nodes
-	for i := 1; i < len(in); i++ { // by index: a node is too large to be copied for a look
+	for i := 1; i < len(in); i++ { // use indexes: a Node is expensive to copy
 		if in[i-1].ID > in[i].ID {
 			in = slices.SortedStableFunc(slices.Values(in), func(a, b Node) int { return strings.Compare(a.ID, b.ID) })
 			break
@@ -256,7 +255,7 @@ func (p *plan) nodesIn() {
 	for i, k := 0, 0; i < len(was) || k < len(in); {
 		switch {
 		case k > 0 && k < len(in) && in[k].ID == in[k-1].ID:
-			p.refuse(line{node: in[k].ID}, "node %s is in the store twice: the second is not looked at", in[k].ID)
+			p.refuse(line{node: in[k].ID}, "node %s appears twice in the database; ignoring the second", in[k].ID)
 			k++
 		case k == len(in) || i < len(was) && was[i].ID < in[k].ID:
 			p.missing(&was[i])
@@ -271,20 +270,19 @@ func (p *plan) nodesIn() {
 	}
 }
 
-// missing keeps a node that the store does not have: that is no word on what
-// shall become of it.
+// loadMissingNode keeps a node that is in the parent but not in the database. Its
+// absence is not a request to remove it.
 func (p *plan) missing(was *api.BlueprintNode) {
 	if was.State == api.NodeDecommissioned && !p.holdsAny(was) {
 		p.dropped = true
-		p.did(line{node: was.ID}, "node %s is decommissioned and leaves the blueprint", api.NodeTitle(was.ID, was.Hostname, ""))
+		p.did(line{node: was.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(was.ID, was.Hostname, ""))
 		return
 	}
 	p.nodes = append(p.nodes, node{index: len(p.nodes), now: *was})
-	p.note(line{node: was.ID}, "node %s is in the blueprint, and the store does not know it: it is left as it is", api.NodeTitle(was.ID, was.Hostname, ""))
+	p.note(line{node: was.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged", api.NodeTitle(was.ID, was.Hostname, ""))
 }
 
-// holdsAny tells whether there is something on a node that was not cleaned up
-// after.
+// needsCleanup reports whether the node has a placement that is not cleaned up yet.
 func (p *plan) holdsAny(was *api.BlueprintNode) bool {
 	return slices.ContainsFunc(was.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() || !p.in.Cleaned[pl.ID] })
 }
@@ -295,14 +293,14 @@ func (p *plan) comesIn(in *Node) {
 	}
 	n := node{index: len(p.nodes), in: in, changed: true, keeps: p.no.nodes[in.ID], now: api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, Address: in.Address, State: in.State}}
 	p.nodes = append(p.nodes, n)
-	p.did(line{node: in.ID}, "node %s comes in, %s", n.title(), in.State.Describe())
+	p.did(line{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
 	p.keep(&n)
 }
 
 func (p *plan) known(was *api.BlueprintNode, in *Node) {
 	if in.State == api.NodeDecommissioned && was.State == api.NodeDecommissioned && !p.holdsAny(was) {
 		p.dropped = true
-		p.did(line{node: in.ID}, "node %s is decommissioned and leaves the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
+		p.did(line{node: in.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
 		return
 	}
 	p.nodes = append(p.nodes, node{index: len(p.nodes), in: in, now: *was, keeps: p.no.nodes[in.ID]})
@@ -310,20 +308,20 @@ func (p *plan) known(was *api.BlueprintNode, in *Node) {
 	p.keep(n)
 	if !n.leftAlone() && (was.Hostname != in.Hostname || was.Address != in.Address) {
 		n.now.Hostname, n.now.Address, n.changed = in.Hostname, in.Address, true
-		p.did(line{node: in.ID}, "node %s is at %s now", n.title(), cmp.Or(in.Address, "no address"))
+		p.did(line{node: in.ID}, "node %s now has address %s", n.title(), cmp.Or(in.Address, "(none)"))
 	}
 	leaves := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
 	if was.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !leaves {
 		n.now.State, n.changed = in.State, true
-		p.did(line{node: in.ID}, "node %s stays after all, and is %s", n.title(), in.State.Describe())
+		p.did(line{node: in.ID}, "node %s is %s: its removal was canceled", n.title(), in.State.Describe())
 	}
 	if was.State == api.NodeInitializing && (in.State == api.NodeInService || in.State == api.NodeQuiesced) {
 		n.now.State, n.changed = in.State, true
-		p.did(line{node: in.ID}, "node %s is %s in the store", n.title(), in.State.Describe())
+		p.did(line{node: in.ID}, "node %s is already %s in the database", n.title(), in.State.Describe())
 	}
 }
 
-// index finds the placements of each module.
+// indexPlacements groups the placements by module.
 func (p *plan) index() {
 	var last *kind
 	for i := range p.nodes {
@@ -334,7 +332,7 @@ func (p *plan) index() {
 			if last == nil || last.name != pl.Module {
 				last = p.kind(pl.Module)
 			}
-			if len(last.all) == cap(last.all) { // append would copy a long list many times
+			if len(last.all) == cap(last.all) { // grow faster than append, which would copy a long list many times
 				last.all = slices.Grow(last.all, 3*len(last.all))
 			}
 			last.all = append(last.all, ref{i, at})
@@ -348,7 +346,7 @@ func (p *plan) index() {
 	}
 }
 
-// kind is a module's, wanted or not.
+// moduleState returns the state of the named module, creating it if needed.
 func (p *plan) kind(name string) *kind {
 	k := p.kinds[name]
 	if k == nil {
@@ -358,13 +356,14 @@ func (p *plan) kind(name string) *kind {
 	return k
 }
 
-// readdressed tells whether a node is elsewhere than in the parent.
+// addressChanged reports whether the node's address or hostname differs from the
+// parent.
 func (p *plan) readdressed(n *node) bool {
 	was := p.was(n.now.ID)
 	return was != nil && (was.Address != n.now.Address || was.Hostname != n.now.Hostname)
 }
 
-// was is a node in the parent, or nil.
+// parentNode returns the node in the parent blueprint, or nil.
 func (p *plan) was(id string) *api.BlueprintNode {
 	if p.in.Parent == nil {
 		return nil

@@ -20,7 +20,7 @@ const (
 	oneModule = `{"module":"one","version":1,"place":{"replicas":1},"moves":"restart","resources":[{"service":{"name":"one"}}]}`
 )
 
-// three is a fleet of three nodes in three racks that is at rest.
+// threeNodeFleet returns a converged fleet of three nodes in three racks.
 func three(t tester, modules ...string) *fleet {
 	f := newFleet(t)
 	for _, m := range append([]string{timeModule}, modules...) {
@@ -50,7 +50,7 @@ func TestFirst(t *testing.T) {
 		}
 	}
 	if f.said() != "" {
-		t.Errorf("a fleet at rest says %s", f.said())
+		t.Errorf("converged fleet reports %s", f.said())
 	}
 }
 
@@ -82,7 +82,7 @@ func TestQuiesceAndBack(t *testing.T) {
 		t.Errorf("n2 is %s: %s", n.State, f.said())
 	}
 	if p, q := findPlacement(before, f.on("db", "n2").ID), f.on("db", "n2"); p == nil || q.State != api.PlacementPlaced {
-		t.Errorf("db did not come back: %+v", q)
+		t.Errorf("db was not restarted: %+v", q)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestExpunge(t *testing.T) {
 	f.node("n1").Policy = api.PolicyExpunged
 	f.plan()
 	if got := f.where("db"); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
-		t.Errorf("db is on %v at once", got)
+		t.Errorf("after one plan db is on %v", got)
 	}
 	f.converge()
 	if f.share("n1") != nil {
@@ -101,9 +101,9 @@ func TestExpunge(t *testing.T) {
 	}
 }
 
-// What has a port of its own gets the lowest that nothing on its node has, beside
-// modules whose ranges overlap and not beside one that has a number of it always;
-// and keeps it. There is no more room on a node than there are ports.
+// A placement gets the lowest free port of its range and keeps it. Modules with
+// overlapping ranges can share a node, but not with a module whose fixed port is in the
+// range. A node is full when its ports run out.
 func TestOwnPorts(t *testing.T) {
 	disks := `{"module":"objects","version":1,"place":{"each_disk":true},"ports":{"from":81,"to":84},"health":{},"resources":[{"file":{"path":"/srv/{{ disk.id }}","template":"{{ placement.port }}"}}]}`
 	web := `{"module":"web","version":VERSION,"place":{"replicas":5},"ports":{"from":80,"to":83},"health":{},"moves":"surge","resources":[{"container":{"name":"{{ placement.name }}","image":"web","ports":[{"container":80}]}}]}`
@@ -131,14 +131,14 @@ func TestOwnPorts(t *testing.T) {
 	}
 	f.want(fixed)
 	f.plan()
-	if !strings.Contains(f.said(), "proxy cannot be on n1, a node with a module that takes the same resource or port") {
+	if !strings.Contains(f.said(), "cannot place proxy on n1: node is running a module with a conflicting resource or port") {
 		t.Errorf("%s", f.said())
 	}
 	f.unwant("proxy")
 	other := strings.Replace(strings.Replace(web, "VERSION", "2", 1), `"to":83`, `"to":90`, 1)
 	f.want(other)
 	f.plan()
-	if !strings.Contains(f.said(), "module web version 2: version 1 has ports 80 to 83, and this one ports 80 to 90: placements keep theirs, so give it another name") {
+	if !strings.Contains(f.said(), "module web version 2: version 1 has ports 80 to 83, but this one has ports 80 to 90; existing placements keep their ports, so use a different module name") {
 		t.Errorf("%s", f.said())
 	}
 	f.want(strings.Replace(web, "VERSION", "1", 1))
@@ -151,9 +151,8 @@ func TestOwnPorts(t *testing.T) {
 	}
 }
 
-// The replica that came when there was no other is the first, and is so for as long
-// as it is there; whoever comes while others are there is not, whatever becomes of
-// those. When none is left, there is a first again.
+// A replica is marked first only if no other existed when it was created. The mark is
+// never passed on, but a new first replica appears once all are gone.
 func TestFirstReplica(t *testing.T) {
 	f := three(t, webModule)
 	firsts := func() (all []string) {
@@ -185,26 +184,26 @@ func TestFirstReplica(t *testing.T) {
 	}
 }
 
-// Whose host is not believed to be where it says is named in the plan.
+// The plan notes a node whose reported address was rejected.
 func TestDisputedAddress(t *testing.T) {
 	f := three(t)
-	f.node("n2").Disputed = "its host says that it is at 10.0.0.1, which is not believed: that is reserved for node n1"
+	f.node("n2").Disputed = "reported address 10.0.0.1 is reserved for node n1"
 	f.converge()
-	if want := "note: node n2 is at 10.0.0.2: its host says that it is at 10.0.0.1, which is not believed"; !strings.Contains(f.said(), want) {
-		t.Errorf("it says %s", f.said())
+	if want := "note: node n2 uses address 10.0.0.2: reported address 10.0.0.1 is reserved"; !strings.Contains(f.said(), want) {
+		t.Errorf("report: %s", f.said())
 	}
 }
 
-// TestFitsNoNode: a module that goes to each node or disk, and finds none, says so,
-// and why; one that is somewhere says nothing of the others.
+// A per-node or per-disk module that fits no node is reported with reasons. One that
+// fits some node is not reported.
 func TestFitsNoNode(t *testing.T) {
 	const rest = `,"resources":[{"file":{"path":"/srv/a","content":"x"}}]}`
 	for _, c := range []struct{ name, module, want string }{
-		{"labels", `{"module":"a","version":1,"place":{"each_node":true,"where":{"gpu":"yes"}}` + rest, "a fits no node: of 3 nodes 3 without the labels that it wants"},
-		{"needs", `{"module":"a","version":1,"place":{"each_node":true,"where":{"rack":"r1"}},"needs":{"arch":"riscv64"}` + rest, "a fits no node: of 3 nodes 2 without the labels that it wants, 1 without arch riscv64"},
-		{"base", `{"module":"a","version":1,"base":true,"place":{"each_node":true},"needs":{"arch":"riscv64"}` + rest, "a fits no node: of 3 nodes 3 without arch riscv64"},
-		{"no disk", `{"module":"a","version":1,"place":{"each_disk":true,"where":{"rack":"r3"}}` + rest, "a fits no node: of 3 nodes 2 without the labels that it wants, 1 without a disk in service that is not of its pool"},
-		{"disks' labels", `{"module":"a","version":1,"place":{"each_disk":true,"where_disk":{"fast":"yes"}}` + rest, "a fits no node: of 3 nodes 2 without a disk that has the labels that it wants, 1 without a disk in service that is not of its pool"},
+		{"labels", `{"module":"a","version":1,"place":{"each_node":true,"where":{"gpu":"yes"}}` + rest, "cannot place a: 0/3 nodes available: 3 missing required labels"},
+		{"needs", `{"module":"a","version":1,"place":{"each_node":true,"where":{"rack":"r1"}},"needs":{"arch":"riscv64"}` + rest, "cannot place a: 0/3 nodes available: 2 missing required labels, 1 missing arch riscv64"},
+		{"base", `{"module":"a","version":1,"base":true,"place":{"each_node":true},"needs":{"arch":"riscv64"}` + rest, "cannot place a: 0/3 nodes available: 3 missing arch riscv64"},
+		{"no disk", `{"module":"a","version":1,"place":{"each_disk":true,"where":{"rack":"r3"}}` + rest, "cannot place a: 0/3 nodes available: 2 missing required labels, 1 missing an in-service disk outside the pool"},
+		{"disks' labels", `{"module":"a","version":1,"place":{"each_disk":true,"where_disk":{"fast":"yes"}}` + rest, "cannot place a: 0/3 nodes available: 2 missing a disk with the required labels, 1 missing an in-service disk outside the pool"},
 		{"it fits one", `{"module":"a","version":1,"place":{"each_node":true,"where":{"rack":"r1"}}` + rest, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -223,15 +222,15 @@ func TestFitsNoNode(t *testing.T) {
 				t.Fatal(err)
 			}
 			if d := planner.Dry(in); words(d.Report.Refused) != c.want || words(d.Final.Refused) != c.want {
-				t.Errorf("it says %q, and in the end %q; want %q", words(d.Report.Refused), words(d.Final.Refused), c.want)
+				t.Errorf("first report %q, final report %q; want %q", words(d.Report.Refused), words(d.Final.Refused), c.want)
 			}
 		})
 	}
 	f := newFleet(t)
 	f.want(timeModule)
 	_, report := planner.Plan(f.input())
-	if got, want := words(report.Refused), "time fits no node: there is no node"; got != want {
-		t.Errorf("it says %q, want %q", got, want)
+	if got, want := words(report.Refused), "cannot place time: the fleet has no nodes"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

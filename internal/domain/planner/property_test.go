@@ -15,18 +15,18 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// TestAnyLife leads fleets through random lives. Every plan on the way goes
-// through verify; at the end, when all hosts are well and nobody wants anything
-// more, the fleet must come to rest.
+// TestRandomHistories runs fleets through random event sequences and verifies every
+// plan. Once all faults are cleared, the fleet must converge.
 func TestAnyLife(t *testing.T) {
 	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
-		f.Value.Set("40") // the rest is for the soak
+		f.Value.Set("40") // the soak test runs more
 		defer f.Value.Set(f.DefValue)
 	}
 	rapid.Check(t, anyLife)
 }
 
-// Lives in which something was wrong once. They are others when the draws change.
+// TestRegressionSeeds replays seeds that once failed. Changing the random draws changes
+// what they test.
 func TestLivesThatFailed(t *testing.T) {
 	for _, name := range []string{"rapid.checks", "rapid.seed"} {
 		defer flag.Set(name, flag.Lookup(name).Value.String())
@@ -50,16 +50,16 @@ func anyLife(rt *rapid.T) {
 	w.rest()
 }
 
-// A world is a fleet to which anything may happen.
+// A randomFleet is a fleet subject to random events.
 type world struct {
 	*rapid.T
 	f       *fleet
 	version int64
 	names   int
-	old     []planner.Seen // what hosts said once, by node, for planners that are behind
+	old     []planner.Seen // earlier inventories, by node, for stale plans
 }
 
-// templates are modules of every kind. VERSION and COUNT are put in.
+// templates has one module of every kind, with VERSION and COUNT placeholders.
 var templates = map[string]string{
 	"time":   `{"module":"time","version":VERSION,"base":true,"place":{"each_node":true},"resources":[{"package":{"name":"chrony"}}]}`,
 	"volume": `{"module":"volume","version":VERSION,"place":{"each_disk":true},"after":["time"],"ports":{"from":20000,"to":20003},"health":{},"resources":[{"file":{"path":"/etc/volumes/{{ disk.id }}","template":"vVERSION at {{ placement.port }}"}}]}`,
@@ -99,7 +99,7 @@ func (w *world) anyNode() *planner.Node {
 	return &w.f.nodes[rapid.IntRange(0, len(w.f.nodes)-1).Draw(w.T, "node")]
 }
 
-// step does one thing.
+// step performs one random action.
 func (w *world) step() {
 	f := w.f
 	switch what := rapid.SampledFrom([]string{"plan", "plan", "plan", "stale plan", "deploy", "deploy", "deploy", "tell", "reconcile", "look", "execute", "life", "life", "trouble", "operator", "operator", "operator"}).Draw(w.T, "what"); what {
@@ -128,7 +128,7 @@ func (w *world) step() {
 	}
 }
 
-// remember keeps what one node's host says now.
+// saveInventories saves the current inventories for a later stale plan.
 func (w *world) remember() {
 	w.old = nil
 	for _, n := range w.f.nodes {
@@ -136,7 +136,7 @@ func (w *world) remember() {
 	}
 }
 
-// stale is the input of a planner whose inventory is behind.
+// staleInput returns an input in which some inventories are old.
 func (w *world) stale() planner.Input {
 	in := w.f.input()
 	for i := range in.Nodes {
@@ -217,7 +217,7 @@ func (w *world) operator() {
 	}
 }
 
-// policy does what an operator may do to a node.
+// changePolicy sets a random policy on a node.
 func (w *world) policy(n *planner.Node) {
 	if n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
 		return
@@ -230,7 +230,7 @@ func (w *world) policy(n *planner.Node) {
 	}
 }
 
-// heal makes every host well, and every node speak.
+// clearFaults makes every node healthy and connected.
 func (w *world) heal() {
 	for i := range w.f.nodes {
 		n := &w.f.nodes[i]
@@ -244,8 +244,8 @@ func (w *world) heal() {
 	}
 }
 
-// readdress mends what the report says keeps a node from being told anything, and tells
-// whether there was such a node: what is on it does not come to rest before.
+// fixAddresses assigns an address to nodes whose declaration is invalid without one,
+// since they cannot converge otherwise. It reports whether there were any.
 func (w *world) readdress() (mended bool) {
 	for i := range w.f.nodes {
 		if n := &w.f.nodes[i]; n.Address == "" && kept(w.f.report, n.ID) {
@@ -255,16 +255,16 @@ func (w *world) readdress() (mended bool) {
 	return mended
 }
 
-// rest holds a fleet at rest against what must be true of it.
+// checkConverged checks the invariants of a converged fleet.
 func (w *world) rest() {
 	f := w.f
 	for _, l := range f.report.Waits {
 		resumes := l.Node != "" && (f.node(l.Node).Policy == api.PolicyQuiesce || f.node(l.Node).Policy == api.PolicyGracefulRemove)
-		resumes = resumes || slices.ContainsFunc(f.nodes, func(n planner.Node) bool { // another than its own
+		resumes = resumes || slices.ContainsFunc(f.nodes, func(n planner.Node) bool { // the wait may name another node
 			return (n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove) && strings.HasSuffix(l.Text, n.ID+": resume that node first")
 		})
 		if len(f.report.Refused) == 0 && !resumes {
-			w.Errorf("it waits, and nothing is refused: %s", l.Text)
+			w.Errorf("waiting without any refusal: %s", l.Text)
 		}
 	}
 	for _, n := range f.target.Nodes {
@@ -273,7 +273,7 @@ func (w *world) rest() {
 				w.Errorf("%s on %s never came up", p.Name, n.ID)
 			}
 			if !p.Declared() && !p.Held && !p.Ready {
-				w.Errorf("%s on %s never went", p.Name, n.ID)
+				w.Errorf("%s on %s was never removed", p.Name, n.ID)
 			}
 		}
 	}
@@ -293,7 +293,7 @@ func (w *world) rest() {
 		told := slices.ContainsFunc(f.report.Refused, func(l api.PlanLine) bool { return l.Module == m.Name }) ||
 			slices.ContainsFunc(f.report.Waits, func(l api.PlanLine) bool { return l.Module == m.Name })
 		if there != m.Place.Replicas && !told {
-			w.Errorf("%s has %d replicas of %d, and the report does not say why:\n%s", m.Name, there, m.Place.Replicas, f.said())
+			w.Errorf("%s has %d/%d replicas, and the report gives no reason:\n%s", m.Name, there, m.Place.Replicas, f.said())
 		}
 	}
 	for i := range f.nodes {
@@ -302,7 +302,7 @@ func (w *world) rest() {
 		done := n.Policy == api.PolicyExpunged && n.State == api.NodeDecommissioned || n.Policy == api.PolicyGracefulRemove && n.State == api.NodeDecommissioned ||
 			n.Policy == api.PolicyQuiesce && n.State == api.NodeQuiesced || (n.Policy == api.PolicyInService || n.Policy == api.PolicyNoProvision) && n.State == api.NodeInService
 		if !done && !told {
-			w.Errorf("node %s is told to be %s and is %s, and the report does not say why:\n%s", n.ID, n.Policy, n.State, f.said())
+			w.Errorf("node %s has policy %s and state %s, and the report gives no reason:\n%s", n.ID, n.Policy, n.State, f.said())
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// A line is what a sentence of the report is about.
+// A subject identifies the objects that a report line is about.
 type line struct{ node, disk, module, placement string }
 
 func (l line) say(format string, args []any) api.PlanLine {
@@ -29,7 +29,7 @@ func (p *plan) note(l line, format string, args ...any) {
 	p.report.Notes = append(p.report.Notes, l.say(format, args))
 }
 
-// of is the line of a placement.
+// subjectOf returns the report subject for a placement.
 func (n *node) of(pl *api.BlueprintPlacement) line {
 	return line{node: n.now.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}
 }

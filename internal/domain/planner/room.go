@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// room reckons what is free on each node. It is asked for only when something is
-// to be placed.
+// computeCapacity computes each node's free capacity. It runs at most once, and only if
+// something needs placing.
 func (p *plan) room() {
 	if p.roomMade {
 		return
@@ -40,107 +40,109 @@ func (p *plan) room() {
 	}
 }
 
-// mayHold says why a node may not be given something new of a kind of placement:
-// it is the one rule of who may be given what. Empty: it may.
+// ineligibleReason returns why the node cannot take a new placement of the given kind,
+// or "" if it can. All eligibility rules are here.
 func (n *node) mayHold(kind api.PlacementKind) string {
 	switch {
 	case n.in == nil:
-		return "not known to the store"
+		return "not in the database"
 	case n.held():
-		return "held (" + string(n.in.Registration) + ")"
+		return "not approved (" + string(n.in.Registration) + ")"
 	case n.gone() || n.now.State == api.NodeDecommissioned:
-		return "gone"
+		return "removed"
 	case n.in.ByHand:
-		return "declared by hand"
+		return "manually managed"
 	case n.in.InitrdOnlyImage != "":
 		return "with image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
 	case n.leftAlone():
-		return "that keeps what it was told"
+		return "blocked by an invalid declaration"
 	}
 	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
 	if n.in.Policy != api.PolicyInService && !(early && n.in.Policy == api.PolicyNoProvision) {
-		return "that " + n.in.Policy.Describe()
+		return describePolicy(n.in.Policy)
 	}
 	if n.in.State != api.NodeInService && !(early && n.in.State == api.NodeInitializing) {
 		return "still " + n.in.State.Describe()
 	}
 	if n.in.Seen == nil {
-		return "without an inventory"
+		return "missing an inventory"
 	}
 	return ""
 }
 
-// handed says why a node is left alone that people declare.
+// noteManual notes that a manually managed node is skipped.
 func (p *plan) handed(n *node) {
 	if n.in != nil && n.in.ByHand && !n.gone() {
-		p.note(line{node: n.now.ID}, "node %s is declared by hand: nothing is placed on it until it is handed over (muster node hand-over %s)", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
+		p.note(line{node: n.now.ID}, "node %s is manually managed and gets no placements; to let the scheduler manage it, run \"muster node hand-over %s\"", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
 	}
 }
 
-// disputed says which hosts are not believed to be where they say they are.
+// noteDisputed notes the nodes whose reported address was rejected.
 func (p *plan) disputed() {
 	for i := range p.nodes {
 		if n := &p.nodes[i]; n.in != nil && n.in.Disputed != "" && !n.gone() {
-			p.note(line{node: n.now.ID}, "node %s is at %s: %s", n.title(), cmp.Or(n.in.Address, "no address that is known"), n.in.Disputed)
+			p.note(line{node: n.now.ID}, "node %s uses address %s: %s", n.title(), cmp.Or(n.in.Address, "(unknown)"), n.in.Disputed)
 		}
 	}
 }
 
-// lacks says what of what a module wants a node has not; empty when all is there.
+// unmetRequirement returns the first of m's requirements that the node does not meet,
+// or "".
 func (p *plan) lacks(n *node, m *module.Module) string {
 	if !module.Selects(m.Place.Where, n.in.Labels) {
-		return "without the labels that it wants"
+		return "missing required labels"
 	}
 	if n.keeps.modules[m.Name] {
-		return "where it would not be valid"
+		return "excluded by an invalid declaration"
 	}
 	if len(m.Needs) > 0 {
 		if what := m.Needs.Lacks(need(&n.in.Seen.Profile)); what != "" {
-			return "without " + what
+			return "missing " + what
 		}
 	}
 	if m.Place.Spread != "" && n.in.Labels[m.Place.Spread] == "" {
-		return "without the label " + m.Place.Spread
+		return "missing label " + m.Place.Spread
 	}
 	return ""
 }
 
-// full says what a node has not enough of, or who is in the way.
+// capacityShortfall returns the resource that the node is short of or the conflict that
+// excludes m, or "" if m fits.
 func (p *plan) full(n *node, m *module.Module) string {
 	left := n.free.Minus(m.Asks)
 	switch {
 	case left.CPUMillis < 0 && m.Asks.CPUMillis > 0:
-		return "with too little cpu"
+		return "short of CPU"
 	case left.MemoryMiB < 0 && m.Asks.MemoryMiB > 0:
-		return "with too little memory"
+		return "short of memory"
 	case left.DiskMiB < 0 && m.Asks.DiskMiB > 0:
-		return "with too little disk"
+		return "short of disk space"
 	}
 	for name := range p.conflictsOf(m) {
 		if slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Module == name && !pl.Gone() }) {
-			return "with a module that takes the same resource or port"
+			return "running a module with a conflicting resource or port"
 		}
 	}
 	if m.Ports != nil && n.freePort(m.Ports) == 0 {
-		return "with all of its ports taken"
+		return "out of free ports"
 	}
 	if m.Place.EachDisk {
-		return "" // it names its disk
+		return "" // the caller checks the specific disk
 	}
 	durable := ""
 	if m.Asks.DurableMiB > 0 {
 		if durable = p.findDisk(n, m, m.Asks.DurableMiB, ""); durable == "" {
-			return "without a disk that has room"
+			return "missing a disk with enough space"
 		}
 	}
 	if m.Asks.TransientMiB > 0 && p.findDisk(n, m, m.Asks.TransientMiB, durable) == "" {
-		return "without a transient disk that has room"
+		return "missing a transient disk with enough space"
 	}
 	return ""
 }
 
-// findDisk is the usable disk with room and the fewest placements, then the
-// lowest id; empty when there is none.
+// findDisk returns the ID of a usable disk with mib MiB free, other than exclude, or
+// "". It prefers the fewest placements, then the lowest ID.
 func (p *plan) findDisk(n *node, m *module.Module, mib int64, but string) string {
 	best, fewest := "", 0
 	for i := range n.in.Disks {
@@ -159,8 +161,8 @@ func (p *plan) findDisk(n *node, m *module.Module, mib int64, but string) string
 	return best
 }
 
-// freePort is the lowest of a range that nothing on a node has, or may still have; 0
-// when there is none.
+// freePort returns the lowest port in r that no placement on the node may still use, or
+// 0.
 func (n *node) freePort(r *module.PortRange) int {
 	taken := map[int]bool{}
 	for at := range n.now.Placements {
@@ -193,7 +195,7 @@ func (p *plan) diskRoom(n *node, d *Disk) (free int64, count int) {
 	return free, count
 }
 
-// conflictsOf are the modules that cannot be on one node with it.
+// conflictsOf returns the modules that cannot share a node with m.
 func (p *plan) conflictsOf(m *module.Module) map[string]bool {
 	if p.conflicts == nil {
 		p.conflicts = map[string]map[string]bool{}
@@ -224,7 +226,7 @@ func (p *plan) conflict(a, b string) {
 	p.conflicts[a][b] = true
 }
 
-// create puts a new placement on a node.
+// createPlacement adds a new placement to node i.
 func (p *plan) create(i int, k *kind, pl api.BlueprintPlacement) *api.BlueprintPlacement {
 	n, m := &p.nodes[i], k.want
 	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.draw(p.in.Seed), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
@@ -261,7 +263,7 @@ func (p *plan) create(i int, k *kind, pl api.BlueprintPlacement) *api.BlueprintP
 	return &n.now.Placements[len(n.now.Placements)-1]
 }
 
-// number is the lowest that no replica in the blueprint has.
+// nextNumber allocates the lowest unused replica number.
 func (k *kind) number(p *plan) int {
 	if k.numbers == nil {
 		k.numbers, k.lowest = make(map[int]bool, k.want.Place.Replicas), 1
@@ -277,5 +279,19 @@ func (k *kind) number(p *plan) int {
 	return k.lowest
 }
 
-// tail is the end of an id, where ids of one time differ.
+// shortID returns the last 12 characters of an ID, which differ even between IDs
+// created at the same time.
 func tail(id string) string { return id[max(0, len(id)-12):] }
+
+// describePolicy returns a node policy as an adjective for the report.
+func describePolicy(p api.NodePolicy) string {
+	switch p {
+	case api.PolicyNoProvision:
+		return "cordoned (no_provision)"
+	case api.PolicyQuiesce:
+		return "drained (quiesce)"
+	case api.PolicyGracefulRemove:
+		return "being removed"
+	}
+	return string(p)
+}

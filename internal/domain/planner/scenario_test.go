@@ -16,18 +16,25 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// TestScenarios runs the stories in testdata: a line is a command, and what it
-// makes the planner say stands under it, indented. They are the readable
-// specification of the planner; -update rewrites what it says.
+// TestScenarios runs the scripts in testdata, which are the planner's readable
+// specification. Each line is a command, followed by its indented output. The -update
+// flag rewrites the output.
 //
-// The words: "want FILE" and "unwant MODULE" say what is wanted; "add NODE DISKS
-// LABELS" brings a node; "node NODE POLICY", "disk DISK POLICY", "disable NODE",
-// "enable NODE", "hand NODE" and "hand-over NODE" are an operator's; "pull DISK" and "plug DISK", "dead NODE",
-// "sick MODULE NODE", "behind MODULE NODE", "well MODULE NODE" and "stuck MODULE
-// NODE" are troubles; "plan" plans, and "keep" keeps the inventory for a later
-// "plan old", of a planner that is behind; "tell NODE" hands over a declaration,
-// "deploy NODE…" also carries it out, "converge" does all until nothing changes;
-// "where MODULE" shows where it is.
+//	want FILE, unwant MODULE        set the desired modules
+//	add NODE DISKS LABELS           add a node
+//	node NODE POLICY                set a node's policy
+//	disk DISK POLICY                set a disk's policy
+//	disable NODE, enable NODE       change the registration
+//	hand NODE, hand-over NODE       switch to manual or scheduled management
+//	pull DISK, plug DISK, dead NODE inject or clear a hardware fault
+//	sick, behind, stuck MODULE NODE inject a placement fault
+//	well MODULE NODE                clear placement faults
+//	plan                            plan once
+//	keep, plan old                  save the inventory; plan with the saved one
+//	tell NODE                       deliver a declaration
+//	deploy NODE...                  deliver and apply declarations
+//	converge                        plan and deploy until nothing changes
+//	where MODULE                    list the module's placements
 func TestScenarios(t *testing.T) {
 	files, _ := filepath.Glob("testdata/*.txt")
 	for _, file := range files {
@@ -40,7 +47,7 @@ func TestScenarios(t *testing.T) {
 			s := &scenario{t: t, f: newFleet(t)}
 			for _, line := range strings.Split(strings.TrimRight(string(text), "\n"), "\n") {
 				if strings.HasPrefix(line, "    ") {
-					continue // what it said the last time
+					continue // recorded output
 				}
 				fmt.Fprintln(out, line)
 				if words := strings.Fields(line); len(words) > 0 && words[0] != "#" {
@@ -54,7 +61,7 @@ func TestScenarios(t *testing.T) {
 					t.Fatal(err)
 				}
 			} else if out.String() != string(text) {
-				t.Errorf("it says otherwise now (-update rewrites it):\n%s", out)
+				t.Errorf("output changed (-update rewrites it):\n%s", out)
 			}
 		})
 	}
@@ -63,7 +70,7 @@ func TestScenarios(t *testing.T) {
 type scenario struct {
 	t  *testing.T
 	f  *fleet
-	in func() // puts a kept inventory in place
+	in func() // restores the saved inventory
 }
 
 func (s *scenario) run(words []string) []string {
@@ -155,11 +162,11 @@ func (s *scenario) trouble(what, whom, where string) {
 		clear(h.stuck)
 		f.look(where)
 	default:
-		s.t.Fatalf("there is no command %q", what)
+		s.t.Fatalf("unknown command %q", what)
 	}
 }
 
-// plan says what was done and differs, or that nothing is to change.
+// plan returns the report and diff of one plan.
 func (s *scenario) plan(old bool) []string {
 	f := s.f
 	was := &api.Blueprint{}
@@ -190,8 +197,7 @@ func (s *scenario) where(name string) (all []string) {
 	return all
 }
 
-// split makes lines, with ids left out: they are the same each time, and say
-// nothing to people.
+// outputLines splits text into lines and replaces placement IDs, which only add noise.
 func split(text string) []string {
 	var lines []string
 	for _, l := range strings.Split(strings.TrimRight(text, "\n"), "\n") {

@@ -8,8 +8,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// services sees to replicas: that there are as many as were asked for, away from
-// where they must not be, and of the version that is wanted.
+// placeReplicas keeps each replicated module at its desired count and moves replicas
+// off nodes and disks they must leave.
 func (p *plan) services() {
 	for _, k := range p.order {
 		if k.want == nil || k.want.Place.Replicas == 0 {
@@ -17,27 +17,27 @@ func (p *plan) services() {
 		}
 		s := p.sort(k)
 		s.fill()
-		s.surplus() // first, since it may end an heir
+		s.surplus() // before finishing moves, because it may remove a replacement
 		s.settle()
 		s.comeBack()
 	}
 }
 
-// A service is one module's replicas while they are planned.
+// A service is the working state of one module's replicas.
 type service struct {
 	p       *plan
 	k       *kind
 	staying []ref
 	leaving []leaver
-	heirs   map[string]ref // of what leaves, by its id: what replaces it
-	unsure  int            // told to be gone, and may still be there
-	// stopped is the node where the data is while no replica is up to copy it from: a
-	// new one would begin empty, and be taken for its heir.
+	heirs   map[string]ref // replacement of each draining replica, by the draining replica's ID
+	unsure  int            // removed replicas not yet confirmed gone
+	// stopped names the node that holds the data while no replica is up to copy from. A
+	// new replica would start empty and be mistaken for a valid replacement.
 	stopped string
 	choose  *chooser
 }
 
-// A leaver is a replica that must not stay where it is, or as it is.
+// A drainingReplica is a replica that must move or be replaced.
 type leaver struct {
 	ref
 	why string
@@ -81,7 +81,7 @@ func (p *plan) sort(k *kind) *service {
 			continue
 		}
 		if has && n.leftAlone() {
-			s.leaving = append(s.leaving, leaver{r, "it was told to"})
+			s.leaving = append(s.leaving, leaver{r, "its move has already started"})
 			continue
 		}
 		s.stay(r)
@@ -101,8 +101,8 @@ func (s *service) findStopped() {
 	}
 }
 
-// disown takes the word back that a replica replaces another, of those that must
-// leave themselves before they could.
+// unlinkDraining clears Replaces on replacements that must themselves leave before
+// their move finished.
 func (s *service) disown() {
 	for _, l := range s.leaving {
 		n, pl := s.p.at(l.ref)
@@ -111,14 +111,14 @@ func (s *service) disown() {
 		}
 		pl = n.edit(l.at)
 		pl.Replaces = ""
-		s.p.did(n.of(pl), "%s on %s replaces nothing: %s", pl.Name, n.title(), l.why)
+		s.p.did(n.of(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), l.why)
 		if s.hasHandOver(pl) && pl.State == api.PlacementReserved && !pl.Held {
 			pl.Since = n.tell()
 		}
 	}
 }
 
-// stay ends a move before it is made.
+// cancelMove cancels an unfinished move.
 func (s *service) stay(r ref) {
 	n, pl := s.p.at(r)
 	if pl.State != api.PlacementMoving {
@@ -127,7 +127,7 @@ func (s *service) stay(r ref) {
 	live := s.hasHandOver(pl)
 	pl = n.edit(r.at)
 	pl.State = api.PlacementPlaced
-	s.p.did(n.of(pl), "%s stays on %s after all", pl.Name, n.title())
+	s.p.did(n.of(pl), "%s stays on %s: its move is canceled", pl.Name, n.title())
 	if live {
 		if n.up[r.at] {
 			s.k.available--
@@ -141,7 +141,7 @@ func (s *service) hasHandOver(pl *api.BlueprintPlacement) bool {
 	return m != nil && m.HandOver != nil
 }
 
-// mustLeave says why a replica must leave its place; empty: it may stay.
+// drainReason returns why a replica must leave its node or disk, or "" if it can stay.
 func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
 	if n.leftAlone() {
 		return ""
@@ -152,19 +152,19 @@ func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) 
 	case n.in.Policy == api.PolicyQuiesce && m.Movable():
 		return "its node is quiesced"
 	case !module.Selects(m.Place.Where, n.in.Labels):
-		return "its node has not the labels that it wants any more"
+		return "its node no longer has the required labels"
 	}
 	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
 		return "its disk is being removed"
 	}
 	if d := n.disk(pl.Transient); d != nil && d.Policy == api.DiskPolicyGracefulRemove && p.findDisk(n, m, m.Asks.TransientMiB, pl.Disk) == "" {
-		return "its transient disk is being removed, and its node has no other"
+		return "its transient disk is being removed and its node has no other"
 	}
 	return ""
 }
 
-// fill makes up for what is missing, and finds a place for what leaves. It never
-// waits for what was lost.
+// addMissing creates missing replicas and replacements for draining ones. It never
+// waits for lost replicas.
 func (s *service) fill() {
 	p, k := s.p, s.k
 	missing := k.want.Place.Replicas - len(s.staying)
@@ -182,9 +182,9 @@ func (s *service) fill() {
 			continue
 		}
 		if s.add(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.why) == nil {
-			p.refuse(n.of(pl), "%s stays on %s, though %s, for no node can take it: %s", pl.Name, n.title(), l.why, s.choose.shortage())
+			p.refuse(n.of(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), l.why, s.choose.shortage())
 			s.stay(l.ref)
-			missing-- // it is there after all
+			missing-- // the old replica still counts
 			continue
 		}
 		missing--
@@ -195,13 +195,14 @@ func (s *service) fill() {
 			if least := k.want.Minimum(); has < least {
 				below = fmt.Sprintf(", below its minimum of %d", least)
 			}
-			p.refuse(line{module: k.name}, "%s has %d of %s%s, and no node can take one more: %s", k.name, has, api.Count(k.want.Place.Replicas, "replica"), below, s.choose.shortage())
+			p.refuse(line{module: k.name}, "%s has %d/%d replicas%s; %s", k.name, has, k.want.Place.Replicas, below, s.choose.shortage())
 			return
 		}
 	}
 }
 
-// add makes one more replica, in the stead of another or of none.
+// addReplica creates a replica, replacing old if it is not nil. It returns nil if no
+// node fits.
 func (s *service) add(old *api.BlueprintPlacement, why string) *api.BlueprintPlacement {
 	p, k := s.p, s.k
 	if s.choose == nil {
@@ -224,9 +225,9 @@ func (s *service) add(old *api.BlueprintPlacement, why string) *api.BlueprintPla
 		why = "one of " + api.Count(k.want.Place.Replicas, "replica")
 	}
 	if made.Held {
-		p.did(n.of(made), "%s gets its room on %s: %s", made.Name, n.title(), why)
+		p.did(n.of(made), "%s is reserved on %s: %s", made.Name, n.title(), why)
 	} else {
-		p.did(n.of(made), "%s begins on %s: %s", made.Name, n.title(), why)
+		p.did(n.of(made), "%s is scheduled on %s: %s", made.Name, n.title(), why)
 	}
 	if old != nil {
 		s.heirs[old.ID] = r
@@ -234,8 +235,9 @@ func (s *service) add(old *api.BlueprintPlacement, why string) *api.BlueprintPla
 	return made
 }
 
-// mayRun tells whether a replica, or with no id a new one, may be told to begin: never,
-// for what restarts, while as many others as were asked for may be there.
+// mayRun reports whether the replica with the given ID (or a new one, if id is empty)
+// may start. A module that moves by restarting must never exceed its replica count,
+// including replicas that may still be running.
 func (s *service) mayRun(id string) bool {
 	if s.k.want.Surges() {
 		return true
@@ -250,8 +252,8 @@ func (s *service) mayRun(id string) bool {
 	return there < s.k.want.Place.Replicas
 }
 
-// settle lets go of what has its replacement up, or, of what restarts, of what
-// has room for it.
+// finishMoves removes each draining replica whose replacement is up or, for modules
+// that move by restarting, reserved.
 func (s *service) settle() {
 	p := s.p
 	for _, l := range s.leaving {
@@ -264,7 +266,7 @@ func (s *service) settle() {
 		}
 		at, heir := p.at(r)
 		if n.leftAlone() {
-			continue // it was said why
+			continue // already reported
 		}
 		if s.k.want.Surges() && !at.up[r.at] {
 			s.moving(l.ref)
@@ -273,7 +275,7 @@ func (s *service) settle() {
 		}
 		if why := s.needed(l.ref); why != "" {
 			s.moving(l.ref)
-			p.wait(n.of(pl), "%s stays on %s for now: %s", pl.Name, n.title(), why)
+			p.wait(n.of(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), why)
 			continue
 		}
 		p.take(s.k, l.ref, api.PlacementRemoved, l.why+", and "+heir.Name+" on "+at.title()+" replaces it")
@@ -283,8 +285,8 @@ func (s *service) settle() {
 	}
 }
 
-// needed says why a replica cannot leave yet; empty: it can. Whatever the minimum,
-// data does not go while no other replica is known to have it.
+// neededReason returns why a replica cannot be removed yet, or "". Regardless of the
+// minimum, a replica with data stays until another one is known to have the data.
 func (s *service) needed(r ref) string {
 	if why := s.p.spared(s.k, r); why != "" {
 		return why
@@ -298,29 +300,29 @@ func (s *service) needed(r ref) string {
 	case others > 0 || !s.k.want.HoldsData() || pl.Since == 0:
 		return ""
 	case s.k.want.Surges():
-		return "it holds data, and no other replica is up that has it"
+		return "it holds data and no other replica is up"
 	}
-	return "it holds data, and no other replica is up that has it: let the module surge, or give the data up by expunging"
+	return "it holds data and no other replica is up; set the module's moves to surge, or expunge to discard the data"
 }
 
-// spare lets go of what must leave, and needs no replacement: there are enough
-// without it.
+// removeUnreplaced removes a draining replica that needs no replacement because enough
+// others remain.
 func (s *service) spare(l leaver) {
 	n, pl := s.p.at(l.ref)
 	if len(s.staying) < s.k.want.Place.Replicas {
-		return // fill has said why nothing replaces it
+		return // addMissing reported why it has no replacement
 	}
 	if why := s.needed(l.ref); why != "" {
-		s.p.wait(n.of(pl), "%s stays on %s for now: %s", pl.Name, n.title(), why)
+		s.p.wait(n.of(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), why)
 		return
 	}
-	s.p.take(s.k, l.ref, api.PlacementRemoved, l.why+", and there are enough without it")
+	s.p.take(s.k, l.ref, api.PlacementRemoved, l.why+", and enough replicas remain")
 	if _, pl := s.p.at(l.ref); !pl.Ready {
 		s.unsure++
 	}
 }
 
-// moving says that a replica, which has an heir, has somewhere to go.
+// markMoving marks a replica that has a replacement as moving.
 func (s *service) moving(r ref) {
 	n, pl := s.p.at(r)
 	if !pl.Declared() || pl.State == api.PlacementMoving {
@@ -331,15 +333,15 @@ func (s *service) moving(r ref) {
 	pl.State = api.PlacementMoving
 	at, heir := s.p.at(s.heirs[pl.ID])
 	if was := s.p.was(at.now.ID); was != nil && slices.ContainsFunc(was.Placements, func(o api.BlueprintPlacement) bool { return o.ID == heir.ID }) {
-		s.p.did(n.of(pl), "%s on %s moves to %s, where %s is already", pl.Name, n.title(), at.title(), heir.Name) // a new heir says so itself
+		s.p.did(n.of(pl), "%s on %s is moving to %s, where its replacement %s already exists", pl.Name, n.title(), at.title(), heir.Name) // addReplica reports new replacements
 	}
 	if live {
-		n.tell() // it is told its part of the hand-over, and serves meanwhile
+		n.tell() // declare the leaving side of the hand-over; the replica keeps serving
 	}
 }
 
-// comeBack declares what only has its room yet: first what has run before, for it has
-// the data, even if it is only to hand that over.
+// startHeld starts the held replicas. Those that ran before start first because they
+// have the data, even if only to hand it over.
 func (s *service) comeBack() {
 	s.declare(true)
 	for _, l := range s.leaving {
@@ -360,17 +362,17 @@ func (s *service) declare(hasRun bool) {
 		switch {
 		case !pl.Held || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
-			s.p.wait(n.of(pl), "%s waits to begin on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
+			s.p.wait(n.of(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
 		case !s.mayRun(pl.ID):
-			s.p.wait(n.of(pl), "%s waits to begin on %s: as many as were asked for may still be elsewhere", pl.Name, n.title())
+			s.p.wait(n.of(pl), "%s is pending on %s: the replica it replaces may still be running", pl.Name, n.title())
 		default:
 			s.p.comeBack(s.k, r)
 		}
 	}
 }
 
-// inherits tells whether a replica is the heir of one that is still there, which
-// would be left without one if it were replaced itself.
+// isActiveReplacement reports whether pl replaces a replica that still exists.
+// Replacing pl too would leave that replica without a replacement.
 func (s *service) inherits(pl *api.BlueprintPlacement) bool {
 	return pl.Replaces != "" && slices.ContainsFunc(s.k.all, func(r ref) bool {
 		_, old := s.p.at(r)
@@ -378,24 +380,24 @@ func (s *service) inherits(pl *api.BlueprintPlacement) bool {
 	})
 }
 
-// update replaces those that have an old version by others with the wanted one,
-// which go where the fewest are that are not replaced themselves.
+// surgeUpdate creates new-version replacements for the old replicas. They go to the
+// nodes with the fewest replicas that are not being replaced.
 func (s *service) update(old []ref, u *rollout) {
 	p, k := s.p, s.k
 	replaced := map[ref]bool{}
 	for _, r := range old {
 		n, pl := p.at(r)
 		switch {
-		case n.leftAlone(): // it was said why
+		case n.leftAlone(): // already reported
 		case n.held():
-			p.wait(n.of(pl), "%s on %s stays at version %d: its node is held", pl.Name, n.title(), pl.Version)
-		case p.mustLeave(n, pl, k.want) != "": // it was said why it has not left
+			p.wait(n.of(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
+		case p.mustLeave(n, pl, k.want) != "": // already reported
 		case len(s.staying) > k.want.Place.Replicas:
-			p.wait(n.of(pl), "%s on %s stays at version %d while there are too many", pl.Name, n.title(), pl.Version)
-		case s.inherits(pl) && !n.up[r.at]: // it serves nobody, and its version may be why
+			p.wait(n.of(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
+		case s.inherits(pl) && !n.up[r.at]: // not serving, possibly because of its version, so update it in place
 			p.update(k, r, u)
 		case s.inherits(pl):
-			p.wait(n.of(pl), "%s on %s stays at version %d until what it replaces has left", pl.Name, n.title(), pl.Version)
+			p.wait(n.of(pl), "%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
 		case u.full() != "":
 			p.wait(n.of(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, u.full())
 		default:
@@ -410,7 +412,7 @@ func (s *service) update(old []ref, u *rollout) {
 			continue
 		}
 		if s.add(pl, "it replaces "+pl.Name+" on "+n.title()+", which has an old version") == nil {
-			p.refuse(n.of(pl), "%s on %s stays at version %d, for no node can take its replacement: %s", pl.Name, n.title(), pl.Version, s.choose.shortage())
+			p.refuse(n.of(pl), "%s on %s stays at version %d: cannot place its replacement; %s", pl.Name, n.title(), pl.Version, s.choose.shortage())
 			continue
 		}
 		s.moving(r)

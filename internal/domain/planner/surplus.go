@@ -7,8 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// surplus ends what is more than was asked for: from where there are the most
-// of it, what is not up first.
+// removeSurplus removes replicas beyond the desired count, starting with unavailable
+// ones and then the most crowded nodes.
 func (s *service) surplus() {
 	extra := len(s.staying) - s.k.want.Place.Replicas
 	if extra <= 0 {
@@ -18,14 +18,14 @@ func (s *service) surplus() {
 	for _, r := range s.leastMissed()[:extra] {
 		n, pl := p.at(r)
 		if n.leftAlone() {
-			p.wait(n.of(pl), "%s on %s is one too many, and stays while its node can be told nothing", pl.Name, n.title())
+			p.wait(n.of(pl), "%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed", pl.Name, n.title())
 			continue
 		}
 		if why := s.needed(r); why != "" && !s.arriving(r) {
-			p.wait(n.of(pl), "%s on %s is one too many, and stays: %s", pl.Name, n.title(), why)
+			p.wait(n.of(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), why)
 			continue
 		}
-		p.take(s.k, r, api.PlacementRemoved, "there are more than the "+api.Count(s.k.want.Place.Replicas, "replica")+" asked for")
+		p.take(s.k, r, api.PlacementRemoved, "scaling down to "+api.Count(s.k.want.Place.Replicas, "replica"))
 		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
 		if s.heirs[pl.Replaces] == r && s.bereave(pl.Replaces) {
 			s.surplus()
@@ -34,8 +34,8 @@ func (s *service) surplus() {
 	}
 }
 
-// bereave notes that a replica has no heir any more. One that was leaving only for its
-// version stays, and is counted again.
+// dropReplacement records that a replica lost its replacement. If it was draining only
+// for its old version, it counts as staying again and dropReplacement returns true.
 func (s *service) bereave(id string) (stays bool) {
 	delete(s.heirs, id)
 	for i, l := range s.leaving {
@@ -48,14 +48,16 @@ func (s *service) bereave(id string) (stays bool) {
 	return false
 }
 
-// arriving tells whether a replica has nothing yet that the one it replaces has not.
+// isArriving reports whether a replica is a replacement that is not up yet, and so
+// holds no data of its own.
 func (s *service) arriving(r ref) bool {
 	n, pl := s.p.at(r)
 	return pl.State == api.PlacementReserved && !n.up[r.at] && s.inherits(pl)
 }
 
-// leastMissed orders those that stay: of each label's value, and of each node,
-// they are counted from the best on, and who has the highest count goes first.
+// removalOrder sorts the staying replicas, first to be removed first: the least
+// healthy, then those in the most crowded spread group, then those on the most crowded
+// node.
 func (s *service) leastMissed() []ref {
 	p := s.p
 	type rank struct {
@@ -70,7 +72,7 @@ func (s *service) leastMissed() []ref {
 			all[i] = rank{ref: r, worth: 3}
 		case n.mayServe(pl, r.at):
 			all[i] = rank{ref: r, worth: 2}
-		case pl.Since > 0 && !s.arriving(r): // it has run, and may have data
+		case pl.Since > 0 && !s.arriving(r): // it has run and may have data
 			all[i] = rank{ref: r, worth: 1}
 		default:
 			all[i] = rank{ref: r}

@@ -13,41 +13,43 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// How often a plan is made again without what cannot be said. From a few times
-// on, what began on a node that could not be told is begun nowhere: else a module
-// that is wrong everywhere would be tried on one node after the other.
+// Limits on replanning after invalid declarations. From attempt excludeModuleAfter on,
+// an offending module is excluded from all nodes. Otherwise a module that is invalid
+// everywhere would be tried on each node in turn.
 const (
 	unsaidTries    = 10
 	unsaidPatience = 5
 )
 
-// An unsaid is what no host would take, as far as it was found.
+// invalidDeclarations records the nodes and modules whose declarations failed
+// validation.
 type unsaid struct {
-	nodes   map[string]keeping // that would get a declaration that is not valid
-	modules map[string]bool    // that are begun nowhere for that
+	nodes   map[string]keeping // fallback of each node whose declaration would be invalid
+	modules map[string]bool    // modules excluded from all nodes
 	tries   int
 }
 
 func newUnsaid() *unsaid { return &unsaid{nodes: map[string]keeping{}, modules: map[string]bool{}} }
 
-// A keeping is how much a node keeps of what it was told, and why.
+// A fallback is how much of its previous declaration a node keeps, and why.
 type keeping struct {
 	what    int
-	modules map[string]bool // that are not begun there, nor brought to another version
+	modules map[string]bool // modules that are neither placed nor updated on the node
 	why     string
 }
 
-// What a node keeps, one after the other until it can be told the rest. The last of
-// all is what it is told of others: it is not told that, and the executor says so.
+// Fallback levels, tried in order until the declaration is valid. At the last level the
+// fault is in what the declaration includes about other nodes; the executor then
+// withholds it and reports the failure.
 const (
 	keepsNothing = iota
-	keepsSome    // some modules are not begun on it
-	keepsAll     // its placements and its address are as they were
+	keepsSome    // some modules are excluded from the node
+	keepsAll     // its placements and address stay unchanged
 	keepsOthers
 )
 
-// more is what a node keeps that could not be told what was planned with this: the
-// modules that are wrong there, if it is they.
+// escalate returns the next fallback after a validation failure. It excludes the
+// offending modules if there are any, and otherwise raises the level.
 func (k keeping) more(wrong []string, why error) keeping {
 	if k.why == "" {
 		k.why = why.Error()
@@ -69,15 +71,14 @@ func (k keeping) more(wrong []string, why error) keeping {
 	return k
 }
 
-// A Planner plans as Plan does, and knows from one plan to the next what no host
-// would take: as long as what that follows from is the same, all is planned once.
-// The zero value knows nothing yet.
+// A Planner is like Plan but caches the invalid declarations it found, so that it needs
+// only one pass while the relevant input is unchanged. The zero value is ready to use.
 type Planner struct {
 	known *unsaid
-	from  [sha256.Size]byte // what it follows from
+	from  [sha256.Size]byte // digest of the input that the cache is valid for
 }
 
-// Plan makes the next blueprint.
+// Plan returns the next blueprint and its report.
 func (k *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
 	no, knew := newUnsaid(), k.known != nil && k.from == followsFrom(&in)
 	if knew {
@@ -97,9 +98,9 @@ func (k *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
 	return b, report
 }
 
-// followsFrom sums up what decides whether a node can be told what is planned: all
-// but how far hosts are and what is up. That may have more be planned, or less, and
-// has nothing be valid that was not.
+// validityDigest hashes the input that determines whether declarations are valid. It
+// omits agent progress and health, which affect how much is planned but cannot make an
+// invalid declaration valid.
 func followsFrom(in *Input) (sum [sha256.Size]byte) {
 	type node struct {
 		Node    Node
@@ -113,7 +114,7 @@ func followsFrom(in *Input) (sum [sha256.Size]byte) {
 	if in.Parent != nil {
 		parent = in.Parent.ID
 	}
-	_ = to.Encode([]any{parent, in.Seed, in.Modules}) // a hash takes everything
+	_ = to.Encode([]any{parent, in.Seed, in.Modules}) // writing to a hash cannot fail
 	for _, n := range in.Nodes {
 		is := node{Node: n}
 		if s := n.Seen; s != nil {
@@ -126,18 +127,18 @@ func followsFrom(in *Input) (sum [sha256.Size]byte) {
 	return sum
 }
 
-// keep says what a node keeps.
+// reportFallback reports a node's fallback, if it has one.
 func (p *plan) keep(n *node) {
 	switch n.keeps.what {
 	case keepsSome:
-		p.refuse(line{node: n.now.ID}, "node %s is not told of %s, for that would not be valid: %s", n.title(), strings.Join(slices.Sorted(maps.Keys(n.keeps.modules)), ", "), n.keeps.why)
+		p.refuse(line{node: n.now.ID}, "node %s does not get %s: its declaration would be invalid: %s", n.title(), strings.Join(slices.Sorted(maps.Keys(n.keeps.modules)), ", "), n.keeps.why)
 	case keepsAll, keepsOthers:
-		p.refuse(line{node: n.now.ID}, "node %s keeps what it was told, for what it would be told is not valid: %s", n.title(), n.keeps.why)
+		p.refuse(line{node: n.now.ID}, "node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.keeps.why)
 	}
 }
 
-// findUnsaid notes which nodes cannot be told what the blueprint says of them, and
-// tells whether there are any that were not known.
+// findInvalid validates the changed declarations in b and escalates the fallback of
+// each invalid one. It reports whether it found any.
 func (p *plan) findUnsaid(b *api.Blueprint) (found bool) {
 	var r *blueprint.Renderer
 	p.no.tries++
@@ -163,8 +164,9 @@ func (p *plan) findUnsaid(b *api.Blueprint) (found bool) {
 	return found
 }
 
-// wrong are the modules that cannot begin on a node beside what it was told and what
-// comes before them; none, if it is not they.
+// offendingModules returns the new or updated modules that make a node's declaration
+// invalid, adding them one by one in dependency order. It returns nil if the
+// declaration is invalid even without them.
 func (p *plan) wrong(r *blueprint.Renderer, n *node) (modules []string) {
 	without := map[string]bool{}
 	begun := map[string][]string{}
@@ -189,8 +191,8 @@ func (p *plan) wrong(r *blueprint.Renderer, n *node) (modules []string) {
 	return modules
 }
 
-// begun are the placements that a node would be told of that it was not told of, or
-// not in this version.
+// newPlacements returns the node's declared placements that are new or have a new
+// version.
 func (p *plan) begun(n *node) (all []*api.BlueprintPlacement) {
 	was := p.was(n.now.ID)
 	for at := range n.now.Placements {

@@ -21,8 +21,8 @@ func shareModule(version, place string) string {
 	return strings.NewReplacer("VERSION", version, "PLACE", place).Replace(addressModule)
 }
 
-// A node whose declaration would not be valid keeps what it had, and says so; the
-// others go on, and so does it once it is.
+// A node whose declaration would be invalid keeps its previous one and is reported.
+// Other nodes proceed, and it catches up once fixed.
 func TestUnsaidOnOneNode(t *testing.T) {
 	f := three(t)
 	f.node("n2").Address = ""
@@ -36,8 +36,8 @@ func TestUnsaidOnOneNode(t *testing.T) {
 	if got := f.where("one"); len(got) != 1 {
 		t.Errorf("one is on %v", got)
 	}
-	if !strings.Contains(f.said(), `refused: node n2 is not told of share, for that would not be valid: resource 4 (file:/srv//1): file.path: "/srv//1" must be a plain path`) {
-		t.Errorf("it says %s", f.said())
+	if !strings.Contains(f.said(), `refused: node n2 does not get share: its declaration would be invalid: resource 4 (file:/srv//1): file.path: "/srv//1" must be a plain path`) {
+		t.Errorf("report: %s", f.said())
 	}
 	f.node("n2").Address = "10.9.9.9"
 	f.converge()
@@ -53,12 +53,11 @@ func TestUnsaidOnOneNode(t *testing.T) {
 		}
 	}
 	if f.share("n3").Address == "" {
-		t.Errorf("n3 is told that it has no address")
+		t.Errorf("n3 lost its address in the blueprint")
 	}
 }
 
-// What could not be said is known in the next pass, until what it follows from is
-// otherwise.
+// Invalid declarations are cached until the relevant input changes.
 func TestUnsaidIsKnown(t *testing.T) {
 	f := three(t)
 	f.node("n2").Address = ""
@@ -70,25 +69,25 @@ func TestUnsaidIsKnown(t *testing.T) {
 		b, report := p.Plan(f.input())
 		again, same := planner.Plan(f.input())
 		if reportText(report) != reportText(same) || report.Blueprint != "" || b.ID != again.ID {
-			t.Errorf("%s: it is planned otherwise than by one who knows nothing:\n%s\n%s", what, reportText(report), reportText(same))
+			t.Errorf("%s: cached and uncached plans differ:\n%s\n%s", what, reportText(report), reportText(same))
 		}
 		if got := p.Tries(); got != tries {
-			t.Errorf("%s: all was planned %d times, want %d", what, got, tries)
+			t.Errorf("%s: %d attempts, want %d", what, got, tries)
 		}
 	}
 	pass("the first pass", 2)
 	pass("the second", 1)
 	f.node("n3").Away = true
-	pass("while a host is away", 1)
+	pass("while a node is disconnected", 1)
 	f.node("n1").Labels = map[string]string{"zone": "z"}
 	pass("after a label", 2)
 	f.node("n2").Address = "10.9.9.9"
 	if b, report := p.Plan(f.input()); report.Blueprint == "" || p.Tries() != 0 {
-		t.Errorf("it has an address, and the blueprint is %q after %d tries", b.ID, p.Tries())
+		t.Errorf("after setting the address: blueprint %q, %d attempts", b.ID, p.Tries())
 	}
 }
 
-// A replica goes where it can be said.
+// A replica is placed on a node where its declaration is valid.
 func TestUnsaidReplicaGoesElsewhere(t *testing.T) {
 	f := three(t)
 	f.node("n1").Address = ""
@@ -101,13 +100,13 @@ func TestUnsaidReplicaGoesElsewhere(t *testing.T) {
 	f.converge()
 	f.node("n2").Policy = api.PolicyGracefulRemove
 	f.plan()
-	if !strings.Contains(f.said(), "share-1 stays on n2, though its node is being removed, for no node can take it: of 4 nodes") || !strings.Contains(f.said(), "2 where it would not be valid") {
-		t.Errorf("it says %s", f.said())
+	if !strings.Contains(f.said(), "share-1 must leave n2 (its node is being removed) but cannot be moved; 0/4 nodes available") || !strings.Contains(f.said(), "2 excluded by an invalid declaration") {
+		t.Errorf("report: %s", f.said())
 	}
 }
 
-// What is wrong wherever it comes is not tried on one node after the other, and
-// keeps nothing else from happening.
+// A module that is invalid everywhere is not tried on every node and does not block
+// other modules.
 func TestUnsaidEverywhere(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)
@@ -121,15 +120,15 @@ func TestUnsaidEverywhere(t *testing.T) {
 	if got := f.where("web"); len(got) != 3 {
 		t.Errorf("web is on %v: %s", got, f.said())
 	}
-	if got := f.where("bad"); len(got) != 0 || !strings.Contains(f.said(), "module bad version 1: on each node that was tried, what the node would be told is not valid") {
+	if got := f.where("bad"); len(got) != 0 || !strings.Contains(f.said(), "module bad version 1 produced an invalid declaration on every node tried") {
 		t.Errorf("bad is on %v: %s", got, f.said())
 	}
-	if kept := strings.Count(f.said(), "is not told of bad"); kept > 20 {
+	if kept := strings.Count(f.said(), "does not get bad"); kept > 20 {
 		t.Errorf("%d nodes were tried", kept)
 	}
 }
 
-// Two modules that are each small enough can be too much for one node.
+// Two modules that are valid separately can exceed a node's limits together.
 func TestUnsaidTooMany(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)
@@ -139,20 +138,20 @@ func TestUnsaidTooMany(t *testing.T) {
 		f.want(fmt.Sprintf(`{"module":"%s","version":1,"place":{"each_disk":true},"ports":{"from":%d000,"to":%d999},"health":{},"resources":[{"file":{"path":"/srv/%s/{{ disk.id }}","content":"x"}}]}`, name, i+2, i+2, name))
 		f.plan()
 	}
-	if len(f.where("left")) != resource.MaxChecks/2+1 || len(f.where("right")) != 0 || !strings.Contains(f.said(), "node n1 is not told of right, for that would not be valid: checks: there are more than 1000") {
+	if len(f.where("left")) != resource.MaxChecks/2+1 || len(f.where("right")) != 0 || !strings.Contains(f.said(), "node n1 does not get right: its declaration would be invalid: checks: there are more than 1000") {
 		t.Errorf("left is on %d disks and right on %d: %s", len(f.where("left")), len(f.where("right")), f.said())
 	}
 }
 
-// frees tells whether a node that one plan could tell nothing new is told by the next:
-// what the others took meanwhile may make its own share another, and a valid one.
+// unblocksNode reports whether next changes a node that was blocked by an invalid
+// declaration in first. Changes on other nodes can make its declaration valid.
 func frees(first, next api.PlanReport) bool {
 	return slices.ContainsFunc(next.Done, func(l api.PlanLine) bool { return kept(first, l.Node) && !kept(next, l.Node) })
 }
 
-// kept tells whether a plan could tell a node nothing new.
+// isBlocked reports whether the plan kept the node's previous declaration.
 func kept(r api.PlanReport, node string) bool {
 	return slices.ContainsFunc(r.Refused, func(l api.PlanLine) bool {
-		return l.Node == node && strings.Contains(l.Text, "keeps what it was told, for")
+		return l.Node == node && strings.Contains(l.Text, "keeps its previous declaration")
 	})
 }

@@ -6,21 +6,21 @@ import (
 	"muster.internal/api"
 )
 
-// A rollout brings a new version to where a module is, a few at a time: what has
-// the new version and is not up yet is in flight. A host that is away with it delays
-// nobody, for one dead host is no reason to stop; but of many it is likely the version
-// that did it.
+// A rollout limits how many placements get a new version at once. A placement is in
+// flight while it has the new version and is not up. One on an unreachable node does
+// not count, since one dead node should not stop the rollout. Many unreachable nodes do
+// stop it, because the new version is the likely cause.
 type rollout struct {
 	inFlight, away, most int
 }
 
-// full says why no other may have the new version now; empty: one may.
+// blockReason returns why no further placement can be updated now, or "".
 func (u *rollout) full() string {
 	switch {
 	case u.away > u.most:
-		return fmt.Sprintf("%s with the new version cannot be reached, and that may be its fault", api.Count(u.away, "node"))
+		return fmt.Sprintf("rollout paused because the new version is on %s", api.Count(u.away, "unreachable node"))
 	case u.inFlight >= u.most:
-		return "others with the new version are not up yet"
+		return "waiting for updated placements to come up"
 	}
 	return ""
 }
@@ -46,8 +46,8 @@ func (p *plan) rollout(k *kind) *rollout {
 	return u
 }
 
-// updates brings new versions to what stays. It is the last step, for what the
-// others take away counts.
+// rollOut updates the remaining placements to their desired versions. It runs last, so
+// that it accounts for the availability the other steps used.
 func (p *plan) updates() {
 	for _, k := range p.order {
 		if k.want == nil || p.no.modules[k.name] {
@@ -55,13 +55,13 @@ func (p *plan) updates() {
 		}
 		waits, refused := len(p.report.Waits), len(p.report.Refused)
 		for p.roll(k) {
-			p.report.Waits, p.report.Refused = p.report.Waits[:waits], p.report.Refused[:refused] // it says them again
+			p.report.Waits, p.report.Refused = p.report.Waits[:waits], p.report.Refused[:refused] // the next step reports them again
 		}
 	}
 }
 
-// roll takes a rollout one step further. Again: a replacement went to a node that is
-// away, so it delays nobody, and the next may follow.
+// advanceRollout advances a module's rollout by one step. It returns true if a
+// replacement went to an unreachable node, which frees its slot for another step.
 func (p *plan) roll(k *kind) (again bool) {
 	var old []ref
 	for _, r := range k.all {
@@ -83,21 +83,25 @@ func (p *plan) roll(k *kind) (again bool) {
 	return false
 }
 
-// update gives a placement the new version where it is.
+// updateInPlace updates a placement to the desired version on its current node.
 func (p *plan) update(k *kind, r ref, u *rollout) {
 	n, pl := p.at(r)
 	stays := func(why string) {
 		p.wait(n.of(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, why)
 	}
 	if n.leftAlone() {
-		return // it was said why
+		return // already reported
 	}
-	if n.held() || n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase || n.in.Policy == api.PolicyGracefulRemove {
-		stays("its node " + map[bool]string{true: "is held", false: n.in.Policy.Describe()}[n.held()])
+	if n.held() {
+		stays("its node's registration is not approved")
+		return
+	}
+	if n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase || n.in.Policy == api.PolicyGracefulRemove {
+		stays("its node is " + describePolicy(n.in.Policy))
 		return
 	}
 	if n.in.Away {
-		stays("its node is not linked")
+		stays("its node is disconnected")
 		return
 	}
 	if why := u.full(); why != "" {
@@ -109,7 +113,7 @@ func (p *plan) update(k *kind, r ref, u *rollout) {
 		return
 	}
 	if why := p.cannotBecome(k, n, pl); why != "" {
-		p.refuse(n.of(pl), "%s on %s cannot have version %d: its node is %s", pl.Name, n.title(), k.want.Version, why)
+		p.refuse(n.of(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.want.Version, why)
 		return
 	}
 	if n.up[r.at] {
@@ -119,14 +123,14 @@ func (p *plan) update(k *kind, r ref, u *rollout) {
 	pl = n.edit(r.at)
 	pl.Version, pl.Since, n.up[r.at] = k.want.Version, n.tell(), false
 	u.inFlight++
-	p.did(n.of(pl), "%s on %s gets version %d instead of %d", pl.Name, n.title(), k.want.Version, from)
+	p.did(n.of(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.want.Version, from)
 }
 
-// cannotBecome says why a placement cannot have the wanted version where it is.
-// What it has now is its own to use.
+// updateBlocker returns why a placement cannot be updated in place, or "". The capacity
+// that it already has counts as free.
 func (p *plan) cannotBecome(k *kind, n *node, pl *api.BlueprintPlacement) string {
 	if n.in.Seen == nil {
-		return "without an inventory"
+		return "missing an inventory"
 	}
 	if why := p.lacks(n, k.want); why != "" {
 		return why
@@ -136,22 +140,22 @@ func (p *plan) cannotBecome(k *kind, n *node, pl *api.BlueprintPlacement) string
 		return ""
 	}
 	if m.Asks.DurableMiB != old.Asks.DurableMiB || m.Asks.TransientMiB != old.Asks.TransientMiB {
-		return "to give it other disks: a new version may not ask for them"
+		return "unable to change the placement's disks; a new version must keep its disk requests"
 	}
 	p.room()
 	free := n.free.Plus(old.Asks).Minus(m.Asks)
 	switch {
 	case free.CPUMillis < 0 && m.Asks.CPUMillis > old.Asks.CPUMillis:
-		return "with too little cpu"
+		return "short of CPU"
 	case free.MemoryMiB < 0 && m.Asks.MemoryMiB > old.Asks.MemoryMiB:
-		return "with too little memory"
+		return "short of memory"
 	case free.DiskMiB < 0 && m.Asks.DiskMiB > old.Asks.DiskMiB:
-		return "with too little disk"
+		return "short of disk space"
 	}
 	for name := range p.conflictsOf(m) {
 		for _, other := range n.now.Placements {
 			if other.Module == name && !other.Gone() {
-				return "with a module that takes the same resource or port"
+				return "running a module with a conflicting resource or port"
 			}
 		}
 	}
