@@ -208,7 +208,7 @@ func TestRender(t *testing.T) {
 	}{{b, "n3"}, {gone, "n2"}, {clash, "n1"}} {
 		said.WriteString(tell(c.b, c.node))
 	}
-	golden(t, "untold.txt", said.String())
+	golden(t, "errors.txt", said.String())
 }
 
 // TestDiff covers every kind of difference, and identical blueprints.
