@@ -35,7 +35,7 @@ func (m *memory) input() planner.Input {
 		in.Parent = &p.blueprints[n-1].Blueprint
 	}
 	for _, n := range m.nodes {
-		pn := planner.Node{ID: n.ID, Hostname: n.Hostname, Address: "10.77.0.101", Registration: api.Approved, Policy: n.Policy, State: n.State, Labels: n.Labels, ByHand: n.Manual,
+		pn := planner.Node{ID: n.ID, Hostname: n.Hostname, Address: "10.77.0.101", Registration: api.Approved, Policy: n.Policy, State: n.State, Labels: n.Labels, Manual: n.Manual,
 			Seen: &planner.Seen{Capacity: module.Capacity{CPUMillis: 8000, MemoryMiB: 1 << 16, DiskMiB: 1 << 20}}}
 		if in.Parent != nil {
 			for _, bn := range in.Parent.Nodes {
@@ -208,7 +208,7 @@ func (m *memory) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 		return api.BlueprintEntry{}, conflict(m.plan.target.ID, "", "planning goes on: stop it first")
 	}
 	now, _ := m.Blueprint(ctx, "target")
-	b, report := blueprint.Revive(&old.Blueprint, &now.Blueprint, m.input().ID, noon, n.Reason, nil)
+	b, report := blueprint.Restore(&old.Blueprint, &now.Blueprint, m.input().ID, noon, n.Reason, nil)
 	return m.follow(b, report, "operator:admin"), nil
 }
 
@@ -292,7 +292,7 @@ func (m *memory) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) 
 	if err := planner.Assume(&in, w); err != nil {
 		return api.PlanPreview{}, err
 	}
-	d := planner.Dry(in)
+	d := planner.Preview(in)
 	d.Last = m.plan.last
 	if t := m.plan.target; !t.Planning {
 		d.Stopped = t.SetBy + ": " + t.Reason

@@ -71,7 +71,7 @@ func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.Bluepr
 	for _, n := range nodes {
 		serials[n.ID] = n.Serial
 	}
-	return blueprint.Name(blueprint.Diff(&was.Blueprint, &is.Blueprint), func(id string) string { return serials[id] }), err
+	return blueprint.NameBySerial(blueprint.Diff(&was.Blueprint, &is.Blueprint), func(id string) string { return serials[id] }), err
 }
 
 func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
@@ -104,7 +104,7 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 	if err != nil {
 		return none, err
 	}
-	b, report := blueprint.Revive(&old.Blueprint, target, id, s.now(), n.Reason, floors)
+	b, report := blueprint.Restore(&old.Blueprint, target, id, s.now(), n.Reason, floors)
 	if len(report.Done) == 0 {
 		p := api.Problemf(api.CodeConflict, "nothing differs between blueprint %d and the target that could be taken back: nodes that came, went or are not in service since stay as they are", old.Number)
 		p.State = is.ID

@@ -19,7 +19,7 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	if err != nil {
 		return d, err
 	}
-	d = planner.Dry(in)
+	d = planner.Preview(in)
 	d.Last, d.DeliveryFailures = s.planning.last(), untold
 	if !is.Planning {
 		d.Stopped = is.SetBy + ": " + is.Reason

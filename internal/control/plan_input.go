@@ -25,8 +25,8 @@ func planInput(state store.FleetState, r *blueprint.Renderer, now time.Time) pla
 		from := &state.Nodes[i]
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].is, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
-			Labels: from.Labels, Reservoir: from.Reservoir, Away: from.Link == nil || !from.Link.Linked, Floor: from.Declared, ByHand: from.Manual}
-		if n.Away {
+			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Floor: from.Declared, Manual: from.Manual}
+		if n.Disconnected {
 			n.InitrdOnlyImage = from.InitrdOnlyImage
 		}
 		n.Disks = plannedDisks(from)

@@ -72,7 +72,7 @@ resources:
 )
 
 // smallBlueprint returns a two-node blueprint with every kind of placement.
-func small(t testing.TB) *api.Blueprint {
+func smallBlueprint(t testing.TB) *api.Blueprint {
 	placed := func(id, name, mod string, version int64, kind api.PlacementKind) api.BlueprintPlacement {
 		return api.BlueprintPlacement{Placement: api.Placement{ID: id, Module: mod, Kind: kind, State: api.PlacementPlaced}, Name: name, Version: version, Since: 1}
 	}
@@ -109,7 +109,7 @@ func clone(t testing.TB, b *api.Blueprint) *api.Blueprint {
 
 // TestLint triggers each finding once and checks that a valid blueprint has none.
 func TestLint(t *testing.T) {
-	if found := blueprint.Lint(small(t)); len(found) > 0 {
+	if found := blueprint.Lint(smallBlueprint(t)); len(found) > 0 {
 		t.Fatalf("valid blueprint has findings: %q", found)
 	}
 	n := func(b *api.Blueprint, i int) *api.BlueprintNode { return &b.Nodes[i] }
@@ -165,7 +165,7 @@ func TestLint(t *testing.T) {
 		{"db-1 and db-2 both replace p8", func(b *api.Blueprint) { p(b, 0, 2).Replaces, p(b, 1, 2).Replaces = "p8", "p8" }},
 		{"db-1 is moving but has no replacement", func(b *api.Blueprint) { p(b, 0, 2).State = api.PlacementMoving }},
 	} {
-		b := clone(t, small(t))
+		b := clone(t, smallBlueprint(t))
 		c.spoil(b)
 		if found := blueprint.Lint(b); !slices.Contains(found, c.want) {
 			t.Errorf("want %q, found only:\n%s", c.want, strings.Join(found, "\n"))
@@ -176,8 +176,8 @@ func TestLint(t *testing.T) {
 // TestRender checks rendered declarations, including both ends of a live move, and
 // rendering errors.
 func TestRender(t *testing.T) {
-	b := small(t)
-	tell := func(b *api.Blueprint, node string) string {
+	b := smallBlueprint(t)
+	render := func(b *api.Blueprint, node string) string {
 		d, err := blueprint.NewRenderer(b).Declaration(node)
 		if err != nil {
 			return err.Error() + "\n"
@@ -188,32 +188,32 @@ func TestRender(t *testing.T) {
 		}
 		return string(text) + "\n"
 	}
-	golden(t, "one.json", tell(b, "n1"))
+	golden(t, "one.json", render(b, "n1"))
 	moving := clone(t, b)
 	moving.Nodes[0].Placements[2].State = api.PlacementMoving
 	came := moving.Nodes[1].Placements[2]
 	came.ID, came.Name, came.Number, came.State, came.Replaces = "p8", "db-3", 3, api.PlacementReserved, "p3"
 	moving.Nodes[1].Placements = append(moving.Nodes[1].Placements[:2:2], came)
-	golden(t, "leaving.json", tell(moving, "n1"))
-	golden(t, "arriving.json", tell(moving, "n2"))
+	golden(t, "leaving.json", render(moving, "n1"))
+	golden(t, "arriving.json", render(moving, "n2"))
 
 	gone := clone(t, b)
 	gone.Nodes[1].State = api.NodeDecommissioned
 	clash := clone(t, b)
 	clash.Modules[3].Resources = parse(t, `{module: x, version: 1, place: {each_node: true}, resources: [{file: {path: /etc/hosts.fleet, content: mine}}]}`).Resources
-	var said strings.Builder
+	var messages strings.Builder
 	for _, c := range []struct {
 		b    *api.Blueprint
 		node string
 	}{{b, "n3"}, {gone, "n2"}, {clash, "n1"}} {
-		said.WriteString(tell(c.b, c.node))
+		messages.WriteString(render(c.b, c.node))
 	}
-	golden(t, "errors.txt", said.String())
+	golden(t, "errors.txt", messages.String())
 }
 
 // TestDiff covers every kind of difference, and identical blueprints.
 func TestDiff(t *testing.T) {
-	from := small(t)
+	from := smallBlueprint(t)
 	to := clone(t, from)
 	to.ID, to.Parent = "next", from.ID
 	to.Modules = slices.Insert(to.Modules, 1, parse(t, strings.Replace(dbModule, "version: 2", "version: 3", 1)))

@@ -22,7 +22,7 @@ const (
 // content.
 func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 	d := api.BlueprintDiff{From: from.ID, To: to.ID}
-	d.Modules = merge(from.Modules, to.Modules,
+	d.Modules = diffLists(from.Modules, to.Modules,
 		func(a, b *module.Module) int {
 			return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Version, b.Version))
 		},
@@ -30,15 +30,15 @@ func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 			return m.Name, fmt.Sprintf("%s version %d", m.Name, m.Version)
 		},
 		func(*module.Module) []field { return nil })
-	both(from.Nodes, to.Nodes, func(a, b *api.BlueprintNode) int { return strings.Compare(a.ID, b.ID) }, func(a, b *api.BlueprintNode) {
-		n := api.BlueprintNodeDiff{BlueprintDifference: difference(a, b, nodeNames, nodeFields)}
+	walkSorted(from.Nodes, to.Nodes, func(a, b *api.BlueprintNode) int { return strings.Compare(a.ID, b.ID) }, func(a, b *api.BlueprintNode) {
+		n := api.BlueprintNodeDiff{BlueprintDifference: diffItem(a, b, nodeNames, nodeFields)}
 		if a == nil {
 			a = &api.BlueprintNode{}
 		} else if b == nil {
 			b = &api.BlueprintNode{}
 		}
-		n.Placements = merge(byID(a.Placements), byID(b.Placements), comparePlacements, placementNames, placementFields)
-		n.Disks = merge(a.Disks, b.Disks, func(a, b *api.BlueprintDisk) int { return strings.Compare(a.ID, b.ID) },
+		n.Placements = diffLists(byID(a.Placements), byID(b.Placements), comparePlacements, placementNames, placementFields)
+		n.Disks = diffLists(a.Disks, b.Disks, func(a, b *api.BlueprintDisk) int { return strings.Compare(a.ID, b.ID) },
 			func(d *api.BlueprintDisk) (string, string) { return d.ID, d.ID }, diskFields)
 		if n.Change != "" || len(n.Placements)+len(n.Disks) > 0 {
 			n.Change = cmp.Or(n.Change, Changed)
@@ -50,7 +50,7 @@ func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 
 // NameBySerial names the nodes in d that have no hostname by their serial numbers,
 // which blueprints do not store.
-func Name(d api.BlueprintDiff, serial func(nodeID string) string) api.BlueprintDiff {
+func NameBySerial(d api.BlueprintDiff, serial func(nodeID string) string) api.BlueprintDiff {
 	for i := range d.Nodes {
 		if n := &d.Nodes[i]; n.Name == n.ID {
 			n.Name = cmp.Or(serial(n.ID), n.ID)
@@ -73,28 +73,28 @@ func nodeNames(n *api.BlueprintNode) (string, string) {
 }
 
 func nodeFields(n *api.BlueprintNode) []field {
-	return []field{{"hostname", n.Hostname}, {"address", n.Address}, {"state", string(n.State)}, {"generation", number(n.Generation)}}
+	return []field{{"hostname", n.Hostname}, {"address", n.Address}, {"state", string(n.State)}, {"generation", formatNumber(n.Generation)}}
 }
 
 func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p.Name }
 
 func placementFields(p *api.BlueprintPlacement) []field {
-	return []field{{"module", p.Module}, {"version", number(p.Version)}, {"state", string(p.State)}, {"disk", p.Disk}, {"transient disk", p.Transient}, {"port", number(int64(p.Port))},
-		{"first", yes(p.First)}, {"since", number(p.Since)}, {"held", yes(p.Held)}, {"gone as of", number(p.AsOf)}, {"ready for clean-up", yes(p.Ready)}, {"replaces", p.Replaces}}
+	return []field{{"module", p.Module}, {"version", formatNumber(p.Version)}, {"state", string(p.State)}, {"disk", p.Disk}, {"transient disk", p.Transient}, {"port", formatNumber(int64(p.Port))},
+		{"first", formatFlag(p.First)}, {"since", formatNumber(p.Since)}, {"held", formatFlag(p.Held)}, {"gone as of", formatNumber(p.AsOf)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces}}
 }
 
 func diskFields(d *api.BlueprintDisk) []field {
-	return []field{{"unused", yes(d.Unused)}, {"as of", number(d.AsOf)}, {"ready to be decommissioned", yes(d.Ready)}}
+	return []field{{"unused", formatFlag(d.Unused)}, {"as of", formatNumber(d.AsOf)}, {"ready to be decommissioned", formatFlag(d.Ready)}}
 }
 
-func number(n int64) string {
+func formatNumber(n int64) string {
 	if n == 0 {
 		return ""
 	}
 	return strconv.FormatInt(n, 10)
 }
 
-func yes(b bool) string {
+func formatFlag(b bool) string {
 	if b {
 		return "yes"
 	}
@@ -102,9 +102,9 @@ func yes(b bool) string {
 }
 
 // diffLists compares two sorted lists.
-func merge[T any](from, to []T, order func(a, b *T) int, names func(*T) (string, string), fields func(*T) []field) (all []api.BlueprintDifference) {
-	both(from, to, order, func(a, b *T) {
-		if d := difference(a, b, names, fields); d.Change != "" {
+func diffLists[T any](from, to []T, order func(a, b *T) int, names func(*T) (string, string), fields func(*T) []field) (all []api.BlueprintDifference) {
+	walkSorted(from, to, order, func(a, b *T) {
+		if d := diffItem(a, b, names, fields); d.Change != "" {
 			all = append(all, d)
 		}
 	})
@@ -113,7 +113,7 @@ func merge[T any](from, to []T, order func(a, b *T) int, names func(*T) (string,
 
 // walkSorted walks two sorted lists and calls do for each matching pair. It passes nil
 // for a missing side.
-func both[T any](from, to []T, order func(a, b *T) int, do func(a, b *T)) {
+func walkSorted[T any](from, to []T, order func(a, b *T) int, do func(a, b *T)) {
 	i, k := 0, 0
 	for i < len(from) || k < len(to) {
 		switch {
@@ -130,8 +130,8 @@ func both[T any](from, to []T, order func(a, b *T) int, do func(a, b *T)) {
 	}
 }
 
-func difference[T any](a, b *T, names func(*T) (string, string), fields func(*T) []field) (d api.BlueprintDifference) {
-	say := func(f, from, to string) {
+func diffItem[T any](a, b *T, names func(*T) (string, string), fields func(*T) []field) (d api.BlueprintDifference) {
+	add := func(f, from, to string) {
 		if from != to {
 			d.Fields = append(d.Fields, api.FieldChange{Field: f, From: from, To: to})
 		}
@@ -141,7 +141,7 @@ func difference[T any](a, b *T, names func(*T) (string, string), fields func(*T)
 		d.Change = Added
 		d.ID, d.Name = names(b)
 		for _, f := range fields(b) {
-			say(f.name, "", f.value)
+			add(f.name, "", f.value)
 		}
 	case b == nil:
 		d.Change = Removed
@@ -150,7 +150,7 @@ func difference[T any](a, b *T, names func(*T) (string, string), fields func(*T)
 		d.ID, d.Name = names(b)
 		was, is := fields(a), fields(b)
 		for i := range was {
-			say(was[i].name, was[i].value, is[i].value)
+			add(was[i].name, was[i].value, is[i].value)
 		}
 		if len(d.Fields) > 0 {
 			d.Change = Changed
@@ -166,16 +166,16 @@ var marks = map[string]string{Added: "+", Removed: "-", Changed: "~"}
 func Text(d api.BlueprintDiff) string {
 	t := new(strings.Builder)
 	for _, m := range d.Modules {
-		line(t, "", "module ", m)
+		writeLine(t, "", "module ", m)
 	}
 	for _, n := range d.Nodes {
 		n.Name = api.NodeTitle(n.ID, n.Name, "")
-		line(t, "", "node ", n.BlueprintDifference)
+		writeLine(t, "", "node ", n.BlueprintDifference)
 		for _, p := range n.Placements {
-			line(t, "  ", "", p)
+			writeLine(t, "  ", "", p)
 		}
 		for _, k := range n.Disks {
-			line(t, "  ", "disk ", k)
+			writeLine(t, "  ", "disk ", k)
 		}
 	}
 	if t.Len() == 0 {
@@ -184,7 +184,7 @@ func Text(d api.BlueprintDiff) string {
 	return t.String()
 }
 
-func line(t *strings.Builder, indent, what string, d api.BlueprintDifference) {
+func writeLine(t *strings.Builder, indent, what string, d api.BlueprintDifference) {
 	fmt.Fprintf(t, "%s%s %s%s", marks[d.Change], indent, what, d.Name)
 	for i, f := range d.Fields {
 		t.WriteString([]string{": ", ", "}[min(i, 1)])

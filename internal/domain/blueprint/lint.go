@@ -12,24 +12,24 @@ import (
 // run it on every plan.
 func Lint(b *api.Blueprint) []string {
 	l := &linter{b: b, r: NewRenderer(b), ids: map[string]*api.BlueprintPlacement{}, names: map[string]string{}, firsts: map[string]string{}, used: map[key]bool{}, twice: map[key]bool{}}
-	l.modules()
+	l.checkModules()
 	addresses := map[string]string{}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		if i > 0 && b.Nodes[i-1].ID >= n.ID {
-			l.say("node %s is out of order or duplicated", n.ID)
+			l.addFinding("node %s is out of order or duplicated", n.ID)
 		}
 		if other, taken := addresses[n.Address]; taken && n.Address != "" && n.State != api.NodeDecommissioned {
-			l.say("nodes %s and %s have the same address %s", other, n.ID, n.Address)
+			l.addFinding("nodes %s and %s have the same address %s", other, n.ID, n.Address)
 		} else if n.State != api.NodeDecommissioned {
 			addresses[n.Address] = n.ID
 		}
-		l.node(n)
+		l.checkNode(n)
 	}
-	l.moves()
+	l.checkMoves()
 	for k := range l.r.modules {
 		if !l.used[k] {
-			l.say("module %s version %d has no placement", k.name, k.version)
+			l.addFinding("module %s version %d has no placement", k.name, k.version)
 		}
 	}
 	slices.Sort(l.found)
@@ -47,27 +47,27 @@ type linter struct {
 	found  []string
 }
 
-func (l *linter) say(format string, args ...any) {
+func (l *linter) addFinding(format string, args ...any) {
 	l.found = append(l.found, fmt.Sprintf(format, args...))
 }
 
-func (l *linter) modules() {
+func (l *linter) checkModules() {
 	for i := range l.b.Modules {
 		m := &l.b.Modules[i]
 		if i > 0 {
 			if o := &l.b.Modules[i-1]; o.Name > m.Name || o.Name == m.Name && o.Version >= m.Version {
-				l.say("module %s version %d is out of order or duplicated", m.Name, m.Version)
+				l.addFinding("module %s version %d is out of order or duplicated", m.Name, m.Version)
 			}
 		}
 		l.twice[key{m.Name, m.Version}] = m.Place.Replicas > 0 && m.Twice()
 		for _, err := range m.Check() {
-			l.say("%v", err)
+			l.addFinding("%v", err)
 		}
 	}
 }
 
-func (l *linter) node(n *api.BlueprintNode) {
-	on := func(format string, args ...any) { l.say("node "+n.ID+": "+format, args...) }
+func (l *linter) checkNode(n *api.BlueprintNode) {
+	on := func(format string, args ...any) { l.addFinding("node "+n.ID+": "+format, args...) }
 	if n.Generation < 0 || n.Generation == 0 && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Declared() }) {
 		on("invalid generation %d", n.Generation)
 	}
@@ -78,7 +78,7 @@ func (l *linter) node(n *api.BlueprintNode) {
 	places := map[string]string{} // placement name by module and disk
 	for i := range n.Placements {
 		p := &n.Placements[i]
-		l.placement(n, p, func(format string, args ...any) { on(p.Name+": "+format, args...) })
+		l.checkPlacement(n, p, func(format string, args ...any) { on(p.Name+": "+format, args...) })
 		if other, twice := ports[p.Port]; twice && p.Port != 0 && (p.Declared() || p.Held) {
 			on("%s and %s both have port %d", other, p.Name, p.Port)
 		} else if p.Declared() || p.Held {
@@ -112,78 +112,78 @@ func (l *linter) node(n *api.BlueprintNode) {
 	}
 	if n.State != api.NodeDecommissioned {
 		if _, err := l.r.render(n, nil); err != nil {
-			l.say("%v", err)
+			l.addFinding("%v", err)
 		}
 	}
 }
 
 // checkPlacement checks a single placement.
-func (l *linter) placement(n *api.BlueprintNode, p *api.BlueprintPlacement, say func(string, ...any)) {
+func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement, add func(string, ...any)) {
 	if l.ids[p.ID] != nil {
-		say("duplicate ID %s", p.ID)
+		add("duplicate ID %s", p.ID)
 	}
 	l.ids[p.ID] = p
 	if other, taken := l.names[p.Name]; taken {
-		say("same name as placement %s", other)
+		add("same name as placement %s", other)
 	} else if !p.Gone() {
 		l.names[p.Name] = p.ID
 	}
 	if other, taken := l.firsts[p.Module]; taken && p.First && (p.Declared() || p.Held) {
-		say("marked as the first replica, but so is %s", other)
+		add("marked as the first replica, but so is %s", other)
 	} else if p.First && (p.Declared() || p.Held) {
 		l.firsts[p.Module] = p.Name
 	}
 	l.used[key{p.Module, p.Version}] = true
 	m := l.r.modules[key{p.Module, p.Version}]
 	if m == nil {
-		say("its module %s version %d is not in the blueprint", p.Module, p.Version)
+		add("its module %s version %d is not in the blueprint", p.Module, p.Version)
 		return
 	}
 	if want := KindOf(m); p.Kind != want {
-		say("kind is %s, but its module's is %s", p.Kind, want)
+		add("kind is %s, but its module's is %s", p.Kind, want)
 	}
 	if (m.Place.EachDisk || m.Asks.DurableMiB > 0) && p.Disk == "" || m.Asks.TransientMiB > 0 && p.Transient == "" {
-		say("required disk is not set")
+		add("required disk is not set")
 	}
 	if r := m.Ports; r != nil && (p.Port < r.From || p.Port > r.To) {
-		say("port %d is outside its module's %s", p.Port, r)
+		add("port %d is outside its module's %s", p.Port, r)
 	}
 	ended := p.State == api.PlacementRemoved || p.State == api.PlacementLost
 	switch {
 	case !ended && !slices.Contains([]api.PlacementState{api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving}, p.State):
-		say("unknown state %q", p.State)
+		add("unknown state %q", p.State)
 	case p.Declared() && (p.AsOf != 0 || p.Ready):
-		say("%s and declared, but gone as of generation %d", p.State, p.AsOf)
+		add("%s and declared, but gone as of generation %d", p.State, p.AsOf)
 	case p.Declared() && p.Since < 1, p.Since > n.Generation, p.AsOf > n.Generation:
-		say("declared since generation %d and gone as of %d, but its node is at generation %d", p.Since, p.AsOf, n.Generation)
+		add("declared since generation %d and gone as of %d, but its node is at generation %d", p.Since, p.AsOf, n.Generation)
 	case p.AsOf != 0 && p.AsOf < p.Since:
-		say("declared since generation %d and gone as of %d", p.Since, p.AsOf)
+		add("declared since generation %d and gone as of %d", p.Since, p.AsOf)
 	case ended && p.Since > 0 && p.AsOf == 0:
-		say("%s without a removal generation", p.State)
+		add("%s without a removal generation", p.State)
 	case p.Held && p.State != api.PlacementReserved && !ended:
-		say("%s but held", p.State)
+		add("%s but held", p.State)
 	case n.State == api.NodeDecommissioned && !p.Gone():
-		say("%s on a decommissioned node", p.State)
+		add("%s on a decommissioned node", p.State)
 	case n.State == api.NodeQuiesced && p.Declared() && p.Kind != api.PlacementBase:
-		say("declared on a quiesced node")
+		add("declared on a quiesced node")
 	}
 }
 
 // checkMoves checks that each moving placement has exactly one replacement.
-func (l *linter) moves() {
+func (l *linter) checkMoves() {
 	to := map[string]*api.BlueprintPlacement{}
 	for _, p := range l.ids {
 		if p.Replaces == "" || p.State == api.PlacementRemoved || p.State == api.PlacementLost {
 			continue
 		}
 		if other := to[p.Replaces]; other != nil {
-			l.say("%s and %s both replace %s", min(p.Name, other.Name), max(p.Name, other.Name), p.Replaces)
+			l.addFinding("%s and %s both replace %s", min(p.Name, other.Name), max(p.Name, other.Name), p.Replaces)
 		}
 		to[p.Replaces] = p
 	}
 	for id, p := range l.ids {
 		if p.State == api.PlacementMoving && to[id] == nil {
-			l.say("%s is moving but has no replacement", p.Name)
+			l.addFinding("%s is moving but has no replacement", p.Name)
 		}
 	}
 }

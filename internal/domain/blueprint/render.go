@@ -45,7 +45,7 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 		m := &b.Modules[i]
 		r.modules[key{m.Name, m.Version}] = m
 	}
-	r.order = inOrder(b.Modules)
+	r.order = sortModules(b.Modules)
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		r.nodes[n.ID] = n
@@ -65,7 +65,7 @@ func NewRenderer(b *api.Blueprint) *Renderer {
 
 // sortModules returns the modules in dependency order. Base modules come first, and
 // ties are broken by name.
-func inOrder(all []module.Module) (order []*module.Module) {
+func sortModules(all []module.Module) (order []*module.Module) {
 	sorted := make([]*module.Module, len(all))
 	for i := range all {
 		sorted[i] = &all[i]
@@ -107,7 +107,7 @@ func inOrder(all []module.Module) (order []*module.Module) {
 // identically appears once. It returns an error if they declare it differently, or if
 // the node is unknown or decommissioned.
 func (r *Renderer) Declaration(nodeID string) (resource.Declaration, error) {
-	n, err := r.told(nodeID)
+	n, err := r.activeNode(nodeID)
 	if err != nil {
 		return resource.Declaration{}, err
 	}
@@ -115,7 +115,7 @@ func (r *Renderer) Declaration(nodeID string) (resource.Declaration, error) {
 }
 
 // activeNode returns the node, or an error if it is unknown or decommissioned.
-func (r *Renderer) told(nodeID string) (*api.BlueprintNode, error) {
+func (r *Renderer) activeNode(nodeID string) (*api.BlueprintNode, error) {
 	n := r.nodes[nodeID]
 	switch {
 	case n == nil:
@@ -128,8 +128,8 @@ func (r *Renderer) told(nodeID string) (*api.BlueprintNode, error) {
 
 // Validate returns the error with which the agent would reject the node's declaration.
 // The placements in without are left out.
-func (r *Renderer) Valid(nodeID string, without map[string]bool) error {
-	n, err := r.told(nodeID)
+func (r *Renderer) Validate(nodeID string, without map[string]bool) error {
+	n, err := r.activeNode(nodeID)
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 	d := resource.Declaration{Generation: n.Generation, Resources: []resource.Resource{}}
 	there := map[resource.Ref]int{}
 	owner := map[resource.Ref]string{}
-	for _, p := range r.sorted(n) {
+	for _, p := range r.sortedPlacements(n) {
 		if without[p.ID] {
 			continue
 		}
@@ -152,7 +152,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		if h := m.Health; h != nil {
 			d.Checks = append(d.Checks, resource.Check{ID: p.ID, Port: cmp.Or(h.Port, p.Port), Path: h.Path, CaughtUp: h.CaughtUp})
 		}
-		filled, err := module.Fill(list(m, p), r.value(n, p))
+		filled, err := module.Fill(currentResources(m, p), r.templateValues(n, p))
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
@@ -213,7 +213,7 @@ func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resour
 }
 
 // sortedPlacements returns the node's declared placements in declaration order.
-func (r *Renderer) sorted(n *api.BlueprintNode) (all []*api.BlueprintPlacement) {
+func (r *Renderer) sortedPlacements(n *api.BlueprintNode) (all []*api.BlueprintPlacement) {
 	place := map[key]int{}
 	for i, m := range r.order {
 		place[key{m.Name, m.Version}] = i
@@ -237,15 +237,15 @@ func (r *Renderer) Refs(n *api.BlueprintNode, p *api.BlueprintPlacement) (now, b
 	if m == nil {
 		return nil, nil, fmt.Errorf("node %s, placement %s: its module %s version %d is not in the blueprint", n.ID, p.Name, p.Module, p.Version)
 	}
-	value := r.value(n, p)
-	if now, err = refs(list(m, p), value); err != nil || m.HandOver == nil {
+	value := r.templateValues(n, p)
+	if now, err = fillRefs(currentResources(m, p), value); err != nil || m.HandOver == nil {
 		return now, nil, err
 	}
-	besides, err = refs(slices.Concat(m.Resources, m.HandOver.Leaving, m.HandOver.Arriving), value)
+	besides, err = fillRefs(slices.Concat(m.Resources, m.HandOver.Leaving, m.HandOver.Arriving), value)
 	return now, besides, err
 }
 
-func refs(all []resource.Resource, value module.Value) ([]resource.Ref, error) {
+func fillRefs(all []resource.Resource, value module.Value) ([]resource.Ref, error) {
 	out := make([]resource.Ref, len(all))
 	for i := range all {
 		var err error
@@ -257,7 +257,7 @@ func refs(all []resource.Resource, value module.Value) ([]resource.Ref, error) {
 }
 
 // HasHealthCheck reports whether the placement's module has a health check.
-func (r *Renderer) Checked(p *api.BlueprintPlacement) bool {
+func (r *Renderer) HasHealthCheck(p *api.BlueprintPlacement) bool {
 	m := r.modules[key{p.Module, p.Version}]
 	return m != nil && m.Health != nil
 }
@@ -267,7 +267,7 @@ func (r *Renderer) Node(id string) *api.BlueprintNode { return r.nodes[id] }
 
 // currentResources returns the resources that a placement declares now. Each end of a
 // live move has its own list.
-func list(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
+func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 	switch {
 	case m.Moves == module.Live && p.State == api.PlacementMoving:
 		return m.HandOver.Leaving
@@ -278,15 +278,15 @@ func list(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 }
 
 // templateValues returns the template variable lookup for a placement.
-func (r *Renderer) value(n *api.BlueprintNode, p *api.BlueprintPlacement) module.Value {
+func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacement) module.Value {
 	return func(name string) (string, bool) {
 		if of, what, is := module.ListOf(name); is {
 			if of == module.Peers {
-				return said(what, r.members[p.Module], p.ID), true
+				return formatMembers(what, r.members[p.Module], p.ID), true
 			}
 			text, made := r.lists[of+"."+what]
 			if !made {
-				text = said(what, r.members[of], "")
+				text = formatMembers(what, r.members[of], "")
 				r.lists[of+"."+what] = text
 			}
 			return text, true
@@ -301,7 +301,7 @@ func (r *Renderer) value(n *api.BlueprintNode, p *api.BlueprintPlacement) module
 		case "placement.port":
 			return strconv.Itoa(p.Port), true
 		case "placement.first":
-			return cmp.Or(yes(p.First), "no"), true
+			return cmp.Or(formatFlag(p.First), "no"), true
 		case "placement.module":
 			return p.Module, true
 		case "placement.version":
@@ -333,11 +333,11 @@ func endpoint(address string, port int) string {
 }
 
 // formatMembers formats a member list, omitting the member whose ID is exclude.
-func said(what string, all []member, but string) string {
+func formatMembers(what string, all []member, exclude string) string {
 	var words []string
 	for _, m := range all {
 		switch {
-		case m.id == but:
+		case m.id == exclude:
 		case what == "names":
 			words = append(words, m.name)
 		case m.address == "": // no address yet

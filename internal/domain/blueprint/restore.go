@@ -17,44 +17,44 @@ import (
 //
 // Restore preserves current facts: nodes that joined later or are out of service are
 // unchanged, and no placement is assumed gone without confirmation.
-func Revive(old, target *api.Blueprint, id string, at time.Time, why string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
-	r := &reviver{floors: floors, retold: map[string]bool{}}
+func Restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
+	r := &restorer{floors: floors, bumped: map[string]bool{}}
 	r.report.Parent, r.report.Blueprint = target.ID, id
 	then := NewRenderer(old).nodes
-	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: why, Nodes: slices.Clone(target.Nodes)}
+	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes)}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		title := api.NodeTitle(n.ID, n.Hostname, "")
 		switch was := then[n.ID]; {
 		case n.State != api.NodeInService && n.State != api.NodeInitializing:
-			r.note(n, "node %s is %s; leaving it unchanged", title, n.State)
+			r.reportNote(n, "node %s is %s; leaving it unchanged", title, n.State)
 		case was == nil:
-			r.note(n, "node %s joined later; leaving it unchanged", title)
-		case !slices.EqualFunc(told(was), told(n), sameWord):
-			r.node(was, n)
+			r.reportNote(n, "node %s joined later; leaving it unchanged", title)
+		case !slices.EqualFunc(intendedPlacements(was), intendedPlacements(n), sameIntent):
+			r.restoreNode(was, n)
 		}
 	}
-	r.settle(&b)
+	r.cancelOrphanedMoves(&b)
 	b.Modules = modulesOf(&b, old, target)
 	return b, r.report
 }
 
-type reviver struct {
+type restorer struct {
 	floors map[string]int64
-	retold map[string]bool // nodes that have a new generation
+	bumped map[string]bool // nodes that have a new generation
 	report api.PlanReport
 }
 
-func (r *reviver) note(n *api.BlueprintNode, format string, args ...any) {
+func (r *restorer) reportNote(n *api.BlueprintNode, format string, args ...any) {
 	r.report.Notes = append(r.report.Notes, api.PlanLine{Node: n.ID, Text: fmt.Sprintf(format, args...)})
 }
 
-func (r *reviver) did(n *api.BlueprintNode, p *api.BlueprintPlacement, format string, args ...any) {
+func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, format string, args ...any) {
 	r.report.Done = append(r.report.Done, api.PlanLine{Node: n.ID, Module: p.Module, Placement: p.ID, Text: fmt.Sprintf(format, args...)})
 }
 
 // intendedPlacements returns a node's declared and held placements, sorted by ID.
-func told(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
+func intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
 		if p.Declared() || p.Held {
 			all = append(all, p)
@@ -64,23 +64,23 @@ func told(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 }
 
 // sameIntent reports whether two placements are the same, ignoring their progress.
-func sameWord(a, b api.BlueprintPlacement) bool {
+func sameIntent(a, b api.BlueprintPlacement) bool {
 	return a.ID == b.ID && a.Version == b.Version && a.Disk == b.Disk && a.Transient == b.Transient && a.Held == b.Held
 }
 
 // restoreNode restores the placements that a node had and removes those added since.
-func (r *reviver) node(was, n *api.BlueprintNode) {
+func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 	title := api.NodeTitle(n.ID, n.Hostname, "")
-	next := r.next(n)
+	next := r.bumpGeneration(n)
 	var all []api.BlueprintPlacement
 	back := map[string]bool{}
-	for _, p := range told(was) {
-		now := twin(n, &p)
+	for _, p := range intendedPlacements(was) {
+		now := counterpart(n, &p)
 		if now != nil {
 			p.ID, p.Name = now.ID, now.Name
 		}
 		back[p.ID] = true
-		if now != nil && (now.Declared() || now.Held) && sameWord(p, *now) {
+		if now != nil && (now.Declared() || now.Held) && sameIntent(p, *now) {
 			all = append(all, *now)
 			continue
 		}
@@ -94,7 +94,7 @@ func (r *reviver) node(was, n *api.BlueprintNode) {
 		} else if p.Held {
 			p.Since = 0
 		}
-		r.did(n, &p, "%s on %s is restored to version %d", p.Name, title, p.Version)
+		r.reportDone(n, &p, "%s on %s is restored to version %d", p.Name, title, p.Version)
 		all = append(all, p)
 	}
 	for _, p := range n.Placements {
@@ -103,10 +103,10 @@ func (r *reviver) node(was, n *api.BlueprintNode) {
 		}
 		if p.Declared() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
-			r.did(n, &p, "%s on %s is removed: it was added later", p.Name, title)
+			r.reportDone(n, &p, "%s on %s is removed: it was added later", p.Name, title)
 		} else if p.Held {
 			p.State, p.Held, p.Ready = api.PlacementRemoved, false, p.Ready || p.AsOf == 0
-			r.did(n, &p, "%s on %s is canceled: it was reserved later", p.Name, title)
+			r.reportDone(n, &p, "%s on %s is canceled: it was reserved later", p.Name, title)
 		}
 		all = append(all, p)
 	}
@@ -115,7 +115,7 @@ func (r *reviver) node(was, n *api.BlueprintNode) {
 
 // counterpart returns the node's current version of p: the placement with the same ID
 // or, for a per-node or per-disk module, its successor.
-func twin(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.BlueprintPlacement) {
+func counterpart(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.BlueprintPlacement) {
 	for i := range n.Placements {
 		now := &n.Placements[i]
 		switch {
@@ -129,20 +129,20 @@ func twin(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.Blueprint
 }
 
 // bumpGeneration returns the node's new generation, allocating it on first use.
-func (r *reviver) next(n *api.BlueprintNode) int64 {
-	if !r.retold[n.ID] {
-		n.Generation, r.retold[n.ID] = max(n.Generation, r.floors[n.ID])+1, true
+func (r *restorer) bumpGeneration(n *api.BlueprintNode) int64 {
+	if !r.bumped[n.ID] {
+		n.Generation, r.bumped[n.ID] = max(n.Generation, r.floors[n.ID])+1, true
 	}
 	return n.Generation
 }
 
 // cancelOrphanedMoves cancels the moves whose replacement was removed.
-func (r *reviver) settle(b *api.Blueprint) {
-	heirs := map[string]bool{}
+func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
+	replaced := map[string]bool{}
 	for i := range b.Nodes {
 		for _, p := range b.Nodes[i].Placements {
 			if p.Replaces != "" && (p.Declared() || p.Held) {
-				heirs[p.Replaces] = true
+				replaced[p.Replaces] = true
 			}
 		}
 	}
@@ -150,14 +150,14 @@ func (r *reviver) settle(b *api.Blueprint) {
 		n := &b.Nodes[i]
 		own := false
 		for at, p := range n.Placements {
-			if p.State != api.PlacementMoving || heirs[p.ID] {
+			if p.State != api.PlacementMoving || replaced[p.ID] {
 				continue
 			}
 			if !own {
 				n.Placements, own = slices.Clone(n.Placements), true
 			}
-			n.Placements[at].State, n.Placements[at].Since = api.PlacementPlaced, r.next(n) // the leaving end of a live move gets a different declaration
-			r.did(n, &p, "%s stays on %s: its replacement was removed", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
+			n.Placements[at].State, n.Placements[at].Since = api.PlacementPlaced, r.bumpGeneration(n) // the leaving end of a live move gets a different declaration
+			r.reportDone(n, &p, "%s stays on %s: its replacement was removed", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
 		}
 	}
 }

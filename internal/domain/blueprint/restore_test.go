@@ -14,7 +14,7 @@ import (
 )
 
 // summarize returns one line per node that lists its placements.
-func shares(b *api.Blueprint) (all []string) {
+func summarize(b *api.Blueprint) (all []string) {
 	for _, n := range b.Nodes {
 		line := fmt.Sprintf("%s %s %d:", n.ID, n.State, n.Generation)
 		for _, p := range n.Placements {
@@ -36,17 +36,17 @@ func shares(b *api.Blueprint) (all []string) {
 
 // TestRestore checks that an older blueprint is restored as far as possible, with new
 // generations.
-func TestRevive(t *testing.T) {
+func TestRestore(t *testing.T) {
 	at := time.Date(2026, 5, 5, 10, 0, 0, 0, time.UTC)
 	drop := func(n *api.BlueprintNode, names ...string) {
 		n.Placements = slices.DeleteFunc(n.Placements, func(p api.BlueprintPlacement) bool { return slices.Contains(names, p.Name) })
 	}
 	for _, c := range []struct {
-		name   string
-		since  func(b *api.Blueprint) // changes made after the old blueprint
-		floors map[string]int64
-		nodes  []string
-		said   []string
+		name     string
+		since    func(b *api.Blueprint) // changes made after the old blueprint
+		floors   map[string]int64
+		nodes    []string
+		messages []string
 	}{
 		{"nothing happened", func(*api.Blueprint) {}, nil, []string{
 			"n1 in_service 3: time-n1 v1 placed since 1, names-n1 v1 placed since 1, db-1 v2 placed since 1, store-d9 v1 placed since 1",
@@ -93,19 +93,19 @@ func TestRevive(t *testing.T) {
 			"node one (n1) is quiesced; leaving it unchanged", "node three (n3) joined later; leaving it unchanged"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			old, target := small(t), clone(t, small(t))
+			old, target := smallBlueprint(t), clone(t, smallBlueprint(t))
 			target.ID, target.Parent = "now", old.ID
 			c.since(target)
 			before := clone(t, target)
-			b, report := blueprint.Revive(old, target, "again", at, "a reason", c.floors)
-			if diff := cmp.Diff(c.nodes, shares(&b)); diff != "" {
+			b, report := blueprint.Restore(old, target, "again", at, "a reason", c.floors)
+			if diff := cmp.Diff(c.nodes, summarize(&b)); diff != "" {
 				t.Error(diff)
 			}
-			var said []string
+			var messages []string
 			for _, l := range append(report.Done, report.Notes...) {
-				said = append(said, l.Text)
+				messages = append(messages, l.Text)
 			}
-			if diff := cmp.Diff(c.said, said); diff != "" {
+			if diff := cmp.Diff(c.messages, messages); diff != "" {
 				t.Error(diff)
 			}
 			if b.ID != "again" || b.Parent != "now" || !b.CreatedAt.Equal(at) || b.Reason != "a reason" || report.Parent != "now" || report.Blueprint != "again" {

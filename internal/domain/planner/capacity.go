@@ -13,11 +13,11 @@ import (
 
 // computeCapacity computes each node's free capacity. It runs at most once, and only if
 // something needs placing.
-func (p *plan) room() {
-	if p.roomMade {
+func (p *plan) computeCapacity() {
+	if p.capacityComputed {
 		return
 	}
-	p.roomMade = true
+	p.capacityComputed = true
 	var last *module.Module
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -42,19 +42,19 @@ func (p *plan) room() {
 
 // ineligibleReason returns why the node cannot take a new placement of the given kind,
 // or "" if it can. All eligibility rules are here.
-func (n *node) mayHold(kind api.PlacementKind) string {
+func (n *node) ineligibleReason(kind api.PlacementKind) string {
 	switch {
 	case n.in == nil:
 		return "not in the database"
-	case n.held():
+	case n.isFrozen():
 		return "not approved (" + string(n.in.Registration) + ")"
-	case n.gone() || n.now.State == api.NodeDecommissioned:
+	case n.isGone() || n.now.State == api.NodeDecommissioned:
 		return "removed"
-	case n.in.ByHand:
+	case n.in.Manual:
 		return "manually managed"
 	case n.in.InitrdOnlyImage != "":
 		return "with image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
-	case n.leftAlone():
+	case n.keepsPlacements():
 		return "blocked by an invalid declaration"
 	}
 	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
@@ -71,32 +71,32 @@ func (n *node) mayHold(kind api.PlacementKind) string {
 }
 
 // noteManual notes that a manually managed node is skipped.
-func (p *plan) handed(n *node) {
-	if n.in != nil && n.in.ByHand && !n.gone() {
-		p.note(line{node: n.now.ID}, "node %s is manually managed and gets no placements; to let the scheduler manage it, run \"muster node hand-over %s\"", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
+func (p *plan) noteManual(n *node) {
+	if n.in != nil && n.in.Manual && !n.isGone() {
+		p.reportNote(subject{node: n.now.ID}, "node %s is manually managed and gets no placements; to let the scheduler manage it, run \"muster node hand-over %s\"", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
 	}
 }
 
 // noteDisputed notes the nodes whose reported address was rejected.
-func (p *plan) disputed() {
+func (p *plan) noteDisputed() {
 	for i := range p.nodes {
-		if n := &p.nodes[i]; n.in != nil && n.in.Disputed != "" && !n.gone() {
-			p.note(line{node: n.now.ID}, "node %s uses address %s: %s", n.title(), cmp.Or(n.in.Address, "(unknown)"), n.in.Disputed)
+		if n := &p.nodes[i]; n.in != nil && n.in.Disputed != "" && !n.isGone() {
+			p.reportNote(subject{node: n.now.ID}, "node %s uses address %s: %s", n.title(), cmp.Or(n.in.Address, "(unknown)"), n.in.Disputed)
 		}
 	}
 }
 
 // unmetRequirement returns the first of m's requirements that the node does not meet,
 // or "".
-func (p *plan) lacks(n *node, m *module.Module) string {
+func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 	if !module.Selects(m.Place.Where, n.in.Labels) {
 		return "missing required labels"
 	}
-	if n.keeps.modules[m.Name] {
+	if n.fallback.modules[m.Name] {
 		return "excluded by an invalid declaration"
 	}
 	if len(m.Needs) > 0 {
-		if what := m.Needs.Lacks(need(&n.in.Seen.Profile)); what != "" {
+		if what := m.Needs.Lacks(profileLookup(&n.in.Seen.Profile)); what != "" {
 			return "missing " + what
 		}
 	}
@@ -108,7 +108,7 @@ func (p *plan) lacks(n *node, m *module.Module) string {
 
 // capacityShortfall returns the resource that the node is short of or the conflict that
 // excludes m, or "" if m fits.
-func (p *plan) full(n *node, m *module.Module) string {
+func (p *plan) capacityShortfall(n *node, m *module.Module) string {
 	left := n.free.Minus(m.Asks)
 	switch {
 	case left.CPUMillis < 0 && m.Asks.CPUMillis > 0:
@@ -143,14 +143,14 @@ func (p *plan) full(n *node, m *module.Module) string {
 
 // findDisk returns the ID of a usable disk with mib MiB free, other than exclude, or
 // "". It prefers the fewest placements, then the lowest ID.
-func (p *plan) findDisk(n *node, m *module.Module, mib int64, but string) string {
+func (p *plan) findDisk(n *node, m *module.Module, mib int64, exclude string) string {
 	best, fewest := "", 0
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]
-		if d.ID == but || !n.usable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
+		if d.ID == exclude || !n.diskUsable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
 			continue
 		}
-		free, count := p.diskRoom(n, d)
+		free, count := p.diskUsage(n, d)
 		if free < mib {
 			continue
 		}
@@ -178,7 +178,7 @@ func (n *node) freePort(r *module.PortRange) int {
 	return 0
 }
 
-func (p *plan) diskRoom(n *node, d *Disk) (free int64, count int) {
+func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 	free = d.SizeMiB
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
@@ -208,8 +208,8 @@ func (p *plan) conflictsOf(m *module.Module) map[string]bool {
 			for _, h := range p.defs[k].Holds() {
 				for _, o := range holders[h.Name] {
 					if o.module != k.name && (h.Want == "" || h.Want != o.want) {
-						p.conflict(o.module, k.name)
-						p.conflict(k.name, o.module)
+						p.addConflict(o.module, k.name)
+						p.addConflict(k.name, o.module)
 					}
 				}
 				holders[h.Name] = append(holders[h.Name], holder{k.name, h.Want})
@@ -219,7 +219,7 @@ func (p *plan) conflictsOf(m *module.Module) map[string]bool {
 	return p.conflicts[m.Name]
 }
 
-func (p *plan) conflict(a, b string) {
+func (p *plan) addConflict(a, b string) {
 	if p.conflicts[a] == nil {
 		p.conflicts[a] = map[string]bool{}
 	}
@@ -227,17 +227,17 @@ func (p *plan) conflict(a, b string) {
 }
 
 // createPlacement adds a new placement to node i.
-func (p *plan) create(i int, k *kind, pl api.BlueprintPlacement) *api.BlueprintPlacement {
-	n, m := &p.nodes[i], k.want
-	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.draw(p.in.Seed), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
+func (p *plan) createPlacement(i int, k *moduleState, pl api.BlueprintPlacement) *api.BlueprintPlacement {
+	n, m := &p.nodes[i], k.desired
+	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.nextID(p.in.Seed), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
 	if m.Place.Replicas > 0 {
-		pl.Number, pl.First = k.number(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return o.Declared() || o.Held })
+		pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return o.Declared() || o.Held })
 		pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
 		if m.Asks.DurableMiB > 0 {
 			pl.Disk = p.findDisk(n, m, m.Asks.DurableMiB, "")
 		}
 	} else {
-		pl.Name = k.name + "-" + tail(cmp.Or(map[bool]string{true: pl.Disk}[m.Place.EachDisk], n.now.ID))
+		pl.Name = k.name + "-" + shortID(cmp.Or(map[bool]string{true: pl.Disk}[m.Place.EachDisk], n.now.ID))
 		if m.Asks.DurableMiB > 0 && pl.Disk == "" {
 			pl.Disk = p.findDisk(n, m, m.Asks.DurableMiB, "")
 		}
@@ -248,14 +248,14 @@ func (p *plan) create(i int, k *kind, pl api.BlueprintPlacement) *api.BlueprintP
 	if m.Ports != nil {
 		pl.Port = n.freePort(m.Ports)
 	}
-	pl.DiskIdentity, pl.TransientIdentity = n.identity(pl.Disk), n.identity(pl.Transient)
+	pl.DiskIdentity, pl.TransientIdentity = n.diskIdentity(pl.Disk), n.diskIdentity(pl.Transient)
 	n.changed = true
 	if !pl.Held {
-		pl.Since = n.tell()
-		k.move(i)
+		pl.Since = n.bumpGeneration()
+		k.markChanged(i)
 	}
-	if !n.own {
-		n.now.Placements, n.own = append(make([]api.BlueprintPlacement, 0, len(n.now.Placements)+1), n.now.Placements...), true
+	if !n.copied {
+		n.now.Placements, n.copied = append(make([]api.BlueprintPlacement, 0, len(n.now.Placements)+1), n.now.Placements...), true
 	}
 	n.now.Placements, n.up = append(n.now.Placements, pl), append(n.up, false)
 	k.all = append(k.all, ref{i, len(n.now.Placements) - 1})
@@ -264,9 +264,9 @@ func (p *plan) create(i int, k *kind, pl api.BlueprintPlacement) *api.BlueprintP
 }
 
 // nextNumber allocates the lowest unused replica number.
-func (k *kind) number(p *plan) int {
+func (k *moduleState) nextNumber(p *plan) int {
 	if k.numbers == nil {
-		k.numbers, k.lowest = make(map[int]bool, k.want.Place.Replicas), 1
+		k.numbers, k.lowest = make(map[int]bool, k.desired.Place.Replicas), 1
 		for _, r := range k.all {
 			_, pl := p.at(r)
 			k.numbers[pl.Number] = true
@@ -281,7 +281,7 @@ func (k *kind) number(p *plan) int {
 
 // shortID returns the last 12 characters of an ID, which differ even between IDs
 // created at the same time.
-func tail(id string) string { return id[max(0, len(id)-12):] }
+func shortID(id string) string { return id[max(0, len(id)-12):] }
 
 // describePolicy returns a node policy as an adjective for the report.
 func describePolicy(p api.NodePolicy) string {

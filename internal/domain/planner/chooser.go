@@ -18,11 +18,11 @@ import (
 // the lowest ID. It scans the nodes once and keeps heaps, so placing many replicas
 // costs little more than placing one.
 type chooser struct {
-	p      *plan
-	k      *kind
-	twice  bool
-	groups groups
-	of     map[string]*group
+	p               *plan
+	k               *moduleState
+	allowColocation bool
+	groups          groups
+	byLabel         map[string]*group
 }
 
 // A group is the set of nodes with the same value of the spread label.
@@ -39,23 +39,23 @@ func (c candidate) compare(o candidate) int {
 	return cmp.Or(cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
 }
 
-func (p *plan) newChooser(k *kind, staying []ref) *chooser {
-	p.room()
-	c := &chooser{p: p, k: k, of: map[string]*group{}, twice: k.want.Twice()}
+func (p *plan) newChooser(k *moduleState, staying []ref) *chooser {
+	p.computeCapacity()
+	c := &chooser{p: p, k: k, byLabel: map[string]*group{}, allowColocation: k.desired.Twice()}
 	stay := make([]int, len(p.nodes))
 	for _, r := range staying {
-		c.group(&p.nodes[r.node]).staying++
+		c.groupOf(&p.nodes[r.node]).staying++
 		stay[r.node]++
 	}
-	count := c.counts()
+	count := c.replicaCounts()
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if c.why(n, count[i]) == "" {
-			g := c.group(n)
+		if c.rejectReason(n, count[i]) == "" {
+			g := c.groupOf(n)
 			g.nodes = append(g.nodes, candidate{i, stay[i], count[i], n.total})
 		}
 	}
-	for _, g := range c.of {
+	for _, g := range c.byLabel {
 		if len(g.nodes) > 0 {
 			heap.Init(&g.nodes)
 			c.groups = append(c.groups, g)
@@ -67,7 +67,7 @@ func (p *plan) newChooser(k *kind, staying []ref) *chooser {
 
 // replicaCounts returns the number of replicas on each node, including removed ones not
 // yet confirmed gone.
-func (c *chooser) counts() []int {
+func (c *chooser) replicaCounts() []int {
 	count := make([]int, len(c.p.nodes))
 	for _, r := range c.k.all {
 		if _, pl := c.p.at(r); !pl.Gone() {
@@ -77,32 +77,32 @@ func (c *chooser) counts() []int {
 	return count
 }
 
-func (c *chooser) group(n *node) *group {
+func (c *chooser) groupOf(n *node) *group {
 	label := ""
-	if s := c.k.want.Place.Spread; s != "" && n.in != nil {
+	if s := c.k.desired.Place.Spread; s != "" && n.in != nil {
 		label = n.in.Labels[s]
 	}
-	g := c.of[label]
+	g := c.byLabel[label]
 	if g == nil {
 		g = &group{label: label}
-		c.of[label] = g
+		c.byLabel[label] = g
 	}
 	return g
 }
 
 // rejectReason returns why a node with count replicas cannot take another, or "" if it
 // can.
-func (c *chooser) why(n *node, count int) string {
-	if why := n.mayHold(api.PlacementService); why != "" {
-		return why
+func (c *chooser) rejectReason(n *node, count int) string {
+	if reason := n.ineligibleReason(api.PlacementService); reason != "" {
+		return reason
 	}
-	if why := c.p.lacks(n, c.k.want); why != "" {
-		return why
+	if reason := c.p.unmetRequirement(n, c.k.desired); reason != "" {
+		return reason
 	}
-	if count > 0 && !c.twice {
+	if count > 0 && !c.allowColocation {
 		return "already hosting a replica"
 	}
-	return c.p.full(n, c.k.want)
+	return c.p.capacityShortfall(n, c.k.desired)
 }
 
 // next returns the best node, or false if there is none.
@@ -114,11 +114,11 @@ func (c *chooser) next() (int, bool) {
 }
 
 // commitChoice records that the node returned by next received a replica.
-func (c *chooser) took() {
+func (c *chooser) commitChoice() {
 	g := c.groups[0]
 	best := &g.nodes[0]
 	g.staying, best.staying, best.count, best.total = g.staying+1, best.staying+1, best.count+1, best.total+1
-	if c.why(&c.p.nodes[best.node], best.count) == "" {
+	if c.rejectReason(&c.p.nodes[best.node], best.count) == "" {
 		heap.Fix(&g.nodes, 0)
 	} else if heap.Pop(&g.nodes); len(g.nodes) == 0 {
 		heap.Pop(&c.groups)
@@ -128,30 +128,30 @@ func (c *chooser) took() {
 }
 
 // explainShortage summarizes why no node can take another replica.
-func (c *chooser) shortage() string {
-	count := c.counts()
-	return c.p.tally(func(i int) string { return c.why(&c.p.nodes[i], count[i]) })
+func (c *chooser) explainShortage() string {
+	count := c.replicaCounts()
+	return c.p.summarizeRejections(func(i int) string { return c.rejectReason(&c.p.nodes[i], count[i]) })
 }
 
 // summarizeRejections counts the nodes by rejection reason, as in "0/3 nodes available:
 // 2 cordoned, 1 short of memory". The reasons must read well both after a count and
 // after "node is".
-func (p *plan) tally(why func(node int) string) string {
+func (p *plan) summarizeRejections(reason func(node int) string) string {
 	if len(p.nodes) == 0 {
 		return "the fleet has no nodes"
 	}
 	reasons := map[string]int{}
 	for i := range p.nodes {
-		reasons[why(i)]++
+		reasons[reason(i)]++
 	}
 	delete(reasons, "")
-	words := slices.SortedFunc(maps.Keys(reasons), func(a, b string) int {
+	fields := slices.SortedFunc(maps.Keys(reasons), func(a, b string) int {
 		return cmp.Or(cmp.Compare(reasons[b], reasons[a]), strings.Compare(a, b))
 	})
-	for i, w := range words {
-		words[i] = fmt.Sprintf("%d %s", reasons[w], w)
+	for i, w := range fields {
+		fields[i] = fmt.Sprintf("%d %s", reasons[w], w)
 	}
-	return fmt.Sprintf("0/%d nodes available: %s", len(p.nodes), strings.Join(words, ", "))
+	return fmt.Sprintf("0/%d nodes available: %s", len(p.nodes), strings.Join(fields, ", "))
 }
 
 type candidates []candidate
@@ -183,11 +183,11 @@ func (h *groups) Pop() any {
 // blockedByDependency reports whether one of m's dependencies has never been up, and
 // adds a wait to the report. If the dependency is not a desired module, it adds a
 // refusal instead.
-func (p *plan) comesAfter(m *module.Module, at line, what string) bool {
+func (p *plan) blockedByDependency(m *module.Module, at subject, what string) bool {
 	for _, name := range m.After {
-		k := p.kinds[name]
-		if k == nil || k.want == nil && len(k.all) == 0 {
-			p.refuse(at, "cannot place %s: it depends on %s, which is not a desired module", what, name)
+		k := p.moduleStates[name]
+		if k == nil || k.desired == nil && len(k.all) == 0 {
+			p.reportRefusal(at, "cannot place %s: it depends on %s, which is not a desired module", what, name)
 			return true
 		}
 		if !slices.ContainsFunc(k.all, func(r ref) bool {
@@ -197,11 +197,11 @@ func (p *plan) comesAfter(m *module.Module, at line, what string) bool {
 			for _, r := range k.all {
 				if n, pl := p.at(r); pl.Held && n.in != nil && (n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove) { // this wait needs an operator
 					at.node = cmp.Or(at.node, n.now.ID)
-					p.wait(at, "%s is pending: it depends on %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
+					p.reportWait(at, "%s is pending: it depends on %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
 					return true
 				}
 			}
-			p.wait(at, "%s is pending: it depends on %s, which is not up yet", what, name)
+			p.reportWait(at, "%s is pending: it depends on %s, which is not up yet", what, name)
 			return true
 		}
 	}

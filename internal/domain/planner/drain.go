@@ -12,11 +12,11 @@ import (
 // capacity and are not replaced elsewhere.
 func (p *plan) quiesce(i int) {
 	n := &p.nodes[i]
-	if n.leftAlone() || n.gone() || n.in.Policy != api.PolicyQuiesce || n.now.State == api.NodeQuiesced {
+	if n.keepsPlacements() || n.isGone() || n.in.Policy != api.PolicyQuiesce || n.now.State == api.NodeQuiesced {
 		return
 	}
 	if len(n.in.Claims) > 0 {
-		p.wait(line{node: n.now.ID}, "node %s is not quiesced yet: %s still needs it", n.title(), strings.Join(n.in.Claims, ", "))
+		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s still needs it", n.title(), strings.Join(n.in.Claims, ", "))
 		return
 	}
 	still := ""
@@ -26,7 +26,7 @@ func (p *plan) quiesce(i int) {
 			continue
 		}
 		if pl.Declared() && pl.State != api.PlacementMoving {
-			p.stop(i, at)
+			p.stopPlacement(i, at)
 			pl = &n.now.Placements[at]
 		}
 		if pl.Declared() || pl.AsOf > 0 && !pl.Ready {
@@ -34,48 +34,48 @@ func (p *plan) quiesce(i int) {
 		}
 	}
 	if still != "" {
-		p.wait(line{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), still)
+		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), still)
 		return
 	}
 	n.now.State, n.changed = api.NodeQuiesced, true
-	p.did(line{node: n.now.ID}, "node %s is quiesced: only base modules are running", n.title())
+	p.reportDone(subject{node: n.now.ID}, "node %s is quiesced: only base modules are running", n.title())
 }
 
 // stopPlacement removes a placement from its node's declaration but keeps its capacity
 // reserved.
-func (p *plan) stop(i, at int) {
+func (p *plan) stopPlacement(i, at int) {
 	n := &p.nodes[i]
 	pl := &n.now.Placements[at]
-	k := p.kind(pl.Module)
-	if why := p.spared(k, ref{i, at}); why != "" {
-		p.wait(n.of(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), why)
+	k := p.moduleState(pl.Module)
+	if reason := p.minimumBlocks(k, ref{i, at}); reason != "" {
+		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), reason)
 		return
 	}
 	if n.up[at] {
 		k.available--
 	}
-	pl = n.edit(at)
-	pl.State, pl.Held, pl.AsOf, n.up[at] = api.PlacementReserved, true, n.tell(), false
-	k.move(i)
-	p.did(n.of(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
+	pl = n.editPlacement(at)
+	pl.State, pl.Held, pl.AsOf, n.up[at] = api.PlacementReserved, true, n.bumpGeneration(), false
+	k.markChanged(i)
+	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
 }
 
 // removeNode advances a graceful removal. Once the node's replicas have moved, it
 // removes the remaining placements, and decommissions the node when the agent confirms.
-func (p *plan) remove(i int) {
+func (p *plan) removeNode(i int) {
 	n := &p.nodes[i]
-	if n.leftAlone() || n.gone() || n.in.Policy != api.PolicyGracefulRemove || n.now.State == api.NodeDecommissioned {
+	if n.keepsPlacements() || n.isGone() || n.in.Policy != api.PolicyGracefulRemove || n.now.State == api.NodeDecommissioned {
 		return
 	}
 	stays := func(format string, args ...any) {
-		p.wait(line{node: n.now.ID}, "node %s cannot be removed yet: %s", n.title(), fmt.Sprintf(format, args...))
+		p.reportWait(subject{node: n.now.ID}, "node %s cannot be removed yet: %s", n.title(), fmt.Sprintf(format, args...))
 	}
 	if len(n.in.Claims) > 0 {
 		stays("%s still needs it", strings.Join(n.in.Claims, ", "))
 		return
 	}
 	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; !pl.Gone() && p.chosen(pl) {
+		if pl := &n.now.Placements[at]; !pl.Gone() && p.isReplica(pl) {
 			stays("%s is still on it", pl.Name)
 			return
 		}
@@ -84,11 +84,11 @@ func (p *plan) remove(i int) {
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
 		if pl.Declared() || pl.Held {
-			if why := p.spared(p.kind(pl.Module), ref{i, at}); why != "" {
-				stays("%s is still needed: %s", pl.Name, why)
+			if reason := p.minimumBlocks(p.moduleState(pl.Module), ref{i, at}); reason != "" {
+				stays("%s is still needed: %s", pl.Name, reason)
 				return
 			}
-			p.take(p.kind(pl.Module), ref{i, at}, api.PlacementRemoved, "its node is being removed")
+			p.removePlacement(p.moduleState(pl.Module), ref{i, at}, api.PlacementRemoved, "its node is being removed")
 		}
 		if pl := &n.now.Placements[at]; !pl.Gone() {
 			left = pl.Name
@@ -102,12 +102,12 @@ func (p *plan) remove(i int) {
 	for d := range n.now.Disks {
 		n.editDisk(d).Ready = true
 	}
-	p.did(line{node: n.now.ID}, "node %s is decommissioned: it has no placements, and was not powered off", n.title())
+	p.reportDone(subject{node: n.now.ID}, "node %s is decommissioned: it has no placements, and was not powered off", n.title())
 }
 
 // isReplica reports whether pl is a replica, which must be replaced before it is
 // removed.
-func (p *plan) chosen(pl *api.BlueprintPlacement) bool {
+func (p *plan) isReplica(pl *api.BlueprintPlacement) bool {
 	m := p.defs[key{pl.Module, pl.Version}]
 	return m != nil && m.Place.Replicas > 0
 }
@@ -118,78 +118,78 @@ func (n *node) editDisk(i int) *api.BlueprintDisk {
 }
 
 // removeDisks advances the removal of node i's disks.
-func (p *plan) disks(i int) {
+func (p *plan) removeDisks(i int) {
 	n := &p.nodes[i]
-	if n.leftAlone() || n.now.State == api.NodeDecommissioned {
+	if n.keepsPlacements() || n.now.State == api.NodeDecommissioned {
 		return
 	}
 	for d := len(n.now.Disks) - 1; d >= 0; d-- {
 		id := n.now.Disks[d].ID
-		if in := n.disk(id); in != nil && (in.Policy == api.DiskPolicyInService || in.State == api.DiskDecommissioned && !n.uses(id)) {
+		if in := n.disk(id); in != nil && (in.Policy == api.DiskPolicyInService || in.State == api.DiskDecommissioned && !n.usesDisk(id)) {
 			n.now.Disks, n.changed = slices.Delete(slices.Clone(n.now.Disks), d, d+1), true
 			what := "stays in service: its removal was canceled"
 			if in.State == api.DiskDecommissioned {
 				what = "is decommissioned and dropped from the blueprint"
 			}
-			p.did(line{node: n.now.ID, disk: id}, "disk %s of %s %s", n.diskTitle(id), n.title(), what)
+			p.reportDone(subject{node: n.now.ID, disk: id}, "disk %s of %s %s", n.diskTitle(id), n.title(), what)
 		}
 	}
 	for d := range n.in.Disks {
 		if in := &n.in.Disks[d]; in.Policy != api.DiskPolicyInService && in.State != api.DiskDecommissioned {
-			p.diskLeaves(i, in)
+			p.removeDisk(i, in)
 		}
 	}
 }
 
 // isReleased reports whether d is being gracefully removed and has no claims. d may be
 // nil.
-func (d *Disk) released() bool {
+func (d *Disk) isReleased() bool {
 	return d != nil && d.Policy == api.DiskPolicyGracefulRemove && len(d.Claims) == 0
 }
 
 // usesDisk reports whether any placement may still have data on the disk.
-func (n *node) uses(disk string) bool {
+func (n *node) usesDisk(disk string) bool {
 	return slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
 		return !pl.Gone() && (pl.Disk == disk || pl.Transient == disk)
 	})
 }
 
-func (p *plan) diskLeaves(i int, in *Disk) {
+func (p *plan) removeDisk(i int, in *Disk) {
 	n := &p.nodes[i]
 	d, found := slices.BinarySearchFunc(n.now.Disks, in.ID, func(d api.BlueprintDisk, id string) int { return compareID(d.ID, id) })
 	if !found {
 		n.now.Disks, n.changed = slices.Insert(slices.Clone(n.now.Disks), d, api.BlueprintDisk{ID: in.ID}), true
-		p.did(line{node: n.now.ID, disk: in.ID}, "disk %s of %s is being removed (%s)%s", in.title(), n.title(), in.Policy, because(n.cost(in)))
+		p.reportDone(subject{node: n.now.ID, disk: in.ID}, "disk %s of %s is being removed (%s)%s", in.title(), n.title(), in.Policy, reasonSuffix(n.poolImpact(in)))
 	}
 	if n.now.Disks[d].Ready {
 		return
 	}
-	at := line{node: n.now.ID, disk: in.ID}
+	at := subject{node: n.now.ID, disk: in.ID}
 	if !n.now.Disks[d].Unused {
-		if why := p.diskHeld(i, in); why != "" {
-			p.wait(at, "disk %s of %s cannot be removed yet: %s", in.title(), n.title(), why)
+		if reason := p.evacuateDisk(i, in); reason != "" {
+			p.reportWait(at, "disk %s of %s cannot be removed yet: %s", in.title(), n.title(), reason)
 			return
 		}
 		leaving := n.editDisk(d)
-		leaving.Unused, leaving.AsOf = true, max(n.now.Generation, n.told)
-		p.did(at, "no placement on %s uses disk %s any more", n.title(), in.title())
+		leaving.Unused, leaving.AsOf = true, max(n.now.Generation, n.newGeneration)
+		p.reportDone(at, "no placement on %s uses disk %s any more", n.title(), in.title())
 	}
 	s := n.seen()
 	switch asOf := n.now.Disks[d].AsOf; {
 	case s == nil || s.Reconciled < asOf:
-		p.wait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), n.behind(asOf))
-	case n.uses(in.ID), slices.ContainsFunc(s.Disks, func(d SeenDisk) bool { return d.ID == in.ID && d.InUse }):
-		p.wait(at, "disk %s of %s is not decommissioned yet: the agent still uses it", in.title(), n.title())
+		p.reportWait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), n.lagReason(asOf))
+	case n.usesDisk(in.ID), slices.ContainsFunc(s.Disks, func(d SeenDisk) bool { return d.ID == in.ID && d.InUse }):
+		p.reportWait(at, "disk %s of %s is not decommissioned yet: the agent still uses it", in.title(), n.title())
 	case s.Pooled[in.ID] != "":
-		p.wait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), s.Pooled[in.ID])
+		p.reportWait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), s.Pooled[in.ID])
 	default:
 		n.editDisk(d).Ready = true
-		p.did(at, "disk %s of %s can be decommissioned: the agent no longer uses it", in.title(), n.title())
+		p.reportDone(at, "disk %s of %s can be decommissioned: the agent no longer uses it", in.title(), n.title())
 	}
 }
 
 // poolImpact describes the effect on the node's pool of removing a disk.
-func (n *node) cost(in *Disk) string {
+func (n *node) poolImpact(in *Disk) string {
 	if !in.Member {
 		return ""
 	}
@@ -205,7 +205,7 @@ func (n *node) cost(in *Disk) string {
 
 // evacuateDisk moves or removes the placements on a departing disk. It returns what
 // still blocks the removal, or "".
-func (p *plan) diskHeld(i int, in *Disk) string {
+func (p *plan) evacuateDisk(i int, in *Disk) string {
 	n := &p.nodes[i]
 	if in.Policy != api.DiskPolicyExpunged && len(in.Claims) > 0 {
 		return strings.Join(in.Claims, ", ") + " still needs it"
@@ -215,20 +215,20 @@ func (p *plan) diskHeld(i int, in *Disk) string {
 		if !pl.Declared() && !pl.Held || pl.Disk != in.ID && pl.Transient != in.ID {
 			continue
 		}
-		if pl.Disk == in.ID && p.chosen(pl) {
+		if pl.Disk == in.ID && p.isReplica(pl) {
 			return pl.Name + " is still on it"
 		}
-		k := p.kind(pl.Module)
-		if why := p.spared(k, ref{i, at}); why != "" {
-			return pl.Name + " is still needed: " + why
+		k := p.moduleState(pl.Module)
+		if reason := p.minimumBlocks(k, ref{i, at}); reason != "" {
+			return pl.Name + " is still needed: " + reason
 		}
 		if pl.Disk == in.ID {
-			p.take(k, ref{i, at}, api.PlacementRemoved, "its disk is being removed")
+			p.removePlacement(k, ref{i, at}, api.PlacementRemoved, "its disk is being removed")
 			continue
 		}
 		up := n.up[at]
-		if !p.otherTransient(n, at, "its transient disk "+in.title()+" is being removed") {
-			p.refuse(n.of(pl), "cannot move %s off transient disk %s of %s: no other disk on the node has enough space", pl.Name, in.title(), n.title())
+		if !p.switchTransient(n, at, "its transient disk "+in.title()+" is being removed") {
+			p.reportRefusal(n.subjectOf(pl), "cannot move %s off transient disk %s of %s: no other disk on the node has enough space", pl.Name, in.title(), n.title())
 			return pl.Name + " is still on it"
 		} else if up {
 			k.available--

@@ -38,14 +38,14 @@ import (
 
 // Removed hardware can rejoin any number of times, each time as a new node that shares
 // nothing with the old one.
-func TestComesBack(t *testing.T) {
-	f := three(t, dbModule, diskModule)
+func TestHardwareRejoinsAsNewNode(t *testing.T) {
+	f := threeNodeFleet(t, dbModule, diskModule)
 	seen := map[string]bool{}
 	for i := range 4 {
 		id := fmt.Sprintf("n4-%d", i)
 		f.add(id, 1, "rack=r4")
 		f.converge()
-		for _, p := range f.share(id).Placements {
+		for _, p := range f.targetNode(id).Placements {
 			if seen[p.ID] {
 				t.Errorf("%s reuses a placement ID", p.Name)
 			}
@@ -53,23 +53,23 @@ func TestComesBack(t *testing.T) {
 		}
 		f.node(id).Policy = []api.NodePolicy{api.PolicyExpunged, api.PolicyGracefulRemove}[i%2]
 		f.converge()
-		if f.share(id) != nil {
-			t.Fatalf("%s was not removed: %s", id, f.said())
+		if f.targetNode(id) != nil {
+			t.Fatalf("%s was not removed: %s", id, f.lastReport())
 		}
 	}
 }
 
 // A decommissioned disk that is adopted again is a new disk and receives placements.
-func TestDiskComesBack(t *testing.T) {
-	f := three(t, diskModule)
+func TestDiskReadopted(t *testing.T) {
+	f := threeNodeFleet(t, diskModule)
 	f.disk("n1d1").Policy = api.DiskPolicyExpunged
 	f.converge()
 	if f.disk("n1d1").State != api.DiskDecommissioned {
-		t.Fatalf("the disk is %s: %s", f.disk("n1d1").State, f.said())
+		t.Fatalf("the disk is %s: %s", f.disk("n1d1").State, f.lastReport())
 	}
 	n := f.node("n1")
 	n.Disks = append(n.Disks, planner.Disk{ID: "n1d9", Policy: api.DiskPolicyInService, State: api.DiskInService, SizeMiB: 1 << 20})
-	f.look("n1")
+	f.collectInventory("n1")
 	f.converge()
 	if got := f.where("volume"); len(got) != 6 {
 		t.Errorf("volume is on %v", got)
@@ -84,7 +84,7 @@ func TestDiskOutsideBlueprints(t *testing.T) {
 	f.disk("n1d2").Policy = api.DiskPolicyExpunged
 	f.converge()
 	if s := f.disk("n1d2").State; s != api.DiskDecommissioned {
-		t.Errorf("disk state = %s: %s", s, f.said())
+		t.Errorf("disk state = %s: %s", s, f.lastReport())
 	}
 }
 
@@ -151,8 +151,8 @@ func TestDiskReplaced(t *testing.T) {
 
 // When an old blueprint becomes the target again, its declarations get generations that
 // agents accept.
-func TestSetBack(t *testing.T) {
-	f := three(t)
+func TestRestoredBlueprintGenerations(t *testing.T) {
+	f := threeNodeFleet(t)
 	old := *f.target
 	f.want(diskModule)
 	f.converge()
@@ -170,7 +170,7 @@ func TestSetBack(t *testing.T) {
 // converge and create at most twice as many blueprints as one planner.
 func TestTwoPlanners(t *testing.T) {
 	life := func(behind bool) int {
-		f := three(t, dbModule, diskModule)
+		f := threeNodeFleet(t, dbModule, diskModule)
 		f.add("n4", 2, "rack=r1")
 		f.converge()
 		made := f.made
@@ -190,7 +190,7 @@ func TestTwoPlanners(t *testing.T) {
 			f.deploy()
 		}
 		if f.node("n1").State != api.NodeDecommissioned {
-			t.Errorf("n1 is %s: %s", f.node("n1").State, f.said())
+			t.Errorf("n1 is %s: %s", f.node("n1").State, f.lastReport())
 		}
 		return f.made - made
 	}
@@ -199,15 +199,15 @@ func TestTwoPlanners(t *testing.T) {
 	}
 }
 
-func TestOneNeverAnswers(t *testing.T) {
-	f := three(t, dbModule)
+func TestUnresponsiveNodeDelaysOnlyItself(t *testing.T) {
+	f := threeNodeFleet(t, dbModule)
 	f.hosts["n3"].dead = true
-	f.node("n3").Away = true
+	f.node("n3").Disconnected = true
 	f.want(diskModule)
 	f.add("n4", 1, "rack=r4")
 	f.converge()
 	if got := f.where("volume"); len(got) != 7 || f.on("volume", "n4").State != api.PlacementPlaced {
-		t.Errorf("volume is on %v: %s", got, f.said())
+		t.Errorf("volume is on %v: %s", got, f.lastReport())
 	}
 	for _, l := range f.report.Waits {
 		if l.Node != "n3" {
@@ -218,7 +218,7 @@ func TestOneNeverAnswers(t *testing.T) {
 
 // A rollout continues past nodes that were already dead or die during it. It stops once
 // more updated nodes are unreachable than may be in flight.
-func TestUpdatePassesTheDead(t *testing.T) {
+func TestRolloutSkipsDeadNodes(t *testing.T) {
 	const at = `{"module":"motd","version":%d,"place":{"each_node":true},"resources":[{"file":{"path":"/etc/motd","content":"%[1]d"}}]}`
 	for name, c := range map[string]struct {
 		before, with []string // nodes dead before the rollout, and nodes that die when updated
@@ -232,17 +232,17 @@ func TestUpdatePassesTheDead(t *testing.T) {
 		"two die":                   {nil, []string{"n1", "n2"}, 2, "motd-%s on n3 stays at version 1: rollout paused because the new version is on 2 unreachable nodes"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := three(t)
+			f := threeNodeFleet(t)
 			f.add("n4", 0, "rack=r4")
 			f.add("n5", 0, "rack=r5")
 			f.want(fmt.Sprintf(at, 1))
 			f.converge()
-			die := func(id string) { f.hosts[id].dead, f.node(id).Away = true, true }
+			die := func(id string) { f.hosts[id].dead, f.node(id).Disconnected = true, true }
 			for _, id := range c.before {
 				die(id)
 			}
 			f.want(fmt.Sprintf(at, 2))
-			told := func() (ids []string) {
+			declared := func() (ids []string) {
 				for _, n := range f.target.Nodes {
 					for _, p := range n.Placements {
 						if p.Module == "motd" && p.Version == 2 {
@@ -253,15 +253,15 @@ func TestUpdatePassesTheDead(t *testing.T) {
 				return ids
 			}
 			for f.plan() {
-				for _, id := range told() {
+				for _, id := range declared() {
 					if slices.Contains(c.with, id) {
 						die(id)
 					}
 				}
 				f.deploy()
 			}
-			if got := told(); len(got) != c.get {
-				t.Errorf("%v have the new version, want %d nodes: %s", got, c.get, f.said())
+			if got := declared(); len(got) != c.get {
+				t.Errorf("%v have the new version, want %d nodes: %s", got, c.get, f.lastReport())
 			}
 			waits := ""
 			for _, l := range f.report.Waits {
@@ -279,7 +279,7 @@ func TestUpdatePassesTheDead(t *testing.T) {
 
 // Each node has its own ID stream, so its placement IDs do not depend on the other
 // nodes.
-func TestAddingReshufflesNothing(t *testing.T) {
+func TestPlacementIDsIndependentOfOtherNodes(t *testing.T) {
 	ids := func(nodes ...string) map[string]string {
 		f := newFleet(t)
 		f.want(timeModule)
@@ -306,7 +306,7 @@ func TestAddingReshufflesNothing(t *testing.T) {
 
 // Two replicas that share a node because another was cordoned are not rebalanced.
 // Scaling up then uses the free node, and scaling down removes one of the pair.
-func TestDoubled(t *testing.T) {
+func TestColocatedReplicas(t *testing.T) {
 	f := newFleet(t)
 	want := func(version, replicas int, nodes ...string) {
 		t.Helper()
@@ -407,8 +407,8 @@ func TestPlacement(t *testing.T) {
 
 // Replicas with a health check on a fixed port need separate nodes, even if their
 // resources could share one.
-func TestCheckedApart(t *testing.T) {
-	f := three(t, `{"module":"job","version":1,"place":{"replicas":4},"health":{"port":80},"resources":[{"container":{"name":"{{ placement.name }}","image":"job"}}]}`)
+func TestFixedHealthPortSeparatesReplicas(t *testing.T) {
+	f := threeNodeFleet(t, `{"module":"job","version":1,"place":{"replicas":4},"health":{"port":80},"resources":[{"container":{"name":"{{ placement.name }}","image":"job"}}]}`)
 	if got := f.where("job"); len(got) != 3 {
 		t.Errorf("replicas are on %v, want one on each of the three nodes", got)
 	}
@@ -416,7 +416,7 @@ func TestCheckedApart(t *testing.T) {
 
 // Invalid modules are rejected with a reason and do not affect other modules.
 func TestModulesRefused(t *testing.T) {
-	f := three(t, dbModule)
+	f := threeNodeFleet(t, dbModule)
 	f.modules[0].Resources = slices.Clone(f.modules[0].Resources[:1]) // time version 1 with different content
 	f.modules = append(f.modules, module.Module{Name: "web", Version: 1})
 	f.modules = append(f.modules, f.modules[1])
@@ -434,6 +434,6 @@ func TestModulesRefused(t *testing.T) {
 		t.Errorf("refused %q, want %q", got, want)
 	}
 	if len(f.where("time")) != 3 || len(f.where("db")) != 3 {
-		t.Errorf("placements were removed: %s", f.said())
+		t.Errorf("placements were removed: %s", f.lastReport())
 	}
 }

@@ -11,13 +11,13 @@ import (
 
 // finish assigns the new generations and assembles the blueprint.
 func (p *plan) finish() (api.Blueprint, api.PlanReport) {
-	p.tellMembers()
-	p.insist()
+	p.bumpDependents()
+	p.bumpSuperseded()
 	changed := p.dropped
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.told > 0 {
-			n.now.Generation = n.told
+		if n.newGeneration > 0 {
+			n.now.Generation = n.newGeneration
 		}
 		changed = changed || n.changed
 	}
@@ -34,13 +34,13 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	for i := range p.nodes {
 		b.Nodes[i] = p.nodes[i].now
 	}
-	b.Modules = p.used()
+	b.Modules = p.usedModules()
 	p.report.Blueprint = b.ID
 	return b, p.report
 }
 
 // usedModules returns the module versions that have a placement.
-func (p *plan) used() []module.Module {
+func (p *plan) usedModules() []module.Module {
 	used := map[key]bool{}
 	var last key
 	for i := range p.nodes {
@@ -65,21 +65,21 @@ func (p *plan) used() []module.Module {
 
 // bumpDependents gives a new generation to nodes whose templates refer to something
 // that changed.
-func (p *plan) tellMembers() {
-	lists, own := p.affected()
+func (p *plan) bumpDependents() {
+	lists, own := p.affectedModules()
 	if len(lists)+len(own) == 0 {
 		return
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.told > 0 || n.gone() {
+		if n.newGeneration > 0 || n.isGone() {
 			continue
 		}
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
 			k := key{pl.Module, pl.Version}
-			if pl.Declared() && (lists[k] && !p.alone(i, pl) || own[k] && p.readdressed(n)) {
-				n.tell()
+			if pl.Declared() && (lists[k] && !p.onlySelfChanged(i, pl) || own[k] && p.addressChanged(n)) {
+				n.bumpGeneration()
 				break
 			}
 		}
@@ -89,23 +89,23 @@ func (p *plan) tellMembers() {
 // bumpSuperseded gives a new generation to nodes whose agent may have a newer one than
 // the blueprint. This happens after an older blueprint is restored, or after a manual
 // declaration.
-func (p *plan) insist() {
+func (p *plan) bumpSuperseded() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.told > 0 || n.in == nil || n.gone() || n.in.ByHand || n.now.Generation == 0 || n.floor() <= n.now.Generation {
+		if n.newGeneration > 0 || n.in == nil || n.isGone() || n.in.Manual || n.now.Generation == 0 || n.generationFloor() <= n.now.Generation {
 			continue
 		}
-		p.did(line{node: n.now.ID}, "node %s gets its declaration again: generation %d has superseded the blueprint's generation %d", n.title(), n.floor(), n.now.Generation)
-		n.tell()
+		p.reportDone(subject{node: n.now.ID}, "node %s gets its declaration again: generation %d has superseded the blueprint's generation %d", n.title(), n.generationFloor(), n.now.Generation)
+		n.bumpGeneration()
 	}
 }
 
 // affectedModules returns the modules whose templates use a member list that changed,
 // and those that use their own node's address or hostname.
-func (p *plan) affected() (lists, own map[key]bool) {
+func (p *plan) affectedModules() (lists, own map[key]bool) {
 	lists, own = map[key]bool{}, map[key]bool{}
 	any := false
-	for _, k := range p.kinds {
+	for _, k := range p.moduleStates {
 		any = any || k.moved != nowhere
 	}
 	if !any {
@@ -120,7 +120,7 @@ func (p *plan) affected() (lists, own map[key]bool) {
 			switch {
 			case !is:
 				own[k] = own[k] || name == "node.address" || name == "node.hostname"
-			case of == module.Fleet || p.kinds[of] != nil && p.kinds[of].moved != nowhere:
+			case of == module.Fleet || p.moduleStates[of] != nil && p.moduleStates[of].moved != nowhere:
 				lists[k] = true
 			}
 		}
@@ -130,9 +130,9 @@ func (p *plan) affected() (lists, own map[key]bool) {
 
 // onlySelfChanged reports whether pl is the only changed member of its module, in which
 // case its peer list is unchanged.
-func (p *plan) alone(i int, pl *api.BlueprintPlacement) bool {
+func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
 	m := p.defs[key{pl.Module, pl.Version}]
-	if p.kinds[pl.Module].moved != moved(i) {
+	if p.moduleStates[pl.Module].moved != moved(i) {
 		return false
 	}
 	for _, name := range m.Names() {

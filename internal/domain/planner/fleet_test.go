@@ -40,9 +40,9 @@ type tester interface {
 // A host is the actual state of a node.
 type host struct {
 	holds, reconciled int64
-	told              []byte            // the current declaration
+	declaration       []byte            // the current declaration
 	runs              map[string]int64  // version of each running placement
-	sick              map[string]string // reason for each unhealthy placement
+	unhealthy         map[string]string // reason for each unhealthy placement
 	behind            map[string]bool   // placements that have not caught up
 	stuck             map[string]bool   // placements that cannot be removed
 	pulled            map[string]bool   // detached disks
@@ -64,8 +64,8 @@ func (f *fleet) add(id string, disks int, labels string) *planner.Node {
 	}
 	f.nodes = append(f.nodes, n)
 	slices.SortFunc(f.nodes, func(a, b planner.Node) int { return strings.Compare(a.ID, b.ID) })
-	f.hosts[id] = &host{runs: map[string]int64{}, sick: map[string]string{}, behind: map[string]bool{}, stuck: map[string]bool{}, pulled: map[string]bool{}}
-	f.look(id)
+	f.hosts[id] = &host{runs: map[string]int64{}, unhealthy: map[string]string{}, behind: map[string]bool{}, stuck: map[string]bool{}, pulled: map[string]bool{}}
+	f.collectInventory(id)
 	return f.node(id)
 }
 
@@ -148,7 +148,7 @@ func (f *fleet) planOn(in planner.Input) bool {
 }
 
 // collectInventory refreshes a node's inventory.
-func (f *fleet) look(id string) {
+func (f *fleet) collectInventory(id string) {
 	n, h := f.node(id), f.hosts[id]
 	if h.dead || n.Policy == api.PolicyExpunged {
 		return
@@ -174,7 +174,7 @@ func (f *fleet) look(id string) {
 		}
 	}
 	for p := range h.runs {
-		s.Placements = append(s.Placements, planner.SeenPlacement{ID: p, Healthy: h.sick[p] == "", CaughtUp: !h.behind[p], Reason: h.sick[p]})
+		s.Placements = append(s.Placements, planner.SeenPlacement{ID: p, Healthy: h.unhealthy[p] == "", CaughtUp: !h.behind[p], Reason: h.unhealthy[p]})
 	}
 	slices.SortFunc(s.Placements, func(a, b planner.SeenPlacement) int { return strings.Compare(a.ID, b.ID) })
 	n.Seen = s
@@ -182,9 +182,9 @@ func (f *fleet) look(id string) {
 
 // deliver sends a node its declaration. Like the agent, it ignores older generations
 // and rejects a known generation with different content.
-func (f *fleet) tell(id string) {
+func (f *fleet) deliver(id string) {
 	f.t.Helper()
-	b := f.share(id)
+	b := f.targetNode(id)
 	h := f.hosts[id]
 	if b == nil || h.dead || b.State == api.NodeDecommissioned || b.Generation < h.holds || b.Generation == 0 {
 		return
@@ -194,13 +194,13 @@ func (f *fleet) tell(id string) {
 		f.t.Fatalf("%v", err)
 	}
 	text, _ := json.Marshal(d)
-	if b.Generation == h.holds && h.told != nil && !bytes.Equal(text, h.told) {
-		f.t.Fatalf("node %s: generation %d changed from %s to %s", id, h.holds, h.told, text)
+	if b.Generation == h.holds && h.declaration != nil && !bytes.Equal(text, h.declaration) {
+		f.t.Fatalf("node %s: generation %d changed from %s to %s", id, h.holds, h.declaration, text)
 	}
-	h.holds, h.told = b.Generation, text
+	h.holds, h.declaration = b.Generation, text
 }
 
-func (f *fleet) share(id string) *api.BlueprintNode {
+func (f *fleet) targetNode(id string) *api.BlueprintNode {
 	if f.target == nil {
 		return nil
 	}
@@ -213,7 +213,7 @@ func (f *fleet) share(id string) *api.BlueprintNode {
 
 // reconcile applies a node's declaration.
 func (f *fleet) reconcile(id string) {
-	b, h := f.share(id), f.hosts[id]
+	b, h := f.targetNode(id), f.hosts[id]
 	if b == nil || h.dead || b.Generation != h.holds {
 		return
 	}
@@ -244,9 +244,9 @@ func (f *fleet) deploy(ids ...string) {
 		}
 	}
 	for _, id := range ids {
-		f.tell(id)
+		f.deliver(id)
 		f.reconcile(id)
-		f.look(id)
+		f.collectInventory(id)
 	}
 	f.execute()
 }
@@ -290,12 +290,12 @@ func (f *fleet) converge() int {
 		}
 		f.deploy()
 	}
-	f.t.Fatalf("did not converge; last report: %s", f.said())
+	f.t.Fatalf("did not converge; last report: %s", f.lastReport())
 	return 0
 }
 
 // lastReport returns the last plan report as text.
-func (f *fleet) said() string { return reportText(f.report) }
+func (f *fleet) lastReport() string { return reportText(f.report) }
 
 func reportText(r api.PlanReport) string {
 	t := new(strings.Builder)
@@ -328,7 +328,7 @@ func (f *fleet) where(name string) (all []string) {
 // on returns a module's newest placement on a node that is not gone.
 func (f *fleet) on(name, id string) *api.BlueprintPlacement {
 	f.t.Helper()
-	b := f.share(id)
+	b := f.targetNode(id)
 	for i := len(b.Placements) - 1; i >= 0; i-- {
 		if p := &b.Placements[i]; p.Module == name && !p.Gone() {
 			return p
@@ -353,7 +353,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	}
 	next := in
 	next.Parent, next.ID = &b, in.ID+"again"
-	if twice, r := planner.Plan(next); r.Blueprint != "" && frees(report, r) && strings.Count(in.ID, "again") < len(in.Nodes) {
+	if twice, r := planner.Plan(next); r.Blueprint != "" && unblocksNode(report, r) && strings.Count(in.ID, "again") < len(in.Nodes) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))
@@ -389,7 +389,7 @@ func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 		if now.Generation < old.Generation || now.IDCounter < old.IDCounter {
 			t.Errorf("node %s regressed: generation %d to %d, ID counter %d to %d", now.ID, old.Generation, now.Generation, old.IDCounter, now.IDCounter)
 		}
-		if err := is.Valid(now.ID, nil); err != nil && now.Generation != old.Generation && now.State != api.NodeDecommissioned {
+		if err := is.Validate(now.ID, nil); err != nil && now.Generation != old.Generation && now.State != api.NodeDecommissioned {
 			t.Errorf("node %s has an invalid declaration: %v", now.ID, err)
 		}
 		x, errX := was.Declaration(old.ID)
@@ -401,7 +401,7 @@ func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 		same := sameDeclaration(x, y) && declared(old) == declared(now)
 		k = slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return n.ID == old.ID })
 		behind := k >= 0 && in.Nodes[k].Seen != nil && in.Nodes[k].Seen.Holds > old.Generation
-		if same != (now.Generation == old.Generation) && !(same && (behind || speaksOfOthers(b))) {
+		if same != (now.Generation == old.Generation) && !(same && (behind || usesMemberLists(b))) {
 			t.Errorf("node %s: same content %v, and generation %d → %d", now.ID, same, old.Generation, now.Generation)
 		}
 	}
@@ -425,7 +425,7 @@ func sameDeclaration(a, b resource.Declaration) bool {
 
 // usesMemberLists reports whether any module has a hand-over or a member list. These
 // can get a new generation with unchanged content.
-func speaksOfOthers(b *api.Blueprint) bool {
+func usesMemberLists(b *api.Blueprint) bool {
 	return slices.ContainsFunc(b.Modules, func(m module.Module) bool {
 		return m.HandOver != nil || slices.ContainsFunc(m.Names(), func(name string) bool { _, _, is := module.ListOf(name); return is })
 	})
@@ -570,7 +570,7 @@ func onExpungedDisk(x *planner.Node, p *api.BlueprintPlacement) bool {
 }
 
 func isUp(x *planner.Node, p *api.BlueprintPlacement) bool {
-	if !p.Declared() || x.Seen == nil || x.Away || x.Registration != api.Approved || x.Seen.Reconciled < p.Since {
+	if !p.Declared() || x.Seen == nil || x.Disconnected || x.Registration != api.Approved || x.Seen.Reconciled < p.Since {
 		return false
 	}
 	for _, id := range []string{p.Disk, p.Transient} {

@@ -41,9 +41,9 @@ type Node struct {
 	Reservoir    module.Capacity // reserved capacity, never allocated to placements
 	Disks        []Disk          // adopted disks
 	Claims       []string        // other schedulers that still need the node or one of its disks
-	Away         bool            // the agent is not connected
+	Disconnected bool            // the agent is not connected
 	Floor        int64           // the newest generation declared for the node from any source
-	ByHand       bool            // manually managed; gets no placements
+	Manual       bool            // manually managed; gets no placements
 	Seen         *Seen           // nil if the agent has never reported
 
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
@@ -103,7 +103,7 @@ type SeenPlacement struct {
 
 // profileLookup returns a function that reads a profile field by the name used in a
 // module's needs.
-func need(p *inventory.Profile) func(string) string {
+func profileLookup(p *inventory.Profile) func(string) string {
 	return func(name string) string {
 		switch name {
 		case "arch":

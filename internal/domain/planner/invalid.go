@@ -17,56 +17,58 @@ import (
 // an offending module is excluded from all nodes. Otherwise a module that is invalid
 // everywhere would be tried on each node in turn.
 const (
-	unsaidTries    = 10
-	unsaidPatience = 5
+	maxAttempts        = 10
+	excludeModuleAfter = 5
 )
 
 // invalidDeclarations records the nodes and modules whose declarations failed
 // validation.
-type unsaid struct {
-	nodes   map[string]keeping // fallback of each node whose declaration would be invalid
-	modules map[string]bool    // modules excluded from all nodes
-	tries   int
+type invalidDeclarations struct {
+	nodes    map[string]fallback // fallback of each node whose declaration would be invalid
+	modules  map[string]bool     // modules excluded from all nodes
+	attempts int
 }
 
-func newUnsaid() *unsaid { return &unsaid{nodes: map[string]keeping{}, modules: map[string]bool{}} }
+func newInvalidDeclarations() *invalidDeclarations {
+	return &invalidDeclarations{nodes: map[string]fallback{}, modules: map[string]bool{}}
+}
 
 // A fallback is how much of its previous declaration a node keeps, and why.
-type keeping struct {
-	what    int
+type fallback struct {
+	level   int
 	modules map[string]bool // modules that are neither placed nor updated on the node
-	why     string
+	reason  string
 }
 
 // Fallback levels, tried in order until the declaration is valid. At the last level the
 // fault is in what the declaration includes about other nodes; the executor then
 // withholds it and reports the failure.
 const (
-	keepsNothing = iota
-	keepsSome    // some modules are excluded from the node
-	keepsAll     // its placements and address stay unchanged
-	keepsOthers
+	fallbackNone       = iota
+	fallbackModules    // some modules are excluded from the node
+	fallbackPlacements // its placements and address stay unchanged
+	fallbackWithhold
 )
 
 // escalate returns the next fallback after a validation failure. It excludes the
 // offending modules if there are any, and otherwise raises the level.
-func (k keeping) more(wrong []string, why error) keeping {
-	if k.why == "" {
-		k.why = why.Error()
+func (k fallback) escalate(offending []string, reason error) fallback {
+	if k.reason == "" {
+		k.reason = reason.Error()
 	}
 	switch {
-	case len(wrong) > 0:
-		k.what, k.modules = max(k.what, keepsSome), maps.Clone(k.modules)
+	case len(offending) > 0:
+		k.level, k.modules = max(k.level, fallbackModules), maps.Clone(k.modules)
 		if k.modules == nil {
 			k.modules = map[string]bool{}
 		}
-		for _, name := range wrong {
+		for _, name := range offending {
 			k.modules[name] = true
 		}
-	case k.what < keepsAll:
-		k.what = keepsAll
+	case k.level < fallbackPlacements:
+		k.level = fallbackPlacements
 	default:
-		k.what = keepsOthers
+		k.level = fallbackWithhold
 	}
 	return k
 }
@@ -74,25 +76,25 @@ func (k keeping) more(wrong []string, why error) keeping {
 // A Planner is like Plan but caches the invalid declarations it found, so that it needs
 // only one pass while the relevant input is unchanged. The zero value is ready to use.
 type Planner struct {
-	known *unsaid
-	from  [sha256.Size]byte // digest of the input that the cache is valid for
+	cached *invalidDeclarations
+	digest [sha256.Size]byte // digest of the input that the cache is valid for
 }
 
 // Plan returns the next blueprint and its report.
 func (k *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
-	no, knew := newUnsaid(), k.known != nil && k.from == followsFrom(&in)
-	if knew {
-		no = k.known
+	invalid, cacheHit := newInvalidDeclarations(), k.cached != nil && k.digest == validityDigest(&in)
+	if cacheHit {
+		invalid = k.cached
 	}
-	no.tries = 0
-	b, report, found := once(&in, no)
-	for found && no.tries < unsaidTries {
-		b, report, found = once(&in, no)
+	invalid.attempts = 0
+	b, report, found := planOnce(&in, invalid)
+	for found && invalid.attempts < maxAttempts {
+		b, report, found = planOnce(&in, invalid)
 	}
-	if k.known = nil; len(no.nodes) > 0 {
-		k.known = no
-		if !knew {
-			k.from = followsFrom(&in)
+	if k.cached = nil; len(invalid.nodes) > 0 {
+		k.cached = invalid
+		if !cacheHit {
+			k.digest = validityDigest(&in)
 		}
 	}
 	return b, report
@@ -101,7 +103,7 @@ func (k *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
 // validityDigest hashes the input that determines whether declarations are valid. It
 // omits agent progress and health, which affect how much is planned but cannot make an
 // invalid declaration valid.
-func followsFrom(in *Input) (sum [sha256.Size]byte) {
+func validityDigest(in *Input) (sum [sha256.Size]byte) {
 	type node struct {
 		Node    Node
 		Profile inventory.Profile
@@ -120,7 +122,7 @@ func followsFrom(in *Input) (sum [sha256.Size]byte) {
 		if s := n.Seen; s != nil {
 			is.Profile, is.Room, is.Disks = s.Profile, s.Capacity, s.Disks
 		}
-		is.Node.Seen, is.Node.Away, is.Node.Floor = nil, false, 0
+		is.Node.Seen, is.Node.Disconnected, is.Node.Floor = nil, false, 0
 		_ = to.Encode(is)
 	}
 	h.Sum(sum[:0])
@@ -128,37 +130,37 @@ func followsFrom(in *Input) (sum [sha256.Size]byte) {
 }
 
 // reportFallback reports a node's fallback, if it has one.
-func (p *plan) keep(n *node) {
-	switch n.keeps.what {
-	case keepsSome:
-		p.refuse(line{node: n.now.ID}, "node %s does not get %s: its declaration would be invalid: %s", n.title(), strings.Join(slices.Sorted(maps.Keys(n.keeps.modules)), ", "), n.keeps.why)
-	case keepsAll, keepsOthers:
-		p.refuse(line{node: n.now.ID}, "node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.keeps.why)
+func (p *plan) reportFallback(n *node) {
+	switch n.fallback.level {
+	case fallbackModules:
+		p.reportRefusal(subject{node: n.now.ID}, "node %s does not get %s: its declaration would be invalid: %s", n.title(), strings.Join(slices.Sorted(maps.Keys(n.fallback.modules)), ", "), n.fallback.reason)
+	case fallbackPlacements, fallbackWithhold:
+		p.reportRefusal(subject{node: n.now.ID}, "node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.fallback.reason)
 	}
 }
 
 // findInvalid validates the changed declarations in b and escalates the fallback of
 // each invalid one. It reports whether it found any.
-func (p *plan) findUnsaid(b *api.Blueprint) (found bool) {
+func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 	var r *blueprint.Renderer
-	p.no.tries++
+	p.invalid.attempts++
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		k := p.no.nodes[n.now.ID]
-		if n.told == 0 || n.now.State == api.NodeDecommissioned || k.what == keepsOthers {
+		k := p.invalid.nodes[n.now.ID]
+		if n.newGeneration == 0 || n.now.State == api.NodeDecommissioned || k.level == fallbackWithhold {
 			continue
 		}
 		if r == nil {
 			r = blueprint.NewRenderer(b)
 		}
-		why := r.Valid(n.now.ID, nil)
-		if why == nil {
+		reason := r.Validate(n.now.ID, nil)
+		if reason == nil {
 			continue
 		}
-		wrong := p.wrong(r, n)
-		p.no.nodes[n.now.ID], found = k.more(wrong, why), true
-		for _, name := range wrong {
-			p.no.modules[name] = p.no.modules[name] || p.no.tries >= unsaidPatience
+		offending := p.offendingModules(r, n)
+		p.invalid.nodes[n.now.ID], found = k.escalate(offending, reason), true
+		for _, name := range offending {
+			p.invalid.modules[name] = p.invalid.modules[name] || p.invalid.attempts >= excludeModuleAfter
 		}
 	}
 	return found
@@ -167,13 +169,13 @@ func (p *plan) findUnsaid(b *api.Blueprint) (found bool) {
 // offendingModules returns the new or updated modules that make a node's declaration
 // invalid, adding them one by one in dependency order. It returns nil if the
 // declaration is invalid even without them.
-func (p *plan) wrong(r *blueprint.Renderer, n *node) (modules []string) {
+func (p *plan) offendingModules(r *blueprint.Renderer, n *node) (modules []string) {
 	without := map[string]bool{}
 	begun := map[string][]string{}
-	for _, pl := range p.begun(n) {
+	for _, pl := range p.newPlacements(n) {
 		begun[pl.Module], without[pl.ID] = append(begun[pl.Module], pl.ID), true
 	}
-	if r.Valid(n.now.ID, without) != nil {
+	if r.Validate(n.now.ID, without) != nil {
 		return nil
 	}
 	for _, k := range p.order {
@@ -181,7 +183,7 @@ func (p *plan) wrong(r *blueprint.Renderer, n *node) (modules []string) {
 		for _, id := range ids {
 			delete(without, id)
 		}
-		if len(ids) > 0 && r.Valid(n.now.ID, without) != nil {
+		if len(ids) > 0 && r.Validate(n.now.ID, without) != nil {
 			for _, id := range ids {
 				without[id] = true
 			}
@@ -193,8 +195,8 @@ func (p *plan) wrong(r *blueprint.Renderer, n *node) (modules []string) {
 
 // newPlacements returns the node's declared placements that are new or have a new
 // version.
-func (p *plan) begun(n *node) (all []*api.BlueprintPlacement) {
-	was := p.was(n.now.ID)
+func (p *plan) newPlacements(n *node) (all []*api.BlueprintPlacement) {
+	was := p.parentNode(n.now.ID)
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
 		if pl.Declared() && (was == nil || !slices.ContainsFunc(was.Placements, func(o api.BlueprintPlacement) bool {

@@ -23,8 +23,8 @@ func shareModule(version, place string) string {
 
 // A node whose declaration would be invalid keeps its previous one and is reported.
 // Other nodes proceed, and it catches up once fixed.
-func TestUnsaidOnOneNode(t *testing.T) {
-	f := three(t)
+func TestInvalidDeclarationOnOneNode(t *testing.T) {
+	f := threeNodeFleet(t)
 	f.node("n2").Address = ""
 	f.converge()
 	f.want(shareModule("1", `"each_node":true`))
@@ -36,13 +36,13 @@ func TestUnsaidOnOneNode(t *testing.T) {
 	if got := f.where("one"); len(got) != 1 {
 		t.Errorf("one is on %v", got)
 	}
-	if !strings.Contains(f.said(), `refused: node n2 does not get share: its declaration would be invalid: resource 4 (file:/srv//1): file.path: "/srv//1" must be a plain path`) {
-		t.Errorf("report: %s", f.said())
+	if !strings.Contains(f.lastReport(), `refused: node n2 does not get share: its declaration would be invalid: resource 4 (file:/srv//1): file.path: "/srv//1" must be a plain path`) {
+		t.Errorf("report: %s", f.lastReport())
 	}
 	f.node("n2").Address = "10.9.9.9"
 	f.converge()
-	if got := f.where("share"); len(got) != 3 || f.said() != "" {
-		t.Errorf("share is on %v; %s", got, f.said())
+	if got := f.where("share"); len(got) != 3 || f.lastReport() != "" {
+		t.Errorf("share is on %v; %s", got, f.lastReport())
 	}
 	f.node("n3").Address = ""
 	f.want(shareModule("2", `"each_node":true`))
@@ -52,14 +52,14 @@ func TestUnsaidOnOneNode(t *testing.T) {
 			t.Errorf("share on %s has version %d", id, got)
 		}
 	}
-	if f.share("n3").Address == "" {
+	if f.targetNode("n3").Address == "" {
 		t.Errorf("n3 lost its address in the blueprint")
 	}
 }
 
 // Invalid declarations are cached until the relevant input changes.
-func TestUnsaidIsKnown(t *testing.T) {
-	f := three(t)
+func TestInvalidDeclarationIsCached(t *testing.T) {
+	f := threeNodeFleet(t)
 	f.node("n2").Address = ""
 	f.want(shareModule("1", `"each_node":true`))
 	f.converge()
@@ -71,43 +71,43 @@ func TestUnsaidIsKnown(t *testing.T) {
 		if reportText(report) != reportText(same) || report.Blueprint != "" || b.ID != again.ID {
 			t.Errorf("%s: cached and uncached plans differ:\n%s\n%s", what, reportText(report), reportText(same))
 		}
-		if got := p.Tries(); got != tries {
+		if got := p.Attempts(); got != tries {
 			t.Errorf("%s: %d attempts, want %d", what, got, tries)
 		}
 	}
 	pass("the first pass", 2)
 	pass("the second", 1)
-	f.node("n3").Away = true
+	f.node("n3").Disconnected = true
 	pass("while a node is disconnected", 1)
 	f.node("n1").Labels = map[string]string{"zone": "z"}
 	pass("after a label", 2)
 	f.node("n2").Address = "10.9.9.9"
-	if b, report := p.Plan(f.input()); report.Blueprint == "" || p.Tries() != 0 {
-		t.Errorf("after setting the address: blueprint %q, %d attempts", b.ID, p.Tries())
+	if b, report := p.Plan(f.input()); report.Blueprint == "" || p.Attempts() != 0 {
+		t.Errorf("after setting the address: blueprint %q, %d attempts", b.ID, p.Attempts())
 	}
 }
 
 // A replica is placed on a node where its declaration is valid.
-func TestUnsaidReplicaGoesElsewhere(t *testing.T) {
-	f := three(t)
+func TestInvalidDeclarationMovesReplica(t *testing.T) {
+	f := threeNodeFleet(t)
 	f.node("n1").Address = ""
 	f.want(shareModule("1", `"replicas":2,"minimum":1`))
 	f.converge()
 	if got := f.where("share"); !slices.Equal(got, []string{"n2", "n3"}) {
-		t.Errorf("share is on %v: %s", got, f.said())
+		t.Errorf("share is on %v: %s", got, f.lastReport())
 	}
 	f.add("n4", 0, "rack=r4").Address = ""
 	f.converge()
 	f.node("n2").Policy = api.PolicyGracefulRemove
 	f.plan()
-	if !strings.Contains(f.said(), "share-1 must leave n2 (its node is being removed) but cannot be moved; 0/4 nodes available") || !strings.Contains(f.said(), "2 excluded by an invalid declaration") {
-		t.Errorf("report: %s", f.said())
+	if !strings.Contains(f.lastReport(), "share-1 must leave n2 (its node is being removed) but cannot be moved; 0/4 nodes available") || !strings.Contains(f.lastReport(), "2 excluded by an invalid declaration") {
+		t.Errorf("report: %s", f.lastReport())
 	}
 }
 
 // A module that is invalid everywhere is not tried on every node and does not block
 // other modules.
-func TestUnsaidEverywhere(t *testing.T) {
+func TestInvalidDeclarationEverywhere(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)
 	for i := range 40 {
@@ -118,18 +118,18 @@ func TestUnsaidEverywhere(t *testing.T) {
 	f.want(webModule)
 	f.converge()
 	if got := f.where("web"); len(got) != 3 {
-		t.Errorf("web is on %v: %s", got, f.said())
+		t.Errorf("web is on %v: %s", got, f.lastReport())
 	}
-	if got := f.where("bad"); len(got) != 0 || !strings.Contains(f.said(), "module bad version 1 produced an invalid declaration on every node tried") {
-		t.Errorf("bad is on %v: %s", got, f.said())
+	if got := f.where("bad"); len(got) != 0 || !strings.Contains(f.lastReport(), "module bad version 1 produced an invalid declaration on every node tried") {
+		t.Errorf("bad is on %v: %s", got, f.lastReport())
 	}
-	if kept := strings.Count(f.said(), "does not get bad"); kept > 20 {
+	if kept := strings.Count(f.lastReport(), "does not get bad"); kept > 20 {
 		t.Errorf("%d nodes were tried", kept)
 	}
 }
 
 // Two modules that are valid separately can exceed a node's limits together.
-func TestUnsaidTooMany(t *testing.T) {
+func TestInvalidDeclarationTooManyChecks(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)
 	f.add("n1", resource.MaxChecks/2+1, "")
@@ -138,19 +138,19 @@ func TestUnsaidTooMany(t *testing.T) {
 		f.want(fmt.Sprintf(`{"module":"%s","version":1,"place":{"each_disk":true},"ports":{"from":%d000,"to":%d999},"health":{},"resources":[{"file":{"path":"/srv/%s/{{ disk.id }}","content":"x"}}]}`, name, i+2, i+2, name))
 		f.plan()
 	}
-	if len(f.where("left")) != resource.MaxChecks/2+1 || len(f.where("right")) != 0 || !strings.Contains(f.said(), "node n1 does not get right: its declaration would be invalid: checks: there are more than 1000") {
-		t.Errorf("left is on %d disks and right on %d: %s", len(f.where("left")), len(f.where("right")), f.said())
+	if len(f.where("left")) != resource.MaxChecks/2+1 || len(f.where("right")) != 0 || !strings.Contains(f.lastReport(), "node n1 does not get right: its declaration would be invalid: checks: there are more than 1000") {
+		t.Errorf("left is on %d disks and right on %d: %s", len(f.where("left")), len(f.where("right")), f.lastReport())
 	}
 }
 
 // unblocksNode reports whether next changes a node that was blocked by an invalid
 // declaration in first. Changes on other nodes can make its declaration valid.
-func frees(first, next api.PlanReport) bool {
-	return slices.ContainsFunc(next.Done, func(l api.PlanLine) bool { return kept(first, l.Node) && !kept(next, l.Node) })
+func unblocksNode(first, next api.PlanReport) bool {
+	return slices.ContainsFunc(next.Done, func(l api.PlanLine) bool { return isBlocked(first, l.Node) && !isBlocked(next, l.Node) })
 }
 
 // isBlocked reports whether the plan kept the node's previous declaration.
-func kept(r api.PlanReport, node string) bool {
+func isBlocked(r api.PlanReport, node string) bool {
 	return slices.ContainsFunc(r.Refused, func(l api.PlanLine) bool {
 		return l.Node == node && strings.Contains(l.Text, "keeps its previous declaration")
 	})

@@ -25,7 +25,7 @@ func TestLoop(t *testing.T) {
 			l.run(3600)
 			l.loss = 0
 			l.run(5000)
-			l.settled()
+			l.checkConverged()
 		})
 	}
 }
@@ -34,7 +34,7 @@ func TestLoop(t *testing.T) {
 type loop struct {
 	t     *testing.T
 	f     *fleet
-	dice  *rand.Rand
+	rng   *rand.Rand
 	now   int
 	loss  float64
 	queue events
@@ -48,14 +48,14 @@ type event struct {
 }
 
 func newLoop(t *testing.T, seed uint64) *loop {
-	l := &loop{t: t, f: newFleet(t), dice: rand.New(rand.NewPCG(seed, 1)), loss: 0.2, held: map[string]api.BlueprintNode{}}
+	l := &loop{t: t, f: newFleet(t), rng: rand.New(rand.NewPCG(seed, 1)), loss: 0.2, held: map[string]api.BlueprintNode{}}
 	for _, m := range []string{timeModule, diskModule, dbModule, oneModule} {
 		l.f.want(m)
 	}
 	for i := range 5 {
 		id := fmt.Sprintf("n%d", i+1)
 		l.f.add(id, 2, fmt.Sprintf("rack=r%d", i%3))
-		l.every(10+l.dice.IntN(10), func() { l.report(id) })
+		l.every(10+l.rng.IntN(10), func() { l.report(id) })
 	}
 	l.every(17, l.plan)
 	l.every(11, func() { l.f.execute() })
@@ -87,9 +87,9 @@ func (l *loop) every(seconds int, do func()) {
 
 // send runs do after a random delay: once, twice or never.
 func (l *loop) send(do func()) {
-	for range 1 + l.dice.IntN(2) {
-		if l.dice.Float64() >= l.loss {
-			l.after(l.dice.IntN(40), do)
+	for range 1 + l.rng.IntN(2) {
+		if l.rng.Float64() >= l.loss {
+			l.after(l.rng.IntN(40), do)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func (l *loop) run(until int) {
 		e := heap.Pop(&l.queue).(event)
 		l.now = e.at
 		e.do()
-		l.promised()
+		l.checkInvariants()
 	}
 	l.now = until
 }
@@ -112,19 +112,19 @@ func (l *loop) plan() {
 	}
 	for _, b := range l.f.target.Nodes {
 		if b.State != api.NodeDecommissioned && b.Generation > 0 {
-			l.send(func() { l.take(b) })
+			l.send(func() { l.receive(b) })
 		}
 	}
 }
 
 // receive delivers a declaration to an agent, which ignores older generations.
-func (l *loop) take(b api.BlueprintNode) {
+func (l *loop) receive(b api.BlueprintNode) {
 	h := l.f.hosts[b.ID]
 	if b.Generation <= h.holds {
 		return
 	}
 	h.holds, l.held[b.ID] = b.Generation, b
-	l.after(1+l.dice.IntN(20), func() { l.reconcile(b) })
+	l.after(1+l.rng.IntN(20), func() { l.reconcile(b) })
 }
 
 func (l *loop) reconcile(b api.BlueprintNode) {
@@ -143,7 +143,7 @@ func (l *loop) reconcile(b api.BlueprintNode) {
 		delete(clear, p.ID)
 		if h.runs[p.ID] != p.Version { // start it; it catches up later
 			h.runs[p.ID], h.behind[p.ID] = p.Version, true
-			l.after(5+l.dice.IntN(60), func() { delete(h.behind, p.ID) })
+			l.after(5+l.rng.IntN(60), func() { delete(h.behind, p.ID) })
 		}
 	}
 	for p := range clear {
@@ -156,7 +156,7 @@ func (l *loop) reconcile(b api.BlueprintNode) {
 func (l *loop) report(id string) {
 	n := l.f.node(id)
 	before := n.Seen
-	l.f.look(id)
+	l.f.collectInventory(id)
 	seen := n.Seen
 	n.Seen = before
 	l.send(func() { l.f.node(id).Seen = seen })
@@ -164,7 +164,7 @@ func (l *loop) report(id string) {
 
 // checkInvariants checks that db keeps its minimum after startup and that the singleton
 // never runs twice.
-func (l *loop) promised() {
+func (l *loop) checkInvariants() {
 	serving, ones := 0, 0
 	for id, h := range l.f.hosts {
 		for _, p := range l.held[id].Placements {
@@ -180,18 +180,18 @@ func (l *loop) promised() {
 		}
 	}
 	if l.now > 500 && serving < 2 {
-		l.t.Fatalf("at %d s only %d db replicas are serving: %s", l.now, serving, l.f.said())
+		l.t.Fatalf("at %d s only %d db replicas are serving: %s", l.now, serving, l.f.lastReport())
 	}
 	if ones > 1 {
-		l.t.Fatalf("at %d s the singleton has %d instances: %s", l.now, ones, l.f.said())
+		l.t.Fatalf("at %d s the singleton has %d instances: %s", l.now, ones, l.f.lastReport())
 	}
 }
 
 // checkConverged checks that the fleet reached the requested state.
-func (l *loop) settled() {
+func (l *loop) checkConverged() {
 	f := l.f
 	if f.plan() || len(f.report.Waits)+len(f.report.Refused) > 0 {
-		l.t.Errorf("did not converge: %s", f.said())
+		l.t.Errorf("did not converge: %s", f.lastReport())
 	}
 	for id, want := range map[string]api.NodeState{"n1": api.NodeDecommissioned, "n2": api.NodeInService, "n3": api.NodeInService, "n4": api.NodeDecommissioned} {
 		if got := f.node(id).State; got != want {

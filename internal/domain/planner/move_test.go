@@ -8,15 +8,15 @@ import (
 )
 
 // moduleText fills in a template's version and replica count.
-func shaped(name, version, count string) string {
+func moduleText(name, version, count string) string {
 	return strings.NewReplacer("VERSION", version, "COUNT", count).Replace(templates[name])
 }
 
 // surgeFleet returns a converged fleet of four nodes with count replicas of a surging
 // module.
-func sharing(t *testing.T, count string) *fleet {
+func surgeFleet(t *testing.T, count string) *fleet {
 	f := newFleet(t)
-	f.want(shaped("share", "1", count))
+	f.want(moduleText("share", "1", count))
 	for _, n := range []string{"n1", "n2", "n3", "n4"} {
 		f.add(n, 0, "")
 	}
@@ -26,9 +26,9 @@ func sharing(t *testing.T, count string) *fleet {
 
 // A replacement switches to the module's own resources once it has arrived, and keeps
 // serving meanwhile.
-func TestWhatHasJustArrivedIsNotStopped(t *testing.T) {
+func TestNewReplacementIsNotStopped(t *testing.T) {
 	f := newFleet(t)
-	f.want(shaped("db", "1", "3"))
+	f.want(moduleText("db", "1", "3"))
 	for _, n := range []string{"1", "2", "3", "4"} {
 		f.add("n"+n, 1, "rack=r"+n)
 	}
@@ -38,101 +38,101 @@ func TestWhatHasJustArrivedIsNotStopped(t *testing.T) {
 	f.deploy()
 	f.node("n4").Policy = api.PolicyQuiesce
 	for range 2 {
-		if f.plan(); !strings.Contains(f.said(), "db-4 on n4 cannot be stopped yet") {
-			t.Fatal(f.said())
+		if f.plan(); !strings.Contains(f.lastReport(), "db-4 on n4 cannot be stopped yet") {
+			t.Fatal(f.lastReport())
 		}
 	}
 }
 
-func TestWhatMovesBeforeItWasUpLetsNothingBegin(t *testing.T) {
+func TestMovingDependencyMustBeUp(t *testing.T) {
 	f := newFleet(t)
 	f.add("n1", 1, "rack=r1,role=front")
 	f.add("n2", 1, "rack=r2")
 	f.converge()
-	f.want(shaped("front", "1", "1"))
+	f.want(moduleText("front", "1", "1"))
 	for _, version := range []string{"1", "2"} {
-		f.want(shaped("db", version, "1"))
+		f.want(moduleText("db", version, "1"))
 		if f.plan(); len(f.where("front")) > 0 {
-			t.Fatal(f.said())
+			t.Fatal(f.lastReport())
 		}
 	}
 }
 
 // A wait for a stopped dependency names the node to resume.
-func TestComesAfterWhatIsStopped(t *testing.T) {
+func TestStoppedDependency(t *testing.T) {
 	f := newFleet(t)
-	f.want(shaped("db", "1", "1"))
+	f.want(moduleText("db", "1", "1"))
 	f.add("n1", 1, "rack=r1")
 	f.add("n2", 0, "rack=r1,role=front")
 	f.converge()
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.converge()
-	f.want(shaped("front", "1", "1"))
+	f.want(moduleText("front", "1", "1"))
 	f.converge()
-	if !strings.Contains(f.said(), "it depends on db, and db-1 is stopped until") {
-		t.Error(f.said())
+	if !strings.Contains(f.lastReport(), "it depends on db, and db-1 is stopped until") {
+		t.Error(f.lastReport())
 	}
 	f.node("n1").Policy = api.PolicyInService
 	if f.converge(); len(f.where("front")) != 1 {
-		t.Error(f.said())
+		t.Error(f.lastReport())
 	}
 }
 
 // A new version during a move does not start a second move.
-func TestAnHeirGetsANewVersionWhereItIs(t *testing.T) {
-	f := sharing(t, "1")
+func TestReplacementUpdatesInPlace(t *testing.T) {
+	f := surgeFleet(t, "1")
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.plan()
-	f.want(shaped("share", "2", "1"))
-	if f.plan(); !strings.Contains(f.said(), "share-2 on n2 is updated to version 2") || !strings.Contains(f.said(), "share-1 stays on n1 until share-2") {
-		t.Error(f.said())
+	f.want(moduleText("share", "2", "1"))
+	if f.plan(); !strings.Contains(f.lastReport(), "share-2 on n2 is updated to version 2") || !strings.Contains(f.lastReport(), "share-1 stays on n1 until share-2") {
+		t.Error(f.lastReport())
 	}
 	f.converge()
 }
 
 // The fleet runs each plan twice, and the second must change nothing.
-func TestARolloutPassesANodeThatIsAway(t *testing.T) {
-	f := sharing(t, "2")
-	f.node("n3").Away, f.node("n4").Away = true, true
-	f.want(shaped("share", "2", "2"))
-	if f.plan(); strings.Count(f.said(), "which has an old version") != 2 {
-		t.Error(f.said())
+func TestRolloutSkipsDisconnectedNode(t *testing.T) {
+	f := surgeFleet(t, "2")
+	f.node("n3").Disconnected, f.node("n4").Disconnected = true, true
+	f.want(moduleText("share", "2", "2"))
+	if f.plan(); strings.Count(f.lastReport(), "which has an old version") != 2 {
+		t.Error(f.lastReport())
 	}
 }
 
-func TestFewerAreWantedDuringAMove(t *testing.T) {
-	f := sharing(t, "3")
+func TestScaleDownDuringMove(t *testing.T) {
+	f := surgeFleet(t, "3")
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.plan()
-	f.want(shaped("share", "2", "2"))
-	if f.plan(); !strings.Contains(f.said(), "share-1 on n1 is removed: its node is quiesced, and enough replicas remain") {
-		t.Error(f.said())
+	f.want(moduleText("share", "2", "2"))
+	if f.plan(); !strings.Contains(f.lastReport(), "share-1 on n1 is removed: its node is quiesced, and enough replicas remain") {
+		t.Error(f.lastReport())
 	}
 }
 
 // Canceling a disk's removal at the last moment must not decommission it under a new
 // placement.
-func TestADiskIsKeptWhenItWasReadyToGo(t *testing.T) {
+func TestCancelDiskRemovalWhenReady(t *testing.T) {
 	f := newFleet(t)
-	f.want(shaped("time", "1", ""))
-	f.want(shaped("volume", "1", ""))
+	f.want(moduleText("time", "1", ""))
+	f.want(moduleText("volume", "1", ""))
 	f.add("n1", 1, "")
 	f.converge()
 	f.node("n1").Disks[0].Policy = api.DiskPolicyGracefulRemove
 	f.plan()
 	f.deploy()
-	if f.plan(); !strings.Contains(f.said(), "can be decommissioned") {
-		t.Fatal(f.said())
+	if f.plan(); !strings.Contains(f.lastReport(), "can be decommissioned") {
+		t.Fatal(f.lastReport())
 	}
 	f.node("n1").Disks[0].Policy = api.DiskPolicyInService
 	if f.plan(); len(f.target.Nodes[0].Disks) > 0 || len(f.where("volume")) != 1 {
-		t.Error(f.said())
+		t.Error(f.lastReport())
 	}
 }
 
-func TestWhatWaitedForAStoppedReplicaBeginsWithIt(t *testing.T) {
+func TestPendingReplicaStartsOnResume(t *testing.T) {
 	f := newFleet(t)
-	f.want(shaped("db", "1", "2"))
+	f.want(moduleText("db", "1", "2"))
 	for _, n := range []string{"1", "2", "3"} {
 		f.add("n"+n, 1, "rack=r"+n)
 	}
@@ -140,12 +140,12 @@ func TestWhatWaitedForAStoppedReplicaBeginsWithIt(t *testing.T) {
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.converge()
 	f.node("n2").Policy = api.PolicyExpunged
-	if f.converge(); !strings.Contains(f.said(), "resume that node first") {
-		t.Fatal(f.said())
+	if f.converge(); !strings.Contains(f.lastReport(), "resume that node first") {
+		t.Fatal(f.lastReport())
 	}
 	f.node("n1").Policy = api.PolicyInService
-	if f.plan(); strings.Count(f.said(), "is starting on") != 2 {
-		t.Error(f.said())
+	if f.plan(); strings.Count(f.lastReport(), "is starting on") != 2 {
+		t.Error(f.lastReport())
 	}
 }
 
@@ -153,7 +153,7 @@ func TestWhatWaitedForAStoppedReplicaBeginsWithIt(t *testing.T) {
 // n1.
 func onlyCopy(t *testing.T) *fleet {
 	f := newFleet(t)
-	f.want(shaped("db", "1", "1"))
+	f.want(moduleText("db", "1", "1"))
 	f.add("n2", 1, "rack=r2")
 	f.converge()
 	f.add("n1", 1, "rack=r1")
@@ -161,46 +161,46 @@ func onlyCopy(t *testing.T) *fleet {
 	return f
 }
 
-func TestAMoveThatIsTakenBackKeepsTheData(t *testing.T) {
+func TestCanceledMoveKeepsData(t *testing.T) {
 	f := onlyCopy(t)
 	f.node("n2").Policy = api.PolicyGracefulRemove
 	f.plan()
 	f.node("n2").Policy = api.PolicyInService
-	if f.plan(); !strings.Contains(f.said(), "db-2 on n1 is removed") || strings.Contains(f.said(), "db-1 on n2 is removed") {
-		t.Error(f.said())
+	if f.plan(); !strings.Contains(f.lastReport(), "db-2 on n1 is removed") || strings.Contains(f.lastReport(), "db-1 on n2 is removed") {
+		t.Error(f.lastReport())
 	}
 }
 
-func TestWhatIsStoppedRunsAgainToHandOver(t *testing.T) {
+func TestStoppedReplicaRestartsForHandOver(t *testing.T) {
 	f := onlyCopy(t)
 	f.node("n2").Policy = api.PolicyQuiesce
 	f.converge()
 	f.node("n2").Disks[0].Policy, f.node("n2").Policy = api.DiskPolicyGracefulRemove, api.PolicyInService
 	if f.converge(); f.node("n2").Disks[0].State != api.DiskDecommissioned || len(f.where("db")) != 1 {
-		t.Error(f.said())
+		t.Error(f.lastReport())
 	}
 }
 
-func TestNothingComesBackToADiskThatLeaves(t *testing.T) {
+func TestNoRestartOnDepartingDisk(t *testing.T) {
 	f := newFleet(t)
-	f.want(shaped("time", "1", ""))
-	f.want(shaped("volume", "1", ""))
+	f.want(moduleText("time", "1", ""))
+	f.want(moduleText("volume", "1", ""))
 	n := f.add("n1", 1, "")
 	f.converge()
 	n.Policy = api.PolicyQuiesce
 	f.converge()
-	was := f.share("n1").Generation
+	was := f.targetNode("n1").Generation
 	n.Policy, n.Disks[0].Policy = api.PolicyInService, api.DiskPolicyGracefulRemove
 	f.converge()
-	if is := f.share("n1").Generation; is != was || n.Disks[0].State != api.DiskDecommissioned {
+	if is := f.targetNode("n1").Generation; is != was || n.Disks[0].State != api.DiskDecommissioned {
 		t.Errorf("generation %d → %d, disk state %s", was, is, n.Disks[0].State)
 	}
 }
 
 // A stopped replica counts as running until the agent confirms.
-func TestWhatIsToStopMayStillRun(t *testing.T) {
+func TestStoppingReplicaCountsAsRunning(t *testing.T) {
 	f := newFleet(t)
-	f.want(shaped("one", "1", "2"))
+	f.want(moduleText("one", "1", "2"))
 	for _, n := range []string{"n1", "n2", "n3"} {
 		f.add(n, 0, "")
 	}
@@ -213,7 +213,7 @@ func TestWhatIsToStopMayStillRun(t *testing.T) {
 	f.plan()
 	f.node(on[0]).Policy = api.PolicyQuiesce
 	f.plan()
-	if f.plan(); !strings.Contains(f.said(), "one-3 is pending") {
-		t.Error(f.said())
+	if f.plan(); !strings.Contains(f.lastReport(), "one-3 is pending") {
+		t.Error(f.lastReport())
 	}
 }

@@ -32,9 +32,9 @@ func (n *node) diskTitle(id string) string {
 }
 
 // editPlacement returns a writable placement, copying the parent's list on first use.
-func (n *node) edit(at int) *api.BlueprintPlacement {
-	if !n.own {
-		n.now.Placements, n.own = slices.Clone(n.now.Placements), true
+func (n *node) editPlacement(at int) *api.BlueprintPlacement {
+	if !n.copied {
+		n.now.Placements, n.copied = slices.Clone(n.now.Placements), true
 	}
 	n.changed = true
 	return &n.now.Placements[at]
@@ -43,15 +43,15 @@ func (n *node) edit(at int) *api.BlueprintPlacement {
 // bumpGeneration returns the generation of the node's new declaration, allocating it on
 // first use. It exceeds every generation the agent may have received, so that even a
 // restored blueprint is accepted.
-func (n *node) tell() int64 {
-	if n.told == 0 {
-		n.told, n.changed = max(n.now.Generation, n.floor())+1, true
+func (n *node) bumpGeneration() int64 {
+	if n.newGeneration == 0 {
+		n.newGeneration, n.changed = max(n.now.Generation, n.generationFloor())+1, true
 	}
-	return n.told
+	return n.newGeneration
 }
 
 // generationFloor returns the newest generation that the agent may have received.
-func (n *node) floor() int64 {
+func (n *node) generationFloor() int64 {
 	if n.in == nil {
 		return 0
 	}
@@ -70,19 +70,19 @@ func (n *node) seen() *Seen {
 
 // isFrozen reports whether the node is unknown or not approved. It gets no
 // declarations, and its workloads keep running.
-func (n *node) held() bool { return n.in == nil || n.in.Registration != api.Approved }
+func (n *node) isFrozen() bool { return n.in == nil || n.in.Registration != api.Approved }
 
 // keepsPlacements reports whether this plan must leave the node's placements unchanged.
-func (n *node) leftAlone() bool { return n.in == nil || n.keeps.what >= keepsAll }
+func (n *node) keepsPlacements() bool { return n.in == nil || n.fallback.level >= fallbackPlacements }
 
 // isGone reports whether the node is expunged or decommissioned.
-func (n *node) gone() bool {
+func (n *node) isGone() bool {
 	return n.in != nil && (n.in.Policy == api.PolicyExpunged || n.in.State == api.NodeDecommissioned)
 }
 
 // findPlacement returns a placement's observed state, or nil. at is a hint: both lists
 // usually have the same order.
-func (s *Seen) observed(id string, at int) *SeenPlacement {
+func (s *Seen) findPlacement(id string, at int) *SeenPlacement {
 	if at < len(s.Placements) && s.Placements[at].ID == id {
 		return &s.Placements[at]
 	}
@@ -107,7 +107,7 @@ func (n *node) disk(id string) *Disk {
 }
 
 // diskIdentity returns the hardware identity of an adopted disk.
-func (n *node) identity(id string) string {
+func (n *node) diskIdentity(id string) string {
 	if d := n.disk(id); d != nil {
 		return d.Identity
 	}
@@ -115,28 +115,28 @@ func (n *node) identity(id string) string {
 }
 
 // diskAttached reports whether the agent sees the disk.
-func (n *node) there(id string) bool {
+func (n *node) diskAttached(id string) bool {
 	s := n.seen()
 	return s != nil && slices.ContainsFunc(s.Disks, func(d SeenDisk) bool { return d.ID == id })
 }
 
 // diskUsable reports whether d can take new placements.
-func (n *node) usable(d *Disk) bool {
-	return d.Policy == api.DiskPolicyInService && d.State == api.DiskInService && !d.Member && n.there(d.ID)
+func (n *node) diskUsable(d *Disk) bool {
+	return d.Policy == api.DiskPolicyInService && d.State == api.DiskInService && !d.Member && n.diskAttached(d.ID)
 }
 
 // isAvailable reports whether a placement is declared and was seen healthy in an
 // inventory no older than that declaration.
-func (n *node) available(pl *api.BlueprintPlacement, at int) bool {
-	if !pl.Declared() || n.held() || n.in.Away {
+func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
+	if !pl.Declared() || n.isFrozen() || n.in.Disconnected {
 		return false
 	}
 	s := n.in.Seen
 	if s == nil || s.Reconciled < pl.Since {
 		return false
 	}
-	o := s.observed(pl.ID, at)
-	return o != nil && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && (pl.Disk == "" || n.there(pl.Disk)) && (pl.Transient == "" || n.there(pl.Transient))
+	o := s.findPlacement(pl.ID, at)
+	return o != nil && o.Healthy && o.CaughtUp && (!o.Outdated || pl.Since == 0) && (pl.Disk == "" || n.diskAttached(pl.Disk)) && (pl.Transient == "" || n.diskAttached(pl.Transient))
 }
 
 // mayServe reports whether a placement was healthy when last seen and is unavailable
@@ -145,46 +145,46 @@ func (n *node) available(pl *api.BlueprintPlacement, at int) bool {
 func (n *node) mayServe(pl *api.BlueprintPlacement, at int) bool {
 	before := *pl
 	before.Since = 0
-	return pl.State != api.PlacementReserved && n.available(&before, at)
+	return pl.State != api.PlacementReserved && n.isAvailable(&before, at)
 }
 
 // unavailableReason returns why a placement is not available.
-func (n *node) notUp(pl *api.BlueprintPlacement, at int) string {
+func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 	switch s := n.seen(); {
 	case n.in == nil:
 		return "its node is not in the database"
 	case pl.Held:
 		return "it has not been started yet"
-	case n.held():
+	case n.isFrozen():
 		return fmt.Sprintf("its node's registration is %s", n.in.Registration)
-	case n.in.Away:
+	case n.in.Disconnected:
 		return "its node is disconnected"
 	case s == nil:
 		return "the agent has not reported yet"
 	case s.Reconciled < pl.Since:
-		return n.behind(pl.Since)
-	case pl.Disk != "" && !n.there(pl.Disk):
+		return n.lagReason(pl.Since)
+	case pl.Disk != "" && !n.diskAttached(pl.Disk):
 		return fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
-	case pl.Transient != "" && !n.there(pl.Transient):
+	case pl.Transient != "" && !n.diskAttached(pl.Transient):
 		return fmt.Sprintf("its transient disk %s is not attached", n.diskTitle(pl.Transient))
 	default:
-		o := s.observed(pl.ID, at)
+		o := s.findPlacement(pl.ID, at)
 		switch {
 		case o == nil:
 			return "the agent does not report it"
 		case o.Outdated:
 			return "its agent has not probed it since the last apply; if this persists, update muster-host"
 		case !o.Healthy:
-			return "it is unhealthy" + because(o.Reason)
+			return "it is unhealthy" + reasonSuffix(o.Reason)
 		}
-		return "it has not caught up" + because(o.Reason)
+		return "it has not caught up" + reasonSuffix(o.Reason)
 	}
 }
 
 // lagReason explains why the agent has not reconciled the given generation.
-func (n *node) behind(generation int64) string {
+func (n *node) lagReason(generation int64) string {
 	switch s := n.seen(); {
-	case n.held():
+	case n.isFrozen():
 		return "its node's registration is not approved, so it gets no declarations"
 	case s == nil:
 		return "the agent has not reported yet"
@@ -195,7 +195,7 @@ func (n *node) behind(generation int64) string {
 	}
 }
 
-func because(reason string) string {
+func reasonSuffix(reason string) string {
 	if reason == "" {
 		return ""
 	}
@@ -204,7 +204,7 @@ func because(reason string) string {
 
 // nextID returns the next ID from the node's own stream: a version 8 UUID (RFC 9562,
 // section 5.8).
-func (n *node) draw(seed uint64) string {
+func (n *node) nextID(seed uint64) string {
 	n.now.IDCounter++
 	b := binary.BigEndian.AppendUint64(nil, seed)
 	b = binary.BigEndian.AppendUint64(b, uint64(n.now.IDCounter))

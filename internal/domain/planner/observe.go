@@ -113,7 +113,7 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 				declared[ref] = true
 			}
 			if seen, any := o.up(p, now, besides); any {
-				if r.Checked(p) {
+				if r.HasHealthCheck(p) {
 					o.checked(&seen, p.Since)
 				}
 				all = append(all, seen)
@@ -145,22 +145,22 @@ func (o *observer) up(p *api.BlueprintPlacement, now, besides []resource.Ref) (s
 	for _, ref := range now {
 		own, l := o.owned[ref], o.lines[ref]
 		any = any || own != nil || l != nil
-		why := ""
+		reason := ""
 		switch {
 		case l != nil && l.LetGo():
-			why = fmt.Sprintf("its host has let go of %s", ref)
+			reason = fmt.Sprintf("its host has let go of %s", ref)
 		case l != nil && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged:
-			why = fmt.Sprintf("%s is %s%s", ref, l.Outcome, because(l.Reason))
+			reason = fmt.Sprintf("%s is %s%s", ref, l.Outcome, reasonSuffix(l.Reason))
 		case l != nil:
 		case own == nil:
-			why = fmt.Sprintf("its host says nothing of %s", ref)
+			reason = fmt.Sprintf("its host says nothing of %s", ref)
 		case own.Begun:
-			why = fmt.Sprintf("its host has begun to make %s, and has not said that it is there", ref)
+			reason = fmt.Sprintf("its host has begun to make %s, and has not said that it is there", ref)
 		case own.Conflict:
-			why = fmt.Sprintf("%s is not as declared, and nobody has said which of the two it shall be", ref)
+			reason = fmt.Sprintf("%s is not as declared, and nobody has said which of the two it shall be", ref)
 		}
 		if seen.Reason == "" {
-			seen.Reason = why
+			seen.Reason = reason
 		}
 	}
 	seen.Healthy = any && seen.Reason == ""

@@ -15,7 +15,7 @@ import (
 
 // observedFixture returns a one-node blueprint. web-1 and web-2 are declared since
 // generations 5 and 7, web-3 is removed as of 7, and web-4 is already gone.
-func observed(t *testing.T) *blueprint.Renderer {
+func observedFixture(t *testing.T) *blueprint.Renderer {
 	t.Helper()
 	m, err := module.Parse("web", []byte(`
 module: web
@@ -41,7 +41,7 @@ func webPlacement(n int, state api.PlacementState, since, asOf int64, ready bool
 }
 
 // parseReport parses a report in the form "7 timer: ok file:/a, failed file:/b reason".
-func saidReport(t *testing.T, text string) *resource.Report {
+func parseReport(t *testing.T, text string) *resource.Report {
 	t.Helper()
 	if text == "" {
 		return nil
@@ -110,7 +110,7 @@ func TestObserve(t *testing.T) {
 		{name: "created locally", holds: 7, report: "7 timer:", owned: all + " local:file:/etc/web-3", wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			h := planner.Heard{Holds: c.holds, Report: saidReport(t, c.report)}
+			h := planner.Heard{Holds: c.holds, Report: parseReport(t, c.report)}
 			for _, word := range strings.Fields(c.owned) {
 				o := resource.Owned{Ref: resource.Ref(word)}
 				for mark, set := range map[string]*bool{"begun:": &o.Begun, "conflict:": &o.Conflict, "local:": &o.Local} {
@@ -120,7 +120,7 @@ func TestObserve(t *testing.T) {
 				}
 				h.Owned = append(h.Owned, o)
 			}
-			s := planner.Observe(observed(t), "n", h)
+			s := planner.Observe(observedFixture(t), "n", h)
 			if s.Holds != c.wantHolds || s.Reconciled != c.reconciled {
 				t.Errorf("received %d, reconciled %d, want %d and %d", s.Holds, s.Reconciled, c.wantHolds, c.reconciled)
 			}
@@ -154,12 +154,12 @@ func TestObserveDisks(t *testing.T) {
 		}
 		return resource.Owned{Ref: r.Ref(), Applied: is}
 	}
-	s := planner.Observe(observed(t), "n", planner.Heard{Disks: []string{"d1", "d2"}, Owned: []resource.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
+	s := planner.Observe(observedFixture(t), "n", planner.Heard{Disks: []string{"d1", "d2"}, Owned: []resource.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
 	want := []planner.SeenDisk{{ID: "d1"}, {ID: "d2", InUse: true}}
 	if !slices.Equal(s.Disks, want) {
 		t.Errorf("got %v, want %v", s.Disks, want)
 	}
-	if s := planner.Observe(observed(t), "unknown", planner.Heard{Holds: 3}); s.Holds != 3 || s.Placements != nil {
+	if s := planner.Observe(observedFixture(t), "unknown", planner.Heard{Holds: 3}); s.Holds != 3 || s.Placements != nil {
 		t.Errorf("node not in the blueprint: %+v", s)
 	}
 }
@@ -183,7 +183,7 @@ func TestObserveHealth(t *testing.T) {
 		{"it is down", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
 		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed"}},
 	} {
-		s := planner.Observe(r, "n", planner.Heard{Report: saidReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
+		s := planner.Observe(r, "n", planner.Heard{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
 		if len(s.Placements) != 1 || s.Placements[0] != c.want {
 			t.Errorf("%s: %+v", c.name, s.Placements)
 		}

@@ -32,10 +32,10 @@ func TestPathsOfTwoModules(t *testing.T) {
 		f.add("n1", 0, "")
 		f.converge()
 		if got := len(f.where("a")) + len(f.where("b")); (got == 1) != c.apart || got == 0 {
-			t.Errorf("%s: %d of the two modules were placed: %s", c.what, got, f.said())
+			t.Errorf("%s: %d of the two modules were placed: %s", c.what, got, f.lastReport())
 		}
-		if c.apart && !strings.Contains(f.said(), "running a module with a conflicting resource or port") {
-			t.Errorf("%s: the report gives no reason: %s", c.what, f.said())
+		if c.apart && !strings.Contains(f.lastReport(), "running a module with a conflicting resource or port") {
+			t.Errorf("%s: the report gives no reason: %s", c.what, f.lastReport())
 		}
 		d, err := blueprint.NewRenderer(f.target).Declaration("n1")
 		if err == nil {

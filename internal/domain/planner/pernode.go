@@ -9,22 +9,22 @@ import (
 )
 
 // removeUnwanted removes the placements of modules that are no longer desired.
-func (p *plan) endUnwanted() {
+func (p *plan) removeUnwanted() {
 	var names []string
-	for name, k := range p.kinds {
-		if k.want == nil && len(k.all) > 0 {
+	for name, k := range p.moduleStates {
+		if k.desired == nil && len(k.all) > 0 {
 			names = append(names, name)
 		}
 	}
 	slices.Sort(names)
 	for _, name := range names {
 		if by := p.neededBy(name); by != "" {
-			p.refuse(line{module: name}, "cannot remove module %s: %s depends on it; remove that module first", name, by)
+			p.reportRefusal(subject{module: name}, "cannot remove module %s: %s depends on it; remove that module first", name, by)
 			continue
 		}
-		for _, r := range p.kinds[name].all {
-			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.keeps.what < keepsAll {
-				p.take(p.kinds[name], r, api.PlacementRemoved, "its module is no longer desired")
+		for _, r := range p.moduleStates[name].all {
+			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements {
+				p.removePlacement(p.moduleStates[name], r, api.PlacementRemoved, "its module is no longer desired")
 			}
 		}
 	}
@@ -33,7 +33,7 @@ func (p *plan) endUnwanted() {
 // neededBy returns a desired module that depends on the named one, or "".
 func (p *plan) neededBy(name string) string {
 	for _, k := range p.order {
-		if k.want != nil && slices.Contains(k.want.After, name) {
+		if k.desired != nil && slices.Contains(k.desired.After, name) {
 			return k.name
 		}
 	}
@@ -41,18 +41,18 @@ func (p *plan) neededBy(name string) string {
 }
 
 // removePlacement ends a placement deliberately and reports the reason.
-func (p *plan) take(k *kind, r ref, state api.PlacementState, why string) {
+func (p *plan) removePlacement(k *moduleState, r ref, state api.PlacementState, reason string) {
 	n, pl := p.at(r)
 	if n.up[r.at] {
 		k.available--
 	}
-	p.did(n.of(pl), "%s on %s is removed: %s", pl.Name, n.title(), why)
-	p.end(n, r.at, state)
+	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
+	p.endPlacement(n, r.at, state)
 }
 
 // minimumBlocks returns a reason if stopping the placement would take its module below
 // its minimum, and "" otherwise.
-func (p *plan) spared(k *kind, r ref) string {
+func (p *plan) minimumBlocks(k *moduleState, r ref) string {
 	n, pl := p.at(r)
 	others := k.available
 	if n.up[r.at] {
@@ -60,61 +60,61 @@ func (p *plan) spared(k *kind, r ref) string {
 	} else if !n.mayServe(pl, r.at) {
 		return ""
 	}
-	if k.want == nil || others >= k.want.Minimum() {
+	if k.desired == nil || others >= k.desired.Minimum() {
 		return ""
 	}
-	return fmt.Sprintf("%[2]s has %[1]d available and needs at least %[3]d", k.available, k.name, k.want.Minimum())
+	return fmt.Sprintf("%[2]s has %[1]d available and needs at least %[3]d", k.available, k.name, k.desired.Minimum())
 }
 
 // placeEverywhere plans the modules of the given kind that run on each node or each
 // disk.
-func (p *plan) eachPlace(kind api.PlacementKind) {
+func (p *plan) placeEverywhere(kind api.PlacementKind) {
 	for _, k := range p.order {
-		if k.want != nil && len(k.want.Place.Pinned) == 0 && k.want.Place.Replicas == 0 && kindOf(k.want) == kind {
-			p.each(k)
+		if k.desired != nil && len(k.desired.Place.Pinned) == 0 && k.desired.Place.Replicas == 0 && kindOf(k.desired) == kind {
+			p.placeOnAllNodes(k)
 		}
 	}
 }
 
-func (p *plan) each(k *kind) {
+func (p *plan) placeOnAllNodes(k *moduleState) {
 	next, was := 0, k.all // sorted by node, except for the placements created below
 	for i := range p.nodes {
 		from := next
 		for next < len(was) && was[next].node == i {
 			next++
 		}
-		p.eachOn(k, i, was[from:next])
+		p.placeOnNode(k, i, was[from:next])
 	}
-	p.nowhere(k)
+	p.reportNoFit(k)
 }
 
 // reportNoFit reports a module that has no placement and fits no node. If some node
 // fits, the module was placed or the reason is already in the report.
-func (p *plan) nowhere(k *kind) {
+func (p *plan) reportNoFit(k *moduleState) {
 	if slices.ContainsFunc(k.all, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
 		return
 	}
 	for i := range p.nodes {
-		if p.unfitting(&p.nodes[i], k.want) == "" {
+		if p.misfitReason(&p.nodes[i], k.desired) == "" {
 			return
 		}
 	}
-	p.refuse(line{module: k.name}, "cannot place %s: %s", k.name, p.tally(func(i int) string { return p.unfitting(&p.nodes[i], k.want) }))
+	p.reportRefusal(subject{module: k.name}, "cannot place %s: %s", k.name, p.summarizeRejections(func(i int) string { return p.misfitReason(&p.nodes[i], k.desired) }))
 }
 
 // misfitReason returns why a per-node or per-disk module does not fit node n, or "" if
 // it does.
-func (p *plan) unfitting(n *node, m *module.Module) string {
-	if why := n.mayHold(kindOf(m)); why != "" {
-		return why
+func (p *plan) misfitReason(n *node, m *module.Module) string {
+	if reason := n.ineligibleReason(kindOf(m)); reason != "" {
+		return reason
 	}
-	if why := p.lacks(n, m); why != "" || !m.Place.EachDisk {
-		return why
+	if reason := p.unmetRequirement(n, m); reason != "" || !m.Place.EachDisk {
+		return reason
 	}
 	usable := false
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]
-		if !n.usable(d) {
+		if !n.diskUsable(d) {
 			continue
 		}
 		if usable = true; module.Selects(m.Place.WhereDisk, d.Labels) {
@@ -128,13 +128,13 @@ func (p *plan) unfitting(n *node, m *module.Module) string {
 }
 
 // placeOnNode plans a per-node or per-disk module on node i.
-func (p *plan) eachOn(k *kind, i int, there []ref) {
-	n, m := &p.nodes[i], k.want
-	if n.leftAlone() || n.gone() {
+func (p *plan) placeOnNode(k *moduleState, i int, there []ref) {
+	n, m := &p.nodes[i], k.desired
+	if n.keepsPlacements() || n.isGone() {
 		return
 	}
 	if !m.Place.EachDisk {
-		p.onePlace(k, i, "", there)
+		p.reconcileSlot(k, i, "", there)
 		return
 	}
 	for d := range n.in.Disks {
@@ -145,18 +145,18 @@ func (p *plan) eachOn(k *kind, i int, there []ref) {
 				here = append(here, r)
 			}
 		}
-		switch absent := disk.Policy == api.DiskPolicyInService && disk.State == api.DiskInService && !disk.Member && n.in.Seen != nil && !n.there(disk.ID); {
-		case len(here) > 0 || n.usable(disk):
-			p.onePlace(k, i, disk.ID, here)
-		case absent && n.mayHold(kindOf(m)) == "":
-			p.wait(line{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
+		switch absent := disk.Policy == api.DiskPolicyInService && disk.State == api.DiskInService && !disk.Member && n.in.Seen != nil && !n.diskAttached(disk.ID); {
+		case len(here) > 0 || n.diskUsable(disk):
+			p.reconcileSlot(k, i, disk.ID, here)
+		case absent && n.ineligibleReason(kindOf(m)) == "":
+			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
 		}
 	}
 }
 
 // reconcileSlot plans a module's single placement on a node, or on one of its disks.
-func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
-	n, m := &p.nodes[i], k.want
+func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
+	n, m := &p.nodes[i], k.desired
 	selected := module.Selects(m.Place.Where, n.in.Labels)
 	if d := n.disk(disk); d != nil {
 		selected = selected && module.Selects(m.Place.WhereDisk, d.Labels)
@@ -169,101 +169,101 @@ func (p *plan) onePlace(k *kind, i int, disk string, there []ref) {
 		case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
 			going = true
 		case !selected:
-			if why := p.spared(k, r); why != "" {
-				p.wait(n.of(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), why)
+			if reason := p.minimumBlocks(k, r); reason != "" {
+				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			} else {
-				p.take(k, r, api.PlacementRemoved, "the labels no longer match")
+				p.removePlacement(k, r, api.PlacementRemoved, "the labels no longer match")
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).released(): // no point in restarting it just to remove it
-			p.take(k, r, api.PlacementRemoved, "its disk is being removed")
+		case pl.Held && n.disk(pl.Disk).isReleased(): // no point in restarting it just to remove it
+			p.removePlacement(k, r, api.PlacementRemoved, "its disk is being removed")
 			return
 		default:
 			if pl.Held {
-				p.comeBack(k, r)
+				p.startHeld(k, r)
 			}
 			return
 		}
 	}
 	if selected && !going {
-		p.begin(k, i, disk)
+		p.placeNew(k, i, disk)
 	}
 }
 
 // startHeld declares a held placement, such as one that was stopped while its node was
 // quiesced. It reports whether it did.
-func (p *plan) comeBack(k *kind, r ref) bool {
+func (p *plan) startHeld(k *moduleState, r ref) bool {
 	n, _ := p.at(r)
-	if n.held() || n.leftAlone() || n.keeps.modules[k.name] || n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove {
+	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove {
 		return false
 	}
-	pl := n.edit(r.at)
-	pl.Held, pl.AsOf, pl.Ready, pl.Version, pl.Since = false, 0, false, k.want.Version, n.tell()
-	k.move(r.node)
-	p.did(n.of(pl), "%s is starting on %s", pl.Name, n.title())
+	pl := n.editPlacement(r.at)
+	pl.Held, pl.AsOf, pl.Ready, pl.Version, pl.Since = false, 0, false, k.desired.Version, n.bumpGeneration()
+	k.markChanged(r.node)
+	p.reportDone(n.subjectOf(pl), "%s is starting on %s", pl.Name, n.title())
 	return true
 }
 
 // placeNew places a module on a node or disk for the first time.
-func (p *plan) begin(k *kind, i int, disk string) {
-	n, m := &p.nodes[i], k.want
+func (p *plan) placeNew(k *moduleState, i int, disk string) {
+	n, m := &p.nodes[i], k.desired
 	d := n.disk(disk)
-	if p.no.modules[k.name] || n.mayHold(kindOf(m)) != "" || p.lacks(n, m) != "" || d != nil && !n.usable(d) {
+	if p.invalid.modules[k.name] || n.ineligibleReason(kindOf(m)) != "" || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
 		return
 	}
-	at := line{node: n.now.ID, disk: disk, module: k.name}
+	at := subject{node: n.now.ID, disk: disk, module: k.name}
 	if kindOf(m) == api.PlacementPerDisk {
-		if why := p.notInitialized(n); why != "" {
-			p.wait(at, "%s is pending on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), why)
+		if reason := p.notInitialized(n); reason != "" {
+			p.reportWait(at, "%s is pending on disk %s of %s: %s", k.name, n.diskTitle(disk), n.title(), reason)
 			return
 		}
 	}
-	if p.comesAfter(m, at, k.name+" on "+n.title()) {
+	if p.blockedByDependency(m, at, k.name+" on "+n.title()) {
 		return
 	}
-	p.room()
-	why := p.full(n, m)
-	if why == "" && d != nil {
-		if free, _ := p.diskRoom(n, d); free < m.Asks.DurableMiB {
-			why = "short of space on disk " + d.title()
+	p.computeCapacity()
+	reason := p.capacityShortfall(n, m)
+	if reason == "" && d != nil {
+		if free, _ := p.diskUsage(n, d); free < m.Asks.DurableMiB {
+			reason = "short of space on disk " + d.title()
 		}
 	}
-	if why != "" {
-		p.refuse(at, "cannot place %s on %s: node is %s", k.name, n.title(), why)
+	if reason != "" {
+		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), reason)
 		return
 	}
-	pl := p.create(i, k, api.BlueprintPlacement{Disk: disk})
+	pl := p.createPlacement(i, k, api.BlueprintPlacement{Disk: disk})
 	where := n.title()
 	if disk != "" {
 		where += ", disk " + n.diskTitle(disk)
 	}
-	p.did(n.of(pl), "%s is scheduled on %s: %s runs %s", pl.Name, where, k.name, place(m))
+	p.reportDone(n.subjectOf(pl), "%s is scheduled on %s: %s runs %s", pl.Name, where, k.name, describePlacement(m))
 }
 
 // activateNodes puts nodes in service once all their base modules are up, and after
 // they are resumed.
-func (p *plan) beginService() {
+func (p *plan) activateNodes() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.in == nil || n.gone() {
+		if n.in == nil || n.isGone() {
 			continue
 		}
 		switch {
 		case n.now.State == api.NodeQuiesced && (n.in.Policy == api.PolicyInService || n.in.Policy == api.PolicyNoProvision):
 			n.now.State, n.changed = api.NodeInService, true
-			p.did(line{node: n.now.ID}, "node %s is back in service", n.title())
+			p.reportDone(subject{node: n.now.ID}, "node %s is back in service", n.title())
 		case n.now.State != api.NodeInitializing:
 		default:
-			if why := p.notInitialized(n); why != "" {
-				p.wait(line{node: n.now.ID}, "node %s is not in service yet: %s", n.title(), why)
+			if reason := p.notInitialized(n); reason != "" {
+				p.reportWait(subject{node: n.now.ID}, "node %s is not in service yet: %s", n.title(), reason)
 				continue
 			}
 			n.now.State, n.changed = api.NodeInService, true
-			why := "all base modules are up"
-			if n.in.ByHand {
-				why = "its inventory has arrived and it is manually managed"
+			reason := "all base modules are up"
+			if n.in.Manual {
+				reason = "its inventory has arrived and it is manually managed"
 			}
-			p.did(line{node: n.now.ID}, "node %s is in service: %s", n.title(), why)
+			p.reportDone(subject{node: n.now.ID}, "node %s is in service: %s", n.title(), reason)
 		}
 	}
 }
@@ -273,16 +273,16 @@ func (p *plan) notInitialized(n *node) string {
 	switch {
 	case n.now.State != api.NodeInitializing:
 		return ""
-	case n.held():
+	case n.isFrozen():
 		return "its registration is " + string(n.in.Registration)
 	case n.in.Seen == nil:
 		return "its agent has not reported yet"
 	}
-	if n.in.ByHand {
+	if n.in.Manual {
 		return "" // base modules do not apply to manually managed nodes
 	}
 	for _, k := range p.order {
-		if k.want == nil || !k.want.Base || p.lacks(n, k.want) != "" && !n.keeps.modules[k.name] {
+		if k.desired == nil || !k.desired.Base || p.unmetRequirement(n, k.desired) != "" && !n.fallback.modules[k.name] {
 			continue
 		}
 		if !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
@@ -298,49 +298,49 @@ func (p *plan) notInitialized(n *node) string {
 }
 
 // placePinned plans the modules that are pinned to specific nodes.
-func (p *plan) pinned() {
+func (p *plan) placePinned() {
 	for _, k := range p.order {
-		if k.want == nil || len(k.want.Place.Pinned) == 0 {
+		if k.desired == nil || len(k.desired.Place.Pinned) == 0 {
 			continue
 		}
 		there := map[int][]ref{}
 		for _, r := range k.all {
 			there[r.node] = append(there[r.node], r)
 		}
-		for _, id := range k.want.Place.Pinned {
+		for _, id := range k.desired.Place.Pinned {
 			i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int { return compareID(n.now.ID, id) })
-			if !found || p.nodes[i].in == nil || p.nodes[i].gone() {
-				p.refuse(line{node: id, module: k.name}, "%s is pinned to node %s, which is not in the fleet", k.name, id)
+			if !found || p.nodes[i].in == nil || p.nodes[i].isGone() {
+				p.reportRefusal(subject{node: id, module: k.name}, "%s is pinned to node %s, which is not in the fleet", k.name, id)
 				continue
 			}
-			p.pinnedOn(k, i, there[i])
+			p.placePinnedOnNode(k, i, there[i])
 		}
 		for _, r := range slices.Clone(k.all) {
 			n, pl := p.at(r)
-			if (pl.Declared() || pl.Held) && n.keeps.what < keepsAll && !slices.Contains(k.want.Place.Pinned, n.now.ID) {
-				if why := p.spared(k, r); why != "" {
-					p.wait(n.of(pl), "%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), why)
+			if (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !slices.Contains(k.desired.Place.Pinned, n.now.ID) {
+				if reason := p.minimumBlocks(k, r); reason != "" {
+					p.reportWait(n.subjectOf(pl), "%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 					continue
 				}
-				p.take(k, r, api.PlacementRemoved, "it is no longer pinned there")
+				p.removePlacement(k, r, api.PlacementRemoved, "it is no longer pinned there")
 			}
 		}
 	}
 }
 
-func (p *plan) pinnedOn(k *kind, i int, there []ref) {
+func (p *plan) placePinnedOnNode(k *moduleState, i int, there []ref) {
 	n := &p.nodes[i]
 	if !slices.ContainsFunc(there, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
-		if why := n.mayHold(api.PlacementService); why != "" {
-			p.refuse(line{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), why)
+		if reason := n.ineligibleReason(api.PlacementService); reason != "" {
+			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
 			return
-		} else if why := p.lacks(n, k.want); why != "" {
-			p.refuse(line{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), why)
+		} else if reason := p.unmetRequirement(n, k.desired); reason != "" {
+			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
 			return
 		}
 	}
-	if !n.leftAlone() {
-		p.onePlace(k, i, "", there)
+	if !n.keepsPlacements() {
+		p.reconcileSlot(k, i, "", there)
 	}
 }
 

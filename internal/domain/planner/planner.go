@@ -28,46 +28,46 @@ func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(i
 
 // planOnce runs every planning step. found reports whether it discovered new invalid
 // declarations.
-func once(in *Input, no *unsaid) (b api.Blueprint, report api.PlanReport, found bool) {
-	p := &plan{in: in, no: no, kinds: map[string]*kind{}, defs: map[key]*module.Module{}}
-	p.modules()
-	p.nodesIn()
+func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
+	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: map[key]*module.Module{}}
+	p.loadModules()
+	p.loadNodes()
 	for i := range p.nodes {
-		p.handed(&p.nodes[i])
-		p.confirm(&p.nodes[i])
-		p.expunge(&p.nodes[i])
+		p.noteManual(&p.nodes[i])
+		p.confirmProgress(&p.nodes[i])
+		p.handleExpunged(&p.nodes[i])
 	}
-	p.index()
-	p.disputed()
-	p.endUnwanted()
-	p.eachPlace(api.PlacementBase)
-	p.beginService()
-	p.eachPlace(api.PlacementPerDisk)
-	p.eachPlace(api.PlacementPerNode)
-	p.pinned()
-	p.services()
+	p.indexPlacements()
+	p.noteDisputed()
+	p.removeUnwanted()
+	p.placeEverywhere(api.PlacementBase)
+	p.activateNodes()
+	p.placeEverywhere(api.PlacementPerDisk)
+	p.placeEverywhere(api.PlacementPerNode)
+	p.placePinned()
+	p.placeReplicas()
 	for i := range p.nodes {
 		p.quiesce(i)
-		p.remove(i)
-		p.disks(i)
+		p.removeNode(i)
+		p.removeDisks(i)
 	}
-	p.updates()
+	p.rollOut()
 	b, report = p.finish()
-	return b, report, p.findUnsaid(&b)
+	return b, report, p.findInvalid(&b)
 }
 
 type plan struct {
-	in     *Input
-	no     *unsaid
-	nodes  []node
-	kinds  map[string]*kind
-	order  []*kind // dependencies first
-	defs   map[key]*module.Module
-	report api.PlanReport
+	in           *Input
+	invalid      *invalidDeclarations
+	nodes        []node
+	moduleStates map[string]*moduleState
+	order        []*moduleState // dependencies first
+	defs         map[key]*module.Module
+	report       api.PlanReport
 
-	dropped   bool                       // a node of the parent was dropped
-	roomMade  bool                       // each node's free and total are computed
-	conflicts map[string]map[string]bool // pairs of modules that cannot share a node
+	dropped          bool                       // a node of the parent was dropped
+	capacityComputed bool                       // each node's free and total are computed
+	conflicts        map[string]map[string]bool // pairs of modules that cannot share a node
 }
 
 type key struct {
@@ -77,22 +77,22 @@ type key struct {
 
 // A node is the working state of one node during planning.
 type node struct {
-	index   int
-	in      *Node // nil if the node is not in the database
-	now     api.BlueprintNode
-	own     bool // now.Placements has been copied and may be modified
-	changed bool // now differs from the parent
-	keeps   keeping
-	told    int64  // the new generation, or 0 if the declaration is unchanged
-	up      []bool // availability of each placement
-	free    module.Capacity
-	total   int // number of placements that use capacity
+	index         int
+	in            *Node // nil if the node is not in the database
+	now           api.BlueprintNode
+	copied        bool // now.Placements has been copied and may be modified
+	changed       bool // now differs from the parent
+	fallback      fallback
+	newGeneration int64  // the new generation, or 0 if the declaration is unchanged
+	up            []bool // availability of each placement
+	free          module.Capacity
+	total         int // number of placements that use capacity
 }
 
 // A moduleState is a module and all its placements during planning.
-type kind struct {
+type moduleState struct {
 	name      string
-	want      *module.Module // desired version, or nil if the module is no longer desired
+	desired   *module.Module // desired version, or nil if the module is no longer desired
 	all       []ref
 	available int
 	moved     moved        // where the module's membership changed
@@ -109,7 +109,7 @@ const (
 	several moved = -2
 )
 
-func (k *kind) move(node int) {
+func (k *moduleState) markChanged(node int) {
 	if k.moved == nowhere {
 		k.moved = moved(node)
 	} else if k.moved != moved(node) {
@@ -126,7 +126,7 @@ func (p *plan) at(r ref) (*node, *api.BlueprintPlacement) {
 }
 
 // loadModules loads the desired modules and rejects invalid ones.
-func (p *plan) modules() {
+func (p *plan) loadModules() {
 	if b := p.in.Parent; b != nil {
 		for i := range b.Modules {
 			p.defs[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
@@ -136,10 +136,10 @@ func (p *plan) modules() {
 	slices.SortStableFunc(wanted, func(a, b module.Module) int { return strings.Compare(a.Name, b.Name) })
 	for i := range wanted {
 		m := &wanted[i]
-		if why := p.unfit(m); why != "" {
-			p.refuse(line{module: m.Name}, "module %s version %d: %s", m.Name, m.Version, why)
-			if p.kinds[m.Name] == nil {
-				p.kind(m.Name).want = p.newest(m.Name)
+		if reason := p.validateModule(m); reason != "" {
+			p.reportRefusal(subject{module: m.Name}, "module %s version %d: %s", m.Name, m.Version, reason)
+			if p.moduleStates[m.Name] == nil {
+				p.moduleState(m.Name).desired = p.newestVersion(m.Name)
 			}
 			continue
 		}
@@ -147,17 +147,17 @@ func (p *plan) modules() {
 		if p.defs[k] == nil {
 			p.defs[k] = m
 		}
-		p.kind(m.Name).want = p.defs[k]
-		if p.no.modules[m.Name] {
-			p.refuse(line{module: m.Name}, "module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out", m.Name, m.Version)
+		p.moduleState(m.Name).desired = p.defs[k]
+		if p.invalid.modules[m.Name] {
+			p.reportRefusal(subject{module: m.Name}, "module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out", m.Name, m.Version)
 		}
 	}
-	p.inOrder()
+	p.sortModules()
 }
 
 // newestVersion returns the newest known version of a module, which stays in use if the
 // desired one is rejected.
-func (p *plan) newest(name string) (m *module.Module) {
+func (p *plan) newestVersion(name string) (m *module.Module) {
 	for k, d := range p.defs {
 		if k.name == name && (m == nil || d.Version > m.Version) {
 			m = d
@@ -166,8 +166,8 @@ func (p *plan) newest(name string) (m *module.Module) {
 	return m
 }
 
-func (p *plan) unfit(m *module.Module) string {
-	if p.kinds[m.Name] != nil {
+func (p *plan) validateModule(m *module.Module) string {
+	if p.moduleStates[m.Name] != nil {
 		return "it is listed twice"
 	}
 	if d := p.defs[key{m.Name, m.Version}]; d != nil && !d.Equal(m) {
@@ -178,8 +178,8 @@ func (p *plan) unfit(m *module.Module) string {
 	if errs := m.Check(); len(errs) > 0 {
 		return errs[0].Error()
 	}
-	if old := p.newest(m.Name); old != nil && place(old) != place(m) {
-		return fmt.Sprintf("version %d runs %s, but this one runs %s; use a different module name", old.Version, place(old), place(m))
+	if old := p.newestVersion(m.Name); old != nil && describePlacement(old) != describePlacement(m) {
+		return fmt.Sprintf("version %d runs %s, but this one runs %s; use a different module name", old.Version, describePlacement(old), describePlacement(m))
 	} else if old != nil && old.Ports.String() != m.Ports.String() {
 		return fmt.Sprintf("version %d has %s, but this one has %s; existing placements keep their ports, so use a different module name", old.Version, old.Ports, m.Ports)
 	}
@@ -187,7 +187,7 @@ func (p *plan) unfit(m *module.Module) string {
 }
 
 // describePlacement describes where a module runs.
-func place(m *module.Module) string {
+func describePlacement(m *module.Module) string {
 	switch {
 	case m.Base:
 		return "on every node as a base module"
@@ -202,43 +202,43 @@ func place(m *module.Module) string {
 }
 
 // sortModules orders the modules so that dependencies come first, and reports cycles.
-func (p *plan) inOrder() {
+func (p *plan) sortModules() {
 	const visiting, done = 1, 2
 	state := map[string]int{}
-	var visit func(k *kind) bool
-	visit = func(k *kind) bool {
+	var visit func(k *moduleState) bool
+	visit = func(k *moduleState) bool {
 		if state[k.name] != 0 {
 			return state[k.name] == done
 		}
 		state[k.name] = visiting
 		round := false
-		if k.want != nil {
-			for _, before := range k.want.After {
-				if o := p.kinds[before]; o != nil && !visit(o) {
+		if k.desired != nil {
+			for _, before := range k.desired.After {
+				if o := p.moduleStates[before]; o != nil && !visit(o) {
 					round = true
 				}
 			}
 		}
 		if round {
-			p.refuse(line{module: k.name}, "module %s is left unchanged: it has a dependency cycle through %s", k.name, strings.Join(k.want.After, ", "))
+			p.reportRefusal(subject{module: k.name}, "module %s is left unchanged: it has a dependency cycle through %s", k.name, strings.Join(k.desired.After, ", "))
 		} else {
 			p.order = append(p.order, k)
 		}
 		state[k.name] = done
 		return true
 	}
-	names := make([]string, 0, len(p.kinds))
-	for name := range p.kinds {
+	names := make([]string, 0, len(p.moduleStates))
+	for name := range p.moduleStates {
 		names = append(names, name)
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		visit(p.kinds[name])
+		visit(p.moduleStates[name])
 	}
 }
 
 // loadNodes merges the parent's nodes with the input's, by ID.
-func (p *plan) nodesIn() {
+func (p *plan) loadNodes() {
 	in := p.in.Nodes
 	for i := 1; i < len(in); i++ { // use indexes: a Node is expensive to copy
 		if in[i-1].ID > in[i].ID {
@@ -255,16 +255,16 @@ func (p *plan) nodesIn() {
 	for i, k := 0, 0; i < len(was) || k < len(in); {
 		switch {
 		case k > 0 && k < len(in) && in[k].ID == in[k-1].ID:
-			p.refuse(line{node: in[k].ID}, "node %s appears twice in the database; ignoring the second", in[k].ID)
+			p.reportRefusal(subject{node: in[k].ID}, "node %s appears twice in the database; ignoring the second", in[k].ID)
 			k++
 		case k == len(in) || i < len(was) && was[i].ID < in[k].ID:
-			p.missing(&was[i])
+			p.loadMissingNode(&was[i])
 			i++
 		case i == len(was) || was[i].ID > in[k].ID:
-			p.comesIn(&in[k])
+			p.loadNewNode(&in[k])
 			k++
 		default:
-			p.known(&was[i], &in[k])
+			p.loadKnownNode(&was[i], &in[k])
 			i, k = i+1, k+1
 		}
 	}
@@ -272,65 +272,65 @@ func (p *plan) nodesIn() {
 
 // loadMissingNode keeps a node that is in the parent but not in the database. Its
 // absence is not a request to remove it.
-func (p *plan) missing(was *api.BlueprintNode) {
-	if was.State == api.NodeDecommissioned && !p.holdsAny(was) {
+func (p *plan) loadMissingNode(was *api.BlueprintNode) {
+	if was.State == api.NodeDecommissioned && !p.needsCleanup(was) {
 		p.dropped = true
-		p.did(line{node: was.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(was.ID, was.Hostname, ""))
+		p.reportDone(subject{node: was.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(was.ID, was.Hostname, ""))
 		return
 	}
 	p.nodes = append(p.nodes, node{index: len(p.nodes), now: *was})
-	p.note(line{node: was.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged", api.NodeTitle(was.ID, was.Hostname, ""))
+	p.reportNote(subject{node: was.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged", api.NodeTitle(was.ID, was.Hostname, ""))
 }
 
 // needsCleanup reports whether the node has a placement that is not cleaned up yet.
-func (p *plan) holdsAny(was *api.BlueprintNode) bool {
+func (p *plan) needsCleanup(was *api.BlueprintNode) bool {
 	return slices.ContainsFunc(was.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() || !p.in.Cleaned[pl.ID] })
 }
 
-func (p *plan) comesIn(in *Node) {
+func (p *plan) loadNewNode(in *Node) {
 	if in.State == api.NodeDecommissioned {
 		return
 	}
-	n := node{index: len(p.nodes), in: in, changed: true, keeps: p.no.nodes[in.ID], now: api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, Address: in.Address, State: in.State}}
+	n := node{index: len(p.nodes), in: in, changed: true, fallback: p.invalid.nodes[in.ID], now: api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, Address: in.Address, State: in.State}}
 	p.nodes = append(p.nodes, n)
-	p.did(line{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
-	p.keep(&n)
+	p.reportDone(subject{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
+	p.reportFallback(&n)
 }
 
-func (p *plan) known(was *api.BlueprintNode, in *Node) {
-	if in.State == api.NodeDecommissioned && was.State == api.NodeDecommissioned && !p.holdsAny(was) {
+func (p *plan) loadKnownNode(was *api.BlueprintNode, in *Node) {
+	if in.State == api.NodeDecommissioned && was.State == api.NodeDecommissioned && !p.needsCleanup(was) {
 		p.dropped = true
-		p.did(line{node: in.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
+		p.reportDone(subject{node: in.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
 		return
 	}
-	p.nodes = append(p.nodes, node{index: len(p.nodes), in: in, now: *was, keeps: p.no.nodes[in.ID]})
+	p.nodes = append(p.nodes, node{index: len(p.nodes), in: in, now: *was, fallback: p.invalid.nodes[in.ID]})
 	n := &p.nodes[len(p.nodes)-1]
-	p.keep(n)
-	if !n.leftAlone() && (was.Hostname != in.Hostname || was.Address != in.Address) {
+	p.reportFallback(n)
+	if !n.keepsPlacements() && (was.Hostname != in.Hostname || was.Address != in.Address) {
 		n.now.Hostname, n.now.Address, n.changed = in.Hostname, in.Address, true
-		p.did(line{node: in.ID}, "node %s now has address %s", n.title(), cmp.Or(in.Address, "(none)"))
+		p.reportDone(subject{node: in.ID}, "node %s now has address %s", n.title(), cmp.Or(in.Address, "(none)"))
 	}
 	leaves := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
 	if was.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !leaves {
 		n.now.State, n.changed = in.State, true
-		p.did(line{node: in.ID}, "node %s is %s: its removal was canceled", n.title(), in.State.Describe())
+		p.reportDone(subject{node: in.ID}, "node %s is %s: its removal was canceled", n.title(), in.State.Describe())
 	}
 	if was.State == api.NodeInitializing && (in.State == api.NodeInService || in.State == api.NodeQuiesced) {
 		n.now.State, n.changed = in.State, true
-		p.did(line{node: in.ID}, "node %s is already %s in the database", n.title(), in.State.Describe())
+		p.reportDone(subject{node: in.ID}, "node %s is already %s in the database", n.title(), in.State.Describe())
 	}
 }
 
 // indexPlacements groups the placements by module.
-func (p *plan) index() {
-	var last *kind
+func (p *plan) indexPlacements() {
+	var last *moduleState
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		elsewhere := n.changed && p.readdressed(n)
+		elsewhere := n.changed && p.addressChanged(n)
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
 			if last == nil || last.name != pl.Module {
-				last = p.kind(pl.Module)
+				last = p.moduleState(pl.Module)
 			}
 			if len(last.all) == cap(last.all) { // grow faster than append, which would copy a long list many times
 				last.all = slices.Grow(last.all, 3*len(last.all))
@@ -340,31 +340,31 @@ func (p *plan) index() {
 				last.available++
 			}
 			if elsewhere {
-				last.move(i)
+				last.markChanged(i)
 			}
 		}
 	}
 }
 
 // moduleState returns the state of the named module, creating it if needed.
-func (p *plan) kind(name string) *kind {
-	k := p.kinds[name]
+func (p *plan) moduleState(name string) *moduleState {
+	k := p.moduleStates[name]
 	if k == nil {
-		k = &kind{name: name, moved: nowhere}
-		p.kinds[name] = k
+		k = &moduleState{name: name, moved: nowhere}
+		p.moduleStates[name] = k
 	}
 	return k
 }
 
 // addressChanged reports whether the node's address or hostname differs from the
 // parent.
-func (p *plan) readdressed(n *node) bool {
-	was := p.was(n.now.ID)
+func (p *plan) addressChanged(n *node) bool {
+	was := p.parentNode(n.now.ID)
 	return was != nil && (was.Address != n.now.Address || was.Hostname != n.now.Hostname)
 }
 
 // parentNode returns the node in the parent blueprint, or nil.
-func (p *plan) was(id string) *api.BlueprintNode {
+func (p *plan) parentNode(id string) *api.BlueprintNode {
 	if p.in.Parent == nil {
 		return nil
 	}

@@ -21,7 +21,7 @@ const (
 )
 
 // threeNodeFleet returns a converged fleet of three nodes in three racks.
-func three(t tester, modules ...string) *fleet {
+func threeNodeFleet(t tester, modules ...string) *fleet {
 	f := newFleet(t)
 	for _, m := range append([]string{timeModule}, modules...) {
 		f.want(m)
@@ -33,8 +33,8 @@ func three(t tester, modules ...string) *fleet {
 	return f
 }
 
-func TestFirst(t *testing.T) {
-	f := three(t, webModule, dbModule, diskModule)
+func TestInitialPlacement(t *testing.T) {
+	f := threeNodeFleet(t, webModule, dbModule, diskModule)
 	if got := f.where("db"); !slices.Equal(got, []string{"n1", "n2", "n3"}) {
 		t.Errorf("db is on %v", got)
 	}
@@ -49,37 +49,37 @@ func TestFirst(t *testing.T) {
 			t.Errorf("node %s is %s", n.ID, n.State)
 		}
 	}
-	if f.said() != "" {
-		t.Errorf("converged fleet reports %s", f.said())
+	if f.lastReport() != "" {
+		t.Errorf("converged fleet reports %s", f.lastReport())
 	}
 }
 
 func TestGracefulRemoval(t *testing.T) {
-	f := three(t, webModule, dbModule, diskModule, oneModule)
+	f := threeNodeFleet(t, webModule, dbModule, diskModule, oneModule)
 	f.add("n4", 2, "rack=r1")
 	f.converge()
 	f.node("n1").Policy = api.PolicyGracefulRemove
 	f.converge()
 	if n := f.node("n1"); n.State != api.NodeDecommissioned {
-		t.Errorf("n1 is %s: %s", n.State, f.said())
+		t.Errorf("n1 is %s: %s", n.State, f.lastReport())
 	}
 	if got := f.where("db"); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
 		t.Errorf("db is on %v", got)
 	}
 }
 
-func TestQuiesceAndBack(t *testing.T) {
-	f := three(t, webModule, dbModule, diskModule, oneModule)
+func TestQuiesceAndResume(t *testing.T) {
+	f := threeNodeFleet(t, webModule, dbModule, diskModule, oneModule)
 	before := f.target
 	f.node("n2").Policy = api.PolicyQuiesce
 	f.converge()
 	if n := f.node("n2"); n.State != api.NodeQuiesced {
-		t.Errorf("n2 is %s: %s", n.State, f.said())
+		t.Errorf("n2 is %s: %s", n.State, f.lastReport())
 	}
 	f.node("n2").Policy = api.PolicyInService
 	f.converge()
 	if n := f.node("n2"); n.State != api.NodeInService {
-		t.Errorf("n2 is %s: %s", n.State, f.said())
+		t.Errorf("n2 is %s: %s", n.State, f.lastReport())
 	}
 	if p, q := findPlacement(before, f.on("db", "n2").ID), f.on("db", "n2"); p == nil || q.State != api.PlacementPlaced {
 		t.Errorf("db was not restarted: %+v", q)
@@ -87,7 +87,7 @@ func TestQuiesceAndBack(t *testing.T) {
 }
 
 func TestExpunge(t *testing.T) {
-	f := three(t, webModule, dbModule, diskModule, oneModule)
+	f := threeNodeFleet(t, webModule, dbModule, diskModule, oneModule)
 	f.add("n4", 2, "rack=r1")
 	f.converge()
 	f.node("n1").Policy = api.PolicyExpunged
@@ -96,15 +96,15 @@ func TestExpunge(t *testing.T) {
 		t.Errorf("after one plan db is on %v", got)
 	}
 	f.converge()
-	if f.share("n1") != nil {
-		t.Errorf("n1 is still in the blueprint: %+v", f.share("n1"))
+	if f.targetNode("n1") != nil {
+		t.Errorf("n1 is still in the blueprint: %+v", f.targetNode("n1"))
 	}
 }
 
 // A placement gets the lowest free port of its range and keeps it. Modules with
 // overlapping ranges can share a node, but not with a module whose fixed port is in the
 // range. A node is full when its ports run out.
-func TestOwnPorts(t *testing.T) {
+func TestPortAllocation(t *testing.T) {
 	disks := `{"module":"objects","version":1,"place":{"each_disk":true},"ports":{"from":81,"to":84},"health":{},"resources":[{"file":{"path":"/srv/{{ disk.id }}","template":"{{ placement.port }}"}}]}`
 	web := `{"module":"web","version":VERSION,"place":{"replicas":5},"ports":{"from":80,"to":83},"health":{},"moves":"surge","resources":[{"container":{"name":"{{ placement.name }}","image":"web","ports":[{"container":80}]}}]}`
 	fixed := `{"module":"proxy","version":1,"place":{"each_node":true},"health":{"port":80},"resources":[{"file":{"path":"/srv/proxy"}}]}`
@@ -131,15 +131,15 @@ func TestOwnPorts(t *testing.T) {
 	}
 	f.want(fixed)
 	f.plan()
-	if !strings.Contains(f.said(), "cannot place proxy on n1: node is running a module with a conflicting resource or port") {
-		t.Errorf("%s", f.said())
+	if !strings.Contains(f.lastReport(), "cannot place proxy on n1: node is running a module with a conflicting resource or port") {
+		t.Errorf("%s", f.lastReport())
 	}
 	f.unwant("proxy")
 	other := strings.Replace(strings.Replace(web, "VERSION", "2", 1), `"to":83`, `"to":90`, 1)
 	f.want(other)
 	f.plan()
-	if !strings.Contains(f.said(), "module web version 2: version 1 has ports 80 to 83, but this one has ports 80 to 90; existing placements keep their ports, so use a different module name") {
-		t.Errorf("%s", f.said())
+	if !strings.Contains(f.lastReport(), "module web version 2: version 1 has ports 80 to 83, but this one has ports 80 to 90; existing placements keep their ports, so use a different module name") {
+		t.Errorf("%s", f.lastReport())
 	}
 	f.want(strings.Replace(web, "VERSION", "1", 1))
 	f.add("n3", 1, "")
@@ -154,7 +154,7 @@ func TestOwnPorts(t *testing.T) {
 // A replica is marked first only if no other existed when it was created. The mark is
 // never passed on, but a new first replica appears once all are gone.
 func TestFirstReplica(t *testing.T) {
-	f := three(t, webModule)
+	f := threeNodeFleet(t, webModule)
 	firsts := func() (all []string) {
 		for _, n := range f.target.Nodes {
 			for _, p := range n.Placements {
@@ -186,11 +186,11 @@ func TestFirstReplica(t *testing.T) {
 
 // The plan notes a node whose reported address was rejected.
 func TestDisputedAddress(t *testing.T) {
-	f := three(t)
+	f := threeNodeFleet(t)
 	f.node("n2").Disputed = "reported address 10.0.0.1 is reserved for node n1"
 	f.converge()
-	if want := "note: node n2 uses address 10.0.0.2: reported address 10.0.0.1 is reserved"; !strings.Contains(f.said(), want) {
-		t.Errorf("report: %s", f.said())
+	if want := "note: node n2 uses address 10.0.0.2: reported address 10.0.0.1 is reserved"; !strings.Contains(f.lastReport(), want) {
+		t.Errorf("report: %s", f.lastReport())
 	}
 }
 
@@ -221,20 +221,20 @@ func TestFitsNoNode(t *testing.T) {
 			if err := planner.Assume(&in, api.WhatIf{AddModule: &m}); err != nil {
 				t.Fatal(err)
 			}
-			if d := planner.Dry(in); words(d.Report.Refused) != c.want || words(d.Final.Refused) != c.want {
-				t.Errorf("first report %q, final report %q; want %q", words(d.Report.Refused), words(d.Final.Refused), c.want)
+			if d := planner.Preview(in); joinLines(d.Report.Refused) != c.want || joinLines(d.Final.Refused) != c.want {
+				t.Errorf("first report %q, final report %q; want %q", joinLines(d.Report.Refused), joinLines(d.Final.Refused), c.want)
 			}
 		})
 	}
 	f := newFleet(t)
 	f.want(timeModule)
 	_, report := planner.Plan(f.input())
-	if got, want := words(report.Refused), "cannot place time: the fleet has no nodes"; got != want {
+	if got, want := joinLines(report.Refused), "cannot place time: the fleet has no nodes"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-func words(all []api.PlanLine) string {
+func joinLines(all []api.PlanLine) string {
 	var texts []string
 	for _, l := range all {
 		texts = append(texts, l.Text)

@@ -10,21 +10,21 @@ import (
 )
 
 // maxPreviewSteps limits how far Preview looks ahead.
-const stepsAhead = 24
+const maxPreviewSteps = 24
 
 // Preview returns the changes of the next plan and of the plans that would follow until
 // the fleet converges. It assumes that connected agents apply every declaration and
 // nothing else changes.
-func Dry(in Input) api.PlanPreview {
+func Preview(in Input) api.PlanPreview {
 	b, report := Plan(in)
-	d := api.PlanPreview{Diff: in.difference(in.Parent, &b), Report: report}
+	d := api.PlanPreview{Diff: in.namedDiff(in.Parent, &b), Report: report}
 	quiet, id := 0, in.ID
 	if report.Blueprint == "" {
 		quiet = 1
 	}
-	for len(d.LaterSteps) < stepsAhead {
+	for len(d.LaterSteps) < maxPreviewSteps {
 		was := &b
-		in = in.after(was)
+		in = in.afterApplying(was)
 		in.ID = fmt.Sprintf("%s+%d", id, len(d.LaterSteps)+1)
 		next, report := Plan(in)
 		if report.Blueprint == "" {
@@ -35,13 +35,13 @@ func Dry(in Input) api.PlanPreview {
 			continue
 		}
 		quiet = 0
-		d.LaterSteps = append(d.LaterSteps, api.PlannedStep{Diff: in.difference(was, &next), Report: report})
+		d.LaterSteps = append(d.LaterSteps, api.PlannedStep{Diff: in.namedDiff(was, &next), Report: report})
 		b = next
 	}
 	return d
 }
 
-func (in *Input) difference(was, is *api.Blueprint) api.BlueprintDiff {
+func (in *Input) namedDiff(was, is *api.Blueprint) api.BlueprintDiff {
 	if was == nil {
 		was = &api.Blueprint{}
 	}
@@ -49,11 +49,11 @@ func (in *Input) difference(was, is *api.Blueprint) api.BlueprintDiff {
 	for i := range in.Nodes {
 		serials[in.Nodes[i].ID] = in.Nodes[i].Serial
 	}
-	return blueprint.Name(blueprint.Diff(was, is), func(id string) string { return serials[id] })
+	return blueprint.NameBySerial(blueprint.Diff(was, is), func(id string) string { return serials[id] })
 }
 
 // afterApplying returns the input as it would be once b is applied.
-func (in Input) after(b *api.Blueprint) Input {
+func (in Input) afterApplying(b *api.Blueprint) Input {
 	in.Parent, in.Nodes = b, slices.Clone(in.Nodes)
 	in.Cleaned = maps.Clone(in.Cleaned)
 	if in.Cleaned == nil {
@@ -71,7 +71,7 @@ func (in Input) after(b *api.Blueprint) Input {
 			}
 		}
 		if k, there := at[share.ID]; there {
-			in.Nodes[k].obey(share)
+			in.Nodes[k].simulateApply(share)
 		}
 	}
 	return in
@@ -79,7 +79,7 @@ func (in Input) after(b *api.Blueprint) Input {
 
 // simulateApply updates the node as if it had applied its part of a blueprint. A
 // disconnected or expunged agent applies nothing.
-func (n *Node) obey(share *api.BlueprintNode) {
+func (n *Node) simulateApply(share *api.BlueprintNode) {
 	if leaves := n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged; share.State != api.NodeDecommissioned || leaves {
 		n.State = share.State
 	}
@@ -89,7 +89,7 @@ func (n *Node) obey(share *api.BlueprintNode) {
 			n.Disks[k].State = api.DiskDecommissioned
 		}
 	}
-	if n.Seen == nil || n.Away || n.ByHand || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.Holds {
+	if n.Seen == nil || n.Disconnected || n.Manual || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.Holds {
 		return
 	}
 	n.Floor = max(n.Floor, share.Generation)

@@ -12,7 +12,7 @@ import (
 )
 
 // doneText returns the changes in a report, one per line.
-func lines(r api.PlanReport) string {
+func doneText(r api.PlanReport) string {
 	var all []string
 	for _, l := range r.Done {
 		all = append(all, l.Text)
@@ -22,7 +22,7 @@ func lines(r api.PlanReport) string {
 
 // TestPreview checks that a preview matches the real plans step by step and does not
 // modify its input.
-func TestDry(t *testing.T) {
+func TestPreview(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change api.WhatIf
@@ -55,22 +55,22 @@ func TestDry(t *testing.T) {
 				t.Fatal(err)
 			}
 			before, _ := json.Marshal(f.input())
-			d := planner.Dry(in)
+			d := planner.Preview(in)
 			if after, _ := json.Marshal(f.input()); string(before) != string(after) {
 				t.Fatalf("the preview modified its input:\n%s\n%s", before, after)
 			}
 			if d.Final == nil || len(d.Final.Done) > 0 {
 				t.Fatalf("did not converge: %+v", d.Final)
 			}
-			foreseen := []string{lines(d.Report)}
+			foreseen := []string{doneText(d.Report)}
 			for _, s := range d.LaterSteps {
-				foreseen = append(foreseen, lines(s.Report))
+				foreseen = append(foreseen, doneText(s.Report))
 			}
 			c.does(f)
 			var came []string
 			for still := 0; still < 3; {
 				if f.plan() {
-					came, still = append(came, lines(f.report)), 0
+					came, still = append(came, doneText(f.report)), 0
 				} else {
 					still++
 				}
@@ -88,7 +88,7 @@ func TestDry(t *testing.T) {
 
 // A disconnected node applies nothing, and the preview's final report lists the
 // resulting waits.
-func TestDryWaits(t *testing.T) {
+func TestPreviewReportsWaits(t *testing.T) {
 	f := newFleet(t)
 	f.want(timeModule)
 	f.want(dbModule)
@@ -97,12 +97,12 @@ func TestDryWaits(t *testing.T) {
 	}
 	f.converge()
 	on := f.where("db")[0]
-	f.node(on).Away = true
+	f.node(on).Disconnected = true
 	in := f.input()
 	if err := planner.Assume(&in, api.WhatIf{Event: "graceful_remove", Node: on}); err != nil {
 		t.Fatal(err)
 	}
-	d := planner.Dry(in)
+	d := planner.Preview(in)
 	if d.Final == nil || len(d.Final.Waits) == 0 || !strings.Contains(fmt.Sprint(d.Final.Waits), on) {
 		t.Errorf("%+v", d)
 	}

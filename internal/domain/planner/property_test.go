@@ -17,41 +17,41 @@ import (
 
 // TestRandomHistories runs fleets through random event sequences and verifies every
 // plan. Once all faults are cleared, the fleet must converge.
-func TestAnyLife(t *testing.T) {
+func TestRandomHistories(t *testing.T) {
 	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
 		f.Value.Set("40") // the soak test runs more
 		defer f.Value.Set(f.DefValue)
 	}
-	rapid.Check(t, anyLife)
+	rapid.Check(t, runRandomHistory)
 }
 
 // TestRegressionSeeds replays seeds that once failed. Changing the random draws changes
 // what they test.
-func TestLivesThatFailed(t *testing.T) {
+func TestRegressionSeeds(t *testing.T) {
 	for _, name := range []string{"rapid.checks", "rapid.seed"} {
 		defer flag.Set(name, flag.Lookup(name).Value.String())
 	}
 	flag.Set("rapid.checks", "1")
 	for _, seed := range []string{"16529048482726621598", "10190978318019513870", "10171003426457686070", "13482226737846647654", "3976820875794214436", "9210843236995305778"} {
 		flag.Set("rapid.seed", seed)
-		rapid.Check(t, anyLife)
+		rapid.Check(t, runRandomHistory)
 	}
 }
 
-func anyLife(rt *rapid.T) {
-	w := newWorld(rt)
+func runRandomHistory(rt *rapid.T) {
+	w := newRandomFleet(rt)
 	for range rapid.IntRange(5, 60).Draw(rt, "steps") {
 		w.step()
 	}
-	w.heal()
-	for w.f.converge(); w.readdress(); {
+	w.clearFaults()
+	for w.f.converge(); w.fixAddresses(); {
 		w.f.converge()
 	}
-	w.rest()
+	w.checkConverged()
 }
 
 // A randomFleet is a fleet subject to random events.
-type world struct {
+type randomFleet struct {
 	*rapid.T
 	f       *fleet
 	version int64
@@ -71,8 +71,8 @@ var templates = map[string]string{
 	"front":  `{"module":"front","version":VERSION,"place":{"replicas":COUNT,"where":{"role":"front"}},"after":["db"],"moves":"surge","resources":[{"file":{"path":"/srv/front","template":"{{ module.db.names }}"}}]}`,
 }
 
-func newWorld(t *rapid.T) *world {
-	w := &world{T: t, f: newFleet(t), version: 1}
+func newRandomFleet(t *rapid.T) *randomFleet {
+	w := &randomFleet{T: t, f: newFleet(t), version: 1}
 	for range rapid.IntRange(1, 6).Draw(t, "nodes") {
 		w.addNode()
 	}
@@ -83,53 +83,53 @@ func newWorld(t *rapid.T) *world {
 	return w
 }
 
-func (w *world) addNode() {
+func (w *randomFleet) addNode() {
 	w.names++
 	labels := "rack=r" + rapid.SampledFrom([]string{"1", "2", "3"}).Draw(w.T, "rack") + rapid.SampledFrom([]string{"", ",role=front"}).Draw(w.T, "role")
 	w.f.add(fmt.Sprintf("n%02d", w.names), rapid.IntRange(0, 3).Draw(w.T, "disks"), labels)
 }
 
-func (w *world) want(name string) {
+func (w *randomFleet) want(name string) {
 	w.version++
 	count := rapid.IntRange(1, 4).Draw(w.T, "count")
 	w.f.want(strings.NewReplacer("VERSION", fmt.Sprint(w.version), "COUNT", fmt.Sprint(count)).Replace(templates[name]))
 }
 
-func (w *world) anyNode() *planner.Node {
+func (w *randomFleet) anyNode() *planner.Node {
 	return &w.f.nodes[rapid.IntRange(0, len(w.f.nodes)-1).Draw(w.T, "node")]
 }
 
 // step performs one random action.
-func (w *world) step() {
+func (w *randomFleet) step() {
 	f := w.f
 	switch what := rapid.SampledFrom([]string{"plan", "plan", "plan", "stale plan", "deploy", "deploy", "deploy", "tell", "reconcile", "look", "execute", "life", "life", "trouble", "operator", "operator", "operator"}).Draw(w.T, "what"); what {
 	case "plan":
 		f.plan()
 	case "stale plan":
-		f.planOn(w.stale())
+		f.planOn(w.staleInput())
 	case "deploy":
-		w.remember()
+		w.saveInventories()
 		f.deploy()
 	case "tell":
-		f.tell(w.anyNode().ID)
+		f.deliver(w.anyNode().ID)
 	case "reconcile":
 		f.reconcile(w.anyNode().ID)
 	case "look":
-		w.remember()
-		f.look(w.anyNode().ID)
+		w.saveInventories()
+		f.collectInventory(w.anyNode().ID)
 	case "execute":
 		f.execute()
 	case "life":
 		f.deploy(w.anyNode().ID)
 	case "trouble":
-		w.trouble()
+		w.injectFault()
 	case "operator":
-		w.operator()
+		w.operatorAction()
 	}
 }
 
 // saveInventories saves the current inventories for a later stale plan.
-func (w *world) remember() {
+func (w *randomFleet) saveInventories() {
 	w.old = nil
 	for _, n := range w.f.nodes {
 		w.old = append(w.old, *n.Seen)
@@ -137,7 +137,7 @@ func (w *world) remember() {
 }
 
 // staleInput returns an input in which some inventories are old.
-func (w *world) stale() planner.Input {
+func (w *randomFleet) staleInput() planner.Input {
 	in := w.f.input()
 	for i := range in.Nodes {
 		if i < len(w.old) && rapid.Bool().Draw(w.T, "old") {
@@ -147,7 +147,7 @@ func (w *world) stale() planner.Input {
 	return in
 }
 
-func (w *world) trouble() {
+func (w *randomFleet) injectFault() {
 	n := w.anyNode()
 	h := w.f.hosts[n.ID]
 	var runs []string
@@ -163,9 +163,9 @@ func (w *world) trouble() {
 	case "dead":
 		h.dead = !h.dead
 	case "away":
-		n.Away = !n.Away
+		n.Disconnected = !n.Disconnected
 	case "sick":
-		h.sick[rapid.SampledFrom(runs).Draw(w.T, "placement")] = "it crashed"
+		h.unhealthy[rapid.SampledFrom(runs).Draw(w.T, "placement")] = "it crashed"
 	case "behind":
 		h.behind[rapid.SampledFrom(runs).Draw(w.T, "placement")] = true
 	case "stuck":
@@ -180,11 +180,11 @@ func (w *world) trouble() {
 	}
 }
 
-func (w *world) operator() {
+func (w *randomFleet) operatorAction() {
 	n := w.anyNode()
 	switch rapid.SampledFrom([]string{"policy", "policy", "policy", "disk", "disk", "add node", "add disk", "module", "unwant", "label", "reservoir", "claim", "address"}).Draw(w.T, "operator") {
 	case "policy":
-		w.policy(n)
+		w.changePolicy(n)
 	case "disk":
 		if len(n.Disks) > 0 {
 			d := &n.Disks[rapid.IntRange(0, len(n.Disks)-1).Draw(w.T, "disk")]
@@ -218,7 +218,7 @@ func (w *world) operator() {
 }
 
 // changePolicy sets a random policy on a node.
-func (w *world) policy(n *planner.Node) {
+func (w *randomFleet) changePolicy(n *planner.Node) {
 	if n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
 		return
 	}
@@ -231,13 +231,13 @@ func (w *world) policy(n *planner.Node) {
 }
 
 // clearFaults makes every node healthy and connected.
-func (w *world) heal() {
+func (w *randomFleet) clearFaults() {
 	for i := range w.f.nodes {
 		n := &w.f.nodes[i]
-		n.Away, n.Claims, n.Registration, n.Reservoir = false, nil, api.Approved, module.Capacity{}
+		n.Disconnected, n.Claims, n.Registration, n.Reservoir = false, nil, api.Approved, module.Capacity{}
 		h := w.f.hosts[n.ID]
 		h.dead = false
-		clear(h.sick)
+		clear(h.unhealthy)
 		clear(h.behind)
 		clear(h.stuck)
 		clear(h.pulled)
@@ -246,17 +246,17 @@ func (w *world) heal() {
 
 // fixAddresses assigns an address to nodes whose declaration is invalid without one,
 // since they cannot converge otherwise. It reports whether there were any.
-func (w *world) readdress() (mended bool) {
+func (w *randomFleet) fixAddresses() (fixed bool) {
 	for i := range w.f.nodes {
-		if n := &w.f.nodes[i]; n.Address == "" && kept(w.f.report, n.ID) {
-			n.Address, mended = fmt.Sprintf("10.2.0.%d", i+1), true
+		if n := &w.f.nodes[i]; n.Address == "" && isBlocked(w.f.report, n.ID) {
+			n.Address, fixed = fmt.Sprintf("10.2.0.%d", i+1), true
 		}
 	}
-	return mended
+	return fixed
 }
 
 // checkConverged checks the invariants of a converged fleet.
-func (w *world) rest() {
+func (w *randomFleet) checkConverged() {
 	f := w.f
 	for _, l := range f.report.Waits {
 		resumes := l.Node != "" && (f.node(l.Node).Policy == api.PolicyQuiesce || f.node(l.Node).Policy == api.PolicyGracefulRemove)
@@ -290,19 +290,19 @@ func (w *world) rest() {
 				}
 			}
 		}
-		told := slices.ContainsFunc(f.report.Refused, func(l api.PlanLine) bool { return l.Module == m.Name }) ||
+		declared := slices.ContainsFunc(f.report.Refused, func(l api.PlanLine) bool { return l.Module == m.Name }) ||
 			slices.ContainsFunc(f.report.Waits, func(l api.PlanLine) bool { return l.Module == m.Name })
-		if there != m.Place.Replicas && !told {
-			w.Errorf("%s has %d/%d replicas, and the report gives no reason:\n%s", m.Name, there, m.Place.Replicas, f.said())
+		if there != m.Place.Replicas && !declared {
+			w.Errorf("%s has %d/%d replicas, and the report gives no reason:\n%s", m.Name, there, m.Place.Replicas, f.lastReport())
 		}
 	}
 	for i := range f.nodes {
 		n := &f.nodes[i]
-		told := slices.ContainsFunc(append(slices.Clone(f.report.Refused), f.report.Waits...), func(l api.PlanLine) bool { return l.Node == n.ID })
+		declared := slices.ContainsFunc(append(slices.Clone(f.report.Refused), f.report.Waits...), func(l api.PlanLine) bool { return l.Node == n.ID })
 		done := n.Policy == api.PolicyExpunged && n.State == api.NodeDecommissioned || n.Policy == api.PolicyGracefulRemove && n.State == api.NodeDecommissioned ||
 			n.Policy == api.PolicyQuiesce && n.State == api.NodeQuiesced || (n.Policy == api.PolicyInService || n.Policy == api.PolicyNoProvision) && n.State == api.NodeInService
-		if !done && !told {
-			w.Errorf("node %s has policy %s and state %s, and the report gives no reason:\n%s", n.ID, n.Policy, n.State, f.said())
+		if !done && !declared {
+			w.Errorf("node %s has policy %s and state %s, and the report gives no reason:\n%s", n.ID, n.Policy, n.State, f.lastReport())
 		}
 	}
 }

@@ -10,50 +10,50 @@ import (
 
 // placeReplicas keeps each replicated module at its desired count and moves replicas
 // off nodes and disks they must leave.
-func (p *plan) services() {
+func (p *plan) placeReplicas() {
 	for _, k := range p.order {
-		if k.want == nil || k.want.Place.Replicas == 0 {
+		if k.desired == nil || k.desired.Place.Replicas == 0 {
 			continue
 		}
-		s := p.sort(k)
-		s.fill()
-		s.surplus() // before finishing moves, because it may remove a replacement
-		s.settle()
-		s.comeBack()
+		s := p.classifyReplicas(k)
+		s.addMissing()
+		s.removeSurplus() // before finishing moves, because it may remove a replacement
+		s.finishMoves()
+		s.startHeld()
 	}
 }
 
 // A service is the working state of one module's replicas.
 type service struct {
-	p       *plan
-	k       *kind
-	staying []ref
-	leaving []leaver
-	heirs   map[string]ref // replacement of each draining replica, by the draining replica's ID
-	unsure  int            // removed replicas not yet confirmed gone
+	p            *plan
+	k            *moduleState
+	staying      []ref
+	draining     []drainingReplica
+	replacements map[string]ref // replacement of each draining replica, by the draining replica's ID
+	unconfirmed  int            // removed replicas not yet confirmed gone
 	// stopped names the node that holds the data while no replica is up to copy from. A
 	// new replica would start empty and be mistaken for a valid replacement.
 	stopped string
-	choose  *chooser
+	chooser *chooser
 }
 
 // A drainingReplica is a replica that must move or be replaced.
-type leaver struct {
+type drainingReplica struct {
 	ref
-	why string
+	reason string
 }
 
 const oldVersion = "it has an old version"
 
-func (p *plan) sort(k *kind) *service {
-	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), heirs: map[string]ref{}}
+func (p *plan) classifyReplicas(k *moduleState) *service {
+	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), replacements: map[string]ref{}}
 	s.findStopped()
 	var perhaps []ref
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		if pl.Declared() || pl.Held {
-			if why := p.mustLeave(n, pl, k.want); why != "" {
-				s.leaving = append(s.leaving, leaver{r, why})
+			if reason := p.drainReason(n, pl, k.desired); reason != "" {
+				s.draining = append(s.draining, drainingReplica{r, reason})
 				continue
 			} else if pl.State == api.PlacementMoving {
 				perhaps = append(perhaps, r)
@@ -61,37 +61,37 @@ func (p *plan) sort(k *kind) *service {
 			}
 			s.staying = append(s.staying, r)
 		} else if !pl.Ready {
-			s.unsure++
+			s.unconfirmed++
 		}
 	}
-	if len(s.leaving)+len(perhaps) == 0 {
+	if len(s.draining)+len(perhaps) == 0 {
 		return s
 	}
-	s.disown()
+	s.unlinkDraining()
 	for _, r := range s.staying {
 		if _, pl := p.at(r); pl.Replaces != "" {
-			s.heirs[pl.Replaces] = r
+			s.replacements[pl.Replaces] = r
 		}
 	}
 	for _, r := range perhaps {
 		n, pl := p.at(r)
-		_, has := s.heirs[pl.ID]
-		if has && pl.Version != k.want.Version && k.want.Surges() {
-			s.leaving = append(s.leaving, leaver{r, oldVersion})
+		_, has := s.replacements[pl.ID]
+		if has && pl.Version != k.desired.Version && k.desired.Surges() {
+			s.draining = append(s.draining, drainingReplica{r, oldVersion})
 			continue
 		}
-		if has && n.leftAlone() {
-			s.leaving = append(s.leaving, leaver{r, "its move has already started"})
+		if has && n.keepsPlacements() {
+			s.draining = append(s.draining, drainingReplica{r, "its move has already started"})
 			continue
 		}
-		s.stay(r)
+		s.cancelMove(r)
 		s.staying = append(s.staying, r)
 	}
 	return s
 }
 
 func (s *service) findStopped() {
-	if s.stopped = ""; s.k.available > 0 || !s.k.want.HoldsData() {
+	if s.stopped = ""; s.k.available > 0 || !s.k.desired.HoldsData() {
 		return
 	}
 	for _, r := range s.k.all {
@@ -103,36 +103,36 @@ func (s *service) findStopped() {
 
 // unlinkDraining clears Replaces on replacements that must themselves leave before
 // their move finished.
-func (s *service) disown() {
-	for _, l := range s.leaving {
+func (s *service) unlinkDraining() {
+	for _, l := range s.draining {
 		n, pl := s.p.at(l.ref)
-		if !s.inherits(pl) {
+		if !s.isActiveReplacement(pl) {
 			continue
 		}
-		pl = n.edit(l.at)
+		pl = n.editPlacement(l.at)
 		pl.Replaces = ""
-		s.p.did(n.of(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), l.why)
+		s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), l.reason)
 		if s.hasHandOver(pl) && pl.State == api.PlacementReserved && !pl.Held {
-			pl.Since = n.tell()
+			pl.Since = n.bumpGeneration()
 		}
 	}
 }
 
 // cancelMove cancels an unfinished move.
-func (s *service) stay(r ref) {
+func (s *service) cancelMove(r ref) {
 	n, pl := s.p.at(r)
 	if pl.State != api.PlacementMoving {
 		return
 	}
 	live := s.hasHandOver(pl)
-	pl = n.edit(r.at)
+	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementPlaced
-	s.p.did(n.of(pl), "%s stays on %s: its move is canceled", pl.Name, n.title())
+	s.p.reportDone(n.subjectOf(pl), "%s stays on %s: its move is canceled", pl.Name, n.title())
 	if live {
 		if n.up[r.at] {
 			s.k.available--
 		}
-		pl.Since, n.up[r.at] = n.tell(), false
+		pl.Since, n.up[r.at] = n.bumpGeneration(), false
 	}
 }
 
@@ -142,8 +142,8 @@ func (s *service) hasHandOver(pl *api.BlueprintPlacement) bool {
 }
 
 // drainReason returns why a replica must leave its node or disk, or "" if it can stay.
-func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
-	if n.leftAlone() {
+func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
+	if n.keepsPlacements() {
 		return ""
 	}
 	switch {
@@ -165,37 +165,37 @@ func (p *plan) mustLeave(n *node, pl *api.BlueprintPlacement, m *module.Module) 
 
 // addMissing creates missing replicas and replacements for draining ones. It never
 // waits for lost replicas.
-func (s *service) fill() {
+func (s *service) addMissing() {
 	p, k := s.p, s.k
-	missing := k.want.Place.Replicas - len(s.staying)
-	if missing <= 0 || p.no.modules[k.name] {
+	missing := k.desired.Place.Replicas - len(s.staying)
+	if missing <= 0 || p.invalid.modules[k.name] {
 		return
 	}
-	if p.comesAfter(k.want, line{module: k.name}, fmt.Sprintf("%d of %s of %s", missing, api.Count(k.want.Place.Replicas, "replica"), k.name)) {
+	if p.blockedByDependency(k.desired, subject{module: k.name}, fmt.Sprintf("%d of %s of %s", missing, api.Count(k.desired.Place.Replicas, "replica"), k.name)) {
 		return
 	}
 	p.report.Done, k.all = slices.Grow(p.report.Done, missing), slices.Grow(k.all, missing)
-	for i := range s.leaving {
-		l := &s.leaving[i]
+	for i := range s.draining {
+		l := &s.draining[i]
 		n, pl := p.at(l.ref)
-		if _, has := s.heirs[pl.ID]; has || missing == 0 {
+		if _, has := s.replacements[pl.ID]; has || missing == 0 {
 			continue
 		}
-		if s.add(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.why) == nil {
-			p.refuse(n.of(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), l.why, s.choose.shortage())
-			s.stay(l.ref)
+		if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
+			p.reportRefusal(n.subjectOf(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), l.reason, s.chooser.explainShortage())
+			s.cancelMove(l.ref)
 			missing-- // the old replica still counts
 			continue
 		}
 		missing--
 	}
 	for ; missing > 0; missing-- {
-		if s.add(nil, "") == nil {
-			has, below := k.want.Place.Replicas-missing, ""
-			if least := k.want.Minimum(); has < least {
+		if s.addReplica(nil, "") == nil {
+			has, below := k.desired.Place.Replicas-missing, ""
+			if least := k.desired.Minimum(); has < least {
 				below = fmt.Sprintf(", below its minimum of %d", least)
 			}
-			p.refuse(line{module: k.name}, "%s has %d/%d replicas%s; %s", k.name, has, k.want.Place.Replicas, below, s.choose.shortage())
+			p.reportRefusal(subject{module: k.name}, "%s has %d/%d replicas%s; %s", k.name, has, k.desired.Place.Replicas, below, s.chooser.explainShortage())
 			return
 		}
 	}
@@ -203,12 +203,12 @@ func (s *service) fill() {
 
 // addReplica creates a replica, replacing old if it is not nil. It returns nil if no
 // node fits.
-func (s *service) add(old *api.BlueprintPlacement, why string) *api.BlueprintPlacement {
+func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.BlueprintPlacement {
 	p, k := s.p, s.k
-	if s.choose == nil {
-		s.choose = p.newChooser(k, s.staying)
+	if s.chooser == nil {
+		s.chooser = p.newChooser(k, s.staying)
 	}
-	i, ok := s.choose.next()
+	i, ok := s.chooser.next()
 	if !ok {
 		return nil
 	}
@@ -216,21 +216,21 @@ func (s *service) add(old *api.BlueprintPlacement, why string) *api.BlueprintPla
 	if old != nil {
 		pl.Replaces = old.ID
 	}
-	made := p.create(i, k, pl)
-	s.choose.took()
+	made := p.createPlacement(i, k, pl)
+	s.chooser.commitChoice()
 	r := k.all[len(k.all)-1]
 	s.staying = append(s.staying, r)
 	n := &p.nodes[i]
-	if why == "" {
-		why = "one of " + api.Count(k.want.Place.Replicas, "replica")
+	if reason == "" {
+		reason = "one of " + api.Count(k.desired.Place.Replicas, "replica")
 	}
 	if made.Held {
-		p.did(n.of(made), "%s is reserved on %s: %s", made.Name, n.title(), why)
+		p.reportDone(n.subjectOf(made), "%s is reserved on %s: %s", made.Name, n.title(), reason)
 	} else {
-		p.did(n.of(made), "%s is scheduled on %s: %s", made.Name, n.title(), why)
+		p.reportDone(n.subjectOf(made), "%s is scheduled on %s: %s", made.Name, n.title(), reason)
 	}
 	if old != nil {
-		s.heirs[old.ID] = r
+		s.replacements[old.ID] = r
 	}
 	return made
 }
@@ -239,57 +239,57 @@ func (s *service) add(old *api.BlueprintPlacement, why string) *api.BlueprintPla
 // may start. A module that moves by restarting must never exceed its replica count,
 // including replicas that may still be running.
 func (s *service) mayRun(id string) bool {
-	if s.k.want.Surges() {
+	if s.k.desired.Surges() {
 		return true
 	}
-	there := s.unsure
+	there := s.unconfirmed
 	for _, r := range s.k.all {
 		_, pl := s.p.at(r)
 		if stopping := pl.Held && pl.AsOf > 0 && !pl.Ready; pl.Declared() || stopping && pl.ID != id {
 			there++
 		}
 	}
-	return there < s.k.want.Place.Replicas
+	return there < s.k.desired.Place.Replicas
 }
 
 // finishMoves removes each draining replica whose replacement is up or, for modules
 // that move by restarting, reserved.
-func (s *service) settle() {
+func (s *service) finishMoves() {
 	p := s.p
-	for _, l := range s.leaving {
+	for _, l := range s.draining {
 		n, pl := p.at(l.ref)
-		r, has := s.heirs[pl.ID]
+		r, has := s.replacements[pl.ID]
 		if !has {
-			s.stay(l.ref)
-			s.spare(l)
+			s.cancelMove(l.ref)
+			s.removeUnreplaced(l)
 			continue
 		}
-		at, heir := p.at(r)
-		if n.leftAlone() {
+		at, replacement := p.at(r)
+		if n.keepsPlacements() {
 			continue // already reported
 		}
-		if s.k.want.Surges() && !at.up[r.at] {
-			s.moving(l.ref)
-			p.wait(n.of(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), heir.Name, at.title(), at.notUp(heir, r.at))
+		if s.k.desired.Surges() && !at.up[r.at] {
+			s.markMoving(l.ref)
+			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), replacement.Name, at.title(), at.unavailableReason(replacement, r.at))
 			continue
 		}
-		if why := s.needed(l.ref); why != "" {
-			s.moving(l.ref)
-			p.wait(n.of(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), why)
+		if reason := s.neededReason(l.ref); reason != "" {
+			s.markMoving(l.ref)
+			p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
-		p.take(s.k, l.ref, api.PlacementRemoved, l.why+", and "+heir.Name+" on "+at.title()+" replaces it")
+		p.removePlacement(s.k, l.ref, api.PlacementRemoved, l.reason+", and "+replacement.Name+" on "+at.title()+" replaces it")
 		if _, pl := p.at(l.ref); !pl.Ready {
-			s.unsure++
+			s.unconfirmed++
 		}
 	}
 }
 
 // neededReason returns why a replica cannot be removed yet, or "". Regardless of the
 // minimum, a replica with data stays until another one is known to have the data.
-func (s *service) needed(r ref) string {
-	if why := s.p.spared(s.k, r); why != "" {
-		return why
+func (s *service) neededReason(r ref) string {
+	if reason := s.p.minimumBlocks(s.k, r); reason != "" {
+		return reason
 	}
 	n, pl := s.p.at(r)
 	others := s.k.available
@@ -297,9 +297,9 @@ func (s *service) needed(r ref) string {
 		others--
 	}
 	switch {
-	case others > 0 || !s.k.want.HoldsData() || pl.Since == 0:
+	case others > 0 || !s.k.desired.HoldsData() || pl.Since == 0:
 		return ""
-	case s.k.want.Surges():
+	case s.k.desired.Surges():
 		return "it holds data and no other replica is up"
 	}
 	return "it holds data and no other replica is up; set the module's moves to surge, or expunge to discard the data"
@@ -307,73 +307,73 @@ func (s *service) needed(r ref) string {
 
 // removeUnreplaced removes a draining replica that needs no replacement because enough
 // others remain.
-func (s *service) spare(l leaver) {
+func (s *service) removeUnreplaced(l drainingReplica) {
 	n, pl := s.p.at(l.ref)
-	if len(s.staying) < s.k.want.Place.Replicas {
+	if len(s.staying) < s.k.desired.Place.Replicas {
 		return // addMissing reported why it has no replacement
 	}
-	if why := s.needed(l.ref); why != "" {
-		s.p.wait(n.of(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), why)
+	if reason := s.neededReason(l.ref); reason != "" {
+		s.p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 		return
 	}
-	s.p.take(s.k, l.ref, api.PlacementRemoved, l.why+", and enough replicas remain")
+	s.p.removePlacement(s.k, l.ref, api.PlacementRemoved, l.reason+", and enough replicas remain")
 	if _, pl := s.p.at(l.ref); !pl.Ready {
-		s.unsure++
+		s.unconfirmed++
 	}
 }
 
 // markMoving marks a replica that has a replacement as moving.
-func (s *service) moving(r ref) {
+func (s *service) markMoving(r ref) {
 	n, pl := s.p.at(r)
 	if !pl.Declared() || pl.State == api.PlacementMoving {
 		return
 	}
 	live := s.hasHandOver(pl)
-	pl = n.edit(r.at)
+	pl = n.editPlacement(r.at)
 	pl.State = api.PlacementMoving
-	at, heir := s.p.at(s.heirs[pl.ID])
-	if was := s.p.was(at.now.ID); was != nil && slices.ContainsFunc(was.Placements, func(o api.BlueprintPlacement) bool { return o.ID == heir.ID }) {
-		s.p.did(n.of(pl), "%s on %s is moving to %s, where its replacement %s already exists", pl.Name, n.title(), at.title(), heir.Name) // addReplica reports new replacements
+	at, replacement := s.p.at(s.replacements[pl.ID])
+	if was := s.p.parentNode(at.now.ID); was != nil && slices.ContainsFunc(was.Placements, func(o api.BlueprintPlacement) bool { return o.ID == replacement.ID }) {
+		s.p.reportDone(n.subjectOf(pl), "%s on %s is moving to %s, where its replacement %s already exists", pl.Name, n.title(), at.title(), replacement.Name) // addReplica reports new replacements
 	}
 	if live {
-		n.tell() // declare the leaving side of the hand-over; the replica keeps serving
+		n.bumpGeneration() // declare the leaving side of the hand-over; the replica keeps serving
 	}
 }
 
 // startHeld starts the held replicas. Those that ran before start first because they
 // have the data, even if only to hand it over.
-func (s *service) comeBack() {
-	s.declare(true)
-	for _, l := range s.leaving {
+func (s *service) startHeld() {
+	s.startStaying(true)
+	for _, l := range s.draining {
 		_, pl := s.p.at(l.ref)
-		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && s.p.comeBack(s.k, l.ref) {
-			if _, has := s.heirs[pl.ID]; has {
-				s.moving(l.ref)
+		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && s.p.startHeld(s.k, l.ref) {
+			if _, has := s.replacements[pl.ID]; has {
+				s.markMoving(l.ref)
 			}
 		}
 	}
 	s.findStopped()
-	s.declare(false)
+	s.startStaying(false)
 }
 
-func (s *service) declare(hasRun bool) {
+func (s *service) startStaying(hasRun bool) {
 	for _, r := range s.staying {
 		n, pl := s.p.at(r)
 		switch {
 		case !pl.Held || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
-			s.p.wait(n.of(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
+			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
 		case !s.mayRun(pl.ID):
-			s.p.wait(n.of(pl), "%s is pending on %s: the replica it replaces may still be running", pl.Name, n.title())
+			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: the replica it replaces may still be running", pl.Name, n.title())
 		default:
-			s.p.comeBack(s.k, r)
+			s.p.startHeld(s.k, r)
 		}
 	}
 }
 
 // isActiveReplacement reports whether pl replaces a replica that still exists.
 // Replacing pl too would leave that replica without a replacement.
-func (s *service) inherits(pl *api.BlueprintPlacement) bool {
+func (s *service) isActiveReplacement(pl *api.BlueprintPlacement) bool {
 	return pl.Replaces != "" && slices.ContainsFunc(s.k.all, func(r ref) bool {
 		_, old := s.p.at(r)
 		return old.ID == pl.Replaces && (old.Declared() || old.Held)
@@ -382,24 +382,24 @@ func (s *service) inherits(pl *api.BlueprintPlacement) bool {
 
 // surgeUpdate creates new-version replacements for the old replicas. They go to the
 // nodes with the fewest replicas that are not being replaced.
-func (s *service) update(old []ref, u *rollout) {
+func (s *service) surgeUpdate(old []ref, u *rollout) {
 	p, k := s.p, s.k
 	replaced := map[ref]bool{}
 	for _, r := range old {
 		n, pl := p.at(r)
 		switch {
-		case n.leftAlone(): // already reported
-		case n.held():
-			p.wait(n.of(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
-		case p.mustLeave(n, pl, k.want) != "": // already reported
-		case len(s.staying) > k.want.Place.Replicas:
-			p.wait(n.of(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
-		case s.inherits(pl) && !n.up[r.at]: // not serving, possibly because of its version, so update it in place
-			p.update(k, r, u)
-		case s.inherits(pl):
-			p.wait(n.of(pl), "%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
-		case u.full() != "":
-			p.wait(n.of(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, u.full())
+		case n.keepsPlacements(): // already reported
+		case n.isFrozen():
+			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
+		case p.drainReason(n, pl, k.desired) != "": // already reported
+		case len(s.staying) > k.desired.Place.Replicas:
+			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
+		case s.isActiveReplacement(pl) && !n.up[r.at]: // not serving, possibly because of its version, so update it in place
+			p.updateInPlace(k, r, u)
+		case s.isActiveReplacement(pl):
+			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
+		case u.blockReason() != "":
+			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, u.blockReason())
 		default:
 			u.inFlight++
 			replaced[r] = true
@@ -411,10 +411,10 @@ func (s *service) update(old []ref, u *rollout) {
 		if !replaced[r] {
 			continue
 		}
-		if s.add(pl, "it replaces "+pl.Name+" on "+n.title()+", which has an old version") == nil {
-			p.refuse(n.of(pl), "%s on %s stays at version %d: cannot place its replacement; %s", pl.Name, n.title(), pl.Version, s.choose.shortage())
+		if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+", which has an old version") == nil {
+			p.reportRefusal(n.subjectOf(pl), "%s on %s stays at version %d: cannot place its replacement; %s", pl.Name, n.title(), pl.Version, s.chooser.explainShortage())
 			continue
 		}
-		s.moving(r)
+		s.markMoving(r)
 	}
 }

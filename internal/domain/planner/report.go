@@ -7,29 +7,29 @@ import (
 )
 
 // A subject identifies the objects that a report line is about.
-type line struct{ node, disk, module, placement string }
+type subject struct{ node, disk, module, placement string }
 
-func (l line) say(format string, args []any) api.PlanLine {
+func (l subject) planLine(format string, args []any) api.PlanLine {
 	return api.PlanLine{Node: l.node, Disk: l.disk, Module: l.module, Placement: l.placement, Text: fmt.Sprintf(format, args...)}
 }
 
-func (p *plan) did(l line, format string, args ...any) {
-	p.report.Done = append(p.report.Done, l.say(format, args))
+func (p *plan) reportDone(l subject, format string, args ...any) {
+	p.report.Done = append(p.report.Done, l.planLine(format, args))
 }
 
-func (p *plan) wait(l line, format string, args ...any) {
-	p.report.Waits = append(p.report.Waits, l.say(format, args))
+func (p *plan) reportWait(l subject, format string, args ...any) {
+	p.report.Waits = append(p.report.Waits, l.planLine(format, args))
 }
 
-func (p *plan) refuse(l line, format string, args ...any) {
-	p.report.Refused = append(p.report.Refused, l.say(format, args))
+func (p *plan) reportRefusal(l subject, format string, args ...any) {
+	p.report.Refused = append(p.report.Refused, l.planLine(format, args))
 }
 
-func (p *plan) note(l line, format string, args ...any) {
-	p.report.Notes = append(p.report.Notes, l.say(format, args))
+func (p *plan) reportNote(l subject, format string, args ...any) {
+	p.report.Notes = append(p.report.Notes, l.planLine(format, args))
 }
 
 // subjectOf returns the report subject for a placement.
-func (n *node) of(pl *api.BlueprintPlacement) line {
-	return line{node: n.now.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}
+func (n *node) subjectOf(pl *api.BlueprintPlacement) subject {
+	return subject{node: n.now.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}
 }

@@ -11,21 +11,21 @@ import (
 // not count, since one dead node should not stop the rollout. Many unreachable nodes do
 // stop it, because the new version is the likely cause.
 type rollout struct {
-	inFlight, away, most int
+	inFlight, unreachable, maxInFlight int
 }
 
 // blockReason returns why no further placement can be updated now, or "".
-func (u *rollout) full() string {
+func (u *rollout) blockReason() string {
 	switch {
-	case u.away > u.most:
-		return fmt.Sprintf("rollout paused because the new version is on %s", api.Count(u.away, "unreachable node"))
-	case u.inFlight >= u.most:
+	case u.unreachable > u.maxInFlight:
+		return fmt.Sprintf("rollout paused because the new version is on %s", api.Count(u.unreachable, "unreachable node"))
+	case u.inFlight >= u.maxInFlight:
 		return "waiting for updated placements to come up"
 	}
 	return ""
 }
 
-func (p *plan) rollout(k *kind) *rollout {
+func (p *plan) newRollout(k *moduleState) *rollout {
 	u := &rollout{}
 	living := 0
 	for _, r := range k.all {
@@ -35,26 +35,26 @@ func (p *plan) rollout(k *kind) *rollout {
 		}
 		living++
 		switch {
-		case pl.Version != k.want.Version || n.up[r.at]:
-		case n.held() || n.in.Away:
-			u.away++
+		case pl.Version != k.desired.Version || n.up[r.at]:
+		case n.isFrozen() || n.in.Disconnected:
+			u.unreachable++
 		default:
 			u.inFlight++
 		}
 	}
-	u.most = max(1, living/10)
+	u.maxInFlight = max(1, living/10)
 	return u
 }
 
 // rollOut updates the remaining placements to their desired versions. It runs last, so
 // that it accounts for the availability the other steps used.
-func (p *plan) updates() {
+func (p *plan) rollOut() {
 	for _, k := range p.order {
-		if k.want == nil || p.no.modules[k.name] {
+		if k.desired == nil || p.invalid.modules[k.name] {
 			continue
 		}
 		waits, refused := len(p.report.Waits), len(p.report.Refused)
-		for p.roll(k) {
+		for p.advanceRollout(k) {
 			p.report.Waits, p.report.Refused = p.report.Waits[:waits], p.report.Refused[:refused] // the next step reports them again
 		}
 	}
@@ -62,37 +62,37 @@ func (p *plan) updates() {
 
 // advanceRollout advances a module's rollout by one step. It returns true if a
 // replacement went to an unreachable node, which frees its slot for another step.
-func (p *plan) roll(k *kind) (again bool) {
+func (p *plan) advanceRollout(k *moduleState) (again bool) {
 	var old []ref
 	for _, r := range k.all {
-		if _, pl := p.at(r); pl.Version != k.want.Version && pl.Declared() && pl.State != api.PlacementMoving {
+		if _, pl := p.at(r); pl.Version != k.desired.Version && pl.Declared() && pl.State != api.PlacementMoving {
 			old = append(old, r)
 		}
 	}
 	if len(old) == 0 {
 		return false
 	}
-	u := p.rollout(k)
-	if k.want.Surges() {
-		p.sort(k).update(old, u)
-		return p.rollout(k).away > u.away
+	u := p.newRollout(k)
+	if k.desired.Surges() {
+		p.classifyReplicas(k).surgeUpdate(old, u)
+		return p.newRollout(k).unreachable > u.unreachable
 	}
 	for _, r := range old {
-		p.update(k, r, u)
+		p.updateInPlace(k, r, u)
 	}
 	return false
 }
 
 // updateInPlace updates a placement to the desired version on its current node.
-func (p *plan) update(k *kind, r ref, u *rollout) {
+func (p *plan) updateInPlace(k *moduleState, r ref, u *rollout) {
 	n, pl := p.at(r)
-	stays := func(why string) {
-		p.wait(n.of(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, why)
+	stays := func(reason string) {
+		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
 	}
-	if n.leftAlone() {
+	if n.keepsPlacements() {
 		return // already reported
 	}
-	if n.held() {
+	if n.isFrozen() {
 		stays("its node's registration is not approved")
 		return
 	}
@@ -100,49 +100,49 @@ func (p *plan) update(k *kind, r ref, u *rollout) {
 		stays("its node is " + describePolicy(n.in.Policy))
 		return
 	}
-	if n.in.Away {
+	if n.in.Disconnected {
 		stays("its node is disconnected")
 		return
 	}
-	if why := u.full(); why != "" {
-		stays(why)
+	if reason := u.blockReason(); reason != "" {
+		stays(reason)
 		return
 	}
-	if why := p.spared(k, r); why != "" {
-		stays(why)
+	if reason := p.minimumBlocks(k, r); reason != "" {
+		stays(reason)
 		return
 	}
-	if why := p.cannotBecome(k, n, pl); why != "" {
-		p.refuse(n.of(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.want.Version, why)
+	if reason := p.updateBlocker(k, n, pl); reason != "" {
+		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
 		return
 	}
 	if n.up[r.at] {
 		k.available--
 	}
 	from := pl.Version
-	pl = n.edit(r.at)
-	pl.Version, pl.Since, n.up[r.at] = k.want.Version, n.tell(), false
+	pl = n.editPlacement(r.at)
+	pl.Version, pl.Since, n.up[r.at] = k.desired.Version, n.bumpGeneration(), false
 	u.inFlight++
-	p.did(n.of(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.want.Version, from)
+	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.desired.Version, from)
 }
 
 // updateBlocker returns why a placement cannot be updated in place, or "". The capacity
 // that it already has counts as free.
-func (p *plan) cannotBecome(k *kind, n *node, pl *api.BlueprintPlacement) string {
+func (p *plan) updateBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement) string {
 	if n.in.Seen == nil {
 		return "missing an inventory"
 	}
-	if why := p.lacks(n, k.want); why != "" {
-		return why
+	if reason := p.unmetRequirement(n, k.desired); reason != "" {
+		return reason
 	}
-	old, m := p.defs[key{pl.Module, pl.Version}], k.want
+	old, m := p.defs[key{pl.Module, pl.Version}], k.desired
 	if old == nil {
 		return ""
 	}
 	if m.Asks.DurableMiB != old.Asks.DurableMiB || m.Asks.TransientMiB != old.Asks.TransientMiB {
 		return "unable to change the placement's disks; a new version must keep its disk requests"
 	}
-	p.room()
+	p.computeCapacity()
 	free := n.free.Plus(old.Asks).Minus(m.Asks)
 	switch {
 	case free.CPUMillis < 0 && m.Asks.CPUMillis > old.Asks.CPUMillis:

@@ -9,26 +9,26 @@ import (
 
 // removeSurplus removes replicas beyond the desired count, starting with unavailable
 // ones and then the most crowded nodes.
-func (s *service) surplus() {
-	extra := len(s.staying) - s.k.want.Place.Replicas
+func (s *service) removeSurplus() {
+	extra := len(s.staying) - s.k.desired.Place.Replicas
 	if extra <= 0 {
 		return
 	}
 	p := s.p
-	for _, r := range s.leastMissed()[:extra] {
+	for _, r := range s.removalOrder()[:extra] {
 		n, pl := p.at(r)
-		if n.leftAlone() {
-			p.wait(n.of(pl), "%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed", pl.Name, n.title())
+		if n.keepsPlacements() {
+			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: its node's declaration cannot be changed", pl.Name, n.title())
 			continue
 		}
-		if why := s.needed(r); why != "" && !s.arriving(r) {
-			p.wait(n.of(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), why)
+		if reason := s.neededReason(r); reason != "" && !s.isArriving(r) {
+			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
-		p.take(s.k, r, api.PlacementRemoved, "scaling down to "+api.Count(s.k.want.Place.Replicas, "replica"))
+		p.removePlacement(s.k, r, api.PlacementRemoved, "scaling down to "+api.Count(s.k.desired.Place.Replicas, "replica"))
 		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
-		if s.heirs[pl.Replaces] == r && s.bereave(pl.Replaces) {
-			s.surplus()
+		if s.replacements[pl.Replaces] == r && s.dropReplacement(pl.Replaces) {
+			s.removeSurplus()
 			return
 		}
 	}
@@ -36,12 +36,12 @@ func (s *service) surplus() {
 
 // dropReplacement records that a replica lost its replacement. If it was draining only
 // for its old version, it counts as staying again and dropReplacement returns true.
-func (s *service) bereave(id string) (stays bool) {
-	delete(s.heirs, id)
-	for i, l := range s.leaving {
-		if _, pl := s.p.at(l.ref); pl.ID == id && l.why == oldVersion {
-			s.stay(l.ref)
-			s.staying, s.leaving = append(s.staying, l.ref), slices.Delete(s.leaving, i, i+1)
+func (s *service) dropReplacement(id string) (stays bool) {
+	delete(s.replacements, id)
+	for i, l := range s.draining {
+		if _, pl := s.p.at(l.ref); pl.ID == id && l.reason == oldVersion {
+			s.cancelMove(l.ref)
+			s.staying, s.draining = append(s.staying, l.ref), slices.Delete(s.draining, i, i+1)
 			return true
 		}
 	}
@@ -50,15 +50,15 @@ func (s *service) bereave(id string) (stays bool) {
 
 // isArriving reports whether a replica is a replacement that is not up yet, and so
 // holds no data of its own.
-func (s *service) arriving(r ref) bool {
+func (s *service) isArriving(r ref) bool {
 	n, pl := s.p.at(r)
-	return pl.State == api.PlacementReserved && !n.up[r.at] && s.inherits(pl)
+	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl)
 }
 
 // removalOrder sorts the staying replicas, first to be removed first: the least
 // healthy, then those in the most crowded spread group, then those on the most crowded
 // node.
-func (s *service) leastMissed() []ref {
+func (s *service) removalOrder() []ref {
 	p := s.p
 	type rank struct {
 		ref
@@ -72,7 +72,7 @@ func (s *service) leastMissed() []ref {
 			all[i] = rank{ref: r, worth: 3}
 		case n.mayServe(pl, r.at):
 			all[i] = rank{ref: r, worth: 2}
-		case pl.Since > 0 && !s.arriving(r): // it has run and may have data
+		case pl.Since > 0 && !s.isArriving(r): // it has run and may have data
 			all[i] = rank{ref: r, worth: 1}
 		default:
 			all[i] = rank{ref: r}
@@ -88,8 +88,8 @@ func (s *service) leastMissed() []ref {
 	slices.SortStableFunc(all, func(a, b rank) int { return cmp.Compare(a.inNode, b.inNode) })
 	for i := range all {
 		label := ""
-		if n := &p.nodes[all[i].node]; s.k.want.Place.Spread != "" && n.in != nil {
-			label = n.in.Labels[s.k.want.Place.Spread]
+		if n := &p.nodes[all[i].node]; s.k.desired.Place.Spread != "" && n.in != nil {
+			label = n.in.Labels[s.k.desired.Place.Spread]
 		}
 		perGroup[label]++
 		all[i].inGroup = perGroup[label]

@@ -50,8 +50,8 @@ func TestScenarios(t *testing.T) {
 					continue // recorded output
 				}
 				fmt.Fprintln(out, line)
-				if words := strings.Fields(line); len(words) > 0 && words[0] != "#" {
-					for _, said := range s.run(words) {
+				if fields := strings.Fields(line); len(fields) > 0 && fields[0] != "#" {
+					for _, said := range s.run(fields) {
 						fmt.Fprintln(out, "    "+said)
 					}
 				}
@@ -73,15 +73,15 @@ type scenario struct {
 	in func() // restores the saved inventory
 }
 
-func (s *scenario) run(words []string) []string {
+func (s *scenario) run(fields []string) []string {
 	arg := func(i int) string {
-		if i < len(words) {
-			return words[i]
+		if i < len(fields) {
+			return fields[i]
 		}
 		return ""
 	}
 	f := s.f
-	switch words[0] {
+	switch fields[0] {
 	case "want":
 		text, err := os.ReadFile(filepath.Join("testdata/modules", arg(1)))
 		if err != nil {
@@ -107,11 +107,11 @@ func (s *scenario) run(words []string) []string {
 	case "enable":
 		f.node(arg(1)).Registration = api.Approved
 	case "hand", "hand-over":
-		f.node(arg(1)).ByHand = words[0] == "hand"
+		f.node(arg(1)).Manual = fields[0] == "hand"
 	case "claim":
-		f.node(arg(1)).Claims = words[2:]
+		f.node(arg(1)).Claims = fields[2:]
 	case "claim-disk":
-		f.disk(arg(1)).Claims = words[2:]
+		f.disk(arg(1)).Claims = fields[2:]
 	case "plan":
 		return s.plan(arg(1) == "old")
 	case "keep":
@@ -122,45 +122,45 @@ func (s *scenario) run(words []string) []string {
 			}
 		}
 	case "tell":
-		f.tell(arg(1))
-		f.look(arg(1))
+		f.deliver(arg(1))
+		f.collectInventory(arg(1))
 	case "deploy":
-		f.deploy(words[1:]...)
+		f.deploy(fields[1:]...)
 	case "converge":
 		f.converge()
-		return split(f.said())
+		return outputLines(f.lastReport())
 	case "where":
 		return s.where(arg(1))
 	default:
-		s.trouble(words[0], arg(1), arg(2))
+		s.injectFault(fields[0], arg(1), arg(2))
 	}
 	return nil
 }
 
-func (s *scenario) trouble(what, whom, where string) {
+func (s *scenario) injectFault(what, whom, where string) {
 	f := s.f
 	switch what {
 	case "pull", "plug":
 		id, _, _ := strings.Cut(whom, "d")
 		f.hosts[id].pulled[whom] = what == "pull"
-		f.look(id)
+		f.collectInventory(id)
 	case "dead":
 		f.hosts[whom].dead = true
-		f.node(whom).Away = true
+		f.node(whom).Disconnected = true
 	case "sick":
-		f.hosts[where].sick[f.on(whom, where).ID] = "it crashed"
-		f.look(where)
+		f.hosts[where].unhealthy[f.on(whom, where).ID] = "it crashed"
+		f.collectInventory(where)
 	case "behind":
 		f.hosts[where].behind[f.on(whom, where).ID] = true
-		f.look(where)
+		f.collectInventory(where)
 	case "stuck":
 		f.hosts[where].stuck[f.on(whom, where).ID] = true
 	case "well":
 		h := f.hosts[where]
-		clear(h.sick)
+		clear(h.unhealthy)
 		clear(h.behind)
 		clear(h.stuck)
-		f.look(where)
+		f.collectInventory(where)
 	default:
 		s.t.Fatalf("unknown command %q", what)
 	}
@@ -179,11 +179,11 @@ func (s *scenario) plan(old bool) []string {
 	}
 	changed := f.plan()
 	f.nodes = now
-	said := split(f.said())
+	said := outputLines(f.lastReport())
 	if !changed {
 		return append(said, "nothing changes")
 	}
-	return append(said, split(blueprint.Text(blueprint.Diff(was, f.target)))...)
+	return append(said, outputLines(blueprint.Text(blueprint.Diff(was, f.target)))...)
 }
 
 func (s *scenario) where(name string) (all []string) {
@@ -198,7 +198,7 @@ func (s *scenario) where(name string) (all []string) {
 }
 
 // outputLines splits text into lines and replaces placement IDs, which only add noise.
-func split(text string) []string {
+func outputLines(text string) []string {
 	var lines []string
 	for _, l := range strings.Split(strings.TrimRight(text, "\n"), "\n") {
 		if l == "" {

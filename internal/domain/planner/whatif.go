@@ -99,8 +99,8 @@ func (in *Input) assumeDisk(id string, e api.Event) error {
 		n := &in.Nodes[i]
 		for k := range n.Disks {
 			if n.Disks[k].ID == id {
-				if why := n.keeps(&n.Disks[k]); why != "" {
-					return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", n.Disks[k].title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), why)
+				if reason := n.poolNeeds(&n.Disks[k]); reason != "" {
+					return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", n.Disks[k].title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
 				}
 				n.Disks = slices.Clone(n.Disks)
 				n.Disks[k].Policy = policy
@@ -113,7 +113,7 @@ func (in *Input) assumeDisk(id string, e api.Event) error {
 
 // poolNeeds returns the reason that the node's pool cannot lose disk d, or "" if it
 // can.
-func (n *Node) keeps(d *Disk) string {
+func (n *Node) poolNeeds(d *Disk) string {
 	switch {
 	case !d.Member || d.Policy != api.DiskPolicyInService || d.State != api.DiskInService:
 		return ""
