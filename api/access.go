@@ -99,8 +99,8 @@ const (
 	ActExpunge             Action = "expunge"     // and readmit
 	ActRootPassword        Action = "root_password"
 	ActTicketIssue         Action = "ticket_issue"
-	ActEnrollmentRead      Action = "door_read" // windows and enrolment tokens
-	ActEnrollmentChange    Action = "door_change"
+	ActEnrollmentRead      Action = "enrollment_read" // windows and enrolment tokens
+	ActEnrollmentChange    Action = "enrollment_change"
 	ActImageRead           Action = "image_read"
 	ActImageChange         Action = "image_change"
 	ActKeyRead             Action = "key_read"

@@ -156,7 +156,7 @@ type BlueprintPrune struct {
 
 // BlueprintsPruned says how many blueprints were forgotten.
 type BlueprintsPruned struct {
-	Deleted int64 `json:"forgotten"`
+	Deleted int64 `json:"deleted"`
 }
 
 // A BlueprintEntry is a blueprint as lists have it. Each was the target once;
@@ -165,9 +165,9 @@ type BlueprintEntry struct {
 	Number    int64     `json:"number"`
 	ID        string    `json:"blueprint_id"`
 	Parent    string    `json:"parent_id,omitempty"`
-	CreatedAt time.Time `json:"made_at"`
-	CreatedBy string    `json:"made_by"`
-	Reason    string    `json:"why,omitempty"`
+	CreatedAt time.Time `json:"created_at"`
+	CreatedBy string    `json:"created_by"`
+	Reason    string    `json:"reason,omitempty"`
 	// Changes are how many lines its report has of what was done.
 	Changes int64 `json:"changes"`
 	Target  bool  `json:"target,omitempty"`

@@ -13,7 +13,7 @@ type BootExplanation struct {
 	Cause       string     `json:"cause,omitempty"`
 	Summary     string     `json:"summary"`         // one or two sentences
 	Since       *time.Time `json:"since,omitempty"` // the verdict holds since
-	LastRequest *time.Time `json:"last_ask,omitempty"`
+	LastRequest *time.Time `json:"last_request,omitempty"`
 
 	Record   BootRecord        `json:"record"`
 	Machine  *ExplainedMachine `json:"machine,omitempty"`
@@ -64,8 +64,8 @@ type BootFirmware struct {
 	UUID             string `json:"uuid,omitempty"`
 	Giaddr           string `json:"giaddr,omitempty"`
 	Circuit          string `json:"circuit_id,omitempty"`
-	Server           string `json:"server,omitempty"` // option 54: the server that it chose
-	RequestedAddress string `json:"claims,omitempty"` // the address that it asks for
+	Server           string `json:"server,omitempty"`            // option 54: the server that it chose
+	RequestedAddress string `json:"requested_address,omitempty"` // the address that it asks for
 }
 
 // An ExplainedBooter is how a booter fares, as far as this NIC is concerned.
@@ -75,7 +75,7 @@ type ExplainedBooter struct {
 	Alive    bool       `json:"alive"`  // it reported within the last two minutes
 	Behind   int64      `json:"behind"` // changes that it has not followed yet
 	Staged   bool       `json:"staged"` // it has the image that this NIC boots; true when there is none
-	Seen     bool       `json:"heard"`  // it heard this NIC
+	Seen     bool       `json:"seen"`   // it heard this NIC
 	Errors   []string   `json:"errors,omitempty"`
 }
 

@@ -68,17 +68,17 @@ type Claim struct {
 	Holder      string     `json:"holder"`            // which scheduler, for people: kubernetes/prod
 	Reason      string     `json:"reason,omitempty"`  // what it has there
 	State       ClaimState `json:"state"`
-	Since       time.Time  `json:"since"`         // it is in this state
-	StateReason string     `json:"why,omitempty"` // it drains, or ended
+	Since       time.Time  `json:"since"`                  // it is in this state
+	StateReason string     `json:"state_reason,omitempty"` // it drains, or ended
 	Ended       ClaimEnd   `json:"ended,omitempty"`
-	CreatedAt   time.Time  `json:"made_at"`
-	CreatedBy   string     `json:"made_by"`
+	CreatedAt   time.Time  `json:"created_at"`
+	CreatedBy   string     `json:"created_by"`
 	// Lease is how long it holds after each renewal, ExpiresAt when that is over.
 	Lease     int       `json:"lease_seconds"`
 	ExpiresAt time.Time `json:"expires_at"`
 	// GraceUntil is when it is over at the latest, if that is later: while no control
 	// plane was there nobody could renew it, so it is given a whole lease from then on.
-	GraceUntil *time.Time `json:"given_until,omitempty"`
+	GraceUntil *time.Time `json:"grace_until,omitempty"`
 }
 
 // Deadline is when it is over unless it is renewed.

@@ -91,8 +91,8 @@ type PlacementHealth struct {
 // NodeHealth is what a node's host said last of the placements that it checks.
 type NodeHealth struct {
 	NodeID            string            `json:"node_id"`
-	ReportedAt        time.Time         `json:"said_at"`          // when it was last otherwise
-	UnavailableReason string            `json:"unable,omitempty"` // why its host checks nothing
+	ReportedAt        time.Time         `json:"reported_at"`                  // when it was last otherwise
+	UnavailableReason string            `json:"unavailable_reason,omitempty"` // why its host checks nothing
 	Placements        []PlacementHealth `json:"placements"`
 }
 
@@ -107,7 +107,7 @@ type NodeProfile struct {
 type DeliveryFailure struct {
 	NodeID     string    `json:"node_id"`
 	Generation int64     `json:"generation"` // that it could not be told
-	Attempts   int       `json:"tries"`
-	RetryAt    time.Time `json:"again_at"`
+	Attempts   int       `json:"attempts"`
+	RetryAt    time.Time `json:"retry_at"`
 	Error      string    `json:"error"`
 }

@@ -119,7 +119,7 @@ type NodeDisk struct {
 	ReplacedBy string `json:"replaced_by,omitempty"`
 	// Replaces is the disk, by its id, whose place in the pool it was asked to take,
 	// until its host has said that it has. Of one that leaves, that was taken back.
-	Replaces string `json:"instead_of,omitempty"`
+	Replaces string `json:"replaces,omitempty"`
 }
 
 // Title names the disk to people.
@@ -154,7 +154,7 @@ type UnadoptedDisk struct {
 	Hostname string       `json:"hostname,omitempty"`
 	Disk     HardwareDisk `json:"disk"`
 	// PreviousDiskID is the disk that it was here before, if it was adopted once.
-	PreviousDiskID string `json:"before_disk_id,omitempty"`
+	PreviousDiskID string `json:"previous_disk_id,omitempty"`
 	// Refused says why it cannot be adopted as it is.
 	Refused string `json:"refused,omitempty"`
 }

@@ -69,7 +69,7 @@ type Window struct {
 	Clamped   bool        `json:"clamped,omitempty"`
 	Count     *int        `json:"count,omitempty"`     // absent: as many as come
 	Remaining *int        `json:"remaining,omitempty"` // of the count
-	Used      int         `json:"taken,omitempty"`     // machines that came in by it
+	Used      int         `json:"used,omitempty"`      // machines that came in by it
 	Ended     WindowEnded `json:"ended,omitempty"`     // how, when it is closed
 	EndedAt   *time.Time  `json:"ended_at,omitempty"`
 }
@@ -132,7 +132,7 @@ type EnrollmentToken struct {
 type IssuedEnrollmentToken struct {
 	EnrollmentToken
 	Token             string             `json:"token"`
-	EnrollmentOutcome *EnrollmentOutcome `json:"comes_as,omitempty"`
+	EnrollmentOutcome *EnrollmentOutcome `json:"enrollment_outcome,omitempty"`
 }
 
 // EnrollmentOutcome says as what node a machine would come in, or came in: a new one, or

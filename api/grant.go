@@ -73,13 +73,13 @@ type Grant struct {
 	Name      string     `json:"name"`
 	MemberOf  string     `json:"member_of,omitempty"`
 	State     GrantState `json:"state"`
-	CreatedAt time.Time  `json:"made_at"`
-	CreatedBy string     `json:"made_by,omitempty"`
+	CreatedAt time.Time  `json:"created_at"`
+	CreatedBy string     `json:"created_by,omitempty"`
 	ChangedAt time.Time  `json:"changed_at"`
 	// Attempts failed in a row, the last with Error; AgainAt is when the next is due.
-	Attempts int        `json:"tries,omitempty"`
+	Attempts int        `json:"attempts,omitempty"`
 	Error    string     `json:"error,omitempty"`
-	RetryAt  *time.Time `json:"again_at,omitempty"`
+	RetryAt  *time.Time `json:"retry_at,omitempty"`
 }
 
 // A CreateGrantRequest names the provider and the role there whose rights the node gets.

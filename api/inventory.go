@@ -132,7 +132,7 @@ type HardwareChange struct {
 	From   string `json:"from,omitempty"`
 	To     string `json:"to,omitempty"`
 	// OtherLocation is the machine that a disk came from, or went to.
-	OtherLocation *DiskLocation `json:"elsewhere,omitempty"`
+	OtherLocation *DiskLocation `json:"other_location,omitempty"`
 	Identity      string        `json:"identity,omitempty"` // of a disk
 }
 

@@ -97,8 +97,8 @@ type LinkResponse struct {
 // away.
 type NodeLink struct {
 	Linked            bool      `json:"linked"`
-	LastLinked        time.Time `json:"last_linked"` // away since then, unless linked
-	CurrentGeneration int64     `json:"holds"`       // generation of the declaration that it holds
+	LastLinked        time.Time `json:"last_linked"`        // away since then, unless linked
+	CurrentGeneration int64     `json:"current_generation"` // generation of the declaration that it holds
 	Version           string    `json:"version,omitempty"`
 	Capability        int       `json:"capability,omitempty"`
 }

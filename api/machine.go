@@ -60,11 +60,11 @@ type Machine struct {
 	// operator can do about it.
 	Case    string   `json:"case,omitempty"`
 	Reason  string   `json:"reason,omitempty"`
-	Actions []string `json:"verbs,omitempty"`
+	Actions []string `json:"actions,omitempty"`
 	// Incumbent is the registration that a newcomer is in conflict with.
 	Incumbent string `json:"incumbent,omitempty"`
 	// ConflictingMachines are the machines that wait because of this one.
-	ConflictingMachines []string `json:"newcomers,omitempty"`
+	ConflictingMachines []string `json:"conflicting_machines,omitempty"`
 
 	BootMAC   string    `json:"boot_mac,omitempty"`
 	Source    string    `json:"source,omitempty"` // address that it spoke from

@@ -100,9 +100,9 @@ type ExpectedMachine struct {
 	// ServerUUID is the machine that came and is it, since MetAt; State is of that
 	// one's registration.
 	ServerUUID string            `json:"server_uuid,omitempty"`
-	MatchedAt  *time.Time        `json:"met_at,omitempty"`
+	MatchedAt  *time.Time        `json:"matched_at,omitempty"`
 	State      RegistrationState `json:"state,omitempty"`
 	NodeID     string            `json:"node_id,omitempty"`
 	// Note says what is known of it while it has not come, or what is odd.
-	Note string `json:"seen,omitempty"`
+	Note string `json:"note,omitempty"`
 }

@@ -34,8 +34,8 @@ type AddModuleRequest struct {
 type ModuleVersion struct {
 	Name    string    `json:"module"`
 	Version int64     `json:"version"`
-	Desired bool      `json:"wanted,omitempty"` // by the planner; at most one version of each module
-	Place   string    `json:"place"`            // its rule, in words
+	Desired bool      `json:"desired,omitempty"` // by the planner; at most one version of each module
+	Place   string    `json:"place"`             // its rule, in words
 	AddedAt time.Time `json:"added_at"`
 	AddedBy string    `json:"added_by"`
 	// Document is the whole of it; lists go without.

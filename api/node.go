@@ -98,7 +98,7 @@ type Node struct {
 	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
 	// Manual: people declare it, and nothing is placed on it until they hand it
 	// over.
-	Manual    bool       `json:"declared_by_hand,omitempty"`
+	Manual    bool       `json:"manual,omitempty"`
 	CreatedAt time.Time  `json:"created_at"`
 	LastSeen  *time.Time `json:"last_seen,omitempty"`
 	Link      *NodeLink  `json:"link,omitempty"` // absent: it has never been linked
@@ -128,14 +128,14 @@ type NodeDetail struct {
 	Placements []Placement       `json:"placements"` // that are not removed
 	Moves      []Move            `json:"moves"`      // that are not finished
 	Foreign    []ForeignWorkload `json:"foreign"`
-	Commands   []NodeCommand     `json:"orders"` // that its host has not done yet
+	Commands   []NodeCommand     `json:"commands"` // that its host has not done yet
 	// Claims are those on the node itself that leaving waits for, and of a node
 	// that is no more those that were not waited for.
 	Claims []Claim `json:"claims"`
 	// Health is what its host sees of the placements that it checks.
 	Health []PlacementHealth `json:"health,omitempty"`
 	// DeliveryFailure is set while it could not be told what the target says of it.
-	DeliveryFailure *DeliveryFailure `json:"untold,omitempty"`
+	DeliveryFailure *DeliveryFailure `json:"delivery_failure,omitempty"`
 	Expunged        *Expunged        `json:"expunged,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
 	// no root file system. See [NodeDetail.ImageProblem].

@@ -39,8 +39,8 @@ func (k CommandKind) Describe() string {
 // A NodeCommand is what a host is asked for and has not done yet. It is told when
 // it comes, and again until it has done it.
 type NodeCommand struct {
-	Kind        CommandKind `json:"verb"`
-	RequestedAt time.Time   `json:"asked_at"`
-	RequestedBy string      `json:"asked_by"`
-	DeliveredAt *time.Time  `json:"told_at,omitempty"`
+	Kind        CommandKind `json:"kind"`
+	RequestedAt time.Time   `json:"requested_at"`
+	RequestedBy string      `json:"requested_by"`
+	DeliveredAt *time.Time  `json:"delivered_at,omitempty"`
 }

@@ -139,9 +139,9 @@ type HookCall struct {
 	// token, and is not shown.
 	Receiver  string     `json:"receiver"`
 	State     HookState  `json:"state"`
-	CreatedAt time.Time  `json:"made_at"`
-	Attempts  int        `json:"tries"`
-	RetryAt   *time.Time `json:"again_at,omitempty"` // absent: it is not called again
+	CreatedAt time.Time  `json:"created_at"`
+	Attempts  int        `json:"attempts"`
+	RetryAt   *time.Time `json:"retry_at,omitempty"` // absent: it is not called again
 	DoneAt    *time.Time `json:"done_at,omitempty"`
 	Error     string     `json:"error,omitempty"` // of the last try
 }

@@ -67,15 +67,15 @@ type PlanPreview struct {
 	// LaterSteps are the steps after that one, if hosts do as they are told and nothing
 	// else happens. Rest is what is waited for and refused once nothing changes any
 	// more; it is absent where that is further away than is looked.
-	LaterSteps []PlannedStep `json:"then,omitempty"`
-	Final      *PlanReport   `json:"rest,omitempty"`
+	LaterSteps []PlannedStep `json:"later_steps,omitempty"`
+	Final      *PlanReport   `json:"final,omitempty"`
 	// Stopped says by whom and why planning was stopped: then none of it happens
 	// until it goes on.
 	Stopped string `json:"stopped,omitempty"`
 	// Last is the last plan that was made in earnest; absent: there is none. Untold are
 	// the nodes that could not be told what the target says of them.
 	Last             *PlanRun          `json:"last,omitempty"`
-	DeliveryFailures []DeliveryFailure `json:"untold,omitempty"`
+	DeliveryFailures []DeliveryFailure `json:"delivery_failures,omitempty"`
 }
 
 // A PlannedStep is one blueprint of several, beside the one before it.
@@ -104,9 +104,9 @@ type Explanation struct {
 	ID    string  `json:"id"`
 	Title string  `json:"title"` // for people
 	// Status are sentences on what it is now, the most important first.
-	Status []string `json:"is"`
+	Status []string `json:"status"`
 	// LastChange are the lines of the newest blueprint that did something about it.
-	LastChange *ExplainedChange `json:"why,omitempty"`
+	LastChange *ExplainedChange `json:"last_change,omitempty"`
 	// Next are what a plan made now would do, Waits what that waits for, Refused
 	// what cannot be done unless somebody acts, Notes what people should know.
 	Next    []PlanLine `json:"next,omitempty"`
@@ -114,13 +114,13 @@ type Explanation struct {
 	Refused []PlanLine `json:"refused,omitempty"`
 	Notes   []PlanLine `json:"notes,omitempty"`
 	// SuggestedActions are what an operator can do about a machine, the likeliest first.
-	SuggestedActions []SuggestedAction `json:"ways,omitempty"`
+	SuggestedActions []SuggestedAction `json:"suggested_actions,omitempty"`
 }
 
 // A SuggestedAction is a command, and what comes of it.
 type SuggestedAction struct {
 	Command string `json:"command"`
-	Effect  string `json:"does"`
+	Effect  string `json:"effect"`
 }
 
 // An ExplainedChange is what a blueprint changed of something.
@@ -128,6 +128,6 @@ type ExplainedChange struct {
 	Number int64      `json:"number"`
 	At     time.Time  `json:"at"`
 	By     string     `json:"by"`
-	Reason string     `json:"why,omitempty"`
+	Reason string     `json:"reason,omitempty"`
 	Lines  []PlanLine `json:"lines"`
 }

@@ -53,9 +53,9 @@ type Registration struct {
 	Hostname         string            `json:"hostname,omitempty"`
 	Manufacturer     string            `json:"manufacturer,omitempty"`
 	Product          string            `json:"product,omitempty"`
-	Serial           string            `json:"serial,omitempty"` // empty when the hardware has none or a placeholder
-	MACs             []string          `json:"macs,omitempty"`   // canonical, as the machine reported them
-	EnrollmentMethod EnrollmentMethod  `json:"door"`             // how it came in
+	Serial           string            `json:"serial,omitempty"`  // empty when the hardware has none or a placeholder
+	MACs             []string          `json:"macs,omitempty"`    // canonical, as the machine reported them
+	EnrollmentMethod EnrollmentMethod  `json:"enrollment_method"` // how it came in
 	NodeID           string            `json:"node_id,omitempty"`
 
 	RegisteredAt time.Time  `json:"registered_at"`
@@ -75,7 +75,7 @@ type Registration struct {
 	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // what was approved
 
 	// DisconnectReason says why a machine that is to be set up is not on the boot bus.
-	DisconnectReason string `json:"away,omitempty"`
+	DisconnectReason string `json:"disconnect_reason,omitempty"`
 
 	Disks      []Disk     `json:"disks,omitempty"`       // as surveyed over the bus
 	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // nil: no approval can be offered yet
@@ -84,7 +84,7 @@ type Registration struct {
 	ConsolePin  string `json:"console_tls_spki_sha256_hex,omitempty"`
 
 	// EnrollmentOutcome says as what node a machine that is not in would come in.
-	EnrollmentOutcome *EnrollmentOutcome `json:"comes_as,omitempty"`
+	EnrollmentOutcome *EnrollmentOutcome `json:"enrollment_outcome,omitempty"`
 	// Tombstone is set while the machine is kept out because it was expunged.
 	Tombstone    *Expunged        `json:"tombstone,omitempty"`
 	RootPassword *RootPasswordSet `json:"root_password,omitempty"`

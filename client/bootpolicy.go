@@ -20,5 +20,5 @@ func (c *Client) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
 }
 
 func (c *Client) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
-	return items[api.DiscoveryQuota](ctx, c, get("/v1/limits"))
+	return items[api.DiscoveryQuota](ctx, c, get("/v1/discovery-quotas"))
 }

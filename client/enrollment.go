@@ -21,13 +21,13 @@ func (c *Client) CloseWindow(ctx context.Context, k api.WindowKind) error {
 }
 
 func (c *Client) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, error) {
-	return items[api.EnrollmentToken](ctx, c, get("/v1/enrolment-tokens"))
+	return items[api.EnrollmentToken](ctx, c, get("/v1/enrollment-tokens"))
 }
 
 func (c *Client) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
-	return fetch[api.IssuedEnrollmentToken](ctx, c, post(n, "/v1/enrolment-tokens"))
+	return fetch[api.IssuedEnrollmentToken](ctx, c, post(n, "/v1/enrollment-tokens"))
 }
 
 func (c *Client) RevokeEnrollmentToken(ctx context.Context, id string) error {
-	return c.do(ctx, remove("/v1/enrolment-tokens", id))
+	return c.do(ctx, remove("/v1/enrollment-tokens", id))
 }

@@ -7,11 +7,11 @@ import (
 )
 
 func (c *Client) AddModule(ctx context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
-	unwanted := ""
+	storeOnly := ""
 	if n.StoreOnly {
-		unwanted = "true"
+		storeOnly = "true"
 	}
-	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").with(map[string]string{"unwanted": unwanted}))
+	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").with(map[string]string{"store_only": storeOnly}))
 }
 
 func (c *Client) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
@@ -23,7 +23,7 @@ func (c *Client) Module(ctx context.Context, name string) ([]api.ModuleVersion, 
 }
 
 func (c *Client) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
-	return fetch[api.ModuleVersion](ctx, c, put(map[string]int64{"version": version}, "/v1/modules", name, "wanted"))
+	return fetch[api.ModuleVersion](ctx, c, put(map[string]int64{"version": version}, "/v1/modules", name, "desired"))
 }
 
 func (c *Client) RemoveModule(ctx context.Context, name string) error {

@@ -48,5 +48,5 @@ func (c *Client) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.N
 }
 
 func (c *Client) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
-	return fetch[api.NodeCommand](ctx, c, post(map[string]api.CommandKind{"verb": kind}, "/v1/nodes", nodeID, "orders"))
+	return fetch[api.NodeCommand](ctx, c, post(map[string]api.CommandKind{"kind": kind}, "/v1/nodes", nodeID, "commands"))
 }

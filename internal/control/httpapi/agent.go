@@ -21,7 +21,7 @@ func (a *API) registerAgentRoutes() {
 		func(ctx context.Context, s Session, in *pollQuery) (api.RegisterStatus, error) {
 			return s.RegisterStatus(ctx, in.PollToken, seconds(in.Wait))
 		})
-	add(a, op{method: post, path: "/v1/agent/enrol", id: "enrol", summary: "Redeem an enrolment token; the answer holds the machine's key", acts: may(api.ActRegister)},
+	add(a, op{method: post, path: "/v1/agent/enrol", id: "enroll", summary: "Redeem an enrolment token; the answer holds the machine's key", acts: may(api.ActRegister)},
 		func(ctx context.Context, s Session, in *body[api.EnrollRequest]) (api.EnrollReply, error) {
 			return s.Enroll(ctx, in.Body)
 		})

@@ -46,7 +46,7 @@ func (a *API) registerBooterRoutes() {
 		func(ctx context.Context, s Session, in *feedQuery) (api.BooterFeed, error) {
 			return s.Feed(ctx, in.Booter, in.After, seconds(in.Wait))
 		})
-	add(a, op{method: post, path: "/v1/booter/sightings", id: "booter-sight", summary: "Report machines that asked for something to boot", acts: may(api.ActBooterFeed)},
+	add(a, op{method: post, path: "/v1/booter/sightings", id: "booter-sightings", summary: "Report machines that asked for something to boot", acts: may(api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *body[sightings]) (list[api.BootRecord], error) {
 			return listed(s.ReportSightings(ctx, in.Body.Booter, in.Body.Sightings))
 		})

@@ -18,7 +18,7 @@ func (a *API) registerBootPolicyRoutes() {
 		func(ctx context.Context, s Session, _ *nothing) (list[api.NetworkUsage], error) {
 			return listed(s.NetworkUsage(ctx))
 		})
-	add(a, op{method: get, path: "/v1/limits", id: "list-limits", summary: "Show the caps on what nobody approved, and how near they are", acts: may(api.ActPolicyRead)},
+	add(a, op{method: get, path: "/v1/discovery-quotas", id: "list-discovery-quotas", summary: "Show the caps on what nobody approved, and how near they are", acts: may(api.ActPolicyRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.DiscoveryQuota], error) {
 			return listed(s.DiscoveryQuotas(ctx))
 		})

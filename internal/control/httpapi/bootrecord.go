@@ -58,7 +58,7 @@ func (a *API) registerBootRecordRoutes() {
 				a.refuse(ctx, p)
 			}, nil
 		})
-	add(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "raise-boot-record", summary: "Raise enroll, decommission or reactivate", acts: may(api.ActBootChange)},
+	add(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "transition-boot-record", summary: "Raise enroll, decommission or reactivate", acts: may(api.ActBootChange)},
 		func(ctx context.Context, s Session, in *macEvent) (api.BootRecord, error) {
 			e, err := event(lifecycle.BootRecords, "a boot record", in.Event)
 			if err != nil {

@@ -26,7 +26,7 @@ func (a *API) registerDiskRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.AdoptDiskRequest]) (api.AdoptedDisk, error) {
 			return s.AdoptDisk(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "raise-disk", summary: "Change what is wanted of a disk (graceful-remove, keep)", acts: may(api.ActNodeChange)},
+	add(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "transition-disk", summary: "Change what is wanted of a disk (graceful-remove, keep)", acts: may(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *diskEvent) (api.NodeDisk, error) {
 			e, err := event(lifecycle.Disks, "a disk", in.Event)
 			if err != nil {

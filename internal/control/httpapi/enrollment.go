@@ -20,14 +20,14 @@ func (a *API) registerEnrollmentRoutes() {
 		do(a, op{method: remove, path: path, id: "close-" + name, summary: "Close the window; closed is success", acts: may(api.ActEnrollmentChange)},
 			func(ctx context.Context, s Session, _ *nothing) error { return s.CloseWindow(ctx, k) })
 	}
-	add(a, op{method: get, path: "/v1/enrolment-tokens", id: "list-enrolment-tokens", summary: "List enrolment tokens, without their secrets", acts: may(api.ActEnrollmentRead)},
+	add(a, op{method: get, path: "/v1/enrollment-tokens", id: "list-enrollment-tokens", summary: "List enrolment tokens, without their secrets", acts: may(api.ActEnrollmentRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.EnrollmentToken], error) {
 			return listed(s.EnrollmentTokens(ctx))
 		})
-	add(a, op{method: post, path: "/v1/enrolment-tokens", id: "issue-enrolment-token", summary: "Issue an enrolment token; it is shown once", acts: may(api.ActEnrollmentChange), status: http.StatusCreated},
+	add(a, op{method: post, path: "/v1/enrollment-tokens", id: "issue-enrollment-token", summary: "Issue an enrolment token; it is shown once", acts: may(api.ActEnrollmentChange), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.IssueEnrollmentTokenRequest]) (api.IssuedEnrollmentToken, error) {
 			return s.IssueEnrollmentToken(ctx, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/enrolment-tokens/{id}", id: "revoke-enrolment-token", summary: "Revoke an enrolment token that was not used", acts: may(api.ActEnrollmentChange)},
+	do(a, op{method: remove, path: "/v1/enrollment-tokens/{id}", id: "revoke-enrollment-token", summary: "Revoke an enrolment token that was not used", acts: may(api.ActEnrollmentChange)},
 		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeEnrollmentToken(ctx, in.ID) })
 }

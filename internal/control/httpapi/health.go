@@ -10,27 +10,27 @@ import (
 	"muster.internal/api"
 )
 
-type healthAnswer struct {
+type healthResponse struct {
 	Status string `json:"status"`
 }
 
 // registerHealthRoutes registers the health probes, the version and the OpenAPI document.
 func (a *API) registerHealthRoutes() {
 	add(a, op{method: get, path: "/healthz", id: "healthz", summary: "Tell that the process lives", acts: may(api.ActHealth)},
-		func(context.Context, Session, *nothing) (healthAnswer, error) { return healthAnswer{"ok"}, nil })
+		func(context.Context, Session, *nothing) (healthResponse, error) { return healthResponse{"ok"}, nil })
 	add(a, op{method: get, path: "/readyz", id: "readyz", summary: "Tell whether requests can be answered", acts: may(api.ActHealth)},
-		func(ctx context.Context, _ Session, _ *nothing) (healthAnswer, error) {
+		func(ctx context.Context, _ Session, _ *nothing) (healthResponse, error) {
 			if a.drain.Err() != nil {
-				return healthAnswer{}, (*api.Problem)(unavailable("muster is shutting down"))
+				return healthResponse{}, (*api.Problem)(unavailable("muster is shutting down"))
 			}
 			if err := a.svc.Ready(ctx); err != nil {
 				a.log.Warn("not ready", "error", err)
 				if p := new(api.Problem); errors.As(err, &p) && p.Code == api.CodeUnavailable {
-					return healthAnswer{}, p // whose words are for everybody
+					return healthResponse{}, p // whose words are for everybody
 				}
-				return healthAnswer{}, (*api.Problem)(unavailable("the store cannot be reached"))
+				return healthResponse{}, (*api.Problem)(unavailable("the store cannot be reached"))
 			}
-			return healthAnswer{"ok"}, nil
+			return healthResponse{"ok"}, nil
 		})
 	stream(a, op{method: get, path: "/openapi.json", id: "openapi", summary: "This document", acts: may(api.ActHealth)},
 		func(context.Context, Session, *nothing) (func(huma.Context), error) {

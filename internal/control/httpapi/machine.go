@@ -38,7 +38,7 @@ func (a *API) registerMachineRoutes() {
 		func(ctx context.Context, s Session, in *machineID) (api.Machine, error) {
 			return s.Machine(ctx, in.ID)
 		})
-	add(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "raise-machine", summary: "Resolve a conflict: accept, separate, move-nic or forget", acts: may(api.ActMachineChange)},
+	add(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "transition-machine", summary: "Resolve a conflict: accept, separate, move-nic or forget", acts: may(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *machineEvent) (api.Machine, error) {
 			e, err := event(lifecycle.Machines, "a machine", in.Event)
 			if err != nil {

@@ -10,7 +10,7 @@ import (
 	"muster.internal/api/module"
 )
 
-type wantedBody struct {
+type desiredVersionRequest struct {
 	Version int64 `json:"version" minimum:"1"`
 }
 
@@ -21,16 +21,16 @@ func (a *API) registerModuleRoutes() {
 		Name string `path:"name" maxLength:"64"`
 	}
 	type added struct {
-		Unwanted bool `query:"unwanted" doc:"only keep it: the planner goes on wanting what it wants"`
-		Body     module.Module
+		StoreOnly bool `query:"store_only" doc:"only keep it: the planner goes on wanting what it wants"`
+		Body      module.Module
 	}
 	type wanted struct {
 		Name string `path:"name" maxLength:"64"`
-		Body wantedBody
+		Body desiredVersionRequest
 	}
 	add(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a version of a module; without a number, the next one", acts: may(api.ActPlanChange), limit: module.MaxBytes, status: 201},
 		func(ctx context.Context, s Session, in *added) (api.ModuleVersion, error) {
-			return s.AddModule(ctx, api.AddModuleRequest{Module: in.Body, StoreOnly: in.Unwanted})
+			return s.AddModule(ctx, api.AddModuleRequest{Module: in.Body, StoreOnly: in.StoreOnly})
 		})
 	add(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each in the version that is wanted, or its newest", acts: may(api.ActPlanRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.ModuleVersion], error) {
@@ -40,7 +40,7 @@ func (a *API) registerModuleRoutes() {
 		func(ctx context.Context, s Session, in *named) (list[api.ModuleVersion], error) {
 			return listed(s.Module(ctx, in.Name))
 		})
-	add(a, op{method: put, path: "/v1/modules/{name}/wanted", id: "want-module", summary: "Have the planner want a version of a module that is kept", acts: may(api.ActPlanChange)},
+	add(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", summary: "Have the planner want a version of a module that is kept", acts: may(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *wanted) (api.ModuleVersion, error) {
 			return s.SetDesiredVersion(ctx, in.Name, in.Body.Version)
 		})

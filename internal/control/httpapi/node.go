@@ -13,8 +13,8 @@ type nodeEvent struct {
 	Event string `path:"event" maxLength:"64" doc:"no-provision, quiesce, resume or graceful-remove"`
 }
 
-type orderBody struct {
-	Kind api.CommandKind `json:"verb" enum:"report_now,retire,rekey,reboot,reboot_drained"`
+type commandRequest struct {
+	Kind api.CommandKind `json:"kind" enum:"report_now,retire,rekey,reboot,reboot_drained"`
 }
 
 // registerNodeRoutes registers the routes of api.NodeService.
@@ -25,7 +25,7 @@ func (a *API) registerNodeRoutes() {
 		})
 	add(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Show a node and what it holds", acts: may(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *id) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
-	add(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "raise-node", summary: "Change what is wanted of a node (no-provision, quiesce, resume, graceful-remove)", acts: may(api.ActNodeChange)},
+	add(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "transition-node", summary: "Change what is wanted of a node (no-provision, quiesce, resume, graceful-remove)", acts: may(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *nodeEvent) (api.Node, error) {
 			e, err := event(lifecycle.Nodes, "a node", in.Event)
 			if err != nil {
@@ -59,8 +59,8 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Node, error) {
 			return s.NoteNode(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/orders", id: "order-node", summary: "Ask the host of a node for something (report_now, rekey, retire, reboot, reboot_drained)", acts: may(api.ActNodeChange)},
-		func(ctx context.Context, s Session, in *idBody[orderBody]) (api.NodeCommand, error) {
+	add(a, op{method: post, path: "/v1/nodes/{id}/commands", id: "send-command", summary: "Ask the host of a node for something (report_now, rekey, retire, reboot, reboot_drained)", acts: may(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idBody[commandRequest]) (api.NodeCommand, error) {
 			return s.SendCommand(ctx, in.ID, in.Body.Kind)
 		})
 }

@@ -51,7 +51,7 @@ func (a *API) registerRegistrationRoutes() {
 		func(ctx context.Context, s Session, in *uuid) (api.Registration, error) {
 			return s.TransitionRegistration(ctx, in.UUID, lifecycle.Readmit)
 		})
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "raise-registration", summary: "Raise an operator's event (cancel-setup, disable, factory-reset)", acts: may(api.ActRegistrationChange)},
+	add(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "transition-registration", summary: "Raise an operator's event (cancel-setup, disable, factory-reset)", acts: may(api.ActRegistrationChange)},
 		func(ctx context.Context, s Session, in *uuidEvent) (api.Registration, error) {
 			e, err := event(lifecycle.Registrations, "a registration", in.Event)
 			if err != nil {

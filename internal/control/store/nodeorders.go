@@ -50,7 +50,7 @@ const (
 // Repeating a pending command has no effect. Retire also starts the node's graceful
 // removal.
 func (s *Store) OrderNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
-	if err := api.OneOf("verb", kind, api.CommandKinds); err != nil {
+	if err := api.OneOf("kind", kind, api.CommandKinds); err != nil {
 		return o, err
 	}
 	err = s.write(ctx, "queuing a node command", now, by, func(t *tx) error {
