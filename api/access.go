@@ -60,7 +60,7 @@ func (c Caller) IsMachine() bool {
 func (c Caller) String() string {
 	switch {
 	case c == SystemCaller:
-		return "clock"
+		return "system"
 	case c.Operator != "":
 		return "operator:" + c.Operator
 	case c.NodeID != "":
@@ -72,7 +72,7 @@ func (c Caller) String() string {
 }
 
 // SystemCaller is the caller of what happens by itself.
-var SystemCaller = Caller{KeyID: "clock"}
+var SystemCaller = Caller{KeyID: "system"}
 
 // An Action is something that is allowed or not, depending on the caller.
 type Action string

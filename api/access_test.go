@@ -27,7 +27,7 @@ var callers = []struct {
 	{"node", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent}},
 	{"lapsed", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
 	{"next key", api.Caller{KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
-	{"clock", api.SystemCaller},
+	{"system", api.SystemCaller},
 	{"no role", api.Caller{Operator: "eve"}},
 	{"odd role", api.Caller{Operator: "eve", Role: "root"}},
 	{"odd scope", api.Caller{KeyID: "k", Scope: "everything"}},
@@ -106,7 +106,7 @@ func TestCallerNames(t *testing.T) {
 		"key:k1":       {KeyID: "k1", Scope: api.ScopeFull},
 		"node:n1":      {NodeID: "n1", KeyID: "k1", Scope: api.ScopeAgent},
 		"anonymous":    {Source: "10.0.0.1"},
-		"clock":        api.SystemCaller,
+		"system":       api.SystemCaller,
 	} {
 		if got := c.String(); got != want {
 			t.Errorf("%+v is called %q, want %q", c, got, want)

@@ -52,7 +52,7 @@ func (m *memory) SendCommand(_ context.Context, id string, kind api.CommandKind)
 	if _, err := m.node(id); err != nil {
 		return api.NodeCommand{}, err
 	}
-	m.note("order", "node/"+id)
+	m.note("command", "node/"+id)
 	return api.NodeCommand{Kind: kind, RequestedAt: noon, RequestedBy: "operator:admin"}, nil
 }
 

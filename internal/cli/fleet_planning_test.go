@@ -59,7 +59,7 @@ func (m *memory) replan() {
 		if report.Blueprint == "" {
 			return
 		}
-		m.follow(b, report, "key:clock")
+		m.follow(b, report, "system")
 	}
 }
 
@@ -317,7 +317,7 @@ func (m *memory) Explain(ctx context.Context, kind api.Subject, id string) (api.
 			return api.Explanation{}, err
 		}
 		k.Placed, node, k.Wanted = &p, p.NodeID, p.Version
-		k.Why = &api.ExplainedChange{Number: 2, At: noon, By: "key:clock", Reason: "planned", Lines: []api.PlanLine{{Text: p.Name + " on web1 is up"}}}
+		k.Why = &api.ExplainedChange{Number: 2, At: noon, By: "system", Reason: "planned", Lines: []api.PlanLine{{Text: p.Name + " on web1 is up"}}}
 	case api.SubjectDisk:
 		ds, err := m.Disks(ctx)
 		if err != nil {

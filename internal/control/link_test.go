@@ -255,7 +255,7 @@ func (p *place) events(node string) string {
 	for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
 		return p.admin.Audit(ctx, api.AuditFilter{Subject: "node/" + node})
 	}) {
-		if e.Action == "away" || e.Action == "back" {
+		if e.Action == "disconnected" || e.Action == "reconnected" {
 			all = append(all, e.Action)
 		}
 	}
@@ -295,22 +295,22 @@ func TestLinkAway(t *testing.T) {
 		p.advance(2 * time.Minute)
 		at("silent", false, "")
 		p.advance(3 * time.Minute)
-		at("silent for six minutes", false, "away")
+		at("silent for six minutes", false, "disconnected")
 		p.advance(20 * time.Second)
 		poll()
-		at("there again", true, "away back")
+		at("there again", true, "disconnected reconnected")
 		// The control plane is off for an hour, and nobody could come.
 		p.ok(p.c.Close())
 		p.advance(time.Hour)
 		p.start()
 		p.login()
-		at("after a restart", false, "away back")
+		at("after a restart", false, "disconnected reconnected")
 		p.advance(time.Minute)
-		at("within the grace", false, "away back")
+		at("within the grace", false, "disconnected reconnected")
 		h.again(p)
 		poll()
 		p.advance(90 * time.Second)
-		at("it came in time", true, "away back")
+		at("it came in time", true, "disconnected reconnected")
 	})
 }
 

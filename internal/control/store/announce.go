@@ -217,7 +217,7 @@ func (t *tx) defaultUUID(m *machine, uuid string, row api.SharedIdentity, sh *in
 // give records the UUID that the machine behind a NIC must use.
 func (t *tx) give(r *record, own, why string) error {
 	r.AssignedUUID, r.AwaitsUUID = own, false
-	seq, err := t.record("own_uuid", recordSubject(r.MAC), detail{"own_uuid": own, "why": why})
+	seq, err := t.record("assign_uuid", recordSubject(r.MAC), detail{"own_uuid": own, "why": why})
 	if err != nil {
 		return err
 	}

@@ -198,7 +198,7 @@ func TestClaimsExpire(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "claim/" + c.ID}))
-		if last := es[len(es)-1]; len(es) != 2 || last.Action != ActionClaimExpire || last.Actor != "clock" {
+		if last := es[len(es)-1]; len(es) != 2 || last.Action != ActionClaimExpire || last.Actor != "system" {
 			t.Errorf("%+v", es)
 		}
 		healthy(t, s)

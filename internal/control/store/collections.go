@@ -55,7 +55,7 @@ INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged
 // Audit actions for adopted disks that disappear and reappear.
 const (
 	ActionDiskMissing = "disk_missing"
-	ActionDiskBack    = "disk_back"
+	ActionDiskBack    = "disk_returned"
 )
 
 // digested returns the JSON encoding of h and its SHA-256 digest.

@@ -216,7 +216,7 @@ func TestReports(t *testing.T) {
 			{"a failure", report(2*time.Minute, resource.OutcomeFailed, failed), 2 * time.Minute, 2 * time.Minute, "apply_failed"},
 			{"doubled", report(2*time.Minute, resource.OutcomeFailed, failed), 2 * time.Minute, 2 * time.Minute, ""},
 			{"the same failure, later", report(3*time.Minute, resource.OutcomeFailed, failed), 2 * time.Minute, 2 * time.Minute, ""},
-			{"and a fight", report(4*time.Minute, resource.OutcomeFailed, failed, fought), 4 * time.Minute, 4 * time.Minute, "drift_fought"},
+			{"and a fight", report(4*time.Minute, resource.OutcomeFailed, failed, fought), 4 * time.Minute, 4 * time.Minute, "recurring_drift"},
 			{"overtaken by a newer declaration's", older, 4 * time.Minute, 4 * time.Minute, ""},
 			{"overtaken, or the clock was set back", report(time.Minute, resource.OutcomeOK, fought), 4 * time.Minute, 4 * time.Minute, "too_many_requests"},
 			{"taken back", revert, 5 * time.Minute, 5 * time.Minute, "reverted"},
@@ -332,7 +332,7 @@ func TestAwayAndBack(t *testing.T) {
 		if n := must[int](t)(s.TellAway(ctx, start.Add(73*24*time.Hour))); n != 1 {
 			t.Errorf("%d were told of", n)
 		}
-		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "away back away") {
+		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "disconnected reconnected disconnected") {
 			t.Errorf("the audit says %s", got)
 		}
 		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "gone"}))

@@ -40,7 +40,7 @@ func TestRealise(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 4 || d.DeclaredBy != "clock" {
+		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 4 || d.DeclaredBy != "system" {
 			t.Fatalf("%+v", d)
 		}
 		if told := entries(t, s, "node/"+n, ActionDeclare) - before; told != 1 {

@@ -58,7 +58,7 @@ const (
 	ActionExpect         = "expect"
 	ActionExpectOther    = "change_expected"
 	ActionExpectNoLonger = "remove_expected"
-	ActionExpectedCame   = "expected_came"
+	ActionExpectedCame   = "expected_matched"
 )
 
 func expectedSubject(id string) string { return "expected-machine/" + id }

@@ -77,7 +77,7 @@ func (s *Store) KeepLinks(ctx context.Context, now time.Time, seen []NodeSeen) e
 			if was.told == 0 {
 				continue
 			}
-			if _, err := t.record("back", nodeSubject(n.NodeID), detail{"away_since": fromMicro(was.at)}); err != nil {
+			if _, err := t.record("reconnected", nodeSubject(n.NodeID), detail{"away_since": fromMicro(was.at)}); err != nil {
 				return err
 			}
 		}
@@ -146,7 +146,7 @@ func (s *Store) tellAway(ctx context.Context, now time.Time, limit time.Duration
 				continue // it reconnected, or another replica emitted the event
 			}
 			told++
-			if _, err := t.record("away", nodeSubject(a.node), detail{"since": fromMicro(a.at), "seconds": seconds}); err != nil {
+			if _, err := t.record("disconnected", nodeSubject(a.node), detail{"since": fromMicro(a.at), "seconds": seconds}); err != nil {
 				return err
 			}
 		}

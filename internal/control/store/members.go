@@ -24,7 +24,7 @@ WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'm
 // Audit actions for starting, canceling and completing a disk replacement.
 const (
 	ActionReplaceDisk = "replace_disk"
-	ActionReplaceOver = "replace_disk_taken_back"
+	ActionReplaceOver = "cancel_replace_disk"
 	ActionReplaced    = "disk_replaced"
 )
 

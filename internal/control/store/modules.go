@@ -34,7 +34,7 @@ var (
 // Audit actions for modules.
 const (
 	ActionAddModule    = "add_module"
-	ActionWantModule   = "want_module"
+	ActionWantModule   = "set_desired_version"
 	ActionRemoveModule = "remove_module"
 )
 

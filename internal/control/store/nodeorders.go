@@ -42,8 +42,8 @@ WHERE o.key_id = $1 AND o.key_id <> '' AND o.replaces <> '' AND r.key_id = o.rep
 
 // Audit actions for issuing and canceling a command to an agent.
 const (
-	ActionOrder     = "order"
-	ActionOrderVoid = "order_void"
+	ActionOrder     = "command"
+	ActionOrderVoid = "command_void"
 )
 
 // OrderNode queues a command for a node's agent, to be delivered when it next polls.

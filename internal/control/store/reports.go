@@ -155,7 +155,7 @@ func (t *tx) tellReport(was, is resource.Report) error {
 		action string
 		lines  func(resource.Report) []resource.Ref
 	}{
-		{"drift_fought", refs(func(l resource.Line) bool { return l.Fought })},
+		{"recurring_drift", refs(func(l resource.Line) bool { return l.Fought })},
 		{"apply_failed", refs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed })},
 		{"reverted", func(r resource.Report) []resource.Ref {
 			if r.Trigger != resource.TriggerRevert {

@@ -63,7 +63,7 @@ func findEnrolment(from source, id string, now time.Time) (e enrolment, found bo
 	return e, found, err
 }
 
-func enrolmentSubject(id string) string { return "enrolment-token/" + id }
+func enrolmentSubject(id string) string { return "enrollment-token/" + id }
 
 // EnrolmentTokens returns every enrollment token, newest first, without secrets.
 func (s *Store) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.EnrollmentToken, error) {

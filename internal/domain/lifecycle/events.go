@@ -12,7 +12,7 @@ const (
 	Redeemer  Actor = "machine with a token" // holds an enrollment token issued by an operator
 	Booter    Actor = "booter"
 	Host      Actor = "host" // the agent, authenticated by the machine's key
-	Clock     Actor = "clock"
+	Clock     Actor = "system"
 	Control   Actor = "control plane" // automatic decisions based on policy and reports
 )
 
@@ -67,7 +67,7 @@ const (
 	ExpireRescue api.Event = "expire_rescue"
 	Pin          api.Event = "pin"
 	Unpin        api.Event = "unpin"
-	JoinNIC      api.Event = "join_card"
+	JoinNIC      api.Event = "join_nic"
 
 	Confirm          api.Event = "confirm"
 	Quiesced         api.Event = "quiesced"

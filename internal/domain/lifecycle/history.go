@@ -17,7 +17,8 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	if len(history) > 0 {
 		from = history[len(history)-1].State
 	}
-	candidates := nextStates(from, api.Event(e.Action))
+	event := eventOf(e)
+	candidates := nextStates(from, event)
 	if len(candidates) == 0 {
 		return history, nil
 	}
@@ -40,7 +41,7 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	if len(history) > 0 {
 		history[len(history)-1].Until = &e.At
 	}
-	return append(history, api.Period{State: to, Since: e.At, Event: api.Event(e.Action), By: e.Actor, Reason: detail.Reason, Seq: e.Seq}), nil
+	return append(history, api.Period{State: to, Since: e.At, Event: event, By: e.Actor, Reason: detail.Reason, Seq: e.Seq}), nil
 }
 
 // nextStates returns the registration states that event e can lead to from the given
@@ -54,4 +55,13 @@ func nextStates(from api.RegistrationState, e api.Event) (to []api.RegistrationS
 		}
 	}
 	return to
+}
+
+// eventOf returns the event that an audit entry records. Entries are immutable, so old
+// ones still carry the former name of a renamed event.
+func eventOf(e api.AuditEntry) api.Event {
+	if e.Action == "lapse" {
+		return Lapse
+	}
+	return api.Event(e.Action)
 }

@@ -19,13 +19,13 @@ const NoMachine api.MachineState = ""
 
 // Events for identity conflicts and for expiring unapproved records.
 const (
-	Contest        api.Event = "contest"
+	Contest        api.Event = "detect_conflict"
 	Accept         api.Event = "accept"
 	Separate       api.Event = "separate"
 	MoveNIC        api.Event = "move_nic"
 	Forget         api.Event = "forget"
 	ExpireConflict api.Event = "expire_conflict"
-	Lapse          api.Event = "lapse"
+	Lapse          api.Event = "expire_registration"
 	ExpireRecord   api.Event = "expire_record"
 )
 
