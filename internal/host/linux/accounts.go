@@ -10,16 +10,16 @@ import (
 	"strings"
 )
 
-// accounts are the names of users or groups, by number and the other way round,
-// as its file says. Directories of names elsewhere (LDAP) are not asked: a root
-// process must not hang on them, and declared accounts are the machine's own.
+// accounts maps between the names and IDs of users or groups, as listed in a local
+// file. Network directories such as LDAP are not consulted: a root process must not
+// hang on them, and declared accounts are local.
 type accounts struct {
 	names   map[uint32]string
 	numbers map[string]uint32
 }
 
-// readAccounts reads /etc/passwd or /etc/group. A root without them has
-// numbers alone, and root.
+// readAccounts reads /etc/passwd or /etc/group. If the file is missing, only root and
+// numeric IDs are known.
 func readAccounts(file string) (accounts, error) {
 	a := accounts{map[uint32]string{}, map[string]uint32{}}
 	f, err := os.Open(file)
@@ -49,7 +49,7 @@ func readAccounts(file string) (accounts, error) {
 	return a, s.Err()
 }
 
-// number is an account's, from its name or number; empty is root.
+// lookupID returns the ID for an account name or number. The empty name means root.
 func (a accounts) number(name string) (int, error) {
 	if name == "" {
 		return 0, nil
@@ -63,7 +63,7 @@ func (a accounts) number(name string) (int, error) {
 	return 0, fmt.Errorf("this machine has no account %q", name)
 }
 
-// name is an account's name, or its number when it has none.
+// lookupName returns the name of account n, or its number if it has no name.
 func (a accounts) name(n uint32) string {
 	if s, known := a.names[n]; known {
 		return s

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// replayApk stands in for apk: it takes the recorded commands alone, in their order.
+// replayApk is a fake apk that accepts only the recorded commands, in order.
 const replayApk = `#!/bin/sh
 cd "${0%/*}"
 read n <next
@@ -21,7 +21,8 @@ read status <$n.status
 exit $status
 `
 
-// Debian has no apk, so what real ones said is played again (testdata/apk/record).
+// Debian has no apk, so this test replays output recorded from real versions
+// (testdata/apk/record).
 func TestApkAsRecorded(t *testing.T) {
 	for _, version := range []string{"2.14.10", "3.0.6"} {
 		t.Run(version, func(t *testing.T) {

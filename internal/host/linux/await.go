@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// appearing are the ways for a file to come, and those for its directory to go.
+// awaitEvents are the inotify events for a file appearing or its directory
+// disappearing.
 const appearing = unix.IN_CREATE | unix.IN_CLOSE_WRITE | unix.IN_MOVED_TO | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
 
-// Await returns when a file is there, when something has happened beside it, or
-// with ctx's error. The kernel says when; until then no code runs. The file's
-// directory is made if it is not there.
+// Await blocks until file exists, something else changes in its directory, or ctx is
+// done. It uses inotify and does not poll. It creates the directory if needed.
 func Await(ctx context.Context, file string) error {
 	dir := filepath.Dir(file)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -26,15 +26,15 @@ func Await(ctx context.Context, file string) error {
 	if err != nil {
 		return fmt.Errorf("inotify: %w", err)
 	}
-	events := os.NewFile(uintptr(fd), "inotify") // non-blocking, so the runtime waits for it with all else
+	events := os.NewFile(uintptr(fd), "inotify") // non-blocking, so reads go through the runtime poller
 	defer events.Close()
 	if _, err := unix.InotifyAddWatch(fd, dir, appearing); errors.Is(err, unix.ENOENT) {
-		return nil // it went before the watch
+		return nil // the directory was removed before the watch started
 	} else if err != nil {
 		return fmt.Errorf("inotify on %s: %w", dir, err)
 	}
 	if _, err := os.Lstat(file); err == nil {
-		return nil // it came before the watch
+		return nil // the file appeared before the watch started
 	}
 	stop := context.AfterFunc(ctx, func() { events.SetReadDeadline(time.Now()) })
 	defer stop()

@@ -21,14 +21,14 @@ func TestAwait(t *testing.T) {
 		}
 		came := make(chan error, 1)
 		go func() { came <- come(file) }()
-		err := Await(t.Context(), file) // whether it comes before or after
+		err := Await(t.Context(), file) // the file may appear before or after the call
 		if e := <-came; e != nil || err != nil {
 			t.Errorf("%s: %v, %v", name, e, err)
 		}
 	}
 	file := filepath.Join(t.TempDir(), "new", "credential")
 	gone, stop := make(chan struct{}), make(chan struct{})
-	go func() { // whenever it goes: what goes before Await begins is made again
+	go func() { // keep removing the directory; Await recreates it if it is already gone
 		defer close(gone)
 		for {
 			select {
@@ -52,6 +52,6 @@ func TestAwait(t *testing.T) {
 		t.Error(err)
 	}
 	if err := Await(t.Context(), "/dev/null/credential"); err == nil {
-		t.Error("it waits below what is no directory")
+		t.Error("Await succeeded below a path that is not a directory")
 	}
 }

@@ -19,16 +19,17 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// btrfs drives pools that are one btrfs. The name and the stamp are its label,
-// "zones:UUID", so that there is no instant at which it has one without the
-// other; the stamp is a file in zones/var as well, once that is there.
+// btrfs manages a pool that is a single btrfs file system. Its label, "zones:UUID",
+// holds both the pool name and the stamp, so neither ever exists without the other. The
+// stamp is also written to a file once zones/var exists.
 type btrfs struct{ m *Machine }
 
 const stampFile = "muster-host/server_uuid"
 
 func joinLabel(uuid string) string { return api.PoolName + ":" + uuid }
 
-// splitLabel takes our labels apart, and leaves others alone.
+// splitLabel splits a muster label into pool name and stamp. Other labels are returned
+// unchanged.
 func splitLabel(label string) (name, stamp string) {
 	name, stamp, _ = strings.Cut(label, ":")
 	if uuid, err := api.ParseUUID(stamp); err == nil && name == api.PoolName {
@@ -52,7 +53,7 @@ func (b *btrfs) found(disks []api.Disk) ([]agent.Pool, error) {
 
 func (b *btrfs) dir() string { return filepath.Join(b.m.Root, api.PoolName) }
 
-// mounted tells whether a btrfs is mounted where pools are.
+// isMounted reports whether a btrfs file system is mounted at the pool directory.
 func (b *btrfs) mounted() bool {
 	text, _ := fs.ReadFile(b.m.Proc, "self/mountinfo")
 	for line := range strings.Lines(string(text)) {
@@ -65,12 +66,12 @@ func (b *btrfs) mounted() bool {
 	return false
 }
 
-// btrfsCompress maps the words of an approval to those of btrfs.
+// btrfsCompress maps the compression names of a setup plan to those of btrfs.
 var btrfsCompress = map[string]string{"on": "zstd", "zstd": "zstd", "gzip": "zlib", "off": ""}
 
 func (b *btrfs) dryRun(p api.SetupPlan) error {
 	if _, ok := btrfsCompress[p.Compression]; !ok {
-		return fmt.Errorf("btrfs has no compression %s", p.Compression)
+		return fmt.Errorf("btrfs does not support compression %s", p.Compression)
 	}
 	if _, err := btrfsProfile(p); err != nil {
 		return err
@@ -80,7 +81,7 @@ func (b *btrfs) dryRun(p api.SetupPlan) error {
 	}
 	known, err := fs.ReadFile(b.m.Proc, "filesystems")
 	if err != nil || !strings.Contains(string(known), "\tbtrfs\n") {
-		return errors.New("this kernel has no btrfs")
+		return errors.New("this kernel does not support btrfs")
 	}
 	return nil
 }
@@ -93,7 +94,7 @@ func btrfsProfile(p api.SetupPlan) ([]string, error) {
 	case p.VDevs[0].Type == "" && len(p.VDevs[0].Disks) == 1:
 		return []string{"-d", "single", "-m", "dup"}, nil
 	}
-	return nil, errors.New("btrfs is built as single or mirror only")
+	return nil, errors.New("btrfs pools support only the single and mirror layouts")
 }
 
 func (b *btrfs) create(p api.SetupPlan) error {
@@ -105,15 +106,15 @@ func (b *btrfs) create(p api.SetupPlan) error {
 	for _, d := range p.Members() {
 		args = append(args, d.Path)
 	}
-	_, err = b.m.run("mkfs.btrfs", args...) // without -f: it refuses what is not blank
+	_, err = b.m.run("mkfs.btrfs", args...) // no -f, so that mkfs rejects disks that are not blank
 	return err
 }
 
-// mount mounts a btrfs of which these are the disks. There is no udev that
-// would have told the kernel of them.
+// mount mounts the btrfs file system on the given disks. It lists them all because
+// there is no udev to register them with the kernel.
 func (b *btrfs) mount(paths []string) error {
 	if len(paths) == 0 {
-		return errors.New("none of its disks is here")
+		return errors.New("none of the pool's disks is present")
 	}
 	if err := os.MkdirAll(b.dir(), 0o755); err != nil {
 		return err
@@ -123,10 +124,10 @@ func (b *btrfs) mount(paths []string) error {
 	if err == nil {
 		return nil
 	}
-	// One of its disks may be gone. The kernel goes on without it only if all data is
-	// on the others.
+	// A disk may be missing. The kernel allows a degraded mount only if all data is on
+	// the remaining disks.
 	if unix.Mount(paths[0], b.dir(), "btrfs", unix.MS_NOATIME, options+",degraded") == nil {
-		b.m.Log.Warn("the pool is opened without all of its disks", "there", strings.Join(paths, ", "), "reason", err)
+		b.m.Log.Warn("mounted the pool with missing disks", "there", strings.Join(paths, ", "), "reason", err)
 		return nil
 	}
 	return fmt.Errorf("mounting the btrfs on %s: %w", strings.Join(paths, ", "), err)
@@ -145,7 +146,7 @@ func (b *btrfs) stamp(p api.SetupPlan) error {
 	}
 	if c := btrfsCompress[p.Compression]; c != "" {
 		if err := unix.Setxattr(b.m.varDir(), "btrfs.compression", []byte(c), 0); err != nil {
-			return fmt.Errorf("switching compression on: %w", err)
+			return fmt.Errorf("enabling compression: %w", err)
 		}
 	}
 	return atomicfile.Replace(filepath.Join(b.m.varDir(), stampFile), []byte(p.ServerUUID+"\n"), 0o644)
@@ -162,7 +163,7 @@ func (b *btrfs) root(name string) (string, error) {
 	return dir, subvolume(dir)
 }
 
-// subvolume makes one in a directory of the mounted file system.
+// createSubvolume creates a subvolume at path on a mounted btrfs file system.
 func subvolume(path string) error {
 	const create = 0x5000940e // BTRFS_IOC_SUBVOL_CREATE
 	dir, name := filepath.Split(path)
@@ -177,12 +178,12 @@ func subvolume(path string) error {
 	}
 	copy(args.name[:], name)
 	if _, _, e := unix.Syscall(unix.SYS_IOCTL, d.Fd(), create, uintptr(unsafe.Pointer(&args))); e != 0 {
-		return fmt.Errorf("making the subvolume %s: %w", name, e)
+		return fmt.Errorf("creating subvolume %s: %w", name, e)
 	}
 	return nil
 }
 
-// members are the paths of the disks of one file system.
+// memberDisks returns the disks of the file system with this GUID.
 func (b *btrfs) members(guid string) ([]api.Disk, error) {
 	if b.m.found == nil {
 		if _, err := b.m.Disks(); err != nil {
@@ -214,11 +215,11 @@ func (b *btrfs) open(p agent.Pool) error {
 	}
 	stamp, err := os.ReadFile(filepath.Join(b.m.varDir(), stampFile))
 	if err == nil && !api.SameUUID(strings.TrimSpace(string(stamp)), b.m.UUID) {
-		err = fmt.Errorf("it carries the stamp %.40q", stamp)
+		err = fmt.Errorf("found stamp %.40q, which is not this machine's", stamp)
 	}
 	if err != nil {
 		b.close("")
-		return fmt.Errorf("the pool's stamp: %w", err)
+		return fmt.Errorf("checking the pool's stamp: %w", err)
 	}
 	return nil
 }
@@ -234,8 +235,8 @@ func (b *btrfs) close(string) error {
 	return nil
 }
 
-// destroy clears every disk of the file system, planned again or not: one that
-// stayed would still look like a pool of this machine.
+// destroy wipes every disk of the file system, including disks that are not in the new
+// plan. A leftover disk would still look like this machine's pool.
 func (b *btrfs) destroy(p agent.Pool) error {
 	if err := b.close(""); err != nil {
 		return err

@@ -16,15 +16,15 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Calls of the btrfs file system (linux/btrfs.h).
+// btrfs ioctl numbers, from linux/btrfs.h.
 const (
 	btrfsFSInfo    = 0x8400941f
 	btrfsDevInfo   = 0xd000941e
 	btrfsSpaceInfo = 0xc0109414
 )
 
-// A btrfsWay is how a kind of chunks is spread: its bit among a block group's flags,
-// how many disks it can lose, and the fewest that it needs.
+// A raidProfile describes a btrfs block group profile: its flag bit, how many disks it
+// can lose, and the minimum number of disks it needs.
 type btrfsWay struct {
 	bit          uint64
 	name         string
@@ -36,14 +36,15 @@ var btrfsWays = []btrfsWay{
 	{1 << 7, "raid5", 1, 2}, {1 << 8, "raid6", 2, 3}, {1 << 9, "raid1c3", 2, 3}, {1 << 10, "raid1c4", 3, 4},
 }
 
-// btrfsGroup is the group that all disks of a btrfs are, by the flags of its block
-// groups: the weakest says what it bears, the most demanding what it needs.
+// btrfsGroup describes all the disks of a btrfs file system as one group, given the
+// flags of its block groups. The weakest profile sets the fault tolerance, and the most
+// demanding one sets the minimum disk count.
 func btrfsGroup(flags []uint64) inventory.PoolGroup {
 	const profiles = 0x7f8
 	g := inventory.PoolGroup{Type: "disk", Bears: -1, Least: 1}
 	mirrored := false
 	for _, f := range flags {
-		way := btrfsWay{name: "unknown", least: 1 << 20} // a newer kernel's: nothing is taken out
+		way := btrfsWay{name: "unknown", least: 1 << 20} // a profile from a newer kernel: never allow removing a disk
 		for _, w := range btrfsWays {
 			if f&profiles == w.bit {
 				way = w
@@ -56,7 +57,7 @@ func btrfsGroup(flags []uint64) inventory.PoolGroup {
 		mirrored = mirrored || way.name == "raid1"
 	}
 	g.Bears = max(g.Bears, 0)
-	g.Uneven = mirrored && g.Bears == 0 // no setup makes a pool so
+	g.Uneven = mirrored && g.Bears == 0 // setup never creates such a pool
 	return g
 }
 
@@ -67,11 +68,11 @@ func btrfsCall(f *os.File, call uintptr, arg unsafe.Pointer) error {
 	return nil
 }
 
-// status is the open pool; nil: it is another machine's.
+// status returns the state of the open pool, or nil if it belongs to another machine.
 func (b *btrfs) status() (*inventory.Pool, error) {
 	stamp, err := os.ReadFile(filepath.Join(b.m.varDir(), stampFile))
 	if err != nil || !b.m.owns(strings.TrimSpace(string(stamp))) {
-		return nil, nil // not this machine's
+		return nil, nil // not this machine's pool
 	}
 	f, err := os.Open(b.dir())
 	if err != nil {
@@ -84,16 +85,16 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		_             [992]byte
 	}
 	if err := btrfsCall(f, btrfsFSInfo, unsafe.Pointer(&info)); err != nil {
-		return nil, fmt.Errorf("asking the btrfs at %s what it is: %w", b.dir(), err)
+		return nil, fmt.Errorf("reading btrfs information at %s: %w", b.dir(), err)
 	}
 	p := &inventory.Pool{Kind: api.Btrfs, GUID: uuidText(info.fsid[:]), Busy: b.busy(uuidText(info.fsid[:]))}
 	flags, err := btrfsFlags(f)
 	if err != nil {
-		return nil, fmt.Errorf("asking the btrfs at %s how its data is spread: %w", b.dir(), err)
+		return nil, fmt.Errorf("reading btrfs block group profiles at %s: %w", b.dir(), err)
 	}
 	g := btrfsGroup(flags)
 	var ids []uint64
-	for id := uint64(0); id <= info.most; id++ { // 0 is a newcomer
+	for id := uint64(0); id <= info.most; id++ { // ID 0 is the target of a running replace
 		var dev struct {
 			id   uint64
 			_    [3064]byte
@@ -103,7 +104,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		if err := btrfsCall(f, btrfsDevInfo, unsafe.Pointer(&dev)); err == unix.ENODEV {
 			continue
 		} else if err != nil {
-			return nil, fmt.Errorf("asking the btrfs at %s for its disk %d: %w", b.dir(), id, err)
+			return nil, fmt.Errorf("querying btrfs at %s for device %d: %w", b.dir(), id, err)
 		}
 		m := inventory.PoolMember{Name: unix.ByteSliceToString(dev.path[:]), State: inventory.MemberOnline}
 		if !strings.HasPrefix(m.Name, "/") {
@@ -119,7 +120,8 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 	}
 	disks.identify(p)
 	for i, id := range ids {
-		// The kernel keeps the path of a disk that was pulled: it leads nowhere, or to another.
+		// The kernel keeps the path of a pulled disk, which by now may be missing or
+		// refer to another disk.
 		if m := &p.Groups[0].Members[i]; m.State == inventory.MemberAbsent {
 			m.Name = fmt.Sprint(id)
 		}
@@ -127,7 +129,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 	return p, nil
 }
 
-// btrfsFlags are those of all kinds of block groups.
+// btrfsFlags returns the flags of each kind of block group in use.
 func btrfsFlags(f *os.File) (all []uint64, err error) {
 	var spaces struct {
 		slots, total uint64
@@ -137,7 +139,7 @@ func btrfsFlags(f *os.File) (all []uint64, err error) {
 	if err := btrfsCall(f, btrfsSpaceInfo, unsafe.Pointer(&spaces)); err != nil {
 		return nil, err
 	}
-	const reserve = 1 << 49 // no block groups, but room that is kept
+	const reserve = 1 << 49 // the global reserve, not a real block group
 	for _, s := range spaces.spaces[:min(spaces.total, spaces.slots)] {
 		if s.flags&reserve == 0 && s.total > 0 {
 			all = append(all, s.flags)
@@ -146,7 +148,8 @@ func btrfsFlags(f *os.File) (all []uint64, err error) {
 	return all, nil
 }
 
-// busy is what the file system does with its disks at the moment.
+// runningOperation returns the exclusive operation in progress on the file system, or
+// "".
 func (b *btrfs) busy(fsid string) string {
 	word, err := fs.ReadFile(b.m.Sys, path.Join("fs/btrfs", fsid, "exclusive_operation"))
 	if text := strings.TrimSpace(string(word)); err == nil && text != "none" {
@@ -155,29 +158,29 @@ func (b *btrfs) busy(fsid string) string {
 	return ""
 }
 
-// leave moves what is on a disk to the others, and takes it out. The kernel refuses
-// when there is no room.
+// detach moves a disk's data to the other disks and removes it. The kernel refuses if
+// there is not enough space.
 func (b *btrfs) leave(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
-	if m.Newcomer { // whose place it was taking keeps that
+	if m.Newcomer { // cancel the replacement; the original disk stays
 		_, err := b.m.run("btrfs", "replace", "cancel", b.dir())
 		return err
 	}
 	return b.m.begin("btrfs", "device", "remove", m.Name, b.dir())
 }
 
-// rejoin does nothing: what was taken out is no part of the file system any more.
+// reattach does nothing, because a removed disk is no longer part of the file system.
 func (b *btrfs) rejoin(*inventory.PoolMember) error { return nil }
 
 func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
-	if stale { // the tool takes a disk with the id of a mounted btrfs for mounted, even when forced
+	if stale { // even with -f, btrfs treats a disk with the ID of a mounted file system as mounted
 		if err := wipe(d.Path, d.Size, b.m.still(d)); err != nil {
-			return fmt.Errorf("clearing what an earlier try has left on disk %s (%s): %w", d.Path, d.Describe(), err)
+			return fmt.Errorf("wiping the leftovers of an earlier attempt from disk %s (%s): %w", d.Path, d.Describe(), err)
 		}
 	}
 	return b.m.begin("btrfs", "replace", "start", "-B", m.Name, d.Path, b.dir())
 }
 
-// level makes a mirror again of what the kernel could write to one disk alone.
+// rebalance converts data that was written to a single disk back to a mirror.
 func (b *btrfs) level() error {
 	return b.m.begin("btrfs", "balance", "start", "-dconvert=raid1,soft", "-mconvert=raid1,soft", b.dir())
 }

@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// runBounded runs a command without a terminal and with nothing to read, in a
-// process group of its own, all of which ends with the time it has.
+// runBounded runs a command in its own process group, with no terminal or input, and
+// returns the end of its output. The whole group is killed on timeout.
 func runBounded(command []string, within time.Duration, environment []string) (string, error) {
 	out := &tail{most: 4096}
 	err := runTo(out, command, within, environment)
 	return out.String(), err
 }
 
-// runTo is runBounded with the end of the output somewhere else.
+// runTo is like runBounded but writes the output to out.
 func runTo(out *tail, command []string, within time.Duration, environment []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
@@ -26,19 +26,19 @@ func runTo(out *tail, command []string, within time.Duration, environment []stri
 	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = 5 * time.Second // for children that hold its output
+	cmd.WaitDelay = 5 * time.Second // in case a child process keeps the output pipe open
 	cmd.Stdout, cmd.Stderr = out, out
 	err := cmd.Run()
-	if errors.Is(err, exec.ErrWaitDelay) { // it ended well and left a child behind, such as a server
+	if errors.Is(err, exec.ErrWaitDelay) { // the command succeeded but left a child running, such as a daemon
 		err = nil
 	}
 	if ctx.Err() != nil {
-		err = fmt.Errorf("%s did not end within %v and was killed", command[0], within)
+		err = fmt.Errorf("%s did not finish within %v and was killed", command[0], within)
 	}
 	return err
 }
 
-// withOutput adds the last of what a command said to its error.
+// withOutput appends the end of a command's output to its error.
 func withOutput(err error, out string) error {
 	if err == nil {
 		return nil
@@ -52,7 +52,7 @@ func withOutput(err error, out string) error {
 	return fmt.Errorf("%w: %s", err, out)
 }
 
-// A tail keeps the last of what is written to it.
+// A tailBuffer keeps the last bytes written to it.
 type tail struct {
 	b    []byte
 	most int

@@ -16,20 +16,22 @@ import (
 )
 
 const (
-	// declaredLabel is on each container that the host made. It says what was
-	// declared where the runtime mixes that with what came with the image.
+	// declaredLabel marks each container that the agent created. Its value records
+	// which settings were declared, since the runtime merges them with the image's
+	// defaults.
 	declaredLabel = "internal.muster.declared"
-	// A container that replaces another is made as NAME + freshSuffix; the other
-	// waits as NAME + formerSuffix until it runs.
+	// A replacement container is created as NAME + freshSuffix. The old one is kept as
+	// NAME + formerSuffix until the new one is running.
 	freshSuffix  = ".muster-new"
 	formerSuffix = ".muster-old"
-	// keptSuffix is for one that somebody else made: it is stopped, never removed.
+	// keptSuffix is given to a replaced container that the agent did not create. It is
+	// stopped but never removed.
 	keptSuffix = ".before-muster"
-	// containerSettle is how long a container is watched after its start.
+	// containerSettle is how long a container is watched after it starts.
 	containerSettle = time.Second
 )
 
-// containers is the hand for containers.
+// containerDriver manages container resources.
 type containers struct {
 	sockets []string
 	found   *engine
@@ -48,7 +50,7 @@ func (c *containers) engine() (*engine, error) {
 	return c.found, nil
 }
 
-// read tells how a container is, in the words of a declaration.
+// read returns the state of a container in the fields of a declaration.
 func (c *containers) read(name string) (resource.State, error) {
 	e, err := c.engine()
 	if errors.Is(err, errNoRuntime) {
@@ -64,14 +66,15 @@ func (c *containers) read(name string) (resource.State, error) {
 	var config imageConfig
 	if !i.ours() {
 		if config, _, err = e.image(i.Image); err != nil {
-			return nil, fmt.Errorf("the image of container %s cannot be looked at: %w", name, err)
+			return nil, fmt.Errorf("cannot inspect the image of container %s: %w", name, err)
 		}
 	}
 	return i.asDeclared(config).State(i.running()), nil
 }
 
-// put makes a container as declared. One that differs is replaced: the new one
-// is made first, and the old one started again when the new one does not run.
+// put makes a container match its declaration. A container that differs is replaced:
+// the new one is created first, and the old one is restarted if the new one fails to
+// run.
 func (c *containers) put(r *resource.Container, was resource.State) error {
 	e, err := c.engine()
 	if err != nil {
@@ -85,7 +88,7 @@ func (c *containers) put(r *resource.Container, was resource.State) error {
 		return err
 	}
 	if is != nil && was == nil && !is.ours() {
-		return fmt.Errorf("a container %s is there by now, and the host did not make it", r.Name)
+		return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
 	}
 	if is != nil {
 		if now, err := c.read(r.Name); err != nil {
@@ -95,7 +98,7 @@ func (c *containers) put(r *resource.Container, was resource.State) error {
 		}
 	}
 	if _, there, err := e.image(r.Image); err != nil {
-		return fmt.Errorf("image %s cannot be looked at: %w", r.Image, err)
+		return fmt.Errorf("cannot inspect image %s: %w", r.Image, err)
 	} else if !there {
 		if err := e.pull(r.Image); err != nil {
 			return err
@@ -114,8 +117,8 @@ func (c *containers) put(r *resource.Container, was resource.State) error {
 	return e.replace(r, is)
 }
 
-// recover ends a replacement that was cut short: with the old container when it
-// had not gone far, and with the new one when that has the name.
+// recoverReplace cleans up after an interrupted replacement. It keeps the new container
+// if that is running under the final name, and restores the old one otherwise.
 func (e *engine) recover(name string) error {
 	if err := e.removeOurs(name + freshSuffix); err != nil {
 		return err
@@ -131,7 +134,7 @@ func (e *engine) recover(name string) error {
 	case is == nil:
 	case is.running():
 		return e.putAway(former, name)
-	default: // the new one never ran, as far as is known
+	default: // the new container is not known to have run
 		if err := e.removeOurs(name); err != nil {
 			return err
 		}
@@ -139,18 +142,18 @@ func (e *engine) recover(name string) error {
 	if err := e.rename(former, name); err != nil {
 		return err
 	}
-	_ = e.start(former) // it is about to be replaced again; until then it may serve
+	_ = e.start(former) // best effort: it can serve until it is replaced again
 	return nil
 }
 
-// replace puts a new container in the place of another.
+// replace replaces a container, and rolls back if the new one does not run.
 func (e *engine) replace(r *resource.Container, is *instance) error {
 	if err := e.create(r, r.Name+freshSuffix, is.nameless(r)); err != nil {
 		return err
 	}
 	made, err := e.inspect(r.Name + freshSuffix)
 	if err == nil && made == nil {
-		err = errors.New("the new one is gone before it was started")
+		err = errors.New("the new container disappeared before it was started")
 	}
 	if err != nil {
 		return err
@@ -166,9 +169,9 @@ func (e *engine) replace(r *resource.Container, is *instance) error {
 		back = e.start(is)
 	}
 	if back != nil {
-		return fmt.Errorf("%w; nor is the container before it, %s, as it was: %w", err, is.name(), back)
+		return fmt.Errorf("%w; restoring the previous container %s also failed: %w", err, is.name(), back)
 	}
-	return fmt.Errorf("%w; the container before it is as it was", err)
+	return fmt.Errorf("%w; the previous container was restored", err)
 }
 
 func (e *engine) takePlace(name string, is, made *instance) error {
@@ -184,19 +187,19 @@ func (e *engine) takePlace(name string, is, made *instance) error {
 	return e.start(made)
 }
 
-// putAway is the end of a container that has been replaced. One that somebody
-// else made is kept: what is in it is not the host's to lose.
+// disposeReplaced removes a container that has been replaced. If the agent did not
+// create it, it is disabled and renamed instead, to preserve its data.
 func (e *engine) putAway(former *instance, name string) error {
 	if former.ours() {
 		return e.remove(former)
 	}
 	if err := e.disable(former); err != nil {
-		return fmt.Errorf("the container that was replaced would start again with the machine: %w", err)
+		return fmt.Errorf("cannot prevent the replaced container from starting at boot: %w", err)
 	}
 	return e.rename(former, name+keptSuffix)
 }
 
-// A creation is the order for a container.
+// A createRequest is the body of a request to create a container.
 type creation struct {
 	Image        string
 	Cmd          []string `json:",omitempty"`
@@ -216,7 +219,7 @@ type volume struct {
 	ReadOnly             bool
 }
 
-// order spells a declaration for the runtime.
+// newCreateRequest converts a declared container to a runtime request.
 func order(r *resource.Container) creation {
 	label, _ := json.Marshal(declared{len(r.Command) > 0, slices.Sorted(maps.Keys(r.Environment))})
 	state := r.State(true)
@@ -238,18 +241,18 @@ func order(r *resource.Container) creation {
 	return o
 }
 
-// create makes a container, with more mounts than are declared, and does not
-// start it.
+// create creates a container without starting it. more lists mounts to add to the
+// declared ones.
 func (e *engine) create(r *resource.Container, name string, more []volume) error {
 	o := order(r)
 	o.HostConfig.Mounts = append(o.HostConfig.Mounts, more...)
 	if err := e.call("POST", "/containers/create", url.Values{"name": {name}}, o, nil); err != nil {
-		return fmt.Errorf("container %s cannot be made: %w", r.Name, err)
+		return fmt.Errorf("cannot create container %s: %w", r.Name, err)
 	}
 	return nil
 }
 
-// start starts a container, and sees that it runs a moment later.
+// start starts a container and verifies that it keeps running.
 func (e *engine) start(i *instance) error {
 	what := "start"
 	if i.State.Paused {
@@ -258,23 +261,24 @@ func (e *engine) start(i *instance) error {
 	return e.run(i, what, nil)
 }
 
-// run starts a container in one of the ways there are, and watches it.
+// startAndWatch starts, unpauses or restarts a container, then verifies that it keeps
+// running.
 func (e *engine) run(i *instance, what string, query url.Values) error {
 	name := i.name()
 	if err := e.call("POST", "/containers/"+i.ID+"/"+what, query, nil, nil); err != nil {
-		return fmt.Errorf("container %s does not %s: %w", name, what, err)
+		return fmt.Errorf("container %s failed to %s: %w", name, what, err)
 	}
 	restarts := -1
 	for until := time.Now().Add(containerSettle); ; time.Sleep(containerSettle / 10) {
 		var now instance
 		if err := e.call("GET", "/containers/"+i.ID+"/json", nil, nil, &now); err != nil {
-			return fmt.Errorf("container %s cannot be looked at after its start: %w", name, err)
+			return fmt.Errorf("cannot inspect container %s after starting it: %w", name, err)
 		}
 		if restarts < 0 {
 			restarts = now.RestartCount
 		}
 		if !now.running() || now.RestartCount > restarts {
-			return fmt.Errorf("container %s was started, and its program ended at once with exit status %d; the runtime's logs command tells what it said", name, e.exitStatus(i, now))
+			return fmt.Errorf("container %s exited with exit status %d right after starting; see the runtime's logs command for its output", name, e.exitStatus(i, now))
 		}
 		if time.Now().After(until) {
 			return nil
@@ -282,9 +286,8 @@ func (e *engine) run(i *instance, what string, query url.Values) error {
 	}
 }
 
-// exitStatus is how a container ended. Podman says that one has ended before it
-// says how, and one that is started again has no status while it runs: it is
-// looked at for a while.
+// exitStatus polls briefly for a container's exit status. Podman reports the exit
+// before the status, and a restarted container has no status while it runs.
 func (e *engine) exitStatus(i *instance, now instance) int {
 	for until := time.Now().Add(2 * containerSettle); (now.running() || now.State.ExitCode == 0) && time.Now().Before(until); time.Sleep(containerSettle / 20) {
 		if err := e.call("GET", "/containers/"+i.ID+"/json", nil, nil, &now); err != nil {
@@ -297,7 +300,7 @@ func (e *engine) exitStatus(i *instance, now instance) int {
 func (e *engine) stop(i *instance) error {
 	err := e.call("POST", "/containers/"+i.ID+"/stop", url.Values{"t": {stopGrace}}, nil, nil)
 	if err != nil && !refusedWith(err, http.StatusNotModified) {
-		return fmt.Errorf("container %s does not stop: %w", i.name(), err)
+		return fmt.Errorf("cannot stop container %s: %w", i.name(), err)
 	}
 	return nil
 }
@@ -307,30 +310,30 @@ func (e *engine) rename(i *instance, name string) error {
 		return nil
 	}
 	if err := e.call("POST", "/containers/"+i.ID+"/rename", url.Values{"name": {name}}, nil, nil); err != nil {
-		return fmt.Errorf("container %s cannot be renamed to %s: %w", i.name(), name, err)
+		return fmt.Errorf("cannot rename container %s to %s: %w", i.name(), name, err)
 	}
 	i.Name = name
 	return nil
 }
 
-// remove removes a container. Volumes stay: what is in them is not the host's to
-// lose.
+// remove removes a container. It keeps the volumes, to preserve their data.
 func (e *engine) remove(i *instance) error {
 	err := e.call("DELETE", "/containers/"+i.ID, url.Values{"force": {"true"}}, nil, nil)
 	if err != nil && !refusedWith(err, http.StatusNotFound) {
-		return fmt.Errorf("container %s cannot be removed: %w", i.name(), err)
+		return fmt.Errorf("cannot remove container %s: %w", i.name(), err)
 	}
 	return nil
 }
 
-// removeOurs removes a container that carries the host's label, if it is there.
+// removeManaged removes the named container if it exists. It fails if the container
+// lacks the agent's label.
 func (e *engine) removeOurs(name string) error {
 	i, err := e.inspect(name)
 	switch {
 	case i == nil || err != nil:
 		return err
 	case !i.ours():
-		return fmt.Errorf("container %s does not carry the host's label, so that somebody else made it; it is left", name)
+		return fmt.Errorf("container %s lacks muster's label, so the agent did not create it; leaving it alone", name)
 	}
 	if err := e.stop(i); err != nil {
 		return err
@@ -338,7 +341,7 @@ func (e *engine) removeOurs(name string) error {
 	return e.remove(i)
 }
 
-// restart starts a container anew.
+// restart restarts a container.
 func (c *containers) restart(name string) error {
 	e, err := c.engine()
 	if err != nil {
@@ -346,7 +349,7 @@ func (c *containers) restart(name string) error {
 	}
 	i, err := e.inspect(name)
 	if err == nil && i == nil {
-		err = fmt.Errorf("there is no container %s", name)
+		err = fmt.Errorf("container %s does not exist", name)
 	}
 	if err != nil {
 		return err
@@ -354,7 +357,7 @@ func (c *containers) restart(name string) error {
 	return e.run(i, "restart", url.Values{"t": {stopGrace}})
 }
 
-// remove removes a container that the host made.
+// remove removes a container that the agent created.
 func (c *containers) remove(name string) error {
 	e, err := c.engine()
 	if err != nil {

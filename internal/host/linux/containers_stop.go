@@ -6,7 +6,7 @@ import (
 	"net/http"
 )
 
-// halt stops a container, and leaves it there.
+// halt stops a container without removing or disabling it.
 func (c *containers) halt(name string) error {
 	e, err := c.engine()
 	if err != nil {
@@ -19,8 +19,8 @@ func (c *containers) halt(name string) error {
 	return e.stop(i)
 }
 
-// stop ends a container that the host made, with what a replacement that was cut
-// short has left, and keeps them from starting with the machine. What is in them stays.
+// stop stops a managed container and any leftovers of an interrupted replacement, and
+// prevents them from starting at boot. Their data is kept.
 func (c *containers) stop(name string) error {
 	e, err := c.engine()
 	if errors.Is(err, errNoRuntime) {
@@ -36,14 +36,14 @@ func (c *containers) stop(name string) error {
 		case i.ours():
 			err = errors.Join(err, e.disable(i), e.stop(i))
 		case suffix == "":
-			err = errors.Join(err, fmt.Errorf("container %s does not carry the host's label, so that somebody else made it; it is left", name))
+			err = errors.Join(err, fmt.Errorf("container %s lacks muster's label, so the agent did not create it; leaving it alone", name))
 		}
 	}
 	return err
 }
 
-// disable takes a container's restart policy away, where the runtime can: Podman
-// cannot before version 5.
+// disable clears a container's restart policy if the runtime supports that. Podman
+// before version 5 does not.
 func (e *engine) disable(i *instance) error {
 	never := struct{ RestartPolicy restartPolicy }{restartPolicy{Name: "no"}}
 	err := e.call("POST", "/containers/"+i.ID+"/update", nil, never, nil)

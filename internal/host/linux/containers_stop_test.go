@@ -6,7 +6,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A container that is stopped for good stays, with what is in it.
+// A permanently stopped container is kept, with its data.
 func testStopped(t *testing.T, c *containers, disables bool) {
 	have(t, c, &resource.Container{Name: "st", Image: "bb:1", Network: "none"})
 	defer c.remove("st")
@@ -18,6 +18,6 @@ func testStopped(t *testing.T, c *containers, disables bool) {
 	}
 	is, err := c.read("st")
 	if err != nil || is[resource.FieldRunning] != resource.No || disables && is[resource.FieldRestart] != "no" || idOf(t, c, "st") != before {
-		t.Errorf("it is %v, %v", is, err)
+		t.Errorf("state %v, %v", is, err)
 	}
 }

@@ -22,8 +22,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Containers are tried on the runtimes themselves: what one says of a container
-// cannot be guessed.
+// Containers are tested against real runtimes, whose responses are too quirky to fake.
 func TestContainersForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("starts container runtimes: set MUSTER_LAB=1 to run it")
@@ -37,17 +36,17 @@ func TestContainersForReal(t *testing.T) {
 			importBusybox(t, c)
 			t.Run("declared", func(t *testing.T) { testDeclared(t, c) })
 			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
-			t.Run("somebody else's", func(t *testing.T) { testSomebodyElses(t, c) })
+			t.Run("unmanaged", func(t *testing.T) { testSomebodyElses(t, c) })
 			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
-			t.Run("cut short", func(t *testing.T) { testCutShort(t, c) })
+			t.Run("interrupted", func(t *testing.T) { testCutShort(t, c) })
 		})
 	}
 }
 
-// startRuntime starts a container runtime in a network of its own.
+// startRuntime starts a container runtime in its own network namespace.
 func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *containers {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "mc") // a short path, for its sockets
+	dir, err := os.MkdirTemp("", "mc") // socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +83,7 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *conta
 			return c
 		}
 		if time.Now().After(until) {
-			t.Fatal("it does not come up")
+			t.Fatal("the runtime did not start")
 		}
 	}
 }
@@ -113,8 +112,8 @@ func podman(t *testing.T, dir string) *exec.Cmd {
 	return cmd
 }
 
-// importBusybox makes the image bb:1, whose own command and environment are not
-// those that are declared.
+// importBusybox creates the image bb:1, whose default command and environment differ
+// from the declared ones.
 func importBusybox(t *testing.T, c *containers) {
 	t.Helper()
 	program, err := exec.LookPath("busybox")
@@ -150,11 +149,11 @@ func importBusybox(t *testing.T, c *containers) {
 	}
 	id := regexp.MustCompile(`[0-9a-f]{64}`).FindString(said.String())
 	if err := e.call("POST", "/images/"+id+"/tag", url.Values{"repo": {"docker.io/library/bb"}, "tag": {"1"}}, nil, nil); err != nil {
-		t.Fatal(err) // Podman does not give an imported image the name that is asked for
+		t.Fatal(err) // Podman ignores the requested name on import
 	}
 }
 
-// have puts a container and sees that it reads back as declared.
+// putContainer applies a container and checks that it reads back as declared.
 func have(t *testing.T, c *containers, r *resource.Container) {
 	t.Helper()
 	was, err := c.read(r.Name)
@@ -178,7 +177,7 @@ func stands(t *testing.T, c *containers, r *resource.Container) {
 	}
 }
 
-// names are the containers that there are.
+// containerNames returns the names of all containers.
 func names(t *testing.T, c *containers) []string {
 	t.Helper()
 	e, err := c.engine()
@@ -206,8 +205,7 @@ func only(t *testing.T, c *containers, want ...string) {
 	}
 }
 
-// sleep ends when it is told to, so that no test waits for a container to be
-// killed.
+// sleep exits on SIGTERM, so that no test waits for a container to be killed.
 var sleep = sleeping(1001)
 
 func sleeping(seconds int) []string {
@@ -228,7 +226,7 @@ func testDeclared(t *testing.T, c *containers) {
 		before := idOf(t, c, "aa")
 		have(t, c, r)
 		if after := idOf(t, c, "aa"); after != before {
-			t.Errorf("%d: it was replaced, and nothing had changed", i)
+			t.Errorf("%d: replaced although nothing changed", i)
 		}
 	}
 	only(t, c, "aa")
@@ -242,13 +240,13 @@ func testDeclared(t *testing.T, c *containers) {
 	}
 	have(t, c, forms[len(forms)-1])
 	if idOf(t, c, "aa") != i.ID {
-		t.Error("it was replaced, and only had to be started")
+		t.Error("replaced although it only needed starting")
 	}
 	if err := c.restart("aa"); err != nil {
 		t.Error(err)
 	}
 	if is, err := c.read(i.ID[:12]); is != nil || err != nil {
-		t.Errorf("an id is not a name: %v, %v", is, err)
+		t.Errorf("an ID prefix matched as a name: %v, %v", is, err)
 	}
 	if err := c.remove("aa"); err != nil {
 		t.Error(err)
@@ -258,7 +256,7 @@ func testDeclared(t *testing.T, c *containers) {
 	}
 	only(t, c)
 	err := c.put(&resource.Container{Name: "bb", Image: "127.0.0.1:1/no/such:1"}, nil)
-	if err == nil || !strings.Contains(err.Error(), "image 127.0.0.1:1/no/such:1 cannot be fetched: ") {
+	if err == nil || !strings.Contains(err.Error(), "cannot pull image 127.0.0.1:1/no/such:1: ") {
 		t.Error(err)
 	}
 	only(t, c)
@@ -285,13 +283,13 @@ func testRolledBack(t *testing.T, c *containers) {
 		bad := *good
 		bad.Command = command
 		err := c.put(&bad, good.State(true))
-		if err == nil || !strings.Contains(err.Error(), "the container before it is as it was") {
+		if err == nil || !strings.Contains(err.Error(), "the previous container was restored") {
 			t.Error(err)
 		}
 		stands(t, c, good)
 		only(t, c, "aa")
 		if idOf(t, c, "aa") != before {
-			t.Error("it is another one now")
+			t.Error("the container ID changed")
 		}
 	}
 	crashing := &resource.Container{Name: "bb", Image: "bb:1", Network: "none", Command: []string{"/bin/busybox", "sh", "-c", "exit 3"}}
@@ -321,11 +319,11 @@ func testSomebodyElses(t *testing.T, c *containers) {
 	}
 	r := &resource.Container{Name: "aa", Image: "bb:1", Environment: map[string]string{"A": "1"}, Network: "none", Restart: "no"}
 	stands(t, c, r)
-	if err := c.remove("aa"); err == nil || !strings.Contains(err.Error(), "somebody else made it") {
+	if err := c.remove("aa"); err == nil || !strings.Contains(err.Error(), "the agent did not create it") {
 		t.Error(err)
 	}
 	r.Environment["A"] = "2"
-	if err := c.put(r, nil); err == nil || !strings.Contains(err.Error(), "is there by now") {
+	if err := c.put(r, nil); err == nil || !strings.Contains(err.Error(), "has appeared") {
 		t.Error(err)
 	}
 	have(t, c, r)
@@ -342,7 +340,8 @@ func testSomebodyElses(t *testing.T, c *containers) {
 	}
 }
 
-// A cut lets some calls that change something through, and no other call after.
+// A failingTransport allows a set number of mutating requests, then fails every
+// request.
 type cut struct {
 	left int
 	to   http.RoundTripper
@@ -353,13 +352,13 @@ func (c *cut) RoundTrip(r *http.Request) (*http.Response, error) {
 		c.left--
 	}
 	if c.left < 0 {
-		return nil, errors.New("the power is gone")
+		return nil, errors.New("power lost")
 	}
 	return c.to.RoundTrip(r)
 }
 
-// A replacement that ends after any of its steps is finished by the next one,
-// and at no time are both gone.
+// A replacement interrupted after any step is completed by the next one, and at least
+// one container always exists.
 func testCutShort(t *testing.T, c *containers) {
 	old := &resource.Container{Name: "aa", Image: "bb:1", Network: "none", Command: sleep}
 	now := &resource.Container{Name: "aa", Image: "bb:1", Network: "none"}
@@ -372,7 +371,7 @@ func testCutShort(t *testing.T, c *containers) {
 		cutShort := &containers{found: &engine{e.socket, &cutClient}}
 		err := cutShort.put(now, old.State(true))
 		if len(names(t, c)) == 0 {
-			t.Fatalf("after %d steps nothing is there", left)
+			t.Fatalf("no container exists after %d steps", left)
 		}
 		is, e2 := c.read("aa")
 		if e2 != nil {
@@ -388,9 +387,9 @@ func testCutShort(t *testing.T, c *containers) {
 		}
 		points++
 	}
-	t.Logf("cut short at %d points", points)
+	t.Logf("interrupted at %d points", points)
 	if points < 5 {
-		t.Error("a replacement has more steps")
+		t.Error("too few interruption points")
 	}
 	if err := c.remove("aa"); err != nil {
 		t.Error(err)
@@ -412,13 +411,13 @@ func TestNoContainerRuntime(t *testing.T) {
 	c := &containers{sockets: []string{"/no/such/socket"}}
 	t.Setenv("PATH", t.TempDir())
 	if is, err := c.read("aa"); is != nil || err != nil {
-		t.Errorf("without a runtime there is no container: %v, %v", is, err)
+		t.Errorf("without a runtime, read returned %v, %v", is, err)
 	}
 	if err := c.put(&resource.Container{Name: "aa"}, nil); !errors.Is(err, errNoRuntime) {
 		t.Error(err)
 	}
 	os.WriteFile(filepath.Join(os.Getenv("PATH"), "podman"), []byte("#!/bin/sh\n"), 0o700)
-	if _, err := c.read("aa"); err == nil || !strings.Contains(err.Error(), "podman is installed and listens neither at /no/such/socket") {
+	if _, err := c.read("aa"); err == nil || !strings.Contains(err.Error(), "podman is installed but not listening at /no/such/socket") {
 		t.Error(err)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// readContents looks at a disk's superblocks, read-only.
+// readContents opens a disk read-only and identifies its contents.
 func readContents(path string, size int64) ([]api.Content, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -22,15 +22,15 @@ func readContents(path string, size int64) ([]api.Content, error) {
 	return Contents(f, size)
 }
 
-// A region is a disk or a partition of it.
+// A region is a disk or a partition.
 type region struct {
 	r    io.ReaderAt
 	from int64
 	size int64
-	err  error // the first that was not the end of the region
+	err  error // first read error other than EOF
 }
 
-// read returns n bytes at off, short at the region's end.
+// read returns n bytes at off, or fewer at the end of the region.
 func (g *region) read(off int64, n int) []byte {
 	if off < 0 || off >= g.size || g.err != nil {
 		return nil
@@ -43,16 +43,16 @@ func (g *region) read(off int64, n int) []byte {
 	return b[:got]
 }
 
-// Contents says what is on a disk of size bytes: partition tables and what is
-// in the partitions, file systems, parts of pools. Nothing that it reads is
-// trusted. A disk that is not blank, and on which nothing is recognised,
-// contains something unknown.
+// Contents identifies the partition tables, file systems and pool members on a disk of
+// size bytes, including those inside partitions. It treats everything it reads as
+// untrusted. A disk that is neither blank nor recognized has contents of kind
+// "unknown".
 func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
 	g := &region{r: r, size: size}
 	table, parts := partitions(g)
 	all := table
 	for _, c := range probe(g) {
-		if len(table) > 0 && c.Kind == "fat" { // a boot sector is no file system
+		if len(table) > 0 && c.Kind == "fat" { // a boot sector is not a file system
 			continue
 		}
 		all = append(all, c)
@@ -73,7 +73,7 @@ func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
 	return all, g.err
 }
 
-// blank tells whether the first and last part of a region hold nothing.
+// isBlank reports whether the start and end of a region contain only zeros.
 func blank(g *region) bool {
 	const n = 256 << 10
 	for _, off := range []int64{0, max(0, g.size-n)} {
@@ -86,7 +86,7 @@ func blank(g *region) bool {
 
 const maxPartitions = 128
 
-// partitions reads a GPT (UEFI 5.3) or an MBR.
+// readPartitions reads a GPT (UEFI 5.3) or an MBR.
 func partitions(g *region) ([]api.Content, []*region) {
 	for _, sector := range []int64{512, 4096} {
 		h := g.read(sector, 92)
@@ -126,7 +126,7 @@ func partitions(g *region) ([]api.Content, []*region) {
 	return []api.Content{{Kind: "partitions", Name: "mbr"}}, parts
 }
 
-// part adds a partition that lies within the region.
+// appendPartition appends a partition to parts if it lies within the region.
 func (g *region) part(parts []*region, start, sectors uint64, sector int64) []*region {
 	limit := uint64(g.size / sector)
 	if start == 0 || start >= limit || sectors == 0 || sectors > limit-start {
@@ -135,12 +135,12 @@ func (g *region) part(parts []*region, start, sectors uint64, sector int64) []*r
 	return append(parts, &region{r: g.r, from: g.from + int64(start)*sector, size: int64(sectors) * sector})
 }
 
-// A mark is a value at a fixed place.
+// A signature is a magic value at a fixed offset.
 type mark struct {
 	kind  string
 	off   int64
 	magic string
-	label int64 // where a name stands; 0: none
+	label int64 // offset of the label; 0 if there is none
 	n     int
 }
 
@@ -160,7 +160,7 @@ var marks = []mark{
 	{"lvm", 0, "LABELONE", 0, 0}, {"lvm", 512, "LABELONE", 0, 0}, {"lvm", 1024, "LABELONE", 0, 0}, {"lvm", 1536, "LABELONE", 0, 0},
 }
 
-// probe recognises what fills a region.
+// probeRegion identifies the contents of a region by their signatures.
 func probe(g *region) []api.Content {
 	var all []api.Content
 	add := func(c api.Content) {
@@ -184,7 +184,7 @@ func probe(g *region) []api.Content {
 	return all
 }
 
-// extContent reads an ext superblock.
+// extContent parses an ext superblock.
 func extContent(b []byte) api.Content {
 	if len(b) < 264 || le16(b[0x38:]) != 0xef53 {
 		return api.Content{}
@@ -201,8 +201,8 @@ func extContent(b []byte) api.Content {
 
 const btrfsSuper = 64 << 10
 
-// btrfsContent reads a btrfs superblock. Our label is the pool's name and the
-// server UUID, so that both are written in the instant of its creation.
+// btrfsContent parses a btrfs superblock. A muster label holds the pool name and the
+// server UUID, so that mkfs writes both at once.
 func btrfsContent(b []byte) api.Content {
 	if len(b) < 4096 || string(b[0x40:0x48]) != "_BHRfS_M" {
 		return api.Content{}

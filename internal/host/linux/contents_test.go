@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 )
 
-// tool skips a test by name when a program is not installed.
+// requireTools skips the test if one of the programs is not installed.
 func tool(t *testing.T, names ...string) {
 	t.Helper()
 	for _, n := range names {
@@ -45,7 +45,7 @@ func do(t testing.TB, name string, args ...string) {
 
 const imageSize = 400 << 20
 
-// What the usual tools write is recognised, and gone after a wipe.
+// File systems created by the usual tools are recognized, and are gone after a wipe.
 func TestContentsOfRealTools(t *testing.T) {
 	type list = []api.Content
 	for _, c := range []struct {
@@ -101,7 +101,8 @@ func TestContentsOfPartitions(t *testing.T) {
 		if err := wipe(disk, imageSize, func(*os.File) error { return nil }); err != nil {
 			t.Error(err)
 		}
-		// What was in the partition is cleared too, should one start there again.
+		// The partition's contents are wiped too, in case a new partition starts at the
+		// same offset.
 		f, _ := os.Open(disk)
 		if got := probe(&region{r: f, from: 1 << 20, size: 100 << 20}); len(got) > 0 {
 			t.Errorf("%s: in the old partition there is %+v", label, got)
@@ -120,7 +121,7 @@ func TestContentsUnknownAndBlank(t *testing.T) {
 		t.Errorf("a disk that is not blank contains %+v", got)
 	}
 	if _, err := Contents(bad{}, 1<<20); err == nil {
-		t.Error("a disk that cannot be read is not a blank disk")
+		t.Error("an unreadable disk was treated as blank")
 	}
 }
 
@@ -128,7 +129,8 @@ type bad struct{}
 
 func (bad) ReadAt([]byte, int64) (int, error) { return 0, os.ErrPermission }
 
-// The first 4 KiB of a label's list, as zfs-fuse wrote it.
+// zfsLabel returns the first 4 KiB of a label's name-value list, as written by
+// zfs-fuse.
 func zfsLabel(t testing.TB) []byte {
 	b, err := os.ReadFile("testdata/zfs-label.bin")
 	if err != nil {
@@ -139,7 +141,7 @@ func zfsLabel(t testing.TB) []byte {
 
 func onDisk(list []byte) []byte {
 	b := make([]byte, 2<<20)
-	copy(b[256<<10+zfsListOffset:], list) // the first label is gone: the second tells
+	copy(b[256<<10+zfsListOffset:], list) // only the second label is present
 	return b
 }
 

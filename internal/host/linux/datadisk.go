@@ -20,20 +20,22 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// dataDisks is the hand for declared disks. It writes to a blank disk alone: to
-// one that it has begun to make a file system on, once more.
+// diskDriver manages declared data disks. It formats only blank disks, and disks that
+// it had already started to format.
 type dataDisks struct {
 	m *Machine
-	// stateDir is the host's state directory, which has the marks that say so.
+	// stateDir is the agent's state directory, which holds the markers for formatting
+	// in progress.
 	stateDir string
-	// stateOn is where a disk is mounted that is to go and has the host's state.
+	// stateOn is the mount point of a disk that should be unmounted but holds the
+	// agent's state.
 	stateOn string
 }
 
-// A mountLine is a line of the kernel's table of mounts (proc_pid_mountinfo(5)).
+// A mountLine is one line of the kernel's mount table (proc_pid_mountinfo(5)).
 type mountLine struct{ device, root, path, filesystem, source string }
 
-// mounts are those at a path, the one on top last.
+// mountsAt returns the mounts at a path, topmost last.
 func (m *Machine) mounts(at string) (all []mountLine, err error) {
 	text, err := fs.ReadFile(m.Proc, "self/mountinfo")
 	for line := range strings.Lines(string(text)) {
@@ -46,13 +48,13 @@ func (m *Machine) mounts(at string) (all []mountLine, err error) {
 	return all, err
 }
 
-// escapeMount spells a path as the kernel's tables of mounts do.
+// escapeMount escapes a path as the kernel's mount tables do.
 func escapeMount(path string) string {
 	return strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
 }
 
-// DisksThere says of each disk whether it is plugged in, and mounted: what it
-// says is another text when that has changed.
+// DiskPresence returns a string that changes whenever one of the disks is plugged in,
+// unplugged, mounted or unmounted.
 func (m *Machine) DisksThere(all []resource.DataDisk) string {
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -60,7 +62,7 @@ func (m *Machine) DisksThere(all []resource.DataDisk) string {
 	}
 	b := new(strings.Builder)
 	for _, k := range all {
-		mounts, _ := m.mounts(k.Path) // what cannot be read is not mounted
+		mounts, _ := m.mounts(k.Path) // treat errors as not mounted
 		fmt.Fprintln(b, k.ID, len(identified(disks, k.Identity)), len(mounts))
 	}
 	return b.String()
@@ -75,21 +77,21 @@ func identified(disks []api.Disk, identity string) (all []api.Disk) {
 	return all
 }
 
-// number is a disk's, as tables of mounts have it.
+// deviceNumber returns a disk's major:minor number, as used in mount tables.
 func (m *Machine) number(d api.Disk) string {
 	return attribute(m.Sys, path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"), "dev"))
 }
 
-// read is what is mounted at a path. A disk that the host's old state is still on does
-// not pass for let go.
+// read returns the disk mounted at a path. It fails while the agent's old state remains
+// on that disk, so that the disk does not count as released.
 func (k *dataDisks) read(at string) (resource.State, error) {
 	if p, err := readMark(k.stateDir, movedMark); err == nil && p.Disk.Path == at {
-		return nil, errors.New("the host's own state was moved off it, and is not erased there yet; muster-host run does that")
+		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; muster-host run will erase it")
 	}
 	return k.m.mountedAt(at)
 }
 
-// mountedAt tells which disk is mounted at a path; nil: nothing is.
+// mountedAt returns the disk mounted at a path, or nil if nothing is mounted there.
 func (m *Machine) mountedAt(at string) (resource.State, error) {
 	all, err := m.mounts(at)
 	if err != nil || len(all) == 0 {
@@ -102,7 +104,7 @@ func (m *Machine) mountedAt(at string) (resource.State, error) {
 	on := all[len(all)-1]
 	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
 	for _, d := range disks {
-		// btrfs has device numbers of its own; its source tells the disk.
+		// btrfs uses its own device numbers, so match the mount source too.
 		if m.number(d) != on.device && d.Path != on.source {
 			continue
 		}
@@ -115,14 +117,14 @@ func (m *Machine) mountedAt(at string) (resource.State, error) {
 		_, s[resource.FieldID], err = superblock(f)
 		return s, err
 	}
-	if !strings.HasPrefix(on.source, m.Dev+"/") { // it never was a disk's
+	if !strings.HasPrefix(on.source, m.Dev+"/") { // the mount was never backed by a disk
 		s[resource.FieldID] = ""
 	}
 	return s, nil
 }
 
-// superblock reads the kind and the UUID of the file system on a whole disk; both
-// are empty where there is none that a declared disk can have.
+// readSuperblock returns the type and UUID of the file system on a whole disk. Both are
+// empty if it is not a type that can be declared.
 func superblock(r io.ReaderAt) (kind, id string, err error) {
 	g := &region{r: r, size: btrfsSuper + 4096}
 	start, second := g.read(0, 2048), g.read(btrfsSuper, 4096)
@@ -139,10 +141,10 @@ func superblock(r io.ReaderAt) (kind, id string, err error) {
 	return c.Kind, c.GUID, nil
 }
 
-// put mounts a disk, after making a file system on it if it is blank.
+// put mounts a disk, formatting it first if it is blank.
 func (k *dataDisks) put(want *resource.DataDisk, is resource.State) error {
 	switch {
-	case is[resource.FieldID] == resource.Gone: // nobody can use what is left of it
+	case is[resource.FieldID] == resource.Gone: // the stale mount of a pulled disk is unusable
 		if err := unix.Unmount(want.Path, unix.MNT_DETACH); err != nil {
 			return wrap("unmount", want.Path, err)
 		}
@@ -151,7 +153,7 @@ func (k *dataDisks) put(want *resource.DataDisk, is resource.State) error {
 	}
 	d, f, err := k.m.openUnused(want.Identity)
 	if errors.Is(err, errUnplugged) {
-		return fmt.Errorf("disk %s (%s) is not there", want.ID, want.Identity)
+		return fmt.Errorf("disk %s (%s) is missing", want.ID, want.Identity)
 	} else if err != nil {
 		return err
 	}
@@ -164,14 +166,14 @@ func (k *dataDisks) put(want *resource.DataDisk, is resource.State) error {
 
 func orNone(s string) string {
 	if s == "" {
-		return "nothing that is known"
+		return "unknown"
 	}
 	return s
 }
 
-var errUnplugged = errors.New("it is not plugged in")
+var errUnplugged = errors.New("the disk is not plugged in")
 
-// findDisk is the one disk of an identity.
+// findDisk returns the disk with this identity. It fails unless there is exactly one.
 func (m *Machine) findDisk(identity string) (api.Disk, error) {
 	all, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -181,13 +183,13 @@ func (m *Machine) findDisk(identity string) (api.Disk, error) {
 	case len(all) == 0:
 		return api.Disk{}, errUnplugged
 	case len(all) > 1:
-		return api.Disk{}, fmt.Errorf("%d disks have the identity %q, %s and %s among them: neither is touched", len(all), identity, all[0].Path, all[1].Path)
+		return api.Disk{}, fmt.Errorf("%d disks have the identity %q, including %s and %s; refusing to touch any of them", len(all), identity, all[0].Path, all[1].Path)
 	}
 	return all[0], nil
 }
 
-// openUnused opens the one disk of an identity, which nothing uses, for reading and
-// so that nobody else can take it.
+// openUnused opens the disk with this identity read-only and exclusively. It fails if
+// the disk is in use.
 func (m *Machine) openUnused(identity string) (api.Disk, *os.File, error) {
 	d, err := m.findDisk(identity)
 	if err != nil {
@@ -198,7 +200,7 @@ func (m *Machine) openUnused(identity string) (api.Disk, *os.File, error) {
 	}
 	f, err := os.OpenFile(d.Path, os.O_RDONLY|unix.O_EXCL|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return d, nil, fmt.Errorf("disk %s (%s) cannot be had for itself: %w", d.Path, d.Describe(), err)
+		return d, nil, fmt.Errorf("cannot open disk %s (%s) exclusively: %w", d.Path, d.Describe(), err)
 	}
 	if err := m.still(d)(f); err != nil {
 		f.Close()
@@ -207,9 +209,9 @@ func (m *Machine) openUnused(identity string) (api.Disk, *os.File, error) {
 	return d, f, nil
 }
 
-// filesystem sees to it that the file system of that id is on the disk, which is
-// open and nobody else's. It is closed before one is made, since the tools want the
-// disk for themselves; another open end holds its name meanwhile.
+// ensureFilesystem ensures that the disk has the declared file system. f is the
+// exclusively opened disk. It is closed before formatting, because mkfs needs exclusive
+// access; a second descriptor keeps the device name from being reused meanwhile.
 func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) error {
 	mark := filepath.Join(k.stateDir, "formatting-"+want.ID)
 	begun, err := os.ReadFile(mark)
@@ -233,7 +235,7 @@ func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) 
 		found = []api.Content{{Kind: "unknown"}}
 	}
 	if len(found) > 0 && !ours && !(again && len(found) == 1 && found[0].Kind == "unknown") {
-		return fmt.Errorf("it is neither blank nor does it carry the id %s, so nothing is written to it: it contains %s", want.ID, disklayout.Contains(found[0]))
+		return fmt.Errorf("refusing to write to a disk that is not blank and does not have ID %s: it contains %s", want.ID, disklayout.Contains(found[0]))
 	}
 	if err := atomicfile.Replace(mark, []byte(d.Identity()), 0o600); err != nil {
 		return err
@@ -254,7 +256,7 @@ func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) 
 		return err
 	}
 	if kind, id, err := superblock(hold); err != nil || kind != want.Filesystem || id != want.ID {
-		return fmt.Errorf("the file system that was made is %s %s, %v", kind, id, err)
+		return fmt.Errorf("the new file system reads back as %s %s, %v", kind, id, err)
 	}
 	if err := os.Remove(mark); err != nil {
 		return err
@@ -262,8 +264,9 @@ func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) 
 	return atomicfile.SyncDir(k.stateDir)
 }
 
-// makers are how each kind is made with a UUID. That a disk is blank was looked at
-// better than they can.
+// mkfsArgs holds the mkfs arguments that precede the UUID for each file system. They
+// force creation, because the agent's check for a blank disk is stricter than that of
+// mkfs.
 var makers = map[string][]string{
 	"xfs":   {"-q", "-f", "-m"},
 	"ext4":  {"-q", "-F", "-U"},
@@ -277,8 +280,8 @@ func option(want *resource.DataDisk) string {
 	return want.ID
 }
 
-// blankThroughout looks where the parts of a file system are that was cleared at
-// its ends alone.
+// blankThroughout reports whether a disk is blank at several offsets, to detect a file
+// system that was wiped only at its ends.
 func blankThroughout(r io.ReaderAt, size int64) bool {
 	b := make([]byte, 1<<20)
 	for _, at := range []int64{0, 64 << 20, 128 << 20, size / 2, 256 << 30, size - int64(len(b))} {
@@ -290,12 +293,12 @@ func blankThroughout(r io.ReaderAt, size int64) bool {
 	return true
 }
 
-// mount mounts the disk where it is declared, on a directory that no link leads to.
+// mount mounts the disk at its declared path without following symbolic links.
 func (k *dataDisks) mount(want *resource.DataDisk, d api.Disk) error {
 	if state, err := filepath.EvalSymlinks(k.stateDir); err != nil {
 		return err
 	} else if state == want.Path || strings.HasPrefix(state, want.Path+"/") {
-		return fmt.Errorf("a disk mounted at %s would hide the host's own state (%s): declare another path", want.Path, state)
+		return fmt.Errorf("mounting a disk at %s would hide the agent's state directory (%s); declare another path", want.Path, state)
 	}
 	if err := os.MkdirAll(want.Path, 0o755); err != nil {
 		return err
@@ -316,17 +319,17 @@ func (k *dataDisks) mount(want *resource.DataDisk, d api.Disk) error {
 	return nil
 }
 
-// holdsState tells whether the host's own state is on the file system at a path.
+// holdsState reports whether the agent's state is on the file system mounted at a path.
 func (k *dataDisks) holdsState(at string) bool {
 	var state, there unix.Stat_t
-	if strings.HasPrefix(k.stateDir, at+"/") { // btrfs numbers each subvolume anew
+	if strings.HasPrefix(k.stateDir, at+"/") { // btrfs gives each subvolume its own device number
 		return true
 	}
 	return unix.Stat(k.stateDir, &state) == nil && unix.Stat(at, &there) == nil && state.Dev == there.Dev
 }
 
-// remove lets a disk go, and what was mounted of one that is gone. What is on it
-// stays.
+// remove unmounts a disk, or detaches the stale mount of a pulled one. The data is
+// kept.
 func (k *dataDisks) remove(at string) error {
 	is, err := k.read(at)
 	if err != nil || is == nil {
@@ -342,13 +345,13 @@ func (k *dataDisks) remove(at string) error {
 		}
 		move.close()
 		k.stateOn = at
-		return fmt.Errorf("the host's own state (%s) is on it; muster-host run moves that to the file system below %s first, and then lets the disk go", k.stateDir, at)
+		return fmt.Errorf("the agent's state (%s) is on this disk; muster-host run will move it to the file system below %s and then unmount the disk", k.stateDir, at)
 	}
 	if err := unix.Unmount(at, how); errors.Is(err, unix.EBUSY) {
-		return errors.New("something still uses it; it is tried again")
+		return errors.New("the disk is still in use; will retry")
 	} else if err != nil {
 		return wrap("unmount", at, err)
 	}
-	_ = unix.Rmdir(at) // unless something was there before
+	_ = unix.Rmdir(at) // fails if the directory is not empty
 	return nil
 }

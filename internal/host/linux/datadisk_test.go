@@ -17,7 +17,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A shelf holds disks that are loop devices, with a /sys that knows them.
+// A diskFixture provides loop devices as disks, with a fake /sys that lists them.
 type shelf struct {
 	*testing.T
 	*dataDisks
@@ -25,7 +25,7 @@ type shelf struct {
 	sys fstest.MapFS
 }
 
-// newShelf is for a test that has ownMounts.
+// newDiskFixture returns a diskFixture. The test must have called ownMounts.
 func newShelf(t *testing.T) *shelf {
 	tool(t, "losetup", "mkfs.xfs", "mkfs.ext4", "mkfs.btrfs")
 	dir := t.TempDir()
@@ -38,8 +38,7 @@ func newShelf(t *testing.T) *shelf {
 	return &shelf{t, &dataDisks{m: m, stateDir: state}, dir, sys}
 }
 
-// disk makes one, of as much as every file system wants at least; it is not
-// plugged in yet.
+// newDisk creates an unplugged disk that is large enough for every file system.
 func (s *shelf) disk(name string) (device string) {
 	s.Helper()
 	return s.attach(sparse(s.T, filepath.Join(s.dir, name), 320<<20))
@@ -49,18 +48,18 @@ func (s *shelf) attach(file string) (device string) {
 	s.Helper()
 	out, err := exec.Command("losetup", "-f", "--show", file).CombinedOutput()
 	if err != nil {
-		s.Skipf("there is no loop device: %v %s", err, out)
+		s.Skipf("no loop device available: %v %s", err, out)
 	}
 	device = strings.TrimSpace(string(out))
 	s.Cleanup(func() {
-		if backing(device) == file { // the name may be another's by now
+		if backing(device) == file { // the device name may have been reused
 			exec.Command("losetup", "-d", device).Run()
 		}
 	})
 	return device
 }
 
-// backing is the file of a loop device, if it has one.
+// backingFile returns the file behind a loop device, if any.
 func backing(device string) string {
 	file, _ := os.ReadFile("/sys/block/" + filepath.Base(device) + "/loop/backing_file")
 	return strings.TrimSpace(string(file))
@@ -88,14 +87,14 @@ func (s *shelf) pull(device string) {
 
 const dataID = "019df26e-2d00-7eb7-bf41-46fb0ce1b14"
 
-// want is the n-th declared disk, found by its WWN.
+// declaredDisk returns the declaration of disk n, identified by its WWN.
 func (s *shelf) want(n, wwn, filesystem string) *resource.DataDisk {
 	d := &resource.DataDisk{ID: dataID + n, Identity: "wwn naa.500000000000000" + wwn, Path: filepath.Join(s.dir, "disks", n), Filesystem: filesystem}
 	s.Cleanup(func() { unix.Unmount(d.Path, unix.MNT_DETACH) })
 	return d
 }
 
-// put makes it so, as an apply does, and tells what came of it.
+// put applies d as the agent would, and returns the outcome or error text.
 func (s *shelf) put(d *resource.DataDisk) string {
 	s.Helper()
 	is, err := s.read(d.Path)
@@ -119,12 +118,12 @@ func (s *shelf) put(d *resource.DataDisk) string {
 func (s *shelf) expect(what, got, want string) {
 	s.Helper()
 	if want == "" && got != "" || !strings.Contains(got, want) {
-		s.Errorf("%s: %s, not %s", what, got, want)
+		s.Errorf("%s: got %s, want %s", what, got, want)
 	}
 }
 
-// state tells whether anything was written to a disk: when its file was, how much
-// there is of it, and what is at its ends.
+// fingerprint returns a value that changes when the disk is written: its file's time
+// and size, and the hash of both ends.
 func (s *shelf) state(device string) string {
 	s.Helper()
 	f, err := os.Open(device)
@@ -145,8 +144,8 @@ func (s *shelf) state(device string) string {
 	return fmt.Sprintf("%d.%09d %d %x", st.Mtim.Sec, st.Mtim.Nsec, st.Blocks, h.Sum(nil))
 }
 
-// A blank disk gets its file system, is mounted, let go, mounted again with what
-// was on it, and pulled and plugged in again under another name.
+// A blank disk is formatted, mounted, unmounted and remounted with its data, then
+// pulled and plugged in again under another name.
 func TestDataDisk(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -167,7 +166,7 @@ func TestDataDisk(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := s.remove(d.Path); err == nil || !strings.Contains(err.Error(), "still uses it") {
+			if err := s.remove(d.Path); err == nil || !strings.Contains(err.Error(), "still in use") {
 				t.Errorf("while a file is open: %v", err)
 			}
 			f.Close()
@@ -178,7 +177,7 @@ func TestDataDisk(t *testing.T) {
 				t.Errorf("%v %v", is, err)
 			}
 			if _, err := os.Stat(d.Path); !os.IsNotExist(err) {
-				t.Errorf("its directory stays: %v", err)
+				t.Errorf("the mount point was not removed: %v", err)
 			}
 			s.expect("mounted again", s.put(d), "mounted")
 			if text, err := os.ReadFile(note); string(text) != "kept" {
@@ -187,14 +186,14 @@ func TestDataDisk(t *testing.T) {
 			before := s.m.DisksThere([]resource.DataDisk{*d})
 			s.pull(a)
 			if s.m.DisksThere([]resource.DataDisk{*d}) == before {
-				t.Error("nobody would notice")
+				t.Error("DiskPresence did not change")
 			}
 			if is, err := s.read(d.Path); err != nil || is["id"] != resource.Gone {
-				t.Errorf("pulled, it is %v, %v", is, err)
+				t.Errorf("state after pulling: %v, %v", is, err)
 			}
-			s.expect("pulled", s.put(d), "disk "+d.ID+" ("+d.Identity+") is not there")
+			s.expect("pulled", s.put(d), "disk "+d.ID+" ("+d.Identity+") is missing")
 			if is, err := s.read(d.Path); is != nil || err != nil {
-				t.Errorf("what was left of it is %v, %v", is, err)
+				t.Errorf("the stale mount remains: %v, %v", is, err)
 			}
 			exec.Command("losetup", "-d", a).Run()
 			other := s.attach(filepath.Join(s.dir, "a"))
@@ -208,8 +207,8 @@ func TestDataDisk(t *testing.T) {
 	}
 }
 
-// Whatever is not blank, or not for the host alone, is left as it is, to the last
-// byte.
+// A disk that is not blank, or that cannot be opened exclusively, is left completely
+// unchanged.
 func TestDataDiskRefuses(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -250,9 +249,9 @@ func TestDataDiskRefuses(t *testing.T) {
 			write(510, "\x55\xaa")()
 			write(446, "\x80\x00\x00\x00\x83\x00\x00\x00\x01\x00\x00\x00\x01\x00\x00\x00")()
 		}, "it contains"},
-		{"a letter at its end", write(320<<20-1, "x"), "it contains"},
-		{"a letter in its middle", write(160<<20, "x"), "it contains"},
-		{"a letter where btrfs has a copy", write(64<<20+7, "x"), "it contains"},
+		{"one byte at the end", write(320<<20-1, "x"), "it contains"},
+		{"one byte in the middle", write(160<<20, "x"), "it contains"},
+		{"one byte at a btrfs superblock copy", write(64<<20+7, "x"), "it contains"},
 		{"a member of a pool", func() { run("mkfs.btrfs", "-q", "-f", "-L", "zones:"+me, a) }, "it contains"},
 	} {
 		clean()
@@ -283,12 +282,13 @@ func TestDataDiskRefuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.expect("somebody has it", s.put(d), "cannot be had for itself")
+	s.expect("opened by another process", s.put(d), "exclusively")
 	own.Close()
 	if s.state(a) != blankA || s.state(b) != blankB {
 		t.Error("it was written to")
 	}
-	// Where something else is mounted, nothing is unmounted, nor mounted over it.
+	// If something else is mounted at the path, it is neither unmounted nor mounted
+	// over.
 	s.expect("blank", s.put(d), "mounted")
 	s.pull(a)
 	s.plug(a, "c")
@@ -299,8 +299,8 @@ func TestDataDiskRefuses(t *testing.T) {
 	}
 }
 
-// A crash at any step of making a file system leaves what the next apply makes
-// whole; but only on the disk that it was begun on.
+// The next apply completes formatting that crashed at any step, but only on the disk
+// where it started.
 func TestDataDiskAfterACrash(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -319,7 +319,7 @@ func TestDataDiskAfterACrash(t *testing.T) {
 		{"in the tool", d.Identity, func() error { return os.WriteFile(a, []byte("half of something"), 0) }, "mounted"},
 		{"after the tool", d.Identity, func() error { return exec.Command("mkfs.ext4", "-q", "-F", "-U", d.ID, a).Run() }, "mounted"},
 		{"begun on another disk", "wwn x", func() error { return os.WriteFile(a, []byte("half of something"), 0) }, "it contains"},
-		{"begun, and somebody else's by now", d.Identity, func() error { return exec.Command("mkfs.xfs", "-q", "-f", a).Run() }, "it contains xfs"},
+		{"begun, then formatted by someone else", d.Identity, func() error { return exec.Command("mkfs.xfs", "-q", "-f", a).Run() }, "it contains xfs"},
 		{"never begun", "", func() error { return os.WriteFile(a, []byte("half of something"), 0) }, "it contains"},
 	} {
 		if out, err := exec.Command("blkdiscard", "-z", a).CombinedOutput(); err != nil {
@@ -336,7 +336,7 @@ func TestDataDiskAfterACrash(t *testing.T) {
 		}
 		s.expect(c.name, s.put(d), c.want)
 		if _, err := os.Stat(mark); c.want == "mounted" && !os.IsNotExist(err) {
-			t.Errorf("%s: the mark stays: %v", c.name, err)
+			t.Errorf("%s: the marker remains: %v", c.name, err)
 		}
 		unix.Unmount(d.Path, 0)
 	}

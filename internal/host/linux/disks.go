@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// ReadDisks lists the disks that the kernel knows, without opening one. There
-// need be no udev. What uses a disk is among its contents.
+// ReadDisks lists the disks known to the kernel without opening them. It does not need
+// udev. Mounts and other users of a disk are listed among its contents.
 func ReadDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 	entries, err := fs.ReadDir(sys, "block")
 	if err != nil {
@@ -36,9 +36,9 @@ func ReadDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 	return disks, nil
 }
 
-// Evident are disks with what tells that they are this machine's: nothing does of
-// one that is only seen from here, in a container, or without a device node. Two
-// containers on one host would be one machine by their disks.
+// ClearSharedIdentities clears the serial number and WWN of disks that are no evidence
+// of this machine's identity: those seen from inside a container, and those without a
+// device node. Otherwise two containers on one host would look like the same machine.
 func (m *Machine) Evident(disks []api.Disk) []api.Disk {
 	inside := m.contained()
 	for i := range disks {
@@ -50,8 +50,8 @@ func (m *Machine) Evident(disks []api.Disk) []api.Disk {
 	return disks
 }
 
-// contained tells whether this is a container, by the marks that Docker, Podman,
-// systemd and LXC leave.
+// inContainer reports whether this is a container, using the markers left by Docker,
+// Podman, systemd and LXC.
 func (m *Machine) contained() bool {
 	for _, mark := range []string{".dockerenv", "run/.containerenv", "run/systemd/container"} {
 		if _, err := os.Lstat(filepath.Join(m.Root, mark)); err == nil {
@@ -69,8 +69,8 @@ func comparePaths(a, b string) int {
 	return strings.Compare(a, b)
 }
 
-// readDisk reads one block device; loops, RAM disks, mappings and optical
-// drives are none.
+// readDisk reads one block device. It skips loop devices, RAM disks, device-mapper
+// devices and optical drives.
 func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bool) {
 	dir := path.Join("block", name)
 	if _, err := fs.Stat(sys, path.Join(dir, "device")); err != nil {
@@ -118,7 +118,7 @@ func first(all ...string) string {
 	return ""
 }
 
-// attribute reads a sysfs attribute as text: one line of printable characters.
+// readAttribute returns a sysfs attribute as one line of printable text.
 func attribute(sys fs.FS, name string) string {
 	b, err := fs.ReadFile(sys, name)
 	if err != nil {
@@ -138,8 +138,8 @@ func printable(b []byte) string {
 	return strings.Join(strings.Fields(s), " ")
 }
 
-// worldWide accepts names that are unique by construction; what a driver made
-// up from a serial number ("t10.", "nvme.") is no better than that.
+// parseWWN accepts only identifiers that are unique by construction. Those that a
+// driver derived from the serial number ("t10.", "nvme.") add nothing to it.
 func worldWide(s string) string {
 	s = strings.ToLower(s)
 	for _, p := range []string{"naa.", "eui.", "uuid."} {
@@ -154,7 +154,7 @@ func worldWide(s string) string {
 	return ""
 }
 
-// page80 reads a SCSI unit's serial number (SPC, 7.7.11).
+// readSCSISerial reads a SCSI unit's serial number from VPD page 0x80 (SPC, 7.7.11).
 func page80(sys fs.FS, name string) string {
 	b, err := fs.ReadFile(sys, name)
 	if err != nil || len(b) < 4 || b[1] != 0x80 {
@@ -164,7 +164,8 @@ func page80(sys fs.FS, name string) string {
 	return printable(b[4:min(4+n, len(b))])
 }
 
-// uses maps device numbers ("8:1") to what uses them.
+// readDeviceUsers maps device numbers ("8:1") and names to the mount or swap area that
+// uses them.
 func uses(proc fs.FS) map[string]api.Content {
 	all := map[string]api.Content{}
 	b, _ := fs.ReadFile(proc, "self/mountinfo")
@@ -174,7 +175,7 @@ func uses(proc fs.FS) map[string]api.Content {
 			if _, known := all[f[2]]; !known {
 				all[f[2]] = api.Content{Kind: disklayout.ContentMounted, Name: f[4]}
 			}
-			// btrfs has device numbers of its own; its source tells the disk.
+			// btrfs uses its own device numbers, so match the mount source too.
 			if i := slices.Index(f, "-"); i > 0 && i+2 < len(f) && strings.HasPrefix(f[i+2], "/dev/") {
 				if name := path.Base(f[i+2]); all[name].Kind == "" {
 					all[name] = api.Content{Kind: disklayout.ContentMounted, Name: f[4]}
@@ -191,8 +192,8 @@ func uses(proc fs.FS) map[string]api.Content {
 	return all
 }
 
-// usesOf looks at a disk and its partitions: mounted, swapped to, or held by
-// another block device.
+// usersOfDisk returns the uses of a disk and its partitions: mounts, swap, and other
+// block devices that hold them.
 func usesOf(sys fs.FS, dir string, used map[string]api.Content) []api.Content {
 	parts := []string{dir}
 	entries, _ := fs.ReadDir(sys, dir)

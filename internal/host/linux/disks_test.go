@@ -18,8 +18,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// tree reads a machine's sysfs from a text file: a path and a quoted value a
-// line.
+// readSysfsFixture reads a sysfs tree from a text file with a path and a quoted value
+// on each line.
 func tree(t testing.TB, file string) fs.FS {
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -57,7 +57,7 @@ func TestReadDisks(t *testing.T) {
 	proc := fstest.MapFS{"self/mountinfo": {Data: mounts}, "swaps": {Data: swaps}}
 	files, _ := filepath.Glob("testdata/sysfs/*.txt")
 	if len(files) < 4 {
-		t.Fatal("the machines are gone")
+		t.Fatal("the sysfs fixtures are missing")
 	}
 	for _, f := range files {
 		disks, err := ReadDisks(tree(t, f), proc, "/dev")
@@ -74,11 +74,11 @@ func TestNoDisksIsNoError(t *testing.T) {
 		t.Errorf("got %s, %v", b, err)
 	}
 	if _, err := ReadDisks(fstest.MapFS{}, fstest.MapFS{}, "/dev"); err == nil {
-		t.Error("a machine without /sys is not a machine without disks")
+		t.Error("a missing /sys was treated as having no disks")
 	}
 }
 
-// A disk that is only seen from here tells nothing of which machine this is.
+// A disk that is merely visible from here is no evidence of the machine's identity.
 func TestEvident(t *testing.T) {
 	for name, c := range map[string]struct {
 		path, mark string

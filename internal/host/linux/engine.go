@@ -19,22 +19,23 @@ import (
 const (
 	engineWithin = 2 * time.Minute
 	pullWithin   = 30 * time.Minute
-	// stopGrace is how many seconds a container has to end by itself.
+	// stopGrace is the number of seconds that a container has to exit before it is
+	// killed.
 	stopGrace = "10"
 )
 
-// An engine is a container runtime by its HTTP API, of which Podman speaks the
-// part that is used here as Docker does: docs.docker.com/engine/api, 1.41. Paths
-// carry no version, because each release drops old ones.
+// An engine is a client for the HTTP API of a container runtime
+// (docs.docker.com/engine/api, 1.41). Podman implements the subset used here. Paths
+// have no version prefix, because each release drops old versions.
 type engine struct {
 	socket string
 	client *http.Client
 }
 
-// engineSockets are where the runtimes listen.
+// engineSockets lists the runtimes' sockets in order of preference.
 var engineSockets = []string{"/run/docker.sock", "/run/podman/podman.sock"}
 
-// findEngine is the runtime that listens on this machine; Docker when both do.
+// findEngine returns the runtime that is listening on this machine, preferring Docker.
 func findEngine(sockets []string) (*engine, error) {
 	for _, socket := range sockets {
 		if st, err := os.Stat(socket); err == nil && st.Mode()&os.ModeSocket != 0 {
@@ -43,7 +44,7 @@ func findEngine(sockets []string) (*engine, error) {
 	}
 	for _, program := range []string{"dockerd", "podman"} {
 		if _, err := exec.LookPath(program); err == nil {
-			return nil, fmt.Errorf("%s is installed and listens neither at %s; its service (docker.service, or podman.socket) must be declared before its containers", program, strings.Join(sockets, " nor at "))
+			return nil, fmt.Errorf("%s is installed but not listening at %s; declare its service (docker.service or podman.socket) before its containers", program, strings.Join(sockets, " or "))
 		}
 	}
 	return nil, errNoRuntime
@@ -58,7 +59,7 @@ func newEngine(socket string) *engine {
 	return &engine{socket, &http.Client{Transport: &http.Transport{DialContext: dial, MaxIdleConns: 1, IdleConnTimeout: 10 * time.Second}}}
 }
 
-// An engineError is what a runtime says when it refuses.
+// An engineError is an error response from the runtime.
 type engineError struct {
 	status  int
 	message string
@@ -71,7 +72,8 @@ func refusedWith(err error, status int) bool {
 	return errors.As(err, &e) && e.status == status
 }
 
-// call asks the runtime, and reads its answer into one, if that is wanted.
+// call sends a request to the runtime and decodes the response into answer, unless that
+// is nil.
 func (e *engine) call(method, path string, query url.Values, body, answer any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), engineWithin)
 	defer cancel()
@@ -103,7 +105,7 @@ func (e *engine) send(ctx context.Context, method, path string, query url.Values
 	req.Header.Set("Content-Type", "application/json")
 	res, err := e.client.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("the container runtime at %s does not answer: %w", e.socket, errors.Unwrap(err))
+		return nil, fmt.Errorf("cannot reach the container runtime at %s: %w", e.socket, errors.Unwrap(err))
 	}
 	if res.StatusCode < 400 {
 		return res, nil
@@ -117,8 +119,8 @@ func (e *engine) send(ctx context.Context, method, path string, query url.Values
 	return nil, &engineError{res.StatusCode, said.Message}
 }
 
-// inspect is a container by its name, nil when there is none. The runtime finds
-// one by the start of its id, too; that is not meant.
+// inspect returns the container with this name, or nil. It ignores the runtime's
+// matches on ID prefixes.
 func (e *engine) inspect(name string) (*instance, error) {
 	i := &instance{}
 	err := e.call("GET", "/containers/"+name+"/json", nil, nil, i)
@@ -126,15 +128,15 @@ func (e *engine) inspect(name string) (*instance, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("container %s cannot be looked at: %w", name, err)
+		return nil, fmt.Errorf("cannot inspect container %s: %w", name, err)
 	}
 	return i, nil
 }
 
-// imageConfig is what an image gives to its containers.
+// imageConfig holds the defaults that an image gives its containers.
 type imageConfig struct{ Cmd, Env []string }
 
-// image is an image's configuration; empty when it is gone.
+// inspectImage returns an image's configuration and whether the image exists.
 func (e *engine) image(name string) (c imageConfig, there bool, err error) {
 	var answer struct{ Config imageConfig }
 	err = e.call("GET", "/images/"+name+"/json", nil, nil, &answer)
@@ -144,15 +146,15 @@ func (e *engine) image(name string) (c imageConfig, there bool, err error) {
 	return answer.Config, err == nil, err
 }
 
-// pull fetches an image. The runtime tells of its progress line by line, and
-// of a failure in the middle of it.
+// pull downloads an image. The runtime streams progress, and reports failures within
+// that stream.
 func (e *engine) pull(image string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), pullWithin)
 	defer cancel()
 	from, tag := splitImage(image)
 	res, err := e.send(ctx, "POST", "/images/create", url.Values{"fromImage": {from}, "tag": {tag}}, nil)
 	if err != nil {
-		return fmt.Errorf("image %s cannot be fetched: %w", image, err)
+		return fmt.Errorf("cannot pull image %s: %w", image, err)
 	}
 	defer res.Body.Close()
 	for in := json.NewDecoder(res.Body); ; {
@@ -162,15 +164,15 @@ func (e *engine) pull(image string) error {
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:
-			return fmt.Errorf("image %s: its download was cut short: %w", image, err)
+			return fmt.Errorf("the download of image %s was interrupted: %w", image, err)
 		case line.Error != "":
-			return fmt.Errorf("image %s cannot be fetched: %s", image, line.Error)
+			return fmt.Errorf("cannot pull image %s: %s", image, line.Error)
 		}
 	}
 }
 
-// splitImage takes the tag or digest from an image's name. Without one all tags
-// would be fetched.
+// splitImage splits an image reference into name and tag or digest. The tag defaults to
+// "latest", because a pull without one fetches every tag.
 func splitImage(image string) (name, tag string) {
 	if name, digest, is := strings.Cut(image, "@"); is {
 		return name, digest

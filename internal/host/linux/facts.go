@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Facts reads what this machine is: firmware, memory, NICs. Disks, key and
-// version are for the caller to add.
+// Facts reads the machine's firmware identity, memory and NICs. The caller adds the
+// disks, key and version.
 func (m *Machine) Facts() (inventory.Facts, error) {
 	f := factsFrom(m.Sys, m.Proc, os.DirFS("/"))
 	if host, err := os.Hostname(); err == nil && host != "(none)" {
@@ -30,15 +30,15 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 	slices.Sort(f.MACs)
 	f.MACs = slices.DeleteFunc(slices.Compact(f.MACs), func(s string) bool { return s == "" })
 	if f.UUID == "" && len(f.MACs) > 0 {
-		// As some firmware does: nothing but the address of the first NIC.
+		// Derive a UUID from the first NIC's address, as some firmware does.
 		f.UUID = "00000000-0000-0000-0000-" + strings.ReplaceAll(f.MACs[0], ":", "")
 	}
 	if f.Hostname == "" && len(f.MACs) > 0 {
 		f.Hostname = strings.ReplaceAll(f.MACs[0], ":", "-")
 	}
 	if m.UUID == "" && inventory.SharedUUID(f.UUID) && len(f.MACs) > 0 {
-		// A vendor's default: the boot server gives out another, but a machine
-		// that was not started by one must find its own.
+		// This is a vendor default. The booter normally assigns a replacement, but a
+		// machine that was not netbooted must derive its own.
 		if own, ok := inventory.BuiltinShared().Own(f.Serial, f.MACs[0]); ok {
 			f.UUID = own
 		}
@@ -54,7 +54,6 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 	return f, nil
 }
 
-// factsFrom reads everything that needs no system call.
 func factsFrom(sys, proc, root fs.FS) inventory.Facts {
 	dmi := func(name string) string { return attribute(sys, "class/dmi/id/"+name) }
 	f := inventory.Facts{
@@ -79,7 +78,7 @@ func factsFrom(sys, proc, root fs.FS) inventory.Facts {
 	return f
 }
 
-// physicalNICs are those with hardware behind them.
+// physicalNICs returns the names of the NICs that are backed by a device.
 func physicalNICs(sys fs.FS) []string {
 	var all []string
 	for _, n := range nicNamesOf(sys) {
@@ -90,8 +89,8 @@ func physicalNICs(sys fs.FS) []string {
 	return all
 }
 
-// permanentMAC asks the NIC for the address it was made with; a virtual one may
-// not know, and then has the one it uses.
+// permanentMAC returns a NIC's factory address. If it has none, as with some virtual
+// NICs, it returns the current address.
 func permanentMAC(sys fs.FS, nic string) string {
 	var perm struct {
 		cmd, size uint32

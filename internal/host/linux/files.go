@@ -10,7 +10,7 @@ func (m *Machine) WriteCredential(c setup.Credential) error {
 	return credential.Store(m.credentialPath(), c)
 }
 
-// ReadCredential reads it back.
+// ReadCredential reads the credential from the pool.
 func (m *Machine) ReadCredential() (setup.Credential, error) {
 	return credential.Load(m.credentialPath())
 }

@@ -11,12 +11,13 @@ import (
 	"muster.internal/api"
 )
 
-// libvirtDomains are where libvirt's drivers keep a file for each domain that is
-// defined, and for each that runs. One that is shut off has its disks here all the same.
+// libvirtDomains lists the directories where libvirt's drivers keep one file per
+// defined or running domain. Stopped domains count, since their disks are still on this
+// machine.
 var libvirtDomains = []string{"etc/libvirt/qemu", "etc/libvirt/libxl", "etc/libvirt/ch", "run/libvirt/qemu", "run/libvirt/libxl", "run/libvirt/ch"}
 
-// guests are the virtual machines here. Muster declares none, so all are foreign,
-// whichever service has started them.
+// listGuests returns the virtual machines on this machine. muster does not manage any,
+// so all are foreign, whichever service started them.
 func guests(proc, root fs.FS) (all []api.ForeignName) {
 	var names []string
 	for _, dir := range libvirtDomains {
@@ -30,7 +31,7 @@ func guests(proc, root fs.FS) (all []api.ForeignName) {
 	for _, pid := range pids {
 		f, err := proc.Open(pid + "/cmdline")
 		if err != nil {
-			continue // it has ended
+			continue // the process has exited
 		}
 		n, _ := io.ReadFull(f, line)
 		f.Close()
@@ -45,10 +46,11 @@ func guests(proc, root fs.FS) (all []api.ForeignName) {
 	return all
 }
 
-// guestName is what the machine is called that a process runs; empty: it runs none.
-// A name that outlasts the process goes before its number: it stays acknowledged.
+// guestName returns the name of the virtual machine that a process runs, or "" if it
+// runs none. It prefers a stable name to the process ID, so that an operator's
+// acknowledgment survives a restart.
 func guestName(pid string, args []string) string {
-	option := func(flag, key string) string { // of -flag [key=]value,more
+	option := func(flag, key string) string { // parses -flag [key=]value,more
 		i := slices.IndexFunc(args, func(a string) bool { return a == "-"+flag || a == "--"+flag })
 		if i < 0 || i+1 == len(args) {
 			return ""
@@ -59,7 +61,7 @@ func guestName(pid string, args []string) string {
 	name, program := "", path.Base(args[0])
 	switch {
 	case strings.HasPrefix(program, "qemu-system-"), program == "qemu-kvm", program == "kvm":
-		if option("machine", "type") == "none" { // libvirt asks what it can do
+		if option("machine", "type") == "none" { // libvirt's capability probe
 			return ""
 		}
 		name = first(option("name", "guest"), option("uuid", ""))

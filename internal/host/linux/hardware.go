@@ -18,8 +18,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Hardware reads what this machine is made of, its virtual machines, and the
-// containers that run here and that ours does not name. What cannot be read is left out.
+// Hardware returns the machine's hardware, its virtual machines, and the running
+// containers for which ours returns false. Anything unreadable is omitted.
 func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
 	h.NICs = m.nics()
@@ -50,8 +50,8 @@ func (m *Machine) nics() (all []api.NIC) {
 	return all
 }
 
-// Revisions reads those of the machine's firmware, its cards' and these disks'. It
-// opens no disk.
+// Revisions returns the firmware versions of the machine, its NICs and the given disks.
+// It opens no disk.
 func (m *Machine) Revisions(disks []api.Disk) *inventory.Revisions {
 	r := &inventory.Revisions{BIOS: hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root)).BIOS, NICs: m.nics(), Disks: map[string]string{}}
 	for _, d := range disks {
@@ -62,7 +62,6 @@ func (m *Machine) Revisions(disks []api.Disk) *inventory.Revisions {
 	return r
 }
 
-// hardwareFrom reads everything that needs no system call.
 func hardwareFrom(sys, proc, root fs.FS) api.Hardware {
 	table, _ := fs.ReadFile(sys, "firmware/dmi/tables/DMI")
 	h := inventory.ParseSMBIOS(table)
@@ -87,7 +86,7 @@ func cpuModel(proc fs.FS) string {
 	return ""
 }
 
-// nicFrom reads a card as PCI knows it; a virtual one has no such device.
+// nicFrom reads a NIC's PCI identity. A virtual NIC has none.
 func nicFrom(sys fs.FS, name string) api.NIC {
 	read := func(rel string) string {
 		return strings.TrimPrefix(attribute(sys, path.Join("class/net", name, "device", rel)), "0x")
@@ -99,8 +98,8 @@ func nicFrom(sys fs.FS, name string) api.NIC {
 	return n
 }
 
-// driverOf asks a card's driver what it is, and which firmware the card runs
-// (ETHTOOL_GDRVINFO, linux/ethtool.h).
+// driverOf returns a NIC's driver name and firmware version (ETHTOOL_GDRVINFO,
+// linux/ethtool.h).
 func driverOf(nic string) (driver, firmware string) {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -120,7 +119,8 @@ func driverOf(nic string) (driver, firmware string) {
 	return text(info.Driver[:]), text(info.Fw_version[:])
 }
 
-// diskFirmware is where each kind of disk has its revision.
+// diskFirmware returns a disk's firmware revision. The sysfs attribute depends on the
+// kind of disk.
 func diskFirmware(sys fs.FS, name string) string {
 	for _, rel := range []string{"device/firmware_rev", "device/rev", "device/fwrev"} {
 		if rev := attribute(sys, path.Join("block", name, rel)); rev != "" {
@@ -130,19 +130,18 @@ func diskFirmware(sys fs.FS, name string) string {
 	return ""
 }
 
-// slotParts are the parts of a device's path that say where it is plugged in: the
-// last PCI function, and what hangs on that. They are compiled once they are
-// needed, which is seldom.
+// slotParts matches the parts of a device path that identify its slot: the last PCI
+// function and the ports below it. The expressions are rarely needed, so they are
+// compiled lazily.
 var slotParts = sync.OnceValue(func() (p struct{ pciFunction, port, scsiAddress *regexp.Regexp }) {
 	p.pciFunction = regexp.MustCompile(`^[0-9a-f]{4}:[0-9a-f]{2}:[0-9a-f]{2}\.[0-7]$`)
 	p.port = regexp.MustCompile(`^(ata\d+|phy-\d+:\d+(:\d+)?|virtio\d+|\d+-[0-9.]+)$`)
-	p.scsiAddress = regexp.MustCompile(`^\d+:(\d+:\d+:\d+)$`) // its first number is the kernel's own
+	p.scsiAddress = regexp.MustCompile(`^\d+:(\d+:\d+:\d+)$`) // the first number is assigned by the kernel
 	return p
 })
 
-// slotOf is where a disk is plugged in, as long as nothing of the machine's bus
-// changes; numbers that the kernel gives out anew at each start, such as nvme0,
-// are no part of it.
+// slotOf returns where a disk is plugged in. The result is stable as long as the bus
+// layout is, and omits numbers that the kernel assigns at each boot, such as nvme0.
 func slotOf(sys fs.FS, name string) string {
 	target, err := fs.ReadLink(sys, path.Join("block", name))
 	if err != nil {
@@ -166,8 +165,8 @@ func slotOf(sys fs.FS, name string) string {
 	return slot
 }
 
-// foreignContainers are the running containers that ours does not name and that
-// do not carry our label. Looked is false when a runtime does not answer.
+// foreignContainers returns the running containers that lack the agent's label and for
+// which ours returns false. The boolean is false if a runtime did not respond.
 func foreignContainers(sockets []string, ours func(string) bool) (all []api.ForeignName, looked bool) {
 	for _, socket := range sockets {
 		if st, err := os.Stat(socket); err != nil || st.Mode()&os.ModeSocket == 0 {
@@ -181,7 +180,7 @@ func foreignContainers(sockets []string, ours func(string) bool) (all []api.Fore
 		err := e.call("GET", "/containers/json", url.Values{}, nil, &running)
 		e.client.CloseIdleConnections()
 		if err != nil {
-			return nil, false // it is asked again at the next look
+			return nil, false // retried at the next inventory
 		}
 		for _, c := range running {
 			if len(c.Names) == 0 {

@@ -35,7 +35,7 @@ func TestHardwareWithoutSystemCalls(t *testing.T) {
 	}
 	proc := fstest.MapFS{"meminfo": {Data: []byte("MemTotal:       2097152 kB\n")}, "cpuinfo": {Data: []byte("processor : 0\nmodel name\t: Xeon  Silver\n")}}
 	h := hardwareFrom(sys, proc, fstest.MapFS{})
-	h.CPUs[0].Threads = 0 // this machine's
+	h.CPUs[0].Threads = 0 // depends on the test machine
 	want := api.Hardware{Vendor: "Dell Inc.", Product: "PowerEdge R640", BIOS: api.BIOS{Version: "2.8.1"}, MemoryMiB: 2048,
 		CPUs: []api.CPU{{Model: "Xeon Silver"}}, DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 16384, Vendor: "Hynix", Serial: "S1", Part: "P1"}}}
 	if !reflect.DeepEqual(h, want) {
@@ -45,7 +45,7 @@ func TestHardwareWithoutSystemCalls(t *testing.T) {
 	f.Revisions = (&Machine{Sys: sys, Proc: proc, Root: t.TempDir()}).Revisions(f.Disks)
 	f, err := inventory.Parse(f.Sysinfo())
 	if h := inventory.HardwareOf(f); err != nil || h.BIOS.Version != "2.8.1" || h.Disks[0].Firmware != "HPG1" {
-		t.Errorf("at a door it is %+v, %v", h, err)
+		t.Errorf("hardware at enrollment: %+v, %v", h, err)
 	}
 	if n := nicFrom(sys, "eth0"); n.Part != "8086:1521" || n.Vendor != "8086" {
 		t.Errorf("%+v", n)
@@ -62,7 +62,7 @@ func TestHardwareWithoutSystemCalls(t *testing.T) {
 	}
 }
 
-// Whatever machine this is, its hardware can be read, twice the same.
+// The hardware of the test machine can be read, with the same result twice.
 func TestThisMachinesHardware(t *testing.T) {
 	m := New(slog.New(slog.NewTextHandler(io.Discard, nil)))
 	meminfo, _ := fs.ReadFile(m.Proc, "meminfo")
@@ -104,7 +104,7 @@ func TestForeignContainers(t *testing.T) {
 	}
 	answer = "not JSON"
 	if got, looked := foreignContainers([]string{socket}, ours); looked || got != nil {
-		t.Errorf("a runtime that answers nonsense: %v %+v", looked, got)
+		t.Errorf("invalid runtime response: %v %+v", looked, got)
 	}
 	if got, looked := foreignContainers(nil, ours); !looked || got != nil {
 		t.Errorf("no runtime: %v %+v", looked, got)

@@ -15,11 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Path is where tools are, in an image and elsewhere.
+// Path is the search path for tools, in an image and on an installed system.
 const Path = "/usr/sbin:/usr/bin:/sbin:/bin"
 
-// PrepareInitrd does what the first process of an initrd has to do before
-// anything else can be done: the kernel's file systems and a console.
+// PrepareInitrd does the early work of PID 1 in an initrd: it mounts the kernel's file
+// systems and opens the console.
 func PrepareInitrd() error {
 	os.Setenv("PATH", Path)
 	unix.Umask(0o022)
@@ -44,12 +44,12 @@ func PrepareInitrd() error {
 	return openConsole()
 }
 
-// openConsole makes /dev/console standard input, output and error: the kernel
-// may have started this process without.
+// openConsole connects standard input, output and error to /dev/console. The kernel may
+// have started this process without them.
 func openConsole() error {
 	fd, err := unix.Open("/dev/console", unix.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		return nil // a machine without a console works in silence
+		return nil // carry on without a console
 	}
 	for i := range 3 {
 		if err := unix.Dup3(fd, i, 0); err != nil && fd != i {
@@ -62,10 +62,10 @@ func openConsole() error {
 	return nil
 }
 
-// LoadModules loads the kernel modules listed in a file, a path a line, in
-// order. It says which could not be loaded: a machine can live without most.
-// Those for hardware that is not here, and what is built on them, are no
-// failures: an image carries the drivers of every hypervisor.
+// LoadModules loads the kernel modules listed in a file, one path per line, in order.
+// It returns those that failed, since a machine can run without most of them. Modules
+// for absent hardware, and their dependents, do not count as failures: an image
+// includes the drivers for every hypervisor.
 func LoadModules(list string) (failed []string, err error) {
 	f, err := os.Open(list)
 	if errors.Is(err, os.ErrNotExist) {
@@ -96,8 +96,8 @@ func moduleName(path string) string {
 	return strings.ReplaceAll(strings.TrimSuffix(filepath.Base(path), ".ko"), "-", "_")
 }
 
-// dependsOn tells whether a module's own list of what it needs has one of these
-// names. The kernel only says that a symbol is missing.
+// dependsOn reports whether a module lists one of names as a dependency. The kernel
+// only reports a missing symbol.
 func dependsOn(path string, names map[string]bool) bool {
 	b, err := os.ReadFile(path)
 	_, after, found := bytes.Cut(b, []byte("\x00depends="))
@@ -122,17 +122,17 @@ func loadModule(path, params string) error {
 	return unix.FinitModule(int(f.Fd()), params, 0)
 }
 
-// WriteHostID gives the machine the host id that pools are marked with, drawn
-// from its UUID, so that it is the same at every start and differs from others'.
+// WriteHostID writes the host ID that pools are marked with. It is derived from the
+// UUID, so it is unique and the same on every boot.
 func WriteHostID(uuid string) error {
 	sum := sha256.Sum256([]byte("muster hostid\n" + uuid))
-	sum[0] |= 1 // zero means that there is none
+	sum[0] |= 1 // zero means no host ID
 	return os.WriteFile("/etc/hostid", sum[:4], 0o644)
 }
 
-// Tend is the life of the first process: it starts a program again whenever
-// that ends, and buries orphans. It returns when the program ends with the
-// status that says that its work in the initrd is done.
+// Supervise is the main loop of PID 1. It restarts a program whenever it exits, and
+// reaps orphans. It returns when the program exits with status done, which means that
+// its work in the initrd is finished.
 func Tend(argv []string, done int, say func(string)) error {
 	start := func() (int, error) {
 		return syscall.ForkExec(argv[0], argv, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}})
@@ -147,14 +147,14 @@ func Tend(argv []string, done int, say func(string)) error {
 		if err != nil || status.Exited() && status.ExitStatus() == done {
 			return err
 		}
-		say(fmt.Sprintf("the host ended (%s) and is started again", ending(status)))
+		say(fmt.Sprintf("the agent exited (%s); restarting it", ending(status)))
 		if time.Since(began) < 5*time.Second {
-			time.Sleep(5 * time.Second) // not in a circle as fast as it can
+			time.Sleep(5 * time.Second) // avoid a tight restart loop
 		}
 	}
 }
 
-// bury waits for orphans until the child itself has ended.
+// reapUntil reaps orphans until child exits, and returns its status.
 func bury(child int) (syscall.WaitStatus, error) {
 	for {
 		var ws syscall.WaitStatus
@@ -174,8 +174,7 @@ func ending(ws syscall.WaitStatus) string {
 	return fmt.Sprintf("exit status %d", ws.ExitStatus())
 }
 
-// Restart has what runs this machine restart it: systemd, or this program where
-// it is the first process.
+// Restart reboots the machine through systemd, or directly if muster-host is PID 1.
 func (m *Machine) Restart() error {
 	switch m.Profile().ServiceManager {
 	case "systemd":
@@ -184,10 +183,10 @@ func (m *Machine) Restart() error {
 	case "muster-host":
 		return Reboot()
 	}
-	return errors.New("it has neither systemd nor muster-host as its first process")
+	return errors.New("PID 1 is neither systemd nor muster-host")
 }
 
-// Reboot restarts the machine, with everything written.
+// Reboot syncs the file systems and reboots the machine.
 func Reboot() error {
 	unix.Sync()
 	return unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART)

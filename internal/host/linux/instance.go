@@ -11,11 +11,11 @@ import (
 	"muster.internal/api/resource"
 )
 
-// An instance is a container as its runtime describes it.
+// A containerInfo is a container as described by its runtime.
 type instance struct {
 	ID     string `json:"Id"`
 	Name   string
-	Image  string // by its hash
+	Image  string // image ID
 	Config struct {
 		Image    string
 		Cmd, Env []string
@@ -35,18 +35,18 @@ type instance struct {
 	RestartCount int
 }
 
-// A mounted is a mount that a container has.
+// A containerMount is one mount of a container.
 type mounted struct {
 	Type, Name, Source, Destination string
 	RW                              bool
 }
 
-// nameless volumes are those that an image asks for; they are called by 64
-// digits.
+// isAnonymous reports whether m is an anonymous volume. Images request these, and their
+// names are 64 hex digits.
 func (m mounted) nameless() bool { return m.Type == "volume" && len(m.Name) == 64 }
 
-// nameless are the volumes that a container's replacement takes over, because
-// nothing else would find them again.
+// anonymousVolumes returns the volumes that a replacement container must inherit,
+// because nothing else would find them again.
 func (i *instance) nameless(r *resource.Container) (all []volume) {
 	for _, m := range i.Mounts {
 		declared := slices.ContainsFunc(r.Mounts, func(d resource.Mount) bool { return d.Target == m.Destination })
@@ -64,21 +64,21 @@ type restartPolicy struct {
 
 type binding struct{ HostIP, HostPort string }
 
-// declared is the value of the label.
+// declaredSettings is the value of declaredLabel.
 type declared struct {
 	Command     bool     `json:"command,omitempty"`
-	Environment []string `json:"environment,omitempty"` // names
+	Environment []string `json:"environment,omitempty"` // variable names only
 }
 
 func (i *instance) name() string { return strings.TrimPrefix(i.Name, "/") }
 
-// ours tells whether the host made it.
+// isManaged reports whether the agent created the container.
 func (i *instance) ours() bool { _, is := i.Config.Labels[declaredLabel]; return is }
 
 func (i *instance) running() bool { return i.State.Running && !i.State.Paused && !i.State.Restarting }
 
-// asDeclared is the declaration that would make this container. What an image
-// gives to it is not declared.
+// asDeclared returns the declaration that would create this container, leaving out the
+// image's defaults.
 func (i *instance) asDeclared(image imageConfig) *resource.Container {
 	c := &resource.Container{Image: i.Config.Image, Environment: map[string]string{}, Network: i.network(), Restart: i.restart()}
 	var said declared
@@ -107,7 +107,7 @@ func (i *instance) asDeclared(image imageConfig) *resource.Container {
 			outside, _ := strconv.Atoi(b.HostPort)
 			p := resource.Port{Host: outside, Container: inside, Protocol: protocol}
 			if b.HostIP != "" && b.HostIP != "0.0.0.0" && b.HostIP != "::" {
-				p.Protocol += " at " + b.HostIP // which no declaration says
+				p.Protocol += " at " + b.HostIP // cannot be declared, so it shows as a difference
 			}
 			c.Ports = append(c.Ports, p)
 		}
@@ -115,7 +115,7 @@ func (i *instance) asDeclared(image imageConfig) *resource.Container {
 	return c
 }
 
-// given are variables that a runtime gives to a container by itself.
+// runtimeEnv lists the variables that a runtime sets by itself.
 var given = []string{"PATH", "TERM", "HOME", "HOSTNAME", "container"}
 
 func (i *instance) restart() string {
@@ -129,8 +129,8 @@ func (i *instance) restart() string {
 	return r.Name
 }
 
-// network is the one that was asked for. Podman says "bridge" for each of its
-// own making, and calls the usual one "podman".
+// networkName returns the requested network. Podman reports the mode "bridge" for every
+// network it creates, and calls its default network "podman".
 func (i *instance) network() string {
 	mode := i.HostConfig.NetworkMode
 	if mode != "" && mode != "default" && mode != "bridge" {

@@ -9,25 +9,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lasting is what was changed and may be undone by a power cut yet: by path, how
-// it is opened to be made durable. A name that a file was given is the
-// directory's; its access is its own.
+// pendingSyncs maps each path with changes that are not yet durable to the flags for
+// opening it to sync. A new or removed name needs a sync of the parent directory; a
+// change of owner or mode needs a sync of the file itself.
 type lasting map[string]int
 
 func (l lasting) name(full string)   { l[path.Dir(full)] = unix.O_DIRECTORY }
 func (l lasting) access(full string) { l[full] = unix.O_NOFOLLOW }
 
-// services are enabled by links in these directories.
+// addUnitLinks records the directories that hold the links that enable services.
 func (l lasting) services() { l[unitDir] = unix.O_DIRECTORY }
 
 const unitDir = "/etc/systemd/system"
 
-// needNot are the errors of what is something else by now, of a user who may not
-// open what others made, and of file systems that cannot.
+// ignoredSyncErrors are the errors for a path that has changed type, a path that this
+// user cannot open, and a file system without fsync.
 var needNot = []unix.Errno{unix.ELOOP, unix.EACCES, unix.EINVAL, unix.ENOSYS}
 
-// sync makes it durable. What is not there any more, or is something else by now,
-// need not be.
+// sync makes the recorded changes durable. It skips paths that are gone or have changed
+// type.
 func (l lasting) sync() error {
 	if _, units := l[unitDir]; units {
 		for _, pattern := range []string{"*.wants", "*.requires"} {
@@ -51,6 +51,6 @@ func (l lasting) sync() error {
 	return nil
 }
 
-// Sync makes names and access of what was changed last; contents do already, and
-// package managers and container engines see to theirs.
+// Sync makes changes to names, owners and modes durable. File contents are synced when
+// written, and package managers and container runtimes sync their own changes.
 func (m *Resources) Sync() error { return m.paths.lasting.sync() }

@@ -1,12 +1,10 @@
-// Package linux is the host's hands on a Linux machine: it reads sysfs and
-// superblocks, sets the clock, brings up the network, builds and imports pools,
-// does what the first process of an initrd has to do, and makes files, packages,
-// services and containers as they are declared.
+// Package linux implements the agent's drivers for Linux. It reads sysfs and
+// superblocks, sets the clock, configures the network, creates and imports pools, acts
+// as PID 1 in an initrd, and applies files, packages, services, containers and disks.
 //
-// It decides nothing: what is done, and whether it may be, is package host's to
-// say. It must never write to a disk past its file systems outside Wipe, Create
-// and what those are given, never follow what a disk's content says, and never
-// follow a symbolic link on the way to what is declared.
+// The package makes no decisions; those belong to package agent. It must never write to
+// a raw disk except in Wipe and Create, on the disks passed to them, never trust the
+// contents of a disk, and never follow a symbolic link on the way to a declared path.
 package linux
 
 import (
@@ -28,25 +26,26 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A Machine is this machine. Make it with New; tests give it another root.
+// A Machine is the local machine. Create one with New. Tests substitute other file
+// systems and roots.
 type Machine struct {
 	Log *slog.Logger
 	// Sys and Proc are /sys and /proc; Dev is the path of /dev.
 	Sys, Proc fs.FS
 	Dev       string
-	// Root is where the pool's file systems are mounted: Root/zones/var.
+	// Root is the directory under which the pool is mounted, as in Root/zones/var.
 	Root string
-	// Run holds what lasts until the next start.
+	// Run is the directory for files that last until the next boot.
 	Run string
-	// UUID overrides what the firmware says.
+	// UUID overrides the firmware's UUID.
 	UUID string
-	// Key is this boot's private key.
+	// Key is the private key generated for this boot.
 	Key []byte
 
-	found []api.Disk // of the last survey, for pools and their members
+	found []api.Disk // result of the last survey, used to find pools and their members
 }
 
-// New is the machine that this program runs on.
+// New returns the machine that this program runs on.
 func New(log *slog.Logger) *Machine {
 	return &Machine{Log: log, Sys: os.DirFS("/sys"), Proc: os.DirFS("/proc"), Dev: "/dev", Root: "/", Run: "/run/muster-host"}
 }
@@ -54,10 +53,10 @@ func New(log *slog.Logger) *Machine {
 var _ agent.SetupDriver = (*Machine)(nil)
 var _ agent.PoolOpener = (*Machine)(nil)
 
-// pooler builds and opens pools of one kind. It works on the pool named
-// api.PoolName alone.
+// A poolDriver creates and opens pools of one kind. It works only on the pool named
+// api.PoolName.
 type pooler interface {
-	// found lists such pools among the disks' contents, with their stamps.
+	// findPools returns the pools of this kind on the disks, with their stamps.
 	found(disks []api.Disk) ([]agent.Pool, error)
 	dryRun(p api.SetupPlan) error
 	destroy(p agent.Pool) error
@@ -65,8 +64,8 @@ type pooler interface {
 	stamp(p api.SetupPlan) error
 	open(p agent.Pool) error
 	close(guid string) error
-	// root makes the file system of this name for a root, if it is not there,
-	// and returns where it is mounted.
+	// ensureRoot creates the named root file system if needed, and returns its mount
+	// point.
 	root(name string) (dir string, err error)
 }
 
@@ -77,32 +76,32 @@ func (m *Machine) pooler(k api.PoolKind) (pooler, error) {
 	case api.Btrfs:
 		return &btrfs{m}, nil
 	}
-	return nil, fmt.Errorf("this host knows no pools of kind %q", k)
+	return nil, fmt.Errorf("unsupported pool kind %q", k)
 }
 
-// ServerUUID is the UUID that the firmware gives, in the kernel's byte order.
+// ServerUUID returns the firmware's UUID, in the kernel's byte order.
 func (m *Machine) ServerUUID() string { return m.UUID }
 
-// PrivateKey is this boot's.
+// PrivateKey returns the private key generated for this boot.
 func (m *Machine) PrivateKey() []byte { return m.Key }
 
-// Now reads the clock.
+// Now returns the current time.
 func (m *Machine) Now() time.Time { return time.Now() }
 
-// Disks surveys the disks and what is on them.
+// Disks surveys the disks and their contents.
 func (m *Machine) Disks() ([]api.Disk, error) {
 	disks, _, err := m.survey()
 	return disks, err
 }
 
-// Pools finds pools by the name of ours on the disks.
+// Pools returns the pools on the disks that have muster's pool name.
 func (m *Machine) Pools() ([]agent.Pool, error) {
 	_, pools, err := m.survey()
 	return pools, err
 }
 
-// survey reads every disk, and looks into pools by the name of ours for their
-// stamps, which stand on the disks' contents then.
+// survey reads every disk, opens the pools with muster's pool name to read their
+// stamps, and adds the stamps to the disks' contents.
 func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
 	disks, err := m.look()
 	if err != nil {
@@ -125,7 +124,7 @@ func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
 	return disks, pools, nil
 }
 
-// look reads every disk, and what is on it, without opening a pool.
+// scanDisks reads every disk and its contents without opening any pool.
 func (m *Machine) look() ([]api.Disk, error) {
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -134,7 +133,7 @@ func (m *Machine) look() ([]api.Disk, error) {
 	for i := range disks {
 		found, err := readContents(disks[i].Path, disks[i].Size)
 		if err != nil { // one bad disk must not hide the others
-			m.Log.Warn("a disk cannot be read", "disk", disks[i].Path, "which", disks[i].Describe(), "reason", err)
+			m.Log.Warn("cannot read disk", "disk", disks[i].Path, "which", disks[i].Describe(), "reason", err)
 			found = []api.Content{{Kind: disklayout.ContentHidden, Name: reason(err)}}
 		}
 		disks[i].Contents = append(disks[i].Contents, found...)
@@ -142,7 +141,8 @@ func (m *Machine) look() ([]api.Disk, error) {
 	return disks, nil
 }
 
-// reason is an error without the path, which may differ at the next start.
+// errorWithoutPath returns the text of err without the device path, which may change at
+// the next boot.
 func reason(err error) string {
 	var p *fs.PathError
 	if errors.As(err, &p) {
@@ -155,11 +155,11 @@ func (m *Machine) poolsAmong(disks []api.Disk) ([]agent.Pool, error) {
 	var all []agent.Pool
 	for _, k := range []api.PoolKind{api.ZFS, api.Btrfs} {
 		if !slices.ContainsFunc(disks, func(d api.Disk) bool { return hasPool(d, k) }) {
-			continue // so that its tools need not be here
+			continue // so that the tools for this kind are not required
 		}
 		p, err := m.pooler(k)
 		if err != nil {
-			return nil, fmt.Errorf("a disk holds a %s pool '%s', and it cannot be looked into: %w", k, api.PoolName, err)
+			return nil, fmt.Errorf("cannot inspect the %s pool '%s' found on a disk: %w", k, api.PoolName, err)
 		}
 		found, err := p.found(disks)
 		if err != nil {
@@ -190,8 +190,8 @@ func (m *Machine) DryRun(p api.SetupPlan) error {
 	return k.dryRun(p)
 }
 
-// Destroy gives up a pool whose stamp is this machine's; it looks again, and
-// does not take the caller's word for it.
+// Destroy destroys a pool stamped with this machine's UUID. It reads the stamp again
+// instead of trusting the caller.
 func (m *Machine) Destroy(p agent.Pool) error {
 	now, err := m.Pools()
 	if err != nil {
@@ -201,7 +201,7 @@ func (m *Machine) Destroy(p agent.Pool) error {
 		return q.Kind == p.Kind && q.GUID == p.GUID && api.SameUUID(q.Stamp, m.UUID)
 	}
 	if m.UUID == "" || !slices.ContainsFunc(now, own) {
-		return fmt.Errorf("pool '%s' (guid %s) does not carry this machine's stamp", p.Name, p.GUID)
+		return fmt.Errorf("pool '%s' (guid %s) is not stamped with this machine's UUID", p.Name, p.GUID)
 	}
 	k, err := m.pooler(p.Kind)
 	if err != nil {
@@ -210,7 +210,7 @@ func (m *Machine) Destroy(p agent.Pool) error {
 	return k.destroy(p)
 }
 
-// Wipe clears the planned disks of what the approval says is on them.
+// Wipe erases the approved contents of the planned disks.
 func (m *Machine) Wipe(p api.SetupPlan) error {
 	for _, d := range p.Members() {
 		if err := wipe(d.Path, d.Size, m.still(d)); err != nil {
@@ -220,7 +220,7 @@ func (m *Machine) Wipe(p api.SetupPlan) error {
 	return nil
 }
 
-// Create builds the pool, marked as this machine's.
+// Create creates the pool, marked as belonging to this machine.
 func (m *Machine) Create(p api.SetupPlan) error {
 	k, err := m.pooler(p.Pool)
 	if err != nil {
@@ -229,7 +229,7 @@ func (m *Machine) Create(p api.SetupPlan) error {
 	return k.create(p)
 }
 
-// Stamp makes zones/var, stamped, and mounts it.
+// Stamp creates, stamps and mounts zones/var.
 func (m *Machine) Stamp(p api.SetupPlan) error {
 	k, err := m.pooler(p.Pool)
 	if err != nil {
@@ -247,7 +247,7 @@ func (m *Machine) Export(p api.SetupPlan) error {
 	return k.close("")
 }
 
-// Import opens a pool of this machine's, with zones/var mounted.
+// Import opens one of this machine's pools and mounts zones/var.
 func (m *Machine) Import(p agent.Pool) error {
 	k, err := m.pooler(p.Kind)
 	if err != nil {
@@ -256,7 +256,7 @@ func (m *Machine) Import(p agent.Pool) error {
 	return k.open(p)
 }
 
-// Release closes it again.
+// Release closes an imported pool.
 func (m *Machine) Release(p agent.Pool) error {
 	k, err := m.pooler(p.Kind)
 	if err != nil {
@@ -265,14 +265,15 @@ func (m *Machine) Release(p agent.Pool) error {
 	return k.close(p.GUID)
 }
 
-// varDir is where zones/var is mounted.
+// varDir returns the mount point of zones/var.
 func (m *Machine) varDir() string { return filepath.Join(m.Root, api.PoolName, "var") }
 
 func (m *Machine) credentialPath() string {
 	return filepath.Join(m.Root, api.PoolName, setup.CredentialPath)
 }
 
-// run runs a tool; its first lines of complaint are the error.
+// run runs a tool and returns its output. On failure, the error includes the start of
+// the tool's messages.
 func (m *Machine) run(name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()

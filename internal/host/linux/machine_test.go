@@ -29,7 +29,7 @@ func TestFacts(t *testing.T) {
 	if f.UUID != "44454c4c-5100-1045-804e-b4c04f5a4532" || f.Serial != "4QENZE2" || f.Manufacturer != "Dell Inc." || f.Product != "PowerEdge R710" || f.MemoryMiB != 47987 || f.Firmware != "uefi" || f.CPUs < 1 {
 		t.Errorf("%+v", f)
 	}
-	// Firmware that was never programmed: the system's own id stands in.
+	// If the firmware UUID was never programmed, the machine ID is used instead.
 	f = factsFrom(fstest.MapFS{
 		"class/dmi/id/product_uuid": text("00000000-0000-0000-0000-000000000000\n"), "class/dmi/id/product_serial": text("To Be Filled By O.E.M.\n"),
 	}, proc, fstest.MapFS{"etc/machine-id": text("0123456789abcdef0123456789abcdef\n")})
@@ -63,7 +63,7 @@ func TestModules(t *testing.T) {
 	ko := filepath.Join(t.TempDir(), "hv-netvsc.ko")
 	os.WriteFile(ko, []byte("\x7fELF\x00license=GPL\x00depends=netdev,hv_vmbus\x00name=hv_netvsc\x00"), 0o600)
 	if !dependsOn(ko, map[string]bool{"hv_vmbus": true}) || dependsOn(ko, map[string]bool{"spl": true, "": true}) || moduleName(ko) != "hv_netvsc" {
-		t.Error("a module's list of what it needs was not read")
+		t.Error("the module's dependency list was not read")
 	}
 }
 
@@ -79,14 +79,14 @@ func TestOrphansAreBuried(t *testing.T) {
 	if got, err := bury(start("exit 3")); err != nil || ending(got) != "exit status 3" {
 		t.Errorf("%q, %v", ending(got), err)
 	}
-	syscall.Wait4(orphan, nil, 0, nil) // it may have ended later
+	syscall.Wait4(orphan, nil, 0, nil) // it may have exited later
 	if got, err := bury(start("kill -9 $$")); err != nil || ending(got) != "killed" {
 		t.Errorf("%q, %v", ending(got), err)
 	}
 }
 
-// inside runs a test again in namespaces of its own, and tells whether this is
-// that run.
+// runInNamespaces reruns the test in new namespaces, and reports whether this process
+// is that rerun.
 func inside(t *testing.T, flags uintptr, before func(), leave func()) bool {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == t.Name() {
@@ -94,7 +94,7 @@ func inside(t *testing.T, flags uintptr, before func(), leave func()) bool {
 		return true
 	}
 	if os.Getuid() != 0 {
-		t.Skip("it takes root to make a namespace")
+		t.Skip("creating namespaces requires root")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Minute)
 	defer cancel()
@@ -119,11 +119,12 @@ func mount(t *testing.T, kind, on string, flags uintptr) {
 	}
 }
 
-// private makes what is mounted from here on invisible to everybody else.
+// makeMountsPrivate hides later mounts from other namespaces.
 func private(t *testing.T) { mount(t, "", "/", unix.MS_REC|unix.MS_PRIVATE) }
 
-// ownMounts is inside for a test that mounts. Every namespace that another test makes
-// meanwhile would get a copy of a mount in the machine's own, and keep its disk busy.
+// ownMounts runs a test in its own mount namespace. A mount in the machine's namespace
+// would be copied into every namespace that other tests create meanwhile, keeping its
+// disk busy.
 func ownMounts(t *testing.T) bool {
 	return inside(t, syscall.CLONE_NEWNS, func() { private(t) }, func() {})
 }
@@ -137,7 +138,7 @@ func TestNetworkUp(t *testing.T) {
 	do(t, "ip", "link", "set", "lab1", "up")
 	m := New(slog.New(slog.DiscardHandler))
 	addr, gw := netip.MustParsePrefix("10.77.0.101/24"), netip.MustParseAddr("10.77.0.1")
-	for range 2 { // a host that was started again finds the network as it left it
+	for range 2 { // a restarted agent finds the network already configured
 		nic, err := m.NetworkUp(t.Context(), "52:54:00:00:00:01", addr, gw)
 		if err != nil || nic != "lab0" {
 			t.Fatalf("%q, %v", nic, err)

@@ -13,14 +13,14 @@ import (
 	"time"
 )
 
-// A manager is how one package manager is spoken to. None of the commands may
-// ever ask anybody anything.
+// A manager describes how to drive one package manager. All commands must be
+// non-interactive.
 type manager struct {
-	// list tells what is installed: versions, by name and by name:architecture.
+	// list returns the installed versions, keyed by name and by name:architecture.
 	list func(root string) (map[string]string, error)
-	// refresh fetches the lists of what there is.
+	// refresh updates the package lists.
 	refresh []string
-	// install puts a package on the machine, of one version or of any.
+	// install returns the command that installs a package. An empty version means any.
 	install func(name, version string) []string
 	// conflict matches the output of an install that would have to remove another
 	// package. replace is the same install with removals allowed, or a dry run of
@@ -31,20 +31,20 @@ type manager struct {
 	// fetchFailed matches a line in which refresh reports a repository that it could
 	// not read, even though it exits with status 0.
 	fetchFailed pattern
-	// unknown is said when a package is not in the lists.
+	// unknown matches the output for a package that is not in the lists.
 	unknown pattern
-	// locked is said when another one is at work; locks are what it holds then.
+	// locked matches the output when another process holds one of the files in locks.
 	locked pattern
 	locks  []string
-	// broken is said when an earlier run was cut short, and repair ends it.
+	// broken matches the output after an interrupted run, which repair completes.
 	broken pattern
 	repair []string
-	// environment is for all of its commands.
+	// environment is set for all commands.
 	environment []string
 }
 
-// A pattern is a regular expression for what a command says. It is compiled when
-// a command has failed, which is seldom.
+// A pattern is a regular expression for a command's output. It is compiled only after a
+// command fails, which is rare.
 type pattern string
 
 func (p pattern) in(output string) bool {
@@ -56,7 +56,7 @@ func (p pattern) in(output string) bool {
 var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
 	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0"}
 
-// managers are those that the host knows, by the name in a profile.
+// managers holds the supported package managers, keyed by their name in a profile.
 var managers = map[string]*manager{
 	"apt": {
 		list:     readDpkg,
@@ -77,7 +77,7 @@ var managers = map[string]*manager{
 		broken:      `dpkg was interrupted`,
 		repair:      []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
 		environment: []string{"DEBIAN_FRONTEND=noninteractive", "DEBIAN_PRIORITY=critical", "APT_LISTCHANGES_FRONTEND=none",
-			"NEEDRESTART_SUSPEND=1"}, // it would restart services, and this host among them
+			"NEEDRESTART_SUSPEND=1"}, // needrestart would restart services, including the agent
 	},
 	"dnf": {
 		list:    readRPM,
@@ -136,9 +136,9 @@ func joined(name, by, version string) string {
 	return name + by + version
 }
 
-// readDpkg reads dpkg's own record. What is held, or chosen to go and still
-// there, is installed; what was cut short is not. A plain name is the package of
-// the machine's own architecture, which is dpkg's.
+// readDpkg reads dpkg's status file. Packages that are held or marked for removal count
+// as installed; half-installed ones do not. An unqualified name refers to the native
+// architecture, which is that of dpkg itself.
 func readDpkg(root string) (map[string]string, error) {
 	f, err := os.Open(filepath.Join(root, "var/lib/dpkg/status"))
 	if err != nil {
@@ -181,7 +181,7 @@ func parseDpkg(from io.Reader) (map[string]string, error) {
 				}
 			}
 		}
-		whole = err == nil // what follows a part of a long line is not a line
+		whole = err == nil // the remainder of an overlong line is not a new line
 		if err == io.EOF {
 			break
 		}
@@ -198,8 +198,8 @@ func parseDpkg(from io.Reader) (map[string]string, error) {
 	return all, nil
 }
 
-// readRPM asks rpm, whose record only it can read. An epoch is spelled when
-// there is one, as dnf wants it.
+// readRPM runs rpm, since nothing else can read its database. Versions include the
+// epoch if there is one, as dnf expects.
 func readRPM(string) (map[string]string, error) {
 	out, err := outputOf("rpm", "-qa", "--qf", `%{NAME} %{ARCH} %|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}\n`)
 	if err != nil {
@@ -214,8 +214,8 @@ func readRPM(string) (map[string]string, error) {
 	return all, nil
 }
 
-// readPacman reads the names of the directories in which pacman keeps one
-// record each: NAME-VERSION-RELEASE.
+// readPacman parses the names of pacman's per-package directories:
+// NAME-VERSION-RELEASE.
 func readPacman(root string) (map[string]string, error) {
 	records, err := os.ReadDir(filepath.Join(root, "var/lib/pacman/local"))
 	if err != nil {
@@ -240,7 +240,7 @@ func readApk(root string) (map[string]string, error) {
 	return parseApk(f)
 }
 
-// parseApk reads apk's own record: one letter, a colon and a value a line.
+// parseApk parses apk's database, in which each line is a letter, a colon and a value.
 func parseApk(from io.Reader) (map[string]string, error) {
 	all := map[string]string{}
 	name := ""
@@ -257,7 +257,7 @@ func parseApk(from io.Reader) (map[string]string, error) {
 	return all, in.Err()
 }
 
-// outputOf is all that a command that only reads says.
+// outputOf runs a read-only command and returns all its output.
 func outputOf(command ...string) (string, error) {
 	out := &tail{most: 16 << 20}
 	err := runTo(out, command, time.Minute, nil)

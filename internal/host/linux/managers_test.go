@@ -13,14 +13,14 @@ import (
 	"time"
 )
 
-// The managers of other systems, of which Debian has the real programs, work in
-// a mount namespace in which they find nothing of this machine's.
+// The package managers of other distributions, as packaged by Debian, run in a mount
+// namespace that hides this machine's package state.
 func TestOtherManagersForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("builds packages for dnf and pacman: set MUSTER_LAB=1 to run it")
 	}
 	if os.Getuid() != 0 {
-		t.Skip("mounts an empty directory over what package managers keep, which needs root")
+		t.Skip("needs root to mount over the package managers' state")
 	}
 	need(t, "dnf", "rpmbuild", "createrepo_c", "pacman")
 	const mounts = `mount --make-rprivate / && for d in /var/lib/rpm /root/.rpmdb /var/lib/dnf /var/cache/dnf /etc/yum.repos.d /var/lib/pacman /var/cache/pacman /etc/pacman.d /opt; do
@@ -56,7 +56,7 @@ func TestOtherManagersInside(t *testing.T) {
 			p.refreshed = false
 			install(t, p, "muster-test", "2.0-1")
 			if name == "dnf" {
-				install(t, p, "muster-test", "1.0-1") // its repository still has it
+				install(t, p, "muster-test", "1.0-1") // the repository still has this version
 			}
 			refused(t, p, "no-such", "", "no-such")
 			refused(t, p, "muster-test", "3.0-1", "3.0-1")
@@ -67,7 +67,7 @@ func TestOtherManagersInside(t *testing.T) {
 			t.Fatal(err)
 		}
 		p := &packages{name: "pacman", root: "/"}
-		refused(t, p, "muster-test", "", "locked by nobody who can be found", "/var/lib/pacman/db.lck")
+		refused(t, p, "muster-test", "", "locked by an unknown process", "/var/lib/pacman/db.lck")
 	})
 }
 
@@ -86,7 +86,7 @@ func offerRPM(t *testing.T, version string) {
 	sh(t, "rpmbuild -bb --define '_topdir /opt/build' --define '_rpmdir /opt/repo' /opt/spec && createrepo_c -q /opt/repo")
 }
 
-// offered counts what was offered to pacman.
+// offered counts the package versions offered to pacman.
 var offered int
 
 func offerPacman(t *testing.T, version string) {
@@ -96,7 +96,7 @@ func offerPacman(t *testing.T, version string) {
 	archive(t, "/opt/arch/"+file, ".PKGINFO", info)
 	desc := fmt.Sprintf("%%FILENAME%%\n%s\n\n%%NAME%%\nmuster-test\n\n%%BASE%%\nmuster-test\n\n%%VERSION%%\n%s-1\n\n%%ARCH%%\nany\n\n", file, version)
 	archive(t, "/opt/arch/test.db", "muster-test-"+version+"-1/desc", desc)
-	// pacman fetches a list again only when its time, in seconds, is later.
+	// pacman refetches a list only if its time, in whole seconds, is later.
 	offered++
 	if err := os.Chtimes("/opt/arch/test.db", time.Time{}, time.Now().Add(time.Duration(offered)*time.Minute)); err != nil {
 		t.Fatal(err)
@@ -106,7 +106,7 @@ func offerPacman(t *testing.T, version string) {
 	sh(t, "touch /etc/pacman.conf && { mountpoint -q /etc/pacman.conf || mount --bind /opt/pacman.conf /etc/pacman.conf; }; mkdir -p /var/lib/pacman/local /var/lib/pacman/sync /var/cache/pacman/pkg")
 }
 
-// archive is a compressed tar file with one file in it.
+// writeArchive writes a compressed tar archive that contains one file.
 func archive(t *testing.T, file, name, text string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {

@@ -11,20 +11,20 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// poolMembers is the hand for disks that are to be no part of the machine's pool
-// any more, and for those that are to take their places. It touches no other pool,
-// and writes to no disk that is not the pool's or blank.
+// poolMemberDriver removes disks from the machine's pool and adds their replacements.
+// It touches no other pool, and writes only to disks that are blank or belong to the
+// pool.
 type poolMembers struct{ m *Machine }
 
 func (k poolMembers) open() (keeper, *inventory.Pool, error) {
 	keep, p, err := k.m.openPool()
 	if err == nil && p == nil {
-		err = errors.New("this machine has no open pool with its stamp, or no tools to look at it")
+		err = errors.New("this machine has no open pool with its stamp, or lacks the tools to inspect it")
 	}
 	return keep, p, err
 }
 
-// read is nil while the pool uses the disk.
+// read returns the state of a former member, or nil while the pool still uses the disk.
 func (k poolMembers) read(identity string) (resource.State, error) {
 	_, p, err := k.open()
 	if err != nil || p.Uses(identity) {
@@ -33,7 +33,7 @@ func (k poolMembers) read(identity string) (resource.State, error) {
 	return resource.State{resource.FieldType: string(resource.KindFormerMember)}, nil
 }
 
-// takeOut takes a disk out, if the pool as it is now can do without.
+// detachDisk removes a disk from the pool if the pool can currently do without it.
 func (k poolMembers) takeOut(want *resource.FormerMember) error {
 	identity := want.Identity
 	keep, p, err := k.open()
@@ -45,15 +45,15 @@ func (k poolMembers) takeOut(want *resource.FormerMember) error {
 		return nil
 	}
 	if old := want.UnlessInsteadOf; old != "" && p.TookPlace(identity, old) {
-		return fmt.Errorf("it stays in the pool: it has taken the place of %s already, which cannot be taken back", old)
+		return fmt.Errorf("cannot remove the disk from the pool: it has already replaced %s, which cannot be undone", old)
 	}
 	if why := p.Without(identity, nil); why != "" {
-		return fmt.Errorf("it stays in the pool: %s", why)
+		return fmt.Errorf("cannot remove the disk from the pool: %s", why)
 	}
 	return keep.leave(g, m)
 }
 
-// takeBack gives a disk its place again, if that was kept.
+// reattachDisk returns a disk to the pool if its slot was kept.
 func (k poolMembers) takeBack(identity string) error {
 	keep, p, err := k.open()
 	if err != nil {
@@ -65,7 +65,8 @@ func (k poolMembers) takeBack(identity string) error {
 	return nil
 }
 
-// readMember is nil while a disk is no whole member of the pool.
+// readMember returns the state of a pool member, or nil until the disk is a full
+// member.
 func (k poolMembers) readMember(identity string) (resource.State, error) {
 	_, p, err := k.open()
 	if err != nil || !p.Holds(identity) {
@@ -74,8 +75,8 @@ func (k poolMembers) readMember(identity string) (resource.State, error) {
 	return resource.State{resource.FieldType: string(resource.KindPoolMember)}, nil
 }
 
-// putIn has a disk take the place of another. What an earlier try has begun is
-// found in the pool, and not begun anew.
+// addDisk replaces a pool member with another disk. It resumes a replacement that an
+// earlier attempt started.
 func (k poolMembers) putIn(want *resource.PoolMember) error {
 	keep, p, err := k.open()
 	if err != nil {
@@ -91,13 +92,13 @@ func (k poolMembers) putIn(want *resource.PoolMember) error {
 			return err
 		}
 	case m.State != inventory.MemberOnline:
-		return fmt.Errorf("it is in the pool, which does not rely on it (%s): have yet another disk take the place, or look at this one", m.State)
+		return fmt.Errorf("the disk is in the pool but not usable (%s); inspect it or replace it with another disk", m.State)
 	}
 	return awaitWhole(k.open, want.Identity, patience)
 }
 
-// awaitWhole waits a little until a disk is a whole member, and says when that takes
-// longer.
+// awaitFullMember waits briefly for a disk to become a full member. It returns
+// errCopyInProgress if that takes longer.
 func awaitWhole(open func() (keeper, *inventory.Pool, error), identity string, within time.Duration) error {
 	levelled := false
 	for end := time.Now().Add(within); ; time.Sleep(200 * time.Millisecond) {
@@ -110,36 +111,37 @@ func awaitWhole(open func() (keeper, *inventory.Pool, error), identity string, w
 			if err := keep.level(); err != nil {
 				return err
 			}
-			levelled = true // what that leaves is for the next apply
+			levelled = true // any remainder is left for the next apply
 		case m == nil || !time.Now().Before(end):
 			return errGoesOn
 		}
 	}
 }
 
-// replace begins that a disk which is not the pool's takes another's place.
+// startReplace starts replacing a member with a disk that is not yet in the pool.
 func (k poolMembers) replace(keep keeper, p *inventory.Pool, want *resource.PoolMember) error {
 	if why := p.Replaceable(want.InsteadOf); why != "" {
-		return fmt.Errorf("it cannot take the place of %s: %s", want.InsteadOf, why)
+		return fmt.Errorf("cannot replace %s: %s", want.InsteadOf, why)
 	}
 	if p.Busy != "" {
-		return fmt.Errorf("the pool is busy (%s); it is tried again", p.Busy)
+		return fmt.Errorf("the pool is busy (%s); will retry", p.Busy)
 	}
 	d, f, err := k.m.openUnused(want.Identity)
 	if err != nil {
 		return err
 	}
 	stale, err := freeForPool(p, f, d.Size)
-	f.Close() // the pool's tools want the disk for themselves
+	f.Close() // the pool tools need exclusive access
 	if err != nil {
-		return fmt.Errorf("disk %s (%s) is not taken: %w", d.Path, d.Describe(), err)
+		return fmt.Errorf("cannot add disk %s (%s) to the pool: %w", d.Path, d.Describe(), err)
 	}
 	_, m := p.Place(want.InsteadOf)
 	return keep.replace(m, d, stale)
 }
 
-// freeForPool sees that nothing is on a disk, or stale, what an earlier try, cut short,
-// has left of this very pool.
+// freeForPool checks that a disk may be added to the pool. The disk must be blank or
+// stale, meaning that it holds only leftovers of this same pool from an interrupted
+// attempt.
 func freeForPool(p *inventory.Pool, f *os.File, size int64) (stale bool, err error) {
 	found, err := Contents(f, size)
 	if err != nil {
@@ -150,14 +152,14 @@ func freeForPool(p *inventory.Pool, f *os.File, size int64) (stale bool, err err
 		case c.GUID == p.GUID && (c.Kind == disklayout.ContentPool || c.Kind == disklayout.ContentBtrfs):
 			stale = true
 		case c.Kind != "partitions":
-			return false, fmt.Errorf("it contains %s; empty it first", disklayout.Contains(c))
+			return false, fmt.Errorf("it contains %s; wipe it first", disklayout.Contains(c))
 		}
 	}
 	if !stale && (len(found) > 0 || !blankThroughout(f, size)) {
-		return false, errors.New("it is not blank; empty it first")
+		return false, errors.New("it is not blank; wipe it first")
 	}
 	if stale && p.Damaged != "" {
-		return false, fmt.Errorf("it holds an older part of the pool, which has lost data since (%s): what was lost may be on it; bring it online with the pool's own tools, or empty it first", p.Damaged)
+		return false, fmt.Errorf("it holds an older part of the pool, which has since lost data (%s); the lost data may be on this disk, so bring it online with the pool's own tools, or wipe it first", p.Damaged)
 	}
 	return stale, nil
 }

@@ -26,20 +26,19 @@ func TestBtrfsGroup(t *testing.T) {
 		"disk 0 1":          nil,
 	} {
 		if g := btrfsGroup(flags); fmt.Sprint(g.Type, " ", g.Bears, " ", g.Least) != want {
-			t.Errorf("%+v, not %s", g, want)
+			t.Errorf("%+v, want %s", g, want)
 		}
 	}
 }
 
-// TestMembersOfBtrfs: members of a real btrfs leave and are replaced, while all that
-// was written stays readable.
+// Disks of a real btrfs pool are removed and replaced, and all data stays readable.
 func TestMembersOfBtrfs(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
 	tool(t, "mkfs.btrfs", "btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
-		t.Skip("this kernel has no btrfs")
+		t.Skip("this kernel does not support btrfs")
 	}
 	lay := func(t *testing.T, vdev string, n int, spare ...string) (*yard, []string) {
 		dir := t.TempDir()
@@ -47,7 +46,7 @@ func TestMembersOfBtrfs(t *testing.T) {
 		for i := range n + len(spare) {
 			out, err := exec.Command("losetup", "-f", "--show", sparse(t, filepath.Join(dir, fmt.Sprint(i)), poolDisk)).CombinedOutput()
 			if err != nil {
-				t.Skipf("there is no loop device: %v %s", err, out)
+				t.Skipf("no loop device available: %v %s", err, out)
 			}
 			dev := strings.TrimSpace(string(out))
 			t.Cleanup(func() { exec.Command("losetup", "-d", dev).Run() })
@@ -95,9 +94,9 @@ func TestMembersOfBtrfs(t *testing.T) {
 		y.put(2, 7, "misses no disk")
 		do(t, "mkfs.ext4", "-q", "/dev/"+names[3])
 		y.put(3, 0, "it contains ext4")
-		y.put(4, 0, "it is not plugged in")
+		y.put(4, 0, "the disk is not plugged in")
 		y.put(2, 0, "")
-		y.put(2, 0, "") // it is there
+		y.put(2, 0, "") // already a member
 		y.out(0, true)
 		y.health("whole")
 		y.again()
@@ -123,25 +122,25 @@ func TestMembersOfBtrfs(t *testing.T) {
 			t.Fatal(err)
 		}
 		back := y.pulled(names[0])
-		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a start of the machine does
+		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a reboot would
 		y.start()
 		after := y.write("after")
 		y.put(2, 0, "")
 		y.health("whole")
 		back()
-		y.put(0, 2, "") // it has an older part of the pool, as after a try that was cut short
+		y.put(0, 2, "") // it holds an older part of the pool, as after an interrupted attempt
 		y.again()
 		if y.read("after") != after {
-			t.Error("what was written while a disk was missing is not what it was")
+			t.Error("data written while a disk was missing has changed")
 		}
 		if _, p, _ := y.openPool(); p == nil || len(p.Groups) != 1 || p.Groups[0].Bears != 1 || p.Groups[0].Uneven {
-			t.Errorf("the pool is no mirror again: %+v", p)
+			t.Errorf("the pool is not a mirror again: %+v", p)
 		}
 	})
 	t.Run("replaced, pulled while in use", func(t *testing.T) {
 		y, names := lay(t, "mirror", 2, "")
 		y.pulled(names[0])
-		if err := unix.Mount("/dev/null", "/dev/"+names[0], "", unix.MS_BIND, ""); err != nil { // its path leads to it no more
+		if err := unix.Mount("/dev/null", "/dev/"+names[0], "", unix.MS_BIND, ""); err != nil { // its path no longer leads to it
 			t.Fatal(err)
 		}
 		defer unix.Unmount("/dev/"+names[0], unix.MNT_DETACH)
@@ -156,7 +155,7 @@ func TestMembersOfBtrfs(t *testing.T) {
 			t.Fatal(err)
 		}
 		back := y.pulled(names[0])
-		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a start of the machine does
+		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a reboot would
 		y.start()
 		y.health("degraded")
 		y.out(0, true)

@@ -28,23 +28,23 @@ func TestPartitionOf(t *testing.T) {
 	}
 }
 
-// A disk is taken into the pool only when nothing of anybody is on it, or what it has
-// is an older part of this very pool that the pool can do without.
+// A disk may join the pool only if it is blank, or holds an older part of this same
+// pool that the pool does not need.
 func TestADiskIsFreeForThePool(t *testing.T) {
 	const ours, others = "01010101-0101-0101-0101-010101010101", "02020202-0202-0202-0202-020202020202"
 	for _, c := range []struct {
 		what          string
-		super         byte // each byte of the id of the btrfs that is on it; 0: there is none
+		super         byte // repeated byte of the btrfs ID on the disk; 0 for no btrfs
 		at            int64
 		damaged, want string
 		stale         bool
 	}{
 		{what: "blank"},
 		{what: "an older part of the pool", super: 1, stale: true},
-		{what: "an older part of a pool that has lost data", super: 1, damaged: "2 data errors", want: "what was lost may be on it"},
+		{what: "an older part of a pool that has lost data", super: 1, damaged: "2 data errors", want: "the lost data may be on this disk"},
 		{what: "a blank disk for a pool that has lost data", damaged: "2 data errors"},
 		{what: "another's pool", super: 2, want: others},
-		{what: "nobody knows what", at: poolDisk / 2, want: "it is not blank"},
+		{what: "unknown data", at: poolDisk / 2, want: "it is not blank"},
 	} {
 		f, err := os.OpenFile(sparse(t, filepath.Join(t.TempDir(), "sda"), poolDisk), os.O_RDWR, 0)
 		if err != nil {
@@ -60,12 +60,12 @@ func TestADiskIsFreeForThePool(t *testing.T) {
 		stale, err := freeForPool(&inventory.Pool{GUID: ours, Damaged: c.damaged}, f, poolDisk)
 		f.Close()
 		if stale != c.stale || (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v, %v; not %v, %q", c.what, stale, err, c.stale, c.want)
+			t.Errorf("%s: got %v, %v; want %v, %q", c.what, stale, err, c.stale, c.want)
 		}
 	}
 }
 
-// A vainKeeper levels a pool to no effect.
+// An ineffectiveEditor rebalances a pool without effect.
 type vainKeeper struct {
 	keeper
 	levelled int
@@ -73,7 +73,7 @@ type vainKeeper struct {
 
 func (k *vainKeeper) level() error {
 	if k.levelled++; k.levelled > 1 {
-		return errors.New("levelled again")
+		return errors.New("rebalanced twice")
 	}
 	return nil
 }
@@ -83,11 +83,11 @@ func TestAPoolThatStaysUnevenEndsTheWait(t *testing.T) {
 	p := &inventory.Pool{Groups: []inventory.PoolGroup{{Uneven: true, Members: []inventory.PoolMember{{Identity: "a", State: inventory.MemberOnline}}}}}
 	err := awaitWhole(func() (keeper, *inventory.Pool, error) { return keep, p, nil }, "a", 0)
 	if !errors.Is(err, errGoesOn) || keep.levelled != 1 {
-		t.Errorf("%v, after levelling %d times", err, keep.levelled)
+		t.Errorf("%v, after rebalancing %d times", err, keep.levelled)
 	}
 }
 
-// A yard is a machine with a pool that was set up, and a file on it.
+// A poolFixture is a machine with a pool that contains one file.
 type yard struct {
 	*testing.T
 	*lab
@@ -95,7 +95,7 @@ type yard struct {
 	sum     string
 }
 
-// yard makes the pool as a setup does, and opens it as a start does.
+// newPoolFixture creates the pool as setup does, and leaves it open.
 func (l *lab) yard(t *testing.T, kind api.PoolKind, vdev string, disks ...string) *yard {
 	t.Helper()
 	p := api.SetupPlan{ServerUUID: me, Pool: kind, Compression: "on", VDevs: []api.VDev{{Type: vdev}}}
@@ -120,7 +120,7 @@ func (l *lab) yard(t *testing.T, kind api.PoolKind, vdev string, disks ...string
 	return y
 }
 
-// write puts 8 MB there, and tells their sum.
+// write writes an 8 MB file and returns its hash.
 func (y *yard) write(name string) string {
 	y.Helper()
 	block := make([]byte, 1<<20)
@@ -157,8 +157,8 @@ func (y *yard) read(name string) string {
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// again closes the pool and opens it as a start of the machine does: what is read
-// then is read from the disks.
+// reopen closes and reopens the pool as a reboot would, so that later reads come from
+// the disks.
 func (y *yard) again() {
 	y.Helper()
 	pools, err := y.Pools()
@@ -181,14 +181,14 @@ func (y *yard) start() {
 		y.Fatal(err)
 	}
 	if now := y.read("before"); now != y.sum {
-		y.Errorf("what was written reads as %s, not %s", now, y.sum)
+		y.Errorf("the file's hash is %s, want %s", now, y.sum)
 	}
 }
 
-// identity is that of the i-th disk of the lab.
+// diskIdentity returns the identity of the i-th test disk.
 func identity(i int) string { return fmt.Sprintf("wwn naa.500000000000000%d", i) }
 
-// out sees whether the host says that a disk is out of the pool.
+// expectDetached checks whether the driver reports disk i as out of the pool.
 func (y *yard) out(i int, want bool) {
 	y.Helper()
 	is, err := y.members.read(identity(i))
@@ -197,31 +197,31 @@ func (y *yard) out(i int, want bool) {
 	}
 }
 
-// take takes a disk out, which must fail with a reason, or work when there is none.
+// detach removes disk i. It must fail with reason, or succeed if reason is empty.
 func (y *yard) take(i int, reason string) {
 	y.Helper()
 	err := y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
-	for n := 0; err != nil && strings.Contains(err.Error(), "looked at again") && n < 60; n++ {
+	for n := 0; err != nil && strings.Contains(err.Error(), "will check again") && n < 60; n++ {
 		time.Sleep(time.Second)
 		err = y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
 	}
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
-		y.Errorf("taking disk %d out: %v, not %q", i, err, reason)
+		y.Errorf("detaching disk %d: %v, want %q", i, err, reason)
 	}
 }
 
-// put has disk new take the place of disk old, which must fail with a reason, or work
-// when there is none.
+// replace replaces disk old with disk new. It must fail with reason, or succeed if
+// reason is empty.
 func (y *yard) put(new, old int, reason string) {
 	y.Helper()
 	want := &resource.PoolMember{Identity: identity(new), InsteadOf: identity(old)}
 	err := y.members.putIn(want)
-	for n := 0; err != nil && reason == "" && n < 60 && (errors.Is(err, errGoesOn) || strings.Contains(err.Error(), "it is tried again")); n++ {
+	for n := 0; err != nil && reason == "" && n < 60 && (errors.Is(err, errGoesOn) || strings.Contains(err.Error(), "will retry")); n++ {
 		time.Sleep(500 * time.Millisecond)
 		err = y.members.putIn(want)
 	}
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
-		y.Errorf("putting disk %d in the place of %d: %v, not %q", new, old, err, reason)
+		y.Errorf("disk %d replacing disk %d: %v, want %q", new, old, err, reason)
 	}
 	if is, err := y.members.readMember(identity(new)); err != nil || (is != nil) != (reason == "") {
 		y.Errorf("disk %d in the pool: %v, %v", new, is, err)
@@ -236,11 +236,11 @@ func (y *yard) health(want string) {
 		p, err = y.Pool()
 	}
 	if err != nil || p == nil || !strings.HasPrefix(p.Health(), want) {
-		y.Errorf("the pool is %+v, %v; not %s", p, err, want)
+		y.Errorf("the pool is %+v, %v; want %s", p, err, want)
 	}
 }
 
-// pulled is a disk that is not there any more: /sys does not know it.
+// unplug removes a disk from the fake /sys, and returns a function that puts it back.
 func (y *yard) pulled(name string) (back func()) {
 	sys := y.Sys.(overSys).MapFS
 	gone := fstest.MapFS{}
@@ -257,7 +257,7 @@ func (y *yard) pulled(name string) (back func()) {
 	}
 }
 
-// overSys is a /sys whose disks are the lab's, and whose file systems are real.
+// overSys is a /sys with fake disks and real file systems.
 type overSys struct{ fstest.MapFS }
 
 func (s overSys) Open(name string) (fs.File, error) {

@@ -76,7 +76,7 @@ spare/0 sdk:online
 	}
 }
 
-// The disk whose place is taken may be alone in its group, or among others.
+// The disk being replaced may be alone in its group or among others.
 func TestParseReplacing(t *testing.T) {
 	p := parseStatus("config:\n\n\tzones  ONLINE\n\t  replacing-0  ONLINE\n\t    sda  ONLINE\n\t    sdb  ONLINE\n\t  raidz1-1  ONLINE\n\t    sdc  ONLINE\n\t    replacing-1  ONLINE\n\t      sdd  OFFLINE\n\t      sde  ONLINE\n\t    sdf  ONLINE\n")
 	want := "[{disk 0 0 false [{ sda online false} { sdb online true}]} {raidz1 1 0 false [{ sdc online false} { sdd offline false} { sde online true} { sdf online false}]}]"
@@ -85,8 +85,8 @@ func TestParseReplacing(t *testing.T) {
 	}
 }
 
-// poolsOfZFS runs a test in a namespace of its own, with something that makes a machine
-// with a pool of disks.
+// withZFSPools runs test in new namespaces, and passes it a function that creates a
+// machine with a pool.
 func poolsOfZFS(t *testing.T, test func(lay func(t *testing.T, vdev string, names ...string) *yard)) {
 	t.Helper()
 	tool(t, "zfs-fuse", "zpool", "zfs")
@@ -118,7 +118,7 @@ func poolsOfZFS(t *testing.T, test func(lay func(t *testing.T, vdev string, name
 		l, _ := newLab(at, filepath.Join(at, "dev"), all...)
 		l.Sys = overSys{l.Sys.(fstest.MapFS)}
 		y := l.yard(t, api.ZFS, vdev, names...)
-		t.Cleanup(func() { // a busy machine may have it in use still
+		t.Cleanup(func() { // the pool may still be in use on a busy machine
 			for n := 0; n < 60 && exec.Command("zpool", "list", api.PoolName).Run() == nil; n++ {
 				time.Sleep(time.Duration(min(n, 1)) * time.Second)
 				exec.Command("zpool", "destroy", "-f", api.PoolName).Run()
@@ -129,25 +129,25 @@ func poolsOfZFS(t *testing.T, test func(lay func(t *testing.T, vdev string, name
 	test(lay)
 }
 
-// TestMembersOfZFS: members of a real pool of ZFS leave, and come back, while all
-// that was written stays readable; what it cannot do without stays.
+// Disks of a real ZFS pool are detached and reattached, and all data stays readable. A
+// disk that the pool needs is not detached.
 func TestMembersOfZFS(t *testing.T) {
 	poolsOfZFS(t, func(lay func(t *testing.T, vdev string, names ...string) *yard) {
 		t.Run("mirror of two", func(t *testing.T) {
 			y := lay(t, "mirror", "sda", "sdb")
 			y.health("whole")
 			late := &resource.FormerMember{Identity: identity(0), UnlessInsteadOf: identity(7)}
-			if err := y.members.takeOut(late); err == nil || !strings.Contains(err.Error(), "has taken the place") {
+			if err := y.members.takeOut(late); err == nil || !strings.Contains(err.Error(), "has already replaced") {
 				t.Errorf("withdrawn when the other has left the pool: %v", err)
 			}
 			y.out(0, false)
 			y.take(0, "")
 			y.out(0, true)
 			y.out(1, false)
-			y.take(0, "") // it is out
+			y.take(0, "") // already detached
 			y.take(1, "no more than 1 can be missing")
 			after := y.write("after")
-			y.again() // it stays out
+			y.again() // it stays detached
 			y.out(0, true)
 			y.health("degraded")
 			if err := y.members.takeBack(identity(0)); err != nil {
@@ -155,26 +155,25 @@ func TestMembersOfZFS(t *testing.T) {
 			}
 			y.health("whole")
 			y.out(0, false)
-			y.take(1, "") // what was written meanwhile is on the first, too
+			y.take(1, "") // the first disk now has the data written meanwhile
 			y.again()
 			if y.read("after") != after {
-				t.Error("what was written while a disk was out is not what it was")
+				t.Error("data written while a disk was detached has changed")
 			}
 			l := y.lab
 			l.UUID = stranger
 			if _, err := y.members.read(identity(0)); err == nil || !strings.Contains(err.Error(), "no open pool with its stamp") {
-				t.Errorf("a stranger's pool: %v", err)
+				t.Errorf("another machine's pool: %v", err)
 			}
 			if err := y.members.takeOut(&resource.FormerMember{Identity: identity(0)}); err == nil {
-				t.Error("a stranger took it out")
+				t.Error("another machine detached the disk")
 			}
 			l.UUID = me
 		})
 	})
 }
 
-// TestMembersOfZFSForReal: and so of every kind of pool, and of one whose disk is
-// pulled.
+// This repeats TestMembersOfZFS for every pool layout, and with a pulled disk.
 func TestMembersOfZFSForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("makes many pools: set MUSTER_LAB=1 to run it")
@@ -199,19 +198,19 @@ func TestMembersOfZFSForReal(t *testing.T) {
 			back()
 			os.Rename(dev+".gone", dev)
 			y.again()
-			y.out(0, false) // plugged in again, the pool has it
-			y.take(0, "")   // and the next apply takes it out again
+			y.out(0, false) // the pool picks the disk up when it is plugged in again
+			y.take(0, "")   // and the next apply detaches it again
 			y.out(0, true)
 		})
 		t.Run("replaced", func(t *testing.T) {
 			y := lay(t, "mirror", "sda", "sdb", "beside", "sdc")
 			y.put(2, 7, "misses no disk")
-			y.take(0, "") // its place is kept
+			y.take(0, "") // its slot is kept
 			y.put(2, 0, "")
-			y.put(2, 0, "") // it is there
+			y.put(2, 0, "") // already a member
 			y.out(0, true)
 			y.health("whole")
-			y.take(1, "") // all is on the new one
+			y.take(1, "") // the new disk has all the data
 			y.again()
 			if err := y.members.takeBack(identity(1)); err != nil {
 				t.Error(err)
@@ -252,7 +251,7 @@ func TestMembersOfZFSForReal(t *testing.T) {
 		t.Run("single", func(t *testing.T) {
 			y := lay(t, "", "sda")
 			y.take(0, "has no redundancy")
-			y.take(5, "") // none of its disks
+			y.take(5, "") // not one of the pool's disks
 			y.again()
 		})
 	})

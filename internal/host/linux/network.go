@@ -14,17 +14,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// linkWait is how long a NIC may take to appear and to have a carrier.
+// linkWait is how long to wait for a NIC to appear and have a carrier.
 const linkWait = 30 * time.Second
 
-// NetworkUp gives an address to the NIC with this MAC address, and waits for
-// its carrier. It returns the NIC's name.
+// NetworkUp assigns an address to the NIC with this MAC address and waits for its
+// carrier. It returns the NIC's name.
 func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, gateway netip.Addr) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, linkWait)
 	defer cancel()
 	nic := ""
 	if !poll(ctx, func() bool { nic = nicByMAC(m.Sys, mac); return nic != "" }) {
-		return "", fmt.Errorf("no NIC has the address %s; the kernel knows %s: is its driver in the image?", mac, nicNames(m.Sys))
+		return "", fmt.Errorf("no NIC has the address %s (found: %s); check that its driver is in the image", mac, nicNames(m.Sys))
 	}
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -38,10 +38,10 @@ func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, 
 		return nic, fmt.Errorf("bringing up %s: %w", nic, err)
 	}
 	if err := setAddress(s, nic, addr); err != nil {
-		return nic, fmt.Errorf("giving %s the address %s: %w", nic, addr, err)
+		return nic, fmt.Errorf("configuring %s with address %s: %w", nic, addr, err)
 	}
 	if !poll(ctx, func() bool { return attribute(m.Sys, path.Join("class/net", nic, "carrier")) == "1" }) {
-		return nic, fmt.Errorf("%s (%s) has no carrier: is its cable in?", nic, mac)
+		return nic, fmt.Errorf("%s (%s) has no carrier; check its cable", nic, mac)
 	}
 	if gateway.IsValid() {
 		if err := defaultRoute(gateway); err != nil {
@@ -51,7 +51,7 @@ func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, 
 	return nic, nil
 }
 
-// poll asks until it is so, or time is up.
+// pollUntil polls cond and reports whether it became true before ctx was done.
 func poll(ctx context.Context, so func() bool) bool {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
@@ -130,8 +130,8 @@ func setAddress(s int, nic string, addr netip.Prefix) error {
 	return nil
 }
 
-// defaultRoute asks for it by rtnetlink (RFC 3549): one message with one
-// attribute, and the kernel's answer to it.
+// setDefaultRoute adds the default route over rtnetlink (RFC 3549). It sends one
+// message with one attribute and reads the acknowledgment.
 func defaultRoute(gateway netip.Addr) error {
 	const size = unix.SizeofNlMsghdr + unix.SizeofRtMsg + unix.SizeofRtAttr + 4
 	var msg struct {
@@ -159,7 +159,7 @@ func defaultRoute(gateway netip.Addr) error {
 		return err
 	}
 	if n < unix.SizeofNlMsghdr+4 || binary.NativeEndian.Uint16(b[4:]) != unix.NLMSG_ERROR {
-		return fmt.Errorf("the kernel answered with %d bytes that are no acknowledgement", n)
+		return fmt.Errorf("the kernel replied with %d bytes that are not an acknowledgment", n)
 	}
 	if code := int32(binary.NativeEndian.Uint32(b[unix.SizeofNlMsghdr:])); code != 0 {
 		return unix.Errno(-code)

@@ -15,31 +15,34 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// The mark of a move is in the directory that the state goes to, and holds an oldPlace.
-// Its name says which of the two states counts, so the move happens by renaming it.
+// A move of the state is tracked by a marker in the destination directory, which holds
+// a moveSource. The marker's name shows which copy of the state is authoritative, so
+// renaming it commits the move.
 const (
-	copyMark  = atomicfile.CopyMark // the one on the disk, which is untouched
-	movedMark = "moved"             // this one; the other is still to be erased
+	copyMark  = atomicfile.CopyMark // the original on the disk is untouched and authoritative
+	movedMark = "moved"             // the copy is authoritative; the original still has to be erased
 )
 
-// An oldPlace is where the state is moved from: enough to find it after a restart.
+// A moveSource identifies the old location of the state well enough to find it after a
+// reboot.
 type oldPlace struct {
 	Disk   resource.DataDisk `json:"disk"`
-	Within string            `json:"within"` // the state directory, in the disk's file system
+	Within string            `json:"within"` // path of the state directory within the disk's file system
 }
 
-// A stateMove takes the state to the file system under its disk's mount point, where its
-// path leads once the disk is unmounted. Both are reached through descriptors, since
-// a path leads to only one of them at a time.
+// A stateMove moves the agent's state from a mounted disk to the file system beneath
+// the mount point, where the same path leads once the disk is unmounted. It holds a
+// descriptor for each file system, since the path reaches only one at a time.
 type stateMove struct {
 	oldPlace
-	state string      // as the host calls it
-	below int         // the file system under the mount point
-	old   int         // the mounted one
-	lock  *flock.Lock // of where it goes
+	state string      // path of the state directory, as the agent uses it
+	below int         // the file system beneath the mount point
+	old   int         // the mounted disk
+	lock  *flock.Lock // lock on the destination
 }
 
-// openMove opens both places of a state that is on what is mounted at a path.
+// openMove opens the source and destination for moving state off the disk mounted at a
+// path.
 func openMove(state, at string) (*stateMove, error) {
 	real, err := realPath(state)
 	if err != nil {
@@ -70,7 +73,7 @@ func realPath(path string) (string, error) {
 }
 
 func byAnotherMount(state string) error {
-	return fmt.Errorf("the host's own state (%s) is on that disk by another mount, or by a link on it: stop muster-host, move that directory, start it with --state NEW, and it lets the disk go", state)
+	return fmt.Errorf("the agent's state (%s) reaches that disk through another mount or a symbolic link on it; to release the disk, stop muster-host, move the directory, and start muster-host with --state NEW", state)
 }
 
 func (v *stateMove) close() {
@@ -81,21 +84,21 @@ func (v *stateMove) close() {
 	unix.Close(v.old)
 }
 
-// to is where the state goes.
+// destination returns the directory that the state moves to.
 func (v *stateMove) to() string {
 	return inMount(v.below, filepath.Join(filepath.Base(v.Disk.Path), v.Within))
 }
 
 func inMount(fd int, path string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", fd, path) }
 
-// planMove looks whether the host's state can be moved off the disk that is mounted at a
-// path, and says why not.
+// planMove checks that the agent's state can be moved off the disk mounted at a path,
+// and prepares the move.
 func (m *Machine) planMove(state, at string) (*stateMove, error) {
-	const again = "the host's own state (%s) is on it, and the next start of this machine would mount it again and hide what was moved: "
+	const again = "the agent's state (%s) is on this disk, and the next boot would mount the disk again and hide the moved state: "
 	if line, err := inFstab("/etc/fstab", at); err != nil {
 		return nil, err
 	} else if line != "" {
-		return nil, fmt.Errorf(again+"take %q out of /etc/fstab", state, line)
+		return nil, fmt.Errorf(again+"remove %q from /etc/fstab", state, line)
 	}
 	if file := mountUnit(unitDirs, at); file != "" {
 		return nil, fmt.Errorf(again+"remove or mask the unit %s, without stopping it", state, file)
@@ -108,7 +111,7 @@ func (m *Machine) planMove(state, at string) (*stateMove, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(mounts) != 1 || mounts[0].root != "/" || is[resource.FieldIdentity] == "" { // it would not be found again
+	if len(mounts) != 1 || mounts[0].root != "/" || is[resource.FieldIdentity] == "" { // the state could not be found again after a reboot
 		return nil, byAnotherMount(state)
 	}
 	v, err := openMove(state, at)
@@ -118,15 +121,15 @@ func (m *Machine) planMove(state, at string) (*stateMove, error) {
 	v.Disk.ID, v.Disk.Identity, v.Disk.Filesystem = is[resource.FieldID], is[resource.FieldIdentity], is[resource.FieldFilesystem]
 	if err := lasts(v.below, v.old); err != nil {
 		v.close()
-		return nil, fmt.Errorf("the host's own state (%s) is on it, and below %s there is no other place for it: %w", state, at, err)
+		return nil, fmt.Errorf("the agent's state (%s) is on this disk, and cannot be moved to the file system below %s: %w", state, at, err)
 	}
 	return v, nil
 }
 
-// MoveState moves the host's state off the disk that is mounted at a path, to the
-// file system below, and unmounts the disk: the state's path leads to the new place
-// then, and the old one is erased. Nobody may have the state open, and nothing else may
-// use the disk. Cut short at any point, RecoverState and EraseOldState see to the rest.
+// MoveState moves the agent's state from the disk mounted at a path to the file system
+// beneath it, unmounts the disk and erases the old copy. The state keeps its path. The
+// state must not be open, and nothing else may use the disk. If the move is
+// interrupted, RecoverState and EraseOldState clean up.
 func (m *Machine) MoveState(state, at string) error {
 	v, err := m.planMove(state, at)
 	if err != nil {
@@ -145,7 +148,8 @@ func (v *stateMove) steps() []func() error {
 	return []func() error{v.mark, v.freeze, v.copy, v.unmount, v.commit, func() error { return v.erase(v.old, v.state) }}
 }
 
-// lockMove keeps a host that starts meanwhile from taking a move for one that was cut short.
+// lockMove locks dir, so that an agent that starts during a move does not treat the
+// move as interrupted.
 func lockMove(dir string) (*flock.Lock, error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -153,12 +157,13 @@ func lockMove(dir string) (*flock.Lock, error) {
 	}
 	l, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		err = errors.New("another muster-host is moving the host's state; try again")
+		err = errors.New("another muster-host is moving the agent's state; try again")
 	}
 	return l, err
 }
 
-// mark takes the new place. What is there and is no copy is somebody's, and is left alone.
+// markDestination claims the destination. It fails if that contains anything but an
+// earlier partial copy.
 func (v *stateMove) mark() (err error) {
 	if err := os.MkdirAll(filepath.Dir(v.to()), 0o755); err != nil {
 		return err
@@ -172,7 +177,7 @@ func (v *stateMove) mark() (err error) {
 	if there, err := os.ReadDir(v.to()); err != nil {
 		return err
 	} else if len(there) > 0 && !hasMark(v.to(), copyMark) {
-		return fmt.Errorf("on the file system below %s there is something at %s already, which is not looked into: unmount the disk and move it away", v.Disk.Path, v.state)
+		return fmt.Errorf("the file system below %s already has files at %s; unmount the disk and move them away", v.Disk.Path, v.state)
 	}
 	if err := empty(v.to()); err != nil {
 		return err
@@ -181,8 +186,8 @@ func (v *stateMove) mark() (err error) {
 	if err != nil {
 		return err
 	}
-	// The mark is a link, which is there with its text or not at all, and leaves no
-	// temporary file that would pass for somebody's.
+	// The marker is a symbolic link because a link is created atomically with its
+	// content, and leaves no temporary file that could be mistaken for foreign data.
 	mark := filepath.Join(v.to(), copyMark)
 	if err := os.RemoveAll(mark); err != nil {
 		return err
@@ -193,7 +198,8 @@ func (v *stateMove) mark() (err error) {
 	return writeBack(v.to())
 }
 
-// freeze makes the disk read-only: what is copied is what there is.
+// makeReadOnly makes the disk read-only, so that the state cannot change during the
+// copy.
 func (v *stateMove) freeze() error {
 	return stillUsed(v.Disk.Path, unix.MountSetattr(unix.AT_FDCWD, v.Disk.Path, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
 }
@@ -207,7 +213,7 @@ func (v *stateMove) copy() error {
 
 func (v *stateMove) unmount() error { return stillUsed(v.Disk.Path, unix.Unmount(v.Disk.Path, 0)) }
 
-// commit has the copy count, if the state's path leads to it.
+// commit makes the copy authoritative, provided that the state's path now leads to it.
 func (v *stateMove) commit() error {
 	if !hasMark(v.state, copyMark) {
 		return byAnotherMount(v.state)
@@ -215,9 +221,10 @@ func (v *stateMove) commit() error {
 	return os.Rename(filepath.Join(v.to(), copyMark), filepath.Join(v.to(), movedMark))
 }
 
-// erase ends a move: the credential must not leave with the disk.
+// erase finishes a move by deleting the old state, so that the credential does not
+// leave with the disk.
 func (p oldPlace) erase(mount int, state string) error {
-	if err := atomicfile.SyncDir(state); err != nil { // that the new one counts
+	if err := atomicfile.SyncDir(state); err != nil { // make the commit durable first
 		return err
 	}
 	if err := empty(inMount(mount, p.Within)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -227,17 +234,17 @@ func (p oldPlace) erase(mount int, state string) error {
 }
 
 func (p oldPlace) notErased(why error) error {
-	return fmt.Errorf("the host's own state was moved off disk %s, and is not erased there (%w): it is tried again while the disk is plugged in", p.Disk.Identity, why)
+	return fmt.Errorf("the agent's state was moved off disk %s, but the old copy could not be erased (%w); will retry while the disk is plugged in", p.Disk.Identity, why)
 }
 
-// undo puts back a move that has not happened. The mark stays for the next try: nothing
-// else mounts the disk after a restart.
+// undo rolls back an uncommitted move. It keeps the marker, because nothing else would
+// remount the disk after a reboot.
 func (v *stateMove) undo() error {
 	if v.lock == nil || !hasMark(v.to(), copyMark) {
 		return nil
 	}
 	at := v.Disk.Path
-	if hasMark(filepath.Join(at, v.Within), copyMark) { // it is unmounted
+	if hasMark(filepath.Join(at, v.Within), copyMark) { // the disk is already unmounted
 		if err := attach(v.old, at); err != nil {
 			return err
 		}
@@ -254,7 +261,7 @@ func attach(mount int, at string) error {
 
 func stillUsed(at string, err error) error {
 	if errors.Is(err, unix.EBUSY) {
-		return fmt.Errorf("something still uses %s; it is tried again", at)
+		return fmt.Errorf("%s is still in use; will retry", at)
 	}
 	if err != nil {
 		return wrap("unmount", at, err)

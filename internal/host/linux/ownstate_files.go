@@ -15,7 +15,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// lasts tells why what is written to a file system would not be there tomorrow.
+// checkPersistent returns an error if the file system tree cannot store the state
+// durably after the disk leaving is gone.
 func lasts(tree, leaving int) error {
 	var s unix.Statfs_t
 	var a, b unix.Stat_t
@@ -33,7 +34,7 @@ func lasts(tree, leaving int) error {
 	return nil
 }
 
-// inFstab is the line of a table of mounts (fstab(5)) for a mount point.
+// inFstab returns the line for a mount point in an fstab(5) file, or "".
 func inFstab(table, at string) (string, error) {
 	f, err := os.Open(table)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -51,11 +52,12 @@ func inFstab(table, at string) (string, error) {
 	return "", lines.Err()
 }
 
-// unitDirs are where systemd has the units that outlast a restart (systemd.unit(5)).
+// unitDirs lists systemd's persistent unit directories (systemd.unit(5)).
 var unitDirs = []string{"/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
 
-// mountUnit is the file of a unit (systemd.mount(5)) for a mount point. One that is not
-// enabled counts, too: whatever needs a path below starts it.
+// mountUnit returns the mount unit file (systemd.mount(5)) for a mount point, or "".
+// Disabled units count too, because any unit that needs a path below the mount point
+// starts them.
 func mountUnit(dirs []string, at string) string {
 	name := unitname.UnitNamePathEscape(at) + ".mount"
 	for _, dir := range dirs {
@@ -69,17 +71,17 @@ func mountUnit(dirs []string, at string) string {
 	return ""
 }
 
-// writeBack has all that was written to a directory's file system on the disk.
+// syncFilesystem flushes the file system that contains dir.
 func writeBack(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return wrap("write back", dir, unix.Syncfs(int(f.Fd())))
+	return wrap("sync", dir, unix.Syncfs(int(f.Fd())))
 }
 
-// empty removes what is in a directory but for the marks of a move, durably.
+// emptyDir durably removes everything in dir except move markers.
 func empty(dir string) error {
 	there, err := os.ReadDir(dir)
 	if err != nil {
@@ -127,7 +129,7 @@ func copyTree(from, to string) error {
 		out := filepath.Join(to, rel)
 		switch mode := info.Mode(); {
 		case isMark(rel):
-			return nil // of an earlier move
+			return nil // left by an earlier move
 		case mode.IsDir() && rel != ".":
 			err = os.Mkdir(out, 0o700)
 		case mode.IsRegular():
@@ -138,14 +140,14 @@ func copyTree(from, to string) error {
 				err = os.Symlink(target, out)
 			}
 		case !mode.IsDir():
-			return nil // a socket of somebody who is gone
+			return nil // a stale socket
 		}
 		if err != nil {
 			return err
 		}
 		var st unix.Stat_t
 		if err := unix.Lstat(path, &st); err != nil {
-			return wrap("look at", path, err)
+			return wrap("stat", path, err)
 		}
 		if err := os.Lchown(out, int(st.Uid), int(st.Gid)); err != nil || info.Mode()&fs.ModeSymlink != 0 {
 			return err

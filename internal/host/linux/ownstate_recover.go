@@ -13,13 +13,13 @@ import (
 	"muster.internal/api/resource"
 )
 
-// RecoverState sees to it that the state's path leads to the state that counts, and that
-// it can be written to, after a move that was cut short. When it fails, the host must not
-// go by what is there.
+// RecoverState cleans up after an interrupted move, so that the state's path leads to
+// the authoritative copy and is writable. If it fails, the agent must not use the
+// directory.
 func (m *Machine) RecoverState(state string) error {
 	if hasMark(state, copyMark) {
 		if err := m.mountAgain(state); err != nil {
-			return fmt.Errorf("%s is an unfinished copy of the host's state, and the disk with the whole one cannot be mounted (%w): plug it in; if it is lost, empty that directory and enrol this machine again", state, err)
+			return fmt.Errorf("%s is an unfinished copy of the agent's state, and the disk with the original cannot be mounted (%w); plug the disk in or, if it is lost, empty that directory and enroll this machine again", state, err)
 		}
 	}
 	v := m.hiddenMove(state)
@@ -32,13 +32,13 @@ func (m *Machine) RecoverState(state string) error {
 		return err
 	}
 	if hasMark(v.to(), movedMark) {
-		return fmt.Errorf("the host's state (%s) was moved to the file system below %s, and what is mounted there hides it: unmount that", state, v.Disk.Path)
+		return fmt.Errorf("the agent's state (%s) was moved to the file system below %s, but a mount there hides it; unmount it", state, v.Disk.Path)
 	}
 	return v.undo()
 }
 
-// hiddenMove is the move whose mark is under the mount that the state is on, or nil. Where
-// nobody can look, nothing was moved to.
+// hiddenMove returns the move whose marker lies beneath the mount that holds the state,
+// or nil. A location that cannot be opened cannot have been a destination.
 func (m *Machine) hiddenMove(state string) *stateMove {
 	at, err := realPath(state)
 	for ; err == nil && at != "/"; at = filepath.Dir(at) {
@@ -68,7 +68,7 @@ func readMark(dir, mark string) (p oldPlace, err error) {
 	return p, err
 }
 
-// mountAgain mounts the disk that an unfinished copy is from where it was.
+// remountSource mounts the source disk of an unfinished copy at its original path.
 func (m *Machine) mountAgain(state string) error {
 	lock, err := lockMove(state)
 	if err != nil {
@@ -87,9 +87,9 @@ func (m *Machine) mountAgain(state string) error {
 	return attach(mount, p.Disk.Path)
 }
 
-// EraseOldState erases what a move has left of the state on the disk that was mounted at a
-// path. A disk that is gone is given up, and that is said once: by the time that it
-// returns, what is on it may be somebody else's.
+// EraseOldState erases the old copy that a move left on a disk, and returns the disk's
+// former mount point. If the disk is gone, it reports that once and gives up, because
+// the disk may hold someone else's data by the time it returns.
 func (m *Machine) EraseOldState(state string) (at string, err error) {
 	if !hasMark(state, movedMark) {
 		return "", nil
@@ -101,7 +101,7 @@ func (m *Machine) EraseOldState(state string) (at string, err error) {
 	mount, err := m.mountAside(p.Disk)
 	switch {
 	case errors.Is(err, errUnplugged), errors.Is(err, errOtherFilesystem):
-		err = fmt.Errorf("this node's credential may be left on disk %s (%w): give the node another (muster node rekey)", p.Disk.Identity, err)
+		err = fmt.Errorf("this node's credential may remain on disk %s (%w); replace the credential with muster node rekey", p.Disk.Identity, err)
 		return p.Disk.Path, errors.Join(err, dropMark(state, movedMark))
 	case err != nil:
 		return p.Disk.Path, p.notErased(err)
@@ -110,15 +110,16 @@ func (m *Machine) EraseOldState(state string) (at string, err error) {
 	return p.Disk.Path, p.erase(mount, state)
 }
 
-var errOtherFilesystem = errors.New("it does not carry the file system that it did")
+var errOtherFilesystem = errors.New("the disk now has a different file system")
 
-// mountAside mounts a disk where no path leads, until the descriptor is closed.
+// mountDetached mounts a disk without attaching it to any path. The mount lasts until
+// the returned descriptor is closed.
 func (m *Machine) mountAside(want resource.DataDisk) (int, error) {
 	d, err := m.findDisk(want.Identity)
 	if err != nil {
 		return -1, err
 	}
-	f, err := os.Open(d.Path) // which holds its name
+	f, err := os.Open(d.Path) // keeps the device name from being reused
 	if err != nil {
 		return -1, err
 	}
@@ -135,7 +136,7 @@ func (m *Machine) mountAside(want resource.DataDisk) (int, error) {
 	}
 	defer unix.Close(config)
 	err = unix.FsconfigSetString(config, "source", d.Path)
-	if err == nil && want.Filesystem == "btrfs" { // and not another that is the default
+	if err == nil && want.Filesystem == "btrfs" { // the top level, whatever the default subvolume is
 		err = unix.FsconfigSetString(config, "subvol", "/")
 	}
 	if err == nil {

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A stacked shelf has a disk that is mounted below another one, on which the host
-// has its state.
+// stackedDisks mounts one disk inside another, and puts the agent's state on the inner
+// one.
 func stacked(t *testing.T, filesystem string) (s *shelf, state, at, device string) {
 	s = newShelf(t)
 	lower, upper := s.disk("lower"), s.disk("upper")
@@ -47,7 +47,7 @@ func stacked(t *testing.T, filesystem string) (s *shelf, state, at, device strin
 	return s, state, u.Path, upper
 }
 
-// allOf is what there is below a directory, as text.
+// describeTree returns a text listing of everything under dir.
 func allOf(t *testing.T, dir string) string {
 	t.Helper()
 	b := new(strings.Builder)
@@ -77,8 +77,8 @@ func allOf(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// underneath is the directory on the file system under a mount point, for as long as
-// the test lasts.
+// underneath returns a path to the directory hidden by a mount point. It is valid until
+// the test ends.
 func underneath(t *testing.T, at string) string {
 	t.Helper()
 	to := t.TempDir()
@@ -89,8 +89,7 @@ func underneath(t *testing.T, at string) string {
 	return filepath.Join(to, filepath.Base(at))
 }
 
-// The state is where its path leads once the disk is gone, and is on the disk no
-// more.
+// After a move, the state is at the same path and is erased from the disk.
 func TestStateIsMovedOff(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -99,10 +98,10 @@ func TestStateIsMovedOff(t *testing.T) {
 		t.Run(filesystem, func(t *testing.T) {
 			s, state, at, device := stacked(t, filesystem)
 			before := allOf(t, state)
-			if err := s.remove(at); err == nil || !strings.Contains(err.Error(), "moves that to the file system below") || s.stateOn != at {
-				t.Fatalf("let go with the state on it: %v, %q", err, s.stateOn)
+			if err := s.remove(at); err == nil || !strings.Contains(err.Error(), "will move it to the file system below") || s.stateOn != at {
+				t.Fatalf("removing the disk with the state on it: %v, %q", err, s.stateOn)
 			}
-			half := filepath.Join(underneath(t, at), "host", "state") // an earlier try was cut short
+			half := filepath.Join(underneath(t, at), "host", "state") // leftovers of an interrupted attempt
 			if err := os.MkdirAll(filepath.Join(half, "originals"), 0o700); err != nil {
 				t.Fatal(err)
 			}
@@ -118,7 +117,7 @@ func TestStateIsMovedOff(t *testing.T) {
 				t.Errorf("it is still mounted: %v %v", all, err)
 			}
 			if after := allOf(t, state); after != before {
-				t.Errorf("moved, it is\n%s, not\n%s", after, before)
+				t.Errorf("after the move:\n%s, want\n%s", after, before)
 			}
 			if err := s.remove(at); err != nil {
 				t.Errorf("after the move: %v", err)
@@ -135,8 +134,8 @@ func TestStateIsMovedOff(t *testing.T) {
 	}
 }
 
-// Killed after any step, with or without a restart of the machine, the host finds its
-// whole state, can write to it, and gets it off the disk.
+// If killed after any step, with or without a reboot, the agent finds its complete
+// state, can write to it, and can move it off the disk.
 func TestAMoveIsCutShort(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -163,7 +162,7 @@ func cutMovesShort(t *testing.T, filesystem string) {
 		for _, step := range v.steps()[:steps] {
 			must(step())
 			if hasMark(below, copyMark) {
-				s.expect("a second host", fmt.Sprint(s.m.RecoverState(state)), "another muster-host")
+				s.expect("a second agent", fmt.Sprint(s.m.RecoverState(state)), "another muster-host")
 			}
 		}
 	}
@@ -171,7 +170,7 @@ func cutMovesShort(t *testing.T, filesystem string) {
 	for steps := 1; steps <= committed; steps++ {
 		for _, restart := range []bool{false, true} {
 			what = fmt.Sprintf("after %d steps, restart %v", steps, restart)
-			if killAfter(steps); steps == copied { // in the middle of it
+			if killAfter(steps); steps == copied { // simulate a partial copy
 				must(os.RemoveAll(filepath.Join(below, "originals")))
 			}
 			if restart && steps < unmounted {
@@ -185,7 +184,7 @@ func cutMovesShort(t *testing.T, filesystem string) {
 				must(s.m.MoveState(state, at))
 			}
 			if after := allOf(t, state); after != before {
-				t.Fatalf("%s: it is\n%s, not\n%s", what, after, before)
+				t.Fatalf("%s: got\n%s, want\n%s", what, after, before)
 			}
 			must(unix.Mount(device, at, filesystem, 0, ""))
 			if left := allOf(t, state); strings.Count(left, "\n") != 1 {
@@ -202,9 +201,9 @@ func cutMovesShort(t *testing.T, filesystem string) {
 	s.plug(device, "b")
 	must(s.m.RecoverState(state))
 	killAfter(committed)
-	s.expect("let go", fmt.Sprint(s.remove(at)), "not erased there yet")
+	s.expect("remove", fmt.Sprint(s.remove(at)), "has not been erased yet")
 	must(unix.Mount(device, at, filesystem, 0, ""))
-	s.expect("mounted by hand", fmt.Sprint(s.m.RecoverState(state)), "hides it")
+	s.expect("mounted manually", fmt.Sprint(s.m.RecoverState(state)), "hides it")
 	must(unix.Unmount(at, 0))
 	s.pull(device)
 	_, err := s.m.EraseOldState(state)
@@ -212,7 +211,7 @@ func cutMovesShort(t *testing.T, filesystem string) {
 	must(s.remove(at))
 }
 
-// What cannot be moved stays as it is.
+// A state that cannot be moved is left unchanged.
 func TestStateIsNotMoved(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -229,7 +228,7 @@ func TestStateIsNotMoved(t *testing.T) {
 			t.Fatalf("%s: mounted %v %v", what, all, err)
 		}
 		if after := allOf(t, state); after != before {
-			t.Errorf("%s: it is\n%s, not\n%s", what, after, before)
+			t.Errorf("%s: got\n%s, want\n%s", what, after, before)
 		}
 		if err := os.WriteFile(filepath.Join(filepath.Dir(state), "probe"), nil, 0o600); err != nil {
 			t.Errorf("%s: it stays read-only: %v", what, err)
@@ -244,19 +243,19 @@ func TestStateIsNotMoved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	refused("somebody writes", "something still uses")
+	refused("open for writing", "is still in use")
 	w.Close()
 	r, err := os.Open(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	refused("somebody reads", "something still uses")
+	refused("open for reading", "is still in use")
 	r.Close()
 	link := filepath.Join(at, "link")
 	if err := os.Symlink(state, link); err != nil {
 		t.Fatal(err)
 	}
-	s.expect("a link that leaves with the disk", fmt.Sprint(s.m.MoveState(link, at)), "by a link on it")
+	s.expect("a link that leaves with the disk", fmt.Sprint(s.m.MoveState(link, at)), "a symbolic link on it")
 	unitDirs = []string{t.TempDir()} // this process runs no other test
 	unit := filepath.Join(unitDirs[0], strings.NewReplacer("-", `\x2d`, "/", "-").Replace(at[1:])+".mount")
 	if err := os.WriteFile(unit, []byte("[Mount]\n"), 0o600); err != nil {
@@ -272,9 +271,9 @@ func TestStateIsNotMoved(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(theirs, "ledger"), []byte("somebody's"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	refused("something is there", "there is something at")
+	refused("something is there", "already has files at")
 	if text, _ := os.ReadFile(filepath.Join(theirs, "ledger")); string(text) != "somebody's" {
-		t.Errorf("what was there is %q", text)
+		t.Errorf("the existing file now contains %q", text)
 	}
 	os.RemoveAll(filepath.Join(beneath, "host"))
 	other := t.TempDir()
@@ -282,7 +281,7 @@ func TestStateIsNotMoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.stateDir = other
-	if err := s.remove(at); err == nil || !strings.Contains(err.Error(), "by another mount") {
+	if err := s.remove(at); err == nil || !strings.Contains(err.Error(), "through another mount") {
 		t.Errorf("by a bind mount: %v", err)
 	}
 	unix.Unmount(other, 0)
@@ -312,7 +311,7 @@ func TestStateIsNotMoved(t *testing.T) {
 	}
 	s.expect("a disk over the state", s.put(s.want("b", "b", "ext4")), "is in use") // still mounted above
 	unix.Unmount(again, unix.MNT_DETACH)
-	s.expect("a disk over the state", s.put(s.want("b", "b", "ext4")), "would hide the host's own state")
+	s.expect("a disk over the state", s.put(s.want("b", "b", "ext4")), "would hide the agent's state directory")
 }
 
 func TestInFstab(t *testing.T) {

@@ -17,18 +17,18 @@ import (
 )
 
 const (
-	// lockWait is how long another run of the package manager is waited for.
+	// lockWait is how long to wait for another run of the package manager.
 	lockWait = 2 * time.Minute
 	lockRest = 2 * time.Second
-	// installWithin is the time for one package, its download included.
+	// installTimeout is the time limit for one package, including its download.
 	installWithin = 30 * time.Minute
 )
 
-// packages is the hand for packages. What is installed is read once, and again
-// after each change; lists are fetched once an apply, and only when they do not
-// have what is declared.
+// packageDriver manages package resources. It caches the installed packages until the
+// next change. It refreshes the package lists at most once per apply, and only if a
+// declared package is not in them.
 type packages struct {
-	name        string // of the manager; empty until it is first asked
+	name        string // package manager name; empty until first use
 	root        string
 	environment []string
 	wait        time.Duration
@@ -45,12 +45,12 @@ func (p *packages) manager() (*manager, error) {
 	}
 	m := managers[p.name]
 	if m == nil {
-		return nil, errors.New("this machine has no package manager that the host knows: apt, dnf, pacman or apk")
+		return nil, errors.New("this machine has no supported package manager (apt, dnf, pacman or apk)")
 	}
 	return m, nil
 }
 
-// read tells whether a package is installed, and in which version.
+// read returns the installed version of a package, or nil if it is not installed.
 func (p *packages) read(name string) (resource.State, error) {
 	m, err := p.manager()
 	if err != nil {
@@ -58,7 +58,7 @@ func (p *packages) read(name string) (resource.State, error) {
 	}
 	if p.installed == nil {
 		if p.installed, err = m.list(p.root); err != nil {
-			return nil, fmt.Errorf("what %s has installed cannot be read: %w", p.name, err)
+			return nil, fmt.Errorf("cannot list the packages installed by %s: %w", p.name, err)
 		}
 	}
 	version, is := p.installed[name]
@@ -68,9 +68,8 @@ func (p *packages) read(name string) (resource.State, error) {
 	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version}, nil
 }
 
-// install puts a package on the machine, newer or older than what is there. It
-// takes care of what can be in the way: lists that are old, an earlier run that
-// was cut short, another one that is at work.
+// install installs, upgrades or downgrades a package. It handles stale package lists,
+// an interrupted earlier run, and a lock held by another process.
 func (p *packages) install(want *resource.Package) error {
 	m, err := p.manager()
 	if err != nil {
@@ -81,7 +80,7 @@ func (p *packages) install(want *resource.Package) error {
 	out, err := p.tryInstall(m, want)
 	if err != nil && m.broken.in(out) {
 		if out, err := p.run(m, m.repair); err != nil {
-			return withOutput(fmt.Errorf("an earlier run was cut short, and %s could not end it: %w", strings.Join(m.repair, " "), err), out)
+			return withOutput(fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w", strings.Join(m.repair, " "), err), out)
 		}
 		out, err = p.tryInstall(m, want)
 	}
@@ -97,7 +96,7 @@ func (p *packages) install(want *resource.Package) error {
 		return withOutput(fmt.Errorf("%s: %w", command[0], err), out)
 	}
 	if is, err := p.read(want.Name); err == nil && is == nil {
-		return fmt.Errorf("%s ended well, and no package is called %s now; if that is a name that others provide, declare the one that is meant", command[0], want.Name)
+		return fmt.Errorf("%s succeeded, but no package named %s is installed; if this is a virtual package, declare one that provides it", command[0], want.Name)
 	}
 	return nil
 }
@@ -141,8 +140,7 @@ func (p *packages) refreshIndex(m *manager) error {
 	return withOutput(err, out)
 }
 
-// run runs one command of the manager, and waits while another run holds its
-// lock.
+// run runs one package manager command, retrying while another process holds the lock.
 func (p *packages) run(m *manager, command []string) (string, error) {
 	until := time.Now().Add(p.wait)
 	for {
@@ -151,14 +149,14 @@ func (p *packages) run(m *manager, command []string) (string, error) {
 			return out, err
 		}
 		if time.Now().After(until) {
-			return out, fmt.Errorf("the package manager is locked by %s, and was for %v: %w", lockHolder(p.root, m.locks), p.wait, err)
+			return out, fmt.Errorf("the package manager is locked by %s; gave up after %v: %w", lockHolder(p.root, m.locks), p.wait, err)
 		}
 		time.Sleep(lockRest)
 	}
 }
 
-// lockHolder names who holds one of the lock files: by the lock itself, or by
-// the process number in it.
+// lockHolder describes the process that holds one of the lock files, found from the
+// lock itself or from the process ID in the file.
 func lockHolder(root string, locks []string) string {
 	left := ""
 	for _, name := range locks {
@@ -185,7 +183,7 @@ func lockHolder(root string, locks []string) string {
 		left = name
 	}
 	if left != "" {
-		return fmt.Sprintf("nobody who can be found (if none of its programs runs, see what %s is)", left)
+		return fmt.Sprintf("an unknown process (if no package manager is running, check for a stale %s)", left)
 	}
-	return "nobody who can be found"
+	return "an unknown process"
 }

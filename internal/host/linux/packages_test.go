@@ -82,17 +82,17 @@ func FuzzParseDpkg(f *testing.F) {
 			t.Error(err)
 		}
 		if !strings.Contains(text, "ok installed") && len(all) > 0 {
-			t.Errorf("nothing says that these are installed: %v", all)
+			t.Errorf("reported as installed without a status line: %v", all)
 		}
 	})
 }
 
-// Debian's own tools work on a root directory that holds nothing else, and take
-// packages from a directory.
+// newAptFixture sets up Debian's tools with an empty root directory and a local
+// repository.
 func apt(t *testing.T) (*packages, string) {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("dpkg changes nothing unless it is root")
+		t.Skip("dpkg requires root")
 	}
 	need(t, "apt-get", "dpkg-deb")
 	root := t.TempDir()
@@ -116,8 +116,7 @@ func apt(t *testing.T) (*packages, string) {
 	return p, root
 }
 
-// offer builds packages and lists them in the repository, and takes away those
-// of before.
+// offerPackages builds packages and replaces the repository's index with them.
 func offer(t *testing.T, root string, controls ...string) {
 	t.Helper()
 	index := &strings.Builder{}
@@ -178,12 +177,12 @@ func TestApt(t *testing.T) {
 	if is, err := p.read("tool"); is != nil || err != nil {
 		t.Fatal(is, err)
 	}
-	install(t, p, "tool", "") // its lists are empty until now
+	install(t, p, "tool", "") // the package lists are still empty
 	if is, _ := p.read("tool:all"); is[resource.FieldVersion] != "2.0" {
 		t.Error(is)
 	}
 	install(t, p, "tool", "1.0")
-	// A file that a person changed stays, and nobody is asked.
+	// A locally modified file is kept without a prompt.
 	conf := filepath.Join(root, "etc", "0.conf")
 	if err := os.WriteFile(conf, []byte("mine\n"), 0o644); err != nil {
 		t.Fatal(err)
@@ -197,11 +196,11 @@ func TestApt(t *testing.T) {
 	}
 	install(t, p, "asks", "")
 	refused(t, p, "rival", "", "remove")
-	refused(t, p, "virtual", "", "no package is called virtual now")
+	refused(t, p, "virtual", "", "no package named virtual is installed")
 	refused(t, p, "nowhere", "", "Unable to locate package nowhere")
 	refused(t, p, "fails", "", "fails")
 	if is, err := p.read("fails"); is != nil || err != nil {
-		t.Errorf("it is not installed: %v, %v", is, err)
+		t.Errorf("a failed package reads as %v, %v", is, err)
 	}
 }
 
@@ -263,12 +262,12 @@ func TestAptHeldPackage(t *testing.T) {
 	}
 	p.installed = nil
 	if is, err := p.read("tool"); err != nil || is[resource.FieldVersion] != "1.0" {
-		t.Errorf("what is held is installed: %v, %v", is, err)
+		t.Errorf("a held package reads as %v, %v", is, err)
 	}
 	refused(t, p, "tool", "2.0", "Held packages")
 }
 
-// A dpkg that was killed leaves what it was about to note.
+// A killed dpkg leaves pending updates behind.
 func TestAptCutShort(t *testing.T) {
 	p, root := apt(t)
 	offer(t, root, "Package: tool\nVersion: 1.0", "Package: other\nVersion: 1.0")
@@ -283,7 +282,7 @@ func TestAptCutShort(t *testing.T) {
 	}
 	install(t, p, "other", "")
 	if is, _ := p.read("tool"); is == nil {
-		t.Error("what was cut short was not ended")
+		t.Error("the interrupted run was not completed")
 	}
 }
 
@@ -291,7 +290,7 @@ func TestAptLocked(t *testing.T) {
 	p, root := apt(t)
 	offer(t, root, "Package: tool\nVersion: 1.0")
 	install(t, p, "tool", "")
-	// Another process must hold it: a process never waits for its own locks.
+	// Another process must hold the lock, since a process never waits for its own.
 	need(t, "python3")
 	lock := filepath.Join(root, "var/lib/dpkg/lock-frontend")
 	holder := exec.Command("python3", "-c", "import fcntl,sys;f=open(sys.argv[1],'w');fcntl.lockf(f,fcntl.LOCK_EX);print('held',flush=True);sys.stdin.read()", lock)
@@ -328,7 +327,7 @@ func TestLockHolder(t *testing.T) {
 		t.Error(got)
 	}
 	os.WriteFile(filepath.Join(root, "stale"), nil, 0o600)
-	if got := lockHolder(root, []string{"/stale"}); !strings.Contains(got, "see what "+root+"/stale is") {
+	if got := lockHolder(root, []string{"/stale"}); !strings.Contains(got, "check for a stale "+root+"/stale)") {
 		t.Error(got)
 	}
 }

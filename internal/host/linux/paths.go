@@ -21,7 +21,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// paths is the hand for files and directories.
+// pathDriver manages file and directory resources.
 type paths struct {
 	originals     string
 	users, groups accounts
@@ -34,7 +34,8 @@ func newPaths(originals string) (*paths, error) {
 	return p, p.reread()
 }
 
-// reread reads the machine's accounts anew: a package may have made some.
+// reloadAccounts rereads the machine's users and groups, since a package may have added
+// some.
 func (p *paths) reread() (err error) {
 	if p.users, err = readAccounts("/etc/passwd"); err == nil {
 		p.groups, err = readAccounts("/etc/group")
@@ -44,8 +45,8 @@ func (p *paths) reread() (err error) {
 
 var types = map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink"}
 
-// read tells what is at a path: a file with the hash of its content, always
-// read anew, a directory, or something else.
+// read returns the type, owner and mode of a path and, for a regular file, the hash of
+// its content. The hash is never cached.
 func (p *paths) read(file string) (resource.State, error) {
 	dir, name, err := openParent(file)
 	if gone(err) {
@@ -70,7 +71,8 @@ func (p *paths) read(file string) (resource.State, error) {
 	return s, nil
 }
 
-// gone tells that there is nothing; a path through a file holds nothing either.
+// isNotExist reports whether err means that the path does not exist, including a path
+// that runs through a file.
 func gone(err error) bool { return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) }
 
 func (p *paths) state(st *unix.Stat_t) resource.State {
@@ -85,8 +87,8 @@ func (p *paths) state(st *unix.Stat_t) resource.State {
 	}
 }
 
-// hash reads a regular file. A FIFO or a device that took its place since is
-// not opened for long. At the size that it had it is not asked for more.
+// hashFile hashes a regular file. It does not block on a FIFO or device that has
+// replaced the file, and it stops reading once it has reached exactly size bytes.
 func (p *paths) hash(dir int, name string, size int64) (string, error) {
 	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -109,7 +111,7 @@ func (p *paths) hash(dir int, name string, size int64) (string, error) {
 	}
 }
 
-// access is mode, user and group of a declared path.
+// permissions holds the mode, owner and group of a declared path.
 type access struct {
 	mode     uint32
 	uid, gid int
@@ -131,8 +133,8 @@ func (p *paths) access(mode, usual, owner, group string) (a access, err error) {
 	return a, nil
 }
 
-// fresh is the name under which something is made ready beside its place. It is
-// always the same, so that what a crash left is found and removed.
+// tempName returns the name under which a file is prepared next to its destination. The
+// name is deterministic, so that leftovers of a crash can be found and removed.
 func fresh(name string) string {
 	if len(name) > 200 {
 		sum := sha256.Sum256([]byte(name))
@@ -141,15 +143,15 @@ func fresh(name string) string {
 	return "." + name + ".muster-new"
 }
 
-// putFile writes a file beside its place and moves it there: whole or not at
-// all. When it is to replace one, that one's labels are kept.
+// putFile writes a file atomically. When it replaces a file, it keeps that file's
+// extended attributes.
 func (p *paths) putFile(f *resource.File, text string, is resource.State) error {
 	a, err := p.access(f.Mode, f.DefaultMode(), f.Owner, f.Group)
 	if err != nil {
 		return err
 	}
 	if is != nil && is[resource.FieldType] != "file" {
-		return fmt.Errorf("a %s is at %s, and the host does not replace it with a file", is[resource.FieldType], f.Path)
+		return fmt.Errorf("refusing to replace the %s at %s with a file", is[resource.FieldType], f.Path)
 	}
 	dir, name, err := openParent(f.Path)
 	if err != nil {
@@ -163,8 +165,8 @@ func (p *paths) putFile(f *resource.File, text string, is resource.State) error 
 	return p.place(dir, name, f.Path, is != nil, a, func(fd int) error { return writeAll(fd, text) })
 }
 
-// place makes a file ready and moves it to its name. A file that must not be
-// there and is by now is left.
+// writeAtomically writes a temporary file and renames it into place. Unless replace is
+// set, it leaves a file that has appeared in the meantime.
 func (p *paths) place(dir int, name, full string, replace bool, a access, write func(fd int) error) (err error) {
 	temp := fresh(name)
 	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
@@ -206,8 +208,8 @@ func (p *paths) place(dir int, name, full string, replace bool, a access, write 
 	return wrap("write", full, explainWrite(dir, name, err))
 }
 
-// rename moves within a directory; file systems that cannot refuse to replace
-// are asked first.
+// renameInDir renames a file within a directory. On file systems without
+// RENAME_NOREPLACE it checks for the target first.
 func rename(dir int, from, to string, flags uint) error {
 	err := unix.Renameat2(dir, from, dir, to, flags)
 	if flags != 0 && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS)) {
@@ -220,7 +222,7 @@ func rename(dir int, from, to string, flags uint) error {
 	return err
 }
 
-// explainWrite says what a bare "operation not permitted" comes from.
+// explainWrite adds the likely cause to an "operation not permitted" error.
 func explainWrite(dir int, name string, err error) error {
 	if !errors.Is(err, unix.EPERM) {
 		return err
@@ -228,7 +230,7 @@ func explainWrite(dir int, name string, err error) error {
 	for what, at := range map[string]string{"the file": name, "its directory": "."} {
 		var st unix.Statx_t
 		if unix.Statx(dir, at, unix.AT_SYMLINK_NOFOLLOW, 0, &st) == nil && st.Attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0 {
-			return fmt.Errorf("%s is marked immutable or append-only (see lsattr; chattr -i -a takes that off): %w", what, err)
+			return fmt.Errorf("%s is marked immutable or append-only (check with lsattr, clear with chattr -i -a): %w", what, err)
 		}
 	}
 	return err
@@ -248,11 +250,12 @@ func writeAll(fd int, text string) error {
 	return nil
 }
 
-// notCopied are attributes that belong to a content, not to a name.
+// notCopied lists the extended attributes that describe a file's content and so must
+// not carry over to new content.
 var notCopied = []string{"security.capability", "security.ima", "security.evm"}
 
-// copyLabels gives a new file the extended attributes of the one that it
-// replaces: its SELinux label, its access list.
+// copyLabels copies extended attributes, such as the SELinux label and ACL, from a file
+// to its replacement.
 func copyLabels(dir int, name string, to int) error {
 	from, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -277,13 +280,14 @@ func copyLabels(dir int, name string, to int) error {
 			err = unix.Fsetxattr(to, attr, value[:n], 0)
 		}
 		if err != nil && !errors.Is(err, unix.ENOTSUP) && !errors.Is(err, unix.ENODATA) {
-			return fmt.Errorf("keeping %s: %w", attr, err)
+			return fmt.Errorf("copying attribute %s: %w", attr, err)
 		}
 	}
 	return nil
 }
 
-// setAccess changes owner and mode of what is there, without following a link.
+// setAccess changes the owner and mode of an existing path without following symbolic
+// links.
 func setAccess(dir int, name string, flags int, a access) error {
 	fd, err := unix.Openat(dir, name, flags|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -296,15 +300,15 @@ func setAccess(dir int, name string, flags int, a access) error {
 	return explainWrite(dir, name, unix.Fchmod(fd, a.mode))
 }
 
-// putDirectory makes a directory, ready before it has its name, or changes the
-// access to one.
+// putDirectory creates a directory atomically with its owner and mode, or updates those
+// of an existing one.
 func (p *paths) putDirectory(d *resource.Directory, is resource.State) error {
 	a, err := p.access(d.Mode, "0755", d.Owner, d.Group)
 	if err != nil {
 		return err
 	}
 	if is != nil && is[resource.FieldType] != "directory" {
-		return fmt.Errorf("a %s is at %s, and the host does not replace it with a directory", is[resource.FieldType], d.Path)
+		return fmt.Errorf("refusing to replace the %s at %s with a directory", is[resource.FieldType], d.Path)
 	}
 	dir, name, err := openParent(d.Path)
 	if err != nil {
@@ -332,7 +336,8 @@ func (p *paths) putDirectory(d *resource.Directory, is resource.State) error {
 	return wrap("create", d.Path, err)
 }
 
-// remove takes away what the host made, and what a crash left beside it.
+// remove deletes a path that the agent created, and any temporary file that a crash
+// left next to it.
 func (p *paths) remove(ref resource.Ref) error {
 	full := ref.Key()
 	dir, name, err := openParent(full)
@@ -366,10 +371,11 @@ func originalName(ref resource.Ref) string {
 	return hex.EncodeToString(sum[:12])
 }
 
-// keep copies a file before it is taken over. Its access is on the record.
+// backup copies a file before it is adopted. Its owner and mode are stored in the
+// ledger.
 func (p *paths) keep(ref resource.Ref) (string, error) {
 	if ref.Kind() != resource.KindFile {
-		return "", nil // a directory's access is on the record, and that is all
+		return "", nil // the ledger entry is all that a directory needs
 	}
 	dir, name, err := openParent(ref.Key())
 	if err != nil {
@@ -382,7 +388,7 @@ func (p *paths) keep(ref resource.Ref) (string, error) {
 	}
 	from := os.NewFile(uintptr(fd), ref.Key())
 	defer from.Close()
-	// What took its place since may be a device without an end, or a FIFO.
+	// The file may since have been replaced by an endless device or a FIFO.
 	if is, err := from.Stat(); err != nil || !is.Mode().IsRegular() {
 		return "", wrap("keep", ref.Key(), cmp.Or(err, fs.ErrInvalid))
 	}
@@ -410,11 +416,11 @@ func (p *paths) keep(ref resource.Ref) (string, error) {
 	return to, atomicfile.SyncDir(p.originals)
 }
 
-// restore gives an adopted path back as it was found.
+// restore returns an adopted path to its original state.
 func (p *paths) restore(o resource.Owned) error {
 	mode, err := resource.ParseMode(o.Found[resource.FieldMode])
 	if err != nil {
-		return fmt.Errorf("the record does not say how it was: %w", err)
+		return fmt.Errorf("the ledger does not record the original mode: %w", err)
 	}
 	a := access{mode: mode}
 	for _, n := range []struct {
@@ -422,7 +428,7 @@ func (p *paths) restore(o resource.Owned) error {
 		field string
 	}{{&a.uid, resource.FieldOwnerID}, {&a.gid, resource.FieldGroupID}} {
 		if *n.to, err = strconv.Atoi(o.Found[n.field]); err != nil {
-			return fmt.Errorf("the record does not say whose it was: %w", err)
+			return fmt.Errorf("the ledger does not record the original owner: %w", err)
 		}
 	}
 	dir, name, err := openParent(o.Ref.Key())
@@ -436,13 +442,13 @@ func (p *paths) restore(o resource.Owned) error {
 	}
 	from, err := os.Open(o.Original)
 	if err != nil {
-		return fmt.Errorf("its original is not where it was kept: %w", err)
+		return fmt.Errorf("cannot open the backup of the original: %w", err)
 	}
 	defer from.Close()
 	var st unix.Stat_t
 	there := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) == nil
 	if there && st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return fmt.Errorf("a %s is at %s, and the host does not replace it with the original", p.state(&st)[resource.FieldType], o.Ref.Key())
+		return fmt.Errorf("refusing to replace the %s at %s with the original file", p.state(&st)[resource.FieldType], o.Ref.Key())
 	}
 	return p.place(dir, name, o.Ref.Key(), there, a, func(fd int) error {
 		for {

@@ -30,7 +30,7 @@ func hand(t *testing.T) (*paths, string) {
 	return p, dir
 }
 
-// mine declares a file as this test's own account can make it.
+// ownFile declares a file owned by the test's account.
 func mine(path, mode string) *resource.File {
 	return &resource.File{Path: path, Mode: mode, Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid())}
 }
@@ -44,7 +44,7 @@ func mustRead(t *testing.T, p *paths, path string) resource.State {
 	return s
 }
 
-// write puts a file and sees that it reads back as declared.
+// mustPutFile applies a file and checks that it reads back as declared.
 func write(t *testing.T, p *paths, f *resource.File, text string) {
 	t.Helper()
 	if err := p.putFile(f, text, mustRead(t, p, f.Path)); err != nil {
@@ -62,10 +62,10 @@ func TestPutFile(t *testing.T) {
 	p, dir := hand(t)
 	path := filepath.Join(dir, "a")
 	if s := mustRead(t, p, path); s != nil {
-		t.Errorf("nothing is there: %v", s)
+		t.Errorf("a missing path reads as %v", s)
 	}
 	if s := mustRead(t, p, filepath.Join(dir, "no", "directory", "a")); s != nil {
-		t.Errorf("nothing is there: %v", s)
+		t.Errorf("a missing path reads as %v", s)
 	}
 	old := unix.Umask(0o077)
 	defer unix.Umask(old)
@@ -75,12 +75,12 @@ func TestPutFile(t *testing.T) {
 	write(t, p, mine(path, "0600"), "")
 	left, _ := os.ReadDir(dir)
 	if len(left) != 1 {
-		t.Errorf("something is left beside it: %v", left)
+		t.Errorf("temporary files remain: %v", left)
 	}
 }
 
-// A change of access alone leaves the file in its place; a change of content
-// replaces it, and keeps its labels.
+// Changing the mode keeps the inode. Changing the content replaces the file and keeps
+// its extended attributes.
 func TestPutFileKeepsLabels(t *testing.T) {
 	p, dir := hand(t)
 	path := filepath.Join(dir, "a")
@@ -93,7 +93,7 @@ func TestPutFileKeepsLabels(t *testing.T) {
 	}
 	write(t, p, mine(path, "0600"), "one")
 	if after, _ := os.Stat(path); !os.SameFile(before, after) {
-		t.Error("only its mode was to change, and it is another file")
+		t.Error("a mode change replaced the file")
 	}
 	write(t, p, mine(path, "0600"), "two")
 	if after, _ := os.Stat(path); os.SameFile(before, after) {
@@ -105,7 +105,8 @@ func TestPutFileKeepsLabels(t *testing.T) {
 	}
 }
 
-// A file that had its directory's label after a change could be closed to its service.
+// A replaced file that inherited its directory's label could become unreadable to its
+// service.
 func TestPutFileKeepsSELinuxLabel(t *testing.T) {
 	const name, label = "security.selinux", "system_u:object_r:etc_t:s0\x00"
 	p, dir := hand(t)
@@ -121,7 +122,8 @@ func TestPutFileKeepsSELinuxLabel(t *testing.T) {
 	}
 }
 
-// What is not a file is not replaced by one, and what came meanwhile neither.
+// putFile replaces neither a path of another type nor a file that appeared in the
+// meantime.
 func TestPutFileReplacesNothingElse(t *testing.T) {
 	p, dir := hand(t)
 	path := filepath.Join(dir, "a")
@@ -135,11 +137,11 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 		}
 		is := mustRead(t, p, path)
 		if is["type"] != what {
-			t.Errorf("%v is no %s", is, what)
+			t.Errorf("%v is not a %s", is, what)
 		}
 		err := p.putFile(mine(path, ""), "x", is)
-		if want := fmt.Sprintf("a %s is at %s, and the host does not replace it with a file", what, path); err == nil || err.Error() != want {
-			t.Errorf("%v, not %s", err, want)
+		if want := fmt.Sprintf("refusing to replace the %s at %s with a file", what, path); err == nil || err.Error() != want {
+			t.Errorf("got %v, want %s", err, want)
 		}
 		if err := p.putFile(mine(path, ""), "x", nil); !errors.Is(err, unix.EEXIST) {
 			t.Errorf("a %s that came meanwhile: %v", what, err)
@@ -151,7 +153,7 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 	}
 }
 
-// What a crash left beside a file is removed by the next write, whatever it is.
+// The next write removes the temporary file left by a crash, whatever its type.
 func TestPutFileAfterCrash(t *testing.T) {
 	p, dir := hand(t)
 	temp := filepath.Join(dir, ".a.muster-new")
@@ -174,8 +176,8 @@ func TestPutFileAfterCrash(t *testing.T) {
 	}
 }
 
-// A link that somebody else could have put into the path is not followed; the
-// system's own are.
+// A link that another user could have planted in the path is not followed. The system's
+// own links are.
 func TestPlantedLink(t *testing.T) {
 	p, dir := hand(t)
 	outside := filepath.Join(dir, "outside")
@@ -189,11 +191,11 @@ func TestPlantedLink(t *testing.T) {
 	if err := os.Symlink(outside, link); err != nil {
 		t.Fatal(err)
 	}
-	write(t, p, mine(filepath.Join(link, "mine"), ""), "x") // one's own, where nobody else writes
+	write(t, p, mine(filepath.Join(link, "mine"), ""), "x") // own link in a private directory
 	refused := func(why string) {
 		t.Helper()
 		err := p.putFile(mine(filepath.Join(link, "a"), ""), "x", nil)
-		if err == nil || !strings.Contains(err.Error(), link+" is a symbolic link that account") {
+		if err == nil || !strings.Contains(err.Error(), link+", which account") {
 			t.Errorf("%s: %v", why, err)
 		}
 		if _, err := os.Lstat(filepath.Join(outside, "a")); err == nil {
@@ -220,7 +222,7 @@ func TestPlantedLink(t *testing.T) {
 func TestWalkFollowsTheSystemsOwn(t *testing.T) {
 	p, _ := hand(t)
 	if real, err := os.Readlink("/bin"); err != nil || real != "usr/bin" {
-		t.Skip("/bin is no link here")
+		t.Skip("/bin is not a link here")
 	}
 	if s := mustRead(t, p, "/bin/sh"); s == nil {
 		t.Error("there is no /bin/sh")
@@ -250,18 +252,18 @@ func TestPutDirectory(t *testing.T) {
 	os.WriteFile(filepath.Join(path, "theirs"), nil, 0o600)
 	ref := resource.NewRef(resource.KindDirectory, path)
 	if err := p.remove(ref); !errors.Is(err, agent.ErrNotEmpty) {
-		t.Errorf("it holds what is not ours: %v", err)
+		t.Errorf("removing a directory with unmanaged files: %v", err)
 	}
 	os.Remove(filepath.Join(path, "theirs"))
-	for range 2 { // the second time it is gone already
+	for range 2 { // the second time it is already gone
 		if err := p.remove(ref); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
-// What took a file's place is not copied: a FIFO that somebody holds open would be
-// waited for.
+// Only regular files are backed up. Reading a FIFO that another process holds open
+// would block.
 func TestKeepFilesOnly(t *testing.T) {
 	p, dir := hand(t)
 	path := filepath.Join(dir, "fifo")
@@ -278,7 +280,7 @@ func TestKeepFilesOnly(t *testing.T) {
 	}
 }
 
-// An original comes back with its content, mode, owner and labels.
+// An original is restored with its content, mode, owner and labels.
 func TestKeepRestore(t *testing.T) {
 	p, dir := hand(t)
 	path := filepath.Join(dir, "a")
@@ -296,15 +298,15 @@ func TestKeepRestore(t *testing.T) {
 		if diff := cmp.Diff(o.Found, mustRead(t, p, path)); diff != "" {
 			t.Error(diff)
 		}
-		os.Remove(path) // the second time it was removed meanwhile
+		os.Remove(path) // the second restore finds it removed
 	}
 	os.Mkdir(path, 0o755)
-	if err := p.restore(o); err == nil || !strings.Contains(err.Error(), "does not replace it") {
+	if err := p.restore(o); err == nil || !strings.Contains(err.Error(), "refusing to replace") {
 		t.Error(err)
 	}
 	os.Remove(path)
 	os.Remove(o.Original)
-	if err := p.restore(o); err == nil || !strings.Contains(err.Error(), "its original is not where it was kept") {
+	if err := p.restore(o); err == nil || !strings.Contains(err.Error(), "cannot open the backup of the original") {
 		t.Error(err)
 	}
 }
@@ -318,8 +320,8 @@ func TestUnknownAccount(t *testing.T) {
 	}
 }
 
-// Disks that are full or read-only and files that must not change are said, and
-// nothing is left half-done.
+// Full disks, read-only disks and immutable files are reported, and leave no partial
+// changes.
 func TestHardPlaces(t *testing.T) {
 	if !ownMounts(t) {
 		return
@@ -373,13 +375,13 @@ func TestHardPlaces(t *testing.T) {
 	}
 }
 
-// A root that holds the host alone has no /etc/passwd.
+// A root that contains only the agent has no /etc/passwd.
 func TestNoAccounts(t *testing.T) {
 	a, err := readAccounts(filepath.Join(t.TempDir(), "passwd"))
 	if err != nil || a.name(0) != "root" || a.name(7) != "7" {
 		t.Errorf("%v: %q and %q", err, a.name(0), a.name(7))
 	}
 	if _, err := a.number("anna"); err == nil {
-		t.Error("it knows anna")
+		t.Error("an unknown account was resolved")
 	}
 }

@@ -18,26 +18,26 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A keeper takes disks out of this machine's open pool and puts them in. What takes
-// its time goes on by itself: it is looked at again.
+// A poolEditor removes and adds disks in this machine's open pool. Slow operations
+// continue in the background, and a later apply checks on them.
 type keeper interface {
-	// leave takes out a member, and rejoin takes back one that was.
+	// detach removes a member, and reattach returns a detached member to the pool.
 	leave(g *inventory.PoolGroup, m *inventory.PoolMember) error
 	rejoin(m *inventory.PoolMember) error
-	// replace has a disk take the place of a member; stale: there is an
-	// older part of this very pool on it.
+	// replace replaces member m with disk d. stale means that d holds an older part of
+	// this same pool.
 	replace(m *inventory.PoolMember, d api.Disk, stale bool) error
-	// level spreads what was written while a disk was missing as the rest is.
+	// rebalance restores redundancy for data that was written while a disk was missing.
 	level() error
 }
 
-// Pool is the machine's own pool as it is now; nil: it has none that is open.
+// Pool returns the current state of the machine's pool, or nil if none is open.
 func (m *Machine) Pool() (*inventory.Pool, error) {
 	_, p, err := m.openPool()
 	return p, err
 }
 
-// openPool finds the pool without starting anything that is not there.
+// openPool returns the open pool and its editor. It starts no daemons.
 func (m *Machine) openPool() (keeper, *inventory.Pool, error) {
 	if b := (&btrfs{m}); b.mounted() {
 		p, err := b.status()
@@ -49,18 +49,18 @@ func (m *Machine) openPool() (keeper, *inventory.Pool, error) {
 	z := &zfs{m, !sysHas(m.Sys, "module/zfs")}
 	guid, err := z.imported()
 	if err != nil || guid == "" {
-		return nil, nil, nil // nobody answers for pools here
+		return nil, nil, nil // ZFS is not running, or no pool is imported
 	}
 	p, err := z.status(guid)
 	return z, p, err
 }
 
-// poolDisks finds the disks that pools call by their paths or partitions.
+// poolDisks maps the device and partition paths that a pool uses to disks.
 type poolDisks struct {
 	m    *Machine
 	all  []api.Disk
-	kind string // of their contents
-	guid string // of the pool
+	kind string // content kind of the pool's disks
+	guid string // GUID of the pool
 }
 
 func (m *Machine) poolDisks(kind, guid string) (*poolDisks, error) {
@@ -68,8 +68,8 @@ func (m *Machine) poolDisks(kind, guid string) (*poolDisks, error) {
 	return &poolDisks{m, all, kind, guid}, err
 }
 
-// at is the disk that a pool calls by a name, if that disk carries this very pool:
-// another may have been plugged in where it was.
+// diskAt returns the disk that the pool knows as name, and whether that disk belongs to
+// this pool. Another disk may have been plugged in at the same path.
 func (k *poolDisks) at(name string) (d api.Disk, found bool) {
 	if !strings.HasPrefix(name, "/") {
 		name = path.Join(k.m.Dev, name)
@@ -90,7 +90,7 @@ func (k *poolDisks) carries(d api.Disk) (bool, error) {
 	return slices.ContainsFunc(all, func(c api.Content) bool { return c.Kind == k.kind && c.GUID == k.guid }), err
 }
 
-// partitionOf tells whether a path is that of a partition: sda1, nvme0n1p1.
+// partitionOf reports whether name is a partition of disk, such as sda1 or nvme0n1p1.
 func partitionOf(name, disk string) bool {
 	rest, is := strings.CutPrefix(name, disk)
 	if last := disk[len(disk)-1]; is && last >= '0' && last <= '9' {
@@ -106,17 +106,18 @@ var zfsStates = map[string]inventory.MemberState{
 	"UNAVAIL": inventory.MemberAbsent, "REMOVED": inventory.MemberAbsent,
 }
 
-// A statusTree is what was read so far of the tree that `zpool status` draws by indents.
+// A statusTree holds the parser state for the indented tree that `zpool status` prints.
 type statusTree struct {
 	pool  inventory.Pool
 	class string
-	// replacing is how deep the disks are listed of which the last takes the place of
-	// the first; 0: none are. Second: the first was there.
+	// replacing is the indentation of the disks in a replacement, where the last
+	// replaces the first, or 0 outside a replacement. second is set once the first has
+	// been read.
 	replacing int
 	second    bool
 }
 
-// parseStatus reads what `zpool status` says of one pool.
+// parseStatus parses the output of `zpool status` for one pool.
 func parseStatus(text string) inventory.Pool {
 	t, config := statusTree{pool: inventory.Pool{Kind: api.ZFS}}, false
 	p := &t.pool
@@ -139,10 +140,11 @@ func parseStatus(text string) inventory.Pool {
 	return *p
 }
 
-// classes are the headings of a pool's status; under others is data, too.
+// vdevClasses maps the section headings of a pool's status to group types. All other
+// sections hold data.
 var classes = map[string]string{"logs": "log", "cache": "cache", "spares": "spare"}
 
-// add reads one line of the tree.
+// addLine parses one line of the tree.
 func (t *statusTree) add(line string) {
 	f := strings.Fields(line)
 	if len(f) == 0 {
@@ -162,7 +164,7 @@ func (t *statusTree) add(line string) {
 		p.Groups = append(p.Groups, inventory.PoolGroup{Type: kind})
 		return
 	case kind == "replacing" || kind == "spare":
-		p.Busy = "another disk is taking the place of one of its disks"
+		p.Busy = "one of its disks is being replaced"
 		if t.replacing, t.second = depth+2, false; depth == 2 {
 			p.Groups = append(p.Groups, inventory.PoolGroup{Type: "disk"})
 		}
@@ -182,7 +184,7 @@ func (t *statusTree) add(line string) {
 	t.second = t.replacing > 0
 }
 
-// addMember puts a disk into a group of ZFS, and says what that bears.
+// addMember adds a disk to a ZFS group and updates the group's fault tolerance.
 func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
 	if g.Members = append(g.Members, m); m.Newcomer {
 		return
@@ -195,8 +197,9 @@ func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
 	}
 }
 
-// identify says of each member which disk it is. One that no disk here is, and
-// that the pool still counts on, was pulled without the pool having noticed.
+// identifyMembers sets the identity of each member. A member that matches no disk but
+// that the pool still counts on was pulled without the pool noticing, and is marked
+// absent.
 func (k *poolDisks) identify(p *inventory.Pool) {
 	for i := range p.Groups {
 		for n := range p.Groups[i].Members {
@@ -213,7 +216,7 @@ func (k *poolDisks) identify(p *inventory.Pool) {
 	}
 }
 
-// status is the open pool; nil: it is another machine's.
+// status returns the state of the open pool, or nil if it belongs to another machine.
 func (z *zfs) status(guid string) (*inventory.Pool, error) {
 	if !z.m.owns(z.stampOf()) {
 		return nil, nil
@@ -236,21 +239,21 @@ func (z *zfs) status(guid string) (*inventory.Pool, error) {
 	return &p, nil
 }
 
-// owns tells whether a stamp is this machine's.
+// ownsStamp reports whether stamp is this machine's UUID.
 func (m *Machine) owns(stamp string) bool {
 	if m.UUID == "" {
-		_, _ = m.Facts() // without a UUID nothing is
+		_, _ = m.Facts() // if this fails, the UUID stays empty and no stamp matches
 	}
 	return stamp != "" && m.UUID != "" && api.SameUUID(stamp, m.UUID)
 }
 
-// leave takes a disk out. A log, a cache and a spare leave the pool; what holds
-// data keeps its place, for a disk that replaces it. zpool judges itself whether
-// that may be.
+// detach takes a disk out of service. Log, cache and spare disks are removed from the
+// pool. A data disk is taken offline and keeps its slot for a replacement. zpool checks
+// that this is safe.
 func (z *zfs) leave(g *inventory.PoolGroup, m *inventory.PoolMember) error {
 	how := "offline"
 	switch {
-	case m.Newcomer: // whose place it was taking keeps that
+	case m.Newcomer: // cancel the replacement; the original disk stays
 		how = "detach"
 	case g.Auxiliary():
 		how = "remove"
@@ -273,15 +276,16 @@ func (z *zfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 	return err
 }
 
-// level does nothing: ZFS copies what is missing by itself.
+// rebalance does nothing, because ZFS resilvers by itself.
 func (z *zfs) level() error { return nil }
 
-// patience is how long is waited for what goes on by itself.
+// backgroundWait is how long to wait for a background operation before returning.
 const patience = 15 * time.Second
 
-var errGoesOn = errors.New("data is being copied from disk to disk, which goes on; it is looked at again")
+var errGoesOn = errors.New("data is still being copied between disks; will check again")
 
-// begin starts a tool that may take hours, and waits a little for it.
+// startBackground starts a tool that may run for hours, and waits briefly for it to
+// finish.
 func (m *Machine) begin(name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}

@@ -28,8 +28,7 @@ const (
 	poolDisk = 640 << 20
 )
 
-// A lab is this machine with a clock of its own, so that a test does not set
-// the real one.
+// A testMachine is a Machine with a fake clock, so that tests do not set the real one.
 type lab struct {
 	*Machine
 	now time.Time
@@ -38,7 +37,8 @@ type lab struct {
 func (l *lab) SetClock(t time.Time) error { l.now = t; return nil }
 func (l *lab) Now() time.Time             { return l.now }
 
-// newLab makes a machine whose disks are these, and whose pools mount below dir.
+// newTestMachine returns a machine with the named disks, whose pools are mounted under
+// dir.
 func newLab(dir, dev string, names ...string) (*lab, []byte) {
 	sys := fstest.MapFS{}
 	for i, n := range names {
@@ -55,14 +55,14 @@ func newLab(dir, dev string, names ...string) (*lab, []byte) {
 	return &lab{Machine: m, now: time.Unix(1000, 0)}, public
 }
 
-// approve is the control plane's side, for machine uuid.
+// approve plans and seals a setup, as the control plane would.
 func approve(t testing.TB, l *lab, public []byte, q api.SetupRequest) (setup.Order, error) {
 	t.Helper()
 	disks, err := l.Disks()
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, _ := json.Marshal(disks) // as it travels
+	b, _ := json.Marshal(disks) // round-trip through the wire format
 	disks = nil
 	json.Unmarshal(b, &disks)
 	p, err := disklayout.Realize(l.UUID, "S1", disks, q)
@@ -77,8 +77,8 @@ func approve(t testing.TB, l *lab, public []byte, q api.SetupRequest) (setup.Ord
 	return setup.Order{ServerUUID: l.UUID, Epoch: 1, Time: time.Unix(1700000000, 0), Plan: p, Bundle: sealed}, nil
 }
 
-// lifetime is the first life of a machine, on real pools of a kind: set up,
-// started again, refused, rebuilt, and strange to another machine.
+// testPoolLifecycle tests real pools of one kind through setup, reboot, a rejected
+// second setup, a rebuild, and a move to another machine.
 func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	q := api.SetupRequest{Pool: kind}
 	quiet := func(agent.Progress) {}
@@ -92,7 +92,7 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	start := func() agent.Boot {
 		b, c := agent.Start("enroll", me, l)
 		if b.Role != agent.RoleNode || c.APIKey != "mus_planted" || b.Pool.Kind != kind {
-			t.Fatalf("it starts as %+v", b)
+			t.Fatalf("Start returned %+v", b)
 		}
 		return b
 	}
@@ -101,7 +101,7 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	if err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("the credential's file: %v, %v", st, err)
 	}
-	// Starting the host again while the pool is open finds it as it is.
+	// Restarting the agent while the pool is open finds it unchanged.
 	start()
 	if err := l.Release(b.Pool); err != nil {
 		t.Fatal(err)
@@ -109,7 +109,8 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	if _, err := approve(t, l, public, q); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "ask for a rebuild") {
 		t.Errorf("a second setup: %v", err)
 	}
-	// The approval is of what was seen: with the pool changed, it is not that.
+	// An approval covers the disks as surveyed, so it is void once the pool has
+	// changed.
 	q.Rebuild = true
 	if o, err = approve(t, l, public, q); err != nil {
 		t.Fatal(err)
@@ -117,7 +118,7 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	if r := agent.Setup(o, l, quiet); !r.OK {
 		t.Fatal(r.Line)
 	}
-	if r := agent.Setup(o, l, quiet); r.OK || !strings.Contains(r.Line, "not what was approved") {
+	if r := agent.Setup(o, l, quiet); r.OK || !strings.Contains(r.Line, "differ from the approved plan") {
 		t.Errorf("the same order twice: %+v", r)
 	}
 	b = start()
@@ -128,11 +129,11 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	if _, err := approve(t, l, public, q); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "stamped by machine "+me) {
 		t.Errorf("another machine's setup: %v", err)
 	}
-	if b, _ := agent.Start("node", stranger, l); b.Role != agent.RoleEnroll || !strings.Contains(b.Reason, "does not carry this machine's stamp") {
-		t.Errorf("in another machine it starts as %+v", b)
+	if b, _ := agent.Start("node", stranger, l); b.Role != agent.RoleEnroll || !strings.Contains(b.Reason, "is not stamped with this machine's UUID") {
+		t.Errorf("on another machine, Start returned %+v", b)
 	}
 	if err := l.Destroy(agent.Pool{Kind: kind, Name: "zones", GUID: b.Pool.GUID, Stamp: stranger}); err == nil {
-		t.Error("a stranger destroyed the pool")
+		t.Error("another machine destroyed the pool")
 	}
 	l.UUID = me
 	if err := l.Release(start().Pool); err != nil {
@@ -140,8 +141,8 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	}
 }
 
-// TestSetupOnZFS runs in a mount and process namespace of its own: zfs-fuse
-// wants fixed places, and must be gone afterwards.
+// TestSetupOnZFS runs in its own mount and PID namespaces, because zfs-fuse uses fixed
+// paths and must not outlive the test.
 func TestSetupOnZFS(t *testing.T) {
 	tool(t, "zfs-fuse", "zpool", "zfs")
 	dir := t.TempDir()
@@ -152,7 +153,7 @@ func TestSetupOnZFS(t *testing.T) {
 		mount(t, "tmpfs", dir, 0)
 		t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
 	}
-	// zfs-fuse makes a directory there; it is removed if it is empty.
+	// zfs-fuse creates /zfs-kstat, which is removed if empty.
 	if !inside(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWPID, prepare, func() { os.Remove("/zfs-kstat") }) {
 		return
 	}
@@ -173,14 +174,14 @@ func TestSetupOnBtrfs(t *testing.T) {
 	}
 	tool(t, "mkfs.btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
-		t.Skip("this kernel has no btrfs")
+		t.Skip("this kernel does not support btrfs")
 	}
 	dir := t.TempDir()
 	var names []string
 	for _, n := range []string{"a", "b"} {
 		out, err := exec.Command("losetup", "-f", "--show", sparse(t, filepath.Join(dir, n), poolDisk)).CombinedOutput()
 		if err != nil {
-			t.Skipf("there is no loop device: %v %s", err, out)
+			t.Skipf("no loop device available: %v %s", err, out)
 		}
 		dev := strings.TrimSpace(string(out))
 		t.Cleanup(func() { exec.Command("losetup", "-d", dev).Run() })

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Profile reads what the running system is made of.
+// Profile returns the operating system, kernel and tools of the running system.
 func (m *Machine) Profile() inventory.Profile {
 	p := profileFrom(m.Sys, m.Proc, os.DirFS("/"))
 	var u unix.Utsname

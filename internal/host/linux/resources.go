@@ -39,7 +39,7 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 // state is on it, and may be moved off it (MoveState); "": there is none.
 func (m *Resources) StateOn() string { return m.disks.stateOn }
 
-// Now reads the clock.
+// Now returns the current time.
 func (m *Resources) Now() time.Time { return time.Now().UTC() }
 
 // Read tells what stands there.

@@ -24,16 +24,16 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A node's root file systems are on its pool, one for each image that it has
-// booted, and named after the hash of what they were unpacked from. None is ever
-// removed: it may hold what nobody declared.
+// A node keeps one root file system on its pool for each image that it has booted,
+// named by the hash of the archive. Roots are never removed, because they may hold
+// undeclared data.
 const (
 	rootsName = "roots"
-	// rootMark is in a root that is whole, and holds that hash.
+	// rootMark holds that hash, and exists only in a fully unpacked root.
 	rootMark = "etc/muster-root"
-	// rootPart is what is being fetched, in zones/var.
+	// rootPart is the download in progress, in zones/var.
 	rootPart = "root.part"
-	// fetchTime is how long fetching it may take.
+	// fetchTimeout is the time limit for the download.
 	fetchTime = 30 * time.Minute
 	// sysroot is where the root is mounted until its init is started.
 	sysroot = "/sysroot"
@@ -43,9 +43,9 @@ func (m *Machine) rootDir(name string) string {
 	return filepath.Join(m.Root, api.PoolName, rootsName, name)
 }
 
-// OpenRoot finds the root file system with this hash on the pool, or fetches
-// and unpacks it there, and returns where it is. A power cut at any point costs
-// no more than the work done so far.
+// OpenRoot returns the directory of the root file system with this hash, downloading
+// and unpacking it onto the pool if needed. A power loss at any point loses only the
+// work in progress.
 func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, say func(string)) (string, error) {
 	k, err := m.pooler(p.Kind)
 	if err != nil {
@@ -53,7 +53,7 @@ func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, s
 	}
 	dir, err := k.root(sum)
 	if err != nil {
-		return "", fmt.Errorf("making a file system for it on the pool: %w", err)
+		return "", fmt.Errorf("creating its file system on the pool: %w", err)
 	}
 	mark := filepath.Join(dir, rootMark)
 	if b, err := os.ReadFile(mark); err == nil && strings.TrimSpace(string(b)) == sum {
@@ -61,13 +61,13 @@ func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, s
 	}
 	part := filepath.Join(m.varDir(), rootPart)
 	if got, err := fileSum(part); err != nil || got != sum {
-		say("fetching its root file system, " + sum[:12])
+		say("fetching the root file system " + sum[:12])
 		if err := fetch(ctx, url, sum, part); err != nil {
 			return "", err
 		}
 	}
-	say("unpacking its root file system")
-	if err := clearDir(dir); err != nil { // of what was cut short
+	say("unpacking the root file system")
+	if err := clearDir(dir); err != nil { // remove leftovers of an interrupted attempt
 		return "", err
 	}
 	if err := unpack(part, dir); err != nil {
@@ -80,7 +80,7 @@ func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, s
 	return dir, os.Remove(part)
 }
 
-// fetch brings what has this hash into a file, or leaves none.
+// download saves url to file and verifies its hash. It leaves no file on failure.
 func fetch(ctx context.Context, url, sum, file string) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTime)
 	defer cancel()
@@ -90,12 +90,12 @@ func fetch(ctx context.Context, url, sum, file string) (err error) {
 	}
 	resp, err := http.DefaultClient.Do(r)
 	if err != nil {
-		return fmt.Errorf("fetching it: %w", err)
+		return fmt.Errorf("downloading it: %w", err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
 		why, _ := io.ReadAll(io.LimitReader(resp.Body, 300))
-		return fmt.Errorf("fetching it: the boot server says %s: %s", resp.Status, strings.TrimSpace(string(why)))
+		return fmt.Errorf("downloading it: the boot server returned %s: %s", resp.Status, strings.TrimSpace(string(why)))
 	}
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -108,10 +108,10 @@ func fetch(ctx context.Context, url, sum, file string) (err error) {
 	}()
 	h := sha256.New()
 	if _, err := io.Copy(io.MultiWriter(f, h), resp.Body); err != nil {
-		return fmt.Errorf("fetching it: %w", err)
+		return fmt.Errorf("downloading it: %w", err)
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); got != sum {
-		return fmt.Errorf("what came is not what the image names: its SHA-256 is %s, and %s was expected", got, sum)
+		return fmt.Errorf("the download does not match the image: its SHA-256 is %s, want %s", got, sum)
 	}
 	return f.Sync()
 }
@@ -135,8 +135,8 @@ func clearDir(dir string) error {
 	return err
 }
 
-// kept is what outlives a root: directories of zones/var, and where they are
-// seen in every root of this machine.
+// persistentDirs lists the directories of zones/var that are shared by all roots, and
+// where each is mounted.
 var kept = []struct {
 	name, at string
 	mode     os.FileMode
@@ -148,14 +148,14 @@ var kept = []struct {
 	{"srv", "srv", 0o755},
 }
 
-// EnterRoot mounts a root where SwitchRoot finds it, with what outlives it and
-// with what this boot was told. Root's password is what the boot server gives
-// to this boot; empty leaves the one that is there.
+// EnterRoot mounts a root for SwitchRoot, together with the persistent directories and
+// this boot's configuration. password is the hash of the root password from the booter;
+// if empty, the existing one is kept.
 func (m *Machine) EnterRoot(dir string, args agent.Args, password string, say func(string)) error {
 	if err := os.MkdirAll(sysroot, 0o755); err != nil {
 		return err
 	}
-	for unix.Unmount(sysroot, unix.MNT_DETACH) == nil { // of an attempt that failed
+	for unix.Unmount(sysroot, unix.MNT_DETACH) == nil { // left by a failed attempt
 	}
 	if err := unix.Mount(dir, sysroot, "", unix.MS_BIND, ""); err != nil {
 		return fmt.Errorf("mounting it: %w", err)
@@ -163,7 +163,7 @@ func (m *Machine) EnterRoot(dir string, args agent.Args, password string, say fu
 	for _, k := range kept {
 		from, to := filepath.Join(m.varDir(), k.name), filepath.Join(sysroot, k.at)
 		if err := m.bind(from, to, k.mode); err != nil {
-			say(fmt.Sprintf("/%s will not outlive this root: %v", k.at, err))
+			say(fmt.Sprintf("/%s will not persist across images: %v", k.at, err))
 		}
 	}
 	return m.furnish(sysroot, args, password)
@@ -177,12 +177,12 @@ func (m *Machine) bind(from, to string, mode os.FileMode) error {
 		return err
 	}
 	if st, err := os.Lstat(to); err != nil || !st.IsDir() {
-		return fmt.Errorf("it is no directory: %v", err)
+		return fmt.Errorf("not a directory: %v", err)
 	}
 	return unix.Mount(from, to, "", unix.MS_BIND, "")
 }
 
-// furnish writes into a root what it must know of the machine and of this boot.
+// configureRoot writes the machine's identity and this boot's settings into a root.
 func (m *Machine) furnish(root string, args agent.Args, password string) error {
 	id, err := m.machineID()
 	if err != nil {
@@ -210,7 +210,7 @@ func (m *Machine) furnish(root string, args agent.Args, password string) error {
 	return ensure(filepath.Join(filepath.Dir(m.Run), "systemd/network/10-boot.network"), networkFile(args), 0o644)
 }
 
-// ensure writes a file unless it is so already.
+// writeIfChanged writes a file unless it already has this content.
 func ensure(name, text string, mode os.FileMode) error {
 	if old, err := os.ReadFile(name); err == nil && string(old) == text {
 		return nil
@@ -221,8 +221,8 @@ func ensure(name, text string, mode os.FileMode) error {
 	return atomicfile.Replace(name, []byte(text), mode)
 }
 
-// machineID is this machine's as systemd wants it (machine-id(5)): drawn once,
-// and the same in all of its roots.
+// machineID returns the machine-id(5) for systemd. It is generated once and shared by
+// all roots.
 func (m *Machine) machineID() (string, error) {
 	file := filepath.Join(m.varDir(), "machine-id")
 	old, err := os.ReadFile(file)
@@ -233,12 +233,13 @@ func (m *Machine) machineID() (string, error) {
 	if _, err := rand.Read(b); err != nil {
 		return "", err
 	}
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80 // a UUID of version 4
+	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80 // version 4 UUID
 	id := hex.EncodeToString(b)
 	return id, atomicfile.Replace(file, []byte(id+"\n"), 0o444)
 }
 
-// ours is the first line of what is written at every start.
+// generatedHeader is the first line of the files written at every boot. Existing files
+// are recognized by it, so it must not change.
 const ours = "# Written by muster-host at every start, from what the boot server says.\n"
 
 func resolvConf(servers []netip.Addr) string {
@@ -249,11 +250,11 @@ func resolvConf(servers []netip.Addr) string {
 	return text
 }
 
-// networkFile tells systemd-networkd what the network card has already
-// (systemd.network(5)), so that it keeps it; and renews it, when it is a lease,
-// under the identifier that the boot firmware used.
+// networkFile returns a systemd.network(5) file that keeps the NIC's current
+// configuration. A leased address is renewed with the client identifier that the boot
+// firmware used.
 func networkFile(args agent.Args) string {
-	text := ours + "# Files in /etc/systemd/network go before it.\n[Match]\nMACAddress=" + args.MAC + "\nType=ether\n\n[Network]\n"
+	text := ours + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=" + args.MAC + "\nType=ether\n\n[Network]\n"
 	if args.Leased {
 		return text + "DHCP=ipv4\nKeepConfiguration=dhcp\n\n[DHCPv4]\nClientIdentifier=mac\n"
 	}
@@ -267,9 +268,9 @@ func networkFile(args agent.Args) string {
 	return text
 }
 
-// SwitchRoot makes the root that EnterRoot has mounted the machine's, and its
-// init the first process: this one. It returns only when it cannot, and then
-// nothing but a restart helps.
+// SwitchRoot switches to the root that EnterRoot mounted, and executes its init in
+// place of this process, PID 1. It returns only on failure, after which the machine
+// must be rebooted.
 func SwitchRoot() error {
 	moved, err := poolMounts("/proc/self/mountinfo")
 	if err != nil {
@@ -303,8 +304,8 @@ func SwitchRoot() error {
 	return fmt.Errorf("starting the root's /sbin/init: %w", unix.Exec("/sbin/init", []string{"/sbin/init"}, []string{"PATH=" + Path, "TERM=linux"}))
 }
 
-// poolMounts lists where file systems of the pool are mounted, without those
-// that others bring along.
+// poolMounts returns the mount points of the pool's file systems, omitting those nested
+// under another.
 func poolMounts(mountinfo string) ([]string, error) {
 	text, err := os.ReadFile(mountinfo)
 	if err != nil {
@@ -323,15 +324,15 @@ func poolMounts(mountinfo string) ([]string, error) {
 	return all, nil
 }
 
-// freeInitrd gives back the memory of the initrd: everything on its file
-// system, and nothing on those that are mounted there.
+// freeInitrd frees the initrd's memory by deleting its files. It does not cross into
+// other mounts.
 func freeInitrd() error {
 	var st unix.Statfs_t
 	if err := unix.Statfs("/", &st); err != nil {
 		return err
 	}
 	if st.Type != unix.RAMFS_MAGIC && st.Type != unix.TMPFS_MAGIC {
-		return errors.New("the root file system is no initrd")
+		return errors.New("the root file system is not an initrd")
 	}
 	var here unix.Stat_t
 	if err := unix.Lstat("/", &here); err != nil {
@@ -352,6 +353,6 @@ func freeBelow(dir string, dev uint64) {
 		if e.IsDir() {
 			freeBelow(path, dev)
 		}
-		os.Remove(path) // a directory in which something is mounted stays
+		os.Remove(path) // fails for directories that contain a mount
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// packed makes a root file system of entries, as an image carries it.
+// packRoot builds a root file system archive from entries, in the format of an image.
 func packed(t *testing.T, entries ...tar.Header) (content []byte, sum string) {
 	t.Helper()
 	var b bytes.Buffer
@@ -66,8 +66,8 @@ func linkEntry(kind byte, name, to string) tar.Header {
 	return tar.Header{Typeflag: kind, Name: name, Linkname: to, Mode: 0o777, Uid: os.Getuid(), Gid: os.Getgid()}
 }
 
-// rootMachine has an open pool in a directory; the file system for the root is
-// a directory there, too.
+// rootMachine returns a machine whose open pool and root file system are plain
+// directories.
 func rootMachine(t *testing.T, sum string) (*Machine, agent.Pool) {
 	t.Helper()
 	dir := t.TempDir()
@@ -80,8 +80,8 @@ func rootMachine(t *testing.T, sum string) (*Machine, agent.Pool) {
 	return m, agent.Pool{Kind: api.Btrfs, Name: api.PoolName}
 }
 
-// A root is fetched once. What a power cut leaves of it, at any point, is not
-// taken for a root, and what comes with another hash never becomes one.
+// A root is downloaded once. Neither the leftovers of a power loss nor a download with
+// the wrong hash is ever used as a root.
 func TestOpenRoot(t *testing.T) {
 	content, sum := packed(t, dirEntry("etc"), fileEntry("etc/hello", "hello\n", 0o644))
 	asked, answer := 0, func(w http.ResponseWriter) { w.Write(content) }
@@ -95,7 +95,7 @@ func TestOpenRoot(t *testing.T) {
 	open := func() error {
 		got, err := m.OpenRoot(t.Context(), p, s.URL, sum, func(string) {})
 		if err == nil && got != dir {
-			t.Errorf("it is in %s", got)
+			t.Errorf("OpenRoot returned %s", got)
 		}
 		return err
 	}
@@ -105,17 +105,17 @@ func TestOpenRoot(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if _, err := os.Stat(part); err == nil {
-			t.Errorf("%s: something is kept of it", what)
+			t.Errorf("%s: the partial download was kept", what)
 		}
 		if _, err := os.Stat(filepath.Join(dir, rootMark)); err == nil {
-			t.Errorf("%s: it counts as whole", what)
+			t.Errorf("%s: the root is marked complete", what)
 		}
 	}
 	full := answer
 	answer = func(w http.ResponseWriter) { http.Error(w, "not assigned to this machine", http.StatusNotFound) }
 	fails("refused", "404 Not Found: not assigned to this machine")
 	answer = func(w http.ResponseWriter) { w.Write(content[:len(content)-1]) }
-	fails("cut short", "what came is not what the image names")
+	fails("interrupted", "the download does not match the image")
 	answer = func(w http.ResponseWriter) {
 		w.Header().Set("Content-Length", "1000000")
 		w.Write(content)
@@ -144,12 +144,12 @@ func TestOpenRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := open(); err != nil || asked != before {
-		t.Errorf("the second time: %v, asked %d times", err, asked-before)
+		t.Errorf("second open: %v, %d downloads", err, asked-before)
 	}
 	if b, _ := os.ReadFile(filepath.Join(dir, "etc/hello")); string(b) != "changed here" {
-		t.Errorf("what was changed in it did not stay: %q", b)
+		t.Errorf("a local change was lost: %q", b)
 	}
-	// Cut after it was fetched, before it was unpacked.
+	// Interrupted between download and unpacking.
 	if err := os.Remove(filepath.Join(dir, rootMark)); err != nil {
 		t.Fatal(err)
 	}
@@ -157,7 +157,7 @@ func TestOpenRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := open(); err != nil || asked != before {
-		t.Errorf("with what was fetched before: %v, asked %d times", err, asked-before)
+		t.Errorf("with a finished download: %v, %d downloads", err, asked-before)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestUnpack(t *testing.T) {
 	}
 }
 
-// Whatever an archive says, nothing outside of the directory is touched.
+// No archive can write outside the directory.
 func TestUnpackStaysInside(t *testing.T) {
 	out := t.TempDir()
 	for name, entries := range map[string][]tar.Header{
@@ -209,7 +209,7 @@ func TestUnpackStaysInside(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := unpack(file, dir); err == nil {
-			t.Errorf("%s: it was taken", name)
+			t.Errorf("%s: unpack succeeded", name)
 		}
 		os.RemoveAll(dir)
 		if left, _ := os.ReadDir(out); len(left) > 0 {
@@ -244,9 +244,9 @@ func TestFurnish(t *testing.T) {
 		}
 	}
 	if len(ids) != 66 || ids[:33] != ids[33:] {
-		t.Errorf("the machine's id is not one and the same: %q", ids)
+		t.Errorf("the roots have different machine IDs: %q", ids)
 	}
-	want := ours + "# Files in /etc/systemd/network go before it.\n[Match]\nMACAddress=52:54:00:00:00:01\nType=ether\n\n[Network]\n" +
+	want := ours + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=52:54:00:00:00:01\nType=ether\n\n[Network]\n" +
 		"Address=10.77.0.101/24\nKeepConfiguration=static\nGateway=10.77.0.254\nDNS=9.9.9.9\n"
 	network := filepath.Join(m.Root, "run/systemd/network/10-boot.network")
 	if got := read(network); got != want {
@@ -262,10 +262,10 @@ func TestFurnish(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := read(filepath.Join(dir, "etc/shadow")); got != "root:$6$s$h:19000::::::\n" {
-		t.Errorf("without news of its password: %q", got)
+		t.Errorf("without a new password: %q", got)
 	}
 	if got := read(filepath.Join(dir, "etc/resolv.conf")); got != "nameserver 1.1.1.1\n" {
-		t.Errorf("a resolv.conf of somebody's: %q", got)
+		t.Errorf("a hand-written resolv.conf: %q", got)
 	}
 	if got := read(network); !strings.HasSuffix(got, "\nDHCP=ipv4\nKeepConfiguration=dhcp\n\n[DHCPv4]\nClientIdentifier=mac\n") || strings.Contains(got, "Address=10.") {
 		t.Errorf("a lease: %s", got)

@@ -15,35 +15,35 @@ import (
 )
 
 const (
-	// callWithin is the time for one question to systemd.
+	// callTimeout is the time limit for one call to systemd.
 	callWithin = 30 * time.Second
-	// jobWithin is the time for a unit to start or stop; most units have a
-	// shorter one of their own, and then systemd says so.
+	// jobTimeout is the time limit for starting or stopping a unit. Most units have a
+	// shorter timeout of their own, which systemd reports.
 	jobWithin = 10 * time.Minute
-	// settle is how long a unit is watched after it has started: many a program
-	// finds out only then that it cannot work.
+	// serviceSettle is how long a unit is watched after it starts, since many programs
+	// fail right after starting.
 	settle = 500 * time.Millisecond
 )
 
-// services is the hand for services: systemd, over its private socket, which
-// needs no message bus.
+// serviceDriver manages services through systemd's private socket, which needs no
+// message bus.
 type services struct{ bus *dbus.Conn }
 
 func newServices() *services { return &services{} }
 
-// connect is a connection to systemd that works: an upgrade of systemd ends
-// the one before.
+// connect returns a working connection to systemd. It reconnects if needed, as after an
+// upgrade of systemd.
 func (s *services) connect() (*dbus.Conn, error) {
 	if s.bus != nil && s.bus.Connected() {
 		return s.bus, nil
 	}
 	s.close()
 	if _, err := os.Stat("/run/systemd/system"); err != nil {
-		return nil, errors.New("this machine was not started by systemd, and the host knows no other service manager")
+		return nil, errors.New("this machine was not started by systemd, the only supported service manager")
 	}
 	bus, err := dbus.NewSystemdConnectionContext(context.Background())
 	if err != nil {
-		return nil, fmt.Errorf("systemd does not answer at /run/systemd/private: %w", err)
+		return nil, fmt.Errorf("cannot connect to systemd at /run/systemd/private: %w", err)
 	}
 	s.bus = bus
 	return bus, nil
@@ -56,21 +56,21 @@ func (s *services) close() {
 	}
 }
 
-// A unit is what systemd knows of one.
+// A unit holds the properties that systemd reports for a unit.
 type unit struct {
 	load, loadError      string
 	active, sub          string
-	file                 string // its unit file's state: enabled, static, …
+	file                 string // unit file state: enabled, static, …
 	wanted, stale        bool
 	serviceType, result  string
 	exitCode, exitStatus int32
-	unmet                string // the condition for which systemd passed over its last start
+	unmet                string // the failed condition that made systemd skip the last start
 }
 
 // exitedCode is CLD_EXITED: the status is an exit status, not a signal.
 const exitedCode = 1
 
-// look reads a unit; nil when there is none.
+// readUnit returns a unit's properties, or nil if it does not exist.
 func (s *services) look(name string) (*unit, error) {
 	bus, err := s.connect()
 	if err != nil {
@@ -80,7 +80,7 @@ func (s *services) look(name string) (*unit, error) {
 	defer cancel()
 	all, err := bus.GetAllPropertiesContext(ctx, name)
 	if err != nil {
-		return nil, fmt.Errorf("systemd does not say how %s is: %w", name, err)
+		return nil, fmt.Errorf("cannot get the state of %s from systemd: %w", name, err)
 	}
 	u := &unit{}
 	for key, to := range map[string]*string{"LoadState": &u.load, "ActiveState": &u.active, "SubState": &u.sub, "UnitFileState": &u.file, "Result": &u.result, "Type": &u.serviceType} {
@@ -105,8 +105,8 @@ func (s *services) look(name string) (*unit, error) {
 	return u, nil
 }
 
-// unmet is the first condition that does not hold, as its unit file has it. Of
-// each, systemd tells its name, two signs, what it asks for, and how it went.
+// firstUnmetCondition returns the first failed condition, in unit file syntax. systemd
+// reports each condition as a name, two flags, a parameter and a result.
 func unmet(conditions any) string {
 	all, _ := conditions.([][]any)
 	for _, c := range all {
@@ -123,15 +123,15 @@ func unmet(conditions any) string {
 	return "a condition in its unit file"
 }
 
-// enabled tells whether it starts with the machine. A script of old times has
-// no unit file that says so; what wants it does.
+// isEnabled reports whether the unit starts at boot. A unit generated from a SysV
+// script has no enablement state, and counts as enabled if another unit wants it.
 func (u *unit) enabled() bool { return u.file == "enabled" || u.file == "generated" && u.wanted }
 
 func (u *unit) running() bool {
 	return u.active == "active" || u.active == "reloading" || u.active == "refreshing"
 }
 
-// read tells whether a service starts with the machine, and whether it runs.
+// read returns whether a service is enabled and running.
 func (s *services) read(name string) (resource.State, error) {
 	u, err := s.look(name)
 	if u == nil || err != nil {
@@ -140,18 +140,17 @@ func (s *services) read(name string) (resource.State, error) {
 	return resource.State{resource.FieldEnabled: resource.YesNo(u.enabled()), resource.FieldRunning: resource.YesNo(u.running())}, nil
 }
 
-// put makes a service as declared.
+// put makes a service match its declaration.
 func (s *services) put(r *resource.Service) error {
 	return s.set(r.Name, r.Enabled == nil || *r.Enabled, r.Running == nil || *r.Running)
 }
 
-// restore makes an adopted service as it was found.
+// restore returns an adopted service to its original state.
 func (s *services) restore(name string, found resource.State) error {
 	return s.set(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
 }
 
-// stop ends a service and keeps it from starting with the machine. Its unit
-// file stays.
+// stop stops and disables a service. It keeps the unit file.
 func (s *services) stop(name string) error {
 	u, err := s.look(name)
 	if u == nil || err != nil {
@@ -160,7 +159,7 @@ func (s *services) stop(name string) error {
 	return s.set(name, false, false)
 }
 
-// halt ends a service that starts with the machine all the same.
+// halt stops a service without disabling it.
 func (s *services) halt(name string) error {
 	u, err := s.look(name)
 	if u == nil || err != nil {
@@ -193,8 +192,8 @@ func (s *services) set(name string, enabled, running bool) error {
 	return nil
 }
 
-// fresh is a unit as its file says now: systemd is told to read all of them
-// anew when this one has changed, or is not known yet.
+// readFreshUnit returns a unit as currently defined on disk. It reloads systemd if the
+// unit's file has changed or the unit is unknown.
 func (s *services) fresh(name string) (*unit, error) {
 	u, err := s.look(name)
 	if err != nil || u != nil && !u.stale {
@@ -204,7 +203,7 @@ func (s *services) fresh(name string) (*unit, error) {
 		return nil, err
 	}
 	if u, err = s.look(name); err == nil && u == nil {
-		err = fmt.Errorf("this machine has no unit %s; the package that brings it, or its unit file, must be declared before it", name)
+		err = fmt.Errorf("this machine has no unit %s; declare its package or unit file before the service", name)
 	}
 	return u, err
 }
@@ -217,25 +216,25 @@ func (s *services) reload() error {
 	ctx, cancel := context.WithTimeout(context.Background(), callWithin)
 	defer cancel()
 	if err := bus.ReloadContext(ctx); err != nil {
-		return fmt.Errorf("systemd cannot read its unit files anew: %w", err)
+		return fmt.Errorf("cannot reload systemd's unit files: %w", err)
 	}
 	return nil
 }
 
-// usable tells why a unit cannot run at all.
+// checkUsable returns an error if the unit cannot be started at all.
 func (u *unit) usable(name string) error {
 	switch u.load {
 	case "loaded":
 		return nil
 	case "masked":
-		return fmt.Errorf("%s is masked: somebody has forbidden it to start, and the host does not overrule that; systemctl unmask %s does", name, name)
+		return fmt.Errorf("%s is masked, and the agent does not override that; run systemctl unmask %s", name, name)
 	}
 	return fmt.Errorf("systemd cannot use the unit file of %s (%s): %s", name, u.load, u.loadError)
 }
 
-// enable makes a service start with the machine, or not.
+// setEnabled enables or disables a service at boot.
 func (s *services) enable(name string, yes bool, u *unit) error {
-	if u.file == "generated" { // a script of old times, which systemctl alone can do
+	if u.file == "generated" { // a SysV script, which only systemctl can enable
 		word := map[bool]string{true: "enable", false: "disable"}[yes]
 		out, err := runBounded([]string{"systemctl", "--no-ask-password", word, name}, callWithin, nil)
 		return withOutput(err, out)
@@ -244,21 +243,21 @@ func (s *services) enable(name string, yes bool, u *unit) error {
 	defer cancel()
 	if !yes {
 		if _, err := s.bus.DisableUnitFilesContext(ctx, []string{name}, false); err != nil {
-			return fmt.Errorf("%s cannot be disabled: %w", name, err)
+			return fmt.Errorf("cannot disable %s: %w", name, err)
 		}
 		return s.reload()
 	}
 	may, _, err := s.bus.EnableUnitFilesContext(ctx, []string{name}, false, false)
 	if err != nil {
-		return fmt.Errorf("%s cannot be enabled: %w", name, err)
+		return fmt.Errorf("cannot enable %s: %w", name, err)
 	}
 	if !may && u.file != "indirect" {
-		return fmt.Errorf("%s cannot be enabled: its unit file has no [Install] section, so that it starts only when another unit wants it; declare \"enabled\": false, or the unit that wants it", name)
+		return fmt.Errorf("cannot enable %s: its unit file has no [Install] section, so it starts only when another unit wants it; declare \"enabled\": false, or declare the unit that wants it", name)
 	}
 	return s.reload()
 }
 
-// restart starts a service anew, as its unit file says now.
+// restart restarts a service with its current unit file.
 func (s *services) restart(name string) error {
 	u, err := s.fresh(name)
 	if err == nil {
@@ -270,19 +269,19 @@ func (s *services) restart(name string) error {
 	return s.job(name, "restart", s.bus.RestartUnitContext)
 }
 
-// job has systemd do one thing with a unit, and waits for how it ends.
+// runJob runs one systemd job on a unit and waits for the result.
 func (s *services) job(name, what string, call func(context.Context, string, string, chan<- string) (int, error)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), jobWithin)
 	defer cancel()
 	ended := make(chan string, 1)
 	if _, err := call(ctx, name, "replace", ended); err != nil {
-		return fmt.Errorf("systemd does not %s %s: %w", what, name, err)
+		return fmt.Errorf("systemd cannot %s %s: %w", what, name, err)
 	}
 	result := ""
 	select {
 	case result = <-ended:
 	case <-ctx.Done():
-		return fmt.Errorf("%s: systemd has not ended the %s within %v; see systemctl list-jobs", name, what, jobWithin)
+		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, what, jobWithin)
 	}
 	if what == "stop" && result == "done" {
 		return nil
@@ -292,15 +291,15 @@ func (s *services) job(name, what string, call func(context.Context, string, str
 	case err != nil:
 		return err
 	case u == nil:
-		return fmt.Errorf("%s is gone after its %s", name, what)
+		return fmt.Errorf("%s disappeared after its %s", name, what)
 	case result == "done" && u.running():
 		return nil
 	}
 	return u.why(name, what, result)
 }
 
-// settled is a unit a moment after its job: as soon as it is not running, or
-// still running when that moment is over.
+// awaitSettled watches a unit after a job. It returns as soon as the unit stops
+// running, or after serviceSettle.
 func (s *services) settled(name, result string) (u *unit, err error) {
 	for until := time.Now().Add(settle); ; time.Sleep(settle / 10) {
 		u, err = s.look(name)
@@ -308,36 +307,36 @@ func (s *services) settled(name, result string) (u *unit, err error) {
 			return u, err
 		}
 		if !slices.Contains([]string{"simple", "exec", "idle"}, u.serviceType) {
-			return u, nil // it has said itself that it is up
+			return u, nil // the service has signaled readiness itself
 		}
 	}
 }
 
-// reasons are what the results of a service mean.
+// resultReasons explains systemd's service results.
 var reasons = map[string]string{
-	"exit-code": "its program failed", "signal": "its program was ended by a signal", "core-dump": "its program crashed",
-	"timeout": "it did not come up in its time", "watchdog": "it stopped answering its watchdog", "oom-kill": "the machine's memory ran out",
-	"start-limit-hit": "it failed too often in a short time, and systemd rests; systemctl reset-failed lets it try again",
-	"resources":       "systemd could not prepare it", "protocol": "it did not say that it was up", "condition": "a condition in its unit file does not hold",
+	"exit-code": "its program failed", "signal": "its program was killed by a signal", "core-dump": "its program crashed",
+	"timeout": "it timed out", "watchdog": "it stopped answering its watchdog", "oom-kill": "the machine ran out of memory",
+	"start-limit-hit": "it failed too often in a short time; run systemctl reset-failed to allow another start",
+	"resources":       "systemd could not set up its resources", "protocol": "it did not signal readiness", "condition": "a condition in its unit file is not met",
 }
 
-// why explains a unit that is not as it should be after a job.
+// jobError explains why a unit is not in the expected state after a job.
 func (u *unit) why(name, what, result string) error {
 	b := &strings.Builder{}
 	fmt.Fprintf(b, "%s: the %s", name, what)
 	switch {
 	case result == "dependency":
-		b.WriteString(" failed, because a unit that it needs did not start")
+		b.WriteString(" failed because a unit that it needs did not start")
 	case result == "skipped":
-		b.WriteString(" was skipped: a condition in its unit file does not hold")
+		b.WriteString(" was skipped: a condition in its unit file is not met")
 	case result == "done" && u.active == "inactive" && u.unmet != "":
-		fmt.Fprintf(b, " was passed over by systemd, because %s does not hold on this machine", u.unmet)
+		fmt.Fprintf(b, " was skipped because %s is not met on this machine", u.unmet)
 	case result == "done" && u.active == "inactive" && u.serviceType == "oneshot":
-		b.WriteString(" went well, but it is a program that ends (Type=oneshot without RemainAfterExit), and so it never runs; declare \"running\": false, or its timer")
+		b.WriteString(" succeeded, but the unit never stays running (Type=oneshot without RemainAfterExit); declare \"running\": false, or declare its timer")
 	case result == "done" && u.active == "inactive":
-		b.WriteString(" went well, and then its program ended by itself")
+		b.WriteString(" succeeded, but then its program exited")
 	case result == "canceled":
-		b.WriteString(" was called off by somebody else")
+		b.WriteString(" was canceled by another process")
 	default:
 		b.WriteString(" failed")
 		if reason := reasons[u.result]; reason != "" {
@@ -349,6 +348,6 @@ func (u *unit) why(name, what, result string) error {
 			fmt.Fprintf(b, " (signal %d)", u.exitStatus)
 		}
 	}
-	fmt.Fprintf(b, "; it is %s (%s) now. See journalctl -u %s", u.active, u.sub, name)
+	fmt.Fprintf(b, "; the unit is now %s (%s). See journalctl -u %s", u.active, u.sub, name)
 	return errors.New(b.String())
 }

@@ -26,7 +26,7 @@ func TestNotSystemd(t *testing.T) {
 	}
 }
 
-// systemdRoot is a Debian with systemd in a directory, made once.
+// systemdRoot returns a cached Debian root directory with systemd.
 func systemdRoot(t *testing.T) string {
 	t.Helper()
 	cache := os.Getenv("MUSTER_LAB_CACHE")
@@ -45,7 +45,7 @@ func systemdRoot(t *testing.T) string {
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	made := filepath.Join(cache, fmt.Sprint("debian-systemd.", os.Getpid())) // another package's tests may make the same one now
+	made := filepath.Join(cache, fmt.Sprint("debian-systemd.", os.Getpid())) // another package's tests may be building it concurrently
 	defer os.RemoveAll(made)
 	out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include=systemd-sysv,dbus", "bookworm", made).CombinedOutput()
 	if err != nil {
@@ -57,7 +57,7 @@ func systemdRoot(t *testing.T) string {
 	return root
 }
 
-// This test starts a Debian with systemd in a container, and itself in there.
+// This test boots Debian with systemd in a container and reruns the test binary inside.
 func TestServicesForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("starts a system in a container: set MUSTER_LAB=1 to run it")
@@ -137,7 +137,7 @@ func declare(t *testing.T, s *services, name string, enabled, running bool) {
 
 func serviceLife(t *testing.T, s *services) {
 	if is, err := s.read("a.service"); is != nil || err != nil {
-		t.Errorf("there is no such unit: %v, %v", is, err)
+		t.Errorf("a missing unit reads as %v, %v", is, err)
 	}
 	writeUnit(t, "a.service", "[Service]\nExecStart="+trap+wish)
 	serviceIs(t, s, "a.service", "no", "no")
@@ -175,7 +175,7 @@ func pidOf(t *testing.T, s *services) uint32 {
 	return pid
 }
 
-// systemd reads a unit's file again only when it is told to.
+// systemd rereads a unit file only on reload.
 func changedUnit(t *testing.T, s *services) {
 	writeUnit(t, "b.service", "[Service]\nEnvironment=WHICH=one\nExecStart=/bin/sh -c 'echo $WHICH >/run/which; exec sleep 1000'"+wish)
 	declare(t, s, "b.service", true, true)
@@ -184,7 +184,7 @@ func changedUnit(t *testing.T, s *services) {
 		t.Error(err)
 	}
 	if b, _ := os.ReadFile("/run/which"); string(b) != "two\n" {
-		t.Errorf("it runs as its file was before: %s", b)
+		t.Errorf("the service runs with its old unit file: %s", b)
 	}
 	declare(t, s, "b.service", false, false)
 	if err := os.Remove("/etc/systemd/system/b.service"); err != nil {
@@ -207,10 +207,10 @@ func refusedUnits(t *testing.T, s *services) {
 		writeUnit(t, name, text)
 	}
 	for name, words := range map[string]string{
-		"exits.service": "its program failed (exit status 3)", "notify.service": "it did not come up in its time", "absent.service": "exit status 203",
+		"exits.service": "its program failed (exit status 3)", "notify.service": "it timed out", "absent.service": "exit status 203",
 		"once.service": "declare \"running\": false", "static.service": "has no [Install] section", "needs.service": "a unit that it needs did not start",
-		"masked.service": "systemctl unmask masked.service", "bad.service": "cannot use the unit file", "killed.service": "ended by a signal (signal 9)",
-		"passed-over.service": "the start was passed over by systemd, because ConditionPathExists=!/etc does not hold", "nowhere.service": "this machine has no unit nowhere.service",
+		"masked.service": "systemctl unmask masked.service", "bad.service": "cannot use the unit file", "killed.service": "killed by a signal (signal 9)",
+		"passed-over.service": "the start was skipped because ConditionPathExists=!/etc is not met", "nowhere.service": "this machine has no unit nowhere.service",
 	} {
 		err := s.put(&resource.Service{Name: name})
 		if err == nil || !strings.Contains(err.Error(), words) {

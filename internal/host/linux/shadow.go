@@ -12,19 +12,19 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// NoPassword is in place of a hash where no password is right.
+// NoPassword is the hash that matches no password.
 const NoPassword = "*"
 
-// SetRootPassword puts a crypt(3) hash into the shadow file below etc, in place
-// of root's own and of nobody else's. The file's owner, group and mode stay.
+// SetRootPassword sets root's crypt(3) hash in the shadow file under etc. It leaves
+// other accounts alone and keeps the file's owner, group and mode.
 func SetRootPassword(etc, hash string) error {
 	if hash == "" || strings.ContainsAny(hash, ": \t\r\n") {
-		return errors.New("this is no crypt(3) hash")
+		return errors.New("not a valid crypt(3) hash")
 	}
 	name := filepath.Join(etc, "shadow")
 	old, err := os.ReadFile(name)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("the shadow file cannot be read: %w", err)
+		return fmt.Errorf("cannot read the shadow file: %w", err)
 	}
 	lines, found := []string{}, false
 	for _, l := range strings.Split(strings.TrimSuffix(string(old), "\n"), "\n") {
@@ -45,13 +45,13 @@ func SetRootPassword(etc, hash string) error {
 		return nil
 	}
 	if err := replaceLike(name, []byte(text), 0o600); err != nil {
-		return fmt.Errorf("the shadow file cannot be written: %w", err)
+		return fmt.Errorf("cannot write the shadow file: %w", err)
 	}
 	return nil
 }
 
-// replaceLike replaces a file by one with the same owner, group and mode, but
-// none that everybody can read, or by root's with this mode where there was none.
+// replaceLike replaces a file, keeping its owner, group and mode but removing world
+// access. A new file is owned by root and has the given mode.
 func replaceLike(name string, content []byte, mode fs.FileMode) error {
 	owner, group := 0, 0
 	if st, err := os.Lstat(name); err == nil && st.Mode().IsRegular() {

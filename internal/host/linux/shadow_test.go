@@ -11,7 +11,7 @@ func TestSetRootPassword(t *testing.T) {
 		"root's is replaced":   {"daemon:*:1:0:9:7:::\nroot:!:19000:0:99999:7:::\nx:y\n", "daemon:*:1:0:9:7:::\nroot:$6$s$h:19000:0:99999:7:::\nx:y\n"},
 		"there is no root":     {"daemon:*:1:0:9:7:::\n", "root:$6$s$h:19000:0:99999:7:::\ndaemon:*:1:0:9:7:::\n"},
 		"there is no file":     {"", "root:$6$s$h:19000:0:99999:7:::\n"},
-		"not one who is alike": {"rooty:!:1\n", "root:$6$s$h:19000:0:99999:7:::\nrooty:!:1\n"},
+		"similar account name": {"rooty:!:1\n", "root:$6$s$h:19000:0:99999:7:::\nrooty:!:1\n"},
 	} {
 		dir := t.TempDir()
 		file, mode := filepath.Join(dir, "shadow"), os.FileMode(0o600)
@@ -35,7 +35,7 @@ func TestSetRootPassword(t *testing.T) {
 	}
 	for _, bad := range []string{"", "a:b", "a\nb"} {
 		if SetRootPassword(t.TempDir(), bad) == nil {
-			t.Errorf("%q is taken", bad)
+			t.Errorf("%q was accepted", bad)
 		}
 	}
 }

@@ -2,8 +2,8 @@ package linux
 
 import "golang.org/x/sys/unix"
 
-// RootMiB is the size of the file system that the root is on; 0 in an initrd,
-// which keeps nothing.
+// RootMiB returns the size of the root file system, or 0 in an initrd, which is not
+// persistent.
 func RootMiB() int64 {
 	var st unix.Statfs_t
 	if unix.Statfs("/", &st) != nil || st.Type == unix.RAMFS_MAGIC || st.Type == unix.TMPFS_MAGIC {

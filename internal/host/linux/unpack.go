@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unpack extracts a tar archive, compressed by zstd, into an empty directory:
-// owners, modes, times and extended attributes included, and nothing outside
-// of it whatever the archive says. Devices are not for it: they are devtmpfs's.
+// unpack extracts a zstd-compressed tar archive into an empty directory, with owners,
+// modes, times and extended attributes. It never writes outside the directory. It
+// rejects device nodes, which devtmpfs provides.
 func unpack(file, dir string) error {
 	f, err := os.Open(file)
 	if err != nil {
@@ -51,7 +51,7 @@ func unpack(file, dir string) error {
 			dirs = append(dirs, h)
 		}
 	}
-	for _, h := range dirs { // which what is in them has changed
+	for _, h := range dirs { // creating their entries changed the times
 		if err := root.Chtimes(h.Name, h.ModTime, h.ModTime); err != nil {
 			return err
 		}
@@ -87,11 +87,11 @@ func (u unpacker) entry(h *tar.Header, body io.Reader) error {
 	case tar.TypeLink:
 		return u.Link(filepath.Clean(strings.TrimPrefix(h.Linkname, "./")), h.Name)
 	}
-	return fmt.Errorf("the archive holds something of type %q", h.Typeflag)
+	return fmt.Errorf("unsupported archive entry type %q", h.Typeflag)
 }
 
-// file writes one: the owner first, since a change of owner takes away what
-// mode and attributes allow.
+// extractFile writes one file. It sets the owner first, because chown clears setuid
+// bits and capabilities.
 func (u unpacker) file(h *tar.Header, mode os.FileMode, body io.Reader) (err error) {
 	f, err := u.OpenFile(h.Name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -10,13 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxLinks is how many symbolic links a path may go over, as in the kernel.
+// maxLinks is the maximum number of symbolic links in a path, as in the kernel.
 const maxLinks = 40
 
-// openParent opens the directory that a path is in, without going over a
-// symbolic link that somebody else may have put there: root's own links, such
-// as /bin, are followed, those of other accounts, or in directories that others
-// can write to, are not (CWE-59). It returns the last name of the path, too.
+// openParent opens the parent directory of p, and returns it with the last element of
+// p. It follows root's own symbolic links, such as /bin. It does not follow links owned
+// by other accounts or located in directories that others can write to (CWE-59).
 func openParent(p string) (dir int, name string, err error) {
 	parent, name := path.Split(p)
 	dir, err = unix.Openat2(unix.AT_FDCWD, parent, &unix.OpenHow{
@@ -38,7 +37,7 @@ func wrap(op, p string, err error) error {
 	return err
 }
 
-// walk goes down a path name by name.
+// walkPath opens a path one element at a time.
 func walk(p string) (int, error) {
 	links := 0
 	at, err := openRoot()
@@ -92,8 +91,8 @@ func openRoot() (int, error) {
 	return unix.Open("/", unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 }
 
-// trusted reads a link that root, or this account itself, made where nobody
-// else can write.
+// readTrustedLink reads a symbolic link if it is owned by root or the current user and
+// no one else could have replaced it.
 func trusted(dir int, name, full string, st unix.Stat_t) (string, error) {
 	ours := func(uid uint32) bool { return uid == 0 || int(uid) == os.Geteuid() }
 	var d unix.Stat_t
@@ -101,7 +100,7 @@ func trusted(dir int, name, full string, st unix.Stat_t) (string, error) {
 		return "", err
 	}
 	if !ours(st.Uid) || !ours(d.Uid) || d.Mode&0o022 != 0 && d.Mode&unix.S_ISVTX == 0 {
-		return "", fmt.Errorf("%s is a symbolic link that account %d could have put there, and is not followed", full, st.Uid)
+		return "", fmt.Errorf("refusing to follow symbolic link %s, which account %d could have created", full, st.Uid)
 	}
 	b := make([]byte, unix.PathMax)
 	n, err := unix.Readlinkat(dir, name, b)

@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// exclusive fails when the kernel uses a disk, or a partition of it.
+// checkUnused fails if the kernel is using the disk or one of its partitions.
 func exclusive(path string) error {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_EXCL, 0)
 	if err != nil {
@@ -23,14 +23,13 @@ func exclusive(path string) error {
 	return f.Close()
 }
 
-// wipe clears what says that something is on a disk: tables, superblocks and
-// labels of the disk and of its partitions. The data in between stays; erasing
-// it is another operation. What was opened is looked at once more by is: a path
-// may lead to another disk than it did a moment ago.
+// wipeDisk erases the partition tables, superblocks and labels of a disk and its
+// partitions. It does not erase the data in between. verify checks the opened device
+// first, since the path may now refer to another disk.
 func wipe(name string, size int64, is func(*os.File) error) error {
 	f, err := os.OpenFile(name, os.O_RDWR|unix.O_EXCL|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return errors.New("it is in use")
+		return errors.New("the disk is in use")
 	}
 	if err != nil {
 		return err
@@ -44,7 +43,7 @@ func wipe(name string, size int64, is func(*os.File) error) error {
 	if whole.err != nil {
 		return whole.err
 	}
-	for _, g := range append(parts, whole) { // the table last: a cut must not hide the rest
+	for _, g := range append(parts, whole) { // the table goes last, so that an interruption does not hide the remaining partitions
 		if err := clear(f, g); err != nil {
 			return err
 		}
@@ -57,14 +56,14 @@ func wipe(name string, size int64, is func(*os.File) error) error {
 		err = fmt.Errorf("it still contains %s", disklayout.Contains(left[0]))
 	}
 	if len(parts) > 0 {
-		// Let the kernel forget the partitions; a file has none.
+		// Make the kernel drop the partitions. This fails harmlessly on a regular file.
 		unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0)
 	}
 	return err
 }
 
-// still returns a check that an open disk is the one that was planned: what the
-// kernel says now of the device that is open.
+// sameDiskCheck returns a function that verifies, from the kernel's current view, that
+// an open device is the planned disk d.
 func (m *Machine) still(d api.Disk) func(*os.File) error {
 	return func(f *os.File) error {
 		now, err := ReadDisks(m.Sys, m.Proc, m.Dev)
@@ -74,9 +73,9 @@ func (m *Machine) still(d api.Disk) func(*os.File) error {
 		i := slices.IndexFunc(now, func(n api.Disk) bool { return n.Path == d.Path })
 		switch {
 		case i < 0:
-			return errors.New("it is gone")
+			return errors.New("the disk is gone")
 		case d.Identity() == "" || now[i].Identity() != d.Identity() || now[i].Size != d.Size:
-			return fmt.Errorf("this path leads to another disk now: %s, %d bytes", now[i].Describe(), now[i].Size)
+			return fmt.Errorf("this path now leads to another disk: %s, %d bytes", now[i].Describe(), now[i].Size)
 		}
 		var st unix.Stat_t
 		if err := unix.Fstat(int(f.Fd()), &st); err != nil {
@@ -85,13 +84,13 @@ func (m *Machine) still(d api.Disk) func(*os.File) error {
 		name := strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!")
 		number := fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
 		if want := attribute(m.Sys, path.Join("block", name, "dev")); want != "" && want != number {
-			return fmt.Errorf("%s is device %s, and the disk is %s", d.Path, number, want)
+			return fmt.Errorf("%s is device %s, but the disk is %s", d.Path, number, want)
 		}
 		return nil
 	}
 }
 
-// clear writes zeros wherever a superblock may stand.
+// zeroSuperblocks writes zeros at every offset where a superblock may be.
 func clear(f *os.File, g *region) error {
 	const piece = 1 << 20
 	zeros := make([]byte, piece)

@@ -11,8 +11,8 @@ import (
 	"muster.internal/api"
 )
 
-// TestWipeLooksOnceMore: between the comparison with the plan and the first
-// write a path may have come to lead elsewhere. Nothing is written then.
+// A device path may come to refer to another disk between the check against the plan
+// and the first write. Wipe then writes nothing.
 func TestWipeLooksOnceMore(t *testing.T) {
 	const size = 4 << 20
 	for _, c := range []struct {

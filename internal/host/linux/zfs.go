@@ -16,12 +16,12 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// unfinishedMark is on a pool from the moment of its creation, before it has
-// the stamp: a setup that was cut short is told from a stranger's pool by it.
+// unfinishedMark is a property set when the pool is created, before it is stamped. It
+// distinguishes an interrupted setup from a foreign pool.
 const unfinishedMark = "org.muster:server_uuid"
 
-// zfs drives pools with zpool and zfs, whichever implementation they belong to:
-// OpenZFS, or zfs-fuse, which knows fewer options.
+// zfs manages pools with the zpool and zfs tools of OpenZFS or of zfs-fuse, which
+// supports fewer options.
 type zfs struct {
 	m    *Machine
 	fuse bool
@@ -35,8 +35,8 @@ func newZFS(m *Machine) (*zfs, error) {
 	return z, z.startFuse()
 }
 
-// startFuse starts the file system daemon, unless it runs. It outlives this
-// program: pools are its.
+// startFuse starts the zfs-fuse daemon unless it is running. The daemon outlives this
+// program, because it holds the pools.
 func (z *zfs) startFuse() error {
 	if _, err := z.m.run("zpool", "list"); err == nil {
 		return nil
@@ -55,18 +55,18 @@ func (z *zfs) startFuse() error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("starting zfs-fuse: %w", err)
 	}
-	go cmd.Wait() // when it ends before us, it must not stay a zombie
+	go cmd.Wait() // reap the daemon if it exits first
 	for range 100 {
 		if _, err = z.m.run("zpool", "list"); err == nil {
 			return nil
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	return fmt.Errorf("zfs-fuse does not answer: %w", err)
+	return fmt.Errorf("zfs-fuse is not responding: %w", err)
 }
 
-// links makes a directory with nothing in it but the disks, so that zpool
-// opens nothing else.
+// linkDisks creates a directory of links to the pool's disks, so that zpool opens no
+// other devices.
 func (z *zfs) links() (string, error) {
 	dir := filepath.Join(z.m.Run, "disks")
 	if err := os.RemoveAll(dir); err != nil {
@@ -99,8 +99,8 @@ func (z *zfs) imported() (guid string, err error) {
 	return "", err
 }
 
-// bring imports a pool by its guid. look keeps it as it is, where the
-// implementation can: not mounted, and read-only.
+// importPool imports a pool by GUID. With inspect set, the pool is left unmounted and
+// read-only where the implementation supports that.
 func (z *zfs) bring(guid string, look bool) error {
 	dir, err := z.links()
 	if err != nil {
@@ -120,8 +120,8 @@ func (z *zfs) bring(guid string, look bool) error {
 	return err
 }
 
-// stampOf reads the stamp of the imported pool: the property on zones/var, set
-// there and not inherited, or the mark of one that was never finished.
+// readStamp returns the stamp of the imported pool: the property set locally on
+// zones/var or, for an unfinished setup, unfinishedMark.
 func (z *zfs) stampOf() string {
 	for _, at := range [][2]string{{api.StampProperty, api.PoolName + "/var"}, {unfinishedMark, api.PoolName}} {
 		out, err := z.m.run("zfs", "get", "-H", "-o", "value,source", at[0], at[1])
@@ -147,7 +147,7 @@ func (z *zfs) found(disks []api.Disk) ([]agent.Pool, error) {
 		if p.Imported {
 			p.Stamp = z.stampOf()
 		} else if err := z.bring(guid, true); err != nil {
-			z.m.Log.Warn("a pool cannot be looked into: it counts as foreign", "pool", p.Name, "guid", guid, "reason", err)
+			z.m.Log.Warn("cannot inspect pool; treating it as foreign", "pool", p.Name, "guid", guid, "reason", err)
 		} else {
 			p.Stamp = z.stampOf()
 			if _, err := z.m.run("zpool", "export", api.PoolName); err != nil {
@@ -159,7 +159,7 @@ func (z *zfs) found(disks []api.Disk) ([]agent.Pool, error) {
 	return all, nil
 }
 
-// guids lists, each once, the pools by the name of ours.
+// poolGUIDs returns the distinct GUIDs of the pools that have muster's pool name.
 func guids(disks []api.Disk, kind string) []string {
 	var all []string
 	for _, d := range disks {
@@ -172,20 +172,20 @@ func guids(disks []api.Disk, kind string) []string {
 	return all
 }
 
-// fuseCompressions are what zfs-fuse (pool version 23) knows.
+// fuseCompressions lists the algorithms that zfs-fuse (pool version 23) supports.
 var fuseCompressions = []string{"on", "off", "lzjb", "gzip", "zle"}
 
 func (z *zfs) dryRun(p api.SetupPlan) error {
 	if z.fuse && !slices.Contains(fuseCompressions, p.Compression) {
-		return fmt.Errorf("the ZFS of this image (zfs-fuse) has no compression %s; it has %s", p.Compression, strings.Join(fuseCompressions, ", "))
+		return fmt.Errorf("this image's ZFS (zfs-fuse) does not support compression %s; use one of %s", p.Compression, strings.Join(fuseCompressions, ", "))
 	}
-	// With -n nothing is written, and -f lets it look past what Wipe will have
-	// cleared by then: that this is what was approved has been compared.
+	// -n writes nothing. -f ignores the contents that Wipe will erase, which have
+	// already been checked against the approval.
 	_, err := z.m.run("zpool", append([]string{"create", "-n", "-f"}, createArgs(p)...)...)
 	return err
 }
 
-// createArgs are the arguments of zpool create, without its switches.
+// createArgs returns the arguments of zpool create, without -n or -f.
 func createArgs(p api.SetupPlan) []string {
 	args := []string{"-o", "cachefile=none", "-m", "none", "-O", "atime=off", "-O", "compression=" + p.Compression,
 		"-O", unfinishedMark + "=" + p.ServerUUID, api.PoolName}
@@ -217,7 +217,7 @@ func (z *zfs) create(p api.SetupPlan) error {
 			return fmt.Errorf("%s (%s) still contains %s", d.Path, d.Describe(), disklayout.Contains(left[0]))
 		}
 	}
-	if unequal(p) { // zpool wants to be told that this is meant
+	if unequal(p) { // zpool requires -f for disks of unequal size
 		args = append(args, "-f")
 	}
 	_, err := z.m.run("zpool", append(args, createArgs(p)...)...)
@@ -248,7 +248,7 @@ func (z *zfs) stamp(p api.SetupPlan) error {
 	return err
 }
 
-// own imports the pool, unless it is, and looks at its stamp again.
+// importOwnPool imports the pool if needed and verifies its stamp again.
 func (z *zfs) own(p agent.Pool, look bool) error {
 	now, err := z.imported()
 	if err != nil {
@@ -267,7 +267,7 @@ func (z *zfs) own(p agent.Pool, look bool) error {
 	}
 	if s := z.stampOf(); now != p.GUID || !api.SameUUID(s, z.m.UUID) || s == "" {
 		z.m.run("zpool", "export", api.PoolName)
-		return fmt.Errorf("pool '%s' (guid %s) carries the stamp %q", api.PoolName, now, s)
+		return fmt.Errorf("pool '%s' (guid %s) has the unexpected stamp %q", api.PoolName, now, s)
 	}
 	return nil
 }
@@ -306,7 +306,7 @@ func (z *zfs) root(name string) (string, error) {
 	dir, fs := z.m.rootDir(name), api.PoolName+"/"+rootsName+"/"+name
 	if _, err := z.m.run("zfs", "list", "-H", "-o", "name", fs); err != nil {
 		options := []string{"create", "-p", "-o", "canmount=noauto", "-o", "mountpoint=" + dir}
-		if !z.fuse { // the journal gives its readers access by lists
+		if !z.fuse { // journald uses ACLs to grant read access
 			options = append(options, "-o", "acltype=posixacl", "-o", "xattr=sa")
 		}
 		if _, err := z.m.run("zfs", append(options, fs)...); err != nil {
@@ -316,7 +316,7 @@ func (z *zfs) root(name string) (string, error) {
 	return dir, z.mount(fs, dir)
 }
 
-// mount mounts a file system where its property says that it belongs.
+// mount mounts a file system at its configured mount point.
 func (z *zfs) mount(fs, dir string) error {
 	out, err := z.m.run("zfs", "get", "-H", "-o", "value", "mounted", fs)
 	if err != nil || strings.TrimSpace(out) == "yes" {

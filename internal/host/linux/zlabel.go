@@ -8,11 +8,11 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// A ZFS label is 256 KiB; two stand at the start of a device and two at its
-// end, each with the pool's configuration as an XDR name-value list (On-Disk
-// Format, chapter 1).
+// A ZFS label is 256 KiB. A device has two at its start and two at its end, each
+// holding the pool's configuration as an XDR name-value list (On-Disk Format, chapter
+// 1).
 const (
-	zfsLabelSize  = 128 << 10 // what is read of each: the list ends there
+	zfsLabelSize  = 128 << 10 // bytes read from each label; the list ends there
 	zfsListOffset = 16 << 10
 	zfsListMax    = 112 << 10
 )
@@ -26,14 +26,14 @@ func labelPlaces(size int64) []int64 {
 	return []int64{0, label, end - 2*label, end - label}
 }
 
-// States of a pool in a label.
+// Pool states in a label.
 const (
 	zfsDestroyed = 2
 	zfsSpare     = 3
 	zfsCache     = 4
 )
 
-// zfsContent reads a label. A destroyed pool is told from a live one.
+// zfsContent parses a label. It distinguishes a destroyed pool from a live one.
 func zfsContent(b []byte) api.Content {
 	if len(b) < zfsListOffset+4 {
 		return api.Content{}
@@ -67,8 +67,8 @@ const (
 	nvString = 9
 )
 
-// parseNVList reads the few pairs that matter of an XDR name-value list (RFC
-// 4506) and steps over the others by their size.
+// parseNVList reads the relevant pairs of an XDR name-value list (RFC 4506) and skips
+// the others.
 func parseNVList(b []byte) (nvlist, bool) {
 	var l nvlist
 	if len(b) < 12 || b[0] != 1 { // XDR
