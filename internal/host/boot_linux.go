@@ -38,7 +38,7 @@ func initrd() error {
 	for _, f := range failed {
 		say("a kernel module was not loaded: " + f)
 	}
-	if err := linux.Tend([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), say); err != nil {
+	if err := linux.Supervise([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), say); err != nil {
 		return err
 	}
 	return linux.SwitchRoot()

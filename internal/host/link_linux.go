@@ -53,7 +53,7 @@ func node(ctx context.Context, e *env, dir string, c setup.Credential, supervise
 	if l.identity, err = ownIdentity(dir); err != nil {
 		return err
 	}
-	l.monitor = newMonitor(l.boot, e.linux().DisksThere)
+	l.monitor = newMonitor(l.boot, e.linux().DiskPresence)
 	defer l.monitor.run(ctx)()
 	defer func() { l.hangUp(); l.key.Close() }()
 	if next, err := credential.Load(nextFile(dir)); err == nil {

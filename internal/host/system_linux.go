@@ -39,12 +39,12 @@ type onLinux struct{ *linux.Machine }
 // Devices and Disks say which machine this is; Survey only what there is.
 func (m onLinux) Devices() ([]api.Disk, error) {
 	disks, err := linux.ReadDisks(m.Sys, m.Proc, m.Dev)
-	return m.Evident(disks), err
+	return m.ClearSharedIdentities(disks), err
 }
 
 func (m onLinux) Disks() ([]api.Disk, error) {
 	disks, err := m.Machine.Disks()
-	return m.Evident(disks), err
+	return m.ClearSharedIdentities(disks), err
 }
 
 func (m onLinux) Survey() ([]api.Disk, error) { return m.Machine.Disks() }

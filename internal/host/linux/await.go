@@ -13,7 +13,7 @@ import (
 
 // awaitEvents are the inotify events for a file appearing or its directory
 // disappearing.
-const appearing = unix.IN_CREATE | unix.IN_CLOSE_WRITE | unix.IN_MOVED_TO | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
+const awaitEvents = unix.IN_CREATE | unix.IN_CLOSE_WRITE | unix.IN_MOVED_TO | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
 
 // Await blocks until file exists, something else changes in its directory, or ctx is
 // done. It uses inotify and does not poll. It creates the directory if needed.
@@ -28,7 +28,7 @@ func Await(ctx context.Context, file string) error {
 	}
 	events := os.NewFile(uintptr(fd), "inotify") // non-blocking, so reads go through the runtime poller
 	defer events.Close()
-	if _, err := unix.InotifyAddWatch(fd, dir, appearing); errors.Is(err, unix.ENOENT) {
+	if _, err := unix.InotifyAddWatch(fd, dir, awaitEvents); errors.Is(err, unix.ENOENT) {
 		return nil // the directory was removed before the watch started
 	} else if err != nil {
 		return fmt.Errorf("inotify on %s: %w", dir, err)

@@ -12,15 +12,15 @@ import (
 
 // runBounded runs a command in its own process group, with no terminal or input, and
 // returns the end of its output. The whole group is killed on timeout.
-func runBounded(command []string, within time.Duration, environment []string) (string, error) {
-	out := &tail{most: 4096}
-	err := runTo(out, command, within, environment)
+func runBounded(command []string, timeout time.Duration, environment []string) (string, error) {
+	out := &tailBuffer{limit: 4096}
+	err := runTo(out, command, timeout, environment)
 	return out.String(), err
 }
 
 // runTo is like runBounded but writes the output to out.
-func runTo(out *tail, command []string, within time.Duration, environment []string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), within)
+func runTo(out *tailBuffer, command []string, timeout time.Duration, environment []string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
@@ -33,7 +33,7 @@ func runTo(out *tail, command []string, within time.Duration, environment []stri
 		err = nil
 	}
 	if ctx.Err() != nil {
-		err = fmt.Errorf("%s did not finish within %v and was killed", command[0], within)
+		err = fmt.Errorf("%s did not finish within %v and was killed", command[0], timeout)
 	}
 	return err
 }
@@ -53,17 +53,17 @@ func withOutput(err error, out string) error {
 }
 
 // A tailBuffer keeps the last bytes written to it.
-type tail struct {
-	b    []byte
-	most int
+type tailBuffer struct {
+	b     []byte
+	limit int
 }
 
-func (t *tail) Write(b []byte) (int, error) {
+func (t *tailBuffer) Write(b []byte) (int, error) {
 	t.b = append(t.b, b...)
-	if over := len(t.b) - t.most; over > 0 {
+	if over := len(t.b) - t.limit; over > 0 {
 		t.b = append(t.b[:0], t.b[over:]...)
 	}
 	return len(b), nil
 }
 
-func (t *tail) String() string { return strings.ToValidUTF8(string(t.b), "") }
+func (t *tailBuffer) String() string { return strings.ToValidUTF8(string(t.b), "") }

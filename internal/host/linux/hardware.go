@@ -22,8 +22,8 @@ import (
 // containers for which ours returns false. Anything unreadable is omitted.
 func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
-	h.NICs = m.nics()
-	disks, err := m.look()
+	h.NICs = m.listNICs()
+	disks, err := m.scanDisks()
 	if err != nil {
 		return h, err
 	}
@@ -32,11 +32,11 @@ func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, erro
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d, Firmware: diskFirmware(m.Sys, path.Base(d.Path)), Slot: slotOf(m.Sys, path.Base(d.Path))})
 	}
 	h.Foreign, h.ForeignScanned = foreignContainers(engineSockets, ours)
-	h.Foreign = inventory.Foremost(append(h.Foreign, guests(m.Proc, os.DirFS(m.Root))...))
+	h.Foreign = inventory.Foremost(append(h.Foreign, listGuests(m.Proc, os.DirFS(m.Root))...))
 	return h, nil
 }
 
-func (m *Machine) nics() (all []api.NIC) {
+func (m *Machine) listNICs() (all []api.NIC) {
 	for _, name := range physicalNICs(m.Sys) {
 		n := nicFrom(m.Sys, name)
 		n.MAC = permanentMAC(m.Sys, name)
@@ -53,7 +53,7 @@ func (m *Machine) nics() (all []api.NIC) {
 // Revisions returns the firmware versions of the machine, its NICs and the given disks.
 // It opens no disk.
 func (m *Machine) Revisions(disks []api.Disk) *inventory.Revisions {
-	r := &inventory.Revisions{BIOS: hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root)).BIOS, NICs: m.nics(), Disks: map[string]string{}}
+	r := &inventory.Revisions{BIOS: hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root)).BIOS, NICs: m.listNICs(), Disks: map[string]string{}}
 	for _, d := range disks {
 		if rev := diskFirmware(m.Sys, path.Base(d.Path)); rev != "" {
 			r.Disks[d.Path] = rev
@@ -67,8 +67,10 @@ func hardwareFrom(sys, proc, root fs.FS) api.Hardware {
 	h := inventory.ParseSMBIOS(table)
 	f := factsFrom(sys, proc, root)
 	h.MemoryMiB = f.MemoryMiB
-	h.Vendor, h.Product, h.Serial = first(f.Manufacturer, h.Vendor), first(f.Product, h.Product), first(f.Serial, h.Serial)
-	dmi := func(name, otherwise string) string { return first(attribute(sys, "class/dmi/id/"+name), otherwise) }
+	h.Vendor, h.Product, h.Serial = firstNonEmpty(f.Manufacturer, h.Vendor), firstNonEmpty(f.Product, h.Product), firstNonEmpty(f.Serial, h.Serial)
+	dmi := func(name, otherwise string) string {
+		return firstNonEmpty(readAttribute(sys, "class/dmi/id/"+name), otherwise)
+	}
 	h.BIOS = api.BIOS{Vendor: dmi("bios_vendor", h.BIOS.Vendor), Version: dmi("bios_version", h.BIOS.Version), Date: dmi("bios_date", h.BIOS.Date)}
 	if len(h.CPUs) == 0 {
 		h.CPUs = []api.CPU{{Model: cpuModel(proc), Threads: f.CPUs}}
@@ -80,7 +82,7 @@ func cpuModel(proc fs.FS) string {
 	b, _ := fs.ReadFile(proc, "cpuinfo")
 	for line := range strings.Lines(string(b)) {
 		if k, v, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(k) == "model name" {
-			return printable([]byte(v))
+			return printableText([]byte(v))
 		}
 	}
 	return ""
@@ -89,7 +91,7 @@ func cpuModel(proc fs.FS) string {
 // nicFrom reads a NIC's PCI identity. A virtual NIC has none.
 func nicFrom(sys fs.FS, name string) api.NIC {
 	read := func(rel string) string {
-		return strings.TrimPrefix(attribute(sys, path.Join("class/net", name, "device", rel)), "0x")
+		return strings.TrimPrefix(readAttribute(sys, path.Join("class/net", name, "device", rel)), "0x")
 	}
 	n := api.NIC{Name: name, Vendor: read("vendor")}
 	if device := read("device"); n.Vendor != "" && device != "" {
@@ -111,7 +113,7 @@ func driverOf(nic string) (driver, firmware string) {
 		return "", ""
 	}
 	text := func(b []byte) string {
-		if t := printable(b); t != "N/A" {
+		if t := printableText(b); t != "N/A" {
 			return t
 		}
 		return ""
@@ -123,7 +125,7 @@ func driverOf(nic string) (driver, firmware string) {
 // kind of disk.
 func diskFirmware(sys fs.FS, name string) string {
 	for _, rel := range []string{"device/firmware_rev", "device/rev", "device/fwrev"} {
-		if rev := attribute(sys, path.Join("block", name, rel)); rev != "" {
+		if rev := readAttribute(sys, path.Join("block", name, rel)); rev != "" {
 			return rev
 		}
 	}
@@ -167,7 +169,7 @@ func slotOf(sys fs.FS, name string) string {
 
 // foreignContainers returns the running containers that lack the agent's label and for
 // which ours returns false. The boolean is false if a runtime did not respond.
-func foreignContainers(sockets []string, ours func(string) bool) (all []api.ForeignName, looked bool) {
+func foreignContainers(sockets []string, ours func(string) bool) (all []api.ForeignName, complete bool) {
 	for _, socket := range sockets {
 		if st, err := os.Stat(socket); err != nil || st.Mode()&os.ModeSocket == 0 {
 			continue
@@ -186,7 +188,7 @@ func foreignContainers(sockets []string, ours func(string) bool) (all []api.Fore
 			if len(c.Names) == 0 {
 				continue
 			}
-			name := printable([]byte(strings.TrimPrefix(c.Names[0], "/")))
+			name := printableText([]byte(strings.TrimPrefix(c.Names[0], "/")))
 			if _, declared := c.Labels[declaredLabel]; !declared && !ours(name) {
 				all = append(all, api.ForeignName{Kind: "container", Name: name})
 			}

@@ -49,16 +49,16 @@ func (g *region) read(off int64, n int) []byte {
 // "unknown".
 func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
 	g := &region{r: r, size: size}
-	table, parts := partitions(g)
+	table, parts := readPartitions(g)
 	all := table
-	for _, c := range probe(g) {
+	for _, c := range probeRegion(g) {
 		if len(table) > 0 && c.Kind == "fat" { // a boot sector is not a file system
 			continue
 		}
 		all = append(all, c)
 	}
 	for _, p := range parts {
-		for _, c := range probe(p) {
+		for _, c := range probeRegion(p) {
 			if !slices.Contains(all, c) {
 				all = append(all, c)
 			}
@@ -67,14 +67,14 @@ func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
 			g.err = p.err
 		}
 	}
-	if len(all) == 0 && !blank(g) {
+	if len(all) == 0 && !isBlank(g) {
 		all = append(all, api.Content{Kind: "unknown"})
 	}
 	return all, g.err
 }
 
 // isBlank reports whether the start and end of a region contain only zeros.
-func blank(g *region) bool {
+func isBlank(g *region) bool {
 	const n = 256 << 10
 	for _, off := range []int64{0, max(0, g.size-n)} {
 		if len(bytes.TrimLeft(g.read(off, n), "\x00")) > 0 {
@@ -87,7 +87,7 @@ func blank(g *region) bool {
 const maxPartitions = 128
 
 // readPartitions reads a GPT (UEFI 5.3) or an MBR.
-func partitions(g *region) ([]api.Content, []*region) {
+func readPartitions(g *region) ([]api.Content, []*region) {
 	for _, sector := range []int64{512, 4096} {
 		h := g.read(sector, 92)
 		if len(h) < 92 || string(h[:8]) != "EFI PART" {
@@ -102,7 +102,7 @@ func partitions(g *region) ([]api.Content, []*region) {
 		for i := range int64(n) {
 			e := g.read(int64(first)*sector+i*int64(each), 128)
 			if len(e) == 128 && !bytes.Equal(e[:16], make([]byte, 16)) {
-				parts = g.part(parts, le64(e[32:]), le64(e[40:])-le64(e[32:])+1, sector)
+				parts = g.appendPartition(parts, le64(e[32:]), le64(e[40:])-le64(e[32:])+1, sector)
 			}
 		}
 		return []api.Content{{Kind: "partitions", Name: "gpt"}}, parts
@@ -117,7 +117,7 @@ func partitions(g *region) ([]api.Content, []*region) {
 		e := b[446+16*i : 462+16*i]
 		if e[4] != 0 && (e[0] == 0 || e[0] == 0x80) && le32(e[12:]) > 0 {
 			entries++
-			parts = g.part(parts, uint64(le32(e[8:])), uint64(le32(e[12:])), 512)
+			parts = g.appendPartition(parts, uint64(le32(e[8:])), uint64(le32(e[12:])), 512)
 		}
 	}
 	if entries == 0 {
@@ -127,7 +127,7 @@ func partitions(g *region) ([]api.Content, []*region) {
 }
 
 // appendPartition appends a partition to parts if it lies within the region.
-func (g *region) part(parts []*region, start, sectors uint64, sector int64) []*region {
+func (g *region) appendPartition(parts []*region, start, sectors uint64, sector int64) []*region {
 	limit := uint64(g.size / sector)
 	if start == 0 || start >= limit || sectors == 0 || sectors > limit-start {
 		return parts
@@ -136,7 +136,7 @@ func (g *region) part(parts []*region, start, sectors uint64, sector int64) []*r
 }
 
 // A signature is a magic value at a fixed offset.
-type mark struct {
+type signature struct {
 	kind  string
 	off   int64
 	magic string
@@ -144,7 +144,7 @@ type mark struct {
 	n     int
 }
 
-var marks = []mark{
+var signatures = []signature{
 	{"xfs", 0, "XFSB", 108, 12},
 	{"luks", 0, "LUKS\xba\xbe", 0, 0},
 	{"squashfs", 0, "hsqs", 0, 0},
@@ -161,7 +161,7 @@ var marks = []mark{
 }
 
 // probeRegion identifies the contents of a region by their signatures.
-func probe(g *region) []api.Content {
+func probeRegion(g *region) []api.Content {
 	var all []api.Content
 	add := func(c api.Content) {
 		if c.Kind != "" && !slices.Contains(all, c) {
@@ -171,9 +171,9 @@ func probe(g *region) []api.Content {
 	for _, at := range labelPlaces(g.size) {
 		add(zfsContent(g.read(at, zfsLabelSize)))
 	}
-	for _, m := range marks {
+	for _, m := range signatures {
 		if string(g.read(m.off, len(m.magic))) == m.magic {
-			add(api.Content{Kind: m.kind, Name: printable(g.read(m.label, m.n))})
+			add(api.Content{Kind: m.kind, Name: printableText(g.read(m.label, m.n))})
 		}
 	}
 	add(extContent(g.read(1024, 264)))
@@ -196,7 +196,7 @@ func extContent(b []byte) api.Content {
 	if le32(b[0x60:])&0x2c0 != 0 {
 		kind = "ext4"
 	}
-	return api.Content{Kind: kind, Name: printable(b[0x78:0x88])}
+	return api.Content{Kind: kind, Name: printableText(b[0x78:0x88])}
 }
 
 const btrfsSuper = 64 << 10
@@ -209,7 +209,7 @@ func btrfsContent(b []byte) api.Content {
 	}
 	id := b[0x20:0x30]
 	c := api.Content{
-		Kind: disklayout.ContentBtrfs, Name: printable(b[0x12b:0x22b]),
+		Kind: disklayout.ContentBtrfs, Name: printableText(b[0x12b:0x22b]),
 		GUID: uuidText(id),
 	}
 	c.Name, c.Stamp = splitLabel(c.Name)

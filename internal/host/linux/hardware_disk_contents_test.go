@@ -12,7 +12,7 @@ import (
 )
 
 // requireTools skips the test if one of the programs is not installed.
-func tool(t *testing.T, names ...string) {
+func requireTools(t *testing.T, names ...string) {
 	t.Helper()
 	for _, n := range names {
 		if _, err := exec.LookPath(n); err != nil {
@@ -21,7 +21,7 @@ func tool(t *testing.T, names ...string) {
 	}
 }
 
-func sparse(t testing.TB, path string, size int64) string {
+func sparseFile(t testing.TB, path string, size int64) string {
 	t.Helper()
 	f, err := os.Create(path)
 	if err == nil {
@@ -36,7 +36,7 @@ func sparse(t testing.TB, path string, size int64) string {
 	return path
 }
 
-func do(t testing.TB, name string, args ...string) {
+func mustRun(t testing.TB, name string, args ...string) {
 	t.Helper()
 	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
 		t.Fatalf("%s %q: %v\n%s", name, args, err, out)
@@ -63,14 +63,14 @@ func TestContentsOfRealTools(t *testing.T) {
 		{"our btrfs", "mkfs.btrfs", []string{"-q", "-L", joinLabel(me), "-U", "01234567-89ab-cdef-0123-456789abcdef"}, list{{Kind: "btrfs", Name: "zones", GUID: "01234567-89ab-cdef-0123-456789abcdef", Stamp: me}}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			tool(t, c.tool)
-			disk := sparse(t, filepath.Join(t.TempDir(), "disk"), imageSize)
-			do(t, c.tool, append(c.args, disk)...)
+			requireTools(t, c.tool)
+			disk := sparseFile(t, filepath.Join(t.TempDir(), "disk"), imageSize)
+			mustRun(t, c.tool, append(c.args, disk)...)
 			got, err := readContents(disk, imageSize)
 			if err != nil || !reflect.DeepEqual(got, c.want) {
 				t.Errorf("got %+v, %v, want %+v", got, err, c.want)
 			}
-			if err := wipe(disk, imageSize, func(*os.File) error { return nil }); err != nil {
+			if err := wipeDisk(disk, imageSize, func(*os.File) error { return nil }); err != nil {
 				t.Fatal(err)
 			}
 			if got, err := readContents(disk, imageSize); err != nil || len(got) > 0 {
@@ -81,30 +81,30 @@ func TestContentsOfRealTools(t *testing.T) {
 }
 
 func TestContentsOfPartitions(t *testing.T) {
-	tool(t, "sfdisk", "mkfs.ext4")
+	requireTools(t, "sfdisk", "mkfs.ext4")
 	for label, script := range map[string]string{
 		"gpt": "label: gpt\n,100M\n,100M,S\n",
 		"dos": "label: dos\n,100M\n,100M,S\n",
 	} {
-		disk := sparse(t, filepath.Join(t.TempDir(), "disk"), imageSize)
+		disk := sparseFile(t, filepath.Join(t.TempDir(), "disk"), imageSize)
 		cmd := exec.Command("sfdisk", "-q", disk)
 		cmd.Stdin = bytes.NewBufferString(script)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		do(t, "mkfs.ext4", "-q", "-F", "-L", "inner", "-E", "offset=1048576", disk, "90M")
+		mustRun(t, "mkfs.ext4", "-q", "-F", "-L", "inner", "-E", "offset=1048576", disk, "90M")
 		name := map[string]string{"gpt": "gpt", "dos": "mbr"}[label]
 		want := []api.Content{{Kind: "partitions", Name: name}, {Kind: "ext4", Name: "inner"}}
 		if got, err := readContents(disk, imageSize); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v, %v, want %+v", label, got, err, want)
 		}
-		if err := wipe(disk, imageSize, func(*os.File) error { return nil }); err != nil {
+		if err := wipeDisk(disk, imageSize, func(*os.File) error { return nil }); err != nil {
 			t.Error(err)
 		}
 		// The partition's contents are wiped too, in case a new partition starts at the
 		// same offset.
 		f, _ := os.Open(disk)
-		if got := probe(&region{r: f, from: 1 << 20, size: 100 << 20}); len(got) > 0 {
+		if got := probeRegion(&region{r: f, from: 1 << 20, size: 100 << 20}); len(got) > 0 {
 			t.Errorf("%s: in the old partition there is %+v", label, got)
 		}
 		f.Close()
@@ -120,14 +120,14 @@ func TestContentsUnknownAndBlank(t *testing.T) {
 	if got, _ := Contents(bytes.NewReader(b), 1<<20); !reflect.DeepEqual(got, []api.Content{{Kind: "unknown"}}) {
 		t.Errorf("a disk that is not blank contains %+v", got)
 	}
-	if _, err := Contents(bad{}, 1<<20); err == nil {
+	if _, err := Contents(failingReader{}, 1<<20); err == nil {
 		t.Error("an unreadable disk was treated as blank")
 	}
 }
 
-type bad struct{}
+type failingReader struct{}
 
-func (bad) ReadAt([]byte, int64) (int, error) { return 0, os.ErrPermission }
+func (failingReader) ReadAt([]byte, int64) (int, error) { return 0, os.ErrPermission }
 
 // zfsLabel returns the first 4 KiB of a label's name-value list, as written by
 // zfs-fuse.

@@ -23,7 +23,7 @@ func ReadDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listing disks: %w", err)
 	}
-	used := uses(proc)
+	used := readDeviceUsers(proc)
 	disks := []api.Disk{}
 	for _, e := range entries {
 		d, ok := readDisk(sys, e.Name(), used)
@@ -39,8 +39,8 @@ func ReadDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 // ClearSharedIdentities clears the serial number and WWN of disks that are no evidence
 // of this machine's identity: those seen from inside a container, and those without a
 // device node. Otherwise two containers on one host would look like the same machine.
-func (m *Machine) Evident(disks []api.Disk) []api.Disk {
-	inside := m.contained()
+func (m *Machine) ClearSharedIdentities(disks []api.Disk) []api.Disk {
+	inside := m.inContainer()
 	for i := range disks {
 		st, err := os.Stat(disks[i].Path)
 		if inside || err != nil || st.Mode()&(os.ModeDevice|os.ModeCharDevice) != os.ModeDevice {
@@ -52,7 +52,7 @@ func (m *Machine) Evident(disks []api.Disk) []api.Disk {
 
 // inContainer reports whether this is a container, using the markers left by Docker,
 // Podman, systemd and LXC.
-func (m *Machine) contained() bool {
+func (m *Machine) inContainer() bool {
 	for _, mark := range []string{".dockerenv", "run/.containerenv", "run/systemd/container"} {
 		if _, err := os.Lstat(filepath.Join(m.Root, mark)); err == nil {
 			return true
@@ -76,7 +76,7 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 	if _, err := fs.Stat(sys, path.Join(dir, "device")); err != nil {
 		return api.Disk{}, false
 	}
-	read := func(rel string) string { return attribute(sys, path.Join(dir, rel)) }
+	read := func(rel string) string { return readAttribute(sys, path.Join(dir, rel)) }
 	sectors, err := strconv.ParseInt(read("size"), 10, 64)
 	if err != nil || sectors <= 0 || sectors > 1<<53 || read("hidden") == "1" || !oneOf(read("device/type"), "", "0", "14", "20") {
 		return api.Disk{}, false
@@ -88,7 +88,7 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 	switch {
 	case strings.HasPrefix(name, "nvme"):
 		d.Transport, d.Vendor = "NVMe", ""
-		d.Serial, d.WWN = read("device/serial"), worldWide(first(read("wwid"), read("nguid"), read("eui")))
+		d.Serial, d.WWN = read("device/serial"), parseWWN(firstNonEmpty(read("wwid"), read("nguid"), read("eui")))
 	case strings.HasPrefix(name, "vd"):
 		d.Transport, d.Vendor, d.Serial = "virtio", "", read("serial")
 	case strings.HasPrefix(name, "mmcblk"):
@@ -98,9 +98,9 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 		if d.Vendor == "ATA" {
 			d.Transport = "ATA"
 		}
-		d.Serial, d.WWN = page80(sys, path.Join(dir, "device/vpd_pg80")), worldWide(read("device/wwid"))
+		d.Serial, d.WWN = readSCSISerial(sys, path.Join(dir, "device/vpd_pg80")), parseWWN(read("device/wwid"))
 	}
-	d.Contents = usesOf(sys, dir, used)
+	d.Contents = usersOfDisk(sys, dir, used)
 	if read("ro") == "1" {
 		d.Contents = append(d.Contents, api.Content{Kind: disklayout.ContentInUse, Name: "write protection"})
 	}
@@ -109,7 +109,7 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 
 func oneOf(s string, all ...string) bool { return slices.Contains(all, s) }
 
-func first(all ...string) string {
+func firstNonEmpty(all ...string) string {
 	for _, s := range all {
 		if s != "" {
 			return s
@@ -119,15 +119,15 @@ func first(all ...string) string {
 }
 
 // readAttribute returns a sysfs attribute as one line of printable text.
-func attribute(sys fs.FS, name string) string {
+func readAttribute(sys fs.FS, name string) string {
 	b, err := fs.ReadFile(sys, name)
 	if err != nil {
 		return ""
 	}
-	return printable(b)
+	return printableText(b)
 }
 
-func printable(b []byte) string {
+func printableText(b []byte) string {
 	b, _, _ = bytes.Cut(b, []byte{0})
 	s := strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
@@ -140,7 +140,7 @@ func printable(b []byte) string {
 
 // parseWWN accepts only identifiers that are unique by construction. Those that a
 // driver derived from the serial number ("t10.", "nvme.") add nothing to it.
-func worldWide(s string) string {
+func parseWWN(s string) string {
 	s = strings.ToLower(s)
 	for _, p := range []string{"naa.", "eui.", "uuid."} {
 		if strings.HasPrefix(s, p) {
@@ -155,18 +155,18 @@ func worldWide(s string) string {
 }
 
 // readSCSISerial reads a SCSI unit's serial number from VPD page 0x80 (SPC, 7.7.11).
-func page80(sys fs.FS, name string) string {
+func readSCSISerial(sys fs.FS, name string) string {
 	b, err := fs.ReadFile(sys, name)
 	if err != nil || len(b) < 4 || b[1] != 0x80 {
 		return ""
 	}
 	n := int(b[2])<<8 | int(b[3])
-	return printable(b[4:min(4+n, len(b))])
+	return printableText(b[4:min(4+n, len(b))])
 }
 
 // readDeviceUsers maps device numbers ("8:1") and names to the mount or swap area that
 // uses them.
-func uses(proc fs.FS) map[string]api.Content {
+func readDeviceUsers(proc fs.FS) map[string]api.Content {
 	all := map[string]api.Content{}
 	b, _ := fs.ReadFile(proc, "self/mountinfo")
 	for line := range strings.Lines(string(b)) {
@@ -194,7 +194,7 @@ func uses(proc fs.FS) map[string]api.Content {
 
 // usersOfDisk returns the uses of a disk and its partitions: mounts, swap, and other
 // block devices that hold them.
-func usesOf(sys fs.FS, dir string, used map[string]api.Content) []api.Content {
+func usersOfDisk(sys fs.FS, dir string, used map[string]api.Content) []api.Content {
 	parts := []string{dir}
 	entries, _ := fs.ReadDir(sys, dir)
 	for _, e := range entries {
@@ -209,7 +209,7 @@ func usesOf(sys fs.FS, dir string, used map[string]api.Content) []api.Content {
 		}
 	}
 	for _, p := range parts {
-		c, ok := used[attribute(sys, path.Join(p, "dev"))]
+		c, ok := used[readAttribute(sys, path.Join(p, "dev"))]
 		add(c, ok)
 		c, ok = used[path.Base(p)]
 		add(c, ok)

@@ -20,7 +20,7 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 
 // readSysfsFixture reads a sysfs tree from a text file with a path and a quoted value
 // on each line.
-func tree(t testing.TB, file string) fs.FS {
+func readSysfsFixture(t testing.TB, file string) fs.FS {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func TestReadDisks(t *testing.T) {
 		t.Fatal("the sysfs fixtures are missing")
 	}
 	for _, f := range files {
-		disks, err := ReadDisks(tree(t, f), proc, "/dev")
+		disks, err := ReadDisks(readSysfsFixture(t, f), proc, "/dev")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -79,7 +79,7 @@ func TestNoDisksIsNoError(t *testing.T) {
 }
 
 // A disk that is merely visible from here is no evidence of the machine's identity.
-func TestEvident(t *testing.T) {
+func TestClearSharedIdentities(t *testing.T) {
 	for name, c := range map[string]struct {
 		path, mark string
 		environ    string
@@ -110,7 +110,7 @@ func TestEvident(t *testing.T) {
 			}
 		}
 		m := &Machine{Root: root, Proc: fstest.MapFS{"1/environ": {Data: []byte(c.environ)}}}
-		d := m.Evident([]api.Disk{{Path: node, Serial: "S1", WWN: "naa.5000c500a1b2c3d4"}})[0]
+		d := m.ClearSharedIdentities([]api.Disk{{Path: node, Serial: "S1", WWN: "naa.5000c500a1b2c3d4"}})[0]
 		if has := d.Serial != "" && d.WWN != ""; has != c.want || has != (d.Identity() != "") {
 			t.Errorf("%s: %+v", name, d)
 		}

@@ -55,14 +55,14 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 }
 
 func factsFrom(sys, proc, root fs.FS) inventory.Facts {
-	dmi := func(name string) string { return attribute(sys, "class/dmi/id/"+name) }
+	dmi := func(name string) string { return readAttribute(sys, "class/dmi/id/"+name) }
 	f := inventory.Facts{
 		Manufacturer: dmi("sys_vendor"), Product: dmi("product_name"), Serial: inventory.RealSerial(dmi("product_serial")),
 		CPUs: int64(runtime.NumCPU()), Firmware: "bios",
 	}
 	if uuid, err := api.ParseUUID(dmi("product_uuid")); err == nil {
 		f.UUID = uuid
-	} else if id := attribute(root, "etc/machine-id"); len(id) == 32 {
+	} else if id := readAttribute(root, "etc/machine-id"); len(id) == 32 {
 		f.UUID, _ = api.ParseUUID(id[:8] + "-" + id[8:12] + "-" + id[12:16] + "-" + id[16:20] + "-" + id[20:])
 	}
 	if _, err := fs.Stat(sys, "firmware/efi"); err == nil {
@@ -111,7 +111,7 @@ func permanentMAC(sys fs.FS, nic string) string {
 			return formatMAC(perm.data[:6])
 		}
 	}
-	mac, _ := api.ParseMAC(attribute(sys, path.Join("class/net", nic, "address")))
+	mac, _ := api.ParseMAC(readAttribute(sys, path.Join("class/net", nic, "address")))
 	return mac
 }
 

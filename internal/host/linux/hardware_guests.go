@@ -18,7 +18,7 @@ var libvirtDomains = []string{"etc/libvirt/qemu", "etc/libvirt/libxl", "etc/libv
 
 // listGuests returns the virtual machines on this machine. muster does not manage any,
 // so all are foreign, whichever service started them.
-func guests(proc, root fs.FS) (all []api.ForeignName) {
+func listGuests(proc, root fs.FS) (all []api.ForeignName) {
 	var names []string
 	for _, dir := range libvirtDomains {
 		files, _ := fs.Glob(root, dir+"/*.xml")
@@ -41,7 +41,7 @@ func guests(proc, root fs.FS) (all []api.ForeignName) {
 	}
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
-		all = append(all, api.ForeignName{Kind: "vm", Name: first(printable([]byte(name)), printable(fmt.Appendf(nil, "%+q", name)))})
+		all = append(all, api.ForeignName{Kind: "vm", Name: firstNonEmpty(printableText([]byte(name)), printableText(fmt.Appendf(nil, "%+q", name)))})
 	}
 	return all
 }
@@ -64,13 +64,13 @@ func guestName(pid string, args []string) string {
 		if option("machine", "type") == "none" { // libvirt's capability probe
 			return ""
 		}
-		name = first(option("name", "guest"), option("uuid", ""))
+		name = firstNonEmpty(option("name", "guest"), option("uuid", ""))
 	case program == "firecracker", strings.HasPrefix(program, "firecracker-v"):
-		name = first(option("id", ""), option("api-sock", ""))
+		name = firstNonEmpty(option("id", ""), option("api-sock", ""))
 	case strings.HasPrefix(program, "cloud-hypervisor"):
 		name = option("api-socket", "path")
 	default:
 		return ""
 	}
-	return first(name, program+", process "+pid)
+	return firstNonEmpty(name, program+", process "+pid)
 }

@@ -22,7 +22,7 @@ func TestGuests(t *testing.T) {
 	}
 	root := fstest.MapFS{"etc/libvirt/qemu/mail.xml": {}, "run/libvirt/qemu/mail.xml": {}, "etc/libvirt/qemu/off.xml": {}, "etc/libvirt/qemu/networks/default.xml": {}}
 	const want = "[{vm /run/ch.sock} {vm fn7} {vm mail} {vm off} {vm qemu-system-aarch64, process 2} {vm shop}]"
-	if got := fmt.Sprint(guests(proc, root)); got != want {
+	if got := fmt.Sprint(listGuests(proc, root)); got != want {
 		t.Error(got)
 	}
 }

@@ -98,15 +98,15 @@ func TestForeignContainers(t *testing.T) {
 	go srv.Serve(l)
 	t.Cleanup(func() { srv.Close() })
 	ours := func(name string) bool { return name == "adopted" }
-	got, looked := foreignContainers([]string{"/no/such/socket", socket}, ours)
-	if want := []api.ForeignName{{Kind: "container", Name: "theirs"}}; !looked || !reflect.DeepEqual(got, want) {
-		t.Errorf("%v %+v", looked, got)
+	got, complete := foreignContainers([]string{"/no/such/socket", socket}, ours)
+	if want := []api.ForeignName{{Kind: "container", Name: "theirs"}}; !complete || !reflect.DeepEqual(got, want) {
+		t.Errorf("%v %+v", complete, got)
 	}
 	answer = "not JSON"
-	if got, looked := foreignContainers([]string{socket}, ours); looked || got != nil {
-		t.Errorf("invalid runtime response: %v %+v", looked, got)
+	if got, complete := foreignContainers([]string{socket}, ours); complete || got != nil {
+		t.Errorf("invalid runtime response: %v %+v", complete, got)
 	}
-	if got, looked := foreignContainers(nil, ours); !looked || got != nil {
-		t.Errorf("no runtime: %v %+v", looked, got)
+	if got, complete := foreignContainers(nil, ours); !complete || got != nil {
+		t.Errorf("no runtime: %v %+v", complete, got)
 	}
 }

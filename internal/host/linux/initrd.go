@@ -133,7 +133,7 @@ func WriteHostID(uuid string) error {
 // Supervise is the main loop of PID 1. It restarts a program whenever it exits, and
 // reaps orphans. It returns when the program exits with status done, which means that
 // its work in the initrd is finished.
-func Tend(argv []string, done int, say func(string)) error {
+func Supervise(argv []string, done int, logf func(string)) error {
 	start := func() (int, error) {
 		return syscall.ForkExec(argv[0], argv, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}})
 	}
@@ -143,11 +143,11 @@ func Tend(argv []string, done int, say func(string)) error {
 		if err != nil {
 			return fmt.Errorf("starting %s: %w", argv[0], err)
 		}
-		status, err := bury(child)
+		status, err := reapUntil(child)
 		if err != nil || status.Exited() && status.ExitStatus() == done {
 			return err
 		}
-		say(fmt.Sprintf("the agent exited (%s); restarting it", ending(status)))
+		logf(fmt.Sprintf("the agent exited (%s); restarting it", describeExit(status)))
 		if time.Since(began) < 5*time.Second {
 			time.Sleep(5 * time.Second) // avoid a tight restart loop
 		}
@@ -155,7 +155,7 @@ func Tend(argv []string, done int, say func(string)) error {
 }
 
 // reapUntil reaps orphans until child exits, and returns its status.
-func bury(child int) (syscall.WaitStatus, error) {
+func reapUntil(child int) (syscall.WaitStatus, error) {
 	for {
 		var ws syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &ws, 0, nil)
@@ -167,7 +167,7 @@ func bury(child int) (syscall.WaitStatus, error) {
 	}
 }
 
-func ending(ws syscall.WaitStatus) string {
+func describeExit(ws syscall.WaitStatus) string {
 	if ws.Signaled() {
 		return ws.Signal().String()
 	}

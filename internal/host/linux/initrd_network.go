@@ -23,7 +23,7 @@ func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, 
 	ctx, cancel := context.WithTimeout(ctx, linkWait)
 	defer cancel()
 	nic := ""
-	if !poll(ctx, func() bool { nic = nicByMAC(m.Sys, mac); return nic != "" }) {
+	if !pollUntil(ctx, func() bool { nic = nicByMAC(m.Sys, mac); return nic != "" }) {
 		return "", fmt.Errorf("no NIC has the address %s (found: %s); check that its driver is in the image", mac, nicNames(m.Sys))
 	}
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -40,11 +40,11 @@ func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, 
 	if err := setAddress(s, nic, addr); err != nil {
 		return nic, fmt.Errorf("configuring %s with address %s: %w", nic, addr, err)
 	}
-	if !poll(ctx, func() bool { return attribute(m.Sys, path.Join("class/net", nic, "carrier")) == "1" }) {
+	if !pollUntil(ctx, func() bool { return readAttribute(m.Sys, path.Join("class/net", nic, "carrier")) == "1" }) {
 		return nic, fmt.Errorf("%s (%s) has no carrier; check its cable", nic, mac)
 	}
 	if gateway.IsValid() {
-		if err := defaultRoute(gateway); err != nil {
+		if err := setDefaultRoute(gateway); err != nil {
 			return nic, fmt.Errorf("setting the route through %s: %w", gateway, err)
 		}
 	}
@@ -52,10 +52,10 @@ func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, 
 }
 
 // pollUntil polls cond and reports whether it became true before ctx was done.
-func poll(ctx context.Context, so func() bool) bool {
+func pollUntil(ctx context.Context, cond func() bool) bool {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	for !so() {
+	for !cond() {
 		select {
 		case <-ctx.Done():
 			return false
@@ -67,7 +67,7 @@ func poll(ctx context.Context, so func() bool) bool {
 
 func nicByMAC(sys fs.FS, mac string) string {
 	for _, n := range nicNamesOf(sys) {
-		if strings.EqualFold(attribute(sys, path.Join("class/net", n, "address")), mac) {
+		if strings.EqualFold(readAttribute(sys, path.Join("class/net", n, "address")), mac) {
 			return n
 		}
 	}
@@ -88,7 +88,7 @@ func nicNamesOf(sys fs.FS) []string {
 func nicNames(sys fs.FS) string {
 	var all []string
 	for _, n := range nicNamesOf(sys) {
-		all = append(all, n+" ("+attribute(sys, path.Join("class/net", n, "address"))+")")
+		all = append(all, n+" ("+readAttribute(sys, path.Join("class/net", n, "address"))+")")
 	}
 	if len(all) == 0 {
 		return "none"
@@ -132,7 +132,7 @@ func setAddress(s int, nic string, addr netip.Prefix) error {
 
 // setDefaultRoute adds the default route over rtnetlink (RFC 3549). It sends one
 // message with one attribute and reads the acknowledgment.
-func defaultRoute(gateway netip.Addr) error {
+func setDefaultRoute(gateway netip.Addr) error {
 	const size = unix.SizeofNlMsghdr + unix.SizeofRtMsg + unix.SizeofRtAttr + 4
 	var msg struct {
 		unix.NlMsghdr

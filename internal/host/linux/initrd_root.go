@@ -34,7 +34,7 @@ const (
 	// rootPart is the download in progress, in zones/var.
 	rootPart = "root.part"
 	// fetchTimeout is the time limit for the download.
-	fetchTime = 30 * time.Minute
+	fetchTimeout = 30 * time.Minute
 	// sysroot is where the root is mounted until its init is started.
 	sysroot = "/sysroot"
 )
@@ -46,12 +46,12 @@ func (m *Machine) rootDir(name string) string {
 // OpenRoot returns the directory of the root file system with this hash, downloading
 // and unpacking it onto the pool if needed. A power loss at any point loses only the
 // work in progress.
-func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, say func(string)) (string, error) {
-	k, err := m.pooler(p.Kind)
+func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, logf func(string)) (string, error) {
+	k, err := m.driverForPool(p.Kind)
 	if err != nil {
 		return "", err
 	}
-	dir, err := k.root(sum)
+	dir, err := k.ensureRoot(sum)
 	if err != nil {
 		return "", fmt.Errorf("creating its file system on the pool: %w", err)
 	}
@@ -61,12 +61,12 @@ func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, s
 	}
 	part := filepath.Join(m.varDir(), rootPart)
 	if got, err := fileSum(part); err != nil || got != sum {
-		say("fetching the root file system " + sum[:12])
-		if err := fetch(ctx, url, sum, part); err != nil {
+		logf("fetching the root file system " + sum[:12])
+		if err := download(ctx, url, sum, part); err != nil {
 			return "", err
 		}
 	}
-	say("unpacking the root file system")
+	logf("unpacking the root file system")
 	if err := clearDir(dir); err != nil { // remove leftovers of an interrupted attempt
 		return "", err
 	}
@@ -81,8 +81,8 @@ func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, s
 }
 
 // download saves url to file and verifies its hash. It leaves no file on failure.
-func fetch(ctx context.Context, url, sum, file string) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, fetchTime)
+func download(ctx context.Context, url, sum, file string) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -94,8 +94,8 @@ func fetch(ctx context.Context, url, sum, file string) (err error) {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		why, _ := io.ReadAll(io.LimitReader(resp.Body, 300))
-		return fmt.Errorf("downloading it: the boot server returned %s: %s", resp.Status, strings.TrimSpace(string(why)))
+		cause, _ := io.ReadAll(io.LimitReader(resp.Body, 300))
+		return fmt.Errorf("downloading it: the boot server returned %s: %s", resp.Status, strings.TrimSpace(string(cause)))
 	}
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -137,7 +137,7 @@ func clearDir(dir string) error {
 
 // persistentDirs lists the directories of zones/var that are shared by all roots, and
 // where each is mounted.
-var kept = []struct {
+var persistentDirs = []struct {
 	name, at string
 	mode     os.FileMode
 }{
@@ -151,7 +151,7 @@ var kept = []struct {
 // EnterRoot mounts a root for SwitchRoot, together with the persistent directories and
 // this boot's configuration. password is the hash of the root password from the booter;
 // if empty, the existing one is kept.
-func (m *Machine) EnterRoot(dir string, args agent.Args, password string, say func(string)) error {
+func (m *Machine) EnterRoot(dir string, args agent.Args, password string, logf func(string)) error {
 	if err := os.MkdirAll(sysroot, 0o755); err != nil {
 		return err
 	}
@@ -160,16 +160,16 @@ func (m *Machine) EnterRoot(dir string, args agent.Args, password string, say fu
 	if err := unix.Mount(dir, sysroot, "", unix.MS_BIND, ""); err != nil {
 		return fmt.Errorf("mounting it: %w", err)
 	}
-	for _, k := range kept {
+	for _, k := range persistentDirs {
 		from, to := filepath.Join(m.varDir(), k.name), filepath.Join(sysroot, k.at)
-		if err := m.bind(from, to, k.mode); err != nil {
-			say(fmt.Sprintf("/%s will not persist across images: %v", k.at, err))
+		if err := m.bindMount(from, to, k.mode); err != nil {
+			logf(fmt.Sprintf("/%s will not persist across images: %v", k.at, err))
 		}
 	}
-	return m.furnish(sysroot, args, password)
+	return m.configureRoot(sysroot, args, password)
 }
 
-func (m *Machine) bind(from, to string, mode os.FileMode) error {
+func (m *Machine) bindMount(from, to string, mode os.FileMode) error {
 	if err := os.Mkdir(from, mode); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -183,16 +183,16 @@ func (m *Machine) bind(from, to string, mode os.FileMode) error {
 }
 
 // configureRoot writes the machine's identity and this boot's settings into a root.
-func (m *Machine) furnish(root string, args agent.Args, password string) error {
+func (m *Machine) configureRoot(root string, args agent.Args, password string) error {
 	id, err := m.machineID()
 	if err != nil {
 		return err
 	}
-	if err := ensure(filepath.Join(root, "etc/machine-id"), id+"\n", 0o444); err != nil {
+	if err := writeIfChanged(filepath.Join(root, "etc/machine-id"), id+"\n", 0o444); err != nil {
 		return err
 	}
 	if hostID, err := os.ReadFile("/etc/hostid"); err == nil {
-		if err := ensure(filepath.Join(root, "etc/hostid"), string(hostID), 0o644); err != nil {
+		if err := writeIfChanged(filepath.Join(root, "etc/hostid"), string(hostID), 0o644); err != nil {
 			return err
 		}
 	}
@@ -202,16 +202,16 @@ func (m *Machine) furnish(root string, args agent.Args, password string) error {
 		}
 	}
 	resolv := filepath.Join(root, "etc/resolv.conf")
-	if old, err := os.ReadFile(resolv); len(args.Resolvers) > 0 && (errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(string(old), ours)) {
-		if err := ensure(resolv, resolvConf(args.Resolvers), 0o644); err != nil {
+	if old, err := os.ReadFile(resolv); len(args.Resolvers) > 0 && (errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(string(old), generatedHeader)) {
+		if err := writeIfChanged(resolv, resolvConf(args.Resolvers), 0o644); err != nil {
 			return err
 		}
 	}
-	return ensure(filepath.Join(filepath.Dir(m.Run), "systemd/network/10-boot.network"), networkFile(args), 0o644)
+	return writeIfChanged(filepath.Join(filepath.Dir(m.Run), "systemd/network/10-boot.network"), networkFile(args), 0o644)
 }
 
 // writeIfChanged writes a file unless it already has this content.
-func ensure(name, text string, mode os.FileMode) error {
+func writeIfChanged(name, text string, mode os.FileMode) error {
 	if old, err := os.ReadFile(name); err == nil && string(old) == text {
 		return nil
 	}
@@ -240,10 +240,10 @@ func (m *Machine) machineID() (string, error) {
 
 // generatedHeader is the first line of the files written at every boot. Existing files
 // are recognized by it, so it must not change.
-const ours = "# Written by muster-host at every start, from what the boot server says.\n"
+const generatedHeader = "# Written by muster-host at every start, from what the boot server says.\n"
 
 func resolvConf(servers []netip.Addr) string {
-	text := ours
+	text := generatedHeader
 	for _, s := range servers {
 		text += "nameserver " + s.String() + "\n"
 	}
@@ -254,7 +254,7 @@ func resolvConf(servers []netip.Addr) string {
 // configuration. A leased address is renewed with the client identifier that the boot
 // firmware used.
 func networkFile(args agent.Args) string {
-	text := ours + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=" + args.MAC + "\nType=ether\n\n[Network]\n"
+	text := generatedHeader + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=" + args.MAC + "\nType=ether\n\n[Network]\n"
 	if args.Leased {
 		return text + "DHCP=ipv4\nKeepConfiguration=dhcp\n\n[DHCPv4]\nClientIdentifier=mac\n"
 	}

@@ -23,7 +23,7 @@ import (
 )
 
 // packRoot builds a root file system archive from entries, in the format of an image.
-func packed(t *testing.T, entries ...tar.Header) (content []byte, sum string) {
+func packRoot(t *testing.T, entries ...tar.Header) (content []byte, sum string) {
 	t.Helper()
 	var b bytes.Buffer
 	z, err := zstd.NewWriter(&b)
@@ -83,7 +83,7 @@ func rootMachine(t *testing.T, sum string) (*Machine, agent.Pool) {
 // A root is downloaded once. Neither the leftovers of a power loss nor a download with
 // the wrong hash is ever used as a root.
 func TestOpenRoot(t *testing.T) {
-	content, sum := packed(t, dirEntry("etc"), fileEntry("etc/hello", "hello\n", 0o644))
+	content, sum := packRoot(t, dirEntry("etc"), fileEntry("etc/hello", "hello\n", 0o644))
 	asked, answer := 0, func(w http.ResponseWriter) { w.Write(content) }
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked++
@@ -124,7 +124,7 @@ func TestOpenRoot(t *testing.T) {
 	answer = full
 
 	for name, content := range map[string]string{part: "half", filepath.Join(dir, "half/of/it"): "x", filepath.Join(dir, "etc/hello"): "half"} {
-		if err := ensure(name, content, 0o600); err != nil {
+		if err := writeIfChanged(name, content, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -162,7 +162,7 @@ func TestOpenRoot(t *testing.T) {
 }
 
 func TestUnpack(t *testing.T) {
-	content, _ := packed(t, dirEntry("./bin"), fileEntry("./bin/su", "su", 0o4755), dirEntry("tmp"), fileEntry("tmp/x", "", 0o600),
+	content, _ := packRoot(t, dirEntry("./bin"), fileEntry("./bin/su", "su", 0o4755), dirEntry("tmp"), fileEntry("tmp/x", "", 0o600),
 		linkEntry(tar.TypeSymlink, "sh", "bin/su"), linkEntry(tar.TypeLink, "./other", "./bin/su"), linkEntry(tar.TypeSymlink, "away", "/nowhere"))
 	file, dir := filepath.Join(t.TempDir(), "a"), t.TempDir()
 	if err := os.WriteFile(file, content, 0o600); err != nil {
@@ -200,7 +200,7 @@ func TestUnpackStaysInside(t *testing.T) {
 		"a directory":     {linkEntry(tar.TypeSymlink, "d", out), dirEntry("d/planted")},
 		"a device":        {tar.Header{Typeflag: tar.TypeChar, Name: "null", Mode: 0o666, Devmajor: 1, Devminor: 3}},
 	} {
-		content, _ := packed(t, entries...)
+		content, _ := packRoot(t, entries...)
 		file, dir := filepath.Join(t.TempDir(), "a"), filepath.Join(out, "in")
 		if err := os.Mkdir(dir, 0o755); err != nil {
 			t.Fatal(err)
@@ -218,7 +218,7 @@ func TestUnpackStaysInside(t *testing.T) {
 	}
 }
 
-func TestFurnish(t *testing.T) {
+func TestConfigureRoot(t *testing.T) {
 	m, _ := rootMachine(t, "one")
 	args := agent.Args{MAC: "52:54:00:00:00:01", Address: netip.MustParsePrefix("10.77.0.101/24"), Gateway: netip.MustParseAddr("10.77.0.254"),
 		Resolvers: []netip.Addr{netip.MustParseAddr("9.9.9.9")}}
@@ -229,24 +229,24 @@ func TestFurnish(t *testing.T) {
 	ids := ""
 	for _, root := range []string{"one", "two"} {
 		dir := m.rootDir(root)
-		if err := ensure(filepath.Join(dir, "etc/shadow"), "root:*:19000::::::\n", 0o640); err != nil {
+		if err := writeIfChanged(filepath.Join(dir, "etc/shadow"), "root:*:19000::::::\n", 0o640); err != nil {
 			t.Fatal(err)
 		}
-		if err := m.furnish(dir, args, "$6$s$h"); err != nil {
+		if err := m.configureRoot(dir, args, "$6$s$h"); err != nil {
 			t.Fatal(err)
 		}
 		ids += read(filepath.Join(dir, "etc/machine-id"))
 		if got := read(filepath.Join(dir, "etc/shadow")); got != "root:$6$s$h:19000::::::\n" {
 			t.Errorf("shadow: %q", got)
 		}
-		if got := read(filepath.Join(dir, "etc/resolv.conf")); got != ours+"nameserver 9.9.9.9\n" {
+		if got := read(filepath.Join(dir, "etc/resolv.conf")); got != generatedHeader+"nameserver 9.9.9.9\n" {
 			t.Errorf("resolv.conf: %q", got)
 		}
 	}
 	if len(ids) != 66 || ids[:33] != ids[33:] {
 		t.Errorf("the roots have different machine IDs: %q", ids)
 	}
-	want := ours + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=52:54:00:00:00:01\nType=ether\n\n[Network]\n" +
+	want := generatedHeader + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=52:54:00:00:00:01\nType=ether\n\n[Network]\n" +
 		"Address=10.77.0.101/24\nKeepConfiguration=static\nGateway=10.77.0.254\nDNS=9.9.9.9\n"
 	network := filepath.Join(m.Root, "run/systemd/network/10-boot.network")
 	if got := read(network); got != want {
@@ -258,7 +258,7 @@ func TestFurnish(t *testing.T) {
 		t.Fatal(err)
 	}
 	args.Leased = true
-	if err := m.furnish(dir, args, ""); err != nil {
+	if err := m.configureRoot(dir, args, ""); err != nil {
 		t.Fatal(err)
 	}
 	if got := read(filepath.Join(dir, "etc/shadow")); got != "root:$6$s$h:19000::::::\n" {
@@ -270,7 +270,7 @@ func TestFurnish(t *testing.T) {
 	if got := read(network); !strings.HasSuffix(got, "\nDHCP=ipv4\nKeepConfiguration=dhcp\n\n[DHCPv4]\nClientIdentifier=mac\n") || strings.Contains(got, "Address=10.") {
 		t.Errorf("a lease: %s", got)
 	}
-	if err := m.furnish(dir, args, NoPassword); err != nil || read(filepath.Join(dir, "etc/shadow")) != "root:*:19000::::::\n" {
+	if err := m.configureRoot(dir, args, NoPassword); err != nil || read(filepath.Join(dir, "etc/shadow")) != "root:*:19000::::::\n" {
 		t.Errorf("no password any more: %v, %q", err, read(filepath.Join(dir, "etc/shadow")))
 	}
 }

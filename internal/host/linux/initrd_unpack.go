@@ -44,7 +44,7 @@ func unpack(file, dir string) error {
 			return err
 		}
 		h.Name = path.Clean(strings.TrimPrefix(h.Name, "./"))
-		if err := u.entry(h, r); err != nil {
+		if err := u.extractEntry(h, r); err != nil {
 			return fmt.Errorf("%s: %w", h.Name, err)
 		}
 		if h.Typeflag == tar.TypeDir {
@@ -61,7 +61,7 @@ func unpack(file, dir string) error {
 
 type unpacker struct{ *os.Root }
 
-func (u unpacker) entry(h *tar.Header, body io.Reader) error {
+func (u unpacker) extractEntry(h *tar.Header, body io.Reader) error {
 	mode := os.FileMode(h.Mode & 0o777)
 	for bit, m := range map[int64]os.FileMode{0o4000: os.ModeSetuid, 0o2000: os.ModeSetgid, 0o1000: os.ModeSticky} {
 		if h.Mode&bit != 0 {
@@ -78,7 +78,7 @@ func (u unpacker) entry(h *tar.Header, body io.Reader) error {
 		}
 		return u.Chmod(h.Name, mode)
 	case tar.TypeReg:
-		return u.file(h, mode, body)
+		return u.extractFile(h, mode, body)
 	case tar.TypeSymlink:
 		if err := u.Symlink(h.Linkname, h.Name); err != nil {
 			return err
@@ -92,7 +92,7 @@ func (u unpacker) entry(h *tar.Header, body io.Reader) error {
 
 // extractFile writes one file. It sets the owner first, because chown clears setuid
 // bits and capabilities.
-func (u unpacker) file(h *tar.Header, mode os.FileMode, body io.Reader) (err error) {
+func (u unpacker) extractFile(h *tar.Header, mode os.FileMode, body io.Reader) (err error) {
 	f, err := u.OpenFile(h.Name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err

@@ -42,7 +42,7 @@ type Machine struct {
 	// Key is the private key generated for this boot.
 	Key []byte
 
-	found []api.Disk // result of the last survey, used to find pools and their members
+	surveyed []api.Disk // result of the last survey, used to find pools and their members
 }
 
 // New returns the machine that this program runs on.
@@ -55,9 +55,9 @@ var _ agent.PoolOpener = (*Machine)(nil)
 
 // A poolDriver creates and opens pools of one kind. It works only on the pool named
 // api.PoolName.
-type pooler interface {
+type poolDriver interface {
 	// findPools returns the pools of this kind on the disks, with their stamps.
-	found(disks []api.Disk) ([]agent.Pool, error)
+	findPools(disks []api.Disk) ([]agent.Pool, error)
 	dryRun(p api.SetupPlan) error
 	destroy(p agent.Pool) error
 	create(p api.SetupPlan) error
@@ -66,10 +66,10 @@ type pooler interface {
 	close(guid string) error
 	// ensureRoot creates the named root file system if needed, and returns its mount
 	// point.
-	root(name string) (dir string, err error)
+	ensureRoot(name string) (dir string, err error)
 }
 
-func (m *Machine) pooler(k api.PoolKind) (pooler, error) {
+func (m *Machine) driverForPool(k api.PoolKind) (poolDriver, error) {
 	switch k {
 	case api.ZFS:
 		return newZFS(m)
@@ -103,11 +103,11 @@ func (m *Machine) Pools() ([]agent.Pool, error) {
 // survey reads every disk, opens the pools with muster's pool name to read their
 // stamps, and adds the stamps to the disks' contents.
 func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
-	disks, err := m.look()
+	disks, err := m.scanDisks()
 	if err != nil {
 		return nil, nil, err
 	}
-	m.found = disks
+	m.surveyed = disks
 	pools, err := m.poolsAmong(disks)
 	if err != nil {
 		return nil, nil, err
@@ -125,7 +125,7 @@ func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
 }
 
 // scanDisks reads every disk and its contents without opening any pool.
-func (m *Machine) look() ([]api.Disk, error) {
+func (m *Machine) scanDisks() ([]api.Disk, error) {
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return nil, err
@@ -134,7 +134,7 @@ func (m *Machine) look() ([]api.Disk, error) {
 		found, err := readContents(disks[i].Path, disks[i].Size)
 		if err != nil { // one bad disk must not hide the others
 			m.Log.Warn("cannot read disk", "disk", disks[i].Path, "which", disks[i].Describe(), "reason", err)
-			found = []api.Content{{Kind: disklayout.ContentHidden, Name: reason(err)}}
+			found = []api.Content{{Kind: disklayout.ContentHidden, Name: errorWithoutPath(err)}}
 		}
 		disks[i].Contents = append(disks[i].Contents, found...)
 	}
@@ -143,7 +143,7 @@ func (m *Machine) look() ([]api.Disk, error) {
 
 // errorWithoutPath returns the text of err without the device path, which may change at
 // the next boot.
-func reason(err error) string {
+func errorWithoutPath(err error) string {
 	var p *fs.PathError
 	if errors.As(err, &p) {
 		err = p.Err
@@ -157,11 +157,11 @@ func (m *Machine) poolsAmong(disks []api.Disk) ([]agent.Pool, error) {
 		if !slices.ContainsFunc(disks, func(d api.Disk) bool { return hasPool(d, k) }) {
 			continue // so that the tools for this kind are not required
 		}
-		p, err := m.pooler(k)
+		p, err := m.driverForPool(k)
 		if err != nil {
 			return nil, fmt.Errorf("cannot inspect the %s pool '%s' found on a disk: %w", k, api.PoolName, err)
 		}
-		found, err := p.found(disks)
+		found, err := p.findPools(disks)
 		if err != nil {
 			return nil, err
 		}
@@ -179,11 +179,11 @@ func hasPool(d api.Disk, k api.PoolKind) bool {
 // DryRun checks that the pool could be built.
 func (m *Machine) DryRun(p api.SetupPlan) error {
 	for _, d := range p.Members() {
-		if err := exclusive(d.Path); err != nil {
+		if err := checkUnused(d.Path); err != nil {
 			return fmt.Errorf("%s (%s) is in use: %w", d.Path, d.Describe(), err)
 		}
 	}
-	k, err := m.pooler(p.Pool)
+	k, err := m.driverForPool(p.Pool)
 	if err != nil {
 		return err
 	}
@@ -203,7 +203,7 @@ func (m *Machine) Destroy(p agent.Pool) error {
 	if m.UUID == "" || !slices.ContainsFunc(now, own) {
 		return fmt.Errorf("pool '%s' (guid %s) is not stamped with this machine's UUID", p.Name, p.GUID)
 	}
-	k, err := m.pooler(p.Kind)
+	k, err := m.driverForPool(p.Kind)
 	if err != nil {
 		return err
 	}
@@ -213,7 +213,7 @@ func (m *Machine) Destroy(p agent.Pool) error {
 // Wipe erases the approved contents of the planned disks.
 func (m *Machine) Wipe(p api.SetupPlan) error {
 	for _, d := range p.Members() {
-		if err := wipe(d.Path, d.Size, m.still(d)); err != nil {
+		if err := wipeDisk(d.Path, d.Size, m.sameDiskCheck(d)); err != nil {
 			return fmt.Errorf("clearing %s (%s): %w", d.Path, d.Describe(), err)
 		}
 	}
@@ -222,7 +222,7 @@ func (m *Machine) Wipe(p api.SetupPlan) error {
 
 // Create creates the pool, marked as belonging to this machine.
 func (m *Machine) Create(p api.SetupPlan) error {
-	k, err := m.pooler(p.Pool)
+	k, err := m.driverForPool(p.Pool)
 	if err != nil {
 		return err
 	}
@@ -231,7 +231,7 @@ func (m *Machine) Create(p api.SetupPlan) error {
 
 // Stamp creates, stamps and mounts zones/var.
 func (m *Machine) Stamp(p api.SetupPlan) error {
-	k, err := m.pooler(p.Pool)
+	k, err := m.driverForPool(p.Pool)
 	if err != nil {
 		return err
 	}
@@ -240,7 +240,7 @@ func (m *Machine) Stamp(p api.SetupPlan) error {
 
 // Export closes the pool.
 func (m *Machine) Export(p api.SetupPlan) error {
-	k, err := m.pooler(p.Pool)
+	k, err := m.driverForPool(p.Pool)
 	if err != nil {
 		return err
 	}
@@ -249,7 +249,7 @@ func (m *Machine) Export(p api.SetupPlan) error {
 
 // Import opens one of this machine's pools and mounts zones/var.
 func (m *Machine) Import(p agent.Pool) error {
-	k, err := m.pooler(p.Kind)
+	k, err := m.driverForPool(p.Kind)
 	if err != nil {
 		return err
 	}
@@ -258,7 +258,7 @@ func (m *Machine) Import(p agent.Pool) error {
 
 // Release closes an imported pool.
 func (m *Machine) Release(p agent.Pool) error {
-	k, err := m.pooler(p.Kind)
+	k, err := m.driverForPool(p.Kind)
 	if err != nil {
 		return err
 	}

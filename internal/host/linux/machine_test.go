@@ -67,7 +67,7 @@ func TestModules(t *testing.T) {
 	}
 }
 
-func TestOrphansAreBuried(t *testing.T) {
+func TestOrphansAreReaped(t *testing.T) {
 	start := func(script string) int {
 		pid, err := syscall.ForkExec("/bin/sh", []string{"sh", "-c", script}, &syscall.ProcAttr{Files: []uintptr{0, 1, 2}})
 		if err != nil {
@@ -76,18 +76,18 @@ func TestOrphansAreBuried(t *testing.T) {
 		return pid
 	}
 	orphan := start("exit 7")
-	if got, err := bury(start("exit 3")); err != nil || ending(got) != "exit status 3" {
-		t.Errorf("%q, %v", ending(got), err)
+	if got, err := reapUntil(start("exit 3")); err != nil || describeExit(got) != "exit status 3" {
+		t.Errorf("%q, %v", describeExit(got), err)
 	}
 	syscall.Wait4(orphan, nil, 0, nil) // it may have exited later
-	if got, err := bury(start("kill -9 $$")); err != nil || ending(got) != "killed" {
-		t.Errorf("%q, %v", ending(got), err)
+	if got, err := reapUntil(start("kill -9 $$")); err != nil || describeExit(got) != "killed" {
+		t.Errorf("%q, %v", describeExit(got), err)
 	}
 }
 
 // runInNamespaces reruns the test in new namespaces, and reports whether this process
 // is that rerun.
-func inside(t *testing.T, flags uintptr, before func(), leave func()) bool {
+func runInNamespaces(t *testing.T, flags uintptr, before func(), leave func()) bool {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == t.Name() {
 		before()
@@ -120,22 +120,22 @@ func mount(t *testing.T, kind, on string, flags uintptr) {
 }
 
 // makeMountsPrivate hides later mounts from other namespaces.
-func private(t *testing.T) { mount(t, "", "/", unix.MS_REC|unix.MS_PRIVATE) }
+func makeMountsPrivate(t *testing.T) { mount(t, "", "/", unix.MS_REC|unix.MS_PRIVATE) }
 
 // ownMounts runs a test in its own mount namespace. A mount in the machine's namespace
 // would be copied into every namespace that other tests create meanwhile, keeping its
 // disk busy.
 func ownMounts(t *testing.T) bool {
-	return inside(t, syscall.CLONE_NEWNS, func() { private(t) }, func() {})
+	return runInNamespaces(t, syscall.CLONE_NEWNS, func() { makeMountsPrivate(t) }, func() {})
 }
 
 func TestNetworkUp(t *testing.T) {
-	tool(t, "ip")
-	if !inside(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, func() { private(t); mount(t, "sysfs", "/sys", 0) }, func() {}) {
+	requireTools(t, "ip")
+	if !runInNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, func() { makeMountsPrivate(t); mount(t, "sysfs", "/sys", 0) }, func() {}) {
 		return
 	}
-	do(t, "ip", "link", "add", "lab0", "address", "52:54:00:00:00:01", "type", "veth", "peer", "name", "lab1")
-	do(t, "ip", "link", "set", "lab1", "up")
+	mustRun(t, "ip", "link", "add", "lab0", "address", "52:54:00:00:00:01", "type", "veth", "peer", "name", "lab1")
+	mustRun(t, "ip", "link", "set", "lab1", "up")
 	m := New(slog.New(slog.DiscardHandler))
 	addr, gw := netip.MustParsePrefix("10.77.0.101/24"), netip.MustParseAddr("10.77.0.1")
 	for range 2 { // a restarted agent finds the network already configured

@@ -20,15 +20,15 @@ import (
 
 // A poolEditor removes and adds disks in this machine's open pool. Slow operations
 // continue in the background, and a later apply checks on them.
-type keeper interface {
+type poolEditor interface {
 	// detach removes a member, and reattach returns a detached member to the pool.
-	leave(g *inventory.PoolGroup, m *inventory.PoolMember) error
-	rejoin(m *inventory.PoolMember) error
+	detach(g *inventory.PoolGroup, m *inventory.PoolMember) error
+	reattach(m *inventory.PoolMember) error
 	// replace replaces member m with disk d. stale means that d holds an older part of
 	// this same pool.
 	replace(m *inventory.PoolMember, d api.Disk, stale bool) error
 	// rebalance restores redundancy for data that was written while a disk was missing.
-	level() error
+	rebalance() error
 }
 
 // Pool returns the current state of the machine's pool, or nil if none is open.
@@ -38,8 +38,8 @@ func (m *Machine) Pool() (*inventory.Pool, error) {
 }
 
 // openPool returns the open pool and its editor. It starts no daemons.
-func (m *Machine) openPool() (keeper, *inventory.Pool, error) {
-	if b := (&btrfs{m}); b.mounted() {
+func (m *Machine) openPool() (poolEditor, *inventory.Pool, error) {
+	if b := (&btrfs{m}); b.isMounted() {
 		p, err := b.status()
 		return b, p, err
 	}
@@ -47,7 +47,7 @@ func (m *Machine) openPool() (keeper, *inventory.Pool, error) {
 		return nil, nil, nil
 	}
 	z := &zfs{m, !sysHas(m.Sys, "module/zfs")}
-	guid, err := z.imported()
+	guid, err := z.importedGUID()
 	if err != nil || guid == "" {
 		return nil, nil, nil // ZFS is not running, or no pool is imported
 	}
@@ -70,7 +70,7 @@ func (m *Machine) poolDisks(kind, guid string) (*poolDisks, error) {
 
 // diskAt returns the disk that the pool knows as name, and whether that disk belongs to
 // this pool. Another disk may have been plugged in at the same path.
-func (k *poolDisks) at(name string) (d api.Disk, found bool) {
+func (k *poolDisks) diskAt(name string) (d api.Disk, found bool) {
 	if !strings.HasPrefix(name, "/") {
 		name = path.Join(k.m.Dev, name)
 	}
@@ -81,11 +81,11 @@ func (k *poolDisks) at(name string) (d api.Disk, found bool) {
 	if i < 0 {
 		return d, false
 	}
-	found, _ = k.carries(k.all[i])
+	found, _ = k.belongsToPool(k.all[i])
 	return k.all[i], found
 }
 
-func (k *poolDisks) carries(d api.Disk) (bool, error) {
+func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
 	all, err := readContents(d.Path, d.Size)
 	return slices.ContainsFunc(all, func(c api.Content) bool { return c.Kind == k.kind && c.GUID == k.guid }), err
 }
@@ -134,7 +134,7 @@ func parseStatus(text string) inventory.Pool {
 		case (word == "scan" || word == "scrub") && strings.HasPrefix(rest, "resilver in progress"):
 			p.Busy = "data is being copied to one of its disks"
 		case config && strings.HasPrefix(line, "\t"):
-			t.add(line[1:])
+			t.addLine(line[1:])
 		}
 	}
 	return *p
@@ -142,10 +142,10 @@ func parseStatus(text string) inventory.Pool {
 
 // vdevClasses maps the section headings of a pool's status to group types. All other
 // sections hold data.
-var classes = map[string]string{"logs": "log", "cache": "cache", "spares": "spare"}
+var vdevClasses = map[string]string{"logs": "log", "cache": "cache", "spares": "spare"}
 
 // addLine parses one line of the tree.
-func (t *statusTree) add(line string) {
+func (t *statusTree) addLine(line string) {
 	f := strings.Fields(line)
 	if len(f) == 0 {
 		return
@@ -158,7 +158,7 @@ func (t *statusTree) add(line string) {
 	group := depth > 0 && !strings.Contains(f[0], "/") && (kind == "mirror" || strings.HasPrefix(kind, "raidz") || strings.HasPrefix(kind, "draid"))
 	switch {
 	case depth == 0:
-		t.class = classes[f[0]]
+		t.class = vdevClasses[f[0]]
 		return
 	case group:
 		p.Groups = append(p.Groups, inventory.PoolGroup{Type: kind})
@@ -200,14 +200,14 @@ func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
 // identifyMembers sets the identity of each member. A member that matches no disk but
 // that the pool still counts on was pulled without the pool noticing, and is marked
 // absent.
-func (k *poolDisks) identify(p *inventory.Pool) {
+func (k *poolDisks) identifyMembers(p *inventory.Pool) {
 	for i := range p.Groups {
 		for n := range p.Groups[i].Members {
 			m := &p.Groups[i].Members[n]
 			if m.State == inventory.MemberAbsent {
 				continue
 			}
-			if d, found := k.at(m.Name); found {
+			if d, found := k.diskAt(m.Name); found {
 				m.Identity = d.Identity()
 			} else if m.State != inventory.MemberOffline {
 				m.State = inventory.MemberAbsent
@@ -218,7 +218,7 @@ func (k *poolDisks) identify(p *inventory.Pool) {
 
 // status returns the state of the open pool, or nil if it belongs to another machine.
 func (z *zfs) status(guid string) (*inventory.Pool, error) {
-	if !z.m.owns(z.stampOf()) {
+	if !z.m.ownsStamp(z.readStamp()) {
 		return nil, nil
 	}
 	args := []string{"status"}
@@ -235,12 +235,12 @@ func (z *zfs) status(guid string) (*inventory.Pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	disks.identify(&p)
+	disks.identifyMembers(&p)
 	return &p, nil
 }
 
 // ownsStamp reports whether stamp is this machine's UUID.
-func (m *Machine) owns(stamp string) bool {
+func (m *Machine) ownsStamp(stamp string) bool {
 	if m.UUID == "" {
 		_, _ = m.Facts() // if this fails, the UUID stays empty and no stamp matches
 	}
@@ -250,7 +250,7 @@ func (m *Machine) owns(stamp string) bool {
 // detach takes a disk out of service. Log, cache and spare disks are removed from the
 // pool. A data disk is taken offline and keeps its slot for a replacement. zpool checks
 // that this is safe.
-func (z *zfs) leave(g *inventory.PoolGroup, m *inventory.PoolMember) error {
+func (z *zfs) detach(g *inventory.PoolGroup, m *inventory.PoolMember) error {
 	how := "offline"
 	switch {
 	case m.Newcomer: // cancel the replacement; the original disk stays
@@ -262,7 +262,7 @@ func (z *zfs) leave(g *inventory.PoolGroup, m *inventory.PoolMember) error {
 	return err
 }
 
-func (z *zfs) rejoin(m *inventory.PoolMember) error {
+func (z *zfs) reattach(m *inventory.PoolMember) error {
 	_, err := z.m.run("zpool", "online", api.PoolName, m.Name)
 	return err
 }
@@ -277,16 +277,16 @@ func (z *zfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 }
 
 // rebalance does nothing, because ZFS resilvers by itself.
-func (z *zfs) level() error { return nil }
+func (z *zfs) rebalance() error { return nil }
 
 // backgroundWait is how long to wait for a background operation before returning.
-const patience = 15 * time.Second
+const backgroundWait = 15 * time.Second
 
-var errGoesOn = errors.New("data is still being copied between disks; will check again")
+var errCopyInProgress = errors.New("data is still being copied between disks; will check again")
 
 // startBackground starts a tool that may run for hours, and waits briefly for it to
 // finish.
-func (m *Machine) begin(name string, args ...string) error {
+func (m *Machine) startBackground(name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -304,7 +304,7 @@ func (m *Machine) begin(name string, args ...string) error {
 			return fmt.Errorf("%s %s: %s (%v)", name, args[0], text[:min(len(text), 400)], err)
 		}
 		return nil
-	case <-time.After(patience):
-		return errGoesOn
+	case <-time.After(backgroundWait):
+		return errCopyInProgress
 	}
 }

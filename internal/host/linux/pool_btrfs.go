@@ -38,28 +38,28 @@ func splitLabel(label string) (name, stamp string) {
 	return label, ""
 }
 
-func (b *btrfs) found(disks []api.Disk) ([]agent.Pool, error) {
+func (b *btrfs) findPools(disks []api.Disk) ([]agent.Pool, error) {
 	var all []agent.Pool
 	for _, d := range disks {
 		for _, c := range d.Contents {
 			known := slices.ContainsFunc(all, func(p agent.Pool) bool { return p.GUID == c.GUID })
 			if c.Kind == disklayout.ContentBtrfs && c.Name == api.PoolName && !known {
-				all = append(all, agent.Pool{Kind: api.Btrfs, Name: c.Name, GUID: c.GUID, Stamp: c.Stamp, Imported: b.mounted()})
+				all = append(all, agent.Pool{Kind: api.Btrfs, Name: c.Name, GUID: c.GUID, Stamp: c.Stamp, Imported: b.isMounted()})
 			}
 		}
 	}
 	return all, nil
 }
 
-func (b *btrfs) dir() string { return filepath.Join(b.m.Root, api.PoolName) }
+func (b *btrfs) mountPoint() string { return filepath.Join(b.m.Root, api.PoolName) }
 
 // isMounted reports whether a btrfs file system is mounted at the pool directory.
-func (b *btrfs) mounted() bool {
+func (b *btrfs) isMounted() bool {
 	text, _ := fs.ReadFile(b.m.Proc, "self/mountinfo")
 	for line := range strings.Lines(string(text)) {
 		f := strings.Fields(line)
 		i := slices.Index(f, "-")
-		if len(f) > 4 && f[4] == b.dir() && i > 0 && i+1 < len(f) && f[i+1] == "btrfs" {
+		if len(f) > 4 && f[4] == b.mountPoint() && i > 0 && i+1 < len(f) && f[i+1] == "btrfs" {
 			return true
 		}
 	}
@@ -116,17 +116,17 @@ func (b *btrfs) mount(paths []string) error {
 	if len(paths) == 0 {
 		return errors.New("none of the pool's disks is present")
 	}
-	if err := os.MkdirAll(b.dir(), 0o755); err != nil {
+	if err := os.MkdirAll(b.mountPoint(), 0o755); err != nil {
 		return err
 	}
 	options := "device=" + strings.Join(paths, ",device=")
-	err := unix.Mount(paths[0], b.dir(), "btrfs", unix.MS_NOATIME, options)
+	err := unix.Mount(paths[0], b.mountPoint(), "btrfs", unix.MS_NOATIME, options)
 	if err == nil {
 		return nil
 	}
 	// A disk may be missing. The kernel allows a degraded mount only if all data is on
 	// the remaining disks.
-	if unix.Mount(paths[0], b.dir(), "btrfs", unix.MS_NOATIME, options+",degraded") == nil {
+	if unix.Mount(paths[0], b.mountPoint(), "btrfs", unix.MS_NOATIME, options+",degraded") == nil {
 		b.m.Log.Warn("mounted the pool with missing disks", "there", strings.Join(paths, ", "), "reason", err)
 		return nil
 	}
@@ -141,7 +141,7 @@ func (b *btrfs) stamp(p api.SetupPlan) error {
 	if err := b.mount(paths); err != nil {
 		return err
 	}
-	if err := subvolume(b.m.varDir()); err != nil {
+	if err := createSubvolume(b.m.varDir()); err != nil {
 		return err
 	}
 	if c := btrfsCompress[p.Compression]; c != "" {
@@ -152,7 +152,7 @@ func (b *btrfs) stamp(p api.SetupPlan) error {
 	return atomicfile.Replace(filepath.Join(b.m.varDir(), stampFile), []byte(p.ServerUUID+"\n"), 0o644)
 }
 
-func (b *btrfs) root(name string) (string, error) {
+func (b *btrfs) ensureRoot(name string) (string, error) {
 	dir := b.m.rootDir(name)
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
@@ -160,11 +160,11 @@ func (b *btrfs) root(name string) (string, error) {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return "", err
 	}
-	return dir, subvolume(dir)
+	return dir, createSubvolume(dir)
 }
 
 // createSubvolume creates a subvolume at path on a mounted btrfs file system.
-func subvolume(path string) error {
+func createSubvolume(path string) error {
 	const create = 0x5000940e // BTRFS_IOC_SUBVOL_CREATE
 	dir, name := filepath.Split(path)
 	d, err := os.Open(dir)
@@ -184,14 +184,14 @@ func subvolume(path string) error {
 }
 
 // memberDisks returns the disks of the file system with this GUID.
-func (b *btrfs) members(guid string) ([]api.Disk, error) {
-	if b.m.found == nil {
+func (b *btrfs) memberDisks(guid string) ([]api.Disk, error) {
+	if b.m.surveyed == nil {
 		if _, err := b.m.Disks(); err != nil {
 			return nil, err
 		}
 	}
 	var all []api.Disk
-	for _, d := range b.m.found {
+	for _, d := range b.m.surveyed {
 		if slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Kind == disklayout.ContentBtrfs && c.GUID == guid }) {
 			all = append(all, d)
 		}
@@ -200,11 +200,11 @@ func (b *btrfs) members(guid string) ([]api.Disk, error) {
 }
 
 func (b *btrfs) open(p agent.Pool) error {
-	ds, err := b.members(p.GUID)
+	ds, err := b.memberDisks(p.GUID)
 	if err != nil {
 		return err
 	}
-	if !b.mounted() {
+	if !b.isMounted() {
 		var paths []string
 		for _, d := range ds {
 			paths = append(paths, d.Path)
@@ -225,11 +225,11 @@ func (b *btrfs) open(p agent.Pool) error {
 }
 
 func (b *btrfs) close(string) error {
-	if !b.mounted() {
+	if !b.isMounted() {
 		return nil
 	}
-	if err := unix.Unmount(b.dir(), 0); err != nil {
-		return fmt.Errorf("unmounting %s: %w", b.dir(), err)
+	if err := unix.Unmount(b.mountPoint(), 0); err != nil {
+		return fmt.Errorf("unmounting %s: %w", b.mountPoint(), err)
 	}
 	unix.Sync()
 	return nil
@@ -241,12 +241,12 @@ func (b *btrfs) destroy(p agent.Pool) error {
 	if err := b.close(""); err != nil {
 		return err
 	}
-	ds, err := b.members(p.GUID)
+	ds, err := b.memberDisks(p.GUID)
 	if err != nil {
 		return err
 	}
 	for _, d := range ds {
-		if err := wipe(d.Path, d.Size, b.m.still(d)); err != nil {
+		if err := wipeDisk(d.Path, d.Size, b.m.sameDiskCheck(d)); err != nil {
 			return fmt.Errorf("clearing %s (%s): %w", d.Path, d.Describe(), err)
 		}
 	}

@@ -25,13 +25,13 @@ const (
 
 // A raidProfile describes a btrfs block group profile: its flag bit, how many disks it
 // can lose, and the minimum number of disks it needs.
-type btrfsWay struct {
-	bit          uint64
-	name         string
-	bears, least int
+type raidProfile struct {
+	bit                 uint64
+	name                string
+	tolerates, minDisks int
 }
 
-var btrfsWays = []btrfsWay{
+var raidProfiles = []raidProfile{
 	{0, "single", 0, 1}, {1 << 5, "dup", 0, 1}, {1 << 3, "raid0", 0, 2}, {1 << 4, "raid1", 1, 2}, {1 << 6, "raid10", 1, 4},
 	{1 << 7, "raid5", 1, 2}, {1 << 8, "raid6", 2, 3}, {1 << 9, "raid1c3", 2, 3}, {1 << 10, "raid1c4", 3, 4},
 }
@@ -44,17 +44,17 @@ func btrfsGroup(flags []uint64) inventory.PoolGroup {
 	g := inventory.PoolGroup{Type: "disk", Bears: -1, Least: 1}
 	mirrored := false
 	for _, f := range flags {
-		way := btrfsWay{name: "unknown", least: 1 << 20} // a profile from a newer kernel: never allow removing a disk
-		for _, w := range btrfsWays {
+		profile := raidProfile{name: "unknown", minDisks: 1 << 20} // a profile from a newer kernel: never allow removing a disk
+		for _, w := range raidProfiles {
 			if f&profiles == w.bit {
-				way = w
+				profile = w
 			}
 		}
-		if g.Bears < 0 || way.bears < g.Bears {
-			g.Bears, g.Type = way.bears, way.name
+		if g.Bears < 0 || profile.tolerates < g.Bears {
+			g.Bears, g.Type = profile.tolerates, profile.name
 		}
-		g.Least = max(g.Least, way.least)
-		mirrored = mirrored || way.name == "raid1"
+		g.Least = max(g.Least, profile.minDisks)
+		mirrored = mirrored || profile.name == "raid1"
 	}
 	g.Bears = max(g.Bears, 0)
 	g.Uneven = mirrored && g.Bears == 0 // setup never creates such a pool
@@ -71,10 +71,10 @@ func btrfsCall(f *os.File, call uintptr, arg unsafe.Pointer) error {
 // status returns the state of the open pool, or nil if it belongs to another machine.
 func (b *btrfs) status() (*inventory.Pool, error) {
 	stamp, err := os.ReadFile(filepath.Join(b.m.varDir(), stampFile))
-	if err != nil || !b.m.owns(strings.TrimSpace(string(stamp))) {
+	if err != nil || !b.m.ownsStamp(strings.TrimSpace(string(stamp))) {
 		return nil, nil // not this machine's pool
 	}
-	f, err := os.Open(b.dir())
+	f, err := os.Open(b.mountPoint())
 	if err != nil {
 		return nil, err
 	}
@@ -85,12 +85,12 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		_             [992]byte
 	}
 	if err := btrfsCall(f, btrfsFSInfo, unsafe.Pointer(&info)); err != nil {
-		return nil, fmt.Errorf("reading btrfs information at %s: %w", b.dir(), err)
+		return nil, fmt.Errorf("reading btrfs information at %s: %w", b.mountPoint(), err)
 	}
-	p := &inventory.Pool{Kind: api.Btrfs, GUID: uuidText(info.fsid[:]), Busy: b.busy(uuidText(info.fsid[:]))}
+	p := &inventory.Pool{Kind: api.Btrfs, GUID: uuidText(info.fsid[:]), Busy: b.runningOperation(uuidText(info.fsid[:]))}
 	flags, err := btrfsFlags(f)
 	if err != nil {
-		return nil, fmt.Errorf("reading btrfs block group profiles at %s: %w", b.dir(), err)
+		return nil, fmt.Errorf("reading btrfs block group profiles at %s: %w", b.mountPoint(), err)
 	}
 	g := btrfsGroup(flags)
 	var ids []uint64
@@ -104,7 +104,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		if err := btrfsCall(f, btrfsDevInfo, unsafe.Pointer(&dev)); err == unix.ENODEV {
 			continue
 		} else if err != nil {
-			return nil, fmt.Errorf("querying btrfs at %s for device %d: %w", b.dir(), id, err)
+			return nil, fmt.Errorf("querying btrfs at %s for device %d: %w", b.mountPoint(), id, err)
 		}
 		m := inventory.PoolMember{Name: unix.ByteSliceToString(dev.path[:]), State: inventory.MemberOnline}
 		if !strings.HasPrefix(m.Name, "/") {
@@ -118,7 +118,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	disks.identify(p)
+	disks.identifyMembers(p)
 	for i, id := range ids {
 		// The kernel keeps the path of a pulled disk, which by now may be missing or
 		// refer to another disk.
@@ -150,7 +150,7 @@ func btrfsFlags(f *os.File) (all []uint64, err error) {
 
 // runningOperation returns the exclusive operation in progress on the file system, or
 // "".
-func (b *btrfs) busy(fsid string) string {
+func (b *btrfs) runningOperation(fsid string) string {
 	word, err := fs.ReadFile(b.m.Sys, path.Join("fs/btrfs", fsid, "exclusive_operation"))
 	if text := strings.TrimSpace(string(word)); err == nil && text != "none" {
 		return text
@@ -160,27 +160,27 @@ func (b *btrfs) busy(fsid string) string {
 
 // detach moves a disk's data to the other disks and removes it. The kernel refuses if
 // there is not enough space.
-func (b *btrfs) leave(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
+func (b *btrfs) detach(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
 	if m.Newcomer { // cancel the replacement; the original disk stays
-		_, err := b.m.run("btrfs", "replace", "cancel", b.dir())
+		_, err := b.m.run("btrfs", "replace", "cancel", b.mountPoint())
 		return err
 	}
-	return b.m.begin("btrfs", "device", "remove", m.Name, b.dir())
+	return b.m.startBackground("btrfs", "device", "remove", m.Name, b.mountPoint())
 }
 
 // reattach does nothing, because a removed disk is no longer part of the file system.
-func (b *btrfs) rejoin(*inventory.PoolMember) error { return nil }
+func (b *btrfs) reattach(*inventory.PoolMember) error { return nil }
 
 func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 	if stale { // even with -f, btrfs treats a disk with the ID of a mounted file system as mounted
-		if err := wipe(d.Path, d.Size, b.m.still(d)); err != nil {
+		if err := wipeDisk(d.Path, d.Size, b.m.sameDiskCheck(d)); err != nil {
 			return fmt.Errorf("wiping the leftovers of an earlier attempt from disk %s (%s): %w", d.Path, d.Describe(), err)
 		}
 	}
-	return b.m.begin("btrfs", "replace", "start", "-B", m.Name, d.Path, b.dir())
+	return b.m.startBackground("btrfs", "replace", "start", "-B", m.Name, d.Path, b.mountPoint())
 }
 
 // rebalance converts data that was written to a single disk back to a mirror.
-func (b *btrfs) level() error {
-	return b.m.begin("btrfs", "balance", "start", "-dconvert=raid1,soft", "-mconvert=raid1,soft", b.dir())
+func (b *btrfs) rebalance() error {
+	return b.m.startBackground("btrfs", "balance", "start", "-dconvert=raid1,soft", "-mconvert=raid1,soft", b.mountPoint())
 }

@@ -23,23 +23,23 @@ import (
 )
 
 const (
-	me       = "00112233-4455-6677-8899-aabbccddeea1"
-	stranger = "00112233-4455-6677-8899-aabbccddeea2"
-	poolDisk = 640 << 20
+	me           = "00112233-4455-6677-8899-aabbccddeea1"
+	otherMachine = "00112233-4455-6677-8899-aabbccddeea2"
+	poolDisk     = 640 << 20
 )
 
 // A testMachine is a Machine with a fake clock, so that tests do not set the real one.
-type lab struct {
+type testMachine struct {
 	*Machine
 	now time.Time
 }
 
-func (l *lab) SetClock(t time.Time) error { l.now = t; return nil }
-func (l *lab) Now() time.Time             { return l.now }
+func (l *testMachine) SetClock(t time.Time) error { l.now = t; return nil }
+func (l *testMachine) Now() time.Time             { return l.now }
 
 // newTestMachine returns a machine with the named disks, whose pools are mounted under
 // dir.
-func newLab(dir, dev string, names ...string) (*lab, []byte) {
+func newTestMachine(dir, dev string, names ...string) (*testMachine, []byte) {
 	sys := fstest.MapFS{}
 	for i, n := range names {
 		for k, v := range map[string]string{"device/type": "0", "device/vendor": "LAB", "device/model": "DISK", "size": fmt.Sprint(poolDisk / 512), "queue/rotational": "1",
@@ -52,11 +52,11 @@ func newLab(dir, dev string, names ...string) (*lab, []byte) {
 		panic(err)
 	}
 	m := &Machine{Log: slog.New(slog.DiscardHandler), Sys: sys, Proc: os.DirFS("/proc"), Dev: dev, Root: filepath.Join(dir, "root"), Run: filepath.Join(dir, "run"), UUID: me, Key: private}
-	return &lab{Machine: m, now: time.Unix(1000, 0)}, public
+	return &testMachine{Machine: m, now: time.Unix(1000, 0)}, public
 }
 
 // approve plans and seals a setup, as the control plane would.
-func approve(t testing.TB, l *lab, public []byte, q api.SetupRequest) (setup.Order, error) {
+func approve(t testing.TB, l *testMachine, public []byte, q api.SetupRequest) (setup.Order, error) {
 	t.Helper()
 	disks, err := l.Disks()
 	if err != nil {
@@ -79,7 +79,7 @@ func approve(t testing.TB, l *lab, public []byte, q api.SetupRequest) (setup.Ord
 
 // testPoolLifecycle tests real pools of one kind through setup, reboot, a rejected
 // second setup, a rebuild, and a move to another machine.
-func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
+func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.PoolKind) {
 	q := api.SetupRequest{Pool: kind}
 	quiet := func(agent.Progress) {}
 	o, err := approve(t, l, public, q)
@@ -125,14 +125,14 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 	if err := l.Release(b.Pool); err != nil {
 		t.Fatal(err)
 	}
-	l.UUID = stranger
+	l.UUID = otherMachine
 	if _, err := approve(t, l, public, q); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "stamped by machine "+me) {
 		t.Errorf("another machine's setup: %v", err)
 	}
-	if b, _ := agent.Start("node", stranger, l); b.Role != agent.RoleEnroll || !strings.Contains(b.Reason, "is not stamped with this machine's UUID") {
+	if b, _ := agent.Start("node", otherMachine, l); b.Role != agent.RoleEnroll || !strings.Contains(b.Reason, "is not stamped with this machine's UUID") {
 		t.Errorf("on another machine, Start returned %+v", b)
 	}
-	if err := l.Destroy(agent.Pool{Kind: kind, Name: "zones", GUID: b.Pool.GUID, Stamp: stranger}); err == nil {
+	if err := l.Destroy(agent.Pool{Kind: kind, Name: "zones", GUID: b.Pool.GUID, Stamp: otherMachine}); err == nil {
 		t.Error("another machine destroyed the pool")
 	}
 	l.UUID = me
@@ -144,42 +144,42 @@ func lifetime(t *testing.T, l *lab, public []byte, kind api.PoolKind) {
 // TestSetupOnZFS runs in its own mount and PID namespaces, because zfs-fuse uses fixed
 // paths and must not outlive the test.
 func TestSetupOnZFS(t *testing.T) {
-	tool(t, "zfs-fuse", "zpool", "zfs")
+	requireTools(t, "zfs-fuse", "zpool", "zfs")
 	dir := t.TempDir()
 	prepare := func() {
-		private(t)
+		makeMountsPrivate(t)
 		mount(t, "proc", "/proc", 0)
 		mount(t, "tmpfs", "/run", 0)
 		mount(t, "tmpfs", dir, 0)
 		t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
 	}
 	// zfs-fuse creates /zfs-kstat, which is removed if empty.
-	if !inside(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWPID, prepare, func() { os.Remove("/zfs-kstat") }) {
+	if !runInNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWPID, prepare, func() { os.Remove("/zfs-kstat") }) {
 		return
 	}
 	os.Mkdir(filepath.Join(dir, "dev"), 0o755)
 	for _, n := range []string{"sdb", "sdc"} {
-		sparse(t, filepath.Join(dir, "dev", n), poolDisk)
+		sparseFile(t, filepath.Join(dir, "dev", n), poolDisk)
 	}
-	l, public := newLab(dir, filepath.Join(dir, "dev"), "sdb", "sdc")
+	l, public := newTestMachine(dir, filepath.Join(dir, "dev"), "sdb", "sdc")
 	if out, err := exec.Command("mkfs.ext4", "-q", "-F", "-L", "home", filepath.Join(dir, "dev/sdb")).CombinedOutput(); err != nil {
 		t.Logf("sdb stays empty: %v %s", err, out)
 	}
-	lifetime(t, l, public, api.ZFS)
+	testPoolLifecycle(t, l, public, api.ZFS)
 }
 
 func TestSetupOnBtrfs(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	tool(t, "mkfs.btrfs", "losetup")
+	requireTools(t, "mkfs.btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
 		t.Skip("this kernel does not support btrfs")
 	}
 	dir := t.TempDir()
 	var names []string
 	for _, n := range []string{"a", "b"} {
-		out, err := exec.Command("losetup", "-f", "--show", sparse(t, filepath.Join(dir, n), poolDisk)).CombinedOutput()
+		out, err := exec.Command("losetup", "-f", "--show", sparseFile(t, filepath.Join(dir, n), poolDisk)).CombinedOutput()
 		if err != nil {
 			t.Skipf("no loop device available: %v %s", err, out)
 		}
@@ -187,7 +187,7 @@ func TestSetupOnBtrfs(t *testing.T) {
 		t.Cleanup(func() { exec.Command("losetup", "-d", dev).Run() })
 		names = append(names, filepath.Base(dev))
 	}
-	l, public := newLab(dir, "/dev", names...)
+	l, public := newTestMachine(dir, "/dev", names...)
 	t.Cleanup(func() { (&btrfs{l.Machine}).close("") })
-	lifetime(t, l, public, api.Btrfs)
+	testPoolLifecycle(t, l, public, api.Btrfs)
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // checkUnused fails if the kernel is using the disk or one of its partitions.
-func exclusive(path string) error {
+func checkUnused(path string) error {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_EXCL, 0)
 	if err != nil {
 		return err
@@ -26,7 +26,7 @@ func exclusive(path string) error {
 // wipeDisk erases the partition tables, superblocks and labels of a disk and its
 // partitions. It does not erase the data in between. verify checks the opened device
 // first, since the path may now refer to another disk.
-func wipe(name string, size int64, is func(*os.File) error) error {
+func wipeDisk(name string, size int64, verify func(*os.File) error) error {
 	f, err := os.OpenFile(name, os.O_RDWR|unix.O_EXCL|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, unix.EBUSY) {
 		return errors.New("the disk is in use")
@@ -35,16 +35,16 @@ func wipe(name string, size int64, is func(*os.File) error) error {
 		return err
 	}
 	defer f.Close()
-	if err := is(f); err != nil {
+	if err := verify(f); err != nil {
 		return err
 	}
 	whole := &region{r: f, size: size}
-	_, parts := partitions(whole)
+	_, parts := readPartitions(whole)
 	if whole.err != nil {
 		return whole.err
 	}
 	for _, g := range append(parts, whole) { // the table goes last, so that an interruption does not hide the remaining partitions
-		if err := clear(f, g); err != nil {
+		if err := zeroSuperblocks(f, g); err != nil {
 			return err
 		}
 	}
@@ -64,7 +64,7 @@ func wipe(name string, size int64, is func(*os.File) error) error {
 
 // sameDiskCheck returns a function that verifies, from the kernel's current view, that
 // an open device is the planned disk d.
-func (m *Machine) still(d api.Disk) func(*os.File) error {
+func (m *Machine) sameDiskCheck(d api.Disk) func(*os.File) error {
 	return func(f *os.File) error {
 		now, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 		if err != nil {
@@ -83,7 +83,7 @@ func (m *Machine) still(d api.Disk) func(*os.File) error {
 		}
 		name := strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!")
 		number := fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
-		if want := attribute(m.Sys, path.Join("block", name, "dev")); want != "" && want != number {
+		if want := readAttribute(m.Sys, path.Join("block", name, "dev")); want != "" && want != number {
 			return fmt.Errorf("%s is device %s, but the disk is %s", d.Path, number, want)
 		}
 		return nil
@@ -91,7 +91,7 @@ func (m *Machine) still(d api.Disk) func(*os.File) error {
 }
 
 // zeroSuperblocks writes zeros at every offset where a superblock may be.
-func clear(f *os.File, g *region) error {
+func zeroSuperblocks(f *os.File, g *region) error {
 	const piece = 1 << 20
 	zeros := make([]byte, piece)
 	for _, off := range []int64{

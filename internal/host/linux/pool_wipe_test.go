@@ -13,31 +13,31 @@ import (
 
 // A device path may come to refer to another disk between the check against the plan
 // and the first write. Wipe then writes nothing.
-func TestWipeLooksOnceMore(t *testing.T) {
+func TestWipeVerifiesDiskBeforeWriting(t *testing.T) {
 	const size = 4 << 20
 	for _, c := range []struct {
 		name, want string
-		spoil      func(l *lab, dev string)
+		spoil      func(l *testMachine, dev string)
 	}{
-		{"as planned", "", func(*lab, string) {}},
-		{"renamed", "leads to another disk", func(l *lab, dev string) {
+		{"as planned", "", func(*testMachine, string) {}},
+		{"renamed", "leads to another disk", func(l *testMachine, dev string) {
 			l.Sys.(fstest.MapFS)["block/sda/device/wwid"].Data = []byte("naa.5000000000000009")
 		}},
-		{"another size", "leads to another disk", func(l *lab, dev string) {
+		{"another size", "leads to another disk", func(l *testMachine, dev string) {
 			l.Sys.(fstest.MapFS)["block/sda/size"].Data = []byte("4096")
 		}},
-		{"pulled", "gone", func(l *lab, dev string) { delete(l.Sys.(fstest.MapFS), "block/sda/size") }},
-		{"another device under its name", "is device", func(l *lab, dev string) {
+		{"pulled", "gone", func(l *testMachine, dev string) { delete(l.Sys.(fstest.MapFS), "block/sda/size") }},
+		{"another device under its name", "is device", func(l *testMachine, dev string) {
 			l.Sys.(fstest.MapFS)["block/sda/dev"] = &fstest.MapFile{Data: []byte("8:0")}
 		}},
-		{"a link in its place", "too many levels of symbolic links", func(l *lab, dev string) {
+		{"a link in its place", "too many levels of symbolic links", func(l *testMachine, dev string) {
 			os.Rename(filepath.Join(dev, "sda"), filepath.Join(dev, "other"))
 			os.Symlink("other", filepath.Join(dev, "sda"))
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dev := t.TempDir()
-			l, _ := newLab(t.TempDir(), dev, "sda")
+			l, _ := newTestMachine(t.TempDir(), dev, "sda")
 			sys := l.Sys.(fstest.MapFS)
 			sys["block/sda/size"].Data = []byte("8192")
 			precious := bytes.Repeat([]byte("precious"), size/8)

@@ -67,7 +67,7 @@ func (z *zfs) startFuse() error {
 
 // linkDisks creates a directory of links to the pool's disks, so that zpool opens no
 // other devices.
-func (z *zfs) links() (string, error) {
+func (z *zfs) linkDisks() (string, error) {
 	dir := filepath.Join(z.m.Run, "disks")
 	if err := os.RemoveAll(dir); err != nil {
 		return "", err
@@ -75,7 +75,7 @@ func (z *zfs) links() (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
-	for _, d := range z.m.found {
+	for _, d := range z.m.surveyed {
 		if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Kind == disklayout.ContentPool }) {
 			continue
 		}
@@ -89,7 +89,7 @@ func (z *zfs) links() (string, error) {
 	return dir, nil
 }
 
-func (z *zfs) imported() (guid string, err error) {
+func (z *zfs) importedGUID() (guid string, err error) {
 	out, err := z.m.run("zpool", "list", "-H", "-o", "name,guid")
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) == 2 && f[0] == api.PoolName {
@@ -101,18 +101,18 @@ func (z *zfs) imported() (guid string, err error) {
 
 // importPool imports a pool by GUID. With inspect set, the pool is left unmounted and
 // read-only where the implementation supports that.
-func (z *zfs) bring(guid string, look bool) error {
-	dir, err := z.links()
+func (z *zfs) importPool(guid string, inspect bool) error {
+	dir, err := z.linkDisks()
 	if err != nil {
 		return err
 	}
 	args := []string{"import", "-d", dir, "-o", "cachefile=none"}
-	if look {
+	if inspect {
 		args = append(args, "-R", filepath.Join(z.m.Run, "look"))
 	}
 	if !z.fuse {
 		args = append(args, "-N")
-		if look {
+		if inspect {
 			args = append(args, "-o", "readonly=on")
 		}
 	}
@@ -122,7 +122,7 @@ func (z *zfs) bring(guid string, look bool) error {
 
 // readStamp returns the stamp of the imported pool: the property set locally on
 // zones/var or, for an unfinished setup, unfinishedMark.
-func (z *zfs) stampOf() string {
+func (z *zfs) readStamp() string {
 	for _, at := range [][2]string{{api.StampProperty, api.PoolName + "/var"}, {unfinishedMark, api.PoolName}} {
 		out, err := z.m.run("zfs", "get", "-H", "-o", "value,source", at[0], at[1])
 		f := strings.Fields(out)
@@ -136,20 +136,20 @@ func (z *zfs) stampOf() string {
 	return ""
 }
 
-func (z *zfs) found(disks []api.Disk) ([]agent.Pool, error) {
-	now, err := z.imported()
+func (z *zfs) findPools(disks []api.Disk) ([]agent.Pool, error) {
+	now, err := z.importedGUID()
 	if err != nil {
 		return nil, err
 	}
 	var all []agent.Pool
-	for _, guid := range guids(disks, disklayout.ContentPool) {
+	for _, guid := range poolGUIDs(disks, disklayout.ContentPool) {
 		p := agent.Pool{Kind: api.ZFS, Name: api.PoolName, GUID: guid, Imported: guid == now}
 		if p.Imported {
-			p.Stamp = z.stampOf()
-		} else if err := z.bring(guid, true); err != nil {
+			p.Stamp = z.readStamp()
+		} else if err := z.importPool(guid, true); err != nil {
 			z.m.Log.Warn("cannot inspect pool; treating it as foreign", "pool", p.Name, "guid", guid, "reason", err)
 		} else {
-			p.Stamp = z.stampOf()
+			p.Stamp = z.readStamp()
 			if _, err := z.m.run("zpool", "export", api.PoolName); err != nil {
 				return nil, err
 			}
@@ -160,7 +160,7 @@ func (z *zfs) found(disks []api.Disk) ([]agent.Pool, error) {
 }
 
 // poolGUIDs returns the distinct GUIDs of the pools that have muster's pool name.
-func guids(disks []api.Disk, kind string) []string {
+func poolGUIDs(disks []api.Disk, kind string) []string {
 	var all []string
 	for _, d := range disks {
 		for _, c := range d.Contents {
@@ -217,14 +217,14 @@ func (z *zfs) create(p api.SetupPlan) error {
 			return fmt.Errorf("%s (%s) still contains %s", d.Path, d.Describe(), disklayout.Contains(left[0]))
 		}
 	}
-	if unequal(p) { // zpool requires -f for disks of unequal size
+	if hasUnequalDisks(p) { // zpool requires -f for disks of unequal size
 		args = append(args, "-f")
 	}
 	_, err := z.m.run("zpool", append(args, createArgs(p)...)...)
 	return err
 }
 
-func unequal(p api.SetupPlan) bool {
+func hasUnequalDisks(p api.SetupPlan) bool {
 	for _, v := range p.VDevs {
 		for _, d := range v.Disks {
 			if d.Size != v.Disks[0].Size {
@@ -249,23 +249,23 @@ func (z *zfs) stamp(p api.SetupPlan) error {
 }
 
 // importOwnPool imports the pool if needed and verifies its stamp again.
-func (z *zfs) own(p agent.Pool, look bool) error {
-	now, err := z.imported()
+func (z *zfs) importOwnPool(p agent.Pool, inspect bool) error {
+	now, err := z.importedGUID()
 	if err != nil {
 		return err
 	}
 	if now == "" {
-		if z.m.found == nil {
+		if z.m.surveyed == nil {
 			if _, err := z.m.Disks(); err != nil {
 				return err
 			}
 		}
-		if err := z.bring(p.GUID, look); err != nil {
+		if err := z.importPool(p.GUID, inspect); err != nil {
 			return err
 		}
 		now = p.GUID
 	}
-	if s := z.stampOf(); now != p.GUID || !api.SameUUID(s, z.m.UUID) || s == "" {
+	if s := z.readStamp(); now != p.GUID || !api.SameUUID(s, z.m.UUID) || s == "" {
 		z.m.run("zpool", "export", api.PoolName)
 		return fmt.Errorf("pool '%s' (guid %s) has the unexpected stamp %q", api.PoolName, now, s)
 	}
@@ -273,7 +273,7 @@ func (z *zfs) own(p agent.Pool, look bool) error {
 }
 
 func (z *zfs) destroy(p agent.Pool) error {
-	if err := z.own(p, false); err != nil {
+	if err := z.importOwnPool(p, false); err != nil {
 		return err
 	}
 	_, err := z.m.run("zpool", "destroy", api.PoolName)
@@ -281,14 +281,14 @@ func (z *zfs) destroy(p agent.Pool) error {
 }
 
 func (z *zfs) open(p agent.Pool) error {
-	if err := z.own(p, false); err != nil {
+	if err := z.importOwnPool(p, false); err != nil {
 		return err
 	}
 	return z.mount(api.PoolName+"/var", z.m.varDir())
 }
 
 func (z *zfs) close(string) error {
-	now, err := z.imported()
+	now, err := z.importedGUID()
 	if err != nil || now == "" {
 		return err
 	}
@@ -302,7 +302,7 @@ func (z *zfs) close(string) error {
 	return err
 }
 
-func (z *zfs) root(name string) (string, error) {
+func (z *zfs) ensureRoot(name string) (string, error) {
 	dir, fs := z.m.rootDir(name), api.PoolName+"/"+rootsName+"/"+name
 	if _, err := z.m.run("zfs", "list", "-H", "-o", "name", fs); err != nil {
 		options := []string{"create", "-p", "-o", "canmount=noauto", "-o", "mountpoint=" + dir}

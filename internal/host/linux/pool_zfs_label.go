@@ -104,7 +104,7 @@ func parseNVList(b []byte) (nvlist, bool) {
 			if !ok {
 				return l, false
 			}
-			l.name, any = printable([]byte(s)), true
+			l.name, any = printableText([]byte(s)), true
 		}
 	}
 	return l, false

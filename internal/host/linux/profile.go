@@ -51,16 +51,16 @@ func profileFrom(sys, proc, root fs.FS) inventory.Profile {
 	default:
 		p.ServiceManager = "other"
 	}
-	p.PackageManager = firstThere(there, "apt-get", "dnf", "pacman", "apk")
+	p.PackageManager = firstInstalled(there, "apt-get", "dnf", "pacman", "apk")
 	p.PackageManager = strings.TrimSuffix(p.PackageManager, "-get")
-	p.ContainerRuntime = firstThere(there, "docker", "podman")
+	p.ContainerRuntime = firstInstalled(there, "docker", "podman")
 	p.Graphical = there("tmp/.X11-unix/X*", "run/user/*/wayland-*")
 	cpu, _ := fs.ReadFile(proc, "cpuinfo")
 	p.Virtualised = strings.Contains(string(cpu), " hypervisor")
 	switch {
 	case sysHas(sys, "module/zfs"):
 		p.Pools = "openzfs"
-	case firstThere(there, "zfs-fuse") != "":
+	case firstInstalled(there, "zfs-fuse") != "":
 		p.Pools = "zfs-fuse"
 	}
 	return p
@@ -71,7 +71,7 @@ func sysHas(sys fs.FS, name string) bool {
 	return err == nil
 }
 
-func firstThere(there func(...string) bool, programs ...string) string {
+func firstInstalled(there func(...string) bool, programs ...string) string {
 	for _, n := range programs {
 		for _, dir := range filepath.SplitList(Path) {
 			if there(strings.TrimPrefix(dir, "/") + "/" + n) {

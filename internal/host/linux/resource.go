@@ -14,12 +14,12 @@ import (
 // Resources are the hands for declared resources on a real machine, for one
 // apply: what they have read of packages and accounts is not read again.
 type Resources struct {
-	paths      *paths
-	packages   *packages
-	services   *services
-	containers *containers
-	disks      *dataDisks
-	members    poolMembers
+	paths      *pathDriver
+	packages   *packageDriver
+	services   *serviceDriver
+	containers *containerDriver
+	disks      *diskDriver
+	members    poolMemberDriver
 }
 
 var _ agent.Resources = (*Resources)(nil)
@@ -27,12 +27,12 @@ var _ agent.Resources = (*Resources)(nil)
 // NewResources are the machine's. Originals is the directory for the first
 // contents of what is adopted.
 func NewResources(m *Machine, originals string) (*Resources, error) {
-	p, err := newPaths(originals)
+	p, err := newPathDriver(originals)
 	if err != nil {
 		return nil, err
 	}
-	disks := &dataDisks{m: m, stateDir: filepath.Dir(originals)}
-	return &Resources{p, newPackages(), newServices(), newContainers(), disks, poolMembers{m}}, nil
+	disks := &diskDriver{m: m, stateDir: filepath.Dir(originals)}
+	return &Resources{p, newPackageDriver(), newServiceDriver(), newContainerDriver(), disks, poolMemberDriver{m}}, nil
 }
 
 // StateOn is where a disk is mounted that could not be let go because the host's own
@@ -80,18 +80,18 @@ func (m *Resources) put(r *resource.Resource, text string, is resource.State) er
 	case r.Directory != nil:
 		return m.paths.putDirectory(r.Directory, is)
 	case r.Package != nil:
-		return errors.Join(m.packages.install(r.Package), m.paths.reread())
+		return errors.Join(m.packages.install(r.Package), m.paths.reloadAccounts())
 	case r.Service != nil:
-		m.paths.lasting.services()
+		m.paths.pending.addUnitLinks()
 		return m.services.put(r.Service)
 	case r.Container != nil:
 		return m.containers.put(r.Container, is)
 	case r.Disk != nil:
 		return m.disks.put(r.Disk, is)
 	case r.PoolMember != nil:
-		return m.members.putIn(r.PoolMember)
+		return m.members.addDisk(r.PoolMember)
 	case r.FormerMember != nil:
-		return m.members.takeOut(r.FormerMember)
+		return m.members.detachDisk(r.FormerMember)
 	}
 	return fmt.Errorf("%s cannot be made", r.Ref())
 }
@@ -105,7 +105,7 @@ func (m *Resources) Restart(ref resource.Ref) error {
 }
 
 // Backup copies an original.
-func (m *Resources) Backup(ref resource.Ref) (string, error) { return m.paths.keep(ref) }
+func (m *Resources) Backup(ref resource.Ref) (string, error) { return m.paths.backup(ref) }
 
 // Remove removes what the host made.
 func (m *Resources) Remove(ref resource.Ref) error {
@@ -115,7 +115,7 @@ func (m *Resources) Remove(ref resource.Ref) error {
 	case resource.KindDisk:
 		return m.disks.remove(ref.Key())
 	case resource.KindFormerMember:
-		return m.members.takeBack(ref.Key())
+		return m.members.reattachDisk(ref.Key())
 	}
 	return m.paths.remove(ref)
 }
@@ -125,7 +125,7 @@ func (m *Resources) Stop(ref resource.Ref) error {
 	if ref.Kind() == resource.KindContainer {
 		return m.containers.stop(ref.Key())
 	}
-	m.paths.lasting.services()
+	m.paths.pending.addUnitLinks()
 	return m.services.stop(ref.Key())
 }
 
@@ -140,7 +140,7 @@ func (m *Resources) Halt(ref resource.Ref) error {
 // Restore gives back what was there before it was adopted.
 func (m *Resources) Restore(o resource.Owned) error {
 	if o.Ref.Kind() == resource.KindService {
-		m.paths.lasting.services()
+		m.paths.pending.addUnitLinks()
 		return m.services.restore(o.Ref.Key(), o.Found)
 	}
 	return m.paths.restore(o)

@@ -50,7 +50,7 @@ func readAccounts(file string) (accounts, error) {
 }
 
 // lookupID returns the ID for an account name or number. The empty name means root.
-func (a accounts) number(name string) (int, error) {
+func (a accounts) lookupID(name string) (int, error) {
 	if name == "" {
 		return 0, nil
 	}
@@ -64,7 +64,7 @@ func (a accounts) number(name string) (int, error) {
 }
 
 // lookupName returns the name of account n, or its number if it has no name.
-func (a accounts) name(n uint32) string {
+func (a accounts) lookupName(n uint32) string {
 	if s, known := a.names[n]; known {
 		return s
 	}

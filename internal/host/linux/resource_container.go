@@ -32,27 +32,27 @@ const (
 )
 
 // containerDriver manages container resources.
-type containers struct {
+type containerDriver struct {
 	sockets []string
-	found   *engine
+	cached  *engine
 }
 
-func newContainers() *containers { return &containers{sockets: engineSockets} }
+func newContainerDriver() *containerDriver { return &containerDriver{sockets: engineSockets} }
 
-func (c *containers) engine() (*engine, error) {
-	if c.found == nil {
+func (c *containerDriver) findRuntime() (*engine, error) {
+	if c.cached == nil {
 		e, err := findEngine(c.sockets)
 		if err != nil {
 			return nil, err
 		}
-		c.found = e
+		c.cached = e
 	}
-	return c.found, nil
+	return c.cached, nil
 }
 
 // read returns the state of a container in the fields of a declaration.
-func (c *containers) read(name string) (resource.State, error) {
-	e, err := c.engine()
+func (c *containerDriver) read(name string) (resource.State, error) {
+	e, err := c.findRuntime()
 	if errors.Is(err, errNoRuntime) {
 		return nil, nil
 	}
@@ -64,30 +64,30 @@ func (c *containers) read(name string) (resource.State, error) {
 		return nil, err
 	}
 	var config imageConfig
-	if !i.ours() {
-		if config, _, err = e.image(i.Image); err != nil {
+	if !i.isManaged() {
+		if config, _, err = e.inspectImage(i.Image); err != nil {
 			return nil, fmt.Errorf("cannot inspect the image of container %s: %w", name, err)
 		}
 	}
-	return i.asDeclared(config).State(i.running()), nil
+	return i.asDeclared(config).State(i.isRunning()), nil
 }
 
 // put makes a container match its declaration. A container that differs is replaced:
 // the new one is created first, and the old one is restarted if the new one fails to
 // run.
-func (c *containers) put(r *resource.Container, was resource.State) error {
-	e, err := c.engine()
+func (c *containerDriver) put(r *resource.Container, was resource.State) error {
+	e, err := c.findRuntime()
 	if err != nil {
 		return err
 	}
-	if err := e.recover(r.Name); err != nil {
+	if err := e.recoverReplace(r.Name); err != nil {
 		return err
 	}
 	is, err := e.inspect(r.Name)
 	if err != nil {
 		return err
 	}
-	if is != nil && was == nil && !is.ours() {
+	if is != nil && was == nil && !is.isManaged() {
 		return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
 	}
 	if is != nil {
@@ -97,7 +97,7 @@ func (c *containers) put(r *resource.Container, was resource.State) error {
 			return e.start(is)
 		}
 	}
-	if _, there, err := e.image(r.Image); err != nil {
+	if _, there, err := e.inspectImage(r.Image); err != nil {
 		return fmt.Errorf("cannot inspect image %s: %w", r.Image, err)
 	} else if !there {
 		if err := e.pull(r.Image); err != nil {
@@ -119,8 +119,8 @@ func (c *containers) put(r *resource.Container, was resource.State) error {
 
 // recoverReplace cleans up after an interrupted replacement. It keeps the new container
 // if that is running under the final name, and restores the old one otherwise.
-func (e *engine) recover(name string) error {
-	if err := e.removeOurs(name + freshSuffix); err != nil {
+func (e *engine) recoverReplace(name string) error {
+	if err := e.removeManaged(name + freshSuffix); err != nil {
 		return err
 	}
 	former, err := e.inspect(name + formerSuffix)
@@ -132,10 +132,10 @@ func (e *engine) recover(name string) error {
 	case err != nil:
 		return err
 	case is == nil:
-	case is.running():
-		return e.putAway(former, name)
+	case is.isRunning():
+		return e.disposeReplaced(former, name)
 	default: // the new container is not known to have run
-		if err := e.removeOurs(name); err != nil {
+		if err := e.removeManaged(name); err != nil {
 			return err
 		}
 	}
@@ -147,8 +147,8 @@ func (e *engine) recover(name string) error {
 }
 
 // replace replaces a container, and rolls back if the new one does not run.
-func (e *engine) replace(r *resource.Container, is *instance) error {
-	if err := e.create(r, r.Name+freshSuffix, is.nameless(r)); err != nil {
+func (e *engine) replace(r *resource.Container, is *containerInfo) error {
+	if err := e.create(r, r.Name+freshSuffix, is.anonymousVolumes(r)); err != nil {
 		return err
 	}
 	made, err := e.inspect(r.Name + freshSuffix)
@@ -158,8 +158,8 @@ func (e *engine) replace(r *resource.Container, is *instance) error {
 	if err != nil {
 		return err
 	}
-	if err = e.takePlace(r.Name, is, made); err == nil {
-		return e.putAway(is, r.Name)
+	if err = e.swapContainers(r.Name, is, made); err == nil {
+		return e.disposeReplaced(is, r.Name)
 	}
 	back := e.remove(made)
 	if back == nil {
@@ -174,7 +174,7 @@ func (e *engine) replace(r *resource.Container, is *instance) error {
 	return fmt.Errorf("%w; the previous container was restored", err)
 }
 
-func (e *engine) takePlace(name string, is, made *instance) error {
+func (e *engine) swapContainers(name string, is, made *containerInfo) error {
 	if err := e.stop(is); err != nil {
 		return err
 	}
@@ -189,8 +189,8 @@ func (e *engine) takePlace(name string, is, made *instance) error {
 
 // disposeReplaced removes a container that has been replaced. If the agent did not
 // create it, it is disabled and renamed instead, to preserve its data.
-func (e *engine) putAway(former *instance, name string) error {
-	if former.ours() {
+func (e *engine) disposeReplaced(former *containerInfo, name string) error {
+	if former.isManaged() {
 		return e.remove(former)
 	}
 	if err := e.disable(former); err != nil {
@@ -200,7 +200,7 @@ func (e *engine) putAway(former *instance, name string) error {
 }
 
 // A createRequest is the body of a request to create a container.
-type creation struct {
+type createRequest struct {
 	Image        string
 	Cmd          []string `json:",omitempty"`
 	Env          []string
@@ -220,10 +220,10 @@ type volume struct {
 }
 
 // newCreateRequest converts a declared container to a runtime request.
-func order(r *resource.Container) creation {
-	label, _ := json.Marshal(declared{len(r.Command) > 0, slices.Sorted(maps.Keys(r.Environment))})
+func newCreateRequest(r *resource.Container) createRequest {
+	label, _ := json.Marshal(declaredSettings{len(r.Command) > 0, slices.Sorted(maps.Keys(r.Environment))})
 	state := r.State(true)
-	o := creation{Image: r.Image, Cmd: r.Command, Labels: map[string]string{declaredLabel: string(label)}, ExposedPorts: map[string]struct{}{}}
+	o := createRequest{Image: r.Image, Cmd: r.Command, Labels: map[string]string{declaredLabel: string(label)}, ExposedPorts: map[string]struct{}{}}
 	for _, name := range slices.Sorted(maps.Keys(r.Environment)) {
 		o.Env = append(o.Env, name+"="+r.Environment[name])
 	}
@@ -244,7 +244,7 @@ func order(r *resource.Container) creation {
 // create creates a container without starting it. more lists mounts to add to the
 // declared ones.
 func (e *engine) create(r *resource.Container, name string, more []volume) error {
-	o := order(r)
+	o := newCreateRequest(r)
 	o.HostConfig.Mounts = append(o.HostConfig.Mounts, more...)
 	if err := e.call("POST", "/containers/create", url.Values{"name": {name}}, o, nil); err != nil {
 		return fmt.Errorf("cannot create container %s: %w", r.Name, err)
@@ -253,31 +253,31 @@ func (e *engine) create(r *resource.Container, name string, more []volume) error
 }
 
 // start starts a container and verifies that it keeps running.
-func (e *engine) start(i *instance) error {
+func (e *engine) start(i *containerInfo) error {
 	what := "start"
 	if i.State.Paused {
 		what = "unpause"
 	}
-	return e.run(i, what, nil)
+	return e.startAndWatch(i, what, nil)
 }
 
 // startAndWatch starts, unpauses or restarts a container, then verifies that it keeps
 // running.
-func (e *engine) run(i *instance, what string, query url.Values) error {
+func (e *engine) startAndWatch(i *containerInfo, what string, query url.Values) error {
 	name := i.name()
 	if err := e.call("POST", "/containers/"+i.ID+"/"+what, query, nil, nil); err != nil {
 		return fmt.Errorf("container %s failed to %s: %w", name, what, err)
 	}
 	restarts := -1
 	for until := time.Now().Add(containerSettle); ; time.Sleep(containerSettle / 10) {
-		var now instance
+		var now containerInfo
 		if err := e.call("GET", "/containers/"+i.ID+"/json", nil, nil, &now); err != nil {
 			return fmt.Errorf("cannot inspect container %s after starting it: %w", name, err)
 		}
 		if restarts < 0 {
 			restarts = now.RestartCount
 		}
-		if !now.running() || now.RestartCount > restarts {
+		if !now.isRunning() || now.RestartCount > restarts {
 			return fmt.Errorf("container %s exited with exit status %d right after starting; see the runtime's logs command for its output", name, e.exitStatus(i, now))
 		}
 		if time.Now().After(until) {
@@ -288,8 +288,8 @@ func (e *engine) run(i *instance, what string, query url.Values) error {
 
 // exitStatus polls briefly for a container's exit status. Podman reports the exit
 // before the status, and a restarted container has no status while it runs.
-func (e *engine) exitStatus(i *instance, now instance) int {
-	for until := time.Now().Add(2 * containerSettle); (now.running() || now.State.ExitCode == 0) && time.Now().Before(until); time.Sleep(containerSettle / 20) {
+func (e *engine) exitStatus(i *containerInfo, now containerInfo) int {
+	for until := time.Now().Add(2 * containerSettle); (now.isRunning() || now.State.ExitCode == 0) && time.Now().Before(until); time.Sleep(containerSettle / 20) {
 		if err := e.call("GET", "/containers/"+i.ID+"/json", nil, nil, &now); err != nil {
 			break
 		}
@@ -297,15 +297,15 @@ func (e *engine) exitStatus(i *instance, now instance) int {
 	return now.State.ExitCode
 }
 
-func (e *engine) stop(i *instance) error {
+func (e *engine) stop(i *containerInfo) error {
 	err := e.call("POST", "/containers/"+i.ID+"/stop", url.Values{"t": {stopGrace}}, nil, nil)
-	if err != nil && !refusedWith(err, http.StatusNotModified) {
+	if err != nil && !hasStatus(err, http.StatusNotModified) {
 		return fmt.Errorf("cannot stop container %s: %w", i.name(), err)
 	}
 	return nil
 }
 
-func (e *engine) rename(i *instance, name string) error {
+func (e *engine) rename(i *containerInfo, name string) error {
 	if i.name() == name {
 		return nil
 	}
@@ -317,9 +317,9 @@ func (e *engine) rename(i *instance, name string) error {
 }
 
 // remove removes a container. It keeps the volumes, to preserve their data.
-func (e *engine) remove(i *instance) error {
+func (e *engine) remove(i *containerInfo) error {
 	err := e.call("DELETE", "/containers/"+i.ID, url.Values{"force": {"true"}}, nil, nil)
-	if err != nil && !refusedWith(err, http.StatusNotFound) {
+	if err != nil && !hasStatus(err, http.StatusNotFound) {
 		return fmt.Errorf("cannot remove container %s: %w", i.name(), err)
 	}
 	return nil
@@ -327,12 +327,12 @@ func (e *engine) remove(i *instance) error {
 
 // removeManaged removes the named container if it exists. It fails if the container
 // lacks the agent's label.
-func (e *engine) removeOurs(name string) error {
+func (e *engine) removeManaged(name string) error {
 	i, err := e.inspect(name)
 	switch {
 	case i == nil || err != nil:
 		return err
-	case !i.ours():
+	case !i.isManaged():
 		return fmt.Errorf("container %s lacks muster's label, so the agent did not create it; leaving it alone", name)
 	}
 	if err := e.stop(i); err != nil {
@@ -342,8 +342,8 @@ func (e *engine) removeOurs(name string) error {
 }
 
 // restart restarts a container.
-func (c *containers) restart(name string) error {
-	e, err := c.engine()
+func (c *containerDriver) restart(name string) error {
+	e, err := c.findRuntime()
 	if err != nil {
 		return err
 	}
@@ -354,17 +354,17 @@ func (c *containers) restart(name string) error {
 	if err != nil {
 		return err
 	}
-	return e.run(i, "restart", url.Values{"t": {stopGrace}})
+	return e.startAndWatch(i, "restart", url.Values{"t": {stopGrace}})
 }
 
 // remove removes a container that the agent created.
-func (c *containers) remove(name string) error {
-	e, err := c.engine()
+func (c *containerDriver) remove(name string) error {
+	e, err := c.findRuntime()
 	if err != nil {
 		return err
 	}
-	if err := e.recover(name); err != nil {
+	if err := e.recoverReplace(name); err != nil {
 		return err
 	}
-	return e.removeOurs(name)
+	return e.removeManaged(name)
 }

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	engineWithin = 2 * time.Minute
-	pullWithin   = 30 * time.Minute
+	engineTimeout = 2 * time.Minute
+	pullTimeout   = 30 * time.Minute
 	// stopGrace is the number of seconds that a container has to exit before it is
 	// killed.
 	stopGrace = "10"
@@ -67,7 +67,7 @@ type engineError struct {
 
 func (e *engineError) Error() string { return e.message }
 
-func refusedWith(err error, status int) bool {
+func hasStatus(err error, status int) bool {
 	var e *engineError
 	return errors.As(err, &e) && e.status == status
 }
@@ -75,7 +75,7 @@ func refusedWith(err error, status int) bool {
 // call sends a request to the runtime and decodes the response into answer, unless that
 // is nil.
 func (e *engine) call(method, path string, query url.Values, body, answer any) error {
-	ctx, cancel := context.WithTimeout(context.Background(), engineWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
 	defer cancel()
 	res, err := e.send(ctx, method, path, query, body)
 	if err != nil {
@@ -112,19 +112,19 @@ func (e *engine) send(ctx context.Context, method, path string, query url.Values
 	}
 	defer res.Body.Close()
 	b, _ := io.ReadAll(io.LimitReader(res.Body, 64<<10))
-	var said struct{ Message string }
-	if json.Unmarshal(b, &said) != nil || said.Message == "" {
-		said.Message = strings.TrimSpace(string(b))
+	var response struct{ Message string }
+	if json.Unmarshal(b, &response) != nil || response.Message == "" {
+		response.Message = strings.TrimSpace(string(b))
 	}
-	return nil, &engineError{res.StatusCode, said.Message}
+	return nil, &engineError{res.StatusCode, response.Message}
 }
 
 // inspect returns the container with this name, or nil. It ignores the runtime's
 // matches on ID prefixes.
-func (e *engine) inspect(name string) (*instance, error) {
-	i := &instance{}
+func (e *engine) inspect(name string) (*containerInfo, error) {
+	i := &containerInfo{}
 	err := e.call("GET", "/containers/"+name+"/json", nil, nil, i)
-	if refusedWith(err, http.StatusNotFound) || err == nil && strings.TrimPrefix(i.Name, "/") != name {
+	if hasStatus(err, http.StatusNotFound) || err == nil && strings.TrimPrefix(i.Name, "/") != name {
 		return nil, nil
 	}
 	if err != nil {
@@ -137,10 +137,10 @@ func (e *engine) inspect(name string) (*instance, error) {
 type imageConfig struct{ Cmd, Env []string }
 
 // inspectImage returns an image's configuration and whether the image exists.
-func (e *engine) image(name string) (c imageConfig, there bool, err error) {
+func (e *engine) inspectImage(name string) (c imageConfig, there bool, err error) {
 	var answer struct{ Config imageConfig }
 	err = e.call("GET", "/images/"+name+"/json", nil, nil, &answer)
-	if refusedWith(err, http.StatusNotFound) {
+	if hasStatus(err, http.StatusNotFound) {
 		return c, false, nil
 	}
 	return answer.Config, err == nil, err
@@ -149,7 +149,7 @@ func (e *engine) image(name string) (c imageConfig, there bool, err error) {
 // pull downloads an image. The runtime streams progress, and reports failures within
 // that stream.
 func (e *engine) pull(image string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), pullWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), pullTimeout)
 	defer cancel()
 	from, tag := splitImage(image)
 	res, err := e.send(ctx, "POST", "/images/create", url.Values{"fromImage": {from}, "tag": {tag}}, nil)

@@ -12,7 +12,7 @@ import (
 )
 
 // A containerInfo is a container as described by its runtime.
-type instance struct {
+type containerInfo struct {
 	ID     string `json:"Id"`
 	Name   string
 	Image  string // image ID
@@ -26,7 +26,7 @@ type instance struct {
 		RestartPolicy restartPolicy
 		PortBindings  map[string][]binding
 	}
-	Mounts          []mounted
+	Mounts          []containerMount
 	NetworkSettings struct{ Networks map[string]any }
 	State           struct {
 		Running, Paused, Restarting bool
@@ -36,21 +36,21 @@ type instance struct {
 }
 
 // A containerMount is one mount of a container.
-type mounted struct {
+type containerMount struct {
 	Type, Name, Source, Destination string
 	RW                              bool
 }
 
 // isAnonymous reports whether m is an anonymous volume. Images request these, and their
 // names are 64 hex digits.
-func (m mounted) nameless() bool { return m.Type == "volume" && len(m.Name) == 64 }
+func (m containerMount) isAnonymous() bool { return m.Type == "volume" && len(m.Name) == 64 }
 
 // anonymousVolumes returns the volumes that a replacement container must inherit,
 // because nothing else would find them again.
-func (i *instance) nameless(r *resource.Container) (all []volume) {
+func (i *containerInfo) anonymousVolumes(r *resource.Container) (all []volume) {
 	for _, m := range i.Mounts {
 		declared := slices.ContainsFunc(r.Mounts, func(d resource.Mount) bool { return d.Target == m.Destination })
-		if m.nameless() && !declared {
+		if m.isAnonymous() && !declared {
 			all = append(all, volume{"volume", m.Name, m.Destination, !m.RW})
 		}
 	}
@@ -65,30 +65,32 @@ type restartPolicy struct {
 type binding struct{ HostIP, HostPort string }
 
 // declaredSettings is the value of declaredLabel.
-type declared struct {
+type declaredSettings struct {
 	Command     bool     `json:"command,omitempty"`
 	Environment []string `json:"environment,omitempty"` // variable names only
 }
 
-func (i *instance) name() string { return strings.TrimPrefix(i.Name, "/") }
+func (i *containerInfo) name() string { return strings.TrimPrefix(i.Name, "/") }
 
 // isManaged reports whether the agent created the container.
-func (i *instance) ours() bool { _, is := i.Config.Labels[declaredLabel]; return is }
+func (i *containerInfo) isManaged() bool { _, is := i.Config.Labels[declaredLabel]; return is }
 
-func (i *instance) running() bool { return i.State.Running && !i.State.Paused && !i.State.Restarting }
+func (i *containerInfo) isRunning() bool {
+	return i.State.Running && !i.State.Paused && !i.State.Restarting
+}
 
 // asDeclared returns the declaration that would create this container, leaving out the
 // image's defaults.
-func (i *instance) asDeclared(image imageConfig) *resource.Container {
-	c := &resource.Container{Image: i.Config.Image, Environment: map[string]string{}, Network: i.network(), Restart: i.restart()}
-	var said declared
-	ours := i.ours() && json.Unmarshal([]byte(i.Config.Labels[declaredLabel]), &said) == nil
-	if ours && said.Command || !ours && !slices.Equal(i.Config.Cmd, image.Cmd) {
+func (i *containerInfo) asDeclared(image imageConfig) *resource.Container {
+	c := &resource.Container{Image: i.Config.Image, Environment: map[string]string{}, Network: i.networkName(), Restart: i.restartSetting()}
+	var response declaredSettings
+	ours := i.isManaged() && json.Unmarshal([]byte(i.Config.Labels[declaredLabel]), &response) == nil
+	if ours && response.Command || !ours && !slices.Equal(i.Config.Cmd, image.Cmd) {
 		c.Command = i.Config.Cmd
 	}
 	for _, variable := range i.Config.Env {
 		name, value, _ := strings.Cut(variable, "=")
-		if ours && slices.Contains(said.Environment, name) || !ours && !slices.Contains(image.Env, variable) && !slices.Contains(given, name) {
+		if ours && slices.Contains(response.Environment, name) || !ours && !slices.Contains(image.Env, variable) && !slices.Contains(runtimeEnv, name) {
 			c.Environment[name] = value
 		}
 	}
@@ -96,7 +98,7 @@ func (i *instance) asDeclared(image imageConfig) *resource.Container {
 		switch {
 		case m.Type == "bind":
 			c.Mounts = append(c.Mounts, resource.Mount{Source: m.Source, Target: m.Destination, ReadOnly: !m.RW})
-		case m.Type == "volume" && !m.nameless():
+		case m.Type == "volume" && !m.isAnonymous():
 			c.Mounts = append(c.Mounts, resource.Mount{Source: m.Name, Target: m.Destination, ReadOnly: !m.RW})
 		}
 	}
@@ -116,9 +118,9 @@ func (i *instance) asDeclared(image imageConfig) *resource.Container {
 }
 
 // runtimeEnv lists the variables that a runtime sets by itself.
-var given = []string{"PATH", "TERM", "HOME", "HOSTNAME", "container"}
+var runtimeEnv = []string{"PATH", "TERM", "HOME", "HOSTNAME", "container"}
 
-func (i *instance) restart() string {
+func (i *containerInfo) restartSetting() string {
 	r := i.HostConfig.RestartPolicy
 	switch {
 	case r.Name == "":
@@ -131,7 +133,7 @@ func (i *instance) restart() string {
 
 // networkName returns the requested network. Podman reports the mode "bridge" for every
 // network it creates, and calls its default network "podman".
-func (i *instance) network() string {
+func (i *containerInfo) networkName() string {
 	mode := i.HostConfig.NetworkMode
 	if mode != "" && mode != "default" && mode != "bridge" {
 		if mode == "podman" {

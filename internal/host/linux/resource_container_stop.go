@@ -7,8 +7,8 @@ import (
 )
 
 // halt stops a container without removing or disabling it.
-func (c *containers) halt(name string) error {
-	e, err := c.engine()
+func (c *containerDriver) halt(name string) error {
+	e, err := c.findRuntime()
 	if err != nil {
 		return err
 	}
@@ -21,8 +21,8 @@ func (c *containers) halt(name string) error {
 
 // stop stops a managed container and any leftovers of an interrupted replacement, and
 // prevents them from starting at boot. Their data is kept.
-func (c *containers) stop(name string) error {
-	e, err := c.engine()
+func (c *containerDriver) stop(name string) error {
+	e, err := c.findRuntime()
 	if errors.Is(err, errNoRuntime) {
 		return nil
 	}
@@ -33,7 +33,7 @@ func (c *containers) stop(name string) error {
 		switch i, failure := e.inspect(name + suffix); {
 		case i == nil || failure != nil:
 			err = errors.Join(err, failure)
-		case i.ours():
+		case i.isManaged():
 			err = errors.Join(err, e.disable(i), e.stop(i))
 		case suffix == "":
 			err = errors.Join(err, fmt.Errorf("container %s lacks muster's label, so the agent did not create it; leaving it alone", name))
@@ -44,10 +44,10 @@ func (c *containers) stop(name string) error {
 
 // disable clears a container's restart policy if the runtime supports that. Podman
 // before version 5 does not.
-func (e *engine) disable(i *instance) error {
+func (e *engine) disable(i *containerInfo) error {
 	never := struct{ RestartPolicy restartPolicy }{restartPolicy{Name: "no"}}
 	err := e.call("POST", "/containers/"+i.ID+"/update", nil, never, nil)
-	if refusedWith(err, http.StatusNotFound) || refusedWith(err, http.StatusMethodNotAllowed) {
+	if hasStatus(err, http.StatusNotFound) || hasStatus(err, http.StatusMethodNotAllowed) {
 		return nil
 	}
 	return err

@@ -7,8 +7,8 @@ import (
 )
 
 // A permanently stopped container is kept, with its data.
-func testStopped(t *testing.T, c *containers, disables bool) {
-	have(t, c, &resource.Container{Name: "st", Image: "bb:1", Network: "none"})
+func testStopped(t *testing.T, c *containerDriver, disables bool) {
+	putContainer(t, c, &resource.Container{Name: "st", Image: "bb:1", Network: "none"})
 	defer c.remove("st")
 	before := idOf(t, c, "st")
 	for _, name := range []string{"st", "st", "not-there"} {

@@ -36,15 +36,15 @@ func TestContainersForReal(t *testing.T) {
 			importBusybox(t, c)
 			t.Run("declared", func(t *testing.T) { testDeclared(t, c) })
 			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
-			t.Run("unmanaged", func(t *testing.T) { testSomebodyElses(t, c) })
+			t.Run("unmanaged", func(t *testing.T) { testUnmanaged(t, c) })
 			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
-			t.Run("interrupted", func(t *testing.T) { testCutShort(t, c) })
+			t.Run("interrupted", func(t *testing.T) { testInterrupted(t, c) })
 		})
 	}
 }
 
 // startRuntime starts a container runtime in its own network namespace.
-func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *containers {
+func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *containerDriver {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "mc") // socket paths must be short
 	if err != nil {
@@ -60,10 +60,10 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *conta
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	c := &containers{sockets: []string{filepath.Join(dir, "s")}}
+	c := &containerDriver{sockets: []string{filepath.Join(dir, "s")}}
 	t.Cleanup(func() {
-		if e, err := c.engine(); err == nil {
-			var all []instance
+		if e, err := c.findRuntime(); err == nil {
+			var all []containerInfo
 			_ = e.call("GET", "/containers/json", url.Values{"all": {"true"}}, nil, &all)
 			for _, i := range all {
 				_ = e.remove(&i)
@@ -79,7 +79,7 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *conta
 		os.RemoveAll(dir)
 	})
 	for until := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
-		if e, err := c.engine(); err == nil && e.call("GET", "/_ping", nil, nil, nil) == nil {
+		if e, err := c.findRuntime(); err == nil && e.call("GET", "/_ping", nil, nil, nil) == nil {
 			return c
 		}
 		if time.Now().After(until) {
@@ -88,7 +88,7 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *conta
 	}
 }
 
-func need(t *testing.T, programs ...string) {
+func requirePrograms(t *testing.T, programs ...string) {
 	t.Helper()
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
@@ -98,12 +98,12 @@ func need(t *testing.T, programs ...string) {
 }
 
 func dockerd(t *testing.T, dir string) *exec.Cmd {
-	need(t, "dockerd", "busybox")
+	requirePrograms(t, "dockerd", "busybox")
 	return exec.Command("dockerd", "--data-root", dir+"/d", "--exec-root", dir+"/e", "--pidfile", dir+"/p", "-H", "unix://"+dir+"/s")
 }
 
 func podman(t *testing.T, dir string) *exec.Cmd {
-	need(t, "podman", "runc", "busybox")
+	requirePrograms(t, "podman", "runc", "busybox")
 	conf := filepath.Join(dir, "containers.conf")
 	os.WriteFile(conf, []byte("[containers]\ndefault_ulimits=[\"nofile=1024:1024\",\"nproc=1000:1000\"]\n[engine]\nruntime=\"runc\"\ncgroup_manager=\"cgroupfs\"\nevents_logger=\"file\"\n"), 0o600)
 	os.WriteFile(filepath.Join(dir, "storage.conf"), []byte("[storage]\ndriver=\"vfs\"\nrunroot=\""+dir+"/e\"\ngraphroot=\""+dir+"/d\"\n"), 0o600)
@@ -114,7 +114,7 @@ func podman(t *testing.T, dir string) *exec.Cmd {
 
 // importBusybox creates the image bb:1, whose default command and environment differ
 // from the declared ones.
-func importBusybox(t *testing.T, c *containers) {
+func importBusybox(t *testing.T, c *containerDriver) {
 	t.Helper()
 	program, err := exec.LookPath("busybox")
 	if err != nil {
@@ -134,7 +134,7 @@ func importBusybox(t *testing.T, c *containers) {
 	w.WriteHeader(&tar.Header{Name: "bin/sh", Linkname: "busybox", Typeflag: tar.TypeSymlink})
 	w.Close()
 	changes := url.Values{"fromSrc": {"-"}, "repo": {"docker.io/library/bb"}, "tag": {"1"}, "changes": {`CMD ["/bin/sh","-c","trap exit TERM; /bin/busybox sleep 1000 & wait"]`, "ENV FROM=image"}}
-	e, err := c.engine()
+	e, err := c.findRuntime()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,19 +142,19 @@ func importBusybox(t *testing.T, c *containers) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	said := &bytes.Buffer{}
-	said.ReadFrom(res.Body)
-	if res.StatusCode != http.StatusOK || strings.Contains(said.String(), `"error"`) {
-		t.Fatal(said)
+	response := &bytes.Buffer{}
+	response.ReadFrom(res.Body)
+	if res.StatusCode != http.StatusOK || strings.Contains(response.String(), `"error"`) {
+		t.Fatal(response)
 	}
-	id := regexp.MustCompile(`[0-9a-f]{64}`).FindString(said.String())
+	id := regexp.MustCompile(`[0-9a-f]{64}`).FindString(response.String())
 	if err := e.call("POST", "/images/"+id+"/tag", url.Values{"repo": {"docker.io/library/bb"}, "tag": {"1"}}, nil, nil); err != nil {
 		t.Fatal(err) // Podman ignores the requested name on import
 	}
 }
 
 // putContainer applies a container and checks that it reads back as declared.
-func have(t *testing.T, c *containers, r *resource.Container) {
+func putContainer(t *testing.T, c *containerDriver, r *resource.Container) {
 	t.Helper()
 	was, err := c.read(r.Name)
 	if err != nil {
@@ -163,10 +163,10 @@ func have(t *testing.T, c *containers, r *resource.Container) {
 	if err := c.put(r, was); err != nil {
 		t.Fatal(err)
 	}
-	stands(t, c, r)
+	expectContainer(t, c, r)
 }
 
-func stands(t *testing.T, c *containers, r *resource.Container) {
+func expectContainer(t *testing.T, c *containerDriver, r *resource.Container) {
 	t.Helper()
 	is, err := c.read(r.Name)
 	if err != nil {
@@ -178,9 +178,9 @@ func stands(t *testing.T, c *containers, r *resource.Container) {
 }
 
 // containerNames returns the names of all containers.
-func names(t *testing.T, c *containers) []string {
+func containerNames(t *testing.T, c *containerDriver) []string {
 	t.Helper()
-	e, err := c.engine()
+	e, err := c.findRuntime()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -198,9 +198,9 @@ func names(t *testing.T, c *containers) []string {
 	return list
 }
 
-func only(t *testing.T, c *containers, want ...string) {
+func expectOnlyContainers(t *testing.T, c *containerDriver, want ...string) {
 	t.Helper()
-	if d := cmp.Diff(want, names(t, c)); d != "" {
+	if d := cmp.Diff(want, containerNames(t, c)); d != "" {
 		t.Error(d)
 	}
 }
@@ -212,7 +212,7 @@ func sleeping(seconds int) []string {
 	return []string{"/bin/sh", "-c", fmt.Sprintf("trap exit TERM; /bin/busybox sleep %d & wait", seconds)}
 }
 
-func testDeclared(t *testing.T, c *containers) {
+func testDeclared(t *testing.T, c *containerDriver) {
 	dir := t.TempDir()
 	forms := []*resource.Container{
 		{Name: "aa", Image: "bb:1"},
@@ -222,15 +222,15 @@ func testDeclared(t *testing.T, c *containers) {
 		{Name: "aa", Image: "bb:1", Ports: []resource.Port{{Host: 8080, Container: 80}, {Host: 8080, Container: 80, Protocol: "udp"}, {Host: 8081, Container: 80}}, Restart: "unless-stopped"},
 	}
 	for i, r := range forms {
-		have(t, c, r)
+		putContainer(t, c, r)
 		before := idOf(t, c, "aa")
-		have(t, c, r)
+		putContainer(t, c, r)
 		if after := idOf(t, c, "aa"); after != before {
 			t.Errorf("%d: replaced although nothing changed", i)
 		}
 	}
-	only(t, c, "aa")
-	e, _ := c.engine()
+	expectOnlyContainers(t, c, "aa")
+	e, _ := c.findRuntime()
 	i, _ := e.inspect("aa")
 	if err := e.stop(i); err != nil {
 		t.Fatal(err)
@@ -238,7 +238,7 @@ func testDeclared(t *testing.T, c *containers) {
 	if is, _ := c.read("aa"); is[resource.FieldRunning] != resource.No {
 		t.Error(is)
 	}
-	have(t, c, forms[len(forms)-1])
+	putContainer(t, c, forms[len(forms)-1])
 	if idOf(t, c, "aa") != i.ID {
 		t.Error("replaced although it only needed starting")
 	}
@@ -254,17 +254,17 @@ func testDeclared(t *testing.T, c *containers) {
 	if err := c.remove("aa"); err != nil {
 		t.Error(err)
 	}
-	only(t, c)
+	expectOnlyContainers(t, c)
 	err := c.put(&resource.Container{Name: "bb", Image: "127.0.0.1:1/no/such:1"}, nil)
 	if err == nil || !strings.Contains(err.Error(), "cannot pull image 127.0.0.1:1/no/such:1: ") {
 		t.Error(err)
 	}
-	only(t, c)
+	expectOnlyContainers(t, c)
 }
 
-func idOf(t *testing.T, c *containers, name string) string {
+func idOf(t *testing.T, c *containerDriver, name string) string {
 	t.Helper()
-	e, err := c.engine()
+	e, err := c.findRuntime()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -275,9 +275,9 @@ func idOf(t *testing.T, c *containers, name string) string {
 	return i.ID
 }
 
-func testRolledBack(t *testing.T, c *containers) {
+func testRolledBack(t *testing.T, c *containerDriver) {
 	good := &resource.Container{Name: "aa", Image: "bb:1", Network: "none", Restart: "no"}
-	have(t, c, good)
+	putContainer(t, c, good)
 	before := idOf(t, c, "aa")
 	for _, command := range [][]string{{"/bin/busybox", "false"}, {"/no/such/program"}} {
 		bad := *good
@@ -286,8 +286,8 @@ func testRolledBack(t *testing.T, c *containers) {
 		if err == nil || !strings.Contains(err.Error(), "the previous container was restored") {
 			t.Error(err)
 		}
-		stands(t, c, good)
-		only(t, c, "aa")
+		expectContainer(t, c, good)
+		expectOnlyContainers(t, c, "aa")
 		if idOf(t, c, "aa") != before {
 			t.Error("the container ID changed")
 		}
@@ -303,9 +303,9 @@ func testRolledBack(t *testing.T, c *containers) {
 	}
 }
 
-func testSomebodyElses(t *testing.T, c *containers) {
-	e, _ := c.engine()
-	theirs := creation{Image: "bb:1", Env: []string{"A=1"}}
+func testUnmanaged(t *testing.T, c *containerDriver) {
+	e, _ := c.findRuntime()
+	theirs := createRequest{Image: "bb:1", Env: []string{"A=1"}}
 	theirs.HostConfig.NetworkMode, theirs.HostConfig.RestartPolicy.Name = "none", "no"
 	if err := e.call("POST", "/containers/create", url.Values{"name": {"aa"}}, theirs, nil); err != nil {
 		t.Fatal(err)
@@ -318,7 +318,7 @@ func testSomebodyElses(t *testing.T, c *containers) {
 		t.Fatal(err)
 	}
 	r := &resource.Container{Name: "aa", Image: "bb:1", Environment: map[string]string{"A": "1"}, Network: "none", Restart: "no"}
-	stands(t, c, r)
+	expectContainer(t, c, r)
 	if err := c.remove("aa"); err == nil || !strings.Contains(err.Error(), "the agent did not create it") {
 		t.Error(err)
 	}
@@ -326,8 +326,8 @@ func testSomebodyElses(t *testing.T, c *containers) {
 	if err := c.put(r, nil); err == nil || !strings.Contains(err.Error(), "has appeared") {
 		t.Error(err)
 	}
-	have(t, c, r)
-	only(t, c, "aa", "aa.before-muster")
+	putContainer(t, c, r)
+	expectOnlyContainers(t, c, "aa", "aa.before-muster")
 	if i, err := e.inspect("aa.before-muster"); err != nil || i.State.Running {
 		t.Errorf("%+v, %v", i, err)
 	}
@@ -342,12 +342,12 @@ func testSomebodyElses(t *testing.T, c *containers) {
 
 // A failingTransport allows a set number of mutating requests, then fails every
 // request.
-type cut struct {
+type failingTransport struct {
 	left int
 	to   http.RoundTripper
 }
 
-func (c *cut) RoundTrip(r *http.Request) (*http.Response, error) {
+func (c *failingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method != "GET" {
 		c.left--
 	}
@@ -359,18 +359,18 @@ func (c *cut) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // A replacement interrupted after any step is completed by the next one, and at least
 // one container always exists.
-func testCutShort(t *testing.T, c *containers) {
+func testInterrupted(t *testing.T, c *containerDriver) {
 	old := &resource.Container{Name: "aa", Image: "bb:1", Network: "none", Command: sleep}
 	now := &resource.Container{Name: "aa", Image: "bb:1", Network: "none"}
 	points := 0
 	for left := 0; ; left++ {
-		have(t, c, old)
-		e, _ := c.engine()
+		putContainer(t, c, old)
+		e, _ := c.findRuntime()
 		cutClient := *e.client
-		cutClient.Transport = &cut{left, e.client.Transport}
-		cutShort := &containers{found: &engine{e.socket, &cutClient}}
+		cutClient.Transport = &failingTransport{left, e.client.Transport}
+		cutShort := &containerDriver{cached: &engine{e.socket, &cutClient}}
 		err := cutShort.put(now, old.State(true))
-		if len(names(t, c)) == 0 {
+		if len(containerNames(t, c)) == 0 {
 			t.Fatalf("no container exists after %d steps", left)
 		}
 		is, e2 := c.read("aa")
@@ -380,8 +380,8 @@ func testCutShort(t *testing.T, c *containers) {
 		if e3 := c.put(now, is); e3 != nil {
 			t.Fatalf("after %d steps: %v", left, e3)
 		}
-		stands(t, c, now)
-		only(t, c, "aa")
+		expectContainer(t, c, now)
+		expectOnlyContainers(t, c, "aa")
 		if err == nil {
 			break
 		}
@@ -408,7 +408,7 @@ func TestSplitImage(t *testing.T) {
 }
 
 func TestNoContainerRuntime(t *testing.T) {
-	c := &containers{sockets: []string{"/no/such/socket"}}
+	c := &containerDriver{sockets: []string{"/no/such/socket"}}
 	t.Setenv("PATH", t.TempDir())
 	if is, err := c.read("aa"); is != nil || err != nil {
 		t.Errorf("without a runtime, read returned %v, %v", is, err)

@@ -22,7 +22,7 @@ import (
 
 // diskDriver manages declared data disks. It formats only blank disks, and disks that
 // it had already started to format.
-type dataDisks struct {
+type diskDriver struct {
 	m *Machine
 	// stateDir is the agent's state directory, which holds the markers for formatting
 	// in progress.
@@ -36,7 +36,7 @@ type dataDisks struct {
 type mountLine struct{ device, root, path, filesystem, source string }
 
 // mountsAt returns the mounts at a path, topmost last.
-func (m *Machine) mounts(at string) (all []mountLine, err error) {
+func (m *Machine) mountsAt(at string) (all []mountLine, err error) {
 	text, err := fs.ReadFile(m.Proc, "self/mountinfo")
 	for line := range strings.Lines(string(text)) {
 		f := strings.Fields(line)
@@ -55,20 +55,20 @@ func escapeMount(path string) string {
 
 // DiskPresence returns a string that changes whenever one of the disks is plugged in,
 // unplugged, mounted or unmounted.
-func (m *Machine) DisksThere(all []resource.DataDisk) string {
+func (m *Machine) DiskPresence(all []resource.DataDisk) string {
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return err.Error()
 	}
 	b := new(strings.Builder)
 	for _, k := range all {
-		mounts, _ := m.mounts(k.Path) // treat errors as not mounted
-		fmt.Fprintln(b, k.ID, len(identified(disks, k.Identity)), len(mounts))
+		mounts, _ := m.mountsAt(k.Path) // treat errors as not mounted
+		fmt.Fprintln(b, k.ID, len(disksWithIdentity(disks, k.Identity)), len(mounts))
 	}
 	return b.String()
 }
 
-func identified(disks []api.Disk, identity string) (all []api.Disk) {
+func disksWithIdentity(disks []api.Disk, identity string) (all []api.Disk) {
 	for _, d := range disks {
 		if d.Identity() == identity {
 			all = append(all, d)
@@ -78,13 +78,13 @@ func identified(disks []api.Disk, identity string) (all []api.Disk) {
 }
 
 // deviceNumber returns a disk's major:minor number, as used in mount tables.
-func (m *Machine) number(d api.Disk) string {
-	return attribute(m.Sys, path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"), "dev"))
+func (m *Machine) deviceNumber(d api.Disk) string {
+	return readAttribute(m.Sys, path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"), "dev"))
 }
 
 // read returns the disk mounted at a path. It fails while the agent's old state remains
 // on that disk, so that the disk does not count as released.
-func (k *dataDisks) read(at string) (resource.State, error) {
+func (k *diskDriver) read(at string) (resource.State, error) {
 	if p, err := readMark(k.stateDir, movedMark); err == nil && p.Disk.Path == at {
 		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; muster-host run will erase it")
 	}
@@ -93,7 +93,7 @@ func (k *dataDisks) read(at string) (resource.State, error) {
 
 // mountedAt returns the disk mounted at a path, or nil if nothing is mounted there.
 func (m *Machine) mountedAt(at string) (resource.State, error) {
-	all, err := m.mounts(at)
+	all, err := m.mountsAt(at)
 	if err != nil || len(all) == 0 {
 		return nil, err
 	}
@@ -105,7 +105,7 @@ func (m *Machine) mountedAt(at string) (resource.State, error) {
 	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
 	for _, d := range disks {
 		// btrfs uses its own device numbers, so match the mount source too.
-		if m.number(d) != on.device && d.Path != on.source {
+		if m.deviceNumber(d) != on.device && d.Path != on.source {
 			continue
 		}
 		s[resource.FieldIdentity] = d.Identity()
@@ -114,7 +114,7 @@ func (m *Machine) mountedAt(at string) (resource.State, error) {
 			return nil, err
 		}
 		defer f.Close()
-		_, s[resource.FieldID], err = superblock(f)
+		_, s[resource.FieldID], err = readSuperblock(f)
 		return s, err
 	}
 	if !strings.HasPrefix(on.source, m.Dev+"/") { // the mount was never backed by a disk
@@ -125,7 +125,7 @@ func (m *Machine) mountedAt(at string) (resource.State, error) {
 
 // readSuperblock returns the type and UUID of the file system on a whole disk. Both are
 // empty if it is not a type that can be declared.
-func superblock(r io.ReaderAt) (kind, id string, err error) {
+func readSuperblock(r io.ReaderAt) (kind, id string, err error) {
 	g := &region{r: r, size: btrfsSuper + 4096}
 	start, second := g.read(0, 2048), g.read(btrfsSuper, 4096)
 	if g.err != nil || len(second) < 4096 {
@@ -142,14 +142,14 @@ func superblock(r io.ReaderAt) (kind, id string, err error) {
 }
 
 // put mounts a disk, formatting it first if it is blank.
-func (k *dataDisks) put(want *resource.DataDisk, is resource.State) error {
+func (k *diskDriver) put(want *resource.DataDisk, is resource.State) error {
 	switch {
 	case is[resource.FieldID] == resource.Gone: // the stale mount of a pulled disk is unusable
 		if err := unix.Unmount(want.Path, unix.MNT_DETACH); err != nil {
-			return wrap("unmount", want.Path, err)
+			return wrapErrno("unmount", want.Path, err)
 		}
 	case is != nil:
-		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, is[resource.FieldFilesystem], orNone(is[resource.FieldID]), orNone(is[resource.FieldIdentity]))
+		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, is[resource.FieldFilesystem], orUnknown(is[resource.FieldID]), orUnknown(is[resource.FieldIdentity]))
 	}
 	d, f, err := k.m.openUnused(want.Identity)
 	if errors.Is(err, errUnplugged) {
@@ -158,13 +158,13 @@ func (k *dataDisks) put(want *resource.DataDisk, is resource.State) error {
 		return err
 	}
 	defer f.Close()
-	if err := k.filesystem(want, d, f); err != nil {
+	if err := k.ensureFilesystem(want, d, f); err != nil {
 		return fmt.Errorf("disk %s (%s): %w", d.Path, d.Describe(), err)
 	}
 	return k.mount(want, d)
 }
 
-func orNone(s string) string {
+func orUnknown(s string) string {
 	if s == "" {
 		return "unknown"
 	}
@@ -179,7 +179,7 @@ func (m *Machine) findDisk(identity string) (api.Disk, error) {
 	if err != nil {
 		return api.Disk{}, err
 	}
-	switch all = identified(all, identity); {
+	switch all = disksWithIdentity(all, identity); {
 	case len(all) == 0:
 		return api.Disk{}, errUnplugged
 	case len(all) > 1:
@@ -202,7 +202,7 @@ func (m *Machine) openUnused(identity string) (api.Disk, *os.File, error) {
 	if err != nil {
 		return d, nil, fmt.Errorf("cannot open disk %s (%s) exclusively: %w", d.Path, d.Describe(), err)
 	}
-	if err := m.still(d)(f); err != nil {
+	if err := m.sameDiskCheck(d)(f); err != nil {
 		f.Close()
 		return d, nil, fmt.Errorf("disk %s: %w", d.Path, err)
 	}
@@ -212,7 +212,7 @@ func (m *Machine) openUnused(identity string) (api.Disk, *os.File, error) {
 // ensureFilesystem ensures that the disk has the declared file system. f is the
 // exclusively opened disk. It is closed before formatting, because mkfs needs exclusive
 // access; a second descriptor keeps the device name from being reused meanwhile.
-func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) error {
+func (k *diskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os.File) error {
 	mark := filepath.Join(k.stateDir, "formatting-"+want.ID)
 	begun, err := os.ReadFile(mark)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -223,7 +223,7 @@ func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) 
 	if err != nil {
 		return err
 	}
-	kind, id, err := superblock(f)
+	kind, id, err := readSuperblock(f)
 	ours := kind == want.Filesystem && id == want.ID && len(found) == 1
 	switch {
 	case err != nil:
@@ -246,16 +246,16 @@ func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) 
 	}
 	defer hold.Close()
 	f.Close()
-	if err := k.m.still(d)(hold); err != nil {
+	if err := k.m.sameDiskCheck(d)(hold); err != nil {
 		return err
 	}
-	if _, err := k.m.run("mkfs."+want.Filesystem, append(slices.Clone(makers[want.Filesystem]), option(want), d.Path)...); err != nil {
+	if _, err := k.m.run("mkfs."+want.Filesystem, append(slices.Clone(mkfsArgs[want.Filesystem]), uuidArgument(want), d.Path)...); err != nil {
 		return err
 	}
 	if err := hold.Sync(); err != nil {
 		return err
 	}
-	if kind, id, err := superblock(hold); err != nil || kind != want.Filesystem || id != want.ID {
+	if kind, id, err := readSuperblock(hold); err != nil || kind != want.Filesystem || id != want.ID {
 		return fmt.Errorf("the new file system reads back as %s %s, %v", kind, id, err)
 	}
 	if err := os.Remove(mark); err != nil {
@@ -267,13 +267,13 @@ func (k *dataDisks) filesystem(want *resource.DataDisk, d api.Disk, f *os.File) 
 // mkfsArgs holds the mkfs arguments that precede the UUID for each file system. They
 // force creation, because the agent's check for a blank disk is stricter than that of
 // mkfs.
-var makers = map[string][]string{
+var mkfsArgs = map[string][]string{
 	"xfs":   {"-q", "-f", "-m"},
 	"ext4":  {"-q", "-F", "-U"},
 	"btrfs": {"-q", "-f", "-U"},
 }
 
-func option(want *resource.DataDisk) string {
+func uuidArgument(want *resource.DataDisk) string {
 	if want.Filesystem == "xfs" {
 		return "uuid=" + want.ID
 	}
@@ -294,7 +294,7 @@ func blankThroughout(r io.ReaderAt, size int64) bool {
 }
 
 // mount mounts the disk at its declared path without following symbolic links.
-func (k *dataDisks) mount(want *resource.DataDisk, d api.Disk) error {
+func (k *diskDriver) mount(want *resource.DataDisk, d api.Disk) error {
 	if state, err := filepath.EvalSymlinks(k.stateDir); err != nil {
 		return err
 	} else if state == want.Path || strings.HasPrefix(state, want.Path+"/") {
@@ -310,7 +310,7 @@ func (k *dataDisks) mount(want *resource.DataDisk, d api.Disk) error {
 	defer unix.Close(dir)
 	at, err := unix.Openat(dir, name, unix.O_PATH|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return wrap("open", want.Path, err)
+		return wrapErrno("open", want.Path, err)
 	}
 	defer unix.Close(at)
 	if err := unix.Mount(d.Path, fmt.Sprintf("/proc/self/fd/%d", at), want.Filesystem, unix.MS_NOATIME|unix.MS_NODEV|unix.MS_NOSUID, ""); err != nil {
@@ -320,7 +320,7 @@ func (k *dataDisks) mount(want *resource.DataDisk, d api.Disk) error {
 }
 
 // holdsState reports whether the agent's state is on the file system mounted at a path.
-func (k *dataDisks) holdsState(at string) bool {
+func (k *diskDriver) holdsState(at string) bool {
 	var state, there unix.Stat_t
 	if strings.HasPrefix(k.stateDir, at+"/") { // btrfs gives each subvolume its own device number
 		return true
@@ -330,7 +330,7 @@ func (k *dataDisks) holdsState(at string) bool {
 
 // remove unmounts a disk, or detaches the stale mount of a pulled one. The data is
 // kept.
-func (k *dataDisks) remove(at string) error {
+func (k *diskDriver) remove(at string) error {
 	is, err := k.read(at)
 	if err != nil || is == nil {
 		return err
@@ -350,7 +350,7 @@ func (k *dataDisks) remove(at string) error {
 	if err := unix.Unmount(at, how); errors.Is(err, unix.EBUSY) {
 		return errors.New("the disk is still in use; will retry")
 	} else if err != nil {
-		return wrap("unmount", at, err)
+		return wrapErrno("unmount", at, err)
 	}
 	_ = unix.Rmdir(at) // fails if the directory is not empty
 	return nil

@@ -18,16 +18,16 @@ import (
 )
 
 // A diskFixture provides loop devices as disks, with a fake /sys that lists them.
-type shelf struct {
+type diskFixture struct {
 	*testing.T
-	*dataDisks
+	*diskDriver
 	dir string
 	sys fstest.MapFS
 }
 
 // newDiskFixture returns a diskFixture. The test must have called ownMounts.
-func newShelf(t *testing.T) *shelf {
-	tool(t, "losetup", "mkfs.xfs", "mkfs.ext4", "mkfs.btrfs")
+func newDiskFixture(t *testing.T) *diskFixture {
+	requireTools(t, "losetup", "mkfs.xfs", "mkfs.ext4", "mkfs.btrfs")
 	dir := t.TempDir()
 	sys := fstest.MapFS{"block": &fstest.MapFile{Mode: os.ModeDir | 0o755}}
 	m := &Machine{Log: slog.New(slog.DiscardHandler), Sys: sys, Proc: os.DirFS("/proc"), Dev: "/dev"}
@@ -35,16 +35,16 @@ func newShelf(t *testing.T) *shelf {
 	if err := os.Mkdir(state, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	return &shelf{t, &dataDisks{m: m, stateDir: state}, dir, sys}
+	return &diskFixture{t, &diskDriver{m: m, stateDir: state}, dir, sys}
 }
 
 // newDisk creates an unplugged disk that is large enough for every file system.
-func (s *shelf) disk(name string) (device string) {
+func (s *diskFixture) newDisk(name string) (device string) {
 	s.Helper()
-	return s.attach(sparse(s.T, filepath.Join(s.dir, name), 320<<20))
+	return s.attach(sparseFile(s.T, filepath.Join(s.dir, name), 320<<20))
 }
 
-func (s *shelf) attach(file string) (device string) {
+func (s *diskFixture) attach(file string) (device string) {
 	s.Helper()
 	out, err := exec.Command("losetup", "-f", "--show", file).CombinedOutput()
 	if err != nil {
@@ -52,7 +52,7 @@ func (s *shelf) attach(file string) (device string) {
 	}
 	device = strings.TrimSpace(string(out))
 	s.Cleanup(func() {
-		if backing(device) == file { // the device name may have been reused
+		if backingFile(device) == file { // the device name may have been reused
 			exec.Command("losetup", "-d", device).Run()
 		}
 	})
@@ -60,12 +60,12 @@ func (s *shelf) attach(file string) (device string) {
 }
 
 // backingFile returns the file behind a loop device, if any.
-func backing(device string) string {
+func backingFile(device string) string {
 	file, _ := os.ReadFile("/sys/block/" + filepath.Base(device) + "/loop/backing_file")
 	return strings.TrimSpace(string(file))
 }
 
-func (s *shelf) plug(device, wwn string) {
+func (s *diskFixture) plug(device, wwn string) {
 	s.Helper()
 	var st unix.Stat_t
 	if err := unix.Stat(device, &st); err != nil {
@@ -77,7 +77,7 @@ func (s *shelf) plug(device, wwn string) {
 	}
 }
 
-func (s *shelf) pull(device string) {
+func (s *diskFixture) pull(device string) {
 	for k := range s.sys {
 		if strings.HasPrefix(k, "block/"+filepath.Base(device)+"/") {
 			delete(s.sys, k)
@@ -88,14 +88,14 @@ func (s *shelf) pull(device string) {
 const dataID = "019df26e-2d00-7eb7-bf41-46fb0ce1b14"
 
 // declaredDisk returns the declaration of disk n, identified by its WWN.
-func (s *shelf) want(n, wwn, filesystem string) *resource.DataDisk {
+func (s *diskFixture) declaredDisk(n, wwn, filesystem string) *resource.DataDisk {
 	d := &resource.DataDisk{ID: dataID + n, Identity: "wwn naa.500000000000000" + wwn, Path: filepath.Join(s.dir, "disks", n), Filesystem: filesystem}
 	s.Cleanup(func() { unix.Unmount(d.Path, unix.MNT_DETACH) })
 	return d
 }
 
 // put applies d as the agent would, and returns the outcome or error text.
-func (s *shelf) put(d *resource.DataDisk) string {
+func (s *diskFixture) put(d *resource.DataDisk) string {
 	s.Helper()
 	is, err := s.read(d.Path)
 	if err != nil {
@@ -106,7 +106,7 @@ func (s *shelf) put(d *resource.DataDisk) string {
 	if is.Satisfies(want) {
 		return "ok"
 	}
-	if err := s.dataDisks.put(d, is); err != nil {
+	if err := s.diskDriver.put(d, is); err != nil {
 		return err.Error()
 	}
 	if is, err = s.read(d.Path); err != nil || !is.Satisfies(want) {
@@ -115,7 +115,7 @@ func (s *shelf) put(d *resource.DataDisk) string {
 	return "mounted"
 }
 
-func (s *shelf) expect(what, got, want string) {
+func (s *diskFixture) expect(what, got, want string) {
 	s.Helper()
 	if want == "" && got != "" || !strings.Contains(got, want) {
 		s.Errorf("%s: got %s, want %s", what, got, want)
@@ -124,7 +124,7 @@ func (s *shelf) expect(what, got, want string) {
 
 // fingerprint returns a value that changes when the disk is written: its file's time
 // and size, and the hash of both ends.
-func (s *shelf) state(device string) string {
+func (s *diskFixture) fingerprint(device string) string {
 	s.Helper()
 	f, err := os.Open(device)
 	if err != nil {
@@ -132,7 +132,7 @@ func (s *shelf) state(device string) string {
 	}
 	defer f.Close()
 	var st unix.Stat_t
-	if err := unix.Stat(backing(device), &st); err != nil {
+	if err := unix.Stat(backingFile(device), &st); err != nil {
 		s.Fatal(err)
 	}
 	h := sha256.New()
@@ -152,10 +152,10 @@ func TestDataDisk(t *testing.T) {
 	}
 	for _, filesystem := range []string{"xfs", "ext4", "btrfs"} {
 		t.Run(filesystem, func(t *testing.T) {
-			s := newShelf(t)
-			a := s.disk("a")
+			s := newDiskFixture(t)
+			a := s.newDisk("a")
 			s.plug(a, "a")
-			d := s.want("a", "a", filesystem)
+			d := s.declaredDisk("a", "a", filesystem)
 			s.expect("blank", s.put(d), "mounted")
 			s.expect("again", s.put(d), "ok")
 			note := filepath.Join(d.Path, "note")
@@ -183,9 +183,9 @@ func TestDataDisk(t *testing.T) {
 			if text, err := os.ReadFile(note); string(text) != "kept" {
 				t.Errorf("%q %v", text, err)
 			}
-			before := s.m.DisksThere([]resource.DataDisk{*d})
+			before := s.m.DiskPresence([]resource.DataDisk{*d})
 			s.pull(a)
-			if s.m.DisksThere([]resource.DataDisk{*d}) == before {
+			if s.m.DiskPresence([]resource.DataDisk{*d}) == before {
 				t.Error("DiskPresence did not change")
 			}
 			if is, err := s.read(d.Path); err != nil || is["id"] != resource.Gone {
@@ -213,8 +213,8 @@ func TestDataDiskRefuses(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	s := newShelf(t)
-	a, b := s.disk("a"), s.disk("b")
+	s := newDiskFixture(t)
+	a, b := s.newDisk("a"), s.newDisk("b")
 	run := func(name string, args ...string) {
 		t.Helper()
 		if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
@@ -235,7 +235,7 @@ func TestDataDiskRefuses(t *testing.T) {
 		}
 	}
 	clean := func() { run("blkdiscard", "-z", a) }
-	d := s.want("a", "a", "xfs")
+	d := s.declaredDisk("a", "a", "xfs")
 	for _, c := range []struct {
 		name string
 		do   func()
@@ -258,9 +258,9 @@ func TestDataDiskRefuses(t *testing.T) {
 		c.do()
 		s.pull(a)
 		s.plug(a, "a")
-		before := s.state(a)
+		before := s.fingerprint(a)
 		s.expect(c.name, s.put(d), c.want)
-		if s.state(a) != before {
+		if s.fingerprint(a) != before {
 			t.Errorf("%s: it was written to", c.name)
 		}
 		if marks, _ := os.ReadDir(s.stateDir); len(marks) > 0 {
@@ -268,7 +268,7 @@ func TestDataDiskRefuses(t *testing.T) {
 		}
 	}
 	clean()
-	blankA, blankB := s.state(a), s.state(b)
+	blankA, blankB := s.fingerprint(a), s.fingerprint(b)
 	s.sys["block/"+filepath.Base(a)+"/ro"] = &fstest.MapFile{Data: []byte("1")}
 	s.expect("read-only", s.put(d), "write protection")
 	delete(s.sys, "block/"+filepath.Base(a)+"/ro")
@@ -284,7 +284,7 @@ func TestDataDiskRefuses(t *testing.T) {
 	}
 	s.expect("opened by another process", s.put(d), "exclusively")
 	own.Close()
-	if s.state(a) != blankA || s.state(b) != blankB {
+	if s.fingerprint(a) != blankA || s.fingerprint(b) != blankB {
 		t.Error("it was written to")
 	}
 	// If something else is mounted at the path, it is neither unmounted nor mounted
@@ -294,7 +294,7 @@ func TestDataDiskRefuses(t *testing.T) {
 	s.plug(a, "c")
 	s.plug(b, "a")
 	s.expect("another disk at the same path", s.put(d), "something else is mounted")
-	if s.state(b) != blankB {
+	if s.fingerprint(b) != blankB {
 		t.Error("the other disk was written to")
 	}
 }
@@ -305,10 +305,10 @@ func TestDataDiskAfterACrash(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	s := newShelf(t)
-	a := s.disk("a")
+	s := newDiskFixture(t)
+	a := s.newDisk("a")
 	s.plug(a, "a")
-	d := s.want("a", "a", "ext4")
+	d := s.declaredDisk("a", "a", "ext4")
 	mark := filepath.Join(s.stateDir, "formatting-"+d.ID)
 	for _, c := range []struct {
 		name, mark string

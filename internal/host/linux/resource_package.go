@@ -18,16 +18,16 @@ import (
 
 const (
 	// lockWait is how long to wait for another run of the package manager.
-	lockWait = 2 * time.Minute
-	lockRest = 2 * time.Second
+	lockWait       = 2 * time.Minute
+	lockRetryDelay = 2 * time.Second
 	// installTimeout is the time limit for one package, including its download.
-	installWithin = 30 * time.Minute
+	installTimeout = 30 * time.Minute
 )
 
 // packageDriver manages package resources. It caches the installed packages until the
 // next change. It refreshes the package lists at most once per apply, and only if a
 // declared package is not in them.
-type packages struct {
+type packageDriver struct {
 	name        string // package manager name; empty until first use
 	root        string
 	environment []string
@@ -37,9 +37,9 @@ type packages struct {
 	refreshErr  error // why the refresh failed, if it did
 }
 
-func newPackages() *packages { return &packages{root: "/", wait: lockWait} }
+func newPackageDriver() *packageDriver { return &packageDriver{root: "/", wait: lockWait} }
 
-func (p *packages) manager() (*manager, error) {
+func (p *packageDriver) findManager() (*manager, error) {
 	if p.name == "" {
 		p.name = New(slog.New(slog.DiscardHandler)).Profile().PackageManager
 	}
@@ -51,8 +51,8 @@ func (p *packages) manager() (*manager, error) {
 }
 
 // read returns the installed version of a package, or nil if it is not installed.
-func (p *packages) read(name string) (resource.State, error) {
-	m, err := p.manager()
+func (p *packageDriver) read(name string) (resource.State, error) {
+	m, err := p.findManager()
 	if err != nil {
 		return nil, err
 	}
@@ -70,27 +70,27 @@ func (p *packages) read(name string) (resource.State, error) {
 
 // install installs, upgrades or downgrades a package. It handles stale package lists,
 // an interrupted earlier run, and a lock held by another process.
-func (p *packages) install(want *resource.Package) error {
-	m, err := p.manager()
+func (p *packageDriver) install(want *resource.Package) error {
+	m, err := p.findManager()
 	if err != nil {
 		return err
 	}
 	p.installed = nil
 	command := m.install(want.Name, want.Version)
 	out, err := p.tryInstall(m, want)
-	if err != nil && m.broken.in(out) {
+	if err != nil && m.broken.matches(out) {
 		if out, err := p.run(m, m.repair); err != nil {
 			return withOutput(fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w", strings.Join(m.repair, " "), err), out)
 		}
 		out, err = p.tryInstall(m, want)
 	}
-	if err != nil && m.unknown.in(out) && !p.refreshed {
+	if err != nil && m.unknown.matches(out) && !p.refreshed {
 		// Retry even after a failure: the repository that failed may not be the one needed.
 		p.refreshed, p.refreshErr = true, p.refreshIndex(m)
 		out, err = p.tryInstall(m, want)
 	}
-	if err != nil && m.unknown.in(out) && p.refreshErr != nil {
-		return fmt.Errorf("cannot install %s: refreshing the package index failed; check the node's gateway, resolver and mirror: %w", joined(want.Name, " ", want.Version), p.refreshErr)
+	if err != nil && m.unknown.matches(out) && p.refreshErr != nil {
+		return fmt.Errorf("cannot install %s: refreshing the package index failed; check the node's gateway, resolver and mirror: %w", joinVersion(want.Name, " ", want.Version), p.refreshErr)
 	}
 	if err != nil {
 		return withOutput(fmt.Errorf("%s: %w", command[0], err), out)
@@ -103,17 +103,17 @@ func (p *packages) install(want *resource.Package) error {
 
 // tryInstall runs the install command and returns its output. If the package
 // conflicts with installed ones, it removes them only if want.Replaces names them all.
-func (p *packages) tryInstall(m *manager, want *resource.Package) (string, error) {
+func (p *packageDriver) tryInstall(m *manager, want *resource.Package) (string, error) {
 	out, err := p.run(m, m.install(want.Name, want.Version))
 	if err != nil && m.replace == nil && len(want.Replaces) > 0 {
 		return out, fmt.Errorf(`%w ("replaces" works with apt only)`, err)
 	}
-	if err == nil || !m.conflict.in(out) {
+	if err == nil || !m.conflict.matches(out) {
 		return out, err
 	}
 	// Keep the whole output: a removal that was cut off would go unchecked.
-	plan := &tail{most: 16 << 20}
-	if err := runTo(plan, m.replace(want.Name, want.Version, true), installWithin, slices.Concat(p.environment, m.environment)); err != nil {
+	plan := &tailBuffer{limit: 16 << 20}
+	if err := runTo(plan, m.replace(want.Name, want.Version, true), installTimeout, slices.Concat(p.environment, m.environment)); err != nil {
 		return plan.String(), err
 	}
 	removals := m.removals(plan.String())
@@ -130,10 +130,10 @@ func (p *packages) tryInstall(m *manager, want *resource.Package) (string, error
 
 // refreshIndex downloads the package index. It returns an error if any repository
 // could not be read.
-func (p *packages) refreshIndex(m *manager) error {
+func (p *packageDriver) refreshIndex(m *manager) error {
 	out, err := p.run(m, m.refresh)
 	for line := range strings.Lines(out) {
-		if m.fetchFailed.in(line) {
+		if m.fetchFailed.matches(line) {
 			return withOutput(errors.New(m.refresh[0]), line)
 		}
 	}
@@ -141,17 +141,17 @@ func (p *packages) refreshIndex(m *manager) error {
 }
 
 // run runs one package manager command, retrying while another process holds the lock.
-func (p *packages) run(m *manager, command []string) (string, error) {
+func (p *packageDriver) run(m *manager, command []string) (string, error) {
 	until := time.Now().Add(p.wait)
 	for {
-		out, err := runBounded(command, installWithin, append(p.environment, m.environment...))
-		if err == nil || !m.locked.in(out) {
+		out, err := runBounded(command, installTimeout, append(p.environment, m.environment...))
+		if err == nil || !m.locked.matches(out) {
 			return out, err
 		}
 		if time.Now().After(until) {
 			return out, fmt.Errorf("the package manager is locked by %s; gave up after %v: %w", lockHolder(p.root, m.locks), p.wait, err)
 		}
-		time.Sleep(lockRest)
+		time.Sleep(lockRetryDelay)
 	}
 }
 

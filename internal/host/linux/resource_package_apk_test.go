@@ -47,13 +47,13 @@ func TestApkAsRecorded(t *testing.T) {
 				}
 			}
 			t.Setenv("PATH", root)
-			p := &packages{name: "apk", root: root}
-			install(t, p, "tool", "")
-			install(t, p, "tool", "1.0-r0")
-			refused(t, p, "no-such", "", "no-such (no such package)")
+			p := &packageDriver{name: "apk", root: root}
+			mustInstall(t, p, "tool", "")
+			mustInstall(t, p, "tool", "1.0-r0")
+			expectInstallError(t, p, "no-such", "", "no-such (no such package)")
 			p.refreshed = false
-			refused(t, p, "tool", "3.0-r0", "tool=3.0-r0")
-			refused(t, p, "tool", "", "the package manager is locked")
+			expectInstallError(t, p, "tool", "3.0-r0", "tool=3.0-r0")
+			expectInstallError(t, p, "tool", "", "the package manager is locked")
 		})
 	}
 }

@@ -47,7 +47,7 @@ type manager struct {
 // command fails, which is rare.
 type pattern string
 
-func (p pattern) in(output string) bool {
+func (p pattern) matches(output string) bool {
 	return p != "" && regexp.MustCompile(string(p)).MatchString(output)
 }
 
@@ -83,7 +83,7 @@ var managers = map[string]*manager{
 		list:    readRPM,
 		refresh: []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True", "makecache", "--refresh"},
 		install: func(name, version string) []string {
-			return []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True", "install", joined(name, "-", version)}
+			return []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True", "install", joinVersion(name, "-", version)}
 		},
 		unknown: `Unable to find a match|No match for argument`,
 		locked:  `(?i)obtain the .*lock|lock already held|another app is currently holding|can't create transaction lock`,
@@ -93,7 +93,7 @@ var managers = map[string]*manager{
 		list:    readPacman,
 		refresh: []string{"pacman", "-Sy", "--noconfirm", "--noprogressbar"},
 		install: func(name, version string) []string {
-			return []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed", joined(name, "=", version)}
+			return []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed", joinVersion(name, "=", version)}
 		},
 		unknown: `target not found|database file for '.*' does not exist|failed retrieving file`,
 		locked:  `unable to lock database`,
@@ -103,7 +103,7 @@ var managers = map[string]*manager{
 		list:    readApk,
 		refresh: []string{"apk", "--no-interactive", "--no-progress", "update"},
 		install: func(name, version string) []string {
-			return []string{"apk", "--no-interactive", "--no-progress", "add", joined(name, "=", version)}
+			return []string{"apk", "--no-interactive", "--no-progress", "add", joinVersion(name, "=", version)}
 		},
 		unknown: `no such package|unable to select packages`,
 		locked:  `Unable to lock database`,
@@ -129,7 +129,7 @@ func parseAptRemovals(output string) (names []string) {
 	return names
 }
 
-func joined(name, by, version string) string {
+func joinVersion(name, by, version string) string {
 	if version == "" {
 		return name
 	}
@@ -259,7 +259,7 @@ func parseApk(from io.Reader) (map[string]string, error) {
 
 // outputOf runs a read-only command and returns all its output.
 func outputOf(command ...string) (string, error) {
-	out := &tail{most: 16 << 20}
+	out := &tailBuffer{limit: 16 << 20}
 	err := runTo(out, command, time.Minute, nil)
 	if err != nil {
 		return "", withOutput(fmt.Errorf("%s: %w", command[0], err), out.String())

@@ -22,7 +22,7 @@ func TestOtherManagersForReal(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root to mount over the package managers' state")
 	}
-	need(t, "dnf", "rpmbuild", "createrepo_c", "pacman")
+	requirePrograms(t, "dnf", "rpmbuild", "createrepo_c", "pacman")
 	const mounts = `mount --make-rprivate / && for d in /var/lib/rpm /root/.rpmdb /var/lib/dnf /var/cache/dnf /etc/yum.repos.d /var/lib/pacman /var/cache/pacman /etc/pacman.d /opt; do
 mkdir -p $d && mount -t tmpfs tmpfs $d || exit 1; done; exec "$@"`
 	program, err := os.Executable()
@@ -45,29 +45,29 @@ func TestOtherManagersInside(t *testing.T) {
 	}
 	for name, offer := range map[string]func(*testing.T, string){"dnf": offerRPM, "pacman": offerPacman} {
 		t.Run(name, func(t *testing.T) {
-			p := &packages{name: name, root: "/", wait: time.Second}
+			p := &packageDriver{name: name, root: "/", wait: time.Second}
 			offer(t, "1.0")
 			if is, err := p.read("muster-test"); is != nil || err != nil {
 				t.Fatal(is, err)
 			}
-			install(t, p, "muster-test", "")
-			install(t, p, "muster-test", "1.0-1")
+			mustInstall(t, p, "muster-test", "")
+			mustInstall(t, p, "muster-test", "1.0-1")
 			offer(t, "2.0")
 			p.refreshed = false
-			install(t, p, "muster-test", "2.0-1")
+			mustInstall(t, p, "muster-test", "2.0-1")
 			if name == "dnf" {
-				install(t, p, "muster-test", "1.0-1") // the repository still has this version
+				mustInstall(t, p, "muster-test", "1.0-1") // the repository still has this version
 			}
-			refused(t, p, "no-such", "", "no-such")
-			refused(t, p, "muster-test", "3.0-1", "3.0-1")
+			expectInstallError(t, p, "no-such", "", "no-such")
+			expectInstallError(t, p, "muster-test", "3.0-1", "3.0-1")
 		})
 	}
 	t.Run("pacman locked", func(t *testing.T) {
 		if err := os.WriteFile("/var/lib/pacman/db.lck", nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		p := &packages{name: "pacman", root: "/"}
-		refused(t, p, "muster-test", "", "locked by an unknown process", "/var/lib/pacman/db.lck")
+		p := &packageDriver{name: "pacman", root: "/"}
+		expectInstallError(t, p, "muster-test", "", "locked by an unknown process", "/var/lib/pacman/db.lck")
 	})
 }
 
@@ -93,9 +93,9 @@ func offerPacman(t *testing.T, version string) {
 	t.Helper()
 	info := fmt.Sprintf("pkgname = muster-test\npkgbase = muster-test\npkgver = %s-1\npkgdesc = a test\nurl = none\nbuilddate = 1\npackager = nobody\nsize = 0\narch = any\nlicense = none\n", version)
 	file := fmt.Sprintf("muster-test-%s-1-any.pkg.tar.gz", version)
-	archive(t, "/opt/arch/"+file, ".PKGINFO", info)
+	writeArchive(t, "/opt/arch/"+file, ".PKGINFO", info)
 	desc := fmt.Sprintf("%%FILENAME%%\n%s\n\n%%NAME%%\nmuster-test\n\n%%BASE%%\nmuster-test\n\n%%VERSION%%\n%s-1\n\n%%ARCH%%\nany\n\n", file, version)
-	archive(t, "/opt/arch/test.db", "muster-test-"+version+"-1/desc", desc)
+	writeArchive(t, "/opt/arch/test.db", "muster-test-"+version+"-1/desc", desc)
 	// pacman refetches a list only if its time, in whole seconds, is later.
 	offered++
 	if err := os.Chtimes("/opt/arch/test.db", time.Time{}, time.Now().Add(time.Duration(offered)*time.Minute)); err != nil {
@@ -107,7 +107,7 @@ func offerPacman(t *testing.T, version string) {
 }
 
 // writeArchive writes a compressed tar archive that contains one file.
-func archive(t *testing.T, file, name, text string) {
+func writeArchive(t *testing.T, file, name, text string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		t.Fatal(err)

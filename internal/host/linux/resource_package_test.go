@@ -89,12 +89,12 @@ func FuzzParseDpkg(f *testing.F) {
 
 // newAptFixture sets up Debian's tools with an empty root directory and a local
 // repository.
-func apt(t *testing.T) (*packages, string) {
+func newAptFixture(t *testing.T) (*packageDriver, string) {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("dpkg requires root")
 	}
-	need(t, "apt-get", "dpkg-deb")
+	requirePrograms(t, "apt-get", "dpkg-deb")
 	root := t.TempDir()
 	for _, dir := range []string{"var/lib/dpkg/updates", "var/lib/dpkg/info", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "var/log/apt", "etc/apt/apt.conf.d", "etc/apt/preferences.d", "repo", "usr", "tmp"} {
 		if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
@@ -112,12 +112,12 @@ func apt(t *testing.T) (*packages, string) {
 			t.Fatal(err)
 		}
 	}
-	p := &packages{name: "apt", root: root, environment: []string{"APT_CONFIG=" + root + "/apt.conf", "DPKG_ROOT=" + root}}
+	p := &packageDriver{name: "apt", root: root, environment: []string{"APT_CONFIG=" + root + "/apt.conf", "DPKG_ROOT=" + root}}
 	return p, root
 }
 
 // offerPackages builds packages and replaces the repository's index with them.
-func offer(t *testing.T, root string, controls ...string) {
+func offerPackages(t *testing.T, root string, controls ...string) {
 	t.Helper()
 	index := &strings.Builder{}
 	for i, control := range controls {
@@ -147,7 +147,7 @@ func offer(t *testing.T, root string, controls ...string) {
 	}
 }
 
-func install(t *testing.T, p *packages, name, version string) {
+func mustInstall(t *testing.T, p *packageDriver, name, version string) {
 	t.Helper()
 	if err := p.install(&resource.Package{Name: name, Version: version}); err != nil {
 		t.Fatal(err)
@@ -158,7 +158,7 @@ func install(t *testing.T, p *packages, name, version string) {
 	}
 }
 
-func refused(t *testing.T, p *packages, name, version string, words ...string) {
+func expectInstallError(t *testing.T, p *packageDriver, name, version string, words ...string) {
 	t.Helper()
 	err := p.install(&resource.Package{Name: name, Version: version})
 	if err == nil {
@@ -172,44 +172,44 @@ func refused(t *testing.T, p *packages, name, version string, words ...string) {
 }
 
 func TestApt(t *testing.T) {
-	p, root := apt(t)
-	offer(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
+	p, root := newAptFixture(t)
+	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
 	if is, err := p.read("tool"); is != nil || err != nil {
 		t.Fatal(is, err)
 	}
-	install(t, p, "tool", "") // the package lists are still empty
+	mustInstall(t, p, "tool", "") // the package lists are still empty
 	if is, _ := p.read("tool:all"); is[resource.FieldVersion] != "2.0" {
 		t.Error(is)
 	}
-	install(t, p, "tool", "1.0")
+	mustInstall(t, p, "tool", "1.0")
 	// A locally modified file is kept without a prompt.
 	conf := filepath.Join(root, "etc", "0.conf")
 	if err := os.WriteFile(conf, []byte("mine\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	offer(t, root, "Package: tool\nVersion: 3.0", "Package: rival\nVersion: 1\nConflicts: tool", "Package: real\nVersion: 1\nProvides: virtual",
+	offerPackages(t, root, "Package: tool\nVersion: 3.0", "Package: rival\nVersion: 1\nConflicts: tool", "Package: real\nVersion: 1\nProvides: virtual",
 		"Package: asks\nVersion: 1\n#!/bin/sh\nread answer && exit 7\n[ \"$DEBIAN_FRONTEND\" = noninteractive ]\n", "Package: fails\nVersion: 1\n#!/bin/sh\nexit 9\n")
 	p.refreshed = false
-	install(t, p, "tool", "3.0")
+	mustInstall(t, p, "tool", "3.0")
 	if b, _ := os.ReadFile(conf); string(b) != "mine\n" {
 		t.Errorf("%s", b)
 	}
-	install(t, p, "asks", "")
-	refused(t, p, "rival", "", "remove")
-	refused(t, p, "virtual", "", "no package named virtual is installed")
-	refused(t, p, "nowhere", "", "Unable to locate package nowhere")
-	refused(t, p, "fails", "", "fails")
+	mustInstall(t, p, "asks", "")
+	expectInstallError(t, p, "rival", "", "remove")
+	expectInstallError(t, p, "virtual", "", "no package named virtual is installed")
+	expectInstallError(t, p, "nowhere", "", "Unable to locate package nowhere")
+	expectInstallError(t, p, "fails", "", "fails")
 	if is, err := p.read("fails"); is != nil || err != nil {
 		t.Errorf("a failed package reads as %v, %v", is, err)
 	}
 }
 
 func TestAptReplacesOnlyNamedPackages(t *testing.T) {
-	p, root := apt(t)
+	p, root := newAptFixture(t)
 	const daemon = "\nVersion: 1\nProvides: time-daemon\nConflicts: time-daemon"
-	offer(t, root, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: addon\nVersion: 1\nDepends: timesyncd", "Package: bystander\nVersion: 1")
-	install(t, p, "addon", "")
-	install(t, p, "bystander", "")
+	offerPackages(t, root, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: addon\nVersion: 1\nDepends: timesyncd", "Package: bystander\nVersion: 1")
+	mustInstall(t, p, "addon", "")
+	mustInstall(t, p, "bystander", "")
 	installed := func() (names []string) {
 		for _, name := range []string{"timesyncd", "addon", "bystander", "chrony"} {
 			if state, _ := p.read(name); state != nil {
@@ -237,8 +237,8 @@ func TestAptReplacesOnlyNamedPackages(t *testing.T) {
 }
 
 func TestAptReportsFailedIndexRefresh(t *testing.T) {
-	p, root := apt(t)
-	offer(t, root, "Package: tool\nVersion: 1")
+	p, root := newAptFixture(t)
+	offerPackages(t, root, "Package: tool\nVersion: 1")
 	for name, text := range map[string]string{
 		"etc/apt/sources.list":       "deb [trusted=yes] http://127.0.0.1:1/debian ./\ndeb [trusted=yes] file:" + root + "/repo ./\n",
 		"etc/apt/apt.conf.d/retries": "Acquire::Retries \"0\";\nAcquire::http::Proxy \"DIRECT\";\n",
@@ -247,14 +247,14 @@ func TestAptReportsFailedIndexRefresh(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	install(t, p, "tool", "") // from the repository that works
-	refused(t, p, "chrony", "", "refreshing the package index failed", "Failed to fetch http://127.0.0.1:1/debian")
+	mustInstall(t, p, "tool", "") // from the repository that works
+	expectInstallError(t, p, "chrony", "", "refreshing the package index failed", "Failed to fetch http://127.0.0.1:1/debian")
 }
 
 func TestAptHeldPackage(t *testing.T) {
-	p, root := apt(t)
-	offer(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
-	install(t, p, "tool", "1.0")
+	p, root := newAptFixture(t)
+	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
+	mustInstall(t, p, "tool", "1.0")
 	hold := exec.Command("dpkg", "--root="+root, "--set-selections")
 	hold.Stdin = strings.NewReader("tool hold\n")
 	if out, err := hold.CombinedOutput(); err != nil {
@@ -264,14 +264,14 @@ func TestAptHeldPackage(t *testing.T) {
 	if is, err := p.read("tool"); err != nil || is[resource.FieldVersion] != "1.0" {
 		t.Errorf("a held package reads as %v, %v", is, err)
 	}
-	refused(t, p, "tool", "2.0", "Held packages")
+	expectInstallError(t, p, "tool", "2.0", "Held packages")
 }
 
 // A killed dpkg leaves pending updates behind.
-func TestAptCutShort(t *testing.T) {
-	p, root := apt(t)
-	offer(t, root, "Package: tool\nVersion: 1.0", "Package: other\nVersion: 1.0")
-	install(t, p, "tool", "")
+func TestAptInterrupted(t *testing.T) {
+	p, root := newAptFixture(t)
+	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: other\nVersion: 1.0")
+	mustInstall(t, p, "tool", "")
 	status, err := os.ReadFile(filepath.Join(root, "var/lib/dpkg/status"))
 	if err != nil {
 		t.Fatal(err)
@@ -280,18 +280,18 @@ func TestAptCutShort(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(root, "var/lib/dpkg/updates/0000"), []byte(half), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	install(t, p, "other", "")
+	mustInstall(t, p, "other", "")
 	if is, _ := p.read("tool"); is == nil {
 		t.Error("the interrupted run was not completed")
 	}
 }
 
 func TestAptLocked(t *testing.T) {
-	p, root := apt(t)
-	offer(t, root, "Package: tool\nVersion: 1.0")
-	install(t, p, "tool", "")
+	p, root := newAptFixture(t)
+	offerPackages(t, root, "Package: tool\nVersion: 1.0")
+	mustInstall(t, p, "tool", "")
 	// Another process must hold the lock, since a process never waits for its own.
-	need(t, "python3")
+	requirePrograms(t, "python3")
 	lock := filepath.Join(root, "var/lib/dpkg/lock-frontend")
 	holder := exec.Command("python3", "-c", "import fcntl,sys;f=open(sys.argv[1],'w');fcntl.lockf(f,fcntl.LOCK_EX);print('held',flush=True);sys.stdin.read()", lock)
 	in, _ := holder.StdinPipe()
@@ -307,13 +307,13 @@ func TestAptLocked(t *testing.T) {
 	}
 	managers["apt"] = &quick
 	defer func() { managers["apt"] = saved }()
-	refused(t, p, "tool", "", fmt.Sprintf("locked by process %d (python3)", holder.Process.Pid))
+	expectInstallError(t, p, "tool", "", fmt.Sprintf("locked by process %d (python3)", holder.Process.Pid))
 	go func() {
-		time.Sleep(lockRest / 2)
+		time.Sleep(lockRetryDelay / 2)
 		in.Close()
 	}()
 	p.wait = time.Minute
-	install(t, p, "tool", "")
+	mustInstall(t, p, "tool", "")
 	holder.Wait()
 }
 

@@ -22,34 +22,34 @@ import (
 )
 
 // pathDriver manages file and directory resources.
-type paths struct {
+type pathDriver struct {
 	originals     string
 	users, groups accounts
 	buffer        []byte
-	lasting       lasting
+	pending       pendingSyncs
 }
 
-func newPaths(originals string) (*paths, error) {
-	p := &paths{originals: originals, buffer: make([]byte, 64<<10), lasting: lasting{}}
-	return p, p.reread()
+func newPathDriver(originals string) (*pathDriver, error) {
+	p := &pathDriver{originals: originals, buffer: make([]byte, 64<<10), pending: pendingSyncs{}}
+	return p, p.reloadAccounts()
 }
 
 // reloadAccounts rereads the machine's users and groups, since a package may have added
 // some.
-func (p *paths) reread() (err error) {
+func (p *pathDriver) reloadAccounts() (err error) {
 	if p.users, err = readAccounts("/etc/passwd"); err == nil {
 		p.groups, err = readAccounts("/etc/group")
 	}
 	return err
 }
 
-var types = map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink"}
+var fileTypes = map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink"}
 
 // read returns the type, owner and mode of a path and, for a regular file, the hash of
 // its content. The hash is never cached.
-func (p *paths) read(file string) (resource.State, error) {
+func (p *pathDriver) read(file string) (resource.State, error) {
 	dir, name, err := openParent(file)
-	if gone(err) {
+	if isNotExist(err) {
 		return nil, nil
 	}
 	if err != nil {
@@ -57,15 +57,15 @@ func (p *paths) read(file string) (resource.State, error) {
 	}
 	defer unix.Close(dir)
 	var st unix.Stat_t
-	if err := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW); gone(err) {
+	if err := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW); isNotExist(err) {
 		return nil, nil
 	} else if err != nil {
-		return nil, wrap("stat", file, err)
+		return nil, wrapErrno("stat", file, err)
 	}
-	s := p.state(&st)
+	s := p.stateFromStat(&st)
 	if s[resource.FieldType] == "file" {
-		if s[resource.FieldContent], err = p.hash(dir, name, st.Size); err != nil {
-			return nil, wrap("read", file, err)
+		if s[resource.FieldContent], err = p.hashFile(dir, name, st.Size); err != nil {
+			return nil, wrapErrno("read", file, err)
 		}
 	}
 	return s, nil
@@ -73,23 +73,23 @@ func (p *paths) read(file string) (resource.State, error) {
 
 // isNotExist reports whether err means that the path does not exist, including a path
 // that runs through a file.
-func gone(err error) bool { return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) }
+func isNotExist(err error) bool { return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) }
 
-func (p *paths) state(st *unix.Stat_t) resource.State {
-	kind := types[st.Mode&unix.S_IFMT]
+func (p *pathDriver) stateFromStat(st *unix.Stat_t) resource.State {
+	kind := fileTypes[st.Mode&unix.S_IFMT]
 	if kind == "" {
 		kind = "other"
 	}
 	return resource.State{
 		resource.FieldType: kind, resource.FieldMode: resource.FormatMode(st.Mode),
-		resource.FieldOwner: p.users.name(st.Uid), resource.FieldOwnerID: strconv.Itoa(int(st.Uid)),
-		resource.FieldGroup: p.groups.name(st.Gid), resource.FieldGroupID: strconv.Itoa(int(st.Gid)),
+		resource.FieldOwner: p.users.lookupName(st.Uid), resource.FieldOwnerID: strconv.Itoa(int(st.Uid)),
+		resource.FieldGroup: p.groups.lookupName(st.Gid), resource.FieldGroupID: strconv.Itoa(int(st.Gid)),
 	}
 }
 
 // hashFile hashes a regular file. It does not block on a FIFO or device that has
 // replaced the file, and it stops reading once it has reached exactly size bytes.
-func (p *paths) hash(dir int, name string, size int64) (string, error) {
+func (p *pathDriver) hashFile(dir int, name string, size int64) (string, error) {
 	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC|unix.O_NOCTTY, 0)
 	if err != nil {
 		return "", err
@@ -112,22 +112,22 @@ func (p *paths) hash(dir int, name string, size int64) (string, error) {
 }
 
 // permissions holds the mode, owner and group of a declared path.
-type access struct {
+type permissions struct {
 	mode     uint32
 	uid, gid int
 }
 
-func (p *paths) access(mode, usual, owner, group string) (a access, err error) {
+func (p *pathDriver) resolvePermissions(mode, usual, owner, group string) (a permissions, err error) {
 	if mode == "" {
 		mode = usual
 	}
 	if a.mode, err = resource.ParseMode(mode); err != nil {
 		return a, err
 	}
-	if a.uid, err = p.users.number(owner); err != nil {
+	if a.uid, err = p.users.lookupID(owner); err != nil {
 		return a, err
 	}
-	if a.gid, err = p.groups.number(group); err != nil {
+	if a.gid, err = p.groups.lookupID(group); err != nil {
 		return a, fmt.Errorf("group: %w", err)
 	}
 	return a, nil
@@ -135,7 +135,7 @@ func (p *paths) access(mode, usual, owner, group string) (a access, err error) {
 
 // tempName returns the name under which a file is prepared next to its destination. The
 // name is deterministic, so that leftovers of a crash can be found and removed.
-func fresh(name string) string {
+func tempName(name string) string {
 	if len(name) > 200 {
 		sum := sha256.Sum256([]byte(name))
 		name = hex.EncodeToString(sum[:8])
@@ -145,8 +145,8 @@ func fresh(name string) string {
 
 // putFile writes a file atomically. When it replaces a file, it keeps that file's
 // extended attributes.
-func (p *paths) putFile(f *resource.File, text string, is resource.State) error {
-	a, err := p.access(f.Mode, f.DefaultMode(), f.Owner, f.Group)
+func (p *pathDriver) putFile(f *resource.File, text string, is resource.State) error {
+	a, err := p.resolvePermissions(f.Mode, f.DefaultMode(), f.Owner, f.Group)
 	if err != nil {
 		return err
 	}
@@ -159,22 +159,22 @@ func (p *paths) putFile(f *resource.File, text string, is resource.State) error 
 	}
 	defer unix.Close(dir)
 	if is != nil && is[resource.FieldContent] == resource.Hash(text) {
-		p.lasting.access(f.Path)
-		return wrap("change", f.Path, setAccess(dir, name, unix.O_RDONLY, a))
+		p.pending.addMetadata(f.Path)
+		return wrapErrno("change", f.Path, setAccess(dir, name, unix.O_RDONLY, a))
 	}
-	return p.place(dir, name, f.Path, is != nil, a, func(fd int) error { return writeAll(fd, text) })
+	return p.writeAtomically(dir, name, f.Path, is != nil, a, func(fd int) error { return writeAll(fd, text) })
 }
 
 // writeAtomically writes a temporary file and renames it into place. Unless replace is
 // set, it leaves a file that has appeared in the meantime.
-func (p *paths) place(dir int, name, full string, replace bool, a access, write func(fd int) error) (err error) {
-	temp := fresh(name)
+func (p *pathDriver) writeAtomically(dir int, name, full string, replace bool, a permissions, write func(fd int) error) (err error) {
+	temp := tempName(name)
 	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
-		return wrap("remove", path.Join(path.Dir(full), temp), err)
+		return wrapErrno("remove", path.Join(path.Dir(full), temp), err)
 	}
 	fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
 	if err != nil {
-		return wrap("create", full, explainWrite(dir, name, err))
+		return wrapErrno("create", full, explainWrite(dir, name, err))
 	}
 	defer func() {
 		if err != nil {
@@ -202,15 +202,15 @@ func (p *paths) place(dir int, name, full string, replace bool, a access, write 
 		if replace {
 			flags = 0
 		}
-		p.lasting.name(full)
-		err = rename(dir, temp, name, flags)
+		p.pending.addName(full)
+		err = renameInDir(dir, temp, name, flags)
 	}
-	return wrap("write", full, explainWrite(dir, name, err))
+	return wrapErrno("write", full, explainWrite(dir, name, err))
 }
 
 // renameInDir renames a file within a directory. On file systems without
 // RENAME_NOREPLACE it checks for the target first.
-func rename(dir int, from, to string, flags uint) error {
+func renameInDir(dir int, from, to string, flags uint) error {
 	err := unix.Renameat2(dir, from, dir, to, flags)
 	if flags != 0 && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS)) {
 		var st unix.Stat_t
@@ -288,7 +288,7 @@ func copyLabels(dir int, name string, to int) error {
 
 // setAccess changes the owner and mode of an existing path without following symbolic
 // links.
-func setAccess(dir int, name string, flags int, a access) error {
+func setAccess(dir int, name string, flags int, a permissions) error {
 	fd, err := unix.Openat(dir, name, flags|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -302,8 +302,8 @@ func setAccess(dir int, name string, flags int, a access) error {
 
 // putDirectory creates a directory atomically with its owner and mode, or updates those
 // of an existing one.
-func (p *paths) putDirectory(d *resource.Directory, is resource.State) error {
-	a, err := p.access(d.Mode, "0755", d.Owner, d.Group)
+func (p *pathDriver) putDirectory(d *resource.Directory, is resource.State) error {
+	a, err := p.resolvePermissions(d.Mode, "0755", d.Owner, d.Group)
 	if err != nil {
 		return err
 	}
@@ -316,32 +316,32 @@ func (p *paths) putDirectory(d *resource.Directory, is resource.State) error {
 	}
 	defer unix.Close(dir)
 	if is != nil {
-		p.lasting.access(d.Path)
-		return wrap("change", d.Path, setAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
+		p.pending.addMetadata(d.Path)
+		return wrapErrno("change", d.Path, setAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
 	}
-	temp := fresh(name)
+	temp := tempName(name)
 	if err := unix.Unlinkat(dir, temp, unix.AT_REMOVEDIR); err != nil && !errors.Is(err, unix.ENOENT) {
-		return wrap("remove", path.Join(path.Dir(d.Path), temp), err)
+		return wrapErrno("remove", path.Join(path.Dir(d.Path), temp), err)
 	}
 	if err := unix.Mkdirat(dir, temp, 0o700); err != nil {
-		return wrap("create", d.Path, explainWrite(dir, name, err))
+		return wrapErrno("create", d.Path, explainWrite(dir, name, err))
 	}
 	if err = setAccess(dir, temp, unix.O_RDONLY|unix.O_DIRECTORY, a); err == nil {
-		p.lasting.name(d.Path)
-		err = rename(dir, temp, name, unix.RENAME_NOREPLACE)
+		p.pending.addName(d.Path)
+		err = renameInDir(dir, temp, name, unix.RENAME_NOREPLACE)
 	}
 	if err != nil {
 		_ = unix.Unlinkat(dir, temp, unix.AT_REMOVEDIR)
 	}
-	return wrap("create", d.Path, err)
+	return wrapErrno("create", d.Path, err)
 }
 
 // remove deletes a path that the agent created, and any temporary file that a crash
 // left next to it.
-func (p *paths) remove(ref resource.Ref) error {
+func (p *pathDriver) remove(ref resource.Ref) error {
 	full := ref.Key()
 	dir, name, err := openParent(full)
-	if gone(err) {
+	if isNotExist(err) {
 		return nil
 	}
 	if err != nil {
@@ -352,18 +352,18 @@ func (p *paths) remove(ref resource.Ref) error {
 	if ref.Kind() == resource.KindDirectory {
 		flags = unix.AT_REMOVEDIR
 	}
-	_ = unix.Unlinkat(dir, fresh(name), flags)
-	p.lasting.name(full)
+	_ = unix.Unlinkat(dir, tempName(name), flags)
+	p.pending.addName(full)
 	err = unix.Unlinkat(dir, name, flags)
 	switch {
-	case gone(err):
+	case isNotExist(err):
 		return nil
 	case errors.Is(err, unix.ENOTEMPTY), errors.Is(err, unix.EEXIST):
 		return fmt.Errorf("%s: %w", full, agent.ErrNotEmpty)
 	case errors.Is(err, unix.EBUSY):
 		return fmt.Errorf("%s is a mount point, or in use: %w", full, err)
 	}
-	return wrap("remove", full, explainWrite(dir, name, err))
+	return wrapErrno("remove", full, explainWrite(dir, name, err))
 }
 
 func originalName(ref resource.Ref) string {
@@ -373,7 +373,7 @@ func originalName(ref resource.Ref) string {
 
 // backup copies a file before it is adopted. Its owner and mode are stored in the
 // ledger.
-func (p *paths) keep(ref resource.Ref) (string, error) {
+func (p *pathDriver) backup(ref resource.Ref) (string, error) {
 	if ref.Kind() != resource.KindFile {
 		return "", nil // the ledger entry is all that a directory needs
 	}
@@ -384,13 +384,13 @@ func (p *paths) keep(ref resource.Ref) (string, error) {
 	defer unix.Close(dir)
 	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return "", wrap("keep", ref.Key(), err)
+		return "", wrapErrno("keep", ref.Key(), err)
 	}
 	from := os.NewFile(uintptr(fd), ref.Key())
 	defer from.Close()
 	// The file may since have been replaced by an endless device or a FIFO.
 	if is, err := from.Stat(); err != nil || !is.Mode().IsRegular() {
-		return "", wrap("keep", ref.Key(), cmp.Or(err, fs.ErrInvalid))
+		return "", wrapErrno("keep", ref.Key(), cmp.Or(err, fs.ErrInvalid))
 	}
 	if err := os.MkdirAll(p.originals, 0o700); err != nil {
 		return "", err
@@ -417,12 +417,12 @@ func (p *paths) keep(ref resource.Ref) (string, error) {
 }
 
 // restore returns an adopted path to its original state.
-func (p *paths) restore(o resource.Owned) error {
+func (p *pathDriver) restore(o resource.Owned) error {
 	mode, err := resource.ParseMode(o.Found[resource.FieldMode])
 	if err != nil {
 		return fmt.Errorf("the ledger does not record the original mode: %w", err)
 	}
-	a := access{mode: mode}
+	a := permissions{mode: mode}
 	for _, n := range []struct {
 		to    *int
 		field string
@@ -437,8 +437,8 @@ func (p *paths) restore(o resource.Owned) error {
 	}
 	defer unix.Close(dir)
 	if o.Ref.Kind() == resource.KindDirectory {
-		p.lasting.access(o.Ref.Key())
-		return wrap("restore", o.Ref.Key(), setAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
+		p.pending.addMetadata(o.Ref.Key())
+		return wrapErrno("restore", o.Ref.Key(), setAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
 	}
 	from, err := os.Open(o.Original)
 	if err != nil {
@@ -448,9 +448,9 @@ func (p *paths) restore(o resource.Owned) error {
 	var st unix.Stat_t
 	there := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) == nil
 	if there && st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return fmt.Errorf("refusing to replace the %s at %s with the original file", p.state(&st)[resource.FieldType], o.Ref.Key())
+		return fmt.Errorf("refusing to replace the %s at %s with the original file", p.stateFromStat(&st)[resource.FieldType], o.Ref.Key())
 	}
-	return p.place(dir, name, o.Ref.Key(), there, a, func(fd int) error {
+	return p.writeAtomically(dir, name, o.Ref.Key(), there, a, func(fd int) error {
 		for {
 			n, err := from.Read(p.buffer)
 			if n > 0 {

@@ -17,13 +17,13 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-func hand(t *testing.T) (*paths, string) {
+func newTestPathDriver(t *testing.T) (*pathDriver, string) {
 	t.Helper()
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := newPaths(filepath.Join(dir, "state", "originals"))
+	p, err := newPathDriver(filepath.Join(dir, "state", "originals"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,11 +31,11 @@ func hand(t *testing.T) (*paths, string) {
 }
 
 // ownFile declares a file owned by the test's account.
-func mine(path, mode string) *resource.File {
+func ownFile(path, mode string) *resource.File {
 	return &resource.File{Path: path, Mode: mode, Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid())}
 }
 
-func mustRead(t *testing.T, p *paths, path string) resource.State {
+func mustRead(t *testing.T, p *pathDriver, path string) resource.State {
 	t.Helper()
 	s, err := p.read(path)
 	if err != nil {
@@ -45,7 +45,7 @@ func mustRead(t *testing.T, p *paths, path string) resource.State {
 }
 
 // mustPutFile applies a file and checks that it reads back as declared.
-func write(t *testing.T, p *paths, f *resource.File, text string) {
+func mustPutFile(t *testing.T, p *pathDriver, f *resource.File, text string) {
 	t.Helper()
 	if err := p.putFile(f, text, mustRead(t, p, f.Path)); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func write(t *testing.T, p *paths, f *resource.File, text string) {
 }
 
 func TestPutFile(t *testing.T) {
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "a")
 	if s := mustRead(t, p, path); s != nil {
 		t.Errorf("a missing path reads as %v", s)
@@ -69,10 +69,10 @@ func TestPutFile(t *testing.T) {
 	}
 	old := unix.Umask(0o077)
 	defer unix.Umask(old)
-	write(t, p, mine(path, "0644"), "one\n")
-	write(t, p, mine(path, "4755"), "one\n")
-	write(t, p, mine(path, ""), strings.Repeat("two\n", 100_000))
-	write(t, p, mine(path, "0600"), "")
+	mustPutFile(t, p, ownFile(path, "0644"), "one\n")
+	mustPutFile(t, p, ownFile(path, "4755"), "one\n")
+	mustPutFile(t, p, ownFile(path, ""), strings.Repeat("two\n", 100_000))
+	mustPutFile(t, p, ownFile(path, "0600"), "")
 	left, _ := os.ReadDir(dir)
 	if len(left) != 1 {
 		t.Errorf("temporary files remain: %v", left)
@@ -82,20 +82,20 @@ func TestPutFile(t *testing.T) {
 // Changing the mode keeps the inode. Changing the content replaces the file and keeps
 // its extended attributes.
 func TestPutFileKeepsLabels(t *testing.T) {
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "a")
-	write(t, p, mine(path, "0644"), "one")
+	mustPutFile(t, p, ownFile(path, "0644"), "one")
 	before, _ := os.Stat(path)
 	if err := unix.Setxattr(path, "user.label", []byte("kept"), 0); errors.Is(err, unix.ENOTSUP) {
 		t.Skip("this file system has no extended attributes")
 	} else if err != nil {
 		t.Fatal(err)
 	}
-	write(t, p, mine(path, "0600"), "one")
+	mustPutFile(t, p, ownFile(path, "0600"), "one")
 	if after, _ := os.Stat(path); !os.SameFile(before, after) {
 		t.Error("a mode change replaced the file")
 	}
-	write(t, p, mine(path, "0600"), "two")
+	mustPutFile(t, p, ownFile(path, "0600"), "two")
 	if after, _ := os.Stat(path); os.SameFile(before, after) {
 		t.Error("its content was changed in place")
 	}
@@ -109,13 +109,13 @@ func TestPutFileKeepsLabels(t *testing.T) {
 // service.
 func TestPutFileKeepsSELinuxLabel(t *testing.T) {
 	const name, label = "security.selinux", "system_u:object_r:etc_t:s0\x00"
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "a")
-	write(t, p, mine(path, "0644"), "one")
+	mustPutFile(t, p, ownFile(path, "0644"), "one")
 	if err := unix.Setxattr(path, name, []byte(label), 0); err != nil {
 		t.Skipf("%s cannot be set here: %v", name, err)
 	}
-	write(t, p, mine(path, "0644"), "two")
+	mustPutFile(t, p, ownFile(path, "0644"), "two")
 	b := make([]byte, 256)
 	if n, err := unix.Getxattr(path, name, b); err != nil || string(b[:n]) != label {
 		t.Errorf("its label is %q, %v", b[:max(n, 0)], err)
@@ -125,7 +125,7 @@ func TestPutFileKeepsSELinuxLabel(t *testing.T) {
 // putFile replaces neither a path of another type nor a file that appeared in the
 // meantime.
 func TestPutFileReplacesNothingElse(t *testing.T) {
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "a")
 	for what, make := range map[string]func() error{
 		"directory": func() error { return os.Mkdir(path, 0o755) },
@@ -139,11 +139,11 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 		if is["type"] != what {
 			t.Errorf("%v is not a %s", is, what)
 		}
-		err := p.putFile(mine(path, ""), "x", is)
+		err := p.putFile(ownFile(path, ""), "x", is)
 		if want := fmt.Sprintf("refusing to replace the %s at %s with a file", what, path); err == nil || err.Error() != want {
 			t.Errorf("got %v, want %s", err, want)
 		}
-		if err := p.putFile(mine(path, ""), "x", nil); !errors.Is(err, unix.EEXIST) {
+		if err := p.putFile(ownFile(path, ""), "x", nil); !errors.Is(err, unix.EEXIST) {
 			t.Errorf("a %s that came meanwhile: %v", what, err)
 		}
 		if now := mustRead(t, p, path); now["type"] != what {
@@ -155,15 +155,15 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 
 // The next write removes the temporary file left by a crash, whatever its type.
 func TestPutFileAfterCrash(t *testing.T) {
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	temp := filepath.Join(dir, ".a.muster-new")
 	if err := os.WriteFile(temp, []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	write(t, p, mine(filepath.Join(dir, "a"), ""), "whole")
+	mustPutFile(t, p, ownFile(filepath.Join(dir, "a"), ""), "whole")
 	target := filepath.Join(dir, "target")
 	os.Symlink(target, temp)
-	write(t, p, mine(filepath.Join(dir, "a"), ""), "again")
+	mustPutFile(t, p, ownFile(filepath.Join(dir, "a"), ""), "again")
 	if _, err := os.Lstat(target); err == nil {
 		t.Error("a planted link beside it was followed")
 	}
@@ -179,7 +179,7 @@ func TestPutFileAfterCrash(t *testing.T) {
 // A link that another user could have planted in the path is not followed. The system's
 // own links are.
 func TestPlantedLink(t *testing.T) {
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	outside := filepath.Join(dir, "outside")
 	open := filepath.Join(dir, "open")
 	for _, d := range []string{outside, open} {
@@ -191,15 +191,15 @@ func TestPlantedLink(t *testing.T) {
 	if err := os.Symlink(outside, link); err != nil {
 		t.Fatal(err)
 	}
-	write(t, p, mine(filepath.Join(link, "mine"), ""), "x") // own link in a private directory
-	refused := func(why string) {
+	mustPutFile(t, p, ownFile(filepath.Join(link, "mine"), ""), "x") // own link in a private directory
+	refused := func(cause string) {
 		t.Helper()
-		err := p.putFile(mine(filepath.Join(link, "a"), ""), "x", nil)
+		err := p.putFile(ownFile(filepath.Join(link, "a"), ""), "x", nil)
 		if err == nil || !strings.Contains(err.Error(), link+", which account") {
-			t.Errorf("%s: %v", why, err)
+			t.Errorf("%s: %v", cause, err)
 		}
 		if _, err := os.Lstat(filepath.Join(outside, "a")); err == nil {
-			t.Errorf("%s: it was written through the link", why)
+			t.Errorf("%s: it was written through the link", cause)
 		}
 	}
 	if err := os.Chmod(open, 0o777); err != nil {
@@ -219,8 +219,8 @@ func TestPlantedLink(t *testing.T) {
 	}
 }
 
-func TestWalkFollowsTheSystemsOwn(t *testing.T) {
-	p, _ := hand(t)
+func TestWalkFollowsSystemLinks(t *testing.T) {
+	p, _ := newTestPathDriver(t)
 	if real, err := os.Readlink("/bin"); err != nil || real != "usr/bin" {
 		t.Skip("/bin is not a link here")
 	}
@@ -236,7 +236,7 @@ func TestWalkFollowsTheSystemsOwn(t *testing.T) {
 }
 
 func TestPutDirectory(t *testing.T) {
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "d")
 	d := &resource.Directory{Path: path, Mode: "2750", Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid())}
 	for _, mode := range []string{"2750", "0700", ""} {
@@ -264,8 +264,8 @@ func TestPutDirectory(t *testing.T) {
 
 // Only regular files are backed up. Reading a FIFO that another process holds open
 // would block.
-func TestKeepFilesOnly(t *testing.T) {
-	p, dir := hand(t)
+func TestBackupRegularFilesOnly(t *testing.T) {
+	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "fifo")
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
@@ -275,22 +275,22 @@ func TestKeepFilesOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer held.Close()
-	if _, err := p.keep(resource.NewRef(resource.KindFile, path)); !errors.Is(err, fs.ErrInvalid) {
+	if _, err := p.backup(resource.NewRef(resource.KindFile, path)); !errors.Is(err, fs.ErrInvalid) {
 		t.Errorf("%v", err)
 	}
 }
 
 // An original is restored with its content, mode, owner and labels.
-func TestKeepRestore(t *testing.T) {
-	p, dir := hand(t)
+func TestBackupAndRestore(t *testing.T) {
+	p, dir := newTestPathDriver(t)
 	path := filepath.Join(dir, "a")
-	write(t, p, mine(path, "0640"), "theirs")
+	mustPutFile(t, p, ownFile(path, "0640"), "theirs")
 	o := resource.Owned{Ref: resource.NewRef(resource.KindFile, path), Origin: resource.OriginAdopted, Found: mustRead(t, p, path)}
 	var err error
-	if o.Original, err = p.keep(o.Ref); err != nil {
+	if o.Original, err = p.backup(o.Ref); err != nil {
 		t.Fatal(err)
 	}
-	write(t, p, mine(path, "0600"), "ours")
+	mustPutFile(t, p, ownFile(path, "0600"), "ours")
 	for range 2 {
 		if err := p.restore(o); err != nil {
 			t.Fatal(err)
@@ -312,8 +312,8 @@ func TestKeepRestore(t *testing.T) {
 }
 
 func TestUnknownAccount(t *testing.T) {
-	p, dir := hand(t)
-	f := mine(filepath.Join(dir, "a"), "")
+	p, dir := newTestPathDriver(t)
+	f := ownFile(filepath.Join(dir, "a"), "")
 	f.Owner = "no-such-account"
 	if err := p.putFile(f, "x", nil); err == nil || err.Error() != `this machine has no account "no-such-account"` {
 		t.Error(err)
@@ -322,11 +322,11 @@ func TestUnknownAccount(t *testing.T) {
 
 // Full disks, read-only disks and immutable files are reported, and leave no partial
 // changes.
-func TestHardPlaces(t *testing.T) {
+func TestUnwritablePaths(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	p, dir := hand(t)
+	p, dir := newTestPathDriver(t)
 	small := filepath.Join(dir, "small")
 	os.Mkdir(small, 0o755)
 	if err := unix.Mount("tmpfs", small, "tmpfs", 0, "size=64k"); err != nil {
@@ -334,8 +334,8 @@ func TestHardPlaces(t *testing.T) {
 	}
 	t.Cleanup(func() { unix.Unmount(small, unix.MNT_DETACH) })
 	path := filepath.Join(small, "a")
-	write(t, p, mine(path, ""), "small")
-	if err := p.putFile(mine(path, ""), strings.Repeat("x", 1<<20), mustRead(t, p, path)); !errors.Is(err, unix.ENOSPC) {
+	mustPutFile(t, p, ownFile(path, ""), "small")
+	if err := p.putFile(ownFile(path, ""), strings.Repeat("x", 1<<20), mustRead(t, p, path)); !errors.Is(err, unix.ENOSPC) {
 		t.Errorf("a full disk: %v", err)
 	}
 	if b, _ := os.ReadFile(path); string(b) != "small" {
@@ -347,7 +347,7 @@ func TestHardPlaces(t *testing.T) {
 	if err := unix.Mount("", small, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.putFile(mine(path, ""), "y", mustRead(t, p, path)); !errors.Is(err, unix.EROFS) {
+	if err := p.putFile(ownFile(path, ""), "y", mustRead(t, p, path)); !errors.Is(err, unix.EROFS) {
 		t.Errorf("a read-only file system: %v", err)
 	}
 	if err := p.remove(resource.NewRef(resource.KindDirectory, small)); err == nil {
@@ -355,15 +355,15 @@ func TestHardPlaces(t *testing.T) {
 	}
 
 	fixed := filepath.Join(dir, "fixed")
-	write(t, p, mine(fixed, ""), "one")
+	mustPutFile(t, p, ownFile(fixed, ""), "one")
 	if out, err := exec.Command("chattr", "+i", fixed).CombinedOutput(); err != nil {
 		t.Logf("no immutable files here: %s", out)
 		return
 	}
 	t.Cleanup(func() { exec.Command("chattr", "-i", fixed).Run() })
 	for what, err := range map[string]error{
-		"content": p.putFile(mine(fixed, ""), "two", mustRead(t, p, fixed)),
-		"mode":    p.putFile(mine(fixed, "0600"), "one", mustRead(t, p, fixed)),
+		"content": p.putFile(ownFile(fixed, ""), "two", mustRead(t, p, fixed)),
+		"mode":    p.putFile(ownFile(fixed, "0600"), "one", mustRead(t, p, fixed)),
 		"removal": p.remove(resource.NewRef(resource.KindFile, fixed)),
 	} {
 		if err == nil || !strings.Contains(err.Error(), "the file is marked immutable") {
@@ -378,10 +378,10 @@ func TestHardPlaces(t *testing.T) {
 // A root that contains only the agent has no /etc/passwd.
 func TestNoAccounts(t *testing.T) {
 	a, err := readAccounts(filepath.Join(t.TempDir(), "passwd"))
-	if err != nil || a.name(0) != "root" || a.name(7) != "7" {
-		t.Errorf("%v: %q and %q", err, a.name(0), a.name(7))
+	if err != nil || a.lookupName(0) != "root" || a.lookupName(7) != "7" {
+		t.Errorf("%v: %q and %q", err, a.lookupName(0), a.lookupName(7))
 	}
-	if _, err := a.number("anna"); err == nil {
+	if _, err := a.lookupID("anna"); err == nil {
 		t.Error("an unknown account was resolved")
 	}
 }

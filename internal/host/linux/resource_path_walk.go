@@ -21,15 +21,15 @@ func openParent(p string) (dir int, name string, err error) {
 	dir, err = unix.Openat2(unix.AT_FDCWD, parent, &unix.OpenHow{
 		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS})
 	if errors.Is(err, unix.ELOOP) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
-		dir, err = walk(parent)
+		dir, err = walkPath(parent)
 	}
 	if err != nil {
-		return -1, "", wrap("open", parent, err)
+		return -1, "", wrapErrno("open", parent, err)
 	}
 	return dir, name, nil
 }
 
-func wrap(op, p string, err error) error {
+func wrapErrno(op, p string, err error) error {
 	var e unix.Errno
 	if errors.As(err, &e) {
 		return &os.PathError{Op: op, Path: p, Err: err}
@@ -38,7 +38,7 @@ func wrap(op, p string, err error) error {
 }
 
 // walkPath opens a path one element at a time.
-func walk(p string) (int, error) {
+func walkPath(p string) (int, error) {
 	links := 0
 	at, err := openRoot()
 	if err != nil {
@@ -69,7 +69,7 @@ func walk(p string) (int, error) {
 			continue
 		}
 		unix.Close(next)
-		target, err := trusted(at, name, path.Join(seen, name), st)
+		target, err := readTrustedLink(at, name, path.Join(seen, name), st)
 		if links++; err == nil && links > maxLinks {
 			err = unix.ELOOP
 		}
@@ -93,7 +93,7 @@ func openRoot() (int, error) {
 
 // readTrustedLink reads a symbolic link if it is owned by root or the current user and
 // no one else could have replaced it.
-func trusted(dir int, name, full string, st unix.Stat_t) (string, error) {
+func readTrustedLink(dir int, name, full string, st unix.Stat_t) (string, error) {
 	ours := func(uid uint32) bool { return uid == 0 || int(uid) == os.Geteuid() }
 	var d unix.Stat_t
 	if err := unix.Fstat(dir, &d); err != nil {

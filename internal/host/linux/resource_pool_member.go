@@ -14,18 +14,18 @@ import (
 // poolMemberDriver removes disks from the machine's pool and adds their replacements.
 // It touches no other pool, and writes only to disks that are blank or belong to the
 // pool.
-type poolMembers struct{ m *Machine }
+type poolMemberDriver struct{ m *Machine }
 
-func (k poolMembers) open() (keeper, *inventory.Pool, error) {
-	keep, p, err := k.m.openPool()
+func (k poolMemberDriver) open() (poolEditor, *inventory.Pool, error) {
+	editor, p, err := k.m.openPool()
 	if err == nil && p == nil {
 		err = errors.New("this machine has no open pool with its stamp, or lacks the tools to inspect it")
 	}
-	return keep, p, err
+	return editor, p, err
 }
 
 // read returns the state of a former member, or nil while the pool still uses the disk.
-func (k poolMembers) read(identity string) (resource.State, error) {
+func (k poolMemberDriver) read(identity string) (resource.State, error) {
 	_, p, err := k.open()
 	if err != nil || p.Uses(identity) {
 		return nil, err
@@ -34,9 +34,9 @@ func (k poolMembers) read(identity string) (resource.State, error) {
 }
 
 // detachDisk removes a disk from the pool if the pool can currently do without it.
-func (k poolMembers) takeOut(want *resource.FormerMember) error {
+func (k poolMemberDriver) detachDisk(want *resource.FormerMember) error {
 	identity := want.Identity
-	keep, p, err := k.open()
+	editor, p, err := k.open()
 	if err != nil {
 		return err
 	}
@@ -47,27 +47,27 @@ func (k poolMembers) takeOut(want *resource.FormerMember) error {
 	if old := want.UnlessInsteadOf; old != "" && p.TookPlace(identity, old) {
 		return fmt.Errorf("cannot remove the disk from the pool: it has already replaced %s, which cannot be undone", old)
 	}
-	if why := p.Without(identity, nil); why != "" {
-		return fmt.Errorf("cannot remove the disk from the pool: %s", why)
+	if cause := p.Without(identity, nil); cause != "" {
+		return fmt.Errorf("cannot remove the disk from the pool: %s", cause)
 	}
-	return keep.leave(g, m)
+	return editor.detach(g, m)
 }
 
 // reattachDisk returns a disk to the pool if its slot was kept.
-func (k poolMembers) takeBack(identity string) error {
-	keep, p, err := k.open()
+func (k poolMemberDriver) reattachDisk(identity string) error {
+	editor, p, err := k.open()
 	if err != nil {
 		return err
 	}
 	if _, m := p.Find(identity); m != nil && m.State == inventory.MemberOffline {
-		return keep.rejoin(m)
+		return editor.reattach(m)
 	}
 	return nil
 }
 
 // readMember returns the state of a pool member, or nil until the disk is a full
 // member.
-func (k poolMembers) readMember(identity string) (resource.State, error) {
+func (k poolMemberDriver) readMember(identity string) (resource.State, error) {
 	_, p, err := k.open()
 	if err != nil || !p.Holds(identity) {
 		return nil, err
@@ -77,51 +77,51 @@ func (k poolMembers) readMember(identity string) (resource.State, error) {
 
 // addDisk replaces a pool member with another disk. It resumes a replacement that an
 // earlier attempt started.
-func (k poolMembers) putIn(want *resource.PoolMember) error {
-	keep, p, err := k.open()
+func (k poolMemberDriver) addDisk(want *resource.PoolMember) error {
+	editor, p, err := k.open()
 	if err != nil {
 		return err
 	}
 	switch _, m := p.Find(want.Identity); {
 	case m == nil:
-		if err := k.replace(keep, p, want); err != nil {
+		if err := k.startReplace(editor, p, want); err != nil {
 			return err
 		}
 	case m.State == inventory.MemberOffline:
-		if err := keep.rejoin(m); err != nil {
+		if err := editor.reattach(m); err != nil {
 			return err
 		}
 	case m.State != inventory.MemberOnline:
 		return fmt.Errorf("the disk is in the pool but not usable (%s); inspect it or replace it with another disk", m.State)
 	}
-	return awaitWhole(k.open, want.Identity, patience)
+	return awaitFullMember(k.open, want.Identity, backgroundWait)
 }
 
 // awaitFullMember waits briefly for a disk to become a full member. It returns
 // errCopyInProgress if that takes longer.
-func awaitWhole(open func() (keeper, *inventory.Pool, error), identity string, within time.Duration) error {
-	levelled := false
-	for end := time.Now().Add(within); ; time.Sleep(200 * time.Millisecond) {
-		keep, p, err := open()
+func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity string, timeout time.Duration) error {
+	rebalanced := false
+	for end := time.Now().Add(timeout); ; time.Sleep(200 * time.Millisecond) {
+		editor, p, err := open()
 		if err != nil || p.Holds(identity) {
 			return err
 		}
 		switch g, m := p.Find(identity); {
-		case m != nil && m.State == inventory.MemberOnline && !m.Newcomer && g.Uneven && p.Busy == "" && !levelled:
-			if err := keep.level(); err != nil {
+		case m != nil && m.State == inventory.MemberOnline && !m.Newcomer && g.Uneven && p.Busy == "" && !rebalanced:
+			if err := editor.rebalance(); err != nil {
 				return err
 			}
-			levelled = true // any remainder is left for the next apply
+			rebalanced = true // any remainder is left for the next apply
 		case m == nil || !time.Now().Before(end):
-			return errGoesOn
+			return errCopyInProgress
 		}
 	}
 }
 
 // startReplace starts replacing a member with a disk that is not yet in the pool.
-func (k poolMembers) replace(keep keeper, p *inventory.Pool, want *resource.PoolMember) error {
-	if why := p.Replaceable(want.InsteadOf); why != "" {
-		return fmt.Errorf("cannot replace %s: %s", want.InsteadOf, why)
+func (k poolMemberDriver) startReplace(editor poolEditor, p *inventory.Pool, want *resource.PoolMember) error {
+	if cause := p.Replaceable(want.InsteadOf); cause != "" {
+		return fmt.Errorf("cannot replace %s: %s", want.InsteadOf, cause)
 	}
 	if p.Busy != "" {
 		return fmt.Errorf("the pool is busy (%s); will retry", p.Busy)
@@ -136,7 +136,7 @@ func (k poolMembers) replace(keep keeper, p *inventory.Pool, want *resource.Pool
 		return fmt.Errorf("cannot add disk %s (%s) to the pool: %w", d.Path, d.Describe(), err)
 	}
 	_, m := p.Place(want.InsteadOf)
-	return keep.replace(m, d, stale)
+	return editor.replace(m, d, stale)
 }
 
 // freeForPool checks that a disk may be added to the pool. The disk must be blank or

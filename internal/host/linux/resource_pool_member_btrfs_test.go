@@ -36,15 +36,15 @@ func TestMembersOfBtrfs(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	tool(t, "mkfs.btrfs", "btrfs", "losetup")
+	requireTools(t, "mkfs.btrfs", "btrfs", "losetup")
 	if known, _ := os.ReadFile("/proc/filesystems"); !strings.Contains(string(known), "\tbtrfs\n") {
 		t.Skip("this kernel does not support btrfs")
 	}
-	lay := func(t *testing.T, vdev string, n int, spare ...string) (*yard, []string) {
+	newPool := func(t *testing.T, vdev string, n int, spare ...string) (*poolFixture, []string) {
 		dir := t.TempDir()
 		var names []string
 		for i := range n + len(spare) {
-			out, err := exec.Command("losetup", "-f", "--show", sparse(t, filepath.Join(dir, fmt.Sprint(i)), poolDisk)).CombinedOutput()
+			out, err := exec.Command("losetup", "-f", "--show", sparseFile(t, filepath.Join(dir, fmt.Sprint(i)), poolDisk)).CombinedOutput()
 			if err != nil {
 				t.Skipf("no loop device available: %v %s", err, out)
 			}
@@ -52,84 +52,84 @@ func TestMembersOfBtrfs(t *testing.T) {
 			t.Cleanup(func() { exec.Command("losetup", "-d", dev).Run() })
 			names = append(names, filepath.Base(dev))
 		}
-		l, _ := newLab(dir, "/dev", names...)
+		l, _ := newTestMachine(dir, "/dev", names...)
 		l.Sys = overSys{l.Sys.(fstest.MapFS)}
 		t.Cleanup(func() { (&btrfs{l.Machine}).close("") })
-		return l.yard(t, api.Btrfs, vdev, names[:n]...), names
+		return l.newPoolFixture(t, api.Btrfs, vdev, names[:n]...), names
 	}
 	t.Run("mirror of three", func(t *testing.T) {
-		y, _ := lay(t, "mirror", 3)
-		y.health("whole")
-		y.out(0, false)
-		y.take(0, "")
-		y.out(0, true)
-		y.health("whole")
-		y.take(1, "cannot be made of fewer than 2")
-		y.again()
-		y.out(0, true)
-		if err := y.members.takeBack(identity(0)); err != nil {
+		y, _ := newPool(t, "mirror", 3)
+		y.expectHealth("whole")
+		y.expectDetached(0, false)
+		y.detach(0, "")
+		y.expectDetached(0, true)
+		y.expectHealth("whole")
+		y.detach(1, "cannot be made of fewer than 2")
+		y.reopen()
+		y.expectDetached(0, true)
+		if err := y.members.reattachDisk(diskIdentity(0)); err != nil {
 			t.Error(err)
 		}
 	})
 	t.Run("killed in the middle", func(t *testing.T) {
-		y, names := lay(t, "mirror", 3)
-		cmd := exec.Command("btrfs", "device", "remove", "/dev/"+names[0], (&btrfs{y.Machine}).dir())
+		y, names := newPool(t, "mirror", 3)
+		cmd := exec.Command("btrfs", "device", "remove", "/dev/"+names[0], (&btrfs{y.Machine}).mountPoint())
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(30 * time.Millisecond)
 		cmd.Process.Kill()
 		cmd.Wait()
-		y.take(0, "")
-		y.out(0, true)
-		y.again()
+		y.detach(0, "")
+		y.expectDetached(0, true)
+		y.reopen()
 	})
 	t.Run("single", func(t *testing.T) {
-		y, _ := lay(t, "", 1)
-		y.take(0, "has no redundancy")
-		y.again()
+		y, _ := newPool(t, "", 1)
+		y.detach(0, "has no redundancy")
+		y.reopen()
 	})
 	t.Run("replaced", func(t *testing.T) {
-		y, names := lay(t, "mirror", 2, "", "")
-		y.put(2, 7, "misses no disk")
-		do(t, "mkfs.ext4", "-q", "/dev/"+names[3])
-		y.put(3, 0, "it contains ext4")
-		y.put(4, 0, "the disk is not plugged in")
-		y.put(2, 0, "")
-		y.put(2, 0, "") // already a member
-		y.out(0, true)
-		y.health("whole")
-		y.again()
-		y.out(1, false)
+		y, names := newPool(t, "mirror", 2, "", "")
+		y.replace(2, 7, "misses no disk")
+		mustRun(t, "mkfs.ext4", "-q", "/dev/"+names[3])
+		y.replace(3, 0, "it contains ext4")
+		y.replace(4, 0, "the disk is not plugged in")
+		y.replace(2, 0, "")
+		y.replace(2, 0, "") // already a member
+		y.expectDetached(0, true)
+		y.expectHealth("whole")
+		y.reopen()
+		y.expectDetached(1, false)
 	})
 	t.Run("replaced, killed in the middle", func(t *testing.T) {
-		y, names := lay(t, "mirror", 2, "")
-		cmd := exec.Command("btrfs", "replace", "start", "-B", "/dev/"+names[0], "/dev/"+names[2], (&btrfs{y.Machine}).dir())
+		y, names := newPool(t, "mirror", 2, "")
+		cmd := exec.Command("btrfs", "replace", "start", "-B", "/dev/"+names[0], "/dev/"+names[2], (&btrfs{y.Machine}).mountPoint())
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(20 * time.Millisecond)
 		cmd.Process.Kill()
 		cmd.Wait()
-		y.put(2, 0, "")
-		y.health("whole")
-		y.again()
+		y.replace(2, 0, "")
+		y.expectHealth("whole")
+		y.reopen()
 	})
 	t.Run("replaced, pulled before", func(t *testing.T) {
-		y, names := lay(t, "mirror", 2, "")
+		y, names := newPool(t, "mirror", 2, "")
 		pools, _ := y.Pools()
 		if err := y.Release(pools[0]); err != nil {
 			t.Fatal(err)
 		}
-		back := y.pulled(names[0])
-		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a reboot would
+		back := y.unplug(names[0])
+		mustRun(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a reboot would
 		y.start()
 		after := y.write("after")
-		y.put(2, 0, "")
-		y.health("whole")
+		y.replace(2, 0, "")
+		y.expectHealth("whole")
 		back()
-		y.put(0, 2, "") // it holds an older part of the pool, as after an interrupted attempt
-		y.again()
+		y.replace(0, 2, "") // it holds an older part of the pool, as after an interrupted attempt
+		y.reopen()
 		if y.read("after") != after {
 			t.Error("data written while a disk was missing has changed")
 		}
@@ -138,28 +138,28 @@ func TestMembersOfBtrfs(t *testing.T) {
 		}
 	})
 	t.Run("replaced, pulled while in use", func(t *testing.T) {
-		y, names := lay(t, "mirror", 2, "")
-		y.pulled(names[0])
+		y, names := newPool(t, "mirror", 2, "")
+		y.unplug(names[0])
 		if err := unix.Mount("/dev/null", "/dev/"+names[0], "", unix.MS_BIND, ""); err != nil { // its path no longer leads to it
 			t.Fatal(err)
 		}
 		defer unix.Unmount("/dev/"+names[0], unix.MNT_DETACH)
-		y.put(2, 0, "")
-		y.health("whole")
+		y.replace(2, 0, "")
+		y.expectHealth("whole")
 	})
 	t.Run("mirror of two, one pulled", func(t *testing.T) {
-		y, names := lay(t, "mirror", 2)
-		y.take(0, "cannot be made of fewer than 2")
+		y, names := newPool(t, "mirror", 2)
+		y.detach(0, "cannot be made of fewer than 2")
 		pools, _ := y.Pools()
 		if err := y.Release(pools[0]); err != nil {
 			t.Fatal(err)
 		}
-		back := y.pulled(names[0])
-		do(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a reboot would
+		back := y.unplug(names[0])
+		mustRun(t, "btrfs", "device", "scan", "--forget", "/dev/"+names[0]) // as a reboot would
 		y.start()
-		y.health("degraded")
-		y.out(0, true)
-		y.out(1, false)
+		y.expectHealth("degraded")
+		y.expectDetached(0, true)
+		y.expectDetached(1, false)
 		back()
 	})
 }

@@ -30,7 +30,7 @@ func TestPartitionOf(t *testing.T) {
 
 // A disk may join the pool only if it is blank, or holds an older part of this same
 // pool that the pool does not need.
-func TestADiskIsFreeForThePool(t *testing.T) {
+func TestFreeForPool(t *testing.T) {
 	const ours, others = "01010101-0101-0101-0101-010101010101", "02020202-0202-0202-0202-020202020202"
 	for _, c := range []struct {
 		what          string
@@ -46,7 +46,7 @@ func TestADiskIsFreeForThePool(t *testing.T) {
 		{what: "another's pool", super: 2, want: others},
 		{what: "unknown data", at: poolDisk / 2, want: "it is not blank"},
 	} {
-		f, err := os.OpenFile(sparse(t, filepath.Join(t.TempDir(), "sda"), poolDisk), os.O_RDWR, 0)
+		f, err := os.OpenFile(sparseFile(t, filepath.Join(t.TempDir(), "sda"), poolDisk), os.O_RDWR, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,37 +66,37 @@ func TestADiskIsFreeForThePool(t *testing.T) {
 }
 
 // An ineffectiveEditor rebalances a pool without effect.
-type vainKeeper struct {
-	keeper
+type ineffectiveEditor struct {
+	poolEditor
 	levelled int
 }
 
-func (k *vainKeeper) level() error {
+func (k *ineffectiveEditor) rebalance() error {
 	if k.levelled++; k.levelled > 1 {
 		return errors.New("rebalanced twice")
 	}
 	return nil
 }
 
-func TestAPoolThatStaysUnevenEndsTheWait(t *testing.T) {
-	keep := new(vainKeeper)
+func TestUnevenPoolIsRebalancedOnce(t *testing.T) {
+	editor := new(ineffectiveEditor)
 	p := &inventory.Pool{Groups: []inventory.PoolGroup{{Uneven: true, Members: []inventory.PoolMember{{Identity: "a", State: inventory.MemberOnline}}}}}
-	err := awaitWhole(func() (keeper, *inventory.Pool, error) { return keep, p, nil }, "a", 0)
-	if !errors.Is(err, errGoesOn) || keep.levelled != 1 {
-		t.Errorf("%v, after rebalancing %d times", err, keep.levelled)
+	err := awaitFullMember(func() (poolEditor, *inventory.Pool, error) { return editor, p, nil }, "a", 0)
+	if !errors.Is(err, errCopyInProgress) || editor.levelled != 1 {
+		t.Errorf("%v, after rebalancing %d times", err, editor.levelled)
 	}
 }
 
 // A poolFixture is a machine with a pool that contains one file.
-type yard struct {
+type poolFixture struct {
 	*testing.T
-	*lab
-	members poolMembers
+	*testMachine
+	members poolMemberDriver
 	sum     string
 }
 
 // newPoolFixture creates the pool as setup does, and leaves it open.
-func (l *lab) yard(t *testing.T, kind api.PoolKind, vdev string, disks ...string) *yard {
+func (l *testMachine) newPoolFixture(t *testing.T, kind api.PoolKind, vdev string, disks ...string) *poolFixture {
 	t.Helper()
 	p := api.SetupPlan{ServerUUID: me, Pool: kind, Compression: "on", VDevs: []api.VDev{{Type: vdev}}}
 	all, err := l.Disks()
@@ -115,13 +115,13 @@ func (l *lab) yard(t *testing.T, kind api.PoolKind, vdev string, disks ...string
 			t.Fatal(err)
 		}
 	}
-	y := &yard{t, l, poolMembers{l.Machine}, ""}
+	y := &poolFixture{t, l, poolMemberDriver{l.Machine}, ""}
 	y.sum = y.write("before")
 	return y
 }
 
 // write writes an 8 MB file and returns its hash.
-func (y *yard) write(name string) string {
+func (y *poolFixture) write(name string) string {
 	y.Helper()
 	block := make([]byte, 1<<20)
 	for i := range block {
@@ -143,7 +143,7 @@ func (y *yard) write(name string) string {
 	return y.read(name)
 }
 
-func (y *yard) read(name string) string {
+func (y *poolFixture) read(name string) string {
 	y.Helper()
 	f, err := os.Open(filepath.Join(y.varDir(), name))
 	if err != nil {
@@ -159,7 +159,7 @@ func (y *yard) read(name string) string {
 
 // reopen closes and reopens the pool as a reboot would, so that later reads come from
 // the disks.
-func (y *yard) again() {
+func (y *poolFixture) reopen() {
 	y.Helper()
 	pools, err := y.Pools()
 	if err != nil || len(pools) != 1 {
@@ -171,7 +171,7 @@ func (y *yard) again() {
 	y.start()
 }
 
-func (y *yard) start() {
+func (y *poolFixture) start() {
 	y.Helper()
 	pools, err := y.Pools()
 	if err != nil || len(pools) != 1 {
@@ -186,24 +186,24 @@ func (y *yard) start() {
 }
 
 // diskIdentity returns the identity of the i-th test disk.
-func identity(i int) string { return fmt.Sprintf("wwn naa.500000000000000%d", i) }
+func diskIdentity(i int) string { return fmt.Sprintf("wwn naa.500000000000000%d", i) }
 
 // expectDetached checks whether the driver reports disk i as out of the pool.
-func (y *yard) out(i int, want bool) {
+func (y *poolFixture) expectDetached(i int, want bool) {
 	y.Helper()
-	is, err := y.members.read(identity(i))
+	is, err := y.members.read(diskIdentity(i))
 	if err != nil || (is != nil) != want {
 		y.Errorf("disk %d: %v, %v", i, is, err)
 	}
 }
 
 // detach removes disk i. It must fail with reason, or succeed if reason is empty.
-func (y *yard) take(i int, reason string) {
+func (y *poolFixture) detach(i int, reason string) {
 	y.Helper()
-	err := y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
+	err := y.members.detachDisk(&resource.FormerMember{Identity: diskIdentity(i)})
 	for n := 0; err != nil && strings.Contains(err.Error(), "will check again") && n < 60; n++ {
 		time.Sleep(time.Second)
-		err = y.members.takeOut(&resource.FormerMember{Identity: identity(i)})
+		err = y.members.detachDisk(&resource.FormerMember{Identity: diskIdentity(i)})
 	}
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
 		y.Errorf("detaching disk %d: %v, want %q", i, err, reason)
@@ -212,23 +212,23 @@ func (y *yard) take(i int, reason string) {
 
 // replace replaces disk old with disk new. It must fail with reason, or succeed if
 // reason is empty.
-func (y *yard) put(new, old int, reason string) {
+func (y *poolFixture) replace(new, old int, reason string) {
 	y.Helper()
-	want := &resource.PoolMember{Identity: identity(new), InsteadOf: identity(old)}
-	err := y.members.putIn(want)
-	for n := 0; err != nil && reason == "" && n < 60 && (errors.Is(err, errGoesOn) || strings.Contains(err.Error(), "will retry")); n++ {
+	want := &resource.PoolMember{Identity: diskIdentity(new), InsteadOf: diskIdentity(old)}
+	err := y.members.addDisk(want)
+	for n := 0; err != nil && reason == "" && n < 60 && (errors.Is(err, errCopyInProgress) || strings.Contains(err.Error(), "will retry")); n++ {
 		time.Sleep(500 * time.Millisecond)
-		err = y.members.putIn(want)
+		err = y.members.addDisk(want)
 	}
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
 		y.Errorf("disk %d replacing disk %d: %v, want %q", new, old, err, reason)
 	}
-	if is, err := y.members.readMember(identity(new)); err != nil || (is != nil) != (reason == "") {
+	if is, err := y.members.readMember(diskIdentity(new)); err != nil || (is != nil) != (reason == "") {
 		y.Errorf("disk %d in the pool: %v, %v", new, is, err)
 	}
 }
 
-func (y *yard) health(want string) {
+func (y *poolFixture) expectHealth(want string) {
 	y.Helper()
 	p, err := y.Pool()
 	for n := 0; err == nil && p != nil && p.Busy != "" && n < 60; n++ {
@@ -241,7 +241,7 @@ func (y *yard) health(want string) {
 }
 
 // unplug removes a disk from the fake /sys, and returns a function that puts it back.
-func (y *yard) pulled(name string) (back func()) {
+func (y *poolFixture) unplug(name string) (back func()) {
 	sys := y.Sys.(overSys).MapFS
 	gone := fstest.MapFS{}
 	for k, v := range sys {

@@ -87,21 +87,21 @@ func TestParseReplacing(t *testing.T) {
 
 // withZFSPools runs test in new namespaces, and passes it a function that creates a
 // machine with a pool.
-func poolsOfZFS(t *testing.T, test func(lay func(t *testing.T, vdev string, names ...string) *yard)) {
+func withZFSPools(t *testing.T, test func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture)) {
 	t.Helper()
-	tool(t, "zfs-fuse", "zpool", "zfs")
+	requireTools(t, "zfs-fuse", "zpool", "zfs")
 	dir := t.TempDir()
 	prepare := func() {
-		private(t)
+		makeMountsPrivate(t)
 		mount(t, "proc", "/proc", 0)
 		mount(t, "tmpfs", "/run", 0)
 		mount(t, "tmpfs", dir, 0)
 		t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
 	}
-	if !inside(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWPID, prepare, func() { os.Remove("/zfs-kstat") }) {
+	if !runInNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWPID, prepare, func() { os.Remove("/zfs-kstat") }) {
 		return
 	}
-	lay := func(t *testing.T, vdev string, names ...string) *yard {
+	newPool := func(t *testing.T, vdev string, names ...string) *poolFixture {
 		var spare []string
 		if i := slices.Index(names, "beside"); i >= 0 {
 			names, spare = names[:i], names[i+1:]
@@ -113,11 +113,11 @@ func poolsOfZFS(t *testing.T, test func(lay func(t *testing.T, vdev string, name
 		os.Mkdir(filepath.Join(at, "dev"), 0o755)
 		all := slices.Concat(names, spare)
 		for _, n := range all {
-			sparse(t, filepath.Join(at, "dev", n), poolDisk)
+			sparseFile(t, filepath.Join(at, "dev", n), poolDisk)
 		}
-		l, _ := newLab(at, filepath.Join(at, "dev"), all...)
+		l, _ := newTestMachine(at, filepath.Join(at, "dev"), all...)
 		l.Sys = overSys{l.Sys.(fstest.MapFS)}
-		y := l.yard(t, api.ZFS, vdev, names...)
+		y := l.newPoolFixture(t, api.ZFS, vdev, names...)
 		t.Cleanup(func() { // the pool may still be in use on a busy machine
 			for n := 0; n < 60 && exec.Command("zpool", "list", api.PoolName).Run() == nil; n++ {
 				time.Sleep(time.Duration(min(n, 1)) * time.Second)
@@ -126,46 +126,46 @@ func poolsOfZFS(t *testing.T, test func(lay func(t *testing.T, vdev string, name
 		})
 		return y
 	}
-	test(lay)
+	test(newPool)
 }
 
 // Disks of a real ZFS pool are detached and reattached, and all data stays readable. A
 // disk that the pool needs is not detached.
 func TestMembersOfZFS(t *testing.T) {
-	poolsOfZFS(t, func(lay func(t *testing.T, vdev string, names ...string) *yard) {
+	withZFSPools(t, func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture) {
 		t.Run("mirror of two", func(t *testing.T) {
-			y := lay(t, "mirror", "sda", "sdb")
-			y.health("whole")
-			late := &resource.FormerMember{Identity: identity(0), UnlessInsteadOf: identity(7)}
-			if err := y.members.takeOut(late); err == nil || !strings.Contains(err.Error(), "has already replaced") {
+			y := newPool(t, "mirror", "sda", "sdb")
+			y.expectHealth("whole")
+			late := &resource.FormerMember{Identity: diskIdentity(0), UnlessInsteadOf: diskIdentity(7)}
+			if err := y.members.detachDisk(late); err == nil || !strings.Contains(err.Error(), "has already replaced") {
 				t.Errorf("withdrawn when the other has left the pool: %v", err)
 			}
-			y.out(0, false)
-			y.take(0, "")
-			y.out(0, true)
-			y.out(1, false)
-			y.take(0, "") // already detached
-			y.take(1, "no more than 1 can be missing")
+			y.expectDetached(0, false)
+			y.detach(0, "")
+			y.expectDetached(0, true)
+			y.expectDetached(1, false)
+			y.detach(0, "") // already detached
+			y.detach(1, "no more than 1 can be missing")
 			after := y.write("after")
-			y.again() // it stays detached
-			y.out(0, true)
-			y.health("degraded")
-			if err := y.members.takeBack(identity(0)); err != nil {
+			y.reopen() // it stays detached
+			y.expectDetached(0, true)
+			y.expectHealth("degraded")
+			if err := y.members.reattachDisk(diskIdentity(0)); err != nil {
 				t.Error(err)
 			}
-			y.health("whole")
-			y.out(0, false)
-			y.take(1, "") // the first disk now has the data written meanwhile
-			y.again()
+			y.expectHealth("whole")
+			y.expectDetached(0, false)
+			y.detach(1, "") // the first disk now has the data written meanwhile
+			y.reopen()
 			if y.read("after") != after {
 				t.Error("data written while a disk was detached has changed")
 			}
-			l := y.lab
-			l.UUID = stranger
-			if _, err := y.members.read(identity(0)); err == nil || !strings.Contains(err.Error(), "no open pool with its stamp") {
+			l := y.testMachine
+			l.UUID = otherMachine
+			if _, err := y.members.read(diskIdentity(0)); err == nil || !strings.Contains(err.Error(), "no open pool with its stamp") {
 				t.Errorf("another machine's pool: %v", err)
 			}
-			if err := y.members.takeOut(&resource.FormerMember{Identity: identity(0)}); err == nil {
+			if err := y.members.detachDisk(&resource.FormerMember{Identity: diskIdentity(0)}); err == nil {
 				t.Error("another machine detached the disk")
 			}
 			l.UUID = me
@@ -178,81 +178,81 @@ func TestMembersOfZFSForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("makes many pools: set MUSTER_LAB=1 to run it")
 	}
-	poolsOfZFS(t, func(lay func(t *testing.T, vdev string, names ...string) *yard) {
+	withZFSPools(t, func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture) {
 		t.Run("pulled", func(t *testing.T) {
-			y := lay(t, "mirror", "sda", "sdb")
+			y := newPool(t, "mirror", "sda", "sdb")
 			dev := filepath.Join(y.Dev, "sda")
 			pools, _ := y.Pools()
 			if err := y.Release(pools[0]); err != nil {
 				t.Fatal(err)
 			}
-			back := y.pulled("sda")
+			back := y.unplug("sda")
 			if err := os.Rename(dev, dev+".gone"); err != nil {
 				t.Fatal(err)
 			}
 			y.start() // with one disk
-			y.health("degraded")
-			y.out(0, true)
-			y.take(0, "")
-			y.take(1, "no more than 1 can be missing")
+			y.expectHealth("degraded")
+			y.expectDetached(0, true)
+			y.detach(0, "")
+			y.detach(1, "no more than 1 can be missing")
 			back()
 			os.Rename(dev+".gone", dev)
-			y.again()
-			y.out(0, false) // the pool picks the disk up when it is plugged in again
-			y.take(0, "")   // and the next apply detaches it again
-			y.out(0, true)
+			y.reopen()
+			y.expectDetached(0, false) // the pool picks the disk up when it is plugged in again
+			y.detach(0, "")            // and the next apply detaches it again
+			y.expectDetached(0, true)
 		})
 		t.Run("replaced", func(t *testing.T) {
-			y := lay(t, "mirror", "sda", "sdb", "beside", "sdc")
-			y.put(2, 7, "misses no disk")
-			y.take(0, "") // its slot is kept
-			y.put(2, 0, "")
-			y.put(2, 0, "") // already a member
-			y.out(0, true)
-			y.health("whole")
-			y.take(1, "") // the new disk has all the data
-			y.again()
-			if err := y.members.takeBack(identity(1)); err != nil {
+			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc")
+			y.replace(2, 7, "misses no disk")
+			y.detach(0, "") // its slot is kept
+			y.replace(2, 0, "")
+			y.replace(2, 0, "") // already a member
+			y.expectDetached(0, true)
+			y.expectHealth("whole")
+			y.detach(1, "") // the new disk has all the data
+			y.reopen()
+			if err := y.members.reattachDisk(diskIdentity(1)); err != nil {
 				t.Error(err)
 			}
-			y.health("whole")
+			y.expectHealth("whole")
 		})
 		t.Run("replaced, pulled before", func(t *testing.T) {
-			y := lay(t, "raidz", "sda", "sdb", "sdc", "beside", "sdd")
+			y := newPool(t, "raidz", "sda", "sdb", "sdc", "beside", "sdd")
 			dev := filepath.Join(y.Dev, "sda")
 			pools, _ := y.Pools()
 			if err := y.Release(pools[0]); err != nil {
 				t.Fatal(err)
 			}
-			y.pulled("sda")
+			y.unplug("sda")
 			if err := os.Rename(dev, dev+".gone"); err != nil {
 				t.Fatal(err)
 			}
 			y.start()
-			y.put(3, 0, "")
-			y.health("whole")
-			y.again()
-			y.take(1, "")
-			y.again()
+			y.replace(3, 0, "")
+			y.expectHealth("whole")
+			y.reopen()
+			y.detach(1, "")
+			y.reopen()
 		})
 		t.Run("mirror of three", func(t *testing.T) {
-			y := lay(t, "mirror", "sda", "sdb", "sdc")
-			y.take(0, "")
-			y.take(1, "")
-			y.take(2, "no more than 2 can be missing")
-			y.again()
+			y := newPool(t, "mirror", "sda", "sdb", "sdc")
+			y.detach(0, "")
+			y.detach(1, "")
+			y.detach(2, "no more than 2 can be missing")
+			y.reopen()
 		})
 		t.Run("raidz", func(t *testing.T) {
-			y := lay(t, "raidz", "sda", "sdb", "sdc")
-			y.take(2, "")
-			y.take(1, "no more than 1 can be missing")
-			y.again()
+			y := newPool(t, "raidz", "sda", "sdb", "sdc")
+			y.detach(2, "")
+			y.detach(1, "no more than 1 can be missing")
+			y.reopen()
 		})
 		t.Run("single", func(t *testing.T) {
-			y := lay(t, "", "sda")
-			y.take(0, "has no redundancy")
-			y.take(5, "") // not one of the pool's disks
-			y.again()
+			y := newPool(t, "", "sda")
+			y.detach(0, "has no redundancy")
+			y.detach(5, "") // not one of the pool's disks
+			y.reopen()
 		})
 	})
 }

@@ -16,24 +16,24 @@ import (
 
 const (
 	// callTimeout is the time limit for one call to systemd.
-	callWithin = 30 * time.Second
+	callTimeout = 30 * time.Second
 	// jobTimeout is the time limit for starting or stopping a unit. Most units have a
 	// shorter timeout of their own, which systemd reports.
-	jobWithin = 10 * time.Minute
+	jobTimeout = 10 * time.Minute
 	// serviceSettle is how long a unit is watched after it starts, since many programs
 	// fail right after starting.
-	settle = 500 * time.Millisecond
+	serviceSettle = 500 * time.Millisecond
 )
 
 // serviceDriver manages services through systemd's private socket, which needs no
 // message bus.
-type services struct{ bus *dbus.Conn }
+type serviceDriver struct{ bus *dbus.Conn }
 
-func newServices() *services { return &services{} }
+func newServiceDriver() *serviceDriver { return &serviceDriver{} }
 
 // connect returns a working connection to systemd. It reconnects if needed, as after an
 // upgrade of systemd.
-func (s *services) connect() (*dbus.Conn, error) {
+func (s *serviceDriver) connect() (*dbus.Conn, error) {
 	if s.bus != nil && s.bus.Connected() {
 		return s.bus, nil
 	}
@@ -49,7 +49,7 @@ func (s *services) connect() (*dbus.Conn, error) {
 	return bus, nil
 }
 
-func (s *services) close() {
+func (s *serviceDriver) close() {
 	if s.bus != nil {
 		s.bus.Close()
 		s.bus = nil
@@ -71,12 +71,12 @@ type unit struct {
 const exitedCode = 1
 
 // readUnit returns a unit's properties, or nil if it does not exist.
-func (s *services) look(name string) (*unit, error) {
+func (s *serviceDriver) readUnit(name string) (*unit, error) {
 	bus, err := s.connect()
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), callWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	all, err := bus.GetAllPropertiesContext(ctx, name)
 	if err != nil {
@@ -94,10 +94,10 @@ func (s *services) look(name string) (*unit, error) {
 	u.exitCode, _ = all["ExecMainCode"].(int32)
 	u.exitStatus, _ = all["ExecMainStatus"].(int32)
 	if tried, _ := all["ConditionTimestamp"].(uint64); tried != 0 && all["ConditionResult"] == false {
-		u.unmet = unmet(all["Conditions"])
+		u.unmet = firstUnmetCondition(all["Conditions"])
 	}
-	if why, _ := all["LoadError"].([]any); len(why) == 2 {
-		u.loadError, _ = why[1].(string)
+	if cause, _ := all["LoadError"].([]any); len(cause) == 2 {
+		u.loadError, _ = cause[1].(string)
 	}
 	if u.load == "not-found" && u.active == "inactive" {
 		return nil, nil
@@ -107,7 +107,7 @@ func (s *services) look(name string) (*unit, error) {
 
 // firstUnmetCondition returns the first failed condition, in unit file syntax. systemd
 // reports each condition as a name, two flags, a parameter and a result.
-func unmet(conditions any) string {
+func firstUnmetCondition(conditions any) string {
 	all, _ := conditions.([][]any)
 	for _, c := range all {
 		if len(c) != 5 {
@@ -125,95 +125,95 @@ func unmet(conditions any) string {
 
 // isEnabled reports whether the unit starts at boot. A unit generated from a SysV
 // script has no enablement state, and counts as enabled if another unit wants it.
-func (u *unit) enabled() bool { return u.file == "enabled" || u.file == "generated" && u.wanted }
+func (u *unit) isEnabled() bool { return u.file == "enabled" || u.file == "generated" && u.wanted }
 
-func (u *unit) running() bool {
+func (u *unit) isRunning() bool {
 	return u.active == "active" || u.active == "reloading" || u.active == "refreshing"
 }
 
 // read returns whether a service is enabled and running.
-func (s *services) read(name string) (resource.State, error) {
-	u, err := s.look(name)
+func (s *serviceDriver) read(name string) (resource.State, error) {
+	u, err := s.readUnit(name)
 	if u == nil || err != nil {
 		return nil, err
 	}
-	return resource.State{resource.FieldEnabled: resource.YesNo(u.enabled()), resource.FieldRunning: resource.YesNo(u.running())}, nil
+	return resource.State{resource.FieldEnabled: resource.YesNo(u.isEnabled()), resource.FieldRunning: resource.YesNo(u.isRunning())}, nil
 }
 
 // put makes a service match its declaration.
-func (s *services) put(r *resource.Service) error {
-	return s.set(r.Name, r.Enabled == nil || *r.Enabled, r.Running == nil || *r.Running)
+func (s *serviceDriver) put(r *resource.Service) error {
+	return s.setState(r.Name, r.Enabled == nil || *r.Enabled, r.Running == nil || *r.Running)
 }
 
 // restore returns an adopted service to its original state.
-func (s *services) restore(name string, found resource.State) error {
-	return s.set(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
+func (s *serviceDriver) restore(name string, found resource.State) error {
+	return s.setState(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
 }
 
 // stop stops and disables a service. It keeps the unit file.
-func (s *services) stop(name string) error {
-	u, err := s.look(name)
+func (s *serviceDriver) stop(name string) error {
+	u, err := s.readUnit(name)
 	if u == nil || err != nil {
 		return err
 	}
-	return s.set(name, false, false)
+	return s.setState(name, false, false)
 }
 
 // halt stops a service without disabling it.
-func (s *services) halt(name string) error {
-	u, err := s.look(name)
+func (s *serviceDriver) halt(name string) error {
+	u, err := s.readUnit(name)
 	if u == nil || err != nil {
 		return err
 	}
-	return s.set(name, u.enabled(), false)
+	return s.setState(name, u.isEnabled(), false)
 }
 
-func (s *services) set(name string, enabled, running bool) error {
-	u, err := s.fresh(name)
+func (s *serviceDriver) setState(name string, enabled, running bool) error {
+	u, err := s.readFreshUnit(name)
 	if err != nil {
 		return err
 	}
 	if enabled || running {
-		if err := u.usable(name); err != nil {
+		if err := u.checkUsable(name); err != nil {
 			return err
 		}
 	}
-	if enabled != u.enabled() {
-		if err := s.enable(name, enabled, u); err != nil {
+	if enabled != u.isEnabled() {
+		if err := s.setEnabled(name, enabled, u); err != nil {
 			return err
 		}
 	}
 	switch {
-	case running && !u.running():
-		return s.job(name, "start", s.bus.StartUnitContext)
+	case running && !u.isRunning():
+		return s.runJob(name, "start", s.bus.StartUnitContext)
 	case !running && u.active != "inactive" && u.active != "failed":
-		return s.job(name, "stop", s.bus.StopUnitContext)
+		return s.runJob(name, "stop", s.bus.StopUnitContext)
 	}
 	return nil
 }
 
 // readFreshUnit returns a unit as currently defined on disk. It reloads systemd if the
 // unit's file has changed or the unit is unknown.
-func (s *services) fresh(name string) (*unit, error) {
-	u, err := s.look(name)
+func (s *serviceDriver) readFreshUnit(name string) (*unit, error) {
+	u, err := s.readUnit(name)
 	if err != nil || u != nil && !u.stale {
 		return u, err
 	}
 	if err := s.reload(); err != nil {
 		return nil, err
 	}
-	if u, err = s.look(name); err == nil && u == nil {
+	if u, err = s.readUnit(name); err == nil && u == nil {
 		err = fmt.Errorf("this machine has no unit %s; declare its package or unit file before the service", name)
 	}
 	return u, err
 }
 
-func (s *services) reload() error {
+func (s *serviceDriver) reload() error {
 	bus, err := s.connect()
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), callWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	if err := bus.ReloadContext(ctx); err != nil {
 		return fmt.Errorf("cannot reload systemd's unit files: %w", err)
@@ -222,7 +222,7 @@ func (s *services) reload() error {
 }
 
 // checkUsable returns an error if the unit cannot be started at all.
-func (u *unit) usable(name string) error {
+func (u *unit) checkUsable(name string) error {
 	switch u.load {
 	case "loaded":
 		return nil
@@ -233,13 +233,13 @@ func (u *unit) usable(name string) error {
 }
 
 // setEnabled enables or disables a service at boot.
-func (s *services) enable(name string, yes bool, u *unit) error {
+func (s *serviceDriver) setEnabled(name string, yes bool, u *unit) error {
 	if u.file == "generated" { // a SysV script, which only systemctl can enable
 		word := map[bool]string{true: "enable", false: "disable"}[yes]
-		out, err := runBounded([]string{"systemctl", "--no-ask-password", word, name}, callWithin, nil)
+		out, err := runBounded([]string{"systemctl", "--no-ask-password", word, name}, callTimeout, nil)
 		return withOutput(err, out)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), callWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	if !yes {
 		if _, err := s.bus.DisableUnitFilesContext(ctx, []string{name}, false); err != nil {
@@ -258,20 +258,20 @@ func (s *services) enable(name string, yes bool, u *unit) error {
 }
 
 // restart restarts a service with its current unit file.
-func (s *services) restart(name string) error {
-	u, err := s.fresh(name)
+func (s *serviceDriver) restart(name string) error {
+	u, err := s.readFreshUnit(name)
 	if err == nil {
-		err = u.usable(name)
+		err = u.checkUsable(name)
 	}
 	if err != nil {
 		return err
 	}
-	return s.job(name, "restart", s.bus.RestartUnitContext)
+	return s.runJob(name, "restart", s.bus.RestartUnitContext)
 }
 
 // runJob runs one systemd job on a unit and waits for the result.
-func (s *services) job(name, what string, call func(context.Context, string, string, chan<- string) (int, error)) error {
-	ctx, cancel := context.WithTimeout(context.Background(), jobWithin)
+func (s *serviceDriver) runJob(name, what string, call func(context.Context, string, string, chan<- string) (int, error)) error {
+	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
 	ended := make(chan string, 1)
 	if _, err := call(ctx, name, "replace", ended); err != nil {
@@ -281,29 +281,29 @@ func (s *services) job(name, what string, call func(context.Context, string, str
 	select {
 	case result = <-ended:
 	case <-ctx.Done():
-		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, what, jobWithin)
+		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, what, jobTimeout)
 	}
 	if what == "stop" && result == "done" {
 		return nil
 	}
-	u, err := s.settled(name, result)
+	u, err := s.awaitSettled(name, result)
 	switch {
 	case err != nil:
 		return err
 	case u == nil:
 		return fmt.Errorf("%s disappeared after its %s", name, what)
-	case result == "done" && u.running():
+	case result == "done" && u.isRunning():
 		return nil
 	}
-	return u.why(name, what, result)
+	return u.jobError(name, what, result)
 }
 
 // awaitSettled watches a unit after a job. It returns as soon as the unit stops
 // running, or after serviceSettle.
-func (s *services) settled(name, result string) (u *unit, err error) {
-	for until := time.Now().Add(settle); ; time.Sleep(settle / 10) {
-		u, err = s.look(name)
-		if err != nil || u == nil || result != "done" || !u.running() || time.Now().After(until) {
+func (s *serviceDriver) awaitSettled(name, result string) (u *unit, err error) {
+	for until := time.Now().Add(serviceSettle); ; time.Sleep(serviceSettle / 10) {
+		u, err = s.readUnit(name)
+		if err != nil || u == nil || result != "done" || !u.isRunning() || time.Now().After(until) {
 			return u, err
 		}
 		if !slices.Contains([]string{"simple", "exec", "idle"}, u.serviceType) {
@@ -313,7 +313,7 @@ func (s *services) settled(name, result string) (u *unit, err error) {
 }
 
 // resultReasons explains systemd's service results.
-var reasons = map[string]string{
+var resultReasons = map[string]string{
 	"exit-code": "its program failed", "signal": "its program was killed by a signal", "core-dump": "its program crashed",
 	"timeout": "it timed out", "watchdog": "it stopped answering its watchdog", "oom-kill": "the machine ran out of memory",
 	"start-limit-hit": "it failed too often in a short time; run systemctl reset-failed to allow another start",
@@ -321,7 +321,7 @@ var reasons = map[string]string{
 }
 
 // jobError explains why a unit is not in the expected state after a job.
-func (u *unit) why(name, what, result string) error {
+func (u *unit) jobError(name, what, result string) error {
 	b := &strings.Builder{}
 	fmt.Fprintf(b, "%s: the %s", name, what)
 	switch {
@@ -339,7 +339,7 @@ func (u *unit) why(name, what, result string) error {
 		b.WriteString(" was canceled by another process")
 	default:
 		b.WriteString(" failed")
-		if reason := reasons[u.result]; reason != "" {
+		if reason := resultReasons[u.result]; reason != "" {
 			b.WriteString(": " + reason)
 		}
 		if u.exitCode == exitedCode && u.exitStatus != 0 {

@@ -21,7 +21,7 @@ func TestNotSystemd(t *testing.T) {
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		t.Skip("this machine was started by systemd")
 	}
-	if _, err := newServices().read("ssh.service"); err == nil || !strings.Contains(err.Error(), "not started by systemd") {
+	if _, err := newServiceDriver().read("ssh.service"); err == nil || !strings.Contains(err.Error(), "not started by systemd") {
 		t.Error(err)
 	}
 }
@@ -41,7 +41,7 @@ func systemdRoot(t *testing.T) string {
 	if _, err := os.Stat(root); err == nil {
 		return root
 	}
-	need(t, "mmdebstrap")
+	requirePrograms(t, "mmdebstrap")
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestServicesForReal(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("starts a system in a container, which needs root")
 	}
-	need(t, "systemd-nspawn")
+	requirePrograms(t, "systemd-nspawn")
 	root, shared := systemdRoot(t), t.TempDir()
 	unit := "[Service]\nType=oneshot\nEnvironment=MUSTER_INSIDE=1\nStandardOutput=file:/shared/log\nStandardError=inherit\n" +
 		"ExecStart=/shared/test -test.run ^TestServicesInside$ -test.v\n" +
@@ -82,8 +82,8 @@ func TestServicesForReal(t *testing.T) {
 	}
 	boot := exec.Command("../../../scripts/nspawn", "-b", "-D", root, "--volatile=overlay", "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-%d", os.Getpid()), "--bind="+shared+":/shared", "--bind-ro="+shared+"/inside.service:/etc/systemd/system/inside.service", "systemd.wants=inside.service")
-	said := &bytes.Buffer{}
-	boot.Stdout, boot.Stderr = said, said
+	response := &bytes.Buffer{}
+	boot.Stdout, boot.Stderr = response, response
 	boot.WaitDelay = 10 * time.Second
 	late := time.AfterFunc(5*time.Minute, func() { boot.Process.Kill() })
 	err = boot.Run()
@@ -92,22 +92,22 @@ func TestServicesForReal(t *testing.T) {
 	status, e := os.ReadFile(filepath.Join(shared, "status"))
 	t.Logf("%s", log)
 	if strings.TrimSpace(string(status)) != "0" || !strings.Contains(string(log), "--- PASS: TestServicesInside") {
-		t.Fatalf("%v, %v, status %q\n%s", err, e, status, said)
+		t.Fatalf("%v, %v, status %q\n%s", err, e, status, response)
 	}
 }
 
 const (
-	trap = "/bin/sh -c 'trap \"exit 0\" TERM; while :; do sleep 0.1; done'"
-	wish = "\n[Install]\nWantedBy=multi-user.target\n"
+	trap           = "/bin/sh -c 'trap \"exit 0\" TERM; while :; do sleep 0.1; done'"
+	installSection = "\n[Install]\nWantedBy=multi-user.target\n"
 )
 
 func TestServicesInside(t *testing.T) {
 	if os.Getenv("MUSTER_INSIDE") == "" {
 		t.Skip("runs inside the container that TestServicesForReal starts")
 	}
-	s := newServices()
+	s := newServiceDriver()
 	defer s.close()
-	t.Run("life", func(t *testing.T) { serviceLife(t, s) })
+	t.Run("life", func(t *testing.T) { testServiceLifecycle(t, s) })
 	t.Run("changed unit file", func(t *testing.T) { changedUnit(t, s) })
 	t.Run("refused", func(t *testing.T) { refusedUnits(t, s) })
 }
@@ -119,7 +119,7 @@ func writeUnit(t *testing.T, name, text string) {
 	}
 }
 
-func serviceIs(t *testing.T, s *services, name, enabled, running string) {
+func serviceIs(t *testing.T, s *serviceDriver, name, enabled, running string) {
 	t.Helper()
 	is, err := s.read(name)
 	if d := cmp.Diff(resource.State{resource.FieldEnabled: enabled, resource.FieldRunning: running}, is); d != "" || err != nil {
@@ -127,7 +127,7 @@ func serviceIs(t *testing.T, s *services, name, enabled, running string) {
 	}
 }
 
-func declare(t *testing.T, s *services, name string, enabled, running bool) {
+func declare(t *testing.T, s *serviceDriver, name string, enabled, running bool) {
 	t.Helper()
 	if err := s.put(&resource.Service{Name: name, Enabled: &enabled, Running: &running}); err != nil {
 		t.Error(err)
@@ -135,11 +135,11 @@ func declare(t *testing.T, s *services, name string, enabled, running bool) {
 	serviceIs(t, s, name, resource.YesNo(enabled), resource.YesNo(running))
 }
 
-func serviceLife(t *testing.T, s *services) {
+func testServiceLifecycle(t *testing.T, s *serviceDriver) {
 	if is, err := s.read("a.service"); is != nil || err != nil {
 		t.Errorf("a missing unit reads as %v, %v", is, err)
 	}
-	writeUnit(t, "a.service", "[Service]\nExecStart="+trap+wish)
+	writeUnit(t, "a.service", "[Service]\nExecStart="+trap+installSection)
 	serviceIs(t, s, "a.service", "no", "no")
 	declare(t, s, "a.service", true, true)
 	declare(t, s, "a.service", false, true)
@@ -165,7 +165,7 @@ func serviceLife(t *testing.T, s *services) {
 	}
 }
 
-func pidOf(t *testing.T, s *services) uint32 {
+func pidOf(t *testing.T, s *serviceDriver) uint32 {
 	t.Helper()
 	p, err := s.bus.GetServicePropertyContext(t.Context(), "a.service", "MainPID")
 	if err != nil {
@@ -176,10 +176,10 @@ func pidOf(t *testing.T, s *services) uint32 {
 }
 
 // systemd rereads a unit file only on reload.
-func changedUnit(t *testing.T, s *services) {
-	writeUnit(t, "b.service", "[Service]\nEnvironment=WHICH=one\nExecStart=/bin/sh -c 'echo $WHICH >/run/which; exec sleep 1000'"+wish)
+func changedUnit(t *testing.T, s *serviceDriver) {
+	writeUnit(t, "b.service", "[Service]\nEnvironment=WHICH=one\nExecStart=/bin/sh -c 'echo $WHICH >/run/which; exec sleep 1000'"+installSection)
 	declare(t, s, "b.service", true, true)
-	writeUnit(t, "b.service", "[Service]\nEnvironment=WHICH=two\nExecStart=/bin/sh -c 'echo $WHICH >/run/which; exec sleep 1000'"+wish)
+	writeUnit(t, "b.service", "[Service]\nEnvironment=WHICH=two\nExecStart=/bin/sh -c 'echo $WHICH >/run/which; exec sleep 1000'"+installSection)
 	if err := s.restart("b.service"); err != nil {
 		t.Error(err)
 	}
@@ -192,17 +192,17 @@ func changedUnit(t *testing.T, s *services) {
 	}
 }
 
-func refusedUnits(t *testing.T, s *services) {
+func refusedUnits(t *testing.T, s *serviceDriver) {
 	if err := os.Symlink("/dev/null", "/etc/systemd/system/masked.service"); err != nil {
 		t.Fatal(err)
 	}
 	for name, text := range map[string]string{
-		"exits.service": "[Service]\nExecStart=/bin/sh -c 'exit 3'" + wish, "notify.service": "[Service]\nType=notify\nTimeoutStartSec=1\nExecStart=" + trap + wish,
-		"absent.service": "[Service]\nExecStart=/no/such/program" + wish, "once.service": "[Service]\nType=oneshot\nExecStart=/bin/true" + wish,
-		"static.service": "[Service]\nExecStart=" + trap, "needs.service": "[Unit]\nRequires=exits-first.service\nAfter=exits-first.service\n[Service]\nExecStart=" + trap + wish,
-		"exits-first.service": "[Service]\nType=oneshot\nExecStart=/bin/false", "bad.service": "[Service]\nType=nonsense" + wish,
-		"killed.service":      "[Service]\nExecStart=/bin/sh -c 'kill -9 $$$$'" + wish,
-		"passed-over.service": "[Unit]\nConditionPathExists=/\nConditionPathExists=!/etc\n[Service]\nExecStart=" + trap + wish,
+		"exits.service": "[Service]\nExecStart=/bin/sh -c 'exit 3'" + installSection, "notify.service": "[Service]\nType=notify\nTimeoutStartSec=1\nExecStart=" + trap + installSection,
+		"absent.service": "[Service]\nExecStart=/no/such/program" + installSection, "once.service": "[Service]\nType=oneshot\nExecStart=/bin/true" + installSection,
+		"static.service": "[Service]\nExecStart=" + trap, "needs.service": "[Unit]\nRequires=exits-first.service\nAfter=exits-first.service\n[Service]\nExecStart=" + trap + installSection,
+		"exits-first.service": "[Service]\nType=oneshot\nExecStart=/bin/false", "bad.service": "[Service]\nType=nonsense" + installSection,
+		"killed.service":      "[Service]\nExecStart=/bin/sh -c 'kill -9 $$$$'" + installSection,
+		"passed-over.service": "[Unit]\nConditionPathExists=/\nConditionPathExists=!/etc\n[Service]\nExecStart=" + trap + installSection,
 	} {
 		writeUnit(t, name, text)
 	}

@@ -12,23 +12,23 @@ import (
 // pendingSyncs maps each path with changes that are not yet durable to the flags for
 // opening it to sync. A new or removed name needs a sync of the parent directory; a
 // change of owner or mode needs a sync of the file itself.
-type lasting map[string]int
+type pendingSyncs map[string]int
 
-func (l lasting) name(full string)   { l[path.Dir(full)] = unix.O_DIRECTORY }
-func (l lasting) access(full string) { l[full] = unix.O_NOFOLLOW }
+func (l pendingSyncs) addName(full string)     { l[path.Dir(full)] = unix.O_DIRECTORY }
+func (l pendingSyncs) addMetadata(full string) { l[full] = unix.O_NOFOLLOW }
 
 // addUnitLinks records the directories that hold the links that enable services.
-func (l lasting) services() { l[unitDir] = unix.O_DIRECTORY }
+func (l pendingSyncs) addUnitLinks() { l[unitDir] = unix.O_DIRECTORY }
 
 const unitDir = "/etc/systemd/system"
 
 // ignoredSyncErrors are the errors for a path that has changed type, a path that this
 // user cannot open, and a file system without fsync.
-var needNot = []unix.Errno{unix.ELOOP, unix.EACCES, unix.EINVAL, unix.ENOSYS}
+var ignoredSyncErrors = []unix.Errno{unix.ELOOP, unix.EACCES, unix.EINVAL, unix.ENOSYS}
 
 // sync makes the recorded changes durable. It skips paths that are gone or have changed
 // type.
-func (l lasting) sync() error {
+func (l pendingSyncs) sync() error {
 	if _, units := l[unitDir]; units {
 		for _, pattern := range []string{"*.wants", "*.requires"} {
 			dirs, _ := filepath.Glob(path.Join(unitDir, pattern))
@@ -43,8 +43,8 @@ func (l lasting) sync() error {
 			err = unix.Fsync(fd)
 			unix.Close(fd)
 		}
-		if err != nil && !gone(err) && !slices.ContainsFunc(needNot, func(e unix.Errno) bool { return errors.Is(err, e) }) {
-			return wrap("sync", full, err)
+		if err != nil && !isNotExist(err) && !slices.ContainsFunc(ignoredSyncErrors, func(e unix.Errno) bool { return errors.Is(err, e) }) {
+			return wrapErrno("sync", full, err)
 		}
 		delete(l, full)
 	}
@@ -53,4 +53,4 @@ func (l lasting) sync() error {
 
 // Sync makes changes to names, owners and modes durable. File contents are synced when
 // written, and package managers and container runtimes sync their own changes.
-func (m *Resources) Sync() error { return m.paths.lasting.sync() }
+func (m *Resources) Sync() error { return m.paths.pending.sync() }

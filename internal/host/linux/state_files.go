@@ -17,7 +17,7 @@ import (
 
 // checkPersistent returns an error if the file system tree cannot store the state
 // durably after the disk leaving is gone.
-func lasts(tree, leaving int) error {
+func checkPersistent(tree, leaving int) error {
 	var s unix.Statfs_t
 	var a, b unix.Stat_t
 	if err := errors.Join(unix.Fstatfs(tree, &s), unix.Fstat(tree, &a), unix.Fstat(leaving, &b)); err != nil {
@@ -72,17 +72,17 @@ func mountUnit(dirs []string, at string) string {
 }
 
 // syncFilesystem flushes the file system that contains dir.
-func writeBack(dir string) error {
+func syncFilesystem(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return wrap("sync", dir, unix.Syncfs(int(f.Fd())))
+	return wrapErrno("sync", dir, unix.Syncfs(int(f.Fd())))
 }
 
 // emptyDir durably removes everything in dir except move markers.
-func empty(dir string) error {
+func emptyDir(dir string) error {
 	there, err := os.ReadDir(dir)
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func empty(dir string) error {
 			return err
 		}
 	}
-	return writeBack(dir)
+	return syncFilesystem(dir)
 }
 
 func isMark(name string) bool { return name == copyMark || name == movedMark }
@@ -147,7 +147,7 @@ func copyTree(from, to string) error {
 		}
 		var st unix.Stat_t
 		if err := unix.Lstat(path, &st); err != nil {
-			return wrap("stat", path, err)
+			return wrapErrno("stat", path, err)
 		}
 		if err := os.Lchown(out, int(st.Uid), int(st.Gid)); err != nil || info.Mode()&fs.ModeSymlink != 0 {
 			return err

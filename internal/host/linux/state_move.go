@@ -25,7 +25,7 @@ const (
 
 // A moveSource identifies the old location of the state well enough to find it after a
 // reboot.
-type oldPlace struct {
+type moveSource struct {
 	Disk   resource.DataDisk `json:"disk"`
 	Within string            `json:"within"` // path of the state directory within the disk's file system
 }
@@ -34,7 +34,7 @@ type oldPlace struct {
 // the mount point, where the same path leads once the disk is unmounted. It holds a
 // descriptor for each file system, since the path reaches only one at a time.
 type stateMove struct {
-	oldPlace
+	moveSource
 	state string      // path of the state directory, as the agent uses it
 	below int         // the file system beneath the mount point
 	old   int         // the mounted disk
@@ -55,11 +55,11 @@ func openMove(state, at string) (*stateMove, error) {
 	}
 	how := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC)
 	if v.old, err = unix.OpenTree(unix.AT_FDCWD, at, how); err != nil {
-		return nil, wrap("open the mount", at, err)
+		return nil, wrapErrno("open the mount", at, err)
 	}
 	if v.below, err = unix.OpenTree(unix.AT_FDCWD, filepath.Dir(at), how); err != nil {
 		unix.Close(v.old)
-		return nil, wrap("open the file system below", at, err)
+		return nil, wrapErrno("open the file system below", at, err)
 	}
 	return v, nil
 }
@@ -85,7 +85,7 @@ func (v *stateMove) close() {
 }
 
 // destination returns the directory that the state moves to.
-func (v *stateMove) to() string {
+func (v *stateMove) destination() string {
 	return inMount(v.below, filepath.Join(filepath.Base(v.Disk.Path), v.Within))
 }
 
@@ -103,7 +103,7 @@ func (m *Machine) planMove(state, at string) (*stateMove, error) {
 	if file := mountUnit(unitDirs, at); file != "" {
 		return nil, fmt.Errorf(again+"remove or mask the unit %s, without stopping it", state, file)
 	}
-	mounts, err := m.mounts(at)
+	mounts, err := m.mountsAt(at)
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +119,7 @@ func (m *Machine) planMove(state, at string) (*stateMove, error) {
 		return nil, err
 	}
 	v.Disk.ID, v.Disk.Identity, v.Disk.Filesystem = is[resource.FieldID], is[resource.FieldIdentity], is[resource.FieldFilesystem]
-	if err := lasts(v.below, v.old); err != nil {
+	if err := checkPersistent(v.below, v.old); err != nil {
 		v.close()
 		return nil, fmt.Errorf("the agent's state (%s) is on this disk, and cannot be moved to the file system below %s: %w", state, at, err)
 	}
@@ -145,7 +145,7 @@ func (m *Machine) MoveState(state, at string) error {
 }
 
 func (v *stateMove) steps() []func() error {
-	return []func() error{v.mark, v.freeze, v.copy, v.unmount, v.commit, func() error { return v.erase(v.old, v.state) }}
+	return []func() error{v.markDestination, v.makeReadOnly, v.copyState, v.unmount, v.commit, func() error { return v.erase(v.old, v.state) }}
 }
 
 // lockMove locks dir, so that an agent that starts during a move does not treat the
@@ -164,51 +164,51 @@ func lockMove(dir string) (*flock.Lock, error) {
 
 // markDestination claims the destination. It fails if that contains anything but an
 // earlier partial copy.
-func (v *stateMove) mark() (err error) {
-	if err := os.MkdirAll(filepath.Dir(v.to()), 0o755); err != nil {
+func (v *stateMove) markDestination() (err error) {
+	if err := os.MkdirAll(filepath.Dir(v.destination()), 0o755); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(v.to(), 0o700); err != nil {
+	if err := os.MkdirAll(v.destination(), 0o700); err != nil {
 		return err
 	}
-	if v.lock, err = lockMove(v.to()); err != nil {
+	if v.lock, err = lockMove(v.destination()); err != nil {
 		return err
 	}
-	if there, err := os.ReadDir(v.to()); err != nil {
+	if there, err := os.ReadDir(v.destination()); err != nil {
 		return err
-	} else if len(there) > 0 && !hasMark(v.to(), copyMark) {
+	} else if len(there) > 0 && !hasMark(v.destination(), copyMark) {
 		return fmt.Errorf("the file system below %s already has files at %s; unmount the disk and move them away", v.Disk.Path, v.state)
 	}
-	if err := empty(v.to()); err != nil {
+	if err := emptyDir(v.destination()); err != nil {
 		return err
 	}
-	text, err := json.Marshal(v.oldPlace)
+	text, err := json.Marshal(v.moveSource)
 	if err != nil {
 		return err
 	}
 	// The marker is a symbolic link because a link is created atomically with its
 	// content, and leaves no temporary file that could be mistaken for foreign data.
-	mark := filepath.Join(v.to(), copyMark)
+	mark := filepath.Join(v.destination(), copyMark)
 	if err := os.RemoveAll(mark); err != nil {
 		return err
 	}
 	if err := os.Symlink(string(text), mark); err != nil {
 		return err
 	}
-	return writeBack(v.to())
+	return syncFilesystem(v.destination())
 }
 
 // makeReadOnly makes the disk read-only, so that the state cannot change during the
 // copy.
-func (v *stateMove) freeze() error {
+func (v *stateMove) makeReadOnly() error {
 	return stillUsed(v.Disk.Path, unix.MountSetattr(unix.AT_FDCWD, v.Disk.Path, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
 }
 
-func (v *stateMove) copy() error {
-	if err := copyTree(filepath.Join(v.Disk.Path, v.Within), v.to()); err != nil {
+func (v *stateMove) copyState() error {
+	if err := copyTree(filepath.Join(v.Disk.Path, v.Within), v.destination()); err != nil {
 		return err
 	}
-	return writeBack(v.to())
+	return syncFilesystem(v.destination())
 }
 
 func (v *stateMove) unmount() error { return stillUsed(v.Disk.Path, unix.Unmount(v.Disk.Path, 0)) }
@@ -218,45 +218,45 @@ func (v *stateMove) commit() error {
 	if !hasMark(v.state, copyMark) {
 		return byAnotherMount(v.state)
 	}
-	return os.Rename(filepath.Join(v.to(), copyMark), filepath.Join(v.to(), movedMark))
+	return os.Rename(filepath.Join(v.destination(), copyMark), filepath.Join(v.destination(), movedMark))
 }
 
 // erase finishes a move by deleting the old state, so that the credential does not
 // leave with the disk.
-func (p oldPlace) erase(mount int, state string) error {
+func (p moveSource) erase(mount int, state string) error {
 	if err := atomicfile.SyncDir(state); err != nil { // make the commit durable first
 		return err
 	}
-	if err := empty(inMount(mount, p.Within)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := emptyDir(inMount(mount, p.Within)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return p.notErased(err)
 	}
 	return dropMark(state, movedMark)
 }
 
-func (p oldPlace) notErased(why error) error {
-	return fmt.Errorf("the agent's state was moved off disk %s, but the old copy could not be erased (%w); will retry while the disk is plugged in", p.Disk.Identity, why)
+func (p moveSource) notErased(cause error) error {
+	return fmt.Errorf("the agent's state was moved off disk %s, but the old copy could not be erased (%w); will retry while the disk is plugged in", p.Disk.Identity, cause)
 }
 
 // undo rolls back an uncommitted move. It keeps the marker, because nothing else would
 // remount the disk after a reboot.
 func (v *stateMove) undo() error {
-	if v.lock == nil || !hasMark(v.to(), copyMark) {
+	if v.lock == nil || !hasMark(v.destination(), copyMark) {
 		return nil
 	}
 	at := v.Disk.Path
 	if hasMark(filepath.Join(at, v.Within), copyMark) { // the disk is already unmounted
-		if err := attach(v.old, at); err != nil {
+		if err := attachMount(v.old, at); err != nil {
 			return err
 		}
 	}
 	if err := unix.MountSetattr(unix.AT_FDCWD, at, 0, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY}); err != nil {
-		return wrap("make writable", at, err)
+		return wrapErrno("make writable", at, err)
 	}
-	return empty(v.to())
+	return emptyDir(v.destination())
 }
 
-func attach(mount int, at string) error {
-	return wrap("mount", at, unix.MoveMount(mount, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH))
+func attachMount(mount int, at string) error {
+	return wrapErrno("mount", at, unix.MoveMount(mount, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH))
 }
 
 func stillUsed(at string, err error) error {
@@ -264,7 +264,7 @@ func stillUsed(at string, err error) error {
 		return fmt.Errorf("%s is still in use; will retry", at)
 	}
 	if err != nil {
-		return wrap("unmount", at, err)
+		return wrapErrno("unmount", at, err)
 	}
 	return nil
 }

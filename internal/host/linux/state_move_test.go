@@ -13,14 +13,14 @@ import (
 
 // stackedDisks mounts one disk inside another, and puts the agent's state on the inner
 // one.
-func stacked(t *testing.T, filesystem string) (s *shelf, state, at, device string) {
-	s = newShelf(t)
-	lower, upper := s.disk("lower"), s.disk("upper")
+func stackedDisks(t *testing.T, filesystem string) (s *diskFixture, state, at, device string) {
+	s = newDiskFixture(t)
+	lower, upper := s.newDisk("lower"), s.newDisk("upper")
 	s.plug(lower, "a")
 	s.plug(upper, "b")
-	d := s.want("a", "a", "ext4")
+	d := s.declaredDisk("a", "a", "ext4")
 	s.expect("the lower", s.put(d), "mounted")
-	u := s.want("b", "b", filesystem)
+	u := s.declaredDisk("b", "b", filesystem)
 	u.Path = filepath.Join(d.Path, "srv", "data")
 	t.Cleanup(func() { unix.Unmount(u.Path, unix.MNT_DETACH) })
 	s.expect("the upper", s.put(u), "mounted")
@@ -48,7 +48,7 @@ func stacked(t *testing.T, filesystem string) (s *shelf, state, at, device strin
 }
 
 // describeTree returns a text listing of everything under dir.
-func allOf(t *testing.T, dir string) string {
+func describeTree(t *testing.T, dir string) string {
 	t.Helper()
 	b := new(strings.Builder)
 	if err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -96,8 +96,8 @@ func TestStateIsMovedOff(t *testing.T) {
 	}
 	for _, filesystem := range []string{"ext4", "btrfs"} {
 		t.Run(filesystem, func(t *testing.T) {
-			s, state, at, device := stacked(t, filesystem)
-			before := allOf(t, state)
+			s, state, at, device := stackedDisks(t, filesystem)
+			before := describeTree(t, state)
 			if err := s.remove(at); err == nil || !strings.Contains(err.Error(), "will move it to the file system below") || s.stateOn != at {
 				t.Fatalf("removing the disk with the state on it: %v, %q", err, s.stateOn)
 			}
@@ -113,10 +113,10 @@ func TestStateIsMovedOff(t *testing.T) {
 			if err := s.m.MoveState(state, at); err != nil {
 				t.Fatal(err)
 			}
-			if all, err := s.m.mounts(at); len(all) > 0 || err != nil {
+			if all, err := s.m.mountsAt(at); len(all) > 0 || err != nil {
 				t.Errorf("it is still mounted: %v %v", all, err)
 			}
-			if after := allOf(t, state); after != before {
+			if after := describeTree(t, state); after != before {
 				t.Errorf("after the move:\n%s, want\n%s", after, before)
 			}
 			if err := s.remove(at); err != nil {
@@ -127,7 +127,7 @@ func TestStateIsMovedOff(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer unix.Unmount(old, 0)
-			if left := allOf(t, filepath.Join(old, "host", "state")); strings.Count(left, "\n") != 1 {
+			if left := describeTree(t, filepath.Join(old, "host", "state")); strings.Count(left, "\n") != 1 {
 				t.Errorf("the disk still has\n%s", left)
 			}
 		})
@@ -136,18 +136,18 @@ func TestStateIsMovedOff(t *testing.T) {
 
 // If killed after any step, with or without a reboot, the agent finds its complete
 // state, can write to it, and can move it off the disk.
-func TestAMoveIsCutShort(t *testing.T) {
+func TestStateMoveInterrupted(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
 	for _, filesystem := range []string{"ext4", "btrfs"} {
-		t.Run(filesystem, func(t *testing.T) { cutMovesShort(t, filesystem) })
+		t.Run(filesystem, func(t *testing.T) { interruptMoves(t, filesystem) })
 	}
 }
 
-func cutMovesShort(t *testing.T, filesystem string) {
-	s, state, at, device := stacked(t, filesystem)
-	before, below := allOf(t, state), filepath.Join(underneath(t, at), "host", "state")
+func interruptMoves(t *testing.T, filesystem string) {
+	s, state, at, device := stackedDisks(t, filesystem)
+	before, below := describeTree(t, state), filepath.Join(underneath(t, at), "host", "state")
 	what := ""
 	must := func(err error) {
 		t.Helper()
@@ -183,15 +183,15 @@ func cutMovesShort(t *testing.T, filesystem string) {
 			if steps < committed {
 				must(s.m.MoveState(state, at))
 			}
-			if after := allOf(t, state); after != before {
+			if after := describeTree(t, state); after != before {
 				t.Fatalf("%s: got\n%s, want\n%s", what, after, before)
 			}
 			must(unix.Mount(device, at, filesystem, 0, ""))
-			if left := allOf(t, state); strings.Count(left, "\n") != 1 {
+			if left := describeTree(t, state); strings.Count(left, "\n") != 1 {
 				t.Fatalf("%s: the disk still has\n%s", what, left)
 			}
 			must(copyTree(below, state))
-			must(empty(below))
+			must(emptyDir(below))
 		}
 	}
 	what = "with the disk pulled"
@@ -216,18 +216,18 @@ func TestStateIsNotMoved(t *testing.T) {
 	if !ownMounts(t) {
 		return
 	}
-	s, state, at, device := stacked(t, "ext4")
-	before := allOf(t, state)
+	s, state, at, device := stackedDisks(t, "ext4")
+	before := describeTree(t, state)
 	beneath := underneath(t, at)
 	refused := func(what, want string) {
 		t.Helper()
 		if err := s.m.MoveState(state, at); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", what, err)
 		}
-		if all, err := s.m.mounts(at); len(all) != 1 || err != nil {
+		if all, err := s.m.mountsAt(at); len(all) != 1 || err != nil {
 			t.Fatalf("%s: mounted %v %v", what, all, err)
 		}
-		if after := allOf(t, state); after != before {
+		if after := describeTree(t, state); after != before {
 			t.Errorf("%s: got\n%s, want\n%s", what, after, before)
 		}
 		if err := os.WriteFile(filepath.Join(filepath.Dir(state), "probe"), nil, 0o600); err != nil {
@@ -309,9 +309,9 @@ func TestStateIsNotMoved(t *testing.T) {
 	if err := os.MkdirAll(s.stateDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	s.expect("a disk over the state", s.put(s.want("b", "b", "ext4")), "is in use") // still mounted above
+	s.expect("a disk over the state", s.put(s.declaredDisk("b", "b", "ext4")), "is in use") // still mounted above
 	unix.Unmount(again, unix.MNT_DETACH)
-	s.expect("a disk over the state", s.put(s.want("b", "b", "ext4")), "would hide the agent's state directory")
+	s.expect("a disk over the state", s.put(s.declaredDisk("b", "b", "ext4")), "would hide the agent's state directory")
 }
 
 func TestInFstab(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 // directory.
 func (m *Machine) RecoverState(state string) error {
 	if hasMark(state, copyMark) {
-		if err := m.mountAgain(state); err != nil {
+		if err := m.remountSource(state); err != nil {
 			return fmt.Errorf("%s is an unfinished copy of the agent's state, and the disk with the original cannot be mounted (%w); plug the disk in or, if it is lost, empty that directory and enroll this machine again", state, err)
 		}
 	}
@@ -28,10 +28,10 @@ func (m *Machine) RecoverState(state string) error {
 	}
 	defer v.close()
 	var err error
-	if v.lock, err = lockMove(v.to()); err != nil {
+	if v.lock, err = lockMove(v.destination()); err != nil {
 		return err
 	}
-	if hasMark(v.to(), movedMark) {
+	if hasMark(v.destination(), movedMark) {
 		return fmt.Errorf("the agent's state (%s) was moved to the file system below %s, but a mount there hides it; unmount it", state, v.Disk.Path)
 	}
 	return v.undo()
@@ -42,7 +42,7 @@ func (m *Machine) RecoverState(state string) error {
 func (m *Machine) hiddenMove(state string) *stateMove {
 	at, err := realPath(state)
 	for ; err == nil && at != "/"; at = filepath.Dir(at) {
-		if mounts, _ := m.mounts(at); len(mounts) == 0 {
+		if mounts, _ := m.mountsAt(at); len(mounts) == 0 {
 			continue
 		}
 		v, err := openMove(state, at)
@@ -50,7 +50,7 @@ func (m *Machine) hiddenMove(state string) *stateMove {
 			return nil
 		}
 		for _, mark := range []string{copyMark, movedMark} {
-			if p, err := readMark(v.to(), mark); err == nil && p.Disk.Path == at {
+			if p, err := readMark(v.destination(), mark); err == nil && p.Disk.Path == at {
 				return v
 			}
 		}
@@ -60,7 +60,7 @@ func (m *Machine) hiddenMove(state string) *stateMove {
 	return nil
 }
 
-func readMark(dir, mark string) (p oldPlace, err error) {
+func readMark(dir, mark string) (p moveSource, err error) {
 	text, err := os.Readlink(filepath.Join(dir, mark))
 	if err == nil {
 		err = json.Unmarshal([]byte(text), &p)
@@ -69,7 +69,7 @@ func readMark(dir, mark string) (p oldPlace, err error) {
 }
 
 // remountSource mounts the source disk of an unfinished copy at its original path.
-func (m *Machine) mountAgain(state string) error {
+func (m *Machine) remountSource(state string) error {
 	lock, err := lockMove(state)
 	if err != nil {
 		return err
@@ -79,12 +79,12 @@ func (m *Machine) mountAgain(state string) error {
 	if err != nil {
 		return err
 	}
-	mount, err := m.mountAside(p.Disk)
+	mount, err := m.mountDetached(p.Disk)
 	if err != nil {
 		return fmt.Errorf("disk %s: %w", p.Disk.Identity, err)
 	}
 	defer unix.Close(mount)
-	return attach(mount, p.Disk.Path)
+	return attachMount(mount, p.Disk.Path)
 }
 
 // EraseOldState erases the old copy that a move left on a disk, and returns the disk's
@@ -98,7 +98,7 @@ func (m *Machine) EraseOldState(state string) (at string, err error) {
 	if err != nil {
 		return "", err
 	}
-	mount, err := m.mountAside(p.Disk)
+	mount, err := m.mountDetached(p.Disk)
 	switch {
 	case errors.Is(err, errUnplugged), errors.Is(err, errOtherFilesystem):
 		err = fmt.Errorf("this node's credential may remain on disk %s (%w); replace the credential with muster node rekey", p.Disk.Identity, err)
@@ -114,7 +114,7 @@ var errOtherFilesystem = errors.New("the disk now has a different file system")
 
 // mountDetached mounts a disk without attaching it to any path. The mount lasts until
 // the returned descriptor is closed.
-func (m *Machine) mountAside(want resource.DataDisk) (int, error) {
+func (m *Machine) mountDetached(want resource.DataDisk) (int, error) {
 	d, err := m.findDisk(want.Identity)
 	if err != nil {
 		return -1, err
@@ -124,15 +124,15 @@ func (m *Machine) mountAside(want resource.DataDisk) (int, error) {
 		return -1, err
 	}
 	defer f.Close()
-	if err := m.still(d)(f); err != nil {
+	if err := m.sameDiskCheck(d)(f); err != nil {
 		return -1, err
 	}
-	if _, id, err := superblock(f); err != nil || id != want.ID {
+	if _, id, err := readSuperblock(f); err != nil || id != want.ID {
 		return -1, cmp.Or(err, errOtherFilesystem)
 	}
 	config, err := unix.Fsopen(want.Filesystem, unix.FSOPEN_CLOEXEC)
 	if err != nil {
-		return -1, wrap("mount", d.Path, err)
+		return -1, wrapErrno("mount", d.Path, err)
 	}
 	defer unix.Close(config)
 	err = unix.FsconfigSetString(config, "source", d.Path)
@@ -143,8 +143,8 @@ func (m *Machine) mountAside(want resource.DataDisk) (int, error) {
 		err = unix.FsconfigCreate(config)
 	}
 	if err != nil {
-		return -1, wrap("mount", d.Path, err)
+		return -1, wrapErrno("mount", d.Path, err)
 	}
 	mount, err := unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOATIME|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID)
-	return mount, wrap("mount", d.Path, err)
+	return mount, wrapErrno("mount", d.Path, err)
 }
