@@ -14,11 +14,13 @@ func (a *app) keyRotate() *cobra.Command {
 	var overlap lifetime
 	c := &cobra.Command{
 		Use:   "rotate ID",
-		Short: "Give a key another secret; it is shown once",
-		Long: `Give a key another secret. The old one stops working at once, or with --overlap
-after a while, in which both are good. Id, scope and expiry stay. The new secret
-goes to standard output, alone, this once. A machine's own key is not rotated
-here: only the machine may hold it.`,
+		Short: "Replace a key's secret",
+		Long: `Replace a key's secret. The old secret stops working immediately, or after
+--overlap, during which both are valid. The ID, scope and expiry do not change.
+The new secret is printed once, by itself, on standard output.
+
+Agent keys cannot be rotated with this command, because only the machine may hold
+its key.`,
 		Example: `  umask 077; muster key rotate q2qywnguwzb4 --overlap 1h > booter.key`,
 		Args:    names("ID"),
 		RunE: on(a, key, func(c *cobra.Command, f fleet, id string) error {
@@ -26,22 +28,22 @@ here: only the machine may hold it.`,
 			if err != nil {
 				return err
 			}
-			old := "the old secret is dead"
+			old := "the old secret is revoked"
 			if k.OldUntil != nil {
-				old = "the old secret is good until " + k.OldUntil.UTC().Format(time.RFC3339)
+				old = "the old secret is valid until " + k.OldUntil.UTC().Format(time.RFC3339)
 			}
-			return a.handOver(k, k.Secret, fmt.Sprintf("key %s, scope %s: %s; the new one is not shown again", k.ID, k.Scope, old),
-				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "nobody has the new secret: muster key rotate "+k.ID)
+			return a.handOver(k, k.Secret, fmt.Sprintf("key %s, scope %s: %s; the new secret will not be shown again", k.ID, k.Scope, old),
+				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "the new secret is lost; rotate the key again: muster key rotate "+k.ID)
 		}),
 	}
-	lifetimeVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays good beside the new one: 10m, 1h (default: not at all)")
+	lifetimeVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays valid, such as 10m or 1h (default: no overlap)")
 	return c
 }
 
-// expirySoon is when a key's end is worth a warning.
+// expiryWarning is how long before its expiry a key is highlighted.
 const expirySoon = 14 * 24 * time.Hour
 
-// keyEnd says when a key ends, and warns when that is soon.
+// formatKeyExpiry returns a key's expiry time, highlighted if it is near or past.
 func (a *app) keyEnd(k api.APIKey) string {
 	if k.ExpiresAt == nil {
 		return "never"
@@ -61,21 +63,21 @@ func (a *app) operatorSet() *cobra.Command {
 	var password bool
 	c := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change somebody's role, or give them another password",
-		Long: `Change somebody's role, or give them another password, which is asked for. With
-another password every login of theirs is over. The last admin stays one.`,
+		Short: "Change an operator's role or password",
+		Long: `Change an operator's role or password. --password prompts for the new password
+and ends all of the operator's sessions. The last admin cannot be demoted.`,
 		Example: `  muster operator set maria --role viewer
   muster operator set maria --password`,
 		Args: names("NAME"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			if role == "" && !password {
-				return usagef("nothing to change: --role or --password is needed")
+				return usagef("nothing to change: specify --role or --password")
 			}
 			change := api.OperatorChange{Role: role}
 			if password {
 				var err error
-				if change.Password, err = a.secret(c.Context(), "new password of "+args[0]+": "); err != nil {
-					return fmt.Errorf("no password: %w", err)
+				if change.Password, err = a.secret(c.Context(), "New password for "+args[0]+": "); err != nil {
+					return fmt.Errorf("cannot read password: %w", err)
 				}
 			}
 			o, err := f.ChangeOperator(c.Context(), args[0], change)
@@ -83,15 +85,15 @@ another password every login of theirs is over. The last admin stays one.`,
 				return err
 			}
 			return a.show(o, func(w io.Writer) {
-				fmt.Fprintf(w, "%s is %s\n", said(o.Name), o.Role)
+				fmt.Fprintf(w, "operator %s updated (role %s)\n", said(o.Name), o.Role)
 				if password {
-					fmt.Fprintln(a.stderr, "every login with the old password is over")
+					fmt.Fprintln(a.stderr, "all of the operator's sessions have ended")
 				}
 			})
 		}),
 	}
-	choiceVar(c, &role, "role", "", "what they may do", api.Roles...)
-	c.Flags().BoolVar(&password, "password", false, "ask for another password")
+	choiceVar(c, &role, "role", "", "operator role", api.Roles...)
+	c.Flags().BoolVar(&password, "password", false, "prompt for a new password")
 	return c
 }
 
@@ -99,24 +101,24 @@ func (a *app) operatorPassword() *cobra.Command {
 	return &cobra.Command{
 		Use:   "password",
 		Short: "Change your own password",
-		Long: `Change your own password. The old one is asked for first, then the new one.
-Every login of yours is over then, this one too.`,
+		Long: `Change your own password. Prompts for the current password, then the new one.
+All of your sessions end, including this one.`,
 		Example: `  muster operator password`,
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			var p api.PasswordChange
 			var err error
-			if p.Old, err = a.secret(c.Context(), "old password: "); err != nil {
-				return fmt.Errorf("no password: %w", err)
+			if p.Old, err = a.secret(c.Context(), "Current password: "); err != nil {
+				return fmt.Errorf("cannot read password: %w", err)
 			}
-			if p.New, err = a.secret(c.Context(), "new password: "); err != nil {
-				return fmt.Errorf("no password: %w", err)
+			if p.New, err = a.secret(c.Context(), "New password: "); err != nil {
+				return fmt.Errorf("cannot read password: %w", err)
 			}
 			if err := f.ChangePassword(c.Context(), p); err != nil {
 				return err
 			}
 			return a.show(map[string]string{"changed": "true"}, func(w io.Writer) {
-				fmt.Fprintln(w, "the password is changed; log in again: muster login")
+				fmt.Fprintln(w, "password changed; log in again: muster login")
 			})
 		}),
 	}
@@ -125,9 +127,9 @@ Every login of yours is over then, this one too.`,
 func (a *app) operatorRm() *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm NAME",
-		Short: "End somebody's access at once",
-		Long: `End somebody's access: their logins are over at once. The last admin stays.
-Nobody of that name: exit code 4.`,
+		Short: "Remove an operator",
+		Long: `Remove an operator and end their sessions immediately. The last admin cannot be
+removed. Exits with code 4 if the operator does not exist.`,
 		Example: `  muster operator rm maria`,
 		Args:    names("NAME"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -135,7 +137,7 @@ Nobody of that name: exit code 4.`,
 				return err
 			}
 			return a.show(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "%s may not log in any more\n", said(args[0]))
+				fmt.Fprintf(w, "operator %s removed\n", said(args[0]))
 			})
 		}),
 	}

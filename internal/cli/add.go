@@ -17,15 +17,17 @@ func (a *app) nodeAdd() *cobra.Command {
 	var code string
 	c := &cobra.Command{
 		Use:   "add PART SERIAL",
-		Short: "Take a machine into the fleet, by its part and serial number",
-		Long: `Take a machine into the fleet, by its part and serial number as "muster machine ls
---unadopted" lists them (- where it has none). This is the approval of the door that
-the machine waits at, and asks for no less.
+		Short: "Approve a machine by its part and serial number",
+		Long: `Approve a machine by its part and serial number, as listed by "muster machine ls
+--unadopted". Use - for a missing value. The same checks apply as for any other
+approval.
 
-One that is pending needs --code, the claim code that this very machine shows: any
-machine can say any serial number. One that awaits its setup is installed, which
-destroys what is on the planned disks: the plan is shown and the serial number asked
-for, as by "muster registration approve-setup", whose flags the others are.`,
+A pending machine requires --code, the claim code shown on its console, because any
+machine can report any serial number.
+
+A machine that is awaiting setup is installed, which destroys the data on the
+planned disks. The command shows the plan and asks for the serial number, like
+"muster registration approve-setup", and accepts the same flags.`,
 		Example: `  muster node add "PowerEdge R640" 8DZ6J93 --hostname web2
   muster node add ThinkPad PF2K9X1 --code K7P-2QX`,
 		Args: names("PART", "SERIAL"),
@@ -38,7 +40,7 @@ for, as by "muster registration approve-setup", whose flags the others are.`,
 			}
 			c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 				if f.Changed && f.Name != "code" {
-					err = usagef("--%s is about a setup, and does not go with --code", f.Name)
+					err = usagef("--%s is a setup option and cannot be used with --code", f.Name)
 				}
 			})
 			return err
@@ -51,32 +53,32 @@ for, as by "muster registration approve-setup", whose flags the others are.`,
 			case r.State == api.AwaitingSetup && code == "":
 				return a.approveSetup(c, f, r, &o)
 			case r.State == api.AwaitingSetup:
-				return usagef("machine %s shows no claim code: it awaits a setup, which destroys what is on its disks", r.ServerUUID)
+				return usagef("machine %s has no claim code: it is awaiting setup, which destroys the data on its disks", r.ServerUUID)
 			case r.State != api.Pending:
 				return atNoDoor(r.ServerUUID, string(r.State))
 			case code == "":
-				return usagef("machine %s is pending: --code is needed, the claim code on its console", r.ServerUUID)
+				return usagef("machine %s is pending: specify --code with the claim code shown on its console", r.ServerUUID)
 			}
 			if r, err = f.ApproveMachine(c.Context(), r.ServerUUID, code); err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) { a.said1(w, r, "is approved"+cameAs(r)) })
+			return a.show(r, func(w io.Writer) { a.said1(w, r, "approved"+cameAs(r)) })
 		}),
 	}
 	o.bind(a, c)
-	c.Flags().StringVar(&code, "code", "", "the claim code that a pending machine shows")
+	c.Flags().StringVar(&code, "code", "", "claim code shown on the console of a pending machine")
 	return c
 }
 
 func atNoDoor(id, state string) error {
-	p := api.Problemf(api.CodeConflict, "machine %s cannot be added: its state is %s", id, state)
+	p := api.Problemf(api.CodeConflict, "cannot add machine %s: its state is %s", id, state)
 	p.State = state
 	return &hinted{p, "muster explain machine " + id}
 }
 
-// byPart finds the one machine with a part and a serial number. What names two
-// names none, even if one of them is a member or waits in conflict: the operator may
-// be looking at that one.
+// findByPart returns the registration with the given part and serial number. Several
+// matches are an error even if only one of them could be approved, because the operator
+// may mean another.
 func byPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Registration, err error) {
 	is := func(p, s string) bool {
 		return strings.EqualFold(first(p, "-"), part) && strings.EqualFold(first(s, "-"), serial)
@@ -96,15 +98,15 @@ func byPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Regist
 	}
 	switch rs = slices.DeleteFunc(rs, func(r api.Registration) bool { return !is(r.Product, r.Serial) }); len(rs) {
 	case 0:
-		return r, &hinted{api.Problemf(api.CodeNotFound, "no machine is a %q with serial number %q", part, serial), "muster machine ls --unadopted"}
+		return r, &hinted{api.Problemf(api.CodeNotFound, "no machine found with part %q and serial number %q", part, serial), "muster machine ls --unadopted"}
 	case 1:
 		return f.Registration(ctx, rs[0].ServerUUID)
 	}
-	return r, &hinted{usagef("%q %q names %d machines: %s", part, serial, len(rs), describeAll(rs)), "muster registration approve CODE, or muster registration approve-setup UUID"}
+	return r, &hinted{usagef("%q %q matches %d machines: %s", part, serial, len(rs), describeAll(rs)), "muster registration approve CODE, or muster registration approve-setup UUID"}
 }
 
-// partWords are the parts of machines that are not of the fleet, then the serial
-// numbers of the part that was named.
+// completeParts completes the parts of unadopted machines or, once a part is given,
+// their serial numbers.
 func partWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	ms, err := f.UnadoptedMachines(ctx)
 	var words []string

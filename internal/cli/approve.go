@@ -12,8 +12,9 @@ import (
 	"muster.internal/api"
 )
 
-// approval is the only thing that lets disks be destroyed. It never does
-// anything before the plan was shown and the machine's serial number was given.
+// approvalFlags holds the flags of a setup approval, the only operation that allows
+// disks to be overwritten. No approval is sent until the plan has been shown and the
+// serial number confirmed.
 type approval struct {
 	setup             setupFlags
 	yes, dryRun, wait bool
@@ -24,22 +25,24 @@ func (a *app) registrationApproveSetup() *cobra.Command {
 	var o approval
 	c := &cobra.Command{
 		Use:   "approve-setup MACHINE",
-		Short: "Build the pool and install: destroys what is on the planned disks",
-		Long: `Approve the setup of a machine that awaits it. The plan is shown first, disk by
-disk, with what is on each and would be lost; then the machine's serial number
-is asked for (its UUID when it has none), and nothing happens without it.
+		Short: "Approve a machine's installation (destroys data on the planned disks)",
+		Long: `Approve the installation of a machine that is awaiting setup. The command shows
+the plan, including the data that each disk would lose, and asks you to type the
+machine's serial number (or its UUID, if it has none).
 
-The approval is bound to the disks shown: if one differs by then, the machine
-refuses. It takes a person: no API key may do this. Scripts pass --yes and
---serial, with an operator's token. With --selector each machine's plan is shown and
-its serial number asked for, one after the other; there is no --yes then.`,
-		Example: `  # look, confirm, install
+The approval is bound to the disks shown. If a disk has changed by the time setup
+starts, the machine refuses to install.
+
+Requires an operator login; API keys are not accepted. In scripts, use an operator
+token with --yes and --serial. With --selector, each machine is shown and confirmed
+in turn, and --yes is not allowed.`,
+		Example: `  # Review the plan, confirm and install
   muster registration approve-setup 8CX2P53
 
-  # only look
+  # Show the plan only
   muster registration approve-setup 8CX2P53 --dry-run
 
-  # from a script: wait for the end, exit 1 when it failed
+  # In a script: wait for the result and exit 1 on failure
   muster registration approve-setup 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,
 		Args:    names("MACHINE"),
 		PreRunE: func(*cobra.Command, []string) error { return o.check() },
@@ -54,20 +57,20 @@ its serial number asked for, one after the other; there is no --yes then.`,
 func (o *approval) bind(a *app, c *cobra.Command) {
 	o.setup.bind(a, c)
 	f := c.Flags()
-	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan and stop")
-	f.BoolVar(&o.yes, "yes", false, "do not ask; needs --serial")
-	f.StringVar(&o.serial, "serial", "", "the machine's serial number, with --yes")
-	f.BoolVar(&o.wait, "wait", false, "wait until the machine is approved or the setup has failed")
+	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan without approving it")
+	f.BoolVar(&o.yes, "yes", false, "skip the confirmation prompt; requires --serial")
+	f.StringVar(&o.serial, "serial", "", "serial number of the machine, to confirm with --yes")
+	f.BoolVar(&o.wait, "wait", false, "wait until setup completes or fails")
 }
 
 func (o *approval) check() error {
 	switch {
 	case o.yes && o.serial == "":
-		return usagef("--yes needs --serial: the machine is named twice, so that a slip destroys nothing")
+		return usagef("--yes requires --serial, so that a typo cannot erase the wrong machine")
 	case o.serial != "" && !o.yes:
-		return usagef("--serial goes with --yes; without them the serial number is asked for")
+		return usagef("--serial requires --yes; omit both to be prompted for the serial number")
 	case o.dryRun && o.yes:
-		return usagef("--dry-run changes nothing and goes without --yes")
+		return usagef("--dry-run cannot be used with --yes")
 	}
 	return nil
 }
@@ -85,14 +88,14 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *app
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
 		})
 	}
-	// With --output json the plan is for eyes all the same: standard error.
+	// With JSON output the operator must still see the plan, so it goes to stderr.
 	w := a.stdout
 	if a.output == "json" {
 		w = a.stderr
 	}
 	a.drawPlan(w, r, p)
 	if r.DisconnectReason != "" {
-		a.warn(a.stderr, "the machine is away, and no approval can be given until it is back: %s", said(r.DisconnectReason))
+		a.warn(a.stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", said(r.DisconnectReason))
 	}
 	typed, err := a.confirm(ctx, p, o)
 	if err != nil {
@@ -105,15 +108,16 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *app
 	if !o.wait {
 		return a.show(g, func(w io.Writer) {
 			a.drawGrant(w, g)
-			fmt.Fprintf(a.stderr, "how it fares: muster registration watch %s\n", callable(g.Registration))
+			fmt.Fprintf(a.stderr, "follow progress: muster registration watch %s\n", callable(g.Registration))
 		})
 	}
 	a.drawGrant(a.stderr, g)
-	fmt.Fprintln(a.stderr, "waiting for its end; ^C ends the waiting, not the setup")
+	fmt.Fprintln(a.stderr, "waiting for setup to finish (Ctrl-C stops waiting; setup continues)")
 	return a.awaitSetup(ctx, f, g)
 }
 
-// confirm returns what names the machine a second time, or refuses.
+// confirmSetup returns the serial number or UUID that the operator confirmed, or an
+// error if it does not match the plan.
 func (a *app) confirm(ctx context.Context, p api.SetupPlan, o *approval) (string, error) {
 	want, what := p.Serial, "serial number"
 	if want == "" {
@@ -121,12 +125,12 @@ func (a *app) confirm(ctx context.Context, p api.SetupPlan, o *approval) (string
 	}
 	typed := o.serial
 	if !o.yes {
-		fmt.Fprintf(a.stderr, "\n%s\ntype the machine's %s to approve, anything else to stop: ",
-			a.paint(red, "everything on "+theseDisks(len(p.Members()))+" will be destroyed"), what)
+		fmt.Fprintf(a.stderr, "\n%s\nType the machine's %s to approve, or anything else to cancel: ",
+			a.paint(red, "All data on "+theseDisks(len(p.Members()))+" will be destroyed."), what)
 		var err error
 		typed, err = asked(ctx, func() (string, error) { return readLine(a.stdin) })
 		if err != nil {
-			fmt.Fprintln(a.stderr) // the question's line is not ended by an answer
+			fmt.Fprintln(a.stderr) // End the prompt line, since no answer did.
 			return "", fmt.Errorf("nothing was changed: the %s was not confirmed (%w)", what, err)
 		}
 	}
@@ -137,7 +141,7 @@ func (a *app) confirm(ctx context.Context, p api.SetupPlan, o *approval) (string
 }
 
 func (a *app) drawGrant(w io.Writer, g api.SetupGrant) {
-	a.said1(w, g.Registration, "is setting up")
+	a.said1(w, g.Registration, "setup started")
 	a.fields(w,
 		"operation", g.OperationID,
 		"epoch", fmt.Sprint(g.Epoch),
@@ -145,16 +149,16 @@ func (a *app) drawGrant(w io.Writer, g api.SetupGrant) {
 	)
 }
 
-// pollEvery is how often --wait looks.
+// pollInterval is how often --wait polls.
 const pollEvery = time.Second
 
-// awaitSetup follows one epoch to its end.
+// awaitSetup waits until the granted setup attempt completes or fails.
 func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) error {
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
 	steps := &watching{app: a, w: a.stderr}
 	for {
-		// What the setup says is for eyes; how it ends is the registration's to say.
+		// The log is only for display. The registration decides the outcome.
 		if a.terminal {
 			if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: g.OperationID, After: steps.last}); err == nil {
 				steps.lines(l)
@@ -166,13 +170,13 @@ func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) err
 			return err
 		case err == nil && r.State == api.Approved && r.SetupEpoch <= g.Epoch:
 			return a.show(r, func(w io.Writer) {
-				a.said1(w, r, "is approved")
-				fmt.Fprintln(a.stderr, "it restarts now, and is online when it has come back: muster node ls")
+				a.said1(w, r, "approved")
+				fmt.Fprintln(a.stderr, "the machine is rebooting; check that it comes online: muster node ls")
 			})
 		case err == nil && (r.State != api.SettingUp || r.SetupEpoch != g.Epoch):
 			why := first(r.LastSetupError, "its state is now "+string(r.State))
 			return &hinted{
-				err:  fmt.Errorf("the setup of %s failed: %s", r.ServerUUID, said(why)),
+				err:  fmt.Errorf("setup of %s failed: %s", r.ServerUUID, said(why)),
 				hint: "muster registration log " + short(r.ServerUUID),
 			}
 		}

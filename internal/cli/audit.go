@@ -18,9 +18,9 @@ import (
 )
 
 func (a *app) auditCmd() *cobra.Command {
-	return group("audit", "Who did what: the chained record of every change",
-		`Every change writes an audit entry in the same transaction, and each entry holds
-the hash of the one before: what was rewritten or cut out shows.`,
+	return group("audit", "View, verify and export the audit log",
+		`Every change writes an audit entry in the same transaction. Each entry contains
+the hash of the previous one, so modified or removed entries can be detected.`,
 		a.auditLs(), a.auditVerify(), a.auditExport())
 }
 
@@ -30,8 +30,8 @@ func (a *app) auditLs() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List audit entries, oldest first",
-		Long: `List audit entries, oldest first. Without --after the last ones are shown, as
-many as --limit says. --follow goes on as they come.`,
+		Long: `List audit entries, oldest first. Without --after, shows the most recent entries,
+up to --limit. Use --follow to stream new entries.`,
 		Example: `  muster audit ls
   muster audit ls --subject registration/4c4c4544-0043-5810-8032-b8c04f503533
   muster audit ls --follow`,
@@ -54,14 +54,15 @@ many as --limit says. --follow goes on as they come.`,
 		}),
 	}
 	f := c.Flags()
-	numberVar(f, &filter.After, "after", 0, 0, maxSeq, "the first entries after this number, instead of the last ones")
-	f.StringVar(&filter.Subject, "subject", "", "only about this: registration/UUID, node/ID, boot-record/MAC, …")
-	numberVar(f, &filter.Limit, "limit", 100, 1, 1000, "at most this many; muster audit export writes all")
-	f.BoolVarP(&follow, "follow", "f", false, "go on as entries come, until interrupted")
+	numberVar(f, &filter.After, "after", 0, 0, maxSeq, "start after this sequence number instead of showing the most recent entries")
+	f.StringVar(&filter.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
+	numberVar(f, &filter.Limit, "limit", 100, 1, 1000, "maximum number of entries; use muster audit export for all of them")
+	f.BoolVarP(&follow, "follow", "f", false, "stream new entries until interrupted")
 	return c
 }
 
-// lastEntries returns what was asked for: after a number, or the tail.
+// lastEntries returns the entries that follow --after if it is set, and otherwise the
+// most recent ones.
 func lastEntries(c *cobra.Command, f api.Fleet, filter api.AuditFilter) ([]api.AuditEntry, error) {
 	if c.Flags().Changed("after") {
 		return f.Audit(c.Context(), filter)
@@ -76,7 +77,7 @@ func lastEntries(c *cobra.Command, f api.Fleet, filter api.AuditFilter) ([]api.A
 	return tail, err
 }
 
-// walkAudit calls do for every entry, page by page.
+// walkAudit calls do for every entry, fetching one page at a time.
 func walkAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, do func(api.AuditEntry) error) error {
 	filter.Limit = page
 	for {
@@ -96,7 +97,7 @@ func walkAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, do func
 	}
 }
 
-// detail fits what an entry says on the end of a line.
+// formatAuditDetail returns an entry's detail, truncated to 80 characters.
 func detail(e api.AuditEntry) string {
 	s := said(string(e.Detail))
 	if s == "{}" || s == "null" {
@@ -108,11 +109,11 @@ func detail(e api.AuditEntry) string {
 	return s
 }
 
-// followWait is how long one request waits for news.
+// followWait is the duration of one long poll for new entries.
 const followWait = 25 * time.Second
 
-// followAudit prints entries and those that come after them. A control plane
-// that restarts is waited for: no entry is left out, and none is told twice.
+// followAudit prints es and then streams later entries. It retries while the control
+// plane restarts, without skipping or repeating an entry.
 func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, es []api.AuditEntry) error {
 	filter.Limit, filter.Wait = page, followWait
 	for failed := 0; ; {
@@ -126,7 +127,7 @@ func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilt
 		es, err = f.Audit(ctx, filter)
 		switch {
 		case ctx.Err() != nil:
-			return nil // interrupted: that is how following ends
+			return nil // An interrupt is the normal way to stop following.
 		case err == nil:
 			failed = 0
 			continue
@@ -134,7 +135,7 @@ func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilt
 			return err
 		}
 		if failed++; failed == 1 {
-			fmt.Fprintf(a.stderr, "no answer; going on after entry %d (%v)\n", filter.After, err)
+			fmt.Fprintf(a.stderr, "connection lost; resuming after entry %d (%v)\n", filter.After, err)
 		}
 		if a.wait(ctx, pauseBefore(failed)) != nil {
 			return nil
@@ -156,20 +157,20 @@ func (a *app) auditVerify() *cobra.Command {
 	var known audit.Known
 	c := &cobra.Command{
 		Use:   "verify",
-		Short: "Prove the chain, or name the first broken entry (exit code 1)",
-		Long: `Walk along the chain from its first entry. Any entry that was changed, moved,
-added or taken out is found, and an end that was cut off. What the chain cannot
-prove by itself: that whoever can write the database has not written all of it
-anew, or cut off its end together with the record of where it ends. Keep the
-head that this prints, somewhere else: an entry of that hash must be in every
-later export.
+		Short: "Verify the audit log's hash chain",
+		Long: `Verify the hash chain from its first entry. This detects entries that were
+changed, moved, added or removed, and a truncated log. If the chain is broken, the
+command names the first bad entry and exits with code 1.
 
---file proves an export by itself, without a control plane and without a
-credential. Entries that were taken off its end leave no trace in it, unless the
-cut went through a line: only a head that was kept shows that, and that all was
-written anew from some entry on. --head names one. An export of a later part is
-verified with the --after that it was made with; an export by --subject has gaps
-and is no chain.`,
+The chain alone cannot detect that someone with write access to the database has
+rewritten all of it, or truncated it along with the record of its end. To guard
+against that, store the printed head hash somewhere else. Every later export must
+contain an entry with that hash.
+
+--file verifies an export offline, without a control plane or credentials. Pass a
+saved hash with --head to detect an export that was truncated at a line boundary or
+rewritten from some entry on. To verify a partial export, pass the --after that it
+was created with. An export filtered by --subject has gaps and cannot be verified.`,
 		Example: `  muster audit verify
   muster audit verify --file audit.jsonl
   muster audit verify --file audit.jsonl --head "$(cat head.2026-11)"
@@ -180,7 +181,7 @@ and is no chain.`,
 				return a.verifyFile(file, known)
 			}
 			if known != (audit.Known{}) {
-				return usagef("--head and --after go with --file")
+				return usagef("--head and --after require --file")
 			}
 			f, err := a.fleet(c.Context())
 			if err != nil {
@@ -190,22 +191,22 @@ and is no chain.`,
 			if err != nil {
 				return err
 			}
-			return a.showVerdict(v, v, fmt.Sprintf("the chain is whole: %s, head %s", api.Count(v.VerifiedTo, "entry", "entries"), v.Head))
+			return a.showVerdict(v, v, fmt.Sprintf("audit chain verified: %s, head %s", api.Count(v.VerifiedTo, "entry", "entries"), v.Head))
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&file, "file", "", "an export, - for standard input")
-	f.StringVar(&known.Head, "head", "", "with --file: the hash of an entry that must be in it, as printed by an earlier verify")
-	numberVar(f, &known.After, "after", 0, 0, maxSeq, "with --file: the export begins after this entry")
+	f.StringVar(&file, "file", "", "export file to verify, or - for standard input")
+	f.StringVar(&known.Head, "head", "", "with --file: a hash from an earlier verify that the export must contain")
+	numberVar(f, &known.After, "after", 0, 0, maxSeq, "with --file: sequence number that the export starts after")
 	return c
 }
 
 func (a *app) verifyFile(file string, known audit.Known) error {
 	if known.After < 0 {
-		return usagef("--after is the number of an entry, not %d", known.After)
+		return usagef("--after must be a sequence number, not %d", known.After)
 	}
 	if known.Head != "" && !isHash(known.Head) {
-		return usagef("--head is a hash of 64 hexadecimal digits, as muster audit verify prints it")
+		return usagef("--head must be 64 hexadecimal digits, as printed by muster audit verify")
 	}
 	in := a.stdin
 	if file != "-" {
@@ -220,7 +221,7 @@ func (a *app) verifyFile(file string, known audit.Known) error {
 	if err != nil {
 		return fmt.Errorf("reading the export: %w", err)
 	}
-	return a.showVerdict(v, v.AuditVerdict, fmt.Sprintf("the chain is whole: entries %d to %d, head %s", v.VerifiedFrom, v.VerifiedTo, v.Head))
+	return a.showVerdict(v, v.AuditVerdict, fmt.Sprintf("audit chain verified: entries %d to %d, head %s", v.VerifiedFrom, v.VerifiedTo, v.Head))
 }
 
 func isHash(s string) bool {
@@ -228,7 +229,8 @@ func isHash(s string) bool {
 	return err == nil && len(b) == sha256.Size && s == strings.ToLower(s)
 }
 
-// showVerdict says what was proved; a broken chain is a failure.
+// printAuditVerdict prints the result of a verification and returns an error if the
+// chain is broken.
 func (a *app) showVerdict(whole any, v api.AuditVerdict, good string) error {
 	if err := a.show(whole, func(w io.Writer) {
 		if v.OK {
@@ -241,7 +243,7 @@ func (a *app) showVerdict(whole any, v api.AuditVerdict, good string) error {
 	case v.OK:
 		return nil
 	case v.BrokenAt == 0:
-		return fmt.Errorf("the audit chain is not the one that was kept: %s", v.Reason)
+		return fmt.Errorf("the audit chain does not match the saved head: %s", v.Reason)
 	}
 	return fmt.Errorf("the audit chain is broken at entry %d: %s", v.BrokenAt, v.Reason)
 }
@@ -251,10 +253,10 @@ func (a *app) auditExport() *cobra.Command {
 	var out string
 	c := &cobra.Command{
 		Use:   "export",
-		Short: "Write the entries as JSON lines, hashes included",
-		Long: `Write the entries as JSON lines, with their hashes: "muster audit verify --file"
-proves them without the control plane. Exports that follow one another, by
---after, may be put into one file.`,
+		Short: "Export the audit log as JSON lines",
+		Long: `Export audit entries as JSON lines, including their hashes, so that "muster audit
+verify --file" can verify them offline. Consecutive exports made with --after can be
+concatenated into one file.`,
 		Example: `  muster audit export > audit.jsonl
   muster audit export --after 1200 --file new.jsonl`,
 		Args: names(),
@@ -287,14 +289,14 @@ proves them without the control plane. Exports that follow one another, by
 			case n == 0 || filter.Subject != "":
 				fmt.Fprintf(a.stderr, "%s\n", api.Count(n, "entry", "entries"))
 			default:
-				fmt.Fprintf(a.stderr, "%s, head %s: keep it apart from the file\n", api.Count(n, "entry", "entries"), head)
+				fmt.Fprintf(a.stderr, "%s, head %s: store this hash separately from the file\n", api.Count(n, "entry", "entries"), head)
 			}
 			return err
 		}),
 	}
 	f := c.Flags()
-	numberVar(f, &filter.After, "after", 0, 0, maxSeq, "only entries after this number")
-	f.StringVar(&filter.Subject, "subject", "", "only about this: registration/UUID, node/ID, boot-record/MAC, …")
-	f.StringVar(&out, "file", "", "write there; the file must not exist")
+	numberVar(f, &filter.After, "after", 0, 0, maxSeq, "export only entries after this sequence number")
+	f.StringVar(&filter.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
+	f.StringVar(&out, "file", "", "write to this file, which must not exist")
 	return c
 }

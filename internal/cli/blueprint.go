@@ -14,15 +14,16 @@ import (
 )
 
 func (a *app) blueprintCmd() *cobra.Command {
-	return group("blueprint", "Blueprints: what the whole fleet shall be",
-		`A blueprint says of every node what is placed there, in which version, and which
-generation of its declaration says so. It never changes: when something is to be
-otherwise, planners make its child. One blueprint is the target, and is made true;
-only its child can take its place, so that of several control planes that plan at
-once one wins, and the others plan again from what it made.
+	return group("blueprint", "Manage blueprints, the revisions of the fleet's desired state",
+		`A blueprint is one revision of the fleet's desired state. For every node it lists
+the placements, their module versions and the generation of the node's declaration.
 
-A blueprint is named by its number, its id or the beginning of that, or by the word
-"target".`,
+Blueprints are immutable: the planner records each change as a child blueprint. The
+control plane applies one blueprint, the target, and only a child of the target can
+replace it. If several control planes plan at once, one wins and the others plan
+again from its result.
+
+BLUEPRINT is a number, an ID, an ID prefix or the word "target".`,
 		a.blueprintLs(), a.blueprintShow(), a.blueprintDiff(), a.blueprintTarget(), a.blueprintSet(), a.blueprintEnable(), a.blueprintDisable(), a.blueprintPrune())
 }
 
@@ -31,9 +32,9 @@ func (a *app) blueprintLs() *cobra.Command {
 	most := 20
 	c := &cobra.Command{
 		Use:   "ls",
-		Short: "List the blueprints that were the target, the newest first",
+		Short: "List current and past target blueprints, newest first",
 		Example: `  muster blueprint ls
-  muster blueprint ls --before 41   # those before number 41`,
+  muster blueprint ls --before 41   # blueprints older than number 41`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			bs, err := f.Blueprints(c.Context(), before, most)
@@ -42,19 +43,19 @@ func (a *app) blueprintLs() *cobra.Command {
 			}
 			return a.show(list(bs), func(w io.Writer) {
 				if len(bs) == 0 {
-					fmt.Fprintln(a.stderr, "there is none: the first is made once a module is wanted")
+					fmt.Fprintln(a.stderr, "no blueprints found; the first is created when you add a module")
 					return
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
 					rows[i] = []string{a.blueprintNumber(b), said(b.ID), fmt.Sprint(b.Changes), a.ago(&b.CreatedAt), said(b.CreatedBy), dash(b.Reason)}
 				}
-				grid(w, []string{"NUMBER", "BLUEPRINT", "CHANGES", "MADE", "BY", "WHY"}, rows)
+				grid(w, []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"}, rows)
 			})
 		}),
 	}
-	numberVar(c.Flags(), &before, "before", 0, 1, maxSeq, "only those before this number")
-	numberVar(c.Flags(), &most, "limit", most, 1, 1000, "how many")
+	numberVar(c.Flags(), &before, "before", 0, 1, maxSeq, "list only blueprints older than this number")
+	numberVar(c.Flags(), &most, "limit", most, 1, 1000, "maximum number of blueprints to list")
 	return c
 }
 
@@ -68,7 +69,7 @@ func (a *app) blueprintNumber(b api.BlueprintEntry) string {
 func (a *app) blueprintShow() *cobra.Command {
 	return &cobra.Command{
 		Use:   "show [BLUEPRINT]",
-		Short: "Show a blueprint (the target), node by node, and why it is so",
+		Short: "Show a blueprint's nodes, placements and changes (default: the target)",
 		Example: `  muster blueprint show
   muster blueprint show 41 -o json`,
 		Args: atMost("BLUEPRINT"),
@@ -86,11 +87,11 @@ func (a *app) blueprintShow() *cobra.Command {
 	}
 }
 
-// newest is how many blueprints are looked at for the beginning of an id.
+// maxBlueprintSearch is how many recent blueprints are searched for an ID prefix.
 const newest = 1000
 
-// aBlueprint finds a blueprint by the beginning of its id. Its number, and the words
-// that the control plane knows, are taken as they are.
+// findBlueprint expands an ID prefix. Numbers, "target" and the empty string are
+// returned unchanged for the server to resolve.
 func aBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if _, err := strconv.ParseInt(ref, 10, 64); err == nil || ref == "" || ref == "target" {
 		return ref, nil
@@ -100,7 +101,7 @@ func aBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
 }
 
 func (a *app) drawBlueprint(w io.Writer, d api.BlueprintDetail, title func(string) string) {
-	a.fields(w, "blueprint", said(d.ID), "number", a.blueprintNumber(d.BlueprintEntry), "parent", said(d.Parent), "made", a.ago(&d.CreatedAt), "by", said(d.CreatedBy), "why", said(d.Reason))
+	a.fields(w, "blueprint", said(d.ID), "number", a.blueprintNumber(d.BlueprintEntry), "parent", said(d.Parent), "created", a.ago(&d.CreatedAt), "by", said(d.CreatedBy), "reason", said(d.Reason))
 	a.drawPlanLines(w, d.Report, "done")
 	var rows [][]string
 	for i := range d.Blueprint.Nodes {
@@ -114,16 +115,17 @@ func (a *app) drawBlueprint(w io.Writer, d api.BlueprintDetail, title func(strin
 	grid(w, []string{"NODE", "STATE", "GENERATION", "PLACEMENT", "MODULE", "VERSION", "DISK"}, rows)
 }
 
-// drawPlanReport draws a plan of which nothing has happened yet.
+// printPlanReport prints a plan that has not been applied yet.
 func (a *app) drawPlanReport(w io.Writer, r api.PlanReport) { a.drawPlanLines(w, r, "planned") }
 
-// drawPlanLines draws what a plan says, what stands still first; steps labels its steps.
+// printPlanLines prints a plan report, blockers first. steps is the label for its
+// changes.
 func (a *app) drawPlanLines(w io.Writer, r api.PlanReport, steps string) {
 	for _, part := range []struct {
 		title string
 		style style
 		lines []api.PlanLine
-	}{{"refused", red, r.Refused}, {"waits", yellow, r.Waits}, {steps, green, r.Done}, {"note", dim, r.Notes}} {
+	}{{"refused", red, r.Refused}, {"waiting", yellow, r.Waits}, {steps, green, r.Done}, {"note", dim, r.Notes}} {
 		for _, l := range part.lines {
 			fmt.Fprintf(w, "%s%s  %s\n", a.paint(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)), said(l.Text))
 		}
@@ -133,10 +135,10 @@ func (a *app) drawPlanLines(w io.Writer, r api.PlanReport, steps string) {
 func (a *app) blueprintDiff() *cobra.Command {
 	return &cobra.Command{
 		Use:   "diff [FROM] [TO]",
-		Short: "Show what differs between two blueprints",
-		Long: `Show what differs between two blueprints, node by node: what came (+), what went
-(-) and what is otherwise (~). With one, what it changed in its parent; with none,
-what the target changed.`,
+		Short: "Show the differences between two blueprints",
+		Long: `Show the differences between two blueprints, node by node: added (+), removed (-)
+and changed (~). With one argument, compares that blueprint with its parent. With no
+arguments, compares the target with its parent.`,
 		Example: `  muster blueprint diff
   muster blueprint diff 41
   muster blueprint diff 38 target`,
@@ -177,7 +179,7 @@ func (a *app) drawBlueprintDiff(w io.Writer, d api.BlueprintDiff) {
 func (a *app) blueprintTarget() *cobra.Command {
 	return &cobra.Command{
 		Use:     "target",
-		Short:   "Show which blueprint is being made true, and whether there is planning",
+		Short:   "Show the target blueprint and whether planning is enabled",
 		Example: `  muster blueprint target`,
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
@@ -191,13 +193,13 @@ func (a *app) blueprintTarget() *cobra.Command {
 }
 
 func (a *app) drawTarget(w io.Writer, t api.BlueprintTarget) {
-	target := "none yet"
+	target := "none"
 	if t.Number > 0 {
 		target = fmt.Sprintf("%d (%s)", t.Number, said(t.ID))
 	}
-	planning := a.paint(green, "goes on")
+	planning := a.paint(green, "enabled")
 	if !t.Planning {
-		planning = a.paint(red, "stopped") + " " + a.ago(t.SetAt) + " by " + said(t.SetBy) + ": " + said(t.Reason)
+		planning = a.paint(red, "paused") + " " + a.ago(t.SetAt) + " by " + said(t.SetBy) + ": " + said(t.Reason)
 	}
 	a.fields(w, "target", target, "planning", planning)
 }
@@ -206,20 +208,20 @@ func (a *app) blueprintSet() *cobra.Command {
 	var reason string
 	c := &cobra.Command{
 		Use:   "set BLUEPRINT",
-		Short: "Make what an older blueprint says the target again",
-		Long: `Make what an older blueprint says the target again: placements that came since
-leave, those that left come back where they were, in the version that they had.
-Planning must be stopped first, or the next plan would make of the fleet what is
-wanted now. To go back to an older version of a module for good, use "muster module
-wanted" instead; nothing needs to be stopped for that.
+		Short: "Roll the fleet back to an earlier blueprint",
+		Long: `Roll the fleet back to an earlier blueprint. Placements added since then are
+removed. Removed placements return to their previous nodes and versions.
 
-The old blueprint itself cannot be the target: its generations are older than what
-hosts hold, and they refuse those. So its child of today is made, with what it says
-and with generations above. What is true now stays true: nodes that came since, or
-that are not in service, are left as they are, and data that is gone is gone.`,
-		Example: `  muster blueprint disable --reason "version 4 of web answers 500"
+Disable planning first, or the next plan would undo the rollback. To roll back one
+module permanently, use "muster module wanted" instead, which works while planning
+is enabled.
+
+Agents reject generations older than their current one, so the rollback creates a
+new blueprint with the old content and higher generations. Nodes that were added
+since or are out of service are not changed, and deleted data is not restored.`,
+		Example: `  muster blueprint disable --reason "web version 4 returns HTTP 500"
   muster blueprint diff target 38
-  muster blueprint set 38 --reason "version 4 of web answers 500"`,
+  muster blueprint set 38 --reason "web version 4 returns HTTP 500"`,
 		Args: names("BLUEPRINT"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			ref, err := aBlueprint(c.Context(), f, args[0])
@@ -231,8 +233,8 @@ that are not in service, are left as they are, and data that is gone is gone.`,
 				return err
 			}
 			return a.show(e, func(w io.Writer) {
-				fmt.Fprintf(w, "blueprint %d (%s) is the target\n", e.Number, said(e.ID))
-				fmt.Fprintf(a.stderr, "what it changed: muster blueprint diff; to plan again: muster blueprint enable\n")
+				fmt.Fprintf(w, "blueprint %d (%s) is now the target\n", e.Number, said(e.ID))
+				fmt.Fprintf(a.stderr, "see the changes: muster blueprint diff; resume planning: muster blueprint enable\n")
 			})
 		}),
 	}
@@ -243,8 +245,8 @@ that are not in service, are left as they are, and data that is gone is gone.`,
 func (a *app) blueprintEnable() *cobra.Command {
 	return &cobra.Command{
 		Use:     "enable",
-		Short:   "Let planning go on",
-		Long:    `Let planning go on, from the blueprint that is the target, to what is wanted now.`,
+		Short:   "Resume planning",
+		Long:    `Resume planning from the current target toward the desired module versions.`,
 		Example: `  muster blueprint enable`,
 		Args:    names(),
 		RunE:    a.planning(&api.PlanningChange{Planning: true}),
@@ -255,11 +257,11 @@ func (a *app) blueprintDisable() *cobra.Command {
 	change := &api.PlanningChange{}
 	c := &cobra.Command{
 		Use:   "disable",
-		Short: "Stop planning; what the target says goes on being made true",
-		Long: `Stop planning, for a reason that everybody who asks is told. What the target says
-goes on being made true, and no other blueprint takes its place, but by "muster
-blueprint set": a node that fails is not made up for meanwhile.`,
-		Example: `  muster blueprint disable --reason "the switch of rack 7 is being replaced"`,
+		Short: "Pause planning",
+		Long: `Pause planning and record the reason. The control plane keeps applying the current
+target, and only "muster blueprint set" can replace it. Placements on a node that
+fails are not replaced while planning is paused.`,
+		Example: `  muster blueprint disable --reason "replacing the switch in rack 7"`,
 		Args:    names(),
 		RunE:    a.planning(change),
 	}
@@ -281,10 +283,10 @@ func (a *app) blueprintPrune() *cobra.Command {
 	p := api.BlueprintPrune{}
 	c := &cobra.Command{
 		Use:   "prune",
-		Short: "Forget old blueprints; the target always stays",
-		Long: `Forget old blueprints; the target always stays. Of very many, about a thousand of
-the target's ancestors stay by themselves.`,
-		Example: `  muster blueprint prune              # keep a hundred beside the target
+		Short: "Delete old blueprints",
+		Long: `Delete old blueprints. The target is always kept. Automatic pruning keeps about
+1,000 of the target's ancestors.`,
+		Example: `  muster blueprint prune              # keep the target and 100 ancestors
   muster blueprint prune --keep 10`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
@@ -293,19 +295,19 @@ the target's ancestors stay by themselves.`,
 				return err
 			}
 			return a.show(done, func(w io.Writer) {
-				fmt.Fprintf(w, "%s forgotten\n", api.Count(done.Deleted, "blueprint is", "blueprints are"))
+				fmt.Fprintf(w, "%s deleted\n", api.Count(done.Deleted, "blueprint", "blueprints"))
 			})
 		}),
 	}
-	numberVar(c.Flags(), &p.Keep, "keep", 100, 0, maxSeq, "how many of the target's ancestors to keep")
+	numberVar(c.Flags(), &p.Keep, "keep", 100, 0, maxSeq, "number of the target's ancestors to keep")
 	return c
 }
 
-// atMost checks the number of arguments that may be left out.
+// optionalArgs validates that there are no more arguments than names in want.
 func atMost(want ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) > len(want) {
-			return usagef("%s: unexpected %q", c.CommandPath(), args[len(want)])
+			return usagef("%s: unexpected argument %q", c.CommandPath(), args[len(want)])
 		}
 		return nil
 	}

@@ -13,22 +13,28 @@ import (
 )
 
 func (a *app) bootCmd() *cobra.Command {
-	return group("boot", "Boot records: what each network card is served at power-on",
-		`A boot record is the netboot identity of one admin network card, by its MAC
-address. States: discovered (served nothing), enrolling (the enrollment image),
-enrolled (its own image), decommissioned (nothing but rescue). A record is never
-deleted: that would lose its address. Decommission it, and reactivate it later.
+	return group("boot", "Manage boot records, which control what each NIC boots",
+		`A boot record controls what one admin NIC boots over the network. It is identified
+by its MAC address and has one of these states:
 
-Verbs that change something take --selector in place of NIC: all records with this
-state, mode, network or image, or bound to a machine with this host, vendor, model,
-serial or label.`,
+  discovered      is not served
+  enrolling       boots the enrollment image
+  enrolled        boots its assigned image
+  decommissioned  is not served, except in rescue mode
+
+Records cannot be deleted, because that would release their address. Decommission a
+record instead; you can reactivate it later.
+
+Commands that change a record accept --selector instead of NIC. It matches a
+record's state, mode, network or image, or the host, vendor, model, serial or labels
+of its machine.`,
 		a.bootLs(), a.bootShow(), a.bootExplain(), a.bootReplay(), a.inBulk(a.bootSet(), "NIC", ofBootRecords, "address", "hostname", "uuid"),
 		a.bootRaise("enroll", "Reserve an address and serve the enrollment image",
-			"is enrolling", `  muster boot enroll 52:54:00:77:00:01`),
-		a.bootRaise("decommission", "Serve nothing any more (rescue excepted)",
-			"is decommissioned", `  muster boot decommission 52:54:00:77:00:01`),
-		a.bootRaise("reactivate", "Bring a decommissioned record back as discovered",
-			"is discovered again", `  muster boot reactivate 52:54:00:77:00:01`),
+			"enrolling", `  muster boot enroll 52:54:00:77:00:01`),
+		a.bootRaise("decommission", "Stop serving a NIC, except in rescue mode",
+			"decommissioned", `  muster boot decommission 52:54:00:77:00:01`),
+		a.bootRaise("reactivate", "Return a decommissioned record to the discovered state",
+			"reactivated", `  muster boot reactivate 52:54:00:77:00:01`),
 		a.bootNetworks(), a.bootLimits())
 }
 
@@ -47,7 +53,7 @@ func (a *app) bootLs() *cobra.Command {
 			}
 			return a.show(list(rs), func(w io.Writer) {
 				if len(rs) == 0 {
-					fmt.Fprintln(a.stderr, "no network card has asked to boot yet")
+					fmt.Fprintln(a.stderr, "no boot records found: no NIC has sent a boot request yet")
 					return
 				}
 				uuids := make([]string, len(rs))
@@ -60,11 +66,11 @@ func (a *app) bootLs() *cobra.Command {
 					rows[i] = []string{r.MAC, a.bootState(r.State), a.bootMode(r), dash(r.Address),
 						dash(short(first(r.ServerUUID, r.SeenUUID))), dash(r.ServiceTag), imageName(r.AssignedImage), a.ago(r.LastSeen), said(r.Note)}
 				}
-				grid(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "ASSIGNED", "SEEN", "NOTE"}, rows)
+				grid(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE"}, rows)
 			})
 		}),
 	}
-	choiceVar(c, &state, "state", "", "only records in this state", api.BootStates...)
+	choiceVar(c, &state, "state", "", "filter by state", api.BootStates...)
 	return c
 }
 
@@ -82,7 +88,7 @@ func (a *app) bootMode(r api.BootRecord) string {
 func (a *app) bootShow() *cobra.Command {
 	return &cobra.Command{
 		Use:   "show NIC",
-		Short: "Show one boot record (a MAC that was never seen reads as discovered)",
+		Short: "Show a boot record (an unknown MAC address is shown as discovered)",
 		Example: `  muster boot show 52:54:00:77:00:01
   muster boot show 10.77.0.101
   muster boot show web1`,
@@ -110,23 +116,23 @@ func (a *app) drawBootRecord(w io.Writer, r api.BootRecord) {
 		"address", first(said(net.Address), said(r.Address)),
 		"gateway", said(net.Gateway),
 		"resolvers", said(strings.Join(net.Resolvers, ", ")),
-		"host", said(net.Hostname),
+		"hostname", said(net.Hostname),
 		"machine", first(r.ServerUUID, said(r.SeenUUID)),
-		"told to be", r.AssignedUUID,
+		"assigned uuid", r.AssignedUUID,
 		"serial", said(r.ServiceTag),
 		"image", strings.TrimPrefix(imageName(r.AssignedImage), "-"),
 		"kernel arguments", said(strings.Join(r.KernelArgs, " ")),
-		"came by", said(r.Provenance),
+		"source", said(r.Provenance),
 		"seen", a.ago(r.LastSeen),
 		"note", said(r.Note),
 	)
 	if r.Synthesized {
-		fmt.Fprintln(w, "this card has never asked to boot: there is no record yet")
+		fmt.Fprintln(w, "this NIC has never sent a boot request, so it has no stored record")
 	}
 }
 
-// bootFlags are what an operator may set on a record; only what is named
-// changes.
+// bootFlags holds the flags of "boot set". Only flags that were given change the
+// record.
 type bootFlags struct {
 	mode      api.BootMode
 	image     string
@@ -144,10 +150,10 @@ func (a *app) bootSet() *cobra.Command {
 	var o bootFlags
 	c := &cobra.Command{
 		Use:   "set NIC",
-		Short: "Set mode, image, kernel arguments or networking of a record",
-		Long: `Set mode, image, kernel arguments or networking of a record; what is not named
-stays. A record is made for a card that was never seen. Rescue ends by itself
-(after 4 hours, at most 24).`,
+		Short: "Change a boot record's mode, image, kernel arguments or networking",
+		Long: `Change a boot record's mode, image, kernel arguments or networking. Settings that
+you omit are not changed. If the NIC is unknown, a record is created. Rescue mode
+expires after 4 hours by default and after 24 hours at most.`,
 		Example: `  muster boot set 52:54:00:77:00:01 --mode rescue --for 2h
   muster boot set 52:54:00:77:00:01 --image debian-12-3
   muster boot set 52:54:00:77:00:01 --kernel-arg console=ttyS0 --kernel-arg quiet
@@ -170,16 +176,16 @@ stays. A record is made for a card that was never seen. Rescue ends by itself
 		}),
 	}
 	f := c.Flags()
-	choiceVar(c, &o.mode, "mode", "", "how it boots", api.BootModes...)
-	lifetimeVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "how long rescue lasts, with --mode rescue (default: 4h, at most 24h)")
-	f.StringVar(&o.image, "image", "", `image by name; "" clears it`)
-	f.StringArrayVar(&o.args, "kernel-arg", nil, "a kernel argument; repeat for more; replaces those there")
+	choiceVar(c, &o.mode, "mode", "", "boot mode", api.BootModes...)
+	lifetimeVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "duration of rescue mode, with --mode rescue (default: 4h, at most 24h)")
+	f.StringVar(&o.image, "image", "", `name of the image to boot; "" clears it`)
+	f.StringArrayVar(&o.args, "kernel-arg", nil, "kernel argument (repeatable); replaces the existing arguments")
 	f.BoolVar(&o.clearArgs, "no-kernel-args", false, "remove all kernel arguments")
-	f.StringVar(&o.address, "address", "", "address with prefix length, 10.77.0.140/24")
-	f.StringVar(&o.gateway, "gateway", "", `address of the router; "" clears it`)
-	f.StringSliceVar(&o.resolvers, "resolver", nil, `addresses of name servers, by commas; replaces those there; "" clears them`)
-	f.StringVar(&o.hostname, "hostname", "", `host name: one label; "" clears it`)
-	f.StringVar(&o.uuid, "uuid", "", `the UUID that the machine must call itself; "" clears it`)
+	f.StringVar(&o.address, "address", "", "IP address with prefix length, such as 10.77.0.140/24")
+	f.StringVar(&o.gateway, "gateway", "", `default gateway; "" clears it`)
+	f.StringSliceVar(&o.resolvers, "resolver", nil, `comma-separated DNS servers; replaces the existing list; "" clears it`)
+	f.StringVar(&o.hostname, "hostname", "", `hostname, as a single DNS label; "" clears it`)
+	f.StringVar(&o.uuid, "uuid", "", `UUID that the machine must report as its own; "" clears it`)
 	clears(c, "image", "gateway", "resolver", "hostname", "uuid")
 	return c
 }
@@ -192,7 +198,7 @@ func (o *bootFlags) change(c *cobra.Command, was api.BootRecord) (api.BootChange
 	}
 	if set("for") {
 		if o.mode != api.RescueMode {
-			return b, usagef("--for goes with --mode rescue")
+			return b, usagef("--for requires --mode rescue")
 		}
 		s := int(o.rescueFor)
 		b.RescueFor = &s
@@ -202,7 +208,7 @@ func (o *bootFlags) change(c *cobra.Command, was api.BootRecord) (api.BootChange
 	}
 	switch {
 	case set("kernel-arg") && o.clearArgs:
-		return b, usagef("--kernel-arg and --no-kernel-args exclude each other")
+		return b, usagef("--kernel-arg and --no-kernel-args are mutually exclusive")
 	case o.clearArgs:
 		b.KernelArgs = &[]string{}
 	case set("kernel-arg"):
@@ -231,7 +237,7 @@ func (o *bootFlags) change(c *cobra.Command, was api.BootRecord) (api.BootChange
 		b.AssignedUUID = &o.uuid
 	}
 	if b == (api.BootChange{}) {
-		return b, usagef("nothing to set: name at least one of the flags")
+		return b, usagef("nothing to set: specify at least one flag")
 	}
 	return b, nil
 }

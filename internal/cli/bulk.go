@@ -15,26 +15,27 @@ import (
 	"muster.internal/api/module"
 )
 
-// A target is one of the things that a verb is said of.
+// A target is an object that a command can act on through --selector.
 type target struct {
 	id, name string
-	is       map[string]string // what a selector can ask for
+	is       map[string]string // properties and labels that a selector can match
 }
 
-// A finder lists everything that a verb can be said of.
+// A targetLister lists the objects that a command can act on.
 type finder func(ctx context.Context, f fleet) ([]target, error)
 
-// inBulk lets a verb about one thing be said of all that a selector finds, in
-// place of its name. What asks for each to be named twice still does. What is
-// named by two words has both in its id. Own are flags whose value no two may share.
+// withSelector adds --selector to a command that acts on one object, so that it runs
+// once for each match. A command that asks for a serial number still asks for each
+// object. If what names two arguments, a target's id holds both, separated by a space.
+// own lists the flags whose value cannot be shared by several objects.
 func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
 	var selector string
 	careful := c.Flags().Lookup("yes") != nil
 	yes := false
-	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": all with these labels or properties, KEY=VALUE[,KEY=VALUE]...")
+	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": select by labels or properties, KEY=VALUE[,KEY=VALUE]...")
 	if !careful {
-		c.Flags().BoolVar(&yes, "yes", false, "with --selector, do not ask")
+		c.Flags().BoolVar(&yes, "yes", false, "with --selector, skip the confirmation prompt")
 	}
 	given := func(args []string) []string {
 		if selector == "" {
@@ -44,14 +45,14 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) 
 	}
 	c.Args = func(c *cobra.Command, args []string) error {
 		if yes && selector == "" {
-			return usagef("--yes goes with --selector")
+			return usagef("--yes requires --selector")
 		}
 		if careful && selector != "" && c.Flags().Changed("yes") {
-			return usagef("--yes does not go with --selector here: each is confirmed by its serial number")
+			return usagef("--yes cannot be used with --selector here: each match must be confirmed by its serial number")
 		}
 		for _, name := range own {
 			if selector != "" && c.Flags().Changed(name) {
-				return usagef("--%s is for one alone, and does not go with --selector", name)
+				return usagef("--%s applies to a single target and cannot be used with --selector", name)
 			}
 		}
 		return check(c, given(args))
@@ -70,13 +71,13 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) 
 func parseSelector(selector string) (map[string]string, error) {
 	want, err := selected(strings.Split(selector, ","))
 	if err != nil {
-		return nil, usagef("--selector %s: it is KEY=VALUE[,KEY=VALUE]...", selector)
+		return nil, usagef("invalid --selector %s: expected KEY=VALUE[,KEY=VALUE]...", selector)
 	}
 	return want, nil
 }
 
-// each does something with all that a selector finds, once somebody has said so,
-// and goes on after a failure.
+// forEachSelected asks for confirmation and then calls do for every match. A failure
+// does not stop the remaining calls.
 func (a *app) each(c *cobra.Command, what, selector string, find finder, yes bool, do func(target) error) error {
 	want, err := parseSelector(selector)
 	if err != nil {
@@ -97,7 +98,7 @@ func (a *app) each(c *cobra.Command, what, selector string, find finder, yes boo
 		}
 	}
 	if len(ts) == 0 {
-		return api.Problemf(api.CodeNotFound, "no %s has %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
+		return api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
 	}
 	if err := a.agree(c, ts, yes); err != nil {
 		return err
@@ -115,11 +116,12 @@ func (a *app) each(c *cobra.Command, what, selector string, find finder, yes boo
 	if len(failed) == 0 {
 		return nil
 	}
-	grid(a.stderr, []string{what, "NAME", "WHY IT FAILED"}, failed)
+	grid(a.stderr, []string{what, "NAME", "ERROR"}, failed)
 	return fmt.Errorf("%d of %d failed", len(failed), len(ts))
 }
 
-// agree shows what a verb would be said of, and wants their number typed.
+// confirmTargets lists the targets and, unless yes is set, asks the operator to type
+// their count.
 func (a *app) agree(c *cobra.Command, ts []target, yes bool) error {
 	for _, t := range ts {
 		fmt.Fprintf(a.stderr, "%s  %s %s\n", c.CommandPath(), said(t.id), said(t.name))
@@ -127,13 +129,13 @@ func (a *app) agree(c *cobra.Command, ts []target, yes bool) error {
 	if yes {
 		return nil
 	}
-	fmt.Fprintf(a.stderr, "type how many these are (%d) to go on, anything else to stop: ", len(ts))
+	fmt.Fprintf(a.stderr, "Type the number of targets (%d) to continue, or anything else to cancel: ", len(ts))
 	typed, err := asked(c.Context(), func() (string, error) { return readLine(a.stdin) })
 	if err == errInterrupted {
 		fmt.Fprintln(a.stderr)
 	}
 	if err != nil {
-		return fmt.Errorf("nothing was changed: nobody said yes (%w)", err)
+		return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
 	}
 	if strings.TrimSpace(typed) != strconv.Itoa(len(ts)) {
 		return fmt.Errorf("nothing was changed: %q is not %d", said(strings.TrimSpace(typed)), len(ts))
@@ -141,8 +143,8 @@ func (a *app) agree(c *cobra.Command, ts []target, yes bool) error {
 	return nil
 }
 
-// ofNodes finds nodes that are not decommissioned: by their labels, and by
-// policy, state, registration, host, vendor, model and serial.
+// nodeTargets lists the nodes that are not decommissioned. Selectors match their
+// labels, policy, state, registration, host, vendor, model and serial.
 func ofNodes(ctx context.Context, f fleet) ([]target, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
@@ -171,7 +173,7 @@ func registrationsByUUID(ctx context.Context, f fleet) (map[string]api.Registrat
 	return of, err
 }
 
-// selectNodes keeps the nodes that a selector finds.
+// selectNodes returns the nodes in ns that match selector.
 func selectNodes(ctx context.Context, f fleet, ns []api.Node, selector string) ([]api.Node, error) {
 	want, err := parseSelector(selector)
 	if err != nil {
@@ -187,8 +189,8 @@ func properties(n api.Node, r api.Registration) map[string]string {
 	return is
 }
 
-// ofDisks finds disks that are in service: by their labels, and by node (its
-// host name or id), policy, vendor, model and pool (member).
+// diskTargets lists the disks that are not decommissioned. Selectors match their
+// labels, node (hostname or ID), policy, vendor, model and pool ("member").
 func ofDisks(ctx context.Context, f fleet) ([]target, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
@@ -211,8 +213,8 @@ func ofDisks(ctx context.Context, f fleet) ([]target, error) {
 	return ts, err
 }
 
-// ofRegistrations finds machines: by state, door, expunged, host, vendor, model and serial,
-// and by the labels of their nodes.
+// registrationTargets lists registered machines. Selectors match their state,
+// enrollment method, expunged, host, vendor, model and serial, and their nodes' labels.
 func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
 	rs, err := allRegistrations(ctx, f, "")
 	if err != nil {
@@ -232,8 +234,9 @@ func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
 	return ts, err
 }
 
-// ofUnadopted finds disks that can be adopted: by node, vendor and model, and by the
-// labels of their nodes. None is named by its path, which may be another's by then.
+// unadoptedDiskTargets lists the disks that can be adopted. Selectors match their node,
+// vendor and model, and their nodes' labels. Disks are never identified by path, which
+// may refer to another disk by the time the command runs.
 func ofUnadopted(ctx context.Context, f fleet) ([]target, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
@@ -252,16 +255,16 @@ func ofUnadopted(ctx context.Context, f fleet) ([]target, error) {
 		n := nodes[d.NodeID]
 		host := cmp.Or(n.Hostname, n.Serial, d.NodeID)
 		is := map[string]string{}
-		maps.Copy(is, n.Labels) // a node's label "model" says nothing of a disk
+		maps.Copy(is, n.Labels) // Copied first, so that a node label such as "model" cannot override the disk's.
 		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
 		ts = append(ts, target{d.NodeID + " " + cmp.Or(d.Disk.WWN, d.Disk.Serial), host + " " + d.Disk.Describe(), is})
 	}
 	return ts, err
 }
 
-// ofBootRecords finds records: by state, mode, network and image, and by what finds
-// the machine that they are bound to. Which machine a card claims to be counts for
-// nothing.
+// bootRecordTargets lists boot records. Selectors match their state, mode, network and
+// image, and the properties of the machine they are bound to. The UUID that a NIC
+// merely reports is ignored.
 func ofBootRecords(ctx context.Context, f fleet) ([]target, error) {
 	ms, err := ofRegistrations(ctx, f)
 	if err != nil {

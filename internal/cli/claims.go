@@ -12,21 +12,21 @@ import (
 )
 
 func (a *app) claimCmd() *cobra.Command {
-	return group("claim", "What other schedulers still need",
-		`A claim is the word of another scheduler (Kubernetes, Nomad, a manager of virtual
-machines) that it still needs a node or a disk. Quiescing a node, removing it
-gracefully, retiring it, resetting it, and removing a disk wait until the claims
-on it are over; their state is "draining" then, which tells their holders to take
-away what they have there. An expunge waits for nothing.
+	return group("claim", "Manage other schedulers' claims on nodes and disks",
+		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
+still uses a node or disk. Quiescing, gracefully removing, retiring or resetting a
+node, and removing a disk, all wait for its claims to end. Those claims become
+"draining", which tells their holders to move their workloads. Expunging does not
+wait for claims.
 
-A claim holds for ten minutes, or as long as its maker says, a day at most, and
-is renewed. Whoever made it, an operator or a key of scope full, renews and
-releases it. One that is not renewed expires by itself, but never within a lease's
-time of a restart of the control plane. An operator can break another's claim.`,
+A claim has a lease of 10 minutes by default and 24 hours at most. The operator or
+full-scope API key that created it must renew or release it. A claim that is not
+renewed expires, but never within one lease of a control plane restart. An operator
+can break a claim held by someone else.`,
 		a.claimLs(), a.claimShow(), a.claimAdd(), a.claimRenew(), a.claimRelease(), a.claimBreak(), a.claimKubernetes())
 }
 
-// claimed is what a claim is on, in words.
+// describeClaimTarget names the node or disk that c claims.
 func (a *app) claimed(ctx context.Context, f fleet, c api.Claim) string {
 	if c.DiskID != "" {
 		return "disk " + c.DiskID + " of node " + a.title(ctx, f, c.NodeID)
@@ -34,7 +34,7 @@ func (a *app) claimed(ctx context.Context, f fleet, c api.Claim) string {
 	return "node " + a.title(ctx, f, c.NodeID)
 }
 
-// claimEnd is when a claim ends, or how it did.
+// formatClaimEnd returns when a live claim expires, or how an ended claim ended.
 func (a *app) claimEnd(c api.Claim) string {
 	if !c.Live() {
 		return string(c.Ended)
@@ -42,8 +42,8 @@ func (a *app) claimEnd(c api.Claim) string {
 	return a.claimLeft(c, "in ")
 }
 
-// claimLeft is how long a claim still holds, after a word such as in. One that is
-// overdue may be given more time, or ends as soon as it is looked at.
+// formatClaimRemaining returns the time left on a claim, prefixed by in. An overdue
+// claim is either in a grace period or about to expire.
 func (a *app) claimLeft(c api.Claim, in string) string {
 	switch more := c.Deadline(a.now()).Sub(a.now()); {
 	case more <= 0:
@@ -51,7 +51,7 @@ func (a *app) claimLeft(c api.Claim, in string) string {
 	case c.ExpiresAt.After(a.now()):
 		return in + left(more)
 	default:
-		return "overdue, given another " + left(more)
+		return "overdue, extended by " + left(more)
 	}
 }
 
@@ -60,7 +60,7 @@ func (a *app) claimLs() *cobra.Command {
 	var on string
 	c := &cobra.Command{
 		Use:   "ls",
-		Short: "List claims, and who waits for which",
+		Short: "List claims",
 		Example: `  muster claim ls
   muster claim ls --node 8CX2P53 --ended`,
 		Args: names(),
@@ -78,20 +78,20 @@ func (a *app) claimLs() *cobra.Command {
 			}
 			return a.show(list(cs), func(w io.Writer) {
 				if len(cs) == 0 {
-					fmt.Fprintln(a.stderr, "nobody claims anything")
+					fmt.Fprintln(a.stderr, "no claims found")
 					return
 				}
 				rows := make([][]string, len(cs))
 				for i, k := range cs {
 					rows[i] = []string{k.ID, said(k.Holder), a.claimed(c.Context(), fl, k), string(k.State), a.ago(&k.Since), a.claimEnd(k), dash(said(k.Reason)), dash(said(k.StateReason))}
 				}
-				grid(w, []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "ENDS", "REASON", "WHY"}, rows)
+				grid(w, []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"}, rows)
 			})
 		}),
 	}
-	c.Flags().StringVar(&on, "node", "", "only those on this node and its disks")
-	c.Flags().StringVar(&f.Holder, "holder", "", "only those of this holder")
-	c.Flags().BoolVar(&f.Ended, "ended", false, "those that are over, too; they are kept for 30 days")
+	c.Flags().StringVar(&on, "node", "", "list only claims on this node and its disks")
+	c.Flags().StringVar(&f.Holder, "holder", "", "filter by holder")
+	c.Flags().BoolVar(&f.Ended, "ended", false, "include ended claims, which are kept for 30 days")
 	return c
 }
 
@@ -99,7 +99,7 @@ func (a *app) claimShow() *cobra.Command {
 	wait := false
 	c := &cobra.Command{
 		Use:   "show CLAIM",
-		Short: "Show a claim, or wait for its next state",
+		Short: "Show a claim, or wait for its state to change",
 		Example: `  muster claim show 019add0c-7b00-7000-8000-0000000000c1
   muster claim show 019add0c-7b00-7000-8000-0000000000c1 --wait -o json`,
 		Args: names("CLAIM"),
@@ -113,16 +113,16 @@ func (a *app) claimShow() *cobra.Command {
 			}
 			return a.show(k, func(w io.Writer) {
 				a.fields(w, "claim", k.ID, "holder", said(k.Holder), "on", a.claimed(c.Context(), f, k), "reason", said(k.Reason), "state", string(k.State), "since", a.ago(&k.Since),
-					"why", said(k.StateReason), "ends", a.claimEnd(k), "made", a.ago(&k.CreatedAt), "by", said(k.CreatedBy))
+					"message", said(k.StateReason), "expires", a.claimEnd(k), "created", a.ago(&k.CreatedAt), "by", said(k.CreatedBy))
 			})
 		}),
 	}
-	c.Flags().BoolVar(&wait, "wait", false, "wait until its state is another one")
+	c.Flags().BoolVar(&wait, "wait", false, "wait until the claim's state changes")
 	return c
 }
 
 func leaseVar(c *cobra.Command, to *lifetime, otherwise string) {
-	lifetimeVar(c.Flags(), to, "for", api.MinClaimLease, api.MaxClaimLease, "how long it holds without being renewed, at most 24h (default "+otherwise+")")
+	lifetimeVar(c.Flags(), to, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration, at most 24h (default "+otherwise+")")
 }
 
 func (a *app) claimAdd() *cobra.Command {
@@ -130,17 +130,19 @@ func (a *app) claimAdd() *cobra.Command {
 	var lease lifetime
 	c := &cobra.Command{
 		Use:   "add NODE|DISK --holder HOLDER",
-		Short: "Claim a node or a disk; a claim of one's own there is renewed",
-		Long: `Claim a node or a disk; a claim of one's own there is renewed. What is to leave
-takes no new claim: its leaving would never come to an end.
+		Short: "Claim a node or disk",
+		Long: `Claim a node or disk. If you already hold a claim on it, that claim is renewed. A
+node or disk that is being removed accepts no new claims, so that the removal can
+finish.
 
-Exit code 6: it is to leave, or another holds it under this name.`,
+Exits with code 6 if the node or disk is being removed, or if another caller has
+claimed it under the same holder name.`,
 		Example: `  muster claim add 8CX2P53 --holder nomad/dc1 --reason "7 allocations" --for 5m
   muster claim add 019add0c-7b00-7000-8000-0000000000d1 --holder ceph`,
 		Args: names("NODE|DISK"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			if n.Holder == "" {
-				return usagef("--holder is needed: which scheduler this is, like kubernetes/prod")
+				return usagef("--holder is required: the name of the scheduler, such as kubernetes/prod")
 			}
 			n.Lease = int(lease)
 			var err error
@@ -150,13 +152,13 @@ Exit code 6: it is to leave, or another holds it under this name.`,
 			return a.claimSaid(c.Context(), f)(f.AddClaim(c.Context(), n))
 		}),
 	}
-	c.Flags().StringVar(&n.Holder, "holder", "", "which scheduler this is, for people (needed)")
-	c.Flags().StringVar(&n.Reason, "reason", "", "what it has there, in one line")
+	c.Flags().StringVar(&n.Holder, "holder", "", "name of the scheduler that holds the claim (required)")
+	c.Flags().StringVar(&n.Reason, "reason", "", "one-line description of the holder's workloads")
 	leaseVar(c, &lease, "10m")
 	return c
 }
 
-// nodeOrDisk tells what ref names.
+// findNodeOrDisk resolves ref to either a node ID or a disk ID.
 func nodeOrDisk(ctx context.Context, f fleet, ref string) (nodeID, diskID string, err error) {
 	n, err := node(ctx, f, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
@@ -164,18 +166,18 @@ func nodeOrDisk(ctx context.Context, f fleet, ref string) (nodeID, diskID string
 	}
 	d, e := disk(ctx, f, ref)
 	if api.IsCode(e, api.CodeNotFound) {
-		return "", "", &hinted{api.Problemf(api.CodeNotFound, "%q is no node and no disk, and names no machine", ref), "muster node ls, muster disk ls"}
+		return "", "", &hinted{api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster node ls, muster disk ls"}
 	}
 	return "", d.ID, e
 }
 
-// claim finds a claim by its id, or by the beginning of that.
+// findClaim resolves a claim ID or ID prefix.
 func claim(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return beginsWith("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) { return f.Claims(ctx, api.ClaimFilter{Ended: true}) },
 		func(c api.Claim) string { return c.ID })
 }
 
-// claimSaid shows a claim as it is now.
+// claimPrinter returns a function that prints the result of a claim API call.
 func (a *app) claimSaid(ctx context.Context, f fleet) func(api.Claim, error) error {
 	return func(k api.Claim, err error) error {
 		if err != nil {
@@ -188,11 +190,11 @@ func (a *app) claimSaid(ctx context.Context, f fleet) func(api.Claim, error) err
 func (a *app) drawClaim(w io.Writer, k api.Claim, on string) {
 	switch {
 	case !k.Live():
-		fmt.Fprintf(w, "claim %s of %s on %s is over: %s\n", k.ID, said(k.Holder), on, said(k.StateReason))
+		fmt.Fprintf(w, "claim %s by %s on %s ended: %s\n", k.ID, said(k.Holder), on, said(k.StateReason))
 	case k.State == api.ClaimDraining:
-		fmt.Fprintf(w, "claim %s of %s on %s is to drain: %s; it ends %s\n", k.ID, said(k.Holder), on, said(k.StateReason), a.claimLeft(k, "in "))
+		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n", k.ID, said(k.Holder), on, said(k.StateReason), a.claimLeft(k, "in "))
 	default:
-		fmt.Fprintf(w, "claim %s of %s on %s holds for %s\n", k.ID, said(k.Holder), on, left(k.ExpiresAt.Sub(a.now())))
+		fmt.Fprintf(w, "claim %s by %s on %s is held for %s\n", k.ID, said(k.Holder), on, left(k.ExpiresAt.Sub(a.now())))
 	}
 }
 
@@ -201,7 +203,7 @@ func (a *app) claimRenew() *cobra.Command {
 	var lease lifetime
 	c := &cobra.Command{
 		Use:     "renew CLAIM",
-		Short:   "Give one's claim another lease, from now on",
+		Short:   "Renew the lease on your claim",
 		Example: `  muster claim renew 019add0c-7b00-7000-8000-0000000000c1 --for 1h`,
 		Args:    names("CLAIM"),
 		RunE: on(a, claim, func(c *cobra.Command, f fleet, id string) error {
@@ -209,15 +211,15 @@ func (a *app) claimRenew() *cobra.Command {
 			return a.claimSaid(c.Context(), f)(f.RenewClaim(c.Context(), id, r))
 		}),
 	}
-	c.Flags().StringVar(&r.Reason, "reason", "", "what its holder still has there, in one line (default as before)")
-	leaseVar(c, &lease, "as long as before")
+	c.Flags().StringVar(&r.Reason, "reason", "", "one-line description of the holder's remaining workloads (default: unchanged)")
+	leaseVar(c, &lease, "unchanged")
 	return c
 }
 
 func (a *app) claimRelease() *cobra.Command {
 	return &cobra.Command{
 		Use:     "release CLAIM",
-		Short:   "Give one's claim up; what waits for it goes on",
+		Short:   "Release your claim",
 		Example: `  muster claim release 019add0c-7b00-7000-8000-0000000000c1`,
 		Args:    names("CLAIM"),
 		RunE: on(a, claim, func(c *cobra.Command, f fleet, id string) error {
@@ -230,10 +232,11 @@ func (a *app) claimBreak() *cobra.Command {
 	var b api.ClaimBreak
 	c := &cobra.Command{
 		Use:   "break CLAIM",
-		Short: "End somebody else's claim: its holder may lose what it has there",
-		Long: `End somebody else's claim, although its holder has not said that it is done: what
-waits for it goes on, and the holder may lose what it has there. It takes an admin
-in person, and a reason, which the holder is told.`,
+		Short: "Force another holder's claim to end",
+		Long: `Force another holder's claim to end. Operations that were waiting for the claim
+continue, and the holder may lose its workloads on that node or disk.
+
+Requires an admin login and a reason, which the holder can see.`,
 		Example: `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
 		Args:    names("CLAIM"),
 		RunE: on(a, claim, func(c *cobra.Command, f fleet, id string) error {
@@ -244,7 +247,7 @@ in person, and a reason, which the holder is told.`,
 	return c
 }
 
-// drawClaims tells who holds up what leaves, or would.
+// printClaims prints the claims that block, or would block, a removal.
 func (a *app) drawClaims(w io.Writer, cs []api.Claim) {
 	claimed := func(k api.Claim) string {
 		if k.DiskID != "" {
@@ -253,12 +256,12 @@ func (a *app) drawClaims(w io.Writer, cs []api.Claim) {
 		return "node " + api.ShortID(k.NodeID)
 	}
 	for _, k := range cs {
-		what := fmt.Sprintf("%s claims %s since %s (%s), %s", said(k.Holder), claimed(k), a.ago(&k.Since), dash(said(k.Reason)), a.claimLeft(k, "for another "))
+		what := fmt.Sprintf("%s claims %s (since %s; %s), %s", said(k.Holder), claimed(k), a.ago(&k.Since), dash(said(k.Reason)), a.claimLeft(k, "for another "))
 		switch {
 		case k.Ended == api.ClaimGone:
-			what = fmt.Sprintf("%s claimed %s, and was not waited for", said(k.Holder), claimed(k))
+			what = fmt.Sprintf("%s had claimed %s; the claim was not waited for", said(k.Holder), claimed(k))
 		case k.State == api.ClaimDraining:
-			what = fmt.Sprintf("waiting for %s, which claims %s (%s) and was told to drain it %s; the claim ends %s", said(k.Holder), claimed(k), dash(said(k.Reason)), a.ago(&k.Since), a.claimLeft(k, "in "))
+			what = fmt.Sprintf("waiting for %s to drain %s (%s), requested %s; the claim expires %s", said(k.Holder), claimed(k), dash(said(k.Reason)), a.ago(&k.Since), a.claimLeft(k, "in "))
 		}
 		fmt.Fprintln(w, what)
 	}

@@ -13,20 +13,21 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// completionPatience bounds what a press of the tab key may cost.
+// completionTimeout limits how long a shell completion may take.
 const completionPatience = 2 * time.Second
 
-// A lister offers what an argument or a flag may name: words, each with what people
-// recognise behind a tab.
+// A completer returns the candidates for an argument or flag. Each is a word,
+// optionally followed by a tab and a description.
 type lister func(ctx context.Context, f fleet, call call) ([]string, error)
 
-// A call is what was typed before the word that is completed.
+// A completionRequest holds the command and arguments typed before the word being
+// completed.
 type call struct {
 	command *cobra.Command
 	args    []string
 }
 
-// flag is what was given for a flag so far.
+// flagValue returns the value typed so far for the named flag.
 func (c call) flag(name string) string {
 	if f := c.command.Flag(name); f != nil {
 		return f.Value.String()
@@ -34,9 +35,9 @@ func (c call) flag(name string) string {
 	return ""
 }
 
-// completeAll gives each argument and flag its completion, by the word that stands
-// for it in the usage. Where that word means something else than elsewhere, the
-// table has it below the name of the command or of its group.
+// registerCompletions registers completion for every argument and flag under c, keyed
+// by its placeholder in the usage line. A placeholder with a special meaning in one
+// command is listed in the table under the name of that command or its group.
 func (a *app) completeAll(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.completeAll(sub)
@@ -44,7 +45,7 @@ func (a *app) completeAll(c *cobra.Command) {
 	if takes := placeholders(c); len(takes) > 0 {
 		c.ValidArgsFunction = func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 			at := len(args)
-			if given := c.Flag("selector"); given != nil && given.Changed { // it stands in the place of the first
+			if given := c.Flag("selector"); given != nil && given.Changed { // --selector replaces the first argument.
 				at++
 			}
 			if repeats := c.Name() == "label"; repeats {
@@ -66,15 +67,15 @@ func (a *app) completeAll(c *cobra.Command) {
 	})
 }
 
-// placeholders are the words that stand for the arguments in a command's usage.
+// argPlaceholders returns the argument placeholders in a command's usage line.
 func placeholders(c *cobra.Command) []string {
 	use, _, _ := strings.Cut(c.Use, " --")
 	words := strings.Fields(strings.NewReplacer("[", "", "]", "", "...", "", " | ", "|").Replace(use))
 	return words[1:]
 }
 
-// completion offers what a word may name that begins so. Whatever goes wrong is
-// silence: the shell is not the place for an error.
+// completeWord returns the candidates for a placeholder that start with prefix. Errors
+// yield no candidates, because a completion cannot display them.
 func (a *app) completion(word string, now call, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	none := cobra.ShellCompDirectiveNoFileComp
 	if now.command.Name() == "plan" && word == "NODE|DISK|FILE|NAME" {
@@ -125,7 +126,8 @@ func (a *app) completion(word string, now call, prefix string) ([]cobra.Completi
 	return out, none
 }
 
-// what is the thing that a change is about which plan is to assume.
+// whatIfPlaceholder returns the placeholder of the argument that the given --what-if
+// takes.
 func (c call) what() string {
 	verb := c.flag("what-if")
 	if i := slices.IndexFunc(assumptions, func(x assumption) bool { return x.verb == verb }); i >= 0 {
@@ -134,20 +136,20 @@ func (c call) what() string {
 	return ""
 }
 
-// files are what is completed by the shell: files with one of these ends, all of
-// them, or directories.
+// fileCompletions lists the placeholders that the shell completes: files with the given
+// extensions, all files (nil) or directories ("/").
 var files = map[string][]string{
 	"FILE": {"yaml", "yml", "json"}, "import FILE": {"csv"}, "DIR": {"/"}, "PLATFORM": nil,
 	"--file": nil, "--pcap": nil, "--disks": {"json"}, "--key-file": nil, "--ca": {"pem"}, "--kubeconfig": nil, "--host": nil,
 	"--dir": {"/"}, "--cache": {"/"}, "--zfs-modules": {"/"},
 }
 
-// verbEvents are the words for a node that are no event of its own, by the event
-// that they need to be possible.
+// verbEvents maps the verbs that have no lifecycle event of their own to the verb whose
+// transitions apply.
 var verbEvents = map[string]string{"remove": "graceful-remove", "expunge-disk": "expunge", "remove-disk": "graceful-remove"}
 
-// takes tells in which states a thing is that a command's verb, or what plan is to
-// assume, changes; nil: the verb asks nothing of it.
+// allowedStates returns the states in which the command, or its --what-if, is allowed.
+// It returns nil if any state will do.
 func (c call) takes(on lifecycle.Subject) map[string]bool {
 	verb := c.command.Name()
 	if verb == "plan" {
@@ -168,8 +170,8 @@ func (c call) takes(on lifecycle.Subject) map[string]bool {
 	return states
 }
 
-// reads tells whether a command only shows something, so that it also takes what
-// has ended.
+// isReadOnly reports whether the command only displays data, and so also accepts
+// objects that have ended.
 func (c call) reads() bool {
 	for p := c.command; p != nil; p = p.Parent() {
 		if slices.Contains([]string{"show", "explain", "inventory", "report", "declaration", "owned", "grants", "log", "ls", "moves", "export", "events"}, p.Name()) {
@@ -179,7 +181,7 @@ func (c call) reads() bool {
 	return false
 }
 
-// oneWord tells whether a name can be typed as it is.
+// isShellWord reports whether s is a single printable word.
 func oneWord(s string) bool {
 	return s != "" && !strings.ContainsAny(s, " \t\n") && api.Printable(s)
 }

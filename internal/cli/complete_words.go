@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// completions are the words that stand for something which has a name, and what offers
-// those names. A word that is not here is for a value that nobody can know.
+// completers maps placeholders to their completers. Placeholders that are not listed
+// take free-form values.
 var completions = map[string]lister{
 	"BLUEPRINT": blueprintWords, "diff FROM": blueprintWords, "diff TO": blueprintWords,
 	"inventory FROM": collectionWords, "inventory TO": collectionWords,
@@ -64,8 +64,8 @@ func of[S ~string](all []S) lister {
 	return func(context.Context, fleet, call) ([]string, error) { return words(all), nil }
 }
 
-// machineWords are UUIDs with what people recognise, then host names and serial
-// numbers, of the machines that the verb takes.
+// completeMachines completes the UUIDs, hostnames and serial numbers of the machines
+// that the command accepts.
 func machineWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	rs, err := allRegistrations(ctx, f, "")
 	takes := now.takes(lifecycle.Registrations)
@@ -80,7 +80,8 @@ func machineWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return words, err
 }
 
-// calledSo are other names of a thing, if they can be typed as they are.
+// aliasCandidates returns a candidate for each name that is a single word, described by
+// what.
 func calledSo(what string, names ...string) (words []string) {
 	for _, w := range names {
 		if oneWord(w) {
@@ -90,8 +91,8 @@ func calledSo(what string, names ...string) (words []string) {
 	return words
 }
 
-// nodeWords are the nodes that the verb takes. A host name and a serial number are
-// the newest node's.
+// completeNodes completes the nodes that the command accepts. Hostnames and serial
+// numbers refer to a machine's newest node.
 func nodeWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	ns, err := f.Nodes(ctx)
 	takes := now.takes(lifecycle.Nodes)
@@ -131,9 +132,10 @@ func nodeOrDiskWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return append(nodes, disks...), err
 }
 
-// unadoptedWords are the disks of the node that was named which can be adopted.
+// completeUnadoptedDisks completes the adoptable disks of the node given as the first
+// argument.
 func unadoptedWords(ctx context.Context, f fleet, now call) ([]string, error) {
-	if len(now.args) == 0 { // a selector names no one node
+	if len(now.args) == 0 { // With --selector there is no single node.
 		return nil, nil
 	}
 	n, err := node(ctx, f, now.args[0])
@@ -150,7 +152,8 @@ func unadoptedWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return words, err
 }
 
-// surveyedWords are the disks of the machine whose setup is planned.
+// completeSurveyedDisks completes the disks of the machine whose setup is being
+// planned.
 func surveyedWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	if len(now.args) == 0 {
 		return nil, nil
@@ -169,7 +172,7 @@ func surveyedWords(ctx context.Context, f fleet, now call) ([]string, error) {
 func nicWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	rs, err := allBootRecords(ctx, f, "")
 	takes := now.takes(lifecycle.BootRecords)
-	if now.command.Name() == "set" { // of whatever state
+	if now.command.Name() == "set" { // "set" accepts records in any state.
 		takes = nil
 	}
 	var words []string
@@ -181,7 +184,7 @@ func nicWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return words, err
 }
 
-// hardwareWords are the machines that have the case which the verb is for.
+// completeHardware completes the machines whose conflict the command can resolve.
 func hardwareWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	ms, err := allMachines(ctx, f, "")
 	var words []string
@@ -226,7 +229,7 @@ func keyWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	ks, err := f.Keys(ctx)
 	var words []string
 	for _, k := range ks {
-		if now.command.Name() != "rotate" || k.Scope != api.ScopeAgent { // only the machine may hold that
+		if now.command.Name() != "rotate" || k.Scope != api.ScopeAgent { // Agent keys cannot be rotated by an operator.
 			words = append(words, k.ID+"\t"+strings.TrimSpace(string(k.Scope)+" "+said(k.Comment)))
 		}
 	}
@@ -291,7 +294,7 @@ func moduleWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return words, err
 }
 
-// versionWords are those of the module that was named.
+// completeVersions completes the versions of the module given as the first argument.
 func versionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	if len(now.args) == 0 {
 		return nil, nil
@@ -301,7 +304,7 @@ func versionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	for _, v := range vs {
 		is := "added by " + said(v.AddedBy)
 		if v.Desired {
-			is = "wanted"
+			is = "desired"
 		}
 		words = append(words, strconv.FormatInt(v.Version, 10)+"\t"+is)
 	}
@@ -332,14 +335,15 @@ func placementWords(ctx context.Context, f fleet, _ call) ([]string, error) {
 
 func blueprintWords(ctx context.Context, f fleet, _ call) ([]string, error) {
 	bs, err := f.Blueprints(ctx, 0, 50)
-	words := []string{"target\tthe one that is being made true"}
+	words := []string{"target\tthe blueprint being applied"}
 	for _, b := range bs {
 		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+said(b.Reason))
 	}
 	return words, err
 }
 
-// collectionWords are those of the inventory of the node that was named.
+// completeCollections completes the inventory collection numbers of the node given as
+// the first argument.
 func collectionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	id, err := nodeOrMachine(ctx, f, now.args[0])
 	if err != nil {
@@ -353,9 +357,10 @@ func collectionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return words, err
 }
 
-// ownedWords are the resources of the node that was named which are in conflict.
+// completeOwnedResources completes the owned resources of the node given as the first
+// argument.
 func ownedWords(ctx context.Context, f fleet, now call) ([]string, error) {
-	if len(now.args) == 0 { // a selector names no one node
+	if len(now.args) == 0 { // With --selector there is no single node.
 		return nil, nil
 	}
 	n, err := node(ctx, f, now.args[0])
@@ -370,7 +375,7 @@ func ownedWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return words, err
 }
 
-// labelWordsOf are the labels that there are, of nodes or of disks.
+// completeLabels completes the existing node or disk labels.
 func labelWordsOf(ctx context.Context, f fleet, now call) ([]string, error) {
 	seen := map[string]bool{}
 	note := func(labels map[string]string) {
@@ -392,7 +397,7 @@ func labelWordsOf(ctx context.Context, f fleet, now call) ([]string, error) {
 	return slices.Sorted(maps.Keys(seen)), err
 }
 
-// subjectWords are what the audit and the events are about.
+// completeSubjects completes the subjects of audit entries and events.
 func subjectWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	var all []string
 	for _, x := range []struct {

@@ -18,8 +18,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// session is what login keeps in session.json, readable by its owner alone.
-// The token belongs to the URL beside it and is never sent elsewhere.
+// session is the login stored in session.json, which only its owner can read. The token
+// is only ever sent to URL.
 type session struct {
 	URL       string    `json:"url"`
 	CA        string    `json:"ca,omitempty"` // PEM
@@ -44,14 +44,14 @@ func (a *app) loadSession() (session, error) {
 		return s, err
 	}
 	if err := json.Unmarshal(b, &s); err != nil {
-		return session{}, fmt.Errorf("%s is damaged (%v): remove it and log in again", a.sessionFile(), err)
+		return session{}, fmt.Errorf("%s is corrupt (%v): delete it and log in again", a.sessionFile(), err)
 	}
 	return s, nil
 }
 
 func (a *app) saveSession(s session) error {
 	if a.configDir == "" {
-		return errors.New("there is no home directory to keep the login in: use --print and MUSTER_KEY")
+		return errors.New("cannot save the login: no home directory; use --print and MUSTER_KEY")
 	}
 	if err := os.MkdirAll(a.configDir, 0o700); err != nil {
 		return err
@@ -63,7 +63,8 @@ func (a *app) saveSession(s session) error {
 	return atomicfile.Replace(a.sessionFile(), append(b, '\n'), 0o600)
 }
 
-// firstLogin is the one of the control plane on this machine, nil without.
+// firstLogin returns the initial credentials of the local control plane, or nil if
+// there are none.
 func (a *app) firstLogin() (*control.FirstLogin, error) {
 	if a.controlDir == "" {
 		return nil, nil
@@ -75,8 +76,8 @@ func (a *app) firstLogin() (*control.FirstLogin, error) {
 	return &l, err
 }
 
-// connection puts together where to go and as whom: flags first, then the
-// environment, then what login kept, then the control plane on this machine.
+// resolveConnection determines the server and credentials. In order of precedence, it
+// uses flags, the environment, the saved login and the local control plane.
 func (a *app) connection() (connection, error) {
 	kept, err := a.loadSession()
 	if err != nil {
@@ -94,10 +95,10 @@ func (a *app) connection() (connection, error) {
 		c.url, c.ca, c.first = here.URL, []byte(here.CA), here
 	}
 	if c.url == "" {
-		return c, usagef("no control plane is named: set MUSTER_URL, or pass --url https://HOST:PORT, or log in once with muster login")
+		return c, usagef("no control plane configured: set MUSTER_URL, pass --url https://HOST:PORT, or run muster login")
 	}
 	if !strings.HasPrefix(c.url, "https://") {
-		return c, usagef("%q is not an https:// address: muster never speaks without TLS", c.url)
+		return c, usagef("%q is not an https:// URL: muster requires TLS", c.url)
 	}
 	if a.keyFile != "" {
 		if c.token, err = a.readKey(); err != nil {
@@ -111,7 +112,7 @@ func (a *app) connection() (connection, error) {
 				return c, nil
 			}
 			return c, &hinted{
-				err:  api.Problemf(api.CodeUnauthenticated, "the login of %s at %s has expired", kept.Operator, kept.URL),
+				err:  api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", kept.Operator, kept.URL),
 				hint: "log in again: muster login --name " + kept.Operator,
 			}
 		}
@@ -119,7 +120,7 @@ func (a *app) connection() (connection, error) {
 	switch path := first(a.caFlag, a.getenv("MUSTER_CA")); {
 	case path != "":
 		if c.ca, err = os.ReadFile(a.abs(path)); err != nil {
-			return c, usagef("the certificate authority's file cannot be read: %v", err)
+			return c, usagef("cannot read the CA certificate: %v", err)
 		}
 	case kept.URL == c.url && kept.CA != "":
 		c.ca = []byte(kept.CA)
@@ -127,8 +128,8 @@ func (a *app) connection() (connection, error) {
 	return c, nil
 }
 
-// readKey reads the credential that --key-file names. Errors never hold what
-// was read.
+// readKey reads the credential from --key-file. Errors never include the file's
+// content.
 func (a *app) readKey() (string, error) {
 	if a.keyFile == "-" {
 		return readLine(a.stdin)
@@ -140,17 +141,17 @@ func (a *app) readKey() (string, error) {
 	defer f.Close()
 	line, err := readLine(f)
 	if err != nil {
-		return "", fmt.Errorf("no key in %s: the first line must hold it", a.keyFile)
+		return "", fmt.Errorf("no key found in %s: the key must be on the first line", a.keyFile)
 	}
 	if line == "" {
-		return "", fmt.Errorf("the first line of %s is empty: it must hold the key", a.keyFile)
+		return "", fmt.Errorf("the first line of %s is empty: it must contain the key", a.keyFile)
 	}
 	return line, nil
 }
 
-// fleet dials the control plane as the operator or key that is configured; the
-// one on this machine as its first operator, as long as that has its first
-// password.
+// connect returns a client that uses the configured credential. Without one, it logs in
+// to the local control plane as the first operator, which works until that password is
+// changed.
 func (a *app) fleet(ctx context.Context) (fleet, error) {
 	c, err := a.connection()
 	if err == nil && c.token == "" && c.first != nil {
@@ -161,15 +162,15 @@ func (a *app) fleet(ctx context.Context) (fleet, error) {
 	}
 	if c.token == "" {
 		return nil, &hinted{
-			err:  api.Problemf(api.CodeUnauthenticated, "no credential for %s", c.url),
+			err:  api.Problemf(api.CodeUnauthenticated, "no credentials for %s", c.url),
 			hint: "set MUSTER_KEY, or log in: muster login",
 		}
 	}
 	return a.dial(c)
 }
 
-// logInHere logs in with what only the owner of this machine can read, and
-// keeps the token as muster login does, where it can.
+// loginLocal logs in with the first-login file, which only its owner can read, and
+// saves the token if there is a configuration directory.
 func (a *app) logInHere(ctx context.Context, c connection) (string, error) {
 	f, err := a.dial(c)
 	if err != nil {
@@ -177,19 +178,20 @@ func (a *app) logInHere(ctx context.Context, c connection) (string, error) {
 	}
 	t, err := f.Login(ctx, api.Login{Name: c.first.Operator, Password: c.first.Password})
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		return "", &hinted{err: err, hint: fmt.Sprintf("what %s says is good no more; log in with a name and a password: muster login --name NAME", control.FirstLoginFile(a.controlDir))}
+		return "", &hinted{err: err, hint: fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", control.FirstLoginFile(a.controlDir))}
 	}
 	if err != nil {
 		return "", err
 	}
-	fmt.Fprintf(a.stderr, "logged in as %s at %s, by %s\n", t.Operator, c.url, control.FirstLoginFile(a.controlDir))
+	fmt.Fprintf(a.stderr, "logged in as %s at %s using %s\n", t.Operator, c.url, control.FirstLoginFile(a.controlDir))
 	if a.configDir == "" {
 		return t.Token, nil
 	}
 	return t.Token, a.saveSession(session{URL: c.url, CA: string(c.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt})
 }
 
-// with is a command that asks the control plane.
+// withClient adapts do to a cobra RunE function that first connects to the control
+// plane.
 func (a *app) with(do func(c *cobra.Command, f fleet, args []string) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
 		f, err := a.fleet(c.Context())
@@ -200,7 +202,7 @@ func (a *app) with(do func(c *cobra.Command, f fleet, args []string) error) func
 	}
 }
 
-// on is a command about what its only argument names.
+// withResolved is like withClient, but also resolves the first argument with find.
 func on[T any](a *app, find func(context.Context, api.Fleet, string) (T, error), do func(c *cobra.Command, f fleet, found T) error) func(*cobra.Command, []string) error {
 	return a.with(func(c *cobra.Command, f fleet, args []string) error {
 		found, err := find(c.Context(), f, args[0])

@@ -22,32 +22,36 @@ func (a *app) nodeDeclare() *cobra.Command {
 	var d resource.Declaration
 	c := &cobra.Command{
 		Use:   "declare NODE FILE",
-		Short: "Tell a node what to be from now on",
-		Long: `Tell a node what to be from now on: files, directories, packages, services and
-containers, in order, in a file of JSON or YAML ("-": standard input). Its host
-takes the newest declaration whenever it reaches the control plane, however long
-it was away. What is declared no longer is taken back, if the host made it.
-What was there before is left alone, unless "adopt" stands beside its kind:
+		Short: "Set a node's configuration from a file",
+		Long: `Set a node's configuration from a JSON or YAML file ("-" for standard input). The
+file is an ordered list of files, directories, packages, services and containers.
+The agent applies the newest declaration whenever it connects, however long it was
+offline.
+
+Resources that the agent created are removed when they are no longer declared.
+Resources that already existed are not changed unless they are marked "adopt":
 
     resources:
       - file: {path: /etc/motd, content: "welcome\n"}
         adopt: true
 
-The difference to what stands is shown first; with --dry-run, that is all. What
-is secret is compared and shown by its hash. Declaring what stands already
-changes nothing, unless its host took it back unconfirmed: then it is tried again.
-A node that is declared so is left alone by the planner until
-"muster node hand-over"; one on which modules are placed is told by the blueprint,
-and refuses. Actions, and files with a source, are refused: they come to a
-machine with a bundle, or with a file and "muster-host apply".`,
+The command prints the difference from the current declaration; --dry-run stops
+there. Secrets are compared and shown as hashes. An identical declaration changes
+nothing, unless the agent reverted it because it was not confirmed, in which case it
+is retried.
+
+A node configured this way is manually managed: the planner ignores it until you run
+"muster node hand-over". A node that has placements is managed by the planner and
+rejects this command. Actions and files with a source are also rejected; deliver
+those in a bundle or with "muster-host apply".`,
 		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
   muster node declare 8CX2P53 web.yaml`,
 		Args: names("NODE", "FILE"),
-		// It is read once, however many nodes are told.
+		// Read the file once, however many nodes are selected.
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
 			file := args[len(args)-1]
 			if file == "-" && c.Flags().Changed("selector") && !c.Flags().Changed("yes") {
-				return usagef("standard input is the declaration, so that nobody can be asked: name a file, or say --yes")
+				return usagef("cannot prompt for confirmation while reading the declaration from standard input: use a file or --yes")
 			}
 			d, err = a.readDeclaration(file)
 			return err
@@ -63,7 +67,7 @@ machine with a bundle, or with a file and "muster-host apply".`,
 			}
 			changes := declarationChanges(was.Declaration.Redacted(), d.Redacted())
 			if g := takenBack(c.Context(), f, n); g > 0 && g == was.Generation {
-				a.warn(a.stderr, "this is compared with generation %d, which its host took back unconfirmed: whatever is left of that is tried again", g)
+				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it was not confirmed; its remaining changes will be retried", g)
 			}
 			if dry {
 				return a.show(map[string]any{"node_id": n.ID, "generation": was.Generation, "changes": list(changes)}, func(w io.Writer) { a.drawDifference(w, changes) })
@@ -75,21 +79,22 @@ machine with a bundle, or with a file and "muster-host apply".`,
 			return a.show(now, func(w io.Writer) {
 				defer a.warnHeld(n)
 				if now.Generation == was.Generation {
-					fmt.Fprintf(w, "%s (%s) is told this already, as generation %d\n", n.ID, called(n), now.Generation)
+					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, called(n), now.Generation)
 					return
 				}
 				a.drawDifference(w, changes)
-				fmt.Fprintf(w, "%s (%s) is told generation %d\n", n.ID, called(n), now.Generation)
-				fmt.Fprintf(a.stderr, "how it went: muster node report %s\n", n.ID)
+				fmt.Fprintf(w, "%s (%s) configured, generation %d\n", n.ID, called(n), now.Generation)
+				fmt.Fprintf(a.stderr, "see the result: muster node report %s\n", n.ID)
 			})
 		}),
 	}
-	c.Flags().BoolVar(&dry, "dry-run", false, "show what would change, and change nothing")
+	c.Flags().BoolVar(&dry, "dry-run", false, "show the changes without applying them")
 	return c
 }
 
-// readInput reads a file, or standard input when that is named "-", up to one
-// byte more than may be in it, and says what errors shall call it.
+// readInput reads file, or standard input if file is "-", and returns the name to use
+// in errors. It reads one byte beyond the limit from standard input, so that the caller
+// can detect oversized input.
 func (a *app) readInput(file string, most int64) (name string, text []byte, err error) {
 	if file == "-" {
 		text, err = io.ReadAll(io.LimitReader(a.stdin, most+1))
@@ -97,12 +102,12 @@ func (a *app) readInput(file string, most int64) (name string, text []byte, err 
 	}
 	text, err = os.ReadFile(a.abs(file))
 	if errors.Is(err, fs.ErrNotExist) {
-		err = usagef("there is no file %s", said(file))
+		err = usagef("file %s not found", said(file))
 	}
 	return file, text, err
 }
 
-// readDeclaration reads and checks a declaration, before anybody is asked.
+// readDeclaration reads and validates a declaration without contacting the server.
 func (a *app) readDeclaration(file string) (resource.Declaration, error) {
 	name, text, err := a.readInput(file, resource.MaxBytes)
 	if err != nil {
@@ -120,16 +125,16 @@ func (a *app) readDeclaration(file string) (resource.Declaration, error) {
 	return d, nil
 }
 
-// A declarationChange is what becomes of one resource, or of what holds for all
-// (an empty ref).
+// A declarationChange describes a change to one resource or, if Ref is empty, to the
+// declaration's top-level settings.
 type declarationChange struct {
 	Ref    resource.Ref          `json:"ref,omitempty"`
 	Change string                `json:"change"` // added, removed, changed
 	Fields []resource.Difference `json:"fields,omitempty"`
 }
 
-// declarationChanges compares two declarations, resource by resource, in the
-// order of the new one; then what is gone.
+// declarationChanges compares two declarations. It lists added and changed resources in
+// their new order, then removed ones.
 func declarationChanges(was, is resource.Declaration) (all []declarationChange) {
 	if whole := differences(whole(was), whole(is)); len(whole) > 0 {
 		all = append(all, declarationChange{Change: "changed", Fields: whole})
@@ -162,7 +167,7 @@ func refsOf(d resource.Declaration) []string {
 	return all
 }
 
-// whole is what a declaration says beside its resources.
+// topLevelFields returns a declaration's settings other than its resources.
 func whole(d resource.Declaration) map[string]string {
 	m := map[string]string{}
 	if d.Confirm != "" {
@@ -174,12 +179,12 @@ func whole(d resource.Declaration) map[string]string {
 	return m
 }
 
-// fieldsOf are a resource's fields as JSON names them.
+// resourceFields returns a resource's fields, keyed by their dotted JSON paths.
 func fieldsOf(r *resource.Resource) map[string]string {
 	text, err := json.Marshal(r)
 	var tree map[string]any
 	if err != nil || json.Unmarshal(text, &tree) != nil {
-		return nil // cannot be: texts, numbers and lists
+		return nil // Unreachable: a resource holds only strings, numbers and lists.
 	}
 	m := map[string]string{}
 	flatten("", tree, m)
@@ -195,12 +200,12 @@ func flatten(at string, v any, m map[string]string) {
 	case string:
 		m[at] = v
 	default:
-		text, _ := json.Marshal(v) // it came from JSON
+		text, _ := json.Marshal(v) // v was decoded from JSON, so it encodes.
 		m[at] = string(text)
 	}
 }
 
-// differences are the fields that are not the same, by name.
+// diffFields returns the fields that differ, sorted by name.
 func differences(was, is map[string]string) (all []resource.Difference) {
 	names := sortedKeys(was)
 	for _, name := range sortedKeys(is) {
@@ -217,11 +222,11 @@ func differences(was, is map[string]string) (all []resource.Difference) {
 	return all
 }
 
-// drawDifference draws a difference as people know it: a line that goes begins
-// with a minus sign, one that comes with a plus sign.
+// printDeclarationDiff prints changes in diff style, with "-" for removed lines and "+"
+// for added ones.
 func (a *app) drawDifference(w io.Writer, changes []declarationChange) {
 	if len(changes) == 0 {
-		fmt.Fprintln(w, "nothing changes")
+		fmt.Fprintln(w, "no changes")
 		return
 	}
 	for _, c := range changes {
@@ -231,7 +236,7 @@ func (a *app) drawDifference(w io.Writer, changes []declarationChange) {
 		case "removed":
 			fmt.Fprintln(w, a.paint(red, "- "+said(string(c.Ref))))
 		default:
-			fmt.Fprintf(w, "  %s\n", first(said(string(c.Ref)), "the whole"))
+			fmt.Fprintf(w, "  %s\n", first(said(string(c.Ref)), "(declaration)"))
 		}
 		for _, f := range c.Fields {
 			a.drawLines(w, red, "-", f.Field, f.Is)
@@ -240,7 +245,8 @@ func (a *app) drawDifference(w io.Writer, changes []declarationChange) {
 	}
 }
 
-// drawLines draws one side of a field; a long text line by line.
+// printDiffField prints the old or new value of a field, line by line if it has
+// several.
 func (a *app) drawLines(w io.Writer, c style, sign, field, text string) {
 	if text == "" {
 		return
@@ -259,9 +265,9 @@ func (a *app) drawLines(w io.Writer, c style, sign, field, text string) {
 func (a *app) nodeDeclaration() *cobra.Command {
 	return &cobra.Command{
 		Use:   "declaration NODE",
-		Short: "Show what a node is told to be",
-		Long: `Show what a node is told to be, since when and by whom. In place of what is
-secret stands its hash; a declaration that holds such hashes cannot be declared.`,
+		Short: "Show a node's current declaration",
+		Long: `Show a node's current declaration, when it was set and by whom. Secrets are
+replaced by their hashes, so output that contains them cannot be declared again.`,
 		Example: `  muster node declaration 8CX2P53 -o json`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -282,11 +288,17 @@ func (a *app) nodeReport() *cobra.Command {
 	var now bool
 	c := &cobra.Command{
 		Use:   "report NODE",
-		Short: "Show how the last apply of a node went",
-		Long: `Show what the host of a node said last of how its declaration was applied, one
-resource a line: ok, changed (it is as declared now), kept (it is not, and may
-not be touched without "adopt"), unknown, failed. What is ok is counted. With
---now it is asked to look at everything again first, and waited for.`,
+		Short: "Show the result of a node's last apply",
+		Long: `Show the result of a node's last apply, as reported by its agent. Resources that
+are ok are only counted. The others are listed with one of these outcomes:
+
+  changed  the agent changed the resource to match the declaration
+  kept     the resource differs, but may not be changed without "adopt"
+  unknown  the agent could not determine the resource's state
+  failed   the agent could not apply the resource
+
+With --now, the agent applies the declaration again and the command waits for the
+new report.`,
 		Example: `  muster node report 8CX2P53
   muster node report 8CX2P53 --now`,
 		Args: names("NODE"),
@@ -306,25 +318,26 @@ not be touched without "adopt"), unknown, failed. What is ok is counted. With
 					"ok", fmt.Sprint(r.Report.Sum()[resource.OutcomeOK]))
 				a.drawReport(w, r.Report)
 				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
-					fmt.Fprintf(w, "\nbefore that, %s:\n", a.ago(&r.Notable.Finished))
+					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.ago(&r.Notable.Finished))
 					a.drawReport(w, *r.Notable)
 				}
 				a.warnStale(c.Context(), f, n, r.Report.Generation)
 			})
 		}),
 	}
-	c.Flags().BoolVar(&now, "now", false, "have the host apply and report first, and wait for it")
+	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report")
 	return c
 }
 
 func (a *app) nodeBriefing() *cobra.Command {
 	return &cobra.Command{
 		Use:   "briefing NODE",
-		Short: "Show each resource of a node in one of four words",
-		Long: `Show how the last apply of a node went, every resource in one of four words: ok
-(it is as declared), kept (the machine's own stays, and differs), unknown,
-failed. The outcome is the worst of them. It is what muster-host briefing shows
-on the machine, and its JSON stays as it is.`,
+		Short: "Show the status of every resource on a node",
+		Long: `Show the status of every resource after a node's last apply: ok (matches the
+declaration), kept (differs, and the machine's version was left in place), unknown
+or failed. The overall outcome is the worst of these.
+
+The output matches "muster-host briefing" on the machine. Its JSON format is stable.`,
 		Example: `  muster node briefing 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -340,7 +353,8 @@ on the machine, and its JSON stays as it is.`,
 	}
 }
 
-// safe is a briefing without what could steer a terminal: a machine says it.
+// sanitizeBriefing returns b without terminal control characters. Briefings come from
+// nodes and are untrusted.
 func safe(b resource.Briefing) resource.Briefing {
 	b.Lines = slices.Clone(b.Lines)
 	for i, l := range b.Lines {
@@ -357,19 +371,23 @@ func safe(b resource.Briefing) resource.Briefing {
 func (a *app) nodeResolve() *cobra.Command {
 	return &cobra.Command{
 		Use:   "resolve NODE RESOURCE take|keep",
-		Short: "Settle an adopted resource that is not as declared",
-		Long: `Settle an adopted resource that is not as declared. Until then the machine's own
-stays. "take" makes it as declared; its original is kept on the machine, and
-comes back when it is declared no longer. "keep" leaves it as it is and ends the
-host's ownership. The word goes to the host as the next generation of its
-declaration. The same can be said at the machine: muster-host adopt resolve. Where
-modules are placed it is said there, or in the module: resolve: take.`,
+		Short: "Resolve a conflict on an adopted resource",
+		Long: `Resolve a conflict on an adopted resource that differs from its declaration. Until
+it is resolved, the machine's version stays in place.
+
+  take  apply the declared version; the original is saved on the machine and
+        restored when the resource is no longer declared
+  keep  keep the machine's version and stop managing the resource
+
+The decision is delivered as the next generation of the node's declaration. You can
+also run "muster-host adopt resolve" on the machine. On a node that has placements,
+use that command or set "resolve: take" in the module.`,
 		Example: `  muster node owned 8CX2P53
   muster node resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
 		Args: names("NODE", "RESOURCE", "take|keep"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			ref := resource.RefOf(args[1])
-			word, err := choiceArg("the last word", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
+			word, err := choiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
 			if err != nil {
 				return err
 			}
@@ -383,8 +401,8 @@ modules are placed it is said there, or in the module: resolve: take.`,
 				return err
 			}
 			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) is told to %s %s, as generation %d\n", n.ID, called(n), r.Resolve, said(string(r.Ref)), d.Generation)
-				fmt.Fprintf(a.stderr, "how it went: muster node briefing %s\n", n.ID)
+				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, called(n), r.Resolve, said(string(r.Ref)), d.Generation)
+				fmt.Fprintf(a.stderr, "see the result: muster node briefing %s\n", n.ID)
 			})
 		}),
 	}
@@ -400,24 +418,24 @@ func (a *app) drawReport(w io.Writer, r resource.Report) {
 		switch {
 		case why != "":
 		case l.Fought:
-			why = "somebody else changes it back, again and again"
+			why = "recurring drift: changed repeatedly outside muster"
 		case l.Drift:
-			why = "it had been changed by somebody else"
+			why = "drift: changed outside muster"
 		}
 		rows = append(rows, []string{said(string(l.Ref)), said(string(l.Outcome)), dash(l.Did), dash(why)})
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w)
-		grid(w, []string{"RESOURCE", "OUTCOME", "DID", "WHY"}, rows)
+		grid(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
 	}
 }
 
 func (a *app) nodeOwned() *cobra.Command {
 	return &cobra.Command{
 		Use:   "owned NODE",
-		Short: "List what the host of a node answers for",
-		Long: `List what the host of a node answers for, as it said last: what it made, what it
-adopted, and what it found as declared. Nothing else on the machine is touched.`,
+		Short: "List the resources that a node's agent manages",
+		Long: `List the resources that a node's agent manages, as last reported: those it created,
+adopted or found already matching. The agent changes nothing else on the machine.`,
 		Example: `  muster node owned 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -428,17 +446,17 @@ adopted, and what it found as declared. Nothing else on the machine is touched.`
 			return a.show(o, func(w io.Writer) {
 				defer a.warnHeld(n)
 				if len(o.Owned) == 0 {
-					fmt.Fprintf(a.stderr, "the host of %s answers for nothing\n", o.NodeID)
+					fmt.Fprintf(a.stderr, "the agent on %s manages no resources\n", o.NodeID)
 					return
 				}
 				rows := make([][]string, len(o.Owned))
 				for i, x := range o.Owned {
 					rows[i] = []string{said(string(x.Ref)), said(x.OriginText()), a.ago(&x.Since), fmt.Sprint(x.Generation), said(string(x.Removal())), dash(x.Original)}
-					if x.Local { // made by a person with a file: no declaration is to miss it
+					if x.Local { // Applied from a local file, so no declaration can remove it.
 						rows[i][3], rows[i][4] = "local", "stay"
 					}
 				}
-				grid(w, []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "WHEN NO LONGER DECLARED", "ORIGINAL"}, rows)
+				grid(w, []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"}, rows)
 			})
 		}),
 	}
@@ -447,10 +465,10 @@ adopted, and what it found as declared. Nothing else on the machine is touched.`
 func (a *app) nodeHealth() *cobra.Command {
 	return &cobra.Command{
 		Use:   "health NODE",
-		Short: "Show what the host of a node sees of the placements there",
-		Long: `Show what the host of a node sees of the placements there whose modules have a
-health check. It looks on the machine itself, every ten seconds, and says what has
-changed: one that was up is down once it was found so three times in a row.`,
+		Short: "Show the health of a node's placements",
+		Long: `Show the health of a node's placements whose modules define a health check. The
+agent runs the checks locally every 10 seconds and reports changes. A healthy
+placement becomes unhealthy after three consecutive failures.`,
 		Example: `  muster node health 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -461,17 +479,17 @@ changed: one that was up is down once it was found so three times in a row.`,
 			return a.show(h, func(w io.Writer) {
 				defer a.warnHeld(n)
 				if h.UnavailableReason != "" {
-					fmt.Fprintf(a.stderr, "nothing is known of health on %s: %s\n", h.NodeID, h.UnavailableReason)
+					fmt.Fprintf(a.stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
 				}
 				if len(h.Placements) == 0 {
-					fmt.Fprintf(a.stderr, "the host of %s has said nothing of the health of placements\n", h.NodeID)
+					fmt.Fprintf(a.stderr, "the agent on %s has not reported any placement health\n", h.NodeID)
 					return
 				}
 				rows := make([][]string, len(h.Placements))
 				for i, p := range h.Placements {
 					rows[i] = []string{said(p.ID), yesNo(p.Healthy), yesNo(p.CaughtUp), a.ago(&p.Since), dash(said(p.Reason))}
 				}
-				grid(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "WHY NOT"}, rows)
+				grid(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
 			})
 		}),
 	}
@@ -480,8 +498,8 @@ changed: one that was up is down once it was found so three times in a row.`,
 func (a *app) nodeProfile() *cobra.Command {
 	return &cobra.Command{
 		Use:     "profile NODE",
-		Short:   "Show what the host of a node says of its machine",
-		Long:    "Show what the host of a node says of its machine: how its pool is, and the facts\nthat templates of files can use.",
+		Short:   "Show a node's pool status and facts",
+		Long:    "Show the system profile reported by a node's agent: the status of its pool, and the\nfacts that file templates can use.",
 		Example: `  muster node profile 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -490,21 +508,21 @@ func (a *app) nodeProfile() *cobra.Command {
 				return err
 			}
 			return a.show(p, func(w io.Writer) {
-				a.fields(w, "node", p.NodeID, "said", a.ago(&p.ProfiledAt))
+				a.fields(w, "node", p.NodeID, "reported", a.ago(&p.ProfiledAt))
 				pairs := []string{"pool", poolHealth(p.Profile)}
 				for _, name := range sortedKeys(p.Facts) {
 					pairs = append(pairs, said(name), said(p.Facts[name]))
 				}
 				a.fields(w, pairs...)
 				if len(p.Profile.Profile) > 0 {
-					fmt.Fprintln(a.stderr, "the whole of it: -o json")
+					fmt.Fprintln(a.stderr, "use -o json for the full profile")
 				}
 			})
 		}),
 	}
 }
 
-// poolHealth says how a machine's own pool is; empty: its host says nothing of one.
+// poolHealth returns the health of a node's pool, or "" if the agent reported no pool.
 func poolHealth(p api.Profile) string {
 	var system inventory.Profile
 	if json.Unmarshal(p.Profile, &system) != nil || system.Pool == nil {
@@ -513,16 +531,16 @@ func poolHealth(p api.Profile) string {
 	return said(system.Pool.Health())
 }
 
-// linked says how a node's host is linked.
+// formatLink returns the connection status of a node's agent.
 func (a *app) linked(n api.Node) string {
 	l := n.Link
 	switch {
 	case l == nil, n.State == api.NodeDecommissioned:
 		return "-"
-	case n.Held != "": // its key is dead, however lately it was heard
-		return a.paint(yellow, "cut off")
+	case n.Held != "": // Its key is revoked, however recently it connected.
+		return a.paint(yellow, "blocked")
 	case l.Linked:
-		return a.paint(green, "linked")
+		return a.paint(green, "connected")
 	}
-	return a.paint(red, "away "+span(max(0, a.now().Sub(l.LastLinked))))
+	return a.paint(red, "disconnected "+span(max(0, a.now().Sub(l.LastLinked))))
 }

@@ -19,22 +19,22 @@ func (a *app) devCmd() *cobra.Command {
 	var verbose bool
 	c := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a whole fleet on this machine: no root, no hardware",
-		Long: `Run a whole fleet on this machine: a control plane, a booter and simulated
-machines in one process, without root. What passes between them is real: DHCP
-by way of a relay, TFTP, HTTP, the boot bus, the API over TLS. Machines power on
-with empty disks, announce themselves and wait for you, in another shell:
+		Short: "Run a simulated fleet locally, without root or hardware",
+		Long: `Run a control plane, a booter and simulated machines in one process, without root.
+They use the real protocols: relayed DHCP, TFTP, HTTP, the boot bus and the API over
+TLS. The machines boot with empty disks, register and wait for your approval. In
+another shell, run:
 
   . DIR/dev.env
   muster registration ls
   muster registration approve-setup SIM00001
 
-A node does what it is told, on a machine that is imagined: what is placed there is
-up at once. Modules, plans and removals can be tried so. Keep a disk out of the pool
-(approve-setup --exclude) to have one that can be adopted.
+Simulated nodes apply their declarations, and placements become healthy immediately,
+so you can try modules, plans and removals. To try disk adoption, keep a disk out of
+the pool with approve-setup --exclude.
 
-Everything is kept in DIR and comes back as it was; remove DIR to start anew.
-With --auto every setup is approved by itself, for demonstrations.`,
+State is stored in DIR and restored on the next run. Delete DIR to start over. For
+demonstrations, --auto approves every setup automatically.`,
 		Example: `  muster dev
   muster dev --machines 30 --dir ./big --auto`,
 		Args: names(),
@@ -43,12 +43,12 @@ With --auto every setup is approved by itself, for demonstrations.`,
 		},
 	}
 	f := c.Flags()
-	numberVar(f, &cfg.Machines, "machines", 4, 0, 4000, "how many simulated machines, at most 4000")
-	f.StringVar(&cfg.API, "api", "", "where the control plane listens (default: where it did, at first 127.0.0.1:8443)")
-	f.StringVar(&cfg.Dir, "dir", "muster-dev", "where everything is kept")
-	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup by itself")
-	f.Float64Var(&cfg.Hurry, "hurry", 1, "divide the waits of simulated firmware by this")
-	f.BoolVarP(&verbose, "verbose", "v", false, "log what control plane and booter do in detail")
+	numberVar(f, &cfg.Machines, "machines", 4, 0, 4000, "number of simulated machines, at most 4000")
+	f.StringVar(&cfg.API, "api", "", "listen address of the control plane (default: the previous one, initially 127.0.0.1:8443)")
+	f.StringVar(&cfg.Dir, "dir", "muster-dev", "state directory")
+	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
+	f.Float64Var(&cfg.Hurry, "hurry", 1, "speed up simulated firmware delays by this factor")
+	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
 	return c
 }
 
@@ -73,25 +73,26 @@ func (a *app) dev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 	d, err := dev.OpenDev(c.Context(), cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return &hinted{err: err, hint: "another control plane runs there: stop it, or name another address with --api"}
+		return &hinted{err: err, hint: "the address is in use: stop the other control plane, or choose another address with --api"}
 	case err != nil:
-		return &hinted{err: err, hint: "the log is " + logFile.Name()}
+		return &hinted{err: err, hint: "see the log: " + logFile.Name()}
 	}
 	say := func(format string, args ...any) {
 		screen.Tell(dev.Happening{At: a.now(), Stage: dev.StageControl, Text: fmt.Sprintf(format, args...)})
 	}
 	say("control plane at %s, log in %s", d.URL(), logFile.Name())
 	say("in another shell: . %s && muster registration ls", d.Env())
-	screen.Foot = fmt.Sprintf("in another shell: . %s, then muster registration approve-setup SERIAL; ^C stops", filepath.Join(cfg.Dir, "dev.env"))
+	screen.Foot = fmt.Sprintf("in another shell: . %s, then muster registration approve-setup SERIAL; Ctrl-C stops", filepath.Join(cfg.Dir, "dev.env"))
 	err = d.Run(c.Context())
 	if err == nil && c.Context().Err() != nil {
-		fmt.Fprintf(a.stderr, "stopped; %s holds everything, muster dev --dir %s goes on\n", cfg.Dir, cfg.Dir)
+		fmt.Fprintf(a.stderr, "stopped; state is saved in %s; to resume: muster dev --dir %s\n", cfg.Dir, cfg.Dir)
 		return nil
 	}
 	return err
 }
 
-// screen is plain lines, or more when standard output is a terminal.
+// newDevScreen returns the display for "muster dev": interactive on a terminal, plain
+// lines otherwise.
 func (a *app) screen() *dev.Screen {
 	s := &dev.Screen{W: a.stdout, Colour: a.colour}
 	if f, ok := a.stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {

@@ -2,7 +2,7 @@ package cli
 
 import "muster.internal/client"
 
-// dial makes the client that speaks to a control plane. It sends nothing.
+// dial creates a control plane client. It sends no request.
 func dial(c connection) (fleet, error) {
 	f, err := client.New(c.url, c.token, client.Trust{CA: c.ca, Fingerprint: c.fingerprint})
 	if err != nil {

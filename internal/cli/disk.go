@@ -15,23 +15,23 @@ import (
 
 func (a *app) diskCmd() *cobra.Command {
 	many := func(c *cobra.Command) *cobra.Command { return a.inBulk(c, "DISK", ofDisks) }
-	return group("disk", "Disks that the fleet holds",
-		`The disks of its pool are adopted with a node, others by a word of yours. A disk is
-named by its id, the beginning of that, or its serial number.`,
+	return group("disk", "Manage disks",
+		`The disks in a node's pool are adopted with the node. Adopt other disks with
+"muster disk adopt". DISK is an ID, an ID prefix or a serial number.`,
 		a.diskLs(), a.inBulk(a.diskAdopt(), "NODE DISK", ofUnadopted), many(a.diskLabel()),
 		many(a.diskRemove()), a.diskReplace(),
-		many(a.diskRaise("keep", "Take back a removal that is not finished", "", "stays", nil)),
+		many(a.diskRaise("keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
 		many(a.diskExpunge()))
 }
 
 func (a *app) diskRemove() *cobra.Command {
 	var o repeated
-	c := a.diskRaise("graceful-remove", "Replace what is on a disk, then let it go",
-		`Replace what is on a disk, then let it go: what is placed there goes elsewhere. A
-disk of its node's pool leaves only while all data stays readable without it; what
-that costs the pool is said first, and wants the disk's serial number again. Another
-disk can take its place instead: "muster disk replace".`,
-		"leaves once what is on it is elsewhere", func(c *cobra.Command, f fleet, d api.NodeDisk) error {
+	c := a.diskRaise("graceful-remove", "Move placements off a disk, then remove it",
+		`Move placements off a disk, then remove it. A pool member is removed only if all
+data stays readable without it. If the pool would lose redundancy, the command shows
+the effect and asks for the disk's serial number. To swap in another disk instead,
+use "muster disk replace".`,
+		"will be removed once it is drained", func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			cost, err := costs(c.Context(), f, d)
 			if err != nil || cost == "" {
 				return err
@@ -43,8 +43,8 @@ disk can take its place instead: "muster disk replace".`,
 	return c
 }
 
-// costs says what a pool is once it has let this disk go; empty: nothing changes, or
-// it cannot be let go, which the control plane knows better.
+// poolRemovalCost describes how removing d would affect its pool. It returns "" if
+// there is no effect or if the disk cannot be removed, which the server reports itself.
 func costs(ctx context.Context, f fleet, d api.NodeDisk) (string, error) {
 	if !d.Member || d.State != api.DiskInService || d.Policy != api.DiskPolicyInService {
 		return "", nil
@@ -67,15 +67,15 @@ func (a *app) diskReplace() *cobra.Command {
 	var r api.ReplaceDiskRequest
 	c := &cobra.Command{
 		Use:   "replace DISK",
-		Short: "Have another disk take a disk's place in its node's pool",
-		Long: `Have another disk of the same node take a disk's place in the node's pool: of one
-that fails, is to go, or is gone already. The other is plugged in, blank, not smaller
-and for nothing else; it is adopted by this, if it was not. One that holds anything is
-refused, whosever that is: look at it, and empty it first.
+		Short: "Replace a disk in a node's pool",
+		Long: `Replace a failing, missing or unwanted disk in a node's pool with another disk in
+the same node. The replacement must be attached, blank, unused and at least as large.
+It is adopted if necessary. A disk that contains any data is rejected: inspect and
+wipe it first.
 
-The node's host copies what is on the disk, or should be, and says when it is done:
-only then the disk is decommissioned. "muster explain disk" says how far that is, and
-"muster disk keep" before the end takes it back.`,
+The agent copies or rebuilds the data, and the old disk is decommissioned when the
+agent reports completion. Use "muster explain disk" to follow progress and "muster
+disk keep" to cancel.`,
 		Example: `  muster disk replace S4EVNX0R --by S4EVNX0T
   muster disk replace S4EVNX0R --by /dev/sdc`,
 		Args: names("DISK"),
@@ -85,24 +85,24 @@ only then the disk is decommissioned. "muster explain disk" says how far that is
 				return err
 			}
 			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s takes the place of disk %s (%s), which leaves once its host has said that it is done\n", d.ReplacedBy, d.ID, dash(d.Disk.Serial))
+				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, dash(d.Disk.Serial))
 				a.drawClaims(w, d.Claims)
 				a.howFar(api.SubjectDisk, first(d.Disk.Serial, d.ID))
 			})
 		}),
 	}
-	c.Flags().StringVar(&r.By, "by", "", "the other disk: its serial number, WWN or path; of an adopted one, its id (needed)")
+	c.Flags().StringVar(&r.By, "by", "", "replacement disk: serial number, WWN, path or, if adopted, ID (required)")
 	c.PreRunE = func(*cobra.Command, []string) error {
 		if r.By == "" {
-			return usagef("--by is needed: which disk takes the place (muster disk ls --unadopted)")
+			return usagef("--by is required: the replacement disk (see muster disk ls --unadopted)")
 		}
 		return nil
 	}
 	return c
 }
 
-// diskRaise is a verb that changes what is wanted of a disk. What is asked before, if
-// anything is, may stop it.
+// diskTransitionCmd returns a command that changes a disk's policy. If before is not
+// nil, it runs first and can abort the change.
 func (a *app) diskRaise(verb, shortHelp, long, done string, before func(*cobra.Command, fleet, api.NodeDisk) error) *cobra.Command {
 	e := raises(lifecycle.Disks, verb)
 	return &cobra.Command{
@@ -137,14 +137,15 @@ func (a *app) diskExpunge() *cobra.Command {
 	var reason string
 	c := &cobra.Command{
 		Use:   "expunge DISK",
-		Short: "Say that a disk is gone or must go, for good",
-		Long: `Say that a disk is gone, or must be treated so. What is on it counts as lost, no
-claim on it is waited for, and it cannot be taken back. It takes an admin in
-person, and the disk's serial number again.`,
+		Short: "Permanently remove a failed or lost disk",
+		Long: `Permanently remove a failed or lost disk. Its data is treated as lost and claims on
+it are not waited for. This cannot be undone.
+
+Requires an admin login and confirmation of the disk's serial number.`,
 		Example: `  muster disk expunge S4EVNX0R --reason "reads fail"`,
 		Args:    names("DISK"),
 		RunE: on(a, disk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
-			warning := "what is on it counts as lost, for good"
+			warning := "all data on the disk will be treated as permanently lost"
 			if cost, err := costs(c.Context(), f, d); err != nil {
 				return err
 			} else if cost != "" {
@@ -159,7 +160,7 @@ person, and the disk's serial number again.`,
 				return err
 			}
 			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) is expunged\n", d.ID, dash(d.Disk.Serial))
+				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, dash(d.Disk.Serial))
 				a.drawClaims(w, d.Claims)
 				a.howFar(api.SubjectDisk, first(d.Disk.Serial, d.ID))
 			})

@@ -15,39 +15,39 @@ import (
 	"muster.internal/internal/control"
 )
 
-// env is everything that the command line takes from outside, so that a test
-// can be its outside.
+// env holds the CLI's external dependencies, so that tests can replace them.
 type env struct {
 	stdin          io.Reader
 	stdout, stderr io.Writer
 	getenv         func(string) string
 	now            func() time.Time
-	// colour says that standard output is a terminal that takes colours.
+	// color is true if stdout is a terminal that supports color.
 	colour bool
-	// terminal says that lines on standard output can be taken back.
+	// terminal is true if lines on stdout can be erased.
 	terminal bool
-	// typed says that standard input is a terminal.
+	// interactive is true if stdin is a terminal.
 	typed bool
-	// configDir holds what login keeps; empty: nothing can be kept.
+	// configDir holds the saved login. If it is empty, nothing is saved.
 	configDir string
-	// controlDir is where a control plane of this very user, on this machine, has
-	// its first login; empty: there is none.
+	// controlDir is the directory of the current user's local control plane, which
+	// holds the first-login file. It may be empty.
 	controlDir string
-	// dial makes a client; it sends nothing.
+	// dial creates a client without sending a request.
 	dial func(connection) (fleet, error)
-	// abs finds a file that was named relative to the working directory.
+	// abs resolves a path relative to the working directory.
 	abs func(path string) string
-	// readSecret asks for a line without showing it.
+	// readSecret prompts for one line without echoing it.
 	readSecret func(prompt string) (string, error)
-	// unhide lets the terminal show again what is typed, after a prompt that was
-	// interrupted; nil: there is nothing to do.
+	// restoreEcho turns terminal echo back on after an interrupted prompt. It may be
+	// nil.
 	unhide func()
 }
 
-// errInterrupted is the end of a question that was answered with ^C.
+// errInterrupted is returned when a prompt is interrupted with Ctrl-C.
 var errInterrupted = errors.New("interrupted")
 
-// asked waits for an answer, or for ^C: a read of the terminal hears no signal.
+// readInterruptibly calls read and returns early if ctx is canceled, because a signal
+// does not interrupt a terminal read.
 func asked(ctx context.Context, read func() (string, error)) (string, error) {
 	type answer struct {
 		line string
@@ -66,7 +66,7 @@ func asked(ctx context.Context, read func() (string, error)) (string, error) {
 	}
 }
 
-// secret asks for a line without showing it.
+// promptSecret prompts for one line without echoing it.
 func (a *app) secret(ctx context.Context, prompt string) (string, error) {
 	line, err := asked(ctx, func() (string, error) { return a.readSecret(prompt) })
 	if err == errInterrupted {
@@ -78,21 +78,20 @@ func (a *app) secret(ctx context.Context, prompt string) (string, error) {
 	return line, err
 }
 
-// fleet is what the commands need: the operator's interface, and the way in.
+// fleet is the API that the commands use: fleet operations and authentication.
 type fleet interface {
 	api.Fleet
 	api.OperatorService
 }
 
-// connection is where the control plane is, and as whom to speak.
+// connection holds the control plane's address and the credentials for it.
 type connection struct {
 	url   string
-	token string // a key or an operator's token
-	ca    []byte // PEM; nil: the system's roots
-	// first is set when this is the control plane on this machine that still has
-	// its first login.
+	token string // API key or operator token
+	ca    []byte // PEM; nil means the system roots
+	// first is set for a local control plane that still has its first-login file.
 	first *control.FirstLogin
-	// fingerprint of the authority, when its certificate is not at hand.
+	// fingerprint identifies the CA when its certificate is not available.
 	fingerprint string
 }
 
@@ -132,8 +131,8 @@ func osEnv() env {
 	return e
 }
 
-// readLine reads one line byte by byte, so that what follows stays unread for
-// whoever reads next.
+// readLine reads one line without buffering, so that the rest of r stays available to
+// the next reader.
 func readLine(r io.Reader) (string, error) {
 	var line []byte
 	for b := make([]byte, 1); ; {
@@ -148,7 +147,7 @@ func readLine(r io.Reader) (string, error) {
 		case err == io.EOF && len(line) > 0:
 			return trimCR(line), nil
 		case err == io.EOF:
-			return "", fmt.Errorf("nothing to read on standard input")
+			return "", fmt.Errorf("no input on standard input")
 		case err != nil:
 			return "", err
 		}

@@ -23,14 +23,14 @@ const (
 	exitConflict    = 6
 )
 
-// usageError is a mistake in what was typed.
+// usageError reports an invalid command line.
 type usageError struct{ msg string }
 
 func (e *usageError) Error() string { return e.msg }
 
 func usagef(format string, args ...any) error { return &usageError{fmt.Sprintf(format, args...)} }
 
-// hinted carries what to do next beside what went wrong.
+// hintError is an error with a suggested next step.
 type hinted struct {
 	err  error
 	hint string
@@ -39,7 +39,7 @@ type hinted struct {
 func (e *hinted) Error() string { return e.err.Error() }
 func (e *hinted) Unwrap() error { return e.err }
 
-// exitCode says what an error means to a script.
+// exitCode maps an error to the process exit code.
 func exitCode(err error) int {
 	if err == nil {
 		return exitOK
@@ -59,7 +59,7 @@ func exitCode(err error) int {
 			return exitConflict
 		case api.CodeUnavailable:
 			return exitUnreachable
-		case api.CodeInvalid: // what was typed, or the file that was named, whoever found it
+		case api.CodeInvalid: // Invalid input is a usage error even if the server detected it.
 			return exitUsage
 		}
 		return exitFailed
@@ -70,11 +70,11 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-// unreachable tells whether no answer came at all.
+// isUnreachable reports whether err means that the server did not respond.
 func unreachable(err error) bool { return errors.As(err, new(*client.Unreachable)) }
 
-// complain writes an error as people read it: what happened, what is allowed,
-// what to do next. One fact a line, on standard error.
+// printError writes err to stderr, one item per line: the error, the current state, the
+// allowed actions and a hint.
 func (a *app) complain(err error) {
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(a.stderr, "muster: interrupted")
@@ -100,10 +100,10 @@ func (a *app) complain(err error) {
 			say("state", p.State)
 		}
 		if len(p.Allowed) > 0 {
-			say("allowed now", strings.Join(p.Allowed, ", "))
+			say("allowed actions", strings.Join(p.Allowed, ", "))
 		}
 		if p.RetryAfter > 0 {
-			say("hint", fmt.Sprintf("try again in %d seconds", p.RetryAfter))
+			say("hint", fmt.Sprintf("retry in %d seconds", p.RetryAfter))
 		}
 	default:
 		say("error", err.Error())
@@ -113,8 +113,7 @@ func (a *app) complain(err error) {
 	}
 }
 
-// complainJSON writes an error as programs read it: the problem, if it is one,
-// with the hint that people get, on standard error.
+// printErrorJSON writes err to stderr as a JSON problem object with a hint.
 func (a *app) complainJSON(err error) {
 	var out struct {
 		api.Problem
@@ -124,9 +123,9 @@ func (a *app) complainJSON(err error) {
 		out.Problem = *p
 	} else {
 		out.Problem = *api.Problemf(api.CodeInternal, "%s", err)
-		switch out.Status = 0; exitCode(err) { // no server said so
+		switch out.Status = 0; exitCode(err) { // The error is local, so it has no HTTP status.
 		case exitUsage:
-			out.Code, out.Title = api.CodeInvalid, "wrong use"
+			out.Code, out.Title = api.CodeInvalid, "invalid usage"
 		case exitUnreachable:
 			out.Code, out.Title = api.CodeUnavailable, "unreachable"
 		default:
@@ -134,7 +133,7 @@ func (a *app) complainJSON(err error) {
 		}
 	}
 	out.Hint = a.hintFor(err)
-	_ = writeJSON(a.stderr, out) // there is nowhere to complain about this
+	_ = writeJSON(a.stderr, out) // A failure to write to stderr cannot be reported.
 }
 
 func (a *app) hintFor(err error) string {
@@ -146,18 +145,18 @@ func (a *app) hintFor(err error) string {
 	case errors.As(err, &use) && a.lastCommand != "":
 		return a.lastCommand + " --help"
 	case api.IsCode(err, api.CodeUnauthenticated):
-		return "the credential was not accepted: log in again with muster login, or look at MUSTER_KEY"
+		return "the credentials were rejected: run muster login, or check MUSTER_KEY"
 	case errors.Is(err, client.ErrUntrusted):
-		return "do not log in there; compare the address and the fingerprint with what \"musterd ca\" shows on the control plane's host"
+		return "do not log in to this server; compare the address and fingerprint with the output of \"musterd ca\" on the control plane host"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return "the control plane has an authority of its own: muster login --fingerprint HEX, with what \"musterd ca\" shows there"
+		return "the control plane uses a private CA: run muster login --fingerprint HEX, with the fingerprint that \"musterd ca\" prints on its host"
 	case unreachable(err):
-		return "look at MUSTER_URL, and whether musterd runs"
+		return "check MUSTER_URL and that musterd is running"
 	}
 	return ""
 }
 
-// warn is for what is worth knowing and stops nothing.
+// warn prints a non-fatal warning.
 func (a *app) warn(w io.Writer, format string, args ...any) {
 	fmt.Fprintln(w, a.paint(red, "warning: "+fmt.Sprintf(format, args...)))
 }

@@ -18,18 +18,17 @@ func (a *app) eventsCmd() *cobra.Command {
 	var follow bool
 	c := &cobra.Command{
 		Use:   "events",
-		Short: "What happens in the fleet, as it happens",
-		Long: `Tell every change in the fleet, and every step of an install on its way. Without
---follow it stops at what has happened up to now.
+		Short: "Show or stream fleet events",
+		Long: `Show changes in the fleet and the progress of running installations. Without
+--follow, the command exits after the latest event.
 
-Each change has a number, which is that of its audit entry; --after goes on
-after one. When the control plane restarts, or a line is cut, following goes on
-where it stopped: no change is left out, and none is told twice. Steps of
-installs have no number; those missed meanwhile are in "muster registration log".
+Each change has the sequence number of its audit entry; use --after to resume from
+one. If the connection drops or the control plane restarts, --follow resumes without
+skipping or repeating a change. Installation progress has no sequence number; see
+"muster registration log" for steps that you missed.
 
-Kinds are the subject and what happened to it: registration.approve_setup,
-boot-record.admit, node.confirm, registration.progress. --kind takes the
-beginning of one.`,
+An event kind is a subject and an action, such as registration.approve_setup,
+boot-record.admit, node.confirm or registration.progress. --kind matches a prefix.`,
 		Example: `  muster events
   muster events --follow
   muster events --follow --kind registration --output json | jq -r .kind
@@ -40,26 +39,26 @@ beginning of one.`,
 		}),
 	}
 	f := c.Flags()
-	numberVar(f, &q.After, "after", api.FromNow, 0, maxSeq, "changes after this number")
-	numberVar(f, &q.Last, "last", 20, 0, 1000, "without --after: look back over that many changes first, at most 1000")
-	f.StringVar(&q.Subject, "subject", "", "only about this: registration/UUID, node/ID, boot-record/MAC, …")
-	f.StringVar(&q.Kind, "kind", "", "only of this kind, or beginning so")
-	f.BoolVarP(&follow, "follow", "f", false, "go on as they come, until interrupted")
-	f.Lookup("after").DefValue = "" // it is no number that a person could give
+	numberVar(f, &q.After, "after", api.FromNow, 0, maxSeq, "start after this sequence number")
+	numberVar(f, &q.Last, "last", 20, 0, 1000, "without --after: number of recent changes to start from, at most 1000")
+	f.StringVar(&q.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
+	f.StringVar(&q.Kind, "kind", "", "filter by event kind or kind prefix")
+	f.BoolVarP(&follow, "follow", "f", false, "stream new events until interrupted")
+	f.Lookup("after").DefValue = "" // The default is a sentinel that users cannot pass.
 	return c
 }
 
-var errUpToNow = errors.New("everything up to now is told")
+var errUpToNow = errors.New("caught up with the event stream")
 
-// follow tells events; with on it comes back by itself, for ever.
+// streamEvents prints events. If follow is set, it reconnects until ctx is canceled.
 func (a *app) follow(ctx context.Context, f api.Fleet, q api.EventQuery, on bool) error {
-	heard := false // anything at all: before that, an error is the answer
+	heard := false // Until something is received, errors are returned instead of retried.
 	for n := 0; ; n++ {
 		err := f.Events(ctx, q, func(e api.FeedEvent) error {
 			n, heard = 0, true
 			if e.ID != 0 {
 				if q.After != api.FromNow && e.ID <= q.After && e.Kind != "" {
-					return nil // told before
+					return nil // already printed
 				}
 				q.After, q.Last = e.ID, 0
 			}
@@ -75,16 +74,16 @@ func (a *app) follow(ctx context.Context, f api.Fleet, q api.EventQuery, on bool
 		case errors.Is(err, errUpToNow):
 			return nil
 		case ctx.Err() != nil && heard:
-			return nil // interrupted: that is how following ends
+			return nil // An interrupt is the normal way to stop following.
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case !heard && !on || !passing(err):
 			return err
 		case !heard && q.After == api.FromNow:
-			return err // nothing is known to go on from
+			return err // There is no position to resume from.
 		}
 		if n == 0 {
-			fmt.Fprintf(a.stderr, "the stream of events ended; going on after %d (%v)\n", q.After, err)
+			fmt.Fprintf(a.stderr, "event stream ended; resuming after %d (%v)\n", q.After, err)
 		}
 		if a.wait(ctx, pauseBefore(n)) != nil {
 			return nil
@@ -92,7 +91,7 @@ func (a *app) follow(ctx context.Context, f api.Fleet, q api.EventQuery, on bool
 	}
 }
 
-// pauseBefore is how long to wait before attempt n, never as long as the others.
+// retryDelay returns the jittered exponential backoff before attempt n.
 func pauseBefore(n int) time.Duration {
 	bound := min(5*time.Second, 200*time.Millisecond<<min(n, 6))
 	return bound/2 + rand.N(bound/2)

@@ -12,22 +12,22 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// repeated is how a destructive command asks for what it destroys to be named
-// a second time.
+// confirmFlags holds the flags with which a destructive command confirms its target.
 type repeated struct {
 	yes    bool
 	serial string
 }
 
 func (o *repeated) bind(c *cobra.Command) {
-	c.Flags().BoolVar(&o.yes, "yes", false, "do not ask; needs --serial")
-	c.Flags().StringVar(&o.serial, "serial", "", "the serial number, with --yes (the UUID, or a disk's id, when there is none)")
+	c.Flags().BoolVar(&o.yes, "yes", false, "skip the confirmation prompt; requires --serial")
+	c.Flags().StringVar(&o.serial, "serial", "", "serial number to confirm with --yes (if there is none, the UUID or disk ID)")
 }
 
-// ask returns what names the thing a second time, or refuses.
+// confirm returns the serial number or ID that the operator confirmed, or an error if
+// it does not match.
 func (o *repeated) ask(ctx context.Context, a *app, serial, id, what, warning string) (string, error) {
 	if o.yes != (o.serial != "") {
-		return "", usagef("--yes and --serial go together: what is named twice is not hit by a slip")
+		return "", usagef("--yes and --serial must be used together, so that a typo cannot hit the wrong target")
 	}
 	want, name := serial, "serial number"
 	if want == "" {
@@ -35,11 +35,11 @@ func (o *repeated) ask(ctx context.Context, a *app, serial, id, what, warning st
 	}
 	typed := o.serial
 	if !o.yes {
-		fmt.Fprintf(a.stderr, "%s\ntype the %s of %s to go on, anything else to stop: ", a.paint(red, warning), name, what)
+		fmt.Fprintf(a.stderr, "%s\nType the %s of %s to continue, or anything else to cancel: ", a.paint(red, warning), name, what)
 		var err error
 		typed, err = asked(ctx, func() (string, error) { return readLine(a.stdin) })
 		if err != nil {
-			fmt.Fprintln(a.stderr) // the question's line is not ended by an answer
+			fmt.Fprintln(a.stderr) // End the prompt line, since no answer did.
 			return "", fmt.Errorf("nothing was changed: the %s was not confirmed (%w)", name, err)
 		}
 	}
@@ -53,21 +53,25 @@ func (a *app) registrationFactoryReset() *cobra.Command {
 	var o repeated
 	c := &cobra.Command{
 		Use:   "factory-reset MACHINE",
-		Short: "Send a machine back to its first boot, to come again as a new node",
-		Long: `Send an approved or disabled machine back to its first boot: its keys stop
-working, its node and disks are decommissioned, its root password is forgotten,
-and its next boot enrolls it anew. No data is destroyed before you approve its
-setup again. One that awaits its setup is there already (exit code 6); whatever
-else a machine is, the message says what is possible.
+		Short: "Reset a machine so that it enrolls again as a new node",
+		Long: `Reset an approved or disabled machine. Its keys are revoked, its node and disks are
+decommissioned, its root password is deleted, and it enrolls again at its next boot.
+No data is destroyed until you approve its setup again.
 
-It is refused, with the way out, while anything but base modules is placed there
-or about to be, a move is under way, workloads that are not muster's run there
-and nobody has acknowledged them, or the boot policy has no enrollment image.`,
+A machine that is already awaiting setup cannot be reset (exit code 6). In any other
+state, the error lists the allowed actions.
+
+The reset is refused, with instructions, if:
+
+  - anything other than base modules is placed or about to be placed on the node
+  - a move is in progress
+  - workloads not managed by muster run there and have not been acknowledged
+  - the boot policy has no enrollment image`,
 		Example: `  muster registration factory-reset 8CX2P53
   muster registration factory-reset 8CX2P53 --yes --serial 8CX2P53`,
 		Args: names("MACHINE"),
 		RunE: on(a, machine, func(c *cobra.Command, f fleet, r api.Registration) error {
-			if _, err := o.ask(c.Context(), a, r.Serial, r.ServerUUID, "machine "+r.ServerUUID, "its keys stop working, and it leaves the fleet"); err != nil {
+			if _, err := o.ask(c.Context(), a, r.Serial, r.ServerUUID, "machine "+r.ServerUUID, "the machine's keys will be revoked and it will leave the fleet"); err != nil {
 				return err
 			}
 			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, lifecycle.FactoryReset)
@@ -75,8 +79,8 @@ and nobody has acknowledged them, or the boot policy has no enrollment image.`,
 				return err
 			}
 			return a.show(r, func(w io.Writer) {
-				a.said1(w, r, "awaits its setup again")
-				fmt.Fprintln(a.stderr, "restart it by its power switch or its BMC: its next boot announces it, and nothing is lost before you approve it again (with --rebuild); if it left the fleet gracefully, its network cards boot only after `muster boot reactivate MAC`")
+				a.said1(w, r, "is awaiting setup again")
+				fmt.Fprintln(a.stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild); if it was removed gracefully, first run `muster boot reactivate MAC`")
 			})
 		}),
 	}
@@ -87,11 +91,12 @@ and nobody has acknowledged them, or the boot policy has no enrollment image.`,
 func (a *app) registrationReadmit() *cobra.Command {
 	return &cobra.Command{
 		Use:   "readmit UUID",
-		Short: "Lift the tombstone of an expunged machine",
-		Long: `Lift the tombstone of an expunged machine, once its node is decommissioned: it
-may register again, as a new node. Its old key stays dead. Its boot records stay
-decommissioned until you reactivate them (muster boot reactivate). A machine that
-is not expunged has none to lift: exit code 6.`,
+		Short: "Allow an expunged machine to register again",
+		Long: `Remove the tombstone of an expunged machine whose node is decommissioned, so that it
+can register as a new node. Its old key stays revoked. Its boot records stay
+decommissioned until you run "muster boot reactivate".
+
+Exits with code 6 if the machine is not expunged.`,
 		Example: `  muster registration readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Args:    names("UUID"),
 		RunE: on(a, uuidOf, func(c *cobra.Command, f fleet, uuid string) error {
@@ -100,7 +105,7 @@ is not expunged has none to lift: exit code 6.`,
 				return err
 			}
 			return a.show(r, func(w io.Writer) {
-				fmt.Fprintf(w, "%[1]s may register again, as a new node, by a token (`muster-host enrol --again`); to set it up anew over the network, `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then restart it\n", uuid)
+				fmt.Fprintf(w, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it\n", uuid)
 			})
 		}),
 	}
@@ -111,25 +116,26 @@ func (a *app) registrationRootPassword() *cobra.Command {
 	var p api.RootPassword
 	c := &cobra.Command{
 		Use:   "root-password MACHINE",
-		Short: "Set the root password that a machine boots with",
-		Long: `Set the root password of a member of the fleet. It is asked for, or read from a
-file by redirection; only its SHA-512 crypt(3) hash is kept, encrypted, and never
-shown again. The machine gets it at its next boot, and no other machine ever
-does. A factory reset, delete or expunge forgets it.
+		Short: "Set a machine's root password",
+		Long: `Set the root password of an approved machine. The password is prompted for or read
+from standard input. Only its SHA-512 crypt(3) hash is stored, encrypted, and it is
+never shown. The hash is delivered to this machine only, at its next boot. It is
+deleted when the machine is reset, deleted or expunged.
 
-With --hash-from-stdin the hash itself is read ($6$…), as "mkpasswd -m sha-512"
-and "openssl passwd -6" print it.`,
+--hash-from-stdin reads a hash ($6$…) instead, as printed by "mkpasswd -m sha-512"
+or "openssl passwd -6".`,
 		Example: `  muster registration root-password 8CX2P53
   mkpasswd -m sha-512 | muster registration root-password 8CX2P53 --hash-from-stdin
   muster registration root-password 8CX2P53 --clear`,
 		Args: names("MACHINE"),
 		PreRunE: func(c *cobra.Command, _ []string) (err error) {
 			if clear && fromStdin {
-				return usagef("--clear takes no hash")
+				return usagef("--clear and --hash-from-stdin are mutually exclusive")
 			}
-			// Before their number is asked for: a wrong answer to that is printed.
+			// Read the password before the target count prompt, which echoes a wrong
+			// answer.
 			if !clear && c.Flags().Changed("selector") {
-				p, err = a.askRootPassword(c.Context(), "them all", fromStdin)
+				p, err = a.askRootPassword(c.Context(), "all selected machines", fromStdin)
 			}
 			return err
 		},
@@ -139,7 +145,7 @@ and "openssl passwd -6" print it.`,
 					return err
 				}
 				return a.show(map[string]string{"server_uuid": r.ServerUUID, "root_password": "none"}, func(w io.Writer) {
-					a.said1(w, r, "has no root password; a running machine keeps the one it booted with")
+					a.said1(w, r, "root password cleared; a running machine keeps its password until it reboots")
 				})
 			}
 			if !c.Flags().Changed("selector") {
@@ -152,11 +158,11 @@ and "openssl passwd -6" print it.`,
 			if err != nil {
 				return err
 			}
-			return a.show(set, func(w io.Writer) { a.said1(w, r, "boots with this root password from now on") })
+			return a.show(set, func(w io.Writer) { a.said1(w, r, "root password set; it takes effect at the next boot") })
 		}),
 	}
-	c.Flags().BoolVar(&fromStdin, "hash-from-stdin", false, "read a crypt(3) hash instead of asking for the password")
-	c.Flags().BoolVar(&clear, "clear", false, "forget it")
+	c.Flags().BoolVar(&fromStdin, "hash-from-stdin", false, "read a crypt(3) hash instead of prompting for the password")
+	c.Flags().BoolVar(&clear, "clear", false, "delete the stored root password")
 	return c
 }
 
@@ -164,16 +170,17 @@ func (a *app) askRootPassword(ctx context.Context, whose string, hash bool) (p a
 	if hash {
 		line, err := asked(ctx, func() (string, error) { return readLine(a.stdin) })
 		if err != nil {
-			return p, fmt.Errorf("no hash: %w", err)
+			return p, fmt.Errorf("cannot read hash: %w", err)
 		}
 		p.Hash = strings.TrimSpace(line)
-	} else if p.Password, err = a.secret(ctx, "root password of "+whose+": "); err != nil {
-		return p, fmt.Errorf("no password: %w", err)
+	} else if p.Password, err = a.secret(ctx, "Root password for "+whose+": "); err != nil {
+		return p, fmt.Errorf("cannot read password: %w", err)
 	}
 	return p, nil
 }
 
-// drawTombstone says what keeps a machine out, and who knows of it.
+// printTombstone prints who expunged a machine and why, and which booters have
+// confirmed it.
 func (a *app) drawTombstone(w io.Writer, x *api.Expunged) {
 	if x == nil {
 		return
@@ -184,7 +191,7 @@ func (a *app) drawTombstone(w io.Writer, x *api.Expunged) {
 	}
 	fmt.Fprintln(w, a.paint(red, line))
 	if !x.PowerVerified {
-		fmt.Fprintln(w, "that its power is off was not verified: until it is, what ran there may go on running")
+		fmt.Fprintln(w, "power-off was not verified: its workloads may still be running")
 	}
 	if len(x.Booters) > 0 {
 		fmt.Fprintln(w, a.confirmations(x.Booters))
@@ -199,7 +206,7 @@ func (a *app) confirmations(bs []api.BooterConfirmation) string {
 			n++
 			continue
 		}
-		late = append(late, fmt.Sprintf("%s has not, seen %s", said(b.Booter), a.ago(b.LastSeen)))
+		late = append(late, fmt.Sprintf("%s has not confirmed, last seen %s", said(b.Booter), a.ago(b.LastSeen)))
 	}
 	line := fmt.Sprintf("confirmed by %d of %s", n, api.Count(len(bs), "booter"))
 	if len(late) > 0 {

@@ -17,29 +17,27 @@ func (a *app) machineImport() *cobra.Command {
 	var dryRun bool
 	c := &cobra.Command{
 		Use:   "import FILE",
-		Short: "Write down machines before they are racked, from a table",
-		Long: `Write down machines before anybody has seen them, from a table ("-": standard
-input): CSV whose first line names the columns, in any order, as a spreadsheet saves
-it, or JSON, a list of objects with the same fields.
+		Short: "Import expected machines from a CSV or JSON file",
+		Long: `Import machines before they are racked. FILE ("-" for standard input) is either CSV
+with a header row, in any column order, or a JSON list of objects with the same fields.
 
   serial,macs,rack,labels,hostname,pool,layout
   8CX2P53,24:6E:96:aa:bb:01 24:6E:96:aa:bb:02,r1,role=storage zone=b,web1,btrfs,mirror
   8CX2P54,246e.96aa.bb11,r2,,web2,,
 
-A machine is known by its serial number or any of its MAC addresses, in any
-spelling; several, and several labels, are separated by blanks. Placeholders such
-as "To be filled by O.E.M." are refused: they are on many machines.
+A machine is identified by its serial number or any of its MAC addresses, in any
+common format. Separate multiple MAC addresses or labels with spaces. Placeholders
+such as "To be filled by O.E.M." are rejected because they are not unique.
 
-When the machine comes, by whatever door, its registration is found to be the one of
-that line. Nothing is trusted for that: it is approved as any other. Its plan of setup
-then proposes the hostname, pool and layout of the line, the hostname is given to no
-other machine, and its node has the labels, and rack as a label, from the first moment.
-One that comes with, in part, what was written down of another shows a case
-(muster machine ls).
+When a machine registers, by any method, it is matched to its row. A match grants no
+trust: the machine still needs approval. Its setup plan defaults to the row's
+hostname, pool and layout, and the hostname is reserved for it. Its node starts with
+the row's labels, including rack. A machine that only partly matches a row is flagged
+in "muster machine ls".
 
-All lines are taken in, or none. The same table again changes nothing; a line that
-says something else changes what was written down, and of a machine that has come
-only the labels. --dry-run says what would come of each line.`,
+The import is atomic, and importing the same file again changes nothing. A changed
+row updates the expected machine; once the machine has registered, only its labels
+are updated. Use --dry-run to preview the result of each row.`,
 		Example: `  muster machine import machines.csv --dry-run
   muster machine import machines.csv
   muster machine ls --state expected`,
@@ -61,18 +59,18 @@ only the labels. --dry-run says what would come of each line.`,
 				return err
 			}
 			if n := m.Refused(); n > 0 {
-				return fmt.Errorf("%d of %s would be refused, and then nothing is imported", n, api.Count(len(m.Lines), "line"))
+				return fmt.Errorf("%d of %s would be rejected, so nothing would be imported", n, api.Count(len(m.Lines), "line"))
 			}
 			return nil
 		}),
 	}
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "say what would come of each line, and change nothing")
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "show the result of each row without importing")
 	return c
 }
 
-// badTable says what cannot be read, line by line.
+// importParseError returns an error that lists every row that could not be parsed.
 func (a *app) badTable(name string, bad []api.ImportedLine) error {
-	p := api.Problemf(api.CodeInvalid, "nothing was imported: %s cannot be read", name)
+	p := api.Problemf(api.CodeInvalid, "nothing was imported: cannot parse %s", name)
 	for _, l := range bad {
 		for _, e := range l.Errors {
 			p.Errors = append(p.Errors, api.FieldError{Field: strings.TrimSuffix(fmt.Sprintf("line %d, %s", l.Line, e.Field), ", "), Message: e.Message})
@@ -82,7 +80,7 @@ func (a *app) badTable(name string, bad []api.ImportedLine) error {
 }
 
 var importWords = map[api.ImportOutcome]string{
-	api.ImportAdds: "new", api.ImportChanges: "changed", api.ImportSame: "as before", api.ImportRefused: "refused",
+	api.ImportAdds: "new", api.ImportChanges: "changed", api.ImportSame: "unchanged", api.ImportRefused: "rejected",
 }
 
 func (a *app) drawImport(w io.Writer, m api.ImportedMachines) {
@@ -98,7 +96,7 @@ func (a *app) drawImport(w io.Writer, m api.ImportedMachines) {
 			what = append(what, e.Field+": "+e.Message)
 		}
 		if l.ServerUUID != "" {
-			what = append(what, "it is machine "+l.ServerUUID)
+			what = append(what, "matches machine "+l.ServerUUID)
 		}
 		word := importWords[l.Outcome]
 		if l.Outcome == api.ImportRefused {
@@ -106,10 +104,10 @@ func (a *app) drawImport(w io.Writer, m api.ImportedMachines) {
 		}
 		rows = append(rows, []string{fmt.Sprint(l.Line), said(l.Name), word, said(strings.Join(what, "; "))})
 	}
-	grid(w, []string{"LINE", "MACHINE", "OUTCOME", "WHAT"}, rows)
-	sum := fmt.Sprintf("%d new, %d changed, %d as before", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
+	grid(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
+	sum := fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
 	if m.DryRun {
-		sum += fmt.Sprintf(", %d refused; dry run: nothing was changed", count[api.ImportRefused])
+		sum += fmt.Sprintf(", %d rejected; dry run: nothing was changed", count[api.ImportRefused])
 	}
 	fmt.Fprintln(a.stderr, sum)
 }
@@ -117,10 +115,10 @@ func (a *app) drawImport(w io.Writer, m api.ImportedMachines) {
 func (a *app) machineUnexpect() *cobra.Command {
 	return &cobra.Command{
 		Use:   "unexpect NAME",
-		Short: "Forget a machine that was imported",
-		Long: `Forget a machine that was imported, by its hostname, serial number, one of its MAC
-addresses or its id. Its hostname is free again. If the machine has come, it stays
-what it is, and so do its node and labels.`,
+		Short: "Remove an imported machine from the expected list",
+		Long: `Remove an imported machine from the expected list and release its hostname. NAME is
+its hostname, serial number, MAC address or ID. If the machine has already
+registered, its registration, node and labels are not changed.`,
 		Example: `  muster machine unexpect web1`,
 		Args:    names("NAME"),
 		RunE: on(a, expected, func(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
@@ -128,13 +126,14 @@ what it is, and so do its node and labels.`,
 				return err
 			}
 			return a.show(x, func(w io.Writer) {
-				fmt.Fprintf(w, "%s is not expected any more\n", said(inventory.ExpectedName(x.ExpectedRow)))
+				fmt.Fprintf(w, "expected machine %s removed\n", said(inventory.ExpectedName(x.ExpectedRow)))
 			})
 		}),
 	}
 }
 
-// expected finds the imported machine that ref names.
+// findExpected returns the imported machine with the given ID, hostname, serial number
+// or MAC address.
 func expected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine, error) {
 	xs, err := f.ExpectedMachines(ctx)
 	if err != nil {
@@ -148,14 +147,14 @@ func expected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine
 		}
 	}
 	return api.ExpectedMachine{}, &hinted{
-		err:  api.Problemf(api.CodeNotFound, "no machine was imported with hostname, serial number, MAC address or id %q", ref),
-		hint: "muster machine ls --state expected shows them",
+		err:  api.Problemf(api.CodeNotFound, "no imported machine has the hostname, serial number, MAC address or ID %q", ref),
+		hint: "list them: muster machine ls --state expected",
 	}
 }
 
 func (a *app) drawExpected(w io.Writer, xs []api.ExpectedMachine, titles map[string]string) {
 	if len(xs) == 0 {
-		fmt.Fprintln(a.stderr, "no machine was imported: muster machine import --help")
+		fmt.Fprintln(a.stderr, "no imported machines found; see muster machine import --help")
 		return
 	}
 	rows := make([][]string, len(xs))
@@ -166,7 +165,7 @@ func (a *app) drawExpected(w io.Writer, xs []api.ExpectedMachine, titles map[str
 	grid(w, []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"}, rows)
 }
 
-// showExpected shows a machine that was imported: as it is, if it has come.
+// showExpected prints an imported machine, or the actual machine if it has registered.
 func (a *app) showExpected(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
 	if x.ServerUUID != "" {
 		if m, err := hardware(c.Context(), f, x.ServerUUID); err == nil {
@@ -174,13 +173,13 @@ func (a *app) showExpected(c *cobra.Command, f fleet, x api.ExpectedMachine) err
 		}
 	}
 	return a.show(x, func(w io.Writer) {
-		a.fields(w, "expected", x.ID, "state", string(stateExpected), "host", said(x.Hostname), "serial", said(x.Serial), "mac", said(strings.Join(x.MACs, ", ")),
+		a.fields(w, "expected", x.ID, "state", string(stateExpected), "hostname", said(x.Hostname), "serial", said(x.Serial), "mac", said(strings.Join(x.MACs, ", ")),
 			"labels", said(inventory.LabelText(x.Labels)), "pool", said(strings.TrimSpace(string(x.Pool)+" "+x.Layout)),
 			"seen", first(a.whatCame(x, a.machineTitles(c.Context(), f)), "never"), "imported", a.ago(&x.ImportedAt)+" by "+said(x.ImportedBy))
 	})
 }
 
-// machineTitles are what people call machines by, by their UUIDs.
+// machineTitles maps machine UUIDs to display names.
 func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
 	rs, err := allRegistrations(ctx, f, "")
 	titles := map[string]string{}
@@ -192,7 +191,8 @@ func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
 	return titles
 }
 
-// whatCame says what was seen of an imported machine.
+// describeExpectedMatch describes the registration or sighting that matches an imported
+// machine.
 func (a *app) whatCame(x api.ExpectedMachine, titles map[string]string) string {
 	var parts []string
 	if x.ServerUUID != "" {

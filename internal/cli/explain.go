@@ -23,20 +23,20 @@ func (a *app) bootExplain() *cobra.Command {
 	var o explainFlags
 	c := &cobra.Command{
 		Use:   "explain [NIC]",
-		Short: "Say why a machine boots, or does not, and what can be done",
-		Long: `Say why a machine boots, or does not, and what can be done: what it asked last
-and by which booter, which record, policy row and firmware quirk decided, what
-was sent or why nothing was, since when. The card is named by its MAC, its
-address, or its machine's host name, serial number or UUID.
+		Short: "Explain why a machine does or does not boot",
+		Long: `Explain why a machine does or does not boot, and suggest fixes. Shows its last
+request and the booter that received it, the record, policy rule and firmware quirk
+that applied, and the response or the reason there was none. NIC is a MAC address, an
+IP address, or the machine's hostname, serial number or UUID.
 
---pcap explains a capture (pcap or pcapng) instead, packet by packet: what was
-asked, what other servers answered, and what muster answers with the records
-and the policy of this moment; --offline with none. Of a capture that is cut off or
-damaged what can be read is explained, and the exit code is 1.`,
+--pcap explains a pcap or pcapng capture instead, packet by packet: each request,
+other servers' responses, and how muster would respond with its current records and
+policy. Add --offline to use no records. If the capture is truncated or corrupt, the
+readable part is explained and the exit code is 1.`,
 		Example: `  muster boot explain 52:54:00:77:00:01
   muster boot explain web1 --follow
 
-  # what is on the wire, on the booter's host or on a mirror port
+  # Capture traffic on the booter host or a mirror port, then explain it
   tcpdump -eni any -w boot.pcap 'port 67 or port 68 or port 69 or port 80'
   muster boot explain --pcap boot.pcap
   muster boot explain --pcap boot.pcap --offline`,
@@ -64,7 +64,7 @@ damaged what can be read is explained, and the exit code is 1.`,
 		},
 	}
 	o.add(c)
-	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "go on as things happen, until ^C")
+	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "stream updates until interrupted")
 	return c
 }
 
@@ -72,11 +72,12 @@ func (a *app) bootReplay() *cobra.Command {
 	var o explainFlags
 	c := &cobra.Command{
 		Use:   "replay [NIC]",
-		Short: "Put a machine's last packets, or a capture, through the present decision",
-		Long: `Put what a machine asked last through the decision that booters make now, with
-the record and the policy of this moment, and show what changed since. With
---pcap the packets of a capture, compared with what was answered there; the exit
-code is 1 when it is cut off or damaged. Nothing is sent, and nothing changes.`,
+		Short: "Re-evaluate past boot requests against the current policy",
+		Long: `Re-evaluate a machine's last boot requests against the current record and policy,
+and show which responses would differ. --pcap uses the requests and responses in a
+capture instead; the exit code is 1 if the capture is truncated or corrupt.
+
+No packets are sent and nothing is changed.`,
 		Example: `  muster boot replay 52:54:00:77:00:01
   muster boot replay --pcap boot.pcap
   muster boot replay --pcap boot.pcap --offline --output json`,
@@ -97,27 +98,27 @@ code is 1 when it is cut off or damaged. Nothing is sent, and nothing changes.`,
 }
 
 func (o *explainFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&o.pcap, "pcap", "", "capture file, pcap or pcapng; - for standard input")
-	c.Flags().BoolVar(&o.offline, "offline", false, "with --pcap: ask no control plane; every machine is unknown")
+	c.Flags().StringVar(&o.pcap, "pcap", "", "pcap or pcapng file, or - for standard input")
+	c.Flags().BoolVar(&o.offline, "offline", false, "with --pcap: do not contact the control plane; treat every machine as unknown")
 }
 
-// args: a card, or a capture.
+// validateArgs requires either a NIC or --pcap.
 func (o *explainFlags) args(c *cobra.Command, args []string) error {
 	switch {
 	case o.pcap != "" && o.follow:
-		return usagef("--follow goes with a card, not with a capture")
+		return usagef("--follow cannot be used with --pcap")
 	case o.offline && o.pcap == "":
-		return usagef("--offline goes with --pcap")
+		return usagef("--offline requires --pcap")
 	case o.pcap != "":
 		return names()(c, args)
 	}
 	if len(args) == 0 {
-		return usagef("%s: missing NIC, or --pcap FILE", c.CommandPath())
+		return usagef("%s: missing NIC or --pcap FILE", c.CommandPath())
 	}
 	return names("NIC")(c, args)
 }
 
-// explainEvery is how often --follow looks.
+// explainInterval is how often --follow polls.
 const explainEvery = 2 * time.Second
 
 // followBoot prints each new exchange, and the verdict whenever it changes.
@@ -126,7 +127,7 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 	for first := true; ; first = false {
 		x, err := f.ExplainBoot(ctx, mac)
 		if ctx.Err() != nil {
-			return nil // interrupted: the end that was asked for
+			return nil // An interrupt is the normal way to stop following.
 		}
 		if err != nil {
 			return err
@@ -171,7 +172,7 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 	}
 }
 
-// replay decides again what booters remember of a card.
+// replayRequests re-evaluates the requests that booters have recorded for a NIC.
 func (a *app) replay(ctx context.Context, card string) ([]explain.Change, error) {
 	f, err := a.fleet(ctx)
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 
 const lineWidth = 78
 
-// wrapped breaks text that begins at column first between words; every line but the first is indented.
+// wrapText wraps text at lineWidth. The first line starts at column first, and later
+// lines are prefixed with indent.
 func wrapped(text string, first int, indent string) string {
 	var b strings.Builder
 	col := first
@@ -54,11 +55,11 @@ func (a *app) drawExplanation(w io.Writer, x api.BootExplanation) {
 	fmt.Fprintf(w, "%s\n\n", wrapped(said(x.Summary), 0, ""))
 	a.longFields(w, a.explainFields(x)...)
 	if len(x.Steps) > 0 {
-		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "What happened"))
+		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "Recent requests"))
 		a.drawSteps(w, x.Steps)
 	}
 	if len(x.Advice) > 0 {
-		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "What you can do"))
+		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "Suggested actions"))
 	}
 	for i, v := range x.Advice {
 		no := fmt.Sprintf("%2d. ", i+1)
@@ -69,20 +70,20 @@ func (a *app) drawExplanation(w io.Writer, x api.BootExplanation) {
 	}
 }
 
-// explainFields are the facts, by name.
+// explainFields returns the name and value pairs of an explanation.
 func (a *app) explainFields(x api.BootExplanation) []string {
 	fs := []string{}
 	add := func(name, value string) { fs = append(fs, name, value) }
 	if x.Since != nil {
 		since := a.ago(x.Since)
 		if x.LastRequest != nil {
-			since += ", last heard " + a.ago(x.LastRequest)
+			since += ", last seen " + a.ago(x.LastRequest)
 		}
 		add("since", since)
 	}
 	if f := x.Firmware; f != nil {
-		add("asks", asks(f))
-		add("says", f.UUID)
+		add("request", asks(f))
+		add("uuid", f.UUID)
 		by := ""
 		if f.Giaddr != "" {
 			by = "relay " + f.Giaddr
@@ -90,20 +91,20 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 		if f.Circuit != "" {
 			by += " circuit " + f.Circuit
 		}
-		add("came by", strings.TrimSpace(by))
+		add("source", strings.TrimSpace(by))
 	}
 	add("record", recordLine(x.Record))
 	add("note", x.Record.Note)
 	if v := x.Now; v != nil {
 		add("decision", explain.InShort(*v))
-		add("by rule", v.Rule)
+		add("rule", v.Rule)
 		add("quirk", v.Quirk)
 		if v.Image != nil {
 			add("image", strings.TrimSpace(v.Image.Name+" "+v.Image.Digest[:min(19, len(v.Image.Digest))]))
 		}
 	}
 	if m := x.Machine; m != nil {
-		line := first(m.Hostname, m.Serial, m.ServerUUID) + ", " + string(m.State) + ", last heard " + a.ago(&m.LastSeen)
+		line := first(m.Hostname, m.Serial, m.ServerUUID) + ", " + string(m.State) + ", last seen " + a.ago(&m.LastSeen)
 		add("machine", line)
 	}
 	for _, b := range x.Booters {
@@ -128,7 +129,7 @@ func asks(f *api.BootFirmware) string {
 
 func recordLine(r api.BootRecord) string {
 	if r.Synthesized {
-		return "none: never reported"
+		return "none: never reported by a booter"
 	}
 	s := string(r.State)
 	if r.Mode == api.RescueMode {
@@ -156,25 +157,25 @@ func (a *app) booterLine(b api.ExplainedBooter) string {
 	case b.Alive:
 		s += "alive (" + a.ago(b.LastSeen) + ")"
 	default:
-		s += "not heard since " + a.ago(b.LastSeen)
+		s += "last seen " + a.ago(b.LastSeen)
 	}
 	if b.Seen {
-		s += ", heard it"
+		s += ", received its requests"
 	} else {
-		s += ", never heard it"
+		s += ", received no request from it"
 	}
 	if b.Behind > 0 {
 		s += fmt.Sprintf(", %s behind", api.Count(b.Behind, "change"))
 	} else {
-		s += ", follows the feed"
+		s += ", up to date"
 	}
 	if !b.Staged {
-		s += ", has not staged its image"
+		s += ", image not staged"
 	}
 	return s
 }
 
-// longFields are fields whose values may take several lines.
+// printWrappedFields is like printFields, but wraps long values.
 func (a *app) longFields(w io.Writer, pairs ...string) {
 	width := 0
 	for i := 0; i < len(pairs); i += 2 {
@@ -190,16 +191,16 @@ func (a *app) longFields(w io.Writer, pairs ...string) {
 	}
 }
 
-// drawSteps prints one line for each exchange, as long as they fit.
+// printBootSteps prints one row per exchange, wrapping long responses.
 func (a *app) drawSteps(w io.Writer, steps []api.ExplainedStep) {
 	rows := make([][]string, len(steps))
 	for i, s := range steps {
 		rows[i] = a.stepCells(s)
 	}
 	var b strings.Builder
-	grid(&b, []string{"AT (UTC)", "BOOTER", "ASKED", "ANSWER"}, rows)
+	grid(&b, []string{"AT (UTC)", "BOOTER", "REQUEST", "RESPONSE"}, rows)
 	lines := strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
-	at := strings.Index(lines[0], "ANSWER")
+	at := strings.Index(lines[0], "RESPONSE")
 	for _, l := range lines {
 		r := []rune(l)
 		if len(r) <= lineWidth || at < 0 || at > len(r) {
@@ -219,7 +220,7 @@ func (a *app) stepCells(s api.ExplainedStep) []string {
 	return []string{s.At.UTC().Format(time.TimeOnly), said(s.Booter), asked, said(stepAnswer(s))}
 }
 
-// stepAnswer is what became of an exchange, in a few words.
+// formatStepResult summarizes the response to an exchange.
 func stepAnswer(s api.ExplainedStep) string {
 	if !s.Serve {
 		return explain.InShort(s.BootVerdict)
@@ -230,11 +231,11 @@ func stepAnswer(s api.ExplainedStep) string {
 	case s.Via == "DHCP":
 		return strings.TrimSuffix(s.Address+", "+map[string]string{"start": "load start.ipxe"}[s.Stage], ", ")
 	case s.Outcome == "":
-		return "under way"
+		return "in progress"
 	case s.Outcome == "done" && s.Size > 0:
 		return fmt.Sprintf("done, %s in %s", size(s.Size), took(s.Millis))
 	case s.Outcome == "cut":
-		return fmt.Sprintf("cut after %s of %s", size(s.Sent), size(s.Size))
+		return fmt.Sprintf("interrupted after %s of %s", size(s.Sent), size(s.Size))
 	}
 	return s.Outcome
 }
@@ -248,7 +249,7 @@ func took(ms int64) string {
 
 func (a *app) drawChanges(w io.Writer, cs []explain.Change) {
 	if len(cs) == 0 {
-		fmt.Fprintln(a.stderr, "there is nothing to decide again: no request is stored")
+		fmt.Fprintln(a.stderr, "nothing to replay: no request is stored")
 		return
 	}
 	mac, changed := "", 0

@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/proto/capture"
 )
 
-// explainWire explains a capture.
+// explainCapture prints an explanation of a packet capture.
 func (a *app) explainWire(ctx context.Context, o explainFlags) error {
 	w, err := a.readWire(ctx, o)
 	if err != nil {
@@ -25,7 +25,7 @@ func (a *app) explainWire(ctx context.Context, o explainFlags) error {
 	return incomplete(w)
 }
 
-// replayWire decides again what a capture shows.
+// replayCapture re-evaluates the requests in a packet capture.
 func (a *app) replayWire(ctx context.Context, o explainFlags) error {
 	w, err := a.readWire(ctx, o)
 	if err != nil {
@@ -38,16 +38,16 @@ func (a *app) replayWire(ctx context.Context, o explainFlags) error {
 	return incomplete(w)
 }
 
-// incomplete is the failure that a capture comes to which could not be read
-// whole, once what could be read is shown.
+// incompleteCaptureError returns an error if the capture could only be read in part.
 func incomplete(w explain.Wire) error {
 	if w.Incomplete == "" {
 		return nil
 	}
-	return fmt.Errorf("the capture is not whole: %s; what is missing may be what matters", w.Incomplete)
+	return fmt.Errorf("the capture is incomplete: %s; the missing part may be relevant", w.Incomplete)
 }
 
-// readWire reads a capture, and decides with what the control plane knows.
+// readCapture reads a capture and evaluates it against the control plane's records and
+// policy.
 func (a *app) readWire(ctx context.Context, o explainFlags) (explain.Wire, error) {
 	var in io.Reader = a.stdin
 	if o.pcap != "-" {
@@ -60,7 +60,7 @@ func (a *app) readWire(ctx context.Context, o explainFlags) (explain.Wire, error
 	}
 	file, err := capture.Read(in)
 	if err != nil {
-		return explain.Wire{}, &hinted{err: err, hint: "write one with tcpdump -w FILE, or save one from Wireshark as pcap or pcapng"}
+		return explain.Wire{}, &hinted{err: err, hint: "create a capture with tcpdump -w FILE, or save one from Wireshark as pcap or pcapng"}
 	}
 	if o.offline {
 		none := explain.Site{Now: a.now(), Policy: api.DefaultBootPolicy(), Servers: answering(file)}
@@ -90,8 +90,8 @@ func (a *app) readWire(ctx context.Context, o explainFlags) (explain.Wire, error
 	return w, err
 }
 
-// answering are the servers of a capture. Without a control plane nobody knows
-// which are ours: each is taken to be, so that what is meant for it is judged.
+// captureServers returns the DHCP servers in a capture. Offline there is no way to tell
+// which are booters, so requests to any of them are evaluated.
 func answering(f capture.File) []netip.Addr {
 	none := explain.ReadWire(f, func(string) explain.Site { return explain.Site{} })
 	var as []netip.Addr
@@ -103,7 +103,7 @@ func answering(f capture.File) []netip.Addr {
 	return as
 }
 
-// known is what the control plane decides with, read once.
+// bootConfig is a snapshot of the control plane data that boot decisions depend on.
 type known struct {
 	a       *app
 	policy  api.BootPolicy
@@ -139,8 +139,8 @@ func (a *app) knownSite(ctx context.Context, f api.Fleet) (*known, error) {
 	return k, nil
 }
 
-// site is what any booter decides with on a record: one that has all that any
-// of them has.
+// siteFor returns the decision inputs for r, as seen by a booter that has every staged
+// image.
 func (k *known) site(r api.BootRecord) explain.Site {
 	s := explain.Site{Now: k.a.now(), Policy: k.policy, Image: func(digest string) *api.Image { return k.images[digest] }}
 	if !r.Synthesized {
@@ -154,7 +154,7 @@ func (k *known) site(r api.BootRecord) explain.Site {
 	return s
 }
 
-// asBooter narrows a site to what one booter has.
+// forBooter restricts s to the address and staged images of one booter.
 func (k *known) asBooter(s explain.Site, name string) explain.Site {
 	for _, b := range k.booters {
 		if b.Booter != name {

@@ -12,7 +12,7 @@ import (
 
 func (a *app) drawWire(w io.Writer, x explain.Wire) {
 	if len(x.Attempts) == 0 {
-		fmt.Fprintf(w, "none of the %s belongs to a network boot: no DHCP, TFTP or HTTP\n", api.Count(x.Frames, "frame"))
+		fmt.Fprintf(w, "no network boot traffic in %s: no DHCP, TFTP or HTTP\n", api.Count(x.Frames, "frame"))
 	}
 	for i, t := range x.Attempts {
 		if i > 0 {
@@ -21,18 +21,18 @@ func (a *app) drawWire(w io.Writer, x explain.Wire) {
 		a.drawAttempt(w, t)
 	}
 	if len(x.Servers) > 0 {
-		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "DHCP servers that answer"))
+		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "DHCP servers"))
 	}
 	for _, s := range x.Servers {
 		kind := "not muster"
 		if s.Muster {
 			kind = "a muster booter"
 		}
-		line := fmt.Sprintf("%s (frames from %s): %s, %s; the last: %s", s.Address, s.MAC, kind, api.Count(s.Answers, "answer"), said(s.Gives))
+		line := fmt.Sprintf("%s (frames from %s): %s, %s; last: %s", s.Address, s.MAC, kind, api.Count(s.Answers, "answer"), said(s.Gives))
 		fmt.Fprintf(w, "  %s\n", wrapped(line, 2, "    "))
 	}
 	if len(x.Faults) > 0 {
-		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "Frames that cannot be read"))
+		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "Unreadable frames"))
 	}
 	for _, l := range x.Faults {
 		fmt.Fprintf(w, "  %s\n", wrapped(fmt.Sprintf("frame %d, %s: %s", l.Frame, l.Via, said(l.Text)), 2, "    "))
@@ -53,7 +53,7 @@ func (a *app) drawAttempt(w io.Writer, t explain.Attempt) {
 	}
 	fmt.Fprintln(w, head)
 	for _, l := range t.Lines {
-		who := "asks"
+		who := "client"
 		if l.Server != "" {
 			who = l.Server
 		}
@@ -85,7 +85,7 @@ func (a *app) drawAttempt(w io.Writer, t explain.Attempt) {
 	}
 }
 
-// admitted leaves out the address, which is made up.
+// describeIfAdmitted describes a hypothetical response, omitting its made-up address.
 func admitted(v api.BootVerdict) string {
 	v.Address = ""
 	if v.Image != nil && v.Image.Name == "any" {

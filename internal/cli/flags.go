@@ -15,13 +15,13 @@ import (
 	"muster.internal/api"
 )
 
-// A number is a flag that takes a whole number within bounds.
+// An intFlag is a flag that takes a bounded integer.
 type number[T int | int64] struct {
 	to       *T
 	min, max T
 }
 
-// numberVar defines a flag whose value is a whole number from min to max.
+// numberVar defines an integer flag that accepts values from min to max.
 func numberVar[T int | int64](f *pflag.FlagSet, to *T, name string, value, min, max T, usage string) {
 	*to = value
 	f.Var(number[T]{to, min, max}, name, usage)
@@ -30,7 +30,7 @@ func numberVar[T int | int64](f *pflag.FlagSet, to *T, name string, value, min, 
 func (n number[T]) Set(s string) error {
 	v, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || v < int64(n.min) || v > int64(n.max) {
-		return fmt.Errorf("%q is not a whole number from %d to %d", s, n.min, n.max)
+		return fmt.Errorf("%q is not an integer from %d to %d", s, n.min, n.max)
 	}
 	*n.to = T(v)
 	return nil
@@ -39,14 +39,14 @@ func (n number[T]) Set(s string) error {
 func (n number[T]) String() string { return fmt.Sprint(*n.to) }
 func (n number[T]) Type() string   { return "int" }
 
-// A choice is a flag that takes one of several words.
+// A choiceFlag is a flag that takes one of a fixed set of values.
 type choice[S ~string] struct {
 	to *S
 	of []S
 }
 
-// choiceVar defines a flag whose value is one of several words, which its usage and
-// its completion name. Without a value, it is not given.
+// choiceVar defines a flag that takes one of a fixed set of values, and adds them to
+// its usage text and completion. An empty value means that the flag is unset.
 func choiceVar[S ~string](c *cobra.Command, to *S, name string, value S, usage string, of ...S) {
 	*to = value
 	c.Flags().Var(choice[S]{to, of}, name, usage+": "+oneOf(of))
@@ -61,17 +61,17 @@ func (o choice[S]) Set(s string) (err error) {
 func (o choice[S]) String() string { return string(*o.to) }
 func (o choice[S]) Type() string   { return "string" }
 
-// chosen is the word that s is, of several.
+// parseChoice returns s if it is one of the allowed values.
 func chosen[S ~string](s string, of []S) (S, error) {
 	if !slices.Contains(of, S(s)) {
-		return "", fmt.Errorf("%.40q is none of %s", s, api.JoinList(of))
+		return "", fmt.Errorf("%.40q is not one of %s", s, api.JoinList(of))
 	}
 	return S(s), nil
 }
 
-// choiceArg is the word that an argument is, of several.
+// choiceArg is parseChoice for a positional argument.
 func choiceArg[S ~string](name, s string, of []S) (S, error) {
-	if strings.TrimSpace(s) == "" { // filled says so
+	if strings.TrimSpace(s) == "" { // validateNonEmpty reports this case.
 		return "", nil
 	}
 	got, err := chosen(s, of)
@@ -81,7 +81,7 @@ func choiceArg[S ~string](name, s string, of []S) (S, error) {
 	return got, nil
 }
 
-// oneOf names several words of which one is chosen.
+// joinOr formats values as "a, b or c".
 func oneOf[S ~string](of []S) string {
 	all := words(of)
 	if n := len(all); n > 1 {
@@ -90,7 +90,7 @@ func oneOf[S ~string](of []S) string {
 	return strings.Join(all, "")
 }
 
-// words spells a list of wire names.
+// toStrings converts a slice of a string type to []string.
 func words[S ~string](of []S) []string {
 	out := make([]string, len(of))
 	for i, s := range of {
@@ -99,11 +99,12 @@ func words[S ~string](of []S) []string {
 	return out
 }
 
-// maxSeq bounds numbers of changes and epochs: JSON holds no larger one.
+// maxSeq is the largest sequence number or epoch: the largest integer that JSON
+// represents exactly.
 const maxSeq = 1<<53 - 1
 
-// A lifetime is a flag that takes a length of time; it holds whole seconds, as
-// the API counts.
+// A durationFlag is a flag that takes a duration and stores whole seconds, as the API
+// does.
 type lifetime int
 
 func (l *lifetime) Set(s string) error {
@@ -114,20 +115,20 @@ func (l *lifetime) Set(s string) error {
 
 func (l *lifetime) String() string {
 	if *l == 0 {
-		return "" // not given
+		return "" // unset
 	}
 	return (time.Duration(*l) * time.Second).String()
 }
 
 func (l *lifetime) Type() string { return "duration" }
 
-// A lease is a lifetime within bounds.
+// A boundedDuration is a durationFlag with limits.
 type lease struct {
 	*lifetime
 	min, max time.Duration
 }
 
-// lifetimeVar defines a flag whose value is a length of time from min to max.
+// durationVar defines a duration flag that accepts values from min to max.
 func lifetimeVar(f *pflag.FlagSet, to *lifetime, name string, min, max time.Duration, usage string) {
 	f.Var(lease{to, min, max}, name, usage)
 }
@@ -138,15 +139,14 @@ func (l lease) Set(s string) error {
 		return err
 	}
 	if d := time.Duration(got) * time.Second; d < l.min || d > l.max {
-		return fmt.Errorf("%q is not from %s to %s", s, span(l.min), span(l.max))
+		return fmt.Errorf("%q is not between %s and %s", s, span(l.min), span(l.max))
 	}
 	*l.lifetime = got
 	return nil
 }
 
-// parseDays is time.ParseDuration with days. It refuses what the API, which
-// counts whole seconds, would take for another lifetime: a fraction of a second
-// would become 0, and that means for ever.
+// parseDays is time.ParseDuration with support for days, such as "90d". It rejects
+// durations under a second, which the API would truncate to 0, meaning no expiry.
 func parseDays(s string) (time.Duration, error) {
 	const day = 24 * time.Hour
 	d, err := time.ParseDuration(s)
@@ -154,23 +154,23 @@ func parseDays(s string) (time.Duration, error) {
 		var n int64
 		n, err = strconv.ParseInt(days, 10, 64)
 		if err == nil && n > int64(math.MaxInt64/day) {
-			return 0, fmt.Errorf("%q is longer than the %dd that can be counted", s, int64(math.MaxInt64/day))
+			return 0, fmt.Errorf("%q exceeds the maximum of %dd", s, int64(math.MaxInt64/day))
 		}
 		d = time.Duration(n) * day
 	}
 	switch {
 	case err != nil || d <= 0:
-		return 0, fmt.Errorf("%q is not a length of time like 30m, 12h or 90d", s)
+		return 0, fmt.Errorf("%q is not a duration such as 30m, 12h or 90d", s)
 	case d < time.Second:
 		return 0, fmt.Errorf("%q is shorter than a second", s)
 	}
 	return d, nil
 }
 
-// wrongFlag says which flag is wrong and what it takes, in place of what the
-// parser of its value says.
+// flagError rewrites a flag parsing error so that it names the flag and the expected
+// value.
 func wrongFlag(c *cobra.Command, err error) error {
-	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 { // the flag may well be that of the command which was meant
+	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 { // Report the unknown subcommand: the flag may be valid for the intended one.
 		return c.Args(c, args)
 	}
 	var e *pflag.InvalidValueError
@@ -180,14 +180,14 @@ func wrongFlag(c *cobra.Command, err error) error {
 	why := e.Unwrap()
 	switch e.GetFlag().Value.Type() {
 	case "bool":
-		why = fmt.Errorf("%q is neither true nor false", e.GetValue())
+		why = fmt.Errorf("%q is not true or false", e.GetValue())
 	case "float64":
 		why = fmt.Errorf("%q is not a number", e.GetValue())
 	}
 	return usagef("--%s: %v", e.GetFlag().Name, why)
 }
 
-// clears marks flags to which nothing is a value: it takes away what is set.
+// allowEmpty marks flags that accept an empty value, which clears the setting.
 func clears(c *cobra.Command, flags ...string) {
 	for _, name := range flags {
 		must(c.Flags().SetAnnotation(name, emptyClears, nil))
@@ -196,15 +196,15 @@ func clears(c *cobra.Command, flags ...string) {
 
 const emptyClears = "empty_clears"
 
-// longest is the length of an argument or a flag that nothing needs more of: a
-// path has no more bytes, and a name that long would not pass as part of a URL.
+// maxArgLen is the maximum length of an argument or flag value. No path is longer, and
+// a longer name would not fit in a URL.
 const longest = 4096
 
-// filled refuses an argument or a flag that is given and empty: a script whose
-// variable is not set must not be given the default instead. What is far too
-// long (a file in place of its name) is refused too, without repeating it.
+// validateNonEmpty rejects empty arguments and flag values, so that an unset variable
+// in a script does not silently select the default. It also rejects overlong values,
+// such as a file's content in place of its name, without echoing them.
 func filled(c *cobra.Command, args []string) error {
-	if c.DisableFlagParsing { // completion: what it gets is another command's
+	if c.DisableFlagParsing { // The completion command receives another command's arguments.
 		return nil
 	}
 	blank := func(s string) bool { return strings.TrimSpace(s) == "" }
@@ -222,7 +222,7 @@ func filled(c *cobra.Command, args []string) error {
 			values = list.GetSlice()
 		}
 		if _, may := f.Annotations[emptyClears]; !may && (len(values) == 0 || slices.ContainsFunc(values, blank)) {
-			err = usagef("--%s is empty: give it a value, or leave it out", f.Name)
+			err = usagef("--%s is empty: provide a value or omit the flag", f.Name)
 		}
 		if slices.ContainsFunc(values, long) {
 			err = usagef("--%s is longer than %d bytes", f.Name, longest)

@@ -14,26 +14,25 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// An assumption is a change that a dry plan can assume: what it is about, and
-// how it is found.
+// A whatIfOption is a hypothetical change that "muster plan --what-if" can preview.
 type assumption struct {
 	verb, about, what string
 	find              func(a *app, ctx context.Context, f fleet, ref string) (api.WhatIf, error)
 }
 
 var assumptions = []assumption{
-	{"expunge", "NODE", "it is cut off for good, and what is there is lost", ofNode(lifecycle.Expunge)},
-	{"remove", "NODE", "it is removed gracefully", ofNode(lifecycle.GracefulRemove)},
-	{"quiesce", "NODE", "it is to be quiet for a while", ofNode(lifecycle.Quiesce)},
-	{"no-provision", "NODE", "it gets nothing new", ofNode(lifecycle.NoProvision)},
-	{"resume", "NODE", "it is to serve again", ofNode(lifecycle.Resume)},
-	{"expunge-disk", "DISK", "it is gone, and what is on it is lost", ofDisk(lifecycle.Expunge)},
-	{"remove-disk", "DISK", "it is removed gracefully", ofDisk(lifecycle.GracefulRemove)},
-	{"add-module", "FILE", "this version of a module is wanted", func(a *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
+	{"expunge", "NODE", "expunge a node and lose its placements", ofNode(lifecycle.Expunge)},
+	{"remove", "NODE", "drain and remove a node", ofNode(lifecycle.GracefulRemove)},
+	{"quiesce", "NODE", "drain a node for maintenance", ofNode(lifecycle.Quiesce)},
+	{"no-provision", "NODE", "stop placing new work on a node", ofNode(lifecycle.NoProvision)},
+	{"resume", "NODE", "return a node to service", ofNode(lifecycle.Resume)},
+	{"expunge-disk", "DISK", "expunge a disk and lose its data", ofDisk(lifecycle.Expunge)},
+	{"remove-disk", "DISK", "drain and remove a disk", ofDisk(lifecycle.GracefulRemove)},
+	{"add-module", "FILE", "add a module version", func(a *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
 		m, err := a.readModule(ref)
 		return api.WhatIf{AddModule: &m}, err
 	}},
-	{"remove-module", "NAME", "a module is wanted no more", func(_ *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
+	{"remove-module", "NAME", "remove a module", func(_ *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
 		return api.WhatIf{RemoveModule: ref}, nil
 	}},
 }
@@ -62,15 +61,16 @@ func (a *app) planCmd() *cobra.Command {
 	}
 	c := &cobra.Command{
 		Use:   "plan [NODE | DISK | FILE | NAME]",
-		Short: "Show what the planner would do next, and what it waits for; nothing is changed",
-		Long: `Show what the planner would do next, and what it waits for; nothing is changed. The
-lines say what is refused until somebody acts, what waits and for what, and what is
-planned; below them is what the next blueprint would differ by.
+		Short: "Preview the planner's next changes",
+		Long: `Preview the planner's next changes without applying them. The output lists changes
+that are refused until an operator acts, changes that are waiting, and planned
+changes, followed by a diff of the next blueprint.
 
-Plans go in steps: a replica leaves only once another is up. The first is shown,
-and below it those that would come once hosts have done as they are told, if
-nothing else happens, until nothing changes any more. With --what-if a change is
-assumed that nobody has made:
+Plans proceed in steps; for example, a replica is removed only after its replacement
+is healthy. Later steps are shown too, assuming that the agents apply each one and
+nothing else changes.
+
+Use --what-if to preview a hypothetical change:
 
 ` + strings.TrimSuffix(could.String(), "\n"),
 		Example: `  muster plan
@@ -101,48 +101,48 @@ assumed that nobody has made:
 			})
 		}),
 	}
-	choiceVar(c, &verb, "what-if", "", "assume a change", verbs...)
+	choiceVar(c, &verb, "what-if", "", "preview a hypothetical change", verbs...)
 	return c
 }
 
 func (a *app) drawDryPlan(w io.Writer, d api.PlanPreview, assumed string, title func(string) string) {
 	if d.Stopped != "" {
-		a.warn(w, "planning was stopped by %s; this is what it would do", said(d.Stopped))
+		a.warn(w, "planning was paused by %s; this is what the planner would do", said(d.Stopped))
 	}
 	if assumed == "" {
 		a.drawLastPlan(w, d, title)
 	} else {
-		defer func() { // what was is not what would be
+		defer func() { // Keep the last real plan apart from the hypothetical one.
 			fmt.Fprintln(w)
 			a.drawLastPlan(w, d, title)
 		}()
-		fmt.Fprintf(w, "what would come of %s:\n", said(assumed))
+		fmt.Fprintf(w, "Plan for %s:\n", said(assumed))
 	}
 	a.drawPlanReport(w, d.Report)
 	a.drawBlueprintDiff(w, d.Diff)
 	for i, step := range d.LaterSteps {
-		fmt.Fprintf(w, "\nstep %d, once hosts have done that\n", i+2)
+		fmt.Fprintf(w, "\nStep %d, after the previous step is applied:\n", i+2)
 		a.drawPlanReport(w, api.PlanReport{Done: step.Report.Done, Refused: step.Report.Refused})
 		a.drawBlueprintDiff(w, step.Diff)
 	}
 	switch {
 	case d.Final == nil:
-		fmt.Fprintln(w, "\nand more steps after those")
+		fmt.Fprintln(w, "\nMore steps follow.")
 	case len(d.LaterSteps) > 0:
-		fmt.Fprintln(w, "\nthen nothing changes any more")
+		fmt.Fprintln(w, "\nNo further changes.")
 		a.drawPlanReport(w, api.PlanReport{Refused: d.Final.Refused, Waits: d.Final.Waits, Notes: d.Final.Notes})
 	}
 }
 
-// drawLastPlan says what the planner did last, and what it said that a plan made now
-// does not; below it, whom it could not tell.
+// printLastPlan prints the result of the last planning run, the blockers that it
+// reported and the preview does not, and any delivery failures.
 func (a *app) drawLastPlan(w io.Writer, d api.PlanPreview, title func(string) string) {
 	if l := d.Last; l != nil {
-		result := "nothing was to be changed"
+		result := "no changes"
 		if l.Report.Blueprint != "" {
-			result = fmt.Sprintf("blueprint %s was made, with %s", api.ShortID(l.Report.Blueprint), api.Count(len(l.Report.Done), "change"))
+			result = fmt.Sprintf("created blueprint %s with %s", api.ShortID(l.Report.Blueprint), api.Count(len(l.Report.Done), "change"))
 		}
-		fmt.Fprintf(w, "planned last %s, with seed %s: %s\n", a.ago(&l.At), said(l.Seed), result)
+		fmt.Fprintf(w, "Last plan %s (seed %s): %s\n", a.ago(&l.At), said(l.Seed), result)
 		a.drawPlanReport(w, api.PlanReport{Waits: explain.Unsaid(l.Report.Waits, d.Report.Waits), Refused: explain.Unsaid(l.Report.Refused, d.Report.Refused)})
 	}
 	for _, u := range d.DeliveryFailures {
@@ -151,20 +151,21 @@ func (a *app) drawLastPlan(w io.Writer, d api.PlanPreview, title func(string) st
 }
 
 func (a *app) explainCmd() *cobra.Command {
-	return group("explain", "Why a machine, a node, a disk or a placement is as it is, and what comes next",
-		`Say why a node, a disk or a placement is as it is: what is true of it, what was
-done about it last and why, what a plan made now would do, and what that waits for.
-Of a machine, also one that is expected, in conflict or forgotten: what led to its
-state, what happens if nobody acts and when, and the commands that lead out of it.
-Why a machine boots, or does not, is said by "muster boot explain".`,
+	return group("explain", "Explain the state of a machine, node, disk or placement",
+		`Explain the state of a node, disk or placement: its current status, the last change
+and its reason, the planner's next steps, and what they are waiting for.
+
+For a machine, including one that is expected, in conflict or deleted, shows how it
+reached its state, what will happen without intervention and when, and the commands
+you can run. To debug network boot, use "muster boot explain".`,
 		explaining(a, api.SubjectMachine, "MACHINE", "8CX2P53", anyMachine, func(id string) string { return id }),
 		explaining(a, api.SubjectNode, "NODE", "8CX2P53", node, func(n api.Node) string { return n.ID }),
 		explaining(a, api.SubjectDisk, "DISK", "S4EVNX0R", disk, func(d api.NodeDisk) string { return d.ID }),
 		explaining(a, api.SubjectPlacement, "PLACEMENT", "db-2", placement, func(p api.PlacementDetail) string { return p.ID }))
 }
 
-// anyMachine finds an id of a machine, however far it has come. One that is
-// registered wins: its explanation names those that wait because of it.
+// findAnyMachine resolves ref to the ID of a machine in any state. A registered machine
+// takes precedence, because its explanation lists the machines that conflict with it.
 func anyMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if r, err := machine(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return r.ServerUUID, err
@@ -178,14 +179,14 @@ func anyMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if uuid, err := pastUUID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return uuid, err
 	}
-	return "", &hinted{api.Problemf(api.CodeNotFound, "%q names no machine that is registered, in conflict or expected", ref), "muster machine ls; " + forgottenHint}
+	return "", &hinted{api.Problemf(api.CodeNotFound, "no registered, conflicting or expected machine matches %q", ref), "muster machine ls; " + forgottenHint}
 }
 
 func explaining[T any](a *app, kind api.Subject, arg, example string,
 	find func(context.Context, api.Fleet, string) (T, error), id func(T) string) *cobra.Command {
 	return &cobra.Command{
 		Use:     string(kind) + " " + arg,
-		Short:   "Say why a " + string(kind) + " is as it is, what comes next, and what it waits for",
+		Short:   "Explain a " + string(kind) + "'s state and next steps",
 		Example: "  muster explain " + string(kind) + " " + example,
 		Args:    names(arg),
 		RunE: on(a, find, func(c *cobra.Command, f fleet, found T) error {
@@ -207,20 +208,20 @@ func (a *app) drawExplained(w io.Writer, x api.Explanation) {
 		if x.LastChange.Reason != "" {
 			why = ": " + said(x.LastChange.Reason)
 		}
-		fmt.Fprintf(w, "\nlast, %s, in blueprint %d by %s%s\n", a.ago(&x.LastChange.At), x.LastChange.Number, said(x.LastChange.By), why)
+		fmt.Fprintf(w, "\nLast change %s (blueprint %d, by %s)%s\n", a.ago(&x.LastChange.At), x.LastChange.Number, said(x.LastChange.By), why)
 		for _, l := range x.LastChange.Lines {
 			fmt.Fprintf(w, "  %s\n", said(l.Text))
 		}
 	}
 	fmt.Fprintln(w)
 	if len(x.Next)+len(x.Waits)+len(x.Refused)+len(x.Notes) == 0 {
-		fmt.Fprintln(w, "nothing comes next, and it waits for nothing")
+		fmt.Fprintln(w, "No pending changes.")
 	} else {
-		fmt.Fprintln(w, "next")
+		fmt.Fprintln(w, "Next:")
 	}
 	a.drawPlanReport(w, api.PlanReport{Done: x.Next, Waits: x.Waits, Refused: x.Refused, Notes: x.Notes})
 	if len(x.SuggestedActions) > 0 {
-		fmt.Fprintln(w, "\nwhat you can do")
+		fmt.Fprintln(w, "\nSuggested actions:")
 	}
 	for _, way := range x.SuggestedActions {
 		fmt.Fprintf(w, "  %s\n      %s\n", said(way.Command), said(way.Effect))

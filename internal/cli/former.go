@@ -7,10 +7,11 @@ import (
 	"muster.internal/api"
 )
 
-const forgottenHint = "a machine that was forgotten is named by its whole UUID: muster audit ls --after 0 -o json has that beside its serial number"
+const forgottenHint = "for a deleted machine, use its full UUID, which you can look up by serial number in muster audit ls --after 0 -o json"
 
-// formerNode finds the newest decommissioned node by its host name or its machine's
-// UUID, which outlive the registration. What names two machines names none.
+// findDecommissionedNode returns the newest decommissioned node with the given hostname
+// or machine UUID, both of which outlive the registration. It is an error if ref
+// matches several machines.
 func formerNode(ns []api.Node, ref string) (api.Node, error) {
 	var rs []api.Registration
 	for _, n := range slices.Backward(ns) {
@@ -23,16 +24,17 @@ func formerNode(ns []api.Node, ref string) (api.Node, error) {
 		found = exact
 	}
 	if len(found) == 0 {
-		return api.Node{}, &hinted{api.Problemf(api.CodeNotFound, "%q is no node, and names no machine", ref), "muster node ls --all"}
+		return api.Node{}, &hinted{api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster node ls --all"}
 	}
 	if slices.ContainsFunc(found, func(r api.Registration) bool { return r.ServerUUID != found[0].ServerUUID }) {
-		return api.Node{}, &hinted{usagef("%q names former nodes of several machines: %s", ref, describeAll(found)), "muster node ls --all"}
+		return api.Node{}, &hinted{usagef("%q matches decommissioned nodes of several machines: %s", ref, describeAll(found)), "muster node ls --all"}
 	}
 	return ns[slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == found[0].NodeID })], nil
 }
 
-// pastUUID is uuidOf for commands that only read: an old name must not lead a change
-// to a machine that is called otherwise by now.
+// findHistoricalUUID is like findUUID, but also searches decommissioned nodes. Use it
+// only in read-only commands: an old name must not direct a change to a machine that
+// has since been renamed.
 func pastUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	uuid, unknown := uuidOf(ctx, f, ref)
 	if !api.IsCode(unknown, api.CodeNotFound) {
@@ -49,13 +51,14 @@ func pastUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return n.ServerUUID, err
 }
 
-// endedAsExpunged tells whether a node's policy may mislead: a deletion or a factory
-// reset sets it, too, and keeps nothing out.
+// endedAsExpunged reports whether a decommissioned node has the policy "expunged".
+// Deletion and factory reset set that policy too, without creating a tombstone.
 func endedAsExpunged(n api.Node) bool {
 	return n.State == api.NodeDecommissioned && n.Policy == api.PolicyExpunged
 }
 
-// nodePolicy is a node's policy for people.
+// formatNodePolicy returns a node's policy for display. It hides "expunged" if there is
+// no tombstone.
 func nodePolicy(n api.Node, tombstone *api.Expunged) string {
 	if endedAsExpunged(n) && tombstone == nil {
 		return "-"
@@ -63,7 +66,7 @@ func nodePolicy(n api.Node, tombstone *api.Expunged) string {
 	return said(string(n.Policy))
 }
 
-// tombstonesOf are those that nodePolicy needs, by node.
+// loadTombstones returns the tombstones that formatNodePolicy needs, keyed by node ID.
 func tombstonesOf(ctx context.Context, f api.Fleet, ns []api.Node) (map[string]*api.Expunged, error) {
 	all := map[string]*api.Expunged{}
 	for _, n := range ns {
@@ -78,8 +81,8 @@ func tombstonesOf(ctx context.Context, f api.Fleet, ns []api.Node) (map[string]*
 	return all, nil
 }
 
-// diskPolicy is a disk's policy for people. One that ended with its node has the
-// policy expunged, however the node left.
+// formatDiskPolicy returns a disk's policy for display. It hides the policy of a
+// decommissioned disk, which is "expunged" however its node was removed.
 func diskPolicy(d api.NodeDisk) string {
 	if d.State == api.DiskDecommissioned {
 		return "-"
@@ -87,7 +90,8 @@ func diskPolicy(d api.NodeDisk) string {
 	return said(string(d.Policy))
 }
 
-// liveNodeOf is the node that would end with a machine's registration; nil: none.
+// findLiveNode returns the node that would be decommissioned with a machine's
+// registration, or nil.
 func liveNodeOf(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
 	ns, err := f.Nodes(ctx)
 	for _, n := range ns {

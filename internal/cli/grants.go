@@ -10,39 +10,40 @@ import (
 )
 
 func (a *app) providerCmd() *cobra.Command {
-	return group("provider", "Databases in which nodes get roles of their own",
-		`A provider is a service in which each node gets a credential of its own, so that a
-node that is gone can be cut off there, too, though nobody can reach it. The
-first kind is PostgreSQL: a node's grant is a login role, a member of a role that
-you have made. "muster node grant" makes one.`,
+	return group("provider", "Manage databases that issue per-node credentials",
+		`A provider is a service that issues a separate credential to each node, so that a
+lost node's access can be revoked even if the node is unreachable. Only PostgreSQL is
+supported: each node gets a login role that is a member of a role you have created.
+Use "muster node grant" to create one.`,
 		a.providerAdd(), a.providerLs(), a.providerRm())
 }
 
 func (a *app) providerAdd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "add NAME",
-		Short: "Add a PostgreSQL database; its URL is asked for",
-		Long: `Add a PostgreSQL database; its URL is asked for, since it holds a password:
+		Short: "Add a PostgreSQL provider",
+		Long: `Add a PostgreSQL provider. The command prompts for the URL, because it contains a
+password:
 
   postgres://USER:PASSWORD@HOST:PORT/DATABASE
 
-USER needs CREATEROLE, pg_signal_backend, and WITH ADMIN OPTION the roles whose
-rights nodes are to get. NAME is what templates call it: small letters, digits and
-underlines.`,
+USER needs CREATEROLE, pg_signal_backend, and membership WITH ADMIN OPTION in the
+roles that nodes will be granted. NAME is used in templates and may contain lowercase
+letters, digits and underscores.`,
 		Example: `  muster provider add app
   muster provider add app < url-file`,
 		Args: names("NAME"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			u, err := a.secret(c.Context(), "URL of "+args[0]+" (not shown): ")
+			u, err := a.secret(c.Context(), "URL for "+args[0]+" (hidden): ")
 			if err != nil {
-				return fmt.Errorf("no URL: %w", err)
+				return fmt.Errorf("cannot read URL: %w", err)
 			}
 			p, err := f.AddProvider(c.Context(), api.AddProviderRequest{Name: args[0], Kind: api.ProviderPostgreSQL, URL: u})
 			if err != nil {
 				return err
 			}
 			return a.show(p, func(w io.Writer) {
-				fmt.Fprintf(w, "nodes can be granted roles at %s (%s)\n", said(p.Name), said(p.Address))
+				fmt.Fprintf(w, "provider %s (%s) added\n", said(p.Name), said(p.Address))
 			})
 		}),
 	}
@@ -73,14 +74,14 @@ func (a *app) providerLs() *cobra.Command {
 func (a *app) providerRm() *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm NAME",
-		Short:   "Forget a provider at which no grant stands",
+		Short:   "Remove a provider that has no active grants",
 		Example: `  muster provider rm app`,
 		Args:    names("NAME"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveProvider(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "provider %s is forgotten\n", args[0]) })
+			return a.show(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "provider %s removed\n", args[0]) })
 		}),
 	}
 }
@@ -88,15 +89,15 @@ func (a *app) providerRm() *cobra.Command {
 func (a *app) nodeGrant() *cobra.Command {
 	return &cobra.Command{
 		Use:   "grant NODE PROVIDER ROLE",
-		Short: "Make a node a login role of its own at a provider",
-		Long: `Make a node a login role of its own at a provider, as a member of ROLE. Files of
-its declaration that are "secret" can have it in their template:
+		Short: "Create a login role for a node at a provider",
+		Long: `Create a login role for a node at a provider, as a member of ROLE. Files marked
+"secret" in the node's declaration can use the credentials in their templates:
 
   postgres://{{ grant_app_user }}:{{ grant_app_password }}@{{ grant_app_host }}:{{ grant_app_port }}/{{ grant_app_database }}
 
-It ends by itself when the node is disabled, retired, removed or expunged: the
-role can log in no more, its connections are cut, and it is dropped. Until the
-provider has done so, it is tried again, and "muster node grants" says why.`,
+The grant is revoked automatically when the node is disabled, retired, removed or
+expunged: the role's logins are disabled, its connections are closed and it is
+dropped. Revocation is retried until it succeeds; "muster node grants" shows errors.`,
 		Example: `  muster node grant 8CX2P53 app app_readwrite`,
 		Args:    names("NODE", "PROVIDER", "ROLE"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -109,8 +110,8 @@ provider has done so, it is tried again, and "muster node grants" says why.`,
 				return err
 			}
 			return a.show(g, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) gets the role %s at %s\n", n.ID, called(n), said(g.Name), said(g.Provider))
-				fmt.Fprintf(a.stderr, "whether it is there: muster node grants %s\n", n.ID)
+				fmt.Fprintf(w, "%s (%s) granted role %s at %s\n", n.ID, called(n), said(g.Name), said(g.Provider))
+				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})
 		}),
 	}
@@ -119,7 +120,7 @@ provider has done so, it is tried again, and "muster node grants" says why.`,
 func (a *app) nodeRevoke() *cobra.Command {
 	return &cobra.Command{
 		Use:     "revoke NODE PROVIDER",
-		Short:   "End what a node may use at a provider",
+		Short:   "Revoke a node's grant at a provider",
 		Example: `  muster node revoke 8CX2P53 app`,
 		Args:    names("NODE", "PROVIDER"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -132,8 +133,8 @@ func (a *app) nodeRevoke() *cobra.Command {
 				return err
 			}
 			return a.show(g, func(w io.Writer) {
-				fmt.Fprintf(w, "the role %s of %s at %s is being ended\n", said(g.Name), n.ID, said(g.Provider))
-				fmt.Fprintf(a.stderr, "whether it is over: muster node grants %s\n", n.ID)
+				fmt.Fprintf(w, "revoking role %s of %s at %s\n", said(g.Name), n.ID, said(g.Provider))
+				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})
 		}),
 	}
@@ -142,10 +143,10 @@ func (a *app) nodeRevoke() *cobra.Command {
 func (a *app) nodeGrants() *cobra.Command {
 	return &cobra.Command{
 		Use:   "grants NODE",
-		Short: "List what a node may use, and what it might",
-		Long: `List what a node may use, and what it might: its agent key and its link, which
-end at once with its registration, and what it was granted at providers. What is
-"revoking" is not over yet: the provider did not answer so far.`,
+		Short: "List a node's current and past credentials",
+		Long: `List a node's current and past credentials: its agent key and link, which are
+revoked together with its registration, and its grants at providers. A grant that is
+"revoking" may still work, because the provider has not responded yet.`,
 		Example: `  muster node grants 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -162,7 +163,7 @@ end at once with its registration, and what it was granted at providers. What is
 					}
 					rows[i] = []string{said(g.Provider), dash(said(g.Name)), dash(said(g.MemberOf)), string(g.State), a.ago(&g.ChangedAt), why}
 				}
-				grid(w, []string{"PROVIDER", "NAME", "MEMBER OF", "STATE", "SINCE", "WHY"}, rows)
+				grid(w, []string{"PROVIDER", "NAME", "MEMBER OF", "STATE", "SINCE", "ERROR"}, rows)
 			})
 		}),
 	}

@@ -15,11 +15,12 @@ func (a *app) placementMoves() *cobra.Command {
 	var q api.MoveFilter
 	c := &cobra.Command{
 		Use:   "moves",
-		Short: "List moves from one node to another, and how they ended",
-		Long: `List moves of placements from one node to another, the oldest first: under way, done,
-failed (what was to come was lost) or cancelled. They outlive their nodes; a machine
-that was forgotten is named by its whole UUID or, if it was a node, by the host name
-or the beginning of the UUID that "muster node ls --all" shows.`,
+		Short: "List placement moves between nodes",
+		Long: `List placement moves between nodes, oldest first. A move is in progress, done,
+failed (the replacement was lost) or canceled.
+
+Moves are kept after their nodes are removed. Identify a deleted machine by its full
+UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --all".`,
 		Example: `  muster placement moves --node 8CX2P53
   muster placement moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Args: names(),
@@ -48,24 +49,24 @@ or the beginning of the UUID that "muster node ls --all" shows.`,
 			return a.show(list(vs), func(w io.Writer) { a.drawMoves(w, vs, a.titler(ctx, f)) })
 		}),
 	}
-	c.Flags().StringVar(&q.Node, "node", "", "only from or to this node")
-	c.Flags().StringVar(&q.ServerUUID, "machine", "", "only from or to this machine, whichever node it was")
+	c.Flags().StringVar(&q.Node, "node", "", "list only moves from or to this node")
+	c.Flags().StringVar(&q.ServerUUID, "machine", "", "list only moves from or to this machine, including its former nodes")
 	return c
 }
 
 func (a *app) drawMoves(w io.Writer, vs []api.MoveRecord, title func(string) string) {
 	if len(vs) == 0 {
-		fmt.Fprintln(a.stderr, "there is none")
+		fmt.Fprintln(a.stderr, "no moves found")
 		return
 	}
 	rows := make([][]string, len(vs))
 	for i, v := range vs {
-		rows[i] = []string{v.ID, said(first(v.Name, v.Placement)), title(v.From), title(v.To), a.ago(&v.StartedAt), a.lasted(v.StartedAt, v.EndedAt), said(first(string(v.Outcome), "under way"))}
+		rows[i] = []string{v.ID, said(first(v.Name, v.Placement)), title(v.From), title(v.To), a.ago(&v.StartedAt), a.lasted(v.StartedAt, v.EndedAt), said(first(string(v.Outcome), "in progress"))}
 	}
-	grid(w, []string{"MOVE", "PLACEMENT", "FROM", "TO", "BEGAN", "TOOK", "OUTCOME"}, rows)
+	grid(w, []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}, rows)
 }
 
-// lasted is how long something took, or has taken until now.
+// formatElapsed returns the time from since to until, or to now if until is nil.
 func (a *app) lasted(since time.Time, until *time.Time) string {
 	if until == nil {
 		return span(max(0, a.now().Sub(since))) + " so far"
@@ -76,11 +77,11 @@ func (a *app) lasted(since time.Time, until *time.Time) string {
 func (a *app) registrationHistory() *cobra.Command {
 	return &cobra.Command{
 		Use:   "history MACHINE",
-		Short: "List the states that a machine was in, and for how long",
-		Long: `List the states that a machine was in, for how long, and who or what brought it
-there. It is read from the audit, and so outlives the registration: a machine that
-was forgotten is named by its whole UUID or, if it was a node, by the host name
-or the beginning of the UUID that "muster node ls --all" shows.`,
+		Short: "Show a machine's state history",
+		Long: `Show the states that a machine has been in, how long each lasted, and who or what
+caused it. The history comes from the audit log, so it outlives the registration.
+Identify a deleted machine by its full UUID or, if it was a node, by the hostname or
+UUID prefix in "muster node ls --all".`,
 		Example: `  muster registration history 8CX2P53
   muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
 		Args: names("MACHINE"),
@@ -92,9 +93,9 @@ or the beginning of the UUID that "muster node ls --all" shows.`,
 			return a.show(list(ps), func(w io.Writer) {
 				rows := make([][]string, len(ps))
 				for i, p := range ps {
-					rows[i] = []string{said(first(string(p.State), "forgotten")), p.Since.UTC().Format(time.DateTime), a.lasted(p.Since, p.Until), said(string(p.Event)), a.actor(c.Context(), f, p.By), dash(p.Reason)}
+					rows[i] = []string{said(first(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.lasted(p.Since, p.Until), said(string(p.Event)), a.actor(c.Context(), f, p.By), dash(p.Reason)}
 				}
-				grid(w, []string{"STATE", "SINCE (UTC)", "FOR", "EVENT", "BY", "REASON"}, rows)
+				grid(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
 			})
 		}),
 	}

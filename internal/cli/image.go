@@ -13,10 +13,10 @@ import (
 )
 
 func (a *app) imageCmd() *cobra.Command {
-	return group("image", "Platform images: what machines boot",
-		`A platform image is a manifest and its files, all known by digest. It is built
-into a directory, added to the control plane, and pulled by booters as policy
-and records name it.`,
+	return group("image", "Manage boot images",
+		`An image is a manifest and a set of files, all addressed by digest. Build one into a
+directory, then add it to the control plane. Booters download the images that the boot
+policy and boot records refer to.`,
 		a.imageBuild(), a.imageImport(), a.imageAdd(), a.imageLs(), a.imageShow(), a.imageRm())
 }
 
@@ -24,7 +24,7 @@ func (a *app) imageBuild() *cobra.Command {
 	var o image.Options
 	c := &cobra.Command{
 		Use:   "build [DIR]",
-		Short: "Build a Linux platform image out of Debian's packages",
+		Short: "Build a Linux image from Debian packages",
 		Long: `Build a Linux image from Debian's packages. It has three parts: the kernel, an
 initrd with muster-host and the disk tools, and a root file system with systemd.
 The build needs apt, a network (or the cache of an earlier build) and mmdebstrap,
@@ -67,23 +67,23 @@ architecture requires the package qemu-user-static.`,
 				return err
 			}
 			return a.show(map[string]any{"directory": dir, "image": i}, func(w io.Writer) {
-				fmt.Fprintf(w, "image %s, %s, is in %s: muster image add %s\n", i.Name, size(imageSize(i)), dir, dir)
+				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, size(imageSize(i)), dir, dir)
 			})
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.Name, "name", "", "name of the image (default linux-FLAVOUR-KERNELVERSION)")
-	f.StringSliceVar(&o.Arches, "arch", []string{"amd64"}, "architectures, each a variant of the one image: amd64, arm64")
-	choiceVar(c, &o.Kernel, "kernel", "cloud", "cloud is for virtual machines, generic also for real hardware", "cloud", "generic")
-	choiceVar(c, &o.ZFS, "zfs", "", "whose ZFS (default: fuse; none for arm64, where pools are btrfs)", "fuse", "openzfs", "none")
-	f.StringVar(&o.ZFSModules, "zfs-modules", "", "directory with OpenZFS's modules for that kernel, with --zfs openzfs")
-	f.StringVar(&o.Host, "host", "", "the static muster-host to boot (default: beside this program)")
+	f.StringVar(&o.Name, "name", "", "image name (default linux-FLAVOR-KERNELVERSION)")
+	f.StringSliceVar(&o.Arches, "arch", []string{"amd64"}, "architectures to include in the image: amd64, arm64")
+	choiceVar(c, &o.Kernel, "kernel", "cloud", "kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
+	choiceVar(c, &o.ZFS, "zfs", "", "ZFS implementation (default: fuse; none for arm64, where pools are btrfs)", "fuse", "openzfs", "none")
+	f.StringVar(&o.ZFSModules, "zfs-modules", "", "with --zfs openzfs: directory of OpenZFS modules built for the image's kernel")
+	f.StringVar(&o.Host, "host", "", "static muster-host binary to include (default: the one next to this program)")
 	f.BoolVar(&o.InitrdOnly, "initrd-only", false, "leave out the root file system; nodes of such an image cannot apply declarations")
 	f.StringSliceVar(&o.RootPackages, "root-package", nil, "extra package for the root file system (repeatable)")
-	f.StringVar(&o.Mirror, "mirror", "", "Debian's archive to take packages from (default: those that apt uses here)")
-	choiceVar(c, &o.Compress, "compress", "zstd", "how it is compressed", "zstd", "gzip")
-	f.StringArrayVar(&o.Args, "arg", nil, "a kernel argument after the usual ones; repeat for more")
-	f.StringVar(&o.Cache, "cache", "", "where downloads are kept (default: the user's cache directory)")
+	f.StringVar(&o.Mirror, "mirror", "", "Debian mirror to download packages from (default: this host's apt sources)")
+	choiceVar(c, &o.Compress, "compress", "zstd", "compression format", "zstd", "gzip")
+	f.StringArrayVar(&o.Args, "arg", nil, "extra kernel argument (repeatable)")
+	f.StringVar(&o.Cache, "cache", "", "download cache directory (default: the user's cache directory)")
 	return c
 }
 
@@ -91,15 +91,15 @@ func (a *app) imageImport() *cobra.Command {
 	var p image.Platform
 	c := &cobra.Command{
 		Use:   "import PLATFORM DIR",
-		Short: "Make an image of a SmartOS platform",
-		Long: `Make an image directory of a SmartOS platform: a directory that holds i86pc/, or
-a tar file of it, as SmartOS is published. The kernel and the boot archive are
-needed; the archive is compared with boot_archive.hash when that is there.
+		Short: "Create an image from a SmartOS platform",
+		Long: `Create an image directory from a SmartOS platform: a directory that contains i86pc/,
+or a tar file of one, as SmartOS publishes it. The kernel and boot archive are
+required. The archive is verified against boot_archive.hash if that file exists.
 
-A machine that boots it announces itself as every SmartOS machine does. What it
-cannot do is a setup approved here: a SmartOS platform has no program to survey
-its disks by serial number and to install with. Approve by code instead, with
-muster-host for illumos on the installed system.`,
+A machine that boots this image announces itself like any SmartOS machine. It cannot
+use approve-setup, because SmartOS has no program that surveys disks by serial number
+and installs onto them. Instead, run muster-host for illumos on the installed system
+and approve the machine by claim code.`,
 		Example: `  muster image import platform-20260115T001122Z.tgz ./smartos
   muster image import /mnt/platform ./smartos --name smartos-lab --arg console=ttyb
   muster image add ./smartos`,
@@ -112,25 +112,25 @@ muster-host for illumos on the installed system.`,
 			}
 			return a.show(map[string]any{"directory": p.Out, "image": i}, func(w io.Writer) {
 				if len(i.Variants[0].Files) < 3 {
-					a.warn(a.stderr, "the platform has no boot_archive.hash: damage on the way to a machine will not be noticed")
+					a.warn(a.stderr, "the platform has no boot_archive.hash: corruption during download will not be detected")
 				}
-				fmt.Fprintf(w, "image %s, %s, is in %s: muster image add %s\n", i.Name, size(imageSize(i)), args[1], args[1])
+				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, size(imageSize(i)), args[1], args[1])
 			})
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&p.Name, "name", "", "name of the image (default smartos-STAMP)")
-	f.StringArrayVar(&p.Args, "arg", nil, "a boot property for every boot of it, NAME=VALUE; repeat for more")
+	f.StringVar(&p.Name, "name", "", "image name (default smartos-STAMP)")
+	f.StringArrayVar(&p.Args, "arg", nil, "boot property as NAME=VALUE (repeatable)")
 	return c
 }
 
 func (a *app) imageAdd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "add DIR",
-		Short: "Send an image directory to the control plane",
-		Long: `Send an image directory (manifest.json and blobs/, as "image build" makes it) to
-the control plane. Files that are there already are not sent again, and every
-digest is checked on both sides.`,
+		Short: "Upload an image to the control plane",
+		Long: `Upload an image directory (manifest.json and blobs/, as created by "image build") to
+the control plane. Files that were already uploaded are skipped. Both sides verify
+every digest.`,
 		Example: `  muster image add ./debian-12-3`,
 		Args:    names("DIR"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -146,7 +146,7 @@ digest is checked on both sides.`,
 			if i, err = f.AddImage(c.Context(), i); err != nil {
 				return err
 			}
-			return a.show(i, func(w io.Writer) { fmt.Fprintf(w, "image %s is there, %s\n", i.Name, i.Digest) })
+			return a.show(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
 		}),
 	}
 }
@@ -157,7 +157,7 @@ func (a *app) sendBlob(ctx context.Context, f api.Fleet, blobs *image.Blobs, fil
 		return err
 	}
 	if there {
-		fmt.Fprintf(a.stderr, "%s (%s) is there already\n", file.Role, size(file.Size))
+		fmt.Fprintf(a.stderr, "%s (%s) already uploaded\n", file.Role, size(file.Size))
 		return nil
 	}
 	r, err := blobs.Open(file.Digest)
@@ -165,7 +165,7 @@ func (a *app) sendBlob(ctx context.Context, f api.Fleet, blobs *image.Blobs, fil
 		return err
 	}
 	defer r.Close()
-	fmt.Fprintf(a.stderr, "sending %s, %s\n", file.Role, size(file.Size))
+	fmt.Fprintf(a.stderr, "uploading %s, %s\n", file.Role, size(file.Size))
 	return f.PutBlob(ctx, file.Digest, file.Size, r)
 }
 
@@ -182,7 +182,7 @@ func (a *app) imageLs() *cobra.Command {
 			}
 			return a.show(list(is), func(w io.Writer) {
 				if len(is) == 0 {
-					fmt.Fprintln(a.stderr, "there is no image: muster image build, then muster image add DIR")
+					fmt.Fprintln(a.stderr, "no images found; run muster image build, then muster image add DIR")
 					return
 				}
 				rows := make([][]string, len(is))
@@ -199,7 +199,7 @@ func (a *app) imageLs() *cobra.Command {
 	}
 }
 
-// imageSize counts a file that two variants share once.
+// imageSize returns the total size of an image's files, counting shared files once.
 func imageSize(i api.Image) int64 {
 	var n int64
 	for _, f := range image.Files(i) {
@@ -219,7 +219,7 @@ func shortDigest(d string) string {
 func (a *app) imageShow() *cobra.Command {
 	return &cobra.Command{
 		Use:     "show IMAGE",
-		Short:   "Show an image, by name or by digest",
+		Short:   "Show an image by name or digest",
 		Example: `  muster image show debian-12-3`,
 		Args:    names("IMAGE"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -246,10 +246,9 @@ func (a *app) imageShow() *cobra.Command {
 func (a *app) imageRm() *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm IMAGE",
-		Short: "Remove an image that nothing names any more",
-		Long: `Remove an image that nothing names any more. Content that no image needs goes
-with it, unless it was sent within the last 24 hours: that goes with the next
-image that is removed.`,
+		Short: "Remove an unused image",
+		Long: `Remove an image that is no longer referenced. Files that no other image uses are
+deleted too. Files uploaded in the last 24 hours are kept until a later removal.`,
 		Example: `  muster image rm debian-12-2`,
 		Args:    names("IMAGE"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -257,7 +256,7 @@ image that is removed.`,
 				return err
 			}
 			return a.show(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "image %s is removed\n", said(args[0]))
+				fmt.Fprintf(w, "image %s removed\n", said(args[0]))
 			})
 		}),
 	}

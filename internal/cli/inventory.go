@@ -18,17 +18,18 @@ func (a *app) nodeInventory() *cobra.Command {
 	var numbers [2]int64
 	c := &cobra.Command{
 		Use:   "inventory NODE|MACHINE [FROM TO]",
-		Short: "Show what a node's machine is made of, and what changed of it",
-		Long: `Show what a node's machine is made of, as its host said last: firmware,
-processors, memory modules by slot, network cards, disks by slot. Firmware below a
-stated minimum is warned of (muster firmware minimum).
+		Short: "Show a node's hardware and its changes",
+		Long: `Show a node's hardware as last reported by its agent: firmware, processors, memory
+modules, NICs and disks. Firmware below a configured minimum produces a warning (see
+"muster firmware minimum"). You can also name a machine that is not a node yet.
 
-Each time that something is otherwise makes a collection, with the next number.
---history lists those that are kept. --diff says what came, went and moved between
-two of them (the last two, or those whose numbers are given), and for a disk, which
-machine it went to or came from. Before a machine was a node, its boot image looked
-(sysinfo, survey), and its host does since: between them only what both see counts.
-A machine that is no node yet can be named, too.`,
+Each hardware change creates a numbered collection. --history lists the stored
+collections. --diff shows the parts that were added, removed or moved between two of
+them (by default the last two), including which machine a disk came from or went to.
+
+Before a machine becomes a node, its boot image collects the inventory (sysinfo,
+survey); afterwards the agent does. A diff between different sources compares only
+the data that both collect.`,
 		Example: `  muster node inventory 8CX2P53
   muster node inventory 8CX2P53 --history
   muster node inventory 8CX2P53 --diff
@@ -40,7 +41,7 @@ A machine that is no node yet can be named, too.`,
 			for i, word := range args[1:] {
 				n, err := strconv.ParseInt(word, 10, 64)
 				if err != nil || n < 1 || n > maxSeq {
-					return usagef("%q is not the number of a collection (muster node inventory %s --history)", word, args[0])
+					return usagef("%q is not a collection number (see muster node inventory %s --history)", word, args[0])
 				}
 				numbers[i] = n
 			}
@@ -48,7 +49,7 @@ A machine that is no node yet can be named, too.`,
 		},
 		PreRunE: func(c *cobra.Command, args []string) error {
 			if history && diff || len(args) > 1 && !diff {
-				return usagef("--history and --diff exclude each other, and numbers go with --diff")
+				return usagef("--history and --diff are mutually exclusive, and collection numbers require --diff")
 			}
 			return nil
 		},
@@ -74,12 +75,13 @@ A machine that is no node yet can be named, too.`,
 			return a.show(col, func(w io.Writer) { a.drawInventory(w, col) })
 		}),
 	}
-	c.Flags().BoolVar(&history, "history", false, "list the collections that are kept")
-	c.Flags().BoolVar(&diff, "diff", false, "what differs between two collections")
+	c.Flags().BoolVar(&history, "history", false, "list the stored collections")
+	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two collections")
 	return c
 }
 
-// nodeOrMachine is a node's id, or the UUID of a machine that has none.
+// findNodeOrMachine resolves ref to a node ID or, for a machine without a node, to its
+// UUID.
 func nodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	n, err := node(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
@@ -95,7 +97,7 @@ func (a *app) drawCollections(w io.Writer, cs []api.Collection) {
 	for i, c := range cs {
 		rows[i] = []string{fmt.Sprint(c.Number), a.ago(&c.CollectedAt), said(string(c.Source)), dash(c.NodeID)}
 	}
-	grid(w, []string{"NUMBER", "COLLECTED", "BY", "NODE"}, rows)
+	grid(w, []string{"NUMBER", "COLLECTED", "SOURCE", "NODE"}, rows)
 }
 
 func (a *app) drawInventory(w io.Writer, c api.Collection) {
@@ -104,7 +106,7 @@ func (a *app) drawInventory(w io.Writer, c api.Collection) {
 		"product", said(strings.TrimSpace(h.Vendor+" "+h.Product)), "serial", said(h.Serial),
 		"firmware", said(strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date)), "memory", memorySize(h.MemoryMiB))
 	for _, p := range h.CPUs {
-		fmt.Fprintf(w, "processor %s\n", said(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "of unknown kind"), threads(p))), " ")))
+		fmt.Fprintf(w, "processor %s\n", said(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), threads(p))), " ")))
 	}
 	var rows [][]string
 	for _, d := range h.DIMMs {
@@ -115,14 +117,14 @@ func (a *app) drawInventory(w io.Writer, c api.Collection) {
 	for _, n := range h.NICs {
 		rows = append(rows, []string{n.MAC, dash(n.Name), dash(n.Part), dash(n.Driver), dash(n.Firmware), dash(strings.Join(n.Tags, " "))})
 	}
-	section(w, []string{"CARD", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS"}, rows)
+	section(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS"}, rows)
 	rows = nil
 	for _, d := range h.Disks {
 		rows = append(rows, []string{dash(d.Path), dash(d.Slot), dash(strings.TrimSpace(d.Vendor + " " + d.Model)), dash(d.Serial), size(d.Size), dash(d.Firmware), dash(holds(d.Disk))})
 	}
-	section(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "HOLDS"}, rows)
+	section(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "CONTENTS"}, rows)
 	for _, f := range h.Foreign {
-		a.warn(w, "%s %s runs here and is not muster's", said(f.Kind), said(f.Name))
+		a.warn(w, "%s %s runs on this node and is not managed by muster", said(f.Kind), said(f.Name))
 	}
 	for _, warning := range c.Warnings {
 		a.warn(w, "%s", said(warning))
@@ -143,7 +145,7 @@ func threads(c api.CPU) string {
 	return api.Count(c.Cores, "core") + ", " + api.Count(c.Threads, "thread")
 }
 
-// holds is what is on a disk.
+// formatDiskContents lists the pools and file systems on a disk.
 func holds(d api.Disk) string {
 	var words []string
 	for _, c := range d.Contents {
@@ -152,7 +154,7 @@ func holds(d api.Disk) string {
 	return strings.Join(words, ", ")
 }
 
-// section is a grid below something else, if it has a row.
+// printSection prints a blank line and a table, unless there are no rows.
 func section(w io.Writer, header []string, rows [][]string) {
 	if len(rows) > 0 {
 		fmt.Fprintln(w)
@@ -166,10 +168,10 @@ func (a *app) drawHardwareDiff(w io.Writer, d api.HardwareDiff) {
 	}
 	fmt.Fprintf(w, "from collection %s to %s\n", of(d.From), of(d.To))
 	if d.From.Source != d.To.Source {
-		fmt.Fprintln(w, "different ones looked: only what both of them see is compared")
+		fmt.Fprintln(w, "the collections have different sources: comparing only the data that both contain")
 	}
 	if len(d.Changes) == 0 {
-		fmt.Fprintln(w, "nothing differs")
+		fmt.Fprintln(w, "no differences")
 	}
 	for _, c := range d.Changes {
 		name := said(c.Part + " " + c.Name)
@@ -177,7 +179,7 @@ func (a *app) drawHardwareDiff(w io.Writer, d api.HardwareDiff) {
 		case "added":
 			fmt.Fprintf(w, "%s %s%s%s\n", a.paint(green, "+"), name, at(" at ", c.To), a.whence(c))
 		case "removed":
-			fmt.Fprintf(w, "%s %s%s%s\n", a.paint(red, "-"), name, at(", which was at ", c.From), a.whence(c))
+			fmt.Fprintf(w, "%s %s%s%s\n", a.paint(red, "-"), name, at(", previously at ", c.From), a.whence(c))
 		case "moved":
 			fmt.Fprintf(w, "%s %s moved from %s to %s\n", a.paint(yellow, "~"), name, dash(c.From), dash(c.To))
 		default:
@@ -193,7 +195,7 @@ func at(word, place string) string {
 	return word + said(place)
 }
 
-// whence says where a disk is now, or was before.
+// formatDiskLocation describes the other machine that a disk came from or went to.
 func (a *app) whence(c api.HardwareChange) string {
 	e := c.OtherLocation
 	if e == nil {
@@ -204,7 +206,7 @@ func (a *app) whence(c api.HardwareChange) string {
 	case e.Until == nil && c.Change == "removed":
 		return "; it is in " + name + " now" + at(", at ", e.Slot)
 	case e.Until == nil:
-		return "; it was in " + name + ", which has not said that it went"
+		return "; it was in " + name + ", which has not reported its removal"
 	case c.Change == "removed":
 		return "; it was in " + name + " until " + a.ago(e.Until)
 	}
@@ -214,18 +216,18 @@ func (a *app) whence(c api.HardwareChange) string {
 func (a *app) diskAdopt() *cobra.Command {
 	return &cobra.Command{
 		Use:   "adopt NODE DISK",
-		Short: "Take a disk that a node's inventory shows into the fleet",
-		Long: `Take a disk that a node's inventory shows into the fleet: from then on something
-can be placed on it. DISK is its serial number, WWN or path; "muster disk ls
---unadopted" lists them. One that was decommissioned comes back as a new disk.
+		Short: "Add a node's unused disk to the fleet",
+		Long: `Add a disk from a node's inventory to the fleet, so that placements can use it. DISK
+is its serial number, WWN or path, as listed by "muster disk ls --unadopted". A
+decommissioned disk is adopted as a new disk.
 
-A disk that holds a pool, a file system or anything else is refused, whosever it
-is: look at it, and empty it first. So is one that is in service at another node.
-"muster policy set --adopt-disks auto" adopts disks by themselves that are empty
-and never were adopted at that node before.
+A disk that contains a pool, a file system or any other data is rejected: inspect and
+wipe it first. A disk that is in service on another node is also rejected. To
+automatically adopt empty disks that are new to a node, run "muster policy set
+--adopt-disks auto".
 
---selector finds those that would not be refused: by node, vendor and model, and by
-the labels of their nodes.`,
+--selector matches adoptable disks by node, vendor and model, and by their nodes'
+labels.`,
 		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
 		Args:    names("NODE", "DISK"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -238,7 +240,7 @@ the labels of their nodes.`,
 				return err
 			}
 			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) of %s is adopted\n", d.ID, dash(d.Disk.Serial), said(n.Title()))
+				fmt.Fprintf(w, "disk %s (%s) of %s adopted\n", d.ID, dash(d.Disk.Serial), said(n.Title()))
 				for _, warning := range d.Warnings {
 					a.warn(w, "%s", said(warning))
 				}
@@ -250,7 +252,7 @@ the labels of their nodes.`,
 
 func (a *app) drawUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 	if len(ds) == 0 {
-		fmt.Fprintln(a.stderr, "every disk that a node's host sees is adopted")
+		fmt.Fprintln(a.stderr, "no unadopted disks found")
 		return
 	}
 	rows := make([][]string, len(ds))
@@ -260,7 +262,7 @@ func (a *app) drawUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 			next = "was disk " + u.PreviousDiskID + "; " + next
 		}
 		if u.Refused != "" {
-			next = "refused: " + u.Refused
+			next = "cannot adopt: " + u.Refused
 		}
 		rows[i] = []string{dash(cmp.Or(u.Hostname, u.NodeID)), dash(u.Disk.Path), dash(u.Disk.Vendor), dash(u.Disk.Model), dash(u.Disk.Serial), size(u.Disk.Size), said(next)}
 	}
@@ -269,7 +271,7 @@ func (a *app) drawUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 
 func (a *app) drawUnadoptedMachines(w io.Writer, ms []api.UnadoptedMachine) {
 	if len(ms) == 0 {
-		fmt.Fprintln(a.stderr, "every machine that is known is of the fleet")
+		fmt.Fprintln(a.stderr, "no unadopted machines found")
 		return
 	}
 	rows := make([][]string, len(ms))
@@ -280,20 +282,21 @@ func (a *app) drawUnadoptedMachines(w io.Writer, ms []api.UnadoptedMachine) {
 }
 
 func (a *app) firmwareCmd() *cobra.Command {
-	return group("firmware", "Firmware: the versions that there should be at least",
-		`Firmware below a stated minimum is warned of where a disk or machine is adopted, and
-in "muster node inventory". Versions are compared part by part, digits as numbers.`,
-		group("minimum", "State the least version of a part's firmware",
-			`VENDOR and PART are as the inventory has them: a disk's vendor and model, a network
-card's PCI vendor and device (8086 8086:1521), a machine's vendor and product for
-its BIOS. A vendor that the inventory does not have is -.`,
+	return group("firmware", "Manage minimum firmware versions",
+		`Firmware below a configured minimum produces a warning when a disk or machine is
+adopted, and in "muster node inventory". Versions are compared component by component,
+with digits compared numerically.`,
+		group("minimum", "Manage the minimum firmware version of each part",
+			`VENDOR and PART must match the inventory: a disk's vendor and model, a NIC's PCI
+vendor and device (8086 8086:1521), or a machine's vendor and product for its BIOS.
+Use - if the inventory shows no vendor.`,
 			a.firmwareSet(), a.firmwareLs(), a.firmwareRm()))
 }
 
 func (a *app) firmwareSet() *cobra.Command {
 	return &cobra.Command{
 		Use:     "set VENDOR PART VERSION",
-		Short:   "State the least version",
+		Short:   "Set a minimum firmware version",
 		Example: `  muster firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0`,
 		Args:    names("VENDOR", "PART", "VERSION"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -302,7 +305,7 @@ func (a *app) firmwareSet() *cobra.Command {
 				return err
 			}
 			return a.show(m, func(w io.Writer) {
-				fmt.Fprintf(w, "firmware of %s below %s is warned of\n", said(strings.TrimSpace(m.Vendor+" "+m.Part)), said(m.Version))
+				fmt.Fprintf(w, "minimum firmware for %s set to %s\n", said(strings.TrimSpace(m.Vendor+" "+m.Part)), said(m.Version))
 			})
 		}),
 	}
@@ -318,7 +321,7 @@ func vendor(word string) string {
 func (a *app) firmwareLs() *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
-		Short:   "List what is stated",
+		Short:   "List minimum firmware versions",
 		Example: `  muster firmware minimum ls`,
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
@@ -340,7 +343,7 @@ func (a *app) firmwareLs() *cobra.Command {
 func (a *app) firmwareRm() *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm VENDOR PART",
-		Short:   "State none any more",
+		Short:   "Remove a minimum firmware version",
 		Example: `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
 		Args:    names("VENDOR", "PART"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -348,7 +351,7 @@ func (a *app) firmwareRm() *cobra.Command {
 				return err
 			}
 			return a.show(map[string]string{"vendor": args[0], "part": args[1]}, func(w io.Writer) {
-				fmt.Fprintf(w, "no minimum is stated for %s any more\n", said(strings.TrimSpace(args[0]+" "+args[1])))
+				fmt.Fprintf(w, "minimum firmware for %s removed\n", said(strings.TrimSpace(args[0]+" "+args[1])))
 			})
 		}),
 	}

@@ -13,11 +13,15 @@ import (
 )
 
 func (a *app) keyCmd() *cobra.Command {
-	return group("key", "API keys for programs",
-		`API keys are for programs; people log in. Scopes: full and read_only for
-operators' programs, audit_only for who watches, booter and ur_enroll for a
-booter (it holds both), agent for machines (made by approvals alone). No key may
-approve a setup or manage keys: that takes a person.`,
+	return group("key", "Manage API keys",
+		`API keys are for programs; operators use "muster login". Each key has a scope:
+
+  full, read_only    automation
+  audit_only         audit log consumers
+  booter, ur_enroll  booters, which need one key of each
+  agent              machines; created only by approving a machine
+
+API keys cannot approve a setup or manage keys. That requires an operator login.`,
 		a.keyCreate(), a.keyLs(), a.keyRotate(), a.keyRevoke())
 }
 
@@ -26,15 +30,15 @@ func (a *app) keyCreate() *cobra.Command {
 	var expires lifetime
 	c := &cobra.Command{
 		Use:   "create",
-		Short: "Make a key; its secret is shown once",
-		Long: `Make a key. The secret goes to standard output, alone, this once; what is said
-about it goes to standard error.`,
+		Short: "Create an API key",
+		Long: `Create an API key. The secret is printed once, by itself, on standard output. The
+key's details go to standard error.`,
 		Example: `  muster key create --scope read_only --comment dashboard --expires 90d
   umask 077; muster key create --scope booter > booter.key`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			if n.Scope == "" {
-				return usagef("--scope is needed: %s", oneOf(api.GrantableScopes()))
+				return usagef("--scope is required: %s", oneOf(api.GrantableScopes()))
 			}
 			n.ExpiresIn = int(expires)
 			k, err := f.CreateKey(c.Context(), n)
@@ -45,19 +49,19 @@ about it goes to standard error.`,
 			if k.ExpiresAt != nil {
 				end = "expires " + k.ExpiresAt.UTC().Format(time.RFC3339)
 			}
-			return a.handOver(k, k.Secret, fmt.Sprintf("key %s, scope %s, %s; the secret is not shown again", k.ID, k.Scope, end),
-				fmt.Sprintf("key %s was made, but its secret could not be written", k.ID), "nobody has the secret: muster key revoke "+k.ID)
+			return a.handOver(k, k.Secret, fmt.Sprintf("key %s, scope %s, %s; the secret will not be shown again", k.ID, k.Scope, end),
+				fmt.Sprintf("key %s was created, but its secret could not be written", k.ID), "the secret is lost; revoke the key: muster key revoke "+k.ID)
 		}),
 	}
 	f := c.Flags()
-	choiceVar(c, &n.Scope, "scope", "", "what it may do (needed)", api.GrantableScopes()...)
-	f.StringVar(&n.Comment, "comment", "", "what it is for")
-	f.Var(&expires, "expires", "lifetime: 12h, 90d (default: never)")
+	choiceVar(c, &n.Scope, "scope", "", "scope of the key (required)", api.GrantableScopes()...)
+	f.StringVar(&n.Comment, "comment", "", "description of its purpose")
+	f.Var(&expires, "expires", "lifetime, such as 12h or 90d (default: no expiry)")
 	return c
 }
 
-// handOver prints a secret that is shown this once, alone; about goes to eyes
-// beside it. When it is lost on the way, lost and redo are the error.
+// printSecret prints a one-time secret by itself on stdout, and about on stderr. If the
+// secret cannot be written, it returns the error lost with the hint redo.
 func (a *app) handOver(v any, secret, about, lost, redo string) error {
 	var unwritten error
 	err := a.show(v, func(w io.Writer) {
@@ -73,7 +77,7 @@ func (a *app) handOver(v any, secret, about, lost, redo string) error {
 func (a *app) keyLs() *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
-		Short:   "List keys, without their secrets",
+		Short:   "List API keys",
 		Example: `  muster key ls`,
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
@@ -83,7 +87,7 @@ func (a *app) keyLs() *cobra.Command {
 			}
 			return a.show(list(ks), func(w io.Writer) {
 				if len(ks) == 0 {
-					fmt.Fprintln(a.stderr, "there is no key")
+					fmt.Fprintln(a.stderr, "no keys found")
 					return
 				}
 				rows := make([][]string, len(ks))
@@ -96,17 +100,16 @@ func (a *app) keyLs() *cobra.Command {
 	}
 }
 
-// key finds a key by its id, or by the beginning of that. To the API a key that is
-// gone is revoked; to a person who mistyped one, that would be a lie about the key
-// that is meant.
+// findKey resolves a key ID or ID prefix. The API treats revoking an unknown key as
+// success, which would mislead an operator who mistyped the ID.
 func key(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return beginsWith("key", "muster key ls; it was revoked before, or never was", ref, func() ([]api.APIKey, error) { return f.Keys(ctx) }, func(k api.APIKey) string { return k.ID })
+	return beginsWith("key", "see muster key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) { return f.Keys(ctx) }, func(k api.APIKey) string { return k.ID })
 }
 
 func (a *app) keyRevoke() *cobra.Command {
 	return &cobra.Command{
 		Use:     "revoke ID",
-		Short:   "Make a key stop working at once",
+		Short:   "Revoke an API key immediately",
 		Example: `  muster key revoke q2qywnguwzb4`,
 		Args:    names("ID"),
 		RunE: on(a, key, func(c *cobra.Command, f fleet, id string) error {
@@ -114,7 +117,7 @@ func (a *app) keyRevoke() *cobra.Command {
 				return err
 			}
 			return a.show(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "key %s is revoked\n", id)
+				fmt.Fprintf(w, "key %s revoked\n", id)
 			})
 		}),
 	}

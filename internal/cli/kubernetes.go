@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/cli/kubernetes"
 )
 
-// kubernetesEvery is how often claims, and the pods of what drains, are looked at.
+// kubernetesInterval is how often claims and the pods of draining nodes are polled.
 const kubernetesEvery = 5 * time.Second
 
 func (a *app) claimKubernetes() *cobra.Command {
@@ -18,32 +18,32 @@ func (a *app) claimKubernetes() *cobra.Command {
 	lease := lifetime(600)
 	c := &cobra.Command{
 		Use:   "kubernetes --kubeconfig FILE --holder HOLDER",
-		Short: "Hold claims for the nodes of a Kubernetes cluster, and drain them",
-		Long: `Hold claims for the nodes of a Kubernetes cluster, and drain them, until
-interrupted. Run it beside the cluster, as a service.
+		Short: "Hold claims for a Kubernetes cluster's nodes and drain them on request",
+		Long: `Hold claims for a Kubernetes cluster's nodes and drain them on request. The command
+runs until interrupted; run it as a service next to the cluster.
 
-Each machine of the fleet that is a node of the cluster is claimed: by the label
-of --node-label (a node id, a machine's UUID or a host name), or else by the UUID
-of its machine, or else by its host name. When its claim is to drain, the node is
-cordoned, and its pods are evicted, as their disruption budgets allow; pods of
-DaemonSets, mirror pods and those that have ended stay. The claim is released when
-none is left. When the removal is taken back, the node is uncordoned, unless it
-was somebody else who cordoned it. Pods without a controller, and what they keep
-in emptyDir volumes, are gone when they are evicted.
+Every fleet machine that is a cluster node is claimed. Nodes are matched by the
+--node-label label (a node ID, machine UUID or hostname), then by machine UUID, then
+by hostname.
 
-HOLDER names this cluster, and no other may have the same: claims of this name
-whose nodes are not in the cluster are released. After an interruption the claims
-hold until their leases are over; started again in time, it goes on with them.
+When a claim starts draining, the node is cordoned and its pods are evicted, subject
+to their disruption budgets. DaemonSet pods, mirror pods and finished pods are
+skipped. The claim is released when no other pods remain. If the removal is canceled,
+the node is uncordoned, unless something else had cordoned it. Eviction permanently
+deletes pods that have no controller, and data in emptyDir volumes.
 
-The user in FILE has a token or a client certificate, and may: list, watch and
-patch nodes; list pods; create pods/eviction. The control plane is asked with
-MUSTER_KEY, a key of scope full.`,
+HOLDER must be unique to this cluster: claims under that name on nodes outside the
+cluster are released. If the command stops, its claims last until their leases
+expire, and a restart within that time resumes them.
+
+The kubeconfig user must be allowed to list, watch and patch nodes, list pods, and
+create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 		Example: `  muster claim kubernetes --kubeconfig /etc/muster/prod.kubeconfig --holder kubernetes/prod
   muster claim kubernetes --kubeconfig ~/.kube/config --context lab --holder kubernetes/lab --for 2m`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			if file == "" || holder == "" {
-				return usagef("--kubeconfig and --holder are needed: how to come before the cluster, and its name here")
+				return usagef("--kubeconfig and --holder are required")
 			}
 			k, err := kubernetes.Open(file, context)
 			if err != nil {
@@ -57,10 +57,10 @@ MUSTER_KEY, a key of scope full.`,
 			return agent.Run(c.Context())
 		}),
 	}
-	c.Flags().StringVar(&file, "kubeconfig", "", "file that says where the cluster is, and as whom to come (needed)")
-	c.Flags().StringVar(&context, "context", "", "which context of it (default its current one)")
-	c.Flags().StringVar(&holder, "holder", "", "what this cluster is called in claims, like kubernetes/prod (needed)")
-	c.Flags().StringVar(&label, "node-label", "muster.internal/node", "label of a Kubernetes node that names its machine")
-	lifetimeVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "how long a claim holds without being renewed, at most 24h")
+	c.Flags().StringVar(&file, "kubeconfig", "", "path to the kubeconfig file (required)")
+	c.Flags().StringVar(&context, "context", "", "kubeconfig context (default: the current context)")
+	c.Flags().StringVar(&holder, "holder", "", "name of this cluster in claims, such as kubernetes/prod (required)")
+	c.Flags().StringVar(&label, "node-label", "muster.internal/node", "Kubernetes node label that identifies the machine")
+	lifetimeVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each claim, at most 24h")
 	return c
 }

@@ -6,22 +6,23 @@ import (
 	"muster.internal/internal/lab"
 )
 
-// labCmd starts real virtual machines; only the installation it makes for
-// itself is touched.
+// labCmd runs real virtual machines. It affects only the installation that it creates.
 func (a *app) labCmd() *cobra.Command {
 	c := lab.LabConfig{Out: a.stdout}
 	cmd := &cobra.Command{
 		Use:   "lab",
-		Short: "Virtual machines that boot from the network by real firmware (root)",
-		Long: `Start an installation in a network namespace of its own, musterd and
-muster-booter as real processes, and virtual machines that boot there from the
-network: with SeaBIOS and iPXE (bios), with OVMF by PXE or HTTP (uefi,
-uefi-http), or 64-bit ARM with AAVMF (arm64, arm64-http). "both" is bios and
-uefi by turns, "all" every kind by turns. ARM machines get pools of btrfs
-(approve them with --pool btrfs). It shows what happens and stays up until ^C.
+		Short: "Run a lab of virtual machines that boot from the network (requires root)",
+		Long: `Run musterd, muster-booter and QEMU virtual machines in a private network namespace,
+and show their progress until interrupted. --firmware selects how the machines boot:
 
-It needs root, QEMU and the boot loaders ("make packages" installs them), and
-touches nothing but its directory and its namespace.`,
+  bios               SeaBIOS and iPXE
+  uefi, uefi-http    OVMF, using PXE or HTTP
+  arm64, arm64-http  AAVMF on 64-bit ARM; approve these with --pool btrfs
+  both               alternate between bios and uefi
+  all                cycle through every type
+
+Requires root, QEMU and the boot loaders ("make packages" installs them). Nothing
+outside the lab's directory and namespace is changed.`,
 		Example: `  muster lab --machines 4 --firmware uefi --auto
   make lab
   make lab LAB='--machines 4 --firmware uefi'`,
@@ -32,9 +33,9 @@ touches nothing but its directory and its namespace.`,
 		},
 	}
 	f := cmd.Flags()
-	numberVar(f, &c.Machines, "machines", 2, 1, 64, "how many")
-	choiceVar(cmd, &c.Firmware, "firmware", "both", "what they boot by", lab.FirmwareWords()...)
-	f.StringVar(&c.Dir, "dir", "muster-lab", "directory of disks, consoles and logs; made anew each time")
-	f.BoolVar(&c.Auto, "auto", false, "approve by itself whatever can be approved")
+	numberVar(f, &c.Machines, "machines", 2, 1, 64, "number of virtual machines")
+	choiceVar(cmd, &c.Firmware, "firmware", "both", "firmware type", lab.FirmwareWords()...)
+	f.StringVar(&c.Dir, "dir", "muster-lab", "directory for disks, consoles and logs; recreated on every run")
+	f.BoolVar(&c.Auto, "auto", false, "approve machines automatically")
 	return cmd
 }

@@ -14,7 +14,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// labelWords reads key=value, which sets a label, and key-, which removes one.
+// parseLabelChanges parses arguments of the form key=value (set a label) and key-
+// (remove one).
 func labelWords(words []string) (c api.LabelChange, err error) {
 	c.Set = map[string]string{}
 	for _, w := range words {
@@ -22,20 +23,20 @@ func labelWords(words []string) (c api.LabelChange, err error) {
 		if !set {
 			bare, removes := strings.CutSuffix(w, "-")
 			if !removes || bare == "" {
-				return c, usagef("%q is neither key=value, which sets a label, nor key-, which removes one", w)
+				return c, usagef("invalid label %q: use key=value to set a label or key- to remove one", w)
 			}
 			c.Remove = append(c.Remove, bare)
 			continue
 		}
 		if had, twice := c.Set[key]; twice && had != value {
-			return c, usagef("label %q is given two values", key)
+			return c, usagef("label %q has conflicting values", key)
 		}
 		c.Set[key] = value
 	}
 	return c, nil
 }
 
-// labelText is every label as key=value, by key.
+// formatLabels returns the labels as key=value pairs, sorted by key.
 func labelText(labels map[string]string) string {
 	words := make([]string, 0, len(labels))
 	for _, key := range sortedKeys(labels) {
@@ -44,23 +45,24 @@ func labelText(labels map[string]string) string {
 	return strings.Join(words, " ")
 }
 
-// selected reads --label flags: what is listed must have all of them.
+// parseLabelFilter parses --label flags. An object must have all of the labels to
+// match.
 func selected(words []string) (map[string]string, error) {
 	want := map[string]string{}
 	for _, w := range words {
 		key, value, ok := strings.Cut(w, "=")
 		if !ok || key == "" || value == "" {
-			return nil, usagef("--label %s: it is key=value", w)
+			return nil, usagef("invalid --label %s: expected key=value", w)
 		}
 		if had, twice := want[key]; twice && had != value {
-			return nil, usagef("--label %s: nothing has two values of one label", w)
+			return nil, usagef("invalid --label %s: conflicting values for one label", w)
 		}
 		want[key] = value
 	}
 	return want, nil
 }
 
-// labelUse checks the arguments of a command that labels.
+// labelArgs validates the arguments of a label command.
 func labelUse(what string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) < 2 {
@@ -74,11 +76,13 @@ func labelUse(what string) cobra.PositionalArgs {
 func (a *app) nodeLabel() *cobra.Command {
 	return &cobra.Command{
 		Use:   "label NODE KEY=VALUE [KEY-]...",
-		Short: "Set and remove labels of a node",
-		Long: `Set and remove labels of a node: KEY=VALUE sets one, KEY- removes it, all of them
-or none. Replicas are spread over the values of a label such as rack, and modules
-select nodes by theirs; what is placed moves only by the next plan. A label says
-what no program finds out: rack, row, power feed, owner.`,
+		Short: "Set or remove a node's labels",
+		Long: `Set or remove a node's labels. KEY=VALUE sets a label and KEY- removes one. All
+changes are applied atomically.
+
+Use labels for facts that cannot be detected, such as rack, row, power feed or owner.
+Modules select nodes by label and spread replicas across a label's values. Existing
+placements move only when the planner next runs.`,
 		Example: `  muster node label 8CX2P53 rack=r1 power=a
   muster node label 8CX2P53 rack=r2 power-
   muster node ls --label rack=r2`,
@@ -96,7 +100,7 @@ what no program finds out: rack, row, power feed, owner.`,
 				return err
 			}
 			return a.show(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) has the labels: %s\n", n.ID, called(n), dash(labelText(n.Labels)))
+				fmt.Fprintf(w, "%s (%s) labeled: %s\n", n.ID, called(n), dash(labelText(n.Labels)))
 			})
 		}),
 	}
@@ -105,9 +109,9 @@ what no program finds out: rack, row, power feed, owner.`,
 func (a *app) diskLabel() *cobra.Command {
 	return &cobra.Command{
 		Use:   "label DISK KEY=VALUE [KEY-]...",
-		Short: "Set and remove labels of a disk",
-		Long: `Set and remove labels of a disk: KEY=VALUE sets one, KEY- removes it, all of them
-or none. Modules that place something on each disk select them by labels.`,
+		Short: "Set or remove a disk's labels",
+		Long: `Set or remove a disk's labels. KEY=VALUE sets a label and KEY- removes one. All
+changes are applied atomically. Per-disk modules select disks by label.`,
 		Example: `  muster disk label S4EVNX0R class=fast
   muster disk label S4EVNX0R class-`,
 		Args: labelUse("DISK"),
@@ -124,7 +128,7 @@ or none. Modules that place something on each disk select them by labels.`,
 				return err
 			}
 			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) has the labels: %s\n", d.ID, dash(d.Disk.Serial), dash(labelText(d.Labels)))
+				fmt.Fprintf(w, "disk %s (%s) labeled: %s\n", d.ID, dash(d.Disk.Serial), dash(labelText(d.Labels)))
 			})
 		}),
 	}
@@ -135,16 +139,16 @@ func (a *app) nodeReservoir() *cobra.Command {
 	var none bool
 	c := &cobra.Command{
 		Use:   "reservoir NODE",
-		Short: "Hold capacity of a node back from every placement",
-		Long: `Hold capacity of a node back: the planner gives it to nobody. Each kind that is
-not named becomes 0. What is placed already stays, though it may be more than is
-left now; nothing new lands there then.`,
+		Short: "Reserve part of a node's capacity",
+		Long: `Reserve part of a node's capacity, so that the planner does not allocate it. Omitted
+resources are set to 0. Existing placements stay even if they exceed the remaining
+capacity, but no new ones are added.`,
 		Example: `  muster node reservoir 8CX2P53 --cpu-millis 2000 --memory-mib 8192
   muster node reservoir 8CX2P53 --clear`,
 		Args: names("NODE"),
 		PreRunE: func(*cobra.Command, []string) error {
 			if none == (r != module.Capacity{}) {
-				return usagef("say what is held back (--cpu-millis, --memory-mib, --disk-mib), or --clear")
+				return usagef("specify either the capacity to reserve (--cpu-millis, --memory-mib, --disk-mib) or --clear")
 			}
 			return nil
 		},
@@ -154,19 +158,19 @@ left now; nothing new lands there then.`,
 				return err
 			}
 			return a.show(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) holds back: %s\n", n.ID, called(n), first(capacity(n.Reservoir), "nothing"))
+				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, called(n), first(capacity(n.Reservoir), "none"))
 			})
 		}),
 	}
 	const most = 1 << 50
-	numberVar(c.Flags(), &r.CPUMillis, "cpu-millis", 0, 0, most, "thousandths of a processor")
-	numberVar(c.Flags(), &r.MemoryMiB, "memory-mib", 0, 0, most, "memory, in MiB")
-	numberVar(c.Flags(), &r.DiskMiB, "disk-mib", 0, 0, most, "room in the node's pool, in MiB")
-	c.Flags().BoolVar(&none, "clear", false, "hold nothing back any more")
+	numberVar(c.Flags(), &r.CPUMillis, "cpu-millis", 0, 0, most, "CPU to reserve, in thousandths of a processor")
+	numberVar(c.Flags(), &r.MemoryMiB, "memory-mib", 0, 0, most, "memory to reserve, in MiB")
+	numberVar(c.Flags(), &r.DiskMiB, "disk-mib", 0, 0, most, "pool space to reserve, in MiB")
+	c.Flags().BoolVar(&none, "clear", false, "remove the reservation")
 	return c
 }
 
-// capacity says what there is of a node itself; empty: nothing.
+// formatCapacity describes the nonzero amounts in c. It returns "" if there are none.
 func capacity(c module.Capacity) string {
 	var words []string
 	if c.CPUMillis > 0 {
@@ -176,7 +180,7 @@ func capacity(c module.Capacity) string {
 		words = append(words, fmt.Sprintf("%d MiB of memory", c.MemoryMiB))
 	}
 	if c.DiskMiB > 0 {
-		words = append(words, fmt.Sprintf("%d MiB of the pool", c.DiskMiB))
+		words = append(words, fmt.Sprintf("%d MiB of pool space", c.DiskMiB))
 	}
 	return strings.Join(words, ", ")
 }
@@ -184,9 +188,9 @@ func capacity(c module.Capacity) string {
 func (a *app) nodeNote() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "note NODE TEXT",
-		Short: "Keep a note on a node, for people",
-		Long: `Keep a note on a node: whom to ask, what was repaired, when its warranty ends.
-Nothing goes by it. --clear instead of a text removes it.`,
+		Short: "Attach a note to a node",
+		Long: `Attach a note to a node, such as a contact, a repair or a warranty date. Notes are
+informational only. Use --clear instead of TEXT to remove the note.`,
 		Example: `  muster node note 8CX2P53 "fan 3 was changed; ask storage before a restart"
   muster node note 8CX2P53 --clear`,
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -206,9 +210,9 @@ Nothing goes by it. --clear instead of a text removes it.`,
 func (a *app) machineNote() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "note MACHINE TEXT",
-		Short: "Keep a note on a machine, for people",
-		Long: `Keep a note on a machine, in the fleet or not. Nothing goes by it. --clear instead
-of a text removes it.`,
+		Short: "Attach a note to a machine",
+		Long: `Attach a note to a machine, whether or not it is in the fleet. Notes are
+informational only. Use --clear instead of TEXT to remove the note.`,
 		Example: `  muster machine note 8CX2P53 "lent by the lab until March"`,
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			m, err := hardware(c.Context(), f, args[0])
@@ -224,9 +228,9 @@ of a text removes it.`,
 	return clearable(c, "MACHINE")
 }
 
-// clearable gives a command that keeps a text the flag to keep none.
+// withClearFlag adds --clear to a command, as an alternative to its TEXT argument.
 func clearable(c *cobra.Command, what string) *cobra.Command {
-	none := c.Flags().Bool("clear", false, "remove it")
+	none := c.Flags().Bool("clear", false, "remove the note")
 	c.Args = func(c *cobra.Command, args []string) error {
 		if *none {
 			return names(what)(c, args)
@@ -238,13 +242,13 @@ func clearable(c *cobra.Command, what string) *cobra.Command {
 
 func noted(note string) string {
 	if note == "" {
-		return "there is no note any more"
+		return "note removed"
 	}
-	return "noted"
+	return "note saved"
 }
 
-// disk finds a disk by its id or the beginning of it, or by its serial number;
-// of several, the one that is in service.
+// findDisk resolves a disk ID, ID prefix or serial number. If several disks match, it
+// prefers those in service.
 func disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	ds, err := f.Disks(ctx)
 	if err != nil {
@@ -267,13 +271,13 @@ func disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	case 1:
 		return found[0], nil
 	case 0:
-		return api.NodeDisk{}, &hinted{api.Problemf(api.CodeNotFound, "no disk of the fleet has the id or serial number %q", ref), "muster disk ls"}
+		return api.NodeDisk{}, &hinted{api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls"}
 	}
 	ids := make([]string, len(found))
 	for i, d := range found {
 		ids[i] = d.ID
 	}
-	return api.NodeDisk{}, usagef("%q names %d disks: %s", ref, len(found), strings.Join(ids, ", "))
+	return api.NodeDisk{}, usagef("%q matches %d disks: %s", ref, len(found), strings.Join(ids, ", "))
 }
 
 func (a *app) diskLs() *cobra.Command {
@@ -281,14 +285,14 @@ func (a *app) diskLs() *cobra.Command {
 	var all, unadopted bool
 	c := &cobra.Command{
 		Use:   "ls",
-		Short: "List the disks that the fleet holds, or could",
+		Short: "List disks",
 		Example: `  muster disk ls
   muster disk ls --label class=fast
   muster disk ls --unadopted`,
 		Args: names(),
 		PreRunE: func(*cobra.Command, []string) error {
 			if unadopted && (all || len(labels) > 0) {
-				return usagef("--unadopted lists disks that the fleet does not hold: they have no labels")
+				return usagef("--unadopted cannot be used with --all or --label")
 			}
 			return nil
 		},
@@ -318,13 +322,13 @@ func (a *app) diskLs() *cobra.Command {
 			})
 		}),
 	}
-	c.Flags().StringArrayVar(&labels, "label", nil, "only disks with this label, as key=value; repeat it for several")
-	c.Flags().BoolVar(&all, "all", false, "decommissioned ones, too")
-	c.Flags().BoolVar(&unadopted, "unadopted", false, "those that nodes see and the fleet does not hold, instead")
+	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
+	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
+	c.Flags().BoolVar(&unadopted, "unadopted", false, "list disks that nodes report but that have not been adopted")
 	return c
 }
 
-// diskState is a disk's state, and that it is not there.
+// formatDiskState returns a disk's state, or how long it has been missing.
 func (a *app) diskState(d api.NodeDisk) string {
 	if d.MissingSince != nil {
 		return a.paint(yellow, "missing since "+a.ago(d.MissingSince))
@@ -341,11 +345,11 @@ func inPool(d api.NodeDisk) string {
 
 func (a *app) drawFleetDisks(w io.Writer, ds []api.NodeDisk, title func(string) string) {
 	if len(ds) == 0 {
-		fmt.Fprintln(a.stderr, "no disk is there")
+		fmt.Fprintln(a.stderr, "no disks found")
 		return
 	}
 	ds = slices.Clone(ds)
-	slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // as they are found in the rack
+	slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // Sort in physical order: by node, then by path.
 		return cmp.Or(strings.Compare(title(x.NodeID), title(y.NodeID)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
 	})
 	rows := make([][]string, len(ds))

@@ -14,9 +14,9 @@ import (
 )
 
 func (a *app) layoutCmd() *cobra.Command {
-	return group("layout", "Disk layouts: what would be built of which disks",
-		`Layouts are chosen by rules from the disks alone; what an operator asks for
-narrows them. Nothing here touches a disk or asks the control plane.`, a.layoutPlan())
+	return group("layout", "Preview disk layouts",
+		`A pool's layout is chosen by rules based on its disks, within the options that you
+specify. These commands do not touch any disk or contact the control plane.`, a.layoutPlan())
 }
 
 type layoutFlags struct {
@@ -31,13 +31,14 @@ func (a *app) layoutPlan() *cobra.Command {
 	var o layoutFlags
 	c := &cobra.Command{
 		Use:   "plan",
-		Short: "Show the pool that the rules would build of an inventory",
-		Long: `Show the pool that the rules would build of an inventory. The inventory is a JSON
+		Short: "Show the pool layout for a list of disks",
+		Long: `Show the pool layout that the rules choose for a list of disks. The input is a JSON
 object {"disks": [{"type", "name", "vid", "pid", "size" (bytes), "removable",
-"solid_state"}, …]}, with "layout", "spares", "width", "cache" and "exclude" if
-wanted, or a bare array of such disks; flags win over it. With --output json the
-answer is {"vdevs", "capacity", "spares", "logs", "cache"} or {"error"}, and
-exit code 1 with the latter.`,
+"solid_state"}, …]} or a bare array of disks. The object may also set "layout",
+"spares", "width", "cache" and "exclude"; flags override these.
+
+With --output json, the result is {"vdevs", "capacity", "spares", "logs", "cache"},
+or {"error"} with exit code 1.`,
 		Example: `  muster layout plan --disks inventory.json
   muster registration show 8CX2P53 -o json | jq '{disks: [.disks[] | {type: .transport,
     name: .path, vid: .vendor, pid: .model, size, solid_state}]}' | muster layout plan --disks -
@@ -45,7 +46,7 @@ exit code 1 with the latter.`,
 		Args: names(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			if o.disks == "" {
-				return usagef("--disks FILE is needed (- for standard input)")
+				return usagef("--disks FILE is required (- for standard input)")
 			}
 			b, err := a.readFile(o.disks)
 			if err != nil {
@@ -61,18 +62,18 @@ exit code 1 with the latter.`,
 				if a.output == "json" && errors.As(err, &refused) {
 					must(writeJSON(a.stdout, map[string]string{"error": refused.Text}))
 				}
-				return fmt.Errorf("no pool can be built: %w", err)
+				return fmt.Errorf("cannot build a pool: %w", err)
 			}
 			return a.show(r, func(w io.Writer) { a.drawLayout(w, r) })
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.disks, "disks", "", "JSON file with the inventory; - for standard input")
-	choiceVar(c, &o.layout, "layout", "", "how its disks are joined (default: by the rules)", api.Layouts...)
-	numberVar(f, &o.spares, "spares", 0, 0, 1024, "hot spares (default: by the rules)")
-	numberVar(f, &o.width, "width", 0, 1, 1024, "disks in each group (default: by the rules)")
-	f.BoolVar(&o.noCache, "no-cache", false, "use no disk as read cache")
-	f.StringSliceVar(&o.exclude, "exclude", nil, "disks to leave alone, by name")
+	f.StringVar(&o.disks, "disks", "", "JSON file that lists the disks, or - for standard input")
+	choiceVar(c, &o.layout, "layout", "", "pool layout (default: automatic)", api.Layouts...)
+	numberVar(f, &o.spares, "spares", 0, 0, 1024, "number of hot spares (default: automatic)")
+	numberVar(f, &o.width, "width", 0, 1, 1024, "number of disks per group (default: automatic)")
+	f.BoolVar(&o.noCache, "no-cache", false, "do not use any disk as a read cache")
+	f.StringSliceVar(&o.exclude, "exclude", nil, "disks to exclude, by name")
 	return c
 }
 
@@ -81,7 +82,7 @@ func (o *layoutFlags) request(c *cobra.Command, b []byte) (disklayout.Request, e
 		b = append(append([]byte(`{"disks":`), t...), '}')
 	}
 	if !json.Valid(b) {
-		return disklayout.Request{}, errors.New("this is not JSON")
+		return disklayout.Request{}, errors.New("invalid JSON")
 	}
 	q, err := disklayout.ParseRequest(bytes.NewReader(b))
 	if err != nil {
@@ -113,9 +114,9 @@ func (a *app) drawLayout(w io.Writer, r disklayout.Result) {
 	var rows [][]string
 	add := func(role string, ds []disklayout.Device) {
 		for _, d := range ds {
-			kind := "spinning"
+			kind := "hdd"
 			if d.SolidState {
-				kind = "solid"
+				kind = "ssd"
 			}
 			rows = append(rows, []string{role, dash(d.Name), dash(d.VID), dash(d.PID), size(d.Size), kind})
 		}
@@ -132,6 +133,6 @@ func (a *app) drawLayout(w io.Writer, r disklayout.Result) {
 	add("cache", r.Cache)
 	grid(w, []string{"ROLE", "DISK", "VENDOR", "MODEL", "SIZE", "KIND"}, rows)
 	for _, name := range sortedKeys(r.Unused) {
-		fmt.Fprintf(w, "%s is left alone: %s\n", said(name), said(r.Unused[name]))
+		fmt.Fprintf(w, "%s is unused: %s\n", said(name), said(r.Unused[name]))
 	}
 }

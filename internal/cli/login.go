@@ -18,19 +18,19 @@ func (a *app) loginCmd() *cobra.Command {
 	var print bool
 	c := &cobra.Command{
 		Use:   "login",
-		Short: "Log in with name and password, and keep the token",
-		Long: `Log in as an operator. The password is asked for, or read from standard input
-when that is no terminal; it is never an argument. The token is kept in
-~/.config/muster/session.json, readable by you alone, together with the address
-and the authority it belongs to; or it is only printed, with --print.
+		Short: "Log in to a control plane",
+		Long: `Log in as an operator. The password is prompted for, or read from standard input if
+that is not a terminal. The token is saved with the server's URL and CA certificate in
+~/.config/muster/session.json, which only you can read. Use --print to print the token
+instead.
 
-The authority is a file (--ca, MUSTER_CA), or known by the fingerprint that
-"musterd ca" prints: then its certificate is fetched and kept.
+Specify the CA as a file (--ca or MUSTER_CA), or pass the fingerprint that "musterd
+ca" prints to download and save the certificate.
 
-Whoever owns the machine on which musterd runs needs none of this until the
-first password is changed (muster operator password): the password is in the
-JSON file first-login of musterd's directory, and where that is the default one,
-other commands log in with it.`,
+On the musterd host you do not need to log in until the initial password is changed
+with "muster operator password". That password is in the JSON file first-login in
+musterd's directory. If musterd uses its default directory, other commands log in with
+it automatically.`,
 		Example: `  MUSTER_CA=ca.pem muster login --url https://10.77.0.2:8443 --name admin
   muster login --url https://10.77.0.2:8443 --fingerprint 3f1c…
   export MUSTER_KEY=$(muster login --name admin --print < password-file)`,
@@ -39,7 +39,7 @@ other commands log in with it.`,
 			conn, err := a.connection()
 			var p *api.Problem
 			if err != nil && !(errors.As(err, &p) && p.Code == api.CodeUnauthenticated) {
-				return err // an expired login is what this command is for
+				return err // An expired session is not an error here: login replaces it.
 			}
 			conn.token = ""
 			if fingerprint != "" {
@@ -49,18 +49,18 @@ other commands log in with it.`,
 			if err != nil {
 				return err
 			}
-			// Nobody types a password before it is sure who would get it.
+			// Verify the server's identity before asking for a password.
 			v, err := f.Version(c.Context())
 			if err != nil {
 				return err
 			}
-			password, err := a.secret(c.Context(), fmt.Sprintf("password of %s at %s: ", name, conn.url))
+			password, err := a.secret(c.Context(), fmt.Sprintf("Password for %s at %s: ", name, conn.url))
 			if err != nil {
-				return fmt.Errorf("no password: %w", err)
+				return fmt.Errorf("cannot read password: %w", err)
 			}
 			t, err := f.Login(c.Context(), api.Login{Name: name, Password: password})
 			if api.IsCode(err, api.CodeUnauthenticated) {
-				return &hinted{err: err, hint: fmt.Sprintf("a lost password is replaced on the control plane's host: musterd reset-password %s", name)}
+				return &hinted{err: err, hint: fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name)}
 			}
 			if err != nil {
 				return err
@@ -68,7 +68,7 @@ other commands log in with it.`,
 			if print {
 				return a.show(t, func(w io.Writer) { fmt.Fprintln(w, t.Token) })
 			}
-			if fingerprint != "" { // the pinned connection vouches for what it fetches
+			if fingerprint != "" { // The certificate came over the pinned connection, so it is trusted.
 				conn.ca = []byte(v.CA)
 			}
 			s := session{URL: conn.url, CA: string(conn.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt}
@@ -80,18 +80,18 @@ other commands log in with it.`,
 			})
 		},
 	}
-	c.Flags().StringVar(&name, "name", "admin", "operator")
-	c.Flags().StringVar(&fingerprint, "fingerprint", "", "SHA-256 of the control plane's authority, 64 hex digits")
-	c.Flags().BoolVar(&print, "print", false, "print the token and keep nothing")
+	c.Flags().StringVar(&name, "name", "admin", "operator name")
+	c.Flags().StringVar(&fingerprint, "fingerprint", "", "SHA-256 fingerprint of the control plane's CA, as 64 hex digits")
+	c.Flags().BoolVar(&print, "print", false, "print the token instead of saving it")
 	return c
 }
 
 func (a *app) logoutCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "logout",
-		Short: "Forget the token that login kept",
-		Long: `Forget the token that login kept on this host. The token itself is good until it
-expires; another password (muster operator password) ends it everywhere at once.`,
+		Short: "Delete the saved login token",
+		Long: `Delete the login token saved on this host. The token itself stays valid until it
+expires. To end all of your sessions, run "muster operator password".`,
 		Example: `  muster logout`,
 		Args:    names(),
 		RunE: func(*cobra.Command, []string) error {

@@ -15,39 +15,40 @@ import (
 )
 
 func (a *app) machineCmd() *cobra.Command {
-	return group("machine", "Machines: which hardware is which, and who waits in conflict",
+	return group("machine", "Manage physical machines and identity conflicts",
 		machineLong(), a.machineLs(), a.machineShow(), a.machineNote(), a.machineImport(), a.machineUnexpect(),
-		a.machineRaise("accept", "It is the known machine: take its new evidence in",
+		a.machineRaise("accept", "Resolve a conflict: this is the known machine, with changed hardware",
 			"  muster machine accept 52:54:00:77:00:66"),
-		a.machineRaise("separate", "It is another machine: let it in under a UUID of its own",
+		a.machineRaise("separate", "Resolve a conflict: this is a different machine, which gets its own UUID",
 			"  muster machine separate 52:54:00:77:00:66"),
-		a.machineRaise("move-nic", "The network card is in this machine now: take it from the other",
+		a.machineRaise("move-nic", "Resolve a conflict: the NIC has moved to this machine",
 			"  muster machine move-nic 52:54:00:77:00:66"),
-		a.machineRaise("forget", "Drop a newcomer; it waits again if it comes again",
+		a.machineRaise("forget", "Delete a conflicting machine's entry until it registers again",
 			"  muster machine forget 52:54:00:77:00:66"),
 		a.sharedCmd())
 }
 
-// machineLong is drawn from the table that refusals go by.
+// machineLong builds the help text from the table of conflict cases that the server
+// enforces.
 func machineLong() string {
 	b := new(strings.Builder)
-	b.WriteString(`A machine is known by its registration. A newcomer whose evidence (UUID, serial
-number, MAC addresses, disks) is, in part, another machine's has none, and waits:
-nothing of the other one changes. What is odd has a case, and each case the verbs
-that resolve it, the likeliest first:
+	b.WriteString(`A machine is identified by its registration. If a new machine's evidence (UUID,
+serial number, MAC addresses, disks) partly matches a known machine, it is held in
+conflict without a registration, and the known machine is not changed. These are the
+conflict cases and the commands that resolve them, most likely first:
 
 `)
 	for _, c := range inventory.Cases {
 		fmt.Fprintf(b, "  %-15s %s\n  %-15s   -> %s\n", c.Case, c.Looks, "", strings.Join(c.Verbs, ", "))
 	}
 	b.WriteString(`
-MACHINE is a machine id or its beginning, a UUID, a serial number or a MAC
-address. A newcomer that nobody resolves is forgotten after a day of silence.`)
+MACHINE is a machine ID, an ID prefix, a UUID, a serial number or a MAC address. An
+unresolved conflict is deleted once the machine has not been seen for a day.`)
 	return b.String()
 }
 
-// hardware finds the machine that ref names. Newcomers win over those that are
-// known: a verb about evidence is about who waits.
+// findMachine resolves ref to a machine. Machines in conflict take precedence over
+// known ones, because the resolution commands apply to them.
 func hardware(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
 	ms, err := allMachines(ctx, f, "")
 	if err != nil {
@@ -71,15 +72,15 @@ func hardware(ctx context.Context, f api.Fleet, ref string) (api.Machine, error)
 		return f.Machine(ctx, found[0].ID)
 	case 0:
 		return api.Machine{}, &hinted{
-			err:  api.Problemf(api.CodeNotFound, "no machine has id, UUID, serial number or MAC address %q", ref),
-			hint: "muster machine ls shows who is known and who waits",
+			err:  api.Problemf(api.CodeNotFound, "no machine has the ID, UUID, serial number or MAC address %q", ref),
+			hint: "list known and conflicting machines: muster machine ls",
 		}
 	}
 	var ids []string
 	for _, m := range found {
 		ids = append(ids, m.ID)
 	}
-	return api.Machine{}, usagef("%q names %d machines: %s", ref, len(found), strings.Join(ids, ", "))
+	return api.Machine{}, usagef("%q matches %d machines: %s", ref, len(found), strings.Join(ids, ", "))
 }
 
 func (a *app) machineLs() *cobra.Command {
@@ -87,11 +88,10 @@ func (a *app) machineLs() *cobra.Command {
 	var unadopted bool
 	c := &cobra.Command{
 		Use:   "ls",
-		Short: "List machines; --state conflict shows who waits, --state expected who was imported",
-		Long: `List machines: those that are known by a registration, those that wait in
-conflict, and, below, those that were imported and have not come, with what was seen
-of them. --state expected lists all that were imported, also those that came; with
---output json that is the only way to see them.`,
+		Short: "List known, conflicting and expected machines",
+		Long: `List registered machines and machines in conflict, followed by imported machines that
+have not registered yet. --state expected lists all imported machines, including those
+that have registered. JSON output includes imported machines only with that flag.`,
 		Example: `  muster machine ls
   muster machine ls --state conflict
   muster machine ls --state expected
@@ -99,7 +99,7 @@ of them. --state expected lists all that were imported, also those that came; wi
 		Args: names(),
 		PreRunE: func(*cobra.Command, []string) error {
 			if unadopted && state != "" {
-				return usagef("--unadopted and --state exclude each other")
+				return usagef("--unadopted and --state are mutually exclusive")
 			}
 			return nil
 		},
@@ -132,17 +132,17 @@ of them. --state expected lists all that were imported, also those that came; wi
 			return a.show(list(ms), func(w io.Writer) { a.drawMachines(w, ms, xs) })
 		}),
 	}
-	choiceVar(c, &state, "state", "", "only machines in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
-	c.Flags().BoolVar(&unadopted, "unadopted", false, "those that are known and not of the fleet, by vendor, part and serial number")
+	choiceVar(c, &state, "state", "", "filter by state", append(slices.Clone(api.MachineStates), stateExpected)...)
+	c.Flags().BoolVar(&unadopted, "unadopted", false, "list known machines that are not in the fleet, with vendor, part and serial number")
 	return c
 }
 
-// stateExpected is what is said of a machine that was imported and has not come.
+// stateExpected is the state shown for an imported machine that has not registered.
 const stateExpected api.MachineState = "expected"
 
 func (a *app) drawMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMachine) {
 	if len(ms)+len(xs) == 0 {
-		fmt.Fprintln(a.stderr, "no machine is known, and none waits")
+		fmt.Fprintln(a.stderr, "no machines found")
 		return
 	}
 	var rows [][]string
@@ -154,7 +154,7 @@ func (a *app) drawMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMachi
 		rows = append(rows, []string{said(inventory.ExpectedName(x.ExpectedRow)), string(stateExpected), "-", dash(x.Serial), dash(strings.Join(x.MACs, " ")),
 			"-", "-", first(said(x.Note), "never")})
 	}
-	grid(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "WHAT TO DO", "SEEN"}, rows)
+	grid(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "ACTIONS", "SEEN"}, rows)
 }
 
 func (a *app) machineState(s api.MachineState) string {
@@ -167,10 +167,10 @@ func (a *app) machineState(s api.MachineState) string {
 func (a *app) machineShow() *cobra.Command {
 	return &cobra.Command{
 		Use:   "show MACHINE",
-		Short: "Show a machine's evidence, what is odd about it and what to do",
-		Long: `Show a machine's evidence, what is odd about it and what to do. Of one that was
-imported and has not come: what it is expected to be, by any name that "muster machine
-ls" has for it.`,
+		Short: "Show a machine's identity, conflicts and suggested actions",
+		Long: `Show a machine's identity, conflicts and suggested actions. For an imported machine
+that has not registered, shows the imported data; use any name that "muster machine ls"
+shows for it.`,
 		Example: `  muster machine show 52:54:00:77:00:66
   muster machine show 019add0c`,
 		Args: names("MACHINE"),
@@ -194,18 +194,18 @@ func (a *app) drawMachine(w io.Writer, m api.Machine) {
 		"machine", m.ID,
 		"state", a.machineState(m.State),
 		"registration", m.ServerUUID,
-		"conflict with", m.Incumbent,
+		"conflicts with", m.Incumbent,
 		"uuid", m.UUID,
 		"serial", said(m.Serial),
 		"product", said(m.Product),
 		"mac", strings.Join(m.MACs, ", "),
-		"came by", said(strings.TrimSpace(m.BootMAC+" "+m.Source)),
+		"source", said(strings.TrimSpace(m.BootMAC+" "+m.Source)),
 		"disks", said(strings.Join(m.Disks, ", ")),
 		"key", said(m.KeyID),
 		"case", m.Case,
 		"reason", said(m.Reason),
 		"seen", a.ago(&m.LastSeen),
-		"newcomers", strings.Join(m.ConflictingMachines, ", "),
+		"conflicting machines", strings.Join(m.ConflictingMachines, ", "),
 		"note", said(m.Note),
 	)
 	for _, v := range m.Actions {
@@ -231,11 +231,11 @@ func (a *app) machineRaise(verb, shortHelp, example string) *cobra.Command {
 }
 
 func (a *app) sharedCmd() *cobra.Command {
-	return group("shared", "Values that many machines have, and that are no evidence",
-		`UUIDs that a vendor puts on every board, placeholders for serial numbers, and MAC
-addresses of docks and dongles that are passed around: they never tell which
-machine this is. Some come with muster; add those of your own. A MAC address may
-be a beginning: 00:50:b6 stands for every one that begins so.`,
+	return group("shared", "Manage identifiers that many machines share",
+		`Some identifiers are not unique: UUIDs that a vendor puts on every board, placeholder
+serial numbers, and the MAC addresses of shared docks and dongles. muster ignores them
+when it identifies a machine. Some are built in, and you can add your own. A MAC
+address may be a prefix, such as 00:50:b6.`,
 		a.sharedLs(), a.sharedAdd(), a.sharedRm())
 }
 
@@ -265,7 +265,7 @@ func (a *app) sharedAdd() *cobra.Command {
 	var s api.SharedIdentity
 	c := &cobra.Command{
 		Use:   "add uuid|serial|mac VALUE",
-		Short: "Say that a value is on many machines",
+		Short: "Mark an identifier as shared",
 		Example: `  muster machine shared add mac 00:e0:4c:36:12:ab --comment "the dongle of rack 3"
   muster machine shared add uuid 03000200-0400-0500-0006-000700080009 --vendor Acme`,
 		Args: sharedArgs(&s.Kind),
@@ -275,15 +275,15 @@ func (a *app) sharedAdd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.show(got, func(w io.Writer) { fmt.Fprintf(w, "%s %s is no evidence any more\n", got.Kind, said(got.Value)) })
+			return a.show(got, func(w io.Writer) { fmt.Fprintf(w, "%s %s marked as shared\n", got.Kind, said(got.Value)) })
 		}),
 	}
-	c.Flags().StringVar(&s.Vendor, "vendor", "", "whose boards or adapters have it")
-	c.Flags().StringVar(&s.Comment, "comment", "", "where that is known from")
+	c.Flags().StringVar(&s.Vendor, "vendor", "", "vendor whose boards or adapters use the value")
+	c.Flags().StringVar(&s.Comment, "comment", "", "comment, such as where the value was seen")
 	return c
 }
 
-// sharedArgs takes in what kind of value it is.
+// sharedArgs validates the KIND and VALUE arguments and stores the kind in to.
 func sharedArgs(to *api.SharedKind) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) (err error) {
 		if err = names("KIND", "VALUE")(c, args); err == nil {
@@ -297,14 +297,16 @@ func (a *app) sharedRm() *cobra.Command {
 	var kind api.SharedKind
 	return &cobra.Command{
 		Use:     "rm uuid|serial|mac VALUE",
-		Short:   "Make a value that an operator added evidence again",
+		Short:   "Remove a shared identifier that an operator added",
 		Example: `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
 		Args:    sharedArgs(&kind),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveSharedIdentity(c.Context(), kind, args[1]); err != nil {
 				return err
 			}
-			return a.show(struct{}{}, func(w io.Writer) { fmt.Fprintf(w, "%s %s is evidence\n", said(args[0]), said(args[1])) })
+			return a.show(struct{}{}, func(w io.Writer) {
+				fmt.Fprintf(w, "%s %s is no longer marked as shared\n", said(args[0]), said(args[1]))
+			})
 		}),
 	}
 }

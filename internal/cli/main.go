@@ -1,9 +1,9 @@
-// Package cli is the operator's command line. It owns flags, environment,
-// signals and exit codes, and nothing else: what it asks for is answered by a
-// api.Fleet, and every rule is enforced by the control plane.
+// Package cli implements the muster command. It handles flags, environment variables,
+// signals, output and exit codes. Requests go to an api.Fleet, and the control plane
+// enforces every rule.
 //
-// It must never print a secret that it was not asked to print, and it must
-// never send a credential to an address that the credential was not made for.
+// The CLI must never print a secret unless asked to, and must never send a credential
+// to a server other than the one it was issued for.
 package cli
 
 import (

@@ -15,16 +15,16 @@ import (
 )
 
 func (a *app) moduleCmd() *cobra.Command {
-	return group("module", "Modules: what can be placed on nodes",
+	return group("module", "Manage modules, the workloads and configuration placed on nodes",
 		`A module is a named list of resources (files, directories, packages, services,
-containers) with a rule that says where it goes: to each node, to each disk, as so
-many replicas spread over nodes or a label, or to nodes that it names. Whatever
-runs in the fleet is one, and the planner sees to it that it is there.
+containers) with a placement rule: on every node, on every disk, as replicas spread
+across nodes or a label, or on specific nodes. The planner keeps each module placed
+according to its rule.
 
-A version of a module never changes: what says something else is the next version.
-At most one version is wanted at a time; placements that have another get it,
-never so many at once that fewer than the module's minimum are available. All
-versions are kept, and any can be wanted again. docs/fleet.md has examples.`,
+Module versions are immutable, and at most one version is desired at a time. The
+planner updates placements to that version while keeping the module's minimum
+available. All versions are stored, so you can return to any of them. See
+docs/fleet.md for examples.`,
 		a.moduleAdd(), a.moduleLs(), a.moduleShow(), a.moduleWanted(), a.moduleRm())
 }
 
@@ -32,29 +32,30 @@ func (a *app) moduleAdd() *cobra.Command {
 	var unwanted, fromHere bool
 	c := &cobra.Command{
 		Use:   "add FILE",
-		Short: "Add a version of a module, and have it placed",
-		Long: `Add a version of a module from a file of JSON or YAML ("-": standard input), and
-have the planner want it. Without a version in it, it becomes the next one; if the
-newest version says the same, nothing changes.
+		Short: "Add a module version and deploy it",
+		Long: `Add a module version from a JSON or YAML file ("-" for standard input) and make it
+the desired version. If the file sets no version, the next number is used. If it is
+identical to the newest version, nothing changes.
 
   module: motd
   place: {each_node: true}
   resources:
   - file: {path: /etc/motd, template: "this is {{ node.hostname }}\n"}
 
-"place" is one of each_node: true, each_disk: true, replicas: N (with spread: LABEL
-and minimum: M) and pinned: [NODE-ID, ...]; where: {LABEL: VALUE} chooses nodes.
-With ports: {from: N, to: M} each placement gets one of these numbers for itself:
+"place" takes one of each_node: true, each_disk: true, replicas: N (with spread: LABEL
+and minimum: M) or pinned: [NODE-ID, ...]. Add where: {LABEL: VALUE} to filter nodes.
+With ports: {from: N, to: M}, each placement is assigned its own port, available as
 {{ placement.port }}.
-A module may not carry an action, nor a secret as it is: grant the node a secret
-(muster node grant) and name it in a template of a "secret" file.
 
-Some modules come with this program ("muster module ls --shipped"); with --shipped
-FILE is the name of one. Change a copy of it for what differs at your site.
+A module cannot contain actions or literal secrets. Grant the node a credential with
+"muster node grant" and refer to it in the template of a "secret" file.
 
-What it would change is said by "muster plan --what-if add-module FILE".`,
+With --shipped, FILE is the name of a built-in module ("muster module ls --shipped").
+To customize one, add an edited copy.
+
+To preview the changes, run "muster plan --what-if add-module FILE".`,
 		Example: `  muster module add web.yaml
-  muster module add --unwanted web.yaml   # only keep it
+  muster module add --unwanted web.yaml   # store it without deploying
   muster module add --shipped chrony`,
 		Args: names("FILE"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -79,33 +80,33 @@ What it would change is said by "muster plan --what-if add-module FILE".`,
 			})
 			return a.show(v, func(w io.Writer) {
 				if same {
-					fmt.Fprintf(w, "nothing changed: this is there already, as version %d\n", v.Version)
+					fmt.Fprintf(w, "no changes: identical to version %d\n", v.Version)
 				}
 				a.saidOfModule(w, v)
 				if v.Desired {
-					fmt.Fprintf(a.stderr, "what comes of it: muster plan, muster placement ls --module %s\n", v.Name)
+					fmt.Fprintf(a.stderr, "follow progress: muster plan, muster placement ls --module %s\n", v.Name)
 				}
 			})
 		}),
 	}
-	c.Flags().BoolVar(&fromHere, "shipped", false, "FILE is the name of a module that comes with this program")
-	c.Flags().BoolVar(&unwanted, "unwanted", false, "only keep it: the planner goes on wanting what it wants")
+	c.Flags().BoolVar(&fromHere, "shipped", false, "treat FILE as the name of a built-in module")
+	c.Flags().BoolVar(&unwanted, "unwanted", false, "store the version without making it the desired version")
 	return c
 }
 
 func (a *app) saidOfModule(w io.Writer, v api.ModuleVersion) {
-	is := "is kept, and not wanted"
+	is := "is stored but not desired"
 	if v.Desired {
-		is = "is wanted: " + said(v.Place)
+		is = "is desired: " + said(v.Place)
 	}
 	fmt.Fprintf(w, "%s version %d %s\n", said(v.Name), v.Version, is)
 }
 
-// readModule reads and checks a module, before anybody is asked.
+// readModule reads and validates a module without contacting the server.
 func (a *app) readModule(file string) (module.Module, error) {
 	name, text, err := a.readInput(file, module.MaxBytes)
 	if slices.Contains(shippedNames(), file) && errors.As(err, new(*usageError)) {
-		return module.Module{}, &hinted{err, "a module of this name comes with muster: muster module add --shipped " + file}
+		return module.Module{}, &hinted{err, "to add the built-in module with this name: muster module add --shipped " + file}
 	}
 	if err != nil {
 		return module.Module{}, err
@@ -122,10 +123,10 @@ func (a *app) moduleLs() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List modules",
-		Long: `List modules, each in the version that is wanted, or its newest if none is. What
-is not wanted has no placements, once those that it had have left.`,
+		Long: `List modules with their desired version, or their newest version if none is desired.
+A module with no desired version has its placements removed.`,
 		Example: `  muster module ls
-  muster module ls --shipped   # what comes with this program`,
+  muster module ls --shipped   # built-in modules`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			if fromHere {
@@ -137,14 +138,14 @@ is not wanted has no placements, once those that it had have left.`,
 			}
 			return a.show(list(vs), func(w io.Writer) {
 				if len(vs) == 0 {
-					fmt.Fprintln(a.stderr, "there is no module yet: muster module add --help")
+					fmt.Fprintln(a.stderr, "no modules found; see muster module add --help")
 					return
 				}
 				a.drawModules(w, vs)
 			})
 		}),
 	}
-	c.Flags().BoolVar(&fromHere, "shipped", false, "those that come with this program, which can be added by name")
+	c.Flags().BoolVar(&fromHere, "shipped", false, "list the built-in modules, which can be added by name")
 	return c
 }
 
@@ -157,16 +158,17 @@ func (a *app) drawModules(w io.Writer, vs []api.ModuleVersion) {
 		}
 		rows[i] = []string{said(v.Name), fmt.Sprint(v.Version), wanted, said(v.Place), a.ago(&v.AddedAt), said(v.AddedBy)}
 	}
-	grid(w, []string{"MODULE", "VERSION", "WANTED", "PLACE", "ADDED", "BY"}, rows)
+	grid(w, []string{"MODULE", "VERSION", "DESIRED", "PLACE", "ADDED", "BY"}, rows)
 }
 
 func (a *app) moduleShow() *cobra.Command {
 	var version int64
 	c := &cobra.Command{
 		Use:   "show NAME",
-		Short: "Show a module's versions, and what one of them says",
-		Long: `Show a module's versions, and what one of them says: the one that is wanted, or
-the newest, or the one of --version. What is shown can be added again.`,
+		Short: "Show a module's versions and definition",
+		Long: `Show a module's versions and the definition of one of them: the version given by
+--version, otherwise the desired version, otherwise the newest. The definition can be
+passed to "muster module add".`,
 		Example: `  muster module show web
   muster module show web --version 3 -o json | jq .document > web-3.json`,
 		Args: names("NAME"),
@@ -194,17 +196,16 @@ the newest, or the one of --version. What is shown can be added again.`,
 			})
 		}),
 	}
-	numberVar(c.Flags(), &version, "version", 0, 1, maxSeq, "of this version (default: the one that is wanted, else the newest)")
+	numberVar(c.Flags(), &version, "version", 0, 1, maxSeq, "version to show (default: the desired version, or the newest)")
 	return c
 }
 
 func (a *app) moduleWanted() *cobra.Command {
 	return &cobra.Command{
 		Use:   "wanted NAME VERSION",
-		Short: "Have the planner want a version that is kept: a way back, or forward",
-		Long: `Have the planner want a version of a module that is kept, and no other: the way
-back from a version that was no good. What "muster module rm" took away comes back
-so, too.`,
+		Short: "Set a module's desired version",
+		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
+version or to restore a module after "muster module rm".`,
 		Example: `  muster module wanted web 3`,
 		Args:    names("NAME", "VERSION"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -224,10 +225,10 @@ so, too.`,
 func (a *app) moduleRm() *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm NAME",
-		Short: "Want a module no more: its placements leave",
-		Long: `Want a module no more: all of its placements leave, and what their hosts made for
-them is taken away. Its versions are kept, and "muster module wanted" brings it
-back. What would leave is said by "muster plan --what-if remove-module NAME".`,
+		Short: "Remove a module's placements",
+		Long: `Remove all of a module's placements and the resources that agents created for them.
+Its versions stay stored, and "muster module wanted" restores it. To preview the
+removal, run "muster plan --what-if remove-module NAME".`,
 		Example: `  muster module rm web`,
 		Args:    names("NAME"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -235,8 +236,8 @@ back. What would leave is said by "muster plan --what-if remove-module NAME".`,
 				return err
 			}
 			return a.show(map[string]string{"module": args[0]}, func(w io.Writer) {
-				fmt.Fprintf(w, "%s is wanted no more: its placements leave\n", args[0])
-				fmt.Fprintf(a.stderr, "how far that is: muster placement ls --module %s\n", args[0])
+				fmt.Fprintf(w, "module %s is no longer desired; its placements will be removed\n", args[0])
+				fmt.Fprintf(a.stderr, "follow progress: muster placement ls --module %s\n", args[0])
 			})
 		}),
 	}

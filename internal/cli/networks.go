@@ -10,13 +10,13 @@ import (
 func (a *app) bootNetworks() *cobra.Command {
 	return &cobra.Command{
 		Use:     "networks",
-		Short:   "Count the addresses of every admin network",
+		Short:   "Show address usage for each admin network",
 		Example: `  muster boot networks`,
-		Long: `Count the addresses of every admin network: how many may be given out, are
-reserved and are free. Unannounced are those that the boot policy reserved for
-cards behind which no machine has said who it is; they expire after half an hour
-without a sign of life, and leave an eighth of a network (64 addresses at most)
-to muster boot enroll.`,
+		Long: `Show the total, used and free addresses of each admin network.
+
+Unannounced addresses were reserved by the boot policy for NICs whose machines have not
+identified themselves. They expire after 30 minutes of inactivity. They cannot fill a
+network: one eighth of it, up to 64 addresses, is kept for "muster boot enroll".`,
 		Args: names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
 			ns, err := f.NetworkUsage(c.Context())
@@ -25,7 +25,7 @@ to muster boot enroll.`,
 			}
 			return a.show(list(ns), func(w io.Writer) {
 				if len(ns) == 0 {
-					fmt.Fprintln(a.stderr, "the boot policy has no network: muster policy set --network …")
+					fmt.Fprintln(a.stderr, "the boot policy has no networks; add one with muster policy set --network …")
 					return
 				}
 				rows := make([][]string, len(ns))
@@ -47,7 +47,7 @@ to muster boot enroll.`,
 func (a *app) bootLimits() *cobra.Command {
 	return &cobra.Command{
 		Use:     "limits",
-		Short:   "Show the caps on what nobody approved, and how near they are",
+		Short:   "Show the quotas on unapproved records and their usage",
 		Example: `  muster boot limits`,
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
@@ -60,7 +60,7 @@ func (a *app) bootLimits() *cobra.Command {
 				for i, l := range ls {
 					rows[i] = []string{said(l.Name), dash(l.Booter), fmt.Sprint(l.Used), fmt.Sprint(l.Cap), lasts(l.Expires)}
 				}
-				grid(w, []string{"WHAT", "BOOTER", "NOW", "AT MOST", "EXPIRES AFTER"}, rows)
+				grid(w, []string{"QUOTA", "BOOTER", "USED", "LIMIT", "EXPIRES AFTER"}, rows)
 				for _, l := range ls {
 					if l.Note != "" {
 						a.warn(w, "%s: %s", said(l.Name), said(l.Note))

@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// node finds a node by its id, by the beginning of that if no other begins so, or
-// the newest one of the machine that ref names.
+// findNode resolves a node ID or unique ID prefix. If ref identifies a machine instead,
+// it returns that machine's newest node.
 func node(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
@@ -35,7 +35,7 @@ func node(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 	case len(begins) == 1:
 		return begins[0], nil
 	case len(begins) > 1:
-		return api.Node{}, &hinted{usagef("%d nodes have ids that begin with %s: say more of it", len(begins), low), "muster node ls"}
+		return api.Node{}, &hinted{usagef("%d node IDs start with %s: use a longer prefix", len(begins), low), "muster node ls"}
 	}
 	m, err := machine(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
@@ -49,13 +49,13 @@ func node(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 			return ns[i], nil
 		}
 	}
-	return api.Node{}, api.Problemf(api.CodeNotFound, "machine %s is %s, and has no node", m.ServerUUID, m.State)
+	return api.Node{}, api.Problemf(api.CodeNotFound, "machine %s is %s and has no node", m.ServerUUID, m.State)
 }
 
 func (a *app) nodeShow() *cobra.Command {
 	return &cobra.Command{
 		Use:     "show NODE",
-		Short:   "Show a node, its disks, what is placed on it, and who knows that it was expunged",
+		Short:   "Show a node's details, disks and placements",
 		Example: `  muster node show 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -71,27 +71,27 @@ func (a *app) nodeShow() *cobra.Command {
 func (a *app) drawNode(w io.Writer, d api.NodeDetail) {
 	holds, version, told := "", "", ""
 	if d.Manual && d.State != api.NodeDecommissioned {
-		told = `by hand; nothing is placed on it before "muster node hand-over"`
+		told = `manually; the planner ignores it until "muster node hand-over"`
 	}
 	if d.Link != nil {
-		holds, version = fmt.Sprintf("generation %d", d.Link.CurrentGeneration), said(d.Link.Version)
+		holds, version = fmt.Sprint(d.Link.CurrentGeneration), said(d.Link.Version)
 	}
-	a.fields(w, "node", d.ID, "machine", d.ServerUUID, "host", said(d.Hostname), "serial", said(d.Serial),
-		"policy", nodePolicy(d.Node, d.Expunged), "state", said(string(d.State))+a.held(d.Held), "made", a.ago(&d.CreatedAt), "seen", a.ago(d.LastSeen), "link", a.linked(d.Node), "holds", holds, "version", version, "declared", told,
-		"labels", said(labelText(d.Labels)), "holds back", capacity(d.Reservoir), "note", said(d.Note))
+	a.fields(w, "node", d.ID, "machine", d.ServerUUID, "hostname", said(d.Hostname), "serial", said(d.Serial),
+		"policy", nodePolicy(d.Node, d.Expunged), "state", said(string(d.State))+a.held(d.Held), "created", a.ago(&d.CreatedAt), "seen", a.ago(d.LastSeen), "agent", a.linked(d.Node), "generation", holds, "version", version, "managed", told,
+		"labels", said(labelText(d.Labels)), "reserved", capacity(d.Reservoir), "note", said(d.Note))
 	if d.Held != "" {
-		a.warn(w, "it is %s", said(explain.Held(d.Held)))
+		a.warn(w, "the node is %s", said(explain.Held(d.Held)))
 	}
 	if reason := d.ImageProblem(); reason != "" {
 		a.warn(w, "%s", said(reason))
 	}
 	drawKept(w, d.Node)
 	for _, o := range d.Commands {
-		told := "and was not told yet"
+		told := "not delivered yet"
 		if o.DeliveredAt != nil {
-			told = "and was told " + a.ago(o.DeliveredAt)
+			told = "delivered " + a.ago(o.DeliveredAt)
 		}
-		fmt.Fprintf(w, "waiting for its host, which was asked %s by %s to %s, %s\n", a.ago(&o.RequestedAt), said(o.RequestedBy), o.Kind.Describe(), told)
+		fmt.Fprintf(w, "pending command, requested %s by %s: %s (%s)\n", a.ago(&o.RequestedAt), said(o.RequestedBy), o.Kind.Describe(), told)
 	}
 	if d.DeliveryFailure != nil {
 		a.warn(w, "%s", said(explain.Untold(*d.DeliveryFailure)))
@@ -120,24 +120,24 @@ func (a *app) drawNode(w io.Writer, d api.NodeDetail) {
 		grid(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)
 	}
 	for _, v := range d.Moves {
-		fmt.Fprintf(w, "move %s brings %s from %s to %s since %s\n", v.ID, v.Placement, v.From, v.To, a.ago(&v.StartedAt))
+		fmt.Fprintf(w, "move %s: %s from %s to %s, started %s\n", v.ID, v.Placement, v.From, v.To, a.ago(&v.StartedAt))
 	}
 	for _, x := range d.Foreign {
 		if x.AcknowledgedAt == nil {
-			a.warn(w, "%s %s runs here and is not muster's", said(x.Kind), said(x.Name))
+			a.warn(w, "%s %s runs on this node and is not managed by muster", said(x.Kind), said(x.Name))
 			continue
 		}
-		fmt.Fprintf(w, "%s %s runs here and is not muster's; acknowledged by %s\n", said(x.Kind), said(x.Name), said(x.AcknowledgedBy))
+		fmt.Fprintf(w, "%s %s runs on this node and is not managed by muster; acknowledged by %s\n", said(x.Kind), said(x.Name), said(x.AcknowledgedBy))
 	}
 }
 
-// health is what a node's host sees of one placement, and since when.
+// healthCells returns the HEALTH and SINCE cells of one placement.
 func (a *app) health(all []api.PlacementHealth, id string) []string {
 	for _, h := range all {
 		switch {
 		case h.ID != id:
 		case !h.Healthy:
-			return []string{a.paint(red, "not up: "+first(said(h.Reason), "it does not answer")), a.ago(&h.Since)}
+			return []string{a.paint(red, "down: "+first(said(h.Reason), "not responding")), a.ago(&h.Since)}
 		case !h.CaughtUp:
 			return []string{a.paint(yellow, "up, not caught up"), a.ago(&h.Since)}
 		default:
@@ -147,8 +147,8 @@ func (a *app) health(all []api.PlacementHealth, id string) []string {
 	return []string{"-", "-"}
 }
 
-// nodeRaise is a verb that changes what is wanted of a node. A warning makes it
-// ask for the machine to be named twice.
+// nodeTransitionCmd returns a command that changes a node's policy. If warning is not
+// empty, the command asks for the machine's serial number.
 func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Command {
 	e := raises(lifecycle.Nodes, verb)
 	var removal api.RemoveNodeRequest
@@ -167,7 +167,7 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 				}
 				warning := warning
 				if d.Manual && d.State != api.NodeDecommissioned {
-					warning += "; before that, " + explain.GivesUp
+					warning += "; first, " + explain.GivesUp
 				}
 				if _, err := o.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, warning); err != nil {
 					return err
@@ -190,7 +190,7 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 			return a.show(n, func(w io.Writer) {
 				does := done
 				if n.State == api.NodeDecommissioned {
-					does = "has left: it is decommissioned"
+					does = "decommissioned"
 				}
 				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, called(n), does)
 				drawKept(w, n)
@@ -208,14 +208,14 @@ func (a *app) nodeRaise(verb, shortHelp, long, done, warning string) *cobra.Comm
 		o.bind(c)
 	}
 	if e == lifecycle.GracefulRemove {
-		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "its enrolled boot records go on serving its image")
+		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
 	}
 	return c
 }
 
 func drawKept(w io.Writer, n api.Node) {
 	if n.KeepBootRecords {
-		fmt.Fprintln(w, "its removal keeps its enrolled boot records")
+		fmt.Fprintln(w, "its enrolled boot records are kept after removal")
 	}
 }
 
@@ -224,17 +224,18 @@ func (a *app) nodeExpunge() *cobra.Command {
 	var x api.ExpungeRequest
 	c := &cobra.Command{
 		Use:   "expunge NODE",
-		Short: "Cut a node off for good: it is gone, stolen, or must be treated so",
-		Long: `Cut a node off at once and for good: its key is dead for ever, its boot records
-serve nothing, its disks are expunged and what is placed there is lost. A
-tombstone keeps the machine out, whatever it says of itself, until an operator
-readmits it. It cannot be taken back.
+		Short: "Permanently remove a failed, lost or stolen node",
+		Long: `Immediately and permanently remove a failed, lost or stolen node. Its key is revoked,
+its boot records are no longer served, its disks are expunged and its placements are
+lost. A tombstone blocks the machine from registering until an operator readmits it.
+This cannot be undone.
 
-To let a node go in good order, use graceful-remove. This waits for nothing, not
-even for the claims of other schedulers (muster claim). It takes an admin in person,
-the machine's serial number, and a reason, which everybody who asks is told. A
-node that was expunged before keeps its first reason.`,
-		Example: `  muster node expunge 8CX2P53 --reason "its mainboard burnt"
+Expunge does not wait for anything, including other schedulers' claims. To remove a
+working node, use graceful-remove.
+
+Requires an admin login, the machine's serial number and a reason. Expunging a node
+again keeps the original reason.`,
+		Example: `  muster node expunge 8CX2P53 --reason "mainboard failure"
   muster node expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
 		Args: names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -242,17 +243,17 @@ node that was expunged before keeps its first reason.`,
 			if err != nil {
 				return err
 			}
-			if x.Confirm, err = o.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "it is cut off for good, and everything that is placed there is lost"); err != nil {
+			if x.Confirm, err = o.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node will be permanently removed and all of its placements lost"); err != nil {
 				return err
 			}
 			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
 				return err
 			}
 			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) is expunged\n", d.ID, called(d.Node))
+				fmt.Fprintf(w, "%s (%s) expunged\n", d.ID, called(d.Node))
 				a.drawNodeClaims(w, d)
 				a.drawTombstone(w, d.Expunged)
-				fmt.Fprintf(a.stderr, "who knows of it: muster node show %s\n", api.ShortID(d.ID))
+				fmt.Fprintf(a.stderr, "see booter confirmations: muster node show %s\n", api.ShortID(d.ID))
 				a.howFar(api.SubjectNode, api.ShortID(d.ID))
 			})
 		}),
@@ -262,17 +263,19 @@ node that was expunged before keeps its first reason.`,
 	return c
 }
 
-// howFar says how to look at what a verb has begun, which ends later.
+// printProgressHint prints the command that shows the progress of an asynchronous
+// operation.
 func (a *app) howFar(kind api.Subject, name string) {
-	fmt.Fprintf(a.stderr, "how far that is: muster explain %s %s\n", kind, said(name))
+	fmt.Fprintf(a.stderr, "follow progress: muster explain %s %s\n", kind, said(name))
 }
 
-// needsReason is for what cannot be taken back: whoever finds it gone is told why.
+// requireReason adds a mandatory --reason flag, for operations that others will need to
+// understand later.
 func needsReason(c *cobra.Command, reason *string) {
-	c.Flags().StringVar(reason, "reason", "", "why, in one line, for the audit and whoever asks later (needed)")
+	c.Flags().StringVar(reason, "reason", "", "one-line reason, recorded in the audit log (required)")
 	c.PreRunE = func(*cobra.Command, []string) error {
 		if *reason == "" {
-			return usagef("--reason is needed: why, for the audit and whoever asks later")
+			return usagef("--reason is required; it is recorded in the audit log")
 		}
 		return nil
 	}
@@ -281,10 +284,10 @@ func needsReason(c *cobra.Command, reason *string) {
 func (a *app) nodeAcknowledge() *cobra.Command {
 	return &cobra.Command{
 		Use:   "acknowledge-foreign NODE",
-		Short: "Say that workloads there which are not muster's may be lost",
-		Long: `Say that the virtual machines and containers which run on a node now, and are
-not muster's, may be lost: a factory reset is refused until somebody has looked.
-One that turns up later has to be acknowledged again.`,
+		Short: "Accept the loss of workloads that muster does not manage",
+		Long: `Acknowledge that the virtual machines and containers that run on a node and are not
+managed by muster may be lost. A factory reset is refused until you do. Workloads that
+appear later need a new acknowledgment.`,
 		Example: `  muster node acknowledge-foreign 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {

@@ -10,32 +10,32 @@ import (
 )
 
 func (a *app) operatorCmd() *cobra.Command {
-	return group("operator", "The people who may log in",
-		`Operators are named people, admin or viewer. Managing them takes an admin in
-person.`, a.operatorCreate(), a.operatorLs(), a.operatorSet(), a.operatorPassword(), a.operatorRm())
+	return group("operator", "Manage operator accounts",
+		`An operator is a user account with the role admin or viewer. Managing operators
+requires an admin login.`, a.operatorCreate(), a.operatorLs(), a.operatorSet(), a.operatorPassword(), a.operatorRm())
 }
 
 func (a *app) operatorCreate() *cobra.Command {
 	var role api.Role
 	c := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Add a person; the first password is asked for",
+		Short: "Create an operator, prompting for the initial password",
 		Example: `  muster operator create maria --role admin
   muster operator create night-shift --role viewer < password-file`,
 		Args: names("NAME"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			password, err := a.secret(c.Context(), "first password of "+args[0]+": ")
+			password, err := a.secret(c.Context(), "Initial password for "+args[0]+": ")
 			if err != nil {
-				return fmt.Errorf("no password: %w", err)
+				return fmt.Errorf("cannot read password: %w", err)
 			}
 			o, err := f.CreateOperator(c.Context(), api.CreateOperatorRequest{Name: args[0], Role: role, Password: password})
 			if err != nil {
 				return err
 			}
-			return a.show(o, func(w io.Writer) { fmt.Fprintf(w, "%s may log in as %s\n", said(o.Name), o.Role) })
+			return a.show(o, func(w io.Writer) { fmt.Fprintf(w, "operator %s created (role %s)\n", said(o.Name), o.Role) })
 		}),
 	}
-	choiceVar(c, &role, "role", api.Viewer, "what they may do", api.Roles...)
+	choiceVar(c, &role, "role", api.Viewer, "operator role", api.Roles...)
 	return c
 }
 

@@ -15,15 +15,14 @@ import (
 func (a *app) nodeRekey() *cobra.Command {
 	return &cobra.Command{
 		Use:   "rekey NODE",
-		Short: "Have a node make a new key pair",
-		Long: `Have the host of a node make a new key pair, with a new certificate and a new
-agent key. The old ones are dead once the new ones were used for the first time,
-and not before. A host that is away does it when it is back; "muster node show"
-says so until then.`,
+		Short: "Rotate a node's key pair",
+		Long: `Have a node's agent generate a new key pair and obtain a new certificate and agent key.
+The old credentials stay valid until the new ones are first used. A disconnected agent
+does this when it reconnects; "muster node show" lists the pending command.`,
 		Example: `  muster node rekey 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
-			return a.order(c.Context(), f, n, api.CommandRekey, "makes a new key pair")
+			return a.order(c.Context(), f, n, api.CommandRekey, "will rotate its key pair")
 		}),
 	}
 }
@@ -32,33 +31,34 @@ func (a *app) nodeReboot() *cobra.Command {
 	var drained, now bool
 	c := &cobra.Command{
 		Use:   "reboot NODE",
-		Short: "Have the host of a node restart its machine, drained or at once",
-		Long: `Have the host of a node restart its machine, once. With --drained the node is
-quiesced first, its host is told when nothing runs there any more, and once the
-machine is back the node serves again as before; resume, before its host was told,
-takes it back. With --now what runs there goes down with the machine.
+		Short: "Reboot a node",
+		Long: `Reboot a node through its agent. Specify one of:
 
-It is done when the machine is back in another boot: "muster node show" says so
-until then, and "muster audit ls" has each step. A host that is away restarts when
-it is back. That the power was off is not seen by anybody.`,
+  --drained  drain the node, reboot it when it is empty, then return it to service;
+             resume cancels this until the agent receives the command
+  --now      reboot immediately, stopping everything that runs on the node
+
+The reboot is complete when the agent reconnects from a new boot. Until then, "muster
+node show" lists the pending command, and "muster audit ls" records each step. A
+disconnected agent reboots when it reconnects. muster does not verify a power cycle.`,
 		Example: `  muster node reboot 8CX2P53 --drained
   muster node reboot --selector rack=r1 --now`,
 		Args: names("NODE"),
 		PreRunE: func(*cobra.Command, []string) error {
 			if drained == now {
-				return usagef("say --drained (what runs there moves or stops first) or --now (it goes down with the machine)")
+				return usagef("specify either --drained (move or stop workloads first) or --now (reboot immediately)")
 			}
 			return nil
 		},
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
 			if drained {
-				return a.order(c.Context(), f, n, api.CommandRebootDrained, "restarts its machine once nothing runs there")
+				return a.order(c.Context(), f, n, api.CommandRebootDrained, "will reboot the machine once it is drained")
 			}
-			return a.order(c.Context(), f, n, api.CommandReboot, "restarts its machine")
+			return a.order(c.Context(), f, n, api.CommandReboot, "will reboot the machine")
 		}),
 	}
-	c.Flags().BoolVar(&drained, "drained", false, "quiesce the node first, and resume it afterwards")
-	c.Flags().BoolVar(&now, "now", false, "at once")
+	c.Flags().BoolVar(&drained, "drained", false, "drain the node first and resume it afterwards")
+	c.Flags().BoolVar(&now, "now", false, "reboot immediately")
 	return c
 }
 
@@ -66,20 +66,19 @@ func (a *app) nodeRetire() *cobra.Command {
 	var r repeated
 	c := &cobra.Command{
 		Use:   "retire NODE",
-		Short: "Have a node give everything up, then let it go",
-		Long: `Have the host of a node give up everything that it was told to be, then let the
-node go. What it made is removed, services are stopped, files and directories that
-it adopted get their originals back, packages stay; its last report says what
-became of each. Then it drops its identity and does nothing any more, and the node
-is decommissioned: its machine would come back as a new one, by a token.
+		Short: "Undo a node's configuration, then remove it from the fleet",
+		Long: `Have a node's agent undo its configuration, then remove the node from the fleet.
+Resources that the agent created are removed, services are stopped, and adopted files
+and directories are restored. Packages stay installed. The final report lists the
+result for each resource. The agent then deletes its identity and the node is
+decommissioned. The machine can rejoin as a new node with an enrollment token.
 
-What was made on the machine itself, with "muster-host apply FILE", stays, and the
-report names it.
+Resources applied locally with "muster-host apply FILE" are left in place and listed in
+the report.
 
-A node on which something is placed waits until that is elsewhere, and a host that
-is away does it when it is back; "muster node show" says so until then. Before its
-host was told, resume takes it back. A host that will not come back is expunged
-instead ("muster node expunge").`,
+The command takes effect once the node has no placements and its agent is connected;
+until then, "muster node show" lists it as pending. Resume cancels it until the agent
+receives it. If the agent will never reconnect, use "muster node expunge".`,
 		Example: `  muster node retire 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -87,17 +86,18 @@ instead ("muster node expunge").`,
 			if err != nil {
 				return err
 			}
-			if _, err := r.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "it gives up everything that it was told to be, and leaves the fleet"); err != nil {
+			if _, err := r.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node's configuration will be undone and it will leave the fleet"); err != nil {
 				return err
 			}
-			return a.order(c.Context(), f, n, api.CommandRetire, "gives everything up, then leaves")
+			return a.order(c.Context(), f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
 		}),
 	}
 	r.bind(c)
 	return c
 }
 
-// order asks the host of a node for something.
+// sendNodeCommand queues a command for a node's agent and prints what the agent will
+// do.
 func (a *app) order(ctx context.Context, f fleet, n api.Node, kind api.CommandKind, does string) error {
 	o, err := f.SendCommand(ctx, n.ID, kind)
 	if err != nil {
@@ -105,34 +105,34 @@ func (a *app) order(ctx context.Context, f fleet, n api.Node, kind api.CommandKi
 	}
 	return a.show(o, func(w io.Writer) {
 		if n.Link != nil && !n.Link.Linked {
-			does += " when it is back: it is away since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
+			does += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
 		}
-		fmt.Fprintf(w, "the host of %s (%s) %s\n", n.ID, called(n), does)
+		fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, called(n), does)
 	})
 }
 
 const (
-	reportWithin = time.Minute // an apply that takes longer is looked at later
+	reportWithin = time.Minute // The report of a longer apply must be fetched later.
 	reportEvery  = 250 * time.Millisecond
 )
 
-// reportNow has the host of a node apply and report, and waits for that.
+// reportNow asks a node's agent to apply and report, and waits for the report.
 func (a *app) reportNow(ctx context.Context, f fleet, n api.Node) error {
 	if n.Link != nil && !n.Link.Linked {
-		return fmt.Errorf("the host of %s is away since %s UTC, and cannot report now", n.ID, n.Link.LastLinked.UTC().Format(time.DateTime))
+		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.ID, n.Link.LastLinked.UTC().Format(time.DateTime))
 	}
 	asked, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(a.stderr, "waiting for the report of %s (%s), which was asked for it at %s UTC\n", n.ID, called(n), asked.RequestedAt.UTC().Format(time.DateTime))
+	fmt.Fprintf(a.stderr, "waiting for a report from %s (%s), requested at %s UTC\n", n.ID, called(n), asked.RequestedAt.UTC().Format(time.DateTime))
 	for end := time.Now().Add(reportWithin); ; {
 		d, err := f.Node(ctx, n.ID)
 		if err != nil || !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {
 			return err
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("the host of %s was asked for a report and has not sent it within %v: it may be at a long apply; \"muster node report\" shows it once it came", n.ID, reportWithin)
+			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster node report\" later", n.ID, reportWithin)
 		}
 		select {
 		case <-time.After(reportEvery):

@@ -25,7 +25,7 @@ const (
 	dim    style = "2"
 )
 
-// paint colours s on a terminal and leaves it alone elsewhere.
+// colorize returns s in the given style if color is enabled.
 func (a *app) paint(c style, s string) string {
 	if !a.colour || s == "" {
 		return s
@@ -33,7 +33,8 @@ func (a *app) paint(c style, s string) string {
 	return "\x1b[" + string(c) + "m" + s + "\x1b[0m"
 }
 
-// written remembers that its writer failed: most of what prints does not ask.
+// errWriter records the first write error, because most output code does not check for
+// one.
 type written struct {
 	w   io.Writer
 	err error
@@ -47,7 +48,7 @@ func (o *written) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// show prints v as JSON when that was asked for, else what eyes draws.
+// printResult prints v as JSON if requested, and otherwise calls printText.
 func (a *app) show(v any, eyes func(w io.Writer)) error {
 	if a.output == "json" {
 		return writeJSON(a.stdout, v)
@@ -63,7 +64,7 @@ func writeJSON(w io.Writer, v any) error {
 	return e.Encode(v)
 }
 
-// list is JSON's face of a list: never null.
+// nonNil returns ts or an empty slice, so that a list never encodes as JSON null.
 func list[T any](ts []T) []T {
 	if ts == nil {
 		return []T{}
@@ -71,7 +72,7 @@ func list[T any](ts []T) []T {
 	return ts
 }
 
-// grid is a table without lines: one header, aligned columns.
+// printTable prints a header and rows in aligned columns, without borders.
 func grid(w io.Writer, header []string, rows [][]string) {
 	t := table.NewWriter()
 	st := table.StyleDefault
@@ -96,9 +97,9 @@ func cells(ss []string) table.Row {
 	return r
 }
 
-// clean keeps what a machine said of itself from steering the terminal, and from
-// reading otherwise than it is: by characters that turn the direction of writing
-// (Cf of Unicode) or break a line. The colours that this program put there stay.
+// maskControlChars replaces control, format (Unicode Cf) and line-breaking characters,
+// which could manipulate the terminal or disguise text. It keeps ESC, so that the CLI's
+// own colors survive.
 func clean(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r != 0x1b && api.IsControlOrFormat(r) {
@@ -108,12 +109,13 @@ func clean(s string) string {
 	}, s)
 }
 
-// said is text from outside: it loses even the escape character.
+// sanitize makes untrusted text safe for a terminal. Unlike maskControlChars, it also
+// replaces ESC.
 func said(s string) string {
 	return clean(strings.ReplaceAll(s, "\x1b", "·"))
 }
 
-// fields prints "name: value" lines, aligned, leaving out what is empty.
+// printFields prints aligned name and value pairs, omitting empty values.
 func (a *app) fields(w io.Writer, pairs ...string) {
 	width := 0
 	for i := 0; i < len(pairs); i += 2 {
@@ -128,8 +130,8 @@ func (a *app) fields(w io.Writer, pairs ...string) {
 	}
 }
 
-// ago writes a moment as people talk of it, and the exact one on request of
-// nobody: --output json has it.
+// relativeTime formats t relative to now, such as "5m ago" or "in 2h". JSON output has
+// the exact time.
 func (a *app) ago(t *time.Time) string {
 	if t == nil || t.IsZero() {
 		return "never"
@@ -144,8 +146,8 @@ func (a *app) ago(t *time.Time) string {
 	return span(d) + " ago"
 }
 
-// left writes how long something still lasts. It rounds: an hour that was opened
-// a moment ago is an hour, not 59 minutes.
+// formatRemaining formats a remaining duration. It rounds, so that an hour that has
+// just begun shows as 1h and not 59m.
 func left(d time.Duration) string {
 	if d = d.Round(time.Second); d >= time.Minute {
 		d = d.Round(time.Minute)
@@ -165,7 +167,7 @@ func span(d time.Duration) string {
 	return fmt.Sprintf("%dd", int(d.Hours()/24))
 }
 
-// size writes bytes as disk makers do: powers of a thousand.
+// formatSize formats a byte count in decimal units, as disk vendors do.
 func size(n int64) string {
 	f, unit := float64(n), 0
 	units := []string{"B", "kB", "MB", "GB", "TB", "PB"}
@@ -178,8 +180,8 @@ func size(n int64) string {
 	return fmt.Sprintf("%.3g %s", f, units[unit])
 }
 
-// brief shortens the UUIDs of a list to what still tells them apart: whole
-// groups, because one maker's machines begin alike. Empty ones stay empty.
+// uuidShortener returns a function that shortens UUIDs to a prefix that is unique among
+// uuids. It keeps whole groups, because one vendor's UUIDs often share a prefix.
 func brief(uuids []string) func(string) string {
 	for _, n := range []int{8, 13, 18, 23} {
 		seen, twice := map[string]string{}, false
@@ -195,7 +197,7 @@ func brief(uuids []string) func(string) string {
 	return func(u string) string { return u }
 }
 
-// short is enough of a UUID to recognise it in passing.
+// shortUUID returns the first eight characters of a UUID.
 func short(uuid string) string {
 	if len(uuid) > 8 {
 		return uuid[:8]
@@ -214,7 +216,7 @@ func (a *app) registrationState(s api.RegistrationState) string {
 	case api.Disabled:
 		return a.paint(red, string(s))
 	}
-	return said(string(s)) // a state newer than this program
+	return said(string(s)) // The state comes from a newer server.
 }
 
 func (a *app) bootState(s api.BootState) string {

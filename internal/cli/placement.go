@@ -15,11 +15,15 @@ import (
 )
 
 func (a *app) placementCmd() *cobra.Command {
-	return group("placement", "Placements: what is where",
-		`A placement is one replica of a module on a node. It is reserved until its host
-says that it is up, placed then, moving while another takes its place, and removed
-or lost in the end. A placement is named by its id, the beginning of that, or its
-name.`,
+	return group("placement", "View placements, the instances of modules on nodes",
+		`A placement is one instance of a module on a node. It has one of these states:
+
+  reserved       assigned to a node, but not yet reported up by its agent
+  placed         up
+  moving         being replaced by another placement
+  removed, lost  ended
+
+PLACEMENT is an ID, an ID prefix or a name.`,
 		a.placementLs(), a.placementShow(), a.placementMoves(), a.placementHooks())
 }
 
@@ -27,7 +31,7 @@ func (a *app) placementLs() *cobra.Command {
 	var q api.PlacementFilter
 	c := &cobra.Command{
 		Use:   "ls",
-		Short: "List placements: those that have not ended, unless asked for",
+		Short: "List placements (by default, only active ones)",
 		Example: `  muster placement ls
   muster placement ls --module web
   muster placement ls --node 8CX2P53 --state any`,
@@ -46,7 +50,7 @@ func (a *app) placementLs() *cobra.Command {
 			}
 			return a.show(list(ps), func(w io.Writer) {
 				if len(ps) == 0 {
-					fmt.Fprintln(a.stderr, "there is none; those that have ended: --state any")
+					fmt.Fprintln(a.stderr, "no placements found; use --state any to include ended ones")
 					return
 				}
 				rows := make([][]string, len(ps))
@@ -57,9 +61,9 @@ func (a *app) placementLs() *cobra.Command {
 			})
 		}),
 	}
-	c.Flags().StringVar(&q.Node, "node", "", "only on this node")
-	c.Flags().StringVar(&q.Module, "module", "", "only of this module")
-	choiceVar(c, &q.State, "state", "", "only in this state", append(slices.Clone(api.PlacementStates), api.PlacementAny)...)
+	c.Flags().StringVar(&q.Node, "node", "", "filter by node")
+	c.Flags().StringVar(&q.Module, "module", "", "filter by module")
+	choiceVar(c, &q.State, "state", "", "filter by state", append(slices.Clone(api.PlacementStates), api.PlacementAny)...)
 	return c
 }
 
@@ -70,8 +74,8 @@ func allPlacements(ctx context.Context, f api.Fleet, q api.PlacementFilter) ([]a
 	}, func(p api.PlacementRecord) string { return p.ID })
 }
 
-// placement finds a placement by its id, by its name, or by the beginning of its id.
-// Those that have ended are looked at when no other is called so: a name comes again.
+// findPlacement resolves a placement ID, name or ID prefix. Names are reused, so ended
+// placements are searched only if no active one matches.
 func placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
 	d, err := f.Placement(ctx, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
@@ -87,13 +91,14 @@ func placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetai
 		case 1:
 			return f.Placement(ctx, found[0].ID)
 		default:
-			return d, &hinted{usagef("%q names %d placements: %s", ref, len(found), describePlacements(found)), "name one by the beginning of its id"}
+			return d, &hinted{usagef("%q matches %d placements: %s", ref, len(found), describePlacements(found)), "select one by its ID prefix"}
 		}
 	}
-	return d, &hinted{api.Problemf(api.CodeNotFound, "no placement is called %q, nor has an id that begins so", ref), "muster placement ls; those that have ended: muster placement ls --state any"}
+	return d, &hinted{api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster placement ls; to include ended placements: muster placement ls --state any"}
 }
 
-// calledPlacements are those with a name, or, if there is none, with an id that begins so.
+// matchPlacements returns the placements named ref or, if there are none, those whose
+// ID starts with ref.
 func calledPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord {
 	named := slices.DeleteFunc(slices.Clone(ps), func(p api.PlacementRecord) bool { return p.Name != ref })
 	if len(named) > 0 || len(ref) < least {
@@ -109,7 +114,7 @@ func describePlacements(ps []api.PlacementRecord) string {
 			all = append(all, fmt.Sprintf("and %d more", len(ps)-i))
 			break
 		}
-		all = append(all, fmt.Sprintf("%s (%s, made %s)", p.ID, p.State, p.CreatedAt.UTC().Format(time.DateTime)))
+		all = append(all, fmt.Sprintf("%s (%s, created %s)", p.ID, p.State, p.CreatedAt.UTC().Format(time.DateTime)))
 	}
 	return strings.Join(all, ", ")
 }
@@ -117,14 +122,14 @@ func describePlacements(ps []api.PlacementRecord) string {
 func (a *app) placementShow() *cobra.Command {
 	return &cobra.Command{
 		Use:   "show PLACEMENT",
-		Short: "Show a placement, what the target says of it, and what happened to it",
+		Short: "Show a placement's details and desired state",
 		Example: `  muster placement show db-2
   muster placement show 4c1f09d2`,
 		Args: names("PLACEMENT"),
 		RunE: on(a, placement, func(c *cobra.Command, f fleet, d api.PlacementDetail) error {
 			return a.show(d, func(w io.Writer) {
 				a.drawPlacement(w, d)
-				fmt.Fprintf(a.stderr, "why: muster explain placement %s; its history: muster audit ls --after 0 --subject placement/%s\n", d.ID, d.ID)
+				fmt.Fprintf(a.stderr, "explanation: muster explain placement %s; history: muster audit ls --after 0 --subject placement/%s\n", d.ID, d.ID)
 			})
 		}),
 	}
@@ -134,12 +139,13 @@ func (a *app) placementHooks() *cobra.Command {
 	var q api.HookFilter
 	c := &cobra.Command{
 		Use:   "hooks",
-		Short: "List the calls of webhooks for placements that were lost",
-		Long: `List the calls of webhooks (on_expunge of a module) for placements that were lost
-with their node or their disk: how often each was called, what came of it, and when
-it is called again. A call is repeated until its receiver answers that it took it,
-with longer and longer pauses, and given up after some ten hours: whoever has to
-know is told by hand then. Of the URL its host is shown: the rest may hold a token.`,
+		Short: "List webhook calls for lost placements",
+		Long: `List the webhook calls (a module's on_expunge) for placements that were lost with their
+node or disk, with the number of attempts, the result and the next retry.
+
+A call is retried with increasing delays until the receiver accepts it. After about 10
+hours it is abandoned, and you must notify the receiver manually. Only the URL's host
+is shown, because the rest may contain a token.`,
 		Example: `  muster placement hooks
   muster placement hooks --state given_up -o json`,
 		Args: names(),
@@ -153,18 +159,18 @@ know is told by hand then. Of the URL its host is shown: the rest may hold a tok
 			}
 			return a.show(list(cs), func(w io.Writer) {
 				if len(cs) == 0 {
-					fmt.Fprintln(a.stderr, "there is none")
+					fmt.Fprintln(a.stderr, "no webhook calls found")
 					return
 				}
 				rows := make([][]string, len(cs))
 				for i, h := range cs {
 					rows[i] = []string{h.ID, dash(h.Name), said(h.Module), a.title(c.Context(), f, h.Node), said(h.Receiver), a.hookState(h.State), fmt.Sprint(h.Attempts), dash(a.ago(h.DoneAt)), again(h.RetryAt), dash(h.Error)}
 				}
-				grid(w, []string{"CALL", "PLACEMENT", "MODULE", "NODE", "RECEIVER", "STATE", "TRIES", "DONE", "AGAIN", "ERROR"}, rows)
+				grid(w, []string{"CALL", "PLACEMENT", "MODULE", "NODE", "RECEIVER", "STATE", "ATTEMPTS", "DONE", "NEXT RETRY", "ERROR"}, rows)
 			})
 		}),
 	}
-	choiceVar(c, &q.State, "state", "", "only in this state", api.HookStates...)
+	choiceVar(c, &q.State, "state", "", "filter by state", api.HookStates...)
 	return c
 }
 
@@ -187,9 +193,9 @@ func again(at *time.Time) string {
 
 func (a *app) drawPlacement(w io.Writer, d api.PlacementDetail) {
 	a.fields(w, "placement", d.ID, "name", said(d.Name), "module", fmt.Sprintf("%s version %d", said(d.Module), d.Version), "kind", said(string(d.Kind)),
-		"state", a.placementState(d.State)+", "+a.ago(&d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+said(d.Hostname)), "disk", said(d.Disk), "transient disk", said(d.Transient), "made", a.ago(&d.CreatedAt))
+		"state", a.placementState(d.State)+", "+a.ago(&d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+said(d.Hostname)), "disk", said(d.Disk), "transient disk", said(d.Transient), "created", a.ago(&d.CreatedAt))
 	if d.NodeHeld != "" {
-		a.warn(w, "its node is %s", said(explain.Held(d.NodeHeld)))
+		a.warn(w, "the node is %s", said(explain.Held(d.NodeHeld)))
 	}
 	if d.Health != nil {
 		fmt.Fprintf(w, "its host %s\n", said(explain.Health(*d.Health)))
@@ -199,7 +205,7 @@ func (a *app) drawPlacement(w io.Writer, d api.PlacementDetail) {
 	}
 	fmt.Fprintln(w, explain.Target(d.Target))
 	if t := d.Target; t != nil && t.Replaces != "" {
-		fmt.Fprintf(w, "it came in the stead of placement %s\n", said(t.Replaces))
+		fmt.Fprintf(w, "replaces placement %s\n", said(t.Replaces))
 	}
 }
 
@@ -218,12 +224,10 @@ func (a *app) placementState(s api.PlacementState) string {
 func (a *app) nodeHandOver() *cobra.Command {
 	return &cobra.Command{
 		Use:   "hand-over NODE",
-		Short: "Let blueprints say what a node is to be, which people did until now",
-		Long: `Let blueprints say what a node is to be. A node that was told by hand (muster node
-declare) is left alone by the planner until then. Afterwards it gets what the
-modules that are wanted say; what was declared by hand and is in none of them is
-taken back by its host. What one node alone is to have is a module that is pinned
-to it.`,
+		Short: "Let the planner manage a manually configured node",
+		Long: `Let the planner manage a node that was configured with "muster node declare". The node
+then receives the desired modules, and its agent removes manually declared resources
+that no module contains. To give one node its own configuration, pin a module to it.`,
 		Example: `  muster node hand-over 8CX2P53`,
 		Args:    names("NODE"),
 		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -232,7 +236,7 @@ to it.`,
 				return err
 			}
 			return a.show(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) is told by blueprints what to be\n", n.ID, called(n))
+				fmt.Fprintf(w, "%s (%s) is now managed by the planner\n", n.ID, called(n))
 			})
 		}),
 	}

@@ -11,8 +11,8 @@ import (
 	"muster.internal/api"
 )
 
-// setupFlags are an operator's choices about a setup; none means that the
-// layout rules choose.
+// setupFlags holds the operator's setup options. The layout rules decide any that are
+// unset.
 type setupFlags struct {
 	req           api.SetupRequest
 	spares, width int
@@ -21,14 +21,14 @@ type setupFlags struct {
 func (s *setupFlags) bind(a *app, c *cobra.Command) {
 	f := c.Flags()
 	choiceVar(c, &s.req.Pool, "pool", "", "pool kind (default: btrfs; zfs for SmartOS and raidz layouts)", api.PoolKinds...)
-	choiceVar(c, &s.req.Layout, "layout", "", "how its disks are joined (default: by the rules)", api.Layouts...)
-	numberVar(f, &s.spares, "spares", 0, 0, 1024, "hot spares (default: by the rules)")
-	numberVar(f, &s.width, "width", 0, 1, 1024, "disks in each group (default: by the rules)")
-	f.BoolVar(&s.req.NoCache, "no-cache", false, "use no disk as read cache")
-	f.StringSliceVar(&s.req.Exclude, "exclude", nil, "disks to leave alone, by path or name")
-	choiceVar(c, &s.req.Compression, "compression", "", "of the pool (default: on)", api.Compressions...)
-	f.StringVar(&s.req.Hostname, "hostname", "", "host name: one label")
-	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace a pool that carries this machine's own stamp")
+	choiceVar(c, &s.req.Layout, "layout", "", "pool layout (default: automatic)", api.Layouts...)
+	numberVar(f, &s.spares, "spares", 0, 0, 1024, "number of hot spares (default: automatic)")
+	numberVar(f, &s.width, "width", 0, 1, 1024, "number of disks per group (default: automatic)")
+	f.BoolVar(&s.req.NoCache, "no-cache", false, "do not use any disk as a read cache")
+	f.StringSliceVar(&s.req.Exclude, "exclude", nil, "disks to exclude, by path or name")
+	choiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
+	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, as a single DNS label")
+	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
 }
 
 func (s *setupFlags) request(c *cobra.Command) api.SetupRequest {
@@ -46,9 +46,9 @@ func (a *app) registrationPlanSetup() *cobra.Command {
 	var s setupFlags
 	c := &cobra.Command{
 		Use:   "plan-setup MACHINE",
-		Short: "Show the pool that an approval would build, disk by disk",
-		Long: `Show the exact pool that an approval would build, disk by disk, with what is on
-each. Nothing is changed.`,
+		Short: "Preview a machine's disk setup",
+		Long: `Show the pool that approve-setup would create, and the current contents of each disk.
+Nothing is changed.`,
 		Example: `  muster registration plan-setup 8CX2P53
   muster registration plan-setup 8CX2P53 --layout mirror --exclude /dev/sda`,
 		Args: names("MACHINE"),
@@ -64,19 +64,19 @@ each. Nothing is changed.`,
 	return c
 }
 
-// drawPlan shows what would be built and what would be lost by it.
+// printSetupPlan prints the pool that would be created and the data that would be lost.
 func (a *app) drawPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 	a.fields(w,
 		"machine", p.ServerUUID,
-		"serial", first(said(p.Serial), "none: it is confirmed by its UUID"),
+		"serial", first(said(p.Serial), "none (confirm with the UUID)"),
 		"hardware", said(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
 		"mac", said(strings.Join(r.MACs, ", ")),
-		"host", said(p.Hostname),
+		"hostname", said(p.Hostname),
 		"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.Pool, p.Layout, size(p.Capacity), p.Compression),
 		"image", strings.TrimPrefix(imageName(p.Image), "-"),
 	)
 	fmt.Fprintln(w)
-	header := []string{"ROLE", "PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "ON IT"}
+	header := []string{"ROLE", "PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "CONTENTS"}
 	var rows [][]string
 	add := func(role string, d api.Disk) {
 		rows = append(rows, append([]string{role}, a.diskCells(d, p.ServerUUID)...))
@@ -99,30 +99,31 @@ func (a *app) drawPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 		}
 	}
 	for _, u := range p.Unused {
-		rows = append(rows, append([]string{a.paint(dim, "left alone")}, a.diskCells(u.Disk, p.ServerUUID)...))
+		rows = append(rows, append([]string{a.paint(dim, "unused")}, a.diskCells(u.Disk, p.ServerUUID)...))
 	}
 	grid(w, header, rows)
 	for _, u := range p.Unused {
-		fmt.Fprintf(w, "%s is left alone: %s\n", said(u.Path), said(u.Reason))
+		fmt.Fprintf(w, "%s is unused: %s\n", said(u.Path), said(u.Reason))
 	}
 	if p.Rebuild {
-		a.warn(w, "an existing pool with this machine's own stamp would be replaced")
+		a.warn(w, "this machine's existing pool would be replaced")
 	}
 	for _, s := range p.Warnings {
 		a.warn(w, "%s", said(s))
 	}
 }
 
-// diskCells are path, vendor, model, serial, WWN, size and contents.
+// diskCells returns a disk's path, vendor, model, serial, WWN, size and contents.
 func (a *app) diskCells(d api.Disk, uuid string) []string {
-	on := "nothing"
+	on := "empty"
 	if len(d.Contents) > 0 {
 		on = a.paint(red, contents(d.Contents, uuid))
 	}
 	return []string{dash(d.Path), dash(d.Vendor), dash(d.Model), dash(d.Serial), dash(d.WWN), size(d.Size), on}
 }
 
-// contents says whose a pool is: this machine's, or another's that has a name.
+// describeContents lists a disk's contents and names the machine that owns each stamped
+// pool.
 func contents(cs []api.Content, uuid string) string {
 	parts := make([]string, len(cs))
 	for i, c := range cs {
@@ -146,15 +147,15 @@ func contents(cs []api.Content, uuid string) string {
 func (a *app) drawDisks(w io.Writer, ds []api.Disk, uuid string) {
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
-		kind := "spinning"
+		kind := "hdd"
 		switch {
 		case d.SSD:
-			kind = "solid"
+			kind = "ssd"
 		case d.Transport == "virtio":
-			kind = "disk" // a virtual machine's: what it lies on is not told
+			kind = "disk" // A virtual disk does not reveal its backing storage.
 		}
-		cells := a.diskCells(d, uuid) // what is on it comes last: it may be long
+		cells := a.diskCells(d, uuid) // The contents may be long, so they stay in the last column.
 		rows[i] = slices.Insert(cells, len(cells)-1, strings.TrimSpace(said(d.Transport)+" "+kind))
 	}
-	grid(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "ON IT"}, rows)
+	grid(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
 }

@@ -19,9 +19,9 @@ import (
 )
 
 func (a *app) policyCmd() *cobra.Command {
-	return group("policy", "The boot policy: what a machine never seen before is served",
-		`The boot policy is the site's answer to a machine that it has never seen: whether
-it may enroll, with which image, and on which network its address is reserved.`,
+	return group("policy", "Manage the boot policy for new machines",
+		`The boot policy controls how unknown machines are handled: whether they may enroll,
+which image they boot, and which network their address comes from.`,
 		a.policyShow(), a.policySet())
 }
 
@@ -52,23 +52,23 @@ func (a *app) drawPolicy(w io.Writer, p api.BootPolicy) {
 		admit = strings.Join(parts, ", ")
 	}
 	if !p.AutoEnroll {
-		admit = "none by itself"
+		admit = "none automatically"
 	}
 	a.fields(w,
 		"admits", said(admit),
 		"answers only PXE", yesNo(p.AnswerOnlyPXE),
 		"enrollment image", imageName(p.EnrollmentImage),
 		"rescue image", imageName(p.RescueImage),
-		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "are adopted by themselves when they are empty"}[p.AdoptDisks],
+		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "adopted automatically if empty"}[p.AdoptDisks],
 	)
 	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
 		fmt.Fprintf(w, "node.config       %s=%s\n", said(key), said(p.NodeConfig[key]))
 	}
 	if p.AutoEnroll && p.EnrollmentImage == nil {
-		a.warn(w, "no enrollment image is set: machines that enroll are served nothing (muster policy set --enrollment-image NAME)")
+		a.warn(w, "no enrollment image is set, so enrolling machines cannot boot (muster policy set --enrollment-image NAME)")
 	}
 	if len(p.Networks) == 0 {
-		a.warn(w, "no admin network is set: no address can be reserved (muster policy set --network name=…,prefix=…,range=…)")
+		a.warn(w, "no admin network is set, so no addresses can be reserved (muster policy set --network name=…,prefix=…,range=…)")
 		return
 	}
 	fmt.Fprintln(w)
@@ -86,7 +86,7 @@ func (a *app) drawPolicy(w io.Writer, p api.BootPolicy) {
 		}
 		rows[i] = []string{dash(n.Name), dash(n.Prefix), n.Start + "-" + n.End, dash(n.Gateway), dash(strings.Join(n.Resolvers, " ")), dash(strings.Join(via, ", "))}
 	}
-	grid(w, []string{"NETWORK", "PREFIX", "RANGE", "GATEWAY", "RESOLVERS", "COMES BY"}, rows)
+	grid(w, []string{"NETWORK", "PREFIX", "RANGE", "GATEWAY", "RESOLVERS", "VIA"}, rows)
 }
 
 func allowWord(e api.AllowEntry) string {
@@ -119,19 +119,18 @@ func (a *app) policySet() *cobra.Command {
 	var o policyFlags
 	c := &cobra.Command{
 		Use:   "set",
-		Short: "Change the boot policy, by flags or from a file",
-		Long: `Change the boot policy. Flags change what they name and leave the rest; --file
-replaces all of it with a JSON or YAML document in the form that
-"policy show --output json" prints.
+		Short: "Change the boot policy",
+		Long: `Change the boot policy. Flags change individual settings. --file replaces the whole
+policy with a JSON or YAML document in the format of "policy show --output json".
 
-A network is name=, prefix= (CIDR), range=FIRST-LAST, and if wanted gateway=,
-resolver= (repeated), interface= (where its requests arrive), giaddr= (its
-relay; repeated), circuit=, lease= (seconds). A network of the same name is
-replaced.
+--network requires name=, prefix= (CIDR) and range=FIRST-LAST. It also accepts
+gateway=, resolver= (repeatable), interface= (where its requests arrive), giaddr= (its
+DHCP relay; repeatable), circuit= and lease= (seconds). It replaces any network with
+the same name.
 
-SmartOS machines are given a node.config, which their services evaluate at every
-boot. --node-config adds to it what is the same for all (datacenter_name,
-dns_domain, ntp_hosts); values that would not come back as they are, are refused.`,
+SmartOS machines receive a node.config file, which their services evaluate at every
+boot. --node-config adds fleet-wide values such as datacenter_name, dns_domain and
+ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 		Example: `  muster policy set --enrollment-image debian-12-3
   muster policy set --network name=rack1,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.1,interface=eno1
   muster policy set --allow tag:8CX2P53 --allow mac:52:54:00
@@ -151,22 +150,23 @@ dns_domain, ntp_hosts); values that would not come back as they are, are refused
 		}),
 	}
 	f := c.Flags()
-	f.BoolVar(&o.autoEnroll, "auto-enroll", true, "machines never seen enroll by themselves")
-	f.BoolVar(&o.onlyPXE, "answer-only-pxe", true, "leave clients alone that do not ask to boot")
+	f.BoolVar(&o.autoEnroll, "auto-enroll", true, "enroll unknown machines automatically")
+	f.BoolVar(&o.onlyPXE, "answer-only-pxe", true, "ignore DHCP clients that are not network booting")
 	f.StringVar(&o.enrollmentPI, "enrollment-image", "", `image that enrolling machines boot; "" clears it`)
-	f.StringVar(&o.rescuePI, "rescue-image", "", `image for rescue; "" clears it`)
-	f.StringArrayVar(&o.allow, "allow", nil, "tag:SERVICETAG or mac:PREFIX; repeat for more; replaces the list")
-	f.BoolVar(&o.allowAll, "allow-all", false, "empty the list: every machine is admitted")
-	f.StringArrayVar(&o.networks, "network", nil, "name=…,prefix=…,range=FIRST-LAST,…; repeat for more")
-	f.StringArrayVar(&o.rmNetworks, "rm-network", nil, "forget a network, by name")
-	f.StringArrayVar(&o.nodeConfig, "node-config", nil, "KEY=VALUE for the node.config of SmartOS machines, KEY= to take it out; repeat for more")
-	choiceVar(c, &o.adoptDisks, "adopt-disks", "", "who takes a disk in that turns up in a node; explicit is you, auto: empty ones that are new there adopt themselves", api.DiskAdoptions...)
-	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy; - for standard input")
+	f.StringVar(&o.rescuePI, "rescue-image", "", `image for rescue mode; "" clears it`)
+	f.StringArrayVar(&o.allow, "allow", nil, "allow tag:SERVICETAG or mac:PREFIX (repeatable); replaces the allowlist")
+	f.BoolVar(&o.allowAll, "allow-all", false, "clear the allowlist and admit every machine")
+	f.StringArrayVar(&o.networks, "network", nil, "add or replace a network: name=…,prefix=…,range=FIRST-LAST,… (repeatable)")
+	f.StringArrayVar(&o.rmNetworks, "rm-network", nil, "remove the network with this name")
+	f.StringArrayVar(&o.nodeConfig, "node-config", nil, "set KEY=VALUE in the SmartOS node.config, or KEY= to remove it (repeatable)")
+	choiceVar(c, &o.adoptDisks, "adopt-disks", "", "how new disks are adopted (auto adopts empty disks that are new to a node)", api.DiskAdoptions...)
+	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy, or - for standard input")
 	clears(c, "enrollment-image", "rescue-image")
 	return c
 }
 
-// policy is what the flags ask for: the file's, or the present one as changed.
+// buildPolicy returns the policy from --file, or the current policy with the flags
+// applied.
 func (o *policyFlags) policy(a *app, c *cobra.Command, f fleet) (api.BootPolicy, error) {
 	if o.file != "" {
 		if err := o.alone(c); err != nil {
@@ -184,7 +184,7 @@ func (o *policyFlags) policy(a *app, c *cobra.Command, f fleet) (api.BootPolicy,
 func (o *policyFlags) alone(c *cobra.Command) error {
 	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
 		if c.Flags().Changed(n) {
-			return usagef("--file replaces the whole policy and goes without --%s", n)
+			return usagef("--file replaces the whole policy and cannot be used with --%s", n)
 		}
 	}
 	return nil
@@ -197,7 +197,7 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 		touched = touched || set(n)
 	}
 	if !touched {
-		return usagef("nothing to set: name at least one of the flags, or --file")
+		return usagef("nothing to set: specify at least one flag, or --file")
 	}
 	if set("auto-enroll") {
 		p.AutoEnroll = o.autoEnroll
@@ -216,7 +216,7 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	}
 	if o.allowAll {
 		if set("allow") {
-			return usagef("--allow and --allow-all exclude each other")
+			return usagef("--allow and --allow-all are mutually exclusive")
 		}
 		p.Allow = []api.AllowEntry{}
 	}
@@ -233,7 +233,7 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	for _, s := range o.nodeConfig {
 		key, value, ok := strings.Cut(s, "=")
 		if !ok || key == "" {
-			return usagef("--node-config is KEY=VALUE, not %q", s)
+			return usagef("invalid --node-config %q: expected KEY=VALUE", s)
 		}
 		if p.NodeConfig == nil {
 			p.NodeConfig = map[string]string{}
@@ -283,7 +283,7 @@ func parseAllow(s string) (api.AllowEntry, error) {
 	case ok && value != "" && kind == "mac":
 		return api.AllowEntry{MACPrefix: strings.ToLower(value)}, nil
 	}
-	return api.AllowEntry{}, usagef("--allow is tag:SERVICETAG or mac:PREFIX, not %q", s)
+	return api.AllowEntry{}, usagef("invalid --allow %q: expected tag:SERVICETAG or mac:PREFIX", s)
 }
 
 func parseNetwork(s string) (api.AdminNetwork, error) {
@@ -323,13 +323,12 @@ func parseNetwork(s string) (api.AdminNetwork, error) {
 		}
 	}
 	if n.Name == "" || n.Prefix == "" || n.Start == "" {
-		return n, usagef("--network %s: name=, prefix= and range= are needed", s)
+		return n, usagef("--network %s: name=, prefix= and range= are required", s)
 	}
 	return n, nil
 }
 
-// readPolicy reads JSON or YAML strictly: a word that means nothing is a
-// mistake, not a comment.
+// readPolicy reads a JSON or YAML policy and rejects unknown fields.
 func (a *app) readPolicy(path string) (api.BootPolicy, error) {
 	p := api.BootPolicy{}
 	b, err := a.readFile(path)
@@ -337,12 +336,12 @@ func (a *app) readPolicy(path string) (api.BootPolicy, error) {
 		return p, err
 	}
 	var doc, another any
-	in := yaml.NewDecoder(bytes.NewReader(b)) // YAML holds JSON
+	in := yaml.NewDecoder(bytes.NewReader(b)) // YAML is a superset of JSON.
 	if err := in.Decode(&doc); err != nil && err != io.EOF {
 		return p, fmt.Errorf("%s: %v", path, err)
 	}
 	if err := in.Decode(&another); another != nil || err != nil && err != io.EOF {
-		return p, fmt.Errorf("%s: there is more than one document in it (a line with --- begins another), and a policy is one", path)
+		return p, fmt.Errorf("%s: contains more than one document (separated by ---); a policy must be a single document", path)
 	}
 	if b, err = json.Marshal(doc); err != nil {
 		return p, fmt.Errorf("%s: %v", path, err)
@@ -355,7 +354,7 @@ func (a *app) readPolicy(path string) (api.BootPolicy, error) {
 	return p, nil
 }
 
-// maxFile bounds what is read from a file or from standard input.
+// maxFile is the maximum size of a file or of standard input, in bytes.
 const maxFile = 16 << 20
 
 // readFile reads a file, or standard input for "-".

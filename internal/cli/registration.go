@@ -13,27 +13,30 @@ import (
 
 func (a *app) registrationCmd() *cobra.Command {
 	many := func(c *cobra.Command) *cobra.Command { return a.inBulk(c, "MACHINE", ofRegistrations) }
-	c := group("registration", "What the control plane knows of each machine",
-		`A registration is what the control plane knows of one machine, by the UUID that
-its hardware reports. States: pending (waits for its claim code), awaiting_setup
-(announced itself from the enrollment image), setting_up (an approved install
-runs), approved (a member of the fleet), disabled.
+	c := group("registration", "Manage machine registrations and approvals",
+		`A registration is the control plane's record of one machine, identified by its hardware
+UUID. It has one of these states:
 
-Verbs that change something take --selector in place of MACHINE: all with this state,
-door, expunged (yes or no), host, vendor, model or serial, or whose nodes have these
-labels.`,
+  pending         waiting for an operator to enter its claim code
+  awaiting_setup  booted the enrollment image and is waiting for approval
+  setting_up      running an approved installation
+  approved        a member of the fleet
+  disabled        its key is revoked
+
+Commands that change a registration accept --selector instead of MACHINE. It matches
+state, door, expunged (yes or no), host, vendor, model, serial, or the node's labels.`,
 		a.registrationLs(), a.registrationShow(), a.registrationHistory(), a.registrationApprove(), a.registrationPlanSetup(),
 		a.inBulk(a.registrationApproveSetup(), "MACHINE", ofRegistrations, "hostname"), a.registrationWatch(), a.registrationLog(),
-		many(a.registrationRaise("cancel-setup", "Give up on the running setup: its key stops working at once",
-			`Give up on the setup that runs on a machine: its key stops working at once, and
-the machine awaits another approval. A script that has reached the machine is
-not stopped, and may still write to the disks that were approved: restart the
-machine before you approve again.`,
-			"awaits its setup again")),
-		many(a.registrationRaise("disable", "Take a machine out: its key stops working at once",
-			`Take a machine out of service: its key stops working at once. What runs there is
-left running. It comes back by registering again, with a new code or setup.`,
-			"is disabled")),
+		many(a.registrationRaise("cancel-setup", "Cancel a running setup",
+			`Cancel a machine's running setup. Its key is revoked immediately, and the machine
+needs a new approval. A setup script that has already reached the machine is not
+stopped and may still write to the approved disks, so reboot the machine before you
+approve it again.`,
+			"is awaiting setup again")),
+		many(a.registrationRaise("disable", "Disable a machine and revoke its key",
+			`Disable a machine and revoke its key immediately. Its workloads keep running. To
+return, the machine must register again with a new claim code or setup.`,
+			"disabled")),
 		many(a.registrationFactoryReset()), a.inBulk(a.registrationReadmit(), "UUID", ofRegistrations), many(a.registrationRootPassword()), many(a.registrationRm()))
 	c.Aliases = []string{"reg"}
 	return c
@@ -43,7 +46,7 @@ func (a *app) registrationLs() *cobra.Command {
 	var state api.RegistrationState
 	c := &cobra.Command{
 		Use:   "ls",
-		Short: "List machines",
+		Short: "List registered machines",
 		Example: `  muster registration ls
   muster registration ls --state awaiting_setup
   muster registration ls --output json | jq -r '.[].server_uuid'`,
@@ -56,10 +59,10 @@ func (a *app) registrationLs() *cobra.Command {
 			return a.show(list(rs), func(w io.Writer) {
 				if len(rs) == 0 {
 					if state != "" {
-						fmt.Fprintf(a.stderr, "no machine is %s\n", state)
+						fmt.Fprintf(a.stderr, "no machines found in state %s\n", state)
 						return
 					}
-					fmt.Fprintln(a.stderr, "no machine is registered; who has asked to boot, and got nothing: muster boot ls")
+					fmt.Fprintln(a.stderr, "no registered machines found; to see unanswered boot requests: muster boot ls")
 					return
 				}
 				uuids := make([]string, len(rs))
@@ -72,15 +75,16 @@ func (a *app) registrationLs() *cobra.Command {
 					rows[i] = []string{short(r.ServerUUID), dash(r.Hostname), dash(r.Serial), dash(r.Product),
 						a.registrationState(r.State), a.ago(&r.LastSeen), a.concern(r)}
 				}
-				grid(w, []string{"UUID", "HOST", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE"}, rows)
+				grid(w, []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE"}, rows)
 			})
 		}),
 	}
-	choiceVar(c, &state, "state", "", "only machines in this state", api.RegistrationStates...)
+	choiceVar(c, &state, "state", "", "filter by state", api.RegistrationStates...)
 	return c
 }
 
-// concern is the one thing about a machine that an operator should know first.
+// registrationNote returns the most important issue with a machine, for the NOTE
+// column.
 func (a *app) concern(r api.Registration) string {
 	switch {
 	case r.Tombstone != nil:
@@ -90,13 +94,13 @@ func (a *app) concern(r api.Registration) string {
 	case r.LastSetupError != "":
 		return a.paint(red, "setup failed: "+said(r.LastSetupError))
 	case r.DisconnectReason != "":
-		return "away: " + said(r.DisconnectReason)
+		return "disconnected: " + said(r.DisconnectReason)
 	case r.State == api.AwaitingSetup && r.SurveyedAt == nil:
 		return "disks not surveyed yet"
 	case r.State == api.SettingUp && r.SetupDeadline != nil:
 		return "deadline " + a.ago(r.SetupDeadline)
 	case r.EnrollmentOutcome != nil && r.EnrollmentOutcome.Outcome == "same_node":
-		return "comes back as node " + said(r.EnrollmentOutcome.NodeID)
+		return "returns as node " + said(r.EnrollmentOutcome.NodeID)
 	}
 	return ""
 }
@@ -104,7 +108,7 @@ func (a *app) concern(r api.Registration) string {
 func (a *app) registrationShow() *cobra.Command {
 	return &cobra.Command{
 		Use:   "show MACHINE",
-		Short: "Show one machine: state, setup, disks, conflicts",
+		Short: "Show a registration's state, setup, disks and conflicts",
 		Example: `  muster registration show 8CX2P53
   muster registration show 4c4c4544 --output json`,
 		Args: names("MACHINE"),
@@ -127,18 +131,18 @@ func (a *app) drawRegistration(w io.Writer, r api.Registration) {
 	if p := r.RootPassword; p != nil {
 		password = fmt.Sprintf("set %s by %s", a.ago(&p.SetAt), said(p.SetBy))
 		if p.FetchedAt != nil {
-			password += ", booted with " + a.ago(p.FetchedAt)
+			password += ", fetched " + a.ago(p.FetchedAt)
 		}
 	}
 	a.fields(w,
 		"uuid", r.ServerUUID,
 		"state", a.registrationState(r.State),
-		"host", said(r.Hostname),
+		"hostname", said(r.Hostname),
 		"hardware", said(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
 		"serial", said(r.Serial),
 		"mac", said(strings.Join(r.MACs, ", ")),
-		"away", said(r.DisconnectReason),
-		"came by", string(r.EnrollmentMethod),
+		"disconnected", said(r.DisconnectReason),
+		"enrolled by", string(r.EnrollmentMethod),
 		"node", r.NodeID,
 		"seen", a.ago(&r.LastSeen),
 		"key", r.BoundKeyID,
@@ -150,7 +154,7 @@ func (a *app) drawRegistration(w io.Writer, r api.Registration) {
 	)
 	a.drawTombstone(w, r.Tombstone)
 	if r.EnrollmentOutcome != nil {
-		fmt.Fprintf(w, "%s  %s\n", a.paint(dim, "let in"), said(r.EnrollmentOutcome.Reason))
+		fmt.Fprintf(w, "%s  %s\n", a.paint(dim, "On approval:"), said(r.EnrollmentOutcome.Reason))
 	}
 	if r.LastSetupError != "" {
 		fmt.Fprintln(w, a.paint(red, "last setup failed: "+said(r.LastSetupError)))
@@ -162,22 +166,22 @@ func (a *app) drawRegistration(w io.Writer, r api.Registration) {
 		fmt.Fprintln(w)
 		a.drawDisks(w, r.Disks, r.ServerUUID)
 	} else if r.State == api.AwaitingSetup {
-		fmt.Fprintln(w, "its disks have not been surveyed yet: no approval can be offered")
+		fmt.Fprintln(w, "its disks have not been surveyed yet, so it cannot be approved")
 	}
 	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
-		fmt.Fprintln(a.stderr, "\nno approval can be given until it is back: it comes by itself, within a minute of its booter, or restart it")
+		fmt.Fprintln(a.stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
-		fmt.Fprintf(a.stderr, "\nit awaits an approval: muster registration approve-setup %s\n", callable(r))
+		fmt.Fprintf(a.stderr, "\nto approve it: muster registration approve-setup %s\n", callable(r))
 	}
 }
 
 func (a *app) registrationApprove() *cobra.Command {
 	return &cobra.Command{
 		Use:   "approve CODE",
-		Short: "Approve the pending machine that shows this claim code",
-		Long: `Approve the pending machine that shows this claim code (XXX-XXX, on its console
-and in /var/lib/muster-host/claim-code). The machine fetches its own key; it is
-never shown here.`,
+		Short: "Approve a pending machine by its claim code",
+		Long: `Approve a pending machine by its claim code. The code (XXX-XXX) is shown on the
+machine's console and in /var/lib/muster-host/claim-code. The machine then fetches its
+own key, which is never shown to operators.`,
 		Example: `  muster registration approve K7P-2QX`,
 		Args:    names("CODE"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
@@ -189,23 +193,23 @@ never shown here.`,
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) { a.said1(w, r, "is approved"+cameAs(r)) })
+			return a.show(r, func(w io.Writer) { a.said1(w, r, "approved"+cameAs(r)) })
 		}),
 	}
 }
 
-// cameAs says as what node a machine came in.
+// enrollmentSuffix describes the node that an approved machine became.
 func cameAs(r api.Registration) string {
 	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
 		return ""
 	}
 	if r.EnrollmentOutcome.Outcome == "same_node" {
-		return ", as node " + r.EnrollmentOutcome.NodeID + " again"
+		return " as node " + r.EnrollmentOutcome.NodeID + " again"
 	}
-	return ", as a new node " + r.EnrollmentOutcome.NodeID
+	return " as new node " + r.EnrollmentOutcome.NodeID
 }
 
-// said1 is the one line that a change answers with.
+// printRegistrationResult prints the one-line result of a change to a registration.
 func (a *app) said1(w io.Writer, r api.Registration, what string) {
 	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(said(first(r.Hostname, r.Product)+" "+r.Serial)), what)
 }
@@ -226,15 +230,15 @@ func (a *app) registrationRaise(verb, shortHelp, long, done string) *cobra.Comma
 			return a.show(r, func(w io.Writer) {
 				a.said1(w, r, done)
 				if e == lifecycle.Disable && r.Tombstone == nil {
-					fmt.Fprintf(a.stderr, "the way back: muster token issue, then muster-host enrol --again on the machine; other ways: muster explain machine %s\n", callable(r))
+					fmt.Fprintf(a.stderr, "to re-enable it: muster token issue, then muster-host enrol --again on the machine; other options: muster explain machine %s\n", callable(r))
 				}
 			})
 		}),
 	}
 }
 
-// raises is the event behind a verb. A verb that the rows do not know is a
-// mistake in this program.
+// eventForVerb returns the lifecycle event for a verb. It panics if the transition
+// table has no such verb.
 func raises(on lifecycle.Subject, verb string) api.Event {
 	i, ok := lifecycle.ByVerb(on, verb)
 	if !ok {
@@ -246,16 +250,16 @@ func raises(on lifecycle.Subject, verb string) api.Event {
 func (a *app) registrationRm() *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm MACHINE",
-		Aliases: []string{"delete"}, // as refusals name it
-		Short:   "Forget a machine that is disabled, pending or awaiting setup",
-		Long: `Forget a machine that is disabled, pending or awaiting setup: its registration
-and keys go, its boot records are decommissioned, the audit stays. A UUID that
-is not there is no error. It boots from the network again only after "muster boot
-reactivate MAC".
+		Aliases: []string{"delete"}, // The server's error messages use this name.
+		Short:   "Delete a registration that is disabled, pending or awaiting setup",
+		Long: `Delete a registration that is disabled, pending or awaiting setup. Its keys are
+deleted and its boot records are decommissioned; audit entries are kept. Deleting an
+unknown UUID succeeds. The machine cannot boot from the network again until you run
+"muster boot reactivate MAC".
 
-If it has a node, that node and its disks are decommissioned for good. Nothing is
-erased, and nothing keeps the machine from coming again, as a new node. One that was
-stolen is to be expunged first (muster node expunge): afterwards it is too late.`,
+If the machine has a node, the node and its disks are permanently decommissioned. No
+data is erased, and the machine can register again as a new node. Expunge a stolen
+machine first ("muster node expunge"); that is not possible after deletion.`,
 		Example: `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Args:    names("MACHINE"),
 		RunE: on(a, uuidOf, func(c *cobra.Command, f fleet, uuid string) error {
@@ -267,10 +271,10 @@ stolen is to be expunged first (muster node expunge): afterwards it is too late.
 				return err
 			}
 			return a.show(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "%s is forgotten\n", uuid)
+				fmt.Fprintf(w, "registration %s deleted\n", uuid)
 				if n != nil && n.Policy != api.PolicyExpunged {
-					fmt.Fprintf(w, "its node %s and that node's disks are decommissioned for good; nothing was erased\n", api.ShortID(n.ID))
-					fmt.Fprintln(a.stderr, "nothing keeps it from coming again, as a new node: a stolen machine is to be expunged before it is forgotten (muster node expunge)")
+					fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
+					fmt.Fprintln(a.stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is deleted (muster node expunge)")
 				}
 			})
 		}),

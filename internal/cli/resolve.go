@@ -9,11 +9,10 @@ import (
 	"muster.internal/api"
 )
 
-// page is how many rows one request brings; lists are walked page by page.
+// pageSize is the number of rows that each list request fetches.
 const page = 500
 
-// everyPage walks a list to its end; key is what the page after a row is asked
-// for by.
+// listAllPages fetches every page of a list. key returns a row's pagination cursor.
 func everyPage[T any](next func(after string) ([]T, error), key func(T) string) ([]T, error) {
 	var all []T
 	for after := ""; ; {
@@ -47,10 +46,9 @@ func allMachines(ctx context.Context, f api.Fleet, state api.MachineState) ([]ap
 	}, func(m api.Machine) string { return m.ID })
 }
 
-// machine finds the registration that ref names: a whole UUID is taken as it
-// is; else a serial number, a host name, a MAC address or the beginning of a
-// UUID (four characters or more). Exact names win over beginnings, and what
-// names two machines names none.
+// findRegistration resolves a full UUID, serial number, hostname, MAC address or UUID
+// prefix of at least four characters. Exact matches take precedence over prefixes.
+// Several matches are an error.
 func machine(ctx context.Context, f api.Fleet, ref string) (api.Registration, error) {
 	if uuid, err := api.ParseUUID(ref); err == nil {
 		return f.Registration(ctx, uuid)
@@ -65,25 +63,26 @@ func machine(ctx context.Context, f api.Fleet, ref string) (api.Registration, er
 	}
 	switch len(begins) {
 	case 1:
-		// The list may be without what only the single view holds.
+		// List results omit some fields, so fetch the full registration.
 		return f.Registration(ctx, begins[0].ServerUUID)
 	case 0:
 		return api.Registration{}, &hinted{
-			err:  api.Problemf(api.CodeNotFound, "no registration has UUID, serial number, host name or MAC address %q", ref),
-			hint: "muster registration ls shows the machines, muster boot ls every network card that has asked to boot",
+			err:  api.Problemf(api.CodeNotFound, "no registration has the UUID, serial number, hostname or MAC address %q", ref),
+			hint: "list machines with muster registration ls, or NICs that tried to boot with muster boot ls",
 		}
 	}
-	return api.Registration{}, usagef("%q names %d machines: %s", ref, len(begins), describeAll(begins))
+	return api.Registration{}, usagef("%q matches %d machines: %s", ref, len(begins), describeAll(begins))
 }
 
-// uuidOf takes a UUID as it is: its machine may be forgotten.
+// findUUID resolves ref to a machine UUID. A full UUID is not looked up, because its
+// registration may have been deleted.
 func uuidOf(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if uuid, err := api.ParseUUID(ref); err == nil {
 		return uuid, nil
 	}
 	r, err := machine(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
-		err = &hinted{err, "muster registration ls shows the machines; " + forgottenHint}
+		err = &hinted{err, "list machines with muster registration ls; " + forgottenHint}
 	}
 	return r.ServerUUID, err
 }
@@ -118,8 +117,8 @@ func describeAll(rs []api.Registration) string {
 	return b.String()
 }
 
-// nic finds the boot record that ref names: a MAC address is taken as it is;
-// else a reserved address, or a machine with one admin NIC.
+// findNIC resolves ref to a MAC address. ref is a MAC address, which is not looked up,
+// a reserved IP address, or a machine with one admin NIC.
 func nic(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if mac, err := api.ParseMAC(ref); err == nil {
 		return mac, nil
@@ -136,7 +135,7 @@ func nic(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	m, err := machine(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
 		return "", &hinted{
-			err:  api.Problemf(api.CodeNotFound, "%q is no MAC address, no reserved address, and names no machine", ref),
+			err:  api.Problemf(api.CodeNotFound, "%q is not a MAC address, a reserved IP address or a known machine", ref),
 			hint: "muster boot ls",
 		}
 	}
@@ -155,14 +154,15 @@ func nic(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	case 0:
 		return "", api.Problemf(api.CodeNotFound, "machine %s has no boot record", m.ServerUUID)
 	}
-	return "", usagef("machine %s has %d admin NICs: name one of %s", m.ServerUUID, len(macs), strings.Join(macs, ", "))
+	return "", usagef("machine %s has %d admin NICs: specify one of %s", m.ServerUUID, len(macs), strings.Join(macs, ", "))
 }
 
-// least is how many characters of an id name something, if nothing else begins so.
+// minPrefixLen is the minimum length of an ID prefix.
 const least = 4
 
-// beginsWith finds what the beginning of an id names. A whole id is taken as it is:
-// what it named may be forgotten. noun and list are for people who mistyped.
+// findByIDPrefix expands a unique ID prefix. A full UUID is not looked up, because its
+// object may have been deleted. noun and list (the command that lists such objects)
+// appear in errors.
 func beginsWith[T any](noun, list, ref string, all func() ([]T, error), id func(T) string) (string, error) {
 	low := strings.ToLower(strings.TrimSpace(ref))
 	if _, err := api.ParseUUID(low); err == nil {
@@ -185,20 +185,21 @@ func beginsWith[T any](noun, list, ref string, all func() ([]T, error), id func(
 	case 1:
 		return found[0], nil
 	case 0:
-		return "", &hinted{api.Problemf(api.CodeNotFound, "no %s has the id %.64q, nor one that begins so", noun, ref), list}
+		return "", &hinted{api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), list}
 	}
-	return "", &hinted{usagef("%d %ss have ids that begin with %s: say more of it", len(found), noun, low), list}
+	return "", &hinted{usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), list}
 }
 
-// called is what people call a node by, beside its id.
+// nodeName returns a node's hostname or serial number.
 func called(n api.Node) string { return dash(first(n.Hostname, n.Serial)) }
 
-// titler names nodes to people as title does.
+// nodeTitler returns nodeTitle bound to ctx and f.
 func (a *app) titler(ctx context.Context, f api.Fleet) func(id string) string {
 	return func(id string) string { return a.title(ctx, f, id) }
 }
 
-// title names a node to people, by its id; what nobody knows is named by that alone.
+// nodeTitle returns the display name of the node with the given ID, or the ID if the
+// node is unknown.
 func (a *app) title(ctx context.Context, f api.Fleet, id string) string {
 	if _, known := a.titles[id]; !known && id != "" {
 		a.titles = map[string]string{id: id}
@@ -211,12 +212,12 @@ func (a *app) title(ctx context.Context, f api.Fleet, id string) string {
 	return said(a.titles[id])
 }
 
-// subject is what an entry is about, with the name of its node.
+// formatSubject returns an audit subject, adding the name if it is a node.
 func (a *app) subject(ctx context.Context, f api.Fleet, s string) string {
 	return a.beside(ctx, f, s, "node/")
 }
 
-// actor is who did it, with the name of its node.
+// formatActor returns an audit actor, adding the name if it is a node.
 func (a *app) actor(ctx context.Context, f api.Fleet, s string) string {
 	return a.beside(ctx, f, s, "node:")
 }
@@ -233,8 +234,8 @@ func (a *app) beside(ctx context.Context, f api.Fleet, s, prefix string) string 
 	return said(s) + " (" + name + ")"
 }
 
-// callable is what an operator may call a machine by: its serial number, which
-// is on its case, or its UUID.
+// machineRef returns a shell-safe reference to a machine for use in suggested commands:
+// its serial number, which is printed on the chassis, or else its UUID.
 func callable(r api.Registration) string {
 	if r.Serial != "" && !strings.ContainsAny(r.Serial, " \t'\"\\$`;&|<>()*?#!") {
 		return said(r.Serial)

@@ -10,19 +10,18 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// app is one invocation: its outside and its global flags.
+// app holds the environment and global flags of one invocation.
 type app struct {
 	env
 	urlFlag, keyFile, caFlag string
 	output                   string // table or json
-	// lastCommand is the path of the command that was meant, for hints.
+	// lastCommand is the path of the command being run, for use in hints.
 	lastCommand string
-	titles      map[string]string // of nodes, by id
-	misread     error             // what a help was asked for that is no command
+	titles      map[string]string // cache of node display names, by ID
+	misread     error             // set when help was requested for an unknown command
 }
 
-// run parses, does and reports; it is the program, with its outside as an
-// argument.
+// run executes the command line args in e and returns the exit code.
 func run(ctx context.Context, e env, args []string) int {
 	a := &app{env: e}
 	out := &written{w: e.stdout}
@@ -42,15 +41,15 @@ func run(ctx context.Context, e env, args []string) int {
 	if err == nil {
 		err = a.misread
 	}
-	if err == nil && out.err != nil { // what was asked for has not arrived
-		err = fmt.Errorf("the result could not be written: %w", out.err)
+	if err == nil && out.err != nil { // The command succeeded, but its output was lost.
+		err = fmt.Errorf("cannot write output: %w", out.err)
 	}
 	if err == nil {
 		return exitOK
 	}
-	if !started { // cobra's own complaints: flags, arguments, unknown commands
+	if !started { // Cobra rejected the flags, arguments or command name.
 		a.lastCommand = cmd.CommandPath()
-		if wantsJSON(args) { // said after the flag that was wrong, it was not read
+		if wantsJSON(args) { // Parsing may have stopped before it reached --output.
 			a.output = "json"
 		}
 		if !errors.As(err, new(*usageError)) {
@@ -61,7 +60,7 @@ func run(ctx context.Context, e env, args []string) int {
 	return exitCode(err)
 }
 
-// wantsJSON tells whether arguments that were not read to their end ask for JSON.
+// wantsJSON reports whether unparsed arguments request JSON output.
 func wantsJSON(args []string) bool {
 	for i, arg := range args {
 		switch arg {
@@ -78,45 +77,47 @@ func wantsJSON(args []string) bool {
 	return false
 }
 
-const rootLong = `Muster carries computers through their whole life in a fleet: seen, enrolled,
-approved, set up, serving, removed. This is the operator's command line.
+const rootLong = `muster manages servers through their whole lifecycle: network boot, approval, disk
+setup, configuration and removal.
 
-The control plane is named by MUSTER_URL (https://HOST:PORT), the credential by
-MUSTER_KEY (an API key or an operator's token), its certificate authority by
-MUSTER_CA (a PEM file). --url, --key-file and --ca win over them; what
-"muster login" keeps comes after, and last a control plane of your own on this
-machine, to which it logs in by itself until the first password is changed. No
-credential is ever an argument, because everybody on the host can read those.
+Connection settings:
+  MUSTER_URL  --url       control plane URL (https://HOST:PORT)
+  MUSTER_KEY  --key-file  API key or operator token
+  MUSTER_CA   --ca        PEM file of the control plane's CA
 
-Wherever a machine's UUID is asked for, its serial number, its host name, one
-of its MAC addresses or the first characters of its UUID will do, as long as
-they name one machine only.
+Flags override the environment, which overrides the session saved by "muster login".
+Without any of these, muster logs in to your local control plane until its initial
+password is changed. Credentials are never passed as arguments, which other users on
+the host could read.
 
-Results go to standard output, everything else to standard error. --output json
-prints what the API holds, for programs, and an error as one JSON object on
-standard error. Colours are for terminals alone, and NO_COLOR turns them off.
+Wherever a machine's UUID is expected, you can use its serial number, hostname, MAC
+address or UUID prefix, as long as it matches only one machine.
+
+Results go to standard output and everything else to standard error. --output json
+prints API objects, and prints errors as one JSON object on standard error. Color is
+used only on terminals; set NO_COLOR to disable it.
 
 Exit codes:
-  0  done
+  0  success
   1  refused or failed
-  2  wrong use: flags, arguments, or what they say is not valid
-  3  the control plane cannot be reached
+  2  invalid flags, arguments or input
+  3  control plane unreachable
   4  not found
-  5  not logged in, or not permitted
-  6  conflict: not in the state that this needs (the message says what is allowed)`
+  5  not logged in, or permission denied
+  6  conflict with the current state (the error lists the allowed actions)`
 
-// root builds the whole tree. There are no package variables: every
-// invocation, and every test, has its own.
+// rootCmd builds the command tree. Each invocation and test gets its own, so there is
+// no package-level state.
 func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "muster",
-		Short: "Carry computers through their whole life in a fleet",
+		Short: "Manage servers from network boot to removal",
 		Long:  rootLong,
-		Example: `  # a whole fleet on this laptop, with six simulated machines
+		Example: `  # Run a local fleet of six simulated machines
   muster dev --machines 6 --dir ./dev
   . ./dev/dev.env
 
-  # who waits for a decision, and what would be built there
+  # List machines that are waiting for approval, and preview one's setup
   muster registration ls --state awaiting_setup
   muster registration plan-setup 8CX2P53`,
 		SilenceUsage:  true,
@@ -128,11 +129,11 @@ func (a *app) root() *cobra.Command {
 	root.SetFlagErrorFunc(wrongFlag)
 	holdsOthers(root)
 	pf := root.PersistentFlags()
-	pf.StringVar(&a.urlFlag, "url", "", "control plane, https://HOST:PORT (MUSTER_URL)")
-	pf.StringVar(&a.keyFile, "key-file", "", "file that holds an API key or operator token, - for standard input (MUSTER_KEY holds the key itself)")
+	pf.StringVar(&a.urlFlag, "url", "", "control plane URL, https://HOST:PORT (MUSTER_URL)")
+	pf.StringVar(&a.keyFile, "key-file", "", "file containing an API key or operator token, or - for standard input (MUSTER_KEY holds the key itself)")
 	pf.StringVar(&a.caFlag, "ca", "", "PEM file of the control plane's certificate authority (MUSTER_CA)")
 	a.output = "table"
-	pf.VarP(choice[string]{&a.output, []string{"table", "json"}}, "output", "o", "table for eyes, json for programs")
+	pf.VarP(choice[string]{&a.output, []string{"table", "json"}}, "output", "o", "output format: table or json")
 	must(root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp)))
 
 	about := func(id, title string, cs ...*cobra.Command) {
@@ -142,13 +143,13 @@ func (a *app) root() *cobra.Command {
 		}
 		root.AddCommand(cs...)
 	}
-	about("machines", "Machines and their lives:", a.registrationCmd(), a.nodeCmd(), a.diskCmd(), a.firmwareCmd(), a.claimCmd(), a.machineCmd())
-	about("fleet", "What the fleet shall be:", a.moduleCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.explainCmd())
-	about("boot", "What machines boot:", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd())
-	about("doors", "Who gets in:", a.loginCmd(), a.logoutCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd(), a.providerCmd(), a.secretCmd())
-	about("history", "What happens, and what happened:", a.eventsCmd(), a.auditCmd())
-	about("try", "To try it out:", a.devCmd(), a.labCmd())
-	about("self", "This program:", a.versionCmd())
+	about("machines", "Machine Commands:", a.registrationCmd(), a.nodeCmd(), a.diskCmd(), a.firmwareCmd(), a.claimCmd(), a.machineCmd())
+	about("fleet", "Workload Commands:", a.moduleCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.explainCmd())
+	about("boot", "Network Boot Commands:", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd())
+	about("doors", "Access Commands:", a.loginCmd(), a.logoutCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd(), a.providerCmd(), a.secretCmd())
+	about("history", "History Commands:", a.eventsCmd(), a.auditCmd())
+	about("try", "Development Commands:", a.devCmd(), a.labCmd())
+	about("self", "Other Commands:", a.versionCmd())
 	root.SetHelpCommandGroupID("self")
 	root.SetCompletionCommandGroupID("self")
 	a.teachWhatIsThere(root)
@@ -157,11 +158,11 @@ func (a *app) root() *cobra.Command {
 	return root
 }
 
-// group is a command that only holds others.
+// groupCmd returns a command that only contains subcommands.
 func group(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Long: long}
 	holdsOthers(c)
-	for _, s := range subs { // what other programs call the same
+	for _, s := range subs { // Suggest these commands for the names that other tools use.
 		switch s.Name() {
 		case "ls":
 			s.SuggestFor = []string{"list"}
@@ -173,8 +174,8 @@ func group(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 	return c
 }
 
-// holdsOthers lets a command do nothing but show what it holds, and name those
-// whose names are near to what was typed.
+// requireSubcommand makes c fail with a list of its subcommands, or with suggestions if
+// the given one is unknown.
 func holdsOthers(c *cobra.Command) {
 	c.SuggestionsMinimumDistance = 2
 	c.Args = func(c *cobra.Command, args []string) error {
@@ -184,20 +185,20 @@ func holdsOthers(c *cobra.Command) {
 		if s := slices.Compact(c.SuggestionsFor(args[0])); len(s) > 0 {
 			return usagef("unknown command %q for %q: did you mean %s?", args[0], c.CommandPath(), strings.Join(s, " or "))
 		}
-		if !c.HasParent() { // too many to name
+		if !c.HasParent() { // The root has too many commands to list.
 			return usagef("unknown command %q for %q", args[0], c.CommandPath())
 		}
-		return usagef("unknown command %q for %q: there is %s", args[0], c.CommandPath(), strings.Join(verbsOf(c), ", "))
+		return usagef("unknown command %q for %q; available commands: %s", args[0], c.CommandPath(), strings.Join(verbsOf(c), ", "))
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		if !c.HasParent() && c.Flag("output").Value.String() != "json" { // the name of the program alone asks what it is
+		if !c.HasParent() && c.Flag("output").Value.String() != "json" { // A bare "muster" prints the help.
 			return c.Help()
 		}
-		return usagef("%s: missing what to do: %s", c.CommandPath(), strings.Join(verbsOf(c), ", "))
+		return usagef("%s: missing subcommand: %s", c.CommandPath(), strings.Join(verbsOf(c), ", "))
 	}
 }
 
-// verbsOf are the commands that a command holds.
+// subcommandNames returns the names of c's available subcommands.
 func verbsOf(c *cobra.Command) (verbs []string) {
 	for _, s := range c.Commands() {
 		if s.IsAvailableCommand() {
@@ -207,8 +208,8 @@ func verbsOf(c *cobra.Command) (verbs []string) {
 	return verbs
 }
 
-// teachWhatIsThere refuses to help with a command that there is not: the help of the
-// command above it would look like an answer.
+// rejectUnknownHelp makes help for an unknown command an error. Cobra would print the
+// parent's help, which looks like an answer.
 func (a *app) teachWhatIsThere(root *cobra.Command) {
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(c *cobra.Command, args []string) {
@@ -237,20 +238,20 @@ func (a *app) teachWhatIsThere(root *cobra.Command) {
 	}
 }
 
-// names checks the number of arguments and says which one is missing.
+// exactArgs validates the number of arguments and names the missing ones.
 func names(want ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		switch {
 		case len(args) < len(want):
 			return usagef("%s: missing %s", c.CommandPath(), strings.Join(want[len(args):], " "))
 		case len(args) > len(want):
-			return usagef("%s: unexpected %q", c.CommandPath(), args[len(want)])
+			return usagef("%s: unexpected argument %q", c.CommandPath(), args[len(want)])
 		}
 		return nil
 	}
 }
 
-// must guards calls that can only fail by a mistake in this program.
+// must panics on an error that only a bug can cause.
 func must(err error) {
 	if err != nil {
 		panic(fmt.Sprintf("muster: %v", err))

@@ -14,10 +14,10 @@ import (
 )
 
 func (a *app) secretCmd() *cobra.Command {
-	return group("secret", "Passwords and keys that declarations and modules refer to",
-		`A secret is kept sealed, and is never shown again. The template of a file that is
-"secret": true names it as {{ secret_NAME }}; its value is put in when the
-declaration is delivered to a node that refers to it.`,
+	return group("secret", "Manage secrets for declarations and modules",
+		`Secrets are stored encrypted and are never shown. In a file marked "secret": true, a
+template refers to one as {{ secret_NAME }}. The value is substituted when the
+declaration is delivered to the node.`,
 		a.secretSet(), a.secretLs(), a.secretRm())
 }
 
@@ -25,28 +25,28 @@ func (a *app) secretSet() *cobra.Command {
 	var file string
 	c := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Keep a secret, or change it on every node that refers to it",
-		Long: `Keep a secret, or change it on every node that refers to it, on all at once.
+		Short: "Create or update a secret",
+		Long: `Create or update a secret. An update reaches all nodes that use the secret at once.
 
-The value is asked for, or read from standard input or a file; it is never an
-argument, which others could see. It is text of at most 64 KiB. A single line loses
-its line ending; several lines are kept as they are. NAME has small letters, digits
-and underlines.`,
+The value is prompted for, or read from standard input or a file. It is never passed as
+an argument, which other users could see. It must be text of at most 64 KiB. A single
+line has its line ending removed; multi-line values are stored unchanged. NAME may
+contain lowercase letters, digits and underscores.`,
 		Example: `  muster secret set smtp_password
   muster secret set tls_key --file key.pem`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				args = []string{args[0], "…"} // it may be the value, which no error repeats
+				args = []string{args[0], "…"} // The extra argument may be the secret, so keep it out of the error.
 			}
 			return names("NAME")(c, args)
 		},
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			text, err := a.secretValue(c.Context(), args[0], file)
 			if err != nil {
-				return fmt.Errorf("no value: %w", err)
+				return fmt.Errorf("cannot read value: %w", err)
 			}
 			v := api.SecretValue{Value: text}
-			if err := v.Validate(args[0]); err != nil { // JSON would bend what is no text
+			if err := v.Validate(args[0]); err != nil { // Validate before sending: JSON encoding would corrupt invalid UTF-8.
 				return err
 			}
 			s, err := f.SetSecret(c.Context(), args[0], v)
@@ -54,9 +54,9 @@ and underlines.`,
 				return err
 			}
 			return a.show(s, func(w io.Writer) {
-				fmt.Fprintf(w, "secret %s is at version %d, for %s; templates call it {{ %s%[1]s }}\n", said(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
+				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n", said(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
 				for _, node := range s.Unreached {
-					fmt.Fprintf(w, "one keeps the value that it has, for now: muster explain node %s\n", said(node))
+					fmt.Fprintf(w, "a node still has the previous value: muster explain node %s\n", said(node))
 				}
 			})
 		}),
@@ -65,8 +65,8 @@ and underlines.`,
 	return c
 }
 
-// secretValue reads a little more than a secret may have, so that too much is refused
-// and not cut.
+// readSecretValue reads a secret's value. It reads slightly past the size limit, so
+// that an oversized value is rejected instead of truncated.
 func (a *app) secretValue(ctx context.Context, name, file string) (string, error) {
 	from := a.stdin
 	switch {
@@ -78,7 +78,7 @@ func (a *app) secretValue(ctx context.Context, name, file string) (string, error
 		defer f.Close()
 		from = f
 	case a.typed:
-		return a.secret(ctx, "value of "+name+" (one line, not shown): ")
+		return a.secret(ctx, "Value for "+name+" (one line, hidden): ")
 	}
 	return asked(ctx, func() (string, error) {
 		b, err := io.ReadAll(io.LimitReader(from, api.MaxSecret+3))
@@ -92,7 +92,7 @@ func (a *app) secretValue(ctx context.Context, name, file string) (string, error
 func (a *app) secretLs() *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
-		Short:   "List secrets and what refers to them",
+		Short:   "List secrets and where they are used",
 		Example: `  muster secret ls`,
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
@@ -114,14 +114,14 @@ func (a *app) secretLs() *cobra.Command {
 func (a *app) secretRm() *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm NAME",
-		Short:   "Forget a secret that nothing refers to",
+		Short:   "Remove an unused secret",
 		Example: `  muster secret rm smtp_password`,
 		Args:    names("NAME"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveSecret(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "secret %s is forgotten\n", args[0]) })
+			return a.show(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "secret %s removed\n", args[0]) })
 		}),
 	}
 }

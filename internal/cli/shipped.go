@@ -11,13 +11,14 @@ import (
 	"muster.internal/api/module"
 )
 
-// shipped are modules that come with this program. They are added like any other,
-// and are examples of how one is written.
+// shipped holds the built-in modules. They are added like any other module and also
+// serve as examples.
 //
 //go:embed modules
 var shipped embed.FS
 
-// A shippedModule is one as it is listed: what is said of it before its first line.
+// A shippedModule is a built-in module's name and the description from its leading
+// comment.
 type shippedModule struct {
 	Name string `json:"module"`
 	What string `json:"what"`
@@ -50,13 +51,13 @@ func shippedModules() ([]shippedModule, error) {
 func readShipped(name string) (module.Module, error) {
 	text, err := shipped.ReadFile("modules/" + name + ".yaml")
 	if err != nil {
-		return module.Module{}, usagef("no module %.40q comes with this muster: %s do", name, strings.Join(shippedNames(), ", "))
+		return module.Module{}, usagef("no built-in module is named %.40q; available modules: %s", name, strings.Join(shippedNames(), ", "))
 	}
 	return module.ParseDraft(name, text)
 }
 
 func shippedNames() (names []string) {
-	all, _ := shippedModules() // what is built in can be read
+	all, _ := shippedModules() // Reading embedded files cannot fail.
 	for _, m := range all {
 		names = append(names, m.Name)
 	}

@@ -7,33 +7,34 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// warnHeld says that a node hears nothing, whatever is wanted of it.
+// warnHeld warns if a node's registration state prevents it from receiving changes.
 func (a *app) warnHeld(n api.Node) {
 	if n.Held != "" {
-		a.warn(a.stderr, "the node is %s; the ways back and out: muster explain machine %s", said(explain.Held(n.Held)), n.ServerUUID)
+		a.warn(a.stderr, "the node is %s; for options, run muster explain machine %s", said(explain.Held(n.Held)), n.ServerUUID)
 	}
 }
 
-// warnStale says why what a host reported of a generation may not be how things stand.
+// warnStale warns if a report for the given generation may be out of date.
 func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation int64) {
 	if n.State == api.NodeDecommissioned {
-		a.warn(a.stderr, "the node is decommissioned: this is the last that its host said")
+		a.warn(a.stderr, "the node is decommissioned: this is its agent's last report")
 		return
 	}
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case api.IsCode(err, api.CodeNotFound):
 	case err != nil:
-		a.warn(a.stderr, "it is not known whether this is of the newest generation: %s", said(err.Error()))
+		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", said(err.Error()))
 	case d.Generation == takenBack(ctx, f, n):
 		a.warn(a.stderr, "%s", explain.TakenBack(d.Generation))
 	case d.Generation > generation:
-		a.warn(a.stderr, "this is of generation %d; generation %d is declared, and its host has not reported on that", generation, d.Generation)
+		a.warn(a.stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}
 	a.warnHeld(n)
 }
 
-// takenBack is the generation that a node's host is known to have taken back, or 0.
+// revertedGeneration returns the generation that a node's agent reported as reverted,
+// or 0.
 func takenBack(ctx context.Context, f api.Fleet, n api.Node) int64 {
-	r, _ := f.NodeReport(ctx, n.ID) // it is for a warning, and most new nodes have none
+	r, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
 	return r.Report.TakenBack
 }

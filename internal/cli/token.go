@@ -12,11 +12,11 @@ import (
 )
 
 func (a *app) tokenCmd() *cobra.Command {
-	return group("token", "Enrolment tokens: let one machine in, straight to approved",
-		`An enrolment token lets one machine in that runs an operating system already,
-straight to approved, without a claim code. It is one word, which holds the
-control plane's address, the fingerprint of its certificate and a secret. It is
-good once, and for an hour unless told otherwise. On the machine:
+	return group("token", "Manage enrollment tokens",
+		`An enrollment token approves one machine that already runs an operating system, without
+a claim code. The token is a single string that contains the control plane's address,
+its certificate fingerprint and a secret. It can be used once and expires after an hour
+by default. On the machine, run:
 
   muster-host enrol --token -`,
 		a.tokenIssue(), a.tokenLs(), a.tokenRevoke())
@@ -27,17 +27,17 @@ func (a *app) tokenIssue() *cobra.Command {
 	var expires lifetime
 	c := &cobra.Command{
 		Use:   "issue",
-		Short: "Issue a token; it is shown once",
-		Long: `Issue a token. The token goes to standard output, alone, this once; what is said
-about it goes to standard error. It takes an admin in person.
+		Short: "Issue an enrollment token",
+		Long: `Issue an enrollment token. The token is printed once, by itself, on standard output.
+Its details go to standard error. Requires an admin login.
 
-A machine whose node was only disabled comes back as that node, one whose node
-is decommissioned as a new one. A machine whose node is live is refused, unless
-the token names that node: --as NODE lets it in as the same node and ends its
-old key. That is for a machine whose system was installed anew, or that lost its
-key, and for new hardware in the place of old: other hardware that redeems such
-a token is the node from then on, with its placements, disks and labels, and the
-old hardware is disabled in the same moment.`,
+A disabled machine returns as the same node. A machine whose node is decommissioned
+becomes a new node. A machine with an active node is rejected unless the token was
+issued with --as NODE, which enrolls it as that node and revokes the old key.
+
+Use --as for a machine that was reinstalled or lost its key, or to replace hardware.
+Different hardware that redeems the token takes over the node, with its placements,
+disks and labels, and the old hardware is disabled at the same time.`,
 		Example: `  muster token issue --comment 'rack 7' --expires 2d
   muster token issue --as 8CX2P53
   umask 077; muster token issue > token; scp token new-machine:`,
@@ -55,24 +55,24 @@ old hardware is disabled in the same moment.`,
 			if err != nil {
 				return err
 			}
-			about := fmt.Sprintf("enrolment token %s, good once, expires %s; it is not shown again", t.ID, a.ago(&t.ExpiresAt))
+			about := fmt.Sprintf("enrollment token %s, single use, expires %s; it will not be shown again", t.ID, a.ago(&t.ExpiresAt))
 			if t.EnrollmentOutcome != nil {
 				about += "\n" + t.EnrollmentOutcome.Reason
 			}
 			return a.handOver(t, t.Token, about,
-				fmt.Sprintf("enrolment token %s was issued, but could not be written", t.ID), "nobody has it: muster token revoke "+t.ID)
+				fmt.Sprintf("enrollment token %s was issued, but could not be written", t.ID), "the token is lost; revoke it: muster token revoke "+t.ID)
 		}),
 	}
 	f := c.Flags()
-	f.StringVar(&n.Comment, "comment", "", "what it is for")
-	lifetimeVar(f, &expires, "expires", time.Minute, api.MaxEnrollmentTokenTTL, "lifetime: 10m, 2d (default: 1h, at most 30d)")
-	f.StringVar(&n.AsNode, "as", "", "the live node that whoever redeems it comes in as")
+	f.StringVar(&n.Comment, "comment", "", "description of its purpose")
+	lifetimeVar(f, &expires, "expires", time.Minute, api.MaxEnrollmentTokenTTL, "lifetime, such as 10m or 2d (default: 1h, at most 30d)")
+	f.StringVar(&n.AsNode, "as", "", "enroll the machine as this existing node")
 	return c
 }
 
 func (a *app) tokenLs() *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Short: "List tokens, without their secrets",
+		Use: "ls", Short: "List enrollment tokens",
 		Example: "  muster token ls",
 		Args:    names(),
 		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
@@ -82,7 +82,7 @@ func (a *app) tokenLs() *cobra.Command {
 			}
 			return a.show(list(ts), func(w io.Writer) {
 				if len(ts) == 0 {
-					fmt.Fprintln(a.stderr, "no enrolment token was issued; to issue one: muster token issue")
+					fmt.Fprintln(a.stderr, "no enrollment tokens found; to issue one: muster token issue")
 					return
 				}
 				rows := make([][]string, len(ts))
@@ -99,15 +99,15 @@ func (a *app) tokenLs() *cobra.Command {
 	}
 }
 
-// enrolmentToken finds a token by its id, or by the beginning of that.
+// findEnrollmentToken resolves a token ID or ID prefix.
 func enrolmentToken(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return beginsWith("enrolment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) { return f.EnrollmentTokens(ctx) },
+	return beginsWith("enrollment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) { return f.EnrollmentTokens(ctx) },
 		func(t api.EnrollmentToken) string { return t.ID })
 }
 
 func (a *app) tokenRevoke() *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke ID", Short: "End a token that was not used",
+		Use: "revoke ID", Short: "Revoke an unused enrollment token",
 		Example: "  muster token revoke q2qywnguwzb4",
 		Args:    names("ID"),
 		RunE: on(a, enrolmentToken, func(c *cobra.Command, f fleet, id string) error {
@@ -115,7 +115,7 @@ func (a *app) tokenRevoke() *cobra.Command {
 				return err
 			}
 			return a.show(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "enrolment token %s is revoked\n", id)
+				fmt.Fprintf(w, "enrollment token %s revoked\n", id)
 			})
 		}),
 	}

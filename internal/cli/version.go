@@ -13,7 +13,7 @@ func (a *app) versionCmd() *cobra.Command {
 	var client bool
 	c := &cobra.Command{
 		Use:   "version",
-		Short: "Show the versions of this program and of the control plane",
+		Short: "Show the client and server versions",
 		Example: `  muster version
   muster version --client`,
 		Args: names(),
@@ -41,7 +41,7 @@ func (a *app) versionCmd() *cobra.Command {
 			return asked
 		},
 	}
-	c.Flags().BoolVar(&client, "client", false, "ask no control plane")
+	c.Flags().BoolVar(&client, "client", false, "show only the client version")
 	return c
 }
 

@@ -13,7 +13,8 @@ import (
 	"muster.internal/api"
 )
 
-// How often a watcher asks: on a terminal the running time moves.
+// Settings of "registration watch". A terminal polls more often, to update the elapsed
+// time.
 const (
 	watchWait     = 20 * time.Second
 	watchTerminal = time.Second
@@ -23,16 +24,16 @@ const (
 func (a *app) registrationWatch() *cobra.Command {
 	return &cobra.Command{
 		Use:   "watch MACHINE",
-		Short: "Watch a setup: steps, percent and log, until it ends",
-		Long: `Watch the setup of a machine live, to its end: each step as it begins, what the
-script says, and on a terminal a bar with how much is done. A machine that still
-awaits its approval is waited for. ^C ends the watching, not the setup.
+		Short: "Watch a machine's setup until it finishes",
+		Long: `Watch a machine's setup until it finishes. Shows each step, the script's output and, on
+a terminal, a progress bar. If the machine is not approved yet, the command waits.
+Ctrl-C stops watching; setup continues.
 
-Exit code 0: the machine is approved. 1: the setup failed; the reason is the
-last line, and "muster registration log" shows all that was said.
+Exits with code 0 if setup succeeds. If it fails, prints the reason last and exits with
+code 1; "muster registration log" shows the full output.
 
-A machine whose agent reports nothing of its own (a stock one) shows what the
-booter knows: that the script was taken, sent, and since when it runs.`,
+For a machine with a stock agent that reports no progress, shows what the booter knows:
+when the script was fetched, sent and started.`,
 		Example: `  muster registration watch 8CX2P53
   muster registration watch 8CX2P53 --output json | jq -r .text`,
 		Args: names("MACHINE"),
@@ -46,17 +47,18 @@ booter knows: that the script was taken, sent, and since when it runs.`,
 	}
 }
 
-// epochToWatch is the setup that runs, or the next one, once it was approved.
+// epochToWatch returns the epoch of the running or completed setup, or waits for the
+// next one to be approved.
 func (a *app) epochToWatch(ctx context.Context, f api.Fleet, r api.Registration) (int64, error) {
 	switch r.State {
 	case api.SettingUp:
 		return r.SetupEpoch, nil
 	case api.Approved:
 		if r.SetupEpoch > 0 {
-			return r.SetupEpoch, nil // its log has ended well
+			return r.SetupEpoch, nil // The log of the completed setup is still available.
 		}
 	case api.AwaitingSetup:
-		fmt.Fprintf(a.stderr, "it awaits its approval (muster registration approve-setup %s); watching begins then\n", callable(r))
+		fmt.Fprintf(a.stderr, "waiting for approval (muster registration approve-setup %s)\n", callable(r))
 		before, away := r.SetupEpoch, ""
 		for r.State == api.AwaitingSetup && r.SetupEpoch == before {
 			away = a.tellAway(r.DisconnectReason, away)
@@ -80,14 +82,15 @@ func (a *app) epochToWatch(ctx context.Context, f api.Fleet, r api.Registration)
 	return 0, p
 }
 
-// tellAway says that a machine has left the boot bus, or is back, once.
+// printConnectivityChange prints a message when a machine disconnects from or
+// reconnects to the boot bus, and returns now.
 func (a *app) tellAway(now, before string) string {
 	switch {
 	case now == before:
 	case now == "":
-		fmt.Fprintln(a.stderr, "it is back on the boot bus")
+		fmt.Fprintln(a.stderr, "the machine reconnected to the boot bus")
 	default:
-		fmt.Fprintf(a.stderr, "it is away, no approval can be given: %s\n", said(now))
+		fmt.Fprintf(a.stderr, "the machine is disconnected and cannot be approved: %s\n", said(now))
 	}
 	return now
 }
@@ -105,15 +108,15 @@ func (a *app) wait(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// A watching is one install on the screen.
+// A setupWatcher displays the progress of one installation.
 type watching struct {
 	*app
 	w     io.Writer
-	drawn bool // a bar stands on the last line
+	drawn bool // the last line holds a progress bar
 	last  int64
 }
 
-// watchSetup follows one setup to its end, across restarts of the control plane.
+// watchSetup follows one setup until it ends, across control plane restarts.
 func (a *app) watchSetup(ctx context.Context, f api.Fleet, uuid string, epoch int64) error {
 	v := &watching{app: a, w: a.stdout}
 	defer v.clear()
@@ -126,7 +129,7 @@ func (a *app) watchSetup(ctx context.Context, f api.Fleet, uuid string, epoch in
 		case err != nil && passing(err):
 			if !away {
 				v.clear()
-				fmt.Fprintf(a.stderr, "the control plane cannot be reached; the setup goes on, watching goes on when it is back (%v)\n", err)
+				fmt.Fprintf(a.stderr, "control plane unreachable; setup continues, and watching resumes when it is back (%v)\n", err)
 			}
 			away = true
 			if err := a.wait(ctx, pollEvery); err != nil {
@@ -175,7 +178,7 @@ func (v *watching) show(l api.InstallLog) error {
 func (v *watching) lines(l api.InstallLog) {
 	for _, line := range l.Lines {
 		if line.N > v.last+1 {
-			fmt.Fprintln(v.w, v.paint(dim, fmt.Sprintf("          (%s left out)", api.Count(line.N-v.last-1, "line"))))
+			fmt.Fprintln(v.w, v.paint(dim, fmt.Sprintf("          (%s omitted)", api.Count(line.N-v.last-1, "line"))))
 		}
 		v.last = line.N
 		fmt.Fprintln(v.w, v.logLine(line))
@@ -183,8 +186,8 @@ func (v *watching) lines(l api.InstallLog) {
 	v.last = max(v.last, l.Last)
 }
 
-// logLine is one line of a log: a step with how much is done, or indented what
-// was said.
+// formatLogLine formats a log line: a step with its percentage, or indented script
+// output.
 func (a *app) logLine(l api.InstallLine) string {
 	at := l.At.UTC().Format(time.TimeOnly)
 	if l.Step == "" {
@@ -206,7 +209,7 @@ func (v *watching) bar(l api.InstallLog) string {
 		said(l.Step), v.paint(dim, span(v.now().Sub(l.StartedAt))))
 }
 
-// clear takes the bar back.
+// clearBar erases the progress bar.
 func (v *watching) clear() {
 	if v.drawn {
 		fmt.Fprint(v.w, "\r\x1b[K")
@@ -224,14 +227,14 @@ func (v *watching) ended(ctx context.Context, f api.Fleet, l api.InstallLog) err
 	if l.Outcome == api.InstallComplete {
 		if v.output != "json" {
 			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
-				v.said1(v.w, r, "is approved")
+				v.said1(v.w, r, "approved")
 			}
-			fmt.Fprintln(v.stderr, "it restarts now, and is online when it has come back: muster node ls")
+			fmt.Fprintln(v.stderr, "the machine is rebooting; check that it comes online: muster node ls")
 		}
 		return nil
 	}
 	return &hinted{
-		err:  fmt.Errorf("the setup of %s failed: %s", l.ServerUUID, said(first(l.Reason, "no reason was given"))),
+		err:  fmt.Errorf("setup of %s failed: %s", l.ServerUUID, said(first(l.Reason, "no reason was given"))),
 		hint: "muster registration log " + l.ServerUUID,
 	}
 }
@@ -240,20 +243,20 @@ func (a *app) registrationLog() *cobra.Command {
 	var q api.InstallQuery
 	c := &cobra.Command{
 		Use:   "log [MACHINE]",
-		Short: "Show how a setup went: steps, what the script said, how it ended",
-		Long: `Show the log of a machine's newest setup, or of another with --epoch. An
-operation id, as approve-setup prints it and the audit holds it, finds its log
-too, also when the machine was forgotten since.
+		Short: "Show the log of a machine's setup",
+		Long: `Show the log of a machine's latest setup, or of an earlier one with --epoch. You can
+also select a log by the operation ID from approve-setup or the audit log, even after
+the machine has been deleted.
 
-Of each machine the last 16 logs are kept; of a long one the first and the last
-lines, and the ends of what the script said. Secrets are struck out.`,
+The last 16 logs of each machine are kept. A long log keeps its first and last lines
+and the end of the script's output. Secrets are redacted.`,
 		Example: `  muster registration log 8CX2P53
   muster registration log 8CX2P53 --epoch 1
   muster registration log --operation 0190f3a5-7e1c-7c3e-9d5a-0242ac120002 --output json`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
 			if (len(args) == 1) == (q.OperationID != "") {
-				return usagef("name the machine, or an operation with --operation")
+				return usagef("specify either a machine or --operation")
 			}
 			if len(args) == 1 {
 				var err error
@@ -268,8 +271,8 @@ lines, and the ends of what the script said. Secrets are struck out.`,
 			return a.show(l, func(w io.Writer) { a.drawLog(w, l) })
 		}),
 	}
-	numberVar(c.Flags(), &q.Epoch, "epoch", 0, 1, maxSeq, "the machine's setup with this number (default: the newest)")
-	c.Flags().StringVar(&q.OperationID, "operation", "", "the setup with this operation id")
+	numberVar(c.Flags(), &q.Epoch, "epoch", 0, 1, maxSeq, "setup attempt number (default: the latest)")
+	c.Flags().StringVar(&q.OperationID, "operation", "", "operation ID of the setup")
 	return c
 }
 
@@ -283,8 +286,8 @@ func (a *app) drawLog(w io.Writer, l api.InstallLog) {
 		"machine", l.ServerUUID,
 		"operation", l.OperationID,
 		"epoch", fmt.Sprint(l.Epoch),
-		"began", l.StartedAt.UTC().Format(time.DateTime)+" UTC",
-		"took", span(took),
+		"started", l.StartedAt.UTC().Format(time.DateTime)+" UTC",
+		"duration", span(took),
 		"outcome", a.paint(outcome[l.Outcome], string(l.Outcome)),
 		"reason", said(l.Reason),
 	)
@@ -294,7 +297,7 @@ func (a *app) drawLog(w io.Writer, l api.InstallLog) {
 		if strings.TrimSpace(s.text) == "" {
 			continue
 		}
-		fmt.Fprintf(w, "\n%s\n", a.paint(dim, "the end of its "+s.name+":"))
+		fmt.Fprintf(w, "\n%s\n", a.paint(dim, "last lines of "+s.name+":"))
 		for line := range strings.Lines(s.text) {
 			fmt.Fprintln(w, "  "+said(strings.TrimRight(line, "\r\n")))
 		}

@@ -10,18 +10,18 @@ import (
 	"muster.internal/api"
 )
 
-const windowLong = `A window is a door that stands open for a while, for at most a day and, with
---count, for so many machines.
+const windowLong = `A window relaxes admission for a limited time (at most 24 hours) and, with --count,
+for a limited number of machines.
 
-  auto-approve  machines that register by themselves are approved without a claim
-                code, those that wait already when they register again. A machine
-                that was ever disabled is not taken.
-  enrollment    while the boot policy's auto_enroll is off: new machines may
-                announce themselves from the enrollment image. They await their
-                setup; a window approves nothing and wipes nothing.`
+  auto-approve  Machines that register are approved without a claim code. Pending
+                machines are approved when they next register. Machines that have
+                ever been disabled are excluded.
+  enrollment    New machines may announce themselves from the enrollment image even
+                though the boot policy's auto_enroll is off. They still need setup
+                approval; this window approves and erases nothing.`
 
 func (a *app) windowCmd() *cobra.Command {
-	return group("window", "Let machines in for a while: auto-approve, enrollment", windowLong,
+	return group("window", "Manage temporary auto-approve and enrollment windows", windowLong,
 		a.windowOpen(), a.windowShow(), a.windowClose())
 }
 
@@ -34,8 +34,8 @@ func (a *app) windowOpen() *cobra.Command {
 	var count int
 	c := &cobra.Command{
 		Use:   "open KIND --for DURATION",
-		Short: "Open a window, in place of one that is open",
-		Long:  windowLong + "\n\nIt takes an admin in person. A window that is open is replaced.",
+		Short: "Open a window",
+		Long:  windowLong + "\n\nRequires an admin login. Replaces any open window of the same kind.",
 		Example: `  muster window open auto-approve --for 2h --count 10
   muster window open enrollment --for 30m`,
 		Args: names("KIND"),
@@ -45,7 +45,7 @@ func (a *app) windowOpen() *cobra.Command {
 				return err
 			}
 			if life == 0 {
-				return usagef("--for is needed: how long, as in 2h (at most 24h)")
+				return usagef("--for is required: a duration such as 2h (at most 24h)")
 			}
 			n := api.OpenWindowRequest{Duration: int(life)}
 			if c.Flags().Changed("count") {
@@ -56,17 +56,17 @@ func (a *app) windowOpen() *cobra.Command {
 				return err
 			}
 			if w.Clamped {
-				fmt.Fprintln(a.stderr, "a window is open for 24 hours at most: that is what was set")
+				fmt.Fprintln(a.stderr, "the duration was reduced to the maximum of 24 hours")
 			}
 			return a.show(w, func(out io.Writer) { fmt.Fprintln(out, a.windowLine(w)) })
 		}),
 	}
-	c.Flags().Var(&life, "for", "how long: 30m, 2h (at most 24h)")
-	numberVar(c.Flags(), &count, "count", 0, 1, 1_000_000, "for how many machines (default: as many as come)")
+	c.Flags().Var(&life, "for", "duration, such as 30m or 2h (at most 24h)")
+	numberVar(c.Flags(), &count, "count", 0, 1, 1_000_000, "maximum number of machines (default: unlimited)")
 	return c
 }
 
-// windowLine says in one line how a window stands.
+// formatWindow returns a one-line summary of a window.
 func (a *app) windowLine(w api.Window) string {
 	b := new(strings.Builder)
 	fmt.Fprintf(b, "%s: ", w.Kind)
@@ -76,20 +76,20 @@ func (a *app) windowLine(w api.Window) string {
 		case "":
 			return b.String()
 		case api.WindowUsedUp:
-			fmt.Fprintf(b, ", its last slot was taken %s", a.ago(w.EndedAt))
+			fmt.Fprintf(b, ", last slot used %s", a.ago(w.EndedAt))
 		case api.WindowExpired:
-			fmt.Fprintf(b, ", its time was over %s", a.ago(w.EndedAt))
+			fmt.Fprintf(b, ", expired %s", a.ago(w.EndedAt))
 		default:
 			fmt.Fprintf(b, " %s", a.ago(w.EndedAt))
 		}
-		fmt.Fprintf(b, "; %d came in by it (opened by %s)", w.Used, said(w.OpenedBy))
+		fmt.Fprintf(b, "; %d admitted (opened by %s)", w.Used, said(w.OpenedBy))
 		return b.String()
 	}
 	fmt.Fprintf(b, "%s, closes %s", a.paint(green, "open"), a.ago(w.ClosesAt))
 	if w.Count != nil && w.Remaining != nil {
 		fmt.Fprintf(b, ", %d of %d slots left", *w.Remaining, *w.Count)
 	} else {
-		fmt.Fprintf(b, ", for as many as come (%d so far)", w.Used)
+		fmt.Fprintf(b, ", unlimited (%d admitted so far)", w.Used)
 	}
 	fmt.Fprintf(b, "; opened by %s", said(w.OpenedBy))
 	return b.String()
@@ -98,11 +98,11 @@ func (a *app) windowLine(w api.Window) string {
 func (a *app) windowShow() *cobra.Command {
 	return &cobra.Command{
 		Use:     "show [KIND]",
-		Short:   "Show how the windows stand",
+		Short:   "Show the status of windows",
 		Example: "  muster window show\n  muster window show auto-approve --output json",
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				return usagef("%s: unexpected %q", c.CommandPath(), args[1])
+				return usagef("%s: unexpected argument %q", c.CommandPath(), args[1])
 			}
 			return nil
 		},
@@ -138,7 +138,7 @@ func (a *app) windowShow() *cobra.Command {
 
 func (a *app) windowClose() *cobra.Command {
 	return &cobra.Command{
-		Use: "close KIND", Short: "Close a window; one that is closed stays closed",
+		Use: "close KIND", Short: "Close a window, if it is open",
 		Example: "  muster window close auto-approve",
 		Args:    names("KIND"),
 		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
