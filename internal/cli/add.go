@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) nodeAdd() *cobra.Command {
-	var o approval
+	var o approvalFlags
 	var code string
 	c := &cobra.Command{
 		Use:   "add PART SERIAL",
@@ -30,10 +30,10 @@ planned disks. The command shows the plan and asks for the serial number, like
 "muster registration approve-setup", and accepts the same flags.`,
 		Example: `  muster node add "PowerEdge R640" 8DZ6J93 --hostname web2
   muster node add ThinkPad PF2K9X1 --code K7P-2QX`,
-		Args: names("PART", "SERIAL"),
+		Args: exactArgs("PART", "SERIAL"),
 		PreRunE: func(c *cobra.Command, _ []string) (err error) {
 			if code == "" {
-				return o.check()
+				return o.validate()
 			}
 			if code, err = api.ParseClaimCode(code); err != nil {
 				return usagef("--code: %v", err)
@@ -45,8 +45,8 @@ planned disks. The command shows the plan and asks for the serial number, like
 			})
 			return err
 		},
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			r, err := byPart(c.Context(), f, args[0], args[1])
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			r, err := findByPart(c.Context(), f, args[0], args[1])
 			switch {
 			case err != nil:
 				return err
@@ -55,33 +55,33 @@ planned disks. The command shows the plan and asks for the serial number, like
 			case r.State == api.AwaitingSetup:
 				return usagef("machine %s has no claim code: it is awaiting setup, which destroys the data on its disks", r.ServerUUID)
 			case r.State != api.Pending:
-				return atNoDoor(r.ServerUUID, string(r.State))
+				return notApprovableError(r.ServerUUID, string(r.State))
 			case code == "":
 				return usagef("machine %s is pending: specify --code with the claim code shown on its console", r.ServerUUID)
 			}
 			if r, err = f.ApproveMachine(c.Context(), r.ServerUUID, code); err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) { a.said1(w, r, "approved"+cameAs(r)) })
+			return a.printResult(r, func(w io.Writer) { a.printRegistrationResult(w, r, "approved"+enrollmentSuffix(r)) })
 		}),
 	}
-	o.bind(a, c)
+	o.addFlags(a, c)
 	c.Flags().StringVar(&code, "code", "", "claim code shown on the console of a pending machine")
 	return c
 }
 
-func atNoDoor(id, state string) error {
+func notApprovableError(id, state string) error {
 	p := api.Problemf(api.CodeConflict, "cannot add machine %s: its state is %s", id, state)
 	p.State = state
-	return &hinted{p, "muster explain machine " + id}
+	return &hintError{p, "muster explain machine " + id}
 }
 
 // findByPart returns the registration with the given part and serial number. Several
 // matches are an error even if only one of them could be approved, because the operator
 // may mean another.
-func byPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Registration, err error) {
+func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Registration, err error) {
 	is := func(p, s string) bool {
-		return strings.EqualFold(first(p, "-"), part) && strings.EqualFold(first(s, "-"), serial)
+		return strings.EqualFold(firstNonEmpty(p, "-"), part) && strings.EqualFold(firstNonEmpty(s, "-"), serial)
 	}
 	ms, err := allMachines(ctx, f, api.MachineConflict)
 	if err != nil {
@@ -89,7 +89,7 @@ func byPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Regist
 	}
 	for _, m := range ms {
 		if is(m.Product, m.Serial) {
-			return r, atNoDoor(m.ID, string(m.State))
+			return r, notApprovableError(m.ID, string(m.State))
 		}
 	}
 	rs, err := allRegistrations(ctx, f, "")
@@ -98,23 +98,23 @@ func byPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Regist
 	}
 	switch rs = slices.DeleteFunc(rs, func(r api.Registration) bool { return !is(r.Product, r.Serial) }); len(rs) {
 	case 0:
-		return r, &hinted{api.Problemf(api.CodeNotFound, "no machine found with part %q and serial number %q", part, serial), "muster machine ls --unadopted"}
+		return r, &hintError{api.Problemf(api.CodeNotFound, "no machine found with part %q and serial number %q", part, serial), "muster machine ls --unadopted"}
 	case 1:
 		return f.Registration(ctx, rs[0].ServerUUID)
 	}
-	return r, &hinted{usagef("%q %q matches %d machines: %s", part, serial, len(rs), describeAll(rs)), "muster registration approve CODE, or muster registration approve-setup UUID"}
+	return r, &hintError{usagef("%q %q matches %d machines: %s", part, serial, len(rs), describeRegistrations(rs)), "muster registration approve CODE, or muster registration approve-setup UUID"}
 }
 
 // completeParts completes the parts of unadopted machines or, once a part is given,
 // their serial numbers.
-func partWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeParts(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ms, err := f.UnadoptedMachines(ctx)
 	var words []string
 	for _, m := range ms {
 		if len(now.args) == 0 {
-			words = append(words, dash(m.Part))
-		} else if strings.EqualFold(dash(m.Part), now.args[0]) {
-			words = append(words, dash(m.Serial))
+			words = append(words, orDash(m.Part))
+		} else if strings.EqualFold(orDash(m.Part), now.args[0]) {
+			words = append(words, orDash(m.Serial))
 		}
 	}
 	slices.Sort(words)

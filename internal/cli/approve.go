@@ -15,14 +15,14 @@ import (
 // approvalFlags holds the flags of a setup approval, the only operation that allows
 // disks to be overwritten. No approval is sent until the plan has been shown and the
 // serial number confirmed.
-type approval struct {
+type approvalFlags struct {
 	setup             setupFlags
 	yes, dryRun, wait bool
 	serial            string
 }
 
 func (a *app) registrationApproveSetup() *cobra.Command {
-	var o approval
+	var o approvalFlags
 	c := &cobra.Command{
 		Use:   "approve-setup MACHINE",
 		Short: "Approve a machine's installation (destroys data on the planned disks)",
@@ -44,18 +44,18 @@ in turn, and --yes is not allowed.`,
 
   # In a script: wait for the result and exit 1 on failure
   muster registration approve-setup 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,
-		Args:    names("MACHINE"),
-		PreRunE: func(*cobra.Command, []string) error { return o.check() },
-		RunE: on(a, machine, func(c *cobra.Command, f fleet, r api.Registration) error {
+		Args:    exactArgs("MACHINE"),
+		PreRunE: func(*cobra.Command, []string) error { return o.validate() },
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			return a.approveSetup(c, f, r, &o)
 		}),
 	}
-	o.bind(a, c)
+	o.addFlags(a, c)
 	return c
 }
 
-func (o *approval) bind(a *app, c *cobra.Command) {
-	o.setup.bind(a, c)
+func (o *approvalFlags) addFlags(a *app, c *cobra.Command) {
+	o.setup.addFlags(a, c)
 	f := c.Flags()
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan without approving it")
 	f.BoolVar(&o.yes, "yes", false, "skip the confirmation prompt; requires --serial")
@@ -63,7 +63,7 @@ func (o *approval) bind(a *app, c *cobra.Command) {
 	f.BoolVar(&o.wait, "wait", false, "wait until setup completes or fails")
 }
 
-func (o *approval) check() error {
+func (o *approvalFlags) validate() error {
 	switch {
 	case o.yes && o.serial == "":
 		return usagef("--yes requires --serial, so that a typo cannot erase the wrong machine")
@@ -75,16 +75,16 @@ func (o *approval) check() error {
 	return nil
 }
 
-func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *approval) error {
+func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *approvalFlags) error {
 	ctx := c.Context()
-	req := o.setup.request(c)
+	req := o.setup.buildRequest(c)
 	p, err := f.PlanSetup(ctx, r.ServerUUID, req)
 	if err != nil {
 		return err
 	}
 	if o.dryRun {
-		return a.show(p, func(w io.Writer) {
-			a.drawPlan(w, r, p)
+		return a.printResult(p, func(w io.Writer) {
+			a.printSetupPlan(w, r, p)
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
 		})
 	}
@@ -93,11 +93,11 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *app
 	if a.output == "json" {
 		w = a.stderr
 	}
-	a.drawPlan(w, r, p)
+	a.printSetupPlan(w, r, p)
 	if r.DisconnectReason != "" {
-		a.warn(a.stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", said(r.DisconnectReason))
+		a.warn(a.stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", sanitize(r.DisconnectReason))
 	}
-	typed, err := a.confirm(ctx, p, o)
+	typed, err := a.confirmSetup(ctx, p, o)
 	if err != nil {
 		return err
 	}
@@ -106,19 +106,19 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *app
 		return err
 	}
 	if !o.wait {
-		return a.show(g, func(w io.Writer) {
-			a.drawGrant(w, g)
-			fmt.Fprintf(a.stderr, "follow progress: muster registration watch %s\n", callable(g.Registration))
+		return a.printResult(g, func(w io.Writer) {
+			a.printSetupGrant(w, g)
+			fmt.Fprintf(a.stderr, "follow progress: muster registration watch %s\n", machineRef(g.Registration))
 		})
 	}
-	a.drawGrant(a.stderr, g)
+	a.printSetupGrant(a.stderr, g)
 	fmt.Fprintln(a.stderr, "waiting for setup to finish (Ctrl-C stops waiting; setup continues)")
 	return a.awaitSetup(ctx, f, g)
 }
 
 // confirmSetup returns the serial number or UUID that the operator confirmed, or an
 // error if it does not match the plan.
-func (a *app) confirm(ctx context.Context, p api.SetupPlan, o *approval) (string, error) {
+func (a *app) confirmSetup(ctx context.Context, p api.SetupPlan, o *approvalFlags) (string, error) {
 	want, what := p.Serial, "serial number"
 	if want == "" {
 		want, what = p.ServerUUID, "UUID"
@@ -126,58 +126,58 @@ func (a *app) confirm(ctx context.Context, p api.SetupPlan, o *approval) (string
 	typed := o.serial
 	if !o.yes {
 		fmt.Fprintf(a.stderr, "\n%s\nType the machine's %s to approve, or anything else to cancel: ",
-			a.paint(red, "All data on "+theseDisks(len(p.Members()))+" will be destroyed."), what)
+			a.colorize(red, "All data on "+theseDisks(len(p.Members()))+" will be destroyed."), what)
 		var err error
-		typed, err = asked(ctx, func() (string, error) { return readLine(a.stdin) })
+		typed, err = readInterruptibly(ctx, func() (string, error) { return readLine(a.stdin) })
 		if err != nil {
 			fmt.Fprintln(a.stderr) // End the prompt line, since no answer did.
 			return "", fmt.Errorf("nothing was changed: the %s was not confirmed (%w)", what, err)
 		}
 	}
 	if typed = strings.TrimSpace(typed); typed != want {
-		return "", fmt.Errorf("nothing was changed: %q is not the %s of machine %s", said(typed), what, p.ServerUUID)
+		return "", fmt.Errorf("nothing was changed: %q is not the %s of machine %s", sanitize(typed), what, p.ServerUUID)
 	}
 	return typed, nil
 }
 
-func (a *app) drawGrant(w io.Writer, g api.SetupGrant) {
-	a.said1(w, g.Registration, "setup started")
-	a.fields(w,
+func (a *app) printSetupGrant(w io.Writer, g api.SetupGrant) {
+	a.printRegistrationResult(w, g.Registration, "setup started")
+	a.printFields(w,
 		"operation", g.OperationID,
 		"epoch", fmt.Sprint(g.Epoch),
-		"deadline", fmt.Sprintf("%s (%s)", g.Deadline.UTC().Format(time.RFC3339), a.ago(&g.Deadline)),
+		"deadline", fmt.Sprintf("%s (%s)", g.Deadline.UTC().Format(time.RFC3339), a.relativeTime(&g.Deadline)),
 	)
 }
 
 // pollInterval is how often --wait polls.
-const pollEvery = time.Second
+const pollInterval = time.Second
 
 // awaitSetup waits until the granted setup attempt completes or fails.
 func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) error {
-	tick := time.NewTicker(pollEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	steps := &watching{app: a, w: a.stderr}
+	steps := &setupWatcher{app: a, w: a.stderr}
 	for {
 		// The log is only for display. The registration decides the outcome.
 		if a.terminal {
 			if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: g.OperationID, After: steps.last}); err == nil {
-				steps.lines(l)
+				steps.printLines(l)
 			}
 		}
 		r, err := f.Registration(ctx, g.Registration.ServerUUID)
 		switch {
-		case err != nil && !unreachable(err) && !api.IsCode(err, api.CodeUnavailable):
+		case err != nil && !isUnreachable(err) && !api.IsCode(err, api.CodeUnavailable):
 			return err
 		case err == nil && r.State == api.Approved && r.SetupEpoch <= g.Epoch:
-			return a.show(r, func(w io.Writer) {
-				a.said1(w, r, "approved")
+			return a.printResult(r, func(w io.Writer) {
+				a.printRegistrationResult(w, r, "approved")
 				fmt.Fprintln(a.stderr, "the machine is rebooting; check that it comes online: muster node ls")
 			})
 		case err == nil && (r.State != api.SettingUp || r.SetupEpoch != g.Epoch):
-			why := first(r.LastSetupError, "its state is now "+string(r.State))
-			return &hinted{
-				err:  fmt.Errorf("setup of %s failed: %s", r.ServerUUID, said(why)),
-				hint: "muster registration log " + short(r.ServerUUID),
+			reason := firstNonEmpty(r.LastSetupError, "its state is now "+string(r.State))
+			return &hintError{
+				err:  fmt.Errorf("setup of %s failed: %s", r.ServerUUID, sanitize(reason)),
+				hint: "muster registration log " + shortUUID(r.ServerUUID),
 			}
 		}
 		select {

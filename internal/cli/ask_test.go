@@ -48,8 +48,8 @@ func TestInterruptShowsTheTerminalAgain(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	interrupt()
 	shown := false
-	a := &app{env: env{stderr: io.Discard, unhide: func() { shown = true }, readSecret: func(string) (string, error) { return readLine(in) }}}
-	if _, err := a.secret(ctx, "password: "); err != errInterrupted || !shown {
+	a := &app{env: env{stderr: io.Discard, restoreEcho: func() { shown = true }, readSecret: func(string) (string, error) { return readLine(in) }}}
+	if _, err := a.promptSecret(ctx, "password: "); err != errInterrupted || !shown {
 		t.Errorf("%v, shown again: %v", err, shown)
 	}
 }
@@ -76,7 +76,7 @@ func TestWhosePool(t *testing.T) {
 	for stamp, want := range map[string]string{
 		me: "zpool zones of this machine", other: "zpool zones of machine " + other, "": "zpool zones (17, no stamp)",
 	} {
-		if got := contents(pool(stamp), me); got != want {
+		if got := describeContents(pool(stamp), me); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) auditCmd() *cobra.Command {
-	return group("audit", "View, verify and export the audit log",
+	return groupCmd("audit", "View, verify and export the audit log",
 		`Every change writes an audit entry in the same transaction. Each entry contains
 the hash of the previous one, so modified or removed entries can be detected.`,
 		a.auditLs(), a.auditVerify(), a.auditExport())
@@ -35,8 +35,8 @@ up to --limit. Use --follow to stream new entries.`,
 		Example: `  muster audit ls
   muster audit ls --subject registration/4c4c4544-0043-5810-8032-b8c04f503533
   muster audit ls --follow`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			es, err := lastEntries(c, f, filter)
 			if err != nil {
 				return err
@@ -44,12 +44,12 @@ up to --limit. Use --follow to stream new entries.`,
 			if follow {
 				return a.followAudit(c.Context(), f, filter, es)
 			}
-			return a.show(list(es), func(w io.Writer) {
+			return a.printResult(nonNil(es), func(w io.Writer) {
 				rows := make([][]string, len(es))
 				for i, e := range es {
-					rows[i] = []string{fmt.Sprint(e.Seq), e.At.UTC().Format(time.DateTime), said(e.Actor), said(e.Action), said(e.Subject), detail(e)}
+					rows[i] = []string{fmt.Sprint(e.Seq), e.At.UTC().Format(time.DateTime), sanitize(e.Actor), sanitize(e.Action), sanitize(e.Subject), formatAuditDetail(e)}
 				}
-				grid(w, []string{"SEQ", "AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, rows)
+				printTable(w, []string{"SEQ", "AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, rows)
 			})
 		}),
 	}
@@ -79,7 +79,7 @@ func lastEntries(c *cobra.Command, f api.Fleet, filter api.AuditFilter) ([]api.A
 
 // walkAudit calls do for every entry, fetching one page at a time.
 func walkAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, do func(api.AuditEntry) error) error {
-	filter.Limit = page
+	filter.Limit = pageSize
 	for {
 		es, err := f.Audit(ctx, filter)
 		if err != nil {
@@ -91,15 +91,15 @@ func walkAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, do func
 			}
 			filter.After = e.Seq
 		}
-		if len(es) < page {
+		if len(es) < pageSize {
 			return nil
 		}
 	}
 }
 
 // formatAuditDetail returns an entry's detail, truncated to 80 characters.
-func detail(e api.AuditEntry) string {
-	s := said(string(e.Detail))
+func formatAuditDetail(e api.AuditEntry) string {
+	s := sanitize(string(e.Detail))
 	if s == "{}" || s == "null" {
 		return ""
 	}
@@ -115,10 +115,10 @@ const followWait = 25 * time.Second
 // followAudit prints es and then streams later entries. It retries while the control
 // plane restarts, without skipping or repeating an entry.
 func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, es []api.AuditEntry) error {
-	filter.Limit, filter.Wait = page, followWait
+	filter.Limit, filter.Wait = pageSize, followWait
 	for failed := 0; ; {
 		for _, e := range es {
-			if err := a.auditLine(ctx, f, e); err != nil {
+			if err := a.printAuditEntry(ctx, f, e); err != nil {
 				return err
 			}
 			filter.After = e.Seq
@@ -131,24 +131,24 @@ func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilt
 		case err == nil:
 			failed = 0
 			continue
-		case !passing(err):
+		case !isTransient(err):
 			return err
 		}
 		if failed++; failed == 1 {
 			fmt.Fprintf(a.stderr, "connection lost; resuming after entry %d (%v)\n", filter.After, err)
 		}
-		if a.wait(ctx, pauseBefore(failed)) != nil {
+		if a.sleep(ctx, retryDelay(failed)) != nil {
 			return nil
 		}
 	}
 }
 
-func (a *app) auditLine(ctx context.Context, f api.Fleet, e api.AuditEntry) error {
+func (a *app) printAuditEntry(ctx context.Context, f api.Fleet, e api.AuditEntry) error {
 	if a.output == "json" {
 		return json.NewEncoder(a.stdout).Encode(e)
 	}
 	_, err := fmt.Fprintf(a.stdout, "%d  %s  %s  %s  %s  %s\n", e.Seq, e.At.UTC().Format(time.DateTime),
-		a.actor(ctx, f, e.Actor), a.paint(bold, said(e.Action)), a.subject(ctx, f, e.Subject), detail(e))
+		a.formatActor(ctx, f, e.Actor), a.colorize(bold, sanitize(e.Action)), a.formatSubject(ctx, f, e.Subject), formatAuditDetail(e))
 	return err
 }
 
@@ -175,7 +175,7 @@ was created with. An export filtered by --subject has gaps and cannot be verifie
   muster audit verify --file audit.jsonl
   muster audit verify --file audit.jsonl --head "$(cat head.2026-11)"
   cat audit.jsonl new.jsonl | muster audit verify --file -`,
-		Args: names(),
+		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			if file != "" {
 				return a.verifyFile(file, known)
@@ -183,7 +183,7 @@ was created with. An export filtered by --subject has gaps and cannot be verifie
 			if known != (audit.Known{}) {
 				return usagef("--head and --after require --file")
 			}
-			f, err := a.fleet(c.Context())
+			f, err := a.connect(c.Context())
 			if err != nil {
 				return err
 			}
@@ -191,7 +191,7 @@ was created with. An export filtered by --subject has gaps and cannot be verifie
 			if err != nil {
 				return err
 			}
-			return a.showVerdict(v, v, fmt.Sprintf("audit chain verified: %s, head %s", api.Count(v.VerifiedTo, "entry", "entries"), v.Head))
+			return a.printAuditVerdict(v, v, fmt.Sprintf("audit chain verified: %s, head %s", api.Count(v.VerifiedTo, "entry", "entries"), v.Head))
 		},
 	}
 	f := c.Flags()
@@ -221,7 +221,7 @@ func (a *app) verifyFile(file string, known audit.Known) error {
 	if err != nil {
 		return fmt.Errorf("reading the export: %w", err)
 	}
-	return a.showVerdict(v, v.AuditVerdict, fmt.Sprintf("audit chain verified: entries %d to %d, head %s", v.VerifiedFrom, v.VerifiedTo, v.Head))
+	return a.printAuditVerdict(v, v.AuditVerdict, fmt.Sprintf("audit chain verified: entries %d to %d, head %s", v.VerifiedFrom, v.VerifiedTo, v.Head))
 }
 
 func isHash(s string) bool {
@@ -231,8 +231,8 @@ func isHash(s string) bool {
 
 // printAuditVerdict prints the result of a verification and returns an error if the
 // chain is broken.
-func (a *app) showVerdict(whole any, v api.AuditVerdict, good string) error {
-	if err := a.show(whole, func(w io.Writer) {
+func (a *app) printAuditVerdict(whole any, v api.AuditVerdict, good string) error {
+	if err := a.printResult(whole, func(w io.Writer) {
 		if v.OK {
 			fmt.Fprintln(w, good)
 		}
@@ -259,8 +259,8 @@ verify --file" can verify them offline. Consecutive exports made with --after ca
 concatenated into one file.`,
 		Example: `  muster audit export > audit.jsonl
   muster audit export --after 1200 --file new.jsonl`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) (err error) {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) (err error) {
 			w := a.stdout
 			if out != "" && out != "-" {
 				file, err := os.OpenFile(a.abs(out), os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o600)

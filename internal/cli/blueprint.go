@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) blueprintCmd() *cobra.Command {
-	return group("blueprint", "Manage blueprints, the revisions of the fleet's desired state",
+	return groupCmd("blueprint", "Manage blueprints, the revisions of the fleet's desired state",
 		`A blueprint is one revision of the fleet's desired state. For every node it lists
 the placements, their module versions and the generation of the node's declaration.
 
@@ -29,39 +29,39 @@ BLUEPRINT is a number, an ID, an ID prefix or the word "target".`,
 
 func (a *app) blueprintLs() *cobra.Command {
 	var before int64
-	most := 20
+	limit := 20
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List current and past target blueprints, newest first",
 		Example: `  muster blueprint ls
   muster blueprint ls --before 41   # blueprints older than number 41`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
-			bs, err := f.Blueprints(c.Context(), before, most)
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			bs, err := f.Blueprints(c.Context(), before, limit)
 			if err != nil {
 				return err
 			}
-			return a.show(list(bs), func(w io.Writer) {
+			return a.printResult(nonNil(bs), func(w io.Writer) {
 				if len(bs) == 0 {
 					fmt.Fprintln(a.stderr, "no blueprints found; the first is created when you add a module")
 					return
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
-					rows[i] = []string{a.blueprintNumber(b), said(b.ID), fmt.Sprint(b.Changes), a.ago(&b.CreatedAt), said(b.CreatedBy), dash(b.Reason)}
+					rows[i] = []string{a.blueprintNumber(b), sanitize(b.ID), fmt.Sprint(b.Changes), a.relativeTime(&b.CreatedAt), sanitize(b.CreatedBy), orDash(b.Reason)}
 				}
-				grid(w, []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"}, rows)
+				printTable(w, []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"}, rows)
 			})
 		}),
 	}
 	numberVar(c.Flags(), &before, "before", 0, 1, maxSeq, "list only blueprints older than this number")
-	numberVar(c.Flags(), &most, "limit", most, 1, 1000, "maximum number of blueprints to list")
+	numberVar(c.Flags(), &limit, "limit", limit, 1, 1000, "maximum number of blueprints to list")
 	return c
 }
 
 func (a *app) blueprintNumber(b api.BlueprintEntry) string {
 	if b.Target {
-		return a.paint(green, fmt.Sprintf("%d target", b.Number))
+		return a.colorize(green, fmt.Sprintf("%d target", b.Number))
 	}
 	return fmt.Sprint(b.Number)
 }
@@ -72,9 +72,9 @@ func (a *app) blueprintShow() *cobra.Command {
 		Short: "Show a blueprint's nodes, placements and changes (default: the target)",
 		Example: `  muster blueprint show
   muster blueprint show 41 -o json`,
-		Args: atMost("BLUEPRINT"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			ref, err := aBlueprint(c.Context(), f, first(append(args, "target")...))
+		Args: optionalArgs("BLUEPRINT"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			ref, err := findBlueprint(c.Context(), f, firstNonEmpty(append(args, "target")...))
 			if err != nil {
 				return err
 			}
@@ -82,52 +82,52 @@ func (a *app) blueprintShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) { a.drawBlueprint(w, d, a.titler(c.Context(), f)) })
+			return a.printResult(d, func(w io.Writer) { a.printBlueprint(w, d, a.nodeTitler(c.Context(), f)) })
 		}),
 	}
 }
 
 // maxBlueprintSearch is how many recent blueprints are searched for an ID prefix.
-const newest = 1000
+const maxBlueprintSearch = 1000
 
 // findBlueprint expands an ID prefix. Numbers, "target" and the empty string are
 // returned unchanged for the server to resolve.
-func aBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
+func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if _, err := strconv.ParseInt(ref, 10, 64); err == nil || ref == "" || ref == "target" {
 		return ref, nil
 	}
-	return beginsWith("blueprint", "muster blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return f.Blueprints(ctx, 0, newest) },
+	return findByIDPrefix("blueprint", "muster blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return f.Blueprints(ctx, 0, maxBlueprintSearch) },
 		func(b api.BlueprintEntry) string { return b.ID })
 }
 
-func (a *app) drawBlueprint(w io.Writer, d api.BlueprintDetail, title func(string) string) {
-	a.fields(w, "blueprint", said(d.ID), "number", a.blueprintNumber(d.BlueprintEntry), "parent", said(d.Parent), "created", a.ago(&d.CreatedAt), "by", said(d.CreatedBy), "reason", said(d.Reason))
-	a.drawPlanLines(w, d.Report, "done")
+func (a *app) printBlueprint(w io.Writer, d api.BlueprintDetail, title func(string) string) {
+	a.printFields(w, "blueprint", sanitize(d.ID), "number", a.blueprintNumber(d.BlueprintEntry), "parent", sanitize(d.Parent), "created", a.relativeTime(&d.CreatedAt), "by", sanitize(d.CreatedBy), "reason", sanitize(d.Reason))
+	a.printPlanLines(w, d.Report, "done")
 	var rows [][]string
 	for i := range d.Blueprint.Nodes {
 		n := &d.Blueprint.Nodes[i]
-		rows = append(rows, []string{title(n.ID), said(string(n.State)), fmt.Sprint(n.Generation), "", "", "", ""})
+		rows = append(rows, []string{title(n.ID), sanitize(string(n.State)), fmt.Sprint(n.Generation), "", "", "", ""})
 		for _, p := range n.Placements {
-			rows = append(rows, []string{"", a.placementState(p.State), "", said(p.Name), said(p.Module), fmt.Sprint(p.Version), dash(p.Disk)})
+			rows = append(rows, []string{"", a.formatPlacementState(p.State), "", sanitize(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), orDash(p.Disk)})
 		}
 	}
 	fmt.Fprintln(w)
-	grid(w, []string{"NODE", "STATE", "GENERATION", "PLACEMENT", "MODULE", "VERSION", "DISK"}, rows)
+	printTable(w, []string{"NODE", "STATE", "GENERATION", "PLACEMENT", "MODULE", "VERSION", "DISK"}, rows)
 }
 
 // printPlanReport prints a plan that has not been applied yet.
-func (a *app) drawPlanReport(w io.Writer, r api.PlanReport) { a.drawPlanLines(w, r, "planned") }
+func (a *app) printPlanReport(w io.Writer, r api.PlanReport) { a.printPlanLines(w, r, "planned") }
 
 // printPlanLines prints a plan report, blockers first. steps is the label for its
 // changes.
-func (a *app) drawPlanLines(w io.Writer, r api.PlanReport, steps string) {
+func (a *app) printPlanLines(w io.Writer, r api.PlanReport, steps string) {
 	for _, part := range []struct {
 		title string
 		style style
 		lines []api.PlanLine
 	}{{"refused", red, r.Refused}, {"waiting", yellow, r.Waits}, {steps, green, r.Done}, {"note", dim, r.Notes}} {
 		for _, l := range part.lines {
-			fmt.Fprintf(w, "%s%s  %s\n", a.paint(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)), said(l.Text))
+			fmt.Fprintf(w, "%s%s  %s\n", a.colorize(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)), sanitize(l.Text))
 		}
 	}
 }
@@ -142,8 +142,8 @@ arguments, compares the target with its parent.`,
 		Example: `  muster blueprint diff
   muster blueprint diff 41
   muster blueprint diff 38 target`,
-		Args: atMost("FROM", "TO"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args: optionalArgs("FROM", "TO"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			from, to := "", "target"
 			switch len(args) {
 			case 1:
@@ -153,7 +153,7 @@ arguments, compares the target with its parent.`,
 			}
 			for _, ref := range []*string{&from, &to} {
 				var err error
-				if *ref, err = aBlueprint(c.Context(), f, *ref); err != nil {
+				if *ref, err = findBlueprint(c.Context(), f, *ref); err != nil {
 					return err
 				}
 			}
@@ -161,16 +161,16 @@ arguments, compares the target with its parent.`,
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) { a.drawBlueprintDiff(w, d) })
+			return a.printResult(d, func(w io.Writer) { a.printBlueprintDiff(w, d) })
 		}),
 	}
 }
 
-func (a *app) drawBlueprintDiff(w io.Writer, d api.BlueprintDiff) {
-	colours := map[byte]style{'+': green, '-': red, '~': yellow}
+func (a *app) printBlueprintDiff(w io.Writer, d api.BlueprintDiff) {
+	colors := map[byte]style{'+': green, '-': red, '~': yellow}
 	for _, line := range strings.Split(strings.TrimSuffix(blueprint.Text(d), "\n"), "\n") {
-		if c, is := colours[line[0]]; is {
-			line = a.paint(c, said(line))
+		if c, is := colors[line[0]]; is {
+			line = a.colorize(c, sanitize(line))
 		}
 		fmt.Fprintln(w, line)
 	}
@@ -181,27 +181,27 @@ func (a *app) blueprintTarget() *cobra.Command {
 		Use:     "target",
 		Short:   "Show the target blueprint and whether planning is enabled",
 		Example: `  muster blueprint target`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			t, err := f.Target(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(t, func(w io.Writer) { a.drawTarget(w, t) })
+			return a.printResult(t, func(w io.Writer) { a.printTarget(w, t) })
 		}),
 	}
 }
 
-func (a *app) drawTarget(w io.Writer, t api.BlueprintTarget) {
+func (a *app) printTarget(w io.Writer, t api.BlueprintTarget) {
 	target := "none"
 	if t.Number > 0 {
-		target = fmt.Sprintf("%d (%s)", t.Number, said(t.ID))
+		target = fmt.Sprintf("%d (%s)", t.Number, sanitize(t.ID))
 	}
-	planning := a.paint(green, "enabled")
+	planning := a.colorize(green, "enabled")
 	if !t.Planning {
-		planning = a.paint(red, "paused") + " " + a.ago(t.SetAt) + " by " + said(t.SetBy) + ": " + said(t.Reason)
+		planning = a.colorize(red, "paused") + " " + a.relativeTime(t.SetAt) + " by " + sanitize(t.SetBy) + ": " + sanitize(t.Reason)
 	}
-	a.fields(w, "target", target, "planning", planning)
+	a.printFields(w, "target", target, "planning", planning)
 }
 
 func (a *app) blueprintSet() *cobra.Command {
@@ -222,9 +222,9 @@ since or are out of service are not changed, and deleted data is not restored.`,
 		Example: `  muster blueprint disable --reason "web version 4 returns HTTP 500"
   muster blueprint diff target 38
   muster blueprint set 38 --reason "web version 4 returns HTTP 500"`,
-		Args: names("BLUEPRINT"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			ref, err := aBlueprint(c.Context(), f, args[0])
+		Args: exactArgs("BLUEPRINT"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			ref, err := findBlueprint(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -232,13 +232,13 @@ since or are out of service are not changed, and deleted data is not restored.`,
 			if err != nil {
 				return err
 			}
-			return a.show(e, func(w io.Writer) {
-				fmt.Fprintf(w, "blueprint %d (%s) is now the target\n", e.Number, said(e.ID))
+			return a.printResult(e, func(w io.Writer) {
+				fmt.Fprintf(w, "blueprint %d (%s) is now the target\n", e.Number, sanitize(e.ID))
 				fmt.Fprintf(a.stderr, "see the changes: muster blueprint diff; resume planning: muster blueprint enable\n")
 			})
 		}),
 	}
-	needsReason(c, &reason)
+	requireReason(c, &reason)
 	return c
 }
 
@@ -248,8 +248,8 @@ func (a *app) blueprintEnable() *cobra.Command {
 		Short:   "Resume planning",
 		Long:    `Resume planning from the current target toward the desired module versions.`,
 		Example: `  muster blueprint enable`,
-		Args:    names(),
-		RunE:    a.planning(&api.PlanningChange{Planning: true}),
+		Args:    exactArgs(),
+		RunE:    a.runSetPlanning(&api.PlanningChange{Planning: true}),
 	}
 }
 
@@ -262,20 +262,20 @@ func (a *app) blueprintDisable() *cobra.Command {
 target, and only "muster blueprint set" can replace it. Placements on a node that
 fails are not replaced while planning is paused.`,
 		Example: `  muster blueprint disable --reason "replacing the switch in rack 7"`,
-		Args:    names(),
-		RunE:    a.planning(change),
+		Args:    exactArgs(),
+		RunE:    a.runSetPlanning(change),
 	}
-	needsReason(c, &change.Reason)
+	requireReason(c, &change.Reason)
 	return c
 }
 
-func (a *app) planning(change *api.PlanningChange) func(*cobra.Command, []string) error {
-	return a.with(func(c *cobra.Command, f fleet, _ []string) error {
+func (a *app) runSetPlanning(change *api.PlanningChange) func(*cobra.Command, []string) error {
+	return a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 		t, err := f.SetPlanning(c.Context(), *change)
 		if err != nil {
 			return err
 		}
-		return a.show(t, func(w io.Writer) { a.drawTarget(w, t) })
+		return a.printResult(t, func(w io.Writer) { a.printTarget(w, t) })
 	})
 }
 
@@ -288,13 +288,13 @@ func (a *app) blueprintPrune() *cobra.Command {
 1,000 of the target's ancestors.`,
 		Example: `  muster blueprint prune              # keep the target and 100 ancestors
   muster blueprint prune --keep 10`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			done, err := f.PruneBlueprints(c.Context(), p)
 			if err != nil {
 				return err
 			}
-			return a.show(done, func(w io.Writer) {
+			return a.printResult(done, func(w io.Writer) {
 				fmt.Fprintf(w, "%s deleted\n", api.Count(done.Deleted, "blueprint", "blueprints"))
 			})
 		}),
@@ -304,7 +304,7 @@ func (a *app) blueprintPrune() *cobra.Command {
 }
 
 // optionalArgs validates that there are no more arguments than names in want.
-func atMost(want ...string) cobra.PositionalArgs {
+func optionalArgs(want ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) > len(want) {
 			return usagef("%s: unexpected argument %q", c.CommandPath(), args[len(want)])

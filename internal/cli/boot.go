@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) bootCmd() *cobra.Command {
-	return group("boot", "Manage boot records, which control what each NIC boots",
+	return groupCmd("boot", "Manage boot records, which control what each NIC boots",
 		`A boot record controls what one admin NIC boots over the network. It is identified
 by its MAC address and has one of these states:
 
@@ -28,12 +28,12 @@ record instead; you can reactivate it later.
 Commands that change a record accept --selector instead of NIC. It matches a
 record's state, mode, network or image, or the host, vendor, model, serial or labels
 of its machine.`,
-		a.bootLs(), a.bootShow(), a.bootExplain(), a.bootReplay(), a.inBulk(a.bootSet(), "NIC", ofBootRecords, "address", "hostname", "uuid"),
-		a.bootRaise("enroll", "Reserve an address and serve the enrollment image",
+		a.bootLs(), a.bootShow(), a.bootExplain(), a.bootReplay(), a.withSelector(a.bootSet(), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
+		a.bootTransitionCmd("enroll", "Reserve an address and serve the enrollment image",
 			"enrolling", `  muster boot enroll 52:54:00:77:00:01`),
-		a.bootRaise("decommission", "Stop serving a NIC, except in rescue mode",
+		a.bootTransitionCmd("decommission", "Stop serving a NIC, except in rescue mode",
 			"decommissioned", `  muster boot decommission 52:54:00:77:00:01`),
-		a.bootRaise("reactivate", "Return a decommissioned record to the discovered state",
+		a.bootTransitionCmd("reactivate", "Return a decommissioned record to the discovered state",
 			"reactivated", `  muster boot reactivate 52:54:00:77:00:01`),
 		a.bootNetworks(), a.bootLimits())
 }
@@ -45,28 +45,28 @@ func (a *app) bootLs() *cobra.Command {
 		Short: "List boot records",
 		Example: `  muster boot ls
   muster boot ls --state discovered`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			rs, err := allBootRecords(c.Context(), f, state)
 			if err != nil {
 				return err
 			}
-			return a.show(list(rs), func(w io.Writer) {
+			return a.printResult(nonNil(rs), func(w io.Writer) {
 				if len(rs) == 0 {
 					fmt.Fprintln(a.stderr, "no boot records found: no NIC has sent a boot request yet")
 					return
 				}
 				uuids := make([]string, len(rs))
 				for i, r := range rs {
-					uuids[i] = first(r.ServerUUID, r.SeenUUID)
+					uuids[i] = firstNonEmpty(r.ServerUUID, r.SeenUUID)
 				}
-				short := brief(uuids)
+				short := uuidShortener(uuids)
 				rows := make([][]string, len(rs))
 				for i, r := range rs {
-					rows[i] = []string{r.MAC, a.bootState(r.State), a.bootMode(r), dash(r.Address),
-						dash(short(first(r.ServerUUID, r.SeenUUID))), dash(r.ServiceTag), imageName(r.AssignedImage), a.ago(r.LastSeen), said(r.Note)}
+					rows[i] = []string{r.MAC, a.formatBootState(r.State), a.formatBootMode(r), orDash(r.Address),
+						orDash(short(firstNonEmpty(r.ServerUUID, r.SeenUUID))), orDash(r.ServiceTag), imageName(r.AssignedImage), a.relativeTime(r.LastSeen), sanitize(r.Note)}
 				}
-				grid(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE"}, rows)
+				printTable(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE"}, rows)
 			})
 		}),
 	}
@@ -74,15 +74,15 @@ func (a *app) bootLs() *cobra.Command {
 	return c
 }
 
-func (a *app) bootMode(r api.BootRecord) string {
+func (a *app) formatBootMode(r api.BootRecord) string {
 	if r.Mode == api.RescueMode {
 		s := string(r.Mode)
 		if r.RescueUntil != nil {
-			s += ", " + left(r.RescueUntil.Sub(a.now())) + " left"
+			s += ", " + formatRemaining(r.RescueUntil.Sub(a.now())) + " left"
 		}
-		return a.paint(yellow, s)
+		return a.colorize(yellow, s)
 	}
-	return dash(string(r.Mode))
+	return orDash(string(r.Mode))
 }
 
 func (a *app) bootShow() *cobra.Command {
@@ -92,39 +92,39 @@ func (a *app) bootShow() *cobra.Command {
 		Example: `  muster boot show 52:54:00:77:00:01
   muster boot show 10.77.0.101
   muster boot show web1`,
-		Args: names("NIC"),
-		RunE: on(a, nic, func(c *cobra.Command, f fleet, mac string) error {
+		Args: exactArgs("NIC"),
+		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
 			r, err := f.BootRecord(c.Context(), mac)
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) { a.drawBootRecord(w, r) })
+			return a.printResult(r, func(w io.Writer) { a.printBootRecord(w, r) })
 		}),
 	}
 }
 
-func (a *app) drawBootRecord(w io.Writer, r api.BootRecord) {
+func (a *app) printBootRecord(w io.Writer, r api.BootRecord) {
 	var net api.Networking
 	if r.Networking != nil {
 		net = *r.Networking
 	}
-	a.fields(w,
+	a.printFields(w,
 		"mac", r.MAC,
-		"state", a.bootState(r.State),
-		"mode", a.bootMode(r),
-		"network", said(r.Network),
-		"address", first(said(net.Address), said(r.Address)),
-		"gateway", said(net.Gateway),
-		"resolvers", said(strings.Join(net.Resolvers, ", ")),
-		"hostname", said(net.Hostname),
-		"machine", first(r.ServerUUID, said(r.SeenUUID)),
+		"state", a.formatBootState(r.State),
+		"mode", a.formatBootMode(r),
+		"network", sanitize(r.Network),
+		"address", firstNonEmpty(sanitize(net.Address), sanitize(r.Address)),
+		"gateway", sanitize(net.Gateway),
+		"resolvers", sanitize(strings.Join(net.Resolvers, ", ")),
+		"hostname", sanitize(net.Hostname),
+		"machine", firstNonEmpty(r.ServerUUID, sanitize(r.SeenUUID)),
 		"assigned uuid", r.AssignedUUID,
-		"serial", said(r.ServiceTag),
+		"serial", sanitize(r.ServiceTag),
 		"image", strings.TrimPrefix(imageName(r.AssignedImage), "-"),
-		"kernel arguments", said(strings.Join(r.KernelArgs, " ")),
-		"source", said(r.Provenance),
-		"seen", a.ago(r.LastSeen),
-		"note", said(r.Note),
+		"kernel arguments", sanitize(strings.Join(r.KernelArgs, " ")),
+		"source", sanitize(r.Provenance),
+		"seen", a.relativeTime(r.LastSeen),
+		"note", sanitize(r.Note),
 	)
 	if r.Synthesized {
 		fmt.Fprintln(w, "this NIC has never sent a boot request, so it has no stored record")
@@ -136,7 +136,7 @@ func (a *app) drawBootRecord(w io.Writer, r api.BootRecord) {
 type bootFlags struct {
 	mode      api.BootMode
 	image     string
-	rescueFor lifetime
+	rescueFor durationFlag
 	args      []string
 	clearArgs bool
 	address   string
@@ -158,13 +158,13 @@ expires after 4 hours by default and after 24 hours at most.`,
   muster boot set 52:54:00:77:00:01 --image debian-12-3
   muster boot set 52:54:00:77:00:01 --kernel-arg console=ttyS0 --kernel-arg quiet
   muster boot set 52:54:00:77:00:01 --address 10.77.0.140/24 --gateway 10.77.0.1`,
-		Args: names("NIC"),
-		RunE: on(a, nic, func(c *cobra.Command, f fleet, mac string) error {
+		Args: exactArgs("NIC"),
+		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
 			was, err := f.BootRecord(c.Context(), mac)
 			if err != nil {
 				return err
 			}
-			change, err := o.change(c, was)
+			change, err := o.buildChange(c, was)
 			if err != nil {
 				return err
 			}
@@ -172,12 +172,12 @@ expires after 4 hours by default and after 24 hours at most.`,
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) { a.drawBootRecord(w, r) })
+			return a.printResult(r, func(w io.Writer) { a.printBootRecord(w, r) })
 		}),
 	}
 	f := c.Flags()
 	choiceVar(c, &o.mode, "mode", "", "boot mode", api.BootModes...)
-	lifetimeVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "duration of rescue mode, with --mode rescue (default: 4h, at most 24h)")
+	durationVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "duration of rescue mode, with --mode rescue (default: 4h, at most 24h)")
 	f.StringVar(&o.image, "image", "", `name of the image to boot; "" clears it`)
 	f.StringArrayVar(&o.args, "kernel-arg", nil, "kernel argument (repeatable); replaces the existing arguments")
 	f.BoolVar(&o.clearArgs, "no-kernel-args", false, "remove all kernel arguments")
@@ -186,11 +186,11 @@ expires after 4 hours by default and after 24 hours at most.`,
 	f.StringSliceVar(&o.resolvers, "resolver", nil, `comma-separated DNS servers; replaces the existing list; "" clears it`)
 	f.StringVar(&o.hostname, "hostname", "", `hostname, as a single DNS label; "" clears it`)
 	f.StringVar(&o.uuid, "uuid", "", `UUID that the machine must report as its own; "" clears it`)
-	clears(c, "image", "gateway", "resolver", "hostname", "uuid")
+	allowEmpty(c, "image", "gateway", "resolver", "hostname", "uuid")
 	return c
 }
 
-func (o *bootFlags) change(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
+func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
 	set := c.Flags().Changed
 	var b api.BootChange
 	if set("mode") {
@@ -242,19 +242,19 @@ func (o *bootFlags) change(c *cobra.Command, was api.BootRecord) (api.BootChange
 	return b, nil
 }
 
-func (a *app) bootRaise(verb, shortHelp, done, example string) *cobra.Command {
-	e := raises(lifecycle.BootRecords, verb)
+func (a *app) bootTransitionCmd(verb, shortHelp, done, example string) *cobra.Command {
+	e := eventForVerb(lifecycle.BootRecords, verb)
 	c := &cobra.Command{
 		Use:     verb + " NIC",
 		Short:   shortHelp,
 		Example: example,
-		Args:    names("NIC"),
-		RunE: on(a, nic, func(c *cobra.Command, f fleet, mac string) error {
+		Args:    exactArgs("NIC"),
+		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
 			r, err := f.TransitionBootRecord(c.Context(), mac, e)
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) {
+			return a.printResult(r, func(w io.Writer) {
 				line := r.MAC + " " + done
 				if r.Address != "" {
 					line += ", address " + r.Address
@@ -263,5 +263,5 @@ func (a *app) bootRaise(verb, shortHelp, done, example string) *cobra.Command {
 			})
 		}),
 	}
-	return a.inBulk(c, "NIC", ofBootRecords)
+	return a.withSelector(c, "NIC", bootRecordTargets)
 }

@@ -17,24 +17,24 @@ import (
 
 // A target is an object that a command can act on through --selector.
 type target struct {
-	id, name string
-	is       map[string]string // properties and labels that a selector can match
+	id, name   string
+	properties map[string]string // properties and labels that a selector can match
 }
 
 // A targetLister lists the objects that a command can act on.
-type finder func(ctx context.Context, f fleet) ([]target, error)
+type targetLister func(ctx context.Context, f fleet) ([]target, error)
 
 // withSelector adds --selector to a command that acts on one object, so that it runs
 // once for each match. A command that asks for a serial number still asks for each
 // object. If what names two arguments, a target's id holds both, separated by a space.
 // own lists the flags whose value cannot be shared by several objects.
-func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) *cobra.Command {
+func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
 	var selector string
-	careful := c.Flags().Lookup("yes") != nil
+	hasConfirmation := c.Flags().Lookup("yes") != nil
 	yes := false
 	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": select by labels or properties, KEY=VALUE[,KEY=VALUE]...")
-	if !careful {
+	if !hasConfirmation {
 		c.Flags().BoolVar(&yes, "yes", false, "with --selector, skip the confirmation prompt")
 	}
 	given := func(args []string) []string {
@@ -47,7 +47,7 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) 
 		if yes && selector == "" {
 			return usagef("--yes requires --selector")
 		}
-		if careful && selector != "" && c.Flags().Changed("yes") {
+		if hasConfirmation && selector != "" && c.Flags().Changed("yes") {
 			return usagef("--yes cannot be used with --selector here: each match must be confirmed by its serial number")
 		}
 		for _, name := range own {
@@ -61,7 +61,7 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) 
 		if selector == "" {
 			return one(c, args)
 		}
-		return a.each(c, what, selector, find, yes, func(t target) error {
+		return a.forEachSelected(c, what, selector, find, yes, func(t target) error {
 			return one(c, append(strings.SplitN(t.id, " ", len(strings.Fields(what))), args...))
 		})
 	}
@@ -69,7 +69,7 @@ func (a *app) inBulk(c *cobra.Command, what string, find finder, own ...string) 
 }
 
 func parseSelector(selector string) (map[string]string, error) {
-	want, err := selected(strings.Split(selector, ","))
+	want, err := parseLabelFilter(strings.Split(selector, ","))
 	if err != nil {
 		return nil, usagef("invalid --selector %s: expected KEY=VALUE[,KEY=VALUE]...", selector)
 	}
@@ -78,12 +78,12 @@ func parseSelector(selector string) (map[string]string, error) {
 
 // forEachSelected asks for confirmation and then calls do for every match. A failure
 // does not stop the remaining calls.
-func (a *app) each(c *cobra.Command, what, selector string, find finder, yes bool, do func(target) error) error {
+func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targetLister, yes bool, do func(target) error) error {
 	want, err := parseSelector(selector)
 	if err != nil {
 		return err
 	}
-	f, err := a.fleet(c.Context())
+	f, err := a.connect(c.Context())
 	if err != nil {
 		return err
 	}
@@ -93,44 +93,44 @@ func (a *app) each(c *cobra.Command, what, selector string, find finder, yes boo
 	}
 	var ts []target
 	for _, t := range all {
-		if module.Selects(want, t.is) {
+		if module.Selects(want, t.properties) {
 			ts = append(ts, t)
 		}
 	}
 	if len(ts) == 0 {
 		return api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
 	}
-	if err := a.agree(c, ts, yes); err != nil {
+	if err := a.confirmTargets(c, ts, yes); err != nil {
 		return err
 	}
 	var failed [][]string
 	for i, t := range ts {
-		fmt.Fprintf(a.stderr, "%d of %d: %s\n", i+1, len(ts), said(t.name))
+		fmt.Fprintf(a.stderr, "%d of %d: %s\n", i+1, len(ts), sanitize(t.name))
 		if err := do(t); err != nil {
 			if c.Context().Err() != nil {
 				return fmt.Errorf("stopped at %s, number %d of %d: %w", t.name, i+1, len(ts), err)
 			}
-			failed = append(failed, []string{said(t.id), dash(t.name), said(err.Error())})
+			failed = append(failed, []string{sanitize(t.id), orDash(t.name), sanitize(err.Error())})
 		}
 	}
 	if len(failed) == 0 {
 		return nil
 	}
-	grid(a.stderr, []string{what, "NAME", "ERROR"}, failed)
+	printTable(a.stderr, []string{what, "NAME", "ERROR"}, failed)
 	return fmt.Errorf("%d of %d failed", len(failed), len(ts))
 }
 
 // confirmTargets lists the targets and, unless yes is set, asks the operator to type
 // their count.
-func (a *app) agree(c *cobra.Command, ts []target, yes bool) error {
+func (a *app) confirmTargets(c *cobra.Command, ts []target, yes bool) error {
 	for _, t := range ts {
-		fmt.Fprintf(a.stderr, "%s  %s %s\n", c.CommandPath(), said(t.id), said(t.name))
+		fmt.Fprintf(a.stderr, "%s  %s %s\n", c.CommandPath(), sanitize(t.id), sanitize(t.name))
 	}
 	if yes {
 		return nil
 	}
 	fmt.Fprintf(a.stderr, "Type the number of targets (%d) to continue, or anything else to cancel: ", len(ts))
-	typed, err := asked(c.Context(), func() (string, error) { return readLine(a.stdin) })
+	typed, err := readInterruptibly(c.Context(), func() (string, error) { return readLine(a.stdin) })
 	if err == errInterrupted {
 		fmt.Fprintln(a.stderr)
 	}
@@ -138,14 +138,14 @@ func (a *app) agree(c *cobra.Command, ts []target, yes bool) error {
 		return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
 	}
 	if strings.TrimSpace(typed) != strconv.Itoa(len(ts)) {
-		return fmt.Errorf("nothing was changed: %q is not %d", said(strings.TrimSpace(typed)), len(ts))
+		return fmt.Errorf("nothing was changed: %q is not %d", sanitize(strings.TrimSpace(typed)), len(ts))
 	}
 	return nil
 }
 
 // nodeTargets lists the nodes that are not decommissioned. Selectors match their
 // labels, policy, state, registration, host, vendor, model and serial.
-func ofNodes(ctx context.Context, f fleet) ([]target, error) {
+func nodeTargets(ctx context.Context, f fleet) ([]target, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
 		return nil, err
@@ -159,7 +159,7 @@ func ofNodes(ctx context.Context, f fleet) ([]target, error) {
 		if n.State == api.NodeDecommissioned {
 			continue
 		}
-		ts = append(ts, target{n.ID, strings.TrimSpace(n.Hostname + " " + cmp.Or(n.Serial, n.ServerUUID)), properties(n, of[n.ServerUUID])})
+		ts = append(ts, target{n.ID, strings.TrimSpace(n.Hostname + " " + cmp.Or(n.Serial, n.ServerUUID)), nodeProperties(n, of[n.ServerUUID])})
 	}
 	return ts, nil
 }
@@ -180,10 +180,10 @@ func selectNodes(ctx context.Context, f fleet, ns []api.Node, selector string) (
 		return nil, err
 	}
 	of, err := registrationsByUUID(ctx, f)
-	return slices.DeleteFunc(ns, func(n api.Node) bool { return !module.Selects(want, properties(n, of[n.ServerUUID])) }), err
+	return slices.DeleteFunc(ns, func(n api.Node) bool { return !module.Selects(want, nodeProperties(n, of[n.ServerUUID])) }), err
 }
 
-func properties(n api.Node, r api.Registration) map[string]string {
+func nodeProperties(n api.Node, r api.Registration) map[string]string {
 	is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "registration": string(r.State), "host": n.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
 	maps.Copy(is, n.Labels)
 	return is
@@ -191,7 +191,7 @@ func properties(n api.Node, r api.Registration) map[string]string {
 
 // diskTargets lists the disks that are not decommissioned. Selectors match their
 // labels, node (hostname or ID), policy, vendor, model and pool ("member").
-func ofDisks(ctx context.Context, f fleet) ([]target, error) {
+func diskTargets(ctx context.Context, f fleet) ([]target, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
 		return nil, err
@@ -206,7 +206,7 @@ func ofDisks(ctx context.Context, f fleet) ([]target, error) {
 		if d.State == api.DiskDecommissioned {
 			continue
 		}
-		is := map[string]string{"node": hosts[d.NodeID], "policy": string(d.Policy), "vendor": d.Disk.Vendor, "model": d.Disk.Model, "pool": inPool(d)}
+		is := map[string]string{"node": hosts[d.NodeID], "policy": string(d.Policy), "vendor": d.Disk.Vendor, "model": d.Disk.Model, "pool": formatPoolMembership(d)}
 		maps.Copy(is, d.Labels)
 		ts = append(ts, target{d.ID, hosts[d.NodeID] + " " + d.Disk.Describe(), is})
 	}
@@ -215,7 +215,7 @@ func ofDisks(ctx context.Context, f fleet) ([]target, error) {
 
 // registrationTargets lists registered machines. Selectors match their state,
 // enrollment method, expunged, host, vendor, model and serial, and their nodes' labels.
-func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
+func registrationTargets(ctx context.Context, f fleet) ([]target, error) {
 	rs, err := allRegistrations(ctx, f, "")
 	if err != nil {
 		return nil, err
@@ -229,7 +229,7 @@ func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
 	for _, r := range rs {
 		is := map[string]string{"state": string(r.State), "door": string(r.EnrollmentMethod), "expunged": yesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
 		maps.Copy(is, labels[r.NodeID])
-		ts = append(ts, target{r.ServerUUID, callable(r), is})
+		ts = append(ts, target{r.ServerUUID, machineRef(r), is})
 	}
 	return ts, err
 }
@@ -237,7 +237,7 @@ func ofRegistrations(ctx context.Context, f fleet) ([]target, error) {
 // unadoptedDiskTargets lists the disks that can be adopted. Selectors match their node,
 // vendor and model, and their nodes' labels. Disks are never identified by path, which
 // may refer to another disk by the time the command runs.
-func ofUnadopted(ctx context.Context, f fleet) ([]target, error) {
+func unadoptedDiskTargets(ctx context.Context, f fleet) ([]target, error) {
 	ns, err := f.Nodes(ctx)
 	if err != nil {
 		return nil, err
@@ -265,8 +265,8 @@ func ofUnadopted(ctx context.Context, f fleet) ([]target, error) {
 // bootRecordTargets lists boot records. Selectors match their state, mode, network and
 // image, and the properties of the machine they are bound to. The UUID that a NIC
 // merely reports is ignored.
-func ofBootRecords(ctx context.Context, f fleet) ([]target, error) {
-	ms, err := ofRegistrations(ctx, f)
+func bootRecordTargets(ctx context.Context, f fleet) ([]target, error) {
+	ms, err := registrationTargets(ctx, f)
 	if err != nil {
 		return nil, err
 	}
@@ -278,7 +278,7 @@ func ofBootRecords(ctx context.Context, f fleet) ([]target, error) {
 	var ts []target
 	for _, r := range rs {
 		m, is := machines[r.ServerUUID], map[string]string{}
-		maps.Copy(is, m.is)
+		maps.Copy(is, m.properties)
 		is["state"], is["mode"], is["network"] = string(r.State), string(r.Mode), r.Network
 		if r.AssignedImage != nil {
 			is["image"] = r.AssignedImage.Name

@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) claimCmd() *cobra.Command {
-	return group("claim", "Manage other schedulers' claims on nodes and disks",
+	return groupCmd("claim", "Manage other schedulers' claims on nodes and disks",
 		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
 still uses a node or disk. Quiescing, gracefully removing, retiring or resetting a
 node, and removing a disk, all wait for its claims to end. Those claims become
@@ -27,31 +27,31 @@ can break a claim held by someone else.`,
 }
 
 // describeClaimTarget names the node or disk that c claims.
-func (a *app) claimed(ctx context.Context, f fleet, c api.Claim) string {
+func (a *app) describeClaimTarget(ctx context.Context, f fleet, c api.Claim) string {
 	if c.DiskID != "" {
-		return "disk " + c.DiskID + " of node " + a.title(ctx, f, c.NodeID)
+		return "disk " + c.DiskID + " of node " + a.nodeTitle(ctx, f, c.NodeID)
 	}
-	return "node " + a.title(ctx, f, c.NodeID)
+	return "node " + a.nodeTitle(ctx, f, c.NodeID)
 }
 
 // formatClaimEnd returns when a live claim expires, or how an ended claim ended.
-func (a *app) claimEnd(c api.Claim) string {
+func (a *app) formatClaimEnd(c api.Claim) string {
 	if !c.Live() {
 		return string(c.Ended)
 	}
-	return a.claimLeft(c, "in ")
+	return a.formatClaimRemaining(c, "in ")
 }
 
 // formatClaimRemaining returns the time left on a claim, prefixed by in. An overdue
 // claim is either in a grace period or about to expire.
-func (a *app) claimLeft(c api.Claim, in string) string {
+func (a *app) formatClaimRemaining(c api.Claim, in string) string {
 	switch more := c.Deadline(a.now()).Sub(a.now()); {
 	case more <= 0:
 		return "now"
 	case c.ExpiresAt.After(a.now()):
-		return in + left(more)
+		return in + formatRemaining(more)
 	default:
-		return "overdue, extended by " + left(more)
+		return "overdue, extended by " + formatRemaining(more)
 	}
 }
 
@@ -63,10 +63,10 @@ func (a *app) claimLs() *cobra.Command {
 		Short: "List claims",
 		Example: `  muster claim ls
   muster claim ls --node 8CX2P53 --ended`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, fl fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, fl fleet, _ []string) error {
 			if on != "" {
-				n, err := node(c.Context(), fl, on)
+				n, err := findNode(c.Context(), fl, on)
 				if err != nil {
 					return err
 				}
@@ -76,16 +76,16 @@ func (a *app) claimLs() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.show(list(cs), func(w io.Writer) {
+			return a.printResult(nonNil(cs), func(w io.Writer) {
 				if len(cs) == 0 {
 					fmt.Fprintln(a.stderr, "no claims found")
 					return
 				}
 				rows := make([][]string, len(cs))
 				for i, k := range cs {
-					rows[i] = []string{k.ID, said(k.Holder), a.claimed(c.Context(), fl, k), string(k.State), a.ago(&k.Since), a.claimEnd(k), dash(said(k.Reason)), dash(said(k.StateReason))}
+					rows[i] = []string{k.ID, sanitize(k.Holder), a.describeClaimTarget(c.Context(), fl, k), string(k.State), a.relativeTime(&k.Since), a.formatClaimEnd(k), orDash(sanitize(k.Reason)), orDash(sanitize(k.StateReason))}
 				}
-				grid(w, []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"}, rows)
+				printTable(w, []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"}, rows)
 			})
 		}),
 	}
@@ -102,8 +102,8 @@ func (a *app) claimShow() *cobra.Command {
 		Short: "Show a claim, or wait for its state to change",
 		Example: `  muster claim show 019add0c-7b00-7000-8000-0000000000c1
   muster claim show 019add0c-7b00-7000-8000-0000000000c1 --wait -o json`,
-		Args: names("CLAIM"),
-		RunE: on(a, claim, func(c *cobra.Command, f fleet, id string) error {
+		Args: exactArgs("CLAIM"),
+		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
 			k, err := f.Claim(c.Context(), id, api.ClaimWait{})
 			for now := k.State; wait && err == nil && k.Live() && k.State == now && c.Context().Err() == nil; {
 				k, err = f.Claim(c.Context(), id, api.ClaimWait{Unless: now, Wait: time.Minute})
@@ -111,9 +111,9 @@ func (a *app) claimShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.show(k, func(w io.Writer) {
-				a.fields(w, "claim", k.ID, "holder", said(k.Holder), "on", a.claimed(c.Context(), f, k), "reason", said(k.Reason), "state", string(k.State), "since", a.ago(&k.Since),
-					"message", said(k.StateReason), "expires", a.claimEnd(k), "created", a.ago(&k.CreatedAt), "by", said(k.CreatedBy))
+			return a.printResult(k, func(w io.Writer) {
+				a.printFields(w, "claim", k.ID, "holder", sanitize(k.Holder), "on", a.describeClaimTarget(c.Context(), f, k), "reason", sanitize(k.Reason), "state", string(k.State), "since", a.relativeTime(&k.Since),
+					"message", sanitize(k.StateReason), "expires", a.formatClaimEnd(k), "created", a.relativeTime(&k.CreatedAt), "by", sanitize(k.CreatedBy))
 			})
 		}),
 	}
@@ -121,13 +121,13 @@ func (a *app) claimShow() *cobra.Command {
 	return c
 }
 
-func leaseVar(c *cobra.Command, to *lifetime, otherwise string) {
-	lifetimeVar(c.Flags(), to, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration, at most 24h (default "+otherwise+")")
+func leaseVar(c *cobra.Command, to *durationFlag, otherwise string) {
+	durationVar(c.Flags(), to, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration, at most 24h (default "+otherwise+")")
 }
 
 func (a *app) claimAdd() *cobra.Command {
 	var n api.CreateClaimRequest
-	var lease lifetime
+	var lease durationFlag
 	c := &cobra.Command{
 		Use:   "add NODE|DISK --holder HOLDER",
 		Short: "Claim a node or disk",
@@ -139,17 +139,17 @@ Exits with code 6 if the node or disk is being removed, or if another caller has
 claimed it under the same holder name.`,
 		Example: `  muster claim add 8CX2P53 --holder nomad/dc1 --reason "7 allocations" --for 5m
   muster claim add 019add0c-7b00-7000-8000-0000000000d1 --holder ceph`,
-		Args: names("NODE|DISK"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args: exactArgs("NODE|DISK"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if n.Holder == "" {
 				return usagef("--holder is required: the name of the scheduler, such as kubernetes/prod")
 			}
 			n.Lease = int(lease)
 			var err error
-			if n.NodeID, n.DiskID, err = nodeOrDisk(c.Context(), f, args[0]); err != nil {
+			if n.NodeID, n.DiskID, err = findNodeOrDisk(c.Context(), f, args[0]); err != nil {
 				return err
 			}
-			return a.claimSaid(c.Context(), f)(f.AddClaim(c.Context(), n))
+			return a.claimPrinter(c.Context(), f)(f.AddClaim(c.Context(), n))
 		}),
 	}
 	c.Flags().StringVar(&n.Holder, "holder", "", "name of the scheduler that holds the claim (required)")
@@ -159,56 +159,56 @@ claimed it under the same holder name.`,
 }
 
 // findNodeOrDisk resolves ref to either a node ID or a disk ID.
-func nodeOrDisk(ctx context.Context, f fleet, ref string) (nodeID, diskID string, err error) {
-	n, err := node(ctx, f, ref)
+func findNodeOrDisk(ctx context.Context, f fleet, ref string) (nodeID, diskID string, err error) {
+	n, err := findNode(ctx, f, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
 		return n.ID, "", err
 	}
-	d, e := disk(ctx, f, ref)
+	d, e := findDisk(ctx, f, ref)
 	if api.IsCode(e, api.CodeNotFound) {
-		return "", "", &hinted{api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster node ls, muster disk ls"}
+		return "", "", &hintError{api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster node ls, muster disk ls"}
 	}
 	return "", d.ID, e
 }
 
 // findClaim resolves a claim ID or ID prefix.
-func claim(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return beginsWith("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) { return f.Claims(ctx, api.ClaimFilter{Ended: true}) },
+func findClaim(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	return findByIDPrefix("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) { return f.Claims(ctx, api.ClaimFilter{Ended: true}) },
 		func(c api.Claim) string { return c.ID })
 }
 
 // claimPrinter returns a function that prints the result of a claim API call.
-func (a *app) claimSaid(ctx context.Context, f fleet) func(api.Claim, error) error {
+func (a *app) claimPrinter(ctx context.Context, f fleet) func(api.Claim, error) error {
 	return func(k api.Claim, err error) error {
 		if err != nil {
 			return err
 		}
-		return a.show(k, func(w io.Writer) { a.drawClaim(w, k, a.claimed(ctx, f, k)) })
+		return a.printResult(k, func(w io.Writer) { a.printClaim(w, k, a.describeClaimTarget(ctx, f, k)) })
 	}
 }
 
-func (a *app) drawClaim(w io.Writer, k api.Claim, on string) {
+func (a *app) printClaim(w io.Writer, k api.Claim, on string) {
 	switch {
 	case !k.Live():
-		fmt.Fprintf(w, "claim %s by %s on %s ended: %s\n", k.ID, said(k.Holder), on, said(k.StateReason))
+		fmt.Fprintf(w, "claim %s by %s on %s ended: %s\n", k.ID, sanitize(k.Holder), on, sanitize(k.StateReason))
 	case k.State == api.ClaimDraining:
-		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n", k.ID, said(k.Holder), on, said(k.StateReason), a.claimLeft(k, "in "))
+		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n", k.ID, sanitize(k.Holder), on, sanitize(k.StateReason), a.formatClaimRemaining(k, "in "))
 	default:
-		fmt.Fprintf(w, "claim %s by %s on %s is held for %s\n", k.ID, said(k.Holder), on, left(k.ExpiresAt.Sub(a.now())))
+		fmt.Fprintf(w, "claim %s by %s on %s is held for %s\n", k.ID, sanitize(k.Holder), on, formatRemaining(k.ExpiresAt.Sub(a.now())))
 	}
 }
 
 func (a *app) claimRenew() *cobra.Command {
 	var r api.ClaimRenewal
-	var lease lifetime
+	var lease durationFlag
 	c := &cobra.Command{
 		Use:     "renew CLAIM",
 		Short:   "Renew the lease on your claim",
 		Example: `  muster claim renew 019add0c-7b00-7000-8000-0000000000c1 --for 1h`,
-		Args:    names("CLAIM"),
-		RunE: on(a, claim, func(c *cobra.Command, f fleet, id string) error {
+		Args:    exactArgs("CLAIM"),
+		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
 			r.Lease = int(lease)
-			return a.claimSaid(c.Context(), f)(f.RenewClaim(c.Context(), id, r))
+			return a.claimPrinter(c.Context(), f)(f.RenewClaim(c.Context(), id, r))
 		}),
 	}
 	c.Flags().StringVar(&r.Reason, "reason", "", "one-line description of the holder's remaining workloads (default: unchanged)")
@@ -221,9 +221,9 @@ func (a *app) claimRelease() *cobra.Command {
 		Use:     "release CLAIM",
 		Short:   "Release your claim",
 		Example: `  muster claim release 019add0c-7b00-7000-8000-0000000000c1`,
-		Args:    names("CLAIM"),
-		RunE: on(a, claim, func(c *cobra.Command, f fleet, id string) error {
-			return a.claimSaid(c.Context(), f)(f.ReleaseClaim(c.Context(), id))
+		Args:    exactArgs("CLAIM"),
+		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
+			return a.claimPrinter(c.Context(), f)(f.ReleaseClaim(c.Context(), id))
 		}),
 	}
 }
@@ -238,17 +238,17 @@ continue, and the holder may lose its workloads on that node or disk.
 
 Requires an admin login and a reason, which the holder can see.`,
 		Example: `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
-		Args:    names("CLAIM"),
-		RunE: on(a, claim, func(c *cobra.Command, f fleet, id string) error {
-			return a.claimSaid(c.Context(), f)(f.BreakClaim(c.Context(), id, b))
+		Args:    exactArgs("CLAIM"),
+		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
+			return a.claimPrinter(c.Context(), f)(f.BreakClaim(c.Context(), id, b))
 		}),
 	}
-	needsReason(c, &b.Reason)
+	requireReason(c, &b.Reason)
 	return c
 }
 
 // printClaims prints the claims that block, or would block, a removal.
-func (a *app) drawClaims(w io.Writer, cs []api.Claim) {
+func (a *app) printClaims(w io.Writer, cs []api.Claim) {
 	claimed := func(k api.Claim) string {
 		if k.DiskID != "" {
 			return "disk " + k.DiskID
@@ -256,20 +256,20 @@ func (a *app) drawClaims(w io.Writer, cs []api.Claim) {
 		return "node " + api.ShortID(k.NodeID)
 	}
 	for _, k := range cs {
-		what := fmt.Sprintf("%s claims %s (since %s; %s), %s", said(k.Holder), claimed(k), a.ago(&k.Since), dash(said(k.Reason)), a.claimLeft(k, "for another "))
+		what := fmt.Sprintf("%s claims %s (since %s; %s), %s", sanitize(k.Holder), claimed(k), a.relativeTime(&k.Since), orDash(sanitize(k.Reason)), a.formatClaimRemaining(k, "for another "))
 		switch {
 		case k.Ended == api.ClaimGone:
-			what = fmt.Sprintf("%s had claimed %s; the claim was not waited for", said(k.Holder), claimed(k))
+			what = fmt.Sprintf("%s had claimed %s; the claim was not waited for", sanitize(k.Holder), claimed(k))
 		case k.State == api.ClaimDraining:
-			what = fmt.Sprintf("waiting for %s to drain %s (%s), requested %s; the claim expires %s", said(k.Holder), claimed(k), dash(said(k.Reason)), a.ago(&k.Since), a.claimLeft(k, "in "))
+			what = fmt.Sprintf("waiting for %s to drain %s (%s), requested %s; the claim expires %s", sanitize(k.Holder), claimed(k), orDash(sanitize(k.Reason)), a.relativeTime(&k.Since), a.formatClaimRemaining(k, "in "))
 		}
 		fmt.Fprintln(w, what)
 	}
 }
 
-func (a *app) drawNodeClaims(w io.Writer, d api.NodeDetail) {
-	a.drawClaims(w, d.Claims)
+func (a *app) printNodeClaims(w io.Writer, d api.NodeDetail) {
+	a.printClaims(w, d.Claims)
 	for _, k := range d.Disks {
-		a.drawClaims(w, k.Claims)
+		a.printClaims(w, k.Claims)
 	}
 }

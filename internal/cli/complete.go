@@ -14,21 +14,21 @@ import (
 )
 
 // completionTimeout limits how long a shell completion may take.
-const completionPatience = 2 * time.Second
+const completionTimeout = 2 * time.Second
 
 // A completer returns the candidates for an argument or flag. Each is a word,
 // optionally followed by a tab and a description.
-type lister func(ctx context.Context, f fleet, call call) ([]string, error)
+type completer func(ctx context.Context, f fleet, call completionRequest) ([]string, error)
 
 // A completionRequest holds the command and arguments typed before the word being
 // completed.
-type call struct {
+type completionRequest struct {
 	command *cobra.Command
 	args    []string
 }
 
 // flagValue returns the value typed so far for the named flag.
-func (c call) flag(name string) string {
+func (c completionRequest) flagValue(name string) string {
 	if f := c.command.Flag(name); f != nil {
 		return f.Value.String()
 	}
@@ -38,11 +38,11 @@ func (c call) flag(name string) string {
 // registerCompletions registers completion for every argument and flag under c, keyed
 // by its placeholder in the usage line. A placeholder with a special meaning in one
 // command is listed in the table under the name of that command or its group.
-func (a *app) completeAll(c *cobra.Command) {
+func (a *app) registerCompletions(c *cobra.Command) {
 	for _, sub := range c.Commands() {
-		a.completeAll(sub)
+		a.registerCompletions(sub)
 	}
-	if takes := placeholders(c); len(takes) > 0 {
+	if accepted := argPlaceholders(c); len(accepted) > 0 {
 		c.ValidArgsFunction = func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 			at := len(args)
 			if given := c.Flag("selector"); given != nil && given.Changed { // --selector replaces the first argument.
@@ -51,10 +51,10 @@ func (a *app) completeAll(c *cobra.Command) {
 			if repeats := c.Name() == "label"; repeats {
 				at = min(at, 1)
 			}
-			if at >= len(takes) {
+			if at >= len(accepted) {
 				return nil, cobra.ShellCompDirectiveNoFileComp
 			}
-			return a.completion(takes[at], call{c, args}, prefix)
+			return a.completeWord(accepted[at], completionRequest{c, args}, prefix)
 		}
 	}
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
@@ -62,13 +62,13 @@ func (a *app) completeAll(c *cobra.Command) {
 			return
 		}
 		must(c.RegisterFlagCompletionFunc(f.Name, func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
-			return a.completion("--"+f.Name, call{c, args}, prefix)
+			return a.completeWord("--"+f.Name, completionRequest{c, args}, prefix)
 		}))
 	})
 }
 
 // argPlaceholders returns the argument placeholders in a command's usage line.
-func placeholders(c *cobra.Command) []string {
+func argPlaceholders(c *cobra.Command) []string {
 	use, _, _ := strings.Cut(c.Use, " --")
 	words := strings.Fields(strings.NewReplacer("[", "", "]", "", "...", "", " | ", "|").Replace(use))
 	return words[1:]
@@ -76,15 +76,15 @@ func placeholders(c *cobra.Command) []string {
 
 // completeWord returns the candidates for a placeholder that start with prefix. Errors
 // yield no candidates, because a completion cannot display them.
-func (a *app) completion(word string, now call, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+func (a *app) completeWord(word string, now completionRequest, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	none := cobra.ShellCompDirectiveNoFileComp
 	if now.command.Name() == "plan" && word == "NODE|DISK|FILE|NAME" {
-		word = now.what()
+		word = now.whatIfPlaceholder()
 	}
-	if now.command.Name() == "add" && now.flag("shipped") == "true" {
+	if now.command.Name() == "add" && now.flagValue("shipped") == "true" {
 		word = "SHIPPED"
 	}
-	if exts, is := files[word]; is {
+	if exts, is := fileCompletions[word]; is {
 		if len(exts) == 0 {
 			return nil, cobra.ShellCompDirectiveDefault
 		}
@@ -93,12 +93,12 @@ func (a *app) completion(word string, now call, prefix string) ([]cobra.Completi
 		}
 		return exts, cobra.ShellCompDirectiveFilterFileExt
 	}
-	list := completions[now.command.Name()+" "+word]
+	list := completers[now.command.Name()+" "+word]
 	if list == nil && now.command.HasParent() {
-		list = completions[now.command.Parent().Name()+" "+word]
+		list = completers[now.command.Parent().Name()+" "+word]
 	}
 	if list == nil {
-		list = completions[word]
+		list = completers[word]
 	}
 	if list == nil {
 		return nil, none
@@ -107,9 +107,9 @@ func (a *app) completion(word string, now call, prefix string) ([]cobra.Completi
 	if parent == nil {
 		parent = context.Background()
 	}
-	ctx, cancel := context.WithTimeout(parent, completionPatience)
+	ctx, cancel := context.WithTimeout(parent, completionTimeout)
 	defer cancel()
-	f, err := a.fleet(ctx)
+	f, err := a.connect(ctx)
 	if err != nil {
 		return nil, none
 	}
@@ -128,17 +128,17 @@ func (a *app) completion(word string, now call, prefix string) ([]cobra.Completi
 
 // whatIfPlaceholder returns the placeholder of the argument that the given --what-if
 // takes.
-func (c call) what() string {
-	verb := c.flag("what-if")
-	if i := slices.IndexFunc(assumptions, func(x assumption) bool { return x.verb == verb }); i >= 0 {
-		return assumptions[i].about
+func (c completionRequest) whatIfPlaceholder() string {
+	verb := c.flagValue("what-if")
+	if i := slices.IndexFunc(whatIfOptions, func(x whatIfOption) bool { return x.verb == verb }); i >= 0 {
+		return whatIfOptions[i].placeholder
 	}
 	return ""
 }
 
 // fileCompletions lists the placeholders that the shell completes: files with the given
 // extensions, all files (nil) or directories ("/").
-var files = map[string][]string{
+var fileCompletions = map[string][]string{
 	"FILE": {"yaml", "yml", "json"}, "import FILE": {"csv"}, "DIR": {"/"}, "PLATFORM": nil,
 	"--file": nil, "--pcap": nil, "--disks": {"json"}, "--key-file": nil, "--ca": {"pem"}, "--kubeconfig": nil, "--host": nil,
 	"--dir": {"/"}, "--cache": {"/"}, "--zfs-modules": {"/"},
@@ -150,10 +150,10 @@ var verbEvents = map[string]string{"remove": "graceful-remove", "expunge-disk": 
 
 // allowedStates returns the states in which the command, or its --what-if, is allowed.
 // It returns nil if any state will do.
-func (c call) takes(on lifecycle.Subject) map[string]bool {
+func (c completionRequest) allowedStates(on lifecycle.Subject) map[string]bool {
 	verb := c.command.Name()
 	if verb == "plan" {
-		verb = c.flag("what-if")
+		verb = c.flagValue("what-if")
 	}
 	if as, is := verbEvents[verb]; is {
 		verb = as
@@ -172,7 +172,7 @@ func (c call) takes(on lifecycle.Subject) map[string]bool {
 
 // isReadOnly reports whether the command only displays data, and so also accepts
 // objects that have ended.
-func (c call) reads() bool {
+func (c completionRequest) isReadOnly() bool {
 	for p := c.command; p != nil; p = p.Parent() {
 		if slices.Contains([]string{"show", "explain", "inventory", "report", "declaration", "owned", "grants", "log", "ls", "moves", "export", "events"}, p.Name()) {
 			return true
@@ -182,6 +182,6 @@ func (c call) reads() bool {
 }
 
 // isShellWord reports whether s is a single printable word.
-func oneWord(s string) bool {
+func isShellWord(s string) bool {
 	return s != "" && !strings.ContainsAny(s, " \t\n") && api.Printable(s)
 }

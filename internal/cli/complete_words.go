@@ -14,78 +14,78 @@ import (
 
 // completers maps placeholders to their completers. Placeholders that are not listed
 // take free-form values.
-var completions = map[string]lister{
-	"BLUEPRINT": blueprintWords, "diff FROM": blueprintWords, "diff TO": blueprintWords,
-	"inventory FROM": collectionWords, "inventory TO": collectionWords,
-	"BOOTER":          booterWords,
-	"CLAIM":           claimWords,
-	"DISK":            diskWords,
-	"adopt DISK":      unadoptedWords,
-	"IMAGE":           imageWords,
-	"key ID":          keyWords,
-	"token ID":        tokenWords,
-	"KIND":            of(api.WindowKinds),
-	"KEY=VALUE":       labelWordsOf,
-	"MACHINE":         machineWords,
-	"machine MACHINE": hardwareWords,
-	"NIC":             nicWords,
-	"NODE":            nodeWords,
-	"NODE|MACHINE":    machineWords,
-	"NODE|DISK":       nodeOrDiskWords,
-	"module NAME":     moduleWords,
-	"plan NAME":       moduleWords,
-	"operator NAME":   operatorWords,
-	"provider NAME":   providerWords,
-	"secret NAME":     secretWords,
-	"unexpect NAME":   expectedWords,
-	"add PART":        partWords,
-	"add SERIAL":      partWords,
-	"PLACEMENT":       placementWords,
-	"PROVIDER":        providerWords,
-	"RESOURCE":        ownedWords,
-	"SHIPPED":         shippedWords,
-	"take|keep":       of([]string{"take", "keep"}),
-	"UUID":            machineWords,
-	"uuid|serial|mac": of(api.SharedKinds),
-	"rm VALUE":        sharedWords,
-	"rm VENDOR":       minimumVendors,
-	"rm PART":         minimumParts,
-	"wanted VERSION":  versionWords,
+var completers = map[string]completer{
+	"BLUEPRINT": completeBlueprints, "diff FROM": completeBlueprints, "diff TO": completeBlueprints,
+	"inventory FROM": completeCollections, "inventory TO": completeCollections,
+	"BOOTER":          completeBooters,
+	"CLAIM":           completeClaims,
+	"DISK":            completeDisks,
+	"adopt DISK":      completeUnadoptedDisks,
+	"IMAGE":           completeImages,
+	"key ID":          completeKeys,
+	"token ID":        completeTokens,
+	"KIND":            completeFixed(api.WindowKinds),
+	"KEY=VALUE":       completeLabels,
+	"MACHINE":         completeMachines,
+	"machine MACHINE": completeHardware,
+	"NIC":             completeNICs,
+	"NODE":            completeNodes,
+	"NODE|MACHINE":    completeMachines,
+	"NODE|DISK":       completeNodesAndDisks,
+	"module NAME":     completeModules,
+	"plan NAME":       completeModules,
+	"operator NAME":   completeOperators,
+	"provider NAME":   completeProviders,
+	"secret NAME":     completeSecrets,
+	"unexpect NAME":   completeExpected,
+	"add PART":        completeParts,
+	"add SERIAL":      completeParts,
+	"PLACEMENT":       completePlacements,
+	"PROVIDER":        completeProviders,
+	"RESOURCE":        completeOwnedResources,
+	"SHIPPED":         completeShipped,
+	"take|keep":       completeFixed([]string{"take", "keep"}),
+	"UUID":            completeMachines,
+	"uuid|serial|mac": completeFixed(api.SharedKinds),
+	"rm VALUE":        completeSharedValues,
+	"rm VENDOR":       completeFirmwareVendors,
+	"rm PART":         completeFirmwareParts,
+	"wanted VERSION":  completeVersions,
 
-	"--node": nodeWords, "--as": nodeWords, "moves --machine": machineWords,
-	"--module": moduleWords, "show --version": versionWords,
-	"--holder": holderWords, "--subject": subjectWords,
-	"--image": imageWords, "--enrollment-image": imageWords, "--rescue-image": imageWords,
-	"--rm-network": networkWords, "--exclude": surveyedWords,
-	"--label": labelWordsOf, "--selector": labelWordsOf,
+	"--node": completeNodes, "--as": completeNodes, "moves --machine": completeMachines,
+	"--module": completeModules, "show --version": completeVersions,
+	"--holder": completeHolders, "--subject": completeSubjects,
+	"--image": completeImages, "--enrollment-image": completeImages, "--rescue-image": completeImages,
+	"--rm-network": completeNetworks, "--exclude": completeSurveyedDisks,
+	"--label": completeLabels, "--selector": completeLabels,
 }
 
-func of[S ~string](all []S) lister {
-	return func(context.Context, fleet, call) ([]string, error) { return words(all), nil }
+func completeFixed[S ~string](all []S) completer {
+	return func(context.Context, fleet, completionRequest) ([]string, error) { return toStrings(all), nil }
 }
 
 // completeMachines completes the UUIDs, hostnames and serial numbers of the machines
 // that the command accepts.
-func machineWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeMachines(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	rs, err := allRegistrations(ctx, f, "")
-	takes := now.takes(lifecycle.Registrations)
+	accepted := now.allowedStates(lifecycle.Registrations)
 	var words []string
 	for _, r := range rs {
-		if now.command.Name() == "readmit" && r.Tombstone == nil || now.command.Name() != "readmit" && takes != nil && !takes[string(r.State)] {
+		if now.command.Name() == "readmit" && r.Tombstone == nil || now.command.Name() != "readmit" && accepted != nil && !accepted[string(r.State)] {
 			continue
 		}
-		words = append(words, r.ServerUUID+"\t"+said(strings.TrimSpace(r.Hostname+" "+r.Serial)+" "+string(r.State)))
-		words = append(words, calledSo(short(r.ServerUUID), r.Hostname, r.Serial)...)
+		words = append(words, r.ServerUUID+"\t"+sanitize(strings.TrimSpace(r.Hostname+" "+r.Serial)+" "+string(r.State)))
+		words = append(words, aliasCandidates(shortUUID(r.ServerUUID), r.Hostname, r.Serial)...)
 	}
 	return words, err
 }
 
 // aliasCandidates returns a candidate for each name that is a single word, described by
 // what.
-func calledSo(what string, names ...string) (words []string) {
+func aliasCandidates(what string, names ...string) (words []string) {
 	for _, w := range names {
-		if oneWord(w) {
-			words = append(words, said(w)+"\t"+what)
+		if isShellWord(w) {
+			words = append(words, sanitize(w)+"\t"+what)
 		}
 	}
 	return words
@@ -93,52 +93,52 @@ func calledSo(what string, names ...string) (words []string) {
 
 // completeNodes completes the nodes that the command accepts. Hostnames and serial
 // numbers refer to a machine's newest node.
-func nodeWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeNodes(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ns, err := f.Nodes(ctx)
-	takes := now.takes(lifecycle.Nodes)
+	accepted := now.allowedStates(lifecycle.Nodes)
 	var words []string
 	for _, n := range ns {
-		if n.State == api.NodeDecommissioned && !now.reads() || takes != nil && !takes[string(n.Policy)] {
+		if n.State == api.NodeDecommissioned && !now.isReadOnly() || accepted != nil && !accepted[string(n.Policy)] {
 			continue
 		}
-		words = append(words, n.ID+"\t"+said(strings.TrimSpace(n.Hostname+" "+n.Serial)+" "+string(n.State)))
+		words = append(words, n.ID+"\t"+sanitize(strings.TrimSpace(n.Hostname+" "+n.Serial)+" "+string(n.State)))
 		if n.State != api.NodeDecommissioned {
-			words = append(words, calledSo(api.ShortID(n.ID), n.Hostname, n.Serial)...)
+			words = append(words, aliasCandidates(api.ShortID(n.ID), n.Hostname, n.Serial)...)
 		}
 	}
 	return words, err
 }
 
-func diskWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ds, err := f.Disks(ctx)
-	takes := now.takes(lifecycle.Disks)
+	accepted := now.allowedStates(lifecycle.Disks)
 	var words []string
 	for _, d := range ds {
-		if d.State == api.DiskDecommissioned && !now.reads() || takes != nil && !takes[string(d.Policy)] {
+		if d.State == api.DiskDecommissioned && !now.isReadOnly() || accepted != nil && !accepted[string(d.Policy)] {
 			continue
 		}
-		words = append(words, d.ID+"\t"+said(d.Disk.Describe()))
-		words = append(words, calledSo(said(d.Disk.Path), d.Disk.Serial)...)
+		words = append(words, d.ID+"\t"+sanitize(d.Disk.Describe()))
+		words = append(words, aliasCandidates(sanitize(d.Disk.Path), d.Disk.Serial)...)
 	}
 	return words, err
 }
 
-func nodeOrDiskWords(ctx context.Context, f fleet, now call) ([]string, error) {
-	nodes, err := nodeWords(ctx, f, now)
+func completeNodesAndDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	nodes, err := completeNodes(ctx, f, now)
 	if err != nil {
 		return nil, err
 	}
-	disks, err := diskWords(ctx, f, now)
+	disks, err := completeDisks(ctx, f, now)
 	return append(nodes, disks...), err
 }
 
 // completeUnadoptedDisks completes the adoptable disks of the node given as the first
 // argument.
-func unadoptedWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeUnadoptedDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	if len(now.args) == 0 { // With --selector there is no single node.
 		return nil, nil
 	}
-	n, err := node(ctx, f, now.args[0])
+	n, err := findNode(ctx, f, now.args[0])
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +146,7 @@ func unadoptedWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	var words []string
 	for _, d := range ds {
 		if d.NodeID == n.ID && d.Refused == "" {
-			words = append(words, calledSo(said(d.Disk.Describe()), first(d.Disk.Serial, d.Disk.WWN, d.Disk.Path))...)
+			words = append(words, aliasCandidates(sanitize(d.Disk.Describe()), firstNonEmpty(d.Disk.Serial, d.Disk.WWN, d.Disk.Path))...)
 		}
 	}
 	return words, err
@@ -154,30 +154,30 @@ func unadoptedWords(ctx context.Context, f fleet, now call) ([]string, error) {
 
 // completeSurveyedDisks completes the disks of the machine whose setup is being
 // planned.
-func surveyedWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeSurveyedDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	if len(now.args) == 0 {
 		return nil, nil
 	}
-	r, err := machine(ctx, f, now.args[0])
+	r, err := findRegistration(ctx, f, now.args[0])
 	if err != nil {
 		return nil, err
 	}
 	var words []string
 	for _, d := range r.Disks {
-		words = append(words, calledSo(said(d.Describe()), d.Path)...)
+		words = append(words, aliasCandidates(sanitize(d.Describe()), d.Path)...)
 	}
 	return words, nil
 }
 
-func nicWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeNICs(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	rs, err := allBootRecords(ctx, f, "")
-	takes := now.takes(lifecycle.BootRecords)
+	accepted := now.allowedStates(lifecycle.BootRecords)
 	if now.command.Name() == "set" { // "set" accepts records in any state.
-		takes = nil
+		accepted = nil
 	}
 	var words []string
 	for _, r := range rs {
-		if takes == nil || takes[string(r.State)] {
+		if accepted == nil || accepted[string(r.State)] {
 			words = append(words, r.MAC+"\t"+strings.TrimSpace(r.Address+" "+string(r.State)))
 		}
 	}
@@ -185,29 +185,29 @@ func nicWords(ctx context.Context, f fleet, now call) ([]string, error) {
 }
 
 // completeHardware completes the machines whose conflict the command can resolve.
-func hardwareWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeHardware(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ms, err := allMachines(ctx, f, "")
 	var words []string
 	for _, m := range ms {
-		if now.takes(lifecycle.Machines) != nil && !slices.Contains(m.Actions, now.command.Name()) {
+		if now.allowedStates(lifecycle.Machines) != nil && !slices.Contains(m.Actions, now.command.Name()) {
 			continue
 		}
-		words = append(words, m.ID+"\t"+said(strings.TrimSpace(m.Serial+" "+string(m.State)+" "+m.Case)))
-		words = append(words, calledSo(api.ShortID(m.ID), m.Serial, m.BootMAC)...)
+		words = append(words, m.ID+"\t"+sanitize(strings.TrimSpace(m.Serial+" "+string(m.State)+" "+m.Case)))
+		words = append(words, aliasCandidates(api.ShortID(m.ID), m.Serial, m.BootMAC)...)
 	}
 	return words, err
 }
 
-func expectedWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeExpected(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	xs, err := f.ExpectedMachines(ctx)
 	var words []string
 	for _, x := range xs {
-		words = append(words, said(inventory.ExpectedName(x.ExpectedRow))+"\t"+said(inventory.ExpectedEvidence(x.ExpectedRow)))
+		words = append(words, sanitize(inventory.ExpectedName(x.ExpectedRow))+"\t"+sanitize(inventory.ExpectedEvidence(x.ExpectedRow)))
 	}
 	return words, err
 }
 
-func imageWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeImages(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	is, err := f.Images(ctx)
 	var words []string
 	for _, i := range is {
@@ -216,7 +216,7 @@ func imageWords(ctx context.Context, f fleet, _ call) ([]string, error) {
 	return words, err
 }
 
-func booterWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeBooters(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	bs, err := f.Booters(ctx)
 	var words []string
 	for _, b := range bs {
@@ -225,29 +225,29 @@ func booterWords(ctx context.Context, f fleet, _ call) ([]string, error) {
 	return words, err
 }
 
-func keyWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeKeys(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ks, err := f.Keys(ctx)
 	var words []string
 	for _, k := range ks {
 		if now.command.Name() != "rotate" || k.Scope != api.ScopeAgent { // Agent keys cannot be rotated by an operator.
-			words = append(words, k.ID+"\t"+strings.TrimSpace(string(k.Scope)+" "+said(k.Comment)))
+			words = append(words, k.ID+"\t"+strings.TrimSpace(string(k.Scope)+" "+sanitize(k.Comment)))
 		}
 	}
 	return words, err
 }
 
-func tokenWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeTokens(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	ts, err := f.EnrollmentTokens(ctx)
 	var words []string
 	for _, t := range ts {
 		if t.State == api.TokenUnused {
-			words = append(words, t.ID+"\t"+said(t.Comment))
+			words = append(words, t.ID+"\t"+sanitize(t.Comment))
 		}
 	}
 	return words, err
 }
 
-func operatorWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeOperators(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	os, err := f.Operators(ctx)
 	var words []string
 	for _, o := range os {
@@ -256,53 +256,53 @@ func operatorWords(ctx context.Context, f fleet, _ call) ([]string, error) {
 	return words, err
 }
 
-func providerWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeProviders(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	ps, err := f.Providers(ctx)
 	var words []string
 	for _, p := range ps {
-		words = append(words, said(p.Name)+"\t"+said(p.Address))
+		words = append(words, sanitize(p.Name)+"\t"+sanitize(p.Address))
 	}
 	return words, err
 }
 
-func claimWords(ctx context.Context, f fleet, now call) ([]string, error) {
-	cs, err := f.Claims(ctx, api.ClaimFilter{Ended: now.reads()})
+func completeClaims(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	cs, err := f.Claims(ctx, api.ClaimFilter{Ended: now.isReadOnly()})
 	var words []string
 	for _, c := range cs {
-		words = append(words, c.ID+"\t"+said(c.Holder)+" on "+api.ShortID(first(c.DiskID, c.NodeID)))
+		words = append(words, c.ID+"\t"+sanitize(c.Holder)+" on "+api.ShortID(firstNonEmpty(c.DiskID, c.NodeID)))
 	}
 	return words, err
 }
 
-func holderWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeHolders(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	cs, err := f.Claims(ctx, api.ClaimFilter{Ended: true})
 	seen := map[string]bool{}
 	for _, c := range cs {
-		seen[said(c.Holder)] = true
+		seen[sanitize(c.Holder)] = true
 	}
 	return slices.Sorted(maps.Keys(seen)), err
 }
 
-func moduleWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeModules(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	vs, err := f.Modules(ctx)
 	var words []string
 	for _, v := range vs {
 		if leaves := now.command.Name() == "rm" || now.command.Name() == "plan"; v.Desired || !leaves {
-			words = append(words, v.Name+"\t"+said(v.Place))
+			words = append(words, v.Name+"\t"+sanitize(v.Place))
 		}
 	}
 	return words, err
 }
 
 // completeVersions completes the versions of the module given as the first argument.
-func versionWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeVersions(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	if len(now.args) == 0 {
 		return nil, nil
 	}
 	vs, err := f.Module(ctx, now.args[0])
 	var words []string
 	for _, v := range vs {
-		is := "added by " + said(v.AddedBy)
+		is := "added by " + sanitize(v.AddedBy)
 		if v.Desired {
 			is = "desired"
 		}
@@ -311,7 +311,7 @@ func versionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return words, err
 }
 
-func shippedWords(context.Context, fleet, call) ([]string, error) {
+func completeShipped(context.Context, fleet, completionRequest) ([]string, error) {
 	all, err := shippedModules()
 	var words []string
 	for _, m := range all {
@@ -321,31 +321,31 @@ func shippedWords(context.Context, fleet, call) ([]string, error) {
 	return words, err
 }
 
-func placementWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completePlacements(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	ps, err := allPlacements(ctx, f, api.PlacementFilter{})
 	var words []string
 	for _, p := range ps {
 		if p.Name != "" {
-			words = append(words, p.Name+"\t"+said(p.Module+" "+string(p.State)))
+			words = append(words, p.Name+"\t"+sanitize(p.Module+" "+string(p.State)))
 		}
-		words = append(words, p.ID+"\t"+said(p.Module+" "+string(p.State)))
+		words = append(words, p.ID+"\t"+sanitize(p.Module+" "+string(p.State)))
 	}
 	return words, err
 }
 
-func blueprintWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeBlueprints(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	bs, err := f.Blueprints(ctx, 0, 50)
 	words := []string{"target\tthe blueprint being applied"}
 	for _, b := range bs {
-		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+said(b.Reason))
+		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+sanitize(b.Reason))
 	}
 	return words, err
 }
 
 // completeCollections completes the inventory collection numbers of the node given as
 // the first argument.
-func collectionWords(ctx context.Context, f fleet, now call) ([]string, error) {
-	id, err := nodeOrMachine(ctx, f, now.args[0])
+func completeCollections(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
+	id, err := findNodeOrMachine(ctx, f, now.args[0])
 	if err != nil {
 		return nil, err
 	}
@@ -359,24 +359,24 @@ func collectionWords(ctx context.Context, f fleet, now call) ([]string, error) {
 
 // completeOwnedResources completes the owned resources of the node given as the first
 // argument.
-func ownedWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeOwnedResources(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	if len(now.args) == 0 { // With --selector there is no single node.
 		return nil, nil
 	}
-	n, err := node(ctx, f, now.args[0])
+	n, err := findNode(ctx, f, now.args[0])
 	if err != nil {
 		return nil, err
 	}
 	o, err := f.NodeOwned(ctx, n.ID)
 	var words []string
 	for _, x := range o.Owned {
-		words = append(words, said(string(x.Ref))+"\t"+said(x.OriginText()))
+		words = append(words, sanitize(string(x.Ref))+"\t"+sanitize(x.OriginText()))
 	}
 	return words, err
 }
 
 // completeLabels completes the existing node or disk labels.
-func labelWordsOf(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeLabels(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	seen := map[string]bool{}
 	note := func(labels map[string]string) {
 		for key, value := range labels {
@@ -398,12 +398,12 @@ func labelWordsOf(ctx context.Context, f fleet, now call) ([]string, error) {
 }
 
 // completeSubjects completes the subjects of audit entries and events.
-func subjectWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeSubjects(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	var all []string
 	for _, x := range []struct {
 		kind string
-		list lister
-	}{{"node/", nodeWords}, {"registration/", machineWords}, {"boot-record/", nicWords}, {"disk/", diskWords}, {"placement/", placementWords}, {"module/", moduleWords}} {
+		list completer
+	}{{"node/", completeNodes}, {"registration/", completeMachines}, {"boot-record/", completeNICs}, {"disk/", completeDisks}, {"placement/", completePlacements}, {"module/", completeModules}} {
 		words, err := x.list(ctx, f, now)
 		if err != nil {
 			return nil, err
@@ -417,40 +417,40 @@ func subjectWords(ctx context.Context, f fleet, now call) ([]string, error) {
 	return all, nil
 }
 
-func sharedWords(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeSharedValues(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ss, err := f.SharedIdentities(ctx)
 	var words []string
 	for _, s := range ss {
 		if string(s.Kind) == now.args[0] && s.AddedBy != "" {
-			words = append(words, said(s.Value)+"\t"+said(s.Comment))
+			words = append(words, sanitize(s.Value)+"\t"+sanitize(s.Comment))
 		}
 	}
 	return words, err
 }
 
-func networkWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeNetworks(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	p, err := f.BootPolicy(ctx)
 	var words []string
 	for _, n := range p.Networks {
-		words = append(words, said(n.Name)+"\t"+said(n.Prefix))
+		words = append(words, sanitize(n.Name)+"\t"+sanitize(n.Prefix))
 	}
 	return words, err
 }
 
-func minimumVendors(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeFirmwareVendors(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	ms, err := f.FirmwareMinimums(ctx)
 	seen := map[string]bool{}
 	for _, m := range ms {
-		seen[first(m.Vendor, "-")] = true
+		seen[firstNonEmpty(m.Vendor, "-")] = true
 	}
 	return slices.Sorted(maps.Keys(seen)), err
 }
 
-func minimumParts(ctx context.Context, f fleet, now call) ([]string, error) {
+func completeFirmwareParts(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ms, err := f.FirmwareMinimums(ctx)
 	var words []string
 	for _, m := range ms {
-		if m.Vendor == vendor(now.args[0]) {
+		if m.Vendor == parseVendor(now.args[0]) {
 			words = append(words, m.Part)
 		}
 	}

@@ -78,21 +78,21 @@ func (a *app) firstLogin() (*control.FirstLogin, error) {
 
 // resolveConnection determines the server and credentials. In order of precedence, it
 // uses flags, the environment, the saved login and the local control plane.
-func (a *app) connection() (connection, error) {
-	kept, err := a.loadSession()
+func (a *app) resolveConnection() (connection, error) {
+	saved, err := a.loadSession()
 	if err != nil {
 		return connection{}, err
 	}
-	here, err := a.firstLogin()
+	local, err := a.firstLogin()
 	if err != nil {
 		return connection{}, err
 	}
 	c := connection{
-		url:   strings.TrimRight(first(a.urlFlag, a.getenv("MUSTER_URL"), kept.URL), "/"),
+		url:   strings.TrimRight(firstNonEmpty(a.urlFlag, a.getenv("MUSTER_URL"), saved.URL), "/"),
 		token: a.getenv("MUSTER_KEY"),
 	}
-	if here != nil && (c.url == "" || c.url == here.URL) {
-		c.url, c.ca, c.first = here.URL, []byte(here.CA), here
+	if local != nil && (c.url == "" || c.url == local.URL) {
+		c.url, c.ca, c.first = local.URL, []byte(local.CA), local
 	}
 	if c.url == "" {
 		return c, usagef("no control plane configured: set MUSTER_URL, pass --url https://HOST:PORT, or run muster login")
@@ -105,25 +105,25 @@ func (a *app) connection() (connection, error) {
 			return c, usagef("--key-file: %v", err)
 		}
 	}
-	if c.token == "" && kept.URL == c.url {
-		if c.token = kept.Token; c.token != "" && !kept.ExpiresAt.IsZero() && kept.ExpiresAt.Before(a.now()) {
+	if c.token == "" && saved.URL == c.url {
+		if c.token = saved.Token; c.token != "" && !saved.ExpiresAt.IsZero() && saved.ExpiresAt.Before(a.now()) {
 			c.token = ""
 			if c.first != nil {
 				return c, nil
 			}
-			return c, &hinted{
-				err:  api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", kept.Operator, kept.URL),
-				hint: "log in again: muster login --name " + kept.Operator,
+			return c, &hintError{
+				err:  api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", saved.Operator, saved.URL),
+				hint: "log in again: muster login --name " + saved.Operator,
 			}
 		}
 	}
-	switch path := first(a.caFlag, a.getenv("MUSTER_CA")); {
+	switch path := firstNonEmpty(a.caFlag, a.getenv("MUSTER_CA")); {
 	case path != "":
 		if c.ca, err = os.ReadFile(a.abs(path)); err != nil {
 			return c, usagef("cannot read the CA certificate: %v", err)
 		}
-	case kept.URL == c.url && kept.CA != "":
-		c.ca = []byte(kept.CA)
+	case saved.URL == c.url && saved.CA != "":
+		c.ca = []byte(saved.CA)
 	}
 	return c, nil
 }
@@ -152,16 +152,16 @@ func (a *app) readKey() (string, error) {
 // connect returns a client that uses the configured credential. Without one, it logs in
 // to the local control plane as the first operator, which works until that password is
 // changed.
-func (a *app) fleet(ctx context.Context) (fleet, error) {
-	c, err := a.connection()
+func (a *app) connect(ctx context.Context) (fleet, error) {
+	c, err := a.resolveConnection()
 	if err == nil && c.token == "" && c.first != nil {
-		c.token, err = a.logInHere(ctx, c)
+		c.token, err = a.loginLocal(ctx, c)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if c.token == "" {
-		return nil, &hinted{
+		return nil, &hintError{
 			err:  api.Problemf(api.CodeUnauthenticated, "no credentials for %s", c.url),
 			hint: "set MUSTER_KEY, or log in: muster login",
 		}
@@ -171,14 +171,14 @@ func (a *app) fleet(ctx context.Context) (fleet, error) {
 
 // loginLocal logs in with the first-login file, which only its owner can read, and
 // saves the token if there is a configuration directory.
-func (a *app) logInHere(ctx context.Context, c connection) (string, error) {
+func (a *app) loginLocal(ctx context.Context, c connection) (string, error) {
 	f, err := a.dial(c)
 	if err != nil {
 		return "", err
 	}
 	t, err := f.Login(ctx, api.Login{Name: c.first.Operator, Password: c.first.Password})
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		return "", &hinted{err: err, hint: fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", control.FirstLoginFile(a.controlDir))}
+		return "", &hintError{err: err, hint: fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", control.FirstLoginFile(a.controlDir))}
 	}
 	if err != nil {
 		return "", err
@@ -192,9 +192,9 @@ func (a *app) logInHere(ctx context.Context, c connection) (string, error) {
 
 // withClient adapts do to a cobra RunE function that first connects to the control
 // plane.
-func (a *app) with(do func(c *cobra.Command, f fleet, args []string) error) func(*cobra.Command, []string) error {
+func (a *app) withClient(do func(c *cobra.Command, f fleet, args []string) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
-		f, err := a.fleet(c.Context())
+		f, err := a.connect(c.Context())
 		if err != nil {
 			return err
 		}
@@ -203,8 +203,8 @@ func (a *app) with(do func(c *cobra.Command, f fleet, args []string) error) func
 }
 
 // withResolved is like withClient, but also resolves the first argument with find.
-func on[T any](a *app, find func(context.Context, api.Fleet, string) (T, error), do func(c *cobra.Command, f fleet, found T) error) func(*cobra.Command, []string) error {
-	return a.with(func(c *cobra.Command, f fleet, args []string) error {
+func withResolved[T any](a *app, find func(context.Context, api.Fleet, string) (T, error), do func(c *cobra.Command, f fleet, found T) error) func(*cobra.Command, []string) error {
+	return a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 		found, err := find(c.Context(), f, args[0])
 		if err != nil {
 			return err
@@ -213,7 +213,7 @@ func on[T any](a *app, find func(context.Context, api.Fleet, string) (T, error),
 	})
 }
 
-func first(ss ...string) string {
+func firstNonEmpty(ss ...string) string {
 	for _, s := range ss {
 		if s != "" {
 			return s

@@ -46,7 +46,7 @@ rejects this command. Actions and files with a source are also rejected; deliver
 those in a bundle or with "muster-host apply".`,
 		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
   muster node declare 8CX2P53 web.yaml`,
-		Args: names("NODE", "FILE"),
+		Args: exactArgs("NODE", "FILE"),
 		// Read the file once, however many nodes are selected.
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
 			file := args[len(args)-1]
@@ -56,8 +56,8 @@ those in a bundle or with "muster-host apply".`,
 			d, err = a.readDeclaration(file)
 			return err
 		},
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			n, err := node(c.Context(), f, args[0])
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -66,24 +66,24 @@ those in a bundle or with "muster-host apply".`,
 				return err
 			}
 			changes := declarationChanges(was.Declaration.Redacted(), d.Redacted())
-			if g := takenBack(c.Context(), f, n); g > 0 && g == was.Generation {
+			if g := revertedGeneration(c.Context(), f, n); g > 0 && g == was.Generation {
 				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it was not confirmed; its remaining changes will be retried", g)
 			}
 			if dry {
-				return a.show(map[string]any{"node_id": n.ID, "generation": was.Generation, "changes": list(changes)}, func(w io.Writer) { a.drawDifference(w, changes) })
+				return a.printResult(map[string]any{"node_id": n.ID, "generation": was.Generation, "changes": nonNil(changes)}, func(w io.Writer) { a.printDeclarationDiff(w, changes) })
 			}
 			now, err := f.Declare(c.Context(), n.ID, d)
 			if err != nil {
 				return err
 			}
-			return a.show(now, func(w io.Writer) {
+			return a.printResult(now, func(w io.Writer) {
 				defer a.warnHeld(n)
 				if now.Generation == was.Generation {
-					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, called(n), now.Generation)
+					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, nodeName(n), now.Generation)
 					return
 				}
-				a.drawDifference(w, changes)
-				fmt.Fprintf(w, "%s (%s) configured, generation %d\n", n.ID, called(n), now.Generation)
+				a.printDeclarationDiff(w, changes)
+				fmt.Fprintf(w, "%s (%s) configured, generation %d\n", n.ID, nodeName(n), now.Generation)
 				fmt.Fprintf(a.stderr, "see the result: muster node report %s\n", n.ID)
 			})
 		}),
@@ -95,14 +95,14 @@ those in a bundle or with "muster-host apply".`,
 // readInput reads file, or standard input if file is "-", and returns the name to use
 // in errors. It reads one byte beyond the limit from standard input, so that the caller
 // can detect oversized input.
-func (a *app) readInput(file string, most int64) (name string, text []byte, err error) {
+func (a *app) readInput(file string, limit int64) (name string, text []byte, err error) {
 	if file == "-" {
-		text, err = io.ReadAll(io.LimitReader(a.stdin, most+1))
+		text, err = io.ReadAll(io.LimitReader(a.stdin, limit+1))
 		return "standard input", text, err
 	}
 	text, err = os.ReadFile(a.abs(file))
 	if errors.Is(err, fs.ErrNotExist) {
-		err = usagef("file %s not found", said(file))
+		err = usagef("file %s not found", sanitize(file))
 	}
 	return file, text, err
 }
@@ -136,15 +136,15 @@ type declarationChange struct {
 // declarationChanges compares two declarations. It lists added and changed resources in
 // their new order, then removed ones.
 func declarationChanges(was, is resource.Declaration) (all []declarationChange) {
-	if whole := differences(whole(was), whole(is)); len(whole) > 0 {
+	if whole := diffFields(topLevelFields(was), topLevelFields(is)); len(whole) > 0 {
 		all = append(all, declarationChange{Change: "changed", Fields: whole})
 	}
 	for i := range is.Resources {
 		r := &is.Resources[i]
 		old := was.Find(r.Ref())
 		if old == nil {
-			all = append(all, declarationChange{Ref: r.Ref(), Change: "added", Fields: differences(nil, fieldsOf(r))})
-		} else if d := differences(fieldsOf(old), fieldsOf(r)); len(d) > 0 {
+			all = append(all, declarationChange{Ref: r.Ref(), Change: "added", Fields: diffFields(nil, resourceFields(r))})
+		} else if d := diffFields(resourceFields(old), resourceFields(r)); len(d) > 0 {
 			all = append(all, declarationChange{Ref: r.Ref(), Change: "changed", Fields: d})
 		}
 	}
@@ -153,13 +153,13 @@ func declarationChanges(was, is resource.Declaration) (all []declarationChange) 
 			all = append(all, declarationChange{Ref: r, Change: "removed"})
 		}
 	}
-	if len(all) == 0 && !slices.Equal(refsOf(was), refsOf(is)) {
-		all = append(all, declarationChange{Change: "changed", Fields: []resource.Difference{{Field: "order", Is: strings.Join(refsOf(was), "\n"), Want: strings.Join(refsOf(is), "\n")}}})
+	if len(all) == 0 && !slices.Equal(resourceRefs(was), resourceRefs(is)) {
+		all = append(all, declarationChange{Change: "changed", Fields: []resource.Difference{{Field: "order", Is: strings.Join(resourceRefs(was), "\n"), Want: strings.Join(resourceRefs(is), "\n")}}})
 	}
 	return all
 }
 
-func refsOf(d resource.Declaration) []string {
+func resourceRefs(d resource.Declaration) []string {
 	all := make([]string, len(d.Resources))
 	for i := range d.Resources {
 		all[i] = string(d.Resources[i].Ref())
@@ -168,7 +168,7 @@ func refsOf(d resource.Declaration) []string {
 }
 
 // topLevelFields returns a declaration's settings other than its resources.
-func whole(d resource.Declaration) map[string]string {
+func topLevelFields(d resource.Declaration) map[string]string {
 	m := map[string]string{}
 	if d.Confirm != "" {
 		m["confirm"] = d.Confirm
@@ -180,22 +180,22 @@ func whole(d resource.Declaration) map[string]string {
 }
 
 // resourceFields returns a resource's fields, keyed by their dotted JSON paths.
-func fieldsOf(r *resource.Resource) map[string]string {
+func resourceFields(r *resource.Resource) map[string]string {
 	text, err := json.Marshal(r)
 	var tree map[string]any
 	if err != nil || json.Unmarshal(text, &tree) != nil {
 		return nil // Unreachable: a resource holds only strings, numbers and lists.
 	}
 	m := map[string]string{}
-	flatten("", tree, m)
+	flattenJSON("", tree, m)
 	return m
 }
 
-func flatten(at string, v any, m map[string]string) {
+func flattenJSON(at string, v any, m map[string]string) {
 	switch v := v.(type) {
 	case map[string]any:
 		for name, x := range v {
-			flatten(strings.TrimPrefix(at+"."+name, "."), x, m)
+			flattenJSON(strings.TrimPrefix(at+"."+name, "."), x, m)
 		}
 	case string:
 		m[at] = v
@@ -206,7 +206,7 @@ func flatten(at string, v any, m map[string]string) {
 }
 
 // diffFields returns the fields that differ, sorted by name.
-func differences(was, is map[string]string) (all []resource.Difference) {
+func diffFields(was, is map[string]string) (all []resource.Difference) {
 	names := sortedKeys(was)
 	for _, name := range sortedKeys(is) {
 		if _, there := was[name]; !there {
@@ -224,7 +224,7 @@ func differences(was, is map[string]string) (all []resource.Difference) {
 
 // printDeclarationDiff prints changes in diff style, with "-" for removed lines and "+"
 // for added ones.
-func (a *app) drawDifference(w io.Writer, changes []declarationChange) {
+func (a *app) printDeclarationDiff(w io.Writer, changes []declarationChange) {
 	if len(changes) == 0 {
 		fmt.Fprintln(w, "no changes")
 		return
@@ -232,33 +232,33 @@ func (a *app) drawDifference(w io.Writer, changes []declarationChange) {
 	for _, c := range changes {
 		switch c.Change {
 		case "added":
-			fmt.Fprintln(w, a.paint(green, "+ "+said(string(c.Ref))))
+			fmt.Fprintln(w, a.colorize(green, "+ "+sanitize(string(c.Ref))))
 		case "removed":
-			fmt.Fprintln(w, a.paint(red, "- "+said(string(c.Ref))))
+			fmt.Fprintln(w, a.colorize(red, "- "+sanitize(string(c.Ref))))
 		default:
-			fmt.Fprintf(w, "  %s\n", first(said(string(c.Ref)), "(declaration)"))
+			fmt.Fprintf(w, "  %s\n", firstNonEmpty(sanitize(string(c.Ref)), "(declaration)"))
 		}
 		for _, f := range c.Fields {
-			a.drawLines(w, red, "-", f.Field, f.Is)
-			a.drawLines(w, green, "+", f.Field, f.Want)
+			a.printDiffField(w, red, "-", f.Field, f.Is)
+			a.printDiffField(w, green, "+", f.Field, f.Want)
 		}
 	}
 }
 
 // printDiffField prints the old or new value of a field, line by line if it has
 // several.
-func (a *app) drawLines(w io.Writer, c style, sign, field, text string) {
+func (a *app) printDiffField(w io.Writer, c style, sign, field, text string) {
 	if text == "" {
 		return
 	}
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 	if len(lines) == 1 {
-		fmt.Fprintln(w, a.paint(c, fmt.Sprintf("%s   %s: %s", sign, said(field), said(lines[0]))))
+		fmt.Fprintln(w, a.colorize(c, fmt.Sprintf("%s   %s: %s", sign, sanitize(field), sanitize(lines[0]))))
 		return
 	}
-	fmt.Fprintln(w, a.paint(c, fmt.Sprintf("%s   %s:", sign, said(field))))
+	fmt.Fprintln(w, a.colorize(c, fmt.Sprintf("%s   %s:", sign, sanitize(field))))
 	for _, l := range lines {
-		fmt.Fprintln(w, a.paint(c, sign+"     "+said(l)))
+		fmt.Fprintln(w, a.colorize(c, sign+"     "+sanitize(l)))
 	}
 }
 
@@ -269,16 +269,16 @@ func (a *app) nodeDeclaration() *cobra.Command {
 		Long: `Show a node's current declaration, when it was set and by whom. Secrets are
 replaced by their hashes, so output that contains them cannot be declared again.`,
 		Example: `  muster node declaration 8CX2P53 -o json`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			d, err := f.Declaration(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) {
-				a.fields(w, "node", d.NodeID, "generation", fmt.Sprint(d.Generation), "declared", a.ago(&d.DeclaredAt), "by", said(d.DeclaredBy), "confirm", said(d.Declaration.Confirm))
+			return a.printResult(d, func(w io.Writer) {
+				a.printFields(w, "node", d.NodeID, "generation", fmt.Sprint(d.Generation), "declared", a.relativeTime(&d.DeclaredAt), "by", sanitize(d.DeclaredBy), "confirm", sanitize(d.Declaration.Confirm))
 				fmt.Fprintln(w)
-				a.drawDifference(w, declarationChanges(resource.Declaration{}, d.Declaration))
+				a.printDeclarationDiff(w, declarationChanges(resource.Declaration{}, d.Declaration))
 			})
 		}),
 	}
@@ -301,8 +301,8 @@ With --now, the agent applies the declaration again and the command waits for th
 new report.`,
 		Example: `  muster node report 8CX2P53
   muster node report 8CX2P53 --now`,
-		Args: names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args: exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			if now {
 				if err := a.reportNow(c.Context(), f, n); err != nil {
 					return err
@@ -312,14 +312,14 @@ new report.`,
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) {
-				a.fields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", said(string(r.Report.Outcome)),
-					"reported", a.ago(&r.ReportedAt), "trigger", said(r.Report.Trigger), "version", said(r.Report.Version),
+			return a.printResult(r, func(w io.Writer) {
+				a.printFields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", sanitize(string(r.Report.Outcome)),
+					"reported", a.relativeTime(&r.ReportedAt), "trigger", sanitize(r.Report.Trigger), "version", sanitize(r.Report.Version),
 					"ok", fmt.Sprint(r.Report.Sum()[resource.OutcomeOK]))
-				a.drawReport(w, r.Report)
+				a.printReport(w, r.Report)
 				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
-					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.ago(&r.Notable.Finished))
-					a.drawReport(w, *r.Notable)
+					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.relativeTime(&r.Notable.Finished))
+					a.printReport(w, *r.Notable)
 				}
 				a.warnStale(c.Context(), f, n, r.Report.Generation)
 			})
@@ -339,14 +339,14 @@ or failed. The overall outcome is the worst of these.
 
 The output matches "muster-host briefing" on the machine. Its JSON format is stable.`,
 		Example: `  muster node briefing 8CX2P53`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			b, err := f.NodeBriefing(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			return a.show(b, func(w io.Writer) {
-				fmt.Fprint(w, safe(b).Text())
+			return a.printResult(b, func(w io.Writer) {
+				fmt.Fprint(w, sanitizeBriefing(b).Text())
 				a.warnStale(c.Context(), f, n, b.Generation)
 			})
 		}),
@@ -355,13 +355,13 @@ The output matches "muster-host briefing" on the machine. Its JSON format is sta
 
 // sanitizeBriefing returns b without terminal control characters. Briefings come from
 // nodes and are untrusted.
-func safe(b resource.Briefing) resource.Briefing {
+func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	b.Lines = slices.Clone(b.Lines)
 	for i, l := range b.Lines {
-		l.Ref, l.Outcome, l.Did, l.Reason = resource.Ref(said(string(l.Ref))), resource.Outcome(said(string(l.Outcome))), said(l.Did), said(l.Reason)
+		l.Ref, l.Outcome, l.Did, l.Reason = resource.Ref(sanitize(string(l.Ref))), resource.Outcome(sanitize(string(l.Outcome))), sanitize(l.Did), sanitize(l.Reason)
 		l.Differences = slices.Clone(l.Differences)
 		for j, d := range l.Differences {
-			l.Differences[j] = resource.Difference{Field: said(d.Field), Is: said(d.Is), Want: said(d.Want)}
+			l.Differences[j] = resource.Difference{Field: sanitize(d.Field), Is: sanitize(d.Is), Want: sanitize(d.Want)}
 		}
 		b.Lines[i] = l
 	}
@@ -384,14 +384,14 @@ also run "muster-host adopt resolve" on the machine. On a node that has placemen
 use that command or set "resolve: take" in the module.`,
 		Example: `  muster node owned 8CX2P53
   muster node resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
-		Args: names("NODE", "RESOURCE", "take|keep"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args: exactArgs("NODE", "RESOURCE", "take|keep"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			ref := resource.RefOf(args[1])
 			word, err := choiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
 			if err != nil {
 				return err
 			}
-			n, err := node(c.Context(), f, args[0])
+			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -400,33 +400,33 @@ use that command or set "resolve: take" in the module.`,
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, called(n), r.Resolve, said(string(r.Ref)), d.Generation)
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, nodeName(n), r.Resolve, sanitize(string(r.Ref)), d.Generation)
 				fmt.Fprintf(a.stderr, "see the result: muster node briefing %s\n", n.ID)
 			})
 		}),
 	}
 }
 
-func (a *app) drawReport(w io.Writer, r resource.Report) {
+func (a *app) printReport(w io.Writer, r resource.Report) {
 	var rows [][]string
 	for _, l := range r.Lines {
 		if l.Outcome == resource.OutcomeOK {
 			continue
 		}
-		why := said(l.Reason)
+		reason := sanitize(l.Reason)
 		switch {
-		case why != "":
+		case reason != "":
 		case l.Fought:
-			why = "recurring drift: changed repeatedly outside muster"
+			reason = "recurring drift: changed repeatedly outside muster"
 		case l.Drift:
-			why = "drift: changed outside muster"
+			reason = "drift: changed outside muster"
 		}
-		rows = append(rows, []string{said(string(l.Ref)), said(string(l.Outcome)), dash(l.Did), dash(why)})
+		rows = append(rows, []string{sanitize(string(l.Ref)), sanitize(string(l.Outcome)), orDash(l.Did), orDash(reason)})
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w)
-		grid(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
+		printTable(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
 	}
 }
 
@@ -437,13 +437,13 @@ func (a *app) nodeOwned() *cobra.Command {
 		Long: `List the resources that a node's agent manages, as last reported: those it created,
 adopted or found already matching. The agent changes nothing else on the machine.`,
 		Example: `  muster node owned 8CX2P53`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			o, err := f.NodeOwned(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			return a.show(o, func(w io.Writer) {
+			return a.printResult(o, func(w io.Writer) {
 				defer a.warnHeld(n)
 				if len(o.Owned) == 0 {
 					fmt.Fprintf(a.stderr, "the agent on %s manages no resources\n", o.NodeID)
@@ -451,12 +451,12 @@ adopted or found already matching. The agent changes nothing else on the machine
 				}
 				rows := make([][]string, len(o.Owned))
 				for i, x := range o.Owned {
-					rows[i] = []string{said(string(x.Ref)), said(x.OriginText()), a.ago(&x.Since), fmt.Sprint(x.Generation), said(string(x.Removal())), dash(x.Original)}
+					rows[i] = []string{sanitize(string(x.Ref)), sanitize(x.OriginText()), a.relativeTime(&x.Since), fmt.Sprint(x.Generation), sanitize(string(x.Removal())), orDash(x.Original)}
 					if x.Local { // Applied from a local file, so no declaration can remove it.
 						rows[i][3], rows[i][4] = "local", "stay"
 					}
 				}
-				grid(w, []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"}, rows)
+				printTable(w, []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"}, rows)
 			})
 		}),
 	}
@@ -470,13 +470,13 @@ func (a *app) nodeHealth() *cobra.Command {
 agent runs the checks locally every 10 seconds and reports changes. A healthy
 placement becomes unhealthy after three consecutive failures.`,
 		Example: `  muster node health 8CX2P53`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			h, err := f.NodeHealth(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			return a.show(h, func(w io.Writer) {
+			return a.printResult(h, func(w io.Writer) {
 				defer a.warnHeld(n)
 				if h.UnavailableReason != "" {
 					fmt.Fprintf(a.stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
@@ -487,9 +487,9 @@ placement becomes unhealthy after three consecutive failures.`,
 				}
 				rows := make([][]string, len(h.Placements))
 				for i, p := range h.Placements {
-					rows[i] = []string{said(p.ID), yesNo(p.Healthy), yesNo(p.CaughtUp), a.ago(&p.Since), dash(said(p.Reason))}
+					rows[i] = []string{sanitize(p.ID), yesNo(p.Healthy), yesNo(p.CaughtUp), a.relativeTime(&p.Since), orDash(sanitize(p.Reason))}
 				}
-				grid(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
+				printTable(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
 			})
 		}),
 	}
@@ -501,19 +501,19 @@ func (a *app) nodeProfile() *cobra.Command {
 		Short:   "Show a node's pool status and facts",
 		Long:    "Show the system profile reported by a node's agent: the status of its pool, and the\nfacts that file templates can use.",
 		Example: `  muster node profile 8CX2P53`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			p, err := f.NodeProfile(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			return a.show(p, func(w io.Writer) {
-				a.fields(w, "node", p.NodeID, "reported", a.ago(&p.ProfiledAt))
+			return a.printResult(p, func(w io.Writer) {
+				a.printFields(w, "node", p.NodeID, "reported", a.relativeTime(&p.ProfiledAt))
 				pairs := []string{"pool", poolHealth(p.Profile)}
 				for _, name := range sortedKeys(p.Facts) {
-					pairs = append(pairs, said(name), said(p.Facts[name]))
+					pairs = append(pairs, sanitize(name), sanitize(p.Facts[name]))
 				}
-				a.fields(w, pairs...)
+				a.printFields(w, pairs...)
 				if len(p.Profile.Profile) > 0 {
 					fmt.Fprintln(a.stderr, "use -o json for the full profile")
 				}
@@ -528,19 +528,19 @@ func poolHealth(p api.Profile) string {
 	if json.Unmarshal(p.Profile, &system) != nil || system.Pool == nil {
 		return ""
 	}
-	return said(system.Pool.Health())
+	return sanitize(system.Pool.Health())
 }
 
 // formatLink returns the connection status of a node's agent.
-func (a *app) linked(n api.Node) string {
+func (a *app) formatLink(n api.Node) string {
 	l := n.Link
 	switch {
 	case l == nil, n.State == api.NodeDecommissioned:
 		return "-"
 	case n.Held != "": // Its key is revoked, however recently it connected.
-		return a.paint(yellow, "blocked")
+		return a.colorize(yellow, "blocked")
 	case l.Linked:
-		return a.paint(green, "connected")
+		return a.colorize(green, "connected")
 	}
-	return a.paint(red, "disconnected "+span(max(0, a.now().Sub(l.LastLinked))))
+	return a.colorize(red, "disconnected "+formatDuration(max(0, a.now().Sub(l.LastLinked))))
 }

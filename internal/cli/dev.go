@@ -37,9 +37,9 @@ State is stored in DIR and restored on the next run. Delete DIR to start over. F
 demonstrations, --auto approves every setup automatically.`,
 		Example: `  muster dev
   muster dev --machines 30 --dir ./big --auto`,
-		Args: names(),
+		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
-			return a.dev(c, cfg, verbose)
+			return a.runDev(c, cfg, verbose)
 		},
 	}
 	f := c.Flags()
@@ -52,7 +52,7 @@ demonstrations, --auto approves every setup automatically.`,
 	return c
 }
 
-func (a *app) dev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
+func (a *app) runDev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 	cfg.Dir = a.abs(cfg.Dir)
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
@@ -68,20 +68,20 @@ func (a *app) dev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 	}
 	cfg.Linked = true
 	cfg.Log = slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: level}))
-	screen := a.screen()
+	screen := a.newDevScreen()
 	cfg.Tell = screen.Tell
 	d, err := dev.OpenDev(c.Context(), cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return &hinted{err: err, hint: "the address is in use: stop the other control plane, or choose another address with --api"}
+		return &hintError{err: err, hint: "the address is in use: stop the other control plane, or choose another address with --api"}
 	case err != nil:
-		return &hinted{err: err, hint: "see the log: " + logFile.Name()}
+		return &hintError{err: err, hint: "see the log: " + logFile.Name()}
 	}
-	say := func(format string, args ...any) {
+	printLine := func(format string, args ...any) {
 		screen.Tell(dev.Happening{At: a.now(), Stage: dev.StageControl, Text: fmt.Sprintf(format, args...)})
 	}
-	say("control plane at %s, log in %s", d.URL(), logFile.Name())
-	say("in another shell: . %s && muster registration ls", d.Env())
+	printLine("control plane at %s, log in %s", d.URL(), logFile.Name())
+	printLine("in another shell: . %s && muster registration ls", d.Env())
 	screen.Foot = fmt.Sprintf("in another shell: . %s, then muster registration approve-setup SERIAL; Ctrl-C stops", filepath.Join(cfg.Dir, "dev.env"))
 	err = d.Run(c.Context())
 	if err == nil && c.Context().Err() != nil {
@@ -93,8 +93,8 @@ func (a *app) dev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 
 // newDevScreen returns the display for "muster dev": interactive on a terminal, plain
 // lines otherwise.
-func (a *app) screen() *dev.Screen {
-	s := &dev.Screen{W: a.stdout, Colour: a.colour}
+func (a *app) newDevScreen() *dev.Screen {
+	s := &dev.Screen{W: a.stdout, Colour: a.color}
 	if f, ok := a.stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		s.Terminal = true
 		s.Rows = 12

@@ -14,38 +14,38 @@ import (
 )
 
 func (a *app) diskCmd() *cobra.Command {
-	many := func(c *cobra.Command) *cobra.Command { return a.inBulk(c, "DISK", ofDisks) }
-	return group("disk", "Manage disks",
+	selectable := func(c *cobra.Command) *cobra.Command { return a.withSelector(c, "DISK", diskTargets) }
+	return groupCmd("disk", "Manage disks",
 		`The disks in a node's pool are adopted with the node. Adopt other disks with
 "muster disk adopt". DISK is an ID, an ID prefix or a serial number.`,
-		a.diskLs(), a.inBulk(a.diskAdopt(), "NODE DISK", ofUnadopted), many(a.diskLabel()),
-		many(a.diskRemove()), a.diskReplace(),
-		many(a.diskRaise("keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
-		many(a.diskExpunge()))
+		a.diskLs(), a.withSelector(a.diskAdopt(), "NODE DISK", unadoptedDiskTargets), selectable(a.diskLabel()),
+		selectable(a.diskRemove()), a.diskReplace(),
+		selectable(a.diskTransitionCmd("keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
+		selectable(a.diskExpunge()))
 }
 
 func (a *app) diskRemove() *cobra.Command {
-	var o repeated
-	c := a.diskRaise("graceful-remove", "Move placements off a disk, then remove it",
+	var o confirmFlags
+	c := a.diskTransitionCmd("graceful-remove", "Move placements off a disk, then remove it",
 		`Move placements off a disk, then remove it. A pool member is removed only if all
 data stays readable without it. If the pool would lose redundancy, the command shows
 the effect and asks for the disk's serial number. To swap in another disk instead,
 use "muster disk replace".`,
 		"will be removed once it is drained", func(c *cobra.Command, f fleet, d api.NodeDisk) error {
-			cost, err := costs(c.Context(), f, d)
+			cost, err := poolRemovalCost(c.Context(), f, d)
 			if err != nil || cost == "" {
 				return err
 			}
-			_, err = o.ask(c.Context(), a, d.Disk.Serial, d.ID, "disk "+d.ID, said(cost))
+			_, err = o.confirm(c.Context(), a, d.Disk.Serial, d.ID, "disk "+d.ID, sanitize(cost))
 			return err
 		})
-	o.bind(c)
+	o.addFlags(c)
 	return c
 }
 
 // poolRemovalCost describes how removing d would affect its pool. It returns "" if
 // there is no effect or if the disk cannot be removed, which the server reports itself.
-func costs(ctx context.Context, f fleet, d api.NodeDisk) (string, error) {
+func poolRemovalCost(ctx context.Context, f fleet, d api.NodeDisk) (string, error) {
 	if !d.Member || d.State != api.DiskInService || d.Policy != api.DiskPolicyInService {
 		return "", nil
 	}
@@ -78,16 +78,16 @@ agent reports completion. Use "muster explain disk" to follow progress and "must
 disk keep" to cancel.`,
 		Example: `  muster disk replace S4EVNX0R --by S4EVNX0T
   muster disk replace S4EVNX0R --by /dev/sdc`,
-		Args: names("DISK"),
-		RunE: on(a, disk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
+		Args: exactArgs("DISK"),
+		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			d, err := f.ReplaceDisk(c.Context(), d.ID, r)
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, dash(d.Disk.Serial))
-				a.drawClaims(w, d.Claims)
-				a.howFar(api.SubjectDisk, first(d.Disk.Serial, d.ID))
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, orDash(d.Disk.Serial))
+				a.printClaims(w, d.Claims)
+				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
 			})
 		}),
 	}
@@ -103,15 +103,15 @@ disk keep" to cancel.`,
 
 // diskTransitionCmd returns a command that changes a disk's policy. If before is not
 // nil, it runs first and can abort the change.
-func (a *app) diskRaise(verb, shortHelp, long, done string, before func(*cobra.Command, fleet, api.NodeDisk) error) *cobra.Command {
-	e := raises(lifecycle.Disks, verb)
+func (a *app) diskTransitionCmd(verb, shortHelp, long, done string, before func(*cobra.Command, fleet, api.NodeDisk) error) *cobra.Command {
+	e := eventForVerb(lifecycle.Disks, verb)
 	return &cobra.Command{
 		Use:     verb + " DISK",
 		Short:   shortHelp,
 		Long:    long,
 		Example: "  muster disk " + verb + " S4EVNX0R",
-		Args:    names("DISK"),
-		RunE: on(a, disk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
+		Args:    exactArgs("DISK"),
+		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			if before != nil {
 				if err := before(c, f, d); err != nil {
 					return err
@@ -121,11 +121,11 @@ func (a *app) diskRaise(verb, shortHelp, long, done string, before func(*cobra.C
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, dash(d.Disk.Serial), done)
-				a.drawClaims(w, d.Claims)
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, orDash(d.Disk.Serial), done)
+				a.printClaims(w, d.Claims)
 				if e == lifecycle.RemoveDisk {
-					a.howFar(api.SubjectDisk, first(d.Disk.Serial, d.ID))
+					a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
 				}
 			})
 		}),
@@ -133,7 +133,7 @@ func (a *app) diskRaise(verb, shortHelp, long, done string, before func(*cobra.C
 }
 
 func (a *app) diskExpunge() *cobra.Command {
-	var o repeated
+	var o confirmFlags
 	var reason string
 	c := &cobra.Command{
 		Use:   "expunge DISK",
@@ -143,15 +143,15 @@ it are not waited for. This cannot be undone.
 
 Requires an admin login and confirmation of the disk's serial number.`,
 		Example: `  muster disk expunge S4EVNX0R --reason "reads fail"`,
-		Args:    names("DISK"),
-		RunE: on(a, disk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
+		Args:    exactArgs("DISK"),
+		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			warning := "all data on the disk will be treated as permanently lost"
-			if cost, err := costs(c.Context(), f, d); err != nil {
+			if cost, err := poolRemovalCost(c.Context(), f, d); err != nil {
 				return err
 			} else if cost != "" {
-				warning += "; " + said(cost)
+				warning += "; " + sanitize(cost)
 			}
-			typed, err := o.ask(c.Context(), a, d.Disk.Serial, d.ID, "disk "+d.ID, warning)
+			typed, err := o.confirm(c.Context(), a, d.Disk.Serial, d.ID, "disk "+d.ID, warning)
 			if err != nil {
 				return err
 			}
@@ -159,14 +159,14 @@ Requires an admin login and confirmation of the disk's serial number.`,
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, dash(d.Disk.Serial))
-				a.drawClaims(w, d.Claims)
-				a.howFar(api.SubjectDisk, first(d.Disk.Serial, d.ID))
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, orDash(d.Disk.Serial))
+				a.printClaims(w, d.Claims)
+				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
 			})
 		}),
 	}
-	o.bind(c)
-	needsReason(c, &reason)
+	o.addFlags(c)
+	requireReason(c, &reason)
 	return c
 }

@@ -66,7 +66,7 @@ func undent(s string) string {
 func TestDocsAreNotStale(t *testing.T) {
 	const path = "../../docs/cli.md"
 	a := &app{env: env{getenv: func(string) string { return "" }}}
-	got := cliDocs(a.root())
+	got := cliDocs(a.rootCmd())
 	if *update {
 		if err := os.MkdirAll("../../docs", 0o755); err != nil {
 			t.Fatal(err)
@@ -118,7 +118,7 @@ func TestEveryCommandTeaches(t *testing.T) {
 			}
 		}
 	}
-	walk(a.root())
+	walk(a.rootCmd())
 }
 
 // TestEveryVerbIsACommand: what the rows let an operator say can be said here,
@@ -131,7 +131,7 @@ func TestEveryVerbIsACommand(t *testing.T) {
 			if verb == "delete" {
 				verb = "rm"
 			}
-			c, _, err := a.root().Find([]string{group, verb})
+			c, _, err := a.rootCmd().Find([]string{group, verb})
 			if err != nil || c.Name() != verb {
 				t.Errorf("an operator may %s, and there is no muster %s %s", i.Verb, group, verb)
 			}
@@ -155,5 +155,5 @@ func TestHelpIsForPeople(t *testing.T) {
 			walk(s)
 		}
 	}
-	walk(a.root())
+	walk(a.rootCmd())
 }

@@ -22,11 +22,11 @@ type env struct {
 	getenv         func(string) string
 	now            func() time.Time
 	// color is true if stdout is a terminal that supports color.
-	colour bool
+	color bool
 	// terminal is true if lines on stdout can be erased.
 	terminal bool
 	// interactive is true if stdin is a terminal.
-	typed bool
+	interactive bool
 	// configDir holds the saved login. If it is empty, nothing is saved.
 	configDir string
 	// controlDir is the directory of the current user's local control plane, which
@@ -40,7 +40,7 @@ type env struct {
 	readSecret func(prompt string) (string, error)
 	// restoreEcho turns terminal echo back on after an interrupted prompt. It may be
 	// nil.
-	unhide func()
+	restoreEcho func()
 }
 
 // errInterrupted is returned when a prompt is interrupted with Ctrl-C.
@@ -48,7 +48,7 @@ var errInterrupted = errors.New("interrupted")
 
 // readInterruptibly calls read and returns early if ctx is canceled, because a signal
 // does not interrupt a terminal read.
-func asked(ctx context.Context, read func() (string, error)) (string, error) {
+func readInterruptibly(ctx context.Context, read func() (string, error)) (string, error) {
 	type answer struct {
 		line string
 		err  error
@@ -67,11 +67,11 @@ func asked(ctx context.Context, read func() (string, error)) (string, error) {
 }
 
 // promptSecret prompts for one line without echoing it.
-func (a *app) secret(ctx context.Context, prompt string) (string, error) {
-	line, err := asked(ctx, func() (string, error) { return a.readSecret(prompt) })
+func (a *app) promptSecret(ctx context.Context, prompt string) (string, error) {
+	line, err := readInterruptibly(ctx, func() (string, error) { return a.readSecret(prompt) })
 	if err == errInterrupted {
-		if a.unhide != nil {
-			a.unhide()
+		if a.restoreEcho != nil {
+			a.restoreEcho()
 		}
 		fmt.Fprintln(a.stderr)
 	}
@@ -108,14 +108,14 @@ func osEnv() env {
 		controlDir: control.DefaultDir(),
 	}
 	e.terminal = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("TERM") != "dumb"
-	e.colour = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
+	e.color = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
 	if dir, err := os.UserConfigDir(); err == nil {
 		e.configDir = filepath.Join(dir, "muster")
 	}
 	if in := int(os.Stdin.Fd()); term.IsTerminal(in) {
-		e.typed = true
+		e.interactive = true
 		if shown, err := term.GetState(in); err == nil {
-			e.unhide = func() { term.Restore(in, shown) }
+			e.restoreEcho = func() { term.Restore(in, shown) }
 		}
 	}
 	e.readSecret = func(prompt string) (string, error) {

@@ -31,13 +31,13 @@ func (e *usageError) Error() string { return e.msg }
 func usagef(format string, args ...any) error { return &usageError{fmt.Sprintf(format, args...)} }
 
 // hintError is an error with a suggested next step.
-type hinted struct {
+type hintError struct {
 	err  error
 	hint string
 }
 
-func (e *hinted) Error() string { return e.err.Error() }
-func (e *hinted) Unwrap() error { return e.err }
+func (e *hintError) Error() string { return e.err.Error() }
+func (e *hintError) Unwrap() error { return e.err }
 
 // exitCode maps an error to the process exit code.
 func exitCode(err error) int {
@@ -64,57 +64,57 @@ func exitCode(err error) int {
 		}
 		return exitFailed
 	}
-	if unreachable(err) {
+	if isUnreachable(err) {
 		return exitUnreachable
 	}
 	return exitFailed
 }
 
 // isUnreachable reports whether err means that the server did not respond.
-func unreachable(err error) bool { return errors.As(err, new(*client.Unreachable)) }
+func isUnreachable(err error) bool { return errors.As(err, new(*client.Unreachable)) }
 
 // printError writes err to stderr, one item per line: the error, the current state, the
 // allowed actions and a hint.
-func (a *app) complain(err error) {
+func (a *app) printError(err error) {
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(a.stderr, "muster: interrupted")
 		return
 	}
 	if a.output == "json" {
-		a.complainJSON(err)
+		a.printErrorJSON(err)
 		return
 	}
-	say := func(kind, s string) {
+	printLine := func(kind, s string) {
 		for line := range strings.Lines(s) {
-			fmt.Fprintf(a.stderr, "muster: %s: %s\n", kind, said(strings.TrimSuffix(line, "\n")))
+			fmt.Fprintf(a.stderr, "muster: %s: %s\n", kind, sanitize(strings.TrimSuffix(line, "\n")))
 		}
 	}
 	var p *api.Problem
 	switch {
 	case errors.As(err, &p):
-		say("error", first(p.Detail, p.Title))
+		printLine("error", firstNonEmpty(p.Detail, p.Title))
 		for _, f := range p.Errors {
-			say("error", f.Field+": "+f.Message)
+			printLine("error", f.Field+": "+f.Message)
 		}
 		if p.State != "" {
-			say("state", p.State)
+			printLine("state", p.State)
 		}
 		if len(p.Allowed) > 0 {
-			say("allowed actions", strings.Join(p.Allowed, ", "))
+			printLine("allowed actions", strings.Join(p.Allowed, ", "))
 		}
 		if p.RetryAfter > 0 {
-			say("hint", fmt.Sprintf("retry in %d seconds", p.RetryAfter))
+			printLine("hint", fmt.Sprintf("retry in %d seconds", p.RetryAfter))
 		}
 	default:
-		say("error", err.Error())
+		printLine("error", err.Error())
 	}
 	if h := a.hintFor(err); h != "" {
-		say("hint", h)
+		printLine("hint", h)
 	}
 }
 
 // printErrorJSON writes err to stderr as a JSON problem object with a hint.
-func (a *app) complainJSON(err error) {
+func (a *app) printErrorJSON(err error) {
 	var out struct {
 		api.Problem
 		Hint string `json:"hint,omitempty"`
@@ -137,7 +137,7 @@ func (a *app) complainJSON(err error) {
 }
 
 func (a *app) hintFor(err error) string {
-	var h *hinted
+	var h *hintError
 	var use *usageError
 	switch {
 	case errors.As(err, &h):
@@ -150,7 +150,7 @@ func (a *app) hintFor(err error) string {
 		return "do not log in to this server; compare the address and fingerprint with the output of \"musterd ca\" on the control plane host"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return "the control plane uses a private CA: run muster login --fingerprint HEX, with the fingerprint that \"musterd ca\" prints on its host"
-	case unreachable(err):
+	case isUnreachable(err):
 		return "check MUSTER_URL and that musterd is running"
 	}
 	return ""
@@ -158,5 +158,5 @@ func (a *app) hintFor(err error) string {
 
 // warn prints a non-fatal warning.
 func (a *app) warn(w io.Writer, format string, args ...any) {
-	fmt.Fprintln(w, a.paint(red, "warning: "+fmt.Sprintf(format, args...)))
+	fmt.Fprintln(w, a.colorize(red, "warning: "+fmt.Sprintf(format, args...)))
 }

@@ -64,7 +64,7 @@ func TestPolicyOfTwoDocuments(t *testing.T) {
 func TestNodeByTheBeginningOfItsID(t *testing.T) {
 	f := usual()
 	for ref, want := range map[string]string{f.nodes[0].ID[:len(f.nodes[0].ID)-1]: "", f.nodes[0].ID[:3]: "is no node"} {
-		n, err := node(t.Context(), f, ref)
+		n, err := findNode(t.Context(), f, ref)
 		if want == "" && (err != nil || n.ID != f.nodes[0].ID) || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, %v", ref, n.ID, err)
 		}
@@ -72,7 +72,7 @@ func TestNodeByTheBeginningOfItsID(t *testing.T) {
 	twin := f.nodes[0]
 	twin.ID = twin.ID[:8] + "-0000-7000-8000-000000000000"
 	f.nodes = append(f.nodes, twin)
-	if _, err := node(t.Context(), f, twin.ID[:8]); err == nil || !strings.Contains(err.Error(), "2 nodes have ids that begin with") {
+	if _, err := findNode(t.Context(), f, twin.ID[:8]); err == nil || !strings.Contains(err.Error(), "2 nodes have ids that begin with") {
 		t.Errorf("two begin so: %v", err)
 	}
 }
@@ -106,7 +106,7 @@ func TestLeft(t *testing.T) {
 		59 * time.Second:                    "59s",
 		10*time.Second - 2*time.Millisecond: "10s",
 	} {
-		if got := left(d); got != want {
+		if got := formatRemaining(d); got != want {
 			t.Errorf("%s: %s, want %s", d, got, want)
 		}
 	}
@@ -140,7 +140,7 @@ func TestErrorsAsJSON(t *testing.T) {
 	} {
 		var b bytes.Buffer
 		a := &app{env: env{stderr: &b}, output: "json"}
-		a.complain(err)
+		a.printError(err)
 		var got struct{ Code string }
 		if bad := json.Unmarshal(b.Bytes(), &got); bad != nil || got.Code != code {
 			t.Errorf("%v: %v %s", err, bad, b.String())
@@ -154,7 +154,7 @@ func TestErrorsDoNotSteerTheTerminal(t *testing.T) {
 	a := &app{env: env{stderr: &b}}
 	p := api.Problemf(api.CodeConflict, "setup failed: \x1b]0;owned\a\x1b[2J\u009b1m \u202eno sa ti sdaer ti\u2028\u2066\u200b")
 	p.Errors, p.Allowed = []api.FieldError{{Field: "\x1b[1m", Message: "\r"}}, []string{"\x1b[0m"}
-	a.complain(p)
+	a.printError(p)
 	if got := strings.ReplaceAll(b.String(), "\n", ""); slices.ContainsFunc([]rune(got), func(r rune) bool { return r != ' ' && !unicode.IsGraphic(r) }) {
 		t.Errorf("%q", got)
 	}

@@ -33,9 +33,9 @@ boot-record.admit, node.confirm or registration.progress. --kind matches a prefi
   muster events --follow
   muster events --follow --kind registration --output json | jq -r .kind
   muster events --after 1200 --subject boot-record/52:54:00:77:00:01`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
-			return a.follow(c.Context(), f, q, follow)
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			return a.streamEvents(c.Context(), f, q, follow)
 		}),
 	}
 	f := c.Flags()
@@ -48,14 +48,14 @@ boot-record.admit, node.confirm or registration.progress. --kind matches a prefi
 	return c
 }
 
-var errUpToNow = errors.New("caught up with the event stream")
+var errCaughtUp = errors.New("caught up with the event stream")
 
 // streamEvents prints events. If follow is set, it reconnects until ctx is canceled.
-func (a *app) follow(ctx context.Context, f api.Fleet, q api.EventQuery, on bool) error {
-	heard := false // Until something is received, errors are returned instead of retried.
+func (a *app) streamEvents(ctx context.Context, f api.Fleet, q api.EventQuery, follow bool) error {
+	received := false // Until something is received, errors are returned instead of retried.
 	for n := 0; ; n++ {
 		err := f.Events(ctx, q, func(e api.FeedEvent) error {
-			n, heard = 0, true
+			n, received = 0, true
 			if e.ID != 0 {
 				if q.After != api.FromNow && e.ID <= q.After && e.Kind != "" {
 					return nil // already printed
@@ -64,52 +64,52 @@ func (a *app) follow(ctx context.Context, f api.Fleet, q api.EventQuery, on bool
 			}
 			switch {
 			case e.Kind != "":
-				return a.eventLine(ctx, f, e)
-			case !on:
-				return errUpToNow
+				return a.printEvent(ctx, f, e)
+			case !follow:
+				return errCaughtUp
 			}
 			return nil
 		})
 		switch {
-		case errors.Is(err, errUpToNow):
+		case errors.Is(err, errCaughtUp):
 			return nil
-		case ctx.Err() != nil && heard:
+		case ctx.Err() != nil && received:
 			return nil // An interrupt is the normal way to stop following.
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case !heard && !on || !passing(err):
+		case !received && !follow || !isTransient(err):
 			return err
-		case !heard && q.After == api.FromNow:
+		case !received && q.After == api.FromNow:
 			return err // There is no position to resume from.
 		}
 		if n == 0 {
 			fmt.Fprintf(a.stderr, "event stream ended; resuming after %d (%v)\n", q.After, err)
 		}
-		if a.wait(ctx, pauseBefore(n)) != nil {
+		if a.sleep(ctx, retryDelay(n)) != nil {
 			return nil
 		}
 	}
 }
 
 // retryDelay returns the jittered exponential backoff before attempt n.
-func pauseBefore(n int) time.Duration {
+func retryDelay(n int) time.Duration {
 	bound := min(5*time.Second, 200*time.Millisecond<<min(n, 6))
 	return bound/2 + rand.N(bound/2)
 }
 
-func (a *app) eventLine(ctx context.Context, f api.Fleet, e api.FeedEvent) error {
+func (a *app) printEvent(ctx context.Context, f api.Fleet, e api.FeedEvent) error {
 	if a.output == "json" {
 		return json.NewEncoder(a.stdout).Encode(e)
 	}
-	number, text := fmt.Sprint(e.ID), detail(api.AuditEntry{Detail: e.Detail})
+	number, text := fmt.Sprint(e.ID), formatAuditDetail(api.AuditEntry{Detail: e.Detail})
 	if e.ID == 0 {
 		number = "-"
 		var p api.ProgressDetail
 		if json.Unmarshal(e.Detail, &p) == nil {
-			text = fmt.Sprintf("%d%%  %s  %s", p.Percent, said(dash(p.Step)), said(p.Text))
+			text = fmt.Sprintf("%d%%  %s  %s", p.Percent, sanitize(orDash(p.Step)), sanitize(p.Text))
 		}
 	}
 	_, err := fmt.Fprintf(a.stdout, "%s  %s  %s  %s  %s  %s\n", number, e.At.UTC().Format(time.DateTime),
-		dash(a.actor(ctx, f, e.Actor)), a.paint(bold, said(e.Kind)), a.subject(ctx, f, e.Subject), text)
+		orDash(a.formatActor(ctx, f, e.Actor)), a.colorize(bold, sanitize(e.Kind)), a.formatSubject(ctx, f, e.Subject), text)
 	return err
 }

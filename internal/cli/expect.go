@@ -41,21 +41,21 @@ are updated. Use --dry-run to preview the result of each row.`,
 		Example: `  muster machine import machines.csv --dry-run
   muster machine import machines.csv
   muster machine ls --state expected`,
-		Args: names("FILE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args: exactArgs("FILE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			name, text, err := a.readInput(args[0], api.MaxImportBytes)
 			if err != nil {
 				return err
 			}
 			rows, bad := inventory.ParseTable(text)
 			if len(bad) > 0 {
-				return a.badTable(name, bad)
+				return a.importParseError(name, bad)
 			}
 			m, err := f.ImportMachines(c.Context(), api.MachineImport{Rows: rows, DryRun: dryRun})
 			if err != nil {
 				return err
 			}
-			if err := a.show(m, func(w io.Writer) { a.drawImport(w, m) }); err != nil {
+			if err := a.printResult(m, func(w io.Writer) { a.printImport(w, m) }); err != nil {
 				return err
 			}
 			if n := m.Refused(); n > 0 {
@@ -69,7 +69,7 @@ are updated. Use --dry-run to preview the result of each row.`,
 }
 
 // importParseError returns an error that lists every row that could not be parsed.
-func (a *app) badTable(name string, bad []api.ImportedLine) error {
+func (a *app) importParseError(name string, bad []api.ImportedLine) error {
 	p := api.Problemf(api.CodeInvalid, "nothing was imported: cannot parse %s", name)
 	for _, l := range bad {
 		for _, e := range l.Errors {
@@ -79,18 +79,18 @@ func (a *app) badTable(name string, bad []api.ImportedLine) error {
 	return p
 }
 
-var importWords = map[api.ImportOutcome]string{
+var importOutcomeLabels = map[api.ImportOutcome]string{
 	api.ImportAdds: "new", api.ImportChanges: "changed", api.ImportSame: "unchanged", api.ImportRefused: "rejected",
 }
 
-func (a *app) drawImport(w io.Writer, m api.ImportedMachines) {
+func (a *app) printImport(w io.Writer, m api.ImportedMachines) {
 	count := map[api.ImportOutcome]int{}
 	var rows [][]string
 	for _, l := range m.Lines {
 		count[l.Outcome]++
 		var what []string
 		for _, ch := range l.Changes {
-			what = append(what, fmt.Sprintf("%s: %s -> %s", ch.Field, dash(ch.From), dash(ch.To)))
+			what = append(what, fmt.Sprintf("%s: %s -> %s", ch.Field, orDash(ch.From), orDash(ch.To)))
 		}
 		for _, e := range l.Errors {
 			what = append(what, e.Field+": "+e.Message)
@@ -98,13 +98,13 @@ func (a *app) drawImport(w io.Writer, m api.ImportedMachines) {
 		if l.ServerUUID != "" {
 			what = append(what, "matches machine "+l.ServerUUID)
 		}
-		word := importWords[l.Outcome]
+		word := importOutcomeLabels[l.Outcome]
 		if l.Outcome == api.ImportRefused {
-			word = a.paint(red, word)
+			word = a.colorize(red, word)
 		}
-		rows = append(rows, []string{fmt.Sprint(l.Line), said(l.Name), word, said(strings.Join(what, "; "))})
+		rows = append(rows, []string{fmt.Sprint(l.Line), sanitize(l.Name), word, sanitize(strings.Join(what, "; "))})
 	}
-	grid(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
+	printTable(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
 	sum := fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
 	if m.DryRun {
 		sum += fmt.Sprintf(", %d rejected; dry run: nothing was changed", count[api.ImportRefused])
@@ -120,13 +120,13 @@ func (a *app) machineUnexpect() *cobra.Command {
 its hostname, serial number, MAC address or ID. If the machine has already
 registered, its registration, node and labels are not changed.`,
 		Example: `  muster machine unexpect web1`,
-		Args:    names("NAME"),
-		RunE: on(a, expected, func(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
+		Args:    exactArgs("NAME"),
+		RunE: withResolved(a, findExpected, func(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
 			if err := f.RemoveExpected(c.Context(), x.ID); err != nil {
 				return err
 			}
-			return a.show(x, func(w io.Writer) {
-				fmt.Fprintf(w, "expected machine %s removed\n", said(inventory.ExpectedName(x.ExpectedRow)))
+			return a.printResult(x, func(w io.Writer) {
+				fmt.Fprintf(w, "expected machine %s removed\n", sanitize(inventory.ExpectedName(x.ExpectedRow)))
 			})
 		}),
 	}
@@ -134,7 +134,7 @@ registered, its registration, node and labels are not changed.`,
 
 // findExpected returns the imported machine with the given ID, hostname, serial number
 // or MAC address.
-func expected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine, error) {
+func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine, error) {
 	xs, err := f.ExpectedMachines(ctx)
 	if err != nil {
 		return api.ExpectedMachine{}, err
@@ -146,36 +146,36 @@ func expected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine
 			return x, nil
 		}
 	}
-	return api.ExpectedMachine{}, &hinted{
+	return api.ExpectedMachine{}, &hintError{
 		err:  api.Problemf(api.CodeNotFound, "no imported machine has the hostname, serial number, MAC address or ID %q", ref),
 		hint: "list them: muster machine ls --state expected",
 	}
 }
 
-func (a *app) drawExpected(w io.Writer, xs []api.ExpectedMachine, titles map[string]string) {
+func (a *app) printExpected(w io.Writer, xs []api.ExpectedMachine, titles map[string]string) {
 	if len(xs) == 0 {
 		fmt.Fprintln(a.stderr, "no imported machines found; see muster machine import --help")
 		return
 	}
 	rows := make([][]string, len(xs))
 	for i, x := range xs {
-		rows[i] = []string{said(inventory.ExpectedName(x.ExpectedRow)), dash(x.Serial), dash(strings.Join(x.MACs, " ")), dash(inventory.LabelText(x.Labels)),
-			dash(strings.TrimSpace(string(x.Pool) + " " + x.Layout)), dash(a.whatCame(x, titles)), a.ago(&x.ImportedAt)}
+		rows[i] = []string{sanitize(inventory.ExpectedName(x.ExpectedRow)), orDash(x.Serial), orDash(strings.Join(x.MACs, " ")), orDash(inventory.LabelText(x.Labels)),
+			orDash(strings.TrimSpace(string(x.Pool) + " " + x.Layout)), orDash(a.describeExpectedMatch(x, titles)), a.relativeTime(&x.ImportedAt)}
 	}
-	grid(w, []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"}, rows)
+	printTable(w, []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"}, rows)
 }
 
 // showExpected prints an imported machine, or the actual machine if it has registered.
 func (a *app) showExpected(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
 	if x.ServerUUID != "" {
-		if m, err := hardware(c.Context(), f, x.ServerUUID); err == nil {
-			return a.show(m, func(w io.Writer) { a.drawMachine(w, m) })
+		if m, err := findMachine(c.Context(), f, x.ServerUUID); err == nil {
+			return a.printResult(m, func(w io.Writer) { a.printMachine(w, m) })
 		}
 	}
-	return a.show(x, func(w io.Writer) {
-		a.fields(w, "expected", x.ID, "state", string(stateExpected), "hostname", said(x.Hostname), "serial", said(x.Serial), "mac", said(strings.Join(x.MACs, ", ")),
-			"labels", said(inventory.LabelText(x.Labels)), "pool", said(strings.TrimSpace(string(x.Pool)+" "+x.Layout)),
-			"seen", first(a.whatCame(x, a.machineTitles(c.Context(), f)), "never"), "imported", a.ago(&x.ImportedAt)+" by "+said(x.ImportedBy))
+	return a.printResult(x, func(w io.Writer) {
+		a.printFields(w, "expected", x.ID, "state", string(stateExpected), "hostname", sanitize(x.Hostname), "serial", sanitize(x.Serial), "mac", sanitize(strings.Join(x.MACs, ", ")),
+			"labels", sanitize(inventory.LabelText(x.Labels)), "pool", sanitize(strings.TrimSpace(string(x.Pool)+" "+x.Layout)),
+			"seen", firstNonEmpty(a.describeExpectedMatch(x, a.machineTitles(c.Context(), f)), "never"), "imported", a.relativeTime(&x.ImportedAt)+" by "+sanitize(x.ImportedBy))
 	})
 }
 
@@ -184,7 +184,7 @@ func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
 	rs, err := allRegistrations(ctx, f, "")
 	titles := map[string]string{}
 	for _, r := range rs {
-		if name := first(r.Hostname, r.Serial); err == nil && name != "" {
+		if name := firstNonEmpty(r.Hostname, r.Serial); err == nil && name != "" {
 			titles[r.ServerUUID] = name
 		}
 	}
@@ -193,17 +193,17 @@ func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
 
 // describeExpectedMatch describes the registration or sighting that matches an imported
 // machine.
-func (a *app) whatCame(x api.ExpectedMachine, titles map[string]string) string {
+func (a *app) describeExpectedMatch(x api.ExpectedMachine, titles map[string]string) string {
 	var parts []string
 	if x.ServerUUID != "" {
-		what := fmt.Sprintf("machine %s, %s", said(first(titles[x.ServerUUID], x.Serial, x.ServerUUID)), x.State)
+		what := fmt.Sprintf("machine %s, %s", sanitize(firstNonEmpty(titles[x.ServerUUID], x.Serial, x.ServerUUID)), x.State)
 		if x.NodeID != "" {
 			what += ", node " + api.ShortID(x.NodeID)
 		}
-		parts = append(parts, what+", "+a.ago(x.MatchedAt))
+		parts = append(parts, what+", "+a.relativeTime(x.MatchedAt))
 	}
 	if x.Note != "" {
-		parts = append(parts, said(x.Note))
+		parts = append(parts, sanitize(x.Note))
 	}
 	return strings.Join(parts, "; ")
 }

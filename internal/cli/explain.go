@@ -40,16 +40,16 @@ readable part is explained and the exit code is 1.`,
   tcpdump -eni any -w boot.pcap 'port 67 or port 68 or port 69 or port 80'
   muster boot explain --pcap boot.pcap
   muster boot explain --pcap boot.pcap --offline`,
-		Args: o.args,
+		Args: o.validateArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if o.pcap != "" {
-				return a.explainWire(c.Context(), o)
+				return a.explainCapture(c.Context(), o)
 			}
-			f, err := a.fleet(c.Context())
+			f, err := a.connect(c.Context())
 			if err != nil {
 				return err
 			}
-			mac, err := nic(c.Context(), f, args[0])
+			mac, err := findNIC(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -60,10 +60,10 @@ readable part is explained and the exit code is 1.`,
 			if err != nil {
 				return err
 			}
-			return a.show(x, func(w io.Writer) { a.drawExplanation(w, x) })
+			return a.printResult(x, func(w io.Writer) { a.printBootExplanation(w, x) })
 		},
 	}
-	o.add(c)
+	o.addFlags(c)
 	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "stream updates until interrupted")
 	return c
 }
@@ -81,49 +81,49 @@ No packets are sent and nothing is changed.`,
 		Example: `  muster boot replay 52:54:00:77:00:01
   muster boot replay --pcap boot.pcap
   muster boot replay --pcap boot.pcap --offline --output json`,
-		Args: o.args,
+		Args: o.validateArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if o.pcap != "" {
-				return a.replayWire(c.Context(), o)
+				return a.replayCapture(c.Context(), o)
 			}
-			changes, err := a.replay(c.Context(), args[0])
+			changes, err := a.replayRequests(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			return a.show(list(changes), func(w io.Writer) { a.drawChanges(w, changes) })
+			return a.printResult(nonNil(changes), func(w io.Writer) { a.printReplayChanges(w, changes) })
 		},
 	}
-	o.add(c)
+	o.addFlags(c)
 	return c
 }
 
-func (o *explainFlags) add(c *cobra.Command) {
+func (o *explainFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&o.pcap, "pcap", "", "pcap or pcapng file, or - for standard input")
 	c.Flags().BoolVar(&o.offline, "offline", false, "with --pcap: do not contact the control plane; treat every machine as unknown")
 }
 
 // validateArgs requires either a NIC or --pcap.
-func (o *explainFlags) args(c *cobra.Command, args []string) error {
+func (o *explainFlags) validateArgs(c *cobra.Command, args []string) error {
 	switch {
 	case o.pcap != "" && o.follow:
 		return usagef("--follow cannot be used with --pcap")
 	case o.offline && o.pcap == "":
 		return usagef("--offline requires --pcap")
 	case o.pcap != "":
-		return names()(c, args)
+		return exactArgs()(c, args)
 	}
 	if len(args) == 0 {
 		return usagef("%s: missing NIC or --pcap FILE", c.CommandPath())
 	}
-	return names("NIC")(c, args)
+	return exactArgs("NIC")(c, args)
 }
 
 // explainInterval is how often --follow polls.
-const explainEvery = 2 * time.Second
+const explainInterval = 2 * time.Second
 
 // followBoot prints each new exchange, and the verdict whenever it changes.
 func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
-	said, told := "", map[string]int{}
+	lastVerdict, printed := "", map[string]int{}
 	for first := true; ; first = false {
 		x, err := f.ExplainBoot(ctx, mac)
 		if ctx.Err() != nil {
@@ -134,16 +134,16 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 		}
 		verdict := string(x.Verdict) + " " + x.Cause
 		if a.output == "json" {
-			if now := fmt.Sprint(verdict, x.LastRequest); now != said {
-				said = now
+			if now := fmt.Sprint(verdict, x.LastRequest); now != lastVerdict {
+				lastVerdict = now
 				if err := writeJSON(a.stdout, x); err != nil {
 					return err
 				}
 			}
 		} else {
 			if first {
-				a.drawExplanation(a.stdout, x)
-				said = verdict
+				a.printBootExplanation(a.stdout, x)
+				lastVerdict = verdict
 			}
 			for _, s := range x.Steps {
 				key := fmt.Sprint(s.Booter, s.First.UnixNano(), s.Via, s.Request)
@@ -151,18 +151,18 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 				if s.Outcome != "" {
 					mark = -s.Count
 				}
-				if told[key] != mark && !first {
+				if printed[key] != mark && !first {
 					fmt.Fprintln(a.stdout, strings.Join(a.stepCells(s), "  "))
 				}
-				told[key] = mark
+				printed[key] = mark
 			}
-			if verdict != said {
-				said = verdict
+			if verdict != lastVerdict {
+				lastVerdict = verdict
 				fmt.Fprintln(a.stdout)
-				a.drawExplanation(a.stdout, x)
+				a.printBootExplanation(a.stdout, x)
 			}
 		}
-		t := time.NewTimer(explainEvery)
+		t := time.NewTimer(explainInterval)
 		select {
 		case <-t.C:
 		case <-ctx.Done():
@@ -173,12 +173,12 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 }
 
 // replayRequests re-evaluates the requests that booters have recorded for a NIC.
-func (a *app) replay(ctx context.Context, card string) ([]explain.Change, error) {
-	f, err := a.fleet(ctx)
+func (a *app) replayRequests(ctx context.Context, ref string) ([]explain.Change, error) {
+	f, err := a.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	mac, err := nic(ctx, f, card)
+	mac, err := findNIC(ctx, f, ref)
 	if err != nil {
 		return nil, err
 	}
@@ -186,10 +186,10 @@ func (a *app) replay(ctx context.Context, card string) ([]explain.Change, error)
 	if err != nil {
 		return nil, err
 	}
-	k, err := a.knownSite(ctx, f)
+	k, err := a.loadBootConfig(ctx, f)
 	if err != nil {
 		return nil, err
 	}
-	site := k.site(x.Record)
-	return explain.Replay(mac, x.Steps, func(s *api.ExplainedStep) explain.Site { return k.asBooter(site, s.Booter) }), nil
+	site := k.siteFor(x.Record)
+	return explain.Replay(mac, x.Steps, func(s *api.ExplainedStep) explain.Site { return k.forBooter(site, s.Booter) }), nil
 }

@@ -179,7 +179,7 @@ func TestExplainDocs(t *testing.T) {
 		x := c.explained(t)
 		verdicts[string(x.Verdict)+" "+x.Cause] = true
 		var out bytes.Buffer
-		(&app{env: env{now: func() time.Time { return noon }}}).drawExplanation(&out, x)
+		(&app{env: env{now: func() time.Time { return noon }}}).printBootExplanation(&out, x)
 		fmt.Fprintf(&b, "\n## %s\n\n```text\n%s```\n", c.title, out.String())
 		for _, line := range strings.Split(out.String(), "\n") {
 			if len([]rune(line)) > 80 && !strings.HasPrefix(line, "      ") {
@@ -203,7 +203,7 @@ func realCommand(t *testing.T, command string) {
 	if len(words) == 0 || words[0] != "muster" {
 		return
 	}
-	root := (&app{env: env{getenv: func(string) string { return "" }}}).root()
+	root := (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd()
 	c, rest, err := root.Find(words[1:])
 	if err != nil || c == root || c.HasSubCommands() {
 		t.Errorf("%q is no command: %v", command, err)

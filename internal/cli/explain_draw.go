@@ -14,7 +14,7 @@ const lineWidth = 78
 
 // wrapText wraps text at lineWidth. The first line starts at column first, and later
 // lines are prefixed with indent.
-func wrapped(text string, first int, indent string) string {
+func wrapText(text string, first int, indent string) string {
 	var b strings.Builder
 	col := first
 	for i, word := range strings.Fields(text) {
@@ -46,26 +46,26 @@ func (a *app) verdictStyle(v api.ExplainVerdict) style {
 	return red
 }
 
-func (a *app) drawExplanation(w io.Writer, x api.BootExplanation) {
+func (a *app) printBootExplanation(w io.Writer, x api.BootExplanation) {
 	head := strings.ReplaceAll(string(x.Verdict), "_", " ")
 	if x.Cause != "" {
 		head += ": " + strings.ReplaceAll(x.Cause, "_", " ")
 	}
-	fmt.Fprintf(w, "%s  %s\n", a.paint(bold, x.MAC), a.paint(a.verdictStyle(x.Verdict), said(head)))
-	fmt.Fprintf(w, "%s\n\n", wrapped(said(x.Summary), 0, ""))
-	a.longFields(w, a.explainFields(x)...)
+	fmt.Fprintf(w, "%s  %s\n", a.colorize(bold, x.MAC), a.colorize(a.verdictStyle(x.Verdict), sanitize(head)))
+	fmt.Fprintf(w, "%s\n\n", wrapText(sanitize(x.Summary), 0, ""))
+	a.printWrappedFields(w, a.explainFields(x)...)
 	if len(x.Steps) > 0 {
-		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "Recent requests"))
-		a.drawSteps(w, x.Steps)
+		fmt.Fprintf(w, "\n%s\n", a.colorize(bold, "Recent requests"))
+		a.printBootSteps(w, x.Steps)
 	}
 	if len(x.Advice) > 0 {
-		fmt.Fprintf(w, "\n%s\n", a.paint(bold, "Suggested actions"))
+		fmt.Fprintf(w, "\n%s\n", a.colorize(bold, "Suggested actions"))
 	}
 	for i, v := range x.Advice {
 		no := fmt.Sprintf("%2d. ", i+1)
-		fmt.Fprintf(w, "%s%s\n", no, wrapped(said(v.Text), len(no), "    "))
+		fmt.Fprintf(w, "%s%s\n", no, wrapText(sanitize(v.Text), len(no), "    "))
 		if v.Command != "" {
-			fmt.Fprintf(w, "      %s\n", a.paint(cyan, said(v.Command)))
+			fmt.Fprintf(w, "      %s\n", a.colorize(cyan, sanitize(v.Command)))
 		}
 	}
 }
@@ -75,14 +75,14 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 	fs := []string{}
 	add := func(name, value string) { fs = append(fs, name, value) }
 	if x.Since != nil {
-		since := a.ago(x.Since)
+		since := a.relativeTime(x.Since)
 		if x.LastRequest != nil {
-			since += ", last seen " + a.ago(x.LastRequest)
+			since += ", last seen " + a.relativeTime(x.LastRequest)
 		}
 		add("since", since)
 	}
 	if f := x.Firmware; f != nil {
-		add("request", asks(f))
+		add("request", formatBootRequest(f))
 		add("uuid", f.UUID)
 		by := ""
 		if f.Giaddr != "" {
@@ -93,7 +93,7 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 		}
 		add("source", strings.TrimSpace(by))
 	}
-	add("record", recordLine(x.Record))
+	add("record", formatRecordSummary(x.Record))
 	add("note", x.Record.Note)
 	if v := x.Now; v != nil {
 		add("decision", explain.InShort(*v))
@@ -104,16 +104,16 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 		}
 	}
 	if m := x.Machine; m != nil {
-		line := first(m.Hostname, m.Serial, m.ServerUUID) + ", " + string(m.State) + ", last seen " + a.ago(&m.LastSeen)
+		line := firstNonEmpty(m.Hostname, m.Serial, m.ServerUUID) + ", " + string(m.State) + ", last seen " + a.relativeTime(&m.LastSeen)
 		add("machine", line)
 	}
 	for _, b := range x.Booters {
-		add("booter", a.booterLine(b))
+		add("booter", a.formatBooterSummary(b))
 	}
 	return fs
 }
 
-func asks(f *api.BootFirmware) string {
+func formatBootRequest(f *api.BootFirmware) string {
 	s := f.Message + " from " + f.Stage + ", " + f.Name
 	if f.Class != "" {
 		s += ", class " + f.Class
@@ -127,7 +127,7 @@ func asks(f *api.BootFirmware) string {
 	return s
 }
 
-func recordLine(r api.BootRecord) string {
+func formatRecordSummary(r api.BootRecord) string {
 	if r.Synthesized {
 		return "none: never reported by a booter"
 	}
@@ -149,15 +149,15 @@ func recordLine(r api.BootRecord) string {
 	return s
 }
 
-func (a *app) booterLine(b api.ExplainedBooter) string {
+func (a *app) formatBooterSummary(b api.ExplainedBooter) string {
 	s := b.Booter + ", "
 	switch {
 	case b.LastSeen == nil:
 		s += "has never reported"
 	case b.Alive:
-		s += "alive (" + a.ago(b.LastSeen) + ")"
+		s += "alive (" + a.relativeTime(b.LastSeen) + ")"
 	default:
-		s += "last seen " + a.ago(b.LastSeen)
+		s += "last seen " + a.relativeTime(b.LastSeen)
 	}
 	if b.Seen {
 		s += ", received its requests"
@@ -176,7 +176,7 @@ func (a *app) booterLine(b api.ExplainedBooter) string {
 }
 
 // printWrappedFields is like printFields, but wraps long values.
-func (a *app) longFields(w io.Writer, pairs ...string) {
+func (a *app) printWrappedFields(w io.Writer, pairs ...string) {
 	width := 0
 	for i := 0; i < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
@@ -186,19 +186,19 @@ func (a *app) longFields(w io.Writer, pairs ...string) {
 	indent := strings.Repeat(" ", width+2)
 	for i := 0; i < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
-			fmt.Fprintf(w, "%s%s  %s\n", a.paint(dim, pairs[i]), strings.Repeat(" ", width-len(pairs[i])), wrapped(said(pairs[i+1]), width+2, indent))
+			fmt.Fprintf(w, "%s%s  %s\n", a.colorize(dim, pairs[i]), strings.Repeat(" ", width-len(pairs[i])), wrapText(sanitize(pairs[i+1]), width+2, indent))
 		}
 	}
 }
 
 // printBootSteps prints one row per exchange, wrapping long responses.
-func (a *app) drawSteps(w io.Writer, steps []api.ExplainedStep) {
+func (a *app) printBootSteps(w io.Writer, steps []api.ExplainedStep) {
 	rows := make([][]string, len(steps))
 	for i, s := range steps {
 		rows[i] = a.stepCells(s)
 	}
 	var b strings.Builder
-	grid(&b, []string{"AT (UTC)", "BOOTER", "REQUEST", "RESPONSE"}, rows)
+	printTable(&b, []string{"AT (UTC)", "BOOTER", "REQUEST", "RESPONSE"}, rows)
 	lines := strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
 	at := strings.Index(lines[0], "RESPONSE")
 	for _, l := range lines {
@@ -208,20 +208,20 @@ func (a *app) drawSteps(w io.Writer, steps []api.ExplainedStep) {
 			continue
 		}
 		rest := string(r[at:])
-		fmt.Fprintln(w, string(r[:at])+wrapped(rest, at, strings.Repeat(" ", at)))
+		fmt.Fprintln(w, string(r[:at])+wrapText(rest, at, strings.Repeat(" ", at)))
 	}
 }
 
 func (a *app) stepCells(s api.ExplainedStep) []string {
-	asked := s.Via + " " + said(s.Request)
+	asked := s.Via + " " + sanitize(s.Request)
 	if s.Count > 1 {
 		asked += fmt.Sprintf(" ×%d", s.Count)
 	}
-	return []string{s.At.UTC().Format(time.TimeOnly), said(s.Booter), asked, said(stepAnswer(s))}
+	return []string{s.At.UTC().Format(time.TimeOnly), sanitize(s.Booter), asked, sanitize(formatStepResult(s))}
 }
 
 // formatStepResult summarizes the response to an exchange.
-func stepAnswer(s api.ExplainedStep) string {
+func formatStepResult(s api.ExplainedStep) string {
 	if !s.Serve {
 		return explain.InShort(s.BootVerdict)
 	}
@@ -233,21 +233,21 @@ func stepAnswer(s api.ExplainedStep) string {
 	case s.Outcome == "":
 		return "in progress"
 	case s.Outcome == "done" && s.Size > 0:
-		return fmt.Sprintf("done, %s in %s", size(s.Size), took(s.Millis))
+		return fmt.Sprintf("done, %s in %s", formatSize(s.Size), formatMillis(s.Millis))
 	case s.Outcome == "cut":
-		return fmt.Sprintf("interrupted after %s of %s", size(s.Sent), size(s.Size))
+		return fmt.Sprintf("interrupted after %s of %s", formatSize(s.Sent), formatSize(s.Size))
 	}
 	return s.Outcome
 }
 
-func took(ms int64) string {
+func formatMillis(ms int64) string {
 	if ms < 1000 {
 		return fmt.Sprintf("%d ms", ms)
 	}
 	return fmt.Sprintf("%.1f s", float64(ms)/1000)
 }
 
-func (a *app) drawChanges(w io.Writer, cs []explain.Change) {
+func (a *app) printReplayChanges(w io.Writer, cs []explain.Change) {
 	if len(cs) == 0 {
 		fmt.Fprintln(a.stderr, "nothing to replay: no request is stored")
 		return
@@ -256,19 +256,19 @@ func (a *app) drawChanges(w io.Writer, cs []explain.Change) {
 	for _, c := range cs {
 		if c.MAC != mac {
 			mac = c.MAC
-			fmt.Fprintln(w, a.paint(bold, mac))
+			fmt.Fprintln(w, a.colorize(bold, mac))
 		}
-		asked := c.At.UTC().Format(time.TimeOnly) + "  " + c.Via + " " + said(c.Asked)
-		fmt.Fprintf(w, "  %s\n", wrapped(asked, 2, "            "))
+		asked := c.At.UTC().Format(time.TimeOnly) + "  " + c.Via + " " + sanitize(c.Asked)
+		fmt.Fprintf(w, "  %s\n", wrapText(asked, 2, "            "))
 		if !c.Changed && c.Then != nil {
-			fmt.Fprintf(w, "            unchanged: %s\n", wrapped(said(c.Now), 23, "            "))
+			fmt.Fprintf(w, "            unchanged: %s\n", wrapText(sanitize(c.Now), 23, "            "))
 			continue
 		}
-		fmt.Fprintf(w, "            was:  %s\n", wrapped(said(c.Was), 18, "                  "))
-		now := wrapped(said(c.Now), 18, "                  ")
+		fmt.Fprintf(w, "            was:  %s\n", wrapText(sanitize(c.Was), 18, "                  "))
+		now := wrapText(sanitize(c.Now), 18, "                  ")
 		if c.Changed {
 			changed++
-			now = a.paint(yellow, now)
+			now = a.colorize(yellow, now)
 		}
 		fmt.Fprintf(w, "            now:  %s\n", now)
 	}

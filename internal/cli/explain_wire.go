@@ -14,32 +14,32 @@ import (
 )
 
 // explainCapture prints an explanation of a packet capture.
-func (a *app) explainWire(ctx context.Context, o explainFlags) error {
-	w, err := a.readWire(ctx, o)
+func (a *app) explainCapture(ctx context.Context, o explainFlags) error {
+	w, err := a.readCapture(ctx, o)
 	if err != nil {
 		return err
 	}
-	if err := a.show(w, func(out io.Writer) { a.drawWire(out, w) }); err != nil {
+	if err := a.printResult(w, func(out io.Writer) { a.printCapture(out, w) }); err != nil {
 		return err
 	}
-	return incomplete(w)
+	return incompleteCaptureError(w)
 }
 
 // replayCapture re-evaluates the requests in a packet capture.
-func (a *app) replayWire(ctx context.Context, o explainFlags) error {
-	w, err := a.readWire(ctx, o)
+func (a *app) replayCapture(ctx context.Context, o explainFlags) error {
+	w, err := a.readCapture(ctx, o)
 	if err != nil {
 		return err
 	}
 	changes := explain.ReplayWire(w)
-	if err := a.show(list(changes), func(out io.Writer) { a.drawChanges(out, changes) }); err != nil {
+	if err := a.printResult(nonNil(changes), func(out io.Writer) { a.printReplayChanges(out, changes) }); err != nil {
 		return err
 	}
-	return incomplete(w)
+	return incompleteCaptureError(w)
 }
 
 // incompleteCaptureError returns an error if the capture could only be read in part.
-func incomplete(w explain.Wire) error {
+func incompleteCaptureError(w explain.Wire) error {
 	if w.Incomplete == "" {
 		return nil
 	}
@@ -48,7 +48,7 @@ func incomplete(w explain.Wire) error {
 
 // readCapture reads a capture and evaluates it against the control plane's records and
 // policy.
-func (a *app) readWire(ctx context.Context, o explainFlags) (explain.Wire, error) {
+func (a *app) readCapture(ctx context.Context, o explainFlags) (explain.Wire, error) {
 	var in io.Reader = a.stdin
 	if o.pcap != "-" {
 		f, err := os.Open(a.abs(o.pcap))
@@ -60,17 +60,17 @@ func (a *app) readWire(ctx context.Context, o explainFlags) (explain.Wire, error
 	}
 	file, err := capture.Read(in)
 	if err != nil {
-		return explain.Wire{}, &hinted{err: err, hint: "create a capture with tcpdump -w FILE, or save one from Wireshark as pcap or pcapng"}
+		return explain.Wire{}, &hintError{err: err, hint: "create a capture with tcpdump -w FILE, or save one from Wireshark as pcap or pcapng"}
 	}
 	if o.offline {
-		none := explain.Site{Now: a.now(), Policy: api.DefaultBootPolicy(), Servers: answering(file)}
+		none := explain.Site{Now: a.now(), Policy: api.DefaultBootPolicy(), Servers: captureServers(file)}
 		return explain.ReadWire(file, func(string) explain.Site { return none }), nil
 	}
-	f, err := a.fleet(ctx)
+	f, err := a.connect(ctx)
 	if err != nil {
 		return explain.Wire{}, err
 	}
-	k, err := a.knownSite(ctx, f)
+	k, err := a.loadBootConfig(ctx, f)
 	if err != nil {
 		return explain.Wire{}, err
 	}
@@ -82,7 +82,7 @@ func (a *app) readWire(ctx context.Context, o explainFlags) (explain.Wire, error
 			if e != nil && err == nil {
 				err = e
 			}
-			s = k.site(r)
+			s = k.siteFor(r)
 			sites[mac] = s
 		}
 		return s
@@ -92,7 +92,7 @@ func (a *app) readWire(ctx context.Context, o explainFlags) (explain.Wire, error
 
 // captureServers returns the DHCP servers in a capture. Offline there is no way to tell
 // which are booters, so requests to any of them are evaluated.
-func answering(f capture.File) []netip.Addr {
+func captureServers(f capture.File) []netip.Addr {
 	none := explain.ReadWire(f, func(string) explain.Site { return explain.Site{} })
 	var as []netip.Addr
 	for _, s := range none.Servers {
@@ -104,15 +104,15 @@ func answering(f capture.File) []netip.Addr {
 }
 
 // bootConfig is a snapshot of the control plane data that boot decisions depend on.
-type known struct {
+type bootConfig struct {
 	a       *app
 	policy  api.BootPolicy
 	images  map[string]*api.Image
 	booters []api.BooterStatus
 }
 
-func (a *app) knownSite(ctx context.Context, f api.Fleet) (*known, error) {
-	k := &known{a: a, images: map[string]*api.Image{}}
+func (a *app) loadBootConfig(ctx context.Context, f api.Fleet) (*bootConfig, error) {
+	k := &bootConfig{a: a, images: map[string]*api.Image{}}
 	var err error
 	if k.policy, err = f.BootPolicy(ctx); err != nil {
 		return nil, err
@@ -141,7 +141,7 @@ func (a *app) knownSite(ctx context.Context, f api.Fleet) (*known, error) {
 
 // siteFor returns the decision inputs for r, as seen by a booter that has every staged
 // image.
-func (k *known) site(r api.BootRecord) explain.Site {
+func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
 	s := explain.Site{Now: k.a.now(), Policy: k.policy, Image: func(digest string) *api.Image { return k.images[digest] }}
 	if !r.Synthesized {
 		s.Record = &r
@@ -155,7 +155,7 @@ func (k *known) site(r api.BootRecord) explain.Site {
 }
 
 // forBooter restricts s to the address and staged images of one booter.
-func (k *known) asBooter(s explain.Site, name string) explain.Site {
+func (k *bootConfig) forBooter(s explain.Site, name string) explain.Site {
 	for _, b := range k.booters {
 		if b.Booter != name {
 			continue

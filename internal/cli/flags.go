@@ -16,7 +16,7 @@ import (
 )
 
 // An intFlag is a flag that takes a bounded integer.
-type number[T int | int64] struct {
+type intFlag[T int | int64] struct {
 	to       *T
 	min, max T
 }
@@ -24,10 +24,10 @@ type number[T int | int64] struct {
 // numberVar defines an integer flag that accepts values from min to max.
 func numberVar[T int | int64](f *pflag.FlagSet, to *T, name string, value, min, max T, usage string) {
 	*to = value
-	f.Var(number[T]{to, min, max}, name, usage)
+	f.Var(intFlag[T]{to, min, max}, name, usage)
 }
 
-func (n number[T]) Set(s string) error {
+func (n intFlag[T]) Set(s string) error {
 	v, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || v < int64(n.min) || v > int64(n.max) {
 		return fmt.Errorf("%q is not an integer from %d to %d", s, n.min, n.max)
@@ -36,33 +36,33 @@ func (n number[T]) Set(s string) error {
 	return nil
 }
 
-func (n number[T]) String() string { return fmt.Sprint(*n.to) }
-func (n number[T]) Type() string   { return "int" }
+func (n intFlag[T]) String() string { return fmt.Sprint(*n.to) }
+func (n intFlag[T]) Type() string   { return "int" }
 
 // A choiceFlag is a flag that takes one of a fixed set of values.
-type choice[S ~string] struct {
-	to *S
-	of []S
+type choiceFlag[S ~string] struct {
+	to      *S
+	allowed []S
 }
 
 // choiceVar defines a flag that takes one of a fixed set of values, and adds them to
 // its usage text and completion. An empty value means that the flag is unset.
 func choiceVar[S ~string](c *cobra.Command, to *S, name string, value S, usage string, of ...S) {
 	*to = value
-	c.Flags().Var(choice[S]{to, of}, name, usage+": "+oneOf(of))
-	must(c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(words(of), cobra.ShellCompDirectiveNoFileComp)))
+	c.Flags().Var(choiceFlag[S]{to, of}, name, usage+": "+joinOr(of))
+	must(c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(toStrings(of), cobra.ShellCompDirectiveNoFileComp)))
 }
 
-func (o choice[S]) Set(s string) (err error) {
-	*o.to, err = chosen(s, o.of)
+func (o choiceFlag[S]) Set(s string) (err error) {
+	*o.to, err = parseChoice(s, o.allowed)
 	return err
 }
 
-func (o choice[S]) String() string { return string(*o.to) }
-func (o choice[S]) Type() string   { return "string" }
+func (o choiceFlag[S]) String() string { return string(*o.to) }
+func (o choiceFlag[S]) Type() string   { return "string" }
 
 // parseChoice returns s if it is one of the allowed values.
-func chosen[S ~string](s string, of []S) (S, error) {
+func parseChoice[S ~string](s string, of []S) (S, error) {
 	if !slices.Contains(of, S(s)) {
 		return "", fmt.Errorf("%.40q is not one of %s", s, api.JoinList(of))
 	}
@@ -74,7 +74,7 @@ func choiceArg[S ~string](name, s string, of []S) (S, error) {
 	if strings.TrimSpace(s) == "" { // validateNonEmpty reports this case.
 		return "", nil
 	}
-	got, err := chosen(s, of)
+	got, err := parseChoice(s, of)
 	if err != nil {
 		return "", usagef("%s: %v", name, err)
 	}
@@ -82,8 +82,8 @@ func choiceArg[S ~string](name, s string, of []S) (S, error) {
 }
 
 // joinOr formats values as "a, b or c".
-func oneOf[S ~string](of []S) string {
-	all := words(of)
+func joinOr[S ~string](of []S) string {
+	all := toStrings(of)
 	if n := len(all); n > 1 {
 		return strings.Join(all[:n-1], ", ") + " or " + all[n-1]
 	}
@@ -91,7 +91,7 @@ func oneOf[S ~string](of []S) string {
 }
 
 // toStrings converts a slice of a string type to []string.
-func words[S ~string](of []S) []string {
+func toStrings[S ~string](of []S) []string {
 	out := make([]string, len(of))
 	for i, s := range of {
 		out[i] = string(s)
@@ -105,43 +105,43 @@ const maxSeq = 1<<53 - 1
 
 // A durationFlag is a flag that takes a duration and stores whole seconds, as the API
 // does.
-type lifetime int
+type durationFlag int
 
-func (l *lifetime) Set(s string) error {
+func (l *durationFlag) Set(s string) error {
 	d, err := parseDays(s)
-	*l = lifetime(d / time.Second)
+	*l = durationFlag(d / time.Second)
 	return err
 }
 
-func (l *lifetime) String() string {
+func (l *durationFlag) String() string {
 	if *l == 0 {
 		return "" // unset
 	}
 	return (time.Duration(*l) * time.Second).String()
 }
 
-func (l *lifetime) Type() string { return "duration" }
+func (l *durationFlag) Type() string { return "duration" }
 
 // A boundedDuration is a durationFlag with limits.
-type lease struct {
-	*lifetime
+type boundedDuration struct {
+	*durationFlag
 	min, max time.Duration
 }
 
 // durationVar defines a duration flag that accepts values from min to max.
-func lifetimeVar(f *pflag.FlagSet, to *lifetime, name string, min, max time.Duration, usage string) {
-	f.Var(lease{to, min, max}, name, usage)
+func durationVar(f *pflag.FlagSet, to *durationFlag, name string, min, max time.Duration, usage string) {
+	f.Var(boundedDuration{to, min, max}, name, usage)
 }
 
-func (l lease) Set(s string) error {
-	var got lifetime
+func (l boundedDuration) Set(s string) error {
+	var got durationFlag
 	if err := got.Set(s); err != nil {
 		return err
 	}
 	if d := time.Duration(got) * time.Second; d < l.min || d > l.max {
-		return fmt.Errorf("%q is not between %s and %s", s, span(l.min), span(l.max))
+		return fmt.Errorf("%q is not between %s and %s", s, formatDuration(l.min), formatDuration(l.max))
 	}
-	*l.lifetime = got
+	*l.durationFlag = got
 	return nil
 }
 
@@ -169,7 +169,7 @@ func parseDays(s string) (time.Duration, error) {
 
 // flagError rewrites a flag parsing error so that it names the flag and the expected
 // value.
-func wrongFlag(c *cobra.Command, err error) error {
+func flagError(c *cobra.Command, err error) error {
 	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 { // Report the unknown subcommand: the flag may be valid for the intended one.
 		return c.Args(c, args)
 	}
@@ -177,18 +177,18 @@ func wrongFlag(c *cobra.Command, err error) error {
 	if !errors.As(err, &e) {
 		return usagef("%v", err)
 	}
-	why := e.Unwrap()
+	reason := e.Unwrap()
 	switch e.GetFlag().Value.Type() {
 	case "bool":
-		why = fmt.Errorf("%q is not true or false", e.GetValue())
+		reason = fmt.Errorf("%q is not true or false", e.GetValue())
 	case "float64":
-		why = fmt.Errorf("%q is not a number", e.GetValue())
+		reason = fmt.Errorf("%q is not a number", e.GetValue())
 	}
-	return usagef("--%s: %v", e.GetFlag().Name, why)
+	return usagef("--%s: %v", e.GetFlag().Name, reason)
 }
 
 // allowEmpty marks flags that accept an empty value, which clears the setting.
-func clears(c *cobra.Command, flags ...string) {
+func allowEmpty(c *cobra.Command, flags ...string) {
 	for _, name := range flags {
 		must(c.Flags().SetAnnotation(name, emptyClears, nil))
 	}
@@ -198,12 +198,12 @@ const emptyClears = "empty_clears"
 
 // maxArgLen is the maximum length of an argument or flag value. No path is longer, and
 // a longer name would not fit in a URL.
-const longest = 4096
+const maxArgLen = 4096
 
 // validateNonEmpty rejects empty arguments and flag values, so that an unset variable
 // in a script does not silently select the default. It also rejects overlong values,
 // such as a file's content in place of its name, without echoing them.
-func filled(c *cobra.Command, args []string) error {
+func validateNonEmpty(c *cobra.Command, args []string) error {
 	if c.DisableFlagParsing { // The completion command receives another command's arguments.
 		return nil
 	}
@@ -211,9 +211,9 @@ func filled(c *cobra.Command, args []string) error {
 	if slices.ContainsFunc(args, blank) {
 		return usagef("%s: an argument is empty", c.CommandPath())
 	}
-	long := func(s string) bool { return len(s) > longest }
+	long := func(s string) bool { return len(s) > maxArgLen }
 	if slices.ContainsFunc(args, long) {
-		return usagef("%s: an argument is longer than %d bytes", c.CommandPath(), longest)
+		return usagef("%s: an argument is longer than %d bytes", c.CommandPath(), maxArgLen)
 	}
 	var err error
 	c.Flags().Visit(func(f *pflag.Flag) {
@@ -225,7 +225,7 @@ func filled(c *cobra.Command, args []string) error {
 			err = usagef("--%s is empty: provide a value or omit the flag", f.Name)
 		}
 		if slices.ContainsFunc(values, long) {
-			err = usagef("--%s is longer than %d bytes", f.Name, longest)
+			err = usagef("--%s is longer than %d bytes", f.Name, maxArgLen)
 		}
 	})
 	return err

@@ -15,7 +15,7 @@ import (
 func everyFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Flag)) {
 	t.Helper()
 	fresh := func() *cobra.Command {
-		return (&app{env: env{getenv: func(string) string { return "" }}}).root()
+		return (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd()
 	}
 	var walk func(path []string, c *cobra.Command)
 	walk = func(path []string, c *cobra.Command) {
@@ -40,9 +40,9 @@ func everyFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Fl
 // given is what the program says to one flag with one value.
 func given(c *cobra.Command, flag, value string) error {
 	if err := c.ParseFlags([]string{"--" + flag + "=" + value}); err != nil {
-		return wrongFlag(c, err)
+		return flagError(c, err)
 	}
-	return filled(c, nil)
+	return validateNonEmpty(c, nil)
 }
 
 // TestEmptyIsNotTheDefault: whatever is given and empty is refused, except
@@ -78,9 +78,9 @@ func TestEmptyIsNotTheDefault(t *testing.T) {
 // nowhere.
 func TestFarTooLong(t *testing.T) {
 	for _, args := range [][]string{
-		{"token", "revoke", strings.Repeat("x", longest+1)},
-		{"registration", "plan-setup", "SIM00001", "--hostname", strings.Repeat("x", longest+1)},
-		{"registration", "plan-setup", "SIM00001", "--exclude", "sda," + strings.Repeat("x", longest+1)},
+		{"token", "revoke", strings.Repeat("x", maxArgLen+1)},
+		{"registration", "plan-setup", "SIM00001", "--hostname", strings.Repeat("x", maxArgLen+1)},
+		{"registration", "plan-setup", "SIM00001", "--exclude", "sda," + strings.Repeat("x", maxArgLen+1)},
 	} {
 		if code, said := try(t, io.Discard, args...); code != exitUsage || !strings.Contains(said, "is longer than 4096 bytes") || strings.Contains(said, "xxx") {
 			t.Errorf("%.30q: exit %d, %.200s", args, code, said)

@@ -68,12 +68,12 @@ func (m *memory) BreakClaim(_ context.Context, id string, b api.ClaimBreak) (api
 	return m.endClaim(id, api.ClaimBroken, b.Reason)
 }
 
-func (m *memory) endClaim(id string, how api.ClaimEnd, why string) (api.Claim, error) {
+func (m *memory) endClaim(id string, how api.ClaimEnd, reason string) (api.Claim, error) {
 	c, err := m.claim(id)
 	if err != nil {
 		return api.Claim{}, err
 	}
-	c.State, c.Ended, c.StateReason = api.ClaimReleased, how, why
+	c.State, c.Ended, c.StateReason = api.ClaimReleased, how, reason
 	return *c, nil
 }
 
@@ -93,7 +93,7 @@ func TestClaimEnd(t *testing.T) {
 		{-16 * time.Second, nil, api.ClaimReleased, "expired"},
 	} {
 		a := app{env: env{now: func() time.Time { return noon }}}
-		if got := a.claimEnd(api.Claim{State: c.state, Ended: api.ClaimExpired, ExpiresAt: noon.Add(c.expires), GraceUntil: c.given}); got != c.want {
+		if got := a.formatClaimEnd(api.Claim{State: c.state, Ended: api.ClaimExpired, ExpiresAt: noon.Add(c.expires), GraceUntil: c.given}); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

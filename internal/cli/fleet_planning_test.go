@@ -228,7 +228,7 @@ func (m *memory) PruneBlueprints(_ context.Context, p api.BlueprintPrune) (api.B
 
 func (m *memory) Placements(_ context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
 	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
-		return nil, api.Invalid("state", "%q is none of %s and any", f.State, strings.Join(words(api.PlacementStates), ", "))
+		return nil, api.Invalid("state", "%q is none of %s and any", f.State, strings.Join(toStrings(api.PlacementStates), ", "))
 	}
 	b, err := m.Blueprint(context.Background(), "target")
 	if err != nil {

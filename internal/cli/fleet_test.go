@@ -166,7 +166,7 @@ func (m *memory) CreateOperator(_ context.Context, n api.CreateOperatorRequest) 
 
 func (m *memory) Registrations(_ context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
 	if f.State != "" && !slices.Contains(api.RegistrationStates, f.State) {
-		return nil, api.Invalid("state", "%q is not one of %s", f.State, strings.Join(words(api.RegistrationStates), ", "))
+		return nil, api.Invalid("state", "%q is not one of %s", f.State, strings.Join(toStrings(api.RegistrationStates), ", "))
 	}
 	var out []api.Registration
 	for _, uuid := range sortedKeys(m.regs) {

@@ -7,27 +7,27 @@ import (
 	"muster.internal/api"
 )
 
-const forgottenHint = "for a deleted machine, use its full UUID, which you can look up by serial number in muster audit ls --after 0 -o json"
+const deletedMachineHint = "for a deleted machine, use its full UUID, which you can look up by serial number in muster audit ls --after 0 -o json"
 
 // findDecommissionedNode returns the newest decommissioned node with the given hostname
 // or machine UUID, both of which outlive the registration. It is an error if ref
 // matches several machines.
-func formerNode(ns []api.Node, ref string) (api.Node, error) {
+func findDecommissionedNode(ns []api.Node, ref string) (api.Node, error) {
 	var rs []api.Registration
 	for _, n := range slices.Backward(ns) {
 		if n.State == api.NodeDecommissioned {
 			rs = append(rs, api.Registration{ServerUUID: n.ServerUUID, Hostname: n.Hostname, NodeID: n.ID})
 		}
 	}
-	exact, found := match(rs, ref)
+	exact, found := matchRegistrations(rs, ref)
 	if len(exact) > 0 {
 		found = exact
 	}
 	if len(found) == 0 {
-		return api.Node{}, &hinted{api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster node ls --all"}
+		return api.Node{}, &hintError{api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster node ls --all"}
 	}
 	if slices.ContainsFunc(found, func(r api.Registration) bool { return r.ServerUUID != found[0].ServerUUID }) {
-		return api.Node{}, &hinted{usagef("%q matches decommissioned nodes of several machines: %s", ref, describeAll(found)), "muster node ls --all"}
+		return api.Node{}, &hintError{usagef("%q matches decommissioned nodes of several machines: %s", ref, describeRegistrations(found)), "muster node ls --all"}
 	}
 	return ns[slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == found[0].NodeID })], nil
 }
@@ -35,8 +35,8 @@ func formerNode(ns []api.Node, ref string) (api.Node, error) {
 // findHistoricalUUID is like findUUID, but also searches decommissioned nodes. Use it
 // only in read-only commands: an old name must not direct a change to a machine that
 // has since been renamed.
-func pastUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	uuid, unknown := uuidOf(ctx, f, ref)
+func findHistoricalUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	uuid, unknown := findUUID(ctx, f, ref)
 	if !api.IsCode(unknown, api.CodeNotFound) {
 		return uuid, unknown
 	}
@@ -44,7 +44,7 @@ func pastUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	n, err := formerNode(ns, ref)
+	n, err := findDecommissionedNode(ns, ref)
 	if api.IsCode(err, api.CodeNotFound) {
 		return "", unknown
 	}
@@ -59,15 +59,15 @@ func endedAsExpunged(n api.Node) bool {
 
 // formatNodePolicy returns a node's policy for display. It hides "expunged" if there is
 // no tombstone.
-func nodePolicy(n api.Node, tombstone *api.Expunged) string {
+func formatNodePolicy(n api.Node, tombstone *api.Expunged) string {
 	if endedAsExpunged(n) && tombstone == nil {
 		return "-"
 	}
-	return said(string(n.Policy))
+	return sanitize(string(n.Policy))
 }
 
 // loadTombstones returns the tombstones that formatNodePolicy needs, keyed by node ID.
-func tombstonesOf(ctx context.Context, f api.Fleet, ns []api.Node) (map[string]*api.Expunged, error) {
+func loadTombstones(ctx context.Context, f api.Fleet, ns []api.Node) (map[string]*api.Expunged, error) {
 	all := map[string]*api.Expunged{}
 	for _, n := range ns {
 		if endedAsExpunged(n) {
@@ -83,16 +83,16 @@ func tombstonesOf(ctx context.Context, f api.Fleet, ns []api.Node) (map[string]*
 
 // formatDiskPolicy returns a disk's policy for display. It hides the policy of a
 // decommissioned disk, which is "expunged" however its node was removed.
-func diskPolicy(d api.NodeDisk) string {
+func formatDiskPolicy(d api.NodeDisk) string {
 	if d.State == api.DiskDecommissioned {
 		return "-"
 	}
-	return said(string(d.Policy))
+	return sanitize(string(d.Policy))
 }
 
 // findLiveNode returns the node that would be decommissioned with a machine's
 // registration, or nil.
-func liveNodeOf(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
+func findLiveNode(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
 	ns, err := f.Nodes(ctx)
 	for _, n := range ns {
 		if n.State != api.NodeDecommissioned && (n.ServerUUID == uuid || n.ServerUUID == api.SwapUUID(uuid)) {

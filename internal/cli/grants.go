@@ -10,7 +10,7 @@ import (
 )
 
 func (a *app) providerCmd() *cobra.Command {
-	return group("provider", "Manage databases that issue per-node credentials",
+	return groupCmd("provider", "Manage databases that issue per-node credentials",
 		`A provider is a service that issues a separate credential to each node, so that a
 lost node's access can be revoked even if the node is unreachable. Only PostgreSQL is
 supported: each node gets a login role that is a member of a role you have created.
@@ -32,9 +32,9 @@ roles that nodes will be granted. NAME is used in templates and may contain lowe
 letters, digits and underscores.`,
 		Example: `  muster provider add app
   muster provider add app < url-file`,
-		Args: names("NAME"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			u, err := a.secret(c.Context(), "URL for "+args[0]+" (hidden): ")
+		Args: exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			u, err := a.promptSecret(c.Context(), "URL for "+args[0]+" (hidden): ")
 			if err != nil {
 				return fmt.Errorf("cannot read URL: %w", err)
 			}
@@ -42,8 +42,8 @@ letters, digits and underscores.`,
 			if err != nil {
 				return err
 			}
-			return a.show(p, func(w io.Writer) {
-				fmt.Fprintf(w, "provider %s (%s) added\n", said(p.Name), said(p.Address))
+			return a.printResult(p, func(w io.Writer) {
+				fmt.Fprintf(w, "provider %s (%s) added\n", sanitize(p.Name), sanitize(p.Address))
 			})
 		}),
 	}
@@ -54,18 +54,18 @@ func (a *app) providerLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List providers",
 		Example: `  muster provider ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ps, err := f.Providers(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(ps), func(w io.Writer) {
+			return a.printResult(nonNil(ps), func(w io.Writer) {
 				rows := make([][]string, len(ps))
 				for i, p := range ps {
-					rows[i] = []string{said(p.Name), string(p.Kind), said(p.Address), a.ago(&p.AddedAt), said(p.AddedBy)}
+					rows[i] = []string{sanitize(p.Name), string(p.Kind), sanitize(p.Address), a.relativeTime(&p.AddedAt), sanitize(p.AddedBy)}
 				}
-				grid(w, []string{"NAME", "KIND", "ADDRESS", "ADDED", "BY"}, rows)
+				printTable(w, []string{"NAME", "KIND", "ADDRESS", "ADDED", "BY"}, rows)
 			})
 		}),
 	}
@@ -76,12 +76,12 @@ func (a *app) providerRm() *cobra.Command {
 		Use:     "rm NAME",
 		Short:   "Remove a provider that has no active grants",
 		Example: `  muster provider rm app`,
-		Args:    names("NAME"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveProvider(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "provider %s removed\n", args[0]) })
+			return a.printResult(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "provider %s removed\n", args[0]) })
 		}),
 	}
 }
@@ -99,9 +99,9 @@ The grant is revoked automatically when the node is disabled, retired, removed o
 expunged: the role's logins are disabled, its connections are closed and it is
 dropped. Revocation is retried until it succeeds; "muster node grants" shows errors.`,
 		Example: `  muster node grant 8CX2P53 app app_readwrite`,
-		Args:    names("NODE", "PROVIDER", "ROLE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			n, err := node(c.Context(), f, args[0])
+		Args:    exactArgs("NODE", "PROVIDER", "ROLE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -109,8 +109,8 @@ dropped. Revocation is retried until it succeeds; "muster node grants" shows err
 			if err != nil {
 				return err
 			}
-			return a.show(g, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) granted role %s at %s\n", n.ID, called(n), said(g.Name), said(g.Provider))
+			return a.printResult(g, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) granted role %s at %s\n", n.ID, nodeName(n), sanitize(g.Name), sanitize(g.Provider))
 				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})
 		}),
@@ -122,9 +122,9 @@ func (a *app) nodeRevoke() *cobra.Command {
 		Use:     "revoke NODE PROVIDER",
 		Short:   "Revoke a node's grant at a provider",
 		Example: `  muster node revoke 8CX2P53 app`,
-		Args:    names("NODE", "PROVIDER"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			n, err := node(c.Context(), f, args[0])
+		Args:    exactArgs("NODE", "PROVIDER"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -132,8 +132,8 @@ func (a *app) nodeRevoke() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.show(g, func(w io.Writer) {
-				fmt.Fprintf(w, "revoking role %s of %s at %s\n", said(g.Name), n.ID, said(g.Provider))
+			return a.printResult(g, func(w io.Writer) {
+				fmt.Fprintf(w, "revoking role %s of %s at %s\n", sanitize(g.Name), n.ID, sanitize(g.Provider))
 				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})
 		}),
@@ -148,22 +148,22 @@ func (a *app) nodeGrants() *cobra.Command {
 revoked together with its registration, and its grants at providers. A grant that is
 "revoking" may still work, because the provider has not responded yet.`,
 		Example: `  muster node grants 8CX2P53`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			gs, err := f.NodeGrants(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			return a.show(list(gs), func(w io.Writer) {
+			return a.printResult(nonNil(gs), func(w io.Writer) {
 				rows := make([][]string, len(gs))
 				for i, g := range gs {
-					why := "-"
+					reason := "-"
 					if g.Error != "" {
-						why = fmt.Sprintf("tried %s: %s", api.Times(g.Attempts), said(g.Error))
+						reason = fmt.Sprintf("tried %s: %s", api.Times(g.Attempts), sanitize(g.Error))
 					}
-					rows[i] = []string{said(g.Provider), dash(said(g.Name)), dash(said(g.MemberOf)), string(g.State), a.ago(&g.ChangedAt), why}
+					rows[i] = []string{sanitize(g.Provider), orDash(sanitize(g.Name)), orDash(sanitize(g.MemberOf)), string(g.State), a.relativeTime(&g.ChangedAt), reason}
 				}
-				grid(w, []string{"PROVIDER", "NAME", "MEMBER OF", "STATE", "SINCE", "ERROR"}, rows)
+				printTable(w, []string{"PROVIDER", "NAME", "MEMBER OF", "STATE", "SINCE", "ERROR"}, rows)
 			})
 		}),
 	}

@@ -23,30 +23,30 @@ Moves are kept after their nodes are removed. Identify a deleted machine by its 
 UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --all".`,
 		Example: `  muster placement moves --node 8CX2P53
   muster placement moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) (err error) {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) (err error) {
 			ctx := c.Context()
 			if q.Node != "" {
-				n, err := node(ctx, f, q.Node)
+				n, err := findNode(ctx, f, q.Node)
 				if err != nil {
 					return err
 				}
 				q.Node = n.ID
 			}
 			if q.ServerUUID != "" {
-				if q.ServerUUID, err = pastUUID(ctx, f, q.ServerUUID); err != nil {
+				if q.ServerUUID, err = findHistoricalUUID(ctx, f, q.ServerUUID); err != nil {
 					return err
 				}
 			}
-			vs, err := everyPage(func(after string) ([]api.MoveRecord, error) {
-				q.After, q.Limit = after, page
+			vs, err := listAllPages(func(after string) ([]api.MoveRecord, error) {
+				q.After, q.Limit = after, pageSize
 				return f.Moves(ctx, q)
 			}, func(v api.MoveRecord) string { return v.ID })
 			if err != nil {
 				return err
 			}
 			slices.SortStableFunc(vs, func(a, b api.MoveRecord) int { return a.StartedAt.Compare(b.StartedAt) })
-			return a.show(list(vs), func(w io.Writer) { a.drawMoves(w, vs, a.titler(ctx, f)) })
+			return a.printResult(nonNil(vs), func(w io.Writer) { a.printMoves(w, vs, a.nodeTitler(ctx, f)) })
 		}),
 	}
 	c.Flags().StringVar(&q.Node, "node", "", "list only moves from or to this node")
@@ -54,24 +54,24 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --a
 	return c
 }
 
-func (a *app) drawMoves(w io.Writer, vs []api.MoveRecord, title func(string) string) {
+func (a *app) printMoves(w io.Writer, vs []api.MoveRecord, title func(string) string) {
 	if len(vs) == 0 {
 		fmt.Fprintln(a.stderr, "no moves found")
 		return
 	}
 	rows := make([][]string, len(vs))
 	for i, v := range vs {
-		rows[i] = []string{v.ID, said(first(v.Name, v.Placement)), title(v.From), title(v.To), a.ago(&v.StartedAt), a.lasted(v.StartedAt, v.EndedAt), said(first(string(v.Outcome), "in progress"))}
+		rows[i] = []string{v.ID, sanitize(firstNonEmpty(v.Name, v.Placement)), title(v.From), title(v.To), a.relativeTime(&v.StartedAt), a.formatElapsed(v.StartedAt, v.EndedAt), sanitize(firstNonEmpty(string(v.Outcome), "in progress"))}
 	}
-	grid(w, []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}, rows)
+	printTable(w, []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}, rows)
 }
 
 // formatElapsed returns the time from since to until, or to now if until is nil.
-func (a *app) lasted(since time.Time, until *time.Time) string {
+func (a *app) formatElapsed(since time.Time, until *time.Time) string {
 	if until == nil {
-		return span(max(0, a.now().Sub(since))) + " so far"
+		return formatDuration(max(0, a.now().Sub(since))) + " so far"
 	}
-	return span(max(0, until.Sub(since)))
+	return formatDuration(max(0, until.Sub(since)))
 }
 
 func (a *app) registrationHistory() *cobra.Command {
@@ -84,18 +84,18 @@ Identify a deleted machine by its full UUID or, if it was a node, by the hostnam
 UUID prefix in "muster node ls --all".`,
 		Example: `  muster registration history 8CX2P53
   muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
-		Args: names("MACHINE"),
-		RunE: on(a, pastUUID, func(c *cobra.Command, f fleet, uuid string) error {
+		Args: exactArgs("MACHINE"),
+		RunE: withResolved(a, findHistoricalUUID, func(c *cobra.Command, f fleet, uuid string) error {
 			ps, err := f.RegistrationHistory(c.Context(), uuid)
 			if err != nil {
 				return err
 			}
-			return a.show(list(ps), func(w io.Writer) {
+			return a.printResult(nonNil(ps), func(w io.Writer) {
 				rows := make([][]string, len(ps))
 				for i, p := range ps {
-					rows[i] = []string{said(first(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.lasted(p.Since, p.Until), said(string(p.Event)), a.actor(c.Context(), f, p.By), dash(p.Reason)}
+					rows[i] = []string{sanitize(firstNonEmpty(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.formatElapsed(p.Since, p.Until), sanitize(string(p.Event)), a.formatActor(c.Context(), f, p.By), orDash(p.Reason)}
 				}
-				grid(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
+				printTable(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
 			})
 		}),
 	}

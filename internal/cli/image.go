@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) imageCmd() *cobra.Command {
-	return group("image", "Manage boot images",
+	return groupCmd("image", "Manage boot images",
 		`An image is a manifest and a set of files, all addressed by digest. Build one into a
 directory, then add it to the control plane. Booters download the images that the boot
 policy and boot records refer to.`,
@@ -66,8 +66,8 @@ architecture requires the package qemu-user-static.`,
 			if err != nil {
 				return err
 			}
-			return a.show(map[string]any{"directory": dir, "image": i}, func(w io.Writer) {
-				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, size(imageSize(i)), dir, dir)
+			return a.printResult(map[string]any{"directory": dir, "image": i}, func(w io.Writer) {
+				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, formatSize(imageSize(i)), dir, dir)
 			})
 		},
 	}
@@ -103,18 +103,18 @@ and approve the machine by claim code.`,
 		Example: `  muster image import platform-20260115T001122Z.tgz ./smartos
   muster image import /mnt/platform ./smartos --name smartos-lab --arg console=ttyb
   muster image add ./smartos`,
-		Args: names("PLATFORM", "DIR"),
+		Args: exactArgs("PLATFORM", "DIR"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			p.From, p.Out = a.abs(args[0]), a.abs(args[1])
 			i, err := image.ImportPlatform(p)
 			if err != nil {
 				return err
 			}
-			return a.show(map[string]any{"directory": p.Out, "image": i}, func(w io.Writer) {
+			return a.printResult(map[string]any{"directory": p.Out, "image": i}, func(w io.Writer) {
 				if len(i.Variants[0].Files) < 3 {
 					a.warn(a.stderr, "the platform has no boot_archive.hash: corruption during download will not be detected")
 				}
-				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, size(imageSize(i)), args[1], args[1])
+				fmt.Fprintf(w, "image %s (%s) written to %s; to upload it: muster image add %s\n", i.Name, formatSize(imageSize(i)), args[1], args[1])
 			})
 		},
 	}
@@ -132,32 +132,32 @@ func (a *app) imageAdd() *cobra.Command {
 the control plane. Files that were already uploaded are skipped. Both sides verify
 every digest.`,
 		Example: `  muster image add ./debian-12-3`,
-		Args:    names("DIR"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("DIR"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			i, blobs, err := image.ReadDir(a.abs(args[0]))
 			if err != nil {
 				return err
 			}
 			for _, file := range image.Files(i) {
-				if err := a.sendBlob(c.Context(), f, blobs, file); err != nil {
+				if err := a.uploadBlob(c.Context(), f, blobs, file); err != nil {
 					return err
 				}
 			}
 			if i, err = f.AddImage(c.Context(), i); err != nil {
 				return err
 			}
-			return a.show(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
+			return a.printResult(i, func(w io.Writer) { fmt.Fprintf(w, "image %s added, %s\n", i.Name, i.Digest) })
 		}),
 	}
 }
 
-func (a *app) sendBlob(ctx context.Context, f api.Fleet, blobs *image.Blobs, file api.ImageFile) error {
+func (a *app) uploadBlob(ctx context.Context, f api.Fleet, blobs *image.Blobs, file api.ImageFile) error {
 	there, err := f.HasBlob(ctx, file.Digest)
 	if err != nil {
 		return err
 	}
 	if there {
-		fmt.Fprintf(a.stderr, "%s (%s) already uploaded\n", file.Role, size(file.Size))
+		fmt.Fprintf(a.stderr, "%s (%s) already uploaded\n", file.Role, formatSize(file.Size))
 		return nil
 	}
 	r, err := blobs.Open(file.Digest)
@@ -165,7 +165,7 @@ func (a *app) sendBlob(ctx context.Context, f api.Fleet, blobs *image.Blobs, fil
 		return err
 	}
 	defer r.Close()
-	fmt.Fprintf(a.stderr, "uploading %s, %s\n", file.Role, size(file.Size))
+	fmt.Fprintf(a.stderr, "uploading %s, %s\n", file.Role, formatSize(file.Size))
 	return f.PutBlob(ctx, file.Digest, file.Size, r)
 }
 
@@ -174,13 +174,13 @@ func (a *app) imageLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List images",
 		Example: `  muster image ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			is, err := f.Images(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(is), func(w io.Writer) {
+			return a.printResult(nonNil(is), func(w io.Writer) {
 				if len(is) == 0 {
 					fmt.Fprintln(a.stderr, "no images found; run muster image build, then muster image add DIR")
 					return
@@ -191,9 +191,9 @@ func (a *app) imageLs() *cobra.Command {
 					for _, v := range i.Variants {
 						archs = append(archs, v.Arch)
 					}
-					rows[n] = []string{said(i.Name), string(i.Kind), strings.Join(archs, " "), size(imageSize(i)), shortDigest(i.Digest), a.ago(i.AddedAt), said(i.Comment)}
+					rows[n] = []string{sanitize(i.Name), string(i.Kind), strings.Join(archs, " "), formatSize(imageSize(i)), shortDigest(i.Digest), a.relativeTime(i.AddedAt), sanitize(i.Comment)}
 				}
-				grid(w, []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT"}, rows)
+				printTable(w, []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT"}, rows)
 			})
 		}),
 	}
@@ -213,7 +213,7 @@ func shortDigest(d string) string {
 	if len(d) > 12 {
 		d = d[:12]
 	}
-	return dash(d)
+	return orDash(d)
 }
 
 func (a *app) imageShow() *cobra.Command {
@@ -221,22 +221,22 @@ func (a *app) imageShow() *cobra.Command {
 		Use:     "show IMAGE",
 		Short:   "Show an image by name or digest",
 		Example: `  muster image show debian-12-3`,
-		Args:    names("IMAGE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("IMAGE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			i, err := f.Image(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			return a.show(i, func(w io.Writer) {
-				a.fields(w, "name", said(i.Name), "kind", string(i.Kind), "digest", said(i.Digest), "added", a.ago(i.AddedAt), "comment", said(i.Comment))
+			return a.printResult(i, func(w io.Writer) {
+				a.printFields(w, "name", sanitize(i.Name), "kind", string(i.Kind), "digest", sanitize(i.Digest), "added", a.relativeTime(i.AddedAt), "comment", sanitize(i.Comment))
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
-					a.fields(w, "architecture", said(v.Arch), "arguments", said(strings.Join(v.Args, " ")))
+					a.printFields(w, "architecture", sanitize(v.Arch), "arguments", sanitize(strings.Join(v.Args, " ")))
 					rows := make([][]string, len(v.Files))
 					for n, file := range v.Files {
-						rows[n] = []string{said(file.Role), size(file.Size), said(file.Digest)}
+						rows[n] = []string{sanitize(file.Role), formatSize(file.Size), sanitize(file.Digest)}
 					}
-					grid(w, []string{"FILE", "SIZE", "DIGEST"}, rows)
+					printTable(w, []string{"FILE", "SIZE", "DIGEST"}, rows)
 				}
 			})
 		}),
@@ -250,13 +250,13 @@ func (a *app) imageRm() *cobra.Command {
 		Long: `Remove an image that is no longer referenced. Files that no other image uses are
 deleted too. Files uploaded in the last 24 hours are kept until a later removal.`,
 		Example: `  muster image rm debian-12-2`,
-		Args:    names("IMAGE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("IMAGE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveImage(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "image %s removed\n", said(args[0]))
+			return a.printResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "image %s removed\n", sanitize(args[0]))
 			})
 		}),
 	}

@@ -36,7 +36,7 @@ the data that both collect.`,
   muster node inventory 8CX2P53 --diff 3 7`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 3 {
-				return names("NODE")(c, args)
+				return exactArgs("NODE")(c, args)
 			}
 			for i, word := range args[1:] {
 				n, err := strconv.ParseInt(word, 10, 64)
@@ -53,26 +53,26 @@ the data that both collect.`,
 			}
 			return nil
 		},
-		RunE: on(a, nodeOrMachine, func(c *cobra.Command, f fleet, id string) error {
+		RunE: withResolved(a, findNodeOrMachine, func(c *cobra.Command, f fleet, id string) error {
 			switch {
 			case history:
 				cs, err := f.NodeInventories(c.Context(), id)
 				if err != nil {
 					return err
 				}
-				return a.show(list(cs), func(w io.Writer) { a.drawCollections(w, cs) })
+				return a.printResult(nonNil(cs), func(w io.Writer) { a.printCollections(w, cs) })
 			case diff:
 				d, err := f.DiffInventory(c.Context(), id, numbers[0], numbers[1])
 				if err != nil {
 					return err
 				}
-				return a.show(d, func(w io.Writer) { a.drawHardwareDiff(w, d) })
+				return a.printResult(d, func(w io.Writer) { a.printHardwareDiff(w, d) })
 			}
 			col, err := f.NodeInventory(c.Context(), id, 0)
 			if err != nil {
 				return err
 			}
-			return a.show(col, func(w io.Writer) { a.drawInventory(w, col) })
+			return a.printResult(col, func(w io.Writer) { a.printInventory(w, col) })
 		}),
 	}
 	c.Flags().BoolVar(&history, "history", false, "list the stored collections")
@@ -82,63 +82,63 @@ the data that both collect.`,
 
 // findNodeOrMachine resolves ref to a node ID or, for a machine without a node, to its
 // UUID.
-func nodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	n, err := node(ctx, f, ref)
+func findNodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	n, err := findNode(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
-		if r, err := machine(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
+		if r, err := findRegistration(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 			return r.ServerUUID, err
 		}
 	}
 	return n.ID, err
 }
 
-func (a *app) drawCollections(w io.Writer, cs []api.Collection) {
+func (a *app) printCollections(w io.Writer, cs []api.Collection) {
 	rows := make([][]string, len(cs))
 	for i, c := range cs {
-		rows[i] = []string{fmt.Sprint(c.Number), a.ago(&c.CollectedAt), said(string(c.Source)), dash(c.NodeID)}
+		rows[i] = []string{fmt.Sprint(c.Number), a.relativeTime(&c.CollectedAt), sanitize(string(c.Source)), orDash(c.NodeID)}
 	}
-	grid(w, []string{"NUMBER", "COLLECTED", "SOURCE", "NODE"}, rows)
+	printTable(w, []string{"NUMBER", "COLLECTED", "SOURCE", "NODE"}, rows)
 }
 
-func (a *app) drawInventory(w io.Writer, c api.Collection) {
+func (a *app) printInventory(w io.Writer, c api.Collection) {
 	h := c.Hardware
-	a.fields(w, "collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.ago(&c.CollectedAt)), "machine", c.ServerUUID,
-		"product", said(strings.TrimSpace(h.Vendor+" "+h.Product)), "serial", said(h.Serial),
-		"firmware", said(strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date)), "memory", memorySize(h.MemoryMiB))
+	a.printFields(w, "collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.relativeTime(&c.CollectedAt)), "machine", c.ServerUUID,
+		"product", sanitize(strings.TrimSpace(h.Vendor+" "+h.Product)), "serial", sanitize(h.Serial),
+		"firmware", sanitize(strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date)), "memory", formatMemory(h.MemoryMiB))
 	for _, p := range h.CPUs {
-		fmt.Fprintf(w, "processor %s\n", said(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), threads(p))), " ")))
+		fmt.Fprintf(w, "processor %s\n", sanitize(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), formatThreads(p))), " ")))
 	}
 	var rows [][]string
 	for _, d := range h.DIMMs {
-		rows = append(rows, []string{dash(d.Slot), fmt.Sprintf("%d MiB", d.SizeMiB), dash(d.Vendor), dash(d.Part), dash(d.Serial)})
+		rows = append(rows, []string{orDash(d.Slot), fmt.Sprintf("%d MiB", d.SizeMiB), orDash(d.Vendor), orDash(d.Part), orDash(d.Serial)})
 	}
-	section(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
+	printSection(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
 	rows = nil
 	for _, n := range h.NICs {
-		rows = append(rows, []string{n.MAC, dash(n.Name), dash(n.Part), dash(n.Driver), dash(n.Firmware), dash(strings.Join(n.Tags, " "))})
+		rows = append(rows, []string{n.MAC, orDash(n.Name), orDash(n.Part), orDash(n.Driver), orDash(n.Firmware), orDash(strings.Join(n.Tags, " "))})
 	}
-	section(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS"}, rows)
+	printSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS"}, rows)
 	rows = nil
 	for _, d := range h.Disks {
-		rows = append(rows, []string{dash(d.Path), dash(d.Slot), dash(strings.TrimSpace(d.Vendor + " " + d.Model)), dash(d.Serial), size(d.Size), dash(d.Firmware), dash(holds(d.Disk))})
+		rows = append(rows, []string{orDash(d.Path), orDash(d.Slot), orDash(strings.TrimSpace(d.Vendor + " " + d.Model)), orDash(d.Serial), formatSize(d.Size), orDash(d.Firmware), orDash(formatDiskContents(d.Disk))})
 	}
-	section(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "CONTENTS"}, rows)
+	printSection(w, []string{"DISK", "SLOT", "PART", "SERIAL", "SIZE", "FIRMWARE", "CONTENTS"}, rows)
 	for _, f := range h.Foreign {
-		a.warn(w, "%s %s runs on this node and is not managed by muster", said(f.Kind), said(f.Name))
+		a.warn(w, "%s %s runs on this node and is not managed by muster", sanitize(f.Kind), sanitize(f.Name))
 	}
 	for _, warning := range c.Warnings {
-		a.warn(w, "%s", said(warning))
+		a.warn(w, "%s", sanitize(warning))
 	}
 }
 
-func memorySize(mib int64) string {
+func formatMemory(mib int64) string {
 	if mib == 0 {
 		return ""
 	}
 	return fmt.Sprintf("%d MiB", mib)
 }
 
-func threads(c api.CPU) string {
+func formatThreads(c api.CPU) string {
 	if c.Cores == 0 {
 		return api.Count(c.Threads, "thread")
 	}
@@ -146,7 +146,7 @@ func threads(c api.CPU) string {
 }
 
 // formatDiskContents lists the pools and file systems on a disk.
-func holds(d api.Disk) string {
+func formatDiskContents(d api.Disk) string {
 	var words []string
 	for _, c := range d.Contents {
 		words = append(words, strings.TrimSpace(c.Kind+" "+c.Name))
@@ -155,16 +155,16 @@ func holds(d api.Disk) string {
 }
 
 // printSection prints a blank line and a table, unless there are no rows.
-func section(w io.Writer, header []string, rows [][]string) {
+func printSection(w io.Writer, header []string, rows [][]string) {
 	if len(rows) > 0 {
 		fmt.Fprintln(w)
-		grid(w, header, rows)
+		printTable(w, header, rows)
 	}
 }
 
-func (a *app) drawHardwareDiff(w io.Writer, d api.HardwareDiff) {
+func (a *app) printHardwareDiff(w io.Writer, d api.HardwareDiff) {
 	of := func(c api.Collection) string {
-		return fmt.Sprintf("%d (by %s, %s)", c.Number, said(string(c.Source)), a.ago(&c.CollectedAt))
+		return fmt.Sprintf("%d (by %s, %s)", c.Number, sanitize(string(c.Source)), a.relativeTime(&c.CollectedAt))
 	}
 	fmt.Fprintf(w, "from collection %s to %s\n", of(d.From), of(d.To))
 	if d.From.Source != d.To.Source {
@@ -174,43 +174,43 @@ func (a *app) drawHardwareDiff(w io.Writer, d api.HardwareDiff) {
 		fmt.Fprintln(w, "no differences")
 	}
 	for _, c := range d.Changes {
-		name := said(c.Part + " " + c.Name)
+		name := sanitize(c.Part + " " + c.Name)
 		switch c.Change {
 		case "added":
-			fmt.Fprintf(w, "%s %s%s%s\n", a.paint(green, "+"), name, at(" at ", c.To), a.whence(c))
+			fmt.Fprintf(w, "%s %s%s%s\n", a.colorize(green, "+"), name, prefixLocation(" at ", c.To), a.formatDiskLocation(c))
 		case "removed":
-			fmt.Fprintf(w, "%s %s%s%s\n", a.paint(red, "-"), name, at(", previously at ", c.From), a.whence(c))
+			fmt.Fprintf(w, "%s %s%s%s\n", a.colorize(red, "-"), name, prefixLocation(", previously at ", c.From), a.formatDiskLocation(c))
 		case "moved":
-			fmt.Fprintf(w, "%s %s moved from %s to %s\n", a.paint(yellow, "~"), name, dash(c.From), dash(c.To))
+			fmt.Fprintf(w, "%s %s moved from %s to %s\n", a.colorize(yellow, "~"), name, orDash(c.From), orDash(c.To))
 		default:
-			fmt.Fprintf(w, "%s %s: %s %s -> %s\n", a.paint(yellow, "~"), name, said(c.Field), dash(c.From), dash(c.To))
+			fmt.Fprintf(w, "%s %s: %s %s -> %s\n", a.colorize(yellow, "~"), name, sanitize(c.Field), orDash(c.From), orDash(c.To))
 		}
 	}
 }
 
-func at(word, place string) string {
+func prefixLocation(word, place string) string {
 	if place == "" {
 		return ""
 	}
-	return word + said(place)
+	return word + sanitize(place)
 }
 
 // formatDiskLocation describes the other machine that a disk came from or went to.
-func (a *app) whence(c api.HardwareChange) string {
+func (a *app) formatDiskLocation(c api.HardwareChange) string {
 	e := c.OtherLocation
 	if e == nil {
 		return ""
 	}
-	name := said(cmp.Or(e.Hostname, e.NodeID, e.ServerUUID))
+	name := sanitize(cmp.Or(e.Hostname, e.NodeID, e.ServerUUID))
 	switch {
 	case e.Until == nil && c.Change == "removed":
-		return "; it is in " + name + " now" + at(", at ", e.Slot)
+		return "; it is in " + name + " now" + prefixLocation(", at ", e.Slot)
 	case e.Until == nil:
 		return "; it was in " + name + ", which has not reported its removal"
 	case c.Change == "removed":
-		return "; it was in " + name + " until " + a.ago(e.Until)
+		return "; it was in " + name + " until " + a.relativeTime(e.Until)
 	}
-	return "; it came from " + name + ", where it was until " + a.ago(e.Until)
+	return "; it came from " + name + ", where it was until " + a.relativeTime(e.Until)
 }
 
 func (a *app) diskAdopt() *cobra.Command {
@@ -229,9 +229,9 @@ automatically adopt empty disks that are new to a node, run "muster policy set
 --selector matches adoptable disks by node, vendor and model, and by their nodes'
 labels.`,
 		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
-		Args:    names("NODE", "DISK"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			n, err := node(c.Context(), f, args[0])
+		Args:    exactArgs("NODE", "DISK"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -239,18 +239,18 @@ labels.`,
 			if err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) of %s adopted\n", d.ID, dash(d.Disk.Serial), said(n.Title()))
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) of %s adopted\n", d.ID, orDash(d.Disk.Serial), sanitize(n.Title()))
 				for _, warning := range d.Warnings {
-					a.warn(w, "%s", said(warning))
+					a.warn(w, "%s", sanitize(warning))
 				}
-				a.howFar(api.SubjectDisk, first(d.Disk.Serial, d.ID))
+				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
 			})
 		}),
 	}
 }
 
-func (a *app) drawUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
+func (a *app) printUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 	if len(ds) == 0 {
 		fmt.Fprintln(a.stderr, "no unadopted disks found")
 		return
@@ -264,29 +264,29 @@ func (a *app) drawUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 		if u.Refused != "" {
 			next = "cannot adopt: " + u.Refused
 		}
-		rows[i] = []string{dash(cmp.Or(u.Hostname, u.NodeID)), dash(u.Disk.Path), dash(u.Disk.Vendor), dash(u.Disk.Model), dash(u.Disk.Serial), size(u.Disk.Size), said(next)}
+		rows[i] = []string{orDash(cmp.Or(u.Hostname, u.NodeID)), orDash(u.Disk.Path), orDash(u.Disk.Vendor), orDash(u.Disk.Model), orDash(u.Disk.Serial), formatSize(u.Disk.Size), sanitize(next)}
 	}
-	grid(w, []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"}, rows)
+	printTable(w, []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"}, rows)
 }
 
-func (a *app) drawUnadoptedMachines(w io.Writer, ms []api.UnadoptedMachine) {
+func (a *app) printUnadoptedMachines(w io.Writer, ms []api.UnadoptedMachine) {
 	if len(ms) == 0 {
 		fmt.Fprintln(a.stderr, "no unadopted machines found")
 		return
 	}
 	rows := make([][]string, len(ms))
 	for i, m := range ms {
-		rows[i] = []string{dash(m.Vendor), dash(m.Part), dash(m.Serial), m.ServerUUID, said(m.State), a.ago(&m.LastSeen), said(m.Next)}
+		rows[i] = []string{orDash(m.Vendor), orDash(m.Part), orDash(m.Serial), m.ServerUUID, sanitize(m.State), a.relativeTime(&m.LastSeen), sanitize(m.Next)}
 	}
-	grid(w, []string{"VENDOR", "PART", "SERIAL", "UUID", "STATE", "SEEN", "NEXT"}, rows)
+	printTable(w, []string{"VENDOR", "PART", "SERIAL", "UUID", "STATE", "SEEN", "NEXT"}, rows)
 }
 
 func (a *app) firmwareCmd() *cobra.Command {
-	return group("firmware", "Manage minimum firmware versions",
+	return groupCmd("firmware", "Manage minimum firmware versions",
 		`Firmware below a configured minimum produces a warning when a disk or machine is
 adopted, and in "muster node inventory". Versions are compared component by component,
 with digits compared numerically.`,
-		group("minimum", "Manage the minimum firmware version of each part",
+		groupCmd("minimum", "Manage the minimum firmware version of each part",
 			`VENDOR and PART must match the inventory: a disk's vendor and model, a NIC's PCI
 vendor and device (8086 8086:1521), or a machine's vendor and product for its BIOS.
 Use - if the inventory shows no vendor.`,
@@ -298,20 +298,20 @@ func (a *app) firmwareSet() *cobra.Command {
 		Use:     "set VENDOR PART VERSION",
 		Short:   "Set a minimum firmware version",
 		Example: `  muster firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0`,
-		Args:    names("VENDOR", "PART", "VERSION"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			m, err := f.SetFirmwareMinimum(c.Context(), api.FirmwareMinimum{Vendor: vendor(args[0]), Part: args[1], Version: args[2]})
+		Args:    exactArgs("VENDOR", "PART", "VERSION"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			m, err := f.SetFirmwareMinimum(c.Context(), api.FirmwareMinimum{Vendor: parseVendor(args[0]), Part: args[1], Version: args[2]})
 			if err != nil {
 				return err
 			}
-			return a.show(m, func(w io.Writer) {
-				fmt.Fprintf(w, "minimum firmware for %s set to %s\n", said(strings.TrimSpace(m.Vendor+" "+m.Part)), said(m.Version))
+			return a.printResult(m, func(w io.Writer) {
+				fmt.Fprintf(w, "minimum firmware for %s set to %s\n", sanitize(strings.TrimSpace(m.Vendor+" "+m.Part)), sanitize(m.Version))
 			})
 		}),
 	}
 }
 
-func vendor(word string) string {
+func parseVendor(word string) string {
 	if word == "-" {
 		return ""
 	}
@@ -323,18 +323,18 @@ func (a *app) firmwareLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List minimum firmware versions",
 		Example: `  muster firmware minimum ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ms, err := f.FirmwareMinimums(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(ms), func(w io.Writer) {
+			return a.printResult(nonNil(ms), func(w io.Writer) {
 				rows := make([][]string, len(ms))
 				for i, m := range ms {
-					rows[i] = []string{dash(m.Vendor), said(m.Part), said(m.Version), a.ago(&m.SetAt), said(m.SetBy)}
+					rows[i] = []string{orDash(m.Vendor), sanitize(m.Part), sanitize(m.Version), a.relativeTime(&m.SetAt), sanitize(m.SetBy)}
 				}
-				grid(w, []string{"VENDOR", "PART", "MINIMUM", "SET", "BY"}, rows)
+				printTable(w, []string{"VENDOR", "PART", "MINIMUM", "SET", "BY"}, rows)
 			})
 		}),
 	}
@@ -345,13 +345,13 @@ func (a *app) firmwareRm() *cobra.Command {
 		Use:     "rm VENDOR PART",
 		Short:   "Remove a minimum firmware version",
 		Example: `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
-		Args:    names("VENDOR", "PART"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			if err := f.RemoveFirmwareMinimum(c.Context(), vendor(args[0]), args[1]); err != nil {
+		Args:    exactArgs("VENDOR", "PART"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := f.RemoveFirmwareMinimum(c.Context(), parseVendor(args[0]), args[1]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"vendor": args[0], "part": args[1]}, func(w io.Writer) {
-				fmt.Fprintf(w, "minimum firmware for %s removed\n", said(strings.TrimSpace(args[0]+" "+args[1])))
+			return a.printResult(map[string]string{"vendor": args[0], "part": args[1]}, func(w io.Writer) {
+				fmt.Fprintf(w, "minimum firmware for %s removed\n", sanitize(strings.TrimSpace(args[0]+" "+args[1])))
 			})
 		}),
 	}

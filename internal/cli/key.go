@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) keyCmd() *cobra.Command {
-	return group("key", "Manage API keys",
+	return groupCmd("key", "Manage API keys",
 		`API keys are for programs; operators use "muster login". Each key has a scope:
 
   full, read_only    automation
@@ -27,7 +27,7 @@ API keys cannot approve a setup or manage keys. That requires an operator login.
 
 func (a *app) keyCreate() *cobra.Command {
 	var n api.CreateKeyRequest
-	var expires lifetime
+	var expires durationFlag
 	c := &cobra.Command{
 		Use:   "create",
 		Short: "Create an API key",
@@ -35,10 +35,10 @@ func (a *app) keyCreate() *cobra.Command {
 key's details go to standard error.`,
 		Example: `  muster key create --scope read_only --comment dashboard --expires 90d
   umask 077; muster key create --scope booter > booter.key`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if n.Scope == "" {
-				return usagef("--scope is required: %s", oneOf(api.GrantableScopes()))
+				return usagef("--scope is required: %s", joinOr(api.GrantableScopes()))
 			}
 			n.ExpiresIn = int(expires)
 			k, err := f.CreateKey(c.Context(), n)
@@ -49,7 +49,7 @@ key's details go to standard error.`,
 			if k.ExpiresAt != nil {
 				end = "expires " + k.ExpiresAt.UTC().Format(time.RFC3339)
 			}
-			return a.handOver(k, k.Secret, fmt.Sprintf("key %s, scope %s, %s; the secret will not be shown again", k.ID, k.Scope, end),
+			return a.printSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s, %s; the secret will not be shown again", k.ID, k.Scope, end),
 				fmt.Sprintf("key %s was created, but its secret could not be written", k.ID), "the secret is lost; revoke the key: muster key revoke "+k.ID)
 		}),
 	}
@@ -62,14 +62,14 @@ key's details go to standard error.`,
 
 // printSecret prints a one-time secret by itself on stdout, and about on stderr. If the
 // secret cannot be written, it returns the error lost with the hint redo.
-func (a *app) handOver(v any, secret, about, lost, redo string) error {
+func (a *app) printSecret(v any, secret, about, lost, redo string) error {
 	var unwritten error
-	err := a.show(v, func(w io.Writer) {
+	err := a.printResult(v, func(w io.Writer) {
 		fmt.Fprintln(a.stderr, about)
 		_, unwritten = fmt.Fprintln(w, secret)
 	})
 	if err = errors.Join(err, unwritten); err != nil {
-		return &hinted{fmt.Errorf("%s: %w", lost, err), redo}
+		return &hintError{fmt.Errorf("%s: %w", lost, err), redo}
 	}
 	return nil
 }
@@ -79,22 +79,22 @@ func (a *app) keyLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List API keys",
 		Example: `  muster key ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ks, err := f.Keys(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(ks), func(w io.Writer) {
+			return a.printResult(nonNil(ks), func(w io.Writer) {
 				if len(ks) == 0 {
 					fmt.Fprintln(a.stderr, "no keys found")
 					return
 				}
 				rows := make([][]string, len(ks))
 				for i, k := range ks {
-					rows[i] = []string{k.ID, string(k.Scope), dash(short(k.ServerUUID)), dash(k.CreatedBy), a.ago(&k.CreatedAt), a.ago(k.LastUsed), a.keyEnd(k), said(k.Comment)}
+					rows[i] = []string{k.ID, string(k.Scope), orDash(shortUUID(k.ServerUUID)), orDash(k.CreatedBy), a.relativeTime(&k.CreatedAt), a.relativeTime(k.LastUsed), a.formatKeyExpiry(k), sanitize(k.Comment)}
 				}
-				grid(w, []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"}, rows)
+				printTable(w, []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"}, rows)
 			})
 		}),
 	}
@@ -102,8 +102,8 @@ func (a *app) keyLs() *cobra.Command {
 
 // findKey resolves a key ID or ID prefix. The API treats revoking an unknown key as
 // success, which would mislead an operator who mistyped the ID.
-func key(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return beginsWith("key", "see muster key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) { return f.Keys(ctx) }, func(k api.APIKey) string { return k.ID })
+func findKey(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	return findByIDPrefix("key", "see muster key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) { return f.Keys(ctx) }, func(k api.APIKey) string { return k.ID })
 }
 
 func (a *app) keyRevoke() *cobra.Command {
@@ -111,12 +111,12 @@ func (a *app) keyRevoke() *cobra.Command {
 		Use:     "revoke ID",
 		Short:   "Revoke an API key immediately",
 		Example: `  muster key revoke q2qywnguwzb4`,
-		Args:    names("ID"),
-		RunE: on(a, key, func(c *cobra.Command, f fleet, id string) error {
+		Args:    exactArgs("ID"),
+		RunE: withResolved(a, findKey, func(c *cobra.Command, f fleet, id string) error {
 			if err := f.RevokeKey(c.Context(), id); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
+			return a.printResult(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
 				fmt.Fprintf(w, "key %s revoked\n", id)
 			})
 		}),

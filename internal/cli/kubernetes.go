@@ -11,11 +11,11 @@ import (
 )
 
 // kubernetesInterval is how often claims and the pods of draining nodes are polled.
-const kubernetesEvery = 5 * time.Second
+const kubernetesInterval = 5 * time.Second
 
 func (a *app) claimKubernetes() *cobra.Command {
 	var file, context, holder, label string
-	lease := lifetime(600)
+	lease := durationFlag(600)
 	c := &cobra.Command{
 		Use:   "kubernetes --kubeconfig FILE --holder HOLDER",
 		Short: "Hold claims for a Kubernetes cluster's nodes and drain them on request",
@@ -40,8 +40,8 @@ The kubeconfig user must be allowed to list, watch and patch nodes, list pods, a
 create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 		Example: `  muster claim kubernetes --kubeconfig /etc/muster/prod.kubeconfig --holder kubernetes/prod
   muster claim kubernetes --kubeconfig ~/.kube/config --context lab --holder kubernetes/lab --for 2m`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if file == "" || holder == "" {
 				return usagef("--kubeconfig and --holder are required")
 			}
@@ -53,7 +53,7 @@ create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 			if a.output == "json" {
 				lines = slog.NewJSONHandler(a.stderr, nil)
 			}
-			agent := kubernetes.Agent{Cluster: k, Fleet: f, Holder: holder, Label: label, Lease: time.Duration(lease) * time.Second, Every: kubernetesEvery, Log: slog.New(lines)}
+			agent := kubernetes.Agent{Cluster: k, Fleet: f, Holder: holder, Label: label, Lease: time.Duration(lease) * time.Second, Every: kubernetesInterval, Log: slog.New(lines)}
 			return agent.Run(c.Context())
 		}),
 	}
@@ -61,6 +61,6 @@ create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 	c.Flags().StringVar(&context, "context", "", "kubeconfig context (default: the current context)")
 	c.Flags().StringVar(&holder, "holder", "", "name of this cluster in claims, such as kubernetes/prod (required)")
 	c.Flags().StringVar(&label, "node-label", "muster.internal/node", "Kubernetes node label that identifies the machine")
-	lifetimeVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each claim, at most 24h")
+	durationVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each claim, at most 24h")
 	return c
 }

@@ -16,7 +16,7 @@ import (
 
 // parseLabelChanges parses arguments of the form key=value (set a label) and key-
 // (remove one).
-func labelWords(words []string) (c api.LabelChange, err error) {
+func parseLabelChanges(words []string) (c api.LabelChange, err error) {
 	c.Set = map[string]string{}
 	for _, w := range words {
 		key, value, set := strings.Cut(w, "=")
@@ -28,7 +28,7 @@ func labelWords(words []string) (c api.LabelChange, err error) {
 			c.Remove = append(c.Remove, bare)
 			continue
 		}
-		if had, twice := c.Set[key]; twice && had != value {
+		if had, duplicate := c.Set[key]; duplicate && had != value {
 			return c, usagef("label %q has conflicting values", key)
 		}
 		c.Set[key] = value
@@ -37,7 +37,7 @@ func labelWords(words []string) (c api.LabelChange, err error) {
 }
 
 // formatLabels returns the labels as key=value pairs, sorted by key.
-func labelText(labels map[string]string) string {
+func formatLabels(labels map[string]string) string {
 	words := make([]string, 0, len(labels))
 	for _, key := range sortedKeys(labels) {
 		words = append(words, key+"="+labels[key])
@@ -47,14 +47,14 @@ func labelText(labels map[string]string) string {
 
 // parseLabelFilter parses --label flags. An object must have all of the labels to
 // match.
-func selected(words []string) (map[string]string, error) {
+func parseLabelFilter(words []string) (map[string]string, error) {
 	want := map[string]string{}
 	for _, w := range words {
 		key, value, ok := strings.Cut(w, "=")
 		if !ok || key == "" || value == "" {
 			return nil, usagef("invalid --label %s: expected key=value", w)
 		}
-		if had, twice := want[key]; twice && had != value {
+		if had, duplicate := want[key]; duplicate && had != value {
 			return nil, usagef("invalid --label %s: conflicting values for one label", w)
 		}
 		want[key] = value
@@ -63,12 +63,12 @@ func selected(words []string) (map[string]string, error) {
 }
 
 // labelArgs validates the arguments of a label command.
-func labelUse(what string) cobra.PositionalArgs {
+func labelArgs(what string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) < 2 {
-			return names(what, "KEY=VALUE")(c, args)
+			return exactArgs(what, "KEY=VALUE")(c, args)
 		}
-		_, err := labelWords(args[1:])
+		_, err := parseLabelChanges(args[1:])
 		return err
 	}
 }
@@ -86,21 +86,21 @@ placements move only when the planner next runs.`,
 		Example: `  muster node label 8CX2P53 rack=r1 power=a
   muster node label 8CX2P53 rack=r2 power-
   muster node ls --label rack=r2`,
-		Args: labelUse("NODE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			n, err := node(c.Context(), f, args[0])
+		Args: labelArgs("NODE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
-			change, err := labelWords(args[1:])
+			change, err := parseLabelChanges(args[1:])
 			if err != nil {
 				return err
 			}
 			if n, err = f.LabelNode(c.Context(), n.ID, change); err != nil {
 				return err
 			}
-			return a.show(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) labeled: %s\n", n.ID, called(n), dash(labelText(n.Labels)))
+			return a.printResult(n, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) labeled: %s\n", n.ID, nodeName(n), orDash(formatLabels(n.Labels)))
 			})
 		}),
 	}
@@ -114,21 +114,21 @@ func (a *app) diskLabel() *cobra.Command {
 changes are applied atomically. Per-disk modules select disks by label.`,
 		Example: `  muster disk label S4EVNX0R class=fast
   muster disk label S4EVNX0R class-`,
-		Args: labelUse("DISK"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			d, err := disk(c.Context(), f, args[0])
+		Args: labelArgs("DISK"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			d, err := findDisk(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
-			change, err := labelWords(args[1:])
+			change, err := parseLabelChanges(args[1:])
 			if err != nil {
 				return err
 			}
 			if d, err = f.LabelDisk(c.Context(), d.ID, change); err != nil {
 				return err
 			}
-			return a.show(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) labeled: %s\n", d.ID, dash(d.Disk.Serial), dash(labelText(d.Labels)))
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) labeled: %s\n", d.ID, orDash(d.Disk.Serial), orDash(formatLabels(d.Labels)))
 			})
 		}),
 	}
@@ -145,33 +145,33 @@ resources are set to 0. Existing placements stay even if they exceed the remaini
 capacity, but no new ones are added.`,
 		Example: `  muster node reservoir 8CX2P53 --cpu-millis 2000 --memory-mib 8192
   muster node reservoir 8CX2P53 --clear`,
-		Args: names("NODE"),
+		Args: exactArgs("NODE"),
 		PreRunE: func(*cobra.Command, []string) error {
 			if none == (r != module.Capacity{}) {
 				return usagef("specify either the capacity to reserve (--cpu-millis, --memory-mib, --disk-mib) or --clear")
 			}
 			return nil
 		},
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			n, err := f.SetReservoir(c.Context(), n.ID, r)
 			if err != nil {
 				return err
 			}
-			return a.show(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, called(n), first(capacity(n.Reservoir), "none"))
+			return a.printResult(n, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, nodeName(n), firstNonEmpty(formatCapacity(n.Reservoir), "none"))
 			})
 		}),
 	}
-	const most = 1 << 50
-	numberVar(c.Flags(), &r.CPUMillis, "cpu-millis", 0, 0, most, "CPU to reserve, in thousandths of a processor")
-	numberVar(c.Flags(), &r.MemoryMiB, "memory-mib", 0, 0, most, "memory to reserve, in MiB")
-	numberVar(c.Flags(), &r.DiskMiB, "disk-mib", 0, 0, most, "pool space to reserve, in MiB")
+	const limit = 1 << 50
+	numberVar(c.Flags(), &r.CPUMillis, "cpu-millis", 0, 0, limit, "CPU to reserve, in thousandths of a processor")
+	numberVar(c.Flags(), &r.MemoryMiB, "memory-mib", 0, 0, limit, "memory to reserve, in MiB")
+	numberVar(c.Flags(), &r.DiskMiB, "disk-mib", 0, 0, limit, "pool space to reserve, in MiB")
 	c.Flags().BoolVar(&none, "clear", false, "remove the reservation")
 	return c
 }
 
 // formatCapacity describes the nonzero amounts in c. It returns "" if there are none.
-func capacity(c module.Capacity) string {
+func formatCapacity(c module.Capacity) string {
 	var words []string
 	if c.CPUMillis > 0 {
 		words = append(words, fmt.Sprintf("%d.%03d processors", c.CPUMillis/1000, c.CPUMillis%1000))
@@ -193,18 +193,18 @@ func (a *app) nodeNote() *cobra.Command {
 informational only. Use --clear instead of TEXT to remove the note.`,
 		Example: `  muster node note 8CX2P53 "fan 3 was changed; ask storage before a restart"
   muster node note 8CX2P53 --clear`,
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			n, err := node(c.Context(), f, args[0])
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			n, err := findNode(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
 			if n, err = f.NoteNode(c.Context(), n.ID, api.Note{Note: strings.Join(args[1:], "")}); err != nil {
 				return err
 			}
-			return a.show(n, func(w io.Writer) { fmt.Fprintf(w, "%s (%s): %s\n", n.ID, called(n), noted(n.Note)) })
+			return a.printResult(n, func(w io.Writer) { fmt.Fprintf(w, "%s (%s): %s\n", n.ID, nodeName(n), noteResult(n.Note)) })
 		}),
 	}
-	return clearable(c, "NODE")
+	return withClearFlag(c, "NODE")
 }
 
 func (a *app) machineNote() *cobra.Command {
@@ -214,33 +214,33 @@ func (a *app) machineNote() *cobra.Command {
 		Long: `Attach a note to a machine, whether or not it is in the fleet. Notes are
 informational only. Use --clear instead of TEXT to remove the note.`,
 		Example: `  muster machine note 8CX2P53 "lent by the lab until March"`,
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			m, err := hardware(c.Context(), f, args[0])
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			m, err := findMachine(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
 			if m, err = f.NoteMachine(c.Context(), m.ID, api.Note{Note: strings.Join(args[1:], "")}); err != nil {
 				return err
 			}
-			return a.show(m, func(w io.Writer) { fmt.Fprintf(w, "%s (%s): %s\n", m.ID, dash(m.Serial), noted(m.Note)) })
+			return a.printResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s (%s): %s\n", m.ID, orDash(m.Serial), noteResult(m.Note)) })
 		}),
 	}
-	return clearable(c, "MACHINE")
+	return withClearFlag(c, "MACHINE")
 }
 
 // withClearFlag adds --clear to a command, as an alternative to its TEXT argument.
-func clearable(c *cobra.Command, what string) *cobra.Command {
+func withClearFlag(c *cobra.Command, what string) *cobra.Command {
 	none := c.Flags().Bool("clear", false, "remove the note")
 	c.Args = func(c *cobra.Command, args []string) error {
 		if *none {
-			return names(what)(c, args)
+			return exactArgs(what)(c, args)
 		}
-		return names(what, "TEXT")(c, args)
+		return exactArgs(what, "TEXT")(c, args)
 	}
 	return c
 }
 
-func noted(note string) string {
+func noteResult(note string) string {
 	if note == "" {
 		return "note removed"
 	}
@@ -249,7 +249,7 @@ func noted(note string) string {
 
 // findDisk resolves a disk ID, ID prefix or serial number. If several disks match, it
 // prefers those in service.
-func disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
+func findDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	ds, err := f.Disks(ctx)
 	if err != nil {
 		return api.NodeDisk{}, err
@@ -260,7 +260,7 @@ func disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 		if d.ID == low {
 			return d, nil
 		}
-		if low != "" && strings.ToLower(d.Disk.Serial) == low || len(low) >= least && strings.HasPrefix(d.ID, low) {
+		if low != "" && strings.ToLower(d.Disk.Serial) == low || len(low) >= minPrefixLen && strings.HasPrefix(d.ID, low) {
 			found = append(found, d)
 		}
 	}
@@ -271,7 +271,7 @@ func disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	case 1:
 		return found[0], nil
 	case 0:
-		return api.NodeDisk{}, &hinted{api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls"}
+		return api.NodeDisk{}, &hintError{api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls"}
 	}
 	ids := make([]string, len(found))
 	for i, d := range found {
@@ -289,22 +289,22 @@ func (a *app) diskLs() *cobra.Command {
 		Example: `  muster disk ls
   muster disk ls --label class=fast
   muster disk ls --unadopted`,
-		Args: names(),
+		Args: exactArgs(),
 		PreRunE: func(*cobra.Command, []string) error {
 			if unadopted && (all || len(labels) > 0) {
 				return usagef("--unadopted cannot be used with --all or --label")
 			}
 			return nil
 		},
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if unadopted {
 				ds, err := f.UnadoptedDisks(c.Context())
 				if err != nil {
 					return err
 				}
-				return a.show(list(ds), func(w io.Writer) { a.drawUnadoptedDisks(w, ds) })
+				return a.printResult(nonNil(ds), func(w io.Writer) { a.printUnadoptedDisks(w, ds) })
 			}
-			want, err := selected(labels)
+			want, err := parseLabelFilter(labels)
 			if err != nil {
 				return err
 			}
@@ -316,9 +316,9 @@ func (a *app) diskLs() *cobra.Command {
 			hidden := len(ds)
 			ds = slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return !all && d.State == api.DiskDecommissioned })
 			hidden -= len(ds)
-			return a.show(list(ds), func(w io.Writer) {
-				a.drawFleetDisks(w, ds, a.titler(c.Context(), f))
-				a.drawHidden(hidden, "disk")
+			return a.printResult(nonNil(ds), func(w io.Writer) {
+				a.printFleetDisks(w, ds, a.nodeTitler(c.Context(), f))
+				a.printHiddenCount(hidden, "disk")
 			})
 		}),
 	}
@@ -329,21 +329,21 @@ func (a *app) diskLs() *cobra.Command {
 }
 
 // formatDiskState returns a disk's state, or how long it has been missing.
-func (a *app) diskState(d api.NodeDisk) string {
+func (a *app) formatDiskState(d api.NodeDisk) string {
 	if d.MissingSince != nil {
-		return a.paint(yellow, "missing since "+a.ago(d.MissingSince))
+		return a.colorize(yellow, "missing since "+a.relativeTime(d.MissingSince))
 	}
-	return said(string(d.State))
+	return sanitize(string(d.State))
 }
 
-func inPool(d api.NodeDisk) string {
+func formatPoolMembership(d api.NodeDisk) string {
 	if d.Member && d.State != api.DiskDecommissioned {
 		return "member"
 	}
 	return "-"
 }
 
-func (a *app) drawFleetDisks(w io.Writer, ds []api.NodeDisk, title func(string) string) {
+func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk, title func(string) string) {
 	if len(ds) == 0 {
 		fmt.Fprintln(a.stderr, "no disks found")
 		return
@@ -354,10 +354,10 @@ func (a *app) drawFleetDisks(w io.Writer, ds []api.NodeDisk, title func(string) 
 	})
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
-		rows[i] = []string{d.ID, title(d.NodeID), dash(d.Disk.Path), dash(d.Disk.Serial), size(d.Disk.Size), inPool(d), diskPolicy(d), a.diskState(d), dash(labelText(d.Labels))}
+		rows[i] = []string{d.ID, title(d.NodeID), orDash(d.Disk.Path), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels))}
 	}
-	grid(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
+	printTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
 	for _, d := range ds {
-		a.drawClaims(w, d.Claims)
+		a.printClaims(w, d.Claims)
 	}
 }

@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) layoutCmd() *cobra.Command {
-	return group("layout", "Preview disk layouts",
+	return groupCmd("layout", "Preview disk layouts",
 		`A pool's layout is chosen by rules based on its disks, within the options that you
 specify. These commands do not touch any disk or contact the control plane.`, a.layoutPlan())
 }
@@ -43,7 +43,7 @@ or {"error"} with exit code 1.`,
   muster registration show 8CX2P53 -o json | jq '{disks: [.disks[] | {type: .transport,
     name: .path, vid: .vendor, pid: .model, size, solid_state}]}' | muster layout plan --disks -
   muster layout plan --disks inventory.json --layout raidz2 --spares 1 --output json`,
-		Args: names(),
+		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			if o.disks == "" {
 				return usagef("--disks FILE is required (- for standard input)")
@@ -52,7 +52,7 @@ or {"error"} with exit code 1.`,
 			if err != nil {
 				return err
 			}
-			q, err := o.request(c, b)
+			q, err := o.buildRequest(c, b)
 			if err != nil {
 				return fmt.Errorf("%s: %w", o.disks, err)
 			}
@@ -64,7 +64,7 @@ or {"error"} with exit code 1.`,
 				}
 				return fmt.Errorf("cannot build a pool: %w", err)
 			}
-			return a.show(r, func(w io.Writer) { a.drawLayout(w, r) })
+			return a.printResult(r, func(w io.Writer) { a.printLayout(w, r) })
 		},
 	}
 	f := c.Flags()
@@ -77,7 +77,7 @@ or {"error"} with exit code 1.`,
 	return c
 }
 
-func (o *layoutFlags) request(c *cobra.Command, b []byte) (disklayout.Request, error) {
+func (o *layoutFlags) buildRequest(c *cobra.Command, b []byte) (disklayout.Request, error) {
 	if t := bytes.TrimSpace(b); len(t) > 0 && t[0] == '[' {
 		b = append(append([]byte(`{"disks":`), t...), '}')
 	}
@@ -108,8 +108,8 @@ func (o *layoutFlags) request(c *cobra.Command, b []byte) (disklayout.Request, e
 	return q, nil
 }
 
-func (a *app) drawLayout(w io.Writer, r disklayout.Result) {
-	a.fields(w, "layout", r.Layout, "capacity", size(r.Capacity))
+func (a *app) printLayout(w io.Writer, r disklayout.Result) {
+	a.printFields(w, "layout", r.Layout, "capacity", formatSize(r.Capacity))
 	fmt.Fprintln(w)
 	var rows [][]string
 	add := func(role string, ds []disklayout.Device) {
@@ -118,11 +118,11 @@ func (a *app) drawLayout(w io.Writer, r disklayout.Result) {
 			if d.SolidState {
 				kind = "ssd"
 			}
-			rows = append(rows, []string{role, dash(d.Name), dash(d.VID), dash(d.PID), size(d.Size), kind})
+			rows = append(rows, []string{role, orDash(d.Name), orDash(d.VID), orDash(d.PID), formatSize(d.Size), kind})
 		}
 	}
 	for i, v := range r.VDevs {
-		role := first(v.Type, "data")
+		role := firstNonEmpty(v.Type, "data")
 		if len(r.VDevs) > 1 {
 			role = fmt.Sprintf("%s %d", role, i+1)
 		}
@@ -131,8 +131,8 @@ func (a *app) drawLayout(w io.Writer, r disklayout.Result) {
 	add("spare", r.Spares)
 	add("log", r.Logs)
 	add("cache", r.Cache)
-	grid(w, []string{"ROLE", "DISK", "VENDOR", "MODEL", "SIZE", "KIND"}, rows)
+	printTable(w, []string{"ROLE", "DISK", "VENDOR", "MODEL", "SIZE", "KIND"}, rows)
 	for _, name := range sortedKeys(r.Unused) {
-		fmt.Fprintf(w, "%s is unused: %s\n", said(name), said(r.Unused[name]))
+		fmt.Fprintf(w, "%s is unused: %s\n", sanitize(name), sanitize(r.Unused[name]))
 	}
 }

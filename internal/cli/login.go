@@ -34,9 +34,9 @@ it automatically.`,
 		Example: `  MUSTER_CA=ca.pem muster login --url https://10.77.0.2:8443 --name admin
   muster login --url https://10.77.0.2:8443 --fingerprint 3f1c…
   export MUSTER_KEY=$(muster login --name admin --print < password-file)`,
-		Args: names(),
+		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
-			conn, err := a.connection()
+			conn, err := a.resolveConnection()
 			var p *api.Problem
 			if err != nil && !(errors.As(err, &p) && p.Code == api.CodeUnauthenticated) {
 				return err // An expired session is not an error here: login replaces it.
@@ -54,19 +54,19 @@ it automatically.`,
 			if err != nil {
 				return err
 			}
-			password, err := a.secret(c.Context(), fmt.Sprintf("Password for %s at %s: ", name, conn.url))
+			password, err := a.promptSecret(c.Context(), fmt.Sprintf("Password for %s at %s: ", name, conn.url))
 			if err != nil {
 				return fmt.Errorf("cannot read password: %w", err)
 			}
 			t, err := f.Login(c.Context(), api.Login{Name: name, Password: password})
 			if api.IsCode(err, api.CodeUnauthenticated) {
-				return &hinted{err: err, hint: fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name)}
+				return &hintError{err: err, hint: fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name)}
 			}
 			if err != nil {
 				return err
 			}
 			if print {
-				return a.show(t, func(w io.Writer) { fmt.Fprintln(w, t.Token) })
+				return a.printResult(t, func(w io.Writer) { fmt.Fprintln(w, t.Token) })
 			}
 			if fingerprint != "" { // The certificate came over the pinned connection, so it is trusted.
 				conn.ca = []byte(v.CA)
@@ -75,7 +75,7 @@ it automatically.`,
 			if err := a.saveSession(s); err != nil {
 				return err
 			}
-			return a.show(map[string]any{"operator": t.Operator, "role": t.Role, "expires_at": t.ExpiresAt}, func(w io.Writer) {
+			return a.printResult(map[string]any{"operator": t.Operator, "role": t.Role, "expires_at": t.ExpiresAt}, func(w io.Writer) {
 				fmt.Fprintf(w, "logged in as %s (%s) at %s until %s\n", t.Operator, t.Role, conn.url, t.ExpiresAt.UTC().Format(time.RFC3339))
 			})
 		},
@@ -93,7 +93,7 @@ func (a *app) logoutCmd() *cobra.Command {
 		Long: `Delete the login token saved on this host. The token itself stays valid until it
 expires. To end all of your sessions, run "muster operator password".`,
 		Example: `  muster logout`,
-		Args:    names(),
+		Args:    exactArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			if err := os.Remove(a.sessionFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err

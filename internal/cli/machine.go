@@ -15,15 +15,15 @@ import (
 )
 
 func (a *app) machineCmd() *cobra.Command {
-	return group("machine", "Manage physical machines and identity conflicts",
+	return groupCmd("machine", "Manage physical machines and identity conflicts",
 		machineLong(), a.machineLs(), a.machineShow(), a.machineNote(), a.machineImport(), a.machineUnexpect(),
-		a.machineRaise("accept", "Resolve a conflict: this is the known machine, with changed hardware",
+		a.machineTransitionCmd("accept", "Resolve a conflict: this is the known machine, with changed hardware",
 			"  muster machine accept 52:54:00:77:00:66"),
-		a.machineRaise("separate", "Resolve a conflict: this is a different machine, which gets its own UUID",
+		a.machineTransitionCmd("separate", "Resolve a conflict: this is a different machine, which gets its own UUID",
 			"  muster machine separate 52:54:00:77:00:66"),
-		a.machineRaise("move-nic", "Resolve a conflict: the NIC has moved to this machine",
+		a.machineTransitionCmd("move-nic", "Resolve a conflict: the NIC has moved to this machine",
 			"  muster machine move-nic 52:54:00:77:00:66"),
-		a.machineRaise("forget", "Delete a conflicting machine's entry until it registers again",
+		a.machineTransitionCmd("forget", "Delete a conflicting machine's entry until it registers again",
 			"  muster machine forget 52:54:00:77:00:66"),
 		a.sharedCmd())
 }
@@ -49,7 +49,7 @@ unresolved conflict is deleted once the machine has not been seen for a day.`)
 
 // findMachine resolves ref to a machine. Machines in conflict take precedence over
 // known ones, because the resolution commands apply to them.
-func hardware(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
+func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
 	ms, err := allMachines(ctx, f, "")
 	if err != nil {
 		return api.Machine{}, err
@@ -59,7 +59,7 @@ func hardware(ctx context.Context, f api.Fleet, ref string) (api.Machine, error)
 	uuid, _ := api.ParseUUID(ref)
 	var found []api.Machine
 	for _, m := range ms {
-		if m.ID == low || len(low) >= least && strings.HasPrefix(m.ID, low) || uuid != "" && api.SameUUID(m.UUID, uuid) || len(low) >= least && strings.HasPrefix(m.UUID, low) ||
+		if m.ID == low || len(low) >= minPrefixLen && strings.HasPrefix(m.ID, low) || uuid != "" && api.SameUUID(m.UUID, uuid) || len(low) >= minPrefixLen && strings.HasPrefix(m.UUID, low) ||
 			low != "" && strings.ToLower(m.Serial) == low || mac != "" && (m.BootMAC == mac || slices.Contains(m.MACs, mac)) {
 			found = append(found, m)
 		}
@@ -71,7 +71,7 @@ func hardware(ctx context.Context, f api.Fleet, ref string) (api.Machine, error)
 	case 1:
 		return f.Machine(ctx, found[0].ID)
 	case 0:
-		return api.Machine{}, &hinted{
+		return api.Machine{}, &hintError{
 			err:  api.Problemf(api.CodeNotFound, "no machine has the ID, UUID, serial number or MAC address %q", ref),
 			hint: "list known and conflicting machines: muster machine ls",
 		}
@@ -96,27 +96,27 @@ that have registered. JSON output includes imported machines only with that flag
   muster machine ls --state conflict
   muster machine ls --state expected
   muster machine ls --unadopted`,
-		Args: names(),
+		Args: exactArgs(),
 		PreRunE: func(*cobra.Command, []string) error {
 			if unadopted && state != "" {
 				return usagef("--unadopted and --state are mutually exclusive")
 			}
 			return nil
 		},
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if unadopted {
 				ms, err := f.UnadoptedMachines(c.Context())
 				if err != nil {
 					return err
 				}
-				return a.show(list(ms), func(w io.Writer) { a.drawUnadoptedMachines(w, ms) })
+				return a.printResult(nonNil(ms), func(w io.Writer) { a.printUnadoptedMachines(w, ms) })
 			}
 			if state == stateExpected {
 				xs, err := f.ExpectedMachines(c.Context())
 				if err != nil {
 					return err
 				}
-				return a.show(list(xs), func(w io.Writer) { a.drawExpected(w, xs, a.machineTitles(c.Context(), f)) })
+				return a.printResult(nonNil(xs), func(w io.Writer) { a.printExpected(w, xs, a.machineTitles(c.Context(), f)) })
 			}
 			ms, err := allMachines(c.Context(), f, state)
 			if err != nil {
@@ -129,7 +129,7 @@ that have registered. JSON output includes imported machines only with that flag
 				}
 				xs = slices.DeleteFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID != "" })
 			}
-			return a.show(list(ms), func(w io.Writer) { a.drawMachines(w, ms, xs) })
+			return a.printResult(nonNil(ms), func(w io.Writer) { a.printMachines(w, ms, xs) })
 		}),
 	}
 	choiceVar(c, &state, "state", "", "filter by state", append(slices.Clone(api.MachineStates), stateExpected)...)
@@ -140,28 +140,28 @@ that have registered. JSON output includes imported machines only with that flag
 // stateExpected is the state shown for an imported machine that has not registered.
 const stateExpected api.MachineState = "expected"
 
-func (a *app) drawMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMachine) {
+func (a *app) printMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMachine) {
 	if len(ms)+len(xs) == 0 {
 		fmt.Fprintln(a.stderr, "no machines found")
 		return
 	}
 	var rows [][]string
 	for _, m := range ms {
-		rows = append(rows, []string{m.ID, a.machineState(m.State), m.UUID, dash(m.Serial), dash(first(m.BootMAC, strings.Join(m.MACs, " "))),
-			dash(m.Case), dash(strings.Join(m.Actions, ", ")), a.ago(&m.LastSeen)})
+		rows = append(rows, []string{m.ID, a.formatMachineState(m.State), m.UUID, orDash(m.Serial), orDash(firstNonEmpty(m.BootMAC, strings.Join(m.MACs, " "))),
+			orDash(m.Case), orDash(strings.Join(m.Actions, ", ")), a.relativeTime(&m.LastSeen)})
 	}
 	for _, x := range xs {
-		rows = append(rows, []string{said(inventory.ExpectedName(x.ExpectedRow)), string(stateExpected), "-", dash(x.Serial), dash(strings.Join(x.MACs, " ")),
-			"-", "-", first(said(x.Note), "never")})
+		rows = append(rows, []string{sanitize(inventory.ExpectedName(x.ExpectedRow)), string(stateExpected), "-", orDash(x.Serial), orDash(strings.Join(x.MACs, " ")),
+			"-", "-", firstNonEmpty(sanitize(x.Note), "never")})
 	}
-	grid(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "ACTIONS", "SEEN"}, rows)
+	printTable(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "ACTIONS", "SEEN"}, rows)
 }
 
-func (a *app) machineState(s api.MachineState) string {
+func (a *app) formatMachineState(s api.MachineState) string {
 	if s == api.MachineConflict {
-		return a.paint(yellow, string(s))
+		return a.colorize(yellow, string(s))
 	}
-	return said(string(s))
+	return sanitize(string(s))
 }
 
 func (a *app) machineShow() *cobra.Command {
@@ -173,65 +173,65 @@ that has not registered, shows the imported data; use any name that "muster mach
 shows for it.`,
 		Example: `  muster machine show 52:54:00:77:00:66
   muster machine show 019add0c`,
-		Args: names("MACHINE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			m, err := hardware(c.Context(), f, args[0])
+		Args: exactArgs("MACHINE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			m, err := findMachine(c.Context(), f, args[0])
 			if api.IsCode(err, api.CodeNotFound) {
-				if x, is := expected(c.Context(), f, args[0]); is == nil {
+				if x, is := findExpected(c.Context(), f, args[0]); is == nil {
 					return a.showExpected(c, f, x)
 				}
 			}
 			if err != nil {
 				return err
 			}
-			return a.show(m, func(w io.Writer) { a.drawMachine(w, m) })
+			return a.printResult(m, func(w io.Writer) { a.printMachine(w, m) })
 		}),
 	}
 }
 
-func (a *app) drawMachine(w io.Writer, m api.Machine) {
-	a.fields(w,
+func (a *app) printMachine(w io.Writer, m api.Machine) {
+	a.printFields(w,
 		"machine", m.ID,
-		"state", a.machineState(m.State),
+		"state", a.formatMachineState(m.State),
 		"registration", m.ServerUUID,
 		"conflicts with", m.Incumbent,
 		"uuid", m.UUID,
-		"serial", said(m.Serial),
-		"product", said(m.Product),
+		"serial", sanitize(m.Serial),
+		"product", sanitize(m.Product),
 		"mac", strings.Join(m.MACs, ", "),
-		"source", said(strings.TrimSpace(m.BootMAC+" "+m.Source)),
-		"disks", said(strings.Join(m.Disks, ", ")),
-		"key", said(m.KeyID),
+		"source", sanitize(strings.TrimSpace(m.BootMAC+" "+m.Source)),
+		"disks", sanitize(strings.Join(m.Disks, ", ")),
+		"key", sanitize(m.KeyID),
 		"case", m.Case,
-		"reason", said(m.Reason),
-		"seen", a.ago(&m.LastSeen),
+		"reason", sanitize(m.Reason),
+		"seen", a.relativeTime(&m.LastSeen),
 		"conflicting machines", strings.Join(m.ConflictingMachines, ", "),
-		"note", said(m.Note),
+		"note", sanitize(m.Note),
 	)
 	for _, v := range m.Actions {
 		fmt.Fprintf(w, "muster machine %s %s\n", v, m.ID)
 	}
 }
 
-func (a *app) machineRaise(verb, shortHelp, example string) *cobra.Command {
-	e := raises(lifecycle.Machines, verb)
+func (a *app) machineTransitionCmd(verb, shortHelp, example string) *cobra.Command {
+	e := eventForVerb(lifecycle.Machines, verb)
 	return &cobra.Command{
 		Use:     verb + " MACHINE",
 		Short:   shortHelp,
 		Example: example,
-		Args:    names("MACHINE"),
-		RunE: on(a, hardware, func(c *cobra.Command, f fleet, m api.Machine) error {
+		Args:    exactArgs("MACHINE"),
+		RunE: withResolved(a, findMachine, func(c *cobra.Command, f fleet, m api.Machine) error {
 			m, err := f.TransitionMachine(c.Context(), m.ID, e)
 			if err != nil {
 				return err
 			}
-			return a.show(m, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", m.ID, said(first(m.Reason, "done"))) })
+			return a.printResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", m.ID, sanitize(firstNonEmpty(m.Reason, "done"))) })
 		}),
 	}
 }
 
 func (a *app) sharedCmd() *cobra.Command {
-	return group("shared", "Manage identifiers that many machines share",
+	return groupCmd("shared", "Manage identifiers that many machines share",
 		`Some identifiers are not unique: UUIDs that a vendor puts on every board, placeholder
 serial numbers, and the MAC addresses of shared docks and dongles. muster ignores them
 when it identifies a machine. Some are built in, and you can add your own. A MAC
@@ -244,18 +244,18 @@ func (a *app) sharedLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List shared UUIDs, serial numbers and MAC addresses",
 		Example: `  muster machine shared ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ss, err := f.SharedIdentities(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(ss), func(w io.Writer) {
+			return a.printResult(nonNil(ss), func(w io.Writer) {
 				rows := make([][]string, len(ss))
 				for i, s := range ss {
-					rows[i] = []string{string(s.Kind), said(s.Value), dash(s.Vendor), dash(s.Comment), first(said(s.AddedBy), "muster")}
+					rows[i] = []string{string(s.Kind), sanitize(s.Value), orDash(s.Vendor), orDash(s.Comment), firstNonEmpty(sanitize(s.AddedBy), "muster")}
 				}
-				grid(w, []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"}, rows)
+				printTable(w, []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"}, rows)
 			})
 		}),
 	}
@@ -269,13 +269,13 @@ func (a *app) sharedAdd() *cobra.Command {
 		Example: `  muster machine shared add mac 00:e0:4c:36:12:ab --comment "the dongle of rack 3"
   muster machine shared add uuid 03000200-0400-0500-0006-000700080009 --vendor Acme`,
 		Args: sharedArgs(&s.Kind),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			s.Value = args[1]
 			got, err := f.AddSharedIdentity(c.Context(), s)
 			if err != nil {
 				return err
 			}
-			return a.show(got, func(w io.Writer) { fmt.Fprintf(w, "%s %s marked as shared\n", got.Kind, said(got.Value)) })
+			return a.printResult(got, func(w io.Writer) { fmt.Fprintf(w, "%s %s marked as shared\n", got.Kind, sanitize(got.Value)) })
 		}),
 	}
 	c.Flags().StringVar(&s.Vendor, "vendor", "", "vendor whose boards or adapters use the value")
@@ -286,7 +286,7 @@ func (a *app) sharedAdd() *cobra.Command {
 // sharedArgs validates the KIND and VALUE arguments and stores the kind in to.
 func sharedArgs(to *api.SharedKind) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) (err error) {
-		if err = names("KIND", "VALUE")(c, args); err == nil {
+		if err = exactArgs("KIND", "VALUE")(c, args); err == nil {
 			*to, err = choiceArg("KIND", args[0], api.SharedKinds)
 		}
 		return err
@@ -300,12 +300,12 @@ func (a *app) sharedRm() *cobra.Command {
 		Short:   "Remove a shared identifier that an operator added",
 		Example: `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
 		Args:    sharedArgs(&kind),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveSharedIdentity(c.Context(), kind, args[1]); err != nil {
 				return err
 			}
-			return a.show(struct{}{}, func(w io.Writer) {
-				fmt.Fprintf(w, "%s %s is no longer marked as shared\n", said(args[0]), said(args[1]))
+			return a.printResult(struct{}{}, func(w io.Writer) {
+				fmt.Fprintf(w, "%s %s is no longer marked as shared\n", sanitize(args[0]), sanitize(args[1]))
 			})
 		}),
 	}

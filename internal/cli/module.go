@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) moduleCmd() *cobra.Command {
-	return group("module", "Manage modules, the workloads and configuration placed on nodes",
+	return groupCmd("module", "Manage modules, the workloads and configuration placed on nodes",
 		`A module is a named list of resources (files, directories, packages, services,
 containers) with a placement rule: on every node, on every disk, as replicas spread
 across nodes or a label, or on specific nodes. The planner keeps each module placed
@@ -29,7 +29,7 @@ docs/fleet.md for examples.`,
 }
 
 func (a *app) moduleAdd() *cobra.Command {
-	var unwanted, fromHere bool
+	var unwanted, builtin bool
 	c := &cobra.Command{
 		Use:   "add FILE",
 		Short: "Add a module version and deploy it",
@@ -57,10 +57,10 @@ To preview the changes, run "muster plan --what-if add-module FILE".`,
 		Example: `  muster module add web.yaml
   muster module add --unwanted web.yaml   # store it without deploying
   muster module add --shipped chrony`,
-		Args: names("FILE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args: exactArgs("FILE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			read := a.readModule
-			if fromHere {
+			if builtin {
 				read = readShipped
 			}
 			m, err := read(args[0])
@@ -78,35 +78,35 @@ To preview the changes, run "muster plan --what-if add-module FILE".`,
 			same := slices.ContainsFunc(had, func(h api.ModuleVersion) bool {
 				return h.Name == v.Name && h.Version == v.Version && h.Desired == v.Desired
 			})
-			return a.show(v, func(w io.Writer) {
+			return a.printResult(v, func(w io.Writer) {
 				if same {
 					fmt.Fprintf(w, "no changes: identical to version %d\n", v.Version)
 				}
-				a.saidOfModule(w, v)
+				a.printModuleResult(w, v)
 				if v.Desired {
 					fmt.Fprintf(a.stderr, "follow progress: muster plan, muster placement ls --module %s\n", v.Name)
 				}
 			})
 		}),
 	}
-	c.Flags().BoolVar(&fromHere, "shipped", false, "treat FILE as the name of a built-in module")
+	c.Flags().BoolVar(&builtin, "shipped", false, "treat FILE as the name of a built-in module")
 	c.Flags().BoolVar(&unwanted, "unwanted", false, "store the version without making it the desired version")
 	return c
 }
 
-func (a *app) saidOfModule(w io.Writer, v api.ModuleVersion) {
+func (a *app) printModuleResult(w io.Writer, v api.ModuleVersion) {
 	is := "is stored but not desired"
 	if v.Desired {
-		is = "is desired: " + said(v.Place)
+		is = "is desired: " + sanitize(v.Place)
 	}
-	fmt.Fprintf(w, "%s version %d %s\n", said(v.Name), v.Version, is)
+	fmt.Fprintf(w, "%s version %d %s\n", sanitize(v.Name), v.Version, is)
 }
 
 // readModule reads and validates a module without contacting the server.
 func (a *app) readModule(file string) (module.Module, error) {
 	name, text, err := a.readInput(file, module.MaxBytes)
 	if slices.Contains(shippedNames(), file) && errors.As(err, new(*usageError)) {
-		return module.Module{}, &hinted{err, "to add the built-in module with this name: muster module add --shipped " + file}
+		return module.Module{}, &hintError{err, "to add the built-in module with this name: muster module add --shipped " + file}
 	}
 	if err != nil {
 		return module.Module{}, err
@@ -119,7 +119,7 @@ func (a *app) readModule(file string) (module.Module, error) {
 }
 
 func (a *app) moduleLs() *cobra.Command {
-	var fromHere bool
+	var builtin bool
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List modules",
@@ -127,38 +127,38 @@ func (a *app) moduleLs() *cobra.Command {
 A module with no desired version has its placements removed.`,
 		Example: `  muster module ls
   muster module ls --shipped   # built-in modules`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
-			if fromHere {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			if builtin {
 				return a.showShipped()
 			}
 			vs, err := f.Modules(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(vs), func(w io.Writer) {
+			return a.printResult(nonNil(vs), func(w io.Writer) {
 				if len(vs) == 0 {
 					fmt.Fprintln(a.stderr, "no modules found; see muster module add --help")
 					return
 				}
-				a.drawModules(w, vs)
+				a.printModules(w, vs)
 			})
 		}),
 	}
-	c.Flags().BoolVar(&fromHere, "shipped", false, "list the built-in modules, which can be added by name")
+	c.Flags().BoolVar(&builtin, "shipped", false, "list the built-in modules, which can be added by name")
 	return c
 }
 
-func (a *app) drawModules(w io.Writer, vs []api.ModuleVersion) {
+func (a *app) printModules(w io.Writer, vs []api.ModuleVersion) {
 	rows := make([][]string, len(vs))
 	for i, v := range vs {
-		wanted := a.paint(dim, "no")
+		wanted := a.colorize(dim, "no")
 		if v.Desired {
-			wanted = a.paint(green, "yes")
+			wanted = a.colorize(green, "yes")
 		}
-		rows[i] = []string{said(v.Name), fmt.Sprint(v.Version), wanted, said(v.Place), a.ago(&v.AddedAt), said(v.AddedBy)}
+		rows[i] = []string{sanitize(v.Name), fmt.Sprint(v.Version), wanted, sanitize(v.Place), a.relativeTime(&v.AddedAt), sanitize(v.AddedBy)}
 	}
-	grid(w, []string{"MODULE", "VERSION", "DESIRED", "PLACE", "ADDED", "BY"}, rows)
+	printTable(w, []string{"MODULE", "VERSION", "DESIRED", "PLACE", "ADDED", "BY"}, rows)
 }
 
 func (a *app) moduleShow() *cobra.Command {
@@ -171,8 +171,8 @@ func (a *app) moduleShow() *cobra.Command {
 passed to "muster module add".`,
 		Example: `  muster module show web
   muster module show web --version 3 -o json | jq .document > web-3.json`,
-		Args: names("NAME"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args: exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			vs, err := f.Module(c.Context(), args[0])
 			if err != nil {
 				return err
@@ -184,13 +184,13 @@ passed to "muster module add".`,
 			if i < 0 || i >= len(vs) {
 				return api.Problemf(api.CodeNotFound, "module %s has no version %d", args[0], version)
 			}
-			return a.show(vs[i], func(w io.Writer) {
-				a.drawModules(w, vs)
+			return a.printResult(vs[i], func(w io.Writer) {
+				a.printModules(w, vs)
 				text, err := json.MarshalIndent(vs[i].Document, "", "  ")
 				if err == nil {
 					fmt.Fprintf(w, "\nversion %d:\n", vs[i].Version)
 					for _, line := range strings.Split(string(text), "\n") {
-						fmt.Fprintln(w, said(line))
+						fmt.Fprintln(w, sanitize(line))
 					}
 				}
 			})
@@ -207,17 +207,17 @@ func (a *app) moduleWanted() *cobra.Command {
 		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
 version or to restore a module after "muster module rm".`,
 		Example: `  muster module wanted web 3`,
-		Args:    names("NAME", "VERSION"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("NAME", "VERSION"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			version := int64(0)
-			if err := (number[int64]{&version, 1, maxSeq}).Set(args[1]); err != nil {
+			if err := (intFlag[int64]{&version, 1, maxSeq}).Set(args[1]); err != nil {
 				return usagef("VERSION: %v", err)
 			}
 			v, err := f.SetDesiredVersion(c.Context(), args[0], version)
 			if err != nil {
 				return err
 			}
-			return a.show(v, func(w io.Writer) { a.saidOfModule(w, v) })
+			return a.printResult(v, func(w io.Writer) { a.printModuleResult(w, v) })
 		}),
 	}
 }
@@ -230,12 +230,12 @@ func (a *app) moduleRm() *cobra.Command {
 Its versions stay stored, and "muster module wanted" restores it. To preview the
 removal, run "muster plan --what-if remove-module NAME".`,
 		Example: `  muster module rm web`,
-		Args:    names("NAME"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveModule(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"module": args[0]}, func(w io.Writer) {
+			return a.printResult(map[string]string{"module": args[0]}, func(w io.Writer) {
 				fmt.Fprintf(w, "module %s is no longer desired; its placements will be removed\n", args[0])
 				fmt.Fprintf(a.stderr, "follow progress: muster placement ls --module %s\n", args[0])
 			})

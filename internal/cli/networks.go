@@ -17,26 +17,26 @@ func (a *app) bootNetworks() *cobra.Command {
 Unannounced addresses were reserved by the boot policy for NICs whose machines have not
 identified themselves. They expire after 30 minutes of inactivity. They cannot fill a
 network: one eighth of it, up to 64 addresses, is kept for "muster boot enroll".`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ns, err := f.NetworkUsage(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(ns), func(w io.Writer) {
+			return a.printResult(nonNil(ns), func(w io.Writer) {
 				if len(ns) == 0 {
 					fmt.Fprintln(a.stderr, "the boot policy has no networks; add one with muster policy set --network …")
 					return
 				}
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
-					rows[i] = []string{said(n.Name), fmt.Sprint(n.Total), fmt.Sprint(n.Used), fmt.Sprint(n.Free),
+					rows[i] = []string{sanitize(n.Name), fmt.Sprint(n.Total), fmt.Sprint(n.Used), fmt.Sprint(n.Free),
 						fmt.Sprintf("%d of %d", n.Unannounced, n.UnannouncedCap), fmt.Sprint(n.Outside)}
 				}
-				grid(w, []string{"NETWORK", "ADDRESSES", "USED", "FREE", "UNANNOUNCED", "OUTSIDE"}, rows)
+				printTable(w, []string{"NETWORK", "ADDRESSES", "USED", "FREE", "UNANNOUNCED", "OUTSIDE"}, rows)
 				for _, n := range ns {
 					if n.Note != "" {
-						a.warn(w, "%s: %s", said(n.Name), said(n.Note))
+						a.warn(w, "%s: %s", sanitize(n.Name), sanitize(n.Note))
 					}
 				}
 			})
@@ -49,21 +49,21 @@ func (a *app) bootLimits() *cobra.Command {
 		Use:     "limits",
 		Short:   "Show the quotas on unapproved records and their usage",
 		Example: `  muster boot limits`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ls, err := f.DiscoveryQuotas(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(ls), func(w io.Writer) {
+			return a.printResult(nonNil(ls), func(w io.Writer) {
 				rows := make([][]string, len(ls))
 				for i, l := range ls {
-					rows[i] = []string{said(l.Name), dash(l.Booter), fmt.Sprint(l.Used), fmt.Sprint(l.Cap), lasts(l.Expires)}
+					rows[i] = []string{sanitize(l.Name), orDash(l.Booter), fmt.Sprint(l.Used), fmt.Sprint(l.Cap), formatTTL(l.Expires)}
 				}
-				grid(w, []string{"QUOTA", "BOOTER", "USED", "LIMIT", "EXPIRES AFTER"}, rows)
+				printTable(w, []string{"QUOTA", "BOOTER", "USED", "LIMIT", "EXPIRES AFTER"}, rows)
 				for _, l := range ls {
 					if l.Note != "" {
-						a.warn(w, "%s: %s", said(l.Name), said(l.Note))
+						a.warn(w, "%s: %s", sanitize(l.Name), sanitize(l.Note))
 					}
 				}
 			})
@@ -71,7 +71,7 @@ func (a *app) bootLimits() *cobra.Command {
 	}
 }
 
-func lasts(seconds int) string {
+func formatTTL(seconds int) string {
 	switch {
 	case seconds%86400 == 0:
 		return fmt.Sprintf("%d d", seconds/86400)

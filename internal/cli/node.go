@@ -14,8 +14,8 @@ import (
 )
 
 func (a *app) nodeCmd() *cobra.Command {
-	many := func(c *cobra.Command) *cobra.Command { return a.inBulk(c, "NODE", ofNodes) }
-	return group("node", "Manage nodes, the machines in the fleet",
+	selectable := func(c *cobra.Command) *cobra.Command { return a.withSelector(c, "NODE", nodeTargets) }
+	return groupCmd("node", "Manage nodes, the machines in the fleet",
 		`A node is a machine that belongs to the fleet. Its policy is the state you requested,
 and its state is the actual one. NODE is a node ID, or the machine's serial number,
 hostname, MAC address or UUID.
@@ -24,13 +24,13 @@ Commands that change a node accept --selector instead of NODE, for example --sel
 rack=r1,model="PowerEdge R640". It matches labels and the properties policy, state,
 registration, host, vendor, model and serial. The command lists the matching nodes and
 asks you to type their count. A failure on one node does not stop the others.`,
-		a.nodeLs(), a.nodeShow(), a.nodeAdd(), many(a.nodeLabel()), many(a.nodeReservoir()), many(a.nodeNote()), a.nodeTicket(),
-		many(a.nodeDeclare()), many(a.nodeHandOver()), a.nodeDeclaration(), many(a.nodeReport()), a.nodeBriefing(), a.nodeOwned(), a.nodeHealth(), many(a.nodeResolve()), many(a.nodeGrant()), a.nodeGrants(), many(a.nodeRevoke()), a.nodeProfile(),
-		a.nodeInventory(), many(a.nodeReboot()),
-		many(a.nodeRaise("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", "")),
-		many(a.nodeRaise("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move and stop the rest.\nUndo with resume.", "is draining", "")),
-		many(a.nodeRaise("resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", "")),
-		many(a.nodeRaise("graceful-remove", "Drain a node, then remove it from the fleet",
+		a.nodeLs(), a.nodeShow(), a.nodeAdd(), selectable(a.nodeLabel()), selectable(a.nodeReservoir()), selectable(a.nodeNote()), a.nodeTicket(),
+		selectable(a.nodeDeclare()), selectable(a.nodeHandOver()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeBriefing(), a.nodeOwned(), a.nodeHealth(), selectable(a.nodeResolve()), selectable(a.nodeGrant()), a.nodeGrants(), selectable(a.nodeRevoke()), a.nodeProfile(),
+		a.nodeInventory(), selectable(a.nodeReboot()),
+		selectable(a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", "")),
+		selectable(a.nodeTransitionCmd("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move and stop the rest.\nUndo with resume.", "is draining", "")),
+		selectable(a.nodeTransitionCmd("resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", "")),
+		selectable(a.nodeTransitionCmd("graceful-remove", "Drain a node, then remove it from the fleet",
 			`Drain a node, then remove it from the fleet. Once it is empty, the node and its disks
 are decommissioned, its key is revoked and its boot records are no longer served. A
 node with no placements or claims is removed immediately. Until then, resume cancels
@@ -43,7 +43,7 @@ With --keep-boot-records, the machine still boots its image at its address, with
 root password. It is not a fleet member, and its disks are not touched until a factory
 reset and a new approval.`,
 			"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements")),
-		many(a.nodeRetire()), many(a.nodeRekey()), many(a.nodeExpunge()), many(a.nodeAcknowledge()))
+		selectable(a.nodeRetire()), selectable(a.nodeRekey()), selectable(a.nodeExpunge()), selectable(a.nodeAcknowledge()))
 }
 
 func (a *app) nodeLs() *cobra.Command {
@@ -57,9 +57,9 @@ func (a *app) nodeLs() *cobra.Command {
   muster node ls --all
   muster node ls --label rack=r1
   muster node ls --selector rack=r1,policy=quiesce`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
-			want, err := selected(labels)
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			want, err := parseLabelFilter(labels)
 			if err != nil {
 				return err
 			}
@@ -77,12 +77,12 @@ func (a *app) nodeLs() *cobra.Command {
 			hidden := len(ns)
 			ns = slices.DeleteFunc(ns, func(n api.Node) bool { return !all && n.State == api.NodeDecommissioned })
 			hidden -= len(ns)
-			tombstones, err := tombstonesOf(c.Context(), f, ns)
+			tombstones, err := loadTombstones(c.Context(), f, ns)
 			if err != nil {
 				return err
 			}
-			return a.show(list(ns), func(w io.Writer) {
-				defer a.drawHidden(hidden, "node")
+			return a.printResult(nonNil(ns), func(w io.Writer) {
+				defer a.printHiddenCount(hidden, "node")
 				if len(ns) == 0 {
 					none := "no nodes found"
 					if len(labels) > 0 {
@@ -95,12 +95,12 @@ func (a *app) nodeLs() *cobra.Command {
 				for i, n := range ns {
 					uuids[i] = n.ServerUUID
 				}
-				short := brief(uuids)
+				short := uuidShortener(uuids)
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
-					rows[i] = []string{n.ID, dash(n.Hostname), dash(n.Serial), short(n.ServerUUID), nodePolicy(n, tombstones[n.ID]), said(string(n.State)) + a.held(n.Held), a.linked(n), a.ago(n.LastSeen), dash(labelText(n.Labels))}
+					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels))}
 				}
-				grid(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "SEEN", "LABELS"}, rows)
+				printTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "SEEN", "LABELS"}, rows)
 			})
 		}),
 	}
@@ -112,15 +112,15 @@ func (a *app) nodeLs() *cobra.Command {
 
 // heldSuffix returns the suffix for the state of a node or placement whose registration
 // state keeps it from serving.
-func (a *app) held(s api.RegistrationState) string {
+func (a *app) heldSuffix(s api.RegistrationState) string {
 	if s == "" {
 		return ""
 	}
-	return ", " + a.paint(yellow, "held ("+said(string(s))+")")
+	return ", " + a.colorize(yellow, "held ("+sanitize(string(s))+")")
 }
 
 // printHiddenCount prints how many decommissioned objects a list omits.
-func (a *app) drawHidden(n int, what string) {
+func (a *app) printHiddenCount(n int, what string) {
 	if n > 0 {
 		fmt.Fprintf(a.stderr, "%s not shown; use --all to include decommissioned ones\n", api.Count(n, what))
 	}
@@ -136,13 +136,13 @@ its bearer. The machine verifies it locally with "muster-host ticket". The maxim
 lifetime is 1 minute for console tickets, 10 minutes for move tickets and 6 hours for
 metadata tickets.`,
 		Example: `  muster node ticket 8CX2P53 --kind metadata --seconds 600`,
-		Args:    names("MACHINE"),
-		RunE: on(a, machine, func(c *cobra.Command, f fleet, m api.Registration) error {
+		Args:    exactArgs("MACHINE"),
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, m api.Registration) error {
 			t, err := f.IssueTicket(c.Context(), m.ServerUUID, r)
 			if err != nil {
 				return err
 			}
-			return a.show(t, func(w io.Writer) {
+			return a.printResult(t, func(w io.Writer) {
 				fmt.Fprintln(w, t.Ticket)
 				fmt.Fprintf(a.stderr, "%s ticket for %s, valid until %s\n", t.Kind, t.ServerUUID, t.ExpiresAt.Format(time.RFC3339))
 			})
@@ -154,30 +154,30 @@ metadata tickets.`,
 }
 
 func (a *app) booterCmd() *cobra.Command {
-	return group("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", a.booterLs(), a.booterRm())
+	return groupCmd("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", a.booterLs(), a.booterRm())
 }
 
 // printBooterFindings prints the other DHCP servers and the boot loops that a booter
 // has detected.
-func (a *app) segment(w io.Writer, b api.BooterStatus) {
+func (a *app) printBooterFindings(w io.Writer, b api.BooterStatus) {
 	for _, s := range b.OtherServers {
 		switch {
 		case s.Differs == 0:
-			fmt.Fprintf(w, "%s: %s appears to be another booter: its DHCP replies matched the boot records %s\n", said(b.Booter), said(s.Address), api.Times(s.Same))
+			fmt.Fprintf(w, "%s: %s appears to be another booter: its DHCP replies matched the boot records %s\n", sanitize(b.Booter), sanitize(s.Address), api.Times(s.Same))
 		case b.Proxy:
-			fmt.Fprintf(w, "%s: %s has assigned addresses on this segment %s\n", said(b.Booter), said(s.Address), api.Times(s.Differs))
+			fmt.Fprintf(w, "%s: %s has assigned addresses on this segment %s\n", sanitize(b.Booter), sanitize(s.Address), api.Times(s.Differs))
 		default:
-			did := "offered " + said(s.Offered) + " to " + said(s.MAC)
+			did := "offered " + sanitize(s.Offered) + " to " + sanitize(s.MAC)
 			if s.Offered == "" {
-				did = "refused " + said(s.MAC) + " its address"
+				did = "refused " + sanitize(s.MAC) + " its address"
 			}
 			a.warn(w, "%s: a second DHCP server, %s, answered %s on this segment, most recently %s (it %s); disable that server, or run the booter with --proxy",
-				said(b.Booter), said(s.Address), api.Times(s.Differs), a.ago(&s.LastSeen), did)
+				sanitize(b.Booter), sanitize(s.Address), api.Times(s.Differs), a.relativeTime(&s.LastSeen), did)
 		}
 	}
 	for _, l := range b.Loops {
 		a.warn(w, "%s: boot loop: %s was served its %s %s without progress; serving is paused until %s",
-			said(b.Booter), said(l.MAC), said(l.Stage), api.Times(l.Count), l.Until.UTC().Format("15:04:05 UTC"))
+			sanitize(b.Booter), sanitize(l.MAC), sanitize(l.Stage), api.Times(l.Count), l.Until.UTC().Format("15:04:05 UTC"))
 	}
 }
 
@@ -186,38 +186,38 @@ func (a *app) booterLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List booters",
 		Example: `  muster booter ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			bs, err := f.Booters(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(bs), func(w io.Writer) {
+			return a.printResult(nonNil(bs), func(w io.Writer) {
 				if len(bs) == 0 {
 					fmt.Fprintln(a.stderr, "no booters found")
 					return
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
-					rows[i] = []string{dash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.booterSeen(b)}
+					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b)}
 				}
-				grid(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"}, rows)
+				printTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"}, rows)
 				for _, b := range bs {
 					for _, e := range b.Errors {
-						a.warn(w, "%s: %s", said(b.Booter), said(e))
+						a.warn(w, "%s: %s", sanitize(b.Booter), sanitize(e))
 					}
-					a.segment(w, b)
+					a.printBooterFindings(w, b)
 				}
 			})
 		}),
 	}
 }
 
-func (a *app) booterSeen(b api.BooterStatus) string {
+func (a *app) formatBooterSeen(b api.BooterStatus) string {
 	if b.Stopped {
-		return "stopped " + a.ago(b.LastSeen)
+		return "stopped " + a.relativeTime(b.LastSeen)
 	}
-	return a.ago(b.LastSeen)
+	return a.relativeTime(b.LastSeen)
 }
 
 func (a *app) booterRm() *cobra.Command {
@@ -235,13 +235,13 @@ keys are not revoked; use "muster key revoke" if it was lost or stolen.
 Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
 		Example: `  muster booter ls
   muster booter rm rack1`,
-		Args: names("BOOTER"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args: exactArgs("BOOTER"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveBooter(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"booter": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "booter %s removed\n", said(args[0]))
+			return a.printResult(map[string]string{"booter": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "booter %s removed\n", sanitize(args[0]))
 			})
 		}),
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 func (a *app) operatorCmd() *cobra.Command {
-	return group("operator", "Manage operator accounts",
+	return groupCmd("operator", "Manage operator accounts",
 		`An operator is a user account with the role admin or viewer. Managing operators
 requires an admin login.`, a.operatorCreate(), a.operatorLs(), a.operatorSet(), a.operatorPassword(), a.operatorRm())
 }
@@ -22,9 +22,9 @@ func (a *app) operatorCreate() *cobra.Command {
 		Short: "Create an operator, prompting for the initial password",
 		Example: `  muster operator create maria --role admin
   muster operator create night-shift --role viewer < password-file`,
-		Args: names("NAME"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			password, err := a.secret(c.Context(), "Initial password for "+args[0]+": ")
+		Args: exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			password, err := a.promptSecret(c.Context(), "Initial password for "+args[0]+": ")
 			if err != nil {
 				return fmt.Errorf("cannot read password: %w", err)
 			}
@@ -32,7 +32,7 @@ func (a *app) operatorCreate() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.show(o, func(w io.Writer) { fmt.Fprintf(w, "operator %s created (role %s)\n", said(o.Name), o.Role) })
+			return a.printResult(o, func(w io.Writer) { fmt.Fprintf(w, "operator %s created (role %s)\n", sanitize(o.Name), o.Role) })
 		}),
 	}
 	choiceVar(c, &role, "role", api.Viewer, "operator role", api.Roles...)
@@ -44,18 +44,18 @@ func (a *app) operatorLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List operators",
 		Example: `  muster operator ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			os, err := f.Operators(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(os), func(w io.Writer) {
+			return a.printResult(nonNil(os), func(w io.Writer) {
 				rows := make([][]string, len(os))
 				for i, o := range os {
-					rows[i] = []string{said(o.Name), string(o.Role), a.ago(&o.CreatedAt), a.ago(o.LastLogin)}
+					rows[i] = []string{sanitize(o.Name), string(o.Role), a.relativeTime(&o.CreatedAt), a.relativeTime(o.LastLogin)}
 				}
-				grid(w, []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"}, rows)
+				printTable(w, []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"}, rows)
 			})
 		}),
 	}

@@ -20,9 +20,9 @@ func (a *app) nodeRekey() *cobra.Command {
 The old credentials stay valid until the new ones are first used. A disconnected agent
 does this when it reconnects; "muster node show" lists the pending command.`,
 		Example: `  muster node rekey 8CX2P53`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
-			return a.order(c.Context(), f, n, api.CommandRekey, "will rotate its key pair")
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			return a.sendNodeCommand(c.Context(), f, n, api.CommandRekey, "will rotate its key pair")
 		}),
 	}
 }
@@ -43,18 +43,18 @@ node show" lists the pending command, and "muster audit ls" records each step. A
 disconnected agent reboots when it reconnects. muster does not verify a power cycle.`,
 		Example: `  muster node reboot 8CX2P53 --drained
   muster node reboot --selector rack=r1 --now`,
-		Args: names("NODE"),
+		Args: exactArgs("NODE"),
 		PreRunE: func(*cobra.Command, []string) error {
 			if drained == now {
 				return usagef("specify either --drained (move or stop workloads first) or --now (reboot immediately)")
 			}
 			return nil
 		},
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			if drained {
-				return a.order(c.Context(), f, n, api.CommandRebootDrained, "will reboot the machine once it is drained")
+				return a.sendNodeCommand(c.Context(), f, n, api.CommandRebootDrained, "will reboot the machine once it is drained")
 			}
-			return a.order(c.Context(), f, n, api.CommandReboot, "will reboot the machine")
+			return a.sendNodeCommand(c.Context(), f, n, api.CommandReboot, "will reboot the machine")
 		}),
 	}
 	c.Flags().BoolVar(&drained, "drained", false, "drain the node first and resume it afterwards")
@@ -63,7 +63,7 @@ disconnected agent reboots when it reconnects. muster does not verify a power cy
 }
 
 func (a *app) nodeRetire() *cobra.Command {
-	var r repeated
+	var r confirmFlags
 	c := &cobra.Command{
 		Use:   "retire NODE",
 		Short: "Undo a node's configuration, then remove it from the fleet",
@@ -80,40 +80,40 @@ The command takes effect once the node has no placements and its agent is connec
 until then, "muster node show" lists it as pending. Resume cancels it until the agent
 receives it. If the agent will never reconnect, use "muster node expunge".`,
 		Example: `  muster node retire 8CX2P53`,
-		Args:    names("NODE"),
-		RunE: on(a, node, func(c *cobra.Command, f fleet, n api.Node) error {
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			d, err := f.Node(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			if _, err := r.ask(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node's configuration will be undone and it will leave the fleet"); err != nil {
+			if _, err := r.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node's configuration will be undone and it will leave the fleet"); err != nil {
 				return err
 			}
-			return a.order(c.Context(), f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
+			return a.sendNodeCommand(c.Context(), f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
 		}),
 	}
-	r.bind(c)
+	r.addFlags(c)
 	return c
 }
 
 // sendNodeCommand queues a command for a node's agent and prints what the agent will
 // do.
-func (a *app) order(ctx context.Context, f fleet, n api.Node, kind api.CommandKind, does string) error {
+func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api.CommandKind, result string) error {
 	o, err := f.SendCommand(ctx, n.ID, kind)
 	if err != nil {
 		return err
 	}
-	return a.show(o, func(w io.Writer) {
+	return a.printResult(o, func(w io.Writer) {
 		if n.Link != nil && !n.Link.Linked {
-			does += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
+			result += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
 		}
-		fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, called(n), does)
+		fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, nodeName(n), result)
 	})
 }
 
 const (
-	reportWithin = time.Minute // The report of a longer apply must be fetched later.
-	reportEvery  = 250 * time.Millisecond
+	reportTimeout      = time.Minute // The report of a longer apply must be fetched later.
+	reportPollInterval = 250 * time.Millisecond
 )
 
 // reportNow asks a node's agent to apply and report, and waits for the report.
@@ -125,17 +125,17 @@ func (a *app) reportNow(ctx context.Context, f fleet, n api.Node) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(a.stderr, "waiting for a report from %s (%s), requested at %s UTC\n", n.ID, called(n), asked.RequestedAt.UTC().Format(time.DateTime))
-	for end := time.Now().Add(reportWithin); ; {
+	fmt.Fprintf(a.stderr, "waiting for a report from %s (%s), requested at %s UTC\n", n.ID, nodeName(n), asked.RequestedAt.UTC().Format(time.DateTime))
+	for end := time.Now().Add(reportTimeout); ; {
 		d, err := f.Node(ctx, n.ID)
 		if err != nil || !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {
 			return err
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster node report\" later", n.ID, reportWithin)
+			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster node report\" later", n.ID, reportTimeout)
 		}
 		select {
-		case <-time.After(reportEvery):
+		case <-time.After(reportPollInterval):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -26,8 +26,8 @@ const (
 )
 
 // colorize returns s in the given style if color is enabled.
-func (a *app) paint(c style, s string) string {
-	if !a.colour || s == "" {
+func (a *app) colorize(c style, s string) string {
+	if !a.color || s == "" {
 		return s
 	}
 	return "\x1b[" + string(c) + "m" + s + "\x1b[0m"
@@ -35,12 +35,12 @@ func (a *app) paint(c style, s string) string {
 
 // errWriter records the first write error, because most output code does not check for
 // one.
-type written struct {
+type errWriter struct {
 	w   io.Writer
 	err error
 }
 
-func (o *written) Write(b []byte) (int, error) {
+func (o *errWriter) Write(b []byte) (int, error) {
 	n, err := o.w.Write(b)
 	if err != nil && o.err == nil {
 		o.err = err
@@ -49,11 +49,11 @@ func (o *written) Write(b []byte) (int, error) {
 }
 
 // printResult prints v as JSON if requested, and otherwise calls printText.
-func (a *app) show(v any, eyes func(w io.Writer)) error {
+func (a *app) printResult(v any, printText func(w io.Writer)) error {
 	if a.output == "json" {
 		return writeJSON(a.stdout, v)
 	}
-	eyes(a.stdout)
+	printText(a.stdout)
 	return nil
 }
 
@@ -65,7 +65,7 @@ func writeJSON(w io.Writer, v any) error {
 }
 
 // nonNil returns ts or an empty slice, so that a list never encodes as JSON null.
-func list[T any](ts []T) []T {
+func nonNil[T any](ts []T) []T {
 	if ts == nil {
 		return []T{}
 	}
@@ -73,26 +73,26 @@ func list[T any](ts []T) []T {
 }
 
 // printTable prints a header and rows in aligned columns, without borders.
-func grid(w io.Writer, header []string, rows [][]string) {
+func printTable(w io.Writer, header []string, rows [][]string) {
 	t := table.NewWriter()
 	st := table.StyleDefault
 	st.Options = table.OptionsNoBordersAndSeparators
 	st.Box.PaddingLeft, st.Box.PaddingRight = "", "  "
 	st.Format.Header = 0
 	t.SetStyle(st)
-	t.AppendHeader(cells(header))
+	t.AppendHeader(tableRow(header))
 	for _, r := range rows {
-		t.AppendRow(cells(r))
+		t.AppendRow(tableRow(r))
 	}
 	for _, line := range strings.Split(t.Render(), "\n") {
 		fmt.Fprintln(w, strings.TrimRight(line, " "))
 	}
 }
 
-func cells(ss []string) table.Row {
+func tableRow(ss []string) table.Row {
 	r := make(table.Row, len(ss))
 	for i, s := range ss {
-		r[i] = clean(s)
+		r[i] = maskControlChars(s)
 	}
 	return r
 }
@@ -100,7 +100,7 @@ func cells(ss []string) table.Row {
 // maskControlChars replaces control, format (Unicode Cf) and line-breaking characters,
 // which could manipulate the terminal or disguise text. It keeps ESC, so that the CLI's
 // own colors survive.
-func clean(s string) string {
+func maskControlChars(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r != 0x1b && api.IsControlOrFormat(r) {
 			return '·'
@@ -111,12 +111,12 @@ func clean(s string) string {
 
 // sanitize makes untrusted text safe for a terminal. Unlike maskControlChars, it also
 // replaces ESC.
-func said(s string) string {
-	return clean(strings.ReplaceAll(s, "\x1b", "·"))
+func sanitize(s string) string {
+	return maskControlChars(strings.ReplaceAll(s, "\x1b", "·"))
 }
 
 // printFields prints aligned name and value pairs, omitting empty values.
-func (a *app) fields(w io.Writer, pairs ...string) {
+func (a *app) printFields(w io.Writer, pairs ...string) {
 	width := 0
 	for i := 0; i < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
@@ -125,37 +125,37 @@ func (a *app) fields(w io.Writer, pairs ...string) {
 	}
 	for i := 0; i < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
-			fmt.Fprintf(w, "%s%s  %s\n", a.paint(dim, pairs[i]), strings.Repeat(" ", width-len(pairs[i])), clean(pairs[i+1]))
+			fmt.Fprintf(w, "%s%s  %s\n", a.colorize(dim, pairs[i]), strings.Repeat(" ", width-len(pairs[i])), maskControlChars(pairs[i+1]))
 		}
 	}
 }
 
 // relativeTime formats t relative to now, such as "5m ago" or "in 2h". JSON output has
 // the exact time.
-func (a *app) ago(t *time.Time) string {
+func (a *app) relativeTime(t *time.Time) string {
 	if t == nil || t.IsZero() {
 		return "never"
 	}
 	d := a.now().Sub(*t)
 	switch {
 	case d < 0:
-		return "in " + left(-d)
+		return "in " + formatRemaining(-d)
 	case d < time.Second:
 		return "now"
 	}
-	return span(d) + " ago"
+	return formatDuration(d) + " ago"
 }
 
 // formatRemaining formats a remaining duration. It rounds, so that an hour that has
 // just begun shows as 1h and not 59m.
-func left(d time.Duration) string {
+func formatRemaining(d time.Duration) string {
 	if d = d.Round(time.Second); d >= time.Minute {
 		d = d.Round(time.Minute)
 	}
-	return span(d)
+	return formatDuration(d)
 }
 
-func span(d time.Duration) string {
+func formatDuration(d time.Duration) string {
 	switch {
 	case d < time.Minute:
 		return fmt.Sprintf("%ds", int(d.Seconds()))
@@ -168,7 +168,7 @@ func span(d time.Duration) string {
 }
 
 // formatSize formats a byte count in decimal units, as disk vendors do.
-func size(n int64) string {
+func formatSize(n int64) string {
 	f, unit := float64(n), 0
 	units := []string{"B", "kB", "MB", "GB", "TB", "PB"}
 	for f >= 999.5 && unit < len(units)-1 {
@@ -182,15 +182,15 @@ func size(n int64) string {
 
 // uuidShortener returns a function that shortens UUIDs to a prefix that is unique among
 // uuids. It keeps whole groups, because one vendor's UUIDs often share a prefix.
-func brief(uuids []string) func(string) string {
+func uuidShortener(uuids []string) func(string) string {
 	for _, n := range []int{8, 13, 18, 23} {
-		seen, twice := map[string]string{}, false
+		seen, duplicate := map[string]string{}, false
 		for _, u := range uuids {
 			head := u[:min(n, len(u))]
-			twice = twice || seen[head] != "" && seen[head] != u
+			duplicate = duplicate || seen[head] != "" && seen[head] != u
 			seen[head] = u
 		}
-		if !twice {
+		if !duplicate {
 			return func(u string) string { return u[:min(n, len(u))] }
 		}
 	}
@@ -198,53 +198,53 @@ func brief(uuids []string) func(string) string {
 }
 
 // shortUUID returns the first eight characters of a UUID.
-func short(uuid string) string {
+func shortUUID(uuid string) string {
 	if len(uuid) > 8 {
 		return uuid[:8]
 	}
 	return uuid
 }
 
-func (a *app) registrationState(s api.RegistrationState) string {
+func (a *app) formatRegistrationState(s api.RegistrationState) string {
 	switch s {
 	case api.Approved:
-		return a.paint(green, string(s))
+		return a.colorize(green, string(s))
 	case api.AwaitingSetup, api.Pending:
-		return a.paint(yellow, string(s))
+		return a.colorize(yellow, string(s))
 	case api.SettingUp:
-		return a.paint(cyan, string(s))
+		return a.colorize(cyan, string(s))
 	case api.Disabled:
-		return a.paint(red, string(s))
+		return a.colorize(red, string(s))
 	}
-	return said(string(s)) // The state comes from a newer server.
+	return sanitize(string(s)) // The state comes from a newer server.
 }
 
-func (a *app) bootState(s api.BootState) string {
+func (a *app) formatBootState(s api.BootState) string {
 	switch s {
 	case api.Enrolled:
-		return a.paint(green, string(s))
+		return a.colorize(green, string(s))
 	case api.Enrolling:
-		return a.paint(cyan, string(s))
+		return a.colorize(cyan, string(s))
 	case api.BootDecommissioned:
-		return a.paint(red, string(s))
+		return a.colorize(red, string(s))
 	case api.Discovered:
-		return a.paint(yellow, string(s))
+		return a.colorize(yellow, string(s))
 	}
-	return said(string(s))
+	return sanitize(string(s))
 }
 
 func imageName(r *api.ImageRef) string {
 	if r == nil || r.Name == "" {
 		return "-"
 	}
-	return said(r.Name)
+	return sanitize(r.Name)
 }
 
-func dash(s string) string {
+func orDash(s string) string {
 	if s == "" {
 		return "-"
 	}
-	return said(s)
+	return sanitize(s)
 }
 
 func sortedKeys[V any](m map[string]V) []string {

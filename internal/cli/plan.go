@@ -18,7 +18,7 @@ type setupFlags struct {
 	spares, width int
 }
 
-func (s *setupFlags) bind(a *app, c *cobra.Command) {
+func (s *setupFlags) addFlags(a *app, c *cobra.Command) {
 	f := c.Flags()
 	choiceVar(c, &s.req.Pool, "pool", "", "pool kind (default: btrfs; zfs for SmartOS and raidz layouts)", api.PoolKinds...)
 	choiceVar(c, &s.req.Layout, "layout", "", "pool layout (default: automatic)", api.Layouts...)
@@ -31,7 +31,7 @@ func (s *setupFlags) bind(a *app, c *cobra.Command) {
 	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
 }
 
-func (s *setupFlags) request(c *cobra.Command) api.SetupRequest {
+func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
 	r := s.req
 	if c.Flags().Changed("spares") {
 		r.Spares = &s.spares
@@ -51,28 +51,28 @@ func (a *app) registrationPlanSetup() *cobra.Command {
 Nothing is changed.`,
 		Example: `  muster registration plan-setup 8CX2P53
   muster registration plan-setup 8CX2P53 --layout mirror --exclude /dev/sda`,
-		Args: names("MACHINE"),
-		RunE: on(a, machine, func(c *cobra.Command, f fleet, r api.Registration) error {
-			p, err := f.PlanSetup(c.Context(), r.ServerUUID, s.request(c))
+		Args: exactArgs("MACHINE"),
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
+			p, err := f.PlanSetup(c.Context(), r.ServerUUID, s.buildRequest(c))
 			if err != nil {
 				return err
 			}
-			return a.show(p, func(w io.Writer) { a.drawPlan(w, r, p) })
+			return a.printResult(p, func(w io.Writer) { a.printSetupPlan(w, r, p) })
 		}),
 	}
-	s.bind(a, c)
+	s.addFlags(a, c)
 	return c
 }
 
 // printSetupPlan prints the pool that would be created and the data that would be lost.
-func (a *app) drawPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
-	a.fields(w,
+func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
+	a.printFields(w,
 		"machine", p.ServerUUID,
-		"serial", first(said(p.Serial), "none (confirm with the UUID)"),
-		"hardware", said(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
-		"mac", said(strings.Join(r.MACs, ", ")),
-		"hostname", said(p.Hostname),
-		"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.Pool, p.Layout, size(p.Capacity), p.Compression),
+		"serial", firstNonEmpty(sanitize(p.Serial), "none (confirm with the UUID)"),
+		"hardware", sanitize(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
+		"mac", sanitize(strings.Join(r.MACs, ", ")),
+		"hostname", sanitize(p.Hostname),
+		"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.Pool, p.Layout, formatSize(p.Capacity), p.Compression),
 		"image", strings.TrimPrefix(imageName(p.Image), "-"),
 	)
 	fmt.Fprintln(w)
@@ -82,7 +82,7 @@ func (a *app) drawPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 		rows = append(rows, append([]string{role}, a.diskCells(d, p.ServerUUID)...))
 	}
 	for i, v := range p.VDevs {
-		role := first(v.Type, "data")
+		role := firstNonEmpty(v.Type, "data")
 		if len(p.VDevs) > 1 {
 			role = fmt.Sprintf("%s %d", role, i+1)
 		}
@@ -99,17 +99,17 @@ func (a *app) drawPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 		}
 	}
 	for _, u := range p.Unused {
-		rows = append(rows, append([]string{a.paint(dim, "unused")}, a.diskCells(u.Disk, p.ServerUUID)...))
+		rows = append(rows, append([]string{a.colorize(dim, "unused")}, a.diskCells(u.Disk, p.ServerUUID)...))
 	}
-	grid(w, header, rows)
+	printTable(w, header, rows)
 	for _, u := range p.Unused {
-		fmt.Fprintf(w, "%s is unused: %s\n", said(u.Path), said(u.Reason))
+		fmt.Fprintf(w, "%s is unused: %s\n", sanitize(u.Path), sanitize(u.Reason))
 	}
 	if p.Rebuild {
 		a.warn(w, "this machine's existing pool would be replaced")
 	}
 	for _, s := range p.Warnings {
-		a.warn(w, "%s", said(s))
+		a.warn(w, "%s", sanitize(s))
 	}
 }
 
@@ -117,34 +117,34 @@ func (a *app) drawPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 func (a *app) diskCells(d api.Disk, uuid string) []string {
 	on := "empty"
 	if len(d.Contents) > 0 {
-		on = a.paint(red, contents(d.Contents, uuid))
+		on = a.colorize(red, describeContents(d.Contents, uuid))
 	}
-	return []string{dash(d.Path), dash(d.Vendor), dash(d.Model), dash(d.Serial), dash(d.WWN), size(d.Size), on}
+	return []string{orDash(d.Path), orDash(d.Vendor), orDash(d.Model), orDash(d.Serial), orDash(d.WWN), formatSize(d.Size), on}
 }
 
 // describeContents lists a disk's contents and names the machine that owns each stamped
 // pool.
-func contents(cs []api.Content, uuid string) string {
+func describeContents(cs []api.Content, uuid string) string {
 	parts := make([]string, len(cs))
 	for i, c := range cs {
-		s := said(c.Kind)
+		s := sanitize(c.Kind)
 		if c.Name != "" {
-			s += " " + said(c.Name)
+			s += " " + sanitize(c.Name)
 		}
 		switch {
 		case c.Stamp != "" && c.Stamp == uuid:
 			s += " of this machine"
 		case c.Stamp != "":
-			s += " of machine " + said(c.Stamp)
+			s += " of machine " + sanitize(c.Stamp)
 		case c.GUID != "" && c.Kind == "zpool":
-			s += " (" + said(c.GUID) + ", no stamp)"
+			s += " (" + sanitize(c.GUID) + ", no stamp)"
 		}
 		parts[i] = s
 	}
 	return strings.Join(parts, ", ")
 }
 
-func (a *app) drawDisks(w io.Writer, ds []api.Disk, uuid string) {
+func (a *app) printDisks(w io.Writer, ds []api.Disk, uuid string) {
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
 		kind := "hdd"
@@ -155,7 +155,7 @@ func (a *app) drawDisks(w io.Writer, ds []api.Disk, uuid string) {
 			kind = "disk" // A virtual disk does not reveal its backing storage.
 		}
 		cells := a.diskCells(d, uuid) // The contents may be long, so they stay in the last column.
-		rows[i] = slices.Insert(cells, len(cells)-1, strings.TrimSpace(said(d.Transport)+" "+kind))
+		rows[i] = slices.Insert(cells, len(cells)-1, strings.TrimSpace(sanitize(d.Transport)+" "+kind))
 	}
-	grid(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
+	printTable(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
 }

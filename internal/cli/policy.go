@@ -19,7 +19,7 @@ import (
 )
 
 func (a *app) policyCmd() *cobra.Command {
-	return group("policy", "Manage the boot policy for new machines",
+	return groupCmd("policy", "Manage the boot policy for new machines",
 		`The boot policy controls how unknown machines are handled: whether they may enroll,
 which image they boot, and which network their address comes from.`,
 		a.policyShow(), a.policySet())
@@ -31,38 +31,38 @@ func (a *app) policyShow() *cobra.Command {
 		Short: "Show the boot policy",
 		Example: `  muster policy show
   muster policy show --output json > policy.json`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			p, err := f.BootPolicy(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(p, func(w io.Writer) { a.drawPolicy(w, p) })
+			return a.printResult(p, func(w io.Writer) { a.printPolicy(w, p) })
 		}),
 	}
 }
 
-func (a *app) drawPolicy(w io.Writer, p api.BootPolicy) {
+func (a *app) printPolicy(w io.Writer, p api.BootPolicy) {
 	admit := "every machine on an admin network"
 	if len(p.Allow) > 0 {
 		parts := make([]string, len(p.Allow))
 		for i, e := range p.Allow {
-			parts[i] = allowWord(e)
+			parts[i] = formatAllowEntry(e)
 		}
 		admit = strings.Join(parts, ", ")
 	}
 	if !p.AutoEnroll {
 		admit = "none automatically"
 	}
-	a.fields(w,
-		"admits", said(admit),
+	a.printFields(w,
+		"admits", sanitize(admit),
 		"answers only PXE", yesNo(p.AnswerOnlyPXE),
 		"enrollment image", imageName(p.EnrollmentImage),
 		"rescue image", imageName(p.RescueImage),
 		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "adopted automatically if empty"}[p.AdoptDisks],
 	)
 	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
-		fmt.Fprintf(w, "node.config       %s=%s\n", said(key), said(p.NodeConfig[key]))
+		fmt.Fprintf(w, "node.config       %s=%s\n", sanitize(key), sanitize(p.NodeConfig[key]))
 	}
 	if p.AutoEnroll && p.EnrollmentImage == nil {
 		a.warn(w, "no enrollment image is set, so enrolling machines cannot boot (muster policy set --enrollment-image NAME)")
@@ -84,12 +84,12 @@ func (a *app) drawPolicy(w io.Writer, p api.BootPolicy) {
 		if n.CircuitID != "" {
 			via = append(via, "circuit "+n.CircuitID)
 		}
-		rows[i] = []string{dash(n.Name), dash(n.Prefix), n.Start + "-" + n.End, dash(n.Gateway), dash(strings.Join(n.Resolvers, " ")), dash(strings.Join(via, ", "))}
+		rows[i] = []string{orDash(n.Name), orDash(n.Prefix), n.Start + "-" + n.End, orDash(n.Gateway), orDash(strings.Join(n.Resolvers, " ")), orDash(strings.Join(via, ", "))}
 	}
-	grid(w, []string{"NETWORK", "PREFIX", "RANGE", "GATEWAY", "RESOLVERS", "VIA"}, rows)
+	printTable(w, []string{"NETWORK", "PREFIX", "RANGE", "GATEWAY", "RESOLVERS", "VIA"}, rows)
 }
 
-func allowWord(e api.AllowEntry) string {
+func formatAllowEntry(e api.AllowEntry) string {
 	if e.ServiceTag != "" {
 		return "tag:" + e.ServiceTag
 	}
@@ -137,16 +137,16 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
   muster policy set --allow-all --auto-enroll=false
   muster policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
   muster policy set --file policy.yaml`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
-			p, err := o.policy(a, c, f)
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			p, err := o.buildPolicy(a, c, f)
 			if err != nil {
 				return err
 			}
 			if p, err = f.SetBootPolicy(c.Context(), p); err != nil {
 				return err
 			}
-			return a.show(p, func(w io.Writer) { a.drawPolicy(w, p) })
+			return a.printResult(p, func(w io.Writer) { a.printPolicy(w, p) })
 		}),
 	}
 	f := c.Flags()
@@ -161,15 +161,15 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	f.StringArrayVar(&o.nodeConfig, "node-config", nil, "set KEY=VALUE in the SmartOS node.config, or KEY= to remove it (repeatable)")
 	choiceVar(c, &o.adoptDisks, "adopt-disks", "", "how new disks are adopted (auto adopts empty disks that are new to a node)", api.DiskAdoptions...)
 	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy, or - for standard input")
-	clears(c, "enrollment-image", "rescue-image")
+	allowEmpty(c, "enrollment-image", "rescue-image")
 	return c
 }
 
 // buildPolicy returns the policy from --file, or the current policy with the flags
 // applied.
-func (o *policyFlags) policy(a *app, c *cobra.Command, f fleet) (api.BootPolicy, error) {
+func (o *policyFlags) buildPolicy(a *app, c *cobra.Command, f fleet) (api.BootPolicy, error) {
 	if o.file != "" {
-		if err := o.alone(c); err != nil {
+		if err := o.validateFileOnly(c); err != nil {
 			return api.BootPolicy{}, err
 		}
 		return a.readPolicy(o.file)
@@ -181,7 +181,7 @@ func (o *policyFlags) policy(a *app, c *cobra.Command, f fleet) (api.BootPolicy,
 	return p, o.apply(c, &p)
 }
 
-func (o *policyFlags) alone(c *cobra.Command) error {
+func (o *policyFlags) validateFileOnly(c *cobra.Command) error {
 	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
 		if c.Flags().Changed(n) {
 			return usagef("--file replaces the whole policy and cannot be used with --%s", n)
@@ -370,7 +370,7 @@ func (a *app) readFile(path string) ([]byte, error) {
 	}
 	b, err := io.ReadAll(io.LimitReader(in, maxFile+1))
 	if err == nil && len(b) > maxFile {
-		err = fmt.Errorf("%s is larger than %s", path, size(maxFile))
+		err = fmt.Errorf("%s is larger than %s", path, formatSize(maxFile))
 	}
 	return b, err
 }

@@ -12,8 +12,8 @@ import (
 )
 
 func (a *app) registrationCmd() *cobra.Command {
-	many := func(c *cobra.Command) *cobra.Command { return a.inBulk(c, "MACHINE", ofRegistrations) }
-	c := group("registration", "Manage machine registrations and approvals",
+	selectable := func(c *cobra.Command) *cobra.Command { return a.withSelector(c, "MACHINE", registrationTargets) }
+	c := groupCmd("registration", "Manage machine registrations and approvals",
 		`A registration is the control plane's record of one machine, identified by its hardware
 UUID. It has one of these states:
 
@@ -26,18 +26,18 @@ UUID. It has one of these states:
 Commands that change a registration accept --selector instead of MACHINE. It matches
 state, door, expunged (yes or no), host, vendor, model, serial, or the node's labels.`,
 		a.registrationLs(), a.registrationShow(), a.registrationHistory(), a.registrationApprove(), a.registrationPlanSetup(),
-		a.inBulk(a.registrationApproveSetup(), "MACHINE", ofRegistrations, "hostname"), a.registrationWatch(), a.registrationLog(),
-		many(a.registrationRaise("cancel-setup", "Cancel a running setup",
+		a.withSelector(a.registrationApproveSetup(), "MACHINE", registrationTargets, "hostname"), a.registrationWatch(), a.registrationLog(),
+		selectable(a.registrationTransitionCmd("cancel-setup", "Cancel a running setup",
 			`Cancel a machine's running setup. Its key is revoked immediately, and the machine
 needs a new approval. A setup script that has already reached the machine is not
 stopped and may still write to the approved disks, so reboot the machine before you
 approve it again.`,
 			"is awaiting setup again")),
-		many(a.registrationRaise("disable", "Disable a machine and revoke its key",
+		selectable(a.registrationTransitionCmd("disable", "Disable a machine and revoke its key",
 			`Disable a machine and revoke its key immediately. Its workloads keep running. To
 return, the machine must register again with a new claim code or setup.`,
 			"disabled")),
-		many(a.registrationFactoryReset()), a.inBulk(a.registrationReadmit(), "UUID", ofRegistrations), many(a.registrationRootPassword()), many(a.registrationRm()))
+		selectable(a.registrationFactoryReset()), a.withSelector(a.registrationReadmit(), "UUID", registrationTargets), selectable(a.registrationRootPassword()), selectable(a.registrationRm()))
 	c.Aliases = []string{"reg"}
 	return c
 }
@@ -50,13 +50,13 @@ func (a *app) registrationLs() *cobra.Command {
 		Example: `  muster registration ls
   muster registration ls --state awaiting_setup
   muster registration ls --output json | jq -r '.[].server_uuid'`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			rs, err := allRegistrations(c.Context(), f, state)
 			if err != nil {
 				return err
 			}
-			return a.show(list(rs), func(w io.Writer) {
+			return a.printResult(nonNil(rs), func(w io.Writer) {
 				if len(rs) == 0 {
 					if state != "" {
 						fmt.Fprintf(a.stderr, "no machines found in state %s\n", state)
@@ -69,13 +69,13 @@ func (a *app) registrationLs() *cobra.Command {
 				for i, r := range rs {
 					uuids[i] = r.ServerUUID
 				}
-				short := brief(uuids)
+				short := uuidShortener(uuids)
 				rows := make([][]string, len(rs))
 				for i, r := range rs {
-					rows[i] = []string{short(r.ServerUUID), dash(r.Hostname), dash(r.Serial), dash(r.Product),
-						a.registrationState(r.State), a.ago(&r.LastSeen), a.concern(r)}
+					rows[i] = []string{short(r.ServerUUID), orDash(r.Hostname), orDash(r.Serial), orDash(r.Product),
+						a.formatRegistrationState(r.State), a.relativeTime(&r.LastSeen), a.registrationNote(r)}
 				}
-				grid(w, []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE"}, rows)
+				printTable(w, []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE"}, rows)
 			})
 		}),
 	}
@@ -85,22 +85,22 @@ func (a *app) registrationLs() *cobra.Command {
 
 // registrationNote returns the most important issue with a machine, for the NOTE
 // column.
-func (a *app) concern(r api.Registration) string {
+func (a *app) registrationNote(r api.Registration) string {
 	switch {
 	case r.Tombstone != nil:
-		return a.paint(red, "expunged "+a.ago(&r.Tombstone.At))
+		return a.colorize(red, "expunged "+a.relativeTime(&r.Tombstone.At))
 	case len(r.Conflicts) > 0:
-		return a.paint(red, fmt.Sprintf("%d other machine(s) claim this UUID", len(r.Conflicts)))
+		return a.colorize(red, fmt.Sprintf("%d other machine(s) claim this UUID", len(r.Conflicts)))
 	case r.LastSetupError != "":
-		return a.paint(red, "setup failed: "+said(r.LastSetupError))
+		return a.colorize(red, "setup failed: "+sanitize(r.LastSetupError))
 	case r.DisconnectReason != "":
-		return "disconnected: " + said(r.DisconnectReason)
+		return "disconnected: " + sanitize(r.DisconnectReason)
 	case r.State == api.AwaitingSetup && r.SurveyedAt == nil:
 		return "disks not surveyed yet"
 	case r.State == api.SettingUp && r.SetupDeadline != nil:
-		return "deadline " + a.ago(r.SetupDeadline)
+		return "deadline " + a.relativeTime(r.SetupDeadline)
 	case r.EnrollmentOutcome != nil && r.EnrollmentOutcome.Outcome == "same_node":
-		return "returns as node " + said(r.EnrollmentOutcome.NodeID)
+		return "returns as node " + sanitize(r.EnrollmentOutcome.NodeID)
 	}
 	return ""
 }
@@ -111,17 +111,17 @@ func (a *app) registrationShow() *cobra.Command {
 		Short: "Show a registration's state, setup, disks and conflicts",
 		Example: `  muster registration show 8CX2P53
   muster registration show 4c4c4544 --output json`,
-		Args: names("MACHINE"),
-		RunE: on(a, machine, func(c *cobra.Command, f fleet, r api.Registration) error {
-			return a.show(r, func(w io.Writer) { a.drawRegistration(w, r) })
+		Args: exactArgs("MACHINE"),
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
+			return a.printResult(r, func(w io.Writer) { a.printRegistration(w, r) })
 		}),
 	}
 }
 
-func (a *app) drawRegistration(w io.Writer, r api.Registration) {
+func (a *app) printRegistration(w io.Writer, r api.Registration) {
 	when := ""
 	if r.SetupDeadline != nil {
-		when = a.ago(r.SetupDeadline)
+		when = a.relativeTime(r.SetupDeadline)
 	}
 	epoch := ""
 	if r.SetupEpoch > 0 {
@@ -129,22 +129,22 @@ func (a *app) drawRegistration(w io.Writer, r api.Registration) {
 	}
 	password := ""
 	if p := r.RootPassword; p != nil {
-		password = fmt.Sprintf("set %s by %s", a.ago(&p.SetAt), said(p.SetBy))
+		password = fmt.Sprintf("set %s by %s", a.relativeTime(&p.SetAt), sanitize(p.SetBy))
 		if p.FetchedAt != nil {
-			password += ", fetched " + a.ago(p.FetchedAt)
+			password += ", fetched " + a.relativeTime(p.FetchedAt)
 		}
 	}
-	a.fields(w,
+	a.printFields(w,
 		"uuid", r.ServerUUID,
-		"state", a.registrationState(r.State),
-		"hostname", said(r.Hostname),
-		"hardware", said(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
-		"serial", said(r.Serial),
-		"mac", said(strings.Join(r.MACs, ", ")),
-		"disconnected", said(r.DisconnectReason),
+		"state", a.formatRegistrationState(r.State),
+		"hostname", sanitize(r.Hostname),
+		"hardware", sanitize(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
+		"serial", sanitize(r.Serial),
+		"mac", sanitize(strings.Join(r.MACs, ", ")),
+		"disconnected", sanitize(r.DisconnectReason),
 		"enrolled by", string(r.EnrollmentMethod),
 		"node", r.NodeID,
-		"seen", a.ago(&r.LastSeen),
+		"seen", a.relativeTime(&r.LastSeen),
 		"key", r.BoundKeyID,
 		"setup epoch", epoch,
 		"deadline", when,
@@ -152,26 +152,26 @@ func (a *app) drawRegistration(w io.Writer, r api.Registration) {
 		"image", strings.TrimPrefix(imageName(r.AssignedImage), "-"),
 		"root password", password,
 	)
-	a.drawTombstone(w, r.Tombstone)
+	a.printTombstone(w, r.Tombstone)
 	if r.EnrollmentOutcome != nil {
-		fmt.Fprintf(w, "%s  %s\n", a.paint(dim, "On approval:"), said(r.EnrollmentOutcome.Reason))
+		fmt.Fprintf(w, "%s  %s\n", a.colorize(dim, "On approval:"), sanitize(r.EnrollmentOutcome.Reason))
 	}
 	if r.LastSetupError != "" {
-		fmt.Fprintln(w, a.paint(red, "last setup failed: "+said(r.LastSetupError)))
+		fmt.Fprintln(w, a.colorize(red, "last setup failed: "+sanitize(r.LastSetupError)))
 	}
 	for _, x := range r.Conflicts {
-		a.warn(w, "%s from %s also claims this UUID: %s", said(x.MAC), dash(x.Source), said(x.Reason))
+		a.warn(w, "%s from %s also claims this UUID: %s", sanitize(x.MAC), orDash(x.Source), sanitize(x.Reason))
 	}
 	if len(r.Disks) > 0 {
 		fmt.Fprintln(w)
-		a.drawDisks(w, r.Disks, r.ServerUUID)
+		a.printDisks(w, r.Disks, r.ServerUUID)
 	} else if r.State == api.AwaitingSetup {
 		fmt.Fprintln(w, "its disks have not been surveyed yet, so it cannot be approved")
 	}
 	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
 		fmt.Fprintln(a.stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
-		fmt.Fprintf(a.stderr, "\nto approve it: muster registration approve-setup %s\n", callable(r))
+		fmt.Fprintf(a.stderr, "\nto approve it: muster registration approve-setup %s\n", machineRef(r))
 	}
 }
 
@@ -183,8 +183,8 @@ func (a *app) registrationApprove() *cobra.Command {
 machine's console and in /var/lib/muster-host/claim-code. The machine then fetches its
 own key, which is never shown to operators.`,
 		Example: `  muster registration approve K7P-2QX`,
-		Args:    names("CODE"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("CODE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			code, err := api.ParseClaimCode(args[0])
 			if err != nil {
 				return usagef("%v", err)
@@ -193,13 +193,13 @@ own key, which is never shown to operators.`,
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) { a.said1(w, r, "approved"+cameAs(r)) })
+			return a.printResult(r, func(w io.Writer) { a.printRegistrationResult(w, r, "approved"+enrollmentSuffix(r)) })
 		}),
 	}
 }
 
 // enrollmentSuffix describes the node that an approved machine became.
-func cameAs(r api.Registration) string {
+func enrollmentSuffix(r api.Registration) string {
 	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
 		return ""
 	}
@@ -210,27 +210,27 @@ func cameAs(r api.Registration) string {
 }
 
 // printRegistrationResult prints the one-line result of a change to a registration.
-func (a *app) said1(w io.Writer, r api.Registration, what string) {
-	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(said(first(r.Hostname, r.Product)+" "+r.Serial)), what)
+func (a *app) printRegistrationResult(w io.Writer, r api.Registration, what string) {
+	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(sanitize(firstNonEmpty(r.Hostname, r.Product)+" "+r.Serial)), what)
 }
 
-func (a *app) registrationRaise(verb, shortHelp, long, done string) *cobra.Command {
-	e := raises(lifecycle.Registrations, verb)
+func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string) *cobra.Command {
+	e := eventForVerb(lifecycle.Registrations, verb)
 	return &cobra.Command{
 		Use:     verb + " MACHINE",
 		Short:   shortHelp,
 		Long:    long,
 		Example: "  muster registration " + verb + " 8CX2P53",
-		Args:    names("MACHINE"),
-		RunE: on(a, machine, func(c *cobra.Command, f fleet, r api.Registration) error {
+		Args:    exactArgs("MACHINE"),
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, e)
 			if err != nil {
 				return err
 			}
-			return a.show(r, func(w io.Writer) {
-				a.said1(w, r, done)
+			return a.printResult(r, func(w io.Writer) {
+				a.printRegistrationResult(w, r, done)
 				if e == lifecycle.Disable && r.Tombstone == nil {
-					fmt.Fprintf(a.stderr, "to re-enable it: muster token issue, then muster-host enrol --again on the machine; other options: muster explain machine %s\n", callable(r))
+					fmt.Fprintf(a.stderr, "to re-enable it: muster token issue, then muster-host enrol --again on the machine; other options: muster explain machine %s\n", machineRef(r))
 				}
 			})
 		}),
@@ -239,7 +239,7 @@ func (a *app) registrationRaise(verb, shortHelp, long, done string) *cobra.Comma
 
 // eventForVerb returns the lifecycle event for a verb. It panics if the transition
 // table has no such verb.
-func raises(on lifecycle.Subject, verb string) api.Event {
+func eventForVerb(on lifecycle.Subject, verb string) api.Event {
 	i, ok := lifecycle.ByVerb(on, verb)
 	if !ok {
 		must(fmt.Errorf("%s have no event %q", on, verb))
@@ -261,16 +261,16 @@ If the machine has a node, the node and its disks are permanently decommissioned
 data is erased, and the machine can register again as a new node. Expunge a stolen
 machine first ("muster node expunge"); that is not possible after deletion.`,
 		Example: `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
-		Args:    names("MACHINE"),
-		RunE: on(a, uuidOf, func(c *cobra.Command, f fleet, uuid string) error {
-			n, err := liveNodeOf(c.Context(), f, uuid)
+		Args:    exactArgs("MACHINE"),
+		RunE: withResolved(a, findUUID, func(c *cobra.Command, f fleet, uuid string) error {
+			n, err := findLiveNode(c.Context(), f, uuid)
 			if err != nil {
 				return err
 			}
 			if err := f.DeleteRegistration(c.Context(), uuid); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
+			return a.printResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
 				fmt.Fprintf(w, "registration %s deleted\n", uuid)
 				if n != nil && n.Policy != api.PolicyExpunged {
 					fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))

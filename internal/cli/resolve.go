@@ -10,10 +10,10 @@ import (
 )
 
 // pageSize is the number of rows that each list request fetches.
-const page = 500
+const pageSize = 500
 
 // listAllPages fetches every page of a list. key returns a row's pagination cursor.
-func everyPage[T any](next func(after string) ([]T, error), key func(T) string) ([]T, error) {
+func listAllPages[T any](next func(after string) ([]T, error), key func(T) string) ([]T, error) {
 	var all []T
 	for after := ""; ; {
 		ts, err := next(after)
@@ -21,7 +21,7 @@ func everyPage[T any](next func(after string) ([]T, error), key func(T) string) 
 			return nil, err
 		}
 		all = append(all, ts...)
-		if len(ts) < page {
+		if len(ts) < pageSize {
 			return all, nil
 		}
 		after = key(ts[len(ts)-1])
@@ -29,27 +29,27 @@ func everyPage[T any](next func(after string) ([]T, error), key func(T) string) 
 }
 
 func allRegistrations(ctx context.Context, f api.Fleet, state api.RegistrationState) ([]api.Registration, error) {
-	return everyPage(func(after string) ([]api.Registration, error) {
-		return f.Registrations(ctx, api.RegistrationFilter{State: state, After: after, Limit: page})
+	return listAllPages(func(after string) ([]api.Registration, error) {
+		return f.Registrations(ctx, api.RegistrationFilter{State: state, After: after, Limit: pageSize})
 	}, func(r api.Registration) string { return r.ServerUUID })
 }
 
 func allBootRecords(ctx context.Context, f api.Fleet, state api.BootState) ([]api.BootRecord, error) {
-	return everyPage(func(after string) ([]api.BootRecord, error) {
-		return f.BootRecords(ctx, api.BootFilter{State: state, After: after, Limit: page})
+	return listAllPages(func(after string) ([]api.BootRecord, error) {
+		return f.BootRecords(ctx, api.BootFilter{State: state, After: after, Limit: pageSize})
 	}, func(r api.BootRecord) string { return r.MAC })
 }
 
 func allMachines(ctx context.Context, f api.Fleet, state api.MachineState) ([]api.Machine, error) {
-	return everyPage(func(after string) ([]api.Machine, error) {
-		return f.Machines(ctx, api.MachineFilter{State: state, After: after, Limit: page})
+	return listAllPages(func(after string) ([]api.Machine, error) {
+		return f.Machines(ctx, api.MachineFilter{State: state, After: after, Limit: pageSize})
 	}, func(m api.Machine) string { return m.ID })
 }
 
 // findRegistration resolves a full UUID, serial number, hostname, MAC address or UUID
 // prefix of at least four characters. Exact matches take precedence over prefixes.
 // Several matches are an error.
-func machine(ctx context.Context, f api.Fleet, ref string) (api.Registration, error) {
+func findRegistration(ctx context.Context, f api.Fleet, ref string) (api.Registration, error) {
 	if uuid, err := api.ParseUUID(ref); err == nil {
 		return f.Registration(ctx, uuid)
 	}
@@ -57,37 +57,37 @@ func machine(ctx context.Context, f api.Fleet, ref string) (api.Registration, er
 	if err != nil {
 		return api.Registration{}, err
 	}
-	exact, begins := match(rs, ref)
+	exact, prefixed := matchRegistrations(rs, ref)
 	if len(exact) > 0 {
-		begins = exact
+		prefixed = exact
 	}
-	switch len(begins) {
+	switch len(prefixed) {
 	case 1:
 		// List results omit some fields, so fetch the full registration.
-		return f.Registration(ctx, begins[0].ServerUUID)
+		return f.Registration(ctx, prefixed[0].ServerUUID)
 	case 0:
-		return api.Registration{}, &hinted{
+		return api.Registration{}, &hintError{
 			err:  api.Problemf(api.CodeNotFound, "no registration has the UUID, serial number, hostname or MAC address %q", ref),
 			hint: "list machines with muster registration ls, or NICs that tried to boot with muster boot ls",
 		}
 	}
-	return api.Registration{}, usagef("%q matches %d machines: %s", ref, len(begins), describeAll(begins))
+	return api.Registration{}, usagef("%q matches %d machines: %s", ref, len(prefixed), describeRegistrations(prefixed))
 }
 
 // findUUID resolves ref to a machine UUID. A full UUID is not looked up, because its
 // registration may have been deleted.
-func uuidOf(ctx context.Context, f api.Fleet, ref string) (string, error) {
+func findUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if uuid, err := api.ParseUUID(ref); err == nil {
 		return uuid, nil
 	}
-	r, err := machine(ctx, f, ref)
+	r, err := findRegistration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
-		err = &hinted{err, "list machines with muster registration ls; " + forgottenHint}
+		err = &hintError{err, "list machines with muster registration ls; " + deletedMachineHint}
 	}
 	return r.ServerUUID, err
 }
 
-func match(rs []api.Registration, ref string) (exact, begins []api.Registration) {
+func matchRegistrations(rs []api.Registration, ref string) (exact, prefixed []api.Registration) {
 	low := strings.ToLower(strings.TrimSpace(ref))
 	mac, macErr := api.ParseMAC(ref)
 	for _, r := range rs {
@@ -96,13 +96,13 @@ func match(rs []api.Registration, ref string) (exact, begins []api.Registration)
 			macErr == nil && slices.Contains(r.MACs, mac):
 			exact = append(exact, r)
 		case len(low) >= 4 && (strings.HasPrefix(r.ServerUUID, low) || strings.HasPrefix(api.SwapUUID(r.ServerUUID), low)):
-			begins = append(begins, r)
+			prefixed = append(prefixed, r)
 		}
 	}
-	return exact, begins
+	return exact, prefixed
 }
 
-func describeAll(rs []api.Registration) string {
+func describeRegistrations(rs []api.Registration) string {
 	var b strings.Builder
 	for i, r := range rs {
 		if i == 5 {
@@ -112,14 +112,14 @@ func describeAll(rs []api.Registration) string {
 		if i > 0 {
 			b.WriteString(", ")
 		}
-		fmt.Fprintf(&b, "%s (%s)", r.ServerUUID, strings.TrimSpace(said(r.Hostname+" "+r.Serial)))
+		fmt.Fprintf(&b, "%s (%s)", r.ServerUUID, strings.TrimSpace(sanitize(r.Hostname+" "+r.Serial)))
 	}
 	return b.String()
 }
 
 // findNIC resolves ref to a MAC address. ref is a MAC address, which is not looked up,
 // a reserved IP address, or a machine with one admin NIC.
-func nic(ctx context.Context, f api.Fleet, ref string) (string, error) {
+func findNIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if mac, err := api.ParseMAC(ref); err == nil {
 		return mac, nil
 	}
@@ -132,9 +132,9 @@ func nic(ctx context.Context, f api.Fleet, ref string) (string, error) {
 			return r.MAC, nil
 		}
 	}
-	m, err := machine(ctx, f, ref)
+	m, err := findRegistration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
-		return "", &hinted{
+		return "", &hintError{
 			err:  api.Problemf(api.CodeNotFound, "%q is not a MAC address, a reserved IP address or a known machine", ref),
 			hint: "muster boot ls",
 		}
@@ -158,12 +158,12 @@ func nic(ctx context.Context, f api.Fleet, ref string) (string, error) {
 }
 
 // minPrefixLen is the minimum length of an ID prefix.
-const least = 4
+const minPrefixLen = 4
 
 // findByIDPrefix expands a unique ID prefix. A full UUID is not looked up, because its
 // object may have been deleted. noun and list (the command that lists such objects)
 // appear in errors.
-func beginsWith[T any](noun, list, ref string, all func() ([]T, error), id func(T) string) (string, error) {
+func findByIDPrefix[T any](noun, list, ref string, all func() ([]T, error), id func(T) string) (string, error) {
 	low := strings.ToLower(strings.TrimSpace(ref))
 	if _, err := api.ParseUUID(low); err == nil {
 		return low, nil
@@ -177,7 +177,7 @@ func beginsWith[T any](noun, list, ref string, all func() ([]T, error), id func(
 		switch is := id(t); {
 		case is == low || is == ref:
 			return is, nil
-		case len(low) >= least && strings.HasPrefix(is, low):
+		case len(low) >= minPrefixLen && strings.HasPrefix(is, low):
 			found = append(found, is)
 		}
 	}
@@ -185,22 +185,22 @@ func beginsWith[T any](noun, list, ref string, all func() ([]T, error), id func(
 	case 1:
 		return found[0], nil
 	case 0:
-		return "", &hinted{api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), list}
+		return "", &hintError{api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), list}
 	}
-	return "", &hinted{usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), list}
+	return "", &hintError{usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), list}
 }
 
 // nodeName returns a node's hostname or serial number.
-func called(n api.Node) string { return dash(first(n.Hostname, n.Serial)) }
+func nodeName(n api.Node) string { return orDash(firstNonEmpty(n.Hostname, n.Serial)) }
 
 // nodeTitler returns nodeTitle bound to ctx and f.
-func (a *app) titler(ctx context.Context, f api.Fleet) func(id string) string {
-	return func(id string) string { return a.title(ctx, f, id) }
+func (a *app) nodeTitler(ctx context.Context, f api.Fleet) func(id string) string {
+	return func(id string) string { return a.nodeTitle(ctx, f, id) }
 }
 
 // nodeTitle returns the display name of the node with the given ID, or the ID if the
 // node is unknown.
-func (a *app) title(ctx context.Context, f api.Fleet, id string) string {
+func (a *app) nodeTitle(ctx context.Context, f api.Fleet, id string) string {
 	if _, known := a.titles[id]; !known && id != "" {
 		a.titles = map[string]string{id: id}
 		if ns, err := f.Nodes(ctx); err == nil {
@@ -209,36 +209,36 @@ func (a *app) title(ctx context.Context, f api.Fleet, id string) string {
 			}
 		}
 	}
-	return said(a.titles[id])
+	return sanitize(a.titles[id])
 }
 
 // formatSubject returns an audit subject, adding the name if it is a node.
-func (a *app) subject(ctx context.Context, f api.Fleet, s string) string {
-	return a.beside(ctx, f, s, "node/")
+func (a *app) formatSubject(ctx context.Context, f api.Fleet, s string) string {
+	return a.appendNodeName(ctx, f, s, "node/")
 }
 
 // formatActor returns an audit actor, adding the name if it is a node.
-func (a *app) actor(ctx context.Context, f api.Fleet, s string) string {
-	return a.beside(ctx, f, s, "node:")
+func (a *app) formatActor(ctx context.Context, f api.Fleet, s string) string {
+	return a.appendNodeName(ctx, f, s, "node:")
 }
 
-func (a *app) beside(ctx context.Context, f api.Fleet, s, prefix string) string {
+func (a *app) appendNodeName(ctx context.Context, f api.Fleet, s, prefix string) string {
 	id, is := strings.CutPrefix(s, prefix)
 	if !is {
-		return said(s)
+		return sanitize(s)
 	}
-	name, _, called := strings.Cut(a.title(ctx, f, id), " (")
+	name, _, called := strings.Cut(a.nodeTitle(ctx, f, id), " (")
 	if !called {
-		return said(s)
+		return sanitize(s)
 	}
-	return said(s) + " (" + name + ")"
+	return sanitize(s) + " (" + name + ")"
 }
 
 // machineRef returns a shell-safe reference to a machine for use in suggested commands:
 // its serial number, which is printed on the chassis, or else its UUID.
-func callable(r api.Registration) string {
+func machineRef(r api.Registration) string {
 	if r.Serial != "" && !strings.ContainsAny(r.Serial, " \t'\"\\$`;&|<>()*?#!") {
-		return said(r.Serial)
+		return sanitize(r.Serial)
 	}
 	return r.ServerUUID
 }

@@ -18,20 +18,20 @@ type app struct {
 	// lastCommand is the path of the command being run, for use in hints.
 	lastCommand string
 	titles      map[string]string // cache of node display names, by ID
-	misread     error             // set when help was requested for an unknown command
+	helpErr     error             // set when help was requested for an unknown command
 }
 
 // run executes the command line args in e and returns the exit code.
 func run(ctx context.Context, e env, args []string) int {
 	a := &app{env: e}
-	out := &written{w: e.stdout}
+	out := &errWriter{w: e.stdout}
 	a.stdout = out
-	root := a.root()
+	root := a.rootCmd()
 	root.SetArgs(args)
 	started := false
 	root.PersistentPreRunE = func(c *cobra.Command, args []string) error {
 		a.lastCommand = c.CommandPath()
-		if err := filled(c, args); err != nil {
+		if err := validateNonEmpty(c, args); err != nil {
 			return err
 		}
 		started = true
@@ -39,7 +39,7 @@ func run(ctx context.Context, e env, args []string) int {
 	}
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
-		err = a.misread
+		err = a.helpErr
 	}
 	if err == nil && out.err != nil { // The command succeeded, but its output was lost.
 		err = fmt.Errorf("cannot write output: %w", out.err)
@@ -56,7 +56,7 @@ func run(ctx context.Context, e env, args []string) int {
 			err = usagef("%s", strings.TrimSpace(err.Error()))
 		}
 	}
-	a.complain(err)
+	a.printError(err)
 	return exitCode(err)
 }
 
@@ -108,7 +108,7 @@ Exit codes:
 
 // rootCmd builds the command tree. Each invocation and test gets its own, so there is
 // no package-level state.
-func (a *app) root() *cobra.Command {
+func (a *app) rootCmd() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "muster",
 		Short: "Manage servers from network boot to removal",
@@ -126,14 +126,14 @@ func (a *app) root() *cobra.Command {
 	root.SetIn(a.stdin)
 	root.SetOut(a.stdout)
 	root.SetErr(a.stderr)
-	root.SetFlagErrorFunc(wrongFlag)
-	holdsOthers(root)
+	root.SetFlagErrorFunc(flagError)
+	requireSubcommand(root)
 	pf := root.PersistentFlags()
 	pf.StringVar(&a.urlFlag, "url", "", "control plane URL, https://HOST:PORT (MUSTER_URL)")
 	pf.StringVar(&a.keyFile, "key-file", "", "file containing an API key or operator token, or - for standard input (MUSTER_KEY holds the key itself)")
 	pf.StringVar(&a.caFlag, "ca", "", "PEM file of the control plane's certificate authority (MUSTER_CA)")
 	a.output = "table"
-	pf.VarP(choice[string]{&a.output, []string{"table", "json"}}, "output", "o", "output format: table or json")
+	pf.VarP(choiceFlag[string]{&a.output, []string{"table", "json"}}, "output", "o", "output format: table or json")
 	must(root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp)))
 
 	about := func(id, title string, cs ...*cobra.Command) {
@@ -152,16 +152,16 @@ func (a *app) root() *cobra.Command {
 	about("self", "Other Commands:", a.versionCmd())
 	root.SetHelpCommandGroupID("self")
 	root.SetCompletionCommandGroupID("self")
-	a.teachWhatIsThere(root)
-	a.completeAll(root)
+	a.rejectUnknownHelp(root)
+	a.registerCompletions(root)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	return root
 }
 
 // groupCmd returns a command that only contains subcommands.
-func group(use, short, long string, subs ...*cobra.Command) *cobra.Command {
+func groupCmd(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Long: long}
-	holdsOthers(c)
+	requireSubcommand(c)
 	for _, s := range subs { // Suggest these commands for the names that other tools use.
 		switch s.Name() {
 		case "ls":
@@ -176,7 +176,7 @@ func group(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 
 // requireSubcommand makes c fail with a list of its subcommands, or with suggestions if
 // the given one is unknown.
-func holdsOthers(c *cobra.Command) {
+func requireSubcommand(c *cobra.Command) {
 	c.SuggestionsMinimumDistance = 2
 	c.Args = func(c *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -188,18 +188,18 @@ func holdsOthers(c *cobra.Command) {
 		if !c.HasParent() { // The root has too many commands to list.
 			return usagef("unknown command %q for %q", args[0], c.CommandPath())
 		}
-		return usagef("unknown command %q for %q; available commands: %s", args[0], c.CommandPath(), strings.Join(verbsOf(c), ", "))
+		return usagef("unknown command %q for %q; available commands: %s", args[0], c.CommandPath(), strings.Join(subcommandNames(c), ", "))
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		if !c.HasParent() && c.Flag("output").Value.String() != "json" { // A bare "muster" prints the help.
 			return c.Help()
 		}
-		return usagef("%s: missing subcommand: %s", c.CommandPath(), strings.Join(verbsOf(c), ", "))
+		return usagef("%s: missing subcommand: %s", c.CommandPath(), strings.Join(subcommandNames(c), ", "))
 	}
 }
 
 // subcommandNames returns the names of c's available subcommands.
-func verbsOf(c *cobra.Command) (verbs []string) {
+func subcommandNames(c *cobra.Command) (verbs []string) {
 	for _, s := range c.Commands() {
 		if s.IsAvailableCommand() {
 			verbs = append(verbs, s.Name())
@@ -210,11 +210,11 @@ func verbsOf(c *cobra.Command) (verbs []string) {
 
 // rejectUnknownHelp makes help for an unknown command an error. Cobra would print the
 // parent's help, which looks like an answer.
-func (a *app) teachWhatIsThere(root *cobra.Command) {
+func (a *app) rejectUnknownHelp(root *cobra.Command) {
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(c *cobra.Command, args []string) {
 		if rest := c.Flags().Args(); c.HasSubCommands() && len(rest) > 0 {
-			a.misread, a.lastCommand = c.Args(c, rest), c.CommandPath()
+			a.helpErr, a.lastCommand = c.Args(c, rest), c.CommandPath()
 			return
 		}
 		help(c, args)
@@ -239,7 +239,7 @@ func (a *app) teachWhatIsThere(root *cobra.Command) {
 }
 
 // exactArgs validates the number of arguments and names the missing ones.
-func names(want ...string) cobra.PositionalArgs {
+func exactArgs(want ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		switch {
 		case len(args) < len(want):

@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) secretCmd() *cobra.Command {
-	return group("secret", "Manage secrets for declarations and modules",
+	return groupCmd("secret", "Manage secrets for declarations and modules",
 		`Secrets are stored encrypted and are never shown. In a file marked "secret": true, a
 template refers to one as {{ secret_NAME }}. The value is substituted when the
 declaration is delivered to the node.`,
@@ -38,10 +38,10 @@ contain lowercase letters, digits and underscores.`,
 			if len(args) > 1 {
 				args = []string{args[0], "…"} // The extra argument may be the secret, so keep it out of the error.
 			}
-			return names("NAME")(c, args)
+			return exactArgs("NAME")(c, args)
 		},
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			text, err := a.secretValue(c.Context(), args[0], file)
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			text, err := a.readSecretValue(c.Context(), args[0], file)
 			if err != nil {
 				return fmt.Errorf("cannot read value: %w", err)
 			}
@@ -53,10 +53,10 @@ contain lowercase letters, digits and underscores.`,
 			if err != nil {
 				return err
 			}
-			return a.show(s, func(w io.Writer) {
-				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n", said(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
+			return a.printResult(s, func(w io.Writer) {
+				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n", sanitize(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
 				for _, node := range s.Unreached {
-					fmt.Fprintf(w, "a node still has the previous value: muster explain node %s\n", said(node))
+					fmt.Fprintf(w, "a node still has the previous value: muster explain node %s\n", sanitize(node))
 				}
 			})
 		}),
@@ -67,7 +67,7 @@ contain lowercase letters, digits and underscores.`,
 
 // readSecretValue reads a secret's value. It reads slightly past the size limit, so
 // that an oversized value is rejected instead of truncated.
-func (a *app) secretValue(ctx context.Context, name, file string) (string, error) {
+func (a *app) readSecretValue(ctx context.Context, name, file string) (string, error) {
 	from := a.stdin
 	switch {
 	case file != "" && file != "-":
@@ -77,10 +77,10 @@ func (a *app) secretValue(ctx context.Context, name, file string) (string, error
 		}
 		defer f.Close()
 		from = f
-	case a.typed:
-		return a.secret(ctx, "Value for "+name+" (one line, hidden): ")
+	case a.interactive:
+		return a.promptSecret(ctx, "Value for "+name+" (one line, hidden): ")
 	}
-	return asked(ctx, func() (string, error) {
+	return readInterruptibly(ctx, func() (string, error) {
 		b, err := io.ReadAll(io.LimitReader(from, api.MaxSecret+3))
 		if line, rest, ended := strings.Cut(string(b), "\n"); ended && rest == "" {
 			return strings.TrimSuffix(line, "\r"), err
@@ -94,18 +94,18 @@ func (a *app) secretLs() *cobra.Command {
 		Use:     "ls",
 		Short:   "List secrets and where they are used",
 		Example: `  muster secret ls`,
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			all, err := f.Secrets(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(all), func(w io.Writer) {
+			return a.printResult(nonNil(all), func(w io.Writer) {
 				rows := make([][]string, len(all))
 				for i, s := range all {
-					rows[i] = []string{said(s.Name), fmt.Sprint(s.Version), fmt.Sprint(len(s.Nodes)), said(strings.Join(s.Modules, ",")), a.ago(&s.SetAt), said(s.SetBy)}
+					rows[i] = []string{sanitize(s.Name), fmt.Sprint(s.Version), fmt.Sprint(len(s.Nodes)), sanitize(strings.Join(s.Modules, ",")), a.relativeTime(&s.SetAt), sanitize(s.SetBy)}
 				}
-				grid(w, []string{"NAME", "VERSION", "NODES", "MODULES", "SET", "BY"}, rows)
+				printTable(w, []string{"NAME", "VERSION", "NODES", "MODULES", "SET", "BY"}, rows)
 			})
 		}),
 	}
@@ -116,21 +116,21 @@ func (a *app) secretRm() *cobra.Command {
 		Use:     "rm NAME",
 		Short:   "Remove an unused secret",
 		Example: `  muster secret rm smtp_password`,
-		Args:    names("NAME"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		Args:    exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if err := f.RemoveSecret(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "secret %s removed\n", args[0]) })
+			return a.printResult(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "secret %s removed\n", args[0]) })
 		}),
 	}
 }
 
-func secretWords(ctx context.Context, f fleet, _ call) ([]string, error) {
+func completeSecrets(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
 	all, err := f.Secrets(ctx)
 	var words []string
 	for _, s := range all {
-		words = append(words, said(s.Name)+"\tfor "+api.Count(len(s.Nodes), "node"))
+		words = append(words, sanitize(s.Name)+"\tfor "+api.Count(len(s.Nodes), "node"))
 	}
 	return words, err
 }

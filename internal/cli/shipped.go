@@ -69,7 +69,7 @@ func (a *app) showShipped() error {
 	if err != nil {
 		return err
 	}
-	return a.show(all, func(w io.Writer) {
+	return a.printResult(all, func(w io.Writer) {
 		for _, m := range all {
 			fmt.Fprintf(w, "%s\n  %s\n", m.Name, m.What)
 		}

@@ -10,7 +10,7 @@ import (
 // warnHeld warns if a node's registration state prevents it from receiving changes.
 func (a *app) warnHeld(n api.Node) {
 	if n.Held != "" {
-		a.warn(a.stderr, "the node is %s; for options, run muster explain machine %s", said(explain.Held(n.Held)), n.ServerUUID)
+		a.warn(a.stderr, "the node is %s; for options, run muster explain machine %s", sanitize(explain.Held(n.Held)), n.ServerUUID)
 	}
 }
 
@@ -23,8 +23,8 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case api.IsCode(err, api.CodeNotFound):
 	case err != nil:
-		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", said(err.Error()))
-	case d.Generation == takenBack(ctx, f, n):
+		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", sanitize(err.Error()))
+	case d.Generation == revertedGeneration(ctx, f, n):
 		a.warn(a.stderr, "%s", explain.TakenBack(d.Generation))
 	case d.Generation > generation:
 		a.warn(a.stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
@@ -34,7 +34,7 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 
 // revertedGeneration returns the generation that a node's agent reported as reverted,
 // or 0.
-func takenBack(ctx context.Context, f api.Fleet, n api.Node) int64 {
+func revertedGeneration(ctx context.Context, f api.Fleet, n api.Node) int64 {
 	r, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
 	return r.Report.TakenBack
 }

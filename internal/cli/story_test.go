@@ -198,7 +198,7 @@ func (m *memory) knob(args []string) error {
 func TestColoursAreForTerminals(t *testing.T) {
 	for _, colour := range []bool{false, true} {
 		var out bytes.Buffer
-		code := run(t.Context(), env{stdout: &out, stderr: &out, colour: colour, now: func() time.Time { return noon }, dial: usual().dial,
+		code := run(t.Context(), env{stdout: &out, stderr: &out, color: colour, now: func() time.Time { return noon }, dial: usual().dial,
 			getenv: func(k string) string {
 				return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
 			}}, []string{"registration", "ls"})
@@ -217,7 +217,7 @@ func TestEveryErrorHasItsExitCode(t *testing.T) {
 		{errors.New("x"), exitFailed},
 		{&fs.PathError{Op: "open", Path: "x", Err: fs.ErrNotExist}, exitFailed},
 		{usagef("x"), exitUsage},
-		{&hinted{err: usagef("x")}, exitUsage},
+		{&hintError{err: usagef("x")}, exitUsage},
 		{&client.Unreachable{Err: errors.New("refused")}, exitUnreachable},
 		{api.Problemf(api.CodeUnavailable, "x"), exitUnreachable},
 		{fmt.Errorf("wrapped: %w", api.Problemf(api.CodeNotFound, "x")), exitNotFound},

@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) tokenCmd() *cobra.Command {
-	return group("token", "Manage enrollment tokens",
+	return groupCmd("token", "Manage enrollment tokens",
 		`An enrollment token approves one machine that already runs an operating system, without
 a claim code. The token is a single string that contains the control plane's address,
 its certificate fingerprint and a secret. It can be used once and expires after an hour
@@ -24,7 +24,7 @@ by default. On the machine, run:
 
 func (a *app) tokenIssue() *cobra.Command {
 	var n api.IssueEnrollmentTokenRequest
-	var expires lifetime
+	var expires durationFlag
 	c := &cobra.Command{
 		Use:   "issue",
 		Short: "Issue an enrollment token",
@@ -41,11 +41,11 @@ disks and labels, and the old hardware is disabled at the same time.`,
 		Example: `  muster token issue --comment 'rack 7' --expires 2d
   muster token issue --as 8CX2P53
   umask 077; muster token issue > token; scp token new-machine:`,
-		Args: names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			n.ExpiresIn = int(expires)
 			if n.AsNode != "" {
-				as, err := node(c.Context(), f, n.AsNode)
+				as, err := findNode(c.Context(), f, n.AsNode)
 				if err != nil {
 					return err
 				}
@@ -55,17 +55,17 @@ disks and labels, and the old hardware is disabled at the same time.`,
 			if err != nil {
 				return err
 			}
-			about := fmt.Sprintf("enrollment token %s, single use, expires %s; it will not be shown again", t.ID, a.ago(&t.ExpiresAt))
+			about := fmt.Sprintf("enrollment token %s, single use, expires %s; it will not be shown again", t.ID, a.relativeTime(&t.ExpiresAt))
 			if t.EnrollmentOutcome != nil {
 				about += "\n" + t.EnrollmentOutcome.Reason
 			}
-			return a.handOver(t, t.Token, about,
+			return a.printSecret(t, t.Token, about,
 				fmt.Sprintf("enrollment token %s was issued, but could not be written", t.ID), "the token is lost; revoke it: muster token revoke "+t.ID)
 		}),
 	}
 	f := c.Flags()
 	f.StringVar(&n.Comment, "comment", "", "description of its purpose")
-	lifetimeVar(f, &expires, "expires", time.Minute, api.MaxEnrollmentTokenTTL, "lifetime, such as 10m or 2d (default: 1h, at most 30d)")
+	durationVar(f, &expires, "expires", time.Minute, api.MaxEnrollmentTokenTTL, "lifetime, such as 10m or 2d (default: 1h, at most 30d)")
 	f.StringVar(&n.AsNode, "as", "", "enroll the machine as this existing node")
 	return c
 }
@@ -74,13 +74,13 @@ func (a *app) tokenLs() *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List enrollment tokens",
 		Example: "  muster token ls",
-		Args:    names(),
-		RunE: a.with(func(c *cobra.Command, f fleet, _ []string) error {
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			ts, err := f.EnrollmentTokens(c.Context())
 			if err != nil {
 				return err
 			}
-			return a.show(list(ts), func(w io.Writer) {
+			return a.printResult(nonNil(ts), func(w io.Writer) {
 				if len(ts) == 0 {
 					fmt.Fprintln(a.stderr, "no enrollment tokens found; to issue one: muster token issue")
 					return
@@ -89,19 +89,19 @@ func (a *app) tokenLs() *cobra.Command {
 				for i, t := range ts {
 					end := "-"
 					if t.State == api.TokenUnused {
-						end = a.ago(&t.ExpiresAt)
+						end = a.relativeTime(&t.ExpiresAt)
 					}
-					rows[i] = []string{t.ID, said(string(t.State)), dash(t.CreatedBy), a.ago(&t.CreatedAt), end, dash(short(t.UsedBy)), dash(t.AsNode), said(t.Comment)}
+					rows[i] = []string{t.ID, sanitize(string(t.State)), orDash(t.CreatedBy), a.relativeTime(&t.CreatedAt), end, orDash(shortUUID(t.UsedBy)), orDash(t.AsNode), sanitize(t.Comment)}
 				}
-				grid(w, []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"}, rows)
+				printTable(w, []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"}, rows)
 			})
 		}),
 	}
 }
 
 // findEnrollmentToken resolves a token ID or ID prefix.
-func enrolmentToken(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return beginsWith("enrollment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) { return f.EnrollmentTokens(ctx) },
+func findEnrollmentToken(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	return findByIDPrefix("enrollment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) { return f.EnrollmentTokens(ctx) },
 		func(t api.EnrollmentToken) string { return t.ID })
 }
 
@@ -109,12 +109,12 @@ func (a *app) tokenRevoke() *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke ID", Short: "Revoke an unused enrollment token",
 		Example: "  muster token revoke q2qywnguwzb4",
-		Args:    names("ID"),
-		RunE: on(a, enrolmentToken, func(c *cobra.Command, f fleet, id string) error {
+		Args:    exactArgs("ID"),
+		RunE: withResolved(a, findEnrollmentToken, func(c *cobra.Command, f fleet, id string) error {
 			if err := f.RevokeEnrollmentToken(c.Context(), id); err != nil {
 				return err
 			}
-			return a.show(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
+			return a.printResult(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {
 				fmt.Fprintf(w, "enrollment token %s revoked\n", id)
 			})
 		}),

@@ -27,7 +27,7 @@ func everyCommand(do func(path []string, c *cobra.Command)) {
 			}
 		}
 	}
-	walk(nil, (&app{env: env{getenv: func(string) string { return "" }}}).root())
+	walk(nil, (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd())
 }
 
 // needed are the words of a command's usage that cannot be left out.
@@ -87,7 +87,7 @@ func TestWholeTree(t *testing.T) {
 		}
 		refusedAsUsage(t, with("--no-such-flag"), "no-such-flag")
 		if c.HasSubCommands() {
-			for _, verb := range verbsOf(c) {
+			for _, verb := range subcommandNames(c) {
 				if !strings.Contains(out.String(), verb) {
 					t.Errorf("%q --help does not name %s", path, verb)
 				}
@@ -96,8 +96,8 @@ func TestWholeTree(t *testing.T) {
 			refusedAsUsage(t, with("no-such-verb", "--help"), "no-such-verb")
 			refusedAsUsage(t, append([]string{"help"}, with("no-such-verb")...), "no-such-verb")
 			if len(path) > 0 {
-				refusedAsUsage(t, path, verbsOf(c)...)
-				refusedAsUsage(t, with("no-such-verb"), verbsOf(c)...)
+				refusedAsUsage(t, path, subcommandNames(c)...)
+				refusedAsUsage(t, with("no-such-verb"), subcommandNames(c)...)
 			}
 			return
 		}

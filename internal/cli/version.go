@@ -16,7 +16,7 @@ func (a *app) versionCmd() *cobra.Command {
 		Short: "Show the client and server versions",
 		Example: `  muster version
   muster version --client`,
-		Args: names(),
+		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
 			v := struct {
 				Client string       `json:"client"`
@@ -24,16 +24,16 @@ func (a *app) versionCmd() *cobra.Command {
 			}{Client: api.Build}
 			var asked error
 			if !client {
-				conn, err := a.connection()
+				conn, err := a.resolveConnection()
 				if err == nil {
 					v.Server, err = a.serverVersion(c, conn)
 				}
 				asked = err
 			}
-			if err := a.show(v, func(w io.Writer) {
+			if err := a.printResult(v, func(w io.Writer) {
 				fmt.Fprintf(w, "muster  %s (capability %d)\n", v.Client, api.Capability)
 				if v.Server != nil {
-					fmt.Fprintf(w, "musterd %s (capability %d) at %s\n", said(v.Server.Version), v.Server.Capability, said(v.Server.URL))
+					fmt.Fprintf(w, "musterd %s (capability %d) at %s\n", sanitize(v.Server.Version), v.Server.Capability, sanitize(v.Server.URL))
 				}
 			}); err != nil {
 				return err

@@ -60,7 +60,7 @@ func (w *walk) calm(out string) string {
 func TestWalkIsCalm(t *testing.T) {
 	for _, ago := range []string{"now", "9s ago", "59s ago", "3m ago", "2h ago"} {
 		var b strings.Builder
-		grid(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]string{{"c1a1ab1e", "-", ago, ""}, {"5ca1ab1e", "web1", "now", ""}})
+		printTable(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]string{{"c1a1ab1e", "-", ago, ""}, {"5ca1ab1e", "web1", "now", ""}})
 		got := (&walk{dir: t.TempDir()}).calm(b.String())
 		if want := "UUID      HOST  SEEN  NOTE\nc1a1ab1e  -     now\n5ca1ab1e  web1  now\n"; got != want {
 			t.Errorf("%s:\n%s", ago, got)

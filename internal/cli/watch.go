@@ -36,8 +36,8 @@ For a machine with a stock agent that reports no progress, shows what the booter
 when the script was fetched, sent and started.`,
 		Example: `  muster registration watch 8CX2P53
   muster registration watch 8CX2P53 --output json | jq -r .text`,
-		Args: names("MACHINE"),
-		RunE: on(a, machine, func(c *cobra.Command, f fleet, r api.Registration) error {
+		Args: exactArgs("MACHINE"),
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			epoch, err := a.epochToWatch(c.Context(), f, r)
 			if err != nil {
 				return err
@@ -58,18 +58,18 @@ func (a *app) epochToWatch(ctx context.Context, f api.Fleet, r api.Registration)
 			return r.SetupEpoch, nil // The log of the completed setup is still available.
 		}
 	case api.AwaitingSetup:
-		fmt.Fprintf(a.stderr, "waiting for approval (muster registration approve-setup %s)\n", callable(r))
+		fmt.Fprintf(a.stderr, "waiting for approval (muster registration approve-setup %s)\n", machineRef(r))
 		before, away := r.SetupEpoch, ""
 		for r.State == api.AwaitingSetup && r.SetupEpoch == before {
-			away = a.tellAway(r.DisconnectReason, away)
-			if err := a.wait(ctx, pollEvery); err != nil {
+			away = a.printConnectivityChange(r.DisconnectReason, away)
+			if err := a.sleep(ctx, pollInterval); err != nil {
 				return 0, err
 			}
 			now, err := f.Registration(ctx, r.ServerUUID)
 			switch {
 			case err == nil:
 				r = now
-			case !passing(err):
+			case !isTransient(err):
 				return 0, err
 			}
 		}
@@ -84,20 +84,20 @@ func (a *app) epochToWatch(ctx context.Context, f api.Fleet, r api.Registration)
 
 // printConnectivityChange prints a message when a machine disconnects from or
 // reconnects to the boot bus, and returns now.
-func (a *app) tellAway(now, before string) string {
+func (a *app) printConnectivityChange(now, before string) string {
 	switch {
 	case now == before:
 	case now == "":
 		fmt.Fprintln(a.stderr, "the machine reconnected to the boot bus")
 	default:
-		fmt.Fprintf(a.stderr, "the machine is disconnected and cannot be approved: %s\n", said(now))
+		fmt.Fprintf(a.stderr, "the machine is disconnected and cannot be approved: %s\n", sanitize(now))
 	}
 	return now
 }
 
-func passing(err error) bool { return unreachable(err) || api.IsCode(err, api.CodeUnavailable) }
+func isTransient(err error) bool { return isUnreachable(err) || api.IsCode(err, api.CodeUnavailable) }
 
-func (a *app) wait(ctx context.Context, d time.Duration) error {
+func (a *app) sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -109,30 +109,30 @@ func (a *app) wait(ctx context.Context, d time.Duration) error {
 }
 
 // A setupWatcher displays the progress of one installation.
-type watching struct {
+type setupWatcher struct {
 	*app
-	w     io.Writer
-	drawn bool // the last line holds a progress bar
-	last  int64
+	w          io.Writer
+	barVisible bool // the last line holds a progress bar
+	last       int64
 }
 
 // watchSetup follows one setup until it ends, across control plane restarts.
 func (a *app) watchSetup(ctx context.Context, f api.Fleet, uuid string, epoch int64) error {
-	v := &watching{app: a, w: a.stdout}
-	defer v.clear()
+	v := &setupWatcher{app: a, w: a.stdout}
+	defer v.clearBar()
 	away := false
 	for {
-		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Epoch: epoch, After: v.last, Wait: v.patience()})
+		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Epoch: epoch, After: v.last, Wait: v.pollTimeout()})
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil && passing(err):
+		case err != nil && isTransient(err):
 			if !away {
-				v.clear()
+				v.clearBar()
 				fmt.Fprintf(a.stderr, "control plane unreachable; setup continues, and watching resumes when it is back (%v)\n", err)
 			}
 			away = true
-			if err := a.wait(ctx, pollEvery); err != nil {
+			if err := a.sleep(ctx, pollInterval); err != nil {
 				return err
 			}
 			continue
@@ -140,23 +140,23 @@ func (a *app) watchSetup(ctx context.Context, f api.Fleet, uuid string, epoch in
 			return err
 		}
 		away = false
-		if err := v.show(l); err != nil {
+		if err := v.update(l); err != nil {
 			return err
 		}
 		if l.Outcome != api.InstallRunning {
-			return v.ended(ctx, f, l)
+			return v.printOutcome(ctx, f, l)
 		}
 	}
 }
 
-func (v *watching) patience() time.Duration {
+func (v *setupWatcher) pollTimeout() time.Duration {
 	if v.terminal && v.output != "json" {
 		return watchTerminal
 	}
 	return watchWait
 }
 
-func (v *watching) show(l api.InstallLog) error {
+func (v *setupWatcher) update(l api.InstallLog) error {
 	if v.output == "json" {
 		for _, line := range l.Lines {
 			if err := json.NewEncoder(v.w).Encode(line); err != nil {
@@ -166,32 +166,32 @@ func (v *watching) show(l api.InstallLog) error {
 		}
 		return nil
 	}
-	v.clear()
-	v.lines(l)
+	v.clearBar()
+	v.printLines(l)
 	if v.terminal && l.Outcome == api.InstallRunning {
-		fmt.Fprint(v.w, v.bar(l))
-		v.drawn = true
+		fmt.Fprint(v.w, v.progressBar(l))
+		v.barVisible = true
 	}
 	return nil
 }
 
-func (v *watching) lines(l api.InstallLog) {
+func (v *setupWatcher) printLines(l api.InstallLog) {
 	for _, line := range l.Lines {
 		if line.N > v.last+1 {
-			fmt.Fprintln(v.w, v.paint(dim, fmt.Sprintf("          (%s omitted)", api.Count(line.N-v.last-1, "line"))))
+			fmt.Fprintln(v.w, v.colorize(dim, fmt.Sprintf("          (%s omitted)", api.Count(line.N-v.last-1, "line"))))
 		}
 		v.last = line.N
-		fmt.Fprintln(v.w, v.logLine(line))
+		fmt.Fprintln(v.w, v.formatLogLine(line))
 	}
 	v.last = max(v.last, l.Last)
 }
 
 // formatLogLine formats a log line: a step with its percentage, or indented script
 // output.
-func (a *app) logLine(l api.InstallLine) string {
+func (a *app) formatLogLine(l api.InstallLine) string {
 	at := l.At.UTC().Format(time.TimeOnly)
 	if l.Step == "" {
-		return fmt.Sprintf("%s        %s", a.paint(dim, at), said(l.Text))
+		return fmt.Sprintf("%s        %s", a.colorize(dim, at), sanitize(l.Text))
 	}
 	paint := bold
 	switch l.Step {
@@ -200,24 +200,24 @@ func (a *app) logLine(l api.InstallLine) string {
 	case "complete":
 		paint = green
 	}
-	return strings.TrimRight(fmt.Sprintf("%s  %3d%%  %s  %s", a.paint(dim, at), l.Percent, a.paint(paint, fmt.Sprintf("%-10s", said(l.Step))), said(l.Text)), " ")
+	return strings.TrimRight(fmt.Sprintf("%s  %3d%%  %s  %s", a.colorize(dim, at), l.Percent, a.colorize(paint, fmt.Sprintf("%-10s", sanitize(l.Step))), sanitize(l.Text)), " ")
 }
 
-func (v *watching) bar(l api.InstallLog) string {
+func (v *setupWatcher) progressBar(l api.InstallLog) string {
 	full := l.Percent * barWidth / 100
-	return fmt.Sprintf("[%s%s] %3d%%  %s  %s", v.paint(green, strings.Repeat("#", full)), strings.Repeat("-", barWidth-full), l.Percent,
-		said(l.Step), v.paint(dim, span(v.now().Sub(l.StartedAt))))
+	return fmt.Sprintf("[%s%s] %3d%%  %s  %s", v.colorize(green, strings.Repeat("#", full)), strings.Repeat("-", barWidth-full), l.Percent,
+		sanitize(l.Step), v.colorize(dim, formatDuration(v.now().Sub(l.StartedAt))))
 }
 
 // clearBar erases the progress bar.
-func (v *watching) clear() {
-	if v.drawn {
+func (v *setupWatcher) clearBar() {
+	if v.barVisible {
 		fmt.Fprint(v.w, "\r\x1b[K")
-		v.drawn = false
+		v.barVisible = false
 	}
 }
 
-func (v *watching) ended(ctx context.Context, f api.Fleet, l api.InstallLog) error {
+func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.InstallLog) error {
 	if v.output == "json" {
 		l.Lines = []api.InstallLine{}
 		if err := json.NewEncoder(v.w).Encode(l); err != nil {
@@ -227,14 +227,14 @@ func (v *watching) ended(ctx context.Context, f api.Fleet, l api.InstallLog) err
 	if l.Outcome == api.InstallComplete {
 		if v.output != "json" {
 			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
-				v.said1(v.w, r, "approved")
+				v.printRegistrationResult(v.w, r, "approved")
 			}
 			fmt.Fprintln(v.stderr, "the machine is rebooting; check that it comes online: muster node ls")
 		}
 		return nil
 	}
-	return &hinted{
-		err:  fmt.Errorf("setup of %s failed: %s", l.ServerUUID, said(first(l.Reason, "no reason was given"))),
+	return &hintError{
+		err:  fmt.Errorf("setup of %s failed: %s", l.ServerUUID, sanitize(firstNonEmpty(l.Reason, "no reason was given"))),
 		hint: "muster registration log " + l.ServerUUID,
 	}
 }
@@ -254,13 +254,13 @@ and the end of the script's output. Secrets are redacted.`,
   muster registration log 8CX2P53 --epoch 1
   muster registration log --operation 0190f3a5-7e1c-7c3e-9d5a-0242ac120002 --output json`,
 		Args: cobra.MaximumNArgs(1),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if (len(args) == 1) == (q.OperationID != "") {
 				return usagef("specify either a machine or --operation")
 			}
 			if len(args) == 1 {
 				var err error
-				if q.ServerUUID, err = pastUUID(c.Context(), f, args[0]); err != nil {
+				if q.ServerUUID, err = findHistoricalUUID(c.Context(), f, args[0]); err != nil {
 					return err
 				}
 			}
@@ -268,7 +268,7 @@ and the end of the script's output. Secrets are redacted.`,
 			if err != nil {
 				return err
 			}
-			return a.show(l, func(w io.Writer) { a.drawLog(w, l) })
+			return a.printResult(l, func(w io.Writer) { a.printInstallLog(w, l) })
 		}),
 	}
 	numberVar(c.Flags(), &q.Epoch, "epoch", 0, 1, maxSeq, "setup attempt number (default: the latest)")
@@ -276,30 +276,30 @@ and the end of the script's output. Secrets are redacted.`,
 	return c
 }
 
-func (a *app) drawLog(w io.Writer, l api.InstallLog) {
+func (a *app) printInstallLog(w io.Writer, l api.InstallLog) {
 	outcome := map[api.InstallOutcome]style{api.InstallComplete: green, api.InstallFailed: red, api.InstallRunning: cyan}
 	took := a.now().Sub(l.StartedAt)
 	if l.EndedAt != nil {
 		took = l.EndedAt.Sub(l.StartedAt)
 	}
-	a.fields(w,
+	a.printFields(w,
 		"machine", l.ServerUUID,
 		"operation", l.OperationID,
 		"epoch", fmt.Sprint(l.Epoch),
 		"started", l.StartedAt.UTC().Format(time.DateTime)+" UTC",
-		"duration", span(took),
-		"outcome", a.paint(outcome[l.Outcome], string(l.Outcome)),
-		"reason", said(l.Reason),
+		"duration", formatDuration(took),
+		"outcome", a.colorize(outcome[l.Outcome], string(l.Outcome)),
+		"reason", sanitize(l.Reason),
 	)
 	fmt.Fprintln(w)
-	(&watching{app: a, w: w}).lines(l)
+	(&setupWatcher{app: a, w: w}).printLines(l)
 	for _, s := range []struct{ name, text string }{{"standard output", l.Stdout}, {"standard error", l.Stderr}} {
 		if strings.TrimSpace(s.text) == "" {
 			continue
 		}
-		fmt.Fprintf(w, "\n%s\n", a.paint(dim, "last lines of "+s.name+":"))
+		fmt.Fprintf(w, "\n%s\n", a.colorize(dim, "last lines of "+s.name+":"))
 		for line := range strings.Lines(s.text) {
-			fmt.Fprintln(w, "  "+said(strings.TrimRight(line, "\r\n")))
+			fmt.Fprintln(w, "  "+sanitize(strings.TrimRight(line, "\r\n")))
 		}
 	}
 }

@@ -21,16 +21,16 @@ for a limited number of machines.
                 approval; this window approves and erases nothing.`
 
 func (a *app) windowCmd() *cobra.Command {
-	return group("window", "Manage temporary auto-approve and enrollment windows", windowLong,
+	return groupCmd("window", "Manage temporary auto-approve and enrollment windows", windowLong,
 		a.windowOpen(), a.windowShow(), a.windowClose())
 }
 
-func windowKind(s string) (api.WindowKind, error) {
+func parseWindowKind(s string) (api.WindowKind, error) {
 	return choiceArg("KIND", s, api.WindowKinds)
 }
 
 func (a *app) windowOpen() *cobra.Command {
-	var life lifetime
+	var duration durationFlag
 	var count int
 	c := &cobra.Command{
 		Use:   "open KIND --for DURATION",
@@ -38,16 +38,16 @@ func (a *app) windowOpen() *cobra.Command {
 		Long:  windowLong + "\n\nRequires an admin login. Replaces any open window of the same kind.",
 		Example: `  muster window open auto-approve --for 2h --count 10
   muster window open enrollment --for 30m`,
-		Args: names("KIND"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			k, err := windowKind(args[0])
+		Args: exactArgs("KIND"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			k, err := parseWindowKind(args[0])
 			if err != nil {
 				return err
 			}
-			if life == 0 {
+			if duration == 0 {
 				return usagef("--for is required: a duration such as 2h (at most 24h)")
 			}
-			n := api.OpenWindowRequest{Duration: int(life)}
+			n := api.OpenWindowRequest{Duration: int(duration)}
 			if c.Flags().Changed("count") {
 				n.Count = &count
 			}
@@ -58,16 +58,16 @@ func (a *app) windowOpen() *cobra.Command {
 			if w.Clamped {
 				fmt.Fprintln(a.stderr, "the duration was reduced to the maximum of 24 hours")
 			}
-			return a.show(w, func(out io.Writer) { fmt.Fprintln(out, a.windowLine(w)) })
+			return a.printResult(w, func(out io.Writer) { fmt.Fprintln(out, a.formatWindow(w)) })
 		}),
 	}
-	c.Flags().Var(&life, "for", "duration, such as 30m or 2h (at most 24h)")
+	c.Flags().Var(&duration, "for", "duration, such as 30m or 2h (at most 24h)")
 	numberVar(c.Flags(), &count, "count", 0, 1, 1_000_000, "maximum number of machines (default: unlimited)")
 	return c
 }
 
 // formatWindow returns a one-line summary of a window.
-func (a *app) windowLine(w api.Window) string {
+func (a *app) formatWindow(w api.Window) string {
 	b := new(strings.Builder)
 	fmt.Fprintf(b, "%s: ", w.Kind)
 	if !w.Open {
@@ -76,22 +76,22 @@ func (a *app) windowLine(w api.Window) string {
 		case "":
 			return b.String()
 		case api.WindowUsedUp:
-			fmt.Fprintf(b, ", last slot used %s", a.ago(w.EndedAt))
+			fmt.Fprintf(b, ", last slot used %s", a.relativeTime(w.EndedAt))
 		case api.WindowExpired:
-			fmt.Fprintf(b, ", expired %s", a.ago(w.EndedAt))
+			fmt.Fprintf(b, ", expired %s", a.relativeTime(w.EndedAt))
 		default:
-			fmt.Fprintf(b, " %s", a.ago(w.EndedAt))
+			fmt.Fprintf(b, " %s", a.relativeTime(w.EndedAt))
 		}
-		fmt.Fprintf(b, "; %d admitted (opened by %s)", w.Used, said(w.OpenedBy))
+		fmt.Fprintf(b, "; %d admitted (opened by %s)", w.Used, sanitize(w.OpenedBy))
 		return b.String()
 	}
-	fmt.Fprintf(b, "%s, closes %s", a.paint(green, "open"), a.ago(w.ClosesAt))
+	fmt.Fprintf(b, "%s, closes %s", a.colorize(green, "open"), a.relativeTime(w.ClosesAt))
 	if w.Count != nil && w.Remaining != nil {
 		fmt.Fprintf(b, ", %d of %d slots left", *w.Remaining, *w.Count)
 	} else {
 		fmt.Fprintf(b, ", unlimited (%d admitted so far)", w.Used)
 	}
-	fmt.Fprintf(b, "; opened by %s", said(w.OpenedBy))
+	fmt.Fprintf(b, "; opened by %s", sanitize(w.OpenedBy))
 	return b.String()
 }
 
@@ -106,10 +106,10 @@ func (a *app) windowShow() *cobra.Command {
 			}
 			return nil
 		},
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			kinds := api.WindowKinds
 			if len(args) == 1 {
-				k, err := windowKind(args[0])
+				k, err := parseWindowKind(args[0])
 				if err != nil {
 					return err
 				}
@@ -127,9 +127,9 @@ func (a *app) windowShow() *cobra.Command {
 			if len(args) == 1 {
 				v = ws[0]
 			}
-			return a.show(v, func(out io.Writer) {
+			return a.printResult(v, func(out io.Writer) {
 				for _, w := range ws {
-					fmt.Fprintln(out, a.windowLine(w))
+					fmt.Fprintln(out, a.formatWindow(w))
 				}
 			})
 		}),
@@ -140,9 +140,9 @@ func (a *app) windowClose() *cobra.Command {
 	return &cobra.Command{
 		Use: "close KIND", Short: "Close a window, if it is open",
 		Example: "  muster window close auto-approve",
-		Args:    names("KIND"),
-		RunE: a.with(func(c *cobra.Command, f fleet, args []string) error {
-			k, err := windowKind(args[0])
+		Args:    exactArgs("KIND"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			k, err := parseWindowKind(args[0])
 			if err != nil {
 				return err
 			}
@@ -153,7 +153,7 @@ func (a *app) windowClose() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.show(w, func(out io.Writer) { fmt.Fprintln(out, a.windowLine(w)) })
+			return a.printResult(w, func(out io.Writer) { fmt.Fprintln(out, a.formatWindow(w)) })
 		}),
 	}
 }
