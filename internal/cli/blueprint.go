@@ -302,13 +302,3 @@ func (a *app) blueprintPrune() *cobra.Command {
 	numberVar(c.Flags(), &p.Keep, "keep", 100, 0, maxSeq, "number of the target's ancestors to keep")
 	return c
 }
-
-// optionalArgs validates that there are no more arguments than names in want.
-func optionalArgs(want ...string) cobra.PositionalArgs {
-	return func(c *cobra.Command, args []string) error {
-		if len(args) > len(want) {
-			return usagef("%s: unexpected argument %q", c.CommandPath(), args[len(want)])
-		}
-		return nil
-	}
-}

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/control"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -220,4 +221,13 @@ func firstNonEmpty(ss ...string) string {
 		}
 	}
 	return ""
+}
+
+// dial creates a control plane client. It sends no request.
+func dial(c connection) (fleet, error) {
+	f, err := client.New(c.url, c.token, client.Trust{CA: c.ca, Fingerprint: c.fingerprint})
+	if err != nil {
+		return nil, usagef("%v", err)
+	}
+	return f, nil
 }

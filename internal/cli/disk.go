@@ -170,3 +170,40 @@ Requires an admin login and confirmation of the disk's serial number.`,
 	requireReason(c, &reason)
 	return c
 }
+
+func (a *app) diskAdopt() *cobra.Command {
+	return &cobra.Command{
+		Use:   "adopt NODE DISK",
+		Short: "Add a node's unused disk to the fleet",
+		Long: `Add a disk from a node's inventory to the fleet, so that placements can use it. DISK
+is its serial number, WWN or path, as listed by "muster disk ls --unadopted". A
+decommissioned disk is adopted as a new disk.
+
+A disk that contains a pool, a file system or any other data is rejected: inspect and
+wipe it first. A disk that is in service on another node is also rejected. To
+automatically adopt empty disks that are new to a node, run "muster policy set
+--adopt-disks auto".
+
+--selector matches adoptable disks by node, vendor and model, and by their nodes'
+labels.`,
+		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
+		Args:    exactArgs("NODE", "DISK"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			n, err := findNode(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			d, err := f.AdoptDisk(c.Context(), n.ID, api.AdoptDiskRequest{Disk: args[1]})
+			if err != nil {
+				return err
+			}
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "disk %s (%s) of %s adopted\n", d.ID, orDash(d.Disk.Serial), sanitize(n.Title()))
+				for _, warning := range d.Warnings {
+					a.warn(w, "%s", sanitize(warning))
+				}
+				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
+			})
+		}),
+	}
+}

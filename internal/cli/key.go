@@ -122,3 +122,51 @@ func (a *app) keyRevoke() *cobra.Command {
 		}),
 	}
 }
+
+func (a *app) keyRotate() *cobra.Command {
+	var overlap durationFlag
+	c := &cobra.Command{
+		Use:   "rotate ID",
+		Short: "Replace a key's secret",
+		Long: `Replace a key's secret. The old secret stops working immediately, or after
+--overlap, during which both are valid. The ID, scope and expiry do not change.
+The new secret is printed once, by itself, on standard output.
+
+Agent keys cannot be rotated with this command, because only the machine may hold
+its key.`,
+		Example: `  umask 077; muster key rotate q2qywnguwzb4 --overlap 1h > booter.key`,
+		Args:    exactArgs("ID"),
+		RunE: withResolved(a, findKey, func(c *cobra.Command, f fleet, id string) error {
+			k, err := f.RotateKey(c.Context(), id, api.KeyRotation{Overlap: int(overlap)})
+			if err != nil {
+				return err
+			}
+			old := "the old secret is revoked"
+			if k.OldUntil != nil {
+				old = "the old secret is valid until " + k.OldUntil.UTC().Format(time.RFC3339)
+			}
+			return a.printSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s: %s; the new secret will not be shown again", k.ID, k.Scope, old),
+				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "the new secret is lost; rotate the key again: muster key rotate "+k.ID)
+		}),
+	}
+	durationVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays valid, such as 10m or 1h (default: no overlap)")
+	return c
+}
+
+// expiryWarning is how long before its expiry a key is highlighted.
+const expiryWarning = 14 * 24 * time.Hour
+
+// formatKeyExpiry returns a key's expiry time, highlighted if it is near or past.
+func (a *app) formatKeyExpiry(k api.APIKey) string {
+	if k.ExpiresAt == nil {
+		return "never"
+	}
+	remaining := k.ExpiresAt.Sub(a.now())
+	switch {
+	case remaining <= 0:
+		return a.colorize(red, "expired "+a.relativeTime(k.ExpiresAt))
+	case remaining < expiryWarning:
+		return a.colorize(yellow, a.relativeTime(k.ExpiresAt)+" (soon)")
+	}
+	return a.relativeTime(k.ExpiresAt)
+}

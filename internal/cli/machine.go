@@ -230,83 +230,14 @@ func (a *app) machineTransitionCmd(verb, shortHelp, example string) *cobra.Comma
 	}
 }
 
-func (a *app) sharedCmd() *cobra.Command {
-	return groupCmd("shared", "Manage identifiers that many machines share",
-		`Some identifiers are not unique: UUIDs that a vendor puts on every board, placeholder
-serial numbers, and the MAC addresses of shared docks and dongles. muster ignores them
-when it identifies a machine. Some are built in, and you can add your own. A MAC
-address may be a prefix, such as 00:50:b6.`,
-		a.sharedLs(), a.sharedAdd(), a.sharedRm())
-}
-
-func (a *app) sharedLs() *cobra.Command {
-	return &cobra.Command{
-		Use:     "ls",
-		Short:   "List shared UUIDs, serial numbers and MAC addresses",
-		Example: `  muster machine shared ls`,
-		Args:    exactArgs(),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			ss, err := f.SharedIdentities(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.printResult(nonNil(ss), func(w io.Writer) {
-				rows := make([][]string, len(ss))
-				for i, s := range ss {
-					rows[i] = []string{string(s.Kind), sanitize(s.Value), orDash(s.Vendor), orDash(s.Comment), firstNonEmpty(sanitize(s.AddedBy), "muster")}
-				}
-				printTable(w, []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"}, rows)
-			})
-		}),
+func (a *app) printUnadoptedMachines(w io.Writer, ms []api.UnadoptedMachine) {
+	if len(ms) == 0 {
+		fmt.Fprintln(a.stderr, "no unadopted machines found")
+		return
 	}
-}
-
-func (a *app) sharedAdd() *cobra.Command {
-	var s api.SharedIdentity
-	c := &cobra.Command{
-		Use:   "add uuid|serial|mac VALUE",
-		Short: "Mark an identifier as shared",
-		Example: `  muster machine shared add mac 00:e0:4c:36:12:ab --comment "the dongle of rack 3"
-  muster machine shared add uuid 03000200-0400-0500-0006-000700080009 --vendor Acme`,
-		Args: sharedArgs(&s.Kind),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			s.Value = args[1]
-			got, err := f.AddSharedIdentity(c.Context(), s)
-			if err != nil {
-				return err
-			}
-			return a.printResult(got, func(w io.Writer) { fmt.Fprintf(w, "%s %s marked as shared\n", got.Kind, sanitize(got.Value)) })
-		}),
+	rows := make([][]string, len(ms))
+	for i, m := range ms {
+		rows[i] = []string{orDash(m.Vendor), orDash(m.Part), orDash(m.Serial), m.ServerUUID, sanitize(m.State), a.relativeTime(&m.LastSeen), sanitize(m.Next)}
 	}
-	c.Flags().StringVar(&s.Vendor, "vendor", "", "vendor whose boards or adapters use the value")
-	c.Flags().StringVar(&s.Comment, "comment", "", "comment, such as where the value was seen")
-	return c
-}
-
-// sharedArgs validates the KIND and VALUE arguments and stores the kind in to.
-func sharedArgs(to *api.SharedKind) cobra.PositionalArgs {
-	return func(c *cobra.Command, args []string) (err error) {
-		if err = exactArgs("KIND", "VALUE")(c, args); err == nil {
-			*to, err = choiceArg("KIND", args[0], api.SharedKinds)
-		}
-		return err
-	}
-}
-
-func (a *app) sharedRm() *cobra.Command {
-	var kind api.SharedKind
-	return &cobra.Command{
-		Use:     "rm uuid|serial|mac VALUE",
-		Short:   "Remove a shared identifier that an operator added",
-		Example: `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
-		Args:    sharedArgs(&kind),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := f.RemoveSharedIdentity(c.Context(), kind, args[1]); err != nil {
-				return err
-			}
-			return a.printResult(struct{}{}, func(w io.Writer) {
-				fmt.Fprintf(w, "%s %s is no longer marked as shared\n", sanitize(args[0]), sanitize(args[1]))
-			})
-		}),
-	}
+	printTable(w, []string{"VENDOR", "PART", "SERIAL", "UUID", "STATE", "SEEN", "NEXT"}, rows)
 }

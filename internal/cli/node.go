@@ -153,96 +153,16 @@ metadata tickets.`,
 	return c
 }
 
-func (a *app) booterCmd() *cobra.Command {
-	return groupCmd("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", a.booterLs(), a.booterRm())
-}
-
-// printBooterFindings prints the other DHCP servers and the boot loops that a booter
-// has detected.
-func (a *app) printBooterFindings(w io.Writer, b api.BooterStatus) {
-	for _, s := range b.OtherServers {
-		switch {
-		case s.Differs == 0:
-			fmt.Fprintf(w, "%s: %s appears to be another booter: its DHCP replies matched the boot records %s\n", sanitize(b.Booter), sanitize(s.Address), api.Times(s.Same))
-		case b.Proxy:
-			fmt.Fprintf(w, "%s: %s has assigned addresses on this segment %s\n", sanitize(b.Booter), sanitize(s.Address), api.Times(s.Differs))
-		default:
-			did := "offered " + sanitize(s.Offered) + " to " + sanitize(s.MAC)
-			if s.Offered == "" {
-				did = "refused " + sanitize(s.MAC) + " its address"
-			}
-			a.warn(w, "%s: a second DHCP server, %s, answered %s on this segment, most recently %s (it %s); disable that server, or run the booter with --proxy",
-				sanitize(b.Booter), sanitize(s.Address), api.Times(s.Differs), a.relativeTime(&s.LastSeen), did)
-		}
+// formatLink returns the connection status of a node's agent.
+func (a *app) formatLink(n api.Node) string {
+	l := n.Link
+	switch {
+	case l == nil, n.State == api.NodeDecommissioned:
+		return "-"
+	case n.Held != "": // Its key is revoked, however recently it connected.
+		return a.colorize(yellow, "blocked")
+	case l.Linked:
+		return a.colorize(green, "connected")
 	}
-	for _, l := range b.Loops {
-		a.warn(w, "%s: boot loop: %s was served its %s %s without progress; serving is paused until %s",
-			sanitize(b.Booter), sanitize(l.MAC), sanitize(l.Stage), api.Times(l.Count), l.Until.UTC().Format("15:04:05 UTC"))
-	}
-}
-
-func (a *app) booterLs() *cobra.Command {
-	return &cobra.Command{
-		Use:     "ls",
-		Short:   "List booters",
-		Example: `  muster booter ls`,
-		Args:    exactArgs(),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			bs, err := f.Booters(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.printResult(nonNil(bs), func(w io.Writer) {
-				if len(bs) == 0 {
-					fmt.Fprintln(a.stderr, "no booters found")
-					return
-				}
-				rows := make([][]string, len(bs))
-				for i, b := range bs {
-					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b)}
-				}
-				printTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"}, rows)
-				for _, b := range bs {
-					for _, e := range b.Errors {
-						a.warn(w, "%s: %s", sanitize(b.Booter), sanitize(e))
-					}
-					a.printBooterFindings(w, b)
-				}
-			})
-		}),
-	}
-}
-
-func (a *app) formatBooterSeen(b api.BooterStatus) string {
-	if b.Stopped {
-		return "stopped " + a.relativeTime(b.LastSeen)
-	}
-	return a.relativeTime(b.LastSeen)
-}
-
-func (a *app) booterRm() *cobra.Command {
-	return &cobra.Command{
-		Use:   "rm BOOTER",
-		Short: "Remove a booter that is permanently gone",
-		Long: `Remove a booter whose host has failed or been replaced. Expunges no longer wait for
-its confirmation. Machines that were connected to it are marked disconnected, and their
-approvals are canceled unless setup has started.
-
-A booter that reported in the last 45 seconds cannot be removed unless it shut down
-cleanly: stop it first, or wait. A removed booter reappears if it reports again. Its
-keys are not revoked; use "muster key revoke" if it was lost or stolen.
-
-Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
-		Example: `  muster booter ls
-  muster booter rm rack1`,
-		Args: exactArgs("BOOTER"),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := f.RemoveBooter(c.Context(), args[0]); err != nil {
-				return err
-			}
-			return a.printResult(map[string]string{"booter": args[0], "removed": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "booter %s removed\n", sanitize(args[0]))
-			})
-		}),
-	}
+	return a.colorize(red, "disconnected "+formatDuration(max(0, a.now().Sub(l.LastLinked))))
 }

@@ -60,3 +60,88 @@ func (a *app) operatorLs() *cobra.Command {
 		}),
 	}
 }
+
+func (a *app) operatorSet() *cobra.Command {
+	var role api.Role
+	var password bool
+	c := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change an operator's role or password",
+		Long: `Change an operator's role or password. --password prompts for the new password
+and ends all of the operator's sessions. The last admin cannot be demoted.`,
+		Example: `  muster operator set maria --role viewer
+  muster operator set maria --password`,
+		Args: exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if role == "" && !password {
+				return usagef("nothing to change: specify --role or --password")
+			}
+			change := api.OperatorChange{Role: role}
+			if password {
+				var err error
+				if change.Password, err = a.promptSecret(c.Context(), "New password for "+args[0]+": "); err != nil {
+					return fmt.Errorf("cannot read password: %w", err)
+				}
+			}
+			o, err := f.ChangeOperator(c.Context(), args[0], change)
+			if err != nil {
+				return err
+			}
+			return a.printResult(o, func(w io.Writer) {
+				fmt.Fprintf(w, "operator %s updated (role %s)\n", sanitize(o.Name), o.Role)
+				if password {
+					fmt.Fprintln(a.stderr, "all of the operator's sessions have ended")
+				}
+			})
+		}),
+	}
+	choiceVar(c, &role, "role", "", "operator role", api.Roles...)
+	c.Flags().BoolVar(&password, "password", false, "prompt for a new password")
+	return c
+}
+
+func (a *app) operatorPassword() *cobra.Command {
+	return &cobra.Command{
+		Use:   "password",
+		Short: "Change your own password",
+		Long: `Change your own password. Prompts for the current password, then the new one.
+All of your sessions end, including this one.`,
+		Example: `  muster operator password`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			var p api.PasswordChange
+			var err error
+			if p.Old, err = a.promptSecret(c.Context(), "Current password: "); err != nil {
+				return fmt.Errorf("cannot read password: %w", err)
+			}
+			if p.New, err = a.promptSecret(c.Context(), "New password: "); err != nil {
+				return fmt.Errorf("cannot read password: %w", err)
+			}
+			if err := f.ChangePassword(c.Context(), p); err != nil {
+				return err
+			}
+			return a.printResult(map[string]string{"changed": "true"}, func(w io.Writer) {
+				fmt.Fprintln(w, "password changed; log in again: muster login")
+			})
+		}),
+	}
+}
+
+func (a *app) operatorRm() *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm NAME",
+		Short: "Remove an operator",
+		Long: `Remove an operator and end their sessions immediately. The last admin cannot be
+removed. Exits with code 4 if the operator does not exist.`,
+		Example: `  muster operator rm maria`,
+		Args:    exactArgs("NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := f.RemoveOperator(c.Context(), args[0]); err != nil {
+				return err
+			}
+			return a.printResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "operator %s removed\n", sanitize(args[0]))
+			})
+		}),
+	}
+}

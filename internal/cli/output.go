@@ -250,3 +250,9 @@ func orDash(s string) string {
 func sortedKeys[V any](m map[string]V) []string {
 	return slices.Sorted(maps.Keys(m))
 }
+
+// printProgressHint prints the command that shows the progress of an asynchronous
+// operation.
+func (a *app) printProgressHint(kind api.Subject, name string) {
+	fmt.Fprintf(a.stderr, "follow progress: muster explain %s %s\n", kind, sanitize(name))
+}

@@ -220,24 +220,3 @@ func (a *app) formatPlacementState(s api.PlacementState) string {
 	}
 	return sanitize(string(s))
 }
-
-func (a *app) nodeHandOver() *cobra.Command {
-	return &cobra.Command{
-		Use:   "hand-over NODE",
-		Short: "Let the planner manage a manually configured node",
-		Long: `Let the planner manage a node that was configured with "muster node declare". The node
-then receives the desired modules, and its agent removes manually declared resources
-that no module contains. To give one node its own configuration, pin a module to it.`,
-		Example: `  muster node hand-over 8CX2P53`,
-		Args:    exactArgs("NODE"),
-		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			n, err := f.HandOver(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.printResult(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) is now managed by the planner\n", n.ID, nodeName(n))
-			})
-		}),
-	}
-}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -9,153 +10,142 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/lifecycle"
 )
 
-// setupFlags holds the operator's setup options. The layout rules decide any that are
-// unset.
-type setupFlags struct {
-	req           api.SetupRequest
-	spares, width int
+// A whatIfOption is a hypothetical change that "muster plan --what-if" can preview.
+type whatIfOption struct {
+	verb, placeholder, description string
+	find                           func(a *app, ctx context.Context, f fleet, ref string) (api.WhatIf, error)
 }
 
-func (s *setupFlags) addFlags(a *app, c *cobra.Command) {
-	f := c.Flags()
-	choiceVar(c, &s.req.Pool, "pool", "", "pool kind (default: btrfs; zfs for SmartOS and raidz layouts)", api.PoolKinds...)
-	choiceVar(c, &s.req.Layout, "layout", "", "pool layout (default: automatic)", api.Layouts...)
-	numberVar(f, &s.spares, "spares", 0, 0, 1024, "number of hot spares (default: automatic)")
-	numberVar(f, &s.width, "width", 0, 1, 1024, "number of disks per group (default: automatic)")
-	f.BoolVar(&s.req.NoCache, "no-cache", false, "do not use any disk as a read cache")
-	f.StringSliceVar(&s.req.Exclude, "exclude", nil, "disks to exclude, by path or name")
-	choiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
-	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, as a single DNS label")
-	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
+var whatIfOptions = []whatIfOption{
+	{"expunge", "NODE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge)},
+	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove)},
+	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce)},
+	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision)},
+	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume)},
+	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge)},
+	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove)},
+	{"add-module", "FILE", "add a module version", func(a *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
+		m, err := a.readModule(ref)
+		return api.WhatIf{AddModule: &m}, err
+	}},
+	{"remove-module", "NAME", "remove a module", func(_ *app, _ context.Context, _ fleet, ref string) (api.WhatIf, error) {
+		return api.WhatIf{RemoveModule: ref}, nil
+	}},
 }
 
-func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
-	r := s.req
-	if c.Flags().Changed("spares") {
-		r.Spares = &s.spares
+func nodeWhatIf(e api.Event) func(*app, context.Context, fleet, string) (api.WhatIf, error) {
+	return func(_ *app, ctx context.Context, f fleet, ref string) (api.WhatIf, error) {
+		n, err := findNode(ctx, f, ref)
+		return api.WhatIf{Event: e, Node: n.ID}, err
 	}
-	if c.Flags().Changed("width") {
-		r.Width = &s.width
-	}
-	return r
 }
 
-func (a *app) registrationPlanSetup() *cobra.Command {
-	var s setupFlags
+func diskWhatIf(e api.Event) func(*app, context.Context, fleet, string) (api.WhatIf, error) {
+	return func(_ *app, ctx context.Context, f fleet, ref string) (api.WhatIf, error) {
+		d, err := findDisk(ctx, f, ref)
+		return api.WhatIf{Event: e, Disk: d.ID}, err
+	}
+}
+
+func (a *app) planCmd() *cobra.Command {
+	var verb string
+	var optionHelp strings.Builder
+	verbs := make([]string, len(whatIfOptions))
+	for i, x := range whatIfOptions {
+		verbs[i] = x.verb
+		fmt.Fprintf(&optionHelp, "  %-21s %s\n", x.verb+" "+x.placeholder, x.description)
+	}
 	c := &cobra.Command{
-		Use:   "plan-setup MACHINE",
-		Short: "Preview a machine's disk setup",
-		Long: `Show the pool that approve-setup would create, and the current contents of each disk.
-Nothing is changed.`,
-		Example: `  muster registration plan-setup 8CX2P53
-  muster registration plan-setup 8CX2P53 --layout mirror --exclude /dev/sda`,
-		Args: exactArgs("MACHINE"),
-		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
-			p, err := f.PlanSetup(c.Context(), r.ServerUUID, s.buildRequest(c))
+		Use:   "plan [NODE | DISK | FILE | NAME]",
+		Short: "Preview the planner's next changes",
+		Long: `Preview the planner's next changes without applying them. The output lists changes
+that are refused until an operator acts, changes that are waiting, and planned
+changes, followed by a diff of the next blueprint.
+
+Plans proceed in steps; for example, a replica is removed only after its replacement
+is healthy. Later steps are shown too, assuming that the agents apply each one and
+nothing else changes.
+
+Use --what-if to preview a hypothetical change:
+
+` + strings.TrimSuffix(optionHelp.String(), "\n"),
+		Example: `  muster plan
+  muster plan --what-if expunge 8CX2P53
+  muster plan --what-if add-module web.yaml -o json`,
+		Args: func(c *cobra.Command, args []string) error {
+			i := slices.Index(verbs, verb)
+			switch {
+			case verb == "":
+				return exactArgs()(c, args)
+			}
+			return exactArgs(whatIfOptions[i].placeholder)(c, args)
+		},
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			var w api.WhatIf
+			if i := slices.Index(verbs, verb); i >= 0 {
+				var err error
+				if w, err = whatIfOptions[i].find(a, c.Context(), f, args[0]); err != nil {
+					return err
+				}
+			}
+			d, err := f.Plan(c.Context(), w)
 			if err != nil {
 				return err
 			}
-			return a.printResult(p, func(w io.Writer) { a.printSetupPlan(w, r, p) })
+			return a.printResult(d, func(w io.Writer) {
+				a.printPlanPreview(w, d, strings.TrimSpace(verb+" "+strings.Join(args, " ")), a.nodeTitler(c.Context(), f))
+			})
 		}),
 	}
-	s.addFlags(a, c)
+	choiceVar(c, &verb, "what-if", "", "preview a hypothetical change", verbs...)
 	return c
 }
 
-// printSetupPlan prints the pool that would be created and the data that would be lost.
-func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
-	a.printFields(w,
-		"machine", p.ServerUUID,
-		"serial", firstNonEmpty(sanitize(p.Serial), "none (confirm with the UUID)"),
-		"hardware", sanitize(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
-		"mac", sanitize(strings.Join(r.MACs, ", ")),
-		"hostname", sanitize(p.Hostname),
-		"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.Pool, p.Layout, formatSize(p.Capacity), p.Compression),
-		"image", strings.TrimPrefix(imageName(p.Image), "-"),
-	)
-	fmt.Fprintln(w)
-	header := []string{"ROLE", "PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "CONTENTS"}
-	var rows [][]string
-	add := func(role string, d api.Disk) {
-		rows = append(rows, append([]string{role}, a.diskCells(d, p.ServerUUID)...))
+func (a *app) printPlanPreview(w io.Writer, d api.PlanPreview, assumed string, title func(string) string) {
+	if d.Stopped != "" {
+		a.warn(w, "planning was paused by %s; this is what the planner would do", sanitize(d.Stopped))
 	}
-	for i, v := range p.VDevs {
-		role := firstNonEmpty(v.Type, "data")
-		if len(p.VDevs) > 1 {
-			role = fmt.Sprintf("%s %d", role, i+1)
-		}
-		for _, d := range v.Disks {
-			add(role, d)
-		}
+	if assumed == "" {
+		a.printLastPlan(w, d, title)
+	} else {
+		defer func() { // Keep the last real plan apart from the hypothetical one.
+			fmt.Fprintln(w)
+			a.printLastPlan(w, d, title)
+		}()
+		fmt.Fprintf(w, "Plan for %s:\n", sanitize(assumed))
 	}
-	for _, g := range []struct {
-		role  string
-		disks []api.Disk
-	}{{"spare", p.Spares}, {"log", p.Logs}, {"cache", p.Cache}} {
-		for _, d := range g.disks {
-			add(g.role, d)
-		}
+	a.printPlanReport(w, d.Report)
+	a.printBlueprintDiff(w, d.Diff)
+	for i, step := range d.LaterSteps {
+		fmt.Fprintf(w, "\nStep %d, after the previous step is applied:\n", i+2)
+		a.printPlanReport(w, api.PlanReport{Done: step.Report.Done, Refused: step.Report.Refused})
+		a.printBlueprintDiff(w, step.Diff)
 	}
-	for _, u := range p.Unused {
-		rows = append(rows, append([]string{a.colorize(dim, "unused")}, a.diskCells(u.Disk, p.ServerUUID)...))
-	}
-	printTable(w, header, rows)
-	for _, u := range p.Unused {
-		fmt.Fprintf(w, "%s is unused: %s\n", sanitize(u.Path), sanitize(u.Reason))
-	}
-	if p.Rebuild {
-		a.warn(w, "this machine's existing pool would be replaced")
-	}
-	for _, s := range p.Warnings {
-		a.warn(w, "%s", sanitize(s))
+	switch {
+	case d.Final == nil:
+		fmt.Fprintln(w, "\nMore steps follow.")
+	case len(d.LaterSteps) > 0:
+		fmt.Fprintln(w, "\nNo further changes.")
+		a.printPlanReport(w, api.PlanReport{Refused: d.Final.Refused, Waits: d.Final.Waits, Notes: d.Final.Notes})
 	}
 }
 
-// diskCells returns a disk's path, vendor, model, serial, WWN, size and contents.
-func (a *app) diskCells(d api.Disk, uuid string) []string {
-	on := "empty"
-	if len(d.Contents) > 0 {
-		on = a.colorize(red, describeContents(d.Contents, uuid))
-	}
-	return []string{orDash(d.Path), orDash(d.Vendor), orDash(d.Model), orDash(d.Serial), orDash(d.WWN), formatSize(d.Size), on}
-}
-
-// describeContents lists a disk's contents and names the machine that owns each stamped
-// pool.
-func describeContents(cs []api.Content, uuid string) string {
-	parts := make([]string, len(cs))
-	for i, c := range cs {
-		s := sanitize(c.Kind)
-		if c.Name != "" {
-			s += " " + sanitize(c.Name)
+// printLastPlan prints the result of the last planning run, the blockers that it
+// reported and the preview does not, and any delivery failures.
+func (a *app) printLastPlan(w io.Writer, d api.PlanPreview, title func(string) string) {
+	if l := d.Last; l != nil {
+		result := "no changes"
+		if l.Report.Blueprint != "" {
+			result = fmt.Sprintf("created blueprint %s with %s", api.ShortID(l.Report.Blueprint), api.Count(len(l.Report.Done), "change"))
 		}
-		switch {
-		case c.Stamp != "" && c.Stamp == uuid:
-			s += " of this machine"
-		case c.Stamp != "":
-			s += " of machine " + sanitize(c.Stamp)
-		case c.GUID != "" && c.Kind == "zpool":
-			s += " (" + sanitize(c.GUID) + ", no stamp)"
-		}
-		parts[i] = s
+		fmt.Fprintf(w, "Last plan %s (seed %s): %s\n", a.relativeTime(&l.At), sanitize(l.Seed), result)
+		a.printPlanReport(w, api.PlanReport{Waits: explain.Unsaid(l.Report.Waits, d.Report.Waits), Refused: explain.Unsaid(l.Report.Refused, d.Report.Refused)})
 	}
-	return strings.Join(parts, ", ")
-}
-
-func (a *app) printDisks(w io.Writer, ds []api.Disk, uuid string) {
-	rows := make([][]string, len(ds))
-	for i, d := range ds {
-		kind := "hdd"
-		switch {
-		case d.SSD:
-			kind = "ssd"
-		case d.Transport == "virtio":
-			kind = "disk" // A virtual disk does not reveal its backing storage.
-		}
-		cells := a.diskCells(d, uuid) // The contents may be long, so they stay in the last column.
-		rows[i] = slices.Insert(cells, len(cells)-1, strings.TrimSpace(sanitize(d.Transport)+" "+kind))
+	for _, u := range d.DeliveryFailures {
+		a.warn(w, "node %s: %s", title(u.NodeID), sanitize(explain.Untold(u)))
 	}
-	printTable(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "WWN", "SIZE", "KIND", "CONTENTS"}, rows)
 }

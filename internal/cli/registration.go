@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -247,35 +248,28 @@ func eventForVerb(on lifecycle.Subject, verb string) api.Event {
 	return i.Event
 }
 
-func (a *app) registrationRm() *cobra.Command {
+func (a *app) registrationHistory() *cobra.Command {
 	return &cobra.Command{
-		Use:     "rm MACHINE",
-		Aliases: []string{"delete"}, // The server's error messages use this name.
-		Short:   "Delete a registration that is disabled, pending or awaiting setup",
-		Long: `Delete a registration that is disabled, pending or awaiting setup. Its keys are
-deleted and its boot records are decommissioned; audit entries are kept. Deleting an
-unknown UUID succeeds. The machine cannot boot from the network again until you run
-"muster boot reactivate MAC".
-
-If the machine has a node, the node and its disks are permanently decommissioned. No
-data is erased, and the machine can register again as a new node. Expunge a stolen
-machine first ("muster node expunge"); that is not possible after deletion.`,
-		Example: `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
-		Args:    exactArgs("MACHINE"),
-		RunE: withResolved(a, findUUID, func(c *cobra.Command, f fleet, uuid string) error {
-			n, err := findLiveNode(c.Context(), f, uuid)
+		Use:   "history MACHINE",
+		Short: "Show a machine's state history",
+		Long: `Show the states that a machine has been in, how long each lasted, and who or what
+caused it. The history comes from the audit log, so it outlives the registration.
+Identify a deleted machine by its full UUID or, if it was a node, by the hostname or
+UUID prefix in "muster node ls --all".`,
+		Example: `  muster registration history 8CX2P53
+  muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
+		Args: exactArgs("MACHINE"),
+		RunE: withResolved(a, findHistoricalUUID, func(c *cobra.Command, f fleet, uuid string) error {
+			ps, err := f.RegistrationHistory(c.Context(), uuid)
 			if err != nil {
 				return err
 			}
-			if err := f.DeleteRegistration(c.Context(), uuid); err != nil {
-				return err
-			}
-			return a.printResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "registration %s deleted\n", uuid)
-				if n != nil && n.Policy != api.PolicyExpunged {
-					fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
-					fmt.Fprintln(a.stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is deleted (muster node expunge)")
+			return a.printResult(nonNil(ps), func(w io.Writer) {
+				rows := make([][]string, len(ps))
+				for i, p := range ps {
+					rows[i] = []string{sanitize(firstNonEmpty(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.formatElapsed(p.Since, p.Until), sanitize(string(p.Event)), a.formatActor(c.Context(), f, p.By), orDash(p.Reason)}
 				}
+				printTable(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
 			})
 		}),
 	}

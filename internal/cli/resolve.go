@@ -242,3 +242,41 @@ func machineRef(r api.Registration) string {
 	}
 	return r.ServerUUID
 }
+
+// findNode resolves a node ID or unique ID prefix. If ref identifies a machine instead,
+// it returns that machine's newest node.
+func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
+	ns, err := f.Nodes(ctx)
+	if err != nil {
+		return api.Node{}, err
+	}
+	low := strings.ToLower(ref)
+	var prefixed []api.Node
+	for _, n := range ns {
+		if n.ID == low {
+			return n, nil
+		}
+		if len(low) >= minPrefixLen && strings.HasPrefix(n.ID, low) {
+			prefixed = append(prefixed, n)
+		}
+	}
+	switch {
+	case len(prefixed) == 1:
+		return prefixed[0], nil
+	case len(prefixed) > 1:
+		return api.Node{}, &hintError{usagef("%d node IDs start with %s: use a longer prefix", len(prefixed), low), "muster node ls"}
+	}
+	m, err := findRegistration(ctx, f, ref)
+	if api.IsCode(err, api.CodeNotFound) {
+		return findDecommissionedNode(ns, ref)
+	}
+	if err != nil {
+		return api.Node{}, err
+	}
+	for i := len(ns) - 1; i >= 0; i-- {
+		if ns[i].ServerUUID == m.ServerUUID {
+			return ns[i], nil
+		}
+	}
+	return api.Node{}, api.Problemf(api.CodeNotFound, "machine %s is %s and has no node", m.ServerUUID, m.State)
+}

@@ -257,3 +257,13 @@ func must(err error) {
 		panic(fmt.Sprintf("muster: %v", err))
 	}
 }
+
+// optionalArgs validates that there are no more arguments than names in want.
+func optionalArgs(want ...string) cobra.PositionalArgs {
+	return func(c *cobra.Command, args []string) error {
+		if len(args) > len(want) {
+			return usagef("%s: unexpected argument %q", c.CommandPath(), args[len(want)])
+		}
+		return nil
+	}
+}

@@ -73,30 +73,3 @@ func (a *app) formatElapsed(since time.Time, until *time.Time) string {
 	}
 	return formatDuration(max(0, until.Sub(since)))
 }
-
-func (a *app) registrationHistory() *cobra.Command {
-	return &cobra.Command{
-		Use:   "history MACHINE",
-		Short: "Show a machine's state history",
-		Long: `Show the states that a machine has been in, how long each lasted, and who or what
-caused it. The history comes from the audit log, so it outlives the registration.
-Identify a deleted machine by its full UUID or, if it was a node, by the hostname or
-UUID prefix in "muster node ls --all".`,
-		Example: `  muster registration history 8CX2P53
-  muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
-		Args: exactArgs("MACHINE"),
-		RunE: withResolved(a, findHistoricalUUID, func(c *cobra.Command, f fleet, uuid string) error {
-			ps, err := f.RegistrationHistory(c.Context(), uuid)
-			if err != nil {
-				return err
-			}
-			return a.printResult(nonNil(ps), func(w io.Writer) {
-				rows := make([][]string, len(ps))
-				for i, p := range ps {
-					rows[i] = []string{sanitize(firstNonEmpty(string(p.State), "deleted")), p.Since.UTC().Format(time.DateTime), a.formatElapsed(p.Since, p.Until), sanitize(string(p.Event)), a.formatActor(c.Context(), f, p.By), orDash(p.Reason)}
-				}
-				printTable(w, []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"}, rows)
-			})
-		}),
-	}
-}

@@ -62,40 +62,6 @@ disconnected agent reboots when it reconnects. muster does not verify a power cy
 	return c
 }
 
-func (a *app) nodeRetire() *cobra.Command {
-	var r confirmFlags
-	c := &cobra.Command{
-		Use:   "retire NODE",
-		Short: "Undo a node's configuration, then remove it from the fleet",
-		Long: `Have a node's agent undo its configuration, then remove the node from the fleet.
-Resources that the agent created are removed, services are stopped, and adopted files
-and directories are restored. Packages stay installed. The final report lists the
-result for each resource. The agent then deletes its identity and the node is
-decommissioned. The machine can rejoin as a new node with an enrollment token.
-
-Resources applied locally with "muster-host apply FILE" are left in place and listed in
-the report.
-
-The command takes effect once the node has no placements and its agent is connected;
-until then, "muster node show" lists it as pending. Resume cancels it until the agent
-receives it. If the agent will never reconnect, use "muster node expunge".`,
-		Example: `  muster node retire 8CX2P53`,
-		Args:    exactArgs("NODE"),
-		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			d, err := f.Node(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			if _, err := r.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node's configuration will be undone and it will leave the fleet"); err != nil {
-				return err
-			}
-			return a.sendNodeCommand(c.Context(), f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
-		}),
-	}
-	r.addFlags(c)
-	return c
-}
-
 // sendNodeCommand queues a command for a node's agent and prints what the agent will
 // do.
 func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api.CommandKind, result string) error {

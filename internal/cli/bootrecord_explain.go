@@ -1,0 +1,195 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+)
+
+type explainFlags struct {
+	pcap    string
+	offline bool
+	follow  bool
+}
+
+func (a *app) bootExplain() *cobra.Command {
+	var o explainFlags
+	c := &cobra.Command{
+		Use:   "explain [NIC]",
+		Short: "Explain why a machine does or does not boot",
+		Long: `Explain why a machine does or does not boot, and suggest fixes. Shows its last
+request and the booter that received it, the record, policy rule and firmware quirk
+that applied, and the response or the reason there was none. NIC is a MAC address, an
+IP address, or the machine's hostname, serial number or UUID.
+
+--pcap explains a pcap or pcapng capture instead, packet by packet: each request,
+other servers' responses, and how muster would respond with its current records and
+policy. Add --offline to use no records. If the capture is truncated or corrupt, the
+readable part is explained and the exit code is 1.`,
+		Example: `  muster boot explain 52:54:00:77:00:01
+  muster boot explain web1 --follow
+
+  # Capture traffic on the booter host or a mirror port, then explain it
+  tcpdump -eni any -w boot.pcap 'port 67 or port 68 or port 69 or port 80'
+  muster boot explain --pcap boot.pcap
+  muster boot explain --pcap boot.pcap --offline`,
+		Args: o.validateArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			if o.pcap != "" {
+				return a.explainCapture(c.Context(), o)
+			}
+			f, err := a.connect(c.Context())
+			if err != nil {
+				return err
+			}
+			mac, err := findNIC(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			if o.follow {
+				return a.followBoot(c.Context(), f, mac)
+			}
+			x, err := f.ExplainBoot(c.Context(), mac)
+			if err != nil {
+				return err
+			}
+			return a.printResult(x, func(w io.Writer) { a.printBootExplanation(w, x) })
+		},
+	}
+	o.addFlags(c)
+	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "stream updates until interrupted")
+	return c
+}
+
+func (a *app) bootReplay() *cobra.Command {
+	var o explainFlags
+	c := &cobra.Command{
+		Use:   "replay [NIC]",
+		Short: "Re-evaluate past boot requests against the current policy",
+		Long: `Re-evaluate a machine's last boot requests against the current record and policy,
+and show which responses would differ. --pcap uses the requests and responses in a
+capture instead; the exit code is 1 if the capture is truncated or corrupt.
+
+No packets are sent and nothing is changed.`,
+		Example: `  muster boot replay 52:54:00:77:00:01
+  muster boot replay --pcap boot.pcap
+  muster boot replay --pcap boot.pcap --offline --output json`,
+		Args: o.validateArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			if o.pcap != "" {
+				return a.replayCapture(c.Context(), o)
+			}
+			changes, err := a.replayRequests(c.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			return a.printResult(nonNil(changes), func(w io.Writer) { a.printReplayChanges(w, changes) })
+		},
+	}
+	o.addFlags(c)
+	return c
+}
+
+func (o *explainFlags) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&o.pcap, "pcap", "", "pcap or pcapng file, or - for standard input")
+	c.Flags().BoolVar(&o.offline, "offline", false, "with --pcap: do not contact the control plane; treat every machine as unknown")
+}
+
+// validateArgs requires either a NIC or --pcap.
+func (o *explainFlags) validateArgs(c *cobra.Command, args []string) error {
+	switch {
+	case o.pcap != "" && o.follow:
+		return usagef("--follow cannot be used with --pcap")
+	case o.offline && o.pcap == "":
+		return usagef("--offline requires --pcap")
+	case o.pcap != "":
+		return exactArgs()(c, args)
+	}
+	if len(args) == 0 {
+		return usagef("%s: missing NIC or --pcap FILE", c.CommandPath())
+	}
+	return exactArgs("NIC")(c, args)
+}
+
+// explainInterval is how often --follow polls.
+const explainInterval = 2 * time.Second
+
+// followBoot prints each new exchange, and the verdict whenever it changes.
+func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
+	lastVerdict, printed := "", map[string]int{}
+	for first := true; ; first = false {
+		x, err := f.ExplainBoot(ctx, mac)
+		if ctx.Err() != nil {
+			return nil // An interrupt is the normal way to stop following.
+		}
+		if err != nil {
+			return err
+		}
+		verdict := string(x.Verdict) + " " + x.Cause
+		if a.output == "json" {
+			if now := fmt.Sprint(verdict, x.LastRequest); now != lastVerdict {
+				lastVerdict = now
+				if err := writeJSON(a.stdout, x); err != nil {
+					return err
+				}
+			}
+		} else {
+			if first {
+				a.printBootExplanation(a.stdout, x)
+				lastVerdict = verdict
+			}
+			for _, s := range x.Steps {
+				key := fmt.Sprint(s.Booter, s.First.UnixNano(), s.Via, s.Request)
+				mark := s.Count
+				if s.Outcome != "" {
+					mark = -s.Count
+				}
+				if printed[key] != mark && !first {
+					fmt.Fprintln(a.stdout, strings.Join(a.stepCells(s), "  "))
+				}
+				printed[key] = mark
+			}
+			if verdict != lastVerdict {
+				lastVerdict = verdict
+				fmt.Fprintln(a.stdout)
+				a.printBootExplanation(a.stdout, x)
+			}
+		}
+		t := time.NewTimer(explainInterval)
+		select {
+		case <-t.C:
+		case <-ctx.Done():
+			t.Stop()
+			return nil
+		}
+	}
+}
+
+// replayRequests re-evaluates the requests that booters have recorded for a NIC.
+func (a *app) replayRequests(ctx context.Context, ref string) ([]explain.Change, error) {
+	f, err := a.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	mac, err := findNIC(ctx, f, ref)
+	if err != nil {
+		return nil, err
+	}
+	x, err := f.ExplainBoot(ctx, mac)
+	if err != nil {
+		return nil, err
+	}
+	k, err := a.loadBootConfig(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	site := k.siteFor(x.Record)
+	return explain.Replay(mac, x.Steps, func(s *api.ExplainedStep) explain.Site { return k.forBooter(site, s.Booter) }), nil
+}

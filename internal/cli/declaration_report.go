@@ -1,0 +1,295 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/inventory"
+)
+
+func (a *app) nodeReport() *cobra.Command {
+	var now bool
+	c := &cobra.Command{
+		Use:   "report NODE",
+		Short: "Show the result of a node's last apply",
+		Long: `Show the result of a node's last apply, as reported by its agent. Resources that
+are ok are only counted. The others are listed with one of these outcomes:
+
+  changed  the agent changed the resource to match the declaration
+  kept     the resource differs, but may not be changed without "adopt"
+  unknown  the agent could not determine the resource's state
+  failed   the agent could not apply the resource
+
+With --now, the agent applies the declaration again and the command waits for the
+new report.`,
+		Example: `  muster node report 8CX2P53
+  muster node report 8CX2P53 --now`,
+		Args: exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			if now {
+				if err := a.reportNow(c.Context(), f, n); err != nil {
+					return err
+				}
+			}
+			r, err := f.NodeReport(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.printResult(r, func(w io.Writer) {
+				a.printFields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", sanitize(string(r.Report.Outcome)),
+					"reported", a.relativeTime(&r.ReportedAt), "trigger", sanitize(r.Report.Trigger), "version", sanitize(r.Report.Version),
+					"ok", fmt.Sprint(r.Report.Sum()[resource.OutcomeOK]))
+				a.printReport(w, r.Report)
+				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
+					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.relativeTime(&r.Notable.Finished))
+					a.printReport(w, *r.Notable)
+				}
+				a.warnStale(c.Context(), f, n, r.Report.Generation)
+			})
+		}),
+	}
+	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report")
+	return c
+}
+
+func (a *app) nodeBriefing() *cobra.Command {
+	return &cobra.Command{
+		Use:   "briefing NODE",
+		Short: "Show the status of every resource on a node",
+		Long: `Show the status of every resource after a node's last apply: ok (matches the
+declaration), kept (differs, and the machine's version was left in place), unknown
+or failed. The overall outcome is the worst of these.
+
+The output matches "muster-host briefing" on the machine. Its JSON format is stable.`,
+		Example: `  muster node briefing 8CX2P53`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			b, err := f.NodeBriefing(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.printResult(b, func(w io.Writer) {
+				fmt.Fprint(w, sanitizeBriefing(b).Text())
+				a.warnStale(c.Context(), f, n, b.Generation)
+			})
+		}),
+	}
+}
+
+// sanitizeBriefing returns b without terminal control characters. Briefings come from
+// nodes and are untrusted.
+func sanitizeBriefing(b resource.Briefing) resource.Briefing {
+	b.Lines = slices.Clone(b.Lines)
+	for i, l := range b.Lines {
+		l.Ref, l.Outcome, l.Did, l.Reason = resource.Ref(sanitize(string(l.Ref))), resource.Outcome(sanitize(string(l.Outcome))), sanitize(l.Did), sanitize(l.Reason)
+		l.Differences = slices.Clone(l.Differences)
+		for j, d := range l.Differences {
+			l.Differences[j] = resource.Difference{Field: sanitize(d.Field), Is: sanitize(d.Is), Want: sanitize(d.Want)}
+		}
+		b.Lines[i] = l
+	}
+	return b
+}
+
+func (a *app) nodeResolve() *cobra.Command {
+	return &cobra.Command{
+		Use:   "resolve NODE RESOURCE take|keep",
+		Short: "Resolve a conflict on an adopted resource",
+		Long: `Resolve a conflict on an adopted resource that differs from its declaration. Until
+it is resolved, the machine's version stays in place.
+
+  take  apply the declared version; the original is saved on the machine and
+        restored when the resource is no longer declared
+  keep  keep the machine's version and stop managing the resource
+
+The decision is delivered as the next generation of the node's declaration. You can
+also run "muster-host adopt resolve" on the machine. On a node that has placements,
+use that command or set "resolve: take" in the module.`,
+		Example: `  muster node owned 8CX2P53
+  muster node resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
+		Args: exactArgs("NODE", "RESOURCE", "take|keep"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			ref := resource.RefOf(args[1])
+			word, err := choiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
+			if err != nil {
+				return err
+			}
+			n, err := findNode(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			r := api.ConflictResolution{Ref: ref, Resolve: word}
+			d, err := f.ResolveConflict(c.Context(), n.ID, r)
+			if err != nil {
+				return err
+			}
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, nodeName(n), r.Resolve, sanitize(string(r.Ref)), d.Generation)
+				fmt.Fprintf(a.stderr, "see the result: muster node briefing %s\n", n.ID)
+			})
+		}),
+	}
+}
+
+func (a *app) printReport(w io.Writer, r resource.Report) {
+	var rows [][]string
+	for _, l := range r.Lines {
+		if l.Outcome == resource.OutcomeOK {
+			continue
+		}
+		reason := sanitize(l.Reason)
+		switch {
+		case reason != "":
+		case l.Fought:
+			reason = "recurring drift: changed repeatedly outside muster"
+		case l.Drift:
+			reason = "drift: changed outside muster"
+		}
+		rows = append(rows, []string{sanitize(string(l.Ref)), sanitize(string(l.Outcome)), orDash(l.Did), orDash(reason)})
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w)
+		printTable(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
+	}
+}
+
+func (a *app) nodeOwned() *cobra.Command {
+	return &cobra.Command{
+		Use:   "owned NODE",
+		Short: "List the resources that a node's agent manages",
+		Long: `List the resources that a node's agent manages, as last reported: those it created,
+adopted or found already matching. The agent changes nothing else on the machine.`,
+		Example: `  muster node owned 8CX2P53`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			o, err := f.NodeOwned(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.printResult(o, func(w io.Writer) {
+				defer a.warnHeld(n)
+				if len(o.Owned) == 0 {
+					fmt.Fprintf(a.stderr, "the agent on %s manages no resources\n", o.NodeID)
+					return
+				}
+				rows := make([][]string, len(o.Owned))
+				for i, x := range o.Owned {
+					rows[i] = []string{sanitize(string(x.Ref)), sanitize(x.OriginText()), a.relativeTime(&x.Since), fmt.Sprint(x.Generation), sanitize(string(x.Removal())), orDash(x.Original)}
+					if x.Local { // Applied from a local file, so no declaration can remove it.
+						rows[i][3], rows[i][4] = "local", "stay"
+					}
+				}
+				printTable(w, []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"}, rows)
+			})
+		}),
+	}
+}
+
+func (a *app) nodeHealth() *cobra.Command {
+	return &cobra.Command{
+		Use:   "health NODE",
+		Short: "Show the health of a node's placements",
+		Long: `Show the health of a node's placements whose modules define a health check. The
+agent runs the checks locally every 10 seconds and reports changes. A healthy
+placement becomes unhealthy after three consecutive failures.`,
+		Example: `  muster node health 8CX2P53`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			h, err := f.NodeHealth(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.printResult(h, func(w io.Writer) {
+				defer a.warnHeld(n)
+				if h.UnavailableReason != "" {
+					fmt.Fprintf(a.stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
+				}
+				if len(h.Placements) == 0 {
+					fmt.Fprintf(a.stderr, "the agent on %s has not reported any placement health\n", h.NodeID)
+					return
+				}
+				rows := make([][]string, len(h.Placements))
+				for i, p := range h.Placements {
+					rows[i] = []string{sanitize(p.ID), yesNo(p.Healthy), yesNo(p.CaughtUp), a.relativeTime(&p.Since), orDash(sanitize(p.Reason))}
+				}
+				printTable(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
+			})
+		}),
+	}
+}
+
+func (a *app) nodeProfile() *cobra.Command {
+	return &cobra.Command{
+		Use:     "profile NODE",
+		Short:   "Show a node's pool status and facts",
+		Long:    "Show the system profile reported by a node's agent: the status of its pool, and the\nfacts that file templates can use.",
+		Example: `  muster node profile 8CX2P53`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			p, err := f.NodeProfile(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.printResult(p, func(w io.Writer) {
+				a.printFields(w, "node", p.NodeID, "reported", a.relativeTime(&p.ProfiledAt))
+				pairs := []string{"pool", poolHealth(p.Profile)}
+				for _, name := range sortedKeys(p.Facts) {
+					pairs = append(pairs, sanitize(name), sanitize(p.Facts[name]))
+				}
+				a.printFields(w, pairs...)
+				if len(p.Profile.Profile) > 0 {
+					fmt.Fprintln(a.stderr, "use -o json for the full profile")
+				}
+			})
+		}),
+	}
+}
+
+// poolHealth returns the health of a node's pool, or "" if the agent reported no pool.
+func poolHealth(p api.Profile) string {
+	var system inventory.Profile
+	if json.Unmarshal(p.Profile, &system) != nil || system.Pool == nil {
+		return ""
+	}
+	return sanitize(system.Pool.Health())
+}
+
+// warnHeld warns if a node's registration state prevents it from receiving changes.
+func (a *app) warnHeld(n api.Node) {
+	if n.Held != "" {
+		a.warn(a.stderr, "the node is %s; for options, run muster explain machine %s", sanitize(explain.Held(n.Held)), n.ServerUUID)
+	}
+}
+
+// warnStale warns if a report for the given generation may be out of date.
+func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation int64) {
+	if n.State == api.NodeDecommissioned {
+		a.warn(a.stderr, "the node is decommissioned: this is its agent's last report")
+		return
+	}
+	switch d, err := f.Declaration(ctx, n.ID); {
+	case api.IsCode(err, api.CodeNotFound):
+	case err != nil:
+		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", sanitize(err.Error()))
+	case d.Generation == revertedGeneration(ctx, f, n):
+		a.warn(a.stderr, "%s", explain.TakenBack(d.Generation))
+	case d.Generation > generation:
+		a.warn(a.stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
+	}
+	a.warnHeld(n)
+}
+
+// revertedGeneration returns the generation that a node's agent reported as reverted,
+// or 0.
+func revertedGeneration(ctx context.Context, f api.Fleet, n api.Node) int64 {
+	r, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
+	return r.Report.TakenBack
+}

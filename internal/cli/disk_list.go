@@ -1,0 +1,149 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// findDisk resolves a disk ID, ID prefix or serial number. If several disks match, it
+// prefers those in service.
+func findDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
+	ds, err := f.Disks(ctx)
+	if err != nil {
+		return api.NodeDisk{}, err
+	}
+	low := strings.ToLower(strings.TrimSpace(ref))
+	var found []api.NodeDisk
+	for _, d := range ds {
+		if d.ID == low {
+			return d, nil
+		}
+		if low != "" && strings.ToLower(d.Disk.Serial) == low || len(low) >= minPrefixLen && strings.HasPrefix(d.ID, low) {
+			found = append(found, d)
+		}
+	}
+	if live := slices.DeleteFunc(slices.Clone(found), func(d api.NodeDisk) bool { return d.State != api.DiskInService }); len(live) > 0 {
+		found = live
+	}
+	switch len(found) {
+	case 1:
+		return found[0], nil
+	case 0:
+		return api.NodeDisk{}, &hintError{api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls"}
+	}
+	ids := make([]string, len(found))
+	for i, d := range found {
+		ids[i] = d.ID
+	}
+	return api.NodeDisk{}, usagef("%q matches %d disks: %s", ref, len(found), strings.Join(ids, ", "))
+}
+
+func (a *app) diskLs() *cobra.Command {
+	var labels []string
+	var all, unadopted bool
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List disks",
+		Example: `  muster disk ls
+  muster disk ls --label class=fast
+  muster disk ls --unadopted`,
+		Args: exactArgs(),
+		PreRunE: func(*cobra.Command, []string) error {
+			if unadopted && (all || len(labels) > 0) {
+				return usagef("--unadopted cannot be used with --all or --label")
+			}
+			return nil
+		},
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			if unadopted {
+				ds, err := f.UnadoptedDisks(c.Context())
+				if err != nil {
+					return err
+				}
+				return a.printResult(nonNil(ds), func(w io.Writer) { a.printUnadoptedDisks(w, ds) })
+			}
+			want, err := parseLabelFilter(labels)
+			if err != nil {
+				return err
+			}
+			ds, err := f.Disks(c.Context())
+			if err != nil {
+				return err
+			}
+			ds = slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return !module.Selects(want, d.Labels) })
+			hidden := len(ds)
+			ds = slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return !all && d.State == api.DiskDecommissioned })
+			hidden -= len(ds)
+			return a.printResult(nonNil(ds), func(w io.Writer) {
+				a.printFleetDisks(w, ds, a.nodeTitler(c.Context(), f))
+				a.printHiddenCount(hidden, "disk")
+			})
+		}),
+	}
+	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
+	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
+	c.Flags().BoolVar(&unadopted, "unadopted", false, "list disks that nodes report but that have not been adopted")
+	return c
+}
+
+// formatDiskState returns a disk's state, or how long it has been missing.
+func (a *app) formatDiskState(d api.NodeDisk) string {
+	if d.MissingSince != nil {
+		return a.colorize(yellow, "missing since "+a.relativeTime(d.MissingSince))
+	}
+	return sanitize(string(d.State))
+}
+
+func formatPoolMembership(d api.NodeDisk) string {
+	if d.Member && d.State != api.DiskDecommissioned {
+		return "member"
+	}
+	return "-"
+}
+
+func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk, title func(string) string) {
+	if len(ds) == 0 {
+		fmt.Fprintln(a.stderr, "no disks found")
+		return
+	}
+	ds = slices.Clone(ds)
+	slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // Sort in physical order: by node, then by path.
+		return cmp.Or(strings.Compare(title(x.NodeID), title(y.NodeID)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
+	})
+	rows := make([][]string, len(ds))
+	for i, d := range ds {
+		rows[i] = []string{d.ID, title(d.NodeID), orDash(d.Disk.Path), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels))}
+	}
+	printTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
+	for _, d := range ds {
+		a.printClaims(w, d.Claims)
+	}
+}
+
+func (a *app) printUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
+	if len(ds) == 0 {
+		fmt.Fprintln(a.stderr, "no unadopted disks found")
+		return
+	}
+	rows := make([][]string, len(ds))
+	for i, u := range ds {
+		next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + cmp.Or(u.Disk.Serial, u.Disk.WWN)
+		if u.PreviousDiskID != "" {
+			next = "was disk " + u.PreviousDiskID + "; " + next
+		}
+		if u.Refused != "" {
+			next = "cannot adopt: " + u.Refused
+		}
+		rows[i] = []string{orDash(cmp.Or(u.Hostname, u.NodeID)), orDash(u.Disk.Path), orDash(u.Disk.Vendor), orDash(u.Disk.Model), orDash(u.Disk.Serial), formatSize(u.Disk.Size), sanitize(next)}
+	}
+	printTable(w, []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"}, rows)
+}

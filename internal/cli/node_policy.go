@@ -1,0 +1,137 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// nodeTransitionCmd returns a command that changes a node's policy. If warning is not
+// empty, the command asks for the machine's serial number.
+func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *cobra.Command {
+	e := eventForVerb(lifecycle.Nodes, verb)
+	var removal api.RemoveNodeRequest
+	var o confirmFlags
+	c := &cobra.Command{
+		Use:     verb + " NODE",
+		Short:   shortHelp,
+		Long:    long,
+		Example: "  muster node " + verb + " 8CX2P53",
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			if warning != "" {
+				d, err := f.Node(c.Context(), n.ID)
+				if err != nil {
+					return err
+				}
+				warning := warning
+				if d.Manual && d.State != api.NodeDecommissioned {
+					warning += "; first, " + explain.GivesUp
+				}
+				if _, err := o.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, warning); err != nil {
+					return err
+				}
+			}
+			was := n
+			var err error
+			if c.Flags().Changed("keep-boot-records") {
+				n, err = f.RemoveNode(c.Context(), n.ID, removal)
+			} else {
+				n, err = f.TransitionNode(c.Context(), n.ID, e)
+			}
+			if err != nil {
+				return err
+			}
+			cs, err := f.Claims(c.Context(), api.ClaimFilter{NodeID: n.ID})
+			if err != nil {
+				return err
+			}
+			return a.printResult(n, func(w io.Writer) {
+				result := done
+				if n.State == api.NodeDecommissioned {
+					result = "decommissioned"
+				}
+				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, nodeName(n), result)
+				printKeptBootRecords(w, n)
+				if n.State != api.NodeDecommissioned {
+					a.warnHeld(was)
+				}
+				if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
+					a.printClaims(w, cs)
+					a.printProgressHint(api.SubjectNode, api.ShortID(n.ID))
+				}
+			})
+		}),
+	}
+	if warning != "" {
+		o.addFlags(c)
+	}
+	if e == lifecycle.GracefulRemove {
+		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
+	}
+	return c
+}
+
+func printKeptBootRecords(w io.Writer, n api.Node) {
+	if n.KeepBootRecords {
+		fmt.Fprintln(w, "its enrolled boot records are kept after removal")
+	}
+}
+
+func (a *app) nodeReservoir() *cobra.Command {
+	var r module.Capacity
+	var none bool
+	c := &cobra.Command{
+		Use:   "reservoir NODE",
+		Short: "Reserve part of a node's capacity",
+		Long: `Reserve part of a node's capacity, so that the planner does not allocate it. Omitted
+resources are set to 0. Existing placements stay even if they exceed the remaining
+capacity, but no new ones are added.`,
+		Example: `  muster node reservoir 8CX2P53 --cpu-millis 2000 --memory-mib 8192
+  muster node reservoir 8CX2P53 --clear`,
+		Args: exactArgs("NODE"),
+		PreRunE: func(*cobra.Command, []string) error {
+			if none == (r != module.Capacity{}) {
+				return usagef("specify either the capacity to reserve (--cpu-millis, --memory-mib, --disk-mib) or --clear")
+			}
+			return nil
+		},
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			n, err := f.SetReservoir(c.Context(), n.ID, r)
+			if err != nil {
+				return err
+			}
+			return a.printResult(n, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) reserved capacity: %s\n", n.ID, nodeName(n), firstNonEmpty(formatCapacity(n.Reservoir), "none"))
+			})
+		}),
+	}
+	const limit = 1 << 50
+	numberVar(c.Flags(), &r.CPUMillis, "cpu-millis", 0, 0, limit, "CPU to reserve, in thousandths of a processor")
+	numberVar(c.Flags(), &r.MemoryMiB, "memory-mib", 0, 0, limit, "memory to reserve, in MiB")
+	numberVar(c.Flags(), &r.DiskMiB, "disk-mib", 0, 0, limit, "pool space to reserve, in MiB")
+	c.Flags().BoolVar(&none, "clear", false, "remove the reservation")
+	return c
+}
+
+// formatCapacity describes the nonzero amounts in c. It returns "" if there are none.
+func formatCapacity(c module.Capacity) string {
+	var words []string
+	if c.CPUMillis > 0 {
+		words = append(words, fmt.Sprintf("%d.%03d processors", c.CPUMillis/1000, c.CPUMillis%1000))
+	}
+	if c.MemoryMiB > 0 {
+		words = append(words, fmt.Sprintf("%d MiB of memory", c.MemoryMiB))
+	}
+	if c.DiskMiB > 0 {
+		words = append(words, fmt.Sprintf("%d MiB of pool space", c.DiskMiB))
+	}
+	return strings.Join(words, ", ")
+}

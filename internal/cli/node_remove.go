@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) nodeExpunge() *cobra.Command {
+	var o confirmFlags
+	var x api.ExpungeRequest
+	c := &cobra.Command{
+		Use:   "expunge NODE",
+		Short: "Permanently remove a failed, lost or stolen node",
+		Long: `Immediately and permanently remove a failed, lost or stolen node. Its key is revoked,
+its boot records are no longer served, its disks are expunged and its placements are
+lost. A tombstone blocks the machine from registering until an operator readmits it.
+This cannot be undone.
+
+Expunge does not wait for anything, including other schedulers' claims. To remove a
+working node, use graceful-remove.
+
+Requires an admin login, the machine's serial number and a reason. Expunging a node
+again keeps the original reason.`,
+		Example: `  muster node expunge 8CX2P53 --reason "mainboard failure"
+  muster node expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
+		Args: exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			d, err := f.Node(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			if x.Confirm, err = o.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node will be permanently removed and all of its placements lost"); err != nil {
+				return err
+			}
+			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
+				return err
+			}
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "%s (%s) expunged\n", d.ID, nodeName(d.Node))
+				a.printNodeClaims(w, d)
+				a.printTombstone(w, d.Expunged)
+				fmt.Fprintf(a.stderr, "see booter confirmations: muster node show %s\n", api.ShortID(d.ID))
+				a.printProgressHint(api.SubjectNode, api.ShortID(d.ID))
+			})
+		}),
+	}
+	o.addFlags(c)
+	requireReason(c, &x.Reason)
+	return c
+}
+
+func (a *app) nodeAcknowledge() *cobra.Command {
+	return &cobra.Command{
+		Use:   "acknowledge-foreign NODE",
+		Short: "Accept the loss of workloads that muster does not manage",
+		Long: `Acknowledge that the virtual machines and containers that run on a node and are not
+managed by muster may be lost. A factory reset is refused until you do. Workloads that
+appear later need a new acknowledgment.`,
+		Example: `  muster node acknowledge-foreign 8CX2P53`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			d, err := f.AcknowledgeForeign(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.printResult(d, func(w io.Writer) {
+				fmt.Fprintf(w, "%s on %s acknowledged\n", api.Count(len(d.Foreign), "foreign workload"), d.Title())
+			})
+		}),
+	}
+}
+
+func (a *app) nodeRetire() *cobra.Command {
+	var r confirmFlags
+	c := &cobra.Command{
+		Use:   "retire NODE",
+		Short: "Undo a node's configuration, then remove it from the fleet",
+		Long: `Have a node's agent undo its configuration, then remove the node from the fleet.
+Resources that the agent created are removed, services are stopped, and adopted files
+and directories are restored. Packages stay installed. The final report lists the
+result for each resource. The agent then deletes its identity and the node is
+decommissioned. The machine can rejoin as a new node with an enrollment token.
+
+Resources applied locally with "muster-host apply FILE" are left in place and listed in
+the report.
+
+The command takes effect once the node has no placements and its agent is connected;
+until then, "muster node show" lists it as pending. Resume cancels it until the agent
+receives it. If the agent will never reconnect, use "muster node expunge".`,
+		Example: `  muster node retire 8CX2P53`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			d, err := f.Node(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			if _, err := r.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node's configuration will be undone and it will leave the fleet"); err != nil {
+				return err
+			}
+			return a.sendNodeCommand(c.Context(), f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
+		}),
+	}
+	r.addFlags(c)
+	return c
+}

@@ -1,0 +1,108 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+)
+
+func (a *app) nodeShow() *cobra.Command {
+	return &cobra.Command{
+		Use:     "show NODE",
+		Short:   "Show a node's details, disks and placements",
+		Example: `  muster node show 8CX2P53`,
+		Args:    exactArgs("NODE"),
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			d, err := f.Node(c.Context(), n.ID)
+			if err != nil {
+				return err
+			}
+			return a.printResult(d, func(w io.Writer) { a.printNode(w, d) })
+		}),
+	}
+}
+
+func (a *app) printNode(w io.Writer, d api.NodeDetail) {
+	generation, version, status := "", "", ""
+	if d.Manual && d.State != api.NodeDecommissioned {
+		status = `manually; the planner ignores it until "muster node hand-over"`
+	}
+	if d.Link != nil {
+		generation, version = fmt.Sprint(d.Link.CurrentGeneration), sanitize(d.Link.Version)
+	}
+	a.printFields(w, "node", d.ID, "machine", d.ServerUUID, "hostname", sanitize(d.Hostname), "serial", sanitize(d.Serial),
+		"policy", formatNodePolicy(d.Node, d.Expunged), "state", sanitize(string(d.State))+a.heldSuffix(d.Held), "created", a.relativeTime(&d.CreatedAt), "seen", a.relativeTime(d.LastSeen), "agent", a.formatLink(d.Node), "generation", generation, "version", version, "managed", status,
+		"labels", sanitize(formatLabels(d.Labels)), "reserved", formatCapacity(d.Reservoir), "note", sanitize(d.Note))
+	if d.Held != "" {
+		a.warn(w, "the node is %s", sanitize(explain.Held(d.Held)))
+	}
+	if reason := d.ImageProblem(); reason != "" {
+		a.warn(w, "%s", sanitize(reason))
+	}
+	printKeptBootRecords(w, d.Node)
+	for _, o := range d.Commands {
+		status := "not delivered yet"
+		if o.DeliveredAt != nil {
+			status = "delivered " + a.relativeTime(o.DeliveredAt)
+		}
+		fmt.Fprintf(w, "pending command, requested %s by %s: %s (%s)\n", a.relativeTime(&o.RequestedAt), sanitize(o.RequestedBy), o.Kind.Describe(), status)
+	}
+	if d.DeliveryFailure != nil {
+		a.warn(w, "%s", sanitize(explain.Untold(*d.DeliveryFailure)))
+	}
+	a.printNodeClaims(w, d)
+	a.printTombstone(w, d.Expunged)
+	if len(d.Disks) > 0 {
+		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
+		rows := make([][]string, len(d.Disks))
+		for i, k := range d.Disks {
+			rows[i] = []string{k.ID, orDash(k.Disk.Path), orDash(k.Disk.Serial), formatSize(k.Disk.Size), formatPoolMembership(k), formatDiskPolicy(k), a.formatDiskState(k), orDash(formatLabels(k.Labels))}
+		}
+		fmt.Fprintln(w)
+		printTable(w, []string{"DISK", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
+	}
+	if len(d.Placements) > 0 {
+		rows := make([][]string, len(d.Placements))
+		for i, p := range d.Placements {
+			state := sanitize(string(p.State))
+			if p.State != api.PlacementLost {
+				state += a.heldSuffix(d.Held)
+			}
+			rows[i] = append([]string{p.ID, sanitize(p.Module), sanitize(string(p.Kind)), state}, a.healthCells(d.Health, p.ID)...)
+		}
+		fmt.Fprintln(w)
+		printTable(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)
+	}
+	for _, v := range d.Moves {
+		fmt.Fprintf(w, "move %s: %s from %s to %s, started %s\n", v.ID, v.Placement, v.From, v.To, a.relativeTime(&v.StartedAt))
+	}
+	for _, x := range d.Foreign {
+		if x.AcknowledgedAt == nil {
+			a.warn(w, "%s %s runs on this node and is not managed by muster", sanitize(x.Kind), sanitize(x.Name))
+			continue
+		}
+		fmt.Fprintf(w, "%s %s runs on this node and is not managed by muster; acknowledged by %s\n", sanitize(x.Kind), sanitize(x.Name), sanitize(x.AcknowledgedBy))
+	}
+}
+
+// healthCells returns the HEALTH and SINCE cells of one placement.
+func (a *app) healthCells(all []api.PlacementHealth, id string) []string {
+	for _, h := range all {
+		switch {
+		case h.ID != id:
+		case !h.Healthy:
+			return []string{a.colorize(red, "down: "+firstNonEmpty(sanitize(h.Reason), "not responding")), a.relativeTime(&h.Since)}
+		case !h.CaughtUp:
+			return []string{a.colorize(yellow, "up, not caught up"), a.relativeTime(&h.Since)}
+		default:
+			return []string{a.colorize(green, "up"), a.relativeTime(&h.Since)}
+		}
+	}
+	return []string{"-", "-"}
+}

@@ -1,0 +1,82 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) registrationRootPassword() *cobra.Command {
+	var fromStdin, clear bool
+	var p api.RootPassword
+	c := &cobra.Command{
+		Use:   "root-password MACHINE",
+		Short: "Set a machine's root password",
+		Long: `Set the root password of an approved machine. The password is prompted for or read
+from standard input. Only its SHA-512 crypt(3) hash is stored, encrypted, and it is
+never shown. The hash is delivered to this machine only, at its next boot. It is
+deleted when the machine is reset, deleted or expunged.
+
+--hash-from-stdin reads a hash ($6$…) instead, as printed by "mkpasswd -m sha-512"
+or "openssl passwd -6".`,
+		Example: `  muster registration root-password 8CX2P53
+  mkpasswd -m sha-512 | muster registration root-password 8CX2P53 --hash-from-stdin
+  muster registration root-password 8CX2P53 --clear`,
+		Args: exactArgs("MACHINE"),
+		PreRunE: func(c *cobra.Command, _ []string) (err error) {
+			if clear && fromStdin {
+				return usagef("--clear and --hash-from-stdin are mutually exclusive")
+			}
+			// Read the password before the target count prompt, which echoes a wrong
+			// answer.
+			if !clear && c.Flags().Changed("selector") {
+				p, err = a.askRootPassword(c.Context(), "all selected machines", fromStdin)
+			}
+			return err
+		},
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
+			if clear {
+				if err := f.ClearRootPassword(c.Context(), r.ServerUUID); err != nil {
+					return err
+				}
+				return a.printResult(map[string]string{"server_uuid": r.ServerUUID, "root_password": "none"}, func(w io.Writer) {
+					a.printRegistrationResult(w, r, "root password cleared; a running machine keeps its password until it reboots")
+				})
+			}
+			if !c.Flags().Changed("selector") {
+				var err error
+				if p, err = a.askRootPassword(c.Context(), machineRef(r), fromStdin); err != nil {
+					return err
+				}
+			}
+			set, err := f.SetRootPassword(c.Context(), r.ServerUUID, p)
+			if err != nil {
+				return err
+			}
+			return a.printResult(set, func(w io.Writer) {
+				a.printRegistrationResult(w, r, "root password set; it takes effect at the next boot")
+			})
+		}),
+	}
+	c.Flags().BoolVar(&fromStdin, "hash-from-stdin", false, "read a crypt(3) hash instead of prompting for the password")
+	c.Flags().BoolVar(&clear, "clear", false, "delete the stored root password")
+	return c
+}
+
+func (a *app) askRootPassword(ctx context.Context, owner string, hash bool) (p api.RootPassword, err error) {
+	if hash {
+		line, err := readInterruptibly(ctx, func() (string, error) { return readLine(a.stdin) })
+		if err != nil {
+			return p, fmt.Errorf("cannot read hash: %w", err)
+		}
+		p.Hash = strings.TrimSpace(line)
+	} else if p.Password, err = a.promptSecret(ctx, "Root password for "+owner+": "); err != nil {
+		return p, fmt.Errorf("cannot read password: %w", err)
+	}
+	return p, nil
+}

@@ -1,0 +1,144 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func (a *app) registrationFactoryReset() *cobra.Command {
+	var o confirmFlags
+	c := &cobra.Command{
+		Use:   "factory-reset MACHINE",
+		Short: "Reset a machine so that it enrolls again as a new node",
+		Long: `Reset an approved or disabled machine. Its keys are revoked, its node and disks are
+decommissioned, its root password is deleted, and it enrolls again at its next boot.
+No data is destroyed until you approve its setup again.
+
+A machine that is already awaiting setup cannot be reset (exit code 6). In any other
+state, the error lists the allowed actions.
+
+The reset is refused, with instructions, if:
+
+  - anything other than base modules is placed or about to be placed on the node
+  - a move is in progress
+  - workloads not managed by muster run there and have not been acknowledged
+  - the boot policy has no enrollment image`,
+		Example: `  muster registration factory-reset 8CX2P53
+  muster registration factory-reset 8CX2P53 --yes --serial 8CX2P53`,
+		Args: exactArgs("MACHINE"),
+		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
+			if _, err := o.confirm(c.Context(), a, r.Serial, r.ServerUUID, "machine "+r.ServerUUID, "the machine's keys will be revoked and it will leave the fleet"); err != nil {
+				return err
+			}
+			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, lifecycle.FactoryReset)
+			if err != nil {
+				return err
+			}
+			return a.printResult(r, func(w io.Writer) {
+				a.printRegistrationResult(w, r, "is awaiting setup again")
+				fmt.Fprintln(a.stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild); if it was removed gracefully, first run `muster boot reactivate MAC`")
+			})
+		}),
+	}
+	o.addFlags(c)
+	return c
+}
+
+func (a *app) registrationReadmit() *cobra.Command {
+	return &cobra.Command{
+		Use:   "readmit UUID",
+		Short: "Allow an expunged machine to register again",
+		Long: `Remove the tombstone of an expunged machine whose node is decommissioned, so that it
+can register as a new node. Its old key stays revoked. Its boot records stay
+decommissioned until you run "muster boot reactivate".
+
+Exits with code 6 if the machine is not expunged.`,
+		Example: `  muster registration readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
+		Args:    exactArgs("UUID"),
+		RunE: withResolved(a, findUUID, func(c *cobra.Command, f fleet, uuid string) error {
+			r, err := f.TransitionRegistration(c.Context(), uuid, lifecycle.Readmit)
+			if err != nil {
+				return err
+			}
+			return a.printResult(r, func(w io.Writer) {
+				fmt.Fprintf(w, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it\n", uuid)
+			})
+		}),
+	}
+}
+
+// printTombstone prints who expunged a machine and why, and which booters have
+// confirmed it.
+func (a *app) printTombstone(w io.Writer, x *api.Expunged) {
+	if x == nil {
+		return
+	}
+	line := fmt.Sprintf("expunged %s by %s", a.relativeTime(&x.At), sanitize(x.By))
+	if x.Reason != "" {
+		line += ": " + sanitize(x.Reason)
+	}
+	fmt.Fprintln(w, a.colorize(red, line))
+	if !x.PowerVerified {
+		fmt.Fprintln(w, "power-off was not verified: its workloads may still be running")
+	}
+	if len(x.Booters) > 0 {
+		fmt.Fprintln(w, a.formatConfirmations(x.Booters))
+	}
+}
+
+func (a *app) formatConfirmations(bs []api.BooterConfirmation) string {
+	n := 0
+	var late []string
+	for _, b := range bs {
+		if b.Confirmed {
+			n++
+			continue
+		}
+		late = append(late, fmt.Sprintf("%s has not confirmed, last seen %s", sanitize(b.Booter), a.relativeTime(b.LastSeen)))
+	}
+	line := fmt.Sprintf("confirmed by %d of %s", n, api.Count(len(bs), "booter"))
+	if len(late) > 0 {
+		line += "; " + strings.Join(late, "; ")
+	}
+	return line
+}
+
+func (a *app) registrationRm() *cobra.Command {
+	return &cobra.Command{
+		Use:     "rm MACHINE",
+		Aliases: []string{"delete"}, // The server's error messages use this name.
+		Short:   "Delete a registration that is disabled, pending or awaiting setup",
+		Long: `Delete a registration that is disabled, pending or awaiting setup. Its keys are
+deleted and its boot records are decommissioned; audit entries are kept. Deleting an
+unknown UUID succeeds. The machine cannot boot from the network again until you run
+"muster boot reactivate MAC".
+
+If the machine has a node, the node and its disks are permanently decommissioned. No
+data is erased, and the machine can register again as a new node. Expunge a stolen
+machine first ("muster node expunge"); that is not possible after deletion.`,
+		Example: `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
+		Args:    exactArgs("MACHINE"),
+		RunE: withResolved(a, findUUID, func(c *cobra.Command, f fleet, uuid string) error {
+			n, err := findLiveNode(c.Context(), f, uuid)
+			if err != nil {
+				return err
+			}
+			if err := f.DeleteRegistration(c.Context(), uuid); err != nil {
+				return err
+			}
+			return a.printResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
+				fmt.Fprintf(w, "registration %s deleted\n", uuid)
+				if n != nil && n.Policy != api.PolicyExpunged {
+					fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
+					fmt.Fprintln(a.stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is deleted (muster node expunge)")
+				}
+			})
+		}),
+	}
+}
