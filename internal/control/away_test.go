@@ -93,7 +93,7 @@ func TestBooterKilled(t *testing.T) {
 		next.reports()
 		says("away", p.registration(m.uuid).DisconnectReason, "booter b1 was restarted")
 		_, err := m.approve()
-		says("approving", p.refused(err, api.CodeConflict).Detail, "away", "booter b1 was restarted", "Nothing was approved", "restart it")
+		says("approving", p.refused(err, api.CodeConflict).Detail, "disconnected", "booter b1 was restarted", "Nothing was approved", "restart it")
 		m.reconnects()
 		next.hears(m)
 		next.reports()
@@ -108,7 +108,7 @@ func TestBooterKilled(t *testing.T) {
 		}{
 			"the machine speaks first":  {func(m *bare, r *run) { m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
 			"the booter speaks first":   {func(m *bare, r *run) { r.reports(); m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
-			"the machine boots as well": {func(m *bare, r *run) { m.boot(); r.hears(m) }, []string{"booter b1 was restarted", "in another boot", "nothing was run on it"}},
+			"the machine boots as well": {func(m *bare, r *run) { m.boot(); r.hears(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
 		} {
 			m, old := there()
 			grant := must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
@@ -141,7 +141,7 @@ func TestBooterKilled(t *testing.T) {
 		if is := p.registration(m.uuid); is.State != api.AwaitingSetup {
 			p.Errorf("its booter stopped: %s", is.State)
 		} else {
-			says("a booter that stops", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on it: approve again when it is back")
+			says("a booter that stops", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
 			says("away", is.DisconnectReason, "booter b1 was stopped")
 		}
 
@@ -158,7 +158,7 @@ func TestBooterKilled(t *testing.T) {
 		log := must(p, func(ctx context.Context) (api.InstallLog, error) {
 			return p.admin.InstallLog(ctx, api.InstallQuery{ServerUUID: m.uuid})
 		})
-		for _, want := range []string{"away from the boot bus: booter b1 was restarted", "back on the boot bus"} {
+		for _, want := range []string{"disconnected from the boot bus: booter b1 was restarted", "reconnected to the boot bus"} {
 			if !slices.ContainsFunc(log.Lines, func(l api.InstallLine) bool { return strings.Contains(l.Text, want) }) {
 				p.Errorf("the log does not tell %q: %+v", want, log.Lines)
 			}
@@ -192,11 +192,11 @@ func TestBooterGoneForGood(t *testing.T) {
 		}
 		p.advance(2 * time.Second)
 		p.ok(p.c.Tick(p.Context()))
-		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "has not been heard for 45s") {
+		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "has not reported for 45s") {
 			p.Errorf("away: %q", away)
 		}
 		_, err := m.approve()
-		if d := p.refused(err, api.CodeConflict).Detail; !strings.Contains(d, "has not been heard") {
+		if d := p.refused(err, api.CodeConflict).Detail; !strings.Contains(d, "has not reported") {
 			p.Errorf("%s", d)
 		}
 		// A report that is older than the machine's announcement says nothing of it.

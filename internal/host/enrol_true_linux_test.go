@@ -85,11 +85,11 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 		says     string
 	}{
 		"truncated":             {good[:len(good)-7], false, 0, exitTokenDamaged, "cut short or mistyped"},
-		"forged":                {changed(t, good, func(t *enrolltoken.Token) { t.Secret[3]++ }), false, 0, exitTokenUnknown, "not known"},
-		"of another":            {changed(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "not known"},
+		"forged":                {changed(t, good, func(t *enrolltoken.Token) { t.Secret[3]++ }), false, 0, exitTokenUnknown, "is unknown"},
+		"of another":            {changed(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "is unknown"},
 		"another fingerprint":   {changed(t, good, func(t *enrolltoken.Token) { t.Fingerprint[3]++ }), false, 0, exitUntrusted, "nothing was sent: "},
 		"no route":              {changed(t, good, func(t *enrolltoken.Token) { t.URL = "https://127.0.0.1:1" }), false, 0, exitUnreachable, "cannot reach the control plane at https://127.0.0.1:1"},
-		"used":                  {used, false, 0, exitTokenUsed, "used already, by this machine: if it lost the answer, have an operator issue another for its node (muster token issue --as"},
+		"used":                  {used, false, 0, exitTokenUsed, "already used by this machine; if the response was lost, ask an operator to issue another for its node (muster token issue --as"},
 		"revoked":               {revoked, false, 0, exitTokenRevoked, "was revoked"},
 		"expired":               {short.Token, false, 10 * time.Minute, exitTokenExpired, "expired at"},
 		"enrolled here":         {good, true, 0, exitEnrolled, "of the token's control plane"},
