@@ -88,13 +88,13 @@ func TestDocsAreNotStale(t *testing.T) {
 // and a story of every leaf.
 func TestEveryCommandTeaches(t *testing.T) {
 	a := &app{env: env{getenv: func(string) string { return "" }}}
-	stories, err := os.ReadDir("testdata/stories")
+	stories, err := os.ReadDir("testdata/script")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var told strings.Builder
 	for _, s := range stories {
-		b, err := os.ReadFile("testdata/stories/" + s.Name())
+		b, err := os.ReadFile("testdata/script/" + s.Name())
 		if err != nil {
 			t.Fatal(err)
 		}

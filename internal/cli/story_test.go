@@ -68,7 +68,7 @@ type teller struct {
 func tell(t *testing.T, update bool, dial func(*testscript.Env, *memory, connection) (fleet, error)) {
 	of := func(ts *testscript.TestScript) *teller { return ts.Value("teller").(*teller) }
 	testscript.Run(t, testscript.Params{
-		Dir:           "testdata/stories",
+		Dir:           "testdata/script",
 		UpdateScripts: update,
 		Setup: func(e *testscript.Env) error {
 			m := usual()
