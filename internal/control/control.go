@@ -83,7 +83,7 @@ type Control struct {
 	presence   *presence     // of nodes that are linked
 	talk       *talk         // of their hosts
 	flaps      *flaps        // of placements there
-	planning   *planning
+	planning   *planLoop
 	url        string
 
 	server *server // nil until Start

@@ -26,7 +26,7 @@ type telling struct {
 // execute carries the target out, as far as the store knows that it is not: each
 // pass looks at everything, so that whoever comes next goes on where this one
 // was killed. It says whether there was anything to do, or is later.
-func (p *planning) execute(ctx context.Context, state store.FleetState) (any bool, err error) {
+func (p *planLoop) execute(ctx context.Context, state store.FleetState) (any bool, err error) {
 	b := state.Blueprint
 	if b == nil {
 		return false, nil
@@ -94,7 +94,7 @@ func (f *failures) joined() error {
 }
 
 // tellPools tells nodes which disks leave their pools, as far as they do not know.
-func (p *planning) tellPools(ctx context.Context, state store.FleetState) error {
+func (p *planLoop) tellPools(ctx context.Context, state store.FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
 		if slices.ContainsFunc(state.Nodes[i].Disks, func(d api.NodeDisk) bool {
@@ -108,7 +108,7 @@ func (p *planning) tellPools(ctx context.Context, state store.FleetState) error 
 
 // untold tells whether a node is to be told now what the target says of it.
 // Nobody speaks to one that was cut off.
-func (p *planning) untold(n *store.FleetNode, share *api.BlueprintNode) bool {
+func (p *planLoop) untold(n *store.FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.Declared, share.State == api.NodeDecommissioned:
 		return false
@@ -121,7 +121,7 @@ func (p *planning) untold(n *store.FleetNode, share *api.BlueprintNode) bool {
 
 // tell tells one node. That somebody else did, or that the target is another by
 // now, is as well.
-func (p *planning) tell(ctx context.Context, blueprintID string, t telling) error {
+func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) error {
 	d, err := t.d, t.err
 	if err == nil {
 		generation := d.Generation
@@ -143,7 +143,7 @@ func (p *planning) tell(ctx context.Context, blueprintID string, t telling) erro
 }
 
 // releaseDisks decommissions what hosts do not use any more.
-func (p *planning) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*store.FleetNode) (tried bool, err error) {
+func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*store.FleetNode) (tried bool, err error) {
 	var failed failures
 	for i := range b.Nodes {
 		for _, d := range b.Nodes[i].Disks {

@@ -39,9 +39,9 @@ func pauseAfter(took time.Duration, moved bool) time.Duration {
 	return min(max(planPause, share*took), planLate)
 }
 
-// A planning is this control plane's part of planning. Others do the same from
+// A planLoop is this control plane's part of planning. Others do the same from
 // the same store; who sets the target first wins.
-type planning struct {
+type planLoop struct {
 	c *Control
 
 	pass     sync.Mutex // one at a time
@@ -62,10 +62,10 @@ type planning struct {
 	seed   uint64
 }
 
-func newPlanning(c *Control) *planning { return &planning{c: c, reader: c.store.NewFleetReader()} }
+func newPlanning(c *Control) *planLoop { return &planLoop{c: c, reader: c.store.NewFleetReader()} }
 
 // rendererOf is kept for as long as the target stays.
-func (p *planning) rendererOf(b *api.Blueprint) *blueprint.Renderer {
+func (p *planLoop) rendererOf(b *api.Blueprint) *blueprint.Renderer {
 	if b != nil && p.of != b {
 		p.of, p.renderer = b, blueprint.NewRenderer(b)
 	}
@@ -125,7 +125,7 @@ type linked struct {
 
 // show notes which nodes are linked now, and tells whether that is as it was in
 // the last pass.
-func (p *planning) show(state *store.FleetState) (same bool) {
+func (p *planLoop) show(state *store.FleetState) (same bool) {
 	now, was := p.c.now(), p.links
 	p.links = make([]linked, len(state.Nodes))
 	for i := range state.Nodes {
@@ -142,7 +142,7 @@ func (p *planning) show(state *store.FleetState) (same bool) {
 // awaited is a node with placements whose host may yet come back after this
 // control plane has started; empty: there is none. Until then nobody knows what is
 // up: taken as down, it would be let go of, and taken as up, others would.
-func (p *planning) awaited(state *store.FleetState) string {
+func (p *planLoop) awaited(state *store.FleetState) string {
 	if state.Blueprint == nil || p.c.now().Sub(p.c.opened) >= linkGrace {
 		return ""
 	}
@@ -162,7 +162,7 @@ func (p *planning) awaited(state *store.FleetState) string {
 
 // next makes the next blueprint the target, if there is one, and notes how long it
 // took since then to look and to plan.
-func (p *planning) next(ctx context.Context, state *store.FleetState, began time.Time) error {
+func (p *planLoop) next(ctx context.Context, state *store.FleetState, began time.Time) error {
 	in := p.input(*state)
 	b, report := p.planner.Plan(in)
 	p.took = time.Since(began)
@@ -197,24 +197,24 @@ func (p *planning) next(ctx context.Context, state *store.FleetState, began time
 	return err
 }
 
-func (p *planning) input(state store.FleetState) planner.Input {
+func (p *planLoop) input(state store.FleetState) planner.Input {
 	return planInput(state, p.rendererOf(state.Blueprint), p.c.now())
 }
 
-func (p *planning) say(r api.PlanReport) {
+func (p *planLoop) say(r api.PlanReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.report, p.at = r, p.c.now()
 }
 
-func (p *planning) sow(seed uint64) {
+func (p *planLoop) sow(seed uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.seed = seed
 }
 
 // last is the last plan that was made here; nil: there is none.
-func (p *planning) last() *api.PlanRun {
+func (p *planLoop) last() *api.PlanRun {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.at.IsZero() {
@@ -224,7 +224,7 @@ func (p *planning) last() *api.PlanRun {
 }
 
 // again notes that the last plan would come out the same now.
-func (p *planning) again() {
+func (p *planLoop) again() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.at = p.c.now()
