@@ -5,7 +5,7 @@ import (
 	"net/netip"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 )
 
 // An address is where a node is reached, or nothing; disputed is why what its host
@@ -19,7 +19,7 @@ type address struct{ is, disputed string }
 // has seen at the address they name, the one keeps it that the target says has it,
 // and else none gets it. Where several came from, as from behind one router, is
 // nobody's.
-func addressesOf(nodes []store.FleetNode, target *api.Blueprint) []address {
+func addressesOf(nodes []planning.FleetNode, target *api.Blueprint) []address {
 	a := addressing{nodes: nodes, reserved: map[string]int{}, from: map[string][]int{}, said: map[string][]int{}, had: map[string]string{}}
 	for i := range nodes {
 		if n := &nodes[i]; n.State != api.NodeDecommissioned {
@@ -41,14 +41,14 @@ func addressesOf(nodes []store.FleetNode, target *api.Blueprint) []address {
 }
 
 type addressing struct {
-	nodes      []store.FleetNode
+	nodes      []planning.FleetNode
 	reserved   map[string]int
 	from, said map[string][]int
 	had        map[string]string // by whom the target says it is had
 }
 
 // named is what the host of a node says of where it is.
-func named(n *store.FleetNode) string {
+func named(n *planning.FleetNode) string {
 	if n.Profile == nil {
 		return ""
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 )
 
 // A host's word never takes an address from a node that has it by what the control
@@ -30,12 +30,12 @@ func TestAddresses(t *testing.T) {
 		{"behind a router", []node{{"", "192.0.2.1", ""}, {"", "192.0.2.1", "10.0.0.2"}, {"", "192.0.2.1", "192.0.2.1"}}, nil, []string{"", "10.0.0.2", ""}, []string{"", "", "several nodes have come from there"}},
 		{"nonsense", []node{{"", "", "here"}, {"", "127.0.0.1", "fe80::1"}}, nil, []string{"", ""}, nil},
 	} {
-		var nodes []store.FleetNode
+		var nodes []planning.FleetNode
 		b := &api.Blueprint{}
 		for i, n := range c.nodes {
 			id := fmt.Sprintf("n%d", i+1)
-			nodes = append(nodes, store.FleetNode{Node: api.Node{ID: id, State: api.NodeInService}, Reserved: n.reserved, Source: n.source,
-				Said: store.Said{Profile: &api.Profile{Facts: map[string]string{"address": n.says}}}})
+			nodes = append(nodes, planning.FleetNode{Node: api.Node{ID: id, State: api.NodeInService}, Reserved: n.reserved, Source: n.source,
+				Said: planning.Said{Profile: &api.Profile{Facts: map[string]string{"address": n.says}}}})
 			b.Nodes = append(b.Nodes, api.BlueprintNode{ID: id, Address: c.had[id]})
 		}
 		got := make([]string, len(nodes))

@@ -9,6 +9,11 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/fleet/registration"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/credential"
@@ -168,7 +173,7 @@ const (
 // SQL. It follows the change feed: nothing is believed before everything that
 // was committed has been looked at.
 type authCache struct {
-	store *store.Store
+	store *fleet.Fleet
 	begun atomic.Int64 // how often the feed was read, or is about to be
 
 	mu      sync.Mutex
@@ -187,7 +192,7 @@ type believed struct {
 	until  time.Time
 }
 
-func newAuthCache(s *store.Store) *authCache {
+func newAuthCache(s *fleet.Fleet) *authCache {
 	return &authCache{store: s, known: map[[32]byte]believed{}, emptied: make(chan struct{})}
 }
 
@@ -243,12 +248,12 @@ var keepsKeys = func() map[string]bool {
 		"login": true, "open_window": true, "close_window": true, "expire_window": true, "use_up_window": true,
 		"take_slot": true, "issue_token": true, "revoke_token": true, "deliver_root_password": true, "create_key": true, "create_operator": true,
 		"declare": true, "command": true, store.ActionOrderVoid: true, "next_key": true, "retired": true, "sign_certificate": true, "disconnected": true, "recurring_drift": true, "add_provider": true, "remove_provider": true,
-		store.ActionClaim: true, store.ActionClaimDrain: true, store.ActionClaimKeep: true, store.ActionClaimRelease: true, store.ActionClaimBreak: true, store.ActionClaimExpire: true, store.ActionClaimEnd: true,
-		store.ActionGrant: true, store.ActionGrantLive: true, store.ActionGrantRevoke: true, store.ActionGrantRevoked: true, store.ActionGrantFailed: true, store.ActionLabel: true, "rebooted": true, "keep_boot_records": true, store.ActionReservoir: true, store.ActionNote: true, store.ActionDiskMissing: true, store.ActionDiskBack: true, store.ActionReplaceDisk: true, store.ActionReplaceOver: true, store.ActionReplaced: true, store.ActionMinimum: true, store.ActionNoMinimum: true,
-		store.ActionExpect: true, store.ActionExpectOther: true, store.ActionExpectNoLonger: true, store.ActionExpectedCame: true, "apply_failed": true, "reverted": true, "placement_healthy": true, "placement_unhealthy": true, store.ActionFlapping: true,
-		store.ActionSetSecret: true, store.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
-		store.ActionAddModule: true, store.ActionWantModule: true, store.ActionRemoveModule: true, store.ActionSetTarget: true, store.ActionPlanning: true,
-		store.ActionPruneBlueprints: true, store.ActionHandOver: true, store.ActionDeclareFailed: true, store.ActionHook: true, store.ActionHookDone: true, store.ActionHookFailed: true,
+		nodes.ActionClaim: true, store.ActionClaimDrain: true, store.ActionClaimKeep: true, store.ActionClaimRelease: true, store.ActionClaimBreak: true, store.ActionClaimExpire: true, store.ActionClaimEnd: true,
+		delivery.ActionGrant: true, delivery.ActionGrantLive: true, delivery.ActionGrantRevoke: true, delivery.ActionGrantRevoked: true, delivery.ActionGrantFailed: true, store.ActionLabel: true, "rebooted": true, "keep_boot_records": true, nodes.ActionReservoir: true, nodes.ActionNote: true, nodes.ActionDiskMissing: true, nodes.ActionDiskBack: true, store.ActionReplaceDisk: true, store.ActionReplaceOver: true, store.ActionReplaced: true, nodes.ActionMinimum: true, nodes.ActionNoMinimum: true,
+		registration.ActionExpect: true, registration.ActionExpectOther: true, registration.ActionExpectNoLonger: true, store.ActionExpectedCame: true, "apply_failed": true, "reverted": true, "placement_healthy": true, "placement_unhealthy": true, delivery.ActionFlapping: true,
+		delivery.ActionSetSecret: true, delivery.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
+		planning.ActionAddModule: true, planning.ActionWantModule: true, planning.ActionRemoveModule: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
+		planning.ActionPruneBlueprints: true, delivery.ActionHandOver: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
 		string(lifecycle.DecommissionDisk): true}
 	for _, state := range api.PlacementStates {
 		m[store.ActionPlacement(state)] = true

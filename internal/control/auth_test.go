@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -47,7 +48,7 @@ func TestRevokedAtOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := store.Open(t.Context(), store.Options{URL: c.cfg.storeURL(), MasterKey: master})
+	other, err := fleet.Open(t.Context(), store.Options{URL: c.cfg.storeURL(), MasterKey: master})
 	if err != nil {
 		t.Fatal(err)
 	}

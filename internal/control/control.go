@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/store"
@@ -59,7 +60,7 @@ type Control struct {
 	log    *slog.Logger
 	now    func() time.Time
 	opened time.Time
-	store  *store.Store
+	store  *fleet.Fleet
 	blobs  *image.Blobs
 	// collecting is held while a blob is wanted or removed.
 	collecting sync.Mutex
@@ -168,7 +169,7 @@ func (c *Control) open(ctx context.Context) (err error) {
 	if c.blobs, err = image.OpenBlobs(filepath.Join(c.cfg.Dir, "blobs")); err != nil {
 		return err
 	}
-	if c.store, err = store.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Dice: c.cfg.Dice, Log: c.log}); err != nil {
+	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Dice: c.cfg.Dice, Log: c.log}); err != nil {
 		return err
 	}
 	c.keys, c.planning = newAuthCache(c.store), newPlanning(c)

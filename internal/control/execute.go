@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 )
 
 // executeAtOnce is how many nodes are told at the same time: those share
@@ -18,7 +18,7 @@ const executeAtOnce = 32
 
 // A telling is a node that is to be told something.
 type telling struct {
-	node *store.FleetNode
+	node *planning.FleetNode
 	d    resource.Declaration
 	err  error // it cannot even be said
 }
@@ -26,7 +26,7 @@ type telling struct {
 // execute carries the target out, as far as the store knows that it is not: each
 // pass looks at everything, so that whoever comes next goes on where this one
 // was killed. It says whether there was anything to do, or is later.
-func (p *planLoop) execute(ctx context.Context, state store.FleetState) (any bool, err error) {
+func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any bool, err error) {
 	b := state.Blueprint
 	if b == nil {
 		return false, nil
@@ -46,7 +46,7 @@ func (p *planLoop) execute(ctx context.Context, state store.FleetState) (any boo
 			}
 		})
 	}
-	nodes := map[string]*store.FleetNode{}
+	nodes := map[string]*planning.FleetNode{}
 	for i := range state.Nodes {
 		nodes[state.Nodes[i].ID] = &state.Nodes[i]
 	}
@@ -94,7 +94,7 @@ func (f *failures) joined() error {
 }
 
 // tellPools tells nodes which disks leave their pools, as far as they do not know.
-func (p *planLoop) tellPools(ctx context.Context, state store.FleetState) error {
+func (p *planLoop) tellPools(ctx context.Context, state planning.FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
 		if slices.ContainsFunc(state.Nodes[i].Disks, func(d api.NodeDisk) bool {
@@ -108,7 +108,7 @@ func (p *planLoop) tellPools(ctx context.Context, state store.FleetState) error 
 
 // untold tells whether a node is to be told now what the target says of it.
 // Nobody speaks to one that was cut off.
-func (p *planLoop) untold(n *store.FleetNode, share *api.BlueprintNode) bool {
+func (p *planLoop) untold(n *planning.FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.Declared, share.State == api.NodeDecommissioned:
 		return false
@@ -116,7 +116,7 @@ func (p *planLoop) untold(n *store.FleetNode, share *api.BlueprintNode) bool {
 		return false
 	}
 	e := n.Untold
-	return e == nil || e.Generation != share.Generation || store.Due(*e, p.c.now())
+	return e == nil || e.Generation != share.Generation || planning.Due(*e, p.c.now())
 }
 
 // tell tells one node. That somebody else did, or that the target is another by
@@ -143,7 +143,7 @@ func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) erro
 }
 
 // releaseDisks decommissions what hosts do not use any more.
-func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*store.FleetNode) (tried bool, err error) {
+func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*planning.FleetNode) (tried bool, err error) {
 	var failed failures
 	for i := range b.Nodes {
 		for _, d := range b.Nodes[i].Disks {
@@ -160,7 +160,7 @@ func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map
 	return tried, failed.joined()
 }
 
-func inService(n *store.FleetNode, disk string) bool {
+func inService(n *planning.FleetNode, disk string) bool {
 	for _, d := range n.Disks {
 		if d.ID == disk {
 			return d.State == api.DiskInService

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/provider"
-	"muster.internal/internal/control/store"
 )
 
 // grantWithin bounds one try at a provider.
@@ -44,7 +44,7 @@ func (c *Control) WorkGrants(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	at := map[string][]store.GrantWork{}
+	at := map[string][]delivery.GrantWork{}
 	for _, w := range due {
 		at[w.Provider] = append(at[w.Provider], w)
 	}
@@ -69,7 +69,7 @@ func (c *Control) WorkGrants(ctx context.Context) error {
 	return nil
 }
 
-func (c *Control) workGrant(ctx context.Context, w store.GrantWork) error {
+func (c *Control) workGrant(ctx context.Context, w delivery.GrantWork) error {
 	ctx, cancel := context.WithTimeout(ctx, grantWithin)
 	defer cancel()
 	p, err := c.cfg.Provider(w.Kind, w.URL)

@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -276,7 +276,7 @@ func (p *presence) arrive(now func() time.Time, node string, said api.LinkPoll) 
 }
 
 // due are the nodes of which the store must hear.
-func (p *presence) due(now time.Time) (seen []store.NodeSeen) {
+func (p *presence) due(now time.Time) (seen []delivery.NodeSeen) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, n := range p.nodes {
@@ -284,14 +284,14 @@ func (p *presence) due(now time.Time) (seen []store.NodeSeen) {
 			n.last = now
 		}
 		if n.changed || n.last.Sub(n.kept) >= linkKept {
-			seen = append(seen, store.NodeSeen{NodeID: id, At: n.last, Said: n.said})
+			seen = append(seen, delivery.NodeSeen{NodeID: id, At: n.last, Said: n.said})
 		}
 	}
 	return seen
 }
 
 // done notes what the store has heard, and forgets who is gone.
-func (p *presence) done(now time.Time, seen []store.NodeSeen) {
+func (p *presence) done(now time.Time, seen []delivery.NodeSeen) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range seen {

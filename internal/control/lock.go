@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/sys/flock"
 )
 
@@ -42,7 +42,7 @@ func (c *Control) lockAll() error {
 	}
 	c.locks = append(c.locks, l)
 	url := c.cfg.storeURL()
-	if strings.Contains(url, "://") || strings.HasPrefix(url, store.Memory) {
+	if strings.Contains(url, "://") || strings.HasPrefix(url, db.Memory) {
 		return nil
 	}
 	file := strings.TrimPrefix(url, "sqlite:")

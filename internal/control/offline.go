@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/store"
 )
 
@@ -44,7 +45,7 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 	if password, err = newPassword(); err != nil {
 		return "", err
 	}
-	err = offline(ctx, cfg, func(s *store.Store) error {
+	err = offline(ctx, cfg, func(s *fleet.Fleet) error {
 		return s.ResetPassword(ctx, time.Now(), Local, name, password)
 	})
 	if err == nil {
@@ -56,7 +57,7 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 // CreateKey makes an API key on the store itself. Before the first start it
 // makes the store.
 func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
-	err = offline(ctx, cfg, func(s *store.Store) error {
+	err = offline(ctx, cfg, func(s *fleet.Fleet) error {
 		k, err = s.CreateKey(ctx, time.Now(), Local, n)
 		return err
 	})
@@ -77,7 +78,7 @@ func AdoptMasterKey(ctx context.Context, cfg Config) error {
 }
 
 // offline opens the store beside, or without, a running control plane.
-func offline(ctx context.Context, cfg Config, f func(*store.Store) error) error {
+func offline(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
@@ -85,7 +86,7 @@ func offline(ctx context.Context, cfg Config, f func(*store.Store) error) error 
 	if err != nil {
 		return err
 	}
-	s, err := store.Open(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master, Log: slog.New(slog.DiscardHandler)})
+	s, err := fleet.Open(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err
 	}

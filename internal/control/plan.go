@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
@@ -45,7 +45,7 @@ type planLoop struct {
 	c *Control
 
 	pass     sync.Mutex // one at a time
-	reader   *store.FleetReader
+	reader   *planning.FleetReader
 	planner  planner.Planner
 	renderer *blueprint.Renderer // of the blueprint that was looked at last
 	of       *api.Blueprint
@@ -125,7 +125,7 @@ type linked struct {
 
 // show notes which nodes are linked now, and tells whether that is as it was in
 // the last pass.
-func (p *planLoop) show(state *store.FleetState) (same bool) {
+func (p *planLoop) show(state *planning.FleetState) (same bool) {
 	now, was := p.c.now(), p.links
 	p.links = make([]linked, len(state.Nodes))
 	for i := range state.Nodes {
@@ -142,7 +142,7 @@ func (p *planLoop) show(state *store.FleetState) (same bool) {
 // awaited is a node with placements whose host may yet come back after this
 // control plane has started; empty: there is none. Until then nobody knows what is
 // up: taken as down, it would be let go of, and taken as up, others would.
-func (p *planLoop) awaited(state *store.FleetState) string {
+func (p *planLoop) awaited(state *planning.FleetState) string {
 	if state.Blueprint == nil || p.c.now().Sub(p.c.opened) >= linkGrace {
 		return ""
 	}
@@ -162,7 +162,7 @@ func (p *planLoop) awaited(state *store.FleetState) string {
 
 // next makes the next blueprint the target, if there is one, and notes how long it
 // took since then to look and to plan.
-func (p *planLoop) next(ctx context.Context, state *store.FleetState, began time.Time) error {
+func (p *planLoop) next(ctx context.Context, state *planning.FleetState, began time.Time) error {
 	in := p.input(*state)
 	b, report := p.planner.Plan(in)
 	p.took = time.Since(began)
@@ -197,7 +197,7 @@ func (p *planLoop) next(ctx context.Context, state *store.FleetState, began time
 	return err
 }
 
-func (p *planLoop) input(state store.FleetState) planner.Input {
+func (p *planLoop) input(state planning.FleetState) planner.Input {
 	return planInput(state, p.rendererOf(state.Blueprint), p.c.now())
 }
 

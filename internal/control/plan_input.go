@@ -7,14 +7,14 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
 
 // planInput is what a plan is made of, from one moment of the store and from who
 // is linked. The renderer is of the target, and nil while there is none.
-func planInput(state store.FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
+func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
 	in := planner.Input{Parent: state.Blueprint, ID: state.Fresh, MadeAt: now.UTC().Truncate(time.Microsecond), Why: "planned", Seed: state.Seed, Modules: state.Modules,
 		Nodes: make([]planner.Node, len(state.Nodes)), Cleaned: map[string]bool{}}
 	if r == nil {
@@ -64,7 +64,7 @@ func claimed(n *planner.Node, claims []api.Claim) {
 	}
 }
 
-func plannedDisks(from *store.FleetNode) []planner.Disk {
+func plannedDisks(from *planning.FleetNode) []planner.Disk {
 	if len(from.Disks) == 0 {
 		return nil
 	}
@@ -76,7 +76,7 @@ func plannedDisks(from *store.FleetNode) []planner.Disk {
 }
 
 // heard is what the host of a node has said.
-func heard(from *store.FleetNode) planner.Heard {
+func heard(from *planning.FleetNode) planner.Heard {
 	h := planner.Heard{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
 	if from.Link != nil {
 		h.Holds = from.Link.CurrentGeneration
@@ -100,7 +100,7 @@ func heard(from *store.FleetNode) planner.Heard {
 
 // inPool is what the host of a node is told so that a disk leaves its pool, while the
 // pool uses it, or may, or has nothing in its place yet; nil: the pool does without.
-func inPool(from *store.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
+func inPool(from *planning.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 	if !d.Member || d.Policy == api.DiskPolicyInService {
 		return nil
 	}
@@ -120,7 +120,7 @@ func inPool(from *store.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 // reportedDone tells whether a host has applied what it was told last, and a resource
 // did not fail. What it said of its pool does not do alone: that comes after the
 // report, and may be from before a disk was put in.
-func reportedDone(from *store.FleetNode, ref resource.Ref) bool {
+func reportedDone(from *planning.FleetNode, ref resource.Ref) bool {
 	r := from.Report
 	return r != nil && r.Generation >= from.Declared && r.Trigger != resource.TriggerRevert && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
 		return (l.Ref == ref || l.Ref == resource.DeclarationRef) && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
@@ -128,7 +128,7 @@ func reportedDone(from *store.FleetNode, ref resource.Ref) bool {
 }
 
 // substitute is the disk that takes the place of another, by its identity.
-func substitute(from *store.FleetNode, d api.NodeDisk) string {
+func substitute(from *planning.FleetNode, d api.NodeDisk) string {
 	for _, other := range from.Disks {
 		if other.ID == d.ReplacedBy && other.State == api.DiskInService {
 			return other.Disk.Identity()

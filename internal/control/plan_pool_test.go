@@ -5,7 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -13,7 +13,7 @@ import (
 func TestAReportOutweighsAnOlderPool(t *testing.T) {
 	d := api.NodeDisk{Member: true, Policy: api.DiskPolicyGracefulRemove, Disk: api.Disk{WWN: "naa.5001"}}
 	for outcome, stays := range map[resource.Outcome]bool{resource.OutcomeOK: false, resource.OutcomeFailed: true, resource.OutcomeUnknown: true} {
-		n := new(store.FleetNode)
+		n := new(planning.FleetNode)
 		n.System.Pool = new(inventory.Pool)
 		n.Report = &resource.Report{Lines: []resource.Line{{Ref: resource.NewRef(resource.KindFormerMember, d.Disk.Identity()), Outcome: outcome}}}
 		if refs := inPool(n, d); (refs != nil) != stays {

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/testbed"
 )
@@ -35,7 +36,7 @@ func postgresURL(t testing.TB) string {
 // migrated brings a database to the newest schema for others to be copied from,
 // which is faster than to migrate each, and has it forget the key that it was made with.
 func migrated(driver, url string) error {
-	s, err := store.Open(context.Background(), store.Options{URL: url, MasterKey: make([]byte, 32)})
+	s, err := fleet.Open(context.Background(), store.Options{URL: url, MasterKey: make([]byte, 32)})
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/delivery"
 )
 
 // Nodes are written down in parts. One that went, and is in the second part, is
@@ -32,7 +32,7 @@ func TestPresenceInParts(t *testing.T) {
 		seen[0], seen[1] = seen[1], seen[0]
 	}
 	p.done(now, seen[:1])
-	p.done(now, []store.NodeSeen{seen[1]})
+	p.done(now, []delivery.NodeSeen{seen[1]})
 	if len(p.nodes) != 1 || p.nodes["here"] == nil {
 		t.Errorf("it knows %v, and should know the one that is here", p.nodes)
 	}

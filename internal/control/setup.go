@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/fleet/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/proto/setup"
@@ -15,7 +17,7 @@ import (
 
 // A prepared setup is everything that an approval is about to be bound to.
 type prepared struct {
-	store.Ground
+	registration.Ground
 	plan api.SetupPlan
 }
 
@@ -102,7 +104,7 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 	if err := sendable(p.plan, now); err != nil {
 		return api.SetupGrant{}, err
 	}
-	return s.store.ApproveSetup(ctx, now, s.by, uuid, store.Approval{
+	return s.store.ApproveSetup(ctx, now, s.by, uuid, registration.Approval{
 		Plan:     p.plan,
 		Seen:     a.Plan,
 		Session:  p.Session,
@@ -140,7 +142,7 @@ func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 		return api.TakenBundle{}, err
 	}
 	now := s.now()
-	return s.store.TakeBundle(ctx, now, s.by, uuid, r, func(reg api.Registration, publicKey string, secrets store.Secrets) (api.TakenBundle, error) {
+	return s.store.TakeBundle(ctx, now, s.by, uuid, r, func(reg api.Registration, publicKey string, secrets registration.Secrets) (api.TakenBundle, error) {
 		key, err := setup.ParsePublicKey(publicKey)
 		if err != nil {
 			return api.TakenBundle{}, err
@@ -182,7 +184,7 @@ func (c *Control) Tick(ctx context.Context) error {
 	defer c.ticking.Unlock()
 	now := c.now() // once: a clock that jumps must not end things out of their order
 	done, err := c.store.Expire(ctx, now)
-	if done != (store.Expired{}) {
+	if done != (fleet.Expired{}) {
 		c.log.Info("ended what was overdue", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "doors_forgotten", done.Tokens, "claims", done.Claims)
 	}
 	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters had the time to speak

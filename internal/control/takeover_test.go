@@ -17,7 +17,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/control"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -203,7 +203,7 @@ func (f *workers) settled() bool {
 	}
 	there := map[string]int{}
 	for _, n := range state.Blueprint.Nodes {
-		i := slices.IndexFunc(state.Nodes, func(s store.FleetNode) bool { return s.ID == n.ID })
+		i := slices.IndexFunc(state.Nodes, func(s planning.FleetNode) bool { return s.ID == n.ID })
 		if i < 0 || n.State != api.NodeInService || state.Nodes[i].State != n.State || state.Nodes[i].Declared != n.Generation {
 			return false
 		}

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 )
 
 // hookWithin bounds one call of a webhook.
@@ -40,7 +40,7 @@ func (c *Control) WorkHooks(ctx context.Context) error {
 	return nil
 }
 
-func (c *Control) workHook(ctx context.Context, call store.HookCall) error {
+func (c *Control) workHook(ctx context.Context, call planning.HookCall) error {
 	taken, err := c.store.TakeHook(ctx, c.now(), call)
 	if err != nil || !taken {
 		return err
@@ -54,7 +54,7 @@ func (c *Control) workHook(ctx context.Context, call store.HookCall) error {
 
 // callHook posts the event. Its error names no more of the URL than its host:
 // the rest may hold a token.
-func callHook(ctx context.Context, call store.HookCall) error {
+func callHook(ctx context.Context, call planning.HookCall) error {
 	ctx, cancel := context.WithTimeout(ctx, hookWithin)
 	defer cancel()
 	q, err := http.NewRequestWithContext(ctx, http.MethodPost, call.URL, bytes.NewReader(call.Body))

@@ -19,6 +19,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/client"
+	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/inventory"
@@ -33,7 +34,7 @@ var ada = api.Caller{Operator: "ada", Role: api.Admin}
 // Time is fast for them: a second of theirs takes a tenth.
 type workers struct {
 	testing.TB
-	s     *store.Store // of the same database: an operator's hand
+	s     *fleet.Fleet // of the same database: an operator's hand
 	admin func() *client.Client
 	urls  func() []string // of the control planes that are up
 	plan  func() api.PlanReport
@@ -91,7 +92,7 @@ func newWorkers(t testing.TB, dir, url string) *workers {
 	f.ok(err)
 	master, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	f.ok(err)
-	f.s, err = store.Open(t.Context(), store.Options{URL: url, MasterKey: master})
+	f.s, err = fleet.Open(t.Context(), store.Options{URL: url, MasterKey: master})
 	f.ok(err)
 	t.Cleanup(func() { f.s.Close() })
 	f.ca, err = os.ReadFile(filepath.Join(dir, "tls", "ca.pem"))

@@ -1,5 +1,11 @@
 package store
 
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
+)
+
 // ActionFirmwareWarning is the audit action for a new node whose firmware is unknown or
 // below a configured minimum.
 const ActionFirmwareWarning = "firmware_warning"
@@ -7,15 +13,45 @@ const ActionFirmwareWarning = "firmware_warning"
 // warnOfFirmware audits firmware warnings for the nodes created in this transaction. It
 // runs last, because some enrollment methods create the node before they store its
 // inventory. The warning is an event because most enrollment methods are unattended.
-func (t *tx) warnOfFirmware() error {
+func (t *Tx) warnOfFirmware() error {
 	for _, n := range t.adopted {
-		below, err := belowMinimum(t, n.ServerUUID)
+		below, err := FirmwareWarnings(t, n.ServerUUID)
 		if err == nil && len(below) > 0 {
-			_, err = t.record(ActionFirmwareWarning, nodeSubject(n.ID), detail{"server_uuid": n.ServerUUID, "warnings": below})
+			_, err = t.Audit(ActionFirmwareWarning, NodeSubject(n.ID), db.Detail{"server_uuid": n.ServerUUID, "warnings": below})
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+var allMinimums = db.Define("firmware/list", `SELECT vendor, part, version, set_at, set_by FROM firmware_minimums ORDER BY vendor, part`)
+
+func FindFirmwareMinimums(from db.Querier) ([]api.FirmwareMinimum, error) {
+	all := []api.FirmwareMinimum{}
+	err := from.Each(allMinimums, nil, func(scan func(...any) error) error {
+		var m api.FirmwareMinimum
+		var at int64
+		err := scan(&m.Vendor, &m.Part, &m.Version, &at, &m.SetBy)
+		m.SetAt = db.FromMicros(at)
+		all = append(all, m)
+		return err
+	})
+	return all, err
+}
+
+// FirmwareWarnings checks the machine's latest inventory against the firmware minimums and
+// returns warnings.
+func FirmwareWarnings(from db.Querier, uuid string) ([]string, error) {
+	minimums, err := FindFirmwareMinimums(from)
+	if err != nil || len(minimums) == 0 {
+		return nil, err
+	}
+	last, err := FindLatestCollection(from, uuid)
+	if err != nil || last.Number == 0 {
+		return nil, err
+	}
+	h, err := last.Hardware()
+	return inventory.BelowMinimum(h, minimums), err
 }

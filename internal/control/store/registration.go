@@ -1,6 +1,7 @@
 package store
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -23,43 +25,31 @@ const registrationColumns = `server_uuid, rev, state, door, hostname, manufactur
  session_booter, session_run, session_seq, session_over`
 
 var (
-	getRegistration = define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
+	getRegistration = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
 
-	registrationByClaim = define("registrations/by-claim", `SELECT server_uuid, claim_hash FROM registrations WHERE claim_hash = $1`)
-	registrationByUsed  = define("registrations/by-used-claim", `SELECT server_uuid, claim_used FROM registrations WHERE claim_used = $1 LIMIT 1`)
-	claimTaken          = define("registrations/claim-taken", `
-SELECT 1 FROM registrations WHERE claim_hash = $1 UNION ALL SELECT 1 FROM registrations WHERE claim_used = $1 LIMIT 1`)
-	registrationByPoll = define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
-
-	listRegistrations = define("registrations/list", `
+	listRegistrations = db.Define("registrations/list", `
 SELECT `+registrationColumns+` FROM registrations WHERE server_uuid > $1 ORDER BY server_uuid LIMIT $2`)
-	listRegistrationsIn = define("registrations/list-state", `
+	listRegistrationsIn = db.Define("registrations/list-state", `
 SELECT `+registrationColumns+` FROM registrations WHERE state = $1 AND server_uuid > $2 ORDER BY server_uuid LIMIT $3`)
 
-	addRegistration = define("registrations/add", `
+	addRegistration = db.Define("registrations/add", `
 INSERT INTO registrations (`+registrationColumns+`)
-VALUES (`+placeholders(1, 48)+`)`)
+VALUES (`+Placeholders(1, 48)+`)`)
 
-	setRegistration = define("registrations/set", `
+	setRegistration = db.Define("registrations/set", `
 UPDATE registrations SET (`+strings.TrimPrefix(registrationColumns, "server_uuid, ")+`)
- = (`+placeholders(2, 48)+`)
+ = (`+Placeholders(2, 48)+`)
 WHERE server_uuid = $1 AND rev = $49 AND state = $50`)
 
-	dropRegistration = define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
+	dropRegistration = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
 
-	getSysinfo = define("sysinfos/get", `SELECT document FROM sysinfos WHERE server_uuid = $1`)
-	setSysinfo = define("sysinfos/set", `
-INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
-ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
-	dropSysinfo = define("sysinfos/drop", `DELETE FROM sysinfos WHERE server_uuid = $1`)
-
-	setTicket   = define("tickets/add", `INSERT INTO ticket_keys (server_uuid, purpose, sealed) VALUES ($1, $2, $3)`)
-	getTicket   = define("tickets/get", `SELECT sealed FROM ticket_keys WHERE server_uuid = $1 AND purpose = $2`)
-	dropTickets = define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
+	SysinfoQuery = db.Define("sysinfos/get", `SELECT document FROM sysinfos WHERE server_uuid = $1`)
+	dropSysinfo  = db.Define("sysinfos/drop", `DELETE FROM sysinfos WHERE server_uuid = $1`)
+	dropTickets  = db.Define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
 )
 
-// placeholders returns "$from, …, $to".
-func placeholders(from, to int) string {
+// Placeholders returns "$from, …, $to".
+func Placeholders(from, to int) string {
 	ps := make([]string, 0, to-from+1)
 	for i := from; i <= to; i++ {
 		ps = append(ps, fmt.Sprintf("$%d", i))
@@ -67,34 +57,34 @@ func placeholders(from, to int) string {
 	return strings.Join(ps, ", ")
 }
 
-// registration is a row of the registrations table: the public fields plus private
+// Registration is a row of the registrations table: the public fields plus private
 // state.
-type registration struct {
+type Registration struct {
 	api.Registration
-	rev        int64
-	claimHash  []byte
-	claimUsed  []byte // hash of the last approved code, to detect reuse
-	pollHash   []byte
-	credential lifecycle.Credential
-	bundle     lifecycle.Bundle
+	rev             int64
+	ClaimHash       []byte
+	UsedClaimHash   []byte // hash of the last approved code, to detect reuse
+	PollHash        []byte
+	CredentialState lifecycle.Credential
+	BundleState     lifecycle.Bundle
 
-	bootMAC   string
-	session   string // the open bus session of its last announcement
-	source    string // its network address
-	publicKey string // the public key that it announced
-	link      link   // the booter that holds or held the session
+	AnnouncedMAC  string
+	SessionID     string     // the open bus session of its last announcement
+	SourceAddress string     // its network address
+	AnnouncedKey  string     // the public key that it announced
+	Bus           BusSession // the booter that holds or held the session
 
-	setupSession  string // the session that the approval is bound to
-	setupKey      string // the public key that the bundle is sealed to
-	proofHash     string
-	surveySession string
-	hostVersion   string
-	wasDisabled   bool // disabled since an operator last approved it
-	seq           int64
-	evidence      string // last stored evidence, for change detection
+	SetupSession   string // the session that the approval is bound to
+	SetupKey       string // the public key that the bundle is sealed to
+	ProofHash      string
+	SurveySession  string
+	AgentVersion   string
+	wasDisabled    bool // disabled since an operator last approved it
+	Seq            int64
+	StoredEvidence string // last stored evidence, for change detection
 }
 
-func (r *registration) values() ([]any, error) {
+func (r *Registration) values() ([]any, error) {
 	var bad error
 	text := func(v any) string {
 		b, err := json.Marshal(v)
@@ -107,16 +97,16 @@ func (r *registration) values() ([]any, error) {
 	if r.DiskLayout != nil {
 		layout = text(r.DiskLayout)
 	}
-	pi := ref(r.AssignedImage)
+	pi := ImageRefOrZero(r.AssignedImage)
 	return []any{
 		r.ServerUUID, r.rev, string(r.State), string(r.EnrollmentMethod), r.Hostname, r.Manufacturer, r.Product, r.Serial, text(r.MACs), r.NodeID,
-		micro(r.RegisteredAt), micro(r.LastSeen), microPtr(r.ApprovedAt), microPtr(r.RefreshedAt),
-		nilIfEmpty(r.claimHash), microPtr(r.ClaimCodeExpires), nilIfEmpty(r.claimUsed), nilIfEmpty(r.pollHash), r.BoundKeyID, string(r.credential),
-		r.bootMAC, r.session, r.source, r.publicKey,
-		r.SetupEpoch, microPtr(r.SetupDeadline), string(r.bundle), r.OperationID, r.LastSetupError, r.setupSession, r.setupKey, r.proofHash,
-		pi.Name, pi.Digest, layout, microPtr(r.SurveyedAt), r.surveySession, text(r.Disks),
-		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.hostVersion, r.seq, r.wasDisabled,
-		r.link.booter, r.link.run, r.link.seq, r.link.over,
+		db.Micros(r.RegisteredAt), db.Micros(r.LastSeen), db.NullableMicros(r.ApprovedAt), db.NullableMicros(r.RefreshedAt),
+		nilIfEmpty(r.ClaimHash), db.NullableMicros(r.ClaimCodeExpires), nilIfEmpty(r.UsedClaimHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
+		r.AnnouncedMAC, r.SessionID, r.SourceAddress, r.AnnouncedKey,
+		r.SetupEpoch, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
+		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
+		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
+		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason,
 	}, bad
 }
 
@@ -127,8 +117,8 @@ func nilIfEmpty(b []byte) any {
 	return b
 }
 
-func scanRegistration(scan func(...any) error) (*registration, error) {
-	r := new(registration)
+func scanRegistration(scan func(...any) error) (*Registration, error) {
+	r := new(Registration)
 	var macs, disks, conflicts, piName, piDigest string
 	var registered, seen int64
 	var approved, refreshed, claim, deadline, surveyed *int64
@@ -136,22 +126,22 @@ func scanRegistration(scan func(...any) error) (*registration, error) {
 	err := scan(
 		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, &macs, &r.NodeID,
 		&registered, &seen, &approved, &refreshed,
-		&r.claimHash, &claim, &r.claimUsed, &r.pollHash, &r.BoundKeyID, &r.credential,
-		&r.bootMAC, &r.session, &r.source, &r.publicKey,
-		&r.SetupEpoch, &deadline, &r.bundle, &r.OperationID, &r.LastSetupError, &r.setupSession, &r.setupKey, &r.proofHash,
-		&piName, &piDigest, &layout, &surveyed, &r.surveySession, &disks,
-		&r.ConsolePort, &r.ConsolePin, &conflicts, &r.hostVersion, &r.seq, &r.wasDisabled,
-		&r.link.booter, &r.link.run, &r.link.seq, &r.link.over,
+		&r.ClaimHash, &claim, &r.UsedClaimHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
+		&r.AnnouncedMAC, &r.SessionID, &r.SourceAddress, &r.AnnouncedKey,
+		&r.SetupEpoch, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
+		&piName, &piDigest, &layout, &surveyed, &r.SurveySession, &disks,
+		&r.ConsolePort, &r.ConsolePin, &conflicts, &r.AgentVersion, &r.Seq, &r.wasDisabled,
+		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason,
 	)
 	if err != nil {
 		return nil, err
 	}
-	r.RegisteredAt, r.LastSeen = fromMicro(registered), fromMicro(seen)
-	r.ApprovedAt, r.RefreshedAt, r.ClaimCodeExpires = fromMicroPtr(approved), fromMicroPtr(refreshed), fromMicroPtr(claim)
-	r.SetupDeadline, r.SurveyedAt = fromMicroPtr(deadline), fromMicroPtr(surveyed)
+	r.RegisteredAt, r.LastSeen = db.FromMicros(registered), db.FromMicros(seen)
+	r.ApprovedAt, r.RefreshedAt, r.ClaimCodeExpires = db.FromNullableMicros(approved), db.FromNullableMicros(refreshed), db.FromNullableMicros(claim)
+	r.SetupDeadline, r.SurveyedAt = db.FromNullableMicros(deadline), db.FromNullableMicros(surveyed)
 	r.AssignedImage = unref(piName, piDigest)
-	r.BundleTaken = r.bundle == lifecycle.BundleTaken
-	r.DisconnectReason = r.away()
+	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
+	r.DisconnectReason = r.UnreachableReason()
 	for _, d := range []struct {
 		text string
 		into any
@@ -165,31 +155,31 @@ func scanRegistration(scan func(...any) error) (*registration, error) {
 			return nil, fmt.Errorf("registration %s: disk layout: %w", r.ServerUUID, err)
 		}
 	}
-	r.evidence = r.evidenceText()
+	r.StoredEvidence = r.evidenceText()
 	return r, nil
 }
 
-// registered returns the registration for a UUID in either byte order, or nil.
-func registered(from source, uuid string) (*registration, error) {
-	r, err := findRegistration(from, uuid)
+// FindRegistrationEitherOrder returns the registration for a UUID in either byte order, or nil.
+func FindRegistrationEitherOrder(from db.Querier, uuid string) (*Registration, error) {
+	r, err := FindRegistration(from, uuid)
 	if other := api.SwapUUID(uuid); err == nil && r == nil && other != uuid {
-		return findRegistration(from, other)
+		return FindRegistration(from, other)
 	}
 	return r, err
 }
 
-// findHardware returns the first machine that q selects, or nil.
-func findRegistration(from source, uuid string) (r *registration, err error) {
-	err = from.each(getRegistration, []any{uuid}, func(scan func(...any) error) error {
+// FindHardware returns the first machine that q selects, or nil.
+func FindRegistration(from db.Querier, uuid string) (r *Registration, err error) {
+	err = from.Each(getRegistration, []any{uuid}, func(scan func(...any) error) error {
 		r, err = scanRegistration(scan)
 		return err
 	})
 	return r, err
 }
 
-// putRegistration inserts a new registration, or updates the revision that was read.
-func (t *tx) putRegistration(r *registration, was api.RegistrationState) error {
-	if err := t.keepMachine(r); err != nil {
+// PutRegistration inserts a new registration, or updates the revision that was read.
+func (t *Tx) PutRegistration(r *Registration, was api.RegistrationState) error {
+	if err := t.SaveEvidence(r); err != nil {
 		return err
 	}
 	old := r.rev
@@ -199,20 +189,20 @@ func (t *tx) putRegistration(r *registration, was api.RegistrationState) error {
 		return err
 	}
 	if old == 0 {
-		_, err := t.exec(addRegistration, vs...)
+		_, err := t.Exec(addRegistration, vs...)
 		return err
 	}
-	return t.change(setRegistration, append(vs, old, string(was))...)
+	return t.UpdateOne(setRegistration, append(vs, old, string(was))...)
 }
 
-func (r *registration) addMAC(mac string) {
+func (r *Registration) AddMAC(mac string) {
 	if mac != "" && !slices.Contains(r.MACs, mac) {
 		r.MACs = append(r.MACs, mac)
 		slices.Sort(r.MACs)
 	}
 }
 
-func ref(i *api.ImageRef) api.ImageRef {
+func ImageRefOrZero(i *api.ImageRef) api.ImageRef {
 	if i == nil {
 		return api.ImageRef{}
 	}
@@ -226,9 +216,9 @@ func unref(name, digest string) *api.ImageRef {
 	return &api.ImageRef{Name: name, Digest: digest}
 }
 
-// public returns the registration's API form, including heartbeats that are not yet
+// PublicRegistration returns the registration's API form, including heartbeats that are not yet
 // flushed.
-func (s *Store) public(r *registration) api.Registration {
+func (s *Store) PublicRegistration(r *Registration) api.Registration {
 	p := r.Registration
 	if at, ok := s.LastHeard(p.ServerUUID); ok && at.After(p.LastSeen) {
 		p.LastSeen = at
@@ -236,8 +226,88 @@ func (s *Store) public(r *registration) api.Registration {
 	return p
 }
 
-// over reports whether the given duration has elapsed since at. It reports true if at
+// Elapsed reports whether the given duration has elapsed since at. It reports true if at
 // is nil.
-func over(now time.Time, at *time.Time, within time.Duration) bool {
+func Elapsed(now time.Time, at *time.Time, within time.Duration) bool {
 	return at == nil || !now.Before(at.Add(within))
+}
+
+// Registrations returns registrations sorted by server UUID, without sysinfo.
+func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
+	if f.State != "" {
+		if err := api.OneOf("state", f.State, api.RegistrationStates); err != nil {
+			return nil, err
+		}
+	}
+	rs := []api.Registration{}
+	err := s.Read(ctx, "listing registrations", func(r *db.ReadTx) error {
+		rs = rs[:0]
+		expunged, err := tombstones(r)
+		if err != nil {
+			return err
+		}
+		live, err := liveNodes(r)
+		if err != nil {
+			return err
+		}
+		q, args := listRegistrations, []any{f.After, db.PageLimit(f.Limit)}
+		if f.State != "" {
+			q, args = listRegistrationsIn, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
+		}
+		return r.Each(q, args, func(scan func(...any) error) error {
+			reg, err := scanRegistration(scan)
+			if err == nil {
+				p := s.PublicRegistration(reg)
+				p.Tombstone = expunged[p.ServerUUID]
+				p.EnrollmentOutcome = listedAs(reg, live[p.ServerUUID], p.Tombstone)
+				rs = append(rs, p)
+			}
+			return err
+		})
+	})
+	return rs, err
+}
+
+func RegistrationNotFound(uuid string) error {
+	return api.Problemf(api.CodeNotFound, "no machine with UUID %s is registered", uuid)
+}
+
+// EndWithReason applies an event that ends a machine's setup or revokes its key. The reason is
+// kept until the next approval. It is idempotent.
+func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason string) error {
+	next, changed, err := m.Transition(e, f)
+	if err != nil || !changed {
+		return err
+	}
+	d := db.Detail{"from": m.StoredState, "to": next.Registration}
+	if reason != "" {
+		d["reason"] = reason
+	}
+	if m.StoredState == api.SettingUp {
+		d["setup_epoch"], d["operation_id"] = m.Registration.SetupEpoch, m.Registration.OperationID
+		m.Registration.LastSetupError = reason
+		m.Registration.SetupSession, m.Registration.SetupKey, m.Registration.ProofHash = "", "", ""
+		m.Registration.DiskLayout, m.Registration.OperationID = nil, ""
+	}
+	if m.Registration.BoundKeyID != "" && next.Credential == lifecycle.NoCredential {
+		d["revoked_key"] = m.Registration.BoundKeyID
+	}
+	seq, err := t.Audit(string(e), RegistrationSubject(m.UUID), d)
+	if err != nil {
+		return err
+	}
+	return t.SaveMachine(m, next, seq)
+}
+
+func TicketOwner(uuid, purpose string) string { return uuid + "/" + purpose }
+
+// ValidateLines validates that each value is a single short printable line. Its arguments
+// alternate between field name and value.
+func ValidateLines(pairs ...string) error {
+	for i := 0; i < len(pairs); i += 2 {
+		if s := pairs[i+1]; len(s) > 512 || !api.Printable(s) {
+			return api.Invalid(pairs[i], "must be one printable line of at most 512 bytes")
+		}
+	}
+	return nil
 }

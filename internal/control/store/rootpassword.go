@@ -1,216 +1,24 @@
 package store
 
 import (
-	"context"
-	"encoding/hex"
-	"fmt"
-	"time"
-
 	"muster.internal/api"
-	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/control/db"
 )
 
 var (
-	setRootPassword = define("root-passwords/set", `
-INSERT INTO root_passwords (server_uuid, sealed, set_at, set_by) VALUES ($1, $2, $3, $4)
-ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by, last_nonce = NULL, fetched_at = NULL`)
-	getRootPassword   = define("root-passwords/get", `SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
-	rootPasswordTaken = define("root-passwords/taken", `UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
-	dropRootPassword  = define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
-	haveRootPassword  = define("root-passwords/machines", `SELECT server_uuid FROM root_passwords`)
+	RootPasswordQuery       = db.Define("root-passwords/get", `SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
+	DeleteRootPasswordQuery = db.Define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
 )
 
-const rootPurpose = "root-password"
-
-// SetRootPassword stores the encrypted hash of a machine's root password. The hash is
-// never displayed, and is released only to a boot of that machine.
-func (s *Store) SetRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
-	var set api.RootPasswordSet
-	hash, err := s.rootHash(p)
-	if err != nil {
-		return set, err
-	}
-	err = s.write(ctx, "setting a root password", now, by, func(t *tx) error {
-		m, err := t.load(serverUUID)
-		if err != nil {
-			return err
-		}
-		if m.had != api.Approved && m.had != api.Disabled {
-			if m.had == lifecycle.NoRegistration {
-				return unknownMachine(serverUUID)
-			}
-			p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", serverUUID, m.had)
-			p.State = string(m.had)
-			return p
-		}
-		if m.tomb != nil {
-			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", serverUUID)
-		}
-		nonce, err := s.random(s.vault.seals.NonceSize())
-		if err != nil {
-			return err
-		}
-		set = api.RootPasswordSet{SetAt: t.now, SetBy: by.String()}
-		if _, err := t.exec(setRootPassword, m.uuid, s.vault.seal(nonce, []byte(hash), ticketOwner(m.uuid, rootPurpose)), micro(t.now), set.SetBy); err != nil {
-			return err
-		}
-		return t.passwordChanged(m, "set_root_password")
-	})
-	return set, err
-}
-
-// rootHash validates the given hash, or hashes the given password.
-func (s *Store) rootHash(p api.RootPassword) (string, error) {
-	switch {
-	case (p.Password == "") == (p.Hash == ""):
-		return "", api.Invalid("password", "give either a password or its hash, not both")
-	case p.Hash != "":
-		if !cryptHash.MatchString(p.Hash) {
-			return "", api.Invalid("hash", "not a SHA-512 crypt(3) hash: expected $6$SALT$ and 86 characters, without rounds=, as printed by mkpasswd -m sha-512 or openssl passwd -6")
-		}
-		return p.Hash, nil
-	case len(p.Password) < 8 || len(p.Password) > 128 || !api.Printable(p.Password):
-		return "", api.Invalid("password", "a root password must be one line of 8 to 128 bytes")
-	}
-	b, err := s.random(16)
-	if err != nil {
-		return "", err
-	}
-	salt := make([]byte, len(b))
-	for i := range b {
-		salt[i] = cryptLetters[b[i]&63]
-	}
-	return sha512crypt(p.Password, string(salt)), nil
-}
-
-// ClearRootPassword deletes a machine's root password. It succeeds if there is none.
-func (s *Store) ClearRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
-	return s.write(ctx, "clearing a root password", now, by, func(t *tx) error {
-		m, err := t.load(serverUUID)
-		if err != nil {
-			return err
-		}
-		if had, err := findRootPassword(t, m.uuid); err != nil || had == nil {
-			return err
-		}
-		if _, err := t.exec(dropRootPassword, m.uuid); err != nil {
-			return err
-		}
-		return t.passwordChanged(m, "clear_root_password")
-	})
-}
-
-// passwordChanged audits a root password change and republishes the machine's boot
-// records, so that booters learn of it.
-func (t *tx) passwordChanged(m *machine, action string) error {
-	seq, err := t.record(action, subject(m.uuid), nil)
-	if err != nil {
-		return err
-	}
-	for _, b := range m.boots {
-		if b.ServerUUID != m.uuid {
-			continue
-		}
-		if err := t.putRecord(b, seq); err != nil {
-			return err
-		}
-	}
-	m.reg.seq = seq
-	return t.putRegistration(m.reg, m.had)
-}
-
-func findRootPassword(from source, uuid string) (*api.RootPasswordSet, error) {
+func FindRootPassword(from db.Querier, uuid string) (*api.RootPasswordSet, error) {
 	var sealed, nonce []byte
 	var at int64
 	var fetched *int64
 	p := new(api.RootPasswordSet)
-	found, err := from.get(getRootPassword, []any{uuid}, &sealed, &at, &p.SetBy, &nonce, &fetched)
+	found, err := from.Get(RootPasswordQuery, []any{uuid}, &sealed, &at, &p.SetBy, &nonce, &fetched)
 	if err != nil || !found {
 		return nil, err
 	}
-	p.SetAt, p.FetchedAt = fromMicro(at), fromMicroPtr(fetched)
+	p.SetAt, p.FetchedAt = db.FromMicros(at), db.FromNullableMicros(fetched)
 	return p, nil
-}
-
-// markPasswords sets RootPassword on each enrolled boot record whose machine has a root
-// password.
-func markPasswords(from source, rs []api.BootRecord) error {
-	have := map[string]bool{}
-	err := from.each(haveRootPassword, nil, func(scan func(...any) error) error {
-		var uuid string
-		err := scan(&uuid)
-		have[uuid] = true
-		return err
-	})
-	for i := range rs {
-		rs[i].RootPassword = rs[i].State == api.Enrolled && have[rs[i].ServerUUID]
-	}
-	return err
-}
-
-// MarkPasswords sets RootPassword on boot records that are returned to a booter outside
-// the feed.
-func (s *Store) MarkPasswords(ctx context.Context, rs []api.BootRecord) error {
-	for _, r := range rs {
-		if r.State == api.Enrolled {
-			return s.read(ctx, "listing machines with a root password", func(r *reading) error { return markPasswords(r, rs) })
-		}
-	}
-	return nil
-}
-
-// TakeRootPassword returns the root password hash, once per boot, for an enrolled NIC
-// of the machine.
-func (s *Store) TakeRootPassword(ctx context.Context, now time.Time, by api.Caller, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
-	var secret api.BootSecret
-	mac, err := parseMAC(mac)
-	if err != nil {
-		return secret, err
-	}
-	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
-		return secret, api.Invalid("nonce", "must be the 32 hex digits that identify a boot")
-	}
-	err = s.write(ctx, "delivering a root password", now, by, func(t *tx) error {
-		b, err := findRecord(t, mac)
-		if err != nil {
-			return err
-		}
-		if b.State != api.Enrolled || b.Mode != api.NormalMode {
-			p := api.Problemf(api.CodeConflict, "boot record %s is %s in mode %s; only a normal boot of an enrolled record receives the root password", mac, b.public().State, b.Mode)
-			p.State = string(b.public().State)
-			return p
-		}
-		reg, err := findRegistration(t, b.ServerUUID)
-		if err != nil {
-			return err
-		}
-		var sealed, last []byte
-		var at int64
-		var by string
-		var fetched *int64
-		found, err := t.get(getRootPassword, []any{b.ServerUUID}, &sealed, &at, &by, &last, &fetched)
-		if err != nil {
-			return err
-		}
-		if !found || reg == nil || reg.State != api.Approved {
-			return api.Problemf(api.CodeNotFound, "machine %s of boot record %s has no root password, or is not approved", b.ServerUUID, mac)
-		}
-		if equal(last, hashed(q.Nonce)) {
-			return api.Problemf(api.CodeConflict, "this boot of %s has already received the root password, which is delivered only once", mac)
-		}
-		hash, err := s.vault.open(sealed, ticketOwner(b.ServerUUID, rootPurpose))
-		if err != nil {
-			return fmt.Errorf("root password of %s: %w (was the master key changed?)", b.ServerUUID, err)
-		}
-		if _, err := t.exec(rootPasswordTaken, b.ServerUUID, hashed(q.Nonce), micro(t.now)); err != nil {
-			return err
-		}
-		secret = api.BootSecret{RootPasswordHash: string(hash)}
-		reg.seq, err = t.record("deliver_root_password", subject(b.ServerUUID), detail{"booter": q.Booter, "mac": mac})
-		if err != nil {
-			return err
-		}
-		return t.putRegistration(reg, reg.State)
-	})
-	return secret, err
 }

@@ -1,15 +1,14 @@
-// Package store keeps muster's state in SQL: an embedded SQLite file by default, or
-// PostgreSQL when several replicas share it. The same SQL runs on both.
+// Package store holds the machine aggregate and the rows that several services of
+// package fleet share. A function that takes a Tx or a db.Querier works inside the
+// caller's transaction.
 //
-// A change and its audit entry are written in one transaction. The audit sequence is
-// also the change feed: it has no gaps and follows commit order. Heartbeats and
-// repeated sightings are not audited.
+// The store does not decide what may happen to a machine. Tx.LoadMachine reads the
+// state that package lifecycle needs, Machine.Transition applies an event, and
+// Tx.SaveMachine writes the difference as conditional updates.
 //
-// The store does not decide which transitions are allowed. It loads a machine, applies
-// the event with package lifecycle, and writes the difference as a conditional update.
-// It never reads the clock, since time is an argument. It never stores a secret in the
-// clear: secrets that are only verified are hashed, and those that must be read back
-// are encrypted with the master key.
+// The store never reads the clock; time is an argument. It never saves a secret in
+// plain text: secrets that only need verifying are hashed, and those that must be
+// read again are encrypted with the master key.
 package store
 
 import (
@@ -24,6 +23,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 )
 
 // Options configures a store.
@@ -41,62 +41,57 @@ type Options struct {
 	// discarded.
 	Log *slog.Logger
 
-	anyMaster bool // skip verifying the master key
+	SkipMasterKeyCheck bool // skip verifying the master key
 }
 
 // Store is an open database. It is safe for concurrent use.
 type Store struct {
-	*DB
-	vault vault
+	*db.DB
+	Vault Vault
 
 	dice   io.Reader
 	diceMu sync.Mutex
 
-	seen seen
-	// target caches the most recent target blueprint.
-	target atomic.Pointer[api.Blueprint]
-
-	chance chance
+	Seen LastSeenBuffer
+	// CachedTarget caches the most recent target blueprint.
+	CachedTarget atomic.Pointer[api.Blueprint]
 }
 
 // Open opens the store, creating and migrating it as needed.
 func Open(ctx context.Context, o Options) (*Store, error) {
-	v, err := newVault(o.MasterKey)
+	v, err := NewVault(o.MasterKey)
 	if err != nil {
 		return nil, err
 	}
-	d, err := openDB(ctx, o.URL, o.Log)
+	d, err := db.Open(ctx, o.URL, o.Log)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{DB: d, vault: v, dice: o.Dice}
+	s := &Store{DB: d, Vault: v, dice: o.Dice}
 	if s.dice == nil {
 		s.dice = rand.Reader
 	}
-	if !o.anyMaster {
-		if err := s.knowMaster(ctx, markOf(o.MasterKey)); err != nil {
+	if !o.SkipMasterKeyCheck {
+		if err := s.knowMaster(ctx, MasterKeyFingerprint(o.MasterKey)); err != nil {
 			return nil, errors.Join(fmt.Errorf("open the store: %w", err), s.Close())
 		}
-	}
-	if err := s.knowMachines(ctx); err != nil {
-		return nil, errors.Join(fmt.Errorf("open the store: %w", err), s.Close())
 	}
 	return s, nil
 }
 
-// A tx is a write transaction with access to the machine aggregate.
-type tx struct {
-	*dbTx
-	s *Store
+// A Tx is a write transaction with access to the machine aggregate.
+type Tx struct {
+	*db.Tx
+	Store *Store
 
 	adopted []api.Node // nodes created in this transaction
 }
 
-// write runs f in a transaction and returns once it is durable. f may run more
+// Write runs f in a transaction and returns once it is durable. f may run more
 // than once, so it must assign its results rather than accumulate them.
-func (s *Store) write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*tx) error) error {
-	return s.DB.write(ctx, name, now, by, func(inner *dbTx) error {
-		t := &tx{dbTx: inner, s: s}
+func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
+	return s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
+		t := &Tx{Tx: inner, Store: s}
 		if err := f(t); err != nil {
 			return err
 		}

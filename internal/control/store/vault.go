@@ -17,25 +17,25 @@ import (
 	"github.com/google/uuid"
 )
 
-// vault holds the two keys derived from the master key.
-type vault struct {
+// Vault holds the two keys derived from the master key.
+type Vault struct {
 	codes []byte // HMAC key for claim codes, which are short enough to guess
 	seals cipher.AEAD
 }
 
-func newVault(master []byte) (vault, error) {
+func NewVault(master []byte) (Vault, error) {
 	if len(master) != 32 {
-		return vault{}, fmt.Errorf("the master key has %d bytes, not 32", len(master))
+		return Vault{}, fmt.Errorf("the master key has %d bytes, not 32", len(master))
 	}
 	block, err := aes.NewCipher(derive(master, "muster ticket keys"))
 	if err != nil {
-		return vault{}, err
+		return Vault{}, err
 	}
 	gcm, err := cipher.NewGCM(block)
 	if err != nil {
-		return vault{}, err
+		return Vault{}, err
 	}
-	return vault{codes: derive(master, "muster claim codes"), seals: gcm}, nil
+	return Vault{codes: derive(master, "muster claim codes"), seals: gcm}, nil
 }
 
 // derive derives a separate key for each purpose, so that no key has two uses.
@@ -45,19 +45,22 @@ func derive(master []byte, purpose string) []byte {
 	return m.Sum(nil)
 }
 
-func (v vault) claim(code string) []byte {
+// NonceSize returns the length of the nonce that Seal takes.
+func (v Vault) NonceSize() int { return v.seals.NonceSize() }
+
+func (v Vault) HashClaimCode(code string) []byte {
 	m := hmac.New(sha256.New, v.codes)
 	io.WriteString(m, code)
 	return m.Sum(nil)
 }
 
-// seal encrypts a secret and binds it to owner, so that it cannot be decrypted if moved
+// Seal encrypts a secret and binds it to owner, so that it cannot be decrypted if moved
 // to another row.
-func (v vault) seal(nonce, secret []byte, owner string) []byte {
+func (v Vault) Seal(nonce, secret []byte, owner string) []byte {
 	return v.seals.Seal(nonce, nonce, secret, []byte(owner))
 }
 
-func (v vault) open(sealed []byte, owner string) ([]byte, error) {
+func (v Vault) Open(sealed []byte, owner string) ([]byte, error) {
 	n := v.seals.NonceSize()
 	if len(sealed) < n {
 		return nil, fmt.Errorf("sealed secret of %s is truncated", owner)
@@ -65,15 +68,15 @@ func (v vault) open(sealed []byte, owner string) ([]byte, error) {
 	return v.seals.Open(nil, sealed[:n], sealed[n:], []byte(owner))
 }
 
-func hashed(secret string) []byte {
+func HashSecret(secret string) []byte {
 	h := sha256.Sum256([]byte(secret))
 	return h[:]
 }
 
-func equal(a, b []byte) bool { return subtle.ConstantTimeCompare(a, b) == 1 }
+func ConstantTimeEqual(a, b []byte) bool { return subtle.ConstantTimeCompare(a, b) == 1 }
 
-// random returns n random bytes. An error aborts the transaction.
-func (s *Store) random(n int) ([]byte, error) {
+// RandomBytes returns n random bytes. An error aborts the transaction.
+func (s *Store) RandomBytes(n int) ([]byte, error) {
 	b := make([]byte, n)
 	s.diceMu.Lock()
 	defer s.diceMu.Unlock()
@@ -83,45 +86,45 @@ func (s *Store) random(n int) ([]byte, error) {
 	return b, nil
 }
 
-func (s *Store) randomCode() (uint32, error) {
-	b, err := s.random(4)
+func (s *Store) RandomUint32() (uint32, error) {
+	b, err := s.RandomBytes(4)
 	if err != nil {
 		return 0, err
 	}
 	return binary.LittleEndian.Uint32(b), nil
 }
 
-func (s *Store) randomHex(n int) (string, error) {
-	b, err := s.random(n)
+func (s *Store) RandomHex(n int) (string, error) {
+	b, err := s.RandomBytes(n)
 	return hex.EncodeToString(b), err
 }
 
 // Prefixes identify the kind of a secret to people and to leak scanners.
 const (
-	keyPrefix   = "mus_"
-	tokenPrefix = "musop_"
+	KeyPrefix   = "mus_"
+	TokenPrefix = "musop_"
 )
 
-// newID returns the public part of a key: 12 characters that cannot be mistaken for a
+// NewID returns the public part of a key: 12 characters that cannot be mistaken for a
 // command-line option.
-func (s *Store) newID() (string, error) {
-	b, err := s.random(8)
+func (s *Store) NewID() (string, error) {
+	b, err := s.RandomBytes(8)
 	return strings.ToLower(base32.StdEncoding.EncodeToString(b))[:12], err
 }
 
-// newSecret returns a full secret for an ID, and the hash to store.
-func (s *Store) newSecret(prefix, id string) (secret string, hash []byte, err error) {
-	b, err := s.random(32)
+// NewSecret returns a full secret for an ID, and the hash to store.
+func (s *Store) NewSecret(prefix, id string) (secret string, hash []byte, err error) {
+	b, err := s.RandomBytes(32)
 	if err != nil {
 		return "", nil, err
 	}
 	secret = prefix + id + "_" + base64.RawURLEncoding.EncodeToString(b)
-	return secret, hashed(secret), nil
+	return secret, HashSecret(secret), nil
 }
 
-// splitSecret extracts the ID from PREFIX_ID_SECRET. It splits by length, because the
+// ParseSecretID extracts the ID from PREFIX_ID_SECRET. It splits by length, because the
 // parts may contain underscores.
-func splitSecret(prefix, s string) (id string, ok bool) {
+func ParseSecretID(prefix, s string) (id string, ok bool) {
 	rest, ok := strings.CutPrefix(s, prefix)
 	if !ok || len(rest) != 12+1+43 || rest[12] != '_' {
 		return "", false
@@ -129,10 +132,10 @@ func splitSecret(prefix, s string) (id string, ok bool) {
 	return rest[:12], true
 }
 
-// newUUID returns a version 7 UUID (RFC 9562, section 5.7) for a time in Unix
+// NewUUID returns a version 7 UUID (RFC 9562, section 5.7) for a time in Unix
 // milliseconds, using the store's random source.
-func (s *Store) newUUID(milli int64) (string, error) {
-	b, err := s.random(16)
+func (s *Store) NewUUID(milli int64) (string, error) {
+	b, err := s.RandomBytes(16)
 	if err != nil {
 		return "", err
 	}

@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/sim"
 )
@@ -151,7 +151,7 @@ func (b *books) entry(w *World, e api.AuditEntry) {
 	w.claimed(e)
 	b.disks.entry(w, e)
 	about := w.named(e.Subject)
-	if e.Action == store.ActionSetTarget {
+	if e.Action == planning.ActionSetTarget {
 		b.target(w)
 		about = fmt.Sprint(w.load.Blueprints)
 	}

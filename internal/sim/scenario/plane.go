@@ -15,6 +15,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -28,7 +30,7 @@ type plane struct {
 	config control.Config
 	c      *control.Control // nil: it is dead
 	ca     []byte
-	anchor *store.Store
+	anchor *fleet.Fleet
 	feed   int64 // everything up to here has been looked at
 	parked map[string][]*parked
 	heard  bool // hosts or operators have spoken since the feed was looked at
@@ -68,7 +70,7 @@ func (p *plane) first(w *World, seed uint64) error {
 		key[i] = byte(seed >> (i % 8 * 8))
 	}
 	p.w = w
-	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sworld-%d", store.Memory, worlds.Add(1)), Now: func() time.Time { return w.now }, Dice: rand.NewChaCha8(key)}
+	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sworld-%d", db.Memory, worlds.Add(1)), Now: func() time.Time { return w.now }, Dice: rand.NewChaCha8(key)}
 	if err := p.open(); err != nil {
 		return err
 	}
@@ -80,7 +82,7 @@ func (p *plane) first(w *World, seed uint64) error {
 	if err != nil {
 		return err
 	}
-	p.anchor, err = store.Open(w.ctx, store.Options{URL: p.config.Store, MasterKey: master})
+	p.anchor, err = fleet.Open(w.ctx, store.Options{URL: p.config.Store, MasterKey: master})
 	return err
 }
 

@@ -1,0 +1,216 @@
+package db
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/audit"
+)
+
+var (
+	LastAuditEntryQuery = Define("audit/last-of-kind", `
+SELECT at, actor, detail FROM audit WHERE subject = $1 AND action = $2 ORDER BY seq DESC LIMIT 1`)
+	HeadSeqQuery = Define("audit/head", `SELECT seq FROM audit_head WHERE id = 1`)
+	getHead      = Define("audit/get-head", `SELECT seq, hash, waiting FROM audit_head WHERE id = 1`)
+	setHead      = Define("audit/set-head", `UPDATE audit_head SET seq = $1, hash = $2, waiting = $3 WHERE id = 1 AND seq = $4`)
+
+	addEntries = DefineBatch("audit/add", func(n int) string {
+		return `
+INSERT INTO audit (seq, at, actor, action, subject, detail, prev_hash, hash) VALUES ` + ValuesList(n, entryColumns)
+	})
+
+	entriesAfter = Define("audit/after", `
+SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit
+WHERE seq > $1 ORDER BY seq LIMIT $2`)
+
+	entriesOfSubject = Define("audit/subject", `
+SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit
+WHERE seq > $1 AND subject = $2 ORDER BY seq LIMIT $3`)
+)
+
+// chain is the head of the audit chain within a batch's transaction. It is read lazily
+// with the first entry, so a transaction that writes no entry does not depend on it. It
+// also carries a counter that would otherwise need a table scan, because every change
+// reads and writes this row anyway.
+type chain struct {
+	read    bool
+	first   int64
+	seq     int64
+	hash    string
+	waiting int // number of unapproved machines
+}
+
+// keep stores the new head of the chain.
+func (h chain) keep(ctx context.Context, c *writeConn) error {
+	if h.seq == h.first {
+		return nil
+	}
+	n, err := c.exec(ctx, setHead, h.seq, h.hash, h.waiting, h.first)
+	if err == nil && n != 1 {
+		return c.note(errLost)
+	}
+	return err
+}
+
+// Detail holds an audit entry's data besides actor, action and subject. Its JSON
+// encoding has sorted keys.
+type Detail map[string]any
+
+const entryColumns = 8
+
+// Audit appends an audit entry and returns its sequence number, which is also the
+// change's position in the feed. The detail must not contain secrets.
+func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
+	e, row, err := t.NextAuditEntry(action, subject, d)
+	if err == nil {
+		err = t.WriteAuditRows(row)
+	}
+	return e.Seq, err
+}
+
+// NextAuditEntry builds the next entry of the chain and its row. The caller must insert the row.
+func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
+	if err := t.readHead(); err != nil {
+		return e, nil, err
+	}
+	if t.Caller.Source != "" {
+		with := Detail{"source": t.Caller.Source}
+		maps.Copy(with, d)
+		d = with
+	}
+	raw, err := json.Marshal(d)
+	if err != nil {
+		return e, nil, err
+	}
+	e = api.AuditEntry{
+		Seq: t.chain.seq + 1, At: t.Now, Actor: t.Caller.String(), Action: action, Subject: subject,
+		Detail: raw, PrevHash: t.chain.hash,
+	}
+	e.Hash = audit.Hash(e)
+	t.chain.seq, t.chain.hash = e.Seq, e.Hash
+	return e, []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(raw), e.PrevHash, e.Hash}, nil
+}
+
+// WriteAuditRows inserts the concatenated rows that NextAuditEntry returned.
+func (t *Tx) WriteAuditRows(rows []any) error {
+	_, err := t.ExecBatch(addEntries, entryColumns, rows)
+	return err
+}
+
+// WaitingMachines returns the number of unapproved machines, which is stored
+// with the head of the audit chain.
+func (t *Tx) WaitingMachines() (int, error) {
+	err := t.readHead()
+	return t.chain.waiting, err
+}
+
+// WaitingMachines returns the number of unapproved machines.
+func (r *ReadTx) WaitingMachines() (int, error) {
+	var h chain
+	_, err := r.Get(getHead, nil, &h.seq, &h.hash, &h.waiting)
+	return h.waiting, err
+}
+
+// AddWaitingMachines adjusts the number of unapproved machines. The transaction
+// must already have appended an audit entry.
+func (t *Tx) AddWaitingMachines(delta int) { t.chain.waiting += delta }
+
+func (t *Tx) readHead() error {
+	if t.chain.read {
+		return nil
+	}
+	h := chain{read: true}
+	found, err := t.Get(getHead, nil, &h.seq, &h.hash, &h.waiting)
+	if err != nil {
+		return err
+	}
+	if !found {
+		return fmt.Errorf("the audit head row is missing")
+	}
+	h.first = h.seq
+	t.chain = h
+	return nil
+}
+
+// Audit returns the entries after f.After, oldest first. The default limit is 1000.
+func (d *DB) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
+	es := []api.AuditEntry{}
+	err := d.Read(ctx, "listing the audit log", func(r *ReadTx) error {
+		es = es[:0]
+		q, args := entriesAfter, []any{f.After, PageLimit(f.Limit)}
+		if f.Subject != "" {
+			q, args = entriesOfSubject, []any{f.After, f.Subject, PageLimit(f.Limit)}
+		}
+		return r.Each(q, args, func(scan func(...any) error) error {
+			e, err := ScanAuditEntry(scan)
+			es = append(es, e)
+			return err
+		})
+	})
+	return es, err
+}
+
+func ScanAuditEntry(scan func(...any) error) (api.AuditEntry, error) {
+	var e api.AuditEntry
+	var at int64
+	var text string
+	err := scan(&e.Seq, &at, &e.Actor, &e.Action, &e.Subject, &text, &e.PrevHash, &e.Hash)
+	e.At, e.Detail = FromMicros(at), json.RawMessage(text)
+	return e, err
+}
+
+func PageLimit(n int) int {
+	if n <= 0 || n > 1000 {
+		return 1000
+	}
+	return n
+}
+
+// VerifyAudit checks the whole hash chain and reports the first entry that was altered.
+func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
+	var v api.AuditVerdict
+	err := d.Snapshot(ctx, "verifying the audit log", func(r *ReadTx) error {
+		v = api.AuditVerdict{OK: true}
+		var head chain
+		if found, err := r.Get(getHead, nil, &head.seq, &head.hash, &head.waiting); err != nil {
+			return err
+		} else if !found {
+			v.OK, v.BrokenAt, v.Reason = false, 1, "the audit head row is missing"
+			return nil
+		}
+		for v.OK {
+			from := v.VerifiedTo
+			if err := r.Each(entriesAfter, []any{from, 1000}, func(scan func(...any) error) error {
+				e, err := ScanAuditEntry(scan)
+				if err == nil && v.OK {
+					audit.Follow(&v, e)
+				}
+				return err
+			}); err != nil {
+				return err
+			}
+			if v.VerifiedTo == from {
+				break
+			}
+		}
+		if v.OK && (v.VerifiedTo != head.seq || v.Head != head.hash) {
+			v.OK, v.BrokenAt = false, v.VerifiedTo+1
+			v.Reason = fmt.Sprintf("the chain ends at entry %d, but %d were written", v.VerifiedTo, head.seq)
+		}
+		return nil
+	})
+	return v, err
+}
+
+// Head returns the sequence number of the last committed change.
+func (d *DB) Head(ctx context.Context) (int64, error) {
+	var seq int64
+	err := d.Read(ctx, "reading the feed position", func(r *ReadTx) error {
+		_, err := r.Get(HeadSeqQuery, nil, &seq)
+		return err
+	})
+	return seq, err
+}

@@ -1,0 +1,85 @@
+package db
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+)
+
+// A conn is a connection reserved for writing. It prepares each statement once.
+type conn struct {
+	engine engine
+	sql    *sql.Conn
+	stmts  map[*Query]*sql.Stmt
+}
+
+func newConn(ctx context.Context, e engine, pool *sql.DB) (*conn, error) {
+	c, err := pool.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &conn{engine: e, sql: c, stmts: map[*Query]*sql.Stmt{}}, nil
+}
+
+// statementContext returns the context for one statement. SQLite waits only for
+// locks, which its busy timeout bounds, and watching for cancellation would cost
+// a goroutine per statement.
+func (c *conn) statementContext(ctx context.Context) context.Context {
+	if c.engine.shared() {
+		return ctx
+	}
+	return context.Background()
+}
+
+// do runs a statement that takes no arguments and returns no rows.
+func (c *conn) do(ctx context.Context, text string) error {
+	_, err := c.sql.ExecContext(c.statementContext(ctx), text)
+	return err
+}
+
+func (c *conn) prepare(ctx context.Context, q *Query) (*sql.Stmt, error) {
+	if st := c.stmts[q]; st != nil {
+		return st, nil
+	}
+	st, err := c.sql.PrepareContext(ctx, c.engine.rewrite(q.Text))
+	if err == nil {
+		c.stmts[q] = st
+	}
+	return st, err
+}
+
+func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, err error) {
+	ctx = c.statementContext(ctx)
+	st, err := c.prepare(ctx, q)
+	if err != nil {
+		return 0, err
+	}
+	r, err := st.ExecContext(ctx, args...)
+	if err != nil {
+		return 0, err
+	}
+	return r.RowsAffected()
+}
+
+func (c *conn) rows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
+	ctx = c.statementContext(ctx)
+	st, err := c.prepare(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	return st.QueryContext(ctx, args...)
+}
+
+// close discards the connection instead of returning it to the pool, so the
+// database rolls back any open transaction.
+func (c *conn) close() {
+	// SQLite keeps the write lock until the last prepared statement is closed.
+	// PostgreSQL drops them with the connection, which may be unresponsive.
+	if !c.engine.shared() {
+		for _, st := range c.stmts {
+			st.Close()
+		}
+	}
+	c.sql.Raw(func(any) error { return driver.ErrBadConn })
+	c.sql.Close()
+}

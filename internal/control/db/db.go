@@ -1,0 +1,107 @@
+// Package db runs the control plane's SQL transactions: on an embedded SQLite file
+// by default, or on PostgreSQL when several control planes share a database. The
+// same SQL text serves both.
+//
+// All writes of a process go through one writer, which commits concurrent
+// transactions together. A change, its audit entry and its position in the change
+// feed are one transaction. The audit sequence is the feed's sequence: it has no
+// gaps and follows commit order.
+package db
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A DB is an open, migrated database. It is safe for concurrent use.
+type DB struct {
+	engine    engine
+	writePool *sql.DB // on PostgreSQL, the same pool as reader
+	readPool  *sql.DB
+	writer    *groupWriter
+	log       *slog.Logger
+
+	reads   sync.Map    // *Query to *sql.Stmt, prepared on reader
+	sick    atomic.Bool // the last write failed
+	feed    *notifier
+	changes atomic.Uint64 // see ChangeCount
+
+	fault func(c *sql.Conn, point string) error // see InjectFault
+}
+
+// Open opens the database at url, creating and migrating it as needed. The url
+// is postgres://… (or postgresql://…), the path of a SQLite file, or memory:NAME.
+// log receives the causes that errors do not reveal to callers; it may be nil.
+func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
+	d, err := openPools(ctx, url)
+	if err != nil {
+		return nil, fmt.Errorf("open the store: %w", err)
+	}
+	if log != nil {
+		d.log = log
+	}
+	if err := migrate(ctx, d.writePool, d.engine); err != nil {
+		d.closePools()
+		return nil, fmt.Errorf("migrate the store: %w", err)
+	}
+	d.writer = newGroupWriter(d)
+	return d, nil
+}
+
+// openPools selects the engine for url and connects, without migrating.
+func openPools(ctx context.Context, url string) (d *DB, err error) {
+	d = &DB{engine: &sqlite{}, log: slog.New(slog.DiscardHandler), feed: newNotifier()}
+	if strings.HasPrefix(url, "postgres://") || strings.HasPrefix(url, "postgresql://") {
+		d.engine = &postgres{}
+	}
+	d.writePool, d.readPool, err = d.engine.open(ctx, url)
+	return d, err
+}
+
+// Shared reports whether other processes may write to the same database.
+func (d *DB) Shared() bool { return d.engine.shared() }
+
+// ChangeCount returns the number of commits by this process that changed more
+// than last-seen times.
+func (d *DB) ChangeCount() uint64 { return d.changes.Load() }
+
+// Close waits for running transactions and closes the store.
+func (d *DB) Close() error {
+	d.writer.close()
+	return d.closePools()
+}
+
+func (d *DB) closePools() error {
+	err := d.writePool.Close()
+	if d.readPool != d.writePool {
+		err = errors.Join(err, d.readPool.Close())
+	}
+	return errors.Join(err, d.engine.close())
+}
+
+// Ping checks that the database responds and, if the last write failed, that it is
+// writable again.
+func (d *DB) Ping(ctx context.Context) error {
+	if err := d.Read(ctx, "ping", func(r *ReadTx) error {
+		var n int64
+		_, err := r.Get(HeadSeqQuery, nil, &n)
+		return err
+	}); err != nil || !d.sick.Load() {
+		return err
+	}
+	return d.Write(ctx, "ping", time.Time{}, api.SystemCaller, func(t *Tx) error {
+		_, err := t.Exec(touchHead)
+		return err
+	})
+}
+
+var touchHead = Define("audit/touch", `UPDATE audit_head SET seq = seq WHERE id = 1`)

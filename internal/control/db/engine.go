@@ -1,0 +1,299 @@
+package db
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/pressly/goose/v3"
+	modernc "modernc.org/sqlite"
+)
+
+// engine abstracts the differences between SQLite and PostgreSQL.
+type engine interface {
+	// open opens the connection pools for migrations and for reads.
+	open(ctx context.Context, url string) (writer, reader *sql.DB, err error)
+	// connect opens the writer's connection.
+	connect(ctx context.Context) (*conn, error)
+	close() error
+	dialect() goose.Dialect
+	// rewrite converts $1 placeholders to the engine's syntax.
+	rewrite(text string) string
+	begin() string     // statement that starts a write transaction
+	beginRead() string // statement that starts a snapshot read
+	classify(err error) failure
+	// present returns an error if the open database was removed or replaced.
+	present() error
+	// shared reports whether other processes may write to the same database.
+	shared() bool
+}
+
+// failure classifies a database error.
+type failure int
+
+const (
+	broken          failure = iota // internal error; details go only to the log
+	retryable                      // serialization conflict; the transaction can be retried
+	unavailable                    // the connection or server is unavailable
+	full                           // out of disk space or memory
+	busy                           // another process holds the lock
+	uniqueViolation                // a unique constraint rejected the row
+)
+
+// sqlite is the embedded engine. It uses WAL mode, synchronous=FULL and a single
+// writer. An in-memory database has no WAL and no durability, and its readers wait for
+// the writer.
+type sqlite struct {
+	path   string
+	uri    string
+	writer *sql.DB
+	file   os.FileInfo // the database file when it was opened; nil if in memory
+	anchor *sql.Conn   // keeps an in-memory database alive between connections
+}
+
+// Memory is the URL prefix of an in-memory database; the rest of the URL is its name.
+// The database exists for as long as this process has it open.
+const Memory = "memory:"
+
+// errMoved prevents writes to an unlinked file, which would be lost when the process
+// exits.
+var errMoved = errors.New("the database file was removed or replaced while it was open")
+
+func (e *sqlite) present() error {
+	if e.file == nil {
+		return nil
+	}
+	now, err := os.Stat(e.path)
+	if err == nil && os.SameFile(now, e.file) {
+		return nil
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("%w: %w", errMoved, err)
+	}
+	return errMoved
+}
+
+func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error) {
+	path = strings.TrimPrefix(path, "sqlite:")
+	if name, is := strings.CutPrefix(path, Memory); is {
+		return e.openMemory(ctx, name)
+	}
+	// Create the file here so that only the owner can read it, regardless of the umask.
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, nil, err
+	}
+	e.path = path
+	e.file, err = f.Stat()
+	if err := errors.Join(err, f.Close()); err != nil {
+		return nil, nil, err
+	}
+	// Use fdatasync, as Linux distributions' SQLite builds do: a file's data and length
+	// must be durable, its timestamps need not be.
+	if _, err := modernc.Fdatasync(true); err != nil && !errors.Is(err, modernc.ErrFdatasyncUnavailable) {
+		return nil, nil, err
+	}
+	e.uri = SQLiteURI(path)
+	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", "cache_size(-16000)")
+}
+
+// openMemory opens an in-memory database shared by all connections of this process.
+func (e *sqlite) openMemory(ctx context.Context, name string) (writer, reader *sql.DB, err error) {
+	e.path, e.uri = Memory+name, memoryName(name)
+	if writer, reader, err = e.openPools(ctx, "journal_mode(MEMORY)", "synchronous(OFF)"); err != nil {
+		return nil, nil, err
+	}
+	if e.anchor, err = reader.Conn(ctx); err != nil {
+		return nil, nil, errors.Join(err, writer.Close(), reader.Close())
+	}
+	return writer, reader, nil
+}
+
+// busyTimeout is how long to wait for another process's lock.
+const busyTimeout = 10 * time.Second
+
+func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, reader *sql.DB, err error) {
+	common := []string{fmt.Sprintf("busy_timeout(%d)", busyTimeout.Milliseconds()), "foreign_keys(1)"}
+	pragmas := append(append(journal, "temp_store(MEMORY)"), common...)
+	w := url.Values{"_txlock": {"immediate"}, "_dqs": {"0"}, "_pragma": pragmas}
+	r := url.Values{"_dqs": {"0"}, "_pragma": append([]string{"query_only(1)"}, common...)}
+	with := "?"
+	if strings.Contains(e.uri, "?") {
+		with = "&"
+	}
+	if writer, err = sql.Open("sqlite", e.uri+with+w.Encode()); err != nil {
+		return nil, nil, err
+	}
+	writer.SetMaxOpenConns(1)
+	writer.SetMaxIdleConns(0)
+	if err := writer.PingContext(ctx); err != nil {
+		writer.Close()
+		return nil, nil, fmt.Errorf("%s: %w", e.uri, err)
+	}
+	if reader, err = sql.Open("sqlite", e.uri+with+r.Encode()); err != nil {
+		writer.Close()
+		return nil, nil, err
+	}
+	reader.SetMaxOpenConns(4)
+	reader.SetMaxIdleConns(4)
+	e.writer = writer
+	return writer, reader, nil
+}
+
+func (e *sqlite) connect(ctx context.Context) (*conn, error) { return newConn(ctx, e, e.writer) }
+
+// SQLiteURI formats a path as a SQLite URI.
+func SQLiteURI(path string) string {
+	return "file:" + (&url.URL{Path: path}).EscapedPath()
+}
+
+// memoryName returns the URI of an in-memory database. The leading slash makes it
+// shared.
+func memoryName(name string) string {
+	return "file:/" + url.PathEscape(name) + "?vfs=memdb"
+}
+
+func (e *sqlite) close() error {
+	if e.anchor == nil {
+		return nil
+	}
+	return e.anchor.Close()
+}
+
+func (*sqlite) dialect() goose.Dialect { return goose.DialectSQLite3 }
+func (*sqlite) begin() string          { return "BEGIN IMMEDIATE" }
+func (*sqlite) beginRead() string      { return "BEGIN DEFERRED" }
+func (*sqlite) shared() bool           { return false }
+
+// rewrite converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
+// $n binds in order of first appearance.
+func (*sqlite) rewrite(text string) string { return strings.ReplaceAll(text, "$", "?") }
+
+func (*sqlite) classify(err error) failure {
+	var e *modernc.Error
+	if !errors.As(err, &e) {
+		return connection(err)
+	}
+	code := e.Code()
+	switch code & 0xff { // the primary result code
+	case 5, 6: // BUSY, LOCKED
+		return busy
+	case 13: // FULL
+		return full
+	case 8, 9, 10, 14: // READONLY, INTERRUPT, IOERR, CANTOPEN
+		return unavailable
+	case 19: // CONSTRAINT
+		if code == 2067 || code == 1555 { // UNIQUE, PRIMARYKEY
+			return uniqueViolation
+		}
+	}
+	return broken
+}
+
+// postgres is the engine for multiple replicas. SERIALIZABLE isolation keeps their
+// writes consistent.
+type postgres struct {
+	pool *pgxpool.Pool
+	db   *sql.DB
+}
+
+func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error) {
+	c, err := pgxpool.ParseConfig(u)
+	if err != nil {
+		// pgx redacts the password when it quotes the URL.
+		return nil, nil, err
+	}
+	c.ConnConfig.RuntimeParams["application_name"] = "muster"
+	c.ConnConfig.ConnectTimeout = 5 * time.Second
+	if p.pool, err = pgxpool.NewWithConfig(ctx, c); err != nil {
+		return nil, nil, err
+	}
+	if err := p.pool.Ping(ctx); err != nil {
+		p.pool.Close()
+		return nil, nil, err
+	}
+	p.db = stdlib.OpenDBFromPool(p.pool)
+	return p.db, p.db, nil
+}
+
+func (p *postgres) connect(ctx context.Context) (*conn, error) {
+	c, err := newConn(ctx, p, p.db)
+	if err != nil {
+		return nil, err
+	}
+	for _, set := range []string{
+		// PostgreSQL caches a sequential scan planned while a table was small. Every
+		// lookup on this connection has an index.
+		"SET enable_seqscan = off",
+		// With sequential scans disabled, a plan that needs one looks so costly that
+		// PostgreSQL would JIT-compile it, which takes a hundred times longer than
+		// running it.
+		"SET jit = off",
+	} {
+		if err := c.do(ctx, set); err != nil {
+			c.close()
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+func (p *postgres) close() error             { p.pool.Close(); return nil }
+func (*postgres) present() error             { return nil }
+func (*postgres) dialect() goose.Dialect     { return goose.DialectPostgres }
+func (*postgres) rewrite(text string) string { return text }
+func (*postgres) begin() string              { return "BEGIN ISOLATION LEVEL SERIALIZABLE" }
+func (*postgres) beginRead() string          { return "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" }
+func (*postgres) shared() bool               { return true }
+
+func (*postgres) classify(err error) failure {
+	var e *pgconn.PgError
+	if !errors.As(err, &e) {
+		return connection(err)
+	}
+	switch e.Code {
+	case "40001", "40P01":
+		return retryable
+	case "23505":
+		// Two processes took the same audit sequence number.
+		if e.TableName == "audit" {
+			return retryable
+		}
+		return uniqueViolation
+	case "53100", "53200": // disk full, out of memory
+		return full
+	case "25006": // read-only: a standby, or a server that is failing over
+		return unavailable
+	}
+	switch e.Code[:2] {
+	case "08", "57", "53": // connection, operator intervention, resources
+		return unavailable
+	}
+	return broken
+}
+
+// connection classifies errors that do not come from the SQL engine.
+func connection(err error) failure {
+	var n net.Error
+	var c *pgconn.ConnectError
+	switch {
+	case errors.Is(err, errLost):
+		return retryable
+	case errors.Is(err, driver.ErrBadConn), errors.Is(err, sql.ErrConnDone), errors.Is(err, net.ErrClosed),
+		errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled),
+		errors.As(err, &n), errors.As(err, &c), pgconn.SafeToRetry(err),
+		strings.Contains(err.Error(), "conn closed"), strings.Contains(err.Error(), "unexpected EOF"):
+		return unavailable
+	}
+	return broken
+}

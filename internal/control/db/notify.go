@@ -1,0 +1,69 @@
+package db
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// otherWriters is the interval at which waiters poll for changes by other processes.
+const otherWriters = 250 * time.Millisecond
+
+// notifier wakes all goroutines that are waiting for a change.
+type notifier struct {
+	mu sync.Mutex
+	ch chan struct{}
+}
+
+func newNotifier() *notifier { return &notifier{ch: make(chan struct{})} }
+
+func (r *notifier) wake() {
+	r.mu.Lock()
+	close(r.ch)
+	r.ch = make(chan struct{})
+	r.mu.Unlock()
+}
+
+func (r *notifier) next() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.ch
+}
+
+// Changed returns a channel that is closed by this process's next commit. Call it
+// before reading the state to wait on, so that no change is missed.
+func (d *DB) Changed() <-chan struct{} { return d.feed.next() }
+
+// Wait blocks until the feed advances past after or ctx ends, which is not an error. It
+// also detects changes by other processes on the same database.
+func (d *DB) Wait(ctx context.Context, after int64) error {
+	for {
+		changed := d.Changed()
+		seq, err := d.Head(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err != nil || seq > after {
+			return err
+		}
+		var tick <-chan time.Time
+		if d.engine.shared() {
+			tick = time.After(otherWriters)
+		}
+		select {
+		case <-changed:
+		case <-tick:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// Elsewhere returns a channel that fires when it is time to poll for changes by other
+// processes. It returns nil if the database is not shared.
+func (d *DB) Elsewhere() <-chan time.Time {
+	if d.engine.shared() {
+		return time.After(otherWriters)
+	}
+	return nil
+}

@@ -1,0 +1,17 @@
+package db
+
+// Query is a SQL statement that runs unchanged on both engines. It must use $n
+// placeholders and portable types, and have no $ in literals. To use a partial index
+// that excludes empty values, it must also compare the column with the empty string;
+// otherwise neither engine can tell that the index applies.
+type Query struct{ Name, Text string }
+
+// queries lists every statement, so that a test can prepare each on both engines.
+var queries []*Query
+
+// Define registers a statement. Call it only during package initialization.
+func Define(name, text string) *Query {
+	q := &Query{name, text}
+	queries = append(queries, q)
+	return q
+}

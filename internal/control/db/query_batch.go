@@ -1,0 +1,75 @@
+package db
+
+import (
+	"fmt"
+	"strings"
+)
+
+// BatchQuery is a statement that handles several rows or keys at once, prepared in one
+// variant per batch size. Round trips cost more than rows, especially over a network.
+type BatchQuery [len(atOnce)]*Query
+
+// atOnce lists the batch sizes in descending order. A remainder uses the next smaller
+// size.
+var atOnce = [...]int{MaxBatchRows, 10, 6, 3, 1}
+
+// MaxBatchRows is the most rows that one batch statement handles.
+const MaxBatchRows = 100
+
+// DefineBatch defines a batch statement. text returns the SQL for n rows.
+func DefineBatch(name string, text func(n int) string) *BatchQuery {
+	m := new(BatchQuery)
+	for i, n := range atOnce {
+		m[i] = Define(fmt.Sprintf("%s-%d", name, n), text(n))
+	}
+	return m
+}
+
+// ValuesList returns the placeholders for n rows of values. casts gives the column types
+// where the database cannot infer them, as in a joined VALUES list.
+func ValuesList(n, columns int, casts ...string) string {
+	b := new(strings.Builder)
+	for i := range n * columns {
+		switch c := i % columns; {
+		case i == 0:
+			b.WriteString("(")
+		case c == 0:
+			b.WriteString("), (")
+		default:
+			b.WriteString(", ")
+		}
+		if len(casts) > 0 {
+			fmt.Fprintf(b, "CAST($%d AS %s)", i+1, casts[i%columns])
+		} else {
+			fmt.Fprintf(b, "$%d", i+1)
+		}
+	}
+	return b.String() + ")"
+}
+
+// parts splits args into batches and calls run with each batch and its statement.
+func (m *BatchQuery) parts(columns int, args []any, run func(q *Query, args []any) error) error {
+	for i, n := range atOnce {
+		for n *= columns; len(args) >= n; args = args[n:] {
+			if err := run(m[i], args[:n]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// ExecBatch executes a batch statement. args holds the rows' values in row-major order.
+func (t *Tx) ExecBatch(m *BatchQuery, columns int, args []any) (changed int64, err error) {
+	err = m.parts(columns, args, func(q *Query, part []any) error {
+		n, err := t.Exec(q, part...)
+		changed += n
+		return err
+	})
+	return changed, err
+}
+
+// EachBatch runs a batch query for keys and calls f for each result row.
+func (t *Tx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
+	return m.parts(1, keys, func(q *Query, part []any) error { return t.Each(q, part, f) })
+}

@@ -1,0 +1,55 @@
+package db
+
+import (
+	"context"
+	"database/sql"
+	"slices"
+
+	"github.com/pressly/goose/v3"
+)
+
+// InjectFault makes the writer call f, with its connection, before every
+// statement and after every commit. An error from f simulates a crash at that
+// point. Pass nil to stop. It is for tests, and no write may be in progress.
+func (d *DB) InjectFault(f func(c *sql.Conn, point string) error) { d.fault = f }
+
+// ReadPool returns the connection pool used for reads. It is for tests.
+func (d *DB) ReadPool() *sql.DB { return d.readPool }
+
+// SQL returns the text of q with this engine's placeholders. It is for tests.
+func (d *DB) SQL(q *Query) string { return d.engine.rewrite(q.Text) }
+
+// DataSource returns the name with which database/sql opens another connection
+// to this database, using the driver "pgx" or "sqlite". It is for tests.
+func (d *DB) DataSource() string {
+	if p, ok := d.engine.(*postgres); ok {
+		return p.pool.Config().ConnString()
+	}
+	return d.engine.(*sqlite).uri
+}
+
+// QueuedWrites returns the number of transactions waiting for the writer. It is
+// for tests.
+func (d *DB) QueuedWrites() int { return len(d.writer.jobs) }
+
+// IsUniqueViolation reports whether err comes from a uniqueness constraint. It
+// is for tests.
+func (d *DB) IsUniqueViolation(err error) bool { return d.engine.classify(err) == uniqueViolation }
+
+// Queries returns every statement defined by the linked packages. It is for tests.
+func Queries() []*Query { return slices.Clone(queries) }
+
+// WithMigrator opens the database at url without migrating it, calls f, and
+// closes it. Tests use it to build the schema of an earlier version.
+func WithMigrator(ctx context.Context, url string, f func(*goose.Provider, *sql.DB)) error {
+	d, err := openPools(ctx, url)
+	if err != nil {
+		return err
+	}
+	defer d.closePools()
+	p, err := migrator(d.writePool, d.engine)
+	if err == nil {
+		f(p, d.writePool)
+	}
+	return err
+}

@@ -1,0 +1,281 @@
+package db
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"muster.internal/api"
+)
+
+// writeConn is the writer's connection, with its error state.
+type writeConn struct {
+	db      *DB
+	conn    *conn
+	trouble error // first database error; once set, the transaction is lost
+}
+
+// note records the first database error and returns err.
+func (c *writeConn) note(err error) error {
+	if err != nil && c.trouble == nil {
+		c.trouble = err
+	}
+	return err
+}
+
+// point is a fault injection point, where a test may simulate a crash.
+func (c *writeConn) point(name string) error {
+	if c.db.fault != nil && c.db.fault(c.conn.sql, name) != nil {
+		return c.note(ErrInjectedCrash)
+	}
+	return nil
+}
+
+func (c *writeConn) do(ctx context.Context, text string) error {
+	if err := c.point(text); err != nil {
+		return err
+	}
+	return c.note(c.conn.do(ctx, text))
+}
+
+// checkText rejects, on both engines, strings that PostgreSQL cannot store as text. It
+// is a safeguard: callers should validate their input and name the field.
+func checkText(args []any) error {
+	for _, a := range args {
+		if s, ok := a.(string); ok && !keepable(s) {
+			return api.Problemf(api.CodeInvalid, "text contains a NUL or is not UTF-8: %.40q", s)
+		}
+	}
+	return nil
+}
+
+func keepable(s string) bool { return utf8.ValidString(s) && !strings.ContainsRune(s, 0) }
+
+func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, error) {
+	if err := checkText(args); err != nil {
+		return 0, err
+	}
+	if err := c.point(q.Name); err != nil {
+		return 0, err
+	}
+	n, err := c.conn.exec(ctx, q, args)
+	return n, c.note(err)
+}
+
+func (c *writeConn) rows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
+	if err := checkText(args); err != nil {
+		return nil, err
+	}
+	if err := c.point(q.Name); err != nil {
+		return nil, err
+	}
+	r, err := c.conn.rows(ctx, q, args)
+	return r, c.note(err)
+}
+
+// Querier runs queries. Both write transactions and reads implement it.
+type Querier interface {
+	Get(q *Query, args []any, dest ...any) (found bool, err error)
+	Each(q *Query, args []any, f func(scan func(...any) error) error) error
+}
+
+// Tx is one job's view of the batch's database transaction.
+type Tx struct {
+	ctx          context.Context
+	c            *writeConn
+	Now          time.Time
+	Caller       api.Caller
+	chain        chain
+	wrote        bool
+	LastSeenOnly bool // only last-seen times were written
+}
+
+func (t *Tx) Exec(q *Query, args ...any) (int64, error) {
+	t.wrote = true
+	return t.c.exec(t.ctx, q, args...)
+}
+
+// UpdateOne runs a conditional update of one row that this transaction has read. If no row
+// matches, another process changed it and the transaction is retried.
+func (t *Tx) UpdateOne(q *Query, args ...any) error {
+	n, err := t.Exec(q, args...)
+	if err == nil && n != 1 {
+		return t.LostRace()
+	}
+	return err
+}
+
+// LostRace aborts the transaction because another process changed a row that it
+// had read. The transaction is retried.
+func (t *Tx) LostRace() error { return t.c.note(errLost) }
+
+var errLost = errors.New("a row was modified concurrently after the transaction read it")
+
+func (t *Tx) Get(q *Query, args []any, dest ...any) (bool, error) {
+	rows, err := t.c.rows(t.ctx, q, args)
+	if err != nil {
+		return false, err
+	}
+	found, err := one(rows, dest)
+	return found, t.c.note(err)
+}
+
+func (t *Tx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
+	rows, err := t.c.rows(t.ctx, q, args)
+	if err != nil {
+		return err
+	}
+	return t.c.note(all(rows, f))
+}
+
+// one scans a single row and reports whether there was one.
+func one(rows *sql.Rows, dest []any) (bool, error) {
+	defer rows.Close()
+	if !rows.Next() {
+		return false, rows.Err()
+	}
+	if err := rows.Scan(dest...); err != nil {
+		return false, err
+	}
+	return true, rows.Close()
+}
+
+func all(rows *sql.Rows, f func(scan func(...any) error) error) error {
+	defer rows.Close()
+	for rows.Next() {
+		if err := f(rows.Scan); err != nil {
+			return err
+		}
+	}
+	if err := rows.Err(); err != nil {
+		return err
+	}
+	return rows.Close()
+}
+
+// ReadTx runs read-only queries, independently of the writer.
+type ReadTx struct {
+	ctx  context.Context
+	rows func(*Query, []any) (*sql.Rows, error)
+}
+
+func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
+	if err := checkText(args); err != nil {
+		return false, err
+	}
+	rows, err := r.rows(q, args)
+	if err != nil {
+		return false, err
+	}
+	return one(rows, dest)
+}
+
+func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
+	if err := checkText(args); err != nil {
+		return err
+	}
+	rows, err := r.rows(q, args)
+	if err != nil {
+		return err
+	}
+	return all(rows, f)
+}
+
+// readTimeout is how long a read waits for a connected but unresponsive database.
+// Nothing else would end the wait.
+const readTimeout = 10 * time.Second
+
+// Read runs f without a transaction. It suits results that come from a single
+// statement.
+func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) error {
+	ctx, cancel := context.WithTimeout(caller, readTimeout)
+	defer cancel()
+	r := &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
+		st, err := d.prepared(ctx, q)
+		if err != nil {
+			return nil, err
+		}
+		return st.QueryContext(ctx, args...)
+	}}
+	return d.reason(caller, name, d.patiently(ctx, func() error { return f(r) }))
+}
+
+// patiently runs f and retries if the connection is dead. After a server restart, a
+// pool may hold several dead connections.
+func (d *DB) patiently(ctx context.Context, f func() error) error {
+	if err := d.engine.present(); err != nil {
+		return err
+	}
+	err := f()
+	for range 3 {
+		if err == nil || d.engine.classify(err) != unavailable || ctx.Err() != nil {
+			break
+		}
+		err = f()
+	}
+	return err
+}
+
+// reason converts a read error for the caller. If the caller's context has ended, it
+// returns the context's error.
+func (d *DB) reason(ctx context.Context, name string, err error) error {
+	if err != nil && ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if errors.Is(err, context.DeadlineExceeded) { // the read timeout, not the caller's deadline
+		err = errSilent
+	}
+	return d.explain(name, err)
+}
+
+var errSilent = fmt.Errorf("no response within %s: %w", readTimeout, driver.ErrBadConn)
+
+func (d *DB) prepared(ctx context.Context, q *Query) (*sql.Stmt, error) {
+	if st, ok := d.reads.Load(q); ok {
+		return st.(*sql.Stmt), nil
+	}
+	st, err := d.readPool.PrepareContext(ctx, d.engine.rewrite(q.Text))
+	if err != nil {
+		return nil, err
+	}
+	if old, lost := d.reads.LoadOrStore(q, st); lost {
+		st.Close()
+		return old.(*sql.Stmt), nil
+	}
+	return st, nil
+}
+
+// Snapshot runs f on a consistent snapshot of the database.
+func (d *DB) Snapshot(ctx context.Context, name string, f func(*ReadTx) error) error {
+	return d.reason(ctx, name, d.patiently(ctx, func() error { return d.snap(ctx, f) }))
+}
+
+func (d *DB) snap(ctx context.Context, f func(*ReadTx) error) (err error) {
+	c, err := d.readPool.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			if _, bad := c.ExecContext(context.WithoutCancel(ctx), "ROLLBACK"); bad != nil {
+				c.Raw(func(any) error { return driver.ErrBadConn })
+			}
+		}
+		c.Close()
+	}()
+	if _, err := c.ExecContext(ctx, d.engine.beginRead()); err != nil {
+		return err
+	}
+	if err := f(&ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
+		return c.QueryContext(ctx, d.engine.rewrite(q.Text), args...)
+	}}); err != nil {
+		return err
+	}
+	_, err = c.ExecContext(ctx, "COMMIT")
+	return err
+}

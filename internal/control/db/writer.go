@@ -1,0 +1,309 @@
+package db
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+)
+
+const (
+	groupSize    = 64               // maximum transactions per commit
+	raceTries    = 12               // maximum attempts after conflicts with another process
+	groupTimeout = 30 * time.Second // time limit for one attempt
+)
+
+// groupWriter performs all of a process's database writes, using group commit. The
+// transactions of concurrent callers run one after another and share a commit. If one
+// fails after it has written, the whole batch is rerun with a savepoint around each
+// transaction.
+type groupWriter struct {
+	db   *DB
+	jobs chan *job
+	quit chan struct{}
+	gone chan struct{}
+	once sync.Once
+	conn *writeConn // nil before first use and after an error
+}
+
+// job is one caller's transaction.
+type job struct {
+	ctx  context.Context
+	name string
+	now  time.Time
+	by   api.Caller
+	run  func(*Tx) error
+	err  error
+	done chan struct{}
+}
+
+func newGroupWriter(d *DB) *groupWriter {
+	l := &groupWriter{db: d, jobs: make(chan *job, groupSize), quit: make(chan struct{}), gone: make(chan struct{})}
+	go l.loop()
+	return l
+}
+
+func (l *groupWriter) close() {
+	l.once.Do(func() { close(l.quit) })
+	<-l.gone
+}
+
+// Write runs f atomically and returns once the result is durable. f may run more than
+// once, so it must assign its results rather than append to them.
+func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
+	j := &job{ctx: ctx, name: name, now: now, by: by, run: f, done: make(chan struct{})}
+	select {
+	case <-d.writer.quit:
+		return errClosed()
+	case <-ctx.Done():
+		return ctx.Err()
+	case d.writer.jobs <- j:
+	}
+	select {
+	case <-j.done:
+		return j.err
+	case <-d.writer.gone:
+		select {
+		case <-j.done:
+			return j.err
+		default:
+			return errClosed()
+		}
+	}
+}
+
+func errClosed() error {
+	return api.Problemf(api.CodeUnavailable, "the control plane is shutting down; try again")
+}
+
+func (l *groupWriter) loop() {
+	defer close(l.gone)
+	defer l.drop()
+	for {
+		select {
+		case j := <-l.jobs:
+			l.settle(l.gather(j))
+		case <-l.quit:
+			for {
+				select {
+				case j := <-l.jobs:
+					l.settle(l.gather(j))
+				default:
+					return
+				}
+			}
+		}
+	}
+}
+
+// gather yields once so that runnable callers can enqueue, then takes up to a full
+// batch of jobs without blocking.
+func (l *groupWriter) gather(first *job) []*job {
+	runtime.Gosched()
+	group := []*job{first}
+	for len(group) < groupSize {
+		select {
+		case j := <-l.jobs:
+			group = append(group, j)
+		default:
+			return group
+		}
+	}
+	return group
+}
+
+// settle commits a batch and completes each of its jobs.
+func (l *groupWriter) settle(group []*job) {
+	err := l.persist(group)
+	if err != nil && len(group) > 1 && !errors.Is(err, ErrInjectedCrash) {
+		// One job may have caused the failure, so run each on its own.
+		for _, j := range group {
+			l.settle([]*job{j})
+		}
+		return
+	}
+	l.db.sick.Store(err != nil)
+	// Wake watchers first, so that a revoked key is no longer cached when the
+	// revocation returns.
+	l.db.feed.wake()
+	for _, j := range group {
+		if err != nil {
+			j.err = l.db.explain(j.name, err)
+		}
+		close(j.done)
+	}
+}
+
+// persist commits a batch, retrying on serialization conflicts. It also reconnects once
+// if the connection fails before the commit.
+func (l *groupWriter) persist(group []*job) error {
+	reconnected := false
+	for try := 1; ; try++ {
+		unsure, err := l.attempt(group, false)
+		if err == nil {
+			return nil
+		}
+		switch f := l.db.engine.classify(err); {
+		case (f == retryable || f == uniqueViolation) && try < raceTries:
+			time.Sleep(time.Duration(rand.Int64N(int64(time.Millisecond) << min(try, 6))))
+		case f == unavailable && !unsure && !reconnected:
+			reconnected = true
+		case unsure:
+			return fmt.Errorf("%w: %w", errUnsure, err)
+		default:
+			return err
+		}
+	}
+}
+
+var (
+	errUnsure        = errors.New("the connection broke during a commit")
+	ErrInjectedCrash = errors.New("crash injected by a test")
+	errHalf          = errors.New("a job in the batch failed after writing")
+)
+
+// attempt runs a batch in one database transaction, optionally with a savepoint per
+// job. After an error nothing was committed, unless the first result reports that the
+// outcome is unknown.
+func (l *groupWriter) attempt(group []*job, apart bool) (unsure bool, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), groupTimeout)
+	defer cancel()
+	defer func() {
+		if err != nil {
+			l.drop() // rolls back; a suspect connection is never reused
+		}
+	}()
+	if err = l.db.engine.present(); err != nil {
+		return false, err
+	}
+	if l.conn == nil {
+		c, err := l.db.engine.connect(ctx)
+		if err != nil {
+			return false, err
+		}
+		l.conn = &writeConn{db: l.db, conn: c}
+	}
+	c := l.conn
+	if err = c.do(ctx, l.db.engine.begin()); err != nil {
+		return false, err
+	}
+	var chain chain
+	wrote, changed := false, false
+	for _, j := range group {
+		if j.err = j.ctx.Err(); j.err != nil {
+			continue
+		}
+		t := &Tx{ctx: ctx, c: c, Now: j.now.UTC().Truncate(time.Microsecond), Caller: j.by, chain: chain}
+		if err = l.apply(t, j, apart, len(group) == 1); err == errHalf {
+			if err = c.do(ctx, "ROLLBACK"); err == nil {
+				return l.attempt(group, true)
+			}
+		}
+		if err != nil {
+			return false, err
+		}
+		if j.err == nil {
+			chain, wrote, changed = t.chain, wrote || t.wrote, changed || t.wrote && !t.LastSeenOnly
+		}
+	}
+	if !wrote {
+		return false, c.do(ctx, "ROLLBACK")
+	}
+	if err = chain.keep(ctx, c); err != nil {
+		return false, err
+	}
+	if err = l.db.engine.present(); err != nil {
+		return false, err
+	}
+	err = c.do(ctx, "COMMIT")
+	if changed {
+		l.db.changes.Add(1) // count it even on error: the commit may have succeeded
+	}
+	if err != nil {
+		return l.db.engine.classify(err) == unavailable, err
+	}
+	if l.db.fault != nil {
+		if err = l.db.fault(c.conn.sql, "committed"); err != nil {
+			return true, ErrInjectedCrash
+		}
+	}
+	return false, nil
+}
+
+// apply runs one job. A returned error fails the whole batch.
+func (l *groupWriter) apply(t *Tx, j *job, apart, alone bool) error {
+	if apart {
+		if err := t.c.do(t.ctx, "SAVEPOINT job"); err != nil {
+			return err
+		}
+	}
+	err := guarded(t, j.run)
+	if t.c.trouble != nil {
+		return t.c.trouble
+	}
+	if err != nil && t.wrote && !apart && !alone {
+		return errHalf
+	}
+	j.err = l.db.explain(j.name, err)
+	if !apart {
+		return nil
+	}
+	if err != nil {
+		if err := t.c.do(t.ctx, "ROLLBACK TO SAVEPOINT job"); err != nil {
+			return err
+		}
+	}
+	return t.c.do(t.ctx, "RELEASE SAVEPOINT job")
+}
+
+// guarded runs a job's function and converts a panic into that job's error.
+func guarded(t *Tx, run func(*Tx) error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
+		}
+	}()
+	return run(t)
+}
+
+func (l *groupWriter) drop() {
+	if l.conn != nil {
+		l.conn.conn.close()
+		l.conn = nil
+	}
+}
+
+// explain converts a database error into one that is safe to show to callers, and logs
+// the cause.
+func (d *DB) explain(name string, err error) error {
+	var p *api.Problem
+	if err == nil || errors.As(err, &p) || errors.Is(err, ErrInjectedCrash) {
+		return err
+	}
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	d.log.Error("database operation failed", "operation", name, "cause", err.Error())
+	switch f := d.engine.classify(err); {
+	case errors.Is(err, errUnsure):
+		p = api.Problemf(api.CodeUnavailable, "the database connection was lost during the commit, so the change may or may not have happened; check the current state, then try again")
+	case errors.Is(err, errMoved):
+		p = api.Problemf(api.CodeUnavailable, "%v; nothing was changed: restore the file, or restart musterd to use the new one", errMoved)
+	case f == full:
+		p = api.Problemf(api.CodeUnavailable, "the database is out of space; nothing was changed: free disk space on its host, then try again")
+	case f == unavailable:
+		p = api.Problemf(api.CodeUnavailable, "the database is not responding; nothing was changed: try again")
+	case f == busy || f == retryable || f == uniqueViolation:
+		p = api.Problemf(api.CodeUnavailable, "the database is busy with other writers; nothing was changed: try again")
+	default:
+		return api.Problemf(api.CodeInternal, "%s failed with an internal error; nothing was changed: see the musterd log for the cause", name)
+	}
+	p.RetryAfter = 2
+	return p
+}

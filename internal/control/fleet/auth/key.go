@@ -1,0 +1,281 @@
+package auth
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	keyByID = db.Define("keys/get", `
+SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash
+FROM api_keys WHERE id = $1`)
+
+	keysAll = db.Define("keys/list", `
+SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash
+FROM api_keys ORDER BY created_at, id`)
+
+	dropKey   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
+	nodeOfKey = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
+)
+
+// keyAtMost is the maximum key lifetime. A much larger value would overflow and give
+// the key the wrong expiry.
+const keyAtMost = 100 * 365 * 24 * time.Hour
+
+// CreateKey creates an API key for a program. Agent keys are created only by approving
+// a machine.
+func (s *Service) CreateKey(ctx context.Context, now time.Time, by api.Caller, n api.CreateKeyRequest) (api.CreatedKey, error) {
+	if n.Scope == api.ScopeAgent {
+		return api.CreatedKey{}, api.Invalid("scope", "agent keys are created by approving a machine and cannot be created manually")
+	}
+	if err := api.OneOf("scope", n.Scope, api.GrantableScopes()); err != nil {
+		return api.CreatedKey{}, err
+	}
+	if n.ExpiresIn < 0 {
+		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime must not be negative")
+	}
+	if n.ExpiresIn > int(keyAtMost/time.Second) {
+		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(keyAtMost/time.Second))
+	}
+	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
+		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
+	}
+	var k api.CreatedKey
+	err := s.Write(ctx, "creating a key", now, by, func(t *store.Tx) error {
+		id, err := s.NewID()
+		if err != nil {
+			return err
+		}
+		k = api.CreatedKey{APIKey: api.APIKey{ID: id, Scope: n.Scope, Comment: n.Comment, CreatedAt: t.Now, CreatedBy: by.String()}}
+		if n.ExpiresIn > 0 {
+			at := t.Now.Add(time.Duration(n.ExpiresIn) * time.Second)
+			k.ExpiresAt = &at
+		}
+		if k.Secret, err = t.MintKey(k.APIKey); err != nil {
+			return err
+		}
+		_, err = t.Audit("create_key", "key/"+id, db.Detail{"scope": n.Scope, "comment": n.Comment, "expires_at": k.ExpiresAt})
+		return err
+	})
+	return k, err
+}
+
+// Keys returns every key, oldest first, without secrets.
+func (s *Service) Keys(ctx context.Context) ([]api.APIKey, error) {
+	ks := []api.APIKey{}
+	err := s.Read(ctx, "listing keys", func(r *db.ReadTx) error {
+		ks = ks[:0]
+		return r.Each(keysAll, nil, func(scan func(...any) error) error {
+			k, _, err := scanKey(scan)
+			ks = append(ks, k)
+			return err
+		})
+	})
+	return ks, err
+}
+
+func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {
+	var created int64
+	var expires, used, rotated, until *int64
+	err = scan(&k.ID, &k.Scope, &k.Comment, &k.ServerUUID, &created, &k.CreatedBy, &expires, &used, &rotated, &until, &hash)
+	k.CreatedAt, k.ExpiresAt, k.LastUsed = db.FromMicros(created), db.FromNullableMicros(expires), db.FromNullableMicros(used)
+	k.RotatedAt, k.OldUntil = db.FromNullableMicros(rotated), db.FromNullableMicros(until)
+	return k, hash, err
+}
+
+// RevokeKey revokes a key immediately, and succeeds if the key does not exist. An agent
+// key cannot be revoked directly; disable the machine's registration instead.
+func (s *Service) RevokeKey(ctx context.Context, now time.Time, by api.Caller, id string) error {
+	if !store.KeyIDPattern.MatchString(id) { // probably a whole key: reporting success would leave it valid
+		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster key ls")
+	}
+	return s.Write(ctx, "revoking a key", now, by, func(t *store.Tx) error {
+		k, found, err := findKey(t, id)
+		if err != nil || !found {
+			return err
+		}
+		if k.Scope == api.ScopeAgent {
+			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s; disable its registration instead, which revokes the key", id, k.ServerUUID)
+		}
+		if _, err := t.Exec(dropKey, id); err != nil {
+			return err
+		}
+		_, err = t.Audit("revoke_key", "key/"+id, db.Detail{"scope": k.Scope})
+		return err
+	})
+}
+
+func findKey(r db.Querier, id string) (api.APIKey, bool, error) {
+	k, _, found, err := findKeyHash(r, id)
+	return k, found, err
+}
+
+func findKeyHash(r db.Querier, id string) (k api.APIKey, hash []byte, found bool, err error) {
+	err = r.Each(keyByID, []any{id}, func(scan func(...any) error) error {
+		found = true
+		k, hash, err = scanKey(scan)
+		return err
+	})
+	return k, hash, found, err
+}
+
+// Authenticate returns the caller identified by an API key or operator token. All
+// failures return the same error, except for a key that was revoked when its machine
+// was expunged.
+func (s *Service) Authenticate(ctx context.Context, now time.Time, secret, source string) (api.Caller, error) {
+	c, _, err := s.AuthenticateUntil(ctx, now, secret, source)
+	return c, err
+}
+
+// AuthenticateUntil is like Authenticate, and also returns when the secret expires, or
+// nil if it never does.
+func (s *Service) AuthenticateUntil(ctx context.Context, now time.Time, secret, source string) (c api.Caller, until *time.Time, err error) {
+	if id, ok := store.ParseSecretID(store.KeyPrefix, secret); ok {
+		return s.authenticateKey(ctx, now, id, store.HashSecret(secret), source)
+	}
+	if id, ok := store.ParseSecretID(store.TokenPrefix, secret); ok {
+		return s.authenticateToken(ctx, now, id, secret, source)
+	}
+	return api.Caller{}, nil, store.Unauthenticated()
+}
+
+// AuthenticateNode returns the caller identified by a node certificate, which names the
+// node and the agent key that it was issued for. Revoking the key invalidates the
+// certificate.
+func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, keyID, source string) (api.Caller, error) {
+	c, _, err := s.authenticateKey(ctx, now, keyID, nil, source)
+	if err != nil {
+		return c, err
+	}
+	is, err := s.NodeOf(ctx, c)
+	if err == nil && (is == "" || is != nodeID) {
+		err = store.Unauthenticated()
+	}
+	if err != nil {
+		return api.Caller{}, err
+	}
+	c.NodeID = nodeID
+	return c, nil
+}
+
+// NodeOf returns the ID of the node that an agent key belongs to, or "".
+func (s *Service) NodeOf(ctx context.Context, c api.Caller) (nodeID string, err error) {
+	if c.Scope != api.ScopeAgent || c.ServerUUID == "" {
+		return "", nil
+	}
+	err = s.Read(ctx, "finding a key's node", func(r *db.ReadTx) error {
+		_, err := r.Get(nodeOfKey, []any{c.ServerUUID, c.KeyID}, &nodeID)
+		return err
+	})
+	return nodeID, err
+}
+
+// authenticateKey returns the caller for a key ID. A nil hash means that the caller was
+// already authenticated by other means.
+func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string, given []byte, source string) (c api.Caller, until *time.Time, err error) {
+	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
+		k, hash, found, err := findKeyHash(r, id)
+		if err != nil {
+			return err
+		}
+		if !found {
+			n, found, err := store.FindPendingKey(r, id)
+			if err == nil && found && given != nil && store.ConstantTimeEqual(n.Hash, given) {
+				c = api.Caller{KeyID: id, Scope: api.ScopeAgent, ServerUUID: n.UUID, Source: source, Expired: true}
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+			return store.CheckExpungedKey(r, id, given)
+		}
+		if until = k.ExpiresAt; given != nil {
+			until, err = secretEnds(r, k, hash, given)
+		}
+		if err != nil {
+			return err
+		}
+		if until != nil && !now.Before(*until) {
+			return store.Unauthenticated()
+		}
+		c = api.Caller{KeyID: k.ID, Scope: k.Scope, ServerUUID: k.ServerUUID, Source: source}
+		return nil
+	})
+	if err != nil {
+		return api.Caller{}, nil, err
+	}
+	s.Seen.RecordKeyUse(c.KeyID, now)
+	return c, until, nil
+}
+
+var (
+	rotateKey = db.Define("keys/rotate", `
+UPDATE api_keys SET old_hash = secret_hash, secret_hash = $2, rotated_at = $3, old_until = $4
+WHERE id = $1`)
+	oldSecret = db.Define("keys/old", `SELECT old_hash, old_until FROM api_keys WHERE id = $1`)
+)
+
+// RotateKey gives a key a new secret. The previous secret stays valid for the requested
+// overlap, which may be zero. Any older secret is revoked.
+func (s *Service) RotateKey(ctx context.Context, now time.Time, by api.Caller, id string, q api.KeyRotation) (api.CreatedKey, error) {
+	var k api.CreatedKey
+	overlap := time.Duration(q.Overlap) * time.Second
+	if q.Overlap < 0 || q.Overlap > int(api.MaxKeyOverlap/time.Second) { // compare seconds, because the Duration may overflow
+		return k, api.Invalid("overlap_seconds", "an overlap must last from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
+	}
+	err := s.Write(ctx, "rotating a key", now, by, func(t *store.Tx) error {
+		old, found, err := findKey(t, id)
+		if err != nil {
+			return err
+		}
+		switch {
+		case !found:
+			return api.Problemf(api.CodeNotFound, "there is no key %.64q: it was revoked or never existed", id)
+		case old.Scope == api.ScopeAgent:
+			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s, and only that machine may hold its secret; to replace the key, disable its registration and register it again", id, old.ServerUUID)
+		case old.ExpiresAt != nil && !t.Now.Before(*old.ExpiresAt):
+			return api.Problemf(api.CodeConflict, "key %s has expired; create a new one", id)
+		}
+		secret, hash, err := s.NewSecret(store.KeyPrefix, id)
+		if err != nil {
+			return err
+		}
+		old.RotatedAt, old.OldUntil = &t.Now, nil
+		if overlap > 0 {
+			at := t.Now.Add(overlap)
+			old.OldUntil = &at
+		}
+		if err := t.UpdateOne(rotateKey, id, hash, db.Micros(t.Now), db.NullableMicros(old.OldUntil)); err != nil {
+			return err
+		}
+		k = api.CreatedKey{APIKey: old, Secret: secret}
+		_, err = t.Audit("rotate_key", "key/"+id, db.Detail{"scope": old.Scope, "old_secret_until": old.OldUntil})
+		return err
+	})
+	return k, err
+}
+
+// secretEnds returns when a presented secret expires: the current secret with its key,
+// the previous one at the end of the overlap. Any other secret is rejected.
+func secretEnds(from db.Querier, k api.APIKey, now, given []byte) (*time.Time, error) {
+	if store.ConstantTimeEqual(now, given) {
+		return k.ExpiresAt, nil
+	}
+	var old []byte
+	var until *int64
+	if _, err := from.Get(oldSecret, []any{k.ID}, &old, &until); err != nil {
+		return nil, err
+	}
+	at := db.FromNullableMicros(until)
+	if at == nil || !store.ConstantTimeEqual(old, given) {
+		return nil, store.Unauthenticated()
+	}
+	if k.ExpiresAt != nil && k.ExpiresAt.Before(*at) {
+		return k.ExpiresAt, nil
+	}
+	return at, nil
+}

@@ -1,0 +1,373 @@
+package auth
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"golang.org/x/crypto/bcrypt"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	insertOperator = db.Define("operators/add", `
+INSERT INTO operators (name, role, password_hash, created_at) VALUES ($1, $2, $3, $4)`)
+	operatorByName = db.Define("operators/get", `
+SELECT name, role, password_hash, created_at, last_login FROM operators WHERE name = $1`)
+	operatorsAll = db.Define("operators/list", `
+SELECT name, role, password_hash, created_at, last_login FROM operators ORDER BY name`)
+	operatorCount = db.Define("operators/count", `SELECT count(*) FROM operators`)
+	operatorLogin = db.Define("operators/login", `UPDATE operators SET last_login = $2 WHERE name = $1`)
+
+	addToken = db.Define("tokens/add", `
+INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($1, $2, $3, $4, $5)`)
+	tokenByID = db.Define("tokens/get", `
+SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
+	dropOldTokens = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
+)
+
+// tokenLife is the lifetime of an operator token.
+const tokenLife = 12 * time.Hour
+
+// passwordCost is the bcrypt cost. One guess takes about 50 ms.
+const passwordCost = 10
+
+// nobodysPassword is the hash checked for unknown operators, so that the response takes
+// the same time.
+var nobodysPassword = sync.OnceValue(func() string {
+	h, err := bcrypt.GenerateFromPassword([]byte("nobody"), passwordCost)
+	if err != nil {
+		panic(err) // bcrypt rejects only an invalid cost, which is a constant
+	}
+	return string(h)
+})
+
+// FirstOperator creates an admin if no operator exists yet, and reports whether it did.
+func (s *Service) FirstOperator(ctx context.Context, now time.Time, name, password string) (made bool, err error) {
+	n := api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: password}
+	hash, err := checkOperator(n)
+	if err != nil {
+		return false, err
+	}
+	err = s.Write(ctx, "creating the first operator", now, api.SystemCaller, func(t *store.Tx) error {
+		var count int64
+		if _, err := t.Get(operatorCount, nil, &count); err != nil {
+			return err
+		}
+		if made = count == 0; !made {
+			return nil
+		}
+		return addOperator(t, n, hash)
+	})
+	return made && err == nil, err
+}
+
+// CreateOperator creates an operator account.
+func (s *Service) CreateOperator(ctx context.Context, now time.Time, by api.Caller, n api.CreateOperatorRequest) (api.Operator, error) {
+	hash, err := checkOperator(n)
+	if err != nil {
+		return api.Operator{}, err
+	}
+	var o api.Operator
+	err = s.Write(ctx, "creating an operator", now, by, func(t *store.Tx) error {
+		o = api.Operator{Name: n.Name, Role: n.Role, CreatedAt: t.Now}
+		if _, _, found, err := findOperator(t, n.Name); err != nil {
+			return err
+		} else if found {
+			return api.Problemf(api.CodeConflict, "operator %s already exists; choose another name", n.Name)
+		}
+		return addOperator(t, n, hash)
+	})
+	return o, err
+}
+
+func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
+	if !api.ValidStamp(n.Name) {
+		return nil, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
+	}
+	if err := api.OneOf("role", n.Role, api.Roles); err != nil {
+		return nil, err
+	}
+	if len(n.Password) < 12 || len(n.Password) > 72 {
+		return nil, api.Invalid("password", "a password must be 12 to 72 bytes long")
+	}
+	return bcrypt.GenerateFromPassword([]byte(n.Password), passwordCost)
+}
+
+func addOperator(t *store.Tx, n api.CreateOperatorRequest, hash []byte) error {
+	if _, err := t.Exec(insertOperator, n.Name, string(n.Role), string(hash), db.Micros(t.Now)); err != nil {
+		return err
+	}
+	_, err := t.Audit("create_operator", "operator/"+n.Name, db.Detail{"role": n.Role})
+	return err
+}
+
+// Operators returns all operators, sorted by name.
+func (s *Service) Operators(ctx context.Context) ([]api.Operator, error) {
+	os := []api.Operator{}
+	err := s.Read(ctx, "listing operators", func(r *db.ReadTx) error {
+		os = os[:0]
+		return r.Each(operatorsAll, nil, func(scan func(...any) error) error {
+			o, _, err := scanOperator(scan)
+			os = append(os, o)
+			return err
+		})
+	})
+	return os, err
+}
+
+func scanOperator(scan func(...any) error) (o api.Operator, hash string, err error) {
+	var created int64
+	var login *int64
+	err = scan(&o.Name, &o.Role, &hash, &created, &login)
+	o.CreatedAt, o.LastLogin = db.FromMicros(created), db.FromNullableMicros(login)
+	return o, hash, err
+}
+
+func findOperator(r db.Querier, name string) (o api.Operator, hash string, found bool, err error) {
+	err = r.Each(operatorByName, []any{name}, func(scan func(...any) error) error {
+		found = true
+		o, hash, err = scanOperator(scan)
+		return err
+	})
+	return o, hash, found, err
+}
+
+// Login exchanges a password for a token. An unknown name and a wrong password return
+// the same error and take the same time.
+func (s *Service) Login(ctx context.Context, now time.Time, source string, l api.Login) (api.Token, error) {
+	var o api.Operator
+	hash := nobodysPassword()
+	err := s.Read(ctx, "logging in", func(r *db.ReadTx) error {
+		found, h, ok, err := findOperator(r, l.Name)
+		if ok {
+			o, hash = found, h
+		}
+		return err
+	})
+	if err != nil {
+		return api.Token{}, err
+	}
+	wrong := bcrypt.CompareHashAndPassword([]byte(hash), []byte(l.Password)) != nil
+	if wrong || o.Name == "" {
+		return api.Token{}, api.Problemf(api.CodeUnauthenticated, "name or password is wrong")
+	}
+	by := api.Caller{Operator: o.Name, Role: o.Role, Source: source}
+	var tok api.Token
+	err = s.Write(ctx, "logging in", now, by, func(t *store.Tx) error {
+		id, err := s.NewID()
+		if err != nil {
+			return err
+		}
+		secret, hash, err := s.NewSecret(store.TokenPrefix, id)
+		if err != nil {
+			return err
+		}
+		tok = api.Token{Token: secret, Operator: o.Name, Role: o.Role, ExpiresAt: t.Now.Add(tokenLife)}
+		if _, err := t.Exec(dropOldTokens, db.Micros(t.Now)); err != nil {
+			return err
+		}
+		if _, err := t.Exec(addToken, id, o.Name, hash, db.Micros(t.Now), db.Micros(tok.ExpiresAt)); err != nil {
+			return err
+		}
+		if _, err := t.Exec(operatorLogin, o.Name, db.Micros(t.Now)); err != nil {
+			return err
+		}
+		_, err = t.Audit("login", "operator/"+o.Name, db.Detail{"token": id, "expires_at": tok.ExpiresAt})
+		return err
+	})
+	return tok, err
+}
+
+func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secret, source string) (c api.Caller, until *time.Time, err error) {
+	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
+		var hash []byte
+		var expires int64
+		who := api.Caller{Source: source}
+		found, err := r.Get(tokenByID, []any{id}, &hash, &expires, &who.Operator, &who.Role)
+		if err != nil {
+			return err
+		}
+		at := db.FromMicros(expires)
+		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !now.Before(at) {
+			return store.Unauthenticated()
+		}
+		c, until = who, &at
+		return nil
+	})
+	return c, until, err
+}
+
+var (
+	setPassword  = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
+	dropTokensOf = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
+)
+
+// ResetPassword sets an operator's password and revokes their tokens.
+func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Caller, name, password string) error {
+	hash, err := checkOperator(api.CreateOperatorRequest{Name: name, Role: api.Viewer, Password: password})
+	if err != nil {
+		return err
+	}
+	return s.Write(ctx, "resetting a password", now, by, func(t *store.Tx) error {
+		if _, _, found, err := findOperator(t, name); err != nil {
+			return err
+		} else if !found {
+			return api.Problemf(api.CodeNotFound, "there is no operator %s", name)
+		}
+		if err := t.UpdateOne(setPassword, name, string(hash)); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropTokensOf, name); err != nil {
+			return err
+		}
+		_, err := t.Audit("reset_password", "operator/"+name, nil)
+		return err
+	})
+}
+
+var (
+	setOperator  = db.Define("operators/set", `UPDATE operators SET role = $2, password_hash = $3 WHERE name = $1 AND role = $4 AND password_hash = $5`)
+	dropOperator = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
+	otherAdmins  = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND name <> $1`)
+)
+
+func operator(t *store.Tx, name string) (api.Operator, string, error) {
+	o, hash, found, err := findOperator(t, name)
+	if err == nil && !found {
+		err = api.Problemf(api.CodeNotFound, "there is no operator %.64q", name)
+	}
+	return o, hash, err
+}
+
+// lastAdmin rejects a change that would leave no admin.
+func lastAdmin(t *store.Tx, o api.Operator, what string) error {
+	var others int64
+	if o.Role != api.Admin {
+		return nil
+	}
+	if _, err := t.Get(otherAdmins, []any{o.Name}, &others); err != nil || others > 0 {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin; create another admin first", o.Name, what)
+}
+
+// ChangeOperator changes an operator's role or password. A password change revokes
+// their tokens; a role change applies to existing tokens.
+func (s *Service) ChangeOperator(ctx context.Context, now time.Time, by api.Caller, name string, c api.OperatorChange) (api.Operator, error) {
+	var o api.Operator
+	if c.Role == "" && c.Password == "" {
+		return o, api.Invalid("role", "nothing to change: give a role or a password")
+	}
+	check := api.CreateOperatorRequest{Name: name, Role: c.Role, Password: c.Password}
+	if c.Role == "" {
+		check.Role = api.Viewer
+	}
+	if c.Password == "" {
+		check.Password = "not changed at all"
+	}
+	fresh, err := checkOperator(check)
+	if err != nil {
+		return o, err
+	}
+	err = s.Write(ctx, "changing an operator", now, by, func(t *store.Tx) error {
+		was, hash, err := operator(t, name)
+		if err != nil {
+			return err
+		}
+		o = was
+		next := hash
+		if c.Role != "" {
+			o.Role = c.Role
+		}
+		if c.Password != "" {
+			next = string(fresh)
+		}
+		if o.Role == was.Role && next == hash {
+			return nil
+		}
+		if o.Role != was.Role {
+			if err := lastAdmin(t, was, "made a viewer"); err != nil {
+				return err
+			}
+		}
+		if err := t.UpdateOne(setOperator, name, string(o.Role), next, string(was.Role), hash); err != nil {
+			return err
+		}
+		if next != hash {
+			if _, err := t.Exec(dropTokensOf, name); err != nil {
+				return err
+			}
+		}
+		d := db.Detail{"password": next != hash}
+		if o.Role != was.Role {
+			d["from"], d["to"] = was.Role, o.Role
+		}
+		_, err = t.Audit("change_operator", "operator/"+name, d)
+		return err
+	})
+	return o, err
+}
+
+// RemoveOperator deletes an operator and revokes their tokens immediately.
+func (s *Service) RemoveOperator(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.Write(ctx, "removing an operator", now, by, func(t *store.Tx) error {
+		o, _, err := operator(t, name)
+		if err != nil {
+			return err
+		}
+		if err := lastAdmin(t, o, "removed"); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropTokensOf, name); err != nil {
+			return err
+		}
+		if err := t.UpdateOne(dropOperator, name); err != nil {
+			return err
+		}
+		_, err = t.Audit("remove_operator", "operator/"+name, db.Detail{"role": o.Role})
+		return err
+	})
+}
+
+// ChangePassword changes the caller's own password, given the old one, and revokes all
+// their tokens.
+func (s *Service) ChangePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
+	fresh, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
+	if api.IsCode(err, api.CodeInvalid) {
+		return api.Invalid("new", "a password must be 12 to 72 bytes long")
+	}
+	if err != nil {
+		return err
+	}
+	var old string
+	if err := s.Read(ctx, "changing a password", func(r *db.ReadTx) error {
+		_, old, _, err = findOperator(r, by.Operator)
+		return err
+	}); err != nil {
+		return err
+	}
+	if bcrypt.CompareHashAndPassword([]byte(old), []byte(c.Old)) != nil {
+		return api.Problemf(api.CodeForbidden, "the old password is wrong; nothing was changed")
+	}
+	return s.Write(ctx, "changing a password", now, by, func(t *store.Tx) error {
+		o, hash, err := operator(t, by.Operator)
+		if err != nil {
+			return err
+		}
+		if hash != old {
+			return api.Problemf(api.CodeConflict, "the password of %s was changed in the meantime; log in again", o.Name)
+		}
+		if err := t.UpdateOne(setOperator, o.Name, string(o.Role), string(fresh), string(o.Role), hash); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropTokensOf, o.Name); err != nil {
+			return err
+		}
+		_, err = t.Audit("change_password", "operator/"+o.Name, nil)
+		return err
+	})
+}

@@ -1,0 +1,484 @@
+package delivery
+
+import (
+	"context"
+	"encoding/base32"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	addProvider   = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6)`)
+	allProviders  = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by FROM providers ORDER BY name`)
+	providerBy    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by FROM providers WHERE name = $1`)
+	dropProvider  = db.Define("providers/drop", `DELETE FROM providers WHERE name = $1`)
+	standingThere = db.Define("grants/standing-there", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
+	dropRevoked   = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
+
+	addGrant = db.Define("grants/add", `
+INSERT INTO grants (name, provider, node_id, member_of, state, sealed, made_at, made_by, changed_at, tries, again_at, error)
+VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
+	updateGrant = db.Define("grants/set", `
+UPDATE grants SET state = $2, changed_at = $3, tries = $4, again_at = $5, error = $6, sealed = $7 WHERE name = $1`)
+	grantsOf = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.made_at, g.name`)
+	grantBy  = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
+	// Grants of nodes that have left the fleet or whose registration is not approved.
+	grantsOver = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
+ SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
+ WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
+	grantsDue = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.again_at <= $1 OR g.again_at > $2) ORDER BY g.again_at, g.name`)
+	keyOfNode = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
+)
+
+const grantColumns = `
+SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.made_at, g.made_by, g.changed_at, g.tries, g.error, g.again_at, g.sealed, p.sealed
+FROM grants g JOIN providers p ON p.name = g.provider`
+
+// Audit actions for grants.
+const (
+	ActionGrant        = "grant"
+	ActionGrantLive    = "grant_live"
+	ActionGrantRevoke  = "revoke_grant"
+	ActionGrantRevoked = "grant_revoked"
+	ActionGrantFailed  = "grant_failed"
+)
+
+// granted is a row of the grants table, with the credentials needed to call its
+// provider.
+type granted struct {
+	api.Grant
+	secret, provider []byte // encrypted
+}
+
+func providerOwner(name string) string { return "provider " + name }
+func grantOwner(name string) string    { return "grant " + name }
+
+// AddProvider stores a provider and its encrypted credential.
+func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
+	if err := n.Validate(); err != nil {
+		return p, err
+	}
+	u, err := url.Parse(n.URL)
+	if err != nil || u.Scheme != "postgres" || u.Host == "" || u.User == nil || strings.Trim(u.Path, "/") == "" {
+		return p, api.Invalid("url", "must have the form postgres://USER:PASSWORD@HOST:PORT/DATABASE") // do not quote the URL: it contains a password
+	}
+	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) error {
+		found, err := provider(t, n.Name)
+		if err != nil {
+			return err
+		}
+		if found != nil {
+			return api.Problemf(api.CodeConflict, "provider %s already exists, at %s; remove it first, or choose another name", n.Name, found.Address)
+		}
+		nonce, err := s.RandomBytes(s.Vault.NonceSize())
+		if err != nil {
+			return err
+		}
+		p = api.Provider{Name: n.Name, Kind: n.Kind, Address: u.Host + u.Path, AddedAt: t.Now, AddedBy: by.String()}
+		if _, err := t.Exec(addProvider, p.Name, string(p.Kind), p.Address, s.Vault.Seal(nonce, []byte(n.URL), providerOwner(p.Name)), db.Micros(t.Now), p.AddedBy); err != nil {
+			return err
+		}
+		_, err = t.Audit("add_provider", "provider/"+p.Name, db.Detail{"kind": p.Kind, "address": p.Address})
+		return err
+	})
+	return p, err
+}
+
+func scanProvider(scan func(...any) error) (p api.Provider, sealed []byte, err error) {
+	var at int64
+	err = scan(&p.Name, &p.Kind, &p.Address, &sealed, &at, &p.AddedBy)
+	p.AddedAt = db.FromMicros(at)
+	return p, sealed, err
+}
+
+func provider(t *store.Tx, name string) (found *api.Provider, err error) {
+	err = t.Each(providerBy, []any{name}, func(scan func(...any) error) error {
+		p, _, err := scanProvider(scan)
+		found = &p
+		return err
+	})
+	return found, err
+}
+
+// Providers returns all providers, without their credentials.
+func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error) {
+	err = s.Read(ctx, "listing providers", func(r *db.ReadTx) error {
+		all = []api.Provider{}
+		return r.Each(allProviders, nil, func(scan func(...any) error) error {
+			p, _, err := scanProvider(scan)
+			all = append(all, p)
+			return err
+		})
+	})
+	return all, err
+}
+
+// RemoveProvider deletes a provider and its revoked grants.
+func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.Write(ctx, "removing a provider", now, by, func(t *store.Tx) error {
+		found, err := provider(t, name)
+		if err != nil {
+			return err
+		}
+		if found == nil {
+			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
+		}
+		standing := 0
+		if _, err := t.Get(standingThere, []any{name}, &standing); err != nil {
+			return err
+		}
+		if standing > 0 {
+			return api.Problemf(api.CodeConflict, "%s at provider %s; revoke first, and wait for the revocation to finish", api.Count(standing, "grant is active", "grants are active"), name)
+		}
+		if _, err := t.Exec(dropRevoked, name); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropProvider, name); err != nil {
+			return err
+		}
+		_, err = t.Audit("remove_provider", "provider/"+name, nil)
+		return err
+	})
+}
+
+// GrantNode requests a dedicated role for a node at a provider.
+func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
+	if n.MemberOf == "" || len(n.MemberOf) > 63 || strings.ContainsRune(n.MemberOf, 0) {
+		return g, api.Invalid("member_of", "name the provider role whose privileges the node receives, in at most 63 bytes")
+	}
+	err = s.Write(ctx, "granting", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		if err := m.CheckNodeActive(); err != nil {
+			return err
+		}
+		if m.Registration.State != api.Approved {
+			p := api.Problemf(api.CodeConflict, "cannot grant access to node %s: its registration is %s", m.Node.Title(), m.Registration.State)
+			p.State = string(m.Registration.State)
+			return p
+		}
+		at, err := provider(t, n.Provider)
+		if err != nil {
+			return err
+		}
+		if at == nil {
+			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", n.Provider)
+		}
+		standing, err := findStanding(t, nodeID, n.Provider)
+		if err != nil {
+			return err
+		}
+		if standing != nil {
+			if g = standing.Grant; g.MemberOf == n.MemberOf && g.State != api.GrantRevoking {
+				return nil // the same grant already exists
+			}
+			p := api.Problemf(api.CodeConflict, "node %s already has a grant of %s at %s, which is %s; revoke it first, and wait for the revocation to finish", m.Node.Title(), g.MemberOf, n.Provider, g.State)
+			p.State = string(g.State)
+			return p
+		}
+		g, err = makeGrant(t, m.Node.ID, *at, n.MemberOf)
+		return err
+	})
+	return g, err
+}
+
+func makeGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (g api.Grant, err error) {
+	dice, err := t.Store.RandomBytes(t.Store.Vault.NonceSize() + 32)
+	if err != nil {
+		return g, err
+	}
+	nonce, dice := dice[:t.Store.Vault.NonceSize()], dice[t.Store.Vault.NonceSize():]
+	words := base32.StdEncoding.WithPadding(base32.NoPadding)
+	g = api.Grant{NodeID: nodeID, Provider: at.Name, Kind: at.Kind, Name: "muster_" + strings.ToLower(words.EncodeToString(dice[:8])), MemberOf: memberOf,
+		State: api.GrantPending, CreatedAt: t.Now, CreatedBy: t.Caller.String(), ChangedAt: t.Now, RetryAt: &t.Now}
+	password := words.EncodeToString(dice[8:])
+	if _, err := t.Exec(addGrant, g.Name, g.Provider, nodeID, memberOf, t.Store.Vault.Seal(nonce, []byte(password), grantOwner(g.Name)), db.Micros(t.Now), g.CreatedBy); err != nil {
+		return g, err
+	}
+	_, err = t.Audit(ActionGrant, store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})
+	return g, err
+}
+
+func findGrants(from db.Querier, q *db.Query, args ...any) (all []granted, err error) {
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		var g granted
+		var made, changed, again int64
+		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &made, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &again, &g.secret, &g.provider)
+		g.CreatedAt, g.ChangedAt = db.FromMicros(made), db.FromMicros(changed)
+		if g.State == api.GrantPending || g.State == api.GrantRevoking {
+			g.RetryAt = db.FromNullableMicros(&again)
+		}
+		all = append(all, g)
+		return err
+	})
+	return all, err
+}
+
+// findStanding returns the node's unrevoked grant at a provider, or nil.
+func findStanding(from db.Querier, nodeID, provider string) (*granted, error) {
+	all, err := findGrants(from, grantsOf, nodeID)
+	for i := range all {
+		if all[i].Provider == provider && all[i].State != api.GrantRevoked {
+			return &all[i], err
+		}
+	}
+	return nil, err
+}
+
+// NodeGrants returns a node's grants, starting with the implicit ones for its API key
+// and link.
+func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Grant, err error) {
+	err = s.Snapshot(ctx, "listing grants", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, nodeID)
+		if err != nil {
+			return err
+		}
+		key := ""
+		if _, err := r.Get(keyOfNode, []any{nodeID}, &key); err != nil {
+			return err
+		}
+		own := api.Grant{NodeID: nodeID, Name: key, State: api.GrantLive, CreatedAt: n.CreatedAt, ChangedAt: n.CreatedAt}
+		if key == "" || n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
+			own.State = api.GrantRevoked
+		}
+		all = nil
+		for _, kind := range []api.ProviderKind{api.ProviderAPIKey, api.ProviderLink} {
+			own.Kind, own.Provider = kind, string(kind)
+			all = append(all, own)
+		}
+		made, err := findGrants(r, grantsOf, nodeID)
+		for _, g := range made {
+			all = append(all, g.Grant)
+		}
+		return err
+	})
+	return all, err
+}
+
+// RevokeGrant starts revoking a node's grant. It is idempotent.
+func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, provider string) (g api.Grant, err error) {
+	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
+		if _, err := store.FindNodeByID(t, nodeID); err != nil {
+			return err
+		}
+		standing, err := findStanding(t, nodeID, provider)
+		if err != nil {
+			return err
+		}
+		if standing == nil {
+			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), provider)
+		}
+		g, err = revoke(t, standing)
+		return err
+	})
+	return g, err
+}
+
+func revoke(t *store.Tx, g *granted) (api.Grant, error) {
+	if g.State == api.GrantRevoking {
+		return g.Grant, nil
+	}
+	g.State, g.ChangedAt, g.Attempts, g.Error, g.RetryAt = api.GrantRevoking, t.Now, 0, "", &t.Now
+	if err := setGrant(t, g); err != nil {
+		return g.Grant, err
+	}
+	_, err := t.Audit(ActionGrantRevoke, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name})
+	return g.Grant, err
+}
+
+func setGrant(t *store.Tx, g *granted) error {
+	again := t.Now
+	if g.RetryAt != nil {
+		again = *g.RetryAt
+	}
+	_, err := t.Exec(updateGrant, g.Name, string(g.State), db.Micros(g.ChangedAt), g.Attempts, db.Micros(again), g.Error, g.secret)
+	return err
+}
+
+// GrantWork is a pending role creation or revocation, with the credentials to carry it
+// out.
+type GrantWork struct {
+	api.Grant
+	URL, Password string
+}
+
+// GrantsDue revokes the grants of nodes that have lost access, and returns the provider
+// operations that are due.
+func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, err error) {
+	if err := s.revokeOver(ctx, now); err != nil {
+		return nil, err
+	}
+	var all []granted
+	if err := s.Read(ctx, "finding due grants", func(r *db.ReadTx) (err error) {
+		all, err = findGrants(r, grantsDue, db.Micros(now), db.Micros(store.RetryHorizon(now, grantAgainMax)))
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	for _, g := range all {
+		password := []byte{}
+		if g.State == api.GrantPending { // revocation needs no password
+			if password, err = s.Vault.Open(g.secret, grantOwner(g.Name)); err != nil {
+				return nil, fmt.Errorf("grant %s: %w (was the master key changed?)", g.Name, err)
+			}
+		}
+		address, err := s.Vault.Open(g.provider, providerOwner(g.Provider))
+		if err != nil {
+			return nil, fmt.Errorf("provider %s: %w (was the master key changed?)", g.Provider, err)
+		}
+		due = append(due, GrantWork{Grant: g.Grant, URL: string(address), Password: string(password)})
+	}
+	return due, nil
+}
+
+// StillWanted returns an error if a grant that was due for creation is no longer
+// desired.
+func (s *Service) StillWanted(ctx context.Context, w GrantWork) error {
+	return s.Read(ctx, "reading a grant", func(r *db.ReadTx) error {
+		all, err := findGrants(r, grantBy, w.Name)
+		if err == nil && (len(all) == 0 || all[0].State != api.GrantPending) {
+			err = api.Problemf(api.CodeConflict, "role %s no longer needs to be created", w.Name)
+		}
+		return err
+	})
+}
+
+func (s *Service) revokeOver(ctx context.Context, now time.Time) error {
+	any := false
+	if err := s.Read(ctx, "finding grants to revoke", func(r *db.ReadTx) error {
+		over, err := findGrants(r, grantsOver)
+		any = len(over) > 0
+		return err
+	}); err != nil || !any {
+		return err
+	}
+	return s.Write(ctx, "revoking grants", now, api.SystemCaller, func(t *store.Tx) error {
+		over, err := findGrants(t, grantsOver)
+		for i := range over {
+			if err == nil {
+				_, err = revoke(t, &over[i])
+			}
+		}
+		return err
+	})
+}
+
+// Backoff for provider operations.
+const (
+	grantAgain    = time.Second
+	grantAgainMax = time.Minute
+)
+
+// GrantDone records the result of a provider operation. When a grant becomes live or
+// revoked, the agent receives the change in a new generation of its declaration.
+func (s *Service) GrantDone(ctx context.Context, now time.Time, w GrantWork, failure error) error {
+	return s.Write(ctx, "recording a grant's result", now, api.SystemCaller, func(t *store.Tx) error {
+		all, err := findGrants(t, grantBy, w.Name)
+		if err != nil || len(all) == 0 || all[0].State != w.State {
+			return err // the grant changed in the meantime
+		}
+		g := &all[0]
+		action := ActionGrantLive
+		d := db.Detail{"provider": g.Provider, "role": g.Name}
+		switch {
+		case failure != nil:
+			g.Attempts, g.Error = g.Attempts+1, failure.Error()
+			again := t.Now.Add(min(grantAgain<<min(g.Attempts, 10), grantAgainMax))
+			g.RetryAt = &again
+			if err := setGrant(t, g); err != nil || g.Attempts > 1 {
+				return err
+			}
+			d["state"], d["error"] = g.State, g.Error
+			_, err := t.Audit(ActionGrantFailed, store.NodeSubject(g.NodeID), d)
+			return err
+		case g.State == api.GrantPending:
+			g.State = api.GrantLive
+		default:
+			action, g.State, g.secret = ActionGrantRevoked, api.GrantRevoked, []byte{}
+		}
+		g.ChangedAt, g.Attempts, g.Error, g.RetryAt = t.Now, 0, "", nil
+		if err := setGrant(t, g); err != nil {
+			return err
+		}
+		if _, err := t.Audit(action, store.NodeSubject(g.NodeID), d); err != nil {
+			return err
+		}
+		return declareAgain(t, g.NodeID)
+	})
+}
+
+// declareAgain republishes a node's declaration under a new generation, because values
+// that its templates use have changed.
+func declareAgain(t *store.Tx, nodeID string) error {
+	m, err := t.LoadMachineByNode(nodeID)
+	if api.IsCode(err, api.CodeConflict) || err == nil && m.CheckNodeActive() != nil {
+		return nil // the node no longer receives declarations
+	}
+	if err != nil {
+		return err
+	}
+	d, err := t.Store.FindDeclaration(t, nodeID)
+	if errors.Is(err, store.ErrUndecryptable) {
+		return nil // the change arrives with the next declaration
+	}
+	if err != nil || d.Generation == 0 {
+		return err
+	}
+	last := d.Generation
+	d.Declaration.Generation = 0
+	text, err := json.Marshal(d.Declaration)
+	if err != nil {
+		return err
+	}
+	return t.AmendDeclaration(m.Node, last, d.Declaration, text)
+}
+
+// addGrants adds the credentials of a node's live grants to the values of its
+// declaration.
+func (s *Service) addGrants(from db.Querier, nodeID string, d *resource.Declaration) error {
+	all, err := findGrants(from, grantsOf, nodeID)
+	if err != nil {
+		return err
+	}
+	for _, g := range all {
+		if g.State != api.GrantLive {
+			continue
+		}
+		password, err := s.Vault.Open(g.secret, grantOwner(g.Name))
+		if err != nil {
+			return fmt.Errorf("grant %s: %w (was the master key changed?)", g.Name, err)
+		}
+		address, err := s.Vault.Open(g.provider, providerOwner(g.Provider))
+		if err != nil {
+			return fmt.Errorf("provider %s: %w (was the master key changed?)", g.Provider, err)
+		}
+		u, err := url.Parse(string(address))
+		if err != nil {
+			return fmt.Errorf("provider %s: cannot parse its URL", g.Provider)
+		}
+		port := u.Port()
+		if port == "" {
+			port = "5432"
+		}
+		d.Values = maps.Clone(d.Values)
+		if d.Values == nil {
+			d.Values = map[string]string{}
+		}
+		for part, value := range map[string]string{"user": g.Name, "password": string(password), "host": u.Hostname(), "port": port, "database": strings.Trim(u.Path, "/")} {
+			d.Values[api.GrantValue(g.Provider, part)] = value
+		}
+	}
+	return nil
+}

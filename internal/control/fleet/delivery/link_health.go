@@ -1,0 +1,123 @@
+package delivery
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var allMirrors = db.Define("mirrors/all", `SELECT node_id, said_at, document FROM node_mirrors WHERE kind = $1 ORDER BY node_id`)
+
+// ActionFlapping is the audit action that summarizes a node's health changes when they
+// are too frequent to audit individually.
+const ActionFlapping = "placements_flapping"
+
+// KeepHealth stores the complete placement health report of the caller's agent, and
+// returns the number of placements whose health changed. It audits the changes unless
+// the caller suppresses that. A placement that has never been healthy is still starting
+// and does not count as a change.
+func (s *Service) KeepHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, tells bool) (changes int, err error) {
+	err = s.keepMirror(ctx, now, by, store.HealthMirror, all, func(t *store.Tx, document string) error {
+		var was []api.PlacementHealth
+		if err := json.Unmarshal([]byte(document), &was); err != nil {
+			return fmt.Errorf("health of node %s: %w", by.NodeID, err)
+		}
+		up := map[string]bool{}
+		for _, p := range was {
+			up[p.ID] = p.Healthy
+		}
+		var came, went []api.PlacementHealth
+		for _, p := range all {
+			switch {
+			case p.Healthy && !up[p.ID]:
+				came = append(came, p)
+			case !p.Healthy && up[p.ID]:
+				went = append(went, p)
+			}
+		}
+		if changes = len(came) + len(went); !tells {
+			return nil
+		}
+		if err := tellHealth(t, "placement_healthy", came); err != nil {
+			return err
+		}
+		return tellHealth(t, "placement_unhealthy", went)
+	})
+	return changes, err
+}
+
+// TellFlapping audits how often a node's placements changed health since a given time,
+// and their current health.
+func (s *Service) TellFlapping(ctx context.Context, now time.Time, nodeID string, changes int, since time.Time) error {
+	return s.Write(ctx, "recording flapping placements", now, api.SystemCaller, func(t *store.Tx) error {
+		var document string
+		var is []api.PlacementHealth
+		found, err := t.Get(store.MirrorQuery, []any{nodeID, store.HealthMirror}, new(int64), new([]byte), &document)
+		if err != nil || !found {
+			return err // the node was deleted
+		}
+		if err := json.Unmarshal([]byte(document), &is); err != nil {
+			return fmt.Errorf("health of node %s: %w", nodeID, err)
+		}
+		down := []string{}
+		for _, p := range is {
+			if !p.Healthy {
+				down = append(down, p.ID)
+			}
+		}
+		_, err = t.Audit(ActionFlapping, store.NodeSubject(nodeID), db.Detail{"changes": changes, "since": since, "healthy": len(is) - len(down), "unhealthy": len(down), "unhealthy_placements": down[:min(len(down), MaxEventRefs)]})
+		return err
+	})
+}
+
+func tellHealth(t *store.Tx, action string, all []api.PlacementHealth) error {
+	if len(all) == 0 {
+		return nil
+	}
+	var ids, reasons []string
+	for _, p := range all[:min(len(all), MaxEventRefs)] {
+		ids = append(ids, p.ID)
+		if p.Reason != "" {
+			reasons = append(reasons, p.Reason)
+		}
+	}
+	d := db.Detail{"count": len(all), "placements": ids}
+	if reasons != nil {
+		d["reasons"] = reasons
+	}
+	_, err := t.Audit(action, store.NodeSubject(t.Caller.NodeID), d)
+	return err
+}
+
+// NodeHealth returns the placement health that a node's agent last reported.
+func (s *Service) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
+	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
+	at, _, _, err := s.mirror(ctx, nodeID, store.HealthMirror, &out.Placements)
+	out.ReportedAt = at
+	return out, err
+}
+
+// Health returns the placement health of every node that has reported it, sorted by
+// node ID.
+func (s *Service) Health(ctx context.Context) (all []api.NodeHealth, err error) {
+	err = s.Read(ctx, "reading the health of placements", func(r *db.ReadTx) error {
+		all = nil
+		return r.Each(allMirrors, []any{store.HealthMirror}, func(scan func(...any) error) error {
+			var said int64
+			var document string
+			h := api.NodeHealth{}
+			if err := scan(&h.NodeID, &said, &document); err != nil {
+				return err
+			}
+			h.ReportedAt = db.FromMicros(said)
+			all = append(all, h)
+			return json.Unmarshal([]byte(document), &all[len(all)-1].Placements)
+		})
+	})
+	return all, err
+}

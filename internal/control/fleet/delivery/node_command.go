@@ -1,0 +1,269 @@
+package delivery
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// dueNow is the SQL condition for a command that may be delivered. Retire waits until
+// the node has no placements or claims; a drained reboot waits until the node is
+// quiesced.
+const dueNow = `(o.verb <> 'retire' OR NOT EXISTS (
+ SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
+ AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')) AND (o.verb <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
+
+var (
+	ordersDue = db.Define("node-orders/due", `
+SELECT verb, asked_at, asked_by, told_at FROM node_orders o WHERE node_id = $1 AND `+dueNow+`
+ORDER BY verb`)
+	tellOrder = db.Define("node-orders/tell", `
+UPDATE node_orders AS o SET told_at = $2, boot_id = $3 WHERE node_id = $1 AND told_at IS NULL AND `+dueNow)
+	toldReboots = db.Define("node-orders/reboots", `
+SELECT verb, boot_id, policy FROM node_orders WHERE node_id = $1 AND verb IN ('reboot', 'reboot_drained') AND told_at IS NOT NULL ORDER BY verb`)
+	setNextKey = db.Define("node-orders/key", `UPDATE node_orders SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND verb = 'rekey'`)
+)
+
+// OrderNode queues a command for a node's agent, to be delivered when it next polls.
+// Repeating a pending command has no effect. Retire also starts the node's graceful
+// removal.
+func (s *Service) OrderNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
+	if err := api.OneOf("kind", kind, api.CommandKinds); err != nil {
+		return o, err
+	}
+	err = s.Write(ctx, "queuing a node command", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		if err := m.CheckNodeActive(); err != nil {
+			return err
+		}
+		linked, err := t.Get(store.EverLinkedQuery, []any{nodeID}, new(int))
+		if err != nil {
+			return err
+		}
+		if !linked {
+			p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; to remove the node, use graceful-remove", m.Node.Title())
+			p.State = string(m.Node.State)
+			return p
+		}
+		all, err := store.FindCommands(t, store.NodeCommandsQuery, nodeID)
+		if err != nil {
+			return err
+		}
+		for _, o = range all {
+			if o.Kind == kind {
+				return nil
+			}
+		}
+		if kind == api.CommandRetire {
+			if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
+				return err
+			}
+		}
+		wanted := m.Node.Policy
+		if kind == api.CommandRebootDrained {
+			if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
+				return err
+			}
+		}
+		o = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: by.String()}
+		return t.QueueCommand(nodeID, kind, wanted)
+	})
+	return o, err
+}
+
+// TellOrders marks the due commands of the caller's node as delivered during the given
+// boot.
+func (s *Service) TellOrders(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
+	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
+		_, err := t.Exec(tellOrder, by.NodeID, db.Micros(t.Now), bootID)
+		return err
+	})
+}
+
+// answers returns the command that a report completes, or "" if there is none.
+func answers(r resource.Report) api.CommandKind {
+	switch {
+	case r.Trigger == resource.TriggerAsked:
+		return api.CommandReportNow
+	case r.Trigger == resource.TriggerRetire && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown:
+		return api.CommandRetire
+	}
+	return ""
+}
+
+// fulfil deletes the command that a report completes. After a completed retire, it
+// advances the node's removal.
+func fulfil(t *store.Tx, r resource.Report) error {
+	kind := answers(r)
+	if kind == "" {
+		return nil
+	}
+	n, err := t.Exec(store.DeleteCommandQuery, t.Caller.NodeID, string(kind))
+	if err != nil || n == 0 || kind != api.CommandRetire {
+		return err
+	}
+	if _, err := t.Audit("retired", store.NodeSubject(t.Caller.NodeID), db.Detail{}); err != nil {
+		return err
+	}
+	m, err := t.LoadMachineByNode(t.Caller.NodeID)
+	if err != nil {
+		return err
+	}
+	_, err = t.AdvanceNode(m.UUID, true)
+	return err
+}
+
+// retiring rejects a declaration for a node that has a retire command.
+func retiring(t *store.Tx, n api.Node) error {
+	o, err := store.FindCommand(t, n.ID, api.CommandRetire)
+	if err != nil || o == nil {
+		return err
+	}
+	next := "cancel the retirement first (muster node resume " + api.ShortID(n.ID) + ")"
+	if o.DeliveredAt != nil {
+		next = "after the removal, enroll its machine as a new node with a token"
+	}
+	p := api.Problemf(api.CodeConflict, "node %s is being retired, so its agent would not apply this declaration; %s", n.Title(), next)
+	p.State = string(n.State)
+	return p
+}
+
+// Rebooted completes the reboot commands that were delivered during an earlier boot. A
+// node that was drained for the reboot returns to its previous policy.
+func (s *Service) Rebooted(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
+	return s.Write(ctx, "recording a reboot", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(by.NodeID)
+		if err != nil {
+			return err
+		}
+		told, err := findReboots(t, by.NodeID)
+		if err != nil {
+			return err
+		}
+		for _, r := range told {
+			if !r.over(bootID) {
+				continue
+			}
+			if _, err := t.Exec(store.DeleteCommandQuery, by.NodeID, string(r.kind)); err != nil {
+				return err
+			}
+			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.kind}); err != nil {
+				return err
+			}
+			if r.kind != api.CommandRebootDrained || r.policy == api.PolicyQuiesce || m.Node.Policy != api.PolicyQuiesce {
+				continue
+			}
+			if err := t.ApplyNodeEvent(m, lifecycle.Resume, lifecycle.Facts{}); err != nil {
+				return err
+			}
+			if r.policy == api.PolicyNoProvision {
+				if err := t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{}); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+}
+
+// reboot is a reboot command that has been delivered.
+type reboot struct {
+	kind   api.CommandKind
+	boot   string // boot ID at delivery
+	policy api.NodePolicy
+}
+
+// over reports whether the machine has rebooted since the delivery.
+func (r reboot) over(bootID string) bool { return r.boot != "" && bootID != "" && r.boot != bootID }
+
+func findReboots(from db.Querier, nodeID string) (all []reboot, err error) {
+	err = from.Each(toldReboots, []any{nodeID}, func(scan func(...any) error) error {
+		var r reboot
+		err := scan(&r.kind, &r.boot, &r.policy)
+		all = append(all, r)
+		return err
+	})
+	return all, err
+}
+
+// Back reports whether a node's machine has rebooted since it received a reboot
+// command.
+func (s *Service) Back(ctx context.Context, nodeID, bootID string) (back bool, err error) {
+	err = s.Read(ctx, "checking for a reboot", func(r *db.ReadTx) error {
+		told, err := findReboots(r, nodeID)
+		back = slices.ContainsFunc(told, func(r reboot) bool { return r.over(bootID) })
+		return err
+	})
+	return back, err
+}
+
+// NextKey issues a pending agent key to a node that has a rekey command. The current
+// key is revoked when a certificate is signed for the new one. Until then, each call
+// replaces the pending key.
+func (s *Service) NextKey(ctx context.Context, now time.Time, by api.Caller) (secret string, err error) {
+	err = s.Write(ctx, "creating a node's next key", now, by, func(t *store.Tx) error {
+		o, err := store.FindCommand(t, by.NodeID, api.CommandRekey)
+		if err != nil {
+			return err
+		}
+		if o == nil {
+			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster node rekey)", by.NodeID)
+		}
+		id, err := s.NewID()
+		if err != nil {
+			return err
+		}
+		var hash []byte
+		if secret, hash, err = s.NewSecret(store.KeyPrefix, id); err != nil {
+			return err
+		}
+		if err := t.UpdateOne(setNextKey, by.NodeID, id, hash, by.KeyID); err != nil {
+			return err
+		}
+		_, err = t.Audit("next_key", store.NodeSubject(by.NodeID), db.Detail{"api_key": id, "replaces": by.KeyID})
+		return err
+	})
+	return secret, err
+}
+
+// TakeKey makes the caller's pending key its machine's agent key. The old key, and
+// every certificate issued for it, is invalid from the commit on.
+func (s *Service) TakeKey(ctx context.Context, now time.Time, by api.Caller) error {
+	return s.Write(ctx, "changing a node's key", now, by, func(t *store.Tx) error {
+		n, found, err := store.FindPendingKey(t, by.KeyID)
+		if err != nil || !found {
+			return err // a concurrent request already activated it
+		}
+		m, err := t.LoadMachine(n.UUID)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(store.DeleteAgentKeyQuery, n.UUID); err != nil {
+			return err
+		}
+		if _, err := t.Exec(store.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, db.Micros(t.Now), "node:"+n.NodeID, nil); err != nil {
+			return err
+		}
+		if _, err := t.Exec(store.DeleteCommandQuery, n.NodeID, string(api.CommandRekey)); err != nil {
+			return err
+		}
+		if _, err := t.Audit("rekeyed", store.NodeSubject(n.NodeID), db.Detail{"api_key": by.KeyID, "revoked_key": n.Replaces}); err != nil {
+			return err
+		}
+		seq, err := t.Audit("rekeyed", store.RegistrationSubject(n.UUID), db.Detail{"api_key": by.KeyID, "revoked_key": n.Replaces})
+		if err != nil {
+			return err
+		}
+		m.Registration.BoundKeyID, m.Registration.Seq = by.KeyID, seq
+		return t.PutRegistration(m.Registration, m.StoredState)
+	})
+}

@@ -1,0 +1,222 @@
+package fleet
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// TestReplaceDisk: another disk takes a disk's place in its node's pool, if the pool,
+// the host and the disk are such; its node is told, and it can be taken back until the
+// host has said that it is done.
+func TestReplaceDisk(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx, g := t.Context(), newRig(t, s)
+		node := g.nodes[0]
+		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
+		refused := func(what, by, why string) {
+			t.Helper()
+			if _, err := s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), why) {
+				t.Errorf("%s by %s: %v, not %q", what, by, err, why)
+			}
+		}
+		replace := func(what, by string) api.NodeDisk {
+			t.Helper()
+			return must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDiskRequest{By: by}))
+		}
+		told := func(oneOf ...string) {
+			t.Helper()
+			refs := []string{}
+			if d := must[delivery.News](t)(s.News(ctx, node, 0)); d.Newer != nil {
+				for _, r := range d.Newer.Resources {
+					if refs = append(refs, string(r.Ref())); len(r.After) > 0 {
+						refs = append(refs, fmt.Sprint("after ", r.After[0]))
+					}
+				}
+			}
+			names := strings.NewReplacer("$0", disks[0].Disk.Identity(), "$1", disks[1].Disk.Identity())
+			got := strings.Join(refs, ", ")
+			if !slices.ContainsFunc(oneOf, func(want string) bool { return got == names.Replace(want) }) {
+				t.Errorf("%s, not %q", got, oneOf)
+			}
+		}
+		x := func(name string) string { return inSlot("sd"+strings.ToLower(name[:1]), name).Identity() }
+		small, full, a, b, c := inSlot("sds", "S1"), inSlot("sdf", "F1"), inSlot("sda", "A1"), inSlot("sdb", "B1"), inSlot("sdc", "C1")
+		for _, d := range []*api.HardwareDisk{&full, &a, &b, &c} {
+			d.Size = disks[0].Disk.Size
+		}
+		small.Size = disks[0].Disk.Size - 1
+		full.Contents = []api.Content{{Kind: "ext4"}}
+		g.says(0, small, full, a, b, c)
+
+		linkedAs(t, s, node, 4, inventory.Profile{})
+		refused(disks[0].ID, "A1", "too old to put another disk into it")
+		linkedAs(t, s, node, 5, inventory.Profile{})
+		refused(disks[0].ID, "A1", "has said nothing of an open pool")
+		poolSays(t, s, node, 1, disks...)
+		refused(disks[0].ID, "none", "no disk with the serial number")
+		refused(disks[0].ID, "S1", "too small")
+		refused(disks[0].ID, "F1", "it holds ext4")
+		refused(disks[0].ID, disks[0].ID, "it is the same disk")
+		refused(disks[0].ID, disks[1].ID, "it is of the pool already")
+		refused("none", "A1", "there is no disk")
+		data := must[api.AdoptedDisk](t)(g.adopt(0, "C1"))
+		refused(data.ID, "A1", "it is not of its node's pool")
+		claim := must[api.Claim](t)(s.AddClaim(ctx, g.now, scheduler, api.CreateClaimRequest{DiskID: data.ID, Holder: "ceph"}))
+		refused(disks[0].ID, data.ID, "it is claimed by ceph")
+		must[api.Claim](t)(s.ReleaseClaim(ctx, g.now, scheduler, claim.ID))
+		told("")
+
+		old := replace(disks[0].ID, "A1")
+		told("pool_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("A1"))
+		if old.Policy != api.DiskPolicyGracefulRemove || old.ReplacedBy == "" {
+			t.Errorf("%+v", old)
+		}
+		if d := must[api.NodeDisk](t)(diskIn(ctx, s, old.ReplacedBy)); !d.Member || d.Policy != api.DiskPolicyInService || d.Disk.Serial != "A1" {
+			t.Errorf("%+v", d)
+		}
+		head := must[int64](t)(s.Head(ctx))
+		for _, name := range []string{"a1", a.Path, old.ReplacedBy, old.ReplacedBy[:28]} {
+			if again := replace(disks[0].ID, name); again.ReplacedBy != old.ReplacedBy || must[int64](t)(s.Head(ctx)) != head {
+				t.Errorf("said again, by %s, it is %+v", name, again)
+			}
+		}
+		refused(disks[0].ID, api.ShortID(old.ReplacedBy), "give more of it") // two were adopted in one instant
+		refused(old.ReplacedBy, "B1", "it takes the place of disk")
+		_, err := s.RaiseDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
+		wantCode(t, err, api.CodeConflict)
+
+		// Yet another, an adopted one: the first leaves before.
+		then := replace(disks[0].ID, data.ID)
+		told("former_member:" + x("A1") + ", pool_member:" + x("C1") + ", after former_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("C1"))
+		if d := must[api.NodeDisk](t)(diskIn(ctx, s, old.ReplacedBy)); d.Policy != api.DiskPolicyGracefulRemove || then.ReplacedBy != data.ID {
+			t.Errorf("%+v %+v", d, then)
+		}
+		refused(disks[1].ID, data.ID, "in the place of disk "+disks[0].ID)
+		kept := must[api.NodeDisk](t)(s.RaiseDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
+		// Disks of one instant leave in the order of their ids.
+		if told("former_member:"+x("A1")+", former_member:"+x("C1"), "former_member:"+x("C1")+", former_member:"+x("A1")); kept.ReplacedBy != "" || kept.Policy != api.DiskPolicyInService {
+			t.Errorf("%+v", kept)
+		}
+
+		// Done is done.
+		last := replace(disks[0].ID, "B1")
+		by := must[api.NodeDisk](t)(diskIn(ctx, s, last.ReplacedBy))
+		poolSays(t, s, node, 1, disks[1], by)
+		_, err = s.RaiseDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
+		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "has taken the place") {
+			t.Error(err)
+		}
+		meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
+		must[api.NodeDisk](t)(s.RaiseDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
+		healthy(t, s)
+	})
+}
+
+// A replacement ends as the host says, whatever was asked meanwhile, and is declared no
+// longer then.
+func TestReplacingEnds(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx, g := t.Context(), newRig(t, s)
+		node := g.nodes[0]
+		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
+		var spare []api.HardwareDisk
+		for _, name := range []string{"p", "q", "r", "s"} {
+			d := inSlot("sd"+name, name+"1")
+			d.Size = disks[0].Disk.Size
+			spare = append(spare, d)
+		}
+		g.says(0, spare...)
+		poolSays(t, s, node, 1, disks...)
+		now := func(id string) api.NodeDisk { return must[api.NodeDisk](t)(diskIn(ctx, s, id)) }
+		replace := func(d api.NodeDisk, by string) api.NodeDisk {
+			g.now = g.now.Add(time.Second)
+			return now(must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, d.ID, api.ReplaceDiskRequest{By: by})).ReplacedBy)
+		}
+		keep := func(d api.NodeDisk, why string) {
+			t.Helper()
+			if _, err := s.RaiseDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (why == "") || !strings.Contains(fmt.Sprint(err), why) {
+				t.Fatalf("keeping %s: %v, not %q", d.Title(), err, why)
+			}
+		}
+		told := func(d api.NodeDisk) resource.Resource {
+			for _, r := range must[delivery.News](t)(s.News(ctx, node, 0)).Newer.Resources {
+				if r.Ref().Key() == d.Disk.Identity() {
+					return r
+				}
+			}
+			return resource.Resource{}
+		}
+		guarded := func(d, old api.NodeDisk) {
+			t.Helper()
+			if f := told(d).FormerMember; f == nil || f.UnlessInsteadOf != old.Disk.Identity() {
+				t.Errorf("of %s the host is told %+v", d.Title(), f)
+			}
+		}
+		took := func(d, old api.NodeDisk) {
+			t.Helper()
+			poolSays(t, s, node, 1, disks[1], d)
+			if d, old = now(d.ID), now(old.ID); d.Policy != api.DiskPolicyInService || d.Replaces != "" || old.Policy != api.DiskPolicyGracefulRemove || old.ReplacedBy != d.ID {
+				t.Errorf("%+v\nin the place of %+v", d, old)
+			}
+			if r := told(d); r.Kind() != "" || told(old).FormerMember == nil {
+				t.Errorf("the host is told %+v and %+v", r, told(old))
+			}
+		}
+		decommission := func(d api.NodeDisk) {
+			meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+d.ID+"'")
+		}
+
+		// Kept too late.
+		p := replace(disks[0], "p1")
+		replace(disks[0], p.ID[:18]) // as its title has it
+		linkedAs(t, s, node, api.Capability, inventory.Profile{})
+		keep(disks[0], "has said nothing of an open pool")
+		linkedAs(t, s, node, 5, inventory.Profile{Pool: new(inventory.Pool)})
+		keep(disks[0], "too old")
+		poolSays(t, s, node, 1, disks...)
+		keep(disks[0], "")
+		guarded(p, disks[0])
+		keep(p, "taken back in time")
+		took(p, disks[0])
+
+		// Yet another, too late.
+		q, r := replace(p, "q1"), replace(p, "r1")
+		guarded(q, p)
+		took(q, p)
+		guarded(r, p)
+
+		// By one that is adopted again.
+		decommission(r)
+		r = replace(q, "r1")
+		last := replace(q, "s1")
+		guarded(r, q)
+
+		// That the old one is decommissioned does not say that the other is in.
+		decommission(q)
+		if err := s.TellPools(ctx, g.now, api.SystemCaller, []string{node}); err != nil || told(last).PoolMember == nil {
+			t.Errorf("%+v, %v", told(last), err)
+		}
+		took(last, q)
+		healthy(t, s)
+	})
+}
+
+func diskIn(ctx context.Context, s *Fleet, id string) (d api.NodeDisk, err error) {
+	ds, err := s.Disks(ctx)
+	for _, k := range ds {
+		if k.ID == id {
+			d = k
+		}
+	}
+	return d, err
+}

@@ -1,0 +1,90 @@
+package fleet
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet/netboot"
+	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Expired counts the items that one expiry pass ended.
+type Expired struct {
+	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
+	Conflicts, Lapsed, Cards, Tokens, Claims             int
+}
+
+var (
+	setupsDue  = db.Define("clock/setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR setup_deadline <= $1) ORDER BY server_uuid`)
+	codesDue   = db.Define("clock/codes", `SELECT server_uuid FROM registrations WHERE claim_expires IS NOT NULL AND claim_expires <= $1 ORDER BY server_uuid`)
+	keysDue    = db.Define("clock/keys", `SELECT server_uuid FROM registrations WHERE state = 'approved' AND credential = 'undelivered' AND (approved_at IS NULL OR approved_at <= $1) ORDER BY server_uuid`)
+	rescuesDue = db.Define("clock/rescues", `SELECT mac FROM boot_records WHERE rescue_until IS NOT NULL AND rescue_until <= $1 ORDER BY mac`)
+	probesDue  = db.Define("clock/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
+)
+
+// Expire ends everything whose deadline has passed. Each item gets its own transaction,
+// so that one failure does not block the others.
+func (s *Fleet) Expire(ctx context.Context, now time.Time) (Expired, error) {
+	var done Expired
+	var first error
+	for _, w := range []struct {
+		q     *db.Query
+		until time.Time
+		count *int
+		one   func(t *store.Tx, key string) (bool, error)
+	}{
+		{setupsDue, now, &done.Setups, registration.ExpireSetup},
+		{codesDue, now, &done.Codes, registration.ExpireClaimCode},
+		{keysDue, now.Add(-lifecycle.ClaimDeadline), &done.Keys, registration.ExpireUndeliveredKey},
+		{rescuesDue, now, &done.Rescues, netboot.ExpireRescue},
+		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
+		{probesDue, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},
+		{registration.OldTokensQuery, now.Add(-store.EndedRetention), &done.Tokens, registration.PurgeToken},
+		{registration.OldWindowsQuery, now.Add(-store.EndedRetention), &done.Tokens, registration.PurgeWindow},
+		{nodes.OldClaimsQuery, now.Add(-store.EndedRetention), &done.Tokens, nodes.PurgeClaim},
+		{registration.ExpiredConflictsQuery, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, registration.ExpireConflict},
+		{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Lapsed, registration.ExpireUnapproved},
+	} {
+		var keys []string
+		err := s.Read(ctx, "finding overdue items", func(r *db.ReadTx) error {
+			keys = keys[:0]
+			return r.Each(w.q, []any{db.Micros(w.until)}, func(scan func(...any) error) error {
+				keys = append(keys, "")
+				return scan(&keys[len(keys)-1])
+			})
+		})
+		for _, key := range keys {
+			ended := false
+			e := s.Write(ctx, "expiring an overdue item", now, api.SystemCaller, func(t *store.Tx) (err error) {
+				ended, err = w.one(t, key)
+				return err
+			})
+			if e != nil && !api.IsCode(e, api.CodeConflict) {
+				err = e
+			} else if ended {
+				*w.count++
+			}
+		}
+		if err != nil && first == nil {
+			first = err
+		}
+	}
+	nodes, err := s.AdvanceNodes(ctx, now)
+	if done.Nodes = nodes; err != nil && first == nil {
+		first = err
+	}
+	cards, err := s.ExpireUnannouncedNICs(ctx, now)
+	if done.Cards = cards; err != nil && first == nil {
+		first = err
+	}
+	claims, err := s.ExpireClaims(ctx, now)
+	if done.Claims = claims; err != nil && first == nil {
+		first = err
+	}
+	return done, first
+}

@@ -1,0 +1,303 @@
+package fleet
+
+import (
+	"database/sql"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/pressly/goose/v3"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var update = flag.Bool("update", false, "rewrite golden files; a schema's fixture is only ever added")
+
+// unmigrated runs one test on a new database of each engine, without a schema.
+func unmigrated(t *testing.T, f func(t *testing.T, shared bool, url func(testing.TB) string)) {
+	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(t, false, emptySQLite) })
+	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(t, true, emptyPostgres) })
+}
+
+// emptyPostgres makes a database without a schema.
+func emptyPostgres(t testing.TB) string {
+	t.Helper()
+	c := clusterOrSkip(t)
+	name := fmt.Sprintf("t%d", databases.Add(1))
+	c.sql(t, "CREATE DATABASE "+name+" STRATEGY file_copy")
+	return c.URL(name)
+}
+
+// load makes the schema of a past version, fills it, and returns what it holds
+// then. A fixture is written
+// in the SQL that both engines read, but for binary values: x'00' is SQLite's
+// spelling.
+func load(t testing.TB, shared bool, url string, version int64, text string) (rows map[string][]row) {
+	t.Helper()
+	if err := db.WithMigrator(t.Context(), url, func(p *goose.Provider, db *sql.DB) {
+		if _, err := p.UpTo(t.Context(), version); err != nil {
+			t.Fatal(err)
+		}
+		if shared {
+			text = regexp.MustCompile(`x'([0-9a-f]*)'`).ReplaceAllString(text, `'\x$1'`)
+		}
+		if _, err := db.Exec("BEGIN;\n" + text + "COMMIT"); err != nil {
+			t.Fatal(err)
+		}
+		rows = map[string][]row{}
+		for _, m := range regexp.MustCompile(`(?m)^INSERT INTO (\w+) `).FindAllStringSubmatch(text, -1) {
+			rows[m[1]] = rowsOf(t, db, m[1])
+		}
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return rows
+}
+
+// newest is the version of the schema that this code makes.
+func newest(t testing.TB) (version int64) {
+	t.Helper()
+	files, err := fs.Glob(db.Migrations, "migrations/*.sql")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := fmt.Sscanf(files[len(files)-1], "migrations/%d_", &version); err != nil {
+		t.Fatal(err)
+	}
+	return version
+}
+
+func fixtureOf(version int64) string { return fmt.Sprintf("testdata/schema-%05d.sql", version) }
+
+// TestWriteFixture writes what this code leaves in a database of the newest
+// schema (go test ./internal/control/fleet -run WriteFixture -update), so that later code can be
+// tested on it. A fixture that is there is left alone.
+func TestWriteFixture(t *testing.T) {
+	file := fixtureOf(newest(t))
+	if _, err := os.Stat(file); err == nil || !*update {
+		t.Skip("the fixture is there; delete it to write it anew, as long as its schema is not released")
+	}
+	s, err := Open(t.Context(), store.Options{URL: sqliteURL(t), MasterKey: master, Dice: rand.NewChaCha8([32]byte{1})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	fill(t, s)
+	var out strings.Builder
+	out.WriteString("DELETE FROM audit_head;\nDELETE FROM blueprint_target;\n")
+	db := behind(t, s)
+	// Parents come before what refers to them.
+	written := map[string]bool{}
+	for _, table := range append([]string{"master_key", "operators", "registrations", "nodes", "install_logs", "providers"}, tables...) {
+		if written[table] {
+			continue
+		}
+		written[table] = true
+		rows := rowsOf(t, db, table)
+		if len(rows) == 0 {
+			t.Errorf("%s is empty: fill writes nothing to it", table)
+		}
+		for _, r := range rows {
+			var values []string
+			for _, c := range r.columns {
+				values = append(values, r.values[c])
+			}
+			fmt.Fprintf(&out, "INSERT INTO %s (%s) VALUES (%s);\n", table, strings.Join(r.columns, ", "), strings.Join(values, ", "))
+		}
+	}
+	if !t.Failed() {
+		if err := os.WriteFile(file, []byte(out.String()), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A row is what a table holds, each value as SQLite would read it.
+type row struct {
+	columns []string
+	values  map[string]string
+}
+
+func rowsOf(t testing.TB, db *sql.DB, table string) (all []row) {
+	t.Helper()
+	rows, err := db.Query("SELECT * FROM " + table)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer rows.Close()
+	types, err := rows.ColumnTypes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for rows.Next() {
+		r, vs := row{values: map[string]string{}}, make([]any, len(types))
+		for i := range vs {
+			vs[i] = new(any)
+		}
+		if err := rows.Scan(vs...); err != nil {
+			t.Fatal(err)
+		}
+		for i, c := range types {
+			value := *vs[i].(*any)
+			if n, ok := value.(int64); ok && strings.EqualFold(c.DatabaseTypeName(), "boolean") {
+				value = n != 0
+			}
+			r.columns = append(r.columns, c.Name())
+			r.values[c.Name()] = literal(value)
+		}
+		all = append(all, r)
+	}
+	if err := rows.Err(); err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func literal(v any) string {
+	switch v := v.(type) {
+	case nil:
+		return "NULL"
+	case []byte:
+		return fmt.Sprintf("x'%x'", v)
+	case bool:
+		return fmt.Sprint(v)
+	case int64:
+		return fmt.Sprint(v)
+	case string:
+		return "'" + strings.ReplaceAll(v, "'", "''") + "'"
+	}
+	return "'" + fmt.Sprint(v) + "'"
+}
+
+// fill lives enough that every table has a row.
+func fill(t testing.TB, s *Fleet) {
+	t.Helper()
+	ctx := t.Context()
+	site(t, s)
+	must[bool](t)(s.FirstOperator(ctx, start, "ada", "correct horse battery"))
+	must[api.Token](t)(s.Login(ctx, start, "", api.Login{Name: "ada", Password: "correct horse battery"}))
+	must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeBooter}))
+	awaiting(t, s, boxNo(1), start)
+	install(t, s, boxNo(1), start)
+	awaiting(t, s, boxNo(2), start)
+	must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, boxNo(2).uuid, approval(t, s, boxNo(2), start)))
+	must[api.RegisterReply](t)(s.Register(ctx, start, nobody, boxNo(3).request()))
+	if err := s.ReportBooter(ctx, start, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+		t.Fatal(err)
+	}
+	fillMore(t, s)
+}
+
+// fillMore fills what came after the first schema.
+func fillMore(t testing.TB, s *Fleet) {
+	t.Helper()
+	ctx := t.Context()
+	must[api.Window](t)(s.OpenWindow(ctx, start, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
+	issue(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
+	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, boxNo(1).uuid, api.RootPassword{Password: "a root password"}))
+	must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
+	if err := s.KeepTraces(ctx, start, booterCaller, "b1", []api.BootTrace{{MAC: boxNo(1).mac, At: start, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
+		t.Fatal(err)
+	}
+	must[api.ImportedMachines](t)(s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: []api.ExpectedRow{
+		{Serial: boxNo(4).serial, Hostname: "box4"}, {Serial: "ABC123", MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "web9", Rack: "r9"}}}))
+	member(t, s, boxNo(4), start)
+	gone := must[api.Registration](t)(s.Registration(ctx, boxNo(4).uuid))
+	must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
+	node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+	linkUp(t, s, node)
+	if err := s.KeepHardware(ctx, start, api.Caller{NodeID: node}, plug(boxNo(1), own(boxNo(1))...)); err != nil {
+		t.Fatal(err)
+	}
+	must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, start, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
+	must[api.Node](t)(s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	must[api.Secret](t)(s.SetSecret(ctx, start, ada, "key", api.SecretValue{Value: "a secret"}))
+	must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, referring("key")))
+	must[api.Node](t)(s.HandOver(ctx, start, ada, node))
+	place(t, s, node, "p1", "service", "placed")
+	must[api.Provider](t)(s.AddProvider(ctx, start, ada, appProvider))
+	must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+	must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
+	must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
+	must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd("hello"), true))
+	s.mustSet(t, child(nil, "b1", []string{node}, []string{"p2 placed"}))
+	must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, node, 9, errors.New("its host is too old")))
+	meddle(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
+	meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
+	meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+boxNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
+	meddle(t, s, "INSERT INTO machines_apart VALUES ('"+boxNo(1).uuid+"', '"+boxNo(8).uuid+"')")
+}
+
+// lookAt is the machine as the rows see it, and its boot records.
+func lookAt(t testing.TB, s *Fleet, uuid string) (st lifecycle.State, m *store.Machine) {
+	t.Helper()
+	if err := s.Snapshot(t.Context(), "looking", func(r *db.ReadTx) (err error) {
+		m, err = store.FindMachine(r, uuid)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return m.State(), m
+}
+
+// rowsSay compares the stored machine with what the rows make of before.
+func rowsSay(t testing.TB, s *Fleet, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
+	t.Helper()
+	want := before
+	for _, e := range events {
+		var err error
+		if want, err = lifecycle.Apply(want, e, -1, f); err != nil {
+			t.Fatalf("%s: %v", e, err)
+		}
+	}
+	have, _ := lookAt(t, s, uuid)
+	// Which disks a plan names is not the rows' to say.
+	for _, st := range []*lifecycle.State{&want, &have} {
+		for i := range st.Disks {
+			st.Disks[i].Planned = false
+		}
+	}
+	if diff := cmp.Diff(want, have); diff != "" {
+		t.Errorf("after %v (-rows +stored):\n%s", events, diff)
+	}
+	healthy(t, s)
+}
+
+var nothing = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
+
+// member brings a machine to approved, refreshed, with its node in service.
+func member(t testing.TB, s *Fleet, b box, now time.Time) kept {
+	t.Helper()
+	awaiting(t, s, b, now)
+	k := install(t, s, b, now)
+	c := must[api.Caller](t)(s.Authenticate(t.Context(), now, k.APIKey, ""))
+	must[api.Registration](t)(s.Refresh(t.Context(), now, c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
+	if _, m := lookAt(t, s, b.uuid); m.Node.State != api.NodeInService {
+		t.Fatalf("node: %+v", m.Node)
+	}
+	return k
+}
+
+func (s *Fleet) mustTick(t testing.TB, now time.Time) {
+	t.Helper()
+	if _, err := s.Expire(t.Context(), now); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// place writes a placement as the planner will.
+func place(t testing.TB, s *Fleet, node, id, kind, state string) {
+	t.Helper()
+	meddle(t, s, fmt.Sprintf("INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('%s', '%s', '', 'web', '%s', '%s', 1, 1)", id, node, kind, state))
+}

@@ -1,0 +1,65 @@
+// Package fleet combines the control plane's services over one store, and expires
+// overdue state on their behalf.
+//
+// Each service is a subpackage that holds its operations and the SQL that only it
+// uses. No service imports another; code that two of them need belongs in package
+// store. The tests of db, store and the services are one suite in this package,
+// and run on both SQLite and PostgreSQL.
+package fleet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/fleet/netboot"
+	"muster.internal/internal/control/fleet/nodes"
+	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/store"
+)
+
+// The aliases give the embedded services distinct field names.
+type (
+	authService         = auth.Service
+	netbootService      = netboot.Service
+	registrationService = registration.Service
+	nodesService        = nodes.Service
+	deliveryService     = delivery.Service
+	planningService     = planning.Service
+)
+
+// A Fleet provides the operations of every service. It is safe for concurrent use.
+type Fleet struct {
+	*store.Store
+	*authService
+	*netbootService
+	*registrationService
+	*nodesService
+	*deliveryService
+	*planningService
+}
+
+// Open opens the store, creating and migrating it as needed, and returns the
+// services over it. The caller must call Close.
+func Open(ctx context.Context, o store.Options) (*Fleet, error) {
+	s, err := store.Open(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	f := &Fleet{
+		Store:               s,
+		authService:         &auth.Service{Store: s},
+		netbootService:      &netboot.Service{Store: s},
+		registrationService: &registration.Service{Store: s},
+		nodesService:        &nodes.Service{Store: s},
+		deliveryService:     &delivery.Service{Store: s},
+		planningService:     &planning.Service{Store: s},
+	}
+	if err := f.BackfillMachines(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("cannot open the store: %w", err), s.Close())
+	}
+	return f, nil
+}

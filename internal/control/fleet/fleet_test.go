@@ -1,0 +1,150 @@
+package fleet
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	start  = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	master = bytes.Repeat([]byte{7}, 32)
+	ada    = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
+)
+
+// slow tells that the slow suite runs. What takes PostgreSQL long for each of many
+// cases, and does there what it does on SQLite, is done for a few of them otherwise.
+var slow = os.Getenv("MUSTER_SLOW") != ""
+
+// engines runs one test on both databases, and when there is time for it on
+// SQLite in memory, too.
+func engines(t *testing.T, f func(t *testing.T, s *Fleet)) {
+	type engine struct {
+		name string
+		url  func(testing.TB) string
+	}
+	all := []engine{{"sqlite", sqliteURL}, {"postgres", postgresURL}}
+	if os.Getenv("MUSTER_SOAK") != "" {
+		all = append(all, engine{"memory", memoryURL})
+	}
+	for _, e := range all {
+		t.Run(e.name, func(t *testing.T) {
+			t.Parallel()
+			f(t, open(t, e.url(t)))
+		})
+	}
+}
+
+// sqliteURL gives the test a migrated database without rows.
+func sqliteURL(t testing.TB) string {
+	t.Helper()
+	file := emptySQLite(t)
+	if err := os.WriteFile(file, migratedSQLite(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+// memoryURL names a database in memory of the test's own.
+func memoryURL(t testing.TB) string { return db.Memory + t.Name() }
+
+// emptySQLite is the path of a database that is not there yet.
+func emptySQLite(t testing.TB) string { return filepath.Join(t.TempDir(), "muster #1?.db") }
+
+var migratedSQLite = sync.OnceValue(func() []byte {
+	dir, err := os.MkdirTemp("", "muster-sqlite")
+	if err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(dir)
+	file := filepath.Join(dir, "muster.db")
+	s, err := Open(context.Background(), store.Options{URL: file, MasterKey: master})
+	if err == nil {
+		err = s.Close() // which brings the log into the file
+	}
+	text, readErr := os.ReadFile(file)
+	if err := errors.Join(err, readErr); err != nil {
+		panic(err)
+	}
+	return text
+})
+
+func open(t testing.TB, url string) *Fleet {
+	t.Helper()
+	s, err := Open(context.Background(), store.Options{URL: url, MasterKey: master, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// behind opens the database behind the store's back.
+func behind(t testing.TB, s *Fleet) *sql.DB {
+	t.Helper()
+	if s.Shared() {
+		return startCluster().behind(must[*pgx.ConnConfig](t)(pgx.ParseConfig(s.DataSource())).Database)
+	}
+	name := s.DataSource() + "?"
+	if strings.Contains(s.DataSource(), "?") {
+		name = s.DataSource() + "&"
+	}
+	db, err := sql.Open("sqlite", name+"_pragma=busy_timeout(5000)")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+func meddle(t testing.TB, s *Fleet, text string) {
+	t.Helper()
+	if _, err := behind(t, s).Exec(text); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func sqliteFile(t testing.TB, s *Fleet) (file string) {
+	t.Helper()
+	if err := s.ReadPool().QueryRow("PRAGMA database_list").Scan(new(int), new(string), &file); err != nil {
+		t.Fatal(err)
+	}
+	if file == "" {
+		t.Skip("a database in memory has no file")
+	}
+	return file
+}
+
+func replaceUUID(sysinfo, from, to string) string { return strings.ReplaceAll(sysinfo, from, to) }
+
+// must is for what a test takes for granted.
+func must[T any](t testing.TB) func(T, error) T {
+	return func(v T, err error) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+func wantCode(t testing.TB, err error, c api.Code) {
+	t.Helper()
+	if !api.IsCode(err, c) {
+		t.Fatalf("got %v, want %s", err, c)
+	}
+}

@@ -1,0 +1,104 @@
+package fleet
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var appProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app"}
+
+// A grant is made once, tried again ever later, delivered when it is live, and
+// revoked when its node may use nothing any more.
+func TestGrants(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		member(t, s, boxNo(1), start)
+		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		for _, bad := range []api.AddProviderRequest{
+			{Name: "App", Kind: api.ProviderPostgreSQL, URL: appProvider.URL}, {Name: "app", Kind: "mysql", URL: appProvider.URL},
+			{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://db1/app"}, {Name: "app", Kind: api.ProviderPostgreSQL, URL: "http://a:b@c/d"},
+		} {
+			_, err := s.AddProvider(ctx, start, ada, bad)
+			wantCode(t, err, api.CodeInvalid)
+		}
+		_, err := s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
+		wantCode(t, err, api.CodeNotFound)
+		if p := must[api.Provider](t)(s.AddProvider(ctx, start, ada, appProvider)); p.Address != "db1:6432/app" {
+			t.Errorf("%+v", p)
+		}
+		_, err = s.AddProvider(ctx, start, ada, appProvider)
+		wantCode(t, err, api.CodeConflict)
+
+		g := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		again := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		if again.Name != g.Name || g.State != api.GrantPending {
+			t.Errorf("%+v, then %+v", g, again)
+		}
+		_, err = s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "ro"})
+		wantCode(t, err, api.CodeConflict)
+		wantCode(t, s.RemoveProvider(ctx, start, ada, "app"), api.CodeConflict)
+
+		now := start
+		for i, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second, 8 * time.Second} {
+			if pause > 0 {
+				if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now.Add(pause-time.Microsecond))); len(due) != 0 {
+					t.Fatalf("try %d is due too early", i)
+				}
+			}
+			now = now.Add(pause)
+			due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Password) != 39 || due[0].Attempts != i {
+				t.Fatalf("try %d: %+v", i, due)
+			}
+			if err := s.GrantDone(ctx, now, due[0], errors.New("no route to host")); err != nil {
+				t.Fatal(err)
+			}
+		}
+		all := must[[]api.Grant](t)(s.NodeGrants(ctx, node))
+		if len(all) != 3 || all[0].Kind != api.ProviderAPIKey || all[0].State != api.GrantLive || all[1].Kind != api.ProviderLink || all[2].Attempts != 4 || all[2].Error != "no route to host" {
+			t.Errorf("%+v", all)
+		}
+		now = now.Add(time.Hour)
+		due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+		for range 2 { // another control plane says the same
+			if err := s.GrantDone(ctx, now, due[0], nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now)); len(due) != 0 {
+			t.Errorf("still due: %+v", due)
+		}
+
+		// Whatever ends the node's key ends the grant.
+		if _, err := s.RaiseRegistration(ctx, now, ada, boxNo(1).uuid, lifecycle.Disable); err != nil {
+			t.Fatal(err)
+		}
+		due = must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
+		if len(due) != 1 || due[0].State != api.GrantRevoking || due[0].Name != g.Name {
+			t.Fatalf("%+v", due)
+		}
+		if err := s.GrantDone(ctx, now, due[0], nil); err != nil {
+			t.Fatal(err)
+		}
+		all = must[[]api.Grant](t)(s.NodeGrants(ctx, node))
+		for _, g := range all {
+			if g.State != api.GrantRevoked {
+				t.Errorf("%+v", g)
+			}
+		}
+		_, err = s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
+		wantCode(t, err, api.CodeConflict) // a disabled one gets nothing
+		_, err = s.RevokeGrant(ctx, now, ada, node, "app")
+		wantCode(t, err, api.CodeNotFound)
+		if err := s.RemoveProvider(ctx, now, ada, "app"); err != nil {
+			t.Error(err)
+		}
+		healthy(t, s)
+	})
+}

@@ -1,0 +1,110 @@
+package fleet
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// A newcomer with another's UUID waits, nothing of the incumbent changes but
+// the conflict it shows, and separate lets it in under a UUID of its own.
+func TestTwoMachinesWithOneUUIDStayApart(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		a, b := boxNo(1), boxNo(2)
+		b.uuid = a.uuid
+		awaiting(t, s, a, start)
+		was := must[api.Registration](t)(s.Registration(ctx, a.uuid))
+		must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
+		_, err := s.Announce(ctx, start, booterCaller, b.announcement("s2"))
+		wantCode(t, err, api.CodeConflict)
+		if !strings.Contains(err.Error(), "separate") {
+			t.Errorf("no verb is named: %v", err)
+		}
+		now := must[api.Registration](t)(s.Registration(ctx, api.SwapUUID(a.uuid)))
+		if now.State != was.State || now.Serial != was.Serial || len(now.MACs) != len(was.MACs) || len(now.Conflicts) != 1 {
+			t.Errorf("the incumbent became %+v", now)
+		}
+		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict}))
+		if len(ms) != 1 || ms[0].Incumbent != a.uuid || ms[0].ServerUUID != "" {
+			t.Fatalf("%+v", ms)
+		}
+		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, lifecycle.Separate))
+		own := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)).AssignedUUID
+		if own == "" || api.SameUUID(own, a.uuid) {
+			t.Fatalf("told to be %q", own)
+		}
+		b.uuid = own
+		must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s3")))
+		healthy(t, s)
+	})
+}
+
+// Two boards with a vendor's default UUID become two machines, stably.
+func TestDefaultUUIDsAreReplaced(t *testing.T) {
+	const shared = "03000200-0400-0500-0006-000700080009"
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		seen := map[string]bool{}
+		for i := range 2 {
+			b := boxNo(i)
+			see := func(v api.Sighting) api.BootRecord {
+				v.MAC, v.UUID = b.mac, shared
+				return must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{v}))[0]
+			}
+			if r := see(api.Sighting{}); !r.AwaitsUUID || r.AssignedUUID != "" {
+				t.Fatalf("%+v", r)
+			}
+			r := see(api.Sighting{Script: true, ServiceTag: b.serial})
+			if r.AwaitsUUID || r.AssignedUUID == "" || seen[r.AssignedUUID] {
+				t.Fatalf("%+v", r)
+			}
+			seen[r.AssignedUUID] = true
+			if again := see(api.Sighting{Script: true}); again.AssignedUUID != r.AssignedUUID {
+				t.Errorf("%s became %s", r.AssignedUUID, again.AssignedUUID)
+			}
+			b.uuid = shared
+			_, err := s.Announce(ctx, start, booterCaller, b.announcement("s1"))
+			wantCode(t, err, api.CodeConflict)
+			b.uuid = r.AssignedUUID
+			must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s2")))
+		}
+		healthy(t, s)
+	})
+}
+
+// What nobody wanted is forgotten, and its address is free again; a card behind
+// which a machine spoke stays.
+func TestNoiseExpires(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		awaiting(t, s, boxNo(1), start)
+		for i := range 20 {
+			must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: boxNo(100 + i).mac}}))
+		}
+		done, err := s.Expire(ctx, start.Add(lifecycle.UnannouncedDeadline-time.Second))
+		if err != nil || done.Cards != 0 {
+			t.Fatal(done, err)
+		}
+		done, err = s.Expire(ctx, start.Add(lifecycle.UnannouncedDeadline))
+		if err != nil || done.Cards != 20 {
+			t.Fatal(done, err)
+		}
+		u := must[[]api.NetworkUsage](t)(s.NetworkUsage(ctx))[0]
+		if u.Used != 1 || u.Unannounced != 0 {
+			t.Errorf("%+v", u)
+		}
+		healthy(t, s)
+		done, err = s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline))
+		if err != nil || done.Lapsed != 1 {
+			t.Fatal(done, err)
+		}
+		healthy(t, s)
+	})
+}

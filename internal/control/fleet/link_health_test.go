@@ -1,0 +1,112 @@
+package fleet
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/store"
+)
+
+// What a host sees is kept when it has changed, and an event tells who is up now
+// and who no longer. One that was never up is only coming.
+func TestHealth(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		member(t, s, boxNo(1), start)
+		member(t, s, boxNo(2), start)
+		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		by := api.Caller{NodeID: node}
+		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
+			t.Fatalf("nothing was said: %+v", h)
+		}
+		p := func(id string, healthy bool) api.PlacementHealth {
+			h := api.PlacementHealth{ID: id, Healthy: healthy, CaughtUp: healthy, Since: start}
+			if !healthy {
+				h.Reason = "nothing listens at port 80"
+			}
+			return h
+		}
+		for i, c := range []struct {
+			say  []api.PlacementHealth
+			want string
+		}{
+			{[]api.PlacementHealth{p("a", false), p("b", true)}, "[placement_healthy [b]]"},
+			{[]api.PlacementHealth{p("a", false), p("b", true)}, "[]"},
+			{[]api.PlacementHealth{p("a", true), p("b", false)}, "[placement_healthy [a] placement_unhealthy [b] [nothing listens at port 80]]"},
+			{[]api.PlacementHealth{p("b", false)}, "[]"},
+			{[]api.PlacementHealth{}, "[]"},
+		} {
+			last := must[int64](t)(s.Head(ctx))
+			if _, err := s.KeepHealth(ctx, start.Add(time.Duration(i)*time.Minute), by, c.say, true); err != nil {
+				t.Fatal(err)
+			}
+			events := []string{}
+			for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{After: last, Subject: store.NodeSubject(node)})) {
+				var d struct{ Placements, Reasons []string }
+				if err := json.Unmarshal(e.Detail, &d); err != nil {
+					t.Fatal(err)
+				}
+				events = append(events, e.Action, fmt.Sprint(d.Placements))
+				if d.Reasons != nil {
+					events = append(events, fmt.Sprint(d.Reasons))
+				}
+			}
+			if got := fmt.Sprint(events); got != c.want {
+				t.Errorf("time %d: %s, not %s", i+1, got, c.want)
+			}
+			h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node))
+			all := must[[]api.NodeHealth](t)(s.Health(ctx))
+			want := start.Add(time.Duration(i) * time.Minute)
+			if i == 1 {
+				want = start // it was said before
+			}
+			if fmt.Sprint(h.Placements) != fmt.Sprint(c.say) || !h.ReportedAt.Equal(want) || fmt.Sprint(all) != fmt.Sprint([]api.NodeHealth{h}) {
+				t.Errorf("time %d: %+v, and of all %+v", i+1, h, all)
+			}
+		}
+	})
+}
+
+func keptHealth(_ int, err error) error { return err }
+
+// What is not told is kept and counted; of what goes on and off all the time it is
+// told how often, and how it stands.
+func TestFlapping(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		member(t, s, boxNo(1), start)
+		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		by := api.Caller{NodeID: node}
+		last := must[int64](t)(s.Head(ctx))
+		say := func(a, b bool, changes int) {
+			t.Helper()
+			if n, err := s.KeepHealth(ctx, start, by, []api.PlacementHealth{{ID: "a", Healthy: a}, {ID: "b", Healthy: b}}, false); err != nil || n != changes {
+				t.Fatalf("%d changes, not %d: %v", n, changes, err)
+			}
+		}
+		say(true, true, 2)
+		say(false, false, 2)
+		say(false, false, 0)
+		say(true, false, 1)
+		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); !h.Placements[0].Healthy || h.Placements[1].Healthy {
+			t.Errorf("kept is %+v", h)
+		}
+		if err := s.TellFlapping(ctx, start.Add(time.Hour), node, 5, start); err != nil {
+			t.Fatal(err)
+		}
+		all := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{After: last, Subject: store.NodeSubject(node)}))
+		if len(all) != 1 || all[0].Action != delivery.ActionFlapping || string(all[0].Detail) != `{"changes":5,"healthy":1,"since":"2026-05-04T10:00:00Z","unhealthy":1,"unhealthy_placements":["b"]}` {
+			t.Errorf("%+v %s", all, all[0].Detail)
+		}
+		if err := s.TellFlapping(ctx, start, "nobody", 1, start); err != nil {
+			t.Errorf("of a node that is deleted: %v", err)
+		}
+		healthy(t, s)
+	})
+}

@@ -1,0 +1,41 @@
+package fleet
+
+import (
+	"database/sql"
+	"testing"
+
+	"github.com/pressly/goose/v3"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+// TestALateMigrationIsCaughtUp: a store that has run a later file before an
+// earlier one was there still opens, and is whole.
+func TestALateMigrationIsCaughtUp(t *testing.T) {
+	for _, order := range [][]int64{{6}, {7, 6}, {6, 7}} {
+		unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
+			url := at(t)
+			ctx := t.Context()
+			if err := db.WithMigrator(ctx, url, func(p *goose.Provider, _ *sql.DB) {
+				if _, err := p.UpTo(ctx, 4); err != nil {
+					t.Fatal(err)
+				}
+				for _, v := range order {
+					if _, err := p.ApplyVersion(ctx, v, true); err != nil {
+						t.Fatalf("version %d before 5: %v", v, err)
+					}
+				}
+			}); err != nil {
+				t.Fatal(err)
+			}
+			s := open(t, url)
+			site(t, s)
+			awaiting(t, s, boxNo(1), start)
+			if ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{})); len(ms) != 1 {
+				t.Errorf("%d machines", len(ms))
+			}
+			healthy(t, s)
+		})
+	}
+}

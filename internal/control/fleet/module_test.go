@@ -1,0 +1,195 @@
+package fleet
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/planning"
+)
+
+// motd is a module that puts a file on each node.
+func motd(text string) module.Module {
+	return module.Module{Name: "motd", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{{File: &resource.File{Path: "/etc/motd", Content: text}}}}
+}
+
+// TestModules: a version never changes, what says the same is no new one, one is
+// wanted, and what was removed is kept.
+func TestModules(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		add := func(m module.Module, want bool) (api.ModuleVersion, error) {
+			return s.AddModule(ctx, start, ada, m, want)
+		}
+		before := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))
+		if v := must[api.ModuleVersion](t)(add(motd("one"), true)); v.Version != 1 || !v.Desired || v.Place != "each node" || !v.AddedAt.Equal(start) {
+			t.Errorf("%+v", v)
+		}
+		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, start.Add(time.Hour), ada, motd("one"), true)); v.Version != 1 || !v.AddedAt.Equal(start) {
+			t.Errorf("the same again is %+v", v)
+		}
+		if n := len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))) - len(before); n != 2 {
+			t.Errorf("%d audit entries for one that was added and is wanted", n)
+		}
+		if v := must[api.ModuleVersion](t)(add(motd("two"), false)); v.Version != 2 || v.Desired {
+			t.Errorf("%+v", v)
+		}
+		wanted := must[[]module.Module](t)(s.WantedModules(ctx))
+		if len(wanted) != 1 || wanted[0].Version != 1 || wanted[0].Resources[0].File.Content != "one" {
+			t.Errorf("%+v", wanted)
+		}
+		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Version != 1 || !all[0].Desired || all[0].Document != nil {
+			t.Errorf("%+v", all)
+		}
+
+		// What a version says stays; a number of one's own is higher than all.
+		same := motd("two")
+		same.Version = 2
+		if v := must[api.ModuleVersion](t)(add(same, true)); v.Version != 2 || !v.Desired {
+			t.Errorf("%+v", v)
+		}
+		other := motd("three")
+		for version, code := range map[int64]api.Code{2: api.CodeConflict, 1: api.CodeConflict} {
+			other.Version = version
+			_, err := add(other, true)
+			wantCode(t, err, code)
+		}
+		other.Version = 7
+		if v := must[api.ModuleVersion](t)(add(other, true)); v.Version != 7 {
+			t.Errorf("%+v", v)
+		}
+		other.Version, other.Resources[0].File.Content = 5, "five"
+		_, err := add(other, true)
+		wantCode(t, err, api.CodeInvalid)
+
+		// Back to an older one, then to none.
+		if v := must[api.ModuleVersion](t)(s.WantModule(ctx, start, ada, "motd", 1)); v.Version != 1 || !v.Desired {
+			t.Errorf("%+v", v)
+		}
+		_, err = s.WantModule(ctx, start, ada, "motd", 3)
+		wantCode(t, err, api.CodeNotFound)
+		_, err = s.WantModule(ctx, start, ada, "nothing", 1)
+		wantCode(t, err, api.CodeNotFound)
+		for range 2 { // to remove what is removed changes nothing
+			if err := s.RemoveModule(ctx, start, ada, "motd"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		wantCode(t, s.RemoveModule(ctx, start, ada, "nothing"), api.CodeNotFound)
+		all := must[[]api.ModuleVersion](t)(s.Module(ctx, "motd"))
+		if len(all) != 3 || all[0].Version != 7 || all[0].Desired || all[2].Document.Resources[0].File.Content != "one" {
+			t.Errorf("%+v", all)
+		}
+		if wanted := must[[]module.Module](t)(s.WantedModules(ctx)); len(wanted) != 0 {
+			t.Errorf("%+v", wanted)
+		}
+		_, err = s.Module(ctx, "nothing")
+		wantCode(t, err, api.CodeNotFound)
+		if n := entries(t, s, "module/motd", planning.ActionRemoveModule); n != 1 {
+			t.Errorf("%d entries of one removal", n)
+		}
+		healthy(t, s)
+	})
+}
+
+// TestModulesRefused: neither what no host takes over the link, nor a secret as
+// it is.
+func TestModulesRefused(t *testing.T) {
+	s := open(t, sqliteURL(t))
+	for want, r := range map[string]resource.Resource{
+		"no host takes one over the link": {Action: &resource.Action{Name: "x", Command: []string{"true"}}},
+		"muster secret set NAME":          {File: &resource.File{Path: "/etc/key", Secret: true, Content: "planted"}},
+		"must begin with /":               {File: &resource.File{Path: "relative", Content: "x"}},
+	} {
+		m := motd("x")
+		m.Resources = []resource.Resource{r}
+		_, err := s.AddModule(t.Context(), start, ada, m, true)
+		wantCode(t, err, api.CodeInvalid)
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "planted") {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+	// Labels that nothing can have select nothing, for ever.
+	for want, place := range map[string]module.Rule{
+		"place.where: \"ROLE\" cannot be":     {EachNode: true, Where: map[string]string{"ROLE": "db"}},
+		"the value of label role":             {EachNode: true, Where: map[string]string{"role": "a\x1b[31m"}},
+		"place.where_disk: \"a b\" cannot be": {EachDisk: true, WhereDisk: map[string]string{"a b": "c"}},
+		"place.spread: \"ra\\x1bck\" cannot":  {Replicas: 1, Spread: "ra\x1bck"},
+	} {
+		m := motd("x")
+		m.Place = place
+		_, err := s.AddModule(t.Context(), start, ada, m, true)
+		wantCode(t, err, api.CodeInvalid)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+	m := motd("x")
+	m.Resources[0].File = &resource.File{Path: "/etc/key", Secret: true, Template: "{{ grant_app_password }}"}
+	must[api.ModuleVersion](t)(s.AddModule(t.Context(), start, ada, m, true))
+}
+
+// What comes after itself, over others too, is refused when it would be wanted.
+func TestModulesInACircle(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		add := func(name string, want bool, after ...string) error {
+			m := motd(name)
+			m.Name, m.After = name, after
+			_, err := s.AddModule(ctx, start, ada, m, want)
+			return err
+		}
+		for _, err := range []error{add("a", true, "b"), add("b", true, "c"), add("d", true, "a"), add("c", false, "a")} {
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, err := s.WantModule(ctx, start, ada, "c", 1)
+		for _, err := range []error{err, add("c", true, "d", "a")} {
+			if wantCode(t, err, api.CodeInvalid); !strings.Contains(err.Error(), " after a after b after c: each of these comes after the next") {
+				t.Errorf("%v", err)
+			}
+		}
+		if all := must[[]api.ModuleVersion](t)(s.Module(ctx, "c")); len(all) != 1 || all[0].Desired {
+			t.Errorf("what was refused is kept: %+v", all)
+		}
+		if err := s.RemoveModule(ctx, start, ada, "b"); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := s.WantModule(ctx, start, ada, "c", 1); err != nil {
+			t.Error(err)
+		}
+		healthy(t, s)
+	})
+}
+
+// Lists of modules read no document, however many versions there are and however
+// long they are; of a version from before its place was kept they read that alone.
+func TestModulesAreListedFromColumns(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx, db := t.Context(), behind(t, s)
+		for _, text := range []string{"one", "two", "three"} {
+			must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd(text), false))
+		}
+		for _, q := range []string{`UPDATE modules SET place = '' WHERE name = 'motd' AND version = 3`, `UPDATE modules SET document = 'spoiled' WHERE name = 'motd' AND version < 3`} {
+			if _, err := db.ExecContext(ctx, q); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Place != "each node" || all[0].Document != nil {
+			t.Errorf("%+v", all)
+		}
+		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd("four"), true)); v.Version != 4 || v.Document == nil {
+			t.Errorf("%+v", v)
+		}
+		if v := must[api.ModuleVersion](t)(s.WantModule(ctx, start, ada, "motd", 3)); v.Document == nil || v.Document.Resources[0].File.Content != "three" {
+			t.Errorf("%+v", v)
+		}
+		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Version != 3 {
+			t.Errorf("%+v", all)
+		}
+	})
+}

@@ -1,0 +1,198 @@
+package netboot
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	installsNow = db.Define("feed/installs", `
+SELECT server_uuid, setup_epoch, setup_session, bundle, setup_deadline, operation_id FROM registrations
+WHERE state = 'setting_up' ORDER BY server_uuid`)
+
+	setBooter = db.Define("booters/set", `
+INSERT INTO booters (name, document, last_seen) VALUES ($1, $2, $3)
+ON CONFLICT (name) DO UPDATE SET document = excluded.document, last_seen = excluded.last_seen`)
+	booterNamed  = db.Define("booters/get", `SELECT document FROM booters WHERE name = $1`)
+	booterStands = db.Define("booters/stands", `SELECT document, followed, last_seen FROM booters WHERE name = $1`)
+	dropBooter   = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
+)
+
+// BooterFeed returns a consistent snapshot of the changes after a feed position. A
+// position beyond the head, as after a restore from backup, is treated as 0.
+func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, error) {
+	var f api.BooterFeed
+	err := s.Snapshot(ctx, "reading the booter feed", func(r *db.ReadTx) error {
+		f = api.BooterFeed{Installs: []api.Install{}}
+		from := after
+		if _, err := r.Get(db.HeadSeqQuery, nil, &f.Seq); err != nil {
+			return err
+		}
+		if from > f.Seq {
+			from = 0
+		}
+		found, err := store.FindBootRecords(r, recordsAfter, from)
+		if err != nil {
+			return err
+		}
+		f.Records = bare(found)
+		if err := markPasswords(r, f.Records); err != nil {
+			return err
+		}
+		p, err := store.FindBootPolicy(r)
+		if err != nil {
+			return err
+		}
+		if from == 0 || p.Seq > from {
+			f.Policy = &p
+		}
+		return r.Each(installsNow, nil, func(scan func(...any) error) error {
+			var i api.Install
+			var bundle string
+			var deadline *int64
+			if err := scan(&i.ServerUUID, &i.Epoch, &i.Session, &bundle, &deadline, &i.OperationID); err != nil {
+				return err
+			}
+			i.Taken = bundle == "taken"
+			if at := db.FromNullableMicros(deadline); at != nil {
+				i.Deadline = *at
+			}
+			f.Installs = append(f.Installs, i)
+			return nil
+		})
+	})
+	return f, err
+}
+
+// ReportBooter stores a booter's latest status. The status itself is not audited and
+// does not advance the feed. A newly detected DHCP server and the end of a machine's
+// bus session are audited.
+func (s *Service) ReportBooter(ctx context.Context, now time.Time, by api.Caller, b api.BooterStatus) error {
+	if !api.ValidStamp(b.Booter) {
+		return api.Invalid("booter", "a booter name must be 1 to 64 letters, digits, dots, hyphens or underscores")
+	}
+	return s.Write(ctx, "saving a booter's status", now, by, func(t *store.Tx) error {
+		if err := t.ReconcileBusSessions(b); err != nil {
+			return err
+		}
+		b := b
+		b.LastSeen, b.SessionCount, b.Sessions = nil, len(b.Sessions), nil
+		if err := noteServers(t, b); err != nil {
+			return err
+		}
+		document, err := json.Marshal(b)
+		if err != nil {
+			return err
+		}
+		_, err = t.Exec(setBooter, b.Booter, string(document), db.Micros(t.Now))
+		return err
+	})
+}
+
+// noteServers audits each competing DHCP server that was absent from the booter's
+// previous report.
+func noteServers(t *store.Tx, b api.BooterStatus) error {
+	unwanted := b.ConflictingServers()
+	if len(unwanted) == 0 {
+		return nil
+	}
+	var was api.BooterStatus
+	var document string
+	found, err := t.Get(booterNamed, []any{b.Booter}, &document)
+	if err == nil && found {
+		err = json.Unmarshal([]byte(document), &was)
+	}
+	if err != nil {
+		return err
+	}
+	for _, o := range unwanted {
+		known := slices.ContainsFunc(was.ConflictingServers(), func(k api.OtherDHCPServer) bool { return k.Address == o.Address })
+		if known {
+			continue
+		}
+		if _, err := t.Audit("second_dhcp_server", "booter/"+b.Booter, db.Detail{"server": o.Address, "offered": o.Offered, "mac": o.MAC}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RemoveBooter deletes a booter that has been permanently shut down. Its bus sessions
+// end, and changes no longer wait for its confirmation. If it reports again, it is
+// added again.
+func (s *Service) RemoveBooter(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	err := s.Write(ctx, "removing a booter", now, by, func(t *store.Tx) error {
+		var document string
+		var b api.BooterStatus
+		var followed, last int64
+		found, err := t.Get(booterStands, []any{name}, &document, &followed, &last)
+		if err != nil {
+			return err
+		}
+		if !found {
+			return api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster booter ls\" lists them", name)
+		}
+		if err := json.Unmarshal([]byte(document), &b); err != nil {
+			return fmt.Errorf("decoding booter status: %w", err)
+		}
+		seen := db.FromMicros(last)
+		if p, ok := s.Seen.BooterPosition(name); ok && p.At.After(seen) {
+			seen = p.At
+		}
+		if ago := t.Now.Sub(seen); !b.Stopped && ago < store.BooterSilence {
+			p := api.Problemf(api.CodeConflict, "cannot remove booter %s: it last reported %s ago. Stop it and make sure nothing restarts it; it can be removed once it has reported its shutdown or been silent for %s",
+				name, ago.Round(time.Second), store.BooterSilence)
+			p.State = "reporting"
+			return p
+		}
+		lost, err := t.BooterSessions(name, math.MaxInt64)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Audit("remove_booter", "booter/"+name, db.Detail{"last_seen": seen, "followed": followed, "sessions_lost": len(lost)}); err != nil {
+			return err
+		}
+		for _, l := range lost {
+			if err := t.EndBusSession(l.UUID, fmt.Sprintf("booter %s, which held its connection, was removed", name)); err != nil {
+				return err
+			}
+		}
+		return t.UpdateOne(dropBooter, name)
+	})
+	if err == nil {
+		s.Seen.DeleteBooter(name)
+	}
+	return err
+}
+
+// Booters returns every booter that has reported and has not been removed.
+func (s *Service) Booters(ctx context.Context) ([]api.BooterStatus, error) {
+	bs := []api.BooterStatus{}
+	err := s.Read(ctx, "listing booters", func(r *db.ReadTx) error {
+		bs = bs[:0]
+		return r.Each(store.AllBootersQuery, nil, func(scan func(...any) error) error {
+			var document string
+			var seen int64
+			var b api.BooterStatus
+			if err := scan(&document, &seen); err != nil {
+				return err
+			}
+			if err := json.Unmarshal([]byte(document), &b); err != nil {
+				return fmt.Errorf("decoding booter status: %w", err)
+			}
+			at := db.FromMicros(seen)
+			b.LastSeen = &at
+			bs = append(bs, b)
+			return nil
+		})
+	})
+	return bs, err
+}

@@ -1,0 +1,186 @@
+package netboot
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/boot"
+)
+
+var setPolicy = db.Define("policy/set", `
+INSERT INTO boot_policy (id, document, seq) VALUES (1, $1, $2)
+ON CONFLICT (id) DO UPDATE SET document = excluded.document, seq = excluded.seq`)
+
+// BootPolicy returns the site's boot policy.
+func (s *Service) BootPolicy(ctx context.Context) (p api.BootPolicy, err error) {
+	err = s.Read(ctx, "reading the boot policy", func(r *db.ReadTx) error {
+		p, err = store.FindBootPolicy(r)
+		return err
+	})
+	return p, err
+}
+
+// SetBootPolicy replaces the boot policy. It resolves image names to digests and stores
+// both.
+func (s *Service) SetBootPolicy(ctx context.Context, now time.Time, by api.Caller, p api.BootPolicy) (api.BootPolicy, error) {
+	if err := checkPolicy(&p); err != nil {
+		return api.BootPolicy{}, err
+	}
+	var set api.BootPolicy
+	err := s.Write(ctx, "setting the boot policy", now, by, func(t *store.Tx) error {
+		set = p
+		var err error
+		if set.EnrollmentImage, err = store.ResolveImage(t, "enrollment_pi", p.EnrollmentImage); err != nil {
+			return err
+		}
+		if set.RescueImage, err = store.ResolveImage(t, "rescue_pi", p.RescueImage); err != nil {
+			return err
+		}
+		old, err := store.FindBootPolicy(t)
+		if err != nil {
+			return err
+		}
+		seq, err := t.Audit("set_policy", "boot-policy", db.Detail{"policy": set, "was": old})
+		if err != nil {
+			return err
+		}
+		set.Seq = seq
+		document, err := json.Marshal(set)
+		if err != nil {
+			return err
+		}
+		_, err = t.Exec(setPolicy, string(document), seq)
+		return err
+	})
+	return set, err
+}
+
+// checkPolicy normalizes a policy and runs the validations that need no database.
+func checkPolicy(p *api.BootPolicy) error {
+	p.Allow = append([]api.AllowEntry{}, p.Allow...)
+	p.Networks = append([]api.AdminNetwork{}, p.Networks...)
+	for i := range p.Allow {
+		if err := checkAllow(fmt.Sprintf("allow[%d]", i), &p.Allow[i]); err != nil {
+			return err
+		}
+	}
+	switch p.AdoptDisks {
+	case "":
+		p.AdoptDisks = api.AdoptExplicit
+	default:
+		if err := api.OneOf("adopt_disks", p.AdoptDisks, api.DiskAdoptions); err != nil {
+			return err
+		}
+	}
+	if key, err := boot.CheckNodeConfig(p.NodeConfig); err != nil {
+		return api.Invalid(strings.TrimSuffix("node_config."+key, "."), "%v", err)
+	}
+	names := map[string]bool{}
+	var prefixes []netip.Prefix
+	for i := range p.Networks {
+		n, field := &p.Networks[i], fmt.Sprintf("networks[%d]", i)
+		prefix, err := checkNetwork(field, n)
+		if err != nil {
+			return err
+		}
+		if names[n.Name] {
+			return api.Invalid(field+".name", "there are two networks named %s", n.Name)
+		}
+		names[n.Name] = true
+		for j, other := range prefixes {
+			if prefix.Overlaps(other) {
+				return api.Invalid(field+".prefix", "%s overlaps %s of network %s", prefix, other, p.Networks[j].Name)
+			}
+		}
+		prefixes = append(prefixes, prefix)
+	}
+	return nil
+}
+
+func checkAllow(field string, a *api.AllowEntry) error {
+	a.ServiceTag = strings.TrimSpace(a.ServiceTag)
+	if (a.ServiceTag == "") == (a.MACPrefix == "") {
+		return api.Invalid(field, "an entry must have either a service_tag or a mac_prefix")
+	}
+	if len(a.ServiceTag) > 64 || !api.Printable(a.ServiceTag) {
+		return api.Invalid(field+".service_tag", "a service tag must be at most 64 printable characters")
+	}
+	if a.MACPrefix == "" {
+		return nil
+	}
+	octets := strings.Split(a.MACPrefix, ":")
+	whole, err := api.ParseMAC(a.MACPrefix + strings.Repeat(":01", max(6-len(octets), 0)))
+	if errors.Is(err, api.ErrNotNICAddress) {
+		return api.Invalid(field+".mac_prefix", "no NIC address can begin with %.20s: %v", a.MACPrefix, err)
+	}
+	if err != nil || len(a.MACPrefix) != 3*len(octets)-1 || !strings.HasPrefix(whole, strings.ToLower(a.MACPrefix)) {
+		return api.Invalid(field+".mac_prefix", "%q is not a MAC address prefix in canonical form, like 52:54:00", a.MACPrefix)
+	}
+	a.MACPrefix = strings.ToLower(a.MACPrefix)
+	return nil
+}
+
+func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
+	none := netip.Prefix{}
+	if !api.ValidStamp(n.Name) {
+		return none, api.Invalid(field+".name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
+	}
+	prefix, err := netip.ParsePrefix(n.Prefix)
+	if store.LooksLikeIPv6(n.Prefix) {
+		return none, store.IPv6Unsupported(field+".prefix", n.Prefix)
+	}
+	if err != nil || !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30 {
+		return none, api.Invalid(field+".prefix", "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", n.Prefix)
+	}
+	if prefix != prefix.Masked() {
+		return none, api.Invalid(field+".prefix", "%s has host bits set; did you mean %s?", prefix, prefix.Masked())
+	}
+	inside := func(name, s string) (netip.Addr, error) {
+		a, err := store.ParseIPv4(field+"."+name, s)
+		if err != nil {
+			return a, err
+		}
+		if !prefix.Contains(a) || a == prefix.Addr() || a == store.BroadcastAddress(prefix) {
+			return a, api.Invalid(field+"."+name, "%s is not a host address in %s", a, prefix)
+		}
+		return a, nil
+	}
+	from, err := inside("start", n.Start)
+	if err != nil {
+		return none, err
+	}
+	to, err := inside("end", n.End)
+	if err != nil {
+		return none, err
+	}
+	if to.Less(from) {
+		return none, api.Invalid(field+".end", "%s is lower than the start address %s", to, from)
+	}
+	if n.Gateway != "" {
+		if _, err := inside("gateway", n.Gateway); err != nil {
+			return none, err
+		}
+	}
+	for name, list := range map[string][]string{"resolvers": n.Resolvers, "giaddrs": n.Giaddrs} {
+		for i, s := range list {
+			if _, err := store.ParseIPv4(fmt.Sprintf("%s.%s[%d]", field, name, i), s); err != nil {
+				return none, err
+			}
+		}
+	}
+	if n.Lease < 0 || n.Lease != 0 && n.Lease < 60 {
+		return none, api.Invalid(field+".lease_seconds", "a lease must last at least a minute")
+	}
+	if len(n.Interface) > 15 || len(n.CircuitID) > 255 || !api.Printable(n.Interface+n.CircuitID) {
+		return none, api.Invalid(field+".interface", "interface or circuit_id is too long or not printable")
+	}
+	return prefix, nil
+}

@@ -1,0 +1,229 @@
+package netboot
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// BootRecords returns the stored boot records, sorted by MAC address.
+func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
+	if f.State != "" {
+		if err := api.OneOf("state", f.State, api.BootStates); err != nil {
+			return nil, err
+		}
+	}
+	var rs []api.BootRecord
+	err := s.Read(ctx, "listing boot records", func(r *db.ReadTx) error {
+		q, args := listRecords, []any{f.After, db.PageLimit(f.Limit)}
+		if f.State != "" {
+			q, args = listRecordsIn, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
+		}
+		found, err := store.FindBootRecords(r, q, args...)
+		rs = bare(found)
+		return err
+	})
+	return rs, err
+}
+
+func bare(found []*store.BootRecord) []api.BootRecord {
+	rs := make([]api.BootRecord, 0, len(found))
+	for _, r := range found {
+		rs = append(rs, r.BootRecord)
+	}
+	return rs
+}
+
+// BootRecord returns a NIC's boot record. A NIC that was never reported appears as
+// discovered, and no row is written.
+func (s *Service) BootRecord(ctx context.Context, mac string) (api.BootRecord, error) {
+	var b api.BootRecord
+	mac, err := store.ParseMAC(mac)
+	if err != nil {
+		return b, err
+	}
+	err = s.Read(ctx, "reading a boot record", func(r *db.ReadTx) error {
+		rec, err := store.FindBootRecord(r, mac)
+		if err == nil {
+			b = rec.Public()
+		}
+		return err
+	})
+	return b, err
+}
+
+// RaiseBootRecord applies an enroll, decommission or reactivate event to a boot record.
+func (s *Service) RaiseBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, e api.Event) (api.BootRecord, error) {
+	var b api.BootRecord
+	mac, err := store.ParseMAC(mac)
+	if err != nil {
+		return b, err
+	}
+	if e != lifecycle.Enroll && e != lifecycle.Decommission && e != lifecycle.Reactivate {
+		return b, api.Problemf(api.CodeNotFound, "a boot record has no event %s", e)
+	}
+	err = s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
+		m, i, err := t.LoadMachineByMAC(mac)
+		if err != nil {
+			return err
+		}
+		if e == lifecycle.Reactivate && m.UUID == "" { // an expunged machine's other NICs are unbound, so find it by evidence
+			holder, err := t.MACOwner(mac)
+			if err != nil {
+				return err
+			}
+			if m.Tombstone, err = store.FindTombstone(t, holder); err != nil {
+				return err
+			}
+		}
+		c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+		if e == lifecycle.Enroll {
+			err = c.Enroll()
+		} else {
+			_, err = c.Transition(e, lifecycle.Facts{})
+		}
+		if err != nil {
+			return err
+		}
+		err = c.Save(e, db.Detail{"state": c.Record.State, "address": c.Record.Address})
+		b = c.Record.Public()
+		return err
+	})
+	return b, err
+}
+
+// SetBootRecord applies an operator's changes to a boot record atomically.
+func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, c api.BootChange) (api.BootRecord, error) {
+	var b api.BootRecord
+	mac, err := store.ParseMAC(mac)
+	if err != nil {
+		return b, err
+	}
+	if err := checkChange(c); err != nil {
+		return b, err
+	}
+	err = s.Write(ctx, "setting a boot record", now, by, func(t *store.Tx) error {
+		m, i, err := t.LoadMachineByMAC(mac)
+		if err != nil {
+			return err
+		}
+		rc := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+		if err := rc.Apply(c); err != nil {
+			return err
+		}
+		err = rc.Save(lifecycle.SetRecord, db.Detail{"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil})
+		b = rc.Record.Public()
+		return err
+	})
+	return b, err
+}
+
+func ExpireRescue(t *store.Tx, mac string) (bool, error) {
+	return expireRecord(t, mac, lifecycle.ExpireRescue, func(r *store.BootRecord) bool {
+		return r.RescueUntil != nil && !t.Now.Before(*r.RescueUntil)
+	})
+}
+
+func ExpireProbe(t *store.Tx, mac string) (bool, error) {
+	return expireRecord(t, mac, lifecycle.ExpireProbe, func(r *store.BootRecord) bool {
+		return store.Elapsed(t.Now, r.ProbeSince, lifecycle.ProbeDeadline)
+	})
+}
+
+func expireRecord(t *store.Tx, mac string, e api.Event, due func(*store.BootRecord) bool) (bool, error) {
+	m, i, err := t.LoadMachineByMAC(mac)
+	if err != nil {
+		return false, err
+	}
+	c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+	if _, err := c.Transition(e, lifecycle.Facts{Overdue: due(c.Record)}); err != nil {
+		return false, err
+	}
+	if e == lifecycle.ExpireProbe {
+		c.Record.Note = "it never reported its service tag, which the allowlist requires"
+	}
+	return c.Touched, c.Save(e, db.Detail{"state": c.Record.State})
+}
+
+func checkChange(c api.BootChange) error {
+	if c.Mode != nil {
+		if err := api.OneOf("mode", *c.Mode, api.BootModes); err != nil {
+			return err
+		}
+	}
+	if c.RescueFor != nil {
+		most := int(lifecycle.MaxRescue / time.Second)
+		if c.Mode == nil || *c.Mode != api.RescueMode {
+			return api.Invalid("rescue_seconds", "requires mode rescue")
+		}
+		if *c.RescueFor < 60 || *c.RescueFor > most {
+			return api.Invalid("rescue_seconds", "a rescue must last from 60 to %d seconds", most)
+		}
+	}
+	if c.AssignedUUID != nil && *c.AssignedUUID != "" {
+		u, err := api.ParseUUID(*c.AssignedUUID)
+		if err != nil {
+			return api.Invalid("own_uuid", "%v", err)
+		}
+		if row, is := inventory.BuiltinShared().UUID(u); is {
+			return api.Invalid("own_uuid", "%s is a default that many boards share (%s)", u, row.Vendor)
+		}
+	}
+	if n := c.Networking; n != nil {
+		if err := checkNetworking(n); err != nil {
+			return err
+		}
+	}
+	if c.KernelArgs != nil {
+		if len(*c.KernelArgs) > 64 {
+			return api.Invalid("kernel_args", "at most 64 arguments are allowed")
+		}
+		for i, a := range *c.KernelArgs {
+			if err := boot.CheckArg(a); err != nil {
+				return api.Invalid(fmt.Sprintf("kernel_args[%d]", i), "%v", err)
+			}
+		}
+	}
+	return nil
+}
+
+func checkNetworking(n *api.Networking) error {
+	if store.LooksLikeIPv6(n.Address) {
+		return store.IPv6Unsupported("networking.address", n.Address)
+	}
+	// An empty address keeps the current one.
+	if _, err := netip.ParsePrefix(n.Address); err != nil && n.Address != "" {
+		return api.Invalid("networking.address", "%q is not an IPv4 address with its prefix length, like 10.77.0.101/24", n.Address)
+	}
+	if n.Gateway != "" {
+		if _, err := store.ParseIPv4("networking.gateway", n.Gateway); err != nil {
+			return err
+		}
+	}
+	for i, r := range n.Resolvers {
+		if _, err := store.ParseIPv4(fmt.Sprintf("networking.resolvers[%d]", i), r); err != nil {
+			return err
+		}
+	}
+	if n.Hostname != "" && !api.ValidHostname(n.Hostname) {
+		return api.Invalid("networking.hostname", "%.64q is not an RFC 1123 label", n.Hostname)
+	}
+	return nil
+}
+
+var (
+	recordsAfter = db.Define("boot-records/feed", `SELECT `+store.BootRecordColumns+` FROM boot_records WHERE seq > $1 ORDER BY seq`)
+
+	listRecords = db.Define("boot-records/list", `
+SELECT `+store.BootRecordColumns+` FROM boot_records WHERE mac > $1 ORDER BY mac LIMIT $2`)
+	listRecordsIn = db.Define("boot-records/list-state", `
+SELECT `+store.BootRecordColumns+` FROM boot_records WHERE state = $1 AND mac > $2 ORDER BY mac LIMIT $3`)
+)

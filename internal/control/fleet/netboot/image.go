@@ -1,0 +1,166 @@
+package netboot
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	imagesAll   = db.Define("images/list", `SELECT manifest, digest, added_at FROM images WHERE current ORDER BY name`)
+	imagesNamed = db.Define("images/named", `SELECT manifest, digest, added_at FROM images WHERE name = $1 ORDER BY digest`)
+
+	retireImage = db.Define("images/retire", `UPDATE images SET current = false WHERE name = $1 AND current`)
+	addImage    = db.Define("images/add", `
+INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ($1, $2, true, $3, $4, $5)
+ON CONFLICT (digest) DO UPDATE SET current = true`)
+	dropImage = db.Define("images/drop", `DELETE FROM images WHERE digest = $1`)
+
+	imageUsers = db.Define("images/users", `
+SELECT 'boot record ' || mac FROM boot_records WHERE pi_digest = $1 AND state <> 'decommissioned'
+UNION ALL SELECT 'machine ' || server_uuid FROM registrations WHERE pi_digest = $1
+ORDER BY 1 LIMIT 4`)
+)
+
+// Images returns the newest image of each name.
+func (s *Service) Images(ctx context.Context) ([]api.Image, error) {
+	is := []api.Image{}
+	err := s.Read(ctx, "listing images", func(r *db.ReadTx) error {
+		is = is[:0]
+		return r.Each(imagesAll, nil, func(scan func(...any) error) error {
+			i, err := store.ScanImage(scan)
+			is = append(is, i)
+			return err
+		})
+	})
+	return is, err
+}
+
+// Manifests returns every image, including those superseded by a newer image of the
+// same name. Machines that resolved the name earlier still boot the old one.
+func (s *Service) Manifests(ctx context.Context) ([]api.Image, error) {
+	var is []api.Image
+	err := s.Read(ctx, "listing manifests", func(r *db.ReadTx) error {
+		is = nil
+		return r.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
+			i, err := store.ScanImage(scan)
+			is = append(is, i)
+			return err
+		})
+	})
+	return is, err
+}
+
+// Image finds an image by name or by the digest of its manifest.
+func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
+	var i api.Image
+	err := s.Read(ctx, "reading an image", func(r *db.ReadTx) (err error) {
+		var found bool
+		i, found, err = store.FindImageByReference(r, ref)
+		if err == nil && !found {
+			err = api.Problemf(api.CodeNotFound, "there is no image %s", ref)
+		}
+		return err
+	})
+	return i, err
+}
+
+// AddImage stores a manifest whose digest and blobs the caller has verified. Reusing a
+// name makes it refer to the new image; references that were already resolved keep the
+// old one.
+func (s *Service) AddImage(ctx context.Context, now time.Time, by api.Caller, i api.Image) (api.Image, error) {
+	if !api.ValidStamp(i.Name) {
+		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
+	}
+	if !strings.HasPrefix(i.Digest, "sha256:") || len(i.Digest) != len("sha256:")+64 {
+		return api.Image{}, api.Invalid("digest", "a manifest digest must be sha256: followed by 64 hexadecimal digits")
+	}
+	var added api.Image
+	err := s.Write(ctx, "adding an image", now, by, func(t *store.Tx) error {
+		at := t.Now
+		added = i
+		added.AddedAt = &at
+		if old, found, err := store.FindImage(t, store.ImageByDigestQuery, i.Digest); err != nil {
+			return err
+		} else if found {
+			if old.Name != i.Name {
+				return api.Problemf(api.CodeConflict, "this image already exists as %s", old.Name)
+			}
+			added = old
+			if newest, _, err := store.FindImage(t, store.CurrentImageQuery, i.Name); err != nil || newest.Digest == i.Digest {
+				return err
+			}
+		}
+		manifest, err := json.Marshal(added)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(retireImage, i.Name); err != nil {
+			return err
+		}
+		if _, err := t.Exec(addImage, i.Digest, i.Name, string(i.Kind), string(manifest), db.Micros(*added.AddedAt)); err != nil {
+			return err
+		}
+		_, err = t.Audit("add_image", "image/"+i.Name, db.Detail{"digest": i.Digest, "kind": i.Kind})
+		return err
+	})
+	return added, err
+}
+
+// RemoveImage deletes every image with the given name. It fails if any of them is in
+// use.
+func (s *Service) RemoveImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.Write(ctx, "removing an image", now, by, func(t *store.Tx) error {
+		var gone []api.Image
+		if err := t.Each(imagesNamed, []any{name}, func(scan func(...any) error) error {
+			i, err := store.ScanImage(scan)
+			gone = append(gone, i)
+			return err
+		}); err != nil {
+			return err
+		}
+		if len(gone) == 0 {
+			return nil
+		}
+		var digests []string
+		for _, i := range gone {
+			users, err := users(t, i.Digest)
+			if err != nil {
+				return err
+			}
+			if len(users) > 0 {
+				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; assign another image first", name, i.Digest, strings.Join(users, ", "))
+			}
+			if _, err := t.Exec(dropImage, i.Digest); err != nil {
+				return err
+			}
+			digests = append(digests, i.Digest)
+		}
+		_, err := t.Audit("remove_image", "image/"+name, db.Detail{"digests": digests})
+		return err
+	})
+}
+
+// users returns a few of the policies, boot records and machines that use the image.
+func users(t *store.Tx, digest string) ([]string, error) {
+	p, err := store.FindBootPolicy(t)
+	if err != nil {
+		return nil, err
+	}
+	var users []string
+	if store.ImageRefOrZero(p.EnrollmentImage).Digest == digest || store.ImageRefOrZero(p.RescueImage).Digest == digest {
+		users = append(users, "the boot policy")
+	}
+	err = t.Each(imageUsers, []any{digest}, func(scan func(...any) error) error {
+		var who string
+		err := scan(&who)
+		users = append(users, who)
+		return err
+	})
+	return users, err
+}

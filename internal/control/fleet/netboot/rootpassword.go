@@ -1,0 +1,203 @@
+package netboot
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	setRootPassword = db.Define("root-passwords/set", `
+INSERT INTO root_passwords (server_uuid, sealed, set_at, set_by) VALUES ($1, $2, $3, $4)
+ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by, last_nonce = NULL, fetched_at = NULL`)
+	rootPasswordTaken = db.Define("root-passwords/taken", `UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
+	haveRootPassword  = db.Define("root-passwords/machines", `SELECT server_uuid FROM root_passwords`)
+)
+
+const rootPurpose = "root-password"
+
+// SetRootPassword stores the encrypted hash of a machine's root password. The hash is
+// never displayed, and is released only to a boot of that machine.
+func (s *Service) SetRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
+	var set api.RootPasswordSet
+	hash, err := s.rootHash(p)
+	if err != nil {
+		return set, err
+	}
+	err = s.Write(ctx, "setting a root password", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState != api.Approved && m.StoredState != api.Disabled {
+			if m.StoredState == lifecycle.NoRegistration {
+				return store.RegistrationNotFound(serverUUID)
+			}
+			p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", serverUUID, m.StoredState)
+			p.State = string(m.StoredState)
+			return p
+		}
+		if m.Tombstone != nil {
+			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", serverUUID)
+		}
+		nonce, err := s.RandomBytes(s.Vault.NonceSize())
+		if err != nil {
+			return err
+		}
+		set = api.RootPasswordSet{SetAt: t.Now, SetBy: by.String()}
+		if _, err := t.Exec(setRootPassword, m.UUID, s.Vault.Seal(nonce, []byte(hash), store.TicketOwner(m.UUID, rootPurpose)), db.Micros(t.Now), set.SetBy); err != nil {
+			return err
+		}
+		return passwordChanged(t, m, "set_root_password")
+	})
+	return set, err
+}
+
+// rootHash validates the given hash, or hashes the given password.
+func (s *Service) rootHash(p api.RootPassword) (string, error) {
+	switch {
+	case (p.Password == "") == (p.Hash == ""):
+		return "", api.Invalid("password", "give either a password or its hash, not both")
+	case p.Hash != "":
+		if !cryptHash.MatchString(p.Hash) {
+			return "", api.Invalid("hash", "not a SHA-512 crypt(3) hash: expected $6$SALT$ and 86 characters, without rounds=, as printed by mkpasswd -m sha-512 or openssl passwd -6")
+		}
+		return p.Hash, nil
+	case len(p.Password) < 8 || len(p.Password) > 128 || !api.Printable(p.Password):
+		return "", api.Invalid("password", "a root password must be one line of 8 to 128 bytes")
+	}
+	b, err := s.RandomBytes(16)
+	if err != nil {
+		return "", err
+	}
+	salt := make([]byte, len(b))
+	for i := range b {
+		salt[i] = cryptLetters[b[i]&63]
+	}
+	return sha512crypt(p.Password, string(salt)), nil
+}
+
+// ClearRootPassword deletes a machine's root password. It succeeds if there is none.
+func (s *Service) ClearRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
+	return s.Write(ctx, "clearing a root password", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		if had, err := store.FindRootPassword(t, m.UUID); err != nil || had == nil {
+			return err
+		}
+		if _, err := t.Exec(store.DeleteRootPasswordQuery, m.UUID); err != nil {
+			return err
+		}
+		return passwordChanged(t, m, "clear_root_password")
+	})
+}
+
+// passwordChanged audits a root password change and republishes the machine's boot
+// records, so that booters learn of it.
+func passwordChanged(t *store.Tx, m *store.Machine, action string) error {
+	seq, err := t.Audit(action, store.RegistrationSubject(m.UUID), nil)
+	if err != nil {
+		return err
+	}
+	for _, b := range m.BootRecords {
+		if b.ServerUUID != m.UUID {
+			continue
+		}
+		if err := t.PutBootRecord(b, seq); err != nil {
+			return err
+		}
+	}
+	m.Registration.Seq = seq
+	return t.PutRegistration(m.Registration, m.StoredState)
+}
+
+// markPasswords sets RootPassword on each enrolled boot record whose machine has a root
+// password.
+func markPasswords(from db.Querier, rs []api.BootRecord) error {
+	have := map[string]bool{}
+	err := from.Each(haveRootPassword, nil, func(scan func(...any) error) error {
+		var uuid string
+		err := scan(&uuid)
+		have[uuid] = true
+		return err
+	})
+	for i := range rs {
+		rs[i].RootPassword = rs[i].State == api.Enrolled && have[rs[i].ServerUUID]
+	}
+	return err
+}
+
+// MarkPasswords sets RootPassword on boot records that are returned to a booter outside
+// the feed.
+func (s *Service) MarkPasswords(ctx context.Context, rs []api.BootRecord) error {
+	for _, r := range rs {
+		if r.State == api.Enrolled {
+			return s.Read(ctx, "listing machines with a root password", func(r *db.ReadTx) error { return markPasswords(r, rs) })
+		}
+	}
+	return nil
+}
+
+// TakeRootPassword returns the root password hash, once per boot, for an enrolled NIC
+// of the machine.
+func (s *Service) TakeRootPassword(ctx context.Context, now time.Time, by api.Caller, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
+	var secret api.BootSecret
+	mac, err := store.ParseMAC(mac)
+	if err != nil {
+		return secret, err
+	}
+	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
+		return secret, api.Invalid("nonce", "must be the 32 hex digits that identify a boot")
+	}
+	err = s.Write(ctx, "delivering a root password", now, by, func(t *store.Tx) error {
+		b, err := store.FindBootRecord(t, mac)
+		if err != nil {
+			return err
+		}
+		if b.State != api.Enrolled || b.Mode != api.NormalMode {
+			p := api.Problemf(api.CodeConflict, "boot record %s is %s in mode %s; only a normal boot of an enrolled record receives the root password", mac, b.Public().State, b.Mode)
+			p.State = string(b.Public().State)
+			return p
+		}
+		reg, err := store.FindRegistration(t, b.ServerUUID)
+		if err != nil {
+			return err
+		}
+		var sealed, last []byte
+		var at int64
+		var by string
+		var fetched *int64
+		found, err := t.Get(store.RootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &by, &last, &fetched)
+		if err != nil {
+			return err
+		}
+		if !found || reg == nil || reg.State != api.Approved {
+			return api.Problemf(api.CodeNotFound, "machine %s of boot record %s has no root password, or is not approved", b.ServerUUID, mac)
+		}
+		if store.ConstantTimeEqual(last, store.HashSecret(q.Nonce)) {
+			return api.Problemf(api.CodeConflict, "this boot of %s has already received the root password, which is delivered only once", mac)
+		}
+		hash, err := s.Vault.Open(sealed, store.TicketOwner(b.ServerUUID, rootPurpose))
+		if err != nil {
+			return fmt.Errorf("root password of %s: %w (was the master key changed?)", b.ServerUUID, err)
+		}
+		if _, err := t.Exec(rootPasswordTaken, b.ServerUUID, store.HashSecret(q.Nonce), db.Micros(t.Now)); err != nil {
+			return err
+		}
+		secret = api.BootSecret{RootPasswordHash: string(hash)}
+		reg.Seq, err = t.Audit("deliver_root_password", store.RegistrationSubject(b.ServerUUID), db.Detail{"booter": q.Booter, "mac": mac})
+		if err != nil {
+			return err
+		}
+		return t.PutRegistration(reg, reg.State)
+	})
+	return secret, err
+}

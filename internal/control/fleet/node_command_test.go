@@ -1,0 +1,320 @@
+package fleet
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// orders are what a node's host is due to be told.
+func orders(t testing.TB, s *Fleet, node string) string {
+	t.Helper()
+	var all []string
+	for _, o := range must[delivery.News](t)(s.News(t.Context(), node, 99)).Orders {
+		all = append(all, string(o.Kind))
+	}
+	return strings.Join(all, " ")
+}
+
+// A host is asked, told once, and asked no more once its report answers.
+func TestOrders(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		member(t, s, boxNo(1), start)
+		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		by := api.Caller{NodeID: node, Scope: api.ScopeAgent}
+		_, err := s.OrderNode(ctx, start, ada, node, api.CommandReportNow)
+		wantCode(t, err, api.CodeConflict) // it never was linked
+		linkUp(t, s, node)
+		_, err = s.OrderNode(ctx, start, ada, node, "run")
+		wantCode(t, err, api.CodeInvalid)
+		for range 2 { // asking again is no other order
+			if o := must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReportNow)); !o.RequestedAt.Equal(start) || o.RequestedBy != "operator:ada" {
+				t.Fatalf("%+v", o)
+			}
+		}
+		if got := orders(t, s, node); got != "report_now" {
+			t.Fatalf("it is asked for %q", got)
+		}
+		if err := s.TellOrders(ctx, start.Add(time.Second), by, "b1"); err != nil {
+			t.Fatal(err)
+		}
+		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(start.Add(time.Second)) {
+			t.Fatalf("%+v", d.Commands)
+		}
+		// A report by the timer says nothing of it; the one that answers is kept,
+		// though it says the same.
+		r := report(time.Minute, resource.OutcomeOK)
+		if err := s.KeepReport(ctx, start.Add(time.Minute), by, r); err != nil {
+			t.Fatal(err)
+		}
+		if got := orders(t, s, node); got != "report_now" {
+			t.Errorf("after a report by the timer it is asked for %q", got)
+		}
+		r.Trigger = resource.TriggerAsked
+		for range 2 { // doubled on its way
+			if err := s.KeepReport(ctx, start.Add(2*time.Minute), by, r); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if k := must[api.NodeReport](t)(s.NodeReport(ctx, node)); orders(t, s, node) != "" || k.Report.Trigger != resource.TriggerAsked || !k.ReportedAt.Equal(start.Add(2*time.Minute)) {
+			t.Errorf("asked for %q, kept %+v", orders(t, s, node), k)
+		}
+		healthy(t, s)
+	})
+}
+
+// A node is retired once its host says that it has given everything up, and not
+// before; until its host was told, it can be taken back.
+func TestRetire(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		k := member(t, s, boxNo(1), start)
+		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		linkUp(t, s, node)
+		by := linked(t, s, k.APIKey, node)
+		retire := func() {
+			t.Helper()
+			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRetire))
+			must[Expired](t)(s.Expire(ctx, start.Add(time.Hour)))
+			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.Policy != api.PolicyGracefulRemove || d.State == api.NodeDecommissioned || len(d.Commands) != 1 {
+				t.Fatalf("%+v", d)
+			}
+		}
+		undeclarable := func(wayOut string) {
+			t.Helper()
+			_, err := s.Declare(ctx, start, ada, node, resource.Declaration{Resources: []resource.Resource{}})
+			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), wayOut) {
+				t.Errorf("declaring it: %v", err)
+			}
+		}
+		retire()
+		undeclarable("muster node resume")
+		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
+		if got := orders(t, s, node); got != "" {
+			t.Errorf("taken back, it is asked for %q", got)
+		}
+		retire()
+		if err := s.TellOrders(ctx, start, by, "b1"); err != nil {
+			t.Fatal(err)
+		}
+		undeclarable("as a new node")
+		_, err := s.RaiseNode(ctx, start, ada, node, lifecycle.Resume)
+		wantCode(t, err, api.CodeConflict)
+		for _, k := range []struct {
+			trigger string
+			outcome resource.Outcome
+			state   api.NodeState
+		}{
+			{"timer", resource.OutcomeOK, ""},
+			{resource.TriggerRetire, resource.OutcomeFailed, ""}, // something could not be removed
+			{resource.TriggerRetire, resource.OutcomeUnknown, ""},
+			{resource.TriggerRetire, resource.OutcomeKept, api.NodeDecommissioned},
+		} {
+			r := report(time.Minute, k.outcome)
+			r.Trigger = k.trigger
+			if err := s.KeepReport(ctx, start.Add(time.Minute), by, r); err != nil {
+				t.Fatal(err)
+			}
+			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); (d.State == api.NodeDecommissioned) != (k.state != "") {
+				t.Errorf("after %s %s it is %s", k.trigger, k.outcome, d.State)
+			}
+		}
+		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		_, err = s.OrderNode(ctx, start, ada, node, api.CommandRekey)
+		wantCode(t, err, api.CodeConflict)
+		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "retired decommission_node") {
+			t.Errorf("the audit says %s", got)
+		}
+		healthy(t, s)
+	})
+}
+
+// The next key is good for nothing but to be taken, and the one that it replaces
+// is good until then; the two die with the registration.
+func TestRekey(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		k := member(t, s, boxNo(1), start)
+		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		linkUp(t, s, node)
+		by := linked(t, s, k.APIKey, node)
+		_, err := s.NextKey(ctx, start, by)
+		wantCode(t, err, api.CodeConflict) // nobody has asked for it
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
+		lost := must[string](t)(s.NextKey(ctx, start, by)) // its answer did not come
+		second := must[string](t)(s.NextKey(ctx, start, by))
+		_, err = s.Authenticate(ctx, start, lost, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		c := must[api.Caller](t)(s.Authenticate(ctx, start, second, ""))
+		for _, a := range api.Actions() {
+			if c.May(a) != (a == api.ActLinkCertificate) && !(api.Caller{}).May(a) {
+				t.Errorf("the next key may %s: %v", a, c.May(a))
+			}
+		}
+		linked(t, s, k.APIKey, node) // still good
+		for range 2 {                // the answer to it is lost, too
+			if err := s.TakeKey(ctx, start, c); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		_, err = s.AuthenticateNode(ctx, start, node, by.KeyID, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		if now := linked(t, s, second, node); now.Expired || now.KeyID != c.KeyID || orders(t, s, node) != "" {
+			t.Errorf("%+v, asked for %q", now, orders(t, s, node))
+		}
+		healthy(t, s)
+
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
+		third := must[string](t)(s.NextKey(ctx, start, linked(t, s, second, node)))
+		if text := dump(t, behind(t, s)); strings.Contains(text, third[len(third)-20:]) {
+			t.Error("the key is in the database, in the clear")
+		}
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.Disable))
+		for _, dead := range []string{second, third} {
+			_, err = s.Authenticate(ctx, start, dead, "")
+			wantCode(t, err, api.CodeUnauthenticated)
+		}
+		healthy(t, s)
+	})
+}
+
+// A machine is restarted once: the order is over when it is in another boot, and
+// what was drained for it serves again as it did before.
+func TestReboot(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		member(t, s, boxNo(1), start)
+		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		linkUp(t, s, node)
+		by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
+		tell := func(boot string) {
+			t.Helper()
+			if err := s.TellOrders(ctx, start, by, boot); err != nil {
+				t.Fatal(err)
+			}
+		}
+		back := func(boot string, want bool) {
+			t.Helper()
+			if got := must[bool](t)(s.Back(ctx, node, boot)); got != want {
+				t.Errorf("back in boot %q: %v", boot, got)
+			}
+			if err := s.Rebooted(ctx, start, by, boot); err != nil {
+				t.Fatal(err)
+			}
+		}
+		policy := func() api.NodePolicy { return must[api.NodeDetail](t)(s.Node(ctx, node)).Policy }
+
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReboot))
+		back("b1", false) // nobody was told
+		tell("b1")
+		back("b1", false) // told, and not restarted yet
+		back("", false)   // a host that does not know its boot
+		if got := orders(t, s, node); got != "reboot" {
+			t.Errorf("asked for %q", got)
+		}
+		back("b2", true)
+		if got := orders(t, s, node); got != "" || policy() != api.PolicyInService {
+			t.Errorf("asked for %q, policy %s", got, policy())
+		}
+
+		for _, before := range []api.NodePolicy{api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce} {
+			if before != policy() {
+				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, map[api.NodePolicy]api.Event{api.PolicyNoProvision: lifecycle.NoProvision, api.PolicyQuiesce: lifecycle.Quiesce}[before]))
+			}
+			place(t, s, node, "p-"+string(before), "service", "placed")
+			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
+			tell("b2")
+			if got := orders(t, s, node); got != "" || policy() != api.PolicyQuiesce {
+				t.Errorf("%s: asked for %q while something runs there, policy %s", before, got, policy())
+			}
+			back("b3", false)
+			meddle(t, s, "UPDATE placements SET state = 'removed' WHERE node_id = '"+node+"'")
+			s.mustTick(t, start.Add(time.Minute))
+			if got := orders(t, s, node); got != "reboot_drained" {
+				t.Errorf("%s: asked for %q once it is quiet", before, got)
+			}
+			tell("b2")
+			back("b2", false)
+			back("b3", true)
+			if got := orders(t, s, node); got != "" || policy() != before {
+				t.Errorf("%s: asked for %q, policy %s", before, got, policy())
+			}
+			s.mustTick(t, start.Add(time.Hour))
+			if before == api.PolicyQuiesce {
+				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
+			}
+		}
+
+		// Whoever takes the node back before its host was told wants no restart.
+		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
+		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
+		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
+			t.Errorf("%+v", d)
+		}
+		healthy(t, s)
+	})
+}
+
+// TestRebootOfALeavingNode: a node that is to be restarted drained and leaves
+// meanwhile is not restarted, unless its host was told; either way it leaves, and
+// nothing is asked of its host any more.
+func TestRebootOfALeavingNode(t *testing.T) {
+	for _, c := range []struct {
+		name          string
+		told, expunge bool
+		voids         int
+	}{{"removed", false, false, 1}, {"removed, told", true, false, 0}, {"expunged", false, true, 1}, {"expunged, told", true, true, 1}} {
+		t.Run(c.name, func(t *testing.T) {
+			ctx := t.Context()
+			s := open(t, sqliteURL(t))
+			site(t, s)
+			member(t, s, boxNo(1), start)
+			node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+			linkUp(t, s, node)
+			by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
+			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
+			if c.told {
+				s.mustTick(t, start.Add(time.Minute))
+				if err := s.TellOrders(ctx, start, by, "b1"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if c.expunge {
+				must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).serial, Reason: "it burnt"}))
+			} else {
+				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
+				if err := s.Rebooted(ctx, start, by, "b2"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got := entries(t, s, store.NodeSubject(node), store.ActionOrderVoid); got != c.voids {
+				t.Errorf("the audit says %d times that it is asked no more", got)
+			}
+			if got := orders(t, s, node); got != "" {
+				t.Errorf("it is asked for %q", got)
+			}
+			s.mustTick(t, start.Add(time.Hour))
+			if !c.expunge {
+				givesUp(t, s, node)
+			}
+			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.State != api.NodeDecommissioned || len(d.Commands) != 0 {
+				t.Errorf("%s, %+v", d.State, d.Commands)
+			}
+			healthy(t, s)
+		})
+	}
+}

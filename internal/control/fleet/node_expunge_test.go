@@ -1,0 +1,268 @@
+package fleet
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// TestExpunge: one transaction, and nothing anonymous comes back.
+func TestExpunge(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		k := member(t, s, b, start)
+		before, m := lookAt(t, s, b.uuid)
+		place(t, s, m.Node.ID, "p1", "service", "placed")
+		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		for _, name := range []string{"b1", "b2", "b3"} {
+			if err := s.ReportBooter(ctx, start, booterCaller, api.BooterStatus{Booter: name}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, err := s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: "another", Reason: "gone"})
+		wantCode(t, err, api.CodeInvalid)
+		_, err = s.ExpungeNode(ctx, start, ada, "no-such-node", api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
+		wantCode(t, err, api.CodeNotFound)
+		d := must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "stolen"}))
+		rowsSay(t, s, before, b.uuid, nothing, lifecycle.Expunge)
+		if d.Policy != api.PolicyExpunged || d.Expunged == nil || d.Expunged.Reason != "stolen" || d.Placements[0].State != api.PlacementLost {
+			t.Errorf("expunged: %+v", d)
+		}
+		if es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "placement/p1"})); len(es) != 1 || es[0].Action != "lost_placement" {
+			t.Errorf("the lost placement's events: %+v", es)
+		}
+
+		// Two of three booters follow.
+		s.Followed(start, "b1", d.Expunged.Seq)
+		s.Followed(start, "b3", d.Expunged.Seq+1)
+		s.Followed(start, "b2", d.Expunged.Seq-1)
+		if err := s.FlushSeen(ctx, start); err != nil {
+			t.Fatal(err)
+		}
+		d = must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
+		var confirmed []bool
+		for _, c := range d.Expunged.Booters {
+			confirmed = append(confirmed, c.Confirmed)
+		}
+		if !slices.Equal(confirmed, []bool{true, false, true}) {
+			t.Errorf("booters: %+v", d.Expunged.Booters)
+		}
+
+		refused := func(when string, registered bool) {
+			t.Helper()
+			_, err := s.Authenticate(ctx, start, k.APIKey, "")
+			wantCode(t, err, api.CodeGone)
+			if p := err.(*api.Problem); p.Type != api.TypeExpunged || p.Status != 410 {
+				t.Errorf("%s: %+v", when, p)
+			}
+			wrong := k.APIKey[:len(k.APIKey)-12] + "AAAAAAAAAAAA"
+			_, err = s.Authenticate(ctx, start, wrong, "")
+			wantCode(t, err, api.CodeUnauthenticated)
+			for what, f := range map[string]func() error{
+				"register": func() error { _, err := s.Register(ctx, start, nobody, b.request()); return err },
+				"announce": func() error { _, err := s.Announce(ctx, start, booterCaller, b.announcement("s9")); return err },
+			} {
+				if err := f(); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "an operator must readmit it first") {
+					t.Errorf("%s, %s: %v", when, what, err)
+				}
+			}
+			rec := must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac, At: start}}))
+			if rec[0].State != api.BootDecommissioned {
+				t.Errorf("%s: its record is %s", when, rec[0].State)
+			}
+			if registered {
+				_, err = s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate)
+				wantCode(t, err, api.CodeConflict)
+				_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset)
+				wantCode(t, err, api.CodeConflict)
+			}
+		}
+		refused("expunged", true)
+		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit) // its node is still there
+		wantCode(t, err, api.CodeConflict)
+		_, err = s.RaiseNode(ctx, start, ada, m.Node.ID, lifecycle.Resume)
+		wantCode(t, err, api.CodeConflict)
+		at, _ := lookAt(t, s, b.uuid)
+		s.mustTick(t, start)
+		rowsSay(t, s, at, b.uuid, nothing, lifecycle.DecommissionNode)
+		refused("decommissioned", true)
+		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+			t.Fatal(err)
+		}
+		refused("deleted", false)
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit))
+		must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
+		_, err = s.Authenticate(ctx, start, k.APIKey, "") // for ever
+		wantCode(t, err, api.CodeGone)
+		healthy(t, s)
+	})
+}
+
+// TestExpungedAgain: a repetition of the same words succeeds and writes
+// nothing; with another reason it is told who was first, and why.
+func TestExpungedAgain(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		member(t, s, b, start)
+		_, m := lookAt(t, s, b.uuid)
+		_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit)
+		wantCode(t, err, api.CodeConflict)
+		if !strings.Contains(err.Error(), "is not expunged") {
+			t.Error(err)
+		}
+		expunge := func(reason string) error {
+			_, err := s.ExpungeNode(ctx, start.Add(time.Hour), ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: reason})
+			return err
+		}
+		wantCode(t, expunge(""), api.CodeInvalid)
+		wantCode(t, expunge(" \t"), api.CodeInvalid)
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+		head := must[int64](t)(s.Head(ctx))
+		if err := expunge("stolen"); err != nil {
+			t.Errorf("again: %v", err)
+		}
+		err = expunge("sold")
+		wantCode(t, err, api.CodeConflict)
+		for _, part := range []string{"node " + m.Node.ID, "already", start.UTC().Format(time.RFC3339), ada.String(), "stolen", "nothing was changed"} {
+			if !strings.Contains(err.Error(), part) {
+				t.Errorf("%q is not in: %v", part, err)
+			}
+		}
+		if d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)); d.Expunged.Reason != "stolen" || !d.Expunged.At.Equal(start) {
+			t.Errorf("its tombstone: %+v", d.Expunged)
+		}
+		if now := must[int64](t)(s.Head(ctx)); now != head {
+			t.Errorf("repetitions wrote %d entries", now-head)
+		}
+		healthy(t, s)
+	})
+}
+
+// TestExpungedAfterItsEnd: what a factory reset ended is not called expunged, since
+// nothing keeps that machine out; nor is a disk that went with its node.
+func TestExpungedAfterItsEnd(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		member(t, s, b, start)
+		_, m := lookAt(t, s, b.uuid)
+		disks := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)).Disks
+		if len(disks) == 0 {
+			t.Fatal("the machine has no disk")
+		}
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
+		head := must[int64](t)(s.Head(ctx))
+		_, node := s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"})
+		_, disk := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "stolen"})
+		for what, err := range map[string]error{"node " + m.Node.ID: node, "disk " + disks[0].ID: disk} {
+			wantCode(t, err, api.CodeConflict)
+			if !strings.Contains(err.Error(), what+" ended") || !strings.Contains(err.Error(), "nothing keeps its machine out") {
+				t.Errorf("%s: %v", what, err)
+			}
+		}
+		if now := must[int64](t)(s.Head(ctx)); now != head {
+			t.Errorf("refusals wrote %d entries", now-head)
+		}
+		healthy(t, s)
+	})
+}
+
+// TestDisabledThenExpunged: the key that died when the machine was disabled is
+// known as an expunged one's afterwards.
+func TestDisabledThenExpunged(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		k := member(t, s, b, start)
+		_, m := lookAt(t, s, b.uuid)
+		before, _ := lookAt(t, s, b.uuid)
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+		rowsSay(t, s, before, b.uuid, nothing, lifecycle.Disable)
+		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
+		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeGone)
+		healthy(t, s)
+	})
+}
+
+// TestExpungedWhileAdopting: two people expunge a node while a third adopts a disk
+// of it. It is expunged once, whoever of the two was first, and the disk is refused,
+// or expunged with its node.
+func TestExpungedWhileAdopting(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		g := newRig(t, s)
+		for i, node := range g.nodes {
+			g.says(i, inSlot("sdx", fmt.Sprint("X", i)))
+			confirm := must[api.NodeDetail](t)(s.Node(t.Context(), node)).ServerUUID
+			var all sync.WaitGroup
+			failed, now := make([]error, 3), g.now.Add(time.Second)
+			for who := range 2 {
+				all.Go(func() {
+					_, failed[who] = s.ExpungeNode(t.Context(), now, api.Caller{Operator: fmt.Sprint("client ", who), Role: api.Admin}, node, api.ExpungeRequest{Confirm: confirm, Reason: "it burns"})
+				})
+			}
+			all.Go(func() {
+				_, failed[2] = s.AdoptDisk(t.Context(), now, ada, node, api.AdoptDiskRequest{Disk: fmt.Sprint("X", i)})
+			})
+			all.Wait()
+			for who, err := range failed {
+				if err != nil && !api.IsCode(err, api.CodeConflict) {
+					t.Errorf("%d: %v", who, err)
+				}
+			}
+			if failed[0] != nil && failed[1] != nil {
+				t.Errorf("nobody has expunged it: %v, %v", failed[0], failed[1])
+			}
+			d := must[api.NodeDetail](t)(s.Node(t.Context(), node))
+			adopted := false
+			for _, k := range d.Disks {
+				adopted = adopted || k.Disk.Serial == fmt.Sprint("X", i)
+				if k.Policy != api.DiskPolicyExpunged {
+					t.Errorf("disk %s is %s, and its node %s", k.ID, k.Policy, d.Policy)
+				}
+			}
+			if d.Policy != api.PolicyExpunged || adopted != (failed[2] == nil) {
+				t.Errorf("it is %s, its disk is adopted: %v, and the one who did was told %v", d.Policy, adopted, failed[2])
+			}
+			if n := entries(t, s, "node/"+node, "expunge"); n != 1 {
+				t.Errorf("it was expunged %d times", n)
+			}
+		}
+		healthy(t, s)
+	})
+}
+
+// Also a card that the machine never booted by stays out until it is readmitted.
+func TestAnExpungedMachinesUnboundCard(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), boxNo(1)
+		site(t, s)
+		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll))
+		token, secret, err := s.IssueEnrolmentToken(ctx, start, ada, api.IssueEnrollmentTokenRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		node := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(token, secret, 0))).NodeID
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+		must[Expired](t)(s.Expire(ctx, start))
+		if _, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate); err == nil || !strings.Contains(err.Error(), "readmit") {
+			t.Fatalf("reactivating it: %v", err)
+		}
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit))
+		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate))
+	})
+}

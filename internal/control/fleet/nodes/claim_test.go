@@ -1,0 +1,53 @@
+package nodes
+
+import (
+	"testing"
+	"time"
+	"unsafe"
+)
+
+// TestChanceOfALeap: leases end by the clock on the wall. When that leaps forward,
+// holders have had no chance to renew, however long the process has run.
+func TestChanceOfALeap(t *testing.T) {
+	var c leaseGrace
+	now := time.Now()
+	c.observe(now)
+	now = now.Add(time.Second)
+	leapt := leap(now, time.Hour)
+	if leapt.Sub(now) != 0 || leapt.Unix() != now.Unix()+3600 {
+		t.Fatalf("%v has not leapt from %v", leapt, now)
+	}
+	if since := c.observe(leapt); since.Unix() != leapt.Unix() {
+		t.Errorf("they had their chance since %v, and it is %v", since, leapt)
+	}
+}
+
+// leap is what time.Now tells when the wall clock is set forward: the reading of the
+// monotonic clock beside it stays. There is no other way to make one.
+func leap(at time.Time, by time.Duration) time.Time {
+	(*struct {
+		wall uint64 // seconds above bit 30
+		ext  int64
+		loc  *time.Location
+	})(unsafe.Pointer(&at)).wall += uint64(by/time.Second) << 30
+	return at
+}
+
+func TestChance(t *testing.T) {
+	var c leaseGrace
+	start := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	for _, step := range []struct {
+		at, since time.Duration
+		fail      bool
+	}{
+		{at: 0, since: 0}, {at: time.Minute, since: 0}, {at: 2*time.Minute + time.Second, since: 2*time.Minute + time.Second},
+		{at: 3 * time.Minute, since: 2*time.Minute + time.Second}, {fail: true}, {at: 3*time.Minute + time.Second, since: 3*time.Minute + time.Second},
+		{at: time.Minute, since: time.Minute}, // the clock was set back
+	} {
+		if step.fail {
+			c.fail()
+		} else if got := c.observe(start.Add(step.at)).Sub(start); got != step.since {
+			t.Errorf("at %s: since %s, want %s", step.at, got, step.since)
+		}
+	}
+}

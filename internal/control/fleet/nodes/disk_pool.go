@@ -1,0 +1,108 @@
+package nodes
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// findPool returns the pool that a node's agent last reported, or the reason why it is
+// unknown.
+func findPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string, err error) {
+	link, err := store.FindLink(from, nodeID)
+	if err != nil {
+		return nil, "", err
+	}
+	if why := link.PoolStatusBlocker(); why != "" {
+		return nil, why, nil
+	}
+	document := ""
+	if _, err := from.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
+		return nil, "", err
+	}
+	var said api.Profile
+	if json.Unmarshal([]byte(document), &said) == nil {
+		p = store.PoolFromProfile(said)
+	}
+	if p == nil {
+		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
+	}
+	return p, "", nil
+}
+
+// poolNeeds returns the reason why a disk cannot leave its node's pool. It returns ""
+// if it can, or if it is not a member.
+func poolNeeds(from db.Querier, d api.NodeDisk) (why string, err error) {
+	if !d.Member || d.ReplacedBy != "" {
+		return "", nil
+	}
+	if why := takesPlace(from, d); why != "" {
+		return why, nil
+	}
+	p, unknown, err := findPool(from, d.NodeID)
+	if err != nil || unknown != "" {
+		return unknown, err
+	}
+	members, err := store.FindPoolMembers(from, d.NodeID)
+	var leaving []string
+	for _, other := range members {
+		if other.ID != d.ID && other.ReplacedBy == "" && other.Policy != api.DiskPolicyInService && other.State == api.DiskInService {
+			leaving = append(leaving, other.Disk.Identity())
+		}
+	}
+	return p.Without(d.Disk.Identity(), leaving), err
+}
+
+// takesOut reports whether an event removes a disk from its pool.
+func takesOut(e api.Event) bool { return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk }
+
+// TellPools brings the pool membership in the given nodes' declarations up to date,
+// including disks whose claims have ended.
+func (s *Service) TellPools(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
+	for _, id := range nodeIDs {
+		told := false
+		if err := s.Read(ctx, "checking declared pool membership", func(r *db.ReadTx) error {
+			was, err := s.FindDeclaration(r, id)
+			if err != nil {
+				return err
+			}
+			_, text, err := s.CompleteDeclaration(r, id, was.Declaration)
+			sum := sha256.Sum256(text)
+			told = store.ConstantTimeEqual(was.Digest, sum[:])
+			return err
+		}); err != nil {
+			return err
+		}
+		if told {
+			continue
+		}
+		if err := s.Write(ctx, "publishing pool membership", now, by, func(t *store.Tx) error {
+			m, err := t.LoadMachineByNode(id)
+			if err != nil {
+				return err
+			}
+			return t.RedeclarePool(m)
+		}); err != nil && !api.IsCode(err, api.CodeConflict) {
+			return err
+		}
+	}
+	return nil
+}
+
+// needed adds to a conflict the reason why the pool needs a disk, and the alternatives.
+func needed(err error, why string) error {
+	p, is := err.(*api.Problem)
+	if is && p.Code == api.CodeConflict && why != "" {
+		p.Detail += ": " + why + ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
+		p.Allowed = append(slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" }), "replace")
+	}
+	return err
+}

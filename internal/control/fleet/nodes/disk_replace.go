@@ -1,0 +1,254 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var servesOn = db.Define("placements/on-disk", `
+SELECT name, module, placement_id FROM placements
+WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving') AND (disk_id = $2 OR transient_id = $2) ORDER BY placement_id`)
+
+// ReplaceDisk starts replacing a pool member with another disk of the same node,
+// adopting that disk if necessary. It is idempotent.
+func (s *Service) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, r api.ReplaceDiskRequest) (d api.NodeDisk, err error) {
+	err = s.Write(ctx, "replacing a disk", now, by, func(t *store.Tx) error {
+		old, m, at, err := t.LoadDisk(diskID)
+		if err != nil {
+			return err
+		}
+		d = old
+		other, unknown := namedDisk(t, m, r.By)
+		if d.ReplacedBy != "" {
+			was, err := store.FindDiskByID(t, d.ReplacedBy)
+			if err != nil || goesBy(was, r.By) || unknown == nil && other.Identity() == was.Disk.Identity() {
+				return err
+			}
+		}
+		if err := cmp.Or(replaceable(t, m, d), unknown); err != nil {
+			return err
+		}
+		if err := fits(t, m, d, other); err != nil {
+			return err
+		}
+		return replace(t, m, at, &d, other)
+	})
+	return d, err
+}
+
+// goesBy reports whether name identifies an adopted disk, whether or not the disk is
+// attached.
+func goesBy(d api.NodeDisk, name string) bool {
+	return name != "" && slices.ContainsFunc([]string{d.ID, d.Disk.Serial, d.Disk.WWN, d.Disk.Identity()}, func(own string) bool { return strings.EqualFold(own, name) })
+}
+
+// replaceable returns an error if the disk cannot be replaced.
+func replaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
+	refused := func(why string) error {
+		p := api.Problemf(api.CodeConflict, "disk %s cannot be replaced: %s", d.Title(), why)
+		p.State = string(d.State)
+		return p
+	}
+	if !d.Member {
+		return refused("it is not in its node's pool; to move its placements, use muster disk graceful-remove")
+	}
+	if why := takesPlace(t, d); why != "" {
+		return refused(why)
+	}
+	leaves := m.Node.Policy.Describe()
+	if m.Node.State == api.NodeDecommissioned {
+		leaves = "is decommissioned"
+	}
+	if m.Node.State == api.NodeDecommissioned || m.Node.Policy == api.PolicyExpunged || m.Node.Policy == api.PolicyGracefulRemove {
+		return refused("its node " + m.Node.Title() + " " + leaves)
+	}
+	link, err := store.FindLink(t, d.NodeID)
+	if err != nil {
+		return err
+	}
+	if why := link.DiskReplaceBlocker(); why != "" {
+		return refused("its pool cannot be checked or changed: " + why)
+	}
+	pool, unknown, err := findPool(t, d.NodeID)
+	if err != nil {
+		return err
+	}
+	if unknown != "" {
+		return refused("its pool cannot be checked or changed: " + unknown)
+	}
+	if why := pool.Replaceable(d.Disk.Identity()); why != "" {
+		return refused(why)
+	}
+	return nil
+}
+
+// namedDisk finds the attached disk that an operator named. It also accepts a disk ID
+// prefix at least as long as the short ID.
+func namedDisk(t *store.Tx, m *store.Machine, name string) (d api.HardwareDisk, err error) {
+	last, err := store.FindLatestCollection(t, m.UUID)
+	if err != nil {
+		return d, err
+	}
+	if last.Source != api.SourceHost {
+		return d, api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", m.Node.Title())
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return d, err
+	}
+	var found []string
+	for _, k := range m.Disks {
+		if k.ID != "" && len(name) >= len(api.ShortID(k.ID)) && strings.HasPrefix(k.ID, strings.ToLower(name)) {
+			found = append(found, k.Identity)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return pluggedAs(m.Node, h, name)
+	case 1:
+		return pluggedAs(m.Node, h, found[0])
+	}
+	return d, api.Problemf(api.CodeConflict, "the IDs of %d disks of node %s begin with %s; use a longer prefix or the serial number", len(found), m.Node.Title(), name)
+}
+
+// fits returns an error if d cannot replace old.
+func fits(t *store.Tx, m *store.Machine, old api.NodeDisk, d api.HardwareDisk) error {
+	refused := func(why string) error {
+		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Describe(), m.Node.Title(), old.Title(), why)
+	}
+	if d.Identity() == old.Disk.Identity() {
+		return refused("it is the same disk")
+	}
+	for _, k := range m.Disks {
+		if k.Identity != d.Identity() || k.State != api.DiskInService {
+			continue
+		}
+		why, err := serving(t, k.ID)
+		if err != nil {
+			return err
+		}
+		if why != "" {
+			return refused(why)
+		}
+	}
+	switch why := inventory.Occupied(d.Disk); {
+	case why != "":
+		return refused(why)
+	case d.Size < old.Disk.Size:
+		return refused(fmt.Sprintf("it is too small: it has %d bytes and needs %d", d.Size, old.Disk.Size))
+	}
+	return nil
+}
+
+// serving returns a description of how an adopted disk is in use, or "" if it is free.
+func serving(t *store.Tx, diskID string) (why string, err error) {
+	d, err := store.FindDiskByID(t, diskID)
+	switch {
+	case err != nil:
+		return "", err
+	case d.Member && d.Replaces != "" && !store.IsWithdrawnReplacement(d):
+		return "it is already in the pool, or joining it, as the replacement for disk " + d.Replaces, nil
+	case d.Member && !store.IsWithdrawnReplacement(d):
+		return "it is already in the pool, or joining it", nil
+	case d.Policy != api.DiskPolicyInService:
+		return "it is being removed; wait until it is decommissioned", nil
+	}
+	claims, err := store.FindClaims(t, store.NodeClaimsQuery, d.NodeID)
+	if err != nil {
+		return "", err
+	}
+	for _, c := range waitedFor(claims, diskID, false) {
+		return "it is claimed by " + c.Holder + " (muster claim ls)", nil
+	}
+	err = t.Each(servesOn, []any{d.NodeID, diskID}, func(scan func(...any) error) error {
+		var name, module, id string
+		err := scan(&name, &module, &id)
+		why = "module " + module + " is placed on it (" + id + "); drain it first (muster disk graceful-remove)"
+		return err
+	})
+	return why, err
+}
+
+// replace starts a validated disk replacement, canceling any earlier one for the same
+// disk.
+func replace(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other api.HardwareDisk) error {
+	if err := takeBack(t, m, *d); err != nil {
+		return err
+	}
+	id := ""
+	if i := slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == other.Identity() && k.State == api.DiskInService }); i >= 0 {
+		id = m.Disks[i].ID
+	}
+	if id == "" {
+		var err error
+		if id, err = adopt(t, m, other); err != nil {
+			return err
+		}
+	}
+	seq, err := t.Audit(store.ActionReplaceDisk, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "by": id, "by_serial": other.Serial})
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(store.SetPoolMemberQuery, id, d.ID, seq); err != nil {
+		return err
+	}
+	if _, err := t.Exec(store.SetDiskReplacedQuery, d.ID, id, seq); err != nil {
+		return err
+	}
+	if d.ReplacedBy = id; d.State == api.DiskInService && d.Policy == api.DiskPolicyInService {
+		if err := t.TransitionPoolMember(m, at, lifecycle.RemoveDisk); err != nil {
+			return err
+		}
+		d.Policy = m.Disks[at].Policy
+	}
+	return t.RedeclarePool(m)
+}
+
+// takesPlace describes the unfinished replacement in which d is the new disk, and the
+// operator's options. It returns "" if there is none.
+func takesPlace(from db.Querier, d api.NodeDisk) string {
+	switch {
+	case d.Replaces == "":
+		return ""
+	case store.IsWithdrawnReplacement(d):
+		return "it was to replace disk " + diskTitleOf(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster explain disk)"
+	}
+	return "it is replacing disk " + diskTitleOf(from, d.Replaces) + ", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
+}
+
+// takeBack cancels the replacement of d, unless it is known to be complete. The pool
+// report may be minutes old, so the agent makes the final decision.
+func takeBack(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
+	if m.LiveDiskIndex(d.ReplacedBy) < 0 {
+		return nil
+	}
+	by, err := store.FindDiskByID(t, d.ReplacedBy)
+	if err != nil {
+		return err
+	}
+	pool, unknown, err := findPool(t, d.NodeID)
+	if err != nil {
+		return err
+	}
+	link, err := store.FindLink(t, d.NodeID)
+	if err != nil {
+		return err
+	}
+	if by.Replaces != d.ID || pool != nil && pool.TookPlace(by.Disk.Identity(), d.Disk.Identity()) {
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Title(), d.Title())
+	}
+	if why := cmp.Or(unknown, link.CancelReplaceBlocker()); why != "" {
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), why)
+	}
+	return t.WithdrawReplacement(m, d)
+}

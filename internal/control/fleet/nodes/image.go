@@ -1,0 +1,8 @@
+package nodes
+
+import (
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var machineImages = db.Define("images/of-machine", store.SelectSetupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)

@@ -1,0 +1,102 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+const collectionColumns = `server_uuid, number, node_id, source, collected_at, document`
+
+var (
+	collectionBy   = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
+	collectionsOf  = db.Define("collections/of", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
+	collectionsNow = db.Define("collections/now", `
+SELECT n.node_id, n.hostname, c.document FROM nodes n JOIN collections c ON c.server_uuid = n.server_uuid
+WHERE n.state <> 'decommissioned' AND c.source = 'host' AND c.node_id = n.node_id AND
+ c.number = (SELECT max(x.number) FROM collections x WHERE x.server_uuid = n.server_uuid) ORDER BY n.created_at, n.node_id`)
+	placesBy = db.Define("disk-places/disk", `SELECT server_uuid, slot, until FROM disk_places WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
+
+	setMissing = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
+)
+
+// Audit actions for adopted disks that disappear and reappear.
+const (
+	ActionDiskMissing = "disk_missing"
+	ActionDiskBack    = "disk_returned"
+)
+
+// KeepHardware stores the hardware inventory reported by the caller's agent, if it has
+// changed.
+func (s *Service) KeepHardware(ctx context.Context, now time.Time, by api.Caller, h api.Hardware) error {
+	_, digest, err := store.EncodeHardware(h)
+	if err != nil {
+		return err
+	}
+	same := false
+	if err := s.Read(ctx, "reading an inventory", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, by.NodeID)
+		if err != nil {
+			return err
+		}
+		last, err := store.FindLatestCollection(r, n.ServerUUID)
+		same = last.Source == api.SourceHost && store.ConstantTimeEqual(last.Digest, digest)
+		return err
+	}); err != nil || same {
+		return err
+	}
+	return s.Write(ctx, "saving an inventory", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(by.NodeID)
+		if err != nil {
+			return err
+		}
+		if err := t.SaveCollection(m, api.SourceHost, h); err != nil {
+			return err
+		}
+		if err := t.SaveDiskLocations(m, h); err != nil {
+			return err
+		}
+		if err := missDisks(t, m, h); err != nil {
+			return err
+		}
+		if err := t.SaveForeignWorkloads(m, h); err != nil {
+			return err
+		}
+		return adoptByPolicy(t, m, h)
+	})
+}
+
+// missDisks records which of the node's disks have gone missing or reappeared. It
+// changes neither policy nor state, because a pulled disk may be put back.
+func missDisks(t *store.Tx, m *store.Machine, h api.Hardware) error {
+	slots := map[string]string{}
+	for _, d := range h.Disks {
+		slots[d.Identity()] = cmp.Or(d.Slot, d.Path)
+	}
+	for _, d := range m.Disks {
+		if d.ID == "" || d.State != api.DiskInService {
+			continue
+		}
+		slot, there := slots[d.Identity]
+		if there == (d.MissingSince == nil) {
+			continue
+		}
+		action, since := ActionDiskMissing, any(db.Micros(t.Now))
+		what := db.Detail{"node_id": m.Node.ID, "disk": d.Identity}
+		if there {
+			action, since = ActionDiskBack, nil
+			what["slot"], what["missing_since"] = slot, d.MissingSince
+		}
+		if _, err := t.Audit(action, "disk/"+d.ID, what); err != nil {
+			return err
+		}
+		if err := t.UpdateOne(setMissing, d.ID, since); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,161 @@
+package nodes
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var nodesAll = db.Define("nodes/list", `SELECT `+store.NodeColumns+` FROM nodes ORDER BY created_at, node_id`)
+
+// Nodes returns every node, oldest first, including decommissioned ones.
+func (s *Service) Nodes(ctx context.Context) ([]api.Node, error) {
+	ns := []api.Node{}
+	err := s.Read(ctx, "listing nodes", func(r *db.ReadTx) error {
+		ns = ns[:0]
+		links, err := store.FindLinks(r)
+		if err != nil {
+			return err
+		}
+		return r.Each(nodesAll, nil, func(scan func(...any) error) error {
+			n, err := store.ScanNode(scan)
+			if at, ok := s.LastHeard(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
+				n.LastSeen = &at
+			}
+			n.Link = links[n.ID]
+			ns = append(ns, n)
+			return err
+		})
+	})
+	return ns, err
+}
+
+var OperatorEvents = []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, lifecycle.GracefulRemove}
+
+// RaiseNode applies an operator event that takes no parameters to a node.
+func (s *Service) RaiseNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, e api.Event) (api.Node, error) {
+	var n api.Node
+	if !slices.Contains(OperatorEvents, e) {
+		return n, api.Problemf(api.CodeNotFound, "a node has no parameterless event %s", e)
+	}
+	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		if e == lifecycle.Resume {
+			if err := t.CheckResumable(m.Node); err != nil {
+				return err
+			}
+		}
+		n, err = m.Node, t.ApplyNodeEvent(m, e, lifecycle.Facts{})
+		if err == nil && e == lifecycle.Resume {
+			err = keepRecords(t, m, false) // that option applied only to the canceled removal
+		}
+		if err == nil {
+			n = m.Node
+		}
+		return err
+	})
+	return n, err
+}
+
+// Node returns a node with its disks, placements, moves, claims and commands.
+func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+	var d api.NodeDetail
+	err := s.Snapshot(ctx, "reading a node", func(r *db.ReadTx) error {
+		n, err := store.FindNodeByID(r, nodeID)
+		if err != nil {
+			return err
+		}
+		d = api.NodeDetail{Node: n, Disks: []api.NodeDisk{}, Placements: []api.Placement{}, Moves: []api.Move{}, Foreign: []api.ForeignWorkload{}, Commands: []api.NodeCommand{}, Claims: []api.Claim{}}
+		if at, ok := s.LastHeard(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
+			d.LastSeen = &at
+		}
+		if d.Link, err = store.FindLink(r, nodeID); err != nil {
+			return err
+		}
+		if err := r.Each(store.NodeDisksQuery, []any{nodeID}, func(scan func(...any) error) error {
+			k, err := store.ScanNodeDisk(scan)
+			d.Disks = append(d.Disks, k)
+			return err
+		}); err != nil {
+			return err
+		}
+		claims, err := store.FindClaims(r, store.NodeClaimsQuery, nodeID)
+		if err != nil {
+			return err
+		}
+		d.Claims = waitedFor(claims, "", n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned)
+		for i := range d.Disks {
+			k := &d.Disks[i]
+			k.Claims = waitedFor(claims, k.ID, k.Policy == api.DiskPolicyExpunged || k.State == api.DiskDecommissioned)
+		}
+		m, err := store.FindMachine(r, n.ServerUUID)
+		if err != nil {
+			return err
+		}
+		var h store.RemovalBlockers
+		if err := h.LoadForNode(r, nodeID); err != nil {
+			return err
+		}
+		d.Placements, d.Moves = h.Placements, h.Moves
+		if m.Node.ID == nodeID && n.State != api.NodeDecommissioned {
+			if h, err = store.FindRemovalBlockers(r, m); err != nil {
+				return err
+			}
+			d.Foreign = h.Foreign
+			if n.Policy != api.PolicyExpunged {
+				images, err := store.FindInitrdOnlyImages(r, machineImages, n.ServerUUID)
+				if err != nil {
+					return err
+				}
+				d.InitrdOnlyImage = images[n.ServerUUID]
+			}
+			orders, err := store.FindCommands(r, store.NodeCommandsQuery, nodeID)
+			if err != nil {
+				return err
+			}
+			d.Commands = append(d.Commands, orders...)
+			if d.DeliveryFailure, err = store.FindDeliveryFailure(r, nodeID); err != nil {
+				return err
+			}
+		}
+		if m.Tombstone != nil && m.Tombstone.NodeID == nodeID {
+			x := m.Tombstone.Expunged
+			d.Expunged = &x
+			x.Booters, err = s.BooterConfirmations(r, x.Seq)
+		}
+		return err
+	})
+	return d, err
+}
+
+// AcknowledgeForeign records that the unmanaged workloads on a node may be lost.
+func (s *Service) AcknowledgeForeign(ctx context.Context, now time.Time, by api.Caller, nodeID string) (api.NodeDetail, error) {
+	err := s.Write(ctx, "acknowledging foreign workloads", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		h, err := store.FindRemovalBlockers(t, m)
+		names := h.Unacknowledged()
+		if err != nil || len(names) == 0 {
+			return err
+		}
+		if _, err := t.Exec(acknowledge, m.UUID, db.Micros(t.Now), by.String()); err != nil {
+			return err
+		}
+		_, err = t.Audit("acknowledge_foreign", store.NodeSubject(nodeID), db.Detail{"server_uuid": m.UUID, "workloads": names})
+		return err
+	})
+	if err != nil {
+		return api.NodeDetail{}, err
+	}
+	return s.Node(ctx, nodeID)
+}

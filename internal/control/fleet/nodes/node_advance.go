@@ -1,0 +1,104 @@
+package nodes
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var DueNodesQuery = db.Define("clock/nodes", `
+SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND
+ (policy IN ('graceful_remove', 'expunged') OR policy = 'quiesce' AND state <> 'quiesced' OR state = 'quiesced' AND policy IN ('in_service', 'no_provision'))
+UNION ALL
+SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND policy IN ('in_service', 'no_provision') AND EXISTS (
+ SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)`)
+
+// AdvanceNodes advances nodes toward their policies where possible. A node that is still
+// waiting for the target costs no transaction.
+func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int, err error) {
+	var due []api.Node
+	if err := s.Read(ctx, "finding nodes to advance", func(r *db.ReadTx) error {
+		due = due[:0]
+		if err := r.Each(DueNodesQuery, nil, func(scan func(...any) error) error {
+			n, err := store.ScanNode(scan)
+			due = append(due, n)
+			return err
+		}); err != nil || len(due) == 0 {
+			return err
+		}
+		of, err := s.TargetShares(r)
+		if err != nil {
+			return err
+		}
+		due = slices.DeleteFunc(due, func(n api.Node) bool {
+			s := of(n.ID)
+			return !slices.ContainsFunc(store.AutomaticNodeEvents, func(e api.Event) bool { return raises(n, e) && s.AllowsTransition(n, e) })
+		})
+		return nil
+	}); err != nil {
+		return 0, err
+	}
+	for some := range slices.Chunk(due, settleAtOnce) {
+		n, e := s.settleSome(ctx, now, some)
+		if settled += n; err == nil {
+			err = e
+		}
+	}
+	return settled, err
+}
+
+// settleAtOnce is the number of nodes advanced per transaction. Without batching,
+// thousands of nodes that join together would each wait for a commit.
+const settleAtOnce = 50
+
+// settleSome advances nodes in one transaction. If that fails, it retries each node in
+// its own.
+func (s *Service) settleSome(ctx context.Context, now time.Time, some []api.Node) (settled int, err error) {
+	err = s.Write(ctx, "advancing nodes", now, api.SystemCaller, func(t *store.Tx) error {
+		settled = 0
+		for _, n := range some {
+			moved, err := t.AdvanceNode(n.ServerUUID, false)
+			if err != nil {
+				return err
+			}
+			if moved {
+				settled++
+			}
+		}
+		return nil
+	})
+	switch {
+	case err == nil:
+		return settled, nil
+	case len(some) == 1 && api.IsCode(err, api.CodeConflict):
+		return 0, nil
+	case len(some) == 1:
+		return 0, err
+	}
+	settled, err = 0, nil
+	for i := range some {
+		n, e := s.settleSome(ctx, now, some[i:i+1])
+		if settled += n; err == nil {
+			err = e
+		}
+	}
+	return settled, err
+}
+
+// raises reports whether an event could change the node.
+func raises(n api.Node, e api.Event) bool {
+	switch e {
+	case lifecycle.Confirm:
+		return n.State == api.NodeInitializing
+	case lifecycle.Quiesced:
+		return n.Policy == api.PolicyQuiesce
+	case lifecycle.Resumed:
+		return n.State == api.NodeQuiesced && n.Policy != api.PolicyQuiesce
+	}
+	return n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
+}

@@ -1,0 +1,117 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Tombstone returns the tombstone for a UUID in either byte order, or nil.
+func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, error) {
+	var found *api.Expunged
+	err := s.Read(ctx, "reading a tombstone", func(r *db.ReadTx) error {
+		found = nil
+		for _, spelled := range []string{uuid, api.SwapUUID(uuid)} {
+			x, err := store.FindTombstone(r, spelled)
+			if err != nil {
+				return err
+			}
+			if x != nil {
+				found = &x.Expunged
+				return nil
+			}
+		}
+		return nil
+	})
+	return found, err
+}
+
+// ExpungeNode permanently removes a node. In one transaction it updates the policy,
+// registration, keys, boot records, disks and placements, and adds a tombstone that
+// only a readmit removes.
+func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
+	if err := store.ValidateReason(x.Reason); err != nil {
+		return api.NodeDetail{}, err
+	}
+	err := s.Write(ctx, "expunging a node", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		if err := m.CheckConfirmation(x.Confirm); err != nil {
+			return err
+		}
+		next, changed, err := m.TransitionNode(lifecycle.Expunge, lifecycle.Facts{})
+		if err != nil {
+			return err
+		}
+		if !changed {
+			return expungedAgain(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
+		}
+		return expunge(t, m, next, x.Reason)
+	})
+	if err != nil {
+		return api.NodeDetail{}, err
+	}
+	return s.Node(ctx, nodeID)
+}
+
+// expungedAgain handles a repeated expunge. It succeeds if the reason is the same,
+// since the first response may have been lost. A different reason would not be stored,
+// so the caller is told who expunged first. If a factory reset or deletion ended the
+// subject instead, it returns a conflict: the caller must not assume that the machine
+// is locked out.
+func expungedAgain(t *store.Tx, e api.Event, subject, reason string) error {
+	var at int64
+	var by, text string
+	found, err := t.Get(db.LastAuditEntryQuery, []any{subject, string(e)}, &at, &by, &text)
+	if err != nil {
+		return err
+	}
+	what := strings.Replace(subject, "/", " ", 1)
+	if !found {
+		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", what)
+		p.State = string(api.PolicyExpunged)
+		return p
+	}
+	var d struct{ Reason string }
+	if err := json.Unmarshal([]byte(text), &d); err != nil || d.Reason == reason {
+		return err
+	}
+	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
+		what, db.FromMicros(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
+	p.State = string(api.PolicyExpunged)
+	return p
+}
+
+func expunge(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) error {
+	d := db.Detail{"from": m.Node.Policy, "node_id": m.Node.ID, "server_uuid": m.UUID, "registration": m.StoredState, "serial": m.Registration.Serial, "reason": reason}
+	if m.Registration.BoundKeyID != "" {
+		d["revoked_key"] = m.Registration.BoundKeyID
+	}
+	if _, err := t.Audit(string(lifecycle.Expunge), store.NodeSubject(m.Node.ID), d); err != nil {
+		return err
+	}
+	if err := t.EndPlacements(m, api.PlacementLost); err != nil {
+		return err
+	}
+	seq, err := t.Audit(string(lifecycle.Expunge), store.RegistrationSubject(m.UUID), d)
+	if err != nil {
+		return err
+	}
+	m.ExpungeReason = reason
+	return t.SaveMachine(m, next, seq)
+}
+
+// Followed records a booter's feed position in memory. A periodic flush writes it to
+// the database.
+func (s *Service) Followed(now time.Time, booter string, seq int64) {
+	s.Seen.RecordBooter(booter, seq, now)
+}

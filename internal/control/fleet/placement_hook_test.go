@@ -1,0 +1,37 @@
+package fleet
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/fleet/planning"
+)
+
+// TestHooksOfManyReceivers: one that does not answer has many calls due, and keeps
+// those of another from nobody.
+func TestHooksOfManyReceivers(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		n := twoNodes(t, s)[:1]
+		to := func(host string, b *api.Blueprint) *api.Blueprint {
+			b.Modules = []module.Module{{Name: "web", Version: 1, OnExpunge: []module.Hook{{Webhook: "https://" + host + "/"}}}}
+			return b
+		}
+		var placed, lost []string
+		for i := range 70 {
+			placed, lost = append(placed, fmt.Sprintf("p%02d placed", i)), append(lost, fmt.Sprintf("p%02d lost", i))
+		}
+		b := s.mustSet(t, to("silent", child(nil, "b1", n, append([]string{"q placed"}, placed...))))
+		b = s.mustSet(t, to("silent", child(b, "b2", n, append([]string{"q placed"}, lost...))))
+		s.mustSet(t, to("answers", child(b, "b3", n, append([]string{"q lost"}, lost...))))
+		of := map[string]int{}
+		for _, c := range must[[]planning.HookCall](t)(s.HooksDue(t.Context(), start)) {
+			of[strings.TrimPrefix(c.URL, "https://")]++
+		}
+		if of["silent/"] != 64 || of["answers/"] != 1 || len(of) != 2 {
+			t.Errorf("due are %v", of)
+		}
+	})
+}

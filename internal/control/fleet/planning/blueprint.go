@@ -1,0 +1,318 @@
+package planning
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	blueprintsPage = db.Define("blueprints/list", store.SelectBlueprints+` FROM blueprints WHERE number < $1 ORDER BY number DESC LIMIT $2`)
+	reportsBack    = db.Define("blueprints/reports", `SELECT number, made_at, made_by, why, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
+	addBlueprint   = db.Define("blueprints/add", `
+INSERT INTO blueprints (number, blueprint_id, parent_id, made_at, made_by, why, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
+	oldBlueprints = db.Define("blueprints/forget", `DELETE FROM blueprints WHERE number < $1`)
+	// Compare-and-swap: the parent must still be the target.
+	setTarget   = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
+	setPlanning = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
+)
+
+// Audit actions for blueprints.
+const (
+	ActionSetTarget       = "set_target"
+	ActionPlanning        = "planning"
+	ActionPruneBlueprints = "prune_blueprints"
+)
+
+// NewBlueprintID returns an ID for a new blueprint.
+func (s *Service) NewBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
+
+// SetTarget makes b, a child of the current target, the new target, and updates
+// placements and moves to match in the same transaction. It returns a conflict, with
+// the current target's ID as its state, if the parent is no longer the target, if
+// planning is stopped, or if a node that gains a placement has since been expunged or
+// become manually managed. The caller should then plan again. b must not be modified
+// afterwards.
+func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
+	return s.setTarget(ctx, now, by, b, report, false)
+}
+
+// SetTargetByHand is like SetTarget, but requires planning to be stopped. Operators use
+// it to restore an older blueprint.
+func (s *Service) SetTargetByHand(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
+	return s.setTarget(ctx, now, by, b, report, true)
+}
+
+func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, byHand bool) (e api.BlueprintEntry, err error) {
+	document, err := pack(b)
+	if err != nil {
+		return e, err
+	}
+	said, err := pack(report)
+	if err != nil {
+		return e, err
+	}
+	parent := s.CachedTarget.Load()
+	if parent != nil && parent.ID != b.Parent {
+		parent = nil
+	}
+	if parent == nil && b.Parent != "" {
+		d, err := s.Blueprint(ctx, b.Parent)
+		if api.IsCode(err, api.CodeNotFound) {
+			return e, s.staleNow(ctx, b)
+		} else if err != nil {
+			return e, err
+		}
+		parent = &d.Blueprint
+	}
+	err = s.Write(ctx, "setting the target", now, by, func(t *store.Tx) error {
+		was, err := store.FindTarget(t)
+		if err != nil {
+			return err
+		}
+		if was.ID != b.Parent {
+			return stale(b, was)
+		}
+		for i := 0; byHand && i < len(b.Modules); i++ { // an older blueprint may refer to deleted secrets
+			if err := store.CheckSecretsExist(t, b.Modules[i].Secrets()); err != nil {
+				return err
+			}
+		}
+		if err := mayFollow(was, byHand); err != nil {
+			return err
+		}
+		e = api.BlueprintEntry{Number: was.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: by.String(), Reason: b.Reason, Changes: int64(len(report.Done)), Target: true}
+		if _, err := t.Exec(addBlueprint, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, document, said); err != nil {
+			return err
+		}
+		seq, err := t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
+		if err != nil {
+			return err
+		}
+		if err := t.UpdateOne(setTarget, e.Number, e.ID, seq, was.Number, was.ID); err != nil {
+			return err
+		}
+		if e.Number%100 == 0 {
+			if _, err := t.Exec(oldBlueprints, e.Number-blueprintsKept); err != nil {
+				return err
+			}
+		}
+		return follow(t, parent, b, seq, was)
+	})
+	if err == nil {
+		s.CachedTarget.Store(b)
+	}
+	return e, err
+}
+
+// mayFollow checks that the planner sets the target only while planning is enabled, and
+// operators only while it is stopped.
+func mayFollow(was api.BlueprintTarget, byHand bool) error {
+	if was.Planning != byHand {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s", was.SetBy, was.Reason, named(was))
+	if byHand {
+		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster blueprint disable --reason WHY), or select other modules (muster module wanted)")
+	}
+	p.State = was.ID
+	return p
+}
+
+func named(t api.BlueprintTarget) string {
+	if t.Number == 0 {
+		return "none"
+	}
+	return fmt.Sprintf("blueprint %d (%s)", t.Number, t.ID)
+}
+
+// stale returns the conflict for a blueprint whose parent is no longer the target.
+func stale(b *api.Blueprint, is api.BlueprintTarget) error {
+	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; it was discarded and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), named(is))
+	p.State = is.ID
+	return p
+}
+
+func orNone(id string) string {
+	if id == "" {
+		return "none"
+	}
+	return id
+}
+
+func (s *Service) staleNow(ctx context.Context, b *api.Blueprint) error {
+	var is api.BlueprintTarget
+	if err := s.Read(ctx, "reading the target", func(r *db.ReadTx) (err error) {
+		is, err = store.FindTarget(r)
+		return err
+	}); err != nil {
+		return err
+	}
+	return stale(b, is)
+}
+
+// Target returns the target and its blueprint, which is nil if there is none yet. The
+// blueprint is shared and must not be modified.
+func (s *Service) Target(ctx context.Context) (is api.BlueprintTarget, b *api.Blueprint, err error) {
+	err = s.Snapshot(ctx, "reading the target", func(r *db.ReadTx) (err error) {
+		is, b, err = s.FindTargetBlueprint(r)
+		return err
+	})
+	return is, b, err
+}
+
+// Blueprint returns a blueprint by ID, by number, or by the reference "target".
+func (s *Service) Blueprint(ctx context.Context, ref string) (d api.BlueprintDetail, err error) {
+	err = s.Snapshot(ctx, "reading a blueprint", func(r *db.ReadTx) (err error) {
+		d, err = s.FindBlueprint(r, ref)
+		return err
+	})
+	return d, err
+}
+
+// blueprintsKept is the number of the target's ancestors that automatic pruning
+// retains. Pruning runs once per 100 blueprints.
+const blueprintsKept = 1000
+
+// lookBack is the number of recent blueprints searched for a subject's last change.
+const lookBack = 200
+
+// LastChange returns the most recent planned change to a node, disk or placement, or
+// nil if no recent blueprint changed it.
+func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (found *api.ExplainedChange, err error) {
+	about := map[api.Subject]func(l *api.PlanLine) bool{
+		api.SubjectNode:      func(l *api.PlanLine) bool { return l.Node == id },
+		api.SubjectDisk:      func(l *api.PlanLine) bool { return l.Disk == id },
+		api.SubjectPlacement: func(l *api.PlanLine) bool { return l.Placement == id },
+	}[kind]
+	err = s.Read(ctx, "finding the last change", func(r *db.ReadTx) error {
+		found = nil
+		return r.Each(reportsBack, []any{lookBack}, func(scan func(...any) error) error {
+			c := &api.ExplainedChange{}
+			var at int64
+			var said []byte
+			if err := scan(&c.Number, &at, &c.By, &c.Reason, &said); err != nil || found != nil {
+				return err
+			}
+			var report api.PlanReport
+			if err := store.DecodeCompressed(said, &report); err != nil {
+				return err
+			}
+			for i := range report.Done {
+				if about(&report.Done[i]) {
+					c.Lines = append(c.Lines, report.Done[i])
+				}
+			}
+			if c.At = db.FromMicros(at); len(c.Lines) > 0 {
+				found = c
+			}
+			return nil
+		})
+	})
+	return found, err
+}
+
+// Blueprints returns the blueprints numbered below before, newest first. If before is
+// 0, it starts at the newest.
+func (s *Service) Blueprints(ctx context.Context, before int64, most int) (all []api.BlueprintEntry, err error) {
+	if before <= 0 {
+		before = 1<<63 - 1
+	}
+	err = s.Snapshot(ctx, "listing blueprints", func(r *db.ReadTx) error {
+		is, err := store.FindTarget(r)
+		if err != nil {
+			return err
+		}
+		all = []api.BlueprintEntry{}
+		return r.Each(blueprintsPage, []any{before, db.PageLimit(most)}, func(scan func(...any) error) error {
+			e, err := store.ScanBlueprint(scan)
+			e.Target = e.Number == is.Number
+			all = append(all, e)
+			return err
+		})
+	})
+	return all, err
+}
+
+// SetPlanning enables or stops planning. Stopping requires a reason.
+func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller, on bool, reason string) (is api.BlueprintTarget, err error) {
+	if !on || reason != "" {
+		if err := store.ValidateReason(reason); err != nil {
+			return is, err
+		}
+	}
+	err = s.Write(ctx, "enabling or stopping planning", now, by, func(t *store.Tx) error {
+		if is, err = store.FindTarget(t); err != nil || is.Planning == on && is.Reason == reason {
+			return err
+		}
+		is.Planning, is.SetAt, is.SetBy, is.Reason = on, &t.Now, by.String(), reason
+		if err := t.UpdateOne(setPlanning, on, db.Micros(t.Now), is.SetBy, reason); err != nil {
+			return err
+		}
+		_, err := t.Audit(ActionPlanning, "blueprint/target", db.Detail{"planning": on, "reason": reason})
+		return err
+	})
+	return is, err
+}
+
+// Generations returns each node's latest declared generation, whether planned or
+// manual.
+func (s *Service) Generations(ctx context.Context) (all map[string]int64, err error) {
+	err = s.Read(ctx, "reading generations", func(r *db.ReadTx) error {
+		all = map[string]int64{}
+		return r.Each(fleetGenerations, nil, func(scan func(...any) error) error {
+			var id string
+			var n int64
+			err := scan(&id, &n)
+			all[id] = n
+			return err
+		})
+	})
+	return all, err
+}
+
+// PruneBlueprints deletes all blueprints except the target and its most recent
+// ancestors. It returns the number deleted.
+func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Caller, ancestors int64) (forgotten int64, err error) {
+	if ancestors < 0 {
+		return 0, api.Invalid("keep", "must be 0 or more; the target itself is always kept")
+	}
+	err = s.Write(ctx, "pruning blueprints", now, by, func(t *store.Tx) error {
+		is, err := store.FindTarget(t)
+		if err != nil {
+			return err
+		}
+		if forgotten, err = t.Exec(oldBlueprints, is.Number-ancestors); err != nil || forgotten == 0 {
+			return err
+		}
+		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": forgotten, "ancestors": ancestors})
+		return err
+	})
+	return forgotten, err
+}
+
+// pack encodes v as gzipped JSON. A blueprint with 10,000 placements shrinks to a tenth
+// of its size.
+func pack(v any) ([]byte, error) {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+	var out bytes.Buffer
+	w, err := gzip.NewWriterLevel(&out, gzip.BestSpeed)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := w.Write(text); err != nil {
+		return nil, err
+	}
+	err = w.Close()
+	return out.Bytes(), err
+}

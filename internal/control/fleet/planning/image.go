@@ -1,0 +1,8 @@
+package planning
+
+import (
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var fleetImages = db.Define("fleet/images", store.SelectSetupImages+` ORDER BY b.mac`)

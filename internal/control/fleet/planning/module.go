@@ -1,0 +1,312 @@
+package planning
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// Module documents can be large, so listings omit them, except for versions that were
+// stored without a place summary.
+const moduleListed = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, wanted, added_at, added_by FROM modules `
+
+var (
+	modulesAll    = db.Define("modules/list", moduleListed+`ORDER BY name, version DESC`)
+	modulesNamed  = db.Define("modules/named", moduleListed+`WHERE name = $1 ORDER BY version DESC`)
+	moduleShown   = db.Define("modules/show", store.SelectModules+`WHERE name = $1 ORDER BY version DESC`)
+	moduleVersion = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
+	addModule     = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, wanted, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	wantNone      = db.Define("modules/want-none", `UPDATE modules SET wanted = false WHERE name = $1 AND wanted`)
+	wantModule    = db.Define("modules/want", `UPDATE modules SET wanted = true WHERE name = $1 AND version = $2`)
+)
+
+// Audit actions for modules.
+const (
+	ActionAddModule    = "add_module"
+	ActionWantModule   = "set_desired_version"
+	ActionRemoveModule = "remove_module"
+)
+
+// wholeModule loads the document of a module version.
+func wholeModule(from db.Querier, v *api.ModuleVersion) error {
+	all, err := store.FindModules(from, moduleVersion, v.Name, v.Version)
+	if err == nil && len(all) == 1 {
+		v.Document = all[0].Document
+	}
+	return err
+}
+
+// AddModule stores a module version and optionally makes it the desired one. A module
+// without a version number gets the next number, or reuses the newest version if the
+// content is identical.
+func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, want bool) (v api.ModuleVersion, err error) {
+	err = s.Write(ctx, "adding a module", now, by, func(t *store.Tx) error {
+		all, err := store.FindModules(t, modulesNamed, m.Name)
+		if err != nil {
+			return err
+		}
+		if i := sameAs(m, all); i >= 0 {
+			if err := wholeModule(t, &all[i]); err != nil {
+				return err
+			}
+		}
+		is, found, err := nextVersion(m, all)
+		if err != nil {
+			return err
+		}
+		if found != nil {
+			v = *found
+		} else if v, err = putModule(t, is); err != nil {
+			return err
+		}
+		if want {
+			return setDesiredModule(t, &v)
+		}
+		return nil
+	})
+	return v, err
+}
+
+// sameAs returns the index of the version that m could duplicate: the one it names, or
+// else the newest. It returns -1 if there is none.
+func sameAs(m module.Module, all []api.ModuleVersion) int {
+	if m.Version == 0 {
+		return min(len(all), 1) - 1
+	}
+	return slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Version == m.Version })
+}
+
+// nextVersion assigns m its version number, or returns the existing version with
+// identical content. The version that m could duplicate must have its document loaded.
+func nextVersion(m module.Module, all []api.ModuleVersion) (is module.Module, found *api.ModuleVersion, err error) {
+	newest := int64(0)
+	if len(all) > 0 {
+		newest = all[0].Version
+	}
+	if i := sameAs(m, all); i >= 0 {
+		same := m
+		same.Version = all[i].Version
+		if all[i].Document.Equal(&same) {
+			return m, &all[i], nil
+		}
+		if m.Version != 0 {
+			return m, nil, api.Problemf(api.CodeConflict, "version %d of module %s already exists with different content; omit the version to create version %d", m.Version, m.Name, newest+1)
+		}
+	}
+	switch {
+	case m.Version == 0:
+		m.Version = newest + 1
+	case m.Version < newest:
+		return m, nil, api.Invalid("version", "module %s is at version %d; use a higher number, or omit the version to create version %d", m.Name, newest, newest+1)
+	}
+	return m, nil, checkModule(m)
+}
+
+// checkModule validates a module and reports all errors. It rejects literal secrets,
+// because anyone who can read a blueprint could read them.
+func checkModule(m module.Module) error {
+	errs := append(m.Check(), checkSelectors(m)...)
+	for _, list := range m.Lists() {
+		for i := range list {
+			if f := list[i].File; f != nil && f.Secret && f.Content != "" {
+				errs = append(errs, fmt.Errorf("module %s: resources: file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster node grant --help", m.Name, f.Path))
+			}
+		}
+	}
+	if len(errs) == 0 {
+		return nil
+	}
+	p := api.Problemf(api.CodeInvalid, "module %s cannot be added", m.Name)
+	for _, err := range errs {
+		field, message, _ := strings.Cut(strings.TrimPrefix(err.Error(), "module "+m.Name+": "), ": ")
+		p.Errors = append(p.Errors, api.FieldError{Field: field, Message: message})
+	}
+	return p
+}
+
+// checkSelectors reports label selectors that are invalid and so could never match.
+func checkSelectors(m module.Module) (errs []error) {
+	for _, on := range []struct {
+		field string
+		want  map[string]string
+	}{{"place.where", m.Place.Where}, {"place.where_disk", m.Place.WhereDisk}} {
+		for _, key := range slices.Sorted(maps.Keys(on.want)) {
+			if err := api.ValidateLabel(key, on.want[key]); err != nil {
+				errs = append(errs, fmt.Errorf("module %s: %s: %s", m.Name, on.field, err.(*api.Problem).Errors[0].Message))
+			}
+		}
+	}
+	if s := m.Place.Spread; s != "" {
+		if err := api.ValidateLabel(s, "any"); err != nil {
+			errs = append(errs, fmt.Errorf("module %s: place.spread: %s", m.Name, err.(*api.Problem).Errors[0].Message))
+		}
+	}
+	return errs
+}
+
+func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
+	document, err := json.Marshal(m)
+	if err != nil {
+		return v, err
+	}
+	v = api.ModuleVersion{Name: m.Name, Version: m.Version, Place: m.Place.String(), AddedAt: t.Now, AddedBy: t.Caller.String(), Document: &m}
+	if _, err := t.Exec(addModule, v.Name, v.Version, string(document), v.Place, false, db.Micros(t.Now), v.AddedBy); err != nil {
+		return v, err
+	}
+	_, err = t.Audit(ActionAddModule, "module/"+v.Name, db.Detail{"version": v.Version, "place": v.Place, "resources": len(m.Resources)})
+	return v, err
+}
+
+// setDesiredModule makes v the only desired version of its module.
+func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
+	all, err := store.FindModules(t, modulesNamed, v.Name)
+	if err != nil {
+		return err
+	}
+	from := int64(0)
+	for _, o := range all {
+		if o.Desired {
+			from = o.Version
+		}
+	}
+	if v.Desired = true; from == v.Version {
+		return nil
+	}
+	if err := inCircle(t, v.Document); err != nil {
+		return err
+	}
+	if err := store.CheckSecretsExist(t, v.Document.Secrets()); err != nil {
+		return err
+	}
+	if from != 0 {
+		if err := t.UpdateOne(wantNone, v.Name); err != nil {
+			return err
+		}
+	}
+	if err := t.UpdateOne(wantModule, v.Name, v.Version); err != nil {
+		return err
+	}
+	_, err = t.Audit(ActionWantModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
+	return err
+}
+
+// inCircle rejects a module that would create a dependency cycle.
+func inCircle(t *store.Tx, m *module.Module) error {
+	if m == nil || len(m.After) == 0 {
+		return nil
+	}
+	all, err := store.FindModules(t, store.DesiredModulesQuery)
+	if err != nil {
+		return err
+	}
+	var wanted []module.Module
+	for _, v := range all {
+		wanted = append(wanted, *v.Document)
+	}
+	if circle := module.Circle(m, wanted); circle != nil {
+		return api.Invalid("after", "dependency cycle: %s; none of these modules could start, so remove one of the dependencies", strings.Join(circle, " after "))
+	}
+	return nil
+}
+
+// WantModule makes an existing version the desired version of its module.
+func (s *Service) WantModule(ctx context.Context, now time.Time, by api.Caller, name string, version int64) (v api.ModuleVersion, err error) {
+	err = s.Write(ctx, "selecting a module version", now, by, func(t *store.Tx) error {
+		all, err := store.FindModules(t, modulesNamed, name)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Version == version })
+		switch {
+		case len(all) == 0:
+			return noModule(name)
+		case i < 0:
+			return api.Problemf(api.CodeNotFound, "module %s has no version %d; the newest is %d", name, version, all[0].Version)
+		}
+		v = all[i]
+		if err := wholeModule(t, &v); err != nil {
+			return err
+		}
+		return setDesiredModule(t, &v)
+	})
+	return v, err
+}
+
+func noModule(name string) error {
+	return api.Problemf(api.CodeNotFound, "there is no module %.64q", name)
+}
+
+// RemoveModule leaves a module with no desired version, so the planner removes its
+// placements. The versions are retained.
+func (s *Service) RemoveModule(ctx context.Context, now time.Time, by api.Caller, name string) error {
+	return s.Write(ctx, "removing a module", now, by, func(t *store.Tx) error {
+		all, err := store.FindModules(t, modulesNamed, name)
+		if err != nil {
+			return err
+		}
+		if len(all) == 0 {
+			return noModule(name)
+		}
+		i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired })
+		if i < 0 {
+			return nil
+		}
+		if err := t.UpdateOne(wantNone, name); err != nil {
+			return err
+		}
+		_, err = t.Audit(ActionRemoveModule, "module/"+name, db.Detail{"from": all[i].Version})
+		return err
+	})
+}
+
+// Modules returns each module's desired version, or its newest if none is desired,
+// without documents.
+func (s *Service) Modules(ctx context.Context) (all []api.ModuleVersion, err error) {
+	err = s.Read(ctx, "listing modules", func(r *db.ReadTx) error {
+		found, err := store.FindModules(r, modulesAll)
+		all = []api.ModuleVersion{}
+		for _, v := range found {
+			switch last := len(all) - 1; {
+			case last < 0 || all[last].Name != v.Name:
+				all = append(all, v)
+			case v.Desired:
+				all[last] = v
+			}
+		}
+		return err
+	})
+	return all, err
+}
+
+// Module returns every version of a module, newest first.
+func (s *Service) Module(ctx context.Context, name string) (all []api.ModuleVersion, err error) {
+	err = s.Read(ctx, "reading a module", func(r *db.ReadTx) (err error) {
+		if all, err = store.FindModules(r, moduleShown, name); err == nil && len(all) == 0 {
+			err = noModule(name)
+		}
+		return err
+	})
+	return all, err
+}
+
+// WantedModules returns the desired module versions, sorted by name.
+func (s *Service) WantedModules(ctx context.Context) (all []module.Module, err error) {
+	err = s.Read(ctx, "reading the desired modules", func(r *db.ReadTx) error {
+		found, err := store.FindModules(r, store.DesiredModulesQuery)
+		all = make([]module.Module, 0, len(found))
+		for _, v := range found {
+			all = append(all, *v.Document)
+		}
+		return err
+	})
+	return all, err
+}

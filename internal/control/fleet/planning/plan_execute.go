@@ -1,0 +1,170 @@
+package planning
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	allExecutions = db.Define("executions/all", `SELECT node_id, generation, tries, again_at, error FROM executions ORDER BY node_id`)
+	putExecution  = db.Define("executions/put", `
+INSERT INTO executions (node_id, generation, tries, again_at, error) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, tries = excluded.tries, again_at = excluded.again_at, error = excluded.error`)
+	dropExecution = db.Define("executions/drop", `DELETE FROM executions WHERE node_id = $1`)
+)
+
+// ActionDeclareFailed is the audit action for a failed declaration delivery.
+const ActionDeclareFailed = "declare_failed"
+
+// Backoff for delivering a declaration. After the attempt budget is spent, retries are
+// infrequent. A newer generation in the target is attempted immediately.
+const (
+	executeAgain              = 2 * time.Second
+	executeAgainMax           = 5 * time.Minute
+	DeliveryRetryBudget       = 12
+	DeliverySlowRetryInterval = time.Hour
+)
+
+func findUntold(from db.Querier) (all []api.DeliveryFailure, err error) {
+	err = from.Each(allExecutions, nil, func(scan func(...any) error) error {
+		e, err := store.ScanDeliveryFailure(scan)
+		all = append(all, e)
+		return err
+	})
+	return all, err
+}
+
+// Realise publishes a blueprint's declaration for a node, with exactly d's generation.
+// It returns a conflict if the blueprint is no longer the target, if the node cannot
+// receive planned declarations, or if the node already has a newer generation or the
+// same generation with different content. It is idempotent.
+func (s *Service) Realise(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
+	generation := d.Generation
+	stands := func(from db.Querier) (was store.DeclarationRow, all resource.Declaration, text []byte, same bool, err error) {
+		if was, err = s.FindDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
+			return was, all, nil, false, err
+		}
+		all, text, err = s.CompleteDeclaration(from, nodeID, d)
+		sum := sha256.Sum256(text)
+		return was, all, text, was.Generation == generation && store.ConstantTimeEqual(was.Digest, sum[:]), err
+	}
+	told := false
+	if err := s.Read(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
+		_, _, _, told, err = stands(r)
+		return err
+	}); err != nil || told {
+		return err
+	}
+	return s.Write(ctx, "publishing a declaration", now, by, func(t *store.Tx) error {
+		if is, err := store.FindTarget(t); err != nil {
+			return err
+		} else if is.ID != blueprintID {
+			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, named(is), store.NodeTitle(t, nodeID))
+		}
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		if err := m.CheckNodeActive(); err != nil {
+			return err
+		}
+		if m.Node.Manual {
+			return api.Problemf(api.CodeConflict, "node %s is manually managed; it receives nothing from blueprint %s until it is handed over", m.Node.Title(), blueprintID)
+		}
+		was, all, text, told, err := stands(t)
+		if err != nil || told {
+			return err
+		}
+		next, err := t.NextGeneration(nodeID, was.Generation)
+		if err != nil {
+			return err
+		}
+		if generation < next {
+			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, and generation %d of blueprint %s is not newer; the next plan assigns a newer one", m.Node.Title(), next-1, declarer(was), generation, blueprintID)
+		}
+		if _, err := t.Exec(dropExecution, nodeID); err != nil {
+			return err
+		}
+		_, err = t.PutDeclaration(nodeID, generation-1, all, text)
+		return err
+	})
+}
+
+func declarer(d store.DeclarationRow) string {
+	if d.DeclaredBy == "" {
+		return "its own report"
+	}
+	return d.DeclaredBy
+}
+
+// Due reports whether a failed delivery should be retried now.
+func Due(e api.DeliveryFailure, now time.Time) bool {
+	return !e.RetryAt.After(now) || e.RetryAt.After(store.RetryHorizon(now, DeliverySlowRetryInterval))
+}
+
+// RealiseFailed records a failed delivery and schedules the retry.
+func (s *Service) RealiseFailed(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.DeliveryFailure, err error) {
+	err = s.Write(ctx, "recording a delivery failure", now, by, func(t *store.Tx) error {
+		e = api.DeliveryFailure{NodeID: nodeID}
+		if was, err := store.FindDeliveryFailure(t, nodeID); err != nil {
+			return err
+		} else if was != nil {
+			e = *was
+		}
+		if e.Generation != generation {
+			e.Attempts = 0
+		} else if !Due(e, t.Now) {
+			return nil // another replica recorded a concurrent attempt
+		}
+		e.Generation, e.Error, e.Attempts = generation, failure.Error(), e.Attempts+1
+		pause := min(executeAgain<<min(e.Attempts-1, 20), executeAgainMax)
+		if e.Attempts >= DeliveryRetryBudget {
+			pause = DeliverySlowRetryInterval
+		}
+		e.RetryAt = t.Now.Add(pause)
+		if _, err := t.Exec(putExecution, nodeID, generation, e.Attempts, db.Micros(e.RetryAt), e.Error); err != nil || e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {
+			return err
+		}
+		_, err := t.Audit(ActionDeclareFailed, store.NodeSubject(nodeID), db.Detail{"generation": generation, "tries": e.Attempts, "error": e.Error})
+		return err
+	})
+	return e, err
+}
+
+// DecommissionDisk records that, according to the given blueprint, the agent no longer
+// uses the disk. It is idempotent.
+func (s *Service) DecommissionDisk(ctx context.Context, now time.Time, by api.Caller, diskID, blueprintID string) error {
+	return s.Write(ctx, "decommissioning a disk", now, by, func(t *store.Tx) error {
+		if is, err := store.FindTarget(t); err != nil || is.ID != blueprintID {
+			return err // left to the replica that executes the current target
+		}
+		d, m, at, err := t.LoadDisk(diskID)
+		if err != nil || d.State == api.DiskDecommissioned {
+			return err
+		}
+		old := m.State()
+		next, err := lifecycle.Apply(old, lifecycle.DecommissionDisk, at, lifecycle.Facts{HostConfirmed: true})
+		if err != nil || next.Equal(old) {
+			return store.RefusalProblem(err, "disk "+diskID)
+		}
+		seq, err := t.Audit(string(lifecycle.DecommissionDisk), "disk/"+diskID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "from": d.State, "to": next.Disks[at].State})
+		if err != nil {
+			return err
+		}
+		return t.PutDisks(m, next, seq)
+	})
+}
+
+func sortNodes(all []FleetNode) {
+	slices.SortFunc(all, func(a, b FleetNode) int { return strings.Compare(a.ID, b.ID) })
+}

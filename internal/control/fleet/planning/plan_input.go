@@ -1,0 +1,404 @@
+package planning
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+var (
+	fleetNodes = db.Define("fleet/nodes", `
+SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
+	fleetRegistrations = db.Define("fleet/registrations", `
+SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> ''`)
+	fleetAddresses   = db.Define("fleet/addresses", `SELECT server_uuid, address FROM boot_records WHERE server_uuid <> '' AND address <> '' ORDER BY mac`)
+	fleetDisks       = db.Define("fleet/disks", `SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by FROM disks WHERE state <> 'decommissioned' ORDER BY node_id, disk_id`)
+	fleetReports     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
+	fleetMirrors     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
+	fleetGenerations = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
+	anyDiskLeaves    = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
+	firstEntry       = db.Define("audit/first", `SELECT hash FROM audit WHERE seq = 1`)
+)
+
+// FleetState is a consistent snapshot of the planner's inputs. The data it points to is
+// shared with later snapshots and must not be modified, except that the reader's owner
+// may update the nodes' links.
+type FleetState struct {
+	Planned   bool // false if there is nothing to plan
+	Target    api.BlueprintTarget
+	Blueprint *api.Blueprint  // nil if there is no target yet
+	Modules   []module.Module // the desired module versions
+	Seed      uint64          // constant for the lifetime of the fleet
+	Fresh     string          // ID for a blueprint planned from this state
+	Nodes     []FleetNode     // nodes in the fleet or in the blueprint, sorted by ID
+	Version   int64           // unchanged for as long as the state is unchanged
+}
+
+// FleetNode is a node together with its agent's latest reports.
+type FleetNode struct {
+	api.Node
+	Registration api.RegistrationState
+	Reserved     string // address reserved in its boot record
+	Source       string // address that it registered from
+	Arrived      bool   // the machine has reported inventory since this node was created
+	Disks        []api.NodeDisk
+	Claims       []api.Claim // claims by other schedulers on the node or its disks
+	Declared     int64       // latest published generation
+	Untold       *api.DeliveryFailure
+	Said
+
+	InitrdOnlyImage string // as in api.NodeDetail
+}
+
+// FleetReader reads the fleet state incrementally. If nothing has changed, it reads
+// only the audit head. Otherwise it lists the rows and decodes only the reports that
+// changed. It is not safe for concurrent use.
+type FleetReader struct {
+	s     *Service
+	known map[string]*known // keyed by node ID
+	disks map[string]api.NodeDisk
+	seed  uint64
+
+	last    FleetState
+	at      time.Time
+	head    int64  // audit head at the last read
+	changes uint64 // this process's commit count at the last read
+}
+
+// SharedRefreshInterval is how long a cached state is reused on a shared database while the
+// audit head is unchanged. Agent reports to other replicas do not advance the head.
+const SharedRefreshInterval = 10 * time.Second
+
+// known caches a node's decoded reports, with the revision and digests that they came
+// from.
+type known struct {
+	reg                            int64
+	report, owned, profile, health []byte // digests
+	said                           Said
+}
+
+// NewFleetReader returns a reader with an empty cache.
+func (s *Service) NewFleetReader() *FleetReader {
+	f := &FleetReader{s: s}
+	f.forget()
+	return f
+}
+
+func (f *FleetReader) forget() {
+	f.known, f.disks, f.last = map[string]*known{}, map[string]api.NodeDisk{}, FleetState{Version: f.last.Version}
+}
+
+// Read returns the current fleet state. If there has never been anything to plan, it
+// omits the nodes.
+func (f *FleetReader) Read(ctx context.Context, now time.Time) (state FleetState, err error) {
+	return f.reading(ctx, now, false)
+}
+
+// ReadWhole is like Read, but always includes the nodes.
+func (f *FleetReader) ReadWhole(ctx context.Context, now time.Time) (state FleetState, err error) {
+	return f.reading(ctx, now, true)
+}
+
+func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (state FleetState, err error) {
+	fresh, err := f.s.NewUUID(now.UnixMilli())
+	if err != nil {
+		return state, err
+	}
+	changes := f.s.ChangeCount() // load before reading anything
+	err = f.s.Snapshot(ctx, "reading the fleet", func(r *db.ReadTx) error {
+		var head int64
+		if _, err := r.Get(db.HeadSeqQuery, nil, &head); err != nil {
+			return err
+		}
+		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.Shared() || now.Sub(f.at).Abs() < SharedRefreshInterval) {
+			state = f.last
+			state.Fresh = fresh
+			return nil
+		}
+		state = FleetState{Fresh: fresh, Version: f.last.Version + 1}
+		if err := f.read(r, &state, whole); err != nil {
+			f.forget() // the cache may be partly updated
+			return err
+		}
+		f.last, f.at, f.head, f.changes = state, now, head, changes
+		return nil
+	})
+	return state, err
+}
+
+func (f *FleetReader) read(r *db.ReadTx, state *FleetState, whole bool) (err error) {
+	if state.Seed, err = f.readSeed(r); err != nil {
+		return err
+	}
+	if state.Target, state.Blueprint, err = f.s.FindTargetBlueprint(r); err != nil {
+		return err
+	}
+	wanted, err := store.FindModules(r, store.DesiredModulesQuery)
+	if err != nil {
+		return err
+	}
+	for _, v := range wanted {
+		state.Modules = append(state.Modules, *v.Document)
+	}
+	state.Planned = state.Blueprint != nil || len(wanted) > 0
+	if !state.Planned {
+		state.Planned, err = r.Get(anyDiskLeaves, nil, new(int))
+	}
+	if err != nil || !state.Planned && !whole {
+		return err
+	}
+	state.Nodes, err = f.nodes(r, state.Blueprint)
+	return err
+}
+
+// readSeed derives the planner's seed from the first audit entry, which is unique to a
+// fleet and never changes.
+func (f *FleetReader) readSeed(r *db.ReadTx) (uint64, error) {
+	if f.seed != 0 {
+		return f.seed, nil
+	}
+	hash := ""
+	if found, err := r.Get(firstEntry, nil, &hash); err != nil || !found {
+		return 0, err
+	}
+	sum := sha256.Sum256([]byte(hash))
+	f.seed = binary.BigEndian.Uint64(sum[:])
+	return f.seed, nil
+}
+
+func (f *FleetReader) nodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error) {
+	at := map[string]int{} // index by node ID
+	var all []FleetNode
+	add := func(scan func(...any) error) error {
+		n, err := store.ScanNode(scan)
+		at[n.ID] = len(all)
+		all = append(all, FleetNode{Node: n})
+		return err
+	}
+	if err := r.Each(fleetNodes, nil, add); err != nil {
+		return nil, err
+	}
+	live := len(all)
+	if b != nil {
+		for i := range b.Nodes {
+			if _, there := at[b.Nodes[i].ID]; there {
+				continue
+			}
+			if err := r.Each(store.NodeByIDQuery, []any{b.Nodes[i].ID}, add); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if err := f.registrations(r, all); err != nil {
+		return nil, err
+	}
+	for _, read := range []func(*db.ReadTx, []FleetNode, map[string]int) error{f.links, f.says} {
+		if err := read(r, all, at); err != nil {
+			return nil, err
+		}
+	}
+	if err := f.allDisks(r, all, at, b); err != nil {
+		return nil, err
+	}
+	for id := range f.known {
+		if _, there := at[id]; !there {
+			delete(f.known, id)
+		}
+	}
+	if live < len(all) {
+		sortNodes(all)
+	}
+	return all, nil
+}
+
+// registrations fills in each node's registration state, addresses and capacity.
+func (f *FleetReader) registrations(r *db.ReadTx, all []FleetNode) error {
+	of := map[string]int{} // index of each machine's live node
+	for i := range all {
+		if all[i].State != api.NodeDecommissioned {
+			of[all[i].ServerUUID] = i
+		}
+	}
+	if err := r.Each(fleetAddresses, nil, func(scan func(...any) error) error {
+		var uuid, address string
+		err := scan(&uuid, &address)
+		if i, there := of[uuid]; there && all[i].Reserved == "" {
+			all[i].Reserved = address
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	images, err := store.FindInitrdOnlyImages(r, fleetImages)
+	if err != nil {
+		return err
+	}
+	for uuid, i := range of {
+		all[i].InitrdOnlyImage = images[uuid]
+	}
+	var fresh []int
+	if err := r.Each(fleetRegistrations, nil, func(scan func(...any) error) error {
+		var uuid, source string
+		var state api.RegistrationState
+		var rev int64
+		var refreshed *int64
+		var layout *string
+		if err := scan(&uuid, &state, &rev, &source, &refreshed, &layout); err != nil {
+			return err
+		}
+		i, there := of[uuid]
+		if !there {
+			return nil
+		}
+		n := &all[i]
+		n.Registration, n.Source = state, source
+		n.Arrived = refreshed != nil && !db.FromMicros(*refreshed).Before(n.CreatedAt)
+		k := f.of(n.ID)
+		if k.reg == rev {
+			return nil
+		}
+		m, err := machinery(layout)
+		if err != nil {
+			return fmt.Errorf("registration %s: %w", uuid, err)
+		}
+		k.reg, k.said.Machine = rev, m
+		fresh = append(fresh, i)
+		return nil
+	}); err != nil {
+		return err
+	}
+	for _, i := range fresh {
+		document := ""
+		if found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document); err != nil || !found {
+			return err
+		}
+		m := f.of(all[i].ID).said.Machine
+		facts, err := inventory.Parse([]byte(document))
+		if err != nil {
+			continue // the parse error was reported on receipt
+		}
+		m.CPUs, m.MemoryMiB, m.PoolMiB = facts.CPUs, facts.MemoryMiB, cmp.Or(m.PoolMiB, facts.RootMiB)
+	}
+	return nil
+}
+
+func (f *FleetReader) of(node string) *known {
+	k := f.known[node]
+	if k == nil {
+		k = new(known)
+		f.known[node] = k
+	}
+	return k
+}
+
+// links fills in each node's link, published generation, claims and delivery failure.
+func (f *FleetReader) links(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+	linked, err := store.FindLinks(r)
+	if err != nil {
+		return err
+	}
+	for id, i := range at {
+		all[i].Link = linked[id]
+	}
+	if err := r.Each(fleetGenerations, nil, func(scan func(...any) error) error {
+		var id string
+		var generation int64
+		err := scan(&id, &generation)
+		if i, there := at[id]; there {
+			all[i].Declared = generation
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	claims, err := store.FindClaims(r, store.LiveClaimsQuery)
+	if err != nil {
+		return err
+	}
+	for _, c := range claims {
+		if i, there := at[c.NodeID]; there {
+			all[i].Claims = append(all[i].Claims, c)
+		}
+	}
+	failing, err := findUntold(r)
+	for i := range failing {
+		if k, there := at[failing[i].NodeID]; there {
+			all[k].Untold = &failing[i]
+		}
+	}
+	return err
+}
+
+// allDisks fills in the disks that are in service or still named by the blueprint.
+func (f *FleetReader) allDisks(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+	var fresh []string
+	seen := map[string]bool{}
+	add := func(d api.NodeDisk) {
+		if i, there := at[d.NodeID]; there {
+			all[i].Disks = append(all[i].Disks, d)
+		}
+	}
+	if err := r.Each(fleetDisks, nil, func(scan func(...any) error) error {
+		var d api.NodeDisk
+		var labels string
+		var missing *int64
+		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &missing, &d.ReplacedBy); err != nil {
+			return err
+		}
+		seen[d.ID], d.MissingSince = true, db.FromNullableMicros(missing)
+		old, read := f.disks[d.ID]
+		if !read {
+			fresh = append(fresh, d.ID)
+			return nil
+		}
+		if d.Disk, d.CreatedAt = old.Disk, old.CreatedAt; labels != "{}" {
+			if err := json.Unmarshal([]byte(labels), &d.Labels); err != nil {
+				return fmt.Errorf("disk %s: %w", d.ID, err)
+			}
+		}
+		add(d)
+		return nil
+	}); err != nil {
+		return err
+	}
+	for id := range f.disks {
+		if !seen[id] {
+			delete(f.disks, id)
+		}
+	}
+	if b != nil {
+		for i := range b.Nodes {
+			for _, d := range b.Nodes[i].Disks {
+				if !seen[d.ID] {
+					fresh = append(fresh, d.ID)
+				}
+			}
+		}
+	}
+	for _, id := range fresh {
+		d, err := store.FindDiskByID(r, id)
+		if err != nil {
+			return err
+		}
+		f.disks[id] = d
+		add(d)
+	}
+	if len(fresh) > 0 {
+		for i := range all {
+			slices.SortFunc(all[i].Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.ID, b.ID) })
+		}
+	}
+	return nil
+}

@@ -1,0 +1,166 @@
+package fleet
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
+)
+
+// cluster is a private PostgreSQL, shared by the test
+// binary. Each test has a database in it to itself; the next one gets it
+// emptied, which is ten times as fast as a new one.
+type cluster struct {
+	*testbed.Postgres
+	err error // why there is none
+
+	mu   sync.Mutex
+	idle []string           // names of databases to empty and use again
+	open map[string]*sql.DB // by name: the tests' own way in
+}
+
+var (
+	startCluster = sync.OnceValue(newCluster)
+	stopCluster  = func() {}
+	databases    atomic.Int64
+)
+
+func TestMain(m *testing.M) {
+	code := m.Run()
+	stopCluster()
+	os.Exit(code)
+}
+
+func clusterOrSkip(t testing.TB) *cluster {
+	t.Helper()
+	c := startCluster()
+	if errors.Is(c.err, testbed.ErrNoPostgres) {
+		t.Skip(c.err)
+	} else if c.err != nil {
+		t.Fatal(c.err)
+	}
+	return c
+}
+
+// postgresURL gives the test a migrated database without rows, or skips.
+func postgresURL(t testing.TB) string {
+	t.Helper()
+	c := clusterOrSkip(t)
+	name := c.take()
+	if name == "" {
+		name = fmt.Sprintf("t%d", databases.Add(1))
+		c.sql(t, "CREATE DATABASE "+name+" TEMPLATE migrated STRATEGY file_copy")
+	} else if err := empty(c.behind(name)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { // after the stores of the test are closed
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.idle = append(c.idle, name)
+	})
+	return c.URL(name)
+}
+
+func (c *cluster) take() (name string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n := len(c.idle); n > 0 {
+		name, c.idle = c.idle[n-1], c.idle[:n-1]
+	}
+	return name
+}
+
+// behind is one connection to a database for as long as the binary runs: to
+// connect costs more than most tests.
+func (c *cluster) behind(name string) *sql.DB {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.open[name] == nil {
+		db, err := sql.Open("pgx", c.URL(name))
+		if err != nil {
+			panic(err) // the address is ours
+		}
+		db.SetMaxOpenConns(2)
+		c.open[name] = db
+	}
+	return c.open[name]
+}
+
+// empty makes a used database like one that was just migrated.
+func empty(db *sql.DB) error {
+	text := "BEGIN; SET LOCAL lock_timeout = '30s'; SET LOCAL session_replication_role = replica;"
+	for _, table := range append([]string{"master_key"}, tables...) {
+		text += "DELETE FROM " + table + ";"
+	}
+	_, err := db.Exec(text + "INSERT INTO audit_head (id, seq, hash) VALUES (1, 0, '');" +
+		"INSERT INTO blueprint_target (id, number, blueprint_id, planning, set_by, reason, seq) VALUES (1, 0, '', true, '', '', 0); COMMIT")
+	return err
+}
+
+// template makes the database that the others are copied from: migrating is
+// slower than copying.
+func (c *cluster) template(ctx context.Context) error {
+	if _, err := c.Admin.ExecContext(ctx, "CREATE DATABASE migrated"); err != nil {
+		return err
+	}
+	s, err := Open(ctx, store.Options{URL: c.URL("migrated"), MasterKey: master})
+	if err != nil {
+		return err
+	}
+	return s.Close()
+}
+
+func (c *cluster) sql(t testing.TB, text string) {
+	t.Helper()
+	if _, err := c.Admin.Exec(text); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func newCluster() *cluster {
+	c := &cluster{open: map[string]*sql.DB{}}
+	if c.Postgres, c.err = testbed.StartPostgres(); c.err == nil {
+		stopCluster, c.err = c.Stop, c.template(context.Background())
+	}
+	return c
+}
+
+// TestAnEmptiedDatabaseIsAsNew: what one test leaves in a database of the
+// cluster must not meet the next.
+func TestAnEmptiedDatabaseIsAsNew(t *testing.T) {
+	s := open(t, emptyPostgres(t))
+	db := behind(t, s)
+	want := dump(t, db)
+	fill(t, s)
+	if err := empty(db); err != nil {
+		t.Fatal(err)
+	}
+	if have := dump(t, db); have != want {
+		t.Errorf("left behind:\n%s\nwant\n%s", have, want)
+	}
+	rows, err := db.Query(`SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT IN ('goose_db_version', 'master_key')`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer rows.Close()
+	for rows.Next() {
+		var table string
+		if err := rows.Scan(&table); err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Contains(tables, table) {
+			t.Errorf("table %s is not among those that are emptied, dumped and compared", table)
+		}
+	}
+	if err := rows.Err(); err != nil {
+		t.Fatal(err)
+	}
+}

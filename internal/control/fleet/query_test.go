@@ -1,0 +1,25 @@
+package fleet
+
+import (
+	"testing"
+
+	"muster.internal/internal/control/db"
+)
+
+func TestEveryStatementPreparesOnBothEngines(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		names := map[string]bool{}
+		for _, q := range db.Queries() {
+			if names[q.Name] {
+				t.Errorf("two statements are called %s", q.Name)
+			}
+			names[q.Name] = true
+			st, err := s.ReadPool().PrepareContext(t.Context(), s.SQL(q))
+			if err != nil {
+				t.Errorf("%s: %v", q.Name, err)
+				continue
+			}
+			st.Close()
+		}
+	})
+}

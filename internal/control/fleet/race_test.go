@@ -1,0 +1,298 @@
+package fleet
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const callers = 50
+
+// together runs f from many goroutines at once and returns what each got.
+func together(n int, f func(i int) error) []error {
+	errs := make([]error, n)
+	gate := make(chan struct{})
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() {
+			<-gate
+			errs[i] = f(i)
+		})
+	}
+	close(gate)
+	wg.Wait()
+	return errs
+}
+
+// entries counts a subject's audit entries of one action.
+func entries(t testing.TB, s *Fleet, subject string, action api.Event) int {
+	t.Helper()
+	n := 0
+	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{Subject: subject})) {
+		if e.Action == string(action) {
+			n++
+		}
+	}
+	return n
+}
+
+func TestFiftyCallersOfEachTransition(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b, c := boxNo(1), boxNo(2)
+		awaiting(t, s, b, start)
+		appr := approval(t, s, b, start)
+		var k kept
+		var reply api.RegisterReply
+		keys := make(chan string, callers)
+		for _, tr := range []struct {
+			event   api.Event
+			subject string
+			do      func(i int) error
+			// repeats: who comes second is answered as if first.
+			repeats bool
+		}{
+			{lifecycle.ApproveSetup, store.RegistrationSubject(b.uuid), func(int) error {
+				_, err := s.ApproveSetup(ctx, start, ada, b.uuid, appr)
+				return err
+			}, false},
+			{lifecycle.Take, store.RegistrationSubject(b.uuid), func(int) error {
+				_, err := s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
+				return err
+			}, false},
+			{lifecycle.SetupComplete, store.RegistrationSubject(b.uuid), func(int) error {
+				return s.SetupComplete(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
+			}, true},
+			{lifecycle.Disable, store.RegistrationSubject(b.uuid), func(int) error {
+				_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable)
+				return err
+			}, true},
+			{lifecycle.Delete, store.RegistrationSubject(b.uuid), func(int) error { return s.DeleteRegistration(ctx, start, ada, b.uuid) }, true},
+			{lifecycle.Approve, store.RegistrationSubject(c.uuid), func(int) error {
+				_, err := s.ApproveCode(ctx, start, ada, reply.ClaimCode)
+				return err
+			}, false},
+			{lifecycle.Deliver, store.RegistrationSubject(c.uuid), func(int) error {
+				st, err := s.RegisterStatus(ctx, start, nobody, reply.PollToken)
+				if st.APIKey != "" {
+					keys <- st.APIKey
+				} else if err == nil && !st.Delivered {
+					err = fmt.Errorf("neither a key nor word that it was delivered: %+v", st)
+				}
+				return err
+			}, true},
+			{lifecycle.Reactivate, store.BootRecordSubject(b.mac), func(int) error {
+				_, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate)
+				return err
+			}, true},
+			{lifecycle.Enroll, store.BootRecordSubject(b.mac), func(int) error {
+				_, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll)
+				return err
+			}, true},
+			{lifecycle.Decommission, store.BootRecordSubject(b.mac), func(int) error {
+				_, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Decommission)
+				return err
+			}, true},
+		} {
+			if tr.event == lifecycle.Approve {
+				reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()}))
+			}
+			won := 0
+			for _, err := range together(callers, tr.do) {
+				switch {
+				case err == nil:
+					won++
+				case !api.IsCode(err, api.CodeConflict):
+					t.Fatalf("%s: %v", tr.event, err)
+				}
+			}
+			if tr.repeats && won != callers || !tr.repeats && won != 1 {
+				t.Errorf("%s: %d of %d callers were told that it worked", tr.event, won, callers)
+			}
+			if n := entries(t, s, tr.subject, tr.event); n != 1 {
+				t.Errorf("%s happened %d times", tr.event, n)
+			}
+			healthy(t, s)
+		}
+		if len(keys) != 1 {
+			t.Errorf("the key was delivered %d times", len(keys))
+		}
+	})
+}
+
+// Operators who say at once that a node is to be emptied and that it is gone: it is
+// gone, each was said once at most, and what is lost is lost once.
+func TestExpungeAndGracefulRemoveAtOnce(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		k := member(t, s, b, start)
+		_, m := lookAt(t, s, b.uuid)
+		place(t, s, m.Node.ID, "p1", "service", "placed")
+		errs := together(6, func(i int) error {
+			if i%2 == 0 {
+				_, err := s.RaiseNode(ctx, start, ada, m.Node.ID, lifecycle.GracefulRemove)
+				return err
+			}
+			_, err := s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
+			return err
+		})
+		for i, err := range errs {
+			if err != nil && (i%2 == 1 || !api.IsCode(err, api.CodeConflict)) {
+				t.Errorf("caller %d: %v", i, err)
+			}
+		}
+		d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
+		if d.Policy != api.PolicyExpunged {
+			t.Errorf("its policy is %s", d.Policy)
+		}
+		if n := entries(t, s, store.NodeSubject(m.Node.ID), lifecycle.Expunge); n != 1 {
+			t.Errorf("it was expunged %d times", n)
+		}
+		if n := entries(t, s, store.NodeSubject(m.Node.ID), lifecycle.GracefulRemove); n > 1 {
+			t.Errorf("it was to be emptied %d times", n)
+		}
+		if n := entries(t, s, "placement/p1", "lost_placement"); n != 1 {
+			t.Errorf("its placement was lost %d times", n)
+		}
+		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeGone)
+		healthy(t, s)
+	})
+}
+
+func TestNoAddressIsReservedTwice(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		site(t, s)
+		const room, kept = 100, 12 // in the network of the test's policy, and of that for operators
+		var mu sync.Mutex
+		at := map[string]string{}
+		for _, err := range together(callers, func(i int) error {
+			for j := range 3 { // 150 machines for 100 addresses, each seen twice
+				b := boxNo(3*i + j)
+				for range 2 {
+					rs, err := s.Sight(t.Context(), start, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
+					if err != nil {
+						return err
+					}
+					mu.Lock()
+					if a := rs[0].Address; a != "" {
+						if other := at[a]; other != "" && other != b.mac {
+							mu.Unlock()
+							return fmt.Errorf("%s has %s, and so has %s", b.mac, a, other)
+						}
+						at[a] = b.mac
+					} else if rs[0].State != api.Discovered || rs[0].Note == "" {
+						err = fmt.Errorf("no address, and no reason: %+v", rs[0])
+					}
+					mu.Unlock()
+					if err != nil {
+						return err
+					}
+				}
+			}
+			return nil
+		}) {
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if len(at) != room-kept {
+			t.Errorf("%d addresses were reserved of %d", len(at), room-kept)
+		}
+		for i, err := range together(kept, func(i int) error {
+			r, err := s.RaiseBootRecord(t.Context(), start, ada, boxNo(200+i).mac, lifecycle.Enroll)
+			mu.Lock()
+			defer mu.Unlock()
+			if err == nil && (r.Address == "" || at[r.Address] != "") {
+				err = fmt.Errorf("%s got %q, which %s has", r.MAC, r.Address, at[r.Address])
+			}
+			at[r.Address] = r.MAC
+			return err
+		}) {
+			if err != nil {
+				t.Error(i, err)
+			}
+		}
+		_, err := s.RaiseBootRecord(t.Context(), start, ada, boxNo(300).mac, lifecycle.Enroll)
+		wantCode(t, err, api.CodeConflict)
+		u := must[[]api.NetworkUsage](t)(s.NetworkUsage(t.Context()))[0]
+		if u.Total != room || u.Used != room || u.Free != 0 || u.Unannounced != room-kept || u.UnannouncedCap != room-kept || u.Note == "" {
+			t.Errorf("%+v", u)
+		}
+		healthy(t, s)
+		// A NIC that leaves keeps its address; a network with more room takes in the rest.
+		p := testPolicy()
+		p.Networks[0].Start, p.Networks[0].End = "10.77.0.40", "10.77.0.250"
+		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, p))
+		for i := range 150 {
+			rs := must[[]api.BootRecord](t)(s.Sight(t.Context(), start, booterCaller, "b1", []api.Sighting{{MAC: boxNo(i).mac}}))
+			if rs[0].State != api.Enrolling || rs[0].Note != "" {
+				t.Fatalf("%+v", rs[0])
+			}
+		}
+		healthy(t, s)
+	})
+}
+
+// Two control planes on one database: the chain must not fork, and nothing may
+// happen twice.
+func TestTwoProcessesShareOneDatabase(t *testing.T) {
+	url := postgresURL(t)
+	stores := []*Fleet{open(t, url), open(t, url)}
+	site(t, stores[0])
+	for i := range 6 {
+		awaiting(t, stores[i%2], boxNo(i), start)
+	}
+	var appr [6]registration.Approval
+	for i := range appr {
+		appr[i] = approval(t, stores[0], boxNo(i), start)
+	}
+	errs := together(24, func(i int) error {
+		_, err := stores[i%2].ApproveSetup(context.Background(), start, ada, boxNo(i/4).uuid, appr[i/4])
+		return err
+	})
+	won := 0
+	for _, err := range errs {
+		if err == nil {
+			won++
+		} else if !api.IsCode(err, api.CodeConflict) {
+			t.Fatal(err)
+		}
+	}
+	if won != 6 {
+		t.Errorf("%d approvals for 6 machines", won)
+	}
+	for _, err := range together(20, func(i int) error {
+		_, err := stores[i%2].Sight(context.Background(), start, booterCaller, "b1", []api.Sighting{{MAC: boxNo(100 + i).mac}})
+		return err
+	}) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	healthy(t, stores[0])
+
+	// Each hears what the other did.
+	head := must[int64](t)(stores[0].Head(t.Context()))
+	heard := make(chan error)
+	go func() { heard <- stores[0].Wait(t.Context(), head) }()
+	must[api.CreatedKey](t)(stores[1].CreateKey(t.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+	select {
+	case err := <-heard:
+		if err != nil {
+			t.Fatal(err)
+		}
+	case <-time.After(10 * time.Second):
+		t.Fatal("the other process's change was never heard")
+	}
+}

@@ -1,0 +1,83 @@
+package registration
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/setup"
+)
+
+var linksSilent = db.Define("links/silent", `
+SELECT server_uuid, session_booter FROM registrations r LEFT JOIN booters b ON b.name = r.session_booter
+WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup', 'setting_up')
+ AND r.last_seen <= $1 AND COALESCE(b.last_seen, 0) <= $1 ORDER BY server_uuid`)
+
+// LoseSilent ends the sessions of booters that have not reported for BooterSilence.
+// After startup, give booters time to report before calling it.
+func (s *Service) LoseSilent(ctx context.Context, now time.Time) (lost int, err error) {
+	since := db.Micros(now.Add(-store.BooterSilence))
+	silent := func(from db.Querier) (all []store.HeldSession, err error) {
+		err = from.Each(linksSilent, []any{since}, func(scan func(...any) error) error {
+			var h store.HeldSession
+			err := scan(&h.UUID, &h.Booter)
+			all = append(all, h)
+			return err
+		})
+		return all, err
+	}
+	if err := s.Read(ctx, "finding silent booters", func(r *db.ReadTx) error {
+		found, err := silent(r)
+		lost = len(found)
+		return err
+	}); err != nil || lost == 0 {
+		return 0, err
+	}
+	err = s.Write(ctx, "ending a silent booter's sessions", now, api.SystemCaller, func(t *store.Tx) error {
+		all, err := silent(t)
+		if err != nil {
+			return err
+		}
+		lost = len(all)
+		for _, h := range all {
+			if err := t.EndBusSession(h.UUID, fmt.Sprintf("booter %s, which held its connection, has not reported for %s", h.Booter, store.BooterSilence)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return lost, err
+}
+
+// newcomer voids an approval when another connection claims the machine's name, if the
+// lifecycle rules allow it. The last argument is the reason why the approved connection
+// ended, or "" if it may still be open.
+func newcomer(t *store.Tx, m *store.Machine, c api.SessionChange, gone string) error {
+	if m.StoredState != api.SettingUp || c.Session != "" && (c.Session == m.Registration.SetupSession || c.Session == m.Registration.SessionID) {
+		return nil
+	}
+	f := lifecycle.Facts{OtherSession: true, OtherKey: c.PublicKey != "" && c.PublicKey != m.Registration.SetupKey}
+	if _, _, err := m.Transition(lifecycle.Void, f); api.IsCode(err, api.CodeConflict) {
+		return nil // the same machine reconnected
+	}
+	reason := fmt.Sprintf("another connection from %s (NIC %s) claimed this machine's name on the boot bus after the approval", c.Source, c.MAC)
+	if gone != "" {
+		reason = fmt.Sprintf("after the approval %s; an approval is valid for one connection only, and the machine reconnected from %s (NIC %s)", gone, c.Source, c.MAC)
+		switch {
+		case !m.Registration.BundleTaken && f.OtherKey:
+			reason += ", after a reboot; nothing was run on it: check its disks and approve again"
+		case !m.Registration.BundleTaken:
+			reason += "; nothing was run on it: approve again"
+		default:
+			reason += ", after a reboot, while its setup may have been running: check its disks before you approve again"
+		}
+	}
+	if c.Reason != "" {
+		reason += ": " + c.Reason
+	}
+	return t.EndWithReason(m, lifecycle.Void, f, setup.CutReason(reason))
+}

@@ -1,0 +1,351 @@
+package registration
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/hex"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const enrolmentColumns = `id, secret_hash, comment, as_node, created_at, created_by, expires_at, used_at, used_by, nonce_hash, key_id, revoked_at, revoked_by`
+
+var (
+	addEnrolment = db.Define("enrolment-tokens/add", `
+INSERT INTO enrolment_tokens (`+enrolmentColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
+	getEnrolment  = db.Define("enrolment-tokens/get", `SELECT `+enrolmentColumns+` FROM enrolment_tokens WHERE id = $1`)
+	enrolmentsAll = db.Define("enrolment-tokens/list", `SELECT `+enrolmentColumns+` FROM enrolment_tokens ORDER BY created_at DESC, id`)
+	// The condition makes a token single-use, even with concurrent redemptions.
+	useEnrolment = db.Define("enrolment-tokens/use", `
+UPDATE enrolment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
+WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
+	renewEnrolment  = db.Define("enrolment-tokens/renew", `UPDATE enrolment_tokens SET key_id = $3 WHERE id = $1 AND key_id = $2`)
+	revokeEnrolment = db.Define("enrolment-tokens/revoke", `
+UPDATE enrolment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
+)
+
+func scanEnrolment(scan func(...any) error, now time.Time) (e store.EnrollmentToken, err error) {
+	var created, expires int64
+	var used, revoked *int64
+	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &created, &e.CreatedBy, &expires, &used, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &revoked, &e.RevokedBy)
+	e.CreatedAt, e.ExpiresAt, e.UsedAt, e.RevokedAt = db.FromMicros(created), db.FromMicros(expires), db.FromNullableMicros(used), db.FromNullableMicros(revoked)
+	switch {
+	case e.UsedAt != nil:
+		e.State = api.TokenUsed
+	case e.RevokedAt != nil:
+		e.State = api.TokenRevoked
+	case !now.Before(e.ExpiresAt):
+		e.State = api.TokenExpired
+	default:
+		e.State = api.TokenUnused
+	}
+	return e, err
+}
+
+func findEnrolment(from db.Querier, id string, now time.Time) (e store.EnrollmentToken, found bool, err error) {
+	err = from.Each(getEnrolment, []any{id}, func(scan func(...any) error) error {
+		found = true
+		e, err = scanEnrolment(scan, now)
+		return err
+	})
+	return e, found, err
+}
+
+func TokenSubject(id string) string { return "enrollment-token/" + id }
+
+// EnrolmentTokens returns every enrollment token, newest first, without secrets.
+func (s *Service) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.EnrollmentToken, error) {
+	ts := []api.EnrollmentToken{}
+	err := s.Read(ctx, "listing enrollment tokens", func(r *db.ReadTx) error {
+		ts = ts[:0]
+		return r.Each(enrolmentsAll, nil, func(scan func(...any) error) error {
+			e, err := scanEnrolment(scan, now)
+			ts = append(ts, e.EnrollmentToken)
+			return err
+		})
+	})
+	return ts, err
+}
+
+// IssueEnrolmentToken creates an enrollment token and returns its secret, which is not
+// stored. If the token names a node, that node must be live.
+func (s *Service) IssueEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+	life := time.Duration(n.ExpiresIn) * time.Second
+	switch {
+	case n.ExpiresIn == 0:
+		life = api.DefaultEnrollmentTokenTTL
+	case n.ExpiresIn < 60 || n.ExpiresIn > int(api.MaxEnrollmentTokenTTL/time.Second):
+		return issued, nil, api.Invalid("expires_in_seconds", "a token's lifetime must be from a minute to 30 days (2592000 s)")
+	}
+	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
+		return issued, nil, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
+	}
+	err = s.Write(ctx, "issuing an enrollment token", now, by, func(t *store.Tx) error {
+		issued, secret, err = issue(t, n, life)
+		return err
+	})
+	return issued, secret, err
+}
+
+func issue(t *store.Tx, n api.IssueEnrollmentTokenRequest, life time.Duration) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+	if n.AsNode != "" {
+		m, err := named(t, n.AsNode)
+		if err != nil {
+			return issued, nil, err
+		}
+		c := m.EnrollmentOutcome(true)
+		c.Reason = fmt.Sprintf("machine %s would be node %s again; any other hardware takes over the node, with its placements, disks and labels, and machine %s leaves the fleet with its key revoked", m.UUID, n.AsNode, m.UUID)
+		issued.EnrollmentOutcome = &c
+	}
+	id, err := t.Store.NewID()
+	if err != nil {
+		return issued, nil, err
+	}
+	if secret, err = t.Store.RandomBytes(32); err != nil {
+		return issued, nil, err
+	}
+	issued.EnrollmentToken = api.EnrollmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
+		CreatedAt: t.Now, CreatedBy: t.Caller.String(), ExpiresAt: t.Now.Add(life)}
+	if _, err := t.Exec(addEnrolment, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(t.Now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
+		return issued, nil, err
+	}
+	_, err = t.Audit("issue_token", TokenSubject(id), db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode})
+	return issued, secret, err
+}
+
+// named loads the machine of the node that a token names. The node must not be
+// decommissioned or expunged.
+func named(t *store.Tx, node string) (*store.Machine, error) {
+	var n api.Node
+	if err := t.Each(store.NodeByIDQuery, []any{node}, func(scan func(...any) error) (err error) {
+		n, err = store.ScanNode(scan)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	if n.ID == "" {
+		return nil, api.Invalid("as_node", "there is no node %.64q; list nodes with muster node ls", node)
+	}
+	if n.State == api.NodeDecommissioned {
+		return nil, api.Problemf(api.CodeConflict, "node %s is decommissioned; its machine can only enroll as a new node, with a token that names no node", n.Title())
+	}
+	if n.Policy == api.PolicyExpunged {
+		return nil, api.Problemf(api.CodeConflict, "node %s is expunged and cannot be enrolled again; readmit its machine (muster registration readmit %s), and enroll it as a new node", n.Title(), n.ServerUUID)
+	}
+	return t.LoadMachine(n.ServerUUID)
+}
+
+// RevokeEnrolmentToken revokes an unused token. It is idempotent, and returns a
+// conflict for a used token.
+func (s *Service) RevokeEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, id string) error {
+	if !store.KeyIDPattern.MatchString(id) {
+		return api.Invalid("id", "a token ID is 12 letters and digits; see muster token ls")
+	}
+	return s.Write(ctx, "revoking an enrollment token", now, by, func(t *store.Tx) error {
+		e, found, err := findEnrolment(t, id, t.Now)
+		switch {
+		case err != nil:
+			return err
+		case !found:
+			return api.Problemf(api.CodeNotFound, "there is no enrollment token %s; list tokens with muster token ls", id)
+		case e.State == api.TokenUsed:
+			return api.Problemf(api.CodeConflict, "enrollment token %s was already used by machine %s; to undo that, disable the machine's registration", id, e.UsedBy)
+		case e.RevokedAt != nil:
+			return nil
+		}
+		if _, err := t.Audit("revoke_token", TokenSubject(id), db.Detail{"comment": e.Comment}); err != nil {
+			return err
+		}
+		return t.UpdateOne(revokeEnrolment, id, db.Micros(t.Now), by.String())
+	})
+}
+
+// Enrol enrolls a machine with a token and returns its agent key. It creates no boot
+// record.
+func (s *Service) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.EnrollRequest) (reply api.EnrollReply, err error) {
+	secret, err := checkEnrol(q)
+	if err != nil {
+		return reply, err
+	}
+	// Reject wrong tokens with a read, so that guessing cannot occupy the writer.
+	if err := s.Read(ctx, "checking an enrollment token", func(r *db.ReadTx) error {
+		_, err := redeemable(r, q.TokenID, secret, now)
+		return err
+	}); err != nil {
+		return reply, err
+	}
+	uuid, what, err := read(q.ServerUUID, q.Sysinfo)
+	if err != nil {
+		return reply, err
+	}
+	if err := checkRegister(api.RegisterRequest{Hostname: q.Hostname, ConsolePort: q.ConsolePort, ConsolePin: q.ConsolePin}); err != nil {
+		return reply, err
+	}
+	var refused error
+	err = s.Write(ctx, "redeeming an enrollment token", now, by, func(t *store.Tx) error {
+		reply, refused, err = enrol(t, uuid, q, secret, what)
+		return err
+	})
+	if err == nil {
+		err = refused
+	}
+	return reply, err
+}
+
+func checkEnrol(q api.EnrollRequest) (secret []byte, err error) {
+	if !store.KeyIDPattern.MatchString(q.TokenID) {
+		return nil, api.Invalid("token_id", "a token ID is 12 letters and digits")
+	}
+	if secret, err = base64.RawURLEncoding.DecodeString(q.Secret); err != nil || len(secret) != 32 {
+		return nil, api.Invalid("secret", "a token secret must be 32 bytes in base64url without padding")
+	}
+	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
+		return nil, api.Invalid("nonce", "must be 32 hex digits, generated anew for each enrollment")
+	}
+	return secret, nil
+}
+
+// redeemable returns the token that matches id and secret, whatever its state.
+func redeemable(from db.Querier, id string, secret []byte, now time.Time) (store.EnrollmentToken, error) {
+	e, found, err := findEnrolment(from, id, now)
+	if err == nil && (!store.ConstantTimeEqual(e.SecretHash, store.HashSecret(string(secret))) || !found) {
+		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster token issue)")
+	}
+	return e, err
+}
+
+// enrol redeems a token. A caller without the secret learns nothing; a caller with it
+// gets the exact reason for a rejection. A rejected attempt does not use up the token.
+// A conflict is returned separately from err because the conflicting machine must be
+// committed.
+func enrol(t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, what store.Sysinfo) (reply api.EnrollReply, refused, err error) {
+	e, err := redeemable(t, q.TokenID, secret, t.Now)
+	if err != nil {
+		return reply, nil, err
+	}
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return reply, nil, err
+	}
+	retry := e.IsRetry(m, q.Nonce, t.Now)
+	if e.State != api.TokenUnused && !retry {
+		return reply, nil, e.SpentError(m)
+	}
+	sh, err := t.SharedEvidence()
+	if err != nil {
+		return reply, nil, err
+	}
+	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
+		return reply, nil, sharedUUID(uuid, row)
+	}
+	if e.AsNode != "" {
+		old, err := named(t, e.AsNode)
+		if err != nil {
+			return reply, nil, err
+		}
+		if old.UUID != m.UUID {
+			return takeOver(t, old, m, sh, e, q, what)
+		}
+	}
+	f := lifecycle.Facts{TokenValid: true, SameMachine: true, MayReplace: e.AsNode != "" || retry}
+	var incumbent *store.Machine
+	var verdict inventory.Verdict
+	if e.AsNode == "" {
+		if incumbent, verdict, err = judge(t, m, sh, what); err != nil {
+			return reply, nil, err
+		}
+		f.SameMachine = incumbent == nil
+	} else { // the token vouches for the node's hardware, but not for other machines' NICs
+		odd, err := withhold(t, m, sh, &what)
+		if err == nil {
+			err = t.RecordIdentityAnomaly(m.UUID, odd, what.Facts)
+		}
+		if err != nil {
+			return reply, nil, err
+		}
+	}
+	as := m.EnrollmentOutcome(f.MayReplace)
+	next, _, err := m.Transition(lifecycle.Redeem, f)
+	if err != nil {
+		if incumbent != nil && m.InConflict(lifecycle.Redeem, f) {
+			return reply, waiting(err, verdict), contest(t, incumbent, uuid, what, verdict, bootMACOf(what), t.Caller.Source)
+		}
+		return reply, nil, m.SuggestReenrollment(err)
+	}
+	if m.StoredState == lifecycle.NoRegistration {
+		if err := roomForMachine(t, ""); err != nil {
+			return reply, nil, err
+		}
+	}
+	if err := settledIn(t, m, bootMACOf(what)); err != nil {
+		return reply, nil, err
+	}
+	reply, err = redeem(t, m, next, redemption{event: lifecycle.Redeem, token: e, request: q, what: what, as: as, retry: retry})
+	return reply, nil, err
+}
+
+// redemption holds a validated token and the enrollment that it authorizes.
+type redemption struct {
+	event    api.Event
+	token    store.EnrollmentToken
+	request  api.EnrollRequest
+	what     store.Sysinfo
+	as       api.EnrollmentOutcome
+	retry    bool
+	replaces string // UUID of the node's previous machine, for a takeover
+}
+
+// redeem completes an enrollment by token. For a takeover, the node must already be
+// attached to m.
+func redeem(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
+	e, q, what, as := x.token, x.request, x.what, x.as
+	r := m.Registration
+	r.ApplySysinfo(what)
+	if q.Hostname != "" {
+		r.Hostname = q.Hostname
+	}
+	d := db.Detail{"from": m.StoredState, "token": e.ID, "issued_by": e.CreatedBy, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs, "comes_as": as.Outcome}
+	if x.replaces != "" {
+		d["replaces"], d["node_id"] = x.replaces, m.Node.ID
+	}
+	if r.BoundKeyID != "" {
+		d["revoked_key"] = r.BoundKeyID
+		if err := t.DeleteCredentials(m.UUID); err != nil {
+			return reply, err
+		}
+	}
+	if r.BoundKeyID, err = t.Store.NewID(); err != nil {
+		return reply, err
+	}
+	d["api_key"] = r.BoundKeyID
+	r.EnrollmentMethod, r.LastSeen, r.SourceAddress = api.EnrollByToken, t.Now, t.Caller.Source
+	r.ConsolePort, r.ConsolePin, r.UsedClaimHash, r.PollHash = q.ConsolePort, q.ConsolePin, nil, nil
+	if reply.APIKey, err = mintAgentKey(t, m); err != nil {
+		return reply, err
+	}
+	if x.retry {
+		d["again"] = true
+		err = t.UpdateOne(renewEnrolment, e.ID, e.AgentKeyID, r.BoundKeyID)
+	} else {
+		err = t.UpdateOne(useEnrolment, e.ID, db.Micros(t.Now), m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
+	}
+	if err != nil {
+		return reply, err
+	}
+	seq, err := t.Audit(string(x.event), store.RegistrationSubject(m.UUID), d)
+	if err != nil {
+		return reply, err
+	}
+	if err := t.SaveMachine(m, next, seq); err != nil {
+		return reply, err
+	}
+	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.UUID, r.State, r.NodeID, as
+	reply.EnrollmentOutcome.NodeID = m.Node.ID
+	return reply, keepSysinfo(t, m, what)
+}

@@ -1,0 +1,179 @@
+package registration
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	getWindow = db.Define("windows/get", `
+SELECT opened_by, opened_at, closes_at, slots, taken, ended, ended_at FROM windows WHERE kind = $1`)
+	setWindow = db.Define("windows/set", `
+INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, taken, ended, ended_at, seq)
+VALUES ($1, $2, $3, $4, $5, 0, '', NULL, $6)
+ON CONFLICT (kind) DO UPDATE SET opened_by = excluded.opened_by, opened_at = excluded.opened_at,
+ closes_at = excluded.closes_at, slots = excluded.slots, taken = 0, ended = '', ended_at = NULL, seq = excluded.seq`)
+	// The WHERE condition, not an earlier read, guarantees that the slot is available.
+	useWindowSlot = db.Define("windows/take", `
+UPDATE windows SET taken = taken + 1, seq = $3
+WHERE kind = $1 AND ended = '' AND closes_at > $2 AND (slots IS NULL OR taken < slots)`)
+	markWindowEnded = db.Define("windows/end", `
+UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended = ''`)
+	ExpiredWindowsQuery = db.Define("clock/windows", `SELECT kind FROM windows WHERE ended = '' AND closes_at <= $1 ORDER BY kind`)
+)
+
+// longestWindow is the maximum window duration in seconds.
+const longestWindow = int(api.MaxWindowDuration / time.Second)
+
+func WindowSubject(k api.WindowKind) string { return "window/" + string(k) }
+
+// findWindow returns a window's state at now. A window past its closing time is closed,
+// even if the expiry loop has not processed it yet.
+func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, error) {
+	w := api.Window{Kind: k}
+	var opened, closes int64
+	var slots, ended *int64
+	found, err := from.Get(getWindow, []any{string(k)}, &w.OpenedBy, &opened, &closes, &slots, &w.Used, &w.Ended, &ended)
+	if err != nil || !found {
+		return w, err
+	}
+	openedAt, closesAt := db.FromMicros(opened), db.FromMicros(closes)
+	w.OpenedAt, w.ClosesAt, w.EndedAt = &openedAt, &closesAt, db.FromNullableMicros(ended)
+	w.Duration = int(closesAt.Sub(openedAt) / time.Second)
+	if slots != nil {
+		count := int(*slots)
+		left := count - w.Used
+		w.Count, w.Remaining = &count, &left
+	}
+	if w.Ended == "" && !now.Before(closesAt) {
+		w.Ended, w.EndedAt = api.WindowExpired, &closesAt
+	}
+	w.Open = w.Ended == ""
+	return w, nil
+}
+
+func checkKind(k api.WindowKind) error {
+	if !slices.Contains(api.WindowKinds, k) {
+		return api.Problemf(api.CodeNotFound, "there is no window %q; the windows are %s", k, api.JoinList(api.WindowKinds))
+	}
+	return nil
+}
+
+// Window returns a window's state at now.
+func (s *Service) Window(ctx context.Context, now time.Time, k api.WindowKind) (w api.Window, err error) {
+	if err := checkKind(k); err != nil {
+		return w, err
+	}
+	err = s.Read(ctx, "reading a window", func(r *db.ReadTx) error {
+		w, err = findWindow(r, k, now)
+		return err
+	})
+	return w, err
+}
+
+// OpenWindow opens a window, replacing any open window of that kind. The duration is
+// capped at one day.
+func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
+	var w api.Window
+	if err := checkKind(k); err != nil {
+		return w, err
+	}
+	if n.Duration < 1 {
+		return w, api.Invalid("duration_seconds", "a window must be open for 1 to %d seconds", longestWindow)
+	}
+	if n.Count != nil && (*n.Count < 1 || *n.Count > 1_000_000) {
+		return w, api.Invalid("count", "a window must have 1 to 1000000 slots; omit count to limit it by time only")
+	}
+	seconds := min(n.Duration, longestWindow)
+	err := s.Write(ctx, "opening a window", now, by, func(t *store.Tx) error {
+		old, err := findWindow(t, k, t.Now)
+		if err != nil {
+			return err
+		}
+		closes := t.Now.Add(time.Duration(seconds) * time.Second)
+		d := db.Detail{"duration_seconds": seconds, "closes_at": closes, "count": n.Count}
+		if seconds < n.Duration {
+			d["asked_for_seconds"] = n.Duration
+		}
+		if old.Open {
+			d["replaces"] = db.Detail{"opened_by": old.OpenedBy, "closes_at": old.ClosesAt, "taken": old.Used, "remaining": old.Remaining}
+		}
+		seq, err := t.Audit("open_window", WindowSubject(k), d)
+		if err != nil {
+			return err
+		}
+		var slots any
+		if n.Count != nil {
+			slots = int64(*n.Count)
+		}
+		if _, err := t.Exec(setWindow, string(k), by.String(), db.Micros(t.Now), db.Micros(closes), slots, seq); err != nil {
+			return err
+		}
+		w, err = findWindow(t, k, t.Now)
+		return err
+	})
+	w.Clamped = seconds < n.Duration
+	return w, err
+}
+
+// CloseWindow closes a window. It does nothing if the window is not open.
+func (s *Service) CloseWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind) error {
+	if err := checkKind(k); err != nil {
+		return err
+	}
+	return s.Write(ctx, "closing a window", now, by, func(t *store.Tx) error {
+		w, err := findWindow(t, k, t.Now)
+		if err != nil || !w.Open {
+			return err
+		}
+		return endWindow(t, w, api.WindowClosed, "close_window")
+	})
+}
+
+func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) error {
+	seq, err := t.Audit(action, WindowSubject(w.Kind), db.Detail{"opened_by": w.OpenedBy, "closes_at": w.ClosesAt, "taken": w.Used, "remaining": w.Remaining})
+	if err != nil {
+		return err
+	}
+	at := t.Now
+	if how == api.WindowExpired {
+		at = *w.ClosesAt
+	}
+	return t.UpdateOne(markWindowEnded, string(w.Kind), string(how), db.Micros(at), seq)
+}
+
+// ExpireWindow records that a window has expired. This is only for the audit log, since
+// every use of a window checks the time.
+func ExpireWindow(t *store.Tx, kind string) (bool, error) {
+	w, err := findWindow(t, api.WindowKind(kind), t.Now)
+	if err != nil || w.Ended != api.WindowExpired {
+		return false, err
+	}
+	return true, endWindow(t, w, api.WindowExpired, "expire_window")
+}
+
+// takeSlot uses one window slot for a machine, in the transaction that admits it.
+// Taking the last slot ends the window.
+func takeSlot(t *store.Tx, w api.Window, uuid string) error {
+	w.Used++
+	d := db.Detail{"server_uuid": uuid, "opened_by": w.OpenedBy, "taken": w.Used}
+	last := w.Remaining != nil && *w.Remaining == 1
+	if w.Remaining != nil {
+		left := *w.Remaining - 1
+		w.Remaining = &left
+		d["remaining"] = left
+	}
+	seq, err := t.Audit("take_slot", WindowSubject(w.Kind), d)
+	if err != nil {
+		return err
+	}
+	if err := t.UpdateOne(useWindowSlot, string(w.Kind), db.Micros(t.Now), seq); err != nil || !last {
+		return err
+	}
+	return endWindow(t, w, api.WindowUsedUp, "use_up_window")
+}

@@ -1,0 +1,85 @@
+package registration
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var ExpiredRegistrationsQuery = db.Define("clock/lapses", `
+SELECT server_uuid FROM registrations r WHERE state IN ('pending', 'awaiting_setup') AND last_seen <= $1
+ AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = r.server_uuid AND n.state <> 'decommissioned')
+ AND NOT EXISTS (SELECT 1 FROM boot_records b WHERE b.server_uuid = r.server_uuid AND b.server_uuid <> '') ORDER BY server_uuid LIMIT 5000`)
+
+// ExpireConflict deletes a conflicting machine that has stopped announcing itself.
+func ExpireConflict(t *store.Tx, id string) (bool, error) {
+	n, err := store.FindHardware(t, store.HardwareByIDQuery, id)
+	if err != nil || n == nil || n.State != api.MachineConflict {
+		return false, err
+	}
+	due := !t.Now.Before(n.LastSeen.Add(lifecycle.ConflictDeadline))
+	if _, err := lifecycle.Apply(lifecycle.State{Machine: n.State}, lifecycle.ExpireConflict, -1, lifecycle.Facts{Overdue: due}); err != nil {
+		return false, store.RefusalProblem(err, "machine "+id)
+	}
+	if _, err := t.Audit(string(lifecycle.ExpireConflict), store.MachineSubject(id), db.Detail{"uuid": n.UUID, "mac": n.BootMAC, "incumbent": n.Incumbent}); err != nil {
+		return false, err
+	}
+	return true, forgetNewcomer(t, n)
+}
+
+// ExpireUnapproved deletes an unapproved machine that has stopped contacting the control plane.
+func ExpireUnapproved(t *store.Tx, uuid string) (bool, error) {
+	m, err := t.LoadMachine(uuid)
+	if err != nil || m.StoredState == lifecycle.NoRegistration {
+		return false, err
+	}
+	due := !t.Now.Before(m.Registration.LastSeen.Add(lifecycle.UnapprovedDeadline))
+	return true, t.EndWithReason(m, lifecycle.Lapse, lifecycle.Facts{Overdue: due}, "it was never approved and has stopped reporting")
+}
+
+// SetupTimeoutReason is the setup error shown after a timeout, until the next approval.
+const SetupTimeoutReason = "the setup did not finish in time: the machine did not report or was powered off; check its console, then approve again"
+
+func ExpireSetup(t *store.Tx, uuid string) (bool, error) {
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return false, err
+	}
+	d := m.Registration.SetupDeadline
+	f := lifecycle.Facts{Overdue: d == nil || !t.Now.Before(*d)}
+	due := m.StoredState == api.SettingUp
+	return due, t.EndWithReason(m, lifecycle.Expire, f, SetupTimeoutReason)
+}
+
+func ExpireClaimCode(t *store.Tx, uuid string) (bool, error) {
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return false, err
+	}
+	at := m.Registration.ClaimCodeExpires
+	return at != nil, t.EndWithReason(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.Now.Before(*at)}, "the claim code was not approved in time")
+}
+
+func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return false, err
+	}
+	due := m.Registration.CredentialState == lifecycle.Undelivered
+	f := lifecycle.Facts{Overdue: store.Elapsed(t.Now, m.Registration.ApprovedAt, lifecycle.ClaimDeadline)}
+	return due, t.EndWithReason(m, lifecycle.ExpireKey, f, "the machine did not fetch its key in time")
+}
+
+var (
+	OldTokensQuery = db.Define("clock/tokens", `
+SELECT id FROM enrolment_tokens WHERE coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY id LIMIT 5000`)
+	dropToken = db.Define("enrolment-tokens/drop", `
+DELETE FROM enrolment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, expires_at) <= $2`)
+	OldWindowsQuery = db.Define("clock/windows-old", `SELECT kind FROM windows WHERE ended <> '' AND ended_at <= $1 ORDER BY kind`)
+	dropWindow      = db.Define("windows/drop", `DELETE FROM windows WHERE kind = $1 AND ended <> '' AND ended_at <= $2`)
+)
+
+func PurgeToken(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropToken, id) }
+
+func PurgeWindow(t *store.Tx, kind string) (bool, error) { return t.PurgeEnded(dropWindow, kind) }

@@ -1,0 +1,88 @@
+package registration
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+var (
+	sharedAdd  = db.Define("shared/add", `INSERT INTO shared_identities (kind, value, vendor, comment, added_by, added_at) VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT DO NOTHING`)
+	sharedDrop = db.Define("shared/drop", `DELETE FROM shared_identities WHERE kind = $1 AND value = $2`)
+)
+
+var timeZero time.Time
+
+// SharedIdentities returns the built-in and operator-defined values that do not count
+// as identity evidence.
+func (s *Service) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
+	all := inventory.BuiltinShared().Rows()
+	err := s.Read(ctx, "listing shared identities", func(r *db.ReadTx) error {
+		rows, err := store.FindSharedIdentities(r)
+		all = append(inventory.BuiltinShared().Rows(), rows...)
+		return err
+	})
+	return all, err
+}
+
+// sharedValue validates a shared identity value and returns its canonical form.
+func sharedValue(kind api.SharedKind, value string) (string, error) {
+	if err := api.OneOf("kind", kind, api.SharedKinds); err != nil {
+		return "", err
+	}
+	v, err := inventory.CanonicalShared(kind, value)
+	if err != nil {
+		return "", api.Invalid("value", "%v", err)
+	}
+	return v, nil
+}
+
+// AddSharedIdentity marks a value as shared, so that it does not count as identity
+// evidence. It is idempotent.
+func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.Caller, a api.SharedIdentity) (api.SharedIdentity, error) {
+	value, err := sharedValue(a.Kind, a.Value)
+	if err != nil {
+		return a, err
+	}
+	if err := store.ValidateLines("value", value, "vendor", a.Vendor, "comment", a.Comment); err != nil {
+		return a, err
+	}
+	a.Value, a.Builtin, a.AddedBy, a.AddedAt = value, false, by.String(), &now
+	err = s.Write(ctx, "adding a shared identity", now, by, func(t *store.Tx) error {
+		if n, err := t.Exec(sharedAdd, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, db.Micros(now)); err != nil || n == 0 {
+			return err
+		}
+		_, err := t.Audit("share", "shared-identity/"+string(a.Kind)+"/"+a.Value, db.Detail{"vendor": a.Vendor, "comment": a.Comment})
+		return err
+	})
+	return a, err
+}
+
+// RemoveSharedIdentity makes a value count as evidence again. Built-in values cannot be
+// removed.
+func (s *Service) RemoveSharedIdentity(ctx context.Context, now time.Time, by api.Caller, kind api.SharedKind, value string) error {
+	v, err := sharedValue(kind, value)
+	if err != nil {
+		return err
+	}
+	return s.Write(ctx, "removing a shared identity", now, by, func(t *store.Tx) error {
+		n, err := t.Exec(sharedDrop, string(kind), v)
+		if err != nil {
+			return err
+		}
+		if n == 0 {
+			for _, r := range inventory.BuiltinShared().Rows() {
+				if r.Kind == kind && r.Value == v {
+					return api.Problemf(api.CodeConflict, "cannot remove %s %s: it is built in", kind, v)
+				}
+			}
+			return nil
+		}
+		_, err = t.Audit("unshare", "shared-identity/"+string(kind)+"/"+v, db.Detail{})
+		return err
+	})
+}

@@ -1,0 +1,116 @@
+package registration
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+// knownAlready binds a row to a machine that registered before the import. It rejects a
+// row that partly matches another machine.
+func knownAlready(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep, sh *inventory.Shared) error {
+	type known struct{ machine, uuid string }
+	var all []known
+	if err := t.Each(machinesExpected, []any{x.ID}, func(scan func(...any) error) error {
+		var k known
+		err := scan(&k.machine, &k.uuid)
+		all = append(all, k)
+		return err
+	}); err != nil {
+		return err
+	}
+	for _, k := range all {
+		r, err := store.FindRegistration(t, k.uuid)
+		if err != nil {
+			return err
+		}
+		xs, err := store.FindExpectedByEvidence(t, k.machine)
+		if err != nil || r == nil {
+			return err
+		}
+		is, v, err := t.SelectExpected(xs, r, sh)
+		switch {
+		case err != nil:
+			return err
+		case v.Outcome == inventory.Conflict:
+			st.Refuse(columnOf(*x), "machine %s is already known, and %s", k.uuid, v.Reason)
+		case v.Outcome == inventory.Same && is.ID == x.ID:
+			st.Line.ServerUUID = k.uuid
+			if err := t.MatchExpected(*x, r, v.Reason); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// columnOf returns the name of the column that identifies a row.
+func columnOf(x api.ExpectedMachine) string {
+	if x.Serial != "" {
+		return "serial"
+	}
+	return "macs"
+}
+
+// settleExpected applies an operator's decision about a machine that partly matches
+// imported rows: it is the imported machine (accept), or it is none of them (separate).
+func settleExpected(t *store.Tx, n *api.Machine, same bool) error {
+	xs, err := store.FindExpectedByEvidence(t, n.ID)
+	if err != nil {
+		return err
+	}
+	r, err := store.FindRegistration(t, n.ServerUUID)
+	if err != nil || r == nil {
+		return err
+	}
+	xs = slices.DeleteFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID })
+	// If there are several rows, the serial number selects one.
+	at := slices.IndexFunc(xs, func(x api.ExpectedMachine) bool {
+		return x.Serial != "" && inventory.Meets(api.ExpectedRow{Serial: x.Serial}, inventory.Evidence{Serial: r.Serial}).Outcome == inventory.Same
+	})
+	at = max(at, 0)
+	n.Reason = "it is not one of the imported machines"
+	for i, x := range xs {
+		if same && i == at {
+			if _, err := t.Exec(store.UnmatchExpectedQuery, r.ServerUUID); err != nil {
+				return err
+			}
+			if err := t.MatchExpected(x, r, "confirmed by an operator"); err != nil {
+				return err
+			}
+			n.Reason = "it is " + inventory.ExpectedName(x.ExpectedRow) + ", as imported"
+			continue
+		}
+		if _, err := t.Exec(setApart, x.ID, inventory.UUIDKey(r.ServerUUID)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// HostnameFree returns a conflict if the hostname was imported for another machine.
+func (s *Service) HostnameFree(ctx context.Context, hostname, uuid string) error {
+	if hostname == "" {
+		return nil
+	}
+	return s.Read(ctx, "checking a hostname reservation", func(r *db.ReadTx) error { return reservedTo(r, hostname, uuid) })
+}
+
+// HostnameFree returns a conflict if the hostname was imported for another machine.
+func reservedTo(from db.Querier, hostname, uuid string) error {
+	xs, err := store.FindExpected(from, expectedHostname, inventory.Hostname(hostname))
+	if err != nil {
+		return err
+	}
+	for _, x := range xs {
+		if x.ServerUUID != uuid {
+			return api.Problemf(api.CodeConflict, "hostname %s is reserved: it was imported for the machine with %s; choose another (--hostname), or remove that row (muster machine unexpect %s)",
+				x.Hostname, inventory.ExpectedEvidence(x.ExpectedRow), x.Hostname)
+		}
+	}
+	return nil
+}

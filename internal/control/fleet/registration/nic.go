@@ -1,0 +1,251 @@
+package registration
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// giveCards assigns a UUID to a conflicting machine's NICs: the boot NIC, and every
+// other NIC that has been seen and does not belong to another machine.
+func giveCards(t *store.Tx, n *api.Machine, uuid, why string) error {
+	for _, mac := range cardsOf(n) {
+		r, err := store.FindBootRecord(t, mac)
+		if err != nil {
+			return err
+		}
+		foreign := r.ServerUUID != "" && r.ServerUUID != uuid
+		if r.StoredState == lifecycle.Unseen && mac != n.BootMAC || foreign && mac != n.BootMAC || r.AssignedUUID == uuid {
+			continue
+		}
+		if foreign && r.State == api.Enrolled {
+			return api.Problemf(api.CodeConflict, "NIC %s boots machine %s; first run muster boot decommission %s and muster boot reactivate %s", mac, r.ServerUUID, mac, mac)
+		}
+		if r.StoredState == lifecycle.Unseen {
+			next, err := r.Transition(lifecycle.SetRecord, lifecycle.Facts{})
+			if err != nil {
+				return err
+			}
+			r.ApplyState(next, "", nil)
+		}
+		r.Touched = true
+		if err := give(t, r, uuid, why); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cardsOf returns the MAC addresses that a machine reported, including its boot NIC.
+func cardsOf(n *api.Machine) []string {
+	if n.BootMAC == "" || slices.Contains(n.MACs, n.BootMAC) {
+		return n.MACs
+	}
+	return append(slices.Clone(n.MACs), n.BootMAC)
+}
+
+// moveNIC removes a conflicting machine's NICs from the registered machine that owned
+// them.
+func moveNIC(t *store.Tx, n *api.Machine, of string) error {
+	n.Reason = "it now owns its NICs and will be admitted at its next announcement"
+	return takeCards(t, n, of)
+}
+
+// moveToKnown transfers NICs from another machine to the registered machine that now
+// reports them.
+func moveToKnown(t *store.Tx, n *api.Machine, of string, cards []string) error {
+	n.MACs = cards
+	if err := takeCards(t, n, of); err != nil {
+		return err
+	}
+	m, err := t.LoadMachine(n.ServerUUID, cards...)
+	if err != nil {
+		return err
+	}
+	for _, mac := range cards {
+		m.Registration.AddMAC(mac)
+	}
+	if m.Registration.Seq, err = t.Audit("evidence", store.RegistrationSubject(m.UUID), db.Detail{"macs": m.Registration.MACs, "from": of}); err != nil {
+		return err
+	}
+	n.MACs, n.Reason = m.Registration.MACs, "it now owns the NIC"
+	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
+		return err
+	}
+	return joinCards(t, m.UUID, cards)
+}
+
+// takeCards removes the NICs that n reports from their previous owner. Their boot
+// records are reset and keep their addresses.
+func takeCards(t *store.Tx, n *api.Machine, of string) error {
+	m, err := t.LoadMachine(of, n.MACs...)
+	if err != nil {
+		return err
+	}
+	var moved []string
+	for _, mac := range n.MACs {
+		if !slices.Contains(m.Registration.MACs, mac) && (m.BootRecordIndex(mac) < 0 || m.BootRecords[m.BootRecordIndex(mac)].ServerUUID != m.UUID) {
+			continue
+		}
+		moved = append(moved, mac)
+		m.Registration.MACs = slices.DeleteFunc(slices.Clone(m.Registration.MACs), func(s string) bool { return s == mac })
+	}
+	if len(moved) == 0 {
+		return nil
+	}
+	seq, err := t.Audit(string(lifecycle.MoveNIC), store.RegistrationSubject(m.UUID), db.Detail{"macs": moved, "to": n.UUID})
+	if err != nil {
+		return err
+	}
+	m.Registration.Seq = seq
+	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
+		return err
+	}
+	for _, mac := range moved {
+		if err := startOver(t, mac, m.UUID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// startOver resets a bound boot record to discovered by decommissioning and
+// reactivating it.
+func startOver(t *store.Tx, mac, of string) error {
+	m, i, err := t.LoadMachineByMAC(mac)
+	if err != nil {
+		return err
+	}
+	c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+	if c.Record.StoredState == lifecycle.Unseen || c.Record.ServerUUID != of && c.Record.AssignedUUID != of {
+		return nil
+	}
+	c.Record.AssignedUUID, c.Touched = "", true
+	if c.Record.ServerUUID == of {
+		for _, e := range []api.Event{lifecycle.Decommission, lifecycle.Reactivate} {
+			if _, err := c.Transition(e, lifecycle.Facts{}); err != nil {
+				return err
+			}
+		}
+	}
+	return c.Save(lifecycle.MoveNIC, db.Detail{"state": c.Record.State, "address": c.Record.Address, "from": of})
+}
+
+// joinCards enrolls new NICs of a machine that is already set up, with the same image
+// as its other NICs. Nothing else would enroll them, because setup does not run again.
+// NICs marked as shared are skipped.
+func joinCards(t *store.Tx, uuid string, cards []string) error {
+	sh, err := t.SharedEvidence()
+	if err != nil {
+		return err
+	}
+	m, err := t.LoadMachine(uuid, cards...)
+	if err != nil {
+		return err
+	}
+	image := m.BootImage()
+	for _, mac := range cards {
+		c := &store.BootRecordChange{Tx: t, Machine: m, Index: m.BootRecordIndex(mac), Record: m.BootRecords[m.BootRecordIndex(mac)]}
+		if _, is := sh.MAC(mac); is || c.Record.StoredState == lifecycle.Unseen {
+			continue
+		}
+		if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil {
+			return err
+		}
+		if !c.Touched {
+			continue
+		}
+		c.Record.AssignedImage, c.Record.Note = image, ""
+		if err := c.Save(lifecycle.JoinNIC, db.Detail{"state": c.Record.State, "address": c.Record.Address, "server_uuid": uuid, "assigned_pi": image}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// holder returns the registered machine that owns a NIC which m reports for the first
+// time, along with the affected NICs. It returns nil if there is none.
+func holder(t *store.Tx, m *store.Machine, sh *inventory.Shared, what store.Sysinfo, but ...string) (*store.Machine, []string, inventory.Verdict, error) {
+	new := slices.DeleteFunc(sh.Evidence(what.Facts).MACs, func(mac string) bool { return slices.Contains(m.Registration.MACs, mac) })
+	h, v, err := rival(t, m.UUID, sh, inventory.Evidence{UUID: m.UUID, MACs: new}, but...)
+	if err != nil || h == nil {
+		return nil, nil, v, err
+	}
+	cards := slices.DeleteFunc(new, func(mac string) bool { return !slices.Contains(h.Registration.MACs, mac) })
+	v.Case, v.Reason = inventory.NICTwice, fmt.Sprintf("NIC %s belongs to machine %s, but registered machine %s also reports it; the NIC or dongle was moved, or two machines share a MAC address",
+		cards[0], h.UUID, m.UUID)
+	return h, cards, v, nil
+}
+
+// withhold removes NICs owned by other machines from a machine's report, until an
+// operator decides who owns them. It returns the resulting anomaly.
+func withhold(t *store.Tx, m *store.Machine, sh *inventory.Shared, what *store.Sysinfo) (odd inventory.Verdict, err error) {
+	for {
+		h, cards, v, err := holder(t, m, sh, *what)
+		if err != nil || h == nil {
+			return odd, err
+		}
+		if odd.Case == "" {
+			odd = v
+		}
+		theirs := func(mac string) bool { return slices.Contains(cards, mac) }
+		what.Facts.MACs = slices.DeleteFunc(slices.Clone(what.Facts.MACs), theirs)
+		if theirs(what.Facts.AdminMAC) {
+			what.Facts.AdminMAC = ""
+		}
+		m.BootRecords = slices.DeleteFunc(m.BootRecords, func(r *store.BootRecord) bool { return theirs(r.MAC) && r.ServerUUID != m.UUID })
+	}
+}
+
+// odd records identity anomalies of a machine that authenticated with its key: the key
+// is used on different hardware (the key is stronger evidence, so the machine is still
+// accepted), or the machine reports another machine's NICs.
+func odd(t *store.Tx, m *store.Machine, what *store.Sysinfo) error {
+	if len(what.Redacted) == 0 {
+		return nil
+	}
+	sh, err := t.SharedEvidence()
+	if err != nil {
+		return err
+	}
+	known, now := sh.EvidenceOf(m.Registration.Registration), sh.Evidence(what.Facts)
+	known.Key, now.Key = m.Registration.BoundKeyID, m.Registration.BoundKeyID
+	odd, err := withhold(t, m, sh, what)
+	if err != nil {
+		return err
+	}
+	if v := inventory.Judge(known, now); v.Outcome == inventory.SameKeyNewHardware {
+		odd = v
+	}
+	return t.RecordIdentityAnomaly(m.UUID, odd, what.Facts)
+}
+
+// twice uses a registered machine's latest sysinfo to find the other machine whose NICs
+// it reports, and those NICs. It returns an empty machine if the other one no longer
+// exists.
+func twice(t *store.Tx, n *api.Machine, sh *inventory.Shared) (*store.Machine, []string, error) {
+	none := &store.Machine{Registration: &store.Registration{}}
+	var document string
+	found, err := t.Get(store.SysinfoQuery, []any{n.ServerUUID}, &document)
+	if err != nil || !found {
+		return none, nil, err
+	}
+	f, err := inventory.Parse([]byte(document))
+	if err != nil {
+		return none, nil, err
+	}
+	m, err := t.LoadMachine(n.ServerUUID)
+	if err != nil {
+		return none, nil, err
+	}
+	h, cards, _, err := holder(t, m, sh, store.Sysinfo{Facts: f})
+	if h == nil {
+		h = none
+	}
+	return h, cards, err
+}

@@ -1,0 +1,239 @@
+package registration
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	registrationByClaim = db.Define("registrations/by-claim", `SELECT server_uuid, claim_hash FROM registrations WHERE claim_hash = $1`)
+	registrationByUsed  = db.Define("registrations/by-used-claim", `SELECT server_uuid, claim_used FROM registrations WHERE claim_used = $1 LIMIT 1`)
+	claimTaken          = db.Define("registrations/claim-taken", `
+SELECT 1 FROM registrations WHERE claim_hash = $1 UNION ALL SELECT 1 FROM registrations WHERE claim_used = $1 LIMIT 1`)
+	registrationByPoll = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
+	setSysinfo         = db.Define("sysinfos/set", `
+INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
+ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
+
+	setTicket = db.Define("tickets/add", `INSERT INTO ticket_keys (server_uuid, purpose, sealed) VALUES ($1, $2, $3)`)
+	getTicket = db.Define("tickets/get", `SELECT sealed FROM ticket_keys WHERE server_uuid = $1 AND purpose = $2`)
+)
+
+// Registration returns one registration, including its sysinfo.
+func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {
+	var found api.Registration
+	err := s.Snapshot(ctx, "reading a registration", func(r *db.ReadTx) error {
+		m, err := store.FindMachine(r, serverUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		found = s.PublicRegistration(m.Registration)
+		if m.CanEnroll() {
+			as := m.EnrollmentOutcome(false)
+			found.EnrollmentOutcome = &as
+		}
+		if x := m.Tombstone; x != nil {
+			found.Tombstone = &x.Expunged
+			if x.Booters, err = s.BooterConfirmations(r, x.Seq); err != nil {
+				return err
+			}
+		}
+		if found.RootPassword, err = store.FindRootPassword(r, m.UUID); err != nil {
+			return err
+		}
+		var document string
+		if ok, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &document); err != nil || !ok {
+			return err
+		}
+		found.Sysinfo = json.RawMessage(document)
+		return nil
+	})
+	return found, err
+}
+
+// operatorEvents maps the operator events that take no parameters to the reason shown
+// afterwards.
+var operatorEvents = map[api.Event]string{
+	lifecycle.Disable:      "",
+	lifecycle.FactoryReset: "",
+	lifecycle.Readmit:      "",
+	lifecycle.CancelSetup:  "the setup was canceled by an operator",
+}
+
+// RaiseRegistration applies an operator event that takes no parameters to a
+// registration.
+func (s *Service) RaiseRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string, e api.Event) (api.Registration, error) {
+	reason, known := operatorEvents[e]
+	if !known {
+		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no parameterless event %s", e)
+	}
+	var found api.Registration
+	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		if e == lifecycle.Readmit && m.Tombstone != nil { // a tombstone outlives the registration
+			err = t.Readmit(m)
+			found = m.Registration.Registration
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		switch e {
+		case lifecycle.FactoryReset:
+			err = reset(t, m)
+		case lifecycle.Readmit:
+			err = api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
+			err.(*api.Problem).State = string(m.StoredState)
+		default:
+			err = t.EndWithReason(m, e, lifecycle.Facts{}, reason)
+		}
+		if err != nil {
+			return err
+		}
+		found = m.Registration.Registration
+		return nil
+	})
+	return found, err
+}
+
+// DeleteRegistration deletes a machine's registration. It succeeds if there is none.
+func (s *Service) DeleteRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string) error {
+	return s.Write(ctx, "deleting a registration", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		h, err := store.FindRemovalBlockers(t, m)
+		if err != nil {
+			return err
+		}
+		var f lifecycle.Facts
+		h.SetFacts(lifecycle.Delete, &f)
+		next, changed, err := m.Transition(lifecycle.Delete, f)
+		if err != nil || !changed {
+			return h.Annotate(err)
+		}
+		if err := t.EndPlacements(m, api.PlacementRemoved); err != nil {
+			return err
+		}
+		d := db.Detail{"from": m.StoredState, "hostname": m.Registration.Hostname, "serial": m.Registration.Serial}
+		if m.Node.ID != "" {
+			d["node_id"] = m.Node.ID
+		}
+		seq, err := t.Audit(string(lifecycle.Delete), store.RegistrationSubject(m.UUID), d)
+		if err != nil {
+			return err
+		}
+		if err := t.DeleteCredentials(m.UUID); err != nil {
+			return err
+		}
+		return t.SaveMachine(m, next, seq)
+	})
+}
+
+// reset performs a factory reset, returning a machine to awaiting setup. It erases no
+// data itself.
+func reset(t *store.Tx, m *store.Machine) error {
+	policy, err := store.FindBootPolicy(t)
+	if err != nil {
+		return err
+	}
+	h, err := store.FindRemovalBlockers(t, m)
+	if err != nil {
+		return err
+	}
+	f := lifecycle.Facts{}
+	h.SetFacts(lifecycle.FactoryReset, &f)
+	// The enrollment image must be set and exist; otherwise the reset machine would
+	// have nothing to boot.
+	if policy.EnrollmentImage != nil {
+		if f.EnrollmentImage, err = store.ImageExists(t, policy.EnrollmentImage.Digest); err != nil {
+			return err
+		}
+	}
+	next, changed, err := m.Transition(lifecycle.FactoryReset, f)
+	if err != nil || !changed {
+		return h.Annotate(err)
+	}
+	if err := t.EndPlacements(m, api.PlacementRemoved); err != nil {
+		return err
+	}
+	r := m.Registration
+	d := db.Detail{"from": m.StoredState, "to": next.Registration, "assigned_pi": r.AssignedImage}
+	if m.Node.ID != "" {
+		d["node_id"] = m.Node.ID
+	}
+	if r.BoundKeyID != "" {
+		d["revoked_key"] = r.BoundKeyID
+	}
+	// Keep the setup epoch, so that an epoch is never reused.
+	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""
+	r.SetupSession, r.SetupKey, r.ProofHash = "", "", ""
+	r.SessionID, r.AnnouncedKey, r.SurveySession, r.SurveyedAt, r.RefreshedAt = "", "", "", nil, nil
+	r.ConsolePort, r.ConsolePin, r.Bus = 0, "", store.BusSession{}
+	seq, err := t.Audit(string(lifecycle.FactoryReset), store.RegistrationSubject(m.UUID), d)
+	if err != nil {
+		return err
+	}
+	return t.SaveMachine(m, next, seq)
+}
+
+// keepSysinfo stores a machine's redacted sysinfo and adds it to the inventory.
+func keepSysinfo(t *store.Tx, m *store.Machine, what store.Sysinfo) error {
+	if len(what.Redacted) == 0 {
+		return nil
+	}
+	if _, err := t.Exec(setSysinfo, m.UUID, string(what.Redacted)); err != nil {
+		return err
+	}
+	return t.SaveCollection(m, api.SourceSysinfo, inventory.HardwareOf(what.Facts))
+}
+
+// OwnKey is a ticket key together with the UUID that its machine uses.
+type OwnKey struct {
+	ServerUUID string
+	Key        []byte
+}
+
+// TicketKey decrypts one of a machine's ticket keys (console, metadata or move) so that
+// the caller can issue a ticket. The request is audited.
+func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, kind api.TicketKind) (OwnKey, error) {
+	k := OwnKey{ServerUUID: serverUUID}
+	err := s.Write(ctx, "issuing a ticket", now, by, func(t *store.Tx) error {
+		reg, err := store.FindRegistrationEitherOrder(t, serverUUID)
+		if err != nil {
+			return err
+		}
+		if reg != nil {
+			k.ServerUUID = reg.ServerUUID
+		}
+		var sealed []byte
+		found, err := t.Get(getTicket, []any{k.ServerUUID, string(kind)}, &sealed)
+		if err != nil {
+			return err
+		}
+		if !found {
+			return api.Problemf(api.CodeConflict, "machine %s has no %s key: it was not set up by muster, or was taken out of service", serverUUID, kind)
+		}
+		if k.Key, err = s.Vault.Open(sealed, store.TicketOwner(k.ServerUUID, string(kind))); err != nil {
+			return fmt.Errorf("ticket key of %s: %w (was the master key changed?)", k.ServerUUID, err)
+		}
+		_, err = t.Audit("issue_ticket", store.RegistrationSubject(k.ServerUUID), db.Detail{"kind": kind})
+		return err
+	})
+	return k, err
+}

@@ -1,0 +1,354 @@
+package registration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const (
+	// MaxConflictsPerMachine is the maximum number of conflicting machines recorded on one
+	// registration.
+	MaxConflictsPerMachine = 8
+	// conflictAgain is the minimum interval between audit entries for one conflicting
+	// machine, which announces itself every minute.
+	conflictAgain = time.Hour
+)
+
+// Announce processes a machine's announcement from the boot bus. If the hardware
+// evidence conflicts with a registered machine, the announcement is rejected and the
+// conflict is recorded on the existing registration.
+func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
+	var reply api.Announced
+	uuid, what, err := read(a.ServerUUID, a.Sysinfo)
+	if err != nil {
+		return reply, err
+	}
+	if what.Facts.UUID != uuid {
+		return reply, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", what.Facts.UUID, uuid)
+	}
+	if a.MAC, err = api.ParseMAC(a.MAC); err != nil {
+		return reply, api.Invalid("mac", "%v", err)
+	}
+	if a.Session == "" {
+		return reply, api.Invalid("session", "an announcement requires a bus session")
+	}
+	if err := store.ValidateLines("session", a.Session, "source", a.Source, "public_key", a.PublicKey, "booter", a.Booter, "run", a.Run); err != nil {
+		return reply, err
+	}
+	if a.PublicKey == "" {
+		a.PublicKey = what.Facts.PublicKey
+	}
+	what.Facts.AdminMAC = a.MAC
+	if !slices.Contains(what.Facts.MACs, a.MAC) {
+		what.Facts.MACs = append(what.Facts.MACs, a.MAC)
+	}
+	var refused error
+	err = s.Write(ctx, "announcing", now, by, func(t *store.Tx) error {
+		reply, refused, err = announce(t, uuid, a, what)
+		return err
+	})
+	if err == nil {
+		err = refused
+	}
+	return reply, err
+}
+
+// announce applies an announcement. It returns a rejection separately from err because
+// a rejection's side effects must be committed: the conflict on the existing
+// registration, and the voiding of an approval.
+func announce(t *store.Tx, uuid string, a api.Announcement, what store.Sysinfo) (reply api.Announced, refused, err error) {
+	m, err := t.LoadMachine(uuid, a.MAC)
+	if err != nil {
+		return reply, nil, err
+	}
+	sh, err := t.SharedEvidence()
+	if err != nil {
+		return reply, nil, err
+	}
+	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
+		refused, err = defaultUUID(t, m, uuid, row, sh, a.MAC, what)
+		return reply, refused, err
+	}
+	incumbent, verdict, err := judge(t, m, sh, what)
+	if err != nil {
+		return reply, nil, err
+	}
+	f := lifecycle.Facts{SameMachine: incumbent == nil, Admitted: true}
+	var slot *api.Window
+	if m.StoredState == lifecycle.NoRegistration {
+		if slot, f.Admitted, err = admitted(t); err != nil {
+			return reply, nil, err
+		}
+	}
+	// A different machine on its own NIC only waits as a conflicting machine. It never
+	// receives anything from the existing machine's setup, and it must not be able to
+	// end that setup: otherwise two machines with one UUID could never be set up.
+	if f.SameMachine || a.MAC == m.Registration.AnnouncedMAC {
+		if err := newcomer(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
+			return reply, nil, err
+		}
+	}
+	next, _, err := m.Transition(lifecycle.Announce, f)
+	if err != nil {
+		if !api.IsCode(err, api.CodeConflict) || f.SameMachine {
+			return reply, nil, err
+		}
+		return reply, waiting(err, verdict), contest(t, incumbent, uuid, what, verdict, a.MAC, a.Source)
+	}
+	if err := settledIn(t, m, a.MAC); err != nil {
+		return reply, nil, err
+	}
+	if m.StoredState == lifecycle.NoRegistration {
+		if err := roomForMachine(t, a.MAC); err != nil {
+			return reply, nil, err
+		}
+	}
+	if slot != nil {
+		if err := takeSlot(t, *slot, uuid); err != nil {
+			return reply, nil, err
+		}
+	}
+	reply, err = listen(t, m, next, a, what)
+	return reply, nil, err
+}
+
+// listen stores an accepted announcement. In awaiting_setup it stores the full sysinfo.
+// In other states it updates last_seen, and rebinds the bus session during setup.
+func listen(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, what store.Sysinfo) (reply api.Announced, err error) {
+	reply.State = next.Registration
+	if next.Registration == api.AwaitingSetup {
+		reply.Survey, err = hear(t, m, next, a, what)
+		return reply, err
+	}
+	if _, err := t.Exec(store.TouchRegistrationQuery, m.UUID, db.Micros(t.Now)); err != nil {
+		return reply, err
+	}
+	if m.StoredState == api.SettingUp && m.Registration.SessionID != a.Session {
+		// The machine reconnected during its setup.
+		return reply, rebind(t, m, a)
+	}
+	return reply, nil
+}
+
+// admitted reports whether a new machine may announce itself, either because the policy
+// allows it or because an enrollment window is open. In the second case it returns the
+// window, and the caller takes a slot. Admission does not approve the machine.
+func admitted(t *store.Tx) (slot *api.Window, ok bool, err error) {
+	p, err := store.FindBootPolicy(t)
+	if err != nil || p.AutoEnroll {
+		return nil, err == nil, err
+	}
+	w, err := findWindow(t, api.EnrollmentWindow, t.Now)
+	if err != nil || !w.Open {
+		return nil, false, err
+	}
+	return &w, true, nil
+}
+
+// judge returns the registered machine that the announcing machine conflicts with, or
+// nil. That is the owner of its UUID, NICs or disks or, if m is already registered, the
+// owner of a NIC that m reports for the first time. Machines whose UUID is in the
+// trailing arguments are ignored.
+func judge(t *store.Tx, m *store.Machine, sh *inventory.Shared, what store.Sysinfo, but ...string) (*store.Machine, inventory.Verdict, error) {
+	if m.StoredState == lifecycle.NoRegistration {
+		return rival(t, m.UUID, sh, sh.Evidence(what.Facts), but...)
+	}
+	v := inventory.Judge(sh.EvidenceOf(m.Registration.Registration), sh.Evidence(what.Facts))
+	if v.Outcome == inventory.Conflict {
+		return m, v, nil
+	}
+	h, _, v, err := holder(t, m, sh, what, but...)
+	return h, v, err
+}
+
+// waiting adds the reason for a conflict, and the actions that resolve it, to a
+// rejection.
+func waiting(err error, v inventory.Verdict) error {
+	var p *api.Problem
+	if !errors.As(err, &p) {
+		return err
+	}
+	q := *p
+	q.Detail = fmt.Sprintf("%s: %s. An operator must resolve the conflict: see muster machine ls, then choose one of %s", p.Detail, v.Reason, strings.Join(v.Case.Verbs(), ", "))
+	q.Allowed = v.Case.Verbs()
+	return &q
+}
+
+// defaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
+// UUID for its next boot.
+func defaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, what store.Sysinfo) (refused, err error) {
+	own, ok := sh.Own(what.Facts.Serial, mac)
+	if i := m.BootRecordIndex(mac); i >= 0 && m.BootRecords[i].StoredState != lifecycle.Unseen && m.BootRecords[i].AssignedUUID != "" {
+		own, ok = m.BootRecords[i].AssignedUUID, true
+	} else if i >= 0 && ok && m.BootRecords[i].StoredState != lifecycle.Unseen {
+		if err := give(t, m.BootRecords[i], own, "its UUID "+uuid+" is shared by many boards"); err != nil {
+			return nil, err
+		}
+	}
+	vendor := row.Vendor
+	if vendor == "" {
+		vendor = "marked by an operator"
+	}
+	if !ok {
+		return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s), and neither the machine's serial number nor its MAC address is unique; assign a UUID with muster boot set %s --uuid UUID, and restart the machine", uuid, vendor, mac), nil
+	}
+	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); restart the machine so that it uses its assigned UUID %s", uuid, vendor, own), nil
+}
+
+// give records the UUID that the machine behind a NIC must use.
+func give(t *store.Tx, r *store.BootRecord, own, why string) error {
+	r.AssignedUUID, r.AwaitsUUID = own, false
+	seq, err := t.Audit("assign_uuid", store.BootRecordSubject(r.MAC), db.Detail{"own_uuid": own, "why": why})
+	if err != nil {
+		return err
+	}
+	return t.PutBootRecord(r, seq)
+}
+
+// spell handles a machine that announced its UUID in the opposite byte order, by
+// assigning it the registered form for its next boot.
+func spell(t *store.Tx, m *store.Machine, a api.Announcement) error {
+	i := m.BootRecordIndex(a.MAC)
+	if said, err := api.ParseUUID(a.ServerUUID); err != nil || said == m.UUID || i < 0 || m.BootRecords[i].StoredState == lifecycle.Unseen || m.BootRecords[i].AssignedUUID != "" {
+		return nil
+	}
+	return give(t, m.BootRecords[i], m.UUID, "it announced its UUID in the opposite byte order")
+}
+
+// hear stores the announcement of a machine that awaits setup. It reports whether a
+// disk survey is needed: a survey is valid only for the bus session that it was made
+// on.
+func hear(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, what store.Sysinfo) (survey bool, err error) {
+	r := m.Registration
+	isNew := m.StoredState == lifecycle.NoRegistration
+	moved := isNew || r.SessionID != a.Session || r.AnnouncedKey != a.PublicKey
+	r.ApplySysinfo(what)
+	if isNew {
+		r.EnrollmentMethod = api.EnrollByNetboot
+	}
+	r.LastSeen, r.AnnouncedMAC, r.AnnouncedKey = t.Now, a.MAC, a.PublicKey
+	r.AttachSession(a)
+	if moved || r.SurveySession != a.Session { // it may have reconnected during a setup that then failed
+		r.SurveyedAt, r.SurveySession = nil, ""
+	}
+	seq := r.Seq
+	if moved {
+		if seq, err = t.Audit(string(lifecycle.Announce), store.RegistrationSubject(m.UUID), db.Detail{
+			"from": m.StoredState, "mac": a.MAC, "address": a.Source, "booter": a.Booter, "serial": r.Serial, "product": r.Product}); err != nil {
+			return false, err
+		}
+		r.Bus.Seq = seq
+	}
+	if err := t.SaveMachine(m, next, seq); err != nil {
+		return false, err
+	}
+	if err := spell(t, m, a); err != nil {
+		return false, err
+	}
+	return r.SurveyedAt == nil, keepSysinfo(t, m, what)
+}
+
+// rebind records the new bus session of a machine that reconnected during its setup.
+func rebind(t *store.Tx, m *store.Machine, a api.Announcement) error {
+	m.Registration.LastSeen = t.Now
+	m.Registration.AttachSession(a)
+	seq, err := t.Audit("reconnected", store.RegistrationSubject(m.UUID), db.Detail{"mac": a.MAC, "address": a.Source, "booter": a.Booter})
+	if err != nil {
+		return err
+	}
+	m.Registration.Seq, m.Registration.Bus.Seq = seq, seq
+	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
+		return err
+	}
+	return t.AppendSetupMessage(m, "the machine reconnected to the boot bus at booter "+a.Booter)
+}
+
+func noteConflict(t *store.Tx, m *store.Machine, c api.Conflict) error {
+	if m.StoredState == lifecycle.NoRegistration {
+		return nil
+	}
+	r := m.Registration
+	same := func(o api.Conflict) bool { return o.MAC == c.MAC && o.Source == c.Source && o.Serial == c.Serial }
+	if i := slices.IndexFunc(r.Conflicts, same); i >= 0 && c.At.Sub(r.Conflicts[i].At) < conflictAgain {
+		return nil
+	}
+	r.Conflicts = slices.DeleteFunc(r.Conflicts, same)
+	r.Conflicts = append(r.Conflicts, c)
+	if n := len(r.Conflicts) - MaxConflictsPerMachine; n > 0 {
+		r.Conflicts = r.Conflicts[n:]
+	}
+	seq, err := t.Audit("conflict", store.RegistrationSubject(m.UUID), db.Detail{"mac": c.MAC, "serial": c.Serial, "address": c.Source, "reason": c.Reason})
+	if err != nil {
+		return err
+	}
+	r.Seq = seq
+	return t.PutRegistration(r, m.StoredState)
+}
+
+// Survey stores the result of a read-only inspection of a machine's disks.
+func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, v api.Survey) error {
+	return s.Write(ctx, "saving a disk survey", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		next, _, err := m.Transition(lifecycle.Survey, lifecycle.Facts{Session: v.Session != "" && v.Session == m.Registration.SessionID})
+		if err != nil {
+			return err
+		}
+		m.Registration.Disks, m.Registration.SurveyedAt, m.Registration.SurveySession, m.Registration.LastSeen = v.Disks, &t.Now, v.Session, t.Now
+		var names []string
+		for _, d := range v.Disks {
+			names = append(names, d.Path+" "+d.Describe())
+		}
+		seq, err := t.Audit(string(lifecycle.Survey), store.RegistrationSubject(m.UUID), db.Detail{"disks": names})
+		if err != nil {
+			return err
+		}
+		if err := t.SaveMachine(m, next, seq); err != nil {
+			return err
+		}
+		return t.SaveSurvey(m, v.Disks)
+	})
+}
+
+// SessionChanged records that a machine's bus session ended, or that another connection
+// took or tried to take the machine's name.
+func (s *Service) SessionChanged(ctx context.Context, now time.Time, by api.Caller, serverUUID string, c api.SessionChange) error {
+	if err := store.ValidateLines("session", c.Session, "lost", c.Lost, "mac", c.MAC, "source", c.Source, "public_key", c.PublicKey, "reason", c.Reason); err != nil {
+		return err
+	}
+	return s.Write(ctx, "recording a bus session change", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil || m.StoredState == lifecycle.NoRegistration {
+			return err
+		}
+		if c.Session != "" || c.Lost == "" {
+			gone := ""
+			if m.Registration.SessionID == "" {
+				gone = m.Registration.Bus.EndReason
+			}
+			if err := newcomer(t, m, c, gone); err != nil {
+				return err
+			}
+		}
+		if c.Lost == "" || c.Lost != m.Registration.SessionID {
+			return nil
+		}
+		// An approval requires a connected machine.
+		return t.RecordSessionLoss(m, c.Reason, db.Detail{"mac": c.MAC, "address": c.Source, "booter": m.Registration.Bus.Booter})
+	})
+}

@@ -1,0 +1,380 @@
+package registration
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// read parses a machine's sysinfo and checks it against the UUID that the machine
+// presented.
+func read(serverUUID string, sysinfo []byte) (string, store.Sysinfo, error) {
+	uuid, err := api.ParseUUID(serverUUID)
+	if err != nil {
+		return "", store.Sysinfo{}, api.Invalid("server_uuid", "%v", err)
+	}
+	f, redacted, err := inventory.Read(sysinfo)
+	if err != nil {
+		return "", store.Sysinfo{}, err
+	}
+	if !api.SameUUID(f.UUID, uuid) {
+		return "", store.Sysinfo{}, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", f.UUID, uuid)
+	}
+	return uuid, store.Sysinfo{Facts: f, Redacted: redacted}, nil
+}
+
+// Register starts enrollment by claim code. It is anonymous and creates no boot record.
+// While an auto-approve window is open, it takes a slot instead of issuing a code.
+func (s *Service) Register(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
+	var reply api.RegisterReply
+	uuid, what, err := read(q.ServerUUID, q.Sysinfo)
+	if err != nil {
+		return reply, err
+	}
+	if err := checkRegister(q); err != nil {
+		return reply, err
+	}
+	var refused error
+	err = s.Write(ctx, "registering", now, by, func(t *store.Tx) error {
+		reply, refused, err = register(t, uuid, q, what)
+		return err
+	})
+	if err == nil {
+		err = refused
+	}
+	return reply, err
+}
+
+func checkRegister(q api.RegisterRequest) error {
+	if (q.ConsolePort == 0) != (q.ConsolePin == "") {
+		return api.Invalid("console_listen_port", "console_listen_port and console_tls_spki_sha256_hex must be set together")
+	}
+	if q.ConsolePort < 0 || q.ConsolePort > 65535 {
+		return api.Invalid("console_listen_port", "%d is not a TCP port", q.ConsolePort)
+	}
+	if pin, err := hex.DecodeString(q.ConsolePin); err != nil || q.ConsolePin != "" && len(pin) != 32 {
+		return api.Invalid("console_tls_spki_sha256_hex", "a SHA-256 digest must be 64 hexadecimal digits")
+	}
+	if q.AdminIP != "" {
+		if _, err := store.ParseIPv4("admin_ip", q.AdminIP); err != nil {
+			return err
+		}
+	}
+	if q.Hostname != "" && !api.ValidHostname(q.Hostname) {
+		return api.Invalid("hostname", "%.64q is not an RFC 1123 label", q.Hostname)
+	}
+	return nil
+}
+
+func register(t *store.Tx, uuid string, q api.RegisterRequest, what store.Sysinfo) (reply api.RegisterReply, refused, err error) {
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return reply, nil, err
+	}
+	w, err := findWindow(t, api.AutoApproveWindow, t.Now)
+	if err != nil {
+		return reply, nil, err
+	}
+	sh, err := t.SharedEvidence()
+	if err != nil {
+		return reply, nil, err
+	}
+	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
+		return reply, sharedUUID(uuid, row), nil
+	}
+	incumbent, verdict, err := judge(t, m, sh, what)
+	if err != nil {
+		return reply, nil, err
+	}
+	next, _, err := m.Transition(lifecycle.Register, lifecycle.Facts{SameMachine: incumbent == nil, WindowOpen: w.Open})
+	if api.IsCode(err, api.CodeConflict) && incumbent != nil && m.InConflict(lifecycle.Register, lifecycle.Facts{WindowOpen: w.Open}) {
+		return reply, waiting(err, verdict), contest(t, incumbent, uuid, what, verdict, bootMACOf(what), t.Caller.Source)
+	}
+	if err != nil {
+		return reply, nil, m.SuggestReenrollment(err)
+	}
+	if m.StoredState == lifecycle.NoRegistration {
+		if err := roomForMachine(t, ""); err != nil {
+			return reply, nil, err
+		}
+	}
+	reply, err = takeIn(t, m, next, w, q, what)
+	return reply, nil, err
+}
+
+// takeIn stores an accepted registration, either approving it with a window slot or
+// issuing a claim code.
+func takeIn(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, what store.Sysinfo) (reply api.RegisterReply, err error) {
+	if err := settledIn(t, m, bootMACOf(what)); err != nil {
+		return reply, err
+	}
+	token, err := t.Store.RandomHex(16)
+	if err != nil {
+		return reply, err
+	}
+	r := m.Registration
+	r.ApplySysinfo(what)
+	if q.Hostname != "" {
+		r.Hostname = q.Hostname
+	}
+	r.EnrollmentMethod, r.LastSeen, r.SourceAddress = api.EnrollByClaimCode, t.Now, t.Caller.Source
+	r.ConsolePort, r.ConsolePin = q.ConsolePort, q.ConsolePin
+	r.UsedClaimHash, r.PollHash = nil, store.HashSecret(token)
+	d := db.Detail{"from": m.StoredState, "to": next.Registration, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs}
+	if byWindow := next.Registration == api.Approved; byWindow {
+		r.EnrollmentMethod = api.EnrollByWindow
+		if r.BoundKeyID, err = t.Store.NewID(); err != nil {
+			return reply, err
+		}
+		d["window_opened_by"], d["api_key"] = w.OpenedBy, r.BoundKeyID
+		if err := takeSlot(t, w, m.UUID); err != nil {
+			return reply, err
+		}
+	} else if reply, err = showCode(t, r); err != nil {
+		return reply, err
+	}
+	seq, err := t.Audit(string(lifecycle.Register), store.RegistrationSubject(m.UUID), d)
+	if err != nil {
+		return reply, err
+	}
+	if err := t.SaveMachine(m, next, seq); err != nil {
+		return reply, err
+	}
+	if err := keepSysinfo(t, m, what); err != nil {
+		return reply, err
+	}
+	reply.ServerUUID, reply.State, reply.PollToken = m.UUID, r.State, token
+	return reply, nil
+}
+
+// sharedUUID returns the error for a machine with a vendor default UUID that enrolls
+// without a boot record.
+func sharedUUID(uuid string, row api.SharedIdentity) error {
+	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); run muster-host register --uuid with a unique UUID", uuid, row.Vendor)
+}
+
+// showCode issues a claim code for the machine to display.
+func showCode(t *store.Tx, r *store.Registration) (reply api.RegisterReply, err error) {
+	code, err := freeCode(t)
+	if err != nil {
+		return reply, err
+	}
+	expires := t.Now.Add(lifecycle.ClaimDeadline)
+	r.ClaimHash, r.ClaimCodeExpires = t.Store.Vault.HashClaimCode(code), &expires
+	return api.RegisterReply{ClaimCode: api.FormatClaimCode(code), ClaimCodeExpires: &expires}, nil
+}
+
+func bootMACOf(what store.Sysinfo) string {
+	if what.Facts.AdminMAC == "" && len(what.Facts.MACs) > 0 {
+		return what.Facts.MACs[0]
+	}
+	return what.Facts.AdminMAC
+}
+
+// freeCode generates a claim code that is not in use.
+func freeCode(t *store.Tx) (string, error) {
+	for range 100 {
+		n, err := t.Store.RandomUint32()
+		if err != nil {
+			return "", err
+		}
+		code := api.ClaimCode(n)
+		taken, err := t.Get(claimTaken, []any{t.Store.Vault.HashClaimCode(code)}, new(int))
+		if err != nil || !taken {
+			return code, err
+		}
+	}
+	return "", errors.New("no unused claim code found in 100 attempts")
+}
+
+// bySecret finds the machine that a secret's hash belongs to. It confirms the index
+// lookup with a constant-time comparison.
+func bySecret(t *store.Tx, q *db.Query, hash []byte) (uuid string, found bool, err error) {
+	var kept []byte
+	found, err = t.Get(q, []any{hash}, &uuid, &kept)
+	return uuid, found && store.ConstantTimeEqual(kept, hash), err
+}
+
+// ApproveCode approves the machine that displays the claim code. Wrong and expired
+// codes return the same error; a used code returns a conflict.
+func (s *Service) ApproveCode(ctx context.Context, now time.Time, by api.Caller, code string) (api.Registration, error) {
+	return s.ApproveMachine(ctx, now, by, "", code)
+}
+
+// ApproveMachine approves a claim code only if it belongs to the given machine; an
+// empty UUID matches any. Another machine's code is treated as unknown.
+func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Caller, meant, code string) (api.Registration, error) {
+	var approved api.Registration
+	plain, err := api.ParseClaimCode(code)
+	if err != nil {
+		return approved, api.Invalid("code", "%v", err)
+	}
+	err = s.Write(ctx, "approving a claim code", now, by, func(t *store.Tx) error {
+		uuid, found, err := bySecret(t, registrationByClaim, s.Vault.HashClaimCode(plain))
+		if err != nil {
+			return err
+		}
+		if meant != "" && !(found && api.SameUUID(uuid, meant)) {
+			return api.Problemf(api.CodeNotFound, "machine %s is not showing this claim code; codes are single-use and last an hour, so check the code on that machine", meant)
+		}
+		if !found {
+			return rejectClaimCode(t, plain)
+		}
+		m, err := t.LoadMachine(uuid)
+		if err != nil {
+			return err
+		}
+		if m.Registration.ClaimCodeExpires == nil || !t.Now.Before(*m.Registration.ClaimCodeExpires) {
+			return wrongCode()
+		}
+		as := m.EnrollmentOutcome(false)
+		if err := approve(t, m); err != nil {
+			return err
+		}
+		as.NodeID = m.Node.ID
+		approved = m.Registration.Registration
+		approved.EnrollmentOutcome = &as
+		return nil
+	})
+	return approved, err
+}
+
+// rejectClaimCode returns the error for a claim code that is not open, distinguishing one
+// that was already used.
+func rejectClaimCode(t *store.Tx, code string) error {
+	uuid, found, err := bySecret(t, registrationByUsed, t.Store.Vault.HashClaimCode(code))
+	if err != nil {
+		return err
+	}
+	if !found {
+		return wrongCode()
+	}
+	reg, err := store.FindRegistration(t, uuid)
+	if err != nil || reg == nil {
+		return err
+	}
+	p := api.Problemf(api.CodeConflict, "this claim code was already used, for machine %s; codes are single-use", uuid)
+	p.State = string(reg.State)
+	return p
+}
+
+func wrongCode() error {
+	return api.Problemf(api.CodeNotFound, "no machine is showing this claim code; codes are single-use and last an hour, so check the code on the machine")
+}
+
+func approve(t *store.Tx, m *store.Machine) error {
+	next, _, err := m.Transition(lifecycle.Approve, lifecycle.Facts{Code: true})
+	if err != nil {
+		return err
+	}
+	id, err := t.Store.NewID()
+	if err != nil {
+		return err
+	}
+	m.Registration.BoundKeyID, m.Registration.UsedClaimHash = id, m.Registration.ClaimHash
+	seq, err := t.Audit(string(lifecycle.Approve), store.RegistrationSubject(m.UUID), db.Detail{"from": m.StoredState, "to": next.Registration, "api_key": id})
+	if err != nil {
+		return err
+	}
+	return t.SaveMachine(m, next, seq)
+}
+
+// RegisterStatus answers a machine's poll. After approval, the first poll creates the
+// agent key and returns it; the key is delivered only once.
+func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Caller, pollToken string) (api.RegisterStatus, error) {
+	hash := store.HashSecret(pollToken)
+	var status api.RegisterStatus
+	due := false
+	if err := s.Read(ctx, "polling a registration", func(r *db.ReadTx) error {
+		reg, err := byPoll(r, hash)
+		if err == nil {
+			status, due = statusOf(reg), reg.CredentialState == lifecycle.Undelivered
+		}
+		return err
+	}); err != nil || !due {
+		return status, err
+	}
+	err := s.Write(ctx, "delivering a key", now, by, func(t *store.Tx) error {
+		reg, err := byPoll(t, hash)
+		if err != nil {
+			return err
+		}
+		if reg.CredentialState != lifecycle.Undelivered { // a concurrent poll received the key
+			status = statusOf(reg)
+			return nil
+		}
+		m, err := t.LoadMachine(reg.ServerUUID)
+		if err != nil {
+			return err
+		}
+		status, err = deliver(t, m)
+		return err
+	})
+	return status, err
+}
+
+// PollSubject returns the feed subject of the registration that a poll token belongs
+// to, or a not_found error.
+func (s *Service) PollSubject(ctx context.Context, pollToken string) (about string, err error) {
+	err = s.Read(ctx, "polling a registration", func(r *db.ReadTx) error {
+		reg, err := byPoll(r, store.HashSecret(pollToken))
+		if err == nil {
+			about = store.RegistrationSubject(reg.ServerUUID)
+		}
+		return err
+	})
+	return about, err
+}
+
+func statusOf(r *store.Registration) api.RegisterStatus {
+	return api.RegisterStatus{State: r.State, Delivered: r.CredentialState == lifecycle.Live}
+}
+
+func byPoll(from db.Querier, hash []byte) (*store.Registration, error) {
+	var uuid string
+	var kept []byte
+	found, err := from.Get(registrationByPoll, []any{hash}, &uuid, &kept)
+	if err != nil {
+		return nil, err
+	}
+	unknown := api.Problemf(api.CodeNotFound, "this poll token is unknown or no longer valid; register again")
+	if !found || !store.ConstantTimeEqual(kept, hash) {
+		return nil, unknown
+	}
+	reg, err := store.FindRegistration(from, uuid)
+	if err == nil && reg == nil {
+		return nil, unknown
+	}
+	return reg, err
+}
+
+func deliver(t *store.Tx, m *store.Machine) (status api.RegisterStatus, err error) {
+	next, _, err := m.Transition(lifecycle.Deliver, lifecycle.Facts{})
+	if err != nil {
+		return status, err
+	}
+	secret, err := mintAgentKey(t, m)
+	if err != nil {
+		return status, err
+	}
+	seq, err := t.Audit(string(lifecycle.Deliver), store.RegistrationSubject(m.UUID), db.Detail{"api_key": m.Registration.BoundKeyID})
+	if err != nil {
+		return status, err
+	}
+	if err := t.SaveMachine(m, next, seq); err != nil {
+		return status, err
+	}
+	return api.RegisterStatus{State: m.Registration.State, APIKey: secret}, nil
+}
+
+// mintAgentKey generates the secret for the key ID that the approval reserved.
+func mintAgentKey(t *store.Tx, m *store.Machine) (secret string, err error) {
+	return t.MintKey(api.APIKey{ID: m.Registration.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.UUID, CreatedAt: t.Now, CreatedBy: t.Caller.String()})
+}

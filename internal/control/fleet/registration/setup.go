@@ -1,0 +1,301 @@
+package registration
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/setup"
+)
+
+// Secrets holds a machine's setup secrets. They are generated in the transaction that
+// delivers them, and leave it only encrypted for the machine.
+type Secrets struct {
+	APIKey   string
+	ProofKey []byte
+	Tickets  setup.TicketKeys
+}
+
+// Sealer builds the setup bundle for r from its new secrets, encrypted to AnnouncedKey. It
+// must not retain the secrets, and may be called more than once.
+type Sealer func(r api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error)
+
+// TakeBundle returns the bundle of an approved setup. A bundle can be fetched only
+// once.
+func (s *Service) TakeBundle(ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer) (api.TakenBundle, error) {
+	var taken api.TakenBundle
+	err := s.Write(ctx, "fetching a setup bundle", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		next, _, err := m.Transition(lifecycle.Take, lifecycle.Facts{
+			Epoch:   q.Epoch == m.Registration.SetupEpoch,
+			Session: q.Session != "" && q.Session == m.Registration.SetupSession,
+		})
+		if err != nil {
+			return err
+		}
+		secrets, err := mintSecrets(t, m)
+		if err != nil {
+			return err
+		}
+		if taken, err = seal(m.Registration.Registration, m.Registration.SetupKey, secrets); err != nil {
+			return err
+		}
+		seq, err := t.Audit(string(lifecycle.Take), store.RegistrationSubject(m.UUID), db.Detail{
+			"operation_id": m.Registration.OperationID, "setup_epoch": m.Registration.SetupEpoch, "api_key": m.Registration.BoundKeyID})
+		if err != nil {
+			return err
+		}
+		if err := t.SaveMachine(m, next, seq); err != nil {
+			return err
+		}
+		return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Step: "taken", Text: "the booter fetched the sealed bundle"}}, 0)
+	})
+	return taken, err
+}
+
+func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
+	if v.APIKey, err = mintAgentKey(t, m); err != nil {
+		return v, err
+	}
+	if v.ProofKey, err = t.Store.RandomBytes(32); err != nil {
+		return v, err
+	}
+	m.Registration.ProofHash = setup.HashProof(setup.Proof(v.ProofKey, m.UUID, m.Registration.SetupEpoch))
+	for _, k := range []struct {
+		purpose string
+		key     *[]byte
+	}{{"console", &v.Tickets.Console}, {"metadata", &v.Tickets.Metadata}, {"move", &v.Tickets.Move}} {
+		if *k.key, err = t.Store.RandomBytes(32); err != nil {
+			return v, err
+		}
+		nonce, err := t.Store.RandomBytes(t.Store.Vault.NonceSize())
+		if err != nil {
+			return v, err
+		}
+		if _, err := t.Exec(setTicket, m.UUID, k.purpose, t.Store.Vault.Seal(nonce, *k.key, store.TicketOwner(m.UUID, k.purpose))); err != nil {
+			return v, err
+		}
+	}
+	return v, nil
+}
+
+// SetupComplete finishes a successful setup. In one transaction it approves the
+// registration, enrolls its boot records, and adopts its node and disks.
+func (s *Service) SetupComplete(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
+	macs, err := parseMACs(o.MACs)
+	if err != nil {
+		return err
+	}
+	return s.Write(ctx, "completing a setup", now, by, func(t *store.Tx) error {
+		macs, err := unclaimed(t, serverUUID, macs)
+		if err != nil {
+			return err
+		}
+		m, err := t.LoadMachine(serverUUID, macs...)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		macs = m.ExcludeForeignNICs(macs)
+		m.Stdout, m.Stderr = o.Stdout, o.Stderr
+		f := lifecycle.Facts{
+			Epoch: o.Epoch == m.Registration.SetupEpoch,
+			Proof: m.Registration.ProofHash != "" && setup.ProofMatches(o.Proof, m.Registration.ProofHash),
+		}
+		next, changed, err := m.Transition(lifecycle.SetupComplete, f)
+		if err != nil || !changed {
+			return err
+		}
+		return join(t, m, next, lifecycle.SetupComplete, macs, o.Log)
+	})
+}
+
+var machineByMAC = db.Define("registrations/other-by-mac", `
+SELECT server_uuid FROM registrations WHERE server_uuid <> $1 AND macs LIKE $2 LIMIT 1`)
+
+// unclaimed drops the NICs that another machine has reported as its own. The UUID in a
+// boot request is untrusted: anyone on the segment could combine one machine's MAC with
+// another's UUID and so bind the record to the wrong machine.
+func unclaimed(t *store.Tx, uuid string, macs []string) ([]string, error) {
+	var left []string
+	for _, mac := range macs {
+		var other string
+		found, err := t.Get(machineByMAC, []any{uuid, `%"` + mac + `"%`}, &other)
+		if err != nil {
+			return nil, err
+		}
+		if !found {
+			left = append(left, mac)
+		}
+	}
+	return left, nil
+}
+
+func parseMACs(macs []string) ([]string, error) {
+	var canonical []string
+	for _, m := range macs {
+		c, err := api.ParseMAC(m)
+		if errors.Is(err, api.ErrNotNICAddress) {
+			continue // a NIC that has no address yet
+		}
+		if err != nil {
+			return nil, api.Invalid("macs", "%v", err)
+		}
+		canonical = append(canonical, c)
+	}
+	return canonical, nil
+}
+
+// join saves the end of a successful setup. It is the only place where that updates
+// boot records, node and disks.
+func join(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, macs []string, log string) error {
+	old := m.State()
+	var enrolled []string
+	for i, b := range m.BootRecords {
+		if old.Boots[i].State != next.Boots[i].State {
+			enrolled = append(enrolled, b.MAC)
+		}
+	}
+	for _, mac := range macs {
+		if i := m.BootRecordIndex(mac); i >= 0 && next.Boots[i].Bound == lifecycle.BoundHere {
+			m.Registration.AddMAC(mac)
+		}
+	}
+	m.Registration.LastSeen = t.Now
+	d := db.Detail{"from": m.StoredState, "to": next.Registration, "operation_id": m.Registration.OperationID, "setup_epoch": m.Registration.SetupEpoch,
+		"api_key": m.Registration.BoundKeyID, "enrolled": enrolled, "assigned_pi": m.Registration.AssignedImage}
+	if log != "" {
+		d["log"] = store.OutputTail(log, 4096)
+	}
+	seq, err := t.Audit(string(e), store.RegistrationSubject(m.UUID), d)
+	if err != nil {
+		return err
+	}
+	return t.SaveMachine(m, next, seq)
+}
+
+// SetupFailed ends a failed setup. The registration returns to awaiting_setup and its
+// keys are revoked.
+func (s *Service) SetupFailed(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
+	reason := setup.CutReason(inventory.RedactLine(o.Reason))
+	if reason == "" {
+		reason = "the setup failed and gave no reason"
+	}
+	return s.Write(ctx, "recording a failed setup", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		m.Stdout, m.Stderr = o.Stdout, o.Stderr
+		return t.EndWithReason(m, lifecycle.SetupFailed, lifecycle.Facts{Epoch: o.Epoch == m.Registration.SetupEpoch}, reason)
+	})
+}
+
+// Refresh processes a report from an installed machine, authenticated with its agent
+// key. It can also complete a setup, if the booter's report of success has not arrived.
+func (s *Service) Refresh(ctx context.Context, now time.Time, by api.Caller, q api.RefreshRequest) (api.Registration, error) {
+	var what store.Sysinfo
+	var err error
+	if len(q.Sysinfo) > 0 {
+		if _, what, err = read(by.ServerUUID, q.Sysinfo); err != nil {
+			return api.Registration{}, err
+		}
+	}
+	if q.Hostname != "" && !api.ValidHostname(q.Hostname) {
+		return api.Registration{}, api.Invalid("hostname", "%.64q is not an RFC 1123 label", q.Hostname)
+	}
+	var found api.Registration
+	err = s.Write(ctx, "refreshing", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(by.ServerUUID, what.Facts.MACs...)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration || m.Registration.BoundKeyID != by.KeyID || m.Registration.CredentialState != lifecycle.Live {
+			return store.Unauthenticated() // revoked since the request was authenticated
+		}
+		if err := refresh(t, m, q, what); err != nil {
+			return err
+		}
+		found = m.Registration.Registration
+		return nil
+	})
+	return found, err
+}
+
+func refresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, what store.Sysinfo) error {
+	if err := odd(t, m, &what); err != nil {
+		return err
+	}
+	next, changed, err := m.Transition(lifecycle.Refresh, lifecycle.Facts{Epoch: q.Epoch == m.Registration.SetupEpoch})
+	if err != nil {
+		return err
+	}
+	r := m.Registration
+	if len(what.Redacted) > 0 {
+		r.ApplySysinfo(what)
+	}
+	if q.Hostname != "" {
+		r.Hostname = q.Hostname
+	}
+	if len(q.Disks) > 0 {
+		r.Disks = q.Disks
+	}
+	r.RefreshedAt, r.LastSeen, r.AgentVersion = &t.Now, t.Now, q.Version
+	if changed {
+		err = join(t, m, next, lifecycle.Refresh, nil, "")
+	} else {
+		var seq int64
+		if seq, err = t.Audit(string(lifecycle.Refresh), store.RegistrationSubject(m.UUID), db.Detail{"version": q.Version}); err == nil {
+			err = t.SaveMachine(m, next, seq)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := keepSysinfo(t, m, what); err != nil {
+		return err
+	}
+	if err := t.SaveForeignWorkloads(m, inventory.HardwareOf(what.Facts)); err != nil {
+		return err
+	}
+	return confirm(t, m, len(what.Redacted) > 0)
+}
+
+// confirm puts an initializing node into service once its inventory has arrived, unless
+// the target must allow that first.
+func confirm(t *store.Tx, m *store.Machine, arrived bool) error {
+	if m.Node.State != api.NodeInitializing {
+		return nil
+	}
+	if of, err := t.Store.TargetShares(t); err != nil || !of(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
+		return err
+	}
+	next, changed, err := m.Transition(lifecycle.Confirm, lifecycle.Facts{Inventory: arrived})
+	if api.IsCode(err, api.CodeConflict) || err == nil && !changed {
+		return nil // not ready yet, or already confirmed
+	}
+	if err != nil {
+		return err
+	}
+	seq, err := t.Audit(string(lifecycle.Confirm), "node/"+m.Node.ID, db.Detail{"server_uuid": m.UUID, "from": m.Node.State, "to": next.NodeState})
+	if err != nil {
+		return err
+	}
+	return t.SaveMachine(m, next, seq)
+}

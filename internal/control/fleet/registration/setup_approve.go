@@ -1,0 +1,168 @@
+package registration
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Session identifies one boot bus session of a machine.
+type Session struct {
+	Session   string // empty if the machine is not connected
+	PublicKey string
+}
+
+// Ground is a consistent snapshot of the inputs for planning one machine's setup.
+type Ground struct {
+	Registration api.Registration
+	Session      Session       // the session that an approval would be bound to
+	Image        *api.ImageRef // the image that an approval would pin
+	// Expected is the imported row for this machine, or nil.
+	Expected *api.ExpectedMachine
+	// Warnings describe identity anomalies and outdated firmware.
+	Warnings []string
+}
+
+// SetupGround returns the inputs for planning a setup. If the machine's state does not
+// allow an approval, it returns the lifecycle error.
+func (s *Service) SetupGround(ctx context.Context, serverUUID string) (Ground, error) {
+	var g Ground
+	err := s.Snapshot(ctx, "reading setup inputs", func(r *db.ReadTx) error {
+		m, err := store.FindMachine(r, serverUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		// Check only the state. The other preconditions are checked at approval.
+		if _, _, err := m.Transition(lifecycle.ApproveSetup, lifecycle.Facts{
+			SessionAlive: true, Surveyed: true, Layout: true, PlanSeen: true, Confirmed: true}); err != nil {
+			return err
+		}
+		policy, err := store.FindBootPolicy(r)
+		if err != nil {
+			return err
+		}
+		g = Ground{Registration: m.Registration.Registration, Session: Session{m.Registration.SessionID, m.Registration.AnnouncedKey}, Image: policy.EnrollmentImage}
+		g.Registration.DisconnectReason = m.Registration.UnreachableReason()
+		for _, b := range m.BootRecords {
+			if b.State == api.BootDecommissioned {
+				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
+			}
+		}
+		return g.look(r)
+	})
+	return g, err
+}
+
+// look adds the machine's imported row and its warnings.
+func (g *Ground) look(r *db.ReadTx) error {
+	uuid := g.Registration.ServerUUID
+	xs, err := store.FindExpected(r, store.MatchedExpectedQuery, uuid)
+	if err != nil {
+		return err
+	}
+	if len(xs) > 0 {
+		g.Expected = &xs[0]
+	}
+	n, err := store.FindHardware(r, store.HardwareByUUIDQuery, uuid)
+	if err != nil {
+		return err
+	}
+	if n != nil && n.Case == string(inventory.ImportDiffers) {
+		g.Warnings = append(g.Warnings, fmt.Sprintf("the machine differs from its imported row: %s (muster machine show %s)", n.Reason, n.ID))
+	}
+	below, err := store.FirmwareWarnings(r, uuid)
+	g.Warnings = append(g.Warnings, below...)
+	return err
+}
+
+// Approval is an operator's approval of a setup plan, computed and validated by the
+// caller. The store binds it to the bus session that it was computed for.
+type Approval struct {
+	Plan     api.SetupPlan
+	Seen     string  // digest of the plan that the operator saw
+	Session  Session // session of the survey that the plan is based on
+	Survey   time.Time
+	Layout   bool // the layout can be built from the surveyed disks
+	Confirm  bool // the operator confirmed the serial number
+	Deadline time.Time
+}
+
+// ApproveSetup approves a setup. It is the only transition into setting_up. It
+// generates only IDs; secrets are generated when the bundle is fetched.
+func (s *Service) ApproveSetup(ctx context.Context, now time.Time, by api.Caller, serverUUID string, a Approval) (api.SetupGrant, error) {
+	var grant api.SetupGrant
+	err := s.Write(ctx, "approving a setup", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(serverUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		grant, err = approveSetup(t, m, a)
+		return err
+	})
+	return grant, err
+}
+
+func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGrant, err error) {
+	policy, err := store.FindBootPolicy(t)
+	if err != nil {
+		return grant, err
+	}
+	if err := reservedTo(t, a.Plan.Hostname, m.UUID); err != nil {
+		return grant, err
+	}
+	r := m.Registration
+	next, _, err := m.Transition(lifecycle.ApproveSetup, lifecycle.Facts{
+		SessionAlive:    r.SessionID != "" && r.SessionID == a.Session.Session && r.AnnouncedKey == a.Session.PublicKey,
+		Surveyed:        r.SurveyedAt != nil && r.SurveySession == r.SessionID,
+		Layout:          a.Layout,
+		PlanSeen:        a.Seen == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.Survey) && store.ImageRefOrZero(a.Plan.Image) == store.ImageRefOrZero(policy.EnrollmentImage),
+		Confirmed:       a.Confirm,
+		EnrollmentImage: policy.EnrollmentImage != nil,
+	})
+	if err != nil {
+		return grant, m.ExplainUnreachable(err)
+	}
+	if r.BoundKeyID, err = t.Store.NewID(); err != nil {
+		return grant, err
+	}
+	if r.OperationID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
+		return grant, err
+	}
+	r.SetupEpoch++
+	r.SetupDeadline, r.SetupSession, r.SetupKey = &a.Deadline, r.SessionID, r.AnnouncedKey
+	r.AssignedImage, r.DiskLayout, r.LastSetupError = policy.EnrollmentImage, &a.Plan, ""
+	if a.Plan.Hostname != "" {
+		r.Hostname = a.Plan.Hostname
+	}
+	if m.Disks, err = store.FindDisks(t, m.Node.ID, r.DiskLayout); err != nil {
+		return grant, err
+	}
+	next.Disks = m.State().Disks
+	var disks []string
+	for _, d := range a.Plan.Members() {
+		disks = append(disks, d.Path+" "+d.Describe())
+	}
+	seq, err := t.Audit(string(lifecycle.ApproveSetup), store.RegistrationSubject(m.UUID), db.Detail{
+		"operation_id": r.OperationID, "setup_epoch": r.SetupEpoch, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
+		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedImage, "api_key": r.BoundKeyID,
+		"address": r.SourceAddress, "rebuild": a.Plan.Rebuild})
+	if err != nil {
+		return grant, err
+	}
+	if err := t.SaveMachine(m, next, seq); err != nil {
+		return grant, err
+	}
+	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Epoch: r.SetupEpoch, Deadline: a.Deadline}, nil
+}

@@ -1,0 +1,132 @@
+package registration
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	logByOp   = db.Define("install-logs/by-operation", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE operation_id = $1`)
+	newestLog = db.Define("install-logs/newest", `
+SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 ORDER BY started_at DESC, setup_epoch DESC LIMIT 1`)
+	logByEpoch = db.Define("install-logs/by-epoch", `
+SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND setup_epoch = $2 ORDER BY started_at DESC LIMIT 1`)
+	logsRunning = db.Define("install-logs/running", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
+	linesAfter  = db.Define("install-lines/after", `SELECT n, at, step, percent, line FROM install_lines WHERE operation_id = $1 AND n > $2 ORDER BY n`)
+)
+
+// SetupProgress appends progress lines to a running setup's log. They are not audited
+// and do not advance the feed.
+func (s *Service) SetupProgress(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.SetupProgress) error {
+	return s.Write(ctx, "saving setup progress", now, by, func(t *store.Tx) error {
+		r, err := store.FindRegistrationEitherOrder(t, serverUUID)
+		if err != nil {
+			return err
+		}
+		if r == nil {
+			return store.RegistrationNotFound(serverUUID)
+		}
+		if r.State != api.SettingUp || r.SetupEpoch != p.Epoch || r.BundleState != lifecycle.BundleTaken || p.Session == "" || r.SetupSession != p.Session {
+			return api.Problemf(api.CodeConflict, "cannot append to the install log: machine %s is not running setup %d on that session", serverUUID, p.Epoch)
+		}
+		return t.AppendSetupSteps(r.ServerUUID, p.Steps, min(max(p.Dropped, 0), 1<<20))
+	})
+}
+
+// InstallLog returns an install log with its lines after q.After.
+func (s *Service) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
+	var l api.InstallLog
+	err := s.Snapshot(ctx, "reading an install log", func(r *db.ReadTx) error {
+		which, args := newestLog, []any{q.ServerUUID}
+		switch {
+		case q.OperationID != "":
+			which, args = logByOp, []any{q.OperationID}
+		case q.Epoch > 0:
+			which, args = logByEpoch, []any{q.ServerUUID, q.Epoch}
+		}
+		found, err := store.FindInstallLog(r, which, args...)
+		if err == nil && found == nil && q.OperationID == "" {
+			args[0] = api.SwapUUID(q.ServerUUID) // logs outlive registrations
+			found, err = store.FindInstallLog(r, which, args...)
+		}
+		if err != nil {
+			return err
+		}
+		if found == nil {
+			return noLog(q)
+		}
+		l = *found
+		l.Lines, err = linesOf(r, l.OperationID, q.After)
+		return err
+	})
+	return l, err
+}
+
+func noLog(q api.InstallQuery) error {
+	switch {
+	case q.OperationID != "":
+		return api.Problemf(api.CodeNotFound, "no install log has operation %s", q.OperationID)
+	case q.Epoch > 0:
+		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup %d; the last %d logs of each machine are kept", q.ServerUUID, q.Epoch, store.MaxInstallLogs)
+	}
+	return api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup was ever approved for it", q.ServerUUID)
+}
+
+func linesOf(from db.Querier, operation string, after int64) ([]api.InstallLine, error) {
+	lines := []api.InstallLine{}
+	err := from.Each(linesAfter, []any{operation, after}, func(scan func(...any) error) error {
+		var l api.InstallLine
+		var at int64
+		err := scan(&l.N, &at, &l.Step, &l.Percent, &l.Text)
+		l.At = db.FromMicros(at)
+		lines = append(lines, l)
+		return err
+	})
+	return lines, err
+}
+
+// Progressed returns the lines added to running installs since seen, which maps
+// operation IDs to the last line number read. Installs that ended in the meantime are
+// returned through their last line. Pass next as seen in the following call.
+func (s *Service) Progressed(ctx context.Context, seen map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
+	err = s.Snapshot(ctx, "following installs", func(r *db.ReadTx) error {
+		logs, next = nil, map[string]int64{}
+		var moved []api.InstallLog
+		if err := r.Each(logsRunning, nil, func(scan func(...any) error) error {
+			l, err := store.ScanInstallLog(scan)
+			next[l.OperationID] = l.Last
+			if l.Last > seen[l.OperationID] {
+				moved = append(moved, l)
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+		for id := range seen {
+			if _, runs := next[id]; runs {
+				continue
+			}
+			l, err := store.FindInstallLog(r, logByOp, id)
+			if err != nil {
+				return err
+			}
+			if l != nil && l.Last > seen[id] {
+				moved = append(moved, *l)
+			}
+		}
+		for _, l := range moved {
+			var err error
+			if l.Lines, err = linesOf(r, l.OperationID, seen[l.OperationID]); err != nil {
+				return err
+			}
+			logs = append(logs, l)
+		}
+		return nil
+	})
+	return logs, next, err
+}

@@ -1,0 +1,270 @@
+package fleet
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// What another connection under the machine's name does to an approval.
+func TestTheSessionRule(t *testing.T) {
+	mallory := api.SessionChange{Session: "s6", MAC: boxNo(6).mac, Source: "10.77.0.66"}
+	refused := api.SessionChange{MAC: boxNo(6).mac, Source: "10.77.0.66", Reason: "its address is not the reserved one"}
+	announce := func(session, key string) func(t *testing.T, s *Fleet, b box) {
+		return func(t *testing.T, s *Fleet, b box) {
+			a := b.announcement(session)
+			a.Source, a.PublicKey = "10.77.0.66", key
+			must[api.Announced](t)(s.Announce(t.Context(), start, booterCaller, a))
+		}
+	}
+	changed := func(c api.SessionChange) func(t *testing.T, s *Fleet, b box) {
+		return func(t *testing.T, s *Fleet, b box) {
+			if err := s.SessionChanged(t.Context(), start, booterCaller, b.uuid, c); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	withKey := mallory
+	withKey.PublicKey = "another"
+	lost := api.SessionChange{Lost: "s1", MAC: boxNo(1).mac, Reason: "its connection from 10.77.0.66 ended"}
+	older := api.SessionChange{Lost: "s0", MAC: boxNo(1).mac}
+	engines(t, func(t *testing.T, s *Fleet) {
+		site(t, s)
+		for i, c := range []struct {
+			name  string
+			taken bool
+			then  func(t *testing.T, s *Fleet, b box)
+			want  api.RegistrationState
+		}{
+			{"same session again", false, announce("s1", publicKey), api.SettingUp},
+			{"another session, not taken", false, announce("s2", publicKey), api.AwaitingSetup},
+			{"another session and key, not taken", false, announce("s2", "another"), api.AwaitingSetup},
+			{"same key after the take: it came back", true, announce("s2", publicKey), api.SettingUp},
+			{"another key after the take", true, announce("s2", "another"), api.AwaitingSetup},
+			{"refused newcomer, not taken", false, changed(refused), api.AwaitingSetup},
+			{"refused newcomer after the take", true, changed(refused), api.SettingUp},
+			{"newcomer on the bus, not taken", false, changed(mallory), api.AwaitingSetup},
+			{"newcomer with another key after the take", true, changed(withKey), api.AwaitingSetup},
+			{"its own session ended, not taken", false, changed(lost), api.AwaitingSetup},
+			{"another session of its name ended, not taken", false, changed(older), api.SettingUp},
+			{"its own session ended after the take", true, changed(lost), api.SettingUp},
+		} {
+			b := boxNo(10 + i)
+			awaiting(t, s, b, start)
+			must[api.SetupGrant](t)(s.ApproveSetup(t.Context(), start, ada, b.uuid, approval(t, s, b, start)))
+			var k kept
+			take := func() error {
+				_, err := s.TakeBundle(t.Context(), start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
+				return err
+			}
+			if c.taken {
+				if err := take(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			c.then(t, s, b)
+			r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid))
+			if r.State != c.want {
+				t.Errorf("%s: %s", c.name, r.State)
+			}
+			if void := c.want == api.AwaitingSetup; void {
+				if !strings.Contains(r.LastSetupError, "10.77.0.66") || entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Void) != 1 {
+					t.Errorf("%s: the operator is told %q", c.name, r.LastSetupError)
+				}
+				if err := take(); !api.IsCode(err, api.CodeConflict) {
+					t.Errorf("%s: the bundle could still be taken: %v", c.name, err)
+				}
+				if c.taken {
+					_, err := s.Authenticate(t.Context(), start, k.APIKey, "")
+					wantCode(t, err, api.CodeUnauthenticated)
+				}
+			} else if c.taken {
+				back := 0 // it came back only by an announcement on another session
+				if c.name == "same key after the take: it came back" {
+					back = 1
+				}
+				if n := entries(t, s, store.RegistrationSubject(b.uuid), "reconnected"); n != back {
+					t.Errorf("%s: %d entries say that it reconnected", c.name, n)
+				}
+				o := api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)}
+				if err := s.SetupComplete(t.Context(), start, booterCaller, b.uuid, o); err != nil {
+					t.Errorf("%s: %v", c.name, err)
+				}
+			}
+			healthy(t, s)
+		}
+	})
+}
+
+func TestAnApprovalNeedsWhatTheOperatorSaw(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		awaiting(t, s, b, start)
+		for name, c := range map[string]struct {
+			change func(*registration.Approval)
+			want   api.Code
+		}{
+			"another plan":    {func(a *registration.Approval) { a.Seen = "sha256:other" }, api.CodeConflict},
+			"another session": {func(a *registration.Approval) { a.Session.Session = "s2" }, api.CodeConflict},
+			"another key":     {func(a *registration.Approval) { a.Session.PublicKey = "other" }, api.CodeConflict},
+			"another survey":  {func(a *registration.Approval) { a.Survey = start.Add(1e9) }, api.CodeConflict},
+			"another image":   {func(a *registration.Approval) { a.Plan.Image = nil }, api.CodeConflict},
+			"not confirmed":   {func(a *registration.Approval) { a.Confirm = false }, api.CodeInvalid},
+			"bad layout":      {func(a *registration.Approval) { a.Layout = false }, api.CodeInvalid},
+		} {
+			a := approval(t, s, b, start)
+			c.change(&a)
+			if _, err := s.ApproveSetup(ctx, start, ada, b.uuid, a); !api.IsCode(err, c.want) {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+		// The machine went away: nothing can be approved until it is back and
+		// its disks were looked at again.
+		good := approval(t, s, b, start)
+		if err := s.SessionChanged(ctx, start, booterCaller, b.uuid, api.SessionChange{Lost: "s1", MAC: b.mac}); err != nil {
+			t.Fatal(err)
+		}
+		_, err := s.ApproveSetup(ctx, start, ada, b.uuid, good)
+		wantCode(t, err, api.CodeConflict)
+		if a := must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s2"))); !a.Survey {
+			t.Fatalf("%+v", a)
+		}
+		_, err = s.ApproveSetup(ctx, start, ada, b.uuid, good)
+		wantCode(t, err, api.CodeConflict)
+		err = s.Survey(ctx, start, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()})
+		wantCode(t, err, api.CodeConflict)
+		healthy(t, s)
+	})
+}
+
+// What a setup is planned from is read, never written; a state that allows no
+// approval is refused as an approval would be.
+func TestSetupGround(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		p := must[api.BootPolicy](t)(s.BootPolicy(ctx))
+		b := boxNo(1)
+		_, err := s.SetupGround(ctx, b.uuid)
+		wantCode(t, err, api.CodeNotFound)
+		awaiting(t, s, b, start)
+		g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid))
+		if g.Session.Session != "s1" || *g.Image != *p.EnrollmentImage || len(g.Registration.Disks) != len(b.disks()) {
+			t.Errorf("%+v", g)
+		}
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		head := must[int64](t)(s.Head(ctx))
+		_, err = s.SetupGround(ctx, b.uuid)
+		var no *api.Problem
+		if !errors.As(err, &no) || no.Code != api.CodeConflict || no.State != "setting_up" || !slices.Contains(no.Allowed, "cancel-setup") {
+			t.Errorf("%v", err)
+		}
+		if now := must[int64](t)(s.Head(ctx)); now != head {
+			t.Errorf("reading moved the audit from %d to %d", head, now)
+		}
+	})
+}
+
+// Two machines with one UUID are never merged, and neither is installed by the
+// other's approval.
+func TestTwoMachinesWithOneUUID(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b, twin := boxNo(1), boxNo(2)
+		twin.uuid = b.uuid
+		awaiting(t, s, b, start)
+		before := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		for range 3 { // it announces itself every minute
+			_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s2"))
+			wantCode(t, err, api.CodeConflict)
+			if !strings.Contains(err.Error(), "another machine") {
+				t.Errorf("it is not told why: %v", err)
+			}
+		}
+		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		if r.Serial != b.serial || r.SurveyedAt == nil || string(r.Sysinfo) != string(before.Sysinfo) {
+			t.Fatalf("the incumbent lost its place: %+v", r)
+		}
+		if len(r.Conflicts) != 1 || r.Conflicts[0].MAC != twin.mac || r.Conflicts[0].Serial != twin.serial || r.Conflicts[0].Reason == "" {
+			t.Fatalf("conflicts: %+v", r.Conflicts)
+		}
+		if n := entries(t, s, store.RegistrationSubject(b.uuid), "conflict"); n != 1 {
+			t.Errorf("noted %d times", n)
+		}
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s3"))
+		wantCode(t, err, api.CodeConflict)
+		if st := stateOf(t, s, b.uuid); st != api.SettingUp {
+			t.Errorf("a newcomer ended the incumbent's setup: %s", st)
+		}
+		a := twin.announcement("s4") // the same, but by the incumbent's own NIC
+		a.MAC = b.mac
+		_, err = s.Announce(ctx, start, booterCaller, a)
+		wantCode(t, err, api.CodeConflict)
+		if st := stateOf(t, s, b.uuid); st != api.AwaitingSetup {
+			t.Errorf("an approval outlived a second holder of the machine's name: %s", st)
+		}
+		healthy(t, s)
+	})
+}
+
+func TestAnnouncementsElsewhereOnlyMoveLastSeen(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		awaiting(t, s, b, start)
+		install(t, s, b, start)
+		a := b.announcement("s2")
+		a.Sysinfo = []byte(strings.Replace(string(a.Sysinfo), "Standard PC", "Impostor PC", 1))
+		head := must[int64](t)(s.Head(ctx))
+		got := must[api.Announced](t)(s.Announce(ctx, start.Add(5e9), booterCaller, a))
+		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		if got.State != api.Approved || got.Survey || r.Product != "Standard PC" || !r.LastSeen.Equal(start.Add(5e9)) {
+			t.Fatalf("%+v %+v", got, r)
+		}
+		if now := must[int64](t)(s.Head(ctx)); now != head {
+			t.Error("a sign of life went into the feed")
+		}
+		_, err := s.Announce(ctx, start, booterCaller, api.Announcement{ServerUUID: b.uuid, MAC: b.mac, Session: "s", Sysinfo: []byte(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)})
+		wantCode(t, err, api.CodeInvalid)
+	})
+}
+
+// A machine that came back during its setup has a session that no survey was made
+// over, and no approval goes by another's.
+func TestSurveyedAgainAfterASetupThatItCameBackIn(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), boxNo(1)
+		site(t, s)
+		ok := func(_ any, err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		approve := func(session string) {
+			t.Helper()
+			if got, err := s.Announce(ctx, start, booterCaller, b.announcement(session)); err != nil || !got.Survey {
+				t.Fatalf("no survey is asked for over %s: %v", session, err)
+			}
+			ok(nil, s.Survey(ctx, start, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()}))
+			ok(s.ApproveSetup(ctx, start, ada, b.uuid, approvalOf(ctx, s, b, start)))
+		}
+		ok(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
+		approve("s1")
+		ok(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, new(kept).seal))
+		ok(s.Announce(ctx, start, booterCaller, b.announcement("s2")))
+		ok(nil, s.SetupFailed(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "the script never came"}))
+		approve("s2")
+	})
+}

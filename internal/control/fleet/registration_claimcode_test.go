@@ -1,0 +1,200 @@
+package fleet
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func (b box) request() api.RegisterRequest {
+	return api.RegisterRequest{ServerUUID: b.uuid, Hostname: "node-1", Sysinfo: b.sysinfo()}
+}
+
+func TestTheClaimDoor(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		b := boxNo(1)
+		first := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
+		if first.State != api.Pending || len(first.ClaimCode) != 7 || len(first.PollToken) != 32 || !first.ClaimCodeExpires.Equal(start.Add(time.Hour)) {
+			t.Fatalf("%+v", first)
+		}
+		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
+			t.Fatalf("this door makes no boot record, but there are %+v", rs)
+		}
+		// Asking again: the older code and token are dead.
+		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
+		_, err := s.ApproveCode(ctx, start, ada, first.ClaimCode)
+		wantCode(t, err, api.CodeNotFound)
+		_, err = s.RegisterStatus(ctx, start, nobody, first.PollToken)
+		wantCode(t, err, api.CodeNotFound)
+		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken)); st.State != api.Pending || st.APIKey != "" {
+			t.Fatalf("%+v", st)
+		}
+		_, err = s.ApproveCode(ctx, start.Add(time.Hour), ada, reply.ClaimCode)
+		wantCode(t, err, api.CodeNotFound) // expired, though no clock has run
+
+		r := must[api.Registration](t)(s.ApproveCode(ctx, start, ada, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
+		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.Hostname != "node-1" {
+			t.Fatalf("%+v", r)
+		}
+		_, err = s.ApproveCode(ctx, start, ada, reply.ClaimCode)
+		wantCode(t, err, api.CodeConflict) // used
+
+		st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken))
+		c := must[api.Caller](t)(s.Authenticate(ctx, start, st.APIKey, ""))
+		if c.ServerUUID != b.uuid || c.KeyID != r.BoundKeyID {
+			t.Fatalf("the key speaks for %+v", c)
+		}
+		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken)); st.APIKey != "" || !st.Delivered {
+			t.Fatalf("second delivery: %+v", st)
+		}
+		// Whoever lost the reply: an operator disables, and the machine
+		// registers again, as the same node.
+		_, err = s.Register(ctx, start, nobody, b.request())
+		wantCode(t, err, api.CodeConflict)
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+		_, err = s.Authenticate(ctx, start, st.APIKey, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		_, err = s.Refresh(ctx, start, c, api.RefreshRequest{})
+		wantCode(t, err, api.CodeUnauthenticated)
+		reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
+		again := must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
+		if again.NodeID != r.NodeID || again.BoundKeyID == r.BoundKeyID {
+			t.Fatalf("came back as %+v", again)
+		}
+		if n := entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Disable); n != 1 {
+			t.Errorf("%d disable events in the audit", n)
+		}
+		healthy(t, s)
+	})
+}
+
+func TestBadRegistrationsNameTheField(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		head := must[int64](t)(s.Head(t.Context()))
+		pin := strings.Repeat("ab", 32)
+		for name, c := range map[string]struct {
+			change func(*api.RegisterRequest)
+			field  string
+		}{
+			"nil UUID":         {func(q *api.RegisterRequest) { q.ServerUUID = "00000000-0000-0000-0000-000000000000" }, "server_uuid"},
+			"other UUID":       {func(q *api.RegisterRequest) { q.ServerUUID = boxNo(2).uuid }, "sysinfo.UUID"},
+			"no sysinfo":       {func(q *api.RegisterRequest) { q.Sysinfo = nil }, "sysinfo"},
+			"list for sysinfo": {func(q *api.RegisterRequest) { q.Sysinfo = []byte(`[]`) }, "sysinfo"},
+			"hostname":         {func(q *api.RegisterRequest) { q.Hostname = "a'; reboot" }, "hostname"},
+			"hostname NUL":     {func(q *api.RegisterRequest) { q.Hostname = "a\x00" }, "hostname"},
+			"port without pin": {func(q *api.RegisterRequest) { q.ConsolePort = 443 }, "console_listen_port"},
+			"pin without port": {func(q *api.RegisterRequest) { q.ConsolePin = pin }, "console_listen_port"},
+			"short pin":        {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 443, "abcd" }, "console_tls_spki_sha256_hex"},
+			"wild port":        {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 70000, pin }, "console_listen_port"},
+		} {
+			q := boxNo(1).request()
+			c.change(&q)
+			_, err := s.Register(t.Context(), start, nobody, q)
+			wantCode(t, err, api.CodeInvalid)
+			if !strings.Contains(err.Error(), c.field+":") {
+				t.Errorf("%s: %v does not name %s", name, err, c.field)
+			}
+		}
+		_, err := s.Registrations(t.Context(), api.RegistrationFilter{After: "\x00"})
+		wantCode(t, err, api.CodeInvalid)
+		_, err = s.Registrations(t.Context(), api.RegistrationFilter{After: "\xff'\""})
+		wantCode(t, err, api.CodeInvalid)
+		if now := must[int64](t)(s.Head(t.Context())); now != head {
+			t.Error("a bad request changed something")
+		}
+	})
+}
+
+// Nobody on the network replaces what is known of a machine that is approved,
+// being set up or awaiting setup.
+func TestAnonymousRegistrationIsRefused(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		awaiting(t, s, b, start)
+		try := func(want api.RegistrationState) {
+			t.Helper()
+			before := dump(t, behind(t, s))
+			q := b.request()
+			q.Hostname = "mine-now"
+			_, err := s.Register(ctx, start, nobody, q)
+			wantCode(t, err, api.CodeConflict)
+			if st := stateOf(t, s, b.uuid); st != want {
+				t.Fatalf("state %s", st)
+			}
+			if dump(t, behind(t, s)) != before {
+				t.Error("the refusal changed something")
+			}
+		}
+		try(api.AwaitingSetup)
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		try(api.SettingUp)
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.CancelSetup))
+		install(t, s, b, start)
+		try(api.Approved)
+	})
+}
+
+func TestTheClock(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b, c, d := boxNo(1), boxNo(2), boxNo(3)
+		awaiting(t, s, b, start)
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		var k kept
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, c.request()))
+		rescue, hour := api.RescueMode, 3600
+		must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, d.mac, api.BootChange{Mode: &rescue, RescueFor: &hour}))
+
+		if done := must[Expired](t)(s.Expire(ctx, start.Add(api.SetupDeadline-time.Second))); done != (Expired{}) {
+			t.Fatalf("too early: %+v", done)
+		}
+		if done := must[Expired](t)(s.Expire(ctx, start.Add(api.SetupDeadline))); done != (Expired{Setups: 1}) {
+			t.Fatalf("%+v", done)
+		}
+		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
+		if r.State != api.AwaitingSetup || r.LastSetupError != registration.SetupTimeoutReason || r.BoundKeyID != "" || r.AssignedImage != nil || r.DiskLayout != nil {
+			t.Fatalf("%+v", r)
+		}
+		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		// A report of the old attempt comes too late.
+		err = s.SetupComplete(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
+		wantCode(t, err, api.CodeConflict)
+
+		if done := must[Expired](t)(s.Expire(ctx, start.Add(time.Hour))); done != (Expired{Codes: 1, Rescues: 1}) {
+			t.Fatalf("%+v", done)
+		}
+		if rec := must[api.BootRecord](t)(s.BootRecord(ctx, d.mac)); rec.Mode != api.NormalMode || rec.RescueUntil != nil {
+			t.Fatalf("%+v", rec)
+		}
+		_, err = s.ApproveCode(ctx, start, ada, reply.ClaimCode)
+		wantCode(t, err, api.CodeNotFound)
+
+		reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, c.request()))
+		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
+		if done := must[Expired](t)(s.Expire(ctx, start.Add(time.Hour))); done != (Expired{Keys: 1}) {
+			t.Fatalf("%+v", done)
+		}
+		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken)); st.State != api.Disabled || st.APIKey != "" {
+			t.Fatalf("%+v", st)
+		}
+
+		// A setup without a deadline is reverted at once.
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		meddle(t, s, "UPDATE registrations SET setup_deadline = NULL WHERE state = 'setting_up'")
+		if done := must[Expired](t)(s.Expire(ctx, start)); done != (Expired{Setups: 1}) {
+			t.Fatalf("%+v", done)
+		}
+		healthy(t, s)
+	})
+}

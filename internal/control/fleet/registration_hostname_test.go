@@ -1,0 +1,21 @@
+package fleet
+
+import (
+	"testing"
+
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+// What a machine calls itself goes into templates and scripts.
+func TestOnlyAPlainHostnameIsTaken(t *testing.T) {
+	for says, want := range map[string]string{
+		"db-2.example.org": "db-2.example.org", "": "db1", "{{ secret_key }}": "db1", "$(reboot)": "db1", "-rf": "db1", "db2\n": "db1",
+	} {
+		var r store.Registration
+		r.Hostname = "db1"
+		if r.ApplySysinfo(store.Sysinfo{Facts: inventory.Facts{Hostname: says}}); r.Hostname != want {
+			t.Errorf("it says %q, and is %q", says, r.Hostname)
+		}
+	}
+}

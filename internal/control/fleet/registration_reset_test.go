@@ -1,0 +1,226 @@
+package fleet
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func TestFactoryReset(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b, other := boxNo(1), boxNo(2)
+		k := member(t, s, b, start)
+		member(t, s, other, start)
+		// Records of every kind that must stay as they are, and a second one of
+		// the machine that is decommissioned.
+		second := "52:54:00:00:99:01"
+		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, second, lifecycle.Enroll))
+		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, second, lifecycle.Decommission))
+		meddle(t, s, "UPDATE boot_records SET server_uuid = '"+b.uuid+"' WHERE mac = '"+second+"'")
+		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		before, m := lookAt(t, s, b.uuid)
+		place(t, s, m.Node.ID, "p-base", "base", "placed")
+		place(t, s, m.Node.ID, "p-disk", "per_disk", "placed")
+		records := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{}))
+		_, otherBefore := lookAt(t, s, other.uuid)
+
+		r := must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
+		rowsSay(t, s, before, b.uuid, nothing, lifecycle.FactoryReset)
+		if r.State != api.AwaitingSetup || r.ApprovedAt != nil || r.AssignedImage != nil || r.DiskLayout != nil || r.SetupDeadline != nil ||
+			r.OperationID != "" || r.BoundKeyID != "" || r.NodeID != "" || r.SurveyedAt != nil || r.RootPassword != nil {
+			t.Errorf("something of the setup is left: %+v", r)
+		}
+		if g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
+			t.Error("nobody is told that it must announce itself before it can be approved")
+		}
+		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		_, err = s.TicketKey(ctx, start, ada, b.uuid, api.TicketConsole)
+		wantCode(t, err, api.CodeConflict)
+
+		for i, now := range must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})) {
+			want := records[i]
+			if want.MAC == b.mac {
+				want.State, want.AssignedImage, want.Seq = api.Enrolling, nil, now.Seq
+			}
+			if diff := cmp.Diff(want, now); diff != "" {
+				t.Errorf("record %s (-want +have):\n%s", want.MAC, diff)
+			}
+		}
+		if _, after := lookAt(t, s, other.uuid); after.Node.State != otherBefore.Node.State || after.Node.Policy != otherBefore.Node.Policy || after.Registration.Seq != otherBefore.Registration.Seq {
+			t.Error("another machine was touched")
+		}
+		d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
+		if d.State != api.NodeDecommissioned || len(d.Disks) != 2 || d.Disks[0].State != api.DiskDecommissioned || d.Disks[1].State != api.DiskDecommissioned || len(d.Placements) != 0 {
+			t.Errorf("its node: %+v", d)
+		}
+		seq := must[int64](t)(s.Head(ctx))
+		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset) // it awaits its setup
+		wantCode(t, err, api.CodeConflict)
+		if now := must[int64](t)(s.Head(ctx)); now != seq {
+			t.Errorf("a refused reset wrote %d entries", now-seq)
+		}
+		// It comes back as a new node.
+		later := start.Add(time.Hour)
+		a := b.announcement("s2")
+		must[api.Announced](t)(s.Announce(ctx, later, booterCaller, a))
+		if err := s.Survey(ctx, later, booterCaller, b.uuid, api.Survey{Session: "s2", Disks: b.disks()}); err != nil {
+			t.Fatal(err)
+		}
+		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, later, ada, b.uuid, approval(t, s, b, later)))
+		if g.Epoch != 2 {
+			t.Errorf("epoch %d: one that was used is never used again", g.Epoch)
+		}
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, later, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s2"}, k.seal))
+		if err := s.SetupComplete(ctx, later, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
+			t.Fatal(err)
+		}
+		if _, again := lookAt(t, s, b.uuid); again.Node.ID == m.Node.ID || again.Node.State != api.NodeInitializing {
+			t.Errorf("it came back as %+v", again.Node)
+		}
+		healthy(t, s)
+	})
+}
+
+// TestFactoryResetRefusals: each reason alone, named, with its way out.
+func TestFactoryResetRefusals(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b, other := boxNo(1), boxNo(2)
+		member(t, s, b, start)
+		member(t, s, other, start)
+		before, m := lookAt(t, s, b.uuid)
+		_, o := lookAt(t, s, other.uuid)
+		for _, c := range []struct{ name, write, undo, says, names string }{
+			{"a service is placed", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'placed', 1, 1)", "DELETE FROM placements",
+				"its node still holds placements: move them away or remove them, or expunge the node", "web (p1)"},
+			{"a service is moving", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'moving', 1, 1)", "DELETE FROM placements", "still holds placements", "web (p1)"},
+			{"a reservation is in flight", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p2', '" + m.Node.ID + "', '', 'db', 'service', 'reserved', 1, 1)", "DELETE FROM placements",
+				"about to land there: wait until it has, or want its module no longer (muster module rm)", "db (p2)"},
+			{"it is the source of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p3', '" + m.Node.ID + "', '" + o.Node.ID + "', '', 1, NULL)", "DELETE FROM moves",
+				"an unfinished move names its node: let the move end, or cancel it", "m1"},
+			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.Node.ID + "', '" + m.Node.ID + "', '', 1, NULL)", "DELETE FROM moves", "an unfinished move", "m2"},
+			{"something foreign runs", "INSERT INTO foreign_workloads VALUES ('" + b.uuid + "', 'vm', 'theirs', 1, NULL, '')", "DELETE FROM foreign_workloads",
+				"acknowledge them (muster node acknowledge-foreign)", "vm theirs"},
+			{"no enrollment image is set", "", "", "the boot policy has no enrollment image", ""},
+			{"the enrollment image is unknown", "UPDATE images SET digest = 'sha256:else' WHERE name = 'enroll'", "UPDATE images SET digest = '" + digestNo(1) + "' WHERE name = 'enroll'",
+				"the boot policy has no enrollment image", ""},
+		} {
+			if c.write == "" {
+				p := testPolicy()
+				p.EnrollmentImage = nil
+				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
+			} else {
+				meddle(t, s, c.write)
+			}
+			_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset)
+			wantCode(t, err, api.CodeConflict)
+			if !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), c.names) {
+				t.Errorf("%s: says\n%v", c.name, err)
+			}
+			if n := strings.Count(err.Error(), "; "); c.names != "" && n != 1 {
+				t.Errorf("%s: more than one reason: %v", c.name, err)
+			}
+			if c.write == "" {
+				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, testPolicy()))
+			} else {
+				meddle(t, s, c.undo)
+			}
+			if now, _ := lookAt(t, s, b.uuid); !now.Equal(before) {
+				t.Errorf("%s: refused, and changed all the same", c.name)
+			}
+		}
+		// What does not stand in the way: what came with the node, what is over,
+		// and what an operator has acknowledged.
+		place(t, s, m.Node.ID, "p-base", "base", "placed")
+		place(t, s, m.Node.ID, "p-node", "per_node", "reserved")
+		place(t, s, m.Node.ID, "p-old", "service", "removed")
+		place(t, s, m.Node.ID, "p-lost", "service", "lost")
+		place(t, s, o.Node.ID, "p-other", "service", "placed")
+		meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m3', 'p-old', '"+m.Node.ID+"', '"+o.Node.ID+"', 'done', 1, 2)")
+		meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
+		d := must[api.NodeDetail](t)(s.AcknowledgeForeign(ctx, start, ada, m.Node.ID))
+		if len(d.Foreign) != 1 || d.Foreign[0].AcknowledgedBy != "operator:ada" {
+			t.Errorf("acknowledged: %+v", d.Foreign)
+		}
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
+		rowsSay(t, s, before, b.uuid, nothing, lifecycle.FactoryReset)
+	})
+}
+
+// TestDelete by its contract.
+func TestDelete(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(1)
+		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+			t.Errorf("deleting what is absent: %v", err)
+		}
+		k := member(t, s, b, start)
+		_, m := lookAt(t, s, b.uuid)
+		err := s.DeleteRegistration(ctx, start, ada, b.uuid)
+		wantCode(t, err, api.CodeConflict)
+		if p := err.(*api.Problem); p.State != "approved" || !slices.Contains(p.Allowed, "disable") {
+			t.Errorf("refusal: %+v", p)
+		}
+		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		place(t, s, m.Node.ID, "p-base", "base", "placed")
+		place(t, s, m.Node.ID, "p1", "service", "placed")
+		meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
+		meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', '"+m.Node.ID+"', 'n2', 'failed', 1, 2)")
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+		err = s.DeleteRegistration(ctx, start, ada, b.uuid)
+		wantCode(t, err, api.CodeConflict)
+		if !strings.Contains(err.Error(), "web (p1)") || !strings.Contains(err.Error(), "expunge the node") {
+			t.Errorf("says %v", err)
+		}
+		meddle(t, s, "DELETE FROM placements WHERE placement_id = 'p1'")
+		before, _ := lookAt(t, s, b.uuid)
+		for range 2 {
+			if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, err = s.Registration(ctx, b.uuid)
+		wantCode(t, err, api.CodeNotFound)
+		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		wantCode(t, err, api.CodeUnauthenticated)
+		text := dump(t, behind(t, s))
+		for _, table := range []string{"sysinfos", "ticket_keys", "root_passwords", "foreign_workloads", "dead_keys"} {
+			if strings.Contains(text, "\n"+table+" ") {
+				t.Errorf("%s has a row left", table)
+			}
+		}
+		if !strings.Contains(text, "m1") || !strings.Contains(text, "p-base") {
+			t.Error("the move's record, or the placement's, is gone")
+		}
+		// What was kept is found by the dead UUID.
+		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "registration/" + b.uuid}))
+		if n := len(es); n == 0 || es[n-1].Action != "delete" {
+			t.Errorf("audit of the dead: %+v", es)
+		}
+		rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac))
+		if rec.State != api.BootDecommissioned || rec.Address == "" {
+			t.Errorf("its record: %+v", rec)
+		}
+		want, err := lifecycle.Apply(before, lifecycle.Delete, -1, nothing)
+		if err != nil || want.NodeState != api.NodeDecommissioned {
+			t.Fatal(want, err)
+		}
+		if d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)); d.State != want.NodeState || d.Policy != want.NodePolicy {
+			t.Errorf("its node: %+v", d)
+		}
+		healthy(t, s)
+	})
+}

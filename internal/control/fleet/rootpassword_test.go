@@ -1,0 +1,77 @@
+package fleet
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func TestRootPassword(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b, other := boxNo(1), boxNo(2)
+		_, err := s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"})
+		wantCode(t, err, api.CodeNotFound)
+		member(t, s, b, start)
+		member(t, s, other, start)
+		for _, p := range []api.RootPassword{{}, {Password: "short"}, {Password: "two\nlines of it"}, {Hash: "$1$md5$abc"}, {Password: "a root password", Hash: "$6$x$y"},
+			{Hash: "$6$salt$" + strings.Repeat("a", 85) + "|"}, {Hash: "$6$sa&t$" + strings.Repeat("a", 86)}, {Hash: "$6$salt$" + strings.Repeat("a", 86) + "\n"}, {Hash: "$6$salt,$" + strings.Repeat("a", 86)}} {
+			_, err := s.SetRootPassword(ctx, start, ada, b.uuid, p)
+			wantCode(t, err, api.CodeInvalid)
+		}
+		feed := must[api.BooterFeed](t)(s.BooterFeed(ctx, 0))
+		hash := "$6$salt$" + strings.Repeat("Zz", 43)
+		set := must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Hash: hash}))
+		if set.SetBy != "operator:ada" || !set.SetAt.Equal(start) {
+			t.Errorf("set: %+v", set)
+		}
+		// Booters hear that there is one, and of which record.
+		feed = must[api.BooterFeed](t)(s.BooterFeed(ctx, feed.Seq))
+		if len(feed.Records) != 1 || feed.Records[0].MAC != b.mac || !feed.Records[0].RootPassword {
+			t.Errorf("feed: %+v", feed.Records)
+		}
+		nonce := strings.Repeat("ab", 16)
+		take := func(mac, nonce string) (string, error) {
+			v, err := s.TakeRootPassword(ctx, start, booterCaller, mac, api.BootSecretRequest{Booter: "b1", Nonce: nonce})
+			return v.RootPasswordHash, err
+		}
+		_, err = take(other.mac, nonce)
+		wantCode(t, err, api.CodeNotFound)
+		_, err = take(b.mac, "short")
+		wantCode(t, err, api.CodeInvalid)
+		if got := must[string](t)(take(b.mac, nonce)); got != hash {
+			t.Errorf("taken %q", got)
+		}
+		_, err = take(b.mac, nonce)
+		wantCode(t, err, api.CodeConflict)
+		must[string](t)(take(b.mac, strings.Repeat("cd", 16))) // the next boot
+		if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); r.RootPassword == nil || r.RootPassword.FetchedAt == nil {
+			t.Errorf("shown: %+v", r.RootPassword)
+		}
+		if text := dump(t, behind(t, s)); strings.Contains(text, hash) || strings.Contains(text, strings.Repeat("Zz", 20)) {
+			t.Error("the hash is kept in the clear")
+		}
+		// Only an enrolled boot gets it: no rescue, no machine that is out.
+		mode := api.RescueMode
+		must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, b.mac, api.BootChange{Mode: &mode}))
+		_, err = take(b.mac, nonce)
+		wantCode(t, err, api.CodeConflict)
+		mode = api.NormalMode
+		must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, b.mac, api.BootChange{Mode: &mode}))
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+		_, err = take(b.mac, nonce)
+		wantCode(t, err, api.CodeNotFound)
+		for range 2 {
+			if err := s.ClearRootPassword(ctx, start, ada, b.uuid); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); r.RootPassword != nil {
+			t.Error("it is still there")
+		}
+		healthy(t, s)
+	})
+}

@@ -1,0 +1,132 @@
+package fleet
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/setup"
+)
+
+func said1(l api.InstallLog) string {
+	var out []string
+	for _, s := range l.Lines {
+		out = append(out, fmt.Sprintf("%d %s", s.N, s.Step))
+	}
+	return strings.Join(out, ", ")
+}
+
+// TestInstallLog: a log begins with the approval, takes lines of that setup
+// alone, ends with it, and is found by machine, epoch and operation, also when
+// the machine was forgotten.
+func TestInstallLog(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(0)
+		awaiting(t, s, b, start)
+		_, err := s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid})
+		wantCode(t, err, api.CodeNotFound)
+		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		report := api.SetupProgress{Epoch: g.Epoch, Session: "s1", Steps: []api.SetupStep{
+			{At: start.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
+			{Text: setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1))}}, Dropped: 7}
+		wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, report), api.CodeConflict) // nothing was taken yet
+		var k kept
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		head := must[int64](t)(s.Head(ctx))
+		if err := s.SetupProgress(ctx, start, booterCaller, b.uuid, report); err != nil {
+			t.Fatal(err)
+		}
+		for _, wrong := range []api.SetupProgress{{Epoch: 2, Session: "s1"}, {Epoch: 1, Session: "s2"}, {Epoch: 1}} {
+			wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, wrong), api.CodeConflict)
+		}
+		wantCode(t, s.SetupProgress(ctx, start, booterCaller, boxNo(9).uuid, report), api.CodeNotFound)
+		if now := must[int64](t)(s.Head(ctx)); now != head {
+			t.Errorf("progress moved the feed from %d to %d", head, now)
+		}
+		l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{OperationID: g.OperationID}))
+		if l.Outcome != api.InstallRunning || l.Step != "build" || l.StepText != "building" || l.Percent != 60 || said1(l) != "1 approved, 2 taken, 10 build, 11 , 12 " || l.Last != 12 {
+			t.Errorf("%+v", l)
+		}
+		if all := fmt.Sprint(l.Lines); strings.Contains(all, "secret") || strings.Contains(all, "=x") || strings.Contains(all, "proof=") || len(l.Lines[3].Text) > api.MaxProgressText {
+			t.Errorf("the lines are %s", all)
+		}
+		secret := "MUSTER_X root_shadow=$6$abc\nmus_abcdefghijkl_secretsecret\n" + strings.Repeat("x", store.MaxInstallOutput) + "\nthe end"
+		if err := s.SetupFailed(ctx, start.Add(time.Minute), booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
+			t.Fatal(err)
+		}
+		l = must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, After: 11}))
+		if l.Outcome != api.InstallFailed || l.Reason != "no luck" || l.EndedAt == nil || l.Percent != 60 || said1(l) != "12 , 13 failed" || l.Stdout != "out" ||
+			!strings.HasSuffix(l.Stderr, "the end") || len(l.Stderr) > store.MaxInstallOutput {
+			t.Errorf("%+v", l)
+		}
+		wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, report), api.CodeConflict)
+
+		// The next one works.
+		k = install(t, s, b, start.Add(time.Hour))
+		l = must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
+		if l.Epoch != 2 || l.Outcome != api.InstallComplete || l.Percent != 100 || said1(l) != "1 approved, 2 taken, 3 complete" {
+			t.Errorf("%+v", l)
+		}
+		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+			t.Fatal(err)
+		}
+		if l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, Epoch: 1})); l.OperationID != g.OperationID {
+			t.Errorf("%+v", l)
+		}
+		healthy(t, s)
+	})
+}
+
+// TestInstallLogsAreBounded: in lines, with the head kept, and in number.
+func TestInstallLogsAreBounded(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		site(t, s)
+		b := boxNo(0)
+		awaiting(t, s, b, start)
+		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
+			now := start.Add(time.Duration(epoch) * time.Hour)
+			must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, approval(t, s, b, now)))
+			var k kept
+			must[api.TakenBundle](t)(s.TakeBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: "s1"}, k.seal))
+			if epoch == 1 {
+				seen := map[string]int64{}
+				for n := range 10 {
+					steps := make([]api.SetupStep, 100)
+					for i := range steps {
+						steps[i].Text = fmt.Sprint(n, " ", i)
+					}
+					if err := s.SetupProgress(ctx, now, booterCaller, b.uuid, api.SetupProgress{Epoch: 1, Session: "s1", Steps: steps}); err != nil {
+						t.Fatal(err)
+					}
+					logs, next, err := s.Progressed(ctx, seen)
+					if err != nil || len(logs) != 1 || len(logs[0].Lines) < 100 || logs[0].Lines[len(logs[0].Lines)-1].N != logs[0].Last {
+						t.Fatalf("followed: %v %v", logs, err)
+					}
+					seen = next
+				}
+				l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
+				if len(l.Lines) != store.InstallLogHeadLines+store.InstallLogTailLines || l.Lines[store.InstallLogHeadLines-1].N != store.InstallLogHeadLines || l.Lines[store.InstallLogHeadLines].N != 1002-store.InstallLogTailLines+1 || l.Last != 1002 {
+					t.Fatalf("%d lines, the last is %d", len(l.Lines), l.Last)
+				}
+			}
+			if err := s.SetupFailed(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: epoch, Reason: "again"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
+			_, err := s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, Epoch: epoch})
+			if gone := api.IsCode(err, api.CodeNotFound); gone != (epoch <= 2) {
+				t.Errorf("log of setup %d: %v", epoch, err)
+			}
+		}
+		healthy(t, s)
+	})
+}

@@ -1,0 +1,89 @@
+package fleet
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// Those that wait at the same time share a commit, and each gets its own answer:
+// what one had written before it was refused is undone, and nothing else.
+func TestOneRefusalInAGroup(t *testing.T) {
+	engines(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		entry := func(name string, refused error) func(*store.Tx) error {
+			return func(x *store.Tx) error {
+				if _, err := x.Audit(name, "group/test", db.Detail{}); err != nil {
+					return err
+				}
+				return refused
+			}
+		}
+		no := api.Problemf(api.CodeConflict, "this one is refused")
+		jobs := []struct {
+			run  func(*store.Tx) error
+			want error
+		}{
+			{entry("first", nil), nil},
+			{func(*store.Tx) error { return no }, no}, // before it wrote anything
+			{entry("second", no), no},
+			{func(*store.Tx) error { panic("a mistake") }, errors.New("")},
+			{entry("third", nil), nil},
+		}
+		before, err := s.Head(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// The lane is kept busy until all of them wait.
+		busy, free := make(chan struct{}), make(chan struct{})
+		all := []chan error{make(chan error, 1)}
+		go func() {
+			all[0] <- s.Write(ctx, "holding the lane", start, ada, func(x *store.Tx) error {
+				if _, err := x.Audit("zeroth", "group/test", db.Detail{}); err != nil {
+					return err
+				}
+				close(busy)
+				<-free
+				return nil
+			})
+		}()
+		<-busy
+		for i, j := range jobs {
+			done := make(chan error, 1)
+			all = append(all, done)
+			go func() { done <- s.Write(ctx, fmt.Sprint("job ", i), start, ada, j.run) }()
+			for s.QueuedWrites() <= i {
+				time.Sleep(time.Millisecond)
+			}
+		}
+		close(free)
+		if err := <-all[0]; err != nil {
+			t.Fatal(err)
+		}
+		for i, j := range jobs {
+			if err := <-all[i+1]; (err == nil) != (j.want == nil) || j.want == no && !errors.Is(err, no) {
+				t.Errorf("job %d: %v", i, err)
+			}
+		}
+		entries, err := s.Audit(ctx, api.AuditFilter{After: before})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var kept []string
+		for _, e := range entries {
+			kept = append(kept, e.Action)
+		}
+		if want := []string{"zeroth", "first", "third"}; !slices.Equal(kept, want) {
+			t.Errorf("%q were kept, not %q", kept, want)
+		}
+		if v, err := s.VerifyAudit(ctx); err != nil || !v.OK {
+			t.Errorf("%+v, %v", v, err)
+		}
+	})
+}

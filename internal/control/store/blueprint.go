@@ -1,0 +1,96 @@
+package store
+
+import (
+	"bytes"
+	"compress/gzip"
+	"encoding/json"
+	"fmt"
+	"strconv"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+const SelectBlueprints = `SELECT number, blueprint_id, parent_id, made_at, made_by, why, changes`
+
+var (
+	theTarget   = db.Define("blueprints/target", `SELECT number, blueprint_id, planning, set_at, set_by, reason FROM blueprint_target WHERE id = 1`)
+	blueprintBy = db.Define("blueprints/by-id", SelectBlueprints+`, document, report FROM blueprints WHERE blueprint_id = $1`)
+	blueprintNo = db.Define("blueprints/by-number", SelectBlueprints+`, document, report FROM blueprints WHERE number = $1`)
+)
+
+// theTargetRef is the blueprint reference that selects the current target.
+const theTargetRef = "target"
+
+func FindTarget(from db.Querier) (t api.BlueprintTarget, err error) {
+	var at *int64
+	found, err := from.Get(theTarget, nil, &t.Number, &t.ID, &t.Planning, &at, &t.SetBy, &t.Reason)
+	if err == nil && !found {
+		err = fmt.Errorf("the blueprint target row is missing")
+	}
+	t.SetAt = db.FromNullableMicros(at)
+	return t, err
+}
+
+func (s *Store) FindTargetBlueprint(r db.Querier) (is api.BlueprintTarget, b *api.Blueprint, err error) {
+	if is, err = FindTarget(r); err != nil || is.ID == "" {
+		return is, nil, err
+	}
+	if b = s.CachedTarget.Load(); b != nil && b.ID == is.ID {
+		return is, b, nil
+	}
+	d, err := s.FindBlueprint(r, is.ID)
+	if err == nil {
+		s.CachedTarget.Store(&d.Blueprint)
+	}
+	return is, &d.Blueprint, err
+}
+
+func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, err error) {
+	is, err := FindTarget(r)
+	if err != nil {
+		return d, err
+	}
+	q, arg := blueprintBy, any(ref)
+	if n, bad := strconv.ParseInt(ref, 10, 64); bad == nil {
+		q, arg = blueprintNo, n
+	} else if ref == theTargetRef {
+		q, arg = blueprintNo, is.Number
+	}
+	found := false
+	err = r.Each(q, []any{arg}, func(scan func(...any) error) error {
+		found = true
+		var document, report []byte
+		if d.BlueprintEntry, err = ScanBlueprint(scan, &document, &report); err != nil {
+			return err
+		}
+		if t := s.CachedTarget.Load(); t != nil && t.ID == d.ID {
+			d.Blueprint = *t
+		} else if err := DecodeCompressed(document, &d.Blueprint); err != nil {
+			return fmt.Errorf("blueprint %s: %w", d.ID, err)
+		}
+		return DecodeCompressed(report, &d.Report)
+	})
+	if d.Target = d.Number == is.Number; err == nil && !found {
+		if ref == theTargetRef {
+			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
+		}
+		err = api.Problemf(api.CodeNotFound, "there is no blueprint %.64q; use a number, an ID or \"target\" (old blueprints are pruned)", ref)
+	}
+	return d, err
+}
+
+func ScanBlueprint(scan func(...any) error, more ...any) (e api.BlueprintEntry, err error) {
+	var at int64
+	err = scan(append([]any{&e.Number, &e.ID, &e.Parent, &at, &e.CreatedBy, &e.Reason, &e.Changes}, more...)...)
+	e.CreatedAt = db.FromMicros(at)
+	return e, err
+}
+
+func DecodeCompressed(b []byte, v any) error {
+	r, err := gzip.NewReader(bytes.NewReader(b))
+	if err != nil {
+		return err
+	}
+	return json.NewDecoder(r).Decode(v)
+}

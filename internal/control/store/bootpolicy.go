@@ -1,0 +1,28 @@
+package store
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var getPolicy = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
+
+// FindBootPolicy returns the boot policy, or the default if none was set.
+func FindBootPolicy(from db.Querier) (api.BootPolicy, error) {
+	p := api.DefaultBootPolicy()
+	var document string
+	var seq int64
+	found, err := from.Get(getPolicy, nil, &document, &seq)
+	if err != nil || !found {
+		return p, err
+	}
+	p = api.BootPolicy{}
+	if err := json.Unmarshal([]byte(document), &p); err != nil {
+		return p, fmt.Errorf("boot policy: %w", err)
+	}
+	p.Seq = seq
+	return p, nil
+}

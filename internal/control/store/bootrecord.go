@@ -1,0 +1,237 @@
+package store
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, own_uuid, awaits_uuid, origin, touched`
+
+var (
+	getRecord        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
+	recordsOfMachine = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
+
+	addRecord = db.Define("boot-records/add", `
+INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 24)+`)`)
+	setRecord = db.Define("boot-records/set", `
+UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, own_uuid, awaits_uuid, origin, touched) = (`+Placeholders(2, 24)+`)
+WHERE mac = $1 AND state = $25 AND seq = $26`)
+	recordSeen = db.Define("boot-records/seen", `
+UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)
+
+	addressesTaken = db.Define("boot-records/addresses", `SELECT address FROM boot_records WHERE address <> ''`)
+)
+
+// BootRecord is a boot record, or a placeholder with state lifecycle.Unseen for a NIC that
+// was never reported.
+type BootRecord struct {
+	api.BootRecord
+	StoredState api.BootState // stored state; lifecycle.Unseen if there is no row
+	StoredSeq   int64
+	ProbeSince  *time.Time
+	origin      string // the booter that first saw the NIC
+	Touched     bool   // an operator created or modified the record
+}
+
+func newRecord(mac string) *BootRecord {
+	return &BootRecord{BootRecord: api.BootRecord{MAC: mac, State: lifecycle.Unseen, Mode: api.NormalMode}}
+}
+
+// look returns the record's lifecycle state relative to the machine with the given
+// UUID.
+func (r *BootRecord) look(uuid string) lifecycle.Boot {
+	b := lifecycle.Boot{State: r.State, Mode: r.Mode}
+	switch {
+	case r.ServerUUID == "":
+	case r.ServerUUID == uuid:
+		b.Bound = lifecycle.BoundHere
+	default:
+		b.Bound = lifecycle.BoundOther
+	}
+	if r.Address != "" {
+		b.Address = lifecycle.AddressReserved
+	}
+	if r.AssignedImage != nil {
+		b.Assigned = lifecycle.Assigned
+	}
+	if r.ProbeSince != nil {
+		b.Probe = lifecycle.ProbeOn
+	}
+	return b
+}
+
+// Public returns the record's API form. A NIC that was never reported appears as
+// discovered.
+func (r *BootRecord) Public() api.BootRecord {
+	b := r.BootRecord
+	if r.StoredState == lifecycle.Unseen {
+		b.State, b.Synthesized = api.Discovered, true
+	}
+	return b
+}
+
+func (r *BootRecord) values() ([]any, error) {
+	args := r.KernelArgs
+	if args == nil {
+		args = []string{}
+	}
+	list, err := json.Marshal(args)
+	if err != nil {
+		return nil, err
+	}
+	var networking any
+	if r.Networking != nil {
+		b, err := json.Marshal(r.Networking)
+		if err != nil {
+			return nil, err
+		}
+		networking = string(b)
+	}
+	pi := ImageRefOrZero(r.AssignedImage)
+	return []any{
+		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
+		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
+		r.AssignedUUID, bit(r.AwaitsUUID), r.origin, bit(r.Touched),
+	}, nil
+}
+
+func scanRecord(scan func(...any) error) (*BootRecord, error) {
+	r := new(BootRecord)
+	var rescue, probe, first, last *int64
+	var networking *string
+	var piName, piDigest, args string
+	var awaits, touched int64
+	err := scan(
+		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
+		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
+		&r.AssignedUUID, &awaits, &r.origin, &touched,
+	)
+	if err != nil {
+		return nil, err
+	}
+	r.StoredState, r.StoredSeq = r.State, r.Seq
+	r.AwaitsUUID, r.Touched = awaits != 0, touched != 0
+	r.RescueUntil, r.ProbeSince = db.FromNullableMicros(rescue), db.FromNullableMicros(probe)
+	r.FirstSeen, r.LastSeen = db.FromNullableMicros(first), db.FromNullableMicros(last)
+	r.AssignedImage, r.Probe = unref(piName, piDigest), r.ProbeSince != nil
+	if err := json.Unmarshal([]byte(args), &r.KernelArgs); err != nil {
+		return nil, fmt.Errorf("boot record %s: kernel arguments: %w", r.MAC, err)
+	}
+	if len(r.KernelArgs) == 0 {
+		r.KernelArgs = nil
+	}
+	if networking != nil {
+		if err := json.Unmarshal([]byte(*networking), &r.Networking); err != nil {
+			return nil, fmt.Errorf("boot record %s: networking: %w", r.MAC, err)
+		}
+	}
+	return r, nil
+}
+
+// FindBootRecord returns a NIC's boot record, or a placeholder if there is none.
+func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
+	r := newRecord(mac)
+	err := from.Each(getRecord, []any{mac}, func(scan func(...any) error) (err error) {
+		r, err = scanRecord(scan)
+		return err
+	})
+	return r, err
+}
+
+func FindBootRecords(from db.Querier, q *db.Query, args ...any) ([]*BootRecord, error) {
+	var rs []*BootRecord
+	err := from.Each(q, args, func(scan func(...any) error) error {
+		r, err := scanRecord(scan)
+		rs = append(rs, r)
+		return err
+	})
+	return rs, err
+}
+
+// PutBootRecord writes the record at a new feed position.
+func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
+	was, wasSeq := r.StoredState, r.StoredSeq
+	if was == lifecycle.Unseen && r.FirstSeen == nil {
+		r.FirstSeen, r.Provenance = &t.Now, "created by "+t.Caller.String()
+		r.Touched = true
+	}
+	r.Seq, r.Probe = seq, r.ProbeSince != nil
+	vs, err := r.values()
+	if err != nil {
+		return err
+	}
+	if was == lifecycle.Unseen {
+		_, err = t.Exec(addRecord, vs...)
+	} else {
+		err = t.UpdateOne(setRecord, append(vs, string(was), wasSeq)...)
+	}
+	r.StoredState, r.StoredSeq = r.State, seq
+	return err
+}
+
+// bit encodes a boolean as an integer, which both engines can store.
+func bit(is bool) int64 {
+	if is {
+		return 1
+	}
+	return 0
+}
+
+// ApplyState updates the record to a new lifecycle state. It allocates nothing: a new image
+// or address is supplied by the event that needs it.
+func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.ImageRef) {
+	r.State, r.Mode = next.State, next.Mode
+	if next.Mode == api.NormalMode {
+		r.RescueUntil = nil
+	}
+	switch next.Bound {
+	case lifecycle.BoundHere:
+		r.ServerUUID = uuid
+	case lifecycle.Unbound:
+		r.ServerUUID = ""
+	}
+	switch {
+	case next.Assigned == lifecycle.NoImage:
+		r.AssignedImage = nil
+	case pinned != nil:
+		r.AssignedImage = pinned
+	}
+	if next.Address == lifecycle.NoAddress {
+		r.Address, r.Networking = "", nil
+	}
+	if next.Probe == lifecycle.ProbeOff {
+		r.ProbeSince = nil
+	}
+}
+
+func ParseMAC(mac string) (string, error) {
+	c, err := api.ParseMAC(mac)
+	if err != nil {
+		return "", api.Invalid("mac", "%v", err)
+	}
+	return c, nil
+}
+
+// LoadMachineByMAC loads the machine that a boot record belongs to and returns the record's
+// index in it. The rules for a record's events may depend on its machine.
+func (t *Tx) LoadMachineByMAC(mac string) (*Machine, int, error) {
+	r, err := FindBootRecord(t, mac)
+	if err != nil {
+		return nil, 0, err
+	}
+	if r.ServerUUID == "" {
+		return &Machine{Registration: &Registration{}, BootRecords: []*BootRecord{r}}, 0, nil
+	}
+	m, err := t.LoadMachine(r.ServerUUID, mac)
+	if err != nil {
+		return nil, 0, err
+	}
+	return m, m.BootRecordIndex(mac), nil
+}

@@ -1,0 +1,207 @@
+package store
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// BootRecordChange accumulates changes to one boot record.
+type BootRecordChange struct {
+	Tx      *Tx
+	Machine *Machine
+	Index   int
+	Record  *BootRecord
+	Touched bool
+}
+
+func (c *BootRecordChange) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
+	old := c.Machine.State()
+	next, err := lifecycle.Apply(old, e, c.Index, f)
+	if err != nil {
+		return lifecycle.Boot{}, RefusalProblem(err, "boot record "+c.Record.MAC)
+	}
+	b := next.Boots[c.Index]
+	if b != old.Boots[c.Index] {
+		c.Touched = true
+		c.Record.ApplyState(b, c.Machine.UUID, nil)
+	}
+	return b, nil
+}
+
+func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
+	if !c.Touched {
+		return nil // nothing changed
+	}
+	if c.Tx.Caller != api.SystemCaller {
+		c.Record.Touched = true
+	}
+	seq, err := c.Tx.Audit(string(e), BootRecordSubject(c.Record.MAC), d)
+	if err != nil {
+		return err
+	}
+	return c.Tx.PutBootRecord(c.Record, seq)
+}
+
+// Enroll moves the record to enrolling, so that it boots the enrollment image. It
+// reserves an address if the record has none.
+func (c *BootRecordChange) Enroll() error {
+	policy, err := FindBootPolicy(c.Tx)
+	if err != nil {
+		return err
+	}
+	a := &Admission{Tx: c.Tx, Policy: policy}
+	var net *api.AdminNetwork
+	if len(policy.Networks) == 1 {
+		net = &policy.Networks[0]
+	}
+	for i := range policy.Networks {
+		if policy.Networks[i].Name == c.Record.Network {
+			net = &policy.Networks[i]
+		}
+	}
+	f := lifecycle.Facts{NetworkKnown: net != nil}
+	var free netip.Addr
+	had := c.Record.Address
+	if net != nil && had == "" {
+		if free, err = a.lowestFree(net); err != nil {
+			return err
+		}
+		f.AddressFree = free.IsValid()
+	}
+	next, err := c.Transition(lifecycle.Enroll, f)
+	if err != nil {
+		return err
+	}
+	if next.Address == lifecycle.AddressReserved && had == "" {
+		c.Record.reserve(net, free)
+	}
+	if c.Touched {
+		c.Record.Note = ""
+	}
+	return nil
+}
+
+func (c *BootRecordChange) Apply(b api.BootChange) error {
+	if b.Mode != nil {
+		if err := c.setMode(*b.Mode, b.RescueFor); err != nil {
+			return err
+		}
+	}
+	if b.AssignedImage != nil {
+		if err := c.pin(*b.AssignedImage); err != nil {
+			return err
+		}
+	}
+	if b.KernelArgs == nil && b.Networking == nil && b.AssignedUUID == nil {
+		return nil
+	}
+	if _, err := c.Transition(lifecycle.SetRecord, lifecycle.Facts{}); err != nil {
+		return err
+	}
+	c.Touched = true
+	if b.KernelArgs != nil {
+		c.Record.KernelArgs = *b.KernelArgs
+	}
+	if b.AssignedUUID != nil {
+		c.Record.AssignedUUID, _ = api.ParseUUID(*b.AssignedUUID) // already validated; "" clears it
+		if c.Record.AssignedUUID != "" {
+			c.Record.AwaitsUUID, c.Record.Note = false, ""
+		}
+	}
+	if b.Networking != nil {
+		return c.setNetworking(*b.Networking)
+	}
+	return nil
+}
+
+func (c *BootRecordChange) setMode(mode api.BootMode, seconds *int) error {
+	if mode == api.NormalMode {
+		_, err := c.Transition(lifecycle.RescueOff, lifecycle.Facts{})
+		return err
+	}
+	if _, err := c.Transition(lifecycle.RescueOn, lifecycle.Facts{}); err != nil {
+		return err
+	}
+	last := lifecycle.RescueDefault
+	if seconds != nil {
+		last = time.Duration(*seconds) * time.Second
+	}
+	until := c.Tx.Now.Add(last)
+	c.Record.RescueUntil, c.Touched = &until, true
+	return nil
+}
+
+func (c *BootRecordChange) pin(name string) error {
+	if name == "" {
+		_, err := c.Transition(lifecycle.Unpin, lifecycle.Facts{})
+		return err
+	}
+	pi, err := ResolveImage(c.Tx, "assigned_pi", &api.ImageRef{Name: name})
+	if err != nil {
+		return err
+	}
+	if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
+		return err
+	}
+	c.Record.AssignedImage, c.Touched = pi, true
+	return nil
+}
+
+func (c *BootRecordChange) setNetworking(n api.Networking) error {
+	if c.Record.Address == "" {
+		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; reserve one first with muster boot enroll %s", c.Record.MAC, c.Record.MAC)
+		p.State = string(c.Record.State)
+		return p
+	}
+	if n.Address == "" {
+		n.Address = c.Record.Networking.Address
+	}
+	p := netip.MustParsePrefix(n.Address) // already validated
+	if at := p.Addr().String(); at != c.Record.Address {
+		if err := c.choose(p); err != nil {
+			return err
+		}
+		c.Record.Address = at
+	}
+	c.Record.Networking = &n
+	return nil
+}
+
+// choose validates an address that an operator chose to replace the reserved one. It
+// must be an unused host address in the record's network. The unique index on addresses
+// is the final safeguard.
+func (c *BootRecordChange) choose(want netip.Prefix) error {
+	policy, err := FindBootPolicy(c.Tx)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(policy.Networks, func(n api.AdminNetwork) bool { return n.Name == c.Record.Network })
+	if i < 0 {
+		return api.Invalid("networking.address", "the record's network %q is no longer in the boot policy", c.Record.Network)
+	}
+	n := policy.Networks[i]
+	on, at := netip.MustParsePrefix(n.Prefix), want.Addr()
+	hosts, err := BooterAddresses(c.Tx)
+	if err != nil {
+		return err
+	}
+	switch {
+	case !on.Contains(at) || want.Bits() != on.Bits() || at == on.Addr() || at == BroadcastAddress(on):
+		return api.Invalid("networking.address", "%s is not a host address in %s, the record's network %s", want, on, n.Name)
+	case slices.Contains(slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, hosts), at.String()):
+		return api.Invalid("networking.address", "%s is used by a gateway, name server, relay or booter", at)
+	}
+	var holder string
+	taken, err := c.Tx.Get(addressHolder, []any{at.String()}, &holder)
+	if err == nil && taken && holder != c.Record.MAC {
+		err = api.Problemf(api.CodeConflict, "%s is reserved for NIC %s", at, holder)
+	}
+	return err
+}
+
+var addressHolder = db.Define("boot-records/holder", `SELECT mac FROM boot_records WHERE address = $1 AND address <> ''`)

@@ -1,0 +1,80 @@
+package store
+
+import (
+	"fmt"
+	"time"
+
+	"muster.internal/internal/control/db"
+)
+
+// Quotas on the records that unapproved machines can create. They stop a flood of
+// spoofed addresses from filling the disk. All such records expire.
+const (
+	MaxDiscoveredNICsPerBooter = 5000  // discovered NICs per booter that first saw them
+	MaxUnannouncedNICs         = 10000 // discovered or enrolling NICs with no identified machine
+	MaxUnapprovedMachines      = 10000 // machines in pending or awaiting_setup
+	MaxUnapprovedPerMAC        = 64    // such machines per boot NIC, as with a shared dongle
+)
+
+// UnannouncedCondition is the SQL condition for a NIC that no operator has modified, that is
+// bound to no machine, and that no machine has reported.
+const UnannouncedCondition = `touched = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
+ AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
+
+var (
+	noiseCards = db.Define("noise/cards", `
+SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+UnannouncedCondition+`
+GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
+	CountUnapprovedByMACQuery = db.Define("noise/of-mac", `SELECT count(*) FROM registrations WHERE state = 'awaiting_setup' AND boot_mac = $1`)
+)
+
+// UnannouncedCounts holds the counts of unannounced NICs.
+type UnannouncedCounts struct {
+	Total     int
+	ByBooter  map[string]int // NICs without an address, by booter
+	ByNetwork map[string]int // NICs with an address, by network
+}
+
+func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
+	n := UnannouncedCounts{ByBooter: map[string]int{}, ByNetwork: map[string]int{}}
+	err := from.Each(noiseCards, nil, func(scan func(...any) error) error {
+		var origin, network string
+		var has, count int
+		if err := scan(&origin, &network, &has, &count); err != nil {
+			return err
+		}
+		n.Total += count
+		if has == 1 {
+			n.ByNetwork[network] += count
+		} else {
+			n.ByBooter[origin] += count
+		}
+		return nil
+	})
+	return n, err
+}
+
+// count returns the counts of unannounced NICs, loading them once per transaction.
+func (a *Admission) count() (*UnannouncedCounts, error) {
+	if a.noise == nil {
+		n, err := CountUnannounced(a.Tx)
+		if err != nil {
+			return nil, err
+		}
+		a.noise = &n
+	}
+	return a.noise, nil
+}
+
+// roomForCard reports whether the quotas allow another NIC, and counts it if so.
+func (a *Admission) roomForCard() (bool, error) {
+	n, err := a.count()
+	if err != nil || n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= MaxDiscoveredNICsPerBooter {
+		return false, err
+	}
+	n.Total++
+	n.ByBooter[a.Booter]++
+	return true, nil
+}
+
+func FormatDays(d time.Duration) string { return fmt.Sprintf("%d days", d/(24*time.Hour)) }

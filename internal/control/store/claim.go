@@ -1,0 +1,162 @@
+package store
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+const SelectClaims = `
+SELECT c.claim_id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.why, c.ended, c.made_at, c.made_by, c.lease_seconds, c.expires_at FROM claims c`
+
+var (
+	setClaim        = db.Define("claims/set", `UPDATE claims SET state = $2, since = $3, why = $4, ended = $5 WHERE claim_id = $1 AND state = $6`)
+	LiveClaimsQuery = db.Define("claims/live", SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
+	NodeClaimsQuery = db.Define("claims/of", SelectClaims+` WHERE c.node_id = $1 ORDER BY c.made_at, c.claim_id`)
+	nodeWants       = db.Define("claims/node", `SELECT policy, state FROM nodes WHERE node_id = $1`)
+	disksWant       = db.Define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)
+)
+
+// Audit actions for claims. Renewals are not audited, because no watcher depends on
+// them.
+const (
+	ActionClaimDrain   = "drain_claim"
+	ActionClaimKeep    = "keep_claim" // the drain request was withdrawn
+	ActionClaimRelease = "release_claim"
+	ActionClaimBreak   = "break_claim"
+	ActionClaimExpire  = "expire_claim"
+	ActionClaimEnd     = "end_claim" // the claimed node or disk left the fleet
+)
+
+func ClaimSubject(id string) string { return "claim/" + id }
+
+func scanClaim(scan func(...any) error) (c api.Claim, err error) {
+	var since, made, expires int64
+	err = scan(&c.ID, &c.NodeID, &c.DiskID, &c.Holder, &c.Reason, &c.State, &since, &c.StateReason, &c.Ended, &made, &c.CreatedBy, &c.Lease, &expires)
+	c.Since, c.CreatedAt, c.ExpiresAt = db.FromMicros(since), db.FromMicros(made), db.FromMicros(expires)
+	return c, err
+}
+
+func FindClaims(from db.Querier, q *db.Query, args ...any) (all []api.Claim, err error) {
+	all = []api.Claim{}
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		c, err := scanClaim(scan)
+		all = append(all, c)
+		return err
+	})
+	return all, err
+}
+
+func ClaimDetail(c *api.Claim, d db.Detail) db.Detail {
+	d["node_id"], d["holder"] = c.NodeID, c.Holder
+	if c.DiskID != "" {
+		d["disk_id"] = c.DiskID
+	}
+	return d
+}
+
+var claimEnds = map[api.ClaimEnd]string{
+	api.ClaimReleasedByOwner: ActionClaimRelease, api.ClaimBroken: ActionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: ActionClaimEnd,
+}
+
+func (t *Tx) EndClaim(c *api.Claim, how api.ClaimEnd, why string) error {
+	c.Ended = how
+	return t.moveClaim(c, api.ClaimReleased, why, claimEnds[how])
+}
+
+func (t *Tx) moveClaim(c *api.Claim, to api.ClaimState, why, action string) error {
+	was := c.State
+	if c.State != to {
+		c.Since = t.Now
+	}
+	c.State, c.StateReason = to, why
+	if err := t.UpdateOne(setClaim, c.ID, string(to), db.Micros(c.Since), why, string(c.Ended), string(was)); err != nil {
+		return err
+	}
+	_, err := t.Audit(action, ClaimSubject(c.ID), ClaimDetail(c, db.Detail{"from": was, "to": to, "why": why}))
+	return err
+}
+
+// ClaimStates holds the policy and state of a node and its disks.
+type ClaimStates struct {
+	policy api.NodePolicy
+	state  api.NodeState
+	disks  map[string]diskWant
+}
+
+type diskWant struct {
+	policy api.DiskPolicy
+	state  api.DiskState
+}
+
+func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
+	if _, err = t.Get(nodeWants, []any{nodeID}, &w.policy, &w.state); err != nil {
+		return w, err
+	}
+	w.disks = map[string]diskWant{}
+	return w, t.Each(disksWant, []any{nodeID}, func(scan func(...any) error) error {
+		var id string
+		var d diskWant
+		err := scan(&id, &d.policy, &d.state)
+		w.disks[id] = d
+		return err
+	})
+}
+
+// For returns the state that a claim on the node or one of its disks should have, and
+// the reason. A claim on a removed node or disk is released.
+func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
+	d, found := w.disks[diskID]
+	switch {
+	case w.policy == api.PolicyExpunged:
+		return api.ClaimReleased, "the node was expunged, which does not wait for claims"
+	case w.state == api.NodeDecommissioned:
+		return api.ClaimReleased, "the node is decommissioned"
+	case diskID != "" && (!found || d.policy == api.DiskPolicyExpunged):
+		return api.ClaimReleased, "the disk was expunged, which does not wait for claims"
+	case d.state == api.DiskDecommissioned:
+		return api.ClaimReleased, "the disk is decommissioned"
+	case w.policy == api.PolicyGracefulRemove:
+		return api.ClaimDraining, "the node is being removed from the fleet"
+	case w.policy == api.PolicyQuiesce:
+		return api.ClaimDraining, "the node is being quiesced"
+	case d.policy == api.DiskPolicyGracefulRemove:
+		return api.ClaimDraining, "the disk is being removed from the fleet"
+	}
+	return api.ClaimHeld, ""
+}
+
+// tellClaims updates the claims on a node and its disks to match their current
+// policies.
+func (t *Tx) tellClaims(nodeID string) error {
+	all, err := FindClaims(t, NodeClaimsQuery, nodeID)
+	if err != nil {
+		return err
+	}
+	var w ClaimStates
+	for i := range all {
+		c := &all[i]
+		if !c.Live() {
+			continue
+		}
+		if w.disks == nil {
+			if w, err = t.DesiredClaimStates(nodeID); err != nil {
+				return err
+			}
+		}
+		state, why := w.For(c.DiskID)
+		switch {
+		case state == c.State && why == c.StateReason:
+			continue
+		case state == api.ClaimReleased:
+			err = t.EndClaim(c, api.ClaimGone, why)
+		case state == api.ClaimDraining:
+			err = t.moveClaim(c, state, why, ActionClaimDrain)
+		default:
+			err = t.moveClaim(c, state, why, ActionClaimKeep)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

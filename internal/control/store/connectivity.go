@@ -1,0 +1,157 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/setup"
+)
+
+// BooterSilence is how long a booter may go without reporting before its bus sessions
+// count as lost. It is three report intervals.
+const BooterSilence = 45 * time.Second
+
+// BusSession identifies the booter that holds a machine's bus session and, once the session
+// has ended, the reason.
+type BusSession struct {
+	Booter, Run string
+	Seq         int64 // feed position of the announcement; older booter reports do not cover it
+	EndReason   string
+}
+
+var linksOf = db.Define("links/of-booter", `
+SELECT server_uuid, session, session_run FROM registrations
+WHERE session_booter = $1 AND session <> '' AND session_seq <= $2 AND state IN ('awaiting_setup', 'setting_up') ORDER BY server_uuid`)
+
+// UnreachableReason returns the reason why a machine that awaits or is running setup is unreachable.
+// It returns "" if the machine is connected or in another state.
+func (r *Registration) UnreachableReason() string {
+	switch {
+	case r.SessionID != "" || r.State != api.AwaitingSetup && r.State != api.SettingUp:
+		return ""
+	case r.Bus.EndReason == "":
+		return "it has not announced itself on the boot bus since it entered this state"
+	}
+	return r.Bus.EndReason
+}
+
+// ExplainUnreachable replaces a rejected approval's message with the reason and remedy if the
+// machine is disconnected.
+func (m *Machine) ExplainUnreachable(err error) error {
+	why := m.Registration.UnreachableReason()
+	var p *api.Problem
+	if why == "" || m.StoredState != api.AwaitingSetup || !errors.As(err, &p) || p.Code != api.CodeConflict {
+		return err
+	}
+	q := *p
+	q.Detail = fmt.Sprintf("machine %s is disconnected: %s. Nothing was approved. If it is powered on, it reconnects within a minute of its booter's return; otherwise restart it. "+
+		"When \"muster registration show\" reports it connected, plan again", m.UUID, why)
+	return &q
+}
+
+// EndBusSession records that a machine's bus session ended. It voids an approval whose bundle
+// was not fetched, since the bundle can no longer be fetched. A setup that may be
+// running continues until the machine reconnects or the deadline passes.
+func (t *Tx) EndBusSession(uuid, why string) error {
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return err
+	}
+	return t.RecordSessionLoss(m, why, db.Detail{"booter": m.Registration.Bus.Booter})
+}
+
+func (t *Tx) RecordSessionLoss(m *Machine, why string, d db.Detail) error {
+	m.Registration.SessionID, m.Registration.Bus.EndReason = "", setup.CutReason(why)
+	d["reason"] = m.Registration.Bus.EndReason
+	seq, err := t.Audit("session_lost", RegistrationSubject(m.UUID), d)
+	if err != nil {
+		return err
+	}
+	m.Registration.Seq = seq
+	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
+		return err
+	}
+	if m.StoredState == api.SettingUp && !m.Registration.BundleTaken {
+		return t.EndWithReason(m, lifecycle.Void, lifecycle.Facts{SessionOver: true}, setup.CutReason(fmt.Sprintf(
+			"after the approval %s; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects", why)))
+	}
+	return t.AppendSetupMessage(m, "the machine disconnected from the boot bus: "+m.Registration.Bus.EndReason)
+}
+
+// AppendSetupMessage appends a status line to the log of a running setup.
+func (t *Tx) AppendSetupMessage(m *Machine, text string) error {
+	if m.StoredState != api.SettingUp {
+		return nil
+	}
+	return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Text: text}}, 0)
+}
+
+// HeldSession is a bus session that a machine announced itself on and that is believed to be
+// open.
+type HeldSession struct{ UUID, Booter, Session, Run string }
+
+// BooterSessions returns the sessions announced through a booter up to a feed position.
+func (t *Tx) BooterSessions(booter string, upTo int64) (all []HeldSession, err error) {
+	err = t.Each(linksOf, []any{booter, upTo}, func(scan func(...any) error) error {
+		h := HeldSession{Booter: booter}
+		err := scan(&h.UUID, &h.Session, &h.Run)
+		all = append(all, h)
+		return err
+	})
+	return all, err
+}
+
+// ReconcileBusSessions ends the sessions that are attributed to a booter but missing from its
+// report.
+func (t *Tx) ReconcileBusSessions(b api.BooterStatus) error {
+	if b.Run == "" {
+		return nil // the report does not list sessions
+	}
+	all, err := t.BooterSessions(b.Booter, b.Seq)
+	if err != nil {
+		return err
+	}
+	for _, h := range all {
+		why := fmt.Sprintf("booter %s no longer holds its connection", b.Booter)
+		switch {
+		case slices.Contains(b.Sessions, h.Session):
+			continue
+		case h.Run != b.Run:
+			why = restarted(b.Booter)
+		case b.Stopped:
+			why = fmt.Sprintf("booter %s was stopped, which ended the machine's connection to it", b.Booter)
+		}
+		if err := t.EndBusSession(h.UUID, why); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func restarted(booter string) string {
+	return fmt.Sprintf("booter %s was restarted, which ended the machine's connection to it", booter)
+}
+
+// PreviousSessionEndReason returns the reason why a machine's previous connection ended, or "" if it
+// may still be open.
+func (r *Registration) PreviousSessionEndReason(a api.Announcement) string {
+	switch {
+	case r.SessionID == "":
+		return r.Bus.EndReason
+	case r.Bus.Booter == a.Booter && r.Bus.Run != "" && a.Run != "" && r.Bus.Run != a.Run:
+		return restarted(a.Booter)
+	}
+	return ""
+}
+
+// AttachSession binds the registration to the announcement's bus session.
+func (r *Registration) AttachSession(a api.Announcement) {
+	r.SessionID, r.SourceAddress = a.Session, a.Source
+	r.Bus = BusSession{Booter: a.Booter, Run: a.Run, Seq: r.Bus.Seq}
+	r.DisconnectReason = ""
+}

@@ -1,0 +1,169 @@
+package store
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	disksOfNode = db.Define("disks/node", `
+SELECT disk_id, identity, policy, state, missing_since FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
+	addDisk = db.Define("disks/add", `
+INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_at, seq, member) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
+	setDisk = db.Define("disks/set", `
+UPDATE disks SET policy = $2, state = $3, seq = $4 WHERE disk_id = $1 AND policy = $5 AND state = $6`)
+)
+
+// Disk is a current or former disk of a node, or one that a setup plan would use.
+type Disk struct {
+	ID           string // empty if not adopted
+	Identity     string
+	planned      *api.Disk
+	ToAdopt      *api.Disk // set if it is being adopted now, under the ID in the next field
+	NextID       string
+	MissingSince *time.Time // when it went missing
+	Policy       api.DiskPolicy
+	State        api.DiskState
+}
+
+// FindDisks returns the node's disks, keeping the newest of each identity, plus the
+// disks of the setup plan.
+func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, error) {
+	var ds []*Disk
+	at := map[string]*Disk{}
+	if nodeID != "" {
+		if err := from.Each(disksOfNode, []any{nodeID}, func(scan func(...any) error) error {
+			d := new(Disk)
+			var missing *int64
+			if err := scan(&d.ID, &d.Identity, &d.Policy, &d.State, &missing); err != nil {
+				return err
+			}
+			d.MissingSince = db.FromNullableMicros(missing)
+			if old := at[d.Identity]; old != nil {
+				*old = *d // adopted again: the newer row supersedes the older
+				return nil
+			}
+			at[d.Identity] = d
+			ds = append(ds, d)
+			return nil
+		}); err != nil {
+			return nil, err
+		}
+	}
+	if plan == nil {
+		return ds, nil
+	}
+	for _, m := range plan.Members() {
+		d := at[m.Identity()]
+		if d == nil {
+			d = &Disk{Identity: m.Identity()}
+			at[d.Identity] = d
+			ds = append(ds, d)
+		}
+		d.planned = &m
+	}
+	return ds, nil
+}
+
+// PutDisks creates or updates the machine's disks to match next. A decommissioned disk
+// that returns to service gets a new row.
+func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
+	told := false
+	for i, d := range m.Disks {
+		to := next.Disks[i]
+		if to.Policy == d.Policy && to.State == d.State {
+			continue
+		}
+		if d.State == api.DiskInService || d.ID != "" && to.State != api.DiskInService {
+			if err := t.UpdateOne(setDisk, d.ID, string(to.Policy), string(to.State), seq, string(d.Policy), string(d.State)); err != nil {
+				return err
+			}
+			d.Policy, d.State = to.Policy, to.State
+			told = true
+			continue
+		}
+		adopted := cmp.Or(d.ToAdopt, d.planned)
+		if adopted == nil || m.Node.ID == "" {
+			return fmt.Errorf("machine %s: cannot adopt a disk that is in no plan or has no node", m.Registration.ServerUUID)
+		}
+		document, err := json.Marshal(adopted)
+		if err != nil {
+			return err
+		}
+		id := d.NextID
+		if id == "" {
+			id, err = t.Store.NewUUID(t.Now.UnixMilli())
+		}
+		if err != nil {
+			return err
+		}
+		d.ID, d.Policy, d.State = id, to.Policy, to.State
+		if _, err := t.Exec(addDisk, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), db.Micros(t.Now), seq, d.ToAdopt == nil); err != nil {
+			return err
+		}
+	}
+	if told {
+		return t.tellClaims(m.Node.ID)
+	}
+	return nil
+}
+
+const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, instead_of`
+
+var (
+	diskByID       = db.Define("disks/get", `SELECT `+DiskColumns+` FROM disks WHERE disk_id = $1`)
+	NodeDisksQuery = db.Define("disks/shown", `SELECT `+DiskColumns+` FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
+)
+
+func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
+	found := false
+	err = from.Each(diskByID, []any{diskID}, func(scan func(...any) error) (err error) {
+		found = true
+		d, err = ScanNodeDisk(scan)
+		return err
+	})
+	if err == nil && !found {
+		err = api.Problemf(api.CodeNotFound, "there is no disk %.64q", diskID)
+	}
+	return d, err
+}
+
+func ScanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
+	var document, labels, insteadOf string
+	var created int64
+	var missing *int64
+	if err := scan(&d.ID, &d.NodeID, &document, &d.Policy, &d.State, &created, &labels, &d.Member, &missing, &d.ReplacedBy, &insteadOf); err != nil {
+		return d, err
+	}
+	d.CreatedAt = db.FromMicros(created)
+	if d.State == api.DiskInService {
+		d.MissingSince, d.Replaces = db.FromNullableMicros(missing), insteadOf
+	}
+	if err := errors.Join(json.Unmarshal([]byte(document), &d.Disk), json.Unmarshal([]byte(labels), &d.Labels)); err != nil {
+		return d, fmt.Errorf("disk %s: %w", d.ID, err)
+	}
+	return d, nil
+}
+
+// LoadDisk loads a disk, its machine, and its index in the machine's disk list.
+func (t *Tx) LoadDisk(diskID string) (d api.NodeDisk, m *Machine, at int, err error) {
+	if d, err = FindDiskByID(t, diskID); err != nil {
+		return d, nil, 0, err
+	}
+	if m, err = t.LoadMachineByNode(d.NodeID); err != nil {
+		return d, nil, 0, err
+	}
+	at = slices.IndexFunc(m.Disks, func(k *Disk) bool { return k.ID == diskID })
+	if at < 0 {
+		return d, nil, 0, api.Problemf(api.CodeConflict, "disk %s has since been adopted again under a new ID", d.Title())
+	}
+	return d, m, at, nil
+}

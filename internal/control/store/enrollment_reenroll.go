@@ -1,0 +1,83 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// EnrollmentOutcome predicts which node the machine would become if it enrolled now, by any
+// method. named indicates that its token names its live node.
+func (m *Machine) EnrollmentOutcome(named bool) api.EnrollmentOutcome {
+	s := m.State()
+	r := lifecycle.PredictEnrollment(s, named)
+	c := api.EnrollmentOutcome{Outcome: string(r)}
+	if m.Node.ID != "" && m.Node.State != api.NodeDecommissioned {
+		c.NodeID = m.Node.ID
+	}
+	switch r {
+	case lifecycle.AsSame:
+		c.Reason = fmt.Sprintf("it would be node %s again, with its placements, disks and labels; its old key stays revoked", c.NodeID)
+	case lifecycle.RefusedLive:
+		c.Reason = fmt.Sprintf("it is node %s, which is live; to re-enroll the machine as that node, disable its registration first or issue an enrollment token for the node (--as %s); to enroll it as a new node, decommission this one first", c.NodeID, c.NodeID)
+	case lifecycle.RefusedExpunged:
+		c.Reason = "it was expunged; an operator must readmit it first"
+	default:
+		c.Reason = "it would be a new node"
+		if m.Node.ID != "" {
+			c.Reason += fmt.Sprintf(": its former node %s is decommissioned", m.Node.ID)
+		}
+	}
+	return c
+}
+
+// SuggestReenrollment adds the re-enrollment options to the rejection of a machine whose node is
+// live.
+func (m *Machine) SuggestReenrollment(err error) error {
+	var p *api.Problem
+	if !errors.As(err, &p) || p.Code != api.CodeConflict || m.StoredState != api.Approved {
+		return err
+	}
+	p.Detail += ": " + m.EnrollmentOutcome(false).Reason
+	return err
+}
+
+// CanEnroll reports whether the machine could enroll, meaning that it is neither approved nor
+// being set up.
+func (m *Machine) CanEnroll() bool {
+	return m.StoredState != api.Approved && m.StoredState != api.SettingUp
+}
+
+// nodesOfOut selects the live nodes of pending and disabled machines. There are few,
+// regardless of fleet size.
+var nodesOfOut = db.Define("nodes/of-out", `
+SELECT n.server_uuid, n.node_id, n.state FROM registrations r JOIN nodes n ON n.server_uuid = r.server_uuid AND n.state <> 'decommissioned'
+WHERE r.state IN ('pending', 'disabled')`)
+
+func liveNodes(from db.Querier) (map[string]api.Node, error) {
+	all := map[string]api.Node{}
+	err := from.Each(nodesOfOut, nil, func(scan func(...any) error) error {
+		var n api.Node
+		err := scan(&n.ServerUUID, &n.ID, &n.State)
+		all[n.ServerUUID] = n
+		return err
+	})
+	return all, err
+}
+
+// listedAs predicts a machine's enrollment outcome for a listing. It ignores
+// decommissioned nodes.
+func listedAs(r *Registration, live api.Node, buried *api.Expunged) *api.EnrollmentOutcome {
+	m := &Machine{UUID: r.ServerUUID, Registration: r, StoredState: r.State, Node: live}
+	if !m.CanEnroll() {
+		return nil
+	}
+	if buried != nil {
+		m.Tombstone = &Tombstone{Expunged: *buried}
+	}
+	c := m.EnrollmentOutcome(false)
+	return &c
+}

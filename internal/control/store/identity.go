@@ -1,0 +1,30 @@
+package store
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
+)
+
+var sharedAll = db.Define("shared/list", `SELECT kind, value, vendor, comment, added_by, added_at FROM shared_identities ORDER BY kind, value`)
+
+func FindSharedIdentities(from db.Querier) ([]api.SharedIdentity, error) {
+	var rows []api.SharedIdentity
+	err := from.Each(sharedAll, nil, func(scan func(...any) error) error {
+		var r api.SharedIdentity
+		var at int64
+		err := scan(&r.Kind, &r.Value, &r.Vendor, &r.Comment, &r.AddedBy, &at)
+		added := db.FromMicros(at)
+		r.AddedAt = &added
+		rows = append(rows, r)
+		return err
+	})
+	return rows, err
+}
+
+// SharedEvidence returns the identity values that many machines share, which do not count as
+// evidence.
+func (t *Tx) SharedEvidence() (*inventory.Shared, error) {
+	rows, err := FindSharedIdentities(t)
+	return inventory.BuiltinShared().With(rows), err
+}

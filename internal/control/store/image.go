@@ -1,0 +1,106 @@
+package store
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	CurrentImageQuery  = db.Define("images/current", `SELECT manifest, digest, added_at FROM images WHERE name = $1 AND current`)
+	ImageByDigestQuery = db.Define("images/digest", `SELECT manifest, digest, added_at FROM images WHERE digest = $1`)
+	StoredImagesQuery  = db.Define("images/kept", `SELECT manifest, digest, added_at FROM images`)
+)
+
+// SelectSetupImages selects the image of every enrolled boot record whose machine was set
+// up by muster. A machine that enrolled from an installed system boots that system.
+const SelectSetupImages = `
+SELECT b.server_uuid, b.pi_digest FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
+WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> ''`
+
+// FindInitrdOnlyImages returns, by server UUID, the image name of each machine that
+// boots an initrd-only image from all its NICs. q is machineImages or fleetImages.
+func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string]string, error) {
+	initrdOnly := map[string]string{} // image name by digest
+	err := from.Each(StoredImagesQuery, nil, func(scan func(...any) error) error {
+		i, err := ScanImage(scan)
+		if i.InitrdOnly() {
+			initrdOnly[i.Digest] = i.Name
+		}
+		return err
+	})
+	if err != nil || len(initrdOnly) == 0 {
+		return nil, err
+	}
+	names := map[string]string{}
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		var uuid, digest string
+		err := scan(&uuid, &digest)
+		if name, seen := names[uuid]; !seen || name != "" {
+			names[uuid] = initrdOnly[digest]
+		}
+		return err
+	})
+	return names, err
+}
+
+func ScanImage(scan func(...any) error) (i api.Image, err error) {
+	var manifest, digest string
+	var added int64
+	if err := scan(&manifest, &digest, &added); err != nil {
+		return i, err
+	}
+	if err := json.Unmarshal([]byte(manifest), &i); err != nil {
+		return i, fmt.Errorf("image %s: %w", digest, err)
+	}
+	at := db.FromMicros(added)
+	i.Digest, i.AddedAt = digest, &at
+	return i, nil
+}
+
+func FindImage(from db.Querier, q *db.Query, key string) (i api.Image, found bool, err error) {
+	err = from.Each(q, []any{key}, func(scan func(...any) error) error {
+		found = true
+		i, err = ScanImage(scan)
+		return err
+	})
+	return i, found, err
+}
+
+// ImageExists reports whether a manifest with the given digest exists.
+func ImageExists(from db.Querier, digest string) (bool, error) {
+	_, found, err := FindImage(from, ImageByDigestQuery, digest)
+	return found, err
+}
+
+// FindImageByReference finds an image by name or by the digest of its manifest.
+func FindImageByReference(from db.Querier, ref string) (api.Image, bool, error) {
+	if strings.HasPrefix(ref, "sha256:") {
+		return FindImage(from, ImageByDigestQuery, ref)
+	}
+	return FindImage(from, CurrentImageQuery, ref)
+}
+
+// ResolveImage completes an image reference with both name and digest. If both are given,
+// the digest may be any manifest of that name, so a policy that is read, edited and
+// written back keeps its images.
+func ResolveImage(from db.Querier, field string, r *api.ImageRef) (*api.ImageRef, error) {
+	if r == nil || r.Name == "" && r.Digest == "" {
+		return nil, nil
+	}
+	key := r.Name
+	if r.Digest != "" {
+		key = r.Digest
+	}
+	i, found, err := FindImageByReference(from, key)
+	if err != nil {
+		return nil, err
+	}
+	if !found || r.Name != "" && i.Name != r.Name {
+		return nil, api.Invalid(field, "there is no image %s; list images with muster image ls", strings.TrimSpace(r.Name+" "+r.Digest))
+	}
+	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
+}

@@ -1,0 +1,191 @@
+package store
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/disklayout"
+)
+
+// Inventory collections retained per machine. Unapproved machines get fewer, because
+// their reports are untrusted.
+const (
+	MaxCollections          = 50
+	MaxUnadoptedCollections = 5
+)
+
+var (
+	newestCollection = db.Define("collections/newest", `
+SELECT number, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
+	addCollection  = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	trimCollection = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
+	// Keep the collections of a former node as its history.
+	dropCollections = db.Define("collections/drop", `
+DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
+
+	placesOf = db.Define("disk-places/machine", `SELECT identity, slot, until FROM disk_places WHERE server_uuid = $1`)
+	setPlace = db.Define("disk-places/set", `
+INSERT INTO disk_places (identity, server_uuid, slot, since, until) VALUES ($1, $2, $3, $4, NULL)
+ON CONFLICT (identity, server_uuid) DO UPDATE SET slot = excluded.slot, since = excluded.since, until = NULL`)
+	leavePlace = db.Define("disk-places/leave", `UPDATE disk_places SET until = $3 WHERE identity = $1 AND server_uuid = $2`)
+	dropPlaces = db.Define("disk-places/drop", `DELETE FROM disk_places WHERE server_uuid = $1`)
+	addForeign = db.Define("foreign/add", `
+INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged_at, acknowledged_by) VALUES ($1, $2, $3, $4, NULL, '') ON CONFLICT DO NOTHING`)
+	forgetForeign = db.Define("foreign/forget", `DELETE FROM foreign_workloads WHERE server_uuid = $1 AND kind = $2 AND name = $3`)
+)
+
+// EncodeHardware returns the JSON encoding of h and its SHA-256 digest.
+func EncodeHardware(h api.Hardware) (document string, digest []byte, err error) {
+	b, err := json.Marshal(h)
+	sum := sha256.Sum256(b)
+	return string(b), sum[:], err
+}
+
+// Collection is a machine's most recent inventory collection.
+type Collection struct {
+	Number   int64 // 0 if there is none
+	Source   api.CollectionSource
+	Digest   []byte
+	document string
+}
+
+func FindLatestCollection(from db.Querier, uuid string) (n Collection, err error) {
+	_, err = from.Get(newestCollection, []any{uuid}, &n.Number, &n.Source, &n.Digest, &n.document)
+	return n, err
+}
+
+func (n Collection) Hardware() (h api.Hardware, err error) {
+	if n.Number == 0 {
+		return h, nil
+	}
+	err = json.Unmarshal([]byte(n.document), &h)
+	return h, err
+}
+
+// SaveCollection adds an inventory collection if it differs from the previous one. Once a
+// node's agent has reported, the less detailed enrollment sources are ignored.
+func (t *Tx) SaveCollection(m *Machine, from api.CollectionSource, h api.Hardware) error {
+	document, digest, err := EncodeHardware(h)
+	if err != nil {
+		return err
+	}
+	last, err := FindLatestCollection(t, m.UUID)
+	if err != nil {
+		return err
+	}
+	node, kept := m.Node.ID, int64(MaxCollections)
+	if m.Node.State == api.NodeDecommissioned {
+		node = ""
+	}
+	if node == "" {
+		kept = MaxUnadoptedCollections
+	}
+	if ConstantTimeEqual(last.Digest, digest) && last.Source == from || node != "" && last.Source == api.SourceHost && from != api.SourceHost {
+		return nil
+	}
+	if _, err := t.Exec(addCollection, m.UUID, last.Number+1, node, string(from), db.Micros(t.Now), digest, document); err != nil {
+		return err
+	}
+	if last.Number < kept {
+		return nil
+	}
+	_, err = t.Exec(trimCollection, m.UUID, last.Number+1-kept)
+	return err
+}
+
+// SaveSurvey merges the surveyed disks into the machine's latest inventory.
+func (t *Tx) SaveSurvey(m *Machine, disks []api.Disk) error {
+	last, err := FindLatestCollection(t, m.UUID)
+	if err != nil {
+		return err
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return fmt.Errorf("inventory of %s: %w", m.UUID, err)
+	}
+	firmware := map[[2]string]string{} // a survey does not report firmware
+	for _, d := range h.Disks {
+		firmware[[2]string{d.Path, d.Identity()}] = d.Firmware
+	}
+	h.Disks = nil
+	for _, d := range disks {
+		h.Disks = append(h.Disks, api.HardwareDisk{Disk: disklayout.AtRest(d), Firmware: firmware[[2]string{d.Path, d.Identity()}]})
+	}
+	if err := t.SaveCollection(m, api.SourceSurvey, h); err != nil {
+		return err
+	}
+	return t.SaveDiskLocations(m, h)
+}
+
+// SaveDiskLocations updates the location history of the machine's disks.
+func (t *Tx) SaveDiskLocations(m *Machine, h api.Hardware) error {
+	type place struct {
+		slot string
+		gone bool
+	}
+	known := map[string]place{}
+	if err := t.Each(placesOf, []any{m.UUID}, func(scan func(...any) error) error {
+		var identity string
+		var p place
+		var until *int64
+		err := scan(&identity, &p.slot, &until)
+		p.gone = until != nil
+		known[identity] = p
+		return err
+	}); err != nil {
+		return err
+	}
+	there := map[string]bool{}
+	for _, d := range h.Disks {
+		identity := d.Identity()
+		if identity == "" || there[identity] {
+			continue
+		}
+		there[identity] = true
+		if was, is := known[identity]; is && !was.gone && was.slot == d.Slot {
+			continue
+		}
+		if _, err := t.Exec(setPlace, identity, m.UUID, d.Slot, db.Micros(t.Now)); err != nil {
+			return err
+		}
+	}
+	for _, identity := range slices.Sorted(maps.Keys(known)) {
+		if known[identity].gone || there[identity] {
+			continue
+		}
+		if _, err := t.Exec(leavePlace, identity, m.UUID, db.Micros(t.Now)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SaveForeignWorkloads records the workloads on a machine that muster does not manage. It
+// deletes entries only if the agent's scan was complete.
+func (t *Tx) SaveForeignWorkloads(m *Machine, h api.Hardware) error {
+	if !h.ForeignScanned && len(h.Foreign) == 0 {
+		return nil
+	}
+	held, err := FindRemovalBlockers(t, m)
+	if err != nil {
+		return err
+	}
+	for _, w := range held.Foreign {
+		if h.ForeignScanned && !slices.Contains(h.Foreign, api.ForeignName{Kind: w.Kind, Name: w.Name}) {
+			if _, err := t.Exec(forgetForeign, m.UUID, w.Kind, w.Name); err != nil {
+				return err
+			}
+		}
+	}
+	for _, w := range h.Foreign {
+		if _, err := t.Exec(addForeign, m.UUID, w.Kind, w.Name, db.Micros(t.Now)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,154 @@
+package store
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	TouchRegistrationQuery = db.Define("registrations/seen", `
+UPDATE registrations SET last_seen = $2 WHERE server_uuid = $1 AND last_seen < $2`)
+	nodeSeen = db.Define("nodes/seen", `
+UPDATE nodes SET last_seen = $2 WHERE server_uuid = $1 AND state <> 'decommissioned'`)
+)
+
+// LastSeenBuffer buffers updates that do not justify their own transaction: when keys were last
+// used, when machines were last seen, and booters' feed positions. A crash loses at
+// most the updates since the last flush.
+type LastSeenBuffer struct {
+	mu       sync.Mutex
+	keys     map[string]time.Time
+	machines map[string]time.Time
+	booters  map[string]FeedPosition
+}
+
+// FeedPosition is a booter's feed position and the time it was reported.
+type FeedPosition struct {
+	Seq   int64
+	At    time.Time
+	moved bool // changed since the last flush
+}
+
+func (s *LastSeenBuffer) RecordBooter(name string, seq int64, now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.booters == nil {
+		s.booters = map[string]FeedPosition{}
+	}
+	was := s.booters[name]
+	s.booters[name] = FeedPosition{seq, now, was.moved || was.Seq != seq}
+}
+
+func (s *LastSeenBuffer) BooterPosition(name string) (FeedPosition, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p, ok := s.booters[name]
+	return p, ok
+}
+
+func (s *LastSeenBuffer) DeleteBooter(booter string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.booters, booter)
+}
+
+// movedBooters returns the positions that changed since the previous call.
+func (s *LastSeenBuffer) movedBooters() map[string]FeedPosition {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	moved := map[string]FeedPosition{}
+	for name, p := range s.booters {
+		if p.moved {
+			moved[name] = p
+			p.moved = false
+			s.booters[name] = p
+		}
+	}
+	return moved
+}
+
+func (s *LastSeenBuffer) RecordKeyUse(id string, now time.Time) { s.note(&s.keys, id, now) }
+
+func (s *LastSeenBuffer) note(m *map[string]time.Time, id string, now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if *m == nil {
+		*m = map[string]time.Time{}
+	}
+	if now.After((*m)[id]) {
+		(*m)[id] = now
+	}
+}
+
+func (s *LastSeenBuffer) take() (keys, machines map[string]time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	keys, machines = s.keys, s.machines
+	s.keys, s.machines = nil, nil
+	return keys, machines
+}
+
+// Heartbeat records in memory that a machine is alive. A periodic flush writes it to
+// the database.
+func (s *Store) Heartbeat(now time.Time, serverUUID string) {
+	s.Seen.note(&s.Seen.machines, serverUUID, now)
+}
+
+// LastHeard returns the time of a machine's latest heartbeat that has not been flushed.
+func (s *Store) LastHeard(serverUUID string) (time.Time, bool) {
+	s.Seen.mu.Lock()
+	defer s.Seen.mu.Unlock()
+	at, ok := s.Seen.machines[serverUUID]
+	return at, ok
+}
+
+// FlushSeen writes the buffered timestamps and positions, without audit entries.
+func (s *Store) FlushSeen(ctx context.Context, now time.Time) error {
+	keys, machines := s.Seen.take()
+	booters := s.Seen.movedBooters()
+	if len(keys)+len(machines)+len(booters) == 0 {
+		return nil
+	}
+	err := s.Write(ctx, "saving last-seen times", now, api.SystemCaller, func(t *Tx) error {
+		t.LastSeenOnly = true
+		for id, at := range keys {
+			if _, err := t.Exec(TouchKeyQuery, id, db.Micros(at)); err != nil {
+				return err
+			}
+		}
+		for name, p := range booters {
+			if _, err := t.Exec(booterMoved, name, p.Seq, db.Micros(p.At)); err != nil {
+				return err
+			}
+		}
+		for id, at := range machines {
+			if _, err := t.Exec(TouchRegistrationQuery, id, db.Micros(at)); err != nil {
+				return err
+			}
+			if _, err := t.Exec(nodeSeen, id, db.Micros(at)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		for id, at := range keys {
+			s.Seen.RecordKeyUse(id, at)
+		}
+		for id, at := range machines {
+			s.Heartbeat(at, id)
+		}
+		for name, p := range booters {
+			s.Seen.RecordBooter(name, p.Seq, p.At)
+		}
+	}
+	return err
+}
+
+var booterMoved = db.Define("booters/moved", `UPDATE booters SET followed = $2, last_seen = $3 WHERE name = $1`)
+
+var TouchKeyQuery = db.Define("keys/used", `UPDATE api_keys SET last_used = $2 WHERE id = $1`)

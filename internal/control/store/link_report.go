@@ -1,0 +1,77 @@
+package store
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	getReport = db.Define("reports/get", `
+SELECT generation, finished_at, reported_at, digest, document FROM node_reports WHERE node_id = $1 AND slot = $2`)
+	reportedGeneration = db.Define("reports/generation", `SELECT generation FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
+	MirrorQuery        = db.Define("mirrors/get", `SELECT said_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
+)
+
+// Report slots and mirror kinds.
+const (
+	NewestReportSlot = "newest"
+	OwnedMirror      = "owned"
+	ProfileMirror    = "profile"
+	HealthMirror     = "health"
+)
+
+// Limits for detecting reordered reports. A report older than the stored one was either
+// delayed in transit or made after the machine's clock was set back. It counts as
+// delayed only if it is slightly older and arrives soon after; otherwise it is
+// accepted.
+const (
+	lateReport       = time.Hour
+	LateReportWindow = 2 * time.Minute
+)
+
+// StoredReport is a row of the node_reports table.
+type StoredReport struct {
+	Found      bool
+	generation int64
+	finished   time.Time
+	ReportedAt time.Time
+	Digest     []byte
+	Report     resource.Report
+}
+
+func FindReport(from db.Querier, nodeID, slot string) (k StoredReport, err error) {
+	var finished, reported int64
+	var document string
+	if k.Found, err = from.Get(getReport, []any{nodeID, slot}, &k.generation, &finished, &reported, &k.Digest, &document); err != nil || !k.Found {
+		return k, err
+	}
+	k.finished, k.ReportedAt = db.FromMicros(finished), db.FromMicros(reported)
+	if err := json.Unmarshal([]byte(document), &k.Report); err != nil {
+		return k, fmt.Errorf("report of node %s: %w", nodeID, err)
+	}
+	return k, nil
+}
+
+// IsLate reports whether r may have been overtaken by the stored report. A report for a
+// newer generation was not: the machine's clock was set back in between.
+func (k StoredReport) IsLate(r resource.Report, now time.Time) bool {
+	return k.Found && r.Generation <= k.generation && r.Finished.Before(k.finished) && k.finished.Sub(r.Finished) < lateReport &&
+		now.Sub(k.ReportedAt).Abs() < LateReportWindow
+}
+
+// SupersededError returns the response to a late report. A report for the same generation may
+// still be the newest, so the agent is asked to retry if it is still waiting.
+func (k StoredReport) SupersededError(r resource.Report, now time.Time) error {
+	if r.Generation < k.generation {
+		return nil
+	}
+	p := api.Problemf(api.CodeTooMany, "this report is from %s, but the node's latest is from %s: it was delayed in transit, or the machine's clock was set back. If the clock was set back, retry shortly",
+		r.Finished.UTC().Format(time.RFC3339), k.finished.UTC().Format(time.RFC3339))
+	p.RetryAfter = int((LateReportWindow-now.Sub(k.ReportedAt).Abs())/time.Second) + 1
+	return p
+}

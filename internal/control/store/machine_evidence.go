@@ -1,0 +1,84 @@
+package store
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+const MaxConflictingMachines = 1000 // maximum number of conflicting machines in total
+
+// evidenceText encodes a registration's identity evidence as one string, for change
+// detection.
+func (r *Registration) evidenceText() string {
+	var ids []string
+	for _, d := range r.Disks {
+		ids = append(ids, d.Identity())
+	}
+	return strings.Join([]string{r.ServerUUID, r.Serial, strings.Join(r.MACs, " "), strings.Join(ids, "\x00"), r.BoundKeyID, r.Product, r.AnnouncedMAC, r.SourceAddress}, "\x01")
+}
+
+func DiskIdentities(ds []api.Disk) []string {
+	ids := []string{}
+	for _, d := range ds {
+		if id := d.Identity(); id != "" && !d.Removable && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// SaveEvidence updates the machine row of a registration if its evidence changed. Each
+// registration has exactly one machine row.
+func (t *Tx) SaveEvidence(r *Registration) error {
+	now := r.evidenceText()
+	if now == r.StoredEvidence {
+		return nil
+	}
+	r.StoredEvidence = now
+	m, err := FindHardware(t, HardwareByUUIDQuery, r.ServerUUID)
+	if err != nil {
+		return err
+	}
+	fresh := m == nil
+	if fresh {
+		id, err := t.Store.NewUUID(t.Now.UnixMilli())
+		if err != nil {
+			return err
+		}
+		m = &api.Machine{ID: id, State: api.MachineKnown, ServerUUID: r.ServerUUID, FirstSeen: r.RegisteredAt}
+	}
+	m.UUID, m.Serial, m.MACs, m.Disks = r.ServerUUID, r.Serial, r.MACs, DiskIdentities(r.Disks)
+	m.KeyID, m.Product, m.BootMAC, m.Source, m.LastSeen = r.BoundKeyID, r.Product, r.AnnouncedMAC, r.SourceAddress, r.LastSeen
+	if err := t.PutHardware(m, r.Seq, fresh); err != nil {
+		return err
+	}
+	return t.meet(m.ID, r)
+}
+
+// dropMachine deletes the machine row of a registration that is ending, and the
+// machines that conflicted with it. Those are admitted at their next announcement.
+func (t *Tx) dropMachine(uuid string) error {
+	m, err := FindHardware(t, HardwareByUUIDQuery, uuid)
+	if err != nil {
+		return err
+	}
+	waiting, err := ListHardware(t, ConflictsWithQuery, uuid)
+	if err != nil {
+		return err
+	}
+	if m != nil {
+		waiting = append(waiting, *m)
+	}
+	for _, m := range waiting {
+		if err := t.DeleteHardware(m.ID); err != nil {
+			return err
+		}
+	}
+	if _, err = t.Exec(DeleteSeparationsQuery, uuid); err != nil {
+		return err
+	}
+	_, err = t.Exec(UnmatchExpectedQuery, uuid)
+	return err
+}

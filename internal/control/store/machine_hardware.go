@@ -1,0 +1,154 @@
+package store
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
+)
+
+const HardwareColumns = `machine_id, state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, oddity, reason,
+ incumbent, boot_mac, source, first_seen, last_seen, seq`
+
+var (
+	HardwareByIDQuery   = db.Define("machines/get", `SELECT `+HardwareColumns+`, note FROM machines WHERE machine_id = $1`)
+	HardwareByUUIDQuery = db.Define("machines/registration", `SELECT `+HardwareColumns+`, note FROM machines WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
+	ConflictsWithQuery  = db.Define("machines/newcomers", `SELECT `+HardwareColumns+`, note FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
+	CountConflictsQuery = db.Define("machines/count", `SELECT count(*) FROM machines WHERE state = 'conflict'`)
+	setMachine          = db.Define("machines/set", `
+INSERT INTO machines (`+HardwareColumns+`) VALUES (`+Placeholders(1, 18)+`)
+ON CONFLICT (machine_id) DO UPDATE SET (state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, oddity, reason,
+ incumbent, boot_mac, source, first_seen, last_seen, seq) = (`+Placeholders(2, 18)+`)`)
+	dropMachineRow = db.Define("machines/drop", `DELETE FROM machines WHERE machine_id = $1`)
+	dropEvidence   = db.Define("evidence/drop", `DELETE FROM evidence WHERE machine_id = $1`)
+	addEvidence    = db.DefineBatch("evidence/add", func(n int) string {
+		return `INSERT INTO evidence (kind, value, machine_id) VALUES ` + db.ValuesList(n, 3) + ` ON CONFLICT DO NOTHING`
+	})
+	EvidenceHoldersQuery = db.Define("evidence/holders", `
+SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
+WHERE e.kind = $1 AND e.value = $2 AND m.state = 'known' ORDER BY e.machine_id LIMIT 16`)
+	SeparatedMachinesQuery = db.Define("machines/apart", `SELECT uuid_key FROM machines_apart WHERE server_uuid = $1 AND uuid_key = $2`)
+	DeleteSeparationsQuery = db.Define("machines/apart-drop", `DELETE FROM machines_apart WHERE server_uuid = $1`)
+	SetAnomalyQuery        = db.Define("machines/oddity", `UPDATE machines SET oddity = $2, reason = $3, seq = $4 WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
+)
+
+func MachineSubject(id string) string { return "machine/" + id }
+
+// PutHardware writes a machine row and its evidence. fresh indicates that the row does
+// not exist yet.
+func (t *Tx) PutHardware(m *api.Machine, seq int64, fresh bool) error {
+	macs, err := json.Marshal(m.MACs)
+	if err != nil {
+		return err
+	}
+	disks, err := json.Marshal(m.Disks)
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(setMachine, m.ID, string(m.State), m.ServerUUID, m.UUID, inventory.UUIDKey(m.UUID), m.Serial, string(macs), string(disks),
+		m.KeyID, m.Product, m.Case, m.Reason, m.Incumbent, m.BootMAC, m.Source, db.Micros(m.FirstSeen), db.Micros(m.LastSeen), seq); err != nil {
+		return err
+	}
+	if !fresh {
+		if _, err := t.Exec(dropEvidence, m.ID); err != nil {
+			return err
+		}
+	}
+	var args []any
+	for _, e := range evidenceOf(m) {
+		args = append(args, e[0], e[1], m.ID)
+	}
+	_, err = t.ExecBatch(addEvidence, 3, args)
+	return err
+}
+
+func evidenceOf(m *api.Machine) (all [][2]string) {
+	all = append(all, [2]string{"uuid", inventory.UUIDKey(m.UUID)})
+	if m.Serial != "" {
+		all = append(all, [2]string{"serial", strings.ToLower(m.Serial)})
+	}
+	for _, mac := range m.MACs {
+		all = append(all, [2]string{"mac", mac})
+	}
+	for _, d := range m.Disks {
+		all = append(all, [2]string{"disk", d})
+	}
+	return all
+}
+
+func (t *Tx) DeleteHardware(id string) error {
+	if _, err := t.Exec(dropEvidence, id); err != nil {
+		return err
+	}
+	_, err := t.Exec(dropMachineRow, id)
+	return err
+}
+
+func ScanHardware(scan func(...any) error) (m api.Machine, seq int64, err error) {
+	var key, macs, disks string
+	var first, last int64
+	if err = scan(&m.ID, &m.State, &m.ServerUUID, &m.UUID, &key, &m.Serial, &macs, &disks, &m.KeyID, &m.Product, &m.Case, &m.Reason,
+		&m.Incumbent, &m.BootMAC, &m.Source, &first, &last, &seq, &m.Note); err != nil {
+		return m, 0, err
+	}
+	m.FirstSeen, m.LastSeen = db.FromMicros(first), db.FromMicros(last)
+	if err = json.Unmarshal([]byte(macs), &m.MACs); err == nil {
+		err = json.Unmarshal([]byte(disks), &m.Disks)
+	}
+	if err != nil {
+		return m, 0, fmt.Errorf("machine %s: %w", m.ID, err)
+	}
+	m.Actions = inventory.Case(m.Case).Verbs()
+	return m, seq, nil
+}
+
+func ListHardware(from db.Querier, q *db.Query, args ...any) ([]api.Machine, error) {
+	ms := []api.Machine{}
+	err := from.Each(q, args, func(scan func(...any) error) error {
+		m, _, err := ScanHardware(scan)
+		ms = append(ms, m)
+		return err
+	})
+	return ms, err
+}
+
+// FindHardware returns the first machine that q selects, or nil.
+func FindHardware(from db.Querier, q *db.Query, args ...any) (*api.Machine, error) {
+	ms, err := ListHardware(from, q, args...)
+	if err != nil || len(ms) == 0 {
+		return nil, err
+	}
+	return &ms[0], nil
+}
+
+var (
+	listMachines   = db.Define("machines/list", `SELECT `+HardwareColumns+`, note FROM machines WHERE machine_id > $1 ORDER BY machine_id LIMIT $2`)
+	listMachinesIn = db.Define("machines/list-state", `SELECT `+HardwareColumns+`, note FROM machines WHERE state = $1 AND machine_id > $2 ORDER BY machine_id LIMIT $3`)
+)
+
+// Machines returns registered and conflicting machines, sorted by ID.
+func (s *Store) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
+	if f.State != "" {
+		if err := api.OneOf("state", f.State, api.MachineStates); err != nil {
+			return nil, err
+		}
+	}
+	var ms []api.Machine
+	err := s.Read(ctx, "listing machines", func(r *db.ReadTx) (err error) {
+		if f.State != "" {
+			ms, err = ListHardware(r, listMachinesIn, string(f.State), f.After, db.PageLimit(f.Limit))
+		} else {
+			ms, err = ListHardware(r, listMachines, f.After, db.PageLimit(f.Limit))
+		}
+		return err
+	})
+	return ms, err
+}
+
+func MachineNotFound(id string) error {
+	return api.Problemf(api.CodeNotFound, "no machine has the ID %.64s; a conflicting machine loses its ID once it is admitted, forgotten or expired", id)
+}

@@ -1,0 +1,42 @@
+package store
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/db"
+)
+
+// Module documents can be large, so listings omit them, except for versions that were
+// stored without a place summary.
+const SelectModules = `SELECT name, version, document, true, place, wanted, added_at, added_by FROM modules `
+
+var DesiredModulesQuery = db.Define("modules/wanted", SelectModules+`WHERE wanted ORDER BY name`)
+
+func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVersion, err error) {
+	all = []api.ModuleVersion{}
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		var v api.ModuleVersion
+		var document string
+		var whole bool
+		var at int64
+		if err := scan(&v.Name, &v.Version, &document, &whole, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
+			return err
+		}
+		v.AddedAt = db.FromMicros(at)
+		if document != "" {
+			m := &module.Module{}
+			if err := json.Unmarshal([]byte(document), m); err != nil {
+				return fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
+			}
+			if v.Place = m.Place.String(); whole {
+				v.Document = m
+			}
+		}
+		all = append(all, v)
+		return nil
+	})
+	return all, err
+}

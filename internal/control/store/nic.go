@@ -1,0 +1,36 @@
+package store
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
+)
+
+// BootImage returns the image that the machine boots: that of its enrolled boot records,
+// which an operator may have changed, or else the one pinned at setup.
+func (m *Machine) BootImage() *api.ImageRef {
+	for _, r := range m.BootRecords {
+		if r.State == api.Enrolled && r.ServerUUID == m.UUID && r.AssignedImage != nil {
+			return r.AssignedImage
+		}
+	}
+	return m.Registration.AssignedImage
+}
+
+// RecordIdentityAnomaly stores a registered machine's identity anomaly. A duplicate NIC anomaly
+// clears when the machine stops reporting the NIC; other anomalies need an operator.
+func (t *Tx) RecordIdentityAnomaly(uuid string, v inventory.Verdict, f inventory.Facts) error {
+	n, err := FindHardware(t, HardwareByUUIDQuery, uuid)
+	if err != nil || n == nil || n.Case == string(v.Case) && n.Reason == v.Reason || v.Case == "" && n.Case != string(inventory.NICTwice) {
+		return err
+	}
+	if v.Case == "" {
+		v.Reason = ""
+	}
+	seq, err := t.Audit("hardware_changed", "machine-of/"+uuid, db.Detail{"case": v.Case, "reason": v.Reason, "serial": f.Serial, "macs": f.MACs})
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(SetAnomalyQuery, uuid, string(v.Case), v.Reason, seq)
+	return err
+}

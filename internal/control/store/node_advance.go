@@ -1,0 +1,132 @@
+package store
+
+import (
+	"errors"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var anyWanted = db.Define("modules/any-wanted", `SELECT 1 FROM modules WHERE wanted LIMIT 1`)
+
+// TargetShare is the target's view of one node.
+type TargetShare struct {
+	Planned  bool               // a target exists or is about to be created
+	Planning bool               // planning is enabled
+	share    *api.BlueprintNode // nil if the node is not in the target
+}
+
+// TargetShares returns a function that looks up the target's view of a node.
+func (s *Store) TargetShares(from db.Querier) (of func(nodeID string) TargetShare, err error) {
+	is, b, err := s.FindTargetBlueprint(from)
+	if err != nil {
+		return nil, err
+	}
+	planned := b != nil
+	if !planned {
+		if planned, err = from.Get(anyWanted, nil, new(int)); err != nil {
+			return nil, err
+		}
+	}
+	return func(nodeID string) TargetShare {
+		s := TargetShare{Planned: planned, Planning: is.Planning}
+		if b == nil {
+			return s
+		}
+		if i, found := slices.BinarySearchFunc(b.Nodes, nodeID, func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }); found {
+			s.share = &b.Nodes[i]
+		}
+		return s
+	}, nil
+}
+
+// AllowsTransition reports whether the target allows a node transition. While the target has
+// placements on a node, only it knows what runs there. Without a target, or for a
+// manually managed node, the stored state alone decides.
+func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
+	if !s.Planned || n.Manual {
+		return true
+	}
+	state := api.NodeState("")
+	placed := false
+	if s.share != nil {
+		state = s.share.State
+		placed = slices.ContainsFunc(s.share.Placements, func(p api.BlueprintPlacement) bool { return !p.Gone() })
+	}
+	switch e {
+	case lifecycle.Confirm:
+		return state == api.NodeInService || !s.Planning && !placed
+	case lifecycle.Quiesced:
+		return state == api.NodeQuiesced || !placed
+	case lifecycle.DecommissionNode:
+		return n.Policy == api.PolicyExpunged || state == api.NodeDecommissioned || !placed
+	}
+	return true
+}
+
+var AutomaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
+
+// AdvanceNode applies the transitions that move a node toward its policy, as far as
+// their preconditions allow. If its agent has retired, the node can be decommissioned
+// regardless of the target.
+func (t *Tx) AdvanceNode(uuid string, gaveUp bool) (moved bool, err error) {
+	m, err := t.LoadMachine(uuid)
+	if err != nil {
+		return false, err
+	}
+	h, err := FindRemovalBlockers(t, m)
+	if err != nil {
+		return false, err
+	}
+	of, err := t.Store.TargetShares(t)
+	if err != nil {
+		return false, err
+	}
+	s := of(m.Node.ID)
+	for _, e := range AutomaticNodeEvents {
+		if !s.AllowsTransition(m.Node, e) && !(gaveUp && e == lifecycle.DecommissionNode) {
+			continue
+		}
+		f := lifecycle.Facts{Inventory: m.Registration.RefreshedAt != nil && !m.Registration.RefreshedAt.Before(m.Node.CreatedAt), KeepRecords: m.Node.KeepBootRecords}
+		h.SetFacts(e, &f)
+		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !gaveUp {
+			if waits, err := t.awaitHost(m, f); err != nil || waits {
+				return moved, err
+			}
+		}
+		was := m.Node.State
+		if err := t.ApplyNodeEvent(m, e, f); err != nil && !api.IsCode(err, api.CodeConflict) {
+			return moved, err
+		}
+		moved = moved || m.Node.State != was
+	}
+	return moved, nil
+}
+
+// awaitHost reports whether a node's removal must wait for its agent to retire, and
+// queues the retire command. No blueprint removes manually declared resources, and an
+// agent without a key would enforce them forever. A delivered retire cannot be
+// canceled, so it is queued only when nothing else blocks the removal.
+func (t *Tx) awaitHost(m *Machine, f lifecycle.Facts) (bool, error) {
+	id := m.Node.ID
+	if o, err := FindCommand(t, id, api.CommandRetire); err != nil || o != nil {
+		return true, err
+	}
+	if _, goes, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !goes {
+		return false, nil
+	}
+	if !m.Node.Manual { // it may have been handed over and still have its manual declaration
+		besidePool := func(r resource.Resource) bool { return !r.OfPool() }
+		if d, err := t.Store.FindDeclaration(t, id); !errors.Is(err, ErrUndecryptable) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, besidePool)) {
+			return false, err
+		}
+	}
+	if linked, err := t.Get(EverLinkedQuery, []any{id}, new(int)); err != nil || !linked {
+		return false, err
+	}
+	return true, t.QueueCommand(id, api.CommandRetire, m.Node.Policy)
+}

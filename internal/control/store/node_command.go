@@ -1,0 +1,122 @@
+package store
+
+import (
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	NodeCommandsQuery = db.Define("node-orders/of", `SELECT verb, asked_at, asked_by, told_at FROM node_orders WHERE node_id = $1 ORDER BY verb`)
+	// Check the mirrors too: link times are saved later than the reports that arrive
+	// over the link.
+	EverLinkedQuery = db.Define("node-orders/linked", `
+SELECT 1 FROM nodes n WHERE node_id = $1 AND (EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = n.node_id) OR EXISTS (SELECT 1 FROM node_links l WHERE l.node_id = n.node_id))`)
+	addOrder           = db.Define("node-orders/add", `INSERT INTO node_orders (node_id, verb, asked_at, asked_by, policy) VALUES ($1, $2, $3, $4, $5)`)
+	DeleteCommandQuery = db.Define("node-orders/drop", `DELETE FROM node_orders WHERE node_id = $1 AND verb = $2`)
+	// The pending key is valid only while the key that it replaces is.
+	nextKey = db.Define("node-orders/next-key", `
+SELECT o.node_id, o.key_hash, o.replaces, r.server_uuid FROM node_orders o JOIN registrations r ON r.node_id = o.node_id
+WHERE o.key_id = $1 AND o.key_id <> '' AND o.replaces <> '' AND r.key_id = o.replaces
+ AND r.node_id <> '' AND r.state IN ('approved', 'setting_up')`)
+)
+
+// Audit actions for issuing and canceling a command to an agent.
+const (
+	ActionOrder     = "command"
+	ActionOrderVoid = "command_void"
+)
+
+// QueueCommand stores a command, with the node policy that was in effect when it was issued.
+func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
+	if _, err := t.Exec(addOrder, nodeID, string(kind), db.Micros(t.Now), t.Caller.String(), string(wanted)); err != nil {
+		return err
+	}
+	_, err := t.Audit(ActionOrder, NodeSubject(nodeID), db.Detail{"verb": kind})
+	return err
+}
+
+func FindCommands(from db.Querier, q *db.Query, nodeID string) (all []api.NodeCommand, err error) {
+	err = from.Each(q, []any{nodeID}, func(scan func(...any) error) error {
+		var o api.NodeCommand
+		var asked int64
+		var told *int64
+		err := scan(&o.Kind, &asked, &o.RequestedBy, &told)
+		o.RequestedAt, o.DeliveredAt = db.FromMicros(asked), db.FromNullableMicros(told)
+		all = append(all, o)
+		return err
+	})
+	return all, err
+}
+
+func FindCommand(from db.Querier, nodeID string, kind api.CommandKind) (*api.NodeCommand, error) {
+	all, err := FindCommands(from, NodeCommandsQuery, nodeID)
+	for i := range all {
+		if all[i].Kind == kind {
+			return &all[i], err
+		}
+	}
+	return nil, err
+}
+
+// CheckResumable rejects resuming a node whose agent has already received a retire command.
+// Otherwise it cancels undelivered retire and drained reboot commands.
+func (t *Tx) CheckResumable(n api.Node) error {
+	nodeID := n.ID
+	if drain, err := FindCommand(t, nodeID, api.CommandRebootDrained); err != nil {
+		return err
+	} else if drain != nil && drain.DeliveredAt == nil {
+		if _, err := t.Exec(DeleteCommandQuery, nodeID, string(api.CommandRebootDrained)); err != nil {
+			return err
+		}
+	}
+	o, err := FindCommand(t, nodeID, api.CommandRetire)
+	if err != nil || o == nil {
+		return err
+	}
+	if o.DeliveredAt != nil {
+		p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; after the removal, enroll its machine as a new node with a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
+		p.State = string(n.State)
+		return p
+	}
+	_, err = t.Exec(DeleteCommandQuery, nodeID, string(api.CommandRetire))
+	return err
+}
+
+// voidOrders cancels commands that no longer apply. For an expunged or decommissioned
+// node that is all of them. A node that is being removed never becomes quiesced, so its
+// drained reboot is canceled unless already delivered.
+func (t *Tx) voidOrders(n *api.Node) error {
+	over := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
+	if !over && n.Policy != api.PolicyGracefulRemove {
+		return nil
+	}
+	all, err := FindCommands(t, NodeCommandsQuery, n.ID)
+	if err != nil {
+		return err
+	}
+	for _, o := range all {
+		if !over && (o.Kind != api.CommandRebootDrained || o.DeliveredAt != nil) {
+			continue
+		}
+		if _, err := t.Exec(DeleteCommandQuery, n.ID, string(o.Kind)); err != nil {
+			return err
+		}
+		if _, err := t.Audit(ActionOrderVoid, NodeSubject(n.ID), db.Detail{"verb": o.Kind, "told": o.DeliveredAt != nil, "policy": n.Policy}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// PendingKey is a pending agent key, which replaces the current key on first use.
+type PendingKey struct {
+	NodeID, Replaces, UUID string
+	Hash                   []byte
+}
+
+func FindPendingKey(from db.Querier, id string) (n PendingKey, found bool, err error) {
+	found, err = from.Get(nextKey, []any{id}, &n.NodeID, &n.Hash, &n.Replaces, &n.UUID)
+	return n, found, err
+}

@@ -1,0 +1,144 @@
+package store
+
+import (
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	getTombstone  = db.Define("tombstones/get", `SELECT node_id, at, set_by, reason, seq FROM tombstones WHERE server_uuid = $1`)
+	allTombstones = db.Define("tombstones/list", `SELECT server_uuid, at, set_by, reason, seq FROM tombstones`)
+	addTombstone  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
+	dropTombstone = db.Define("tombstones/drop", `DELETE FROM tombstones WHERE server_uuid = $1`)
+
+	buryKey = db.Define("dead-keys/bury", `
+INSERT INTO dead_keys (id, secret_hash, server_uuid, died_at, expunged)
+SELECT id, secret_hash, server_uuid, $2, FALSE FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
+	expungeKeys  = db.Define("dead-keys/expunge", `UPDATE dead_keys SET expunged = TRUE WHERE server_uuid = $1`)
+	forgetKeys   = db.Define("dead-keys/forget", `DELETE FROM dead_keys WHERE server_uuid = $1 AND NOT expunged`)
+	findDeadKey  = db.Define("dead-keys/get", `SELECT secret_hash, server_uuid, expunged FROM dead_keys WHERE id = $1`)
+	bootersKnown = db.Define("booters/followed", `SELECT name, followed, last_seen FROM booters ORDER BY name`)
+)
+
+// Tombstone prevents an expunged machine from enrolling again.
+type Tombstone struct {
+	api.Expunged
+	NodeID string
+}
+
+func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
+	var x Tombstone
+	var at int64
+	found, err := from.Get(getTombstone, []any{uuid}, &x.NodeID, &at, &x.By, &x.Reason, &x.Seq)
+	if err != nil || !found {
+		return nil, err
+	}
+	x.At = db.FromMicros(at)
+	return &x, nil
+}
+
+// tombstones returns all tombstones, keyed by machine UUID. There are few.
+func tombstones(from db.Querier) (map[string]*api.Expunged, error) {
+	all := map[string]*api.Expunged{}
+	err := from.Each(allTombstones, nil, func(scan func(...any) error) error {
+		var uuid string
+		var at int64
+		x := new(api.Expunged)
+		err := scan(&uuid, &at, &x.By, &x.Reason, &x.Seq)
+		x.At, all[uuid] = db.FromMicros(at), x
+		return err
+	})
+	return all, err
+}
+
+func ValidateReason(reason string) error {
+	if strings.TrimSpace(reason) == "" {
+		return api.Invalid("reason", "a reason is required; it is recorded and shown later")
+	}
+	if len(reason) > 512 || !api.Printable(reason) {
+		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
+	}
+	return nil
+}
+
+// CheckConfirmation checks an operator's confirmation against the machine's serial number or
+// UUID.
+func (m *Machine) CheckConfirmation(said string) error {
+	want, what := m.Registration.Serial, "serial number"
+	if want == "" {
+		want, what = m.UUID, "UUID"
+	}
+	if said != want && said != m.UUID {
+		return api.Invalid("confirm", "this is not the %s of machine %s", what, m.UUID)
+	}
+	return nil
+}
+
+// saveTombstone adds or removes the machine's tombstone to match next.
+func (t *Tx) saveTombstone(m *Machine, next lifecycle.State, seq int64) error {
+	switch {
+	case next.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
+		m.Tombstone = &Tombstone{api.Expunged{At: t.Now, By: t.Caller.String(), Reason: m.ExpungeReason, Seq: seq}, m.Node.ID}
+		_, err := t.Exec(addTombstone, m.UUID, m.Node.ID, db.Micros(t.Now), t.Caller.String(), m.ExpungeReason, seq)
+		return err
+	case next.Tombstone == lifecycle.NoTombstone && m.Tombstone != nil:
+		m.Tombstone = nil
+		return t.UpdateOne(dropTombstone, m.UUID)
+	}
+	return nil
+}
+
+// Readmit removes a machine's tombstone, whether or not it still has a registration.
+// Its revoked keys stay revoked.
+func (t *Tx) Readmit(m *Machine) error {
+	next, changed, err := m.Transition(lifecycle.Readmit, lifecycle.Facts{})
+	if err != nil || !changed {
+		return err
+	}
+	seq, err := t.Audit(string(lifecycle.Readmit), RegistrationSubject(m.UUID), db.Detail{"expunged_at": m.Tombstone.At, "expunged_by": m.Tombstone.By})
+	if err != nil {
+		return err
+	}
+	return t.SaveMachine(m, next, seq)
+}
+
+// CheckExpungedKey returns the error for an unknown key. If the key, or a certificate issued
+// for it, belonged to an expunged machine, the error reports that. Such a caller is not
+// guessing, and should stop retrying.
+func CheckExpungedKey(r db.Querier, id string, given []byte) error {
+	var hash []byte
+	var uuid string
+	var gone bool
+	found, err := r.Get(findDeadKey, []any{id}, &hash, &uuid, &gone)
+	if err != nil {
+		return err
+	}
+	if given != nil && !ConstantTimeEqual(hash, given) || !found || !gone {
+		return Unauthenticated()
+	}
+	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; after an operator readmits the machine, register it again without the key", uuid)
+	p.Type = api.TypeExpunged
+	return p
+}
+
+// BooterConfirmations reports, for each booter, whether it has followed the feed up to seq.
+func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterConfirmation, error) {
+	cs := []api.BooterConfirmation{}
+	err := from.Each(bootersKnown, nil, func(scan func(...any) error) error {
+		var name string
+		var at, last int64
+		if err := scan(&name, &at, &last); err != nil {
+			return err
+		}
+		seen := db.FromMicros(last)
+		if p, ok := s.Seen.BooterPosition(name); ok && (p.Seq > at || p.At.After(seen)) {
+			at, seen = p.Seq, p.At
+		}
+		cs = append(cs, api.BooterConfirmation{Booter: name, Confirmed: at >= seq, LastSeen: &seen})
+		return nil
+	})
+	return cs, err
+}

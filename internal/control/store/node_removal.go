@@ -1,0 +1,172 @@
+package store
+
+import (
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	placementsOf = db.Define("placements/node", `
+SELECT placement_id, module, kind, state FROM placements WHERE node_id = $1 AND state <> 'removed' ORDER BY placement_id`)
+	setPlacement = db.Define("placements/set", `UPDATE placements SET state = $2, changed_at = $3, seq = $4 WHERE placement_id = $1 AND state = $5`)
+	movesOf      = db.Define("moves/unfinished", `
+SELECT move_id, placement_id, from_node, to_node, started_at FROM moves
+WHERE outcome = '' AND (from_node = $1 OR to_node = $1) ORDER BY started_at, move_id`)
+	failMoves = db.Define("moves/fail", `UPDATE moves SET outcome = 'failed', ended_at = $2 WHERE outcome = '' AND to_node = $1`)
+	foreignOf = db.Define("foreign/machine", `
+SELECT kind, name, first_seen, acknowledged_at, acknowledged_by FROM foreign_workloads WHERE server_uuid = $1 ORDER BY kind, name`)
+	dropForeign = db.Define("foreign/drop", `DELETE FROM foreign_workloads WHERE server_uuid = $1`)
+)
+
+// RemovalBlockers lists everything that can block the removal of a machine.
+type RemovalBlockers struct {
+	Placements []api.Placement
+	Moves      []api.Move
+	Foreign    []api.ForeignWorkload
+	claims     []api.Claim // active claims only
+}
+
+// FindRemovalBlockers loads the removal blockers of a machine. A decommissioned node
+// contributes none.
+func FindRemovalBlockers(from db.Querier, m *Machine) (h RemovalBlockers, err error) {
+	if m.Node.ID != "" && m.Node.State != api.NodeDecommissioned {
+		if err = h.LoadForNode(from, m.Node.ID); err != nil {
+			return h, err
+		}
+		all, err := FindClaims(from, NodeClaimsQuery, m.Node.ID)
+		if err != nil {
+			return h, err
+		}
+		for _, c := range all {
+			if c.Live() {
+				h.claims = append(h.claims, c)
+			}
+		}
+	}
+	h.Foreign = []api.ForeignWorkload{}
+	err = from.Each(foreignOf, []any{m.UUID}, func(scan func(...any) error) error {
+		var w api.ForeignWorkload
+		var first int64
+		var at *int64
+		err := scan(&w.Kind, &w.Name, &first, &at, &w.AcknowledgedBy)
+		w.FirstSeen, w.AcknowledgedAt = db.FromMicros(first), db.FromNullableMicros(at)
+		h.Foreign = append(h.Foreign, w)
+		return err
+	})
+	return h, err
+}
+
+func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) error {
+	h.Placements, h.Moves = []api.Placement{}, []api.Move{}
+	if err := from.Each(placementsOf, []any{nodeID}, func(scan func(...any) error) error {
+		var p api.Placement
+		err := scan(&p.ID, &p.Module, &p.Kind, &p.State)
+		h.Placements = append(h.Placements, p)
+		return err
+	}); err != nil {
+		return err
+	}
+	return from.Each(movesOf, []any{nodeID}, func(scan func(...any) error) error {
+		var v api.Move
+		var started int64
+		err := scan(&v.ID, &v.Placement, &v.From, &v.To, &started)
+		v.StartedAt = db.FromMicros(started)
+		h.Moves = append(h.Moves, v)
+		return err
+	})
+}
+
+// services returns the names of the service placements that are in one of the given
+// states.
+func (h *RemovalBlockers) services(states ...api.PlacementState) (names []string) {
+	for _, p := range h.Placements {
+		for _, s := range states {
+			if p.Kind == api.PlacementService && p.State == s {
+				names = append(names, p.Module+" ("+p.ID+")")
+			}
+		}
+	}
+	return names
+}
+
+func (h *RemovalBlockers) Unacknowledged() (names []string) {
+	for _, w := range h.Foreign {
+		if w.AcknowledgedAt == nil {
+			names = append(names, w.Kind+" "+w.Name)
+		}
+	}
+	return names
+}
+
+// SetFacts sets the lifecycle facts that can block e. A reserved placement counts as
+// placed, except for a factory reset, whose rule checks reservations separately.
+func (h *RemovalBlockers) SetFacts(e api.Event, f *lifecycle.Facts) {
+	placed := h.services(api.PlacementPlaced, api.PlacementMoving)
+	reserved := h.services(api.PlacementReserved)
+	f.NothingPlaced = len(placed) == 0 && (e == lifecycle.FactoryReset || len(reserved) == 0)
+	f.NoReservation, f.NoMove, f.Acknowledged = len(reserved) == 0, len(h.Moves) == 0, len(h.Unacknowledged()) == 0
+	f.NothingRuns, f.Unclaimed = len(placed) == 0, len(h.claims) == 0
+}
+
+// Annotate appends the list of blockers to a conflict error.
+func (h *RemovalBlockers) Annotate(err error) error {
+	p, is := err.(*api.Problem)
+	if !is || p.Code != api.CodeConflict {
+		return err
+	}
+	say := func(what string, names []string) {
+		if n := len(names); n > 5 {
+			names = append(names[:5:5], fmt.Sprintf("and %d more", n-5))
+		}
+		if len(names) > 0 {
+			p.Detail += "; " + what + ": " + strings.Join(names, ", ")
+		}
+	}
+	say("placed", h.services(api.PlacementPlaced, api.PlacementMoving))
+	say("reserved", h.services(api.PlacementReserved))
+	var moves []string
+	for _, v := range h.Moves {
+		moves = append(moves, v.ID)
+	}
+	say("moves", moves)
+	say("foreign", h.Unacknowledged())
+	var claims []string
+	for _, c := range h.claims {
+		claims = append(claims, c.Holder+" ("+c.ID+")")
+	}
+	say("claimed by", claims)
+	return err
+}
+
+// EndPlacements moves every placement of a node to the given final state, with one audit entry
+// each, and fails the moves that target the node.
+func (t *Tx) EndPlacements(m *Machine, to api.PlacementState) error {
+	var h RemovalBlockers
+	if m.Node.ID == "" {
+		return nil
+	}
+	if err := h.LoadForNode(t, m.Node.ID); err != nil {
+		return err
+	}
+	for _, p := range h.Placements {
+		if p.State == to || p.State == api.PlacementLost {
+			continue
+		}
+		seq, err := t.Audit(ActionPlacement(to), "placement/"+p.ID, db.Detail{"module": p.Module, "node_id": m.Node.ID, "server_uuid": m.UUID, "from": p.State})
+		if err != nil {
+			return err
+		}
+		if err := t.UpdateOne(setPlacement, p.ID, string(to), db.Micros(t.Now), seq, string(p.State)); err != nil {
+			return err
+		}
+	}
+	if len(h.Moves) > 0 {
+		_, err := t.Exec(failMoves, m.Node.ID, db.Micros(t.Now))
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,16 @@
+package store
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var LivePlacementsQuery = db.Define("placements/live", `
+SELECT count(*) FROM placements WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving')`)
+
+func PlacementEnded(s api.PlacementState) bool {
+	return s == api.PlacementRemoved || s == api.PlacementLost
+}
+
+// ActionPlacement returns the audit action for a placement entering state s.
+func ActionPlacement(s api.PlacementState) string { return string(s) + "_placement" }
