@@ -153,6 +153,7 @@ func (d *DB) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, er
 	return es, err
 }
 
+// ScanAuditEntry reads one row of the audit table.
 func ScanAuditEntry(scan func(...any) error) (api.AuditEntry, error) {
 	var e api.AuditEntry
 	var at int64
@@ -162,6 +163,7 @@ func ScanAuditEntry(scan func(...any) error) (api.AuditEntry, error) {
 	return e, err
 }
 
+// PageLimit returns n, or the maximum of 1000 if n is unset or larger.
 func PageLimit(n int) int {
 	if n <= 0 || n > 1000 {
 		return 1000

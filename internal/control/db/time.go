@@ -4,7 +4,9 @@ import "time"
 
 // Micros converts t to microseconds since the Unix epoch, which both engines store
 // exactly.
-func Micros(t time.Time) int64     { return t.UnixMicro() }
+func Micros(t time.Time) int64 { return t.UnixMicro() }
+
+// FromMicros converts a stored time to UTC.
 func FromMicros(n int64) time.Time { return time.UnixMicro(n).UTC() }
 
 // NullableMicros converts an optional time to microseconds or NULL.
@@ -15,6 +17,7 @@ func NullableMicros(t *time.Time) any {
 	return t.UnixMicro()
 }
 
+// FromNullableMicros converts a stored time that may be NULL.
 func FromNullableMicros(n *int64) *time.Time {
 	if n == nil {
 		return nil

@@ -95,6 +95,7 @@ type Tx struct {
 	LastSeenOnly bool // only last-seen times were written
 }
 
+// Exec runs a statement and returns the number of rows it changed.
 func (t *Tx) Exec(q *Query, args ...any) (int64, error) {
 	t.wrote = true
 	return t.c.exec(t.ctx, q, args...)
@@ -116,6 +117,7 @@ func (t *Tx) LostRace() error { return t.c.note(errLost) }
 
 var errLost = errors.New("a row was modified concurrently after the transaction read it")
 
+// Get scans the first row of q into dest and reports whether there was one.
 func (t *Tx) Get(q *Query, args []any, dest ...any) (bool, error) {
 	rows, err := t.c.rows(t.ctx, q, args)
 	if err != nil {
@@ -125,6 +127,7 @@ func (t *Tx) Get(q *Query, args []any, dest ...any) (bool, error) {
 	return found, t.c.note(err)
 }
 
+// Each calls f for every row of q. f must not run another statement.
 func (t *Tx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
 	rows, err := t.c.rows(t.ctx, q, args)
 	if err != nil {
@@ -164,6 +167,7 @@ type ReadTx struct {
 	rows func(*Query, []any) (*sql.Rows, error)
 }
 
+// Get scans the first row of q into dest and reports whether there was one.
 func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
 	if err := checkText(args); err != nil {
 		return false, err
@@ -175,6 +179,7 @@ func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
 	return one(rows, dest)
 }
 
+// Each calls f for every row of q. f must not run another statement.
 func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
 	if err := checkText(args); err != nil {
 		return err

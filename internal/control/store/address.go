@@ -112,8 +112,6 @@ func (a *Admission) forPolicy(n *api.AdminNetwork) (free netip.Addr, crowded str
 	return free, "", nil
 }
 
-// Quotas on the records that unapproved machines can create. They stop a flood of
-// spoofed addresses from filling the disk. All such records expire.
 const reserveAtMost = 64 // addresses per network reserved for operators, up to an eighth of the range
 
 // AddressPool is the assignable address range of one network.
@@ -166,6 +164,7 @@ func BooterAddresses(from db.Querier) ([]string, error) {
 	return all, err
 }
 
+// Usage summarizes the pool, given the addresses in use.
 func (p AddressPool) Usage(used map[netip.Addr]string, unannounced int) api.NetworkUsage {
 	u := api.NetworkUsage{Name: p.Network.Name, Total: p.total, Unannounced: unannounced, UnannouncedCap: p.total - p.reserve}
 	for at, network := range used {
@@ -202,10 +201,12 @@ func ParseIPv4(field, s string) (netip.Addr, error) {
 // brackets or a zone.
 func LooksLikeIPv6(s string) bool { return strings.Count(s, ":") >= 2 }
 
+// IPv6Unsupported returns the validation error for an IPv6 address in field.
 func IPv6Unsupported(field, s string) error {
 	return api.Invalid(field, "%.64s is an IPv6 address; machines boot and are managed over IPv4 only, so give an IPv4 address", s)
 }
 
+// BroadcastAddress returns the last address of p.
 func BroadcastAddress(p netip.Prefix) netip.Addr {
 	b := p.Masked().Addr().As4()
 	for i := p.Bits(); i < 32; i++ {

@@ -22,6 +22,8 @@ var (
 // theTargetRef is the blueprint reference that selects the current target.
 const theTargetRef = "target"
 
+// FindTarget returns the reference to the target blueprint. Its ID is empty if there is
+// none.
 func FindTarget(from db.Querier) (t api.BlueprintTarget, err error) {
 	var at *int64
 	found, err := from.Get(theTarget, nil, &t.Number, &t.ID, &t.Planning, &at, &t.SetBy, &t.Reason)
@@ -32,6 +34,8 @@ func FindTarget(from db.Querier) (t api.BlueprintTarget, err error) {
 	return t, err
 }
 
+// FindTargetBlueprint returns the target and its blueprint, which is nil if there is
+// none. The blueprint is cached and must not be modified.
 func (s *Store) FindTargetBlueprint(r db.Querier) (is api.BlueprintTarget, b *api.Blueprint, err error) {
 	if is, err = FindTarget(r); err != nil || is.ID == "" {
 		return is, nil, err
@@ -46,6 +50,8 @@ func (s *Store) FindTargetBlueprint(r db.Querier) (is api.BlueprintTarget, b *ap
 	return is, &d.Blueprint, err
 }
 
+// FindBlueprint returns the blueprint with the given ID or number, or the current one
+// if ref is "target".
 func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, err error) {
 	is, err := FindTarget(r)
 	if err != nil {
@@ -80,6 +86,7 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 	return d, err
 }
 
+// ScanBlueprint reads a row of SelectBlueprints. Additional columns go into more.
 func ScanBlueprint(scan func(...any) error, more ...any) (e api.BlueprintEntry, err error) {
 	var at int64
 	err = scan(append([]any{&e.Number, &e.ID, &e.Parent, &at, &e.CreatedBy, &e.Reason, &e.Changes}, more...)...)
@@ -87,6 +94,7 @@ func ScanBlueprint(scan func(...any) error, more ...any) (e api.BlueprintEntry, 
 	return e, err
 }
 
+// DecodeCompressed decodes gzip-compressed JSON into v.
 func DecodeCompressed(b []byte, v any) error {
 	r, err := gzip.NewReader(bytes.NewReader(b))
 	if err != nil {

@@ -145,6 +145,7 @@ func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
 	return r, err
 }
 
+// FindBootRecords returns the boot records that q selects.
 func FindBootRecords(from db.Querier, q *db.Query, args ...any) ([]*BootRecord, error) {
 	var rs []*BootRecord
 	err := from.Each(q, args, func(scan func(...any) error) error {
@@ -211,6 +212,7 @@ func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.Im
 	}
 }
 
+// ParseMAC validates a MAC address and returns its canonical form.
 func ParseMAC(mac string) (string, error) {
 	c, err := api.ParseMAC(mac)
 	if err != nil {

@@ -33,6 +33,7 @@ func (c *BootRecordChange) Transition(e api.Event, f lifecycle.Facts) (lifecycle
 	return b, nil
 }
 
+// Save writes the record and an audit entry, unless nothing changed.
 func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
 	if !c.Touched {
 		return nil // nothing changed
@@ -86,6 +87,7 @@ func (c *BootRecordChange) Enroll() error {
 	return nil
 }
 
+// Apply validates an operator's change and applies it to the record.
 func (c *BootRecordChange) Apply(b api.BootChange) error {
 	if b.Mode != nil {
 		if err := c.setMode(*b.Mode, b.RescueFor); err != nil {

@@ -35,6 +35,7 @@ type UnannouncedCounts struct {
 	ByNetwork map[string]int // NICs with an address, by network
 }
 
+// CountUnannounced counts the NICs that have no identified machine.
 func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
 	n := UnannouncedCounts{ByBooter: map[string]int{}, ByNetwork: map[string]int{}}
 	err := from.Each(noiseCards, nil, func(scan func(...any) error) error {
@@ -77,4 +78,5 @@ func (a *Admission) roomForCard() (bool, error) {
 	return true, nil
 }
 
+// FormatDays formats d as a whole number of days.
 func FormatDays(d time.Duration) string { return fmt.Sprintf("%d days", d/(24*time.Hour)) }

@@ -36,6 +36,7 @@ func scanClaim(scan func(...any) error) (c api.Claim, err error) {
 	return c, err
 }
 
+// FindClaims returns the claims that q selects.
 func FindClaims(from db.Querier, q *db.Query, args ...any) (all []api.Claim, err error) {
 	all = []api.Claim{}
 	err = from.Each(q, args, func(scan func(...any) error) error {
@@ -58,6 +59,7 @@ var claimEnds = map[api.ClaimEnd]string{
 	api.ClaimReleasedByOwner: ActionClaimRelease, api.ClaimBroken: ActionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: ActionClaimEnd,
 }
 
+// EndClaim releases a claim and records how it ended.
 func (t *Tx) EndClaim(c *api.Claim, how api.ClaimEnd, why string) error {
 	c.Ended = how
 	return t.moveClaim(c, api.ClaimReleased, why, claimEnds[how])
@@ -88,6 +90,8 @@ type diskWant struct {
 	state  api.DiskState
 }
 
+// DesiredClaimStates returns the states that claims on a node and its disks should
+// have.
 func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
 	if _, err = t.Get(nodeWants, []any{nodeID}, &w.policy, &w.state); err != nil {
 		return w, err

@@ -65,6 +65,8 @@ func (t *Tx) EndBusSession(uuid, why string) error {
 	return t.RecordSessionLoss(m, why, db.Detail{"booter": m.Registration.Bus.Booter})
 }
 
+// RecordSessionLoss ends a machine's bus session. It voids an approval whose bundle was
+// not yet fetched.
 func (t *Tx) RecordSessionLoss(m *Machine, why string, d db.Detail) error {
 	m.Registration.SessionID, m.Registration.Bus.EndReason = "", setup.CutReason(why)
 	d["reason"] = m.Registration.Bus.EndReason

@@ -22,7 +22,7 @@ INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest,
 	oldDeclarations = db.Define("declarations/forget", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
 )
 
-// Audit actions for declaring a node and for returning it to the planner.
+// ActionDeclare is the audit action for declaring a node.
 const ActionDeclare = "declare"
 
 // MaxDeclarations is the number of declarations retained per node, for

@@ -123,6 +123,7 @@ var (
 	NodeDisksQuery = db.Define("disks/shown", `SELECT `+DiskColumns+` FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
 )
 
+// FindDiskByID returns a disk, or a not-found error.
 func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
 	found := false
 	err = from.Each(diskByID, []any{diskID}, func(scan func(...any) error) (err error) {
@@ -136,6 +137,7 @@ func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
 	return d, err
 }
 
+// ScanNodeDisk reads a row of DiskColumns.
 func ScanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
 	var document, labels, insteadOf string
 	var created int64

@@ -5,10 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/db"
 )
-
-var NodeByIDQuery = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
 
 // EnrollmentToken is the row of an enrollment token.
 type EnrollmentToken struct {

@@ -28,6 +28,7 @@ func (t *Tx) warnOfFirmware() error {
 
 var allMinimums = db.Define("firmware/list", `SELECT vendor, part, version, set_at, set_by FROM firmware_minimums ORDER BY vendor, part`)
 
+// FindFirmwareMinimums returns all configured firmware minimums.
 func FindFirmwareMinimums(from db.Querier) ([]api.FirmwareMinimum, error) {
 	all := []api.FirmwareMinimum{}
 	err := from.Each(allMinimums, nil, func(scan func(...any) error) error {

@@ -8,6 +8,7 @@ import (
 
 var sharedAll = db.Define("shared/list", `SELECT kind, value, vendor, comment, added_by, added_at FROM shared_identities ORDER BY kind, value`)
 
+// FindSharedIdentities returns the stored identities that several machines may share.
 func FindSharedIdentities(from db.Querier) ([]api.SharedIdentity, error) {
 	var rows []api.SharedIdentity
 	err := from.Each(sharedAll, nil, func(scan func(...any) error) error {

@@ -61,6 +61,7 @@ func ScanImage(scan func(...any) error) (i api.Image, err error) {
 	return i, nil
 }
 
+// FindImage returns the image that q selects for key.
 func FindImage(from db.Querier, q *db.Query, key string) (i api.Image, found bool, err error) {
 	err = from.Each(q, []any{key}, func(scan func(...any) error) error {
 		found = true

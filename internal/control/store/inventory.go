@@ -54,11 +54,14 @@ type Collection struct {
 	document string
 }
 
+// FindLatestCollection returns a machine's newest inventory. Its Number is 0 if there
+// is none.
 func FindLatestCollection(from db.Querier, uuid string) (n Collection, err error) {
 	_, err = from.Get(newestCollection, []any{uuid}, &n.Number, &n.Source, &n.Digest, &n.document)
 	return n, err
 }
 
+// Hardware decodes the collection's document.
 func (n Collection) Hardware() (h api.Hardware, err error) {
 	if n.Number == 0 {
 		return h, nil

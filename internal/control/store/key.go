@@ -27,6 +27,7 @@ func (t *Tx) MintKey(k api.APIKey) (secret string, err error) {
 	return secret, err
 }
 
+// Unauthenticated returns the error for any invalid credential.
 func Unauthenticated() error {
 	return api.Problemf(api.CodeUnauthenticated, "this key or token is unknown, has expired, or was revoked")
 }

@@ -33,6 +33,7 @@ type FeedPosition struct {
 	moved bool // changed since the last flush
 }
 
+// RecordBooter records how far a booter has followed the feed.
 func (s *LastSeenBuffer) RecordBooter(name string, seq int64, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -43,6 +44,7 @@ func (s *LastSeenBuffer) RecordBooter(name string, seq int64, now time.Time) {
 	s.booters[name] = FeedPosition{seq, now, was.moved || was.Seq != seq}
 }
 
+// BooterPosition returns a booter's buffered feed position, if there is one.
 func (s *LastSeenBuffer) BooterPosition(name string) (FeedPosition, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,6 +52,7 @@ func (s *LastSeenBuffer) BooterPosition(name string) (FeedPosition, bool) {
 	return p, ok
 }
 
+// DeleteBooter discards a booter's buffered feed position.
 func (s *LastSeenBuffer) DeleteBooter(booter string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,6 +74,7 @@ func (s *LastSeenBuffer) movedBooters() map[string]FeedPosition {
 	return moved
 }
 
+// RecordKeyUse records when an API key was last used.
 func (s *LastSeenBuffer) RecordKeyUse(id string, now time.Time) { s.note(&s.keys, id, now) }
 
 func (s *LastSeenBuffer) note(m *map[string]time.Time, id string, now time.Time) {

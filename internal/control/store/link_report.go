@@ -44,6 +44,8 @@ type StoredReport struct {
 	Report     resource.Report
 }
 
+// FindReport returns a node's report in the given slot. Found is false if there is
+// none.
 func FindReport(from db.Querier, nodeID, slot string) (k StoredReport, err error) {
 	var finished, reported int64
 	var document string

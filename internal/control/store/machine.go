@@ -36,6 +36,8 @@ func (t *Tx) LoadMachine(uuid string, macs ...string) (*Machine, error) {
 	return m, err
 }
 
+// FindMachine reads a machine like Tx.LoadMachine, and also works in a read
+// transaction.
 func FindMachine(from db.Querier, uuid string, macs ...string) (*Machine, error) {
 	m := &Machine{UUID: uuid}
 	reg, err := FindRegistrationEitherOrder(from, uuid)
@@ -81,6 +83,7 @@ func FindMachine(from db.Querier, uuid string, macs ...string) (*Machine, error)
 	return m, err
 }
 
+// BootRecordIndex returns the index of mac in BootRecords, or -1.
 func (m *Machine) BootRecordIndex(mac string) int {
 	return slices.IndexFunc(m.BootRecords, func(r *BootRecord) bool { return r.MAC == mac })
 }

@@ -130,6 +130,7 @@ func FindExpectedByEvidence(from db.Querier, machineID string) ([]api.ExpectedMa
 	return slices.CompactFunc(all, func(a, b api.ExpectedMachine) bool { return a.ID == b.ID }), err
 }
 
+// FindExpected returns the expected machines that q selects.
 func FindExpected(from db.Querier, q *db.Query, args ...any) (all []api.ExpectedMachine, err error) {
 	err = from.Each(q, args, func(scan func(...any) error) error {
 		var x api.ExpectedMachine

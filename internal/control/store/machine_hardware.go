@@ -106,6 +106,7 @@ func ScanHardware(scan func(...any) error) (m api.Machine, seq int64, err error)
 	return m, seq, nil
 }
 
+// ListHardware returns the machines that q selects.
 func ListHardware(from db.Querier, q *db.Query, args ...any) ([]api.Machine, error) {
 	ms := []api.Machine{}
 	err := from.Each(q, args, func(scan func(...any) error) error {

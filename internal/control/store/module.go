@@ -9,12 +9,12 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// Module documents can be large, so listings omit them, except for versions that were
-// stored without a place summary.
+// SelectModules selects module versions with their documents.
 const SelectModules = `SELECT name, version, document, true, place, wanted, added_at, added_by FROM modules `
 
 var DesiredModulesQuery = db.Define("modules/wanted", SelectModules+`WHERE wanted ORDER BY name`)
 
+// FindModules returns the module versions that q selects.
 func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVersion, err error) {
 	all = []api.ModuleVersion{}
 	err = from.Each(q, args, func(scan func(...any) error) error {

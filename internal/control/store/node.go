@@ -28,6 +28,7 @@ INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, la
 UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5 WHERE node_id = $1 AND policy = $6 AND state = $7`)
 )
 
+// ScanNode reads a row of NodeColumns.
 func ScanNode(scan func(...any) error) (api.Node, error) {
 	var n api.Node
 	var created int64
@@ -102,6 +103,7 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 // There are few, regardless of fleet size.
 type HeldNodes map[string]api.RegistrationState
 
+// FindHeldNodes returns the registration state of every held node.
 func FindHeldNodes(from db.Querier) (HeldNodes, error) {
 	all := HeldNodes{}
 	err := from.Each(nodesHeld, nil, func(scan func(...any) error) error {
@@ -114,6 +116,7 @@ func FindHeldNodes(from db.Querier) (HeldNodes, error) {
 	return all, err
 }
 
+// Mark sets NodeHeld on a placement that has not ended.
 func (h HeldNodes) Mark(p api.PlacementRecord) api.PlacementRecord {
 	if !PlacementEnded(p.State) {
 		p.NodeHeld = h[p.NodeID]
@@ -139,6 +142,7 @@ func (t *Tx) LoadMachineByNode(nodeID string) (*Machine, error) {
 	return m, err
 }
 
+// FindNodeByID returns a node, or a not-found error.
 func FindNodeByID(from db.Querier, nodeID string) (n api.Node, err error) {
 	found := false
 	err = from.Each(NodeByIDQuery, []any{nodeID}, func(scan func(...any) error) error {
@@ -196,3 +200,5 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 	}
 	return t.SaveMachine(m, next, seq)
 }
+
+var NodeByIDQuery = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)

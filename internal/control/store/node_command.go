@@ -37,6 +37,7 @@ func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePo
 	return err
 }
 
+// FindCommands returns the commands that q selects for a node.
 func FindCommands(from db.Querier, q *db.Query, nodeID string) (all []api.NodeCommand, err error) {
 	err = from.Each(q, []any{nodeID}, func(scan func(...any) error) error {
 		var o api.NodeCommand
@@ -50,6 +51,7 @@ func FindCommands(from db.Querier, q *db.Query, nodeID string) (all []api.NodeCo
 	return all, err
 }
 
+// FindCommand returns a node's queued command of the given kind, or nil.
 func FindCommand(from db.Querier, nodeID string, kind api.CommandKind) (*api.NodeCommand, error) {
 	all, err := FindCommands(from, NodeCommandsQuery, nodeID)
 	for i := range all {
@@ -116,6 +118,7 @@ type PendingKey struct {
 	Hash                   []byte
 }
 
+// FindPendingKey returns the replacement agent key with the given ID.
 func FindPendingKey(from db.Querier, id string) (n PendingKey, found bool, err error) {
 	found, err = from.Get(nextKey, []any{id}, &n.NodeID, &n.Hash, &n.Replaces, &n.UUID)
 	return n, found, err

@@ -29,6 +29,7 @@ type Tombstone struct {
 	NodeID string
 }
 
+// FindTombstone returns a machine's tombstone, or nil.
 func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
 	var x Tombstone
 	var at int64
@@ -54,6 +55,7 @@ func tombstones(from db.Querier) (map[string]*api.Expunged, error) {
 	return all, err
 }
 
+// ValidateReason requires one printable line of at most 512 bytes.
 func ValidateReason(reason string) error {
 	if strings.TrimSpace(reason) == "" {
 		return api.Invalid("reason", "a reason is required; it is recorded and shown later")

@@ -9,7 +9,7 @@ import (
 
 var SetNodeLabelsQuery = db.Define("nodes/labels", `UPDATE nodes SET labels = $2, seq = $3 WHERE node_id = $1`)
 
-// Audit actions for labels, reservoirs and notes.
+// ActionLabel is the audit action for changing labels.
 const ActionLabel = "label"
 
 // SetAuditedField writes an audit entry, then runs q to store value as JSON.

@@ -60,6 +60,7 @@ func FindRemovalBlockers(from db.Querier, m *Machine) (h RemovalBlockers, err er
 	return h, err
 }
 
+// LoadForNode reads a node's placements and moves into h.
 func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) error {
 	h.Placements, h.Moves = []api.Placement{}, []api.Move{}
 	if err := from.Each(placementsOf, []any{nodeID}, func(scan func(...any) error) error {

@@ -8,6 +8,7 @@ import (
 var LivePlacementsQuery = db.Define("placements/live", `
 SELECT count(*) FROM placements WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving')`)
 
+// PlacementEnded reports whether s is a final state.
 func PlacementEnded(s api.PlacementState) bool {
 	return s == api.PlacementRemoved || s == api.PlacementLost
 }

@@ -168,7 +168,7 @@ func FindRegistrationEitherOrder(from db.Querier, uuid string) (*Registration, e
 	return r, err
 }
 
-// FindHardware returns the first machine that q selects, or nil.
+// FindRegistration returns the registration with exactly this UUID, or nil.
 func FindRegistration(from db.Querier, uuid string) (r *Registration, err error) {
 	err = from.Each(getRegistration, []any{uuid}, func(scan func(...any) error) error {
 		r, err = scanRegistration(scan)
@@ -202,6 +202,7 @@ func (r *Registration) AddMAC(mac string) {
 	}
 }
 
+// ImageRefOrZero returns *i, or the zero value if i is nil.
 func ImageRefOrZero(i *api.ImageRef) api.ImageRef {
 	if i == nil {
 		return api.ImageRef{}
@@ -299,6 +300,7 @@ func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason st
 	return t.SaveMachine(m, next, seq)
 }
 
+// TicketOwner returns the owner under which a machine's secret is sealed.
 func TicketOwner(uuid, purpose string) string { return uuid + "/" + purpose }
 
 // ValidateLines validates that each value is a single short printable line. Its arguments

@@ -10,6 +10,8 @@ var (
 	DeleteRootPasswordQuery = db.Define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
 )
 
+// FindRootPassword returns when and by whom a machine's root password was set, or nil
+// if it has none.
 func FindRootPassword(from db.Querier, uuid string) (*api.RootPasswordSet, error) {
 	var sealed, nonce []byte
 	var at int64

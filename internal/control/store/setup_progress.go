@@ -38,6 +38,7 @@ UPDATE install_logs SET ended_at = $2, outcome = $3, reason = $4, percent = $5, 
 	dropLines = db.Define("install-lines/drop", `DELETE FROM install_lines WHERE operation_id = $1`)
 )
 
+// FindInstallLog returns the install log that q selects, or nil.
 func FindInstallLog(from db.Querier, q *db.Query, args ...any) (*api.InstallLog, error) {
 	var found *api.InstallLog
 	err := from.Each(q, args, func(scan func(...any) error) error {

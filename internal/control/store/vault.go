@@ -23,6 +23,7 @@ type Vault struct {
 	seals cipher.AEAD
 }
 
+// NewVault derives a vault from a 32-byte master key.
 func NewVault(master []byte) (Vault, error) {
 	if len(master) != 32 {
 		return Vault{}, fmt.Errorf("the master key has %d bytes, not 32", len(master))
@@ -48,6 +49,7 @@ func derive(master []byte, purpose string) []byte {
 // NonceSize returns the length of the nonce that Seal takes.
 func (v Vault) NonceSize() int { return v.seals.NonceSize() }
 
+// HashClaimCode returns the keyed hash under which a claim code is stored.
 func (v Vault) HashClaimCode(code string) []byte {
 	m := hmac.New(sha256.New, v.codes)
 	io.WriteString(m, code)
@@ -60,6 +62,7 @@ func (v Vault) Seal(nonce, secret []byte, owner string) []byte {
 	return v.seals.Seal(nonce, nonce, secret, []byte(owner))
 }
 
+// Open decrypts a secret that was sealed for owner.
 func (v Vault) Open(sealed []byte, owner string) ([]byte, error) {
 	n := v.seals.NonceSize()
 	if len(sealed) < n {
@@ -68,6 +71,7 @@ func (v Vault) Open(sealed []byte, owner string) ([]byte, error) {
 	return v.seals.Open(nil, sealed[:n], sealed[n:], []byte(owner))
 }
 
+// HashSecret returns the SHA-256 hash under which a random secret is stored.
 func HashSecret(secret string) []byte {
 	h := sha256.Sum256([]byte(secret))
 	return h[:]

@@ -14,7 +14,7 @@ import (
 
 var setByHand = db.Define("nodes/by-hand", `UPDATE nodes SET by_hand = $2 WHERE node_id = $1`)
 
-// Audit actions for declaring a node and for returning it to the planner.
+// ActionHandOver is the audit action for returning a node to the planner.
 const ActionHandOver = "hand_over"
 
 // Declare stores a manual declaration for a node. An unchanged declaration does not

@@ -24,7 +24,7 @@ INSERT INTO node_mirrors (node_id, kind, said_at, digest, document) VALUES ($1, 
 ON CONFLICT (node_id, kind) DO UPDATE SET said_at = excluded.said_at, digest = excluded.digest, document = excluded.document`)
 )
 
-// Report slots and mirror kinds.
+// notableReport is the slot of the last notable report.
 const notableReport = "notable"
 
 // says returns a report's digest, excluding its times and trigger, so that repeated

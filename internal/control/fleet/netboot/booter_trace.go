@@ -106,6 +106,7 @@ func (s *Service) ExpireTraces(ctx context.Context, now time.Time) error {
 	return s.TrimTraces(ctx, now, traceMost)
 }
 
+// TrimTraces deletes the boot traces that are past retention or beyond the newest most.
 func (s *Service) TrimTraces(ctx context.Context, now time.Time, most int) error {
 	return s.Write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *store.Tx) error {
 		limit := db.Micros(now.Add(-TraceRetention))

@@ -126,12 +126,14 @@ func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Calle
 	return b, err
 }
 
+// ExpireRescue ends a boot record's rescue mode if it is overdue.
 func ExpireRescue(t *store.Tx, mac string) (bool, error) {
 	return expireRecord(t, mac, lifecycle.ExpireRescue, func(r *store.BootRecord) bool {
 		return r.RescueUntil != nil && !t.Now.Before(*r.RescueUntil)
 	})
 }
 
+// ExpireProbe ends a boot record's probe if it is overdue.
 func ExpireProbe(t *store.Tx, mac string) (bool, error) {
 	return expireRecord(t, mac, lifecycle.ExpireProbe, func(r *store.BootRecord) bool {
 		return store.Elapsed(t.Now, r.ProbeSince, lifecycle.ProbeDeadline)

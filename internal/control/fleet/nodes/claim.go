@@ -336,4 +336,5 @@ func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, e
 	return ended, err
 }
 
+// PurgeClaim deletes an ended claim that is past retention.
 func PurgeClaim(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropClaim, id) }

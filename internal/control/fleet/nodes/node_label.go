@@ -18,7 +18,7 @@ var (
 	setMachineNote = db.Define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
 )
 
-// Audit actions for labels, reservoirs and notes.
+// Audit actions for reservoirs and notes.
 const (
 	ActionReservoir = "reservoir"
 	ActionNote      = "note"

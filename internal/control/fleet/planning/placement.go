@@ -306,7 +306,7 @@ func (f *follower) meanwhile(format string, args ...any) error {
 	return p
 }
 
-// FindNodeByID returns the node of a placement in the new or the previous target.
+// nodeOf returns the node of a placement in the new or the previous target.
 func (f *follower) nodeOf(placement string) string {
 	if placement == "" {
 		return ""

@@ -41,6 +41,7 @@ func ExpireUnapproved(t *store.Tx, uuid string) (bool, error) {
 // SetupTimeoutReason is the setup error shown after a timeout, until the next approval.
 const SetupTimeoutReason = "the setup did not finish in time: the machine did not report or was powered off; check its console, then approve again"
 
+// ExpireSetup fails a setup that has passed its deadline.
 func ExpireSetup(t *store.Tx, uuid string) (bool, error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -52,6 +53,7 @@ func ExpireSetup(t *store.Tx, uuid string) (bool, error) {
 	return due, t.EndWithReason(m, lifecycle.Expire, f, SetupTimeoutReason)
 }
 
+// ExpireClaimCode invalidates a claim code that was not approved in time.
 func ExpireClaimCode(t *store.Tx, uuid string) (bool, error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -61,6 +63,7 @@ func ExpireClaimCode(t *store.Tx, uuid string) (bool, error) {
 	return at != nil, t.EndWithReason(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.Now.Before(*at)}, "the claim code was not approved in time")
 }
 
+// ExpireUndeliveredKey revokes an approval whose key the machine did not fetch in time.
 func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -80,6 +83,8 @@ DELETE FROM enrolment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, exp
 	dropWindow      = db.Define("windows/drop", `DELETE FROM windows WHERE kind = $1 AND ended <> '' AND ended_at <= $2`)
 )
 
+// PurgeToken deletes an ended enrollment token that is past retention.
 func PurgeToken(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropToken, id) }
 
+// PurgeWindow deletes an ended window that is past retention.
 func PurgeWindow(t *store.Tx, kind string) (bool, error) { return t.PurgeEnded(dropWindow, kind) }

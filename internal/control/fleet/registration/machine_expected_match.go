@@ -100,7 +100,7 @@ func (s *Service) HostnameFree(ctx context.Context, hostname, uuid string) error
 	return s.Read(ctx, "checking a hostname reservation", func(r *db.ReadTx) error { return reservedTo(r, hostname, uuid) })
 }
 
-// HostnameFree returns a conflict if the hostname was imported for another machine.
+// reservedTo returns a conflict if the hostname was imported for another machine.
 func reservedTo(from db.Querier, hostname, uuid string) error {
 	xs, err := store.FindExpected(from, expectedHostname, inventory.Hostname(hostname))
 	if err != nil {
