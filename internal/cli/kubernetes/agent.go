@@ -1,11 +1,10 @@
-// Package kubernetes lets a Kubernetes cluster hold claims on the machines that
-// its nodes are: while a node is in the cluster, its machine is claimed; when the
-// claim is to drain, the node is cordoned, its pods are evicted within their
-// disruption budgets, and the claim is released once none is left.
+// Package kubernetes holds claims on the machines that a Kubernetes cluster runs on. A
+// machine is claimed while its node is in the cluster. When the claim is draining, the
+// node is cordoned, its pods are evicted within their disruption budgets, and the claim
+// is released once none is left.
 //
-// It speaks plain HTTPS to the API server: a list and a watch of nodes, pods of
-// one node, a patch, an eviction. It must never uncordon what it did not cordon,
-// never delete a pod around its budget, and never log what a kubeconfig holds.
+// The package never uncordons a node that it did not cordon, never bypasses a
+// disruption budget, and never logs credentials.
 package kubernetes
 
 import (
@@ -14,50 +13,52 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
 	"muster.internal/api"
 )
 
-// drainsAtOnce is how many nodes are worked on at one time: one that is slow
-// delays only itself.
-const drainsAtOnce = 8
+// maxConcurrentDrains is the number of machines synced in parallel, so that a slow one
+// does not delay the rest.
+const maxConcurrentDrains = 8
 
-// nodesEvery is how often the control plane is asked for its nodes.
+// nodesEvery is how often the fleet's node list is refreshed.
 const nodesEvery = 30 * time.Second
 
-// Fleet is what is asked of the control plane; a client is one.
+// Fleet is the part of the control plane API that the agent uses.
 type Fleet interface {
 	Nodes(ctx context.Context) ([]api.Node, error)
 	api.ClaimService
 }
 
-// An Agent holds the claims of one cluster. Two with one holder's name and one
-// key do the same work twice, and no harm.
+// An Agent holds the claims of one cluster. Running two with the same holder and key is
+// harmless.
 type Agent struct {
 	Cluster *Cluster
 	Fleet   Fleet
-	Holder  string        // of the claims: kubernetes/NAME
-	Label   string        // of a cluster's node, which names the machine
-	Lease   time.Duration // of the claims
-	Every   time.Duration // how often claims and pods are looked at
+	Holder  string        // name on the claims, such as kubernetes/prod
+	Label   string        // Kubernetes node label that names the machine
+	Lease   time.Duration // lease of each claim
+	Every   time.Duration // how often claims and pods are synced
 	Log     *slog.Logger
 
 	mu      sync.Mutex
-	known   map[string]node // of the cluster; nil: not listed yet
+	known   map[string]corev1.Node // Kubernetes nodes by name; nil until first listed
 	fleet   []api.Node
-	asked   time.Time            // for the fleet's nodes
-	said    map[string]string    // of a machine, so that it is not said again
-	renewed map[string]time.Time // claims
-	missed  error                // the last failure to list
+	asked   time.Time            // when fleet was last fetched
+	said    map[string]string    // last message per machine, to suppress repeats
+	renewed map[string]time.Time // last renewal, by claim ID
+	missed  error                // error of the last list or watch
 }
 
-// Run works until ctx ends. Its claims stay until their leases are over: another
-// one that is started in time goes on with them.
+// Run syncs claims until ctx ends. The claims stay until their leases expire, so a
+// restarted agent can take them over.
 func (a *Agent) Run(ctx context.Context) error {
 	a.said, a.renewed = map[string]string{}, map[string]time.Time{}
 	var all sync.WaitGroup
@@ -66,7 +67,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		if err := a.pass(ctx); err != nil && ctx.Err() == nil {
-			a.Log.Warn("claims could not be looked after; trying again", "error", err)
+			a.Log.Warn("cannot sync claims; retrying", "error", err)
 		}
 		select {
 		case <-tick.C:
@@ -77,24 +78,24 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 }
 
-// follow keeps what the cluster's nodes are: a list, then a watch from there.
+// follow keeps the cache of Kubernetes nodes current with a list followed by a watch.
 func (a *Agent) follow(ctx context.Context) {
 	for ctx.Err() == nil {
-		nodes, version, err := a.Cluster.nodes(ctx)
+		nodes, version, err := a.Cluster.listNodes(ctx)
 		if err == nil {
 			a.mu.Lock()
-			a.known = map[string]node{}
+			a.known = map[string]corev1.Node{}
 			for _, n := range nodes {
-				a.known[n.Meta.Name] = n
+				a.known[n.Name] = n
 			}
 			a.mu.Unlock()
-			err = a.Cluster.watch(ctx, version, a.learn)
+			err = a.Cluster.watchNodes(ctx, version, a.learn)
 		}
 		a.mu.Lock()
 		a.missed = err
 		a.mu.Unlock()
 		if err != nil && ctx.Err() == nil {
-			a.say("all", "the cluster's nodes cannot be listed; what is known of them is from before", "reason", err)
+			a.say("all", "cannot list Kubernetes nodes; using cached data", "reason", err)
 		}
 		select {
 		case <-time.After(a.Every):
@@ -103,26 +104,26 @@ func (a *Agent) follow(ctx context.Context) {
 	}
 }
 
-func (a *Agent) learn(n node, gone bool) {
+func (a *Agent) learn(n corev1.Node, gone bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if gone {
-		delete(a.known, n.Meta.Name)
+		delete(a.known, n.Name)
 		return
 	}
-	a.known[n.Meta.Name] = n
+	a.known[n.Name] = n
 }
 
-// A held is a machine with the cluster's nodes on it, of which there may be
-// several, and the claim on it. Without nodes, they have left the cluster.
+// A held is one machine, its claim, and the Kubernetes nodes that run on it. It has no
+// nodes once it has left the cluster.
 type held struct {
-	name  string // for people
-	nodes []node
+	name  string // for log messages
+	nodes []corev1.Node
 	claim api.Claim
-	keep  bool // perhaps they have not: a node of the cluster could be several machines
+	keep  bool // keep the claim even without nodes, because some node's match is ambiguous
 }
 
-// pass looks once after everything.
+// pass syncs every machine once.
 func (a *Agent) pass(ctx context.Context) error {
 	known, err := a.listed()
 	if err != nil || known == nil {
@@ -131,17 +132,17 @@ func (a *Agent) pass(ctx context.Context) error {
 	if time.Since(a.asked) >= nodesEvery {
 		fleet, err := a.Fleet.Nodes(ctx)
 		if err != nil {
-			return fmt.Errorf("the fleet's nodes: %w", err)
+			return fmt.Errorf("cannot list the fleet's nodes: %w", err)
 		}
 		a.fleet, a.asked = fleet, time.Now()
 	}
 	live, err := a.Fleet.Claims(ctx, api.ClaimFilter{Holder: a.Holder})
 	if err != nil {
-		return fmt.Errorf("the claims of %s: %w", a.Holder, err)
+		return fmt.Errorf("cannot list the claims of %s: %w", a.Holder, err)
 	}
 	queue := make(chan held)
 	var all sync.WaitGroup
-	for range drainsAtOnce {
+	for range maxConcurrentDrains {
 		all.Go(func() {
 			for h := range queue {
 				a.look(ctx, h)
@@ -156,8 +157,8 @@ func (a *Agent) pass(ctx context.Context) error {
 	return nil
 }
 
-// listed are the cluster's nodes as they are known now; nil: not yet.
-func (a *Agent) listed() ([]node, error) {
+// listed returns the cached Kubernetes nodes, or nil before the first successful list.
+func (a *Agent) listed() ([]corev1.Node, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.known == nil {
@@ -166,16 +167,15 @@ func (a *Agent) listed() ([]node, error) {
 	return slices.Collect(maps.Values(a.known)), nil
 }
 
-// pair finds the claim on each machine of the fleet that has nodes of the
-// cluster.
-func (a *Agent) pair(known []node, live []api.Claim) (work []held) {
+// pair groups Kubernetes nodes and claims by machine.
+func (a *Agent) pair(known []corev1.Node, live []api.Claim) (work []held) {
 	machines := map[string]*held{}
 	keep := false
 	for _, n := range known {
 		m, unsure, why := match(n, a.Label, a.fleet)
 		keep = keep || unsure
 		if m.ID == "" {
-			a.say(n.Meta.Name, "a node of the cluster is no machine of the fleet", "reason", why)
+			a.say(n.Name, "Kubernetes node matches no machine in the fleet", "reason", why)
 			continue
 		}
 		h := machines[m.ID]
@@ -195,16 +195,16 @@ func (a *Agent) pair(known []node, live []api.Claim) (work []held) {
 		machines[c.NodeID].claim = c
 	}
 	for _, h := range machines {
-		slices.SortFunc(h.nodes, func(a, b node) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
+		slices.SortFunc(h.nodes, func(a, b corev1.Node) int { return strings.Compare(a.Name, b.Name) })
 		for _, n := range h.nodes {
-			h.name = strings.TrimPrefix(h.name+", "+n.Meta.Name, ", ")
+			h.name = strings.TrimPrefix(h.name+", "+n.Name, ", ")
 		}
 		work = append(work, *h)
 	}
 	return work
 }
 
-// say logs what is so of something, once.
+// say logs a message unless it repeats the last one for the same subject.
 func (a *Agent) say(about, what string, args ...any) {
 	text := what + fmt.Sprint(args...)
 	a.mu.Lock()
@@ -216,11 +216,11 @@ func (a *Agent) say(about, what string, args ...any) {
 	}
 }
 
-// look does for one machine what the claim on it asks for.
+// look syncs one machine and logs a failure.
 func (a *Agent) look(ctx context.Context, h held) {
 	err := a.work(ctx, h)
 	if err != nil && ctx.Err() == nil {
-		a.say(h.name, "not done yet, and tried again", "reason", err)
+		a.say(h.name, "sync failed; retrying", "reason", err)
 	}
 }
 
@@ -230,7 +230,7 @@ func (a *Agent) work(ctx context.Context, h held) (err error) {
 		return a.renew(ctx, h.claim, h.claim.Reason)
 	case len(h.nodes) == 0:
 		if _, err = a.Fleet.ReleaseClaim(ctx, h.claim.ID); err == nil {
-			a.say(h.name, "it has left the cluster: its claim is released")
+			a.say(h.name, "node left the cluster; released its claim")
 		}
 		return err
 	case h.claim.ID == "":
@@ -244,22 +244,22 @@ func (a *Agent) work(ctx context.Context, h held) (err error) {
 	return a.hold(ctx, h)
 }
 
-// hold keeps a claim, and takes back a cordon that was for a drain.
+// hold renews a claim, and removes the cordon of a canceled drain.
 func (a *Agent) hold(ctx context.Context, h held) error {
 	for _, n := range h.nodes {
-		if _, ours := n.Meta.Annotations[cordoned]; !ours {
+		if _, ours := n.Annotations[cordonAnnotation]; !ours {
 			continue
 		}
 		if err := a.Cluster.cordon(ctx, n, ""); err != nil {
-			return err // a conflict, too: somebody changed it just now
+			return err // includes conflicts; the next sync retries
 		}
-		a.say(h.name, "it is not to be drained any more: uncordoned", "cordoned", n.Meta.Name)
+		a.say(h.name, "drain canceled; uncordoned node", "cordoned", n.Name)
 	}
 	return a.renew(ctx, h.claim, "in the cluster as "+h.name)
 }
 
-// renew gives a claim another lease when a third of it is used, or when there is
-// another thing to say. How old a lease is, this side's clock tells alone.
+// renew extends a claim once a third of its lease has passed, by the local clock, or
+// when its reason changes.
 func (a *Agent) renew(ctx context.Context, c api.Claim, reason string) error {
 	a.mu.Lock()
 	at, known := a.renewed[c.ID]
@@ -277,18 +277,18 @@ func (a *Agent) renew(ctx context.Context, c api.Claim, reason string) error {
 	return nil
 }
 
-// drain goes one step: nothing new comes, what is there is asked to go, and the
-// claim is released when nothing is left.
+// drain cordons the machine's nodes and evicts their pods. It releases the claim once
+// no pod is left.
 func (a *Agent) drain(ctx context.Context, h held) error {
 	there, stays := 0, ""
 	for _, n := range h.nodes {
 		if !n.Spec.Unschedulable {
 			if err := a.Cluster.cordon(ctx, n, h.claim.ID); err != nil {
-				return err // a conflict, too
+				return err
 			}
-			a.say(h.name, "it is to be drained: cordoned", "reason", h.claim.StateReason)
+			a.say(h.name, "drain requested; cordoned node", "reason", h.claim.StateReason)
 		}
-		pods, held, err := a.empty(ctx, n.Meta.Name)
+		pods, held, err := a.empty(ctx, n.Name)
 		if err != nil {
 			return err
 		}
@@ -305,14 +305,14 @@ func (a *Agent) drain(ctx context.Context, h held) error {
 	if _, err := a.Fleet.ReleaseClaim(ctx, h.claim.ID); err != nil {
 		return err
 	}
-	a.say(h.name, "it is drained: its claim is released", "claim", h.claim.ID)
+	a.say(h.name, "node drained; released its claim", "claim", h.claim.ID)
 	return nil
 }
 
-// empty asks the pods of a node to go. It tells how many are there, and which
-// one may not go yet, and why.
+// empty evicts the pods of a node. It returns how many remain and, if an eviction was
+// rejected, the reason.
 func (a *Agent) empty(ctx context.Context, name string) (there int, stays string, err error) {
-	pods, err := a.Cluster.pods(ctx, name)
+	pods, err := a.Cluster.listPods(ctx, name)
 	if err != nil {
 		return 0, "", err
 	}
@@ -321,18 +321,20 @@ func (a *Agent) empty(ctx context.Context, name string) (there int, stays string
 			continue
 		}
 		there++
-		if p.Meta.Deleted != nil {
-			continue // it is on its way out
+		if p.DeletionTimestamp != nil {
+			continue // already terminating
 		}
-		var no *status
-		err := a.Cluster.evict(ctx, p)
-		switch {
-		case errors.As(err, &no) && no.Code != http.StatusNotFound:
-			stays = p.Meta.Namespace + "/" + p.Meta.Name + " stays: " + no.Message
-			for _, c := range no.Details.Causes {
-				stays += " " + c.Message
+		var rejection *apierrors.StatusError
+		switch err := a.Cluster.evict(ctx, p); {
+		case err == nil || apierrors.IsNotFound(err):
+		case errors.As(err, &rejection):
+			stays = "cannot evict " + p.Namespace + "/" + p.Name + ": " + err.Error()
+			if details := rejection.Status().Details; details != nil {
+				for _, c := range details.Causes {
+					stays += " " + c.Message
+				}
 			}
-		case err != nil && no == nil:
+		default:
 			return there, stays, err
 		}
 	}

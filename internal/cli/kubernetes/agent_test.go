@@ -25,11 +25,10 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// soon bounds what is waited for; nothing here is slow, but the machine may be.
+// soon is generous because the test machine may be heavily loaded.
 const soon = 60 * time.Second
 
-// A world is a control plane with two nodes of a fleet, an API server, the agent
-// between them, and a kubelet of sorts.
+// A world is a control plane with two nodes, an API server and the agent between them.
 type world struct {
 	*testing.T
 	fleet    httpapi.Session
@@ -79,12 +78,12 @@ func begin(t *testing.T, base string, ca []byte, kubeconfig string) *world {
 	return w
 }
 
-// trusting is a client that believes what pool signed.
+// trusting returns a client that trusts the certificates in pool.
 func trusting(pool *x509.CertPool) *http.Client {
 	return &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool}}}
 }
 
-// lines are what was logged.
+// lines is a log buffer that is safe for concurrent use.
 type lines struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -104,7 +103,7 @@ func (l *lines) String() string {
 
 func serverUUID(i int) string { return fmt.Sprintf("4c4c4544-0000-4000-8000-00000000000%d", i+1) }
 
-// join lets a machine in by a token.
+// join enrolls a machine with a token and returns its node ID.
 func (w *world) join(anyone httpapi.Session, i int) string {
 	w.Helper()
 	issued, err := w.fleet.IssueEnrollmentToken(w.Context(), api.IssueEnrollmentTokenRequest{})
@@ -123,7 +122,7 @@ func (w *world) join(anyone httpapi.Session, i int) string {
 	return r.NodeID
 }
 
-// do asks the cluster as its other users do.
+// do sends a request to the API server as another user of the cluster.
 func (w *world) do(method, path string, in any) (out map[string]any) {
 	w.Helper()
 	b, err := json.Marshal(in)
@@ -162,7 +161,7 @@ func (w *world) node(name, systemUUID string, labels object) {
 
 const podsPath = "/api/v1/namespaces/default/pods"
 
-// pod puts a pod on a node, and says as its kubelet that it runs.
+// pod creates a running pod on a node.
 func (w *world) pod(name, node string, more object) {
 	w.Helper()
 	m := object{"name": name, "labels": object{"app": name}}
@@ -174,7 +173,7 @@ func (w *world) pod(name, node string, more object) {
 	w.do("PATCH", podsPath+"/"+name+"/status", object{"status": object{"phase": "Running", "conditions": []object{{"type": "Ready", "status": "True"}}}})
 }
 
-// kubelet ends what was told to go, and returns the names of what is left.
+// kubelet deletes terminating pods and returns the names of the others.
 func (w *world) kubelet(node string) (names []string) {
 	w.Helper()
 	for _, name := range []string{"web-0", "db-0", "agent-0", "static-0"} {
@@ -197,7 +196,7 @@ func (w *world) until(what string, is func() bool) {
 	w.Helper()
 	for end := time.Now().Add(soon); !is(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(end) {
-			w.Fatalf("it is not so that %s", what)
+			w.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
@@ -239,7 +238,7 @@ func (w *world) state(node int) api.NodeState {
 	return n.State
 }
 
-// drains is the whole story, for an API server that is ours or a real one.
+// drains runs the drain scenario against a fake or a real API server.
 func (w *world) drains() {
 	w.node("kube-1", strings.ToUpper(serverUUID(0)), object{})
 	w.node("worker-2", "", object{})
@@ -259,13 +258,13 @@ func (w *world) drains() {
 	}
 	allow(0)
 
-	// Taken back in the middle: only our cordon goes.
+	// Canceling a drain removes muster's cordon.
 	w.raise(0, "quiesce")
-	w.until("the node is cordoned, by us", func() bool { is, mark := w.unschedulable("kube-1"); return is && mark == w.claim(0).ID })
-	w.until("what its budget allows has gone, and the operator is told what has not", func() bool {
+	w.until("muster has cordoned the node", func() bool { is, mark := w.unschedulable("kube-1"); return is && mark == w.claim(0).ID })
+	w.until("evictable pods are gone and the claim names the blocked one", func() bool {
 		names := w.kubelet("kube-1")
 		c := w.claim(0)
-		return fmt.Sprint(names) == "[db-0 agent-0 static-0]" && strings.HasPrefix(c.Reason, "1 pod left; default/db-0 stays: ") && strings.Contains(c.Reason, "budget")
+		return fmt.Sprint(names) == "[db-0 agent-0 static-0]" && strings.HasPrefix(c.Reason, "1 pod left; cannot evict default/db-0: ") && strings.Contains(c.Reason, "budget")
 	})
 	if s := w.state(0); s == api.NodeQuiesced {
 		w.Errorf("the node is %s while a pod is there", s)
@@ -273,18 +272,18 @@ func (w *world) drains() {
 	w.raise(0, "resume")
 	w.until("the node is uncordoned", func() bool { is, mark := w.unschedulable("kube-1"); return !is && mark == nil })
 
-	// An administrator of the cluster cordons the other one: that is not ours.
+	// A cordon set by a cluster administrator stays.
 	w.do("PATCH", "/api/v1/nodes/worker-2", object{"spec": object{"unschedulable": true}})
 	w.raise(1, "quiesce")
 	w.until("the claim on an empty node is released", func() bool { return w.claim(1).Ended == api.ClaimReleasedByOwner })
-	w.until("it is quiesced then", func() bool { return w.state(1) == api.NodeQuiesced })
+	w.until("the node is quiesced", func() bool { return w.state(1) == api.NodeQuiesced })
 	w.raise(1, "resume")
 	w.until("it is claimed again", func() bool { return w.claim(1).State == api.ClaimHeld })
 	if is, mark := w.unschedulable("worker-2"); !is || mark != nil {
-		w.Errorf("what others cordoned stays so: %v, %v", is, mark)
+		w.Errorf("the administrator's cordon changed: %v, %v", is, mark)
 	}
 
-	// To the end: the removal waits for the budget.
+	// A graceful removal waits for the disruption budget.
 	w.raise(0, "graceful_remove")
 	w.until("it waits for the budget", func() bool { return strings.HasPrefix(w.claim(0).Reason, "1 pod left") })
 	if s := w.state(0); s == api.NodeDecommissioned {
@@ -303,10 +302,10 @@ func (w *world) drains() {
 	}
 
 	w.do("DELETE", "/api/v1/nodes/worker-2", object{})
-	w.until("what leaves the cluster is claimed no longer", func() bool { return !w.claim(1).Live() })
+	w.until("the claim of a deleted node ends", func() bool { return !w.claim(1).Live() })
 }
 
-// TestDrain runs against the small API server of this test.
+// TestDrain runs against the fake API server.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	s := startFake(t)

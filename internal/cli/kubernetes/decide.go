@@ -5,14 +5,16 @@ import (
 	"slices"
 	"strings"
 
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
 	"muster.internal/api"
 )
 
-// match finds the muster node that a cluster's node is: by its label, if it has
-// it, else by the UUID of its machine, else by its host name. What could be
-// several is none, and unsure: to drain the wrong machine is worse than to drain
-// none.
-func match(n node, label string, all []api.Node) (found api.Node, unsure bool, why string) {
+// match finds the muster node for a Kubernetes node: by label if it has one, then by
+// system UUID, then by hostname. An ambiguous match returns no node, because draining
+// the wrong machine is worse than draining none.
+func match(n corev1.Node, label string, all []api.Node) (found api.Node, unsure bool, why string) {
 	one := func(is func(m api.Node) bool) (api.Node, int) {
 		var last api.Node
 		count := 0
@@ -24,7 +26,7 @@ func match(n node, label string, all []api.Node) (found api.Node, unsure bool, w
 		}
 		return last, count
 	}
-	said := strings.ToLower(n.Meta.Labels[label])
+	said := strings.ToLower(n.Labels[label])
 	if said != "" {
 		m, count := one(func(m api.Node) bool {
 			return m.ID == said || m.ServerUUID == said || strings.ToLower(m.Hostname) == said
@@ -32,16 +34,16 @@ func match(n node, label string, all []api.Node) (found api.Node, unsure bool, w
 		if count == 1 {
 			return m, false, ""
 		}
-		return api.Node{}, count > 1, fmt.Sprintf("its label %s=%s is the id, machine or host name of %d nodes", label, said, count)
+		return api.Node{}, count > 1, fmt.Sprintf("its label %s=%s matches the ID, UUID or hostname of %d nodes", label, said, count)
 	}
-	if uuid, err := api.ParseUUID(n.Status.Info.SystemUUID); err == nil {
+	if uuid, err := api.ParseUUID(n.Status.NodeInfo.SystemUUID); err == nil {
 		if m, count := one(func(m api.Node) bool { return m.ServerUUID == uuid || m.ServerUUID == api.SwapUUID(uuid) }); count == 1 {
 			return m, false, ""
 		}
 	}
-	names := []string{strings.ToLower(n.Meta.Name)}
+	names := []string{strings.ToLower(n.Name)}
 	for _, a := range n.Status.Addresses {
-		if a.Type == "Hostname" {
+		if a.Type == corev1.NodeHostName {
 			names = append(names, strings.ToLower(a.Address))
 		}
 	}
@@ -51,23 +53,21 @@ func match(n node, label string, all []api.Node) (found api.Node, unsure bool, w
 	if count == 1 {
 		return m, false, ""
 	}
-	return api.Node{}, count > 1, fmt.Sprintf("its machine and host name are those of %d nodes, and it has no label %s", count, label)
+	return api.Node{}, count > 1, fmt.Sprintf("its UUID and hostname match %d nodes, and it has no label %s", count, label)
 }
 
-// mirror is the annotation of what a kubelet runs by itself and only shows.
-const mirror = "kubernetes.io/config.mirror"
-
-// leaves tells whether a pod is to leave a node that is drained: not what comes
-// with every node, not what cannot be told to go, not what has ended.
-func leaves(p pod) bool {
-	if _, is := p.Meta.Annotations[mirror]; is || p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" {
+// leaves reports whether a drain has to evict p. DaemonSet pods, mirror pods and
+// finished pods stay.
+func leaves(p corev1.Pod) bool {
+	if _, is := p.Annotations[corev1.MirrorPodAnnotationKey]; is || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
 		return false
 	}
-	return !slices.ContainsFunc(p.Meta.Owners, func(o owner) bool { return o.Controller && o.Kind == "DaemonSet" })
+	controller := metav1.GetControllerOf(&p)
+	return controller == nil || controller.Kind != "DaemonSet"
 }
 
-// left says what of a node is still to go, for whoever waits for it. Held is the
-// pod that could not be evicted, and why.
+// left describes the progress of a drain in at most 512 bytes. blocker names a pod that
+// could not be evicted, and why.
 func left(pods int, held string) string {
 	what := fmt.Sprintf("%d pods left", pods)
 	if pods == 1 {

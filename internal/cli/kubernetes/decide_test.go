@@ -3,7 +3,9 @@ package kubernetes
 import (
 	"strings"
 	"testing"
-	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"muster.internal/api"
 )
@@ -22,26 +24,23 @@ func TestMatch(t *testing.T) {
 		want                    string
 		unsure                  bool
 	}{
-		"by machine":                   {uuid: strings.ToUpper(uuid), name: "kube-1", want: "n1"},
-		"by machine, in another order": {uuid: api.SwapUUID(uuid), name: "kube-1", want: "n1"},
-		"by name":                      {name: "web2", want: "n2"},
-		"by name, whatever its case":   {name: "WEB1", want: "n1"},
-		"by its own host name":         {name: "x", host: "web2", want: "n2"},
-		"by label, before all else":    {label: "n2", uuid: uuid, name: "web1", want: "n2"},
-		"by a host name in the label":  {label: "WEB2", name: "web1", want: "n2"},
-		"by a machine in the label":    {label: uuid, want: "n1"},
-		"a wrong label is nobody's":    {label: "n9", uuid: uuid, name: "web1"},
-		"nobody":                       {uuid: "00000000-0000-0000-0000-000000000000", name: "x"},
-		"two of one name":              {name: "twin", unsure: true},
-		"two of one label":             {label: "twin", unsure: true},
+		"by machine":                    {uuid: strings.ToUpper(uuid), name: "kube-1", want: "n1"},
+		"by byte-swapped UUID":          {uuid: api.SwapUUID(uuid), name: "kube-1", want: "n1"},
+		"by name":                       {name: "web2", want: "n2"},
+		"by name, whatever its case":    {name: "WEB1", want: "n1"},
+		"by its own host name":          {name: "x", host: "web2", want: "n2"},
+		"by label, before all else":     {label: "n2", uuid: uuid, name: "web1", want: "n2"},
+		"by a host name in the label":   {label: "WEB2", name: "web1", want: "n2"},
+		"by a machine in the label":     {label: uuid, want: "n1"},
+		"a wrong label matches nothing": {label: "n9", uuid: uuid, name: "web1"},
+		"nobody":                        {uuid: "00000000-0000-0000-0000-000000000000", name: "x"},
+		"two of one name":               {name: "twin", unsure: true},
+		"two of one label":              {label: "twin", unsure: true},
 	} {
-		var n node
-		n.Meta.Name, n.Meta.Labels = c.name, map[string]string{"l": c.label}
-		n.Status.Info.SystemUUID = c.uuid
-		n.Status.Addresses = append(n.Status.Addresses, struct {
-			Type    string `json:"type"`
-			Address string `json:"address"`
-		}{"Hostname", c.host})
+		var n corev1.Node
+		n.Name, n.Labels = c.name, map[string]string{"l": c.label}
+		n.Status.NodeInfo.SystemUUID = c.uuid
+		n.Status.Addresses = []corev1.NodeAddress{{Type: corev1.NodeHostName, Address: c.host}}
 		got, unsure, why := match(n, "l", fleet)
 		if got.ID != c.want || unsure != c.unsure || (why == "") != (c.want != "") {
 			t.Errorf("%s: %q, unsure %v, %s", name, got.ID, unsure, why)
@@ -49,32 +48,27 @@ func TestMatch(t *testing.T) {
 	}
 }
 
-func TestLeaves(t *testing.T) {
-	now := time.Now()
+func TestMustEvict(t *testing.T) {
+	ownedBy := func(kind string, controller bool) corev1.Pod {
+		return corev1.Pod{ObjectMeta: metav1.ObjectMeta{OwnerReferences: []metav1.OwnerReference{{Kind: kind, Controller: &controller}}}}
+	}
 	for name, c := range map[string]struct {
-		p    pod
+		pod  corev1.Pod
 		want bool
 	}{
-		"a bare one":           {pod{}, true},
-		"of a replica set":     {pod{Meta: meta{Owners: []owner{{"ReplicaSet", true}}}}, true},
-		"of a daemon set":      {pod{Meta: meta{Owners: []owner{{"DaemonSet", true}}}}, false},
-		"beside a daemon set":  {pod{Meta: meta{Owners: []owner{{"DaemonSet", false}}}}, true},
-		"a mirror":             {pod{Meta: meta{Annotations: map[string]string{mirror: ""}}}, false},
-		"ended well":           {pod{Status: phase("Succeeded")}, false},
-		"ended badly":          {pod{Status: phase("Failed")}, false},
-		"on its way out still": {pod{Meta: meta{Deleted: &now}, Status: phase("Running")}, true},
+		"no owner":                 {corev1.Pod{}, true},
+		"ReplicaSet":               {ownedBy("ReplicaSet", true), true},
+		"DaemonSet":                {ownedBy("DaemonSet", true), false},
+		"DaemonSet as plain owner": {ownedBy("DaemonSet", false), true},
+		"mirror pod":               {corev1.Pod{ObjectMeta: metav1.ObjectMeta{Annotations: map[string]string{corev1.MirrorPodAnnotationKey: ""}}}, false},
+		"succeeded":                {corev1.Pod{Status: corev1.PodStatus{Phase: corev1.PodSucceeded}}, false},
+		"failed":                   {corev1.Pod{Status: corev1.PodStatus{Phase: corev1.PodFailed}}, false},
+		"terminating":              {corev1.Pod{ObjectMeta: metav1.ObjectMeta{DeletionTimestamp: &metav1.Time{}}}, true},
 	} {
-		if got := leaves(c.p); got != c.want {
-			t.Errorf("%s: %v", name, got)
+		if got := leaves(c.pod); got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}
-}
-
-func phase(p string) (s struct {
-	Phase string `json:"phase"`
-}) {
-	s.Phase = p
-	return s
 }
 
 func TestLeft(t *testing.T) {

@@ -14,10 +14,8 @@ import (
 	"time"
 )
 
-// An apiServer is the part of Kubernetes that is used here, small and strict:
-// nodes with a watch, pods, disruption budgets and evictions. What a real one
-// does, and this does not, nothing here relies on: the same test runs against
-// both.
+// An apiServer fakes nodes, watches, pods, disruption budgets and evictions.
+// TestRealCluster runs the same scenario against a real server.
 type apiServer struct {
 	*httptest.Server
 	mu      sync.Mutex
@@ -48,16 +46,16 @@ func (s *apiServer) ca() []byte {
 }
 
 func refuse(w http.ResponseWriter, code int, message string, causes ...string) {
-	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
 	list := []map[string]any{}
 	for _, c := range causes {
 		list = append(list, map[string]any{"reason": "DisruptionBudget", "message": c})
 	}
-	json.NewEncoder(w).Encode(map[string]any{"kind": "Status", "status": "Failure", "code": code, "message": message, "details": map[string]any{"causes": list}})
+	json.NewEncoder(w).Encode(map[string]any{"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code, "message": message, "details": map[string]any{"causes": list}})
 }
 
 func (s *apiServer) serve(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
 	if r.Header.Get("Authorization") != "Bearer "+bearer {
 		refuse(w, 401, "Unauthorized")
 		return
@@ -158,7 +156,7 @@ func (s *apiServer) put(path string, o map[string]any, kind string) {
 	}
 }
 
-// list answers page by page, two objects at once at most, as a real one may.
+// list returns pages of at most two objects, to exercise paging.
 func (s *apiServer) list(w http.ResponseWriter, r *http.Request, path string) {
 	kind := path[strings.LastIndex(path, "/")+1:]
 	if !slices.Contains([]string{"nodes", "pods"}, kind) {
@@ -185,7 +183,7 @@ func (s *apiServer) list(w http.ResponseWriter, r *http.Request, path string) {
 	json.NewEncoder(w).Encode(map[string]any{"metadata": map[string]any{"resourceVersion": strconv.FormatInt(s.version, 10), "continue": next}, "items": items})
 }
 
-// watch streams for a moment only, so that the reader has to come again.
+// watch ends the stream quickly, to exercise reconnects.
 func (s *apiServer) watch(w http.ResponseWriter, r *http.Request) {
 	after, _ := strconv.ParseInt(r.URL.Query().Get("resourceVersion"), 10, 64)
 	out, end := json.NewEncoder(w), time.After(300*time.Millisecond)
@@ -194,7 +192,7 @@ func (s *apiServer) watch(w http.ResponseWriter, r *http.Request) {
 	s.watches++
 	if s.watches == 3 { // the reader's version is too old
 		s.mu.Unlock()
-		out.Encode(map[string]any{"type": "ERROR", "object": map[string]any{"kind": "Status", "code": 410}})
+		out.Encode(map[string]any{"type": "ERROR", "object": map[string]any{"apiVersion": "v1", "kind": "Status", "code": 410}})
 		return
 	}
 	s.mu.Unlock()
@@ -206,7 +204,6 @@ func (s *apiServer) watch(w http.ResponseWriter, r *http.Request) {
 				out.Encode(map[string]any{"type": e.kind, "object": e.object})
 			}
 		}
-		out.Encode(map[string]any{"type": "BOOKMARK", "object": map[string]any{"metadata": map[string]any{"resourceVersion": strconv.FormatInt(after, 10)}}})
 		news := s.news
 		s.mu.Unlock()
 		w.(http.Flusher).Flush()
@@ -220,7 +217,7 @@ func (s *apiServer) watch(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// evict marks a pod as going, unless its budget allows none. A kubelet ends it.
+// evict marks a pod as terminating unless its disruption budget forbids that.
 func (s *apiServer) evict(w http.ResponseWriter, path string, in map[string]any) {
 	p := s.objects[path]
 	if p == nil {
@@ -250,5 +247,5 @@ func (s *apiServer) evict(w http.ResponseWriter, path string, in map[string]any)
 	meta(p)["deletionTimestamp"] = time.Now().UTC().Format(time.RFC3339)
 	s.put(path, p, "MODIFIED")
 	w.WriteHeader(http.StatusCreated)
-	json.NewEncoder(w).Encode(map[string]any{"kind": "Status", "status": "Success"})
+	json.NewEncoder(w).Encode(map[string]any{"apiVersion": "v1", "kind": "Status", "status": "Success"})
 }

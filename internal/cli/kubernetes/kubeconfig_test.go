@@ -1,50 +1,86 @@
 package kubernetes
 
 import (
+	"encoding/pem"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
-func TestKubeconfig(t *testing.T) {
+const testToken = "planted-secret"
+
+func writeKubeconfig(t *testing.T, dir, cluster, user, trailer string) string {
+	t.Helper()
+	file := filepath.Join(dir, "config")
+	text := "current-context: a\ncontexts: [{name: a, context: {cluster: c, user: u}}, {name: b, context: {cluster: c, user: absent}}]\n" +
+		"clusters: [{name: c, cluster: {" + cluster + "}}]\nusers: [{name: u, user: {" + user + "}}]\n" + trailer
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+// Each kind of credential reaches the server. Paths are relative to the kubeconfig.
+func TestCredentials(t *testing.T) {
+	s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if got := r.Header.Get("Authorization"); got != "Bearer "+testToken {
+			t.Errorf("Authorization is %q", got)
+		}
+		w.Header().Set("Content-Type", "application/json")
+		io.WriteString(w, `{"kind":"NodeList","apiVersion":"v1","items":[{}]}`)
+	}))
+	defer s.Close()
 	dir := t.TempDir()
-	const secret = "planted-secret"
-	file := func(cluster, user, more string) string {
-		f := filepath.Join(dir, "config")
-		text := "current-context: a\ncontexts: [{name: a, context: {cluster: c, user: u}}, {name: b, context: {cluster: c, user: nobody}}]\nclusters: [{name: c, cluster: {" + cluster + "}}]\nusers: [{name: u, user: {" + user + "}}]\n" + more
-		if err := os.WriteFile(f, []byte(text), 0o600); err != nil {
+	for name, content := range map[string]string{
+		"ca.pem":     string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})),
+		"token":      testToken,
+		"credential": `{"apiVersion":"client.authentication.k8s.io/v1","kind":"ExecCredential","status":{"token":"` + testToken + `"}}`,
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		return f
 	}
-	const at, token = "server: 'https://k:6443'", "token: " + secret
-	if c, err := Open(file(at, token, ""), ""); err != nil || c.base != "https://k:6443" || c.token != secret {
-		t.Errorf("%+v, %v", c, err)
-	}
-	if c, err := Open(file(at, "tokenFile: t", ""), "a"); err != nil || c.tokenFile != filepath.Join(dir, "t") {
-		t.Errorf("what it names is beside it: %+v, %v", c, err)
-	}
-	for name, c := range map[string]struct{ cluster, user, more, context, says string }{
-		"no context":           {at, token, "", "z", `no context "z"`},
-		"no such user":         {at, token, "", "b", "not in it"},
-		"no YAML":              {at, token, "}: {", "", "not what a kubeconfig looks like"},
-		"plain HTTP":           {"server: 'http://k'", token, "", "", "not https://"},
-		"not to be verified":   {at + ", insecure-skip-tls-verify: true", token, "", "", "insecure-skip-tls-verify"},
-		"a program":            {at, "exec: {command: aws}", "", "", "exec"},
-		"nothing to show":      {at, "", "", "", "neither a token nor a client certificate"},
-		"no certificate":       {at + ", certificate-authority-data: bm8=", token, "", "", "no certificate in PEM"},
-		"no base64":            {at + ", certificate-authority-data: '%'", token, "", "", "not base64"},
-		"no file":              {at + ", certificate-authority: nowhere", token, "", "", "no such file"},
-		"a pair that is none":  {at, "client-certificate-data: bm8=, client-key-data: bm8=", "", "", "do not go together"},
-		"a list for a mapping": {at, "token: [" + secret + "]", "", "", "not what a kubeconfig looks like"},
+	for _, user := range []string{
+		"token: " + testToken,
+		"tokenFile: token",
+		"exec: {apiVersion: client.authentication.k8s.io/v1, interactiveMode: Never, command: cat, args: ['" + filepath.Join(dir, "credential") + "']}",
 	} {
-		_, err := Open(file(c.cluster, c.user, c.more), c.context)
-		if err == nil || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), secret) {
-			t.Errorf("%s: %v", name, err)
+		c, err := Open(writeKubeconfig(t, dir, "server: '"+s.URL+"', certificate-authority: ca.pem", user, ""), "")
+		if err != nil {
+			t.Fatalf("%s: %v", user, err)
+		}
+		if nodes, _, err := c.listNodes(t.Context()); err != nil || len(nodes) != 1 {
+			t.Errorf("%s: got %d nodes, %v", user, len(nodes), err)
 		}
 	}
-	if _, err := Open(filepath.Join(dir, "none"), ""); err == nil {
-		t.Error("there is no such file")
+}
+
+func TestInvalidKubeconfig(t *testing.T) {
+	dir := t.TempDir()
+	const server, token = "server: 'https://k:6443'", "token: " + testToken
+	for name, c := range map[string]struct{ cluster, user, trailer, context, want string }{
+		"unknown context":     {server, token, "", "z", "context was not found"},
+		"unknown user":        {server, token, "", "b", "has no token"},
+		"invalid YAML":        {server, token, "}: {", "", "invalid format"},
+		"plain HTTP":          {"server: 'http://k'", token, "", "", "must start with https://"},
+		"no verification":     {server + ", insecure-skip-tls-verify: true", token, "", "", "insecure-skip-tls-verify"},
+		"no credentials":      {server, "", "", "", "has no token"},
+		"invalid CA":          {server + ", certificate-authority-data: bm8=", token, "", "", "root certificates"},
+		"invalid base64":      {server + ", certificate-authority-data: '%'", token, "", "", "invalid format"},
+		"missing CA file":     {server + ", certificate-authority: nowhere", token, "", "", "no such file"},
+		"invalid key pair":    {server, "client-certificate-data: bm8=, client-key-data: bm8=", "", "", "PEM"},
+		"token of wrong type": {server, "token: [" + testToken + "]", "", "", "invalid format"},
+	} {
+		_, err := Open(writeKubeconfig(t, dir, c.cluster, c.user, c.trailer), c.context)
+		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), testToken) {
+			t.Errorf("%s: got %v, want %q", name, err, c.want)
+		}
+	}
+	if _, err := Open(filepath.Join(dir, "missing"), ""); err == nil {
+		t.Error("a missing file was accepted")
 	}
 }

@@ -17,8 +17,7 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// TestRealCluster tells the same story to a real kube-apiserver with a real etcd.
-// Both are looked for on PATH.
+// TestRealCluster runs the drain scenario against the kube-apiserver and etcd on PATH.
 func TestRealCluster(t *testing.T) {
 	program, err := exec.LookPath("kube-apiserver")
 	if err != nil {
@@ -35,7 +34,7 @@ func TestRealCluster(t *testing.T) {
 	start(t, dir, program, "--etcd-servers", "http://127.0.0.1:"+etcd, "--secure-port", port, "--bind-address", "127.0.0.1", "--advertise-address", "127.0.0.1", "--cert-dir", filepath.Join(dir, "certs"),
 		"--service-account-issuer", "https://kubernetes.default.svc", "--service-account-key-file", key, "--service-account-signing-key-file", key, "--service-cluster-ip-range", "10.96.0.0/16",
 		"--token-auth-file", write(t, filepath.Join(dir, "tokens"), bearer+",admin,1,\"system:masters\"\n"), "--authorization-mode", "RBAC",
-		"--disable-admission-plugins", "ServiceAccount") // whose accounts a controller makes that does not run here
+		"--disable-admission-plugins", "ServiceAccount") // needs a controller that is not running
 	certificate := filepath.Join(dir, "certs", "apiserver.crt")
 	base := "https://127.0.0.1:" + port
 	var ca []byte
@@ -63,14 +62,14 @@ func TestRealCluster(t *testing.T) {
 	})
 	w := begin(t, base, ca, config)
 	w.drains()
-	t.Log("what the agent said:\n" + w.log.String())
+	t.Log("agent log:\n" + w.log.String())
 }
 
 func waitFor(t *testing.T, most time.Duration, what string, is func() bool) {
 	t.Helper()
 	for end := time.Now().Add(most); !is(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("it is not so that %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
@@ -88,7 +87,7 @@ func accountKey(t *testing.T, dir string) string {
 	return write(t, filepath.Join(dir, "accounts.key"), string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})))
 }
 
-// start runs a program until the test ends; its words are shown if that fails.
+// start runs a program until the test ends, and logs its output if the test fails.
 func start(t *testing.T, dir, program string, args ...string) {
 	t.Helper()
 	said, err := os.Create(filepath.Join(dir, filepath.Base(program)+".log"))

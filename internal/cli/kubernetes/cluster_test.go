@@ -8,10 +8,14 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/rest"
 )
 
-// TestCordon: of a node that changed since it was looked at, nothing is known;
-// so the patch names the version, and takes the mark away with a null.
+// The patch carries the resource version, so that a concurrent change causes a
+// conflict. A null deletes the annotation.
 func TestCordon(t *testing.T) {
 	var got, want any
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -24,13 +28,16 @@ func TestCordon(t *testing.T) {
 		io.WriteString(w, `{"message":"the object has been modified"}`)
 	}))
 	defer s.Close()
-	c := &Cluster{base: s.URL, token: "t", http: s.Client()}
-	n := node{Meta: meta{Name: "a", ResourceVersion: "7"}}
+	c, err := newCluster(&rest.Config{Host: s.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "a", ResourceVersion: "7"}}
 	for claim, body := range map[string]string{
 		"c1": `{"metadata":{"resourceVersion":"7","annotations":{"muster.internal/cordoned":"c1"}},"spec":{"unschedulable":true}}`,
 		"":   `{"metadata":{"resourceVersion":"7","annotations":{"muster.internal/cordoned":null}},"spec":{"unschedulable":false}}`,
 	} {
-		if err := c.cordon(t.Context(), n, claim); err == nil || err.Error() != "the API server says 409: the object has been modified" {
+		if err := c.cordon(t.Context(), n, claim); !apierrors.IsConflict(err) {
 			t.Errorf("%v", err)
 		}
 		if json.Unmarshal([]byte(body), &want); !cmp.Equal(got, want) {

@@ -1,0 +1,129 @@
+package kubernetes
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	policyv1 "k8s.io/api/policy/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/serializer"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/rest"
+)
+
+const (
+	requestTimeout = 30 * time.Second
+	watchTimeout   = 5 * time.Minute
+	pageSize       = 500
+)
+
+// cordonAnnotation marks the nodes that muster cordoned. Only those are uncordoned.
+const cordonAnnotation = "muster.internal/cordoned"
+
+// A Cluster is a client for the few Kubernetes calls that draining needs.
+type Cluster struct {
+	core *rest.RESTClient
+}
+
+// newCluster builds a client for the core API group only. The generated clientset
+// would link every API group into the CLI.
+func newCluster(config *rest.Config) (*Cluster, error) {
+	scheme := runtime.NewScheme()
+	if err := corev1.AddToScheme(scheme); err != nil {
+		return nil, err
+	}
+	config.APIPath, config.GroupVersion = "/api", &corev1.SchemeGroupVersion
+	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
+	config.UserAgent = "muster"
+	config.QPS = -1 // maxConcurrentDrains limits the load
+	core, err := rest.RESTClientFor(config)
+	return &Cluster{core: core}, err
+}
+
+func (c *Cluster) get(resource string, options metav1.ListOptions) *rest.Request {
+	return c.core.Get().Resource(resource).SpecificallyVersionedParams(&options, metav1.ParameterCodec, metav1.SchemeGroupVersion)
+}
+
+// listNodes returns all nodes and the resource version to watch from.
+func (c *Cluster) listNodes(ctx context.Context) (nodes []corev1.Node, version string, err error) {
+	for options := (metav1.ListOptions{Limit: pageSize}); ; {
+		var page corev1.NodeList
+		if err := c.get("nodes", options).Timeout(requestTimeout).Do(ctx).Into(&page); err != nil {
+			return nil, "", err
+		}
+		nodes = append(nodes, page.Items...)
+		if options.Continue = page.Continue; options.Continue == "" {
+			return nodes, page.ResourceVersion, nil
+		}
+	}
+}
+
+// watchNodes calls f for each change after version. It returns nil when the watch
+// ends or expires; the caller then lists the nodes again.
+func (c *Cluster) watchNodes(ctx context.Context, version string, f func(n corev1.Node, deleted bool)) error {
+	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
+	defer cancel()
+	w, err := c.get("nodes", metav1.ListOptions{Watch: true, ResourceVersion: version}).Watch(ctx)
+	if err != nil {
+		return err
+	}
+	defer w.Stop()
+	for event := range w.ResultChan() {
+		n, ok := event.Object.(*corev1.Node)
+		if !ok {
+			break // an error event, usually for an expired version
+		}
+		f(*n, event.Type == watch.Deleted)
+	}
+	return nil
+}
+
+// listPods returns the pods that are bound to a node.
+func (c *Cluster) listPods(ctx context.Context, node string) (pods []corev1.Pod, err error) {
+	for options := (metav1.ListOptions{Limit: pageSize, FieldSelector: "spec.nodeName=" + node}); ; {
+		var page corev1.PodList
+		if err := c.get("pods", options).Timeout(requestTimeout).Do(ctx).Into(&page); err != nil {
+			return nil, err
+		}
+		pods = append(pods, page.Items...)
+		if options.Continue = page.Continue; options.Continue == "" {
+			return pods, nil
+		}
+	}
+}
+
+// cordon marks a node unschedulable on behalf of a claim, or uncordons it if claimID
+// is empty. It fails with a conflict if the node has changed since n was read.
+func (c *Cluster) cordon(ctx context.Context, n corev1.Node, claimID string) error {
+	var annotation any // null deletes it
+	if claimID != "" {
+		annotation = claimID
+	}
+	patch, err := json.Marshal(map[string]any{
+		"metadata": map[string]any{"resourceVersion": n.ResourceVersion, "annotations": map[string]any{cordonAnnotation: annotation}},
+		"spec":     map[string]any{"unschedulable": claimID != ""},
+	})
+	if err != nil {
+		return err
+	}
+	return c.core.Patch(types.MergePatchType).Resource("nodes").Name(n.Name).Body(patch).Timeout(requestTimeout).Do(ctx).Error()
+}
+
+// evict requests a graceful eviction. The API server answers 429 while a disruption
+// budget forbids it; the next sync retries.
+func (c *Cluster) evict(ctx context.Context, p corev1.Pod) error {
+	eviction, err := json.Marshal(policyv1.Eviction{
+		TypeMeta:      metav1.TypeMeta{APIVersion: "policy/v1", Kind: "Eviction"},
+		ObjectMeta:    metav1.ObjectMeta{Name: p.Name, Namespace: p.Namespace},
+		DeleteOptions: metav1.NewPreconditionDeleteOptions(string(p.UID)),
+	})
+	if err != nil {
+		return err
+	}
+	return c.core.Post().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource("eviction").
+		SetHeader("Content-Type", "application/json").Body(eviction).MaxRetries(0).Timeout(requestTimeout).Do(ctx).Error()
+}
