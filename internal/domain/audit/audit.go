@@ -1,8 +1,7 @@
-// Package audit is the chain of the audit: how an entry is hashed, how a walk
-// along the entries finds the first that is not what was written, and the shape
-// of an export, which proves itself without the control plane.
+// Package audit implements the audit log's hash chain: hashing entries, verifying the
+// chain, and an export format that can be verified without the control plane.
 //
-// It reads what it is handed and opens nothing.
+// It reads only from the readers it is given.
 package audit
 
 import (
@@ -20,9 +19,9 @@ import (
 	"muster.internal/api"
 )
 
-// Hash computes an entry's hash: SHA-256 over a line that names the format,
-// then every field with its length before it. It covers the stored bytes of
-// Detail, which are never encoded anew.
+// Hash returns an entry's hash: SHA-256 over a format line and then each
+// length-prefixed field. It covers the stored bytes of Detail, which are never
+// re-encoded.
 func Hash(e api.AuditEntry) string {
 	h := sha256.New()
 	h.Write([]byte("muster audit 1\n"))
@@ -37,18 +36,18 @@ func Hash(e api.AuditEntry) string {
 
 func number(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
 
-// Follow extends a verdict by the next entry, or ends it there.
+// VerifyNext advances v past the next entry, or marks the chain as broken there.
 func Follow(v *api.AuditVerdict, e api.AuditEntry) {
 	want := v.VerifiedTo + 1
 	switch {
 	case e.Seq > want:
-		v.Reason = fmt.Sprintf("entry %d is missing: entry %d stands in its place", want, e.Seq)
+		v.Reason = fmt.Sprintf("entry %d is missing: found entry %d instead", want, e.Seq)
 	case e.Seq < want:
-		v.Reason = fmt.Sprintf("entry %d stands where entry %d should", e.Seq, want)
+		v.Reason = fmt.Sprintf("found entry %d where entry %d was expected", e.Seq, want)
 	case e.PrevHash != v.Head:
-		v.Reason = fmt.Sprintf("entry %d does not follow entry %d: one of the two is not what was written", e.Seq, v.VerifiedTo)
+		v.Reason = fmt.Sprintf("entry %d does not follow entry %d: one of them was modified", e.Seq, v.VerifiedTo)
 	case Hash(e) != e.Hash:
-		v.Reason = fmt.Sprintf("entry %d is not what was written", e.Seq)
+		v.Reason = fmt.Sprintf("entry %d was modified: its hash does not match", e.Seq)
 	default:
 		v.VerifiedTo, v.Head = e.Seq, e.Hash
 		return
@@ -56,7 +55,7 @@ func Follow(v *api.AuditVerdict, e api.AuditEntry) {
 	v.OK, v.BrokenAt = false, want
 }
 
-// Line is an entry as an export holds it, with its end of line.
+// Line returns an entry in export format, including the trailing newline.
 func Line(e api.AuditEntry) ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -65,26 +64,26 @@ func Line(e api.AuditEntry) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// A FileVerdict is what a walk along an export found.
+// A FileVerdict is the result of verifying an export.
 type FileVerdict struct {
 	api.AuditVerdict
-	VerifiedFrom int64 `json:"verified_from,omitempty"` // the first entry that is proved
-	BrokenLine   int   `json:"broken_line,omitempty"`   // of the file
+	VerifiedFrom int64 `json:"verified_from,omitempty"` // the first verified entry
+	BrokenLine   int   `json:"broken_line,omitempty"`   // line number in the file
 }
 
-// Known is what is known of an export from elsewhere.
+// Known holds independently known facts about an export.
 type Known struct {
-	After int64  // it begins behind this entry
-	Head  string // hash of an entry that must be in it, or of entry After; empty: none
+	After int64  // the export starts after this sequence number
+	Head  string // optional hash of an entry in the export, or of entry After
 }
 
-// maxLine bounds a line: an entry's detail is a few KiB.
+// maxLine limits the length of a line. An entry's detail is normally a few KiB.
 const maxLine = 16 << 20
 
-// VerifyFile walks along an export, which proves its entries by themselves:
-// what was changed, moved, put in or taken out before the last line is found.
-// That lines are missing at the end shows only by k.Head, or when the cut went
-// through a line. An error means that the file could not be read.
+// VerifyFile verifies an export. It detects entries that were changed, reordered,
+// inserted or removed before the last line. Truncation at a line boundary, or a chain
+// rehashed to the end, is detected only with k.Head. An error means that the file could
+// not be read.
 func VerifyFile(r io.Reader, k Known) (FileVerdict, error) {
 	v := FileVerdict{AuditVerdict: api.AuditVerdict{OK: true, VerifiedTo: k.After}}
 	first, found := true, k.Head == ""
@@ -101,7 +100,7 @@ func VerifyFile(r io.Reader, k Known) (FileVerdict, error) {
 			v.OK, v.BrokenAt, v.BrokenLine, v.Reason = false, v.VerifiedTo+1, n, fmt.Sprintf("line %d %v", n, err)
 			break
 		}
-		if first && k.After > 0 && e.Seq == k.After+1 { // what it follows is taken from itself
+		if first && k.After > 0 && e.Seq == k.After+1 { // the preceding entry is not in the file, so trust PrevHash
 			v.Head = e.PrevHash
 			found = found || v.Head == k.Head
 		}
@@ -116,21 +115,21 @@ func VerifyFile(r io.Reader, k Known) (FileVerdict, error) {
 	switch {
 	case !v.OK:
 	case first:
-		v.OK, v.BrokenAt, v.Reason = false, k.After+1, "the file holds no entry"
+		v.OK, v.BrokenAt, v.Reason = false, k.After+1, "the file has no entries"
 	case !found:
-		v.OK, v.Reason = false, fmt.Sprintf("no entry up to %d, the last, has the hash that was kept: the end was cut off, or all of it was written anew", v.VerifiedTo)
+		v.OK, v.Reason = false, fmt.Sprintf("no entry up to %d, the last, has the expected hash: the log was truncated or rewritten", v.VerifiedTo)
 	}
 	return v, nil
 }
 
-// readLine returns a line with its end, the last one as it is.
+// readLine returns the next line, including its newline if it has one.
 func readLine(r *bufio.Reader) (line []byte, err error) {
 	for {
 		part, err := r.ReadSlice('\n')
 		line = append(line, part...)
 		switch {
 		case len(line) > maxLine:
-			return nil, fmt.Errorf("a line is longer than %d bytes: this is no export of the audit", maxLine)
+			return nil, fmt.Errorf("not an audit export: a line is longer than %d bytes", maxLine)
 		case err == io.EOF && len(line) > 0:
 			return line, nil
 		case !errors.Is(err, bufio.ErrBufferFull):
@@ -139,19 +138,19 @@ func readLine(r *bufio.Reader) (line []byte, err error) {
 	}
 }
 
-// parse reads a line, which must be to the byte what an export writes: what a
-// hash does not cover, such as a field put in, must not slip through.
+// parseLine decodes a line, which must match the export format byte for byte. Otherwise
+// changes that the hash does not cover, such as an added field, would go unnoticed.
 func parse(line []byte) (api.AuditEntry, error) {
 	var e api.AuditEntry
 	if !bytes.HasSuffix(line, []byte("\n")) {
-		return e, errors.New("is cut off")
+		return e, errors.New("is truncated")
 	}
 	if err := json.Unmarshal(line, &e); err != nil {
-		return e, fmt.Errorf("is no entry: %w", err)
+		return e, fmt.Errorf("is not an audit entry: %w", err)
 	}
 	e.At = time.UnixMicro(e.At.UnixMicro()).UTC()
 	if same, err := Line(e); err != nil || !bytes.Equal(same, line) {
-		return e, errors.New("is not as an export writes it")
+		return e, errors.New("is not in canonical export format")
 	}
 	return e, nil
 }

@@ -2,14 +2,14 @@ package boot
 
 import "fmt"
 
-// An arch is one client architecture (IANA, "Processor Architecture Types").
-// One without loaders is served only when it comes with iPXE already in it; one
-// without goarch never: nothing is guessed.
+// An arch is a client architecture from IANA's "Processor Architecture Types". One
+// without loaders is served only if it already runs iPXE. One without goarch is never
+// served, to avoid guessing.
 type arch struct {
 	name    string
-	goarch  string   // of the image's variant
-	loaders []string // files for such firmware: the first that is there is served
-	brings  string   // what to install to have one of them
+	goarch  string   // architecture of the image variant to serve
+	loaders []string // loader files in order of preference
+	brings  string   // how to install one of the loaders
 }
 
 var (
@@ -20,12 +20,11 @@ var (
 
 const (
 	anyIPXE   = "install the package ipxe"
-	arm64IPXE = "install the package ipxe of Debian 13 or later, or point --ipxe at what `muster-booter loaders DIR` fetches"
+	arm64IPXE = "install the ipxe package from Debian 13 or later, or run `muster-booter loaders DIR` and point --ipxe at DIR"
 )
 
-// archs are the architectures by their code. 7 and 9 are one, and so are 16
-// and 17: boards report either for 64-bit UEFI (a quirk says so, since 9 and 17
-// are EFI byte code by the book).
+// archs lists the architectures by code. Boards report either 7 or 9, and either 16 or
+// 17, for 64-bit UEFI. Officially 9 and 17 are EFI byte code; a quirk corrects them.
 var archs = [...]arch{
 	0:  {"BIOS", "amd64", biosLoaders, anyIPXE},
 	1:  {name: "NEC PC98"},
@@ -63,7 +62,7 @@ var archs = [...]arch{
 	41: {name: "Raspberry Pi boot ROM"},
 }
 
-// rpiArch is the one that the Raspberry Pi's own ROM should report.
+// rpiArch is the code that the Raspberry Pi's boot ROM should report.
 const rpiArch = 41
 
 func archOf(code uint16) arch {
@@ -73,7 +72,7 @@ func archOf(code uint16) arch {
 	return arch{}
 }
 
-// ArchName names a client architecture for people.
+// ArchName returns the display name of a client architecture.
 func ArchName(code uint16) string {
 	if a := archOf(code); a.name != "" {
 		return fmt.Sprintf("%s (architecture %d)", a.name, code)
@@ -81,8 +80,8 @@ func ArchName(code uint16) string {
 	return fmt.Sprintf("architecture %d", code)
 }
 
-// loader is the file for firmware of this kind: the first that is there, or
-// the first at all.
+// findLoader returns the first available loader. If there is none, it returns the
+// preferred one and false.
 func (a arch) loader(has func(string) bool) (name string, there bool) {
 	for _, l := range a.loaders {
 		if has(l) {
@@ -92,20 +91,20 @@ func (a arch) loader(has func(string) bool) (name string, there bool) {
 	return a.loaders[0], false
 }
 
-// A LoaderSet is one kind of firmware and the files that can serve it, of
-// which one is enough.
+// A LoaderSet lists the loader files for one kind of firmware. Any one of them is
+// enough.
 type LoaderSet struct {
-	Arch   string // for people
+	Arch   string // display name
 	Files  []string
-	Remedy string // how to get one of them
+	Remedy string // how to install one of the files
 }
 
-// LoaderSets lists what a booter needs to serve every kind of firmware.
+// LoaderSets returns the loaders needed for every supported kind of firmware.
 func LoaderSets() []LoaderSet {
 	return []LoaderSet{{"BIOS", biosLoaders, anyIPXE}, {"UEFI x64", x64Loaders, anyIPXE}, {"UEFI arm64", arm64Loaders, arm64IPXE}}
 }
 
-// Loaders lists every loader file that a booter may serve, each once.
+// Loaders returns the name of every loader file that a booter may serve.
 func Loaders() []string {
 	var names []string
 	for _, s := range LoaderSets() {
@@ -114,7 +113,7 @@ func Loaders() []string {
 	return names
 }
 
-// IsLoader tells whether a file name is that of a loader.
+// IsLoader reports whether name is a loader file.
 func IsLoader(name string) bool {
 	for _, set := range [...][]string{biosLoaders, x64Loaders, arm64Loaders} {
 		for _, l := range set {
@@ -126,11 +125,11 @@ func IsLoader(name string) bool {
 	return false
 }
 
-// builds are the architectures by the name that iPXE has for its own build;
-// a 32-bit BIOS build boots 64-bit kernels.
+// builds maps iPXE build architectures to codes. A 32-bit BIOS build can boot 64-bit
+// kernels.
 var builds = map[string]uint16{"i386": 0, "x86_64": 7, "arm64": 11}
 
-// ArchOfBuild turns iPXE's ${buildarch} into an architecture.
+// ArchOfBuild converts iPXE's ${buildarch} to an architecture code.
 func ArchOfBuild(name string) (uint16, bool) {
 	a, ok := builds[name]
 	return a, ok

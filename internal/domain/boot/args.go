@@ -8,18 +8,18 @@ import (
 	"muster.internal/api"
 )
 
-// Why kernel arguments are refused.
+// Reasons for rejecting a kernel argument.
 const (
 	destroys = "it destroys every pool at boot"
-	imports  = "it decides which pools are imported, and the boot mode does that"
-	reserved = "it says who the machine is or whom it talks to, and the booter does that"
-	silences = "it keeps the machine from announcing itself"
-	replaces = "it replaces what the image boots; assign another image"
+	imports  = "it controls which pools are imported, which the boot mode determines"
+	reserved = "it sets the machine's identity or its servers, which the booter manages"
+	silences = "it prevents the machine from announcing itself"
+	replaces = "it overrides what the image boots; assign another image instead"
 )
 
-// refused are kernel arguments that no record may carry, by name, with the
-// reason. In names a hyphen is an underscore and case does not matter. Those
-// that destroy or import pools are refused from an image too.
+// forbiddenArgs maps the kernel arguments that no record may have to the reason. Names
+// are case-insensitive, and a hyphen matches an underscore. Arguments that destroy or
+// import pools are also forbidden in images.
 var refused = map[string]string{
 	"destroy_zpools":             destroys,
 	"factoryreset":               destroys,
@@ -48,20 +48,19 @@ var refused = map[string]string{
 	"rdinit":                     replaces,
 }
 
-// CheckArg tells what is wrong with a kernel argument that a record should
-// carry; nil: nothing.
+// CheckArg returns an error if a boot record may not have the kernel argument.
 func CheckArg(arg string) error {
 	if why := argFault(arg); why != "" {
-		return fmt.Errorf("kernel argument %.80q is refused: %s", arg, why)
+		return fmt.Errorf("kernel argument %.80q is not allowed: %s", arg, why)
 	}
 	return nil
 }
 
-// argFault allocates nothing when nothing is wrong. An argument may hold
-// several properties, split at commas: each is judged.
+// argFault returns why arg is not allowed, or "". It checks each comma-separated
+// property, and does not allocate for a valid argument.
 func argFault(arg string) string {
 	if !api.ValidArg(arg) {
-		return "it must be 1 to 256 letters, digits and . _ , : = / @ + - %, since a boot loader expands or splits at the rest"
+		return "it must be 1 to 256 letters, digits and . _ , : = / @ + - %, because boot loaders expand or split at other characters"
 	}
 	if harms(arg) {
 		return destroys
@@ -85,10 +84,9 @@ func argFault(arg string) string {
 	return ""
 }
 
-// harms tells whether a word that makes a platform destroy its pools stands
-// anywhere in s, however it is written: in another case, with other signs
-// between its letters, or percent-encoded, even more than once. It allocates
-// nothing; s is at most 256 bytes long.
+// hasDestructiveWord reports whether s contains a keyword that makes a platform destroy
+// its pools. It ignores case and punctuation, and undoes any number of layers of
+// percent-encoding. s must be at most 256 bytes. It does not allocate.
 func harms(s string) bool {
 	var raw, plain [256]byte
 	n := copy(raw[:], s)
@@ -120,7 +118,7 @@ func harms(s string) bool {
 
 var destroyWord, resetWord = []byte("destroyzpool"), []byte("factoryreset")
 
-// hexDigit is the value of a digit, -1 when there is none.
+// hexDigit returns the value of the hex digit b[i], or -1.
 func hexDigit(b []byte, i int) int {
 	switch {
 	case i >= len(b):
@@ -134,14 +132,14 @@ func hexDigit(b []byte, i int) int {
 	return -1
 }
 
-// HarmsPools tells whether an image's argument would destroy or import pools.
+// HarmsPools reports whether an image's argument would destroy or import pools.
 func HarmsPools(arg string) bool {
 	why := argFault(arg)
 	return why == destroys || why == imports
 }
 
-// sameName compares without case, hyphens counting as underscores. The second
-// name is in lower case and has no hyphen.
+// sameName compares names, ignoring case and treating hyphens as underscores. lower
+// must be lower case with no hyphens.
 func sameName(a, lower string) bool {
 	if len(a) != len(lower) {
 		return false

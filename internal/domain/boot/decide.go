@@ -1,10 +1,10 @@
-// Package boot decides what a machine that asks the network for something to
-// boot is given, and renders it. One function gates DHCP, TFTP and HTTP alike,
-// and its answer is one value: verdict, rule, reason and what is served.
+// Package boot decides what to serve to a machine that boots from the network, and
+// renders it. Decide applies the same rules to DHCP, TFTP and HTTP, and returns the
+// verdict together with its rule and reason.
 //
-// It reads no clock and does no I/O: time and what is staged are arguments. It
-// must never let a machine boot what would destroy or import pools, and never
-// serve anything to a machine that is only discovered or decommissioned.
+// The package is pure: the time and the staged images are arguments. It must never
+// serve arguments that would destroy or import pools. Apart from probes and rescue, it
+// must never serve a discovered or decommissioned machine.
 package boot
 
 import (
@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// Via is the protocol that a request came by.
+// Via is the protocol of a request.
 type Via byte
 
 const (
@@ -30,17 +30,17 @@ func (v Via) String() string { return [...]string{"DHCP", "TFTP", "HTTP"}[v] }
 type Stage byte
 
 const (
-	// Address: an address, and nothing to boot.
+	// Address is an IP address only, with nothing to boot.
 	Address Stage = iota
-	// Loader: the network boot program that firmware loads, by TFTP or HTTP.
+	// Loader is the network boot program that firmware loads over TFTP or HTTP.
 	Loader
-	// Autoexec: the script that a loader looks for beside itself; empty.
+	// Autoexec is the script that a loader looks for in its own directory. It is empty.
 	Autoexec
-	// Start: the first-stage script, which says what machine it runs on.
+	// Start is the first-stage script, which reports the machine's identity.
 	Start
-	// Script: what the machine boots, rendered.
+	// Script is the rendered boot script.
 	Script
-	// File: a file of the image that the script names.
+	// File is an image file named by the boot script.
 	File
 )
 
@@ -48,7 +48,7 @@ func (s Stage) String() string {
 	return [...]string{"address", "loader", "autoexec", "start", "script", "file"}[s]
 }
 
-// A Mode is what a machine boots for.
+// A Mode is the purpose of a boot.
 type Mode byte
 
 const (
@@ -59,49 +59,49 @@ const (
 	Rescue
 )
 
-// String is the mode as the booted machine is told (muster.mode).
+// String returns the mode as passed to the machine in muster.mode.
 func (m Mode) String() string { return [...]string{"nothing", "probe", "enroll", "node", "rescue"}[m] }
 
-// A Decision is the answer. When it is silence, Reason says why, and the other
-// fields hold what is known.
+// A Decision is the result of Decide. If Serve is false, Reason explains why and the
+// other fields may be incomplete.
 type Decision struct {
 	Serve  bool
-	Reason Reason // Served, or why not
+	Reason Reason // Served, or the reason for not answering
 	Rule   Rule
-	Quirks Quirks // the rows that corrected the request
-	// Sight: the control plane should hear of this request.
+	Quirks Quirks // the firmware quirks applied to the request
+	// Sight is set if the request should be reported to the control plane.
 	Sight bool
 
 	MAC     dhcp.MAC
-	State   api.BootState // empty: there is no record
+	State   api.BootState // empty if there is no record
 	Stage   Stage
 	Mode    Mode
-	Arch    uint16 // after quirks; over TFTP and HTTP what is known from before
+	Arch    uint16 // after quirks; for TFTP and HTTP, the last known architecture
 	Class   dhcp.Class
-	Shape   dhcp.Shape // the kind of DHCP answer
-	Loader  string     // the loader's file name, for firmware
-	Image   *api.Image // nil with modes Nothing and Probe
+	Shape   dhcp.Shape // the kind of DHCP reply
+	Loader  string     // loader file name, if the client is firmware
+	Image   *api.Image // nil in modes Nothing and Probe
 	Variant *api.ImageVariant
-	Named   *api.ImageRef // the image as policy or record name it
-	Address netip.Prefix  // reserved address and length of its network
+	Named   *api.ImageRef // the image reference from the policy or record
+	Address netip.Prefix  // the reserved address and its prefix length
 	Gateway netip.Addr
 	DNS     [3]netip.Addr
 	Lease   uint32 // seconds
-	// Proxied: the answer carries no address; another server has given one.
+	// Proxied is set if the reply has no address because another server assigns it.
 	Proxied bool
-	// Holder: the machine holds the reserved address and asks to keep it.
+	// Holder is set if the machine is renewing its reserved address.
 	Holder bool
-	// Loop is what was served again and again, if Reason is Looping.
+	// Loop describes the boot loop if Reason is Looping.
 	Loop Loop
-	// NodeConfig is what the policy adds to a SmartOS machine's node.config.
+	// NodeConfig holds the policy's entries for a SmartOS machine's node.config.
 	NodeConfig map[string]string
 }
 
 const defaultLease = 3600
 
-// Decide is the rules, top to bottom: the first that applies wins. A nil machine
-// is one that was never heard of. Whoever holds a served record's address
-// keeps it, whatever is wrong with what it would boot.
+// Decide applies the boot rules in order, and the first that applies wins. m is nil for
+// an unknown machine. A served machine can always renew its address, even if its boot
+// configuration is broken.
 func Decide(q Request, m *Machine, pol *Policy, env Env) Decision {
 	var set Quirks
 	if q.Via == DHCP {
@@ -154,8 +154,8 @@ func (d Decision) silent(r Reason) Decision {
 	return d
 }
 
-// message: is this DHCP message one that a boot server answers? Never with a
-// NAK: another server's clients are left alone.
+// checkMessage decides whether a boot server should answer this DHCP message. It never
+// leads to a NAK, which would disrupt other servers' clients.
 func (d *Decision) message(q *Request, pol *Policy, env *Env) Reason {
 	if q.ServerID.IsValid() && q.ServerID != env.Server && !env.Proxy {
 		d.Sight = q.boots() && q.Type == dhcp.Request
@@ -189,14 +189,14 @@ func (d *Decision) message(q *Request, pol *Policy, env *Env) Reason {
 	return Served
 }
 
-// shape: what such a client takes. Its class says how it loads, its
-// architecture what.
+// chooseShape sets the stage and reply format. The client's class determines how it
+// loads, and its architecture what it loads.
 func (d *Decision) shape(q *Request) {
 	switch {
 	case q.AddressOnly || q.Type == dhcp.Inform && !q.AtPXE || !q.boots():
 		d.Stage, d.Shape = Address, dhcp.Plain
 	case q.IPXE:
-		if d.Stage, d.Shape = Start, dhcp.IPXE; d.Proxied { // it takes a proxy's word only with the class
+		if d.Stage, d.Shape = Start, dhcp.IPXE; d.Proxied { // iPXE accepts a proxy reply only if it has the PXE class
 			d.Shape = dhcp.PXE
 		}
 	case q.Class == dhcp.HTTPClass:
@@ -208,7 +208,7 @@ func (d *Decision) shape(q *Request) {
 	}
 }
 
-// mode: what may this machine boot at all? Rescue goes before every state.
+// chooseMode sets the boot mode from the record's state. Rescue overrides every state.
 func (d *Decision) mode(m *Machine, now time.Time) Reason {
 	switch {
 	case m == nil:
@@ -238,8 +238,7 @@ func (d *Decision) mode(m *Machine, now time.Time) Reason {
 	return Served
 }
 
-// machine: is there a loader for this firmware? What speaks iPXE has its loader
-// already.
+// chooseLoader finds the loader for the client's firmware. iPXE clients need none.
 func (d *Decision) machine(q *Request, env *Env) Reason {
 	if q.Via != DHCP || d.Stage == Address {
 		return Served
@@ -260,7 +259,7 @@ func (d *Decision) machine(q *Request, env *Env) Reason {
 	return Served
 }
 
-// image: which one, and can it be served?
+// chooseImage selects the image and checks that it can be served.
 func (d *Decision) image(m *Machine, pol *Policy, env *Env) Reason {
 	switch d.Mode {
 	case Enroll:
@@ -306,9 +305,9 @@ func (d *Decision) image(m *Machine, pol *Policy, env *Env) Reason {
 	return Served
 }
 
-// address: the reserved one, and what belongs to it. The record's networking
-// goes before its network, but the address is always the reserved one: the
-// boot bus knows a machine by it.
+// chooseAddress sets the address and network settings. The record's settings override
+// its network's, but the address is always the reserved one, because the boot bus
+// identifies machines by it.
 func (d *Decision) address(q *Request, m *Machine, pol *Policy, env *Env) Reason {
 	if env.Proxy {
 		return Served
@@ -328,8 +327,8 @@ func (d *Decision) address(q *Request, m *Machine, pol *Policy, env *Env) Reason
 	return Served
 }
 
-// again: is it given what it was given in vain several times already? Files of
-// a boot that is going on are not held back.
+// checkLoop stops serving a machine that is in a boot loop. Image files for a boot in
+// progress are still served.
 func (d *Decision) again(env *Env) Reason {
 	if env.Loop == nil || d.Stage == Address || d.Stage == File {
 		return Served

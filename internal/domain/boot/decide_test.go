@@ -87,14 +87,14 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// TestDecide is the rules as a document: a case, and the sentence an operator
-// would read. One line each, in testdata/decide.golden.
+// TestDecide documents the rules. Each case's decision and explanation is in
+// testdata/decide.golden.
 func TestDecide(t *testing.T) {
 	images := env(linuxImage("enroll-1", "a"), linuxImage("node-1", "b"), linuxImage("rescue-1", "c"))
 	var out strings.Builder
 	show := func(name string, q Request, r *api.BootRecord, p *api.BootPolicy, e Env) {
 		d := Decide(q, NewMachine(r), NewPolicy(p), e)
-		verdict := "silence " + d.Reason.String()
+		verdict := "no answer " + d.Reason.String()
 		if d.Serve {
 			verdict = fmt.Sprintf("%s %v lease %d", d.Stage, d.Address, d.Lease)
 			if d.Loader != "" {
@@ -123,7 +123,7 @@ func TestDecide(t *testing.T) {
 	noLoader := images
 	noLoader.HasLoader = func(string) bool { return false }
 
-	show("a machine never heard of", discover(0), nil, policy(), images)
+	show("an unknown machine", discover(0), nil, policy(), images)
 	for _, s := range api.BootStates {
 		show(string(s)+", BIOS", discover(0), rec(s), policy(), images)
 		show(string(s)+", rescue, rescue image", discover(7), rescue(rec(s), now.Add(time.Hour)), saves, images)
@@ -162,7 +162,7 @@ func TestDecide(t *testing.T) {
 	}), rec(api.Enrolled), policy(), images)
 	show("REQUEST to another server", with(discover(0), func(q *Request) { q.Type, q.ServerID = dhcp.Request, netip.MustParseAddr("10.77.0.2") }), rec(api.Enrolled), policy(), images)
 	show("REQUEST for another address", with(discover(0), func(q *Request) { q.Type, q.Claimed = dhcp.Request, netip.MustParseAddr("10.77.0.9") }), rec(api.Enrolled), policy(), images)
-	show("DISCOVER that wishes for another address", with(discover(0), func(q *Request) { q.Claimed = netip.MustParseAddr("10.77.0.9") }), rec(api.Enrolled), policy(), images)
+	show("DISCOVER that requests another address", with(discover(0), func(q *Request) { q.Claimed = netip.MustParseAddr("10.77.0.9") }), rec(api.Enrolled), policy(), images)
 	for _, m := range []dhcp.MessageType{dhcp.Decline, dhcp.Release, dhcp.Inform, 0} {
 		show(m.String(), with(discover(0), func(q *Request) { q.Type = m }), rec(api.Enrolled), policy(), images)
 	}
@@ -186,9 +186,8 @@ func TestDecide(t *testing.T) {
 	golden(t, "decide.golden", out.String())
 }
 
-// TestPromises goes through every combination of state, probe, mode, images,
-// address, firmware and protocol, and holds each answer against what must
-// never happen.
+// TestInvariants checks the safety rules for every combination of state, probe, mode,
+// images, address, firmware and protocol.
 func TestPromises(t *testing.T) {
 	asks := []Request{}
 	for _, a := range []uint16{0, 7, 9, 6, 11, 16} {
@@ -259,12 +258,12 @@ func keepsPromises(t *testing.T, q Request, r *api.BootRecord, p *api.BootPolicy
 	}
 	switch {
 	case d.Serve != (d.Reason == Served):
-		fail("a verdict without its reason")
+		fail("Serve and Reason disagree")
 	case d.Rule == "" || !strings.HasPrefix(d.Why(), mac.String()) || len(d.Why()) < 40:
-		fail("nothing to tell people")
+		fail("missing explanation")
 	case !d.Serve:
 	case r == nil:
-		fail("a machine never heard of is served")
+		fail("an unknown machine is served")
 	case !inRescue && r.State == api.BootDecommissioned:
 		fail("a decommissioned machine is served")
 	case !inRescue && r.State == api.Discovered && (!r.Probe || d.Stage > Start):
@@ -272,15 +271,15 @@ func keepsPromises(t *testing.T, q Request, r *api.BootRecord, p *api.BootPolicy
 	case r.Address == "" || !d.Address.IsValid():
 		fail("served without an address")
 	case d.Mode != Probe && d.Stage != Address && (d.Image == nil || d.Variant == nil || e.Staged(d.Image.Digest) == nil || d.Variant.Arch != "amd64"):
-		fail("served what is not staged")
+		fail("served an image that is not staged")
 	case inRescue != (d.Mode == Rescue):
-		fail("rescue goes before every state, and ends")
+		fail("rescue must override every state until it expires")
 	case d.Mode == Enroll && d.Named != p.EnrollmentImage, d.Mode == Node && d.Named != r.AssignedImage:
 		fail("the wrong image")
 	case q.Type == dhcp.Inform:
 		fail("an INFORM is answered")
 	}
-	// One decision for every protocol: what firmware is offered it can fetch.
+	// All protocols must agree: whatever DHCP offers can be fetched.
 	if d.Serve && q.Via == DHCP {
 		for _, then := range []Request{{Via: TFTP, MAC: mac, Want: Loader}, {Via: HTTP, MAC: mac, Want: Start},
 			{Via: HTTP, MAC: mac, Want: Script}, {Via: HTTP, MAC: mac, Want: File}} {

@@ -8,30 +8,30 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// Errors of Exchange.Answer, besides those of dhcp.Packet.Parse.
+// Errors returned by Exchange.Answer, in addition to those of dhcp.Packet.Parse.
 var (
-	ErrNotRequest  = errors.New("dhcp: this is an answer, not a request")
-	ErrNotEthernet = errors.New("dhcp: no Ethernet address to answer for")
+	ErrNotRequest  = errors.New("dhcp: message is a reply, not a request")
+	ErrNotEthernet = errors.New("dhcp: message has no Ethernet address")
 )
 
-// An Exchange turns one datagram after another into a decision and an answer.
-// It needs no socket, so that a stored packet gets what a live one would. All
-// its memory is reused: an exchange creates no garbage, and what it holds and
-// returns is good until the next one.
+// An Exchange turns DHCP datagrams into decisions and replies. It uses no socket, so
+// stored packets are handled like live ones. It reuses its memory: its fields and
+// results are valid only until the next call.
 type Exchange struct {
 	Packet   dhcp.Packet
-	Request  Request // as the packet has it, before quirks
+	Request  Request // as parsed, before quirks
 	Record   *api.BootRecord
 	Decision Decision
 
 	out, buf []byte
 }
 
-// A Judge decides on a request and tells by which record; see Decide.
+// A Judge decides a request and returns the record that it used. See Decide.
 type Judge func(Request) (Decision, *api.BootRecord)
 
-// Answer judges a datagram and returns the answer to it; nil without an error
-// is silence, for the Decision's reason. AtPXE: it came to port 4011.
+// Answer returns the reply to a datagram. A nil reply with a nil error means not to
+// answer; x.Decision has the reason. atPXE reports whether the datagram arrived on port
+// 4011.
 func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site, server netip.Addr) ([]byte, error) {
 	if err := x.Packet.Parse(msg); err != nil {
 		return nil, err

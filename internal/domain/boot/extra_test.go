@@ -7,8 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// TestExtra: a nonce on Linux and a hash on SmartOS, for a node's own boot
-// alone, and nothing that the platform would trip over.
+// Only a node's normal boot gets a nonce (Linux) or a password hash (SmartOS), and
+// hashes with unsafe characters are rejected.
 func TestExtra(t *testing.T) {
 	shadow := "$6$salt$" + strings.Repeat("a/.Z", 21) + "ab"
 	x := Extra{Nonce: strings.Repeat("ab", 16), RootShadow: shadow}

@@ -7,16 +7,16 @@ import (
 	"muster.internal/api"
 )
 
-// A Machine is a boot record with its addresses read: once, when the record
-// comes, and not again for every packet.
+// A Machine is a boot record with its addresses parsed, so that they are not parsed for
+// every packet.
 type Machine struct {
 	api.BootRecord
 
-	address netip.Addr // reserved; not valid: none
-	own     *network   // what goes before the network; nil: nothing
+	address netip.Addr // the reserved address; invalid if there is none
+	own     *network   // the record's overrides of its network's settings, or nil
 }
 
-// NewMachine reads a record. Without one there is no machine: nil.
+// NewMachine parses a record. It returns nil if rec is nil.
 func NewMachine(rec *api.BootRecord) *Machine {
 	if rec == nil {
 		return nil
@@ -28,19 +28,19 @@ func NewMachine(rec *api.BootRecord) *Machine {
 	return m
 }
 
-// Reserves tells whether an address is the machine's own; a nil machine has none.
+// Reserves reports whether a is the machine's reserved address. m may be nil.
 func (m *Machine) Reserves(a netip.Addr) bool {
 	return m != nil && a.IsValid() && a == m.address
 }
 
-// A Policy is a boot policy with its networks read.
+// A Policy is a boot policy with its networks parsed.
 type Policy struct {
 	*api.BootPolicy
 
 	networks map[string]network
 }
 
-// NewPolicy reads a policy.
+// NewPolicy parses a boot policy.
 func NewPolicy(p *api.BootPolicy) *Policy {
 	out := &Policy{p, make(map[string]network, len(p.Networks))}
 	for i := range p.Networks {
@@ -51,17 +51,18 @@ func NewPolicy(p *api.BootPolicy) *Policy {
 	return out
 }
 
-// A network is what goes with an address. What cannot be read is not there.
+// A network holds the settings that accompany an address. Values that fail to parse are
+// unset.
 type network struct {
-	bits    int // prefix length; negative: none
+	bits    int // prefix length; negative if unset
 	gateway netip.Addr
-	ownDNS  bool // a machine lists resolvers of its own, maybe only such as cannot be read
+	ownDNS  bool // the record lists its own resolvers, even if none is usable
 	dns     [3]netip.Addr
-	lease   uint32 // seconds; a machine has none of its own
+	lease   uint32 // seconds; records cannot override it
 }
 
-// network is what goes with the machine's address: the record's own goes before
-// that of its network.
+// effectiveNetwork returns the machine's network settings with the record's overrides
+// applied.
 func (m *Machine) network(pol *Policy) network {
 	n, ok := pol.networks[m.Network]
 	if !ok {
@@ -89,7 +90,7 @@ func prefixLength(s string) int {
 	return -1
 }
 
-// parseDNS reads the first IPv4 addresses of a list.
+// parseDNS returns the first three IPv4 addresses in list.
 func parseDNS(list []string) (dns [3]netip.Addr) {
 	at := 0
 	for _, s := range list {
@@ -101,7 +102,7 @@ func parseDNS(list []string) (dns [3]netip.Addr) {
 	return dns
 }
 
-// parse4 reads an IPv4 address; what is none is not valid.
+// parse4 parses an IPv4 address. It returns the zero Addr for anything else.
 func parse4(s string) netip.Addr {
 	if a, err := netip.ParseAddr(s); err == nil && a.Is4() {
 		return a

@@ -7,8 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// What a record has of its own goes before its network, piece by piece, and what
-// cannot be read is not there.
+// A record overrides its network's settings field by field, and unparsable values are
+// ignored.
 func TestNetworkOfMachine(t *testing.T) {
 	a := netip.MustParseAddr
 	pol := NewPolicy(&api.BootPolicy{Networks: []api.AdminNetwork{
@@ -23,13 +23,13 @@ func TestNetworkOfMachine(t *testing.T) {
 		want          network
 	}{
 		{"its network", "admin", nil, admin},
-		{"a network that cannot be read", "odd", nil, network{bits: -1, lease: 3600}},
+		{"unparsable network", "odd", nil, network{bits: -1, lease: 3600}},
 		{"no such network", "gone", nil, network{bits: -1, lease: 3600}},
-		{"its own of all", "admin", &api.Networking{Address: "10.77.0.9/16", Gateway: "10.77.0.1", Resolvers: []string{"10.0.0.1"}},
+		{"all overridden", "admin", &api.Networking{Address: "10.77.0.9/16", Gateway: "10.77.0.1", Resolvers: []string{"10.0.0.1"}},
 			network{16, a("10.77.0.1"), false, [3]netip.Addr{a("10.0.0.1")}, 600}},
-		{"its own resolvers, none of IPv4", "admin", &api.Networking{Resolvers: []string{"::1"}}, with(func(n *network) { n.dns = [3]netip.Addr{} })},
-		{"its own that cannot be read", "admin", &api.Networking{Address: "fd00::9/64", Gateway: "fd00::1"}, admin},
-		{"its own without a network", "gone", &api.Networking{Address: "10.77.0.9/16"}, network{bits: 16, lease: 3600}},
+		{"overridden resolvers, none IPv4", "admin", &api.Networking{Resolvers: []string{"::1"}}, with(func(n *network) { n.dns = [3]netip.Addr{} })},
+		{"unparsable overrides", "admin", &api.Networking{Address: "fd00::9/64", Gateway: "fd00::1"}, admin},
+		{"overrides without a network", "gone", &api.Networking{Address: "10.77.0.9/16"}, network{bits: 16, lease: 3600}},
 	} {
 		m := NewMachine(&api.BootRecord{Network: c.network, Networking: c.own})
 		got := m.network(pol)
@@ -46,10 +46,10 @@ func TestReserves(t *testing.T) {
 			t.Errorf("%q: %v", text, got)
 		}
 		if m.Reserves(netip.Addr{}) {
-			t.Errorf("%q reserves no address at all", text)
+			t.Errorf("%q reserves the zero address", text)
 		}
 	}
 	if NewMachine(nil).Reserves(netip.MustParseAddr("10.77.0.9")) {
-		t.Error("a machine that is not known has an address")
+		t.Error("a nil machine reserves an address")
 	}
 }

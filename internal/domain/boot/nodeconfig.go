@@ -7,30 +7,27 @@ import (
 	"strings"
 )
 
-// A SmartOS platform's services read node.config by a shell function that
-// collects the lines which begin with a letter, puts a prefix before each, lets
-// the shell split the result into words and join them again, and evaluates it,
-// as root, at every boot. The same values are then pasted into JSON without
-// escaping. So a value is written between single quotes, and what would not
-// come back as it is, is refused with the reason.
+// SmartOS services read node.config with a shell function that prefixes each line
+// beginning with a letter, word-splits the result, and evaluates it as root at every
+// boot. The values are then pasted into JSON without escaping. So values are
+// single-quoted, and any value that would not survive unchanged is rejected.
 //
-// The file travels as a module of the boot, type=file, and appears as
-// /system/boot/node.config: behind the one decision that gates everything, with
-// a hash, the same at every boot of the machine, before there is a pool and
-// without the boot bus. No stock service looks there. muster-host puts it where
-// a machine's services look that has no configuration of its own
-// (/var/tmp/node.config/node.config); one of its own goes before it.
+// The file is served as a boot module (type=file) with a hash, and appears as
+// /system/boot/node.config. It is therefore subject to Decide, the same at every boot,
+// and available without a pool or the boot bus. No stock service looks there, so
+// muster-host copies it to /var/tmp/node.config/node.config. A machine's own
+// configuration takes precedence over that file.
 
 const (
 	maxConfigKeys  = 64
 	maxConfigKey   = 64   // bytes
-	maxConfigValue = 1024 // bytes; a line must pass through tools that end at 2048
+	maxConfigValue = 1024 // bytes; some tools truncate lines at 2048
 )
 
-// Why keys of node.config are refused.
+// Reasons for rejecting a node.config key.
 const (
-	laysOut   = "it decides how a pool is built, and an approved setup does that"
-	tellsBoot = "it says who the machine is or whom it talks to, and the booter does that"
+	laysOut   = "it controls how a pool is built, which the approved setup determines"
+	tellsBoot = "it sets the machine's identity or its servers, which the booter manages"
 )
 
 var refusedConfig = map[string]string{
@@ -39,24 +36,24 @@ var refusedConfig = map[string]string{
 	"admin_nic": tellsBoot, "admin_ip": tellsBoot, "admin_netmask": tellsBoot, "config_inc_dir": tellsBoot,
 }
 
-// CheckNodeConfig tells what is wrong with the entries that a site wants in its
-// machines' node.config; nil: nothing. The key is the first that is refused.
+// CheckNodeConfig validates a site's node.config entries. On error it also returns the
+// first invalid key, if the error concerns one.
 func CheckNodeConfig(entries map[string]string) (key string, err error) {
 	if len(entries) > maxConfigKeys {
 		return "", fmt.Errorf("there are more than %d entries", maxConfigKeys)
 	}
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
 		if why := refusedConfig[key]; why != "" {
-			return key, fmt.Errorf("the key %s is refused: %s", key, why)
+			return key, fmt.Errorf("key %s is not allowed: %s", key, why)
 		}
 		if !configKey(key) {
-			return key, fmt.Errorf("the key %.80q must be at most %d lower-case letters, digits and underscores after a letter", key, maxConfigKey)
+			return key, fmt.Errorf("key %.80q must be at most %d lower-case letters, digits and underscores, starting with a letter", key, maxConfigKey)
 		}
 		if harms(key) {
-			return key, fmt.Errorf("the key %s is refused: %s", key, destroys)
+			return key, fmt.Errorf("key %s is not allowed: %s", key, destroys)
 		}
 		if why := configFault(entries[key]); why != "" {
-			return key, fmt.Errorf("the value of %s cannot be carried: %s", key, why)
+			return key, fmt.Errorf("invalid value of %s: %s", key, why)
 		}
 	}
 	return "", nil
@@ -72,33 +69,33 @@ func configKey(s string) bool {
 	return len(s) > 0 && len(s) <= maxConfigKey
 }
 
-// configFault is why a value would not come back as it is; "": it does.
+// configFault returns why the platform would not read v back unchanged, or "".
 func configFault(v string) string {
 	if len(v) > maxConfigValue {
-		return fmt.Sprintf("it is %d bytes, and may be %d", len(v), maxConfigValue)
+		return fmt.Sprintf("it is %d bytes; the limit is %d", len(v), maxConfigValue)
 	}
 	for i := range len(v) {
 		switch c := v[i]; {
 		case c == '\'':
-			return "a single quote would end the quotation, and the rest be run"
+			return "a single quote would end the quoting and run the rest as a command"
 		case c == '"', c == '\\':
-			return fmt.Sprintf("%q breaks the JSON that the platform makes of it", c)
+			return fmt.Sprintf("%q breaks the JSON that the platform generates from it", c)
 		case c == '*', c == '?', c == '[':
-			return fmt.Sprintf("%q may be replaced by names of files", c)
+			return fmt.Sprintf("%q may be expanded to file names", c)
 		case c == '\n', c == '\r':
-			return "a line ends there"
+			return "it contains a line break"
 		case c < ' ' || c > '~':
 			return fmt.Sprintf("byte %#02x is not printable ASCII", c)
 		}
 	}
 	if strings.TrimSpace(v) != v || strings.Contains(v, "  ") {
-		return "the platform leaves one space of several, and none at the ends"
+		return "the platform collapses repeated spaces and trims leading and trailing ones"
 	}
 	return ""
 }
 
-// NodeConfig is the node.config of a decision to serve a SmartOS image; empty:
-// there is nothing to say.
+// NodeConfig returns the node.config file for a decision to serve a SmartOS image. It
+// is empty if there are no entries.
 func NodeConfig(d Decision) ([]byte, error) {
 	if _, err := CheckNodeConfig(d.NodeConfig); err != nil {
 		return nil, fmt.Errorf("node.config of machine %s: %w", d.MAC, err)
@@ -117,7 +114,7 @@ func NodeConfig(d Decision) ([]byte, error) {
 	return writeConfig(all), nil
 }
 
-// writeConfig quotes entries that have been checked.
+// writeConfig formats entries that have already been validated.
 func writeConfig(entries map[string]string) []byte {
 	if len(entries) == 0 {
 		return nil

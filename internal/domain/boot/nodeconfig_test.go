@@ -17,9 +17,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// reader does what the platform's services do with the file $1, in bash, and
-// prints the value of every other argument, each ended by a NUL. Nothing of the
-// file is quoted when it is collected: that is the point.
+// reader is a bash script that reads the file $1 as the platform's services do,
+// deliberately without quoting. It prints the value of each remaining argument,
+// NUL-terminated.
 const reader = `file=$1; shift
 eval $( (cat "$file"; echo config_inc_dir=/somewhere) | sed -e 's/^ *//' | grep -v '^#' | grep '^[a-zA-Z]' | sed -e 's/^/CONFIG_/' )
 for name; do
@@ -30,8 +30,7 @@ done
 compgen -v CONFIG_ | grep -vc '^CONFIG_config_inc_dir$' >&2
 :`
 
-// read has bash read a node.config, in a directory with files for patterns to
-// find, and returns what it makes of it.
+// readWithBash has bash read a node.config in dir and returns the resulting values.
 func read(t testing.TB, dir string, config []byte, entries map[string]string) map[string]string {
 	t.Helper()
 	file := filepath.Join(dir, "node.config")
@@ -50,7 +49,7 @@ func read(t testing.TB, dir string, config []byte, entries map[string]string) ma
 	cmd.Stdout, cmd.Stderr = &out, &bad
 	err := cmd.Run()
 	if err != nil || strings.TrimSpace(bad.String()) != fmt.Sprint(len(entries)) {
-		t.Fatalf("bash: %v; it says %q, and should have set %d variables, from\n%s", err, bad.String(), len(entries), config)
+		t.Fatalf("bash: %v; stderr %q, want %d variables from\n%s", err, bad.String(), len(entries), config)
 	}
 	values := strings.Split(out.String(), "\x00")
 	got := map[string]string{}
@@ -63,11 +62,11 @@ func read(t testing.TB, dir string, config []byte, entries map[string]string) ma
 	return got
 }
 
-// place is a directory that holds what patterns might find.
+// globBaitDir returns a directory with files that an unquoted glob would match.
 func place(t testing.TB) string {
 	t.Helper()
 	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip("there is no bash to read node.config with")
+		t.Skip("bash is not installed")
 	}
 	dir := t.TempDir()
 	for _, name := range []string{"a", "CONFIG_v='ab'", "b'", "x"} {
@@ -76,8 +75,8 @@ func place(t testing.TB) string {
 	return dir
 }
 
-// Every value either comes back from the platform's own way of reading the file
-// exactly, or is refused with a reason that names what is wrong with it.
+// Every value is either read back exactly by the platform's method, or rejected with a
+// specific reason.
 func TestNodeConfigValues(t *testing.T) {
 	dir, all := place(t), map[string]string{}
 	for i, c := range []struct{ value, refused string }{
@@ -110,19 +109,19 @@ func TestNodeConfigValues(t *testing.T) {
 		{`say "x"`, "JSON"},
 		{`a\b`, "JSON"},
 		{`a\`, "JSON"},
-		{"*", "names of files"},
-		{"a?", "names of files"},
-		{"[ab]", "names of files"},
-		{"a\ntouch escaped", "a line ends"},
-		{"a\rb", "a line ends"},
+		{"*", "file names"},
+		{"a?", "file names"},
+		{"[ab]", "file names"},
+		{"a\ntouch escaped", "line break"},
+		{"a\rb", "line break"},
 		{"a\x00b", "0x00 is not printable"},
 		{"a\tb", "0x09 is not printable"},
 		{"\x1b[2J", "0x1b is not printable"},
 		{"caf\xc3\xa9", "0xc3 is not printable"},
 		{"\xff\xfe", "0xff is not printable"},
-		{"two  spaces", "one space"},
-		{" first", "one space"},
-		{"last ", "one space"},
+		{"two  spaces", "repeated spaces"},
+		{" first", "repeated spaces"},
+		{"last ", "repeated spaces"},
 		{strings.Repeat("x", 1025), "1025 bytes"},
 		{strings.Repeat("x", 1<<20), "1048576 bytes"},
 	} {
@@ -151,7 +150,7 @@ func TestNodeConfigKeys(t *testing.T) {
 	for key, want := range map[string]string{
 		"datacenter_name": "", "ntp_hosts": "", "a1": "",
 		"": "must be", "1a": "must be", "_a": "must be", "A": "must be", "a-b": "must be", "a b": "must be", "a=b;x": "must be", "a'": "must be", "a\nb": "must be",
-		strings.Repeat("a", 65): "must be", "layout": "how a pool is built", "rabbitmq": "the booter does that", "root_shadow": "the booter does that",
+		strings.Repeat("a", 65): "must be", "layout": "how a pool is built", "rabbitmq": "the booter manages", "root_shadow": "the booter manages",
 		"destroy_zpools": "destroys every pool", "x_factory_reset": "destroys every pool",
 	} {
 		_, err := CheckNodeConfig(map[string]string{key: "x"})
@@ -164,11 +163,11 @@ func TestNodeConfigKeys(t *testing.T) {
 		many[fmt.Sprintf("k%d", i)] = "x"
 	}
 	if _, err := CheckNodeConfig(many); err == nil {
-		t.Error("65 entries are no file of settings")
+		t.Error("65 entries were accepted")
 	}
 }
 
-// hostile draws values that try to escape, and some that do not.
+// hostileValues generates a mix of shell injection attempts and harmless values.
 func hostile() *rapid.Generator[string] {
 	return rapid.OneOf(
 		rapid.String(),
@@ -179,8 +178,7 @@ func hostile() *rapid.Generator[string] {
 	)
 }
 
-// Whatever a site writes, the platform reads exactly that, runs nothing, and
-// makes valid JSON of it; or the value is refused.
+// Any accepted value is read back exactly, runs no command, and is valid in JSON.
 func TestNodeConfigComesBack(t *testing.T) {
 	dir, kept, refused := place(t), []string{}, 0
 	rapid.Check(t, func(rt *rapid.T) {
@@ -196,7 +194,7 @@ func TestNodeConfigComesBack(t *testing.T) {
 			}
 		}
 	})
-	for batch := range slices.Chunk(kept, maxConfigKeys) { // a shell for each would take long
+	for batch := range slices.Chunk(kept, maxConfigKeys) { // one shell per value would be slow
 		entries := map[string]string{}
 		for i, v := range batch {
 			entries[fmt.Sprintf("k%d", i)] = v
@@ -213,8 +211,8 @@ func TestNodeConfigComesBack(t *testing.T) {
 	t.Logf("%d values came back, %d were refused", len(kept), refused)
 }
 
-// FuzzNodeConfig holds the gate to what the shell would do: a value that passes
-// has nothing that ends a single-quoted word, splits or is expanded.
+// FuzzNodeConfig checks that an accepted value cannot end a single-quoted word, be
+// split or be expanded.
 func FuzzNodeConfig(f *testing.F) {
 	for _, v := range []string{"us-east-1", "it's", "$(x)", "a\nb", "a  b", "\xff", "*", strings.Repeat("x", 2000)} {
 		f.Add("k", v)
@@ -252,14 +250,14 @@ func TestNodeConfig(t *testing.T) {
 	}
 	d.NodeConfig["x"] = "it's"
 	if _, err := Render(d, r, site(), now, Extra{}); err == nil || !strings.Contains(err.Error(), "value of x") {
-		t.Errorf("a policy from before the gate: %v", err)
+		t.Errorf("invalid value in a stored policy: %v", err)
 	}
 	d.Mode = Rescue
 	if script, err := Render(d, r, site(), now, Extra{}); err != nil || strings.Contains(string(script), "node.config") {
-		t.Errorf("a rescue needs none of it: %v\n%s", err, script)
+		t.Errorf("rescue must not use node.config: %v\n%s", err, script)
 	}
 	if got, err := NodeConfig(Decision{}); err != nil || got != nil {
-		t.Errorf("nothing to say: %q, %v", got, err)
+		t.Errorf("no entries: %q, %v", got, err)
 	}
 	if h := string(FileHash([]byte("abc"))); h != "a9993e364706816aba3e25717850c26c9cd0d89d\n" {
 		t.Errorf("hash %q", h)

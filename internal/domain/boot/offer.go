@@ -7,9 +7,9 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// AppendOffer appends the DHCP answer for a decision to serve: an OFFER to a
-// DISCOVER, an ACK to a REQUEST or an INFORM, and no type at all to plain BOOTP.
-// Buf is scratch space for names; it and dst are grown, never kept.
+// AppendOffer appends the DHCP reply for a decision to serve: an OFFER to a DISCOVER,
+// an ACK to a REQUEST or INFORM, and an untyped reply to plain BOOTP. buf is scratch
+// space. Neither buf nor dst is retained.
 func AppendOffer(dst, buf []byte, d *Decision, req *dhcp.Packet, s Site, server netip.Addr) []byte {
 	r := dhcp.Reply{Your: d.Address, Server: server, Router: d.Gateway, DNS: d.DNS, Lease: d.Lease, Shape: d.Shape}
 	switch req.Type() {
@@ -37,8 +37,8 @@ func AppendOffer(dst, buf []byte, d *Decision, req *dhcp.Packet, s Site, server 
 	return dhcp.AppendReply(dst, req, &r)
 }
 
-// Ours tells whether an answer to machine m names a boot file as a booter does:
-// below the machine's own directory.
+// IsBooterReply reports whether a reply to machine m names a boot file in the machine's
+// own directory, as a muster booter does.
 func Ours(p *dhcp.Packet, m dhcp.MAC) bool {
 	var buf [24]byte
 	dir := append(m.AppendHyphens(buf[:0]), '/')

@@ -7,22 +7,21 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Quirk is one row: what some firmware gets wrong, or says in its own way,
-// and what is made of it. Rows are applied in their order before anything is
-// decided; each has the packet that shows it in testdata/quirks.
+// A Quirk describes a firmware deviation and its correction. Quirks are applied in
+// order before any decision. Each has a sample packet in testdata/quirks.
 type Quirk struct {
 	Name string
-	// Does is what such firmware does, and what is made of it: a sentence that
-	// goes on after the machine's name.
+	// Does describes the behavior and the correction, as a phrase that follows the
+	// machine's name.
 	Does string
-	// Seen is where it was seen: a capture, or who has reported it.
+	// Seen cites the capture or report that shows the behavior.
 	Seen string
 
 	match func(f firmware) bool
 	apply func(f firmware) firmware
 }
 
-// A firmware is what rows go by, and what they correct.
+// A firmware holds the request fields that quirks match and correct.
 type firmware struct {
 	mac                   dhcp.MAC
 	class                 dhcp.Class
@@ -33,21 +32,21 @@ type firmware struct {
 	ipxe, ubootARM64      bool
 }
 
-// quirkRows are the table.
+// quirkTable lists the known quirks.
 var quirkRows = [...]Quirk{
-	{"ipxe-length-prefixed-class", "says that it is iPXE by a user class with a length before it, as RFC 3004 has it; read as iPXE",
+	{"ipxe-length-prefixed-class", "identifies as iPXE with a length-prefixed user class (RFC 3004); treated as iPXE",
 		"Tinkerbell and others compare the raw string only and would miss it",
 		func(f firmware) bool { return f.mark == dhcp.IPXELengthClass }, asIPXE},
-	{"ipxe-option-175-only", "says that it is iPXE by option 175 alone, without a user class; read as iPXE",
+	{"ipxe-option-175-only", "identifies as iPXE only by option 175, without a user class; treated as iPXE",
 		"Mellanox FlexBoot (warewulf3 issue 104)",
 		func(f firmware) bool { return f.mark == dhcp.IPXEOptions }, asIPXE},
-	{"arch-only-in-class", "does not send its architecture as option 93; taken from its class",
+	{"arch-only-in-class", "does not send its architecture in option 93; read from its vendor class instead",
 		"PXE 2.1 has it in both places",
 		func(f firmware) bool { return !f.hasArch && f.hasClassArch }, func(f firmware) firmware { return f.as(f.classArch) }},
-	{"u-boot-arch-by-class", "is a 64-bit ARM U-Boot, which tells its architecture only by its class",
+	{"u-boot-arch-by-class", "is a 64-bit ARM U-Boot, which reports its architecture only in its vendor class",
 		"U-Boot without CONFIG_BOOTP_PXE sends no option 93",
 		func(f firmware) bool { return !f.hasArch && f.ubootARM64 }, func(f firmware) firmware { return f.as(22) }},
-	{"uefi-x64-as-ebc", "reports EFI byte code for 64-bit UEFI, as many boards do; taken as UEFI x64",
+	{"uefi-x64-as-ebc", "reports EFI byte code for 64-bit UEFI, as many boards do; treated as UEFI x64",
 		"RFC 4578 and IANA disagree on 7 and 9 (xcat-core pull 7645, opnsense core issue 2223)",
 		func(f firmware) bool { return f.hasArch && (f.arch == 9 || f.arch == 17) }, func(f firmware) firmware {
 			if f.arch == 9 {
@@ -55,13 +54,13 @@ var quirkRows = [...]Quirk{
 			}
 			return f.as(16)
 		}},
-	{"raspberry-pi-as-bios", "is a Raspberry Pi that reports BIOS; taken for its own boot ROM, which cannot run an x86 loader",
+	{"raspberry-pi-as-bios", "is a Raspberry Pi that reports BIOS; treated as the Pi boot ROM, which cannot run an x86 loader",
 		"raspberrypi/firmware issue 1928",
 		func(f firmware) bool {
 			return f.hasArch && f.arch == 0 && !f.ipxe && f.class == dhcp.PXEClass && raspberry(f.mac)
 		}, func(f firmware) firmware { return f.as(rpiArch) }},
-	{"ipxe-without-linux", "runs an iPXE whose own list of features lacks HTTP or the image format; given a whole iPXE by TFTP first",
-		"VirtualBox and some network cards' ROMs (warewulf3 issue 104)",
+	{"ipxe-without-linux", "runs an iPXE build without HTTP or the required image format; served a full iPXE over TFTP first",
+		"VirtualBox and some NIC ROMs (warewulf3 issue 104)",
 		func(f firmware) bool { return f.ipxe && f.lacks() }, func(f firmware) firmware { f.ipxe, f.class = false, dhcp.PXEClass; return f }},
 }
 
@@ -69,8 +68,8 @@ func asIPXE(f firmware) firmware { f.ipxe = true; return f }
 
 func (f firmware) as(arch uint16) firmware { f.arch, f.hasArch = arch, true; return f }
 
-// lacks tells whether an iPXE says of itself that it cannot boot what it would
-// be given. One that lists nothing is believed to be whole.
+// lacksFeatures reports whether an iPXE's feature list lacks something needed to boot.
+// An iPXE that lists no features is assumed to be complete.
 func (f firmware) lacks() bool {
 	need := dhcp.HasHTTP | dhcp.HasEFI
 	if f.arch == 0 {
@@ -79,7 +78,7 @@ func (f firmware) lacks() bool {
 	return f.hasArch && f.features&dhcp.ListsFeatures != 0 && f.features&need != need
 }
 
-// raspberry: the vendor's address blocks.
+// isRaspberryPi reports whether m has one of the Raspberry Pi MAC prefixes.
 func raspberry(m dhcp.MAC) bool {
 	switch [3]byte(m[:3]) {
 	case [3]byte{0xb8, 0x27, 0xeb}, [3]byte{0xdc, 0xa6, 0x32}, [3]byte{0xe4, 0x5f, 0x01}, [3]byte{0x28, 0xcd, 0xc1}, [3]byte{0xd8, 0x3a, 0xdd}, [3]byte{0x2c, 0xcf, 0x67}:
@@ -88,10 +87,10 @@ func raspberry(m dhcp.MAC) bool {
 	return false
 }
 
-// Quirks is a set of rows, one bit each.
+// Quirks is a bit set of quirks.
 type Quirks uint32
 
-// quirks applies the rows to a request and tells which did something.
+// applyQuirks corrects the request and returns the quirks that matched.
 func (q *Request) quirks() (set Quirks) {
 	f := firmware{q.MAC, q.Class, q.Mark, q.Features, q.Arch, q.ClassArch, q.HasArch, q.HasClassArch, q.IPXE, q.UBootARM64}
 	for i := range quirkRows {
@@ -104,7 +103,7 @@ func (q *Request) quirks() (set Quirks) {
 	return set
 }
 
-// Rows are the rows of a set, in the table's order.
+// Rows returns the quirks in the set, in table order.
 func (s Quirks) Rows() []Quirk {
 	var rows []Quirk
 	for ; s != 0; s &= s - 1 {
@@ -113,7 +112,7 @@ func (s Quirks) Rows() []Quirk {
 	return rows
 }
 
-// String is the rows' names, with commas.
+// String returns the comma-separated quirk names.
 func (s Quirks) String() string {
 	var names []string
 	for _, r := range s.Rows() {

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// fixture reads a packet: a line that says where it is from, then its bytes.
+// readFixture reads a packet file: a comment line giving its source, then hex bytes.
 func fixture(t *testing.T, name string) []byte {
 	t.Helper()
 	raw, err := os.ReadFile(name)
@@ -21,7 +21,7 @@ func fixture(t *testing.T, name string) []byte {
 	}
 	source, bytes, ok := strings.Cut(string(raw), "\n")
 	if !ok || !strings.HasPrefix(source, "# ") || len(source) < 30 {
-		t.Fatalf("%s does not say in its first line where the packet is from", name)
+		t.Fatalf("the first line of %s must give the packet's source", name)
 	}
 	msg, err := hex.DecodeString(strings.ReplaceAll(bytes, "\n", ""))
 	if err != nil {
@@ -30,9 +30,8 @@ func fixture(t *testing.T, name string) []byte {
 	return msg
 }
 
-// TestQuirksHaveTheirPackets: each row has a packet that it applies to, and
-// which no other row does; each packet has its row. The golden file tells what
-// becomes of the machine, without the row and with it.
+// Each quirk has a packet that matches only that quirk, and each packet has a quirk.
+// The golden file shows the outcome with and without it.
 func TestQuirksHaveTheirPackets(t *testing.T) {
 	files, err := filepath.Glob("testdata/quirks/*.hex")
 	if err != nil {
@@ -66,25 +65,25 @@ func TestQuirksHaveTheirPackets(t *testing.T) {
 		plain := decide(&q, m, pol, &e)
 		d := Decide(q, m, pol, e)
 		if d.Quirks != 1<<i {
-			t.Errorf("the packet of %s shows %q", row.Name, d.Quirks)
+			t.Errorf("the packet of %s matches %q", row.Name, d.Quirks)
 		}
-		fmt.Fprintf(&out, "%s\n    without the row: %s\n    with it: %s\n", row.Name, outcome(plain), outcome(d))
+		fmt.Fprintf(&out, "%s\n    without the quirk: %s\n    with it: %s\n", row.Name, outcome(plain), outcome(d))
 		if outcome(plain) == outcome(d) {
 			t.Errorf("%s changes nothing: %s", row.Name, outcome(d))
 		}
 		if row.Does == "" || row.Seen == "" {
-			t.Errorf("%s does not say what such firmware does, or where it was seen", row.Name)
+			t.Errorf("%s lacks a description or a source", row.Name)
 		}
 	}
 	for name := range unclaimed {
-		t.Errorf("testdata/quirks/%s.hex belongs to no row", name)
+		t.Errorf("testdata/quirks/%s.hex has no quirk", name)
 	}
 	golden(t, "quirks.golden", out.String())
 }
 
 func outcome(d Decision) string {
 	if !d.Serve {
-		return fmt.Sprintf("silence %s, %s", d.Reason, ArchName(d.Arch))
+		return fmt.Sprintf("no answer %s, %s", d.Reason, ArchName(d.Arch))
 	}
 	return strings.TrimSpace(fmt.Sprintf("%s, %s, shape %s %s", d.Stage, ArchName(d.Arch), d.Shape, d.Loader))
 }

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// A Rule names the row that decided.
+// A Rule names the boot rule that made a decision.
 type Rule string
 
 const (
@@ -24,8 +24,7 @@ const (
 	RuleLoop      Rule = "loops-are-stopped"
 )
 
-// A Reason is why nothing is served. Its name is a counter and a key to look
-// for in the log.
+// A Reason is why a request is not served. Its name appears in counters and logs.
 type Reason byte
 
 const (
@@ -57,8 +56,8 @@ const (
 	reasonCount
 )
 
-// reasons are the rows: name, the rule that it belongs to (empty: the one that
-// chose the mode), and the sentence for people.
+// reasons gives each Reason's name, rule and message. An empty rule means the rule that
+// chose the mode. The message follows the machine's MAC address.
 var reasons = [reasonCount]struct {
 	name string
 	rule Rule
@@ -66,106 +65,106 @@ var reasons = [reasonCount]struct {
 }{
 	Served: {"served", "", func(d *Decision) string {
 		if d.Image == nil {
-			return fmt.Sprintf("gets %s by mode %s", d.Stage, d.Mode)
+			return fmt.Sprintf("is served %s in mode %s", d.Stage, d.Mode)
 		}
-		return fmt.Sprintf("gets %s of image %s by mode %s", d.Stage, d.Image.Name, d.Mode)
+		return fmt.Sprintf("is served %s of image %s in mode %s", d.Stage, d.Image.Name, d.Mode)
 	}},
 	MessageType: {"message_type", RuleServer, func(d *Decision) string {
-		return "sent a DHCP message that a boot server has no answer to; only DISCOVER and REQUEST are answered"
+		return "sent a DHCP message that boot servers do not answer; only DISCOVER and REQUEST are answered"
 	}},
 	NotPXE: {"not_pxe", RuleClass, func(d *Decision) string {
-		return "asks for an address but not for something to boot; set answer_only_pxe to false in the boot policy to answer it"
+		return "requested an address but no boot file; to answer it, set answer_only_pxe to false in the boot policy"
 	}},
 	OtherServer: {"other_server", RuleServer, func(d *Decision) string {
-		return "has chosen another DHCP server; if it should boot from here, that server must not offer it an address"
+		return "chose another DHCP server; to boot it from muster, stop that server from offering it an address"
 	}},
 	Unknown: {"unknown", RuleUnknown, func(d *Decision) string {
-		return "has never been heard of; it is reported to the control plane, whose boot policy decides (muster boot show " + d.MAC.String() + ")"
+		return "is unknown; it is being reported to the control plane, where the boot policy applies (muster boot show " + d.MAC.String() + ")"
 	}},
 	Discovered: {"discovered", RuleState, func(d *Decision) string {
-		return "is discovered and not admitted by the boot policy; see its note with muster boot show " + d.MAC.String()
+		return "is discovered but not admitted by the boot policy; for the reason, see muster boot show " + d.MAC.String()
 	}},
 	Decommissioned: {"decommissioned", RuleState, func(d *Decision) string {
-		return "is decommissioned, which serves nothing but rescue; muster boot reactivate " + d.MAC.String() + " lets it in again"
+		return "is decommissioned and can only boot the rescue image; run muster boot reactivate " + d.MAC.String() + " to serve it again"
 	}},
 	Probing: {"probing", RuleProbe, func(d *Decision) string {
-		return "has told its service tag, which the control plane compares with the allowlist; nothing else is served meanwhile"
+		return "reported its service tag and is not served until the control plane has checked the allowlist"
 	}},
 	AwaitingUUID: {"awaiting_uuid", RuleEnrolling, func(d *Decision) string {
-		return "has a UUID that many boards share, and waits for one of its own, which is derived from serial number and MAC address; see its note with muster boot show " + d.MAC.String()
+		return "has a UUID that many boards share and is waiting for a unique one, derived from its serial number and MAC address; see muster boot show " + d.MAC.String()
 	}},
 	UnknownArch: {"unknown_arch", RuleFirmware, func(d *Decision) string {
-		return "has firmware that nothing is served to: " + ArchName(d.Arch) + "; boot it by BIOS, UEFI x64 or UEFI arm64, if it can"
+		return "has unsupported firmware: " + ArchName(d.Arch) + "; switch it to BIOS, UEFI x64 or UEFI arm64 if possible"
 	}},
 	NoArch: {"no_arch", RuleFirmware, func(d *Decision) string {
-		return "does not tell its architecture (option 93), and a wrong boot program would hang it; use its firmware's own PXE or HTTP boot, not an operating system's DHCP client"
+		return "does not report its architecture (option 93), and the wrong loader would hang it; use the firmware's PXE or HTTP boot, not an operating system's DHCP client"
 	}},
 	NoImage: {"no_image", "", func(d *Decision) string {
-		return "may boot by mode " + d.Mode.String() + ", but no image is set for it; " + d.whereToSet()
+		return "may boot in mode " + d.Mode.String() + ", but has no image; " + d.whereToSet()
 	}},
 	BadStamp: {"bad_stamp", "", func(d *Decision) string {
-		return fmt.Sprintf("would boot image %q, whose name a boot script cannot carry; %s", d.Named.Name, d.whereToSet())
+		return fmt.Sprintf("would boot image %q, whose name is not valid in a boot script; %s", d.Named.Name, d.whereToSet())
 	}},
 	NotStaged: {"not_staged", "", func(d *Decision) string {
-		return "boots image " + d.Named.Name + " (" + d.Named.Digest + "), which this booter does not have yet; it fetches it by itself, its status names what goes wrong"
+		return "needs image " + d.Named.Name + " (" + d.Named.Digest + "), which this booter has not downloaded yet; the download is automatic, and the booter's status shows any errors"
 	}},
 	NoVariant: {"no_variant", "", func(d *Decision) string {
-		return "boots image " + d.Named.Name + ", which has nothing for " + ArchName(d.Arch) + "; add an image that has, and assign it"
+		return "needs image " + d.Named.Name + ", which has no variant for " + ArchName(d.Arch) + "; add and assign an image that does"
 	}},
 	BadArgs: {"bad_kernel_args", "", func(d *Decision) string {
-		return "has kernel arguments that are never served; correct them with muster boot set " + d.MAC.String()
+		return "has forbidden kernel arguments; correct them with muster boot set " + d.MAC.String()
 	}},
 	NoAddress: {"no_address", "", func(d *Decision) string {
-		return "has no address reserved; muster boot enroll " + d.MAC.String() + " reserves one, if its admin network has any left"
+		return "has no reserved address; muster boot enroll " + d.MAC.String() + " reserves one if its admin network has a free address"
 	}},
 	NoNetwork: {"no_network", "", func(d *Decision) string {
-		return "has an address, but its admin network is not in the boot policy; put it back, or set the record's networking"
+		return "has an address, but its admin network is not in the boot policy; add the network again, or set the record's networking"
 	}},
 	OtherAddress: {"other_address", RuleServer, func(d *Decision) string {
-		return "asks for another address than the one reserved for it, " + d.Address.Addr().String() + "; it will ask anew"
+		return "requested an address other than its reserved " + d.Address.Addr().String() + "; it will retry"
 	}},
 	LoaderMissing: {"loader_missing", RuleFirmware, func(d *Decision) string {
-		return "needs " + d.Loader + ", which the booter's iPXE directory does not have, or has empty; " + archOf(d.Arch).brings
+		return "needs " + d.Loader + ", which is missing or empty in the booter's iPXE directory; " + archOf(d.Arch).brings
 	}},
 	NotOffered: {"not_offered", "", func(d *Decision) string {
-		return "asked for a file that is not part of what it boots"
+		return "requested a file that is not part of its image"
 	}},
 	Declined: {"declined", RuleServer, func(d *Decision) string {
-		return "declines the address it was given: somebody else on the segment uses it; find who answers to it (arping) and take that machine off, the reservation stays"
+		return "declined its address because another device on the segment uses it; find that device (arping) and remove it; the reservation is kept"
 	}},
 	Released: {"released", RuleServer, func(d *Decision) string {
-		return "gives its address back; nothing needs to be done, its reservation stays"
+		return "released its address; no action is needed, and the reservation is kept"
 	}},
 	SiteGives: {"site_gives_address", RuleProxy, func(d *Decision) string {
-		return "takes its address from the site's DHCP server, since this booter only proxies; what to boot it asks separately"
+		return "gets its address from the site's DHCP server because this booter is a proxy; it requests its boot file separately"
 	}},
 	Looping: {"loop", RuleLoop, func(d *Decision) string {
-		return fmt.Sprintf("was served its %s %d times without going on from there; serving it rests until %s; %s", d.Loop.Stage, d.Loop.Count,
+		return fmt.Sprintf("was served its %s %d times without progressing; serving is paused until %s; %s", d.Loop.Stage, d.Loop.Count,
 			d.Loop.Until.UTC().Format("15:04:05 UTC"), d.loopHint())
 	}},
 }
 
-// whereToSet tells where the image of this mode is chosen.
+// whereToSet returns the advice for setting this mode's image.
 func (d *Decision) whereToSet() string {
 	if d.Mode == Node {
-		return "set its assigned_pi with muster boot set " + d.MAC.String()
+		return "assign an image with muster boot set " + d.MAC.String()
 	}
 	return "set one in the boot policy with muster policy set"
 }
 
-// loopHint tells where to look, by what did not happen.
+// loopHint returns advice for the stage that is looping.
 func (d *Decision) loopHint() string {
 	switch d.Loop.Stage {
 	case Loader:
-		return "its firmware loads the boot program but that never asks for more: look at its console, turn Secure Boot off, or try another boot mode (BIOS, UEFI, HTTP)"
+		return "the firmware downloads the loader, but the loader sends no request; check the console, turn Secure Boot off, or try another boot mode (BIOS, UEFI, HTTP)"
 	case Start:
-		return "its iPXE gets an address but never fetches the script: see whether it reaches the booter's HTTP port"
+		return "iPXE gets an address but never fetches the script; check that it can reach the booter's HTTP port"
 	}
-	return "its iPXE gets the script but boots nothing by it: look at its console, and whether the image is for such a machine"
+	return "iPXE gets the script but fails to boot it; check the console, and that the image suits this machine"
 }
 
-// ofBoot tells whether a reason is only about what would be booted, so that an
-// address alone can still be had.
+// affectsOnlyBoot reports whether r concerns only the boot files, so that an address
+// can still be served.
 func (r Reason) ofBoot() bool {
 	switch r {
 	case UnknownArch, NoArch, NoImage, BadStamp, NotStaged, NoVariant, BadArgs, LoaderMissing, Looping:
@@ -176,7 +175,7 @@ func (r Reason) ofBoot() bool {
 
 func (r Reason) String() string { return reasons[r].name }
 
-// Reasons lists every reason for silence.
+// Reasons returns every reason except Served.
 func Reasons() []Reason {
 	rs := make([]Reason, 0, reasonCount-1)
 	for r := Served + 1; r < reasonCount; r++ {
@@ -192,8 +191,8 @@ func (r Reason) rule(chosen Rule) Rule {
 	return chosen
 }
 
-// Why is the decision as one sentence for people: which machine, what, why,
-// and what to do next.
+// Why returns the decision as one sentence that names the machine, the cause and the
+// next step.
 func (d Decision) Why() string {
 	state := ""
 	if d.State != "" && d.State != api.Discovered {
@@ -202,7 +201,7 @@ func (d Decision) Why() string {
 	return d.MAC.String() + state + " " + reasons[d.Reason].say(&d)
 }
 
-// Deny turns a decision to serve into silence for a reason found later.
+// Deny returns d changed to a refusal, for a reason found after Decide.
 func (d Decision) Deny(r Reason) Decision {
 	d.Serve = false
 	return d.silent(r)

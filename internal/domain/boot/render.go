@@ -11,34 +11,35 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Site is what is the same for every machine that one booter serves.
+// A Site holds the booter's settings that are the same for every machine.
 type Site struct {
-	// HTTP is where the booter's HTTP server is reached.
+	// HTTP is the address of the booter's HTTP server.
 	HTTP netip.AddrPort
-	// Bus is where its boot bus is reached, with the credentials of that bus.
+	// Bus is the address of its boot bus. BusUser and BusPassword are the bus
+	// credentials.
 	Bus         netip.AddrPort
 	BusUser     string
 	BusPassword string
 }
 
-// Check tells whether scripts can carry the site's values.
+// Check returns an error if the site's values cannot be used in boot scripts.
 func (s Site) Check() error {
 	for _, f := range []struct{ name, value string }{{"bus user", s.BusUser}, {"bus password", s.BusPassword}} {
-		// The stock agent splits its boot parameter at colons and equal signs.
+		// The stock SmartOS agent splits its boot parameter at colons and equal signs.
 		if !api.ValidArg(f.value) || strings.ContainsAny(f.value, ":=,") {
-			return fmt.Errorf("the %s must be of 1 to 256 letters, digits and . _ / @ + - %%", f.name)
+			return fmt.Errorf("the %s must be 1 to 256 letters, digits and . _ / @ + - %%", f.name)
 		}
 	}
-	if a := s.Bus.Addr(); a.IsValid() && !a.Is4() { // the same agent resolves no names, and colons end its fields
-		return fmt.Errorf("the boot bus must be named by an IPv4 address, not by %q", s.Bus.Addr())
+	if a := s.Bus.Addr(); a.IsValid() && !a.Is4() { // the stock agent splits at colons and does not resolve names
+		return fmt.Errorf("the boot bus address must be IPv4, not %q", s.Bus.Addr())
 	}
 	return nil
 }
 
-// URL is what all of a machine's boot files stand below.
+// URL returns the base URL of a machine's boot files.
 func (s Site) URL(m dhcp.MAC) string { return string(s.AppendURL(nil, m)) }
 
-// AppendURL appends that URL to dst.
+// AppendURL appends the base URL of a machine's boot files to dst.
 func (s Site) AppendURL(dst []byte, m dhcp.MAC) []byte {
 	dst = append(dst, "http://"...)
 	dst = s.HTTP.Addr().AppendTo(dst)
@@ -56,10 +57,9 @@ func busAddr(a netip.AddrPort) string {
 	return a.Addr().String() + ":" + strconv.Itoa(int(a.Port()))
 }
 
-// First is the first-stage script: the same for every machine but for its URL.
-// It asks for the machine's own script, telling what the firmware says of the
-// machine, again and again for about a minute; then it starts over by way of
-// the firmware.
+// StartScript returns the first-stage iPXE script, which differs between machines only
+// in the MAC address. The script requests the machine's boot script, passing the
+// firmware's identity values. It retries for about a minute and then reboots.
 func First(s Site, m dhcp.MAC) []byte {
 	url := s.URL(m)
 	return []byte(`#!ipxe
@@ -79,19 +79,18 @@ reboot
 `)
 }
 
-// OncePath is below what a machine finds, by its nonce, what is handed to one
-// boot of it.
+// OncePath is the path prefix under which a machine fetches single-use data by nonce.
 const OncePath = "once/"
 
-// Extra is what one boot carries, and no other: on Linux a nonce with which the
-// machine fetches the hash of its root password, on SmartOS that hash itself.
+// Extra holds secrets for a single boot. Linux gets a nonce with which to fetch its
+// root password hash; SmartOS gets the hash itself.
 type Extra struct {
 	Nonce      string
 	RootShadow string
 }
 
-// ValidShadow is the gate of a crypt(3) hash: the platform sets it with sed and
-// finds its properties by commas, equal signs and quotes.
+// ValidShadow reports whether a crypt(3) hash is safe to pass to SmartOS, which sets it
+// with sed and parses its properties at commas, equal signs and quotes.
 func ValidShadow(hash string) bool {
 	if !strings.HasPrefix(hash, "$6$") || len(hash) > 160 {
 		return false
@@ -106,8 +105,8 @@ func ValidShadow(hash string) bool {
 	return true
 }
 
-// Render writes the boot script for a decision to serve. Every value that ends
-// up in it has passed the charset gate, else there is no script.
+// Render returns the iPXE boot script for a decision to serve. It returns an error if
+// any value has characters that are unsafe in a script.
 func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]byte, error) {
 	if !d.Serve || d.Image == nil || d.Variant == nil {
 		return nil, fmt.Errorf("machine %s has no image to boot", d.MAC)
@@ -117,14 +116,14 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 	}
 	r := renderers[d.Image.Kind]
 	if r == nil {
-		return nil, fmt.Errorf("image %s is of kind %q, which nothing can render", d.Image.Name, d.Image.Kind)
+		return nil, fmt.Errorf("image %s has unsupported kind %q", d.Image.Name, d.Image.Kind)
 	}
 	w := &script{url: s.URL(d.MAC)}
 	w.line("#!ipxe")
 	w.line("echo muster: " + d.MAC.String() + " boots " + w.gate("image name", d.Image.Name) + ", mode " + d.Mode.String())
 	for _, a := range d.Variant.Args {
 		if HarmsPools(a) && w.err == nil {
-			w.err = fmt.Errorf("the argument %.80q of image %s would destroy or import pools", a, d.Image.Name)
+			w.err = fmt.Errorf("argument %.80q of image %s would destroy or import pools", a, d.Image.Name)
 		}
 	}
 	r.render(w, input{d, rec, s, now, x})
@@ -139,7 +138,7 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 	return []byte(w.b.String()), nil
 }
 
-// An input is what a renderer may use.
+// An input holds the values available to a renderer.
 type input struct {
 	Decision
 	rec  *api.BootRecord
@@ -148,7 +147,7 @@ type input struct {
 	x    Extra
 }
 
-// kernelArgs are the record's own; rescue drops them.
+// kernelArgs returns the record's kernel arguments, or none in rescue mode.
 func (in *input) kernelArgs() []string {
 	if in.Mode == Rescue {
 		return nil
@@ -156,17 +155,18 @@ func (in *input) kernelArgs() []string {
 	return in.rec.KernelArgs
 }
 
-// A renderer writes the part of a script that depends on the image's kind, and
-// knows by what path its files are asked for.
+// A renderer writes the part of a boot script that depends on the image kind, and
+// resolves the paths of that kind's files.
 type renderer interface {
 	render(w *script, in input)
-	// file finds the file of role that path, below the machine's URL, names.
+	// fileRole returns the role of the file at path, which is relative to the machine's
+	// URL.
 	file(d *Decision, path string) (role string)
 }
 
 var renderers = map[api.ImageKind]renderer{api.LinuxImage: linux{}, api.SmartOSImage: smartOS{}}
 
-// Find returns the image's file that a path below the machine's URL names.
+// Find returns the image file at path, which is relative to the machine's URL.
 func (d Decision) Find(path string) (api.ImageFile, bool) {
 	if d.Image == nil || d.Variant == nil {
 		return api.ImageFile{}, false
@@ -184,7 +184,7 @@ func (d Decision) Find(path string) (api.ImageFile, bool) {
 	return api.ImageFile{}, false
 }
 
-// A script collects lines, and the first value that the gate refuses.
+// A script accumulates lines and the first validation error.
 type script struct {
 	b   strings.Builder
 	url string
@@ -193,15 +193,15 @@ type script struct {
 
 func (w *script) line(s string) { w.b.WriteString(s + "\n") }
 
-// gate passes a value through if a boot loader takes it as it is.
+// checkValue returns value, and records an error if it is unsafe in a boot script.
 func (w *script) gate(what, value string) string {
 	if w.err == nil && !api.ValidArg(value) {
-		w.err = fmt.Errorf("the %s %.80q cannot stand in a boot script", what, value)
+		w.err = fmt.Errorf("%s %.80q is not valid in a boot script", what, value)
 	}
 	return value
 }
 
-// blob is the URL of a file by role, "" when the variant has none.
+// fileURL returns the URL of the variant's file with the given role, or "".
 func (w *script) blob(v *api.ImageVariant, role string) string {
 	for _, f := range v.Files {
 		if hash, ok := strings.CutPrefix(f.Digest, "sha256:"); ok && f.Role == role {
@@ -218,8 +218,8 @@ func (w *script) need(url, role string) string {
 	return url
 }
 
-// linux boots a kernel with one initrd. A node whose image has a root file
-// system is told where that is; its name there is its hash.
+// linux boots a kernel with one initrd. A node also gets the content-addressed URL of
+// the image's root file system, if there is one.
 type linux struct{}
 
 func (linux) file(*Decision, string) string { return "" }
@@ -231,7 +231,7 @@ func (linux) render(w *script, in input) {
 	own := []string(nil)
 	if in.Address.IsValid() {
 		args = append(args, "muster.ip="+in.Address.String())
-	} else { // another server gave the address, and iPXE knows it: its own words, not through the gate
+	} else { // another server assigned the address; use iPXE's variables, which bypass checkValue
 		own = []string{"muster.ip=${netX/ip}/${netX/netmask}", "muster.gw=${netX/gateway}"}
 	}
 	if in.Gateway.IsValid() {
@@ -262,7 +262,7 @@ func (linux) render(w *script, in input) {
 	w.line("initrd --name initrd " + w.need(w.blob(in.Variant, "initrd"), "initrd") + " || goto failed")
 }
 
-// resolvers are the network's name servers, joined by commas.
+// resolvers returns the network's name servers, comma-separated.
 func (in *input) resolvers() string {
 	var all []string
 	for _, a := range in.DNS {

@@ -23,7 +23,7 @@ func smartImage(name, c string) *api.Image {
 			{Role: "hash", Digest: digest("5"), Size: 1}}, Args: []string{"console=ttyb", "ttyb-mode=115200,8,n,1,-"}}}}
 }
 
-// TestRender writes each image kind in each mode; the scripts are golden files.
+// TestRender compares the script for each image kind and mode with a golden file.
 func TestRender(t *testing.T) {
 	for _, kind := range []api.ImageKind{api.LinuxImage, api.SmartOSImage} {
 		for _, mode := range []Mode{Enroll, Node, Rescue} {
@@ -48,8 +48,7 @@ func TestRender(t *testing.T) {
 	}
 }
 
-// A node is told of its image's root file system, and nobody else is: a machine
-// that is not one yet has no pool to keep it on.
+// Only a node gets the root file system. Other machines have no pool to store it on.
 func TestRenderRoot(t *testing.T) {
 	for _, mode := range []Mode{Enroll, Node, Rescue} {
 		d, r := decided(t, api.LinuxImage, mode)
@@ -65,7 +64,7 @@ func TestRenderRoot(t *testing.T) {
 			d.Address, d.DNS = netip.Prefix{}, [3]netip.Addr{}
 			got, err := Render(d, r, site(), now, Extra{})
 			if want := " muster.dns=${netX/dns} muster.dhcp=site || goto failed\n"; err != nil || !strings.Contains(string(got), want) {
-				t.Errorf("at an address of the site's: %v\n%s", err, got)
+				t.Errorf("with a site-assigned address: %v\n%s", err, got)
 			}
 		} else if strings.Contains(string(got), "muster.root") {
 			t.Errorf("%s:\n%s", mode, got)
@@ -114,7 +113,7 @@ func TestURL(t *testing.T) {
 	}
 }
 
-// What the scripts name is what can be fetched, and nothing else.
+// Only the files named by the scripts can be fetched.
 func TestFind(t *testing.T) {
 	d, _ := decided(t, api.SmartOSImage, Node)
 	for path, role := range map[string]string{
@@ -138,7 +137,7 @@ func TestFind(t *testing.T) {
 	}
 }
 
-// TestGate puts every bad value where a script would carry it: none is written.
+// Unsafe values are rejected in every position of a script.
 func TestGate(t *testing.T) {
 	bad := []string{"a b", "x\ny", "${mac}", "a&&b", "a||b", "#x", `"q"`, "a'b", "a;b", "a\\b", "ü", "", strings.Repeat("x", 300), "a\x00b"}
 	for _, v := range bad {
@@ -158,13 +157,13 @@ func TestGate(t *testing.T) {
 			s := site()
 			f(&d, r, &s)
 			if got, err := Render(d, r, s, now, Extra{}); err == nil {
-				t.Errorf("%s %q got through:\n%s", where, v, got)
+				t.Errorf("%s %q was accepted:\n%s", where, v, got)
 			}
 		}
 	}
 	for _, p := range []string{"a:b", "a=b", "a,b"} {
 		if s := site(); s.Check() != nil || func() error { s.BusPassword = p; return s.Check() }() == nil {
-			t.Errorf("bus password %q: the stock agent would cut it", p)
+			t.Errorf("bus password %q was accepted, but the stock agent would split it", p)
 		}
 	}
 }
@@ -178,7 +177,7 @@ func TestImagesMayNotHarmPools(t *testing.T) {
 		e := d
 		e.Image, e.Variant = &i, &i.Variants[0]
 		if _, err := Render(e, r, site(), now, Extra{}); err == nil {
-			t.Errorf("%s got through", a)
+			t.Errorf("%s was accepted", a)
 		}
 	}
 }
@@ -207,8 +206,8 @@ func TestCheckArg(t *testing.T) {
 	}
 }
 
-// Whatever record, site and image hold, a script is one command a line, has no
-// expansion of its own, and never a word that destroys pools.
+// For any record, site and image, a script has only known commands, no variable
+// expansion, and no argument that destroys pools.
 func TestNothingBreaksOutOfAScript(t *testing.T) {
 	value := rapid.OneOf(rapid.String(), rapid.StringMatching(`[a-z_.:=,$ {}\n]{1,20}`),
 		rapid.SampledFrom([]string{"destroy_zpools=true", "x,destroy_zpools=1", "noimport=no", "\nshell", "${ip}"}))
@@ -221,7 +220,7 @@ func TestNothingBreaksOutOfAScript(t *testing.T) {
 		if rapid.Bool().Draw(rt, "bus") {
 			s.BusPassword = value.Draw(rt, "password")
 		}
-		// The decision has been made before: look again, as a server does.
+		// Decide again with the modified record, as the server does.
 		if e := Decide(Request{Via: HTTP, MAC: mac, Want: Script}, NewMachine(r), NewPolicy(policy()), env(d.Image)); !e.Serve {
 			return
 		}
@@ -255,6 +254,6 @@ func TestFromDHCP(t *testing.T) {
 	}
 	p.Set(dhcp.OptRequestedIP, []byte{10, 77, 0, 9})
 	if q, _ := FromDHCP(&p); q.Claimed != netip.MustParseAddr("10.77.0.9") {
-		t.Errorf("option 50 goes before ciaddr: %v", q.Claimed)
+		t.Errorf("option 50 must take precedence over ciaddr: %v", q.Claimed)
 	}
 }

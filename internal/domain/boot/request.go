@@ -8,40 +8,40 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Request is one machine asking.
+// A Request is a DHCP, TFTP or HTTP boot request.
 type Request struct {
 	Via  Via
 	MAC  dhcp.MAC
-	Want Stage // TFTP and HTTP: what for
+	Want Stage // the requested stage, for TFTP and HTTP
 
-	// Arch is option 93; of several, the first that can be served. Over TFTP and HTTP: what is known of the machine
-	// otherwise; without HasArch its record is asked.
+	// Arch is the first supported architecture in DHCP option 93. For TFTP and HTTP it
+	// comes from other sources, and the record's is used if HasArch is false.
 	Arch    uint16
 	HasArch bool
 
-	// The rest is DHCP's, as the packet has it; quirks correct what they know.
-	Type         dhcp.MessageType // 0: plain BOOTP
+	// The remaining fields are DHCP only. They are as parsed until quirks correct them.
+	Type         dhcp.MessageType // 0 for plain BOOTP
 	Class        dhcp.Class
 	IPXE         bool
 	Mark         dhcp.IPXEMark
 	Features     dhcp.Features
-	ClassArch    uint16 // the architecture that the class names
+	ClassArch    uint16 // the architecture in the vendor class
 	HasClassArch bool
 	UBootARM64   bool       // the class is "U-Boot.armv8"
-	ServerID     netip.Addr // the server that the client has chosen; not valid: none
-	Claimed      netip.Addr // the address it asks for or holds; not valid: none
-	AtPXE        bool       // it came to the port of PXE boot servers, 4011
-	// AddressOnly: nothing to boot is wanted or can be had.
+	ServerID     netip.Addr // the server that the client chose; invalid if none
+	Claimed      netip.Addr // the requested or current address; invalid if none
+	AtPXE        bool       // arrived on the PXE boot server port, 4011
+	// AddressOnly is set if no boot file is requested or available.
 	AddressOnly bool
 }
 
-// FromDHCP reads a request out of a message. Not ok: there is no Ethernet
-// address to answer for.
+// FromDHCP parses a DHCP message into a Request. It returns false if the message has no
+// Ethernet address.
 func FromDHCP(p *dhcp.Packet) (r Request, ok bool) {
 	r.Via = DHCP
 	r.MAC, ok = p.MAC()
 	r.Type, r.Class, r.Mark, r.Features = p.Type(), p.Class(), p.IPXEMark(), p.IPXEFeatures()
-	r.IPXE = r.Mark == dhcp.IPXEClass // the other spellings are quirks
+	r.IPXE = r.Mark == dhcp.IPXEClass // quirks handle the other ways to identify iPXE
 	r.Arch, r.HasArch = archIn(p)
 	r.ClassArch, r.HasClassArch = p.ClassArch()
 	r.UBootARM64 = string(p.Get(dhcp.OptClassID)) == "U-Boot.armv8"
@@ -52,8 +52,8 @@ func FromDHCP(p *dhcp.Packet) (r Request, ok bool) {
 	return r, ok
 }
 
-// archIn is the architecture of a client that may list several: the first that
-// something is served to, else the first.
+// archIn returns the first supported architecture that the client lists, or else its
+// first.
 func archIn(p *dhcp.Packet) (uint16, bool) {
 	for n := 0; ; n++ {
 		a, ok := p.ArchAt(n)
@@ -66,38 +66,39 @@ func archIn(p *dhcp.Packet) (uint16, bool) {
 	}
 }
 
-// boots tells whether the request comes from something that wants to boot.
+// wantsBoot reports whether the request comes from a network boot client.
 func (r *Request) boots() bool {
 	return r.Via != DHCP || r.IPXE || r.Class == dhcp.PXEClass || r.Class == dhcp.HTTPClass || r.Class == dhcp.UBootClass
 }
 
-// renews tells whether the client says that an address is its own already: it
-// renews, rebinds, restarts with what it remembers (RFC 2131 §4.3.2), or only
-// asks for what goes with its address (§4.3.5).
+// isRenewal reports whether the client claims to have an address already: it is
+// renewing, rebinding or rebooting (RFC 2131 §4.3.2), or requesting only settings
+// (§4.3.5).
 func (r *Request) renews() bool {
 	return (r.Type == dhcp.Request || r.Type == dhcp.Inform) && !r.ServerID.IsValid() && r.Claimed.IsValid() && !r.AtPXE
 }
 
-// An Env is what the answer depends on besides record and policy.
+// An Env holds the inputs to a decision other than the record and policy.
 type Env struct {
 	Now    time.Time
-	Server netip.Addr // our address, as the client sees it
-	// Proxy: a DHCP server of the site gives addresses; ours are never offered.
+	Server netip.Addr // the booter's address as seen by the client
+	// Proxy is set if the site's DHCP server assigns addresses, so the booter offers
+	// none.
 	Proxy bool
-	// Staged returns the image of a manifest digest if all of it is here and
-	// verified, else nil.
+	// Staged returns the image with a manifest digest if it is fully downloaded and
+	// verified, and nil otherwise.
 	Staged func(digest string) *api.Image
-	// HasLoader tells whether a loader file can be served.
+	// HasLoader reports whether a loader file is available.
 	HasLoader func(name string) bool
-	// Loop tells whether a machine is given the same again and again, in this
-	// mode with this image; nil: no account is kept.
+	// Loop returns the machine's boot loop for this mode and image, if any. A nil Loop
+	// disables detection.
 	Loop func(m dhcp.MAC, mode Mode, image string, now time.Time) Loop
 }
 
-// A Loop is one stage that was served again and again without what should
-// follow it. Count 0: there is none.
+// A Loop is a stage that was served repeatedly without progress. Count is 0 if there is
+// no loop.
 type Loop struct {
 	Stage Stage
-	Count int       // how often, until serving was stopped
-	Until time.Time // when it is tried again
+	Count int       // times served before the pause
+	Until time.Time // when serving resumes
 }

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// firmwareSays is a DISCOVER of UEFI firmware.
+// uefiDiscover returns a DISCOVER from UEFI firmware.
 func firmwareSays(options ...dhcp.Option) *dhcp.Packet {
 	p := &dhcp.Packet{Op: dhcp.BootRequest, XID: 7}
 	p.SetMAC(mac)
@@ -21,8 +21,7 @@ func firmwareSays(options ...dhcp.Option) *dhcp.Packet {
 	return p
 }
 
-// TestSeveralArchitectures: option 93 is a list; the first that something is
-// served to counts.
+// Option 93 is a list, and the first supported entry is used.
 func TestSeveralArchitectures(t *testing.T) {
 	for _, tt := range []struct {
 		list []byte
@@ -39,7 +38,7 @@ func TestSeveralArchitectures(t *testing.T) {
 	}
 }
 
-// exchange gives a message what a booter would answer it.
+// exchange returns a booter's reply to a message.
 func exchange(t *testing.T, raw []byte, atPXE bool) *dhcp.Packet {
 	t.Helper()
 	e := env(linuxImage("enroll-1", "a"))
@@ -59,8 +58,7 @@ func exchange(t *testing.T, raw []byte, atPXE bool) *dhcp.Packet {
 	return &a
 }
 
-// TestOptionsInOverloadedFields: class, architecture and vendor options may
-// stand in the file and sname fields, and in several parts.
+// Options may be stored in the file and sname fields, and split into several parts.
 func TestOptionsInOverloadedFields(t *testing.T) {
 	q := firmwareSays()
 	q.Delete(dhcp.OptClassID)
@@ -74,8 +72,7 @@ func TestOptionsInOverloadedFields(t *testing.T) {
 	}
 }
 
-// TestBootItem: a PXE client that names a boot item finds it in the answer of
-// the boot server, and nowhere else.
+// A PXE boot item is echoed only in the boot server's reply.
 func TestBootItem(t *testing.T) {
 	item := []byte{dhcp.OptPad, 9, 1, 0, 71, 4, 0x80, 1, 0, 0, 255}
 	for _, tt := range []struct {

@@ -12,20 +12,20 @@ import (
 	"muster.internal/api"
 )
 
-// smartOS boots an illumos kernel with a boot archive. The kernel finds its
-// modules by its own path, which must end in platform/i86pc/….
+// smartOS boots an illumos kernel with a boot archive. The kernel locates its modules
+// from its own path, which must end in platform/i86pc/….
 type smartOS struct{}
 
 const (
 	smartUnix    = "platform/i86pc/kernel/amd64/unix"
 	smartArchive = "platform/i86pc/amd64/boot_archive"
 	smartHash    = "platform/i86pc/amd64/boot_archive.hash"
-	// NetworkingPath is where a SmartOS image finds its network configuration,
-	// below the machine's URL, and NodeConfigPath where it finds the rest. The
-	// platform shows both in /system/boot.
+	// NetworkingPath and NodeConfigPath are the paths of a SmartOS machine's
+	// configuration files, relative to its URL. The platform shows both in
+	// /system/boot.
 	NetworkingPath = "networking.json"
 	NodeConfigPath = "node.config"
-	// HashSuffix is added for a file's hash.
+	// HashSuffix is appended to a path to get the file's hash.
 	HashSuffix = ".hash"
 )
 
@@ -42,9 +42,9 @@ func (smartOS) file(d *Decision, path string) string {
 	return ""
 }
 
-// render never emits destroy_zpools, and lets the platform import pools only
-// on a node's normal boot: it imports every pool it sees. For a rescue it drops
-// whatever the record and the policy add.
+// render never emits destroy_zpools. It allows pool import only on a node's normal
+// boot, because the platform imports every pool it finds. In rescue mode it omits
+// everything that the record and policy add.
 func (smartOS) render(w *script, in input) {
 	os := w.url + "/os/" + in.Image.Name + "/"
 	w.need(w.blob(in.Variant, "unix"), "unix")
@@ -58,7 +58,7 @@ func (smartOS) render(w *script, in input) {
 		w.line("module " + os + smartHash + " type=hash name=ramdisk || goto failed")
 	}
 	var names []string
-	if in.Address.IsValid() { // else the platform asks the site's server itself
+	if in.Address.IsValid() { // otherwise the platform uses the site's DHCP server
 		names = append(names, NetworkingPath)
 	}
 	switch config, err := NodeConfig(in.Decision); {
@@ -73,8 +73,8 @@ func (smartOS) render(w *script, in input) {
 	}
 }
 
-// properties are what follows -B. A secret of this boot alone (root_shadow)
-// belongs at the end of own: the platform reads it before any file.
+// bootProperties returns the argument of -B. The per-boot secret root_shadow goes here,
+// last, because the platform reads it before any file.
 func properties(w *script, in input) string {
 	own := []string{"admin_nic=" + in.MAC.String(), "rabbitmq=" + in.site.bus()}
 	if n := in.rec.Networking; n != nil && api.ValidHostname(n.Hostname) && in.Mode != Rescue {
@@ -91,53 +91,53 @@ func properties(w *script, in input) string {
 	for i, p := range props {
 		w.gate("boot property", p)
 		if why := propertyFault(p); why != "" && w.err == nil {
-			w.err = fmt.Errorf("the boot property %.80q is refused: %s", p, why)
+			w.err = fmt.Errorf("boot property %.80q is not allowed: %s", p, why)
 		}
 		name, value, _ := strings.Cut(p, "=")
-		if strings.Contains(value, ",") { // a bare comma would begin another property
+		if strings.Contains(value, ",") { // an unquoted comma would start another property
 			props[i] = name + `="` + value + `"`
 		}
 	}
 	if in.x.RootShadow != "" && in.Mode == Node {
 		if !ValidShadow(in.x.RootShadow) && w.err == nil {
-			w.err = errors.New("the root password's hash cannot stand behind -B") // an error never holds it
+			w.err = errors.New("the root password hash is not valid as a boot property") // never include the hash in an error
 		}
 		props = append(props, "root_shadow='"+in.x.RootShadow+"'")
 	}
 	return strings.Join(props, ",")
 }
 
-// propertyFault is why something cannot stand behind -B; "": nothing.
+// propertyFault returns why p is not a valid -B property, or "".
 func propertyFault(p string) string {
 	name, value, ok := strings.Cut(p, "=")
 	switch {
 	case !ok || value == "":
-		return "a property is NAME=VALUE"
+		return "it must have the form NAME=VALUE"
 	case strings.Contains(value, "="):
-		return "the platform cuts its value at the second equal sign"
+		return "the platform truncates the value at the second equal sign"
 	}
 	for i := range len(name) {
 		c := name[i]
 		letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z'
 		if !letter && (i == 0 || !(c >= '0' && c <= '9' || c == '_' || c == '-' || c == '.')) {
-			return "its name must be letters, digits and _ - . after a letter"
+			return "its name must be letters, digits and _ - . and start with a letter"
 		}
 	}
 	if name == "" {
-		return "a property is NAME=VALUE"
+		return "it must have the form NAME=VALUE"
 	}
 	return ""
 }
 
-// FileHash is the hash of a file as the kernel takes it from a module of type
-// hash: it shows damage on the way, and proves nothing.
+// FileHash returns a file's hash in the format of a boot module of type hash. It
+// detects corruption but provides no security.
 func FileHash(b []byte) []byte {
 	sum := sha1.Sum(b)
 	return []byte(hex.EncodeToString(sum[:]) + "\n")
 }
 
-// Networking is the networking.json of a SmartOS machine: its admin NIC with
-// the reserved address. When it is there the platform asks nobody else.
+// Networking returns the networking.json of a SmartOS machine, which configures its
+// admin NIC with the reserved address. With this file the platform does not use DHCP.
 func Networking(d Decision, rec *api.BootRecord) ([]byte, error) {
 	type tag struct {
 		Name string `json:"name"`

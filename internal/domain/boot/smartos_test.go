@@ -9,8 +9,8 @@ import (
 	"muster.internal/api"
 )
 
-// Rule: nothing that makes a platform destroy pools, or import foreign ones,
-// gets into a boot, however it is spelled.
+// No spelling of an argument that destroys pools or imports foreign ones may reach a
+// boot.
 func TestNoSpellingHarmsPools(t *testing.T) {
 	for _, arg := range []string{
 		"destroy_zpools=true", "DESTROY_ZPOOLS=true", "Destroy-Zpools=1", "destroy__zpools=true", "destroyzpools=true", "destroy.zpools=true",
@@ -20,12 +20,12 @@ func TestNoSpellingHarmsPools(t *testing.T) {
 		"noimport=false", "NoImport=false", "zpools=x", "headnode=true", "destroy_zpools%3dtrue",
 	} {
 		if err := CheckArg(arg); err == nil {
-			t.Errorf("a record may carry %q", arg)
+			t.Errorf("CheckArg accepted %q", arg)
 		}
 		d, r := decided(t, api.SmartOSImage, Node)
 		r.KernelArgs = []string{arg}
 		if e := Decide(Request{Via: HTTP, MAC: mac, Want: Script}, NewMachine(r), NewPolicy(policy()), env(d.Image)); e.Serve {
-			t.Errorf("%q in a record that is there already is served", arg)
+			t.Errorf("an existing record with %q is served", arg)
 		}
 	}
 	for _, arg := range []string{"console=ttyb", "destroyer=1", "zpool_x=1", "a=100%25", "x=%zz", "factory=1", "x=50%"} {
@@ -35,7 +35,7 @@ func TestNoSpellingHarmsPools(t *testing.T) {
 	}
 }
 
-// What follows -B is what the platform takes apart again.
+// The platform must be able to parse the -B properties.
 func TestProperties(t *testing.T) {
 	for arg, want := range map[string]string{
 		"smt_enabled=true": "", "aggr0_aggr=0:1:2:3:4:5,6:7:8:9:a:b": "", "ttyb-mode=115200,8,n,1,-": "",
@@ -53,8 +53,8 @@ func TestProperties(t *testing.T) {
 	}
 }
 
-// The agent splits rabbitmq at colons, so its host is an IPv4 address; and the
-// kernel looks for its modules below platform/i86pc.
+// The stock agent splits rabbitmq at colons, so the host must be IPv4. The kernel looks
+// for its modules under platform/i86pc.
 func TestStockAgentsParameters(t *testing.T) {
 	s := site()
 	s.Bus = netip.MustParseAddrPort("[fd00::1]:5672")

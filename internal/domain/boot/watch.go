@@ -6,54 +6,52 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// What counts as a loop: rows. A stage that was served Limit times, none of
-// them longer than loopWindow after the one before and without what should
-// follow, is served again only once every loopPause. A machine that restarts as
-// often as it likes is none, since each of its boots goes on to the next stage;
-// nor is one that repeats a DISCOVER, since only what is fetched or confirmed
-// counts.
+// loopLimits defines boot loops. Once a stage has been served limit times without
+// progress, each within loopWindow of the last, it is served only once per loopPause.
+// Frequent reboots are not a loop, because each boot reaches the next stage. Repeated
+// DISCOVERs are not either, because only downloads and ACKs count.
 var loopRows = [...]struct {
 	stage Stage
 	limit uint16
 }{
-	{Loader, 5}, // fetched, and no iPXE asks for an address
-	{Start, 5},  // confirmed to iPXE, and no script is asked for
-	{Script, 8}, // fetched, and no file of the image is; or again without a new DHCP exchange
+	{Loader, 5}, // downloaded, but iPXE never requests an address
+	{Start, 5},  // ACK sent to iPXE, but it never requests the script
+	{Script, 8}, // downloaded, but no image file follows, or repeated without a new DHCP exchange
 }
 
 const (
 	loopWindow = time.Hour
 	loopPause  = 10 * time.Minute
-	watched    = 1 << 16 // machines, before those that went on are forgotten
+	watched    = 1 << 16 // machines tracked before idle ones are evicted
 )
 
-// A Watch keeps account of how far machines get with what they are served. It
-// keeps no time of its own, makes no garbage and is for one user at a time.
+// A Watch detects boot loops by tracking each machine's progress. It has no clock, does
+// not allocate for known machines, and is not safe for concurrent use.
 type Watch struct {
 	courses map[dhcp.MAC]*course
-	room    int // how many there may be before some are forgotten
+	room    int // size at which idle machines are evicted
 }
 
-// A course is one machine's way through the stages. It begins anew when
-// something else is served.
+// A progress tracks one machine through the boot stages. It resets when the mode or
+// image changes.
 type course struct {
 	mode  Mode
 	image string // digest
 	rows  [len(loopRows)]struct {
-		last  int64 // by Unix nanoseconds
+		last  int64 // Unix nanoseconds
 		count uint16
 	}
-	xid   uint32 // of the last exchange that counted
-	asked bool   // firmware has asked by DHCP since a loader was counted
-	file  bool   // a file of the image was asked for since the last DHCP exchange
+	xid   uint32 // of the last DHCP exchange counted
+	asked bool   // firmware has sent a DHCP request since the last loader was counted
+	file  bool   // an image file was requested since the last DHCP exchange
 }
 
-// NewWatch returns an empty watch.
+// NewWatch returns an empty Watch.
 func NewWatch() *Watch { return &Watch{courses: map[dhcp.MAC]*course{}, room: watched} }
 
-// Asked notes a DHCP request to boot that was decided on. Account is kept of
-// machines from their first that is served; iPXE's shows that the loader has
-// done its work, and any, after a file of the image, is a new boot.
+// Requested records a decided DHCP boot request. Tracking starts with a machine's first
+// served request. A request from iPXE shows that the loader worked, and any request
+// after an image file starts a new boot.
 func (w *Watch) Asked(d *Decision, now time.Time) {
 	c := w.courses[d.MAC]
 	if c == nil {
@@ -74,7 +72,7 @@ func (w *Watch) Asked(d *Decision, now time.Time) {
 	}
 }
 
-// Fetched notes what a machine has fetched by TFTP or HTTP, served or not.
+// Fetched records a TFTP or HTTP request, whether or not it was served.
 func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
 	c := w.courses[m]
 	if c == nil {
@@ -90,10 +88,10 @@ func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
 	}
 }
 
-// Served notes that a stage was served whole: a loader or script over TFTP or
-// HTTP, or an acknowledgement to iPXE, where repetitions have the same xid. It
-// returns the loop that this is, with Count 0 for none. One exchange of DHCP
-// makes one load, however often the file is fetched.
+// Served records that a stage was served completely: a loader or script download, or an
+// ACK to iPXE, whose retransmissions share an xid. It returns the resulting loop, with
+// Count 0 if there is none. Repeated loader downloads within one DHCP exchange count
+// once.
 func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
 	i := rowOf(d.Stage)
 	if i < 0 || !d.Serve {
@@ -111,14 +109,15 @@ func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
 	if now.UnixNano()-r.last > int64(loopWindow) {
 		r.count = 0
 	}
-	if r.count++; r.count == 0 { // round the end
+	if r.count++; r.count == 0 { // saturate instead of wrapping
 		r.count--
 	}
 	r.last = now.UnixNano()
 	return c.loop(now)
 }
 
-// Loop tells whether a machine goes round with what it would be served.
+// Loop returns the machine's current loop for this mode and image, with Count 0 if
+// there is none.
 func (w *Watch) Loop(m dhcp.MAC, mode Mode, image string, now time.Time) Loop {
 	c := w.courses[m]
 	if c == nil || c.mode != mode || c.image != image {
@@ -137,7 +136,7 @@ func (c *course) loop(now time.Time) Loop {
 	return Loop{}
 }
 
-// All lists the machines that go round now.
+// All returns the machines that are currently in a loop.
 func (w *Watch) All(now time.Time) map[dhcp.MAC]Loop {
 	all := map[dhcp.MAC]Loop{}
 	for m, c := range w.courses {
@@ -148,9 +147,8 @@ func (w *Watch) All(now time.Time) map[dhcp.MAC]Loop {
 	return all
 }
 
-// sweep forgets the machines that nothing was served to for a while. When that
-// makes no room, there are more machines than that: it must not look at all of
-// them for each that comes.
+// evictIdle removes machines that have not been served recently. It raises the limit if
+// few were removed, so that not every new machine triggers a full scan.
 func (w *Watch) sweep(now time.Time) {
 	for m, c := range w.courses {
 		old := true

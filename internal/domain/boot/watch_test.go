@@ -8,8 +8,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A ride drives a watch through boots of one machine, by the decisions that a
-// booter would take.
+// A bootDriver feeds a Watch with one machine's boots, as a booter would.
 type ride struct {
 	t   *testing.T
 	w   *Watch
@@ -29,7 +28,8 @@ func (r *ride) decide(q Request) Decision {
 	return Decide(q, NewMachine(r.rec), NewPolicy(policy()), e)
 }
 
-// ask is a whole DHCP exchange, its DISCOVER repeated; false: silence.
+// dhcpExchange runs a DHCP exchange with repeated DISCOVERs and reports whether it was
+// answered.
 func (r *ride) ask(ipxe bool) bool {
 	r.xid++
 	q := discover(7)
@@ -63,7 +63,7 @@ func (r *ride) fetch(via Via, s Stage) bool {
 	return d.Serve
 }
 
-// boot goes as far as the given stage; false: it was refused something.
+// boot boots up to the given stage and reports whether every request was served.
 func (r *ride) boot(upTo Stage) bool {
 	r.t.Helper()
 	ok := r.ask(false) && r.fetch(TFTP, Loader)
@@ -93,12 +93,12 @@ func TestLoops(t *testing.T) {
 	tests := []struct {
 		name   string
 		upTo   Stage
-		served int // of 20 boots a minute apart
+		served int // out of 20 boots, a minute apart
 	}{
 		{"a machine that restarts often", File, 20},
-		{"a loader that never asks for more", Loader, 6}, // five, and one more after the pause
+		{"a loader that hangs", Loader, 6}, // five, and one more after the pause
 		{"an iPXE that fetches no script", Start, 6},
-		{"a script by which nothing boots", Script, 9},
+		{"a script that fails to boot", Script, 9},
 	}
 	for _, tt := range tests {
 		r := newRide(t)
@@ -117,7 +117,7 @@ func TestLoopIsTold(t *testing.T) {
 		t.Fatalf("%+v", d)
 	}
 	t.Log(d.Why())
-	// What holds an address keeps it, and what is fetching files goes on.
+	// Renewals and image downloads are still served.
 	q.Type, q.Class, q.Claimed = dhcp.Request, dhcp.OtherClass, d.Address.Addr()
 	if d := r.decide(q); !d.Serve || d.Stage != Address {
 		t.Errorf("a renewal: %s", d.Why())
@@ -125,15 +125,15 @@ func TestLoopIsTold(t *testing.T) {
 	if d := r.decide(Request{Via: HTTP, MAC: mac, Want: File}); !d.Serve {
 		t.Errorf("a file: %s", d.Why())
 	}
-	// Another image is another try at once.
+	// A different image resets the loop.
 	r.rec.AssignedImage = &api.ImageRef{Name: "node-2", Digest: digest("c")}
 	if !r.boot(Loader) {
-		t.Error("another image is held back by the old one's loop")
+		t.Error("the old image's loop blocks a new image")
 	}
 }
 
-// TestScriptOverAndOver: a kernel that fails sends iPXE back to the script
-// without a new DHCP exchange, however often its files are fetched.
+// A failing kernel returns iPXE to the script without a new DHCP exchange. That is a
+// loop even though image files are fetched.
 func TestScriptOverAndOver(t *testing.T) {
 	r := newRide(t)
 	r.ask(true)
@@ -149,7 +149,7 @@ func TestScriptOverAndOver(t *testing.T) {
 	}
 }
 
-// TestDownloadsAreNoLoop: one exchange, many transfers of one file.
+// Repeated downloads within one DHCP exchange are not a loop.
 func TestDownloadsAreNoLoop(t *testing.T) {
 	r := newRide(t)
 	r.ask(false)
@@ -168,7 +168,7 @@ func TestWatchForgets(t *testing.T) {
 		w.Asked(&d, now.Add(time.Duration(i)*time.Second))
 	}
 	if n := len(w.courses); n > watched {
-		t.Errorf("%d machines are remembered", n)
+		t.Errorf("%d machines are tracked", n)
 	}
 	n := testing.AllocsPerRun(100, func() { w.Asked(&d, now); w.Served(&d, 0, now) })
 	if n != 0 {
@@ -176,8 +176,8 @@ func TestWatchForgets(t *testing.T) {
 	}
 }
 
-// TestWatchOfManyMachines: when all that are watched are under way nothing can be
-// forgotten, and not each that comes may search them all for it.
+// If all tracked machines are active, none can be evicted, and new machines must not
+// each trigger a full scan.
 func TestWatchOfManyMachines(t *testing.T) {
 	w := NewWatch()
 	d := Decision{Serve: true, Stage: Loader}
@@ -191,15 +191,15 @@ func TestWatchOfManyMachines(t *testing.T) {
 		boot(i, now)
 	}
 	if n := len(w.courses); n != many {
-		t.Errorf("%d of %d machines are remembered", n, many)
+		t.Errorf("%d of %d machines are tracked", n, many)
 	}
 	if w.room < 2*watched {
-		t.Errorf("there is room for %d: every machine that comes searches all", w.room)
+		t.Errorf("limit is %d, so every new machine triggers a full scan", w.room)
 	}
 	for i := many; i <= 2*watched; i++ {
 		boot(i, now.Add(2*loopPause))
 	}
 	if n := len(w.courses); n > watched {
-		t.Errorf("later %d machines are remembered", n)
+		t.Errorf("%d machines are tracked after going idle", n)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// unshareable are counts of disks that no group width divides.
+// indivisibleCounts are the disk counts that no vdev width divides.
 var unshareable = []int{17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67}
 
 func checkSpares(disks int, spares *int) error {
@@ -22,7 +22,7 @@ func checkSpares(disks int, spares *int) error {
 	return nil
 }
 
-// choose picks a layout when none was asked for.
+// defaultLayout picks a layout when none was requested.
 func choose(storage []Device, q Request) string {
 	a, given := len(storage), q.Spares != nil
 	if given {
@@ -71,7 +71,8 @@ func byWidth(w int) string {
 	return "raidz3"
 }
 
-// forMany is for many disks, or for large ones, whose repair takes long.
+// layoutForMany picks the layout for many disks, or for large ones that are slow to
+// resilver.
 func forMany(a int, sparesGiven bool) string {
 	if !sparesGiven {
 		return "raidz2"
@@ -87,7 +88,8 @@ func forMany(a int, sparesGiven bool) string {
 	return "raidz1"
 }
 
-// build makes the groups. storage is ascending by size; spares are its end.
+// buildVDevs groups the storage disks, which are sorted by ascending size. Spares come
+// from the end.
 func build(r *Result, storage []Device, q Request) error {
 	switch r.Layout {
 	case "single":
@@ -106,8 +108,8 @@ func build(r *Result, storage []Device, q Request) error {
 	return refuse("layout", "unknown layout %s", r.Layout)
 }
 
-// narrow allows one group of all disks where there are just too few for the
-// usual width.
+// widthRange returns the allowed vdev widths. If there are slightly too few disks for
+// the usual width, it allows one vdev of all disks.
 func narrow(disks, few, more, lo, hi int) (int, int) {
 	if disks == few || disks == more {
 		return disks, disks
@@ -147,7 +149,7 @@ func mirror(r *Result, storage []Device, q Request) error {
 		}
 	}
 	if q.Width == nil && (disks-spares)%2 != 0 {
-		// The rules would make a mirror of one disk, which no pool accepts.
+		// The SmartOS rules would produce a one-disk mirror, which no pool accepts.
 		return refuse("spares", "%d disks less %d spares leave one disk without a partner to mirror it", disks, spares)
 	}
 	r.groups("mirror", storage, spares, width, 1)
@@ -199,8 +201,8 @@ func countSpares(n int) string {
 	return fmt.Sprintf("%d spares", n)
 }
 
-// groups cuts the spares from the end and makes groups of width from the
-// front; each holds as many times its smallest disk as data says.
+// addVDevs takes the spares from the end of storage and groups the rest into vdevs of
+// the given width. Each vdev's capacity is data times its smallest disk.
 func (r *Result) groups(kind string, storage []Device, spares, width, data int) {
 	usable := len(storage) - spares
 	at := 0

@@ -9,17 +9,17 @@ import (
 	"muster.internal/api"
 )
 
-// Kinds of content that mean more than "this will be destroyed".
+// Kinds of disk content that need special handling.
 const (
 	ContentPool    = "zpool"
 	ContentBtrfs   = "btrfs"
-	ContentMounted = "mounted"    // Name is where
-	ContentInUse   = "in_use"     // Name is by what: another block device, swap
-	ContentHidden  = "unreadable" // Name is why
+	ContentMounted = "mounted"    // Name is the mount point
+	ContentInUse   = "in_use"     // Name is the user: another block device, or swap
+	ContentHidden  = "unreadable" // Name is the error
 )
 
-// Same tells whether what was planned is what is there: identity, size and
-// contents. It returns what differs, for people, or "".
+// Mismatch compares a planned disk with the one found, by identity, size and contents.
+// It returns a description of the difference, or "".
 func Same(planned, found api.Disk) string {
 	switch {
 	case planned.Identity() == "" || planned.Identity() != found.Identity():
@@ -32,7 +32,7 @@ func Same(planned, found api.Disk) string {
 	return ""
 }
 
-// Contains says what is on a disk, for people.
+// DescribeContent returns a description of something found on a disk.
 func Contains(c api.Content) string {
 	s := c.Kind
 	if c.Name != "" {
@@ -60,9 +60,8 @@ func contents(d api.Disk) string {
 	return strings.Join(all, ", ")
 }
 
-// Distinct makes one disk of several paths to the same one, and sets aside,
-// with a reason each, those that cannot be recognised again. Both lists are in
-// order of path.
+// Distinct merges multiple paths to the same disk. It returns the disks that cannot be
+// reliably identified separately, each with a reason.
 func Distinct(disks []api.Disk) (usable []api.Disk, unused []api.UnusedDisk) {
 	sorted := slices.Clone(disks)
 	slices.SortStableFunc(sorted, func(a, b api.Disk) int { return comparePaths(a.Path, b.Path) })
@@ -109,12 +108,13 @@ func union(a, b []api.Content) []api.Content {
 	return all
 }
 
-// comparePaths puts /dev/sdb before /dev/sdaa, as the kernel counted them.
+// comparePaths orders device paths as the kernel numbers them: /dev/sdb before
+// /dev/sdaa.
 func comparePaths(a, b string) int {
 	return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b))
 }
 
-// AtRest is a disk without what only uses it now.
+// AtRest returns d without its transient contents: mounts and other current users.
 func AtRest(d api.Disk) api.Disk {
 	var kept []api.Content
 	for _, c := range d.Contents {

@@ -1,10 +1,9 @@
-// Package disklayout chooses how a machine's disks become a pool: which disks, in
-// which groups, with which spares, logs and caches. The rules are those that
-// operators of SmartOS know (disklayout); Realize puts them to the disks of one
-// machine and to an operator's request.
+// Package disklayout plans a machine's storage pool: which disks to use, how to group
+// them, and which become spares, logs and caches. Plan follows the rules of SmartOS's
+// disklayout tool. Realize applies them to a machine's disks and an operator's request.
 //
-// It must never look at a disk itself, and never plan a disk twice, or one that
-// could not be recognised again.
+// The package does no I/O. It must never use a disk twice, or use one that cannot be
+// reliably identified.
 package disklayout
 
 import (
@@ -16,7 +15,7 @@ import (
 	"strings"
 )
 
-// A Disk is a disk as the rules see it. Size is in bytes.
+// A Disk is an input to the layout rules. Size is in bytes.
 type Disk struct {
 	Type       string `json:"type"` // SCSI, ATA, NVMe, …
 	Name       string `json:"name"`
@@ -27,18 +26,17 @@ type Disk struct {
 	SolidState bool   `json:"solid_state"`
 }
 
-// A Request is what the rules are put to. What is nil or empty is chosen by
-// them.
+// A Request is the input to Plan. Nil or empty fields are chosen automatically.
 type Request struct {
 	Disks   []Disk   `json:"disks"`
 	Layout  string   `json:"layout,omitempty"` // single, mirror, raidz1, raidz2, raidz3
 	Spares  *int     `json:"spares,omitempty"`
-	Width   *int     `json:"width,omitempty"` // disks in a group
+	Width   *int     `json:"width,omitempty"` // disks per vdev
 	Cache   *bool    `json:"cache,omitempty"` // default true
 	Exclude []string `json:"exclude,omitempty"`
 }
 
-// A Device is a disk that was given a role.
+// A Device is a disk that has been assigned a role.
 type Device struct {
 	Name       string `json:"name"`
 	VID        string `json:"vid"`
@@ -47,14 +45,14 @@ type Device struct {
 	SolidState bool   `json:"solid_state"`
 }
 
-// A VDev is one group of a pool: a device alone (Type is empty), or devices of
-// a type: mirror, raidz, raidz2, raidz3.
+// A VDev is a group of devices in a pool. Type is mirror, raidz, raidz2 or raidz3, or
+// empty for a single device.
 type VDev struct {
 	Type    string
 	Devices []Device
 }
 
-// MarshalJSON writes a group of one disk as that disk.
+// MarshalJSON encodes a single-device vdev as that device.
 func (v VDev) MarshalJSON() ([]byte, error) {
 	if v.Type == "" && len(v.Devices) == 1 {
 		return json.Marshal(v.Devices[0])
@@ -65,7 +63,7 @@ func (v VDev) MarshalJSON() ([]byte, error) {
 	}{v.Type, v.Devices})
 }
 
-// UnmarshalJSON reads either form.
+// UnmarshalJSON decodes a single device or a group.
 func (v *VDev) UnmarshalJSON(b []byte) error {
 	var w struct {
 		Type    string   `json:"type"`
@@ -82,21 +80,20 @@ func (v *VDev) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// A Result is the pool that the rules arrive at. Capacity is in bytes, before
-// any file system's overhead.
+// A Result is a planned pool. Capacity is in bytes, before file system overhead.
 type Result struct {
 	VDevs    []VDev   `json:"vdevs"`
 	Capacity int64    `json:"capacity"`
 	Spares   []Device `json:"spares,omitempty"`
 	Logs     []Device `json:"logs,omitempty"`
 	Cache    []Device `json:"cache,omitempty"`
-	// Layout is the name of what was chosen; Unused says, by name, why a disk
-	// was given no role. They are no part of the form above.
+	// Layout names the chosen layout. Unused maps each unused disk's name to the
+	// reason. Neither is part of the JSON.
 	Layout string            `json:"-"`
 	Unused map[string]string `json:"-"`
 }
 
-// A Refusal is why no pool can be built, and which input it comes from.
+// A Refusal explains why no pool can be built and names the input field at fault.
 type Refusal struct {
 	Field string // disks, layout, spares, width
 	Text  string
@@ -110,11 +107,11 @@ func refuse(field, format string, args ...any) error {
 
 const (
 	maxDisks   = 1024
-	maxSize    = 1 << 52 // bytes; the sum of all sizes stays within an int64
+	maxSize    = 1 << 52 // bytes; keeps the sum of all sizes within an int64
 	maxRequest = 1 << 20
 )
 
-// ParseRequest reads a request as JSON, strictly.
+// ParseRequest decodes a JSON request, rejecting unknown fields and trailing data.
 func ParseRequest(r io.Reader) (Request, error) {
 	var q Request
 	b, err := io.ReadAll(io.LimitReader(r, maxRequest+1))
@@ -122,21 +119,21 @@ func ParseRequest(r io.Reader) (Request, error) {
 		return q, err
 	}
 	if len(b) > maxRequest {
-		return q, refuse("disks", "a request is at most %d bytes", maxRequest)
+		return q, refuse("disks", "request exceeds %d bytes", maxRequest)
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&q); err != nil {
-		return Request{}, fmt.Errorf("not a layout request: %w", err)
+		return Request{}, fmt.Errorf("invalid layout request: %w", err)
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return Request{}, fmt.Errorf("not a layout request: more follows it")
+		return Request{}, fmt.Errorf("invalid layout request: trailing data")
 	}
 	return q, nil
 }
 
-// Plan puts the rules to a request. The same request has the same result. An
-// error is a *Refusal.
+// Plan computes the pool layout for a request. It is deterministic. Any error is a
+// *Refusal.
 func Plan(q Request) (Result, error) {
 	if err := check(q); err != nil {
 		return Result{}, err
@@ -160,10 +157,10 @@ func Plan(q Request) (Result, error) {
 	return r, nil
 }
 
-// check refuses what is no question for the rules at all.
+// validateRequest rejects malformed requests.
 func check(q Request) error {
 	if len(q.Disks) > maxDisks {
-		return refuse("disks", "%d disks are more than the %d that a machine may have", len(q.Disks), maxDisks)
+		return refuse("disks", "too many disks: %d (limit %d)", len(q.Disks), maxDisks)
 	}
 	seen := map[string]bool{}
 	for _, d := range q.Disks {
@@ -172,14 +169,14 @@ func check(q Request) error {
 		}
 		seen[d.Name] = true
 		if d.Size < 0 || d.Size > maxSize {
-			return refuse("disks", "disk %s: a size of %d bytes cannot be", d.Name, d.Size)
+			return refuse("disks", "disk %s: invalid size %d", d.Name, d.Size)
 		}
 	}
 	if q.Spares != nil && *q.Spares < 0 {
-		return refuse("spares", "%d spares cannot be", *q.Spares)
+		return refuse("spares", "invalid number of spares: %d", *q.Spares)
 	}
 	if q.Width != nil && *q.Width < 2 {
-		return refuse("width", "a group has at least 2 disks, not %d", *q.Width)
+		return refuse("width", "width must be at least 2, not %d", *q.Width)
 	}
 	return nil
 }

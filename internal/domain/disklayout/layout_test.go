@@ -36,12 +36,12 @@ func cases(t testing.TB) []kase {
 	return cs
 }
 
-// The answers of the original rules to 200 inventories. They differ in one
-// point: the original plans mirrors of one disk, which no pool accepts.
+// Plan matches the SmartOS tool's recorded results for 200 inventories, except that it
+// rejects the one-disk mirrors that the tool produces.
 func TestTheRulesAgreeWithTheirModel(t *testing.T) {
 	cs := cases(t)
 	if len(cs) != 200 {
-		t.Fatalf("%d cases, not 200", len(cs))
+		t.Fatalf("got %d cases, want 200", len(cs))
 	}
 	for _, c := range cs {
 		got, err := disklayout.Plan(c.Request)
@@ -118,7 +118,7 @@ func TestEveryPlanIsSound(t *testing.T) {
 		}
 		again, err2 := disklayout.Plan(q)
 		if !reflect.DeepEqual(r, again) || text(err) != text(err2) {
-			t.Fatal("the same request had two answers")
+			t.Fatal("the same request gave different results")
 		}
 		if err == nil {
 			sound(t, q, r)
@@ -128,7 +128,7 @@ func TestEveryPlanIsSound(t *testing.T) {
 
 var parities = map[string]int{"": 0, "mirror": 0, "raidz": 1, "raidz2": 2, "raidz3": 3}
 
-// sound checks what must hold of every plan, whatever the rules say.
+// checkPlan checks the invariants of every layout.
 func sound(t interface{ Fatalf(string, ...any) }, q disklayout.Request, r disklayout.Result) {
 	given := map[string]disklayout.Disk{}
 	for _, d := range q.Disks {
@@ -168,14 +168,14 @@ func sound(t interface{ Fatalf(string, ...any) }, q disklayout.Request, r diskla
 		}
 	}
 	if r.Capacity <= 0 || r.Capacity > sum {
-		t.Fatalf("capacity %d of disks that hold %d", r.Capacity, sum)
+		t.Fatalf("capacity %d with disks totaling %d", r.Capacity, sum)
 	}
 	use(r.Spares)
 	use(r.Logs)
 	use(r.Cache)
 	for n := range r.Unused {
 		if used[n] {
-			t.Fatalf("disk %q is used, and said to be unused", n)
+			t.Fatalf("disk %q is both used and unused", n)
 		}
 		used[n] = true
 	}
@@ -204,7 +204,7 @@ func FuzzPlan(f *testing.F) {
 func TestRequestsAreReadStrictly(t *testing.T) {
 	for _, s := range []string{"", "{", `{"colour":1}`, `{"disks":{}}`, `{"disks":[{"size":"1"}]}`, `{} {}`, strings.Repeat(" ", 2<<20)} {
 		if _, err := disklayout.ParseRequest(strings.NewReader(s)); err == nil {
-			t.Errorf("%.20q was read", s)
+			t.Errorf("%.20q was accepted", s)
 		}
 	}
 }

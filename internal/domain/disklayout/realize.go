@@ -10,13 +10,13 @@ import (
 	"muster.internal/api"
 )
 
-// btrfsCompressions are what a btrfs pool can do of api.Compressions.
+// btrfsCompressions is the subset of api.Compressions that btrfs supports.
 var btrfsCompressions = []string{"on", "off", "gzip", "zstd"}
 
-// Realize says exactly which pool a request leads to on a machine with these
-// disks. The digest and the image are the caller's to set. Errors are
-// *api.Problem: invalid when the request cannot be met, conflict when a disk
-// holds a pool that must not be replaced.
+// Realize returns the exact pool that a setup request produces on a machine with these
+// disks. The caller sets the plan's digest and image. Errors are *api.Problem: invalid
+// if the request cannot be met, and conflict if a disk holds a pool that must not be
+// replaced.
 func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (api.SetupPlan, error) {
 	if err := checkRequest(&q); err != nil {
 		return api.SetupPlan{}, err
@@ -70,7 +70,7 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (a
 	return p, nil
 }
 
-// checkRequest fills in defaults and refuses what no disks could satisfy.
+// checkRequest fills in defaults and rejects requests that no disks could satisfy.
 func checkRequest(q *api.SetupRequest) error {
 	if q.Pool == "" {
 		q.Pool = api.ZFS // the layout rules are ZFS's; the control plane passes api.DefaultPool
@@ -80,29 +80,30 @@ func checkRequest(q *api.SetupRequest) error {
 	}
 	switch {
 	case q.Pool != api.ZFS && q.Pool != api.Btrfs:
-		return api.Invalid("pool", "%q is none of zfs, btrfs", q.Pool)
+		return api.Invalid("pool", "%q is not one of zfs, btrfs", q.Pool)
 	case q.Layout != "" && !slices.Contains(api.Layouts, q.Layout):
-		return api.Invalid("layout", "%q is none of %s", q.Layout, strings.Join(api.Layouts, ", "))
+		return api.Invalid("layout", "%q is not one of %s", q.Layout, strings.Join(api.Layouts, ", "))
 	case !slices.Contains(api.Compressions, q.Compression):
-		return api.Invalid("disk_compress", "%q is none of %s", q.Compression, strings.Join(api.Compressions, ", "))
+		return api.Invalid("disk_compress", "%q is not one of %s", q.Compression, strings.Join(api.Compressions, ", "))
 	case q.Hostname != "" && !api.ValidHostname(q.Hostname):
-		return api.Invalid("hostname", "%q is not one RFC 1123 label", q.Hostname)
+		return api.Invalid("hostname", "%q is not a single RFC 1123 label", q.Hostname)
 	case q.Pool != api.Btrfs:
 		return nil
 	case q.Layout != "" && q.Layout != "single" && q.Layout != "mirror":
-		return api.Invalid("layout", "btrfs is built as single or mirror only, not %s", q.Layout)
+		return api.Invalid("layout", "btrfs supports only single and mirror, not %s", q.Layout)
 	case !slices.Contains(btrfsCompressions, q.Compression):
-		return api.Invalid("disk_compress", "btrfs has none of %q; it has %s", q.Compression, strings.Join(btrfsCompressions, ", "))
+		return api.Invalid("disk_compress", "btrfs does not support %q; use one of %s", q.Compression, strings.Join(btrfsCompressions, ", "))
 	case q.Spares != nil && *q.Spares > 0:
 		return api.Invalid("spares", "btrfs has no spare disks; they require a zfs pool")
 	case q.Width != nil:
-		return api.Invalid("width", "a btrfs mirror spans all its disks; it has no width")
+		return api.Invalid("width", "a btrfs mirror spans all its disks, so width cannot be set")
 	}
 	return nil
 }
 
-// checkPools refuses when a disk, used or not, holds a pool by the name of ours
-// that is not this machine's: two pools of one name cannot live in a machine.
+// checkPools returns an error if any disk, used or not, holds a pool with muster's pool
+// name, unless it is this machine's own and rebuild is set. A machine cannot have two
+// pools with the same name.
 func checkPools(serverUUID string, rebuild bool, disks []api.Disk) error {
 	for _, d := range disks {
 		for _, c := range d.Contents {
@@ -116,11 +117,11 @@ func checkPools(serverUUID string, rebuild bool, disks []api.Disk) error {
 			switch {
 			case c.Stamp != serverUUID || c.Stamp == "":
 				return api.Problemf(api.CodeConflict,
-					"disk %s (%s) holds a pool '%s' (guid %s) %s: it is not this machine's to replace; take the disk out, or erase it by hand, then survey again",
+					"disk %s (%s) holds a pool '%s' (guid %s) %s: it does not belong to this machine; remove the disk or erase it manually, then survey again",
 					d.Path, d.Describe(), c.Name, c.GUID, whose)
 			case !rebuild:
 				return api.Problemf(api.CodeConflict,
-					"disk %s (%s) holds this machine's own pool '%s' (guid %s): ask for a rebuild (--rebuild) to replace it",
+					"disk %s (%s) holds this machine's own pool '%s' (guid %s): request a rebuild (--rebuild) to replace it",
 					d.Path, d.Describe(), c.Name, c.GUID)
 			}
 		}
@@ -128,14 +129,14 @@ func checkPools(serverUUID string, rebuild bool, disks []api.Disk) error {
 	return nil
 }
 
-// checkForeign refuses a candidate that holds a pool by another name: a setup
-// never destroys a pool that it does not recognise, so a person has to say that
-// the disk is left alone, or erase it.
+// checkForeign returns an error if a candidate disk holds a pool with another name.
+// Setup never destroys a pool that it does not recognize, so an operator must exclude
+// or erase the disk.
 func checkForeign(d api.Disk) error {
 	for _, c := range d.Contents {
 		if c.Kind == ContentPool && c.Name != api.PoolName {
 			return api.Problemf(api.CodeConflict,
-				"disk %s (%s) belongs to a pool '%s' (guid %s) that is not this machine's: exclude the disk, or erase it by hand and survey again",
+				"disk %s (%s) belongs to a pool '%s' (guid %s) that is not this machine's: exclude the disk, or erase it manually and survey again",
 				d.Path, d.Describe(), c.Name, c.GUID)
 		}
 	}
@@ -160,7 +161,7 @@ func named(d api.Disk, name string) bool {
 	return false
 }
 
-// setAside says why a disk is no candidate, or "".
+// exclusionReason returns why a disk is not a candidate, or "".
 func setAside(d api.Disk, exclude []string) string {
 	for _, e := range exclude {
 		if named(d, e) {
@@ -180,8 +181,8 @@ func setAside(d api.Disk, exclude []string) string {
 	return ""
 }
 
-// planBtrfs makes one disk, or one mirror of all disks of the storage role.
-// There are no logs or caches, so those disks stay unused.
+// planBtrfs plans a single disk, or one mirror of all storage disks. btrfs has no logs
+// or caches, so those disks stay unused.
 func planBtrfs(q Request) (Result, error) {
 	if err := check(q); err != nil {
 		return Result{}, err
@@ -211,8 +212,8 @@ func planBtrfs(q Request) (Result, error) {
 		sum += d.Size
 	}
 	r.VDevs = []VDev{{"mirror", ro.storage}}
-	// Each block lies on two disks: what the largest has beyond the sum of the
-	// others has no partner.
+	// Each block is stored on two disks, so the largest disk's excess over the sum of
+	// the others is unusable.
 	r.Capacity = min(sum/2, sum-ro.storage[len(ro.storage)-1].Size)
 	return r, nil
 }
@@ -232,7 +233,8 @@ func fill(p *api.SetupPlan, r Result, byPath map[string]api.Disk) {
 	p.Spares, p.Logs, p.Cache = disks(r.Spares), disks(r.Logs), disks(r.Cache)
 }
 
-// warnings tell what an approval destroys.
+// planWarnings lists the data that approving the plan destroys, and warns of a pool
+// without redundancy.
 func warnings(p api.SetupPlan) []string {
 	var all []string
 	for _, d := range p.Members() {

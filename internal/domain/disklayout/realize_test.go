@@ -100,7 +100,7 @@ func TestRealizeRefuses(t *testing.T) {
 		{"pool of another, excluded", zones("btrfs", other), api.SetupRequest{Exclude: []string{"sdb"}}, api.CodeConflict, "guid 4711"},
 		{"pool of another name", []api.Disk{disk("/dev/sda", "A", 4e9), disk("/dev/sdb", "B", 4e9, api.Content{Kind: "zpool", Name: "tank", GUID: "123", Stamp: me})},
 			api.SetupRequest{Rebuild: true}, api.CodeConflict, "/dev/sdb (QEMU HARDDISK serial B) belongs to a pool 'tank' (guid 123)"},
-		{"own pool, no rebuild", zones("zpool", me), api.SetupRequest{}, api.CodeConflict, "ask for a rebuild"},
+		{"own pool, no rebuild", zones("zpool", me), api.SetupRequest{}, api.CodeConflict, "request a rebuild"},
 		{"no disks", nil, api.SetupRequest{}, api.CodeInvalid, "disks: no primary storage disks available"},
 		{"unknown pool", plain, api.SetupRequest{Pool: "ext4"}, api.CodeInvalid, "pool:"},
 		{"unknown layout", plain, api.SetupRequest{Layout: "raidz"}, api.CodeInvalid, "layout:"},
@@ -123,8 +123,8 @@ func TestRealizeRefuses(t *testing.T) {
 	}
 }
 
-// Whatever the machine and the request: a disk is planned once, recognisable,
-// and only if nothing forbids it; and every disk is accounted for.
+// For any machine and request, each disk is accounted for exactly once, and is used
+// only if it is identifiable and eligible.
 func TestRealizeIsSound(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var disks []api.Disk
@@ -143,7 +143,7 @@ func TestRealizeIsSound(t *testing.T) {
 		p, err := disklayout.Realize(me, "S1", disks, q)
 		again, err2 := disklayout.Realize(me, "S1", disks, q)
 		if !reflect.DeepEqual(p, again) || text(err) != text(err2) {
-			t.Fatal("one request, two answers")
+			t.Fatal("the same request gave different results")
 		}
 		if err != nil {
 			return
@@ -190,7 +190,7 @@ func TestSame(t *testing.T) {
 	moved := d
 	moved.Path, moved.Contents = "/dev/sdq", []api.Content{{Kind: "swap"}, {Kind: "ext4"}}
 	if why := disklayout.Same(d, moved); why != "" {
-		t.Errorf("a disk on another path is the same disk: %s", why)
+		t.Errorf("a changed path counts as a mismatch: %s", why)
 	}
 	for name, change := range map[string]func(*api.Disk){
 		"serial":   func(d *api.Disk) { d.Serial = "B" },
@@ -200,10 +200,10 @@ func TestSame(t *testing.T) {
 	} {
 		c := d
 		if change(&c); disklayout.Same(d, c) == "" {
-			t.Errorf("another %s was not noticed", name)
+			t.Errorf("changed %s was not detected", name)
 		}
 	}
 	if disklayout.Same(api.Disk{}, api.Disk{}) == "" {
-		t.Error("disks without identity are never the same")
+		t.Error("disks without an identity must never match")
 	}
 }

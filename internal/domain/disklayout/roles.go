@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// Roles of disks, each sorted by size, then name.
+// roles holds the disks by role, each list sorted by size and then name.
 type roles struct{ storage, logs, cache []Device }
 
-// A bucket holds disks that are alike: transport, rounded size, solid state.
+// A bucket holds disks with the same transport, rounded size and media type.
 type bucket struct {
 	transport string
 	gb        float64
@@ -19,11 +19,11 @@ type bucket struct {
 	swallowed bool
 }
 
-// steps, in MB, are the sizes in which disks are sold.
+// sizeSteps are the increments, in MB, in which disks are sold.
 var steps = []float64{500000, 150000, 80000, 20000, 4500, 1000}
 
-// roundedGB is the size in GB by which disks count as equal; 0 means too small
-// to use.
+// roundedGB returns the nominal size in GB by which disks are grouped. 0 means too
+// small to use.
 func roundedGB(size int64) float64 {
 	if size <= 0 {
 		return 0
@@ -36,7 +36,7 @@ func roundedGB(size int64) float64 {
 			continue
 		}
 		score := math.Pow(mb-r, 2) * math.Pow(r/t, 4)
-		// An exact hit does not stick: a later step within 5% replaces it.
+		// An exact match is not final: a later step within 5% replaces it.
 		if score < best || best == 0 {
 			kept, best = r, score
 		}
@@ -47,8 +47,8 @@ func roundedGB(size int64) float64 {
 	return math.Floor(mb/1000 + 0.5)
 }
 
-// assign sorts the disks into buckets, merges those that are nearly alike, and
-// gives each a role. Why a disk has none goes to unused.
+// assignRoles groups the disks into buckets, merges similar buckets, and gives each a
+// role. It records the reason for each disk without a role in unused.
 func assign(q Request, unused map[string]string) (roles, error) {
 	all := merge(buckets(q, unused))
 	switch len(all) {
@@ -85,7 +85,7 @@ func assign(q Request, unused map[string]string) (roles, error) {
 			unused[d.Name] = "would be a cache, and caches are switched off"
 		}
 	}
-	slices.SortFunc(ro.cache, bySize) // a role's list is sorted as a whole
+	slices.SortFunc(ro.cache, bySize) // sort across buckets
 	return ro, nil
 }
 
@@ -113,8 +113,8 @@ func buckets(q Request, unused map[string]string) []*bucket {
 	return all
 }
 
-// merge lets the larger of two nearly equal buckets swallow the smaller. The
-// transport does not matter here.
+// mergeBuckets merges buckets of nearly equal disk size into the one with more disks,
+// regardless of transport.
 func merge(all []*bucket) []*bucket {
 	for _, a := range all {
 		for _, b := range all {

@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestTheBusDoor: a machine that loaded everything is not known because strict
-// mode refuses it, or because it waits in conflict.
+// A machine that loaded its image but is not registered was rejected by strict mode or
+// is held in a conflict.
 func TestTheBusDoor(t *testing.T) {
 	loaded := step(500, "HTTP", "initrd", "file", "done")
 	loaded.Mode = "enroll"
@@ -27,11 +27,11 @@ func TestTheBusDoor(t *testing.T) {
 		cause        string
 		command      string
 	}{
-		"takes in everybody":           {false, false, nil, api.BootStuck, "no_announce", ""},
-		"strict":                       {true, false, nil, api.BootStuck, "not_admitted", "muster window open enrollment --for 30m --count 1"},
-		"strict, a window is open":     {true, true, nil, api.BootStuck, "no_announce", ""},
-		"in conflict":                  {true, false, []api.Machine{twin}, api.BootWaiting, "in_conflict", "muster machine separate m1"},
-		"was in conflict, boots again": {false, false, []api.Machine{old}, api.BootStuck, "no_announce", ""},
+		"auto-enroll":                    {false, false, nil, api.BootStuck, "no_announce", ""},
+		"strict":                         {true, false, nil, api.BootStuck, "not_admitted", "muster window open enrollment --for 30m --count 1"},
+		"strict, a window is open":       {true, true, nil, api.BootStuck, "no_announce", ""},
+		"in conflict":                    {true, false, []api.Machine{twin}, api.BootWaiting, "in_conflict", "muster machine separate m1"},
+		"booting again after a conflict": {false, false, []api.Machine{old}, api.BootStuck, "no_announce", ""},
 	} {
 		p := api.DefaultBootPolicy()
 		p.AutoEnroll = !c.strict
@@ -41,7 +41,7 @@ func TestTheBusDoor(t *testing.T) {
 			t.Errorf("%s: %s %s, want %s %s: %s", name, x.Verdict, x.Cause, c.verdict, c.cause, x.Summary)
 		}
 		if c.command != "" && !slices.ContainsFunc(x.Advice, func(a api.BootAdvice) bool { return a.Command == c.command }) {
-			t.Errorf("%s: %q is not among %+v", name, c.command, x.Advice)
+			t.Errorf("%s: advice lacks %q: %+v", name, c.command, x.Advice)
 		}
 		if len(c.waiting) > 0 && c.cause == "in_conflict" && !strings.Contains(x.Summary, twin.Incumbent) {
 			t.Errorf("%s: %s", name, x.Summary)
@@ -49,8 +49,8 @@ func TestTheBusDoor(t *testing.T) {
 	}
 }
 
-// TestTombstone: a machine that was expunged is told so before all else, by its
-// registration, by its record, or by what its firmware says when both are gone.
+// A tombstone takes precedence over other causes. It is found by registration, by boot
+// record, or by the firmware's UUID.
 func TestTombstone(t *testing.T) {
 	const uuid = "4c4c4544-0043-5810-8032-b8c04f503533"
 	x := &api.Expunged{At: noon.Add(-3 * time.Hour), By: "operator:admin", Reason: "stolen from rack 4"}
@@ -65,12 +65,12 @@ func TestTombstone(t *testing.T) {
 		cause   string
 		command string
 	}{
-		"registered":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, &waits, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster boot reactivate 52:54:00:77:00:01"},
-		"forgotten":                    {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
-		"forgotten, with another card": {api.BootRecord{State: api.Enrolling}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
-		"never came":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, nil, api.BootNeverSeen, "is_expunged", "muster registration readmit " + uuid},
-		"rescued":                      {api.BootRecord{State: api.BootDecommissioned, Mode: api.RescueMode, ServerUUID: uuid}, nil, []api.BootStep{step(2, "HTTP", "kernel", "file", "")}, api.BootUnderway, "", ""},
-		"another machine's card":       {api.BootRecord{State: api.BootDecommissioned, ServerUUID: "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77"}, nil, []api.BootStep{asked}, api.BootSilent, "decommissioned", ""},
+		"registered":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, &waits, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster boot reactivate 52:54:00:77:00:01"},
+		"forgotten":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
+		"forgotten, with another NIC": {api.BootRecord{State: api.Enrolling}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
+		"never seen":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, nil, api.BootNeverSeen, "is_expunged", "muster registration readmit " + uuid},
+		"rescued":                     {api.BootRecord{State: api.BootDecommissioned, Mode: api.RescueMode, ServerUUID: uuid}, nil, []api.BootStep{step(2, "HTTP", "kernel", "file", "")}, api.BootUnderway, "", ""},
+		"another machine's NIC":       {api.BootRecord{State: api.BootDecommissioned, ServerUUID: "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77"}, nil, []api.BootStep{asked}, api.BootSilent, "decommissioned", ""},
 	} {
 		c.record.MAC = "52:54:00:77:00:01"
 		got := Boot(Evidence{Now: noon, Record: c.record, Machine: c.machine, Policy: api.DefaultBootPolicy(), Traces: []api.BootTrace{{Booter: "b1", Steps: c.steps}},
@@ -104,14 +104,14 @@ func discover(t *testing.T, uuid string) []byte {
 	return p.Append(nil)
 }
 
-// A machine that runs, and whose host has not done what it was asked for.
+// The summary of a running machine lists its agent's outstanding commands.
 func TestExplainOrders(t *testing.T) {
 	told := noon.Add(-time.Minute)
 	x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolled},
 		Machine: &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", State: api.Approved, LastSeen: noon.Add(-5 * time.Second), SurveyedAt: &told},
 		Traces:  []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(600, "DHCP", "DISCOVER", "loader", ""), step(599, "DHCP", "REQUEST", "loader", "")}}},
 		Orders:  []api.NodeCommand{{Kind: api.CommandRetire, RequestedAt: noon.Add(-time.Hour), RequestedBy: "operator:ada", DeliveredAt: &told}, {Kind: api.CommandRekey, RequestedAt: noon.Add(-time.Minute), RequestedBy: "operator:ada"}}})
-	for _, want := range []string{"by operator:ada to give everything up, and was told", "to make a new key pair, and was not told yet."} {
+	for _, want := range []string{"command: retire, requested 1 h ago by operator:ada, delivered", "command: rekey, requested 1 min ago by operator:ada, not delivered yet."} {
 		if x.Verdict != api.BootRunning || !strings.Contains(x.Summary, want) {
 			t.Errorf("%s: %s", x.Verdict, x.Summary)
 		}
@@ -128,12 +128,12 @@ func TestSetUpIsNotYetRunning(t *testing.T) {
 			Machine: &api.Registration{Serial: "8CX2P53", State: api.Approved, EnrollmentMethod: api.EnrollByNetboot, LastSeen: at, ApprovedAt: &at, RefreshedAt: c.back},
 			Traces:  []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(4000, "DHCP", "REQUEST", "loader", "")}}}})
 		if x.Verdict != want {
-			t.Errorf("%s, not %s: %s", x.Verdict, want, x.Summary)
+			t.Errorf("got %s, want %s: %s", x.Verdict, want, x.Summary)
 		}
 	}
 }
 
-// What was done to a machine since its last boot counts for more than that boot.
+// Changes since a machine's last boot take precedence over that boot.
 func TestSinceItsLastBoot(t *testing.T) {
 	for cause, e := range map[string]Evidence{
 		"is_away":        {Record: api.BootRecord{State: api.Enrolling}, Machine: &api.Registration{State: api.AwaitingSetup, LastSeen: noon, DisconnectReason: "it has not announced itself"}},
@@ -142,7 +142,7 @@ func TestSinceItsLastBoot(t *testing.T) {
 		e.Now, e.Record.MAC = noon, "52:54:00:77:00:01"
 		e.Traces = []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(5, "HTTP", "initrd", "file", "done")}}}
 		if x := Boot(e); x.Cause != cause || len(x.Advice) == 0 {
-			t.Errorf("%s, not %s: %s", x.Cause, cause, x.Summary)
+			t.Errorf("got %s, want %s: %s", x.Cause, cause, x.Summary)
 		}
 	}
 }

@@ -1,9 +1,9 @@
-// Package explain says in words why a machine boots, or does not: from what
-// booters saw of it, or from a capture.
+// Package explain produces operator-facing diagnoses: why a machine does or does not
+// boot, based on booter traces or a packet capture, and why a machine, node, disk or
+// placement is in its current state.
 //
-// It is told everything and asks nobody: no I/O, no clock. It must never decide
-// what a machine is served: that is boot.Decide's alone, which it asks again
-// with the record and the policy of the moment.
+// The package is pure: it uses no I/O or clock. It never decides what a machine is
+// served. It calls boot.Decide with the current record and policy instead.
 package explain
 
 import (
@@ -16,35 +16,36 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// Evidence is everything that is known of one NIC.
+// Evidence is the input for explaining the boot of one NIC.
 type Evidence struct {
 	Now     time.Time
-	Record  api.BootRecord // Synthesized: there is none
+	Record  api.BootRecord // has Synthesized set if no record is stored
 	Policy  api.BootPolicy
-	Machine *api.Registration // nil: none announced itself
-	Orders  []api.NodeCommand // what its host is asked for and has not done
-	Waiting []api.Machine     // newcomers behind the NIC that wait, the latest last
-	Window  api.Window        // of enrollment
+	Machine *api.Registration // nil if no machine has announced itself
+	Orders  []api.NodeCommand // outstanding commands for its agent
+	Waiting []api.Machine     // conflicting machines that use the NIC, newest last
+	Window  api.Window        // the enrollment window
 	Traces  []api.BootTrace
 	Booters []api.BooterStatus
-	Head    int64                          // of the change feed
-	Image   func(digest string) *api.Image // of the control plane; nil: not there
-	// Tombstone is what keeps the machine of a UUID out; nil: nothing does.
+	Head    int64                          // latest sequence number of the change feed
+	Image   func(digest string) *api.Image // looks up an image in the control plane; returns nil if unknown
+	// Tombstone returns the tombstone for a server UUID, or nil.
 	Tombstone func(serverUUID string) *api.Expunged
 }
 
 const (
-	// aliveFor is how long a booter may say nothing: it reports every 45 s at
-	// the latest.
+	// booterTimeout is how long a booter may be silent before it counts as down.
+	// Booters report at least every 45 s.
 	aliveFor = 2 * time.Minute
-	// patience is how long each stage of a boot may take before it is called
-	// stuck; firmware asks again much sooner.
+	// stageTimeout is how long a boot stage may take before it counts as stuck.
+	// Firmware retries much sooner.
 	patience = 45 * time.Second
-	// bootTime is how long an image may take from its last file to its announcement.
+	// announceTimeout is how long an image may take from its last download to its
+	// announcement.
 	bootTime = 4 * time.Minute
 )
 
-// Boot explains.
+// Boot diagnoses the network boot of one NIC and suggests next steps.
 func Boot(e Evidence) api.BootExplanation {
 	c := &inquiry{Evidence: e, mac: e.Record.MAC}
 	c.x = api.BootExplanation{MAC: e.Record.MAC, At: e.Now, Record: e.Record, Steps: merge(e.Traces), Advice: []api.BootAdvice{}}
@@ -56,17 +57,17 @@ func Boot(e Evidence) api.BootExplanation {
 	return c.x
 }
 
-// An inquiry is one explanation in the making.
+// A diagnosis is a boot explanation under construction.
 type inquiry struct {
 	Evidence
 	mac  string
 	x    api.BootExplanation
-	last *api.ExplainedStep // of all
+	last *api.ExplainedStep // the most recent step
 	ask  *api.ExplainedStep // the last DHCP message
-	age  time.Duration      // since last
+	age  time.Duration      // time since the most recent step
 }
 
-// merge puts the steps of all booters in the order of time.
+// mergeTraces returns the steps of all booters in time order.
 func merge(ts []api.BootTrace) []api.ExplainedStep {
 	all := []api.ExplainedStep{}
 	for _, t := range ts {
@@ -86,8 +87,8 @@ func machineOf(r *api.Registration) *api.ExplainedMachine {
 		Surveyed: r.SurveyedAt != nil, LastError: r.LastSetupError, Conflicts: len(r.Conflicts)}
 }
 
-// look finds the last step, what firmware sent it, and what it would be
-// answered now.
+// inspectSteps finds the last step, the firmware that sent the last DHCP message, and
+// the answer it would get now.
 func (c *inquiry) look() {
 	n := len(c.x.Steps)
 	if n == 0 {
@@ -121,8 +122,8 @@ func (c *inquiry) look() {
 	}
 }
 
-// sibling tells whether a booter kept silent because the machine has chosen
-// another booter of ours: that says nothing.
+// choseOtherBooter reports whether a step went unanswered because the machine chose
+// another muster booter. Such steps are ignored.
 func (c *inquiry) sibling(s *api.ExplainedStep) bool {
 	if s.Reason != boot.OtherServer.String() {
 		return false
@@ -135,7 +136,7 @@ func (c *inquiry) sibling(s *api.ExplainedStep) bool {
 	return chosen.IsValid() && slices.ContainsFunc(c.Booters, func(b api.BooterStatus) bool { return parse4(b.Address) == chosen })
 }
 
-// site is what the booter that heard s would decide with now.
+// siteFor returns the current decision inputs of the booter that saw s.
 func (c *inquiry) site(s *api.ExplainedStep) Site {
 	site := Site{Now: c.Now, Policy: c.Policy, Image: c.staged(s.Booter)}
 	if !c.Record.Synthesized {
@@ -152,7 +153,7 @@ func (c *inquiry) site(s *api.ExplainedStep) Site {
 	return site
 }
 
-// staged finds the images that a booter has.
+// stagedImages returns a lookup for the images that a booter has staged.
 func (c *inquiry) staged(booter string) func(string) *api.Image {
 	return func(digest string) *api.Image {
 		for _, b := range c.Booters {
@@ -180,7 +181,7 @@ func (c *inquiry) booters() []api.ExplainedBooter {
 	return out
 }
 
-// alive counts the booters that report.
+// countAlive returns the number of booters that are reporting.
 func (c *inquiry) alive() (n int) {
 	for _, b := range c.x.Booters {
 		if b.Alive {
@@ -198,8 +199,7 @@ func (c *inquiry) set(v api.ExplainVerdict, cause, summary string) {
 	}
 }
 
-// since sets how long the same has gone on: back from the last step as long as
-// is holds.
+// setSince sets Since to the start of the final run of steps that satisfy is.
 func (c *inquiry) since(is func(s *api.ExplainedStep) bool) {
 	for i := len(c.x.Steps) - 1; i >= 0 && is(&c.x.Steps[i]); i-- {
 		at := c.x.Steps[i].First
@@ -207,7 +207,7 @@ func (c *inquiry) since(is func(s *api.ExplainedStep) bool) {
 	}
 }
 
-// advise adds something to do; command may be empty.
+// advise adds a suggested action. command may be empty.
 func (c *inquiry) advise(text, command string) {
 	c.x.Advice = append(c.x.Advice, api.BootAdvice{Text: text, Command: command})
 }

@@ -16,25 +16,23 @@ import (
 
 var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
-// TestEveryReasonHasItsAdvice: whatever boot.Decide may give as a reason, an
-// operator is told what can be done.
+// Every reason that boot.Decide can return must have advice.
 func TestEveryReasonHasItsAdvice(t *testing.T) {
 	for _, r := range boot.Reasons() {
 		if reasonRows[r.String()] == nil {
-			t.Errorf("reason %s has no row", r)
+			t.Errorf("reason %s has no advice", r)
 		}
 	}
 }
 
-// step is something that was served seconds before noon.
+// step returns a step that was served ago seconds before noon.
 func step(ago int, via, asked, stage, outcome string) api.BootStep {
 	at := noon.Add(-time.Duration(ago) * time.Second)
 	return api.BootStep{First: at, At: at, Count: 1, Via: via, Request: asked, Outcome: outcome,
 		BootVerdict: api.BootVerdict{Serve: true, Reason: "served", Stage: stage, Mode: "enroll", Loader: "snponly.efi", Image: &api.ImageRef{Name: "img"}}}
 }
 
-// TestStages: where a machine is whose every question was answered, and what
-// its registration adds.
+// TestStages checks the diagnosis at each boot stage, with and without a registration.
 func TestStages(t *testing.T) {
 	lease := []api.BootStep{step(600, "DHCP", "DISCOVER", "loader", ""), step(599, "DHCP", "REQUEST", "loader", "")}
 	after := func(more ...api.BootStep) []api.BootStep {
@@ -64,17 +62,17 @@ func TestStages(t *testing.T) {
 		cause   string
 	}{
 		"never":                       {nil, nil, api.BootNeverSeen, ""},
-		"offers are not heard":        {lease[:1], nil, api.BootStuck, "offer_unheard"},
+		"offers are not received":     {lease[:1], nil, api.BootStuck, "offer_unheard"},
 		"never asks for the loader":   {lease, nil, api.BootStuck, "loader_unasked"},
 		"the transfer breaks off":     {after(step(500, "TFTP", "snponly.efi", "loader", "lost")), nil, api.BootStuck, "transfer_lost"},
-		"the loader says nothing":     {after(step(500, "TFTP", "snponly.efi", "loader", "done")), nil, api.BootStuck, "loader_silent"},
+		"the loader hangs":            {after(step(500, "TFTP", "snponly.efi", "loader", "done")), nil, api.BootStuck, "loader_silent"},
 		"no script is asked for":      {after(step(500, "DHCP", "REQUEST", "start", "")), nil, api.BootStuck, "script_unasked"},
 		"stops after the first stage": {after(step(500, "HTTP", "start.ipxe", "start", "done")), nil, api.BootStuck, "start_silent"},
 		"the kernel is cut off":       {after(step(500, "HTTP", "kernel", "file", "cut")), nil, api.BootStuck, "transfer_cut"},
 		"refused its script":          {after(refused), nil, api.BootRefused, "not_staged"},
 		"is loading":                  {after(step(2, "HTTP", "kernel", "file", "")), nil, api.BootUnderway, ""},
 		"never announces itself":      {after(step(500, "HTTP", "initrd", "file", "done")), nil, api.BootStuck, "no_announce"},
-		"goes round":                  {loop, nil, api.BootLoop, "loop_loader"},
+		"boot loop":                   {loop, nil, api.BootLoop, "loop_loader"},
 		"loads its image again":       {again, nil, api.BootLoop, "loop_file"},
 		"has booted twice":            {twice, nil, api.BootUnderway, ""},
 		"waits for approval":          {after(step(500, "HTTP", "initrd", "file", "done")), reg(api.AwaitingSetup, 400), api.BootWaiting, "is_awaiting_setup"},
@@ -88,13 +86,13 @@ func TestStages(t *testing.T) {
 			t.Errorf("%s: %s %s, want %s %s: %s", name, x.Verdict, x.Cause, c.verdict, c.cause, x.Summary)
 		}
 		if c.verdict == api.BootStuck && len(x.Advice) == 0 {
-			t.Errorf("%s: nothing to do", name)
+			t.Errorf("%s: no advice", name)
 		}
 	}
 }
 
-// TestOtherBooterOfOurs: a booter that keeps silent because the machine chose
-// the one beside it says nothing about the boot.
+// A request ignored because the machine chose another muster booter does not affect the
+// diagnosis.
 func TestOtherBooterOfOurs(t *testing.T) {
 	p := &dhcp.Packet{Op: dhcp.BootRequest}
 	p.SetMAC(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1})
@@ -109,13 +107,13 @@ func TestOtherBooterOfOurs(t *testing.T) {
 	if x := Boot(e); x.Verdict != api.BootUnderway {
 		t.Errorf("%s: %s", x.Verdict, x.Summary)
 	}
-	e.Booters[1].Address = "10.77.0.4" // now it is a stranger's
+	e.Booters[1].Address = "10.77.0.4" // the chosen server is no longer a booter
 	if x := Boot(e); x.Verdict != api.BootElsewhere {
 		t.Errorf("%s: %s", x.Verdict, x.Summary)
 	}
 }
 
-// TestTwoServers: a second DHCP server on the wire is pointed out.
+// A second DHCP server in a capture produces a warning.
 func TestTwoServers(t *testing.T) {
 	f := capture.File{}
 	for i, server := range []byte{1, 2} {
@@ -134,7 +132,7 @@ func TestTwoServers(t *testing.T) {
 	}
 }
 
-// FuzzWire: whatever a capture holds, it is read without a panic.
+// FuzzWire checks that no capture causes a panic.
 func FuzzWire(f *testing.F) {
 	files, _ := filepath.Glob("../../proto/dhcp/testdata/pcap/*.pcap")
 	for _, name := range files {

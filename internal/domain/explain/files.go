@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/proto/tftp"
 )
 
-// What a capture shows of files: TFTP and HTTP.
+// Capture analysis of file transfers: TFTP and HTTP.
 
 func (w *wiring) tftpRequest(f *capture.Frame) {
 	r, err := tftp.ParseRequest(f.Payload)
@@ -25,7 +25,7 @@ func (w *wiring) tftpRequest(f *capture.Frame) {
 	l := Line{Frame: f.Number, At: f.At, Via: "TFTP", VLANs: f.VLANs, payload: f.Payload}
 	l.Text = fmt.Sprintf("reads %s from %s", plain([]byte(r.Name), 128), f.Dst.Addr())
 	if r.Write {
-		l.Text = fmt.Sprintf("wants to write %s to %s", plain([]byte(r.Name), 128), f.Dst.Addr())
+		l.Text = fmt.Sprintf("tries to write %s to %s", plain([]byte(r.Name), 128), f.Dst.Addr())
 	}
 	if dir, file, ok := strings.Cut(strings.TrimLeft(r.Name, "/"), "/"); ok {
 		if m, err := dhcp.ParseMAC(dir); err == nil {
@@ -42,7 +42,7 @@ func (w *wiring) tftpRequest(f *capture.Frame) {
 	w.transfers[f.Src] = &transfer{a: a, line: a.say(l), server: f.Dst.Addr()}
 }
 
-// tftpData counts what belongs to a transfer; false: it belongs to none.
+// tftpData adds a packet to its transfer. It reports whether the packet belongs to one.
 func (w *wiring) tftpData(f *capture.Frame) bool {
 	client, server := f.Dst, f.Src
 	t := w.transfers[client]
@@ -53,7 +53,7 @@ func (w *wiring) tftpData(f *capture.Frame) bool {
 		}
 	}
 	if len(f.Payload) < 4 {
-		w.fault(f, "TFTP", "a packet of a transfer is too short")
+		w.fault(f, "TFTP", "transfer packet is too short")
 		return true
 	}
 	switch op := f.Payload[1]; {
@@ -74,7 +74,7 @@ func (w *wiring) tftpData(f *capture.Frame) bool {
 	return true
 }
 
-// count writes down how much of a file went over.
+// finish appends the transferred size to the request's line, once.
 func (t *transfer) count() {
 	if t.ended {
 		return
@@ -85,7 +85,8 @@ func (t *transfer) count() {
 	}
 }
 
-// http notes requests and the first lines of answers; false: it is neither.
+// readHTTP records an HTTP request line or status line. It reports whether the frame
+// had one.
 func (w *wiring) http(f *capture.Frame) bool {
 	line, _, ok := bytes.Cut(f.Payload[:min(len(f.Payload), 2048)], []byte("\r\n"))
 	if !ok {
@@ -104,7 +105,7 @@ func (w *wiring) http(f *capture.Frame) bool {
 		return true
 	case len(words) == 3 && (words[0] == "GET" || words[0] == "HEAD") && strings.HasPrefix(words[2], "HTTP/1."):
 		mac := w.owner(f.Src, f.SrcMAC)
-		path, _, _ := strings.Cut(words[1], "?") // a query may say what is nobody's business
+		path, _, _ := strings.Cut(words[1], "?") // the query may contain sensitive data
 		l.Text = fmt.Sprintf("%s %s from %s", words[0], path, hostOf(f.Dst))
 		if m, stage, ok := bootPath(path); ok {
 			mac = m
@@ -117,7 +118,7 @@ func (w *wiring) http(f *capture.Frame) bool {
 	return false
 }
 
-// bootPath reads a path of ours.
+// parseBootPath extracts the MAC address and stage from a booter URL path.
 func bootPath(path string) (mac string, stage boot.Stage, ok bool) {
 	rest, ok := strings.CutPrefix(path, "/boot/")
 	dir, file, ok2 := strings.Cut(rest, "/")
@@ -134,7 +135,7 @@ func bootPath(path string) (mac string, stage boot.Stage, ok bool) {
 	return m.String(), boot.File, true
 }
 
-// hostOf is a server as people write it.
+// hostOf formats a server address, omitting port 80.
 func hostOf(dst netip.AddrPort) string {
 	if dst.Port() == 80 {
 		return dst.Addr().String()

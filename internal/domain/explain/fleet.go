@@ -10,18 +10,18 @@ import (
 	"muster.internal/api"
 )
 
-// A Known is everything that is known of one thing of the fleet.
+// A FleetInput is the input for explaining a node, disk or placement.
 type Known struct {
-	Node      api.NodeDetail        // that it is, or is on
-	Disk      *api.NodeDisk         // of a disk
-	OnDisk    []api.PlacementRecord // what has not ended on its node
-	Placed    *api.PlacementDetail  // of a placement
-	Wanted    int64                 // the version of its module that is wanted; 0: none
-	TakenBack int64                 // the generation that stands, if the node's host has taken that back
+	Node      api.NodeDetail        // the node itself, or the node that has the disk or placement
+	Disk      *api.NodeDisk         // set when explaining a disk
+	OnDisk    []api.PlacementRecord // active placements on the disk's node
+	Placed    *api.PlacementDetail  // set when explaining a placement
+	Wanted    int64                 // desired version of the placement's module, or 0
+	TakenBack int64                 // the current generation, if the agent has reverted it
 	Target    api.BlueprintTarget
-	Dry       api.PlanReport       // of a plan made now
-	Last      *api.PlanRun         // the last that was made in earnest; nil: none
-	Why       *api.ExplainedChange // the newest that was done about it
+	Dry       api.PlanReport       // report of a plan preview made now
+	Last      *api.PlanRun         // the last real planning run, or nil
+	Why       *api.ExplainedChange // the most recent change to the subject
 }
 
 // Fleet explains a node, a disk or a placement.
@@ -42,7 +42,7 @@ func Fleet(k Known) api.Explanation {
 		about = func(l api.PlanLine) bool { return l.Node == x.ID }
 	}
 	if !k.Target.Planning {
-		x.Status = append(x.Status, fmt.Sprintf("planning was stopped by %s: %s; what comes next comes only once it goes on (muster blueprint enable)", k.Target.SetBy, k.Target.Reason))
+		x.Status = append(x.Status, fmt.Sprintf("planning was paused by %s: %s; no further changes are made until it is resumed (muster blueprint enable)", k.Target.SetBy, k.Target.Reason))
 	}
 	x.LastChange = k.Why
 	if k.Last != nil {
@@ -53,7 +53,7 @@ func Fleet(k Known) api.Explanation {
 	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Dry.Done, about), Lines(k.Dry.Waits, about), Lines(k.Dry.Refused, about), Lines(k.Dry.Notes, about)
 	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
-			"node %s leaves once its host has given everything up, and said so (muster node report %s); one that never does is expunged", k.Node.Title(), k.Node.ID)})
+			"node %s will be removed once its agent confirms that it has removed all resources (muster node report %s); if it never does, expunge the node", k.Node.Title(), k.Node.ID)})
 	}
 	if k.unlinked() && k.Node.ImageProblem() == "" {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.firstLink()})
@@ -61,32 +61,32 @@ func Fleet(k Known) api.Explanation {
 	return x
 }
 
-// unlinked: its host never spoke with the control plane, and still may.
+// neverConnected reports whether the node's agent has never connected but still could.
 func (k *Known) unlinked() bool {
 	return k.Node.Link == nil && k.Node.Held == "" && k.Node.State != api.NodeDecommissioned && k.Node.Policy != api.PolicyExpunged
 }
 
-// firstLink says what a node waits for that never spoke, and what can be done.
+// neverConnectedAdvice explains the wait for an agent's first connection.
 func (k *Known) firstLink() string {
 	n := &k.Node
-	return fmt.Sprintf("node %s waits for its host's first link; until then nothing is known of what it holds, and it is told nothing: see that muster-host runs there and reaches the control plane, and how far its registration is (muster registration show %s); a machine that never comes is expunged (muster node expunge %s)",
+	return fmt.Sprintf("node %s is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster registration show %s); if the machine will never connect, expunge it (muster node expunge %s)",
 		n.Title(), n.ServerUUID, n.ID)
 }
 
 func (k *Known) planned() string {
-	result := "nothing was to be changed"
+	result := "no changes"
 	if id := k.Last.Report.Blueprint; id != "" {
-		result = "blueprint " + api.ShortID(id) + " was made"
+		result = "blueprint " + api.ShortID(id) + " created"
 	}
-	return fmt.Sprintf("the fleet was planned last at %s: %s", k.Last.At.UTC().Format(time.RFC3339), result)
+	return fmt.Sprintf("last plan at %s: %s", k.Last.At.UTC().Format(time.RFC3339), result)
 }
 
-// Unsaid are the lines that are not among others.
+// LinesExcept returns the lines of all that are not in exclude.
 func Unsaid(all, said []api.PlanLine) []api.PlanLine {
 	return Lines(all, func(l api.PlanLine) bool { return !slices.Contains(said, l) })
 }
 
-// Lines are those of a report that speak of something.
+// Lines returns the report lines for which about is true.
 func Lines(all []api.PlanLine, about func(api.PlanLine) bool) (found []api.PlanLine) {
 	for _, l := range all {
 		if about(l) {
@@ -99,19 +99,19 @@ func Lines(all []api.PlanLine, about func(api.PlanLine) bool) (found []api.PlanL
 func (k *Known) placement() (is []string) {
 	p := k.Placed
 	name := cmp.Or(p.Name, p.ID)
-	is = append(is, fmt.Sprintf("%s is %s since %s, on node %s", name, p.State, p.ChangedAt.UTC().Format(time.RFC3339), k.Node.Title()))
+	is = append(is, fmt.Sprintf("%s has been %s since %s on node %s", name, p.State, p.ChangedAt.UTC().Format(time.RFC3339), k.Node.Title()))
 	is = append(is, Target(p.Target))
 	switch {
 	case p.State == api.PlacementRemoved || p.State == api.PlacementLost:
 	case k.Wanted == 0:
-		is = append(is, fmt.Sprintf("it has version %d of module %s, of which no version is wanted: it leaves", p.Version, p.Module))
+		is = append(is, fmt.Sprintf("it has version %d of module %s, which has no desired version, so it will be removed", p.Version, p.Module))
 	case k.Wanted != p.Version:
-		is = append(is, fmt.Sprintf("it has version %d of module %s, and version %d is wanted", p.Version, p.Module, k.Wanted))
+		is = append(is, fmt.Sprintf("it has version %d of module %s; the desired version is %d", p.Version, p.Module, k.Wanted))
 	default:
-		is = append(is, fmt.Sprintf("it has version %d of module %s, which is wanted", p.Version, p.Module))
+		is = append(is, fmt.Sprintf("it has the desired version %d of module %s", p.Version, p.Module))
 	}
 	if h := p.Health; h != nil {
-		is = append(is, "its host "+Health(*h))
+		is = append(is, "the agent "+Health(*h))
 	}
 	for _, c := range p.Hooks {
 		is = append(is, Hook(c))
@@ -119,78 +119,81 @@ func (k *Known) placement() (is []string) {
 	return append(is, k.host()...)
 }
 
-// Target is what the target says of a placement; nil: nothing.
+// Target describes a placement's status in the target blueprint. p is nil if it is not
+// in the target.
 func Target(p *api.BlueprintPlacement) string {
 	switch {
 	case p == nil:
-		return "the target does not know it any more: it has ended, and everything of it was cleaned up after"
+		return "it has ended and been cleaned up, and is no longer in the target blueprint"
 	case p.Held:
-		return "its room is kept, and its node is not told of it yet"
+		return "its capacity is reserved, but it is not in its node's declaration yet"
 	case p.Declared():
-		return fmt.Sprintf("its node is told of it since generation %d", p.Since)
+		return fmt.Sprintf("it has been in its node's declaration since generation %d", p.Since)
 	case p.Gone():
-		return "nothing of it is left on its node"
+		return "it has been fully removed from its node"
 	}
-	return fmt.Sprintf("its node is told of it no longer as of generation %d, and has not said yet that nothing of it is left", p.AsOf)
+	return fmt.Sprintf("it was removed from its node's declaration in generation %d; the agent has not confirmed the removal yet", p.AsOf)
 }
 
-// Health is what a host sees of a placement, and since when.
+// Health describes a placement's health check result, as a phrase that follows "the
+// agent".
 func Health(h api.PlacementHealth) string {
 	since := h.Since.UTC().Format(time.RFC3339)
 	switch {
 	case !h.Healthy:
-		return fmt.Sprintf("has not found it up since %s: %s", since, cmp.Or(h.Reason, "it does not answer"))
+		return fmt.Sprintf("reports it unhealthy since %s: %s", since, cmp.Or(h.Reason, "no response"))
 	case !h.CaughtUp:
-		return fmt.Sprintf("finds it up since %s, and it has not caught up: %s", since, cmp.Or(h.Reason, "it says so"))
+		return fmt.Sprintf("reports it healthy since %s, but not caught up: %s", since, cmp.Or(h.Reason, "no reason given"))
 	}
-	return "finds it up since " + since
+	return "reports it healthy since " + since
 }
 
-// Hook is what became of the call of a webhook.
+// Hook describes the delivery status of a webhook call.
 func Hook(c api.HookCall) string {
-	said := fmt.Sprintf("%s is told that it is lost (call %s), ", c.Receiver, c.ID)
+	said := fmt.Sprintf("webhook to %s about its loss (call %s): ", c.Receiver, c.ID)
 	tries := api.Times(c.Attempts)
 	switch {
 	case c.State == api.HookDone:
-		return said + fmt.Sprintf("and took it at %s, called %s", c.DoneAt.UTC().Format(time.RFC3339), tries)
+		return said + fmt.Sprintf("delivered at %s, tried %s", c.DoneAt.UTC().Format(time.RFC3339), tries)
 	case c.State == api.HookGivenUp:
-		return said + fmt.Sprintf("and was given up, called %s: %s; tell it by hand", tries, c.Error)
+		return said + fmt.Sprintf("abandoned, tried %s: %s; notify the receiver manually", tries, c.Error)
 	case c.Attempts == 0:
-		return said + "and is called next"
+		return said + "pending"
 	}
-	return said + fmt.Sprintf("called %s: %s; it is called again at %s", tries, cmp.Or(c.Error, "it has not answered yet"), c.RetryAt.UTC().Format(time.RFC3339))
+	return said + fmt.Sprintf("tried %s: %s; next attempt at %s", tries, cmp.Or(c.Error, "no response yet"), c.RetryAt.UTC().Format(time.RFC3339))
 }
 
-// Untold is what keeps a node from being told what the target says of it.
+// DeliveryFailure describes a failure to deliver a node's declaration.
 func Untold(u api.DeliveryFailure) string {
-	return fmt.Sprintf("it could not be told generation %d, tried %s: %s; it is tried again at %s", u.Generation, api.Times(u.Attempts), u.Error, u.RetryAt.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("cannot deliver generation %d (tried %s): %s; next attempt at %s", u.Generation, api.Times(u.Attempts), u.Error, u.RetryAt.UTC().Format(time.RFC3339))
 }
 
-// Held is what it means for a node that its registration is not approved.
+// Held describes a node whose registration is not approved, as a phrase that follows
+// "the node is".
 func Held(s api.RegistrationState) string {
-	return fmt.Sprintf("held, since its registration is %s: it is told nothing, and what runs there is left running and counts as unavailable", s)
+	return fmt.Sprintf("held because its registration is %s: it gets no declarations, and its workloads keep running but count as unavailable", s)
 }
 
-// GivesUp is what a graceful removal does to a node that was declared by hand.
-const GivesUp = "what was declared by hand is removed from the machine: what its host made goes, services are stopped, adopted files get their originals back, packages stay"
+// ManualRemoval describes what a graceful removal does to a manually managed node.
+const GivesUp = "the manually declared resources are removed from the machine: what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
 
-// standing is what is true of a node, and what is wanted.
+// nodeStatus describes a node's state and policy.
 func standing(n *api.NodeDetail) string {
 	if n.State == api.NodeDecommissioned && n.Expunged == nil {
-		how := "it left in good order"
-		if n.Policy == api.PolicyExpunged { // as after a deletion, a factory reset or a readmission
-			how = "no tombstone of it keeps its machine out"
+		how := "it was removed gracefully"
+		if n.Policy == api.PolicyExpunged { // after a deletion, factory reset or readmission
+			how = "its machine has no tombstone and may rejoin"
 		}
-		return fmt.Sprintf("node %s is decommissioned for good: %s (muster explain machine %s)", n.Title(), how, n.ServerUUID)
+		return fmt.Sprintf("node %s is permanently decommissioned: %s (muster explain machine %s)", n.Title(), how, n.ServerUUID)
 	}
 	is := n.State.Describe()
 	if n.Held != "" {
-		is = "held (else " + is + ")"
+		is = is + " but held"
 	}
-	return fmt.Sprintf("node %s is %s, and %s", n.Title(), is, n.Policy.Describe())
+	return fmt.Sprintf("node %s is %s (policy %s)", n.Title(), is, n.Policy)
 }
 
-// host says what of the node matters to what is on it.
+// describeAgent returns the facts about the node that affect its disks and placements.
 func (k *Known) host() (is []string) {
 	n := &k.Node
 	title := n.Title()
@@ -198,22 +201,22 @@ func (k *Known) host() (is []string) {
 		is = append(is, standing(n))
 	}
 	if n.Expunged != nil {
-		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; that its power is off was not verified", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason))
+		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; muster has not verified that it is powered off", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason))
 	}
 	if n.State == api.NodeDecommissioned {
 		return is
 	}
 	switch l := n.Link; {
 	case n.Held != "":
-		is = append(is, "node "+title+" is "+Held(n.Held)+"; the ways back and out: muster explain machine "+n.ServerUUID)
+		is = append(is, "node "+title+" is "+Held(n.Held)+"; to restore or remove it, see muster explain machine "+n.ServerUUID)
 	case n.ImageProblem() != "":
 		is = append(is, "node "+title+": "+n.ImageProblem())
 	case l == nil:
-		is = append(is, fmt.Sprintf("the host of node %s was never linked: it hears nothing", title))
+		is = append(is, fmt.Sprintf("the agent on node %s has never connected", title))
 	case !l.Linked:
-		is = append(is, fmt.Sprintf("the host of node %s is away, and was linked last at %s; muster never decides by itself that a node is gone for good: expunge it, or bring it back", title, l.LastLinked.UTC().Format(time.RFC3339)))
+		is = append(is, fmt.Sprintf("the agent on node %s is disconnected (last connected at %s); muster never assumes that a node is permanently lost, so reconnect it or expunge it", title, l.LastLinked.UTC().Format(time.RFC3339)))
 	default:
-		is = append(is, fmt.Sprintf("the host of node %s is linked, and holds generation %d", title, l.CurrentGeneration))
+		is = append(is, fmt.Sprintf("the agent on node %s is connected and has generation %d", title, l.CurrentGeneration))
 	}
 	if g := k.TakenBack; g > 0 {
 		is = append(is, "node "+title+": "+TakenBack(g))
@@ -235,11 +238,11 @@ func (k *Known) node() (is []string) {
 	switch {
 	case !n.Manual:
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
-		is = append(is, "it was declared by hand, and some of that may still be on the machine; what its host said last: muster node report "+n.ID)
+		is = append(is, "it was manually managed, and some resources may remain on the machine; for the agent's last report, see muster node report "+n.ID)
 	case n.Policy == api.PolicyGracefulRemove:
-		is = append(is, "before it leaves, "+GivesUp)
+		is = append(is, "before it is decommissioned, "+GivesUp)
 	default:
-		is = append(is, fmt.Sprintf("it is declared by hand, so that nothing is placed on it: muster node hand-over %s", n.ID))
+		is = append(is, fmt.Sprintf("it is manually managed and gets no placements; to let the scheduler manage it, run muster node hand-over %s", n.ID))
 	}
 	counts := map[api.PlacementState]int{}
 	for _, p := range n.Placements {
@@ -252,12 +255,12 @@ func (k *Known) node() (is []string) {
 		}
 	}
 	if len(words) == 0 {
-		return append(is, "nothing is placed on it")
+		return append(is, "it has no placements")
 	}
-	return append(is, "placements on it: "+strings.Join(words, ", "))
+	return append(is, "placements: "+strings.Join(words, ", "))
 }
 
-// diskTitle names a disk of the node to people.
+// diskTitle returns the display name of one of the node's disks.
 func (k *Known) diskTitle(id string) string {
 	for _, d := range k.Node.Disks {
 		if d.ID == id {
@@ -272,12 +275,12 @@ func (k *Known) disk() (is []string) {
 	if d.State == api.DiskDecommissioned {
 		return k.formerDisk()
 	}
-	is = append(is, fmt.Sprintf("disk %s of node %s is %s, and %s", d.Title(), k.Node.Title(), d.State.Describe(), d.Policy.Describe()))
+	is = append(is, fmt.Sprintf("disk %s of node %s is %s (policy %s)", d.Title(), k.Node.Title(), d.State.Describe(), d.Policy))
 	if d.Member {
-		is = append(is, "it is of its node's pool: nothing is placed on it alone")
+		is = append(is, "it is a member of its node's pool and gets no placements of its own")
 	}
 	if d.ReplacedBy != "" {
-		is = append(is, "disk "+k.diskTitle(d.ReplacedBy)+" takes its place there; it leaves once its host says that the other holds all that it held")
+		is = append(is, "disk "+k.diskTitle(d.ReplacedBy)+" is replacing it; it is removed once the agent reports that all data has been copied")
 	}
 	var names []string
 	for _, p := range k.OnDisk {
@@ -286,26 +289,26 @@ func (k *Known) disk() (is []string) {
 		}
 	}
 	if len(names) > 0 {
-		is = append(is, "on it: "+strings.Join(names, ", "))
+		is = append(is, "placements: "+strings.Join(names, ", "))
 	}
 	return append(is, k.host()...)
 }
 
-// formerDisk leaves the policy out: a disk that ended with its node has the policy
-// expunged, however the node left.
+// describeFormerDisk omits the policy, because a disk that was decommissioned with its
+// node always has the policy expunged.
 func (k *Known) formerDisk() (is []string) {
 	d := k.Disk
-	is = append(is, fmt.Sprintf("disk %s of node %s is decommissioned for good, which does not erase it", d.Title(), k.Node.Title()))
+	is = append(is, fmt.Sprintf("disk %s of node %s is permanently decommissioned; decommissioning does not erase it", d.Title(), k.Node.Title()))
 	if d.Member {
-		is = append(is, "it was of its node's pool")
+		is = append(is, "it was a member of its node's pool")
 	}
 	for _, by := range k.Node.Disks {
 		switch {
 		case by.ID != d.ReplacedBy:
 		case by.Replaces != d.ID && by.Member:
-			is = append(is, "disk "+by.Title()+" took its place there")
+			is = append(is, "disk "+by.Title()+" replaced it")
 		case by.Replaces == d.ID && by.Policy == api.DiskPolicyInService:
-			is = append(is, "disk "+by.Title()+" is to take its place there; its host has not said yet that it has")
+			is = append(is, "disk "+by.Title()+" will replace it; the agent has not confirmed the replacement yet")
 		}
 	}
 	return append(is, k.host()...)

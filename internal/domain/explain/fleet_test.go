@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestFleet: what is said of a placement, a disk and a node, and which lines of a
-// plan are about them.
+// TestFleet checks the status lines for placements, disks and nodes, and the selection
+// of plan lines.
 func TestFleet(t *testing.T) {
 	at := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
 	serving := func() api.NodeDetail {
@@ -38,7 +38,7 @@ func TestFleet(t *testing.T) {
 	ready := told(1, 3, api.PlacementLost)
 	ready.Ready = true
 	untold := serving()
-	untold.DeliveryFailure = &api.DeliveryFailure{NodeID: "n1", Generation: 5, Attempts: 3, RetryAt: at, Error: "its host is too old"}
+	untold.DeliveryFailure = &api.DeliveryFailure{NodeID: "n1", Generation: 5, Attempts: 3, RetryAt: at, Error: "the agent is too old"}
 	lost := placed(api.PlacementLost, nil)
 	for i, c := range []api.HookCall{{State: api.HookDone, Attempts: 1, DoneAt: &at}, {State: api.HookGivenUp, Attempts: 30, Error: "h answers 503"}, {State: api.HookWaiting, RetryAt: &at}, {State: api.HookWaiting, RetryAt: &at, Attempts: 2, Error: "h does not answer"}} {
 		c.ID, c.Receiver = "p1."+strconv.Itoa(i+1), "https://h"
@@ -51,42 +51,42 @@ func TestFleet(t *testing.T) {
 		want []string
 	}{
 		{"placed", explain.Known{Node: serving(), Placed: placed(api.PlacementPlaced, told(3, 0, api.PlacementPlaced)), Wanted: 2, Target: goes}, []string{
-			"db-1 is placed since 2026-05-04T10:00:00Z, on node web1 (n1)", "its node is told of it since generation 3",
-			"it has version 2 of module db, which is wanted", "the host of node web1 (n1) is linked, and holds generation 4"}},
-		{"another version is wanted, its node is away, and planning stopped", explain.Known{Node: away, Placed: placed(api.PlacementReserved, held), Wanted: 3, Target: api.BlueprintTarget{SetBy: "ada", Reason: "an audit"}}, []string{
-			"db-1 is reserved since 2026-05-04T10:00:00Z, on node web1 (n1)", "its room is kept, and its node is not told of it yet",
-			"it has version 2 of module db, and version 3 is wanted",
-			"the host of node web1 (n1) is away, and was linked last at 2026-05-04T10:00:00Z; muster never decides by itself that a node is gone for good: expunge it, or bring it back",
-			"planning was stopped by ada: an audit; what comes next comes only once it goes on (muster blueprint enable)"}},
+			"db-1 has been placed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
+			"it has the desired version 2 of module db", "the agent on node web1 (n1) is connected and has generation 4"}},
+		{"outdated, disconnected, planning paused", explain.Known{Node: away, Placed: placed(api.PlacementReserved, held), Wanted: 3, Target: api.BlueprintTarget{SetBy: "ada", Reason: "an audit"}}, []string{
+			"db-1 has been reserved since 2026-05-04T10:00:00Z on node web1 (n1)", "its capacity is reserved, but it is not in its node's declaration yet",
+			"it has version 2 of module db; the desired version is 3",
+			"the agent on node web1 (n1) is disconnected (last connected at 2026-05-04T10:00:00Z); muster never assumes that a node is permanently lost, so reconnect it or expunge it",
+			"planning was paused by ada: an audit; no further changes are made until it is resumed (muster blueprint enable)"}},
 		{"leaving", explain.Known{Node: removing, Placed: placed(api.PlacementMoving, told(3, 0, api.PlacementMoving)), Target: goes}, []string{
-			"db-1 is moving since 2026-05-04T10:00:00Z, on node web1 (n1)", "its node is told of it since generation 3",
-			"it has version 2 of module db, of which no version is wanted: it leaves",
-			"node web1 (n1) is in service, and is to leave in good order", "the host of node web1 (n1) was never linked: it hears nothing"}},
+			"db-1 has been moving since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
+			"it has version 2 of module db, which has no desired version, so it will be removed",
+			"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected"}},
 		{"not gone yet", explain.Known{Node: serving(), Placed: placed(api.PlacementRemoved, told(1, 3, api.PlacementRemoved)), Target: goes}, []string{
-			"db-1 is removed since 2026-05-04T10:00:00Z, on node web1 (n1)", "its node is told of it no longer as of generation 3, and has not said yet that nothing of it is left",
-			"the host of node web1 (n1) is linked, and holds generation 4"}},
+			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it was removed from its node's declaration in generation 3; the agent has not confirmed the removal yet",
+			"the agent on node web1 (n1) is connected and has generation 4"}},
 		{"gone", explain.Known{Node: gone, Placed: placed(api.PlacementLost, ready), Target: goes}, []string{
-			"db-1 is lost since 2026-05-04T10:00:00Z, on node web1 (n1)", "nothing of it is left on its node", "node web1 (n1) is decommissioned, and is expunged",
-			"it was expunged by ada at 2026-05-04T10:00:00Z: it burnt; that its power is off was not verified"}},
-		{"cleaned up after", explain.Known{Node: serving(), Placed: placed(api.PlacementRemoved, nil), Target: goes}, []string{
-			"db-1 is removed since 2026-05-04T10:00:00Z, on node web1 (n1)", "the target does not know it any more: it has ended, and everything of it was cleaned up after",
-			"the host of node web1 (n1) is linked, and holds generation 4"}},
+			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been fully removed from its node", "node web1 (n1) is decommissioned (policy expunged)",
+			"it was expunged by ada at 2026-05-04T10:00:00Z: it burnt; muster has not verified that it is powered off"}},
+		{"cleaned up", explain.Known{Node: serving(), Placed: placed(api.PlacementRemoved, nil), Target: goes}, []string{
+			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
+			"the agent on node web1 (n1) is connected and has generation 4"}},
 		{"a disk", explain.Known{Node: serving(), Disk: disk, Target: goes, OnDisk: []api.PlacementRecord{{Name: "db-1", Disk: "d1"}, {Name: "db-2", Disk: "d2"}, {Name: "db-3", Disk: "d2", Transient: "d1"}}}, []string{
-			"disk S1 (d1) of node web1 (n1) is in service, and is to leave in good order", "it is of its node's pool: nothing is placed on it alone", "on it: db-1, db-3",
-			"the host of node web1 (n1) is linked, and holds generation 4"}},
-		{"a node", explain.Known{Node: removing, Target: goes}, []string{"node web1 (n1) is in service, and is to leave in good order", "the host of node web1 (n1) was never linked: it hears nothing",
-			"before it leaves, " + explain.GivesUp, "placements on it: 2 placed, 1 moving"}},
-		{"could not be told", explain.Known{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service, and is to serve", "the host of node web1 (n1) is linked, and holds generation 4",
-			"node web1 (n1): it could not be told generation 5, tried 3 times: its host is too old; it is tried again at 2026-05-04T10:00:00Z", "nothing is placed on it",
-			"the fleet was planned last at 2026-05-04T10:00:00Z: nothing was to be changed"}},
-		{"its loss is told", explain.Known{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanRun{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
-			"db-1 is lost since 2026-05-04T10:00:00Z, on node web1 (n1)", "the target does not know it any more: it has ended, and everything of it was cleaned up after",
-			"https://h is told that it is lost (call p1.1), and took it at 2026-05-04T10:00:00Z, called once",
-			"https://h is told that it is lost (call p1.2), and was given up, called 30 times: h answers 503; tell it by hand",
-			"https://h is told that it is lost (call p1.3), and is called next",
-			"https://h is told that it is lost (call p1.4), called 2 times: h does not answer; it is called again at 2026-05-04T10:00:00Z",
-			"the host of node web1 (n1) is linked, and holds generation 4", "the fleet was planned last at 2026-05-04T10:00:00Z: blueprint b was made"}},
-		{"an empty node", explain.Known{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service, and is to serve", "the host of node web1 (n1) is linked, and holds generation 4", "nothing is placed on it"}},
+			"disk S1 (d1) of node web1 (n1) is in service (policy graceful_remove)", "it is a member of its node's pool and gets no placements of its own", "placements: db-1, db-3",
+			"the agent on node web1 (n1) is connected and has generation 4"}},
+		{"a node", explain.Known{Node: removing, Target: goes}, []string{"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected",
+			"before it is decommissioned, " + explain.GivesUp, "placements: 2 placed, 1 moving"}},
+		{"delivery failure", explain.Known{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4",
+			"node web1 (n1): cannot deliver generation 5 (tried 3 times): the agent is too old; next attempt at 2026-05-04T10:00:00Z", "it has no placements",
+			"last plan at 2026-05-04T10:00:00Z: no changes"}},
+		{"webhooks for a lost placement", explain.Known{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanRun{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
+			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
+			"webhook to https://h about its loss (call p1.1): delivered at 2026-05-04T10:00:00Z, tried once",
+			"webhook to https://h about its loss (call p1.2): abandoned, tried 30 times: h answers 503; notify the receiver manually",
+			"webhook to https://h about its loss (call p1.3): pending",
+			"webhook to https://h about its loss (call p1.4): tried 2 times: h does not answer; next attempt at 2026-05-04T10:00:00Z",
+			"the agent on node web1 (n1) is connected and has generation 4", "last plan at 2026-05-04T10:00:00Z: blueprint b created"}},
+		{"an empty node", explain.Known{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4", "it has no placements"}},
 	} {
 		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Status); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
@@ -115,13 +115,13 @@ func TestFleet(t *testing.T) {
 	}
 }
 
-// TestFirstLink: whatever is of a node that never spoke waits for that, and it is
-// said what can be done; one that is no more waits for nothing.
+// A node whose agent has never connected, and its disks, show a wait with advice. A
+// removed node does not.
 func TestFirstLink(t *testing.T) {
 	n := api.NodeDetail{Node: api.Node{ID: "n1", ServerUUID: "u1", Hostname: "web1", Policy: api.PolicyInService, State: api.NodeInService}}
 	gone, expunged, linked := n, n, n
 	gone.State, expunged.Policy, linked.Link = api.NodeDecommissioned, api.PolicyExpunged, &api.NodeLink{}
-	const waits = "node web1 (n1) waits for its host's first link; until then nothing is known of what it holds, and it is told nothing: see that muster-host runs there and reaches the control plane, and how far its registration is (muster registration show u1); a machine that never comes is expunged (muster node expunge n1)"
+	const waits = "node web1 (n1) is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster registration show u1); if the machine will never connect, expunge it (muster node expunge n1)"
 	for _, c := range []struct {
 		name string
 		k    explain.Known
@@ -129,9 +129,9 @@ func TestFirstLink(t *testing.T) {
 	}{
 		{"a node", explain.Known{Node: n}, []api.PlanLine{{Node: "n1", Text: waits}}},
 		{"its disk", explain.Known{Node: n, Disk: &api.NodeDisk{ID: "d1"}}, []api.PlanLine{{Node: "n1", Text: waits}}},
-		{"it is gone", explain.Known{Node: gone}, nil},
-		{"it is expunged", explain.Known{Node: expunged}, nil},
-		{"it spoke once", explain.Known{Node: linked}, nil},
+		{"decommissioned", explain.Known{Node: gone}, nil},
+		{"expunged", explain.Known{Node: expunged}, nil},
+		{"connected before", explain.Known{Node: linked}, nil},
 	} {
 		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Waits); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
@@ -139,7 +139,7 @@ func TestFirstLink(t *testing.T) {
 	}
 }
 
-// TestWhatHasLeft: nothing is wanted of it any more, and nothing advised.
+// Decommissioned objects are described without a policy or advice.
 func TestWhatHasLeft(t *testing.T) {
 	left := api.NodeDetail{Node: api.Node{ID: "n1", Policy: api.PolicyGracefulRemove, State: api.NodeDecommissioned, Manual: true}, Disks: []api.NodeDisk{{ID: "d2", Member: true}}}
 	deleted, serving := left, left
@@ -153,11 +153,11 @@ func TestWhatHasLeft(t *testing.T) {
 		x           api.Explanation
 		says, never string
 	}{
-		{explain.Fleet(explain.Known{Node: serving}), "hand-over", "was declared"},
-		{explain.Fleet(explain.Known{Node: left}), "left in good order", "hand-over"},
+		{explain.Fleet(explain.Known{Node: serving}), "hand-over", "was manually managed"},
+		{explain.Fleet(explain.Known{Node: left}), "removed gracefully", "hand-over"},
 		{explain.Fleet(explain.Known{Node: deleted}), "no tombstone", "expunged"},
-		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "was of its node's pool", "expunged"},
-		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "took its place", "is to"},
+		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "was a member of its node's pool", "expunged"},
+		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "replaced it", "will replace"},
 		{machine(api.Enrolled), "still boots", "held"},
 		{machine(api.BootDecommissioned), "disabled", "still boots"},
 	} {

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// judge is the rows, top to bottom: the first that applies gives the verdict.
+// diagnose sets the verdict from the first case that applies.
 func (c *inquiry) judge() {
 	switch {
 	case c.expunged():
@@ -25,15 +25,15 @@ func (c *inquiry) judge() {
 	case !c.last.Serve && c.last.Via != boot.DHCP.String():
 		c.refused()
 	case c.Record.State == api.BootDecommissioned && c.Record.Mode != api.RescueMode:
-		c.set(api.BootSilent, boot.Decommissioned.String(), "It was answered when it asked last, and would not be now: its boot record is decommissioned.")
+		c.set(api.BootSilent, boot.Decommissioned.String(), "The last request was answered, but the next will not be: the boot record is now decommissioned.")
 		c.decommissioned()
 	default:
 		c.progress()
 	}
 }
 
-// chatter tells whether the last message is one that nobody would answer, from
-// a machine that booted before: a RELEASE, say.
+// skipUnrelated reports whether the last messages are irrelevant ones that follow a
+// served request, such as a RELEASE. If so, it makes that request the last step.
 func (c *inquiry) chatter() bool {
 	if c.last.Reason != boot.MessageType.String() && c.last.Reason != boot.NotPXE.String() {
 		return false
@@ -52,28 +52,28 @@ func (c *inquiry) chatter() bool {
 
 func (c *inquiry) neverSeen() {
 	if seen := c.Record.LastSeen; seen != nil {
-		c.set(api.BootNeverSeen, "forgotten", fmt.Sprintf("Nothing is remembered of what %s asked: it was last seen %s ago, and traces are kept for two weeks.", c.mac, span(c.Now.Sub(*seen))))
+		c.set(api.BootNeverSeen, "forgotten", fmt.Sprintf("No trace remains for %s: it was last seen %s ago, and traces are kept for two weeks.", c.mac, span(c.Now.Sub(*seen))))
 	} else {
-		c.set(api.BootNeverSeen, "", fmt.Sprintf("No booter has ever heard anything from %s.", c.mac))
+		c.set(api.BootNeverSeen, "", fmt.Sprintf("No booter has ever received a request from %s.", c.mac))
 	}
 	switch n := len(c.x.Booters); {
 	case n == 0:
 		c.x.Cause = "no_booter"
-		c.x.Summary += " No booter has ever reported either: nobody listens."
-		c.advise("Start a booter on the machines' segment; it needs a key of scope booter and one of scope ur_enroll.", "muster-booter --help")
+		c.x.Summary += " No booter has ever connected to the control plane."
+		c.advise("Start a booter on the machines' network segment. It needs one key with scope booter and one with scope ur_enroll.", "muster-booter --help")
 	case c.alive() == 0:
 		c.x.Cause = "no_booter_alive"
-		c.x.Summary += " No booter is alive: nobody listens."
-		c.advise("See when the booters were last heard, then start them and read their log.", "muster booter ls")
+		c.x.Summary += " No booter is running."
+		c.advise("Check when the booters last reported, then start them and read their logs.", "muster booter ls")
 	}
-	c.advise("Is it powered on, with network boot first in its boot order, and is the link up? The MAC must be that of the card it boots from.", "")
-	c.advise("Is its switch port in the VLAN that the booter listens on, without spanning tree's delay (portfast)? Across a router a DHCP relay must name the booter.", "")
-	c.advise("Does the booter listen there? It logs interface and address as it starts; on its host, look for the machine's packets.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
-	c.advise("What the capture holds is explained the same way.", "muster boot explain --pcap boot.pcap")
+	c.advise("Check that the machine is powered on, its link is up, and network boot is first in its boot order. Use the MAC address of the NIC it boots from.", "")
+	c.advise("Check that its switch port is in the booter's VLAN and has no spanning tree delay (portfast). Across a router, a DHCP relay must forward to the booter.", "")
+	c.advise("Check the interface and address that the booter logs at startup, then capture the machine's packets on the booter's machine.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
+	c.advise("Analyze the capture.", "muster boot explain --pcap boot.pcap")
 }
 
-// expunged: a tombstone keeps the machine out, whatever it asks and says. A
-// machine whose registration was forgotten is known by what its firmware says.
+// checkExpunged diagnoses a machine that has a tombstone, and reports whether it did.
+// If the registration was deleted, it uses the UUID that the firmware sent.
 func (c *inquiry) expunged() bool {
 	uuid := c.Record.ServerUUID
 	switch {
@@ -97,32 +97,32 @@ func (c *inquiry) expunged() bool {
 	if c.last == nil {
 		verdict = api.BootNeverSeen
 	}
-	c.set(verdict, "is_expunged", fmt.Sprintf("Machine %s was expunged %s ago by %s%s: its boot records serve nothing, its keys are dead, and nothing that it says of itself lets it in.",
+	c.set(verdict, "is_expunged", fmt.Sprintf("Machine %s was expunged %s ago by %s%s: its boot records are not served, its keys are revoked, and it cannot register.",
 		uuid, span(c.Now.Sub(x.At)), x.By, why))
 	at := x.At
 	c.x.Since = &at
-	c.advise("If it may come back, lift its tombstone: it comes as a new node, and its old keys stay dead.", "muster registration readmit "+uuid)
+	c.advise("To let it rejoin as a new node, remove its tombstone. Its old keys stay revoked.", "muster registration readmit "+uuid)
 	if c.Record.State == api.BootDecommissioned {
-		c.advise("After that, let its card boot again; until then that is refused.", "muster boot reactivate "+c.mac)
+		c.advise("Then reactivate its boot record. This is rejected while the tombstone exists.", "muster boot reactivate "+c.mac)
 	}
-	c.advise("To look at it where it stands, boot the rescue image.", "muster boot set "+c.mac+" --mode rescue")
+	c.advise("To inspect it in place, boot the rescue image.", "muster boot set "+c.mac+" --mode rescue")
 	return true
 }
 
-// conflict: a machine behind the card announced itself, and waits because its
-// evidence is another's.
+// checkConflict diagnoses a machine that is held in an identity conflict, and reports
+// whether it did.
 func (c *inquiry) conflict() bool {
 	if len(c.Waiting) == 0 {
 		return false
 	}
 	n := c.Waiting[len(c.Waiting)-1]
 	if c.last.At.After(n.LastSeen.Add(bootTime)) {
-		return false // it has started over since
+		return false // it has rebooted since
 	}
-	c.set(api.BootWaiting, "in_conflict", fmt.Sprintf("It booted and announced itself, and waits: its evidence is in part that of machine %s (%s).", n.Incumbent, n.Reason))
+	c.set(api.BootWaiting, "in_conflict", fmt.Sprintf("The machine booted and announced itself, but is on hold because its identity conflicts with machine %s (%s).", n.Incumbent, n.Reason))
 	at := n.FirstSeen
 	c.x.Since = &at
-	c.advise("See both.", "muster machine show "+n.ID)
+	c.advise("Compare the two machines.", "muster machine show "+n.ID)
 	for _, verb := range n.Actions {
 		c.advise(verbSays[verb], "muster machine "+verb+" "+n.ID)
 	}
@@ -130,75 +130,75 @@ func (c *inquiry) conflict() bool {
 }
 
 var verbSays = map[string]string{
-	"accept":   "If it is that machine, take its new evidence in.",
-	"separate": "If it is a machine of its own, let it in as one.",
-	"move-nic": "If the network card is in this machine now, take it from the other one.",
-	"forget":   "If it should not be here, drop it; it waits again if it comes again.",
+	"accept":   "If it is the same machine, accept its new evidence.",
+	"separate": "If it is a different machine, register it separately.",
+	"move-nic": "If the NIC was moved to this machine, reassign it.",
+	"forget":   "If it should not be here, discard it. The conflict is recorded again if it reappears.",
 }
 
-// settled: does the registration tell more than the packets?
+// checkRegistration diagnoses from the registration if that is more informative than
+// the boot steps, and reports whether it did.
 func (c *inquiry) settled() bool {
 	m := c.x.Machine
 	if m == nil || c.Record.State == api.BootDecommissioned || c.Record.Mode == api.RescueMode {
 		return false
 	}
-	// A machine that asked for something to boot long after it was last heard
-	// has left what it was doing.
+	// A boot request long after the machine was last seen means that it has rebooted.
 	again := c.last.At.After(m.LastSeen.Add(patience)) && (c.last.Via != boot.DHCP.String() || c.booting())
 	name := nameOf(c.Machine)
 	switch m.State {
 	case api.SettingUp:
-		c.set(api.BootInstall, "", name+" is being set up: an approved setup runs on it.")
-		c.advise("Watch it.", "muster registration show "+name)
-		c.advise("Give up on it; its key stops working at once.", "muster registration cancel-setup "+name)
+		c.set(api.BootInstall, "", name+" is running its approved setup.")
+		c.advise("Follow its progress.", "muster registration show "+name)
+		c.advise("Or cancel the setup, which revokes its key immediately.", "muster registration cancel-setup "+name)
 	case api.AwaitingSetup:
 		if again {
 			return false
 		}
 		if why := c.Machine.DisconnectReason; why != "" {
-			c.set(api.BootWaiting, "is_away", fmt.Sprintf("%s awaits its setup, and is away: %s.", name, why))
-			c.advise("Unless it is back within a minute, restart it by its power switch or its BMC: nothing can be approved before it has announced itself.", "")
+			c.set(api.BootWaiting, "is_away", fmt.Sprintf("%s is awaiting setup, but is disconnected: %s.", name, why))
+			c.advise("If it does not reconnect within a minute, restart it with its power switch or BMC. Setup cannot be approved until it announces itself.", "")
 			break
 		}
 		what := "is_awaiting_setup"
-		c.set(api.BootWaiting, what, fmt.Sprintf("It booted, announced itself as %s, and waits for an operator's approval.", name))
+		c.set(api.BootWaiting, what, fmt.Sprintf("The machine booted, announced itself as %s, and is waiting for an operator's approval.", name))
 		at := m.LastSeen
 		c.x.Since = &at
 		if !m.Surveyed {
 			c.x.Cause = "is_not_surveyed"
-			c.x.Summary = fmt.Sprintf("It booted and announced itself as %s; its disks are being looked at, and until that is done nothing can be approved.", name)
+			c.x.Summary = fmt.Sprintf("The machine booted and announced itself as %s. Setup can be approved once its disk survey finishes.", name)
 		}
 		if m.LastError != "" {
 			c.x.Summary += " Its last setup failed: " + strings.TrimSuffix(m.LastError, ".") + "."
 		}
-		c.advise("See what would be built, disk by disk.", "muster registration plan-setup "+name)
-		c.advise("Approve; this destroys what is on the planned disks.", "muster registration approve-setup "+name)
+		c.advise("Preview the disk layout.", "muster registration plan-setup "+name)
+		c.advise("Approve the setup. This destroys the data on the planned disks.", "muster registration approve-setup "+name)
 	case api.Pending:
 		if again {
 			return false
 		}
-		c.set(api.BootWaiting, "is_pending", fmt.Sprintf("It runs, registered as %s, and shows a claim code that nobody has approved.", name))
-		c.advise("Read the code off its screen and approve it.", "muster registration approve CODE")
+		c.set(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows a claim code that needs approval.", name))
+		c.advise("Read the code from its console and approve it.", "muster registration approve CODE")
 	case api.Disabled:
 		if again {
 			return false
 		}
-		c.set(api.BootWaiting, "is_disabled", fmt.Sprintf("%s booted, but it is disabled: its key does not work.", name))
-		c.advise("See what it is and what may become of it.", "muster explain machine "+name)
+		c.set(api.BootWaiting, "is_disabled", fmt.Sprintf("%s booted, but it is disabled and its key is revoked.", name))
+		c.advise("Show its status and the available actions.", "muster explain machine "+name)
 	case api.Approved:
 		if again {
 			return false
 		}
-		c.set(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its host was last heard %s ago.", name, span(c.Now.Sub(m.LastSeen))))
+		c.set(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.", name, span(c.Now.Sub(m.LastSeen))))
 		c.judgeRestart(name)
 		at := c.last.At
 		c.x.Since = &at
 		for _, o := range c.Orders {
-			told := "and was not told yet"
+			told := "not delivered yet"
 			if o.DeliveredAt != nil {
-				told = fmt.Sprintf("and was told %s ago", span(c.Now.Sub(*o.DeliveredAt)))
+				told = fmt.Sprintf("delivered %s ago", span(c.Now.Sub(*o.DeliveredAt)))
 			}
-			c.x.Summary += fmt.Sprintf(" It was asked %s ago by %s to %s, %s.", span(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind.Describe(), told)
+			c.x.Summary += fmt.Sprintf(" Pending command: %[3]s, requested %[1]s ago by %[2]s, %[4]s.", span(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind, told)
 		}
 	default:
 		return false
@@ -206,10 +206,11 @@ func (c *inquiry) settled() bool {
 	return true
 }
 
-// restartWithin is what a server with much memory may take to restart.
+// restartTimeout allows for the slow restart of a server with a lot of memory.
 const restartWithin = 15 * time.Minute
 
-// judgeRestart: a setup approves a machine before the restart that may fail.
+// checkRestart diagnoses a machine that has not reconnected since setup. Setup approves
+// a machine before the final restart, which can still fail.
 func (c *inquiry) judgeRestart(name string) {
 	r := c.Machine
 	if r.EnrollmentMethod != api.EnrollByNetboot || r.ApprovedAt == nil || r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
@@ -218,23 +219,24 @@ func (c *inquiry) judgeRestart(name string) {
 	verdict, ago := api.BootUnderway, c.Now.Sub(*r.ApprovedAt)
 	if ago > restartWithin {
 		verdict = api.BootStuck
-		c.advise("Look at its screen; network boot must be first in its boot order.", "")
+		c.advise("Check its console. Network boot must be first in its boot order.", "")
 	}
-	c.set(verdict, "is_not_back", fmt.Sprintf("%s was set up %s ago, and has not come back from its restart with its own key.", name, span(ago)))
+	c.set(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, span(ago)))
 }
 
-// booting: the last DHCP message came from something that wants to boot.
+// isBooting reports whether the last DHCP message came from firmware or iPXE.
 func (c *inquiry) booting() bool {
 	return c.x.Firmware != nil && c.x.Firmware.Stage != "an operating system"
 }
 
-// loopTimes is how often the same stage must have been served within loopTime.
+// A stage that is served loopTimes times within loopTime is a boot loop.
 const (
 	loopTimes = 4
 	loopTime  = 10 * time.Minute
 )
 
-// looping: the same stage is served again and again, and nothing after it.
+// checkLoop diagnoses a boot that repeats one stage without advancing, and reports
+// whether it did.
 func (c *inquiry) looping() bool {
 	if strings.Contains(c.last.Reason, "loop") {
 		c.set(api.BootLoop, c.last.Reason, upper(c.last.Message)+".")
@@ -257,11 +259,11 @@ func (c *inquiry) looping() bool {
 		if stage == "" {
 			stage = s.Stage
 		}
-		if later(s.Stage, stage) { // it came further than this
+		if later(s.Stage, stage) { // an earlier attempt got further
 			break
 		}
 		if s.Stage == stage {
-			times[s.Via+s.Booter+s.Request] += s.Count // kernel and initrd are one boot
+			times[s.Via+s.Booter+s.Request] += s.Count // count per file, since kernel and initrd belong to one boot
 			first = s.First
 		}
 	}
@@ -272,16 +274,16 @@ func (c *inquiry) looping() bool {
 	if n < loopTimes || stage == boot.Address.String() {
 		return false
 	}
-	c.set(api.BootLoop, "loop_"+stage, fmt.Sprintf("It was served the same stage (%s) %d times within %s, and never came to the next.", stage, n, span(c.last.At.Sub(first))))
+	c.set(api.BootLoop, "loop_"+stage, fmt.Sprintf("The machine was served the same stage (%s) %d times in %s without reaching the next one.", stage, n, span(c.last.At.Sub(first))))
 	c.x.Since = &first
 	switch stage {
 	case boot.Loader.String():
-		c.advise("The loader starts, and its own DHCP request is not known as iPXE's, or it does not start at all: look at the machine's console. Secure Boot refuses iPXE without a word; switch it off.", "")
-		c.advise("Does another server answer the loader? A capture shows it.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
+		c.advise("Either the loader does not start, or its DHCP request is not recognized as iPXE. Check the machine's console. Secure Boot rejects iPXE silently, so turn it off.", "")
+		c.advise("Check whether another DHCP server answers the loader.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	case boot.File.String():
-		c.advise("It loads the whole image, and starts over: the kernel dies early. Its console says why; a serial console may be added.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
+		c.advise("The machine loads the whole image and then restarts, so the kernel fails early. Check its console, or add a serial console.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
-		c.advise("iPXE starts over: its screen says at which line.", "")
+		c.advise("iPXE keeps restarting. The console shows the line that fails.", "")
 	}
 	return true
 }
@@ -296,93 +298,93 @@ func (c *inquiry) elsewhere() {
 	if c.x.Firmware != nil && c.x.Firmware.Server != "" {
 		who = "the DHCP server " + c.x.Firmware.Server
 	}
-	c.set(api.BootElsewhere, c.last.Reason, fmt.Sprintf("It takes the offers of %s, so muster keeps out of it.", who))
-	c.advise("Two DHCP servers answer on this segment. Keep the other one from answering this machine, or let it name muster's booter as boot server.", "")
-	c.advise("See what each of them answers.", "tcpdump -eni any -w boot.pcap 'port 67 or port 68' && muster boot explain --pcap boot.pcap")
+	c.set(api.BootElsewhere, c.last.Reason, fmt.Sprintf("The machine accepts offers from %s, so muster does not answer it.", who))
+	c.advise("Two DHCP servers answer on this segment. Configure the other one to ignore this machine, or to name the booter as the boot server.", "")
+	c.advise("Compare their answers.", "tcpdump -eni any -w boot.pcap 'port 67 or port 68' && muster boot explain --pcap boot.pcap")
 }
 
-// silent: the last DHCP message was not answered.
+// diagnoseUnanswered handles a last DHCP message that was not answered.
 func (c *inquiry) silent() {
 	why := c.last.Reason
 	c.since(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == why })
 	c.set(api.BootSilent, why, upper(c.last.Message)+".")
 	if asked := c.last.At.Sub(c.last.First); why == boot.Unknown.String() && c.Record.Synthesized && asked > patience {
-		c.x.Summary = fmt.Sprintf("It has asked for %s, and the control plane has no record of it yet: what the booter reports does not arrive.", span(asked))
+		c.x.Summary = fmt.Sprintf("The machine has been sending requests for %s, but has no boot record: the booter's reports are not reaching the control plane.", span(asked))
 		c.x.Cause = "unreported"
 	}
 	if now := c.x.Now; now != nil && now.Reason != why {
-		// What held it up is over, or something else does.
+		// The original cause is resolved, or a different one applies now.
 		c.x.Cause = now.Reason
 		if now.Serve {
-			c.x.Summary = fmt.Sprintf("It was not answered when it asked last (%s), but would be now: %s.", c.last.Reason, now.Message)
-			c.advise("Wait for its next try, or start it anew.", "")
+			c.x.Summary = fmt.Sprintf("The last request was not answered (%s), but the next one will be: %s.", c.last.Reason, now.Message)
+			c.advise("Wait for its next attempt, or restart it.", "")
 			return
 		}
-		c.x.Summary = fmt.Sprintf("It was not answered when it asked last (%s), and would not be now: %s.", c.last.Reason, now.Message)
+		c.x.Summary = fmt.Sprintf("The last request was not answered (%s), and the next one will not be either: %s.", c.last.Reason, now.Message)
 	}
 	c.reasonAdvice(c.x.Cause)
 }
 
-// refused: it has an address, and asked for what it must not have.
+// diagnoseRefused handles a TFTP or HTTP request that was refused.
 func (c *inquiry) refused() {
 	why := c.last.Reason
 	c.since(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == why })
-	c.set(api.BootRefused, why, fmt.Sprintf("It asked by %s for its %s and was refused: %s.", c.last.Via, c.last.Request, c.last.Message))
+	c.set(api.BootRefused, why, fmt.Sprintf("The machine's %s request for %s was refused: %s.", c.last.Via, c.last.Request, c.last.Message))
 	c.reasonAdvice(why)
 }
 
-// progress: everything that it asked was answered. Where is it?
+// diagnoseProgress finds how far the boot got when every request was answered.
 func (c *inquiry) progress() {
 	s := c.last
 	quiet := c.age > patience
 	switch {
 	case s.Outcome == "lost" || s.Outcome == "cut":
-		c.stuck("transfer_"+s.Outcome, fmt.Sprintf("It began to load %s by %s and fell silent in the middle%s.", s.Request, s.Via, sent(s)),
-			"Big packets are lost between them: compare the MTU of machine, switches and booter; a capture on the booter shows what is sent again and again.")
+		c.stuck("transfer_"+s.Outcome, fmt.Sprintf("The download of %s over %s stopped partway%s.", s.Request, s.Via, sent(s)),
+			"Large packets are probably being dropped. Compare the MTU of the machine, switches and booter. A capture on the booter shows the retransmissions.")
 	case s.Outcome == "failed":
-		c.stuck("booter_failed", fmt.Sprintf("The booter could not give it %s.", s.Request), "The booter's log says why.")
+		c.stuck("booter_failed", fmt.Sprintf("The booter failed to serve %s.", s.Request), "Check the booter's log.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Address.String():
-		c.set(api.BootBooted, "", "An operating system on it asks for its address, and gets it.")
+		c.set(api.BootBooted, "", "The machine is running an operating system, which gets its address from the booter.")
 	case !quiet:
-		c.set(api.BootUnderway, "", fmt.Sprintf("It is booting: it asked by %s for its %s %s ago, and got it.", s.Via, what(s), span(c.age)))
-		c.advise("Watch it.", "muster boot explain "+c.mac+" --follow")
+		c.set(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, what(s), span(c.age)))
+		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":
-		c.stuck("offer_unheard", fmt.Sprintf("It asks, is offered %s each time, and does not take it: the offers do not reach it, or it takes another server's.", s.Address),
-			"Broadcasts from the booter must reach the machine's port, and through a relay the relay must pass answers on: look on both sides for the OFFER.")
+		c.stuck("offer_unheard", fmt.Sprintf("The machine is offered %s but never requests it. Either the offers do not reach it or it accepts another server's.", s.Address),
+			"The booter's broadcasts must reach the machine's port, and any relay must forward replies. Look for the OFFER on both sides.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String():
-		c.stuck("loader_unasked", fmt.Sprintf("It took its address and was told to load %s by TFTP, and never asked for it.", s.Loader),
-			"UDP port 69 of the booter, and the ports above 1024 that transfers use, must be open for it. Does its screen name another server (PXE-E32, PXE-E18)? Then one answers beside muster.")
+		c.stuck("loader_unasked", fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.", s.Loader),
+			"Allow UDP port 69 on the booter, and the ports above 1024 that transfers use. If the console names another server (PXE-E32, PXE-E18), that server is also answering.")
 	case s.Via == boot.DHCP.String():
-		c.stuck("script_unasked", "iPXE took its address and was told to load its script by HTTP, and never asked for it.",
-			"TCP port 80 of the booter must be open for it; the iPXE that it runs must have HTTP. Its screen names the error.")
+		c.stuck("script_unasked", "iPXE accepted its address and was directed to load its script over HTTP, but never requested it.",
+			"Allow TCP port 80 on the booter, and check that this iPXE build supports HTTP. The console shows the error.")
 	case s.Via == boot.TFTP.String():
-		c.stuck("loader_silent", fmt.Sprintf("It loaded %s, and nothing came from it since.", s.Request),
-			"Secure Boot refuses iPXE without a word: switch it off. Else the loader has no driver for the card, or hangs: its screen says.")
+		c.stuck("loader_silent", fmt.Sprintf("The machine loaded %s and has sent nothing since.", s.Request),
+			"Secure Boot rejects iPXE silently, so turn it off. Otherwise the loader hangs or has no driver for the NIC; check the console.")
 	case s.Stage == boot.Start.String(), s.Stage == boot.Script.String():
-		c.stuck(s.Stage+"_silent", fmt.Sprintf("It loaded %s, and did not go on.", s.Request), "iPXE's screen says at which line it stopped.")
+		c.stuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The iPXE console shows the line at which it stopped.")
 	default:
 		c.loaded()
 	}
 }
 
-// loaded: it got files of its image.
+// diagnoseLoaded handles a machine that has downloaded its image files.
 func (c *inquiry) loaded() {
 	s := c.last
 	switch {
 	case c.age < bootTime:
-		c.set(api.BootUnderway, "", fmt.Sprintf("It got its files (image %s) %s ago and should be starting.", imageOf(s), span(c.age)))
-		c.advise("Watch it.", "muster boot explain "+c.mac+" --follow")
+		c.set(api.BootUnderway, "", fmt.Sprintf("The machine downloaded image %s %s ago and should be starting.", imageOf(s), span(c.age)))
+		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil && !c.Policy.AutoEnroll && !c.Window.Open:
-		c.stuck("not_admitted", fmt.Sprintf("It got all files of image %s %s ago, and is not known: a new machine that announces itself now is refused, because auto_enroll is off and no enrollment window is open.", imageOf(s), span(c.age)),
-			"It announces itself again by itself, and gets in once somebody lets it.")
-		c.advise("Open a window for it.", "muster window open enrollment --for 30m --count 1")
-		c.advise("Or let in whoever comes.", "muster policy set --auto-enroll")
+		c.stuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), span(c.age)),
+			"It keeps announcing itself and will register as soon as enrollment is allowed.")
+		c.advise("Open an enrollment window.", "muster window open enrollment --for 30m --count 1")
+		c.advise("Or enroll all new machines automatically.", "muster policy set --auto-enroll")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil:
-		c.stuck("no_announce", fmt.Sprintf("It got all files of image %s %s ago, and has not announced itself since.", imageOf(s), span(c.age)),
-			"Its console says how far the image came. It must reach the booter's boot bus (TCP port 5672): no driver for the card, another VLAN after boot, and a filter in between look like this.")
-		c.advise("Give it a serial console and start it again.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
+		c.stuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), span(c.age)),
+			"Check its console. The image must reach the booter's boot bus (TCP port 5672). Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
+		c.advise("Enable a serial console and restart it.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
-		c.set(api.BootBooted, "", fmt.Sprintf("It got all files of image %s (mode %s) %s ago, and has not asked for anything since.", imageOf(s), s.Mode, span(c.age)))
+		c.set(api.BootBooted, "", fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.", imageOf(s), s.Mode, span(c.age)))
 	}
 }
 
@@ -391,10 +393,10 @@ func (c *inquiry) stuck(cause, summary, hint string) {
 	at := c.last.At
 	c.x.Since = &at
 	c.advise(hint, "")
-	c.advise("See what is on the wire, on the booter's host.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
+	c.advise("Capture the traffic on the booter's machine.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 }
 
-// notes are what holds beside the verdict.
+// addNotes appends warnings that apply regardless of the verdict.
 func (c *inquiry) notes() {
 	for _, b := range c.x.Booters {
 		if !b.Seen {
@@ -403,17 +405,17 @@ func (c *inquiry) notes() {
 		if !b.Alive {
 			when := "has not reported yet"
 			if b.LastSeen != nil {
-				when = "has said nothing for " + span(c.Now.Sub(*b.LastSeen))
+				when = "has not reported for " + span(c.Now.Sub(*b.LastSeen))
 			}
-			c.x.Summary += fmt.Sprintf(" Booter %s, which heard it, %s: what is told here may be old.", b.Booter, when)
-			c.advise("Start that booter, or find out why it cannot reach the control plane.", "muster booter ls")
+			c.x.Summary += fmt.Sprintf(" Booter %s, which saw the machine, %s, so this information may be stale.", b.Booter, when)
+			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster booter ls")
 		}
 	}
 	if m := c.x.Machine; m != nil && m.Conflicts > 0 {
-		c.x.Summary += " Another live machine claims its identity."
-		c.advise("See who, and tell them apart.", "muster registration show "+nameOf(c.Machine))
+		c.x.Summary += " Another running machine claims the same identity."
+		c.advise("Inspect and resolve the conflict.", "muster registration show "+nameOf(c.Machine))
 	}
 	if q := c.x.Now; q != nil && q.Quirk != "" && c.x.Verdict != api.BootRunning {
-		c.x.Summary += " Its firmware is one of the known odd ones: " + q.Quirk + "."
+		c.x.Summary += " Its firmware has a known quirk: " + q.Quirk + "."
 	}
 }

@@ -12,25 +12,26 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A KnownMachine is everything that is known of a machine; nil is what it has not.
+// A MachineInput is the input for explaining a machine. A nil field means that the
+// machine has no such record.
 type KnownMachine struct {
-	ID           string // its server UUID, or the id of a newcomer or of an import
+	ID           string // server UUID, or the ID of a conflicting or expected machine
 	State        lifecycle.State
 	Registration *api.Registration
 	Tombstone    *api.Expunged
 	History      []api.Period
 	Evidence     *api.Machine
-	Expected     *api.ExpectedMachine // and it has not come
+	Expected     *api.ExpectedMachine // set if the machine is expected and has not appeared
 }
 
-// A machineStory is an explanation while it is written.
+// A machineExplainer builds the explanation of a machine.
 type machineStory struct {
 	KnownMachine
 	x api.Explanation
 }
 
-// Machine says why a machine is as it is, what happens if nobody acts and when,
-// and what an operator can do.
+// Machine explains a machine's state, its deadlines, and the actions available to an
+// operator.
 func Machine(k KnownMachine) api.Explanation {
 	s := &machineStory{k, api.Explanation{Kind: api.SubjectMachine, ID: k.ID, Title: k.ID}}
 	switch {
@@ -38,8 +39,8 @@ func Machine(k KnownMachine) api.Explanation {
 		s.expected()
 	case k.Evidence != nil && k.Evidence.State == api.MachineConflict:
 		s.x.Title = cmp.Or(k.Evidence.Serial, k.ID)
-		s.is("machine %s is in conflict with machine %s since %s: it has no registration, and nothing of the other one changes", s.x.Title, k.Evidence.Incumbent, moment(k.Evidence.FirstSeen))
-		s.waits("it waits for an operator; unless it is heard again, it is forgotten at %s", moment(k.Evidence.LastSeen.Add(lifecycle.ConflictDeadline)))
+		s.is("machine %s has been in conflict with machine %s since %s: it has no registration, and the other machine is unaffected", s.x.Title, k.Evidence.Incumbent, moment(k.Evidence.FirstSeen))
+		s.waits("waiting for an operator; it will be deleted at %s unless it is seen again", moment(k.Evidence.LastSeen.Add(lifecycle.ConflictDeadline)))
 	default:
 		s.since()
 		s.registration()
@@ -64,7 +65,8 @@ func (s *machineStory) way(command, does string) {
 
 func (s *machineStory) verb(verb, does string) { s.way("registration "+verb+" "+s.ID, does) }
 
-// may asks the rows whether an event would be accepted once its time has come.
+// allows reports whether the lifecycle would accept an event once its deadline has
+// passed.
 func (s *machineStory) may(e api.Event) bool {
 	_, err := lifecycle.Apply(s.State, e, -1, lifecycle.Facts{Overdue: true})
 	return err == nil
@@ -73,20 +75,20 @@ func (s *machineStory) may(e api.Event) bool {
 func (s *machineStory) expected() {
 	e := s.Expected
 	s.x.Title = inventory.ExpectedName(e.ExpectedRow)
-	s.is("machine %s is expected: it was imported by %s at %s, and has not come", s.x.Title, e.ImportedBy, moment(e.ImportedAt))
+	s.is("machine %s is expected: imported by %s at %s, not seen yet", s.x.Title, e.ImportedBy, moment(e.ImportedAt))
 	if e.Note != "" {
 		s.is("%s", e.Note)
 	}
-	s.waits("a machine with %s is waited for without a deadline; it then needs an approval like any other", inventory.ExpectedEvidence(e.ExpectedRow))
+	s.waits("waiting, with no deadline, for a machine with %s; it will need approval like any other", inventory.ExpectedEvidence(e.ExpectedRow))
 	for _, mac := range e.MACs {
-		s.way("boot explain "+mac, "says whether this card has asked to boot, and what it got")
+		s.way("boot explain "+mac, "shows this NIC's boot requests and their answers")
 	}
-	s.way("machine unexpect "+e.ID, "takes the import back")
+	s.way("machine unexpect "+e.ID, "removes the expected machine")
 }
 
-// since says what its state is, and what led to it.
+// describeState adds the machine's state and the event that led to it.
 func (s *machineStory) since() {
-	state := "forgotten"
+	state := "deleted"
 	if r := s.Registration; r != nil {
 		s.x.Title, state = cmp.Or(r.Hostname, r.Serial, s.ID), strings.ReplaceAll(string(r.State), "_", " ")
 	}
@@ -107,12 +109,12 @@ func (s *machineStory) registration() {
 		s.tombstone()
 		return
 	case r == nil:
-		s.is("it may come again like any new machine; a boot record that was decommissioned with it serves nothing before muster boot reactivate")
-		s.verb("history", "lists what it was")
+		s.is("it can register again like a new machine; a boot record that was decommissioned with it needs muster boot reactivate first")
+		s.verb("history", "lists its previous states")
 		return
 	}
 	if r.EnrollmentOutcome != nil {
-		s.is("if it is let in, %s", r.EnrollmentOutcome.Reason)
+		s.is("on approval: %s", r.EnrollmentOutcome.Reason)
 	}
 	switch r.State {
 	case api.Pending:
@@ -127,101 +129,101 @@ func (s *machineStory) registration() {
 		s.approved(r)
 	}
 	if s.may(lifecycle.Lapse) {
-		s.waits("unless it is approved or heard again, it is forgotten at %s", moment(r.LastSeen.Add(lifecycle.UnapprovedDeadline)))
+		s.waits("it will be deleted at %s unless it is approved or seen again", moment(r.LastSeen.Add(lifecycle.UnapprovedDeadline)))
 	}
 }
 
 func (s *machineStory) tombstone() {
 	t := s.Tombstone
-	s.is("a tombstone keeps it out at every door, and its old key is dead for ever: it was expunged by %s at %s: %s", t.By, moment(t.At), t.Reason)
+	s.is("it has a tombstone, so it cannot enroll and its old key is permanently revoked; expunged by %s at %s: %s", t.By, moment(t.At), t.Reason)
 	if !s.may(lifecycle.Readmit) {
-		s.waits("its node is about to be decommissioned; it cannot be readmitted before that")
+		s.waits("it can be readmitted only after its node is decommissioned, which is in progress")
 	}
-	s.verb("readmit", "lifts the tombstone: it may come again, as a new node")
+	s.verb("readmit", "removes the tombstone so that it can rejoin as a new node")
 	if s.Registration != nil {
-		s.verb("rm", "forgets its registration; the tombstone stays")
+		s.verb("rm", "deletes its registration and keeps the tombstone")
 	}
 }
 
 func (s *machineStory) pending(r *api.Registration) {
 	if r.ClaimCodeExpires != nil {
-		s.waits("it waits for an operator to approve the claim code that it shows, which is good until %s", moment(*r.ClaimCodeExpires))
-		s.way("registration approve CODE", "lets it in; the code is on its console")
+		s.waits("waiting for an operator to approve its claim code, which expires at %s", moment(*r.ClaimCodeExpires))
+		s.way("registration approve CODE", "approves it; the code is on its console")
 	} else {
-		s.waits("its claim code has lapsed: muster-host register, on the machine, gets another")
+		s.waits("its claim code has expired; run muster-host register on the machine to get a new one")
 	}
-	s.verb("disable", "refuses it; no window lets it in afterwards")
-	s.verb("rm", "forgets it")
+	s.verb("disable", "rejects it and excludes it from auto-approval")
+	s.verb("rm", "deletes it")
 }
 
 func (s *machineStory) awaiting(r *api.Registration) {
 	if r.LastSetupError != "" {
-		s.verb("log", "shows how its last setup ended")
+		s.verb("log", "shows the log of its last setup")
 	}
 	switch {
 	case r.DisconnectReason != "":
-		s.waits("no setup can be approved until it is back on the boot bus: %s", r.DisconnectReason)
-		s.way("boot explain "+s.ID, "says what it gets when it is restarted")
+		s.waits("setup cannot be approved until it reconnects to the boot bus: %s", r.DisconnectReason)
+		s.way("boot explain "+s.ID, "shows what it will be served when it restarts")
 	case r.SurveyedAt == nil:
-		s.waits("no setup can be approved until it has booted the enrollment image, and its disks were surveyed")
-		s.way("boot explain "+s.ID, "says how far its boot is")
+		s.waits("setup cannot be approved until it has booted the enrollment image and its disks are surveyed")
+		s.way("boot explain "+s.ID, "shows its boot progress")
 	default:
-		s.waits("it waits for an admin to approve its setup; until then nothing is written to its disks")
-		s.verb("plan-setup", "shows the pool that would be built, and changes nothing")
-		s.verb("approve-setup", "installs it, and destroys what is on the planned disks")
+		s.waits("waiting for an admin to approve its setup; nothing is written to its disks until then")
+		s.verb("plan-setup", "previews the pool without changing anything")
+		s.verb("approve-setup", "installs it, destroying the data on the planned disks")
 	}
-	s.verb("rm", "forgets it, and decommissions its boot records")
+	s.verb("rm", "deletes it and decommissions its boot records")
 }
 
 func (s *machineStory) settingUp(r *api.Registration) {
 	if r.BundleTaken {
-		s.waits("a booter has taken its setup, and its disks may be written to; it is approved once it proves that the setup is done")
+		s.waits("a booter has fetched the setup and may be writing to its disks; it is approved once it proves that setup completed")
 	} else {
-		s.waits("it waits for its booter to take the setup; nothing was sent to it yet")
+		s.waits("waiting for its booter to fetch the setup; nothing has been sent to the machine yet")
 	}
 	if r.SetupDeadline != nil {
-		s.waits("unless it is done by %s, the approval is void and it awaits another", moment(*r.SetupDeadline))
+		s.waits("if setup is not complete by %s, the approval expires and a new one is needed", moment(*r.SetupDeadline))
 	}
 	s.verb("watch", "follows the setup")
-	s.verb("cancel-setup", "takes the approval back; a script that runs is not stopped")
+	s.verb("cancel-setup", "cancels the approval; a running script is not stopped")
 }
 
 func (s *machineStory) disabled(r *api.Registration) {
-	s.is("its key is dead; muster-host register, on the machine, makes it pending again")
-	forgets := "forgets it, unless it still holds something"
+	s.is("its key is revoked; run muster-host register on the machine to make it pending again")
+	forgets := "deletes it, provided it has no placements or claims"
 	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
-		s.way("token issue", "lets it in again, by muster-host enrol")
+		s.way("token issue", "issues a token to enroll it again with muster-host enrol")
 	} else {
 		node := r.EnrollmentOutcome.NodeID
-		forgets += "; its node and disks end with it, and nothing keeps it out: expunge a stolen one first"
+		forgets += "; this also removes its node and disks and leaves no tombstone, so expunge a stolen machine first"
 		s.is("its node is %s", Held(r.State))
-		s.way("token issue --as "+node, "lets it in again as that node, by muster-host enrol --again")
-		s.way("node expunge "+node+" --reason WHY", "gives it up for good: what is placed there is lost, and replaced")
+		s.way("token issue --as "+node, "issues a token to enroll it as the same node with muster-host enrol --again")
+		s.way("node expunge "+node+" --reason REASON", "removes it permanently; its placements are marked lost and replaced")
 	}
-	s.verb("factory-reset", "sends it back to its first boot, unless it still holds something")
+	s.verb("factory-reset", "resets it for a new setup, provided it has no placements or claims")
 	s.verb("rm", forgets)
 	if slices.ContainsFunc(s.State.Boots, func(b lifecycle.Boot) bool { return b.State == api.Enrolled && b.Bound == lifecycle.BoundHere }) {
-		s.is("its boot records were kept: it still boots its image over the network")
-		s.way("boot decommission "+s.ID, "ends its boots over the network")
+		s.is("its boot records were kept, so it still boots its image over the network")
+		s.way("boot decommission "+s.ID, "stops it from booting over the network")
 	}
 }
 
 func (s *machineStory) approved(r *api.Registration) {
 	if s.may(lifecycle.ExpireKey) && r.ApprovedAt != nil {
-		s.waits("it has not fetched its key; unless it does by %s, it is disabled", moment(r.ApprovedAt.Add(lifecycle.ClaimDeadline)))
+		s.waits("it has not fetched its key and will be disabled at %s unless it does", moment(r.ApprovedAt.Add(lifecycle.ClaimDeadline)))
 	}
-	s.way("explain node "+r.NodeID, "says what it does in the fleet")
-	s.verb("disable", "ends its key at once; what runs there is left running")
+	s.way("explain node "+r.NodeID, "explains its node")
+	s.verb("disable", "revokes its key immediately; its workloads keep running")
 }
 
-// evidence says what is odd about who it is.
+// describeEvidence adds the machine's identity anomalies and conflicts.
 func (s *machineStory) evidence() {
 	m := s.Evidence
 	if m == nil {
 		return
 	}
 	if m.Case != "" {
-		s.is("its case is %s: %s", m.Case, m.Reason)
+		s.is("identity case %s: %s", m.Case, m.Reason)
 	}
 	for _, verb := range m.Actions {
 		if i, known := lifecycle.ByVerb(lifecycle.Machines, verb); known {
@@ -229,6 +231,6 @@ func (s *machineStory) evidence() {
 		}
 	}
 	for _, id := range m.ConflictingMachines {
-		s.is("another machine has some of its evidence, and waits: muster explain machine %s", id)
+		s.is("another machine with matching evidence is on hold; see muster explain machine %s", id)
 	}
 }

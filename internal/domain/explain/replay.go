@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Change compares what was decided on a request with what is decided now.
+// A Change compares a request's recorded outcome with the current decision.
 type Change struct {
 	MAC     string           `json:"mac"`
 	At      time.Time        `json:"at"`
@@ -17,11 +17,11 @@ type Change struct {
 	Was     string           `json:"was"`
 	Now     string           `json:"now"`
 	Changed bool             `json:"changed"`
-	Then    *api.BootVerdict `json:"then,omitempty"` // nil: of a capture, where muster decided nothing
+	Then    *api.BootVerdict `json:"then,omitempty"` // nil for a capture, which has no recorded decision
 	Verdict api.BootVerdict  `json:"verdict"`
 }
 
-// Replay puts stored steps through the present decision.
+// Replay decides each recorded step again with the current record and policy.
 func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedStep) Site) []Change {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {
@@ -42,7 +42,7 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 	return out
 }
 
-// again decides on a step once more.
+// decideAgain returns the current decision for a recorded step.
 func again(m dhcp.MAC, s *api.ExplainedStep, site Site) (boot.Decision, bool) {
 	if s.Via == boot.DHCP.String() {
 		var p dhcp.Packet
@@ -63,8 +63,7 @@ func again(m dhcp.MAC, s *api.ExplainedStep, site Site) (boot.Decision, bool) {
 	return boot.Decision{}, false
 }
 
-// ReplayWire compares what servers answered in a capture with what muster
-// answers now.
+// ReplayWire compares the answers in a capture with muster's current decisions.
 func ReplayWire(w Wire) []Change {
 	out := []Change{}
 	for _, a := range w.Attempts {
@@ -83,7 +82,8 @@ func ReplayWire(w Wire) []Change {
 
 const noAnswer = "no answer in the capture"
 
-// answerTo finds what a server said to a request, before the next one.
+// answerTo returns a server's answer to request i, looking no further than the next
+// request.
 func answerTo(a *Attempt, i int) string {
 	for _, l := range a.Lines[i+1:] {
 		if l.Server == "" {
@@ -96,10 +96,10 @@ func answerTo(a *Attempt, i int) string {
 	return noAnswer
 }
 
-// InShort is a verdict in a few words.
+// SummarizeVerdict returns a short description of v.
 func InShort(v api.BootVerdict) string {
 	if !v.Serve {
-		return "silence: " + v.Reason
+		return "no answer: " + v.Reason
 	}
 	s := "serves " + v.Stage
 	if v.Stage == boot.Loader.String() && v.Loader != "" {

@@ -11,18 +11,18 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Site is what a booter would decide with at one moment.
+// A Site holds a booter's decision inputs at one point in time.
 type Site struct {
 	Now      time.Time
-	Record   *api.BootRecord // nil: the machine was never heard of
+	Record   *api.BootRecord // nil if the machine has never been seen
 	Policy   api.BootPolicy
-	Servers  []netip.Addr                   // the booters that may be meant, the one that decides first
-	Image    func(digest string) *api.Image // staged; nil: not
+	Servers  []netip.Addr                   // booter addresses; the first is the default
+	Image    func(digest string) *api.Image // returns a staged image, or nil
 	NoLoader map[string]bool                // loader files that are missing
 }
 
-// Decide asks boot.Decide about a DHCP message. Not ok: it is no request, or
-// names no Ethernet address.
+// Decide runs boot.Decide on a DHCP message. It returns false if the message is not a
+// request or has no Ethernet address.
 func (s Site) Decide(p *dhcp.Packet) (boot.Decision, bool) {
 	q, ok := boot.FromDHCP(p)
 	if !ok || p.Op != dhcp.BootRequest {
@@ -31,7 +31,8 @@ func (s Site) Decide(p *dhcp.Packet) (boot.Decision, bool) {
 	return s.Ask(q), true
 }
 
-// Ask asks boot.Decide. What is meant for a booter is decided as that one does.
+// Ask runs boot.Decide on q. A request addressed to one of the Servers is decided as
+// that booter would.
 func (s Site) Ask(q boot.Request) boot.Decision {
 	var server netip.Addr
 	if len(s.Servers) > 0 {
@@ -51,9 +52,9 @@ func (s Site) staged(digest string) *api.Image {
 	return s.Image(digest)
 }
 
-// Firmware says what a DHCP message tells of who sent it.
+// Firmware describes the sender of a DHCP message.
 func Firmware(p *dhcp.Packet) api.BootFirmware {
-	f := api.BootFirmware{Message: p.Type().String(), Stage: "an operating system", Arch: -1, Name: "no architecture named",
+	f := api.BootFirmware{Message: p.Type().String(), Stage: "an operating system", Arch: -1, Name: "unknown architecture",
 		Class: plain(p.Get(dhcp.OptClassID), 64), UUID: p.MachineUUID(), Circuit: plain(p.RelaySub(dhcp.RelayCircuitID), 64)}
 	if a, ok := p.Arch(); ok {
 		f.Arch, f.Name = int(a), boot.ArchName(a)
@@ -78,7 +79,7 @@ func Firmware(p *dhcp.Packet) api.BootFirmware {
 	return f
 }
 
-// Reply says what a DHCP answer gives.
+// Reply summarizes a DHCP reply.
 func Reply(p *dhcp.Packet) string {
 	s := p.Type().String()
 	if s == "message type 6" {
@@ -96,7 +97,7 @@ func Reply(p *dhcp.Packet) string {
 	return s
 }
 
-// bootFile is the boot file of an answer: option 67, else the header's field.
+// bootFile returns a reply's boot file, from option 67 or else the header.
 func bootFile(p *dhcp.Packet) string {
 	f := p.Get(dhcp.OptBootFile)
 	for len(f) > 0 && f[len(f)-1] == 0 {
@@ -108,7 +109,7 @@ func bootFile(p *dhcp.Packet) string {
 	return plain(f, 255)
 }
 
-// serverOf is the address of the server that sent an answer.
+// serverOf returns the address of the server that sent a reply.
 func serverOf(p *dhcp.Packet) netip.Addr {
 	if a := p.Addr(dhcp.OptServerID); a.IsValid() {
 		return a
@@ -119,7 +120,7 @@ func serverOf(p *dhcp.Packet) netip.Addr {
 	return netip.Addr{}
 }
 
-// plain makes bytes off the wire safe to show.
+// printable truncates untrusted bytes to n and replaces unprintable ones.
 func plain(b []byte, n int) string {
 	cut := len(b) > n
 	b = b[:min(n, len(b))]

@@ -15,32 +15,32 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Wire is what a capture shows of network boots.
+// A Wire is the analysis of the network boots in a packet capture.
 type Wire struct {
-	Frames   int       `json:"frames"` // in the file
-	Used     int       `json:"used"`   // that belong to a boot
+	Frames   int       `json:"frames"` // frames in the file
+	Used     int       `json:"used"`   // frames that belong to a boot
 	Attempts []Attempt `json:"attempts"`
 	Servers  []Server  `json:"servers"`
 	Warnings []string  `json:"warnings"`
-	Faults   []Line    `json:"faults"` // frames that cannot be read
-	// Incomplete says what of the capture could not be read.
+	Faults   []Line    `json:"faults"` // frames that cannot be parsed
+	// Incomplete describes the part of the capture that could not be read.
 	Incomplete string `json:"incomplete,omitempty"`
 }
 
-// An Attempt is one machine's way through a boot.
+// An Attempt is one boot attempt of one machine.
 type Attempt struct {
 	MAC      string            `json:"mac"`
 	From     time.Time         `json:"from"`
 	To       time.Time         `json:"to"`
-	Firmware *api.BootFirmware `json:"firmware,omitempty"` // of its first message
+	Firmware *api.BootFirmware `json:"firmware,omitempty"` // from its first message
 	Lines    []Line            `json:"lines"`
-	// Verdict is what muster answers now to its last DHCP request.
+	// Verdict is muster's current decision on its last DHCP request.
 	Verdict *api.BootVerdict `json:"verdict,omitempty"`
-	// Admitted is what its first message would get if the boot policy admitted
-	// the machine; nil when it is admitted.
+	// Admitted is the decision that its first message would get if the boot policy
+	// admitted the machine. It is nil if the machine is already admitted.
 	Admitted *api.BootVerdict `json:"admitted,omitempty"`
 
-	rank  int // how far it came: firmware, iPXE, an operating system
+	rank  int // progress: 0 firmware, 1 iPXE, 2 operating system
 	acked bool
 }
 
@@ -49,31 +49,31 @@ type Line struct {
 	Frame  int       `json:"frame"`
 	At     time.Time `json:"at"`
 	Via    string    `json:"via"`              // DHCP, TFTP, HTTP
-	Server string    `json:"server,omitempty"` // the server that says this; empty: the machine does
+	Server string    `json:"server,omitempty"` // the sending server; empty if the machine sent the packet
 	VLANs  []uint16  `json:"vlans,omitempty"`
 	Text   string    `json:"text"`
-	Times  int       `json:"times"` // the same packet, this often in a row
-	// Verdict is what muster answers now to a request.
+	Times  int       `json:"times"` // number of consecutive repeats
+	// Verdict is muster's current decision on a request.
 	Verdict *api.BootVerdict `json:"verdict,omitempty"`
 
 	xid     uint32
 	payload []byte
 }
 
-// A Server is one that answers in a capture.
+// A Server is a DHCP server that answers in a capture.
 type Server struct {
 	Address string `json:"address"`
-	MAC     string `json:"mac"`    // of the frames that it answered with: a relay's, if there is one
-	Muster  bool   `json:"muster"` // it answers as a booter of ours does
+	MAC     string `json:"mac"`    // source MAC of its replies, which may be a relay's
+	Muster  bool   `json:"muster"` // its replies look like a muster booter's
 	Answers int    `json:"answers"`
 	NAKs    int    `json:"naks,omitempty"`
 	Gives   string `json:"gives"` // its last answer
 }
 
-// Sites finds what decides about a MAC.
+// Sites returns the decision inputs for a MAC address.
 type Sites func(mac string) Site
 
-// ReadWire sorts the frames of a capture by machine and attempt.
+// ReadWire groups the frames of a capture by machine and boot attempt.
 func ReadWire(f capture.File, sites Sites) Wire {
 	w := &wiring{sites: sites, servers: map[string]*Server{}, current: map[string]*Attempt{}, owners: map[netip.Addr]string{}, transfers: map[netip.AddrPort]*transfer{}}
 	w.out.Frames, w.out.Incomplete = f.Total, f.Fault
@@ -89,11 +89,11 @@ type wiring struct {
 	attempts  []*Attempt
 	current   map[string]*Attempt // by MAC
 	servers   map[string]*Server
-	owners    map[netip.Addr]string // who holds an address
+	owners    map[netip.Addr]string // MAC address by IP address
 	transfers map[netip.AddrPort]*transfer
 }
 
-// A transfer is a TFTP request whose packets are counted.
+// A transfer tracks the size of one TFTP download.
 type transfer struct {
 	a      *Attempt
 	line   int
@@ -134,7 +134,7 @@ func (w *wiring) frame(f *capture.Frame) {
 	}
 }
 
-// attempt is the one that a machine is in.
+// currentAttempt returns a machine's current attempt, starting one if needed.
 func (w *wiring) attempt(mac string, at time.Time) *Attempt {
 	a := w.current[mac]
 	if a == nil {
@@ -146,11 +146,12 @@ func (w *wiring) attempt(mac string, at time.Time) *Attempt {
 	return a
 }
 
-// say adds a line, or counts it when it is the same packet again.
+// addLine appends a line, or counts it as a repeat of the previous one. It returns the
+// line's index.
 func (a *Attempt) say(l Line) int {
 	if n := len(a.Lines); n > 0 {
 		if o := &a.Lines[n-1]; o.Text == l.Text && o.Server == l.Server && o.Via == l.Via && slices.Equal(o.VLANs, l.VLANs) {
-			if !bytes.Equal(o.payload, l.payload) || l.At.Sub(o.At) > 10*time.Millisecond { // not one packet seen at two interfaces
+			if !bytes.Equal(o.payload, l.payload) || l.At.Sub(o.At) > 10*time.Millisecond { // ignore one packet captured on two interfaces
 				o.Times++
 			}
 			return n - 1
@@ -169,7 +170,7 @@ func (w *wiring) dhcp(f *capture.Frame) {
 	}
 	m, ok := p.MAC()
 	if !ok {
-		w.fault(f, "DHCP", fmt.Sprintf("it is of no Ethernet card (hardware type %d, %d bytes of address)", p.HType, p.HLen))
+		w.fault(f, "DHCP", fmt.Sprintf("not an Ethernet address (hardware type %d, %d bytes)", p.HType, p.HLen))
 		return
 	}
 	l := Line{Frame: f.Number, At: f.At, Via: "DHCP", VLANs: f.VLANs, xid: p.XID, payload: f.Payload}
@@ -180,7 +181,7 @@ func (w *wiring) dhcp(f *capture.Frame) {
 	w.request(&p, m.String(), l)
 }
 
-// request is a machine that asks. One that begins anew is another attempt.
+// readRequest records a DHCP request. A restarted boot begins a new attempt.
 func (w *wiring) request(p *dhcp.Packet, mac string, l Line) {
 	fw := Firmware(p)
 	rank := map[string]int{"firmware": 0, "iPXE": 1}[fw.Stage]
@@ -213,7 +214,7 @@ func describe(f *api.BootFirmware) string {
 		s += ", class " + f.Class
 	}
 	if f.Giaddr != "" {
-		s += ", by relay " + f.Giaddr
+		s += ", via relay " + f.Giaddr
 		if f.Circuit != "" {
 			s += " circuit " + f.Circuit
 		}
@@ -227,8 +228,9 @@ func describe(f *api.BootFirmware) string {
 	return s
 }
 
-// admitted asks what the machine would get if it were admitted: with the
-// policy's image if that is there, else with one that has every architecture.
+// verdictIfAdmitted returns the decision that the machine would get if it were
+// admitted. It uses the policy's image if that is staged, and otherwise a placeholder
+// for every architecture.
 func (w *wiring) admitted(p *dhcp.Packet, mac string) *api.BootVerdict {
 	s := w.sites(mac)
 	if s.Record != nil && s.Record.State != api.Discovered {
@@ -278,8 +280,8 @@ func (w *wiring) reply(f *capture.Frame, p *dhcp.Packet, mac string, l Line) {
 	a.say(l)
 }
 
-// owner is the MAC of the machine at an address; across a router it is known
-// by the address that it was given alone.
+// macAt returns the MAC address of the machine at an IP address. It prefers DHCP
+// assignments, because a routed frame carries the router's MAC.
 func (w *wiring) owner(at netip.AddrPort, eth [6]byte) string {
 	if mac := w.owners[at.Addr()]; mac != "" {
 		return mac
@@ -287,7 +289,7 @@ func (w *wiring) owner(at netip.AddrPort, eth [6]byte) string {
 	return dhcp.MAC(eth).String()
 }
 
-// finish counts, sorts and warns.
+// finish completes the transfers, sorts the servers and adds warnings.
 func (w *wiring) finish() Wire {
 	for _, t := range w.transfers {
 		t.count()
@@ -306,11 +308,11 @@ func (w *wiring) finish() Wire {
 		for _, s := range out.Servers {
 			names = append(names, s.Address+" ("+s.MAC+")")
 		}
-		out.Warnings = append(out.Warnings, fmt.Sprintf("%d DHCP servers answer on this segment: %s; which of them a machine takes is chance", n, strings.Join(names, ", ")))
+		out.Warnings = append(out.Warnings, fmt.Sprintf("%d DHCP servers answer on this segment: %s; a machine may pick any of them", n, strings.Join(names, ", ")))
 	}
 	for _, s := range out.Servers {
 		if s.NAKs > 0 {
-			out.Warnings = append(out.Warnings, fmt.Sprintf("the DHCP server %s sends NAKs, which stop machines that another one serves", s.Address))
+			out.Warnings = append(out.Warnings, fmt.Sprintf("DHCP server %s sends NAKs, which interrupt machines that another server is booting", s.Address))
 		}
 	}
 	if out.Warnings == nil {
@@ -322,7 +324,7 @@ func (w *wiring) finish() Wire {
 	return out
 }
 
-// decide asks about a file.
+// decideFile returns the current decision on a file request.
 func (w *wiring) decide(mac string, via boot.Via, stage boot.Stage) *api.BootVerdict {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {

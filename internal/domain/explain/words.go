@@ -30,7 +30,7 @@ func imageOf(s *api.ExplainedStep) string {
 	return s.Image.Name
 }
 
-// nameOf is what an operator may call a machine by in a command.
+// nameOf returns the name to use for a machine in suggested commands.
 func nameOf(r *api.Registration) string {
 	if api.ValidStamp(r.Serial) {
 		return r.Serial
@@ -40,12 +40,12 @@ func nameOf(r *api.Registration) string {
 
 func upper(s string) string {
 	if s == "" || s[0] < 'a' || s[0] > 'z' || strings.Contains(s[:min(len(s), 17)], ":") {
-		return s // a MAC stays as it is
+		return s // do not capitalize a MAC address
 	}
 	return strings.ToUpper(s[:1]) + s[1:]
 }
 
-// span is a duration as people talk of it.
+// formatAge formats a duration in its largest suitable unit.
 func span(d time.Duration) string {
 	switch {
 	case d < time.Minute:
@@ -58,7 +58,7 @@ func span(d time.Duration) string {
 	return api.Count(int(d.Hours()/24), "day")
 }
 
-// TakenBack says what it means that a host has taken a generation back.
+// Reverted explains that the agent reverted an unconfirmed generation.
 func TakenBack(generation int64) string {
-	return fmt.Sprintf("generation %d was taken back, since its host did not reach the control plane in time to confirm it: it goes by what stood before; declare it again to try again", generation)
+	return fmt.Sprintf("generation %d was reverted because the agent could not reach the control plane in time to confirm it; the previous declaration is in effect; declare it again to retry", generation)
 }

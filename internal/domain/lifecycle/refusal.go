@@ -33,7 +33,7 @@ func (r *Refusal) describeState(s *State, i *Info, m int) {
 		if s.NodeState == NoNode {
 			return
 		}
-		r.State, r.stateText = string(s.NodeState), "it is "+s.NodeState.Describe()+", and "+s.NodePolicy.Describe()
+		r.State, r.stateText = string(s.NodeState), "it is "+s.NodeState.Describe()+" with policy "+string(s.NodePolicy)
 		if s.NodeState == api.NodeDecommissioned {
 			r.stateText = "it is permanently decommissioned; its machine can rejoin only as a new node (muster token issue)"
 		}
@@ -42,7 +42,7 @@ func (r *Refusal) describeState(s *State, i *Info, m int) {
 			return
 		}
 		d := s.Disks[m]
-		r.State, r.stateText = string(d.State), "it is "+d.State.Describe()+", and "+d.Policy.Describe()
+		r.State, r.stateText = string(d.State), "it is "+d.State.Describe()+" with policy "+string(d.Policy)
 		if d.State == api.DiskDecommissioned {
 			r.stateText = "it is permanently decommissioned; if it is still attached, adopt it as a new disk (muster disk adopt)"
 		}
