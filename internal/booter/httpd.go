@@ -144,7 +144,7 @@ func (b *Booter) start(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Start})
 	if trace, ok := b.allowed(w, r, "start.ipxe", &d, 0); ok {
 		b.tally.add(countStarts)
-		text(w, r, boot.First(b.site, m))
+		text(w, r, boot.StartScript(b.site, m))
 		b.traces.done(trace, "done", 0, b.now())
 	}
 }

@@ -140,7 +140,7 @@ func (b *Booter) heard(p *dhcp.Packet, msg []byte, from netip.Addr) {
 		return
 	}
 	// Another booter may know a machine before we do: its boot files name it.
-	b.rivals.note(server, m, p.YIAddr, b.dir.lookup(m).Reserves(p.YIAddr) || boot.Ours(p, m), b.now())
+	b.rivals.note(server, m, p.YIAddr, b.dir.lookup(m).Reserves(p.YIAddr) || boot.IsBooterReply(p, m), b.now())
 	if t == dhcp.Ack {
 		b.dir.give(m, p.YIAddr)
 	}

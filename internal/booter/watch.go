@@ -19,7 +19,7 @@ func newWatch() *watch { return &watch{w: boot.NewWatch()} }
 func (w *watch) Asked(d *boot.Decision, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.w.Asked(d, now)
+	w.w.Requested(d, now)
 }
 
 func (w *watch) Fetched(m dhcp.MAC, s boot.Stage) {

@@ -68,7 +68,7 @@ func (a *app) printBootAttempt(w io.Writer, t explain.Attempt) {
 		indent := strings.Repeat(" ", len(start))
 		fmt.Fprintln(w, start+wrapText(text, len(start), indent))
 		if l.Verdict != nil {
-			v := explain.InShort(*l.Verdict)
+			v := explain.SummarizeVerdict(*l.Verdict)
 			if l.Verdict.Quirk != "" {
 				v += ", quirk " + l.Verdict.Quirk
 			}
@@ -91,7 +91,7 @@ func describeIfAdmitted(v api.BootVerdict) string {
 	if v.Image != nil && v.Image.Name == "any" {
 		v.Image = nil
 	}
-	return explain.InShort(v) + " to its first request"
+	return explain.SummarizeVerdict(v) + " to its first request"
 }
 
 func (a *app) answerStyle(v api.BootVerdict) style {

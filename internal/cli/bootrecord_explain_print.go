@@ -96,7 +96,7 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 	add("record", formatRecordSummary(x.Record))
 	add("note", x.Record.Note)
 	if v := x.Now; v != nil {
-		add("decision", explain.InShort(*v))
+		add("decision", explain.SummarizeVerdict(*v))
 		add("rule", v.Rule)
 		add("quirk", v.Quirk)
 		if v.Image != nil {
@@ -223,7 +223,7 @@ func (a *app) stepCells(s api.ExplainedStep) []string {
 // formatStepResult summarizes the response to an exchange.
 func formatStepResult(s api.ExplainedStep) string {
 	if !s.Serve {
-		return explain.InShort(s.BootVerdict)
+		return explain.SummarizeVerdict(s.BootVerdict)
 	}
 	switch {
 	case s.Via == "DHCP" && s.Loader != "":

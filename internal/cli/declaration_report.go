@@ -280,7 +280,7 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 	case err != nil:
 		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", sanitize(err.Error()))
 	case d.Generation == revertedGeneration(ctx, f, n):
-		a.warn(a.stderr, "%s", explain.TakenBack(d.Generation))
+		a.warn(a.stderr, "%s", explain.Reverted(d.Generation))
 	case d.Generation > generation:
 		a.warn(a.stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}

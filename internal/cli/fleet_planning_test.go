@@ -302,13 +302,13 @@ func (m *memory) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) 
 
 func (m *memory) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
 	if kind == api.SubjectMachine {
-		return explain.Machine(explain.KnownMachine{ID: id, Registration: m.regs[id]}), m.up()
+		return explain.Machine(explain.MachineInput{ID: id, Registration: m.regs[id]}), m.up()
 	}
 	dry, err := m.Plan(ctx, api.WhatIf{})
 	if err != nil {
 		return api.Explanation{}, err
 	}
-	k := explain.Known{Target: m.plan.target, Dry: dry.Report, Last: dry.Last}
+	k := explain.FleetInput{Target: m.plan.target, Preview: dry.Report, Last: dry.Last}
 	node := id
 	switch kind {
 	case api.SubjectPlacement:
@@ -316,8 +316,8 @@ func (m *memory) Explain(ctx context.Context, kind api.Subject, id string) (api.
 		if err != nil {
 			return api.Explanation{}, err
 		}
-		k.Placed, node, k.Wanted = &p, p.NodeID, p.Version
-		k.Why = &api.ExplainedChange{Number: 2, At: noon, By: "system", Reason: "planned", Lines: []api.PlanLine{{Text: p.Name + " on web1 is up"}}}
+		k.Placed, node, k.DesiredVersion = &p, p.NodeID, p.Version
+		k.LastChange = &api.ExplainedChange{Number: 2, At: noon, By: "system", Reason: "planned", Lines: []api.PlanLine{{Text: p.Name + " on web1 is up"}}}
 	case api.SubjectDisk:
 		ds, err := m.Disks(ctx)
 		if err != nil {

@@ -33,7 +33,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 				}
 				warning := warning
 				if d.Manual && d.State != api.NodeDecommissioned {
-					warning += "; first, " + explain.GivesUp
+					warning += "; first, " + explain.ManualRemoval
 				}
 				if _, err := o.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, warning); err != nil {
 					return err

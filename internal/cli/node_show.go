@@ -54,7 +54,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 		fmt.Fprintf(w, "pending command, requested %s by %s: %s (%s)\n", a.relativeTime(&o.RequestedAt), sanitize(o.RequestedBy), o.Kind.Describe(), status)
 	}
 	if d.DeliveryFailure != nil {
-		a.warn(w, "%s", sanitize(explain.Untold(*d.DeliveryFailure)))
+		a.warn(w, "%s", sanitize(explain.DeliveryFailure(*d.DeliveryFailure)))
 	}
 	a.printNodeClaims(w, d)
 	a.printTombstone(w, d.Expunged)

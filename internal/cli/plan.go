@@ -143,9 +143,9 @@ func (a *app) printLastPlan(w io.Writer, d api.PlanPreview, title func(string) s
 			result = fmt.Sprintf("created blueprint %s with %s", api.ShortID(l.Report.Blueprint), api.Count(len(l.Report.Done), "change"))
 		}
 		fmt.Fprintf(w, "Last plan %s (seed %s): %s\n", a.relativeTime(&l.At), sanitize(l.Seed), result)
-		a.printPlanReport(w, api.PlanReport{Waits: explain.Unsaid(l.Report.Waits, d.Report.Waits), Refused: explain.Unsaid(l.Report.Refused, d.Report.Refused)})
+		a.printPlanReport(w, api.PlanReport{Waits: explain.LinesExcept(l.Report.Waits, d.Report.Waits), Refused: explain.LinesExcept(l.Report.Refused, d.Report.Refused)})
 	}
 	for _, u := range d.DeliveryFailures {
-		a.warn(w, "node %s: %s", title(u.NodeID), sanitize(explain.Untold(u)))
+		a.warn(w, "node %s: %s", title(u.NodeID), sanitize(explain.DeliveryFailure(u)))
 	}
 }

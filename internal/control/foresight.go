@@ -44,13 +44,13 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	if err != nil {
 		return api.Explanation{}, err
 	}
-	_, k.Dry = planner.Plan(in)
+	_, k.Preview = planner.Plan(in)
 	k.Last = s.planning.last()
 	if k.Target, _, err = s.store.Target(ctx); err != nil {
 		return api.Explanation{}, err
 	}
-	k.TakenBack = s.takenBack(ctx, k.Node.ID)
-	k.Why, err = s.store.LastChange(ctx, kind, id)
+	k.RevertedGeneration = s.takenBack(ctx, k.Node.ID)
+	k.LastChange, err = s.store.LastChange(ctx, kind, id)
 	return explain.Fleet(k), err
 }
 
@@ -68,7 +68,7 @@ func (s session) takenBack(ctx context.Context, node string) int64 {
 }
 
 // knownOf reads what is known of a subject.
-func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k explain.Known, err error) {
+func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k explain.FleetInput, err error) {
 	node := id
 	switch kind {
 	case api.SubjectNode:
@@ -100,7 +100,7 @@ func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k ex
 		}
 		for _, m := range wanted {
 			if m.Name == p.Module {
-				k.Wanted = m.Version
+				k.DesiredVersion = m.Version
 			}
 		}
 	default:
@@ -111,10 +111,10 @@ func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k ex
 }
 
 // knownMachine finds a machine by any of its ids.
-func (s session) knownMachine(ctx context.Context, id string) (k explain.KnownMachine, err error) {
+func (s session) knownMachine(ctx context.Context, id string) (k explain.MachineInput, err error) {
 	switch m, err := s.store.Machine(ctx, id); {
 	case err == nil && m.ServerUUID == "":
-		return explain.KnownMachine{ID: id, Evidence: &m}, nil
+		return explain.MachineInput{ID: id, Evidence: &m}, nil
 	case err == nil:
 		return s.knownByUUID(ctx, m.ServerUUID)
 	case !api.IsCode(err, api.CodeNotFound):
@@ -126,7 +126,7 @@ func (s session) knownMachine(ctx context.Context, id string) (k explain.KnownMa
 	}
 	for _, x := range all {
 		if x.ID == id && x.ServerUUID == "" {
-			return explain.KnownMachine{ID: id, Expected: &x}, nil
+			return explain.MachineInput{ID: id, Expected: &x}, nil
 		} else if x.ID == id {
 			return s.knownByUUID(ctx, x.ServerUUID)
 		}
@@ -139,7 +139,7 @@ func (s session) knownMachine(ctx context.Context, id string) (k explain.KnownMa
 }
 
 // knownByUUID reads what is known of a machine that is registered, or was.
-func (s session) knownByUUID(ctx context.Context, uuid string) (k explain.KnownMachine, err error) {
+func (s session) knownByUUID(ctx context.Context, uuid string) (k explain.MachineInput, err error) {
 	k.ID = uuid
 	if k.History, err = s.store.RegistrationHistory(ctx, uuid); err != nil {
 		return k, err

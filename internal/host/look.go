@@ -88,7 +88,7 @@ func printDisks(w io.Writer, disks []api.Disk) {
 			if c.Stamp != "" {
 				stamp = " of machine " + c.Stamp
 			}
-			fmt.Fprintf(w, "           %s%s\n", disklayout.Contains(c), stamp)
+			fmt.Fprintf(w, "           %s%s\n", disklayout.DescribeContent(c), stamp)
 		}
 	}
 }

@@ -76,7 +76,7 @@ func (s *segment) HTTP(_ context.Context, url string) ([]byte, error) {
 	rest := strings.TrimPrefix(url, site.URL(mac)+"/")
 	switch {
 	case rest == "start.ipxe":
-		return boot.First(site, mac), nil
+		return boot.StartScript(site, mac), nil
 	case strings.HasPrefix(rest, "script.ipxe?"):
 		if !s.started {
 			s.started = true

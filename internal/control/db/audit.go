@@ -188,7 +188,7 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 			if err := r.Each(entriesAfter, []any{from, 1000}, func(scan func(...any) error) error {
 				e, err := ScanAuditEntry(scan)
 				if err == nil && v.OK {
-					audit.Follow(&v, e)
+					audit.VerifyNext(&v, e)
 				}
 				return err
 			}); err != nil {

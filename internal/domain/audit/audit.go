@@ -26,18 +26,18 @@ func Hash(e api.AuditEntry) string {
 	h := sha256.New()
 	h.Write([]byte("muster audit 1\n"))
 	for _, f := range [][]byte{
-		[]byte(e.PrevHash), number(e.Seq), number(e.At.UnixMicro()), []byte(e.Actor), []byte(e.Action), []byte(e.Subject), e.Detail,
+		[]byte(e.PrevHash), encodeInt(e.Seq), encodeInt(e.At.UnixMicro()), []byte(e.Actor), []byte(e.Action), []byte(e.Subject), e.Detail,
 	} {
-		h.Write(number(int64(len(f))))
+		h.Write(encodeInt(int64(len(f))))
 		h.Write(f)
 	}
 	return hex.EncodeToString(h.Sum(nil))
 }
 
-func number(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
+func encodeInt(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
 
 // VerifyNext advances v past the next entry, or marks the chain as broken there.
-func Follow(v *api.AuditVerdict, e api.AuditEntry) {
+func VerifyNext(v *api.AuditVerdict, e api.AuditEntry) {
 	want := v.VerifiedTo + 1
 	switch {
 	case e.Seq > want:
@@ -95,7 +95,7 @@ func VerifyFile(r io.Reader, k Known) (FileVerdict, error) {
 		if err != nil {
 			return v, err
 		}
-		e, err := parse(line)
+		e, err := parseLine(line)
 		if err != nil {
 			v.OK, v.BrokenAt, v.BrokenLine, v.Reason = false, v.VerifiedTo+1, n, fmt.Sprintf("line %d %v", n, err)
 			break
@@ -105,7 +105,7 @@ func VerifyFile(r io.Reader, k Known) (FileVerdict, error) {
 			found = found || v.Head == k.Head
 		}
 		first = false
-		if Follow(&v.AuditVerdict, e); !v.OK {
+		if VerifyNext(&v.AuditVerdict, e); !v.OK {
 			v.BrokenLine = n
 			break
 		}
@@ -140,7 +140,7 @@ func readLine(r *bufio.Reader) (line []byte, err error) {
 
 // parseLine decodes a line, which must match the export format byte for byte. Otherwise
 // changes that the hash does not cover, such as an added field, would go unnoticed.
-func parse(line []byte) (api.AuditEntry, error) {
+func parseLine(line []byte) (api.AuditEntry, error) {
 	var e api.AuditEntry
 	if !bytes.HasSuffix(line, []byte("\n")) {
 		return e, errors.New("is truncated")

@@ -16,7 +16,7 @@ import (
 
 // newChain returns n chained entries whose details contain characters that JSON may
 // escape.
-func chain(n int) (es []api.AuditEntry) {
+func newChain(n int) (es []api.AuditEntry) {
 	prev := ""
 	for i := range n {
 		detail, _ := json.Marshal(map[string]any{"n": i, "reason": "a <b> & \u2028 c"})
@@ -53,7 +53,7 @@ func rehashed(es []api.AuditEntry, i int) []api.AuditEntry {
 // TestVerifyFile checks that tampering is detected at the first affected entry. It also
 // covers the two cases that need a known head hash.
 func TestVerifyFile(t *testing.T) {
-	es := chain(6)
+	es := newChain(6)
 	whole := export(t, es)
 	lines := strings.SplitAfter(strings.TrimSuffix(whole, "\n"), "\n")
 	lines[5] += "\n"
@@ -129,7 +129,7 @@ func TestVerifyFile(t *testing.T) {
 
 // Changing any byte of an export, or truncating it anywhere, is detected.
 func TestVerifyFileEveryByte(t *testing.T) {
-	es := chain(3)
+	es := newChain(3)
 	whole := []byte(export(t, es))
 	for i := range whole {
 		for _, flip := range []byte{0x01, 0x20, 0x80} {

@@ -9,7 +9,7 @@ type arch struct {
 	name    string
 	goarch  string   // architecture of the image variant to serve
 	loaders []string // loader files in order of preference
-	brings  string   // how to install one of the loaders
+	remedy  string   // how to install one of the loaders
 }
 
 var (
@@ -82,7 +82,7 @@ func ArchName(code uint16) string {
 
 // findLoader returns the first available loader. If there is none, it returns the
 // preferred one and false.
-func (a arch) loader(has func(string) bool) (name string, there bool) {
+func (a arch) findLoader(has func(string) bool) (name string, there bool) {
 	for _, l := range a.loaders {
 		if has(l) {
 			return l, true

@@ -10,48 +10,48 @@ import (
 
 // Reasons for rejecting a kernel argument.
 const (
-	destroys = "it destroys every pool at boot"
-	imports  = "it controls which pools are imported, which the boot mode determines"
-	reserved = "it sets the machine's identity or its servers, which the booter manages"
-	silences = "it prevents the machine from announcing itself"
-	replaces = "it overrides what the image boots; assign another image instead"
+	reasonDestroysPools  = "it destroys every pool at boot"
+	reasonImportsPools   = "it controls which pools are imported, which the boot mode determines"
+	reasonReserved       = "it sets the machine's identity or its servers, which the booter manages"
+	reasonBlocksAnnounce = "it prevents the machine from announcing itself"
+	reasonOverridesImage = "it overrides what the image boots; assign another image instead"
 )
 
 // forbiddenArgs maps the kernel arguments that no record may have to the reason. Names
 // are case-insensitive, and a hyphen matches an underscore. Arguments that destroy or
 // import pools are also forbidden in images.
-var refused = map[string]string{
-	"destroy_zpools":             destroys,
-	"factoryreset":               destroys,
-	"smartdc:factoryreset":       destroys,
-	"headnode":                   destroys,
-	"noimport":                   imports,
-	"zpools":                     imports,
-	"zfs_force":                  imports,
-	"zfsforce":                   imports,
-	"zfs.zfs_force":              imports,
-	"zfs_import_dir":             imports,
-	"zfs_autoimport":             imports,
-	"zfs_autoimport_disable":     imports,
-	"zfs.zfs_autoimport_disable": imports,
-	"smartos":                    silences,
-	"standalone":                 silences,
-	"rabbitmq":                   reserved,
-	"rabbitmq_dns":               reserved,
-	"root_shadow":                reserved,
-	"admin_nic":                  reserved,
-	"admin_ip":                   reserved,
-	"admin_netmask":              reserved,
-	"override_uuid":              reserved,
-	"initrd":                     replaces,
-	"init":                       replaces,
-	"rdinit":                     replaces,
+var forbiddenArgs = map[string]string{
+	"destroy_zpools":             reasonDestroysPools,
+	"factoryreset":               reasonDestroysPools,
+	"smartdc:factoryreset":       reasonDestroysPools,
+	"headnode":                   reasonDestroysPools,
+	"noimport":                   reasonImportsPools,
+	"zpools":                     reasonImportsPools,
+	"zfs_force":                  reasonImportsPools,
+	"zfsforce":                   reasonImportsPools,
+	"zfs.zfs_force":              reasonImportsPools,
+	"zfs_import_dir":             reasonImportsPools,
+	"zfs_autoimport":             reasonImportsPools,
+	"zfs_autoimport_disable":     reasonImportsPools,
+	"zfs.zfs_autoimport_disable": reasonImportsPools,
+	"smartos":                    reasonBlocksAnnounce,
+	"standalone":                 reasonBlocksAnnounce,
+	"rabbitmq":                   reasonReserved,
+	"rabbitmq_dns":               reasonReserved,
+	"root_shadow":                reasonReserved,
+	"admin_nic":                  reasonReserved,
+	"admin_ip":                   reasonReserved,
+	"admin_netmask":              reasonReserved,
+	"override_uuid":              reasonReserved,
+	"initrd":                     reasonOverridesImage,
+	"init":                       reasonOverridesImage,
+	"rdinit":                     reasonOverridesImage,
 }
 
 // CheckArg returns an error if a boot record may not have the kernel argument.
 func CheckArg(arg string) error {
-	if why := argFault(arg); why != "" {
-		return fmt.Errorf("kernel argument %.80q is not allowed: %s", arg, why)
+	if reason := argFault(arg); reason != "" {
+		return fmt.Errorf("kernel argument %.80q is not allowed: %s", arg, reason)
 	}
 	return nil
 }
@@ -62,8 +62,8 @@ func argFault(arg string) string {
 	if !api.ValidArg(arg) {
 		return "it must be 1 to 256 letters, digits and . _ , : = / @ + - %, because boot loaders expand or split at other characters"
 	}
-	if harms(arg) {
-		return destroys
+	if hasDestructiveWord(arg) {
+		return reasonDestroysPools
 	}
 	for rest, more := arg, true; more; {
 		var part string
@@ -73,11 +73,11 @@ func argFault(arg string) string {
 			name = name[1:]
 		}
 		if len(name) >= 7 && sameName(name[:7], "muster.") {
-			return reserved
+			return reasonReserved
 		}
-		for r, why := range refused {
+		for r, reason := range forbiddenArgs {
 			if sameName(name, r) {
-				return why
+				return reason
 			}
 		}
 	}
@@ -87,7 +87,7 @@ func argFault(arg string) string {
 // hasDestructiveWord reports whether s contains a keyword that makes a platform destroy
 // its pools. It ignores case and punctuation, and undoes any number of layers of
 // percent-encoding. s must be at most 256 bytes. It does not allocate.
-func harms(s string) bool {
+func hasDestructiveWord(s string) bool {
 	var raw, plain [256]byte
 	n := copy(raw[:], s)
 	for again := true; again; {
@@ -134,8 +134,8 @@ func hexDigit(b []byte, i int) int {
 
 // HarmsPools reports whether an image's argument would destroy or import pools.
 func HarmsPools(arg string) bool {
-	why := argFault(arg)
-	return why == destroys || why == imports
+	reason := argFault(arg)
+	return reason == reasonDestroysPools || reason == reasonImportsPools
 }
 
 // sameName compares names, ignoring case and treating hyphens as underscores. lower

@@ -105,10 +105,10 @@ const defaultLease = 3600
 func Decide(q Request, m *Machine, pol *Policy, env Env) Decision {
 	var set Quirks
 	if q.Via == DHCP {
-		set = q.quirks()
+		set = q.applyQuirks()
 	}
 	d := decide(&q, m, pol, &env)
-	if !d.Serve && d.Holder && d.Reason.ofBoot() {
+	if !d.Serve && d.Holder && d.Reason.affectsOnlyBoot() {
 		q.AddressOnly = true
 		d = decide(&q, m, pol, &env)
 	}
@@ -122,43 +122,43 @@ func decide(q *Request, m *Machine, pol *Policy, env *Env) Decision {
 		d.State = m.State
 	}
 	if q.Via == DHCP {
-		d.Holder = q.renews() && m.Reserves(q.Claimed)
-		if r := d.message(q, pol, env); r != Served {
-			return d.silent(r)
+		d.Holder = q.isRenewal() && m.Reserves(q.Claimed)
+		if r := d.checkMessage(q, pol, env); r != Served {
+			return d.withReason(r)
 		}
 	} else if m != nil && !q.HasArch {
 		d.Arch = uint16(m.Arch)
 	}
-	r := d.mode(m, env.Now)
+	r := d.chooseMode(m, env.Now)
 	if r == Served {
-		r = d.machine(q, env)
+		r = d.chooseLoader(q, env)
 	}
 	if r == Served {
-		r = d.image(m, pol, env)
+		r = d.chooseImage(m, pol, env)
 	}
 	if r == Served {
-		r = d.address(q, m, pol, env)
+		r = d.chooseAddress(q, m, pol, env)
 	}
 	if r == Served {
-		r = d.again(env)
+		r = d.checkLoop(env)
 	}
 	if r != Served {
-		return d.silent(r)
+		return d.withReason(r)
 	}
 	d.Serve = true
 	return d
 }
 
-func (d Decision) silent(r Reason) Decision {
+func (d Decision) withReason(r Reason) Decision {
 	d.Reason, d.Rule = r, r.rule(d.Rule)
 	return d
 }
 
 // checkMessage decides whether a boot server should answer this DHCP message. It never
 // leads to a NAK, which would disrupt other servers' clients.
-func (d *Decision) message(q *Request, pol *Policy, env *Env) Reason {
+func (d *Decision) checkMessage(q *Request, pol *Policy, env *Env) Reason {
 	if q.ServerID.IsValid() && q.ServerID != env.Server && !env.Proxy {
-		d.Sight = q.boots() && q.Type == dhcp.Request
+		d.Sight = q.wantsBoot() && q.Type == dhcp.Request
 		return OtherServer
 	}
 	switch q.Type {
@@ -172,28 +172,28 @@ func (d *Decision) message(q *Request, pol *Policy, env *Env) Reason {
 			return MessageType
 		}
 	case 0:
-		if !q.boots() {
+		if !q.wantsBoot() {
 			return MessageType
 		}
 	default:
 		return MessageType
 	}
-	if !q.boots() && (q.AtPXE || q.Class != dhcp.SunClass && pol.AnswerOnlyPXE && !d.Holder) {
+	if !q.wantsBoot() && (q.AtPXE || q.Class != dhcp.SunClass && pol.AnswerOnlyPXE && !d.Holder) {
 		return NotPXE
 	}
-	d.Sight = q.boots() || q.Class == dhcp.SunClass
-	if d.Proxied = q.AtPXE || env.Proxy; d.Proxied && !q.AtPXE && (!q.boots() || q.Type == dhcp.Request || q.Type == dhcp.Inform) {
+	d.Sight = q.wantsBoot() || q.Class == dhcp.SunClass
+	if d.Proxied = q.AtPXE || env.Proxy; d.Proxied && !q.AtPXE && (!q.wantsBoot() || q.Type == dhcp.Request || q.Type == dhcp.Inform) {
 		return SiteGives
 	}
-	d.shape(q)
+	d.chooseShape(q)
 	return Served
 }
 
 // chooseShape sets the stage and reply format. The client's class determines how it
 // loads, and its architecture what it loads.
-func (d *Decision) shape(q *Request) {
+func (d *Decision) chooseShape(q *Request) {
 	switch {
-	case q.AddressOnly || q.Type == dhcp.Inform && !q.AtPXE || !q.boots():
+	case q.AddressOnly || q.Type == dhcp.Inform && !q.AtPXE || !q.wantsBoot():
 		d.Stage, d.Shape = Address, dhcp.Plain
 	case q.IPXE:
 		if d.Stage, d.Shape = Start, dhcp.IPXE; d.Proxied { // iPXE accepts a proxy reply only if it has the PXE class
@@ -209,7 +209,7 @@ func (d *Decision) shape(q *Request) {
 }
 
 // chooseMode sets the boot mode from the record's state. Rescue overrides every state.
-func (d *Decision) mode(m *Machine, now time.Time) Reason {
+func (d *Decision) chooseMode(m *Machine, now time.Time) Reason {
 	switch {
 	case m == nil:
 		return Unknown
@@ -239,7 +239,7 @@ func (d *Decision) mode(m *Machine, now time.Time) Reason {
 }
 
 // chooseLoader finds the loader for the client's firmware. iPXE clients need none.
-func (d *Decision) machine(q *Request, env *Env) Reason {
+func (d *Decision) chooseLoader(q *Request, env *Env) Reason {
 	if q.Via != DHCP || d.Stage == Address {
 		return Served
 	}
@@ -253,14 +253,14 @@ func (d *Decision) machine(q *Request, env *Env) Reason {
 		return Served
 	}
 	there := false
-	if d.Loader, there = a.loader(env.HasLoader); !there {
+	if d.Loader, there = a.findLoader(env.HasLoader); !there {
 		return LoaderMissing
 	}
 	return Served
 }
 
 // chooseImage selects the image and checks that it can be served.
-func (d *Decision) image(m *Machine, pol *Policy, env *Env) Reason {
+func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 	switch d.Mode {
 	case Enroll:
 		d.Named = pol.EnrollmentImage
@@ -308,14 +308,14 @@ func (d *Decision) image(m *Machine, pol *Policy, env *Env) Reason {
 // chooseAddress sets the address and network settings. The record's settings override
 // its network's, but the address is always the reserved one, because the boot bus
 // identifies machines by it.
-func (d *Decision) address(q *Request, m *Machine, pol *Policy, env *Env) Reason {
+func (d *Decision) chooseAddress(q *Request, m *Machine, pol *Policy, env *Env) Reason {
 	if env.Proxy {
 		return Served
 	}
 	if !m.address.IsValid() {
 		return NoAddress
 	}
-	n := m.network(pol)
+	n := m.effectiveNetwork(pol)
 	d.Gateway, d.DNS, d.Lease, d.NodeConfig = n.gateway, n.dns, n.lease, pol.NodeConfig
 	if n.bits < 0 {
 		return NoNetwork
@@ -329,7 +329,7 @@ func (d *Decision) address(q *Request, m *Machine, pol *Policy, env *Env) Reason
 
 // checkLoop stops serving a machine that is in a boot loop. Image files for a boot in
 // progress are still served.
-func (d *Decision) again(env *Env) Reason {
+func (d *Decision) checkLoop(env *Env) Reason {
 	if env.Loop == nil || d.Stage == Address || d.Stage == File {
 		return Served
 	}

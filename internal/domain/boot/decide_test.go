@@ -188,7 +188,7 @@ func TestDecide(t *testing.T) {
 
 // TestInvariants checks the safety rules for every combination of state, probe, mode,
 // images, address, firmware and protocol.
-func TestPromises(t *testing.T) {
+func TestInvariants(t *testing.T) {
 	asks := []Request{}
 	for _, a := range []uint16{0, 7, 9, 6, 11, 16} {
 		for _, ipxe := range []bool{false, true} {
@@ -239,7 +239,7 @@ func TestPromises(t *testing.T) {
 					r = nil
 				}
 				for _, q := range asks {
-					keepsPromises(t, q, r, p, env(staged...))
+					checkInvariants(t, q, r, p, env(staged...))
 					n++
 				}
 			}
@@ -248,7 +248,7 @@ func TestPromises(t *testing.T) {
 	t.Logf("%d combinations", n)
 }
 
-func keepsPromises(t *testing.T, q Request, r *api.BootRecord, p *api.BootPolicy, e Env) {
+func checkInvariants(t *testing.T, q Request, r *api.BootRecord, p *api.BootPolicy, e Env) {
 	t.Helper()
 	d := Decide(q, NewMachine(r), NewPolicy(p), e)
 	inRescue := r != nil && r.Mode == api.RescueMode && r.RescueUntil.After(e.Now)
@@ -293,7 +293,7 @@ func keepsPromises(t *testing.T, q Request, r *api.BootRecord, p *api.BootPolicy
 	}
 }
 
-func TestReasonsAreTold(t *testing.T) {
+func TestEveryReasonHasMessage(t *testing.T) {
 	names := map[string]bool{}
 	for _, r := range Reasons() {
 		d := Decision{MAC: mac, Reason: r, Named: &api.ImageRef{Name: "n"}, Address: netip.MustParsePrefix("10.77.0.101/24")}
@@ -304,7 +304,7 @@ func TestReasonsAreTold(t *testing.T) {
 	}
 }
 
-func TestDecideAndOfferMakeNoGarbage(t *testing.T) {
+func TestDecideAndOfferDoNotAllocate(t *testing.T) {
 	e := env(linuxImage("enroll-1", "a"), linuxImage("node-1", "b"))
 	r, p := rec(api.Enrolled), policy()
 	r.KernelArgs = []string{"mitigations=auto,nosmt", "console=ttyS1"}

@@ -12,8 +12,8 @@ import (
 type Machine struct {
 	api.BootRecord
 
-	address netip.Addr // the reserved address; invalid if there is none
-	own     *network   // the record's overrides of its network's settings, or nil
+	address   netip.Addr // the reserved address; invalid if there is none
+	overrides *network   // the record's overrides of its network's settings, or nil
 }
 
 // NewMachine parses a record. It returns nil if rec is nil.
@@ -23,7 +23,7 @@ func NewMachine(rec *api.BootRecord) *Machine {
 	}
 	m := &Machine{BootRecord: *rec, address: parse4(rec.Address)}
 	if n := rec.Networking; n != nil {
-		m.own = &network{bits: prefixLength(n.Address), gateway: parse4(n.Gateway), ownDNS: len(n.Resolvers) > 0, dns: parseDNS(n.Resolvers)}
+		m.overrides = &network{bits: prefixLength(n.Address), gateway: parse4(n.Gateway), ownDNS: len(n.Resolvers) > 0, dns: parseDNS(n.Resolvers)}
 	}
 	return m
 }
@@ -63,22 +63,22 @@ type network struct {
 
 // effectiveNetwork returns the machine's network settings with the record's overrides
 // applied.
-func (m *Machine) network(pol *Policy) network {
+func (m *Machine) effectiveNetwork(pol *Policy) network {
 	n, ok := pol.networks[m.Network]
 	if !ok {
 		n = network{bits: -1, lease: defaultLease}
 	}
-	if m.own == nil {
+	if m.overrides == nil {
 		return n
 	}
-	if m.own.bits >= 0 {
-		n.bits = m.own.bits
+	if m.overrides.bits >= 0 {
+		n.bits = m.overrides.bits
 	}
-	if m.own.gateway.IsValid() {
-		n.gateway = m.own.gateway
+	if m.overrides.gateway.IsValid() {
+		n.gateway = m.overrides.gateway
 	}
-	if m.own.ownDNS {
-		n.dns = m.own.dns
+	if m.overrides.ownDNS {
+		n.dns = m.overrides.dns
 	}
 	return n
 }

@@ -32,7 +32,7 @@ func TestNetworkOfMachine(t *testing.T) {
 		{"overrides without a network", "gone", &api.Networking{Address: "10.77.0.9/16"}, network{bits: 16, lease: 3600}},
 	} {
 		m := NewMachine(&api.BootRecord{Network: c.network, Networking: c.own})
-		got := m.network(pol)
+		got := m.effectiveNetwork(pol)
 		if got != c.want {
 			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
 		}

@@ -26,14 +26,14 @@ const (
 
 // Reasons for rejecting a node.config key.
 const (
-	laysOut   = "it controls how a pool is built, which the approved setup determines"
-	tellsBoot = "it sets the machine's identity or its servers, which the booter manages"
+	reasonPoolLayout    = "it controls how a pool is built, which the approved setup determines"
+	reasonBooterManaged = "it sets the machine's identity or its servers, which the booter manages"
 )
 
-var refusedConfig = map[string]string{
-	"layout": laysOut, "cache": laysOut, "spares": laysOut, "width": laysOut, "disk_exclude": laysOut, "encryption_enabled": laysOut,
-	"rabbitmq": tellsBoot, "rabbitmq_dns": tellsBoot, "root_shadow": tellsBoot, "hostname": tellsBoot, "dns_resolvers": tellsBoot,
-	"admin_nic": tellsBoot, "admin_ip": tellsBoot, "admin_netmask": tellsBoot, "config_inc_dir": tellsBoot,
+var forbiddenConfigKeys = map[string]string{
+	"layout": reasonPoolLayout, "cache": reasonPoolLayout, "spares": reasonPoolLayout, "width": reasonPoolLayout, "disk_exclude": reasonPoolLayout, "encryption_enabled": reasonPoolLayout,
+	"rabbitmq": reasonBooterManaged, "rabbitmq_dns": reasonBooterManaged, "root_shadow": reasonBooterManaged, "hostname": reasonBooterManaged, "dns_resolvers": reasonBooterManaged,
+	"admin_nic": reasonBooterManaged, "admin_ip": reasonBooterManaged, "admin_netmask": reasonBooterManaged, "config_inc_dir": reasonBooterManaged,
 }
 
 // CheckNodeConfig validates a site's node.config entries. On error it also returns the
@@ -43,23 +43,23 @@ func CheckNodeConfig(entries map[string]string) (key string, err error) {
 		return "", fmt.Errorf("there are more than %d entries", maxConfigKeys)
 	}
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
-		if why := refusedConfig[key]; why != "" {
-			return key, fmt.Errorf("key %s is not allowed: %s", key, why)
+		if reason := forbiddenConfigKeys[key]; reason != "" {
+			return key, fmt.Errorf("key %s is not allowed: %s", key, reason)
 		}
-		if !configKey(key) {
+		if !validConfigKey(key) {
 			return key, fmt.Errorf("key %.80q must be at most %d lower-case letters, digits and underscores, starting with a letter", key, maxConfigKey)
 		}
-		if harms(key) {
-			return key, fmt.Errorf("key %s is not allowed: %s", key, destroys)
+		if hasDestructiveWord(key) {
+			return key, fmt.Errorf("key %s is not allowed: %s", key, reasonDestroysPools)
 		}
-		if why := configFault(entries[key]); why != "" {
-			return key, fmt.Errorf("invalid value of %s: %s", key, why)
+		if reason := configFault(entries[key]); reason != "" {
+			return key, fmt.Errorf("invalid value of %s: %s", key, reason)
 		}
 	}
 	return "", nil
 }
 
-func configKey(s string) bool {
+func validConfigKey(s string) bool {
 	for i := range len(s) {
 		c := s[i]
 		if !(c >= 'a' && c <= 'z') && (i == 0 || !(c >= '0' && c <= '9' || c == '_')) {

@@ -31,7 +31,7 @@ compgen -v CONFIG_ | grep -vc '^CONFIG_config_inc_dir$' >&2
 :`
 
 // readWithBash has bash read a node.config in dir and returns the resulting values.
-func read(t testing.TB, dir string, config []byte, entries map[string]string) map[string]string {
+func readWithBash(t testing.TB, dir string, config []byte, entries map[string]string) map[string]string {
 	t.Helper()
 	file := filepath.Join(dir, "node.config")
 	if err := os.WriteFile(file, config, 0o600); err != nil {
@@ -63,7 +63,7 @@ func read(t testing.TB, dir string, config []byte, entries map[string]string) ma
 }
 
 // globBaitDir returns a directory with files that an unquoted glob would match.
-func place(t testing.TB) string {
+func globBaitDir(t testing.TB) string {
 	t.Helper()
 	if _, err := exec.LookPath("bash"); err != nil {
 		t.Skip("bash is not installed")
@@ -78,7 +78,7 @@ func place(t testing.TB) string {
 // Every value is either read back exactly by the platform's method, or rejected with a
 // specific reason.
 func TestNodeConfigValues(t *testing.T) {
-	dir, all := place(t), map[string]string{}
+	dir, all := globBaitDir(t), map[string]string{}
 	for i, c := range []struct{ value, refused string }{
 		{"us-east-1", ""},
 		{"", ""},
@@ -139,7 +139,7 @@ func TestNodeConfigValues(t *testing.T) {
 		}
 		all[fmt.Sprintf("v%d", i)] = c.value
 	}
-	for k, v := range read(t, dir, writeConfig(all), all) {
+	for k, v := range readWithBash(t, dir, writeConfig(all), all) {
 		if v != all[k] {
 			t.Errorf("%.40q came back as %.40q", all[k], v)
 		}
@@ -168,7 +168,7 @@ func TestNodeConfigKeys(t *testing.T) {
 }
 
 // hostileValues generates a mix of shell injection attempts and harmless values.
-func hostile() *rapid.Generator[string] {
+func hostileValues() *rapid.Generator[string] {
 	return rapid.OneOf(
 		rapid.String(),
 		rapid.StringMatching(`[ -~]{0,40}`),
@@ -179,10 +179,10 @@ func hostile() *rapid.Generator[string] {
 }
 
 // Any accepted value is read back exactly, runs no command, and is valid in JSON.
-func TestNodeConfigComesBack(t *testing.T) {
-	dir, kept, refused := place(t), []string{}, 0
+func TestNodeConfigRoundTrip(t *testing.T) {
+	dir, kept, refused := globBaitDir(t), []string{}, 0
 	rapid.Check(t, func(rt *rapid.T) {
-		for _, v := range rapid.SliceOfN(hostile(), 1, 30).Draw(rt, "values") {
+		for _, v := range rapid.SliceOfN(hostileValues(), 1, 30).Draw(rt, "values") {
 			if _, err := CheckNodeConfig(map[string]string{"k": v}); err != nil {
 				refused++
 				continue
@@ -202,7 +202,7 @@ func TestNodeConfigComesBack(t *testing.T) {
 		if _, err := CheckNodeConfig(entries); err != nil {
 			t.Fatal(err)
 		}
-		for k, v := range read(t, dir, writeConfig(entries), entries) {
+		for k, v := range readWithBash(t, dir, writeConfig(entries), entries) {
 			if v != entries[k] {
 				t.Errorf("%q came back as %q", entries[k], v)
 			}

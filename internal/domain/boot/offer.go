@@ -39,7 +39,7 @@ func AppendOffer(dst, buf []byte, d *Decision, req *dhcp.Packet, s Site, server 
 
 // IsBooterReply reports whether a reply to machine m names a boot file in the machine's
 // own directory, as a muster booter does.
-func Ours(p *dhcp.Packet, m dhcp.MAC) bool {
+func IsBooterReply(p *dhcp.Packet, m dhcp.MAC) bool {
 	var buf [24]byte
 	dir := append(m.AppendHyphens(buf[:0]), '/')
 	for _, file := range [...][]byte{p.File, p.Get(dhcp.OptBootFile)} {

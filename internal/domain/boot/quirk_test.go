@@ -13,7 +13,7 @@ import (
 )
 
 // readFixture reads a packet file: a comment line giving its source, then hex bytes.
-func fixture(t *testing.T, name string) []byte {
+func readFixture(t *testing.T, name string) []byte {
 	t.Helper()
 	raw, err := os.ReadFile(name)
 	if err != nil {
@@ -32,7 +32,7 @@ func fixture(t *testing.T, name string) []byte {
 
 // Each quirk has a packet that matches only that quirk, and each packet has a quirk.
 // The golden file shows the outcome with and without it.
-func TestQuirksHaveTheirPackets(t *testing.T) {
+func TestQuirkFixtures(t *testing.T) {
 	files, err := filepath.Glob("testdata/quirks/*.hex")
 	if err != nil {
 		t.Fatal(err)
@@ -43,14 +43,14 @@ func TestQuirksHaveTheirPackets(t *testing.T) {
 	}
 	e := env(bothArches(linuxImage("enroll-1", "a")))
 	var out strings.Builder
-	for i, row := range quirkRows {
+	for i, row := range quirkTable {
 		if !unclaimed[row.Name] {
 			t.Errorf("quirk %s has no packet in testdata/quirks", row.Name)
 			continue
 		}
 		delete(unclaimed, row.Name)
 		var p dhcp.Packet
-		if err := p.Parse(fixture(t, "testdata/quirks/"+row.Name+".hex")); err != nil {
+		if err := p.Parse(readFixture(t, "testdata/quirks/"+row.Name+".hex")); err != nil {
 			t.Errorf("%s: %v", row.Name, err)
 			continue
 		}

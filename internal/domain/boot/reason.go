@@ -124,7 +124,7 @@ var reasons = [reasonCount]struct {
 		return "requested an address other than its reserved " + d.Address.Addr().String() + "; it will retry"
 	}},
 	LoaderMissing: {"loader_missing", RuleFirmware, func(d *Decision) string {
-		return "needs " + d.Loader + ", which is missing or empty in the booter's iPXE directory; " + archOf(d.Arch).brings
+		return "needs " + d.Loader + ", which is missing or empty in the booter's iPXE directory; " + archOf(d.Arch).remedy
 	}},
 	NotOffered: {"not_offered", "", func(d *Decision) string {
 		return "requested a file that is not part of its image"
@@ -165,7 +165,7 @@ func (d *Decision) loopHint() string {
 
 // affectsOnlyBoot reports whether r concerns only the boot files, so that an address
 // can still be served.
-func (r Reason) ofBoot() bool {
+func (r Reason) affectsOnlyBoot() bool {
 	switch r {
 	case UnknownArch, NoArch, NoImage, BadStamp, NotStaged, NoVariant, BadArgs, LoaderMissing, Looping:
 		return true
@@ -204,5 +204,5 @@ func (d Decision) Why() string {
 // Deny returns d changed to a refusal, for a reason found after Decide.
 func (d Decision) Deny(r Reason) Decision {
 	d.Serve = false
-	return d.silent(r)
+	return d.withReason(r)
 }

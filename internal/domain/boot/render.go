@@ -60,7 +60,7 @@ func busAddr(a netip.AddrPort) string {
 // StartScript returns the first-stage iPXE script, which differs between machines only
 // in the MAC address. The script requests the machine's boot script, passing the
 // firmware's identity values. It retries for about a minute and then reboots.
-func First(s Site, m dhcp.MAC) []byte {
+func StartScript(s Site, m dhcp.MAC) []byte {
 	url := s.URL(m)
 	return []byte(`#!ipxe
 echo muster: ` + m.String() + ` asks what to boot
@@ -119,19 +119,19 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 		return nil, fmt.Errorf("image %s has unsupported kind %q", d.Image.Name, d.Image.Kind)
 	}
 	w := &script{url: s.URL(d.MAC)}
-	w.line("#!ipxe")
-	w.line("echo muster: " + d.MAC.String() + " boots " + w.gate("image name", d.Image.Name) + ", mode " + d.Mode.String())
+	w.writeLine("#!ipxe")
+	w.writeLine("echo muster: " + d.MAC.String() + " boots " + w.checkValue("image name", d.Image.Name) + ", mode " + d.Mode.String())
 	for _, a := range d.Variant.Args {
 		if HarmsPools(a) && w.err == nil {
 			w.err = fmt.Errorf("argument %.80q of image %s would destroy or import pools", a, d.Image.Name)
 		}
 	}
 	r.render(w, input{d, rec, s, now, x})
-	w.line("boot || goto failed")
-	w.line(":failed")
-	w.line("echo muster: that did not boot, trying again")
-	w.line("sleep 5")
-	w.line("chain --replace --autofree " + w.url + "/start.ipxe")
+	w.writeLine("boot || goto failed")
+	w.writeLine(":failed")
+	w.writeLine("echo muster: that did not boot, trying again")
+	w.writeLine("sleep 5")
+	w.writeLine("chain --replace --autofree " + w.url + "/start.ipxe")
 	if w.err != nil {
 		return nil, fmt.Errorf("machine %s: %w", d.MAC, w.err)
 	}
@@ -161,7 +161,7 @@ type renderer interface {
 	render(w *script, in input)
 	// fileRole returns the role of the file at path, which is relative to the machine's
 	// URL.
-	file(d *Decision, path string) (role string)
+	fileRole(d *Decision, path string) (role string)
 }
 
 var renderers = map[api.ImageKind]renderer{api.LinuxImage: linux{}, api.SmartOSImage: smartOS{}}
@@ -173,7 +173,7 @@ func (d Decision) Find(path string) (api.ImageFile, bool) {
 	}
 	role := ""
 	if r := renderers[d.Image.Kind]; r != nil {
-		role = r.file(&d, path)
+		role = r.fileRole(&d, path)
 	}
 	for _, f := range d.Variant.Files {
 		hash, ok := strings.CutPrefix(f.Digest, "sha256:")
@@ -191,10 +191,10 @@ type script struct {
 	err error
 }
 
-func (w *script) line(s string) { w.b.WriteString(s + "\n") }
+func (w *script) writeLine(s string) { w.b.WriteString(s + "\n") }
 
 // checkValue returns value, and records an error if it is unsafe in a boot script.
-func (w *script) gate(what, value string) string {
+func (w *script) checkValue(what, value string) string {
 	if w.err == nil && !api.ValidArg(value) {
 		w.err = fmt.Errorf("%s %.80q is not valid in a boot script", what, value)
 	}
@@ -202,16 +202,16 @@ func (w *script) gate(what, value string) string {
 }
 
 // fileURL returns the URL of the variant's file with the given role, or "".
-func (w *script) blob(v *api.ImageVariant, role string) string {
+func (w *script) fileURL(v *api.ImageVariant, role string) string {
 	for _, f := range v.Files {
 		if hash, ok := strings.CutPrefix(f.Digest, "sha256:"); ok && f.Role == role {
-			return w.gate("digest", w.url+"/file/"+hash)
+			return w.checkValue("digest", w.url+"/file/"+hash)
 		}
 	}
 	return ""
 }
 
-func (w *script) need(url, role string) string {
+func (w *script) requireFile(url, role string) string {
 	if w.err == nil && url == "" {
 		w.err = fmt.Errorf("the image has no %s", role)
 	}
@@ -222,7 +222,7 @@ func (w *script) need(url, role string) string {
 // the image's root file system, if there is one.
 type linux struct{}
 
-func (linux) file(*Decision, string) string { return "" }
+func (linux) fileRole(*Decision, string) string { return "" }
 
 func (linux) render(w *script, in input) {
 	args := append([]string{"initrd=initrd"}, in.Variant.Args...)
@@ -245,7 +245,7 @@ func (linux) render(w *script, in input) {
 	if in.x.Nonce != "" && in.Mode == Node {
 		args = append(args, "muster.once="+w.url+"/"+OncePath+in.x.Nonce)
 	}
-	if root := w.blob(in.Variant, "rootfs"); root != "" && in.Mode == Node {
+	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode == Node {
 		args = append(args, "muster.root="+root)
 		if list := in.resolvers(); list != "" {
 			args = append(args, "muster.dns="+list)
@@ -255,11 +255,11 @@ func (linux) render(w *script, in input) {
 		}
 	}
 	for _, a := range args {
-		w.gate("kernel argument", a)
+		w.checkValue("kernel argument", a)
 	}
 	args = append(args, own...)
-	w.line("kernel --name kernel " + w.need(w.blob(in.Variant, "kernel"), "kernel") + " " + strings.Join(args, " ") + " || goto failed")
-	w.line("initrd --name initrd " + w.need(w.blob(in.Variant, "initrd"), "initrd") + " || goto failed")
+	w.writeLine("kernel --name kernel " + w.requireFile(w.fileURL(in.Variant, "kernel"), "kernel") + " " + strings.Join(args, " ") + " || goto failed")
+	w.writeLine("initrd --name initrd " + w.requireFile(w.fileURL(in.Variant, "initrd"), "initrd") + " || goto failed")
 }
 
 // resolvers returns the network's name servers, comma-separated.

@@ -94,7 +94,7 @@ func decided(t testing.TB, kind api.ImageKind, mode Mode) (Decision, *api.BootRe
 	return d, r
 }
 
-func TestFirst(t *testing.T) { golden(t, "start.ipxe", string(First(site(), mac))) }
+func TestStartScript(t *testing.T) { golden(t, "start.ipxe", string(StartScript(site(), mac))) }
 
 func TestNetworking(t *testing.T) {
 	d, r := decided(t, api.SmartOSImage, Node)
@@ -138,7 +138,7 @@ func TestFind(t *testing.T) {
 }
 
 // Unsafe values are rejected in every position of a script.
-func TestGate(t *testing.T) {
+func TestUnsafeValuesRejected(t *testing.T) {
 	bad := []string{"a b", "x\ny", "${mac}", "a&&b", "a||b", "#x", `"q"`, "a'b", "a;b", "a\\b", "ü", "", strings.Repeat("x", 300), "a\x00b"}
 	for _, v := range bad {
 		for where, f := range map[string]func(*Decision, *api.BootRecord, *Site){
@@ -199,7 +199,7 @@ func TestCheckArg(t *testing.T) {
 			t.Errorf("%q: %v", tt.arg, err)
 		}
 	}
-	for name := range refused {
+	for name := range forbiddenArgs {
 		if CheckArg(name) == nil || CheckArg(name+"=1") == nil || CheckArg("x=1,"+strings.ToUpper(name)+"=1") == nil {
 			t.Errorf("%s is listed but not refused", name)
 		}

@@ -67,14 +67,14 @@ func archIn(p *dhcp.Packet) (uint16, bool) {
 }
 
 // wantsBoot reports whether the request comes from a network boot client.
-func (r *Request) boots() bool {
+func (r *Request) wantsBoot() bool {
 	return r.Via != DHCP || r.IPXE || r.Class == dhcp.PXEClass || r.Class == dhcp.HTTPClass || r.Class == dhcp.UBootClass
 }
 
 // isRenewal reports whether the client claims to have an address already: it is
 // renewing, rebinding or rebooting (RFC 2131 §4.3.2), or requesting only settings
 // (§4.3.5).
-func (r *Request) renews() bool {
+func (r *Request) isRenewal() bool {
 	return (r.Type == dhcp.Request || r.Type == dhcp.Inform) && !r.ServerID.IsValid() && r.Claimed.IsValid() && !r.AtPXE
 }
 

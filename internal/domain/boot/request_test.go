@@ -10,7 +10,7 @@ import (
 )
 
 // uefiDiscover returns a DISCOVER from UEFI firmware.
-func firmwareSays(options ...dhcp.Option) *dhcp.Packet {
+func uefiDiscover(options ...dhcp.Option) *dhcp.Packet {
 	p := &dhcp.Packet{Op: dhcp.BootRequest, XID: 7}
 	p.SetMAC(mac)
 	p.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
@@ -31,7 +31,7 @@ func TestSeveralArchitectures(t *testing.T) {
 		{nil, 0, false}, {[]byte{7}, 0, false}, {[]byte{0, 7}, 7, true}, {[]byte{0, 6, 0, 7}, 7, true}, {[]byte{0, 11, 0, 7}, 11, true},
 		{[]byte{0, 6, 0, 10}, 6, true}, {[]byte{0, 6, 0}, 6, true}, {[]byte{3, 231, 0, 0}, 0, true}, {[]byte{0, 1, 0, 2, 0, 9}, 9, true},
 	} {
-		q, ok := FromDHCP(firmwareSays(dhcp.Option{Code: dhcp.OptArch, Value: tt.list}))
+		q, ok := FromDHCP(uefiDiscover(dhcp.Option{Code: dhcp.OptArch, Value: tt.list}))
 		if !ok || q.Arch != tt.want || q.HasArch != tt.ok {
 			t.Errorf("%x: %d %v, want %d %v", tt.list, q.Arch, q.HasArch, tt.want, tt.ok)
 		}
@@ -60,7 +60,7 @@ func exchange(t *testing.T, raw []byte, atPXE bool) *dhcp.Packet {
 
 // Options may be stored in the file and sname fields, and split into several parts.
 func TestOptionsInOverloadedFields(t *testing.T) {
-	q := firmwareSays()
+	q := uefiDiscover()
 	q.Delete(dhcp.OptClassID)
 	q.Set(dhcp.OptOverload, []byte{3})
 	raw := q.Append(nil)
@@ -88,7 +88,7 @@ func TestBootItem(t *testing.T) {
 		{"cut off", "PXEClient:Arch:00007:UNDI:003016", item[:8], true, "\x06\x01\x08\xff"},
 		{"after the end", "PXEClient:Arch:00007:UNDI:003016", append([]byte{255}, item...), true, "\x06\x01\x08\xff"},
 	} {
-		q := firmwareSays(dhcp.Option{Code: dhcp.OptArch, Value: []byte{0, 7}}, dhcp.Option{Code: dhcp.OptClassID, Value: []byte(tt.class)})
+		q := uefiDiscover(dhcp.Option{Code: dhcp.OptArch, Value: []byte{0, 7}}, dhcp.Option{Code: dhcp.OptClassID, Value: []byte(tt.class)})
 		if tt.info != nil {
 			q.Set(dhcp.OptVendorInfo, tt.info)
 		}
@@ -100,7 +100,7 @@ func TestBootItem(t *testing.T) {
 			t.Errorf("%s: %x, want %x", tt.name, got, tt.want)
 		}
 	}
-	q := firmwareSays(dhcp.Option{Code: dhcp.OptClassID, Value: []byte("SUNW.i86pc")}, dhcp.Option{Code: dhcp.OptVendorInfo, Value: item})
+	q := uefiDiscover(dhcp.Option{Code: dhcp.OptClassID, Value: []byte("SUNW.i86pc")}, dhcp.Option{Code: dhcp.OptVendorInfo, Value: item})
 	if q.BootItem() != (dhcp.BootItem{}) {
 		t.Error("another vendor's options are read as PXE's")
 	}

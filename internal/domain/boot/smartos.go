@@ -29,7 +29,7 @@ const (
 	HashSuffix = ".hash"
 )
 
-func (smartOS) file(d *Decision, path string) string {
+func (smartOS) fileRole(d *Decision, path string) string {
 	rest, ok := strings.CutPrefix(path, "os/"+d.Image.Name+"/")
 	switch {
 	case ok && rest == smartUnix:
@@ -47,15 +47,15 @@ func (smartOS) file(d *Decision, path string) string {
 // everything that the record and policy add.
 func (smartOS) render(w *script, in input) {
 	os := w.url + "/os/" + in.Image.Name + "/"
-	w.need(w.blob(in.Variant, "unix"), "unix")
-	w.need(w.blob(in.Variant, "boot_archive"), "boot_archive")
-	w.line("kernel " + os + smartUnix + " -B " + properties(w, in) + " || goto failed")
-	w.line("module " + os + smartArchive + " type=rootfs name=ramdisk || goto failed")
+	w.requireFile(w.fileURL(in.Variant, "unix"), "unix")
+	w.requireFile(w.fileURL(in.Variant, "boot_archive"), "boot_archive")
+	w.writeLine("kernel " + os + smartUnix + " -B " + bootProperties(w, in) + " || goto failed")
+	w.writeLine("module " + os + smartArchive + " type=rootfs name=ramdisk || goto failed")
 	if in.Mode == Rescue {
 		return
 	}
-	if w.blob(in.Variant, "hash") != "" {
-		w.line("module " + os + smartHash + " type=hash name=ramdisk || goto failed")
+	if w.fileURL(in.Variant, "hash") != "" {
+		w.writeLine("module " + os + smartHash + " type=hash name=ramdisk || goto failed")
 	}
 	var names []string
 	if in.Address.IsValid() { // otherwise the platform uses the site's DHCP server
@@ -68,14 +68,14 @@ func (smartOS) render(w *script, in input) {
 		names = append(names, NodeConfigPath)
 	}
 	for _, n := range names {
-		w.line("module " + w.url + "/" + n + " type=file name=" + n + " || goto failed")
-		w.line("module " + w.url + "/" + n + HashSuffix + " type=hash name=" + n + " || goto failed")
+		w.writeLine("module " + w.url + "/" + n + " type=file name=" + n + " || goto failed")
+		w.writeLine("module " + w.url + "/" + n + HashSuffix + " type=hash name=" + n + " || goto failed")
 	}
 }
 
 // bootProperties returns the argument of -B. The per-boot secret root_shadow goes here,
 // last, because the platform reads it before any file.
-func properties(w *script, in input) string {
+func bootProperties(w *script, in input) string {
 	own := []string{"admin_nic=" + in.MAC.String(), "rabbitmq=" + in.site.bus()}
 	if n := in.rec.Networking; n != nil && api.ValidHostname(n.Hostname) && in.Mode != Rescue {
 		own = append(own, "hostname="+n.Hostname)
@@ -89,9 +89,9 @@ func properties(w *script, in input) string {
 	props := append([]string(nil), in.Variant.Args...)
 	props = append(append(props, in.kernelArgs()...), own...)
 	for i, p := range props {
-		w.gate("boot property", p)
-		if why := propertyFault(p); why != "" && w.err == nil {
-			w.err = fmt.Errorf("boot property %.80q is not allowed: %s", p, why)
+		w.checkValue("boot property", p)
+		if reason := propertyFault(p); reason != "" && w.err == nil {
+			w.err = fmt.Errorf("boot property %.80q is not allowed: %s", p, reason)
 		}
 		name, value, _ := strings.Cut(p, "=")
 		if strings.Contains(value, ",") { // an unquoted comma would start another property

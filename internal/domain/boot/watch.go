@@ -10,7 +10,7 @@ import (
 // progress, each within loopWindow of the last, it is served only once per loopPause.
 // Frequent reboots are not a loop, because each boot reaches the next stage. Repeated
 // DISCOVERs are not either, because only downloads and ACKs count.
-var loopRows = [...]struct {
+var loopLimits = [...]struct {
 	stage Stage
 	limit uint16
 }{
@@ -22,69 +22,69 @@ var loopRows = [...]struct {
 const (
 	loopWindow = time.Hour
 	loopPause  = 10 * time.Minute
-	watched    = 1 << 16 // machines tracked before idle ones are evicted
+	maxWatched = 1 << 16 // machines tracked before idle ones are evicted
 )
 
 // A Watch detects boot loops by tracking each machine's progress. It has no clock, does
 // not allocate for known machines, and is not safe for concurrent use.
 type Watch struct {
-	courses map[dhcp.MAC]*course
-	room    int // size at which idle machines are evicted
+	machines map[dhcp.MAC]*progress
+	limit    int // size at which idle machines are evicted
 }
 
 // A progress tracks one machine through the boot stages. It resets when the mode or
 // image changes.
-type course struct {
-	mode  Mode
-	image string // digest
-	rows  [len(loopRows)]struct {
+type progress struct {
+	mode   Mode
+	image  string // digest
+	stages [len(loopLimits)]struct {
 		last  int64 // Unix nanoseconds
 		count uint16
 	}
-	xid   uint32 // of the last DHCP exchange counted
-	asked bool   // firmware has sent a DHCP request since the last loader was counted
-	file  bool   // an image file was requested since the last DHCP exchange
+	xid       uint32 // of the last DHCP exchange counted
+	requested bool   // firmware has sent a DHCP request since the last loader was counted
+	file      bool   // an image file was requested since the last DHCP exchange
 }
 
 // NewWatch returns an empty Watch.
-func NewWatch() *Watch { return &Watch{courses: map[dhcp.MAC]*course{}, room: watched} }
+func NewWatch() *Watch { return &Watch{machines: map[dhcp.MAC]*progress{}, limit: maxWatched} }
 
 // Requested records a decided DHCP boot request. Tracking starts with a machine's first
 // served request. A request from iPXE shows that the loader worked, and any request
 // after an image file starts a new boot.
-func (w *Watch) Asked(d *Decision, now time.Time) {
-	c := w.courses[d.MAC]
+func (w *Watch) Requested(d *Decision, now time.Time) {
+	c := w.machines[d.MAC]
 	if c == nil {
 		if !d.Serve {
 			return
 		}
-		if len(w.courses) >= w.room {
-			w.sweep(now)
+		if len(w.machines) >= w.limit {
+			w.evictIdle(now)
 		}
-		c = &course{}
-		w.courses[d.MAC] = c
+		c = &progress{}
+		w.machines[d.MAC] = c
 	}
-	if c.asked = d.Stage != Start; !c.asked {
-		c.rows[0].count = 0
+	if c.requested = d.Stage != Start; !c.requested {
+		c.stages[0].count = 0
 	}
 	if c.file {
-		c.rows[2].count, c.file = 0, false
+		c.stages[2].count, c.file = 0, false
 	}
 }
 
 // Fetched records a TFTP or HTTP request, whether or not it was served.
 func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
-	c := w.courses[m]
+	c := w.machines[m]
 	if c == nil {
 		return
 	}
 	switch s {
 	case Start:
-		c.rows[0].count = 0
+		c.stages[0].count = 0
 	case Script:
-		c.rows[0].count, c.rows[1].count = 0, 0
+		c.stages[0].count, c.stages[1].count = 0, 0
 	case File:
-		c.rows[0].count, c.rows[1].count, c.file = 0, 0, true
+		c.stages[0].count, c.stages[1].count, c.file = 0, 0, true
 	}
 }
 
@@ -93,19 +93,19 @@ func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
 // Count 0 if there is none. Repeated loader downloads within one DHCP exchange count
 // once.
 func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
-	i := rowOf(d.Stage)
+	i := loopIndex(d.Stage)
 	if i < 0 || !d.Serve {
 		return Loop{}
 	}
-	c := w.courses[d.MAC]
-	if c == nil || d.Stage == Loader && !c.asked || xid != 0 && xid == c.xid {
+	c := w.machines[d.MAC]
+	if c == nil || d.Stage == Loader && !c.requested || xid != 0 && xid == c.xid {
 		return Loop{}
 	}
 	if image := digestOf(d); c.mode != d.Mode || c.image != image {
-		*c = course{mode: d.Mode, image: image}
+		*c = progress{mode: d.Mode, image: image}
 	}
-	c.xid, c.asked = xid, c.asked && d.Stage != Loader
-	r := &c.rows[i]
+	c.xid, c.requested = xid, c.requested && d.Stage != Loader
+	r := &c.stages[i]
 	if now.UnixNano()-r.last > int64(loopWindow) {
 		r.count = 0
 	}
@@ -119,18 +119,18 @@ func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
 // Loop returns the machine's current loop for this mode and image, with Count 0 if
 // there is none.
 func (w *Watch) Loop(m dhcp.MAC, mode Mode, image string, now time.Time) Loop {
-	c := w.courses[m]
+	c := w.machines[m]
 	if c == nil || c.mode != mode || c.image != image {
 		return Loop{}
 	}
 	return c.loop(now)
 }
 
-func (c *course) loop(now time.Time) Loop {
-	for i := range c.rows {
-		r := &c.rows[i]
-		if until := time.Unix(0, r.last).Add(loopPause); r.count >= loopRows[i].limit && now.Before(until) {
-			return Loop{Stage: loopRows[i].stage, Count: int(r.count), Until: until}
+func (c *progress) loop(now time.Time) Loop {
+	for i := range c.stages {
+		r := &c.stages[i]
+		if until := time.Unix(0, r.last).Add(loopPause); r.count >= loopLimits[i].limit && now.Before(until) {
+			return Loop{Stage: loopLimits[i].stage, Count: int(r.count), Until: until}
 		}
 	}
 	return Loop{}
@@ -139,7 +139,7 @@ func (c *course) loop(now time.Time) Loop {
 // All returns the machines that are currently in a loop.
 func (w *Watch) All(now time.Time) map[dhcp.MAC]Loop {
 	all := map[dhcp.MAC]Loop{}
-	for m, c := range w.courses {
+	for m, c := range w.machines {
 		if l := c.loop(now); l.Count > 0 {
 			all[m] = l
 		}
@@ -149,22 +149,22 @@ func (w *Watch) All(now time.Time) map[dhcp.MAC]Loop {
 
 // evictIdle removes machines that have not been served recently. It raises the limit if
 // few were removed, so that not every new machine triggers a full scan.
-func (w *Watch) sweep(now time.Time) {
-	for m, c := range w.courses {
+func (w *Watch) evictIdle(now time.Time) {
+	for m, c := range w.machines {
 		old := true
-		for _, r := range c.rows {
+		for _, r := range c.stages {
 			old = old && now.UnixNano()-r.last > int64(loopPause)
 		}
 		if old {
-			delete(w.courses, m)
+			delete(w.machines, m)
 		}
 	}
-	w.room = max(watched, 2*len(w.courses))
+	w.limit = max(maxWatched, 2*len(w.machines))
 }
 
-func rowOf(s Stage) int {
-	for i := range loopRows {
-		if loopRows[i].stage == s {
+func loopIndex(s Stage) int {
+	for i := range loopLimits {
+		if loopLimits[i].stage == s {
 			return i
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // A bootDriver feeds a Watch with one machine's boots, as a booter would.
-type ride struct {
+type bootDriver struct {
 	t   *testing.T
 	w   *Watch
 	now time.Time
@@ -17,11 +17,11 @@ type ride struct {
 	xid uint32
 }
 
-func newRide(t *testing.T) *ride {
-	return &ride{t: t, w: NewWatch(), now: now, rec: rec(api.Enrolled)}
+func newBootDriver(t *testing.T) *bootDriver {
+	return &bootDriver{t: t, w: NewWatch(), now: now, rec: rec(api.Enrolled)}
 }
 
-func (r *ride) decide(q Request) Decision {
+func (r *bootDriver) decide(q Request) Decision {
 	e := env(linuxImage("enroll-1", "a"), linuxImage("node-1", "b"), linuxImage("node-2", "c"))
 	e.Now = r.now
 	e.Loop = r.w.Loop
@@ -30,13 +30,13 @@ func (r *ride) decide(q Request) Decision {
 
 // dhcpExchange runs a DHCP exchange with repeated DISCOVERs and reports whether it was
 // answered.
-func (r *ride) ask(ipxe bool) bool {
+func (r *bootDriver) dhcpExchange(ipxe bool) bool {
 	r.xid++
 	q := discover(7)
 	q.IPXE = ipxe
 	for range 4 {
 		d := r.decide(q)
-		r.w.Asked(&d, r.now)
+		r.w.Requested(&d, r.now)
 		if !d.Serve {
 			return false
 		}
@@ -44,7 +44,7 @@ func (r *ride) ask(ipxe bool) bool {
 	q.Type = dhcp.Request
 	for range 2 {
 		d := r.decide(q)
-		r.w.Asked(&d, r.now)
+		r.w.Requested(&d, r.now)
 		if d.Stage == Start {
 			r.w.Served(&d, r.xid, r.now)
 		}
@@ -52,7 +52,7 @@ func (r *ride) ask(ipxe bool) bool {
 	return true
 }
 
-func (r *ride) fetch(via Via, s Stage) bool {
+func (r *bootDriver) fetch(via Via, s Stage) bool {
 	if via == HTTP {
 		r.w.Fetched(mac, s)
 	}
@@ -64,11 +64,11 @@ func (r *ride) fetch(via Via, s Stage) bool {
 }
 
 // boot boots up to the given stage and reports whether every request was served.
-func (r *ride) boot(upTo Stage) bool {
+func (r *bootDriver) boot(upTo Stage) bool {
 	r.t.Helper()
-	ok := r.ask(false) && r.fetch(TFTP, Loader)
+	ok := r.dhcpExchange(false) && r.fetch(TFTP, Loader)
 	if upTo >= Start {
-		ok = ok && r.ask(true)
+		ok = ok && r.dhcpExchange(true)
 	}
 	if upTo >= Script {
 		ok = ok && r.fetch(HTTP, Start) && r.fetch(HTTP, Script)
@@ -79,7 +79,7 @@ func (r *ride) boot(upTo Stage) bool {
 	return ok
 }
 
-func (r *ride) boots(n int, upTo Stage, each time.Duration) (served int) {
+func (r *bootDriver) boots(n int, upTo Stage, each time.Duration) (served int) {
 	for range n {
 		if r.boot(upTo) {
 			served++
@@ -101,15 +101,15 @@ func TestLoops(t *testing.T) {
 		{"a script that fails to boot", Script, 9},
 	}
 	for _, tt := range tests {
-		r := newRide(t)
+		r := newBootDriver(t)
 		if got := r.boots(20, tt.upTo, time.Minute); got != tt.served {
 			t.Errorf("%s: %d of 20 boots were served, want %d", tt.name, got, tt.served)
 		}
 	}
 }
 
-func TestLoopIsTold(t *testing.T) {
-	r := newRide(t)
+func TestLoopIsReported(t *testing.T) {
+	r := newBootDriver(t)
 	r.boots(6, Loader, time.Minute)
 	q := discover(7)
 	d := r.decide(q)
@@ -134,9 +134,9 @@ func TestLoopIsTold(t *testing.T) {
 
 // A failing kernel returns iPXE to the script without a new DHCP exchange. That is a
 // loop even though image files are fetched.
-func TestScriptOverAndOver(t *testing.T) {
-	r := newRide(t)
-	r.ask(true)
+func TestScriptLoop(t *testing.T) {
+	r := newBootDriver(t)
+	r.dhcpExchange(true)
 	n := 0
 	for range 30 {
 		if r.fetch(HTTP, Start) && r.fetch(HTTP, Script) && r.fetch(HTTP, File) {
@@ -150,9 +150,9 @@ func TestScriptOverAndOver(t *testing.T) {
 }
 
 // Repeated downloads within one DHCP exchange are not a loop.
-func TestDownloadsAreNoLoop(t *testing.T) {
-	r := newRide(t)
-	r.ask(false)
+func TestRepeatedDownloadsAreNotALoop(t *testing.T) {
+	r := newBootDriver(t)
+	r.dhcpExchange(false)
 	for range 100 {
 		if !r.fetch(TFTP, Loader) {
 			t.Fatal("refused")
@@ -160,17 +160,17 @@ func TestDownloadsAreNoLoop(t *testing.T) {
 	}
 }
 
-func TestWatchForgets(t *testing.T) {
+func TestWatchEvictsIdle(t *testing.T) {
 	w := NewWatch()
 	d := Decision{Serve: true, Stage: Loader}
-	for i := range watched + 5 {
+	for i := range maxWatched + 5 {
 		d.MAC = dhcp.MAC{2, 0, byte(i >> 24), byte(i >> 16), byte(i >> 8), byte(i)}
-		w.Asked(&d, now.Add(time.Duration(i)*time.Second))
+		w.Requested(&d, now.Add(time.Duration(i)*time.Second))
 	}
-	if n := len(w.courses); n > watched {
+	if n := len(w.machines); n > maxWatched {
 		t.Errorf("%d machines are tracked", n)
 	}
-	n := testing.AllocsPerRun(100, func() { w.Asked(&d, now); w.Served(&d, 0, now) })
+	n := testing.AllocsPerRun(100, func() { w.Requested(&d, now); w.Served(&d, 0, now) })
 	if n != 0 {
 		t.Errorf("%v allocations", n)
 	}
@@ -183,23 +183,23 @@ func TestWatchOfManyMachines(t *testing.T) {
 	d := Decision{Serve: true, Stage: Loader}
 	boot := func(i int, now time.Time) {
 		d.MAC = dhcp.MAC{2, 0, byte(i >> 24), byte(i >> 16), byte(i >> 8), byte(i)}
-		w.Asked(&d, now)
+		w.Requested(&d, now)
 		w.Served(&d, 0, now)
 	}
-	const many = watched + 10
+	const many = maxWatched + 10
 	for i := range many {
 		boot(i, now)
 	}
-	if n := len(w.courses); n != many {
+	if n := len(w.machines); n != many {
 		t.Errorf("%d of %d machines are tracked", n, many)
 	}
-	if w.room < 2*watched {
-		t.Errorf("limit is %d, so every new machine triggers a full scan", w.room)
+	if w.limit < 2*maxWatched {
+		t.Errorf("limit is %d, so every new machine triggers a full scan", w.limit)
 	}
-	for i := many; i <= 2*watched; i++ {
+	for i := many; i <= 2*maxWatched; i++ {
 		boot(i, now.Add(2*loopPause))
 	}
-	if n := len(w.courses); n > watched {
+	if n := len(w.machines); n > maxWatched {
 		t.Errorf("%d machines are tracked after going idle", n)
 	}
 }

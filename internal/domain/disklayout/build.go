@@ -6,7 +6,7 @@ import (
 )
 
 // indivisibleCounts are the disk counts that no vdev width divides.
-var unshareable = []int{17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67}
+var indivisibleCounts = []int{17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67}
 
 func checkSpares(disks int, spares *int) error {
 	if spares == nil {
@@ -16,14 +16,14 @@ func checkSpares(disks int, spares *int) error {
 	if *spares > 0 && n < 2 {
 		return refuse("spares", "too many spares (%d) for this disk configuration", *spares)
 	}
-	if slices.Contains(unshareable, n) {
+	if slices.Contains(indivisibleCounts, n) {
 		return refuse("spares", "invalid number of spares (%d) for this disk configuration", *spares)
 	}
 	return nil
 }
 
 // defaultLayout picks a layout when none was requested.
-func choose(storage []Device, q Request) string {
+func defaultLayout(storage []Device, q Request) string {
 	a, given := len(storage), q.Spares != nil
 	if given {
 		a -= *q.Spares
@@ -42,9 +42,9 @@ func choose(storage []Device, q Request) string {
 		}
 		return "raidz2"
 	case q.Width != nil:
-		return byWidth(*q.Width)
+		return layoutForWidth(*q.Width)
 	case a > 16 || a > 7 && storage[0].Size > 1_500_000_000_000:
-		return forMany(a, given)
+		return layoutForMany(a, given)
 	case a < 12 && ssd:
 		return "raidz2"
 	case a%2 == 1 && given:
@@ -59,7 +59,7 @@ func choose(storage []Device, q Request) string {
 	return "mirror"
 }
 
-func byWidth(w int) string {
+func layoutForWidth(w int) string {
 	switch {
 	case w <= 2:
 		return "mirror"
@@ -73,7 +73,7 @@ func byWidth(w int) string {
 
 // layoutForMany picks the layout for many disks, or for large ones that are slow to
 // resilver.
-func forMany(a int, sparesGiven bool) string {
+func layoutForMany(a int, sparesGiven bool) string {
 	if !sparesGiven {
 		return "raidz2"
 	}
@@ -90,43 +90,43 @@ func forMany(a int, sparesGiven bool) string {
 
 // buildVDevs groups the storage disks, which are sorted by ascending size. Spares come
 // from the end.
-func build(r *Result, storage []Device, q Request) error {
+func buildVDevs(r *Result, storage []Device, q Request) error {
 	switch r.Layout {
 	case "single":
-		return single(r, storage, q)
+		return buildSingle(r, storage, q)
 	case "mirror":
-		return mirror(r, storage, q)
+		return buildMirror(r, storage, q)
 	case "raidz1":
-		return raidz(r, storage, q, 1, 3, 6, 7, "raidz")
+		return buildRaidz(r, storage, q, 1, 3, 6, 7, "raidz")
 	case "raidz2":
-		lo, hi := narrow(len(storage), 5, 6, 7, 12)
-		return raidz(r, storage, q, 2, lo, hi, 12, "raidz2")
+		lo, hi := widthRange(len(storage), 5, 6, 7, 12)
+		return buildRaidz(r, storage, q, 2, lo, hi, 12, "raidz2")
 	case "raidz3":
-		lo, hi := narrow(len(storage), 7, 8, 9, 20)
-		return raidz(r, storage, q, 3, lo, hi, 15, "raidz3")
+		lo, hi := widthRange(len(storage), 7, 8, 9, 20)
+		return buildRaidz(r, storage, q, 3, lo, hi, 15, "raidz3")
 	}
 	return refuse("layout", "unknown layout %s", r.Layout)
 }
 
 // widthRange returns the allowed vdev widths. If there are slightly too few disks for
 // the usual width, it allows one vdev of all disks.
-func narrow(disks, few, more, lo, hi int) (int, int) {
+func widthRange(disks, few, more, lo, hi int) (int, int) {
 	if disks == few || disks == more {
 		return disks, disks
 	}
 	return lo, hi
 }
 
-func single(r *Result, storage []Device, q Request) error {
+func buildSingle(r *Result, storage []Device, q Request) error {
 	if q.Spares != nil && *q.Spares != 0 {
 		return refuse("spares", "spares are not allowed for a single disk pool")
 	}
 	r.VDevs, r.Capacity = []VDev{{Devices: storage[:1]}}, storage[0].Size
-	leftOver(r, storage[1:])
+	markLeftOver(r, storage[1:])
 	return nil
 }
 
-func mirror(r *Result, storage []Device, q Request) error {
+func buildMirror(r *Result, storage []Device, q Request) error {
 	disks, width, spares := len(storage), 2, 0
 	if disks < 2 {
 		return refuse("layout", "at least 2 disks are required for mirroring")
@@ -152,11 +152,11 @@ func mirror(r *Result, storage []Device, q Request) error {
 		// The SmartOS rules would produce a one-disk mirror, which no pool accepts.
 		return refuse("spares", "%d disks less %d spares leave one disk without a partner to mirror it", disks, spares)
 	}
-	r.groups("mirror", storage, spares, width, 1)
+	r.addVDevs("mirror", storage, spares, width, 1)
 	return nil
 }
 
-func raidz(r *Result, storage []Device, q Request, parity, lo, hi, perSpare int, name string) error {
+func buildRaidz(r *Result, storage []Device, q Request, parity, lo, hi, perSpare int, name string) error {
 	disks := len(storage)
 	spares := min(2, disks/perSpare)
 	if q.Spares != nil {
@@ -190,7 +190,7 @@ func raidz(r *Result, storage []Device, q Request, parity, lo, hi, perSpare int,
 	if disks-spares < lo {
 		return refuse("layout", "no acceptable %s layout is possible with %d disks", name, disks)
 	}
-	r.groups(name, storage, spares, width, width-parity)
+	r.addVDevs(name, storage, spares, width, width-parity)
 	return nil
 }
 
@@ -203,18 +203,18 @@ func countSpares(n int) string {
 
 // addVDevs takes the spares from the end of storage and groups the rest into vdevs of
 // the given width. Each vdev's capacity is data times its smallest disk.
-func (r *Result) groups(kind string, storage []Device, spares, width, data int) {
+func (r *Result) addVDevs(kind string, storage []Device, spares, width, data int) {
 	usable := len(storage) - spares
 	at := 0
 	for ; at+width <= usable; at += width {
 		r.VDevs = append(r.VDevs, VDev{kind, storage[at : at+width]})
 		r.Capacity += int64(data) * storage[at].Size
 	}
-	leftOver(r, storage[at:usable])
+	markLeftOver(r, storage[at:usable])
 	r.Spares = append([]Device(nil), storage[usable:]...)
 }
 
-func leftOver(r *Result, ds []Device) {
+func markLeftOver(r *Result, ds []Device) {
 	for _, d := range ds {
 		r.Unused[d.Name] = "left over: layout " + r.Layout + " has no place for it"
 	}

@@ -20,20 +20,20 @@ const (
 
 // Mismatch compares a planned disk with the one found, by identity, size and contents.
 // It returns a description of the difference, or "".
-func Same(planned, found api.Disk) string {
+func Mismatch(planned, found api.Disk) string {
 	switch {
 	case planned.Identity() == "" || planned.Identity() != found.Identity():
 		return fmt.Sprintf("it is %s, not %s", found.Describe(), planned.Describe())
 	case planned.Size != found.Size:
 		return fmt.Sprintf("it has %d bytes, not %d", found.Size, planned.Size)
-	case contents(planned) != contents(found):
-		return fmt.Sprintf("it now contains %s, not %s", contents(found), contents(planned))
+	case describeContents(planned) != describeContents(found):
+		return fmt.Sprintf("it now contains %s, not %s", describeContents(found), describeContents(planned))
 	}
 	return ""
 }
 
 // DescribeContent returns a description of something found on a disk.
-func Contains(c api.Content) string {
+func DescribeContent(c api.Content) string {
 	s := c.Kind
 	if c.Name != "" {
 		s += fmt.Sprintf(" '%s'", c.Name)
@@ -44,10 +44,10 @@ func Contains(c api.Content) string {
 	return s
 }
 
-func contents(d api.Disk) string {
+func describeContents(d api.Disk) string {
 	var all []string
 	for _, c := range d.Contents {
-		s := Contains(c)
+		s := DescribeContent(c)
 		if c.Stamp != "" {
 			s += " of machine " + c.Stamp
 		}
@@ -89,9 +89,9 @@ func Distinct(disks []api.Disk) (usable []api.Disk, unused []api.UnusedDisk) {
 		}
 	}
 	usable = slices.DeleteFunc(usable, func(d api.Disk) bool {
-		why, bad := differs[d.Identity()]
+		reason, bad := differs[d.Identity()]
 		if bad {
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: why})
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: reason})
 		}
 		return bad
 	})

@@ -135,11 +135,11 @@ func ParseRequest(r io.Reader) (Request, error) {
 // Plan computes the pool layout for a request. It is deterministic. Any error is a
 // *Refusal.
 func Plan(q Request) (Result, error) {
-	if err := check(q); err != nil {
+	if err := validateRequest(q); err != nil {
 		return Result{}, err
 	}
 	r := Result{Unused: map[string]string{}}
-	ro, err := assign(q, r.Unused)
+	ro, err := assignRoles(q, r.Unused)
 	if err != nil {
 		return Result{}, err
 	}
@@ -148,9 +148,9 @@ func Plan(q Request) (Result, error) {
 	}
 	r.Layout = q.Layout
 	if r.Layout == "" {
-		r.Layout = choose(ro.storage, q)
+		r.Layout = defaultLayout(ro.storage, q)
 	}
-	if err := build(&r, ro.storage, q); err != nil {
+	if err := buildVDevs(&r, ro.storage, q); err != nil {
 		return Result{}, err
 	}
 	r.Logs, r.Cache = ro.logs, ro.cache
@@ -158,7 +158,7 @@ func Plan(q Request) (Result, error) {
 }
 
 // validateRequest rejects malformed requests.
-func check(q Request) error {
+func validateRequest(q Request) error {
 	if len(q.Disks) > maxDisks {
 		return refuse("disks", "too many disks: %d (limit %d)", len(q.Disks), maxDisks)
 	}
@@ -181,6 +181,6 @@ func check(q Request) error {
 	return nil
 }
 
-func excluded(q Request, name string) bool {
+func isExcluded(q Request, name string) bool {
 	return slices.ContainsFunc(q.Exclude, func(e string) bool { return strings.EqualFold(e, name) })
 }

@@ -14,7 +14,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-type kase struct {
+type testCase struct {
 	ID      int                `json:"id"`
 	Why     string             `json:"why"`
 	Request disklayout.Request `json:"request"`
@@ -24,12 +24,12 @@ type kase struct {
 	} `json:"result"`
 }
 
-func cases(t testing.TB) []kase {
+func cases(t testing.TB) []testCase {
 	b, err := os.ReadFile("testdata/cases.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var cs []kase
+	var cs []testCase
 	if err := json.Unmarshal(b, &cs); err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func cases(t testing.TB) []kase {
 
 // Plan matches the SmartOS tool's recorded results for 200 inventories, except that it
 // rejects the one-disk mirrors that the tool produces.
-func TestTheRulesAgreeWithTheirModel(t *testing.T) {
+func TestPlanMatchesSmartOS(t *testing.T) {
 	cs := cases(t)
 	if len(cs) != 200 {
 		t.Fatalf("got %d cases, want 200", len(cs))
@@ -108,7 +108,7 @@ func requests(t *rapid.T) disklayout.Request {
 	return q
 }
 
-func TestEveryPlanIsSound(t *testing.T) {
+func TestPlanInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q := requests(t)
 		before, _ := json.Marshal(q)
@@ -121,7 +121,7 @@ func TestEveryPlanIsSound(t *testing.T) {
 			t.Fatal("the same request gave different results")
 		}
 		if err == nil {
-			sound(t, q, r)
+			checkPlan(t, q, r)
 		}
 	})
 }
@@ -129,7 +129,7 @@ func TestEveryPlanIsSound(t *testing.T) {
 var parities = map[string]int{"": 0, "mirror": 0, "raidz": 1, "raidz2": 2, "raidz3": 3}
 
 // checkPlan checks the invariants of every layout.
-func sound(t interface{ Fatalf(string, ...any) }, q disklayout.Request, r disklayout.Result) {
+func checkPlan(t interface{ Fatalf(string, ...any) }, q disklayout.Request, r disklayout.Result) {
 	given := map[string]disklayout.Disk{}
 	for _, d := range q.Disks {
 		given[d.Name] = d
@@ -196,7 +196,7 @@ func FuzzPlan(f *testing.F) {
 			return
 		}
 		if r, err := disklayout.Plan(q); err == nil && len(q.Exclude) == 0 {
-			sound(t, q, r)
+			checkPlan(t, q, r)
 		}
 	})
 }

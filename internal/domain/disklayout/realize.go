@@ -38,8 +38,8 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (a
 		r.Cache = new(bool)
 	}
 	for _, d := range usable {
-		if why := setAside(d, q.Exclude); why != "" {
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: why})
+		if reason := exclusionReason(d, q.Exclude); reason != "" {
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: reason})
 			continue
 		}
 		if err := checkForeign(d); err != nil {
@@ -60,13 +60,13 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (a
 	case err != nil:
 		return api.SetupPlan{}, err
 	}
-	fill(&p, res, byPath)
-	for name, why := range res.Unused {
-		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Reason: why})
+	fillPlan(&p, res, byPath)
+	for name, reason := range res.Unused {
+		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Reason: reason})
 	}
 	slices.SortStableFunc(unused, func(a, b api.UnusedDisk) int { return comparePaths(a.Path, b.Path) })
 	p.Unused = unused
-	p.Warnings = warnings(p)
+	p.Warnings = planWarnings(p)
 	return p, nil
 }
 
@@ -145,14 +145,14 @@ func checkForeign(d api.Disk) error {
 
 func checkExcluded(exclude []string, disks []api.Disk) error {
 	for _, e := range exclude {
-		if !slices.ContainsFunc(disks, func(d api.Disk) bool { return named(d, e) }) {
+		if !slices.ContainsFunc(disks, func(d api.Disk) bool { return matchesName(d, e) }) {
 			return api.Invalid("exclude", "the machine has no disk %q", e)
 		}
 	}
 	return nil
 }
 
-func named(d api.Disk, name string) bool {
+func matchesName(d api.Disk, name string) bool {
 	for _, p := range append([]string{d.Path}, d.Paths...) {
 		if strings.EqualFold(p, name) || strings.EqualFold(path.Base(p), name) {
 			return true
@@ -162,9 +162,9 @@ func named(d api.Disk, name string) bool {
 }
 
 // exclusionReason returns why a disk is not a candidate, or "".
-func setAside(d api.Disk, exclude []string) string {
+func exclusionReason(d api.Disk, exclude []string) string {
 	for _, e := range exclude {
-		if named(d, e) {
+		if matchesName(d, e) {
 			return "excluded"
 		}
 	}
@@ -184,11 +184,11 @@ func setAside(d api.Disk, exclude []string) string {
 // planBtrfs plans a single disk, or one mirror of all storage disks. btrfs has no logs
 // or caches, so those disks stay unused.
 func planBtrfs(q Request) (Result, error) {
-	if err := check(q); err != nil {
+	if err := validateRequest(q); err != nil {
 		return Result{}, err
 	}
 	r := Result{Unused: map[string]string{}}
-	ro, err := assign(q, r.Unused)
+	ro, err := assignRoles(q, r.Unused)
 	if err != nil {
 		return Result{}, err
 	}
@@ -202,7 +202,7 @@ func planBtrfs(q Request) (Result, error) {
 		}
 	}
 	if r.Layout == "single" {
-		return r, single(&r, ro.storage, q)
+		return r, buildSingle(&r, ro.storage, q)
 	}
 	if len(ro.storage) < 2 {
 		return Result{}, refuse("layout", "at least 2 disks are required for mirroring")
@@ -218,7 +218,7 @@ func planBtrfs(q Request) (Result, error) {
 	return r, nil
 }
 
-func fill(p *api.SetupPlan, r Result, byPath map[string]api.Disk) {
+func fillPlan(p *api.SetupPlan, r Result, byPath map[string]api.Disk) {
 	disks := func(ds []Device) []api.Disk {
 		var all []api.Disk
 		for _, d := range ds {
@@ -235,13 +235,13 @@ func fill(p *api.SetupPlan, r Result, byPath map[string]api.Disk) {
 
 // planWarnings lists the data that approving the plan destroys, and warns of a pool
 // without redundancy.
-func warnings(p api.SetupPlan) []string {
+func planWarnings(p api.SetupPlan) []string {
 	var all []string
 	for _, d := range p.Members() {
 		for _, c := range d.Contents {
-			what := "contains " + Contains(c)
+			what := "contains " + DescribeContent(c)
 			if c.Stamp != "" && c.Stamp == p.ServerUUID {
-				what = "holds this machine's own " + Contains(c)
+				what = "holds this machine's own " + DescribeContent(c)
 			}
 			all = append(all, fmt.Sprintf("%s (%s) %s: it will be destroyed", d.Path, d.Describe(), what))
 		}

@@ -125,7 +125,7 @@ func TestRealizeRefuses(t *testing.T) {
 
 // For any machine and request, each disk is accounted for exactly once, and is used
 // only if it is identifiable and eligible.
-func TestRealizeIsSound(t *testing.T) {
+func TestRealizeInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var disks []api.Disk
 		for i := range rapid.IntRange(0, 12).Draw(t, "disks") {
@@ -185,12 +185,12 @@ func TestRealizeIsSound(t *testing.T) {
 	})
 }
 
-func TestSame(t *testing.T) {
+func TestMismatch(t *testing.T) {
 	d := disk("/dev/sda", "A", 4e9, api.Content{Kind: "ext4"}, api.Content{Kind: "swap"})
 	moved := d
 	moved.Path, moved.Contents = "/dev/sdq", []api.Content{{Kind: "swap"}, {Kind: "ext4"}}
-	if why := disklayout.Same(d, moved); why != "" {
-		t.Errorf("a changed path counts as a mismatch: %s", why)
+	if reason := disklayout.Mismatch(d, moved); reason != "" {
+		t.Errorf("a changed path counts as a mismatch: %s", reason)
 	}
 	for name, change := range map[string]func(*api.Disk){
 		"serial":   func(d *api.Disk) { d.Serial = "B" },
@@ -199,11 +199,11 @@ func TestSame(t *testing.T) {
 		"stamp":    func(d *api.Disk) { d.Contents = []api.Content{{Kind: "ext4", Stamp: "x"}, {Kind: "swap"}} },
 	} {
 		c := d
-		if change(&c); disklayout.Same(d, c) == "" {
+		if change(&c); disklayout.Mismatch(d, c) == "" {
 			t.Errorf("changed %s was not detected", name)
 		}
 	}
-	if disklayout.Same(api.Disk{}, api.Disk{}) == "" {
+	if disklayout.Mismatch(api.Disk{}, api.Disk{}) == "" {
 		t.Error("disks without an identity must never match")
 	}
 }

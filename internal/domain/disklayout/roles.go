@@ -16,11 +16,11 @@ type bucket struct {
 	gb        float64
 	ssd       bool
 	disks     []Device
-	swallowed bool
+	merged    bool
 }
 
 // sizeSteps are the increments, in MB, in which disks are sold.
-var steps = []float64{500000, 150000, 80000, 20000, 4500, 1000}
+var sizeSteps = []float64{500000, 150000, 80000, 20000, 4500, 1000}
 
 // roundedGB returns the nominal size in GB by which disks are grouped. 0 means too
 // small to use.
@@ -30,7 +30,7 @@ func roundedGB(size int64) float64 {
 	}
 	mb := float64(size) / 1e6
 	kept, best := 0.0, 0.0
-	for _, t := range steps {
+	for _, t := range sizeSteps {
 		r := math.Floor((mb+math.Floor(t/2))/t) * t
 		if math.Abs(mb-r)/mb > 0.05 {
 			continue
@@ -49,8 +49,8 @@ func roundedGB(size int64) float64 {
 
 // assignRoles groups the disks into buckets, merges similar buckets, and gives each a
 // role. It records the reason for each disk without a role in unused.
-func assign(q Request, unused map[string]string) (roles, error) {
-	all := merge(buckets(q, unused))
+func assignRoles(q Request, unused map[string]string) (roles, error) {
+	all := mergeBuckets(makeBuckets(q, unused))
 	switch len(all) {
 	case 0:
 		return roles{}, refuse("disks", "no primary storage disks available")
@@ -89,12 +89,12 @@ func assign(q Request, unused map[string]string) (roles, error) {
 	return ro, nil
 }
 
-func buckets(q Request, unused map[string]string) []*bucket {
+func makeBuckets(q Request, unused map[string]string) []*bucket {
 	var all []*bucket
 	for _, d := range q.Disks {
 		gb := roundedGB(d.Size)
 		switch {
-		case excluded(q, d.Name):
+		case isExcluded(q, d.Name):
 			unused[d.Name] = "excluded"
 			continue
 		case d.Removable:
@@ -115,21 +115,21 @@ func buckets(q Request, unused map[string]string) []*bucket {
 
 // mergeBuckets merges buckets of nearly equal disk size into the one with more disks,
 // regardless of transport.
-func merge(all []*bucket) []*bucket {
+func mergeBuckets(all []*bucket) []*bucket {
 	for _, a := range all {
 		for _, b := range all {
-			if a == b || a.swallowed || b.swallowed || a.ssd != b.ssd || math.Abs(a.gb-b.gb)/b.gb > 0.05 {
+			if a == b || a.merged || b.merged || a.ssd != b.ssd || math.Abs(a.gb-b.gb)/b.gb > 0.05 {
 				continue
 			}
-			eater, eaten := b, a
+			dst, src := b, a
 			if len(a.disks) > len(b.disks) {
-				eater, eaten = a, b
+				dst, src = a, b
 			}
-			eater.disks = append(eater.disks, eaten.disks...)
-			eaten.swallowed = true
+			dst.disks = append(dst.disks, src.disks...)
+			src.merged = true
 		}
 	}
-	all = slices.DeleteFunc(all, func(b *bucket) bool { return b.swallowed })
+	all = slices.DeleteFunc(all, func(b *bucket) bool { return b.merged })
 	for _, b := range all {
 		slices.SortFunc(b.disks, bySize)
 	}

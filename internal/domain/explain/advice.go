@@ -9,56 +9,56 @@ import (
 )
 
 // adviseForReason adds the advice for a reason that a request went unanswered.
-func (c *inquiry) reasonAdvice(reason string) {
-	if f := reasonRows[reason]; f != nil {
+func (c *diagnosis) adviseForReason(reason string) {
+	if f := adviceByReason[reason]; f != nil {
 		f(c)
 	}
 }
 
 // adviceByReason has an entry for every reason that boot.Decide can return. A test
 // enforces this.
-var reasonRows = map[string]func(c *inquiry){
-	boot.MessageType.String(): func(c *inquiry) {
+var adviceByReason = map[string]func(c *diagnosis){
+	boot.MessageType.String(): func(c *diagnosis) {
 		c.advise("No action needed: the machine released its address or sent a message that boot servers do not answer.", "")
 	},
-	boot.NotPXE.String(): func(c *inquiry) {
+	boot.NotPXE.String(): func(c *diagnosis) {
 		c.advise("To boot from the network, put network boot first in the boot order. To give its operating system an address from muster, answer all DHCP clients.", "muster policy set --answer-only-pxe=false")
 	},
-	boot.OtherServer.String(): func(c *inquiry) {},
-	boot.Unknown.String(): func(c *inquiry) {
+	boot.OtherServer.String(): func(c *diagnosis) {},
+	boot.Unknown.String(): func(c *diagnosis) {
 		c.advise("Wait a few seconds. The booter has reported the machine, and the boot policy applies to its next request.", "muster boot show "+c.mac)
 		c.advise("Check that the booter can reach the control plane.", "muster booter ls")
 	},
-	"unreported": func(c *inquiry) {
+	"unreported": func(c *diagnosis) {
 		c.advise("Check the booter's log: it must reach the control plane and have a valid key.", "muster booter ls")
 		c.advise("Or create the boot record manually.", "muster boot enroll "+c.mac)
 	},
-	boot.Discovered.String():     (*inquiry).discovered,
-	boot.Decommissioned.String(): (*inquiry).decommissioned,
-	boot.Probing.String(): func(c *inquiry) {
+	boot.Discovered.String():     (*diagnosis).adviseDiscovered,
+	boot.Decommissioned.String(): (*diagnosis).adviseDecommissioned,
+	boot.Probing.String(): func(c *diagnosis) {
 		c.advise("The machine reported its service tag, which is being checked against the allowlist. Retry in a few seconds.", "muster boot explain "+c.mac)
 	},
-	boot.UnknownArch.String(): func(c *inquiry) {
+	boot.UnknownArch.String(): func(c *diagnosis) {
 		c.advise("Switch the firmware to BIOS or 64-bit UEFI boot. If it reports the wrong architecture, send a capture so that a firmware quirk can be added.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	},
-	boot.NoArch.String(): func(c *inquiry) {
+	boot.NoArch.String(): func(c *diagnosis) {
 		c.advise("The firmware does not report its architecture, so no loader can be chosen. Switch it to another boot mode, and send a capture so that a firmware quirk can be added.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	},
-	boot.Declined.String(): func(c *inquiry) {
+	boot.Declined.String(): func(c *diagnosis) {
 		c.advise("The machine declined its address because another device uses it. Find the device that answers for "+c.Record.Address+".", "arping -c 3 "+c.Record.Address)
 		c.advise("Then free the address or assign another one, and restart the machine.", "muster boot set "+c.mac+" --address ADDRESS/LENGTH")
 	},
-	boot.Released.String(): func(c *inquiry) {
+	boot.Released.String(): func(c *diagnosis) {
 		c.advise("No action needed: the machine released its address on shutdown or a network change. The address stays reserved.", "")
 	},
-	boot.SiteGives.String(): func(c *inquiry) {
+	boot.SiteGives.String(): func(c *diagnosis) {
 		c.advise("No action needed: this booter runs in proxyDHCP mode. If the machine gets no address, check the site's DHCP server.", "")
 	},
-	boot.Looping.String(): func(c *inquiry) {
+	boot.Looping.String(): func(c *diagnosis) {
 		c.advise("Check the machine's console: the file it was served did not start. Secure Boot rejects iPXE silently, so turn it off.", "")
 		c.advise("The booter resumes serving after a pause. Assigning a new image or changing the record resets the count.", "muster boot show "+c.mac)
 	},
-	boot.NoImage.String(): func(c *inquiry) {
+	boot.NoImage.String(): func(c *diagnosis) {
 		c.advise("List the available images.", "muster image ls")
 		if c.Record.State == api.Enrolled && c.Record.Mode != api.RescueMode {
 			c.advise("Assign an image.", "muster boot set "+c.mac+" --image NAME")
@@ -66,41 +66,41 @@ var reasonRows = map[string]func(c *inquiry){
 		}
 		c.advise("Set an enrollment image in the boot policy.", "muster policy set --enrollment-image NAME")
 	},
-	boot.BadStamp.String(): func(c *inquiry) {
+	boot.BadStamp.String(): func(c *diagnosis) {
 		c.advise("Add the image under a name made of letters, digits, dots, hyphens and underscores, and assign that one.", "muster image ls")
 	},
-	boot.NotStaged.String(): func(c *inquiry) {
+	boot.NotStaged.String(): func(c *diagnosis) {
 		c.advise("The booter downloads the image automatically. Check its progress and errors.", "muster booter ls")
-		c.stagingErrors()
+		c.addStagingErrors()
 	},
-	boot.NoVariant.String(): func(c *inquiry) {
+	boot.NoVariant.String(): func(c *diagnosis) {
 		name := "NAME"
 		if c.x.Now != nil && c.x.Now.Image != nil {
 			name = c.x.Now.Image.Name
 		}
 		c.advise("Check the image's architectures, build it for this one too, and assign the result.", "muster image show "+name)
 	},
-	boot.BadArgs.String(): func(c *inquiry) {
+	boot.BadArgs.String(): func(c *diagnosis) {
 		c.advise("Correct or clear the kernel arguments: "+strings.Join(badArgs(c.Record.KernelArgs), "; ")+".", "muster boot set "+c.mac+" --no-kernel-args")
 	},
-	boot.NoAddress.String(): func(c *inquiry) {
+	boot.NoAddress.String(): func(c *diagnosis) {
 		c.advise("Reserve an address. The command fails if the network is full.", "muster boot enroll "+c.mac)
 		c.advise("Check the networks' address ranges.", "muster policy show")
 	},
-	boot.NoNetwork.String(): func(c *inquiry) {
+	boot.NoNetwork.String(): func(c *diagnosis) {
 		c.advise(fmt.Sprintf("Its address %s belongs to network %q, which is no longer in the boot policy. Add the network again.", c.Record.Address, c.Record.Network), "muster policy show")
 		c.advise("Or set the address and prefix length on the record.", "muster boot set "+c.mac+" --address "+c.Record.Address+"/24")
 	},
-	boot.OtherAddress.String(): func(c *inquiry) {
+	boot.OtherAddress.String(): func(c *diagnosis) {
 		c.advise("No action needed: the machine should drop its old address and request a new one. If it keeps using a cached lease, restart it.", "")
 	},
-	boot.LoaderMissing.String(): func(c *inquiry) {
+	boot.LoaderMissing.String(): func(c *diagnosis) {
 		c.advise("Install the iPXE loaders on the booter's machine, or point the booter at the directory that has them.", "apt install ipxe")
 	},
-	boot.AwaitingUUID.String(): func(c *inquiry) {
+	boot.AwaitingUUID.String(): func(c *diagnosis) {
 		c.advise("Its vendor gave many boards the same UUID, so muster assigns a unique one. Wait for its next attempt. If this persists, inspect the machine.", "muster machine ls")
 	},
-	boot.NotOffered.String(): func(c *inquiry) {
+	boot.NotOffered.String(): func(c *diagnosis) {
 		c.advise("The image changed during the boot, or the machine runs a script that is not from muster. Restart it.", "")
 	},
 }
@@ -116,7 +116,7 @@ func badArgs(args []string) (bad []string) {
 
 // addStagingErrors appends the errors of the booters that saw the machine to the
 // summary.
-func (c *inquiry) stagingErrors() {
+func (c *diagnosis) addStagingErrors() {
 	for _, b := range c.x.Booters {
 		if b.Seen && len(b.Errors) > 0 {
 			c.x.Summary += fmt.Sprintf(" Booter %s reports: %s.", b.Booter, strings.Join(b.Errors, "; "))
@@ -125,7 +125,7 @@ func (c *inquiry) stagingErrors() {
 }
 
 // adviseDecommissioned adds the advice for a decommissioned boot record.
-func (c *inquiry) decommissioned() {
+func (c *diagnosis) adviseDecommissioned() {
 	c.advise("Reactivate the record. It returns to the discovered state and keeps its address.", "muster boot reactivate "+c.mac)
 	c.advise("Or boot the rescue image to inspect the machine.", "muster boot set "+c.mac+" --mode rescue")
 	c.advise("See who decommissioned it, and when.", "muster audit ls --subject boot-record/"+c.mac)
@@ -133,7 +133,7 @@ func (c *inquiry) decommissioned() {
 
 // adviseDiscovered explains why the boot policy has not admitted the machine. It
 // matches the record's note, whose text comes from package lifecycle.
-func (c *inquiry) discovered() {
+func (c *diagnosis) adviseDiscovered() {
 	note := c.Record.Note
 	has := func(text string) bool { return strings.Contains(note, text) }
 	enroll := "muster boot enroll " + c.mac
@@ -165,7 +165,7 @@ func (c *inquiry) discovered() {
 		}
 	case has("of the boot policy's networks"):
 		c.x.Cause = "network_unknown"
-		c.advise("Add a network to the boot policy for the segment that the request came from"+c.cameIn()+".", "muster policy set --network 'name=…,prefix=…,range=FIRST-LAST'")
+		c.advise("Add a network to the boot policy for the segment that the request came from"+c.ingressPath()+".", "muster policy set --network 'name=…,prefix=…,range=FIRST-LAST'")
 		c.advise("List the configured networks.", "muster policy show")
 	case has("no free address"):
 		c.x.Cause = "network_full"
@@ -177,10 +177,10 @@ func (c *inquiry) discovered() {
 }
 
 // ingressPath describes the interface and relay of the last DHCP message.
-func (c *inquiry) cameIn() string {
+func (c *diagnosis) ingressPath() string {
 	var parts []string
-	if c.ask != nil && c.ask.Interface != "" {
-		parts = append(parts, "interface "+c.ask.Interface)
+	if c.lastDHCP != nil && c.lastDHCP.Interface != "" {
+		parts = append(parts, "interface "+c.lastDHCP.Interface)
 	}
 	if f := c.x.Firmware; f != nil {
 		if f.Giaddr != "" {

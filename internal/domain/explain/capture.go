@@ -75,15 +75,15 @@ type Sites func(mac string) Site
 
 // ReadWire groups the frames of a capture by machine and boot attempt.
 func ReadWire(f capture.File, sites Sites) Wire {
-	w := &wiring{sites: sites, servers: map[string]*Server{}, current: map[string]*Attempt{}, owners: map[netip.Addr]string{}, transfers: map[netip.AddrPort]*transfer{}}
+	w := &captureReader{sites: sites, servers: map[string]*Server{}, current: map[string]*Attempt{}, owners: map[netip.Addr]string{}, transfers: map[netip.AddrPort]*transfer{}}
 	w.out.Frames, w.out.Incomplete = f.Total, f.Fault
 	for i := range f.Frames {
-		w.frame(&f.Frames[i])
+		w.readFrame(&f.Frames[i])
 	}
 	return w.finish()
 }
 
-type wiring struct {
+type captureReader struct {
 	out       Wire
 	sites     Sites
 	attempts  []*Attempt
@@ -105,21 +105,21 @@ type transfer struct {
 
 const maxFaults = 50
 
-func (w *wiring) fault(f *capture.Frame, via, text string) {
+func (w *captureReader) addFault(f *capture.Frame, via, text string) {
 	if len(w.out.Faults) < maxFaults {
 		w.out.Faults = append(w.out.Faults, Line{Frame: f.Number, At: f.At, Via: via, VLANs: f.VLANs, Text: text, Times: 1})
 	}
 }
 
-func (w *wiring) frame(f *capture.Frame) {
+func (w *captureReader) readFrame(f *capture.Frame) {
 	ports := [2]uint16{f.Src.Port(), f.Dst.Port()}
 	on := func(ps ...uint16) bool { return slices.Contains(ps, ports[0]) || slices.Contains(ps, ports[1]) }
 	switch {
 	case f.Fault != "":
-		w.fault(f, "IP", f.Fault)
+		w.addFault(f, "IP", f.Fault)
 	case f.Proto == capture.UDP && on(dhcp.ServerPort, dhcp.ClientPort, dhcp.PXEPort):
 		w.out.Used++
-		w.dhcp(f)
+		w.readDHCP(f)
 	case f.Proto == capture.UDP && ports[1] == 69:
 		w.out.Used++
 		w.tftpRequest(f)
@@ -128,14 +128,14 @@ func (w *wiring) frame(f *capture.Frame) {
 			w.out.Used++
 		}
 	case f.Proto == capture.TCP:
-		if w.http(f) {
+		if w.readHTTP(f) {
 			w.out.Used++
 		}
 	}
 }
 
 // currentAttempt returns a machine's current attempt, starting one if needed.
-func (w *wiring) attempt(mac string, at time.Time) *Attempt {
+func (w *captureReader) currentAttempt(mac string, at time.Time) *Attempt {
 	a := w.current[mac]
 	if a == nil {
 		a = &Attempt{MAC: mac, From: at}
@@ -148,7 +148,7 @@ func (w *wiring) attempt(mac string, at time.Time) *Attempt {
 
 // addLine appends a line, or counts it as a repeat of the previous one. It returns the
 // line's index.
-func (a *Attempt) say(l Line) int {
+func (a *Attempt) addLine(l Line) int {
 	if n := len(a.Lines); n > 0 {
 		if o := &a.Lines[n-1]; o.Text == l.Text && o.Server == l.Server && o.Via == l.Via && slices.Equal(o.VLANs, l.VLANs) {
 			if !bytes.Equal(o.payload, l.payload) || l.At.Sub(o.At) > 10*time.Millisecond { // ignore one packet captured on two interfaces
@@ -162,27 +162,27 @@ func (a *Attempt) say(l Line) int {
 	return len(a.Lines) - 1
 }
 
-func (w *wiring) dhcp(f *capture.Frame) {
+func (w *captureReader) readDHCP(f *capture.Frame) {
 	var p dhcp.Packet
 	if err := p.Parse(f.Payload); err != nil {
-		w.fault(f, "DHCP", strings.TrimPrefix(err.Error(), "dhcp: ")+fmt.Sprintf(" (%v to %v, %d bytes)", f.Src, f.Dst, len(f.Payload)))
+		w.addFault(f, "DHCP", strings.TrimPrefix(err.Error(), "dhcp: ")+fmt.Sprintf(" (%v to %v, %d bytes)", f.Src, f.Dst, len(f.Payload)))
 		return
 	}
 	m, ok := p.MAC()
 	if !ok {
-		w.fault(f, "DHCP", fmt.Sprintf("not an Ethernet address (hardware type %d, %d bytes)", p.HType, p.HLen))
+		w.addFault(f, "DHCP", fmt.Sprintf("not an Ethernet address (hardware type %d, %d bytes)", p.HType, p.HLen))
 		return
 	}
 	l := Line{Frame: f.Number, At: f.At, Via: "DHCP", VLANs: f.VLANs, xid: p.XID, payload: f.Payload}
 	if p.Op == dhcp.BootReply {
-		w.reply(f, &p, m.String(), l)
+		w.readReply(f, &p, m.String(), l)
 		return
 	}
-	w.request(&p, m.String(), l)
+	w.readRequest(&p, m.String(), l)
 }
 
 // readRequest records a DHCP request. A restarted boot begins a new attempt.
-func (w *wiring) request(p *dhcp.Packet, mac string, l Line) {
+func (w *captureReader) readRequest(p *dhcp.Packet, mac string, l Line) {
 	fw := Firmware(p)
 	rank := map[string]int{"firmware": 0, "iPXE": 1}[fw.Stage]
 	if fw.Stage == "an operating system" {
@@ -191,22 +191,22 @@ func (w *wiring) request(p *dhcp.Packet, mac string, l Line) {
 	if a := w.current[mac]; a != nil && p.Type() == dhcp.Discover && (rank < a.rank || rank == a.rank && a.acked || l.At.Sub(a.To) > 2*time.Minute) {
 		delete(w.current, mac)
 	}
-	a := w.attempt(mac, l.At)
+	a := w.currentAttempt(mac, l.At)
 	a.acked = a.acked && rank == a.rank
 	a.rank = rank
 	if a.Firmware == nil {
 		a.Firmware = &fw
-		a.Admitted = w.admitted(p, mac)
+		a.Admitted = w.verdictIfAdmitted(p, mac)
 	}
-	l.Text = fw.Message + " from " + describe(&fw)
+	l.Text = fw.Message + " from " + describeFirmware(&fw)
 	if d, ok := w.sites(mac).Decide(p); ok {
 		v := d.Verdict()
 		l.Verdict, a.Verdict = &v, &v
 	}
-	a.say(l)
+	a.addLine(l)
 }
 
-func describe(f *api.BootFirmware) string {
+func describeFirmware(f *api.BootFirmware) string {
 	s := f.Stage
 	if f.Arch >= 0 {
 		s += ", " + f.Name
@@ -231,7 +231,7 @@ func describe(f *api.BootFirmware) string {
 // verdictIfAdmitted returns the decision that the machine would get if it were
 // admitted. It uses the policy's image if that is staged, and otherwise a placeholder
 // for every architecture.
-func (w *wiring) admitted(p *dhcp.Packet, mac string) *api.BootVerdict {
+func (w *captureReader) verdictIfAdmitted(p *dhcp.Packet, mac string) *api.BootVerdict {
 	s := w.sites(mac)
 	if s.Record != nil && s.Record.State != api.Discovered {
 		return nil
@@ -251,7 +251,7 @@ func (w *wiring) admitted(p *dhcp.Packet, mac string) *api.BootVerdict {
 	return &v
 }
 
-func (w *wiring) reply(f *capture.Frame, p *dhcp.Packet, mac string, l Line) {
+func (w *captureReader) readReply(f *capture.Frame, p *dhcp.Packet, mac string, l Line) {
 	from := serverOf(p)
 	if !from.IsValid() {
 		from = f.Src.Addr()
@@ -267,7 +267,7 @@ func (w *wiring) reply(f *capture.Frame, p *dhcp.Packet, mac string, l Line) {
 	s.Muster = s.Muster || strings.Contains(file, strings.ReplaceAll(mac, ":", "-")+"/")
 	s.Answers++
 	s.Gives = l.Text
-	a := w.attempt(mac, l.At)
+	a := w.currentAttempt(mac, l.At)
 	switch p.Type() {
 	case dhcp.Ack:
 		a.acked = true
@@ -277,12 +277,12 @@ func (w *wiring) reply(f *capture.Frame, p *dhcp.Packet, mac string, l Line) {
 	case 6: // NAK
 		s.NAKs++
 	}
-	a.say(l)
+	a.addLine(l)
 }
 
 // macAt returns the MAC address of the machine at an IP address. It prefers DHCP
 // assignments, because a routed frame carries the router's MAC.
-func (w *wiring) owner(at netip.AddrPort, eth [6]byte) string {
+func (w *captureReader) macAt(at netip.AddrPort, eth [6]byte) string {
 	if mac := w.owners[at.Addr()]; mac != "" {
 		return mac
 	}
@@ -290,9 +290,9 @@ func (w *wiring) owner(at netip.AddrPort, eth [6]byte) string {
 }
 
 // finish completes the transfers, sorts the servers and adds warnings.
-func (w *wiring) finish() Wire {
+func (w *captureReader) finish() Wire {
 	for _, t := range w.transfers {
-		t.count()
+		t.finish()
 	}
 	out := w.out
 	out.Attempts, out.Servers = []Attempt{}, []Server{}
@@ -325,7 +325,7 @@ func (w *wiring) finish() Wire {
 }
 
 // decideFile returns the current decision on a file request.
-func (w *wiring) decide(mac string, via boot.Via, stage boot.Stage) *api.BootVerdict {
+func (w *captureReader) decideFile(mac string, via boot.Via, stage boot.Stage) *api.BootVerdict {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {
 		return nil

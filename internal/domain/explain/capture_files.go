@@ -14,18 +14,18 @@ import (
 
 // Capture analysis of file transfers: TFTP and HTTP.
 
-func (w *wiring) tftpRequest(f *capture.Frame) {
+func (w *captureReader) tftpRequest(f *capture.Frame) {
 	r, err := tftp.ParseRequest(f.Payload)
 	if err != nil {
-		w.fault(f, "TFTP", fmt.Sprintf("%v (%v to %v)", err, f.Src, f.Dst))
+		w.addFault(f, "TFTP", fmt.Sprintf("%v (%v to %v)", err, f.Src, f.Dst))
 		return
 	}
-	mac := w.owner(f.Src, f.SrcMAC)
-	a := w.attempt(mac, f.At)
+	mac := w.macAt(f.Src, f.SrcMAC)
+	a := w.currentAttempt(mac, f.At)
 	l := Line{Frame: f.Number, At: f.At, Via: "TFTP", VLANs: f.VLANs, payload: f.Payload}
-	l.Text = fmt.Sprintf("reads %s from %s", plain([]byte(r.Name), 128), f.Dst.Addr())
+	l.Text = fmt.Sprintf("reads %s from %s", printable([]byte(r.Name), 128), f.Dst.Addr())
 	if r.Write {
-		l.Text = fmt.Sprintf("tries to write %s to %s", plain([]byte(r.Name), 128), f.Dst.Addr())
+		l.Text = fmt.Sprintf("tries to write %s to %s", printable([]byte(r.Name), 128), f.Dst.Addr())
 	}
 	if dir, file, ok := strings.Cut(strings.TrimLeft(r.Name, "/"), "/"); ok {
 		if m, err := dhcp.ParseMAC(dir); err == nil {
@@ -33,17 +33,17 @@ func (w *wiring) tftpRequest(f *capture.Frame) {
 			if file == "autoexec.ipxe" {
 				stage = boot.Autoexec
 			}
-			l.Verdict = w.decide(m.String(), boot.TFTP, stage)
+			l.Verdict = w.decideFile(m.String(), boot.TFTP, stage)
 		}
 	}
 	if old := w.transfers[f.Src]; old != nil {
-		old.count()
+		old.finish()
 	}
-	w.transfers[f.Src] = &transfer{a: a, line: a.say(l), server: f.Dst.Addr()}
+	w.transfers[f.Src] = &transfer{a: a, line: a.addLine(l), server: f.Dst.Addr()}
 }
 
 // tftpData adds a packet to its transfer. It reports whether the packet belongs to one.
-func (w *wiring) tftpData(f *capture.Frame) bool {
+func (w *captureReader) tftpData(f *capture.Frame) bool {
 	client, server := f.Dst, f.Src
 	t := w.transfers[client]
 	if t == nil || t.server != server.Addr() {
@@ -53,7 +53,7 @@ func (w *wiring) tftpData(f *capture.Frame) bool {
 		}
 	}
 	if len(f.Payload) < 4 {
-		w.fault(f, "TFTP", "transfer packet is too short")
+		w.addFault(f, "TFTP", "transfer packet is too short")
 		return true
 	}
 	switch op := f.Payload[1]; {
@@ -63,19 +63,19 @@ func (w *wiring) tftpData(f *capture.Frame) bool {
 	case op == tftp.OpError:
 		l := Line{Frame: f.Number, At: f.At, Via: "TFTP", VLANs: f.VLANs, payload: f.Payload}
 		text, _, _ := bytes.Cut(f.Payload[4:], []byte{0})
-		l.Text = fmt.Sprintf("error %d: %s", f.Payload[3], plain(text, 100))
+		l.Text = fmt.Sprintf("error %d: %s", f.Payload[3], printable(text, 100))
 		if client == f.Dst {
 			l.Server = t.server.String()
 		}
-		t.count()
+		t.finish()
 		t.a.To = f.At
-		t.a.say(l)
+		t.a.addLine(l)
 	}
 	return true
 }
 
 // finish appends the transferred size to the request's line, once.
-func (t *transfer) count() {
+func (t *transfer) finish() {
 	if t.ended {
 		return
 	}
@@ -87,12 +87,12 @@ func (t *transfer) count() {
 
 // readHTTP records an HTTP request line or status line. It reports whether the frame
 // had one.
-func (w *wiring) http(f *capture.Frame) bool {
+func (w *captureReader) readHTTP(f *capture.Frame) bool {
 	line, _, ok := bytes.Cut(f.Payload[:min(len(f.Payload), 2048)], []byte("\r\n"))
 	if !ok {
 		return false
 	}
-	words := strings.Fields(plain(line, 1024))
+	words := strings.Fields(printable(line, 1024))
 	l := Line{Frame: f.Number, At: f.At, Via: "HTTP", VLANs: f.VLANs, payload: f.Payload}
 	switch {
 	case len(words) >= 2 && strings.HasPrefix(words[0], "HTTP/1."):
@@ -101,25 +101,25 @@ func (w *wiring) http(f *capture.Frame) bool {
 			return false
 		}
 		l.Server, l.Text = f.Src.Addr().String(), strings.Join(words[1:], " ")
-		w.attempt(mac, f.At).say(l)
+		w.currentAttempt(mac, f.At).addLine(l)
 		return true
 	case len(words) == 3 && (words[0] == "GET" || words[0] == "HEAD") && strings.HasPrefix(words[2], "HTTP/1."):
-		mac := w.owner(f.Src, f.SrcMAC)
+		mac := w.macAt(f.Src, f.SrcMAC)
 		path, _, _ := strings.Cut(words[1], "?") // the query may contain sensitive data
 		l.Text = fmt.Sprintf("%s %s from %s", words[0], path, hostOf(f.Dst))
-		if m, stage, ok := bootPath(path); ok {
+		if m, stage, ok := parseBootPath(path); ok {
 			mac = m
-			l.Verdict = w.decide(m, boot.HTTP, stage)
+			l.Verdict = w.decideFile(m, boot.HTTP, stage)
 		}
 		w.owners[f.Src.Addr()] = mac
-		w.attempt(mac, f.At).say(l)
+		w.currentAttempt(mac, f.At).addLine(l)
 		return true
 	}
 	return false
 }
 
 // parseBootPath extracts the MAC address and stage from a booter URL path.
-func bootPath(path string) (mac string, stage boot.Stage, ok bool) {
+func parseBootPath(path string) (mac string, stage boot.Stage, ok bool) {
 	rest, ok := strings.CutPrefix(path, "/boot/")
 	dir, file, ok2 := strings.Cut(rest, "/")
 	m, err := dhcp.ParseMAC(dir)

@@ -10,31 +10,31 @@ import (
 )
 
 // diagnose sets the verdict from the first case that applies.
-func (c *inquiry) judge() {
+func (c *diagnosis) diagnose() {
 	switch {
-	case c.expunged():
+	case c.checkExpunged():
 	case c.last == nil:
-		c.neverSeen()
-	case c.conflict():
-	case c.settled():
-	case c.looping():
+		c.diagnoseNeverSeen()
+	case c.checkConflict():
+	case c.checkRegistration():
+	case c.checkLoop():
 	case !c.last.Serve && c.last.Reason == boot.OtherServer.String():
-		c.elsewhere()
-	case !c.last.Serve && c.last.Via == boot.DHCP.String() && !c.chatter():
-		c.silent()
+		c.diagnoseOtherServer()
+	case !c.last.Serve && c.last.Via == boot.DHCP.String() && !c.skipUnrelated():
+		c.diagnoseUnanswered()
 	case !c.last.Serve && c.last.Via != boot.DHCP.String():
-		c.refused()
+		c.diagnoseRefused()
 	case c.Record.State == api.BootDecommissioned && c.Record.Mode != api.RescueMode:
-		c.set(api.BootSilent, boot.Decommissioned.String(), "The last request was answered, but the next will not be: the boot record is now decommissioned.")
-		c.decommissioned()
+		c.setVerdict(api.BootSilent, boot.Decommissioned.String(), "The last request was answered, but the next will not be: the boot record is now decommissioned.")
+		c.adviseDecommissioned()
 	default:
-		c.progress()
+		c.diagnoseProgress()
 	}
 }
 
 // skipUnrelated reports whether the last messages are irrelevant ones that follow a
 // served request, such as a RELEASE. If so, it makes that request the last step.
-func (c *inquiry) chatter() bool {
+func (c *diagnosis) skipUnrelated() bool {
 	if c.last.Reason != boot.MessageType.String() && c.last.Reason != boot.NotPXE.String() {
 		return false
 	}
@@ -50,18 +50,18 @@ func (c *inquiry) chatter() bool {
 	return false
 }
 
-func (c *inquiry) neverSeen() {
+func (c *diagnosis) diagnoseNeverSeen() {
 	if seen := c.Record.LastSeen; seen != nil {
-		c.set(api.BootNeverSeen, "forgotten", fmt.Sprintf("No trace remains for %s: it was last seen %s ago, and traces are kept for two weeks.", c.mac, span(c.Now.Sub(*seen))))
+		c.setVerdict(api.BootNeverSeen, "forgotten", fmt.Sprintf("No trace remains for %s: it was last seen %s ago, and traces are kept for two weeks.", c.mac, formatAge(c.Now.Sub(*seen))))
 	} else {
-		c.set(api.BootNeverSeen, "", fmt.Sprintf("No booter has ever received a request from %s.", c.mac))
+		c.setVerdict(api.BootNeverSeen, "", fmt.Sprintf("No booter has ever received a request from %s.", c.mac))
 	}
 	switch n := len(c.x.Booters); {
 	case n == 0:
 		c.x.Cause = "no_booter"
 		c.x.Summary += " No booter has ever connected to the control plane."
 		c.advise("Start a booter on the machines' network segment. It needs one key with scope booter and one with scope ur_enroll.", "muster-booter --help")
-	case c.alive() == 0:
+	case c.countAlive() == 0:
 		c.x.Cause = "no_booter_alive"
 		c.x.Summary += " No booter is running."
 		c.advise("Check when the booters last reported, then start them and read their logs.", "muster booter ls")
@@ -74,7 +74,7 @@ func (c *inquiry) neverSeen() {
 
 // checkExpunged diagnoses a machine that has a tombstone, and reports whether it did.
 // If the registration was deleted, it uses the UUID that the firmware sent.
-func (c *inquiry) expunged() bool {
+func (c *diagnosis) checkExpunged() bool {
 	uuid := c.Record.ServerUUID
 	switch {
 	case c.Machine != nil:
@@ -89,16 +89,16 @@ func (c *inquiry) expunged() bool {
 	if x == nil {
 		return false
 	}
-	why := ""
+	reason := ""
 	if x.Reason != "" {
-		why = " (" + x.Reason + ")"
+		reason = " (" + x.Reason + ")"
 	}
 	verdict := api.BootSilent
 	if c.last == nil {
 		verdict = api.BootNeverSeen
 	}
-	c.set(verdict, "is_expunged", fmt.Sprintf("Machine %s was expunged %s ago by %s%s: its boot records are not served, its keys are revoked, and it cannot register.",
-		uuid, span(c.Now.Sub(x.At)), x.By, why))
+	c.setVerdict(verdict, "is_expunged", fmt.Sprintf("Machine %s was expunged %s ago by %s%s: its boot records are not served, its keys are revoked, and it cannot register.",
+		uuid, formatAge(c.Now.Sub(x.At)), x.By, reason))
 	at := x.At
 	c.x.Since = &at
 	c.advise("To let it rejoin as a new node, remove its tombstone. Its old keys stay revoked.", "muster registration readmit "+uuid)
@@ -111,25 +111,25 @@ func (c *inquiry) expunged() bool {
 
 // checkConflict diagnoses a machine that is held in an identity conflict, and reports
 // whether it did.
-func (c *inquiry) conflict() bool {
+func (c *diagnosis) checkConflict() bool {
 	if len(c.Waiting) == 0 {
 		return false
 	}
 	n := c.Waiting[len(c.Waiting)-1]
-	if c.last.At.After(n.LastSeen.Add(bootTime)) {
+	if c.last.At.After(n.LastSeen.Add(announceTimeout)) {
 		return false // it has rebooted since
 	}
-	c.set(api.BootWaiting, "in_conflict", fmt.Sprintf("The machine booted and announced itself, but is on hold because its identity conflicts with machine %s (%s).", n.Incumbent, n.Reason))
+	c.setVerdict(api.BootWaiting, "in_conflict", fmt.Sprintf("The machine booted and announced itself, but is on hold because its identity conflicts with machine %s (%s).", n.Incumbent, n.Reason))
 	at := n.FirstSeen
 	c.x.Since = &at
 	c.advise("Compare the two machines.", "muster machine show "+n.ID)
 	for _, verb := range n.Actions {
-		c.advise(verbSays[verb], "muster machine "+verb+" "+n.ID)
+		c.advise(conflictAdvice[verb], "muster machine "+verb+" "+n.ID)
 	}
 	return true
 }
 
-var verbSays = map[string]string{
+var conflictAdvice = map[string]string{
 	"accept":   "If it is the same machine, accept its new evidence.",
 	"separate": "If it is a different machine, register it separately.",
 	"move-nic": "If the NIC was moved to this machine, reassign it.",
@@ -138,30 +138,30 @@ var verbSays = map[string]string{
 
 // checkRegistration diagnoses from the registration if that is more informative than
 // the boot steps, and reports whether it did.
-func (c *inquiry) settled() bool {
+func (c *diagnosis) checkRegistration() bool {
 	m := c.x.Machine
 	if m == nil || c.Record.State == api.BootDecommissioned || c.Record.Mode == api.RescueMode {
 		return false
 	}
 	// A boot request long after the machine was last seen means that it has rebooted.
-	again := c.last.At.After(m.LastSeen.Add(patience)) && (c.last.Via != boot.DHCP.String() || c.booting())
+	rebooted := c.last.At.After(m.LastSeen.Add(stageTimeout)) && (c.last.Via != boot.DHCP.String() || c.isBooting())
 	name := nameOf(c.Machine)
 	switch m.State {
 	case api.SettingUp:
-		c.set(api.BootInstall, "", name+" is running its approved setup.")
+		c.setVerdict(api.BootInstall, "", name+" is running its approved setup.")
 		c.advise("Follow its progress.", "muster registration show "+name)
 		c.advise("Or cancel the setup, which revokes its key immediately.", "muster registration cancel-setup "+name)
 	case api.AwaitingSetup:
-		if again {
+		if rebooted {
 			return false
 		}
-		if why := c.Machine.DisconnectReason; why != "" {
-			c.set(api.BootWaiting, "is_away", fmt.Sprintf("%s is awaiting setup, but is disconnected: %s.", name, why))
+		if reason := c.Machine.DisconnectReason; reason != "" {
+			c.setVerdict(api.BootWaiting, "is_away", fmt.Sprintf("%s is awaiting setup, but is disconnected: %s.", name, reason))
 			c.advise("If it does not reconnect within a minute, restart it with its power switch or BMC. Setup cannot be approved until it announces itself.", "")
 			break
 		}
 		what := "is_awaiting_setup"
-		c.set(api.BootWaiting, what, fmt.Sprintf("The machine booted, announced itself as %s, and is waiting for an operator's approval.", name))
+		c.setVerdict(api.BootWaiting, what, fmt.Sprintf("The machine booted, announced itself as %s, and is waiting for an operator's approval.", name))
 		at := m.LastSeen
 		c.x.Since = &at
 		if !m.Surveyed {
@@ -174,31 +174,31 @@ func (c *inquiry) settled() bool {
 		c.advise("Preview the disk layout.", "muster registration plan-setup "+name)
 		c.advise("Approve the setup. This destroys the data on the planned disks.", "muster registration approve-setup "+name)
 	case api.Pending:
-		if again {
+		if rebooted {
 			return false
 		}
-		c.set(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows a claim code that needs approval.", name))
+		c.setVerdict(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows a claim code that needs approval.", name))
 		c.advise("Read the code from its console and approve it.", "muster registration approve CODE")
 	case api.Disabled:
-		if again {
+		if rebooted {
 			return false
 		}
-		c.set(api.BootWaiting, "is_disabled", fmt.Sprintf("%s booted, but it is disabled and its key is revoked.", name))
+		c.setVerdict(api.BootWaiting, "is_disabled", fmt.Sprintf("%s booted, but it is disabled and its key is revoked.", name))
 		c.advise("Show its status and the available actions.", "muster explain machine "+name)
 	case api.Approved:
-		if again {
+		if rebooted {
 			return false
 		}
-		c.set(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.", name, span(c.Now.Sub(m.LastSeen))))
-		c.judgeRestart(name)
+		c.setVerdict(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.", name, formatAge(c.Now.Sub(m.LastSeen))))
+		c.checkRestart(name)
 		at := c.last.At
 		c.x.Since = &at
 		for _, o := range c.Orders {
-			told := "not delivered yet"
+			target := "not delivered yet"
 			if o.DeliveredAt != nil {
-				told = fmt.Sprintf("delivered %s ago", span(c.Now.Sub(*o.DeliveredAt)))
+				target = fmt.Sprintf("delivered %s ago", formatAge(c.Now.Sub(*o.DeliveredAt)))
 			}
-			c.x.Summary += fmt.Sprintf(" Pending command: %[3]s, requested %[1]s ago by %[2]s, %[4]s.", span(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind, told)
+			c.x.Summary += fmt.Sprintf(" Pending command: %[3]s, requested %[1]s ago by %[2]s, %[4]s.", formatAge(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind, target)
 		}
 	default:
 		return false
@@ -207,25 +207,25 @@ func (c *inquiry) settled() bool {
 }
 
 // restartTimeout allows for the slow restart of a server with a lot of memory.
-const restartWithin = 15 * time.Minute
+const restartTimeout = 15 * time.Minute
 
 // checkRestart diagnoses a machine that has not reconnected since setup. Setup approves
 // a machine before the final restart, which can still fail.
-func (c *inquiry) judgeRestart(name string) {
+func (c *diagnosis) checkRestart(name string) {
 	r := c.Machine
 	if r.EnrollmentMethod != api.EnrollByNetboot || r.ApprovedAt == nil || r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
 		return
 	}
 	verdict, ago := api.BootUnderway, c.Now.Sub(*r.ApprovedAt)
-	if ago > restartWithin {
+	if ago > restartTimeout {
 		verdict = api.BootStuck
 		c.advise("Check its console. Network boot must be first in its boot order.", "")
 	}
-	c.set(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, span(ago)))
+	c.setVerdict(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, formatAge(ago)))
 }
 
 // isBooting reports whether the last DHCP message came from firmware or iPXE.
-func (c *inquiry) booting() bool {
+func (c *diagnosis) isBooting() bool {
 	return c.x.Firmware != nil && c.x.Firmware.Stage != "an operating system"
 }
 
@@ -237,10 +237,10 @@ const (
 
 // checkLoop diagnoses a boot that repeats one stage without advancing, and reports
 // whether it did.
-func (c *inquiry) looping() bool {
+func (c *diagnosis) checkLoop() bool {
 	if strings.Contains(c.last.Reason, "loop") {
-		c.set(api.BootLoop, c.last.Reason, upper(c.last.Message)+".")
-		c.reasonAdvice(c.last.Reason)
+		c.setVerdict(api.BootLoop, c.last.Reason, capitalize(c.last.Message)+".")
+		c.adviseForReason(c.last.Reason)
 		return true
 	}
 	if c.age > loopTime {
@@ -259,7 +259,7 @@ func (c *inquiry) looping() bool {
 		if stage == "" {
 			stage = s.Stage
 		}
-		if later(s.Stage, stage) { // an earlier attempt got further
+		if isLaterStage(s.Stage, stage) { // an earlier attempt got further
 			break
 		}
 		if s.Stage == stage {
@@ -274,7 +274,7 @@ func (c *inquiry) looping() bool {
 	if n < loopTimes || stage == boot.Address.String() {
 		return false
 	}
-	c.set(api.BootLoop, "loop_"+stage, fmt.Sprintf("The machine was served the same stage (%s) %d times in %s without reaching the next one.", stage, n, span(c.last.At.Sub(first))))
+	c.setVerdict(api.BootLoop, "loop_"+stage, fmt.Sprintf("The machine was served the same stage (%s) %d times in %s without reaching the next one.", stage, n, formatAge(c.last.At.Sub(first))))
 	c.x.Since = &first
 	switch stage {
 	case boot.Loader.String():
@@ -288,31 +288,31 @@ func (c *inquiry) looping() bool {
 	return true
 }
 
-var order = map[string]int{"address": 0, "loader": 1, "autoexec": 1, "start": 2, "script": 3, "file": 4}
+var stageOrder = map[string]int{"address": 0, "loader": 1, "autoexec": 1, "start": 2, "script": 3, "file": 4}
 
-func later(a, b string) bool { return order[a] > order[b] }
+func isLaterStage(a, b string) bool { return stageOrder[a] > stageOrder[b] }
 
-func (c *inquiry) elsewhere() {
-	c.since(func(s *api.ExplainedStep) bool { return s.Reason == c.last.Reason })
+func (c *diagnosis) diagnoseOtherServer() {
+	c.setSince(func(s *api.ExplainedStep) bool { return s.Reason == c.last.Reason })
 	who := "another DHCP server"
 	if c.x.Firmware != nil && c.x.Firmware.Server != "" {
 		who = "the DHCP server " + c.x.Firmware.Server
 	}
-	c.set(api.BootElsewhere, c.last.Reason, fmt.Sprintf("The machine accepts offers from %s, so muster does not answer it.", who))
+	c.setVerdict(api.BootElsewhere, c.last.Reason, fmt.Sprintf("The machine accepts offers from %s, so muster does not answer it.", who))
 	c.advise("Two DHCP servers answer on this segment. Configure the other one to ignore this machine, or to name the booter as the boot server.", "")
 	c.advise("Compare their answers.", "tcpdump -eni any -w boot.pcap 'port 67 or port 68' && muster boot explain --pcap boot.pcap")
 }
 
 // diagnoseUnanswered handles a last DHCP message that was not answered.
-func (c *inquiry) silent() {
-	why := c.last.Reason
-	c.since(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == why })
-	c.set(api.BootSilent, why, upper(c.last.Message)+".")
-	if asked := c.last.At.Sub(c.last.First); why == boot.Unknown.String() && c.Record.Synthesized && asked > patience {
-		c.x.Summary = fmt.Sprintf("The machine has been sending requests for %s, but has no boot record: the booter's reports are not reaching the control plane.", span(asked))
+func (c *diagnosis) diagnoseUnanswered() {
+	reason := c.last.Reason
+	c.setSince(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == reason })
+	c.setVerdict(api.BootSilent, reason, capitalize(c.last.Message)+".")
+	if asked := c.last.At.Sub(c.last.First); reason == boot.Unknown.String() && c.Record.Synthesized && asked > stageTimeout {
+		c.x.Summary = fmt.Sprintf("The machine has been sending requests for %s, but has no boot record: the booter's reports are not reaching the control plane.", formatAge(asked))
 		c.x.Cause = "unreported"
 	}
-	if now := c.x.Now; now != nil && now.Reason != why {
+	if now := c.x.Now; now != nil && now.Reason != reason {
 		// The original cause is resolved, or a different one applies now.
 		c.x.Cause = now.Reason
 		if now.Serve {
@@ -322,74 +322,74 @@ func (c *inquiry) silent() {
 		}
 		c.x.Summary = fmt.Sprintf("The last request was not answered (%s), and the next one will not be either: %s.", c.last.Reason, now.Message)
 	}
-	c.reasonAdvice(c.x.Cause)
+	c.adviseForReason(c.x.Cause)
 }
 
 // diagnoseRefused handles a TFTP or HTTP request that was refused.
-func (c *inquiry) refused() {
-	why := c.last.Reason
-	c.since(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == why })
-	c.set(api.BootRefused, why, fmt.Sprintf("The machine's %s request for %s was refused: %s.", c.last.Via, c.last.Request, c.last.Message))
-	c.reasonAdvice(why)
+func (c *diagnosis) diagnoseRefused() {
+	reason := c.last.Reason
+	c.setSince(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == reason })
+	c.setVerdict(api.BootRefused, reason, fmt.Sprintf("The machine's %s request for %s was refused: %s.", c.last.Via, c.last.Request, c.last.Message))
+	c.adviseForReason(reason)
 }
 
 // diagnoseProgress finds how far the boot got when every request was answered.
-func (c *inquiry) progress() {
+func (c *diagnosis) diagnoseProgress() {
 	s := c.last
-	quiet := c.age > patience
+	quiet := c.age > stageTimeout
 	switch {
 	case s.Outcome == "lost" || s.Outcome == "cut":
-		c.stuck("transfer_"+s.Outcome, fmt.Sprintf("The download of %s over %s stopped partway%s.", s.Request, s.Via, sent(s)),
+		c.setStuck("transfer_"+s.Outcome, fmt.Sprintf("The download of %s over %s stopped partway%s.", s.Request, s.Via, describeBytesSent(s)),
 			"Large packets are probably being dropped. Compare the MTU of the machine, switches and booter. A capture on the booter shows the retransmissions.")
 	case s.Outcome == "failed":
-		c.stuck("booter_failed", fmt.Sprintf("The booter failed to serve %s.", s.Request), "Check the booter's log.")
+		c.setStuck("booter_failed", fmt.Sprintf("The booter failed to serve %s.", s.Request), "Check the booter's log.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Address.String():
-		c.set(api.BootBooted, "", "The machine is running an operating system, which gets its address from the booter.")
+		c.setVerdict(api.BootBooted, "", "The machine is running an operating system, which gets its address from the booter.")
 	case !quiet:
-		c.set(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, what(s), span(c.age)))
+		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, requestedItem(s), formatAge(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":
-		c.stuck("offer_unheard", fmt.Sprintf("The machine is offered %s but never requests it. Either the offers do not reach it or it accepts another server's.", s.Address),
+		c.setStuck("offer_unheard", fmt.Sprintf("The machine is offered %s but never requests it. Either the offers do not reach it or it accepts another server's.", s.Address),
 			"The booter's broadcasts must reach the machine's port, and any relay must forward replies. Look for the OFFER on both sides.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String():
-		c.stuck("loader_unasked", fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.", s.Loader),
+		c.setStuck("loader_unasked", fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.", s.Loader),
 			"Allow UDP port 69 on the booter, and the ports above 1024 that transfers use. If the console names another server (PXE-E32, PXE-E18), that server is also answering.")
 	case s.Via == boot.DHCP.String():
-		c.stuck("script_unasked", "iPXE accepted its address and was directed to load its script over HTTP, but never requested it.",
+		c.setStuck("script_unasked", "iPXE accepted its address and was directed to load its script over HTTP, but never requested it.",
 			"Allow TCP port 80 on the booter, and check that this iPXE build supports HTTP. The console shows the error.")
 	case s.Via == boot.TFTP.String():
-		c.stuck("loader_silent", fmt.Sprintf("The machine loaded %s and has sent nothing since.", s.Request),
+		c.setStuck("loader_silent", fmt.Sprintf("The machine loaded %s and has sent nothing since.", s.Request),
 			"Secure Boot rejects iPXE silently, so turn it off. Otherwise the loader hangs or has no driver for the NIC; check the console.")
 	case s.Stage == boot.Start.String(), s.Stage == boot.Script.String():
-		c.stuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The iPXE console shows the line at which it stopped.")
+		c.setStuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The iPXE console shows the line at which it stopped.")
 	default:
-		c.loaded()
+		c.diagnoseLoaded()
 	}
 }
 
 // diagnoseLoaded handles a machine that has downloaded its image files.
-func (c *inquiry) loaded() {
+func (c *diagnosis) diagnoseLoaded() {
 	s := c.last
 	switch {
-	case c.age < bootTime:
-		c.set(api.BootUnderway, "", fmt.Sprintf("The machine downloaded image %s %s ago and should be starting.", imageOf(s), span(c.age)))
+	case c.age < announceTimeout:
+		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine downloaded image %s %s ago and should be starting.", imageOf(s), formatAge(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil && !c.Policy.AutoEnroll && !c.Window.Open:
-		c.stuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), span(c.age)),
+		c.setStuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), formatAge(c.age)),
 			"It keeps announcing itself and will register as soon as enrollment is allowed.")
 		c.advise("Open an enrollment window.", "muster window open enrollment --for 30m --count 1")
 		c.advise("Or enroll all new machines automatically.", "muster policy set --auto-enroll")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil:
-		c.stuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), span(c.age)),
+		c.setStuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), formatAge(c.age)),
 			"Check its console. The image must reach the booter's boot bus (TCP port 5672). Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
 		c.advise("Enable a serial console and restart it.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
-		c.set(api.BootBooted, "", fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.", imageOf(s), s.Mode, span(c.age)))
+		c.setVerdict(api.BootBooted, "", fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.", imageOf(s), s.Mode, formatAge(c.age)))
 	}
 }
 
-func (c *inquiry) stuck(cause, summary, hint string) {
-	c.set(api.BootStuck, cause, summary)
+func (c *diagnosis) setStuck(cause, summary, hint string) {
+	c.setVerdict(api.BootStuck, cause, summary)
 	at := c.last.At
 	c.x.Since = &at
 	c.advise(hint, "")
@@ -397,7 +397,7 @@ func (c *inquiry) stuck(cause, summary, hint string) {
 }
 
 // addNotes appends warnings that apply regardless of the verdict.
-func (c *inquiry) notes() {
+func (c *diagnosis) addNotes() {
 	for _, b := range c.x.Booters {
 		if !b.Seen {
 			continue
@@ -405,7 +405,7 @@ func (c *inquiry) notes() {
 		if !b.Alive {
 			when := "has not reported yet"
 			if b.LastSeen != nil {
-				when = "has not reported for " + span(c.Now.Sub(*b.LastSeen))
+				when = "has not reported for " + formatAge(c.Now.Sub(*b.LastSeen))
 			}
 			c.x.Summary += fmt.Sprintf(" Booter %s, which saw the machine, %s, so this information may be stale.", b.Booter, when)
 			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster booter ls")

@@ -13,7 +13,7 @@ import (
 
 // A machine that loaded its image but is not registered was rejected by strict mode or
 // is held in a conflict.
-func TestTheBusDoor(t *testing.T) {
+func TestLoadedButNotRegistered(t *testing.T) {
 	loaded := step(500, "HTTP", "initrd", "file", "done")
 	loaded.Mode = "enroll"
 	twin := api.Machine{ID: "m1", State: api.MachineConflict, Incumbent: "4c4c4544-0043-5810-8032-b8c04f503533", Reason: "another serial number",
@@ -105,12 +105,12 @@ func discover(t *testing.T, uuid string) []byte {
 }
 
 // The summary of a running machine lists its agent's outstanding commands.
-func TestExplainOrders(t *testing.T) {
-	told := noon.Add(-time.Minute)
+func TestPendingCommands(t *testing.T) {
+	target := noon.Add(-time.Minute)
 	x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolled},
-		Machine: &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", State: api.Approved, LastSeen: noon.Add(-5 * time.Second), SurveyedAt: &told},
+		Machine: &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", State: api.Approved, LastSeen: noon.Add(-5 * time.Second), SurveyedAt: &target},
 		Traces:  []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(600, "DHCP", "DISCOVER", "loader", ""), step(599, "DHCP", "REQUEST", "loader", "")}}},
-		Orders:  []api.NodeCommand{{Kind: api.CommandRetire, RequestedAt: noon.Add(-time.Hour), RequestedBy: "operator:ada", DeliveredAt: &told}, {Kind: api.CommandRekey, RequestedAt: noon.Add(-time.Minute), RequestedBy: "operator:ada"}}})
+		Orders:  []api.NodeCommand{{Kind: api.CommandRetire, RequestedAt: noon.Add(-time.Hour), RequestedBy: "operator:ada", DeliveredAt: &target}, {Kind: api.CommandRekey, RequestedAt: noon.Add(-time.Minute), RequestedBy: "operator:ada"}}})
 	for _, want := range []string{"command: retire, requested 1 h ago by operator:ada, delivered", "command: rekey, requested 1 min ago by operator:ada, not delivered yet."} {
 		if x.Verdict != api.BootRunning || !strings.Contains(x.Summary, want) {
 			t.Errorf("%s: %s", x.Verdict, x.Summary)
@@ -118,7 +118,7 @@ func TestExplainOrders(t *testing.T) {
 	}
 }
 
-func TestSetUpIsNotYetRunning(t *testing.T) {
+func TestRestartAfterSetup(t *testing.T) {
 	for want, c := range map[api.ExplainVerdict]struct {
 		ago  time.Duration
 		back *time.Time
@@ -134,7 +134,7 @@ func TestSetUpIsNotYetRunning(t *testing.T) {
 }
 
 // Changes since a machine's last boot take precedence over that boot.
-func TestSinceItsLastBoot(t *testing.T) {
+func TestChangesSinceLastBoot(t *testing.T) {
 	for cause, e := range map[string]Evidence{
 		"is_away":        {Record: api.BootRecord{State: api.Enrolling}, Machine: &api.Registration{State: api.AwaitingSetup, LastSeen: noon, DisconnectReason: "it has not announced itself"}},
 		"decommissioned": {Record: api.BootRecord{State: api.BootDecommissioned}},

@@ -36,39 +36,39 @@ type Evidence struct {
 const (
 	// booterTimeout is how long a booter may be silent before it counts as down.
 	// Booters report at least every 45 s.
-	aliveFor = 2 * time.Minute
+	booterTimeout = 2 * time.Minute
 	// stageTimeout is how long a boot stage may take before it counts as stuck.
 	// Firmware retries much sooner.
-	patience = 45 * time.Second
+	stageTimeout = 45 * time.Second
 	// announceTimeout is how long an image may take from its last download to its
 	// announcement.
-	bootTime = 4 * time.Minute
+	announceTimeout = 4 * time.Minute
 )
 
 // Boot diagnoses the network boot of one NIC and suggests next steps.
 func Boot(e Evidence) api.BootExplanation {
-	c := &inquiry{Evidence: e, mac: e.Record.MAC}
-	c.x = api.BootExplanation{MAC: e.Record.MAC, At: e.Now, Record: e.Record, Steps: merge(e.Traces), Advice: []api.BootAdvice{}}
+	c := &diagnosis{Evidence: e, mac: e.Record.MAC}
+	c.x = api.BootExplanation{MAC: e.Record.MAC, At: e.Now, Record: e.Record, Steps: mergeTraces(e.Traces), Advice: []api.BootAdvice{}}
 	c.x.Machine = machineOf(e.Machine)
-	c.look()
-	c.x.Booters = c.booters()
-	c.judge()
-	c.notes()
+	c.inspectSteps()
+	c.x.Booters = c.describeBooters()
+	c.diagnose()
+	c.addNotes()
 	return c.x
 }
 
 // A diagnosis is a boot explanation under construction.
-type inquiry struct {
+type diagnosis struct {
 	Evidence
-	mac  string
-	x    api.BootExplanation
-	last *api.ExplainedStep // the most recent step
-	ask  *api.ExplainedStep // the last DHCP message
-	age  time.Duration      // time since the most recent step
+	mac      string
+	x        api.BootExplanation
+	last     *api.ExplainedStep // the most recent step
+	lastDHCP *api.ExplainedStep // the last DHCP message
+	age      time.Duration      // time since the most recent step
 }
 
 // mergeTraces returns the steps of all booters in time order.
-func merge(ts []api.BootTrace) []api.ExplainedStep {
+func mergeTraces(ts []api.BootTrace) []api.ExplainedStep {
 	all := []api.ExplainedStep{}
 	for _, t := range ts {
 		for _, s := range t.Steps {
@@ -89,7 +89,7 @@ func machineOf(r *api.Registration) *api.ExplainedMachine {
 
 // inspectSteps finds the last step, the firmware that sent the last DHCP message, and
 // the answer it would get now.
-func (c *inquiry) look() {
+func (c *diagnosis) inspectSteps() {
 	n := len(c.x.Steps)
 	if n == 0 {
 		return
@@ -98,7 +98,7 @@ func (c *inquiry) look() {
 	c.x.LastRequest = &at
 	for i := n - 1; i >= 0; i-- {
 		s := &c.x.Steps[i]
-		if c.sibling(s) {
+		if c.choseOtherBooter(s) {
 			continue
 		}
 		if c.last == nil {
@@ -111,10 +111,10 @@ func (c *inquiry) look() {
 		if p.Parse(s.Packet) != nil {
 			continue
 		}
-		c.ask = s
+		c.lastDHCP = s
 		f := Firmware(&p)
 		c.x.Firmware = &f
-		if d, ok := c.site(s).Decide(&p); ok {
+		if d, ok := c.siteFor(s).Decide(&p); ok {
 			v := d.Verdict()
 			c.x.Now = &v
 		}
@@ -124,7 +124,7 @@ func (c *inquiry) look() {
 
 // choseOtherBooter reports whether a step went unanswered because the machine chose
 // another muster booter. Such steps are ignored.
-func (c *inquiry) sibling(s *api.ExplainedStep) bool {
+func (c *diagnosis) choseOtherBooter(s *api.ExplainedStep) bool {
 	if s.Reason != boot.OtherServer.String() {
 		return false
 	}
@@ -137,8 +137,8 @@ func (c *inquiry) sibling(s *api.ExplainedStep) bool {
 }
 
 // siteFor returns the current decision inputs of the booter that saw s.
-func (c *inquiry) site(s *api.ExplainedStep) Site {
-	site := Site{Now: c.Now, Policy: c.Policy, Image: c.staged(s.Booter)}
+func (c *diagnosis) siteFor(s *api.ExplainedStep) Site {
+	site := Site{Now: c.Now, Policy: c.Policy, Image: c.stagedImages(s.Booter)}
 	if !c.Record.Synthesized {
 		site.Record = &c.Record
 	}
@@ -154,7 +154,7 @@ func (c *inquiry) site(s *api.ExplainedStep) Site {
 }
 
 // stagedImages returns a lookup for the images that a booter has staged.
-func (c *inquiry) staged(booter string) func(string) *api.Image {
+func (c *diagnosis) stagedImages(booter string) func(string) *api.Image {
 	return func(digest string) *api.Image {
 		for _, b := range c.Booters {
 			if b.Booter == booter && slices.Contains(b.Staged, digest) {
@@ -165,7 +165,7 @@ func (c *inquiry) staged(booter string) func(string) *api.Image {
 	}
 }
 
-func (c *inquiry) booters() []api.ExplainedBooter {
+func (c *diagnosis) describeBooters() []api.ExplainedBooter {
 	out := []api.ExplainedBooter{}
 	var wants *api.ImageRef
 	if c.x.Now != nil {
@@ -173,7 +173,7 @@ func (c *inquiry) booters() []api.ExplainedBooter {
 	}
 	for _, b := range c.Booters {
 		e := api.ExplainedBooter{Booter: b.Booter, LastSeen: b.LastSeen, Errors: b.Errors, Behind: max(0, c.Head-b.Seq),
-			Alive:  !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < aliveFor,
+			Alive:  !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < booterTimeout,
 			Staged: wants == nil || slices.Contains(b.Staged, wants.Digest),
 			Seen:   slices.ContainsFunc(c.Traces, func(t api.BootTrace) bool { return t.Booter == b.Booter })}
 		out = append(out, e)
@@ -182,7 +182,7 @@ func (c *inquiry) booters() []api.ExplainedBooter {
 }
 
 // countAlive returns the number of booters that are reporting.
-func (c *inquiry) alive() (n int) {
+func (c *diagnosis) countAlive() (n int) {
 	for _, b := range c.x.Booters {
 		if b.Alive {
 			n++
@@ -191,7 +191,7 @@ func (c *inquiry) alive() (n int) {
 	return n
 }
 
-func (c *inquiry) set(v api.ExplainVerdict, cause, summary string) {
+func (c *diagnosis) setVerdict(v api.ExplainVerdict, cause, summary string) {
 	c.x.Verdict, c.x.Cause, c.x.Summary = v, cause, summary
 	if c.x.Since == nil && c.last != nil {
 		at := c.last.First
@@ -200,7 +200,7 @@ func (c *inquiry) set(v api.ExplainVerdict, cause, summary string) {
 }
 
 // setSince sets Since to the start of the final run of steps that satisfy is.
-func (c *inquiry) since(is func(s *api.ExplainedStep) bool) {
+func (c *diagnosis) setSince(is func(s *api.ExplainedStep) bool) {
 	for i := len(c.x.Steps) - 1; i >= 0 && is(&c.x.Steps[i]); i-- {
 		at := c.x.Steps[i].First
 		c.x.Since = &at
@@ -208,6 +208,6 @@ func (c *inquiry) since(is func(s *api.ExplainedStep) bool) {
 }
 
 // advise adds a suggested action. command may be empty.
-func (c *inquiry) advise(text, command string) {
+func (c *diagnosis) advise(text, command string) {
 	c.x.Advice = append(c.x.Advice, api.BootAdvice{Text: text, Command: command})
 }

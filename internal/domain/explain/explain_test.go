@@ -17,9 +17,9 @@ import (
 var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
 // Every reason that boot.Decide can return must have advice.
-func TestEveryReasonHasItsAdvice(t *testing.T) {
+func TestEveryReasonHasAdvice(t *testing.T) {
 	for _, r := range boot.Reasons() {
-		if reasonRows[r.String()] == nil {
+		if adviceByReason[r.String()] == nil {
 			t.Errorf("reason %s has no advice", r)
 		}
 	}
@@ -93,7 +93,7 @@ func TestStages(t *testing.T) {
 
 // A request ignored because the machine chose another muster booter does not affect the
 // diagnosis.
-func TestOtherBooterOfOurs(t *testing.T) {
+func TestSiblingBooterIgnored(t *testing.T) {
 	p := &dhcp.Packet{Op: dhcp.BootRequest}
 	p.SetMAC(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1})
 	p.Set(dhcp.OptMessageType, []byte{byte(dhcp.Request)})

@@ -11,69 +11,69 @@ import (
 )
 
 // A FleetInput is the input for explaining a node, disk or placement.
-type Known struct {
-	Node      api.NodeDetail        // the node itself, or the node that has the disk or placement
-	Disk      *api.NodeDisk         // set when explaining a disk
-	OnDisk    []api.PlacementRecord // active placements on the disk's node
-	Placed    *api.PlacementDetail  // set when explaining a placement
-	Wanted    int64                 // desired version of the placement's module, or 0
-	TakenBack int64                 // the current generation, if the agent has reverted it
-	Target    api.BlueprintTarget
-	Dry       api.PlanReport       // report of a plan preview made now
-	Last      *api.PlanRun         // the last real planning run, or nil
-	Why       *api.ExplainedChange // the most recent change to the subject
+type FleetInput struct {
+	Node               api.NodeDetail        // the node itself, or the node that has the disk or placement
+	Disk               *api.NodeDisk         // set when explaining a disk
+	OnDisk             []api.PlacementRecord // active placements on the disk's node
+	Placed             *api.PlacementDetail  // set when explaining a placement
+	DesiredVersion     int64                 // desired version of the placement's module, or 0
+	RevertedGeneration int64                 // the current generation, if the agent has reverted it
+	Target             api.BlueprintTarget
+	Preview            api.PlanReport       // report of a plan preview made now
+	Last               *api.PlanRun         // the last real planning run, or nil
+	LastChange         *api.ExplainedChange // the most recent change to the subject
 }
 
 // Fleet explains a node, a disk or a placement.
-func Fleet(k Known) api.Explanation {
+func Fleet(k FleetInput) api.Explanation {
 	var x api.Explanation
 	var about func(l api.PlanLine) bool
 	switch {
 	case k.Placed != nil:
-		x = api.Explanation{Kind: api.SubjectPlacement, ID: k.Placed.ID, Title: cmp.Or(k.Placed.Name, k.Placed.ID), Status: k.placement()}
+		x = api.Explanation{Kind: api.SubjectPlacement, ID: k.Placed.ID, Title: cmp.Or(k.Placed.Name, k.Placed.ID), Status: k.describePlacement()}
 		about = func(l api.PlanLine) bool {
 			return l.Placement == x.ID || l.Placement == "" && l.Module == k.Placed.Module && (l.Node == "" || l.Node == k.Node.ID)
 		}
 	case k.Disk != nil:
-		x = api.Explanation{Kind: api.SubjectDisk, ID: k.Disk.ID, Title: k.Disk.Title(), Status: k.disk()}
+		x = api.Explanation{Kind: api.SubjectDisk, ID: k.Disk.ID, Title: k.Disk.Title(), Status: k.describeDisk()}
 		about = func(l api.PlanLine) bool { return l.Disk == x.ID }
 	default:
-		x = api.Explanation{Kind: api.SubjectNode, ID: k.Node.ID, Title: cmp.Or(k.Node.Hostname, k.Node.ID), Status: k.node()}
+		x = api.Explanation{Kind: api.SubjectNode, ID: k.Node.ID, Title: cmp.Or(k.Node.Hostname, k.Node.ID), Status: k.describeNode()}
 		about = func(l api.PlanLine) bool { return l.Node == x.ID }
 	}
 	if !k.Target.Planning {
 		x.Status = append(x.Status, fmt.Sprintf("planning was paused by %s: %s; no further changes are made until it is resumed (muster blueprint enable)", k.Target.SetBy, k.Target.Reason))
 	}
-	x.LastChange = k.Why
+	x.LastChange = k.LastChange
 	if k.Last != nil {
-		x.Status = append(x.Status, k.planned())
-		k.Dry.Waits = slices.Concat(k.Dry.Waits, Unsaid(k.Last.Report.Waits, k.Dry.Waits))
-		k.Dry.Refused = slices.Concat(k.Dry.Refused, Unsaid(k.Last.Report.Refused, k.Dry.Refused))
+		x.Status = append(x.Status, k.describeLastPlan())
+		k.Preview.Waits = slices.Concat(k.Preview.Waits, LinesExcept(k.Last.Report.Waits, k.Preview.Waits))
+		k.Preview.Refused = slices.Concat(k.Preview.Refused, LinesExcept(k.Last.Report.Refused, k.Preview.Refused))
 	}
-	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Dry.Done, about), Lines(k.Dry.Waits, about), Lines(k.Dry.Refused, about), Lines(k.Dry.Notes, about)
+	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Preview.Done, about), Lines(k.Preview.Waits, about), Lines(k.Preview.Refused, about), Lines(k.Preview.Notes, about)
 	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
 			"node %s will be removed once its agent confirms that it has removed all resources (muster node report %s); if it never does, expunge the node", k.Node.Title(), k.Node.ID)})
 	}
-	if k.unlinked() && k.Node.ImageProblem() == "" {
-		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.firstLink()})
+	if k.neverConnected() && k.Node.ImageProblem() == "" {
+		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.neverConnectedAdvice()})
 	}
 	return x
 }
 
 // neverConnected reports whether the node's agent has never connected but still could.
-func (k *Known) unlinked() bool {
+func (k *FleetInput) neverConnected() bool {
 	return k.Node.Link == nil && k.Node.Held == "" && k.Node.State != api.NodeDecommissioned && k.Node.Policy != api.PolicyExpunged
 }
 
 // neverConnectedAdvice explains the wait for an agent's first connection.
-func (k *Known) firstLink() string {
+func (k *FleetInput) neverConnectedAdvice() string {
 	n := &k.Node
 	return fmt.Sprintf("node %s is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster registration show %s); if the machine will never connect, expunge it (muster node expunge %s)",
 		n.Title(), n.ServerUUID, n.ID)
 }
 
-func (k *Known) planned() string {
+func (k *FleetInput) describeLastPlan() string {
 	result := "no changes"
 	if id := k.Last.Report.Blueprint; id != "" {
 		result = "blueprint " + api.ShortID(id) + " created"
@@ -82,8 +82,8 @@ func (k *Known) planned() string {
 }
 
 // LinesExcept returns the lines of all that are not in exclude.
-func Unsaid(all, said []api.PlanLine) []api.PlanLine {
-	return Lines(all, func(l api.PlanLine) bool { return !slices.Contains(said, l) })
+func LinesExcept(all, exclude []api.PlanLine) []api.PlanLine {
+	return Lines(all, func(l api.PlanLine) bool { return !slices.Contains(exclude, l) })
 }
 
 // Lines returns the report lines for which about is true.
@@ -96,17 +96,17 @@ func Lines(all []api.PlanLine, about func(api.PlanLine) bool) (found []api.PlanL
 	return found
 }
 
-func (k *Known) placement() (is []string) {
+func (k *FleetInput) describePlacement() (is []string) {
 	p := k.Placed
 	name := cmp.Or(p.Name, p.ID)
 	is = append(is, fmt.Sprintf("%s has been %s since %s on node %s", name, p.State, p.ChangedAt.UTC().Format(time.RFC3339), k.Node.Title()))
 	is = append(is, Target(p.Target))
 	switch {
 	case p.State == api.PlacementRemoved || p.State == api.PlacementLost:
-	case k.Wanted == 0:
+	case k.DesiredVersion == 0:
 		is = append(is, fmt.Sprintf("it has version %d of module %s, which has no desired version, so it will be removed", p.Version, p.Module))
-	case k.Wanted != p.Version:
-		is = append(is, fmt.Sprintf("it has version %d of module %s; the desired version is %d", p.Version, p.Module, k.Wanted))
+	case k.DesiredVersion != p.Version:
+		is = append(is, fmt.Sprintf("it has version %d of module %s; the desired version is %d", p.Version, p.Module, k.DesiredVersion))
 	default:
 		is = append(is, fmt.Sprintf("it has the desired version %d of module %s", p.Version, p.Module))
 	}
@@ -116,7 +116,7 @@ func (k *Known) placement() (is []string) {
 	for _, c := range p.Hooks {
 		is = append(is, Hook(c))
 	}
-	return append(is, k.host()...)
+	return append(is, k.describeAgent()...)
 }
 
 // Target describes a placement's status in the target blueprint. p is nil if it is not
@@ -150,21 +150,21 @@ func Health(h api.PlacementHealth) string {
 
 // Hook describes the delivery status of a webhook call.
 func Hook(c api.HookCall) string {
-	said := fmt.Sprintf("webhook to %s about its loss (call %s): ", c.Receiver, c.ID)
+	prefix := fmt.Sprintf("webhook to %s about its loss (call %s): ", c.Receiver, c.ID)
 	tries := api.Times(c.Attempts)
 	switch {
 	case c.State == api.HookDone:
-		return said + fmt.Sprintf("delivered at %s, tried %s", c.DoneAt.UTC().Format(time.RFC3339), tries)
+		return prefix + fmt.Sprintf("delivered at %s, tried %s", c.DoneAt.UTC().Format(time.RFC3339), tries)
 	case c.State == api.HookGivenUp:
-		return said + fmt.Sprintf("abandoned, tried %s: %s; notify the receiver manually", tries, c.Error)
+		return prefix + fmt.Sprintf("abandoned, tried %s: %s; notify the receiver manually", tries, c.Error)
 	case c.Attempts == 0:
-		return said + "pending"
+		return prefix + "pending"
 	}
-	return said + fmt.Sprintf("tried %s: %s; next attempt at %s", tries, cmp.Or(c.Error, "no response yet"), c.RetryAt.UTC().Format(time.RFC3339))
+	return prefix + fmt.Sprintf("tried %s: %s; next attempt at %s", tries, cmp.Or(c.Error, "no response yet"), c.RetryAt.UTC().Format(time.RFC3339))
 }
 
 // DeliveryFailure describes a failure to deliver a node's declaration.
-func Untold(u api.DeliveryFailure) string {
+func DeliveryFailure(u api.DeliveryFailure) string {
 	return fmt.Sprintf("cannot deliver generation %d (tried %s): %s; next attempt at %s", u.Generation, api.Times(u.Attempts), u.Error, u.RetryAt.UTC().Format(time.RFC3339))
 }
 
@@ -175,10 +175,10 @@ func Held(s api.RegistrationState) string {
 }
 
 // ManualRemoval describes what a graceful removal does to a manually managed node.
-const GivesUp = "the manually declared resources are removed from the machine: what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
+const ManualRemoval = "the manually declared resources are removed from the machine: what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
 
 // nodeStatus describes a node's state and policy.
-func standing(n *api.NodeDetail) string {
+func nodeStatus(n *api.NodeDetail) string {
 	if n.State == api.NodeDecommissioned && n.Expunged == nil {
 		how := "it was removed gracefully"
 		if n.Policy == api.PolicyExpunged { // after a deletion, factory reset or readmission
@@ -194,11 +194,11 @@ func standing(n *api.NodeDetail) string {
 }
 
 // describeAgent returns the facts about the node that affect its disks and placements.
-func (k *Known) host() (is []string) {
+func (k *FleetInput) describeAgent() (is []string) {
 	n := &k.Node
 	title := n.Title()
 	if n.Policy != api.PolicyInService || n.State != api.NodeInService {
-		is = append(is, standing(n))
+		is = append(is, nodeStatus(n))
 	}
 	if n.Expunged != nil {
 		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; muster has not verified that it is powered off", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason))
@@ -218,19 +218,19 @@ func (k *Known) host() (is []string) {
 	default:
 		is = append(is, fmt.Sprintf("the agent on node %s is connected and has generation %d", title, l.CurrentGeneration))
 	}
-	if g := k.TakenBack; g > 0 {
-		is = append(is, "node "+title+": "+TakenBack(g))
+	if g := k.RevertedGeneration; g > 0 {
+		is = append(is, "node "+title+": "+Reverted(g))
 	}
 	if n.DeliveryFailure != nil {
-		is = append(is, "node "+title+": "+Untold(*n.DeliveryFailure))
+		is = append(is, "node "+title+": "+DeliveryFailure(*n.DeliveryFailure))
 	}
 	return is
 }
 
-func (k *Known) node() (is []string) {
+func (k *FleetInput) describeNode() (is []string) {
 	n := &k.Node
-	is = append(is, standing(n))
-	for _, line := range k.host() {
+	is = append(is, nodeStatus(n))
+	for _, line := range k.describeAgent() {
 		if !slices.Contains(is, line) {
 			is = append(is, line)
 		}
@@ -240,7 +240,7 @@ func (k *Known) node() (is []string) {
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
 		is = append(is, "it was manually managed, and some resources may remain on the machine; for the agent's last report, see muster node report "+n.ID)
 	case n.Policy == api.PolicyGracefulRemove:
-		is = append(is, "before it is decommissioned, "+GivesUp)
+		is = append(is, "before it is decommissioned, "+ManualRemoval)
 	default:
 		is = append(is, fmt.Sprintf("it is manually managed and gets no placements; to let the scheduler manage it, run muster node hand-over %s", n.ID))
 	}
@@ -261,7 +261,7 @@ func (k *Known) node() (is []string) {
 }
 
 // diskTitle returns the display name of one of the node's disks.
-func (k *Known) diskTitle(id string) string {
+func (k *FleetInput) diskTitle(id string) string {
 	for _, d := range k.Node.Disks {
 		if d.ID == id {
 			return d.Title()
@@ -270,10 +270,10 @@ func (k *Known) diskTitle(id string) string {
 	return id
 }
 
-func (k *Known) disk() (is []string) {
+func (k *FleetInput) describeDisk() (is []string) {
 	d := k.Disk
 	if d.State == api.DiskDecommissioned {
-		return k.formerDisk()
+		return k.describeFormerDisk()
 	}
 	is = append(is, fmt.Sprintf("disk %s of node %s is %s (policy %s)", d.Title(), k.Node.Title(), d.State.Describe(), d.Policy))
 	if d.Member {
@@ -291,12 +291,12 @@ func (k *Known) disk() (is []string) {
 	if len(names) > 0 {
 		is = append(is, "placements: "+strings.Join(names, ", "))
 	}
-	return append(is, k.host()...)
+	return append(is, k.describeAgent()...)
 }
 
 // describeFormerDisk omits the policy, because a disk that was decommissioned with its
 // node always has the policy expunged.
-func (k *Known) formerDisk() (is []string) {
+func (k *FleetInput) describeFormerDisk() (is []string) {
 	d := k.Disk
 	is = append(is, fmt.Sprintf("disk %s of node %s is permanently decommissioned; decommissioning does not erase it", d.Title(), k.Node.Title()))
 	if d.Member {
@@ -311,5 +311,5 @@ func (k *Known) formerDisk() (is []string) {
 			is = append(is, "disk "+by.Title()+" will replace it; the agent has not confirmed the replacement yet")
 		}
 	}
-	return append(is, k.host()...)
+	return append(is, k.describeAgent()...)
 }

@@ -20,10 +20,10 @@ func TestFleet(t *testing.T) {
 	serving := func() api.NodeDetail {
 		return api.NodeDetail{Node: api.Node{ID: "n1", Hostname: "web1", Policy: api.PolicyInService, State: api.NodeInService, Link: &api.NodeLink{Linked: true, CurrentGeneration: 4}}}
 	}
-	placed := func(state api.PlacementState, told *api.BlueprintPlacement) *api.PlacementDetail {
-		return &api.PlacementDetail{PlacementRecord: api.PlacementRecord{Placement: api.Placement{ID: "p1", Module: "db", State: state}, NodeID: "n1", Name: "db-1", Version: 2, ChangedAt: at}, Target: told}
+	placed := func(state api.PlacementState, target *api.BlueprintPlacement) *api.PlacementDetail {
+		return &api.PlacementDetail{PlacementRecord: api.PlacementRecord{Placement: api.Placement{ID: "p1", Module: "db", State: state}, NodeID: "n1", Name: "db-1", Version: 2, ChangedAt: at}, Target: target}
 	}
-	told := func(since, asOf int64, state api.PlacementState) *api.BlueprintPlacement {
+	target := func(since, asOf int64, state api.PlacementState) *api.BlueprintPlacement {
 		return &api.BlueprintPlacement{Placement: api.Placement{ID: "p1", State: state}, Since: since, AsOf: asOf}
 	}
 	goes := api.BlueprintTarget{Number: 3, ID: "b", Planning: true}
@@ -33,9 +33,9 @@ func TestFleet(t *testing.T) {
 	gone.Expunged = &api.Expunged{At: at, By: "ada", Reason: "it burnt"}
 	removing.Policy, removing.Manual, removing.Link = api.PolicyGracefulRemove, true, nil
 	removing.Placements = []api.Placement{{ID: "p1", State: api.PlacementPlaced}, {ID: "p2", State: api.PlacementMoving}, {ID: "p3", State: api.PlacementPlaced}, {ID: "p4", State: api.PlacementRemoved}}
-	held := told(0, 0, api.PlacementReserved)
+	held := target(0, 0, api.PlacementReserved)
 	held.Held = true
-	ready := told(1, 3, api.PlacementLost)
+	ready := target(1, 3, api.PlacementLost)
 	ready.Ready = true
 	untold := serving()
 	untold.DeliveryFailure = &api.DeliveryFailure{NodeID: "n1", Generation: 5, Attempts: 3, RetryAt: at, Error: "the agent is too old"}
@@ -47,46 +47,46 @@ func TestFleet(t *testing.T) {
 	disk := &api.NodeDisk{ID: "d1", NodeID: "n1", Disk: api.Disk{Serial: "S1"}, Policy: api.DiskPolicyGracefulRemove, State: api.DiskInService, Member: true}
 	for _, c := range []struct {
 		name string
-		k    explain.Known
+		k    explain.FleetInput
 		want []string
 	}{
-		{"placed", explain.Known{Node: serving(), Placed: placed(api.PlacementPlaced, told(3, 0, api.PlacementPlaced)), Wanted: 2, Target: goes}, []string{
+		{"placed", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementPlaced, target(3, 0, api.PlacementPlaced)), DesiredVersion: 2, Target: goes}, []string{
 			"db-1 has been placed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
 			"it has the desired version 2 of module db", "the agent on node web1 (n1) is connected and has generation 4"}},
-		{"outdated, disconnected, planning paused", explain.Known{Node: away, Placed: placed(api.PlacementReserved, held), Wanted: 3, Target: api.BlueprintTarget{SetBy: "ada", Reason: "an audit"}}, []string{
+		{"outdated, disconnected, planning paused", explain.FleetInput{Node: away, Placed: placed(api.PlacementReserved, held), DesiredVersion: 3, Target: api.BlueprintTarget{SetBy: "ada", Reason: "an audit"}}, []string{
 			"db-1 has been reserved since 2026-05-04T10:00:00Z on node web1 (n1)", "its capacity is reserved, but it is not in its node's declaration yet",
 			"it has version 2 of module db; the desired version is 3",
 			"the agent on node web1 (n1) is disconnected (last connected at 2026-05-04T10:00:00Z); muster never assumes that a node is permanently lost, so reconnect it or expunge it",
 			"planning was paused by ada: an audit; no further changes are made until it is resumed (muster blueprint enable)"}},
-		{"leaving", explain.Known{Node: removing, Placed: placed(api.PlacementMoving, told(3, 0, api.PlacementMoving)), Target: goes}, []string{
+		{"leaving", explain.FleetInput{Node: removing, Placed: placed(api.PlacementMoving, target(3, 0, api.PlacementMoving)), Target: goes}, []string{
 			"db-1 has been moving since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
 			"it has version 2 of module db, which has no desired version, so it will be removed",
 			"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected"}},
-		{"not gone yet", explain.Known{Node: serving(), Placed: placed(api.PlacementRemoved, told(1, 3, api.PlacementRemoved)), Target: goes}, []string{
+		{"not gone yet", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementRemoved, target(1, 3, api.PlacementRemoved)), Target: goes}, []string{
 			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it was removed from its node's declaration in generation 3; the agent has not confirmed the removal yet",
 			"the agent on node web1 (n1) is connected and has generation 4"}},
-		{"gone", explain.Known{Node: gone, Placed: placed(api.PlacementLost, ready), Target: goes}, []string{
+		{"gone", explain.FleetInput{Node: gone, Placed: placed(api.PlacementLost, ready), Target: goes}, []string{
 			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been fully removed from its node", "node web1 (n1) is decommissioned (policy expunged)",
 			"it was expunged by ada at 2026-05-04T10:00:00Z: it burnt; muster has not verified that it is powered off"}},
-		{"cleaned up", explain.Known{Node: serving(), Placed: placed(api.PlacementRemoved, nil), Target: goes}, []string{
+		{"cleaned up", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementRemoved, nil), Target: goes}, []string{
 			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
 			"the agent on node web1 (n1) is connected and has generation 4"}},
-		{"a disk", explain.Known{Node: serving(), Disk: disk, Target: goes, OnDisk: []api.PlacementRecord{{Name: "db-1", Disk: "d1"}, {Name: "db-2", Disk: "d2"}, {Name: "db-3", Disk: "d2", Transient: "d1"}}}, []string{
+		{"a disk", explain.FleetInput{Node: serving(), Disk: disk, Target: goes, OnDisk: []api.PlacementRecord{{Name: "db-1", Disk: "d1"}, {Name: "db-2", Disk: "d2"}, {Name: "db-3", Disk: "d2", Transient: "d1"}}}, []string{
 			"disk S1 (d1) of node web1 (n1) is in service (policy graceful_remove)", "it is a member of its node's pool and gets no placements of its own", "placements: db-1, db-3",
 			"the agent on node web1 (n1) is connected and has generation 4"}},
-		{"a node", explain.Known{Node: removing, Target: goes}, []string{"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected",
-			"before it is decommissioned, " + explain.GivesUp, "placements: 2 placed, 1 moving"}},
-		{"delivery failure", explain.Known{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4",
+		{"a node", explain.FleetInput{Node: removing, Target: goes}, []string{"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected",
+			"before it is decommissioned, " + explain.ManualRemoval, "placements: 2 placed, 1 moving"}},
+		{"delivery failure", explain.FleetInput{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4",
 			"node web1 (n1): cannot deliver generation 5 (tried 3 times): the agent is too old; next attempt at 2026-05-04T10:00:00Z", "it has no placements",
 			"last plan at 2026-05-04T10:00:00Z: no changes"}},
-		{"webhooks for a lost placement", explain.Known{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanRun{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
+		{"webhooks for a lost placement", explain.FleetInput{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanRun{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
 			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
 			"webhook to https://h about its loss (call p1.1): delivered at 2026-05-04T10:00:00Z, tried once",
 			"webhook to https://h about its loss (call p1.2): abandoned, tried 30 times: h answers 503; notify the receiver manually",
 			"webhook to https://h about its loss (call p1.3): pending",
 			"webhook to https://h about its loss (call p1.4): tried 2 times: h does not answer; next attempt at 2026-05-04T10:00:00Z",
 			"the agent on node web1 (n1) is connected and has generation 4", "last plan at 2026-05-04T10:00:00Z: blueprint b created"}},
-		{"an empty node", explain.Known{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4", "it has no placements"}},
+		{"an empty node", explain.FleetInput{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4", "it has no placements"}},
 	} {
 		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Status); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
@@ -96,7 +96,7 @@ func TestFleet(t *testing.T) {
 	dry := api.PlanReport{Done: []api.PlanLine{{Text: "node", Node: "n1"}, {Text: "placement", Node: "n1", Placement: "p1", Module: "db", Disk: "d1"}, {Text: "other", Node: "n2", Placement: "p2", Module: "db"}},
 		Waits: []api.PlanLine{{Text: "module", Module: "db"}, {Text: "module here", Module: "db", Node: "n1"}, {Text: "module there", Module: "db", Node: "n2"}}}
 	for name, want := range map[string][]string{"placement": {"placement", "module", "module here"}, "disk": {"placement"}, "node": {"node", "placement", "module here", "just started"}} {
-		k := explain.Known{Node: serving(), Target: goes, Dry: dry}
+		k := explain.FleetInput{Node: serving(), Target: goes, Preview: dry}
 		switch name {
 		case "placement":
 			k.Placed = placed(api.PlacementPlaced, nil)
@@ -117,21 +117,21 @@ func TestFleet(t *testing.T) {
 
 // A node whose agent has never connected, and its disks, show a wait with advice. A
 // removed node does not.
-func TestFirstLink(t *testing.T) {
+func TestNeverConnected(t *testing.T) {
 	n := api.NodeDetail{Node: api.Node{ID: "n1", ServerUUID: "u1", Hostname: "web1", Policy: api.PolicyInService, State: api.NodeInService}}
 	gone, expunged, linked := n, n, n
 	gone.State, expunged.Policy, linked.Link = api.NodeDecommissioned, api.PolicyExpunged, &api.NodeLink{}
 	const waits = "node web1 (n1) is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster registration show u1); if the machine will never connect, expunge it (muster node expunge n1)"
 	for _, c := range []struct {
 		name string
-		k    explain.Known
+		k    explain.FleetInput
 		want []api.PlanLine
 	}{
-		{"a node", explain.Known{Node: n}, []api.PlanLine{{Node: "n1", Text: waits}}},
-		{"its disk", explain.Known{Node: n, Disk: &api.NodeDisk{ID: "d1"}}, []api.PlanLine{{Node: "n1", Text: waits}}},
-		{"decommissioned", explain.Known{Node: gone}, nil},
-		{"expunged", explain.Known{Node: expunged}, nil},
-		{"connected before", explain.Known{Node: linked}, nil},
+		{"a node", explain.FleetInput{Node: n}, []api.PlanLine{{Node: "n1", Text: waits}}},
+		{"its disk", explain.FleetInput{Node: n, Disk: &api.NodeDisk{ID: "d1"}}, []api.PlanLine{{Node: "n1", Text: waits}}},
+		{"decommissioned", explain.FleetInput{Node: gone}, nil},
+		{"expunged", explain.FleetInput{Node: expunged}, nil},
+		{"connected before", explain.FleetInput{Node: linked}, nil},
 	} {
 		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Waits); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
@@ -140,24 +140,24 @@ func TestFirstLink(t *testing.T) {
 }
 
 // Decommissioned objects are described without a policy or advice.
-func TestWhatHasLeft(t *testing.T) {
+func TestDecommissionedObjects(t *testing.T) {
 	left := api.NodeDetail{Node: api.Node{ID: "n1", Policy: api.PolicyGracefulRemove, State: api.NodeDecommissioned, Manual: true}, Disks: []api.NodeDisk{{ID: "d2", Member: true}}}
 	deleted, serving := left, left
 	deleted.Policy = api.PolicyExpunged
 	serving.Policy, serving.State = api.PolicyInService, api.NodeInService
 	disk := &api.NodeDisk{ID: "d1", Policy: api.DiskPolicyExpunged, State: api.DiskDecommissioned, Member: true, ReplacedBy: "d2"}
 	machine := func(s api.BootState) api.Explanation {
-		return explain.Machine(explain.KnownMachine{Registration: &api.Registration{State: api.Disabled}, State: lifecycle.State{Boots: []lifecycle.Boot{{State: s, Bound: lifecycle.BoundHere}}}})
+		return explain.Machine(explain.MachineInput{Registration: &api.Registration{State: api.Disabled}, State: lifecycle.State{Boots: []lifecycle.Boot{{State: s, Bound: lifecycle.BoundHere}}}})
 	}
 	for _, c := range []struct {
 		x           api.Explanation
 		says, never string
 	}{
-		{explain.Fleet(explain.Known{Node: serving}), "hand-over", "was manually managed"},
-		{explain.Fleet(explain.Known{Node: left}), "removed gracefully", "hand-over"},
-		{explain.Fleet(explain.Known{Node: deleted}), "no tombstone", "expunged"},
-		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "was a member of its node's pool", "expunged"},
-		{explain.Fleet(explain.Known{Node: left, Disk: disk}), "replaced it", "will replace"},
+		{explain.Fleet(explain.FleetInput{Node: serving}), "hand-over", "was manually managed"},
+		{explain.Fleet(explain.FleetInput{Node: left}), "removed gracefully", "hand-over"},
+		{explain.Fleet(explain.FleetInput{Node: deleted}), "no tombstone", "expunged"},
+		{explain.Fleet(explain.FleetInput{Node: left, Disk: disk}), "was a member of its node's pool", "expunged"},
+		{explain.Fleet(explain.FleetInput{Node: left, Disk: disk}), "replaced it", "will replace"},
 		{machine(api.Enrolled), "still boots", "held"},
 		{machine(api.BootDecommissioned), "disabled", "still boots"},
 	} {

@@ -9,14 +9,14 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-func sent(s *api.ExplainedStep) string {
+func describeBytesSent(s *api.ExplainedStep) string {
 	if s.Size == 0 || s.Sent == 0 {
 		return ""
 	}
 	return fmt.Sprintf(", after %d of %d bytes", s.Sent, s.Size)
 }
 
-func what(s *api.ExplainedStep) string {
+func requestedItem(s *api.ExplainedStep) string {
 	if s.Via == boot.DHCP.String() {
 		return s.Stage
 	}
@@ -38,7 +38,7 @@ func nameOf(r *api.Registration) string {
 	return r.ServerUUID
 }
 
-func upper(s string) string {
+func capitalize(s string) string {
 	if s == "" || s[0] < 'a' || s[0] > 'z' || strings.Contains(s[:min(len(s), 17)], ":") {
 		return s // do not capitalize a MAC address
 	}
@@ -46,7 +46,7 @@ func upper(s string) string {
 }
 
 // formatAge formats a duration in its largest suitable unit.
-func span(d time.Duration) string {
+func formatAge(d time.Duration) string {
 	switch {
 	case d < time.Minute:
 		return fmt.Sprintf("%d s", int(max(0, d).Seconds()))
@@ -59,6 +59,6 @@ func span(d time.Duration) string {
 }
 
 // Reverted explains that the agent reverted an unconfirmed generation.
-func TakenBack(generation int64) string {
+func Reverted(generation int64) string {
 	return fmt.Sprintf("generation %d was reverted because the agent could not reach the control plane in time to confirm it; the previous declaration is in effect; declare it again to retry", generation)
 }

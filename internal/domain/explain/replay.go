@@ -30,12 +30,12 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 	out := []Change{}
 	for i := range steps {
 		s := &steps[i]
-		d, ok := again(m, s, site(s))
+		d, ok := decideAgain(m, s, site(s))
 		if !ok {
 			continue
 		}
 		c := Change{MAC: mac, At: s.At, Via: s.Via, Asked: s.Request, Then: &s.BootVerdict, Verdict: d.Verdict()}
-		c.Was, c.Now = InShort(s.BootVerdict), InShort(c.Verdict)
+		c.Was, c.Now = SummarizeVerdict(s.BootVerdict), SummarizeVerdict(c.Verdict)
 		c.Changed = c.Was != c.Now
 		out = append(out, c)
 	}
@@ -43,7 +43,7 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 }
 
 // decideAgain returns the current decision for a recorded step.
-func again(m dhcp.MAC, s *api.ExplainedStep, site Site) (boot.Decision, bool) {
+func decideAgain(m dhcp.MAC, s *api.ExplainedStep, site Site) (boot.Decision, bool) {
 	if s.Via == boot.DHCP.String() {
 		var p dhcp.Packet
 		if p.Parse(s.Packet) != nil {
@@ -72,7 +72,7 @@ func ReplayWire(w Wire) []Change {
 			if l.Verdict == nil || l.Server != "" {
 				continue
 			}
-			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: answerTo(&a, i), Now: InShort(*l.Verdict), Verdict: *l.Verdict}
+			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: answerTo(&a, i), Now: SummarizeVerdict(*l.Verdict), Verdict: *l.Verdict}
 			c.Changed = (c.Was == noAnswer) == l.Verdict.Serve
 			out = append(out, c)
 		}
@@ -97,7 +97,7 @@ func answerTo(a *Attempt, i int) string {
 }
 
 // SummarizeVerdict returns a short description of v.
-func InShort(v api.BootVerdict) string {
+func SummarizeVerdict(v api.BootVerdict) string {
 	if !v.Serve {
 		return "no answer: " + v.Reason
 	}

@@ -55,7 +55,7 @@ func (s Site) staged(digest string) *api.Image {
 // Firmware describes the sender of a DHCP message.
 func Firmware(p *dhcp.Packet) api.BootFirmware {
 	f := api.BootFirmware{Message: p.Type().String(), Stage: "an operating system", Arch: -1, Name: "unknown architecture",
-		Class: plain(p.Get(dhcp.OptClassID), 64), UUID: p.MachineUUID(), Circuit: plain(p.RelaySub(dhcp.RelayCircuitID), 64)}
+		Class: printable(p.Get(dhcp.OptClassID), 64), UUID: p.MachineUUID(), Circuit: printable(p.RelaySub(dhcp.RelayCircuitID), 64)}
 	if a, ok := p.Arch(); ok {
 		f.Arch, f.Name = int(a), boot.ArchName(a)
 	}
@@ -92,7 +92,7 @@ func Reply(p *dhcp.Packet) string {
 		s += ", boot file " + f
 	}
 	if c := p.Get(dhcp.OptClassID); c != nil {
-		s += ", class " + plain(c, 32)
+		s += ", class " + printable(c, 32)
 	}
 	return s
 }
@@ -106,7 +106,7 @@ func bootFile(p *dhcp.Packet) string {
 	if len(f) == 0 {
 		f = p.File
 	}
-	return plain(f, 255)
+	return printable(f, 255)
 }
 
 // serverOf returns the address of the server that sent a reply.
@@ -121,7 +121,7 @@ func serverOf(p *dhcp.Packet) netip.Addr {
 }
 
 // printable truncates untrusted bytes to n and replaces unprintable ones.
-func plain(b []byte, n int) string {
+func printable(b []byte, n int) string {
 	cut := len(b) > n
 	b = b[:min(n, len(b))]
 	out := make([]byte, len(b))

@@ -126,7 +126,7 @@ func (j *setupJob) verifyDisks() error {
 		case !there:
 			wrong = append(wrong, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe()))
 		default:
-			if reason := disklayout.Same(d, now); reason != "" {
+			if reason := disklayout.Mismatch(d, now); reason != "" {
 				wrong = append(wrong, fmt.Sprintf("%s (%s): %s", d.Path, d.Describe(), reason))
 			}
 		}

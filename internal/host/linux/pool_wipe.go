@@ -53,7 +53,7 @@ func wipeDisk(name string, size int64, verify func(*os.File) error) error {
 	}
 	left, err := Contents(f, size)
 	if err == nil && len(left) > 0 {
-		err = fmt.Errorf("it still contains %s", disklayout.Contains(left[0]))
+		err = fmt.Errorf("it still contains %s", disklayout.DescribeContent(left[0]))
 	}
 	if len(parts) > 0 {
 		// Make the kernel drop the partitions. This fails harmlessly on a regular file.

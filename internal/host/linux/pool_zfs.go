@@ -214,7 +214,7 @@ func (z *zfs) create(p api.SetupPlan) error {
 			return err
 		}
 		if len(left) > 0 {
-			return fmt.Errorf("%s (%s) still contains %s", d.Path, d.Describe(), disklayout.Contains(left[0]))
+			return fmt.Errorf("%s (%s) still contains %s", d.Path, d.Describe(), disklayout.DescribeContent(left[0]))
 		}
 	}
 	if hasUnequalDisks(p) { // zpool requires -f for disks of unequal size

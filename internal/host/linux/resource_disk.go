@@ -235,7 +235,7 @@ func (k *diskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os
 		found = []api.Content{{Kind: "unknown"}}
 	}
 	if len(found) > 0 && !ours && !(again && len(found) == 1 && found[0].Kind == "unknown") {
-		return fmt.Errorf("refusing to write to a disk that is not blank and does not have ID %s: it contains %s", want.ID, disklayout.Contains(found[0]))
+		return fmt.Errorf("refusing to write to a disk that is not blank and does not have ID %s: it contains %s", want.ID, disklayout.DescribeContent(found[0]))
 	}
 	if err := atomicfile.Replace(mark, []byte(d.Identity()), 0o600); err != nil {
 		return err

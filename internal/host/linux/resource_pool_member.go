@@ -152,7 +152,7 @@ func freeForPool(p *inventory.Pool, f *os.File, size int64) (stale bool, err err
 		case c.GUID == p.GUID && (c.Kind == disklayout.ContentPool || c.Kind == disklayout.ContentBtrfs):
 			stale = true
 		case c.Kind != "partitions":
-			return false, fmt.Errorf("it contains %s; wipe it first", disklayout.Contains(c))
+			return false, fmt.Errorf("it contains %s; wipe it first", disklayout.DescribeContent(c))
 		}
 	}
 	if !stale && (len(found) > 0 || !blankThroughout(f, size)) {
