@@ -53,7 +53,7 @@ create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 			if a.output == "json" {
 				lines = slog.NewJSONHandler(a.stderr, nil)
 			}
-			agent := kubernetes.Agent{Cluster: k, Fleet: f, Holder: holder, Label: label, Lease: time.Duration(lease) * time.Second, Every: kubernetesInterval, Log: slog.New(lines)}
+			agent := kubernetes.Agent{Cluster: k, Fleet: f, Holder: holder, Label: label, Lease: time.Duration(lease) * time.Second, Interval: kubernetesInterval, Log: slog.New(lines)}
 			return agent.Run(c.Context())
 		}),
 	}

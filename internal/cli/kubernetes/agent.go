@@ -28,8 +28,8 @@ import (
 // does not delay the rest.
 const maxConcurrentDrains = 8
 
-// nodesEvery is how often the fleet's node list is refreshed.
-const nodesEvery = 30 * time.Second
+// fleetRefreshInterval is how often the fleet's node list is refreshed.
+const fleetRefreshInterval = 30 * time.Second
 
 // Fleet is the part of the control plane API that the agent uses.
 type Fleet interface {
@@ -40,33 +40,33 @@ type Fleet interface {
 // An Agent holds the claims of one cluster. Running two with the same holder and key is
 // harmless.
 type Agent struct {
-	Cluster *Cluster
-	Fleet   Fleet
-	Holder  string        // name on the claims, such as kubernetes/prod
-	Label   string        // Kubernetes node label that names the machine
-	Lease   time.Duration // lease of each claim
-	Every   time.Duration // how often claims and pods are synced
-	Log     *slog.Logger
+	Cluster  *Cluster
+	Fleet    Fleet
+	Holder   string        // name on the claims, such as kubernetes/prod
+	Label    string        // Kubernetes node label that names the machine
+	Lease    time.Duration // lease of each claim
+	Interval time.Duration // how often claims and pods are synced
+	Log      *slog.Logger
 
-	mu      sync.Mutex
-	known   map[string]corev1.Node // Kubernetes nodes by name; nil until first listed
-	fleet   []api.Node
-	asked   time.Time            // when fleet was last fetched
-	said    map[string]string    // last message per machine, to suppress repeats
-	renewed map[string]time.Time // last renewal, by claim ID
-	missed  error                // error of the last list or watch
+	mu             sync.Mutex
+	kubeNodes      map[string]corev1.Node // Kubernetes nodes by name; nil until first listed
+	fleet          []api.Node
+	fleetFetchedAt time.Time            // when fleet was last fetched
+	lastLogged     map[string]string    // last message per machine, to suppress repeats
+	renewed        map[string]time.Time // last renewal, by claim ID
+	listErr        error                // error of the last list or watch
 }
 
 // Run syncs claims until ctx ends. The claims stay until their leases expire, so a
 // restarted agent can take them over.
 func (a *Agent) Run(ctx context.Context) error {
-	a.said, a.renewed = map[string]string{}, map[string]time.Time{}
+	a.lastLogged, a.renewed = map[string]string{}, map[string]time.Time{}
 	var all sync.WaitGroup
-	all.Go(func() { a.follow(ctx) })
-	tick := time.NewTicker(a.Every)
+	all.Go(func() { a.followNodes(ctx) })
+	tick := time.NewTicker(a.Interval)
 	defer tick.Stop()
 	for {
-		if err := a.pass(ctx); err != nil && ctx.Err() == nil {
+		if err := a.syncAll(ctx); err != nil && ctx.Err() == nil {
 			a.Log.Warn("cannot sync claims; retrying", "error", err)
 		}
 		select {
@@ -78,78 +78,78 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 }
 
-// follow keeps the cache of Kubernetes nodes current with a list followed by a watch.
-func (a *Agent) follow(ctx context.Context) {
+// followNodes keeps the cache of Kubernetes nodes current with a list followed by a watch.
+func (a *Agent) followNodes(ctx context.Context) {
 	for ctx.Err() == nil {
 		nodes, version, err := a.Cluster.listNodes(ctx)
 		if err == nil {
 			a.mu.Lock()
-			a.known = map[string]corev1.Node{}
+			a.kubeNodes = map[string]corev1.Node{}
 			for _, n := range nodes {
-				a.known[n.Name] = n
+				a.kubeNodes[n.Name] = n
 			}
 			a.mu.Unlock()
-			err = a.Cluster.watchNodes(ctx, version, a.learn)
+			err = a.Cluster.watchNodes(ctx, version, a.updateNode)
 		}
 		a.mu.Lock()
-		a.missed = err
+		a.listErr = err
 		a.mu.Unlock()
 		if err != nil && ctx.Err() == nil {
-			a.say("all", "cannot list Kubernetes nodes; using cached data", "reason", err)
+			a.logOnce("all", "cannot list Kubernetes nodes; using cached data", "reason", err)
 		}
 		select {
-		case <-time.After(a.Every):
+		case <-time.After(a.Interval):
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (a *Agent) learn(n corev1.Node, gone bool) {
+func (a *Agent) updateNode(n corev1.Node, gone bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if gone {
-		delete(a.known, n.Name)
+		delete(a.kubeNodes, n.Name)
 		return
 	}
-	a.known[n.Name] = n
+	a.kubeNodes[n.Name] = n
 }
 
-// A held is one machine, its claim, and the Kubernetes nodes that run on it. It has no
+// A claimedMachine is one machine, its claim, and the Kubernetes nodes that run on it. It has no
 // nodes once it has left the cluster.
-type held struct {
+type claimedMachine struct {
 	name  string // for log messages
 	nodes []corev1.Node
 	claim api.Claim
 	keep  bool // keep the claim even without nodes, because some node's match is ambiguous
 }
 
-// pass syncs every machine once.
-func (a *Agent) pass(ctx context.Context) error {
-	known, err := a.listed()
+// syncAll syncs every machine once.
+func (a *Agent) syncAll(ctx context.Context) error {
+	known, err := a.cachedNodes()
 	if err != nil || known == nil {
 		return err
 	}
-	if time.Since(a.asked) >= nodesEvery {
+	if time.Since(a.fleetFetchedAt) >= fleetRefreshInterval {
 		fleet, err := a.Fleet.Nodes(ctx)
 		if err != nil {
 			return fmt.Errorf("cannot list the fleet's nodes: %w", err)
 		}
-		a.fleet, a.asked = fleet, time.Now()
+		a.fleet, a.fleetFetchedAt = fleet, time.Now()
 	}
 	live, err := a.Fleet.Claims(ctx, api.ClaimFilter{Holder: a.Holder})
 	if err != nil {
 		return fmt.Errorf("cannot list the claims of %s: %w", a.Holder, err)
 	}
-	queue := make(chan held)
+	queue := make(chan claimedMachine)
 	var all sync.WaitGroup
 	for range maxConcurrentDrains {
 		all.Go(func() {
 			for h := range queue {
-				a.look(ctx, h)
+				a.syncAndLog(ctx, h)
 			}
 		})
 	}
-	for _, h := range a.pair(known, live) {
+	for _, h := range a.groupByMachine(known, live) {
 		queue <- h
 	}
 	close(queue)
@@ -157,30 +157,30 @@ func (a *Agent) pass(ctx context.Context) error {
 	return nil
 }
 
-// listed returns the cached Kubernetes nodes, or nil before the first successful list.
-func (a *Agent) listed() ([]corev1.Node, error) {
+// cachedNodes returns the cached Kubernetes nodes, or nil before the first successful list.
+func (a *Agent) cachedNodes() ([]corev1.Node, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.known == nil {
-		return nil, a.missed
+	if a.kubeNodes == nil {
+		return nil, a.listErr
 	}
-	return slices.Collect(maps.Values(a.known)), nil
+	return slices.Collect(maps.Values(a.kubeNodes)), nil
 }
 
-// pair groups Kubernetes nodes and claims by machine.
-func (a *Agent) pair(known []corev1.Node, live []api.Claim) (work []held) {
-	machines := map[string]*held{}
+// groupByMachine groups Kubernetes nodes and claims by machine.
+func (a *Agent) groupByMachine(known []corev1.Node, live []api.Claim) (work []claimedMachine) {
+	machines := map[string]*claimedMachine{}
 	keep := false
 	for _, n := range known {
-		m, unsure, why := match(n, a.Label, a.fleet)
-		keep = keep || unsure
+		m, ambiguous, reason := matchNode(n, a.Label, a.fleet)
+		keep = keep || ambiguous
 		if m.ID == "" {
-			a.say(n.Name, "Kubernetes node matches no machine in the fleet", "reason", why)
+			a.logOnce(n.Name, "Kubernetes node matches no machine in the fleet", "reason", reason)
 			continue
 		}
 		h := machines[m.ID]
 		if h == nil {
-			h = &held{claim: api.Claim{NodeID: m.ID}}
+			h = &claimedMachine{claim: api.Claim{NodeID: m.ID}}
 			machines[m.ID] = h
 		}
 		h.nodes = append(h.nodes, n)
@@ -190,7 +190,7 @@ func (a *Agent) pair(known []corev1.Node, live []api.Claim) (work []held) {
 			continue
 		}
 		if machines[c.NodeID] == nil {
-			machines[c.NodeID] = &held{name: c.NodeID, keep: keep}
+			machines[c.NodeID] = &claimedMachine{name: c.NodeID, keep: keep}
 		}
 		machines[c.NodeID].claim = c
 	}
@@ -204,33 +204,33 @@ func (a *Agent) pair(known []corev1.Node, live []api.Claim) (work []held) {
 	return work
 }
 
-// say logs a message unless it repeats the last one for the same subject.
-func (a *Agent) say(about, what string, args ...any) {
-	text := what + fmt.Sprint(args...)
+// logOnce logs a message unless it repeats the last one for the same subject.
+func (a *Agent) logOnce(subject, message string, args ...any) {
+	text := message + fmt.Sprint(args...)
 	a.mu.Lock()
-	again := a.said[about] == text
-	a.said[about] = text
+	repeated := a.lastLogged[subject] == text
+	a.lastLogged[subject] = text
 	a.mu.Unlock()
-	if !again {
-		a.Log.Info(what, append([]any{"node", about}, args...)...)
+	if !repeated {
+		a.Log.Info(message, append([]any{"node", subject}, args...)...)
 	}
 }
 
-// look syncs one machine and logs a failure.
-func (a *Agent) look(ctx context.Context, h held) {
-	err := a.work(ctx, h)
+// syncAndLog syncs one machine and logs a failure.
+func (a *Agent) syncAndLog(ctx context.Context, h claimedMachine) {
+	err := a.syncMachine(ctx, h)
 	if err != nil && ctx.Err() == nil {
-		a.say(h.name, "sync failed; retrying", "reason", err)
+		a.logOnce(h.name, "sync failed; retrying", "reason", err)
 	}
 }
 
-func (a *Agent) work(ctx context.Context, h held) (err error) {
+func (a *Agent) syncMachine(ctx context.Context, h claimedMachine) (err error) {
 	switch {
 	case len(h.nodes) == 0 && h.keep:
-		return a.renew(ctx, h.claim, h.claim.Reason)
+		return a.renewClaim(ctx, h.claim, h.claim.Reason)
 	case len(h.nodes) == 0:
 		if _, err = a.Fleet.ReleaseClaim(ctx, h.claim.ID); err == nil {
-			a.say(h.name, "node left the cluster; released its claim")
+			a.logOnce(h.name, "node left the cluster; released its claim")
 		}
 		return err
 	case h.claim.ID == "":
@@ -241,11 +241,11 @@ func (a *Agent) work(ctx context.Context, h held) (err error) {
 	if h.claim.State == api.ClaimDraining {
 		return a.drain(ctx, h)
 	}
-	return a.hold(ctx, h)
+	return a.holdClaim(ctx, h)
 }
 
-// hold renews a claim, and removes the cordon of a canceled drain.
-func (a *Agent) hold(ctx context.Context, h held) error {
+// holdClaim renews a claim, and removes the cordon of a canceled drain.
+func (a *Agent) holdClaim(ctx context.Context, h claimedMachine) error {
 	for _, n := range h.nodes {
 		if _, ours := n.Annotations[cordonAnnotation]; !ours {
 			continue
@@ -253,14 +253,14 @@ func (a *Agent) hold(ctx context.Context, h held) error {
 		if err := a.Cluster.cordon(ctx, n, ""); err != nil {
 			return err // includes conflicts; the next sync retries
 		}
-		a.say(h.name, "drain canceled; uncordoned node", "cordoned", n.Name)
+		a.logOnce(h.name, "drain canceled; uncordoned node", "cordoned", n.Name)
 	}
-	return a.renew(ctx, h.claim, "in the cluster as "+h.name)
+	return a.renewClaim(ctx, h.claim, "in the cluster as "+h.name)
 }
 
-// renew extends a claim once a third of its lease has passed, by the local clock, or
+// renewClaim extends a claim once a third of its lease has passed, by the local clock, or
 // when its reason changes.
-func (a *Agent) renew(ctx context.Context, c api.Claim, reason string) error {
+func (a *Agent) renewClaim(ctx context.Context, c api.Claim, reason string) error {
 	a.mu.Lock()
 	at, known := a.renewed[c.ID]
 	a.mu.Unlock()
@@ -279,48 +279,48 @@ func (a *Agent) renew(ctx context.Context, c api.Claim, reason string) error {
 
 // drain cordons the machine's nodes and evicts their pods. It releases the claim once
 // no pod is left.
-func (a *Agent) drain(ctx context.Context, h held) error {
-	there, stays := 0, ""
+func (a *Agent) drain(ctx context.Context, h claimedMachine) error {
+	remaining, blocker := 0, ""
 	for _, n := range h.nodes {
 		if !n.Spec.Unschedulable {
 			if err := a.Cluster.cordon(ctx, n, h.claim.ID); err != nil {
 				return err
 			}
-			a.say(h.name, "drain requested; cordoned node", "reason", h.claim.StateReason)
+			a.logOnce(h.name, "drain requested; cordoned node", "reason", h.claim.StateReason)
 		}
-		pods, held, err := a.empty(ctx, n.Name)
+		pods, blocked, err := a.evictPods(ctx, n.Name)
 		if err != nil {
 			return err
 		}
-		there += pods
-		if held != "" {
-			stays = held
+		remaining += pods
+		if blocked != "" {
+			blocker = blocked
 		}
 	}
-	if there > 0 {
-		text := left(there, stays)
-		a.say(h.name, "draining", "left", text)
-		return a.renew(ctx, h.claim, text)
+	if remaining > 0 {
+		text := drainProgress(remaining, blocker)
+		a.logOnce(h.name, "draining", "left", text)
+		return a.renewClaim(ctx, h.claim, text)
 	}
 	if _, err := a.Fleet.ReleaseClaim(ctx, h.claim.ID); err != nil {
 		return err
 	}
-	a.say(h.name, "node drained; released its claim", "claim", h.claim.ID)
+	a.logOnce(h.name, "node drained; released its claim", "claim", h.claim.ID)
 	return nil
 }
 
-// empty evicts the pods of a node. It returns how many remain and, if an eviction was
+// evictPods evicts the pods of a node. It returns how many remain and, if an eviction was
 // rejected, the reason.
-func (a *Agent) empty(ctx context.Context, name string) (there int, stays string, err error) {
+func (a *Agent) evictPods(ctx context.Context, name string) (remaining int, blocker string, err error) {
 	pods, err := a.Cluster.listPods(ctx, name)
 	if err != nil {
 		return 0, "", err
 	}
 	for _, p := range pods {
-		if !leaves(p) {
+		if !mustEvict(p) {
 			continue
 		}
-		there++
+		remaining++
 		if p.DeletionTimestamp != nil {
 			continue // already terminating
 		}
@@ -328,15 +328,15 @@ func (a *Agent) empty(ctx context.Context, name string) (there int, stays string
 		switch err := a.Cluster.evict(ctx, p); {
 		case err == nil || apierrors.IsNotFound(err):
 		case errors.As(err, &rejection):
-			stays = "cannot evict " + p.Namespace + "/" + p.Name + ": " + err.Error()
+			blocker = "cannot evict " + p.Namespace + "/" + p.Name + ": " + err.Error()
 			if details := rejection.Status().Details; details != nil {
 				for _, c := range details.Causes {
-					stays += " " + c.Message
+					blocker += " " + c.Message
 				}
 			}
 		default:
-			return there, stays, err
+			return remaining, blocker, err
 		}
 	}
-	return there, stays, nil
+	return remaining, blocker, nil
 }

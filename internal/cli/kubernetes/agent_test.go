@@ -25,11 +25,11 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// soon is generous because the test machine may be heavily loaded.
-const soon = 60 * time.Second
+// waitTimeout is generous because the test machine may be heavily loaded.
+const waitTimeout = 60 * time.Second
 
-// A world is a control plane with two nodes, an API server and the agent between them.
-type world struct {
+// A fixture is a control plane with two nodes, an API server and the agent between them.
+type fixture struct {
 	*testing.T
 	fleet    httpapi.Session
 	base     string
@@ -39,11 +39,11 @@ type world struct {
 	stopWork func()
 }
 
-func begin(t *testing.T, base string, ca []byte, kubeconfig string) *world {
+func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixture {
 	t.Helper()
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
-	w := &world{T: t, base: base, log: new(lines), http: trusting(pool)}
+	w := &fixture{T: t, base: base, log: new(lines), http: trusting(pool)}
 	c, err := control.Open(t.Context(), control.Config{Dir: t.TempDir(), Listen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func begin(t *testing.T, base string, ca []byte, kubeconfig string) *world {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	agent := &kubernetes.Agent{Cluster: k, Fleet: c.As(api.Caller{KeyID: "kube", Scope: api.ScopeFull}), Holder: "kubernetes/prod", Label: "muster.internal/node",
-		Lease: time.Minute, Every: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(w.log, nil))}
+		Lease: time.Minute, Interval: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(w.log, nil))}
 	go func() { defer close(done); agent.Run(ctx) }()
 	w.stopWork = func() { cancel(); <-done }
 	t.Cleanup(func() {
@@ -104,7 +104,7 @@ func (l *lines) String() string {
 func serverUUID(i int) string { return fmt.Sprintf("4c4c4544-0000-4000-8000-00000000000%d", i+1) }
 
 // join enrolls a machine with a token and returns its node ID.
-func (w *world) join(anyone httpapi.Session, i int) string {
+func (w *fixture) join(anyone httpapi.Session, i int) string {
 	w.Helper()
 	issued, err := w.fleet.IssueEnrollmentToken(w.Context(), api.IssueEnrollmentTokenRequest{})
 	if err != nil {
@@ -123,7 +123,7 @@ func (w *world) join(anyone httpapi.Session, i int) string {
 }
 
 // do sends a request to the API server as another user of the cluster.
-func (w *world) do(method, path string, in any) (out map[string]any) {
+func (w *fixture) do(method, path string, in any) (out map[string]any) {
 	w.Helper()
 	b, err := json.Marshal(in)
 	if err != nil {
@@ -153,7 +153,7 @@ func (w *world) do(method, path string, in any) (out map[string]any) {
 
 type object = map[string]any
 
-func (w *world) node(name, systemUUID string, labels object) {
+func (w *fixture) node(name, systemUUID string, labels object) {
 	w.Helper()
 	w.do("POST", "/api/v1/nodes", object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": labels},
 		"status": object{"nodeInfo": object{"systemUUID": systemUUID, "machineID": "", "bootID": "", "kernelVersion": "", "osImage": "", "containerRuntimeVersion": "", "kubeletVersion": "", "kubeProxyVersion": "", "operatingSystem": "linux", "architecture": "amd64"}}})
@@ -162,7 +162,7 @@ func (w *world) node(name, systemUUID string, labels object) {
 const podsPath = "/api/v1/namespaces/default/pods"
 
 // pod creates a running pod on a node.
-func (w *world) pod(name, node string, more object) {
+func (w *fixture) pod(name, node string, more object) {
 	w.Helper()
 	m := object{"name": name, "labels": object{"app": name}}
 	for k, v := range more {
@@ -174,7 +174,7 @@ func (w *world) pod(name, node string, more object) {
 }
 
 // kubelet deletes terminating pods and returns the names of the others.
-func (w *world) kubelet(node string) (names []string) {
+func (w *fixture) kubelet(node string) (names []string) {
 	w.Helper()
 	for _, name := range []string{"web-0", "db-0", "agent-0", "static-0"} {
 		p := w.do("GET", podsPath+"/"+name, nil)
@@ -192,9 +192,9 @@ func (w *world) kubelet(node string) (names []string) {
 	return names
 }
 
-func (w *world) until(what string, is func() bool) {
+func (w *fixture) until(what string, is func() bool) {
 	w.Helper()
-	for end := time.Now().Add(soon); !is(); time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); !is(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(end) {
 			w.Fatalf("timed out waiting until %s", what)
 		}
@@ -202,7 +202,7 @@ func (w *world) until(what string, is func() bool) {
 }
 
 // claim is the newest claim on a node, if there is one.
-func (w *world) claim(node int) (c api.Claim) {
+func (w *fixture) claim(node int) (c api.Claim) {
 	w.Helper()
 	all, err := w.fleet.Claims(w.Context(), api.ClaimFilter{NodeID: w.nodes[node], Ended: true})
 	if err != nil {
@@ -213,14 +213,14 @@ func (w *world) claim(node int) (c api.Claim) {
 	return c
 }
 
-func (w *world) raise(node int, e api.Event) {
+func (w *fixture) transition(node int, e api.Event) {
 	w.Helper()
 	if _, err := w.fleet.TransitionNode(w.Context(), w.nodes[node], e); err != nil {
 		w.Fatal(err)
 	}
 }
 
-func (w *world) unschedulable(name string) (is bool, mark any) {
+func (w *fixture) unschedulable(name string) (is bool, mark any) {
 	w.Helper()
 	n := w.do("GET", "/api/v1/nodes/"+name, nil)
 	spec, _ := n["spec"].(object)
@@ -229,7 +229,7 @@ func (w *world) unschedulable(name string) (is bool, mark any) {
 	return spec["unschedulable"] == true, notes["muster.internal/cordoned"]
 }
 
-func (w *world) state(node int) api.NodeState {
+func (w *fixture) state(node int) api.NodeState {
 	w.Helper()
 	n, err := w.fleet.Node(w.Context(), w.nodes[node])
 	if err != nil {
@@ -238,8 +238,8 @@ func (w *world) state(node int) api.NodeState {
 	return n.State
 }
 
-// drains runs the drain scenario against a fake or a real API server.
-func (w *world) drains() {
+// runDrainScenario runs the drain scenario against a fake or a real API server.
+func (w *fixture) runDrainScenario() {
 	w.node("kube-1", strings.ToUpper(serverUUID(0)), object{})
 	w.node("worker-2", "", object{})
 	w.node("elsewhere", "", object{})
@@ -259,7 +259,7 @@ func (w *world) drains() {
 	allow(0)
 
 	// Canceling a drain removes muster's cordon.
-	w.raise(0, "quiesce")
+	w.transition(0, "quiesce")
 	w.until("muster has cordoned the node", func() bool { is, mark := w.unschedulable("kube-1"); return is && mark == w.claim(0).ID })
 	w.until("evictable pods are gone and the claim names the blocked one", func() bool {
 		names := w.kubelet("kube-1")
@@ -269,22 +269,22 @@ func (w *world) drains() {
 	if s := w.state(0); s == api.NodeQuiesced {
 		w.Errorf("the node is %s while a pod is there", s)
 	}
-	w.raise(0, "resume")
+	w.transition(0, "resume")
 	w.until("the node is uncordoned", func() bool { is, mark := w.unschedulable("kube-1"); return !is && mark == nil })
 
 	// A cordon set by a cluster administrator stays.
 	w.do("PATCH", "/api/v1/nodes/worker-2", object{"spec": object{"unschedulable": true}})
-	w.raise(1, "quiesce")
+	w.transition(1, "quiesce")
 	w.until("the claim on an empty node is released", func() bool { return w.claim(1).Ended == api.ClaimReleasedByOwner })
 	w.until("the node is quiesced", func() bool { return w.state(1) == api.NodeQuiesced })
-	w.raise(1, "resume")
+	w.transition(1, "resume")
 	w.until("it is claimed again", func() bool { return w.claim(1).State == api.ClaimHeld })
 	if is, mark := w.unschedulable("worker-2"); !is || mark != nil {
 		w.Errorf("the administrator's cordon changed: %v, %v", is, mark)
 	}
 
 	// A graceful removal waits for the disruption budget.
-	w.raise(0, "graceful_remove")
+	w.transition(0, "graceful_remove")
 	w.until("it waits for the budget", func() bool { return strings.HasPrefix(w.claim(0).Reason, "1 pod left") })
 	if s := w.state(0); s == api.NodeDecommissioned {
 		w.Errorf("the node is %s while a pod is there", s)
@@ -309,8 +309,8 @@ func (w *world) drains() {
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	s := startFake(t)
-	w := begin(t, s.URL, s.ca(), kubeconfigOf(t, s.URL, s.ca()))
-	w.drains()
+	w := newFixture(t, s.URL, s.ca(), kubeconfigOf(t, s.URL, s.ca()))
+	w.runDrainScenario()
 }
 
 func kubeconfigOf(t *testing.T, url string, ca []byte) string {

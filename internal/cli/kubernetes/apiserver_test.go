@@ -60,8 +60,8 @@ func TestRealCluster(t *testing.T) {
 		}
 		return true
 	})
-	w := begin(t, base, ca, config)
-	w.drains()
+	w := newFixture(t, base, ca, config)
+	w.runDrainScenario()
 	t.Log("agent log:\n" + w.log.String())
 }
 
@@ -90,20 +90,20 @@ func accountKey(t *testing.T, dir string) string {
 // start runs a program until the test ends, and logs its output if the test fails.
 func start(t *testing.T, dir, program string, args ...string) {
 	t.Helper()
-	said, err := os.Create(filepath.Join(dir, filepath.Base(program)+".log"))
+	output, err := os.Create(filepath.Join(dir, filepath.Base(program)+".log"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := exec.Command(program, args...)
-	c.Stdout, c.Stderr = said, said
+	c.Stdout, c.Stderr = output, output
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		c.Process.Kill()
 		c.Wait()
-		said.Close()
-		if b, _ := os.ReadFile(said.Name()); t.Failed() {
+		output.Close()
+		if b, _ := os.ReadFile(output.Name()); t.Failed() {
 			t.Logf("%s: %s", program, b[max(0, len(b)-4000):])
 		}
 	})

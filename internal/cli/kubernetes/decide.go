@@ -11,10 +11,10 @@ import (
 	"muster.internal/api"
 )
 
-// match finds the muster node for a Kubernetes node: by label if it has one, then by
+// matchNode finds the muster node for a Kubernetes node: by label if it has one, then by
 // system UUID, then by hostname. An ambiguous match returns no node, because draining
 // the wrong machine is worse than draining none.
-func match(n corev1.Node, label string, all []api.Node) (found api.Node, unsure bool, why string) {
+func matchNode(n corev1.Node, label string, all []api.Node) (found api.Node, ambiguous bool, reason string) {
 	one := func(is func(m api.Node) bool) (api.Node, int) {
 		var last api.Node
 		count := 0
@@ -26,15 +26,15 @@ func match(n corev1.Node, label string, all []api.Node) (found api.Node, unsure 
 		}
 		return last, count
 	}
-	said := strings.ToLower(n.Labels[label])
-	if said != "" {
+	value := strings.ToLower(n.Labels[label])
+	if value != "" {
 		m, count := one(func(m api.Node) bool {
-			return m.ID == said || m.ServerUUID == said || strings.ToLower(m.Hostname) == said
+			return m.ID == value || m.ServerUUID == value || strings.ToLower(m.Hostname) == value
 		})
 		if count == 1 {
 			return m, false, ""
 		}
-		return api.Node{}, count > 1, fmt.Sprintf("its label %s=%s matches the ID, UUID or hostname of %d nodes", label, said, count)
+		return api.Node{}, count > 1, fmt.Sprintf("its label %s=%s matches the ID, UUID or hostname of %d nodes", label, value, count)
 	}
 	if uuid, err := api.ParseUUID(n.Status.NodeInfo.SystemUUID); err == nil {
 		if m, count := one(func(m api.Node) bool { return m.ServerUUID == uuid || m.ServerUUID == api.SwapUUID(uuid) }); count == 1 {
@@ -56,9 +56,9 @@ func match(n corev1.Node, label string, all []api.Node) (found api.Node, unsure 
 	return api.Node{}, count > 1, fmt.Sprintf("its UUID and hostname match %d nodes, and it has no label %s", count, label)
 }
 
-// leaves reports whether a drain has to evict p. DaemonSet pods, mirror pods and
+// mustEvict reports whether a drain has to evict p. DaemonSet pods, mirror pods and
 // finished pods stay.
-func leaves(p corev1.Pod) bool {
+func mustEvict(p corev1.Pod) bool {
 	if _, is := p.Annotations[corev1.MirrorPodAnnotationKey]; is || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
 		return false
 	}
@@ -66,18 +66,18 @@ func leaves(p corev1.Pod) bool {
 	return controller == nil || controller.Kind != "DaemonSet"
 }
 
-// left describes the progress of a drain in at most 512 bytes. blocker names a pod that
+// drainProgress describes the progress of a drain in at most 512 bytes. blocker names a pod that
 // could not be evicted, and why.
-func left(pods int, held string) string {
-	what := fmt.Sprintf("%d pods left", pods)
+func drainProgress(pods int, blocker string) string {
+	text := fmt.Sprintf("%d pods left", pods)
 	if pods == 1 {
-		what = "1 pod left"
+		text = "1 pod left"
 	}
-	if held != "" {
-		what += "; " + held
+	if blocker != "" {
+		text += "; " + blocker
 	}
-	if len(what) > 512 {
-		what = strings.ToValidUTF8(what[:509], "") + "…"
+	if len(text) > 512 {
+		text = strings.ToValidUTF8(text[:509], "") + "…"
 	}
-	return api.OneLine(what)
+	return api.OneLine(text)
 }

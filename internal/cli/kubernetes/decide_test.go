@@ -22,7 +22,7 @@ func TestMatch(t *testing.T) {
 	for name, c := range map[string]struct {
 		label, uuid, name, host string
 		want                    string
-		unsure                  bool
+		ambiguous               bool
 	}{
 		"by machine":                    {uuid: strings.ToUpper(uuid), name: "kube-1", want: "n1"},
 		"by byte-swapped UUID":          {uuid: api.SwapUUID(uuid), name: "kube-1", want: "n1"},
@@ -34,16 +34,16 @@ func TestMatch(t *testing.T) {
 		"by a machine in the label":     {label: uuid, want: "n1"},
 		"a wrong label matches nothing": {label: "n9", uuid: uuid, name: "web1"},
 		"nobody":                        {uuid: "00000000-0000-0000-0000-000000000000", name: "x"},
-		"two of one name":               {name: "twin", unsure: true},
-		"two of one label":              {label: "twin", unsure: true},
+		"two of one name":               {name: "twin", ambiguous: true},
+		"two of one label":              {label: "twin", ambiguous: true},
 	} {
 		var n corev1.Node
 		n.Name, n.Labels = c.name, map[string]string{"l": c.label}
 		n.Status.NodeInfo.SystemUUID = c.uuid
 		n.Status.Addresses = []corev1.NodeAddress{{Type: corev1.NodeHostName, Address: c.host}}
-		got, unsure, why := match(n, "l", fleet)
-		if got.ID != c.want || unsure != c.unsure || (why == "") != (c.want != "") {
-			t.Errorf("%s: %q, unsure %v, %s", name, got.ID, unsure, why)
+		got, ambiguous, reason := matchNode(n, "l", fleet)
+		if got.ID != c.want || ambiguous != c.ambiguous || (reason == "") != (c.want != "") {
+			t.Errorf("%s: %q, unsure %v, %s", name, got.ID, ambiguous, reason)
 		}
 	}
 }
@@ -65,19 +65,19 @@ func TestMustEvict(t *testing.T) {
 		"failed":                   {corev1.Pod{Status: corev1.PodStatus{Phase: corev1.PodFailed}}, false},
 		"terminating":              {corev1.Pod{ObjectMeta: metav1.ObjectMeta{DeletionTimestamp: &metav1.Time{}}}, true},
 	} {
-		if got := leaves(c.pod); got != c.want {
+		if got := mustEvict(c.pod); got != c.want {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}
 }
 
-func TestLeft(t *testing.T) {
-	for want, got := range map[string]string{"1 pod left": left(1, ""), "2 pods left; a b": left(2, "a\nb")} {
+func TestDrainProgress(t *testing.T) {
+	for want, got := range map[string]string{"1 pod left": drainProgress(1, ""), "2 pods left; a b": drainProgress(2, "a\nb")} {
 		if got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
-	if s := left(2, strings.Repeat("ü", 400)); len(s) > 512 {
+	if s := drainProgress(2, strings.Repeat("ü", 400)); len(s) > 512 {
 		t.Errorf("%d bytes are more than a claim holds", len(s))
 	}
 }
