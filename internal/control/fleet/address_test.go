@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Three small networks, told apart by the relay that a request came through.
+// reservePolicy returns a policy with three small networks, selected by DHCP relay.
 func reservePolicy() api.BootPolicy {
 	p := api.DefaultBootPolicy()
 	p.EnrollmentImage = &api.ImageRef{Name: "enroll"}
@@ -25,8 +25,8 @@ func reservePolicy() api.BootPolicy {
 	return p
 }
 
-// act does, by the dice, one thing that moves reservations: booters see cards,
-// operators enroll, change, take out and take back. It returns the card.
+// act performs one random operation that affects reservations: a sighting, enroll,
+// address change, decommission or reactivation. It returns the NIC's MAC address.
 func act(ctx context.Context, s *Fleet, d *rand.Rand) (mac, what string, err error) {
 	mac = fmt.Sprintf("52:54:00:aa:00:%02x", d.IntN(60))
 	rack := d.IntN(3)
@@ -46,33 +46,34 @@ func act(ctx context.Context, s *Fleet, d *rand.Rand) (mac, what string, err err
 	return mac, what, err
 }
 
-// reserved checks every record, and returns the addresses by card.
+// reserved validates every record's address. It returns the records by MAC address, and
+// the number that were denied an address.
 func reserved(t *testing.T, s *Fleet) (by map[string]api.BootRecord, full int) {
 	t.Helper()
 	holders, by := map[string]string{}, map[string]api.BootRecord{}
 	for _, r := range must[[]api.BootRecord](t)(s.BootRecords(t.Context(), api.BootFilter{Limit: 1000})) {
 		by[r.MAC] = r
-		if strings.Contains(r.Note, "no free address left") || strings.Contains(r.Note, "the rest is kept for operators") {
+		if strings.Contains(r.Note, "no free address left") || strings.Contains(r.Note, "the rest are reserved for operators") {
 			full++
 		}
 		if r.Address == "" {
 			continue
 		}
 		if other := holders[r.Address]; other != "" {
-			t.Fatalf("%s is %s's and %s's", r.Address, other, r.MAC)
+			t.Fatalf("%s is assigned to both %s and %s", r.Address, other, r.MAC)
 		}
 		holders[r.Address] = r.MAC
 		at := netip.MustParseAddr(r.Address)
 		if p := netip.MustParsePrefix("10.9." + strings.TrimPrefix(r.Network, "rack") + ".0/27"); !p.Contains(at) || at == p.Addr() || at == store.BroadcastAddress(p) || at == p.Addr().Next() {
-			t.Fatalf("%s of network %s is given to %s", at, r.Network, r.MAC)
+			t.Fatalf("invalid address %s in network %s is assigned to %s", at, r.Network, r.MAC)
 		}
 	}
 	return by, full
 }
 
-// TestNoAddressIsGivenTwice: in any order, one after the other and all at once,
-// no address is two cards', each is its network's, what is decommissioned and
-// comes back keeps its own, and where none is free the card is told so.
+// TestNoAddressIsGivenTwice runs random operations, sequentially and concurrently. Each
+// address must be unique and in its network, a reactivated record must keep its
+// address, and a full network must be reported.
 func TestNoAddressIsGivenTwice(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -88,12 +89,12 @@ func TestNoAddressIsGivenTwice(t *testing.T) {
 			now, n := reserved(t, s)
 			full += n
 			if was := before[mac]; was.Address != "" && what != "address" && (now[mac].Address != was.Address || now[mac].Network != was.Network || now[mac].Provenance != was.Provenance) {
-				t.Fatalf("step %d: %s made of %+v %+v", step, what, was, now[mac])
+				t.Fatalf("step %d: %s changed %+v to %+v", step, what, was, now[mac])
 			}
 			before = now
 		}
 		if full == 0 {
-			t.Error("no network was ever full: the test shows too little")
+			t.Error("no network ever filled up, so the test is too weak")
 		}
 		var all sync.WaitGroup
 		for n := range 8 {
@@ -109,8 +110,8 @@ func TestNoAddressIsGivenTwice(t *testing.T) {
 		all.Wait()
 		reserved(t, s)
 		healthy(t, s)
-		// Nobody wants them any more: every address is free again, but for those
-		// that an operator touched.
+		// Expiry frees every address, except those of records that an operator
+		// modified.
 		if _, err := s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline)); err != nil {
 			t.Fatal(err)
 		}
@@ -118,12 +119,12 @@ func TestNoAddressIsGivenTwice(t *testing.T) {
 	})
 }
 
-// TestTenThousandCards: as many cards get as many addresses, each its own and the
-// lowest that was free; one more is told that there is none.
+// TestTenThousandCards checks that each of many NICs gets the lowest free address, and
+// none is assigned twice.
 func TestTenThousandCards(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		cards := 10_000
-		if s.Shared() { // the same statements, and each goes over a connection
+		if s.Shared() { // the same statements, but each costs a round trip
 			cards = 2_000
 		}
 		ctx := t.Context()
@@ -147,7 +148,7 @@ func TestTenThousandCards(t *testing.T) {
 			}
 		}
 		if len(given) != cards {
-			t.Errorf("%d addresses for %d cards", len(given), cards)
+			t.Errorf("%d addresses for %d NICs", len(given), cards)
 		}
 		healthy(t, s)
 	})

@@ -7,8 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// BenchmarkRegister is a durable registration with its audit entry, by as many
-// callers as wait at the same time.
+// BenchmarkRegister measures a durable registration and its audit entry, with
+// concurrent callers.
 func BenchmarkRegister(b *testing.B) {
 	for name, url := range map[string]func(testing.TB) string{"sqlite": sqliteURL, "postgres": postgresURL} {
 		b.Run(name, func(b *testing.B) {
@@ -27,7 +27,7 @@ func BenchmarkRegister(b *testing.B) {
 	}
 }
 
-// BenchmarkAuthenticate is what every request pays.
+// BenchmarkAuthenticate measures the authentication cost of every request.
 func BenchmarkAuthenticate(b *testing.B) {
 	s := open(b, sqliteURL(b))
 	k, err := s.CreateKey(b.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull})

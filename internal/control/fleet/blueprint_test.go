@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// twoNodes are the ids of two members, in order.
+// twoNodes enrolls two nodes and returns their sorted IDs.
 func twoNodes(t testing.TB, s *Fleet) (ids []string) {
 	t.Helper()
 	site(t, s)
@@ -29,8 +29,8 @@ func twoNodes(t testing.TB, s *Fleet) (ids []string) {
 	return ids
 }
 
-// child is a blueprint after another, with a placement "ID STATE" on each node
-// that is given some; "ID STATE REPLACED" replaces one.
+// child returns a child blueprint of parent. Each list gives one node's placements as
+// "ID STATE", or "ID STATE REPLACED" for a replacement.
 func child(parent *api.Blueprint, id string, nodes []string, on ...[]string) *api.Blueprint {
 	b := &api.Blueprint{ID: id, CreatedAt: start, Reason: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
 	if parent != nil {
@@ -66,8 +66,8 @@ func states(t testing.TB, s *Fleet) map[string]string {
 	return all
 }
 
-// TestTarget: the target is set, read back whole, and placements and moves are
-// what it says, each change of a state with an entry of its own.
+// TestTarget checks that the target can be set and read back, that placements and moves
+// follow it, and that each state change is audited.
 func TestTarget(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -90,9 +90,10 @@ func TestTarget(t *testing.T) {
 			t.Error(got)
 		}
 		if h := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); len(h.Moves) != 0 {
-			t.Errorf("a move that is over is under way: %+v", h.Moves)
+			t.Errorf("a finished move is still listed: %+v", h.Moves)
 		}
-		// What leaves the blueprint has ended before; p3 has not, and does.
+		// A placement that is dropped from the blueprint before it has ended, like p3,
+		// is marked removed.
 		e := s.mustSet(t, child(d, "e", nodes, []string{"p3 reserved"}, []string{"p2 placed"}))
 		s.mustSet(t, child(e, "f", nodes, nil, []string{"p2 placed"}))
 		if got := states(t, s); got["p3"] != "removed" {
@@ -106,10 +107,10 @@ func TestTarget(t *testing.T) {
 		}
 		if want := []string{"p1 reserved_placement", "p1 placed_placement", "p1 moving_placement", "p1 removed_placement", "p2 reserved_placement",
 			"p2 placed_placement", "p3 reserved_placement", "p3 removed_placement"}; !slices.Equal(said, want) {
-			t.Errorf("the audit says %q, want %q", said, want)
+			t.Errorf("audit entries %q, want %q", said, want)
 		}
 
-		// Read back, by a store that has not seen it before, and listed.
+		// Read it back with an empty cache, then list.
 		s.CachedTarget.Store(nil)
 		is, back, err := s.Target(ctx)
 		if err != nil || is.Number != 6 || is.ID != "f" || back.Nodes[1].Placements[0].Name != "web-p2" {
@@ -140,28 +141,28 @@ func TestTarget(t *testing.T) {
 			t.Errorf("listed %v", numbers)
 		}
 
-		// The target stays whatever is pruned.
+		// Pruning never deletes the target.
 		_, err = s.PruneBlueprints(ctx, start, ada, -1)
 		wantCode(t, err, api.CodeInvalid)
 		for keep, gone := range map[int64]int64{2: 3} {
 			if n := must[int64](t)(s.PruneBlueprints(ctx, start, ada, keep)); n != gone {
-				t.Errorf("%d are gone, want %d", n, gone)
+				t.Errorf("%d pruned, want %d", n, gone)
 			}
 		}
 		if n := must[int64](t)(s.PruneBlueprints(ctx, start, ada, 0)); n != 2 || must[api.BlueprintDetail](t)(s.Blueprint(ctx, "target")).ID != "f" {
-			t.Errorf("%d are gone", n)
+			t.Errorf("%d pruned", n)
 		}
 		healthy(t, s)
 	})
 }
 
-// TestTargetRace: of two that were made from one parent exactly one becomes the
-// target; the other leaves nothing behind.
+// TestTargetRace checks that exactly one of two sibling blueprints becomes the target,
+// and that the other leaves no rows.
 func TestTargetRace(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
-		other := s // SQLite has one process; PostgreSQL several
+		other := s // only PostgreSQL supports several processes
 		if s.Shared() {
 			other = open(t, s.DataSource())
 		}
@@ -172,7 +173,7 @@ func TestTargetRace(t *testing.T) {
 				b := child(target, fmt.Sprintf("%d-%d", round, i), nodes, []string{fmt.Sprintf("p-%d-%d reserved", round, i)})
 				_, err := []*Fleet{s, other}[i].SetTarget(ctx, start, ada, b, api.PlanReport{})
 				if err == nil && !won.CompareAndSwap(nil, b) {
-					err = errors.New("two have won")
+					err = errors.New("both blueprints became the target")
 				}
 				return err
 			})
@@ -183,21 +184,21 @@ func TestTargetRace(t *testing.T) {
 			target = won.Load()
 			var p *api.Problem
 			if !errors.As(errs[lost], &p) || p.Code != api.CodeConflict || p.State != target.ID {
-				t.Fatalf("round %d: the loser is told %+v", round, errs[lost])
+				t.Fatalf("round %d: the loser got %+v", round, errs[lost])
 			}
 			if _, b, err := other.Target(ctx); err != nil || b.ID != target.ID {
 				t.Fatalf("round %d: %v %v", round, b, err)
 			}
 		}
 		if n := len(states(t, s)); n != 50 {
-			t.Errorf("%d placements of 50 that won", n)
+			t.Errorf("%d placements, want 50", n)
 		}
 		healthy(t, s)
 	})
 }
 
-// TestTargetRefused: by a parent that nobody knows, by planning that was
-// stopped, and by what happened to a node since the plan was made.
+// TestTargetRefused checks that a blueprint is rejected if its parent is unknown,
+// planning is stopped, or a node changed during planning.
 func TestTargetRefused(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -212,7 +213,7 @@ func TestTargetRefused(t *testing.T) {
 		}
 		refused(child(&api.Blueprint{ID: "nobody"}, "x", nodes), "", "the target is none")
 		a := s.mustSet(t, child(nil, "a", nodes, []string{"p1 placed"}, []string{"p2 placed"}))
-		refused(child(nil, "x", nodes), "a", "was made from none, and the target is blueprint 1 (a)")
+		refused(child(nil, "x", nodes), "a", "is based on none, but the target is blueprint 1 (a)")
 
 		_, err := s.SetPlanning(ctx, start, ada, false, "")
 		wantCode(t, err, api.CodeInvalid)
@@ -224,17 +225,17 @@ func TestTargetRefused(t *testing.T) {
 			t.Errorf("%+v", is)
 		}
 
-		// One node is expunged in the operator's call, which ends what is there.
+		// Expunging a node ends its placements immediately.
 		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
-		refused(child(a, "x", nodes, []string{"p1 moving"}, []string{"p2 placed"}), "a", "placement web-p1 on node "+nodes[0]+" is lost meanwhile")
-		refused(child(a, "x", nodes, []string{"p1 placed", "p3 reserved"}, []string{"p2 placed"}), "a", "nothing can be placed on node "+nodes[0])
+		refused(child(a, "x", nodes, []string{"p1 moving"}, []string{"p2 placed"}), "a", "placement web-p1 on node "+nodes[0]+" became lost during planning")
+		refused(child(a, "x", nodes, []string{"p1 placed", "p3 reserved"}, []string{"p2 placed"}), "a", "node "+nodes[0]+" cannot receive")
 		b := s.mustSet(t, child(a, "b", nodes, []string{"p1 lost"}, []string{"p2 placed"}))
 		if n := entries(t, s, "placement/p1", "lost_placement"); n != 1 {
-			t.Errorf("it is lost %d times", n)
+			t.Errorf("%d lost_placement entries, want 1", n)
 		}
-		// What had ended may come back, but not there.
+		// An ended placement may be restored, but not on an expunged node.
 		c := s.mustSet(t, child(b, "c", nodes, nil, []string{"p2 removed"}))
-		refused(child(c, "x", nodes, []string{"p1 reserved"}), "c", "nothing can be placed on node "+nodes[0])
+		refused(child(c, "x", nodes, []string{"p1 reserved"}), "c", "node "+nodes[0]+" cannot receive")
 		s.mustSet(t, child(c, "d", nodes, nil, []string{"p2 reserved"}))
 		if got := states(t, s); !cmp.Equal(got, map[string]string{"p1": "lost", "p2": "reserved"}) {
 			t.Error(got)
@@ -248,8 +249,8 @@ func serialOf(t testing.TB, s *Fleet, node string) string {
 	return must[api.NodeDetail](t)(s.Node(t.Context(), node)).Serial
 }
 
-// TestMovesEnd: as their new placement does, also in the call that expunges its
-// node.
+// TestMovesEnd checks that a move ends with its new placement, including when the
+// destination node is expunged.
 func TestMovesEnd(t *testing.T) {
 	for _, c := range []struct{ to, outcome string }{{"placed", "done"}, {"removed", "cancelled"}, {"lost", "failed"}, {"", "failed"}} {
 		t.Run(c.to, func(t *testing.T) {
@@ -270,7 +271,8 @@ func TestMovesEnd(t *testing.T) {
 	}
 }
 
-// TestByHand: a node is told what to be by people or by blueprints, not by both.
+// TestByHand checks that a node is managed either manually or by blueprints, never
+// both.
 func TestByHand(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -279,7 +281,7 @@ func TestByHand(t *testing.T) {
 		_, err := s.Declare(ctx, start, ada, nodes[0], declaration(t, "x"))
 		wantCode(t, err, api.CodeConflict)
 		if err == nil || !strings.Contains(err.Error(), "pinned") {
-			t.Errorf("it does not say what to do: %v", err)
+			t.Errorf("the error names no remedy: %v", err)
 		}
 		must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, nodes[1], declaration(t, "x")))
 		if n := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); !n.Manual {
@@ -296,7 +298,7 @@ func TestByHand(t *testing.T) {
 		if n := entries(t, s, store.NodeSubject(nodes[1]), delivery.ActionHandOver); n != 1 {
 			t.Errorf("handed over %d times", n)
 		}
-		// Until something is placed there, people may think better of it.
+		// Until something is placed on the node, it can be made manual again.
 		if d := must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, nodes[1], declaration(t, "x"))); d.Generation != 2 {
 			t.Errorf("%+v", d)
 		}
@@ -308,7 +310,7 @@ func TestByHand(t *testing.T) {
 	})
 }
 
-// TestTargetCost: what stays as it is costs no statement.
+// TestTargetCost checks that unchanged placements cost no statements.
 func TestTargetCost(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	nodes := twoNodes(t, s)
@@ -326,9 +328,8 @@ func TestTargetCost(t *testing.T) {
 	}
 }
 
-// TestTargetManyCost: many placements that come, are turned and go take a few
-// statements for each hundred: of ten thousand nobody waits for seconds, also over
-// a network.
+// TestTargetManyCost checks that adding, changing and removing placements takes a few
+// statements per hundred, so that 10,000 stay fast over a network.
 func TestTargetManyCost(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		nodes := twoNodes(t, s)
@@ -354,9 +355,9 @@ func TestTargetManyCost(t *testing.T) {
 			}
 		}
 		set("come", "reserved", false)
-		set("are there", "placed", false)
+		set("place", "placed", false)
 		set("move", "moving", true)
-		set("stay after all", "placed", false)
+		set("cancel the move", "placed", false)
 		count := map[string]int{}
 		for _, p := range placementsOfTest(t, s) {
 			count[string(p.State)]++
@@ -366,13 +367,13 @@ func TestTargetManyCost(t *testing.T) {
 		}
 		var moves int
 		if err := s.ReadPool().QueryRow("SELECT count(*) FROM moves WHERE outcome = 'cancelled'").Scan(&moves); err != nil || moves != n {
-			t.Errorf("%d moves were cancelled, want %d: %v", moves, n, err)
+			t.Errorf("%d moves were canceled, want %d: %v", moves, n, err)
 		}
 		healthy(t, s)
 	})
 }
 
-// placementsOfTest are all that there ever were.
+// placementsOfTest returns all placements, including ended ones.
 func placementsOfTest(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
 	t.Helper()
 	f := api.PlacementFilter{State: api.PlacementAny}
@@ -385,7 +386,7 @@ func placementsOfTest(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
 	}
 }
 
-// TestBlueprintsKept: of very many the oldest go by themselves.
+// TestBlueprintsKept checks that the oldest blueprints are pruned automatically.
 func TestBlueprintsKept(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	nodes := twoNodes(t, s)
@@ -398,11 +399,12 @@ func TestBlueprintsKept(t *testing.T) {
 		left = append(left, e.ID)
 	}
 	if !slices.Equal(left, []string{"c", "b"}) {
-		t.Errorf("left are %q", left)
+		t.Errorf("remaining blueprints: %q", left)
 	}
 }
 
-// TestLastChange: the newest that was done about something, however long ago.
+// TestLastChange checks that the latest change to a subject is found in an older
+// blueprint.
 func TestLastChange(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -410,7 +412,7 @@ func TestLastChange(t *testing.T) {
 		var parent *api.Blueprint
 		for i, l := range []api.PlanLine{{Node: nodes[0], Placement: "p1", Text: "one"}, {Node: nodes[0], Disk: "d1", Text: "two"}, {Node: nodes[1], Text: "three"}} {
 			b := child(parent, fmt.Sprint("b", i), nodes)
-			must[api.BlueprintEntry](t)(s.SetTarget(ctx, start, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "not about it"}, l}}))
+			must[api.BlueprintEntry](t)(s.SetTarget(ctx, start, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
 			parent = b
 		}
 		for _, c := range []struct {

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestRemoveBooter: one that is gone for good is waited for no longer, what it
-// held is over, and it is a booter again when it comes back.
+// TestRemoveBooter checks that a removed booter is no longer waited for, that its
+// sessions end, and that it is added again if it reports.
 func TestRemoveBooter(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -37,7 +37,7 @@ func TestRemoveBooter(t *testing.T) {
 			wantCode(t, err, api.CodeConflict)
 			for _, w := range words {
 				if !strings.Contains(err.Error(), w) {
-					t.Errorf("%s: %v does not say %q", when, err, w)
+					t.Errorf("%s: %v does not contain %q", when, err, w)
 				}
 			}
 		}
@@ -45,8 +45,8 @@ func TestRemoveBooter(t *testing.T) {
 		reports("b2", false)
 		wantCode(t, s.RemoveBooter(ctx, now, ada, "b3"), api.CodeNotFound)
 
-		// What it held: one machine waits, one is approved, one is being set up;
-		// and one is another booter's.
+		// On b1, one machine awaits setup, one is approved and one is being set up. A
+		// fourth is on b2.
 		waits, approved, taken, other := boxNo(1), boxNo(2), boxNo(3), boxNo(4)
 		for _, b := range []box{waits, approved, taken, other} {
 			awaiting(t, s, b, now)
@@ -60,14 +60,14 @@ func TestRemoveBooter(t *testing.T) {
 		var k kept
 		must[api.TakenBundle](t)(s.TakeBundle(ctx, now, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
 
-		// While it reports, or only follows the feed, it is not gone.
+		// A booter that reports, or only follows the feed, cannot be removed.
 		now = start.Add(44 * time.Second)
-		refused("it reported", "b1", "booter b1 is not gone", "last heard 44s ago", "Stop it", "45s")
+		refused("after a report", "b1", "cannot remove booter b1", "last reported 44s ago", "Stop it", "45s")
 		s.Followed(now, "b1", 3)
 		now = now.Add(store.BooterSilence - time.Second)
-		refused("it follows", "b1", "last heard 44s ago")
+		refused("while following the feed", "b1", "last reported 44s ago")
 		if got := names(); got != "b1 b2" {
-			t.Errorf("after refusals: %s", got)
+			t.Errorf("after rejections: %s", got)
 		}
 		now = now.Add(time.Second)
 		head := must[int64](t)(s.Head(ctx))
@@ -88,12 +88,12 @@ func TestRemoveBooter(t *testing.T) {
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
 			t.Errorf("confirmed: %s", got)
 		}
-		s.Followed(now.Add(-store.BooterSilence), "b1", head) // what it confirmed goes with it
+		s.Followed(now.Add(-store.BooterSilence), "b1", head) // its confirmations are removed with it
 		if err := s.RemoveBooter(ctx, now, ada, "b1"); err != nil {
 			t.Fatal(err)
 		}
 		if got := strings.Join(confirmed(), ", "); got != "b2 has" {
-			t.Errorf("confirmed without it: %s", got)
+			t.Errorf("confirmed after the removal: %s", got)
 		}
 		wantCode(t, s.RemoveBooter(ctx, now, ada, "b1"), api.CodeNotFound)
 		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "booter/b1"}))
@@ -109,34 +109,34 @@ func TestRemoveBooter(t *testing.T) {
 			{waits, api.AwaitingSetup, why}, {approved, api.AwaitingSetup, why}, {taken, api.SettingUp, why}, {other, api.AwaitingSetup, ""},
 		} {
 			if r := must[api.Registration](t)(s.Registration(ctx, c.b.uuid)); r.State != c.state || r.DisconnectReason != c.away {
-				t.Errorf("%s: %s, away: %q", c.b.serial, r.State, r.DisconnectReason)
+				t.Errorf("%s: state %s, disconnect reason %q", c.b.serial, r.State, r.DisconnectReason)
 			}
 		}
 		r := must[api.Registration](t)(s.Registration(ctx, approved.uuid))
-		if want := "after the approval " + why + "; an approval is good for one connection alone, and nothing was run on it: approve again when it is back"; r.LastSetupError != want ||
+		if want := "after the approval " + why + "; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects"; r.LastSetupError != want ||
 			entries(t, s, store.RegistrationSubject(approved.uuid), lifecycle.Void) != 1 || entries(t, s, store.RegistrationSubject(taken.uuid), lifecycle.Void) != 0 {
-			t.Errorf("the approval: %q", r.LastSetupError)
+			t.Errorf("setup error: %q", r.LastSetupError)
 		}
 
-		// It comes back, having confirmed nothing; and goes, saying so.
+		// The booter returns with no confirmations, then reports its shutdown.
 		reports("b1", false)
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
-			t.Errorf("it is back: %s", got)
+			t.Errorf("after its return: %s", got)
 		}
-		refused("it is back", "b1", "last heard 0s ago")
+		refused("after its return", "b1", "last reported 0s ago")
 		reports("b1", true)
 		if err := s.RemoveBooter(ctx, now, ada, "b1"); err != nil {
-			t.Errorf("it said that it stops: %v", err)
+			t.Errorf("after it reported its shutdown: %v", err)
 		}
 		if got := names(); got != "b2" {
-			t.Errorf("in the end: %s", got)
+			t.Errorf("remaining booters: %s", got)
 		}
 		healthy(t, s)
 	})
 }
 
-// TestLoseSilent: a session is lost when neither its booter nor its machine was
-// heard for long, whether the machine waits or is being set up.
+// TestLoseSilent checks that a session ends when both its booter and its machine have
+// been silent, before or during setup.
 func TestLoseSilent(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -151,7 +151,7 @@ func TestLoseSilent(t *testing.T) {
 		if err := s.ReportBooter(ctx, heard, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 			t.Fatal(err)
 		}
-		awaiting(t, s, late, heard.Add(40*time.Second)) // this one was heard since
+		awaiting(t, s, late, heard.Add(40*time.Second)) // this machine announced itself later
 		for _, c := range []struct {
 			after time.Duration
 			lost  int
@@ -161,7 +161,7 @@ func TestLoseSilent(t *testing.T) {
 			}
 		}
 		if r := must[api.Registration](t)(s.Registration(ctx, late.uuid)); r.DisconnectReason != "" {
-			t.Errorf("the machine that was heard since is away: %s", r.DisconnectReason)
+			t.Errorf("the machine that announced itself later is disconnected: %s", r.DisconnectReason)
 		}
 	})
 }

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/control/fleet/netboot"
 )
 
-// TestTraces: the latest report of each booter is kept for each card, outside
-// of audit and feed, and what is old or too much goes.
+// TestTraces checks that each booter's latest trace per NIC is stored without advancing
+// the feed, and that the age and count limits apply.
 func TestTraces(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -39,7 +39,7 @@ func TestTraces(t *testing.T) {
 			t.Error(got)
 		}
 		if err := s.KeepTraces(ctx, at(100), ada, "b1", []api.BootTrace{{MAC: "nonsense"}}); !api.IsCode(err, api.CodeInvalid) {
-			t.Errorf("a trace of no card: %v", err)
+			t.Errorf("a trace with an invalid MAC address: %v", err)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Errorf("traces moved the feed from %d to %d", head, now)
@@ -51,13 +51,13 @@ func TestTraces(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := fmt.Sprint(len(look("52:54:00:88:00:13")), len(look("52:54:00:88:00:00")), len(look("52:54:00:77:00:01")), len(look("52:54:00:77:00:02"))); got != "1 0 0 1" {
-			t.Errorf("of 23, 10 should stay, the latest: %s", got)
+			t.Errorf("want the latest 10 of 23 traces: %s", got)
 		}
 		if err := s.ExpireTraces(ctx, at(100).Add(netboot.TraceRetention+time.Second)); err != nil {
 			t.Fatal(err)
 		}
 		if n := len(look("52:54:00:77:00:02")); n != 0 {
-			t.Error("the old stay")
+			t.Error("old traces were not deleted")
 		}
 	})
 }

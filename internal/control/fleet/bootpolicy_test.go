@@ -18,7 +18,7 @@ func sighted(t testing.TB, s *Fleet, v api.Sighting) api.BootRecord {
 	}
 	kept := must[api.BootRecord](t)(s.BootRecord(t.Context(), v.MAC))
 	if kept.State != rs[0].State || kept.Address != rs[0].Address || kept.Probe != rs[0].Probe || kept.Note != rs[0].Note {
-		t.Fatalf("told %+v, kept %+v", rs[0], kept)
+		t.Fatalf("returned %+v, stored %+v", rs[0], kept)
 	}
 	return kept
 }
@@ -63,11 +63,11 @@ func TestTheBootPolicyTakesIn(t *testing.T) {
 		if c.addr != "" && (r.Networking == nil || !strings.HasPrefix(r.Networking.Address, c.addr+"/")) {
 			t.Errorf("%s: networking %+v", c.name, r.Networking)
 		}
-		// Asking again changes nothing, and says nothing again.
+		// A repeated sighting changes nothing and is not audited.
 		head := must[int64](t)(s.Head(t.Context()))
 		sighted(t, s, c.seen)
 		if now := must[int64](t)(s.Head(t.Context())); now != head {
-			t.Errorf("%s: a repeated sighting went into the feed", c.name)
+			t.Errorf("%s: a repeated sighting advanced the feed", c.name)
 		}
 		healthy(t, s)
 	}
@@ -85,7 +85,7 @@ func TestProbingForAServiceTag(t *testing.T) {
 			if r := sighted(t, s, api.Sighting{MAC: mac}); r.State != api.Discovered || !r.Probe || r.Address == "" {
 				t.Fatalf("not probed: %+v", r)
 			}
-			sighted(t, s, api.Sighting{MAC: mac}) // DHCP asks more than once
+			sighted(t, s, api.Sighting{MAC: mac}) // DHCP clients retransmit
 		}
 		if r := sighted(t, s, api.Sighting{MAC: good, ServiceTag: "ABC123"}); r.State != api.Enrolling || r.Probe || r.Address != "10.77.0.100" {
 			t.Errorf("matched: %+v", r)
@@ -100,9 +100,9 @@ func TestProbingForAServiceTag(t *testing.T) {
 			t.Errorf("%+v", done)
 		}
 		if r := must[api.BootRecord](t)(s.BootRecord(ctx, mute)); r.Probe || r.Address != "" || r.Note == "" {
-			t.Errorf("after its time: %+v", r)
+			t.Errorf("after the deadline: %+v", r)
 		}
-		// Once the tag is allowed, the next request gets it in.
+		// Once the tag is allowed, the next request is admitted.
 		p.Allow = append(p.Allow, api.AllowEntry{ServiceTag: "xyz"})
 		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
 		if r := sighted(t, s, api.Sighting{MAC: bad}); r.State != api.Enrolling || r.Note != "" {
@@ -118,7 +118,7 @@ func TestOperatorsOnBootRecords(t *testing.T) {
 		site(t, s)
 		mac := boxNo(1).mac
 		r := must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, mac, lifecycle.Enroll))
-		if r.State != api.Enrolling || r.Address != "10.77.0.100" || r.Provenance != "made by operator:ada" {
+		if r.State != api.Enrolling || r.Address != "10.77.0.100" || r.Provenance != "created by operator:ada" {
 			t.Fatalf("%+v", r)
 		}
 		net := *r.Networking
@@ -136,7 +136,7 @@ func TestOperatorsOnBootRecords(t *testing.T) {
 			field  string
 		}{
 			"destroys pools":  {api.BootChange{KernelArgs: &[]string{"quiet", "destroy_zpools=true"}}, "kernel_args[1]"},
-			"rescue for ever": {api.BootChange{Mode: &rescue, RescueFor: &day}, "rescue_seconds"},
+			"rescue too long": {api.BootChange{Mode: &rescue, RescueFor: &day}, "rescue_seconds"},
 			"no such image":   {api.BootChange{AssignedImage: &none}, "assigned_pi"},
 			"another address": {api.BootChange{Networking: &net}, "networking.address"},
 		} {
@@ -156,7 +156,7 @@ func TestOperatorsOnBootRecords(t *testing.T) {
 		_, err = s.RaiseBootRecord(ctx, start, ada, mac, lifecycle.Enroll)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "reactivate") {
-			t.Errorf("the way out is not named: %v", err)
+			t.Errorf("the error names no remedy: %v", err)
 		}
 		r = must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, mac, lifecycle.Reactivate))
 		if r.State != api.Discovered || r.Address != "10.77.0.100" || r.Provenance == "" || r.ServerUUID != "" {
@@ -177,17 +177,17 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 			change func(*api.BootPolicy)
 			field  string
 		}{
-			"no network":        {func(p *api.BootPolicy) { p.Networks[0].Prefix = "10.77.0.0" }, "networks[0].prefix"},
-			"config escapes":    {func(p *api.BootPolicy) { p.NodeConfig = map[string]string{"a": "b", "x": "'; reboot; '"} }, "node_config.x"},
-			"config lays out":   {func(p *api.BootPolicy) { p.NodeConfig = map[string]string{"layout": "mirror"} }, "node_config.layout"},
-			"host bits":         {func(p *api.BootPolicy) { p.Networks[0].Prefix = "10.77.0.1/24" }, "networks[0].prefix"},
-			"IPv6":              {func(p *api.BootPolicy) { p.Networks[0].Prefix = "fd00::/64" }, "networks[0].prefix"},
-			"outside":           {func(p *api.BootPolicy) { p.Networks[0].End = "10.78.0.1" }, "networks[0].end"},
-			"broadcast":         {func(p *api.BootPolicy) { p.Networks[0].End = "10.77.0.255" }, "networks[0].end"},
-			"backwards":         {func(p *api.BootPolicy) { p.Networks[0].End = "10.77.0.50" }, "networks[0].end"},
-			"gateway elsewhere": {func(p *api.BootPolicy) { p.Networks[0].Gateway = "10.78.0.1" }, "networks[0].gateway"},
-			"name":              {func(p *api.BootPolicy) { p.Networks[0].Name = "a b" }, "networks[0].name"},
-			"resolver":          {func(p *api.BootPolicy) { p.Networks[0].Resolvers = []string{"1.1.1.1", "dns"} }, "networks[0].resolvers[1]"},
+			"no network":             {func(p *api.BootPolicy) { p.Networks[0].Prefix = "10.77.0.0" }, "networks[0].prefix"},
+			"config escapes":         {func(p *api.BootPolicy) { p.NodeConfig = map[string]string{"a": "b", "x": "'; reboot; '"} }, "node_config.x"},
+			"config sets the layout": {func(p *api.BootPolicy) { p.NodeConfig = map[string]string{"layout": "mirror"} }, "node_config.layout"},
+			"host bits":              {func(p *api.BootPolicy) { p.Networks[0].Prefix = "10.77.0.1/24" }, "networks[0].prefix"},
+			"IPv6":                   {func(p *api.BootPolicy) { p.Networks[0].Prefix = "fd00::/64" }, "networks[0].prefix"},
+			"outside":                {func(p *api.BootPolicy) { p.Networks[0].End = "10.78.0.1" }, "networks[0].end"},
+			"broadcast":              {func(p *api.BootPolicy) { p.Networks[0].End = "10.77.0.255" }, "networks[0].end"},
+			"backwards":              {func(p *api.BootPolicy) { p.Networks[0].End = "10.77.0.50" }, "networks[0].end"},
+			"gateway elsewhere":      {func(p *api.BootPolicy) { p.Networks[0].Gateway = "10.78.0.1" }, "networks[0].gateway"},
+			"name":                   {func(p *api.BootPolicy) { p.Networks[0].Name = "a b" }, "networks[0].name"},
+			"resolver":               {func(p *api.BootPolicy) { p.Networks[0].Resolvers = []string{"1.1.1.1", "dns"} }, "networks[0].resolvers[1]"},
 			"overlap": {func(p *api.BootPolicy) {
 				p.Networks = append(p.Networks, api.AdminNetwork{Name: "b", Prefix: "10.77.0.128/25", Start: "10.77.0.200", End: "10.77.0.201"})
 			}, "networks[1].prefix"},
@@ -207,7 +207,8 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
 			}
 		}
-		// What is read can be written back, even when the name means more by now.
+		// A policy that is read and written back keeps its image, even if the name now
+		// refers to a newer one.
 		must[api.Image](t)(s.AddImage(t.Context(), start, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
 		old := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
 		same := must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, old))
@@ -215,7 +216,7 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 			t.Errorf("%+v became %+v", old.EnrollmentImage, same.EnrollmentImage)
 		}
 		if i := must[api.Image](t)(s.Image(t.Context(), "enroll")); i.Digest != digestNo(2) {
-			t.Errorf("the name means %s", i.Digest)
+			t.Errorf("the name resolves to %s", i.Digest)
 		}
 		if i := must[api.Image](t)(s.Image(t.Context(), digestNo(1))); i.Name != "enroll" {
 			t.Errorf("%+v", i)
@@ -243,7 +244,7 @@ func TestTheFeedIsIncremental(t *testing.T) {
 			t.Fatalf("%+v", f)
 		}
 		if f := must[api.BooterFeed](t)(s.BooterFeed(ctx, 1<<40)); len(f.Records) != 1 || f.Policy == nil {
-			t.Fatalf("a booter ahead of its store is not told everything: %+v", f)
+			t.Fatalf("a booter that is ahead of the store did not get the full state: %+v", f)
 		}
 		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Decommission))
 		if f := must[api.BooterFeed](t)(s.BooterFeed(ctx, f.Seq)); len(f.Records) != 1 || f.Records[0].State != api.BootDecommissioned {
@@ -267,7 +268,7 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 	before, later := dump(t, behind(t, s)), start.Add(time.Hour)
 	s.Heartbeat(later, b.uuid)
 	if dump(t, behind(t, s)) != before {
-		t.Error("a heartbeat wrote SQL")
+		t.Error("a heartbeat wrote to the database")
 	}
 	if r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid)); !r.LastSeen.Equal(later) {
 		t.Errorf("last seen %s", r.LastSeen)
@@ -280,13 +281,13 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 		t.Errorf("%+v", ns[0])
 	}
 	if now := must[int64](t)(s.Head(t.Context())); now != head {
-		t.Error("heartbeats went into the feed")
+		t.Error("heartbeats advanced the feed")
 	}
 }
 
-// TestSecondServersAreTold: a DHCP server that takes machines away from a
-// booter is an event once, and again when it was gone meanwhile. Another
-// booter is none, nor is the server that a proxying booter stands beside.
+// TestSecondServersAreTold checks that a competing DHCP server is audited once, and
+// again if it disappears and returns. Another booter does not count, nor does the
+// server beside a proxy booter.
 func TestSecondServersAreTold(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		foreign := api.OtherDHCPServer{Address: "10.77.0.66", Differs: 1, MAC: "52:54:00:77:00:01", Offered: "10.77.0.201"}
@@ -301,8 +302,8 @@ func TestSecondServersAreTold(t *testing.T) {
 			{"another booter", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{peer}}, 0},
 			{"seen", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{peer, foreign}}, 1},
 			{"still there", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{peer, again}}, 1},
-			{"where it is meant to be", api.BooterStatus{Booter: "b1", Proxy: true, OtherServers: []api.OtherDHCPServer{again}}, 1},
-			{"unwanted again", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{again}}, 2},
+			{"expected beside a proxy", api.BooterStatus{Booter: "b1", Proxy: true, OtherServers: []api.OtherDHCPServer{again}}, 1},
+			{"competing again", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{again}}, 2},
 			{"gone", api.BooterStatus{Booter: "b1"}, 2},
 			{"back", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{foreign}}, 3},
 		} {
@@ -310,7 +311,7 @@ func TestSecondServersAreTold(t *testing.T) {
 				t.Fatal(err)
 			}
 			if n := entries(t, s, "booter/b1", "second_dhcp_server"); n != step.events {
-				t.Errorf("%s: %d events, not %d", step.name, n, step.events)
+				t.Errorf("%s: %d events, want %d", step.name, n, step.events)
 			}
 		}
 		es := must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{Subject: "booter/b1"}))

@@ -12,7 +12,7 @@ import (
 
 var scheduler = api.Caller{KeyID: "kube", Scope: api.ScopeFull}
 
-// claimed is a store with one node and a claim of another scheduler on it.
+// claimed creates a node with a scheduler's claim on it.
 func claimed(t *testing.T, s *Fleet) (node string, c api.Claim) {
 	t.Helper()
 	site(t, s)
@@ -21,8 +21,8 @@ func claimed(t *testing.T, s *Fleet) (node string, c api.Claim) {
 	return m.Node.ID, must[api.Claim](t)(s.AddClaim(t.Context(), start, scheduler, api.CreateClaimRequest{NodeID: m.Node.ID, Holder: "kubernetes/prod", Reason: "12 pods"}))
 }
 
-// TestClaims: a claim is its maker's; what it is on does not go before it is
-// over, and its holder is told.
+// TestClaims checks that only its creator can renew or release a claim, that it blocks
+// removal, and that it reflects drain requests.
 func TestClaims(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -32,23 +32,23 @@ func TestClaims(t *testing.T) {
 		}
 		again := must[api.Claim](t)(s.AddClaim(ctx, start.Add(time.Minute), scheduler, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60}))
 		if again.ID != c.ID || again.Lease != 60 || !again.ExpiresAt.Equal(start.Add(2*time.Minute)) {
-			t.Errorf("to claim again renews: %+v", again)
+			t.Errorf("claiming again did not renew: %+v", again)
 		}
 		head := must[int64](t)(s.Head(ctx))
 		renewed := must[api.Claim](t)(s.RenewClaim(ctx, start.Add(2*time.Minute), scheduler, c.ID, api.ClaimRenewal{Reason: "3 pods"}))
 		if renewed.Lease != 60 || renewed.Reason != "3 pods" || !renewed.ExpiresAt.Equal(start.Add(3*time.Minute)) || must[int64](t)(s.Head(ctx)) != head {
-			t.Errorf("a renewal is as long as the lease, and nobody's event: %+v", renewed)
+			t.Errorf("a renewal must keep the lease length and write no audit entry: %+v", renewed)
 		}
 		for name, err := range map[string]error{
-			"another's claim":  second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})),
-			"another renews":   second(s.RenewClaim(ctx, start, ada, c.ID, api.ClaimRenewal{})),
-			"another gives up": second(s.ReleaseClaim(ctx, start, ada, c.ID)),
+			"another's claim":           second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})),
+			"renewal by another caller": second(s.RenewClaim(ctx, start, ada, c.ID, api.ClaimRenewal{})),
+			"release by another caller": second(s.ReleaseClaim(ctx, start, ada, c.ID)),
 		} {
 			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "key:kube") || !strings.Contains(err.Error(), "claim break") {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})) // beside it
+		must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})) // a second holder
 		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{Holder: "kubernetes/prod"})); len(all) != 1 || all[0].ID != c.ID {
 			t.Errorf("%+v", all)
 		}
@@ -78,41 +78,41 @@ func TestClaims(t *testing.T) {
 		raise(lifecycle.Resume)
 		state(api.ClaimHeld, "")
 		raise(lifecycle.GracefulRemove)
-		state(api.ClaimDraining, "leave the fleet")
+		state(api.ClaimDraining, "being removed from the fleet")
 		is(api.NodeInService)
 		_, err := s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "another"})
-		wantCode(t, err, api.CodeConflict) // what leaves takes no new one
+		wantCode(t, err, api.CodeConflict) // a draining node accepts no new claim
 		_, err = s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.FactoryReset)
 		if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "kubernetes/prod ("+c.ID+")") {
-			t.Errorf("a factory reset waits, too: %v", err)
+			t.Errorf("a factory reset must wait for claims too: %v", err)
 		}
 		must[api.Claim](t)(s.ReleaseClaim(ctx, start, scheduler, c.ID))
-		is(api.NodeInService) // there is another
+		is(api.NodeInService) // the second claim remains
 		nomad := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))[0]
 		_, err = s.BreakClaim(ctx, start, ada, nomad.ID, " ")
 		wantCode(t, err, api.CodeInvalid)
-		broken := must[api.Claim](t)(s.BreakClaim(ctx, start, ada, nomad.ID, "its cluster burnt"))
-		if broken.Ended != api.ClaimBroken || broken.StateReason != "its cluster burnt" {
+		broken := must[api.Claim](t)(s.BreakClaim(ctx, start, ada, nomad.ID, "its cluster is gone"))
+		if broken.Ended != api.ClaimBroken || broken.StateReason != "its cluster is gone" {
 			t.Errorf("%+v", broken)
 		}
 		is(api.NodeDecommissioned)
 		_, err = s.RenewClaim(ctx, start, scheduler, c.ID, api.ClaimRenewal{})
 		wantCode(t, err, api.CodeConflict)
 		if again := must[api.Claim](t)(s.ReleaseClaim(ctx, start, ada, c.ID)); again.Ended != api.ClaimReleasedByOwner {
-			t.Errorf("%+v", again) // what is over can be said to be
+			t.Errorf("%+v", again) // anyone may release an ended claim
 		}
 		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{NodeID: node, Ended: true})); len(all) != 2 {
-			t.Errorf("what ended is kept: %+v", all)
+			t.Errorf("ended claims were not retained: %+v", all)
 		}
 		healthy(t, s)
 		must[Expired](t)(s.Expire(ctx, start.Add(store.EndedRetention)))
 		_, err = s.Claim(ctx, c.ID)
-		wantCode(t, err, api.CodeNotFound) // but not for ever
+		wantCode(t, err, api.CodeNotFound) // purged after the retention period
 	})
 }
 
-// TestClaimsOfDisks: removing a disk, and its node, waits for a claim on it; an
-// expunge of either does not, and says so.
+// TestClaimsOfDisks checks that removing a disk or its node waits for a claim on the
+// disk, and that an expunge ends the claim with a reason.
 func TestClaimsOfDisks(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -141,7 +141,7 @@ func TestClaimsOfDisks(t *testing.T) {
 			t.Errorf("%+v", n)
 		}
 		d = must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disk, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disk, Reason: "burnt"}))
-		if len(d.Claims) != 1 || d.Claims[0].Ended != api.ClaimGone || !strings.Contains(d.Claims[0].StateReason, "waits for no claim") {
+		if len(d.Claims) != 1 || d.Claims[0].Ended != api.ClaimGone || !strings.Contains(d.Claims[0].StateReason, "does not wait for claims") {
 			t.Errorf("%+v", d)
 		}
 		healthy(t, s)
@@ -161,8 +161,8 @@ func TestExpungeWaitsForNoClaim(t *testing.T) {
 	})
 }
 
-// TestClaimsExpire: by the clock, as an event, and never before the holder had
-// the chance to renew for a whole lease.
+// TestClaimsExpire checks that expiry is audited, and never happens before the holder
+// had a full lease period in which to renew.
 func TestClaimsExpire(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -173,27 +173,27 @@ func TestClaimsExpire(t *testing.T) {
 		}
 		for at := time.Duration(0); at < 10*time.Minute; at += time.Minute {
 			if look(at) != 0 {
-				t.Fatalf("it is over after %s", at)
+				t.Fatalf("the claim expired after %s", at)
 			}
 			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.GraceUntil != nil {
-				t.Fatalf("it holds for its lease, and not longer: %+v", c)
+				t.Fatalf("the claim has a grace period without an outage: %+v", c)
 			}
 		}
-		// No control plane runs for an hour; then there is one again.
+		// The control plane is down for an hour.
 		for at := time.Hour; at < time.Hour+10*time.Minute; at += time.Minute {
 			if look(at) != 0 {
-				t.Fatalf("it is over %s after a restart, and is good for ten minutes", at-time.Hour)
+				t.Fatalf("the claim expired %s after a restart, within its ten-minute lease", at-time.Hour)
 			}
 			all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))
 			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); !c.Deadline(start.Add(at)).Equal(start.Add(70*time.Minute)) || !all[0].Deadline(start.Add(at)).Equal(start.Add(70*time.Minute)) || !c.Deadline(start).Equal(start.Add(10*time.Minute)) {
-				t.Fatalf("it is given until %s after the restart, and that is not said: %+v", start.Add(70*time.Minute), c)
+				t.Fatalf("the grace period until %s is not reported: %+v", start.Add(70*time.Minute), c)
 			}
-			if err := second(s.ReleaseClaim(ctx, start.Add(at), ada, c.ID)); !strings.Contains(err.Error(), "ends at "+start.Add(70*time.Minute).Format(time.RFC3339)) {
+			if err := second(s.ReleaseClaim(ctx, start.Add(at), ada, c.ID)); !strings.Contains(err.Error(), "expires at "+start.Add(70*time.Minute).Format(time.RFC3339)) {
 				t.Fatal(err)
 			}
 		}
 		if look(70*time.Minute) != 1 {
-			t.Fatal("it is not over")
+			t.Fatal("the claim did not expire")
 		}
 		if c = must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != api.ClaimReleased || c.Ended != api.ClaimExpired || c.GraceUntil != nil {
 			t.Errorf("%+v", c)
@@ -206,21 +206,21 @@ func TestClaimsExpire(t *testing.T) {
 	})
 }
 
-// TestClaimsRefused: what is no claim.
+// TestClaimsRefused checks the validation of claims and renewals.
 func TestClaimsRefused(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		node, c := claimed(t, s)
 		for name, n := range map[string]api.CreateClaimRequest{
-			"on nothing":    {Holder: "x"},
-			"on both":       {NodeID: node, DiskID: "d", Holder: "x"},
-			"of nobody":     {NodeID: node, Holder: "  "},
-			"of two lines":  {NodeID: node, Holder: "a\nb"},
-			"long":          {NodeID: node, Holder: strings.Repeat("x", 65)},
-			"long reason":   {NodeID: node, Holder: "x", Reason: strings.Repeat("x", 513)},
-			"too short":     {NodeID: node, Holder: "x", Lease: 9},
-			"too long":      {NodeID: node, Holder: "x", Lease: 86401},
-			"before it was": {NodeID: node, Holder: "x", Lease: -1},
-			"of centuries":  {NodeID: node, Holder: "x", Lease: 1<<64/1_000_000_000 + 11}, // in nanoseconds, ten seconds more than a number holds
+			"no subject":        {Holder: "x"},
+			"node and disk":     {NodeID: node, DiskID: "d", Holder: "x"},
+			"blank holder":      {NodeID: node, Holder: "  "},
+			"multi-line holder": {NodeID: node, Holder: "a\nb"},
+			"long":              {NodeID: node, Holder: strings.Repeat("x", 65)},
+			"long reason":       {NodeID: node, Holder: "x", Reason: strings.Repeat("x", 513)},
+			"too short":         {NodeID: node, Holder: "x", Lease: 9},
+			"too long":          {NodeID: node, Holder: "x", Lease: 86401},
+			"negative lease":    {NodeID: node, Holder: "x", Lease: -1},
+			"overflowing lease": {NodeID: node, Holder: "x", Lease: 1<<64/1_000_000_000 + 11}, // overflows to about ten seconds as a Duration
 		} {
 			if _, err := s.AddClaim(t.Context(), start, scheduler, n); !api.IsCode(err, api.CodeInvalid) {
 				t.Errorf("%s: %v", name, err)

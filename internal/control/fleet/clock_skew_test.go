@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// TestPutOffByAClockAhead: what was put off while the clock was a year ahead is done
-// once it has been set right, and not a year later.
+// TestPutOffByAClockAhead checks that retries scheduled while the clock was a year
+// ahead become due as soon as it is corrected.
 func TestPutOffByAClockAhead(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, ahead := t.Context(), start.Add(365*24*time.Hour)
@@ -25,16 +25,16 @@ func TestPutOffByAClockAhead(t *testing.T) {
 		s.mustSet(t, hooked(child(b, "b2", nodes[:1], []string{"p1 lost"})))
 		call := must[[]planning.HookCall](t)(s.HooksDue(ctx, ahead))[0]
 		if !must[bool](t)(s.TakeHook(ctx, ahead, call)) {
-			t.Fatal("somebody else has it")
+			t.Fatal("cannot lease the webhook call")
 		}
-		for _, failed := range []bool{false, true} { // who took it died, or it failed
+		for _, failed := range []bool{false, true} { // the lease holder died, or the call failed
 			if failed {
 				if err := s.HookDone(ctx, ahead, call, errors.New("no answer")); err != nil {
 					t.Fatal(err)
 				}
 			}
 			if due := must[[]planning.HookCall](t)(s.HooksDue(ctx, start)); len(due) != 1 {
-				t.Errorf("failed: %v: the webhook waits", failed)
+				t.Errorf("failed=%v: the webhook call is not due", failed)
 			}
 		}
 
@@ -44,16 +44,16 @@ func TestPutOffByAClockAhead(t *testing.T) {
 			t.Fatal(err)
 		}
 		if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, start)); len(due) != 1 {
-			t.Error("the grant waits")
+			t.Error("the grant is not due")
 		}
 
 		late := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, ahead, api.SystemCaller, nodes[0], 3, errors.New("too old")))
 		if !planning.Due(late, start) {
-			t.Error("the node waits to be told")
+			t.Error("the delivery is not due")
 		}
 		again := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, nodes[0], 3, errors.New("too old")))
 		if again.Attempts != 2 || planning.Due(again, start) || !planning.Due(again, again.RetryAt) {
-			t.Errorf("after the next try: %+v", again)
+			t.Errorf("after the next attempt: %+v", again)
 		}
 	})
 }

@@ -18,15 +18,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A step of a life that a crash must not cut in half. It is run again after
-// each crash, so it says what it needs each time.
+// step is an operation that must be atomic across a crash. It is rerun after each
+// crash, so it must compute its inputs each time.
 type step struct {
 	name string
 	do   func(ctx context.Context, t testing.TB, s *Fleet) error
 }
 
-// again is a step that nothing disturbs: a machine whose answer was lost asks
-// once more.
+// again returns a copy of the step that runs without crashes, like a machine that
+// retries after a lost response.
 func (st step) again() step {
 	st.name += ", again"
 	return st
@@ -34,15 +34,15 @@ func (st step) again() step {
 
 func (st step) undisturbed() bool { return strings.HasSuffix(st.name, ", again") }
 
-// crashLife is a life in which every event happens.
+// crashLife returns a sequence of steps that covers every event.
 func crashLife() []step {
 	b, c, d := boxNo(1), boxNo(2), boxNo(3)
 	now := start
 	at := func() time.Time { now = now.Add(time.Second); return now }
 	var k kept
 	var reply api.RegisterReply
-	// A crash between the commit and the answer loses what the answer held: so
-	// the step keeps the last answer that came.
+	// A crash after the commit loses the response, so the steps keep the last response
+	// received.
 	sight := func(b box) step {
 		return step{"sight", func(ctx context.Context, _ testing.TB, s *Fleet) error {
 			_, err := s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
@@ -117,7 +117,7 @@ func crashLife() []step {
 		{"setup_failed", func(ctx context.Context, _ testing.TB, s *Fleet) error {
 			return s.SetupFailed(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "foreign pool"})
 		}},
-		approveSetup(b), announce(b, "s2"), // from another session: void
+		approveSetup(b), announce(b, "s2"), // a new session voids the approval
 		survey(b, "s2"), approveSetup(b),
 		{"session_changed", func(ctx context.Context, _ testing.TB, s *Fleet) error {
 			return s.SessionChanged(ctx, start, booterCaller, b.uuid, api.SessionChange{MAC: b.mac, Source: "10.77.0.66", Reason: "refused"})
@@ -180,10 +180,10 @@ func crashLife() []step {
 	}
 }
 
-// TestACrashBetweenAnyTwoStatementsChangesNothing runs every event again and
-// again, crashing one point later each time, until it comes through. What the
-// crash leaves behind must be what was there before. A connection to PostgreSQL is
-// slow to make: of the events on it the fast suite disturbs one in three.
+// TestACrashBetweenAnyTwoStatementsChangesNothing reruns every event with a crash at a
+// later point each time, until it succeeds. Each crash must leave the database
+// unchanged. PostgreSQL connections are slow to open, so the fast suite crashes only
+// one event in three there.
 func TestACrashBetweenAnyTwoStatementsChangesNothing(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		site(t, s)
@@ -207,29 +207,30 @@ func TestACrashBetweenAnyTwoStatementsChangesNothing(t *testing.T) {
 	})
 }
 
-// stride is how many points lie between two crashes: none in the long form of
-// the test, a few in the short one, which starts at another in each event.
+// stride returns the distance between crash points: 1 in the soak test, more otherwise.
+// Each event starts at a different offset.
 func stride(s *Fleet) int {
 	switch {
 	case os.Getenv("MUSTER_SOAK") != "":
 		return 1
 	case s.Shared():
-		return 24 // about one in each event: the statements are the same, and a new connection is slow
+		return 24 // about one per event: the statements are the same, and reconnecting is slow
 	case !slow:
 		return 11
 	}
 	return 5
 }
 
-// crashEverywhere returns how many crashes there were.
+// crashEverywhere crashes a step at successive points and returns the number of
+// crashes.
 func crashEverywhere(t *testing.T, s *Fleet, raw *sql.DB, st step, first, stride int) (crashes int) {
 	before := dump(t, raw)
 	for at := first; ; at += stride {
 		seen, crashed := 0, ""
 		var left string
 		s.InjectFault(func(c *sql.Conn, point string) error {
-			// The loss of the answer to the commit is the last crash of each
-			// event, whatever the stride.
+			// Each event's last crash loses the response to the commit, whatever the
+			// stride.
 			if seen++; crashed != "" || seen != at && point != "committed" {
 				return nil
 			}
@@ -252,7 +253,7 @@ func crashEverywhere(t *testing.T, s *Fleet, raw *sql.DB, st step, first, stride
 			left = dump(t, raw)
 		}
 		if crashed == "committed" {
-			// Nobody heard that it happened; it did.
+			// The caller saw an error, but the change must be durable.
 			if left == before {
 				t.Fatalf("%s: the commit was lost", st.name)
 			}
@@ -264,9 +265,9 @@ func crashEverywhere(t *testing.T, s *Fleet, raw *sql.DB, st step, first, stride
 	}
 }
 
-// kill ends the process as far as the database can tell. On PostgreSQL the
-// connection breaks; for SQLite it takes a picture of the files as a killed
-// process leaves them, and reads it as the next process would.
+// kill simulates the death of the process. On PostgreSQL it breaks the connection. On
+// SQLite it copies the files as a killed process would leave them, and returns their
+// contents as the next process would read them.
 func kill(t *testing.T, s *Fleet, c *sql.Conn) (left string) {
 	if s.Shared() {
 		c.Raw(func(dc any) error { return dc.(*stdlib.Conn).Conn().PgConn().Conn().Close() })

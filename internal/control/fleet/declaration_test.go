@@ -15,7 +15,7 @@ import (
 
 const fileSecret = "a planted file's secret"
 
-// declaration is one with a secret, in the form that control hands over.
+// declaration returns a parsed declaration that contains a secret.
 func declaration(t testing.TB, motd string) resource.Declaration {
 	t.Helper()
 	return must[resource.Declaration](t)(resource.Parse("test", []byte(`{"values": {"port": "80"}, "resources": [
@@ -23,7 +23,7 @@ func declaration(t testing.TB, motd string) resource.Declaration {
 {"file": {"path": "/etc/secret", "content": "`+fileSecret+`", "secret": true}}]}`)))
 }
 
-// linked is who a node of this key speaks as, over the link.
+// linked returns the caller for a node that authenticates with its certificate.
 func linked(t testing.TB, s *Fleet, key, node string) api.Caller {
 	t.Helper()
 	c := must[api.Caller](t)(s.Authenticate(t.Context(), start, key, ""))
@@ -34,7 +34,7 @@ func report(at time.Duration, o resource.Outcome, lines ...resource.Line) resour
 	return resource.Report{Generation: 1, Trigger: "timer", Started: start.Add(at), Finished: start.Add(at), Version: "1", Outcome: o, Lines: lines}
 }
 
-// linkUp does everything that a link does, once.
+// linkUp performs each kind of link write once.
 func linkUp(t testing.TB, s *Fleet, node string) {
 	t.Helper()
 	ctx, by := t.Context(), api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
@@ -52,7 +52,7 @@ func linkUp(t testing.TB, s *Fleet, node string) {
 	}
 }
 
-// actions lists what the audit says of a node, after a position.
+// actions returns a node's audit actions after a feed position.
 func actions(t testing.TB, s *Fleet, node string, after int64) (as []string) {
 	t.Helper()
 	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{After: after, Subject: store.NodeSubject(node)})) {
@@ -70,12 +70,12 @@ func TestDeclare(t *testing.T) {
 		_, err := s.Declaration(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
 		if n, err := s.News(ctx, node, 0); n.Generation != 0 || n.Newer != nil || err != nil {
-			t.Fatalf("before any: %+v %v", n, err)
+			t.Fatalf("before any declaration: %+v %v", n, err)
 		}
-		for i := range 2 { // the second one says the same
+		for i := range 2 { // the second declaration is identical
 			n := must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, declaration(t, "one")))
 			if n.Generation != 1 || n.DeclaredBy != "operator:ada" {
-				t.Fatalf("time %d: %+v", i+1, n)
+				t.Fatalf("attempt %d: %+v", i+1, n)
 			}
 		}
 		for i := range 20 {
@@ -97,13 +97,13 @@ func TestDeclare(t *testing.T) {
 		if err := s.ReadPool().QueryRow("SELECT count(*) FROM declarations").Scan(&kept); err != nil || kept != store.MaxDeclarations {
 			t.Fatalf("%d declarations are kept (%v), want %d", kept, err, store.MaxDeclarations)
 		}
-		// A store that was restored does not know the generation that the host holds.
+		// A restored database may lack the agent's current generation.
 		by := api.Caller{NodeID: node}
 		if err := s.KeepLinks(ctx, start, []delivery.NodeSeen{{NodeID: node, At: start, Said: api.LinkPoll{CurrentGeneration: 40}}}); err != nil {
 			t.Fatal(err)
 		}
 		if n := must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, declaration(t, "restored"))); n.Generation != 41 {
-			t.Fatalf("generation %d, and the host holds 40", n.Generation)
+			t.Fatalf("generation %d, but the agent has 40", n.Generation)
 		}
 		r := report(0, resource.OutcomeOK)
 		r.Generation = 50
@@ -111,7 +111,7 @@ func TestDeclare(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n := must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, declaration(t, "again"))); n.Generation != 51 {
-			t.Fatalf("generation %d, and the host has reported 50", n.Generation)
+			t.Fatalf("generation %d, but the agent reported 50", n.Generation)
 		}
 		if text := dump(t, behind(t, s)); strings.Contains(text, fileSecret) {
 			t.Error("the secret is in the database, in the clear")
@@ -125,8 +125,8 @@ func TestDeclare(t *testing.T) {
 	})
 }
 
-// A node that was last linked at a time that is yet to come, by a clock that was
-// ahead, is away from when somebody looked.
+// A link time in the future, from a clock that was ahead, counts as a disconnection
+// from when it is noticed.
 func TestAwaySinceAClockWasAhead(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -142,14 +142,15 @@ func TestAwaySinceAClockWasAhead(t *testing.T) {
 			want  int
 		}{{0, 0}, {delivery.AwayAfter[0] - time.Second, 0}, {delivery.AwayAfter[0] + time.Second, 1}, {delivery.AwayAfter[0] + time.Minute, 0}} {
 			if n := must[int](t)(s.TellAway(ctx, start.Add(c.after))); n != c.want {
-				t.Errorf("after %v %d were told of, want %d", c.after, n, c.want)
+				t.Errorf("after %v: %d events, want %d", c.after, n, c.want)
 			}
 		}
 		healthy(t, s)
 	})
 }
 
-// A certificate dies with the key that it was signed for, in the same words.
+// A certificate is revoked with the key that it was issued for, and gets the same
+// error.
 func TestACertificateDiesWithItsKey(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -159,7 +160,7 @@ func TestACertificateDiesWithItsKey(t *testing.T) {
 		nodeB := must[api.Registration](t)(s.Registration(ctx, boxNo(2).uuid)).NodeID
 		byA, byB := linked(t, s, a.APIKey, nodeA), linked(t, s, b.APIKey, nodeB)
 		if byA.NodeID != nodeA || byA.ServerUUID != boxNo(1).uuid || byA.String() != "node:"+nodeA {
-			t.Fatalf("speaks as %+v", byA)
+			t.Fatalf("caller %+v", byA)
 		}
 		for what, x := range map[string][2]string{
 			"another's node": {nodeB, byA.KeyID}, "no key": {nodeA, "aaaaaaaaaaaa"}, "no node": {"", byA.KeyID},
@@ -168,7 +169,7 @@ func TestACertificateDiesWithItsKey(t *testing.T) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
-		// A key that is no machine's is nobody's certificate.
+		// A key without a machine cannot back a certificate.
 		k := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		_, err := s.AuthenticateNode(ctx, start, "", k.ID, "")
 		wantCode(t, err, api.CodeUnauthenticated)
@@ -183,7 +184,7 @@ func TestACertificateDiesWithItsKey(t *testing.T) {
 			wantCode(t, err, x.code)
 			_, keyErr := s.Authenticate(ctx, start, x.secret, "")
 			if err.Error() != keyErr.Error() {
-				t.Errorf("the certificate is told %v, the key %v", err, keyErr)
+				t.Errorf("certificate error %v, key error %v", err, keyErr)
 			}
 		}
 	})
@@ -213,18 +214,18 @@ func TestReports(t *testing.T) {
 			notable time.Duration
 			events  string
 		}{
-			{"the first", report(0, resource.OutcomeOK), 0, -1, ""},
-			{"the same, later: not worth a write", report(time.Minute, resource.OutcomeOK), 0, -1, ""},
+			{"first report", report(0, resource.OutcomeOK), 0, -1, ""},
+			{"a later duplicate is not written", report(time.Minute, resource.OutcomeOK), 0, -1, ""},
 			{"a failure", report(2*time.Minute, resource.OutcomeFailed, failed), 2 * time.Minute, 2 * time.Minute, "apply_failed"},
 			{"doubled", report(2*time.Minute, resource.OutcomeFailed, failed), 2 * time.Minute, 2 * time.Minute, ""},
 			{"the same failure, later", report(3*time.Minute, resource.OutcomeFailed, failed), 2 * time.Minute, 2 * time.Minute, ""},
-			{"and a fight", report(4*time.Minute, resource.OutcomeFailed, failed, fought), 4 * time.Minute, 4 * time.Minute, "recurring_drift"},
-			{"overtaken by a newer declaration's", older, 4 * time.Minute, 4 * time.Minute, ""},
+			{"recurring drift", report(4*time.Minute, resource.OutcomeFailed, failed, fought), 4 * time.Minute, 4 * time.Minute, "recurring_drift"},
+			{"overtaken by a newer generation's report", older, 4 * time.Minute, 4 * time.Minute, ""},
 			{"overtaken, or the clock was set back", report(time.Minute, resource.OutcomeOK, fought), 4 * time.Minute, 4 * time.Minute, "too_many_requests"},
-			{"taken back", revert, 5 * time.Minute, 5 * time.Minute, "reverted"},
-			{"well again", report(6*time.Minute, resource.OutcomeOK), 6 * time.Minute, 5 * time.Minute, ""},
-			{"a clock that was minutes ahead is set right, and there is a newer declaration", newer, 2 * time.Minute, 5 * time.Minute, ""},
-			{"a clock that was years ahead is set right", report(-time.Hour, resource.OutcomeFailed, failed), -time.Hour, -time.Hour, "apply_failed"},
+			{"reverted", revert, 5 * time.Minute, 5 * time.Minute, "reverted"},
+			{"ok again", report(6*time.Minute, resource.OutcomeOK), 6 * time.Minute, 5 * time.Minute, ""},
+			{"newer generation after the clock was set back by minutes", newer, 2 * time.Minute, 5 * time.Minute, ""},
+			{"the clock was set back a long way", report(-time.Hour, resource.OutcomeFailed, failed), -time.Hour, -time.Hour, "apply_failed"},
 		} {
 			head := must[int64](t)(s.Head(ctx))
 			err := s.KeepReport(ctx, start, by, step.say)
@@ -235,29 +236,30 @@ func TestReports(t *testing.T) {
 			}
 			r := must[api.NodeReport](t)(s.NodeReport(ctx, node))
 			if got := r.Report.Finished.Sub(start); got != step.newest {
-				t.Errorf("%s: the newest is of %v, want %v", step.what, got, step.newest)
+				t.Errorf("%s: the latest report is from %v, want %v", step.what, got, step.newest)
 			}
 			got := time.Duration(-1)
 			if r.Notable != nil {
 				got = r.Notable.Finished.Sub(start)
 			}
 			if got != step.notable {
-				t.Errorf("%s: the notable one is of %v, want %v", step.what, got, step.notable)
+				t.Errorf("%s: the notable report is from %v, want %v", step.what, got, step.notable)
 			}
 			if got := strings.Join(actions(t, s, node, head), " "); got != step.events {
 				t.Errorf("%s: events %q, want %q", step.what, got, step.events)
 			}
 		}
-		// It was set back by minutes: nothing can have been on its way for so long.
+		// The clock was set back by minutes: no report can have been in transit for
+		// this long.
 		if err := s.KeepReport(ctx, start.Add(store.LateReportWindow), by, report(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
 			t.Fatal(err)
 		}
 		if r := must[api.NodeReport](t)(s.NodeReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
-			t.Errorf("a report after the clock was set back is not kept: %+v", r.Report)
+			t.Errorf("a report after the clock was set back was not stored: %+v", r.Report)
 		}
 		for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: store.NodeSubject(node)})) {
 			if strings.Contains(string(e.Detail), "disk is full") {
-				t.Errorf("an event repeats what a host wrote: %s", e.Detail)
+				t.Errorf("an event quotes text from the agent: %s", e.Detail)
 			}
 		}
 		healthy(t, s)
@@ -272,11 +274,11 @@ func TestMirrors(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
 		if o := must[api.NodeOwned](t)(s.NodeOwned(ctx, node)); len(o.Owned) != 0 {
-			t.Fatalf("nothing was said: %+v", o)
+			t.Fatalf("before any report: %+v", o)
 		}
 		_, err := s.NodeProfile(ctx, node)
 		wantCode(t, err, api.CodeNotFound)
-		for i := range 3 { // the third says what the second did
+		for i := range 3 { // the third report repeats the second
 			owned := make([]resource.Owned, min(i+1, 2))
 			for k := range owned {
 				owned[k] = resource.Owned{Ref: resource.NewRef(resource.KindFile, "/etc/"+strings.Repeat("f", k+1)), Origin: resource.OriginCreated, Since: start}
@@ -291,7 +293,7 @@ func TestMirrors(t *testing.T) {
 			o, p := must[api.NodeOwned](t)(s.NodeOwned(ctx, node)), must[api.NodeProfile](t)(s.NodeProfile(ctx, node))
 			want := start.Add(time.Duration(min(i, 1)) * time.Minute)
 			if len(o.Owned) != len(owned) || !o.MirroredAt.Equal(want) || !p.ProfiledAt.Equal(want) || len(p.Facts["os"]) != len(owned) {
-				t.Errorf("time %d: %+v %+v", i+1, o, p)
+				t.Errorf("report %d: %+v %+v", i+1, o, p)
 			}
 		}
 	})
@@ -310,13 +312,13 @@ func TestAwayAndBack(t *testing.T) {
 			}
 		}
 		if n := must[[]api.Node](t)(s.Nodes(ctx)); n[0].Link != nil {
-			t.Fatalf("never linked: %+v", n[0].Link)
+			t.Fatalf("before connecting: %+v", n[0].Link)
 		}
-		seen(start.Add(24 * time.Hour)) // by a clock that was ahead: it does not stand against what is seen now
+		seen(start.Add(24 * time.Hour)) // from a clock that was ahead; must not override the next time
 		seen(start)
 		for _, n := range []api.Node{must[[]api.Node](t)(s.Nodes(ctx))[0], must[api.NodeDetail](t)(s.Node(ctx, node)).Node} {
 			if l := n.Link; l == nil || !l.LastLinked.Equal(start) || l.CurrentGeneration != 3 || l.Version != "1.2" || l.Capability != 4 {
-				t.Fatalf("linked: %+v", l)
+				t.Fatalf("link: %+v", l)
 			}
 		}
 		var told []string
@@ -326,26 +328,26 @@ func TestAwayAndBack(t *testing.T) {
 			told = append(told, strings.Join(actions(t, s, node, head), "+"))
 		}
 		if got := strings.Join(told, " "); got != " away  away away away " {
-			t.Errorf("told %q", got)
+			t.Errorf("events %q", got)
 		}
 		seen(start.Add(71 * 24 * time.Hour))
 		seen(start.Add(71*24*time.Hour + time.Minute))
-		// Whoever was away for a day before anybody looked is told of once.
+		// A node that passes several thresholds between checks gets one event.
 		if n := must[int](t)(s.TellAway(ctx, start.Add(73*24*time.Hour))); n != 1 {
-			t.Errorf("%d were told of", n)
+			t.Errorf("%d events, want 1", n)
 		}
 		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "disconnected reconnected disconnected") {
-			t.Errorf("the audit says %s", got)
+			t.Errorf("audit actions: %s", got)
 		}
 		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "gone"}))
 		if n := must[int](t)(s.TellAway(ctx, start.Add(173*24*time.Hour))); n != 0 {
-			t.Errorf("a node that is out is said to be away")
+			t.Errorf("an expunged node was reported as disconnected")
 		}
 		healthy(t, s)
 	})
 }
 
-// What a host says of its resources cannot fill the audit.
+// Resource names from an agent cannot fill the audit log.
 func TestReportedNamesAreCut(t *testing.T) {
 	long := resource.Ref("file:/" + strings.Repeat("ä", 1<<20))
 	names := delivery.EventRefs(slices.Repeat([]resource.Ref{long, "file:/etc/motd"}, 20))

@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// poolSays is what the host of a node says of its pool, of which these disks are one
-// group that bears the loss of so many.
+// poolSays reports a pool that has one group of the given disks and tolerates the given
+// number of failures.
 func poolSays(t testing.TB, s *Fleet, node string, bears int, disks ...api.NodeDisk) {
 	t.Helper()
 	p := inventory.Pool{Kind: api.ZFS, GUID: "1", Groups: []inventory.PoolGroup{{Type: "mirror", Bears: bears}}}
@@ -39,9 +39,9 @@ func linkedAs(t testing.TB, s *Fleet, node string, capability int, is inventory.
 	}
 }
 
-// TestPoolKeepsItsDisks: a disk of a pool is told to leave only when what the host
-// said last makes sure that the pool can do without; its node is told by its
-// declaration, whoever makes that.
+// TestPoolKeepsItsDisks checks that a pool member can be removed only if the agent's
+// last report shows that the pool can spare it, and that the removal appears in the
+// node's declaration, whoever wrote it.
 func TestPoolKeepsItsDisks(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -78,14 +78,14 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 				want = strings.ReplaceAll(want, fmt.Sprint("$", i), "former_member:"+k.Disk.Identity())
 			}
 			if got := fmt.Sprint(refs); got != want {
-				t.Errorf("generation %d: %s, not %s", d.Generation, got, want)
+				t.Errorf("generation %d: got %s, want %s", d.Generation, got, want)
 			}
 		}
 		refused(0, "its host was never linked")
 		linkedAs(t, s, node, 3, inventory.Profile{})
 		refused(0, "too old to say how it is")
 		linkedAs(t, s, node, 4, inventory.Profile{})
-		refused(0, "has said nothing of an open pool")
+		refused(0, "has not reported an open pool")
 		poolSays(t, s, node, 0, disks[0])
 		refused(0, "no redundancy")
 		told("[]")
@@ -96,7 +96,7 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 		must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.KeepDisk, nil))
 		told("[]")
 
-		// Whoever declares the node says nothing of its pool.
+		// Pool resources in a manual declaration are ignored.
 		file := resource.Resource{File: &resource.File{Path: "/etc/motd"}}
 		other := resource.Resource{FormerMember: &resource.FormerMember{Identity: "wwn 1"}}
 		must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, resource.Declaration{Resources: []resource.Resource{other, file}}))
@@ -110,14 +110,14 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 			}
 		}
 		tell()
-		told("[file:/etc/motd]") // somebody needs it still
+		told("[file:/etc/motd]") // the disk is still claimed
 		must[api.Claim](t)(s.ReleaseClaim(ctx, start, scheduler, c.ID))
 		tell()
 		told("[file:/etc/motd $0]")
 		before := must[delivery.News](t)(s.News(ctx, node, 0)).Generation
 		tell()
 		if now := must[delivery.News](t)(s.News(ctx, node, 0)).Generation; now != before {
-			t.Errorf("generation %d became %d of nothing", before, now)
+			t.Errorf("generation changed from %d to %d without a change", before, now)
 		}
 		d := must[api.NodeDeclaration](t)(s.Declaration(ctx, node)).Declaration
 		d.Generation, d.Resources = 0, slices.DeleteFunc(d.Resources, func(r resource.Resource) bool { return r.FormerMember == nil })
@@ -125,13 +125,13 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 		told("[$0]")
 		meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
 		must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, resource.Declaration{Resources: []resource.Resource{}}))
-		told("[$0]") // it stays out
+		told("[$0]") // a decommissioned disk stays out
 		healthy(t, s)
 	})
 }
 
-// TestPoolBesideAPlan: a disk that leaves between a target and its telling takes no
-// generation from that, and is told with it.
+// TestPoolBesideAPlan checks that removing a disk before a target is delivered does not
+// use up the target's generation, and is delivered with it.
 func TestPoolBesideAPlan(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
@@ -146,7 +146,7 @@ func TestPoolBesideAPlan(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n := must[delivery.News](t)(s.News(ctx, nodes[0], 0)); len(n.Newer.Resources) != 2 {
-			t.Errorf("it is told %+v, and not both what was planned and that a disk leaves", n.Newer.Resources)
+			t.Errorf("declared %+v, want both the planned resource and the disk removal", n.Newer.Resources)
 		}
 	})
 }

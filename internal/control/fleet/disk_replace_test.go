@@ -15,9 +15,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestReplaceDisk: another disk takes a disk's place in its node's pool, if the pool,
-// the host and the disk are such; its node is told, and it can be taken back until the
-// host has said that it is done.
+// TestReplaceDisk checks the preconditions of a disk replacement, the declaration that
+// results, and that it can be canceled until the agent reports it done.
 func TestReplaceDisk(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newRig(t, s)
@@ -26,7 +25,7 @@ func TestReplaceDisk(t *testing.T) {
 		refused := func(what, by, why string) {
 			t.Helper()
 			if _, err := s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), why) {
-				t.Errorf("%s by %s: %v, not %q", what, by, err, why)
+				t.Errorf("replacing %s with %s: got %v, want %q", what, by, err, why)
 			}
 		}
 		replace := func(what, by string) api.NodeDisk {
@@ -46,7 +45,7 @@ func TestReplaceDisk(t *testing.T) {
 			names := strings.NewReplacer("$0", disks[0].Disk.Identity(), "$1", disks[1].Disk.Identity())
 			got := strings.Join(refs, ", ")
 			if !slices.ContainsFunc(oneOf, func(want string) bool { return got == names.Replace(want) }) {
-				t.Errorf("%s, not %q", got, oneOf)
+				t.Errorf("got %s, want one of %q", got, oneOf)
 			}
 		}
 		x := func(name string) string { return inSlot("sd"+strings.ToLower(name[:1]), name).Identity() }
@@ -61,16 +60,16 @@ func TestReplaceDisk(t *testing.T) {
 		linkedAs(t, s, node, 4, inventory.Profile{})
 		refused(disks[0].ID, "A1", "too old to put another disk into it")
 		linkedAs(t, s, node, 5, inventory.Profile{})
-		refused(disks[0].ID, "A1", "has said nothing of an open pool")
+		refused(disks[0].ID, "A1", "has not reported an open pool")
 		poolSays(t, s, node, 1, disks...)
 		refused(disks[0].ID, "none", "no disk with the serial number")
 		refused(disks[0].ID, "S1", "too small")
 		refused(disks[0].ID, "F1", "it holds ext4")
 		refused(disks[0].ID, disks[0].ID, "it is the same disk")
-		refused(disks[0].ID, disks[1].ID, "it is of the pool already")
+		refused(disks[0].ID, disks[1].ID, "it is already in the pool")
 		refused("none", "A1", "there is no disk")
 		data := must[api.AdoptedDisk](t)(g.adopt(0, "C1"))
-		refused(data.ID, "A1", "it is not of its node's pool")
+		refused(data.ID, "A1", "it is not in its node's pool")
 		claim := must[api.Claim](t)(s.AddClaim(ctx, g.now, scheduler, api.CreateClaimRequest{DiskID: data.ID, Holder: "ceph"}))
 		refused(disks[0].ID, data.ID, "it is claimed by ceph")
 		must[api.Claim](t)(s.ReleaseClaim(ctx, g.now, scheduler, claim.ID))
@@ -87,33 +86,34 @@ func TestReplaceDisk(t *testing.T) {
 		head := must[int64](t)(s.Head(ctx))
 		for _, name := range []string{"a1", a.Path, old.ReplacedBy, old.ReplacedBy[:28]} {
 			if again := replace(disks[0].ID, name); again.ReplacedBy != old.ReplacedBy || must[int64](t)(s.Head(ctx)) != head {
-				t.Errorf("said again, by %s, it is %+v", name, again)
+				t.Errorf("repeated with %s: %+v", name, again)
 			}
 		}
-		refused(disks[0].ID, api.ShortID(old.ReplacedBy), "give more of it") // two were adopted in one instant
-		refused(old.ReplacedBy, "B1", "it takes the place of disk")
+		refused(disks[0].ID, api.ShortID(old.ReplacedBy), "use a longer prefix") // two disks were adopted at the same instant
+		refused(old.ReplacedBy, "B1", "it is replacing disk")
 		_, err := s.RaiseDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
 		wantCode(t, err, api.CodeConflict)
 
-		// Yet another, an adopted one: the first leaves before.
+		// Choose a different, already adopted disk. The first choice must leave before
+		// it joins.
 		then := replace(disks[0].ID, data.ID)
 		told("former_member:" + x("A1") + ", pool_member:" + x("C1") + ", after former_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("C1"))
 		if d := must[api.NodeDisk](t)(diskIn(ctx, s, old.ReplacedBy)); d.Policy != api.DiskPolicyGracefulRemove || then.ReplacedBy != data.ID {
 			t.Errorf("%+v %+v", d, then)
 		}
-		refused(disks[1].ID, data.ID, "in the place of disk "+disks[0].ID)
+		refused(disks[1].ID, data.ID, "as the replacement for disk "+disks[0].ID)
 		kept := must[api.NodeDisk](t)(s.RaiseDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
-		// Disks of one instant leave in the order of their ids.
+		// Disks adopted at the same instant are ordered by their random IDs.
 		if told("former_member:"+x("A1")+", former_member:"+x("C1"), "former_member:"+x("C1")+", former_member:"+x("A1")); kept.ReplacedBy != "" || kept.Policy != api.DiskPolicyInService {
 			t.Errorf("%+v", kept)
 		}
 
-		// Done is done.
+		// A completed replacement cannot be canceled.
 		last := replace(disks[0].ID, "B1")
 		by := must[api.NodeDisk](t)(diskIn(ctx, s, last.ReplacedBy))
 		poolSays(t, s, node, 1, disks[1], by)
 		_, err = s.RaiseDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
-		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "has taken the place") {
+		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "has already replaced") {
 			t.Error(err)
 		}
 		meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
@@ -122,8 +122,8 @@ func TestReplaceDisk(t *testing.T) {
 	})
 }
 
-// A replacement ends as the host says, whatever was asked meanwhile, and is declared no
-// longer then.
+// The agent's report decides how a replacement ends, whatever was requested meanwhile.
+// It is then no longer declared.
 func TestReplacingEnds(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, g := t.Context(), newRig(t, s)
@@ -145,7 +145,7 @@ func TestReplacingEnds(t *testing.T) {
 		keep := func(d api.NodeDisk, why string) {
 			t.Helper()
 			if _, err := s.RaiseDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (why == "") || !strings.Contains(fmt.Sprint(err), why) {
-				t.Fatalf("keeping %s: %v, not %q", d.Title(), err, why)
+				t.Fatalf("keeping %s: got %v, want %q", d.Title(), err, why)
 			}
 		}
 		told := func(d api.NodeDisk) resource.Resource {
@@ -159,49 +159,49 @@ func TestReplacingEnds(t *testing.T) {
 		guarded := func(d, old api.NodeDisk) {
 			t.Helper()
 			if f := told(d).FormerMember; f == nil || f.UnlessInsteadOf != old.Disk.Identity() {
-				t.Errorf("of %s the host is told %+v", d.Title(), f)
+				t.Errorf("declared for %s: %+v", d.Title(), f)
 			}
 		}
 		took := func(d, old api.NodeDisk) {
 			t.Helper()
 			poolSays(t, s, node, 1, disks[1], d)
 			if d, old = now(d.ID), now(old.ID); d.Policy != api.DiskPolicyInService || d.Replaces != "" || old.Policy != api.DiskPolicyGracefulRemove || old.ReplacedBy != d.ID {
-				t.Errorf("%+v\nin the place of %+v", d, old)
+				t.Errorf("%+v\nreplacing %+v", d, old)
 			}
 			if r := told(d); r.Kind() != "" || told(old).FormerMember == nil {
-				t.Errorf("the host is told %+v and %+v", r, told(old))
+				t.Errorf("declared: %+v and %+v", r, told(old))
 			}
 		}
 		decommission := func(d api.NodeDisk) {
 			meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+d.ID+"'")
 		}
 
-		// Kept too late.
+		// The old disk is kept too late.
 		p := replace(disks[0], "p1")
-		replace(disks[0], p.ID[:18]) // as its title has it
+		replace(disks[0], p.ID[:18]) // the ID prefix shown in its title
 		linkedAs(t, s, node, api.Capability, inventory.Profile{})
-		keep(disks[0], "has said nothing of an open pool")
+		keep(disks[0], "has not reported an open pool")
 		linkedAs(t, s, node, 5, inventory.Profile{Pool: new(inventory.Pool)})
 		keep(disks[0], "too old")
 		poolSays(t, s, node, 1, disks...)
 		keep(disks[0], "")
 		guarded(p, disks[0])
-		keep(p, "taken back in time")
+		keep(p, "has not confirmed the cancellation")
 		took(p, disks[0])
 
-		// Yet another, too late.
+		// A different replacement is chosen too late.
 		q, r := replace(p, "q1"), replace(p, "r1")
 		guarded(q, p)
 		took(q, p)
 		guarded(r, p)
 
-		// By one that is adopted again.
+		// The replacement is a disk that is adopted again.
 		decommission(r)
 		r = replace(q, "r1")
 		last := replace(q, "s1")
 		guarded(r, q)
 
-		// That the old one is decommissioned does not say that the other is in.
+		// Decommissioning the old disk does not prove that the new one has joined.
 		decommission(q)
 		if err := s.TellPools(ctx, g.now, api.SystemCaller, []string{node}); err != nil || told(last).PoolMember == nil {
 			t.Errorf("%+v, %v", told(last), err)

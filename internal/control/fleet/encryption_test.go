@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A whole life leaves no secret in the clear: not in a column, not in the
-// audit, not in the database's files.
+// A full machine lifecycle leaves no secret in the clear in any column, the audit log
+// or the database files.
 func TestNoSecretIsKeptInTheClear(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -75,9 +75,9 @@ func TestNoSecretIsKeptInTheClear(t *testing.T) {
 				}
 			}
 		}
-		// The ticket keys are there all the same, for whoever has the master key.
+		// With the master key, the ticket keys can still be read.
 		if got := must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, b.uuid, "console")).Key; !bytes.Equal(got, k.Tickets.Console) {
-			t.Error("the console key does not come back")
+			t.Error("the console key does not round-trip")
 		}
 		if s.Shared() {
 			return
@@ -88,7 +88,7 @@ func TestNoSecretIsKeptInTheClear(t *testing.T) {
 		}
 		defer stranger.Close()
 		if _, err := stranger.TicketKey(ctx, start, ada, b.uuid, "console"); err == nil {
-			t.Error("another master key opens it")
+			t.Error("a different master key decrypted the ticket key")
 		}
 	})
 }
@@ -101,7 +101,7 @@ func TestTheSQLiteFileIsPrivate(t *testing.T) {
 			t.Fatal(err)
 		}
 		if fi.Mode().Perm()&0o077 != 0 {
-			t.Errorf("%s may be read by others: %v", fi.Name(), fi.Mode())
+			t.Errorf("%s is accessible to other users: %v", fi.Name(), fi.Mode())
 		}
 	}
 }

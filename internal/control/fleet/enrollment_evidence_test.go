@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// knock comes to a door that takes no operator's word afterwards.
+// knock tries to enroll a machine by token, or otherwise by registering.
 func knock(t testing.TB, s *Fleet, door string, b box) error {
 	t.Helper()
 	if door == "token" {
@@ -25,8 +25,8 @@ func knock(t testing.TB, s *Fleet, door string, b box) error {
 	return err
 }
 
-// Whoever comes with another live machine's card, or as one, waits; and nobody
-// anonymous changes anything of the machine that is in.
+// A machine with a live machine's NIC or UUID is held as a conflict, and an anonymous
+// caller cannot change the live machine.
 func TestEvidenceAtTheDoors(t *testing.T) {
 	for _, door := range []string{"claim", "window", "token"} {
 		t.Run(door, func(t *testing.T) {
@@ -48,11 +48,11 @@ func judgesAtTheDoor(t *testing.T, s *Fleet, door string) {
 	for _, b := range []box{in, waits} {
 		before[b.uuid] = must[api.Registration](t)(s.Registration(ctx, b.uuid))
 	}
-	twin := boxNo(10) // one UUID, other hardware
+	twin := boxNo(10) // same UUID, different hardware
 	twin.uuid = in.uuid
-	mirrored := boxNo(11) // the same UUID in the other byte order, other hardware
+	mirrored := boxNo(11) // same UUID in the other byte order, different hardware
 	mirrored.uuid = api.SwapUUID(in.uuid)
-	card := boxNo(12) // a live machine's card
+	card := boxNo(12) // a live machine's NIC
 	card.mac = in.mac
 	twinOfWaiting := boxNo(13)
 	twinOfWaiting.uuid = waits.uuid
@@ -61,10 +61,10 @@ func judgesAtTheDoor(t *testing.T, s *Fleet, door string) {
 		of   string
 		verb string
 	}{
-		"one UUID":             {twin, in.uuid, "separate"},
-		"the other byte order": {mirrored, in.uuid, "separate"},
-		"a live card":          {card, in.uuid, "move-nic"},
-		"one that waits":       {twinOfWaiting, waits.uuid, "separate"},
+		"same UUID":                        {twin, in.uuid, "separate"},
+		"the other byte order":             {mirrored, in.uuid, "separate"},
+		"a live machine's NIC":             {card, in.uuid, "move-nic"},
+		"UUID of a machine awaiting setup": {twinOfWaiting, waits.uuid, "separate"},
 	} {
 		err := knock(t, s, door, c.b)
 		if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), c.verb) || !strings.Contains(err.Error(), "muster machine ls") {
@@ -75,7 +75,7 @@ func judgesAtTheDoor(t *testing.T, s *Fleet, door string) {
 			found = found || m.BootMAC == c.b.mac && m.Incumbent == c.of && m.ServerUUID == ""
 		}
 		if !found {
-			t.Errorf("%s: it does not wait", what)
+			t.Errorf("%s: no conflict was recorded", what)
 		}
 	}
 	shared := boxNo(14)
@@ -83,7 +83,7 @@ func judgesAtTheDoor(t *testing.T, s *Fleet, door string) {
 	if err := knock(t, s, door, shared); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "--uuid") {
 		t.Errorf("a default UUID: %v", err)
 	}
-	// The machine itself, in the other byte order, is no newcomer.
+	// The same machine with its UUID in the other byte order is not a conflict.
 	itself := in
 	itself.uuid = api.SwapUUID(in.uuid)
 	if err := knock(t, s, door, itself); !api.IsCode(err, api.CodeConflict) || strings.Contains(err.Error(), "machine ls") {
@@ -92,16 +92,16 @@ func judgesAtTheDoor(t *testing.T, s *Fleet, door string) {
 	for uuid, was := range before {
 		now := must[api.Registration](t)(s.Registration(ctx, uuid))
 		if diff := cmp.Diff(was, now); diff != "" {
-			t.Errorf("somebody anonymous changed machine %s:\n%s", uuid, diff)
+			t.Errorf("an anonymous caller changed machine %s:\n%s", uuid, diff)
 		}
 	}
 	if door == "window" {
 		if w := must[api.Window](t)(s.Window(ctx, start, api.AutoApproveWindow)); w.Used != 0 {
-			t.Errorf("%d slots are gone", w.Used)
+			t.Errorf("%d slots were used", w.Used)
 		}
 	}
 	healthy(t, s)
-	// The verb lets it in.
+	// Resolving the conflict admits the machine.
 	for _, m := range must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})) {
 		if m.BootMAC == card.mac && m.Incumbent == in.uuid && m.Serial == card.serial {
 			must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, m.ID, lifecycle.MoveNIC))
@@ -113,15 +113,15 @@ func judgesAtTheDoor(t *testing.T, s *Fleet, door string) {
 	healthy(t, s)
 }
 
-// No door re-arms an expunged machine, whatever it was when it was expunged:
-// only an operator's readmit does.
+// No enrollment method admits an expunged machine, whatever its earlier state, until an
+// operator readmits it.
 func TestNoDoorRearmsAnExpungedMachine(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		site(t, s)
 		in, again := boxNo(1), boxNo(2)
 		member(t, s, in, start)
-		// One that was disabled and shows a code, as the node that it was.
+		// This machine was disabled, and is registering again as its old node.
 		member(t, s, again, start)
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, again.uuid, lifecycle.Disable))
 		shown := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, again.request()))
@@ -154,7 +154,7 @@ func TestNoDoorRearmsAnExpungedMachine(t *testing.T) {
 					}
 				}
 				if now, _ := lookAt(t, s, b.uuid); !now.Equal(was) {
-					t.Errorf("%s: it became %+v, was %+v", when, now, was)
+					t.Errorf("%s: state changed to %+v from %+v", when, now, was)
 				}
 				switch when {
 				case "decommissioned":
@@ -166,7 +166,7 @@ func TestNoDoorRearmsAnExpungedMachine(t *testing.T) {
 		}
 		for _, b := range []box{in, again} {
 			must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit))
-			if r := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request())); r.State != api.Approved { // by the window: nothing of it is left
+			if r := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request())); r.State != api.Approved { // approved by the window, like a new machine
 				t.Errorf("readmitted: %+v", r)
 			}
 		}
@@ -174,7 +174,7 @@ func TestNoDoorRearmsAnExpungedMachine(t *testing.T) {
 	})
 }
 
-// Lists say as what node a machine would come in, as each one's own answer does.
+// A listing predicts the same enrollment outcome as each registration's detail.
 func TestListsSayWhatComes(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -201,7 +201,7 @@ func TestListsSayWhatComes(t *testing.T) {
 	})
 }
 
-// What is over is shown for a month, and then forgotten; what is not stays.
+// Ended tokens and windows are purged after a month; active ones are kept.
 func TestDoorsAreForgotten(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -229,7 +229,7 @@ func TestDoorsAreForgotten(t *testing.T) {
 			}
 		}
 		if n := entries(t, s, registration.TokenSubject(back.ID), "revoke_token"); n != 1 {
-			t.Errorf("the audit has %d entries of a forgotten token", n)
+			t.Errorf("%d audit entries for a purged token, want 1", n)
 		}
 		healthy(t, s)
 	})

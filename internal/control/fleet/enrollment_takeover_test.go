@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A new board with the old one's card and disk comes back as the node, by a
-// token that names it.
+// A new board with the old one's NIC and disk becomes the node, using a token that
+// names it.
 func TestOtherHardwareTakesANodeOver(t *testing.T) {
 	for name, policy := range map[string]api.Event{"in service": "", "no provision": lifecycle.NoProvision, "quiesce": lifecycle.Quiesce, "graceful remove": lifecycle.GracefulRemove} {
 		t.Run(name, func(t *testing.T) {
@@ -38,9 +38,9 @@ func takesOver(t *testing.T, s *Fleet, policy api.Event) {
 	before, _ := lookAt(t, s, a.uuid)
 	tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 	if tok.EnrollmentOutcome == nil || !strings.Contains(tok.EnrollmentOutcome.Reason, a.uuid) || !strings.Contains(tok.EnrollmentOutcome.Reason, "other hardware") {
-		t.Errorf("the operator is not told what it will be: %+v", tok.EnrollmentOutcome)
+		t.Errorf("the token does not describe the outcome: %+v", tok.EnrollmentOutcome)
 	}
-	b.mac = a.mac // its card moved with it
+	b.mac = a.mac // the NIC moved to the new board
 	q := b.enrolment(tok, secret, 1)
 	reply := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
 	if reply.NodeID != node || reply.EnrollmentOutcome.Outcome != "replaces_hardware" || reply.ServerUUID != b.uuid {
@@ -52,19 +52,19 @@ func takesOver(t *testing.T, s *Fleet, policy api.Event) {
 		t.Fatal(err)
 	}
 	after, old := lookAt(t, s, a.uuid)
-	after.Boots, want.Boots, want.Disks = nil, nil, nil // the card is not its own any more, and the disks went with the node
+	after.Boots, want.Boots, want.Disks = nil, nil, nil // the NIC and the disks moved to the new machine
 	if diff := cmp.Diff(want, after); diff != "" {
-		t.Errorf("the old hardware (-rows +stored):\n%s", diff)
+		t.Errorf("the old hardware (-want +stored):\n%s", diff)
 	}
 	if len(old.Registration.MACs) != 0 || old.Registration.NodeID != "" {
-		t.Errorf("the old hardware still says %v, node %q", old.Registration.MACs, old.Registration.NodeID)
+		t.Errorf("the old hardware still has %v, node %q", old.Registration.MACs, old.Registration.NodeID)
 	}
 	if r := must[api.BootRecord](t)(s.BootRecord(ctx, a.mac)); r.State != api.Discovered || r.ServerUUID != "" || r.Address == "" {
-		t.Errorf("the card's record: %+v", r)
+		t.Errorf("the NIC's record: %+v", r)
 	}
 	_, err = s.Authenticate(ctx, start, k.APIKey, "")
 	wantCode(t, err, api.CodeUnauthenticated)
-	// The node is what it was, but for its hardware.
+	// The node is unchanged, except for its hardware.
 	now := must[api.NodeDetail](t)(s.Node(ctx, node))
 	if now.Node.ServerUUID != b.uuid || now.Policy != had.Policy || now.State != api.NodeInitializing {
 		t.Errorf("%+v, was %+v", now.Node, had.Node)
@@ -79,7 +79,7 @@ func takesOver(t *testing.T, s *Fleet, policy api.Event) {
 	if n := must[api.NodeDetail](t)(s.Node(ctx, node)); policy == "" && n.State != api.NodeInService {
 		t.Errorf("after its inventory: %+v", n.Node)
 	}
-	// A lost answer is repeated as ever; the old hardware is nobody.
+	// A retry after a lost response works as usual, and the old hardware has no node.
 	again := must[api.EnrollReply](t)(s.Enrol(ctx, start.Add(time.Minute), nobody, q))
 	if again.NodeID != node || again.APIKey == reply.APIKey {
 		t.Errorf("%+v", again)
@@ -92,17 +92,18 @@ func takesOver(t *testing.T, s *Fleet, policy api.Event) {
 	if n := entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.TakeOver); n != 1 {
 		t.Errorf("%d entries about the new hardware", n)
 	}
-	a.mac = "52:54:00:00:77:01" // its spare card
+	a.mac = "52:54:00:00:77:01" // its spare NIC
 	told := must[api.Registration](t)(s.Registration(ctx, a.uuid)).EnrollmentOutcome
 	r := must[api.RegisterReply](t)(s.Register(ctx, start.Add(time.Minute), nobody, a.request()))
 	back := must[api.Registration](t)(s.ApproveCode(ctx, start.Add(time.Minute), ada, r.ClaimCode))
 	if told == nil || told.Outcome != "new_node" || back.NodeID == node {
-		t.Errorf("told %+v, came back as %+v", told, back)
+		t.Errorf("predicted %+v, enrolled as %+v", told, back)
 	}
 	healthy(t, s)
 }
 
-// What was a node itself, and comes to be an older one, is that older one.
+// A machine that was a node itself can take over an older node, which then counts as
+// its node.
 func TestHardwareThatWasANodeTakesOneOver(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, a, b := t.Context(), boxNo(1), boxNo(2)
@@ -117,12 +118,12 @@ func TestHardwareThatWasANodeTakesOneOver(t *testing.T) {
 		own := must[api.EnrollReply](t)(enrol(time.Second, b, api.IssueEnrollmentTokenRequest{})).NodeID
 		_, err := enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
-		if !strings.Contains(err.Error(), "live node node-1 ("+api.ShortID(own)+")") || strings.Contains(err.Error(), own) || !strings.Contains(err.Error(), "decommissioned first") {
-			t.Errorf("live itself: %v", err)
+		if !strings.Contains(err.Error(), "live node node-1 ("+api.ShortID(own)+")") || strings.Contains(err.Error(), own) || !strings.Contains(err.Error(), "decommission node node-1") {
+			t.Errorf("takeover by a live node: %v", err)
 		}
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
 		_, err = enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
-		wantCode(t, err, api.CodeConflict) // disabled, its node is there still
+		wantCode(t, err, api.CodeConflict) // disabled, but its node still exists
 		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
 			t.Fatal(err)
 		}
@@ -130,11 +131,11 @@ func TestHardwareThatWasANodeTakesOneOver(t *testing.T) {
 			t.Fatalf("%+v", r)
 		}
 		if _, m := lookAt(t, s, b.uuid); m.Node.ID != node || m.Registration.NodeID != node {
-			t.Errorf("the machine is node %s, its registration says %s", m.Node.ID, m.Registration.NodeID)
+			t.Errorf("the machine is node %s, but its registration has %s", m.Node.ID, m.Registration.NodeID)
 		}
 		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.NoProvision))
 		healthy(t, s)
-		// An expunged node is nobody's any more.
+		// An expunged node cannot be taken over.
 		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
 		_, err = s.Enrol(ctx, start, nobody, boxNo(3).enrolment(tok, secret, 1))
@@ -148,7 +149,7 @@ func TestHardwareThatWasANodeTakesOneOver(t *testing.T) {
 	})
 }
 
-// A third machine's card is evidence against new hardware, token or not.
+// New hardware that reports a third machine's NIC is a conflict, even with a token.
 func TestTakingOverIsJudged(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, a, third, b := t.Context(), boxNo(1), boxNo(2), boxNo(3)
@@ -176,8 +177,8 @@ func TestTakingOverIsJudged(t *testing.T) {
 	})
 }
 
-// Of many machines with tokens for one node one is it in the end, and every
-// earlier key is dead.
+// When many machines race to take over one node, one ends up as the node and all
+// earlier keys are revoked.
 func TestManyTakeOneNodeOver(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

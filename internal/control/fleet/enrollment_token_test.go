@@ -54,10 +54,10 @@ func TestTheTokenDoor(t *testing.T) {
 		unknown.TokenID = "aaaaaaaaaaaa"
 		_, unknownErr := s.Enrol(ctx, start, nobody, unknown)
 		if unknownErr == nil || unknownErr.Error() != err.Error() {
-			t.Errorf("a wrong secret (%v) is told apart from an unknown token (%v)", err, unknownErr)
+			t.Errorf("a wrong secret (%v) is distinguishable from an unknown token (%v)", err, unknownErr)
 		}
 		if st := tokenState(t, s, tok.ID, 0); st != api.TokenUnused {
-			t.Fatalf("a guess made it %s", st)
+			t.Fatalf("a wrong secret changed the token to %s", st)
 		}
 
 		reply := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
@@ -71,26 +71,26 @@ func TestTheTokenDoor(t *testing.T) {
 		}
 		must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: b.sysinfo()}))
 		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
-			t.Errorf("this door made boot records: %+v", rs)
+			t.Errorf("token enrollment created boot records: %+v", rs)
 		}
 		if ts := must[[]api.EnrollmentToken](t)(s.EnrolmentTokens(ctx, start)); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
 			t.Errorf("%+v", ts)
 		}
-		// Used is used, for others and for itself.
+		// A used token is rejected, for other machines and for the same one.
 		_, err = s.Enrol(ctx, start, nobody, boxNo(2).enrolment(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		_, err = s.Enrol(ctx, start, nobody, b.enrolment(tok, secret, 2))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "--as "+reply.NodeID) {
-			t.Errorf("it is not told how to come back: %v", err)
+			t.Errorf("the error names no remedy: %v", err)
 		}
 		wantCode(t, s.RevokeEnrolmentToken(ctx, start, ada, tok.ID), api.CodeConflict)
 		healthy(t, s)
 	})
 }
 
-// Whoever lost the answer asks again with the same nonce, for a while: another
-// key, and the lost one is dead.
+// After a lost response, a timely retry with the same nonce gets a new key and revokes
+// the lost one.
 func TestALostAnswer(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), boxNo(1)
@@ -110,7 +110,8 @@ func TestALostAnswer(t *testing.T) {
 		_, err = s.Enrol(ctx, start.Add(api.EnrollmentRetryWindow), nobody, q)
 		wantCode(t, err, api.CodeConflict)
 
-		// Too late for that: a token for its node, or disabled and a plain one.
+		// After the retry window, the machine needs a token for its node, or must be
+		// disabled and use a plain token.
 		named, namedSecret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: lost.NodeID})
 		if named.EnrollmentOutcome == nil || named.EnrollmentOutcome.Outcome != "same_node" {
 			t.Errorf("issued: %+v", named)
@@ -121,7 +122,7 @@ func TestALostAnswer(t *testing.T) {
 		}
 		_, err = s.Authenticate(ctx, start, again.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		// The old token's retry must not take the key away again.
+		// Retrying the old token must not revoke the new key.
 		_, err = s.Enrol(ctx, start.Add(time.Second), nobody, q)
 		wantCode(t, err, api.CodeConflict)
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
@@ -129,7 +130,7 @@ func TestALostAnswer(t *testing.T) {
 		wantCode(t, err, api.CodeConflict)
 		plain, plainSecret := issue(t, s, api.IssueEnrollmentTokenRequest{})
 		if last := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(plain, plainSecret, 4))); last.NodeID != lost.NodeID {
-			t.Errorf("hardware that was only disabled came back as %+v", last)
+			t.Errorf("a machine that was only disabled enrolled as %+v", last)
 		}
 		healthy(t, s)
 	})
@@ -190,9 +191,9 @@ func redeemRace(t *testing.T, stores ...*Fleet) {
 		}
 	}
 	rs := must[[]api.Registration](t)(stores[0].Registrations(t.Context(), api.RegistrationFilter{}))
-	t.Logf("50 machines redeem one token: %d in, %d registrations", won.Load(), len(rs))
+	t.Logf("50 machines redeem one token: %d enrolled, %d registrations", won.Load(), len(rs))
 	if won.Load() != 1 || len(rs) != 1 {
-		t.Errorf("%d in", won.Load())
+		t.Errorf("%d machines enrolled, want 1", won.Load())
 	}
 	healthy(t, stores[0])
 }
@@ -205,10 +206,11 @@ func TestFiftyRedeemOneToken(t *testing.T) {
 	})
 }
 
-// TestReturning is the one rule of re-enrolling, at every door.
+// TestReturning checks that every enrollment method follows the same re-enrollment
+// rule.
 func TestReturning(t *testing.T) {
 	clock := start
-	now := func() time.Time { clock = clock.Add(time.Second); return clock } // which of two nodes is newer
+	now := func() time.Time { clock = clock.Add(time.Second); return clock } // distinct times order a machine's nodes
 	doors := map[string]func(t *testing.T, s *Fleet, b box) (api.EnrollmentOutcome, error){
 		"claim": func(t *testing.T, s *Fleet, b box) (api.EnrollmentOutcome, error) {
 			r, err := s.Register(t.Context(), now(), nobody, b.request())
@@ -235,16 +237,16 @@ func TestReturning(t *testing.T) {
 			}
 			_, err = door(t, s, b)
 			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "disable its registration") || !strings.Contains(err.Error(), "--as "+first.NodeID) {
-				t.Errorf("%s: a live one: %v", name, err)
+				t.Errorf("%s: live node: %v", name, err)
 			}
 			must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
 			told := must[api.Registration](t)(s.Registration(ctx, b.uuid)).EnrollmentOutcome
 			second, err := door(t, s, b)
 			if err != nil || told == nil || told.Outcome != "same_node" || second.Outcome != "same_node" || second.NodeID != first.NodeID {
-				t.Errorf("%s: disabled only: told %+v, came as %+v, %v", name, told, second, err)
+				t.Errorf("%s: disabled: predicted %+v, got %+v, %v", name, told, second, err)
 			}
 			must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-			if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil { // which decommissions its node
+			if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil { // this decommissions its node
 				t.Fatal(err)
 			}
 			third, err := door(t, s, b)
@@ -252,14 +254,14 @@ func TestReturning(t *testing.T) {
 				t.Errorf("%s: decommissioned: %+v, %v", name, third, err)
 			}
 		}
-		// A token names one node, at the issue and when it is redeemed.
+		// A token's node is validated both when it is issued and when it is redeemed.
 		a, z := boxNo(1), boxNo(2)
 		node := must[api.Registration](t)(s.Registration(t.Context(), a.uuid)).NodeID
 		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 		_, err := s.Enrol(t.Context(), now(), nobody, z.enrolment(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "live node") {
-			t.Errorf("a live machine that comes as another's node: %v", err)
+			t.Errorf("a live machine redeeming another node's token: %v", err)
 		}
 		must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, a.uuid, lifecycle.Disable))
 		if err := s.DeleteRegistration(t.Context(), start, ada, a.uuid); err != nil {
@@ -269,7 +271,7 @@ func TestReturning(t *testing.T) {
 		wantCode(t, err, api.CodeConflict)
 		_, _, err = s.IssueEnrolmentToken(t.Context(), start, ada, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
-		// A machine that waits for its setup, or for its install, is not for tokens.
+		// A machine that awaits or is running setup cannot use a token.
 		site(t, s)
 		w := boxNo(41)
 		awaiting(t, s, w, start)

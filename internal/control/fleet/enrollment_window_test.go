@@ -49,9 +49,9 @@ func TestWindows(t *testing.T) {
 			if !read(59 * time.Second).Open {
 				t.Error("closed too early")
 			}
-			// Closed at its time, clock or no clock; the clock puts it on record.
+			// The window closes on time without the expiry pass, which only records it.
 			if w := read(time.Minute); w.Open || w.Ended != api.WindowExpired || !w.EndedAt.Equal(start.Add(time.Minute)) {
-				t.Errorf("after its time: %+v", w)
+				t.Errorf("after the deadline: %+v", w)
 			}
 			if done := must[Expired](t)(s.Expire(ctx, start.Add(59*time.Second))); done != (Expired{}) {
 				t.Errorf("too early: %+v", done)
@@ -84,7 +84,7 @@ func TestWindows(t *testing.T) {
 	})
 }
 
-// race lets machines knock from many goroutines at once and counts who got in.
+// race enrolls machines concurrently and returns how many were admitted.
 func race(t *testing.T, stores []*Fleet, machines int, knock func(s *Fleet, b box) (in bool, err error)) int {
 	t.Helper()
 	var in atomic.Int64
@@ -125,7 +125,7 @@ func registerRace(t *testing.T, stores ...*Fleet) {
 	taken := entries(t, s, registration.WindowSubject(api.AutoApproveWindow), "take_slot")
 	t.Logf("100 machines, 10 slots: %d approved, %d pending with a code, %d slots in the audit", len(approved), len(pending), taken)
 	if n != 10 || len(approved) != 10 || len(pending) != 90 || taken != 10 || w.Open || w.Ended != api.WindowUsedUp || w.Used != 10 {
-		t.Errorf("%d told so; window %+v", n, w)
+		t.Errorf("%d approved; window %+v", n, w)
 	}
 	for _, r := range approved {
 		if r.EnrollmentMethod != api.EnrollByWindow || r.NodeID == "" {
@@ -157,15 +157,15 @@ func announceRace(t *testing.T, stores ...*Fleet) {
 	})
 	all := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{}))
 	w := must[api.Window](t)(s.Window(ctx, start, api.EnrollmentWindow))
-	t.Logf("100 machines, 10 slots: %d announced, %d refused", n, 100-n)
+	t.Logf("100 machines, 10 slots: %d announced, %d rejected", n, 100-n)
 	if n != 10 || len(all) != 10 || w.Open || w.Used != 10 {
 		t.Errorf("%d registrations, window %+v", len(all), w)
 	}
 	for _, r := range all {
 		if r.State != api.AwaitingSetup || r.BoundKeyID != "" {
-			t.Errorf("an enrollment window approved something: %+v", r)
+			t.Errorf("an enrollment window approved a machine: %+v", r)
 		}
-		// Whoever is in stays in, window or not.
+		// An admitted machine stays admitted after the window closes.
 		b := box{r.ServerUUID, r.MACs[0], r.Serial}
 		if a := must[api.Announced](t)(s.Announce(ctx, start.Add(48*time.Hour), booterCaller, b.announcement("s2"))); a.State != api.AwaitingSetup {
 			t.Errorf("%+v", a)
@@ -190,7 +190,7 @@ func TestHundredAnnouncementsTenSlots(t *testing.T) {
 	})
 }
 
-// A window takes who waits already, and nobody who was ever disabled.
+// A window approves machines that are already pending, but never one that was disabled.
 func TestWhomAWindowTakes(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -204,19 +204,19 @@ func TestWhomAWindowTakes(t *testing.T) {
 			must[api.Registration](t)(s.ApproveCode(ctx, start, ada, register(b).ClaimCode))
 			must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
 		}
-		register(was) // armed again, and still remembered
+		register(was) // pending again, but still marked as once disabled
 		if err := s.DeleteRegistration(ctx, start, ada, gone.uuid); err != nil {
 			t.Fatal(err)
 		}
 		openWindow(t, s, api.AutoApproveWindow, slots(2))
 		for range 2 {
 			if r := register(was); r.State != api.Pending || r.ClaimCode == "" {
-				t.Fatalf("the window took a machine that was disabled: %+v", r)
+				t.Fatalf("the window approved a machine that was disabled: %+v", r)
 			}
 		}
 		r := register(waiting)
 		if r.State != api.Approved || r.ClaimCode != "" {
-			t.Fatalf("a machine that waited: %+v", r)
+			t.Fatalf("a pending machine: %+v", r)
 		}
 		_, err := s.ApproveCode(ctx, start, ada, old.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
@@ -230,9 +230,9 @@ func TestWhomAWindowTakes(t *testing.T) {
 		_, err = s.Register(ctx, start, nobody, waiting.request())
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "--as") || !strings.Contains(err.Error(), "disable") {
-			t.Errorf("the ways out are not told: %v", err)
+			t.Errorf("the error names no remedy: %v", err)
 		}
-		// An operator forgot it: it is new, and the last slot is its.
+		// A deleted machine counts as new, and takes the last slot.
 		if r := register(gone); r.State != api.Approved {
 			t.Fatalf("%+v", r)
 		}
@@ -242,13 +242,14 @@ func TestWhomAWindowTakes(t *testing.T) {
 		if r := register(boxNo(4)); r.State != api.Pending {
 			t.Errorf("%+v", r)
 		}
-		// A person's word wipes the slate: taken out again, it is remembered again.
+		// An operator can still approve the machine that was disabled.
 		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, register(was).ClaimCode))
 		healthy(t, s)
 	})
 }
 
-// A window that nobody's clock has looked at lets nobody in after its time.
+// A window admits no machine after its closing time, even if the expiry pass has not
+// run.
 func TestAWindowEndsByItself(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		openWindow(t, s, api.AutoApproveWindow, nil)

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// TestTheFileIsTakenAway: what is written to a file that has no name any more
-// is lost with the process, so nothing of it is acknowledged; put back, the
-// store goes on.
+// TestTheFileIsTakenAway checks that no operation succeeds while the database file is
+// removed or replaced, since writes would be lost, and that the store recovers when it
+// is restored.
 func TestTheFileIsTakenAway(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "m.db")
 	s := open(t, path)
@@ -23,7 +23,7 @@ func TestTheFileIsTakenAway(t *testing.T) {
 			t.Errorf("%s, a write: %v", when, err)
 		}
 		if _, err := s.Keys(t.Context()); !api.IsCode(err, api.CodeUnavailable) {
-			t.Errorf("%s, a reading: %v", when, err)
+			t.Errorf("%s, a read: %v", when, err)
 		}
 		if _, err := s.VerifyAudit(t.Context()); !api.IsCode(err, api.CodeUnavailable) {
 			t.Errorf("%s, a snapshot: %v", when, err)
@@ -55,7 +55,8 @@ func TestTheFileIsTakenAway(t *testing.T) {
 	healthy(t, s)
 }
 
-// TestPingRemembersAFailedWrite: reading alone does not make a store ready.
+// TestPingRemembersAFailedWrite checks that, after a failed write, a successful read
+// does not make the store ready.
 func TestPingRemembersAFailedWrite(t *testing.T) {
 	s := open(t, filepath.Join(t.TempDir(), "m.db"))
 	site(t, s)
@@ -70,7 +71,7 @@ func TestPingRemembersAFailedWrite(t *testing.T) {
 		t.Fatal("the write did not fail")
 	}
 	if err := s.Ping(t.Context()); err == nil {
-		t.Error("ready, although nothing can be written")
+		t.Error("the store is ready although writes fail")
 	}
 	broken = false
 	if err := s.Ping(t.Context()); err != nil {

@@ -20,13 +20,13 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// A full disk under the store: whoever asks is told so, nothing is half done,
-// and once there is room it goes on.
+// On a full disk the caller gets a clear error and nothing is partly written. Writes
+// resume once there is space.
 func TestAFullDisk(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	site(t, s)
-	// SQLite's own limit, on the connection that writes, is the same error as
-	// the file system's.
+	// SQLite's page limit on the write connection gives the same error as a full file
+	// system.
 	limit := func(pages int) {
 		t.Helper()
 		if err := s.Write(t.Context(), "limiting", start, ada, func(x *store.Tx) error {
@@ -36,7 +36,7 @@ func TestAFullDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	limit(1) // no more than there are
+	limit(1) // caps the database at its current size
 	var before string
 	var err error
 	for i := 0; err == nil && i < 1000; i++ {
@@ -45,11 +45,11 @@ func TestAFullDisk(t *testing.T) {
 		_, err = s.Register(t.Context(), start, nobody, boxNo(i).request())
 	}
 	wantCode(t, err, api.CodeUnavailable)
-	if !strings.Contains(err.Error(), "room") {
-		t.Errorf("it does not say why: %v", err)
+	if !strings.Contains(err.Error(), "out of space") {
+		t.Errorf("the error does not give the cause: %v", err)
 	}
 	if dump(t, behind(t, s)) != before {
-		t.Error("something was half done")
+		t.Error("the failed write changed the database")
 	}
 	healthy(t, s)
 	limit(1 << 20)
@@ -57,7 +57,7 @@ func TestAFullDisk(t *testing.T) {
 	healthy(t, s)
 }
 
-// A wire stands between the store and PostgreSQL, and can be cut.
+// wire is a TCP proxy between the store and PostgreSQL whose connections can be cut.
 type wire struct {
 	mu    sync.Mutex
 	cut   bool
@@ -132,8 +132,8 @@ func TestADatabaseThatGoesAwayAndComesBack(t *testing.T) {
 	must[api.RegisterReply](t)(s.Register(ctx, start, nobody, boxNo(2).request()))
 	install(t, s, boxNo(1), start)
 
-	// Cut again and again while callers are at work: nobody is told a 500, and
-	// what was told done is done.
+	// Cut connections repeatedly under load. No caller may get a 500, and every
+	// acknowledged write must persist.
 	var done sync.Map
 	errs := together(20, func(i int) error {
 		for j := range 5 {
@@ -159,21 +159,21 @@ func TestADatabaseThatGoesAwayAndComesBack(t *testing.T) {
 	done.Range(func(uuid, _ any) bool {
 		told++
 		if st := stateOf(t, s, uuid.(string)); st != api.Pending {
-			t.Errorf("%s was told done, and is %s", uuid, st)
+			t.Errorf("%s was acknowledged, but its state is %s", uuid, st)
 		}
 		return true
 	})
 	if told == 0 {
-		t.Error("nothing was done at all")
+		t.Error("no write succeeded")
 	}
 	healthy(t, s)
 }
 
-// TestKilledProcess is the process that the next test kills.
+// TestKilledProcess is the child process for the SIGKILL test below.
 func TestKilledProcess(t *testing.T) {
 	path := os.Getenv("MUSTER_STORE_VICTIM")
 	if path == "" {
-		t.Skip("it is started by TestKillNine")
+		t.Skip("runs only as a child process of the SIGKILL test")
 	}
 	s, err := Open(context.Background(), store.Options{URL: path, MasterKey: master})
 	if err != nil {
@@ -188,7 +188,7 @@ func TestKilledProcess(t *testing.T) {
 	}
 }
 
-// A killed process loses nothing that it had called done.
+// A killed process loses no write that it had acknowledged.
 func TestKillNine(t *testing.T) {
 	kills := 2
 	if os.Getenv("MUSTER_SOAK") != "" {
@@ -210,7 +210,7 @@ func TestKillNine(t *testing.T) {
 		for n := 0; lines.Scan(); {
 			if uuid, ok := strings.CutPrefix(lines.Text(), "done "); ok {
 				done[uuid] = true
-				if n++; n == 5+3*i { // somewhere in the middle of the next one
+				if n++; n == 5+3*i { // kill it during the next write
 					cmd.Process.Kill()
 				}
 			}
@@ -221,10 +221,10 @@ func TestKillNine(t *testing.T) {
 	healthy(t, s)
 	for uuid := range done {
 		if st := stateOf(t, s, uuid); st != api.Pending {
-			t.Errorf("%s was told done, and is %s", uuid, st)
+			t.Errorf("%s was acknowledged, but its state is %s", uuid, st)
 		}
 	}
 	if len(done) < 5 {
-		t.Errorf("only %d were done", len(done))
+		t.Errorf("only %d writes were acknowledged", len(done))
 	}
 }

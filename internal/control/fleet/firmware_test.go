@@ -49,7 +49,7 @@ func TestEveryDoorWarnsOfFirmware(t *testing.T) {
 			t.Fatal(err)
 		}
 		if g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid)); strings.Count(fmt.Sprint(g.Warnings), below) != 2 {
-			t.Errorf("who approves its setup reads %q", g.Warnings)
+			t.Errorf("setup warnings: %q", g.Warnings)
 		}
 		install(t, s, b, start)
 
@@ -61,7 +61,7 @@ func TestEveryDoorWarnsOfFirmware(t *testing.T) {
 			node := must[api.Registration](t)(s.Registration(ctx, boxNo(i+1).uuid)).NodeID
 			told, _ := json.Marshal(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: store.NodeSubject(node)})))
 			if strings.Count(string(told), below) != want || strings.Count(string(told), store.ActionFirmwareWarning) != want/2 {
-				t.Errorf("of machine %d is told %s", i+1, told)
+				t.Errorf("audit entries of machine %d: %s", i+1, told)
 			}
 		}
 		healthy(t, s)

@@ -22,15 +22,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var update = flag.Bool("update", false, "rewrite golden files; a schema's fixture is only ever added")
+var update = flag.Bool("update", false, "rewrite golden files; existing schema fixtures are never overwritten")
 
-// unmigrated runs one test on a new database of each engine, without a schema.
+// unmigrated runs a test on a new, unmigrated database of each engine.
 func unmigrated(t *testing.T, f func(t *testing.T, shared bool, url func(testing.TB) string)) {
 	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(t, false, emptySQLite) })
 	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(t, true, emptyPostgres) })
 }
 
-// emptyPostgres makes a database without a schema.
+// emptyPostgres creates a database without a schema.
 func emptyPostgres(t testing.TB) string {
 	t.Helper()
 	c := clusterOrSkip(t)
@@ -39,10 +39,8 @@ func emptyPostgres(t testing.TB) string {
 	return c.URL(name)
 }
 
-// load makes the schema of a past version, fills it, and returns what it holds
-// then. A fixture is written
-// in the SQL that both engines read, but for binary values: x'00' is SQLite's
-// spelling.
+// load migrates a database to a past version, loads a fixture into it, and returns its
+// rows. Fixtures are portable SQL, except that binary values use SQLite's x'00' syntax.
 func load(t testing.TB, shared bool, url string, version int64, text string) (rows map[string][]row) {
 	t.Helper()
 	if err := db.WithMigrator(t.Context(), url, func(p *goose.Provider, db *sql.DB) {
@@ -65,7 +63,7 @@ func load(t testing.TB, shared bool, url string, version int64, text string) (ro
 	return rows
 }
 
-// newest is the version of the schema that this code makes.
+// newest returns the current schema version.
 func newest(t testing.TB) (version int64) {
 	t.Helper()
 	files, err := fs.Glob(db.Migrations, "migrations/*.sql")
@@ -86,7 +84,7 @@ func fixtureOf(version int64) string { return fmt.Sprintf("testdata/schema-%05d.
 func TestWriteFixture(t *testing.T) {
 	file := fixtureOf(newest(t))
 	if _, err := os.Stat(file); err == nil || !*update {
-		t.Skip("the fixture is there; delete it to write it anew, as long as its schema is not released")
+		t.Skip("the fixture exists; to regenerate it for an unreleased schema, delete it first")
 	}
 	s, err := Open(t.Context(), store.Options{URL: sqliteURL(t), MasterKey: master, Dice: rand.NewChaCha8([32]byte{1})})
 	if err != nil {
@@ -97,7 +95,7 @@ func TestWriteFixture(t *testing.T) {
 	var out strings.Builder
 	out.WriteString("DELETE FROM audit_head;\nDELETE FROM blueprint_target;\n")
 	db := behind(t, s)
-	// Parents come before what refers to them.
+	// Write referenced tables first.
 	written := map[string]bool{}
 	for _, table := range append([]string{"master_key", "operators", "registrations", "nodes", "install_logs", "providers"}, tables...) {
 		if written[table] {
@@ -106,7 +104,7 @@ func TestWriteFixture(t *testing.T) {
 		written[table] = true
 		rows := rowsOf(t, db, table)
 		if len(rows) == 0 {
-			t.Errorf("%s is empty: fill writes nothing to it", table)
+			t.Errorf("%s is empty: the fixture data must include a row for it", table)
 		}
 		for _, r := range rows {
 			var values []string
@@ -123,7 +121,7 @@ func TestWriteFixture(t *testing.T) {
 	}
 }
 
-// A row is what a table holds, each value as SQLite would read it.
+// row is a table row, with each value as a SQLite literal.
 type row struct {
 	columns []string
 	values  map[string]string
@@ -180,7 +178,7 @@ func literal(v any) string {
 	return "'" + fmt.Sprint(v) + "'"
 }
 
-// fill lives enough that every table has a row.
+// fill performs enough operations to give every table a row.
 func fill(t testing.TB, s *Fleet) {
 	t.Helper()
 	ctx := t.Context()
@@ -199,7 +197,7 @@ func fill(t testing.TB, s *Fleet) {
 	fillMore(t, s)
 }
 
-// fillMore fills what came after the first schema.
+// fillMore fills the tables that were added after the first schema.
 func fillMore(t testing.TB, s *Fleet) {
 	t.Helper()
 	ctx := t.Context()
@@ -232,14 +230,14 @@ func fillMore(t testing.TB, s *Fleet) {
 	must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
 	must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd("hello"), true))
 	s.mustSet(t, child(nil, "b1", []string{node}, []string{"p2 placed"}))
-	must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, node, 9, errors.New("its host is too old")))
+	must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, node, 9, errors.New("its agent is too old")))
 	meddle(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
 	meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+boxNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
 	meddle(t, s, "INSERT INTO machines_apart VALUES ('"+boxNo(1).uuid+"', '"+boxNo(8).uuid+"')")
 }
 
-// lookAt is the machine as the rows see it, and its boot records.
+// lookAt returns a machine's lifecycle state and the loaded machine.
 func lookAt(t testing.TB, s *Fleet, uuid string) (st lifecycle.State, m *store.Machine) {
 	t.Helper()
 	if err := s.Snapshot(t.Context(), "looking", func(r *db.ReadTx) (err error) {
@@ -251,7 +249,8 @@ func lookAt(t testing.TB, s *Fleet, uuid string) (st lifecycle.State, m *store.M
 	return m.State(), m
 }
 
-// rowsSay compares the stored machine with what the rows make of before.
+// rowsSay checks that the stored machine equals the result of applying events to
+// before.
 func rowsSay(t testing.TB, s *Fleet, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
 	t.Helper()
 	want := before
@@ -262,21 +261,21 @@ func rowsSay(t testing.TB, s *Fleet, before lifecycle.State, uuid string, f life
 		}
 	}
 	have, _ := lookAt(t, s, uuid)
-	// Which disks a plan names is not the rows' to say.
+	// The lifecycle rules do not determine which disks a plan names.
 	for _, st := range []*lifecycle.State{&want, &have} {
 		for i := range st.Disks {
 			st.Disks[i].Planned = false
 		}
 	}
 	if diff := cmp.Diff(want, have); diff != "" {
-		t.Errorf("after %v (-rows +stored):\n%s", events, diff)
+		t.Errorf("after %v (-want +stored):\n%s", events, diff)
 	}
 	healthy(t, s)
 }
 
 var nothing = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
 
-// member brings a machine to approved, refreshed, with its node in service.
+// member sets up a machine and brings its node into service.
 func member(t testing.TB, s *Fleet, b box, now time.Time) kept {
 	t.Helper()
 	awaiting(t, s, b, now)
@@ -296,7 +295,7 @@ func (s *Fleet) mustTick(t testing.TB, now time.Time) {
 	}
 }
 
-// place writes a placement as the planner will.
+// place inserts a placement row directly, without a blueprint.
 func place(t testing.TB, s *Fleet, node, id, kind, state string) {
 	t.Helper()
 	meddle(t, s, fmt.Sprintf("INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('%s', '%s', '', 'web', '%s', '%s', 1, 1)", id, node, kind, state))

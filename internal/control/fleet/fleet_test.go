@@ -26,12 +26,12 @@ var (
 	ada    = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
 )
 
-// slow tells that the slow suite runs. What takes PostgreSQL long for each of many
-// cases, and does there what it does on SQLite, is done for a few of them otherwise.
+// slow reports whether the slow suite is running. Otherwise, tests with many cases that
+// behave the same on both engines run only a sample on PostgreSQL.
 var slow = os.Getenv("MUSTER_SLOW") != ""
 
-// engines runs one test on both databases, and when there is time for it on
-// SQLite in memory, too.
+// engines runs a test on both database engines and, in the soak test, on in-memory
+// SQLite too.
 func engines(t *testing.T, f func(t *testing.T, s *Fleet)) {
 	type engine struct {
 		name string
@@ -49,7 +49,7 @@ func engines(t *testing.T, f func(t *testing.T, s *Fleet)) {
 	}
 }
 
-// sqliteURL gives the test a migrated database without rows.
+// sqliteURL returns the path of an empty, migrated database.
 func sqliteURL(t testing.TB) string {
 	t.Helper()
 	file := emptySQLite(t)
@@ -59,10 +59,10 @@ func sqliteURL(t testing.TB) string {
 	return file
 }
 
-// memoryURL names a database in memory of the test's own.
+// memoryURL returns the URL of an in-memory database that is private to the test.
 func memoryURL(t testing.TB) string { return db.Memory + t.Name() }
 
-// emptySQLite is the path of a database that is not there yet.
+// emptySQLite returns the path of a database that does not exist yet.
 func emptySQLite(t testing.TB) string { return filepath.Join(t.TempDir(), "muster #1?.db") }
 
 var migratedSQLite = sync.OnceValue(func() []byte {
@@ -74,7 +74,7 @@ var migratedSQLite = sync.OnceValue(func() []byte {
 	file := filepath.Join(dir, "muster.db")
 	s, err := Open(context.Background(), store.Options{URL: file, MasterKey: master})
 	if err == nil {
-		err = s.Close() // which brings the log into the file
+		err = s.Close() // checkpoints the WAL into the file
 	}
 	text, readErr := os.ReadFile(file)
 	if err := errors.Join(err, readErr); err != nil {
@@ -93,7 +93,7 @@ func open(t testing.TB, url string) *Fleet {
 	return s
 }
 
-// behind opens the database behind the store's back.
+// behind opens a direct connection to the store's database.
 func behind(t testing.TB, s *Fleet) *sql.DB {
 	t.Helper()
 	if s.Shared() {
@@ -131,7 +131,8 @@ func sqliteFile(t testing.TB, s *Fleet) (file string) {
 
 func replaceUUID(sysinfo, from, to string) string { return strings.ReplaceAll(sysinfo, from, to) }
 
-// must is for what a test takes for granted.
+// must returns a function that fails the test on an error and otherwise returns the
+// value.
 func must[T any](t testing.TB) func(T, error) T {
 	return func(v T, err error) T {
 		t.Helper()

@@ -12,8 +12,8 @@ import (
 
 var appProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app"}
 
-// A grant is made once, tried again ever later, delivered when it is live, and
-// revoked when its node may use nothing any more.
+// A grant is created once, retried with backoff, delivered when live, and revoked when
+// its node loses access.
 func TestGrants(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -48,13 +48,13 @@ func TestGrants(t *testing.T) {
 		for i, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second, 8 * time.Second} {
 			if pause > 0 {
 				if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now.Add(pause-time.Microsecond))); len(due) != 0 {
-					t.Fatalf("try %d is due too early", i)
+					t.Fatalf("attempt %d is due too early", i)
 				}
 			}
 			now = now.Add(pause)
 			due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
 			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Password) != 39 || due[0].Attempts != i {
-				t.Fatalf("try %d: %+v", i, due)
+				t.Fatalf("attempt %d: %+v", i, due)
 			}
 			if err := s.GrantDone(ctx, now, due[0], errors.New("no route to host")); err != nil {
 				t.Fatal(err)
@@ -66,7 +66,7 @@ func TestGrants(t *testing.T) {
 		}
 		now = now.Add(time.Hour)
 		due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
-		for range 2 { // another control plane says the same
+		for range 2 { // another replica reports the same result
 			if err := s.GrantDone(ctx, now, due[0], nil); err != nil {
 				t.Fatal(err)
 			}
@@ -75,7 +75,7 @@ func TestGrants(t *testing.T) {
 			t.Errorf("still due: %+v", due)
 		}
 
-		// Whatever ends the node's key ends the grant.
+		// Revoking the node's key revokes the grant.
 		if _, err := s.RaiseRegistration(ctx, now, ada, boxNo(1).uuid, lifecycle.Disable); err != nil {
 			t.Fatal(err)
 		}
@@ -93,7 +93,7 @@ func TestGrants(t *testing.T) {
 			}
 		}
 		_, err = s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
-		wantCode(t, err, api.CodeConflict) // a disabled one gets nothing
+		wantCode(t, err, api.CodeConflict) // a disabled node gets no grant
 		_, err = s.RevokeGrant(ctx, now, ada, node, "app")
 		wantCode(t, err, api.CodeNotFound)
 		if err := s.RemoveProvider(ctx, now, ada, "app"); err != nil {

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A UUID in either byte order is one machine, at every door, at its refresh, and
-// wherever somebody looks it up.
+// Both byte orders of a UUID identify the same machine in enrollment, refreshes and
+// lookups.
 func TestBothByteOrdersAreOneMachine(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -31,19 +31,19 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 		if r := must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: turned(b).sysinfo()})); r.ServerUUID != b.uuid {
 			t.Errorf("refreshed as %s", r.ServerUUID)
 		}
-		// Look-ups, tickets, logs, root passwords.
+		// Lookups, tickets, logs and root passwords.
 		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, turned(b).uuid, api.RootPassword{Password: "a root password"}))
 		if r := must[api.Registration](t)(s.Registration(ctx, turned(b).uuid)); r.ServerUUID != b.uuid || r.RootPassword == nil || len(r.Sysinfo) == 0 {
 			t.Errorf("looked up: %+v", r)
 		}
 		own := must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, turned(b).uuid, api.TicketConsole))
 		if own.ServerUUID != b.uuid || string(own.Key) != string(must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, b.uuid, api.TicketConsole)).Key) {
-			t.Errorf("a ticket of %s", own.ServerUUID)
+			t.Errorf("ticket key of %s", own.ServerUUID)
 		}
 		if l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: turned(b).uuid})); l.ServerUUID != b.uuid {
 			t.Errorf("the install log of %s", l.ServerUUID)
 		}
-		// What an operator does.
+		// Operator actions.
 		if r := must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, turned(b).uuid, lifecycle.Disable)); r.ServerUUID != b.uuid || r.State != api.Disabled {
 			t.Errorf("disabled: %+v", r)
 		}

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A newcomer with another's UUID waits, nothing of the incumbent changes but
-// the conflict it shows, and separate lets it in under a UUID of its own.
+// A machine with another's UUID is held as a conflict, which is the only change to the
+// registered machine. Separating it assigns a new UUID.
 func TestTwoMachinesWithOneUUIDStayApart(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -23,11 +23,11 @@ func TestTwoMachinesWithOneUUIDStayApart(t *testing.T) {
 		_, err := s.Announce(ctx, start, booterCaller, b.announcement("s2"))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "separate") {
-			t.Errorf("no verb is named: %v", err)
+			t.Errorf("the error names no resolution: %v", err)
 		}
 		now := must[api.Registration](t)(s.Registration(ctx, api.SwapUUID(a.uuid)))
 		if now.State != was.State || now.Serial != was.Serial || len(now.MACs) != len(was.MACs) || len(now.Conflicts) != 1 {
-			t.Errorf("the incumbent became %+v", now)
+			t.Errorf("the registered machine changed to %+v", now)
 		}
 		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != a.uuid || ms[0].ServerUUID != "" {
@@ -36,7 +36,7 @@ func TestTwoMachinesWithOneUUIDStayApart(t *testing.T) {
 		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, lifecycle.Separate))
 		own := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)).AssignedUUID
 		if own == "" || api.SameUUID(own, a.uuid) {
-			t.Fatalf("told to be %q", own)
+			t.Fatalf("assigned UUID %q", own)
 		}
 		b.uuid = own
 		must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s3")))
@@ -44,7 +44,7 @@ func TestTwoMachinesWithOneUUIDStayApart(t *testing.T) {
 	})
 }
 
-// Two boards with a vendor's default UUID become two machines, stably.
+// Two boards with a vendor's default UUID get distinct, stable UUIDs.
 func TestDefaultUUIDsAreReplaced(t *testing.T) {
 	const shared = "03000200-0400-0500-0006-000700080009"
 	engines(t, func(t *testing.T, s *Fleet) {
@@ -66,7 +66,7 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 			}
 			seen[r.AssignedUUID] = true
 			if again := see(api.Sighting{Script: true}); again.AssignedUUID != r.AssignedUUID {
-				t.Errorf("%s became %s", r.AssignedUUID, again.AssignedUUID)
+				t.Errorf("the assigned UUID changed from %s to %s", r.AssignedUUID, again.AssignedUUID)
 			}
 			b.uuid = shared
 			_, err := s.Announce(ctx, start, booterCaller, b.announcement("s1"))
@@ -78,8 +78,8 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 	})
 }
 
-// What nobody wanted is forgotten, and its address is free again; a card behind
-// which a machine spoke stays.
+// Unannounced NICs expire and free their addresses. A NIC whose machine announced
+// itself is kept.
 func TestNoiseExpires(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

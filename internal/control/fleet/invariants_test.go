@@ -11,13 +11,12 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 )
 
-// tables are every table of ours, with the columns that may differ between two
-// states that are the same for people.
+// tables lists muster's tables.
 var tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections", "disk_places", "firmware_minimums", "blueprint_target", "blueprints", "booters", "claims", "dead_keys", "disks", "enrolment_tokens", "evidence", "executions", "expected_evidence", "expected_machines", "foreign_workloads", "grants", "hook_calls", "images", "install_lines", "install_logs",
 	"machines", "machines_apart", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_orders", "node_reports",
 	"nodes", "operators", "placements", "providers", "registrations", "root_passwords", "secrets", "secret_uses", "sysinfos", "ticket_keys", "tokens", "tombstones", "windows"}
 
-// dump is everything in the database, as text.
+// dump returns the contents of the database as text.
 func dump(t testing.TB, db *sql.DB) string {
 	t.Helper()
 	if _, pg := db.Driver().(*stdlib.Driver); pg {
@@ -71,9 +70,9 @@ func dumpPostgres(t testing.TB, db *sql.DB) (all string) {
 	return all
 }
 
-// promises are queries that find what must never be.
+// promises maps each invariant violation to a query that finds it.
 var promises = map[string]string{
-	"an agent key without its registration, or of a dead credential": `
+	"an agent key without its registration, or with a revoked credential": `
 SELECT k.id FROM api_keys k LEFT JOIN registrations r ON r.server_uuid = k.server_uuid AND r.key_id = k.id AND r.credential = 'live'
 WHERE k.scope = 'agent' AND r.server_uuid IS NULL`,
 	"a live credential without its key": `
@@ -89,16 +88,16 @@ SELECT server_uuid FROM registrations WHERE state <> 'setting_up' AND setup_dead
 	"an approved machine without a live node": `
 SELECT r.server_uuid FROM registrations r LEFT JOIN nodes n ON n.node_id = r.node_id AND n.state <> 'decommissioned'
 WHERE r.state = 'approved' AND n.node_id IS NULL`,
-	"a node with two live registrations, or of another machine than says so": `
+	"a node with two live registrations, or whose registration is another machine's": `
 SELECT r.node_id FROM registrations r JOIN nodes n ON n.node_id = r.node_id WHERE r.state = 'approved' AND n.server_uuid <> r.server_uuid UNION ALL
 SELECT node_id FROM registrations WHERE state IN ('approved', 'setting_up') AND node_id <> '' GROUP BY node_id HAVING count(*) > 1`,
-	"a claim on a node or a disk that is gone": `
+	"a claim on a removed node or disk": `
 SELECT c.claim_id FROM claims c JOIN nodes n ON n.node_id = c.node_id LEFT JOIN disks d ON d.disk_id = c.disk_id
 WHERE c.state <> 'released' AND (n.state = 'decommissioned' OR n.policy = 'expunged' OR d.state = 'decommissioned' OR d.policy = 'expunged')`,
-	"a claim that is held on what is to leave": `
+	"a held claim on a draining node or disk": `
 SELECT c.claim_id FROM claims c JOIN nodes n ON n.node_id = c.node_id LEFT JOIN disks d ON d.disk_id = c.disk_id
 WHERE c.state = 'held' AND (n.policy IN ('quiesce', 'graceful_remove') OR d.policy = 'graceful_remove')`,
-	"a disk in service on a node that is gone": `
+	"a disk in service on a decommissioned node": `
 SELECT d.disk_id FROM disks d JOIN nodes n ON n.node_id = d.node_id WHERE d.state = 'in_service' AND n.state = 'decommissioned'`,
 	"a servable record without an address": `
 SELECT mac FROM boot_records WHERE state IN ('enrolling', 'enrolled') AND address = ''`,
@@ -115,40 +114,40 @@ SELECT node_id FROM nodes WHERE seq NOT IN (SELECT seq FROM audit)`,
 	"an audit entry whose change is missing": `
 SELECT a.subject FROM audit a JOIN boot_records b ON a.subject = 'boot-record/' || b.mac WHERE a.seq > b.seq UNION ALL
 SELECT a.subject FROM audit a JOIN registrations r ON a.subject = 'registration/' || r.server_uuid WHERE a.seq > r.seq`,
-	"a disabled machine that is not remembered as such": `
+	"a disabled machine without was_disabled": `
 SELECT server_uuid FROM registrations WHERE state = 'disabled' AND NOT was_disabled`,
-	"a window with more taken than it had": `
+	"a window with more slots used than it had": `
 SELECT kind FROM windows WHERE slots IS NOT NULL AND taken > slots OR slots = taken AND ended = ''`,
-	"a tombstoned machine that is let in": `
+	"a tombstoned machine that is not disabled": `
 SELECT t.server_uuid FROM tombstones t JOIN registrations r ON r.server_uuid = t.server_uuid WHERE r.state <> 'disabled'`,
-	"a tombstoned machine's record that serves": `
+	"a tombstoned machine's record that is not decommissioned": `
 SELECT b.mac FROM tombstones t JOIN boot_records b ON b.server_uuid = t.server_uuid WHERE b.state <> 'decommissioned'`,
-	"an expunged node that is there without a tombstone": `
+	"a live expunged node without a tombstone": `
 SELECT n.node_id FROM nodes n LEFT JOIN tombstones t ON t.server_uuid = n.server_uuid WHERE n.policy = 'expunged' AND n.state <> 'decommissioned' AND t.server_uuid IS NULL`,
-	"a placement on a node that is gone": `
+	"a placement on a decommissioned node": `
 SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WHERE n.state = 'decommissioned' AND p.state IN ('reserved', 'placed', 'moving')`,
 	"a target that is not the newest blueprint": `
 SELECT t.blueprint_id FROM blueprint_target t LEFT JOIN blueprints b ON b.number = t.number AND b.blueprint_id = t.blueprint_id
 WHERE t.number <> 0 AND b.number IS NULL OR t.number < (SELECT max(number) FROM blueprints)`,
-	"a placement of a blueprint on a node that people declare": `
+	"a planned placement on a manually managed node": `
 SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WHERE n.by_hand AND p.version > 0 AND p.state IN ('reserved', 'placed', 'moving')`,
-	"a root password of no member": `
+	"a root password of a machine that awaits setup": `
 SELECT p.server_uuid FROM root_passwords p JOIN registrations r ON r.server_uuid = p.server_uuid WHERE r.state = 'awaiting_setup'`,
-	"a dead key that lives": `
+	"a revoked key that is still valid": `
 SELECT d.id FROM dead_keys d JOIN api_keys k ON k.id = d.id`,
 	"a registration without its machine, or with two": `
 SELECT r.server_uuid FROM registrations r LEFT JOIN machines m ON m.server_uuid = r.server_uuid WHERE m.machine_id IS NULL`,
-	"a machine without its registration, or a newcomer to nobody": `
+	"a machine row with neither a registration nor a machine it conflicts with": `
 SELECT m.machine_id FROM machines m LEFT JOIN registrations r ON r.server_uuid = m.server_uuid OR r.server_uuid = m.incumbent WHERE r.server_uuid IS NULL`,
-	"an expected machine that came and is not registered": `
+	"a matched expected machine that is not registered": `
 SELECT x.expected_id FROM expected_machines x LEFT JOIN registrations r ON r.server_uuid = x.server_uuid WHERE x.server_uuid <> '' AND r.server_uuid IS NULL`,
-	"evidence of an expected machine that is not there": `
+	"evidence without its expected machine": `
 SELECT e.value FROM expected_evidence e LEFT JOIN expected_machines x ON x.expected_id = e.expected_id WHERE x.expected_id IS NULL`,
-	"evidence of nobody": `
+	"evidence without its machine": `
 SELECT e.value FROM evidence e LEFT JOIN machines m ON m.machine_id = e.machine_id WHERE m.machine_id IS NULL`,
 	"an address on two records": `
 SELECT address FROM boot_records WHERE address <> '' GROUP BY address HAVING count(*) > 1`,
-	"a wrong number of machines that wait": `
+	"a wrong count of unapproved machines": `
 SELECT CAST(h.waiting AS text) FROM audit_head h WHERE h.waiting <> (SELECT count(*) FROM registrations WHERE state IN ('pending', 'awaiting_setup'))`,
 	"a machine without the evidence of its UUID": `
 SELECT m.machine_id FROM machines m LEFT JOIN evidence e ON e.machine_id = m.machine_id AND e.kind = 'uuid' AND e.value = m.uuid_key WHERE e.value IS NULL`,
@@ -170,7 +169,7 @@ func keepsPromises(t testing.TB, db *sql.DB) {
 	}
 }
 
-// healthy checks what must be true of every store at every moment.
+// healthy checks the invariants that must always hold.
 func healthy(t testing.TB, s *Fleet) {
 	t.Helper()
 	intact(t, s)

@@ -8,13 +8,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// saying is its sysinfo with something of our own host's.
+// saying returns the machine's sysinfo with the given muster-specific fields.
 func (b box) saying(own string) []byte {
 	return []byte(strings.Replace(string(b.sysinfo()), `{"UUID"`, `{"Muster":{`+own+`},"UUID"`, 1))
 }
 
-// Guests stand in the way of a reset however they became known, until somebody has
-// looked and found none.
+// Foreign workloads block a reset, however they were reported, until a complete scan
+// finds none.
 func TestGuestsOfARefresh(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), boxNo(1)
@@ -31,7 +31,8 @@ func TestGuestsOfARefresh(t *testing.T) {
 		node := says(`"foreign":[{"kind":"zone","name":"a"}]`, 1)
 		_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset)
 		wantCode(t, err, api.CodeConflict)
-		// A container runtime that does not answer hides no virtual machine.
+		// A partial scan, as when the container runtime does not respond, still reports
+		// virtual machines.
 		if err := s.KeepHardware(ctx, start, api.Caller{NodeID: node}, api.Hardware{Foreign: []api.ForeignName{{Kind: "vm", Name: "b"}}}); err != nil {
 			t.Fatal(err)
 		}

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// plug is a machine with these disks, as its host says it.
+// plug returns an agent's hardware report with the given disks.
 func plug(b box, ds ...api.HardwareDisk) api.Hardware {
 	return api.Hardware{Vendor: "QEMU", Product: "Standard PC", Serial: b.serial, MemoryMiB: 2048, Disks: ds}
 }
@@ -21,7 +21,7 @@ func inSlot(slot, serial string, contents ...api.Content) api.HardwareDisk {
 	return api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + slot, Serial: serial, Size: 10 << 30, Contents: contents}, Slot: slot, Firmware: "1.0"}
 }
 
-// own are the disks of the pool that a machine was set up with.
+// own returns the pool disks that a machine was set up with.
 func own(b box) []api.HardwareDisk {
 	var all []api.HardwareDisk
 	for _, d := range b.disks() {
@@ -30,7 +30,7 @@ func own(b box) []api.HardwareDisk {
 	return all
 }
 
-// A rig is two nodes whose hosts say what they have.
+// rig is a fixture of two nodes whose agents report hardware.
 type rig struct {
 	t     *testing.T
 	s     *Fleet
@@ -48,7 +48,7 @@ func newRig(t *testing.T, s *Fleet) *rig {
 	return g
 }
 
-// says has the host of a node say what it has, a minute later, twice.
+// says advances the clock by a minute and reports a node's disks, twice.
 func (g *rig) says(i int, ds ...api.HardwareDisk) {
 	g.t.Helper()
 	g.now = g.now.Add(time.Minute)
@@ -64,7 +64,7 @@ func (g *rig) adopt(i int, disk string) (api.AdoptedDisk, error) {
 	return g.s.AdoptDisk(g.t.Context(), g.now, ada, g.nodes[i], api.AdoptDiskRequest{Disk: disk})
 }
 
-// held is a disk of a node by its serial number, the newest.
+// held returns the node's newest disk with a serial number.
 func (g *rig) held(i int, serial string) (d api.NodeDisk) {
 	g.t.Helper()
 	for _, k := range must[api.NodeDetail](g.t)(g.s.Node(g.t.Context(), g.nodes[i])).Disks {
@@ -98,7 +98,7 @@ func (g *rig) events(id string) (actions []string) {
 	return actions
 }
 
-// decommission is what a host's confirmation will do.
+// decommission expunges a disk and simulates the agent's confirmation.
 func (g *rig) decommission(id string) {
 	g.t.Helper()
 	must[api.NodeDisk](g.t)(g.s.RaiseDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
@@ -120,7 +120,7 @@ func TestCollections(t *testing.T) {
 		if all := must[[]api.UnadoptedMachine](t)(s.UnadoptedMachines(ctx)); len(all) != 1 {
 			t.Errorf("unadopted: %+v", all)
 		}
-		// What it said before it was adopted is its history.
+		// Collections from before the adoption stay in the history.
 		all := must[[]api.Collection](t)(s.NodeInventories(ctx, node))
 		if len(all) < 2 || all[len(all)-1].Source != api.SourceSysinfo || all[len(all)-2].Source != api.SourceSurvey || all[len(all)-2].NodeID != "" {
 			t.Errorf("history: %+v", all)
@@ -137,7 +137,7 @@ func TestCollections(t *testing.T) {
 				}
 			}
 		}
-		// A refresh says less than the host over the link, and is no collection.
+		// A refresh is less detailed than the agent's report, and adds no collection.
 		c := must[api.Collection](t)(s.NodeInventory(ctx, node, 0))
 		if c.Number != kept+3 || c.NodeID != node || c.Hardware.MemoryMiB != 8192 || !c.CollectedAt.Equal(start.Add(2*time.Hour)) || len(c.Warnings) != 0 {
 			t.Errorf("newest: %+v", c)
@@ -153,12 +153,12 @@ func TestCollections(t *testing.T) {
 		_, err = s.NodeInventory(ctx, "no-such-node", 0)
 		wantCode(t, err, api.CodeNotFound)
 
-		// Foreign workloads are those of the last look.
+		// Foreign workloads reflect the last complete scan.
 		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 || f[0].Name != "db" || !f[0].FirstSeen.Equal(start) {
 			t.Errorf("foreign: %+v", f)
 		}
 		h := plug(b, own(b)...)
-		if err := s.KeepHardware(ctx, start, by, h); err != nil { // nobody looked
+		if err := s.KeepHardware(ctx, start, by, h); err != nil { // no scan was made
 			t.Fatal(err)
 		}
 		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 {
@@ -172,7 +172,7 @@ func TestCollections(t *testing.T) {
 			t.Errorf("foreign: %+v", f)
 		}
 
-		// The newest are kept.
+		// Only the newest collections are retained.
 		for i := range int64(store.MaxCollections + 2) {
 			h.MemoryMiB = 100 + i
 			if err := s.KeepHardware(ctx, start, by, h); err != nil {
@@ -180,13 +180,13 @@ func TestCollections(t *testing.T) {
 			}
 		}
 		if all := must[[]api.Collection](t)(s.NodeInventories(ctx, node)); len(all) != store.MaxCollections {
-			t.Errorf("%d are kept", len(all))
+			t.Errorf("%d collections retained", len(all))
 		}
 		healthy(t, s)
 	})
 }
 
-// What nobody let in leaves little behind, and nothing when it is forgotten.
+// An unapproved machine has few collections, and none once it is deleted.
 func TestCollectionsOfStrangers(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -204,34 +204,34 @@ func TestCollectionsOfStrangers(t *testing.T) {
 			return n
 		}
 		if n := count("collections"); n != store.MaxUnadoptedCollections {
-			t.Errorf("%d collections of a machine that nobody let in", n)
+			t.Errorf("%d collections of an unapproved machine", n)
 		}
 		if count("disk_places") == 0 {
-			t.Error("its disks were seen nowhere")
+			t.Error("no disk locations were recorded")
 		}
 		if err := s.DeleteRegistration(ctx, start, ada, boxNo(1).uuid); err != nil {
 			t.Fatal(err)
 		}
 		if n, m := count("collections"), count("disk_places"); n+m != 0 {
-			t.Errorf("%d collections and %d places of a machine that is forgotten", n, m)
+			t.Errorf("%d collections and %d disk locations of a deleted machine", n, m)
 		}
 	})
 }
 
-// A disk is adopted by a word, missed when it is pulled, and back when it is put
-// back: neither policy nor state is another.
+// An adopted disk is marked missing when it is pulled and unmarked when it returns. Its
+// policy and state do not change.
 func TestReplug(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		g := newRig(t, s)
 		if _, err := g.adopt(0, "X1"); !api.IsCode(err, api.CodeConflict) {
-			t.Fatalf("before its host said what it has: %v", err)
+			t.Fatalf("before the agent reported its disks: %v", err)
 		}
 		g.says(0, inSlot("sdx", "X1"))
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1"}) {
 			t.Errorf("unadopted: %q", got)
 		}
 		if _, err := g.adopt(0, "X9"); !api.IsCode(err, api.CodeNotFound) {
-			t.Errorf("one that is not there: %v", err)
+			t.Errorf("unknown disk: %v", err)
 		}
 		first := must[api.AdoptedDisk](t)(g.adopt(0, "x1"))
 		if first.Policy != api.DiskPolicyInService || first.State != api.DiskInService || first.Member || first.Disk.Serial != "X1" {
@@ -241,7 +241,7 @@ func TestReplug(t *testing.T) {
 			t.Errorf("adopted twice: %+v", again)
 		}
 		if d := g.held(0, boxNo(1).serial+"-B"); !d.Member || d.MissingSince != nil {
-			t.Errorf("one of the pool: %+v", d)
+			t.Errorf("pool member: %+v", d)
 		}
 		if got := g.unadopted(); len(got) != 0 {
 			t.Errorf("unadopted: %q", got)
@@ -251,7 +251,7 @@ func TestReplug(t *testing.T) {
 		if d := g.held(0, "X1"); d.MissingSince == nil || !d.MissingSince.Equal(g.now) || d.Policy != first.Policy || d.State != first.State {
 			t.Errorf("pulled: %+v", d)
 		}
-		g.says(0, inSlot("sdq", "X1")) // and is put back, in another slot
+		g.says(0, inSlot("sdq", "X1")) // put back in another slot
 		if d := g.held(0, "X1"); d.MissingSince != nil || d.ID != first.ID || d.Policy != first.Policy || d.State != first.State {
 			t.Errorf("put back: %+v", d)
 		}
@@ -267,8 +267,8 @@ func TestReplug(t *testing.T) {
 	})
 }
 
-// A disk that was expunged comes back as another, by an operator's word; one
-// that holds something is refused wherever it is.
+// An operator can adopt an expunged disk again under a new ID. A disk that holds data
+// is always rejected.
 func TestReadoptDisk(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		g := newRig(t, s)
@@ -276,11 +276,11 @@ func TestReadoptDisk(t *testing.T) {
 		first := must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
 		must[api.NodeDisk](t)(s.RaiseDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
 		if _, err := g.adopt(0, "X1"); !api.IsCode(err, api.CodeConflict) {
-			t.Errorf("before its host let go of it: %v", err)
+			t.Errorf("before the agent released it: %v", err)
 		}
 		meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+first.ID+"'")
 		g.says(0)
-		g.says(0, inSlot("sdx", "X1")) // pulled and put back: that is no word
+		g.says(0, inSlot("sdx", "X1")) // reinserting it does not adopt it
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1 again"}) {
 			t.Errorf("unadopted: %q", got)
 		}
@@ -296,17 +296,17 @@ func TestReadoptDisk(t *testing.T) {
 			t.Errorf("adopted again: %+v", second)
 		}
 		if d := must[api.NodeDetail](t)(s.Node(t.Context(), g.nodes[0])); len(d.Disks) != 4 {
-			t.Errorf("the decommissioned one stays to be seen: %+v", d.Disks)
+			t.Errorf("the decommissioned disk must stay listed: %+v", d.Disks)
 		}
 		g.says(0, inSlot("sdx", "X1"), api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdn", Size: 1}})
 		if _, err := g.adopt(0, "/dev/sdn"); !api.IsCode(err, api.CodeConflict) {
-			t.Errorf("one that could not be known again: %v", err)
+			t.Errorf("disk without an identity: %v", err)
 		}
 		healthy(t, s)
 	})
 }
 
-// A disk that turns up in another node is not there twice.
+// A disk that appears in another node cannot be in service on both.
 func TestDiskInAnotherNode(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		g := newRig(t, s)
@@ -325,11 +325,11 @@ func TestDiskInAnotherNode(t *testing.T) {
 		}
 		went := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[0], 0, 0))
 		if e := went.Changes[0].OtherLocation; went.Changes[0].Change != "removed" || e == nil || e.NodeID != g.nodes[1] || e.Until != nil || e.Slot != "sdy" {
-			t.Errorf("where it went: %+v %+v", went.Changes, e)
+			t.Errorf("destination: %+v %+v", went.Changes, e)
 		}
 		came := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[1], 0, 0))
 		if e := came.Changes[0].OtherLocation; came.Changes[0].Change != "added" || e == nil || e.NodeID != g.nodes[0] || e.Until == nil {
-			t.Errorf("where it came from: %+v %+v", came.Changes, e)
+			t.Errorf("origin: %+v %+v", came.Changes, e)
 		}
 		g.decommission(first.ID)
 		second := must[api.AdoptedDisk](t)(g.adopt(1, "X1"))
@@ -340,18 +340,18 @@ func TestDiskInAnotherNode(t *testing.T) {
 	})
 }
 
-// By policy, what is empty and new is adopted by itself; what was adopted there
-// once, holds something, is another node's or can be carried about is not.
+// Automatic adoption takes new, empty disks. It skips disks that were adopted before,
+// hold data, belong to another node or are removable.
 func TestAdoptByPolicy(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		g := newRig(t, s)
 		p := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
 		if p.AdoptDisks = "always"; second(s.SetBootPolicy(t.Context(), start, ada, p)) == nil {
-			t.Error("a policy that is none was taken")
+			t.Error("an invalid policy was accepted")
 		}
 		g.says(0, inSlot("sdx", "X1"))
 		if d := g.held(0, "X1"); d.ID != "" {
-			t.Errorf("adopted without a word: %+v", d)
+			t.Errorf("adopted without a request: %+v", d)
 		}
 		p.AdoptDisks = api.AdoptAuto
 		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, p))
@@ -369,7 +369,8 @@ func TestAdoptByPolicy(t *testing.T) {
 		if d := g.held(1, "X1"); d.ID != "" {
 			t.Errorf("a disk of another node: %+v", d)
 		}
-		// What is on a disk that serves is ours: nobody is told to empty it.
+		// The data on an in-service disk is muster's own, so it does not block a
+		// repeated adoption.
 		g.says(0, inSlot("sdx", "X1", api.Content{Kind: "ext4"}))
 		if again := must[api.AdoptedDisk](t)(g.adopt(0, "X1")); again.ID != x.ID {
 			t.Errorf("adopted again: %+v", again)
@@ -378,7 +379,7 @@ func TestAdoptByPolicy(t *testing.T) {
 		g.says(0)
 		g.says(0, inSlot("sdx", "X1"))
 		if d := g.held(0, "X1"); d.ID != x.ID || d.State != api.DiskDecommissioned {
-			t.Errorf("one that was adopted there before: %+v", d)
+			t.Errorf("previously adopted disk: %+v", d)
 		}
 		must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
 		healthy(t, s)

@@ -17,7 +17,7 @@ func TestRotateKey(t *testing.T) {
 		good := func(secret string, at time.Duration) bool {
 			_, until, err := s.AuthenticateUntil(ctx, start.Add(at), secret, "")
 			if err == nil && (until == nil || until.After(start.Add(2*time.Hour))) {
-				t.Errorf("good until %v, which is past the key's end", until)
+				t.Errorf("valid until %v, which is after the key expires", until)
 			}
 			return err == nil
 		}
@@ -26,11 +26,11 @@ func TestRotateKey(t *testing.T) {
 			t.Errorf("rotated: %+v", second.APIKey)
 		}
 		if !good(k.Secret, 0) || !good(second.Secret, 0) || good(k.Secret, 10*time.Minute) || !good(second.Secret, 10*time.Minute) {
-			t.Error("both are good for the overlap, and the new one after it")
+			t.Error("both secrets must be valid during the overlap, and only the new one after it")
 		}
 		third := must[api.CreatedKey](t)(s.RotateKey(ctx, start, ada, k.ID, api.KeyRotation{}))
 		if good(k.Secret, 0) || good(second.Secret, 0) || !good(third.Secret, 0) || good(third.Secret, 2*time.Hour) {
-			t.Error("without an overlap only the new one is good, until the key's end")
+			t.Error("without an overlap only the new secret must be valid, until the key expires")
 		}
 		_, err := s.RotateKey(ctx, start, ada, k.ID, api.KeyRotation{Overlap: 8 * 86400})
 		wantCode(t, err, api.CodeInvalid)
@@ -44,7 +44,7 @@ func TestRotateKey(t *testing.T) {
 		_, err = s.RotateKey(ctx, start, ada, m.Registration.BoundKeyID, api.KeyRotation{})
 		wantCode(t, err, api.CodeConflict)
 		if text := dump(t, behind(t, s)); strings.Contains(text, second.Secret[17:]) {
-			t.Error("a secret is kept in the clear")
+			t.Error("a secret is stored in the clear")
 		}
 		healthy(t, s)
 	})
@@ -76,7 +76,7 @@ func TestKeys(t *testing.T) {
 		if len(ks) != 1 || ks[0].LastUsed == nil || !ks[0].LastUsed.Equal(start) {
 			t.Fatalf("keys: %+v", ks)
 		}
-		for range 2 { // revoking again is no error
+		for range 2 { // revoking is idempotent
 			if err := s.RevokeKey(ctx, start, ada, k.ID); err != nil {
 				t.Fatal(err)
 			}
@@ -94,8 +94,8 @@ func TestKeys(t *testing.T) {
 	})
 }
 
-// A key never expires at another time than the one asked for: seconds whose
-// product overflows are refused, those that wrap to a small one too.
+// A lifetime that would overflow a Duration is rejected, even if it would wrap to a
+// small value.
 func TestKeyLifetimes(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -113,12 +113,13 @@ func TestKeyLifetimes(t *testing.T) {
 			wantCode(t, err, api.CodeInvalid)
 		}
 		if _, _, err := s.AuthenticateUntil(ctx, start, k.Secret, ""); err != nil {
-			t.Errorf("a rotation that was refused ended the key: %v", err)
+			t.Errorf("a rejected rotation revoked the key: %v", err)
 		}
 	})
 }
 
-// TestRevokeWantsAnID: a whole key in its place is not called gone.
+// TestRevokeWantsAnID checks that revoking a whole key instead of its ID is an error,
+// not a silent success.
 func TestRevokeWantsAnID(t *testing.T) {
 	s := open(t, filepath.Join(t.TempDir(), "m.db"))
 	k := must[api.CreatedKey](t)(s.CreateKey(t.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))

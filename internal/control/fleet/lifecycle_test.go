@@ -21,7 +21,7 @@ var (
 	publicKey    = base64.StdEncoding.EncodeToString(make([]byte, 31)) // opaque to the store
 )
 
-// A box is an imaginary machine.
+// box is a simulated machine.
 type box struct{ uuid, mac, serial string }
 
 func boxNo(n int) box {
@@ -57,7 +57,7 @@ func testPolicy() api.BootPolicy {
 
 func digestNo(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 
-// site makes a store whose policy takes in machines.
+// site adds an enrollment image and a boot policy that admits machines.
 func site(t testing.TB, s *Fleet) {
 	t.Helper()
 	must[api.Image](t)(s.AddImage(t.Context(), start, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
@@ -86,7 +86,7 @@ func approval(t testing.TB, s *Fleet, b box, now time.Time) registration.Approva
 	return approvalOf(t.Context(), s, b, now)
 }
 
-// approvalOf approves what the store holds now, for better or worse.
+// approvalOf builds an approval from the store's current state, ignoring errors.
 func approvalOf(ctx context.Context, s *Fleet, b box, now time.Time) registration.Approval {
 	r, _ := s.Registration(ctx, b.uuid)
 	p, _ := s.BootPolicy(ctx)
@@ -99,7 +99,7 @@ func approvalOf(ctx context.Context, s *Fleet, b box, now time.Time) registratio
 	return a
 }
 
-// kept lets a test see the secrets that a bundle carried.
+// kept captures the secrets of a setup bundle.
 type kept struct{ registration.Secrets }
 
 func (k *kept) seal(r api.Registration, key string, v registration.Secrets) (api.TakenBundle, error) {
@@ -109,7 +109,7 @@ func (k *kept) seal(r api.Registration, key string, v registration.Secrets) (api
 
 func (k *kept) proof(b box, epoch int64) string { return setup.Proof(k.ProofKey, b.uuid, epoch) }
 
-// install brings an awaiting machine to approved.
+// install runs a machine's setup, from awaiting_setup to approved.
 func install(t testing.TB, s *Fleet, b box, now time.Time) kept {
 	t.Helper()
 	ctx := t.Context()
@@ -157,14 +157,14 @@ func TestAWholeFirstLife(t *testing.T) {
 		}
 		c := must[api.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
 		if c.ServerUUID != b.uuid || c.Scope != api.ScopeAgent || c.KeyID != r.BoundKeyID {
-			t.Fatalf("the agent key speaks for %+v", c)
+			t.Fatalf("the agent key authenticates as %+v", c)
 		}
-		// The second boot: the host itself reports, and the node serves.
+		// After the second boot the agent reports, and the node enters service.
 		must[api.Registration](t)(s.Refresh(ctx, start.Add(2*time.Minute), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
 		if ns := must[[]api.Node](t)(s.Nodes(ctx)); ns[0].State != api.NodeInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
-		// Disabling revokes, deleting forgets; the node is over.
+		// Disabling revokes the key, and deleting decommissions the node.
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start.Add(time.Hour), ada, b.uuid, lifecycle.Disable))
 		_, err := s.Authenticate(ctx, start, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
@@ -192,7 +192,7 @@ func TestReadsOfWhatWasNeverReported(t *testing.T) {
 			t.Fatalf("%+v", rec)
 		}
 		if rs := must[[]api.BootRecord](t)(s.BootRecords(t.Context(), api.BootFilter{})); len(rs) != 0 {
-			t.Fatalf("reading wrote %+v", rs)
+			t.Fatalf("a read created %+v", rs)
 		}
 		_, err := s.Registrations(t.Context(), api.RegistrationFilter{State: "wild"})
 		wantCode(t, err, api.CodeInvalid)
@@ -205,9 +205,8 @@ func TestReadsOfWhatWasNeverReported(t *testing.T) {
 	})
 }
 
-// TestANameOutlivesAnAnnouncement: a bare machine knows no name of its own. The
-// one that it was approved with stays when the approval is taken back and the
-// machine says again what it is.
+// TestANameOutlivesAnAnnouncement checks that the approved hostname survives a canceled
+// setup and a new announcement, in which a bare machine reports no hostname.
 func TestANameOutlivesAnAnnouncement(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		site(t, s)
@@ -219,7 +218,7 @@ func TestANameOutlivesAnAnnouncement(t *testing.T) {
 		must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, b.uuid, lifecycle.CancelSetup))
 		must[api.Announced](t)(s.Announce(t.Context(), start, booterCaller, b.announcement("s2")))
 		if r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid)); r.Hostname != "web2" || r.State != api.AwaitingSetup {
-			t.Errorf("%s is called %q", r.State, r.Hostname)
+			t.Errorf("state %s, hostname %q", r.State, r.Hostname)
 		}
 	})
 }

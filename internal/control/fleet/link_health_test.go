@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// What a host sees is kept when it has changed, and an event tells who is up now
-// and who no longer. One that was never up is only coming.
+// Health is stored when it changes, and events list the placements that became healthy
+// or unhealthy. One that was never healthy is only starting.
 func TestHealth(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -22,7 +22,7 @@ func TestHealth(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
 		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
-			t.Fatalf("nothing was said: %+v", h)
+			t.Fatalf("before any report: %+v", h)
 		}
 		p := func(id string, healthy bool) api.PlacementHealth {
 			h := api.PlacementHealth{ID: id, Healthy: healthy, CaughtUp: healthy, Since: start}
@@ -57,16 +57,16 @@ func TestHealth(t *testing.T) {
 				}
 			}
 			if got := fmt.Sprint(events); got != c.want {
-				t.Errorf("time %d: %s, not %s", i+1, got, c.want)
+				t.Errorf("report %d: got %s, want %s", i+1, got, c.want)
 			}
 			h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node))
 			all := must[[]api.NodeHealth](t)(s.Health(ctx))
 			want := start.Add(time.Duration(i) * time.Minute)
 			if i == 1 {
-				want = start // it was said before
+				want = start // a repeated report is not stored
 			}
 			if fmt.Sprint(h.Placements) != fmt.Sprint(c.say) || !h.ReportedAt.Equal(want) || fmt.Sprint(all) != fmt.Sprint([]api.NodeHealth{h}) {
-				t.Errorf("time %d: %+v, and of all %+v", i+1, h, all)
+				t.Errorf("report %d: node health %+v, fleet health %+v", i+1, h, all)
 			}
 		}
 	})
@@ -74,8 +74,8 @@ func TestHealth(t *testing.T) {
 
 func keptHealth(_ int, err error) error { return err }
 
-// What is not told is kept and counted; of what goes on and off all the time it is
-// told how often, and how it stands.
+// Suppressed health changes are still stored and counted. A flapping event gives their
+// number and the current health.
 func TestFlapping(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -87,7 +87,7 @@ func TestFlapping(t *testing.T) {
 		say := func(a, b bool, changes int) {
 			t.Helper()
 			if n, err := s.KeepHealth(ctx, start, by, []api.PlacementHealth{{ID: "a", Healthy: a}, {ID: "b", Healthy: b}}, false); err != nil || n != changes {
-				t.Fatalf("%d changes, not %d: %v", n, changes, err)
+				t.Fatalf("%d changes, want %d: %v", n, changes, err)
 			}
 		}
 		say(true, true, 2)
@@ -95,7 +95,7 @@ func TestFlapping(t *testing.T) {
 		say(false, false, 0)
 		say(true, false, 1)
 		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); !h.Placements[0].Healthy || h.Placements[1].Healthy {
-			t.Errorf("kept is %+v", h)
+			t.Errorf("stored health: %+v", h)
 		}
 		if err := s.TellFlapping(ctx, start.Add(time.Hour), node, 5, start); err != nil {
 			t.Fatal(err)
@@ -105,7 +105,7 @@ func TestFlapping(t *testing.T) {
 			t.Errorf("%+v %s", all, all[0].Detail)
 		}
 		if err := s.TellFlapping(ctx, start, "nobody", 1, start); err != nil {
-			t.Errorf("of a node that is deleted: %v", err)
+			t.Errorf("for a deleted node: %v", err)
 		}
 		healthy(t, s)
 	})

@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// parts is hardware that comes up with, in part, another machine's evidence.
+// parts is test hardware that shares some evidence with another machine.
 type parts struct {
 	box
 	disks []api.Disk
@@ -34,8 +34,8 @@ func (p parts) announcement(session string) api.Announcement {
 	return a
 }
 
-// namedCases are the ways in which a newcomer is not plainly new, made from the
-// box that is known already (1) and one that nobody has heard of (2).
+// namedCases lists the kinds of identity conflict. Each builds its hardware from a
+// registered machine and an unknown one.
 var namedCases = []struct {
 	name string
 	kind inventory.Case
@@ -46,8 +46,8 @@ var namedCases = []struct {
 	{"blades with one serial", inventory.OneChassis, func(a, b box) parts { b.uuid, b.serial = a.uuid, a.serial; return parts{box: b} }},
 	{"serial changed by firmware", inventory.SerialChanged, func(a, b box) parts { a.serial = b.serial; return parts{box: a} }},
 	{"UUID changed by a BMC", inventory.UUIDChanged, func(a, b box) parts { a.uuid = b.uuid; return parts{box: a} }},
-	{"card moved", inventory.NICMoved, func(a, b box) parts { b.mac = a.mac; return parts{box: b} }},
-	{"board swapped, with card and disks", inventory.BoardSwapped, func(a, b box) parts { b.mac = a.mac; return parts{b, a.disks()[:1]} }},
+	{"NIC moved", inventory.NICMoved, func(a, b box) parts { b.mac = a.mac; return parts{box: b} }},
+	{"board swapped, with NIC and disks", inventory.BoardSwapped, func(a, b box) parts { b.mac = a.mac; return parts{b, a.disks()[:1]} }},
 	{"board swapped, with all disks", inventory.BoardSwapped, func(a, b box) parts { return parts{b, a.disks()} }},
 	{"board swapped, with the pool", inventory.BoardSwapped, func(a, b box) parts {
 		d := api.Disk{Path: "/dev/sda", Serial: "NEW", Size: 1 << 30, Contents: []api.Content{{Kind: "zfs", Name: "muster", Stamp: a.uuid}}}
@@ -56,9 +56,9 @@ var namedCases = []struct {
 	{"disks moved to hardware that takes its UUID from them", inventory.DisksMoved, func(a, b box) parts { b.uuid = a.uuid; return parts{b, a.disks()[1:]} }},
 }
 
-// TestEveryVerbOfEveryCase: a newcomer of each case waits and changes nothing
-// of the incumbent; each verb that the case names does what its row says, and
-// each that it does not name is refused.
+// TestEveryVerbOfEveryCase checks every resolution against every kind of conflict. The
+// conflicting machine waits without changing the registered one. Each resolution that
+// the case lists has its documented effect, and the others are rejected.
 func TestEveryVerbOfEveryCase(t *testing.T) {
 	verbs := map[string]api.Event{}
 	for e, v := range registration.MachineVerbs {
@@ -72,7 +72,7 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 			for _, verb := range []string{inventory.VerbAccept, inventory.VerbSeparate, inventory.VerbMoveNIC, inventory.VerbForget} {
 				t.Run(c.name+"/"+verb, func(t *testing.T) {
 					if n += 2; s.Shared() && !slow && n/2%5 != 0 {
-						t.Skip("PostgreSQL takes all of them in the slow suite")
+						t.Skip("the slow suite runs all cases on PostgreSQL")
 					}
 					known, other := boxNo(n), boxNo(n+1)
 					awaiting(t, s, known, start)
@@ -85,17 +85,17 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 					wantCode(t, err, api.CodeConflict)
 					now := must[api.Registration](t)(s.Registration(ctx, known.uuid))
 					if now.State != was.State || now.Serial != was.Serial || !slices.Equal(now.MACs, was.MACs) || now.NodeID != was.NodeID || now.BoundKeyID != was.BoundKeyID || len(now.Conflicts) != 1 {
-						t.Fatalf("the incumbent became %+v", now)
+						t.Fatalf("the registered machine changed to %+v", now)
 					}
 					w := waitingFor(t, s, known.uuid)
 					if w.Case != string(c.kind) || w.BootMAC != p.mac {
-						t.Fatalf("it waits as %+v", w)
+						t.Fatalf("conflicting machine: %+v", w)
 					}
 					_, err = s.RaiseMachine(ctx, start, ada, w.ID, verbs[verb])
 					if !slices.Contains(c.kind.Verbs(), verb) {
 						wantCode(t, err, api.CodeConflict)
 						if waitingFor(t, s, known.uuid).ID != w.ID {
-							t.Error("a refused verb changed the newcomer")
+							t.Error("a rejected resolution changed the conflicting machine")
 						}
 						healthy(t, s)
 						return
@@ -105,19 +105,19 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 					}
 					healthy(t, s)
 					if ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})); slices.ContainsFunc(ms, func(m api.Machine) bool { return m.ID == w.ID }) {
-						t.Error("it still waits")
+						t.Error("the conflict is still listed")
 					}
 					now = must[api.Registration](t)(s.Registration(ctx, known.uuid))
 					if now.State != was.State || now.NodeID != was.NodeID || now.BoundKeyID != was.BoundKeyID || len(now.Conflicts) != 0 {
-						t.Errorf("the incumbent became %+v", now)
+						t.Errorf("the registered machine changed to %+v", now)
 					}
 					after := must[api.BootRecord](t)(s.BootRecord(ctx, p.mac))
 					if after.Address != before.Address {
-						t.Errorf("the card's address %s became %s", before.Address, after.Address)
+						t.Errorf("the NIC's address changed from %s to %s", before.Address, after.Address)
 					}
 					if p.mac != known.mac {
 						if r := must[api.BootRecord](t)(s.BootRecord(ctx, known.mac)); r.State != card.State || r.Address != card.Address || r.ServerUUID != card.ServerUUID {
-							t.Errorf("the incumbent's card became %+v", r)
+							t.Errorf("the registered machine's NIC changed to %+v", r)
 						}
 					}
 					again := p
@@ -129,24 +129,24 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 					case inventory.VerbForget:
 						wantCode(t, err, api.CodeConflict)
 						if waitingFor(t, s, known.uuid).ID == w.ID {
-							t.Error("the same newcomer waits")
+							t.Error("the forgotten machine kept its ID")
 						}
 					case inventory.VerbAccept:
 						if err != nil || got.State != api.Approved {
-							t.Errorf("accepted, it came in as %+v: %v", got, err)
+							t.Errorf("announcement after accept: %+v: %v", got, err)
 						}
 						if !slices.Contains(now.MACs, p.mac) || now.Serial != p.serial {
-							t.Errorf("its evidence was not taken in: %+v", now)
+							t.Errorf("its evidence was not merged: %+v", now)
 						}
 						if after.State != api.Enrolled || after.ServerUUID != known.uuid || after.AssignedImage == nil || *after.AssignedImage != *card.AssignedImage {
-							t.Errorf("the card is served something else than the machine's other: %+v", after)
+							t.Errorf("the NIC is not enrolled like the machine's other NIC: %+v", after)
 						}
 					default:
 						if err != nil || got.State != api.AwaitingSetup || api.SameUUID(again.uuid, known.uuid) {
-							t.Errorf("%s came in as %+v: %v", again.uuid, got, err)
+							t.Errorf("announcement of %s: %+v: %v", again.uuid, got, err)
 						}
 						if slices.Contains(now.MACs, p.mac) || after.ServerUUID != "" || after.State == api.Enrolled {
-							t.Errorf("the card is still the incumbent's: %v, bound to %q", now.MACs, after.ServerUUID)
+							t.Errorf("the NIC still belongs to the registered machine: %v, bound to %q", now.MACs, after.ServerUUID)
 						}
 					}
 					healthy(t, s)
@@ -156,7 +156,7 @@ func TestEveryVerbOfEveryCase(t *testing.T) {
 	})
 }
 
-// waitingFor is the one newcomer that waits because of a machine.
+// waitingFor returns the only machine that conflicts with the given one.
 func waitingFor(t *testing.T, s *Fleet, uuid string) api.Machine {
 	t.Helper()
 	ms := must[[]api.Machine](t)(s.Machines(t.Context(), api.MachineFilter{State: api.MachineConflict}))
@@ -167,7 +167,7 @@ func waitingFor(t *testing.T, s *Fleet, uuid string) api.Machine {
 		}
 	}
 	if len(found) != 1 {
-		t.Fatalf("%d wait for %s", len(found), uuid)
+		t.Fatalf("%d machines conflict with %s, want 1", len(found), uuid)
 	}
 	return found[0]
 }

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// with is a box that shows one more network card.
+// with returns the machine's sysinfo with an additional NIC.
 func (b box) with(mac string) json.RawMessage {
 	var all map[string]any
 	if err := json.Unmarshal(b.sysinfo(), &all); err != nil {
@@ -36,8 +36,8 @@ func machineOfUUID(t *testing.T, s *Fleet, uuid string) api.Machine {
 	return api.Machine{}
 }
 
-// A registered machine that shows a live machine's card by its key goes on, is
-// flagged, and does not get the card until an operator says so.
+// An authenticated machine that reports a live machine's NIC keeps working and is
+// flagged. It gets the NIC only when an operator decides so.
 func TestAMemberShowsAnothersCard(t *testing.T) {
 	for _, verb := range []api.Event{lifecycle.MoveNIC, lifecycle.Separate, lifecycle.Forget, lifecycle.Accept} {
 		t.Run(string(verb), func(t *testing.T) {
@@ -67,12 +67,12 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 					t.Fatalf("not flagged: %+v", m)
 				}
 				if x := machineOfUUID(t, s, a.uuid); x.Case != "" {
-					t.Errorf("the incumbent is flagged: %+v", x)
+					t.Errorf("the NIC's owner is flagged: %+v", x)
 				}
 				got, err := s.RaiseMachine(ctx, start, ada, m.ID, verb)
 				if verb == lifecycle.Accept {
 					wantCode(t, err, api.CodeConflict)
-					refresh(b.sysinfo()) // the card is gone again
+					refresh(b.sysinfo()) // the NIC is no longer reported
 					if m := machineOfUUID(t, s, b.uuid); m.Case != "" || m.Reason != "" {
 						t.Errorf("it is still flagged: %+v", m)
 					}
@@ -84,7 +84,7 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 				healthy(t, s)
 				now, after := must[api.Registration](t)(s.Registration(ctx, a.uuid)), must[api.BootRecord](t)(s.BootRecord(ctx, a.mac))
 				if now.State != was.State || now.NodeID != was.NodeID || now.BoundKeyID != was.BoundKeyID || after.Address != card.Address {
-					t.Errorf("the incumbent became %+v, its card %+v", now, after)
+					t.Errorf("the NIC's owner changed to %+v, its record to %+v", now, after)
 				}
 				r := refresh(b.with(a.mac))
 				m = machineOfUUID(t, s, b.uuid)
@@ -94,15 +94,15 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 						t.Errorf("%v and %v, case %q", now.MACs, r.MACs, m.Case)
 					}
 					if after.State != api.Enrolled || after.ServerUUID != b.uuid || *after.AssignedImage != *card.AssignedImage {
-						t.Errorf("the card's record: %+v", after)
+						t.Errorf("the NIC's record: %+v", after)
 					}
 				case lifecycle.Separate:
 					if !slices.Contains(now.MACs, a.mac) || !slices.Contains(r.MACs, a.mac) || m.Case != "" || after.ServerUUID != a.uuid {
-						t.Errorf("%v and %v, case %q, the card's record %+v", now.MACs, r.MACs, m.Case, after)
+						t.Errorf("%v and %v, case %q, the NIC's record %+v", now.MACs, r.MACs, m.Case, after)
 					}
 				default:
 					if slices.Contains(r.MACs, a.mac) || m.Case != string(inventory.NICTwice) || after.ServerUUID != a.uuid {
-						t.Errorf("%v, case %q, the card's record %+v", r.MACs, m.Case, after)
+						t.Errorf("%v, case %q, the NIC's record %+v", r.MACs, m.Case, after)
 					}
 				}
 				healthy(t, s)
@@ -111,8 +111,8 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 	}
 }
 
-// One that is registered and has no key yet waits, at every door; the machine
-// that has the card does not.
+// A registered machine without a key that reports another's NIC is held as a conflict,
+// by every enrollment method. The NIC's owner is unaffected.
 func TestARegisteredMachineShowsAnothersCard(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -147,9 +147,9 @@ func TestARegisteredMachineShowsAnothersCard(t *testing.T) {
 				t.Errorf("%s: %v", door, err)
 			}
 		}
-		a := in.announcement("s3") // the incumbent itself, with the card that it always had
+		a := in.announcement("s3") // the owner itself, with its own NIC
 		if got, err := s.Announce(ctx, start, booterCaller, a); err != nil || got.State != api.Approved {
-			t.Errorf("the incumbent: %+v, %v", got, err)
+			t.Errorf("the NIC's owner: %+v, %v", got, err)
 		}
 		n := 0
 		for _, m := range must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})) {
@@ -162,7 +162,7 @@ func TestARegisteredMachineShowsAnothersCard(t *testing.T) {
 			}
 		}
 		if n != 2 {
-			t.Errorf("%d wait", n)
+			t.Errorf("%d conflicting machines, want 2", n)
 		}
 		again := waits.announcement("s4")
 		again.Sysinfo = waits.with(in.mac)
@@ -176,8 +176,8 @@ func TestARegisteredMachineShowsAnothersCard(t *testing.T) {
 	})
 }
 
-// A node's key in other hardware works, and is flagged until an operator says
-// that it is right.
+// A node's key works on different hardware, which is flagged until an operator accepts
+// it.
 func TestEveryVerbOfKeyMoved(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -195,7 +195,7 @@ func TestEveryVerbOfKeyMoved(t *testing.T) {
 			_, err := s.RaiseMachine(ctx, start, ada, m.ID, e)
 			wantCode(t, err, api.CodeConflict)
 			if p := err.(*api.Problem); !slices.Equal(p.Allowed, []string{"accept"}) {
-				t.Errorf("%s: %v would be allowed", e, p.Allowed)
+				t.Errorf("%s: allowed resolutions are %v", e, p.Allowed)
 			}
 		}
 		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, m.ID, lifecycle.Accept))
@@ -206,7 +206,7 @@ func TestEveryVerbOfKeyMoved(t *testing.T) {
 		for _, e := range []api.Event{lifecycle.Accept, lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
 			_, err := s.RaiseMachine(ctx, start, ada, m.ID, e)
 			wantCode(t, err, api.CodeConflict)
-			if p := err.(*api.Problem); len(p.Allowed) != 0 || !strings.Contains(p.Detail, "nothing about it is odd") {
+			if p := err.(*api.Problem); len(p.Allowed) != 0 || !strings.Contains(p.Detail, "has no identity anomaly") {
 				t.Errorf("%s: %+v", e, p)
 			}
 		}
@@ -214,8 +214,8 @@ func TestEveryVerbOfKeyMoved(t *testing.T) {
 	})
 }
 
-// A UUID turns out to be a default when a machine has it already: that one keeps
-// it, and the next that comes with it waits.
+// If a registered machine's UUID is later marked as shared, that machine keeps it, and
+// the next machine with it is a conflict.
 func TestEveryVerbOfDefaultUUID(t *testing.T) {
 	for _, e := range []api.Event{lifecycle.Accept, lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
 		t.Run(string(e), func(t *testing.T) {
@@ -228,10 +228,10 @@ func TestEveryVerbOfDefaultUUID(t *testing.T) {
 				was := must[api.Registration](t)(s.Registration(ctx, in.uuid))
 				must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedUUID, Value: in.uuid}))
 				if got, err := s.Announce(ctx, start, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
-					t.Errorf("the one that has it: %+v, %v", got, err)
+					t.Errorf("the registered machine: %+v, %v", got, err)
 				}
 				if r := must[api.BootRecord](t)(s.BootRecord(ctx, in.mac)); r.AssignedUUID != "" {
-					t.Errorf("it is told to call itself %s", r.AssignedUUID)
+					t.Errorf("it was assigned UUID %s", r.AssignedUUID)
 				}
 				must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: twin.mac}}))
 				_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s3"))
@@ -247,18 +247,18 @@ func TestEveryVerbOfDefaultUUID(t *testing.T) {
 					wantCode(t, err, api.CodeConflict)
 				case lifecycle.Separate:
 					if err != nil || own == "" || api.SameUUID(own, in.uuid) {
-						t.Fatalf("told to be %q: %v", own, err)
+						t.Fatalf("assigned UUID %q: %v", own, err)
 					}
 					twin.uuid = own
 					must[api.Announced](t)(s.Announce(ctx, start, booterCaller, twin.announcement("s4")))
 				default:
 					if err != nil || own != "" {
-						t.Errorf("told to be %q: %v", own, err)
+						t.Errorf("assigned UUID %q: %v", own, err)
 					}
 				}
 				now := must[api.Registration](t)(s.Registration(ctx, in.uuid))
 				if now.State != was.State || now.NodeID != was.NodeID || now.BoundKeyID != was.BoundKeyID || !slices.Equal(now.MACs, was.MACs) || now.Serial != was.Serial {
-					t.Errorf("the incumbent became %+v", now)
+					t.Errorf("the registered machine changed to %+v", now)
 				}
 				healthy(t, s)
 			})

@@ -15,7 +15,7 @@ func imports(t testing.TB, s *Fleet, rows ...api.ExpectedRow) api.ImportedMachin
 	return must[api.ImportedMachines](t)(s.ImportMachines(t.Context(), start, ada, api.MachineImport{Rows: rows}))
 }
 
-// expectedAs is the imported machine with a hostname.
+// expectedAs returns the imported machine with a hostname.
 func expectedAs(t testing.TB, s *Fleet, hostname string) api.ExpectedMachine {
 	t.Helper()
 	for _, x := range must[[]api.ExpectedMachine](t)(s.ExpectedMachines(t.Context())) {
@@ -33,8 +33,8 @@ func nodeNow(t testing.TB, s *Fleet, uuid string) api.Node {
 	return m.Node
 }
 
-// A machine that was written down is met by whatever door it comes, gets no trust
-// for that, and its node has the labels from the first moment.
+// An imported machine is matched by every enrollment method, is not approved by the
+// match, and has its labels as soon as its node exists.
 func TestAnImportedMachineComes(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -46,19 +46,19 @@ func TestAnImportedMachineComes(t *testing.T) {
 			api.ExpectedRow{Serial: claims.serial, Hostname: "web3", Rack: "r3"})
 
 		must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: boots.mac, Arch: 7, At: start}}))
-		if x := expectedAs(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Note, boots.mac+" asked to boot, and is enrolling") {
-			t.Errorf("its card was seen: %+v", x)
+		if x := expectedAs(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Note, boots.mac+" requested a network boot and is enrolling") {
+			t.Errorf("after its NIC was seen: %+v", x)
 		}
 		awaiting(t, s, boots, start)
 		if st := stateOf(t, s, boots.uuid); st != api.AwaitingSetup {
-			t.Errorf("imported, and let in by that: %s", st)
+			t.Errorf("the import approved the machine: %s", st)
 		}
 		g := must[registration.Ground](t)(s.SetupGround(ctx, boots.uuid))
 		if g.Expected == nil || g.Expected.Hostname != "web1" || g.Expected.Pool != api.Btrfs || g.Expected.Layout != "mirror" {
-			t.Errorf("what its setup is planned from: %+v", g.Expected)
+			t.Errorf("setup inputs: %+v", g.Expected)
 		}
 		if x := expectedAs(t, s, "web1"); x.ServerUUID != boots.uuid || x.State != api.AwaitingSetup || x.MatchedAt == nil || x.Note != "" {
-			t.Errorf("it has come: %+v", x)
+			t.Errorf("after the match: %+v", x)
 		}
 		install(t, s, boots, start)
 
@@ -66,7 +66,7 @@ func TestAnImportedMachineComes(t *testing.T) {
 		must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, token.enrolment(tok, secret, 1)))
 		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, claims.request()))
 		if reply.State != api.Pending {
-			t.Errorf("imported, and let in by that: %+v", reply)
+			t.Errorf("the import approved the machine: %+v", reply)
 		}
 		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
 
@@ -77,26 +77,25 @@ func TestAnImportedMachineComes(t *testing.T) {
 		}
 		healthy(t, s)
 
-		// It leaves for good: the row waits for it again, and it has its labels as a
-		// new node.
+		// Deleting the machine unbinds the row, and a new node gets the labels again.
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, claims.uuid, lifecycle.Disable))
 		if err := s.DeleteRegistration(ctx, start, ada, claims.uuid); err != nil {
 			t.Fatal(err)
 		}
 		if x := expectedAs(t, s, "web3"); x.ServerUUID != "" || x.MatchedAt != nil {
-			t.Errorf("deleted, and still there: %+v", x)
+			t.Errorf("still matched after deletion: %+v", x)
 		}
 		old := nodeNow(t, s, claims.uuid).ID
 		reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, claims.request()))
 		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
 		if n := nodeNow(t, s, claims.uuid); n.ID == old || n.Labels["rack"] != "r3" {
-			t.Errorf("come again: %+v, was %s", n, old)
+			t.Errorf("after enrolling again: %+v, was %s", n, old)
 		}
 		healthy(t, s)
 	})
 }
 
-// All lines are taken in, or none, and the same again changes nothing.
+// An import is atomic and idempotent.
 func TestImportAllOrNothing(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -112,7 +111,7 @@ func TestImportAllOrNothing(t *testing.T) {
 		before := dump(t, db)
 		again := imports(t, s, rows...)
 		if again.Lines[0].Outcome != api.ImportSame || dump(t, db) != before {
-			t.Errorf("the same again: %+v", again)
+			t.Errorf("repeated import: %+v", again)
 		}
 		bad := append([]api.ExpectedRow{{Serial: "A3", Hostname: "h3"}}, api.ExpectedRow{Line: 9, Serial: "A1", Hostname: "h2"})
 		if tried := must[api.ImportedMachines](t)(s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: bad, DryRun: true})); tried.Refused() != 1 {
@@ -122,7 +121,7 @@ func TestImportAllOrNothing(t *testing.T) {
 		if p, is := err.(*api.Problem); !is || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != "line 9, hostname" || dump(t, db) != before {
 			t.Errorf("a bad table: %v", err)
 		}
-		// Of a table that is wrong throughout so much is said as a client reads.
+		// The error list is truncated for a table that is wrong throughout.
 		all := make([]api.ExpectedRow, api.MaxImportRows)
 		for i := range all {
 			all[i] = api.ExpectedRow{Serial: "A8", Hostname: "h8"}
@@ -131,21 +130,21 @@ func TestImportAllOrNothing(t *testing.T) {
 		if p, is := err.(*api.Problem); !is || p.Code != api.CodeInvalid || len(p.Errors) != registration.MaxImportErrors+1 || !strings.Contains(p.Errors[registration.MaxImportErrors].Message, "19896 faults more") {
 			t.Errorf("a table that is wrong throughout: %.500v", err)
 		}
-		// Two rows trade a card and their hostnames.
+		// Two rows swap a NIC and their hostnames.
 		traded := imports(t, s, api.ExpectedRow{Serial: "A1", MACs: []string{"52:54:00:aa:00:01"}, Hostname: "h2"}, api.ExpectedRow{Serial: "A2", Hostname: "h1"})
 		if x := expectedAs(t, s, "h1"); traded.Lines[0].Outcome != api.ImportChanges || x.Serial != "A2" || len(x.MACs) != 0 {
-			t.Errorf("traded: %+v, %+v", traded, x)
+			t.Errorf("after the swap: %+v, %+v", traded, x)
 		}
 		if err := s.RemoveExpected(ctx, start, ada, expectedAs(t, s, "h1").ID); err != nil {
 			t.Fatal(err)
 		}
-		imports(t, s, api.ExpectedRow{Serial: "A9", Hostname: "h1"}) // free again
+		imports(t, s, api.ExpectedRow{Serial: "A9", Hostname: "h1"}) // the hostname is free again
 		healthy(t, s)
 	})
 }
 
-// A machine that is known before its row is imported is found, and a hostname
-// that a node has or a row reserves is nobody else's.
+// An import matches machines that are already registered. A hostname that a node has or
+// a row reserves cannot be reused.
 func TestImportOfKnownMachines(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -156,9 +155,10 @@ func TestImportOfKnownMachines(t *testing.T) {
 		awaiting(t, s, waits, start)
 		m := imports(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Rack: "r7"}, api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web2"})
 		if m.Lines[0].ServerUUID != in.uuid || m.Lines[1].ServerUUID != waits.uuid || nodeNow(t, s, in.uuid).Labels["rack"] != "r7" {
-			t.Errorf("known already: %+v", m)
+			t.Errorf("already registered machines: %+v", m)
 		}
-		// Of what has come, labels change; those that people set stay.
+		// A new import updates a matched node's labels, except those that an operator
+		// set.
 		must[api.Node](t)(s.LabelNode(ctx, start, ada, nodeNow(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"mine": "1"}}))
 		imports(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Labels: map[string]string{"role": "db"}})
 		if l := nodeNow(t, s, in.uuid).Labels; len(l) != 2 || l["role"] != "db" || l["mine"] != "1" {
@@ -169,10 +169,10 @@ func TestImportOfKnownMachines(t *testing.T) {
 		imports(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Rack: "r8", Labels: map[string]string{"role": "cache"}},
 			api.ExpectedRow{Serial: old.serial, Rack: "r5", Labels: map[string]string{"role": "db"}})
 		if l := nodeNow(t, s, in.uuid).Labels; l["role"] != "web" || l["rack"] != "r8" {
-			t.Errorf("what a person had set otherwise: %v", l)
+			t.Errorf("label changed by an operator: %v", l)
 		}
 		if l := nodeNow(t, s, old.uuid).Labels; l["role"] != "db" || l["rack"] != "r2" {
-			t.Errorf("what a person had set before the first import: %v", l)
+			t.Errorf("label set by an operator before the first import: %v", l)
 		}
 		refused := func(what, field, why string, row api.ExpectedRow) {
 			t.Helper()
@@ -182,8 +182,8 @@ func TestImportOfKnownMachines(t *testing.T) {
 			}
 		}
 		refused("a node's hostname", "hostname", "node "+nodeNow(t, s, old.uuid).ID+" has the hostname", api.ExpectedRow{Serial: "X1", Hostname: "Node-" + old.serial})
-		refused("another hostname for what has come", "hostname", "only its labels can be changed", api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web9"})
-		refused("in part a known machine", "serial", "is known already, and serial number "+other.serial+" was imported with MAC address", func() api.ExpectedRow {
+		refused("new hostname for a matched machine", "hostname", "only its labels can be changed", api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web9"})
+		refused("partial match with a known machine", "serial", "is already known, and serial number "+other.serial+" was imported with MAC address", func() api.ExpectedRow {
 			awaiting(t, s, other, start)
 			return api.ExpectedRow{Serial: other.serial, MACs: []string{"52:54:00:ee:00:01"}}
 		}())
@@ -194,14 +194,14 @@ func TestImportOfKnownMachines(t *testing.T) {
 			t.Errorf("another machine takes a reserved hostname: %v", err)
 		}
 		if err := s.HostnameFree(ctx, "web2", waits.uuid); err != nil {
-			t.Errorf("its own: %v", err)
+			t.Errorf("its own hostname: %v", err)
 		}
 		healthy(t, s)
 	})
 }
 
-// A machine that is, in part, an imported one shows a case; what an operator says
-// of it holds.
+// A partial match with imported rows is an anomaly, and the operator's resolution
+// persists.
 func TestImportDiffers(t *testing.T) {
 	for _, e := range []api.Event{lifecycle.Accept, lifecycle.Separate, lifecycle.Forget} {
 		t.Run(string(e), func(t *testing.T) {
@@ -214,15 +214,15 @@ func TestImportDiffers(t *testing.T) {
 				awaiting(t, s, b, start)
 				ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{}))
 				if len(ms) != 1 || ms[0].Case != "import_differs" || ms[0].ServerUUID != b.uuid || len(ms[0].Actions) != 3 {
-					t.Fatalf("no case: %+v", ms)
+					t.Fatalf("no anomaly: %+v", ms)
 				}
 				for _, name := range []string{"web1", "web2"} {
 					if x := expectedAs(t, s, name); x.ServerUUID != "" || !strings.Contains(x.Note, "muster machine show "+ms[0].ID) {
 						t.Errorf("%s: %+v", name, x)
 					}
 				}
-				if g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid)); g.Expected != nil || len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "it is not what was imported") {
-					t.Errorf("its plan: %+v", g)
+				if g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid)); g.Expected != nil || len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "differs from its imported row") {
+					t.Errorf("setup inputs: %+v", g)
 				}
 				must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, e))
 				moved := b.announcement("s2") // it boots again
@@ -230,8 +230,8 @@ func TestImportDiffers(t *testing.T) {
 				m := must[api.Machine](t)(s.Machine(ctx, ms[0].ID))
 				x1, x2 := expectedAs(t, s, "web1"), expectedAs(t, s, "web2")
 				switch e {
-				case lifecycle.Accept: // by its serial number it is web1
-					if m.Case != "" || x1.ServerUUID != b.uuid || x2.ServerUUID != "" || x2.Note != "" && !strings.Contains(x2.Note, "asked to boot") {
+				case lifecycle.Accept: // the serial number selects web1
+					if m.Case != "" || x1.ServerUUID != b.uuid || x2.ServerUUID != "" || x2.Note != "" && !strings.Contains(x2.Note, "requested a network boot") {
 						t.Errorf("accepted: %+v, %+v, %+v", m, x1, x2)
 					}
 				case lifecycle.Separate, lifecycle.Forget:
@@ -245,7 +245,8 @@ func TestImportDiffers(t *testing.T) {
 	}
 }
 
-// A node that came with a system of its own has, for plans, the room of its root.
+// For planning, a node that was enrolled without a setup has the capacity of its root
+// file system.
 func TestRoomOfANodeWithoutASetup(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), boxNo(1)
@@ -261,7 +262,7 @@ func TestRoomOfANodeWithoutASetup(t *testing.T) {
 	})
 }
 
-// Firmware below its minimum is in what the operator approves.
+// The setup inputs warn about firmware that may be below its minimum.
 func TestSetupGroundWarnsOfFirmware(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestAFloodLeavesRoom: made-up cards take neither the last addresses of a
-// network nor a machine's own, and all of it ends by itself.
+// TestAFloodLeavesRoom checks that spoofed NICs take neither the operators' reserve nor
+// a real machine's address, and that they expire.
 func TestAFloodLeavesRoom(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -29,24 +29,24 @@ func TestAFloodLeavesRoom(t *testing.T) {
 		}
 		wanted := boxNo(1).mac
 		if r := must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, wanted, lifecycle.Enroll)); r.Address == "" || r.State != api.Enrolling {
-			t.Fatalf("an operator's enroll: %+v", r)
+			t.Fatalf("enroll by an operator: %+v", r)
 		}
 		if r := must[api.BootRecord](t)(s.BootRecord(ctx, real.mac)); r.Address != had || r.State != api.Enrolling {
-			t.Errorf("the real machine's record became %+v", r)
+			t.Errorf("the real machine's record changed to %+v", r)
 		}
 		healthy(t, s)
 		if _, err := s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline-1)); err != nil {
 			t.Fatal(err)
 		}
 		if u := must[[]api.NetworkUsage](t)(s.NetworkUsage(ctx))[0]; u.Used != 2 || u.Unannounced != 0 {
-			t.Errorf("after its time: %+v", u)
+			t.Errorf("after the deadline: %+v", u)
 		}
 		healthy(t, s)
 	})
 }
 
-// TestOneCardWithEverNewUUIDs leaves a bounded number of newcomers, and none of
-// them changes the machine whose card it is.
+// TestOneCardWithEverNewUUIDs checks that one NIC announcing many UUIDs leaves a
+// bounded number of conflicts and does not change its owner.
 func TestOneCardWithEverNewUUIDs(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -63,14 +63,14 @@ func TestOneCardWithEverNewUUIDs(t *testing.T) {
 			t.Errorf("%d machines", len(ms))
 		}
 		if r := must[api.Registration](t)(s.Registration(ctx, real.uuid)); r.State != api.AwaitingSetup || r.Serial != real.serial || len(r.Conflicts) > registration.MaxConflictsPerMachine {
-			t.Errorf("the machine became %+v", r)
+			t.Errorf("the machine changed to %+v", r)
 		}
 		healthy(t, s)
 		if _, err := s.Expire(ctx, start.Add(lifecycle.ConflictDeadline)); err != nil {
 			t.Fatal(err)
 		}
 		if ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{})); len(ms) != 1 {
-			t.Errorf("after their time %d machines are left", len(ms))
+			t.Errorf("%d machines remain after the deadline", len(ms))
 		}
 		healthy(t, s)
 	})

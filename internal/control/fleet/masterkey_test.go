@@ -8,12 +8,13 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// TestAnotherMasterKey is refused, on both engines, until it is adopted.
+// TestAnotherMasterKey checks that a different master key is rejected until it is
+// adopted.
 func TestAnotherMasterKey(t *testing.T) {
 	for name, url := range map[string]func(*testing.T) string{
 		"sqlite": func(t *testing.T) string { return sqliteURL(t) }, "postgres": func(t *testing.T) string { return postgresURL(t) }} {
 		t.Run(name, func(t *testing.T) {
-			o := store.Options{URL: url(t), MasterKey: master} // which made the template
+			o := store.Options{URL: url(t), MasterKey: master} // the key that the template database was created with
 			other := o
 			other.MasterKey = bytes.Repeat([]byte{2}, 32)
 			try := func(o store.Options) error {
@@ -35,10 +36,10 @@ func TestAnotherMasterKey(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err := try(other); err != nil {
-				t.Errorf("the key that was adopted: %v", err)
+				t.Errorf("the adopted key: %v", err)
 			}
 			if err := try(o); !errors.Is(err, store.ErrWrongMasterKey) {
-				t.Errorf("the key that was left: %v", err)
+				t.Errorf("the previous key: %v", err)
 			}
 		})
 	}

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// TestALateMigrationIsCaughtUp: a store that has run a later file before an
-// earlier one was there still opens, and is whole.
+// TestALateMigrationIsCaughtUp checks that a database that ran migrations out of order
+// still opens and is consistent.
 func TestALateMigrationIsCaughtUp(t *testing.T) {
 	for _, order := range [][]int64{{6}, {7, 6}, {6, 7}} {
 		unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {

@@ -11,13 +11,13 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// motd is a module that puts a file on each node.
+// motd returns a module that puts a file on each node.
 func motd(text string) module.Module {
 	return module.Module{Name: "motd", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{{File: &resource.File{Path: "/etc/motd", Content: text}}}}
 }
 
-// TestModules: a version never changes, what says the same is no new one, one is
-// wanted, and what was removed is kept.
+// TestModules checks that versions are immutable, that identical content adds no
+// version, that only one version is desired, and that removed versions are retained.
 func TestModules(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -29,10 +29,10 @@ func TestModules(t *testing.T) {
 			t.Errorf("%+v", v)
 		}
 		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, start.Add(time.Hour), ada, motd("one"), true)); v.Version != 1 || !v.AddedAt.Equal(start) {
-			t.Errorf("the same again is %+v", v)
+			t.Errorf("adding the same content again: %+v", v)
 		}
 		if n := len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))) - len(before); n != 2 {
-			t.Errorf("%d audit entries for one that was added and is wanted", n)
+			t.Errorf("%d audit entries for adding and selecting a version, want 2", n)
 		}
 		if v := must[api.ModuleVersion](t)(add(motd("two"), false)); v.Version != 2 || v.Desired {
 			t.Errorf("%+v", v)
@@ -45,7 +45,8 @@ func TestModules(t *testing.T) {
 			t.Errorf("%+v", all)
 		}
 
-		// What a version says stays; a number of one's own is higher than all.
+		// A version's content is immutable, and a new explicit number must be the
+		// highest.
 		same := motd("two")
 		same.Version = 2
 		if v := must[api.ModuleVersion](t)(add(same, true)); v.Version != 2 || !v.Desired {
@@ -65,7 +66,7 @@ func TestModules(t *testing.T) {
 		_, err := add(other, true)
 		wantCode(t, err, api.CodeInvalid)
 
-		// Back to an older one, then to none.
+		// Select an older version, then none.
 		if v := must[api.ModuleVersion](t)(s.WantModule(ctx, start, ada, "motd", 1)); v.Version != 1 || !v.Desired {
 			t.Errorf("%+v", v)
 		}
@@ -73,7 +74,7 @@ func TestModules(t *testing.T) {
 		wantCode(t, err, api.CodeNotFound)
 		_, err = s.WantModule(ctx, start, ada, "nothing", 1)
 		wantCode(t, err, api.CodeNotFound)
-		for range 2 { // to remove what is removed changes nothing
+		for range 2 { // a repeated removal changes nothing
 			if err := s.RemoveModule(ctx, start, ada, "motd"); err != nil {
 				t.Fatal(err)
 			}
@@ -89,14 +90,14 @@ func TestModules(t *testing.T) {
 		_, err = s.Module(ctx, "nothing")
 		wantCode(t, err, api.CodeNotFound)
 		if n := entries(t, s, "module/motd", planning.ActionRemoveModule); n != 1 {
-			t.Errorf("%d entries of one removal", n)
+			t.Errorf("%d audit entries for one removal", n)
 		}
 		healthy(t, s)
 	})
 }
 
-// TestModulesRefused: neither what no host takes over the link, nor a secret as
-// it is.
+// TestModulesRefused checks that a module may contain neither resources that agents
+// reject over the link nor literal secrets.
 func TestModulesRefused(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	for want, r := range map[string]resource.Resource{
@@ -112,7 +113,7 @@ func TestModulesRefused(t *testing.T) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
-	// Labels that nothing can have select nothing, for ever.
+	// An invalid label selector could never match.
 	for want, place := range map[string]module.Rule{
 		"place.where: \"ROLE\" cannot be":     {EachNode: true, Where: map[string]string{"ROLE": "db"}},
 		"the value of label role":             {EachNode: true, Where: map[string]string{"role": "a\x1b[31m"}},
@@ -132,7 +133,7 @@ func TestModulesRefused(t *testing.T) {
 	must[api.ModuleVersion](t)(s.AddModule(t.Context(), start, ada, m, true))
 }
 
-// What comes after itself, over others too, is refused when it would be wanted.
+// A dependency cycle, direct or indirect, is rejected when the module becomes desired.
 func TestModulesInACircle(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -149,12 +150,12 @@ func TestModulesInACircle(t *testing.T) {
 		}
 		_, err := s.WantModule(ctx, start, ada, "c", 1)
 		for _, err := range []error{err, add("c", true, "d", "a")} {
-			if wantCode(t, err, api.CodeInvalid); !strings.Contains(err.Error(), " after a after b after c: each of these comes after the next") {
+			if wantCode(t, err, api.CodeInvalid); !strings.Contains(err.Error(), " after a after b after c; none of these modules could start") {
 				t.Errorf("%v", err)
 			}
 		}
 		if all := must[[]api.ModuleVersion](t)(s.Module(ctx, "c")); len(all) != 1 || all[0].Desired {
-			t.Errorf("what was refused is kept: %+v", all)
+			t.Errorf("the rejected version was stored: %+v", all)
 		}
 		if err := s.RemoveModule(ctx, start, ada, "b"); err != nil {
 			t.Fatal(err)
@@ -166,8 +167,8 @@ func TestModulesInACircle(t *testing.T) {
 	})
 }
 
-// Lists of modules read no document, however many versions there are and however
-// long they are; of a version from before its place was kept they read that alone.
+// Listing modules reads no documents, except for versions that were stored without a
+// place summary.
 func TestModulesAreListedFromColumns(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, db := t.Context(), behind(t, s)

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestSettleMany: nodes that come to a state at once share commits, and one whose
-// row is broken stands in nobody's way.
+// TestSettleMany checks that nodes that advance together share a commit, and that one
+// corrupt row does not block the others.
 func TestSettleMany(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	site(t, s)
@@ -53,14 +53,14 @@ func TestSettleMany(t *testing.T) {
 	all(lifecycle.Resume, api.NodeInService)
 }
 
-// TestSettleByHand: a node that people declare serves once its inventory is there,
-// though the target says nothing of it.
+// TestSettleByHand checks that a manually managed node enters service once its
+// inventory arrives, although it is not in the target.
 func TestSettleByHand(t *testing.T) {
 	n := api.Node{ID: "n", State: api.NodeInitializing}
 	for _, byHand := range []bool{false, true} {
 		n.Manual = byHand
 		if got := (store.TargetShare{Planned: true, Planning: true}).AllowsTransition(n, lifecycle.Confirm); got != byHand {
-			t.Errorf("by hand %v: it may serve: %v", byHand, got)
+			t.Errorf("manual=%v: transition allowed=%v", byHand, got)
 		}
 	}
 }

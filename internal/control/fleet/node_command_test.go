@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// orders are what a node's host is due to be told.
+// orders returns the kinds of a node's due commands.
 func orders(t testing.TB, s *Fleet, node string) string {
 	t.Helper()
 	var all []string
@@ -22,7 +22,7 @@ func orders(t testing.TB, s *Fleet, node string) string {
 	return strings.Join(all, " ")
 }
 
-// A host is asked, told once, and asked no more once its report answers.
+// A command is queued, delivered once, and deleted when a report completes it.
 func TestOrders(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -31,17 +31,17 @@ func TestOrders(t *testing.T) {
 		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node, Scope: api.ScopeAgent}
 		_, err := s.OrderNode(ctx, start, ada, node, api.CommandReportNow)
-		wantCode(t, err, api.CodeConflict) // it never was linked
+		wantCode(t, err, api.CodeConflict) // the agent has never connected
 		linkUp(t, s, node)
 		_, err = s.OrderNode(ctx, start, ada, node, "run")
 		wantCode(t, err, api.CodeInvalid)
-		for range 2 { // asking again is no other order
+		for range 2 { // repeating it queues no second command
 			if o := must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReportNow)); !o.RequestedAt.Equal(start) || o.RequestedBy != "operator:ada" {
 				t.Fatalf("%+v", o)
 			}
 		}
 		if got := orders(t, s, node); got != "report_now" {
-			t.Fatalf("it is asked for %q", got)
+			t.Fatalf("pending commands: %q", got)
 		}
 		if err := s.TellOrders(ctx, start.Add(time.Second), by, "b1"); err != nil {
 			t.Fatal(err)
@@ -49,30 +49,30 @@ func TestOrders(t *testing.T) {
 		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(start.Add(time.Second)) {
 			t.Fatalf("%+v", d.Commands)
 		}
-		// A report by the timer says nothing of it; the one that answers is kept,
-		// though it says the same.
+		// A periodic report does not complete the command. The requested report is
+		// stored even though its content is the same.
 		r := report(time.Minute, resource.OutcomeOK)
 		if err := s.KeepReport(ctx, start.Add(time.Minute), by, r); err != nil {
 			t.Fatal(err)
 		}
 		if got := orders(t, s, node); got != "report_now" {
-			t.Errorf("after a report by the timer it is asked for %q", got)
+			t.Errorf("pending commands after a periodic report: %q", got)
 		}
 		r.Trigger = resource.TriggerAsked
-		for range 2 { // doubled on its way
+		for range 2 { // duplicated in transit
 			if err := s.KeepReport(ctx, start.Add(2*time.Minute), by, r); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if k := must[api.NodeReport](t)(s.NodeReport(ctx, node)); orders(t, s, node) != "" || k.Report.Trigger != resource.TriggerAsked || !k.ReportedAt.Equal(start.Add(2*time.Minute)) {
-			t.Errorf("asked for %q, kept %+v", orders(t, s, node), k)
+			t.Errorf("pending commands %q, stored report %+v", orders(t, s, node), k)
 		}
 		healthy(t, s)
 	})
 }
 
-// A node is retired once its host says that it has given everything up, and not
-// before; until its host was told, it can be taken back.
+// A node is retired only once its agent reports success. The retirement can be canceled
+// until the command is delivered.
 func TestRetire(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -100,7 +100,7 @@ func TestRetire(t *testing.T) {
 		undeclarable("muster node resume")
 		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
 		if got := orders(t, s, node); got != "" {
-			t.Errorf("taken back, it is asked for %q", got)
+			t.Errorf("pending commands after resume: %q", got)
 		}
 		retire()
 		if err := s.TellOrders(ctx, start, by, "b1"); err != nil {
@@ -115,7 +115,7 @@ func TestRetire(t *testing.T) {
 			state   api.NodeState
 		}{
 			{"timer", resource.OutcomeOK, ""},
-			{resource.TriggerRetire, resource.OutcomeFailed, ""}, // something could not be removed
+			{resource.TriggerRetire, resource.OutcomeFailed, ""}, // a resource could not be removed
 			{resource.TriggerRetire, resource.OutcomeUnknown, ""},
 			{resource.TriggerRetire, resource.OutcomeKept, api.NodeDecommissioned},
 		} {
@@ -125,7 +125,7 @@ func TestRetire(t *testing.T) {
 				t.Fatal(err)
 			}
 			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); (d.State == api.NodeDecommissioned) != (k.state != "") {
-				t.Errorf("after %s %s it is %s", k.trigger, k.outcome, d.State)
+				t.Errorf("after %s %s the state is %s", k.trigger, k.outcome, d.State)
 			}
 		}
 		_, err = s.Authenticate(ctx, start, k.APIKey, "")
@@ -133,14 +133,14 @@ func TestRetire(t *testing.T) {
 		_, err = s.OrderNode(ctx, start, ada, node, api.CommandRekey)
 		wantCode(t, err, api.CodeConflict)
 		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "retired decommission_node") {
-			t.Errorf("the audit says %s", got)
+			t.Errorf("audit actions: %s", got)
 		}
 		healthy(t, s)
 	})
 }
 
-// The next key is good for nothing but to be taken, and the one that it replaces
-// is good until then; the two die with the registration.
+// A pending key can only obtain a certificate, and the old key stays valid until then.
+// Disabling the registration revokes both.
 func TestRekey(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -150,20 +150,20 @@ func TestRekey(t *testing.T) {
 		linkUp(t, s, node)
 		by := linked(t, s, k.APIKey, node)
 		_, err := s.NextKey(ctx, start, by)
-		wantCode(t, err, api.CodeConflict) // nobody has asked for it
+		wantCode(t, err, api.CodeConflict) // no rekey was requested
 		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
-		lost := must[string](t)(s.NextKey(ctx, start, by)) // its answer did not come
+		lost := must[string](t)(s.NextKey(ctx, start, by)) // this response is lost
 		second := must[string](t)(s.NextKey(ctx, start, by))
 		_, err = s.Authenticate(ctx, start, lost, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		c := must[api.Caller](t)(s.Authenticate(ctx, start, second, ""))
 		for _, a := range api.Actions() {
 			if c.May(a) != (a == api.ActLinkCertificate) && !(api.Caller{}).May(a) {
-				t.Errorf("the next key may %s: %v", a, c.May(a))
+				t.Errorf("the pending key may %s: %v", a, c.May(a))
 			}
 		}
-		linked(t, s, k.APIKey, node) // still good
-		for range 2 {                // the answer to it is lost, too
+		linked(t, s, k.APIKey, node) // still valid
+		for range 2 {                // the first response is lost too
 			if err := s.TakeKey(ctx, start, c); err != nil {
 				t.Fatal(err)
 			}
@@ -173,7 +173,7 @@ func TestRekey(t *testing.T) {
 		_, err = s.AuthenticateNode(ctx, start, node, by.KeyID, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		if now := linked(t, s, second, node); now.Expired || now.KeyID != c.KeyID || orders(t, s, node) != "" {
-			t.Errorf("%+v, asked for %q", now, orders(t, s, node))
+			t.Errorf("%+v, pending commands %q", now, orders(t, s, node))
 		}
 		healthy(t, s)
 
@@ -191,8 +191,8 @@ func TestRekey(t *testing.T) {
 	})
 }
 
-// A machine is restarted once: the order is over when it is in another boot, and
-// what was drained for it serves again as it did before.
+// A reboot command completes when the boot ID changes, and a node that was drained for
+// it returns to its previous policy.
 func TestReboot(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -210,7 +210,7 @@ func TestReboot(t *testing.T) {
 		back := func(boot string, want bool) {
 			t.Helper()
 			if got := must[bool](t)(s.Back(ctx, node, boot)); got != want {
-				t.Errorf("back in boot %q: %v", boot, got)
+				t.Errorf("rebooted with boot ID %q: %v", boot, got)
 			}
 			if err := s.Rebooted(ctx, start, by, boot); err != nil {
 				t.Fatal(err)
@@ -219,16 +219,16 @@ func TestReboot(t *testing.T) {
 		policy := func() api.NodePolicy { return must[api.NodeDetail](t)(s.Node(ctx, node)).Policy }
 
 		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReboot))
-		back("b1", false) // nobody was told
+		back("b1", false) // not delivered yet
 		tell("b1")
-		back("b1", false) // told, and not restarted yet
-		back("", false)   // a host that does not know its boot
+		back("b1", false) // delivered, but not rebooted yet
+		back("", false)   // an agent that reports no boot ID
 		if got := orders(t, s, node); got != "reboot" {
-			t.Errorf("asked for %q", got)
+			t.Errorf("pending commands: %q", got)
 		}
 		back("b2", true)
 		if got := orders(t, s, node); got != "" || policy() != api.PolicyInService {
-			t.Errorf("asked for %q, policy %s", got, policy())
+			t.Errorf("pending commands %q, policy %s", got, policy())
 		}
 
 		for _, before := range []api.NodePolicy{api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce} {
@@ -239,19 +239,19 @@ func TestReboot(t *testing.T) {
 			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
 			tell("b2")
 			if got := orders(t, s, node); got != "" || policy() != api.PolicyQuiesce {
-				t.Errorf("%s: asked for %q while something runs there, policy %s", before, got, policy())
+				t.Errorf("%s: pending commands %q while a placement runs, policy %s", before, got, policy())
 			}
 			back("b3", false)
 			meddle(t, s, "UPDATE placements SET state = 'removed' WHERE node_id = '"+node+"'")
 			s.mustTick(t, start.Add(time.Minute))
 			if got := orders(t, s, node); got != "reboot_drained" {
-				t.Errorf("%s: asked for %q once it is quiet", before, got)
+				t.Errorf("%s: pending commands %q once quiesced", before, got)
 			}
 			tell("b2")
 			back("b2", false)
 			back("b3", true)
 			if got := orders(t, s, node); got != "" || policy() != before {
-				t.Errorf("%s: asked for %q, policy %s", before, got, policy())
+				t.Errorf("%s: pending commands %q, policy %s", before, got, policy())
 			}
 			s.mustTick(t, start.Add(time.Hour))
 			if before == api.PolicyQuiesce {
@@ -259,7 +259,7 @@ func TestReboot(t *testing.T) {
 			}
 		}
 
-		// Whoever takes the node back before its host was told wants no restart.
+		// Resuming the node before delivery cancels the reboot.
 		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
 		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
 		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
@@ -269,15 +269,14 @@ func TestReboot(t *testing.T) {
 	})
 }
 
-// TestRebootOfALeavingNode: a node that is to be restarted drained and leaves
-// meanwhile is not restarted, unless its host was told; either way it leaves, and
-// nothing is asked of its host any more.
+// TestRebootOfALeavingNode checks that removing a node cancels its undelivered drained
+// reboot. Either way the node is removed and no command remains.
 func TestRebootOfALeavingNode(t *testing.T) {
 	for _, c := range []struct {
 		name          string
 		told, expunge bool
 		voids         int
-	}{{"removed", false, false, 1}, {"removed, told", true, false, 0}, {"expunged", false, true, 1}, {"expunged, told", true, true, 1}} {
+	}{{"removed", false, false, 1}, {"removed, delivered", true, false, 0}, {"expunged", false, true, 1}, {"expunged, delivered", true, true, 1}} {
 		t.Run(c.name, func(t *testing.T) {
 			ctx := t.Context()
 			s := open(t, sqliteURL(t))
@@ -294,7 +293,7 @@ func TestRebootOfALeavingNode(t *testing.T) {
 				}
 			}
 			if c.expunge {
-				must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).serial, Reason: "it burnt"}))
+				must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).serial, Reason: "burned out"}))
 			} else {
 				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
 				if err := s.Rebooted(ctx, start, by, "b2"); err != nil {
@@ -302,10 +301,10 @@ func TestRebootOfALeavingNode(t *testing.T) {
 				}
 			}
 			if got := entries(t, s, store.NodeSubject(node), store.ActionOrderVoid); got != c.voids {
-				t.Errorf("the audit says %d times that it is asked no more", got)
+				t.Errorf("%d command cancellations in the audit log", got)
 			}
 			if got := orders(t, s, node); got != "" {
-				t.Errorf("it is asked for %q", got)
+				t.Errorf("pending commands: %q", got)
 			}
 			s.mustTick(t, start.Add(time.Hour))
 			if !c.expunge {

@@ -12,7 +12,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestExpunge: one transaction, and nothing anonymous comes back.
+// TestExpunge checks that an expunge is atomic, and that the machine cannot return
+// without an operator.
 func TestExpunge(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -40,7 +41,7 @@ func TestExpunge(t *testing.T) {
 			t.Errorf("the lost placement's events: %+v", es)
 		}
 
-		// Two of three booters follow.
+		// Two of three booters have followed the feed to the expunge.
 		s.Followed(start, "b1", d.Expunged.Seq)
 		s.Followed(start, "b3", d.Expunged.Seq+1)
 		s.Followed(start, "b2", d.Expunged.Seq-1)
@@ -86,7 +87,7 @@ func TestExpunge(t *testing.T) {
 			}
 		}
 		refused("expunged", true)
-		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit) // its node is still there
+		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit) // its node is not decommissioned yet
 		wantCode(t, err, api.CodeConflict)
 		_, err = s.RaiseNode(ctx, start, ada, m.Node.ID, lifecycle.Resume)
 		wantCode(t, err, api.CodeConflict)
@@ -100,14 +101,14 @@ func TestExpunge(t *testing.T) {
 		refused("deleted", false)
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit))
 		must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
-		_, err = s.Authenticate(ctx, start, k.APIKey, "") // for ever
+		_, err = s.Authenticate(ctx, start, k.APIKey, "") // the old key stays revoked
 		wantCode(t, err, api.CodeGone)
 		healthy(t, s)
 	})
 }
 
-// TestExpungedAgain: a repetition of the same words succeeds and writes
-// nothing; with another reason it is told who was first, and why.
+// TestExpungedAgain checks that repeating an expunge succeeds and writes nothing, and
+// that a different reason gets an error describing the first expunge.
 func TestExpungedAgain(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -148,8 +149,8 @@ func TestExpungedAgain(t *testing.T) {
 	})
 }
 
-// TestExpungedAfterItsEnd: what a factory reset ended is not called expunged, since
-// nothing keeps that machine out; nor is a disk that went with its node.
+// TestExpungedAfterItsEnd checks that a node or disk ended by a factory reset is not
+// reported as expunged, since its machine is not locked out.
 func TestExpungedAfterItsEnd(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -167,19 +168,19 @@ func TestExpungedAfterItsEnd(t *testing.T) {
 		_, disk := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "stolen"})
 		for what, err := range map[string]error{"node " + m.Node.ID: node, "disk " + disks[0].ID: disk} {
 			wantCode(t, err, api.CodeConflict)
-			if !strings.Contains(err.Error(), what+" ended") || !strings.Contains(err.Error(), "nothing keeps its machine out") {
+			if !strings.Contains(err.Error(), what+" was removed") || !strings.Contains(err.Error(), "its machine is not locked out") {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
-			t.Errorf("refusals wrote %d entries", now-head)
+			t.Errorf("rejections wrote %d entries", now-head)
 		}
 		healthy(t, s)
 	})
 }
 
-// TestDisabledThenExpunged: the key that died when the machine was disabled is
-// known as an expunged one's afterwards.
+// TestDisabledThenExpunged checks that a key revoked by a disable gets the expunged
+// error once the machine is expunged.
 func TestDisabledThenExpunged(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -199,9 +200,8 @@ func TestDisabledThenExpunged(t *testing.T) {
 	})
 }
 
-// TestExpungedWhileAdopting: two people expunge a node while a third adopts a disk
-// of it. It is expunged once, whoever of the two was first, and the disk is refused,
-// or expunged with its node.
+// TestExpungedWhileAdopting races two expunges of a node with a disk adoption. The node
+// is expunged once, and the disk is either rejected or expunged with it.
 func TestExpungedWhileAdopting(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		g := newRig(t, s)
@@ -212,7 +212,7 @@ func TestExpungedWhileAdopting(t *testing.T) {
 			failed, now := make([]error, 3), g.now.Add(time.Second)
 			for who := range 2 {
 				all.Go(func() {
-					_, failed[who] = s.ExpungeNode(t.Context(), now, api.Caller{Operator: fmt.Sprint("client ", who), Role: api.Admin}, node, api.ExpungeRequest{Confirm: confirm, Reason: "it burns"})
+					_, failed[who] = s.ExpungeNode(t.Context(), now, api.Caller{Operator: fmt.Sprint("client ", who), Role: api.Admin}, node, api.ExpungeRequest{Confirm: confirm, Reason: "on fire"})
 				})
 			}
 			all.Go(func() {
@@ -225,7 +225,7 @@ func TestExpungedWhileAdopting(t *testing.T) {
 				}
 			}
 			if failed[0] != nil && failed[1] != nil {
-				t.Errorf("nobody has expunged it: %v, %v", failed[0], failed[1])
+				t.Errorf("both expunges failed: %v, %v", failed[0], failed[1])
 			}
 			d := must[api.NodeDetail](t)(s.Node(t.Context(), node))
 			adopted := false
@@ -236,7 +236,7 @@ func TestExpungedWhileAdopting(t *testing.T) {
 				}
 			}
 			if d.Policy != api.PolicyExpunged || adopted != (failed[2] == nil) {
-				t.Errorf("it is %s, its disk is adopted: %v, and the one who did was told %v", d.Policy, adopted, failed[2])
+				t.Errorf("policy %s, disk adopted: %v, adoption error: %v", d.Policy, adopted, failed[2])
 			}
 			if n := entries(t, s, "node/"+node, "expunge"); n != 1 {
 				t.Errorf("it was expunged %d times", n)
@@ -246,7 +246,8 @@ func TestExpungedWhileAdopting(t *testing.T) {
 	})
 }
 
-// Also a card that the machine never booted by stays out until it is readmitted.
+// A NIC that an expunged machine never booted from also stays blocked until the machine
+// is readmitted.
 func TestAnExpungedMachinesUnboundCard(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), boxNo(1)

@@ -9,7 +9,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// What people say of hardware is kept, heard once, and gone with the node.
+// Labels, notes and reservoirs are stored, audited once, and not inherited by a new
+// node.
 func TestLabels(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -19,7 +20,7 @@ func TestLabels(t *testing.T) {
 		heard := func() int64 {
 			return must[api.AuditVerdict](t)(s.VerifyAudit(ctx)).VerifiedTo
 		}
-		// Said twice, the second time changes nothing and is in no audit.
+		// Repeating a change has no effect and is not audited.
 		twice := func(what string, say func() error) {
 			t.Helper()
 			before := heard()
@@ -41,7 +42,7 @@ func TestLabels(t *testing.T) {
 			_, err := s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
 			return err
 		})
-		twice("one label less", func() error {
+		twice("label removal", func() error {
 			_, err := s.LabelNode(ctx, start, ada, node, api.LabelChange{Remove: []string{"row"}})
 			return err
 		})
@@ -72,19 +73,19 @@ func TestLabels(t *testing.T) {
 		}
 		must[api.Node](t)(s.SetReservoir(ctx, start, ada, node, module.Capacity{}))
 		if n := must[api.NodeDetail](t)(s.Node(ctx, node)); n.Reservoir != (module.Capacity{}) {
-			t.Errorf("the reservoir was cleared: %+v", n.Reservoir)
+			t.Errorf("the reservoir was not cleared: %+v", n.Reservoir)
 		}
 		healthy(t, s)
 
 		for what, err := range map[string]error{
-			"a label that is none": second(s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
-			"a reservoir of disks": second(s.SetReservoir(ctx, start, ada, node, module.Capacity{DurableMiB: 1})),
-			"less than nothing":    second(s.SetReservoir(ctx, start, ada, node, module.Capacity{MemoryMiB: -1})),
-			"a long note":          second(s.NoteNode(ctx, start, ada, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
-			"a note that paints":   second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "\x1b[31m"})),
-			"a note that turns":    second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "a\u202eb"})),
-			"a holder that turns":  second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
-			"a reason that breaks": second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
+			"invalid label":                second(s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
+			"a reservoir of disks":         second(s.SetReservoir(ctx, start, ada, node, module.Capacity{DurableMiB: 1})),
+			"negative reservoir":           second(s.SetReservoir(ctx, start, ada, node, module.Capacity{MemoryMiB: -1})),
+			"a long note":                  second(s.NoteNode(ctx, start, ada, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
+			"note with an escape sequence": second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "\x1b[31m"})),
+			"note with a bidi override":    second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "a\u202eb"})),
+			"holder with a bidi isolate":   second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
+			"reason with a line separator": second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
 		} {
 			if !api.IsCode(err, api.CodeInvalid) {
 				t.Errorf("%s: %v", what, err)
@@ -95,7 +96,7 @@ func TestLabels(t *testing.T) {
 		_, err = s.NoteMachine(ctx, start, ada, "no-such-machine", api.Note{})
 		wantCode(t, err, api.CodeNotFound)
 
-		// The machine comes back as another node, of which nothing was said.
+		// The machine returns as a new node, without labels or notes.
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, "factory_reset"))
 		_, err = s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"rack": "r9"}})
 		wantCode(t, err, api.CodeConflict)

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A node is held, with what is on it, while its machine is out and may come back.
+// A node and its placements are marked held while its machine is disabled or pending.
 func TestHeld(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	ctx, b := t.Context(), boxNo(1)
@@ -39,7 +39,7 @@ func TestHeld(t *testing.T) {
 	is("")
 }
 
-// givesUp is the last report of a host that was asked to retire.
+// givesUp sends the final report of an agent that has retired.
 func givesUp(t testing.TB, s *Fleet, node string) {
 	t.Helper()
 	r := report(time.Hour, resource.OutcomeOK)
@@ -49,7 +49,7 @@ func givesUp(t testing.TB, s *Fleet, node string) {
 	}
 }
 
-// The key of a node that people declared lives until its host has given that up.
+// A manually managed node keeps its key until its agent has retired.
 func TestRemovalTakesBackWhatPeopleDeclared(t *testing.T) {
 	s, ctx := open(t, sqliteURL(t)), t.Context()
 	site(t, s)
@@ -66,7 +66,7 @@ func TestRemovalTakesBackWhatPeopleDeclared(t *testing.T) {
 			s.mustTick(t, start)
 			s.mustTick(t, start)
 			if got := orders(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
-				t.Fatalf("handed over %v: after %s it is asked for %q", handedOver, e, got)
+				t.Fatalf("handed over %v: after %s the pending commands are %q", handedOver, e, got)
 			}
 			must[api.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
 		}
@@ -77,7 +77,7 @@ func TestRemovalTakesBackWhatPeopleDeclared(t *testing.T) {
 	healthy(t, s)
 }
 
-// Boot records are kept by the very removal that chose so, and by no expunge.
+// Only the removal that asked for it keeps boot records, and an expunge never does.
 func TestKeepBootRecords(t *testing.T) {
 	s, ctx := open(t, sqliteURL(t)), t.Context()
 	site(t, s)
@@ -103,7 +103,7 @@ func TestKeepBootRecords(t *testing.T) {
 		_, err := s.RemoveNode(ctx, start, ada, node, api.RemoveNodeRequest{KeepBootRecords: then != ""})
 		wantCode(t, err, api.CodeConflict)
 	}
-	// What was kept needs no reactivation to be set up anew.
+	// A kept record needs no reactivation for a new setup.
 	must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.FactoryReset))
 	member(t, s, boxNo(1), start)
 	healthy(t, s)

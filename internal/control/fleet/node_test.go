@@ -8,7 +8,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestNodeVerbs: what an operator wants becomes true by the clock.
+// TestNodeVerbs checks that the expiry pass moves a node to the state that its policy
+// requires.
 func TestNodeVerbs(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -33,7 +34,7 @@ func TestNodeVerbs(t *testing.T) {
 		raise(lifecycle.NoProvision)
 		raise(lifecycle.Quiesce)
 		s.mustTick(t, start)
-		is(api.PolicyQuiesce, api.NodeInService) // something runs
+		is(api.PolicyQuiesce, api.NodeInService) // a placement still runs
 		meddle(t, s, "UPDATE placements SET state = 'removed'")
 		s.mustTick(t, start)
 		is(api.PolicyQuiesce, api.NodeQuiesced)
@@ -44,7 +45,7 @@ func TestNodeVerbs(t *testing.T) {
 		raise(lifecycle.GracefulRemove)
 		s.mustTick(t, start)
 		is(api.PolicyGracefulRemove, api.NodeInService)
-		raise(lifecycle.Resume) // taken back
+		raise(lifecycle.Resume) // cancels the removal
 		raise(lifecycle.GracefulRemove)
 		meddle(t, s, "UPDATE placements SET state = 'removed'")
 		before, _ := lookAt(t, s, b.uuid)
@@ -58,7 +59,7 @@ func TestNodeVerbs(t *testing.T) {
 		head := must[int64](t)(s.Head(ctx))
 		s.mustTick(t, start.Add(time.Hour))
 		if now := must[int64](t)(s.Head(ctx)); now != head {
-			t.Errorf("a clock with nothing to do wrote %d entries", now-head)
+			t.Errorf("an idle expiry pass wrote %d entries", now-head)
 		}
 	})
 }
@@ -94,7 +95,7 @@ func TestDiskVerbs(t *testing.T) {
 		_, err = s.RaiseDisk(ctx, start, ada, "none", lifecycle.KeepDisk, nil)
 		wantCode(t, err, api.CodeNotFound)
 		if now := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)).Disks; now[1].Policy != api.DiskPolicyInService {
-			t.Error("the other disk was touched")
+			t.Error("the other disk was modified")
 		}
 	})
 }

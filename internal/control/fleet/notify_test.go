@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// A change is told before it is answered: what follows the feed, such as a cache
-// of keys, must not be behind whoever was told that it is done.
+// Watchers are woken before a write returns, so that a feed consumer such as the key
+// cache is never behind the caller.
 func TestToldBeforeAnswered(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		for range 300 {
@@ -16,7 +16,7 @@ func TestToldBeforeAnswered(t *testing.T) {
 			select {
 			case <-changed:
 			default:
-				t.Fatal("it was answered, and the feed does not tell of it")
+				t.Fatal("the write returned before watchers were woken")
 			}
 		}
 	})

@@ -19,7 +19,7 @@ func TestOperatorsChange(t *testing.T) {
 		last := func(err error) {
 			t.Helper()
 			wantCode(t, err, api.CodeConflict)
-			if !strings.Contains(err.Error(), "nobody else is an admin") {
+			if !strings.Contains(err.Error(), "there is no other admin") {
 				t.Error(err)
 			}
 		}
@@ -33,9 +33,9 @@ func TestOperatorsChange(t *testing.T) {
 			t.Errorf("changed: %+v", o)
 		}
 		if c := must[api.Caller](t)(s.Authenticate(ctx, start, tok, "")); c.Role != api.Admin {
-			t.Errorf("an old token speaks with the old role: %+v", c)
+			t.Errorf("an existing token still has the old role: %+v", c)
 		}
-		must[api.Operator](t)(s.ChangeOperator(ctx, start, ada, "ada", api.OperatorChange{Role: api.Viewer})) // now there is another
+		must[api.Operator](t)(s.ChangeOperator(ctx, start, ada, "ada", api.OperatorChange{Role: api.Viewer})) // allowed now that there is another admin
 		must[api.Operator](t)(s.ChangeOperator(ctx, start, ada, "vic", api.OperatorChange{Password: fresh}))
 		_, err = s.Authenticate(ctx, start, tok, "")
 		wantCode(t, err, api.CodeUnauthenticated)
@@ -74,7 +74,7 @@ func TestOperators(t *testing.T) {
 		for i := range 2 {
 			made := must[bool](t)(s.FirstOperator(ctx, start, "ada", "correct horse battery"))
 			if made != (i == 0) {
-				t.Fatalf("first operator, time %d: made %v", i+1, made)
+				t.Fatalf("first operator, call %d: created %v", i+1, made)
 			}
 		}
 		_, err := s.Login(ctx, start, "", api.Login{Name: "ada", Password: "wrong horse battery"})
@@ -83,7 +83,7 @@ func TestOperators(t *testing.T) {
 		wantCode(t, err, api.CodeUnauthenticated)
 		tok := must[api.Token](t)(s.Login(ctx, start, "192.0.2.9", api.Login{Name: "ada", Password: "correct horse battery"}))
 		if c := must[api.Caller](t)(s.Authenticate(ctx, start, tok.Token, "192.0.2.9")); c != ada {
-			t.Fatalf("token speaks for %+v", c)
+			t.Fatalf("the token authenticates as %+v", c)
 		}
 		_, err = s.Authenticate(ctx, tok.ExpiresAt, tok.Token, "")
 		wantCode(t, err, api.CodeUnauthenticated)

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// TestHooksOfManyReceivers: one that does not answer has many calls due, and keeps
-// those of another from nobody.
+// TestHooksOfManyReceivers checks that an unresponsive receiver with many due calls
+// does not starve another.
 func TestHooksOfManyReceivers(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		n := twoNodes(t, s)[:1]
@@ -31,7 +31,7 @@ func TestHooksOfManyReceivers(t *testing.T) {
 			of[strings.TrimPrefix(c.URL, "https://")]++
 		}
 		if of["silent/"] != 64 || of["answers/"] != 1 || len(of) != 2 {
-			t.Errorf("due are %v", of)
+			t.Errorf("due calls: %v", of)
 		}
 	})
 }

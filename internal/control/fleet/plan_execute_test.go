@@ -25,9 +25,9 @@ func saysOf(t testing.TB, generation int64, motd string) resource.Declaration {
 	return d
 }
 
-// TestRealise: a node is told exactly what the target says of it, once; never
-// something older, never the same number with another content, and never by who
-// has an old target.
+// TestRealise checks that the target's declaration is published exactly once. An older
+// generation, the same generation with other content, and an outdated target are all
+// rejected.
 func TestRealise(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -38,7 +38,7 @@ func TestRealise(t *testing.T) {
 			return s.Realise(ctx, start, api.SystemCaller, n, blueprint, d)
 		}
 		before := entries(t, s, "node/"+n, store.ActionDeclare)
-		for range 2 { // saying it again is success, and no entry
+		for range 2 { // a repeat succeeds without an audit entry
 			if err := tell("b1", saysOf(t, 4, "four")); err != nil {
 				t.Fatal(err)
 			}
@@ -47,7 +47,7 @@ func TestRealise(t *testing.T) {
 			t.Fatalf("%+v", d)
 		}
 		if told := entries(t, s, "node/"+n, store.ActionDeclare) - before; told != 1 {
-			t.Errorf("it was told %d times", told)
+			t.Errorf("published %d times, want 1", told)
 		}
 		wantCode(t, tell("b1", saysOf(t, 4, "another four")), api.CodeConflict)
 		wantCode(t, tell("b1", saysOf(t, 3, "three")), api.CodeConflict)
@@ -56,7 +56,7 @@ func TestRealise(t *testing.T) {
 		if err := tell("b2", saysOf(t, 5, "five")); err != nil {
 			t.Fatal(err)
 		}
-		// What its host says it holds counts, too.
+		// The generation that the agent reports counts too.
 		if err := s.KeepLinks(ctx, start, []delivery.NodeSeen{{NodeID: n, At: start, Said: api.LinkPoll{CurrentGeneration: 8}}}); err != nil {
 			t.Fatal(err)
 		}
@@ -65,10 +65,10 @@ func TestRealise(t *testing.T) {
 			t.Fatal(err)
 		}
 		gone := must[api.Node](t)(nodeOfTest(s, t, n))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, n, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "it burns"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, n, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "on fire"}))
 		wantCode(t, tell("b2", saysOf(t, 10, "ten")), api.CodeConflict)
 		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 9 {
-			t.Errorf("an expunged node was told %d", d.Generation)
+			t.Errorf("an expunged node received generation %d", d.Generation)
 		}
 	})
 }
@@ -78,34 +78,34 @@ func nodeOfTest(s *Fleet, t testing.TB, id string) (api.Node, error) {
 	return d.Node, err
 }
 
-// TestRealiseFails: a failure is kept, is tried again later and later, is told
-// when it begins and when its budget is spent, and is over when a new generation
-// comes, or when the node was told.
+// TestRealiseFails checks that a delivery failure is stored and retried with backoff,
+// is audited at the first and last attempt, and is reset by a new generation or a
+// successful delivery.
 func TestRealiseFails(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		n := twoNodes(t, s)[0]
 		now, last := start, time.Duration(0)
-		why := errors.New("its host is too old")
+		why := errors.New("its agent is too old")
 		for try := 1; try <= planning.DeliveryRetryBudget; try++ {
 			e := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 3, why))
 			pause := e.RetryAt.Sub(now)
 			if e.Attempts != try || e.Error != why.Error() || pause < last {
-				t.Fatalf("try %d: %+v after %v", try, e, last)
+				t.Fatalf("attempt %d: %+v after %v", try, e, last)
 			}
 			if again := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 3, why)); again.Attempts != try {
-				t.Fatalf("another control plane at the same time counts: %+v", again)
+				t.Fatalf("a concurrent attempt by another replica was counted: %+v", again)
 			}
 			now, last = e.RetryAt, pause
 		}
 		if last != planning.DeliverySlowRetryInterval {
-			t.Errorf("with its budget spent it is tried again after %v", last)
+			t.Errorf("retry interval after the budget is spent: %v", last)
 		}
 		if got := entries(t, s, "node/"+n, planning.ActionDeclareFailed); got != 2 {
-			t.Errorf("it was told of %d times", got)
+			t.Errorf("%d failure events, want 2", got)
 		}
 		if e := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 4, why)); e.Attempts != 1 {
-			t.Errorf("a new generation has a budget of its own: %+v", e)
+			t.Errorf("a new generation must reset the attempts: %+v", e)
 		}
 		s.mustSet(t, child(nil, "b1", []string{n}))
 		if err := s.Realise(ctx, now, api.SystemCaller, n, "b1", saysOf(t, 4, "x")); err != nil {
@@ -117,15 +117,14 @@ func TestRealiseFails(t *testing.T) {
 		}
 		for _, f := range state.Nodes {
 			if f.ID == n && (f.Untold != nil || f.Declared != 4) {
-				t.Errorf("%+v, told %d", f.Untold, f.Declared)
+				t.Errorf("failure %+v, published generation %d", f.Untold, f.Declared)
 			}
 		}
 	})
 }
 
-// TestHooks: what is lost calls its module's webhooks, each once for the store,
-// and has its events; a call is one control plane's at a time, and is given up in
-// the end.
+// TestHooks checks that a lost placement queues its module's webhooks and events once,
+// that one replica leases a call at a time, and that retries eventually stop.
 func TestHooks(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -148,16 +147,16 @@ func TestHooks(t *testing.T) {
 		for try := 1; try <= planning.HookRetryBudget; try++ {
 			due := must[[]planning.HookCall](t)(s.HooksDue(ctx, now))
 			if len(due) != 1 {
-				t.Fatalf("try %d at %v: %+v", try, now, due)
+				t.Fatalf("attempt %d at %v: %+v", try, now, due)
 			}
 			if !must[bool](t)(s.TakeHook(ctx, now, due[0])) || must[bool](t)(s.TakeHook(ctx, now, due[0])) {
-				t.Fatal("it is one's at a time")
+				t.Fatal("the call must be leased exactly once")
 			}
 			if again := must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(planning.HookLease-1))); len(again) != 0 {
-				t.Fatalf("it was taken, and is due: %+v", again)
+				t.Fatalf("a leased call is due: %+v", again)
 			}
 			if again := must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(planning.HookLease))); len(again) != 1 {
-				t.Fatal("who took it may have died, and it is not due")
+				t.Fatal("the call is not due after its lease expired")
 			}
 			if err := s.HookDone(ctx, now, due[0], errors.New("example.net answers 500")); err != nil {
 				t.Fatal(err)
@@ -165,7 +164,7 @@ func TestHooks(t *testing.T) {
 			now = now.Add(planning.MaxHookRetryDelay)
 		}
 		if due := must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(1000*time.Hour))); len(due) != 0 {
-			t.Errorf("it was given up, and is due: %+v", due)
+			t.Errorf("an abandoned call is due: %+v", due)
 		}
 		shown := must[[]api.HookCall](t)(s.HooksOf(ctx, "p1"))
 		if len(shown) != 1 || shown[0].State != api.HookGivenUp || shown[0].Attempts != planning.HookRetryBudget || shown[0].RetryAt != nil || shown[0].Error != "example.net answers 500" || shown[0].Receiver != "https://example.net" {
@@ -177,13 +176,13 @@ func TestHooks(t *testing.T) {
 		_, err := s.HookCalls(ctx, api.HookFilter{State: "lost"})
 		wantCode(t, err, api.CodeInvalid)
 		if got := entries(t, s, "node/"+n, planning.ActionHookFailed); got != 2 {
-			t.Errorf("it was told of %d times", got)
+			t.Errorf("%d failure events, want 2", got)
 		}
 	})
 }
 
-// TestHooksAgain: what comes back with an older blueprint and is lost again calls
-// every webhook again, and none keeps the next from being called.
+// TestHooksAgain checks that a placement that is restored and lost again calls every
+// webhook again.
 func TestHooksAgain(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		n := twoNodes(t, s)[0]

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// agrees holds what a reader remembers of the fleet against what one reads that
-// remembers nothing. When nodes were last heard plans do not depend on.
+// agrees checks that an incremental reader returns the same state as a new one. It
+// ignores last-seen times, which do not affect plans.
 func agrees(t testing.TB, s *Fleet, f *planning.FleetReader, now time.Time) planning.FleetState {
 	t.Helper()
 	got := must[planning.FleetState](t)(f.ReadWhole(t.Context(), now))
@@ -34,13 +34,13 @@ func agrees(t testing.TB, s *Fleet, f *planning.FleetReader, now time.Time) plan
 		return state
 	}
 	if diff := cmp.Diff(plain(want), plain(got), cmpopts.EquateEmpty()); diff != "" {
-		t.Fatalf("what is remembered of the fleet is not what there is (-there +remembered):\n%s", diff)
+		t.Fatalf("the cached fleet state is stale (-stored +cached):\n%s", diff)
 	}
 	return got
 }
 
-// TestFleetAtRest: a fleet in which nothing happens is read once, however often
-// its hosts are heard; whatever else is written is seen at the next reading.
+// TestFleetAtRest checks that heartbeats do not cause an idle fleet to be reread, and
+// that any other write is seen by the next read.
 func TestFleetAtRest(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -62,7 +62,7 @@ func TestFleetAtRest(t *testing.T) {
 				t.Fatal(err)
 			}
 			if is := agrees(t, s, f, start); is.Version != was.Version {
-				t.Fatal("a fleet in which hosts were heard and nothing happened was read again")
+				t.Fatal("heartbeats alone caused the fleet to be reread")
 			}
 		}
 		claim := api.Claim{}
@@ -73,7 +73,7 @@ func TestFleetAtRest(t *testing.T) {
 			{"a report", func() error {
 				return s.KeepReport(ctx, start, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK})
 			}},
-			{"what a host owns", func() error { return s.KeepOwned(ctx, start, host, []resource.Owned{{Ref: "file:/x"}}) }},
+			{"owned resources", func() error { return s.KeepOwned(ctx, start, host, []resource.Owned{{Ref: "file:/x"}}) }},
 			{"health", func() error {
 				_, err := s.KeepHealth(ctx, start, host, []api.PlacementHealth{{ID: "p1", Healthy: true}}, true)
 				return err
@@ -85,7 +85,7 @@ func TestFleetAtRest(t *testing.T) {
 				_, err := s.RealiseFailed(ctx, start, api.SystemCaller, n[0], 3, errors.New("x"))
 				return err
 			}},
-			{"the second, which is in no feed", func() error {
+			{"a second failure, which is not audited", func() error {
 				_, err := s.RealiseFailed(ctx, start.Add(time.Hour), api.SystemCaller, n[0], 3, errors.New("y"))
 				return err
 			}},
@@ -97,11 +97,11 @@ func TestFleetAtRest(t *testing.T) {
 				claim, err = s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: n[0], Holder: "k8s", Lease: 60})
 				return err
 			}},
-			{"its renewal", func() error {
+			{"a claim renewal", func() error {
 				_, err := s.RenewClaim(ctx, start.Add(time.Minute), ada, claim.ID, api.ClaimRenewal{Lease: 600})
 				return err
 			}},
-			{"its end", func() error { _, err := s.ReleaseClaim(ctx, start, ada, claim.ID); return err }},
+			{"a claim release", func() error { _, err := s.ReleaseClaim(ctx, start, ada, claim.ID); return err }},
 			{"a policy", func() error { _, err := s.RaiseNode(ctx, start, ada, n[0], "no_provision"); return err }},
 			{"a declaration", func() error { return s.Realise(ctx, start, api.SystemCaller, n[1], "b1", saysOf(t, 1, "x")) }},
 			{"a target", func() error {
@@ -121,8 +121,8 @@ func TestFleetAtRest(t *testing.T) {
 	})
 }
 
-// TestFleetElsewhere: what another process writes is seen at once if the feed
-// tells of it, and after a while if not.
+// TestFleetElsewhere checks that another process's write is seen immediately if it is
+// audited, and after a delay otherwise.
 func TestFleetElsewhere(t *testing.T) {
 	s := open(t, postgresURL(t))
 	n := twoNodes(t, s)
@@ -136,24 +136,24 @@ func TestFleetElsewhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	if read(start.Add(time.Second)) != was {
-		t.Error("it is read again and again, although the feed has not moved")
+		t.Error("the fleet was reread although the feed did not advance")
 	}
 	agrees(t, s, f, start.Add(planning.SharedRefreshInterval))
 	was = read(start.Add(planning.SharedRefreshInterval))
 	must[api.Node](t)(other.LabelNode(t.Context(), start, ada, n[0], api.LabelChange{Set: map[string]string{"rack": "r1"}}))
 	if read(start.Add(planning.SharedRefreshInterval)) == was {
-		t.Error("what the feed tells of is not seen")
+		t.Error("an audited change was not seen")
 	}
 }
 
-// To ask what would be planned is not to have it planned.
+// Reading the fleet for a preview does not start planning.
 func TestAWholeReadingStartsNoPlanning(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		twoNodes(t, s)
 		f := s.NewFleetReader()
 		for range 2 {
 			if whole := must[planning.FleetState](t)(f.ReadWhole(t.Context(), start)); len(whole.Nodes) != 2 {
-				t.Errorf("whole, it has %d nodes", len(whole.Nodes))
+				t.Errorf("the full read has %d nodes", len(whole.Nodes))
 			}
 			if is := must[planning.FleetState](t)(f.Read(t.Context(), start)); is.Planned || len(is.Nodes) > 0 {
 				t.Errorf("planned %v, %d nodes", is.Planned, len(is.Nodes))

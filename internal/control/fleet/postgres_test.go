@@ -15,16 +15,16 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// cluster is a private PostgreSQL, shared by the test
-// binary. Each test has a database in it to itself; the next one gets it
-// emptied, which is ten times as fast as a new one.
+// cluster is a private PostgreSQL server shared by the test binary. Each test gets its
+// own database. Databases are emptied and reused, which is ten times faster than
+// creating them.
 type cluster struct {
 	*testbed.Postgres
-	err error // why there is none
+	err error // set if the server could not start
 
 	mu   sync.Mutex
-	idle []string           // names of databases to empty and use again
-	open map[string]*sql.DB // by name: the tests' own way in
+	idle []string           // names of databases available for reuse
+	open map[string]*sql.DB // the tests' direct connections, by database name
 }
 
 var (
@@ -50,7 +50,7 @@ func clusterOrSkip(t testing.TB) *cluster {
 	return c
 }
 
-// postgresURL gives the test a migrated database without rows, or skips.
+// postgresURL returns the URL of an empty, migrated database, or skips the test.
 func postgresURL(t testing.TB) string {
 	t.Helper()
 	c := clusterOrSkip(t)
@@ -61,7 +61,7 @@ func postgresURL(t testing.TB) string {
 	} else if err := empty(c.behind(name)); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { // after the stores of the test are closed
+	t.Cleanup(func() { // runs after the test's stores are closed
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.idle = append(c.idle, name)
@@ -78,15 +78,15 @@ func (c *cluster) take() (name string) {
 	return name
 }
 
-// behind is one connection to a database for as long as the binary runs: to
-// connect costs more than most tests.
+// behind returns a direct connection to a database. It stays open for the whole test
+// binary, because connecting costs more than most tests.
 func (c *cluster) behind(name string) *sql.DB {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.open[name] == nil {
 		db, err := sql.Open("pgx", c.URL(name))
 		if err != nil {
-			panic(err) // the address is ours
+			panic(err) // the URL is generated, so it is valid
 		}
 		db.SetMaxOpenConns(2)
 		c.open[name] = db
@@ -94,7 +94,7 @@ func (c *cluster) behind(name string) *sql.DB {
 	return c.open[name]
 }
 
-// empty makes a used database like one that was just migrated.
+// empty resets a used database to its freshly migrated state.
 func empty(db *sql.DB) error {
 	text := "BEGIN; SET LOCAL lock_timeout = '30s'; SET LOCAL session_replication_role = replica;"
 	for _, table := range append([]string{"master_key"}, tables...) {
@@ -105,8 +105,8 @@ func empty(db *sql.DB) error {
 	return err
 }
 
-// template makes the database that the others are copied from: migrating is
-// slower than copying.
+// template creates the database that the others are copied from. Copying is faster than
+// migrating.
 func (c *cluster) template(ctx context.Context) error {
 	if _, err := c.Admin.ExecContext(ctx, "CREATE DATABASE migrated"); err != nil {
 		return err
@@ -133,8 +133,8 @@ func newCluster() *cluster {
 	return c
 }
 
-// TestAnEmptiedDatabaseIsAsNew: what one test leaves in a database of the
-// cluster must not meet the next.
+// TestAnEmptiedDatabaseIsAsNew checks that a reused PostgreSQL database keeps nothing
+// from the previous test.
 func TestAnEmptiedDatabaseIsAsNew(t *testing.T) {
 	s := open(t, emptyPostgres(t))
 	db := behind(t, s)
@@ -157,7 +157,7 @@ func TestAnEmptiedDatabaseIsAsNew(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Contains(tables, table) {
-			t.Errorf("table %s is not among those that are emptied, dumped and compared", table)
+			t.Errorf("table %s is missing from the list of tables that are emptied, dumped and compared", table)
 		}
 	}
 	if err := rows.Err(); err != nil {

@@ -13,10 +13,9 @@ import (
 	"muster.internal/internal/control/fleet/nodes"
 )
 
-// mayScan are the statements that read a whole table, or the whole of an index,
-// because they answer with all of it, or because the table stays small.
-// Everything else, and so all that a heartbeat, an announcement, a sighting or
-// a poll runs, must find its rows by an index.
+// mayScan lists the statements that may scan a whole table or index, because they
+// return all of it or the table stays small. All others must use an index, including
+// everything that a heartbeat, announcement, sighting or poll runs.
 var mayScan = strings.Fields(`
 booters/followed booters/list disks/list collections/now firmware/list enrolment-tokens/list images/kept keys/list links/list nodes/list
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list
@@ -26,15 +25,15 @@ expected/list secrets/all
 clock/tokens clock/windows clock/windows-old traces/most
 `)
 
-// TestNoStatementScansATable asks both engines how they would run each
-// statement. PostgreSQL is told to scan only where there is no other way, so
-// that the answer does not depend on how full the tables are.
+// TestNoStatementScansATable checks each statement's query plan on both engines.
+// Sequential scans are disabled on PostgreSQL, so that the plan does not depend on
+// table sizes.
 func TestNoStatementScansATable(t *testing.T) {
 	var found sync.Map
 	t.Cleanup(func() {
 		for _, name := range mayScan {
 			if _, ok := found.Load(name); !ok {
-				t.Errorf("%s is listed in mayScan, and scans nothing", name)
+				t.Errorf("%s is listed in mayScan but scans nothing", name)
 			}
 		}
 	})
@@ -49,24 +48,24 @@ func TestNoStatementScansATable(t *testing.T) {
 				found.Store(q.Name, true)
 			}
 			if len(scanned) > 0 && !slices.Contains(mayScan, q.Name) {
-				t.Errorf("%s reads the whole of %s: give it an index, or list it in mayScan if it is rare:\n%.1000s", q.Name, strings.Join(scanned, ", "), q.Text)
+				t.Errorf("%s scans %s: add an index, or list it in mayScan if it is rare:\n%.1000s", q.Name, strings.Join(scanned, ", "), q.Text)
 			}
 		}
 	})
 }
 
-// given is how SQLite calls rows that the statement itself brings along.
+// given matches SQLite's plan steps for rows that the statement itself supplies.
 var given = regexp.MustCompile(`^SCAN (\d+-ROW VALUES|(\d+ )?CONSTANT ROW|given$)`)
 
-// scansSQLite names the tables that a statement reads from end to end. A
-// partial index read so is fine: it holds what is asked for alone.
+// scansSQLite returns the tables that a statement scans in full. Scanning a partial
+// index is allowed, since it holds only matching rows.
 func scansSQLite(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 	rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, arguments(q))...)
 	if err != nil {
 		t.Fatalf("%s: %v", q.Name, err)
 	}
 	defer rows.Close()
-	var steps []string // a subquery is one, and what it reads has steps of its own
+	var steps []string // a subquery is one step, and its reads are separate steps
 	for rows.Next() {
 		var detail string
 		if err := rows.Scan(new(int), new(int), new(int), &detail); err != nil {
@@ -84,7 +83,7 @@ func scansSQLite(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 	return scanned
 }
 
-// arguments counts what a statement takes.
+// arguments returns the number of a statement's parameters.
 func arguments(q *db.Query) (n int) {
 	for _, m := range regexp.MustCompile(`\$(\d+)`).FindAllStringSubmatch(q.Text, -1) {
 		i, _ := strconv.Atoi(m[1])
@@ -93,7 +92,7 @@ func arguments(q *db.Query) (n int) {
 	return n
 }
 
-// partial tells whether an index holds some of the rows alone.
+// partial reports whether an index is partial.
 func partial(t *testing.T, s *Fleet, index string) bool {
 	text := "SELECT count(*) FROM sqlite_schema WHERE type = 'index' AND name = ? AND sql LIKE '% WHERE %'"
 	if s.Shared() {
@@ -106,7 +105,7 @@ func partial(t *testing.T, s *Fleet, index string) bool {
 	return n > 0
 }
 
-// planned is what PostgreSQL says of one step of a plan.
+// planned is one node of a PostgreSQL query plan.
 type planned struct {
 	Node  string    `json:"Node Type"`
 	Table string    `json:"Relation Name"`
@@ -155,8 +154,8 @@ func scansPostgres(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 	return scanned
 }
 
-// In a fleet at rest, the statements that run each second look at no row but those
-// that something is due of.
+// The queries that run every second must use an index, so that an idle fleet costs no
+// table scan.
 func TestDueByIndex(t *testing.T) {
 	s := open(t, sqliteURL(t))
 	for q, index := range map[*db.Query]string{keysDue: "registrations_undelivered", nodes.DueNodesQuery: "nodes_by_policy"} {
@@ -177,7 +176,7 @@ func TestDueByIndex(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(plan, index) {
-			t.Errorf("%s is not found by %s:\n%s", q.Name, index, plan)
+			t.Errorf("%s does not use index %s:\n%s", q.Name, index, plan)
 		}
 	}
 }

@@ -11,7 +11,7 @@ func TestEveryStatementPreparesOnBothEngines(t *testing.T) {
 		names := map[string]bool{}
 		for _, q := range db.Queries() {
 			if names[q.Name] {
-				t.Errorf("two statements are called %s", q.Name)
+				t.Errorf("two statements are named %s", q.Name)
 			}
 			names[q.Name] = true
 			st, err := s.ReadPool().PrepareContext(t.Context(), s.SQL(q))

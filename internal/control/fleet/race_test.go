@@ -15,7 +15,7 @@ import (
 
 const callers = 50
 
-// together runs f from many goroutines at once and returns what each got.
+// together runs f in n goroutines at once and returns their errors.
 func together(n int, f func(i int) error) []error {
 	errs := make([]error, n)
 	gate := make(chan struct{})
@@ -31,7 +31,7 @@ func together(n int, f func(i int) error) []error {
 	return errs
 }
 
-// entries counts a subject's audit entries of one action.
+// entries counts a subject's audit entries with the given action.
 func entries(t testing.TB, s *Fleet, subject string, action api.Event) int {
 	t.Helper()
 	n := 0
@@ -57,7 +57,7 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 			event   api.Event
 			subject string
 			do      func(i int) error
-			// repeats: who comes second is answered as if first.
+			// repeats is set if the event is idempotent, so every caller succeeds.
 			repeats bool
 		}{
 			{lifecycle.ApproveSetup, store.RegistrationSubject(b.uuid), func(int) error {
@@ -85,7 +85,7 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 				if st.APIKey != "" {
 					keys <- st.APIKey
 				} else if err == nil && !st.Delivered {
-					err = fmt.Errorf("neither a key nor word that it was delivered: %+v", st)
+					err = fmt.Errorf("neither a key nor the delivered flag: %+v", st)
 				}
 				return err
 			}, true},
@@ -115,7 +115,7 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 				}
 			}
 			if tr.repeats && won != callers || !tr.repeats && won != 1 {
-				t.Errorf("%s: %d of %d callers were told that it worked", tr.event, won, callers)
+				t.Errorf("%s: %d of %d callers succeeded", tr.event, won, callers)
 			}
 			if n := entries(t, s, tr.subject, tr.event); n != 1 {
 				t.Errorf("%s happened %d times", tr.event, n)
@@ -128,8 +128,8 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 	})
 }
 
-// Operators who say at once that a node is to be emptied and that it is gone: it is
-// gone, each was said once at most, and what is lost is lost once.
+// When an expunge races with a graceful removal, the node is expunged, each event is
+// audited at most once, and its placement is lost once.
 func TestExpungeAndGracefulRemoveAtOnce(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -159,7 +159,7 @@ func TestExpungeAndGracefulRemoveAtOnce(t *testing.T) {
 			t.Errorf("it was expunged %d times", n)
 		}
 		if n := entries(t, s, store.NodeSubject(m.Node.ID), lifecycle.GracefulRemove); n > 1 {
-			t.Errorf("it was to be emptied %d times", n)
+			t.Errorf("%d graceful_remove entries", n)
 		}
 		if n := entries(t, s, "placement/p1", "lost_placement"); n != 1 {
 			t.Errorf("its placement was lost %d times", n)
@@ -173,7 +173,7 @@ func TestExpungeAndGracefulRemoveAtOnce(t *testing.T) {
 func TestNoAddressIsReservedTwice(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		site(t, s)
-		const room, kept = 100, 12 // in the network of the test's policy, and of that for operators
+		const room, kept = 100, 12 // addresses in the test network, and those reserved for operators
 		var mu sync.Mutex
 		at := map[string]string{}
 		for _, err := range together(callers, func(i int) error {
@@ -188,7 +188,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 					if a := rs[0].Address; a != "" {
 						if other := at[a]; other != "" && other != b.mac {
 							mu.Unlock()
-							return fmt.Errorf("%s has %s, and so has %s", b.mac, a, other)
+							return fmt.Errorf("%s has address %s, and so does %s", b.mac, a, other)
 						}
 						at[a] = b.mac
 					} else if rs[0].State != api.Discovered || rs[0].Note == "" {
@@ -230,7 +230,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 			t.Errorf("%+v", u)
 		}
 		healthy(t, s)
-		// A NIC that leaves keeps its address; a network with more room takes in the rest.
+		// Existing NICs keep their addresses, and a wider range admits the rest.
 		p := testPolicy()
 		p.Networks[0].Start, p.Networks[0].End = "10.77.0.40", "10.77.0.250"
 		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, p))
@@ -244,7 +244,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 	})
 }
 
-// Two control planes on one database: the chain must not fork, and nothing may
+// With two replicas on one database, the audit chain must not fork and no event may
 // happen twice.
 func TestTwoProcessesShareOneDatabase(t *testing.T) {
 	url := postgresURL(t)
@@ -282,7 +282,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 	}
 	healthy(t, stores[0])
 
-	// Each hears what the other did.
+	// Each replica sees the other's changes.
 	head := must[int64](t)(stores[0].Head(t.Context()))
 	heard := make(chan error)
 	go func() { heard <- stores[0].Wait(t.Context(), head) }()
@@ -293,6 +293,6 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 			t.Fatal(err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Fatal("the other process's change was never heard")
+		t.Fatal("timed out waiting for the other process's change")
 	}
 }

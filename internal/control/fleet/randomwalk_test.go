@@ -17,16 +17,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestRandomWalks raises any event in any order on a few machines that share a
-// few NICs. Whatever comes, the answer is success or a named refusal, what is
-// promised of every store holds, and the stored state is the one that the rows
-// lead to.
+// TestRandomWalks applies random events to a few machines that share NICs. Every call
+// must succeed or fail with a known code, the invariants must hold, and the stored
+// state must follow the lifecycle rules.
 func TestRandomWalks(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		site(t, s)
 		w, most := &walk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, 40
 		if s.Shared() {
-			most = 10 // the rows are the same, and this engine is slower
+			most = 10 // the rules are the same, and this engine is slower
 		}
 		if os.Getenv("MUSTER_SOAK") != "" {
 			w.steps, most = 60, 100
@@ -37,14 +36,14 @@ func TestRandomWalks(t *testing.T) {
 				return
 			}
 			was := failed
-			failed = true // from one that does not return on, all are walked: it is shrunk by them
+			failed = true // after a failure, run every walk so that rapid can shrink it
 			w.run(r)
 			n, failed = n+1, was || r.Failed()
 		})
 		healthy(t, s)
-		t.Logf("%d events, %d refused", w.done+w.refused, w.refused)
+		t.Logf("%d events, %d rejected", w.done+w.refused, w.refused)
 		if w.done == 0 || w.refused == 0 {
-			t.Error("the walk went nowhere")
+			t.Error("the walk needs both accepted and rejected events")
 		}
 	})
 }
@@ -65,7 +64,7 @@ type walk struct {
 }
 
 func (w *walk) run(r *rapid.T) {
-	// Each walk has machines of its own in the same store.
+	// Each walk uses its own machines in the shared store.
 	w.offset += 3
 	w.now = start.Add(time.Duration(w.offset) * time.Hour)
 	w.boxes = []box{boxNo(w.offset), boxNo(w.offset + 1)}
@@ -73,11 +72,11 @@ func (w *walk) run(r *rapid.T) {
 	twin.uuid = w.boxes[0].uuid // two machines, one UUID
 	w.boxes = append(w.boxes, twin)
 	w.sessions, w.kept, w.replies = map[string]string{}, map[string]*kept{}, map[string]api.RegisterReply{}
-	expunged := map[string]bool{} // ever: its key stays dead when it is readmitted
+	expunged := map[string]bool{} // ever expunged: the key stays revoked after a readmit
 	for range rapid.IntRange(1, w.steps).Draw(r, "steps") {
 		b := w.boxes[rapid.IntRange(0, 2).Draw(r, "machine")]
 		w.now = w.now.Add(time.Duration(rapid.IntRange(0, 1200).Draw(r, "seconds")) * time.Second)
-		// An event is about the machine's own records; some bring one along.
+		// An event affects the machine's own records, and some events add one.
 		before, own := w.look(b.uuid)
 		more, with := w.look(b.uuid, b.mac)
 		name, err := w.raise(r, b)
@@ -85,7 +84,7 @@ func (w *walk) run(r *rapid.T) {
 		after, _ := w.look(b.uuid, own...)
 		afterMore, _ := w.look(b.uuid, with...)
 		if !reachable(before, after, steps[name]) && !reachable(more, afterMore, steps[name]) {
-			r.Fatalf("%s on %s (%v) led from %+v to %+v, which the rows do not", name, b.uuid, err, before, after)
+			r.Fatalf("%s on %s (%v) led from %+v to %+v, which the lifecycle rules do not allow", name, b.uuid, err, before, after)
 		}
 		switch {
 		case err == nil:
@@ -101,11 +100,11 @@ func (w *walk) run(r *rapid.T) {
 	}
 	keepsPromises(w.outer, w.s.ReadPool())
 	if w.outer.Failed() {
-		r.Fatal("a promise was broken")
+		r.Fatal("an invariant was violated")
 	}
 }
 
-// steps are the events of the rows that one call may raise, in any order.
+// steps lists the lifecycle events that each call may apply, in any order.
 var steps = map[string][]api.Event{
 	"sight":          {lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss},
 	"announce":       {lifecycle.Void, lifecycle.Announce},
@@ -134,8 +133,8 @@ var steps = map[string][]api.Event{
 	"expire":         {lifecycle.Expire, lifecycle.ExpireCode, lifecycle.ExpireKey, lifecycle.ExpireProbe, lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode},
 }
 
-// look is the machine as the rows see it, with the records of its NICs and of
-// macs. It says which those are.
+// look returns the machine's lifecycle state, including the records of its NICs and of
+// macs, and those records' MAC addresses.
 func (w *walk) look(uuid string, macs ...string) (st lifecycle.State, of []string) {
 	if err := w.s.Write(w.outer.Context(), "looking", w.now, ada, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid, macs...)
@@ -151,12 +150,12 @@ func (w *walk) look(uuid string, macs ...string) (st lifecycle.State, of []strin
 	}); err != nil {
 		w.outer.Fatal(err)
 	}
-	st.Disks = nil // they come and go with the plan
+	st.Disks = nil // they depend on the plan
 	return st, of
 }
 
-// reachable tells whether the rows lead from one state to another by some of
-// the events, each at most once, whatever the outside facts.
+// reachable reports whether some of the events, each applied at most once and under any
+// external facts, lead from one state to the other.
 func reachable(from, to lifecycle.State, events []api.Event) bool {
 	if from.Equal(to) {
 		return true
@@ -183,8 +182,8 @@ func reachable(from, to lifecycle.State, events []api.Event) bool {
 	return false
 }
 
-// outside are all facts, and all but one of those that stand in the way of
-// something.
+// outside lists the external facts to try: all true, and with each fact that can block
+// a transition false.
 var outside = func() []lifecycle.Facts {
 	all := lifecycle.Facts{Epoch: true, Session: true, SessionAlive: true, SessionOver: true, OtherSession: true, OtherKey: true, Proof: true, Surveyed: true, PlanSeen: true,
 		Layout: true, Confirmed: true, EnrollmentImage: true, Code: true, SameMachine: true, Overdue: true, WindowOpen: true, Admitted: true, TokenValid: true, MayReplace: true, AutoEnroll: true, OnAllowlist: true,

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// What another connection under the machine's name does to an approval.
+// The cases cover how another connection under the machine's name affects an approval.
 func TestTheSessionRule(t *testing.T) {
 	mallory := api.SessionChange{Session: "s6", MAC: boxNo(6).mac, Source: "10.77.0.66"}
 	refused := api.SessionChange{MAC: boxNo(6).mac, Source: "10.77.0.66", Reason: "its address is not the reserved one"}
@@ -43,17 +43,17 @@ func TestTheSessionRule(t *testing.T) {
 			want  api.RegistrationState
 		}{
 			{"same session again", false, announce("s1", publicKey), api.SettingUp},
-			{"another session, not taken", false, announce("s2", publicKey), api.AwaitingSetup},
-			{"another session and key, not taken", false, announce("s2", "another"), api.AwaitingSetup},
-			{"same key after the take: it came back", true, announce("s2", publicKey), api.SettingUp},
-			{"another key after the take", true, announce("s2", "another"), api.AwaitingSetup},
-			{"refused newcomer, not taken", false, changed(refused), api.AwaitingSetup},
-			{"refused newcomer after the take", true, changed(refused), api.SettingUp},
-			{"newcomer on the bus, not taken", false, changed(mallory), api.AwaitingSetup},
-			{"newcomer with another key after the take", true, changed(withKey), api.AwaitingSetup},
-			{"its own session ended, not taken", false, changed(lost), api.AwaitingSetup},
-			{"another session of its name ended, not taken", false, changed(older), api.SettingUp},
-			{"its own session ended after the take", true, changed(lost), api.SettingUp},
+			{"another session, before the fetch", false, announce("s2", publicKey), api.AwaitingSetup},
+			{"another session and key, before the fetch", false, announce("s2", "another"), api.AwaitingSetup},
+			{"same key after the fetch: a reconnection", true, announce("s2", publicKey), api.SettingUp},
+			{"another key after the fetch", true, announce("s2", "another"), api.AwaitingSetup},
+			{"rejected connection, before the fetch", false, changed(refused), api.AwaitingSetup},
+			{"rejected connection after the fetch", true, changed(refused), api.SettingUp},
+			{"another connection, before the fetch", false, changed(mallory), api.AwaitingSetup},
+			{"another connection and key after the fetch", true, changed(withKey), api.AwaitingSetup},
+			{"its own session ended, before the fetch", false, changed(lost), api.AwaitingSetup},
+			{"an older session ended, before the fetch", false, changed(older), api.SettingUp},
+			{"its own session ended after the fetch", true, changed(lost), api.SettingUp},
 		} {
 			b := boxNo(10 + i)
 			awaiting(t, s, b, start)
@@ -75,22 +75,22 @@ func TestTheSessionRule(t *testing.T) {
 			}
 			if void := c.want == api.AwaitingSetup; void {
 				if !strings.Contains(r.LastSetupError, "10.77.0.66") || entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Void) != 1 {
-					t.Errorf("%s: the operator is told %q", c.name, r.LastSetupError)
+					t.Errorf("%s: setup error %q", c.name, r.LastSetupError)
 				}
 				if err := take(); !api.IsCode(err, api.CodeConflict) {
-					t.Errorf("%s: the bundle could still be taken: %v", c.name, err)
+					t.Errorf("%s: the bundle could still be fetched: %v", c.name, err)
 				}
 				if c.taken {
 					_, err := s.Authenticate(t.Context(), start, k.APIKey, "")
 					wantCode(t, err, api.CodeUnauthenticated)
 				}
 			} else if c.taken {
-				back := 0 // it came back only by an announcement on another session
-				if c.name == "same key after the take: it came back" {
+				back := 0 // only an announcement on a new session counts as a reconnection
+				if c.name == "same key after the fetch: a reconnection" {
 					back = 1
 				}
 				if n := entries(t, s, store.RegistrationSubject(b.uuid), "reconnected"); n != back {
-					t.Errorf("%s: %d entries say that it reconnected", c.name, n)
+					t.Errorf("%s: %d reconnection entries", c.name, n)
 				}
 				o := api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)}
 				if err := s.SetupComplete(t.Context(), start, booterCaller, b.uuid, o); err != nil {
@@ -126,8 +126,8 @@ func TestAnApprovalNeedsWhatTheOperatorSaw(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		// The machine went away: nothing can be approved until it is back and
-		// its disks were looked at again.
+		// After a disconnection, approval must wait until the machine reconnects and
+		// its disks are surveyed again.
 		good := approval(t, s, b, start)
 		if err := s.SessionChanged(ctx, start, booterCaller, b.uuid, api.SessionChange{Lost: "s1", MAC: b.mac}); err != nil {
 			t.Fatal(err)
@@ -145,8 +145,8 @@ func TestAnApprovalNeedsWhatTheOperatorSaw(t *testing.T) {
 	})
 }
 
-// What a setup is planned from is read, never written; a state that allows no
-// approval is refused as an approval would be.
+// Reading the setup inputs writes nothing. In a state that allows no approval, it fails
+// as an approval would.
 func TestSetupGround(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -168,13 +168,13 @@ func TestSetupGround(t *testing.T) {
 			t.Errorf("%v", err)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
-			t.Errorf("reading moved the audit from %d to %d", head, now)
+			t.Errorf("a read advanced the audit log from %d to %d", head, now)
 		}
 	})
 }
 
-// Two machines with one UUID are never merged, and neither is installed by the
-// other's approval.
+// Two machines with one UUID are never merged, and neither is set up by the other's
+// approval.
 func TestTwoMachinesWithOneUUID(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -187,31 +187,31 @@ func TestTwoMachinesWithOneUUID(t *testing.T) {
 			_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s2"))
 			wantCode(t, err, api.CodeConflict)
 			if !strings.Contains(err.Error(), "another machine") {
-				t.Errorf("it is not told why: %v", err)
+				t.Errorf("the error gives no reason: %v", err)
 			}
 		}
 		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
 		if r.Serial != b.serial || r.SurveyedAt == nil || string(r.Sysinfo) != string(before.Sysinfo) {
-			t.Fatalf("the incumbent lost its place: %+v", r)
+			t.Fatalf("the registered machine was overwritten: %+v", r)
 		}
 		if len(r.Conflicts) != 1 || r.Conflicts[0].MAC != twin.mac || r.Conflicts[0].Serial != twin.serial || r.Conflicts[0].Reason == "" {
 			t.Fatalf("conflicts: %+v", r.Conflicts)
 		}
 		if n := entries(t, s, store.RegistrationSubject(b.uuid), "conflict"); n != 1 {
-			t.Errorf("noted %d times", n)
+			t.Errorf("%d conflict entries, want 1", n)
 		}
 		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
 		_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s3"))
 		wantCode(t, err, api.CodeConflict)
 		if st := stateOf(t, s, b.uuid); st != api.SettingUp {
-			t.Errorf("a newcomer ended the incumbent's setup: %s", st)
+			t.Errorf("a conflicting machine ended the registered machine's setup: %s", st)
 		}
-		a := twin.announcement("s4") // the same, but by the incumbent's own NIC
+		a := twin.announcement("s4") // the same, but from the registered machine's NIC
 		a.MAC = b.mac
 		_, err = s.Announce(ctx, start, booterCaller, a)
 		wantCode(t, err, api.CodeConflict)
 		if st := stateOf(t, s, b.uuid); st != api.AwaitingSetup {
-			t.Errorf("an approval outlived a second holder of the machine's name: %s", st)
+			t.Errorf("an approval survived a second connection under the machine's name: %s", st)
 		}
 		healthy(t, s)
 	})
@@ -233,15 +233,15 @@ func TestAnnouncementsElsewhereOnlyMoveLastSeen(t *testing.T) {
 			t.Fatalf("%+v %+v", got, r)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
-			t.Error("a sign of life went into the feed")
+			t.Error("a repeated announcement advanced the feed")
 		}
 		_, err := s.Announce(ctx, start, booterCaller, api.Announcement{ServerUUID: b.uuid, MAC: b.mac, Session: "s", Sysinfo: []byte(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)})
 		wantCode(t, err, api.CodeInvalid)
 	})
 }
 
-// A machine that came back during its setup has a session that no survey was made
-// over, and no approval goes by another's.
+// A machine that reconnected during its setup must be surveyed again on its new session
+// before the next approval.
 func TestSurveyedAgainAfterASetupThatItCameBackIn(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), boxNo(1)
@@ -255,7 +255,7 @@ func TestSurveyedAgainAfterASetupThatItCameBackIn(t *testing.T) {
 		approve := func(session string) {
 			t.Helper()
 			if got, err := s.Announce(ctx, start, booterCaller, b.announcement(session)); err != nil || !got.Survey {
-				t.Fatalf("no survey is asked for over %s: %v", session, err)
+				t.Fatalf("no survey was requested on session %s: %v", session, err)
 			}
 			ok(nil, s.Survey(ctx, start, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()}))
 			ok(s.ApproveSetup(ctx, start, ada, b.uuid, approvalOf(ctx, s, b, start)))

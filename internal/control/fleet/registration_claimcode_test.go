@@ -24,9 +24,9 @@ func TestTheClaimDoor(t *testing.T) {
 			t.Fatalf("%+v", first)
 		}
 		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
-			t.Fatalf("this door makes no boot record, but there are %+v", rs)
+			t.Fatalf("claim code enrollment must create no boot record, got %+v", rs)
 		}
-		// Asking again: the older code and token are dead.
+		// Registering again invalidates the earlier code and poll token.
 		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
 		_, err := s.ApproveCode(ctx, start, ada, first.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
@@ -36,7 +36,7 @@ func TestTheClaimDoor(t *testing.T) {
 			t.Fatalf("%+v", st)
 		}
 		_, err = s.ApproveCode(ctx, start.Add(time.Hour), ada, reply.ClaimCode)
-		wantCode(t, err, api.CodeNotFound) // expired, though no clock has run
+		wantCode(t, err, api.CodeNotFound) // expired, although the expiry loop has not run
 
 		r := must[api.Registration](t)(s.ApproveCode(ctx, start, ada, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
 		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.Hostname != "node-1" {
@@ -48,13 +48,13 @@ func TestTheClaimDoor(t *testing.T) {
 		st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken))
 		c := must[api.Caller](t)(s.Authenticate(ctx, start, st.APIKey, ""))
 		if c.ServerUUID != b.uuid || c.KeyID != r.BoundKeyID {
-			t.Fatalf("the key speaks for %+v", c)
+			t.Fatalf("the key authenticates as %+v", c)
 		}
 		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken)); st.APIKey != "" || !st.Delivered {
 			t.Fatalf("second delivery: %+v", st)
 		}
-		// Whoever lost the reply: an operator disables, and the machine
-		// registers again, as the same node.
+		// Recovery from a lost response: an operator disables the machine, and it
+		// registers again as the same node.
 		_, err = s.Register(ctx, start, nobody, b.request())
 		wantCode(t, err, api.CodeConflict)
 		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
@@ -65,7 +65,7 @@ func TestTheClaimDoor(t *testing.T) {
 		reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
 		again := must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
 		if again.NodeID != r.NodeID || again.BoundKeyID == r.BoundKeyID {
-			t.Fatalf("came back as %+v", again)
+			t.Fatalf("registered again as %+v", again)
 		}
 		if n := entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Disable); n != 1 {
 			t.Errorf("%d disable events in the audit", n)
@@ -82,16 +82,16 @@ func TestBadRegistrationsNameTheField(t *testing.T) {
 			change func(*api.RegisterRequest)
 			field  string
 		}{
-			"nil UUID":         {func(q *api.RegisterRequest) { q.ServerUUID = "00000000-0000-0000-0000-000000000000" }, "server_uuid"},
-			"other UUID":       {func(q *api.RegisterRequest) { q.ServerUUID = boxNo(2).uuid }, "sysinfo.UUID"},
-			"no sysinfo":       {func(q *api.RegisterRequest) { q.Sysinfo = nil }, "sysinfo"},
-			"list for sysinfo": {func(q *api.RegisterRequest) { q.Sysinfo = []byte(`[]`) }, "sysinfo"},
-			"hostname":         {func(q *api.RegisterRequest) { q.Hostname = "a'; reboot" }, "hostname"},
-			"hostname NUL":     {func(q *api.RegisterRequest) { q.Hostname = "a\x00" }, "hostname"},
-			"port without pin": {func(q *api.RegisterRequest) { q.ConsolePort = 443 }, "console_listen_port"},
-			"pin without port": {func(q *api.RegisterRequest) { q.ConsolePin = pin }, "console_listen_port"},
-			"short pin":        {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 443, "abcd" }, "console_tls_spki_sha256_hex"},
-			"wild port":        {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 70000, pin }, "console_listen_port"},
+			"nil UUID":          {func(q *api.RegisterRequest) { q.ServerUUID = "00000000-0000-0000-0000-000000000000" }, "server_uuid"},
+			"other UUID":        {func(q *api.RegisterRequest) { q.ServerUUID = boxNo(2).uuid }, "sysinfo.UUID"},
+			"no sysinfo":        {func(q *api.RegisterRequest) { q.Sysinfo = nil }, "sysinfo"},
+			"list for sysinfo":  {func(q *api.RegisterRequest) { q.Sysinfo = []byte(`[]`) }, "sysinfo"},
+			"hostname":          {func(q *api.RegisterRequest) { q.Hostname = "a'; reboot" }, "hostname"},
+			"hostname NUL":      {func(q *api.RegisterRequest) { q.Hostname = "a\x00" }, "hostname"},
+			"port without pin":  {func(q *api.RegisterRequest) { q.ConsolePort = 443 }, "console_listen_port"},
+			"pin without port":  {func(q *api.RegisterRequest) { q.ConsolePin = pin }, "console_listen_port"},
+			"short pin":         {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 443, "abcd" }, "console_tls_spki_sha256_hex"},
+			"port out of range": {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 70000, pin }, "console_listen_port"},
 		} {
 			q := boxNo(1).request()
 			c.change(&q)
@@ -111,8 +111,8 @@ func TestBadRegistrationsNameTheField(t *testing.T) {
 	})
 }
 
-// Nobody on the network replaces what is known of a machine that is approved,
-// being set up or awaiting setup.
+// An anonymous caller cannot overwrite a machine that is approved, being set up or
+// awaiting setup.
 func TestAnonymousRegistrationIsRefused(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -130,7 +130,7 @@ func TestAnonymousRegistrationIsRefused(t *testing.T) {
 				t.Fatalf("state %s", st)
 			}
 			if dump(t, behind(t, s)) != before {
-				t.Error("the refusal changed something")
+				t.Error("the rejected request changed the database")
 			}
 		}
 		try(api.AwaitingSetup)
@@ -167,7 +167,7 @@ func TestTheClock(t *testing.T) {
 		}
 		_, err := s.Authenticate(ctx, start, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		// A report of the old attempt comes too late.
+		// A report from the expired attempt is rejected.
 		err = s.SetupComplete(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
 		wantCode(t, err, api.CodeConflict)
 

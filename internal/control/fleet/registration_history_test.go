@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Moves and states are found by the UUID of a machine that was deleted.
+// Moves and state history can be found by the UUID of a deleted machine.
 func TestHistoryOutlivesTheRegistration(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
@@ -59,8 +59,8 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 	})
 }
 
-// historiesAgree demands that each machine's history ends in the state that it is
-// in, whatever a test has done to it: no change of state is missing from the audit.
+// historiesAgree checks that each machine's audited history ends in its current state,
+// so that no state change is missing from the audit log.
 func historiesAgree(t testing.TB, s *Fleet) {
 	t.Helper()
 	rows, err := s.ReadPool().Query(`SELECT a.subject, a.action, a.detail, COALESCE(r.state, '') FROM audit a
@@ -84,7 +84,7 @@ LEFT JOIN registrations r ON r.server_uuid = substr(a.subject, 14) WHERE a.subje
 	}
 	for of, h := range histories {
 		if len(h) == 0 || h[len(h)-1].State != states[of] {
-			t.Fatalf("%s is %q, and its history is %+v", of, states[of], h)
+			t.Fatalf("%s is %q, but its history is %+v", of, states[of], h)
 		}
 	}
 }

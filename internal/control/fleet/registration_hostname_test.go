@@ -7,7 +7,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// What a machine calls itself goes into templates and scripts.
+// A reported hostname ends up in templates and scripts, so only plain names are
+// accepted.
 func TestOnlyAPlainHostnameIsTaken(t *testing.T) {
 	for says, want := range map[string]string{
 		"db-2.example.org": "db-2.example.org", "": "db1", "{{ secret_key }}": "db1", "$(reboot)": "db1", "-rf": "db1", "db2\n": "db1",
@@ -15,7 +16,7 @@ func TestOnlyAPlainHostnameIsTaken(t *testing.T) {
 		var r store.Registration
 		r.Hostname = "db1"
 		if r.ApplySysinfo(store.Sysinfo{Facts: inventory.Facts{Hostname: says}}); r.Hostname != want {
-			t.Errorf("it says %q, and is %q", says, r.Hostname)
+			t.Errorf("reported %q, stored %q", says, r.Hostname)
 		}
 	}
 }

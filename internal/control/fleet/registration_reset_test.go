@@ -20,8 +20,8 @@ func TestFactoryReset(t *testing.T) {
 		b, other := boxNo(1), boxNo(2)
 		k := member(t, s, b, start)
 		member(t, s, other, start)
-		// Records of every kind that must stay as they are, and a second one of
-		// the machine that is decommissioned.
+		// Add a second, decommissioned record of the machine. It and all unrelated
+		// records must stay unchanged.
 		second := "52:54:00:00:99:01"
 		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, second, lifecycle.Enroll))
 		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, second, lifecycle.Decommission))
@@ -37,10 +37,10 @@ func TestFactoryReset(t *testing.T) {
 		rowsSay(t, s, before, b.uuid, nothing, lifecycle.FactoryReset)
 		if r.State != api.AwaitingSetup || r.ApprovedAt != nil || r.AssignedImage != nil || r.DiskLayout != nil || r.SetupDeadline != nil ||
 			r.OperationID != "" || r.BoundKeyID != "" || r.NodeID != "" || r.SurveyedAt != nil || r.RootPassword != nil {
-			t.Errorf("something of the setup is left: %+v", r)
+			t.Errorf("setup state remains after the reset: %+v", r)
 		}
 		if g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
-			t.Error("nobody is told that it must announce itself before it can be approved")
+			t.Error("no disconnect reason, although the machine must announce itself before approval")
 		}
 		_, err := s.Authenticate(ctx, start, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
@@ -57,19 +57,19 @@ func TestFactoryReset(t *testing.T) {
 			}
 		}
 		if _, after := lookAt(t, s, other.uuid); after.Node.State != otherBefore.Node.State || after.Node.Policy != otherBefore.Node.Policy || after.Registration.Seq != otherBefore.Registration.Seq {
-			t.Error("another machine was touched")
+			t.Error("another machine was modified")
 		}
 		d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
 		if d.State != api.NodeDecommissioned || len(d.Disks) != 2 || d.Disks[0].State != api.DiskDecommissioned || d.Disks[1].State != api.DiskDecommissioned || len(d.Placements) != 0 {
 			t.Errorf("its node: %+v", d)
 		}
 		seq := must[int64](t)(s.Head(ctx))
-		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset) // it awaits its setup
+		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset) // it already awaits setup
 		wantCode(t, err, api.CodeConflict)
 		if now := must[int64](t)(s.Head(ctx)); now != seq {
-			t.Errorf("a refused reset wrote %d entries", now-seq)
+			t.Errorf("a rejected reset wrote %d entries", now-seq)
 		}
-		// It comes back as a new node.
+		// The machine returns as a new node.
 		later := start.Add(time.Hour)
 		a := b.announcement("s2")
 		must[api.Announced](t)(s.Announce(ctx, later, booterCaller, a))
@@ -78,20 +78,21 @@ func TestFactoryReset(t *testing.T) {
 		}
 		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, later, ada, b.uuid, approval(t, s, b, later)))
 		if g.Epoch != 2 {
-			t.Errorf("epoch %d: one that was used is never used again", g.Epoch)
+			t.Errorf("epoch %d: an epoch must not be reused", g.Epoch)
 		}
 		must[api.TakenBundle](t)(s.TakeBundle(ctx, later, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s2"}, k.seal))
 		if err := s.SetupComplete(ctx, later, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
 			t.Fatal(err)
 		}
 		if _, again := lookAt(t, s, b.uuid); again.Node.ID == m.Node.ID || again.Node.State != api.NodeInitializing {
-			t.Errorf("it came back as %+v", again.Node)
+			t.Errorf("node after the second setup: %+v", again.Node)
 		}
 		healthy(t, s)
 	})
 }
 
-// TestFactoryResetRefusals: each reason alone, named, with its way out.
+// TestFactoryResetRefusals checks that each blocker is reported on its own, with its
+// name and remedy.
 func TestFactoryResetRefusals(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -110,7 +111,7 @@ func TestFactoryResetRefusals(t *testing.T) {
 			{"it is the source of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p3', '" + m.Node.ID + "', '" + o.Node.ID + "', '', 1, NULL)", "DELETE FROM moves",
 				"an unfinished move names its node: let the move end, or cancel it", "m1"},
 			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.Node.ID + "', '" + m.Node.ID + "', '', 1, NULL)", "DELETE FROM moves", "an unfinished move", "m2"},
-			{"something foreign runs", "INSERT INTO foreign_workloads VALUES ('" + b.uuid + "', 'vm', 'theirs', 1, NULL, '')", "DELETE FROM foreign_workloads",
+			{"a foreign workload runs", "INSERT INTO foreign_workloads VALUES ('" + b.uuid + "', 'vm', 'theirs', 1, NULL, '')", "DELETE FROM foreign_workloads",
 				"acknowledge them (muster node acknowledge-foreign)", "vm theirs"},
 			{"no enrollment image is set", "", "", "the boot policy has no enrollment image", ""},
 			{"the enrollment image is unknown", "UPDATE images SET digest = 'sha256:else' WHERE name = 'enroll'", "UPDATE images SET digest = '" + digestNo(1) + "' WHERE name = 'enroll'",
@@ -126,7 +127,7 @@ func TestFactoryResetRefusals(t *testing.T) {
 			_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset)
 			wantCode(t, err, api.CodeConflict)
 			if !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), c.names) {
-				t.Errorf("%s: says\n%v", c.name, err)
+				t.Errorf("%s: got\n%v", c.name, err)
 			}
 			if n := strings.Count(err.Error(), "; "); c.names != "" && n != 1 {
 				t.Errorf("%s: more than one reason: %v", c.name, err)
@@ -137,11 +138,11 @@ func TestFactoryResetRefusals(t *testing.T) {
 				meddle(t, s, c.undo)
 			}
 			if now, _ := lookAt(t, s, b.uuid); !now.Equal(before) {
-				t.Errorf("%s: refused, and changed all the same", c.name)
+				t.Errorf("%s: the rejected reset changed the machine", c.name)
 			}
 		}
-		// What does not stand in the way: what came with the node, what is over,
-		// and what an operator has acknowledged.
+		// These do not block a reset: per-node placements, ended placements and moves,
+		// and acknowledged workloads.
 		place(t, s, m.Node.ID, "p-base", "base", "placed")
 		place(t, s, m.Node.ID, "p-node", "per_node", "reserved")
 		place(t, s, m.Node.ID, "p-old", "service", "removed")
@@ -158,21 +159,21 @@ func TestFactoryResetRefusals(t *testing.T) {
 	})
 }
 
-// TestDelete by its contract.
+// TestDelete checks the preconditions and effects of deleting a registration.
 func TestDelete(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		site(t, s)
 		b := boxNo(1)
 		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
-			t.Errorf("deleting what is absent: %v", err)
+			t.Errorf("deleting an unknown registration: %v", err)
 		}
 		k := member(t, s, b, start)
 		_, m := lookAt(t, s, b.uuid)
 		err := s.DeleteRegistration(ctx, start, ada, b.uuid)
 		wantCode(t, err, api.CodeConflict)
 		if p := err.(*api.Problem); p.State != "approved" || !slices.Contains(p.Allowed, "disable") {
-			t.Errorf("refusal: %+v", p)
+			t.Errorf("rejection: %+v", p)
 		}
 		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"}))
 		place(t, s, m.Node.ID, "p-base", "base", "placed")
@@ -183,7 +184,7 @@ func TestDelete(t *testing.T) {
 		err = s.DeleteRegistration(ctx, start, ada, b.uuid)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "web (p1)") || !strings.Contains(err.Error(), "expunge the node") {
-			t.Errorf("says %v", err)
+			t.Errorf("got %v", err)
 		}
 		meddle(t, s, "DELETE FROM placements WHERE placement_id = 'p1'")
 		before, _ := lookAt(t, s, b.uuid)
@@ -203,12 +204,12 @@ func TestDelete(t *testing.T) {
 			}
 		}
 		if !strings.Contains(text, "m1") || !strings.Contains(text, "p-base") {
-			t.Error("the move's record, or the placement's, is gone")
+			t.Error("the move or placement history was deleted")
 		}
-		// What was kept is found by the dead UUID.
+		// The audit history is still found by the deleted UUID.
 		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "registration/" + b.uuid}))
 		if n := len(es); n == 0 || es[n-1].Action != "delete" {
-			t.Errorf("audit of the dead: %+v", es)
+			t.Errorf("audit entries of the deleted machine: %+v", es)
 		}
 		rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac))
 		if rec.State != api.BootDecommissioned || rec.Address == "" {

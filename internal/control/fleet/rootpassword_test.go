@@ -28,7 +28,7 @@ func TestRootPassword(t *testing.T) {
 		if set.SetBy != "operator:ada" || !set.SetAt.Equal(start) {
 			t.Errorf("set: %+v", set)
 		}
-		// Booters hear that there is one, and of which record.
+		// The booter feed marks the record that has a root password.
 		feed = must[api.BooterFeed](t)(s.BooterFeed(ctx, feed.Seq))
 		if len(feed.Records) != 1 || feed.Records[0].MAC != b.mac || !feed.Records[0].RootPassword {
 			t.Errorf("feed: %+v", feed.Records)
@@ -43,7 +43,7 @@ func TestRootPassword(t *testing.T) {
 		_, err = take(b.mac, "short")
 		wantCode(t, err, api.CodeInvalid)
 		if got := must[string](t)(take(b.mac, nonce)); got != hash {
-			t.Errorf("taken %q", got)
+			t.Errorf("fetched hash %q", got)
 		}
 		_, err = take(b.mac, nonce)
 		wantCode(t, err, api.CodeConflict)
@@ -52,9 +52,10 @@ func TestRootPassword(t *testing.T) {
 			t.Errorf("shown: %+v", r.RootPassword)
 		}
 		if text := dump(t, behind(t, s)); strings.Contains(text, hash) || strings.Contains(text, strings.Repeat("Zz", 20)) {
-			t.Error("the hash is kept in the clear")
+			t.Error("the hash is stored in the clear")
 		}
-		// Only an enrolled boot gets it: no rescue, no machine that is out.
+		// Only a normal boot of an approved machine gets it: not a rescue boot or a
+		// disabled machine.
 		mode := api.RescueMode
 		must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, b.mac, api.BootChange{Mode: &mode}))
 		_, err = take(b.mac, nonce)
@@ -70,7 +71,7 @@ func TestRootPassword(t *testing.T) {
 			}
 		}
 		if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); r.RootPassword != nil {
-			t.Error("it is still there")
+			t.Error("the root password was not cleared")
 		}
 		healthy(t, s)
 	})

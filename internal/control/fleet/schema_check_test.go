@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestChecksSayWhatTheRowsSay: a column that may hold certain words may hold
-// those of its lifecycle, or of the nouns, and no others.
+// TestChecksSayWhatTheRowsSay checks that each CHECK constraint lists exactly the
+// values of its lifecycle or API type.
 func TestChecksSayWhatTheRowsSay(t *testing.T) {
 	orNone := func(words []string) []string { return append(words, "") }
 	want := map[string][]string{
@@ -46,13 +46,13 @@ func TestChecksSayWhatTheRowsSay(t *testing.T) {
 	}
 	for column := range have {
 		if want[column] == nil {
-			t.Errorf("%s is checked, and this test does not know against what", column)
+			t.Errorf("%s has a CHECK constraint that this test does not cover", column)
 		}
 	}
 	for column, words := range want {
 		slices.Sort(words)
 		if slices.Sort(have[column]); !slices.Equal(words, have[column]) {
-			t.Errorf("%s may be %q in SQL, and %q by the rows", column, have[column], words)
+			t.Errorf("%s allows %q in SQL, but %q in Go", column, have[column], words)
 		}
 	}
 }

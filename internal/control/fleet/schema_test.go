@@ -20,8 +20,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A migration that was released is never edited: its digest is written down
-// beside it. New files add a line (go test -run Released -update).
+// A released migration must never change, so its digest is recorded. To add a new
+// file's digest, run go test -run Released -update.
 func TestReleasedMigrationsNeverChange(t *testing.T) {
 	files, err := fs.Glob(db.Migrations, "migrations/*.sql")
 	if err != nil {
@@ -48,11 +48,11 @@ func TestReleasedMigrationsNeverChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(want) != have {
-		t.Errorf("a migration is not what was released:\n%s\nwant\n%s", have, want)
+		t.Errorf("a released migration was modified:\n%s\nwant\n%s", have, want)
 	}
 }
 
-// The CHECKs of the newest schema name the words of the rows.
+// The schema's CHECK constraints list exactly the lifecycle states.
 func TestChecksNameTheStatesOfTheRows(t *testing.T) {
 	b, err := db.Migrations.ReadFile("migrations/00001_first_life.sql")
 	if err != nil {
@@ -96,13 +96,13 @@ func TestChecksNameTheStatesOfTheRows(t *testing.T) {
 		slices.Sort(have)
 		slices.Sort(want)
 		if !slices.Equal(have, want) {
-			t.Errorf("%s.%s: CHECK has %q, the rows have %q", c.table, c.column, have, want)
+			t.Errorf("%s.%s: CHECK has %q, the lifecycle has %q", c.table, c.column, have, want)
 		}
 	}
 }
 
-// A store that an earlier version filled is opened, found whole, and goes on.
-// The fixture of each schema is kept for ever; a new migration needs one.
+// A database written by any earlier version opens, is consistent and accepts writes.
+// Every schema's fixture is kept, and a new migration needs a new one.
 func TestEveryPastSchemaOpens(t *testing.T) {
 	for version := int64(1); version <= newest(t); version++ {
 		text, err := os.ReadFile(fixtureOf(version))
@@ -113,12 +113,12 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
 			unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
 				if shared && !slow && version%8 != 1 && version != newest(t) {
-					t.Skip("PostgreSQL takes all of them in the slow suite")
+					t.Skip("the slow suite runs all cases on PostgreSQL")
 				}
 				url := at(t)
 				before := load(t, shared, url, version, string(text))
 				s, healthy := open(t, url), healthy
-				if version == 2 { // it has a machine that was disabled past the audit
+				if version == 2 { // this fixture has a machine that was disabled without an audit entry
 					healthy = intact
 				}
 				healthy(t, s)
@@ -171,7 +171,8 @@ func TestCheckConstraintRejectsUnknownEvidenceKind(t *testing.T) {
 	})
 }
 
-// survived looks for every row that was there, by the columns that it had.
+// survived checks that every row from before the migration still exists, comparing its
+// original columns.
 func survived(t *testing.T, before map[string][]row, s *Fleet) {
 	t.Helper()
 	db := behind(t, s)
@@ -192,23 +193,23 @@ func survived(t *testing.T, before map[string][]row, s *Fleet) {
 	}
 }
 
-// upgraded compares what migrations made of rows with what it should be.
+// upgraded checks the data that migrations derived from a fixture's rows.
 func upgraded(t *testing.T, s *Fleet, version int64) {
 	t.Helper()
 	for _, c := range []struct {
-		from, before int64 // fixtures that it is about
+		from, before int64 // range of fixture versions that the check applies to
 		what, text   string
 		want         int64
 	}{
-		{1, 3, "registrations by the door they came by, which was kept under another name", "SELECT count(*) FROM registrations WHERE door = 'netboot'", 2},
+		{1, 3, "registrations whose enrollment method was stored under another name", "SELECT count(*) FROM registrations WHERE door = 'netboot'", 2},
 		{1, 2, "registrations that were never disabled", "SELECT count(*) FROM registrations WHERE NOT was_disabled", 3},
 		{2, 3, "registrations that were disabled once", "SELECT count(*) FROM registrations WHERE was_disabled", 1},
-		{1, 4, "keys that were rotated before that was possible", "SELECT count(*) FROM api_keys WHERE rotated_at IS NOT NULL OR old_hash IS NOT NULL", 0},
-		{1, 4, "booters that followed the feed before that was counted", "SELECT count(*) FROM booters WHERE followed <> 0", 0},
-		{1, 5, "machines, made of registrations", "SELECT count(*) FROM machines WHERE state = 'known'", 3},
-		{4, 5, "boot records that an operator had a hand in", "SELECT count(*) FROM boot_records WHERE touched = 1", 1},
-		{1, 10, "nodes that were linked before there was a link", "SELECT count(*) FROM node_links", 0},
-		{1, 9, "tables that lost the master key's mark", "SELECT count(*) FROM master_key WHERE mark = '" + store.MasterKeyFingerprint(master) + "'", 1},
+		{1, 4, "keys rotated before rotation existed", "SELECT count(*) FROM api_keys WHERE rotated_at IS NOT NULL OR old_hash IS NOT NULL", 0},
+		{1, 4, "booters with a feed position from before it was stored", "SELECT count(*) FROM booters WHERE followed <> 0", 0},
+		{1, 5, "machine rows backfilled from registrations", "SELECT count(*) FROM machines WHERE state = 'known'", 3},
+		{4, 5, "boot records modified by an operator", "SELECT count(*) FROM boot_records WHERE touched = 1", 1},
+		{1, 10, "node links from before links existed", "SELECT count(*) FROM node_links", 0},
+		{1, 9, "master key fingerprints", "SELECT count(*) FROM master_key WHERE mark = '" + store.MasterKeyFingerprint(master) + "'", 1},
 	} {
 		if version < c.from || version >= c.before {
 			continue
@@ -223,8 +224,8 @@ func upgraded(t *testing.T, s *Fleet, version int64) {
 	}
 }
 
-// The database itself refuses a second live registration of a node, whatever
-// the code does.
+// A database constraint rejects a second live registration for a node, independently of
+// the code.
 func TestANodeHasOneLiveRegistration(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		site(t, s)

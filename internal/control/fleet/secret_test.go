@@ -17,7 +17,8 @@ func referring(name string) resource.Declaration {
 	return resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/etc/key", Secret: true, Template: "{{ secret_" + name + " }}"}}}}
 }
 
-// A secret goes to the nodes that refer to it and nowhere else, and stays while any does.
+// A secret is delivered only to the nodes that refer to it, and cannot be removed while
+// any does.
 func TestOperatorsSecrets(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -30,7 +31,7 @@ func TestOperatorsSecrets(t *testing.T) {
 		hears := func(want string) {
 			t.Helper()
 			if n := must[delivery.News](t)(s.News(ctx, node, 0)); fmt.Sprint(n.Generation, n.Newer.Values) != want {
-				t.Errorf("it hears %d %v, not %s", n.Generation, n.Newer.Values, want)
+				t.Errorf("delivered %d %v, want %s", n.Generation, n.Newer.Values, want)
 			}
 		}
 		for name, value := range map[string]string{"Key": "x", "empty": "", "binary": "\xff", "long": strings.Repeat("x", api.MaxSecret+1)} {
@@ -62,7 +63,7 @@ func TestOperatorsSecrets(t *testing.T) {
 			shown += fmt.Sprint(rowsOf(t, db, table))
 		}
 		if strings.Contains(shown, "planted") || strings.Contains(shown, hex.EncodeToString([]byte("planted"))) {
-			t.Error("a value can be read")
+			t.Error("a secret value is readable")
 		}
 
 		wantCode(t, s.RemoveSecret(ctx, start, ada, "key"), api.CodeConflict)
@@ -74,14 +75,14 @@ func TestOperatorsSecrets(t *testing.T) {
 		wantCode(t, s.RemoveSecret(ctx, start, ada, "key"), api.CodeNotFound)
 		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "stolen"}))
 		if all := must[[]api.Secret](t)(s.Secrets(ctx)); len(all[0].Nodes) > 0 {
-			t.Errorf("an expunged node holds it: %+v", all)
+			t.Errorf("an expunged node is still listed as a user: %+v", all)
 		}
 		healthy(t, s)
 	})
 }
 
-// A secret's next value and a plan never give a node the same generation, whichever
-// is first.
+// A secret update and a plan never give a node the same generation, whichever comes
+// first.
 func TestSecretBesideAPlan(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
@@ -115,12 +116,12 @@ func TestSecretBesideAPlan(t *testing.T) {
 		before := unreached()
 		must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, nodes[0], 4, errors.New("delivery failed")))
 		if after := unreached(); before != 0 || after != 1 {
-			t.Errorf("%d are unreached, and %d once one cannot be told", before, after)
+			t.Errorf("%d unreached nodes before the delivery failure and %d after, want 0 and 1", before, after)
 		}
 	})
 }
 
-// After the master key was lost a secret can be set, and its node be declared, again.
+// After the master key is lost, a secret can be set again and its node declared again.
 func TestSecretsAfterAnotherMasterKey(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, node := t.Context(), twoNodes(t, s)[0]
@@ -128,7 +129,7 @@ func TestSecretsAfterAnotherMasterKey(t *testing.T) {
 			must[api.Secret](t)(s.SetSecret(ctx, start, ada, "key", api.SecretValue{Value: value}))
 			must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, referring("key")))
 			if n := must[delivery.News](t)(s.News(ctx, node, int64(i))); n.Newer == nil || n.Newer.Values["secret_key"] != value {
-				t.Fatalf("it hears %+v", n.Newer)
+				t.Fatalf("delivered %+v", n.Newer)
 			}
 			s.Vault = must[store.Vault](t)(store.NewVault([]byte(strings.Repeat(value[:1], 32))))
 			_, err := s.Declaration(ctx, node)
@@ -141,7 +142,7 @@ func TestABlueprintThatOutlivedItsSecret(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), child(nil, "b1", twoNodes(t, s))
 		b.Modules[0].Resources = referring("key").Resources
-		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, start, ada, false, "by hand"))
+		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, start, ada, false, "manual change"))
 		_, err := s.SetTargetByHand(ctx, start, ada, b, api.PlanReport{})
 		wantCode(t, err, api.CodeInvalid)
 		must[api.Secret](t)(s.SetSecret(ctx, start, ada, "key", api.SecretValue{Value: "back"}))

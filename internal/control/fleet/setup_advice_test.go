@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A machine that is forgotten while it runs announces itself again.
+// A machine that is deleted while it runs announces itself again, from a decommissioned
+// NIC.
 func TestASetupWarnsOfACardThatBootsNothing(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx, b := t.Context(), boxNo(1)

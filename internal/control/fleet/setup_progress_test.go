@@ -20,9 +20,9 @@ func said1(l api.InstallLog) string {
 	return strings.Join(out, ", ")
 }
 
-// TestInstallLog: a log begins with the approval, takes lines of that setup
-// alone, ends with it, and is found by machine, epoch and operation, also when
-// the machine was forgotten.
+// TestInstallLog checks that a log starts at approval, accepts only that setup's lines
+// and ends with it. It can be found by machine, epoch or operation, even after the
+// machine is deleted.
 func TestInstallLog(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -35,7 +35,7 @@ func TestInstallLog(t *testing.T) {
 		report := api.SetupProgress{Epoch: g.Epoch, Session: "s1", Steps: []api.SetupStep{
 			{At: start.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
 			{Text: setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1))}}, Dropped: 7}
-		wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, report), api.CodeConflict) // nothing was taken yet
+		wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, report), api.CodeConflict) // the bundle has not been fetched yet
 		var k kept
 		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		head := must[int64](t)(s.Head(ctx))
@@ -67,7 +67,7 @@ func TestInstallLog(t *testing.T) {
 		}
 		wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, report), api.CodeConflict)
 
-		// The next one works.
+		// The next setup succeeds.
 		k = install(t, s, b, start.Add(time.Hour))
 		l = must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
 		if l.Epoch != 2 || l.Outcome != api.InstallComplete || l.Percent != 100 || said1(l) != "1 approved, 2 taken, 3 complete" {
@@ -84,7 +84,8 @@ func TestInstallLog(t *testing.T) {
 	})
 }
 
-// TestInstallLogsAreBounded: in lines, with the head kept, and in number.
+// TestInstallLogsAreBounded checks the limits on the number of logs and on their lines,
+// and that the first lines are kept.
 func TestInstallLogsAreBounded(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

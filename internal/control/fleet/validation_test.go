@@ -8,7 +8,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// fieldOf is the field that a refusal names, or the whole of it.
+// fieldOf returns a validation error's single field and message, or else the whole
+// error.
 func fieldOf(err error) string {
 	if p, ok := err.(*api.Problem); ok && len(p.Errors) == 1 {
 		return p.Errors[0].Field + ": " + p.Errors[0].Message
@@ -16,7 +17,8 @@ func fieldOf(err error) string {
 	return err.Error()
 }
 
-// unchanged tries calls that must be refused, by their names, and writes nothing.
+// unchanged checks that each call is rejected as invalid, names the field that its key
+// starts with, and writes nothing.
 func unchanged(t *testing.T, s *Fleet, why string, calls map[string]func() error) {
 	t.Helper()
 	db := behind(t, s)
@@ -33,12 +35,11 @@ func unchanged(t *testing.T, s *Fleet, why string, calls map[string]func() error
 		}
 	}
 	if dump(t, db) != before {
-		t.Errorf("what was refused (%s) changed something", why)
+		t.Errorf("a rejected call (%s) changed the database", why)
 	}
 }
 
-// An address of the other kind is refused wherever one can be given, in every
-// way to write it.
+// An IPv6 address is rejected in every field and in every notation.
 func TestIPv6IsRefusedEverywhere(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -82,7 +83,7 @@ func TestIPv6IsRefusedEverywhere(t *testing.T) {
 	})
 }
 
-// The address of no network card is refused wherever one can be given.
+// A MAC address that no NIC can have is rejected in every field.
 func TestWhatIsNoCardIsRefusedEverywhere(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -98,12 +99,12 @@ func TestWhatIsNoCardIsRefusedEverywhere(t *testing.T) {
 					_, err := s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: mac}})
 					return err
 				},
-				"mac, newcomers": func() error { _, err := s.Newcomers(ctx, mac); return err },
+				"mac, conflicting machines": func() error { _, err := s.Newcomers(ctx, mac); return err },
 				"value, shared": func() error {
 					_, err := s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedMAC, Value: mac})
 					return err
 				},
-				"value, shared, gone": func() error { return s.RemoveSharedIdentity(ctx, start, ada, api.SharedMAC, mac) },
+				"value, shared, remove": func() error { return s.RemoveSharedIdentity(ctx, start, ada, api.SharedMAC, mac) },
 				"mac, announcement": func() error {
 					a := b.announcement("s2")
 					a.MAC = mac
@@ -126,8 +127,8 @@ func TestWhatIsNoCardIsRefusedEverywhere(t *testing.T) {
 				},
 			})
 		}
-		// A machine may say it of a card that was given none yet: it counts for
-		// nothing, and the rest of what it says is taken.
+		// A machine may report such an address for an unconfigured NIC. It is ignored,
+		// and the rest of the report is accepted.
 		for _, mac := range []string{"00:00:00:00:00:00", "01:00:5e:00:00:fb"} {
 			a := b.announcement("s3")
 			a.Sysinfo = b.with(mac)
@@ -140,8 +141,8 @@ func TestWhatIsNoCardIsRefusedEverywhere(t *testing.T) {
 	})
 }
 
-// What hangs on an address is refused without one, and says what to do; with
-// one it is set, and the address stays.
+// Setting networking without a reserved address fails and names the remedy. With one it
+// succeeds and keeps the address.
 func TestNetworkingWantsAnAddress(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -154,7 +155,7 @@ func TestNetworkingWantsAnAddress(t *testing.T) {
 			t.Error(err)
 		}
 		if r := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); !r.Synthesized {
-			t.Errorf("a refused change made %+v", r)
+			t.Errorf("a rejected change created %+v", r)
 		}
 		had := must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll))
 		got := must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, b.mac, hostname))
@@ -164,7 +165,7 @@ func TestNetworkingWantsAnAddress(t *testing.T) {
 	})
 }
 
-// What is wrong with a shared value names the field that was typed.
+// A validation error for a shared identity names the offending field.
 func TestSharedNamesTheField(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -175,8 +176,8 @@ func TestSharedNamesTheField(t *testing.T) {
 			}
 		}
 		unchanged(t, s, "uuid, serial, mac", map[string]func() error{
-			"kind": add("ip", "10.0.0.1"), "kind, none": add("", "x"),
-			"kind, gone": func() error { return s.RemoveSharedIdentity(ctx, start, ada, "nic", "x") },
+			"kind": add("ip", "10.0.0.1"), "kind, empty": add("", "x"),
+			"kind, remove": func() error { return s.RemoveSharedIdentity(ctx, start, ada, "nic", "x") },
 		})
 		unchanged(t, s, "UUID", map[string]func() error{"value": add("uuid", "x")})
 	})

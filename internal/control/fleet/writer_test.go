@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// Those that wait at the same time share a commit, and each gets its own answer:
-// what one had written before it was refused is undone, and nothing else.
+// Concurrent callers share a commit but get their own results. The writes of a failed
+// job are rolled back, and no others.
 func TestOneRefusalInAGroup(t *testing.T) {
 	engines(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
@@ -25,13 +25,13 @@ func TestOneRefusalInAGroup(t *testing.T) {
 				return refused
 			}
 		}
-		no := api.Problemf(api.CodeConflict, "this one is refused")
+		no := api.Problemf(api.CodeConflict, "this job is rejected")
 		jobs := []struct {
 			run  func(*store.Tx) error
 			want error
 		}{
 			{entry("first", nil), nil},
-			{func(*store.Tx) error { return no }, no}, // before it wrote anything
+			{func(*store.Tx) error { return no }, no}, // fails before writing
 			{entry("second", no), no},
 			{func(*store.Tx) error { panic("a mistake") }, errors.New("")},
 			{entry("third", nil), nil},
@@ -40,11 +40,11 @@ func TestOneRefusalInAGroup(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The lane is kept busy until all of them wait.
+		// Block the writer until all jobs are queued.
 		busy, free := make(chan struct{}), make(chan struct{})
 		all := []chan error{make(chan error, 1)}
 		go func() {
-			all[0] <- s.Write(ctx, "holding the lane", start, ada, func(x *store.Tx) error {
+			all[0] <- s.Write(ctx, "blocking the writer", start, ada, func(x *store.Tx) error {
 				if _, err := x.Audit("zeroth", "group/test", db.Detail{}); err != nil {
 					return err
 				}
@@ -80,7 +80,7 @@ func TestOneRefusalInAGroup(t *testing.T) {
 			kept = append(kept, e.Action)
 		}
 		if want := []string{"zeroth", "first", "third"}; !slices.Equal(kept, want) {
-			t.Errorf("%q were kept, not %q", kept, want)
+			t.Errorf("committed %q, want %q", kept, want)
 		}
 		if v, err := s.VerifyAudit(ctx); err != nil || !v.OK {
 			t.Errorf("%+v, %v", v, err)

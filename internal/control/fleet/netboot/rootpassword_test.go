@@ -2,7 +2,7 @@ package netboot
 
 import "testing"
 
-// Vectors from the paper that describes the function.
+// The test vectors come from the SHA-crypt specification.
 func TestSHA512Crypt(t *testing.T) {
 	for _, c := range []struct {
 		password, salt string

@@ -6,8 +6,9 @@ import (
 	"unsafe"
 )
 
-// TestChanceOfALeap: leases end by the clock on the wall. When that leaps forward,
-// holders have had no chance to renew, however long the process has run.
+// TestChanceOfALeap checks that a forward jump of the wall clock restarts the grace
+// period. Leases use the wall clock, so holders had no time to renew, however long the
+// process has run.
 func TestChanceOfALeap(t *testing.T) {
 	var c leaseGrace
 	now := time.Now()
@@ -15,15 +16,15 @@ func TestChanceOfALeap(t *testing.T) {
 	now = now.Add(time.Second)
 	leapt := leap(now, time.Hour)
 	if leapt.Sub(now) != 0 || leapt.Unix() != now.Unix()+3600 {
-		t.Fatalf("%v has not leapt from %v", leapt, now)
+		t.Fatalf("%v is not a wall clock jump from %v", leapt, now)
 	}
 	if since := c.observe(leapt); since.Unix() != leapt.Unix() {
-		t.Errorf("they had their chance since %v, and it is %v", since, leapt)
+		t.Errorf("grace period starts at %v, want %v", since, leapt)
 	}
 }
 
-// leap is what time.Now tells when the wall clock is set forward: the reading of the
-// monotonic clock beside it stays. There is no other way to make one.
+// leap returns the time that time.Now would give after the wall clock is set forward:
+// the monotonic reading is unchanged. Package time offers no way to construct one.
 func leap(at time.Time, by time.Duration) time.Time {
 	(*struct {
 		wall uint64 // seconds above bit 30

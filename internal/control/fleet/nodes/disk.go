@@ -29,7 +29,7 @@ var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle
 func (s *Service) RaiseDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
 	var d api.NodeDisk
 	if !slices.Contains(diskEvents, e) || (e == lifecycle.ExpungeDisk) != (confirm != nil) {
-		return d, api.Problemf(api.CodeNotFound, "a disk has no parameterless event %s", e)
+		return d, api.Problemf(api.CodeNotFound, "a disk has no event %s without parameters", e)
 	}
 	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) (err error) {
 		d, err = moveDisk(t, diskID, e, confirm)

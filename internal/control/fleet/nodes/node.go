@@ -41,7 +41,7 @@ var OperatorEvents = []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifec
 func (s *Service) RaiseNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, e api.Event) (api.Node, error) {
 	var n api.Node
 	if !slices.Contains(OperatorEvents, e) {
-		return n, api.Problemf(api.CodeNotFound, "a node has no parameterless event %s", e)
+		return n, api.Problemf(api.CodeNotFound, "a node has no event %s without parameters", e)
 	}
 	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)

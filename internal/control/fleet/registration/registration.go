@@ -76,7 +76,7 @@ var operatorEvents = map[api.Event]string{
 func (s *Service) RaiseRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string, e api.Event) (api.Registration, error) {
 	reason, known := operatorEvents[e]
 	if !known {
-		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no parameterless event %s", e)
+		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s without parameters", e)
 	}
 	var found api.Registration
 	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
