@@ -11,14 +11,14 @@ import (
 	"muster.internal/api"
 )
 
-// A terminal that nobody types at is a read that never ends: ^C ends the
-// question all the same, and nothing is approved.
+// Ctrl-C must end a prompt that is blocked reading the terminal, without approving
+// anything.
 func TestInterruptEndsAQuestion(t *testing.T) {
 	in, typist := io.Pipe()
 	defer typist.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	m := usual()
-	stderr := &bell{on: "anything else to stop", ring: interrupt}
+	stderr := &bell{on: "anything else to cancel", ring: interrupt}
 	var stdout bytes.Buffer
 	code := run(ctx, env{stdin: in, stdout: &stdout, stderr: stderr, getenv: func(k string) string {
 		return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
@@ -32,11 +32,11 @@ func TestInterruptEndsAQuestion(t *testing.T) {
 	}
 }
 
-// Where nobody can answer, the error begins a line of its own.
+// If stdin has no answer, the error starts on a new line.
 func TestNoAnswerEndsTheQuestionsLine(t *testing.T) {
 	for _, args := range []string{"registration approve-setup 8DZ6J93", "node graceful-remove 8CX2P53"} {
 		code, said := try(t, io.Discard, strings.Fields(args)...)
-		if code != exitFailed || !strings.Contains(said, "to stop: \nmuster: error: nothing was changed") {
+		if code != exitFailed || !strings.Contains(said, "to cancel: \nmuster: error: nothing was changed") {
 			t.Errorf("%s: exit code %d: %s", args, code, said)
 		}
 	}
@@ -50,11 +50,11 @@ func TestInterruptShowsTheTerminalAgain(t *testing.T) {
 	shown := false
 	a := &app{env: env{stderr: io.Discard, restoreEcho: func() { shown = true }, readSecret: func(string) (string, error) { return readLine(in) }}}
 	if _, err := a.promptSecret(ctx, "password: "); err != errInterrupted || !shown {
-		t.Errorf("%v, shown again: %v", err, shown)
+		t.Errorf("%v, echo restored: %v", err, shown)
 	}
 }
 
-// bell rings when something was written.
+// triggerWriter calls fire when a write contains the given text.
 type bell struct {
 	bytes.Buffer
 	on   string

@@ -12,8 +12,8 @@ import (
 	"muster.internal/api"
 )
 
-// restarting is a control plane that is away every second time, and to which
-// something happens meanwhile.
+// flakyFleet fails every second long poll, and records a change while it is
+// unavailable.
 type restarting struct {
 	*memory
 	asked int
@@ -22,7 +22,7 @@ type restarting struct {
 func (r *restarting) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
 	if r.asked++; f.Wait > 0 && r.asked%2 == 0 {
 		r.note("disable", fmt.Sprintf("registration/%d", r.asked))
-		return nil, api.Problemf(api.CodeUnavailable, "the control plane starts")
+		return nil, api.Problemf(api.CodeUnavailable, "the control plane is starting")
 	}
 	if r.asked > 8 {
 		r.idle()
@@ -30,8 +30,7 @@ func (r *restarting) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditE
 	return r.memory.Audit(ctx, f)
 }
 
-// TestAuditFollowSurvivesRestarts: every entry is told once, whatever happened
-// to the control plane in between.
+// Every entry is printed exactly once, across control plane restarts.
 func TestAuditFollowSurvivesRestarts(t *testing.T) {
 	m := usual()
 	for n := range 5 {
@@ -53,15 +52,15 @@ func TestAuditFollowSurvivesRestarts(t *testing.T) {
 		seqs = append(seqs, strings.Fields(line)[0])
 	}
 	if got := strings.Join(seqs, " "); !strings.HasPrefix("3 4 5 6 7 8 9", got) || len(seqs) < 6 {
-		t.Errorf("it told %s", got)
+		t.Errorf("printed entries %s", got)
 	}
-	if !strings.Contains(errs.String(), "no answer; going on after entry 5") {
-		t.Errorf("it did not say so:\n%s", errs.String())
+	if !strings.Contains(errs.String(), "connection lost; resuming after entry 5") {
+		t.Errorf("missing reconnect message:\n%s", errs.String())
 	}
 }
 
-// exportProved follows a running control plane's audit while something
-// happens, exports it, and proves the export without the control plane.
+// checkAuditExport follows a running control plane's audit log during a change, then
+// exports the log and verifies the export offline.
 func exportProved(t *testing.T, dir string, muster func(want int, stdin string, args ...string) string, follow func(ctx context.Context, out *lines)) {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
@@ -76,7 +75,7 @@ func exportProved(t *testing.T, dir string, muster func(want int, stdin string, 
 	said := muster(0, "", "audit", "export", "--file", file)
 	_, head, _ := strings.Cut(said, "head ")
 	head, _, _ = strings.Cut(head, ":")
-	if s := muster(0, "", "audit", "verify", "--file", file, "--head", head); !strings.Contains(s, "the chain is whole: entries 1 to") {
-		t.Errorf("the export: %s", s)
+	if s := muster(0, "", "audit", "verify", "--file", file, "--head", head); !strings.Contains(s, "audit chain verified: entries 1 to") {
+		t.Errorf("verifying the export: %s", s)
 	}
 }

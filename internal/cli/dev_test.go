@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// lines is what a running command writes, with a bell for each write.
+// outputBuffer collects a running command's output and signals each write.
 type lines struct {
 	mu   sync.Mutex
 	b    bytes.Buffer
@@ -39,7 +39,7 @@ func (l *lines) String() string {
 	return l.b.String()
 }
 
-// until waits until the command has written what matches.
+// waitFor waits until the output matches pattern.
 func (l *lines) until(t *testing.T, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
@@ -49,14 +49,13 @@ func (l *lines) until(t *testing.T, pattern string) {
 		select {
 		case <-l.bell:
 		case <-limit.C:
-			t.Fatalf("%q never came:\n%s", pattern, l.String())
+			t.Fatalf("timed out waiting for %q:\n%s", pattern, l.String())
 		}
 	}
 }
 
-// TestDevIsAFleetForTheCommandLine starts muster dev as a person does, reads
-// the file that it writes, and takes a machine from its first announcement to a
-// node with the other commands. The story "muster dev" is this one.
+// TestDevEndToEnd starts "muster dev", loads the environment file that it writes, and
+// uses other commands to take a machine from its first announcement to a node.
 func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 	dir := t.TempDir()
 	out := &lines{bell: make(chan struct{}, 1)}
@@ -85,7 +84,7 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 	out.until(t, `m01 .*shows its 2 disks, waits for approval`)
 	out.until(t, `m01 .*its setup can be approved`)
 	if s := muster(0, "", "registration", "ls", "--state", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
-		t.Errorf("the list:\n%s", s)
+		t.Errorf("registration ls:\n%s", s)
 	}
 	muster(1, "SIM00009\n", "registration", "approve-setup", "SIM00001")
 	muster(0, "SIM00001\n", "registration", "approve-setup", "SIM00001", "--hostname", "web1", "--wait")
@@ -101,7 +100,7 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 		{"operator ls", "admin"},
 		{"booter ls", "dev"},
 		{"audit ls", "approve_setup"},
-		{"audit verify", "the chain is whole"},
+		{"audit verify", "audit chain verified"},
 		{"version", "musterd"},
 	} {
 		if s := muster(0, "", strings.Fields(c.args)...); !strings.Contains(s, c.want) {
@@ -111,7 +110,7 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 	exportProved(t, dir, muster, func(ctx context.Context, out *lines) {
 		run(ctx, env{stdout: out, stderr: out, getenv: func(k string) string { return vars[k] }, now: time.Now, dial: dial, abs: noFile}, []string{"audit", "ls", "--follow"})
 	})
-	// Anybody with the password and the fingerprint gets in by themselves.
+	// The password and the CA fingerprint are enough to log in.
 	password, err := os.ReadFile(filepath.Join(dir, "admin.password"))
 	if err != nil {
 		t.Fatal(err)
@@ -125,7 +124,7 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 	muster(3, string(password), "login", "--url", url, "--fingerprint", strings.Repeat("0", 64))
 	muster(0, string(password), "login", "--url", url, "--fingerprint", print)
 	muster(0, "", "registration", "show", "web1")
-	stranger := filepath.Join(dir, "stranger.key")
+	stranger := filepath.Join(dir, "unknown.key")
 	if err := os.WriteFile(stranger, []byte("mus_000000000000_"+strings.Repeat("0", 43)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -133,14 +132,14 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 
 	stop()
 	if code := <-ended; code != 0 {
-		t.Errorf("muster dev ended with %d:\n%s", code, out.String())
+		t.Errorf("muster dev exited with %d:\n%s", code, out.String())
 	}
-	if !strings.Contains(out.String(), "goes on") {
-		t.Errorf("it does not say how to go on:\n%s", out.String())
+	if !strings.Contains(out.String(), "to resume") {
+		t.Errorf("missing resume hint:\n%s", out.String())
 	}
 }
 
-// sourced reads what a shell would.
+// readEnvFile parses the export statements of a shell environment file.
 func sourced(t *testing.T, file string) map[string]string {
 	t.Helper()
 	b, err := os.ReadFile(file)
@@ -157,7 +156,7 @@ func sourced(t *testing.T, file string) map[string]string {
 	return vars
 }
 
-// fingerprint is what musterd prints at its first start.
+// caFingerprint returns the fingerprint that musterd prints at its first start.
 func fingerprint(file string) (string, error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -165,7 +164,7 @@ func fingerprint(file string) (string, error) {
 	}
 	block, _ := pem.Decode(b)
 	if block == nil {
-		return "", fmt.Errorf("%s holds no certificate", file)
+		return "", fmt.Errorf("%s contains no certificate", file)
 	}
 	sum := sha256.Sum256(block.Bytes)
 	return hex.EncodeToString(sum[:]), nil

@@ -13,12 +13,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// cliDocs is the whole help as one page.
+// cliDocs renders the help of every command as one Markdown page.
 func cliDocs(root *cobra.Command) string {
 	var b strings.Builder
-	b.WriteString("# The muster command line\n\nGenerated from the program's own help: `make generate`.\n\n")
+	b.WriteString("# CLI reference\n\nGenerated from the built-in help by `make generate`. Do not edit.\n\n")
 	fmt.Fprintf(&b, "```text\n%s\n```\n", root.Long)
-	fmt.Fprintf(&b, "\nFlags that every command takes:\n\n```text\n%s```\n", root.PersistentFlags().FlagUsages())
+	fmt.Fprintf(&b, "\nGlobal flags:\n\n```text\n%s```\n", root.PersistentFlags().FlagUsages())
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		for _, s := range c.Commands() {
@@ -84,8 +84,8 @@ func TestDocsAreNotStale(t *testing.T) {
 	}
 }
 
-// TestEveryCommandTeaches demands an example and a sentence of every command,
-// and a story of every leaf.
+// Every command needs a summary. Every leaf command also needs an example and a script
+// test.
 func TestEveryCommandTeaches(t *testing.T) {
 	a := &app{env: env{getenv: func(string) string { return "" }}}
 	stories, err := os.ReadDir("testdata/script")
@@ -104,7 +104,7 @@ func TestEveryCommandTeaches(t *testing.T) {
 	walk = func(c *cobra.Command) {
 		for _, s := range c.Commands() {
 			if s.Short == "" || strings.HasSuffix(s.Short, ".") {
-				t.Errorf("%s: a short sentence without a full stop is wanted, not %q", s.CommandPath(), s.Short)
+				t.Errorf("%s: want a summary without a trailing period, got %q", s.CommandPath(), s.Short)
 			}
 			if s.HasSubCommands() {
 				walk(s)
@@ -114,15 +114,15 @@ func TestEveryCommandTeaches(t *testing.T) {
 				t.Errorf("%s: no example", s.CommandPath())
 			}
 			if !strings.Contains(told.String(), s.CommandPath()) {
-				t.Errorf("%s: no story", s.CommandPath())
+				t.Errorf("%s: not used in any script test", s.CommandPath())
 			}
 		}
 	}
 	walk(a.rootCmd())
 }
 
-// TestEveryVerbIsACommand: what the rows let an operator say can be said here,
-// in the same words but for rm.
+// Every operator verb in the transition tables has a command of the same name, except
+// that "delete" is "rm".
 func TestEveryVerbIsACommand(t *testing.T) {
 	a := &app{env: env{getenv: func(string) string { return "" }}}
 	for group, on := range map[string]lifecycle.Subject{"registration": lifecycle.Registrations, "boot": lifecycle.BootRecords, "machine": lifecycle.Machines} {
@@ -133,14 +133,13 @@ func TestEveryVerbIsACommand(t *testing.T) {
 			}
 			c, _, err := a.rootCmd().Find([]string{group, verb})
 			if err != nil || c.Name() != verb {
-				t.Errorf("an operator may %s, and there is no muster %s %s", i.Verb, group, verb)
+				t.Errorf("operator verb %s has no command muster %s %s", i.Verb, group, verb)
 			}
 		}
 	}
 }
 
-// TestHelpIsForPeople: no command panics on --help, and help goes to standard
-// output with exit code 0.
+// Every command prints its help on stdout and exits with code 0.
 func TestHelpIsForPeople(t *testing.T) {
 	a := &app{env: env{getenv: func(string) string { return "" }}}
 	var walk func(c *cobra.Command)

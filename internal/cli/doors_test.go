@@ -43,7 +43,7 @@ func (m *memory) IssueEnrollmentToken(_ context.Context, n api.IssueEnrollmentTo
 	t := api.IssuedEnrollmentToken{Token: "musen1_planted", EnrollmentToken: api.EnrollmentToken{ID: "q2qywnguwzb4", State: api.TokenUnused,
 		Comment: n.Comment, AsNode: n.AsNode, CreatedAt: noon, CreatedBy: "operator:admin", ExpiresAt: noon.Add(time.Hour)}}
 	if n.AsNode != "" {
-		t.EnrollmentOutcome = &api.EnrollmentOutcome{Outcome: "same_node", NodeID: n.AsNode, Reason: "it would be node " + n.AsNode + " again"}
+		t.EnrollmentOutcome = &api.EnrollmentOutcome{Outcome: "same_node", NodeID: n.AsNode, Reason: "it would return as node " + n.AsNode + " again"}
 	}
 	m.tokens = append(m.tokens, t.EnrollmentToken)
 	return t, m.up()
@@ -56,5 +56,5 @@ func (m *memory) RevokeEnrollmentToken(_ context.Context, id string) error {
 			return m.up()
 		}
 	}
-	return api.Problemf(api.CodeNotFound, "there is no enrolment token %s", id)
+	return api.Problemf(api.CodeNotFound, "there is no enrollment token %s", id)
 }

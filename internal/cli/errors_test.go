@@ -18,7 +18,7 @@ import (
 	"muster.internal/client"
 )
 
-// try runs one command against the usual fleet.
+// runCommand runs one command against the default fake fleet.
 func try(t *testing.T, stdout io.Writer, args ...string) (code int, stderr string) {
 	t.Helper()
 	var e bytes.Buffer
@@ -33,8 +33,8 @@ type full struct{}
 
 func (full) Write([]byte) (int, error) { return 0, errors.New("no space left on device") }
 
-// TestOutputThatIsLost is a failure, whatever the format: a script that keeps
-// a key in a file on a full disk must hear of it.
+// A failed write to stdout is an error in every format, so that a script that saves a
+// key to a full disk notices.
 func TestOutputThatIsLost(t *testing.T) {
 	for _, args := range []string{"registration ls", "registration ls -o json", "key ls -o json", "audit ls", "version", "policy show", "node ls", "booter ls"} {
 		if code, said := try(t, full{}, strings.Fields(args)...); code != exitFailed || !strings.Contains(said, "no space left") {
@@ -44,12 +44,12 @@ func TestOutputThatIsLost(t *testing.T) {
 	for _, format := range []string{"table", "json"} {
 		code, said := try(t, full{}, "key", "create", "--scope", "booter", "-o", format)
 		if code != exitFailed || !strings.Contains(said, "muster key revoke ") {
-			t.Errorf("a key whose secret is lost (%s): exit %d, %q", format, code, said)
+			t.Errorf("key create with lost output (%s): exit %d, %q", format, code, said)
 		}
 	}
 }
 
-// A policy file of two documents is not cut short to the first.
+// A policy file with two YAML documents is rejected, not truncated to the first.
 func TestPolicyOfTwoDocuments(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "policy.yaml")
 	if err := os.WriteFile(file, []byte("rows: []\n---\nrows: []\n"), 0o600); err != nil {
@@ -60,10 +60,10 @@ func TestPolicyOfTwoDocuments(t *testing.T) {
 	}
 }
 
-// A node goes by the beginning of its id, and by no beginning that two have.
+// A node is found by a unique ID prefix, but not by an ambiguous one.
 func TestNodeByTheBeginningOfItsID(t *testing.T) {
 	f := usual()
-	for ref, want := range map[string]string{f.nodes[0].ID[:len(f.nodes[0].ID)-1]: "", f.nodes[0].ID[:3]: "is no node"} {
+	for ref, want := range map[string]string{f.nodes[0].ID[:len(f.nodes[0].ID)-1]: "", f.nodes[0].ID[:3]: "no node or machine matches"} {
 		n, err := findNode(t.Context(), f, ref)
 		if want == "" && (err != nil || n.ID != f.nodes[0].ID) || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, %v", ref, n.ID, err)
@@ -72,13 +72,12 @@ func TestNodeByTheBeginningOfItsID(t *testing.T) {
 	twin := f.nodes[0]
 	twin.ID = twin.ID[:8] + "-0000-7000-8000-000000000000"
 	f.nodes = append(f.nodes, twin)
-	if _, err := findNode(t.Context(), f, twin.ID[:8]); err == nil || !strings.Contains(err.Error(), "2 nodes have ids that begin with") {
-		t.Errorf("two begin so: %v", err)
+	if _, err := findNode(t.Context(), f, twin.ID[:8]); err == nil || !strings.Contains(err.Error(), "2 node IDs start with") {
+		t.Errorf("ambiguous prefix: %v", err)
 	}
 }
 
-// TestNearMiss: a command that does not exist is told with what it may have been,
-// in one line, at the top as further down.
+// An unknown command yields a one-line error with suggestions, at every level.
 func TestNearMiss(t *testing.T) {
 	for args, want := range map[string]string{
 		"event --last 3":       `unknown command "event" for "muster": did you mean events?`,
@@ -94,7 +93,7 @@ func TestNearMiss(t *testing.T) {
 	}
 }
 
-// TestLeft: what was opened for an hour a moment ago is open for an hour.
+// Remaining time is rounded, so an hour that has just begun shows as 1h.
 func TestLeft(t *testing.T) {
 	for d, want := range map[time.Duration]string{
 		time.Hour - time.Millisecond:        "1h",
@@ -112,7 +111,7 @@ func TestLeft(t *testing.T) {
 	}
 }
 
-// TestErrorsAsJSON: with --output json whatever goes wrong is one object.
+// With --output json, every error is one JSON object.
 func TestErrorsAsJSON(t *testing.T) {
 	for _, c := range []struct {
 		args string
@@ -148,7 +147,7 @@ func TestErrorsAsJSON(t *testing.T) {
 	}
 }
 
-// TestErrorsDoNotSteerTheTerminal: they may repeat what a machine said.
+// Errors may quote untrusted text from a machine.
 func TestErrorsDoNotSteerTheTerminal(t *testing.T) {
 	var b bytes.Buffer
 	a := &app{env: env{stderr: &b}}

@@ -20,7 +20,7 @@ import (
 
 const captures = "../proto/dhcp/testdata/pcap/"
 
-// captured are the DHCP requests of a capture of real firmware.
+// capturedRequests returns the DHCP requests in a capture of real firmware.
 func captured(t *testing.T, name string) (ps [][]byte) {
 	t.Helper()
 	f, err := os.Open(captures + name)
@@ -40,17 +40,17 @@ func captured(t *testing.T, name string) (ps [][]byte) {
 	return ps
 }
 
-// A silence is one case of docs/explain.md.
+// A bootFailure is one example in docs/explain.md.
 type silence struct {
 	title  string
 	pcap   string
-	packet int                   // of the capture's requests, the one heard
-	record api.BootRecord        // State empty: there is none
-	policy func(*api.BootPolicy) // changes what the policy says
-	change func(s *explain.Site) // and what the booter has
+	packet int                   // index of the captured request that the booter received
+	record api.BootRecord        // an empty State means no record
+	policy func(*api.BootPolicy) // modifies the boot policy
+	change func(s *explain.Site) // modifies the booter's state
 	after  func(e *explain.Evidence)
-	edit   func(p *dhcp.Packet) // what this firmware says otherwise
-	loaded bool                 // it was answered, and got all of its image
+	edit   func(p *dhcp.Packet) // modifies the request
+	loaded bool                 // the machine was answered and downloaded its image
 }
 
 const (
@@ -66,36 +66,36 @@ func silences() []silence {
 	}
 	return []silence{
 		{title: "The control plane has no record: the booter's reports do not arrive", pcap: uefiCard},
-		{title: "The boot policy lets nobody in by itself", pcap: uefiCard, record: unadmitted("the boot policy does not take in machines by itself (auto_enroll is off)"),
+		{title: "Automatic enrollment is off", pcap: uefiCard, record: unadmitted("the boot policy does not take in machines by itself (auto_enroll is off)"),
 			policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
-		{title: "It is not on the allowlist", pcap: biosCard, record: unadmitted("the allowlist has neither its service tag nor its MAC prefix")},
-		{title: "Its network is full", pcap: uefiCard, record: unadmitted("its network has no free address left")},
-		{title: "It came in on a network that the policy does not know", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted("it came in on none of the boot policy's networks")},
-		{title: "It is decommissioned", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State = api.BootDecommissioned })},
+		{title: "The machine is not on the allowlist", pcap: biosCard, record: unadmitted("the allowlist has neither its service tag nor its MAC prefix")},
+		{title: "The network has no free addresses", pcap: uefiCard, record: unadmitted("its network has no free address left")},
+		{title: "The request came from a network that is not in the policy", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted("it came in on none of the boot policy's networks")},
+		{title: "The boot record is decommissioned", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State = api.BootDecommissioned })},
 		{title: "No image is set", pcap: uefiCard, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentImage = nil }},
 		{title: "The booter has not staged the image", pcap: uefiCard, record: admitted, change: func(s *explain.Site) { s.Image = nil },
 			after: func(e *explain.Evidence) {
 				e.Booters[0].Staged, e.Booters[0].Errors = nil, []string{"staging debian-12-3: no space left on device"}
 			}},
-		{title: "The image has nothing for its architecture", pcap: "gold-d-aavmf-pxe-ipxe2025.pcap", record: admitted},
-		{title: "Its kernel arguments are never served", pcap: biosCard, record: with(func(r *api.BootRecord) { r.KernelArgs = []string{"quiet", "destroy_zpools=true"} })},
-		{title: "It has no address", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.Address = "" })},
-		{title: "Its network was taken out of the policy", pcap: uefiCard, record: admitted, policy: func(p *api.BootPolicy) { p.Networks = nil }},
-		{title: "It takes another DHCP server's offer", pcap: uefiCard, packet: 1, record: admitted},
-		{title: "It does not ask for something to boot", pcap: biosCard, packet: 2, record: admitted},
-		{title: "Its firmware is of a kind that nothing is served to", pcap: uefiCard, record: admitted, edit: func(p *dhcp.Packet) { p.Set(dhcp.OptArch, []byte{0, 6}) }},
-		{title: "The booter's host lacks the boot loader", pcap: uefiCard, record: admitted, change: func(s *explain.Site) {
+		{title: "The image does not support the machine's architecture", pcap: "gold-d-aavmf-pxe-ipxe2025.pcap", record: admitted},
+		{title: "The record has forbidden kernel arguments", pcap: biosCard, record: with(func(r *api.BootRecord) { r.KernelArgs = []string{"quiet", "destroy_zpools=true"} })},
+		{title: "The record has no address", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.Address = "" })},
+		{title: "The record's network was removed from the policy", pcap: uefiCard, record: admitted, policy: func(p *api.BootPolicy) { p.Networks = nil }},
+		{title: "The machine accepted another DHCP server's offer", pcap: uefiCard, packet: 1, record: admitted},
+		{title: "The request is not a boot request", pcap: biosCard, packet: 2, record: admitted},
+		{title: "The firmware type is not supported", pcap: uefiCard, record: admitted, edit: func(p *dhcp.Packet) { p.Set(dhcp.OptArch, []byte{0, 6}) }},
+		{title: "The boot loader is missing on the booter host", pcap: uefiCard, record: admitted, change: func(s *explain.Site) {
 			s.NoLoader = map[string]bool{}
 			for _, l := range boot.Loaders() {
 				s.NoLoader[l] = true
 			}
 		}},
-		{title: "It loaded its image, and strict mode refuses what it announces", pcap: uefiCard, record: admitted, loaded: true, policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
-		{title: "It loaded its image, and waits because its evidence is another machine's", pcap: uefiCard, record: admitted, loaded: true, after: func(e *explain.Evidence) {
+		{title: "The machine booted, but strict mode rejects its announcement", pcap: uefiCard, record: admitted, loaded: true, policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
+		{title: "The machine booted, but conflicts with another machine", pcap: uefiCard, record: admitted, loaded: true, after: func(e *explain.Evidence) {
 			e.Waiting = []api.Machine{{ID: "019add0c-7b00-7000-8000-000000000066", State: api.MachineConflict, Incumbent: uuidWeb1, Reason: "same UUID, other serial number and other disks",
 				Actions: []string{"separate", "accept", "forget"}, FirstSeen: noon.Add(-4 * time.Minute), LastSeen: noon.Add(-20 * time.Second)}}
 		}},
-		{title: "It was expunged", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State, r.ServerUUID = api.BootDecommissioned, uuidWeb1 }),
+		{title: "The machine was expunged", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State, r.ServerUUID = api.BootDecommissioned, uuidWeb1 }),
 			after: func(e *explain.Evidence) {
 				e.Tombstone = func(string) *api.Expunged {
 					return &api.Expunged{At: noon.Add(-50 * time.Hour), By: "operator:admin", Reason: "stolen from rack 4"}
@@ -104,8 +104,8 @@ func silences() []silence {
 	}
 }
 
-// explained makes one case true and explains it: a packet as it was captured,
-// put through the decision that gates the booter.
+// explainBoot sets up the case, runs its captured packet through the booter's decision
+// logic, and returns the explanation.
 func (c silence) explained(t *testing.T) api.BootExplanation {
 	t.Helper()
 	var p dhcp.Packet
@@ -155,7 +155,8 @@ func (c silence) explained(t *testing.T) api.BootExplanation {
 	return explain.Boot(e)
 }
 
-// wholeBoot is a boot whose first question was ask, and which got everything.
+// successfulBoot returns the steps of a boot that starts with ask and downloads every
+// file.
 func (c silence) wholeBoot(ask api.BootStep, image api.Image) []api.BootStep {
 	ask.First, ask.At, ask.Count = noon.Add(-6*time.Minute), noon.Add(-6*time.Minute), 1
 	steps := []api.BootStep{ask}
@@ -167,13 +168,13 @@ func (c silence) wholeBoot(ask api.BootStep, image api.Image) []api.BootStep {
 	return steps
 }
 
-// TestExplainDocs writes docs/explain.md: what the command says of silences of
-// every kind. Every command that it advises is one that there is.
+// TestExplainDocs generates docs/explain.md, the output of "boot explain" for each kind
+// of failure, and checks that every suggested command exists.
 func TestExplainDocs(t *testing.T) {
 	const path = "../../docs/explain.md"
 	var b bytes.Buffer
-	b.WriteString("# Why does this machine not boot?\n\nWhat `muster boot explain MAC` says of each kind of silence. Written by a test, from packets\n" +
-		"that real firmware sent and the very decision that gates the booter: `make generate`.\n")
+	b.WriteString("# Why does this machine not boot?\n\nThis page shows the output of `muster boot explain MAC` for each kind of failure. `make generate`\n" +
+		"creates it by running packets captured from real firmware through the booter's decision logic.\n")
 	verdicts := map[string]bool{}
 	for _, c := range silences() {
 		x := c.explained(t)
@@ -191,12 +192,13 @@ func TestExplainDocs(t *testing.T) {
 		}
 	}
 	if len(verdicts) < 14 {
-		t.Errorf("only %d kinds of silence: %v", len(verdicts), sortedKeys(verdicts))
+		t.Errorf("only %d kinds of failure: %v", len(verdicts), sortedKeys(verdicts))
 	}
 	compare(t, path, b.String())
 }
 
-// realCommand fails for a muster command that this program does not take.
+// checkCommandExists fails the test if command is a muster command line that does not
+// parse.
 func realCommand(t *testing.T, command string) {
 	t.Helper()
 	words := strings.Fields(strings.ReplaceAll(command, "'", ""))
@@ -206,7 +208,7 @@ func realCommand(t *testing.T, command string) {
 	root := (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd()
 	c, rest, err := root.Find(words[1:])
 	if err != nil || c == root || c.HasSubCommands() {
-		t.Errorf("%q is no command: %v", command, err)
+		t.Errorf("%q is not a command: %v", command, err)
 		return
 	}
 	if err := c.ParseFlags(rest); err != nil {
@@ -233,7 +235,7 @@ func compare(t *testing.T, path, got string) {
 	}
 }
 
-// TestCapturesDocs: what --pcap says of each capture that there is.
+// TestExplainCaptures compares the --pcap output for each capture with a golden file.
 func TestCapturesDocs(t *testing.T) {
 	files, err := filepath.Glob(captures + "*.pcap")
 	if err != nil || len(files) < 7 {
@@ -245,12 +247,12 @@ func TestCapturesDocs(t *testing.T) {
 		if code := run(t.Context(), e, []string{"boot", "explain", "--pcap", f, "--offline"}); code != 0 {
 			t.Fatalf("%s: exit %d, %s", f, code, errs.String())
 		}
-		compare(t, "testdata/wire/"+strings.TrimSuffix(filepath.Base(f), ".pcap")+".txt", out.String())
+		compare(t, "testdata/capture/"+strings.TrimSuffix(filepath.Base(f), ".pcap")+".txt", out.String())
 	}
 }
 
-// TestIncompleteCaptures: of a capture that is cut off or damaged everything
-// that can be read is shown, and the exit code says that it was not all.
+// The readable part of a truncated or corrupt capture is shown, and the exit code
+// reports the failure.
 func TestIncompleteCaptures(t *testing.T) {
 	whole, err := os.ReadFile(captures + uefiCard)
 	if err != nil {
@@ -259,16 +261,16 @@ func TestIncompleteCaptures(t *testing.T) {
 	damaged := slices.Clone(whole)
 	damaged[24+16+14] = 0x41 // the first frame's IP header is too short
 	short := slices.Clone(whole)
-	short[24+12]++ // there was more of the first frame
+	short[24+12]++ // the first frame was longer than its captured part
 	for name, c := range map[string]struct {
 		file []byte
 		says string
 	}{
-		"whole":                    {whole, ""},
-		"cut in the last frame":    {whole[:len(whole)-100], "after frame 7 the file breaks off: its end is missing"},
-		"cut behind a header":      {whole[:24+16], "after frame 0 the file breaks off"},
-		"a header that is damaged": {damaged, "the headers of 1 frames are damaged"},
-		"captured in part":         {short, "of 1 frames the file holds the beginning alone"},
+		"whole":                 {whole, ""},
+		"cut in the last frame": {whole[:len(whole)-100], "after frame 7 the file breaks off: its end is missing"},
+		"cut after a header":    {whole[:24+16], "after frame 0 the file breaks off"},
+		"corrupt header":        {damaged, "the headers of 1 frames are damaged"},
+		"partial frame":         {short, "of 1 frames the file holds the beginning alone"},
 	} {
 		for _, command := range []string{"explain", "replay"} {
 			for _, format := range []string{"table", "json"} {

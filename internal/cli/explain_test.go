@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// ExplainBoot joins what the story's fleet holds, as the control plane does.
+// ExplainBoot assembles the evidence from the fake fleet, as the control plane does.
 func (m *memory) ExplainBoot(_ context.Context, mac string) (api.BootExplanation, error) {
 	if m.followed++; m.followed > 1 && m.idle != nil {
 		m.idle()
@@ -33,7 +33,7 @@ func (m *memory) ExplainBoot(_ context.Context, mac string) (api.BootExplanation
 	return explain.Boot(e), m.up()
 }
 
-// heard makes a trace of a card whose firmware asks again and again.
+// retryingTrace returns the trace of a NIC whose firmware keeps sending DISCOVER.
 func heard(mac string) api.BootTrace {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// everyFlag calls do for each flag of each command, with a tree of its own.
+// forEachFlag calls do for every flag of every command, each in a fresh command tree.
 func everyFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Flag)) {
 	t.Helper()
 	fresh := func() *cobra.Command {
@@ -27,7 +27,7 @@ func everyFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Fl
 			if err != nil {
 				t.Fatal(err)
 			}
-			again.LocalFlags() // a root's flags are all its own only now
+			again.LocalFlags() // merges the persistent flags
 			t.Run(strings.Join(append(path, f.Name), " "), func(t *testing.T) { do(t, again, again.Flag(f.Name)) })
 		})
 		for _, s := range c.Commands() {
@@ -37,7 +37,7 @@ func everyFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Fl
 	walk(nil, fresh())
 }
 
-// given is what the program says to one flag with one value.
+// setFlag parses and validates one flag value, as the CLI would.
 func given(c *cobra.Command, flag, value string) error {
 	if err := c.ParseFlags([]string{"--" + flag + "=" + value}); err != nil {
 		return flagError(c, err)
@@ -45,8 +45,8 @@ func given(c *cobra.Command, flag, value string) error {
 	return validateNonEmpty(c, nil)
 }
 
-// TestEmptyIsNotTheDefault: whatever is given and empty is refused, except
-// where the help says what it clears.
+// An empty value is rejected, unless the flag's help documents that it clears a
+// setting.
 func TestEmptyIsNotTheDefault(t *testing.T) {
 	everyFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		for _, value := range []string{"", "  "} {
@@ -69,13 +69,13 @@ func TestEmptyIsNotTheDefault(t *testing.T) {
 			words = append(words, "--reason", "x")
 		}
 		if code, said := try(t, io.Discard, words...); code != exitUsage || !strings.Contains(said, "is empty") {
-			t.Errorf("%s with nothing: exit %d, %s", args, code, said)
+			t.Errorf("%s with an empty argument: exit %d, %s", args, code, said)
 		}
 	}
 }
 
-// TestFarTooLong: a file's content in place of its name is not repeated, and goes
-// nowhere.
+// An overlong value, such as a file's content in place of its name, is rejected without
+// being echoed.
 func TestFarTooLong(t *testing.T) {
 	for _, args := range [][]string{
 		{"token", "revoke", strings.Repeat("x", maxArgLen+1)},
@@ -88,20 +88,19 @@ func TestFarTooLong(t *testing.T) {
 	}
 }
 
-// TestNumbersAreBounded: no flag takes a number that does not fit, or tells
-// people what a parser calls the mistake.
+// Numeric flags reject invalid and out-of-range values, without exposing parser errors.
 func TestNumbersAreBounded(t *testing.T) {
 	everyFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		var want string
 		switch f.Value.Type() {
 		case "int", "int64", "uint", "uint16":
-			want = "is not a whole number from "
+			want = "is not an integer from "
 		case "duration":
-			want = "is not a length of time like "
+			want = "is not a duration such as "
 		case "float64":
 			want = "is not a number"
 		case "bool":
-			want = "is neither true nor false"
+			want = "is not true or false"
 		default:
 			return
 		}
@@ -135,7 +134,7 @@ func TestNumbersAreBounded(t *testing.T) {
 	}
 }
 
-// TestDefaultsAreSaid: a help that shows a default has one.
+// No flag's help shows an empty default.
 func TestDefaultsAreSaid(t *testing.T) {
 	everyFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		if text := c.LocalFlags().FlagUsages(); strings.Contains(text, "(default )") {
@@ -144,12 +143,12 @@ func TestDefaultsAreSaid(t *testing.T) {
 	})
 }
 
-// A lifetime that is misread must never become a longer one: 0 seconds mean for
-// ever to the API, and a product that overflows may come out as anything.
+// A misparsed duration must never become a longer one: 0 seconds means no expiry to the
+// API, and an overflow can produce any value.
 func TestParseDays(t *testing.T) {
 	for in, want := range map[string]time.Duration{
 		"1s": time.Second, "12h": 12 * time.Hour, "90d": 90 * 24 * time.Hour, "106751d": 106751 * 24 * time.Hour,
-		// refused
+		// invalid
 		"": 0, "0": 0, "0d": 0, "-1h": 0, "-1d": 0, "d": 0, "1.5d": 0, "30": 0, "\u00fc": 0,
 		"1ns": 0, "999ms": 0,
 		"106752d": 0, "1000000d": 0, "99999999999d": 0, "-9223372036854775808d": 0, "99999999999999999999d": 0,

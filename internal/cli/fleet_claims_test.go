@@ -28,14 +28,14 @@ func (m *memory) claim(id string) (*api.Claim, error) {
 	return &m.claims[i], m.up()
 }
 
-// Claim answers who waits with another state, at once.
+// Claim answers a long poll immediately, with a changed state.
 func (m *memory) Claim(_ context.Context, id string, w api.ClaimWait) (api.Claim, error) {
 	c, err := m.claim(id)
 	if err != nil {
 		return api.Claim{}, err
 	}
 	if w.Unless == c.State {
-		c.State, c.StateReason = api.ClaimDraining, "the node is to be quiesced"
+		c.State, c.StateReason = api.ClaimDraining, "the node is being drained"
 	}
 	return *c, nil
 }
@@ -77,7 +77,7 @@ func (m *memory) endClaim(id string, how api.ClaimEnd, reason string) (api.Claim
 	return *c, nil
 }
 
-// TestClaimEnd: when a claim ends is true of one that is overdue, too.
+// The end of a claim is also correct when the claim is overdue.
 func TestClaimEnd(t *testing.T) {
 	given := noon.Add(9 * time.Minute)
 	for _, c := range []struct {
@@ -88,7 +88,7 @@ func TestClaimEnd(t *testing.T) {
 	}{
 		{5 * time.Minute, nil, api.ClaimHeld, "in 5m"},
 		{5 * time.Minute, &given, api.ClaimDraining, "in 5m"},
-		{-16 * time.Second, &given, api.ClaimHeld, "overdue, given another 9m"},
+		{-16 * time.Second, &given, api.ClaimHeld, "overdue, extended by 9m"},
 		{-16 * time.Second, nil, api.ClaimHeld, "now"},
 		{-16 * time.Second, nil, api.ClaimReleased, "expired"},
 	} {

@@ -42,12 +42,12 @@ func (m *memory) Declaration(_ context.Context, id string) (api.NodeDeclaration,
 	}
 	d, told := m.told[id]
 	if !told {
-		return d, api.Problemf(api.CodeNotFound, "nothing was declared of node %s yet", id)
+		return d, api.Problemf(api.CodeNotFound, "node %s has no declaration", id)
 	}
 	return d, nil
 }
 
-// SendCommand has a host that does everything at once.
+// OrderNode simulates an agent that completes every command immediately.
 func (m *memory) SendCommand(_ context.Context, id string, kind api.CommandKind) (api.NodeCommand, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeCommand{}, err
@@ -63,7 +63,7 @@ func (m *memory) NodeReport(_ context.Context, id string) (api.NodeReport, error
 	r := resource.Report{Generation: 1, Trigger: "declaration", Started: noon.Add(-time.Minute), Finished: noon.Add(-time.Minute), Version: "1.0", Outcome: resource.OutcomeKept, Lines: []resource.Line{
 		{Ref: "package:chrony", Outcome: resource.OutcomeOK},
 		{Ref: "file:/etc/motd", Outcome: resource.OutcomeChanged, Did: "updated", Fought: true},
-		{Ref: "file:/etc/issue", Outcome: resource.OutcomeKept, Reason: "it is not ours"},
+		{Ref: "file:/etc/issue", Outcome: resource.OutcomeKept, Reason: "not managed by muster"},
 	}}
 	return api.NodeReport{NodeID: id, ReportedAt: noon.Add(-time.Minute), Report: r, Notable: &r}, nil
 }
@@ -80,7 +80,7 @@ func (m *memory) ResolveConflict(ctx context.Context, id string, r api.ConflictR
 	}
 	declared := d.Declaration.Find(r.Ref)
 	if declared == nil {
-		return d, api.Problemf(api.CodeConflict, "%s of node %s is in no conflict", r.Ref, id)
+		return d, api.Problemf(api.CodeConflict, "%s of node %s has no conflict", r.Ref, id)
 	}
 	declared.Resolve = r.Resolve
 	d.Generation++
@@ -101,7 +101,7 @@ func (m *memory) Providers(context.Context) ([]api.Provider, error) { return m.p
 
 func (m *memory) RemoveProvider(_ context.Context, name string) error {
 	if len(m.grants) > 0 {
-		return api.Problemf(api.CodeConflict, "1 grants stand at provider %s", name)
+		return api.Problemf(api.CodeConflict, "provider %s has active grants", name)
 	}
 	m.providers = nil
 	return nil
@@ -120,7 +120,7 @@ func (m *memory) NodeGrants(_ context.Context, id string) ([]api.Grant, error) {
 
 func (m *memory) RevokeGrant(_ context.Context, id, provider string) (api.Grant, error) {
 	if len(m.grants) == 0 {
-		return api.Grant{}, api.Problemf(api.CodeNotFound, "node %s has no grant at %q that is not over", id, provider)
+		return api.Grant{}, api.Problemf(api.CodeNotFound, "node %s has no active grant at %q", id, provider)
 	}
 	g := &m.grants[0]
 	g.State, g.Attempts, g.Error = api.GrantRevoking, 3, "no route to host"
@@ -143,7 +143,7 @@ func (m *memory) NodeHealth(_ context.Context, id string) (api.NodeHealth, error
 	}
 	return api.NodeHealth{NodeID: id, ReportedAt: noon, Placements: []api.PlacementHealth{
 		{ID: "p1", Healthy: true, CaughtUp: true, Since: noon.Add(-time.Hour)},
-		{ID: "p2", Since: noon, Reason: "nothing answers at port 5432"},
+		{ID: "p2", Since: noon, Reason: "no response on port 5432"},
 	}}, nil
 }
 

@@ -39,7 +39,7 @@ func (m *memory) Node(_ context.Context, id string) (api.NodeDetail, error) {
 	d.Disks = append(d.Disks, k)
 	d.Claims = m.claims
 	if m.foreign {
-		d.Foreign = []api.ForeignWorkload{{Kind: "vm", Name: "somebody-elses"}}
+		d.Foreign = []api.ForeignWorkload{{Kind: "vm", Name: "unmanaged"}}
 	}
 	return d, nil
 }
@@ -57,7 +57,7 @@ func (m *memory) TransitionNode(_ context.Context, id string, e api.Event) (api.
 	for i := range m.claims {
 		m.claims[i].State, m.claims[i].StateReason = api.ClaimHeld, ""
 		if n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove {
-			m.claims[i].State, m.claims[i].StateReason = api.ClaimDraining, "the node is to leave the fleet"
+			m.claims[i].State, m.claims[i].StateReason = api.ClaimDraining, "the node is being removed"
 		}
 	}
 	m.note(string(e), "node/"+id)
@@ -76,7 +76,7 @@ func (m *memory) ExpungeNode(ctx context.Context, id string, x api.ExpungeReques
 	}
 	r := m.regs[n.ServerUUID]
 	if x.Reason == "" {
-		return api.NodeDetail{}, api.Invalid("reason", "say why it is expunged")
+		return api.NodeDetail{}, api.Invalid("reason", "a reason is required")
 	}
 	if t := r.Tombstone; t != nil && t.Reason != x.Reason {
 		return api.NodeDetail{}, conflict("expunged", "", "node %s is expunged already, since %s, by %s, for this reason: %s", id, t.At, t.By, t.Reason)
@@ -239,7 +239,7 @@ func (m *memory) operator(name string) (int, error) {
 		}
 	}
 	if admins == 1 && m.people[i].Role == api.Admin {
-		return i, conflict("", "", "operator %s cannot go: nobody else is an admin", name)
+		return i, conflict("", "", "operator %s cannot be removed: no other admin exists", name)
 	}
 	return i, m.up()
 }

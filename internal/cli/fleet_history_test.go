@@ -7,7 +7,7 @@ import (
 	"muster.internal/api"
 )
 
-// uuidGone was deleted a day ago.
+// uuidGone is a machine that was deleted a day ago.
 const uuidGone = "4c4c4544-0043-5810-8032-00000000dead"
 
 func (m *memory) Moves(_ context.Context, f api.MoveFilter) ([]api.MoveRecord, error) {

@@ -7,8 +7,7 @@ import (
 	"muster.internal/api"
 )
 
-// The inventory of the one node: a disk more than the fleet holds, and firmware
-// that is old.
+// hardware returns the node's inventory, which has an unadopted disk and old firmware.
 func (m *memory) hardware() api.Hardware {
 	return api.Hardware{Vendor: "Dell Inc.", Product: "PowerEdge R640", Serial: "8CX2P53", MemoryMiB: 16384, BIOS: api.BIOS{Vendor: "Dell Inc.", Version: "2.8.1", Date: "06/26/2020"},
 		CPUs:  []api.CPU{{Socket: "CPU1", Model: "Xeon Silver 4110", Cores: 8, Threads: 16}},
@@ -87,7 +86,7 @@ func (m *memory) SetFirmwareMinimum(_ context.Context, x api.FirmwareMinimum) (a
 
 func (m *memory) RemoveFirmwareMinimum(_ context.Context, vendor, part string) error {
 	if len(m.minimums) == 0 {
-		return api.Problemf(api.CodeNotFound, "no minimum is stated for %q of %q", part, vendor)
+		return api.Problemf(api.CodeNotFound, "no minimum is set for %q of %q", part, vendor)
 	}
 	m.minimums = nil
 	return m.up()

@@ -13,7 +13,7 @@ const (
 	idNewcomer = "019add0c-7b00-7000-8000-0000000000b2"
 )
 
-// machines are web1's, and one that came with its UUID.
+// machines returns web1's machine and, if configured, one that conflicts with its UUID.
 func (m *memory) machines() []api.Machine {
 	known := api.Machine{ID: idWeb1, State: api.MachineKnown, ServerUUID: uuidWeb1, UUID: uuidWeb1, Serial: "8CX2P53",
 		MACs: []string{"52:54:00:77:00:01"}, BootMAC: "52:54:00:77:00:01", LastSeen: noon, Note: m.machineNote}
@@ -23,7 +23,7 @@ func (m *memory) machines() []api.Machine {
 	known.ConflictingMachines = []string{idNewcomer}
 	return []api.Machine{known, {ID: idNewcomer, State: api.MachineConflict, UUID: uuidWeb1, Serial: "8CX2P54", MACs: []string{"52:54:00:77:00:66"},
 		BootMAC: "52:54:00:77:00:66", Source: "10.77.0.166", Incumbent: uuidWeb1, Case: m.newcomer, Actions: inventory.Case(m.newcomer).Verbs(),
-		Reason: "the UUID is the same, but the serial number is another", LastSeen: noon}}
+		Reason: "the UUID is the same, but the serial number differs", LastSeen: noon}}
 }
 
 func (m *memory) Machines(_ context.Context, f api.MachineFilter) ([]api.Machine, error) {
@@ -49,9 +49,9 @@ func (m *memory) TransitionMachine(ctx context.Context, id string, e api.Event) 
 	}
 	m.note(string(e), "machine/"+id)
 	if verb := string(e); !slices.Contains(n.Actions, verb) && verb != "move_nic" {
-		return n, conflict(string(n.State), "", "cannot %s machine %s: its case is not one that this resolves", verb, id)
+		return n, conflict(string(n.State), "", "cannot %s machine %s: that does not resolve this conflict", verb, id)
 	}
-	m.newcomer, n.Reason = "", "it is a machine of its own: restart it"
+	m.newcomer, n.Reason = "", "separated as a new machine: reboot it"
 	return n, nil
 }
 
@@ -79,7 +79,7 @@ func (m *memory) NetworkUsage(context.Context) ([]api.NetworkUsage, error) {
 }
 
 func (m *memory) DiscoveryQuotas(context.Context) ([]api.DiscoveryQuota, error) {
-	return []api.DiscoveryQuota{{Name: "newcomers in conflict", Used: 1000, Cap: 1000, Expires: 86400, Note: "the cap bites"}}, m.up()
+	return []api.DiscoveryQuota{{Name: "machines in conflict", Used: 1000, Cap: 1000, Expires: 86400, Note: "the quota is full"}}, m.up()
 }
 
 func (m *memory) ApproveMachine(ctx context.Context, uuid, code string) (api.Registration, error) {

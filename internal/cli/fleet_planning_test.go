@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// A fleetPlan is what a memory shall be: it plans with the real planner, whenever
-// something is otherwise, and its hosts do everything at once.
+// fakePlanning is the planning state of a fakeFleet. It runs the real planner after
+// every change, and its agents apply everything immediately.
 type fleetPlan struct {
 	versions   []api.ModuleVersion // newest first
 	blueprints []api.BlueprintDetail
@@ -52,7 +52,7 @@ func (m *memory) input() planner.Input {
 	return in
 }
 
-// replan makes blueprints until nothing is to change.
+// replan runs the planner until it makes no more changes.
 func (m *memory) replan() {
 	for m.plan.target.Planning {
 		b, report := planner.Plan(m.input())
@@ -205,7 +205,7 @@ func (m *memory) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 		return api.BlueprintEntry{}, err
 	}
 	if m.plan.target.Planning {
-		return api.BlueprintEntry{}, conflict(m.plan.target.ID, "", "planning goes on: stop it first")
+		return api.BlueprintEntry{}, conflict(m.plan.target.ID, "", "planning is enabled: pause it first")
 	}
 	now, _ := m.Blueprint(ctx, "target")
 	b, report := blueprint.Restore(&old.Blueprint, &now.Blueprint, m.input().ID, noon, n.Reason, nil)

@@ -16,20 +16,19 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// noon is when every story happens.
+// noon is the fixed current time of the tests.
 var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
 const (
 	uuidWeb1 = "4c4c4544-0043-5810-8032-b8c04f503533" // approved
-	uuidBare = "4c4c4544-0044-5a10-8036-c7c04f4a5933" // awaits setup
-	uuidClaf = "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77" // shows a claim code
+	uuidBare = "4c4c4544-0044-5a10-8036-c7c04f4a5933" // awaiting setup
+	uuidClaf = "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77" // pending, with a claim code
 	goodPass = "correct horse"
 	goodKey  = "musop_AAAAAAAAAAAA_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 )
 
-// memory is a small true fleet: what is asked of it happens, and what is not
-// allowed is refused in the control plane's words. The zero value is empty;
-// usual fills it.
+// fakeFleet is an in-memory fleet that applies changes and rejects invalid ones like
+// the control plane. Create one with newFakeFleet.
 type memory struct {
 	fleet // nil; embedded so that a new API method needs no stub
 
@@ -49,42 +48,43 @@ type memory struct {
 	providers []api.Provider
 	grants    []api.Grant
 	claims    []api.Claim
-	traces    map[string]api.BootTrace // what booters saw of a card
+	traces    map[string]api.BootTrace // boot traces, by MAC address
 
-	followed int // how often somebody asked for an explanation
+	followed int // number of ExplainBoot calls
 	windows  map[api.WindowKind]api.Window
 	tokens   []api.EnrollmentToken
-	// newcomer is the case of a machine that waits, if one does.
+	// newcomer is the case of the conflicting machine, or empty if there is none.
 	newcomer string
 	shared   []api.SharedIdentity
 
 	plan fleetPlan
 
-	diskLabels  map[string]string // of the node's disk
+	diskLabels  map[string]string // labels of the node's disk
 	minimums    []api.FirmwareMinimum
 	expected    []api.ExpectedMachine
-	machineNote string // on the known machine
-	spare       bool   // an empty disk is plugged into the node
-	foreign     bool   // something runs on the node that is not muster's
-	// down stands for a control plane whose database is away.
+	machineNote string // note on the known machine
+	spare       bool   // the node has an empty, unadopted disk
+	foreign     bool   // the node runs a workload that muster does not manage
+	// down simulates a database outage.
 	down bool
-	// brokenAt stands for an entry that somebody rewrote.
+	// brokenAt is the sequence number of a tampered audit entry.
 	brokenAt int64
-	// idle is called when somebody waits for news of which there are none.
+	// idle is called when a long poll would block.
 	idle func()
-	// outcome is what an approved setup comes to; empty: success.
-	slow    bool // installs go on and on
-	watched bool // installs end under the eyes of who watches them
+	// The next three fields control approved setups. outcome is the failure reason, or
+	// empty for success.
+	slow    bool // setups never finish
+	watched bool // setups finish only after their log has been read
 	outcome string
-	// leaving is why the machine that waits is away, as of each look.
+	// leaving holds the disconnect reason to return from each successive poll.
 	leaving []string
 }
 
 func usual() *memory {
 	seen := noon.Add(-42 * time.Second)
 	m := &memory{
-		plan: fleetPlan{target: api.BlueprintTarget{Planning: true}, last: &api.PlanRun{At: seen, Seed: "7", Report: api.PlanReport{Waits: []api.PlanLine{{Text: "hosts still have the time to come back"}}}},
-			hooks: []api.HookCall{{ID: "p1.1", Placement: "p1", Name: "db-7", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookWaiting, Attempts: 3, CreatedAt: seen, RetryAt: &noon, Error: "example.net answers 503"},
+		plan: fleetPlan{target: api.BlueprintTarget{Planning: true}, last: &api.PlanRun{At: seen, Seed: "7", Report: api.PlanReport{Waits: []api.PlanLine{{Text: "agents may still reconnect"}}}},
+			hooks: []api.HookCall{{ID: "p1.1", Placement: "p1", Name: "db-7", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookWaiting, Attempts: 3, CreatedAt: seen, RetryAt: &noon, Error: "example.net returned 503"},
 				{ID: "p2.1", Placement: "p2", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookDone, Attempts: 1, CreatedAt: seen, DoneAt: &seen}}},
 		told: map[string]api.NodeDeclaration{},
 		regs: map[string]*api.Registration{}, codes: map[string]string{"K7P2QX": uuidClaf},
@@ -127,7 +127,7 @@ func (m *memory) note(action, subject string) {
 
 func (m *memory) up() error {
 	if m.down {
-		return api.Problemf(api.CodeUnavailable, "the control plane's database is away")
+		return api.Problemf(api.CodeUnavailable, "the control plane's database is unavailable")
 	}
 	return nil
 }
@@ -185,11 +185,11 @@ func (m *memory) Registration(_ context.Context, uuid string) (api.Registration,
 	}
 	if len(m.leaving) > 0 {
 		r.DisconnectReason, m.leaving = m.leaving[0], m.leaving[1:]
-		if len(m.leaving) == 0 { // it was back, and somebody approved it
+		if len(m.leaving) == 0 { // The machine reconnected and was approved.
 			r.State, r.SetupEpoch, m.watched = api.SettingUp, 1, true
 		}
 	}
-	if r.State == api.SettingUp && !m.slow && !m.watched { // the install ends as the knob says
+	if r.State == api.SettingUp && !m.slow && !m.watched { // Finish the setup with the configured outcome.
 		if r.State = api.Approved; m.outcome != "" {
 			r.State, r.LastSetupError = api.AwaitingSetup, m.outcome
 		}
@@ -222,7 +222,7 @@ func (m *memory) PlanSetup(_ context.Context, uuid string, q api.SetupRequest) (
 		return api.SetupPlan{}, err
 	}
 	if r.State != api.AwaitingSetup {
-		return api.SetupPlan{}, conflict(string(r.State), "disable", "machine %s does not await a setup", uuid)
+		return api.SetupPlan{}, conflict(string(r.State), "disable", "machine %s is not awaiting setup", uuid)
 	}
 	p := api.SetupPlan{ServerUUID: uuid, Serial: r.Serial, Pool: api.ZFS, Layout: "mirror", Capacity: r.Disks[0].Size, Compression: "on", Hostname: q.Hostname,
 		Image: &api.ImageRef{Name: "debian-12-3"}, Digest: "sha256:plan"}
@@ -250,7 +250,7 @@ func (m *memory) ApproveSetup(ctx context.Context, uuid string, a api.SetupAppro
 		return api.SetupGrant{}, err
 	}
 	if a.Plan != p.Digest {
-		return api.SetupGrant{}, conflict("awaiting_setup", "approve_setup", "the disks are not what you saw")
+		return api.SetupGrant{}, conflict("awaiting_setup", "approve_setup", "the disks have changed since the plan")
 	}
 	if a.Confirm != p.Serial {
 		return api.SetupGrant{}, api.Invalid("confirm", "this is not the machine's serial number")
@@ -270,7 +270,7 @@ func (m *memory) TransitionRegistration(_ context.Context, uuid string, e api.Ev
 	case e == lifecycle.Disable && r.State != api.SettingUp:
 		r.State = api.Disabled
 	case e == lifecycle.FactoryReset && m.foreign:
-		return api.Registration{}, conflict(string(r.State), "disable", "cannot factory-reset machine %s: workloads that are not muster's run there", uuid)
+		return api.Registration{}, conflict(string(r.State), "disable", "cannot factory-reset machine %s: it runs workloads that muster does not manage", uuid)
 	case e == lifecycle.FactoryReset && (r.State == api.Approved || r.State == api.Disabled):
 		r.State = api.AwaitingSetup
 	case e == lifecycle.Readmit && r.Tombstone != nil:
@@ -286,7 +286,7 @@ func (m *memory) TransitionRegistration(_ context.Context, uuid string, e api.Ev
 
 func (m *memory) DeleteRegistration(_ context.Context, uuid string) error {
 	if r := m.regs[uuid]; r != nil && (r.State == api.Approved || r.State == api.SettingUp) {
-		return conflict(string(r.State), "disable", "machine %s is a live member of the fleet and cannot be forgotten", uuid)
+		return conflict(string(r.State), "disable", "machine %s is a live member of the fleet and cannot be deleted", uuid)
 	}
 	for i := range m.nodes {
 		if n := &m.nodes[i]; n.ServerUUID == uuid {
@@ -341,7 +341,7 @@ func (m *memory) Keys(context.Context) ([]api.APIKey, error) { return m.keys, m.
 
 func (m *memory) CreateKey(_ context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
-		return api.CreatedKey{}, api.Invalid("scope", "agent keys are made by approvals alone")
+		return api.CreatedKey{}, api.Invalid("scope", "agent keys are created only by approvals")
 	}
 	k := api.APIKey{ID: fmt.Sprintf("key%09d", len(m.keys)+1), Scope: n.Scope, Comment: n.Comment, CreatedAt: noon, CreatedBy: "operator:admin"}
 	if n.ExpiresIn > 0 {
@@ -397,7 +397,7 @@ func (m *memory) RemoveBooter(_ context.Context, name string) error {
 	case i < 0:
 		return api.Problemf(api.CodeNotFound, "there is no booter %s", name)
 	case !m.booters[i].Stopped:
-		return conflict("reporting", "", "booter %s is not gone: it was last heard 2s ago", name)
+		return conflict("reporting", "", "booter %s is still reporting: last seen 2s ago", name)
 	}
 	m.booters = slices.Delete(m.booters, i, i+1)
 	m.note("remove_booter", "booter/"+name)

@@ -27,11 +27,11 @@ func TestSecretValue(t *testing.T) {
 	for in, want := range map[string]string{"a": "a", " a \n": " a ", "a\r\n": "a", "a\nb\n": "a\nb\n"} {
 		a.stdin = strings.NewReader(in)
 		if got, err := a.readSecretValue(t.Context(), "key", ""); got != want || err != nil {
-			t.Errorf("%q is read as %q, %v", in, got, err)
+			t.Errorf("%q was read as %q, %v", in, got, err)
 		}
 	}
 	a.interactive, a.readSecret = true, func(string) (string, error) { return "unseen", nil }
 	if got, err := a.readSecretValue(t.Context(), "key", ""); got != "unseen" || err != nil {
-		t.Errorf("at a terminal: %q, %v", got, err)
+		t.Errorf("on a terminal: %q, %v", got, err)
 	}
 }

@@ -13,9 +13,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// Every module that comes with this program says what it is, can be added, and
-// makes a declaration that a host takes, for two placements of a node, too, where
-// there may be two.
+// Every built-in module is documented, is valid, and renders a declaration that an
+// agent accepts, including with two placements on one node where that is allowed.
 func TestShippedModules(t *testing.T) {
 	all, err := shippedModules()
 	if err != nil || len(all) < 6 {
@@ -31,7 +30,7 @@ func TestShippedModules(t *testing.T) {
 	words := strings.Join(strings.Fields(string(page)), " ")
 	for _, s := range all {
 		if said := "- `" + s.Name + "`: " + s.What; !strings.Contains(words, said) {
-			t.Errorf("docs/fleet.md does not say: %s", said)
+			t.Errorf("docs/fleet.md does not contain: %s", said)
 		}
 		m, err := readShipped(s.Name)
 		if err != nil {
@@ -72,7 +71,7 @@ func TestShippedModules(t *testing.T) {
 			t.Error(err)
 		}
 		if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.File != nil && strings.Contains(r.File.Content, "{{") }) {
-			t.Errorf("%s: names stand in a content, which nobody fills in", s.Name)
+			t.Errorf("%s: a file's content has template variables, which are only expanded in a template", s.Name)
 		}
 	}
 }

@@ -24,18 +24,17 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// TestStories runs what people type, against a small true fleet, at noon: once
-// with the fleet at hand, once through the real client and the real API. Each
-// file is one command's manual.
+// TestScripts runs the scripts in testdata/script against a fake fleet at a fixed time,
+// both in-process and through the real client and HTTP API.
 //
-// Beside testscript's own words: "muster …" (also after !), "code N" for the
-// exit code of the last one, "type TEXT" for what is typed at its next prompt,
-// "fleet KNOB [VALUE]" to turn a knob of the fleet.
+// In addition to testscript's commands, scripts can use "muster ..." (which can be
+// negated), "code N" to check its exit code, "type TEXT" to queue a line for its
+// standard input, and "fleet OPTION [VALUE]" to configure the fake fleet.
 func TestStories(t *testing.T) {
-	t.Run("near", func(t *testing.T) {
+	t.Run("in-process", func(t *testing.T) {
 		tell(t, *update, func(_ *testscript.Env, m *memory, c connection) (fleet, error) { return m.dial(c) })
 	})
-	t.Run("far", func(t *testing.T) {
+	t.Run("http", func(t *testing.T) {
 		tell(t, false, func(e *testscript.Env, m *memory, c connection) (fleet, error) {
 			srv, _ := e.Values["server"].(*httptest.Server)
 			if srv == nil {
@@ -43,7 +42,7 @@ func TestStories(t *testing.T) {
 				e.Values["server"] = srv
 				e.Defer(srv.Close)
 			}
-			if c.url != storyURL { // nobody listens there
+			if c.url != storyURL { // Nothing listens at any other URL.
 				nobody, err := client.New("https://127.0.0.1:1", c.token, client.Trust{})
 				if err == nil {
 					nobody.Pause = func(context.Context, time.Duration) {}
@@ -66,13 +65,13 @@ type teller struct {
 }
 
 func tell(t *testing.T, update bool, dial func(*testscript.Env, *memory, connection) (fleet, error)) {
-	of := func(ts *testscript.TestScript) *teller { return ts.Value("teller").(*teller) }
+	of := func(ts *testscript.TestScript) *teller { return ts.Value("runner").(*teller) }
 	testscript.Run(t, testscript.Params{
 		Dir:           "testdata/script",
 		UpdateScripts: update,
 		Setup: func(e *testscript.Env) error {
 			m := usual()
-			e.Values["teller"] = &teller{fleet: m, dial: func(c connection) (fleet, error) { return dial(e, m, c) }}
+			e.Values["runner"] = &teller{fleet: m, dial: func(c connection) (fleet, error) { return dial(e, m, c) }}
 			e.Setenv("MUSTER_URL", storyURL)
 			e.Setenv("MUSTER_KEY", goodKey)
 			return nil
@@ -111,7 +110,7 @@ func (s *teller) run(ts *testscript.TestScript, args []string) {
 	}, args)
 }
 
-// dial is the near end: it lets in who has the right key, at the right address.
+// dial is the in-process transport. It checks the URL and the key.
 func (m *memory) dial(c connection) (fleet, error) {
 	if c.url != storyURL {
 		return nil, &client.Unreachable{URL: c.url, Err: errors.New("connection refused")}
@@ -122,7 +121,7 @@ func (m *memory) dial(c connection) (fleet, error) {
 	return m, nil
 }
 
-// farEnd puts the same fleet behind the API.
+// httpBackend serves a fakeFleet through the HTTP API.
 type farEnd struct{ m *memory }
 
 func (f farEnd) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.Caller, error) {
@@ -141,7 +140,7 @@ func (f farEnd) As(api.Caller) httpapi.Session {
 	}{memory: f.m, BooterService: withImages{m: f.m}}
 }
 
-// withImages is what an operator asks of the booters' side.
+// withImages implements the one booter method that operators also call.
 type withImages struct {
 	api.BooterService
 	m *memory
@@ -169,32 +168,32 @@ func (m *memory) knob(args []string) error {
 		m.spare = true
 	case "foreign":
 		m.foreign = true
-	case "heard": // its firmware has asked for five minutes
+	case "retrying": // its firmware has been sending requests for five minutes
 		m.traces = map[string]api.BootTrace{args[1]: heard(args[1])}
 	case "watched":
 		m.watched = true
-	case "stopped": // one more booter, whose last word was that it stops
+	case "stopped": // add a booter that shut down cleanly
 		seen := noon.Add(-42 * time.Second)
 		m.booters = append(m.booters, api.BooterStatus{Booter: args[1], Address: "10.9.0.1", Seq: 5, Staged: []string{}, LastSeen: &seen, Stopped: true})
-	case "away": // at each look it is away again, or back, and in the end it is approved
+	case "disconnected": // the machine disconnects, reconnects and is then approved
 		m.leaving = []string{args[1], args[1], "", ""}
 	case "slow":
 		m.slow = true
-	case "twin": // a second machine with the same serial number
+	case "duplicate-serial": // a second machine with the same serial number
 		m.regs["4c4c4544-0043-5810-8032-000000000000"] = &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-000000000000", Serial: "8CX2P53", State: api.Pending, LastSeen: noon}
-	case "newcomer": // one more machine waits, in this case
+	case "conflicting": // add a conflicting machine with this case
 		m.newcomer = args[1]
 	case "conflict":
 		m.regs[uuidWeb1].Conflicts = []api.Conflict{{MAC: "52:54:00:77:00:66", Source: "10.77.0.166", Reason: "other serial number and other disks", At: noon}}
-	case "hostile": // a machine that puts control characters in its names
+	case "hostile": // a machine reports control characters in its product name
 		m.regs[uuidBare].Product = "R640\x1b]0;owned\a\x1b[2J"
 	default:
-		return fmt.Errorf("no knob %q", args[0])
+		return fmt.Errorf("unknown fleet option %q", args[0])
 	}
 	return nil
 }
 
-// colour and width: what only a terminal sees.
+// Color is used only when it is enabled for a terminal.
 func TestColoursAreForTerminals(t *testing.T) {
 	for _, colour := range []bool{false, true} {
 		var out bytes.Buffer
@@ -203,7 +202,7 @@ func TestColoursAreForTerminals(t *testing.T) {
 				return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
 			}}, []string{"registration", "ls"})
 		if code != 0 || strings.Contains(out.String(), "\x1b[") != colour {
-			t.Errorf("colour %v: exit %d\n%q", colour, code, out.String())
+			t.Errorf("color %v: exit %d\n%q", colour, code, out.String())
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"muster.internal/api"
 )
 
-// everyCommand calls do for each command that people see, the root too, with its path.
+// forEachCommand calls do for the root and every visible command, with its path.
 func everyCommand(do func(path []string, c *cobra.Command)) {
 	var walk func(path []string, c *cobra.Command)
 	walk = func(path []string, c *cobra.Command) {
@@ -30,7 +30,7 @@ func everyCommand(do func(path []string, c *cobra.Command)) {
 	walk(nil, (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd())
 }
 
-// needed are the words of a command's usage that cannot be left out.
+// requiredArgs returns the placeholders of a command's required arguments.
 func needed(c *cobra.Command) (all []string) {
 	use, _, _ := strings.Cut(c.Use, " --")
 	for _, w := range strings.Fields(use)[1:] {
@@ -42,8 +42,8 @@ func needed(c *cobra.Command) (all []string) {
 	return all
 }
 
-// refusedAsUsage demands that a command line is refused as wrong use, in words and as
-// one JSON object, by exit code 2, with the help to look at and without a result.
+// checkUsageError checks that args fail as a usage error in both output formats: exit
+// code 2, a help hint and nothing on stdout.
 func refusedAsUsage(t *testing.T, args []string, says ...string) {
 	t.Helper()
 	for _, format := range []string{"table", "json"} {
@@ -63,18 +63,18 @@ func refusedAsUsage(t *testing.T, args []string, says ...string) {
 			}
 			said = p.Detail
 		} else if !strings.Contains(said, "muster: hint: muster") {
-			t.Errorf("%q: no help is named: %s", args, said)
+			t.Errorf("%q: missing help hint: %s", args, said)
 		}
 		for _, word := range says {
 			if !strings.Contains(said, word) {
-				t.Errorf("%q (%s) does not say %q: %s", args, format, word, said)
+				t.Errorf("%q (%s): error does not contain %q: %s", args, format, word, said)
 			}
 		}
 	}
 }
 
-// TestWholeTree: every command teaches, and whatever is wrong in how it is called is
-// wrong use, in words and in JSON.
+// Every command has help, and reports every invalid invocation as a usage error in both
+// output formats.
 func TestWholeTree(t *testing.T) {
 	everyCommand(func(path []string, c *cobra.Command) {
 		with := func(more ...string) []string { return append(append([]string{}, path...), more...) }
@@ -89,7 +89,7 @@ func TestWholeTree(t *testing.T) {
 		if c.HasSubCommands() {
 			for _, verb := range subcommandNames(c) {
 				if !strings.Contains(out.String(), verb) {
-					t.Errorf("%q --help does not name %s", path, verb)
+					t.Errorf("%q --help does not list %s", path, verb)
 				}
 			}
 			refusedAsUsage(t, with("no-such-verb"), "no-such-verb")
@@ -112,7 +112,7 @@ func TestWholeTree(t *testing.T) {
 	})
 }
 
-// badValue is one that a flag does not take; empty: it takes any.
+// badValue returns a value that f rejects, or "" if it accepts any.
 func badValue(f *pflag.Flag) string {
 	if strings.HasPrefix(reflect.TypeOf(f.Value).Name(), "choice[") || f.Value.Type() != "string" && !strings.Contains(f.Value.Type(), "string") {
 		return "no-such-value"
@@ -120,7 +120,7 @@ func badValue(f *pflag.Flag) string {
 	return ""
 }
 
-// holdsDisks is a fleet with these disks.
+// fleetWithDisks is a fakeFleet with the given disks.
 type holdsDisks struct {
 	*memory
 	all []api.NodeDisk
@@ -130,8 +130,8 @@ func (h holdsDisks) Disks(context.Context) ([]api.NodeDisk, error) {
 	return slices.Clone(h.all), nil
 }
 
-// TestListsLeaveOutWhatIsNoMore: nodes and disks that are decommissioned are asked for,
-// and how many there are is said; disks come as they are found in the rack.
+// Lists hide decommissioned nodes and disks unless --all is given, and report how many
+// are hidden. Disks are sorted by path.
 func TestListsLeaveOutWhatIsNoMore(t *testing.T) {
 	f := usual()
 	gone := f.nodes[0]
@@ -157,8 +157,8 @@ func TestListsLeaveOutWhatIsNoMore(t *testing.T) {
 		return o.String(), e.String()
 	}
 	for _, c := range []struct{ args, gone, said string }{
-		{"node ls", "old1", "1 node not shown: --all shows"},
-		{"disk ls", "PHYG0123", "1 disk not shown: --all shows"},
+		{"node ls", "old1", "1 node not shown; use --all"},
+		{"disk ls", "PHYG0123", "1 disk not shown; use --all"},
 	} {
 		if out, said := list(c.args); strings.Contains(out, c.gone) || !strings.Contains(said, c.said) {
 			t.Errorf("%s: %s%s", c.args, out, said)
@@ -168,6 +168,6 @@ func TestListsLeaveOutWhatIsNoMore(t *testing.T) {
 		}
 	}
 	if out, _ := list("disk ls"); strings.Index(out, "/dev/sdb") > strings.Index(out, "/dev/sdz") {
-		t.Errorf("disks are not by their paths:\n%s", out)
+		t.Errorf("disks are not sorted by path:\n%s", out)
 	}
 }

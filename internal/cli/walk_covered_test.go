@@ -12,31 +12,31 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// unheard are events of machines, clocks and the control plane that do not
-// happen in the walk, each with what it takes.
+// uncoveredEvents lists the non-operator events that the walkthrough does not trigger,
+// with what each requires.
 var unheard = map[api.Event]string{
-	lifecycle.Void:         "two connections that claim one machine's name while it is set up",
+	lifecycle.Void:         "two connections that claim the same machine's identity during its setup",
 	lifecycle.StartProbe:   "an allowlist of service tags",
-	lifecycle.Dismiss:      "firmware that tells a service tag which is not on the allowlist",
-	lifecycle.ExpireProbe:  "firmware that never tells its service tag",
-	lifecycle.ExpireRecord: "a card that the policy admitted, and behind which no machine says who it is",
+	lifecycle.Dismiss:      "firmware that reports a service tag that is not on the allowlist",
+	lifecycle.ExpireProbe:  "firmware that never reports its service tag",
+	lifecycle.ExpireRecord: "a NIC that the policy admitted, but whose machine never identifies itself",
 }
 
-// leftOut ends the page with what is not walked.
+// writeUncovered appends the table of uncovered events to the page.
 func (w *walk) leftOut() {
-	w.page.WriteString("\n## What is not walked\n\nEvery change that an operator can make is above. These events of others take more than the time that passes here:\n\n| event | what it takes |\n|---|---|\n")
+	w.page.WriteString("\n## Events not covered\n\nThe steps above cover every change that an operator can make. These other events need conditions that the walkthrough does not create:\n\n| Event | Requires |\n|---|---|\n")
 	for _, e := range slices.Sorted(maps.Keys(unheard)) {
 		fmt.Fprintf(&w.page, "| `%s` | %s |\n", e, unheard[e])
 	}
 }
 
-// covered compares what happened with the lifecycles' own rows: each transition
-// that an operator can make, and each event of all others.
+// checkCoverage checks the walkthrough against the transition tables: it must make
+// every operator transition and trigger every other event.
 func (w *walk) covered() {
 	for _, x := range lifecycle.Transitions(lifecycle.Operator) {
 		key := fmt.Sprintf("%s on '%s'", x.Event, x.From)
-		if x.Verb != "" && !w.walked[key] { // without a verb nobody can say it
-			w.t.Errorf("no step of testdata/walk.txt makes an operator's %s, which leads to '%s'", key, x.To)
+		if x.Verb != "" && !w.walked[key] { // A transition without a verb has no command.
+			w.t.Errorf("testdata/walk.txt does not cover the operator transition %s, which leads to '%s'", key, x.To)
 		}
 	}
 	events := 0
@@ -46,19 +46,19 @@ func (w *walk) covered() {
 		case w.happened[i.Event]:
 			events++
 			if unheard[i.Event] != "" {
-				w.t.Errorf("%s happens: take it out of unheard", i.Event)
+				w.t.Errorf("%s is covered: remove it from uncoveredEvents", i.Event)
 			}
 		case unheard[i.Event] == "":
-			w.t.Errorf("nothing in testdata/walk.txt leads to %s, by the %s", i.Event, i.By)
+			w.t.Errorf("testdata/walk.txt does not trigger %s, raised by the %s", i.Event, i.By)
 		}
 	}
-	w.t.Logf("%d transitions by operators and %d events of others were walked; %d of the latter were not", len(w.walked), events, len(unheard))
+	w.t.Logf("covered %d operator transitions and %d other events; %d events are not covered", len(w.walked), events, len(unheard))
 }
 
-// before is how everything stands: by lifecycle, and the audit's subject.
+// A stateSnapshot maps a lifecycle and an audit subject to the subject's state.
 type before map[[2]string]string
 
-// states asks how everything stands.
+// snapshot returns the current state of every object.
 func (w *walk) states() before {
 	f, all := w.dev.Fleet(), before{}
 	ctx := w.t.Context()
@@ -72,7 +72,7 @@ func (w *walk) states() before {
 		if r.AssignedImage != nil {
 			all[[2]string{"assigned image", of}] = string(lifecycle.Assigned)
 		}
-		// The machines are given addresses in the order in which they ask.
+		// Addresses depend on the order of requests, so replace them with fixed ones.
 		if n, err := strconv.Atoi(strings.TrimPrefix(r.MAC, "52:54:00:77:00:")); err == nil && r.Address != "" {
 			fixed := fmt.Sprintf("127.77.0.%d", 15+n)
 			w.names[r.Address+"/16"], w.names[", address "+r.Address+"\n"] = fixed+"/16", ", address "+fixed+"\n"
@@ -122,7 +122,7 @@ func (w *walk) ok(err error) {
 	}
 }
 
-// owners are the lifecycles that must accept each event.
+// eventOwners maps each event to the lifecycle that owns it.
 func owners() map[api.Event]string {
 	all := map[api.Event]string{}
 	for _, i := range lifecycle.Events() {
@@ -131,8 +131,8 @@ func owners() map[api.Event]string {
 	return all
 }
 
-// note writes down which events the audit holds since, and of an operator's
-// from which state.
+// recordEvents records the events in new audit entries and, for operator events, the
+// state that they started from.
 func (w *walk) note(was before) {
 	is, owner := w.states(), owners()
 	entries, err := w.dev.Fleet().Audit(w.t.Context(), api.AuditFilter{After: w.seq})
@@ -147,7 +147,8 @@ func (w *walk) note(was before) {
 			w.walk(api.Event(e.Action), was[[2]string{owner[api.Event(e.Action)], e.Subject}])
 			continue
 		}
-		// One entry for all that is set at once: what changed tells the events.
+		// One entry covers all fields that were set, so derive the events from the
+		// changes.
 		for kind, events := range map[string]map[string]api.Event{
 			"boot record":    {string(api.Discovered): lifecycle.SetRecord},
 			"mode":           {string(api.RescueMode): lifecycle.RescueOn, string(api.NormalMode): lifecycle.RescueOff},

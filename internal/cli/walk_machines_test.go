@@ -21,16 +21,16 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// The machines of the walk and what happens to them beside the command line.
+// This file simulates the walkthrough's machines and the events outside the CLI.
 
-// slowly stands between booter and control plane: a machine whose cable is not
-// plugged in is not seen, and bundles may take long.
+// gatedBooterAPI sits between the booter and the control plane. It hides unplugged
+// machines and can delay setup bundles.
 type slowly struct {
 	api.BooterService
 	w *walk
 }
 
-// ReportSightings leaves out whose cable is not plugged in.
+// Sight drops the sightings of unplugged NICs.
 func (s slowly) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	var plugged []api.Sighting
 	for _, x := range seen {
@@ -44,7 +44,7 @@ func (s slowly) ReportSightings(ctx context.Context, booter string, seen []api.S
 	return s.BooterService.ReportSightings(ctx, booter, plugged)
 }
 
-// TakeBundle waits as long as it is told to, as a slow machine would.
+// TakeBundle blocks while bundles are held, to simulate a slow machine.
 func (s slowly) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
 	select {
 	case <-s.w.holding():
@@ -54,12 +54,12 @@ func (s slowly) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) 
 	return s.BooterService.TakeBundle(ctx, uuid, r)
 }
 
-// A stage is what the machines' goroutines read of a walk.
+// A stage is the walkthrough state that the machines' goroutines share.
 type stage struct {
 	mu    sync.Mutex
-	hold  chan struct{}   // closed: bundles may be taken
-	loose map[string]bool // MACs whose cables are not plugged in
-	later time.Duration   // than it is
+	hold  chan struct{}   // closed while bundles may be fetched
+	loose map[string]bool // unplugged NICs, by MAC address
+	later time.Duration   // offset added to the real clock
 }
 
 func (s *stage) holding() chan struct{} {
@@ -74,19 +74,19 @@ func (s *stage) unplugged(mac string) bool {
 	return s.loose[mac]
 }
 
-// now is the clock of control plane and command line.
+// now is the clock of the control plane and the CLI.
 func (s *stage) now() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return time.Now().Add(s.later)
 }
 
-// hardware is what a dev's machines are: the third has a clock that cannot be
-// set, the fourth waits for its cable.
+// hardware returns simulated machine n. The third has a clock that cannot be set, and
+// the fourth starts unplugged.
 func (w *walk) hardware(n int) *sim.Machine {
 	m := sim.Hardware(n)
 	switch n {
-	case 1: // two mirrors: a disk of each can go
+	case 1: // two mirrors, so that each can lose a disk
 		for i := range 2 {
 			d := m.Disks[i]
 			d.Path, d.Serial, d.WWN = fmt.Sprintf("/dev/sd%c", 'c'+i), fmt.Sprintf("%s-%d", m.Serial, 3+i), fmt.Sprintf("%s%d", d.WWN[:len(d.WWN)-1], 3+i)
@@ -100,7 +100,7 @@ func (w *walk) hardware(n int) *sim.Machine {
 	return m
 }
 
-// direct does what happens beside the command line.
+// runDirective performs an "@" line of the script.
 func (w *walk) direct(what string) {
 	was := w.states()
 	words := strings.Fields(what)
@@ -110,21 +110,21 @@ func (w *walk) direct(what string) {
 		return n
 	}
 	switch {
-	case what == "bundles wait":
+	case what == "hold bundles":
 		w.stage.mu.Lock()
 		w.stage.hold = make(chan struct{})
 		w.stage.mu.Unlock()
-	case what == "bundles go":
+	case what == "release bundles":
 		close(w.stage.holding())
 	case what == "muster-host register":
 		w.register()
-	case what == "muster-host ends":
+	case what == "muster-host exits":
 		select {
 		case <-w.ended:
 		case <-time.After(time.Minute):
-			w.t.Fatal("muster-host register does not end")
+			w.t.Fatal("muster-host register did not exit")
 		}
-	case what == "forget credential":
+	case what == "delete credential":
 		os.Remove(filepath.Join(w.dir, "state", "credential"))
 	case what == "plug in":
 		w.stage.mu.Lock()
@@ -132,28 +132,28 @@ func (w *walk) direct(what string) {
 		w.stage.mu.Unlock()
 	case words[0] == "hours":
 		w.pass(time.Duration(number(1)) * time.Hour)
-	case words[0] == "holds":
+	case words[0] == "generation":
 		w.holds(int64(number(1)))
-	case words[0] == "asks":
+	case words[0] == "register":
 		w.asks(sim.Hardware(number(1)))
-	case words[0] == "twin": // of a machine: its UUID is the same, and nothing else
+	case words[0] == "clone-uuid": // a machine that shares only its UUID with another
 		m := sim.Hardware(number(1))
 		m.UUID = sim.Hardware(number(2)).UUID
 		w.asks(m)
-	case words[0] == "card": // of a machine that is built into another one
+	case words[0] == "move-nic": // a machine that has another machine's NICs
 		m := sim.Hardware(number(1))
 		m.MACs = sim.Hardware(number(2)).MACs
 		w.asks(m)
-	case words[0] == "redeems":
+	case words[0] == "redeem":
 		w.redeems(sim.Hardware(number(1)))
 	default:
-		w.t.Fatalf("no stage direction %q", what)
+		w.t.Fatalf("unknown directive %q", what)
 	}
 	w.note(was)
 }
 
-// holds waits until the first node asks for what follows a generation: it has applied
-// that by then, and said how its pool is.
+// waitForGeneration waits until the first node has applied a generation and reported
+// its pool.
 func (w *walk) holds(generation int64) {
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		n, err := w.dev.Fleet().Node(w.t.Context(), w.resolved("NODE(SIM00001)"))
@@ -162,12 +162,12 @@ func (w *walk) holds(generation int64) {
 			return
 		}
 	}
-	w.t.Fatalf("the first node never holds generation %d", generation)
+	w.t.Fatalf("the first node never reached generation %d", generation)
 }
 
 const claimant = "c1a1ab1e-0009-4000-8000-000000000009"
 
-// register starts a real muster-host that asks for a code.
+// register starts a real muster-host and waits for its claim code.
 func (w *walk) register() {
 	cmd := exec.Command(w.host, "register", "--url", w.vars["MUSTER_URL"], "--ca", w.vars["MUSTER_CA"], "--state", filepath.Join(w.dir, "state"), "--uuid", claimant)
 	out, err := cmd.StdoutPipe()
@@ -188,20 +188,20 @@ func (w *walk) register() {
 	select {
 	case w.ids["CODE"] = <-code:
 	case <-ended:
-		w.t.Fatal("muster-host register ended without a code")
+		w.t.Fatal("muster-host register exited without a claim code")
 	case <-time.After(time.Minute):
-		w.t.Fatal("muster-host register shows no code")
+		w.t.Fatal("timed out waiting for a claim code")
 	}
 	w.names[w.ids["CODE"]] = "4K7-9PQ"
 	w.machineSays("muster-host register", "\n    Claim code:  4K7-9PQ\n\n")
 }
 
-// machineSays writes down what happens on a machine.
+// writeMachineOutput adds a command run on a machine, and its output, to the page.
 func (w *walk) machineSays(command, says string) {
 	fmt.Fprintf(&w.page, "\n```console\nmachine# %s\n%s```\n\n", command, w.calm(says))
 }
 
-// anyone speaks to the control plane as a machine without a credential does.
+// anonymousClient returns a client without credentials.
 func (w *walk) anyone() *client.Client {
 	ca, err := os.ReadFile(w.vars["MUSTER_CA"])
 	w.ok(err)
@@ -211,8 +211,8 @@ func (w *walk) anyone() *client.Client {
 	return c
 }
 
-// asks lets a simulated machine that runs a system of its own ask to be let in,
-// and fetch its key when it is.
+// registerMachine registers a simulated machine that has its own operating system, and
+// fetches its key if it is approved.
 func (w *walk) asks(m *sim.Machine) {
 	w.ok(m.PowerOn())
 	remote := w.anyone()
@@ -232,12 +232,12 @@ func (w *walk) asks(m *sim.Machine) {
 	s, err := remote.RegisterStatus(w.t.Context(), r.PollToken, 0)
 	w.ok(err)
 	if s.APIKey == "" {
-		w.t.Fatalf("%s is let in without a key: %+v", m.Name, s)
+		w.t.Fatalf("%s was approved without a key: %+v", m.Name, s)
 	}
-	w.machineSays("muster-host register", "let in; the credential is in /var/lib/muster\n")
+	w.machineSays("muster-host register", "approved; the credential is in /var/lib/muster\n")
 }
 
-// redeems lets a simulated machine redeem the token that was issued last.
+// redeemToken enrolls a simulated machine with the most recently issued token.
 func (w *walk) redeems(m *sim.Machine) {
 	w.ok(m.PowerOn())
 	t, err := enrolltoken.Decode(w.ids["WORD"])
@@ -245,11 +245,11 @@ func (w *walk) redeems(m *sim.Machine) {
 	r, err := w.anyone().Enroll(w.t.Context(), api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
 		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: m.Name, Sysinfo: m.Sysinfo(api.Build)})
 	w.ok(err)
-	w.machineSays("muster-host enrol --token -", "let in as node "+r.NodeID+"\n")
+	w.machineSays("muster-host enrol --token -", "enrolled as node "+r.NodeID+"\n")
 }
 
-// pass lets time pass for control plane and command line. An operator's token
-// lives for half a day: whoever comes back later logs in again.
+// advanceClock moves the clock forward and logs in again, because an operator token
+// expires after 12 hours.
 func (w *walk) pass(d time.Duration) {
 	w.stage.mu.Lock()
 	w.stage.later += d

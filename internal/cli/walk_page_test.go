@@ -10,8 +10,8 @@ import (
 var (
 	anyUUID    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
 	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
-	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,)\n]`)  // the beginning of an id
-	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a loaded machine takes minutes
+	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,)\n]`)  // an ID prefix
+	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a step can take minutes under load
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
 	anyMinutes = regexp.MustCompile(`\d+[mh]`)
 	anyHash    = regexp.MustCompile(`[0-9a-f]{64}`)
@@ -20,16 +20,16 @@ var (
 	cellBreak  = regexp.MustCompile(` {2,}`)
 )
 
-// named is how the ids begin that stand for real ones.
+// fixedIDPrefix starts the IDs that replace real ones.
 const named = "01980000-0000-7000-8000-"
 
-// calm replaces what differs from run to run, and sets tables anew.
+// normalize replaces the values that differ between runs, and realigns tables.
 func (w *walk) calm(out string) string {
 	var pairs []string
 	for from, to := range w.names {
 		pairs = append(pairs, from, to)
 	}
-	out = strings.NewReplacer(append(pairs, w.dir, "/tmp/walk")...).Replace(out) // in one pass: addresses may change places
+	out = strings.NewReplacer(append(pairs, w.dir, "/tmp/walk")...).Replace(out) // one pass, because two addresses may swap
 	out = anyUUID.ReplaceAllStringFunc(out, func(id string) string {
 		if strings.HasPrefix(id, "5ca1ab1e") || strings.HasPrefix(id, named) || id == claimant {
 			return id
@@ -55,8 +55,7 @@ func (w *walk) calm(out string) string {
 	return realign(out)
 }
 
-// TestWalkIsCalm: how long a step took does not show, not even in the widths of
-// columns.
+// The duration of a step must not affect the page, even through column widths.
 func TestWalkIsCalm(t *testing.T) {
 	for _, ago := range []string{"now", "9s ago", "59s ago", "3m ago", "2h ago"} {
 		var b strings.Builder
@@ -68,7 +67,7 @@ func TestWalkIsCalm(t *testing.T) {
 	}
 }
 
-// realign sets the cells of consecutive lines with as many cells in columns.
+// realign aligns the columns of consecutive lines that have the same number of cells.
 func realign(out string) string {
 	lines := strings.SplitAfter(out, "\n")
 	var b strings.Builder
@@ -79,7 +78,7 @@ func realign(out string) string {
 		for ; end < len(lines) && len(cells) > 1; end++ {
 			next := cellBreak.Split(strings.TrimRight(lines[end], "\n"), -1)
 			if strings.ToUpper(lines[i]) == lines[i] && len(next) == len(cells)-1 && len(next) > 1 {
-				next = append(next, "") // the last column is empty here
+				next = append(next, "") // This row's last cell is empty.
 			}
 			if len(next) != len(cells) {
 				break

@@ -17,11 +17,9 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
-// TestWalkDocs takes real machines' control plane, booter and simulated
-// machines through their lives with the commands of testdata/walk.txt alone,
-// and writes down what is said as docs/walk.md. It fails when an operator could
-// make a change that the walk does not, or anything else that the lifecycles know
-// of does not happen in it.
+// TestWalkDocs runs testdata/walk.txt against a real control plane and booter with
+// simulated machines, and compares the transcript with docs/walk.md. It also fails if
+// the script misses a lifecycle transition or event.
 func TestWalkDocs(t *testing.T) {
 	w := newWalk(t)
 	script, err := os.ReadFile("testdata/walk.txt")
@@ -38,7 +36,7 @@ func TestWalkDocs(t *testing.T) {
 		}
 	}
 	if want, _ := os.ReadFile(path); got != string(want) {
-		t.Errorf("%s is stale: make generate; the walk says now\n%s", path, firstDifference(got, string(want)))
+		t.Errorf("%s is stale: make generate; first difference:\n%s", path, firstDifference(got, string(want)))
 	}
 	w.covered()
 }
@@ -50,32 +48,32 @@ func firstDifference(got, want string) string {
 			return strings.Join(g[max(0, i-3):min(len(g), i+6)], "\n")
 		}
 	}
-	return "(less than before)"
+	return "(the new page is shorter)"
 }
 
-// A walk is one run through the script.
+// A walk is one run of the walkthrough script.
 type walk struct {
 	stage
 	t        *testing.T
 	dev      *dev.Dev
-	vars     map[string]string // of the environment
+	vars     map[string]string // environment variables
 	dir      string
-	host     string // muster-host, built
+	host     string // path of the muster-host binary
 	page     strings.Builder
-	names    map[string]string // from volatile words to those of the page
-	numbered int               // ids that were given names
-	tokens   int               // that were issued
-	ids      map[string]string // what the script's words in capitals stand for
-	ended    chan error        // the muster-host that runs
-	walked   map[string]bool   // "EVENT on 'STATE'", by an operator
+	names    map[string]string // maps values that vary between runs to fixed ones
+	numbered int               // number of IDs replaced so far
+	tokens   int               // number of tokens issued
+	ids      map[string]string // values of the script's placeholders
+	ended    chan error        // receives the exit status of the running muster-host
+	walked   map[string]bool   // operator transitions made, as "EVENT on 'STATE'"
 	happened map[api.Event]bool
-	seq      int64 // of the audit, as far as it was read
+	seq      int64 // last audit sequence number read
 }
 
 func newWalk(t *testing.T) *walk {
 	t.Helper()
 	if _, err := exec.LookPath("go"); err != nil {
-		t.Skip("there is no go command to build muster-host with")
+		t.Skip("the go command is required to build muster-host")
 	}
 	w := &walk{t: t, dir: t.TempDir(), names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
 	w.stage.hold = make(chan struct{})
@@ -107,15 +105,16 @@ func newWalk(t *testing.T) *walk {
 	return w
 }
 
-// A step is a command, what is typed, and what is waited for.
+// A step is a command with its input and expected result.
 type step struct {
 	command, typed string
 	until          *regexp.Regexp
 	code           int
 }
 
-// script reads lines: "$ COMMAND", then "< TYPED", "~ UNTIL IT SAYS" or
-// "! EXIT CODE" about it; "@ …" is a stage direction; all else is the page's.
+// runScript runs the script. "$ COMMAND" starts a step, which may be followed by "<
+// INPUT", "~ PATTERN" (retry until the output matches) and "! EXIT CODE". "@ ..." is a
+// directive. Other lines are copied to the page.
 func (w *walk) script(text string) {
 	var s *step
 	flush := func() {
@@ -169,24 +168,25 @@ func (w *walk) step(s step) {
 		select {
 		case <-tick.C:
 		case <-limit:
-			w.t.Fatalf("%s never says %s:\n%s", s.command, s.until, out)
+			w.t.Fatalf("%s never printed %s:\n%s", s.command, s.until, out)
 		}
 	}
 }
 
-// capitals are the script's words for what it cannot know.
+// placeholderPattern matches the script's placeholders for values that are known only
+// at run time.
 var capitals = regexp.MustCompile(`(CODE|TOKEN|NODE\(\w+\)|DISK\([\w-]+\))`)
 
 func (w *walk) resolved(text string) string {
 	return capitals.ReplaceAllStringFunc(text, func(word string) string {
 		if w.ids[word] == "" {
-			w.t.Fatalf("%q: nothing is known of %s", text, word)
+			w.t.Fatalf("%q: placeholder %s has no value", text, word)
 		}
 		return w.ids[word]
 	})
 }
 
-// muster runs the command line in this process.
+// muster runs a step's command in this process.
 func (w *walk) muster(s step) (int, string) {
 	var out bytes.Buffer
 	in := strings.NewReader(w.resolved(s.typed))
@@ -196,11 +196,11 @@ func (w *walk) muster(s step) (int, string) {
 	return code, out.String()
 }
 
-var issued = regexp.MustCompile(`(?s)enrolment token (\w+), good once.*(musen1_\S+)`)
+var issued = regexp.MustCompile(`(?s)enrollment token (\w+), single use.*(musen1_\S+)`)
 
-// show writes the command and what it said.
+// writeStep adds a command and its output to the page.
 func (w *walk) show(s step, out string) {
-	if m := issued.FindStringSubmatch(out); m != nil { // shown once
+	if m := issued.FindStringSubmatch(out); m != nil { // The token is printed only once, so save it.
 		w.tokens++
 		w.ids["TOKEN"], w.ids["WORD"] = m[1], m[2]
 		w.names[m[1]], w.names[m[2]] = fmt.Sprintf("q2qywnguwzb%d", w.tokens), "musen1_…"

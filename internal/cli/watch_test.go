@@ -11,15 +11,15 @@ import (
 	"muster.internal/api"
 )
 
-// sayings are what a setup of the small fleet says, one more at each look.
+// setupSteps is the log of the fake fleet's setup.
 var sayings = []api.SetupStep{
-	{Step: "approved", Text: "approved by operator:admin"}, {Step: "taken", Text: "the booter takes the sealed bundle"},
+	{Step: "approved", Text: "approved by operator:admin"}, {Step: "taken", Text: "the booter fetched the encrypted bundle"},
 	{Step: "clock", Text: "setting the clock"}, {Step: "build", Percent: 63, Text: "building the pool"},
 	{Percent: 63, Text: "zpool: \x1b[31mone disk is slow"},
 }
 
-// InstallLog tells of the setup that ApproveSetup began: at each look one line
-// more, and then its end, unless setups are slow.
+// InstallLog returns the log of the setup that ApproveSetup started. Each poll reveals
+// more lines, and then the result unless m.slow is set.
 func (m *memory) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	if err := m.up(); err != nil {
 		return api.InstallLog{}, err
@@ -34,14 +34,14 @@ func (m *memory) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 	if int(q.After) == len(sayings) && !m.slow {
 		m.watched = false
 	}
-	if _, err := m.Registration(ctx, uuidBare); err != nil { // which ends what can end
+	if _, err := m.Registration(ctx, uuidBare); err != nil { // Registration finishes the setup if it is due.
 		return l, err
 	}
 	if r.State != api.SettingUp {
-		last := api.SetupStep{Step: "complete", Percent: 100, Text: "the setup is proved"}
+		last := api.SetupStep{Step: "complete", Percent: 100, Text: "setup verified"}
 		l.Outcome = api.InstallComplete
 		if r.State != api.Approved {
-			l.Outcome, l.Reason, l.Stderr = api.InstallFailed, r.LastSetupError, "zpool: no luck\n"
+			l.Outcome, l.Reason, l.Stderr = api.InstallFailed, r.LastSetupError, "zpool: I/O error\n"
 			last = api.SetupStep{Step: "failed", Percent: 63, Text: r.LastSetupError}
 		}
 		steps = append(sayings[:len(sayings):len(sayings)], last)
@@ -65,14 +65,14 @@ func (m *memory) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 	return l, nil
 }
 
-// Events tells what happened, and one step of an install, and breaks off: who
-// comes back for more is interrupted.
+// Events sends the past events and one setup step, then drops the stream. A client that
+// reconnects is interrupted.
 func (m *memory) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
 	if err := m.up(); err != nil {
 		return err
 	}
 	head := int64(len(m.audit))
-	if q.After == head { // who comes back has read all that there is
+	if q.After == head { // A reconnecting client has already received everything.
 		m.idle()
 		<-ctx.Done()
 		return ctx.Err()
@@ -98,10 +98,10 @@ func (m *memory) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 			return err
 		}
 	}
-	return api.Problemf(api.CodeUnavailable, "the control plane restarts")
+	return api.Problemf(api.CodeUnavailable, "the control plane is restarting")
 }
 
-// TestWatchOnATerminal: the bar is drawn below the lines, and taken back.
+// The progress bar is drawn below the log lines and erased before new ones.
 func TestWatchOnATerminal(t *testing.T) {
 	m := usual()
 	m.regs[uuidBare].State, m.regs[uuidBare].SetupEpoch = api.SettingUp, 1
@@ -112,7 +112,7 @@ func TestWatchOnATerminal(t *testing.T) {
 			return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
 		}}, []string{"registration", "watch", "8DZ6J93"})
 	bar := "[###############---------]  63%  build  1m"
-	if code != 0 || strings.Count(out.String(), bar+"\r\x1b[K") != 2 || strings.Contains(out.String(), "\x1b[31m") || !strings.Contains(out.String(), "is approved") {
+	if code != 0 || strings.Count(out.String(), bar+"\r\x1b[K") != 2 || strings.Contains(out.String(), "\x1b[31m") || !strings.Contains(out.String(), ") approved") {
 		t.Errorf("exit %d\n%q\n%s", code, out.String(), complaints.String())
 	}
 }

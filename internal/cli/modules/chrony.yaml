@@ -1,5 +1,5 @@
-# Time from the network, by chrony. Other servers: add this file, changed, as the
-# next version.
+# Synchronizes the clock with chrony. To use other time servers, add an edited copy of
+# this file as the next version.
 module: chrony
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}

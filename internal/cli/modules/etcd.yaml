@@ -1,16 +1,17 @@
-# Three members of etcd, of which two decide. The first one begins alone; each other
-# joins as a learner, counts once it has caught up, and is up only then. A member that
-# is told to go leaves the cluster, and so does one that is placed no longer once it has
-# been silent for a minute. To move or update one it takes one more node than there are
-# members. If the first is lost before another has joined, none begins: remove the
-# module, and add it again. If all are lost at once, they begin again with nothing. There
-# is no password and no TLS: keep ports 2379 and 2380 on a network of the fleet's own.
+# A three-member etcd cluster with a quorum of two. The first member starts alone. The
+# others join as learners, and are promoted and reported up once they have caught up.
+# A member that is removed leaves the cluster; one that is no longer placed is evicted
+# after a minute without a response. Moving or updating a member requires one spare
+# node. If the first member is lost before another has joined, the cluster does not
+# start: remove the module and add it again. If all members are lost at once, the
+# cluster restarts empty. There is no authentication or TLS, so keep ports 2379 and
+# 2380 on a private network.
 module: etcd
 place: {replicas: 3, minimum: 2}
 moves: surge
 needs: {service_manager: systemd, package_manager: apt}
 ports: {from: 2379, to: 2379}
-health: {path: /health, caught_up: /health} # it reads what a majority agrees on
+health: {path: /health, caught_up: /health} # /health performs a quorum read
 resources:
 - directory: {path: /etc/etcd}
 - file: {path: /etc/etcd/peers, template: "{{ peers.endpoints }}\n"}
@@ -18,13 +19,13 @@ resources:
     path: /etc/etcd/start
     template: |
       #!/bin/sh
-      # Starts the member; one without data joins the others first.
+      # Starts the member. A member without data joins the cluster first.
       set -eu
       name={{ placement.name }}-{{ placement.id }} url=http://{{ node.address }}:2380
       data=/var/lib/etcd/{{ placement.id }}
-      while [ -e /run/etcd-left-{{ placement.id }} ]; do sleep 1; done # it has left, until it is kept again
+      while [ -e /run/etcd-left-{{ placement.id }} ]; do sleep 1; done # the member has left; wait until etcd-keep restarts
 
-      # members prints who is in the cluster, as a peer says that a majority agrees with.
+      # members sets $all to the member list of a peer that has quorum.
       members() {
         for peer in $(tr , ' ' </etc/etcd/peers); do
           ctl="etcdctl --command-timeout=5s --endpoints=$peer"
@@ -36,7 +37,7 @@ resources:
       export ETCDCTL_API=3
       cluster=$name=$url state=new
       if [ -d "$data/member" ] && members && ! echo "$all" | grep -qF "$url,"; then
-        rm -rf "$data" # the others let it go
+        rm -rf "$data" # this member was evicted
       fi
       if [ ! -d "$data/member" ]; then
         until members; do
@@ -44,8 +45,8 @@ resources:
           sleep 1
         done
         if [ -n "${all:-}" ]; then
-          # Who was at this address before has no data any more. Nobody joins while a
-          # member is silent: it is let go after a minute.
+          # Remove any previous member at this address, whose data is gone. Joining fails
+          # while a member is unreachable, so retry until that member is evicted.
           until
             old=$(echo "$all" | grep -F "$url," | cut -d , -f 1)
             [ -z "$old" ] || $ctl member remove "$old"
@@ -67,8 +68,8 @@ resources:
     path: /etc/etcd/keep
     template: |
       #!/bin/sh
-      # Where the leader is: counts who has caught up, and lets go of whoever is placed
-      # no longer and has been silent for a minute.
+      # On the leader: promotes learners that have caught up, and evicts members that are
+      # no longer placed and have been unreachable for a minute.
       export ETCDCTL_API=3
       ctl="etcdctl --command-timeout=5s"
       rm -f /run/etcd-left-{{ placement.id }}
@@ -95,8 +96,8 @@ resources:
     path: /etc/etcd/leave
     template: |
       #!/bin/sh
-      # Leaves the cluster when it is stopped for good, which a restart of the machine
-      # is not: one fewer of whom a majority must be there.
+      # Leaves the cluster when the service is stopped, except during a reboot, so that
+      # this member no longer counts toward the quorum.
       [ "$(systemctl is-system-running)" != stopping ] || exit 0
       touch /run/etcd-left-{{ placement.id }}
       export ETCDCTL_API=3
@@ -119,7 +120,7 @@ resources:
     path: /etc/systemd/system/etcd-keep.service
     content: |
       [Unit]
-      Description=Members of etcd as they are placed
+      Description=Keep etcd membership in sync with placements
       After=etcd.service
       StartLimitIntervalSec=0
       [Service]

@@ -1,6 +1,6 @@
-# A customer's instance: a web server in a container, which moves by being up in the
-# new place before it goes from the old one. Each has a port of its own, so that
-# several can be on one node.
+# An example customer instance: a web server in a container. A move starts the new
+# instance before it stops the old one. Each instance has its own port, so several can
+# run on one node.
 module: instance
 place: {replicas: 1}
 moves: surge

@@ -1,5 +1,5 @@
-# A name for each placement of the fleet, on each node, answered by dnsmasq on
-# loopback: {{ fleet.hosts }} is what is placed, as the blueprint has it.
+# Runs dnsmasq on each node's loopback interface to resolve the name of every
+# placement in the fleet. {{ fleet.hosts }} lists the placements in the blueprint.
 module: names
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}
@@ -14,7 +14,7 @@ resources:
     path: /etc/systemd/system/muster-names.service
     content: |
       [Unit]
-      Description=Names of what is placed in the fleet
+      Description=DNS for fleet placements
       StartLimitIntervalSec=0
       [Service]
       ExecStart=/usr/sbin/dnsmasq --keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --port=5300 --listen-address=127.0.0.1 --bind-interfaces --local=/fleet.internal/ --domain=fleet.internal --expand-hosts --addn-hosts=/etc/muster-names.hosts

@@ -1,6 +1,6 @@
-# A store of objects on each disk that is not of its node's pool: a file system
-# with the disk's id, a directory on it, and an HTTP server for what is there, at a
-# port of its own.
+# An object store on each disk outside its node's pool: a file system mounted under
+# the disk's ID, a directory on it, and an HTTP server for that directory on its own
+# port.
 module: objects
 place: {each_disk: true}
 needs: {service_manager: systemd, package_manager: apt}

@@ -1,16 +1,16 @@
-# PostgreSQL 15 in three replicas, by streaming replication with slots: Patroni on
-# each, which asks the module etcd who the primary is. What is acknowledged is on the
-# primary and on one more, and only one that has it becomes the primary: at once when
-# the primary stops in good order, after 20 seconds when it is gone. One that cannot
-# reach a majority of etcd stops taking writes. If a primary is gone before another
-# replica has become synchronous with it, some seconds after it became the primary,
-# none takes its place by itself: patronictl failover does. A replica is up once it
-# follows and is at most 64 KiB behind. With one replica left, writes wait. Clients
-# name all addresses and say target_session_attrs=read-write. To move or update a
-# replica it takes one more node than there are replicas. Whoever is on a network of
-# the nodes' own needs no password: change pg_hba in a copy. A commit whose client
-# cancels it while it waits may be on the primary alone. The data of a replica that
-# went stays on its node's disk.
+# PostgreSQL 15 with three replicas and slot-based streaming replication. Patroni runs
+# on each replica and elects the primary through the etcd module. An acknowledged
+# write is on the primary and one other replica, and only a replica that has it can be
+# promoted: immediately after a clean shutdown, or 20 seconds after the primary is
+# lost. A primary that cannot reach an etcd quorum stops accepting writes. If a new
+# primary is lost in the few seconds before another replica becomes synchronous, there
+# is no automatic failover: run patronictl failover. A replica is up once it is
+# streaming and at most 64 KiB behind. With one replica left, writes block. Clients
+# should list all addresses and set target_session_attrs=read-write. Moving or
+# updating a replica requires one spare node. Clients on the nodes' own networks need
+# no password; to change that, edit pg_hba in a copy. If a client cancels a waiting
+# commit, the commit may exist only on the primary. A removed replica's data stays on
+# its node's disk.
 module: postgres
 place: {replicas: 3, minimum: 2}
 moves: surge
@@ -31,7 +31,7 @@ resources:
     path: /etc/patroni/config.yml
     template: |
       scope: {{ placement.module }}
-      # A replica that is lost has left its name to the next: Patroni would take one for the other.
+      # Include the ID: a replacement reuses a lost replica's name, which would confuse Patroni.
       name: {{ placement.name }}-{{ placement.id }}
       restapi:
         listen: 0.0.0.0:8008
@@ -65,5 +65,5 @@ resources:
         parameters: {unix_socket_directories: /var/run/postgresql}
   after: ["package:patroni"]
 - service:
-    name: patroni # it asks etcd itself who its members are: nothing is to be restarted for that
+    name: patroni # discovers etcd members itself, so it needs no restart when they change
   after: ["package:postgresql-15", "package:python3-etcd", "package:patroni"]
