@@ -13,15 +13,15 @@ import (
 
 // Ctrl-C must end a prompt that is blocked reading the terminal, without approving
 // anything.
-func TestInterruptEndsAQuestion(t *testing.T) {
-	in, typist := io.Pipe()
-	defer typist.Close()
+func TestInterruptCancelsPrompt(t *testing.T) {
+	in, stdinWriter := io.Pipe()
+	defer stdinWriter.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
-	m := usual()
-	stderr := &bell{on: "anything else to cancel", ring: interrupt}
+	m := newFakeFleet()
+	stderr := &triggerWriter{on: "anything else to cancel", fire: interrupt}
 	var stdout bytes.Buffer
 	code := run(ctx, env{stdin: in, stdout: &stdout, stderr: stderr, getenv: func(k string) string {
-		return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
+		return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 	}, now: func() time.Time { return noon }, dial: m.dial, abs: func(p string) string { return p }},
 		[]string{"registration", "approve-setup", "8DZ6J93"})
 	if code != exitFailed || !strings.Contains(stderr.String(), "nothing was changed") || !strings.Contains(stderr.String(), "interrupted") {
@@ -33,18 +33,18 @@ func TestInterruptEndsAQuestion(t *testing.T) {
 }
 
 // If stdin has no answer, the error starts on a new line.
-func TestNoAnswerEndsTheQuestionsLine(t *testing.T) {
+func TestUnansweredPromptEndsLine(t *testing.T) {
 	for _, args := range []string{"registration approve-setup 8DZ6J93", "node graceful-remove 8CX2P53"} {
-		code, said := try(t, io.Discard, strings.Fields(args)...)
-		if code != exitFailed || !strings.Contains(said, "to cancel: \nmuster: error: nothing was changed") {
-			t.Errorf("%s: exit code %d: %s", args, code, said)
+		code, output := runCommand(t, io.Discard, strings.Fields(args)...)
+		if code != exitFailed || !strings.Contains(output, "to cancel: \nmuster: error: nothing was changed") {
+			t.Errorf("%s: exit code %d: %s", args, code, output)
 		}
 	}
 }
 
-func TestInterruptShowsTheTerminalAgain(t *testing.T) {
-	in, typist := io.Pipe()
-	defer typist.Close()
+func TestInterruptRestoresEcho(t *testing.T) {
+	in, stdinWriter := io.Pipe()
+	defer stdinWriter.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	interrupt()
 	shown := false
@@ -55,20 +55,20 @@ func TestInterruptShowsTheTerminalAgain(t *testing.T) {
 }
 
 // triggerWriter calls fire when a write contains the given text.
-type bell struct {
+type triggerWriter struct {
 	bytes.Buffer
 	on   string
-	ring func()
+	fire func()
 }
 
-func (b *bell) Write(p []byte) (int, error) {
+func (b *triggerWriter) Write(p []byte) (int, error) {
 	if strings.Contains(string(p), b.on) {
-		b.ring()
+		b.fire()
 	}
 	return b.Buffer.Write(p)
 }
 
-func TestWhosePool(t *testing.T) {
+func TestDescribeContentsNamesPoolOwner(t *testing.T) {
 	const me, other = "4c4c4544-0044-5a10-8036-c7c04f4a5933", "4c4c4544-0043-5810-8032-b8c04f503533"
 	pool := func(stamp string) []api.Content {
 		return []api.Content{{Kind: "zpool", Name: "zones", Stamp: stamp, GUID: "17"}}

@@ -14,35 +14,35 @@ import (
 
 // flakyFleet fails every second long poll, and records a change while it is
 // unavailable.
-type restarting struct {
-	*memory
-	asked int
+type flakyFleet struct {
+	*fakeFleet
+	calls int
 }
 
-func (r *restarting) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
-	if r.asked++; f.Wait > 0 && r.asked%2 == 0 {
-		r.note("disable", fmt.Sprintf("registration/%d", r.asked))
+func (r *flakyFleet) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
+	if r.calls++; f.Wait > 0 && r.calls%2 == 0 {
+		r.appendAudit("disable", fmt.Sprintf("registration/%d", r.calls))
 		return nil, api.Problemf(api.CodeUnavailable, "the control plane is starting")
 	}
-	if r.asked > 8 {
+	if r.calls > 8 {
 		r.idle()
 	}
-	return r.memory.Audit(ctx, f)
+	return r.fakeFleet.Audit(ctx, f)
 }
 
 // Every entry is printed exactly once, across control plane restarts.
 func TestAuditFollowSurvivesRestarts(t *testing.T) {
-	m := usual()
+	m := newFakeFleet()
 	for n := range 5 {
-		m.note("set", fmt.Sprintf("boot-record/%d", n))
+		m.appendAudit("set", fmt.Sprintf("boot-record/%d", n))
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	m.idle = stop
 	var out, errs bytes.Buffer
-	code := run(ctx, env{stdout: &out, stderr: &errs, now: time.Now, dial: func(connection) (fleet, error) { return &restarting{memory: m}, nil },
+	code := run(ctx, env{stdout: &out, stderr: &errs, now: time.Now, dial: func(connection) (fleet, error) { return &flakyFleet{fakeFleet: m}, nil },
 		getenv: func(k string) string {
-			return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
+			return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 		}}, []string{"audit", "ls", "--follow", "--limit", "3"})
 	if code != 0 {
 		t.Fatalf("exit code %d\n%s", code, errs.String())
@@ -61,19 +61,19 @@ func TestAuditFollowSurvivesRestarts(t *testing.T) {
 
 // checkAuditExport follows a running control plane's audit log during a change, then
 // exports the log and verifies the export offline.
-func exportProved(t *testing.T, dir string, muster func(want int, stdin string, args ...string) string, follow func(ctx context.Context, out *lines)) {
+func checkAuditExport(t *testing.T, dir string, muster func(want int, stdin string, args ...string) string, follow func(ctx context.Context, out *outputBuffer)) {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
-	out, ended := &lines{bell: make(chan struct{}, 1)}, make(chan struct{})
+	out, ended := &outputBuffer{written: make(chan struct{}, 1)}, make(chan struct{})
 	go func() { follow(ctx, out); close(ended) }()
-	out.until(t, `approve_setup`)
+	out.waitFor(t, `approve_setup`)
 	muster(0, "", "node", "quiesce", "web1")
-	out.until(t, `operator:admin +quiesce +node/`)
+	out.waitFor(t, `operator:admin +quiesce +node/`)
 	stop()
 	<-ended
 	file := filepath.Join(dir, "audit.jsonl")
-	said := muster(0, "", "audit", "export", "--file", file)
-	_, head, _ := strings.Cut(said, "head ")
+	output := muster(0, "", "audit", "export", "--file", file)
+	_, head, _ := strings.Cut(output, "head ")
 	head, _, _ = strings.Cut(head, ":")
 	if s := muster(0, "", "audit", "verify", "--file", file, "--head", head); !strings.Contains(s, "audit chain verified: entries 1 to") {
 		t.Errorf("verifying the export: %s", s)

@@ -17,37 +17,37 @@ import (
 )
 
 // outputBuffer collects a running command's output and signals each write.
-type lines struct {
-	mu   sync.Mutex
-	b    bytes.Buffer
-	bell chan struct{}
+type outputBuffer struct {
+	mu      sync.Mutex
+	b       bytes.Buffer
+	written chan struct{}
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *outputBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	select {
-	case l.bell <- struct{}{}:
+	case l.written <- struct{}{}:
 	default:
 	}
 	return l.b.Write(p)
 }
 
-func (l *lines) String() string {
+func (l *outputBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
 }
 
 // waitFor waits until the output matches pattern.
-func (l *lines) until(t *testing.T, pattern string) {
+func (l *outputBuffer) waitFor(t *testing.T, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
 	limit := time.NewTimer(time.Minute)
 	defer limit.Stop()
 	for !re.MatchString(l.String()) {
 		select {
-		case <-l.bell:
+		case <-l.written:
 		case <-limit.C:
 			t.Fatalf("timed out waiting for %q:\n%s", pattern, l.String())
 		}
@@ -56,9 +56,9 @@ func (l *lines) until(t *testing.T, pattern string) {
 
 // TestDevEndToEnd starts "muster dev", loads the environment file that it writes, and
 // uses other commands to take a machine from its first announcement to a node.
-func TestDevIsAFleetForTheCommandLine(t *testing.T) {
+func TestDevEndToEnd(t *testing.T) {
 	dir := t.TempDir()
-	out := &lines{bell: make(chan struct{}, 1)}
+	out := &outputBuffer{written: make(chan struct{}, 1)}
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan int, 1)
 	noFile := func(p string) string { return p }
@@ -66,9 +66,9 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 	go func() {
 		ended <- run(ctx, dev, []string{"dev", "--machines", "2", "--dir", dir, "--api", "127.0.0.1:0", "--hurry", "20"})
 	}()
-	out.until(t, `in another shell: \. \S+/dev\.env`)
+	out.waitFor(t, `in another shell: \. \S+/dev\.env`)
 
-	vars := sourced(t, filepath.Join(dir, "dev.env"))
+	vars := readEnvFile(t, filepath.Join(dir, "dev.env"))
 	muster := func(want int, stdin string, args ...string) string {
 		t.Helper()
 		var stdout, stderr bytes.Buffer
@@ -81,14 +81,14 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 		}
 		return stdout.String() + stderr.String()
 	}
-	out.until(t, `m01 .*shows its 2 disks, waits for approval`)
-	out.until(t, `m01 .*its setup can be approved`)
+	out.waitFor(t, `m01 .*shows its 2 disks, waits for approval`)
+	out.waitFor(t, `m01 .*its setup can be approved`)
 	if s := muster(0, "", "registration", "ls", "--state", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
 		t.Errorf("registration ls:\n%s", s)
 	}
 	muster(1, "SIM00009\n", "registration", "approve-setup", "SIM00001")
 	muster(0, "SIM00001\n", "registration", "approve-setup", "SIM00001", "--hostname", "web1", "--wait")
-	out.until(t, `m01 .*a node of the fleet`)
+	out.waitFor(t, `m01 .*a node of the fleet`)
 	for _, c := range []struct{ args, want string }{
 		{"registration show web1", "approved"},
 		{"boot show web1", "enrolled"},
@@ -107,7 +107,7 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 			t.Errorf("muster %s:\n%s", c.args, s)
 		}
 	}
-	exportProved(t, dir, muster, func(ctx context.Context, out *lines) {
+	checkAuditExport(t, dir, muster, func(ctx context.Context, out *outputBuffer) {
 		run(ctx, env{stdout: out, stderr: out, getenv: func(k string) string { return vars[k] }, now: time.Now, dial: dial, abs: noFile}, []string{"audit", "ls", "--follow"})
 	})
 	// The password and the CA fingerprint are enough to log in.
@@ -115,7 +115,7 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	print, err := fingerprint(filepath.Join(dir, "ca.pem"))
+	print, err := caFingerprint(filepath.Join(dir, "ca.pem"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -124,11 +124,11 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 	muster(3, string(password), "login", "--url", url, "--fingerprint", strings.Repeat("0", 64))
 	muster(0, string(password), "login", "--url", url, "--fingerprint", print)
 	muster(0, "", "registration", "show", "web1")
-	stranger := filepath.Join(dir, "unknown.key")
-	if err := os.WriteFile(stranger, []byte("mus_000000000000_"+strings.Repeat("0", 43)+"\n"), 0o600); err != nil {
+	unknownKey := filepath.Join(dir, "unknown.key")
+	if err := os.WriteFile(unknownKey, []byte("mus_000000000000_"+strings.Repeat("0", 43)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	muster(5, "", "registration", "show", "web1", "--key-file", stranger)
+	muster(5, "", "registration", "show", "web1", "--key-file", unknownKey)
 
 	stop()
 	if code := <-ended; code != 0 {
@@ -140,7 +140,7 @@ func TestDevIsAFleetForTheCommandLine(t *testing.T) {
 }
 
 // readEnvFile parses the export statements of a shell environment file.
-func sourced(t *testing.T, file string) map[string]string {
+func readEnvFile(t *testing.T, file string) map[string]string {
 	t.Helper()
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -157,7 +157,7 @@ func sourced(t *testing.T, file string) map[string]string {
 }
 
 // caFingerprint returns the fingerprint that musterd prints at its first start.
-func fingerprint(file string) (string, error) {
+func caFingerprint(file string) (string, error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return "", err

@@ -86,19 +86,19 @@ func TestDocsAreNotStale(t *testing.T) {
 
 // Every command needs a summary. Every leaf command also needs an example and a script
 // test.
-func TestEveryCommandTeaches(t *testing.T) {
+func TestEveryCommandHasExampleAndScript(t *testing.T) {
 	a := &app{env: env{getenv: func(string) string { return "" }}}
-	stories, err := os.ReadDir("testdata/script")
+	scripts, err := os.ReadDir("testdata/script")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var told strings.Builder
-	for _, s := range stories {
+	var text strings.Builder
+	for _, s := range scripts {
 		b, err := os.ReadFile("testdata/script/" + s.Name())
 		if err != nil {
 			t.Fatal(err)
 		}
-		told.Write(b)
+		text.Write(b)
 	}
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
@@ -113,7 +113,7 @@ func TestEveryCommandTeaches(t *testing.T) {
 			if !strings.Contains(s.Example, s.CommandPath()) {
 				t.Errorf("%s: no example", s.CommandPath())
 			}
-			if !strings.Contains(told.String(), s.CommandPath()) {
+			if !strings.Contains(text.String(), s.CommandPath()) {
 				t.Errorf("%s: not used in any script test", s.CommandPath())
 			}
 		}
@@ -140,7 +140,7 @@ func TestEveryVerbIsACommand(t *testing.T) {
 }
 
 // Every command prints its help on stdout and exits with code 0.
-func TestHelpIsForPeople(t *testing.T) {
+func TestHelpExitsZero(t *testing.T) {
 	a := &app{env: env{getenv: func(string) string { return "" }}}
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {

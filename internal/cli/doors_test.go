@@ -7,14 +7,14 @@ import (
 	"muster.internal/api"
 )
 
-func (m *memory) Window(_ context.Context, k api.WindowKind) (api.Window, error) {
+func (m *fakeFleet) Window(_ context.Context, k api.WindowKind) (api.Window, error) {
 	if w, ok := m.windows[k]; ok {
-		return w, m.up()
+		return w, m.checkAvailable()
 	}
-	return api.Window{Kind: k}, m.up()
+	return api.Window{Kind: k}, m.checkAvailable()
 }
 
-func (m *memory) OpenWindow(_ context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
+func (m *fakeFleet) OpenWindow(_ context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	at, seconds := noon, min(n.Duration, 86400)
 	closes := at.Add(time.Duration(seconds) * time.Second)
 	w := api.Window{Kind: k, Open: true, OpenedBy: "operator:admin", OpenedAt: &at, ClosesAt: &closes, Duration: seconds, Count: n.Count, Remaining: n.Count}
@@ -23,37 +23,37 @@ func (m *memory) OpenWindow(_ context.Context, k api.WindowKind, n api.OpenWindo
 	}
 	m.windows[k] = w
 	w.Clamped = seconds < n.Duration
-	return w, m.up()
+	return w, m.checkAvailable()
 }
 
-func (m *memory) CloseWindow(_ context.Context, k api.WindowKind) error {
+func (m *fakeFleet) CloseWindow(_ context.Context, k api.WindowKind) error {
 	if w, ok := m.windows[k]; ok {
 		at := noon
 		w.Open, w.Ended, w.EndedAt = false, api.WindowClosed, &at
 		m.windows[k] = w
 	}
-	return m.up()
+	return m.checkAvailable()
 }
 
-func (m *memory) EnrollmentTokens(context.Context) ([]api.EnrollmentToken, error) {
-	return m.tokens, m.up()
+func (m *fakeFleet) EnrollmentTokens(context.Context) ([]api.EnrollmentToken, error) {
+	return m.tokens, m.checkAvailable()
 }
 
-func (m *memory) IssueEnrollmentToken(_ context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
+func (m *fakeFleet) IssueEnrollmentToken(_ context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
 	t := api.IssuedEnrollmentToken{Token: "musen1_planted", EnrollmentToken: api.EnrollmentToken{ID: "q2qywnguwzb4", State: api.TokenUnused,
 		Comment: n.Comment, AsNode: n.AsNode, CreatedAt: noon, CreatedBy: "operator:admin", ExpiresAt: noon.Add(time.Hour)}}
 	if n.AsNode != "" {
 		t.EnrollmentOutcome = &api.EnrollmentOutcome{Outcome: "same_node", NodeID: n.AsNode, Reason: "it would return as node " + n.AsNode + " again"}
 	}
 	m.tokens = append(m.tokens, t.EnrollmentToken)
-	return t, m.up()
+	return t, m.checkAvailable()
 }
 
-func (m *memory) RevokeEnrollmentToken(_ context.Context, id string) error {
+func (m *fakeFleet) RevokeEnrollmentToken(_ context.Context, id string) error {
 	for i, t := range m.tokens {
 		if t.ID == id {
 			m.tokens[i].State = api.TokenRevoked
-			return m.up()
+			return m.checkAvailable()
 		}
 	}
 	return api.Problemf(api.CodeNotFound, "there is no enrollment token %s", id)

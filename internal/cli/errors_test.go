@@ -19,50 +19,50 @@ import (
 )
 
 // runCommand runs one command against the default fake fleet.
-func try(t *testing.T, stdout io.Writer, args ...string) (code int, stderr string) {
+func runCommand(t *testing.T, stdout io.Writer, args ...string) (code int, stderr string) {
 	t.Helper()
 	var e bytes.Buffer
-	code = run(t.Context(), env{stdin: strings.NewReader(""), stdout: stdout, stderr: &e, now: func() time.Time { return noon }, dial: usual().dial,
+	code = run(t.Context(), env{stdin: strings.NewReader(""), stdout: stdout, stderr: &e, now: func() time.Time { return noon }, dial: newFakeFleet().dial,
 		abs: func(p string) string { return p }, getenv: func(k string) string {
-			return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
+			return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 		}}, args)
 	return code, e.String()
 }
 
-type full struct{}
+type fullDiskWriter struct{}
 
-func (full) Write([]byte) (int, error) { return 0, errors.New("no space left on device") }
+func (fullDiskWriter) Write([]byte) (int, error) { return 0, errors.New("no space left on device") }
 
 // A failed write to stdout is an error in every format, so that a script that saves a
 // key to a full disk notices.
-func TestOutputThatIsLost(t *testing.T) {
+func TestOutputWriteFailure(t *testing.T) {
 	for _, args := range []string{"registration ls", "registration ls -o json", "key ls -o json", "audit ls", "version", "policy show", "node ls", "booter ls"} {
-		if code, said := try(t, full{}, strings.Fields(args)...); code != exitFailed || !strings.Contains(said, "no space left") {
-			t.Errorf("%s: exit %d, %q", args, code, said)
+		if code, output := runCommand(t, fullDiskWriter{}, strings.Fields(args)...); code != exitFailed || !strings.Contains(output, "no space left") {
+			t.Errorf("%s: exit %d, %q", args, code, output)
 		}
 	}
 	for _, format := range []string{"table", "json"} {
-		code, said := try(t, full{}, "key", "create", "--scope", "booter", "-o", format)
-		if code != exitFailed || !strings.Contains(said, "muster key revoke ") {
-			t.Errorf("key create with lost output (%s): exit %d, %q", format, code, said)
+		code, output := runCommand(t, fullDiskWriter{}, "key", "create", "--scope", "booter", "-o", format)
+		if code != exitFailed || !strings.Contains(output, "muster key revoke ") {
+			t.Errorf("key create with lost output (%s): exit %d, %q", format, code, output)
 		}
 	}
 }
 
 // A policy file with two YAML documents is rejected, not truncated to the first.
-func TestPolicyOfTwoDocuments(t *testing.T) {
+func TestPolicyRejectsMultipleDocuments(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "policy.yaml")
 	if err := os.WriteFile(file, []byte("rows: []\n---\nrows: []\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if code, said := try(t, io.Discard, "policy", "set", "--file", file); code == 0 || !strings.Contains(said, "more than one document") {
-		t.Errorf("exit %d, %q", code, said)
+	if code, output := runCommand(t, io.Discard, "policy", "set", "--file", file); code == 0 || !strings.Contains(output, "more than one document") {
+		t.Errorf("exit %d, %q", code, output)
 	}
 }
 
 // A node is found by a unique ID prefix, but not by an ambiguous one.
-func TestNodeByTheBeginningOfItsID(t *testing.T) {
-	f := usual()
+func TestFindNodeByIDPrefix(t *testing.T) {
+	f := newFakeFleet()
 	for ref, want := range map[string]string{f.nodes[0].ID[:len(f.nodes[0].ID)-1]: "", f.nodes[0].ID[:3]: "no node or machine matches"} {
 		n, err := findNode(t.Context(), f, ref)
 		if want == "" && (err != nil || n.ID != f.nodes[0].ID) || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
@@ -78,7 +78,7 @@ func TestNodeByTheBeginningOfItsID(t *testing.T) {
 }
 
 // An unknown command yields a one-line error with suggestions, at every level.
-func TestNearMiss(t *testing.T) {
+func TestUnknownCommandSuggestions(t *testing.T) {
 	for args, want := range map[string]string{
 		"event --last 3":       `unknown command "event" for "muster": did you mean events?`,
 		"regisration ls":       `unknown command "regisration" for "muster": did you mean registration?`,
@@ -86,15 +86,15 @@ func TestNearMiss(t *testing.T) {
 		"registration list":    `unknown command "list" for "muster registration": did you mean ls?`,
 		"nothing-like-it here": `unknown command "nothing-like-it" for "muster"`,
 	} {
-		code, said := try(t, io.Discard, strings.Fields(args)...)
-		if first, _, _ := strings.Cut(said, "\n"); code != exitUsage || first != "muster: error: "+want {
-			t.Errorf("%s: exit %d, %s", args, code, said)
+		code, output := runCommand(t, io.Discard, strings.Fields(args)...)
+		if first, _, _ := strings.Cut(output, "\n"); code != exitUsage || first != "muster: error: "+want {
+			t.Errorf("%s: exit %d, %s", args, code, output)
 		}
 	}
 }
 
 // Remaining time is rounded, so an hour that has just begun shows as 1h.
-func TestLeft(t *testing.T) {
+func TestFormatRemaining(t *testing.T) {
 	for d, want := range map[time.Duration]string{
 		time.Hour - time.Millisecond:        "1h",
 		30*time.Minute - 2*time.Second:      "30m",
@@ -126,10 +126,10 @@ func TestErrorsAsJSON(t *testing.T) {
 		{"plan --what-if explode 8CX2P53", exitUsage, "invalid"},
 		{"boot show zz", exitNotFound, "not_found"},
 	} {
-		exit, said := try(t, io.Discard, append(strings.Fields(c.args), "--output", "json")...)
+		exit, output := runCommand(t, io.Discard, append(strings.Fields(c.args), "--output", "json")...)
 		var got struct{ Code, Detail, Hint string }
-		if err := json.Unmarshal([]byte(said), &got); err != nil || exit != c.exit || got.Code != c.code || got.Detail == "" {
-			t.Errorf("%s: exit %d, %v, %s", c.args, exit, err, said)
+		if err := json.Unmarshal([]byte(output), &got); err != nil || exit != c.exit || got.Code != c.code || got.Detail == "" {
+			t.Errorf("%s: exit %d, %v, %s", c.args, exit, err, output)
 		}
 	}
 	for err, code := range map[error]string{
@@ -148,7 +148,7 @@ func TestErrorsAsJSON(t *testing.T) {
 }
 
 // Errors may quote untrusted text from a machine.
-func TestErrorsDoNotSteerTheTerminal(t *testing.T) {
+func TestErrorsAreSanitized(t *testing.T) {
 	var b bytes.Buffer
 	a := &app{env: env{stderr: &b}}
 	p := api.Problemf(api.CodeConflict, "setup failed: \x1b]0;owned\a\x1b[2J\u009b1m \u202eno sa ti sdaer ti\u2028\u2066\u200b")

@@ -21,7 +21,7 @@ import (
 const captures = "../proto/dhcp/testdata/pcap/"
 
 // capturedRequests returns the DHCP requests in a capture of real firmware.
-func captured(t *testing.T, name string) (ps [][]byte) {
+func capturedRequests(t *testing.T, name string) (ps [][]byte) {
 	t.Helper()
 	f, err := os.Open(captures + name)
 	if err != nil {
@@ -41,7 +41,7 @@ func captured(t *testing.T, name string) (ps [][]byte) {
 }
 
 // A bootFailure is one example in docs/explain.md.
-type silence struct {
+type bootFailure struct {
 	title  string
 	pcap   string
 	packet int                   // index of the captured request that the booter received
@@ -54,48 +54,48 @@ type silence struct {
 }
 
 const (
-	biosCard = "gold-a-bios-ipxe2019-virtio.pcap"
-	uefiCard = "gold-b-ovmf-pxe-snponly2025.pcap"
+	biosCapture = "gold-a-bios-ipxe2019-virtio.pcap"
+	uefiCapture = "gold-b-ovmf-pxe-snponly2025.pcap"
 )
 
-func silences() []silence {
+func bootFailures() []bootFailure {
 	admitted := api.BootRecord{State: api.Enrolling, Mode: api.NormalMode, Network: "rack1", Address: "10.77.0.101"}
 	with := func(f func(r *api.BootRecord)) api.BootRecord { r := admitted; f(&r); return r }
 	unadmitted := func(note string) api.BootRecord {
 		return api.BootRecord{State: api.Discovered, Mode: api.NormalMode, Note: note}
 	}
-	return []silence{
-		{title: "The control plane has no record: the booter's reports do not arrive", pcap: uefiCard},
-		{title: "Automatic enrollment is off", pcap: uefiCard, record: unadmitted("the boot policy does not take in machines by itself (auto_enroll is off)"),
+	return []bootFailure{
+		{title: "The control plane has no record: the booter's reports do not arrive", pcap: uefiCapture},
+		{title: "Automatic enrollment is off", pcap: uefiCapture, record: unadmitted("the boot policy does not take in machines by itself (auto_enroll is off)"),
 			policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
-		{title: "The machine is not on the allowlist", pcap: biosCard, record: unadmitted("the allowlist has neither its service tag nor its MAC prefix")},
-		{title: "The network has no free addresses", pcap: uefiCard, record: unadmitted("its network has no free address left")},
+		{title: "The machine is not on the allowlist", pcap: biosCapture, record: unadmitted("the allowlist has neither its service tag nor its MAC prefix")},
+		{title: "The network has no free addresses", pcap: uefiCapture, record: unadmitted("its network has no free address left")},
 		{title: "The request came from a network that is not in the policy", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted("it came in on none of the boot policy's networks")},
-		{title: "The boot record is decommissioned", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State = api.BootDecommissioned })},
-		{title: "No image is set", pcap: uefiCard, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentImage = nil }},
-		{title: "The booter has not staged the image", pcap: uefiCard, record: admitted, change: func(s *explain.Site) { s.Image = nil },
+		{title: "The boot record is decommissioned", pcap: uefiCapture, record: with(func(r *api.BootRecord) { r.State = api.BootDecommissioned })},
+		{title: "No image is set", pcap: uefiCapture, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentImage = nil }},
+		{title: "The booter has not staged the image", pcap: uefiCapture, record: admitted, change: func(s *explain.Site) { s.Image = nil },
 			after: func(e *explain.Evidence) {
 				e.Booters[0].Staged, e.Booters[0].Errors = nil, []string{"staging debian-12-3: no space left on device"}
 			}},
 		{title: "The image does not support the machine's architecture", pcap: "gold-d-aavmf-pxe-ipxe2025.pcap", record: admitted},
-		{title: "The record has forbidden kernel arguments", pcap: biosCard, record: with(func(r *api.BootRecord) { r.KernelArgs = []string{"quiet", "destroy_zpools=true"} })},
-		{title: "The record has no address", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.Address = "" })},
-		{title: "The record's network was removed from the policy", pcap: uefiCard, record: admitted, policy: func(p *api.BootPolicy) { p.Networks = nil }},
-		{title: "The machine accepted another DHCP server's offer", pcap: uefiCard, packet: 1, record: admitted},
-		{title: "The request is not a boot request", pcap: biosCard, packet: 2, record: admitted},
-		{title: "The firmware type is not supported", pcap: uefiCard, record: admitted, edit: func(p *dhcp.Packet) { p.Set(dhcp.OptArch, []byte{0, 6}) }},
-		{title: "The boot loader is missing on the booter host", pcap: uefiCard, record: admitted, change: func(s *explain.Site) {
+		{title: "The record has forbidden kernel arguments", pcap: biosCapture, record: with(func(r *api.BootRecord) { r.KernelArgs = []string{"quiet", "destroy_zpools=true"} })},
+		{title: "The record has no address", pcap: uefiCapture, record: with(func(r *api.BootRecord) { r.Address = "" })},
+		{title: "The record's network was removed from the policy", pcap: uefiCapture, record: admitted, policy: func(p *api.BootPolicy) { p.Networks = nil }},
+		{title: "The machine accepted another DHCP server's offer", pcap: uefiCapture, packet: 1, record: admitted},
+		{title: "The request is not a boot request", pcap: biosCapture, packet: 2, record: admitted},
+		{title: "The firmware type is not supported", pcap: uefiCapture, record: admitted, edit: func(p *dhcp.Packet) { p.Set(dhcp.OptArch, []byte{0, 6}) }},
+		{title: "The boot loader is missing on the booter host", pcap: uefiCapture, record: admitted, change: func(s *explain.Site) {
 			s.NoLoader = map[string]bool{}
 			for _, l := range boot.Loaders() {
 				s.NoLoader[l] = true
 			}
 		}},
-		{title: "The machine booted, but strict mode rejects its announcement", pcap: uefiCard, record: admitted, loaded: true, policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
-		{title: "The machine booted, but conflicts with another machine", pcap: uefiCard, record: admitted, loaded: true, after: func(e *explain.Evidence) {
+		{title: "The machine booted, but strict mode rejects its announcement", pcap: uefiCapture, record: admitted, loaded: true, policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
+		{title: "The machine booted, but conflicts with another machine", pcap: uefiCapture, record: admitted, loaded: true, after: func(e *explain.Evidence) {
 			e.Waiting = []api.Machine{{ID: "019add0c-7b00-7000-8000-000000000066", State: api.MachineConflict, Incumbent: uuidWeb1, Reason: "same UUID, other serial number and other disks",
 				Actions: []string{"separate", "accept", "forget"}, FirstSeen: noon.Add(-4 * time.Minute), LastSeen: noon.Add(-20 * time.Second)}}
 		}},
-		{title: "The machine was expunged", pcap: uefiCard, record: with(func(r *api.BootRecord) { r.State, r.ServerUUID = api.BootDecommissioned, uuidWeb1 }),
+		{title: "The machine was expunged", pcap: uefiCapture, record: with(func(r *api.BootRecord) { r.State, r.ServerUUID = api.BootDecommissioned, uuidWeb1 }),
 			after: func(e *explain.Evidence) {
 				e.Tombstone = func(string) *api.Expunged {
 					return &api.Expunged{At: noon.Add(-50 * time.Hour), By: "operator:admin", Reason: "stolen from rack 4"}
@@ -106,10 +106,10 @@ func silences() []silence {
 
 // explainBoot sets up the case, runs its captured packet through the booter's decision
 // logic, and returns the explanation.
-func (c silence) explained(t *testing.T) api.BootExplanation {
+func (c bootFailure) explainBoot(t *testing.T) api.BootExplanation {
 	t.Helper()
 	var p dhcp.Packet
-	if err := p.Parse(slices.Clone(captured(t, c.pcap)[c.packet])); err != nil {
+	if err := p.Parse(slices.Clone(capturedRequests(t, c.pcap)[c.packet])); err != nil {
 		t.Fatal(err)
 	}
 	if c.edit != nil {
@@ -149,7 +149,7 @@ func (c silence) explained(t *testing.T) api.BootExplanation {
 		Source: "0.0.0.0:68", Interface: "eth1", Packet: raw, BootVerdict: d.Verdict()}
 	steps := []api.BootStep{step}
 	if c.loaded {
-		steps = c.wholeBoot(step, image)
+		steps = c.successfulBoot(step, image)
 	}
 	e.Record, e.Traces = rec, []api.BootTrace{{Booter: "rack1", MAC: rec.MAC, At: step.At, Steps: steps}}
 	return explain.Boot(e)
@@ -157,7 +157,7 @@ func (c silence) explained(t *testing.T) api.BootExplanation {
 
 // successfulBoot returns the steps of a boot that starts with ask and downloads every
 // file.
-func (c silence) wholeBoot(ask api.BootStep, image api.Image) []api.BootStep {
+func (c bootFailure) successfulBoot(ask api.BootStep, image api.Image) []api.BootStep {
 	ask.First, ask.At, ask.Count = noon.Add(-6*time.Minute), noon.Add(-6*time.Minute), 1
 	steps := []api.BootStep{ask}
 	for i, name := range []string{"vmlinuz", "initrd"} {
@@ -176,8 +176,8 @@ func TestExplainDocs(t *testing.T) {
 	b.WriteString("# Why does this machine not boot?\n\nThis page shows the output of `muster boot explain MAC` for each kind of failure. `make generate`\n" +
 		"creates it by running packets captured from real firmware through the booter's decision logic.\n")
 	verdicts := map[string]bool{}
-	for _, c := range silences() {
-		x := c.explained(t)
+	for _, c := range bootFailures() {
+		x := c.explainBoot(t)
 		verdicts[string(x.Verdict)+" "+x.Cause] = true
 		var out bytes.Buffer
 		(&app{env: env{now: func() time.Time { return noon }}}).printBootExplanation(&out, x)
@@ -188,18 +188,18 @@ func TestExplainDocs(t *testing.T) {
 			}
 		}
 		for _, v := range x.Advice {
-			realCommand(t, v.Command)
+			checkCommandExists(t, v.Command)
 		}
 	}
 	if len(verdicts) < 14 {
 		t.Errorf("only %d kinds of failure: %v", len(verdicts), sortedKeys(verdicts))
 	}
-	compare(t, path, b.String())
+	compareGolden(t, path, b.String())
 }
 
 // checkCommandExists fails the test if command is a muster command line that does not
 // parse.
-func realCommand(t *testing.T, command string) {
+func checkCommandExists(t *testing.T, command string) {
 	t.Helper()
 	words := strings.Fields(strings.ReplaceAll(command, "'", ""))
 	if len(words) == 0 || words[0] != "muster" {
@@ -216,7 +216,7 @@ func realCommand(t *testing.T, command string) {
 	}
 }
 
-func compare(t *testing.T, path, got string) {
+func compareGolden(t *testing.T, path, got string) {
 	t.Helper()
 	if *update {
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -236,7 +236,7 @@ func compare(t *testing.T, path, got string) {
 }
 
 // TestExplainCaptures compares the --pcap output for each capture with a golden file.
-func TestCapturesDocs(t *testing.T) {
+func TestExplainCaptures(t *testing.T) {
 	files, err := filepath.Glob(captures + "*.pcap")
 	if err != nil || len(files) < 7 {
 		t.Fatalf("%d captures, %v", len(files), err)
@@ -247,14 +247,14 @@ func TestCapturesDocs(t *testing.T) {
 		if code := run(t.Context(), e, []string{"boot", "explain", "--pcap", f, "--offline"}); code != 0 {
 			t.Fatalf("%s: exit %d, %s", f, code, errs.String())
 		}
-		compare(t, "testdata/capture/"+strings.TrimSuffix(filepath.Base(f), ".pcap")+".txt", out.String())
+		compareGolden(t, "testdata/capture/"+strings.TrimSuffix(filepath.Base(f), ".pcap")+".txt", out.String())
 	}
 }
 
 // The readable part of a truncated or corrupt capture is shown, and the exit code
 // reports the failure.
 func TestIncompleteCaptures(t *testing.T) {
-	whole, err := os.ReadFile(captures + uefiCard)
+	whole, err := os.ReadFile(captures + uefiCapture)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -264,7 +264,7 @@ func TestIncompleteCaptures(t *testing.T) {
 	short[24+12]++ // the first frame was longer than its captured part
 	for name, c := range map[string]struct {
 		file []byte
-		says string
+		want string
 	}{
 		"whole":                 {whole, ""},
 		"cut in the last frame": {whole[:len(whole)-100], "after frame 7 the file breaks off: its end is missing"},
@@ -277,7 +277,7 @@ func TestIncompleteCaptures(t *testing.T) {
 				var out, errs bytes.Buffer
 				e := env{stdin: bytes.NewReader(c.file), stdout: &out, stderr: &errs, getenv: func(string) string { return "" }, now: func() time.Time { return noon }}
 				code := run(t.Context(), e, []string{"boot", command, "--pcap", "-", "--offline", "--output", format})
-				if want := map[bool]int{true: exitOK, false: exitFailed}[c.says == ""]; code != want || !strings.Contains(errs.String(), c.says) || out.Len() == 0 && !strings.Contains(errs.String(), "no request is stored") {
+				if want := map[bool]int{true: exitOK, false: exitFailed}[c.want == ""]; code != want || !strings.Contains(errs.String(), c.want) || out.Len() == 0 && !strings.Contains(errs.String(), "no request is stored") {
 					t.Errorf("%s, %s, %s: exit code %d, want %d\n%s%s", name, command, format, code, want, out.String(), errs.String())
 				}
 			}

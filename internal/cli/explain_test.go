@@ -11,11 +11,11 @@ import (
 )
 
 // ExplainBoot assembles the evidence from the fake fleet, as the control plane does.
-func (m *memory) ExplainBoot(_ context.Context, mac string) (api.BootExplanation, error) {
+func (m *fakeFleet) ExplainBoot(_ context.Context, mac string) (api.BootExplanation, error) {
 	if m.followed++; m.followed > 1 && m.idle != nil {
 		m.idle()
 	}
-	e := explain.Evidence{Now: noon, Record: *m.rec(mac), Policy: m.policy, Booters: m.booters, Head: 7,
+	e := explain.Evidence{Now: noon, Record: *m.findBootRecord(mac), Policy: m.policy, Booters: m.booters, Head: 7,
 		Image: func(digest string) *api.Image {
 			if i, err := m.Image(context.Background(), digest); err == nil {
 				return &i
@@ -30,11 +30,11 @@ func (m *memory) ExplainBoot(_ context.Context, mac string) (api.BootExplanation
 	if t, ok := m.traces[mac]; ok {
 		e.Traces = []api.BootTrace{t}
 	}
-	return explain.Boot(e), m.up()
+	return explain.Boot(e), m.checkAvailable()
 }
 
 // retryingTrace returns the trace of a NIC whose firmware keeps sending DISCOVER.
-func heard(mac string) api.BootTrace {
+func retryingTrace(mac string) api.BootTrace {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {
 		panic(err)

@@ -12,7 +12,7 @@ import (
 )
 
 // forEachFlag calls do for every flag of every command, each in a fresh command tree.
-func everyFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Flag)) {
+func forEachFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Flag)) {
 	t.Helper()
 	fresh := func() *cobra.Command {
 		return (&app{env: env{getenv: func(string) string { return "" }}}).rootCmd()
@@ -38,7 +38,7 @@ func everyFlag(t *testing.T, do func(t *testing.T, c *cobra.Command, f *pflag.Fl
 }
 
 // setFlag parses and validates one flag value, as the CLI would.
-func given(c *cobra.Command, flag, value string) error {
+func setFlag(c *cobra.Command, flag, value string) error {
 	if err := c.ParseFlags([]string{"--" + flag + "=" + value}); err != nil {
 		return flagError(c, err)
 	}
@@ -47,10 +47,10 @@ func given(c *cobra.Command, flag, value string) error {
 
 // An empty value is rejected, unless the flag's help documents that it clears a
 // setting.
-func TestEmptyIsNotTheDefault(t *testing.T) {
-	everyFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
+func TestEmptyValuesAreRejected(t *testing.T) {
+	forEachFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		for _, value := range []string{"", "  "} {
-			err := given(c, f.Name, value)
+			err := setFlag(c, f.Name, value)
 			if strings.Contains(f.Usage, `"" clears`) {
 				if err != nil {
 					t.Errorf("%q: %v", value, err)
@@ -68,29 +68,29 @@ func TestEmptyIsNotTheDefault(t *testing.T) {
 		if args == "node expunge" {
 			words = append(words, "--reason", "x")
 		}
-		if code, said := try(t, io.Discard, words...); code != exitUsage || !strings.Contains(said, "is empty") {
-			t.Errorf("%s with an empty argument: exit %d, %s", args, code, said)
+		if code, output := runCommand(t, io.Discard, words...); code != exitUsage || !strings.Contains(output, "is empty") {
+			t.Errorf("%s with an empty argument: exit %d, %s", args, code, output)
 		}
 	}
 }
 
 // An overlong value, such as a file's content in place of its name, is rejected without
 // being echoed.
-func TestFarTooLong(t *testing.T) {
+func TestOverlongValuesAreRejected(t *testing.T) {
 	for _, args := range [][]string{
 		{"token", "revoke", strings.Repeat("x", maxArgLen+1)},
 		{"registration", "plan-setup", "SIM00001", "--hostname", strings.Repeat("x", maxArgLen+1)},
 		{"registration", "plan-setup", "SIM00001", "--exclude", "sda," + strings.Repeat("x", maxArgLen+1)},
 	} {
-		if code, said := try(t, io.Discard, args...); code != exitUsage || !strings.Contains(said, "is longer than 4096 bytes") || strings.Contains(said, "xxx") {
-			t.Errorf("%.30q: exit %d, %.200s", args, code, said)
+		if code, output := runCommand(t, io.Discard, args...); code != exitUsage || !strings.Contains(output, "is longer than 4096 bytes") || strings.Contains(output, "xxx") {
+			t.Errorf("%.30q: exit %d, %.200s", args, code, output)
 		}
 	}
 }
 
 // Numeric flags reject invalid and out-of-range values, without exposing parser errors.
 func TestNumbersAreBounded(t *testing.T) {
-	everyFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
+	forEachFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		var want string
 		switch f.Value.Type() {
 		case "int", "int64", "uint", "uint16":
@@ -108,7 +108,7 @@ func TestNumbersAreBounded(t *testing.T) {
 			if f.Value.Type() == "float64" && strings.HasSuffix(value, "9") {
 				continue
 			}
-			err := given(c, f.Name, value)
+			err := setFlag(c, f.Name, value)
 			if !errors.As(err, new(*usageError)) || !strings.HasPrefix(err.Error(), "--"+f.Name+": ") || !strings.Contains(err.Error(), want) {
 				t.Errorf("%q: %v", value, err)
 			}
@@ -128,15 +128,15 @@ func TestNumbersAreBounded(t *testing.T) {
 		{"events --after -1", exitUsage},
 		{"key create --scope full --expires 0s", exitUsage},
 	} {
-		if code, said := try(t, io.Discard, strings.Fields(c.args)...); code != c.exit {
-			t.Errorf("%s: exit %d, %s", c.args, code, said)
+		if code, output := runCommand(t, io.Discard, strings.Fields(c.args)...); code != c.exit {
+			t.Errorf("%s: exit %d, %s", c.args, code, output)
 		}
 	}
 }
 
 // No flag's help shows an empty default.
-func TestDefaultsAreSaid(t *testing.T) {
-	everyFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
+func TestHelpHasNoEmptyDefault(t *testing.T) {
+	forEachFlag(t, func(t *testing.T, c *cobra.Command, f *pflag.Flag) {
 		if text := c.LocalFlags().FlagUsages(); strings.Contains(text, "(default )") {
 			t.Error(text)
 		}

@@ -7,29 +7,29 @@ import (
 	"muster.internal/api"
 )
 
-func (m *memory) BootRecords(_ context.Context, f api.BootFilter) ([]api.BootRecord, error) {
+func (m *fakeFleet) BootRecords(_ context.Context, f api.BootFilter) ([]api.BootRecord, error) {
 	var out []api.BootRecord
 	for _, mac := range sortedKeys(m.recs) {
 		if r := m.recs[mac]; mac > f.After && (f.State == "" || r.State == f.State) {
 			out = append(out, *r)
 		}
 	}
-	return out, m.up()
+	return out, m.checkAvailable()
 }
 
-func (m *memory) rec(mac string) *api.BootRecord {
+func (m *fakeFleet) findBootRecord(mac string) *api.BootRecord {
 	if r := m.recs[mac]; r != nil {
 		return r
 	}
 	return &api.BootRecord{MAC: mac, State: api.Discovered, Mode: api.NormalMode, Synthesized: true}
 }
 
-func (m *memory) BootRecord(_ context.Context, mac string) (api.BootRecord, error) {
-	return *m.rec(mac), m.up()
+func (m *fakeFleet) BootRecord(_ context.Context, mac string) (api.BootRecord, error) {
+	return *m.findBootRecord(mac), m.checkAvailable()
 }
 
-func (m *memory) SetBootRecord(_ context.Context, mac string, c api.BootChange) (api.BootRecord, error) {
-	r := m.rec(mac)
+func (m *fakeFleet) SetBootRecord(_ context.Context, mac string, c api.BootChange) (api.BootRecord, error) {
+	r := m.findBootRecord(mac)
 	r.Synthesized = false
 	if c.Mode != nil {
 		r.Mode = *c.Mode
@@ -49,31 +49,33 @@ func (m *memory) SetBootRecord(_ context.Context, mac string, c api.BootChange) 
 		r.Networking = c.Networking
 	}
 	m.recs[mac] = r
-	m.note("set", "boot-record/"+mac)
+	m.appendAudit("set", "boot-record/"+mac)
 	return *r, nil
 }
 
-func (m *memory) TransitionBootRecord(_ context.Context, mac string, e api.Event) (api.BootRecord, error) {
+func (m *fakeFleet) TransitionBootRecord(_ context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	to := map[api.Event]api.BootState{"enroll": api.Enrolling, "decommission": api.BootDecommissioned, "reactivate": api.Discovered}
-	r := m.rec(mac)
+	r := m.findBootRecord(mac)
 	if e == "reactivate" && r.State != api.BootDecommissioned {
-		return *r, conflict(string(r.State), "decommission set_mode", "boot record %s is not decommissioned", mac)
+		return *r, conflictError(string(r.State), "decommission set_mode", "boot record %s is not decommissioned", mac)
 	}
 	r.State, r.Synthesized = to[e], false
 	m.recs[mac] = r
-	m.note(string(e), "boot-record/"+mac)
+	m.appendAudit(string(e), "boot-record/"+mac)
 	return *r, nil
 }
 
-func (m *memory) BootPolicy(context.Context) (api.BootPolicy, error) { return m.policy, m.up() }
+func (m *fakeFleet) BootPolicy(context.Context) (api.BootPolicy, error) {
+	return m.policy, m.checkAvailable()
+}
 
-func (m *memory) SetBootPolicy(_ context.Context, p api.BootPolicy) (api.BootPolicy, error) {
+func (m *fakeFleet) SetBootPolicy(_ context.Context, p api.BootPolicy) (api.BootPolicy, error) {
 	for _, n := range p.Networks {
 		if n.End == "" {
 			return p, api.Invalid("networks[0].end", "the last address of network %s is missing", n.Name)
 		}
 	}
 	m.policy = p
-	m.note("set", "boot-policy")
+	m.appendAudit("set", "boot-policy")
 	return p, nil
 }

@@ -9,7 +9,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-func (m *memory) Declare(_ context.Context, id string, d resource.Declaration) (api.NodeDeclaration, error) {
+func (m *fakeFleet) Declare(_ context.Context, id string, d resource.Declaration) (api.NodeDeclaration, error) {
 	node, err := m.node(id)
 	if err != nil {
 		return api.NodeDeclaration{}, err
@@ -22,7 +22,7 @@ func (m *memory) Declare(_ context.Context, id string, d resource.Declaration) (
 		return api.NodeDeclaration{}, api.Invalid("resources", "%v", err)
 	}
 	d = d.Redacted()
-	was := m.told[id]
+	was := m.declarations[id]
 	d.Generation = was.Generation
 	a, _ := json.Marshal(was.Declaration)
 	b, _ := json.Marshal(d)
@@ -31,32 +31,32 @@ func (m *memory) Declare(_ context.Context, id string, d resource.Declaration) (
 	}
 	d.Generation++
 	n := api.NodeDeclaration{NodeID: id, Generation: d.Generation, DeclaredAt: noon, DeclaredBy: "operator:admin", Declaration: d}
-	m.told[id] = n
-	m.note("declare", "node/"+id)
+	m.declarations[id] = n
+	m.appendAudit("declare", "node/"+id)
 	return n, nil
 }
 
-func (m *memory) Declaration(_ context.Context, id string) (api.NodeDeclaration, error) {
+func (m *fakeFleet) Declaration(_ context.Context, id string) (api.NodeDeclaration, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	d, told := m.told[id]
-	if !told {
+	d, text := m.declarations[id]
+	if !text {
 		return d, api.Problemf(api.CodeNotFound, "node %s has no declaration", id)
 	}
 	return d, nil
 }
 
 // OrderNode simulates an agent that completes every command immediately.
-func (m *memory) SendCommand(_ context.Context, id string, kind api.CommandKind) (api.NodeCommand, error) {
+func (m *fakeFleet) SendCommand(_ context.Context, id string, kind api.CommandKind) (api.NodeCommand, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeCommand{}, err
 	}
-	m.note("command", "node/"+id)
+	m.appendAudit("command", "node/"+id)
 	return api.NodeCommand{Kind: kind, RequestedAt: noon, RequestedBy: "operator:admin"}, nil
 }
 
-func (m *memory) NodeReport(_ context.Context, id string) (api.NodeReport, error) {
+func (m *fakeFleet) NodeReport(_ context.Context, id string) (api.NodeReport, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeReport{}, err
 	}
@@ -68,12 +68,12 @@ func (m *memory) NodeReport(_ context.Context, id string) (api.NodeReport, error
 	return api.NodeReport{NodeID: id, ReportedAt: noon.Add(-time.Minute), Report: r, Notable: &r}, nil
 }
 
-func (m *memory) NodeBriefing(ctx context.Context, id string) (resource.Briefing, error) {
+func (m *fakeFleet) NodeBriefing(ctx context.Context, id string) (resource.Briefing, error) {
 	r, err := m.NodeReport(ctx, id)
 	return r.Report.Briefing(), err
 }
 
-func (m *memory) ResolveConflict(ctx context.Context, id string, r api.ConflictResolution) (api.NodeDeclaration, error) {
+func (m *fakeFleet) ResolveConflict(ctx context.Context, id string, r api.ConflictResolution) (api.NodeDeclaration, error) {
 	d, err := m.Declaration(ctx, id)
 	if err != nil {
 		return d, err
@@ -84,11 +84,11 @@ func (m *memory) ResolveConflict(ctx context.Context, id string, r api.ConflictR
 	}
 	declared.Resolve = r.Resolve
 	d.Generation++
-	m.told[id] = d
+	m.declarations[id] = d
 	return d, nil
 }
 
-func (m *memory) AddProvider(_ context.Context, n api.AddProviderRequest) (api.Provider, error) {
+func (m *fakeFleet) AddProvider(_ context.Context, n api.AddProviderRequest) (api.Provider, error) {
 	if err := n.Validate(); err != nil {
 		return api.Provider{}, err
 	}
@@ -97,9 +97,9 @@ func (m *memory) AddProvider(_ context.Context, n api.AddProviderRequest) (api.P
 	return p, nil
 }
 
-func (m *memory) Providers(context.Context) ([]api.Provider, error) { return m.providers, nil }
+func (m *fakeFleet) Providers(context.Context) ([]api.Provider, error) { return m.providers, nil }
 
-func (m *memory) RemoveProvider(_ context.Context, name string) error {
+func (m *fakeFleet) RemoveProvider(_ context.Context, name string) error {
 	if len(m.grants) > 0 {
 		return api.Problemf(api.CodeConflict, "provider %s has active grants", name)
 	}
@@ -107,18 +107,18 @@ func (m *memory) RemoveProvider(_ context.Context, name string) error {
 	return nil
 }
 
-func (m *memory) GrantNode(_ context.Context, id string, n api.CreateGrantRequest) (api.Grant, error) {
+func (m *fakeFleet) GrantNode(_ context.Context, id string, n api.CreateGrantRequest) (api.Grant, error) {
 	g := api.Grant{NodeID: id, Provider: n.Provider, Kind: api.ProviderPostgreSQL, Name: "muster_abc", MemberOf: n.MemberOf, State: api.GrantLive, CreatedAt: noon, ChangedAt: noon}
 	m.grants = append(m.grants, g)
 	return g, nil
 }
 
-func (m *memory) NodeGrants(_ context.Context, id string) ([]api.Grant, error) {
+func (m *fakeFleet) NodeGrants(_ context.Context, id string) ([]api.Grant, error) {
 	own := api.Grant{NodeID: id, Provider: "api_key", Kind: api.ProviderAPIKey, Name: "k1", State: api.GrantLive, ChangedAt: noon.Add(-time.Hour)}
 	return append([]api.Grant{own}, m.grants...), nil
 }
 
-func (m *memory) RevokeGrant(_ context.Context, id, provider string) (api.Grant, error) {
+func (m *fakeFleet) RevokeGrant(_ context.Context, id, provider string) (api.Grant, error) {
 	if len(m.grants) == 0 {
 		return api.Grant{}, api.Problemf(api.CodeNotFound, "node %s has no active grant at %q", id, provider)
 	}
@@ -127,7 +127,7 @@ func (m *memory) RevokeGrant(_ context.Context, id, provider string) (api.Grant,
 	return *g, nil
 }
 
-func (m *memory) NodeOwned(_ context.Context, id string) (api.NodeOwned, error) {
+func (m *fakeFleet) NodeOwned(_ context.Context, id string) (api.NodeOwned, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeOwned{}, err
 	}
@@ -137,7 +137,7 @@ func (m *memory) NodeOwned(_ context.Context, id string) (api.NodeOwned, error) 
 	}}, nil
 }
 
-func (m *memory) NodeHealth(_ context.Context, id string) (api.NodeHealth, error) {
+func (m *fakeFleet) NodeHealth(_ context.Context, id string) (api.NodeHealth, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeHealth{}, err
 	}
@@ -147,7 +147,7 @@ func (m *memory) NodeHealth(_ context.Context, id string) (api.NodeHealth, error
 	}}, nil
 }
 
-func (m *memory) NodeProfile(_ context.Context, id string) (api.NodeProfile, error) {
+func (m *fakeFleet) NodeProfile(_ context.Context, id string) (api.NodeProfile, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeProfile{}, err
 	}

@@ -12,10 +12,10 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (m *memory) node(id string) (*api.Node, error) {
+func (m *fakeFleet) node(id string) (*api.Node, error) {
 	for i := range m.nodes {
 		if m.nodes[i].ID == id {
-			return &m.nodes[i], m.up()
+			return &m.nodes[i], m.checkAvailable()
 		}
 	}
 	return nil, api.Problemf(api.CodeNotFound, "there is no node %q", id)
@@ -23,7 +23,7 @@ func (m *memory) node(id string) (*api.Node, error) {
 
 const diskWeb1 = "019add0c-7b00-7000-8000-0000000000d1"
 
-func (m *memory) Node(_ context.Context, id string) (api.NodeDetail, error) {
+func (m *fakeFleet) Node(_ context.Context, id string) (api.NodeDetail, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.NodeDetail{}, err
@@ -44,13 +44,13 @@ func (m *memory) Node(_ context.Context, id string) (api.NodeDetail, error) {
 	return d, nil
 }
 
-func (m *memory) TransitionNode(_ context.Context, id string, e api.Event) (api.Node, error) {
+func (m *fakeFleet) TransitionNode(_ context.Context, id string, e api.Event) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
 	}
 	if n.Policy == api.PolicyExpunged {
-		return *n, conflict("expunged", "", "cannot %s node %s: the node policy is expunged", e, id)
+		return *n, conflictError("expunged", "", "cannot %s node %s: the node policy is expunged", e, id)
 	}
 	n.Policy = map[api.Event]api.NodePolicy{lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Quiesce: api.PolicyQuiesce,
 		lifecycle.Resume: api.PolicyInService, lifecycle.GracefulRemove: api.PolicyGracefulRemove}[e]
@@ -60,16 +60,16 @@ func (m *memory) TransitionNode(_ context.Context, id string, e api.Event) (api.
 			m.claims[i].State, m.claims[i].StateReason = api.ClaimDraining, "the node is being removed"
 		}
 	}
-	m.note(string(e), "node/"+id)
+	m.appendAudit(string(e), "node/"+id)
 	return *n, nil
 }
 
-func (m *memory) RemoveNode(ctx context.Context, id string, r api.RemoveNodeRequest) (api.Node, error) {
+func (m *fakeFleet) RemoveNode(ctx context.Context, id string, r api.RemoveNodeRequest) (api.Node, error) {
 	m.nodes[0].KeepBootRecords = r.KeepBootRecords
 	return m.TransitionNode(ctx, id, lifecycle.GracefulRemove)
 }
 
-func (m *memory) ExpungeNode(ctx context.Context, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
+func (m *fakeFleet) ExpungeNode(ctx context.Context, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.NodeDetail{}, err
@@ -79,7 +79,7 @@ func (m *memory) ExpungeNode(ctx context.Context, id string, x api.ExpungeReques
 		return api.NodeDetail{}, api.Invalid("reason", "a reason is required")
 	}
 	if t := r.Tombstone; t != nil && t.Reason != x.Reason {
-		return api.NodeDetail{}, conflict("expunged", "", "node %s is expunged already, since %s, by %s, for this reason: %s", id, t.At, t.By, t.Reason)
+		return api.NodeDetail{}, conflictError("expunged", "", "node %s is expunged already, since %s, by %s, for this reason: %s", id, t.At, t.By, t.Reason)
 	}
 	if x.Confirm != r.Serial && x.Confirm != r.ServerUUID {
 		return api.NodeDetail{}, api.Invalid("confirm", "this is not the serial number of machine %s", r.ServerUUID)
@@ -91,11 +91,11 @@ func (m *memory) ExpungeNode(ctx context.Context, id string, x api.ExpungeReques
 	seen := noon.Add(-3600e9)
 	r.Tombstone = &api.Expunged{At: noon, By: "operator:admin", Reason: x.Reason, Seq: 8, Booters: []api.BooterConfirmation{
 		{Booter: "rack1", Confirmed: true, LastSeen: &noon}, {Booter: "rack2", Confirmed: true, LastSeen: &noon}, {Booter: "rack3", LastSeen: &seen}}}
-	m.note("expunge", "node/"+id)
+	m.appendAudit("expunge", "node/"+id)
 	return m.Node(ctx, id)
 }
 
-func (m *memory) AcknowledgeForeign(ctx context.Context, id string) (api.NodeDetail, error) {
+func (m *fakeFleet) AcknowledgeForeign(ctx context.Context, id string) (api.NodeDetail, error) {
 	d, err := m.Node(ctx, id)
 	for i := range d.Foreign {
 		d.Foreign[i].AcknowledgedAt, d.Foreign[i].AcknowledgedBy = &noon, "operator:admin"
@@ -104,31 +104,31 @@ func (m *memory) AcknowledgeForeign(ctx context.Context, id string) (api.NodeDet
 	return d, err
 }
 
-func (m *memory) disk(id string) (api.NodeDisk, error) {
+func (m *fakeFleet) disk(id string) (api.NodeDisk, error) {
 	if id != diskWeb1 {
 		return api.NodeDisk{}, api.Problemf(api.CodeNotFound, "there is no disk %q", id)
 	}
-	return api.NodeDisk{ID: id, NodeID: m.nodes[0].ID, Disk: bareDisks()[0], Member: true, Policy: api.DiskPolicyInService, State: api.DiskInService, Labels: m.diskLabels}, m.up()
+	return api.NodeDisk{ID: id, NodeID: m.nodes[0].ID, Disk: bareDisks()[0], Member: true, Policy: api.DiskPolicyInService, State: api.DiskInService, Labels: m.diskLabels}, m.checkAvailable()
 }
 
-func (m *memory) Disks(context.Context) ([]api.NodeDisk, error) {
+func (m *fakeFleet) Disks(context.Context) ([]api.NodeDisk, error) {
 	d, err := m.disk(diskWeb1)
 	return []api.NodeDisk{d}, err
 }
 
-func (m *memory) LabelDisk(_ context.Context, id string, c api.LabelChange) (api.NodeDisk, error) {
+func (m *fakeFleet) LabelDisk(_ context.Context, id string, c api.LabelChange) (api.NodeDisk, error) {
 	d, err := m.disk(id)
 	if err != nil {
 		return d, err
 	}
 	if d.Labels, _, err = c.Apply(d.Labels); err == nil {
 		m.diskLabels = d.Labels
-		m.note("label", "disk/"+id)
+		m.appendAudit("label", "disk/"+id)
 	}
 	return d, err
 }
 
-func (m *memory) LabelNode(_ context.Context, id string, c api.LabelChange) (api.Node, error) {
+func (m *fakeFleet) LabelNode(_ context.Context, id string, c api.LabelChange) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
@@ -138,31 +138,31 @@ func (m *memory) LabelNode(_ context.Context, id string, c api.LabelChange) (api
 		return api.Node{}, err
 	}
 	n.Labels = next
-	m.note("label", "node/"+id)
+	m.appendAudit("label", "node/"+id)
 	return *n, nil
 }
 
-func (m *memory) SetReservoir(_ context.Context, id string, r module.Capacity) (api.Node, error) {
+func (m *fakeFleet) SetReservoir(_ context.Context, id string, r module.Capacity) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
 	}
 	n.Reservoir = r
-	m.note("reservoir", "node/"+id)
+	m.appendAudit("reservoir", "node/"+id)
 	return *n, nil
 }
 
-func (m *memory) NoteNode(_ context.Context, id string, note api.Note) (api.Node, error) {
+func (m *fakeFleet) NoteNode(_ context.Context, id string, note api.Note) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
 	}
 	n.Note = note.Note
-	m.note("note", "node/"+id)
+	m.appendAudit("note", "node/"+id)
 	return *n, nil
 }
 
-func (m *memory) NoteMachine(ctx context.Context, id string, note api.Note) (api.Machine, error) {
+func (m *fakeFleet) NoteMachine(ctx context.Context, id string, note api.Note) (api.Machine, error) {
 	n, err := m.Machine(ctx, id)
 	if err == nil {
 		m.machineNote, n.Note = note.Note, note.Note
@@ -170,7 +170,7 @@ func (m *memory) NoteMachine(ctx context.Context, id string, note api.Note) (api
 	return n, err
 }
 
-func (m *memory) TransitionDisk(_ context.Context, id string, e api.Event) (api.NodeDisk, error) {
+func (m *fakeFleet) TransitionDisk(_ context.Context, id string, e api.Event) (api.NodeDisk, error) {
 	d, err := m.disk(id)
 	if e == lifecycle.RemoveDisk {
 		d.Policy = api.DiskPolicyGracefulRemove
@@ -178,21 +178,21 @@ func (m *memory) TransitionDisk(_ context.Context, id string, e api.Event) (api.
 	return d, err
 }
 
-func (m *memory) ExpungeDisk(_ context.Context, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
+func (m *fakeFleet) ExpungeDisk(_ context.Context, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	if x.Confirm != id {
 		return api.NodeDisk{}, api.Invalid("confirm", "this is not the serial number of disk %s", id)
 	}
-	return api.NodeDisk{ID: id, Disk: bareDisks()[0], Policy: api.DiskPolicyExpunged, State: api.DiskInService}, m.up()
+	return api.NodeDisk{ID: id, Disk: bareDisks()[0], Policy: api.DiskPolicyExpunged, State: api.DiskInService}, m.checkAvailable()
 }
 
-func (m *memory) ReplaceDisk(_ context.Context, id string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
+func (m *fakeFleet) ReplaceDisk(_ context.Context, id string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	d, err := m.disk(id)
 	d.Policy, d.ReplacedBy = api.DiskPolicyGracefulRemove, r.By
 	return d, err
 }
 
-func (m *memory) SetRootPassword(_ context.Context, uuid string, p api.RootPassword) (api.RootPasswordSet, error) {
-	r, err := m.reg(uuid)
+func (m *fakeFleet) SetRootPassword(_ context.Context, uuid string, p api.RootPassword) (api.RootPasswordSet, error) {
+	r, err := m.findRegistration(uuid)
 	if err != nil {
 		return api.RootPasswordSet{}, err
 	}
@@ -201,19 +201,19 @@ func (m *memory) SetRootPassword(_ context.Context, uuid string, p api.RootPassw
 	}
 	set := api.RootPasswordSet{SetAt: noon, SetBy: "operator:admin"}
 	r.RootPassword = &set
-	m.note("set_root_password", "registration/"+uuid)
+	m.appendAudit("set_root_password", "registration/"+uuid)
 	return set, nil
 }
 
-func (m *memory) ClearRootPassword(_ context.Context, uuid string) error {
-	r, err := m.reg(uuid)
+func (m *fakeFleet) ClearRootPassword(_ context.Context, uuid string) error {
+	r, err := m.findRegistration(uuid)
 	if err == nil {
 		r.RootPassword = nil
 	}
 	return err
 }
 
-func (m *memory) RotateKey(_ context.Context, id string, q api.KeyRotation) (api.CreatedKey, error) {
+func (m *fakeFleet) RotateKey(_ context.Context, id string, q api.KeyRotation) (api.CreatedKey, error) {
 	for _, k := range m.keys {
 		if k.ID == id {
 			c := api.CreatedKey{APIKey: k, Secret: "mus_" + id + "_ROTATED"}
@@ -221,57 +221,57 @@ func (m *memory) RotateKey(_ context.Context, id string, q api.KeyRotation) (api
 				until := noon.Add(3600e9)
 				c.OldUntil = &until
 			}
-			return c, m.up()
+			return c, m.checkAvailable()
 		}
 	}
 	return api.CreatedKey{}, api.Problemf(api.CodeNotFound, "there is no key %q", id)
 }
 
-func (m *memory) operator(name string) (int, error) {
-	i := slices.IndexFunc(m.people, func(o api.Operator) bool { return o.Name == name })
+func (m *fakeFleet) operator(name string) (int, error) {
+	i := slices.IndexFunc(m.operators, func(o api.Operator) bool { return o.Name == name })
 	if i < 0 {
 		return 0, api.Problemf(api.CodeNotFound, "there is no operator %q", name)
 	}
 	admins := 0
-	for _, o := range m.people {
+	for _, o := range m.operators {
 		if o.Role == api.Admin {
 			admins++
 		}
 	}
-	if admins == 1 && m.people[i].Role == api.Admin {
-		return i, conflict("", "", "operator %s cannot be removed: no other admin exists", name)
+	if admins == 1 && m.operators[i].Role == api.Admin {
+		return i, conflictError("", "", "operator %s cannot be removed: no other admin exists", name)
 	}
-	return i, m.up()
+	return i, m.checkAvailable()
 }
 
-func (m *memory) ChangeOperator(_ context.Context, name string, c api.OperatorChange) (api.Operator, error) {
+func (m *fakeFleet) ChangeOperator(_ context.Context, name string, c api.OperatorChange) (api.Operator, error) {
 	i, err := m.operator(name)
 	if err != nil {
 		return api.Operator{}, err
 	}
 	if c.Role != "" {
-		m.people[i].Role = c.Role
+		m.operators[i].Role = c.Role
 	}
-	m.note("change_operator", "operator/"+name)
-	return m.people[i], nil
+	m.appendAudit("change_operator", "operator/"+name)
+	return m.operators[i], nil
 }
 
-func (m *memory) RemoveOperator(_ context.Context, name string) error {
+func (m *fakeFleet) RemoveOperator(_ context.Context, name string) error {
 	i, err := m.operator(name)
 	if err == nil {
-		m.people = slices.Delete(m.people, i, i+1)
+		m.operators = slices.Delete(m.operators, i, i+1)
 	}
 	return err
 }
 
-func (m *memory) ChangePassword(_ context.Context, c api.PasswordChange) error {
+func (m *fakeFleet) ChangePassword(_ context.Context, c api.PasswordChange) error {
 	if c.Old != goodPass {
 		return fmt.Errorf("%w", api.Problemf(api.CodeForbidden, "the old password is wrong; nothing was changed"))
 	}
-	return m.up()
+	return m.checkAvailable()
 }
 
-func (f farEnd) Trusted(ctx context.Context, _ httpapi.Proof, _ string) error {
+func (f httpBackend) Trusted(ctx context.Context, _ httpapi.Proof, _ string) error {
 	<-ctx.Done()
 	return nil
 }

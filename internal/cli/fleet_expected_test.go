@@ -8,11 +8,11 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-func (m *memory) ExpectedMachines(context.Context) ([]api.ExpectedMachine, error) {
-	return m.expected, m.up()
+func (m *fakeFleet) ExpectedMachines(context.Context) ([]api.ExpectedMachine, error) {
+	return m.expected, m.checkAvailable()
 }
 
-func (m *memory) ImportMachines(_ context.Context, i api.MachineImport) (out api.ImportedMachines, err error) {
+func (m *fakeFleet) ImportMachines(_ context.Context, i api.MachineImport) (out api.ImportedMachines, err error) {
 	out.DryRun = i.DryRun
 	steps := inventory.BuiltinShared().PlanImport(m.expected, i.Rows)
 	refused := api.Problemf(api.CodeInvalid, "")
@@ -23,7 +23,7 @@ func (m *memory) ImportMachines(_ context.Context, i api.MachineImport) (out api
 		}
 	}
 	if i.DryRun {
-		return out, m.up()
+		return out, m.checkAvailable()
 	}
 	if n := out.Refused(); n > 0 {
 		refused.Detail = fmt.Sprintf("nothing was imported: %d of %d lines are refused", n, len(out.Lines))
@@ -43,10 +43,10 @@ func (m *memory) ImportMachines(_ context.Context, i api.MachineImport) (out api
 		}
 	}
 	m.expected = next
-	return out, m.up()
+	return out, m.checkAvailable()
 }
 
-func (m *memory) RemoveExpected(_ context.Context, id string) error {
+func (m *fakeFleet) RemoveExpected(_ context.Context, id string) error {
 	var left []api.ExpectedMachine
 	for _, x := range m.expected {
 		if x.ID != id {
@@ -54,5 +54,5 @@ func (m *memory) RemoveExpected(_ context.Context, id string) error {
 		}
 	}
 	m.expected = left
-	return m.up()
+	return m.checkAvailable()
 }

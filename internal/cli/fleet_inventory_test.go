@@ -8,7 +8,7 @@ import (
 )
 
 // hardware returns the node's inventory, which has an unadopted disk and old firmware.
-func (m *memory) hardware() api.Hardware {
+func (m *fakeFleet) hardware() api.Hardware {
 	return api.Hardware{Vendor: "Dell Inc.", Product: "PowerEdge R640", Serial: "8CX2P53", MemoryMiB: 16384, BIOS: api.BIOS{Vendor: "Dell Inc.", Version: "2.8.1", Date: "06/26/2020"},
 		CPUs:  []api.CPU{{Socket: "CPU1", Model: "Xeon Silver 4110", Cores: 8, Threads: 16}},
 		DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 16384, Vendor: "Hynix", Part: "HMA82GR7", Serial: "2C0A1B"}},
@@ -18,7 +18,7 @@ func (m *memory) hardware() api.Hardware {
 		Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}}
 }
 
-func (m *memory) NodeInventory(_ context.Context, id string, number int64) (c api.Collection, err error) {
+func (m *fakeFleet) NodeInventory(_ context.Context, id string, number int64) (c api.Collection, err error) {
 	if _, err := m.node(id); err != nil && m.regs[id] == nil {
 		return c, err
 	}
@@ -30,7 +30,7 @@ func (m *memory) NodeInventory(_ context.Context, id string, number int64) (c ap
 	return c, nil
 }
 
-func (m *memory) NodeInventories(ctx context.Context, id string) ([]api.Collection, error) {
+func (m *fakeFleet) NodeInventories(ctx context.Context, id string) ([]api.Collection, error) {
 	c, err := m.NodeInventory(ctx, id, 0)
 	c.Hardware = nil
 	before := c
@@ -38,7 +38,7 @@ func (m *memory) NodeInventories(ctx context.Context, id string) ([]api.Collecti
 	return []api.Collection{c, before}, err
 }
 
-func (m *memory) DiffInventory(ctx context.Context, id string, from, to int64) (d api.HardwareDiff, err error) {
+func (m *fakeFleet) DiffInventory(ctx context.Context, id string, from, to int64) (d api.HardwareDiff, err error) {
 	cs, err := m.NodeInventories(ctx, id)
 	if err != nil || from > 2 || to > 2 {
 		return d, api.Problemf(api.CodeNotFound, "node %s has no collection %d", id, max(from, to))
@@ -52,42 +52,42 @@ func (m *memory) DiffInventory(ctx context.Context, id string, from, to int64) (
 		{Part: "bios", Change: "changed", Name: "the firmware", Field: "version", From: "2.7", To: "2.8.1"}}}, nil
 }
 
-func (m *memory) UnadoptedMachines(context.Context) ([]api.UnadoptedMachine, error) {
+func (m *fakeFleet) UnadoptedMachines(context.Context) ([]api.UnadoptedMachine, error) {
 	r := m.regs[uuidBare]
-	return []api.UnadoptedMachine{{ServerUUID: r.ServerUUID, Vendor: r.Manufacturer, Part: r.Product, Serial: r.Serial, State: string(r.State), LastSeen: r.LastSeen, Next: "muster registration approve-setup"}}, m.up()
+	return []api.UnadoptedMachine{{ServerUUID: r.ServerUUID, Vendor: r.Manufacturer, Part: r.Product, Serial: r.Serial, State: string(r.State), LastSeen: r.LastSeen, Next: "muster registration approve-setup"}}, m.checkAvailable()
 }
 
-func (m *memory) UnadoptedDisks(context.Context) ([]api.UnadoptedDisk, error) {
+func (m *fakeFleet) UnadoptedDisks(context.Context) ([]api.UnadoptedDisk, error) {
 	all := []api.UnadoptedDisk{{NodeID: m.nodes[0].ID, Hostname: "web1", Disk: m.hardware().Disks[1], Refused: "it holds ext4 data"}}
 	if m.spare {
 		all = append(all, api.UnadoptedDisk{NodeID: m.nodes[0].ID, Disk: api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdy", Serial: "PHLJ9 B"}}})
 	}
-	return all, m.up()
+	return all, m.checkAvailable()
 }
 
-func (m *memory) AdoptDisk(_ context.Context, id string, a api.AdoptDiskRequest) (d api.AdoptedDisk, err error) {
+func (m *fakeFleet) AdoptDisk(_ context.Context, id string, a api.AdoptDiskRequest) (d api.AdoptedDisk, err error) {
 	if a.Disk == "PHLJ9" {
-		return d, conflict("", "", "disk PHLJ9 of node %s is not adopted: it holds ext4 data", id)
+		return d, conflictError("", "", "disk PHLJ9 of node %s is not adopted: it holds ext4 data", id)
 	}
 	d.NodeDisk, err = m.disk(diskWeb1)
 	d.Warnings = []string{"the firmware of disk X is 1.0; 1.1 is the minimum"}
 	return d, err
 }
 
-func (m *memory) FirmwareMinimums(context.Context) ([]api.FirmwareMinimum, error) {
-	return m.minimums, m.up()
+func (m *fakeFleet) FirmwareMinimums(context.Context) ([]api.FirmwareMinimum, error) {
+	return m.minimums, m.checkAvailable()
 }
 
-func (m *memory) SetFirmwareMinimum(_ context.Context, x api.FirmwareMinimum) (api.FirmwareMinimum, error) {
+func (m *fakeFleet) SetFirmwareMinimum(_ context.Context, x api.FirmwareMinimum) (api.FirmwareMinimum, error) {
 	x.SetAt, x.SetBy = noon, "operator:admin"
 	m.minimums = append(m.minimums, x)
-	return x, m.up()
+	return x, m.checkAvailable()
 }
 
-func (m *memory) RemoveFirmwareMinimum(_ context.Context, vendor, part string) error {
+func (m *fakeFleet) RemoveFirmwareMinimum(_ context.Context, vendor, part string) error {
 	if len(m.minimums) == 0 {
 		return api.Problemf(api.CodeNotFound, "no minimum is set for %q of %q", part, vendor)
 	}
 	m.minimums = nil
-	return m.up()
+	return m.checkAvailable()
 }

@@ -15,7 +15,7 @@ import (
 
 // fakePlanning is the planning state of a fakeFleet. It runs the real planner after
 // every change, and its agents apply everything immediately.
-type fleetPlan struct {
+type fakePlanning struct {
 	versions   []api.ModuleVersion // newest first
 	blueprints []api.BlueprintDetail
 	target     api.BlueprintTarget
@@ -23,7 +23,7 @@ type fleetPlan struct {
 	hooks      []api.HookCall
 }
 
-func (m *memory) input() planner.Input {
+func (m *fakeFleet) plannerInput() planner.Input {
 	p := &m.plan
 	in := planner.Input{ID: fmt.Sprintf("00000000-0000-4000-8000-%012d", len(p.blueprints)+1), MadeAt: noon, Why: "planned", Seed: 1}
 	for _, v := range p.versions {
@@ -53,17 +53,17 @@ func (m *memory) input() planner.Input {
 }
 
 // replan runs the planner until it makes no more changes.
-func (m *memory) replan() {
+func (m *fakeFleet) replan() {
 	for m.plan.target.Planning {
-		b, report := planner.Plan(m.input())
+		b, report := planner.Plan(m.plannerInput())
 		if report.Blueprint == "" {
 			return
 		}
-		m.follow(b, report, "system")
+		m.setTargetBlueprint(b, report, "system")
 	}
 }
 
-func (m *memory) follow(b api.Blueprint, report api.PlanReport, by string) api.BlueprintEntry {
+func (m *fakeFleet) setTargetBlueprint(b api.Blueprint, report api.PlanReport, by string) api.BlueprintEntry {
 	p := &m.plan
 	e := api.BlueprintEntry{Number: int64(len(p.blueprints) + 1), ID: b.ID, Parent: b.Parent, CreatedAt: noon, CreatedBy: by, Reason: b.Reason, Changes: int64(len(report.Done)), Target: true}
 	for i := range p.blueprints {
@@ -74,7 +74,7 @@ func (m *memory) follow(b api.Blueprint, report api.PlanReport, by string) api.B
 	return e
 }
 
-func (m *memory) AddModule(_ context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
+func (m *fakeFleet) AddModule(_ context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
 	p := &m.plan
 	doc := n.Module
 	newest := int64(0)
@@ -86,7 +86,7 @@ func (m *memory) AddModule(_ context.Context, n api.AddModuleRequest) (api.Modul
 		same := doc
 		same.Version = v.Version
 		if v.Version == newest && v.Document.Equal(&same) {
-			return m.want(i, !n.StoreOnly), m.up()
+			return m.setDesired(i, !n.StoreOnly), m.checkAvailable()
 		}
 	}
 	if doc.Version == 0 {
@@ -94,11 +94,11 @@ func (m *memory) AddModule(_ context.Context, n api.AddModuleRequest) (api.Modul
 	}
 	v := api.ModuleVersion{Name: doc.Name, Version: doc.Version, Place: doc.Place.String(), AddedAt: noon, AddedBy: "operator:admin", Document: &doc}
 	p.versions = slices.Insert(p.versions, 0, v)
-	m.note("add_module", "module/"+v.Name)
-	return m.want(0, !n.StoreOnly), m.up()
+	m.appendAudit("add_module", "module/"+v.Name)
+	return m.setDesired(0, !n.StoreOnly), m.checkAvailable()
 }
 
-func (m *memory) want(at int, want bool) api.ModuleVersion {
+func (m *fakeFleet) setDesired(at int, want bool) api.ModuleVersion {
 	if want {
 		for i := range m.plan.versions {
 			if v := &m.plan.versions[i]; v.Name == m.plan.versions[at].Name {
@@ -110,7 +110,7 @@ func (m *memory) want(at int, want bool) api.ModuleVersion {
 	return m.plan.versions[at]
 }
 
-func (m *memory) Modules(context.Context) (all []api.ModuleVersion, err error) {
+func (m *fakeFleet) Modules(context.Context) (all []api.ModuleVersion, err error) {
 	for _, v := range m.plan.versions {
 		v.Document = nil
 		i := slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Name == v.Name })
@@ -120,10 +120,10 @@ func (m *memory) Modules(context.Context) (all []api.ModuleVersion, err error) {
 			all[i] = v
 		}
 	}
-	return all, m.up()
+	return all, m.checkAvailable()
 }
 
-func (m *memory) Module(_ context.Context, name string) (all []api.ModuleVersion, err error) {
+func (m *fakeFleet) Module(_ context.Context, name string) (all []api.ModuleVersion, err error) {
 	for _, v := range m.plan.versions {
 		if v.Name == name {
 			all = append(all, v)
@@ -132,22 +132,22 @@ func (m *memory) Module(_ context.Context, name string) (all []api.ModuleVersion
 	if len(all) == 0 {
 		return nil, api.Problemf(api.CodeNotFound, "there is no module %q", name)
 	}
-	return all, m.up()
+	return all, m.checkAvailable()
 }
 
-func (m *memory) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
+func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
 	if _, err := m.Module(ctx, name); err != nil {
 		return api.ModuleVersion{}, err
 	}
 	for i, v := range m.plan.versions {
 		if v.Name == name && v.Version == version {
-			return m.want(i, true), m.up()
+			return m.setDesired(i, true), m.checkAvailable()
 		}
 	}
 	return api.ModuleVersion{}, api.Problemf(api.CodeNotFound, "module %s has no version %d", name, version)
 }
 
-func (m *memory) RemoveModule(ctx context.Context, name string) error {
+func (m *fakeFleet) RemoveModule(ctx context.Context, name string) error {
 	if _, err := m.Module(ctx, name); err != nil {
 		return err
 	}
@@ -157,28 +157,28 @@ func (m *memory) RemoveModule(ctx context.Context, name string) error {
 		}
 	}
 	m.replan()
-	return m.up()
+	return m.checkAvailable()
 }
 
-func (m *memory) Blueprints(_ context.Context, before int64, limit int) (all []api.BlueprintEntry, err error) {
+func (m *fakeFleet) Blueprints(_ context.Context, before int64, limit int) (all []api.BlueprintEntry, err error) {
 	for i := len(m.plan.blueprints) - 1; i >= 0; i-- {
 		if b := m.plan.blueprints[i].BlueprintEntry; (before == 0 || b.Number < before) && len(all) < limit {
 			all = append(all, b)
 		}
 	}
-	return all, m.up()
+	return all, m.checkAvailable()
 }
 
-func (m *memory) Blueprint(_ context.Context, ref string) (api.BlueprintDetail, error) {
+func (m *fakeFleet) Blueprint(_ context.Context, ref string) (api.BlueprintDetail, error) {
 	for _, b := range m.plan.blueprints {
 		if b.ID == ref || fmt.Sprint(b.Number) == ref || ref == "target" && b.Target {
-			return b, m.up()
+			return b, m.checkAvailable()
 		}
 	}
 	return api.BlueprintDetail{}, api.Problemf(api.CodeNotFound, "there is no blueprint %q", ref)
 }
 
-func (m *memory) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
+func (m *fakeFleet) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
 	is, err := m.Blueprint(ctx, to)
 	if err != nil {
 		return api.BlueprintDiff{}, err
@@ -195,44 +195,44 @@ func (m *memory) BlueprintDiff(ctx context.Context, from, to string) (api.Bluepr
 	return blueprint.Diff(&was.Blueprint, &is.Blueprint), nil
 }
 
-func (m *memory) Target(context.Context) (api.BlueprintTarget, error) {
-	return m.plan.target, m.up()
+func (m *fakeFleet) Target(context.Context) (api.BlueprintTarget, error) {
+	return m.plan.target, m.checkAvailable()
 }
 
-func (m *memory) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
+func (m *fakeFleet) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
 	old, err := m.Blueprint(ctx, n.Blueprint)
 	if err != nil {
 		return api.BlueprintEntry{}, err
 	}
 	if m.plan.target.Planning {
-		return api.BlueprintEntry{}, conflict(m.plan.target.ID, "", "planning is enabled: pause it first")
+		return api.BlueprintEntry{}, conflictError(m.plan.target.ID, "", "planning is enabled: pause it first")
 	}
 	now, _ := m.Blueprint(ctx, "target")
-	b, report := blueprint.Restore(&old.Blueprint, &now.Blueprint, m.input().ID, noon, n.Reason, nil)
-	return m.follow(b, report, "operator:admin"), nil
+	b, report := blueprint.Restore(&old.Blueprint, &now.Blueprint, m.plannerInput().ID, noon, n.Reason, nil)
+	return m.setTargetBlueprint(b, report, "operator:admin"), nil
 }
 
-func (m *memory) SetPlanning(_ context.Context, c api.PlanningChange) (api.BlueprintTarget, error) {
+func (m *fakeFleet) SetPlanning(_ context.Context, c api.PlanningChange) (api.BlueprintTarget, error) {
 	t := &m.plan.target
 	at := noon
 	t.Planning, t.Reason, t.SetAt, t.SetBy = c.Planning, c.Reason, &at, "operator:admin"
 	m.replan()
-	return *t, m.up()
+	return *t, m.checkAvailable()
 }
 
-func (m *memory) PruneBlueprints(_ context.Context, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
+func (m *fakeFleet) PruneBlueprints(_ context.Context, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
 	n := max(0, len(m.plan.blueprints)-1-int(p.Keep))
 	m.plan.blueprints = m.plan.blueprints[n:]
-	return api.BlueprintsPruned{Deleted: int64(n)}, m.up()
+	return api.BlueprintsPruned{Deleted: int64(n)}, m.checkAvailable()
 }
 
-func (m *memory) Placements(_ context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
+func (m *fakeFleet) Placements(_ context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
 	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
 		return nil, api.Invalid("state", "%q is none of %s and any", f.State, strings.Join(toStrings(api.PlacementStates), ", "))
 	}
 	b, err := m.Blueprint(context.Background(), "target")
 	if err != nil {
-		return nil, m.up()
+		return nil, m.checkAvailable()
 	}
 	for _, n := range b.Blueprint.Nodes {
 		for _, p := range n.Placements {
@@ -244,10 +244,10 @@ func (m *memory) Placements(_ context.Context, f api.PlacementFilter) (all []api
 		}
 	}
 	slices.SortFunc(all, func(a, b api.PlacementRecord) int { return strings.Compare(a.ID, b.ID) })
-	return all, m.up()
+	return all, m.checkAvailable()
 }
 
-func (m *memory) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
+func (m *fakeFleet) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
 	all, _ := m.Placements(ctx, api.PlacementFilter{State: api.PlacementAny})
 	for _, r := range all {
 		if r.ID != id {
@@ -262,33 +262,33 @@ func (m *memory) Placement(ctx context.Context, id string) (api.PlacementDetail,
 				}
 			}
 		}
-		return d, m.up()
+		return d, m.checkAvailable()
 	}
 	return api.PlacementDetail{}, api.Problemf(api.CodeNotFound, "there is no placement %q", id)
 }
 
-func (m *memory) HookCalls(_ context.Context, f api.HookFilter) (all []api.HookCall, err error) {
+func (m *fakeFleet) HookCalls(_ context.Context, f api.HookFilter) (all []api.HookCall, err error) {
 	for _, c := range m.plan.hooks {
 		if c.ID > f.After && (f.State == "" || f.State == c.State) {
 			all = append(all, c)
 		}
 	}
-	return all, m.up()
+	return all, m.checkAvailable()
 }
 
-func (m *memory) HandOver(_ context.Context, id string) (api.Node, error) {
+func (m *fakeFleet) HandOver(_ context.Context, id string) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {
 		return api.Node{}, err
 	}
 	n.Manual = false
-	m.note("hand_over", "node/"+id)
+	m.appendAudit("hand_over", "node/"+id)
 	m.replan()
-	return *n, m.up()
+	return *n, m.checkAvailable()
 }
 
-func (m *memory) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) {
-	in := m.input()
+func (m *fakeFleet) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) {
+	in := m.plannerInput()
 	if err := planner.Assume(&in, w); err != nil {
 		return api.PlanPreview{}, err
 	}
@@ -297,12 +297,12 @@ func (m *memory) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) 
 	if t := m.plan.target; !t.Planning {
 		d.Stopped = t.SetBy + ": " + t.Reason
 	}
-	return d, m.up()
+	return d, m.checkAvailable()
 }
 
-func (m *memory) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
+func (m *fakeFleet) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
 	if kind == api.SubjectMachine {
-		return explain.Machine(explain.MachineInput{ID: id, Registration: m.regs[id]}), m.up()
+		return explain.Machine(explain.MachineInput{ID: id, Registration: m.regs[id]}), m.checkAvailable()
 	}
 	dry, err := m.Plan(ctx, api.WhatIf{})
 	if err != nil {

@@ -20,35 +20,35 @@ import (
 var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
 const (
-	uuidWeb1 = "4c4c4544-0043-5810-8032-b8c04f503533" // approved
-	uuidBare = "4c4c4544-0044-5a10-8036-c7c04f4a5933" // awaiting setup
-	uuidClaf = "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77" // pending, with a claim code
-	goodPass = "correct horse"
-	goodKey  = "musop_AAAAAAAAAAAA_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
+	uuidWeb1    = "4c4c4544-0043-5810-8032-b8c04f503533" // approved
+	uuidBare    = "4c4c4544-0044-5a10-8036-c7c04f4a5933" // awaiting setup
+	uuidPending = "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77" // pending, with a claim code
+	goodPass    = "correct horse"
+	goodKey     = "musop_AAAAAAAAAAAA_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 )
 
 // fakeFleet is an in-memory fleet that applies changes and rejects invalid ones like
 // the control plane. Create one with newFakeFleet.
-type memory struct {
+type fakeFleet struct {
 	fleet // nil; embedded so that a new API method needs no stub
 
-	regs      map[string]*api.Registration
-	codes     map[string]string // claim code to UUID
-	recs      map[string]*api.BootRecord
-	policy    api.BootPolicy
-	images    []api.Image
-	blobs     map[string][]byte
-	keys      []api.APIKey
-	people    []api.Operator
-	audit     []api.AuditEntry
-	booters   []api.BooterStatus
-	nodes     []api.Node
-	told      map[string]api.NodeDeclaration
-	secrets   []api.Secret
-	providers []api.Provider
-	grants    []api.Grant
-	claims    []api.Claim
-	traces    map[string]api.BootTrace // boot traces, by MAC address
+	regs         map[string]*api.Registration
+	codes        map[string]string // claim code to UUID
+	recs         map[string]*api.BootRecord
+	policy       api.BootPolicy
+	images       []api.Image
+	blobs        map[string][]byte
+	keys         []api.APIKey
+	operators    []api.Operator
+	audit        []api.AuditEntry
+	booters      []api.BooterStatus
+	nodes        []api.Node
+	declarations map[string]api.NodeDeclaration
+	secrets      []api.Secret
+	providers    []api.Provider
+	grants       []api.Grant
+	claims       []api.Claim
+	traces       map[string]api.BootTrace // boot traces, by MAC address
 
 	followed int // number of ExplainBoot calls
 	windows  map[api.WindowKind]api.Window
@@ -57,7 +57,7 @@ type memory struct {
 	newcomer string
 	shared   []api.SharedIdentity
 
-	plan fleetPlan
+	plan fakePlanning
 
 	diskLabels  map[string]string // labels of the node's disk
 	minimums    []api.FirmwareMinimum
@@ -80,17 +80,17 @@ type memory struct {
 	leaving []string
 }
 
-func usual() *memory {
+func newFakeFleet() *fakeFleet {
 	seen := noon.Add(-42 * time.Second)
-	m := &memory{
-		plan: fleetPlan{target: api.BlueprintTarget{Planning: true}, last: &api.PlanRun{At: seen, Seed: "7", Report: api.PlanReport{Waits: []api.PlanLine{{Text: "agents may still reconnect"}}}},
+	m := &fakeFleet{
+		plan: fakePlanning{target: api.BlueprintTarget{Planning: true}, last: &api.PlanRun{At: seen, Seed: "7", Report: api.PlanReport{Waits: []api.PlanLine{{Text: "agents may still reconnect"}}}},
 			hooks: []api.HookCall{{ID: "p1.1", Placement: "p1", Name: "db-7", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookWaiting, Attempts: 3, CreatedAt: seen, RetryAt: &noon, Error: "example.net returned 503"},
 				{ID: "p2.1", Placement: "p2", Node: "n1", Module: "db", Receiver: "https://example.net", State: api.HookDone, Attempts: 1, CreatedAt: seen, DoneAt: &seen}}},
-		told: map[string]api.NodeDeclaration{},
-		regs: map[string]*api.Registration{}, codes: map[string]string{"K7P2QX": uuidClaf},
+		declarations: map[string]api.NodeDeclaration{},
+		regs:         map[string]*api.Registration{}, codes: map[string]string{"K7P2QX": uuidPending},
 		recs: map[string]*api.BootRecord{}, blobs: map[string][]byte{}, policy: api.DefaultBootPolicy(),
-		people:  []api.Operator{{Name: "admin", Role: api.Admin, CreatedAt: noon.Add(-240 * time.Hour), LastLogin: &seen}},
-		booters: []api.BooterStatus{{Booter: "rack1", Seq: 7, Staged: []string{"sha256:1"}, LastSeen: &seen, Errors: []string{"disk 91 % full"}}},
+		operators: []api.Operator{{Name: "admin", Role: api.Admin, CreatedAt: noon.Add(-240 * time.Hour), LastLogin: &seen}},
+		booters:   []api.BooterStatus{{Booter: "rack1", Seq: 7, Staged: []string{"sha256:1"}, LastSeen: &seen, Errors: []string{"disk 91 % full"}}},
 		nodes: []api.Node{{ID: "019add0c-7b00-7000-8000-000000000001", ServerUUID: uuidWeb1, Hostname: "web1", Serial: "8CX2P53", Policy: api.PolicyInService, State: api.NodeInService, LastSeen: &seen,
 			Link: &api.NodeLink{LastLinked: noon.Add(-2 * time.Hour), CurrentGeneration: 1, Version: "1.0"}}},
 	}
@@ -98,7 +98,7 @@ func usual() *memory {
 		Serial: "8CX2P53", MACs: []string{"52:54:00:77:00:01"}, EnrollmentMethod: api.EnrollByNetboot, LastSeen: seen, NodeID: m.nodes[0].ID, BoundKeyID: "Zk3vQ0aX91_b"}
 	m.regs[uuidBare] = &api.Registration{ServerUUID: uuidBare, State: api.AwaitingSetup, Manufacturer: "Dell Inc.", Product: "PowerEdge R640",
 		Serial: "8DZ6J93", MACs: []string{"52:54:00:77:00:02", "52:54:00:77:00:03"}, EnrollmentMethod: api.EnrollByNetboot, LastSeen: seen, SurveyedAt: &seen, Disks: bareDisks()}
-	m.regs[uuidClaf] = &api.Registration{ServerUUID: uuidClaf, State: api.Pending, Hostname: "laptop", Product: "ThinkPad", EnrollmentMethod: api.EnrollByClaimCode, LastSeen: seen}
+	m.regs[uuidPending] = &api.Registration{ServerUUID: uuidPending, State: api.Pending, Hostname: "laptop", Product: "ThinkPad", EnrollmentMethod: api.EnrollByClaimCode, LastSeen: seen}
 	for i, uuid := range []string{uuidWeb1, "", ""} {
 		mac := fmt.Sprintf("52:54:00:77:00:%02x", i+1)
 		m.recs[mac] = &api.BootRecord{MAC: mac, State: api.Enrolling, Mode: api.NormalMode, ServerUUID: uuid, Network: "rack1",
@@ -116,7 +116,7 @@ func bareDisks() []api.Disk {
 	}
 }
 
-func (m *memory) note(action, subject string) {
+func (m *fakeFleet) appendAudit(action, subject string) {
 	e := api.AuditEntry{Seq: int64(len(m.audit) + 1), At: noon, Actor: "operator:admin", Action: action, Subject: subject, Detail: json.RawMessage(`{"source":"192.0.2.1"}`)}
 	if n := len(m.audit); n > 0 {
 		e.PrevHash = m.audit[n-1].Hash
@@ -125,46 +125,48 @@ func (m *memory) note(action, subject string) {
 	m.audit = append(m.audit, e)
 }
 
-func (m *memory) up() error {
+func (m *fakeFleet) checkAvailable() error {
 	if m.down {
 		return api.Problemf(api.CodeUnavailable, "the control plane's database is unavailable")
 	}
 	return nil
 }
 
-func (m *memory) reg(uuid string) (*api.Registration, error) {
+func (m *fakeFleet) findRegistration(uuid string) (*api.Registration, error) {
 	if r := m.regs[uuid]; r != nil {
-		return r, m.up()
+		return r, m.checkAvailable()
 	}
 	return nil, api.Problemf(api.CodeNotFound, "machine %s is not registered", uuid)
 }
 
-func conflict(state, allowed, format string, args ...any) error {
+func conflictError(state, allowed, format string, args ...any) error {
 	p := api.Problemf(api.CodeConflict, format, args...)
 	p.State, p.Allowed = state, strings.Fields(allowed)
 	return p
 }
 
-func (m *memory) Login(_ context.Context, l api.Login) (api.Token, error) {
+func (m *fakeFleet) Login(_ context.Context, l api.Login) (api.Token, error) {
 	if l.Name != "admin" || l.Password != goodPass {
 		return api.Token{}, api.Problemf(api.CodeUnauthenticated, "name or password is wrong")
 	}
 	return api.Token{Token: goodKey, Operator: l.Name, Role: api.Admin, ExpiresAt: noon.Add(12 * time.Hour)}, nil
 }
 
-func (m *memory) Operators(context.Context) ([]api.Operator, error) { return m.people, m.up() }
+func (m *fakeFleet) Operators(context.Context) ([]api.Operator, error) {
+	return m.operators, m.checkAvailable()
+}
 
-func (m *memory) CreateOperator(_ context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
+func (m *fakeFleet) CreateOperator(_ context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
 	if len(n.Password) < 12 {
 		return api.Operator{}, api.Invalid("password", "at least 12 characters")
 	}
 	o := api.Operator{Name: n.Name, Role: n.Role, CreatedAt: noon}
-	m.people = append(m.people, o)
-	m.note("create_operator", "operator/"+n.Name)
+	m.operators = append(m.operators, o)
+	m.appendAudit("create_operator", "operator/"+n.Name)
 	return o, nil
 }
 
-func (m *memory) Registrations(_ context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
+func (m *fakeFleet) Registrations(_ context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
 	if f.State != "" && !slices.Contains(api.RegistrationStates, f.State) {
 		return nil, api.Invalid("state", "%q is not one of %s", f.State, strings.Join(toStrings(api.RegistrationStates), ", "))
 	}
@@ -175,11 +177,11 @@ func (m *memory) Registrations(_ context.Context, f api.RegistrationFilter) ([]a
 			out = append(out, *r)
 		}
 	}
-	return out, m.up()
+	return out, m.checkAvailable()
 }
 
-func (m *memory) Registration(_ context.Context, uuid string) (api.Registration, error) {
-	r, err := m.reg(uuid)
+func (m *fakeFleet) Registration(_ context.Context, uuid string) (api.Registration, error) {
+	r, err := m.findRegistration(uuid)
 	if err != nil {
 		return api.Registration{}, err
 	}
@@ -197,32 +199,32 @@ func (m *memory) Registration(_ context.Context, uuid string) (api.Registration,
 	return *r, nil
 }
 
-func (m *memory) ApproveCode(_ context.Context, code string) (api.Registration, error) {
+func (m *fakeFleet) ApproveCode(_ context.Context, code string) (api.Registration, error) {
 	uuid, ok := m.codes[code]
 	if !ok {
 		return api.Registration{}, api.Problemf(api.CodeNotFound, "no machine shows this code, or it has expired")
 	}
 	delete(m.codes, code)
 	m.regs[uuid].State = api.Approved
-	m.note("approve", "registration/"+uuid)
+	m.appendAudit("approve", "registration/"+uuid)
 	return *m.regs[uuid], nil
 }
 
-func (m *memory) IssueTicket(_ context.Context, uuid string, q api.TicketRequest) (api.Ticket, error) {
-	if _, err := m.reg(uuid); err != nil {
+func (m *fakeFleet) IssueTicket(_ context.Context, uuid string, q api.TicketRequest) (api.Ticket, error) {
+	if _, err := m.findRegistration(uuid); err != nil {
 		return api.Ticket{}, err
 	}
-	m.note("issue_ticket", "registration/"+uuid)
+	m.appendAudit("issue_ticket", "registration/"+uuid)
 	return api.Ticket{ServerUUID: uuid, Kind: q.Kind, Ticket: "header.claims.signature", ExpiresAt: noon.Add(time.Duration(q.Seconds) * time.Second)}, nil
 }
 
-func (m *memory) PlanSetup(_ context.Context, uuid string, q api.SetupRequest) (api.SetupPlan, error) {
-	r, err := m.reg(uuid)
+func (m *fakeFleet) PlanSetup(_ context.Context, uuid string, q api.SetupRequest) (api.SetupPlan, error) {
+	r, err := m.findRegistration(uuid)
 	if err != nil {
 		return api.SetupPlan{}, err
 	}
 	if r.State != api.AwaitingSetup {
-		return api.SetupPlan{}, conflict(string(r.State), "disable", "machine %s is not awaiting setup", uuid)
+		return api.SetupPlan{}, conflictError(string(r.State), "disable", "machine %s is not awaiting setup", uuid)
 	}
 	p := api.SetupPlan{ServerUUID: uuid, Serial: r.Serial, Pool: api.ZFS, Layout: "mirror", Capacity: r.Disks[0].Size, Compression: "on", Hostname: q.Hostname,
 		Image: &api.ImageRef{Name: "debian-12-3"}, Digest: "sha256:plan"}
@@ -244,25 +246,25 @@ func (m *memory) PlanSetup(_ context.Context, uuid string, q api.SetupRequest) (
 	return p, nil
 }
 
-func (m *memory) ApproveSetup(ctx context.Context, uuid string, a api.SetupApproval) (api.SetupGrant, error) {
+func (m *fakeFleet) ApproveSetup(ctx context.Context, uuid string, a api.SetupApproval) (api.SetupGrant, error) {
 	p, err := m.PlanSetup(ctx, uuid, a.SetupRequest)
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
 	if a.Plan != p.Digest {
-		return api.SetupGrant{}, conflict("awaiting_setup", "approve_setup", "the disks have changed since the plan")
+		return api.SetupGrant{}, conflictError("awaiting_setup", "approve_setup", "the disks have changed since the plan")
 	}
 	if a.Confirm != p.Serial {
 		return api.SetupGrant{}, api.Invalid("confirm", "this is not the machine's serial number")
 	}
 	r := m.regs[uuid]
 	r.State, r.SetupEpoch, r.Hostname, r.OperationID = api.SettingUp, r.SetupEpoch+1, a.Hostname, "op-1"
-	m.note("approve_setup", "registration/"+uuid)
+	m.appendAudit("approve_setup", "registration/"+uuid)
 	return api.SetupGrant{Registration: *r, OperationID: "op-1", Epoch: r.SetupEpoch, Deadline: noon.Add(api.SetupDeadline)}, nil
 }
 
-func (m *memory) TransitionRegistration(_ context.Context, uuid string, e api.Event) (api.Registration, error) {
-	r, err := m.reg(uuid)
+func (m *fakeFleet) TransitionRegistration(_ context.Context, uuid string, e api.Event) (api.Registration, error) {
+	r, err := m.findRegistration(uuid)
 	if err != nil {
 		return api.Registration{}, err
 	}
@@ -270,7 +272,7 @@ func (m *memory) TransitionRegistration(_ context.Context, uuid string, e api.Ev
 	case e == lifecycle.Disable && r.State != api.SettingUp:
 		r.State = api.Disabled
 	case e == lifecycle.FactoryReset && m.foreign:
-		return api.Registration{}, conflict(string(r.State), "disable", "cannot factory-reset machine %s: it runs workloads that muster does not manage", uuid)
+		return api.Registration{}, conflictError(string(r.State), "disable", "cannot factory-reset machine %s: it runs workloads that muster does not manage", uuid)
 	case e == lifecycle.FactoryReset && (r.State == api.Approved || r.State == api.Disabled):
 		r.State = api.AwaitingSetup
 	case e == lifecycle.Readmit && r.Tombstone != nil:
@@ -278,15 +280,15 @@ func (m *memory) TransitionRegistration(_ context.Context, uuid string, e api.Ev
 	case e == lifecycle.CancelSetup && r.State == api.SettingUp:
 		r.State, r.LastSetupError = api.AwaitingSetup, "the setup was cancelled by an operator"
 	default:
-		return api.Registration{}, conflict(string(r.State), "", "machine %s is not in a state for %s", uuid, e)
+		return api.Registration{}, conflictError(string(r.State), "", "machine %s is not in a state for %s", uuid, e)
 	}
-	m.note(string(e), "registration/"+uuid)
+	m.appendAudit(string(e), "registration/"+uuid)
 	return *r, nil
 }
 
-func (m *memory) DeleteRegistration(_ context.Context, uuid string) error {
+func (m *fakeFleet) DeleteRegistration(_ context.Context, uuid string) error {
 	if r := m.regs[uuid]; r != nil && (r.State == api.Approved || r.State == api.SettingUp) {
-		return conflict(string(r.State), "disable", "machine %s is a live member of the fleet and cannot be deleted", uuid)
+		return conflictError(string(r.State), "disable", "machine %s is a live member of the fleet and cannot be deleted", uuid)
 	}
 	for i := range m.nodes {
 		if n := &m.nodes[i]; n.ServerUUID == uuid {
@@ -294,15 +296,15 @@ func (m *memory) DeleteRegistration(_ context.Context, uuid string) error {
 		}
 	}
 	delete(m.regs, uuid)
-	m.note("delete", "registration/"+uuid)
-	return m.up()
+	m.appendAudit("delete", "registration/"+uuid)
+	return m.checkAvailable()
 }
 
-func (m *memory) Nodes(context.Context) ([]api.Node, error) { return m.nodes, m.up() }
+func (m *fakeFleet) Nodes(context.Context) ([]api.Node, error) { return m.nodes, m.checkAvailable() }
 
-func (m *memory) Images(context.Context) ([]api.Image, error) { return m.images, m.up() }
+func (m *fakeFleet) Images(context.Context) ([]api.Image, error) { return m.images, m.checkAvailable() }
 
-func (m *memory) Image(_ context.Context, ref string) (api.Image, error) {
+func (m *fakeFleet) Image(_ context.Context, ref string) (api.Image, error) {
 	for _, i := range m.images {
 		if i.Name == ref || i.Digest == ref {
 			return i, nil
@@ -311,9 +313,9 @@ func (m *memory) Image(_ context.Context, ref string) (api.Image, error) {
 	return api.Image{}, api.Problemf(api.CodeNotFound, "there is no image %s", ref)
 }
 
-func (m *memory) HasBlob(_ context.Context, d string) (bool, error) { return m.blobs[d] != nil, nil }
+func (m *fakeFleet) HasBlob(_ context.Context, d string) (bool, error) { return m.blobs[d] != nil, nil }
 
-func (m *memory) PutBlob(_ context.Context, digest string, size int64, r io.Reader) error {
+func (m *fakeFleet) PutBlob(_ context.Context, digest string, size int64, r io.Reader) error {
 	b, err := io.ReadAll(r)
 	if sum := sha256.Sum256(b); digest != "sha256:"+hex.EncodeToString(sum[:]) || int64(len(b)) != size {
 		return api.Invalid("digest", "the content has another digest")
@@ -322,14 +324,14 @@ func (m *memory) PutBlob(_ context.Context, digest string, size int64, r io.Read
 	return err
 }
 
-func (m *memory) AddImage(_ context.Context, i api.Image) (api.Image, error) {
+func (m *fakeFleet) AddImage(_ context.Context, i api.Image) (api.Image, error) {
 	i.AddedAt = &noon
 	m.images = append(m.images, i)
-	m.note("add", "image/"+i.Name)
+	m.appendAudit("add", "image/"+i.Name)
 	return i, nil
 }
 
-func (m *memory) RemoveImage(ctx context.Context, name string) error {
+func (m *fakeFleet) RemoveImage(ctx context.Context, name string) error {
 	if _, err := m.Image(ctx, name); err != nil {
 		return err
 	}
@@ -337,9 +339,9 @@ func (m *memory) RemoveImage(ctx context.Context, name string) error {
 	return nil
 }
 
-func (m *memory) Keys(context.Context) ([]api.APIKey, error) { return m.keys, m.up() }
+func (m *fakeFleet) Keys(context.Context) ([]api.APIKey, error) { return m.keys, m.checkAvailable() }
 
-func (m *memory) CreateKey(_ context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
+func (m *fakeFleet) CreateKey(_ context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
 		return api.CreatedKey{}, api.Invalid("scope", "agent keys are created only by approvals")
 	}
@@ -349,20 +351,20 @@ func (m *memory) CreateKey(_ context.Context, n api.CreateKeyRequest) (api.Creat
 		k.ExpiresAt = &t
 	}
 	m.keys = append(m.keys, k)
-	m.note("create_key", "key/"+k.ID)
+	m.appendAudit("create_key", "key/"+k.ID)
 	return api.CreatedKey{APIKey: k, Secret: "mus_" + k.ID + "_" + strings.Repeat("s", 43)}, nil
 }
 
-func (m *memory) RevokeKey(_ context.Context, id string) error {
+func (m *fakeFleet) RevokeKey(_ context.Context, id string) error {
 	n := len(m.keys)
 	if m.keys = slices.DeleteFunc(m.keys, func(k api.APIKey) bool { return k.ID == id }); len(m.keys) == n {
 		return api.Problemf(api.CodeNotFound, "there is no key %s", id)
 	}
-	m.note("revoke_key", "key/"+id)
+	m.appendAudit("revoke_key", "key/"+id)
 	return nil
 }
 
-func (m *memory) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
+func (m *fakeFleet) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
 	var out []api.AuditEntry
 	for _, e := range m.audit {
 		if e.Seq > f.After && (f.Subject == "" || e.Subject == f.Subject) && (f.Limit == 0 || len(out) < f.Limit) {
@@ -374,10 +376,10 @@ func (m *memory) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	return out, m.up()
+	return out, m.checkAvailable()
 }
 
-func (m *memory) VerifyAudit(context.Context) (api.AuditVerdict, error) {
+func (m *fakeFleet) VerifyAudit(context.Context) (api.AuditVerdict, error) {
 	n := int64(len(m.audit))
 	if m.brokenAt > 0 {
 		return api.AuditVerdict{VerifiedTo: m.brokenAt - 1, BrokenAt: m.brokenAt, Reason: "its hash does not match its content"}, nil
@@ -389,21 +391,23 @@ func (m *memory) VerifyAudit(context.Context) (api.AuditVerdict, error) {
 	return v, nil
 }
 
-func (m *memory) Booters(context.Context) ([]api.BooterStatus, error) { return m.booters, m.up() }
+func (m *fakeFleet) Booters(context.Context) ([]api.BooterStatus, error) {
+	return m.booters, m.checkAvailable()
+}
 
-func (m *memory) RemoveBooter(_ context.Context, name string) error {
+func (m *fakeFleet) RemoveBooter(_ context.Context, name string) error {
 	i := slices.IndexFunc(m.booters, func(b api.BooterStatus) bool { return b.Booter == name })
 	switch {
 	case i < 0:
 		return api.Problemf(api.CodeNotFound, "there is no booter %s", name)
 	case !m.booters[i].Stopped:
-		return conflict("reporting", "", "booter %s is still reporting: last seen 2s ago", name)
+		return conflictError("reporting", "", "booter %s is still reporting: last seen 2s ago", name)
 	}
 	m.booters = slices.Delete(m.booters, i, i+1)
-	m.note("remove_booter", "booter/"+name)
+	m.appendAudit("remove_booter", "booter/"+name)
 	return nil
 }
 
-func (m *memory) Version(context.Context) (api.Version, error) {
-	return api.Version{Version: "1.2.3", Capability: api.Capability, URL: "https://muster.test:8443"}, m.up()
+func (m *fakeFleet) Version(context.Context) (api.Version, error) {
+	return api.Version{Version: "1.2.3", Capability: api.Capability, URL: "https://muster.test:8443"}, m.checkAvailable()
 }

@@ -8,16 +8,16 @@ import (
 	"muster.internal/api"
 )
 
-func (m *memory) SetSecret(_ context.Context, name string, v api.SecretValue) (api.Secret, error) {
+func (m *fakeFleet) SetSecret(_ context.Context, name string, v api.SecretValue) (api.Secret, error) {
 	m.secrets = []api.Secret{{Name: name, Version: 1, SetAt: noon, SetBy: "operator:admin", Nodes: []string{"n1"}, Modules: []string{"mail"}}}
 	return m.secrets[0], v.Validate(name)
 }
 
-func (m *memory) Secrets(_ context.Context) ([]api.Secret, error) {
+func (m *fakeFleet) Secrets(_ context.Context) ([]api.Secret, error) {
 	return m.secrets, nil
 }
 
-func (m *memory) RemoveSecret(_ context.Context, name string) error {
+func (m *fakeFleet) RemoveSecret(_ context.Context, name string) error {
 	m.secrets = nil
 	return nil
 }

@@ -29,8 +29,8 @@ func TestShippedModules(t *testing.T) {
 	}
 	words := strings.Join(strings.Fields(string(page)), " ")
 	for _, s := range all {
-		if said := "- `" + s.Name + "`: " + s.What; !strings.Contains(words, said) {
-			t.Errorf("docs/fleet.md does not contain: %s", said)
+		if output := "- `" + s.Name + "`: " + s.What; !strings.Contains(words, output) {
+			t.Errorf("docs/fleet.md does not contain: %s", output)
 		}
 		m, err := readShipped(s.Name)
 		if err != nil {

@@ -30,24 +30,24 @@ var update = flag.Bool("update", false, "rewrite golden files")
 // In addition to testscript's commands, scripts can use "muster ..." (which can be
 // negated), "code N" to check its exit code, "type TEXT" to queue a line for its
 // standard input, and "fleet OPTION [VALUE]" to configure the fake fleet.
-func TestStories(t *testing.T) {
+func TestScripts(t *testing.T) {
 	t.Run("in-process", func(t *testing.T) {
-		tell(t, *update, func(_ *testscript.Env, m *memory, c connection) (fleet, error) { return m.dial(c) })
+		runScripts(t, *update, func(_ *testscript.Env, m *fakeFleet, c connection) (fleet, error) { return m.dial(c) })
 	})
 	t.Run("http", func(t *testing.T) {
-		tell(t, false, func(e *testscript.Env, m *memory, c connection) (fleet, error) {
+		runScripts(t, false, func(e *testscript.Env, m *fakeFleet, c connection) (fleet, error) {
 			srv, _ := e.Values["server"].(*httptest.Server)
 			if srv == nil {
-				srv = httptest.NewTLSServer(httpapi.New(farEnd{m}, httpapi.Options{}))
+				srv = httptest.NewTLSServer(httpapi.New(httpBackend{m}, httpapi.Options{}))
 				e.Values["server"] = srv
 				e.Defer(srv.Close)
 			}
-			if c.url != storyURL { // Nothing listens at any other URL.
-				nobody, err := client.New("https://127.0.0.1:1", c.token, client.Trust{})
+			if c.url != testURL { // Nothing listens at any other URL.
+				unreachableClient, err := client.New("https://127.0.0.1:1", c.token, client.Trust{})
 				if err == nil {
-					nobody.Pause = func(context.Context, time.Duration) {}
+					unreachableClient.Pause = func(context.Context, time.Duration) {}
 				}
-				return nobody, err
+				return unreachableClient, err
 			}
 			ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})
 			return client.New(srv.URL, c.token, client.Trust{CA: ca})
@@ -55,24 +55,24 @@ func TestStories(t *testing.T) {
 	})
 }
 
-const storyURL = "https://muster.test:8443"
+const testURL = "https://muster.test:8443"
 
-type teller struct {
-	fleet *memory
+type scriptRunner struct {
+	fleet *fakeFleet
 	dial  func(connection) (fleet, error)
 	code  int
 	typed string
 }
 
-func tell(t *testing.T, update bool, dial func(*testscript.Env, *memory, connection) (fleet, error)) {
-	of := func(ts *testscript.TestScript) *teller { return ts.Value("runner").(*teller) }
+func runScripts(t *testing.T, update bool, dial func(*testscript.Env, *fakeFleet, connection) (fleet, error)) {
+	of := func(ts *testscript.TestScript) *scriptRunner { return ts.Value("runner").(*scriptRunner) }
 	testscript.Run(t, testscript.Params{
 		Dir:           "testdata/script",
 		UpdateScripts: update,
 		Setup: func(e *testscript.Env) error {
-			m := usual()
-			e.Values["runner"] = &teller{fleet: m, dial: func(c connection) (fleet, error) { return dial(e, m, c) }}
-			e.Setenv("MUSTER_URL", storyURL)
+			m := newFakeFleet()
+			e.Values["runner"] = &scriptRunner{fleet: m, dial: func(c connection) (fleet, error) { return dial(e, m, c) }}
+			e.Setenv("MUSTER_URL", testURL)
 			e.Setenv("MUSTER_KEY", goodKey)
 			return nil
 		},
@@ -91,13 +91,13 @@ func tell(t *testing.T, update bool, dial func(*testscript.Env, *memory, connect
 				of(ts).typed += strings.Join(args, " ") + "\n"
 			},
 			"fleet": func(ts *testscript.TestScript, _ bool, args []string) {
-				ts.Check(of(ts).fleet.knob(args))
+				ts.Check(of(ts).fleet.setOption(args))
 			},
 		},
 	})
 }
 
-func (s *teller) run(ts *testscript.TestScript, args []string) {
+func (s *scriptRunner) run(ts *testscript.TestScript, args []string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	s.fleet.idle, s.fleet.followed = cancel, 0
@@ -111,8 +111,8 @@ func (s *teller) run(ts *testscript.TestScript, args []string) {
 }
 
 // dial is the in-process transport. It checks the URL and the key.
-func (m *memory) dial(c connection) (fleet, error) {
-	if c.url != storyURL {
+func (m *fakeFleet) dial(c connection) (fleet, error) {
+	if c.url != testURL {
 		return nil, &client.Unreachable{URL: c.url, Err: errors.New("connection refused")}
 	}
 	if c.token != "" && c.token != goodKey {
@@ -122,37 +122,37 @@ func (m *memory) dial(c connection) (fleet, error) {
 }
 
 // httpBackend serves a fakeFleet through the HTTP API.
-type farEnd struct{ m *memory }
+type httpBackend struct{ m *fakeFleet }
 
-func (f farEnd) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.Caller, error) {
+func (f httpBackend) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.Caller, error) {
 	if p.Bearer != goodKey {
 		return api.Caller{}, api.Problemf(api.CodeUnauthenticated, "the key is not known")
 	}
 	return api.Caller{Operator: "admin", Role: api.Admin}, nil
 }
 
-func (f farEnd) As(api.Caller) httpapi.Session {
+func (f httpBackend) As(api.Caller) httpapi.Session {
 	return struct {
-		*memory
+		*fakeFleet
 		api.BooterService
 		api.AgentService
 		api.LinkService
-	}{memory: f.m, BooterService: withImages{m: f.m}}
+	}{fakeFleet: f.m, BooterService: withImages{m: f.m}}
 }
 
 // withImages implements the one booter method that operators also call.
 type withImages struct {
 	api.BooterService
-	m *memory
+	m *fakeFleet
 }
 
 func (w withImages) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
 	return w.m.Image(ctx, digest)
 }
 
-func (f farEnd) Ready(context.Context) error { return f.m.up() }
+func (f httpBackend) Ready(context.Context) error { return f.m.checkAvailable() }
 
-func (m *memory) knob(args []string) error {
+func (m *fakeFleet) setOption(args []string) error {
 	switch args[0] {
 	case "down":
 		m.down = true
@@ -169,7 +169,7 @@ func (m *memory) knob(args []string) error {
 	case "foreign":
 		m.foreign = true
 	case "retrying": // its firmware has been sending requests for five minutes
-		m.traces = map[string]api.BootTrace{args[1]: heard(args[1])}
+		m.traces = map[string]api.BootTrace{args[1]: retryingTrace(args[1])}
 	case "watched":
 		m.watched = true
 	case "stopped": // add a booter that shut down cleanly
@@ -194,15 +194,15 @@ func (m *memory) knob(args []string) error {
 }
 
 // Color is used only when it is enabled for a terminal.
-func TestColoursAreForTerminals(t *testing.T) {
-	for _, colour := range []bool{false, true} {
+func TestColorOnlyOnTerminals(t *testing.T) {
+	for _, color := range []bool{false, true} {
 		var out bytes.Buffer
-		code := run(t.Context(), env{stdout: &out, stderr: &out, color: colour, now: func() time.Time { return noon }, dial: usual().dial,
+		code := run(t.Context(), env{stdout: &out, stderr: &out, color: color, now: func() time.Time { return noon }, dial: newFakeFleet().dial,
 			getenv: func(k string) string {
-				return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
+				return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 			}}, []string{"registration", "ls"})
-		if code != 0 || strings.Contains(out.String(), "\x1b[") != colour {
-			t.Errorf("color %v: exit %d\n%q", colour, code, out.String())
+		if code != 0 || strings.Contains(out.String(), "\x1b[") != color {
+			t.Errorf("color %v: exit %d\n%q", color, code, out.String())
 		}
 	}
 }

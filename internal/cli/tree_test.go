@@ -17,7 +17,7 @@ import (
 )
 
 // forEachCommand calls do for the root and every visible command, with its path.
-func everyCommand(do func(path []string, c *cobra.Command)) {
+func forEachCommand(do func(path []string, c *cobra.Command)) {
 	var walk func(path []string, c *cobra.Command)
 	walk = func(path []string, c *cobra.Command) {
 		do(path, c)
@@ -31,7 +31,7 @@ func everyCommand(do func(path []string, c *cobra.Command)) {
 }
 
 // requiredArgs returns the placeholders of a command's required arguments.
-func needed(c *cobra.Command) (all []string) {
+func requiredArgs(c *cobra.Command) (all []string) {
 	use, _, _ := strings.Cut(c.Use, " --")
 	for _, w := range strings.Fields(use)[1:] {
 		if strings.HasPrefix(w, "[") {
@@ -44,13 +44,13 @@ func needed(c *cobra.Command) (all []string) {
 
 // checkUsageError checks that args fail as a usage error in both output formats: exit
 // code 2, a help hint and nothing on stdout.
-func refusedAsUsage(t *testing.T, args []string, says ...string) {
+func checkUsageError(t *testing.T, args []string, want ...string) {
 	t.Helper()
 	for _, format := range []string{"table", "json"} {
 		var out bytes.Buffer
-		code, said := try(t, &out, append(append([]string{}, args...), "-o", format)...)
+		code, output := runCommand(t, &out, append(append([]string{}, args...), "-o", format)...)
 		if code != exitUsage || out.Len() > 0 {
-			t.Errorf("%q (%s): exit %d, %.200s%.200s", args, format, code, said, out.String())
+			t.Errorf("%q (%s): exit %d, %.200s%.200s", args, format, code, output, out.String())
 			continue
 		}
 		if format == "json" {
@@ -58,16 +58,16 @@ func refusedAsUsage(t *testing.T, args []string, says ...string) {
 				api.Problem
 				Hint string `json:"hint"`
 			}
-			if err := json.Unmarshal([]byte(said), &p); err != nil || p.Code != api.CodeInvalid || p.Detail == "" || !strings.Contains(p.Hint, "--help") {
-				t.Errorf("%q: %v, %s", args, err, said)
+			if err := json.Unmarshal([]byte(output), &p); err != nil || p.Code != api.CodeInvalid || p.Detail == "" || !strings.Contains(p.Hint, "--help") {
+				t.Errorf("%q: %v, %s", args, err, output)
 			}
-			said = p.Detail
-		} else if !strings.Contains(said, "muster: hint: muster") {
-			t.Errorf("%q: missing help hint: %s", args, said)
+			output = p.Detail
+		} else if !strings.Contains(output, "muster: hint: muster") {
+			t.Errorf("%q: missing help hint: %s", args, output)
 		}
-		for _, word := range says {
-			if !strings.Contains(said, word) {
-				t.Errorf("%q (%s): error does not contain %q: %s", args, format, word, said)
+		for _, word := range want {
+			if !strings.Contains(output, word) {
+				t.Errorf("%q (%s): error does not contain %q: %s", args, format, word, output)
 			}
 		}
 	}
@@ -75,38 +75,38 @@ func refusedAsUsage(t *testing.T, args []string, says ...string) {
 
 // Every command has help, and reports every invalid invocation as a usage error in both
 // output formats.
-func TestWholeTree(t *testing.T) {
-	everyCommand(func(path []string, c *cobra.Command) {
+func TestUsageErrorsForEveryCommand(t *testing.T) {
+	forEachCommand(func(path []string, c *cobra.Command) {
 		with := func(more ...string) []string { return append(append([]string{}, path...), more...) }
 		var out bytes.Buffer
-		if code, said := try(t, &out, with("--help")...); code != 0 || said != "" || !strings.Contains(out.String(), "Usage:") || !c.HasSubCommands() && c.Name() != "help" && !strings.Contains(out.String(), "Examples:") {
-			t.Errorf("%q --help: exit %d, %s%.200s", path, code, said, out.String())
+		if code, output := runCommand(t, &out, with("--help")...); code != 0 || output != "" || !strings.Contains(out.String(), "Usage:") || !c.HasSubCommands() && c.Name() != "help" && !strings.Contains(out.String(), "Examples:") {
+			t.Errorf("%q --help: exit %d, %s%.200s", path, code, output, out.String())
 		}
 		if c.Name() == "help" {
 			return
 		}
-		refusedAsUsage(t, with("--no-such-flag"), "no-such-flag")
+		checkUsageError(t, with("--no-such-flag"), "no-such-flag")
 		if c.HasSubCommands() {
 			for _, verb := range subcommandNames(c) {
 				if !strings.Contains(out.String(), verb) {
 					t.Errorf("%q --help does not list %s", path, verb)
 				}
 			}
-			refusedAsUsage(t, with("no-such-verb"), "no-such-verb")
-			refusedAsUsage(t, with("no-such-verb", "--help"), "no-such-verb")
-			refusedAsUsage(t, append([]string{"help"}, with("no-such-verb")...), "no-such-verb")
+			checkUsageError(t, with("no-such-verb"), "no-such-verb")
+			checkUsageError(t, with("no-such-verb", "--help"), "no-such-verb")
+			checkUsageError(t, append([]string{"help"}, with("no-such-verb")...), "no-such-verb")
 			if len(path) > 0 {
-				refusedAsUsage(t, path, subcommandNames(c)...)
-				refusedAsUsage(t, with("no-such-verb"), subcommandNames(c)...)
+				checkUsageError(t, path, subcommandNames(c)...)
+				checkUsageError(t, with("no-such-verb"), subcommandNames(c)...)
 			}
 			return
 		}
-		for n := range needed(c) {
-			refusedAsUsage(t, with(strings.Fields(strings.Repeat("x1y2 ", n))...))
+		for n := range requiredArgs(c) {
+			checkUsageError(t, with(strings.Fields(strings.Repeat("x1y2 ", n))...))
 		}
 		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			if bad := badValue(f); bad != "" {
-				refusedAsUsage(t, with("--"+f.Name+"="+bad), "--"+f.Name)
+				checkUsageError(t, with("--"+f.Name+"="+bad), "--"+f.Name)
 			}
 		})
 	})
@@ -121,19 +121,19 @@ func badValue(f *pflag.Flag) string {
 }
 
 // fleetWithDisks is a fakeFleet with the given disks.
-type holdsDisks struct {
-	*memory
+type fleetWithDisks struct {
+	*fakeFleet
 	all []api.NodeDisk
 }
 
-func (h holdsDisks) Disks(context.Context) ([]api.NodeDisk, error) {
+func (h fleetWithDisks) Disks(context.Context) ([]api.NodeDisk, error) {
 	return slices.Clone(h.all), nil
 }
 
 // Lists hide decommissioned nodes and disks unless --all is given, and report how many
 // are hidden. Disks are sorted by path.
-func TestListsLeaveOutWhatIsNoMore(t *testing.T) {
-	f := usual()
+func TestListsHideDecommissioned(t *testing.T) {
+	f := newFakeFleet()
 	gone := f.nodes[0]
 	gone.ID, gone.Hostname, gone.State = "019add0c-7b00-7000-8000-00000000dead", "old1", api.NodeDecommissioned
 	f.nodes = append(f.nodes, gone)
@@ -147,24 +147,24 @@ func TestListsLeaveOutWhatIsNoMore(t *testing.T) {
 		ds = append(ds, k)
 	}
 	ds[0].State = api.DiskDecommissioned
-	list := func(args string) (out, said string) {
+	list := func(args string) (out, output string) {
 		var o, e bytes.Buffer
-		code := run(t.Context(), env{stdin: strings.NewReader(""), stdout: &o, stderr: &e, now: func() time.Time { return noon }, dial: func(connection) (fleet, error) { return holdsDisks{f, ds}, nil },
-			getenv: func(k string) string { return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k] }}, strings.Fields(args))
+		code := run(t.Context(), env{stdin: strings.NewReader(""), stdout: &o, stderr: &e, now: func() time.Time { return noon }, dial: func(connection) (fleet, error) { return fleetWithDisks{f, ds}, nil },
+			getenv: func(k string) string { return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k] }}, strings.Fields(args))
 		if code != 0 {
 			t.Fatalf("%s: exit %d, %s", args, code, e.String())
 		}
 		return o.String(), e.String()
 	}
-	for _, c := range []struct{ args, gone, said string }{
+	for _, c := range []struct{ args, gone, output string }{
 		{"node ls", "old1", "1 node not shown; use --all"},
 		{"disk ls", "PHYG0123", "1 disk not shown; use --all"},
 	} {
-		if out, said := list(c.args); strings.Contains(out, c.gone) || !strings.Contains(said, c.said) {
-			t.Errorf("%s: %s%s", c.args, out, said)
+		if out, output := list(c.args); strings.Contains(out, c.gone) || !strings.Contains(output, c.output) {
+			t.Errorf("%s: %s%s", c.args, out, output)
 		}
-		if out, said := list(c.args + " --all"); !strings.Contains(out, c.gone) || said != "" {
-			t.Errorf("%s --all: %s%s", c.args, out, said)
+		if out, output := list(c.args + " --all"); !strings.Contains(out, c.gone) || output != "" {
+			t.Errorf("%s --all: %s%s", c.args, out, output)
 		}
 	}
 	if out, _ := list("disk ls"); strings.Index(out, "/dev/sdb") > strings.Index(out, "/dev/sdz") {

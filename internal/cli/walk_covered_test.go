@@ -14,7 +14,7 @@ import (
 
 // uncoveredEvents lists the non-operator events that the walkthrough does not trigger,
 // with what each requires.
-var unheard = map[api.Event]string{
+var uncoveredEvents = map[api.Event]string{
 	lifecycle.Void:         "two connections that claim the same machine's identity during its setup",
 	lifecycle.StartProbe:   "an allowlist of service tags",
 	lifecycle.Dismiss:      "firmware that reports a service tag that is not on the allowlist",
@@ -23,16 +23,16 @@ var unheard = map[api.Event]string{
 }
 
 // writeUncovered appends the table of uncovered events to the page.
-func (w *walk) leftOut() {
+func (w *walk) writeUncovered() {
 	w.page.WriteString("\n## Events not covered\n\nThe steps above cover every change that an operator can make. These other events need conditions that the walkthrough does not create:\n\n| Event | Requires |\n|---|---|\n")
-	for _, e := range slices.Sorted(maps.Keys(unheard)) {
-		fmt.Fprintf(&w.page, "| `%s` | %s |\n", e, unheard[e])
+	for _, e := range slices.Sorted(maps.Keys(uncoveredEvents)) {
+		fmt.Fprintf(&w.page, "| `%s` | %s |\n", e, uncoveredEvents[e])
 	}
 }
 
 // checkCoverage checks the walkthrough against the transition tables: it must make
 // every operator transition and trigger every other event.
-func (w *walk) covered() {
+func (w *walk) checkCoverage() {
 	for _, x := range lifecycle.Transitions(lifecycle.Operator) {
 		key := fmt.Sprintf("%s on '%s'", x.Event, x.From)
 		if x.Verb != "" && !w.walked[key] { // A transition without a verb has no command.
@@ -45,24 +45,24 @@ func (w *walk) covered() {
 		case i.By == lifecycle.Operator:
 		case w.happened[i.Event]:
 			events++
-			if unheard[i.Event] != "" {
+			if uncoveredEvents[i.Event] != "" {
 				w.t.Errorf("%s is covered: remove it from uncoveredEvents", i.Event)
 			}
-		case unheard[i.Event] == "":
+		case uncoveredEvents[i.Event] == "":
 			w.t.Errorf("testdata/walk.txt does not trigger %s, raised by the %s", i.Event, i.By)
 		}
 	}
-	w.t.Logf("covered %d operator transitions and %d other events; %d events are not covered", len(w.walked), events, len(unheard))
+	w.t.Logf("covered %d operator transitions and %d other events; %d events are not covered", len(w.walked), events, len(uncoveredEvents))
 }
 
 // A stateSnapshot maps a lifecycle and an audit subject to the subject's state.
-type before map[[2]string]string
+type stateSnapshot map[[2]string]string
 
 // snapshot returns the current state of every object.
-func (w *walk) states() before {
-	f, all := w.dev.Fleet(), before{}
+func (w *walk) snapshot() stateSnapshot {
+	f, all := w.dev.Fleet(), stateSnapshot{}
 	ctx := w.t.Context()
-	w.registrations(ctx, f, all)
+	w.snapshotRegistrations(ctx, f, all)
 	recs, err := f.BootRecords(ctx, api.BootFilter{})
 	w.ok(err)
 	for _, r := range recs {
@@ -98,7 +98,7 @@ func (w *walk) states() before {
 	return all
 }
 
-func (w *walk) registrations(ctx context.Context, f api.Fleet, all before) {
+func (w *walk) snapshotRegistrations(ctx context.Context, f api.Fleet, all stateSnapshot) {
 	regs, err := f.Registrations(ctx, api.RegistrationFilter{})
 	w.ok(err)
 	for _, r := range regs {
@@ -123,7 +123,7 @@ func (w *walk) ok(err error) {
 }
 
 // eventOwners maps each event to the lifecycle that owns it.
-func owners() map[api.Event]string {
+func eventOwners() map[api.Event]string {
 	all := map[api.Event]string{}
 	for _, i := range lifecycle.Events() {
 		all[i.Event] = i.Owner
@@ -133,8 +133,8 @@ func owners() map[api.Event]string {
 
 // recordEvents records the events in new audit entries and, for operator events, the
 // state that they started from.
-func (w *walk) note(was before) {
-	is, owner := w.states(), owners()
+func (w *walk) recordEvents(was stateSnapshot) {
+	is, owner := w.snapshot(), eventOwners()
 	entries, err := w.dev.Fleet().Audit(w.t.Context(), api.AuditFilter{After: w.seq})
 	w.ok(err)
 	for _, e := range entries {
@@ -144,7 +144,7 @@ func (w *walk) note(was before) {
 			continue
 		}
 		if e.Action != string(lifecycle.SetRecord) {
-			w.walk(api.Event(e.Action), was[[2]string{owner[api.Event(e.Action)], e.Subject}])
+			w.recordTransition(api.Event(e.Action), was[[2]string{owner[api.Event(e.Action)], e.Subject}])
 			continue
 		}
 		// One entry covers all fields that were set, so derive the events from the
@@ -155,10 +155,12 @@ func (w *walk) note(was before) {
 			"assigned image": {string(lifecycle.Assigned): lifecycle.Pin, "": lifecycle.Unpin},
 		} {
 			if at := [2]string{kind, e.Subject}; was[at] != is[at] {
-				w.walk(events[is[at]], was[at])
+				w.recordTransition(events[is[at]], was[at])
 			}
 		}
 	}
 }
 
-func (w *walk) walk(e api.Event, from string) { w.walked[fmt.Sprintf("%s on '%s'", e, from)] = true }
+func (w *walk) recordTransition(e api.Event, from string) {
+	w.walked[fmt.Sprintf("%s on '%s'", e, from)] = true
+}

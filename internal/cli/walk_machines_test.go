@@ -25,13 +25,13 @@ import (
 
 // gatedBooterAPI sits between the booter and the control plane. It hides unplugged
 // machines and can delay setup bundles.
-type slowly struct {
+type gatedBooterAPI struct {
 	api.BooterService
 	w *walk
 }
 
 // Sight drops the sightings of unplugged NICs.
-func (s slowly) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
+func (s gatedBooterAPI) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	var plugged []api.Sighting
 	for _, x := range seen {
 		if !s.w.unplugged(x.MAC) {
@@ -45,7 +45,7 @@ func (s slowly) ReportSightings(ctx context.Context, booter string, seen []api.S
 }
 
 // TakeBundle blocks while bundles are held, to simulate a slow machine.
-func (s slowly) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
+func (s gatedBooterAPI) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
 	select {
 	case <-s.w.holding():
 	case <-ctx.Done():
@@ -56,10 +56,10 @@ func (s slowly) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) 
 
 // A stage is the walkthrough state that the machines' goroutines share.
 type stage struct {
-	mu    sync.Mutex
-	hold  chan struct{}   // closed while bundles may be fetched
-	loose map[string]bool // unplugged NICs, by MAC address
-	later time.Duration   // offset added to the real clock
+	mu     sync.Mutex
+	hold   chan struct{}   // closed while bundles may be fetched
+	loose  map[string]bool // unplugged NICs, by MAC address
+	offset time.Duration   // offset added to the real clock
 }
 
 func (s *stage) holding() chan struct{} {
@@ -78,7 +78,7 @@ func (s *stage) unplugged(mac string) bool {
 func (s *stage) now() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return time.Now().Add(s.later)
+	return time.Now().Add(s.offset)
 }
 
 // hardware returns simulated machine n. The third has a clock that cannot be set, and
@@ -101,8 +101,8 @@ func (w *walk) hardware(n int) *sim.Machine {
 }
 
 // runDirective performs an "@" line of the script.
-func (w *walk) direct(what string) {
-	was := w.states()
+func (w *walk) runDirective(what string) {
+	was := w.snapshot()
 	words := strings.Fields(what)
 	number := func(i int) int {
 		n, err := strconv.Atoi(words[i])
@@ -131,32 +131,32 @@ func (w *walk) direct(what string) {
 		w.stage.loose = nil
 		w.stage.mu.Unlock()
 	case words[0] == "hours":
-		w.pass(time.Duration(number(1)) * time.Hour)
+		w.advanceClock(time.Duration(number(1)) * time.Hour)
 	case words[0] == "generation":
-		w.holds(int64(number(1)))
+		w.waitForGeneration(int64(number(1)))
 	case words[0] == "register":
-		w.asks(sim.Hardware(number(1)))
+		w.registerMachine(sim.Hardware(number(1)))
 	case words[0] == "clone-uuid": // a machine that shares only its UUID with another
 		m := sim.Hardware(number(1))
 		m.UUID = sim.Hardware(number(2)).UUID
-		w.asks(m)
+		w.registerMachine(m)
 	case words[0] == "move-nic": // a machine that has another machine's NICs
 		m := sim.Hardware(number(1))
 		m.MACs = sim.Hardware(number(2)).MACs
-		w.asks(m)
+		w.registerMachine(m)
 	case words[0] == "redeem":
-		w.redeems(sim.Hardware(number(1)))
+		w.redeemToken(sim.Hardware(number(1)))
 	default:
 		w.t.Fatalf("unknown directive %q", what)
 	}
-	w.note(was)
+	w.recordEvents(was)
 }
 
 // waitForGeneration waits until the first node has applied a generation and reported
 // its pool.
-func (w *walk) holds(generation int64) {
+func (w *walk) waitForGeneration(generation int64) {
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		n, err := w.dev.Fleet().Node(w.t.Context(), w.resolved("NODE(SIM00001)"))
+		n, err := w.dev.Fleet().Node(w.t.Context(), w.expandPlaceholders("NODE(SIM00001)"))
 		w.ok(err)
 		if n.Link != nil && n.Link.CurrentGeneration == generation {
 			return
@@ -193,16 +193,16 @@ func (w *walk) register() {
 		w.t.Fatal("timed out waiting for a claim code")
 	}
 	w.names[w.ids["CODE"]] = "4K7-9PQ"
-	w.machineSays("muster-host register", "\n    Claim code:  4K7-9PQ\n\n")
+	w.writeMachineOutput("muster-host register", "\n    Claim code:  4K7-9PQ\n\n")
 }
 
 // writeMachineOutput adds a command run on a machine, and its output, to the page.
-func (w *walk) machineSays(command, says string) {
-	fmt.Fprintf(&w.page, "\n```console\nmachine# %s\n%s```\n\n", command, w.calm(says))
+func (w *walk) writeMachineOutput(command, want string) {
+	fmt.Fprintf(&w.page, "\n```console\nmachine# %s\n%s```\n\n", command, w.normalize(want))
 }
 
 // anonymousClient returns a client without credentials.
-func (w *walk) anyone() *client.Client {
+func (w *walk) anonymousClient() *client.Client {
 	ca, err := os.ReadFile(w.vars["MUSTER_CA"])
 	w.ok(err)
 	c, err := client.New(w.vars["MUSTER_URL"], "", client.Trust{CA: ca})
@@ -213,20 +213,20 @@ func (w *walk) anyone() *client.Client {
 
 // registerMachine registers a simulated machine that has its own operating system, and
 // fetches its key if it is approved.
-func (w *walk) asks(m *sim.Machine) {
+func (w *walk) registerMachine(m *sim.Machine) {
 	w.ok(m.PowerOn())
-	remote := w.anyone()
+	remote := w.anonymousClient()
 	r, err := remote.Register(w.t.Context(), api.RegisterRequest{ServerUUID: m.UUID, Hostname: m.Name, Sysinfo: m.Sysinfo(api.Build)})
 	var refused *api.Problem
 	switch {
 	case errors.As(err, &refused):
-		w.machineSays("muster-host register", "refused: "+refused.Detail+"\n")
+		w.writeMachineOutput("muster-host register", "refused: "+refused.Detail+"\n")
 		return
 	case err != nil:
 		w.t.Fatal(err)
 	case r.State != api.Approved:
 		w.ids["CODE"], w.names[r.ClaimCode] = r.ClaimCode, "4K7-9PQ"
-		w.machineSays("muster-host register", "\n    Claim code:  4K7-9PQ\n\n")
+		w.writeMachineOutput("muster-host register", "\n    Claim code:  4K7-9PQ\n\n")
 		return
 	}
 	s, err := remote.RegisterStatus(w.t.Context(), r.PollToken, 0)
@@ -234,29 +234,29 @@ func (w *walk) asks(m *sim.Machine) {
 	if s.APIKey == "" {
 		w.t.Fatalf("%s was approved without a key: %+v", m.Name, s)
 	}
-	w.machineSays("muster-host register", "approved; the credential is in /var/lib/muster\n")
+	w.writeMachineOutput("muster-host register", "approved; the credential is in /var/lib/muster\n")
 }
 
 // redeemToken enrolls a simulated machine with the most recently issued token.
-func (w *walk) redeems(m *sim.Machine) {
+func (w *walk) redeemToken(m *sim.Machine) {
 	w.ok(m.PowerOn())
 	t, err := enrolltoken.Decode(w.ids["WORD"])
 	w.ok(err)
-	r, err := w.anyone().Enroll(w.t.Context(), api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
+	r, err := w.anonymousClient().Enroll(w.t.Context(), api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret),
 		Nonce: hex.EncodeToString([]byte(m.UUID[:16])), ServerUUID: m.UUID, Hostname: m.Name, Sysinfo: m.Sysinfo(api.Build)})
 	w.ok(err)
-	w.machineSays("muster-host enrol --token -", "enrolled as node "+r.NodeID+"\n")
+	w.writeMachineOutput("muster-host enrol --token -", "enrolled as node "+r.NodeID+"\n")
 }
 
 // advanceClock moves the clock forward and logs in again, because an operator token
 // expires after 12 hours.
-func (w *walk) pass(d time.Duration) {
+func (w *walk) advanceClock(d time.Duration) {
 	w.stage.mu.Lock()
-	w.stage.later += d
+	w.stage.offset += d
 	w.stage.mu.Unlock()
 	password, err := os.ReadFile(filepath.Join(w.dir, "dev", "admin.password"))
 	w.ok(err)
-	t, err := w.anyone().Login(w.t.Context(), api.Login{Name: "admin", Password: strings.TrimSpace(string(password))})
+	t, err := w.anonymousClient().Login(w.t.Context(), api.Login{Name: "admin", Password: strings.TrimSpace(string(password))})
 	w.ok(err)
 	w.vars["MUSTER_KEY"] = t.Token
 }

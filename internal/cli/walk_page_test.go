@@ -21,22 +21,22 @@ var (
 )
 
 // fixedIDPrefix starts the IDs that replace real ones.
-const named = "01980000-0000-7000-8000-"
+const fixedIDPrefix = "01980000-0000-7000-8000-"
 
 // normalize replaces the values that differ between runs, and realigns tables.
-func (w *walk) calm(out string) string {
+func (w *walk) normalize(out string) string {
 	var pairs []string
 	for from, to := range w.names {
 		pairs = append(pairs, from, to)
 	}
 	out = strings.NewReplacer(append(pairs, w.dir, "/tmp/walk")...).Replace(out) // one pass, because two addresses may swap
 	out = anyUUID.ReplaceAllStringFunc(out, func(id string) string {
-		if strings.HasPrefix(id, "5ca1ab1e") || strings.HasPrefix(id, named) || id == claimant {
+		if strings.HasPrefix(id, "5ca1ab1e") || strings.HasPrefix(id, fixedIDPrefix) || id == claimant {
 			return id
 		}
 		if w.names[id] == "" {
 			w.numbered++
-			w.names[id] = fmt.Sprintf("%s%012d", named, w.numbered)
+			w.names[id] = fmt.Sprintf("%s%012d", fixedIDPrefix, w.numbered)
 		}
 		return w.names[id]
 	})
@@ -44,7 +44,7 @@ func (w *walk) calm(out string) string {
 		if strings.HasPrefix(id, "5ca1ab1e") {
 			return id
 		}
-		return named[:len(id)-1] + id[len(id)-1:]
+		return fixedIDPrefix[:len(id)-1] + id[len(id)-1:]
 	})
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
 	out = anyAgo.ReplaceAllString(out, "now")
@@ -56,11 +56,11 @@ func (w *walk) calm(out string) string {
 }
 
 // The duration of a step must not affect the page, even through column widths.
-func TestWalkIsCalm(t *testing.T) {
+func TestWalkOutputIsStable(t *testing.T) {
 	for _, ago := range []string{"now", "9s ago", "59s ago", "3m ago", "2h ago"} {
 		var b strings.Builder
 		printTable(&b, []string{"UUID", "HOST", "SEEN", "NOTE"}, [][]string{{"c1a1ab1e", "-", ago, ""}, {"5ca1ab1e", "web1", "now", ""}})
-		got := (&walk{dir: t.TempDir()}).calm(b.String())
+		got := (&walk{dir: t.TempDir()}).normalize(b.String())
 		if want := "UUID      HOST  SEEN  NOTE\nc1a1ab1e  -     now\n5ca1ab1e  web1  now\n"; got != want {
 			t.Errorf("%s:\n%s", ago, got)
 		}

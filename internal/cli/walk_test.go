@@ -26,8 +26,8 @@ func TestWalkDocs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.script(string(script))
-	w.leftOut()
+	w.runScript(string(script))
+	w.writeUncovered()
 	const path = "../../docs/walk.md"
 	got := regexp.MustCompile(`\n{3,}`).ReplaceAllString(w.page.String(), "\n\n")
 	if *update {
@@ -38,7 +38,7 @@ func TestWalkDocs(t *testing.T) {
 	if want, _ := os.ReadFile(path); got != string(want) {
 		t.Errorf("%s is stale: make generate; first difference:\n%s", path, firstDifference(got, string(want)))
 	}
-	w.covered()
+	w.checkCoverage()
 }
 
 func firstDifference(got, want string) string {
@@ -85,7 +85,7 @@ func newWalk(t *testing.T) *walk {
 	ctx, stop := context.WithCancel(context.Background())
 	var err error
 	w.dev, err = dev.OpenDev(ctx, dev.DevConfig{Machines: 4, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(w.dir, "dev"), Hurry: 20, Now: w.stage.now, Hardware: w.hardware,
-		Between: func(f api.BooterService) api.BooterService { return slowly{f, w} }})
+		Between: func(f api.BooterService) api.BooterService { return gatedBooterAPI{f, w} }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func newWalk(t *testing.T) *walk {
 		w.names["("+name+")"] = "(db1)"
 		w.names[claimant[:8]+"  "+name+" "] = claimant[:8] + "  db1 "
 	}
-	w.vars = sourced(t, w.dev.Env())
+	w.vars = readEnvFile(t, w.dev.Env())
 	return w
 }
 
@@ -115,11 +115,11 @@ type step struct {
 // runScript runs the script. "$ COMMAND" starts a step, which may be followed by "<
 // INPUT", "~ PATTERN" (retry until the output matches) and "! EXIT CODE". "@ ..." is a
 // directive. Other lines are copied to the page.
-func (w *walk) script(text string) {
+func (w *walk) runScript(text string) {
 	var s *step
 	flush := func() {
 		if s != nil {
-			w.step(*s)
+			w.runStep(*s)
 		}
 		s = nil
 	}
@@ -142,7 +142,7 @@ func (w *walk) script(text string) {
 			s.code = code
 		case "@":
 			flush()
-			w.direct(rest)
+			w.runDirective(rest)
 		default:
 			flush()
 			w.page.WriteString(line + "\n")
@@ -151,8 +151,8 @@ func (w *walk) script(text string) {
 	flush()
 }
 
-func (w *walk) step(s step) {
-	was := w.states()
+func (w *walk) runStep(s step) {
+	was := w.snapshot()
 	limit, tick := time.After(3*time.Minute), time.NewTicker(20*time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -161,8 +161,8 @@ func (w *walk) step(s step) {
 			w.t.Fatalf("%s: exit code %d, want %d\n%s", s.command, code, s.code, out)
 		}
 		if s.until == nil || code == s.code && s.until.MatchString(out) {
-			w.note(was)
-			w.show(s, out)
+			w.recordEvents(was)
+			w.writeStep(s, out)
 			return
 		}
 		select {
@@ -175,10 +175,10 @@ func (w *walk) step(s step) {
 
 // placeholderPattern matches the script's placeholders for values that are known only
 // at run time.
-var capitals = regexp.MustCompile(`(CODE|TOKEN|NODE\(\w+\)|DISK\([\w-]+\))`)
+var placeholderPattern = regexp.MustCompile(`(CODE|TOKEN|NODE\(\w+\)|DISK\([\w-]+\))`)
 
-func (w *walk) resolved(text string) string {
-	return capitals.ReplaceAllStringFunc(text, func(word string) string {
+func (w *walk) expandPlaceholders(text string) string {
+	return placeholderPattern.ReplaceAllStringFunc(text, func(word string) string {
 		if w.ids[word] == "" {
 			w.t.Fatalf("%q: placeholder %s has no value", text, word)
 		}
@@ -189,23 +189,23 @@ func (w *walk) resolved(text string) string {
 // muster runs a step's command in this process.
 func (w *walk) muster(s step) (int, string) {
 	var out bytes.Buffer
-	in := strings.NewReader(w.resolved(s.typed))
+	in := strings.NewReader(w.expandPlaceholders(s.typed))
 	code := run(w.t.Context(), env{stdin: in, stdout: &out, stderr: &out, getenv: func(k string) string { return w.vars[k] }, now: w.stage.now,
 		dial: dial, abs: func(p string) string { return p }, configDir: filepath.Join(w.dir, "config"),
-		readSecret: func(string) (string, error) { return readLine(in) }}, strings.Fields(w.resolved(s.command))[1:])
+		readSecret: func(string) (string, error) { return readLine(in) }}, strings.Fields(w.expandPlaceholders(s.command))[1:])
 	return code, out.String()
 }
 
 var issued = regexp.MustCompile(`(?s)enrollment token (\w+), single use.*(musen1_\S+)`)
 
 // writeStep adds a command and its output to the page.
-func (w *walk) show(s step, out string) {
+func (w *walk) writeStep(s step, out string) {
 	if m := issued.FindStringSubmatch(out); m != nil { // The token is printed only once, so save it.
 		w.tokens++
 		w.ids["TOKEN"], w.ids["WORD"] = m[1], m[2]
 		w.names[m[1]], w.names[m[2]] = fmt.Sprintf("q2qywnguwzb%d", w.tokens), "musen1_…"
 	}
-	fmt.Fprintf(&w.page, "\n```console\n$ %s\n%s", w.calm(w.resolved(s.command)), w.calm(out))
+	fmt.Fprintf(&w.page, "\n```console\n$ %s\n%s", w.normalize(w.expandPlaceholders(s.command)), w.normalize(out))
 	if s.code != 0 {
 		fmt.Fprintf(&w.page, "(exit code %d)\n", s.code)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // setupSteps is the log of the fake fleet's setup.
-var sayings = []api.SetupStep{
+var setupSteps = []api.SetupStep{
 	{Step: "approved", Text: "approved by operator:admin"}, {Step: "taken", Text: "the booter fetched the encrypted bundle"},
 	{Step: "clock", Text: "setting the clock"}, {Step: "build", Percent: 63, Text: "building the pool"},
 	{Percent: 63, Text: "zpool: \x1b[31mone disk is slow"},
@@ -20,18 +20,18 @@ var sayings = []api.SetupStep{
 
 // InstallLog returns the log of the setup that ApproveSetup started. Each poll reveals
 // more lines, and then the result unless m.slow is set.
-func (m *memory) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
-	if err := m.up(); err != nil {
+func (m *fakeFleet) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
+	if err := m.checkAvailable(); err != nil {
 		return api.InstallLog{}, err
 	}
 	r := m.regs[uuidBare]
 	if r == nil || r.SetupEpoch == 0 || q.OperationID != "" && q.OperationID != "op-1" || q.OperationID == "" && q.ServerUUID != uuidBare {
 		return api.InstallLog{}, api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup of it was ever approved", q.ServerUUID)
 	}
-	n := min(int(q.After)+2, len(sayings))
+	n := min(int(q.After)+2, len(setupSteps))
 	l := api.InstallLog{OperationID: "op-1", ServerUUID: uuidBare, Epoch: 1, StartedAt: noon.Add(-90 * time.Second), Outcome: api.InstallRunning, Lines: []api.InstallLine{}}
-	steps := sayings[:n]
-	if int(q.After) == len(sayings) && !m.slow {
+	steps := setupSteps[:n]
+	if int(q.After) == len(setupSteps) && !m.slow {
 		m.watched = false
 	}
 	if _, err := m.Registration(ctx, uuidBare); err != nil { // Registration finishes the setup if it is due.
@@ -44,7 +44,7 @@ func (m *memory) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 			l.Outcome, l.Reason, l.Stderr = api.InstallFailed, r.LastSetupError, "zpool: I/O error\n"
 			last = api.SetupStep{Step: "failed", Percent: 63, Text: r.LastSetupError}
 		}
-		steps = append(sayings[:len(sayings):len(sayings)], last)
+		steps = append(setupSteps[:len(setupSteps):len(setupSteps)], last)
 		at := noon
 		l.EndedAt = &at
 	}
@@ -67,8 +67,8 @@ func (m *memory) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 
 // Events sends the past events and one setup step, then drops the stream. A client that
 // reconnects is interrupted.
-func (m *memory) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
-	if err := m.up(); err != nil {
+func (m *fakeFleet) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
+	if err := m.checkAvailable(); err != nil {
 		return err
 	}
 	head := int64(len(m.audit))
@@ -93,7 +93,7 @@ func (m *memory) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 		return err
 	}
 	if strings.HasPrefix(api.ProgressKind, q.Kind) && (q.Subject == "" || q.Subject == "registration/"+uuidBare) {
-		d, _ := json.Marshal(api.ProgressDetail{OperationID: "op-1", Epoch: 1, InstallLine: api.InstallLine{N: 4, SetupStep: sayings[3]}})
+		d, _ := json.Marshal(api.ProgressDetail{OperationID: "op-1", Epoch: 1, InstallLine: api.InstallLine{N: 4, SetupStep: setupSteps[3]}})
 		if err := f(api.FeedEvent{Kind: api.ProgressKind, Subject: "registration/" + uuidBare, At: noon, Detail: d}); err != nil {
 			return err
 		}
@@ -103,16 +103,16 @@ func (m *memory) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 
 // The progress bar is drawn below the log lines and erased before new ones.
 func TestWatchOnATerminal(t *testing.T) {
-	m := usual()
+	m := newFakeFleet()
 	m.regs[uuidBare].State, m.regs[uuidBare].SetupEpoch = api.SettingUp, 1
 	m.watched = true
-	var out, complaints bytes.Buffer
-	code := run(t.Context(), env{stdout: &out, stderr: &complaints, terminal: true, now: func() time.Time { return noon }, dial: m.dial,
+	var out, stderr bytes.Buffer
+	code := run(t.Context(), env{stdout: &out, stderr: &stderr, terminal: true, now: func() time.Time { return noon }, dial: m.dial,
 		getenv: func(k string) string {
-			return map[string]string{"MUSTER_URL": storyURL, "MUSTER_KEY": goodKey}[k]
+			return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
 		}}, []string{"registration", "watch", "8DZ6J93"})
 	bar := "[###############---------]  63%  build  1m"
 	if code != 0 || strings.Count(out.String(), bar+"\r\x1b[K") != 2 || strings.Contains(out.String(), "\x1b[31m") || !strings.Contains(out.String(), ") approved") {
-		t.Errorf("exit %d\n%q\n%s", code, out.String(), complaints.String())
+		t.Errorf("exit %d\n%q\n%s", code, out.String(), stderr.String())
 	}
 }
