@@ -59,27 +59,27 @@ var pure = []string{
 	"internal/proto/dhcp", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/ticket",
 }
 
-// pureImports are what a pure package may import from outside this module. A
-// name that ends in a slash stands for all below it.
+// pureImports lists the external packages that a pure package may import. A name that
+// ends in a slash matches everything below it.
 var pureImports = []string{
 	"bytes", "cmp", "context", "encoding/", "errors", "fmt", "hash/", "io", "iter", "maps", "math", "math/bits", "net/netip", "path",
 	"container/", "regexp", "slices", "sort", "strconv", "strings", "time", "unicode", "unicode/", "embed",
 }
 
-// alsoImports are exceptions, and why.
+// extraImports lists further allowed imports per package, with the reason.
 var alsoImports = map[string][]string{
-	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // chains entries, of an export too
-	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that a SmartOS kernel knows
+	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
+	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
 	"internal/proto/setup":      {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
 	"internal/domain/inventory": {"crypto/sha256"},                                                                                                       // derives UUIDs
-	"api/resource":              {"crypto/sha256", "go.yaml.in/yaml/v3"},                                                                                 // contents appear as hashes; declarations by hand
-	"internal/sim":              {"math/rand/v2"},                                                                                                        // dice with a seed
-	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // draws ids from seeds
-	"internal/proto/ticket":     {"github.com/golang-jwt/jwt/v5"},                                                                                        // bytes and values; takes its time as an argument
-	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // reads what it is handed
+	"api/resource":              {"crypto/sha256", "go.yaml.in/yaml/v3"},                                                                                 // redacts contents as hashes; parses YAML declarations
+	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
+	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
+	"internal/proto/ticket":     {"github.com/golang-jwt/jwt/v5"},                                                                                        // the time is passed in
+	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // parses a reader that is passed in
 }
 
-// effects are the functions of harmless packages that are not.
+// impureFuncs lists the functions with side effects in otherwise allowed packages.
 var effects = map[string][]string{
 	"time":         {"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"},
 	"fmt":          {"Print", "Printf", "Println", "Scan", "Scanf", "Scanln"},
@@ -87,17 +87,17 @@ var effects = map[string][]string{
 	"context":      {"WithTimeout", "WithDeadline", "AfterFunc"},
 }
 
-// mustNotCarry is what a program must not link, even through others.
+// mustNotLink lists the packages that a program must not link, even indirectly.
 var mustNotCarry = map[string][]string{
 	"cmd/muster-host":   {"database/sql", "html/template", "net/http/pprof", module + "/" + control, module + "/" + control + "/store", module + "/" + control + "/httpapi"},
 	"cmd/muster-booter": {"database/sql", module + "/" + control, module + "/" + control + "/store"},
 }
 
-// A pkg is a package as the check sees it, by its path below the module.
+// A pkg describes a package. Its path is relative to the module.
 type pkg struct {
 	path    string
 	imports []string
-	deps    []string // all that it links
+	deps    []string // transitive dependencies
 	files   map[string]*ast.File
 }
 
@@ -116,7 +116,7 @@ func TestArchitecture(t *testing.T) {
 	}
 }
 
-// list asks the go command for the module's packages.
+// listPackages returns the module's packages, as reported by go list.
 func list() ([]pkg, error) {
 	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,Imports,Deps", "./...")
 	cmd.Stderr = os.Stderr
@@ -146,8 +146,8 @@ func list() ([]pkg, error) {
 	return pkgs, nil
 }
 
-// below is an import path as ARCHITECTURE.md writes it, and "" for a package
-// of another module.
+// relativePath returns an import path relative to the module, or "" for a package of
+// another module.
 func below(path string) string {
 	if path == module {
 		return "."
@@ -173,7 +173,7 @@ func matches(path string, patterns ...string) bool {
 	})
 }
 
-// inspect returns every violation of the rules, sorted.
+// findViolations returns every violation of the rules, sorted.
 func inspect(pkgs []pkg) (violations []string) {
 	report := func(format string, args ...any) { violations = append(violations, fmt.Sprintf(format, args...)) }
 	for _, p := range pkgs {
@@ -201,12 +201,12 @@ func inspect(pkgs []pkg) (violations []string) {
 	return violations
 }
 
-// impure complains of imports and effects that a pure package must not have.
+// checkPurity reports the imports and side effects that a pure package must not have.
 func impure(p pkg, say func(string, ...any)) {
 	may := slices.Concat(pureImports, alsoImports[p.path])
 	for _, i := range p.imports {
 		if below(i) != "" {
-			continue // a lower floor, and checked itself if it is pure
+			continue // covered by the import rules, and checked separately if it is pure
 		}
 		if !slices.ContainsFunc(may, func(m string) bool { return i == m || strings.HasSuffix(m, "/") && strings.HasPrefix(i, m) }) {
 			say("%s is pure and must not import %s", p.path, i)
@@ -243,7 +243,8 @@ func impure(p pkg, say func(string, ...any)) {
 	}
 }
 
-// documented complains unless exactly one file has the package comment.
+// checkPackageComment reports a package unless exactly one file has the package
+// comment.
 func documented(p pkg, say func(string, ...any)) {
 	var with []string
 	for name, f := range p.files {
@@ -257,7 +258,7 @@ func documented(p pkg, say func(string, ...any)) {
 	}
 }
 
-// TestArchitectureIsChecked shows each complaint.
+// TestArchitectureViolations triggers each kind of violation.
 func TestArchitectureIsChecked(t *testing.T) {
 	file := func(body string) map[string]*ast.File {
 		f, err := parser.ParseFile(token.NewFileSet(), "a.go", body, parser.ParseComments|parser.SkipObjectResolution)

@@ -2,7 +2,7 @@ package api
 
 import "slices"
 
-// Role is what an operator may do.
+// Role determines an operator's permissions.
 type Role string
 
 const (
@@ -10,8 +10,8 @@ const (
 	Viewer Role = "viewer"
 )
 
-// GrantableScopes are the scopes that a person can give: agent keys are made by
-// approvals alone.
+// GrantableScopes returns the scopes that an operator may give a new key. Agent keys
+// are created only by approving a machine.
 func GrantableScopes() []Scope {
 	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return s == ScopeAgent })
 }
@@ -19,7 +19,7 @@ func GrantableScopes() []Scope {
 // Roles lists every role.
 var Roles = []Role{Admin, Viewer}
 
-// Scope is what an API key may do.
+// Scope determines an API key's permissions.
 type Scope string
 
 const (
@@ -34,9 +34,9 @@ const (
 // Scopes lists every scope.
 var Scopes = []Scope{ScopeFull, ScopeReadOnly, ScopeAuditOnly, ScopeAgent, ScopeBooter, ScopeURenroll}
 
-// A Caller is who asks: an operator in person (Operator and Role), a key
-// (KeyID and Scope), a node (NodeID, with the agent key that its certificate
-// was signed for), or nobody known.
+// A Caller identifies the sender of a request. It is an operator (Operator and Role),
+// an API key (KeyID and Scope), a node (NodeID, plus the agent key that its certificate
+// was issued for), or anonymous.
 type Caller struct {
 	Operator string
 	Role     Role
@@ -44,19 +44,20 @@ type Caller struct {
 	Scope    Scope
 	// ServerUUID is the machine that an agent key is bound to.
 	ServerUUID string
-	// NodeID is set for who comes with a node's certificate. Lapsed says that its
-	// time is over: it is good for a new one, and for nothing else.
+	// NodeID is set if the caller presented a node certificate. Expired is set if the
+	// credential may only be used to obtain a new certificate.
 	NodeID  string
 	Expired bool
-	Source  string // network address, for limits and audit
+	Source  string // network address, for rate limits and the audit log
 }
 
-// IsMachine tells a machine or a booter from who acts for people.
+// IsMachine reports whether the caller is a machine or booter rather than an operator
+// or an operator's program.
 func (c Caller) IsMachine() bool {
 	return c.NodeID != "" || c.Scope == ScopeAgent || c.Scope == ScopeBooter || c.Scope == ScopeURenroll
 }
 
-// String is how the audit names a caller.
+// String returns the caller's name in the audit log.
 func (c Caller) String() string {
 	switch {
 	case c == SystemCaller:
@@ -71,10 +72,11 @@ func (c Caller) String() string {
 	return "anonymous"
 }
 
-// SystemCaller is the caller of what happens by itself.
+// SystemCaller is the caller of operations that the control plane starts by itself,
+// such as expiry. Audit entries from early versions call it "clock".
 var SystemCaller = Caller{KeyID: "system"}
 
-// An Action is something that is allowed or not, depending on the caller.
+// An Action is a permission that a caller has or lacks.
 type Action string
 
 const (
@@ -93,13 +95,13 @@ const (
 	ActPolicyRead          Action = "policy_read"
 	ActPolicyChange        Action = "policy_change"
 	ActMachineRead         Action = "machine_read"
-	ActMachineChange       Action = "machine_change" // who is who, and what is no evidence
+	ActMachineChange       Action = "machine_change" // identity conflicts and shared identities
 	ActNodeRead            Action = "node_read"
 	ActNodeChange          Action = "node_change" // policy of nodes and disks
-	ActExpunge             Action = "expunge"     // and readmit
+	ActExpunge             Action = "expunge"     // also readmit
 	ActRootPassword        Action = "root_password"
 	ActTicketIssue         Action = "ticket_issue"
-	ActEnrollmentRead      Action = "enrollment_read" // windows and enrolment tokens
+	ActEnrollmentRead      Action = "enrollment_read" // windows and enrollment tokens
 	ActEnrollmentChange    Action = "enrollment_change"
 	ActImageRead           Action = "image_read"
 	ActImageChange         Action = "image_change"
@@ -111,20 +113,20 @@ const (
 	ActBooterInstall       Action = "booter_install"
 	ActBooterRemove        Action = "booter_remove"
 	ActAnnounce            Action = "announce"
-	ActPasswordChange      Action = "password_change" // one's own
-	ActDeclare             Action = "declare"         // what a node is told to be
-	ActClaim               Action = "claim"           // to make, renew and release a claim of one's own
-	ActClaimBreak          Action = "claim_break"     // another's
+	ActPasswordChange      Action = "password_change" // the caller's own password
+	ActDeclare             Action = "declare"         // change a node's declaration
+	ActClaim               Action = "claim"           // create, renew and release the caller's own claims
+	ActClaimBreak          Action = "claim_break"     // end another caller's claim
 	ActProviderManage      Action = "provider_manage"
 	ActPlanRead            Action = "plan_read"   // modules, blueprints, placements
-	ActPlanChange          Action = "plan_change" // modules, the target, whether there is planning
-	ActLink                Action = "link"        // a node's own
+	ActPlanChange          Action = "plan_change" // modules, the target, starting and stopping planning
+	ActLink                Action = "link"        // the calling node's own link
 	ActLinkCertificate     Action = "link_certificate"
 )
 
-// accessTable is the whole table: who may do what. A person in the role, a key of
-// the scope, or a node by its certificate, which has lapsed or has not;
-// "anonymous" means anybody.
+// accessTable defines all permissions. An action can be open to anonymous callers, to
+// operators by role, to keys by scope, and to nodes by certificate. expired admits
+// expired credentials as well.
 var accessTable = map[Action]struct {
 	anonymous    bool
 	roles        []Role
@@ -175,8 +177,7 @@ var accessTable = map[Action]struct {
 	ActLinkCertificate:     {scopes: []Scope{ScopeAgent}, node: true, lapsed: true},
 }
 
-// May tells whether c may do a. An action that is not in the table is denied
-// to everybody.
+// May reports whether c is permitted to perform a. Unknown actions are always denied.
 func (c Caller) May(a Action) bool {
 	row := accessTable[a]
 	if row.anonymous {
@@ -201,7 +202,7 @@ func (c Caller) May(a Action) bool {
 	return false
 }
 
-// Actions lists the table's actions, for those who document or test it.
+// Actions returns all actions in no particular order, for documentation and tests.
 func Actions() []Action {
 	as := make([]Action, 0, len(accessTable))
 	for a := range accessTable {

@@ -10,12 +10,12 @@ import (
 	"muster.internal/api"
 )
 
-// callers are everybody who may ask, and some who only look like it.
+// callers lists every kind of caller, and some malformed ones.
 var callers = []struct {
 	name string
 	api.Caller
 }{
-	{"nobody", api.Caller{Source: "10.0.0.1"}},
+	{"anonymous", api.Caller{Source: "10.0.0.1"}},
 	{"admin", api.Caller{Operator: "ann", Role: api.Admin}},
 	{"viewer", api.Caller{Operator: "vic", Role: api.Viewer}},
 	{"full", api.Caller{KeyID: "k", Scope: api.ScopeFull}},
@@ -25,17 +25,17 @@ var callers = []struct {
 	{"booter", api.Caller{KeyID: "k", Scope: api.ScopeBooter}},
 	{"ur_enroll", api.Caller{KeyID: "k", Scope: api.ScopeURenroll}},
 	{"node", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent}},
-	{"lapsed", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
+	{"expired", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
 	{"next key", api.Caller{KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
 	{"system", api.SystemCaller},
 	{"no role", api.Caller{Operator: "eve"}},
 	{"odd role", api.Caller{Operator: "eve", Role: "root"}},
 	{"odd scope", api.Caller{KeyID: "k", Scope: "everything"}},
 	{"no key", api.Caller{Scope: api.ScopeFull}},
-	{"two hats", api.Caller{Operator: "vic", Role: api.Viewer, KeyID: "k", Scope: api.ScopeFull}},
+	{"op and key", api.Caller{Operator: "vic", Role: api.Viewer, KeyID: "k", Scope: api.ScopeFull}},
 }
 
-// TestGoldenAccess shows every action for every caller.
+// TestGoldenAccess compares the permissions of every caller with a golden file.
 func TestGoldenAccess(t *testing.T) {
 	actions := api.Actions()
 	slices.Sort(actions)
@@ -60,7 +60,7 @@ func TestGoldenAccess(t *testing.T) {
 	t.Logf("%d actions, %d callers", len(actions), len(callers))
 }
 
-// TestAccessPromises says what the table must never allow, apart from it.
+// TestAccessInvariants checks, independently of the table, what must never be allowed.
 func TestAccessPromises(t *testing.T) {
 	inPerson := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove}
 	anonymous := []api.Action{api.ActHealth, api.ActLogin, api.ActRegister}
@@ -72,22 +72,22 @@ func TestAccessPromises(t *testing.T) {
 			admin := c.Operator != "" && c.Role == api.Admin
 			switch {
 			case !may && open:
-				t.Errorf("%s may not %s, and everybody may", c.name, a)
+				t.Errorf("%s may not %s, which is open to all callers", c.name, a)
 			case !may || open:
 			case c.NodeID != "" && !strings.HasPrefix(string(a), "link"):
-				t.Errorf("%s may %s, which is not the link", c.name, a)
+				t.Errorf("%s may %s, which is not a link action", c.name, a)
 			case c.Expired && a != "link_certificate":
-				t.Errorf("%s may %s, which takes a certificate that has not expired", c.name, a)
+				t.Errorf("%s may %s, which requires an unexpired certificate", c.name, a)
 			case c.Operator == "" && c.KeyID == "" || c.Role == "" && c.Scope == "":
 				t.Errorf("%s may %s", c.name, a)
 			case slices.Contains(inPerson, a) && !admin:
-				t.Errorf("%s may %s, which takes an admin in person", c.name, a)
+				t.Errorf("%s may %s, which requires an admin operator", c.name, a)
 			case c.Role == api.Viewer && !read && a != api.ActPasswordChange:
-				t.Errorf("%s may %s, which is not reading", c.name, a)
+				t.Errorf("%s may %s, which is not read-only", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeReadOnly && !read:
-				t.Errorf("%s may %s, which is not reading", c.name, a)
+				t.Errorf("%s may %s, which is not read-only", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeAuditOnly && a != api.ActAuditRead:
-				t.Errorf("%s may %s, which is not the audit", c.name, a)
+				t.Errorf("%s may %s, which is not reading the audit log", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeURenroll && a != api.ActAnnounce:
 				t.Errorf("%s may %s, which is more than announcing", c.name, a)
 			}
@@ -95,7 +95,7 @@ func TestAccessPromises(t *testing.T) {
 	}
 	for _, c := range callers {
 		if c.May("no_such_action") {
-			t.Errorf("%s may do what is not in the table", c.name)
+			t.Errorf("%s may perform an unknown action", c.name)
 		}
 	}
 }
@@ -109,7 +109,7 @@ func TestCallerNames(t *testing.T) {
 		"system":       api.SystemCaller,
 	} {
 		if got := c.String(); got != want {
-			t.Errorf("%+v is called %q, want %q", c, got, want)
+			t.Errorf("%+v.String() = %q, want %q", c, got, want)
 		}
 	}
 }

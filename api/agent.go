@@ -22,8 +22,8 @@ type AgentService interface {
 	Heartbeat(ctx context.Context, h Heartbeat) (HeartbeatReply, error)
 }
 
-// A RegisterRequest is the claim-code door. Console port and pin come together
-// or not at all.
+// A RegisterRequest starts enrollment by claim code. ConsolePort and ConsolePin must be
+// set together or not at all.
 type RegisterRequest struct {
 	ServerUUID  string          `json:"server_uuid"`
 	Hostname    string          `json:"hostname"`
@@ -33,7 +33,8 @@ type RegisterRequest struct {
 	ConsolePin  string          `json:"console_tls_spki_sha256_hex,omitempty"`
 }
 
-// A RegisterReply carries the code for people and the token for the machine.
+// A RegisterReply carries the claim code for the operator and the poll token for the
+// agent.
 type RegisterReply struct {
 	ServerUUID       string            `json:"server_uuid"`
 	State            RegistrationState `json:"state"`
@@ -42,30 +43,31 @@ type RegisterReply struct {
 	PollToken        string            `json:"poll_token"`
 }
 
-// A RegisterStatus delivers the agent key exactly once.
+// A RegisterStatus is the state of a pending registration. After approval it delivers
+// the agent key exactly once.
 type RegisterStatus struct {
 	State  RegistrationState `json:"state"`
 	APIKey string            `json:"api_key,omitempty"`
-	// Delivered says that the key has been handed out before: who asks again
-	// has lost it, and registers again.
+	// Delivered is set if the key was delivered earlier. An agent that sees it has lost
+	// the key and must register again.
 	Delivered bool `json:"delivered,omitempty"`
 }
 
-// A RefreshRequest replaces what the control plane knows of a live machine.
+// A RefreshRequest replaces the control plane's information about an enrolled machine.
 type RefreshRequest struct {
 	Hostname string          `json:"hostname,omitempty"`
-	Epoch    int64           `json:"setup_epoch,omitempty"` // of the setup that made this credential
+	Epoch    int64           `json:"setup_epoch,omitempty"` // epoch of the setup that created the credential
 	Sysinfo  json.RawMessage `json:"sysinfo,omitempty"`
 	Disks    []Disk          `json:"disks,omitempty"`
-	Version  string          `json:"version,omitempty"` // of the running host
+	Version  string          `json:"version,omitempty"` // version of the agent
 }
 
-// A Heartbeat says that the machine lives.
+// A Heartbeat reports that the machine is alive.
 type Heartbeat struct {
 	Version string `json:"version,omitempty"`
 }
 
-// A HeartbeatReply sets when to come again.
+// A HeartbeatReply sets the delay before the next heartbeat.
 type HeartbeatReply struct {
 	NextSeconds int `json:"next_seconds"`
 }

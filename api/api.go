@@ -1,9 +1,10 @@
-// Package api holds the nouns of the system: the words that the database,
-// the wire, the screen and the machine must all understand alike. It decides
-// nothing and does nothing: no I/O, no clock, no dice.
+// Package api defines muster's public API: the types that travel over HTTP, one service
+// interface per resource, errors ([Problem]) and the permission table. The database,
+// the CLI and the agent use the same types. The package performs no I/O and uses
+// neither the clock nor randomness.
 //
-// The states, modes and scopes are strings because they are stored and sent;
-// their spelling is part of the API.
+// States, modes and scopes are strings because they are stored and transmitted. Their
+// values are part of the API.
 package api
 
 // Fleet is everything an operator can do. The control plane and the HTTP client both implement
@@ -38,7 +39,7 @@ type Fleet interface {
 	VersionService
 }
 
-// An Event is something that happens to a machine, by its name on the wire:
-// the last segment of POST /v1/registrations/{key}/{event}. Package lifecycle
-// says what each does.
+// An Event is the wire name of a lifecycle event, such as the last segment of POST
+// /v1/registrations/{uuid}/{event}. docs/lifecycles.md lists the events and their
+// effects.
 type Event string

@@ -14,12 +14,12 @@ type AuditService interface {
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
 }
 
-// An AuditEntry is one link of the chain. Seq is also the position in the
-// change feed.
+// An AuditEntry is one entry of the hash-chained audit log. Seq is also its position in
+// the change feed.
 type AuditEntry struct {
 	Seq      int64           `json:"seq"`
 	At       time.Time       `json:"at"`
-	Actor    string          `json:"actor"`   // operator:NAME, key:ID, anonymous, clock
+	Actor    string          `json:"actor"`   // operator:NAME, key:ID, node:ID, anonymous or system
 	Action   string          `json:"action"`  // the lifecycle event or the name of the change
 	Subject  string          `json:"subject"` // registration/UUID, boot-record/MAC, …
 	Detail   json.RawMessage `json:"detail,omitempty"`
@@ -27,16 +27,17 @@ type AuditEntry struct {
 	Hash     string          `json:"hash"`
 }
 
-// An AuditVerdict is what a walk along the chain found.
+// An AuditVerdict is the result of verifying the audit log's hash chain.
 type AuditVerdict struct {
 	OK         bool   `json:"ok"`
-	VerifiedTo int64  `json:"verified_to"`         // the last entry that is proved
-	BrokenAt   int64  `json:"broken_at,omitempty"` // the first that is not
+	VerifiedTo int64  `json:"verified_to"`         // last valid entry
+	BrokenAt   int64  `json:"broken_at,omitempty"` // first invalid entry
 	Reason     string `json:"reason,omitempty"`
-	Head       string `json:"head,omitempty"` // hash of VerifiedTo
+	Head       string `json:"head,omitempty"` // hash of entry VerifiedTo
 }
 
-// An AuditFilter selects entries; Wait lets the call wait for new ones.
+// An AuditFilter selects audit entries. If none match, the call waits up to Wait for
+// one.
 type AuditFilter struct {
 	After   int64
 	Subject string

@@ -28,84 +28,87 @@ type BlueprintService interface {
 	PruneBlueprints(ctx context.Context, p BlueprintPrune) (BlueprintsPruned, error)
 }
 
-// A Blueprint is what a whole fleet shall be. It never changes: whoever wants
-// something else makes its child.
+// A Blueprint is the desired state of the whole fleet. Blueprints are immutable: a
+// change creates a child blueprint.
 type Blueprint struct {
 	ID        string    `json:"blueprint_id"`
-	Parent    string    `json:"parent_id,omitempty"` // empty: the first
+	Parent    string    `json:"parent_id,omitempty"` // empty for the first blueprint
 	CreatedAt time.Time `json:"made_at"`
 	Reason    string    `json:"why,omitempty"`
-	// Modules are every version that one of its placements has, by name and
-	// version: a blueprint needs nothing else to be read.
+	// Modules holds every module version that a placement uses, sorted by name and
+	// version, so that the blueprint is self-contained.
 	Modules []module.Module `json:"modules"`
-	Nodes   []BlueprintNode `json:"nodes"` // by id
+	Nodes   []BlueprintNode `json:"nodes"` // sorted by ID
 }
 
-// A BlueprintNode is one node's share of a blueprint.
+// A BlueprintNode is one node's part of a blueprint.
 type BlueprintNode struct {
 	ID       string    `json:"node_id"`
 	Hostname string    `json:"hostname,omitempty"`
 	Address  string    `json:"address,omitempty"`
 	State    NodeState `json:"state"`
-	// Generation is that of its declaration; 0: it was never told anything. It
-	// grows with every change of what it is told, a module's version included.
+	// Generation is the generation of the node's declaration, or 0 if it never had one.
+	// It increases with every change to the declaration, including a new module
+	// version.
 	Generation int64 `json:"generation"`
-	// IDCounter counts the ids that came from this node's stream, so that none comes
-	// twice.
+	// IDCounter counts the IDs generated from this node's random stream, so that none
+	// repeats.
 	IDCounter  int64                `json:"drawn"`
 	Placements []BlueprintPlacement `json:"placements,omitempty"`
-	Disks      []BlueprintDisk      `json:"disks,omitempty"` // that are on their way out
+	Disks      []BlueprintDisk      `json:"disks,omitempty"` // disks that are being removed
 }
 
-// A BlueprintPlacement is a placement as a blueprint has it.
+// A BlueprintPlacement is a placement as recorded in a blueprint.
 type BlueprintPlacement struct {
 	Placement
-	Name    string `json:"name"` // one label of a DNS name
+	Name    string `json:"name"` // a single DNS label
 	Number  int    `json:"number,omitempty"`
 	Version int64  `json:"version"`
-	// First: it came when there was no other replica of its module. It is the one that
-	// may begin with nothing; all others have somebody to join.
+	// First is set if the module had no other replica when this one was created. Only
+	// such a replica may start empty; all others join an existing one.
 	First bool `json:"first,omitempty"`
-	// Disk is the durable disk that it is on, Transient the one it can lose; their
-	// identities are how a host finds them.
+	// Disk holds the placement's durable data, and Transient the data that it can
+	// afford to lose. The agent finds the disks by their identities.
 	Disk              string `json:"disk_id,omitempty"`
 	DiskIdentity      string `json:"disk_identity,omitempty"`
 	Transient         string `json:"transient_disk_id,omitempty"`
 	TransientIdentity string `json:"transient_disk_identity,omitempty"`
-	// Port is its own of its module's, for life: nothing else on its node has it.
+	// Port is allocated from the module's ports for the placement's lifetime, and is
+	// unique on the node.
 	Port int `json:"port,omitempty"`
-	// Since is the generation as of which its node is told of it, as it is now.
+	// Since is the first generation that declares the placement in its current form.
 	Since int64 `json:"since,omitempty"`
-	// Held: its room is kept, and its node is not told of it.
+	// Held is set while the placement's capacity is reserved but it is left out of the
+	// node's declaration.
 	Held bool `json:"held,omitempty"`
-	// AsOf is the generation as of which its node is told of it no longer; Ready,
-	// that it is certainly gone from there, and can be cleaned up after.
+	// AsOf is the first generation that no longer declares the placement. Ready is set
+	// once it is confirmed gone from the node and can be cleaned up.
 	AsOf  int64 `json:"as_of,omitempty"`
 	Ready bool  `json:"ready,omitempty"`
-	// Replaces is the placement that it came in the stead of.
+	// Replaces is the ID of the placement that this one replaces.
 	Replaces string `json:"replaces,omitempty"`
 }
 
-// Declared tells whether its node is told to have it.
+// Declared reports whether the placement is part of its node's declaration.
 func (p *BlueprintPlacement) Declared() bool {
 	return !p.Held && (p.State == PlacementReserved || p.State == PlacementPlaced || p.State == PlacementMoving)
 }
 
-// Gone tells whether nothing of it can be left on its node.
+// Gone reports whether the placement is confirmed absent from its node.
 func (p *BlueprintPlacement) Gone() bool {
 	return p.Ready && (p.State == PlacementRemoved || p.State == PlacementLost)
 }
 
-// A BlueprintDisk is a disk that is on its way out: nothing uses it as of a
-// generation, and once that is certain it is ready to be decommissioned.
+// A BlueprintDisk is a disk that is being removed. It is unused from generation AsOf
+// on. Once that is confirmed, it is Ready to be decommissioned.
 type BlueprintDisk struct {
 	ID     string `json:"disk_id"`
-	Unused bool   `json:"unused,omitempty"` // by every placement, as of a generation
+	Unused bool   `json:"unused,omitempty"` // no placement uses it from generation AsOf on
 	AsOf   int64  `json:"as_of,omitempty"`
 	Ready  bool   `json:"ready,omitempty"`
 }
 
-// A BlueprintDiff is what differs between two blueprints.
+// A BlueprintDiff lists the differences between two blueprints.
 type BlueprintDiff struct {
 	From    string                `json:"from"`
 	To      string                `json:"to"`
@@ -113,54 +116,54 @@ type BlueprintDiff struct {
 	Nodes   []BlueprintNodeDiff   `json:"nodes,omitempty"`
 }
 
-// A BlueprintNodeDiff is what differs of one node.
+// A BlueprintNodeDiff lists the differences in one node.
 type BlueprintNodeDiff struct {
 	BlueprintDifference
 	Placements []BlueprintDifference `json:"placements,omitempty"`
 	Disks      []BlueprintDifference `json:"disks,omitempty"`
 }
 
-// A BlueprintDifference is one thing that came, went or is otherwise.
+// A BlueprintDifference is one object that was added, removed or changed.
 type BlueprintDifference struct {
 	Change string `json:"change"` // added, removed, changed
 	ID     string `json:"id"`
-	Name   string `json:"name"` // for people
-	// Fields are those that are otherwise; of what came or went, those that say
-	// the most.
+	Name   string `json:"name"` // human-readable
+	// Fields lists the changed fields, or the most informative ones of an added or
+	// removed object.
 	Fields []FieldChange `json:"fields,omitempty"`
 }
 
-// A FieldChange is a field before and after.
+// A FieldChange is the old and new value of a field.
 type FieldChange struct {
 	Field string `json:"field"`
 	From  string `json:"from,omitempty"`
 	To    string `json:"to,omitempty"`
 }
 
-// A SetTargetRequest names the blueprint whose content is to be the target again.
+// A SetTargetRequest names the blueprint to restore.
 type SetTargetRequest struct {
-	Blueprint string `json:"blueprint"` // number or id
+	Blueprint string `json:"blueprint"` // number or ID
 	Reason    string `json:"reason"`
 }
 
-// A PlanningChange allows or stops planning. Whoever stops it says why.
+// A PlanningChange enables or stops planning. Stopping requires a reason.
 type PlanningChange struct {
 	Planning bool   `json:"planning"`
 	Reason   string `json:"reason,omitempty"`
 }
 
-// A BlueprintPrune says how many ancestors of the target are kept.
+// A BlueprintPrune sets how many ancestors of the target to keep.
 type BlueprintPrune struct {
 	Keep int64 `json:"keep"`
 }
 
-// BlueprintsPruned says how many blueprints were forgotten.
+// BlueprintsPruned is the number of deleted blueprints.
 type BlueprintsPruned struct {
 	Deleted int64 `json:"deleted"`
 }
 
-// A BlueprintEntry is a blueprint as lists have it. Each was the target once;
-// they are numbered in the order in which they were.
+// A BlueprintEntry summarizes a blueprint. Blueprints are numbered in the order in
+// which they became the target.
 type BlueprintEntry struct {
 	Number    int64     `json:"number"`
 	ID        string    `json:"blueprint_id"`
@@ -168,7 +171,7 @@ type BlueprintEntry struct {
 	CreatedAt time.Time `json:"created_at"`
 	CreatedBy string    `json:"created_by"`
 	Reason    string    `json:"reason,omitempty"`
-	// Changes are how many lines its report has of what was done.
+	// Changes is the number of Done lines in the blueprint's report.
 	Changes int64 `json:"changes"`
 	Target  bool  `json:"target,omitempty"`
 }
@@ -180,14 +183,14 @@ type BlueprintDetail struct {
 	Report    PlanReport `json:"report"`
 }
 
-// A BlueprintTarget says which blueprint is to be made true, and whether
-// planners may go on from it.
+// A BlueprintTarget identifies the blueprint being executed and reports whether
+// planning is enabled.
 type BlueprintTarget struct {
-	Number int64  `json:"number"`                 // 0: there is none yet
-	ID     string `json:"blueprint_id,omitempty"` // empty: there is none yet
-	// Planning is false when an operator stopped it, for a reason.
+	Number int64  `json:"number"`                 // 0 if there is no target yet
+	ID     string `json:"blueprint_id,omitempty"` // empty if there is no target yet
+	// Planning is false if an operator stopped planning; see Reason.
 	Planning bool       `json:"planning"`
-	SetAt    *time.Time `json:"set_at,omitempty"` // when planning was allowed or stopped last
+	SetAt    *time.Time `json:"set_at,omitempty"` // when planning was last enabled or stopped
 	SetBy    string     `json:"set_by,omitempty"`
 	Reason   string     `json:"reason,omitempty"`
 }

@@ -53,8 +53,8 @@ type BooterService interface {
 	TakeRootPassword(ctx context.Context, mac string, q BootSecretRequest) (BootSecret, error)
 }
 
-// A BooterFeed holds what changed after the position asked for. Installs are
-// always complete.
+// A BooterFeed holds the changes after the requested feed position. Installs is always
+// the complete list.
 type BooterFeed struct {
 	Seq      int64        `json:"seq"`
 	Records  []BootRecord `json:"records"`
@@ -62,14 +62,14 @@ type BooterFeed struct {
 	Installs []Install    `json:"installs"`
 }
 
-// A Sighting is one machine that asked the network for something to boot.
+// A Sighting is a network boot request seen by a booter.
 type Sighting struct {
 	MAC        string `json:"mac"`
 	Arch       int    `json:"arch"`
 	UUID       string `json:"uuid,omitempty"`
 	ServiceTag string `json:"service_tag,omitempty"` // from the first-stage script
-	// Script says that the first-stage script spoke: an empty service tag is
-	// all that the firmware has.
+	// Script is set if the first-stage script sent the request. An empty ServiceTag
+	// then means that the firmware has none.
 	Script    bool      `json:"script,omitempty"`
 	Interface string    `json:"interface,omitempty"`
 	Giaddr    string    `json:"giaddr,omitempty"`
@@ -78,48 +78,48 @@ type Sighting struct {
 	At        time.Time `json:"at"`
 }
 
-// A BooterStatus is what a booter reports of itself.
+// A BooterStatus is a booter's periodic status report.
 type BooterStatus struct {
-	Booter   string           `json:"booter"`            // its name
-	Address  string           `json:"address,omitempty"` // as machines see it; never given to one
-	Seq      int64            `json:"seq"`               // how far it has followed the feed
-	Staged   []string         `json:"staged"`            // manifest digests it can serve
+	Booter   string           `json:"booter"`            // name of the booter
+	Address  string           `json:"address,omitempty"` // the booter's address on the boot network; never leased to a machine
+	Seq      int64            `json:"seq"`               // feed position that the booter has applied
+	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
-	// Proxy: it gives no addresses, a DHCP server of the site does.
+	// Proxy is set if the site's DHCP server, not the booter, assigns addresses.
 	Proxy bool `json:"proxy,omitempty"`
-	// Run names this run of the booter, and Sessions the bus sessions that it
-	// holds, as of Seq: those of another run, or not among them, are over. Held
-	// is how many there are: which, is not shown.
+	// Run identifies this booter process. Sessions lists its open bus sessions as of
+	// Seq; sessions that are not listed or belong to another run have ended. Operators
+	// see only SessionCount.
 	Run          string   `json:"run,omitempty"`
 	Sessions     []string `json:"sessions,omitempty"`
 	SessionCount int      `json:"bus_sessions,omitempty"`
-	// Stopped: this is the last report of its run, and none of its connections
-	// is left.
+	// Stopped marks the last report of a run. All its connections are closed.
 	Stopped      bool              `json:"stopped,omitempty"`
 	OtherServers []OtherDHCPServer `json:"other_servers,omitempty"`
 	Loops        []LoopingMachine  `json:"loops,omitempty"`
 	LastSeen     *time.Time        `json:"last_seen,omitempty"`
 }
 
-// An OtherDHCPServer is a DHCP server besides the booter that was seen on a boot
+// An OtherDHCPServer is a DHCP server other than the booter that was seen on a boot
 // segment.
 type OtherDHCPServer struct {
 	Address string `json:"address"` // its server identifier
-	// Same counts what it said that agrees with the boot records, as another
-	// booter does; Differs what does not, or was said to machines without one.
+	// Same counts replies that agree with the boot records, as another booter's would.
+	// Differs counts replies that disagree or went to machines without a record.
 	Same    int64 `json:"same"`
 	Differs int64 `json:"differs"`
-	// MAC and Offered are an example of what differs: to whom, which address;
-	// none: it refused the machine the one that it asked for.
+	// MAC and Offered are an example of a differing reply. Offered is empty if the
+	// server rejected the address that the machine requested.
 	MAC       string    `json:"mac,omitempty"`
 	Offered   string    `json:"offered,omitempty"`
 	FirstSeen time.Time `json:"first_seen"`
 	LastSeen  time.Time `json:"last_seen"`
 }
 
-// ConflictingServers are the servers that take machines away from this booter: those that
-// give other addresses than the boot records say, unless one is meant to.
+// ConflictingServers returns the DHCP servers whose offers contradict the boot records
+// and can divert machines from this booter. It returns none in proxy mode, where
+// another server is expected.
 func (b *BooterStatus) ConflictingServers() []OtherDHCPServer {
 	var all []OtherDHCPServer
 	for _, s := range b.OtherServers {
@@ -130,44 +130,45 @@ func (b *BooterStatus) ConflictingServers() []OtherDHCPServer {
 	return all
 }
 
-// A LoopingMachine is one that is served the same stage again and again without
-// going on from there, so that serving it rests for a while.
+// A LoopingMachine keeps requesting the same boot stage without advancing, so the
+// booter has paused serving it.
 type LoopingMachine struct {
 	MAC   string    `json:"mac"`
 	Stage string    `json:"stage"` // loader, start or script
 	Count int       `json:"count"`
-	Until time.Time `json:"until"` // when it is served once more
+	Until time.Time `json:"until"` // when serving resumes
 }
 
-// An Announcement is a machine without a credential saying, over the boot bus,
-// what it is. The booter has checked its shape; the control plane does again.
+// An Announcement is the sysinfo that a machine without credentials sent on the boot
+// bus. The booter validates it, and the control plane validates it again.
 type Announcement struct {
-	ServerUUID string          `json:"server_uuid"` // from the topic
-	MAC        string          `json:"mac"`         // from the queue name
-	Session    string          `json:"session"`     // names one live connection
-	Source     string          `json:"source"`      // its address
+	ServerUUID string          `json:"server_uuid"` // taken from the topic
+	MAC        string          `json:"mac"`         // taken from the queue name
+	Session    string          `json:"session"`     // identifies one bus connection
+	Source     string          `json:"source"`      // remote address of the connection
 	PublicKey  string          `json:"public_key,omitempty"`
 	Booter     string          `json:"booter"`
-	Run        string          `json:"run,omitempty"` // of the booter
+	Run        string          `json:"run,omitempty"` // see BooterStatus.Run
 	Sysinfo    json.RawMessage `json:"sysinfo"`
 }
 
-// Announced answers an announcement.
+// Announced is the response to an Announcement.
 type Announced struct {
 	State  RegistrationState `json:"state"`
-	Survey bool              `json:"survey"` // wanted: a disk survey over this session
+	Survey bool              `json:"survey"` // the booter should survey the disks over this session
 }
 
-// A Survey is what a read-only look at a machine's disks found.
+// A Survey is the result of a read-only inspection of a machine's disks.
 type Survey struct {
 	Session string `json:"session"`
 	Disks   []Disk `json:"disks"`
 }
 
-// A SessionChange names who came instead.
+// A SessionChange reports that a machine's bus session ended or was contested by
+// another connection.
 type SessionChange struct {
-	Session   string `json:"session"`        // the new one; empty: refused or gone
-	Lost      string `json:"lost,omitempty"` // the one that ended; empty: refused, and no other was touched
+	Session   string `json:"session"`        // the new session; empty if it was rejected or there is none
+	Lost      string `json:"lost,omitempty"` // the session that ended; empty if the new one was rejected and none ended
 	MAC       string `json:"mac"`
 	Source    string `json:"source"`
 	PublicKey string `json:"public_key,omitempty"`

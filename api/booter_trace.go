@@ -2,61 +2,60 @@ package api
 
 import "time"
 
-// Bounds of a trace.
+// Limits on boot traces.
 const (
-	// TraceSteps is how many exchanges are remembered of one machine.
+	// TraceSteps is the number of exchanges retained per machine.
 	TraceSteps = 16
-	// TracePacket is how many bytes are kept of a DHCP message; firmware's are
-	// shorter (RFC 2131 section 2 lets it expect 576 of anybody).
+	// TracePacket is the number of bytes retained per DHCP message. Firmware messages
+	// are shorter, because RFC 2131 section 2 guarantees only 576 bytes.
 	TracePacket = 640
-	// TraceBatch is how many machines one report may hold.
+	// TraceBatch is the maximum number of machines per report.
 	TraceBatch = 128
 )
 
-// A BootTrace is what one booter remembers of one machine's last exchanges,
-// oldest first. It holds no secret: what boot scripts and files say is not part
-// of it, and HTTP requests are named by what they are for.
+// A BootTrace holds one booter's most recent exchanges with one machine, oldest first.
+// It contains no secrets: it omits the contents of scripts and files, and records only
+// the purpose of HTTP requests.
 type BootTrace struct {
 	Booter string     `json:"booter"`
 	MAC    string     `json:"mac"`
-	At     time.Time  `json:"at"` // of the last exchange
+	At     time.Time  `json:"at"` // time of the last exchange
 	Steps  []BootStep `json:"steps"`
 }
 
-// A BootStep is one exchange, or several in a row that differ in nothing but
-// their time.
+// A BootStep is one exchange, or Count consecutive exchanges that differ only in time.
 type BootStep struct {
 	First time.Time `json:"first"`
-	At    time.Time `json:"at"` // the last of Count
+	At    time.Time `json:"at"` // time of the last repetition
 	Count int       `json:"count"`
 
 	Via       string `json:"via"`    // DHCP, TFTP or HTTP
-	Request   string `json:"asked"`  // DISCOVER, a file's name, what an HTTP request is for
-	Source    string `json:"source"` // address and port that it came from
+	Request   string `json:"asked"`  // DHCP message type, file name, or purpose of the HTTP request
+	Source    string `json:"source"` // client address and port
 	Interface string `json:"interface,omitempty"`
-	Packet    []byte `json:"packet,omitempty"` // DHCP: the message, up to TracePacket bytes
-	Reply     []byte `json:"answer,omitempty"` // DHCP: what was sent, up to TracePacket bytes
-	To        string `json:"to,omitempty"`     // DHCP: where the answer went
+	Packet    []byte `json:"packet,omitempty"` // DHCP request, up to TracePacket bytes
+	Reply     []byte `json:"answer,omitempty"` // DHCP reply, up to TracePacket bytes
+	To        string `json:"to,omitempty"`     // destination of the DHCP reply
 
 	BootVerdict
 
-	// Outcome of a transfer: done, cut (the client went away in the middle),
-	// aborted (it said so), lost (it fell silent), failed (by our fault);
-	// empty: under way, or DHCP.
+	// Outcome is the result of a transfer: done, cut (the client disconnected), aborted
+	// (the client canceled), lost (the client timed out) or failed (a booter error). It
+	// is empty for DHCP and for transfers in progress.
 	Outcome string `json:"outcome,omitempty"`
 	Sent    int64  `json:"sent,omitempty"` // bytes
-	Size    int64  `json:"size,omitempty"` // of the whole file
+	Size    int64  `json:"size,omitempty"` // file size in bytes
 	Millis  int64  `json:"milliseconds,omitempty"`
 }
 
-// A BootVerdict is a boot decision as it is shown and kept.
+// A BootVerdict is the stored and displayed form of a boot decision.
 type BootVerdict struct {
 	Serve   bool      `json:"serve"`
-	Reason  string    `json:"reason"` // "served", or why not, by its name
+	Reason  string    `json:"reason"` // "served", or the name of the reason for not serving
 	Rule    string    `json:"rule,omitempty"`
-	Quirk   string    `json:"quirk,omitempty"`  // the row of firmware quirks that applied
-	Message string    `json:"why"`              // for people
-	Record  BootState `json:"record,omitempty"` // the boot record's state; empty: there was none
+	Quirk   string    `json:"quirk,omitempty"`  // the firmware quirk that applied
+	Message string    `json:"why"`              // human-readable
+	Record  BootState `json:"record,omitempty"` // state of the boot record; empty if there was none
 	Mode    string    `json:"mode,omitempty"`
 	Stage   string    `json:"stage,omitempty"`
 	Arch    int       `json:"arch"`

@@ -14,85 +14,83 @@ type BootPolicyService interface {
 	DiscoveryQuotas(ctx context.Context) ([]DiscoveryQuota, error)
 }
 
-// A BootPolicy is the site's answer to a machine it has never seen.
+// A BootPolicy determines how the site treats unknown machines.
 type BootPolicy struct {
 	AutoEnroll      bool           `json:"auto_enroll"`
 	AnswerOnlyPXE   bool           `json:"answer_only_pxe"`
-	Allow           []AllowEntry   `json:"allow"` // empty admits all
+	Allow           []AllowEntry   `json:"allow"` // empty admits all machines
 	EnrollmentImage *ImageRef      `json:"enrollment_pi,omitempty"`
 	RescueImage     *ImageRef      `json:"rescue_pi,omitempty"`
 	Networks        []AdminNetwork `json:"networks"`
-	// NodeConfig is written to the node.config of SmartOS machines, which their
-	// services evaluate at boot: datacenter_name, dns_domain, ntp_hosts, ….
+	// NodeConfig is written to node.config on SmartOS machines, where services evaluate
+	// it at boot. Typical keys are datacenter_name, dns_domain and ntp_hosts.
 	NodeConfig map[string]string `json:"node_config,omitempty"`
-	// AdoptDisks says what becomes of a disk that turns up in a node.
+	// AdoptDisks determines how newly attached disks are adopted.
 	AdoptDisks DiskAdoption `json:"adopt_disks,omitempty"`
 	Seq        int64        `json:"seq,omitempty"`
 }
 
-// A DiskAdoption says who takes a disk into the fleet that turns up in a node.
+// A DiskAdoption determines how a disk that appears in a node joins the fleet.
 type DiskAdoption string
 
 const (
-	AdoptExplicit DiskAdoption = "explicit" // an operator, each
-	AdoptAuto     DiskAdoption = "auto"     // nobody need, if it is empty and never was adopted there
+	AdoptExplicit DiskAdoption = "explicit" // an operator adopts each disk
+	AdoptAuto     DiskAdoption = "auto"     // automatically, if the disk is empty and was never adopted on that node
 )
 
-// DiskAdoptions lists them all.
+// DiskAdoptions lists every mode.
 var DiskAdoptions = []DiskAdoption{AdoptExplicit, AdoptAuto}
 
-// DefaultBootPolicy is the policy of a new installation.
+// DefaultBootPolicy returns the policy of a new installation.
 func DefaultBootPolicy() BootPolicy {
 	return BootPolicy{AutoEnroll: true, AnswerOnlyPXE: true, Allow: []AllowEntry{}, Networks: []AdminNetwork{}}
 }
 
-// An AllowEntry has exactly one of its fields set.
+// An AllowEntry admits matching machines. Exactly one field is set.
 type AllowEntry struct {
-	ServiceTag string `json:"service_tag,omitempty"` // compared without case
+	ServiceTag string `json:"service_tag,omitempty"` // case-insensitive
 	MACPrefix  string `json:"mac_prefix,omitempty"`  // canonical octets, e.g. 52:54:00
 }
 
-// An AdminNetwork is one segment on which machines boot. The lowest free
-// address between Start and End is reserved for each.
+// An AdminNetwork is a network segment on which machines boot. Each NIC gets the lowest
+// free address from Start to End.
 type AdminNetwork struct {
 	Name      string   `json:"name"`
 	Prefix    string   `json:"prefix"`            // CIDR
-	Start     string   `json:"start"`             // first address to give out
-	End       string   `json:"end"`               // last one
+	Start     string   `json:"start"`             // first assignable address
+	End       string   `json:"end"`               // last assignable address
 	Gateway   string   `json:"gateway,omitempty"` //
 	Resolvers []string `json:"resolvers,omitempty"`
-	// A request belongs here when it came in on Interface, or through a relay
-	// whose giaddr lies in Prefix or is listed in Giaddrs, or with CircuitID.
+	// A request belongs to this network if it arrived on Interface, carries CircuitID,
+	// or came through a relay whose giaddr is in Prefix or Giaddrs.
 	Interface string   `json:"interface,omitempty"`
 	Giaddrs   []string `json:"giaddrs,omitempty"`
 	CircuitID string   `json:"circuit_id,omitempty"`
-	Lease     int      `json:"lease_seconds,omitempty"` // 0: 3600
+	Lease     int      `json:"lease_seconds,omitempty"` // DHCP lease time; 0 means 3600
 }
 
 // A NetworkUsage counts the addresses of one admin network.
 type NetworkUsage struct {
 	Name  string `json:"name"`
-	Total int    `json:"total"` // that may be given out
+	Total int    `json:"total"` // assignable addresses
 	Used  int    `json:"used"`
 	Free  int    `json:"free"`
-	// Unannounced are reservations made by policy for cards behind which no
-	// machine has said who it is. They are at most UnannouncedCap, so that
-	// operators can still enroll a card by hand, and expire.
+	// Unannounced counts addresses that the policy reserved for NICs whose machine has
+	// not announced itself. These reservations expire, and are capped at UnannouncedCap
+	// so that operators can still enroll a NIC manually.
 	Unannounced    int `json:"unannounced"`
 	UnannouncedCap int `json:"unannounced_cap"`
-	// Outside are records of this network whose address is not in its range any
-	// more.
+	// Outside counts this network's records whose address is no longer in its range.
 	Outside int    `json:"outside,omitempty"`
-	Note    string `json:"note,omitempty"` // what is wrong, for people
+	Note    string `json:"note,omitempty"` // human-readable description of a problem
 }
 
-// A DiscoveryQuota is a bound on what machines that nobody approved may leave
-// behind.
+// A DiscoveryQuota limits the records that unapproved machines can create.
 type DiscoveryQuota struct {
 	Name    string `json:"name"`
 	Booter  string `json:"booter,omitempty"`
 	Used    int    `json:"used"`
 	Cap     int    `json:"cap"`
-	Expires int    `json:"expires_after_seconds"` // without a sign of life
-	Note    string `json:"note,omitempty"`        // set while the cap bites
+	Expires int    `json:"expires_after_seconds"` // seconds of inactivity after which a record expires
+	Note    string `json:"note,omitempty"`        // set while the quota is exhausted
 }

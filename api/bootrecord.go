@@ -21,8 +21,7 @@ type BootRecordService interface {
 	ExplainBoot(ctx context.Context, mac string) (BootExplanation, error)
 }
 
-// BootState says what one admin NIC may be served when it asks the network for
-// something to boot.
+// BootState determines what an admin NIC is served when it boots from the network.
 type BootState string
 
 const (
@@ -35,7 +34,7 @@ const (
 // BootStates lists every state.
 var BootStates = []BootState{Discovered, Enrolling, Enrolled, BootDecommissioned}
 
-// BootMode stands beside the boot state.
+// BootMode selects a normal or a rescue boot, independently of the BootState.
 type BootMode string
 
 const (
@@ -48,40 +47,40 @@ var BootModes = []BootMode{NormalMode, RescueMode}
 
 // A BootRecord is the netboot identity of one admin NIC.
 type BootRecord struct {
-	MAC           string      `json:"mac"` // canonical: lower case, colons
+	MAC           string      `json:"mac"` // canonical form: lowercase, with colons
 	State         BootState   `json:"state"`
 	Mode          BootMode    `json:"mode"`
 	RescueUntil   *time.Time  `json:"rescue_until,omitempty"`
-	ServerUUID    string      `json:"server_uuid,omitempty"` // bound at setup-complete
+	ServerUUID    string      `json:"server_uuid,omitempty"` // set when setup completes
 	Network       string      `json:"network,omitempty"`     // name of the admin network
-	Address       string      `json:"address,omitempty"`     // reserved, without prefix length
+	Address       string      `json:"address,omitempty"`     // reserved address, without prefix length
 	Networking    *Networking `json:"networking,omitempty"`
 	AssignedImage *ImageRef   `json:"assigned_pi,omitempty"`
 	KernelArgs    []string    `json:"kernel_args,omitempty"`
-	// Probe is set while only the first-stage script may be served, to learn
-	// the service tag that the allowlist wants.
+	// Probe restricts the NIC to the first-stage script, which reports the service tag
+	// that the allowlist needs.
 	Probe      bool   `json:"probe,omitempty"`
 	ServiceTag string `json:"service_tag,omitempty"`
-	SeenUUID   string `json:"seen_uuid,omitempty"` // option 97 or iPXE, as claimed
-	// AssignedUUID is what the machine behind this NIC must call itself, where its
-	// firmware says what other machines say, too.
+	SeenUUID   string `json:"seen_uuid,omitempty"` // unverified UUID from DHCP option 97 or iPXE
+	// AssignedUUID replaces the firmware's UUID when other machines report the same
+	// one.
 	AssignedUUID string `json:"own_uuid,omitempty"`
-	// AwaitsUUID is set while only the first-stage script may be served, to
-	// learn what a UUID of its own can be derived from.
+	// AwaitsUUID restricts the NIC to the first-stage script, which reports the values
+	// that AssignedUUID is derived from.
 	AwaitsUUID bool       `json:"awaits_uuid,omitempty"`
-	Arch       int        `json:"arch"` // option 93
+	Arch       int        `json:"arch"` // DHCP option 93
 	Provenance string     `json:"provenance,omitempty"`
 	FirstSeen  *time.Time `json:"first_seen,omitempty"`
 	LastSeen   *time.Time `json:"last_seen,omitempty"`
-	Note       string     `json:"note,omitempty"` // why nothing can be served, for people
-	// RootPassword is set, for booters, when the machine has one: what it is, is
-	// fetched for one boot at a time.
+	Note       string     `json:"note,omitempty"` // human-readable reason why nothing can be served
+	// RootPassword tells booters that the machine has a root password. They fetch its
+	// hash separately for each boot.
 	RootPassword bool  `json:"root_password,omitempty"`
-	Synthesized  bool  `json:"synthesized,omitempty"` // never reported: no row exists
-	Seq          int64 `json:"seq,omitempty"`         // change feed position of its last change
+	Synthesized  bool  `json:"synthesized,omitempty"` // the NIC was never seen, and no record is stored
+	Seq          int64 `json:"seq,omitempty"`         // feed position of the last change
 }
 
-// Networking is what a booted machine configures its admin NIC with.
+// Networking is the configuration of a booted machine's admin NIC.
 type Networking struct {
 	Address   string   `json:"address"` // CIDR, e.g. 10.77.0.101/24
 	Gateway   string   `json:"gateway,omitempty"`
@@ -89,14 +88,15 @@ type Networking struct {
 	Hostname  string   `json:"hostname,omitempty"`
 }
 
-// A BootFilter is the same for boot records, ordered by MAC.
+// A BootFilter selects boot records; zero fields match everything. Results are ordered
+// by MAC address, and After is the last address of the previous page.
 type BootFilter struct {
 	State BootState
 	After string
 	Limit int
 }
 
-// A BootChange is what an operator may set on a boot record.
+// A BootChange updates a boot record. Nil fields are left unchanged.
 type BootChange struct {
 	Mode          *BootMode   `json:"mode,omitempty"`
 	RescueFor     *int        `json:"rescue_seconds,omitempty"` // default 4 h, at most 24 h

@@ -2,47 +2,48 @@ package api
 
 import "time"
 
-// A BootExplanation says how a NIC's boot stands, why, and what can be done.
+// A BootExplanation describes the boot status of a NIC, its cause and possible
+// remedies.
 type BootExplanation struct {
 	MAC string    `json:"mac"`
-	At  time.Time `json:"at"` // when this was true
-	// Verdict is the whole in one word; programs may compare it.
+	At  time.Time `json:"at"` // time of the evaluation
+	// Verdict is the machine-readable summary.
 	Verdict ExplainVerdict `json:"verdict"`
-	// Cause is, with silent and refused, the decision's reason; else what holds
-	// the machine up, by name.
+	// Cause is the boot decision's reason for BootSilent and BootRefused. Otherwise it
+	// names what is blocking the machine.
 	Cause       string     `json:"cause,omitempty"`
 	Summary     string     `json:"summary"`         // one or two sentences
-	Since       *time.Time `json:"since,omitempty"` // the verdict holds since
+	Since       *time.Time `json:"since,omitempty"` // when the verdict began to apply
 	LastRequest *time.Time `json:"last_request,omitempty"`
 
 	Record   BootRecord        `json:"record"`
 	Machine  *ExplainedMachine `json:"machine,omitempty"`
-	Firmware *BootFirmware     `json:"firmware,omitempty"` // of its last DHCP message
-	// Now is what the last DHCP message would be answered at this moment.
+	Firmware *BootFirmware     `json:"firmware,omitempty"` // from the last DHCP message
+	// Now is the decision that the last DHCP message would get now.
 	Now     *BootVerdict      `json:"now,omitempty"`
 	Booters []ExplainedBooter `json:"booters"`
-	Steps   []ExplainedStep   `json:"steps"` // of all booters, oldest first
+	Steps   []ExplainedStep   `json:"steps"` // from all booters, oldest first
 	Advice  []BootAdvice      `json:"advice"`
 }
 
-// ExplainVerdict is how a boot stands.
+// ExplainVerdict is the overall status of a boot.
 type ExplainVerdict string
 
 const (
-	BootNeverSeen ExplainVerdict = "never_seen" // no booter has heard of it
-	BootSilent    ExplainVerdict = "silent"     // its DHCP messages are not answered
-	BootRefused   ExplainVerdict = "refused"    // it got an address, and then not what it asked for
-	BootStuck     ExplainVerdict = "stuck"      // it was served, and did not come to the next stage
-	BootLoop      ExplainVerdict = "loop"       // it goes through the same stage again and again
-	BootUnderway  ExplainVerdict = "underway"   // it is being served right now
-	BootBooted    ExplainVerdict = "booted"     // it got all of its files and has not been heard of since
-	BootWaiting   ExplainVerdict = "waiting"    // it booted and waits for an operator
+	BootNeverSeen ExplainVerdict = "never_seen" // no booter has seen the NIC
+	BootSilent    ExplainVerdict = "silent"     // its DHCP messages are ignored
+	BootRefused   ExplainVerdict = "refused"    // it got an address, but a later request was refused
+	BootStuck     ExplainVerdict = "stuck"      // it was served but did not reach the next stage
+	BootLoop      ExplainVerdict = "loop"       // it keeps repeating the same stage
+	BootUnderway  ExplainVerdict = "underway"   // it is being served now
+	BootBooted    ExplainVerdict = "booted"     // it downloaded all files and has not been seen since
+	BootWaiting   ExplainVerdict = "waiting"    // it booted and is waiting for an operator
 	BootInstall   ExplainVerdict = "installing" // it is being set up
-	BootRunning   ExplainVerdict = "running"    // it booted, and its host reports
-	BootElsewhere ExplainVerdict = "elsewhere"  // it takes another server's offers
+	BootRunning   ExplainVerdict = "running"    // it booted and its agent is reporting
+	BootElsewhere ExplainVerdict = "elsewhere"  // it accepts another DHCP server's offers
 )
 
-// An ExplainedMachine is what matters here of a NIC's registration.
+// An ExplainedMachine summarizes the registration that a NIC belongs to.
 type ExplainedMachine struct {
 	ServerUUID string            `json:"server_uuid"`
 	State      RegistrationState `json:"state"`
@@ -54,39 +55,39 @@ type ExplainedMachine struct {
 	Conflicts  int               `json:"conflicts,omitempty"`
 }
 
-// BootFirmware is what a DHCP message tells of who sent it.
+// BootFirmware describes the sender of a DHCP message.
 type BootFirmware struct {
 	Message          string `json:"message"` // DISCOVER, REQUEST, …
 	Stage            string `json:"stage"`   // firmware, iPXE or an operating system
-	Arch             int    `json:"arch"`    // option 93; below 0: absent
-	Name             string `json:"name"`    // of the architecture
+	Arch             int    `json:"arch"`    // option 93; negative if absent
+	Name             string `json:"name"`    // name of the architecture
 	Class            string `json:"class,omitempty"`
 	UUID             string `json:"uuid,omitempty"`
 	Giaddr           string `json:"giaddr,omitempty"`
 	Circuit          string `json:"circuit_id,omitempty"`
-	Server           string `json:"server,omitempty"`            // option 54: the server that it chose
-	RequestedAddress string `json:"requested_address,omitempty"` // the address that it asks for
+	Server           string `json:"server,omitempty"` // option 54: the DHCP server that the client selected
+	RequestedAddress string `json:"requested_address,omitempty"`
 }
 
-// An ExplainedBooter is how a booter fares, as far as this NIC is concerned.
+// An ExplainedBooter is the status of a booter with respect to one NIC.
 type ExplainedBooter struct {
 	Booter   string     `json:"booter"`
 	LastSeen *time.Time `json:"last_seen,omitempty"`
 	Alive    bool       `json:"alive"`  // it reported within the last two minutes
-	Behind   int64      `json:"behind"` // changes that it has not followed yet
-	Staged   bool       `json:"staged"` // it has the image that this NIC boots; true when there is none
-	Seen     bool       `json:"seen"`   // it heard this NIC
+	Behind   int64      `json:"behind"` // number of feed changes not yet applied
+	Staged   bool       `json:"staged"` // it has the NIC's image, or the NIC has no image
+	Seen     bool       `json:"seen"`   // it has seen this NIC
 	Errors   []string   `json:"errors,omitempty"`
 }
 
-// An ExplainedStep is an exchange with the booter that took part in it.
+// An ExplainedStep is an exchange and the booter that handled it.
 type ExplainedStep struct {
 	Booter string `json:"booter"`
 	BootStep
 }
 
-// BootAdvice is something that an operator can do; Command is complete, and
-// empty when it is nothing that a command does.
+// BootAdvice is a suggested remedy. Command is a complete command line, or empty if no
+// command applies.
 type BootAdvice struct {
 	Text    string `json:"text"`
 	Command string `json:"command,omitempty"`

@@ -27,61 +27,63 @@ type ClaimService interface {
 	BreakClaim(ctx context.Context, id string, b ClaimBreak) (Claim, error)
 }
 
-// ClaimState is how far a claim is.
+// ClaimState is the lifecycle state of a claim.
 type ClaimState string
 
 const (
-	// ClaimHeld and ClaimDraining end with the lease at the latest. The holder of
-	// one that drains is to take away what it has there, and to release it.
+	// ClaimHeld and ClaimDraining last until the lease expires at most. The holder of a
+	// draining claim should evacuate its workloads and release the claim.
 	ClaimHeld     ClaimState = "held"
 	ClaimDraining ClaimState = "draining"
-	// ClaimReleased is over, and rests. Claim.Ended says how it came to that.
+	// ClaimReleased is the final state. Claim.Ended gives the cause.
 	ClaimReleased ClaimState = "released"
 )
 
 // ClaimStates lists every state.
 var ClaimStates = []ClaimState{ClaimHeld, ClaimDraining, ClaimReleased}
 
-// ClaimEnd is how a claim ended.
+// ClaimEnd is the cause of a claim's end.
 type ClaimEnd string
 
 const (
-	ClaimReleasedByOwner ClaimEnd = "released" // by its maker
+	ClaimReleasedByOwner ClaimEnd = "released" // by the caller that created it
 	ClaimExpired         ClaimEnd = "expired"
 	ClaimBroken          ClaimEnd = "broken" // by an operator
-	// ClaimGone: the node or disk was expunged, or is in the fleet no more.
+	// ClaimGone means that the node or disk was expunged or left the fleet.
 	ClaimGone ClaimEnd = "gone"
 )
 
-// How long a claim holds without being renewed.
+// Lease durations. A claim expires if it is not renewed within its lease.
 const (
-	DefaultClaimLease = 10 * time.Minute // if its maker does not say
+	DefaultClaimLease = 10 * time.Minute
 	MinClaimLease     = 10 * time.Second
 	MaxClaimLease     = 24 * time.Hour
 )
 
-// A Claim is one scheduler's word that it still needs a node or a disk.
+// A Claim records that another scheduler still needs a node or disk.
 type Claim struct {
 	ID          string     `json:"claim_id"`
 	NodeID      string     `json:"node_id"`
-	DiskID      string     `json:"disk_id,omitempty"` // empty: the whole node
-	Holder      string     `json:"holder"`            // which scheduler, for people: kubernetes/prod
-	Reason      string     `json:"reason,omitempty"`  // what it has there
+	DiskID      string     `json:"disk_id,omitempty"` // empty for a claim on the whole node
+	Holder      string     `json:"holder"`            // name of the scheduler, such as kubernetes/prod
+	Reason      string     `json:"reason,omitempty"`  // the holder's workloads on the node or disk
 	State       ClaimState `json:"state"`
-	Since       time.Time  `json:"since"`                  // it is in this state
-	StateReason string     `json:"state_reason,omitempty"` // it drains, or ended
+	Since       time.Time  `json:"since"`                  // when the claim entered State
+	StateReason string     `json:"state_reason,omitempty"` // why the claim is draining or ended
 	Ended       ClaimEnd   `json:"ended,omitempty"`
 	CreatedAt   time.Time  `json:"created_at"`
 	CreatedBy   string     `json:"created_by"`
-	// Lease is how long it holds after each renewal, ExpiresAt when that is over.
+	// Lease is the number of seconds that each renewal lasts. ExpiresAt is the end of
+	// the current lease.
 	Lease     int       `json:"lease_seconds"`
 	ExpiresAt time.Time `json:"expires_at"`
-	// GraceUntil is when it is over at the latest, if that is later: while no control
-	// plane was there nobody could renew it, so it is given a whole lease from then on.
+	// GraceUntil extends the claim beyond ExpiresAt after a control plane outage. The
+	// holder could not renew during the outage, so it gets one full lease from the end
+	// of it.
 	GraceUntil *time.Time `json:"grace_until,omitempty"`
 }
 
-// Deadline is when it is over unless it is renewed.
+// Deadline returns the time at which the claim expires unless it is renewed.
 func (c Claim) Deadline(now time.Time) time.Time {
 	if c.GraceUntil != nil && !now.Before(c.ExpiresAt) {
 		return *c.GraceUntil
@@ -89,39 +91,39 @@ func (c Claim) Deadline(now time.Time) time.Time {
 	return c.ExpiresAt
 }
 
-// Live tells whether something waits for it.
+// Live reports whether the claim still blocks quiescing and removal.
 func (c Claim) Live() bool { return c.State != ClaimReleased }
 
-// A CreateClaimRequest names a node or a disk. A holder has one claim on each.
+// A CreateClaimRequest claims either a node or a disk. A holder has at most one claim
+// on each.
 type CreateClaimRequest struct {
 	NodeID string `json:"node_id,omitempty"`
 	DiskID string `json:"disk_id,omitempty"`
 	Holder string `json:"holder"`
 	Reason string `json:"reason,omitempty"`
-	Lease  int    `json:"lease_seconds,omitempty"` // 0: ten minutes; at most a day
+	Lease  int    `json:"lease_seconds,omitempty"` // 0 means DefaultClaimLease; at most MaxClaimLease
 }
 
-// A ClaimRenewal may change the length of the lease, and what the holder still
-// has there.
+// A ClaimRenewal renews a claim and optionally changes its lease or reason.
 type ClaimRenewal struct {
-	Lease  int    `json:"lease_seconds,omitempty"` // 0: as it was
-	Reason string `json:"reason,omitempty"`        // empty: as it was
+	Lease  int    `json:"lease_seconds,omitempty"` // 0 keeps the current lease
+	Reason string `json:"reason,omitempty"`        // empty keeps the current reason
 }
 
-// A ClaimBreak says why, to whoever asks later.
+// A ClaimBreak gives the reason for breaking a claim, for the audit log.
 type ClaimBreak struct {
 	Reason string `json:"reason"`
 }
 
-// A ClaimFilter with a zero field does not filter by it. Ended lists those that
-// are over, too, as long as they are kept.
+// A ClaimFilter selects claims; zero fields match everything. Ended also includes ended
+// claims that are still retained.
 type ClaimFilter struct {
 	NodeID string
 	Holder string
 	Ended  bool
 }
 
-// A ClaimWait waits up to Wait while a claim's state is Unless.
+// A ClaimWait makes a request wait up to Wait for the claim to leave state Unless.
 type ClaimWait struct {
 	Unless ClaimState
 	Wait   time.Duration

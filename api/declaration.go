@@ -32,19 +32,19 @@ type DeclarationService interface {
 	NodeHealth(ctx context.Context, nodeID string) (NodeHealth, error)
 }
 
-// MaxGeneration is the highest generation that a host is believed: the most that
-// whoever reads JSON counts exactly (RFC 8259, section 6). No node is ever told so
-// often.
+// MaxGeneration is the highest generation accepted from an agent: the largest integer
+// that all JSON parsers represent exactly (RFC 8259, section 6). Real generations never
+// come close.
 const MaxGeneration = 1<<53 - 1
 
-// A Profile is what a host says of its machine. Facts are the names that
-// templates can use.
+// A Profile is an agent's description of its machine. Facts are the variables available
+// to templates.
 type Profile struct {
 	Profile json.RawMessage   `json:"profile,omitempty"`
 	Facts   map[string]string `json:"facts,omitempty"`
 }
 
-// A NodeDeclaration is what a node is told to be, as it is shown.
+// A NodeDeclaration is a node's declaration as shown to operators.
 type NodeDeclaration struct {
 	NodeID      string               `json:"node_id"`
 	Generation  int64                `json:"generation"`
@@ -53,60 +53,60 @@ type NodeDeclaration struct {
 	Declaration resource.Declaration `json:"declaration"`
 }
 
-// A ConflictResolution is a person's word on one resource of a node.
+// A ConflictResolution is an operator's decision on one conflicting resource of a node.
 type ConflictResolution struct {
 	Ref     resource.Ref        `json:"ref"`
 	Resolve resource.Resolution `json:"resolve"`
 }
 
-// A NodeReport is the newest that a node's host said of its applies.
+// A NodeReport is the newest apply report of a node's agent.
 type NodeReport struct {
 	NodeID     string          `json:"node_id"`
-	ReportedAt time.Time       `json:"reported_at"` // when this was heard first
+	ReportedAt time.Time       `json:"reported_at"` // when this report was first received
 	Report     resource.Report `json:"report"`
-	// Notable is the newest report in which something was not ok.
+	// Notable is the newest report with a result other than ok.
 	Notable *resource.Report `json:"notable,omitempty"`
 }
 
-// NodeOwned is what a node's host answers for, as it said last.
+// NodeOwned lists the resources that a node's agent manages, as last reported.
 type NodeOwned struct {
 	NodeID     string           `json:"node_id"`
 	MirroredAt time.Time        `json:"mirrored_at"`
 	Owned      []resource.Owned `json:"owned"`
 }
 
-// A PlacementHealth is what the host of a node sees of one placement that it is
-// told to check.
+// A PlacementHealth is the result of the agent's health check of one placement.
 type PlacementHealth struct {
 	ID       string    `json:"id"`
 	Healthy  bool      `json:"healthy"`
-	CaughtUp bool      `json:"caught_up"`        // also of one that has nothing to catch up with
-	Reason   string    `json:"reason,omitempty"` // why it is not
-	Since    time.Time `json:"since"`            // it is so, by the node's clock
+	CaughtUp bool      `json:"caught_up"`        // also true if there is nothing to catch up with
+	Reason   string    `json:"reason,omitempty"` // why it is unhealthy or not caught up
+	Since    time.Time `json:"since"`            // when this status began, by the node's clock
 	// Generation is the declaration that had been applied when the placement was
 	// probed. It is 0 between an apply and the next probe.
 	Generation int64 `json:"generation,omitempty"`
 }
 
-// NodeHealth is what a node's host said last of the placements that it checks.
+// NodeHealth holds the latest placement health results of a node's agent.
 type NodeHealth struct {
 	NodeID            string            `json:"node_id"`
-	ReportedAt        time.Time         `json:"reported_at"`                  // when it was last otherwise
-	UnavailableReason string            `json:"unavailable_reason,omitempty"` // why its host checks nothing
+	ReportedAt        time.Time         `json:"reported_at"`                  // when a result last changed
+	UnavailableReason string            `json:"unavailable_reason,omitempty"` // why the agent performs no checks
 	Placements        []PlacementHealth `json:"placements"`
 }
 
-// A NodeProfile is what a node's host says of its machine.
+// A NodeProfile is the stored Profile of a node.
 type NodeProfile struct {
 	NodeID     string    `json:"node_id"`
 	ProfiledAt time.Time `json:"profiled_at"`
 	Profile
 }
 
-// An DeliveryFailure is a node that could not be told what the target says of it.
+// A DeliveryFailure records that a node's declaration from the target could not be
+// published.
 type DeliveryFailure struct {
 	NodeID     string    `json:"node_id"`
-	Generation int64     `json:"generation"` // that it could not be told
+	Generation int64     `json:"generation"` // the generation that failed
 	Attempts   int       `json:"attempts"`
 	RetryAt    time.Time `json:"retry_at"`
 	Error      string    `json:"error"`

@@ -25,7 +25,7 @@ type DiskService interface {
 	LabelDisk(ctx context.Context, diskID string, c LabelChange) (NodeDisk, error)
 }
 
-// DiskPolicy and DiskState are a disk's intent and truth.
+// DiskPolicy is an operator's intent for a disk, and DiskState is its actual state.
 type (
 	DiskPolicy string
 	DiskState  string
@@ -40,16 +40,17 @@ const (
 	DiskPolicyExpunged       DiskPolicy = "expunged"
 )
 
-// Describe says what is wanted of a disk: it "is to serve".
+// Describe returns a predicate for messages, as in "disk S1 has policy
+// graceful_remove".
 func (p DiskPolicy) Describe() string { return NodePolicy(p).Describe() }
 
-// Describe says what is true of a disk: it "is in service".
+// Describe returns the state with spaces, as in "in service".
 func (s DiskState) Describe() string { return strings.ReplaceAll(string(s), "_", " ") }
 
-// A Disk is a block device as a machine sees it, with what is on it.
+// A Disk is a block device as seen by its machine, including its existing contents.
 type Disk struct {
-	Path      string    `json:"path"`            // /dev/vdb
-	Paths     []string  `json:"paths,omitempty"` // every path to the same disk, when more than one
+	Path      string    `json:"path"`            // such as /dev/vdb
+	Paths     []string  `json:"paths,omitempty"` // all paths of a multipath disk
 	Vendor    string    `json:"vendor,omitempty"`
 	Model     string    `json:"model,omitempty"`
 	Serial    string    `json:"serial,omitempty"`
@@ -61,18 +62,18 @@ type Disk struct {
 	Contents  []Content `json:"contents,omitempty"`
 }
 
-// Content is something found on a disk: a pool, a file system, a partition
-// table. Stamp is the server UUID written on a pool of ours.
+// Content is a pool, file system or partition table found on a disk. Stamp is the
+// server UUID recorded on a pool that muster created.
 type Content struct {
 	Kind  string `json:"kind"`           // zpool, btrfs, partitions, ext4, lvm, unknown, …
-	Name  string `json:"name,omitempty"` // pool or label
+	Name  string `json:"name,omitempty"` // pool name or file system label
 	GUID  string `json:"guid,omitempty"`
 	Stamp string `json:"stamp,omitempty"`
 }
 
-// Identity is how a disk is recognised again: by WWN, EUI-64 or NGUID, else by
-// vendor, model and serial number. It is empty when the disk has neither; then
-// it may be shown, and not used.
+// Identity returns a stable identifier for the disk: its WWN, EUI-64 or NGUID, or else
+// its vendor, model and serial number. It returns "" if the disk has neither; such a
+// disk can be listed but not used.
 func (d Disk) Identity() string {
 	if w := normalizeField(d.WWN); strings.Trim(w, "0.:- ") != "" {
 		return "wwn " + w
@@ -86,7 +87,7 @@ func (d Disk) Identity() string {
 
 func normalizeField(s string) string { return strings.ToLower(strings.Join(strings.Fields(s), " ")) }
 
-// Describe names a disk as people find it on the shelf.
+// Describe returns the vendor, model and serial number, as printed on the disk's label.
 func (d Disk) Describe() string {
 	words := append(strings.Fields(d.Vendor), strings.Fields(d.Model)...)
 	if s := strings.TrimSpace(d.Serial); s != "" {
@@ -100,7 +101,8 @@ func (d Disk) Describe() string {
 	return strings.Join(words, " ")
 }
 
-// A NodeDisk is a disk that the fleet holds or held.
+// A NodeDisk is a disk that was adopted into the fleet. It may be decommissioned by
+// now.
 type NodeDisk struct {
 	ID        string     `json:"disk_id"`
 	NodeID    string     `json:"node_id"`
@@ -108,26 +110,29 @@ type NodeDisk struct {
 	Policy    DiskPolicy `json:"policy"`
 	State     DiskState  `json:"state"`
 	CreatedAt time.Time  `json:"created_at"`
-	// Member: it is of its node's pool, and not for placements.
+	// Member is set if the disk belongs to the node's pool and is not available for
+	// placements.
 	Member bool              `json:"pool_member,omitempty"`
 	Labels map[string]string `json:"labels,omitempty"`
-	Claims []Claim           `json:"claims,omitempty"` // on this disk
-	// MissingSince is set while its node's host does not see it. It may be put
-	// back: that changes neither policy nor state.
+	Claims []Claim           `json:"claims,omitempty"`
+	// MissingSince is set while the agent does not see the disk. The disk may return;
+	// neither event changes its policy or state.
 	MissingSince *time.Time `json:"missing_since,omitempty"`
-	// ReplacedBy is the disk, by its id, that takes its place in the pool, or took it.
+	// ReplacedBy is the ID of the disk that is replacing, or has replaced, this one in
+	// the pool.
 	ReplacedBy string `json:"replaced_by,omitempty"`
-	// Replaces is the disk, by its id, whose place in the pool it was asked to take,
-	// until its host has said that it has. Of one that leaves, that was taken back.
+	// Replaces is the ID of the pool member that this disk is to replace, until the
+	// agent reports completion. On a disk that is being removed, it means that the
+	// replacement was canceled.
 	Replaces string `json:"replaces,omitempty"`
 }
 
-// Title names the disk to people.
+// Title returns the disk's display name. See DiskTitle.
 func (d NodeDisk) Title() string { return DiskTitle(d.ID, d.Disk) }
 
-// DiskTitle names a disk to people: by its serial number, or what else tells it from
-// another, and by as much of its id as names it on a command line. Disks that are
-// adopted together have ids that begin alike.
+// DiskTitle returns a disk's display name: its serial number or WWN, followed by enough
+// of its ID to select it on the command line. The prefix is longer than ShortID because
+// disks adopted together have similar IDs.
 func DiskTitle(id string, d Disk) string {
 	name := strings.TrimSpace(d.Serial)
 	if name == "" && d.WWN != "" {
@@ -142,29 +147,29 @@ func DiskTitle(id string, d Disk) string {
 	return name + " (" + id[:18] + ")"
 }
 
-// A ReplaceDiskRequest names the disk of the same node that takes another's place in its
-// pool: its serial number, WWN, path or, of an adopted one, its id.
+// A ReplaceDiskRequest names the new disk by serial number, WWN, path or, if it is
+// adopted, ID. It must be on the same node.
 type ReplaceDiskRequest struct {
 	By string `json:"by"`
 }
 
-// An UnadoptedDisk is plugged into a node, and the fleet does not hold it.
+// An UnadoptedDisk is attached to a node but not part of the fleet.
 type UnadoptedDisk struct {
 	NodeID   string       `json:"node_id"`
 	Hostname string       `json:"hostname,omitempty"`
 	Disk     HardwareDisk `json:"disk"`
-	// PreviousDiskID is the disk that it was here before, if it was adopted once.
+	// PreviousDiskID is the disk's former ID, if it was adopted on this node before.
 	PreviousDiskID string `json:"previous_disk_id,omitempty"`
-	// Refused says why it cannot be adopted as it is.
+	// Refused is the reason why the disk cannot be adopted, if any.
 	Refused string `json:"refused,omitempty"`
 }
 
-// An AdoptDiskRequest names a disk of a node: its serial number, WWN or path.
+// An AdoptDiskRequest names a disk of a node by serial number, WWN or path.
 type AdoptDiskRequest struct {
 	Disk string `json:"disk"`
 }
 
-// An AdoptedDisk is a disk as it was taken in.
+// An AdoptedDisk is a newly adopted disk, with any warnings.
 type AdoptedDisk struct {
 	NodeDisk
 	Warnings []string `json:"warnings,omitempty"`

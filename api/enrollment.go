@@ -23,77 +23,79 @@ type EnrollmentService interface {
 	RevokeEnrollmentToken(ctx context.Context, id string) error
 }
 
-// EnrollmentMethod is the way by which a registration came into being.
+// EnrollmentMethod is the way in which a registration was created.
 type EnrollmentMethod string
 
 const (
 	EnrollByNetboot   EnrollmentMethod = "netboot"
 	EnrollByClaimCode EnrollmentMethod = "claim"
 	EnrollByWindow    EnrollmentMethod = "window" // an auto-approve window
-	EnrollByToken     EnrollmentMethod = "token"  // an enrolment token
+	EnrollByToken     EnrollmentMethod = "token"  // an enrollment token
 )
 
-// WindowKind says what a window lets in.
+// WindowKind selects which machines a window admits.
 type WindowKind string
 
 const (
-	// AutoApproveWindow lets machines in that register by themselves, without a
-	// claim code.
+	// AutoApproveWindow approves self-registering machines without a claim code.
 	AutoApproveWindow WindowKind = "auto-approve"
-	// EnrollmentWindow lets new machines announce themselves while the boot
-	// policy's auto_enroll is off. It approves nothing.
+	// EnrollmentWindow lets new machines announce themselves while the boot policy's
+	// auto_enroll is off. It does not approve them.
 	EnrollmentWindow WindowKind = "enrollment"
 )
 
 // WindowKinds lists every kind.
 var WindowKinds = []WindowKind{AutoApproveWindow, EnrollmentWindow}
 
-// MaxWindowDuration is how long a window may be open; longer wishes are cut to it.
+// MaxWindowDuration is the longest time a window stays open. Longer requests are
+// clamped.
 const MaxWindowDuration = 24 * time.Hour
 
-// A OpenWindowRequest asks for a window. Without a count it is bounded by time alone.
+// An OpenWindowRequest opens a window for Duration seconds. If Count is set, the window
+// also closes after admitting that many machines.
 type OpenWindowRequest struct {
 	Duration int  `json:"duration_seconds"`
 	Count    *int `json:"count,omitempty"`
 }
 
-// A Window is one opening: as it stands, or how the last one ended.
+// A Window describes the open window of a kind, or how the last one ended.
 type Window struct {
 	Kind     WindowKind `json:"kind"`
 	Open     bool       `json:"open"`
 	OpenedBy string     `json:"opened_by,omitempty"`
 	OpenedAt *time.Time `json:"opened_at,omitempty"`
 	ClosesAt *time.Time `json:"closes_at,omitempty"`
-	// Duration is what was set; Clamped says that more was asked for.
+	// Duration is the effective duration in seconds. Clamped is set if more was
+	// requested.
 	Duration  int         `json:"duration_seconds,omitempty"`
 	Clamped   bool        `json:"clamped,omitempty"`
-	Count     *int        `json:"count,omitempty"`     // absent: as many as come
-	Remaining *int        `json:"remaining,omitempty"` // of the count
-	Used      int         `json:"used,omitempty"`      // machines that came in by it
-	Ended     WindowEnded `json:"ended,omitempty"`     // how, when it is closed
+	Count     *int        `json:"count,omitempty"`     // nil means unlimited
+	Remaining *int        `json:"remaining,omitempty"` // unused part of Count
+	Used      int         `json:"used,omitempty"`      // number of machines admitted
+	Ended     WindowEnded `json:"ended,omitempty"`     // set once the window is closed
 	EndedAt   *time.Time  `json:"ended_at,omitempty"`
 }
 
-// WindowEnded says why a window is not open any more.
+// WindowEnded is the reason why a window closed.
 type WindowEnded string
 
 const (
 	WindowClosed   WindowEnded = "closed"   // by an operator
-	WindowExpired  WindowEnded = "expired"  // its time was over
-	WindowUsedUp   WindowEnded = "used_up"  // its last slot was taken
-	WindowReplaced WindowEnded = "replaced" // another was opened; only in the audit
+	WindowExpired  WindowEnded = "expired"  // its duration elapsed
+	WindowUsedUp   WindowEnded = "used_up"  // it admitted Count machines
+	WindowReplaced WindowEnded = "replaced" // another window was opened; appears only in the audit log
 )
 
-// Bounds of an enrolment token's life.
+// Enrollment token lifetimes.
 const (
 	DefaultEnrollmentTokenTTL = time.Hour
 	MaxEnrollmentTokenTTL     = 30 * 24 * time.Hour
-	// EnrollmentRetryWindow is how long the machine that redeemed a token may ask
-	// again because the answer was lost.
+	// EnrollmentRetryWindow is how long the machine that redeemed a token may repeat
+	// the request after losing the response.
 	EnrollmentRetryWindow = 10 * time.Minute
 )
 
-// TokenState says what has become of an enrolment token.
+// TokenState is the state of an enrollment token.
 type TokenState string
 
 const (
@@ -103,16 +105,16 @@ const (
 	TokenRevoked TokenState = "revoked"
 )
 
-// A IssueEnrollmentTokenRequest asks for a token. AsNode names a live node: the
-// machine that redeems the token is that node from then on. If it is other
-// hardware, the machine that was the node is out. The node's old key dies.
+// An IssueEnrollmentTokenRequest describes a new token. If AsNode names a live node,
+// the machine that redeems the token becomes that node and the node's old key is
+// revoked. If it is different hardware, the previous machine is removed.
 type IssueEnrollmentTokenRequest struct {
 	Comment   string `json:"comment,omitempty"`
-	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0: an hour
+	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0 means one hour
 	AsNode    string `json:"as_node,omitempty"`
 }
 
-// An EnrollmentToken is a token as it is listed: without its secret.
+// An EnrollmentToken describes a token without revealing its secret.
 type EnrollmentToken struct {
 	ID        string     `json:"id"`
 	State     TokenState `json:"state"`
@@ -122,30 +124,30 @@ type EnrollmentToken struct {
 	CreatedBy string     `json:"created_by"`
 	ExpiresAt time.Time  `json:"expires_at"`
 	UsedAt    *time.Time `json:"used_at,omitempty"`
-	UsedBy    string     `json:"used_by,omitempty"` // the machine's server UUID
+	UsedBy    string     `json:"used_by,omitempty"` // server UUID of the machine that redeemed it
 	RevokedAt *time.Time `json:"revoked_at,omitempty"`
 	RevokedBy string     `json:"revoked_by,omitempty"`
 }
 
-// An IssuedEnrollmentToken shows the token itself, once. ComesAs says what a
-// machine that redeems it would be, where the token names a node.
+// An IssuedEnrollmentToken includes the token itself, which cannot be retrieved again.
+// If the token names a node, EnrollmentOutcome predicts the result of redeeming it.
 type IssuedEnrollmentToken struct {
 	EnrollmentToken
 	Token             string             `json:"token"`
 	EnrollmentOutcome *EnrollmentOutcome `json:"enrollment_outcome,omitempty"`
 }
 
-// EnrollmentOutcome says as what node a machine would come in, or came in: a new one, or
-// the one that it was before.
+// EnrollmentOutcome describes whether a machine enrolls as a new node, returns as its
+// former node, or is rejected.
 type EnrollmentOutcome struct {
 	Outcome string `json:"outcome"` // new_node, same_node, replaces_hardware, refused_live, refused_expunged
 	NodeID  string `json:"node_id,omitempty"`
-	// Reason is a sentence for people; it holds the ways out of a refusal.
+	// Reason is a human-readable explanation. For a rejection it includes the remedies.
 	Reason string `json:"why"`
 }
 
-// An EnrollRequest redeems an enrolment token. Nonce is drawn anew for every
-// enrolment, and repeated when the answer was lost.
+// An EnrollRequest redeems an enrollment token. Nonce is random for each enrollment,
+// and is reused when retrying after a lost response.
 type EnrollRequest struct {
 	TokenID     string          `json:"token_id"`
 	Secret      string          `json:"secret"`
@@ -158,8 +160,8 @@ type EnrollRequest struct {
 	ConsolePin  string          `json:"console_tls_spki_sha256_hex,omitempty"`
 }
 
-// An EnrollReply carries the agent key, which was made in the transaction that
-// let the machine in and is kept nowhere.
+// An EnrollReply carries the agent key. The key is created in the transaction that
+// enrolls the machine, and its secret is not stored.
 type EnrollReply struct {
 	ServerUUID        string            `json:"server_uuid"`
 	State             RegistrationState `json:"state"`

@@ -16,9 +16,9 @@ type EventService interface {
 	Events(ctx context.Context, q EventQuery, f func(FeedEvent) error) error
 }
 
-// A FeedEvent is a change (ID is its number in the audit and in the change
-// feed) or a line of an install on its way (no ID: it cannot be resumed from,
-// the install log has it).
+// A FeedEvent is a change or a line of setup progress. For a change, ID is its audit
+// sequence number. Progress events have no ID and cannot be replayed; the install log
+// retains them.
 type FeedEvent struct {
 	ID      int64           `json:"id,omitempty"`
 	Kind    string          `json:"kind"`    // registration.approve_setup, boot-record.admit, registration.progress, …
@@ -28,8 +28,7 @@ type FeedEvent struct {
 	Detail  json.RawMessage `json:"detail,omitempty"`
 }
 
-// ProgressKind is the kind of events that tell of an install on its way. Their
-// detail is a ProgressDetail.
+// ProgressKind is the kind of setup progress events. Their Detail is a ProgressDetail.
 const ProgressKind = "registration.progress"
 
 // A ProgressDetail is the detail of a progress event.
@@ -39,13 +38,13 @@ type ProgressDetail struct {
 	InstallLine
 }
 
-// FromNow, as EventQuery.After, asks for what is yet to come.
+// FromNow is the value of EventQuery.After that selects only future events.
 const FromNow = -1
 
 // An EventQuery selects events.
 type EventQuery struct {
-	After   int64  // the last ID heard; 0: from the beginning; FromNow
-	Last    int    // with FromNow: look back over that many changes first
-	Subject string // exactly
-	Kind    string // a kind, or what it begins with
+	After   int64  // last ID received, 0 for all events, or FromNow
+	Last    int    // with FromNow, the number of past changes to replay first
+	Subject string // exact match
+	Kind    string // a kind or a prefix of one
 }

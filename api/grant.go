@@ -26,17 +26,18 @@ type GrantService interface {
 	RevokeGrant(ctx context.Context, nodeID, provider string) (Grant, error)
 }
 
-// ProviderKind is what a provider is.
+// ProviderKind is the type of service at which grants are created.
 type ProviderKind string
 
 const (
 	ProviderPostgreSQL ProviderKind = "postgresql"
-	// A node's own: they are made and end with its registration.
+	// ProviderAPIKey and ProviderLink are built in. Their grants start and end with the
+	// node's registration.
 	ProviderAPIKey ProviderKind = "api_key"
 	ProviderLink   ProviderKind = "link"
 )
 
-// A Provider is where grants are made.
+// A Provider is an external service at which grants are created.
 type Provider struct {
 	Name    string       `json:"name"`
 	Kind    ProviderKind `json:"kind"`
@@ -45,44 +46,47 @@ type Provider struct {
 	AddedBy string       `json:"added_by"`
 }
 
-// A AddProviderRequest has a URL with a credential that may make roles:
-// postgres://user:password@host:port/database.
+// An AddProviderRequest describes a new provider. URL has the form
+// postgres://user:password@host:port/database, and its user must be allowed to create
+// roles.
 type AddProviderRequest struct {
 	Name string       `json:"name"`
 	Kind ProviderKind `json:"kind"`
 	URL  string       `json:"url"`
 }
 
-// GrantState is how far a grant is.
+// GrantState is the lifecycle state of a grant.
 type GrantState string
 
 const (
-	GrantPending  GrantState = "wanted" // not made at the provider yet
+	GrantPending  GrantState = "wanted" // not yet created at the provider
 	GrantLive     GrantState = "live"
-	GrantRevoking GrantState = "revoking" // to be ended at the provider
-	GrantRevoked  GrantState = "revoked"  // ended there
+	GrantRevoking GrantState = "revoking" // not yet revoked at the provider
+	GrantRevoked  GrantState = "revoked"  // revoked at the provider
 )
 
-// A Grant is what one node may use at one provider.
+// A Grant is one node's credential at one provider.
 type Grant struct {
 	NodeID   string       `json:"node_id"`
 	Provider string       `json:"provider"`
 	Kind     ProviderKind `json:"kind"`
-	// Name is the role of the node, or the id of its key. MemberOf is the role
-	// from which it has its rights.
+	// Name is the node's role at the provider, or the ID of its key. MemberOf is the
+	// role whose privileges it inherits.
 	Name      string     `json:"name"`
 	MemberOf  string     `json:"member_of,omitempty"`
 	State     GrantState `json:"state"`
 	CreatedAt time.Time  `json:"created_at"`
 	CreatedBy string     `json:"created_by,omitempty"`
 	ChangedAt time.Time  `json:"changed_at"`
-	// Attempts failed in a row, the last with Error; AgainAt is when the next is due.
+	// Attempts counts consecutive failures, Error is the last one, and RetryAt is the
+	// time of the next attempt.
 	Attempts int        `json:"attempts,omitempty"`
 	Error    string     `json:"error,omitempty"`
 	RetryAt  *time.Time `json:"retry_at,omitempty"`
 }
 
-// A CreateGrantRequest names the provider and the role there whose rights the node gets.
+// A CreateGrantRequest names the provider and the role whose privileges the node
+// inherits.
 type CreateGrantRequest struct {
 	Provider string `json:"provider"`
 	MemberOf string `json:"member_of"`
@@ -92,17 +96,18 @@ func isProviderName(name string) bool {
 	return name != "" && len(name) <= 31 && name[0] >= 'a' && name[0] <= 'z' && strings.Trim(name, lowercaseLetters+digits+"_") == ""
 }
 
-// Validate tells whether the name can be a provider's: templates use it.
+// Validate checks the kind and the name, which must be usable in templates. It returns
+// a CodeInvalid problem.
 func (n AddProviderRequest) Validate() error {
 	switch {
 	case !isProviderName(n.Name):
-		return Invalid("name", "%.40q cannot be a provider's name: small letters, digits and underlines, at most 31, a letter first", n.Name)
+		return Invalid("name", "invalid provider name %.40q: use at most 31 lowercase letters, digits and underscores, starting with a letter", n.Name)
 	case n.Kind != ProviderPostgreSQL:
-		return Invalid("kind", "%.40q is no kind of provider that grants are made at: postgresql", n.Kind)
+		return Invalid("kind", "unsupported provider kind %.40q: must be postgresql", n.Kind)
 	}
 	return nil
 }
 
-// GrantValue is the name by which a template has a part of a grant: user,
-// password, host, port or database.
+// GrantValue returns the template variable for one part of a grant: user, password,
+// host, port or database.
 func GrantValue(provider, part string) string { return fmt.Sprintf("grant_%s_%s", provider, part) }

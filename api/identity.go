@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// ParseUUID returns the canonical spelling (lower case, hyphens) of a machine's
-// UUID. Nil and all-ones mean that the firmware was never programmed: they are
-// refused.
+// ParseUUID returns a machine UUID in canonical form (lowercase, with hyphens). It
+// rejects the nil and all-ones UUIDs, which indicate unprogrammed firmware.
 func ParseUUID(s string) (string, error) {
 	t := strings.ToLower(strings.TrimSpace(s))
 	if len(t) != 36 || t[8] != '-' || t[13] != '-' || t[18] != '-' || t[23] != '-' {
@@ -24,20 +23,19 @@ func ParseUUID(s string) (string, error) {
 		same = same && b == raw[0]
 	}
 	if same && (raw[0] == 0 || raw[0] == 0xff) {
-		return "", fmt.Errorf("UUID %s means that the firmware was never given one", t)
+		return "", fmt.Errorf("UUID %s is the placeholder of unprogrammed firmware", t)
 	}
 	return t, nil
 }
 
-// ErrNotNICAddress is why ParseMAC refuses what is spelled like an address and can be
-// no network card's.
-var ErrNotNICAddress = errors.New("no network card has such an address")
+// ErrNotNICAddress is wrapped by ParseMAC's error for a well-formed address that cannot
+// belong to a NIC.
+var ErrNotNICAddress = errors.New("not a valid NIC address")
 
-// ParseMAC returns the canonical spelling of a network card's Ethernet address
-// (lower case, colons, two digits an octet) from any usual one: colons, hyphens,
-// Cisco's dots, none, or octets without a leading zero. The address that is all
-// zeros, broadcast, and multicast addresses (IEEE 802, the first octet is odd)
-// are no card's: ErrNoCard.
+// ParseMAC returns a NIC's Ethernet address in canonical form (lowercase, colons, two
+// digits per octet). It accepts colons, hyphens, Cisco's dots, no separator, and octets
+// without a leading zero. It returns ErrNotNICAddress for the all-zero, broadcast and
+// multicast addresses (IEEE 802: the first octet is odd).
 func ParseMAC(s string) (string, error) {
 	t := strings.ToLower(strings.TrimSpace(s))
 	if isCanonicalMAC(t) {
@@ -72,8 +70,8 @@ func ParseMAC(s string) (string, error) {
 	return validateNICAddress(strings.Join(octets, ":"))
 }
 
-// isCanonicalMAC tells whether an address is spelled canonically already, as most
-// are.
+// isCanonicalMAC reports whether s is already in canonical form, which is the common
+// case.
 func isCanonicalMAC(s string) bool {
 	for i := range len(s) {
 		c := s[i]
@@ -84,7 +82,7 @@ func isCanonicalMAC(s string) bool {
 	return len(s) == len("00:00:00:00:00:00")
 }
 
-// validateNICAddress refuses an address that no network card has.
+// validateNICAddress rejects addresses that cannot belong to a NIC.
 func validateNICAddress(mac string) (string, error) {
 	switch {
 	case mac == "00:00:00:00:00:00":
@@ -92,18 +90,18 @@ func validateNICAddress(mac string) (string, error) {
 	case mac == "ff:ff:ff:ff:ff:ff":
 		return "", fmt.Errorf("MAC address %s is the broadcast address: %w", mac, ErrNotNICAddress)
 	case strings.IndexByte("13579bdf", mac[1]) >= 0:
-		return "", fmt.Errorf("MAC address %s is a multicast address, its first octet is odd: %w", mac, ErrNotNICAddress)
+		return "", fmt.Errorf("MAC address %s is a multicast address (its first octet is odd): %w", mac, ErrNotNICAddress)
 	}
 	return mac, nil
 }
 
-// isAlphanumeric tells whether a character is a letter or a digit of ASCII.
+// isAlphanumeric reports whether r is an ASCII letter or digit.
 func isAlphanumeric(r rune) bool {
 	return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
 }
 
-// ValidStamp is the charset gate for names that end up in a boot script: a
-// letter or digit, then up to 63 letters, digits, dots, hyphens, underscores.
+// ValidStamp reports whether s is safe as a name in a boot script: a letter or digit,
+// followed by up to 63 letters, digits, dots, hyphens and underscores.
 func ValidStamp(s string) bool {
 	if len(s) == 0 || len(s) > 64 {
 		return false
@@ -116,10 +114,9 @@ func ValidStamp(s string) bool {
 	return true
 }
 
-// ValidArg is the charset gate for one kernel argument, and for whatever else
-// ends up as a word of a boot script: 1 to 256 letters, digits and
-// . _ , : = / @ + - %, nothing that a boot loader expands or splits at. It
-// allocates nothing.
+// ValidArg reports whether s is safe as a kernel argument or other token of a boot
+// script. It allows 1 to 256 letters, digits and . _ , : = / @ + - %, none of which a
+// boot loader expands or splits on. It does not allocate.
 func ValidArg(s string) bool {
 	if len(s) == 0 || len(s) > 256 {
 		return false
@@ -133,8 +130,8 @@ func ValidArg(s string) bool {
 	return true
 }
 
-// ValidHostname tells whether s is one RFC 1123 label (section 2.1): it ends up
-// in files that are evaluated at boot.
+// ValidHostname reports whether s is a single RFC 1123 label (section 2.1). Hostnames
+// must be safe because they are written to files that are evaluated at boot.
 func ValidHostname(s string) bool {
 	if len(s) == 0 || len(s) > 63 || s[0] == '-' || s[len(s)-1] == '-' {
 		return false
@@ -147,10 +144,10 @@ func ValidHostname(s string) bool {
 	return true
 }
 
-// claimAlphabet is Crockford's base 32 without I, L, O and U.
+// claimAlphabet is Crockford's base 32, which omits I, L, O and U.
 const claimAlphabet = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
-// ClaimCode spells 30 random bits as six characters, without a hyphen.
+// ClaimCode encodes the low 30 bits of random as six characters, without a hyphen.
 func ClaimCode(random uint32) string {
 	b := make([]byte, 6)
 	for i := range b {
@@ -160,15 +157,15 @@ func ClaimCode(random uint32) string {
 	return string(b)
 }
 
-// FormatClaimCode writes a code as people read it: XXX-XXX.
+// FormatClaimCode formats a six-character code for display as XXX-XXX.
 func FormatClaimCode(code string) string { return code[:3] + "-" + code[3:] }
 
-// ParseClaimCode accepts a code in any case, with or without hyphen or space.
-// The letters that the alphabet leaves out are refused, not guessed.
+// ParseClaimCode returns the canonical form of a claim code, ignoring case, hyphens and
+// spaces. It rejects letters outside the alphabet instead of guessing what was meant.
 func ParseClaimCode(s string) (string, error) {
 	t := strings.ToUpper(strings.NewReplacer("-", "", " ", "").Replace(s))
 	if len(t) != 6 {
-		return "", fmt.Errorf("a claim code has six characters, XXX-XXX")
+		return "", fmt.Errorf("a claim code has six characters (XXX-XXX)")
 	}
 	for _, r := range t {
 		if !strings.ContainsRune(claimAlphabet, r) {
@@ -185,9 +182,9 @@ func truncateInput(s string) string {
 	return s
 }
 
-// SwapUUID is the same UUID in the other byte order: SMBIOS stores the first
-// three fields little-endian, and not everybody turns them round. What is no
-// UUID comes back as it is.
+// SwapUUID returns uuid in the other byte order. SMBIOS stores the first three fields
+// little-endian, and not all software converts them. A string of the wrong length is
+// returned unchanged.
 func SwapUUID(uuid string) string {
 	if len(uuid) != 36 {
 		return uuid
@@ -201,11 +198,11 @@ func SwapUUID(uuid string) string {
 	return string(b)
 }
 
-// SameUUID tells whether two canonical UUIDs are one, in either byte order.
+// SameUUID reports whether two canonical UUIDs are equal in either byte order.
 func SameUUID(a, b string) bool { return a == b || a == SwapUUID(b) }
 
-// ShortID is the beginning of an id that names what is meant in one fleet: of a
-// UUID, the time at which it was made (version 7 of RFC 9562).
+// ShortID returns a prefix of id that is normally unique within a fleet: the timestamp
+// of a version 7 UUID (RFC 9562). Other IDs are returned unchanged.
 func ShortID(id string) string {
 	if _, err := ParseUUID(id); err != nil {
 		return id

@@ -16,7 +16,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// golden compares with testdata/name, or rewrites it.
+// golden compares have with testdata/name, which -update rewrites.
 func golden(t *testing.T, name string, have []byte) {
 	t.Helper()
 	if *update {
@@ -33,8 +33,8 @@ func golden(t *testing.T, name string, have []byte) {
 	}
 }
 
-// TestGoldenIdentities reads what people, firmware and switches write, a line
-// each, and compares with what became of it.
+// TestGoldenIdentities parses MAC addresses and UUIDs in the formats of people,
+// firmware and switches, and compares the results with golden files.
 func TestGoldenIdentities(t *testing.T) {
 	for name, parse := range map[string]func(string) (string, error){"macs": api.ParseMAC, "uuids": api.ParseUUID} {
 		lines, err := os.ReadFile("testdata/" + name + ".txt")
@@ -53,8 +53,7 @@ func TestGoldenIdentities(t *testing.T) {
 	}
 }
 
-// TestMACSpellings: every usual spelling of one address is the same address, or
-// is refused as no card's.
+// TestMACFormats checks that all common formats of an address give the same result.
 func TestMACSpellings(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := rapid.SliceOfN(rapid.Byte(), 6, 6).Draw(t, "octets")
@@ -77,7 +76,7 @@ func TestMACSpellings(t *testing.T) {
 	})
 }
 
-// TestCanonical: what was parsed is canonical, and parses to itself.
+// TestParsingIsIdempotent checks that a parsed value parses to itself.
 func TestCanonical(t *testing.T) {
 	near := rapid.OneOf(rapid.String(), rapid.StringMatching(`[0-9A-Fa-f:.\- ]{0,40}`), rapid.StringMatching(`[0-9a-fF]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`))
 	for name, parse := range map[string]func(string) (string, error){"MAC": api.ParseMAC, "UUID": api.ParseUUID, "claim code": api.ParseClaimCode} {
@@ -88,14 +87,14 @@ func TestCanonical(t *testing.T) {
 				return
 			}
 			if b, err := parse(a); err != nil || a != b {
-				t.Fatalf("%q became %q, and that %q, %v", s, a, b, err)
+				t.Fatalf("%q parsed to %q, which parsed to %q, %v", s, a, b, err)
 			}
 		}))
 	}
 }
 
-// TestClaimCodes: a code says 30 bits, people may write it as they like, and
-// what the alphabet leaves out is never guessed.
+// TestClaimCodes checks that a code encodes 30 bits, that case and separators are
+// ignored, and that letters outside the alphabet are rejected.
 func TestClaimCodes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.Uint32().Draw(t, "random")
@@ -104,14 +103,14 @@ func TestClaimCodes(t *testing.T) {
 			t.Fatalf("%d: code %q", n, code)
 		}
 		if api.ClaimCode(n|3<<30) != code {
-			t.Fatal("more than 30 bits count")
+			t.Fatal("the top two bits affect the code")
 		}
 		if bit := rapid.IntRange(0, 29).Draw(t, "bit"); api.ClaimCode(n^1<<bit) == code {
-			t.Fatalf("bit %d of %d does not count", bit, n)
+			t.Fatalf("bit %d of %d does not affect the code", bit, n)
 		}
 		shown := api.FormatClaimCode(code)
 		if len(shown) != 7 || shown[3] != '-' {
-			t.Fatalf("shown as %q", shown)
+			t.Fatalf("formatted as %q", shown)
 		}
 		for _, s := range []string{code, shown, strings.ToLower(shown), " " + code[:3] + " " + code[3:] + " "} {
 			if got, err := api.ParseClaimCode(s); err != nil || got != code {
@@ -121,10 +120,10 @@ func TestClaimCodes(t *testing.T) {
 		i := rapid.IntRange(0, 5).Draw(t, "place")
 		bad := rapid.SampledFrom([]string{"I", "L", "O", "U", "i", "o", "!", "é"}).Draw(t, "letter")
 		if got, err := api.ParseClaimCode(code[:i] + bad + code[i+1:]); err == nil {
-			t.Fatalf("%q in place %d became %q", bad, i, got)
+			t.Fatalf("%q at index %d was accepted as %q", bad, i, got)
 		}
 		if got, err := api.ParseClaimCode(code[:i]); err == nil {
-			t.Fatalf("%d characters became %q", i, got)
+			t.Fatalf("%d characters were accepted as %q", i, got)
 		}
 	})
 }
@@ -165,7 +164,7 @@ func TestValidNames(t *testing.T) {
 	}
 }
 
-// TestArgs: what may stand in a boot script, where nothing quotes.
+// TestValidArg checks which strings are safe in a boot script, which has no quoting.
 func TestArgs(t *testing.T) {
 	for s, want := range map[string]bool{
 		"quiet": true, "console=ttyS0,115200n8": true, "a/b@c+d-e%f:g_h.i": true, strings.Repeat("a", 256): true,
@@ -178,7 +177,7 @@ func TestArgs(t *testing.T) {
 	}
 }
 
-// TestDiskIdentity: a disk is known by what does not move with the cable.
+// TestDiskIdentity checks that a disk's identity does not depend on its path.
 func TestDiskIdentity(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -188,9 +187,9 @@ func TestDiskIdentity(t *testing.T) {
 	}{
 		{"WWN first", api.Disk{Path: "/dev/sda", Vendor: "ATA", Model: "X", Serial: "S1", WWN: "0x5000C500A1B2C3D4"}, "wwn 0x5000c500a1b2c3d4", "ATA X serial S1"},
 		{"then vendor, model, serial", api.Disk{Path: "/dev/sda", Vendor: "ATA ", Model: "Samsung  SSD", Serial: " S1"}, "serial ata|samsung ssd|s1", "ATA Samsung SSD serial S1"},
-		{"a WWN of zeros is none", api.Disk{WWN: "0000000000000000", Serial: "S1"}, "serial ||s1", "serial S1"},
-		{"a serial of zeros is none", api.Disk{Path: "/dev/vda", Serial: "00000000", Model: "M"}, "", "M serial 00000000"},
-		{"nothing to know it by", api.Disk{Path: "/dev/vda"}, "", "/dev/vda"},
+		{"an all-zero WWN is ignored", api.Disk{WWN: "0000000000000000", Serial: "S1"}, "serial ||s1", "serial S1"},
+		{"an all-zero serial is ignored", api.Disk{Path: "/dev/vda", Serial: "00000000", Model: "M"}, "", "M serial 00000000"},
+		{"no identity", api.Disk{Path: "/dev/vda"}, "", "/dev/vda"},
 		{"only a WWN", api.Disk{Path: "/dev/sdb", Model: "M", WWN: "eui.0025385881b0a1c2"}, "wwn eui.0025385881b0a1c2", "M WWN eui.0025385881b0a1c2"},
 	} {
 		if got := c.d.Identity(); got != c.id {

@@ -23,24 +23,24 @@ type ImageService interface {
 	RemoveImage(ctx context.Context, name string) error
 }
 
-// An ImageRef is a platform image by name, with the digest that the name meant
-// when it was set; both are kept.
+// An ImageRef is an image's name and the digest that the name resolved to when it was
+// set.
 type ImageRef struct {
 	Name   string `json:"name"`
-	Digest string `json:"digest,omitempty"` // of the manifest: "sha256:…"
+	Digest string `json:"digest,omitempty"` // manifest digest, "sha256:…"
 }
 
-// An Image is a platform image's manifest.
+// An Image is the manifest of a boot image.
 type Image struct {
 	Name     string         `json:"name"`
-	Digest   string         `json:"digest,omitempty"` // of the canonical JSON of all else
+	Digest   string         `json:"digest,omitempty"` // digest of the canonical JSON of the manifest
 	Kind     ImageKind      `json:"kind"`
 	Variants []ImageVariant `json:"variants"`
 	Comment  string         `json:"comment,omitempty"`
 	AddedAt  *time.Time     `json:"added_at,omitempty"`
 }
 
-// ImageKind chooses how an image is rendered for a boot loader.
+// ImageKind selects how an image is presented to the boot loader.
 type ImageKind string
 
 const (
@@ -48,16 +48,16 @@ const (
 	SmartOSImage ImageKind = "smartos"
 )
 
-// An ImageVariant is an image's content for one architecture ("amd64",
-// "arm64", as Go spells them).
+// An ImageVariant is an image's content for one architecture, named as in GOARCH
+// ("amd64", "arm64").
 type ImageVariant struct {
 	Arch  string      `json:"arch"`
 	Files []ImageFile `json:"files"`
-	Args  []string    `json:"args,omitempty"` // kernel arguments every boot of it carries
+	Args  []string    `json:"args,omitempty"` // kernel arguments for every boot
 }
 
-// An ImageFile has a role in the boot: kernel, initrd, rootfs (linux); unix,
-// boot_archive, hash (smartos).
+// An ImageFile is one file of an image. Role is kernel, initrd or rootfs for Linux, and
+// unix, boot_archive or hash for SmartOS. Size is in bytes.
 type ImageFile struct {
 	Role   string `json:"role"`
 	Digest string `json:"digest"` // "sha256:" and 64 hex digits

@@ -24,20 +24,20 @@ type InventoryService interface {
 	RemoveFirmwareMinimum(ctx context.Context, vendor, part string) error
 }
 
-// Hardware is what a machine is made of, in so far as whoever looked could
-// tell. An empty field was not to be found out.
+// Hardware describes a machine's components. Fields that could not be determined are
+// empty.
 type Hardware struct {
 	Vendor    string         `json:"vendor,omitempty"`
 	Product   string         `json:"product,omitempty"`
 	Serial    string         `json:"serial,omitempty"`
 	BIOS      BIOS           `json:"bios,omitzero"`
-	CPUs      []CPU          `json:"cpus,omitempty"` // by socket
+	CPUs      []CPU          `json:"cpus,omitempty"` // sorted by socket
 	MemoryMiB int64          `json:"memory_mib,omitempty"`
-	DIMMs     []DIMM         `json:"dimms,omitempty"` // by slot
-	NICs      []NIC          `json:"nics,omitempty"`  // by permanent address
-	Disks     []HardwareDisk `json:"disks,omitempty"` // by path
-	// Foreign are workloads that run there and are not muster's. Looked says that
-	// somebody looked for them.
+	DIMMs     []DIMM         `json:"dimms,omitempty"` // sorted by slot
+	NICs      []NIC          `json:"nics,omitempty"`  // sorted by permanent MAC address
+	Disks     []HardwareDisk `json:"disks,omitempty"` // sorted by path
+	// Foreign lists running workloads that muster does not manage. It is meaningful
+	// only if ForeignScanned is set.
 	Foreign        []ForeignName `json:"foreign,omitempty"`
 	ForeignScanned bool          `json:"foreign_looked_for,omitempty"`
 }
@@ -46,10 +46,10 @@ type Hardware struct {
 type BIOS struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Version string `json:"version,omitempty"`
-	Date    string `json:"date,omitempty"` // as it is written there
+	Date    string `json:"date,omitempty"` // in the firmware's own format
 }
 
-// A CPU is one processor. Without a socket it is all of them together.
+// A CPU is one processor. If Socket is empty, it describes all processors together.
 type CPU struct {
 	Socket  string `json:"socket,omitempty"`
 	Model   string `json:"model,omitempty"`
@@ -66,103 +66,103 @@ type DIMM struct {
 	Serial  string `json:"serial,omitempty"`
 }
 
-// A NIC is a physical network card, or a port of one.
+// A NIC is a physical network adapter, or one port of it.
 type NIC struct {
-	Name     string   `json:"name,omitempty"` // of the interface, now
-	MAC      string   `json:"mac"`            // that it was made with
+	Name     string   `json:"name,omitempty"` // current interface name
+	MAC      string   `json:"mac"`            // permanent (factory) address
 	Vendor   string   `json:"vendor,omitempty"`
 	Part     string   `json:"part,omitempty"` // PCI device: 8086:1521
 	Driver   string   `json:"driver,omitempty"`
 	Firmware string   `json:"firmware,omitempty"`
-	Tags     []string `json:"tags,omitempty"` // a SmartOS machine's own
+	Tags     []string `json:"tags,omitempty"` // SmartOS NIC tags
 }
 
-// A HardwareDisk is a disk where it is plugged in.
+// A HardwareDisk is a disk with its firmware and physical location.
 type HardwareDisk struct {
 	Disk
 	Firmware string `json:"firmware,omitempty"`
-	Slot     string `json:"slot,omitempty"` // what it hangs on: pci-0000:00:1f.2/ata2
+	Slot     string `json:"slot,omitempty"` // controller and port, such as pci-0000:00:1f.2/ata2
 }
 
-// A ForeignName is a workload that is not muster's.
+// A ForeignName identifies a workload that muster does not manage.
 type ForeignName struct {
 	Kind string `json:"kind"` // container, vm, zone
 	Name string `json:"name"`
 }
 
-// CollectionSource is who looked at a machine's hardware.
+// CollectionSource is the origin of a hardware inventory.
 type CollectionSource string
 
 const (
-	SourceSysinfo CollectionSource = "sysinfo" // the machine said it at a door
-	SourceSurvey  CollectionSource = "survey"  // the boot image looked at its disks
-	SourceHost    CollectionSource = "host"    // a node's host, over the link
+	SourceSysinfo CollectionSource = "sysinfo" // sysinfo sent during enrollment
+	SourceSurvey  CollectionSource = "survey"  // disk survey by the boot image
+	SourceHost    CollectionSource = "host"    // the node's agent, over the link
 )
 
-// CollectionSources are all of them.
+// CollectionSources lists every source.
 var CollectionSources = []CollectionSource{SourceSysinfo, SourceSurvey, SourceHost}
 
-// A Collection is a machine's hardware as of one time. The next one has the next
-// number, and is made when something is otherwise.
+// A Collection is a snapshot of a machine's hardware. A new one with the next number is
+// stored whenever the hardware changes.
 type Collection struct {
 	Number      int64            `json:"number"`
 	ServerUUID  string           `json:"server_uuid"`
-	NodeID      string           `json:"node_id,omitempty"` // empty: before it was adopted
+	NodeID      string           `json:"node_id,omitempty"` // empty if collected before the machine became a node
 	Source      CollectionSource `json:"source"`
 	CollectedAt time.Time        `json:"collected_at"`
-	Hardware    *Hardware        `json:"hardware,omitempty"` // lists leave it out
-	// Warnings are about firmware below its minimum, as it is stated now.
+	Hardware    *Hardware        `json:"hardware,omitempty"` // omitted in lists
+	// Warnings lists firmware that is older than the currently configured minimum.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// A HardwareDiff is what differs between two collections of a machine.
+// A HardwareDiff lists the differences between two collections of a machine.
 type HardwareDiff struct {
-	From    Collection       `json:"from"` // without the hardware
+	From    Collection       `json:"from"` // without Hardware
 	To      Collection       `json:"to"`
 	Changes []HardwareChange `json:"changes"`
 }
 
-// A HardwareChange is one part that came, went, moved or is otherwise.
+// A HardwareChange is one component that was added, removed, moved or changed.
 type HardwareChange struct {
 	Part   string `json:"part"`   // machine, bios, cpu, memory, dimm, nic, disk, workload
 	Change string `json:"change"` // added, removed, moved, changed
-	Name   string `json:"name"`   // as people find it on the shelf
+	Name   string `json:"name"`   // human-readable name of the component
 	Serial string `json:"serial,omitempty"`
-	Field  string `json:"field,omitempty"` // that changed
+	Field  string `json:"field,omitempty"` // the field that changed
 	From   string `json:"from,omitempty"`
 	To     string `json:"to,omitempty"`
-	// OtherLocation is the machine that a disk came from, or went to.
+	// OtherLocation is the machine that a disk came from or moved to.
 	OtherLocation *DiskLocation `json:"other_location,omitempty"`
-	Identity      string        `json:"identity,omitempty"` // of a disk
+	Identity      string        `json:"identity,omitempty"` // see Disk.Identity
 }
 
-// DiskLocation is where a disk was seen.
+// DiskLocation is a machine and slot in which a disk was seen.
 type DiskLocation struct {
 	ServerUUID string     `json:"server_uuid"`
 	NodeID     string     `json:"node_id,omitempty"`
 	Hostname   string     `json:"hostname,omitempty"`
 	Slot       string     `json:"slot,omitempty"`
-	Until      *time.Time `json:"until,omitempty"` // absent: it is there
+	Until      *time.Time `json:"until,omitempty"` // nil if the disk is still there
 }
 
-// An UnadoptedMachine is known, and not of the fleet.
+// An UnadoptedMachine is a known machine that is not part of the fleet.
 type UnadoptedMachine struct {
 	ServerUUID string    `json:"server_uuid"`
 	Vendor     string    `json:"vendor,omitempty"`
-	Part       string    `json:"part,omitempty"` // its product
+	Part       string    `json:"part,omitempty"` // product name
 	Serial     string    `json:"serial,omitempty"`
 	Hostname   string    `json:"hostname,omitempty"`
-	State      string    `json:"state"` // of its registration, or conflict
+	State      string    `json:"state"` // registration state, or "conflict"
 	LastSeen   time.Time `json:"last_seen"`
-	// Next says what takes it in.
+	// Next describes the step that adds the machine to the fleet.
 	Next string `json:"next"`
 }
 
-// A FirmwareMinimum is the version below which firmware of a part is warned of.
+// A FirmwareMinimum is the version below which a part's firmware causes a warning.
 type FirmwareMinimum struct {
 	Vendor  string    `json:"vendor"`
-	Part    string    `json:"part"` // model of a disk, PCI device of a card, product of a machine (its BIOS)
+	Part    string    `json:"part"` // disk model, PCI device of a NIC, or machine product (for its BIOS)
 	Version string    `json:"version"`
-	SetAt   time.Time `json:"set_at,omitzero"` // these two are never asked for
+	SetAt   time.Time `json:"set_at,omitzero"` // SetAt and SetBy are set by the server
 	SetBy   string    `json:"set_by,omitempty"`
 }

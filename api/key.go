@@ -17,37 +17,38 @@ type KeyService interface {
 	RevokeKey(ctx context.Context, id string) error
 }
 
-// An APIKey is a key as it is listed: without its secret.
+// An APIKey describes a key without revealing its secret.
 type APIKey struct {
 	ID         string     `json:"id"`
 	Scope      Scope      `json:"scope"`
 	Comment    string     `json:"comment,omitempty"`
-	ServerUUID string     `json:"server_uuid,omitempty"` // an agent key's machine
+	ServerUUID string     `json:"server_uuid,omitempty"` // the machine that an agent key is bound to
 	CreatedAt  time.Time  `json:"created_at"`
 	CreatedBy  string     `json:"created_by"`
 	ExpiresAt  *time.Time `json:"expires_at,omitempty"`
 	LastUsed   *time.Time `json:"last_used,omitempty"`
 	RotatedAt  *time.Time `json:"rotated_at,omitempty"`
-	OldUntil   *time.Time `json:"old_secret_until,omitempty"` // the secret before the last rotation is good until then
+	OldUntil   *time.Time `json:"old_secret_until,omitempty"` // when the secret from before the last rotation stops working
 }
 
-// CreateKeyRequest asks for a key. Agent keys are made by approvals alone.
+// CreateKeyRequest describes a new API key. Scope must be one of GrantableScopes.
 type CreateKeyRequest struct {
 	Scope     Scope  `json:"scope"`
 	Comment   string `json:"comment,omitempty"`
-	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0: never
+	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0 means never
 }
 
-// A CreatedKey shows the secret, once.
+// A CreatedKey is a key with its secret, which cannot be retrieved again.
 type CreatedKey struct {
 	APIKey
 	Secret string `json:"secret"`
 }
 
-// MaxKeyOverlap is how long two secrets of one key may be good.
+// MaxKeyOverlap is the longest time that a key's old secret stays valid after a
+// rotation.
 const MaxKeyOverlap = 7 * 24 * time.Hour
 
-// A KeyRotation says how long the old secret is good beside the new one.
+// A KeyRotation sets how long the old secret stays valid alongside the new one.
 type KeyRotation struct {
-	Overlap int `json:"overlap_seconds,omitempty"` // 0: it is dead at once; at most 7 days
+	Overlap int `json:"overlap_seconds,omitempty"` // 0 revokes it immediately; at most MaxKeyOverlap
 }

@@ -41,24 +41,24 @@ type LinkKey struct {
 	APIKey string `json:"api_key"`
 }
 
-// LinkBusyInterval is how often a host says that it is busy.
+// LinkBusyInterval is how often an agent polls with Busy set during a long apply.
 const LinkBusyInterval = 30 * time.Second
 
-// MaxLinkWait is how long LinkNext waits at most.
+// MaxLinkWait is the longest time that LinkNext blocks.
 const MaxLinkWait = time.Minute
 
-// CertificateTTL is how long a node's certificate is good. It is renewed at
-// half of it.
+// CertificateTTL is the validity period of a node certificate. The agent renews it
+// halfway through.
 const CertificateTTL = 30 * 24 * time.Hour
 
-// A CertificateRequest holds a PKCS #10 request (RFC 2986) in PEM. The key is
-// ECDSA on P-256; nothing else in it is heard.
+// A CertificateRequest holds a PEM-encoded PKCS #10 request (RFC 2986) for an ECDSA
+// P-256 key. Everything but the key is ignored.
 type CertificateRequest struct {
 	CSR string `json:"csr"`
 }
 
-// A Certificate speaks for one node, and dies with the agent key that it was
-// signed for.
+// A Certificate authenticates one node. Revoking the agent key that it was issued for
+// invalidates it.
 type Certificate struct {
 	Certificate string    `json:"certificate"` // PEM
 	NotAfter    time.Time `json:"not_after"`
@@ -66,90 +66,92 @@ type Certificate struct {
 	NodeID      string    `json:"node_id"`
 }
 
-// A LinkPoll says how far the host is.
+// A LinkPoll carries the agent's current state.
 type LinkPoll struct {
-	CurrentGeneration int64  `json:"holds"` // generation of the declaration that it holds; 0: none
+	CurrentGeneration int64  `json:"holds"` // generation of the agent's declaration; 0 if it has none
 	Version           string `json:"version"`
 	Capability        int    `json:"capability"`
-	BootID            string `json:"boot_id"` // of the machine's kernel
-	// Busy says that the host is at a long apply, and only wants not to be taken
-	// for away: it is answered at once, with nothing.
+	BootID            string `json:"boot_id"` // the kernel's boot ID
+	// Busy marks a keepalive sent during a long apply, so that the node is not
+	// considered disconnected. It gets an immediate, empty response.
 	Busy bool `json:"busy,omitempty"`
-	// Missed says that the host may have missed an answer: it has just started, or its
-	// last poll broke off. Orders that stand are told again at once.
+	// Missed is set if the agent may have lost a response, because it just started or
+	// its last poll was interrupted. Pending commands are then redelivered immediately.
 	Missed bool `json:"missed,omitempty"`
 }
 
-// A LinkResponse holds what is new, if anything is.
+// A LinkResponse carries pending updates, if there are any.
 type LinkResponse struct {
-	Generation int64 `json:"generation"` // of the newest declaration; 0: there is none
-	// Declaration is there when it is newer than what the host holds.
+	Generation int64 `json:"generation"` // newest generation; 0 if there is no declaration
+	// Declaration is set if it is newer than the agent's.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
-	// Commands are called verbs on the wire: hosts that were built with that name
-	// would not hear another.
+	// Commands keeps the wire name "verbs" for compatibility with deployed agents.
 	Commands []CommandKind `json:"verbs,omitempty"`
-	// NextSeconds is when to ask again. After an answer with something in it a
-	// host asks again once it has taken it in, without waiting.
+	// NextSeconds is the delay before the next poll. After a non-empty response, the
+	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`
 }
 
-// A NodeLink says whether the host of a node is linked, or since when it is
-// away.
+// A NodeLink is the connection status of a node's agent.
 type NodeLink struct {
 	Linked            bool      `json:"linked"`
-	LastLinked        time.Time `json:"last_linked"`        // away since then, unless linked
-	CurrentGeneration int64     `json:"current_generation"` // generation of the declaration that it holds
+	LastLinked        time.Time `json:"last_linked"`        // start of the disconnection, unless Linked
+	CurrentGeneration int64     `json:"current_generation"` // generation of the agent's declaration
 	Version           string    `json:"version,omitempty"`
 	Capability        int       `json:"capability,omitempty"`
 }
 
-// healthCheckCapability is that of the first hosts that check placements.
+// healthCheckCapability is the first capability with placement health checks.
 const healthCheckCapability = 3
 
-// poolCapability is that of the first hosts that say how their machine's pool is.
+// poolCapability is the first capability with pool status reports.
 const poolCapability = 4
 
-// PoolStatusBlocker is why this host says nothing of its machine's pool; empty: it does.
+// PoolStatusBlocker returns the reason why the agent cannot report its pool's status,
+// or "" if it can. l may be nil.
 func (l *NodeLink) PoolStatusBlocker() string {
 	switch {
 	case l == nil:
-		return "how it is was never said: its host was never linked"
+		return "the pool status is unknown: the agent has never connected"
 	case l.Capability < poolCapability:
-		return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to say how it is; update it, by declaring its package, for one", l.Version, l.Capability)
+		return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to report the pool status; update it, for example by declaring its package", l.Version, l.Capability)
 	}
 	return ""
 }
 
-// replaceCapability is that of the first hosts that put a disk into a pool.
+// replaceCapability is the first capability that can replace a pool member.
 const replaceCapability = 5
 
-// DiskReplaceBlocker is why this host puts no disk into its machine's pool; empty: it does.
+// DiskReplaceBlocker returns the reason why the agent cannot replace a pool member, or
+// "" if it can. l may be nil.
 func (l *NodeLink) DiskReplaceBlocker() string {
 	if l == nil || l.Capability >= replaceCapability {
 		return l.PoolStatusBlocker()
 	}
-	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to put another disk into it; update it, by declaring its package, for one", l.Version, l.Capability)
+	return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to replace a pool member; update it, for example by declaring its package", l.Version, l.Capability)
 }
 
-// cancelReplaceCapability is that of the first hosts that leave a disk in the pool which
-// was withdrawn too late.
+// cancelReplaceCapability is the first capability that keeps the new disk in the pool
+// when a replacement is canceled too late.
 const cancelReplaceCapability = 6
 
-// CancelReplaceBlocker is why this host cannot end the replacing of a disk safely; empty: it can.
+// CancelReplaceBlocker returns the reason why the agent cannot safely cancel a disk
+// replacement, or "" if it can. l may be nil.
 func (l *NodeLink) CancelReplaceBlocker() string {
 	if l == nil || l.Capability >= cancelReplaceCapability {
 		return l.PoolStatusBlocker()
 	}
-	return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to look first; update it, by declaring its package, for one", l.Version, l.Capability)
+	return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to check whether the replacement has finished; update it, for example by declaring its package", l.Version, l.Capability)
 }
 
-// HealthCheckBlocker is why this host checks no placements; empty: it does.
+// HealthCheckBlocker returns the reason why the agent cannot check placements, or "" if
+// it can. l may be nil.
 func (l *NodeLink) HealthCheckBlocker() string {
 	switch {
 	case l == nil:
-		return "its host was never linked"
+		return "the agent has never connected"
 	case l.Capability < healthCheckCapability:
-		return fmt.Sprintf("its host, muster-host %s (capability %d), is too old to check placements; update it, by declaring its package, for one", l.Version, l.Capability)
+		return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to check placements; update it, for example by declaring its package", l.Version, l.Capability)
 	}
 	return ""
 }

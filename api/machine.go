@@ -25,80 +25,82 @@ type MachineService interface {
 	RemoveSharedIdentity(ctx context.Context, kind SharedKind, value string) error
 }
 
-// MachineState says whether a machine is one by itself, or claims to be one
-// that is there already.
+// MachineState reports whether a machine has its own identity or conflicts with another
+// machine.
 type MachineState string
 
 const (
 	// MachineKnown is a machine with a registration.
 	MachineKnown MachineState = "known"
-	// MachineConflict is a newcomer that the evidence takes for another
-	// machine, or for one whose identity another machine holds. It has no
-	// registration, and waits for an operator.
+	// MachineConflict is a new machine whose identity evidence matches another
+	// machine's. It has no registration until an operator resolves the conflict.
 	MachineConflict MachineState = "conflict"
 )
 
 // MachineStates lists every state.
 var MachineStates = []MachineState{MachineKnown, MachineConflict}
 
-// A Machine is a piece of hardware with the evidence of which one it is.
+// A Machine is a physical server and the evidence that identifies it.
 type Machine struct {
-	ID    string       `json:"machine_id"` // a UUIDv7 of ours
+	ID    string       `json:"machine_id"` // UUIDv7 assigned by muster
 	State MachineState `json:"state"`
-	// ServerUUID is its registration; empty while it waits.
+	// ServerUUID is the key of the machine's registration. It is empty during a
+	// conflict.
 	ServerUUID string `json:"server_uuid,omitempty"`
 
-	// The evidence, as the machine reported it last.
-	UUID    string   `json:"uuid"` // of its hardware, or the one that it was given
+	// Identity evidence, as last reported by the machine.
+	UUID    string   `json:"uuid"` // hardware UUID, or the assigned one
 	Serial  string   `json:"serial,omitempty"`
 	MACs    []string `json:"macs,omitempty"`
-	Disks   []string `json:"disks,omitempty"` // identities: WWN, EUI, NGUID, or vendor, model and serial
+	Disks   []string `json:"disks,omitempty"` // see Disk.Identity
 	KeyID   string   `json:"key_id,omitempty"`
 	Product string   `json:"product,omitempty"`
 
-	// Case names what is odd, Reason says it for people, and Verbs are what an
-	// operator can do about it.
+	// Case is the name of the identity anomaly, Reason explains it, and Actions lists
+	// the events that resolve it.
 	Case    string   `json:"case,omitempty"`
 	Reason  string   `json:"reason,omitempty"`
 	Actions []string `json:"actions,omitempty"`
-	// Incumbent is the registration that a newcomer is in conflict with.
+	// Incumbent is the registration that this machine conflicts with.
 	Incumbent string `json:"incumbent,omitempty"`
-	// ConflictingMachines are the machines that wait because of this one.
+	// ConflictingMachines lists the machines that are blocked by a conflict with this
+	// one.
 	ConflictingMachines []string `json:"conflicting_machines,omitempty"`
 
 	BootMAC   string    `json:"boot_mac,omitempty"`
-	Source    string    `json:"source,omitempty"` // address that it spoke from
+	Source    string    `json:"source,omitempty"` // network address of its last request
 	FirstSeen time.Time `json:"first_seen"`
 	LastSeen  time.Time `json:"last_seen"`
-	Note      string    `json:"note,omitempty"` // of people
+	Note      string    `json:"note,omitempty"` // set by operators
 }
 
-// A MachineFilter with a zero field does not filter by it. Lists come ordered
-// by machine id; After is the last one of the page before.
+// A MachineFilter selects machines; zero fields match everything. Results are ordered
+// by machine ID, and After is the last ID of the previous page.
 type MachineFilter struct {
 	State MachineState
 	After string
-	Limit int // 0: 1000
+	Limit int // 0 means 1000
 }
 
-// SharedKind is a kind of evidence that may be on many machines.
+// SharedKind is a kind of identity evidence that many machines may share.
 type SharedKind string
 
 const (
 	SharedUUID   SharedKind = "uuid"   // a vendor's default
 	SharedSerial SharedKind = "serial" // a placeholder
-	SharedMAC    SharedKind = "mac"    // of a dock or dongle; a prefix is given by its octets
+	SharedMAC    SharedKind = "mac"    // the address of a dock or dongle, or a prefix of whole octets
 )
 
 // SharedKinds lists every kind.
 var SharedKinds = []SharedKind{SharedUUID, SharedSerial, SharedMAC}
 
-// A SharedIdentity is a value that says nothing of which machine this is.
+// A SharedIdentity is a value that many machines share, so it does not identify any of
+// them.
 type SharedIdentity struct {
 	Kind    SharedKind `json:"kind"`
 	Value   string     `json:"value"`
 	Vendor  string     `json:"vendor,omitempty"`
-	Comment string     `json:"comment,omitempty"` // for those that come with muster: where it is known from
+	Comment string     `json:"comment,omitempty"` // for built-in values, the source
 	Builtin bool       `json:"builtin,omitempty"`
 	AddedBy string     `json:"added_by,omitempty"`
 	AddedAt *time.Time `json:"added_at,omitempty"`

@@ -18,39 +18,38 @@ type ExpectedMachineService interface {
 	RemoveExpected(ctx context.Context, id string) error
 }
 
-// Bounds of an import.
+// Import limits.
 const (
 	MaxImportBytes  = 4 << 20
 	MaxImportRows   = 5000
 	MaxExpectedMACs = 32
 )
 
-// RackLabel is the label that the rack of an imported machine becomes.
+// RackLabel is the node label that receives an imported machine's rack.
 const RackLabel = "rack"
 
-// An ExpectedRow is one machine as an operator writes it down: what it will be
-// known by, and what it shall have once it is a node.
+// An ExpectedRow is one machine of an import: the values that identify it, and the
+// settings to apply when it becomes a node.
 type ExpectedRow struct {
-	Line     int      `json:"line,omitempty"` // of the file, for messages
+	Line     int      `json:"line,omitempty"` // line in the imported file, for error messages
 	Serial   string   `json:"serial,omitempty"`
 	MACs     []string `json:"macs,omitempty"`
 	Hostname string   `json:"hostname,omitempty"`
-	// Pool and Layout are what its setup builds where the approval says nothing
-	// else.
+	// Pool and Layout are the defaults for the machine's setup.
 	Pool   PoolKind          `json:"pool,omitempty"`
 	Layout string            `json:"layout,omitempty"`
-	Rack   string            `json:"rack,omitempty"` // becomes the label rack
+	Rack   string            `json:"rack,omitempty"` // becomes the label RackLabel
 	Labels map[string]string `json:"labels,omitempty"`
 }
 
-// A MachineImport is a table of machines. DryRun says what would come of it and
-// changes nothing.
+// A MachineImport is a table of machines to import. DryRun reports the result without
+// changing anything.
 type MachineImport struct {
 	Rows   []ExpectedRow `json:"rows"`
 	DryRun bool          `json:"dry_run,omitempty"`
 }
 
-// An ImportOutcome says what becomes of a row.
+// An ImportOutcome is the result of importing one row.
 type ImportOutcome string
 
 const (
@@ -60,26 +59,26 @@ const (
 	ImportRefused ImportOutcome = "refused"
 )
 
-// ImportedMachines is what came of an import, or would.
+// ImportedMachines is the result of an import or a dry run.
 type ImportedMachines struct {
 	DryRun bool           `json:"dry_run,omitempty"`
 	Lines  []ImportedLine `json:"lines"`
 }
 
-// An ImportedLine is what became of one row.
+// An ImportedLine is the result for one row.
 type ImportedLine struct {
 	Line    int           `json:"line"`
-	Name    string        `json:"name"` // as people find it: hostname, serial number or MAC address
+	Name    string        `json:"name"` // hostname, serial number or MAC address
 	Outcome ImportOutcome `json:"outcome"`
-	// Changes are fields that are otherwise than before.
+	// Changes lists the fields that differ from the stored row.
 	Changes []FieldChange `json:"changes,omitempty"`
-	// Errors are why it is refused, by column.
+	// Errors lists the invalid columns of a rejected row.
 	Errors []FieldError `json:"errors,omitempty"`
-	// ServerUUID is the machine that is known already and that this is.
+	// ServerUUID is set if the row matches a machine that is already known.
 	ServerUUID string `json:"server_uuid,omitempty"`
 }
 
-// Refused counts the lines that are.
+// Refused returns the number of rejected rows.
 func (m ImportedMachines) Refused() int {
 	n := 0
 	for _, l := range m.Lines {
@@ -90,19 +89,19 @@ func (m ImportedMachines) Refused() int {
 	return n
 }
 
-// An ExpectedMachine is a row that was imported, and what came of it.
+// An ExpectedMachine is an imported row and its match, if any.
 type ExpectedMachine struct {
 	ID string `json:"expected_id"`
 	ExpectedRow
 	ImportedAt time.Time `json:"imported_at"`
 	ImportedBy string    `json:"imported_by"`
 
-	// ServerUUID is the machine that came and is it, since MetAt; State is of that
-	// one's registration.
+	// ServerUUID is the machine that matched the row at MatchedAt. State is the state
+	// of its registration.
 	ServerUUID string            `json:"server_uuid,omitempty"`
 	MatchedAt  *time.Time        `json:"matched_at,omitempty"`
 	State      RegistrationState `json:"state,omitempty"`
 	NodeID     string            `json:"node_id,omitempty"`
-	// Note says what is known of it while it has not come, or what is odd.
+	// Note describes sightings of a machine that has not matched yet, or an anomaly.
 	Note string `json:"note,omitempty"`
 }

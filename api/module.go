@@ -23,21 +23,21 @@ type ModuleService interface {
 	RemoveModule(ctx context.Context, name string) error
 }
 
-// A AddModuleRequest is a version of a module. Without a number it becomes the next
-// one, or is the newest if that says the same.
+// An AddModuleRequest adds a module version. If the module has no version number, it
+// gets the next one, unless it equals the newest version.
 type AddModuleRequest struct {
 	Module    module.Module
-	StoreOnly bool // only keep it
+	StoreOnly bool // do not make it the desired version
 }
 
-// A ModuleVersion is one version of a module. What it says never changes.
+// A ModuleVersion is one immutable version of a module.
 type ModuleVersion struct {
 	Name    string    `json:"module"`
 	Version int64     `json:"version"`
-	Desired bool      `json:"desired,omitempty"` // by the planner; at most one version of each module
-	Place   string    `json:"place"`             // its rule, in words
+	Desired bool      `json:"desired,omitempty"` // set on at most one version of each module
+	Place   string    `json:"place"`             // human-readable placement rule
 	AddedAt time.Time `json:"added_at"`
 	AddedBy string    `json:"added_by"`
-	// Document is the whole of it; lists go without.
+	// Document is the full module. Lists omit it.
 	Document *module.Module `json:"document,omitempty"`
 }

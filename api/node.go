@@ -52,24 +52,15 @@ const (
 	PolicyExpunged       NodePolicy = "expunged"
 )
 
-// Describe says what is wanted of a node: it "is to serve".
+// Describe returns a predicate for messages, as in "node web1 has policy quiesce".
 func (p NodePolicy) Describe() string {
-	switch p {
-	case PolicyInService:
-		return "is to serve"
-	case PolicyNoProvision:
-		return "is to get nothing new"
-	case PolicyQuiesce:
-		return "is to be quiet"
-	case PolicyGracefulRemove:
-		return "is to leave in good order"
-	case PolicyExpunged:
+	if p == PolicyExpunged {
 		return "is expunged"
 	}
-	return "is told " + string(p)
+	return "has policy " + string(p)
 }
 
-// NodeState is what is true of a node; only the control plane moves it.
+// NodeState is a node's actual state. Only the control plane changes it.
 type NodeState string
 
 const (
@@ -79,40 +70,40 @@ const (
 	NodeDecommissioned NodeState = "decommissioned"
 )
 
-// Describe says what is true of a node: it "is in service".
+// Describe returns the state with spaces, as in "in service".
 func (s NodeState) Describe() string { return strings.ReplaceAll(string(s), "_", " ") }
 
-// A Node is a machine that belongs to the fleet. Hardware that was
-// decommissioned and comes back is a new node.
+// A Node is a machine that belongs to the fleet. Decommissioned hardware that enrolls
+// again becomes a new node.
 type Node struct {
 	ID         string     `json:"node_id"`
 	ServerUUID string     `json:"server_uuid"`
 	Hostname   string     `json:"hostname,omitempty"`
-	Serial     string     `json:"serial,omitempty"` // of its machine
+	Serial     string     `json:"serial,omitempty"` // the machine's serial number
 	Policy     NodePolicy `json:"policy"`
 	State      NodeState  `json:"state"`
-	// Held is the state of its registration while that is not approved: it hears
-	// nothing, and what runs there is left running and counts as unavailable.
+	// Held is the registration's state while that is not approved. A held node receives
+	// no updates; its placements keep running but count as unavailable.
 	Held RegistrationState `json:"held,omitempty"`
-	// KeepBootRecords was chosen with its graceful removal.
+	// KeepBootRecords is the option chosen for the node's graceful removal.
 	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
-	// Manual: people declare it, and nothing is placed on it until they hand it
-	// over.
+	// Manual is set if operators declare the node directly. The planner places nothing
+	// on it until it is handed over.
 	Manual    bool       `json:"manual,omitempty"`
 	CreatedAt time.Time  `json:"created_at"`
 	LastSeen  *time.Time `json:"last_seen,omitempty"`
-	Link      *NodeLink  `json:"link,omitempty"` // absent: it has never been linked
-	// Labels, reservoir and note are what people said of it.
+	Link      *NodeLink  `json:"link,omitempty"` // nil if the agent has never connected
+	// Labels, Reservoir and Note are set by operators.
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
 	Note      string            `json:"note,omitempty"`
 }
 
-// Title names the node to people.
+// Title returns the node's display name. See NodeTitle.
 func (n Node) Title() string { return NodeTitle(n.ID, n.Hostname, n.Serial) }
 
-// NodeTitle names a node to people: by its host name, or by its machine's serial
-// number if it has none, and by as much of its id as names it on a command line.
+// NodeTitle returns a node's display name: its hostname, or else its serial number,
+// followed by enough of its ID to select it on the command line.
 func NodeTitle(id, hostname, serial string) string {
 	name := cmp.Or(hostname, serial)
 	if name == "" || name == id {
@@ -121,20 +112,21 @@ func NodeTitle(id, hostname, serial string) string {
 	return name + " (" + ShortID(id) + ")"
 }
 
-// A NodeDetail is a node with what it holds.
+// A NodeDetail is a node with its disks, placements and other attached objects.
 type NodeDetail struct {
 	Node
 	Disks      []NodeDisk        `json:"disks"`
-	Placements []Placement       `json:"placements"` // that are not removed
-	Moves      []Move            `json:"moves"`      // that are not finished
+	Placements []Placement       `json:"placements"` // excluding removed ones
+	Moves      []Move            `json:"moves"`      // moves in progress
 	Foreign    []ForeignWorkload `json:"foreign"`
-	Commands   []NodeCommand     `json:"commands"` // that its host has not done yet
-	// Claims are those on the node itself that leaving waits for, and of a node
-	// that is no more those that were not waited for.
+	Commands   []NodeCommand     `json:"commands"` // commands that the agent has not completed
+	// Claims lists the claims on the whole node that block its removal. For a node that
+	// has left the fleet, it lists the claims that were not waited for.
 	Claims []Claim `json:"claims"`
-	// Health is what its host sees of the placements that it checks.
+	// Health holds the agent's placement health check results.
 	Health []PlacementHealth `json:"health,omitempty"`
-	// DeliveryFailure is set while it could not be told what the target says of it.
+	// DeliveryFailure is set while the node's declaration from the target cannot be
+	// published.
 	DeliveryFailure *DeliveryFailure `json:"delivery_failure,omitempty"`
 	Expunged        *Expunged        `json:"expunged,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
@@ -142,7 +134,7 @@ type NodeDetail struct {
 	InitrdOnlyImage string `json:"initrd_only_image,omitempty"`
 }
 
-// A ForeignWorkload runs on a machine and is not ours.
+// A ForeignWorkload runs on a machine but is not managed by muster.
 type ForeignWorkload struct {
 	Kind           string     `json:"kind"` // vm, container, …
 	Name           string     `json:"name"`
@@ -151,33 +143,35 @@ type ForeignWorkload struct {
 	AcknowledgedBy string     `json:"acknowledged_by,omitempty"`
 }
 
-// A RemoveNodeRequest is what can be chosen about a graceful one.
+// A RemoveNodeRequest holds the options of a graceful removal.
 type RemoveNodeRequest struct {
-	// KeepBootRecords has the machine's enrolled boot records serve its image still.
+	// KeepBootRecords leaves the machine's boot records enrolled, so that it can still
+	// boot its image.
 	KeepBootRecords bool `json:"keep_boot_records"`
 }
 
-// An ExpungeRequest names the machine a second time: its serial number, or its server
-// UUID when it has none; of a disk, its serial number or its id.
+// An ExpungeRequest confirms an expunge. For a node, Confirm must be the machine's
+// serial number, or its server UUID if it has none. For a disk, it must be the serial
+// number or ID.
 type ExpungeRequest struct {
 	Confirm string `json:"confirm"`
-	Reason  string `json:"reason"` // one line, for whoever asks later
+	Reason  string `json:"reason"` // one line, for the audit log
 }
 
-// Expunged says since when, by whom and why a machine is cut off, and which
-// booters have followed the feed that far.
+// Expunged records when, by whom and why a machine was expunged, and which booters have
+// received that change.
 type Expunged struct {
 	At      time.Time            `json:"at"`
 	By      string               `json:"by"`
 	Reason  string               `json:"reason,omitempty"`
 	Seq     int64                `json:"seq"`
 	Booters []BooterConfirmation `json:"booters,omitempty"`
-	// PowerVerified says that somebody has seen that the machine is off. Nothing
-	// does yet: until it is, the machine may go on doing what it did.
+	// PowerVerified reports that the machine was confirmed to be powered off. Nothing
+	// sets it yet. Until it is set, the machine's workloads may still be running.
 	PowerVerified bool `json:"power_verified"`
 }
 
-// A BooterConfirmation says whether a booter knows of something.
+// A BooterConfirmation reports whether a booter has received a change.
 type BooterConfirmation struct {
 	Booter    string     `json:"booter"`
 	Confirmed bool       `json:"confirmed"`

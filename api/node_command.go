@@ -2,42 +2,42 @@ package api
 
 import "time"
 
-// An CommandKind asks a host for something. The list is closed: there is no way to
-// have a host run anything.
+// A CommandKind is a request to a node's agent. The set is closed: commands cannot run
+// arbitrary programs.
 type CommandKind string
 
 const (
-	CommandReportNow CommandKind = "report_now" // apply, and report, changed or not
-	CommandRetire    CommandKind = "retire"     // give everything up, then drop the identity
-	CommandRekey     CommandKind = "rekey"      // make a new key pair, with a new agent key
-	CommandReboot    CommandKind = "reboot"     // restart the machine, once
-	// CommandRebootDrained is OrderReboot for its host, which is told so once nothing
-	// runs on the node any more; afterwards the node serves again.
+	CommandReportNow CommandKind = "report_now" // apply and report, even if nothing changed
+	CommandRetire    CommandKind = "retire"     // remove all managed resources, then delete the node identity
+	CommandRekey     CommandKind = "rekey"      // generate a new key pair and get a new agent key
+	CommandReboot    CommandKind = "reboot"     // reboot the machine once
+	// CommandRebootDrained drains the node, then delivers CommandReboot. The node
+	// returns to service afterwards.
 	CommandRebootDrained CommandKind = "reboot_drained"
 )
 
-// CommandKinds are all of them.
+// CommandKinds lists every kind.
 var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot, CommandRebootDrained}
 
-// Describe say what a host is asked for.
+// Describe returns a verb phrase that completes "the agent was asked to".
 func (k CommandKind) Describe() string {
 	switch k {
 	case CommandReportNow:
 		return "report"
 	case CommandRetire:
-		return "give everything up"
+		return "remove all managed resources"
 	case CommandRekey:
-		return "make a new key pair"
+		return "generate a new key pair"
 	case CommandReboot:
 		return "restart the machine"
 	case CommandRebootDrained:
-		return "restart the machine once nothing runs on it"
+		return "restart the machine once it is drained"
 	}
 	return string(k)
 }
 
-// A NodeCommand is what a host is asked for and has not done yet. It is told when
-// it comes, and again until it has done it.
+// A NodeCommand is a command that the agent has not completed. It is delivered
+// immediately and redelivered until it is complete.
 type NodeCommand struct {
 	Kind        CommandKind `json:"kind"`
 	RequestedAt time.Time   `json:"requested_at"`

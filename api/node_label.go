@@ -5,18 +5,18 @@ import (
 	"strings"
 )
 
-// A LabelChange sets and removes labels; those that it does not name stay.
+// A LabelChange sets and removes labels. Other labels are left unchanged.
 type LabelChange struct {
 	Set    map[string]string `json:"set,omitempty"`
 	Remove []string          `json:"remove,omitempty"`
 }
 
-// A Note is a text for people, which nothing goes by.
+// A Note is free text for operators. It has no effect on behavior.
 type Note struct {
 	Note string `json:"note"`
 }
 
-// Limits of what people say of hardware.
+// Limits on labels and notes.
 const (
 	MaxLabels    = 64
 	MaxNoteBytes = 4096
@@ -28,25 +28,26 @@ const (
 	digits           = "0123456789"
 )
 
-// isLabel tells whether a word can be a part of a label: 63 characters at most,
-// which ends are made of and, but at either end, the others, too.
+// isLabel reports whether word has 1 to 63 characters from ends and others, and starts
+// and ends with a character from ends.
 func isLabel(word, ends, others string) bool {
 	return word != "" && len(word) <= 63 && strings.Trim(word, ends+others) == "" &&
 		strings.Contains(ends, word[:1]) && strings.Contains(ends, word[len(word)-1:])
 }
 
-// ValidateLabel tells whether key=value can be a label.
+// ValidateLabel returns a CodeInvalid problem if key=value is not a valid label.
 func ValidateLabel(key, value string) error {
 	if !isLabel(key, lowercaseLetters+digits, "._/-") {
-		return Invalid("labels", "%.70q cannot be a label's name: at most 63 small letters, digits, dots, slashes, dashes and underlines, a letter or digit at either end", key)
+		return Invalid("labels", "invalid label name %.70q: use at most 63 lowercase letters, digits and . / - _, starting and ending with a letter or digit", key)
 	}
 	if !isLabel(value, allLetters+digits, "._:/@+-") {
-		return Invalid("labels", "%.70q cannot be the value of label %s: at most 63 letters, digits and . _ : / @ + -, a letter or digit at either end", value, key)
+		return Invalid("labels", "%.70q is not a valid value of label %s: use at most 63 letters, digits and . _ : / @ + -, starting and ending with a letter or digit", value, key)
 	}
 	return nil
 }
 
-// Apply returns the labels as they become, and whether any is otherwise.
+// Apply returns a copy of labels with c applied, and whether anything changed. It
+// returns a CodeInvalid problem for an invalid label or more than MaxLabels.
 func (c LabelChange) Apply(labels map[string]string) (next map[string]string, changed bool, err error) {
 	next = maps.Clone(labels)
 	if next == nil {
@@ -65,7 +66,7 @@ func (c LabelChange) Apply(labels map[string]string) (next map[string]string, ch
 		next[key] = value
 	}
 	if len(next) > MaxLabels {
-		return nil, false, Invalid("labels", "it would have %d labels, %d are the most", len(next), MaxLabels)
+		return nil, false, Invalid("labels", "the change would result in %d labels; the maximum is %d", len(next), MaxLabels)
 	}
 	return next, !maps.Equal(next, labels), nil
 }

@@ -10,7 +10,7 @@ import (
 	"muster.internal/api"
 )
 
-// Words are what these expressions say.
+// TestNameSyntax compares the validators with equivalent regular expressions.
 func TestWords(t *testing.T) {
 	key := regexp.MustCompile(`^[a-z0-9]([a-z0-9._/-]{0,61}[a-z0-9])?$`)
 	value := regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._:/@+-]{0,61}[A-Za-z0-9])?$`)
@@ -54,18 +54,18 @@ func TestLabelChange(t *testing.T) {
 		changed bool
 		fails   string
 	}{
-		{"the first", nil, api.LabelChange{Set: map[string]string{"rack": "r1"}}, map[string]string{"rack": "r1"}, true, ""},
+		{"first label", nil, api.LabelChange{Set: map[string]string{"rack": "r1"}}, map[string]string{"rack": "r1"}, true, ""},
 		{"another value", map[string]string{"rack": "r1", "row": "2"}, api.LabelChange{Set: map[string]string{"rack": "r2"}}, map[string]string{"rack": "r2", "row": "2"}, true, ""},
-		{"the same again", map[string]string{"rack": "r1"}, api.LabelChange{Set: map[string]string{"rack": "r1"}}, map[string]string{"rack": "r1"}, false, ""},
+		{"same value", map[string]string{"rack": "r1"}, api.LabelChange{Set: map[string]string{"rack": "r1"}}, map[string]string{"rack": "r1"}, false, ""},
 		{"removed", map[string]string{"rack": "r1", "row": "2"}, api.LabelChange{Remove: []string{"row"}}, map[string]string{"rack": "r1"}, true, ""},
-		{"one that is not there", map[string]string{"rack": "r1"}, api.LabelChange{Remove: []string{"row"}}, map[string]string{"rack": "r1"}, false, ""},
+		{"remove a missing label", map[string]string{"rack": "r1"}, api.LabelChange{Remove: []string{"row"}}, map[string]string{"rack": "r1"}, false, ""},
 		{"nothing", nil, api.LabelChange{}, map[string]string{}, false, ""},
 		{"both", nil, api.LabelChange{Set: map[string]string{"rack": "r1"}, Remove: []string{"rack"}}, nil, false, "both set and removed"},
-		{"a name with a blank", nil, api.LabelChange{Set: map[string]string{"a rack": "r1"}}, nil, false, "label's name"},
-		{"a name with a capital", nil, api.LabelChange{Set: map[string]string{"Rack": "r1"}}, nil, false, "label's name"},
+		{"name with a space", nil, api.LabelChange{Set: map[string]string{"a rack": "r1"}}, nil, false, "label name"},
+		{"name with an uppercase letter", nil, api.LabelChange{Set: map[string]string{"Rack": "r1"}}, nil, false, "label name"},
 		{"no value", nil, api.LabelChange{Set: map[string]string{"rack": ""}}, nil, false, "value of label rack"},
 		{"a long value", nil, api.LabelChange{Set: map[string]string{"rack": strings.Repeat("r", 64)}}, nil, false, "value of label rack"},
-		{"a value that is a comma", nil, api.LabelChange{Set: map[string]string{"rack": "a,b"}}, nil, false, "value of label rack"},
+		{"value with a comma", nil, api.LabelChange{Set: map[string]string{"rack": "a,b"}}, nil, false, "value of label rack"},
 		{"one too many", many, api.LabelChange{Set: map[string]string{"rack": "r1"}}, nil, false, "65 labels"},
 	} {
 		before := maps.Clone(c.had)
@@ -78,7 +78,7 @@ func TestLabelChange(t *testing.T) {
 			t.Errorf("%s: %v, changed %v, %v", c.name, got, changed, err)
 		}
 		if !maps.Equal(before, c.had) {
-			t.Errorf("%s: what it had was changed: %v", c.name, c.had)
+			t.Errorf("%s: Apply modified its input: %v", c.name, c.had)
 		}
 	}
 }

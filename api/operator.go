@@ -24,13 +24,13 @@ type OperatorService interface {
 	ChangePassword(ctx context.Context, c PasswordChange) error
 }
 
-// A Login exchanges a password for an operator's token.
+// A Login is a request to exchange an operator's password for a token.
 type Login struct {
 	Name     string `json:"name"`
 	Password string `json:"password"`
 }
 
-// A Token speaks for an operator until it expires.
+// A Token authenticates an operator until it expires.
 type Token struct {
 	Token     string    `json:"token"`
 	Operator  string    `json:"operator"`
@@ -38,7 +38,7 @@ type Token struct {
 	ExpiresAt time.Time `json:"expires_at"`
 }
 
-// An Operator is a named person.
+// An Operator is a person's account.
 type Operator struct {
 	Name      string     `json:"name"`
 	Role      Role       `json:"role"`
@@ -46,19 +46,19 @@ type Operator struct {
 	LastLogin *time.Time `json:"last_login,omitempty"`
 }
 
-// An OperatorChange leaves alone what is empty.
+// An OperatorChange updates an operator. Empty fields are left unchanged.
 type OperatorChange struct {
 	Role     Role   `json:"role,omitempty"`
 	Password string `json:"password,omitempty"`
 }
 
-// A PasswordChange proves that who changes the password knew the old one.
+// A PasswordChange sets the caller's password. The old password is required as proof.
 type PasswordChange struct {
 	Old string `json:"old"`
 	New string `json:"new"`
 }
 
-// A CreateOperatorRequest names a person and sets the first password.
+// A CreateOperatorRequest describes a new operator and the initial password.
 type CreateOperatorRequest struct {
 	Name     string `json:"name"`
 	Role     Role   `json:"role"`

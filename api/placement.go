@@ -17,7 +17,8 @@ type PlacementQueryService interface {
 	HookCalls(ctx context.Context, f HookFilter) ([]HookCall, error)
 }
 
-// PlacementKind tells what a node brings with itself from what was put there.
+// PlacementKind is the rule by which a placement was created: with the node itself,
+// once per node, once per disk, or as a service replica.
 type PlacementKind string
 
 const (
@@ -27,7 +28,7 @@ const (
 	PlacementService PlacementKind = "service"
 )
 
-// PlacementState is how far a placement is.
+// PlacementState is the lifecycle state of a placement.
 type PlacementState string
 
 const (
@@ -38,10 +39,10 @@ const (
 	PlacementLost     PlacementState = "lost"
 )
 
-// PlacementAny asks for placements in every state.
+// PlacementAny makes a PlacementFilter match every state.
 const PlacementAny PlacementState = "any"
 
-// PlacementStates are all of them.
+// PlacementStates lists every state.
 var PlacementStates = []PlacementState{PlacementReserved, PlacementPlaced, PlacementMoving, PlacementRemoved, PlacementLost}
 
 // A Placement is one replica of a module on a node.
@@ -52,8 +53,7 @@ type Placement struct {
 	State  PlacementState `json:"state"`
 }
 
-// A PlacementRecord is a placement as the store has it, whether or not it is
-// still in a blueprint.
+// A PlacementRecord is a stored placement, which may no longer be in any blueprint.
 type PlacementRecord struct {
 	Placement
 	NodeID    string    `json:"node_id"`
@@ -62,34 +62,34 @@ type PlacementRecord struct {
 	Disk      string    `json:"disk_id,omitempty"`
 	Transient string    `json:"transient_disk_id,omitempty"`
 	CreatedAt time.Time `json:"created_at"`
-	ChangedAt time.Time `json:"changed_at"` // its state
-	// NodeHeld is its node's Held, unless it has ended.
+	ChangedAt time.Time `json:"changed_at"` // time of the last state change
+	// NodeHeld is the node's Held field, unless the placement has ended.
 	NodeHeld RegistrationState `json:"node_held,omitempty"`
 }
 
-// A PlacementDetail is a placement with what the target says of it.
+// A PlacementDetail is a placement with its health and its entry in the target.
 type PlacementDetail struct {
 	PlacementRecord
 	Hostname string `json:"hostname,omitempty"`
-	// Health is what its node's host sees of it; absent: it has said nothing.
+	// Health is the agent's last check result, or nil if it has reported none.
 	Health *PlacementHealth `json:"health,omitempty"`
-	// Hooks are the calls of its module's webhooks, once it is lost.
+	// Hooks lists the webhook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`
-	// Target is absent once the target does not know it any more.
+	// Target is nil once the placement is no longer in the target.
 	Target *BlueprintPlacement `json:"target,omitempty"`
 }
 
-// A PlacementFilter with a zero field does not filter by it, but for those that
-// have ended: they are listed when they are asked for. Lists come ordered by id.
+// A PlacementFilter selects placements; zero fields match everything, except that an
+// empty State excludes ended placements. Results are ordered by ID.
 type PlacementFilter struct {
 	Node   string
 	Module string
 	State  PlacementState // or PlacementAny
 	After  string
-	Limit  int // 0: 1000
+	Limit  int // 0 means 1000
 }
 
-// A Move brings a placement from one node to another.
+// A Move relocates a placement from one node to another.
 type Move struct {
 	ID        string    `json:"move_id"`
 	Placement string    `json:"placement_id"`
@@ -98,70 +98,71 @@ type Move struct {
 	StartedAt time.Time `json:"started_at"`
 }
 
-// A MoveOutcome says how a move ended.
+// A MoveOutcome is the result of a move.
 type MoveOutcome string
 
 const (
 	MoveDone      MoveOutcome = "done"
-	MoveFailed    MoveOutcome = "failed"    // what was to come was lost
-	MoveCancelled MoveOutcome = "cancelled" // it was not wanted any more
+	MoveFailed    MoveOutcome = "failed"    // the replacement was lost
+	MoveCancelled MoveOutcome = "cancelled" // the move was no longer needed
 )
 
-// A MoveRecord is a move, and what came of it.
+// A MoveRecord is a move and its outcome.
 type MoveRecord struct {
 	Move
 	Module string `json:"module,omitempty"`
-	Name   string `json:"name,omitempty"` // of the placement that was to leave
-	// The machines that its nodes were when it began.
+	Name   string `json:"name,omitempty"` // name of the placement being moved
+	// FromMachine and ToMachine are the server UUIDs of the two nodes when the move
+	// started.
 	FromMachine string      `json:"from_server_uuid"`
 	ToMachine   string      `json:"to_server_uuid"`
-	Outcome     MoveOutcome `json:"outcome,omitempty"` // absent: it is under way
+	Outcome     MoveOutcome `json:"outcome,omitempty"` // empty while in progress
 	EndedAt     *time.Time  `json:"ended_at,omitempty"`
 }
 
-// A MoveFilter names a node or a machine at either end of a move; with a zero field
-// it does not filter by it. Lists come ordered by id.
+// A MoveFilter selects moves; zero fields match everything. Node and ServerUUID match
+// either end of a move. Results are ordered by ID.
 type MoveFilter struct {
 	Node       string
 	ServerUUID string
 	After      string
-	Limit      int // 0: 1000
+	Limit      int // 0 means 1000
 }
 
-// A HookCall is a webhook of a module that is called because a placement was lost.
+// A HookCall is a call of a module's webhook, made because a placement was lost.
 type HookCall struct {
-	ID        string `json:"call_id"` // the receiver tells calls apart by it
+	ID        string `json:"call_id"` // lets the receiver deduplicate calls
 	Placement string `json:"placement_id"`
 	Name      string `json:"placement_name,omitempty"`
 	Node      string `json:"node_id"`
 	Module    string `json:"module"`
-	// Receiver is the scheme and the host of the webhook's URL: the rest may hold a
-	// token, and is not shown.
+	// Receiver is the scheme and host of the webhook URL. The rest is hidden because it
+	// may contain a token.
 	Receiver  string     `json:"receiver"`
 	State     HookState  `json:"state"`
 	CreatedAt time.Time  `json:"created_at"`
 	Attempts  int        `json:"attempts"`
-	RetryAt   *time.Time `json:"retry_at,omitempty"` // absent: it is not called again
+	RetryAt   *time.Time `json:"retry_at,omitempty"` // nil if there will be no retry
 	DoneAt    *time.Time `json:"done_at,omitempty"`
-	Error     string     `json:"error,omitempty"` // of the last try
+	Error     string     `json:"error,omitempty"` // error of the last attempt
 }
 
-// HookState is how far the call of a webhook is.
+// HookState is the state of a webhook call.
 type HookState string
 
 const (
-	HookWaiting HookState = "waiting" // for a try, or for its answer
+	HookWaiting HookState = "waiting" // waiting for an attempt or its response
 	HookDone    HookState = "done"
 	HookGivenUp HookState = "given_up"
 )
 
-// HookStates are all of them.
+// HookStates lists every state.
 var HookStates = []HookState{HookWaiting, HookDone, HookGivenUp}
 
-// A HookFilter with a zero field does not filter by it. Lists come ordered by id,
-// which begins with that of the placement.
+// A HookFilter selects webhook calls; zero fields match everything. Results are ordered
+// by ID, which starts with the placement's ID.
 type HookFilter struct {
 	State HookState
 	After string
-	Limit int // 0: 1000
+	Limit int // 0 means 1000
 }

@@ -16,21 +16,21 @@ type PlanService interface {
 	Explain(ctx context.Context, kind Subject, id string) (Explanation, error)
 }
 
-// A PlanReport says what a plan changed, and why, and everything that it could
-// not do.
+// A PlanReport explains what a plan changed and why, and everything that it could not
+// do.
 type PlanReport struct {
 	Parent    string `json:"parent_id,omitempty"`
-	Blueprint string `json:"blueprint_id,omitempty"` // empty: nothing changed, and there is none
-	// Done are the changes, Waits what will go on by itself once something else
-	// has happened, Refused what will not unless somebody does something, Notes
-	// what people should know.
+	Blueprint string `json:"blueprint_id,omitempty"` // empty if nothing changed
+	// Done lists the changes, Waits the steps that proceed automatically once a
+	// condition is met, Refused the steps that need an operator, and Notes other
+	// information.
 	Done    []PlanLine `json:"done,omitempty"`
 	Waits   []PlanLine `json:"waits,omitempty"`
 	Refused []PlanLine `json:"refused,omitempty"`
 	Notes   []PlanLine `json:"notes,omitempty"`
 }
 
-// A PlanLine is one sentence of a report, and what it is about.
+// A PlanLine is one sentence of a report, with the objects that it concerns.
 type PlanLine struct {
 	Node      string `json:"node_id,omitempty"`
 	Disk      string `json:"disk_id,omitempty"`
@@ -39,91 +39,92 @@ type PlanLine struct {
 	Text      string `json:"text"`
 }
 
-// A PlanRun is the last plan that the control plane which answers has made.
+// A PlanRun is the most recent planner run of the control plane replica that answered.
 type PlanRun struct {
 	At time.Time `json:"at"`
-	// Seed is what chances are drawn from, the same for a fleet for ever: a number,
-	// of more digits than some readers of JSON keep.
+	// Seed is the fleet's constant random seed. It is a decimal string because some
+	// JSON parsers lose precision on large numbers.
 	Seed   string     `json:"seed"`
 	Report PlanReport `json:"report"`
 }
 
-// A WhatIf is a change that a plan assumes and nobody has made: an operator's
-// event of a node or of a disk, a module that is added or one that is wanted no
-// more. Empty, it assumes none.
+// A WhatIf is a hypothetical change for a plan preview: an operator event on a node or
+// disk, an added module, or a removed module. The zero value assumes no change.
 type WhatIf struct {
-	Event        Event          `json:"event,omitempty"` // expunge, graceful_remove, quiesce, no_provision or resume; of a disk, the first two
+	Event        Event          `json:"event,omitempty"` // expunge, graceful_remove, quiesce, no_provision or resume; for a disk only the first two
 	Node         string         `json:"node_id,omitempty"`
 	Disk         string         `json:"disk_id,omitempty"`
 	AddModule    *module.Module `json:"add_module,omitempty"`
 	RemoveModule string         `json:"remove_module,omitempty"`
 }
 
-// A PlanPreview is the next blueprint as it would be, beside the target, and those that
-// would come after it.
+// A PlanPreview compares the blueprint that the planner would create next with the
+// target, and lists the steps after it.
 type PlanPreview struct {
 	Diff   BlueprintDiff `json:"diff"`
 	Report PlanReport    `json:"report"`
-	// LaterSteps are the steps after that one, if hosts do as they are told and nothing
-	// else happens. Rest is what is waited for and refused once nothing changes any
-	// more; it is absent where that is further away than is looked.
+	// LaterSteps are the following blueprints, assuming that agents apply their
+	// declarations and nothing else changes. Final lists what is still waiting or
+	// refused once the plan converges. It is nil if the plan does not converge within
+	// the preview.
 	LaterSteps []PlannedStep `json:"later_steps,omitempty"`
 	Final      *PlanReport   `json:"final,omitempty"`
-	// Stopped says by whom and why planning was stopped: then none of it happens
-	// until it goes on.
+	// Stopped is set to who stopped planning and why. Nothing in the preview happens
+	// until planning resumes.
 	Stopped string `json:"stopped,omitempty"`
-	// Last is the last plan that was made in earnest; absent: there is none. Untold are
-	// the nodes that could not be told what the target says of them.
+	// Last is the most recent real planner run, or nil. DeliveryFailures lists the
+	// nodes whose declarations could not be published.
 	Last             *PlanRun          `json:"last,omitempty"`
 	DeliveryFailures []DeliveryFailure `json:"delivery_failures,omitempty"`
 }
 
-// A PlannedStep is one blueprint of several, beside the one before it.
+// A PlannedStep compares one future blueprint with its predecessor.
 type PlannedStep struct {
 	Diff   BlueprintDiff `json:"diff"`
 	Report PlanReport    `json:"report"`
 }
 
-// A Subject is what can be explained.
+// A Subject is a kind of object that can be explained.
 type Subject string
 
 const (
 	SubjectNode      Subject = "node"
 	SubjectDisk      Subject = "disk"
 	SubjectPlacement Subject = "placement"
-	// SubjectMachine is named by its server UUID, its machine id or the id of its import.
+	// SubjectMachine is identified by server UUID, machine ID or expected machine ID.
 	SubjectMachine Subject = "machine"
 )
 
-// Subjects are all of them.
+// Subjects lists every subject.
 var Subjects = []Subject{SubjectNode, SubjectDisk, SubjectPlacement, SubjectMachine}
 
-// An Explanation says of one thing why it is as it is.
+// An Explanation describes an object's state and the reasons for it.
 type Explanation struct {
 	Kind  Subject `json:"kind"`
 	ID    string  `json:"id"`
-	Title string  `json:"title"` // for people
-	// Status are sentences on what it is now, the most important first.
+	Title string  `json:"title"` // human-readable
+	// Status holds sentences about the current state, most important first.
 	Status []string `json:"status"`
-	// LastChange are the lines of the newest blueprint that did something about it.
+	// LastChange is the newest blueprint that affected the object.
 	LastChange *ExplainedChange `json:"last_change,omitempty"`
-	// Next are what a plan made now would do, Waits what that waits for, Refused
-	// what cannot be done unless somebody acts, Notes what people should know.
+	// Next lists what a plan would do now, Waits the conditions that it waits for,
+	// Refused the steps that need an operator, and Notes other information.
 	Next    []PlanLine `json:"next,omitempty"`
 	Waits   []PlanLine `json:"waits,omitempty"`
 	Refused []PlanLine `json:"refused,omitempty"`
 	Notes   []PlanLine `json:"notes,omitempty"`
-	// SuggestedActions are what an operator can do about a machine, the likeliest first.
+	// SuggestedActions lists what an operator can do about a machine, most likely
+	// first.
 	SuggestedActions []SuggestedAction `json:"suggested_actions,omitempty"`
 }
 
-// A SuggestedAction is a command, and what comes of it.
+// A SuggestedAction is a command line and its effect.
 type SuggestedAction struct {
 	Command string `json:"command"`
 	Effect  string `json:"effect"`
 }
 
-// An ExplainedChange is what a blueprint changed of something.
+// An ExplainedChange is what one blueprint changed about an object.
 type ExplainedChange struct {
 	Number int64      `json:"number"`
 	At     time.Time  `json:"at"`

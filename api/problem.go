@@ -6,28 +6,28 @@ import (
 	"strings"
 )
 
-// A Problem is an error for people and for programs: the body of every HTTP
-// error (RFC 9457). Causes that are nobody's business go to the log instead.
+// A Problem is an error that is safe to show to the caller. It is the body of every
+// HTTP error response (RFC 9457). Internal causes are logged instead.
 type Problem struct {
 	Type   string `json:"type,omitempty"`
 	Title  string `json:"title"`
 	Status int    `json:"status"`
 	Detail string `json:"detail,omitempty"`
 	Code   Code   `json:"code"`
-	// State and Allowed come with a conflict: what the subject is, and what
-	// could be done instead.
+	// State and Allowed accompany CodeConflict. They give the object's current state
+	// and the operations that it allows.
 	State   string   `json:"state,omitempty"`
 	Allowed []string `json:"allowed,omitempty"`
-	// Errors name the fields that are wrong.
+	// Errors lists the invalid fields.
 	Errors []FieldError `json:"errors,omitempty"`
-	// RetryAfter is in seconds, with too_many_requests and unavailable.
+	// RetryAfter is a delay in seconds. It accompanies CodeTooMany and CodeUnavailable.
 	RetryAfter int `json:"retry_after,omitempty"`
-	// Tombstone comes with TypeExpunged: the certificate authority's signature, in
-	// base64, that the caller's agent key is that of an expunged machine.
+	// Tombstone accompanies TypeExpunged. It is the CA's base64 signature attesting
+	// that the caller's agent key belongs to an expunged machine.
 	Tombstone string `json:"tombstone,omitempty"`
 }
 
-// Code is a problem's kind, for programs.
+// Code is the machine-readable kind of a problem.
 type Code string
 
 const (
@@ -58,7 +58,8 @@ var httpStatusByCode = map[Code]int{
 	CodeUnavailable:     503,
 }
 
-// CodeForStatus is the code that goes with an HTTP status, or the nearest.
+// CodeForStatus returns the code for an HTTP status. Unknown 4xx statuses map to
+// CodeInvalid, and all others to CodeInternal.
 func CodeForStatus(status int) Code {
 	for c, s := range httpStatusByCode {
 		if s == status {
@@ -71,7 +72,7 @@ func CodeForStatus(status int) Code {
 	return CodeInternal
 }
 
-// A FieldError names one field of a request and what is wrong with it.
+// A FieldError describes one invalid field of a request.
 type FieldError struct {
 	Field   string `json:"field"`
 	Message string `json:"message"`
@@ -92,24 +93,24 @@ func (p *Problem) Error() string {
 	return b.String()
 }
 
-// Problemf makes a problem of a kind; the sentence says what happened, to
-// which machine, why, and what to do next.
+// Problemf returns a problem with code c. The message should give the operation, the
+// object, the cause and the next step.
 func Problemf(c Code, format string, args ...any) *Problem {
 	return &Problem{Title: strings.ReplaceAll(string(c), "_", " "), Status: httpStatusByCode[c], Code: c, Detail: fmt.Sprintf(format, args...)}
 }
 
-// TypeExpunged is the type of the problem that a machine gets which was cut off
-// for good and comes with a key of its own.
+// TypeExpunged is the problem type returned to an expunged machine that presents its
+// own key.
 const TypeExpunged = "urn:muster:problem:expunged"
 
-// Invalid is a request whose named field is wrong.
+// Invalid returns a CodeInvalid problem for one field of a request.
 func Invalid(field, format string, args ...any) *Problem {
 	p := Problemf(CodeInvalid, "the request is not valid")
 	p.Errors = []FieldError{{field, fmt.Sprintf(format, args...)}}
 	return p
 }
 
-// IsCode tells whether err is a problem of kind c.
+// IsCode reports whether err wraps a Problem with code c.
 func IsCode(err error, c Code) bool {
 	var p *Problem
 	return errors.As(err, &p) && p.Code == c

@@ -33,7 +33,7 @@ func TestProblems(t *testing.T) {
 		}
 	}
 	if api.IsCode(errors.New("x"), api.CodeInternal) || api.IsCode(nil, api.CodeInternal) {
-		t.Error("an error that is no problem has a code")
+		t.Error("IsCode matched an error that is not a Problem")
 	}
 }
 
@@ -49,6 +49,6 @@ func TestPlanMembers(t *testing.T) {
 		got += m.Path
 	}
 	if got != "abcdef" {
-		t.Errorf("members %q: everything that is written to, and nothing else", got)
+		t.Errorf("members %q, want exactly the disks that are written to", got)
 	}
 }

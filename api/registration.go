@@ -28,8 +28,8 @@ type RegistrationService interface {
 	DeleteRegistration(ctx context.Context, serverUUID string) error
 }
 
-// RegistrationState says how far the control plane knows and trusts one
-// machine. Clients keep a fallback for a state they do not know.
+// RegistrationState is the control plane's level of trust in a machine. Clients must
+// tolerate unknown states.
 type RegistrationState string
 
 const (
@@ -40,28 +40,26 @@ const (
 	SettingUp     RegistrationState = "setting_up"
 )
 
-// RegistrationStates lists every state, in the order in which people should
-// read them.
+// RegistrationStates lists every state, in display order.
 var RegistrationStates = []RegistrationState{Pending, Approved, Disabled, AwaitingSetup, SettingUp}
 
-// A Registration is what the control plane knows of one machine by the UUID
-// that its hardware reports. Secrets (claim code, poll token, keys) are never
-// part of it.
+// A Registration is the control plane's record of one machine, keyed by the UUID that
+// its hardware reports. It never contains secrets (claim code, poll token, keys).
 type Registration struct {
 	ServerUUID       string            `json:"server_uuid"`
 	State            RegistrationState `json:"state"`
 	Hostname         string            `json:"hostname,omitempty"`
 	Manufacturer     string            `json:"manufacturer,omitempty"`
 	Product          string            `json:"product,omitempty"`
-	Serial           string            `json:"serial,omitempty"`  // empty when the hardware has none or a placeholder
-	MACs             []string          `json:"macs,omitempty"`    // canonical, as the machine reported them
-	EnrollmentMethod EnrollmentMethod  `json:"enrollment_method"` // how it came in
+	Serial           string            `json:"serial,omitempty"` // empty when the hardware has none or a placeholder
+	MACs             []string          `json:"macs,omitempty"`   // as reported by the machine, in canonical form
+	EnrollmentMethod EnrollmentMethod  `json:"enrollment_method"`
 	NodeID           string            `json:"node_id,omitempty"`
 
 	RegisteredAt time.Time  `json:"registered_at"`
 	LastSeen     time.Time  `json:"last_seen"`
 	ApprovedAt   *time.Time `json:"approved_at,omitempty"`
-	RefreshedAt  *time.Time `json:"refreshed_at,omitempty"` // the host itself authenticated, last time
+	RefreshedAt  *time.Time `json:"refreshed_at,omitempty"` // last authenticated refresh by the agent
 
 	ClaimCodeExpires *time.Time `json:"claim_code_expires_at,omitempty"`
 	BoundKeyID       string     `json:"bound_api_key_id,omitempty"`
@@ -72,20 +70,22 @@ type Registration struct {
 	OperationID    string     `json:"operation_id,omitempty"`
 	LastSetupError string     `json:"last_setup_error,omitempty"`
 	AssignedImage  *ImageRef  `json:"assigned_pi,omitempty"`
-	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // what was approved
+	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // the approved plan
 
-	// DisconnectReason says why a machine that is to be set up is not on the boot bus.
+	// DisconnectReason explains why a machine that awaits setup is not connected to the
+	// boot bus.
 	DisconnectReason string `json:"disconnect_reason,omitempty"`
 
-	Disks      []Disk     `json:"disks,omitempty"`       // as surveyed over the bus
-	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // nil: no approval can be offered yet
+	Disks      []Disk     `json:"disks,omitempty"`       // result of the disk survey
+	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // nil until the survey, which setup approval requires
 
 	ConsolePort int    `json:"console_listen_port,omitempty"`
 	ConsolePin  string `json:"console_tls_spki_sha256_hex,omitempty"`
 
-	// EnrollmentOutcome says as what node a machine that is not in would come in.
+	// EnrollmentOutcome predicts the result of enrolling a machine that is not yet in
+	// the fleet.
 	EnrollmentOutcome *EnrollmentOutcome `json:"enrollment_outcome,omitempty"`
-	// Tombstone is set while the machine is kept out because it was expunged.
+	// Tombstone is set while the machine is locked out because it was expunged.
 	Tombstone    *Expunged        `json:"tombstone,omitempty"`
 	RootPassword *RootPasswordSet `json:"root_password,omitempty"`
 
@@ -93,30 +93,30 @@ type Registration struct {
 	Sysinfo   json.RawMessage `json:"sysinfo,omitempty"` // redacted
 }
 
-// A Conflict is another live machine that claims this one's identity. The
-// newcomer waits; the incumbent keeps its place.
+// A Conflict is another live machine that claims this machine's identity. The existing
+// machine keeps its registration, and the other one is blocked.
 type Conflict struct {
 	MAC    string    `json:"mac"`
 	Serial string    `json:"serial,omitempty"`
-	Source string    `json:"source,omitempty"` // address it spoke from
+	Source string    `json:"source,omitempty"` // network address of the other machine
 	Reason string    `json:"reason"`
 	At     time.Time `json:"at"`
 }
 
-// A RegistrationFilter with a zero field does not filter by it. Lists come
-// ordered by server UUID; After is the last one of the page before.
+// A RegistrationFilter selects registrations; zero fields match everything. Results are
+// ordered by server UUID, and After is the last UUID of the previous page.
 type RegistrationFilter struct {
 	State RegistrationState
 	After string
-	Limit int // 0: 1000
+	Limit int // 0 means 1000
 }
 
 // A Period is the time that a registration spent in one state.
 type Period struct {
-	State RegistrationState `json:"state,omitempty"` // absent: it was deleted, or had lapsed
+	State RegistrationState `json:"state,omitempty"` // empty if the registration was deleted or expired
 	Since time.Time         `json:"since"`
-	Until *time.Time        `json:"until,omitempty"` // absent: it lasts
-	// What began it, and where the audit says so.
+	Until *time.Time        `json:"until,omitempty"` // nil for the current state
+	// Event, By and Reason describe what started the period. Seq is its audit entry.
 	Event  Event  `json:"event"`
 	By     string `json:"by"`
 	Reason string `json:"reason,omitempty"`

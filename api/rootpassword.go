@@ -14,28 +14,28 @@ type RootPasswordService interface {
 	ClearRootPassword(ctx context.Context, serverUUID string) error
 }
 
-// A RootPassword is either the password, which is hashed and forgotten, or its
-// SHA-512 crypt(3) hash ($6$…). It is never shown again.
+// A RootPassword holds either a plaintext password, which is hashed and discarded, or a
+// SHA-512 crypt(3) hash ($6$…). Operators cannot read it back.
 type RootPassword struct {
 	Password string `json:"password,omitempty"`
 	Hash     string `json:"hash,omitempty"`
 }
 
-// RootPasswordSet is all that is ever said of a root password.
+// RootPasswordSet is the metadata of a stored root password.
 type RootPasswordSet struct {
 	SetAt time.Time `json:"set_at"`
 	SetBy string    `json:"set_by"`
-	// FetchedAt is when a boot of the machine got it last.
+	// FetchedAt is when a booter last fetched the hash for a boot.
 	FetchedAt *time.Time `json:"fetched_at,omitempty"`
 }
 
-// A BootSecretRequest names one boot.
+// A BootSecretRequest identifies one boot.
 type BootSecretRequest struct {
 	Booter string `json:"booter"`
 	Nonce  string `json:"nonce"` // 32 hex digits
 }
 
-// A BootSecret is what one boot gets.
+// A BootSecret is the secret data for one boot.
 type BootSecret struct {
 	RootPasswordHash string `json:"root_password_hash"`
 }

@@ -22,17 +22,18 @@ type SecretService interface {
 	RemoveSecret(ctx context.Context, name string) error
 }
 
-// A Secret is what is shown of one.
+// A Secret describes a secret without revealing its value.
 type Secret struct {
 	Name    string    `json:"name"`
-	Version int64     `json:"version"` // counts its values
+	Version int64     `json:"version"` // incremented with each new value
 	SetAt   time.Time `json:"set_at"`
 	SetBy   string    `json:"set_by"`
-	// Nodes, by id, and wanted Modules refer to it.
+	// Nodes (by ID) and Modules list the nodes and desired modules that reference the
+	// secret.
 	Nodes   []string `json:"nodes,omitempty"`
 	Modules []string `json:"modules,omitempty"`
-	// Unreached are those of Nodes that a new value does not reach for now: they are
-	// held, or cannot be told what is planned for them.
+	// Unreached lists the Nodes that cannot receive a new value at present, because
+	// they are held or their declaration cannot be published.
 	Unreached []string `json:"unreached,omitempty"`
 }
 
@@ -41,19 +42,20 @@ type SecretValue struct {
 	Value string `json:"value"`
 }
 
-// MaxSecret has room for a key with its chain of certificates.
+// MaxSecret is the maximum size of a secret in bytes, enough for a key and its
+// certificate chain.
 const MaxSecret = 64 << 10
 
-// Validate tells why it cannot be kept under that name. It repeats neither: one may
-// have been given for the other.
+// Validate returns a CodeInvalid problem if the name or value is invalid. The message
+// quotes neither, in case the caller swapped them.
 func (v SecretValue) Validate(name string) error {
 	switch {
 	case !resource.IsSecretName(name):
-		return Invalid("name", "a secret's name has small letters, digits and underlines, at most 48, a letter first")
+		return Invalid("name", "a secret name must be at most 48 lowercase letters, digits and underscores, starting with a letter")
 	case v.Value == "" || len(v.Value) > MaxSecret:
-		return Invalid("value", "a secret has from 1 to %d bytes", MaxSecret)
+		return Invalid("value", "a secret must be 1 to %d bytes long", MaxSecret)
 	case !utf8.ValidString(v.Value) || strings.ContainsRune(v.Value, 0):
-		return Invalid("value", "a secret is text in UTF-8: encode what is binary, as base64 or PEM")
+		return Invalid("value", "a secret must be UTF-8 text; encode binary data as base64 or PEM")
 	}
 	return nil
 }

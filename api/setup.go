@@ -17,7 +17,7 @@ type SetupService interface {
 	InstallLog(ctx context.Context, q InstallQuery) (InstallLog, error)
 }
 
-// PoolKind chooses the storage pool that setup builds.
+// PoolKind selects the type of storage pool that setup builds.
 type PoolKind string
 
 const (
@@ -38,24 +38,24 @@ func DefaultPool(image ImageKind, layout string) PoolKind {
 	return Btrfs
 }
 
-// PoolName is the pool that every node has; its stamp says whose it is.
+// PoolName is the name of every node's pool. The pool's stamp identifies its owner.
 const PoolName = "zones"
 
 // StampProperty is the ZFS user property, on zones/var, that holds the server
 // UUID; a pool without it is foreign.
 const StampProperty = "org.smartos:server_uuid"
 
-// Compressions that a pool may be built with; the first is the default.
+// Compressions lists the supported pool compression settings. The first is the default.
 var Compressions = []string{"on", "off", "lz4", "lzjb", "gzip", "zle", "zstd"}
 
-// Layouts are how the disks of a pool can be joined.
+// Layouts lists the supported pool layouts.
 var Layouts = []string{"single", "mirror", "raidz1", "raidz2", "raidz3"}
 
 // SetupDeadline is how long an approved setup may take.
 const SetupDeadline = 45 * time.Minute
 
-// A SetupRequest is what an operator chooses about a setup. The zero value
-// lets the layout rules choose.
+// A SetupRequest holds the operator's options for a setup. With the zero value, the
+// layout rules choose.
 type SetupRequest struct {
 	Pool        PoolKind `json:"pool,omitempty"`   // default: see DefaultPool
 	Layout      string   `json:"layout,omitempty"` // single, mirror, raidz1, raidz2, raidz3
@@ -65,8 +65,8 @@ type SetupRequest struct {
 	Exclude     []string `json:"exclude,omitempty"`       // disk paths or names
 	Compression string   `json:"disk_compress,omitempty"` // one of Compressions
 	Hostname    string   `json:"hostname,omitempty"`      // RFC 1123 label
-	// Rebuild permits replacing an existing pool that carries this machine's
-	// own stamp. A pool without the stamp is never replaced.
+	// Rebuild allows replacing an existing pool that has this machine's stamp. A pool
+	// without that stamp is never replaced.
 	Rebuild bool `json:"rebuild,omitempty"`
 }
 
@@ -86,22 +86,23 @@ type SetupPlan struct {
 	Hostname    string       `json:"hostname,omitempty"`
 	Rebuild     bool         `json:"rebuild,omitempty"`
 	Image       *ImageRef    `json:"assigned_pi,omitempty"`
-	// PublicKey is what the machine announced at this boot: a plan is for this
-	// boot of this machine, and not for another that says the same of itself.
+	// PublicKey is the key that the machine announced during this boot. It binds the
+	// plan to this boot, so that a machine reporting the same identity cannot use it.
 	PublicKey string   `json:"public_key,omitempty"`
 	Warnings  []string `json:"warnings,omitempty"`
-	// Digest covers everything above: what the operator saw is what is approved.
+	// Digest covers all fields above, so that an approval applies to exactly the plan
+	// that the operator saw.
 	Digest string `json:"digest"`
 }
 
-// A VDev is one group of a pool. Type is empty for a single disk, else mirror,
-// raidz, raidz2 or raidz3.
+// A VDev is one redundancy group of a pool. Type is mirror, raidz, raidz2 or raidz3, or
+// empty for a single disk.
 type VDev struct {
 	Type  string `json:"type,omitempty"`
 	Disks []Disk `json:"disks"`
 }
 
-// An UnusedDisk is a disk that the plan leaves alone, and why.
+// An UnusedDisk is a disk that the plan does not touch, with the reason.
 type UnusedDisk struct {
 	Disk
 	Reason string `json:"why"`
@@ -116,17 +117,17 @@ func (p *SetupPlan) Members() []Disk {
 	return append(append(append(ds, p.Spares...), p.Logs...), p.Cache...)
 }
 
-// A SetupApproval destroys what is on the planned disks. Plan is the digest
-// that the operator saw; Confirm repeats the machine's serial number (its
-// server UUID when it has none).
+// A SetupApproval authorizes destroying the data on the planned disks. Plan is the
+// digest of the plan that the operator saw. Confirm must be the machine's serial
+// number, or its server UUID if it has none.
 type SetupApproval struct {
 	SetupRequest
 	Plan    string `json:"plan"`
 	Confirm string `json:"confirm"`
 }
 
-// A SetupGrant answers an approval. OperationID is found again in audit,
-// events and install log.
+// A SetupGrant is the response to an approval. OperationID correlates the audit
+// entries, events and install log.
 type SetupGrant struct {
 	Registration Registration `json:"registration"`
 	OperationID  string       `json:"operation_id"`
@@ -134,8 +135,7 @@ type SetupGrant struct {
 	Deadline     time.Time    `json:"setup_deadline"`
 }
 
-// An Install is what a booter needs to know of a setup that was approved. It
-// holds no secret.
+// An Install describes an approved setup to a booter. It contains no secrets.
 type Install struct {
 	ServerUUID  string    `json:"server_uuid"`
 	Epoch       int64     `json:"setup_epoch"`
@@ -145,29 +145,30 @@ type Install struct {
 	OperationID string    `json:"operation_id"`
 }
 
-// A TakeRequest asks for the bundle, once.
+// A TakeRequest requests the setup bundle, which is delivered only once.
 type TakeRequest struct {
 	Epoch   int64  `json:"setup_epoch"`
 	Session string `json:"session"`
 }
 
-// A TakenBundle is what is sent to the machine: the script, byte for byte the
-// same for every node, and the environment with all that differs. The secrets
-// in it are sealed to the key that the machine announced.
+// A TakenBundle is sent to the machine to run its setup. Script is identical for all
+// nodes, and Env holds the node-specific values. Its secrets are sealed to the key that
+// the machine announced.
 type TakenBundle struct {
 	Epoch  int64             `json:"setup_epoch"`
 	Script string            `json:"script"`
 	Env    map[string]string `json:"env"`
 }
 
-// A SetupOutcome ends a setup. Proof is the sentinel's, present on success.
+// A SetupOutcome reports the end of a setup. On success, Proof is the value from the
+// script's sentinel line.
 type SetupOutcome struct {
 	Epoch   int64    `json:"setup_epoch"`
 	Session string   `json:"session,omitempty"`
 	Proof   string   `json:"proof,omitempty"`
-	Reason  string   `json:"reason,omitempty"` // of a failure; cut to 512 bytes
-	Log     string   `json:"log,omitempty"`    // tail of what the script said
-	Stdout  string   `json:"stdout,omitempty"` // the ends of the two, for the install log
+	Reason  string   `json:"reason,omitempty"` // cause of a failure; truncated to 512 bytes
+	Log     string   `json:"log,omitempty"`    // tail of the script's output
+	Stdout  string   `json:"stdout,omitempty"` // tails of stdout and stderr, for the install log
 	Stderr  string   `json:"stderr,omitempty"`
-	MACs    []string `json:"macs,omitempty"` // admin NICs seen by DHCP in this boot
+	MACs    []string `json:"macs,omitempty"` // admin NICs seen by DHCP during this boot
 }

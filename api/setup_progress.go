@@ -2,31 +2,31 @@ package api
 
 import "time"
 
-// Bounds of what is kept and told of one install.
+// Limits on setup progress reports.
 const (
-	MaxProgressText  = 512 // bytes of one line
-	MaxProgressSteps = 256 // lines of one report
+	MaxProgressText  = 512 // bytes per line
+	MaxProgressSteps = 256 // lines per report
 )
 
-// A SetupStep is one line of an install's log: the beginning of a step, or,
-// without Step, a line that the script said.
+// A SetupStep is one line of an install log: the start of a step or, if Step is empty,
+// a line of script output.
 type SetupStep struct {
 	At      time.Time `json:"at"`
 	Step    string    `json:"step,omitempty"`
-	Percent int       `json:"percent"` // of the install, when the line came
+	Percent int       `json:"percent"` // overall progress at the time of the line
 	Text    string    `json:"text,omitempty"`
 }
 
-// A SetupProgress is a batch of lines, oldest first. Session is the one that the
-// approval is bound to.
+// A SetupProgress is a batch of install log lines, oldest first. Session must be the
+// bus session that the approval is bound to.
 type SetupProgress struct {
 	Epoch   int64       `json:"setup_epoch"`
 	Session string      `json:"session"`
 	Steps   []SetupStep `json:"steps"`
-	Dropped int         `json:"dropped,omitempty"` // lines that the booter left out before these
+	Dropped int         `json:"dropped,omitempty"` // number of earlier lines that the booter dropped
 }
 
-// An InstallOutcome is how a setup ended, or that it has not.
+// An InstallOutcome is the status of a setup.
 type InstallOutcome string
 
 const (
@@ -38,15 +38,15 @@ const (
 // InstallOutcomes lists every outcome.
 var InstallOutcomes = []InstallOutcome{InstallRunning, InstallComplete, InstallFailed}
 
-// An InstallLine is a numbered line of an install's log. Numbers start at 1;
-// where some are missing, lines were left out to bound the log.
+// An InstallLine is a numbered line of an install log. Numbers start at 1; gaps mark
+// lines that were dropped to limit the log's size.
 type InstallLine struct {
 	N int64 `json:"n"`
 	SetupStep
 }
 
-// An InstallLog is what is known of one approved setup. It is kept after its
-// end, whatever that was.
+// An InstallLog is the record of one approved setup. It is retained after success and
+// after failure.
 type InstallLog struct {
 	OperationID string         `json:"operation_id"`
 	ServerUUID  string         `json:"server_uuid"`
@@ -54,22 +54,22 @@ type InstallLog struct {
 	StartedAt   time.Time      `json:"started_at"`
 	EndedAt     *time.Time     `json:"ended_at,omitempty"`
 	Outcome     InstallOutcome `json:"outcome"`
-	Reason      string         `json:"reason,omitempty"` // of a failure
-	Step        string         `json:"step,omitempty"`   // the last that began
+	Reason      string         `json:"reason,omitempty"` // cause of a failure
+	Step        string         `json:"step,omitempty"`   // most recently started step
 	StepText    string         `json:"step_text,omitempty"`
 	Percent     int            `json:"percent"`
 	Last        int64          `json:"last"` // number of the last line
 	Lines       []InstallLine  `json:"lines" nullable:"false"`
-	Stdout      string         `json:"stdout,omitempty"` // the end of what the script answered, without secrets
+	Stdout      string         `json:"stdout,omitempty"` // tail of the script's output, with secrets redacted
 	Stderr      string         `json:"stderr,omitempty"`
 }
 
-// An InstallQuery names a setup by its operation, or by its machine and epoch.
+// An InstallQuery selects a setup by operation ID, or by machine and epoch.
 type InstallQuery struct {
 	OperationID string
 	ServerUUID  string
-	Epoch       int64 // 0: the newest
-	After       int64 // only lines with a higher number
-	// Wait is how long to wait for a line after After, or for the end.
+	Epoch       int64 // 0 selects the newest
+	After       int64 // return only lines with a higher number
+	// Wait is how long to wait for a new line or the end of the setup.
 	Wait time.Duration
 }

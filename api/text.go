@@ -8,29 +8,29 @@ import (
 	"unicode/utf8"
 )
 
-// IsControlOrFormat tells whether a character does something to the text around it instead of
-// being seen: it moves a cursor (Cc of Unicode), turns the direction of writing or
-// hides in a word (Cf), or breaks a line (Zl, Zp). A text with it may read
-// otherwise than it is.
+// IsControlOrFormat reports whether r is a Unicode control (Cc), format (Cf) or line or
+// paragraph separator (Zl, Zp) character. These can move the cursor, reverse the text
+// direction or hide, and so disguise a string.
 func IsControlOrFormat(r rune) bool {
 	return unicode.In(r, unicode.Cc, unicode.Cf, unicode.Zl, unicode.Zp)
 }
 
-// Printable tells whether a text is one line that reads as it is. What a person
-// writes is refused when it is not.
+// Printable reports whether s is a single line of valid UTF-8 without control or format
+// characters. Operator input must be printable.
 func Printable(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || IsControlOrFormat(r) })
 }
 
-// OneOf refuses a field's word that is none of those it may be, and names them all.
+// OneOf returns a CodeInvalid problem listing the allowed values if s is not one of
+// them.
 func OneOf[S ~string](field string, s S, of []S) error {
 	if slices.Contains(of, s) {
 		return nil
 	}
-	return Invalid(field, "%.40q is none of %s", s, JoinList(of))
+	return Invalid(field, "%.40q is not one of %s", s, JoinList(of))
 }
 
-// JoinList names several words, as a list.
+// JoinList joins values with commas.
 func JoinList[S ~string](of []S) string {
 	all := make([]string, len(of))
 	for i, w := range of {
@@ -39,8 +39,8 @@ func JoinList[S ~string](of []S) string {
 	return strings.Join(all, ", ")
 }
 
-// Count says how many there are of something: "1 node", "2 nodes". What is not made
-// many by an s says how it is.
+// Count formats a quantity, as in "1 node" or "2 nodes". The optional many is an
+// irregular plural.
 func Count[N ~int | ~int64](n N, one string, many ...string) string {
 	switch {
 	case n == 1:
@@ -51,7 +51,7 @@ func Count[N ~int | ~int64](n N, one string, many ...string) string {
 	return fmt.Sprintf("%d %ss", n, one)
 }
 
-// Times says how often: "once", "3 times".
+// Times formats a frequency, as in "once" or "3 times".
 func Times[N ~int | ~int64](n N) string {
 	if n == 1 {
 		return "once"
@@ -59,8 +59,8 @@ func Times[N ~int | ~int64](n N) string {
 	return fmt.Sprintf("%d times", n)
 }
 
-// OneLine makes a text printable, with a blank for each character that is not: what
-// a machine says is kept all the same.
+// OneLine replaces each unprintable character of s with a space. It is for text from
+// machines, which is sanitized rather than rejected.
 func OneLine(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r == utf8.RuneError || IsControlOrFormat(r) {

@@ -11,7 +11,8 @@ type TicketService interface {
 	IssueTicket(ctx context.Context, serverUUID string, r TicketRequest) (Ticket, error)
 }
 
-// TicketKind says what a ticket opens; a machine keeps one key for each.
+// TicketKind is the service that a ticket grants access to. A machine has one key per
+// kind.
 type TicketKind string
 
 const (
@@ -23,13 +24,13 @@ const (
 // TicketKinds lists every kind.
 var TicketKinds = []TicketKind{TicketConsole, TicketMetadata, TicketMove}
 
-// A TicketRequest asks for a ticket to one machine.
+// A TicketRequest requests a ticket for one machine.
 type TicketRequest struct {
 	Kind    TicketKind `json:"kind"`
-	Seconds int        `json:"seconds,omitempty"` // 0: as long as its kind may live
+	Seconds int        `json:"seconds,omitempty"` // 0 means the maximum for its kind
 }
 
-// A Ticket proves to a machine that the control plane sent its holder.
+// A Ticket proves to a machine that the control plane authorized its holder.
 type Ticket struct {
 	ServerUUID string     `json:"server_uuid"`
 	Kind       TicketKind `json:"kind"`

@@ -11,8 +11,8 @@ func (c *Client) Register(ctx context.Context, r api.RegisterRequest) (api.Regis
 	return fetch[api.RegisterReply](ctx, c, post(r, "/v1/agent/register"))
 }
 
-// RegisterStatus is not tried again once it was sent: the answer may have held
-// the key, which is delivered once.
+// RegisterStatus polls for approval. It is not retried once the request was sent,
+// because the lost response may have held the key, which is delivered only once.
 func (c *Client) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (api.RegisterStatus, error) {
 	k := get("/v1/agent/register/status").with(map[string]string{"poll_token": pollToken}).waiting(wait)
 	k.once = true
@@ -27,8 +27,8 @@ func (c *Client) Heartbeat(ctx context.Context, h api.Heartbeat) (api.HeartbeatR
 	return fetch[api.HeartbeatReply](ctx, c, post(h, "/v1/agent/heartbeat"))
 }
 
-// Enroll is not tried again by itself: whoever calls it repeats it with the same
-// nonce when the answer is lost.
+// Enroll redeems an enrollment token. It does not retry after a lost response; the
+// caller should retry with the same nonce.
 func (c *Client) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
 	return fetch[api.EnrollReply](ctx, c, post(r, "/v1/agent/enrol"))
 }

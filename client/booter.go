@@ -39,8 +39,8 @@ func (c *Client) ImageByDigest(ctx context.Context, digest string) (api.Image, e
 	return c.Image(ctx, digest)
 }
 
-// Blob opens a blob; the caller closes it and compares the digest. It is not
-// bounded in time, only by ctx.
+// Blob opens a blob for reading. The caller must close it and verify the digest. It has
+// no timeout other than ctx.
 func (c *Client) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
 	resp, err := c.send(ctx, get("/v1/blobs", digest), nil, 0)
 	if err != nil {

@@ -1,8 +1,13 @@
-// Package client is the API seen from afar: one struct that is a api.Fleet,
-// a api.ForBooter, a api.ForHost and api.Accounts, over HTTPS.
+// Package client is the Go client of muster's HTTPS API. A [Client] implements
+// [api.Fleet], [api.OperatorService], [api.BooterService], [api.AgentService] and
+// [api.LinkService]; its methods are documented on those interfaces.
 //
-// The root process of every machine carries it, so it must never import the
-// server's side, SQL or HTML, and must never write a token into an error.
+// An error response is returned as an [*api.Problem], and a call that got no response
+// as an [*Unreachable]. Calls time out after 30 seconds plus any long-poll wait, and
+// make up to three attempts when retrying is safe.
+//
+// The agent links this package and runs as root on every machine, so the package must
+// not import server code, SQL or HTML. Errors must never contain a token.
 package client
 
 import (
@@ -18,25 +23,24 @@ import (
 	"muster.internal/api"
 )
 
-// Limits of a call.
+// Per-call limits.
 const (
-	callTimeout = 30 * time.Second // beyond what a long poll waits by itself
-	answerLimit = 64 << 20         // bytes of one JSON answer
-	tries       = 3                // of a call that may be repeated
+	callTimeout = 30 * time.Second // added to the wait of a long poll
+	answerLimit = 64 << 20         // bytes per JSON response
+	tries       = 3                // for calls that can be retried
 )
 
-// A Client talks to one control plane. Make it with New; copies made by
-// WithToken share its connections.
+// A Client calls one control plane. Create it with New. It is safe for concurrent use,
+// and copies made by WithToken share its connections.
 type Client struct {
 	url   string
 	token string
-	pair  bool // it has a certificate of its own
+	pair  bool // the client has a certificate
 	http  *http.Client
-	// Pause waits between tries; tests replace it. It returns early when ctx ends.
+	// Pause waits between attempts and returns early when ctx ends. Tests replace it.
 	Pause func(ctx context.Context, d time.Duration)
 }
 
-// The methods are those of the root package's interfaces and are described there.
 var (
 	_ api.Fleet           = (*Client)(nil)
 	_ api.BooterService   = (*Client)(nil)
@@ -45,8 +49,9 @@ var (
 	_ api.OperatorService = (*Client)(nil)
 )
 
-// New makes a client of the control plane at url (https://host:port) that
-// trusts t and presents token. An empty token is for the anonymous calls.
+// New returns a client for the control plane at rawURL (https://host:port). It verifies
+// the server according to t and authenticates with token, which may be empty for
+// anonymous calls. New does not connect; it fails only if rawURL or t is malformed.
 func New(rawURL, token string, t Trust) (*Client, error) {
 	u, err := url.Parse(rawURL)
 	if err != nil || u.Scheme != "https" || u.Host == "" {
@@ -64,28 +69,28 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 		IdleConnTimeout:       90 * time.Second,
 		ExpectContinueTimeout: 5 * time.Second,
 		MaxIdleConnsPerHost:   4,
-		// A host asks one thing at a time, and a fleet of them waits: a connection
-		// of HTTP/1.1 costs the control plane half the memory.
+		// Agents make one request at a time and mostly wait. For them, an HTTP/1.1
+		// connection costs the control plane half the memory of HTTP/2.
 		ForceAttemptHTTP2: t.Pair == nil,
 	}
 	return &Client{
 		url: strings.TrimSuffix(rawURL, "/"), token: token, pair: t.Pair != nil, Pause: pause,
 		http: &http.Client{
 			Transport: transport,
-			// A token goes nowhere but where it was meant to go.
+			// Never follow redirects, which could leak the token.
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		},
 	}, nil
 }
 
-// WithToken is the same client speaking for somebody else.
+// WithToken returns a copy of c that authenticates with token.
 func (c *Client) WithToken(token string) *Client {
 	d := *c
 	d.token = token
 	return &d
 }
 
-// Close drops idle connections.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 func pause(ctx context.Context, d time.Duration) {
@@ -97,9 +102,10 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// Unreachable is the error of a call that got no answer.
+// Unreachable is the error of a call that got no response. The server may still have
+// performed the operation.
 type Unreachable struct {
-	URL string // of the control plane
+	URL string // the control plane's URL
 	Err error
 }
 
@@ -109,7 +115,8 @@ func (e *Unreachable) Error() string {
 
 func (e *Unreachable) Unwrap() error { return e.Err }
 
-// unreachable drops net/http's wrapper, whose text repeats the query.
+// unreachable wraps err in an *Unreachable. It strips net/http's wrapper, whose text
+// includes the query and so may include a poll token.
 func (c *Client) unreachable(err error) error {
 	var u *url.Error
 	if errors.As(err, &u) {

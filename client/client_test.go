@@ -18,7 +18,8 @@ import (
 	"muster.internal/api"
 )
 
-// answering runs a server that answers the nth request (from 1) by h.
+// newTestClient returns a client of a server whose handler h receives the request
+// number, starting at 1.
 func answering(t *testing.T, h func(n int, w http.ResponseWriter, r *http.Request)) (*Client, *atomic.Int32) {
 	t.Helper()
 	n := new(atomic.Int32)
@@ -39,9 +40,9 @@ func problemWith(w http.ResponseWriter, status int, body string) {
 	_, _ = w.Write([]byte(body))
 }
 
-const away = `{"title":"unavailable","status":503,"code":"unavailable","detail":"the store is away","retry_after":3}`
+const away = `{"title":"unavailable","status":503,"code":"unavailable","detail":"the database is down","retry_after":3}`
 
-// TestRetries: what is safe is tried again, what is not is not.
+// TestRetries checks that only safe calls are retried.
 func TestRetries(t *testing.T) {
 	c, n := answering(t, func(n int, w http.ResponseWriter, r *http.Request) {
 		if n < 3 {
@@ -57,7 +58,7 @@ func TestRetries(t *testing.T) {
 		t.Fatalf("%v %v after %d requests", nodes, err, n.Load())
 	}
 	if len(pauses) != 2 || pauses[0] != 3*time.Second {
-		t.Errorf("paused %v, want what Retry-After says", pauses)
+		t.Errorf("paused %v, want the Retry-After delay", pauses)
 	}
 
 	for name, ask := range map[string]func(c *Client) error{
@@ -86,7 +87,8 @@ func (c *Client) Node404(ctx context.Context) (api.Registration, error) {
 	return c.Registration(ctx, "nobody")
 }
 
-// TestForeignAnswers: what a proxy or another server says becomes a problem too.
+// TestNonMusterResponses checks the errors for responses from proxies and other
+// servers.
 func TestForeignAnswers(t *testing.T) {
 	c, _ := answering(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "<html>go away", http.StatusForbidden)
@@ -108,7 +110,8 @@ func TestForeignAnswers(t *testing.T) {
 	}
 }
 
-// TestErrorsHoldNoSecrets: neither token nor poll token show in an error.
+// TestErrorsContainNoSecrets checks that errors contain neither the token nor a poll
+// token.
 func TestErrorsHoldNoSecrets(t *testing.T) {
 	c, err := New("https://127.0.0.1:1", "mus_aaaa_planted", Trust{})
 	if err != nil {
@@ -156,17 +159,17 @@ func TestTrust(t *testing.T) {
 	}
 	for _, bad := range []Trust{{Fingerprint: "abc"}, {CA: []byte("not PEM")}} {
 		if _, err := New(srv.URL, "", bad); err == nil {
-			t.Errorf("%v was taken", bad)
+			t.Errorf("%v was accepted", bad)
 		}
 	}
 	for _, bad := range []string{"http://x", "x", "", "https://"} {
 		if _, err := New(bad, "", Trust{}); err == nil {
-			t.Errorf("address %q was taken", bad)
+			t.Errorf("address %q was accepted", bad)
 		}
 	}
 }
 
-// TestCallEndsWithContext: a server that never answers.
+// TestCallEndsWithContext cancels a call to a server that never responds.
 func TestCallEndsWithContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	c, _ := answering(t, func(_ int, w http.ResponseWriter, r *http.Request) {
@@ -188,7 +191,8 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// TestStaysSmall: the root process of every machine carries this package.
+// TestDependencies keeps the package small, because the agent links it and runs as
+// root.
 func TestStaysSmall(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", ".").Output()
 	if err != nil {

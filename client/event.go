@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	// streamSilence is how long a stream may say nothing; the server marks its
-	// place every 15 s.
+	// streamIdleTimeout is how long an event stream may be idle. The server sends a
+	// checkpoint every 15 seconds.
 	streamSilence = 50 * time.Second
 	maxEventLine  = 8 << 20
 )
 
-// Events follows one stream until it ends: by ctx, by f, or by the server and
-// the network, which is an *Unreachable or a problem of code unavailable. Who
-// wants to go on then asks again after the last ID.
+// Events streams events to f until ctx ends, f returns an error, or the stream is
+// interrupted. An interruption is returned as an *Unreachable or a CodeUnavailable
+// problem; to resume, call Events again with the last ID received.
 func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
 	streaming, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -45,24 +45,24 @@ func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 	}
 	defer resp.Body.Close()
 	if kind := resp.Header.Get("Content-Type"); !strings.HasPrefix(kind, "text/event-stream") {
-		return fmt.Errorf("%s answers with %.40q where events are due (is it muster?)", c.url, kind)
+		return fmt.Errorf("%s returned content type %.40q instead of an event stream (is it a muster control plane?)", c.url, kind)
 	}
 	err = readEvents(resp.Body, func() { silence.Reset(streamSilence) }, f)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case streaming.Err() != nil:
-		return c.unreachable(fmt.Errorf("nothing was heard for %s", streamSilence))
+		return c.unreachable(fmt.Errorf("no data received for %s", streamSilence))
 	case errors.Is(err, errStream):
 		return c.unreachable(err)
 	}
 	return err
 }
 
-var errStream = errors.New("the event stream broke off")
+var errStream = errors.New("the event stream was interrupted")
 
-// readEvents reads server-sent events (WHATWG HTML, section 9.2). What comes
-// after the last blank line is no event.
+// readEvents parses server-sent events (WHATWG HTML, section 9.2). It discards an
+// incomplete event at the end.
 func readEvents(r io.Reader, alive func(), f func(api.FeedEvent) error) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 16<<10), maxEventLine)
@@ -117,7 +117,7 @@ func dispatch(kind, id string, data []byte, f func(api.FeedEvent) error) error {
 	}
 	var e api.FeedEvent
 	if err := json.Unmarshal(data, &e); err != nil {
-		return fmt.Errorf("an event cannot be decoded: %w", err)
+		return fmt.Errorf("cannot decode event: %w", err)
 	}
 	return f(e)
 }

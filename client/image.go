@@ -24,7 +24,8 @@ func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
 	return err == nil, err
 }
 
-// PutBlob sends size bytes of r. It is not bounded in time, only by ctx.
+// PutBlob uploads size bytes from r. It has no timeout other than ctx, and is never
+// retried.
 func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
 	resp, err := c.send(ctx, call{method: http.MethodPut, path: join([]string{"/v1/blobs", digest}), stream: r}, io.LimitReader(r, size), size)
 	if err != nil {

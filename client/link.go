@@ -7,8 +7,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// LinkCertificate takes the token, which is the agent key, or without one the
-// client's certificate.
+// LinkCertificate authenticates with the client's token (the agent key) or, if there is
+// none, with its certificate.
 func (c *Client) LinkCertificate(ctx context.Context, r api.CertificateRequest) (api.Certificate, error) {
 	return fetch[api.Certificate](ctx, c, post(r, "/v1/link/certificate"))
 }
@@ -37,7 +37,7 @@ func (c *Client) LinkProfile(ctx context.Context, p api.Profile) error {
 	return c.do(ctx, put(p, "/v1/link/profile").byPair())
 }
 
-// ownedList is the mirror as it travels.
+// ownedList is the wire format of the agent's managed resources.
 type ownedList struct {
 	Owned []resource.Owned `json:"owned"`
 }

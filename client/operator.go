@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// Login exchanges a password for a token; WithToken makes the client that uses it.
+// Login exchanges a password for a token. Pass the token to WithToken.
 func (c *Client) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	return fetch[api.Token](ctx, c, post(l, "/v1/login"))
 }

@@ -17,19 +17,19 @@ import (
 	"muster.internal/api"
 )
 
-// A call is one request to be made.
+// A call describes one API request.
 type call struct {
 	method, path string
 	query        url.Values
-	in, out      any           // JSON
-	wait         time.Duration // what the server may take on purpose
-	stream       io.Reader     // instead of in
-	once         bool          // never repeat, although it reads like a safe one
-	paired       bool          // the certificate says who asks, where there is one
+	in, out      any           // JSON request and response bodies
+	wait         time.Duration // long-poll duration
+	stream       io.Reader     // raw request body, instead of in
+	once         bool          // never retry, although the method is safe
+	paired       bool          // authenticate with the client certificate, if there is one
 }
 
-// do makes a call and decodes the answer. What is safe is tried again; what is
-// not is tried again only when no connection was made.
+// do performs a call and decodes the response. Safe calls are retried; others are
+// retried only if the connection could not be established.
 func (c *Client) do(ctx context.Context, k call) error {
 	var body []byte
 	if k.in != nil {
@@ -73,15 +73,15 @@ func (c *Client) once(ctx context.Context, k call, body []byte, limit time.Durat
 		return c.unreachable(err)
 	}
 	if len(data) > answerLimit {
-		return fmt.Errorf("the answer of %s %s is larger than %d bytes", k.method, k.path, answerLimit)
+		return fmt.Errorf("the response to %s %s exceeds %d bytes", k.method, k.path, answerLimit)
 	}
 	if err := json.Unmarshal(data, k.out); err != nil {
-		return fmt.Errorf("the answer of %s %s cannot be decoded (is %s muster?): %w", k.method, k.path, c.url, err)
+		return fmt.Errorf("cannot decode the response to %s %s (is %s a muster control plane?): %w", k.method, k.path, c.url, err)
 	}
 	return nil
 }
 
-// send makes one request; an error status becomes its problem.
+// send sends one request. It returns an error status as an *api.Problem.
 func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (*http.Response, error) {
 	target := c.url + k.path
 	if len(k.query) > 0 {
@@ -89,13 +89,13 @@ func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (
 	}
 	req, err := http.NewRequestWithContext(ctx, k.method, target, body)
 	if err != nil {
-		return nil, fmt.Errorf("%s is no part of an address", k.path)
+		return nil, fmt.Errorf("invalid request path %s", k.path)
 	}
 	req.ContentLength = size
 	switch {
 	case k.stream != nil:
 		req.Header.Set("Content-Type", "application/octet-stream")
-		req.Header.Set("Expect", "100-continue") // do not send a gigabyte to hear no
+		req.Header.Set("Expect", "100-continue") // let the server reject a large upload before it is sent
 	case body != nil:
 		req.Header.Set("Content-Type", "application/json")
 	}
@@ -113,13 +113,13 @@ func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (
 	return resp, nil
 }
 
-// problem reads the problem of an error answer, or makes one for an answer
-// that is not muster's (a proxy's, say).
+// decodeProblem returns the problem in an error response. If the response did not come
+// from muster (but from a proxy, for example), it builds one from the status.
 func problem(resp *http.Response, k call) error {
 	p := new(api.Problem)
 	data, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if json.Unmarshal(data, p) != nil || p.Code == "" {
-		p = api.Problemf(api.CodeForStatus(resp.StatusCode), "%s %s was answered with %s", k.method, k.path, resp.Status)
+		p = api.Problemf(api.CodeForStatus(resp.StatusCode), "%s %s returned %s", k.method, k.path, resp.Status)
 	}
 	p.Status = resp.StatusCode
 	if s, err := strconv.Atoi(resp.Header.Get("Retry-After")); err == nil && p.RetryAfter == 0 {
@@ -128,10 +128,10 @@ func problem(resp *http.Response, k call) error {
 	return p
 }
 
-// again tells whether a failed call may be repeated without harm.
+// isRetryable reports whether a failed call can safely be retried.
 func again(k call, err error) bool {
 	if k.stream != nil {
-		return false // the reader is spent
+		return false // the body has been consumed
 	}
 	var p *api.Problem
 	safe := !k.once && (k.method == http.MethodGet || k.method == http.MethodHead)
@@ -145,7 +145,7 @@ func again(k call, err error) bool {
 	return safe && !errors.Is(err, ErrUntrusted)
 }
 
-// fetch makes a call whose answer is a T.
+// fetch performs a call whose response is a T.
 func fetch[T any](ctx context.Context, c *Client, k call) (T, error) {
 	var out T
 	k.out = &out
@@ -157,7 +157,7 @@ func fetch[T any](ctx context.Context, c *Client, k call) (T, error) {
 	return out, nil
 }
 
-// items makes a call whose answer is a list.
+// fetchList performs a call whose response is a list of T.
 func items[T any](ctx context.Context, c *Client, k call) ([]T, error) {
 	l, err := fetch[struct {
 		Items []T `json:"items"`
@@ -189,7 +189,8 @@ func (k call) with(q map[string]string) call {
 	return k
 }
 
-// waiting makes k a long poll. The wire counts whole seconds.
+// withWait makes k a long poll. d is capped at a minute and rounded up to whole
+// seconds.
 func (k call) waiting(d time.Duration) call {
 	k.wait = min(max(d, 0), time.Minute)
 	if s := int((k.wait + time.Second - 1) / time.Second); s > 0 {
@@ -198,20 +199,20 @@ func (k call) waiting(d time.Duration) call {
 	return k
 }
 
-// byPair makes a call that the client's certificate speaks for.
+// withCertificate makes k authenticate with the client certificate.
 func (k call) byPair() call {
 	k.paired = true
 	return k
 }
 
-// join puts a path together: the first segment is ours, the others are what
-// callers gave and are escaped.
+// joinPath builds a URL path. The first segment is a constant; the others come from
+// callers and are escaped.
 func join(segments []string) string {
 	b := new(strings.Builder)
 	b.WriteString(segments[0])
 	for _, s := range segments[1:] {
 		if s == "" || s == "." || s == ".." {
-			s = "-" // a segment that names nothing, instead of another route
+			s = "-" // match nothing rather than a different route
 		}
 		b.WriteString("/" + url.PathEscape(s))
 	}
@@ -220,5 +221,5 @@ func join(segments []string) string {
 
 func number[N int | int64](n N) string { return strconv.FormatInt(int64(n), 10) }
 
-// dashed is how paths spell an event.
+// eventSegment returns the form of an event name used in URL paths.
 func dashed(e api.Event) string { return strings.ReplaceAll(string(e), "_", "-") }

@@ -11,22 +11,23 @@ import (
 	"strings"
 )
 
-// Trust says which control plane is believed: the CA itself, or the SHA-256
-// fingerprint of its certificate. The zero value trusts the system's roots.
+// Trust configures how the control plane is verified: by its CA certificate, or by that
+// certificate's SHA-256 fingerprint. The zero value uses the system roots.
 type Trust struct {
 	CA          []byte // PEM
-	Fingerprint string // of the CA's DER, 64 hex digits; "sha256:", colons and case do not matter
-	// AnyTime believes what the fingerprint names whatever this machine's clock
-	// says, for whoever asks what the time is. It is not for secrets.
+	Fingerprint string // 64 hex digits, of the CA's DER encoding; a "sha256:" prefix, colons and case are ignored
+	// AnyTime ignores certificate validity periods when verifying by Fingerprint, so
+	// that a machine with a wrong clock can fetch the time. Do not send secrets with
+	// it.
 	AnyTime bool
-	// Pair is what this client shows of itself: a node's certificate and its key.
-	// Another certificate takes another client.
+	// Pair is the client certificate and key of a node. To change it, create a new
+	// Client.
 	Pair *tls.Certificate
 }
 
-// ErrUntrusted is in the error of a call to a server that is not the one whose
-// fingerprint was named; no byte of the request has reached it.
-var ErrUntrusted = errors.New("the server is not the one that was named")
+// ErrUntrusted is wrapped by the error of a call to a server that does not match
+// Trust.Fingerprint. No part of the request was sent.
+var ErrUntrusted = errors.New("the server does not match the pinned CA")
 
 func (t Trust) config() (*tls.Config, error) {
 	conf := &tls.Config{MinVersion: tls.VersionTLS13}
@@ -45,14 +46,14 @@ func (t Trust) config() (*tls.Config, error) {
 		if err != nil || len(want) != sha256.Size {
 			return nil, fmt.Errorf("%q is not a SHA-256 fingerprint of 64 hex digits", t.Fingerprint)
 		}
-		conf.InsecureSkipVerify = true // in favour of pinned, which checks more
+		conf.InsecureSkipVerify = true // verifyPinned verifies instead
 		conf.VerifyConnection = func(cs tls.ConnectionState) error { return pinned(cs, want, t.AnyTime) }
 	}
 	return conf, nil
 }
 
-// pinned demands that the server's chain ends in the named CA, before a byte of
-// the request is sent. VerifyConnection runs on resumed connections too.
+// verifyPinned checks that the server's chain ends in the CA with fingerprint want. It
+// runs before the request is sent, also on resumed connections.
 func pinned(cs tls.ConnectionState, want []byte, anyTime bool) error {
 	if len(cs.PeerCertificates) == 0 {
 		return ErrUntrusted

@@ -38,14 +38,14 @@ func TestOperatorEvents(t *testing.T) {
 				ask = [3]string{"POST", c.path + "/" + i.Verb, ""}
 			}
 			status, problem := p.raw(ask[0], ask[1], key, ask[2])
-			if status == 405 || strings.Contains(problem.Detail, "has no event") || strings.Contains(problem.Detail, "there is nothing at") {
+			if status == 405 || strings.Contains(problem.Detail, "has no operator event") || strings.Contains(problem.Detail, "no such route") {
 				t.Errorf("%s %s: %d %s", ask[0], ask[1], status, problem.Detail)
 			}
 		}
 		for _, i := range lifecycle.Events() {
 			verb := strings.ReplaceAll(string(i.Event), "_", "-")
 			if i.Subject == c.on && !verbs[verb] {
-				if status, problem := p.raw("POST", c.path+"/"+verb, key, ""); status != 404 || !strings.Contains(problem.Detail, "has no event") {
+				if status, problem := p.raw("POST", c.path+"/"+verb, key, ""); status != 404 || !strings.Contains(problem.Detail, "has no operator event") {
 					t.Errorf("nobody may say %s, and it is answered with %d %s", verb, status, problem.Detail)
 				}
 			}

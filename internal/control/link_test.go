@@ -128,7 +128,7 @@ func TestLink(t *testing.T) {
 		}
 		p.ok(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: true, Since: p.clock()}}))
 		p.refused(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Reason: "\x1b[2J"}}), api.CodeInvalid)
-		for node, want := range map[string]string{a.node: "", b.node: "its host was never linked"} {
+		for node, want := range map[string]string{a.node: "", b.node: "the agent has never connected"} {
 			h := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, node) })
 			if h.UnavailableReason != want || len(h.Placements) != map[bool]int{true: 1}[node == b.node] {
 				p.Errorf("health of %s: %+v", node, h)

@@ -63,7 +63,7 @@ func TestEnrolSendsNothing(t *testing.T) {
 		code     int
 		says     string
 	}{
-		"another fingerprint": {"-", c.word(t, func(t *enrolltoken.Token) { t.Fingerprint = make([]byte, 32) }), exitUntrusted, "not the one that was named"},
+		"another fingerprint": {"-", c.word(t, func(t *enrolltoken.Token) { t.Fingerprint = make([]byte, 32) }), exitUntrusted, "does not match the pinned CA"},
 		"cut":                 {"-", good[:len(good)-9], exitTokenDamaged, "cut short"},
 		"nothing":             {"-", "", exitTokenDamaged, "no enrolment token came"},
 		"another word":        {"-", "q2qywnguwzb4\n", exitTokenDamaged, "not an enrolment token"},

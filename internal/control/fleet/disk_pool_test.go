@@ -81,9 +81,9 @@ func TestPoolKeepsItsDisks(t *testing.T) {
 				t.Errorf("generation %d: got %s, want %s", d.Generation, got, want)
 			}
 		}
-		refused(0, "its host was never linked")
+		refused(0, "the agent has never connected")
 		linkedAs(t, s, node, 3, inventory.Profile{})
-		refused(0, "too old to say how it is")
+		refused(0, "too old to report the pool status")
 		linkedAs(t, s, node, 4, inventory.Profile{})
 		refused(0, "has not reported an open pool")
 		poolSays(t, s, node, 0, disks[0])

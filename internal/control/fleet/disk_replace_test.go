@@ -58,7 +58,7 @@ func TestReplaceDisk(t *testing.T) {
 		g.says(0, small, full, a, b, c)
 
 		linkedAs(t, s, node, 4, inventory.Profile{})
-		refused(disks[0].ID, "A1", "too old to put another disk into it")
+		refused(disks[0].ID, "A1", "too old to replace a pool member")
 		linkedAs(t, s, node, 5, inventory.Profile{})
 		refused(disks[0].ID, "A1", "has not reported an open pool")
 		poolSays(t, s, node, 1, disks...)

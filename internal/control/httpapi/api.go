@@ -1,9 +1,9 @@
-// Package api speaks HTTP for a control plane: it decodes and checks requests,
-// decides once and in one place who may make them, and writes answers and
-// problems. Its OpenAPI document is made from the same Go types.
+// Package httpapi serves the HTTP API of a control plane. It decodes and validates
+// requests, authorizes them in one place, and encodes responses and problems. The
+// OpenAPI document is generated from the same Go types.
 //
-// It must never touch the store, decide anything about a machine, or write a
-// secret (bearer, body, poll token) to the log.
+// The package must not access the database, make decisions about machines, or log
+// secrets (bearer tokens, bodies, poll tokens).
 package httpapi
 
 import (
@@ -29,22 +29,22 @@ import (
 	"muster.internal/api"
 )
 
-// A Service is what the API speaks for.
+// A Service is the control plane behind the API.
 type Service interface {
-	// Authenticate tells whose proof this is. What does not
-	// authenticate is a problem of code unauthenticated, whatever the reason;
-	// a source that guesses too often gets too_many_requests.
+	// Authenticate returns the caller that the credentials belong to. Every
+	// authentication failure is a CodeUnauthenticated problem, except that a source
+	// with too many failures gets CodeTooMany.
 	Authenticate(ctx context.Context, p Proof, source string) (api.Caller, error)
-	// Trusted waits for as long as the proof authenticates, and then says why
-	// it does not any more; nil: ctx ended first.
+	// Trusted blocks while the credentials remain valid, then returns the reason why
+	// they no longer are. It returns nil if ctx ends first.
 	Trusted(ctx context.Context, p Proof, source string) error
-	// As is the service as this caller sees it. Access has been decided before.
+	// As returns a session for a caller that has already been authorized.
 	As(c api.Caller) Session
-	// Ready is nil when requests can be answered (the store is reachable).
+	// Ready returns nil if requests can be served, which requires the database.
 	Ready(ctx context.Context) error
 }
 
-// A Session is one caller's view of everything that the API offers.
+// A Session performs API operations on behalf of one caller.
 type Session interface {
 	api.Fleet
 	api.BooterService
@@ -53,28 +53,28 @@ type Session interface {
 	api.OperatorService
 }
 
-// A Proof is what a request comes with to say who it is from: a token or key,
-// or the certificate of its connection, whose key the peer has, and of which
-// nothing else is known yet.
+// Credentials are the unverified credentials of a request: a token or API key, or the
+// connection's client certificate. For a certificate, TLS has proved only that the peer
+// holds its key.
 type Proof struct {
 	Bearer      string
 	Certificate *x509.Certificate
 }
 
-// Options of an API.
+// Options configures an API.
 type Options struct {
-	Version string // of the program, shown in the document
+	Version string // program version, for the OpenAPI document
 	Log     *slog.Logger
 }
 
-// A Route is one row of the API: what is asked and which actions permit it.
-// Any one of the actions suffices.
+// A Route is one endpoint and the actions that permit it. Any one of the actions is
+// sufficient.
 type Route struct {
 	Method, Path string
 	Actions      []api.Action
 }
 
-// An API is the HTTP handler. Make it with New.
+// An API is the HTTP handler. Create it with New.
 type API struct {
 	svc     Service
 	log     *slog.Logger
@@ -82,18 +82,18 @@ type API struct {
 	huma    huma.API
 	routes  []Route
 	spec    []byte        // the OpenAPI document
-	large   chan struct{} // strangers' large bodies under way
-	huge    chan struct{} // people's huge ones
-	said    bodies        // those of nodes
-	streams chan struct{} // event streams under way
-	polls   chan struct{} // long polls that wait
-	strange chan struct{} // those of strangers
-	nodes   chan struct{} // those of nodes
+	large   chan struct{} // semaphore for large anonymous bodies
+	huge    chan struct{} // semaphore for huge operator bodies
+	said    bodies        // limits the requests of nodes
+	streams chan struct{} // semaphore for event streams
+	polls   chan struct{} // semaphore for long polls of operators and keys
+	strange chan struct{} // semaphore for anonymous long polls
+	nodes   chan struct{} // limits the requests of nodes
 	drain   context.Context
 	stop    context.CancelFunc
 }
 
-// New makes an API on a service.
+// New returns an API that serves svc.
 func New(svc Service, o Options) *API {
 	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), large: make(chan struct{}, largeAtOnce), huge: make(chan struct{}, hugeOfPeople), said: bodies{nodes: map[string]int{}},
 		streams: make(chan struct{}, streamsAtOnce), polls: make(chan struct{}, pollsAtOnce), strange: make(chan struct{}, pollsAtOnce), nodes: make(chan struct{}, nodesAtOnce)}
@@ -102,14 +102,14 @@ func New(svc Service, o Options) *API {
 	}
 	a.drain, a.stop = context.WithCancel(context.Background())
 	cfg := huma.DefaultConfig("muster", o.Version)
-	cfg.Info.Description = "Carries computers through their life in a fleet. Errors are problems by RFC 9457."
-	cfg.CreateHooks = nil // they would put $schema into every answer
+	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
+	cfg.CreateHooks = nil // they would add $schema to every response
 	cfg.OpenAPIPath, cfg.DocsPath, cfg.SchemasPath = "", "", ""
 	cfg.RejectUnknownQueryParameters = true
 	strict := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: unmarshalStrict}
 	cfg.Formats = map[string]huma.Format{"application/json": strict, "json": strict}
 	cfg.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"bearer": {Type: "http", Scheme: "bearer", Description: "an operator's token or an API key"},
+		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
 	a.huma = humago.New(a.mux, cfg)
 	a.huma.UseMiddleware(a.admit)
@@ -152,14 +152,14 @@ func (a *API) registerRoutes() {
 	a.registerEventRoutes()
 }
 
-// Drain ends every long poll; the callers are told to come again. Call it
-// before shutting the server down.
+// Drain ends all long polls and streams with a response that asks the client to retry.
+// Call it before shutting down the server.
 func (a *API) Drain() { a.stop() }
 
-// Routes lists what the API serves.
+// Routes returns all routes.
 func (a *API) Routes() []Route { return append([]Route(nil), a.routes...) }
 
-// Document is the OpenAPI 3.1 document, indented.
+// Document returns the indented OpenAPI 3.1 document.
 func (a *API) Document() []byte { return append([]byte(nil), a.spec...) }
 
 func (a *API) document() []byte {
@@ -170,7 +170,7 @@ func (a *API) document() []byte {
 	return append(b, '\n')
 }
 
-// asked is what the log line of one request collects on its way.
+// requestInfo collects the fields of a request's log line.
 type asked struct {
 	caller api.Caller
 	err    error
@@ -188,9 +188,9 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if v == http.ErrAbortHandler {
 				panic(v)
 			}
-			a.log.Error("a request handler panicked", "method", fmt.Sprintf("%.32s", r.Method), "path", shownPath(r), "panic", v, "stack", string(debug.Stack()))
+			a.log.Error("request handler panicked", "method", fmt.Sprintf("%.32s", r.Method), "path", shownPath(r), "panic", v, "stack", string(debug.Stack()))
 			if out.status == 0 {
-				writeProblem(out, api.Problemf(api.CodeInternal, "muster failed at this request; its log says where"))
+				writeProblem(out, api.Problemf(api.CodeInternal, "internal error; see the musterd log for the stack trace"))
 			}
 		}
 		a.logRequest(r, q, out.status, time.Since(start))
@@ -212,22 +212,22 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.mux.ServeHTTP(out, r)
 }
 
-// badURL refuses what no key or name can contain, and what could be understood
-// in two ways, before anything else looks.
+// validateURL rejects ambiguous URLs and characters that no key or name can contain. It
+// runs before routing.
 func badURL(r *http.Request) *api.Problem {
 	bad := func(s string) bool { return strings.ContainsRune(s, 0) || !utf8.ValidString(s) }
 	if bad(r.URL.Path) {
 		return api.Invalid("path", "may not contain NUL or bytes that are not UTF-8")
 	}
 	if p := r.URL.EscapedPath(); r.Method != http.MethodConnect && p != "*" && !clean(p) {
-		return nothingAt(r) // the mux would answer with a redirect
+		return nothingAt(r) // the mux would redirect
 	}
 	if r.URL.RawQuery == "" {
 		return nil
 	}
 	query, err := url.ParseQuery(r.URL.RawQuery)
-	if err != nil { // whose text may repeat a poll token
-		return api.Invalid("query", "is not well formed: a name or value is encoded wrongly")
+	if err != nil { // its text may contain a poll token
+		return api.Invalid("query", "is malformed: a name or value is incorrectly encoded")
 	}
 	for name, values := range query {
 		if bad(name) {
@@ -237,7 +237,7 @@ func badURL(r *http.Request) *api.Problem {
 			return api.Invalid(name, "may not contain NUL or bytes that are not UTF-8")
 		}
 		if len(values) > 1 {
-			return api.Invalid(name, "is there more than once")
+			return api.Invalid(name, "appears more than once")
 		}
 	}
 	return nil
@@ -252,13 +252,13 @@ func clean(p string) bool {
 }
 
 func nothingAt(r *http.Request) *api.Problem {
-	return api.Problemf(api.CodeNotFound, "there is nothing at %s; /openapi.json lists what there is", shownPath(r))
+	return api.Problemf(api.CodeNotFound, "no such route: %s; see /openapi.json", shownPath(r))
 }
 
 var secretInPath = regexp.MustCompile(`((?:mus(?:op)?_[a-z2-7]{12}|musen[0-9]+)_)[A-Za-z0-9_-]+`)
 
-// shownPath is a request's path for logs and people: without a secret that
-// somebody put where an id belongs, and short.
+// redactedPath returns a request's path for logs and messages. It truncates the path
+// and removes any secret that was passed in place of an ID.
 func shownPath(r *http.Request) string {
 	p := secretInPath.ReplaceAllString(r.URL.Path, "${1}…")
 	if len(p) > 256 {
@@ -267,14 +267,14 @@ func shownPath(r *http.Request) string {
 	return p
 }
 
-// noRoute turns the mux's own plain-text answers into problems.
+// serveNoRoute converts the mux's plain-text 404 and 405 responses to problems.
 func (a *API) noRoute(w http.ResponseWriter, r *http.Request, h http.Handler) {
 	probe := &recorder{ResponseWriter: discard{http.Header{}}}
 	h.ServeHTTP(probe, r)
 	if probe.status == http.StatusMethodNotAllowed {
 		allow := probe.Header().Get("Allow")
 		w.Header().Set("Allow", allow)
-		p := api.Problemf(api.CodeNotAllowed, "%.32s is not possible on %s", r.Method, shownPath(r))
+		p := api.Problemf(api.CodeNotAllowed, "method %.32s is not allowed on %s", r.Method, shownPath(r))
 		p.Allowed = strings.Split(allow, ", ")
 		writeProblem(w, p)
 		return
@@ -282,9 +282,9 @@ func (a *API) noRoute(w http.ResponseWriter, r *http.Request, h http.Handler) {
 	writeProblem(w, nothingAt(r))
 }
 
-// logRequest writes one line: never the query (poll tokens), a header or a body.
-// What machines and booters say again and again, and hear no refusal, is for
-// whoever debugs: thousands of them would hide what people do.
+// logRequest logs one line, without the query (which may hold a poll token), headers or
+// body. Successful requests from machines and booters are logged at debug level,
+// because their volume would hide the actions of operators.
 func (a *API) logRequest(r *http.Request, q *asked, status int, took time.Duration) {
 	level := slog.LevelDebug
 	switch {
@@ -304,8 +304,8 @@ func (a *API) logRequest(r *http.Request, q *asked, status int, took time.Durati
 	a.log.LogAttrs(r.Context(), level, "request", attrs...)
 }
 
-// recorder remembers the status. Unwrap keeps http.ResponseController working,
-// ReadFrom keeps io.Copy from bouncing through a second buffer.
+// statusRecorder records the response status. Unwrap keeps http.ResponseController
+// working, and ReadFrom saves io.Copy a second buffer.
 type recorder struct {
 	http.ResponseWriter
 	status int

@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 )
 
-// send makes a request of the handler itself.
+// send calls the handler directly.
 func send(a *httpapi.API, method, target, token, body string) *httptest.ResponseRecorder {
 	var r io.Reader
 	if body != "" {
@@ -43,7 +43,7 @@ func problemOf(t *testing.T, w *httptest.ResponseRecorder) api.Problem {
 		t.Fatalf("%v in %s", err, w.Body)
 	}
 	if p.Status != w.Code || p.Code == "" || p.Title == "" || p.Detail == "" {
-		t.Errorf("the problem is not whole: %d %s", w.Code, w.Body)
+		t.Errorf("incomplete problem: %d %s", w.Code, w.Body)
 	}
 	return p
 }
@@ -92,8 +92,8 @@ func TestBadInput(t *testing.T) {
 		{"twice, nested", "PUT", "/v1/boot-policy", "admin", `{"allow":[{},{"mac_prefix":"52:54","mac_prefix":""}]}`, 400, []string{"allow[1].mac_prefix"}},
 		{"sysinfo twice", "POST", "/v1/agent/register", "", `{"sysinfo":{},"sysinfo":{}}`, 400, []string{"sysinfo"}},
 		{"deep", "POST", "/v1/agent/register", "", `{"sysinfo":` + strings.Repeat("[", 9999), 400, []string{"sysinfo"}},
-		{"deep, and nothing else", "POST", "/v1/keys", "admin", strings.Repeat("[", 20_000), 400, []string{"[0]"}},
-		{"deep, and more than a login takes", "POST", "/v1/login", "", strings.Repeat("[", 20_000), 413, nil},
+		{"deep at the top level", "POST", "/v1/keys", "admin", strings.Repeat("[", 20_000), 400, []string{"[0]"}},
+		{"deep and over the login limit", "POST", "/v1/login", "", strings.Repeat("[", 20_000), 413, nil},
 		{"many values", "POST", "/v1/agent/register", "", `{"sysinfo":[` + strings.Repeat("0,", 60_000) + "0]}", 400, []string{"sysinfo"}},
 		{"many values in an array", "POST", "/v1/agent/register", "", `[` + strings.Repeat("0,", 60_000) + "0]", 400, []string{"[49999]"}},
 		{"query twice", "GET", "/v1/registrations?limit=1&limit=2", "viewer", "", 400, []string{"limit"}},
@@ -102,7 +102,7 @@ func TestBadInput(t *testing.T) {
 		{"NUL in a query's name", "GET", "/v1/registrations?%00=1", "viewer", "", 400, []string{"query"}},
 		{"double slash", "GET", "/v1//nodes", "viewer", "", 404, nil},
 		{"dots", "POST", "/v1/x/../keys", "admin", `{"scope":"full"}`, 404, nil},
-		{"a password as large as a book", "POST", "/v1/login", "", `{"name":"a","password":"` + mib + `"}`, 413, nil},
+		{"1 MiB password", "POST", "/v1/login", "", `{"name":"a","password":"` + mib + `"}`, 413, nil},
 		{"no such path", "GET", "/v1/hardware", "admin", "", 404, nil},
 		{"no such method", "DELETE", "/v1/boot-policy", "admin", "", 405, nil},
 		{"delete a boot record", "DELETE", "/v1/boot-records/m", "admin", "", 405, nil},
@@ -119,13 +119,14 @@ func TestBadInput(t *testing.T) {
 				t.Errorf("got %d with fields %q, want %d with %q\n%s", w.Code, fields, c.status, c.fields, w.Body)
 			}
 			if calls := f.asked(); len(calls) > 0 {
-				t.Errorf("the service was asked: %.200q", calls)
+				t.Errorf("the service was called: %.200q", calls)
 			}
 		})
 	}
 }
 
-// TestStatesAreNamed: a wrong state is answered with all the right ones.
+// TestInvalidStateListsValidOnes checks that the error for an invalid state names all
+// valid ones.
 func TestStatesAreNamed(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	check := func(target string, states []string) {
@@ -169,8 +170,8 @@ func TestContentType(t *testing.T) {
 	}
 }
 
-// TestNothingSecretIsWritten plants secrets in every place of a request and
-// looks for them in the log and in what is answered.
+// TestSecretsAreNotLogged puts a secret in every part of a request and checks that it
+// appears in neither the log nor the response.
 func TestNothingSecretIsWritten(t *testing.T) {
 	const secret = "hunter2-hunter2"
 	var log strings.Builder
@@ -193,16 +194,16 @@ func TestNothingSecretIsWritten(t *testing.T) {
 	note(send(a, "GET", "/v1/registrations", secret, ""))
 	note(send(a, "GET", "/v1/agent/register/status?poll_token="+secret+"%zz", "", ""))
 	note(send(a, "GET", "/v1/agent/register/status?poll_token=a&poll_token="+secret, "", ""))
-	const key = "mus_abcdefgh2345_" + secret // a key where its id belongs
+	const key = "mus_abcdefgh2345_" + secret // a key in place of its ID
 	note(send(a, "DELETE", "/v1/keys/"+key, "admin", ""))
 	note(send(a, "GET", "/v1/keyz/"+key, "admin", ""))
 	note(send(a, "FOO", "/v1/keys/"+key, "admin", ""))
 	note(send(a, "GET", "/v1/registrations?state="+secret, "viewer", ""))
 	if !strings.Contains(log.String(), "the store is on fire") || strings.Contains(answers.String(), "on fire") {
-		t.Errorf("the cause of a failure belongs in the log and not in the answer")
+		t.Errorf("the cause of a failure must be in the log and not in the response")
 	}
 	if strings.Contains(log.String(), secret) || strings.Contains(answers.String(), secret) {
-		t.Errorf("a secret was written:\n%s\n%s", log.String(), answers.String())
+		t.Errorf("a secret was leaked:\n%s\n%s", log.String(), answers.String())
 	}
 	if n := strings.Count(log.String(), "msg=request"); n != 13 {
 		t.Errorf("%d requests were logged, want 13", n)
@@ -231,7 +232,8 @@ func TestMachinesDailyLifeIsNotLogged(t *testing.T) {
 	}
 }
 
-// TestWhatMusterSaysIsNotAskedFor: a request holds what the caller knows.
+// TestServerSetFieldsAreOptional checks that requests need not include fields that the
+// server sets.
 func TestWhatMusterSaysIsNotAskedFor(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	if w := send(a, "PUT", "/v1/firmware-minimums", "admin", `{"vendor":"v","part":"p","version":"1.2"}`); w.Code != 200 {
@@ -258,7 +260,7 @@ func TestReady(t *testing.T) {
 	if w := send(a, "GET", "/readyz", "", ""); w.Code != 200 {
 		t.Error(w.Code)
 	}
-	f.ready = errors.New("database is away")
+	f.ready = errors.New("database is down")
 	if w := send(a, "GET", "/readyz", "", ""); w.Code != 503 || w.Header().Get("Retry-After") == "" {
 		t.Error(w.Code, w.Header())
 	}
@@ -272,7 +274,7 @@ func TestReady(t *testing.T) {
 	}
 }
 
-// TestDrainEndsLongPolls: a poll that nothing else would end.
+// TestDrainEndsLongPolls drains a poll that would otherwise never end.
 func TestDrainEndsLongPolls(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	done := make(chan *httptest.ResponseRecorder)
@@ -300,7 +302,7 @@ func TestTooManyGuesses(t *testing.T) {
 	}
 }
 
-// TestBlobRange: a blob that can seek is served in parts.
+// TestBlobRange checks range requests on a seekable blob.
 func TestBlobRange(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	req := httptest.NewRequestWithContext(context.Background(), "GET", "/v1/blobs/"+someDigest, nil)
@@ -329,7 +331,7 @@ func FuzzBody(f *testing.F) {
 	})
 }
 
-// TestAnswerIsBounded: an answer must not repeat a whole request.
+// TestResponseIsBounded checks that an error does not echo a whole request.
 func TestAnswerIsBounded(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	var b strings.Builder
@@ -349,8 +351,8 @@ func TestAnswerIsBounded(t *testing.T) {
 	}
 }
 
-// TestStrangersLargeBodies come only so many at once; small ones and callers
-// that are known do not wait for them.
+// TestAnonymousLargeBodiesAreLimited checks the concurrency limit, and that it does not
+// affect small bodies or authenticated callers.
 func TestStrangersLargeBodies(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	const at = "/v1/agent/register"
@@ -360,10 +362,10 @@ func TestStrangersLargeBodies(t *testing.T) {
 	done := make(chan int, 100)
 	for range 16 {
 		r, w := io.Pipe()
-		req := httptest.NewRequest("POST", at, r) // no length: it may become large
+		req := httptest.NewRequest("POST", at, r) // unknown length counts as large
 		out := httptest.NewRecorder()
 		go func() { a.ServeHTTP(out, req); done <- out.Code }()
-		if _, err := w.Write([]byte("{")); err != nil { // returns when it is being read
+		if _, err := w.Write([]byte("{")); err != nil { // returns once the handler reads
 			t.Fatal(err)
 		}
 		stalled = append(stalled, w)
@@ -375,14 +377,14 @@ func TestStrangersLargeBodies(t *testing.T) {
 		t.Errorf("a small body: %d %s", w.Code, w.Body)
 	}
 	if w := send(a, "POST", "/v1/keys", "admin", `{"scope":"full","comment":"`+strings.Repeat("x", 70_000)+`"}`); w.Code == 503 {
-		t.Errorf("an operator waits for strangers: %s", w.Body)
+		t.Errorf("an operator was blocked by anonymous requests: %s", w.Body)
 	}
 	for _, w := range stalled {
 		w.Close()
 	}
 	for range stalled {
 		if code := <-done; code != 400 {
-			t.Errorf("a body cut short: %d", code)
+			t.Errorf("a truncated body: %d", code)
 		}
 	}
 	if w := send(a, "POST", at, "", large); w.Code != 200 {
@@ -394,7 +396,8 @@ type panicking struct{ *fake }
 
 func (panicking) Ready(context.Context) error { panic("on purpose") }
 
-// TestPanicIsFound: who asked hears of a failure, and the log says where.
+// TestPanicIsLoggedWithStack checks that a panic produces a 500 response and a stack
+// trace in the log.
 func TestPanicIsFound(t *testing.T) {
 	var log bytes.Buffer
 	w := send(httpapi.New(panicking{new(fake)}, httpapi.Options{Log: slog.New(slog.NewTextHandler(&log, nil))}), "GET", "/readyz", "", "")
@@ -402,6 +405,6 @@ func TestPanicIsFound(t *testing.T) {
 		t.Errorf("%d %s", w.Code, w.Body)
 	}
 	if !strings.Contains(log.String(), "on purpose") || !strings.Contains(log.String(), "panicking.Ready") {
-		t.Errorf("the log does not say where:\n%s", log.String())
+		t.Errorf("the log has no stack trace:\n%s", log.String())
 	}
 }

@@ -7,10 +7,10 @@ import (
 )
 
 type auditQuery struct {
-	After   int64  `query:"after" minimum:"0" doc:"only entries with a higher sequence number"`
-	Subject string `query:"subject" maxLength:"256" doc:"e.g. registration/UUID"`
-	Limit   int    `query:"limit" minimum:"1" maximum:"1000" doc:"default 1000"`
-	Wait    int    `query:"wait" minimum:"0" maximum:"60" doc:"seconds to wait when there is none yet"`
+	After   int64  `query:"after" minimum:"0" doc:"Return only entries with a higher sequence number"`
+	Subject string `query:"subject" maxLength:"256" doc:"Filter by subject, such as registration/UUID"`
+	Limit   int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
+	Wait    int    `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait if there are no entries yet"`
 }
 
 // registerAuditRoutes registers the routes of api.AuditService.
@@ -19,7 +19,7 @@ func (a *API) registerAuditRoutes() {
 		func(ctx context.Context, s Session, in *auditQuery) (list[api.AuditEntry], error) {
 			return listed(s.Audit(ctx, api.AuditFilter{After: in.After, Subject: in.Subject, Limit: in.Limit, Wait: seconds(in.Wait)}))
 		})
-	add(a, op{method: get, path: "/v1/audit/verify", id: "verify-audit", summary: "Walk along the audit chain", acts: may(api.ActAuditRead)},
+	add(a, op{method: get, path: "/v1/audit/verify", id: "verify-audit", summary: "Verify the audit log's hash chain", acts: may(api.ActAuditRead)},
 		func(ctx context.Context, s Session, _ *nothing) (api.AuditVerdict, error) {
 			return s.VerifyAudit(ctx)
 		})

@@ -15,8 +15,8 @@ type sessionKey struct{}
 
 func sessionOf(ctx context.Context) Session { return ctx.Value(sessionKey{}).(Session) }
 
-// admit is the one place where access is decided, before a body is read. A
-// route that is open to anybody never looks at the bearer.
+// authorize is the only place where access is decided. It runs before the body is read.
+// Routes that allow anonymous callers ignore credentials.
 func (a *API) admit(ctx huma.Context, next func(huma.Context)) {
 	acts, _ := ctx.Operation().Metadata[actionsKey].([]api.Action)
 	caller := api.Caller{Source: source(ctx.RemoteAddr())}
@@ -24,7 +24,7 @@ func (a *API) admit(ctx huma.Context, next func(huma.Context)) {
 		proof, ok := proofOf(ctx)
 		if !ok {
 			a.refuse(ctx, api.Problemf(api.CodeUnauthenticated,
-				"this takes an operator's token or an API key (Authorization: Bearer …), or the certificate of a node"))
+				"authentication required: send an operator's token or an API key (Authorization: Bearer …), or a node certificate"))
 			return
 		}
 		c, err := a.svc.Authenticate(ctx.Context(), proof, caller.Source)
@@ -40,7 +40,7 @@ func (a *API) admit(ctx huma.Context, next func(huma.Context)) {
 		q.caller = caller
 	}
 	if !mayAny(caller, acts) {
-		a.refuse(ctx, api.Problemf(api.CodeForbidden, "%s may not do this (%s)", reach(caller), acts[0]))
+		a.refuse(ctx, api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", reach(caller), acts[0]))
 		return
 	}
 	leave, p := a.place(ctx, caller)
@@ -66,10 +66,10 @@ func reach(c api.Caller) string {
 		return "an operator with role " + string(c.Role)
 	}
 	if c.Expired && c.NodeID == "" {
-		return "a key that takes another's place once a certificate was signed for it"
+		return "a replacement key that has not yet been used to obtain a certificate"
 	}
 	if c.Expired {
-		return "a node whose certificate has expired, which has it renewed first,"
+		return "a node with an expired certificate, which it must renew first,"
 	}
 	if c.NodeID != "" {
 		return "a node"
@@ -77,8 +77,8 @@ func reach(c api.Caller) string {
 	return "an API key of scope " + string(c.Scope)
 }
 
-// proofOf is what a request comes with. A token counts before a certificate:
-// whoever sends one means it.
+// credentialsOf returns a request's credentials. A bearer token takes precedence over a
+// certificate, because it is sent deliberately.
 func proofOf(ctx huma.Context) (Proof, bool) {
 	if bearer, ok := bearerOf(ctx.Header("Authorization")); ok {
 		return Proof{Bearer: bearer}, true
@@ -102,7 +102,8 @@ func source(remote string) string {
 	return remote
 }
 
-// A held bearer is what a request came with, for those who wait.
+// savedCredentials keeps a request's credentials, so that long requests can revalidate
+// them.
 type held struct {
 	proof  Proof
 	source string
@@ -110,9 +111,9 @@ type held struct {
 
 type heldKey struct{}
 
-// whileTrusted ends ctx when the caller's key or token does: nobody waits, or
-// is answered, with a secret that was revoked meanwhile. Call it for everything
-// that goes on for long.
+// whileTrusted returns a context that is canceled when the caller's credentials expire
+// or are revoked. Every long-running request must use it, so that a revoked secret gets
+// no further data.
 func (a *API) whileTrusted(ctx context.Context) (context.Context, context.CancelFunc) {
 	h, ok := ctx.Value(heldKey{}).(held)
 	if !ok { // anonymous
@@ -129,12 +130,12 @@ func (a *API) whileTrusted(ctx context.Context) (context.Context, context.Cancel
 	return ctx, func() { cancel(nil); <-done }
 }
 
-// lostTrust is the cause of an end by whileTrusted.
+// revokedError is the cancellation cause set by whileTrusted.
 type lostTrust struct{ error }
 
 func (l lostTrust) Unwrap() error { return l.error }
 
-// distrusted is why the caller may not be answered any more, or nil.
+// revocationCause returns the reason why whileTrusted canceled ctx, or nil.
 func distrusted(ctx context.Context) error {
 	var l lostTrust
 	if errors.As(context.Cause(ctx), &l) {

@@ -7,9 +7,9 @@ import (
 )
 
 type feedQuery struct {
-	Booter string `query:"booter" required:"true" maxLength:"64" doc:"the booter's name"`
-	After  int64  `query:"after" minimum:"0" doc:"position in the change feed; 0: everything"`
-	Wait   int    `query:"wait" minimum:"0" maximum:"60" doc:"seconds to wait for a change"`
+	Booter string `query:"booter" required:"true" maxLength:"64" doc:"Name of the booter"`
+	After  int64  `query:"after" minimum:"0" doc:"Position in the change feed; 0 returns everything"`
+	Wait   int    `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a change"`
 }
 
 type booterName struct {
@@ -26,39 +26,39 @@ type traces struct {
 	Traces []api.BootTrace `json:"traces" maxItems:"128"`
 }
 
-// traceLimit is above the longest batch of full traces: each is up to 16 steps
-// with two packets of 640 bytes in base64, and what was decided on them.
+// traceLimit exceeds the largest batch of traces. Each trace has up to 16 steps, each
+// with a decision and two base64-encoded packets of 640 bytes.
 const traceLimit = 8 << 20
 
 // registerBooterAdminRoutes registers the routes of api.BooterAdminService.
 func (a *API) registerBooterAdminRoutes() {
-	add(a, op{method: get, path: "/v1/booters", id: "list-booters", summary: "List booters and how far they are", acts: may(api.ActBootRead)},
+	add(a, op{method: get, path: "/v1/booters", id: "list-booters", summary: "List booters and their status", acts: may(api.ActBootRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.BooterStatus], error) {
 			return listed(s.Booters(ctx))
 		})
-	do(a, op{method: remove, path: "/v1/booters/{name}", id: "remove-booter", summary: "Forget a booter that is gone for good", acts: may(api.ActBooterRemove)},
+	do(a, op{method: remove, path: "/v1/booters/{name}", id: "remove-booter", summary: "Delete a retired booter", acts: may(api.ActBooterRemove)},
 		func(ctx context.Context, s Session, in *booterName) error { return s.RemoveBooter(ctx, in.Name) })
 }
 
 // registerBooterRoutes registers the routes that booters call.
 func (a *API) registerBooterRoutes() {
-	add(a, op{method: get, path: "/v1/booter/feed", id: "booter-feed", summary: "Follow what a booter must know", acts: may(api.ActBooterFeed), long: true},
+	add(a, op{method: get, path: "/v1/booter/feed", id: "booter-feed", summary: "Follow changes to boot records, the boot policy and approved setups", acts: may(api.ActBooterFeed), long: true},
 		func(ctx context.Context, s Session, in *feedQuery) (api.BooterFeed, error) {
 			return s.Feed(ctx, in.Booter, in.After, seconds(in.Wait))
 		})
-	add(a, op{method: post, path: "/v1/booter/sightings", id: "booter-sightings", summary: "Report machines that asked for something to boot", acts: may(api.ActBooterFeed)},
+	add(a, op{method: post, path: "/v1/booter/sightings", id: "booter-sightings", summary: "Report network boot requests", acts: may(api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *body[sightings]) (list[api.BootRecord], error) {
 			return listed(s.ReportSightings(ctx, in.Body.Booter, in.Body.Sightings))
 		})
-	do(a, op{method: post, path: "/v1/booter/traces", id: "booter-traces", summary: "Report what passed between the booter and machines", acts: may(api.ActBooterFeed), limit: traceLimit},
+	do(a, op{method: post, path: "/v1/booter/traces", id: "booter-traces", summary: "Report the booter's recent exchanges with machines", acts: may(api.ActBooterFeed), limit: traceLimit},
 		func(ctx context.Context, s Session, in *body[traces]) error {
 			return s.ReportTraces(ctx, in.Body.Booter, in.Body.Traces)
 		})
-	do(a, op{method: post, path: "/v1/booter/status", id: "booter-status", summary: "Report what is staged and how the booter fares", acts: may(api.ActBooterFeed)},
+	do(a, op{method: post, path: "/v1/booter/status", id: "booter-status", summary: "Report the booter's status and staged images", acts: may(api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *body[api.BooterStatus]) error {
 			return s.ReportBooter(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/booter/announce", id: "announce", summary: "Announce a machine heard on the boot bus", acts: may(api.ActAnnounce), limit: sysinfoLimit},
+	add(a, op{method: post, path: "/v1/booter/announce", id: "announce", summary: "Report a machine that announced itself on the boot bus", acts: may(api.ActAnnounce), limit: sysinfoLimit},
 		func(ctx context.Context, s Session, in *body[api.Announcement]) (api.Announced, error) {
 			return s.Announce(ctx, in.Body)
 		})
@@ -66,15 +66,15 @@ func (a *API) registerBooterRoutes() {
 		func(ctx context.Context, s Session, in *uuidBody[api.Survey]) error {
 			return s.Survey(ctx, in.UUID, in.Body)
 		})
-	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/session-changed", id: "session-changed", summary: "Tell that another connection took, or tried, a machine's queue", acts: may(api.ActAnnounce)},
+	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/session-changed", id: "session-changed", summary: "Report that another connection took, or tried to take, a machine's queue", acts: may(api.ActAnnounce)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SessionChange]) error {
 			return s.SessionChanged(ctx, in.UUID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/booter/registrations/{uuid}/take", id: "take-bundle", summary: "Take an approved setup's bundle, once", acts: may(api.ActBooterInstall)},
+	add(a, op{method: post, path: "/v1/booter/registrations/{uuid}/take", id: "take-bundle", summary: "Fetch an approved setup's bundle; succeeds only once", acts: may(api.ActBooterInstall)},
 		func(ctx context.Context, s Session, in *uuidBody[api.TakeRequest]) (api.TakenBundle, error) {
 			return s.TakeBundle(ctx, in.UUID, in.Body)
 		})
-	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/progress", id: "report-progress", summary: "Report lines of a setup on its way", acts: may(api.ActBooterInstall)},
+	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/progress", id: "report-progress", summary: "Report the progress of a running setup", acts: may(api.ActBooterInstall)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupProgress]) error {
 			return s.SetupProgress(ctx, in.UUID, in.Body)
 		})
@@ -86,7 +86,7 @@ func (a *API) registerBooterRoutes() {
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupOutcome]) error {
 			return s.SetupFailed(ctx, in.UUID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/booter/boot-records/{mac}/root-password", id: "take-root-password", summary: "Fetch the root password's hash for one boot, once", acts: may(api.ActBooterInstall), limit: loginLimit},
+	add(a, op{method: post, path: "/v1/booter/boot-records/{mac}/root-password", id: "take-root-password", summary: "Fetch the root password hash, once per boot", acts: may(api.ActBooterInstall), limit: loginLimit},
 		func(ctx context.Context, s Session, in *macBody[api.BootSecretRequest]) (api.BootSecret, error) {
 			return s.TakeRootPassword(ctx, in.MAC, in.Body)
 		})

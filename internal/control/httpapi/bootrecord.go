@@ -10,9 +10,9 @@ import (
 )
 
 type bootQuery struct {
-	State string `query:"state" enum:"discovered,enrolling,enrolled,decommissioned" doc:"only those in this state"`
-	After string `query:"after" maxLength:"64" doc:"cursor: the last MAC of the page before"`
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"default 1000"`
+	State string `query:"state" enum:"discovered,enrolling,enrolled,decommissioned" doc:"Filter by state"`
+	After string `query:"after" maxLength:"64" doc:"Cursor: the last MAC address of the previous page"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
 }
 
 type mac struct {
@@ -36,29 +36,29 @@ func (a *API) registerBootRecordRoutes() {
 			rs, err := s.BootRecords(ctx, api.BootFilter{State: api.BootState(in.State), After: in.After, Limit: in.Limit})
 			return paged(rs, in.Limit, func(r api.BootRecord) string { return r.MAC }, err)
 		})
-	add(a, op{method: get, path: "/v1/boot-records/{mac}", id: "get-boot-record", summary: "Show a boot record; one never seen is made up as discovered", acts: may(api.ActBootRead)},
+	add(a, op{method: get, path: "/v1/boot-records/{mac}", id: "get-boot-record", summary: "Get a boot record; an unknown NIC is reported as discovered", acts: may(api.ActBootRead)},
 		func(ctx context.Context, s Session, in *mac) (api.BootRecord, error) {
 			return s.BootRecord(ctx, in.MAC)
 		})
-	add(a, op{method: get, path: "/v1/boot-records/{mac}/explain", id: "explain-boot", summary: "Say why this card boots, or does not, and what can be done", acts: may(api.ActBootRead)},
+	add(a, op{method: get, path: "/v1/boot-records/{mac}/explain", id: "explain-boot", summary: "Explain why a NIC boots or does not, and suggest remedies", acts: may(api.ActBootRead)},
 		func(ctx context.Context, s Session, in *mac) (api.BootExplanation, error) {
 			return s.ExplainBoot(ctx, in.MAC)
 		})
-	add(a, op{method: patch, path: "/v1/boot-records/{mac}", id: "set-boot-record", summary: "Change mode, image, kernel arguments or networking", acts: may(api.ActBootChange)},
+	add(a, op{method: patch, path: "/v1/boot-records/{mac}", id: "set-boot-record", summary: "Change a boot record's mode, image, kernel arguments or networking", acts: may(api.ActBootChange)},
 		func(ctx context.Context, s Session, in *macChange) (api.BootRecord, error) {
 			return s.SetBootRecord(ctx, in.MAC, in.Body)
 		})
-	stream(a, op{method: remove, path: "/v1/boot-records/{mac}", id: "delete-boot-record", summary: "Not possible: decommission, or reactivate", acts: may(api.ActBootRead)},
+	stream(a, op{method: remove, path: "/v1/boot-records/{mac}", id: "delete-boot-record", summary: "Always fails: decommission or reactivate the boot record instead", acts: may(api.ActBootRead)},
 		func(_ context.Context, _ Session, in *mac) (func(huma.Context), error) {
 			p := api.Problemf(api.CodeNotAllowed,
-				"boot record %s cannot be deleted, it would lose its address: decommission it to stop serving it, reactivate it to start over", in.MAC)
+				"cannot delete boot record %s, because it would lose its address: decommission it to stop serving it, or reactivate it to start over", in.MAC)
 			p.Allowed = []string{"decommission", "reactivate"}
 			return func(ctx huma.Context) {
 				ctx.SetHeader("Allow", "GET, HEAD, PATCH")
 				a.refuse(ctx, p)
 			}, nil
 		})
-	add(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "transition-boot-record", summary: "Raise enroll, decommission or reactivate", acts: may(api.ActBootChange)},
+	add(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "transition-boot-record", summary: "Apply an event to a boot record (enroll, decommission, reactivate)", acts: may(api.ActBootChange)},
 		func(ctx context.Context, s Session, in *macEvent) (api.BootRecord, error) {
 			e, err := event(lifecycle.BootRecords, "a boot record", in.Event)
 			if err != nil {

@@ -7,40 +7,40 @@ import (
 )
 
 type claimsQuery struct {
-	Node   string `query:"node" maxLength:"64" doc:"only those on this node and its disks"`
-	Holder string `query:"holder" maxLength:"64" doc:"only those of this holder"`
-	Ended  bool   `query:"ended" doc:"those that are over, too, for 30 days"`
+	Node   string `query:"node" maxLength:"64" doc:"Return only claims on this node and its disks"`
+	Holder string `query:"holder" maxLength:"64" doc:"Filter by holder"`
+	Ended  bool   `query:"ended" doc:"Include claims that ended in the last 30 days"`
 }
 
 type claimQuery struct {
 	ID     string `path:"id" maxLength:"64"`
-	Unless string `query:"unless" enum:"held,draining,released" doc:"with wait: answer when the state is another one"`
-	Wait   int    `query:"wait" minimum:"0" maximum:"60" doc:"seconds to wait for another state than unless"`
+	Unless string `query:"unless" enum:"held,draining,released" doc:"With wait: respond once the claim is not in this state"`
+	Wait   int    `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for the claim to leave the state given by unless"`
 }
 
 // registerClaimRoutes registers the routes of api.ClaimService.
 func (a *API) registerClaimRoutes() {
-	add(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List what other schedulers still need", acts: may(api.ActNodeRead)},
+	add(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List the claims of other schedulers", acts: may(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *claimsQuery) (list[api.Claim], error) {
 			return listed(s.Claims(ctx, api.ClaimFilter{NodeID: in.Node, Holder: in.Holder, Ended: in.Ended}))
 		})
-	add(a, op{method: get, path: "/v1/claims/{id}", id: "get-claim", summary: "Show a claim, or wait until its state is another one", acts: may(api.ActNodeRead), long: true},
+	add(a, op{method: get, path: "/v1/claims/{id}", id: "get-claim", summary: "Get a claim, optionally waiting for its state to change", acts: may(api.ActNodeRead), long: true},
 		func(ctx context.Context, s Session, in *claimQuery) (api.Claim, error) {
 			return s.Claim(ctx, in.ID, api.ClaimWait{Unless: api.ClaimState(in.Unless), Wait: seconds(in.Wait)})
 		})
-	add(a, op{method: post, path: "/v1/claims", id: "add-claim", summary: "Claim a node or a disk; one's own is renewed", acts: may(api.ActClaim), status: 201},
+	add(a, op{method: post, path: "/v1/claims", id: "add-claim", summary: "Claim a node or disk, or renew the caller's existing claim", acts: may(api.ActClaim), status: 201},
 		func(ctx context.Context, s Session, in *body[api.CreateClaimRequest]) (api.Claim, error) {
 			return s.AddClaim(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/claims/{id}/renew", id: "renew-claim", summary: "Give one's claim another lease", acts: may(api.ActClaim)},
+	add(a, op{method: post, path: "/v1/claims/{id}/renew", id: "renew-claim", summary: "Renew the caller's claim", acts: may(api.ActClaim)},
 		func(ctx context.Context, s Session, in *idBody[api.ClaimRenewal]) (api.Claim, error) {
 			return s.RenewClaim(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/claims/{id}/release", id: "release-claim", summary: "Give one's claim up", acts: may(api.ActClaim)},
+	add(a, op{method: post, path: "/v1/claims/{id}/release", id: "release-claim", summary: "Release the caller's claim", acts: may(api.ActClaim)},
 		func(ctx context.Context, s Session, in *id) (api.Claim, error) {
 			return s.ReleaseClaim(ctx, in.ID)
 		})
-	add(a, op{method: post, path: "/v1/claims/{id}/break", id: "break-claim", summary: "End somebody else's claim", acts: may(api.ActClaimBreak)},
+	add(a, op{method: post, path: "/v1/claims/{id}/break", id: "break-claim", summary: "End another caller's claim", acts: may(api.ActClaimBreak)},
 		func(ctx context.Context, s Session, in *idBody[api.ClaimBreak]) (api.Claim, error) {
 			return s.BreakClaim(ctx, in.ID, in.Body)
 		})

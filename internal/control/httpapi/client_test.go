@@ -24,7 +24,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// serve runs an API on a fake service and gives a client to it.
+// serve starts an API on a fake service and returns a client for it.
 func serve(t *testing.T, f *fake) (*httptest.Server, *client.Client, *httpapi.API) {
 	t.Helper()
 	a := httpapi.New(f, httpapi.Options{Version: "test"})
@@ -42,7 +42,7 @@ func serve(t *testing.T, f *fake) (*httptest.Server, *client.Client, *httpapi.AP
 	return srv, c, a
 }
 
-// everything is what all faces of muster offer together.
+// allServices is every interface that the client implements.
 type everything interface {
 	api.Fleet
 	api.BooterService
@@ -51,8 +51,8 @@ type everything interface {
 	api.OperatorService
 }
 
-// A question is one method asked with full arguments, and the token whose
-// reach covers it.
+// A methodCall invokes one method with fully populated arguments, using a token that is
+// allowed to.
 type question struct {
 	name, token string
 	ask         func(ctx context.Context, e everything) (any, error)
@@ -95,7 +95,7 @@ var questions = []question{
 	q2("PlanSetup", "viewer", everything.PlanSetup),
 	q2("ApproveSetup", "admin", everything.ApproveSetup),
 	q2("IssueTicket", "admin", everything.IssueTicket),
-	q0("RaiseRegistration", "admin", func(e everything, c context.Context) (api.Registration, error) {
+	q0("TransitionRegistration", "admin", func(e everything, c context.Context) (api.Registration, error) {
 		return e.TransitionRegistration(c, "u", "cancel_setup")
 	}),
 	q1("DeleteRegistration", "admin", none(everything.DeleteRegistration)),
@@ -108,7 +108,7 @@ var questions = []question{
 	q1("ExplainBoot", "viewer", everything.ExplainBoot),
 	q2("ReportTraces", "key-booter", none2(everything.ReportTraces)),
 	q2("SetBootRecord", "admin", everything.SetBootRecord),
-	q2("RaiseBootRecord", "admin", func(e everything, c context.Context, m string, _ struct{}) (api.BootRecord, error) {
+	q2("TransitionBootRecord", "admin", func(e everything, c context.Context, m string, _ struct{}) (api.BootRecord, error) {
 		return e.TransitionBootRecord(c, m, "decommission")
 	}),
 	q0("BootPolicy", "viewer", everything.BootPolicy),
@@ -150,7 +150,7 @@ var questions = []question{
 		return e.Machines(c, api.MachineFilter{State: api.MachineConflict, After: "a", Limit: 9})
 	}),
 	q1("Machine", "viewer", everything.Machine),
-	q1("RaiseMachine", "admin", func(e everything, c context.Context, id string) (api.Machine, error) {
+	q1("TransitionMachine", "admin", func(e everything, c context.Context, id string) (api.Machine, error) {
 		return e.TransitionMachine(c, id, "move_nic")
 	}),
 	q0("SharedIdentities", "viewer", everything.SharedIdentities),
@@ -159,13 +159,13 @@ var questions = []question{
 		return nil, e.RemoveSharedIdentity(c, api.SharedMAC, "00:50:b6")
 	}),
 	q0("NetworkUsage", "viewer", everything.NetworkUsage),
-	q0("NoiseLimits", "viewer", everything.DiscoveryQuotas),
+	q0("DiscoveryQuotas", "viewer", everything.DiscoveryQuotas),
 	q0("Version", "", everything.Version),
 	q0("Feed", "key-booter", func(e everything, c context.Context) (api.BooterFeed, error) {
 		return e.Feed(c, "b1", 42, time.Second)
 	}),
-	q2("Sight", "key-booter", everything.ReportSightings),
-	q0("Sight none", "key-booter", func(e everything, c context.Context) ([]api.BootRecord, error) {
+	q2("ReportSightings", "key-booter", everything.ReportSightings),
+	q0("ReportSightings none", "key-booter", func(e everything, c context.Context) ([]api.BootRecord, error) {
 		return e.ReportSightings(c, "b1", nil)
 	}),
 	q1("ReportBooter", "key-booter", none(everything.ReportBooter)),
@@ -200,10 +200,10 @@ var questions = []question{
 	q0("CloseWindow enrollment", "admin", func(e everything, c context.Context) (any, error) {
 		return nil, e.CloseWindow(c, api.EnrollmentWindow)
 	}),
-	q0("EnrolmentTokens", "viewer", everything.EnrollmentTokens),
-	q1("IssueEnrolmentToken", "admin", everything.IssueEnrollmentToken),
-	q1("RevokeEnrolmentToken", "admin", none(everything.RevokeEnrollmentToken)),
-	q1("Enrol", "", everything.Enroll),
+	q0("EnrollmentTokens", "viewer", everything.EnrollmentTokens),
+	q1("IssueEnrollmentToken", "admin", everything.IssueEnrollmentToken),
+	q1("RevokeEnrollmentToken", "admin", none(everything.RevokeEnrollmentToken)),
+	q1("Enroll", "", everything.Enroll),
 	q1("Refresh", "key-agent", everything.Refresh),
 	q1("Heartbeat", "key-agent", everything.Heartbeat),
 	q1("Login", "", everything.Login),
@@ -232,7 +232,7 @@ var questions = []question{
 	q1("NodeGrants", "viewer", everything.NodeGrants),
 	q0("RevokeGrant", "key-full", func(e everything, c context.Context) (api.Grant, error) { return e.RevokeGrant(c, "n", "db") }),
 	q1("NodeReport", "viewer", everything.NodeReport),
-	q0("OrderNode", "key-full", func(e everything, c context.Context) (api.NodeCommand, error) {
+	q0("SendCommand", "key-full", func(e everything, c context.Context) (api.NodeCommand, error) {
 		return e.SendCommand(c, "n", api.CommandRekey)
 	}),
 	q1("NodeOwned", "viewer", everything.NodeOwned),
@@ -246,15 +246,15 @@ var questions = []question{
 	q1("SetLinkHealth", "node", none(everything.SetLinkHealth)),
 	q0("LinkOwned", "node", everything.LinkOwned),
 	q0("LinkKey", "node", everything.LinkKey),
-	q0("RaiseNode", "key-full", func(e everything, c context.Context) (api.Node, error) {
+	q0("TransitionNode", "key-full", func(e everything, c context.Context) (api.Node, error) {
 		return e.TransitionNode(c, "n", "graceful_remove")
 	}),
 	q2("ExpungeNode", "admin", everything.ExpungeNode),
 	q1("AcknowledgeForeign", "admin", everything.AcknowledgeForeign),
-	q0("RaiseDisk", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
+	q0("TransitionDisk", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
 		return e.TransitionDisk(c, "d", "remove_disk")
 	}),
-	q0("RaiseDisk keep", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
+	q0("TransitionDisk keep", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
 		return e.TransitionDisk(c, "d", "keep_disk")
 	}),
 	q2("ExpungeDisk", "admin", everything.ExpungeDisk),
@@ -277,7 +277,7 @@ var questions = []question{
 	}),
 	q0("Modules", "viewer", everything.Modules),
 	q1("Module", "viewer", everything.Module),
-	q2("WantModule", "admin", everything.SetDesiredVersion),
+	q2("SetDesiredVersion", "admin", everything.SetDesiredVersion),
 	q1("RemoveModule", "admin", none(everything.RemoveModule)),
 	q0("Blueprints", "viewer", func(e everything, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 7, 5) }),
 	q0("Blueprints bare", "viewer", func(e everything, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 0, 0) }),
@@ -331,8 +331,8 @@ var questions = []question{
 	q1("ChangePassword", "viewer", none(everything.ChangePassword)),
 }
 
-// TestNearAndFar asks every question of the service itself and of a client far
-// away: same answers, same errors, same calls.
+// TestClientMatchesService calls every method in-process and over HTTP, and expects the
+// same results, errors and service calls.
 func TestNearAndFar(t *testing.T) {
 	f := new(fake)
 	_, far, _ := serve(t, f)
@@ -343,19 +343,19 @@ func TestNearAndFar(t *testing.T) {
 			farly, farErr := q.ask(t.Context(), far.WithToken(q.token))
 			farCalls := f.asked()
 			if diff := cmp.Diff(nearCalls, farCalls); diff != "" {
-				t.Errorf("the service was asked something else from afar (-near +far):\n%s", diff)
+				t.Errorf("service calls differ (-direct +http):\n%s", diff)
 			}
 			if diff := cmp.Diff(nearly, farly); diff != "" {
-				t.Errorf("answers differ (-near +far):\n%s", diff)
+				t.Errorf("results differ (-direct +http):\n%s", diff)
 			}
 			if diff := cmp.Diff(problemIn(nearErr), problemIn(farErr)); diff != "" || (nearErr == nil) != (farErr == nil) {
-				t.Errorf("near error %v, far error %v\n%s", nearErr, farErr, diff)
+				t.Errorf("direct error %v, HTTP error %v\n%s", nearErr, farErr, diff)
 			}
 		})
 	}
 }
 
-// TestProblemsTravelWhole sends every kind of problem through every method.
+// TestProblemsRoundTrip sends every kind of problem through every method.
 func TestProblemsTravelWhole(t *testing.T) {
 	conflict := api.Problemf(api.CodeConflict, "registration u is setting_up")
 	conflict.State, conflict.Allowed = "setting_up", []string{"disable"}
@@ -388,8 +388,8 @@ func problemIn(err error) *api.Problem {
 	return p
 }
 
-// TestClientCallsOperations demands that client and document agree: every call
-// is an operation, and every operation that is meant for programs is called.
+// TestClientCallsOperations checks that the client calls only documented operations,
+// and all of those meant for programs.
 func TestClientCallsOperations(t *testing.T) {
 	f := new(fake)
 	srv, far, _ := serve(t, f)
@@ -403,7 +403,7 @@ func TestClientCallsOperations(t *testing.T) {
 	srv.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, pattern := mux.Handler(r)
 		if pattern == "" {
-			t.Errorf("the client calls %s %s, which is no operation", r.Method, r.URL.Path)
+			t.Errorf("the client calls %s %s, which is not a documented operation", r.Method, r.URL.Path)
 		}
 		called[pattern] = true
 		inner.ServeHTTP(w, r)
@@ -414,7 +414,7 @@ func TestClientCallsOperations(t *testing.T) {
 		}
 	}
 	for _, o := range []string{"GET /healthz", "GET /readyz", "GET /openapi.json", "DELETE /v1/boot-records/{mac}"} {
-		called[o] = true // for monitors and people
+		called[o] = true // for monitoring and humans
 	}
 	for _, o := range spec {
 		if !called[o] {

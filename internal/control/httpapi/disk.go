@@ -14,19 +14,19 @@ type diskEvent struct {
 
 // registerDiskRoutes registers the routes of api.DiskService.
 func (a *API) registerDiskRoutes() {
-	add(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List the disks that the fleet holds or held, by node", acts: may(api.ActNodeRead)},
+	add(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List adopted disks by node, including decommissioned ones", acts: may(api.ActNodeRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.NodeDisk], error) {
 			return listed(s.Disks(ctx))
 		})
-	add(a, op{method: get, path: "/v1/inventory/disks", id: "list-unadopted-disks", summary: "List disks that are plugged into nodes and not of the fleet", acts: may(api.ActNodeRead)},
+	add(a, op{method: get, path: "/v1/inventory/disks", id: "list-unadopted-disks", summary: "List disks that are attached to nodes but not adopted", acts: may(api.ActNodeRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.UnadoptedDisk], error) {
 			return listed(s.UnadoptedDisks(ctx))
 		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/disks", id: "adopt-disk", summary: "Take a disk that a node's inventory shows into the fleet", acts: may(api.ActNodeChange), status: 201},
+	add(a, op{method: post, path: "/v1/nodes/{id}/disks", id: "adopt-disk", summary: "Adopt a disk from a node's inventory", acts: may(api.ActNodeChange), status: 201},
 		func(ctx context.Context, s Session, in *idBody[api.AdoptDiskRequest]) (api.AdoptedDisk, error) {
 			return s.AdoptDisk(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "transition-disk", summary: "Change what is wanted of a disk (graceful-remove, keep)", acts: may(api.ActNodeChange)},
+	add(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "transition-disk", summary: "Change a disk's policy (graceful-remove, keep)", acts: may(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *diskEvent) (api.NodeDisk, error) {
 			e, err := event(lifecycle.Disks, "a disk", in.Event)
 			if err != nil {
@@ -34,11 +34,11 @@ func (a *API) registerDiskRoutes() {
 			}
 			return s.TransitionDisk(ctx, in.ID, e)
 		})
-	add(a, op{method: post, path: "/v1/disks/{id}/expunge", id: "expunge-disk", summary: "Say that a disk is gone or must go, for good", acts: may(api.ActExpunge)},
+	add(a, op{method: post, path: "/v1/disks/{id}/expunge", id: "expunge-disk", summary: "Permanently mark a disk as lost or unusable", acts: may(api.ActExpunge)},
 		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDisk, error) {
 			return s.ExpungeDisk(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/disks/{id}/replace", id: "replace-disk", summary: "Have another disk of the node take the place of one in its pool", acts: may(api.ActNodeChange)},
+	add(a, op{method: post, path: "/v1/disks/{id}/replace", id: "replace-disk", summary: "Replace a pool member with another disk of the node", acts: may(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.ReplaceDiskRequest]) (api.NodeDisk, error) {
 			return s.ReplaceDisk(ctx, in.ID, in.Body)
 		})

@@ -14,38 +14,38 @@ import (
 	"muster.internal/api"
 )
 
-// Of event streams.
+// Limits on event streams.
 const (
-	streamsAtOnce = 256              // in this process
-	streamWrite   = 20 * time.Second // after which a reader that takes nothing is gone
+	streamsAtOnce = 256              // per process
+	streamWrite   = 20 * time.Second // a client that reads nothing for this long is disconnected
 )
 
 type eventsQuery struct {
-	After       int64  `query:"after" minimum:"-1" default:"-1" doc:"events above this one; absent: what is yet to come"`
-	Last        int    `query:"last" minimum:"0" maximum:"1000" doc:"without after: look back over that many changes first"`
-	Subject     string `query:"subject" maxLength:"256" doc:"e.g. registration/UUID"`
-	Kind        string `query:"kind" maxLength:"128" doc:"a kind, or what it begins with: registration, registration.progress"`
-	LastEventID string `header:"Last-Event-ID" maxLength:"32" doc:"as after, and before it: what a browser sends when it comes back"`
+	After       int64  `query:"after" minimum:"-1" default:"-1" doc:"Return events with a higher ID; by default, only future events"`
+	Last        int    `query:"last" minimum:"0" maximum:"1000" doc:"Without after: replay this many past changes first"`
+	Subject     string `query:"subject" maxLength:"256" doc:"Filter by subject, such as registration/UUID"`
+	Kind        string `query:"kind" maxLength:"128" doc:"Event kind or a prefix of one, such as registration or registration.progress"`
+	LastEventID string `header:"Last-Event-ID" maxLength:"32" doc:"Overrides after; sent by browsers when they reconnect"`
 }
 
 // registerEventRoutes registers the event stream.
 func (a *API) registerEventRoutes() {
-	stream(a, op{method: get, path: "/v1/events", id: "events", summary: "Follow changes (audit readers) and installs on their way (registration readers) as server-sent events",
+	stream(a, op{method: get, path: "/v1/events", id: "events", summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
 		acts: may(api.ActAuditRead, api.ActRegistrationRead)}, a.events)
 }
 
-// events checks the question, and answers for as long as the reader stays.
+// handleEvents validates the query and streams events until the client disconnects.
 func (a *API) events(_ context.Context, s Session, in *eventsQuery) (func(huma.Context), error) {
 	q := api.EventQuery{After: in.After, Last: in.Last, Subject: in.Subject, Kind: in.Kind}
 	if in.LastEventID != "" {
 		if n, err := fmt.Sscan(in.LastEventID, &q.After); err != nil || n != 1 || q.After < 0 {
-			return nil, api.Invalid("Last-Event-ID", "is not the number of an event")
+			return nil, api.Invalid("Last-Event-ID", "is not an event ID")
 		}
 	}
 	select {
 	case a.streams <- struct{}{}:
 	default:
-		return nil, (*api.Problem)(unavailable(fmt.Sprintf("too many event streams at once (%d); come again", streamsAtOnce)))
+		return nil, (*api.Problem)(unavailable(fmt.Sprintf("too many concurrent event streams (%d); retry shortly", streamsAtOnce)))
 	}
 	return func(ctx huma.Context) {
 		defer func() { <-a.streams }()
@@ -53,8 +53,8 @@ func (a *API) events(_ context.Context, s Session, in *eventsQuery) (func(huma.C
 	}, nil
 }
 
-// A wire writes server-sent events. Nothing is sent before there is something
-// to say, so that a refusal can still be a plain problem.
+// An sseWriter writes server-sent events. It delays the headers until the first event,
+// so that an early error can still be an ordinary problem response.
 type wire struct {
 	w       http.ResponseWriter
 	ctl     *http.ResponseController
@@ -98,8 +98,9 @@ func (a *API) follow(hc huma.Context, s Session, q api.EventQuery) {
 		if e.Kind != "" {
 			return o.event(e)
 		}
-		// An id without data moves the reader's place, and is no event.
-		return o.write(": so far\nid: %d\n\n", e.ID)
+		// An ID without data advances the client's position without dispatching an
+		// event.
+		return o.write(": checkpoint\nid: %d\n\n", e.ID)
 	})
 	if lost := distrusted(ctx); lost != nil {
 		err = lost
@@ -107,9 +108,9 @@ func (a *API) follow(hc huma.Context, s Session, q api.EventQuery) {
 	var p *api.Problem
 	switch {
 	case r.Context().Err() != nil:
-		return // the reader went away
+		return // the client disconnected
 	case a.drain.Err() != nil:
-		p = api.Problemf(api.CodeUnavailable, "the control plane stops; come again after the last event")
+		p = api.Problemf(api.CodeUnavailable, "the control plane is shutting down; reconnect and resume after the last event")
 	case !errors.As(err, &p):
 		p = (*api.Problem)(a.problemOf(r.Context(), err))
 	}

@@ -26,8 +26,8 @@ func (s session) SetupProgress(_ ctx, u string, p api.SetupProgress) error {
 	return s.f.note("SetupProgress", u, p)
 }
 
-// Events tells three things and a mark, then that the reader is too slow; with
-// the subject never it goes on until its context ends.
+// Events emits two events and a checkpoint, then fails as if the consumer were too
+// slow. With the subject "never" it blocks until its context ends instead.
 func (s session) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) error {
 	if err := s.f.note("Events", q); err != nil {
 		return err
@@ -81,7 +81,7 @@ func init() {
 	)
 }
 
-// TestEventsOnTheWire: what a browser reads.
+// TestEventsWireFormat checks the stream as a browser receives it.
 func TestEventsOnTheWire(t *testing.T) {
 	f := new(fake)
 	srv, _, a := serve(t, f)
@@ -103,23 +103,23 @@ func TestEventsOnTheWire(t *testing.T) {
 	b, _ := io.ReadAll(resp.Body)
 	want := "id: 2\nevent: text-3\ndata: {\"id\":2,\"kind\":\"text-3\",\"subject\":\"text-4\",\"at\":\"2023-11-14T22:13:25Z\",\"actor\":\"text-6\",\"detail\":{\"text\":\"one\\ntwo: three\"}}\n\n" +
 		"event: text-3\ndata: {\"kind\":\"text-3\",\"subject\":\"text-4\",\"at\":\"2023-11-14T22:13:25Z\",\"actor\":\"text-6\",\"detail\":{\"n\":7}}\n\n" +
-		": so far\nid: 99\n\n" +
+		": checkpoint\nid: 99\n\n" +
 		"event: end\ndata: {\"title\":\"unavailable\",\"status\":503,\"detail\":\"too slow\",\"code\":\"unavailable\"}\n\n"
 	if string(b) != want || resp.Header.Get("Content-Type") != "text/event-stream" {
 		t.Errorf("%s\n%s\nwant\n%s", resp.Header.Get("Content-Type"), b, want)
 	}
 	if calls := f.asked(); len(calls) != 1 || !strings.Contains(calls[0], `"After":41`) {
-		t.Errorf("asked %q", calls)
+		t.Errorf("calls %q", calls)
 	}
 	for _, bad := range []string{"x", "-1", ""} {
 		if resp := open("Last-Event-ID", bad, "?after=3"); bad != "" && resp.StatusCode != 400 {
 			t.Errorf("Last-Event-ID %q: %s", bad, resp.Status)
 		}
 	}
-	// a shutdown ends streams with a word
+	// A shutdown ends the stream with a final event.
 	resp = open("", "", "?subject=never")
 	in := bufio.NewReader(resp.Body)
-	for line := ""; line != ": so far\n"; {
+	for line := ""; line != ": checkpoint\n"; {
 		var err error
 		if line, err = in.ReadString('\n'); err != nil {
 			t.Fatal(err)
@@ -127,16 +127,16 @@ func TestEventsOnTheWire(t *testing.T) {
 	}
 	a.Drain()
 	rest, err := io.ReadAll(in)
-	if err != nil || !strings.Contains(string(rest), "event: end\ndata: {") || !strings.Contains(string(rest), "stops") {
+	if err != nil || !strings.Contains(string(rest), "event: end\ndata: {") || !strings.Contains(string(rest), "shutting down") {
 		t.Errorf("%v, %q", err, rest)
 	}
 }
 
-// TestStreamEndsWithItsKey: a stream does not outlive the credential that
-// opened it, also when nothing happens.
+// TestStreamEndsWithItsKey checks that revoking a credential ends its stream, even an
+// idle one.
 func TestStreamEndsWithItsKey(t *testing.T) {
 	f := &fickle{fake: new(fake), revoked: make(chan struct{})}
-	r := httptest.NewRequest("GET", "/v1/events?subject=never", nil) // would go on for ever
+	r := httptest.NewRequest("GET", "/v1/events?subject=never", nil) // blocks forever
 	r.Header.Set("Authorization", "Bearer viewer")
 	w := httptest.NewRecorder()
 	httpapi.New(f, httpapi.Options{}).ServeHTTP(w, r)
@@ -145,7 +145,7 @@ func TestStreamEndsWithItsKey(t *testing.T) {
 	}
 }
 
-// fickle trusts a bearer until it was told what there was.
+// revokingService revokes the caller's credentials once the past events have been sent.
 type fickle struct {
 	*fake
 	revoked chan struct{}
@@ -177,18 +177,17 @@ func (f *fickle) Trusted(c ctx, _ httpapi.Proof, _ string) error {
 	}
 }
 
-// TestPlacesAreBounded: past the bound of what may be held open the answer is
-// 503 and when to come again, nobody waits at the door; and a place that is left
-// is another's.
+// TestOpenRequestsAreLimited checks that requests beyond a concurrency limit get an
+// immediate 503 with Retry-After, and that released slots are reused.
 func TestPlacesAreBounded(t *testing.T) {
 	for _, c := range []struct {
 		name, path, bearer string
 		bound              int
-		other, otherBearer string // still answered
+		other, otherBearer string // a request that must still succeed
 	}{
 		{"event streams", "/v1/events?subject=never", "viewer", 256, "/v1/audit?subject=never&wait=0", "viewer"},
 		{"long polls", "/v1/audit?subject=never&wait=60", "viewer", 4096, "/v1/agent/register/status?poll_token=t&wait=1", ""},
-		{"long polls of strangers", "/v1/agent/register/status?poll_token=never&wait=60", "", 4096, "/v1/audit?wait=1", "viewer"},
+		{"anonymous long polls", "/v1/agent/register/status?poll_token=never&wait=60", "", 4096, "/v1/audit?wait=1", "viewer"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := &patient{fake: new(fake)}
@@ -214,7 +213,7 @@ func TestPlacesAreBounded(t *testing.T) {
 			}
 			w := ask(t.Context(), c.path, c.bearer)
 			if w.Code != 503 || w.Header().Get("Retry-After") != "1" || w.Header().Get("Content-Type") != "application/problem+json" {
-				t.Errorf("past the bound: %d %v %s", w.Code, w.Header(), w.Body)
+				t.Errorf("over the limit: %d %v %s", w.Code, w.Header(), w.Body)
 			}
 			if w := ask(t.Context(), c.other, c.otherBearer); w.Code != 200 {
 				t.Errorf("%s: %d %s", c.other, w.Code, w.Body)
@@ -231,7 +230,7 @@ func TestPlacesAreBounded(t *testing.T) {
 	}
 }
 
-// patient counts those that wait for ever.
+// blockingService counts the requests that are blocked in it.
 type patient struct {
 	*fake
 	waiting atomic.Int64

@@ -11,7 +11,7 @@ func (s session) Machine(_ ctx, id string) (api.Machine, error) {
 }
 
 func (s session) TransitionMachine(_ ctx, id string, e api.Event) (api.Machine, error) {
-	return answer[api.Machine](s.f, "RaiseMachine", id, e)
+	return answer[api.Machine](s.f, "TransitionMachine", id, e)
 }
 
 func (s session) SharedIdentities(ctx) ([]api.SharedIdentity, error) {
@@ -31,7 +31,7 @@ func (s session) NetworkUsage(ctx) ([]api.NetworkUsage, error) {
 }
 
 func (s session) DiscoveryQuotas(ctx) ([]api.DiscoveryQuota, error) {
-	return answer[[]api.DiscoveryQuota](s.f, "NoiseLimits")
+	return answer[[]api.DiscoveryQuota](s.f, "DiscoveryQuotas")
 }
 
 func (s session) ExpectedMachines(ctx) ([]api.ExpectedMachine, error) {

@@ -12,7 +12,7 @@ func (s session) Module(_ ctx, name string) ([]api.ModuleVersion, error) {
 	return answer[[]api.ModuleVersion](s.f, "Module", name)
 }
 func (s session) SetDesiredVersion(_ ctx, name string, version int64) (api.ModuleVersion, error) {
-	return answer[api.ModuleVersion](s.f, "WantModule", name, version)
+	return answer[api.ModuleVersion](s.f, "SetDesiredVersion", name, version)
 }
 func (s session) RemoveModule(_ ctx, name string) error { return s.f.note("RemoveModule", name) }
 func (s session) Blueprints(_ ctx, before int64, limit int) ([]api.BlueprintEntry, error) {

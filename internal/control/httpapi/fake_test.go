@@ -17,23 +17,22 @@ import (
 	"muster.internal/internal/control/httpapi"
 )
 
-// bearers are the tokens that the fake service knows.
+// bearers maps the fake service's tokens to callers.
 var bearers = map[string]api.Caller{
 	"admin":  {Operator: "ada", Role: api.Admin},
 	"viewer": {Operator: "vic", Role: api.Viewer},
 }
 
 func init() {
-	// These stand for certificates: a fake knows no others.
+	// These tokens stand in for node certificates.
 	bearers["node"] = api.Caller{NodeID: "n", KeyID: "kn", Scope: api.ScopeAgent}
-	bearers["lapsed node"] = api.Caller{NodeID: "n", KeyID: "kn", Scope: api.ScopeAgent, Expired: true}
+	bearers["expired node"] = api.Caller{NodeID: "n", KeyID: "kn", Scope: api.ScopeAgent, Expired: true}
 	for _, s := range api.Scopes {
 		bearers["key-"+string(s)] = api.Caller{KeyID: "k" + string(s), Scope: s}
 	}
 }
 
-// fake is a small true service: it remembers what it was asked and answers
-// every question with a value that is full in every field.
+// fake is a Service that records its calls and returns values with every field set.
 type fake struct {
 	mu    sync.Mutex
 	calls []string
@@ -91,7 +90,7 @@ func answer[T any](f *fake, method string, args ...any) (T, error) {
 
 var blobText = strings.Repeat("a platform image's kernel. ", 1000)
 
-// full fills every field, with values that differ from each other.
+// fillValue sets every field of v to a distinct value.
 func full(v reflect.Value, n *int, depth int) {
 	*n++
 	switch v.Interface().(type) {
@@ -136,7 +135,7 @@ func full(v reflect.Value, n *int, depth int) {
 	}
 }
 
-// fullOf is a value of any type that is full.
+// filled returns a T with every field set.
 func fullOf[T any]() T {
 	var v T
 	n := 0
@@ -178,7 +177,7 @@ func (s session) ApproveSetup(_ ctx, u string, a api.SetupApproval) (api.SetupGr
 	return answer[api.SetupGrant](s.f, "ApproveSetup", u, a)
 }
 func (s session) TransitionRegistration(_ ctx, u string, e api.Event) (reg, error) {
-	return answer[reg](s.f, "RaiseRegistration", u, e)
+	return answer[reg](s.f, "TransitionRegistration", u, e)
 }
 func (s session) DeleteRegistration(_ ctx, u string) error { return s.f.note("DeleteRegistration", u) }
 func (s session) BootRecords(_ ctx, f api.BootFilter) ([]rec, error) {
@@ -195,7 +194,7 @@ func (s session) SetBootRecord(_ ctx, m string, c api.BootChange) (rec, error) {
 	return answer[rec](s.f, "SetBootRecord", m, c)
 }
 func (s session) TransitionBootRecord(_ ctx, m string, e api.Event) (rec, error) {
-	return answer[rec](s.f, "RaiseBootRecord", m, e)
+	return answer[rec](s.f, "TransitionBootRecord", m, e)
 }
 func (s session) BootPolicy(ctx) (api.BootPolicy, error) {
 	return answer[api.BootPolicy](s.f, "BootPolicy")
@@ -230,7 +229,7 @@ func (s session) CreateKey(_ ctx, n api.CreateKeyRequest) (api.CreatedKey, error
 }
 func (s session) RevokeKey(_ ctx, id string) error { return s.f.note("RevokeKey", id) }
 func (s session) Audit(c ctx, f api.AuditFilter) ([]api.AuditEntry, error) {
-	if f.Subject == "never" { // a poll that only its context ends
+	if f.Subject == "never" { // block until the context ends
 		<-c.Done()
 		return nil, c.Err()
 	}
@@ -248,7 +247,7 @@ func (s session) Feed(_ ctx, b string, after int64, wait time.Duration) (api.Boo
 	return answer[api.BooterFeed](s.f, "Feed", b, after, wait)
 }
 func (s session) ReportSightings(_ ctx, b string, x []api.Sighting) ([]rec, error) {
-	return answer[[]rec](s.f, "Sight", b, x)
+	return answer[[]rec](s.f, "ReportSightings", b, x)
 }
 func (s session) ReportBooter(_ ctx, x api.BooterStatus) error { return s.f.note("ReportBooter", x) }
 func (s session) ImageByDigest(_ ctx, d string) (img, error) {
@@ -306,16 +305,16 @@ func (s session) OpenWindow(_ ctx, k api.WindowKind, n api.OpenWindowRequest) (a
 }
 func (s session) CloseWindow(_ ctx, k api.WindowKind) error { return s.f.note("CloseWindow", k) }
 func (s session) EnrollmentTokens(ctx) ([]api.EnrollmentToken, error) {
-	return answer[[]api.EnrollmentToken](s.f, "EnrolmentTokens")
+	return answer[[]api.EnrollmentToken](s.f, "EnrollmentTokens")
 }
 func (s session) IssueEnrollmentToken(_ ctx, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
-	return answer[api.IssuedEnrollmentToken](s.f, "IssueEnrolmentToken", n)
+	return answer[api.IssuedEnrollmentToken](s.f, "IssueEnrollmentToken", n)
 }
 func (s session) RevokeEnrollmentToken(_ ctx, id string) error {
-	return s.f.note("RevokeEnrolmentToken", id)
+	return s.f.note("RevokeEnrollmentToken", id)
 }
 func (s session) Enroll(_ ctx, r api.EnrollRequest) (api.EnrollReply, error) {
-	return answer[api.EnrollReply](s.f, "Enrol", r)
+	return answer[api.EnrollReply](s.f, "Enroll", r)
 }
 
 type seekable struct{ *bytes.Reader }
@@ -330,7 +329,7 @@ func (s session) Node(_ ctx, id string) (api.NodeDetail, error) {
 	return answer[api.NodeDetail](s.f, "Node", id)
 }
 func (s session) TransitionNode(_ ctx, id string, e api.Event) (api.Node, error) {
-	return answer[api.Node](s.f, "RaiseNode", id, e)
+	return answer[api.Node](s.f, "TransitionNode", id, e)
 }
 func (s session) ExpungeNode(_ ctx, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	return answer[api.NodeDetail](s.f, "ExpungeNode", id, x)
@@ -339,7 +338,7 @@ func (s session) AcknowledgeForeign(_ ctx, id string) (api.NodeDetail, error) {
 	return answer[api.NodeDetail](s.f, "AcknowledgeForeign", id)
 }
 func (s session) TransitionDisk(_ ctx, id string, e api.Event) (api.NodeDisk, error) {
-	return answer[api.NodeDisk](s.f, "RaiseDisk", id, e)
+	return answer[api.NodeDisk](s.f, "TransitionDisk", id, e)
 }
 func (s session) ExpungeDisk(_ ctx, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	return answer[api.NodeDisk](s.f, "ExpungeDisk", id, x)
@@ -377,7 +376,7 @@ func (s session) NodeBriefing(_ ctx, id string) (resource.Briefing, error) {
 	return answer[resource.Briefing](s.f, "NodeBriefing", id)
 }
 func (s session) SendCommand(_ ctx, id string, v api.CommandKind) (api.NodeCommand, error) {
-	return answer[api.NodeCommand](s.f, "OrderNode", id, v)
+	return answer[api.NodeCommand](s.f, "SendCommand", id, v)
 }
 func (s session) LinkKey(ctx) (api.LinkKey, error) {
 	return answer[api.LinkKey](s.f, "LinkKey")

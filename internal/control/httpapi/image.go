@@ -14,7 +14,7 @@ import (
 )
 
 type imageRef struct {
-	Ref string `path:"ref" maxLength:"128" doc:"a name, or the manifest's digest (sha256:…)"`
+	Ref string `path:"ref" maxLength:"128" doc:"Image name or manifest digest (sha256:…)"`
 }
 
 type imageName struct {
@@ -22,16 +22,17 @@ type imageName struct {
 }
 
 type digest struct {
-	Digest string `path:"digest" maxLength:"128" doc:"sha256: and 64 hex digits"`
+	Digest string `path:"digest" maxLength:"128" doc:"sha256: followed by 64 hex digits"`
 }
 
-// upload streams: without a Body field huma leaves the request's body alone.
+// uploadInput has no Body field, so that huma leaves the request body unread for
+// streaming.
 type upload struct {
-	Digest string `path:"digest" maxLength:"128" doc:"sha256: and 64 hex digits"`
+	Digest string `path:"digest" maxLength:"128" doc:"sha256: followed by 64 hex digits"`
 	r      *http.Request
 }
 
-// Resolve keeps the request, whose body is the blob.
+// Resolve saves the request, whose body is the blob.
 func (u *upload) Resolve(ctx huma.Context) []error {
 	u.r, _ = humago.Unwrap(ctx)
 	return nil
@@ -39,15 +40,15 @@ func (u *upload) Resolve(ctx huma.Context) []error {
 
 // registerImageRoutes registers the routes for images and their blobs.
 func (a *API) registerImageRoutes() {
-	add(a, op{method: get, path: "/v1/images", id: "list-images", summary: "List platform images", acts: may(api.ActImageRead)},
+	add(a, op{method: get, path: "/v1/images", id: "list-images", summary: "List images", acts: may(api.ActImageRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.Image], error) {
 			return listed(s.Images(ctx))
 		})
-	add(a, op{method: post, path: "/v1/images", id: "add-image", summary: "Add a manifest whose blobs are all there", acts: may(api.ActImageChange), status: http.StatusCreated},
+	add(a, op{method: post, path: "/v1/images", id: "add-image", summary: "Add an image manifest; its blobs must be uploaded first", acts: may(api.ActImageChange), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.Image]) (api.Image, error) {
 			return s.AddImage(ctx, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/images/{ref}", id: "get-image", summary: "Show a platform image", acts: may(api.ActImageRead, api.ActBooterFeed)},
+	add(a, op{method: get, path: "/v1/images/{ref}", id: "get-image", summary: "Get an image", acts: may(api.ActImageRead, api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *imageRef) (api.Image, error) {
 			if strings.HasPrefix(in.Ref, "sha256:") {
 				return s.ImageByDigest(ctx, in.Ref)
@@ -56,7 +57,7 @@ func (a *API) registerImageRoutes() {
 		})
 	do(a, op{method: remove, path: "/v1/images/{ref}", id: "remove-image", summary: "Remove an image by name", acts: may(api.ActImageChange)},
 		func(ctx context.Context, s Session, in *imageName) error { return s.RemoveImage(ctx, in.Name) })
-	stream(a, op{method: head, path: "/v1/blobs/{digest}", id: "has-blob", summary: "Tell whether a blob is stored", acts: may(api.ActImageRead, api.ActBooterFeed)},
+	stream(a, op{method: head, path: "/v1/blobs/{digest}", id: "has-blob", summary: "Check whether a blob exists", acts: may(api.ActImageRead, api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *digest) (func(huma.Context), error) {
 			has, err := s.HasBlob(ctx, in.Digest)
 			if err == nil && !has {
@@ -64,14 +65,14 @@ func (a *API) registerImageRoutes() {
 			}
 			return func(ctx huma.Context) { ctx.SetStatus(http.StatusOK) }, err
 		})
-	do(a, op{method: put, path: "/v1/blobs/{digest}", id: "put-blob", summary: "Store content that has this digest", acts: may(api.ActImageChange), body: "application/octet-stream"},
+	do(a, op{method: put, path: "/v1/blobs/{digest}", id: "put-blob", summary: "Upload a blob", acts: may(api.ActImageChange), body: "application/octet-stream"},
 		func(ctx context.Context, s Session, in *upload) error {
 			if in.r.ContentLength <= 0 {
-				return api.Invalid("Content-Length", "must say how many bytes come, and not none")
+				return api.Invalid("Content-Length", "is required and must be greater than 0")
 			}
 			return s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
 		})
-	stream(a, op{method: get, path: "/v1/blobs/{digest}", id: "get-blob", summary: "Fetch a blob", acts: may(api.ActImageRead, api.ActBooterFeed)},
+	stream(a, op{method: get, path: "/v1/blobs/{digest}", id: "get-blob", summary: "Download a blob", acts: may(api.ActImageRead, api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *digest) (func(huma.Context), error) {
 			blob, err := s.Blob(ctx, in.Digest)
 			if err != nil {
@@ -81,7 +82,7 @@ func (a *API) registerImageRoutes() {
 		})
 }
 
-// sendBlob serves a file with ranges, anything else as it comes.
+// sendBlob writes a blob, with support for range requests if it is seekable.
 func sendBlob(ctx huma.Context, digest string, blob io.ReadCloser) {
 	defer blob.Close()
 	r, w := humago.Unwrap(ctx)
@@ -92,5 +93,5 @@ func sendBlob(ctx huma.Context, digest string, blob io.ReadCloser) {
 		http.ServeContent(w, r, "", time.Time{}, file)
 		return
 	}
-	_, _ = io.Copy(w, blob) // the peer compares digest and length
+	_, _ = io.Copy(w, blob) // the client verifies digest and length
 }

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// huma takes only an error's text and calls its place "body"; a mark in the
-// text carries the field's name past it.
+// huma keeps only an error's text and reports its location as "body". fieldMarker
+// embeds the field name in the text, so that it can be recovered.
 const mark = "\x1f"
 
 func marked(field, format string, args ...any) error {
@@ -24,17 +24,17 @@ func splitMark(s string) (field, msg string, ok bool) {
 	return parts[1], parts[2], true
 }
 
-// Bounds of a body beside its length: a few bytes of JSON can become a hundred
-// times as much memory.
+// Limits on the structure of a body. Decoded JSON can take a hundred times its size in
+// memory.
 const (
 	maxValues = 50_000
 	maxDepth  = 64
 )
 
-// unmarshalStrict decodes JSON and refuses what Go's decoder lets through: NUL
-// in a string (no database takes it), a name that comes twice (of which
-// somebody else may read the other one), and bytes that are not UTF-8. It is
-// called twice a request, first into an any, which the parser reads.
+// unmarshalStrict decodes JSON and rejects input that encoding/json accepts: NUL in a
+// string (which databases reject), duplicate keys (which parsers resolve differently)
+// and invalid UTF-8. huma calls it twice per request; the first call, into an any, uses
+// strictParser.
 func unmarshalStrict(data []byte, v any) error {
 	if !utf8.Valid(data) {
 		return errors.New("must be UTF-8")
@@ -60,20 +60,20 @@ func explain(err error) error {
 	}
 	var syntax *json.SyntaxError
 	if errors.As(err, &syntax) {
-		return fmt.Errorf("is not JSON: %w (at byte %d)", err, syntax.Offset)
+		return fmt.Errorf("is not valid JSON: %w (at byte %d)", err, syntax.Offset)
 	}
-	return errors.New("cannot be decoded") // the decoder's text may repeat a value
+	return errors.New("cannot be decoded") // the decoder's message may contain a value
 }
 
-// A level is an object or array that the parser is in.
+// A parserLevel is an object or array that encloses the current value.
 type level struct {
 	object bool
-	name   string // of the member
-	index  int    // of the element
+	name   string // current key
+	index  int    // current index
 }
 
-// A parser reads a text once, and says of what it refuses where that stands.
-// What it cannot read is for Go's decoder to complain about.
+// A strictParser parses JSON in one pass and reports the path of each rejected value.
+// It leaves syntax errors for encoding/json to describe.
 type parser struct {
 	data   []byte
 	at     int
@@ -91,8 +91,8 @@ func (p *parser) document() (any, error) {
 	return v, err
 }
 
-// next is the next byte that is no space, and 0 at the end or at a NUL, neither of
-// which any value begins with.
+// peek skips whitespace and returns the next byte. It returns 0 at the end of input or
+// at a NUL, neither of which starts a value.
 func (p *parser) next() byte {
 	for ; p.at < len(p.data); p.at++ {
 		switch c := p.data[p.at]; c {
@@ -104,7 +104,7 @@ func (p *parser) next() byte {
 	return 0
 }
 
-// takes tells whether the next byte is c, and is past it then.
+// consume skips the next byte if it is c, and reports whether it was.
 func (p *parser) takes(c byte) bool {
 	if p.next() != c {
 		return false
@@ -113,8 +113,8 @@ func (p *parser) takes(c byte) bool {
 	return true
 }
 
-// opaque tells that what is read is what a machine says of itself, which is its
-// own affair: nobody looks at it here, so that nothing is made of it.
+// inSysinfo reports whether the parser is inside a machine's sysinfo. The API does not
+// validate sysinfo against a schema, so its values are not retained.
 func (p *parser) opaque() bool { return len(p.in) > 0 && p.in[0].name == "sysinfo" }
 
 func (p *parser) value() (any, error) {
@@ -123,7 +123,7 @@ func (p *parser) value() (any, error) {
 		return nil, errNotJSON
 	}
 	if p.values++; p.values > maxValues {
-		return nil, marked(place(p.in[:min(len(p.in), 1)]), "holds more than %d values", maxValues)
+		return nil, marked(place(p.in[:min(len(p.in), 1)]), "contains more than %d values", maxValues)
 	}
 	switch c {
 	case '{', '[':
@@ -166,7 +166,7 @@ func (p *parser) object() (any, error) {
 			return nil, marked(strings.ReplaceAll(place(p.in), "\x00", `\0`), "may not contain NUL")
 		}
 		if _, twice := all[name]; twice {
-			return nil, marked(place(p.in), "is there more than once")
+			return nil, marked(place(p.in), "appears more than once")
 		}
 		if !p.takes(':') {
 			return nil, errNotJSON
@@ -210,7 +210,7 @@ func (p *parser) array() (any, error) {
 	}
 }
 
-// text reads a string. One with escapes is Go's to read.
+// parseString parses a string, leaving escapes to encoding/json.
 func (p *parser) text() (s string, err error) {
 	from, plain := p.at, true
 	for p.at++; p.at < len(p.data); p.at++ {
@@ -233,7 +233,7 @@ func (p *parser) text() (s string, err error) {
 	return "", errNotJSON
 }
 
-// literal reads a number, or one of the three words.
+// parseLiteral parses a number, true, false or null.
 func (p *parser) literal() (v any, err error) {
 	from := p.at
 	for p.at < len(p.data) && !strings.ContainsRune(" \t\r\n,:]}", rune(p.data[p.at])) {
@@ -245,7 +245,7 @@ func (p *parser) literal() (v any, err error) {
 	return v, nil
 }
 
-// place is the path of the value that inspect looks at.
+// fieldPath returns the path of the current value, such as allow[1].mac_prefix.
 func place(in []level) string {
 	var b strings.Builder
 	for _, l := range in {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// What the parser reads is what Go's decoder reads, and what it refuses as no
-// JSON the decoder refuses too.
+// FuzzParser checks that strictParser agrees with encoding/json on values and on syntax
+// errors.
 func FuzzParser(f *testing.F) {
 	for _, text := range []string{
 		`{}`, `[]`, ` { "a" : [ 1 , -2.5e3, true,false , null ] } `, `"a\"bA😀\ud800"`, `0`, `-0`, `1e999`, `01`, `+1`, `.5`, `1.`, `tru`, `truee`, `nul`,
@@ -21,7 +21,7 @@ func FuzzParser(f *testing.F) {
 		var ours, theirs any
 		err, want := unmarshalStrict(text, &ours), json.Unmarshal(text, &theirs)
 		if want != nil && err == nil {
-			t.Fatalf("%q is no JSON (%v), and was read as %#v", text, want, ours)
+			t.Fatalf("%q is not JSON (%v), but was parsed as %#v", text, want, ours)
 		}
 		if err != nil {
 			if _, _, refused := splitMark(err.Error()); want == nil && !refused && err.Error() != "must be UTF-8" {
@@ -33,7 +33,7 @@ func FuzzParser(f *testing.F) {
 			return
 		}
 		if !reflect.DeepEqual(ours, theirs) {
-			t.Fatalf("%q was read as %#v, not %#v", text, ours, theirs)
+			t.Fatalf("%q was parsed as %#v, want %#v", text, ours, theirs)
 		}
 	})
 }
@@ -41,20 +41,20 @@ func FuzzParser(f *testing.F) {
 func TestTheParserRefuses(t *testing.T) {
 	deep := func(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 	for text, want := range map[string]string{
-		`{"a":1,"a":2}`:                                          "a is there more than once",
-		`{"a":{"b":[0,{"c":1,"c":2}]}}`:                          "a.b[1].c is there more than once",
+		`{"a":1,"a":2}`:                                          "a appears more than once",
+		`{"a":{"b":[0,{"c":1,"c":2}]}}`:                          "a.b[1].c appears more than once",
 		`{"sysinfo":{"a":1,"a":2}}`:                              "",
-		`{"sysinfo":1,"sysinfo":2}`:                              "sysinfo is there more than once",
+		`{"sysinfo":1,"sysinfo":2}`:                              "sysinfo appears more than once",
 		`{"sysinfo":{"a":["\u0000"]}}`:                           "sysinfo.a[0] may not contain NUL",
 		`{"sysinfo":{"a\u0000":1}}`:                              `sysinfo.a\0 may not contain NUL`,
-		`{"a":{"sysinfo":{"b":1,"b":2}}}`:                        "a.sysinfo.b is there more than once",
+		`{"a":{"sysinfo":{"b":1,"b":2}}}`:                        "a.sysinfo.b appears more than once",
 		`["a","\u0000"]`:                                         "[1] may not contain NUL",
 		`"\u0000"`:                                               "body may not contain NUL",
 		`{"a":` + deep(maxDepth-1) + `}`:                         "",
 		`{"a":` + deep(maxDepth) + `}`:                           "a is nested more than 64 levels deep",
 		`{"sysinfo":` + deep(maxDepth) + `}`:                     "sysinfo is nested more than 64 levels deep",
-		`{"a":[` + strings.Repeat("0,", maxValues) + `0]}`:       "a holds more than 50000 values",
-		`{"sysinfo":[` + strings.Repeat("0,", maxValues) + `0]}`: "sysinfo holds more than 50000 values",
+		`{"a":[` + strings.Repeat("0,", maxValues) + `0]}`:       "a contains more than 50000 values",
+		`{"sysinfo":[` + strings.Repeat("0,", maxValues) + `0]}`: "sysinfo contains more than 50000 values",
 	} {
 		got := ""
 		if err := unmarshalStrict([]byte(text), new(any)); err != nil {
@@ -62,7 +62,7 @@ func TestTheParserRefuses(t *testing.T) {
 			got = field + " " + why
 		}
 		if got != want {
-			t.Errorf("%.60s: %q, not %q", text, got, want)
+			t.Errorf("%.60s: got %q, want %q", text, got, want)
 		}
 	}
 }

@@ -17,11 +17,11 @@ func (a *API) registerKeyRoutes() {
 		func(ctx context.Context, s Session, _ *nothing) (list[api.APIKey], error) {
 			return listed(s.Keys(ctx))
 		})
-	add(a, op{method: post, path: "/v1/keys", id: "create-key", summary: "Make an API key; its secret is shown once", acts: may(api.ActKeyManage), status: http.StatusCreated},
+	add(a, op{method: post, path: "/v1/keys", id: "create-key", summary: "Create an API key; the secret is returned only once", acts: may(api.ActKeyManage), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.CreateKeyRequest]) (api.CreatedKey, error) {
 			return s.CreateKey(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/keys/{id}/rotate", id: "rotate-key", summary: "Give an API key another secret, shown once", acts: may(api.ActKeyManage)},
+	add(a, op{method: post, path: "/v1/keys/{id}/rotate", id: "rotate-key", summary: "Rotate an API key; the new secret is returned only once", acts: may(api.ActKeyManage)},
 		func(ctx context.Context, s Session, in *idBody[api.KeyRotation]) (api.CreatedKey, error) {
 			return s.RotateKey(ctx, in.ID, in.Body)
 		})

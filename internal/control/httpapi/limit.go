@@ -12,53 +12,52 @@ import (
 	"muster.internal/api"
 )
 
-// Limits of request bodies in bytes; blobs have none, their digest guards them.
+// Request body limits in bytes. Blobs have no limit; they are verified by digest.
 const (
 	bodyLimit    = 1 << 20
 	sysinfoLimit = 6 << 20
 	loginLimit   = 4 << 10
 )
 
-// What strangers may make this process hold: bodies above largeBody come only
-// so many at once. A machine that says less of itself never waits for them.
+// Limit on concurrent anonymous bodies above largeBody bytes, to bound memory. Smaller
+// requests are not affected.
 const (
 	largeBody   = 64 << 10
 	largeAtOnce = 16
 )
 
-// pollsAtOnce is how many requests may wait for something to happen. Strangers,
-// who wait for their approval, have as many of their own: they must not keep
-// booters and people from waiting.
+// maxLongPolls limits concurrent long polls. Anonymous machines waiting for approval
+// have a separate limit of the same size, so that they cannot crowd out booters and
+// operators.
 const pollsAtOnce = 4096
 
-// nodesAtOnce is how many nodes may wait for what is new, each with one request.
+// maxNodePolls limits concurrent link polls. Each node has one.
 const nodesAtOnce = 16384
 
-// bodyTimeout bounds how long a JSON body may take to arrive.
+// bodyTimeout limits the time to read a JSON body.
 const bodyTimeout = 30 * time.Second
 
-// What nodes may make this process hold. A host says one thing at a time; another
-// may still be read that it broke off. Decoded, a body takes some six times its
-// length, so that of those longer than bodyLimit there are few in all.
+// Limits on concurrent large bodies from nodes. An agent sends one request at a time,
+// but an abandoned one may still be being read. A decoded body takes about six times
+// its size, so few bodies above bodyLimit are allowed in total.
 const (
 	largeOfNode = 2
 	hugeAtOnce  = 6
 )
 
-// hugeOfPeople is how many bodies above sysinfoLimit, which are declarations, are
-// taken at once from operators and their programs; others wait for their turn.
+// maxHugeOperatorBodies limits concurrent bodies above sysinfoLimit (declarations) from
+// operators and API keys. Further requests are queued.
 const hugeOfPeople = 2
 
-// bodies counts the large bodies of nodes that are under way. One node whose
-// host lies cannot fill the memory, and does not keep the others from saying more
-// than little.
+// nodeBodyLimiter counts the large bodies that nodes are sending, so that one
+// misbehaving node can neither exhaust memory nor block other nodes' large requests.
 type bodies struct {
 	mu    sync.Mutex
 	nodes map[string]int
 	huge  int
 }
 
-// enter finds room for a large body of a node; size is below 0 when it is not said.
+// acquire reserves a slot for a large body from a node. size is negative if unknown.
 func (b *bodies) enter(node string, size int64) (leave func(), p *api.Problem) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -68,9 +67,9 @@ func (b *bodies) enter(node string, size int64) (leave func(), p *api.Problem) {
 	}
 	switch {
 	case b.nodes[node] >= largeOfNode:
-		return nil, (*api.Problem)(unavailable("this node says too much at once; come again"))
+		return nil, (*api.Problem)(unavailable("this node has too many large requests in progress; retry shortly"))
 	case b.huge+huge > hugeAtOnce:
-		return nil, (*api.Problem)(unavailable("too many nodes say very much at once; come again"))
+		return nil, (*api.Problem)(unavailable("too many nodes are sending very large requests; retry shortly"))
 	}
 	b.nodes[node]++
 	b.huge += huge
@@ -84,21 +83,20 @@ func (b *bodies) enter(node string, size int64) (leave func(), p *api.Problem) {
 	}, nil
 }
 
-// place finds room for a request that is large or waits: of each there are only
-// so many at once.
+// acquireSlot enforces the concurrency limits on large bodies and long polls.
 func (a *API) place(ctx huma.Context, caller api.Caller) (leave func(), p *api.Problem) {
 	stranger := caller.Operator == "" && caller.KeyID == ""
 	size, limit := sizeOf(ctx), ctx.Operation().MaxBodyBytes-1
 	long, _ := ctx.Operation().Metadata[longKey].(bool)
 	var room chan struct{}
-	why := "too many requests wait at once; come again, or ask without wait"
+	why := "too many concurrent long polls; retry shortly, or omit wait"
 	switch {
-	case takesJSON(ctx.Operation()) && size > limit: // said in advance: refused unread
+	case takesJSON(ctx.Operation()) && size > limit: // reject by Content-Length, without reading
 		return nil, api.Problemf(api.CodeTooLarge, "%s", sentence(http.StatusRequestEntityTooLarge, ""))
 	case takesJSON(ctx.Operation()) && caller.NodeID != "" && limit > largeBody && (size < 0 || size > largeBody):
 		return a.said.enter(caller.NodeID, size)
 	case takesJSON(ctx.Operation()) && stranger && limit > largeBody && (size < 0 || size > largeBody):
-		room, why = a.large, "too many large requests at once; come again"
+		room, why = a.large, "too many concurrent large requests; retry shortly"
 	case takesJSON(ctx.Operation()) && limit > sysinfoLimit && (size < 0 || size > sysinfoLimit):
 		return a.turn(ctx.Context())
 	case long && caller.NodeID != "":
@@ -118,26 +116,28 @@ func (a *API) place(ctx huma.Context, caller api.Caller) (leave func(), p *api.P
 	}
 }
 
-// turn waits for one of the places of people's huge bodies. They are not refused:
-// somebody who declares many nodes at once has them told one after another.
+// waitForHugeSlot queues a huge body from an operator instead of rejecting it, so that
+// declaring many nodes at once succeeds.
 func (a *API) turn(ctx context.Context) (leave func(), p *api.Problem) {
 	select {
 	case a.huge <- struct{}{}:
 		return func() { <-a.huge }, nil
 	case <-ctx.Done():
-		return nil, (*api.Problem)(unavailable("the request was given up before it was its turn"))
+		return nil, (*api.Problem)(unavailable("the request was canceled while it was queued"))
 	}
 }
 
-// waits tells whether a long poll is asked to wait at all.
+// requestsWait reports whether the wait parameter of a long poll is non-zero.
 func waits(seconds string) bool { return seconds != "" && seconds != "0" }
 
-// takesJSON is false for what has no body and for blobs, which have no limit.
+// takesJSON reports whether o has a JSON body. Blob uploads do not, and have no size
+// limit.
 func takesJSON(o *huma.Operation) bool {
 	return o.RequestBody != nil && o.RequestBody.Content["application/json"] != nil
 }
 
-// sizeOf is the length that a request gives of its body; below 0 it gives none.
+// contentLength returns the request's declared body size, or a negative value if it is
+// unknown.
 func sizeOf(ctx huma.Context) int64 {
 	r, _ := humago.Unwrap(ctx)
 	return r.ContentLength

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/control/httpapi"
 )
 
-// TestLargeBodiesOfANode come two at once: what one host sends at the same moment
-// must not fill the memory before anybody has counted how often it speaks.
+// TestNodeLargeBodiesAreLimited checks that a node can send only two large bodies at
+// once, so that it cannot exhaust memory before the rate limit applies.
 func TestLargeBodiesOfANode(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	const at = "/v1/link/report"
@@ -23,12 +23,12 @@ func TestLargeBodiesOfANode(t *testing.T) {
 	done := make(chan int, 2)
 	for range 2 {
 		r, w := io.Pipe()
-		req := httptest.NewRequest("POST", at, r) // no length: it may become large
+		req := httptest.NewRequest("POST", at, r) // unknown length counts as large
 		req.Header.Set("Authorization", "Bearer node")
 		req.Header.Set("Content-Type", "application/json")
 		out := httptest.NewRecorder()
 		go func() { a.ServeHTTP(out, req); done <- out.Code }()
-		if _, err := w.Write([]byte("{")); err != nil { // returns when it is being read
+		if _, err := w.Write([]byte("{")); err != nil { // returns once the handler reads
 			t.Fatal(err)
 		}
 		stalled = append(stalled, w)
@@ -42,7 +42,7 @@ func TestLargeBodiesOfANode(t *testing.T) {
 	for _, w := range stalled {
 		w.Close()
 		if code := <-done; code != 400 {
-			t.Errorf("a body cut short: %d", code)
+			t.Errorf("a truncated body: %d", code)
 		}
 	}
 	if w := send(a, "POST", at, "node", report(2_000_000)); w.Code != 204 {
@@ -50,8 +50,8 @@ func TestLargeBodiesOfANode(t *testing.T) {
 	}
 }
 
-// TestHugeBodiesOfPeople are taken two at once: the others are not read before
-// it is their turn, and nobody is refused.
+// TestOperatorHugeBodiesAreQueued checks that two huge bodies are read at once, and
+// that others wait instead of being rejected.
 func TestHugeBodiesOfPeople(t *testing.T) { synctest.Test(t, hugeBodiesOfPeople) }
 
 func hugeBodiesOfPeople(t *testing.T) {
@@ -60,7 +60,7 @@ func hugeBodiesOfPeople(t *testing.T) {
 	done := map[*io.PipeWriter]chan int{}
 	put := func() *io.PipeWriter {
 		r, w := io.Pipe()
-		req := httptest.NewRequest("PUT", at, r) // no length: it may become huge
+		req := httptest.NewRequest("PUT", at, r) // unknown length counts as huge
 		req.Header.Set("Authorization", "Bearer admin")
 		req.Header.Set("Content-Type", "application/json")
 		out := httptest.NewRecorder()
@@ -71,7 +71,7 @@ func hugeBodiesOfPeople(t *testing.T) {
 	}
 	first, second := put(), put()
 	for _, w := range []*io.PipeWriter{first, second} {
-		if _, err := w.Write([]byte("{")); err != nil { // returns when it is being read
+		if _, err := w.Write([]byte("{")); err != nil { // returns once the handler reads
 			t.Fatal(err)
 		}
 	}
@@ -83,21 +83,21 @@ func hugeBodiesOfPeople(t *testing.T) {
 	synctest.Wait()
 	select {
 	case <-read:
-		t.Error("the third is read while two are under way")
+		t.Error("the third body was read while two were in progress")
 	default:
 	}
 	first.Close()
 	if code := <-done[first]; code != 400 {
-		t.Errorf("a body cut short: %d", code)
+		t.Errorf("a truncated body: %d", code)
 	}
 	if !<-read {
-		t.Error("the third is not read")
+		t.Error("the third body was never read")
 	}
 	if code := <-done[third]; code != 200 {
-		t.Errorf("the third, when it is its turn: %d", code)
+		t.Errorf("the third body, after waiting: %d", code)
 	}
 	second.Close()
 	if code := <-done[second]; code != 400 {
-		t.Errorf("the other that is cut short: %d", code)
+		t.Errorf("the second truncated body: %d", code)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Limits of what a host says, in bytes: of each resource that a declaration can
-// have, some hundreds.
+// Body limits for the link, in bytes. mirrorLimit allows a few hundred bytes for each
+// resource of the largest declaration.
 const (
 	mirrorLimit  = 32 << 20
 	profileLimit = 1 << 20
@@ -24,37 +24,37 @@ type ownedList struct {
 
 // registerLinkRoutes registers the routes that an agent calls with its node certificate.
 func (a *API) registerLinkRoutes() {
-	add(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Have a host's key signed, or its certificate renewed", acts: may(api.ActLinkCertificate), limit: loginLimit},
+	add(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Issue or renew a node certificate", acts: may(api.ActLinkCertificate), limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.CertificateRequest]) (api.Certificate, error) {
 			return s.LinkCertificate(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for what is new for this node", acts: may(api.ActLink), long: true, lenient: true, limit: loginLimit},
+	add(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for a new declaration or command", acts: may(api.ActLink), long: true, lenient: true, limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.LinkPoll]) (api.LinkResponse, error) {
 			return s.LinkNext(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/link/key", id: "link-key", summary: "Have the next agent key, when asked to rekey", acts: may(api.ActLink)},
+	add(a, op{method: post, path: "/v1/link/key", id: "link-key", summary: "Get the next agent key after a rekey command", acts: may(api.ActLink)},
 		func(ctx context.Context, s Session, _ *nothing) (api.LinkKey, error) { return s.LinkKey(ctx) })
-	do(a, op{method: post, path: "/v1/link/report", id: "link-report", summary: "Report how an apply went", acts: may(api.ActLink), lenient: true, limit: mirrorLimit},
+	do(a, op{method: post, path: "/v1/link/report", id: "link-report", summary: "Report the result of an apply", acts: may(api.ActLink), lenient: true, limit: mirrorLimit},
 		func(ctx context.Context, s Session, in *body[resource.Report]) error {
 			return s.LinkReport(ctx, in.Body)
 		})
-	do(a, op{method: put, path: "/v1/link/profile", id: "link-profile", summary: "Say what the machine is", acts: may(api.ActLink), lenient: true, limit: profileLimit},
+	do(a, op{method: put, path: "/v1/link/profile", id: "link-profile", summary: "Report the machine's profile", acts: may(api.ActLink), lenient: true, limit: profileLimit},
 		func(ctx context.Context, s Session, in *body[api.Profile]) error {
 			return s.LinkProfile(ctx, in.Body)
 		})
-	do(a, op{method: put, path: "/v1/link/hardware", id: "link-hardware", summary: "Say what the machine is made of", acts: may(api.ActLink), lenient: true, limit: profileLimit},
+	do(a, op{method: put, path: "/v1/link/hardware", id: "link-hardware", summary: "Report the machine's hardware inventory", acts: may(api.ActLink), lenient: true, limit: profileLimit},
 		func(ctx context.Context, s Session, in *body[api.Hardware]) error {
 			return s.LinkHardware(ctx, in.Body)
 		})
-	do(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Mirror what the host answers for, whole", acts: may(api.ActLink), lenient: true, limit: mirrorLimit},
+	do(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Replace the stored list of resources that the agent manages", acts: may(api.ActLink), lenient: true, limit: mirrorLimit},
 		func(ctx context.Context, s Session, in *body[ownedList]) error {
 			return s.SetLinkOwned(ctx, in.Body.Owned)
 		})
-	do(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Say what the host sees of the placements that it checks, whole", acts: may(api.ActLink), lenient: true, limit: profileLimit},
+	do(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Replace the results of all placement health checks", acts: may(api.ActLink), lenient: true, limit: profileLimit},
 		func(ctx context.Context, s Session, in *body[healthList]) error {
 			return s.SetLinkHealth(ctx, in.Body.Health)
 		})
-	add(a, op{method: get, path: "/v1/link/owned", id: "link-owned", summary: "Give the mirror back to a host that lost its store", acts: may(api.ActLink)},
+	add(a, op{method: get, path: "/v1/link/owned", id: "link-owned", summary: "Get the stored list of managed resources, to recover lost agent state", acts: may(api.ActLink)},
 		func(ctx context.Context, s Session, _ *nothing) (ownedList, error) {
 			owned, err := s.LinkOwned(ctx)
 			return ownedList{owned}, err

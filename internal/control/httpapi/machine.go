@@ -8,9 +8,9 @@ import (
 )
 
 type machineQuery struct {
-	State string `query:"state" enum:"known,conflict" doc:"only those in this state"`
-	After string `query:"after" maxLength:"64" doc:"cursor: the last machine id of the page before"`
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"default 1000"`
+	State string `query:"state" enum:"known,conflict" doc:"Filter by state"`
+	After string `query:"after" maxLength:"64" doc:"Cursor: the last machine ID of the previous page"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
 }
 
 type machineID struct {
@@ -29,12 +29,12 @@ type sharedValue struct {
 
 // registerMachineRoutes registers the routes of api.MachineService.
 func (a *API) registerMachineRoutes() {
-	add(a, op{method: get, path: "/v1/machines", id: "list-machines", summary: "List machines: what is registered, and what waits in conflict", acts: may(api.ActMachineRead)},
+	add(a, op{method: get, path: "/v1/machines", id: "list-machines", summary: "List machines, both registered and blocked by a conflict", acts: may(api.ActMachineRead)},
 		func(ctx context.Context, s Session, in *machineQuery) (list[api.Machine], error) {
 			ms, err := s.Machines(ctx, api.MachineFilter{State: api.MachineState(in.State), After: in.After, Limit: in.Limit})
 			return paged(ms, in.Limit, func(m api.Machine) string { return m.ID }, err)
 		})
-	add(a, op{method: get, path: "/v1/machines/{id}", id: "get-machine", summary: "Show a machine, with its evidence and who waits because of it", acts: may(api.ActMachineRead)},
+	add(a, op{method: get, path: "/v1/machines/{id}", id: "get-machine", summary: "Get a machine with its identity evidence and conflicts", acts: may(api.ActMachineRead)},
 		func(ctx context.Context, s Session, in *machineID) (api.Machine, error) {
 			return s.Machine(ctx, in.ID)
 		})
@@ -46,19 +46,19 @@ func (a *API) registerMachineRoutes() {
 			}
 			return s.TransitionMachine(ctx, in.ID, e)
 		})
-	add(a, op{method: put, path: "/v1/machines/{id}/note", id: "note-machine", summary: "Keep a note on a machine, for people; an empty one is none", acts: may(api.ActMachineChange)},
+	add(a, op{method: put, path: "/v1/machines/{id}/note", id: "note-machine", summary: "Set a machine's note; an empty note removes it", acts: may(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Machine, error) {
 			return s.NoteMachine(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines have", acts: may(api.ActMachineRead)},
+	add(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines share", acts: may(api.ActMachineRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.SharedIdentity], error) {
 			return listed(s.SharedIdentities(ctx))
 		})
-	add(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Say that a UUID, serial number or MAC address is no evidence", acts: may(api.ActMachineChange)},
+	add(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Stop using a UUID, serial number or MAC address as identity evidence", acts: may(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *body[api.SharedIdentity]) (api.SharedIdentity, error) {
 			return s.AddSharedIdentity(ctx, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", summary: "Make a value evidence again", acts: may(api.ActMachineChange)},
+	do(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", summary: "Use a value as identity evidence again", acts: may(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *sharedValue) error {
 			return s.RemoveSharedIdentity(ctx, api.SharedKind(in.Kind), in.Value)
 		})

@@ -21,35 +21,35 @@ func (a *API) registerModuleRoutes() {
 		Name string `path:"name" maxLength:"64"`
 	}
 	type added struct {
-		StoreOnly bool `query:"store_only" doc:"only keep it: the planner goes on wanting what it wants"`
+		StoreOnly bool `query:"store_only" doc:"Store the version without making it the desired one"`
 		Body      module.Module
 	}
 	type wanted struct {
 		Name string `path:"name" maxLength:"64"`
 		Body desiredVersionRequest
 	}
-	add(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a version of a module; without a number, the next one", acts: may(api.ActPlanChange), limit: module.MaxBytes, status: 201},
+	add(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a module version; without a number it gets the next one", acts: may(api.ActPlanChange), limit: module.MaxBytes, status: 201},
 		func(ctx context.Context, s Session, in *added) (api.ModuleVersion, error) {
 			return s.AddModule(ctx, api.AddModuleRequest{Module: in.Body, StoreOnly: in.StoreOnly})
 		})
-	add(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each in the version that is wanted, or its newest", acts: may(api.ActPlanRead)},
+	add(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each with its desired version or else its newest", acts: may(api.ActPlanRead)},
 		func(ctx context.Context, s Session, _ *nothing) (list[api.ModuleVersion], error) {
 			return listed(s.Modules(ctx))
 		})
-	add(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "Show every version of a module, the newest first", acts: may(api.ActPlanRead)},
+	add(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "List all versions of a module, newest first", acts: may(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *named) (list[api.ModuleVersion], error) {
 			return listed(s.Module(ctx, in.Name))
 		})
-	add(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", summary: "Have the planner want a version of a module that is kept", acts: may(api.ActPlanChange)},
+	add(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", summary: "Select a stored version of a module for deployment", acts: may(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *wanted) (api.ModuleVersion, error) {
 			return s.SetDesiredVersion(ctx, in.Name, in.Body.Version)
 		})
-	do(a, op{method: remove, path: "/v1/modules/{name}", id: "remove-module", summary: "Want a module no more: its placements leave, its versions are kept", acts: may(api.ActPlanChange)},
+	do(a, op{method: remove, path: "/v1/modules/{name}", id: "remove-module", summary: "Stop deploying a module; its placements are removed and its versions kept", acts: may(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *named) error { return s.RemoveModule(ctx, in.Name) })
 }
 
-// moduleSchema has the document, and the check by it, say what module.Words reads:
-// one word alone needs no list.
+// patchModuleSchema lets each value of a module's needs be a scalar or a list, as its
+// JSON decoder does. The schema is used for both documentation and validation.
 func (a *API) moduleSchema() {
 	all := a.huma.OpenAPI().Components.Schemas
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)

@@ -6,8 +6,8 @@ import (
 	"muster.internal/internal/control/httpapi"
 )
 
-// TestNeedsWords: the check by the document takes what a module's file may say of
-// its needs, a word or a list.
+// TestModuleNeedsSchema checks that the schema accepts a scalar or a list for each
+// need, as module files do.
 func TestNeedsWords(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	for needs, status := range map[string]int{`"arm64"`: 201, `true`: 201, `["a","b"]`: 201, `7`: 400, `[7]`: 400} {

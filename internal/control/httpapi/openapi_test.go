@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/control/httpapi"
 )
 
-// TestStatesInTheDocument: what a list may be filtered by is what the nouns list.
+// TestDocumentListsAllStates checks that the state filters in the document match the
+// states in package api.
 func TestStatesInTheDocument(t *testing.T) {
 	var d struct {
 		Paths map[string]struct {
@@ -54,7 +55,7 @@ func sorted[S ~string](words []S) (out []string) {
 
 const golden = "../../../docs/openapi.json"
 
-// documented lists the operations of the committed document as mux patterns.
+// documentedOperations returns the operations of docs/openapi.json as mux patterns.
 func documented(t *testing.T) (ops []string) {
 	t.Helper()
 	b, err := os.ReadFile(golden)
@@ -75,7 +76,7 @@ func documented(t *testing.T) (ops []string) {
 	return ops
 }
 
-// TestDocument compares the document that is served with the committed one.
+// TestDocument compares the served document with docs/openapi.json.
 func TestDocument(t *testing.T) {
 	got := httpapi.New(new(fake), httpapi.Options{Version: "1"}).Document()
 	if *update {
@@ -88,6 +89,6 @@ func TestDocument(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(string(got), "\n")); diff != "" {
-		t.Errorf("docs/openapi.json is stale; rewrite it with: go test ./api -run TestDocument -update\n%s", diff)
+		t.Errorf("docs/openapi.json is stale; regenerate it with: go test ./internal/control/httpapi -run TestDocument -update\n%s", diff)
 	}
 }

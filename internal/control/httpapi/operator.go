@@ -26,17 +26,17 @@ func (a *API) registerOperatorRoutes() {
 		func(ctx context.Context, s Session, _ *nothing) (list[api.Operator], error) {
 			return listed(s.Operators(ctx))
 		})
-	add(a, op{method: post, path: "/v1/operators", id: "create-operator", summary: "Name another operator", acts: may(api.ActOperatorManage), status: http.StatusCreated},
+	add(a, op{method: post, path: "/v1/operators", id: "create-operator", summary: "Create an operator", acts: may(api.ActOperatorManage), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.CreateOperatorRequest]) (api.Operator, error) {
 			return s.CreateOperator(ctx, in.Body)
 		})
-	add(a, op{method: patch, path: "/v1/operators/{name}", id: "change-operator", summary: "Change somebody's role or password", acts: may(api.ActOperatorManage), limit: loginLimit},
+	add(a, op{method: patch, path: "/v1/operators/{name}", id: "change-operator", summary: "Change an operator's role or password", acts: may(api.ActOperatorManage), limit: loginLimit},
 		func(ctx context.Context, s Session, in *operatorChange) (api.Operator, error) {
 			return s.ChangeOperator(ctx, in.Name, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/operators/{name}", id: "remove-operator", summary: "End somebody's access at once", acts: may(api.ActOperatorManage)},
+	do(a, op{method: remove, path: "/v1/operators/{name}", id: "remove-operator", summary: "Delete an operator, ending their access immediately", acts: may(api.ActOperatorManage)},
 		func(ctx context.Context, s Session, in *operatorName) error { return s.RemoveOperator(ctx, in.Name) })
-	do(a, op{method: post, path: "/v1/password", id: "change-password", summary: "Change one's own password; every token of it is dead", acts: may(api.ActPasswordChange), limit: loginLimit},
+	do(a, op{method: post, path: "/v1/password", id: "change-password", summary: "Change the caller's password and invalidate their tokens", acts: may(api.ActPasswordChange), limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.PasswordChange]) error {
 			return s.ChangePassword(ctx, in.Body)
 		})

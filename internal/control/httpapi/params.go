@@ -34,17 +34,17 @@ type macBody[T any] struct {
 	Body T
 }
 
-// event is the operator's event that the last segment of a path stands for.
+// parseEvent returns the operator event named by the last segment of a path.
 func event(on lifecycle.Subject, what, verb string) (api.Event, error) {
 	i, ok := lifecycle.ByVerb(on, verb)
 	if !ok {
-		return "", api.Problemf(api.CodeNotFound, "%s has no event %q that an operator may raise", what, verb)
+		return "", api.Problemf(api.CodeNotFound, "%s has no operator event %q", what, verb)
 	}
 	return i.Event, nil
 }
 
-// A list is how many things are answered: an object, so that it can grow.
-// Next is the cursor of the page after this one, given as after.
+// A list is the response of a list operation. It is an object so that fields can be
+// added. Next is the value of after for the next page.
 type list[T any] struct {
 	Items []T    `json:"items" nullable:"false"`
 	Next  string `json:"next,omitempty"`
@@ -57,7 +57,7 @@ func listed[T any](items []T, err error) (list[T], error) {
 	return list[T]{Items: items}, err
 }
 
-// paged adds the cursor when the page is full.
+// newPage returns a list that has a cursor if the page is full.
 func paged[T any](items []T, limit int, key func(T) string, err error) (list[T], error) {
 	l, err := listed(items, err)
 	if limit == 0 {

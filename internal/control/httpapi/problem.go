@@ -13,18 +13,18 @@ import (
 	"muster.internal/api"
 )
 
-// Problem is api.Problem with what huma asks of an error.
+// Problem adapts api.Problem to huma's error interfaces.
 type Problem api.Problem
 
 func (p *Problem) Error() string { return (*api.Problem)(p).Error() }
 
-// GetStatus is the HTTP status.
+// GetStatus returns the HTTP status.
 func (p *Problem) GetStatus() int { return p.Status }
 
-// ContentType is that of RFC 9457 section 3.
+// ContentType returns the media type defined in RFC 9457 section 3.
 func (p *Problem) ContentType(string) string { return "application/problem+json" }
 
-// GetHeaders gives what a problem says in headers, too.
+// GetHeaders returns the response headers that accompany the problem.
 func (p *Problem) GetHeaders() http.Header {
 	h := http.Header{}
 	if p.RetryAfter > 0 {
@@ -36,28 +36,27 @@ func (p *Problem) GetHeaders() http.Header {
 	return h
 }
 
-// huma keeps its error constructor and its casing rule in package variables.
+// huma configures its error constructor and case sensitivity through package variables.
 func init() {
 	huma.NewError = newError
 	huma.ValidateStrictCasing = true
 }
 
-// Bounds of what a problem says of a request: an answer must not be larger than
-// what was asked.
+// Limits on validation errors, so that a response cannot be much larger than its
+// request.
 const (
 	maxErrors = 20
-	maxName   = 128 // bytes of a field's name, which may come from outside
+	maxName   = 128 // bytes per field name, which the client may have chosen
 )
 
-// newError makes our problem of what huma finds wrong. Every way of being
-// wrong is 400, with the fields' names. Values are never repeated: they may be
-// secrets.
+// newError converts huma's errors to a problem. All validation errors are 400 and name
+// their fields. Values are never echoed, because they may be secrets.
 func newError(status int, msg string, errs ...error) huma.StatusError {
 	if status == http.StatusUnsupportedMediaType {
 		return (*Problem)(api.Invalid("Content-Type", "must be application/json"))
 	}
 	code := api.CodeForStatus(status)
-	if msg == "cannot read request body" { // the peer went away, or lied about the length
+	if msg == "cannot read request body" { // the client disconnected or sent a wrong length
 		code = api.CodeInvalid
 	}
 	p := api.Problemf(code, "%s", sentence(status, msg))
@@ -79,9 +78,9 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 func sentence(status int, msg string) string {
 	switch status {
 	case http.StatusRequestEntityTooLarge:
-		return "the request's body is larger than this route takes"
+		return "the request body exceeds the limit for this route"
 	case http.StatusRequestTimeout:
-		return "the request's body did not arrive in time"
+		return "timed out reading the request body"
 	}
 	if msg == "validation failed" || msg == "request body is required" {
 		return "the request is not valid"
@@ -91,7 +90,7 @@ func sentence(status int, msg string) string {
 
 const missing = "expected required property "
 
-// fieldOf names the field that an error of huma's is about.
+// fieldError converts one of huma's errors to a FieldError.
 func fieldOf(err error) api.FieldError {
 	var d huma.ErrorDetailer
 	if !errors.As(err, &d) {
@@ -118,8 +117,8 @@ func fieldOf(err error) api.FieldError {
 	return api.FieldError{Field: field, Message: msg}
 }
 
-// problemOf makes a problem of whatever a service returns. Causes that are
-// nobody's business are logged and not shown.
+// toProblem converts a service error to a problem. Internal causes are logged, not
+// returned.
 func (a *API) problemOf(ctx context.Context, err error) *Problem {
 	q, _ := ctx.Value(askedKey{}).(*asked)
 	if q != nil {
@@ -129,16 +128,16 @@ func (a *API) problemOf(ctx context.Context, err error) *Problem {
 	switch {
 	case errors.As(err, &p):
 		if p.Code == api.CodeInternal {
-			a.log.Error("a request failed", "error", err)
+			a.log.Error("request failed", "error", err)
 		}
 		return (*Problem)(p)
 	case a.drain.Err() != nil:
-		return unavailable("muster is shutting down; come again")
+		return unavailable("muster is shutting down; retry shortly")
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return unavailable("the request was given up before it was answered; come again")
+		return unavailable("the request was canceled or timed out; retry shortly")
 	}
-	a.log.Error("a request failed", "error", err)
-	return (*Problem)(api.Problemf(api.CodeInternal, "muster failed at this request; its log says why"))
+	a.log.Error("request failed", "error", err)
+	return (*Problem)(api.Problemf(api.CodeInternal, "internal error; see the musterd log for the cause"))
 }
 
 func unavailable(why string) *Problem {
@@ -147,7 +146,7 @@ func unavailable(why string) *Problem {
 	return (*Problem)(p)
 }
 
-// writeProblem writes a problem where huma is not at hand.
+// writeProblem writes a problem response outside of huma.
 func writeProblem(w http.ResponseWriter, p *api.Problem) {
 	h := w.Header()
 	for k, v := range (*Problem)(p).GetHeaders() {
@@ -155,7 +154,7 @@ func writeProblem(w http.ResponseWriter, p *api.Problem) {
 	}
 	h.Set("Content-Type", "application/problem+json")
 	w.WriteHeader(p.Status)
-	_ = json.NewEncoder(w).Encode(p) // the peer may be gone
+	_ = json.NewEncoder(w).Encode(p) // the client may have disconnected
 }
 
 func (a *API) refuse(ctx huma.Context, p *api.Problem) {
@@ -166,5 +165,5 @@ func (a *API) refuse(ctx huma.Context, p *api.Problem) {
 	}
 	ctx.SetHeader("Content-Type", "application/problem+json")
 	ctx.SetStatus(p.Status)
-	_ = a.huma.Marshal(ctx.BodyWriter(), "application/json", p) // the peer may be gone
+	_ = a.huma.Marshal(ctx.BodyWriter(), "application/json", p) // the client may have disconnected
 }

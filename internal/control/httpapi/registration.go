@@ -8,18 +8,18 @@ import (
 )
 
 type registrationQuery struct {
-	State string `query:"state" enum:"pending,approved,disabled,awaiting_setup,setting_up" doc:"only those in this state"`
-	After string `query:"after" maxLength:"64" doc:"cursor: the last server UUID of the page before"`
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"default 1000"`
+	State string `query:"state" enum:"pending,approved,disabled,awaiting_setup,setting_up" doc:"Filter by state"`
+	After string `query:"after" maxLength:"64" doc:"Cursor: the last server UUID of the previous page"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
 }
 
 type uuidEvent struct {
 	UUID  string `path:"uuid" maxLength:"64"`
-	Event string `path:"event" maxLength:"64" doc:"an operator's event that needs no input: cancel-setup, disable or factory-reset"`
+	Event string `path:"event" maxLength:"64" doc:"cancel-setup, disable or factory-reset"`
 }
 
 type claimCode struct {
-	Code string `json:"code" doc:"as the machine shows it: XXX-XXX"`
+	Code string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
 }
 
 // registerRegistrationRoutes registers the routes of api.RegistrationService.
@@ -29,36 +29,36 @@ func (a *API) registerRegistrationRoutes() {
 			rs, err := s.Registrations(ctx, api.RegistrationFilter{State: api.RegistrationState(in.State), After: in.After, Limit: in.Limit})
 			return paged(rs, in.Limit, func(r api.Registration) string { return r.ServerUUID }, err)
 		})
-	add(a, op{method: get, path: "/v1/registrations/{uuid}", id: "get-registration", summary: "Show a registration", acts: may(api.ActRegistrationRead)},
+	add(a, op{method: get, path: "/v1/registrations/{uuid}", id: "get-registration", summary: "Get a registration", acts: may(api.ActRegistrationRead)},
 		func(ctx context.Context, s Session, in *uuid) (api.Registration, error) {
 			return s.Registration(ctx, in.UUID)
 		})
-	add(a, op{method: get, path: "/v1/registrations/{uuid}/history", id: "get-registration-history", summary: "List the states that a machine was in, also after it was deleted", acts: may(api.ActRegistrationRead)},
+	add(a, op{method: get, path: "/v1/registrations/{uuid}/history", id: "get-registration-history", summary: "List a machine's past states, even if its registration was deleted", acts: may(api.ActRegistrationRead)},
 		func(ctx context.Context, s Session, in *uuid) (list[api.Period], error) {
 			return listed(s.RegistrationHistory(ctx, in.UUID))
 		})
-	do(a, op{method: remove, path: "/v1/registrations/{uuid}", id: "delete-registration", summary: "Delete a registration; absent is success", acts: may(api.ActRegistrationChange)},
+	do(a, op{method: remove, path: "/v1/registrations/{uuid}", id: "delete-registration", summary: "Delete a registration; succeeds if it does not exist", acts: may(api.ActRegistrationChange)},
 		func(ctx context.Context, s Session, in *uuid) error { return s.DeleteRegistration(ctx, in.UUID) })
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/approve", id: "approve-machine", summary: "Approve a pending machine by the claim code that this very one shows", acts: may(api.ActRegistrationApprove)},
+	add(a, op{method: post, path: "/v1/registrations/{uuid}/approve", id: "approve-machine", summary: "Approve a pending machine if the claim code is its own", acts: may(api.ActRegistrationApprove)},
 		func(ctx context.Context, s Session, in *uuidBody[claimCode]) (api.Registration, error) {
 			return s.ApproveMachine(ctx, in.UUID, in.Body.Code)
 		})
-	add(a, op{method: post, path: "/v1/claim-codes/approve", id: "approve-claim-code", summary: "Approve the pending registration that shows a claim code", acts: may(api.ActRegistrationApprove)},
+	add(a, op{method: post, path: "/v1/claim-codes/approve", id: "approve-claim-code", summary: "Approve the pending registration that has this claim code", acts: may(api.ActRegistrationApprove)},
 		func(ctx context.Context, s Session, in *body[claimCode]) (api.Registration, error) {
 			return s.ApproveCode(ctx, in.Body.Code)
 		})
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/readmit", id: "readmit", summary: "Lift the tombstone of an expunged machine", acts: may(api.ActExpunge)},
+	add(a, op{method: post, path: "/v1/registrations/{uuid}/readmit", id: "readmit", summary: "Remove the tombstone of an expunged machine", acts: may(api.ActExpunge)},
 		func(ctx context.Context, s Session, in *uuid) (api.Registration, error) {
 			return s.TransitionRegistration(ctx, in.UUID, lifecycle.Readmit)
 		})
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "transition-registration", summary: "Raise an operator's event (cancel-setup, disable, factory-reset)", acts: may(api.ActRegistrationChange)},
+	add(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "transition-registration", summary: "Apply an event to a registration (cancel-setup, disable, factory-reset)", acts: may(api.ActRegistrationChange)},
 		func(ctx context.Context, s Session, in *uuidEvent) (api.Registration, error) {
 			e, err := event(lifecycle.Registrations, "a registration", in.Event)
 			if err != nil {
 				return api.Registration{}, err
 			}
-			if e == lifecycle.Readmit { // it has a route of its own, for fewer callers
-				return api.Registration{}, api.Problemf(api.CodeForbidden, "to readmit takes an admin in person")
+			if e == lifecycle.Readmit { // readmit has its own route with a stricter permission
+				return api.Registration{}, api.Problemf(api.CodeForbidden, "readmitting a machine requires an admin operator")
 			}
 			return s.TransitionRegistration(ctx, in.UUID, e)
 		})

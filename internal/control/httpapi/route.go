@@ -10,15 +10,15 @@ import (
 	"muster.internal/api"
 )
 
-// An op is one row of the API.
+// An op describes one API operation.
 type op struct {
 	method, path string
 	id, summary  string
 	acts         []api.Action
-	limit        int64 // of the body; 0: bodyLimit
-	long         bool  // a long poll
-	lenient      bool  // what a newer host says beside what is known here is not looked at
-	status       int   // of success; 0: 200, or 204 without a body
+	limit        int64 // body limit in bytes; 0 means bodyLimit
+	long         bool  // the operation is a long poll
+	lenient      bool  // skip schema validation, so that newer agents can send unknown fields
+	status       int   // success status; 0 means 200, or 204 without a body
 	body         string
 }
 
@@ -38,7 +38,7 @@ func (o op) operation() huma.Operation {
 		Method: o.method, Path: o.path, OperationID: o.id, Summary: o.summary,
 		Tags:            []string{strings.SplitN(strings.TrimPrefix(o.path, "/v1/"), "/", 2)[0]},
 		DefaultStatus:   o.status,
-		MaxBodyBytes:    limit + 1, // huma refuses a body of exactly this size
+		MaxBodyBytes:    limit + 1, // huma rejects a body of exactly this size
 		BodyReadTimeout: bodyTimeout,
 		Metadata:        map[string]any{actionsKey: o.acts, longKey: o.long},
 		Extensions:      map[string]any{actionsKey: o.acts},
@@ -58,7 +58,7 @@ func (o op) operation() huma.Operation {
 
 type reply[O any] struct{ Body O }
 
-// add serves a route that answers with a body.
+// handleJSON registers an operation that responds with a JSON body.
 func add[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (O, error)) {
 	a.routes = append(a.routes, Route{o.method, o.path, o.acts})
 	huma.Register(a.huma, o.operation(), func(ctx context.Context, in *I) (*reply[O], error) {
@@ -80,7 +80,7 @@ func add[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (
 	})
 }
 
-// do serves a route that answers with nothing.
+// handleNoContent registers an operation whose response has no body.
 func do[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
 	a.routes = append(a.routes, Route{o.method, o.path, o.acts})
 	huma.Register(a.huma, o.operation(), func(ctx context.Context, in *I) (*struct{}, error) {
@@ -91,7 +91,7 @@ func do[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error
 	})
 }
 
-// stream serves a route that writes its answer itself.
+// handleStream registers an operation that writes its own response.
 func stream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (func(huma.Context), error)) {
 	a.routes = append(a.routes, Route{o.method, o.path, o.acts})
 	huma.Register(a.huma, o.operation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
@@ -103,7 +103,7 @@ func stream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (
 	})
 }
 
-// untilDrained ends ctx when the server shuts down.
+// untilDrained returns a context that is also canceled by Drain.
 func (a *API) untilDrained(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.drain, cancel)

@@ -9,7 +9,7 @@ import (
 // registerSecretRoutes registers the routes of api.SecretService. Setting a secret
 // needs only the permission to declare, because a declaration can already put any secret on a node.
 func (a *API) registerSecretRoutes() {
-	const escaped = 8 * api.MaxSecret // JSON takes up to six bytes for one
+	const escaped = 8 * api.MaxSecret // JSON escaping takes up to six bytes per byte
 	type secret struct {
 		Name string `path:"name" maxLength:"64"`
 	}
@@ -17,12 +17,12 @@ func (a *API) registerSecretRoutes() {
 		Name string `path:"name" maxLength:"64"`
 		Body api.SecretValue
 	}
-	add(a, op{method: put, path: "/v1/secrets/{name}", id: "set-secret", summary: "Keep a secret, and tell the nodes that refer to it", acts: may(api.ActDeclare), limit: escaped},
+	add(a, op{method: put, path: "/v1/secrets/{name}", id: "set-secret", summary: "Set a secret and deliver it to the nodes that reference it", acts: may(api.ActDeclare), limit: escaped},
 		func(ctx context.Context, s Session, in *value) (api.Secret, error) {
 			return s.SetSecret(ctx, in.Name, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/secrets", id: "list-secrets", summary: "List secrets and what refers to them, without their values", acts: may(api.ActNodeRead)},
+	add(a, op{method: get, path: "/v1/secrets", id: "list-secrets", summary: "List secrets and their references, without values", acts: may(api.ActNodeRead)},
 		func(ctx context.Context, s Session, _ *nothing) ([]api.Secret, error) { return s.Secrets(ctx) })
-	do(a, op{method: remove, path: "/v1/secrets/{name}", id: "remove-secret", summary: "Forget a secret that nothing refers to", acts: may(api.ActDeclare), status: 204},
+	do(a, op{method: remove, path: "/v1/secrets/{name}", id: "remove-secret", summary: "Delete an unreferenced secret", acts: may(api.ActDeclare), status: 204},
 		func(ctx context.Context, s Session, in *secret) error { return s.RemoveSecret(ctx, in.Name) })
 }

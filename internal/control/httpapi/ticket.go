@@ -8,7 +8,7 @@ import (
 
 // registerTicketRoutes registers the route of api.TicketService.
 func (a *API) registerTicketRoutes() {
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/ticket", id: "issue-ticket", summary: "Make a short-lived ticket to a machine", acts: may(api.ActTicketIssue)},
+	add(a, op{method: post, path: "/v1/registrations/{uuid}/ticket", id: "issue-ticket", summary: "Issue a short-lived ticket for a machine", acts: may(api.ActTicketIssue)},
 		func(ctx context.Context, s Session, in *uuidBody[api.TicketRequest]) (api.Ticket, error) {
 			return s.IssueTicket(ctx, in.UUID, in.Body)
 		})

@@ -70,13 +70,13 @@ func TestPlanImport(t *testing.T) {
 		{"nothing to know it by", []api.ExpectedRow{{Hostname: "h"}},
 			"1 h refused (serial: neither a serial number nor a MAC address: nothing would tell that this machine has come)\n"},
 		{"no card's address", []api.ExpectedRow{{MACs: []string{"ff:ff:ff:ff:ff:ff", "x"}}},
-			"1 ff:ff:ff:ff:ff:ff refused (macs: MAC address ff:ff:ff:ff:ff:ff is the broadcast address: no network card has such an address) (macs: \"x\" is not a MAC address)\n"},
+			"1 ff:ff:ff:ff:ff:ff refused (macs: MAC address ff:ff:ff:ff:ff:ff is the broadcast address: not a valid NIC address) (macs: \"x\" is not a MAC address)\n"},
 		{"a dongle's address", []api.ExpectedRow{{MACs: []string{"00:e0:4c:68:00:01"}}},
 			"1 00:e0:4c:68:00:01 refused (macs: 00:e0:4c:68:00:01 is on many machines (00:e0:4c:68:00:01), and tells none from another: muster machine shared ls)\n"},
 		{"words that are none", []api.ExpectedRow{{Serial: "A1", Hostname: "a.b", Pool: "ext4", Layout: "raid5", Rack: "r 1", Labels: map[string]string{"ROLE": "x"}}},
 			"1 a.b refused (hostname: \"a.b\" is not an RFC 1123 label: letters, digits and dashes, at most 63, no dots) (pool: \"ext4\" is none of zfs, btrfs) (layout: \"raid5\" is none of single, mirror, raidz1, raidz2, raidz3) " +
-				"(labels: \"ROLE\" cannot be a label's name: at most 63 small letters, digits, dots, slashes, dashes and underlines, a letter or digit at either end) " +
-				"(rack: \"r 1\" cannot be the value of label rack: at most 63 letters, digits and . _ : / @ + -, a letter or digit at either end)\n"},
+				"(labels: invalid label name \"ROLE\": use at most 63 lowercase letters, digits and . / - _, starting and ending with a letter or digit) " +
+				"(rack: \"r 1\" is not a valid value of label rack: use at most 63 letters, digits and . _ : / @ + -, starting and ending with a letter or digit)\n"},
 		{"what btrfs cannot be", []api.ExpectedRow{{Serial: "A1", Pool: "btrfs", Layout: "raidz1"}}, "1 A1 refused (layout: btrfs is built as single or mirror only, not raidz1)\n"},
 		{"two racks", []api.ExpectedRow{{Serial: "A1", Rack: "r1", Labels: map[string]string{"rack": "r2"}}}, "1 A1 refused (rack: it says \"r1\", and the label rack=r2 something else)\n"},
 	} {
