@@ -67,7 +67,7 @@ var pureImports = []string{
 }
 
 // extraImports lists further allowed imports per package, with the reason.
-var alsoImports = map[string][]string{
+var extraImports = map[string][]string{
 	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
 	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
 	"internal/proto/setup":      {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
@@ -80,7 +80,7 @@ var alsoImports = map[string][]string{
 }
 
 // impureFuncs lists the functions with side effects in otherwise allowed packages.
-var effects = map[string][]string{
+var impureFuncs = map[string][]string{
 	"time":         {"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"},
 	"fmt":          {"Print", "Printf", "Println", "Scan", "Scanf", "Scanln"},
 	"math/rand/v2": {"Int", "IntN", "Int32", "Int32N", "Int64", "Int64N", "N", "Uint", "UintN", "Uint32", "Uint32N", "Uint64", "Uint64N", "Float32", "Float64", "NormFloat64", "ExpFloat64", "Perm", "Shuffle"},
@@ -88,7 +88,7 @@ var effects = map[string][]string{
 }
 
 // mustNotLink lists the packages that a program must not link, even indirectly.
-var mustNotCarry = map[string][]string{
+var mustNotLink = map[string][]string{
 	"cmd/muster-host":   {"database/sql", "html/template", "net/http/pprof", module + "/" + control, module + "/" + control + "/store", module + "/" + control + "/httpapi"},
 	"cmd/muster-booter": {"database/sql", module + "/" + control, module + "/" + control + "/store"},
 }
@@ -102,14 +102,14 @@ type pkg struct {
 }
 
 func TestArchitecture(t *testing.T) {
-	pkgs, err := list()
+	pkgs, err := listPackages()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range inspect(pkgs) {
+	for _, c := range findViolations(pkgs) {
 		t.Error(c)
 	}
-	for _, pattern := range slices.Concat(pure, slices.Collect(maps.Keys(alsoImports)), slices.Collect(maps.Keys(mustNotCarry))) {
+	for _, pattern := range slices.Concat(pure, slices.Collect(maps.Keys(extraImports)), slices.Collect(maps.Keys(mustNotLink))) {
 		if !slices.ContainsFunc(pkgs, func(p pkg) bool { return matches(p.path, pattern) }) {
 			t.Errorf("%s matches no package", pattern)
 		}
@@ -117,7 +117,7 @@ func TestArchitecture(t *testing.T) {
 }
 
 // listPackages returns the module's packages, as reported by go list.
-func list() ([]pkg, error) {
+func listPackages() ([]pkg, error) {
 	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,Imports,Deps", "./...")
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
@@ -133,7 +133,7 @@ func list() ([]pkg, error) {
 		if err := d.Decode(&l); err != nil {
 			return nil, err
 		}
-		p := pkg{path: below(l.ImportPath), imports: l.Imports, deps: l.Deps, files: map[string]*ast.File{}}
+		p := pkg{path: relativePath(l.ImportPath), imports: l.Imports, deps: l.Deps, files: map[string]*ast.File{}}
 		for _, name := range l.GoFiles {
 			f, err := parser.ParseFile(token.NewFileSet(), filepath.Join(l.Dir, name), nil, parser.ParseComments|parser.SkipObjectResolution)
 			if err != nil {
@@ -148,7 +148,7 @@ func list() ([]pkg, error) {
 
 // relativePath returns an import path relative to the module, or "" for a package of
 // another module.
-func below(path string) string {
+func relativePath(path string) string {
 	if path == module {
 		return "."
 	}
@@ -174,11 +174,11 @@ func matches(path string, patterns ...string) bool {
 }
 
 // findViolations returns every violation of the rules, sorted.
-func inspect(pkgs []pkg) (violations []string) {
+func findViolations(pkgs []pkg) (violations []string) {
 	report := func(format string, args ...any) { violations = append(violations, fmt.Sprintf(format, args...)) }
 	for _, p := range pkgs {
 		for _, i := range p.imports {
-			to := below(i)
+			to := relativePath(i)
 			if to != "" && slices.ContainsFunc(rules, func(r rule) bool {
 				return matches(p.path, r.from...) && matches(to, r.deny...) && !matches(to, r.except...)
 			}) {
@@ -186,15 +186,15 @@ func inspect(pkgs []pkg) (violations []string) {
 			}
 		}
 		if matches(p.path, pure...) {
-			impure(p, report)
+			checkPurity(p, report)
 		}
-		for _, bad := range mustNotCarry[p.path] {
+		for _, bad := range mustNotLink[p.path] {
 			if slices.Contains(p.deps, bad) {
 				report("%s must not link %s", p.path, bad)
 			}
 		}
 		if len(p.files) > 0 {
-			documented(p, report)
+			checkPackageComment(p, report)
 		}
 	}
 	slices.Sort(violations)
@@ -202,14 +202,14 @@ func inspect(pkgs []pkg) (violations []string) {
 }
 
 // checkPurity reports the imports and side effects that a pure package must not have.
-func impure(p pkg, say func(string, ...any)) {
-	may := slices.Concat(pureImports, alsoImports[p.path])
+func checkPurity(p pkg, report func(string, ...any)) {
+	may := slices.Concat(pureImports, extraImports[p.path])
 	for _, i := range p.imports {
-		if below(i) != "" {
+		if relativePath(i) != "" {
 			continue // covered by the import rules, and checked separately if it is pure
 		}
 		if !slices.ContainsFunc(may, func(m string) bool { return i == m || strings.HasSuffix(m, "/") && strings.HasPrefix(i, m) }) {
-			say("%s is pure and must not import %s", p.path, i)
+			report("%s is pure and must not import %s", p.path, i)
 		}
 	}
 	for name, f := range p.files {
@@ -228,14 +228,14 @@ func impure(p pkg, say func(string, ...any)) {
 		ast.Inspect(f, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.GoStmt:
-				say("%s is pure and must not start goroutines: %s", p.path, name)
+				report("%s is pure and must not start goroutines: %s", p.path, name)
 			case *ast.CallExpr:
 				if id, ok := n.Fun.(*ast.Ident); ok && (id.Name == "print" || id.Name == "println") {
-					say("%s is pure and must not call %s: %s", p.path, id.Name, name)
+					report("%s is pure and must not call %s: %s", p.path, id.Name, name)
 				}
 			case *ast.SelectorExpr:
-				if x, ok := n.X.(*ast.Ident); ok && slices.Contains(effects[imported[x.Name]], n.Sel.Name) {
-					say("%s is pure and must not use %s.%s: %s", p.path, x.Name, n.Sel.Name, name)
+				if x, ok := n.X.(*ast.Ident); ok && slices.Contains(impureFuncs[imported[x.Name]], n.Sel.Name) {
+					report("%s is pure and must not use %s.%s: %s", p.path, x.Name, n.Sel.Name, name)
 				}
 			}
 			return true
@@ -245,7 +245,7 @@ func impure(p pkg, say func(string, ...any)) {
 
 // checkPackageComment reports a package unless exactly one file has the package
 // comment.
-func documented(p pkg, say func(string, ...any)) {
+func checkPackageComment(p pkg, report func(string, ...any)) {
 	var with []string
 	for name, f := range p.files {
 		if f.Doc != nil {
@@ -254,12 +254,12 @@ func documented(p pkg, say func(string, ...any)) {
 	}
 	slices.Sort(with)
 	if len(with) != 1 {
-		say("%s has %d package comments, not one: %s", p.path, len(with), strings.Join(with, ", "))
+		report("%s has %d package comments, not one: %s", p.path, len(with), strings.Join(with, ", "))
 	}
 }
 
 // TestArchitectureViolations triggers each kind of violation.
-func TestArchitectureIsChecked(t *testing.T) {
+func TestArchitectureViolations(t *testing.T) {
 	file := func(body string) map[string]*ast.File {
 		f, err := parser.ParseFile(token.NewFileSet(), "a.go", body, parser.ParseComments|parser.SkipObjectResolution)
 		if err != nil {
@@ -296,7 +296,7 @@ func TestArchitectureIsChecked(t *testing.T) {
 		{"no comment", pkg{"low", nil, nil, file("package a\n")}, "low has 0 package comments, not one: "},
 		{"two comments", pkg{"low", nil, nil, map[string]*ast.File{"a.go": file(good)["a.go"], "b.go": file(good)["a.go"]}}, "low has 2 package comments, not one: a.go, b.go"},
 	} {
-		if got := strings.Join(inspect([]pkg{c.pkg}), "\n"); got != c.want {
+		if got := strings.Join(findViolations([]pkg{c.pkg}), "\n"); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
 	}

@@ -61,8 +61,8 @@ func TestGoldenAccess(t *testing.T) {
 }
 
 // TestAccessInvariants checks, independently of the table, what must never be allowed.
-func TestAccessPromises(t *testing.T) {
-	inPerson := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove}
+func TestAccessInvariants(t *testing.T) {
+	adminOnly := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove}
 	anonymous := []api.Action{api.ActHealth, api.ActLogin, api.ActRegister}
 	for _, a := range api.Actions() {
 		read := strings.HasSuffix(string(a), "_read") || a == api.ActSetupPlan
@@ -80,7 +80,7 @@ func TestAccessPromises(t *testing.T) {
 				t.Errorf("%s may %s, which requires an unexpired certificate", c.name, a)
 			case c.Operator == "" && c.KeyID == "" || c.Role == "" && c.Scope == "":
 				t.Errorf("%s may %s", c.name, a)
-			case slices.Contains(inPerson, a) && !admin:
+			case slices.Contains(adminOnly, a) && !admin:
 				t.Errorf("%s may %s, which requires an admin operator", c.name, a)
 			case c.Role == api.Viewer && !read && a != api.ActPasswordChange:
 				t.Errorf("%s may %s, which is not read-only", c.name, a)

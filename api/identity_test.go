@@ -54,12 +54,12 @@ func TestGoldenIdentities(t *testing.T) {
 }
 
 // TestMACFormats checks that all common formats of an address give the same result.
-func TestMACSpellings(t *testing.T) {
+func TestMACFormats(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := rapid.SliceOfN(rapid.Byte(), 6, 6).Draw(t, "octets")
 		text := fmt.Sprintf("%02x:%02x:%02x:%02x:%02x:%02x", b[0], b[1], b[2], b[3], b[4], b[5])
-		want, noCard := text, b[0]&1 == 1 || [6]byte(b) == [6]byte{}
-		if noCard {
+		want, invalid := text, b[0]&1 == 1 || [6]byte(b) == [6]byte{}
+		if invalid {
 			want = ""
 		}
 		for _, s := range []string{
@@ -69,7 +69,7 @@ func TestMACSpellings(t *testing.T) {
 			fmt.Sprintf("%02x%02x.%02x%02x.%02x%02x", b[0], b[1], b[2], b[3], b[4], b[5]),
 			" " + text + "\n",
 		} {
-			if got, err := api.ParseMAC(s); errors.Is(err, api.ErrNotNICAddress) != noCard || (err != nil) != noCard || got != want {
+			if got, err := api.ParseMAC(s); errors.Is(err, api.ErrNotNICAddress) != invalid || (err != nil) != invalid || got != want {
 				t.Fatalf("%q: %q, %v, want %q", s, got, err, want)
 			}
 		}
@@ -77,7 +77,7 @@ func TestMACSpellings(t *testing.T) {
 }
 
 // TestParsingIsIdempotent checks that a parsed value parses to itself.
-func TestCanonical(t *testing.T) {
+func TestParsingIsIdempotent(t *testing.T) {
 	near := rapid.OneOf(rapid.String(), rapid.StringMatching(`[0-9A-Fa-f:.\- ]{0,40}`), rapid.StringMatching(`[0-9a-fF]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`))
 	for name, parse := range map[string]func(string) (string, error){"MAC": api.ParseMAC, "UUID": api.ParseUUID, "claim code": api.ParseClaimCode} {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
@@ -165,7 +165,7 @@ func TestValidNames(t *testing.T) {
 }
 
 // TestValidArg checks which strings are safe in a boot script, which has no quoting.
-func TestArgs(t *testing.T) {
+func TestValidArg(t *testing.T) {
 	for s, want := range map[string]bool{
 		"quiet": true, "console=ttyS0,115200n8": true, "a/b@c+d-e%f:g_h.i": true, strings.Repeat("a", 256): true,
 		"": false, strings.Repeat("a", 257): false, "a b": false, "a\tb": false, "a\nb": false, "a\x00": false,

@@ -11,7 +11,7 @@ import (
 )
 
 // TestNameSyntax compares the validators with equivalent regular expressions.
-func TestWords(t *testing.T) {
+func TestNameSyntax(t *testing.T) {
 	key := regexp.MustCompile(`^[a-z0-9]([a-z0-9._/-]{0,61}[a-z0-9])?$`)
 	value := regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._:/@+-]{0,61}[A-Za-z0-9])?$`)
 	provider := regexp.MustCompile(`^[a-z][a-z0-9_]{0,30}$`)

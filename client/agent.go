@@ -14,8 +14,8 @@ func (c *Client) Register(ctx context.Context, r api.RegisterRequest) (api.Regis
 // RegisterStatus polls for approval. It is not retried once the request was sent,
 // because the lost response may have held the key, which is delivered only once.
 func (c *Client) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (api.RegisterStatus, error) {
-	k := get("/v1/agent/register/status").with(map[string]string{"poll_token": pollToken}).waiting(wait)
-	k.once = true
+	k := get("/v1/agent/register/status").withQuery(map[string]string{"poll_token": pollToken}).withWait(wait)
+	k.noRetry = true
 	return fetch[api.RegisterStatus](ctx, c, k)
 }
 

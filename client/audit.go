@@ -7,8 +7,8 @@ import (
 )
 
 func (c *Client) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
-	return items[api.AuditEntry](ctx, c, get("/v1/audit").with(map[string]string{
-		"after": number(f.After), "subject": f.Subject, "limit": number(f.Limit)}).waiting(f.Wait))
+	return fetchList[api.AuditEntry](ctx, c, get("/v1/audit").withQuery(map[string]string{
+		"after": formatInt(f.After), "subject": f.Subject, "limit": formatInt(f.Limit)}).withWait(f.Wait))
 }
 
 func (c *Client) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {

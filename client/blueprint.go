@@ -7,7 +7,7 @@ import (
 )
 
 func (c *Client) Blueprints(ctx context.Context, before int64, limit int) ([]api.BlueprintEntry, error) {
-	return items[api.BlueprintEntry](ctx, c, get("/v1/blueprints").with(map[string]string{"before": number(before), "limit": number(limit)}))
+	return fetchList[api.BlueprintEntry](ctx, c, get("/v1/blueprints").withQuery(map[string]string{"before": formatInt(before), "limit": formatInt(limit)}))
 }
 
 func (c *Client) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
@@ -15,7 +15,7 @@ func (c *Client) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail
 }
 
 func (c *Client) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
-	return fetch[api.BlueprintDiff](ctx, c, get("/v1/blueprints", to, "diff").with(map[string]string{"from": from}))
+	return fetch[api.BlueprintDiff](ctx, c, get("/v1/blueprints", to, "diff").withQuery(map[string]string{"from": from}))
 }
 
 func (c *Client) Target(ctx context.Context) (api.BlueprintTarget, error) {

@@ -9,18 +9,18 @@ import (
 )
 
 func (c *Client) Booters(ctx context.Context) ([]api.BooterStatus, error) {
-	return items[api.BooterStatus](ctx, c, get("/v1/booters"))
+	return fetchList[api.BooterStatus](ctx, c, get("/v1/booters"))
 }
 
 func (c *Client) RemoveBooter(ctx context.Context, name string) error {
 	return c.do(ctx, remove("/v1/booters", name))
 }
 
-const ofBooter = "/v1/booter/registrations"
+const booterRegistrationsPath = "/v1/booter/registrations"
 
 func (c *Client) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
-	return fetch[api.BooterFeed](ctx, c, get("/v1/booter/feed").with(map[string]string{
-		"booter": booter, "after": number(after)}).waiting(wait))
+	return fetch[api.BooterFeed](ctx, c, get("/v1/booter/feed").withQuery(map[string]string{
+		"booter": booter, "after": formatInt(after)}).withWait(wait))
 }
 
 func (c *Client) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
@@ -28,7 +28,7 @@ func (c *Client) ReportSightings(ctx context.Context, booter string, s []api.Sig
 		Booter    string         `json:"booter"`
 		Sightings []api.Sighting `json:"sightings"`
 	}{booter, s}
-	return items[api.BootRecord](ctx, c, post(in, "/v1/booter/sightings"))
+	return fetchList[api.BootRecord](ctx, c, post(in, "/v1/booter/sightings"))
 }
 
 func (c *Client) ReportBooter(ctx context.Context, s api.BooterStatus) error {
@@ -54,27 +54,27 @@ func (c *Client) Announce(ctx context.Context, a api.Announcement) (api.Announce
 }
 
 func (c *Client) Survey(ctx context.Context, serverUUID string, s api.Survey) error {
-	return c.do(ctx, post(s, ofBooter, serverUUID, "survey"))
+	return c.do(ctx, post(s, booterRegistrationsPath, serverUUID, "survey"))
 }
 
 func (c *Client) SessionChanged(ctx context.Context, serverUUID string, s api.SessionChange) error {
-	return c.do(ctx, post(s, ofBooter, serverUUID, "session-changed"))
+	return c.do(ctx, post(s, booterRegistrationsPath, serverUUID, "session-changed"))
 }
 
 func (c *Client) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRequest) (api.TakenBundle, error) {
-	return fetch[api.TakenBundle](ctx, c, post(r, ofBooter, serverUUID, "take"))
+	return fetch[api.TakenBundle](ctx, c, post(r, booterRegistrationsPath, serverUUID, "take"))
 }
 
 func (c *Client) SetupComplete(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
-	return c.do(ctx, post(o, ofBooter, serverUUID, "setup-complete"))
+	return c.do(ctx, post(o, booterRegistrationsPath, serverUUID, "setup-complete"))
 }
 
 func (c *Client) SetupFailed(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
-	return c.do(ctx, post(o, ofBooter, serverUUID, "setup-failed"))
+	return c.do(ctx, post(o, booterRegistrationsPath, serverUUID, "setup-failed"))
 }
 
 func (c *Client) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
-	return c.do(ctx, post(p, ofBooter, serverUUID, "progress"))
+	return c.do(ctx, post(p, booterRegistrationsPath, serverUUID, "progress"))
 }
 
 func (c *Client) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {

@@ -16,9 +16,9 @@ func (c *Client) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootP
 }
 
 func (c *Client) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
-	return items[api.NetworkUsage](ctx, c, get("/v1/boot-networks"))
+	return fetchList[api.NetworkUsage](ctx, c, get("/v1/boot-networks"))
 }
 
 func (c *Client) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
-	return items[api.DiscoveryQuota](ctx, c, get("/v1/discovery-quotas"))
+	return fetchList[api.DiscoveryQuota](ctx, c, get("/v1/discovery-quotas"))
 }

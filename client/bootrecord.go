@@ -7,8 +7,8 @@ import (
 )
 
 func (c *Client) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
-	return items[api.BootRecord](ctx, c, get("/v1/boot-records").with(map[string]string{
-		"state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+	return fetchList[api.BootRecord](ctx, c, get("/v1/boot-records").withQuery(map[string]string{
+		"state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
 }
 
 func (c *Client) BootRecord(ctx context.Context, mac string) (api.BootRecord, error) {
@@ -20,7 +20,7 @@ func (c *Client) SetBootRecord(ctx context.Context, mac string, b api.BootChange
 }
 
 func (c *Client) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
-	return fetch[api.BootRecord](ctx, c, post(nil, "/v1/boot-records", mac, dashed(e)))
+	return fetch[api.BootRecord](ctx, c, post(nil, "/v1/boot-records", mac, eventSegment(e)))
 }
 
 func (c *Client) ExplainBoot(ctx context.Context, mac string) (api.BootExplanation, error) {

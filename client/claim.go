@@ -11,11 +11,11 @@ func (c *Client) Claims(ctx context.Context, f api.ClaimFilter) ([]api.Claim, er
 	if f.Ended {
 		q["ended"] = "true"
 	}
-	return items[api.Claim](ctx, c, get("/v1/claims").with(q))
+	return fetchList[api.Claim](ctx, c, get("/v1/claims").withQuery(q))
 }
 
 func (c *Client) Claim(ctx context.Context, id string, w api.ClaimWait) (api.Claim, error) {
-	return fetch[api.Claim](ctx, c, get("/v1/claims", id).with(map[string]string{"unless": string(w.Unless)}).waiting(w.Wait))
+	return fetch[api.Claim](ctx, c, get("/v1/claims", id).withQuery(map[string]string{"unless": string(w.Unless)}).withWait(w.Wait))
 }
 
 func (c *Client) AddClaim(ctx context.Context, n api.CreateClaimRequest) (api.Claim, error) {

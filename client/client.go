@@ -25,18 +25,18 @@ import (
 
 // Per-call limits.
 const (
-	callTimeout = 30 * time.Second // added to the wait of a long poll
-	answerLimit = 64 << 20         // bytes per JSON response
-	tries       = 3                // for calls that can be retried
+	callTimeout      = 30 * time.Second // added to the wait of a long poll
+	maxResponseBytes = 64 << 20         // bytes per JSON response
+	maxAttempts      = 3                // for calls that can be retried
 )
 
 // A Client calls one control plane. Create it with New. It is safe for concurrent use,
 // and copies made by WithToken share its connections.
 type Client struct {
-	url   string
-	token string
-	pair  bool // the client has a certificate
-	http  *http.Client
+	url            string
+	token          string
+	hasCertificate bool // the client has a certificate
+	http           *http.Client
 	// Pause waits between attempts and returns early when ctx ends. Tests replace it.
 	Pause func(ctx context.Context, d time.Duration)
 }
@@ -57,7 +57,7 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 	if err != nil || u.Scheme != "https" || u.Host == "" {
 		return nil, fmt.Errorf("the control plane's address must be https://HOST:PORT, not %q", rawURL)
 	}
-	conf, err := t.config()
+	conf, err := t.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +74,7 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 		ForceAttemptHTTP2: t.Pair == nil,
 	}
 	return &Client{
-		url: strings.TrimSuffix(rawURL, "/"), token: token, pair: t.Pair != nil, Pause: pause,
+		url: strings.TrimSuffix(rawURL, "/"), token: token, hasCertificate: t.Pair != nil, Pause: sleepContext,
 		http: &http.Client{
 			Transport: transport,
 			// Never follow redirects, which could leak the token.
@@ -93,7 +93,7 @@ func (c *Client) WithToken(token string) *Client {
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleepContext(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

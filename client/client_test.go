@@ -20,7 +20,7 @@ import (
 
 // newTestClient returns a client of a server whose handler h receives the request
 // number, starting at 1.
-func answering(t *testing.T, h func(n int, w http.ResponseWriter, r *http.Request)) (*Client, *atomic.Int32) {
+func newTestClient(t *testing.T, h func(n int, w http.ResponseWriter, r *http.Request)) (*Client, *atomic.Int32) {
 	t.Helper()
 	n := new(atomic.Int32)
 	srv := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h(int(n.Add(1)), w, r) }))
@@ -34,19 +34,19 @@ func answering(t *testing.T, h func(n int, w http.ResponseWriter, r *http.Reques
 	return c, n
 }
 
-func problemWith(w http.ResponseWriter, status int, body string) {
+func writeProblem(w http.ResponseWriter, status int, body string) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(status)
 	_, _ = w.Write([]byte(body))
 }
 
-const away = `{"title":"unavailable","status":503,"code":"unavailable","detail":"the database is down","retry_after":3}`
+const unavailableBody = `{"title":"unavailable","status":503,"code":"unavailable","detail":"the database is down","retry_after":3}`
 
 // TestRetries checks that only safe calls are retried.
 func TestRetries(t *testing.T) {
-	c, n := answering(t, func(n int, w http.ResponseWriter, r *http.Request) {
+	c, n := newTestClient(t, func(n int, w http.ResponseWriter, r *http.Request) {
 		if n < 3 {
-			problemWith(w, 503, away)
+			writeProblem(w, 503, unavailableBody)
 			return
 		}
 		_, _ = w.Write([]byte(`{"items":[{"node_id":"n"}]}`))
@@ -67,17 +67,17 @@ func TestRetries(t *testing.T) {
 		"key delivery": func(c *Client) error { _, err := c.RegisterStatus(t.Context(), "x", 0); return err },
 		"PUT":          func(c *Client) error { return c.PutBlob(t.Context(), "x", 1, strings.NewReader("x")) },
 	} {
-		c, n := answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { problemWith(w, 503, away) })
+		c, n := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) { writeProblem(w, 503, unavailableBody) })
 		if err := ask(c); !api.IsCode(err, api.CodeUnavailable) || n.Load() != 1 {
 			t.Errorf("%s: %v after %d requests, want one", name, err, n.Load())
 		}
 	}
 
-	c, n = answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { problemWith(w, 503, away) })
-	if _, err := c.Nodes(t.Context()); !api.IsCode(err, api.CodeUnavailable) || n.Load() != tries {
-		t.Errorf("%v after %d requests, want %d", err, n.Load(), tries)
+	c, n = newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) { writeProblem(w, 503, unavailableBody) })
+	if _, err := c.Nodes(t.Context()); !api.IsCode(err, api.CodeUnavailable) || n.Load() != maxAttempts {
+		t.Errorf("%v after %d requests, want %d", err, n.Load(), maxAttempts)
 	}
-	c, n = answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { problemWith(w, 404, `{"code":"not_found"}`) })
+	c, n = newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) { writeProblem(w, 404, `{"code":"not_found"}`) })
 	if _, err := c.Node404(t.Context()); !api.IsCode(err, api.CodeNotFound) || n.Load() != 1 {
 		t.Errorf("%v after %d requests, want one", err, n.Load())
 	}
@@ -89,8 +89,8 @@ func (c *Client) Node404(ctx context.Context) (api.Registration, error) {
 
 // TestNonMusterResponses checks the errors for responses from proxies and other
 // servers.
-func TestForeignAnswers(t *testing.T) {
-	c, _ := answering(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+func TestNonMusterResponses(t *testing.T) {
+	c, _ := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "<html>go away", http.StatusForbidden)
 	})
 	_, err := c.Keys(t.Context())
@@ -98,11 +98,11 @@ func TestForeignAnswers(t *testing.T) {
 	if !errors.As(err, &p) || p.Status != 403 || p.Code != api.CodeForbidden || strings.Contains(err.Error(), "html") {
 		t.Errorf("%v", err)
 	}
-	c, _ = answering(t, func(_ int, w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte("<html>")) })
+	c, _ = newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte("<html>")) })
 	if _, err = c.Keys(t.Context()); err == nil || !strings.Contains(err.Error(), "is https://") {
 		t.Errorf("%v", err)
 	}
-	c, n := answering(t, func(n int, w http.ResponseWriter, r *http.Request) {
+	c, n := newTestClient(t, func(n int, w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, "https://192.0.2.1/", http.StatusTemporaryRedirect)
 	})
 	if _, err = c.Keys(t.Context()); err == nil || n.Load() != 1 {
@@ -112,7 +112,7 @@ func TestForeignAnswers(t *testing.T) {
 
 // TestErrorsContainNoSecrets checks that errors contain neither the token nor a poll
 // token.
-func TestErrorsHoldNoSecrets(t *testing.T) {
+func TestErrorsContainNoSecrets(t *testing.T) {
 	c, err := New("https://127.0.0.1:1", "mus_aaaa_planted", Trust{})
 	if err != nil {
 		t.Fatal(err)
@@ -172,7 +172,7 @@ func TestTrust(t *testing.T) {
 // TestCallEndsWithContext cancels a call to a server that never responds.
 func TestCallEndsWithContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	c, _ := answering(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+	c, _ := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		cancel()
 		<-r.Context().Done()
 	})
@@ -181,11 +181,11 @@ func TestCallEndsWithContext(t *testing.T) {
 	}
 }
 
-func TestJoin(t *testing.T) {
+func TestJoinPath(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"52:54:00:00:00:01", "/v1/x/52:54:00:00:00:01"}, {"a/b", "/v1/x/a%2Fb"}, {"..", "/v1/x/-"}, {"", "/v1/x/-"}, {"a?b#c%", "/v1/x/a%3Fb%23c%25"},
 	} {
-		if got := join([]string{"/v1/x", c.in}); got != c.want {
+		if got := joinPath([]string{"/v1/x", c.in}); got != c.want {
 			t.Errorf("%q: %s, want %s", c.in, got, c.want)
 		}
 	}
@@ -193,7 +193,7 @@ func TestJoin(t *testing.T) {
 
 // TestDependencies keeps the package small, because the agent links it and runs as
 // root.
-func TestStaysSmall(t *testing.T) {
+func TestDependencies(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", ".").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -209,7 +209,7 @@ func TestStaysSmall(t *testing.T) {
 
 func TestPutBlobSendsItsSize(t *testing.T) {
 	var got bytes.Buffer
-	c, _ := answering(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+	c, _ := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 5 {
 			t.Errorf("Content-Length %d", r.ContentLength)
 		}

@@ -7,11 +7,11 @@ import (
 )
 
 func (c *Client) Disks(ctx context.Context) ([]api.NodeDisk, error) {
-	return items[api.NodeDisk](ctx, c, get("/v1/disks"))
+	return fetchList[api.NodeDisk](ctx, c, get("/v1/disks"))
 }
 
 func (c *Client) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error) {
-	return items[api.UnadoptedDisk](ctx, c, get("/v1/inventory/disks"))
+	return fetchList[api.UnadoptedDisk](ctx, c, get("/v1/inventory/disks"))
 }
 
 func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
@@ -23,7 +23,7 @@ func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRe
 func (c *Client) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
 	verb := map[api.Event]string{"remove_disk": "graceful-remove", "keep_disk": "keep"}[e]
 	if verb == "" {
-		verb = dashed(e)
+		verb = eventSegment(e)
 	}
 	return fetch[api.NodeDisk](ctx, c, post(nil, "/v1/disks", diskID, verb))
 }

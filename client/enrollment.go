@@ -21,7 +21,7 @@ func (c *Client) CloseWindow(ctx context.Context, k api.WindowKind) error {
 }
 
 func (c *Client) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, error) {
-	return items[api.EnrollmentToken](ctx, c, get("/v1/enrollment-tokens"))
+	return fetchList[api.EnrollmentToken](ctx, c, get("/v1/enrollment-tokens"))
 }
 
 func (c *Client) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {

@@ -18,8 +18,8 @@ import (
 const (
 	// streamIdleTimeout is how long an event stream may be idle. The server sends a
 	// checkpoint every 15 seconds.
-	streamSilence = 50 * time.Second
-	maxEventLine  = 8 << 20
+	streamIdleTimeout = 50 * time.Second
+	maxEventLine      = 8 << 20
 )
 
 // Events streams events to f until ctx ends, f returns an error, or the stream is
@@ -28,13 +28,13 @@ const (
 func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
 	streaming, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silence := time.AfterFunc(streamSilence, cancel)
-	defer silence.Stop()
-	k := get("/v1/events").with(map[string]string{"subject": q.Subject, "kind": q.Kind})
+	idleTimer := time.AfterFunc(streamIdleTimeout, cancel)
+	defer idleTimer.Stop()
+	k := get("/v1/events").withQuery(map[string]string{"subject": q.Subject, "kind": q.Kind})
 	if q.After != api.FromNow {
-		k.query.Set("after", number(q.After))
+		k.query.Set("after", formatInt(q.After))
 	} else if q.Last > 0 {
-		k.query.Set("last", number(q.Last))
+		k.query.Set("last", formatInt(q.Last))
 	}
 	resp, err := c.send(streaming, k, nil, 0)
 	if err != nil {
@@ -47,19 +47,19 @@ func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 	if kind := resp.Header.Get("Content-Type"); !strings.HasPrefix(kind, "text/event-stream") {
 		return fmt.Errorf("%s returned content type %.40q instead of an event stream (is it a muster control plane?)", c.url, kind)
 	}
-	err = readEvents(resp.Body, func() { silence.Reset(streamSilence) }, f)
+	err = readEvents(resp.Body, func() { idleTimer.Reset(streamIdleTimeout) }, f)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case streaming.Err() != nil:
-		return c.unreachable(fmt.Errorf("no data received for %s", streamSilence))
-	case errors.Is(err, errStream):
+		return c.unreachable(fmt.Errorf("no data received for %s", streamIdleTimeout))
+	case errors.Is(err, errStreamInterrupted):
 		return c.unreachable(err)
 	}
 	return err
 }
 
-var errStream = errors.New("the event stream was interrupted")
+var errStreamInterrupted = errors.New("the event stream was interrupted")
 
 // readEvents parses server-sent events (WHATWG HTML, section 9.2). It discards an
 // incomplete event at the end.
@@ -72,7 +72,7 @@ func readEvents(r io.Reader, alive func(), f func(api.FeedEvent) error) error {
 		alive()
 		line := lines.Bytes()
 		if len(line) == 0 {
-			if err := dispatch(kind, id, data, f); err != nil {
+			if err := dispatchEvent(kind, id, data, f); err != nil {
 				return err
 			}
 			kind, id, data = "", "", nil
@@ -93,17 +93,17 @@ func readEvents(r io.Reader, alive func(), f func(api.FeedEvent) error) error {
 		}
 	}
 	if err := lines.Err(); err != nil {
-		return fmt.Errorf("%w: %w", errStream, err)
+		return fmt.Errorf("%w: %w", errStreamInterrupted, err)
 	}
-	return errStream
+	return errStreamInterrupted
 }
 
-func dispatch(kind, id string, data []byte, f func(api.FeedEvent) error) error {
+func dispatchEvent(kind, id string, data []byte, f func(api.FeedEvent) error) error {
 	switch {
 	case kind == "end":
 		p := new(api.Problem)
 		if json.Unmarshal(data, p) != nil || p.Code == "" {
-			return errStream
+			return errStreamInterrupted
 		}
 		return p
 	case len(data) == 0 && id == "":

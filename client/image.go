@@ -9,7 +9,7 @@ import (
 )
 
 func (c *Client) Images(ctx context.Context) ([]api.Image, error) {
-	return items[api.Image](ctx, c, get("/v1/images"))
+	return fetchList[api.Image](ctx, c, get("/v1/images"))
 }
 
 func (c *Client) Image(ctx context.Context, ref string) (api.Image, error) {
@@ -17,7 +17,7 @@ func (c *Client) Image(ctx context.Context, ref string) (api.Image, error) {
 }
 
 func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
-	err := c.do(ctx, call{method: http.MethodHead, path: join([]string{"/v1/blobs", digest})})
+	err := c.do(ctx, call{method: http.MethodHead, path: joinPath([]string{"/v1/blobs", digest})})
 	if api.IsCode(err, api.CodeNotFound) {
 		return false, nil
 	}
@@ -27,7 +27,7 @@ func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
 // PutBlob uploads size bytes from r. It has no timeout other than ctx, and is never
 // retried.
 func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
-	resp, err := c.send(ctx, call{method: http.MethodPut, path: join([]string{"/v1/blobs", digest}), stream: r}, io.LimitReader(r, size), size)
+	resp, err := c.send(ctx, call{method: http.MethodPut, path: joinPath([]string{"/v1/blobs", digest}), stream: r}, io.LimitReader(r, size), size)
 	if err != nil {
 		return err
 	}

@@ -7,23 +7,23 @@ import (
 )
 
 func (c *Client) NodeInventory(ctx context.Context, nodeID string, n int64) (api.Collection, error) {
-	return fetch[api.Collection](ctx, c, get("/v1/nodes", nodeID, "inventory").with(map[string]string{"number": number(n)}))
+	return fetch[api.Collection](ctx, c, get("/v1/nodes", nodeID, "inventory").withQuery(map[string]string{"number": formatInt(n)}))
 }
 
 func (c *Client) NodeInventories(ctx context.Context, nodeID string) ([]api.Collection, error) {
-	return items[api.Collection](ctx, c, get("/v1/nodes", nodeID, "inventories"))
+	return fetchList[api.Collection](ctx, c, get("/v1/nodes", nodeID, "inventories"))
 }
 
 func (c *Client) DiffInventory(ctx context.Context, nodeID string, from, to int64) (api.HardwareDiff, error) {
-	return fetch[api.HardwareDiff](ctx, c, get("/v1/nodes", nodeID, "inventory-diff").with(map[string]string{"from": number(from), "to": number(to)}))
+	return fetch[api.HardwareDiff](ctx, c, get("/v1/nodes", nodeID, "inventory-diff").withQuery(map[string]string{"from": formatInt(from), "to": formatInt(to)}))
 }
 
 func (c *Client) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine, error) {
-	return items[api.UnadoptedMachine](ctx, c, get("/v1/inventory/machines"))
+	return fetchList[api.UnadoptedMachine](ctx, c, get("/v1/inventory/machines"))
 }
 
 func (c *Client) FirmwareMinimums(ctx context.Context) ([]api.FirmwareMinimum, error) {
-	return items[api.FirmwareMinimum](ctx, c, get("/v1/firmware-minimums"))
+	return fetchList[api.FirmwareMinimum](ctx, c, get("/v1/firmware-minimums"))
 }
 
 func (c *Client) SetFirmwareMinimum(ctx context.Context, m api.FirmwareMinimum) (api.FirmwareMinimum, error) {
@@ -31,5 +31,5 @@ func (c *Client) SetFirmwareMinimum(ctx context.Context, m api.FirmwareMinimum) 
 }
 
 func (c *Client) RemoveFirmwareMinimum(ctx context.Context, vendor, part string) error {
-	return c.do(ctx, remove("/v1/firmware-minimums").with(map[string]string{"vendor": vendor, "part": part}))
+	return c.do(ctx, remove("/v1/firmware-minimums").withQuery(map[string]string{"vendor": vendor, "part": part}))
 }

@@ -7,7 +7,7 @@ import (
 )
 
 func (c *Client) Keys(ctx context.Context) ([]api.APIKey, error) {
-	return items[api.APIKey](ctx, c, get("/v1/keys"))
+	return fetchList[api.APIKey](ctx, c, get("/v1/keys"))
 }
 
 func (c *Client) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {

@@ -14,7 +14,7 @@ func (c *Client) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 }
 
 func (c *Client) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
-	k := post(p, "/v1/link/next").byPair()
+	k := post(p, "/v1/link/next").withCertificate()
 	if !p.Busy {
 		k.wait = api.MaxLinkWait
 	}
@@ -22,11 +22,11 @@ func (c *Client) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 }
 
 func (c *Client) LinkKey(ctx context.Context) (api.LinkKey, error) {
-	return fetch[api.LinkKey](ctx, c, post(nil, "/v1/link/key").byPair())
+	return fetch[api.LinkKey](ctx, c, post(nil, "/v1/link/key").withCertificate())
 }
 
 func (c *Client) LinkReport(ctx context.Context, r resource.Report) error {
-	return c.do(ctx, post(r, "/v1/link/report").byPair())
+	return c.do(ctx, post(r, "/v1/link/report").withCertificate())
 }
 
 func (c *Client) LinkHardware(ctx context.Context, h api.Hardware) error {
@@ -34,7 +34,7 @@ func (c *Client) LinkHardware(ctx context.Context, h api.Hardware) error {
 }
 
 func (c *Client) LinkProfile(ctx context.Context, p api.Profile) error {
-	return c.do(ctx, put(p, "/v1/link/profile").byPair())
+	return c.do(ctx, put(p, "/v1/link/profile").withCertificate())
 }
 
 // ownedList is the wire format of the agent's managed resources.
@@ -46,11 +46,11 @@ func (c *Client) SetLinkOwned(ctx context.Context, owned []resource.Owned) error
 	if owned == nil {
 		owned = []resource.Owned{}
 	}
-	return c.do(ctx, put(ownedList{owned}, "/v1/link/owned").byPair())
+	return c.do(ctx, put(ownedList{owned}, "/v1/link/owned").withCertificate())
 }
 
 func (c *Client) LinkOwned(ctx context.Context) ([]resource.Owned, error) {
-	l, err := fetch[ownedList](ctx, c, get("/v1/link/owned").byPair())
+	l, err := fetch[ownedList](ctx, c, get("/v1/link/owned").withCertificate())
 	return l.Owned, err
 }
 
@@ -58,5 +58,5 @@ func (c *Client) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 	if all == nil {
 		all = []api.PlacementHealth{}
 	}
-	return c.do(ctx, put(map[string][]api.PlacementHealth{"health": all}, "/v1/link/health").byPair())
+	return c.do(ctx, put(map[string][]api.PlacementHealth{"health": all}, "/v1/link/health").withCertificate())
 }

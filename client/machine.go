@@ -7,8 +7,8 @@ import (
 )
 
 func (c *Client) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
-	return items[api.Machine](ctx, c, get("/v1/machines").with(map[string]string{
-		"state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+	return fetchList[api.Machine](ctx, c, get("/v1/machines").withQuery(map[string]string{
+		"state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
 }
 
 func (c *Client) Machine(ctx context.Context, id string) (api.Machine, error) {
@@ -16,11 +16,11 @@ func (c *Client) Machine(ctx context.Context, id string) (api.Machine, error) {
 }
 
 func (c *Client) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
-	return fetch[api.Machine](ctx, c, post(nil, "/v1/machines", id, dashed(e)))
+	return fetch[api.Machine](ctx, c, post(nil, "/v1/machines", id, eventSegment(e)))
 }
 
 func (c *Client) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
-	return items[api.SharedIdentity](ctx, c, get("/v1/shared-identities"))
+	return fetchList[api.SharedIdentity](ctx, c, get("/v1/shared-identities"))
 }
 
 func (c *Client) AddSharedIdentity(ctx context.Context, s api.SharedIdentity) (api.SharedIdentity, error) {

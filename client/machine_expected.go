@@ -7,7 +7,7 @@ import (
 )
 
 func (c *Client) ExpectedMachines(ctx context.Context) ([]api.ExpectedMachine, error) {
-	return items[api.ExpectedMachine](ctx, c, get("/v1/expected-machines"))
+	return fetchList[api.ExpectedMachine](ctx, c, get("/v1/expected-machines"))
 }
 
 func (c *Client) ImportMachines(ctx context.Context, i api.MachineImport) (api.ImportedMachines, error) {

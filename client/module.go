@@ -11,15 +11,15 @@ func (c *Client) AddModule(ctx context.Context, n api.AddModuleRequest) (api.Mod
 	if n.StoreOnly {
 		storeOnly = "true"
 	}
-	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").with(map[string]string{"store_only": storeOnly}))
+	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").withQuery(map[string]string{"store_only": storeOnly}))
 }
 
 func (c *Client) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
-	return items[api.ModuleVersion](ctx, c, get("/v1/modules"))
+	return fetchList[api.ModuleVersion](ctx, c, get("/v1/modules"))
 }
 
 func (c *Client) Module(ctx context.Context, name string) ([]api.ModuleVersion, error) {
-	return items[api.ModuleVersion](ctx, c, get("/v1/modules", name))
+	return fetchList[api.ModuleVersion](ctx, c, get("/v1/modules", name))
 }
 
 func (c *Client) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {

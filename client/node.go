@@ -8,7 +8,7 @@ import (
 )
 
 func (c *Client) Nodes(ctx context.Context) ([]api.Node, error) {
-	return items[api.Node](ctx, c, get("/v1/nodes"))
+	return fetchList[api.Node](ctx, c, get("/v1/nodes"))
 }
 
 func (c *Client) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
@@ -16,7 +16,7 @@ func (c *Client) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 }
 
 func (c *Client) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
-	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, dashed(e)))
+	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, eventSegment(e)))
 }
 
 func (c *Client) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {

@@ -12,7 +12,7 @@ func (c *Client) Login(ctx context.Context, l api.Login) (api.Token, error) {
 }
 
 func (c *Client) Operators(ctx context.Context) ([]api.Operator, error) {
-	return items[api.Operator](ctx, c, get("/v1/operators"))
+	return fetchList[api.Operator](ctx, c, get("/v1/operators"))
 }
 
 func (c *Client) CreateOperator(ctx context.Context, n api.CreateOperatorRequest) (api.Operator, error) {

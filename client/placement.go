@@ -7,8 +7,8 @@ import (
 )
 
 func (c *Client) Placements(ctx context.Context, f api.PlacementFilter) ([]api.PlacementRecord, error) {
-	return items[api.PlacementRecord](ctx, c, get("/v1/placements").with(map[string]string{
-		"node": f.Node, "module": f.Module, "state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+	return fetchList[api.PlacementRecord](ctx, c, get("/v1/placements").withQuery(map[string]string{
+		"node": f.Node, "module": f.Module, "state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
 }
 
 func (c *Client) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
@@ -16,10 +16,10 @@ func (c *Client) Placement(ctx context.Context, id string) (api.PlacementDetail,
 }
 
 func (c *Client) Moves(ctx context.Context, f api.MoveFilter) ([]api.MoveRecord, error) {
-	return items[api.MoveRecord](ctx, c, get("/v1/moves").with(map[string]string{
-		"node": f.Node, "server_uuid": f.ServerUUID, "after": f.After, "limit": number(f.Limit)}))
+	return fetchList[api.MoveRecord](ctx, c, get("/v1/moves").withQuery(map[string]string{
+		"node": f.Node, "server_uuid": f.ServerUUID, "after": f.After, "limit": formatInt(f.Limit)}))
 }
 
 func (c *Client) HookCalls(ctx context.Context, f api.HookFilter) ([]api.HookCall, error) {
-	return items[api.HookCall](ctx, c, get("/v1/hook-calls").with(map[string]string{"state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+	return fetchList[api.HookCall](ctx, c, get("/v1/hook-calls").withQuery(map[string]string{"state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
 }

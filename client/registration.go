@@ -7,8 +7,8 @@ import (
 )
 
 func (c *Client) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
-	return items[api.Registration](ctx, c, get("/v1/registrations").with(map[string]string{
-		"state": string(f.State), "after": f.After, "limit": number(f.Limit)}))
+	return fetchList[api.Registration](ctx, c, get("/v1/registrations").withQuery(map[string]string{
+		"state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
 }
 
 func (c *Client) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {
@@ -16,7 +16,7 @@ func (c *Client) Registration(ctx context.Context, serverUUID string) (api.Regis
 }
 
 func (c *Client) RegistrationHistory(ctx context.Context, serverUUID string) ([]api.Period, error) {
-	return items[api.Period](ctx, c, get("/v1/registrations", serverUUID, "history"))
+	return fetchList[api.Period](ctx, c, get("/v1/registrations", serverUUID, "history"))
 }
 
 func (c *Client) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
@@ -28,7 +28,7 @@ func (c *Client) ApproveMachine(ctx context.Context, serverUUID, code string) (a
 }
 
 func (c *Client) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
-	return fetch[api.Registration](ctx, c, post(nil, "/v1/registrations", serverUUID, dashed(e)))
+	return fetch[api.Registration](ctx, c, post(nil, "/v1/registrations", serverUUID, eventSegment(e)))
 }
 
 func (c *Client) DeleteRegistration(ctx context.Context, serverUUID string) error {

@@ -19,13 +19,13 @@ import (
 
 // A call describes one API request.
 type call struct {
-	method, path string
-	query        url.Values
-	in, out      any           // JSON request and response bodies
-	wait         time.Duration // long-poll duration
-	stream       io.Reader     // raw request body, instead of in
-	once         bool          // never retry, although the method is safe
-	paired       bool          // authenticate with the client certificate, if there is one
+	method, path   string
+	query          url.Values
+	in, out        any           // JSON request and response bodies
+	wait           time.Duration // long-poll duration
+	stream         io.Reader     // raw request body, instead of in
+	noRetry        bool          // never retry, although the method is safe
+	useCertificate bool          // authenticate with the client certificate, if there is one
 }
 
 // do performs a call and decodes the response. Safe calls are retried; others are
@@ -39,12 +39,12 @@ func (c *Client) do(ctx context.Context, k call) error {
 		}
 	}
 	limit := callTimeout + k.wait
-	for try := 1; ; try++ {
-		err := c.once(ctx, k, body, limit)
-		if err == nil || try == tries || ctx.Err() != nil || !again(k, err) {
+	for attempt := 1; ; attempt++ {
+		err := c.doAttempt(ctx, k, body, limit)
+		if err == nil || attempt == maxAttempts || ctx.Err() != nil || !isRetryable(k, err) {
 			return err
 		}
-		wait := time.Duration(try*try) * 200 * time.Millisecond
+		wait := time.Duration(attempt*attempt) * 200 * time.Millisecond
 		var p *api.Problem
 		if errors.As(err, &p) && p.RetryAfter > 0 {
 			wait = min(time.Duration(p.RetryAfter)*time.Second, 5*time.Second)
@@ -53,7 +53,7 @@ func (c *Client) do(ctx context.Context, k call) error {
 	}
 }
 
-func (c *Client) once(ctx context.Context, k call, body []byte, limit time.Duration) error {
+func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var r io.Reader
@@ -68,12 +68,12 @@ func (c *Client) once(ctx context.Context, k call, body []byte, limit time.Durat
 	if k.out == nil {
 		return nil
 	}
-	data, err := io.ReadAll(io.LimitReader(resp.Body, answerLimit+1))
+	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes+1))
 	if err != nil {
 		return c.unreachable(err)
 	}
-	if len(data) > answerLimit {
-		return fmt.Errorf("the response to %s %s exceeds %d bytes", k.method, k.path, answerLimit)
+	if len(data) > maxResponseBytes {
+		return fmt.Errorf("the response to %s %s exceeds %d bytes", k.method, k.path, maxResponseBytes)
 	}
 	if err := json.Unmarshal(data, k.out); err != nil {
 		return fmt.Errorf("cannot decode the response to %s %s (is %s a muster control plane?): %w", k.method, k.path, c.url, err)
@@ -99,7 +99,7 @@ func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (
 	case body != nil:
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if c.token != "" && !(k.paired && c.pair) {
+	if c.token != "" && !(k.useCertificate && c.hasCertificate) {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
 	resp, err := c.http.Do(req)
@@ -108,14 +108,14 @@ func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (
 	}
 	if resp.StatusCode < 200 || resp.StatusCode > 299 {
 		defer resp.Body.Close()
-		return nil, problem(resp, k)
+		return nil, decodeProblem(resp, k)
 	}
 	return resp, nil
 }
 
 // decodeProblem returns the problem in an error response. If the response did not come
 // from muster (but from a proxy, for example), it builds one from the status.
-func problem(resp *http.Response, k call) error {
+func decodeProblem(resp *http.Response, k call) error {
 	p := new(api.Problem)
 	data, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if json.Unmarshal(data, p) != nil || p.Code == "" {
@@ -129,12 +129,12 @@ func problem(resp *http.Response, k call) error {
 }
 
 // isRetryable reports whether a failed call can safely be retried.
-func again(k call, err error) bool {
+func isRetryable(k call, err error) bool {
 	if k.stream != nil {
 		return false // the body has been consumed
 	}
 	var p *api.Problem
-	safe := !k.once && (k.method == http.MethodGet || k.method == http.MethodHead)
+	safe := !k.noRetry && (k.method == http.MethodGet || k.method == http.MethodHead)
 	if errors.As(err, &p) {
 		return safe && (p.Status == http.StatusServiceUnavailable || p.Status == http.StatusBadGateway)
 	}
@@ -158,28 +158,30 @@ func fetch[T any](ctx context.Context, c *Client, k call) (T, error) {
 }
 
 // fetchList performs a call whose response is a list of T.
-func items[T any](ctx context.Context, c *Client, k call) ([]T, error) {
+func fetchList[T any](ctx context.Context, c *Client, k call) ([]T, error) {
 	l, err := fetch[struct {
 		Items []T `json:"items"`
 	}](ctx, c, k)
 	return l.Items, err
 }
 
-func get(path ...string) call { return call{method: http.MethodGet, path: join(path)} }
+func get(path ...string) call { return call{method: http.MethodGet, path: joinPath(path)} }
 
 func post(in any, path ...string) call {
-	return call{method: http.MethodPost, path: join(path), in: in}
+	return call{method: http.MethodPost, path: joinPath(path), in: in}
 }
 
-func put(in any, path ...string) call { return call{method: http.MethodPut, path: join(path), in: in} }
+func put(in any, path ...string) call {
+	return call{method: http.MethodPut, path: joinPath(path), in: in}
+}
 
 func patch(in any, path ...string) call {
-	return call{method: http.MethodPatch, path: join(path), in: in}
+	return call{method: http.MethodPatch, path: joinPath(path), in: in}
 }
 
-func remove(path ...string) call { return call{method: http.MethodDelete, path: join(path)} }
+func remove(path ...string) call { return call{method: http.MethodDelete, path: joinPath(path)} }
 
-func (k call) with(q map[string]string) call {
+func (k call) withQuery(q map[string]string) call {
 	k.query = url.Values{}
 	for name, v := range q {
 		if v != "" && v != "0" {
@@ -191,7 +193,7 @@ func (k call) with(q map[string]string) call {
 
 // withWait makes k a long poll. d is capped at a minute and rounded up to whole
 // seconds.
-func (k call) waiting(d time.Duration) call {
+func (k call) withWait(d time.Duration) call {
 	k.wait = min(max(d, 0), time.Minute)
 	if s := int((k.wait + time.Second - 1) / time.Second); s > 0 {
 		k.query.Set("wait", strconv.Itoa(s))
@@ -200,14 +202,14 @@ func (k call) waiting(d time.Duration) call {
 }
 
 // withCertificate makes k authenticate with the client certificate.
-func (k call) byPair() call {
-	k.paired = true
+func (k call) withCertificate() call {
+	k.useCertificate = true
 	return k
 }
 
 // joinPath builds a URL path. The first segment is a constant; the others come from
 // callers and are escaped.
-func join(segments []string) string {
+func joinPath(segments []string) string {
 	b := new(strings.Builder)
 	b.WriteString(segments[0])
 	for _, s := range segments[1:] {
@@ -219,7 +221,7 @@ func join(segments []string) string {
 	return b.String()
 }
 
-func number[N int | int64](n N) string { return strconv.FormatInt(int64(n), 10) }
+func formatInt[N int | int64](n N) string { return strconv.FormatInt(int64(n), 10) }
 
 // eventSegment returns the form of an event name used in URL paths.
-func dashed(e api.Event) string { return strings.ReplaceAll(string(e), "_", "-") }
+func eventSegment(e api.Event) string { return strings.ReplaceAll(string(e), "_", "-") }

@@ -16,8 +16,8 @@ func (c *Client) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 
 func (c *Client) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	if q.OperationID != "" {
-		return fetch[api.InstallLog](ctx, c, get("/v1/install-logs", q.OperationID).with(map[string]string{"after": number(q.After)}))
+		return fetch[api.InstallLog](ctx, c, get("/v1/install-logs", q.OperationID).withQuery(map[string]string{"after": formatInt(q.After)}))
 	}
-	return fetch[api.InstallLog](ctx, c, get("/v1/registrations", q.ServerUUID, "progress").with(map[string]string{
-		"epoch": number(q.Epoch), "after": number(q.After)}).waiting(q.Wait))
+	return fetch[api.InstallLog](ctx, c, get("/v1/registrations", q.ServerUUID, "progress").withQuery(map[string]string{
+		"epoch": formatInt(q.Epoch), "after": formatInt(q.After)}).withWait(q.Wait))
 }

@@ -29,7 +29,7 @@ type Trust struct {
 // Trust.Fingerprint. No part of the request was sent.
 var ErrUntrusted = errors.New("the server does not match the pinned CA")
 
-func (t Trust) config() (*tls.Config, error) {
+func (t Trust) tlsConfig() (*tls.Config, error) {
 	conf := &tls.Config{MinVersion: tls.VersionTLS13}
 	if t.Pair != nil {
 		conf.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return t.Pair, nil }
@@ -47,18 +47,18 @@ func (t Trust) config() (*tls.Config, error) {
 			return nil, fmt.Errorf("%q is not a SHA-256 fingerprint of 64 hex digits", t.Fingerprint)
 		}
 		conf.InsecureSkipVerify = true // verifyPinned verifies instead
-		conf.VerifyConnection = func(cs tls.ConnectionState) error { return pinned(cs, want, t.AnyTime) }
+		conf.VerifyConnection = func(cs tls.ConnectionState) error { return verifyPinned(cs, want, t.AnyTime) }
 	}
 	return conf, nil
 }
 
 // verifyPinned checks that the server's chain ends in the CA with fingerprint want. It
 // runs before the request is sent, also on resumed connections.
-func pinned(cs tls.ConnectionState, want []byte, anyTime bool) error {
+func verifyPinned(cs tls.ConnectionState, want []byte, anyTime bool) error {
 	if len(cs.PeerCertificates) == 0 {
 		return ErrUntrusted
 	}
-	roots, between := x509.NewCertPool(), x509.NewCertPool()
+	roots, intermediates := x509.NewCertPool(), x509.NewCertPool()
 	found := false
 	for _, cert := range cs.PeerCertificates {
 		sum := sha256.Sum256(cert.Raw)
@@ -67,12 +67,12 @@ func pinned(cs tls.ConnectionState, want []byte, anyTime bool) error {
 			found = true
 			continue
 		}
-		between.AddCert(cert)
+		intermediates.AddCert(cert)
 	}
 	if !found {
 		return fmt.Errorf("%w: no certificate in its chain has the expected fingerprint", ErrUntrusted)
 	}
-	o := x509.VerifyOptions{DNSName: cs.ServerName, Roots: roots, Intermediates: between}
+	o := x509.VerifyOptions{DNSName: cs.ServerName, Roots: roots, Intermediates: intermediates}
 	if anyTime {
 		o.CurrentTime = cs.PeerCertificates[0].NotBefore
 	}

@@ -271,7 +271,7 @@ func (m *fakeFleet) ChangePassword(_ context.Context, c api.PasswordChange) erro
 	return m.checkAvailable()
 }
 
-func (f httpBackend) Trusted(ctx context.Context, _ httpapi.Proof, _ string) error {
+func (f httpBackend) Trusted(ctx context.Context, _ httpapi.Credentials, _ string) error {
 	<-ctx.Done()
 	return nil
 }

@@ -124,7 +124,7 @@ func (m *fakeFleet) dial(c connection) (fleet, error) {
 // httpBackend serves a fakeFleet through the HTTP API.
 type httpBackend struct{ m *fakeFleet }
 
-func (f httpBackend) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.Caller, error) {
+func (f httpBackend) Authenticate(_ context.Context, p httpapi.Credentials, _ string) (api.Caller, error) {
 	if p.Bearer != goodKey {
 		return api.Caller{}, api.Problemf(api.CodeUnauthenticated, "the key is not known")
 	}

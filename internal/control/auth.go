@@ -24,7 +24,7 @@ import (
 // is judged, so that one that is right is never refused for its neighbours:
 // only what fails is counted, and told to wait. That gives guessers nothing, for
 // a secret is 256 random bits, and costs a hash and a look at one row.
-func (c *Control) Authenticate(ctx context.Context, proof httpapi.Proof, source string) (api.Caller, error) {
+func (c *Control) Authenticate(ctx context.Context, proof httpapi.Credentials, source string) (api.Caller, error) {
 	now := c.now()
 	caller, _, err := c.whose(ctx, now, proof, source)
 	if api.IsCode(err, api.CodeUnauthenticated) {
@@ -35,7 +35,7 @@ func (c *Control) Authenticate(ctx context.Context, proof httpapi.Proof, source 
 
 // signTombstone signs the refusal of an expunged machine, for the identity that it
 // has proved. Other errors pass as they are.
-func (c *Control) signTombstone(proof httpapi.Proof, err error) error {
+func (c *Control) signTombstone(proof httpapi.Credentials, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Type != api.TypeExpunged {
 		return err
@@ -53,7 +53,7 @@ func (c *Control) signTombstone(proof httpapi.Proof, err error) error {
 // whose finds who speaks with a secret, and how long that may be believed.
 // Sources that fail too often share a few places at the store: they must not
 // keep the others from it.
-func (c *Control) whose(ctx context.Context, now time.Time, proof httpapi.Proof, source string) (_ api.Caller, until time.Time, _ error) {
+func (c *Control) whose(ctx context.Context, now time.Time, proof httpapi.Credentials, source string) (_ api.Caller, until time.Time, _ error) {
 	if proof.Certificate != nil {
 		return c.whoseCertificate(ctx, now, proof.Certificate, source)
 	}

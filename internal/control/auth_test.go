@@ -63,7 +63,7 @@ func TestRevokedAtOnce(t *testing.T) {
 	} {
 		k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
 		for range 3 {
-			if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, "192.0.2.1"); err != nil {
+			if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.1"); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -73,7 +73,7 @@ func TestRevokedAtOnce(t *testing.T) {
 		if err := revoke(k.ID); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, "192.0.2.1"); !api.IsCode(err, api.CodeUnauthenticated) {
+		if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.1"); !api.IsCode(err, api.CodeUnauthenticated) {
 			t.Errorf("revoked %s: %v", name, err)
 		}
 	}
@@ -113,11 +113,11 @@ func TestExpiredKey(t *testing.T) {
 	c, now := opened(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull, ExpiresIn: 60})
 	*now = now.Add(59 * time.Second)
-	if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err != nil {
+	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
 	*now = now.Add(time.Second + cacheAge)
-	if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); !api.IsCode(err, api.CodeUnauthenticated) {
+	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("%v", err)
 	}
 }
@@ -127,13 +127,13 @@ func TestCacheNeedsTheStore(t *testing.T) {
 	c, now := opened(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	for range 2 {
-		if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err != nil {
+		if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 			t.Fatal(err)
 		}
 	}
 	c.store.Close()
 	*now = now.Add(cacheLag)
-	if caller, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err == nil {
+	if caller, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err == nil {
 		t.Errorf("believed %v without a store", caller)
 	}
 }
@@ -143,7 +143,7 @@ func TestCacheNeedsTheStore(t *testing.T) {
 func TestCacheIsReadOnceForAll(t *testing.T) {
 	c, now := opened(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
-	if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err != nil {
+	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
 	came := c.keys.begun.Load()
@@ -164,19 +164,19 @@ func TestGuessesAreLimited(t *testing.T) {
 	guess := k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA"
 	var err error
 	for range 11 {
-		_, err = c.Authenticate(t.Context(), httpapi.Proof{Bearer: guess}, "192.0.2.66")
+		_, err = c.Authenticate(t.Context(), httpapi.Credentials{Bearer: guess}, "192.0.2.66")
 	}
 	if !api.IsCode(err, api.CodeTooMany) {
 		t.Fatalf("after 11 guesses: %v", err)
 	}
-	if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, "192.0.2.1"); err != nil {
+	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.1"); err != nil {
 		t.Errorf("elsewhere: %v", err)
 	}
-	if _, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, "192.0.2.66"); err != nil {
+	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.66"); err != nil {
 		t.Errorf("a secret known to be right is refused for its neighbours: %v", err)
 	}
 	*now = now.Add(time.Minute)
-	if _, err = c.Authenticate(t.Context(), httpapi.Proof{Bearer: guess}, "192.0.2.66"); !api.IsCode(err, api.CodeUnauthenticated) {
+	if _, err = c.Authenticate(t.Context(), httpapi.Credentials{Bearer: guess}, "192.0.2.66"); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("a minute later: %v", err)
 	}
 }
@@ -230,7 +230,7 @@ func TestOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if who, err := c.Authenticate(t.Context(), httpapi.Proof{Bearer: k.Secret}, ""); err != nil || who.Scope != api.ScopeBooter {
+	if who, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil || who.Scope != api.ScopeBooter {
 		t.Errorf("%v %v", who, err)
 	}
 	first, err := ReadFirstLogin(dir)

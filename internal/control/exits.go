@@ -113,7 +113,7 @@ func (s session) ChangePassword(ctx context.Context, c api.PasswordChange) error
 
 // Trusted implements httpapi.Service. Whoever waits is looked at again when a secret
 // may have ended anywhere, and when this one is to be believed no longer.
-func (c *Control) Trusted(ctx context.Context, proof httpapi.Proof, source string) error {
+func (c *Control) Trusted(ctx context.Context, proof httpapi.Credentials, source string) error {
 	leave, err := c.watch.attend(ctx)
 	if err != nil {
 		return err

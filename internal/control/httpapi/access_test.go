@@ -31,9 +31,9 @@ func callers() (columns [][2]string) {
 }
 
 // trackedBody is a request body that records whether it was read.
-type unread struct{ read bool }
+type trackedBody struct{ read bool }
 
-func (u *unread) Read([]byte) (int, error) { u.read = true; return 0, io.EOF }
+func (u *trackedBody) Read([]byte) (int, error) { u.read = true; return 0, io.EOF }
 
 const accessGolden = "../../../docs/access.md"
 
@@ -54,7 +54,7 @@ func TestAccess(t *testing.T) {
 	for _, r := range a.Routes() {
 		fmt.Fprintf(b, "| `%s %s` |", r.Method, r.Path)
 		for _, c := range callers() {
-			fmt.Fprintf(b, " %s |", askAs(t, f, a, r, c[1]))
+			fmt.Fprintf(b, " %s |", requestAs(t, f, a, r, c[1]))
 		}
 		b.WriteString("\n")
 	}
@@ -73,9 +73,9 @@ func TestAccess(t *testing.T) {
 	t.Logf("%d routes × %d callers = %d requests", len(a.Routes()), len(callers()), len(a.Routes())*len(callers()))
 }
 
-func askAs(t *testing.T, f *fake, a *httpapi.API, r httpapi.Route, token string) string {
+func requestAs(t *testing.T, f *fake, a *httpapi.API, r httpapi.Route, token string) string {
 	t.Helper()
-	body := new(unread)
+	body := new(trackedBody)
 	req := httptest.NewRequest(r.Method, strings.NewReplacer("{uuid}", "u", "{mac}", "m", "{event}", "e",
 		"{ref}", "r", "{digest}", "d", "{id}", "i").Replace(r.Path), body)
 	req.RemoteAddr = "192.0.2.1:999"
@@ -84,7 +84,7 @@ func askAs(t *testing.T, f *fake, a *httpapi.API, r httpapi.Route, token string)
 	}
 	w := httptest.NewRecorder()
 	a.ServeHTTP(w, req)
-	calls := f.asked()
+	calls := f.takeCalls()
 	switch w.Code {
 	case http.StatusUnauthorized, http.StatusForbidden:
 		if body.read || len(calls) > 0 {
@@ -125,7 +125,7 @@ func TestAccessAgreesWithRules(t *testing.T) {
 			if slices.ContainsFunc(r.Actions, caller.May) {
 				want = 0
 			}
-			got := askAs(t, f, a, r, c[1])
+			got := requestAs(t, f, a, r, c[1])
 			if want == 0 && got != "yes" || want != 0 && got != fmt.Sprint(want) {
 				t.Errorf("%s %s as %s: %s, want %d", r.Method, r.Path, c[0], got, want)
 			}
@@ -136,7 +136,7 @@ func TestAccessAgreesWithRules(t *testing.T) {
 			t.Errorf("no route names action %s", act)
 		}
 	}
-	ops := documented(t)
+	ops := documentedOperations(t)
 	slices.Sort(ops)
 	slices.Sort(routes)
 	if diff := cmp.Diff(ops, routes); diff != "" {
@@ -145,7 +145,7 @@ func TestAccessAgreesWithRules(t *testing.T) {
 }
 
 // TestAdminOnlyActions lists the actions that no API key may ever perform.
-func TestPersonOnly(t *testing.T) {
+func TestAdminOnlyActions(t *testing.T) {
 	for _, act := range []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage} {
 		for name, c := range maps.All(bearers) {
 			if may := c.May(act); may != (c.Role == api.Admin) {

@@ -34,10 +34,10 @@ type Service interface {
 	// Authenticate returns the caller that the credentials belong to. Every
 	// authentication failure is a CodeUnauthenticated problem, except that a source
 	// with too many failures gets CodeTooMany.
-	Authenticate(ctx context.Context, p Proof, source string) (api.Caller, error)
+	Authenticate(ctx context.Context, p Credentials, source string) (api.Caller, error)
 	// Trusted blocks while the credentials remain valid, then returns the reason why
 	// they no longer are. It returns nil if ctx ends first.
-	Trusted(ctx context.Context, p Proof, source string) error
+	Trusted(ctx context.Context, p Credentials, source string) error
 	// As returns a session for a caller that has already been authorized.
 	As(c api.Caller) Session
 	// Ready returns nil if requests can be served, which requires the database.
@@ -56,7 +56,7 @@ type Session interface {
 // Credentials are the unverified credentials of a request: a token or API key, or the
 // connection's client certificate. For a certificate, TLS has proved only that the peer
 // holds its key.
-type Proof struct {
+type Credentials struct {
 	Bearer      string
 	Certificate *x509.Certificate
 }
@@ -76,27 +76,27 @@ type Route struct {
 
 // An API is the HTTP handler. Create it with New.
 type API struct {
-	svc     Service
-	log     *slog.Logger
-	mux     *http.ServeMux
-	huma    huma.API
-	routes  []Route
-	spec    []byte        // the OpenAPI document
-	large   chan struct{} // semaphore for large anonymous bodies
-	huge    chan struct{} // semaphore for huge operator bodies
-	said    bodies        // limits the requests of nodes
-	streams chan struct{} // semaphore for event streams
-	polls   chan struct{} // semaphore for long polls of operators and keys
-	strange chan struct{} // semaphore for anonymous long polls
-	nodes   chan struct{} // limits the requests of nodes
-	drain   context.Context
-	stop    context.CancelFunc
+	svc             Service
+	log             *slog.Logger
+	mux             *http.ServeMux
+	huma            huma.API
+	routes          []Route
+	spec            []byte          // the OpenAPI document
+	anonymousBodies chan struct{}   // semaphore for large anonymous bodies
+	hugeBodies      chan struct{}   // semaphore for huge operator bodies
+	nodeBodies      nodeBodyLimiter // limits the requests of nodes
+	streams         chan struct{}   // semaphore for event streams
+	polls           chan struct{}   // semaphore for long polls of operators and keys
+	anonymousPolls  chan struct{}   // semaphore for anonymous long polls
+	nodePolls       chan struct{}   // limits the requests of nodes
+	drain           context.Context
+	stop            context.CancelFunc
 }
 
 // New returns an API that serves svc.
 func New(svc Service, o Options) *API {
-	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), large: make(chan struct{}, largeAtOnce), huge: make(chan struct{}, hugeOfPeople), said: bodies{nodes: map[string]int{}},
-		streams: make(chan struct{}, streamsAtOnce), polls: make(chan struct{}, pollsAtOnce), strange: make(chan struct{}, pollsAtOnce), nodes: make(chan struct{}, nodesAtOnce)}
+	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), anonymousBodies: make(chan struct{}, maxAnonymousLargeBodies), hugeBodies: make(chan struct{}, maxHugeOperatorBodies), nodeBodies: nodeBodyLimiter{nodes: map[string]int{}},
+		streams: make(chan struct{}, maxEventStreams), polls: make(chan struct{}, maxLongPolls), anonymousPolls: make(chan struct{}, maxLongPolls), nodePolls: make(chan struct{}, maxNodePolls)}
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
 	}
@@ -112,9 +112,9 @@ func New(svc Service, o Options) *API {
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
 	a.huma = humago.New(a.mux, cfg)
-	a.huma.UseMiddleware(a.admit)
+	a.huma.UseMiddleware(a.authorize)
 	a.registerRoutes()
-	a.spec = a.document()
+	a.spec = a.renderDocument()
 	return a
 }
 
@@ -162,7 +162,7 @@ func (a *API) Routes() []Route { return append([]Route(nil), a.routes...) }
 // Document returns the indented OpenAPI 3.1 document.
 func (a *API) Document() []byte { return append([]byte(nil), a.spec...) }
 
-func (a *API) document() []byte {
+func (a *API) renderDocument() []byte {
 	b, err := json.MarshalIndent(a.huma.OpenAPI(), "", "  ")
 	if err != nil {
 		panic(err) // the routes are constants
@@ -171,24 +171,24 @@ func (a *API) document() []byte {
 }
 
 // requestInfo collects the fields of a request's log line.
-type asked struct {
+type requestInfo struct {
 	caller api.Caller
 	err    error
 }
 
-type askedKey struct{}
+type requestInfoKey struct{}
 
 func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	start := time.Now()
-	q := new(asked)
-	r = r.WithContext(context.WithValue(r.Context(), askedKey{}, q))
-	out := &recorder{ResponseWriter: w}
+	q := new(requestInfo)
+	r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, q))
+	out := &statusRecorder{ResponseWriter: w}
 	defer func() {
 		if v := recover(); v != nil {
 			if v == http.ErrAbortHandler {
 				panic(v)
 			}
-			a.log.Error("request handler panicked", "method", fmt.Sprintf("%.32s", r.Method), "path", shownPath(r), "panic", v, "stack", string(debug.Stack()))
+			a.log.Error("request handler panicked", "method", fmt.Sprintf("%.32s", r.Method), "path", redactedPath(r), "panic", v, "stack", string(debug.Stack()))
 			if out.status == 0 {
 				writeProblem(out, api.Problemf(api.CodeInternal, "internal error; see the musterd log for the stack trace"))
 			}
@@ -200,13 +200,13 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store")
-	if p := badURL(r); p != nil {
+	if p := validateURL(r); p != nil {
 		writeProblem(out, p)
 		return
 	}
 	handler, pattern := a.mux.Handler(r)
 	if pattern == "" {
-		a.noRoute(out, r, handler)
+		a.serveNoRoute(out, r, handler)
 		return
 	}
 	a.mux.ServeHTTP(out, r)
@@ -214,13 +214,13 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // validateURL rejects ambiguous URLs and characters that no key or name can contain. It
 // runs before routing.
-func badURL(r *http.Request) *api.Problem {
+func validateURL(r *http.Request) *api.Problem {
 	bad := func(s string) bool { return strings.ContainsRune(s, 0) || !utf8.ValidString(s) }
 	if bad(r.URL.Path) {
 		return api.Invalid("path", "may not contain NUL or bytes that are not UTF-8")
 	}
-	if p := r.URL.EscapedPath(); r.Method != http.MethodConnect && p != "*" && !clean(p) {
-		return nothingAt(r) // the mux would redirect
+	if p := r.URL.EscapedPath(); r.Method != http.MethodConnect && p != "*" && !isCleanPath(p) {
+		return noRouteProblem(r) // the mux would redirect
 	}
 	if r.URL.RawQuery == "" {
 		return nil
@@ -243,7 +243,7 @@ func badURL(r *http.Request) *api.Problem {
 	return nil
 }
 
-func clean(p string) bool {
+func isCleanPath(p string) bool {
 	c := path.Clean(p)
 	if c != "/" && strings.HasSuffix(p, "/") {
 		c += "/"
@@ -251,15 +251,15 @@ func clean(p string) bool {
 	return c == p
 }
 
-func nothingAt(r *http.Request) *api.Problem {
-	return api.Problemf(api.CodeNotFound, "no such route: %s; see /openapi.json", shownPath(r))
+func noRouteProblem(r *http.Request) *api.Problem {
+	return api.Problemf(api.CodeNotFound, "no such route: %s; see /openapi.json", redactedPath(r))
 }
 
 var secretInPath = regexp.MustCompile(`((?:mus(?:op)?_[a-z2-7]{12}|musen[0-9]+)_)[A-Za-z0-9_-]+`)
 
 // redactedPath returns a request's path for logs and messages. It truncates the path
 // and removes any secret that was passed in place of an ID.
-func shownPath(r *http.Request) string {
+func redactedPath(r *http.Request) string {
 	p := secretInPath.ReplaceAllString(r.URL.Path, "${1}…")
 	if len(p) > 256 {
 		p = strings.ToValidUTF8(p[:256], "") + "…"
@@ -268,24 +268,24 @@ func shownPath(r *http.Request) string {
 }
 
 // serveNoRoute converts the mux's plain-text 404 and 405 responses to problems.
-func (a *API) noRoute(w http.ResponseWriter, r *http.Request, h http.Handler) {
-	probe := &recorder{ResponseWriter: discard{http.Header{}}}
+func (a *API) serveNoRoute(w http.ResponseWriter, r *http.Request, h http.Handler) {
+	probe := &statusRecorder{ResponseWriter: discardWriter{http.Header{}}}
 	h.ServeHTTP(probe, r)
 	if probe.status == http.StatusMethodNotAllowed {
 		allow := probe.Header().Get("Allow")
 		w.Header().Set("Allow", allow)
-		p := api.Problemf(api.CodeNotAllowed, "method %.32s is not allowed on %s", r.Method, shownPath(r))
+		p := api.Problemf(api.CodeNotAllowed, "method %.32s is not allowed on %s", r.Method, redactedPath(r))
 		p.Allowed = strings.Split(allow, ", ")
 		writeProblem(w, p)
 		return
 	}
-	writeProblem(w, nothingAt(r))
+	writeProblem(w, noRouteProblem(r))
 }
 
 // logRequest logs one line, without the query (which may hold a poll token), headers or
 // body. Successful requests from machines and booters are logged at debug level,
 // because their volume would hide the actions of operators.
-func (a *API) logRequest(r *http.Request, q *asked, status int, took time.Duration) {
+func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.Duration) {
 	level := slog.LevelDebug
 	switch {
 	case status >= 500 && status != http.StatusServiceUnavailable:
@@ -296,8 +296,8 @@ func (a *API) logRequest(r *http.Request, q *asked, status int, took time.Durati
 	if !a.log.Enabled(r.Context(), level) {
 		return
 	}
-	attrs := []slog.Attr{slog.String("method", fmt.Sprintf("%.32s", r.Method)), slog.String("path", shownPath(r)), slog.Int("status", status),
-		slog.Duration("took", took), slog.String("source", source(r.RemoteAddr)), slog.String("caller", q.caller.String())}
+	attrs := []slog.Attr{slog.String("method", fmt.Sprintf("%.32s", r.Method)), slog.String("path", redactedPath(r)), slog.Int("status", status),
+		slog.Duration("took", took), slog.String("source", remoteHost(r.RemoteAddr)), slog.String("caller", q.caller.String())}
 	if q.err != nil {
 		attrs = append(attrs, slog.String("error", q.err.Error()))
 	}
@@ -306,30 +306,30 @@ func (a *API) logRequest(r *http.Request, q *asked, status int, took time.Durati
 
 // statusRecorder records the response status. Unwrap keeps http.ResponseController
 // working, and ReadFrom saves io.Copy a second buffer.
-type recorder struct {
+type statusRecorder struct {
 	http.ResponseWriter
 	status int
 	once   sync.Once
 }
 
-func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
+func (r *statusRecorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
-func (r *recorder) WriteHeader(code int) {
+func (r *statusRecorder) WriteHeader(code int) {
 	r.once.Do(func() { r.status = code; r.ResponseWriter.WriteHeader(code) })
 }
 
-func (r *recorder) Write(b []byte) (int, error) {
+func (r *statusRecorder) Write(b []byte) (int, error) {
 	r.WriteHeader(http.StatusOK)
 	return r.ResponseWriter.Write(b)
 }
 
-func (r *recorder) ReadFrom(src io.Reader) (int64, error) {
+func (r *statusRecorder) ReadFrom(src io.Reader) (int64, error) {
 	r.WriteHeader(http.StatusOK)
 	return io.Copy(r.ResponseWriter, src)
 }
 
-type discard struct{ h http.Header }
+type discardWriter struct{ h http.Header }
 
-func (d discard) Header() http.Header         { return d.h }
-func (d discard) Write(b []byte) (int, error) { return len(b), nil }
-func (d discard) WriteHeader(int)             {}
+func (d discardWriter) Header() http.Header         { return d.h }
+func (d discardWriter) Write(b []byte) (int, error) { return len(b), nil }
+func (d discardWriter) WriteHeader(int)             {}

@@ -118,7 +118,7 @@ func TestBadInput(t *testing.T) {
 			if w.Code != c.status || !reflect.DeepEqual(fields, c.fields) {
 				t.Errorf("got %d with fields %q, want %d with %q\n%s", w.Code, fields, c.status, c.fields, w.Body)
 			}
-			if calls := f.asked(); len(calls) > 0 {
+			if calls := f.takeCalls(); len(calls) > 0 {
 				t.Errorf("the service was called: %.200q", calls)
 			}
 		})
@@ -127,7 +127,7 @@ func TestBadInput(t *testing.T) {
 
 // TestInvalidStateListsValidOnes checks that the error for an invalid state names all
 // valid ones.
-func TestStatesAreNamed(t *testing.T) {
+func TestInvalidStateListsValidOnes(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	check := func(target string, states []string) {
 		p := problemOf(t, send(a, "GET", target+"?state=x", "viewer", ""))
@@ -172,7 +172,7 @@ func TestContentType(t *testing.T) {
 
 // TestSecretsAreNotLogged puts a secret in every part of a request and checks that it
 // appears in neither the log nor the response.
-func TestNothingSecretIsWritten(t *testing.T) {
+func TestSecretsAreNotLogged(t *testing.T) {
 	const secret = "hunter2-hunter2"
 	var log strings.Builder
 	f := new(fake)
@@ -210,7 +210,7 @@ func TestNothingSecretIsWritten(t *testing.T) {
 	}
 }
 
-func TestMachinesDailyLifeIsNotLogged(t *testing.T) {
+func TestRoutineMachineRequestsAreNotLogged(t *testing.T) {
 	for _, c := range []struct {
 		path, token, body string
 		status            int
@@ -234,7 +234,7 @@ func TestMachinesDailyLifeIsNotLogged(t *testing.T) {
 
 // TestServerSetFieldsAreOptional checks that requests need not include fields that the
 // server sets.
-func TestWhatMusterSaysIsNotAskedFor(t *testing.T) {
+func TestServerSetFieldsAreOptional(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	if w := send(a, "PUT", "/v1/firmware-minimums", "admin", `{"vendor":"v","part":"p","version":"1.2"}`); w.Code != 200 {
 		t.Errorf("%d %s", w.Code, w.Body)
@@ -332,7 +332,7 @@ func FuzzBody(f *testing.F) {
 }
 
 // TestResponseIsBounded checks that an error does not echo a whole request.
-func TestAnswerIsBounded(t *testing.T) {
+func TestResponseIsBounded(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	var b strings.Builder
 	for i := range 40_000 {
@@ -353,7 +353,7 @@ func TestAnswerIsBounded(t *testing.T) {
 
 // TestAnonymousLargeBodiesAreLimited checks the concurrency limit, and that it does not
 // affect small bodies or authenticated callers.
-func TestStrangersLargeBodies(t *testing.T) {
+func TestAnonymousLargeBodiesAreLimited(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	const at = "/v1/agent/register"
 	small := `{"server_uuid":"u","hostname":"h","sysinfo":{}}`
@@ -398,7 +398,7 @@ func (panicking) Ready(context.Context) error { panic("on purpose") }
 
 // TestPanicIsLoggedWithStack checks that a panic produces a 500 response and a stack
 // trace in the log.
-func TestPanicIsFound(t *testing.T) {
+func TestPanicIsLoggedWithStack(t *testing.T) {
 	var log bytes.Buffer
 	w := send(httpapi.New(panicking{new(fake)}, httpapi.Options{Log: slog.New(slog.NewTextHandler(&log, nil))}), "GET", "/readyz", "", "")
 	if w.Code != 500 || strings.Contains(w.Body.String(), "on purpose") {

@@ -15,12 +15,12 @@ type auditQuery struct {
 
 // registerAuditRoutes registers the routes of api.AuditService.
 func (a *API) registerAuditRoutes() {
-	add(a, op{method: get, path: "/v1/audit", id: "list-audit", summary: "List audit entries, oldest first", acts: may(api.ActAuditRead), long: true},
+	handleJSON(a, op{method: get, path: "/v1/audit", id: "list-audit", summary: "List audit entries, oldest first", actions: anyOf(api.ActAuditRead), long: true},
 		func(ctx context.Context, s Session, in *auditQuery) (list[api.AuditEntry], error) {
-			return listed(s.Audit(ctx, api.AuditFilter{After: in.After, Subject: in.Subject, Limit: in.Limit, Wait: seconds(in.Wait)}))
+			return newList(s.Audit(ctx, api.AuditFilter{After: in.After, Subject: in.Subject, Limit: in.Limit, Wait: secondsToDuration(in.Wait)}))
 		})
-	add(a, op{method: get, path: "/v1/audit/verify", id: "verify-audit", summary: "Verify the audit log's hash chain", acts: may(api.ActAuditRead)},
-		func(ctx context.Context, s Session, _ *nothing) (api.AuditVerdict, error) {
+	handleJSON(a, op{method: get, path: "/v1/audit/verify", id: "verify-audit", summary: "Verify the audit log's hash chain", actions: anyOf(api.ActAuditRead)},
+		func(ctx context.Context, s Session, _ *noInput) (api.AuditVerdict, error) {
 			return s.VerifyAudit(ctx)
 		})
 }

@@ -17,43 +17,43 @@ func sessionOf(ctx context.Context) Session { return ctx.Value(sessionKey{}).(Se
 
 // authorize is the only place where access is decided. It runs before the body is read.
 // Routes that allow anonymous callers ignore credentials.
-func (a *API) admit(ctx huma.Context, next func(huma.Context)) {
-	acts, _ := ctx.Operation().Metadata[actionsKey].([]api.Action)
-	caller := api.Caller{Source: source(ctx.RemoteAddr())}
-	if !mayAny(caller, acts) {
-		proof, ok := proofOf(ctx)
+func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
+	actions, _ := ctx.Operation().Metadata[actionsKey].([]api.Action)
+	caller := api.Caller{Source: remoteHost(ctx.RemoteAddr())}
+	if !mayAny(caller, actions) {
+		credentials, ok := credentialsOf(ctx)
 		if !ok {
-			a.refuse(ctx, api.Problemf(api.CodeUnauthenticated,
+			a.rejectRequest(ctx, api.Problemf(api.CodeUnauthenticated,
 				"authentication required: send an operator's token or an API key (Authorization: Bearer …), or a node certificate"))
 			return
 		}
-		c, err := a.svc.Authenticate(ctx.Context(), proof, caller.Source)
+		c, err := a.svc.Authenticate(ctx.Context(), credentials, caller.Source)
 		if err != nil {
-			a.refuse(ctx, (*api.Problem)(a.problemOf(ctx.Context(), err)))
+			a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
 			return
 		}
 		c.Source = caller.Source
 		caller = c
-		ctx = huma.WithValue(ctx, heldKey{}, held{proof, caller.Source})
+		ctx = huma.WithValue(ctx, savedCredentialsKey{}, savedCredentials{credentials, caller.Source})
 	}
-	if q, ok := ctx.Context().Value(askedKey{}).(*asked); ok {
+	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
 		q.caller = caller
 	}
-	if !mayAny(caller, acts) {
-		a.refuse(ctx, api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", reach(caller), acts[0]))
+	if !mayAny(caller, actions) {
+		a.rejectRequest(ctx, api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(caller), actions[0]))
 		return
 	}
-	leave, p := a.place(ctx, caller)
+	release, p := a.acquireSlot(ctx, caller)
 	if p != nil {
-		a.refuse(ctx, p)
+		a.rejectRequest(ctx, p)
 		return
 	}
-	defer leave()
+	defer release()
 	next(huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)))
 }
 
-func mayAny(c api.Caller, acts []api.Action) bool {
-	for _, act := range acts {
+func mayAny(c api.Caller, actions []api.Action) bool {
+	for _, act := range actions {
 		if c.May(act) {
 			return true
 		}
@@ -61,7 +61,7 @@ func mayAny(c api.Caller, acts []api.Action) bool {
 	return false
 }
 
-func reach(c api.Caller) string {
+func describeCaller(c api.Caller) string {
 	if c.Operator != "" {
 		return "an operator with role " + string(c.Role)
 	}
@@ -79,14 +79,14 @@ func reach(c api.Caller) string {
 
 // credentialsOf returns a request's credentials. A bearer token takes precedence over a
 // certificate, because it is sent deliberately.
-func proofOf(ctx huma.Context) (Proof, bool) {
+func credentialsOf(ctx huma.Context) (Credentials, bool) {
 	if bearer, ok := bearerOf(ctx.Header("Authorization")); ok {
-		return Proof{Bearer: bearer}, true
+		return Credentials{Bearer: bearer}, true
 	}
 	if t := ctx.TLS(); t != nil && len(t.PeerCertificates) > 0 {
-		return Proof{Certificate: t.PeerCertificates[0]}, true
+		return Credentials{Certificate: t.PeerCertificates[0]}, true
 	}
-	return Proof{}, false
+	return Credentials{}, false
 }
 
 func bearerOf(header string) (string, bool) {
@@ -95,7 +95,7 @@ func bearerOf(header string) (string, bool) {
 	return token, ok && strings.EqualFold(scheme, "Bearer") && token != ""
 }
 
-func source(remote string) string {
+func remoteHost(remote string) string {
 	if host, _, err := net.SplitHostPort(remote); err == nil {
 		return host
 	}
@@ -104,18 +104,18 @@ func source(remote string) string {
 
 // savedCredentials keeps a request's credentials, so that long requests can revalidate
 // them.
-type held struct {
-	proof  Proof
-	source string
+type savedCredentials struct {
+	credentials Credentials
+	source      string
 }
 
-type heldKey struct{}
+type savedCredentialsKey struct{}
 
 // whileTrusted returns a context that is canceled when the caller's credentials expire
 // or are revoked. Every long-running request must use it, so that a revoked secret gets
 // no further data.
 func (a *API) whileTrusted(ctx context.Context) (context.Context, context.CancelFunc) {
-	h, ok := ctx.Value(heldKey{}).(held)
+	h, ok := ctx.Value(savedCredentialsKey{}).(savedCredentials)
 	if !ok { // anonymous
 		return ctx, func() {}
 	}
@@ -123,21 +123,21 @@ func (a *API) whileTrusted(ctx context.Context) (context.Context, context.Cancel
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if err := a.svc.Trusted(ctx, h.proof, h.source); err != nil {
-			cancel(lostTrust{err})
+		if err := a.svc.Trusted(ctx, h.credentials, h.source); err != nil {
+			cancel(revokedError{err})
 		}
 	}()
 	return ctx, func() { cancel(nil); <-done }
 }
 
 // revokedError is the cancellation cause set by whileTrusted.
-type lostTrust struct{ error }
+type revokedError struct{ error }
 
-func (l lostTrust) Unwrap() error { return l.error }
+func (l revokedError) Unwrap() error { return l.error }
 
 // revocationCause returns the reason why whileTrusted canceled ctx, or nil.
-func distrusted(ctx context.Context) error {
-	var l lostTrust
+func revocationCause(ctx context.Context) error {
+	var l revokedError
 	if errors.As(context.Cause(ctx), &l) {
 		return l.error
 	}

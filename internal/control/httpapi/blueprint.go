@@ -20,30 +20,30 @@ func (a *API) registerBlueprintRoutes() {
 		Ref  string `path:"ref" maxLength:"64" doc:"Blueprint number, ID, or target"`
 		From string `query:"from" maxLength:"64" doc:"Blueprint number, ID, or target; by default, the parent"`
 	}
-	add(a, op{method: get, path: "/v1/blueprints", id: "list-blueprints", summary: "List current and former target blueprints, newest first", acts: may(api.ActPlanRead)},
+	handleJSON(a, op{method: get, path: "/v1/blueprints", id: "list-blueprints", summary: "List current and former target blueprints, newest first", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *before) (list[api.BlueprintEntry], error) {
 			bs, err := s.Blueprints(ctx, in.Before, in.Limit)
-			return paged(bs, in.Limit, func(b api.BlueprintEntry) string { return strconv.FormatInt(b.Number, 10) }, err)
+			return newPage(bs, in.Limit, func(b api.BlueprintEntry) string { return strconv.FormatInt(b.Number, 10) }, err)
 		})
-	add(a, op{method: get, path: "/v1/blueprints/{ref}", id: "get-blueprint", summary: "Get a blueprint and its plan report", acts: may(api.ActPlanRead)},
+	handleJSON(a, op{method: get, path: "/v1/blueprints/{ref}", id: "get-blueprint", summary: "Get a blueprint and its plan report", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *ref) (api.BlueprintDetail, error) {
 			return s.Blueprint(ctx, in.Ref)
 		})
-	add(a, op{method: get, path: "/v1/blueprints/{ref}/diff", id: "diff-blueprint", summary: "Compare two blueprints", acts: may(api.ActPlanRead)},
+	handleJSON(a, op{method: get, path: "/v1/blueprints/{ref}/diff", id: "diff-blueprint", summary: "Compare two blueprints", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *pair) (api.BlueprintDiff, error) {
 			return s.BlueprintDiff(ctx, in.From, in.Ref)
 		})
-	add(a, op{method: post, path: "/v1/blueprints/prune", id: "prune-blueprints", summary: "Delete old blueprints; the target is always kept", acts: may(api.ActPlanChange)},
+	handleJSON(a, op{method: post, path: "/v1/blueprints/prune", id: "prune-blueprints", summary: "Delete old blueprints; the target is always kept", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *body[api.BlueprintPrune]) (api.BlueprintsPruned, error) {
 			return s.PruneBlueprints(ctx, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/target", id: "get-target", summary: "Get the target blueprint and whether planning is enabled", acts: may(api.ActPlanRead)},
-		func(ctx context.Context, s Session, _ *nothing) (api.BlueprintTarget, error) { return s.Target(ctx) })
-	add(a, op{method: put, path: "/v1/target", id: "set-target", summary: "Restore an older blueprint as the target; planning must be stopped", acts: may(api.ActPlanChange)},
+	handleJSON(a, op{method: get, path: "/v1/target", id: "get-target", summary: "Get the target blueprint and whether planning is enabled", actions: anyOf(api.ActPlanRead)},
+		func(ctx context.Context, s Session, _ *noInput) (api.BlueprintTarget, error) { return s.Target(ctx) })
+	handleJSON(a, op{method: put, path: "/v1/target", id: "set-target", summary: "Restore an older blueprint as the target; planning must be stopped", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *body[api.SetTargetRequest]) (api.BlueprintEntry, error) {
 			return s.SetTarget(ctx, in.Body)
 		})
-	add(a, op{method: put, path: "/v1/planning", id: "set-planning", summary: "Enable planning, or stop it with a reason", acts: may(api.ActPlanChange)},
+	handleJSON(a, op{method: put, path: "/v1/planning", id: "set-planning", summary: "Enable planning, or stop it with a reason", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *body[api.PlanningChange]) (api.BlueprintTarget, error) {
 			return s.SetPlanning(ctx, in.Body)
 		})

@@ -32,61 +32,61 @@ const traceLimit = 8 << 20
 
 // registerBooterAdminRoutes registers the routes of api.BooterAdminService.
 func (a *API) registerBooterAdminRoutes() {
-	add(a, op{method: get, path: "/v1/booters", id: "list-booters", summary: "List booters and their status", acts: may(api.ActBootRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.BooterStatus], error) {
-			return listed(s.Booters(ctx))
+	handleJSON(a, op{method: get, path: "/v1/booters", id: "list-booters", summary: "List booters and their status", actions: anyOf(api.ActBootRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.BooterStatus], error) {
+			return newList(s.Booters(ctx))
 		})
-	do(a, op{method: remove, path: "/v1/booters/{name}", id: "remove-booter", summary: "Delete a retired booter", acts: may(api.ActBooterRemove)},
+	handleNoContent(a, op{method: remove, path: "/v1/booters/{name}", id: "remove-booter", summary: "Delete a retired booter", actions: anyOf(api.ActBooterRemove)},
 		func(ctx context.Context, s Session, in *booterName) error { return s.RemoveBooter(ctx, in.Name) })
 }
 
 // registerBooterRoutes registers the routes that booters call.
 func (a *API) registerBooterRoutes() {
-	add(a, op{method: get, path: "/v1/booter/feed", id: "booter-feed", summary: "Follow changes to boot records, the boot policy and approved setups", acts: may(api.ActBooterFeed), long: true},
+	handleJSON(a, op{method: get, path: "/v1/booter/feed", id: "booter-feed", summary: "Follow changes to boot records, the boot policy and approved setups", actions: anyOf(api.ActBooterFeed), long: true},
 		func(ctx context.Context, s Session, in *feedQuery) (api.BooterFeed, error) {
-			return s.Feed(ctx, in.Booter, in.After, seconds(in.Wait))
+			return s.Feed(ctx, in.Booter, in.After, secondsToDuration(in.Wait))
 		})
-	add(a, op{method: post, path: "/v1/booter/sightings", id: "booter-sightings", summary: "Report network boot requests", acts: may(api.ActBooterFeed)},
+	handleJSON(a, op{method: post, path: "/v1/booter/sightings", id: "booter-sightings", summary: "Report network boot requests", actions: anyOf(api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *body[sightings]) (list[api.BootRecord], error) {
-			return listed(s.ReportSightings(ctx, in.Body.Booter, in.Body.Sightings))
+			return newList(s.ReportSightings(ctx, in.Body.Booter, in.Body.Sightings))
 		})
-	do(a, op{method: post, path: "/v1/booter/traces", id: "booter-traces", summary: "Report the booter's recent exchanges with machines", acts: may(api.ActBooterFeed), limit: traceLimit},
+	handleNoContent(a, op{method: post, path: "/v1/booter/traces", id: "booter-traces", summary: "Report the booter's recent exchanges with machines", actions: anyOf(api.ActBooterFeed), limit: traceLimit},
 		func(ctx context.Context, s Session, in *body[traces]) error {
 			return s.ReportTraces(ctx, in.Body.Booter, in.Body.Traces)
 		})
-	do(a, op{method: post, path: "/v1/booter/status", id: "booter-status", summary: "Report the booter's status and staged images", acts: may(api.ActBooterFeed)},
+	handleNoContent(a, op{method: post, path: "/v1/booter/status", id: "booter-status", summary: "Report the booter's status and staged images", actions: anyOf(api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *body[api.BooterStatus]) error {
 			return s.ReportBooter(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/booter/announce", id: "announce", summary: "Report a machine that announced itself on the boot bus", acts: may(api.ActAnnounce), limit: sysinfoLimit},
+	handleJSON(a, op{method: post, path: "/v1/booter/announce", id: "announce", summary: "Report a machine that announced itself on the boot bus", actions: anyOf(api.ActAnnounce), limit: sysinfoLimit},
 		func(ctx context.Context, s Session, in *body[api.Announcement]) (api.Announced, error) {
 			return s.Announce(ctx, in.Body)
 		})
-	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/survey", id: "survey", summary: "Report a machine's disks", acts: may(api.ActAnnounce)},
+	handleNoContent(a, op{method: post, path: "/v1/booter/registrations/{uuid}/survey", id: "survey", summary: "Report a machine's disks", actions: anyOf(api.ActAnnounce)},
 		func(ctx context.Context, s Session, in *uuidBody[api.Survey]) error {
 			return s.Survey(ctx, in.UUID, in.Body)
 		})
-	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/session-changed", id: "session-changed", summary: "Report that another connection took, or tried to take, a machine's queue", acts: may(api.ActAnnounce)},
+	handleNoContent(a, op{method: post, path: "/v1/booter/registrations/{uuid}/session-changed", id: "session-changed", summary: "Report that another connection took, or tried to take, a machine's queue", actions: anyOf(api.ActAnnounce)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SessionChange]) error {
 			return s.SessionChanged(ctx, in.UUID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/booter/registrations/{uuid}/take", id: "take-bundle", summary: "Fetch an approved setup's bundle; succeeds only once", acts: may(api.ActBooterInstall)},
+	handleJSON(a, op{method: post, path: "/v1/booter/registrations/{uuid}/take", id: "take-bundle", summary: "Fetch an approved setup's bundle; succeeds only once", actions: anyOf(api.ActBooterInstall)},
 		func(ctx context.Context, s Session, in *uuidBody[api.TakeRequest]) (api.TakenBundle, error) {
 			return s.TakeBundle(ctx, in.UUID, in.Body)
 		})
-	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/progress", id: "report-progress", summary: "Report the progress of a running setup", acts: may(api.ActBooterInstall)},
+	handleNoContent(a, op{method: post, path: "/v1/booter/registrations/{uuid}/progress", id: "report-progress", summary: "Report the progress of a running setup", actions: anyOf(api.ActBooterInstall)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupProgress]) error {
 			return s.SetupProgress(ctx, in.UUID, in.Body)
 		})
-	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/setup-complete", id: "setup-complete", summary: "Report that a setup succeeded", acts: may(api.ActBooterInstall)},
+	handleNoContent(a, op{method: post, path: "/v1/booter/registrations/{uuid}/setup-complete", id: "setup-complete", summary: "Report that a setup succeeded", actions: anyOf(api.ActBooterInstall)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupOutcome]) error {
 			return s.SetupComplete(ctx, in.UUID, in.Body)
 		})
-	do(a, op{method: post, path: "/v1/booter/registrations/{uuid}/setup-failed", id: "setup-failed", summary: "Report that a setup failed", acts: may(api.ActBooterInstall)},
+	handleNoContent(a, op{method: post, path: "/v1/booter/registrations/{uuid}/setup-failed", id: "setup-failed", summary: "Report that a setup failed", actions: anyOf(api.ActBooterInstall)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupOutcome]) error {
 			return s.SetupFailed(ctx, in.UUID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/booter/boot-records/{mac}/root-password", id: "take-root-password", summary: "Fetch the root password hash, once per boot", acts: may(api.ActBooterInstall), limit: loginLimit},
+	handleJSON(a, op{method: post, path: "/v1/booter/boot-records/{mac}/root-password", id: "take-root-password", summary: "Fetch the root password hash, once per boot", actions: anyOf(api.ActBooterInstall), limit: loginLimit},
 		func(ctx context.Context, s Session, in *macBody[api.BootSecretRequest]) (api.BootSecret, error) {
 			return s.TakeRootPassword(ctx, in.MAC, in.Body)
 		})

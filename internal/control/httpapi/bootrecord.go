@@ -15,7 +15,7 @@ type bootQuery struct {
 	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
 }
 
-type mac struct {
+type macInput struct {
 	MAC string `path:"mac" maxLength:"64"`
 }
 
@@ -31,36 +31,36 @@ type macEvent struct {
 
 // registerBootRecordRoutes registers the routes of api.BootRecordService.
 func (a *API) registerBootRecordRoutes() {
-	add(a, op{method: get, path: "/v1/boot-records", id: "list-boot-records", summary: "List boot records", acts: may(api.ActBootRead)},
+	handleJSON(a, op{method: get, path: "/v1/boot-records", id: "list-boot-records", summary: "List boot records", actions: anyOf(api.ActBootRead)},
 		func(ctx context.Context, s Session, in *bootQuery) (list[api.BootRecord], error) {
 			rs, err := s.BootRecords(ctx, api.BootFilter{State: api.BootState(in.State), After: in.After, Limit: in.Limit})
-			return paged(rs, in.Limit, func(r api.BootRecord) string { return r.MAC }, err)
+			return newPage(rs, in.Limit, func(r api.BootRecord) string { return r.MAC }, err)
 		})
-	add(a, op{method: get, path: "/v1/boot-records/{mac}", id: "get-boot-record", summary: "Get a boot record; an unknown NIC is reported as discovered", acts: may(api.ActBootRead)},
-		func(ctx context.Context, s Session, in *mac) (api.BootRecord, error) {
+	handleJSON(a, op{method: get, path: "/v1/boot-records/{mac}", id: "get-boot-record", summary: "Get a boot record; an unknown NIC is reported as discovered", actions: anyOf(api.ActBootRead)},
+		func(ctx context.Context, s Session, in *macInput) (api.BootRecord, error) {
 			return s.BootRecord(ctx, in.MAC)
 		})
-	add(a, op{method: get, path: "/v1/boot-records/{mac}/explain", id: "explain-boot", summary: "Explain why a NIC boots or does not, and suggest remedies", acts: may(api.ActBootRead)},
-		func(ctx context.Context, s Session, in *mac) (api.BootExplanation, error) {
+	handleJSON(a, op{method: get, path: "/v1/boot-records/{mac}/explain", id: "explain-boot", summary: "Explain why a NIC boots or does not, and suggest remedies", actions: anyOf(api.ActBootRead)},
+		func(ctx context.Context, s Session, in *macInput) (api.BootExplanation, error) {
 			return s.ExplainBoot(ctx, in.MAC)
 		})
-	add(a, op{method: patch, path: "/v1/boot-records/{mac}", id: "set-boot-record", summary: "Change a boot record's mode, image, kernel arguments or networking", acts: may(api.ActBootChange)},
+	handleJSON(a, op{method: patch, path: "/v1/boot-records/{mac}", id: "set-boot-record", summary: "Change a boot record's mode, image, kernel arguments or networking", actions: anyOf(api.ActBootChange)},
 		func(ctx context.Context, s Session, in *macChange) (api.BootRecord, error) {
 			return s.SetBootRecord(ctx, in.MAC, in.Body)
 		})
-	stream(a, op{method: remove, path: "/v1/boot-records/{mac}", id: "delete-boot-record", summary: "Always fails: decommission or reactivate the boot record instead", acts: may(api.ActBootRead)},
-		func(_ context.Context, _ Session, in *mac) (func(huma.Context), error) {
+	handleStream(a, op{method: remove, path: "/v1/boot-records/{mac}", id: "delete-boot-record", summary: "Always fails: decommission or reactivate the boot record instead", actions: anyOf(api.ActBootRead)},
+		func(_ context.Context, _ Session, in *macInput) (func(huma.Context), error) {
 			p := api.Problemf(api.CodeNotAllowed,
 				"cannot delete boot record %s, because it would lose its address: decommission it to stop serving it, or reactivate it to start over", in.MAC)
 			p.Allowed = []string{"decommission", "reactivate"}
 			return func(ctx huma.Context) {
 				ctx.SetHeader("Allow", "GET, HEAD, PATCH")
-				a.refuse(ctx, p)
+				a.rejectRequest(ctx, p)
 			}, nil
 		})
-	add(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "transition-boot-record", summary: "Apply an event to a boot record (enroll, decommission, reactivate)", acts: may(api.ActBootChange)},
+	handleJSON(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "transition-boot-record", summary: "Apply an event to a boot record (enroll, decommission, reactivate)", actions: anyOf(api.ActBootChange)},
 		func(ctx context.Context, s Session, in *macEvent) (api.BootRecord, error) {
-			e, err := event(lifecycle.BootRecords, "a boot record", in.Event)
+			e, err := parseEvent(lifecycle.BootRecords, "a boot record", in.Event)
 			if err != nil {
 				return api.BootRecord{}, err
 			}

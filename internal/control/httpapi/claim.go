@@ -20,27 +20,27 @@ type claimQuery struct {
 
 // registerClaimRoutes registers the routes of api.ClaimService.
 func (a *API) registerClaimRoutes() {
-	add(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List the claims of other schedulers", acts: may(api.ActNodeRead)},
+	handleJSON(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List the claims of other schedulers", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *claimsQuery) (list[api.Claim], error) {
-			return listed(s.Claims(ctx, api.ClaimFilter{NodeID: in.Node, Holder: in.Holder, Ended: in.Ended}))
+			return newList(s.Claims(ctx, api.ClaimFilter{NodeID: in.Node, Holder: in.Holder, Ended: in.Ended}))
 		})
-	add(a, op{method: get, path: "/v1/claims/{id}", id: "get-claim", summary: "Get a claim, optionally waiting for its state to change", acts: may(api.ActNodeRead), long: true},
+	handleJSON(a, op{method: get, path: "/v1/claims/{id}", id: "get-claim", summary: "Get a claim, optionally waiting for its state to change", actions: anyOf(api.ActNodeRead), long: true},
 		func(ctx context.Context, s Session, in *claimQuery) (api.Claim, error) {
-			return s.Claim(ctx, in.ID, api.ClaimWait{Unless: api.ClaimState(in.Unless), Wait: seconds(in.Wait)})
+			return s.Claim(ctx, in.ID, api.ClaimWait{Unless: api.ClaimState(in.Unless), Wait: secondsToDuration(in.Wait)})
 		})
-	add(a, op{method: post, path: "/v1/claims", id: "add-claim", summary: "Claim a node or disk, or renew the caller's existing claim", acts: may(api.ActClaim), status: 201},
+	handleJSON(a, op{method: post, path: "/v1/claims", id: "add-claim", summary: "Claim a node or disk, or renew the caller's existing claim", actions: anyOf(api.ActClaim), status: 201},
 		func(ctx context.Context, s Session, in *body[api.CreateClaimRequest]) (api.Claim, error) {
 			return s.AddClaim(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/claims/{id}/renew", id: "renew-claim", summary: "Renew the caller's claim", acts: may(api.ActClaim)},
+	handleJSON(a, op{method: post, path: "/v1/claims/{id}/renew", id: "renew-claim", summary: "Renew the caller's claim", actions: anyOf(api.ActClaim)},
 		func(ctx context.Context, s Session, in *idBody[api.ClaimRenewal]) (api.Claim, error) {
 			return s.RenewClaim(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/claims/{id}/release", id: "release-claim", summary: "Release the caller's claim", acts: may(api.ActClaim)},
-		func(ctx context.Context, s Session, in *id) (api.Claim, error) {
+	handleJSON(a, op{method: post, path: "/v1/claims/{id}/release", id: "release-claim", summary: "Release the caller's claim", actions: anyOf(api.ActClaim)},
+		func(ctx context.Context, s Session, in *idInput) (api.Claim, error) {
 			return s.ReleaseClaim(ctx, in.ID)
 		})
-	add(a, op{method: post, path: "/v1/claims/{id}/break", id: "break-claim", summary: "End another caller's claim", acts: may(api.ActClaimBreak)},
+	handleJSON(a, op{method: post, path: "/v1/claims/{id}/break", id: "break-claim", summary: "End another caller's claim", actions: anyOf(api.ActClaimBreak)},
 		func(ctx context.Context, s Session, in *idBody[api.ClaimBreak]) (api.Claim, error) {
 			return s.BreakClaim(ctx, in.ID, in.Body)
 		})

@@ -43,7 +43,7 @@ func serve(t *testing.T, f *fake) (*httptest.Server, *client.Client, *httpapi.AP
 }
 
 // allServices is every interface that the client implements.
-type everything interface {
+type allServices interface {
 	api.Fleet
 	api.BooterService
 	api.AgentService
@@ -53,81 +53,81 @@ type everything interface {
 
 // A methodCall invokes one method with fully populated arguments, using a token that is
 // allowed to.
-type question struct {
+type methodCall struct {
 	name, token string
-	ask         func(ctx context.Context, e everything) (any, error)
+	invoke      func(ctx context.Context, e allServices) (any, error)
 }
 
-func q0[T any](name, token string, f func(e everything, c context.Context) (T, error)) question {
-	return question{name, token, func(c context.Context, e everything) (any, error) { return f(e, c) }}
+func call0[T any](name, token string, f func(e allServices, c context.Context) (T, error)) methodCall {
+	return methodCall{name, token, func(c context.Context, e allServices) (any, error) { return f(e, c) }}
 }
 
-func q1[A, T any](name, token string, f func(e everything, c context.Context, a A) (T, error)) question {
-	return q0(name, token, func(e everything, c context.Context) (T, error) { return f(e, c, fullOf[A]()) })
+func call1[A, T any](name, token string, f func(e allServices, c context.Context, a A) (T, error)) methodCall {
+	return call0(name, token, func(e allServices, c context.Context) (T, error) { return f(e, c, filled[A]()) })
 }
 
-func q2[A, B, T any](name, token string, f func(e everything, c context.Context, a A, b B) (T, error)) question {
-	return q0(name, token, func(e everything, c context.Context) (T, error) { return f(e, c, fullOf[A](), fullOf[B]()) })
+func call2[A, B, T any](name, token string, f func(e allServices, c context.Context, a A, b B) (T, error)) methodCall {
+	return call0(name, token, func(e allServices, c context.Context) (T, error) { return f(e, c, filled[A](), filled[B]()) })
 }
 
-func none[A any](f func(e everything, c context.Context, a A) error) func(e everything, c context.Context, a A) (any, error) {
-	return func(e everything, c context.Context, a A) (any, error) { return nil, f(e, c, a) }
+func noResult[A any](f func(e allServices, c context.Context, a A) error) func(e allServices, c context.Context, a A) (any, error) {
+	return func(e allServices, c context.Context, a A) (any, error) { return nil, f(e, c, a) }
 }
 
-func none2[A, B any](f func(e everything, c context.Context, a A, b B) error) func(e everything, c context.Context, a A, b B) (any, error) {
-	return func(e everything, c context.Context, a A, b B) (any, error) { return nil, f(e, c, a, b) }
+func noResult2[A, B any](f func(e allServices, c context.Context, a A, b B) error) func(e allServices, c context.Context, a A, b B) (any, error) {
+	return func(e allServices, c context.Context, a A, b B) (any, error) { return nil, f(e, c, a, b) }
 }
 
 const someDigest = "sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 
-var questions = []question{
-	q0("Registrations", "viewer", func(e everything, c context.Context) ([]api.Registration, error) {
+var methodCalls = []methodCall{
+	call0("Registrations", "viewer", func(e allServices, c context.Context) ([]api.Registration, error) {
 		return e.Registrations(c, api.RegistrationFilter{State: api.SettingUp, After: "u", Limit: 5})
 	}),
-	q0("Registrations bare", "viewer", func(e everything, c context.Context) ([]api.Registration, error) {
+	call0("Registrations bare", "viewer", func(e allServices, c context.Context) ([]api.Registration, error) {
 		return e.Registrations(c, api.RegistrationFilter{})
 	}),
-	q1("Registration", "viewer", everything.Registration),
-	q0("Registration absent", "viewer", func(e everything, c context.Context) (api.Registration, error) {
+	call1("Registration", "viewer", allServices.Registration),
+	call0("Registration absent", "viewer", func(e allServices, c context.Context) (api.Registration, error) {
 		return e.Registration(c, "absent/../?x=%2f#ü")
 	}),
-	q1("ApproveCode", "admin", everything.ApproveCode),
-	q2("PlanSetup", "viewer", everything.PlanSetup),
-	q2("ApproveSetup", "admin", everything.ApproveSetup),
-	q2("IssueTicket", "admin", everything.IssueTicket),
-	q0("TransitionRegistration", "admin", func(e everything, c context.Context) (api.Registration, error) {
+	call1("ApproveCode", "admin", allServices.ApproveCode),
+	call2("PlanSetup", "viewer", allServices.PlanSetup),
+	call2("ApproveSetup", "admin", allServices.ApproveSetup),
+	call2("IssueTicket", "admin", allServices.IssueTicket),
+	call0("TransitionRegistration", "admin", func(e allServices, c context.Context) (api.Registration, error) {
 		return e.TransitionRegistration(c, "u", "cancel_setup")
 	}),
-	q1("DeleteRegistration", "admin", none(everything.DeleteRegistration)),
-	q0("BootRecords", "viewer", func(e everything, c context.Context) ([]api.BootRecord, error) {
+	call1("DeleteRegistration", "admin", noResult(allServices.DeleteRegistration)),
+	call0("BootRecords", "viewer", func(e allServices, c context.Context) ([]api.BootRecord, error) {
 		return e.BootRecords(c, api.BootFilter{State: api.Enrolled, After: "m", Limit: 7})
 	}),
-	q0("BootRecord", "viewer", func(e everything, c context.Context) (api.BootRecord, error) {
+	call0("BootRecord", "viewer", func(e allServices, c context.Context) (api.BootRecord, error) {
 		return e.BootRecord(c, "52:54:00:00:00:01")
 	}),
-	q1("ExplainBoot", "viewer", everything.ExplainBoot),
-	q2("ReportTraces", "key-booter", none2(everything.ReportTraces)),
-	q2("SetBootRecord", "admin", everything.SetBootRecord),
-	q2("TransitionBootRecord", "admin", func(e everything, c context.Context, m string, _ struct{}) (api.BootRecord, error) {
+	call1("ExplainBoot", "viewer", allServices.ExplainBoot),
+	call2("ReportTraces", "key-booter", noResult2(allServices.ReportTraces)),
+	call2("SetBootRecord", "admin", allServices.SetBootRecord),
+	call2("TransitionBootRecord", "admin", func(e allServices, c context.Context, m string, _ struct{}) (api.BootRecord, error) {
 		return e.TransitionBootRecord(c, m, "decommission")
 	}),
-	q0("BootPolicy", "viewer", everything.BootPolicy),
-	q1("SetBootPolicy", "admin", everything.SetBootPolicy),
-	q0("SetBootPolicy empty", "admin", func(e everything, c context.Context) (api.BootPolicy, error) {
+	call0("BootPolicy", "viewer", allServices.BootPolicy),
+	call1("SetBootPolicy", "admin", allServices.SetBootPolicy),
+	call0("SetBootPolicy empty", "admin", func(e allServices, c context.Context) (api.BootPolicy, error) {
 		return e.SetBootPolicy(c, api.BootPolicy{})
 	}),
-	q0("Nodes", "viewer", everything.Nodes),
-	q0("Images", "viewer", everything.Images),
-	q1("Image", "viewer", everything.Image),
-	q0("ImageByDigest", "key-booter", func(e everything, c context.Context) (api.Image, error) {
+	call0("Nodes", "viewer", allServices.Nodes),
+	call0("Images", "viewer", allServices.Images),
+	call1("Image", "viewer", allServices.Image),
+	call0("ImageByDigest", "key-booter", func(e allServices, c context.Context) (api.Image, error) {
 		return e.ImageByDigest(c, someDigest)
 	}),
-	q1("HasBlob", "admin", everything.HasBlob),
-	q0("HasBlob absent", "admin", func(e everything, c context.Context) (bool, error) { return e.HasBlob(c, "absent") }),
-	q0("PutBlob", "admin", func(e everything, c context.Context) (any, error) {
+	call1("HasBlob", "admin", allServices.HasBlob),
+	call0("HasBlob absent", "admin", func(e allServices, c context.Context) (bool, error) { return e.HasBlob(c, "absent") }),
+	call0("PutBlob", "admin", func(e allServices, c context.Context) (any, error) {
 		return nil, e.PutBlob(c, someDigest, int64(len(blobText)), strings.NewReader(blobText))
 	}),
-	q0("Blob", "key-booter", func(e everything, c context.Context) (string, error) {
+	call0("Blob", "key-booter", func(e allServices, c context.Context) (string, error) {
 		r, err := e.Blob(c, someDigest)
 		if err != nil {
 			return "", err
@@ -135,239 +135,239 @@ var questions = []question{
 		b, err := io.ReadAll(r)
 		return string(b), errors.Join(err, r.Close())
 	}),
-	q1("AddImage", "admin", everything.AddImage),
-	q1("RemoveImage", "admin", none(everything.RemoveImage)),
-	q0("Keys", "viewer", everything.Keys),
-	q1("CreateKey", "admin", everything.CreateKey),
-	q1("RevokeKey", "admin", none(everything.RevokeKey)),
-	q0("Audit", "key-audit_only", func(e everything, c context.Context) ([]api.AuditEntry, error) {
+	call1("AddImage", "admin", allServices.AddImage),
+	call1("RemoveImage", "admin", noResult(allServices.RemoveImage)),
+	call0("Keys", "viewer", allServices.Keys),
+	call1("CreateKey", "admin", allServices.CreateKey),
+	call1("RevokeKey", "admin", noResult(allServices.RevokeKey)),
+	call0("Audit", "key-audit_only", func(e allServices, c context.Context) ([]api.AuditEntry, error) {
 		return e.Audit(c, api.AuditFilter{After: 3, Subject: "registration/u", Limit: 9, Wait: 2 * time.Second})
 	}),
-	q0("VerifyAudit", "key-audit_only", everything.VerifyAudit),
-	q0("Booters", "viewer", everything.Booters),
-	q1("RemoveBooter", "admin", none(everything.RemoveBooter)),
-	q0("Machines", "viewer", func(e everything, c context.Context) ([]api.Machine, error) {
+	call0("VerifyAudit", "key-audit_only", allServices.VerifyAudit),
+	call0("Booters", "viewer", allServices.Booters),
+	call1("RemoveBooter", "admin", noResult(allServices.RemoveBooter)),
+	call0("Machines", "viewer", func(e allServices, c context.Context) ([]api.Machine, error) {
 		return e.Machines(c, api.MachineFilter{State: api.MachineConflict, After: "a", Limit: 9})
 	}),
-	q1("Machine", "viewer", everything.Machine),
-	q1("TransitionMachine", "admin", func(e everything, c context.Context, id string) (api.Machine, error) {
+	call1("Machine", "viewer", allServices.Machine),
+	call1("TransitionMachine", "admin", func(e allServices, c context.Context, id string) (api.Machine, error) {
 		return e.TransitionMachine(c, id, "move_nic")
 	}),
-	q0("SharedIdentities", "viewer", everything.SharedIdentities),
-	q1("AddSharedIdentity", "admin", everything.AddSharedIdentity),
-	q0("RemoveSharedIdentity", "admin", func(e everything, c context.Context) (any, error) {
+	call0("SharedIdentities", "viewer", allServices.SharedIdentities),
+	call1("AddSharedIdentity", "admin", allServices.AddSharedIdentity),
+	call0("RemoveSharedIdentity", "admin", func(e allServices, c context.Context) (any, error) {
 		return nil, e.RemoveSharedIdentity(c, api.SharedMAC, "00:50:b6")
 	}),
-	q0("NetworkUsage", "viewer", everything.NetworkUsage),
-	q0("DiscoveryQuotas", "viewer", everything.DiscoveryQuotas),
-	q0("Version", "", everything.Version),
-	q0("Feed", "key-booter", func(e everything, c context.Context) (api.BooterFeed, error) {
+	call0("NetworkUsage", "viewer", allServices.NetworkUsage),
+	call0("DiscoveryQuotas", "viewer", allServices.DiscoveryQuotas),
+	call0("Version", "", allServices.Version),
+	call0("Feed", "key-booter", func(e allServices, c context.Context) (api.BooterFeed, error) {
 		return e.Feed(c, "b1", 42, time.Second)
 	}),
-	q2("ReportSightings", "key-booter", everything.ReportSightings),
-	q0("ReportSightings none", "key-booter", func(e everything, c context.Context) ([]api.BootRecord, error) {
+	call2("ReportSightings", "key-booter", allServices.ReportSightings),
+	call0("ReportSightings none", "key-booter", func(e allServices, c context.Context) ([]api.BootRecord, error) {
 		return e.ReportSightings(c, "b1", nil)
 	}),
-	q1("ReportBooter", "key-booter", none(everything.ReportBooter)),
-	q0("ReportBooter bare", "key-booter", func(e everything, c context.Context) (any, error) {
+	call1("ReportBooter", "key-booter", noResult(allServices.ReportBooter)),
+	call0("ReportBooter bare", "key-booter", func(e allServices, c context.Context) (any, error) {
 		return nil, e.ReportBooter(c, api.BooterStatus{Booter: "b1"})
 	}),
-	q1("Announce", "key-ur_enroll", everything.Announce),
-	q2("Survey", "key-ur_enroll", none2(everything.Survey)),
-	q2("SessionChanged", "key-ur_enroll", none2(everything.SessionChanged)),
-	q2("TakeBundle", "key-booter", everything.TakeBundle),
-	q2("SetupComplete", "key-booter", none2(everything.SetupComplete)),
-	q2("SetupFailed", "key-booter", none2(everything.SetupFailed)),
-	q1("Register", "", everything.Register),
-	q0("RegisterStatus", "", func(e everything, c context.Context) (api.RegisterStatus, error) {
+	call1("Announce", "key-ur_enroll", allServices.Announce),
+	call2("Survey", "key-ur_enroll", noResult2(allServices.Survey)),
+	call2("SessionChanged", "key-ur_enroll", noResult2(allServices.SessionChanged)),
+	call2("TakeBundle", "key-booter", allServices.TakeBundle),
+	call2("SetupComplete", "key-booter", noResult2(allServices.SetupComplete)),
+	call2("SetupFailed", "key-booter", noResult2(allServices.SetupFailed)),
+	call1("Register", "", allServices.Register),
+	call0("RegisterStatus", "", func(e allServices, c context.Context) (api.RegisterStatus, error) {
 		return e.RegisterStatus(c, "0123456789abcdef0123456789abcdef", 3*time.Second)
 	}),
-	q0("Window", "viewer", func(e everything, c context.Context) (api.Window, error) {
+	call0("Window", "viewer", func(e allServices, c context.Context) (api.Window, error) {
 		return e.Window(c, api.EnrollmentWindow)
 	}),
-	q0("Window auto-approve", "viewer", func(e everything, c context.Context) (api.Window, error) {
+	call0("Window auto-approve", "viewer", func(e allServices, c context.Context) (api.Window, error) {
 		return e.Window(c, api.AutoApproveWindow)
 	}),
-	q1("OpenWindow", "admin", func(e everything, c context.Context, n api.OpenWindowRequest) (api.Window, error) {
+	call1("OpenWindow", "admin", func(e allServices, c context.Context, n api.OpenWindowRequest) (api.Window, error) {
 		return e.OpenWindow(c, api.AutoApproveWindow, n)
 	}),
-	q0("OpenWindow enrollment", "admin", func(e everything, c context.Context) (api.Window, error) {
+	call0("OpenWindow enrollment", "admin", func(e allServices, c context.Context) (api.Window, error) {
 		return e.OpenWindow(c, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 5})
 	}),
-	q0("CloseWindow", "admin", func(e everything, c context.Context) (any, error) {
+	call0("CloseWindow", "admin", func(e allServices, c context.Context) (any, error) {
 		return nil, e.CloseWindow(c, api.AutoApproveWindow)
 	}),
-	q0("CloseWindow enrollment", "admin", func(e everything, c context.Context) (any, error) {
+	call0("CloseWindow enrollment", "admin", func(e allServices, c context.Context) (any, error) {
 		return nil, e.CloseWindow(c, api.EnrollmentWindow)
 	}),
-	q0("EnrollmentTokens", "viewer", everything.EnrollmentTokens),
-	q1("IssueEnrollmentToken", "admin", everything.IssueEnrollmentToken),
-	q1("RevokeEnrollmentToken", "admin", none(everything.RevokeEnrollmentToken)),
-	q1("Enroll", "", everything.Enroll),
-	q1("Refresh", "key-agent", everything.Refresh),
-	q1("Heartbeat", "key-agent", everything.Heartbeat),
-	q1("Login", "", everything.Login),
-	q0("Operators", "admin", everything.Operators),
-	q1("CreateOperator", "admin", everything.CreateOperator),
-	q1("Node", "viewer", everything.Node),
-	q2("Declare", "key-full", everything.Declare),
-	q1("Declaration", "viewer", everything.Declaration),
-	q2("ResolveConflict", "key-full", everything.ResolveConflict),
-	q1("NodeBriefing", "viewer", everything.NodeBriefing),
-	q1("AddProvider", "admin", everything.AddProvider),
-	q0("Providers", "viewer", everything.Providers),
-	q1("RemoveProvider", "admin", none(everything.RemoveProvider)),
-	q2("SetSecret", "key-full", everything.SetSecret),
-	q0("Secrets", "viewer", everything.Secrets),
-	q1("RemoveSecret", "key-full", none(everything.RemoveSecret)),
-	q2("GrantNode", "key-full", everything.GrantNode),
-	q1("Claims", "viewer", everything.Claims),
-	q0("Claim", "viewer", func(e everything, c context.Context) (api.Claim, error) {
+	call0("EnrollmentTokens", "viewer", allServices.EnrollmentTokens),
+	call1("IssueEnrollmentToken", "admin", allServices.IssueEnrollmentToken),
+	call1("RevokeEnrollmentToken", "admin", noResult(allServices.RevokeEnrollmentToken)),
+	call1("Enroll", "", allServices.Enroll),
+	call1("Refresh", "key-agent", allServices.Refresh),
+	call1("Heartbeat", "key-agent", allServices.Heartbeat),
+	call1("Login", "", allServices.Login),
+	call0("Operators", "admin", allServices.Operators),
+	call1("CreateOperator", "admin", allServices.CreateOperator),
+	call1("Node", "viewer", allServices.Node),
+	call2("Declare", "key-full", allServices.Declare),
+	call1("Declaration", "viewer", allServices.Declaration),
+	call2("ResolveConflict", "key-full", allServices.ResolveConflict),
+	call1("NodeBriefing", "viewer", allServices.NodeBriefing),
+	call1("AddProvider", "admin", allServices.AddProvider),
+	call0("Providers", "viewer", allServices.Providers),
+	call1("RemoveProvider", "admin", noResult(allServices.RemoveProvider)),
+	call2("SetSecret", "key-full", allServices.SetSecret),
+	call0("Secrets", "viewer", allServices.Secrets),
+	call1("RemoveSecret", "key-full", noResult(allServices.RemoveSecret)),
+	call2("GrantNode", "key-full", allServices.GrantNode),
+	call1("Claims", "viewer", allServices.Claims),
+	call0("Claim", "viewer", func(e allServices, c context.Context) (api.Claim, error) {
 		return e.Claim(c, "c", api.ClaimWait{Unless: api.ClaimHeld, Wait: 7e9})
 	}),
-	q1("AddClaim", "key-full", everything.AddClaim),
-	q2("RenewClaim", "key-full", everything.RenewClaim),
-	q1("ReleaseClaim", "key-full", everything.ReleaseClaim),
-	q2("BreakClaim", "admin", everything.BreakClaim),
-	q1("NodeGrants", "viewer", everything.NodeGrants),
-	q0("RevokeGrant", "key-full", func(e everything, c context.Context) (api.Grant, error) { return e.RevokeGrant(c, "n", "db") }),
-	q1("NodeReport", "viewer", everything.NodeReport),
-	q0("SendCommand", "key-full", func(e everything, c context.Context) (api.NodeCommand, error) {
+	call1("AddClaim", "key-full", allServices.AddClaim),
+	call2("RenewClaim", "key-full", allServices.RenewClaim),
+	call1("ReleaseClaim", "key-full", allServices.ReleaseClaim),
+	call2("BreakClaim", "admin", allServices.BreakClaim),
+	call1("NodeGrants", "viewer", allServices.NodeGrants),
+	call0("RevokeGrant", "key-full", func(e allServices, c context.Context) (api.Grant, error) { return e.RevokeGrant(c, "n", "db") }),
+	call1("NodeReport", "viewer", allServices.NodeReport),
+	call0("SendCommand", "key-full", func(e allServices, c context.Context) (api.NodeCommand, error) {
 		return e.SendCommand(c, "n", api.CommandRekey)
 	}),
-	q1("NodeOwned", "viewer", everything.NodeOwned),
-	q1("NodeProfile", "viewer", everything.NodeProfile),
-	q1("NodeHealth", "viewer", everything.NodeHealth),
-	q1("LinkCertificate", "key-agent", everything.LinkCertificate),
-	q1("LinkNext", "node", everything.LinkNext),
-	q1("LinkReport", "node", none(everything.LinkReport)),
-	q1("LinkProfile", "node", none(everything.LinkProfile)),
-	q1("SetLinkOwned", "node", none(everything.SetLinkOwned)),
-	q1("SetLinkHealth", "node", none(everything.SetLinkHealth)),
-	q0("LinkOwned", "node", everything.LinkOwned),
-	q0("LinkKey", "node", everything.LinkKey),
-	q0("TransitionNode", "key-full", func(e everything, c context.Context) (api.Node, error) {
+	call1("NodeOwned", "viewer", allServices.NodeOwned),
+	call1("NodeProfile", "viewer", allServices.NodeProfile),
+	call1("NodeHealth", "viewer", allServices.NodeHealth),
+	call1("LinkCertificate", "key-agent", allServices.LinkCertificate),
+	call1("LinkNext", "node", allServices.LinkNext),
+	call1("LinkReport", "node", noResult(allServices.LinkReport)),
+	call1("LinkProfile", "node", noResult(allServices.LinkProfile)),
+	call1("SetLinkOwned", "node", noResult(allServices.SetLinkOwned)),
+	call1("SetLinkHealth", "node", noResult(allServices.SetLinkHealth)),
+	call0("LinkOwned", "node", allServices.LinkOwned),
+	call0("LinkKey", "node", allServices.LinkKey),
+	call0("TransitionNode", "key-full", func(e allServices, c context.Context) (api.Node, error) {
 		return e.TransitionNode(c, "n", "graceful_remove")
 	}),
-	q2("ExpungeNode", "admin", everything.ExpungeNode),
-	q1("AcknowledgeForeign", "admin", everything.AcknowledgeForeign),
-	q0("TransitionDisk", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
+	call2("ExpungeNode", "admin", allServices.ExpungeNode),
+	call1("AcknowledgeForeign", "admin", allServices.AcknowledgeForeign),
+	call0("TransitionDisk", "admin", func(e allServices, c context.Context) (api.NodeDisk, error) {
 		return e.TransitionDisk(c, "d", "remove_disk")
 	}),
-	q0("TransitionDisk keep", "admin", func(e everything, c context.Context) (api.NodeDisk, error) {
+	call0("TransitionDisk keep", "admin", func(e allServices, c context.Context) (api.NodeDisk, error) {
 		return e.TransitionDisk(c, "d", "keep_disk")
 	}),
-	q2("ExpungeDisk", "admin", everything.ExpungeDisk),
-	q2("ReplaceDisk", "admin", everything.ReplaceDisk),
-	q0("Readmit", "admin", func(e everything, c context.Context) (api.Registration, error) {
+	call2("ExpungeDisk", "admin", allServices.ExpungeDisk),
+	call2("ReplaceDisk", "admin", allServices.ReplaceDisk),
+	call0("Readmit", "admin", func(e allServices, c context.Context) (api.Registration, error) {
 		return e.TransitionRegistration(c, "u", "readmit")
 	}),
-	q2("SetRootPassword", "admin", everything.SetRootPassword),
-	q1("ClearRootPassword", "admin", none(everything.ClearRootPassword)),
-	q2("TakeRootPassword", "key-booter", everything.TakeRootPassword),
-	q2("RotateKey", "admin", everything.RotateKey),
-	q2("ChangeOperator", "admin", everything.ChangeOperator),
-	q1("RemoveOperator", "admin", none(everything.RemoveOperator)),
-	q0("AddModule", "key-full", func(e everything, c context.Context) (api.ModuleVersion, error) {
-		m := fullOf[module.Module]()
+	call2("SetRootPassword", "admin", allServices.SetRootPassword),
+	call1("ClearRootPassword", "admin", noResult(allServices.ClearRootPassword)),
+	call2("TakeRootPassword", "key-booter", allServices.TakeRootPassword),
+	call2("RotateKey", "admin", allServices.RotateKey),
+	call2("ChangeOperator", "admin", allServices.ChangeOperator),
+	call1("RemoveOperator", "admin", noResult(allServices.RemoveOperator)),
+	call0("AddModule", "key-full", func(e allServices, c context.Context) (api.ModuleVersion, error) {
+		m := filled[module.Module]()
 		return e.AddModule(c, api.AddModuleRequest{Module: m, StoreOnly: true})
 	}),
-	q0("AddModule small", "admin", func(e everything, c context.Context) (api.ModuleVersion, error) {
+	call0("AddModule small", "admin", func(e allServices, c context.Context) (api.ModuleVersion, error) {
 		return e.AddModule(c, api.AddModuleRequest{Module: module.Module{Name: "m", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{}}})
 	}),
-	q0("Modules", "viewer", everything.Modules),
-	q1("Module", "viewer", everything.Module),
-	q2("SetDesiredVersion", "admin", everything.SetDesiredVersion),
-	q1("RemoveModule", "admin", none(everything.RemoveModule)),
-	q0("Blueprints", "viewer", func(e everything, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 7, 5) }),
-	q0("Blueprints bare", "viewer", func(e everything, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 0, 0) }),
-	q1("Blueprint", "viewer", everything.Blueprint),
-	q2("BlueprintDiff", "viewer", everything.BlueprintDiff),
-	q0("BlueprintDiff bare", "viewer", func(e everything, c context.Context) (api.BlueprintDiff, error) {
+	call0("Modules", "viewer", allServices.Modules),
+	call1("Module", "viewer", allServices.Module),
+	call2("SetDesiredVersion", "admin", allServices.SetDesiredVersion),
+	call1("RemoveModule", "admin", noResult(allServices.RemoveModule)),
+	call0("Blueprints", "viewer", func(e allServices, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 7, 5) }),
+	call0("Blueprints bare", "viewer", func(e allServices, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 0, 0) }),
+	call1("Blueprint", "viewer", allServices.Blueprint),
+	call2("BlueprintDiff", "viewer", allServices.BlueprintDiff),
+	call0("BlueprintDiff bare", "viewer", func(e allServices, c context.Context) (api.BlueprintDiff, error) {
 		return e.BlueprintDiff(c, "", "target")
 	}),
-	q0("Target", "viewer", everything.Target),
-	q1("SetTarget", "admin", everything.SetTarget),
-	q1("SetPlanning", "admin", everything.SetPlanning),
-	q1("PruneBlueprints", "admin", everything.PruneBlueprints),
-	q0("Placements", "viewer", func(e everything, c context.Context) ([]api.PlacementRecord, error) {
+	call0("Target", "viewer", allServices.Target),
+	call1("SetTarget", "admin", allServices.SetTarget),
+	call1("SetPlanning", "admin", allServices.SetPlanning),
+	call1("PruneBlueprints", "admin", allServices.PruneBlueprints),
+	call0("Placements", "viewer", func(e allServices, c context.Context) ([]api.PlacementRecord, error) {
 		return e.Placements(c, api.PlacementFilter{Node: "n", Module: "m", State: api.PlacementAny, After: "a", Limit: 9})
 	}),
-	q1("Placement", "viewer", everything.Placement),
-	q0("HookCalls", "viewer", func(e everything, c context.Context) ([]api.HookCall, error) {
+	call1("Placement", "viewer", allServices.Placement),
+	call0("HookCalls", "viewer", func(e allServices, c context.Context) ([]api.HookCall, error) {
 		return e.HookCalls(c, api.HookFilter{State: api.HookGivenUp, After: "a", Limit: 9})
 	}),
-	q1("Moves", "viewer", everything.Moves),
-	q1("RegistrationHistory", "viewer", everything.RegistrationHistory),
-	q2("RemoveNode", "key-full", everything.RemoveNode),
-	q2("ApproveMachine", "admin", everything.ApproveMachine),
-	q1("HandOver", "admin", everything.HandOver),
-	q1("LinkHardware", "node", none(everything.LinkHardware)),
-	q0("NodeInventory", "viewer", func(e everything, c context.Context) (api.Collection, error) { return e.NodeInventory(c, "n", 4) }),
-	q1("NodeInventories", "viewer", everything.NodeInventories),
-	q0("DiffInventory", "viewer", func(e everything, c context.Context) (api.HardwareDiff, error) {
+	call1("Moves", "viewer", allServices.Moves),
+	call1("RegistrationHistory", "viewer", allServices.RegistrationHistory),
+	call2("RemoveNode", "key-full", allServices.RemoveNode),
+	call2("ApproveMachine", "admin", allServices.ApproveMachine),
+	call1("HandOver", "admin", allServices.HandOver),
+	call1("LinkHardware", "node", noResult(allServices.LinkHardware)),
+	call0("NodeInventory", "viewer", func(e allServices, c context.Context) (api.Collection, error) { return e.NodeInventory(c, "n", 4) }),
+	call1("NodeInventories", "viewer", allServices.NodeInventories),
+	call0("DiffInventory", "viewer", func(e allServices, c context.Context) (api.HardwareDiff, error) {
 		return e.DiffInventory(c, "n", 3, 4)
 	}),
-	q0("UnadoptedMachines", "viewer", everything.UnadoptedMachines),
-	q0("UnadoptedDisks", "viewer", everything.UnadoptedDisks),
-	q2("AdoptDisk", "key-full", everything.AdoptDisk),
-	q0("FirmwareMinimums", "viewer", everything.FirmwareMinimums),
-	q1("SetFirmwareMinimum", "key-full", everything.SetFirmwareMinimum),
-	q0("RemoveFirmwareMinimum", "key-full", func(e everything, c context.Context) (any, error) {
+	call0("UnadoptedMachines", "viewer", allServices.UnadoptedMachines),
+	call0("UnadoptedDisks", "viewer", allServices.UnadoptedDisks),
+	call2("AdoptDisk", "key-full", allServices.AdoptDisk),
+	call0("FirmwareMinimums", "viewer", allServices.FirmwareMinimums),
+	call1("SetFirmwareMinimum", "key-full", allServices.SetFirmwareMinimum),
+	call0("RemoveFirmwareMinimum", "key-full", func(e allServices, c context.Context) (any, error) {
 		return nil, e.RemoveFirmwareMinimum(c, "a vendor", "a/part")
 	}),
-	q0("ExpectedMachines", "viewer", everything.ExpectedMachines),
-	q1("ImportMachines", "key-full", everything.ImportMachines),
-	q1("RemoveExpected", "key-full", none(everything.RemoveExpected)),
-	q0("Plan", "viewer", func(e everything, c context.Context) (api.PlanPreview, error) { return e.Plan(c, api.WhatIf{}) }),
-	q1("Plan what if", "viewer", everything.Plan),
-	q2("Explain", "viewer", everything.Explain),
-	q2("LabelNode", "key-full", everything.LabelNode),
-	q2("LabelDisk", "key-full", everything.LabelDisk),
-	q2("SetReservoir", "key-full", everything.SetReservoir),
-	q2("NoteNode", "key-full", everything.NoteNode),
-	q2("NoteMachine", "key-full", everything.NoteMachine),
-	q0("Disks", "viewer", everything.Disks),
-	q1("ChangePassword", "viewer", none(everything.ChangePassword)),
+	call0("ExpectedMachines", "viewer", allServices.ExpectedMachines),
+	call1("ImportMachines", "key-full", allServices.ImportMachines),
+	call1("RemoveExpected", "key-full", noResult(allServices.RemoveExpected)),
+	call0("Plan", "viewer", func(e allServices, c context.Context) (api.PlanPreview, error) { return e.Plan(c, api.WhatIf{}) }),
+	call1("Plan what if", "viewer", allServices.Plan),
+	call2("Explain", "viewer", allServices.Explain),
+	call2("LabelNode", "key-full", allServices.LabelNode),
+	call2("LabelDisk", "key-full", allServices.LabelDisk),
+	call2("SetReservoir", "key-full", allServices.SetReservoir),
+	call2("NoteNode", "key-full", allServices.NoteNode),
+	call2("NoteMachine", "key-full", allServices.NoteMachine),
+	call0("Disks", "viewer", allServices.Disks),
+	call1("ChangePassword", "viewer", noResult(allServices.ChangePassword)),
 }
 
 // TestClientMatchesService calls every method in-process and over HTTP, and expects the
 // same results, errors and service calls.
-func TestNearAndFar(t *testing.T) {
+func TestClientMatchesService(t *testing.T) {
 	f := new(fake)
-	_, far, _ := serve(t, f)
-	for _, q := range questions {
+	_, remote, _ := serve(t, f)
+	for _, q := range methodCalls {
 		t.Run(q.name, func(t *testing.T) {
-			nearly, nearErr := q.ask(t.Context(), session{f: f})
-			nearCalls := f.asked()
-			farly, farErr := q.ask(t.Context(), far.WithToken(q.token))
-			farCalls := f.asked()
-			if diff := cmp.Diff(nearCalls, farCalls); diff != "" {
+			directResult, directErr := q.invoke(t.Context(), session{f: f})
+			directCalls := f.takeCalls()
+			httpResult, httpErr := q.invoke(t.Context(), remote.WithToken(q.token))
+			httpCalls := f.takeCalls()
+			if diff := cmp.Diff(directCalls, httpCalls); diff != "" {
 				t.Errorf("service calls differ (-direct +http):\n%s", diff)
 			}
-			if diff := cmp.Diff(nearly, farly); diff != "" {
+			if diff := cmp.Diff(directResult, httpResult); diff != "" {
 				t.Errorf("results differ (-direct +http):\n%s", diff)
 			}
-			if diff := cmp.Diff(problemIn(nearErr), problemIn(farErr)); diff != "" || (nearErr == nil) != (farErr == nil) {
-				t.Errorf("direct error %v, HTTP error %v\n%s", nearErr, farErr, diff)
+			if diff := cmp.Diff(problemIn(directErr), problemIn(httpErr)); diff != "" || (directErr == nil) != (httpErr == nil) {
+				t.Errorf("direct error %v, HTTP error %v\n%s", directErr, httpErr, diff)
 			}
 		})
 	}
 }
 
 // TestProblemsRoundTrip sends every kind of problem through every method.
-func TestProblemsTravelWhole(t *testing.T) {
+func TestProblemsRoundTrip(t *testing.T) {
 	conflict := api.Problemf(api.CodeConflict, "registration u is setting_up")
 	conflict.State, conflict.Allowed = "setting_up", []string{"disable"}
 	later := api.Problemf(api.CodeTooMany, "too many guesses")
 	later.RetryAfter = 9
 	invalid := api.Invalid("hostname", "is not a host name")
 	f := new(fake)
-	_, far, _ := serve(t, f)
+	_, remote, _ := serve(t, f)
 	for _, p := range []*api.Problem{conflict, later, invalid, api.Problemf(api.CodeForbidden, "no")} {
 		f.fail = p
-		for _, q := range questions {
-			_, err := q.ask(t.Context(), far.WithToken(q.token))
+		for _, q := range methodCalls {
+			_, err := q.invoke(t.Context(), remote.WithToken(q.token))
 			want := p
 			if strings.HasPrefix(q.name, "HasBlob") { // HEAD has no body
 				want = nil
@@ -392,8 +392,8 @@ func problemIn(err error) *api.Problem {
 // and all of those meant for programs.
 func TestClientCallsOperations(t *testing.T) {
 	f := new(fake)
-	srv, far, _ := serve(t, f)
-	spec := documented(t)
+	srv, remote, _ := serve(t, f)
+	spec := documentedOperations(t)
 	mux := http.NewServeMux()
 	for _, o := range spec {
 		mux.HandleFunc(o, func(http.ResponseWriter, *http.Request) {})
@@ -408,8 +408,8 @@ func TestClientCallsOperations(t *testing.T) {
 		called[pattern] = true
 		inner.ServeHTTP(w, r)
 	})
-	for _, q := range questions {
-		if _, err := q.ask(t.Context(), far.WithToken(q.token)); err != nil && !strings.Contains(q.name, "absent") {
+	for _, q := range methodCalls {
+		if _, err := q.invoke(t.Context(), remote.WithToken(q.token)); err != nil && !strings.Contains(q.name, "absent") {
 			t.Errorf("%s: %v", q.name, err)
 		}
 	}

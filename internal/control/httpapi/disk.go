@@ -14,35 +14,35 @@ type diskEvent struct {
 
 // registerDiskRoutes registers the routes of api.DiskService.
 func (a *API) registerDiskRoutes() {
-	add(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List adopted disks by node, including decommissioned ones", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.NodeDisk], error) {
-			return listed(s.Disks(ctx))
+	handleJSON(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List adopted disks by node, including decommissioned ones", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.NodeDisk], error) {
+			return newList(s.Disks(ctx))
 		})
-	add(a, op{method: get, path: "/v1/inventory/disks", id: "list-unadopted-disks", summary: "List disks that are attached to nodes but not adopted", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.UnadoptedDisk], error) {
-			return listed(s.UnadoptedDisks(ctx))
+	handleJSON(a, op{method: get, path: "/v1/inventory/disks", id: "list-unadopted-disks", summary: "List disks that are attached to nodes but not adopted", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.UnadoptedDisk], error) {
+			return newList(s.UnadoptedDisks(ctx))
 		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/disks", id: "adopt-disk", summary: "Adopt a disk from a node's inventory", acts: may(api.ActNodeChange), status: 201},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/disks", id: "adopt-disk", summary: "Adopt a disk from a node's inventory", actions: anyOf(api.ActNodeChange), status: 201},
 		func(ctx context.Context, s Session, in *idBody[api.AdoptDiskRequest]) (api.AdoptedDisk, error) {
 			return s.AdoptDisk(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "transition-disk", summary: "Change a disk's policy (graceful-remove, keep)", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "transition-disk", summary: "Change a disk's policy (graceful-remove, keep)", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *diskEvent) (api.NodeDisk, error) {
-			e, err := event(lifecycle.Disks, "a disk", in.Event)
+			e, err := parseEvent(lifecycle.Disks, "a disk", in.Event)
 			if err != nil {
 				return api.NodeDisk{}, err
 			}
 			return s.TransitionDisk(ctx, in.ID, e)
 		})
-	add(a, op{method: post, path: "/v1/disks/{id}/expunge", id: "expunge-disk", summary: "Permanently mark a disk as lost or unusable", acts: may(api.ActExpunge)},
+	handleJSON(a, op{method: post, path: "/v1/disks/{id}/expunge", id: "expunge-disk", summary: "Permanently mark a disk as lost or unusable", actions: anyOf(api.ActExpunge)},
 		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDisk, error) {
 			return s.ExpungeDisk(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/disks/{id}/replace", id: "replace-disk", summary: "Replace a pool member with another disk of the node", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/disks/{id}/replace", id: "replace-disk", summary: "Replace a pool member with another disk of the node", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.ReplaceDiskRequest]) (api.NodeDisk, error) {
 			return s.ReplaceDisk(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: patch, path: "/v1/disks/{id}/labels", id: "label-disk", summary: "Set and remove labels of a disk", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: patch, path: "/v1/disks/{id}/labels", id: "label-disk", summary: "Set and remove labels of a disk", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.NodeDisk, error) {
 			return s.LabelDisk(ctx, in.ID, in.Body)
 		})

@@ -16,8 +16,8 @@ import (
 
 // Limits on event streams.
 const (
-	streamsAtOnce = 256              // per process
-	streamWrite   = 20 * time.Second // a client that reads nothing for this long is disconnected
+	maxEventStreams    = 256              // per process
+	streamWriteTimeout = 20 * time.Second // a client that reads nothing for this long is disconnected
 )
 
 type eventsQuery struct {
@@ -30,12 +30,12 @@ type eventsQuery struct {
 
 // registerEventRoutes registers the event stream.
 func (a *API) registerEventRoutes() {
-	stream(a, op{method: get, path: "/v1/events", id: "events", summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
-		acts: may(api.ActAuditRead, api.ActRegistrationRead)}, a.events)
+	handleStream(a, op{method: get, path: "/v1/events", id: "events", summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
+		actions: anyOf(api.ActAuditRead, api.ActRegistrationRead)}, a.handleEvents)
 }
 
 // handleEvents validates the query and streams events until the client disconnects.
-func (a *API) events(_ context.Context, s Session, in *eventsQuery) (func(huma.Context), error) {
+func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(huma.Context), error) {
 	q := api.EventQuery{After: in.After, Last: in.Last, Subject: in.Subject, Kind: in.Kind}
 	if in.LastEventID != "" {
 		if n, err := fmt.Sscan(in.LastEventID, &q.After); err != nil || n != 1 || q.After < 0 {
@@ -45,23 +45,23 @@ func (a *API) events(_ context.Context, s Session, in *eventsQuery) (func(huma.C
 	select {
 	case a.streams <- struct{}{}:
 	default:
-		return nil, (*api.Problem)(unavailable(fmt.Sprintf("too many concurrent event streams (%d); retry shortly", streamsAtOnce)))
+		return nil, (*api.Problem)(unavailableProblem(fmt.Sprintf("too many concurrent event streams (%d); retry shortly", maxEventStreams)))
 	}
 	return func(ctx huma.Context) {
 		defer func() { <-a.streams }()
-		a.follow(ctx, s, q)
+		a.streamEvents(ctx, s, q)
 	}, nil
 }
 
 // An sseWriter writes server-sent events. It delays the headers until the first event,
 // so that an early error can still be an ordinary problem response.
-type wire struct {
+type sseWriter struct {
 	w       http.ResponseWriter
 	ctl     *http.ResponseController
 	started bool
 }
 
-func (o *wire) write(format string, args ...any) error {
+func (o *sseWriter) write(format string, args ...any) error {
 	if !o.started {
 		o.started = true
 		h := o.w.Header()
@@ -69,14 +69,14 @@ func (o *wire) write(format string, args ...any) error {
 		h.Set("X-Accel-Buffering", "no")
 		o.w.WriteHeader(http.StatusOK)
 	}
-	o.ctl.SetWriteDeadline(time.Now().Add(streamWrite))
+	o.ctl.SetWriteDeadline(time.Now().Add(streamWriteTimeout))
 	if _, err := fmt.Fprintf(o.w, format, args...); err != nil {
 		return err
 	}
 	return o.ctl.Flush()
 }
 
-func (o *wire) event(e api.FeedEvent) error {
+func (o *sseWriter) writeEvent(e api.FeedEvent) error {
 	data, err := json.Marshal(e)
 	switch {
 	case err != nil:
@@ -87,23 +87,23 @@ func (o *wire) event(e api.FeedEvent) error {
 	return o.write("id: %d\nevent: %s\ndata: %s\n\n", e.ID, e.Kind, data)
 }
 
-func (a *API) follow(hc huma.Context, s Session, q api.EventQuery) {
+func (a *API) streamEvents(hc huma.Context, s Session, q api.EventQuery) {
 	r, w := humago.Unwrap(hc)
 	ctx, end := a.untilDrained(hc.Context())
 	defer end()
 	ctx, end = a.whileTrusted(ctx)
 	defer end()
-	o := &wire{w: w, ctl: http.NewResponseController(w)}
+	o := &sseWriter{w: w, ctl: http.NewResponseController(w)}
 	err := s.Events(ctx, q, func(e api.FeedEvent) error {
 		if e.Kind != "" {
-			return o.event(e)
+			return o.writeEvent(e)
 		}
 		// An ID without data advances the client's position without dispatching an
 		// event.
 		return o.write(": checkpoint\nid: %d\n\n", e.ID)
 	})
-	if lost := distrusted(ctx); lost != nil {
-		err = lost
+	if revoked := revocationCause(ctx); revoked != nil {
+		err = revoked
 	}
 	var p *api.Problem
 	switch {
@@ -112,10 +112,10 @@ func (a *API) follow(hc huma.Context, s Session, q api.EventQuery) {
 	case a.drain.Err() != nil:
 		p = api.Problemf(api.CodeUnavailable, "the control plane is shutting down; reconnect and resume after the last event")
 	case !errors.As(err, &p):
-		p = (*api.Problem)(a.problemOf(r.Context(), err))
+		p = (*api.Problem)(a.toProblem(r.Context(), err))
 	}
 	if !o.started {
-		a.refuse(hc, p)
+		a.rejectRequest(hc, p)
 		return
 	}
 	if data, err := json.Marshal(p); err == nil {

@@ -19,20 +19,20 @@ import (
 )
 
 func (s session) InstallLog(_ ctx, q api.InstallQuery) (api.InstallLog, error) {
-	return answer[api.InstallLog](s.f, "InstallLog", q)
+	return fakeResult[api.InstallLog](s.f, "InstallLog", q)
 }
 
 func (s session) SetupProgress(_ ctx, u string, p api.SetupProgress) error {
-	return s.f.note("SetupProgress", u, p)
+	return s.f.recordCall("SetupProgress", u, p)
 }
 
 // Events emits two events and a checkpoint, then fails as if the consumer were too
 // slow. With the subject "never" it blocks until its context ends instead.
 func (s session) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) error {
-	if err := s.f.note("Events", q); err != nil {
+	if err := s.f.recordCall("Events", q); err != nil {
 		return err
 	}
-	change, progress := fullOf[api.FeedEvent](), fullOf[api.FeedEvent]()
+	change, progress := filled[api.FeedEvent](), filled[api.FeedEvent]()
 	change.Detail = []byte(`{"text":"one\ntwo: three"}`)
 	progress.ID = 0
 	for _, e := range []api.FeedEvent{change, progress, {ID: 99}} {
@@ -49,8 +49,8 @@ func (s session) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) er
 
 func init() {
 	enough := errors.New("enough")
-	events := func(q api.EventQuery) func(everything, context.Context) ([]api.FeedEvent, error) {
-		return func(e everything, c context.Context) ([]api.FeedEvent, error) {
+	events := func(q api.EventQuery) func(allServices, context.Context) ([]api.FeedEvent, error) {
+		return func(e allServices, c context.Context) ([]api.FeedEvent, error) {
 			var got []api.FeedEvent
 			err := e.Events(c, q, func(v api.FeedEvent) error {
 				got = append(got, v)
@@ -65,24 +65,24 @@ func init() {
 			return got, err
 		}
 	}
-	questions = append(questions,
-		q0("InstallLog of a machine", "viewer", func(e everything, c context.Context) (api.InstallLog, error) {
+	methodCalls = append(methodCalls,
+		call0("InstallLog of a machine", "viewer", func(e allServices, c context.Context) (api.InstallLog, error) {
 			return e.InstallLog(c, api.InstallQuery{ServerUUID: "u", Epoch: 2, After: 7, Wait: 2 * time.Second})
 		}),
-		q0("InstallLog of an operation", "key-read_only", func(e everything, c context.Context) (api.InstallLog, error) {
+		call0("InstallLog of an operation", "key-read_only", func(e allServices, c context.Context) (api.InstallLog, error) {
 			return e.InstallLog(c, api.InstallQuery{OperationID: "o", After: 7})
 		}),
-		q0("SetupProgress", "key-booter", func(e everything, c context.Context) (bool, error) {
-			return true, e.SetupProgress(c, "u", fullOf[api.SetupProgress]())
+		call0("SetupProgress", "key-booter", func(e allServices, c context.Context) (bool, error) {
+			return true, e.SetupProgress(c, "u", filled[api.SetupProgress]())
 		}),
-		q0("Events", "viewer", events(api.EventQuery{After: 7, Subject: "registration/u", Kind: "registration"})),
-		q0("Events from the beginning", "key-audit_only", events(api.EventQuery{})),
-		q0("Events from now", "key-read_only", events(api.EventQuery{After: api.FromNow, Last: 3})),
+		call0("Events", "viewer", events(api.EventQuery{After: 7, Subject: "registration/u", Kind: "registration"})),
+		call0("Events from the beginning", "key-audit_only", events(api.EventQuery{})),
+		call0("Events from now", "key-read_only", events(api.EventQuery{After: api.FromNow, Last: 3})),
 	)
 }
 
 // TestEventsWireFormat checks the stream as a browser receives it.
-func TestEventsOnTheWire(t *testing.T) {
+func TestEventsWireFormat(t *testing.T) {
 	f := new(fake)
 	srv, _, a := serve(t, f)
 	open := func(header, value, query string) *http.Response {
@@ -108,7 +108,7 @@ func TestEventsOnTheWire(t *testing.T) {
 	if string(b) != want || resp.Header.Get("Content-Type") != "text/event-stream" {
 		t.Errorf("%s\n%s\nwant\n%s", resp.Header.Get("Content-Type"), b, want)
 	}
-	if calls := f.asked(); len(calls) != 1 || !strings.Contains(calls[0], `"After":41`) {
+	if calls := f.takeCalls(); len(calls) != 1 || !strings.Contains(calls[0], `"After":41`) {
 		t.Errorf("calls %q", calls)
 	}
 	for _, bad := range []string{"x", "-1", ""} {
@@ -135,7 +135,7 @@ func TestEventsOnTheWire(t *testing.T) {
 // TestStreamEndsWithItsKey checks that revoking a credential ends its stream, even an
 // idle one.
 func TestStreamEndsWithItsKey(t *testing.T) {
-	f := &fickle{fake: new(fake), revoked: make(chan struct{})}
+	f := &revokingService{fake: new(fake), revoked: make(chan struct{})}
 	r := httptest.NewRequest("GET", "/v1/events?subject=never", nil) // blocks forever
 	r.Header.Set("Authorization", "Bearer viewer")
 	w := httptest.NewRecorder()
@@ -146,19 +146,21 @@ func TestStreamEndsWithItsKey(t *testing.T) {
 }
 
 // revokingService revokes the caller's credentials once the past events have been sent.
-type fickle struct {
+type revokingService struct {
 	*fake
 	revoked chan struct{}
 }
 
-func (f *fickle) As(api.Caller) httpapi.Session { return told{session{f: f.fake}, f.revoked} }
+func (f *revokingService) As(api.Caller) httpapi.Session {
+	return revokingSession{session{f: f.fake}, f.revoked}
+}
 
-type told struct {
+type revokingSession struct {
 	session
 	all chan struct{}
 }
 
-func (s told) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) error {
+func (s revokingSession) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) error {
 	return s.session.Events(c, q, func(e api.FeedEvent) error {
 		if err := f(e); err != nil || e.Kind != "" {
 			return err
@@ -168,7 +170,7 @@ func (s told) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) error) error
 	})
 }
 
-func (f *fickle) Trusted(c ctx, _ httpapi.Proof, _ string) error {
+func (f *revokingService) Trusted(c ctx, _ httpapi.Credentials, _ string) error {
 	select {
 	case <-f.revoked:
 		return api.Problemf(api.CodeUnauthenticated, "this key is not known, has expired or was revoked")
@@ -179,7 +181,7 @@ func (f *fickle) Trusted(c ctx, _ httpapi.Proof, _ string) error {
 
 // TestOpenRequestsAreLimited checks that requests beyond a concurrency limit get an
 // immediate 503 with Retry-After, and that released slots are reused.
-func TestPlacesAreBounded(t *testing.T) {
+func TestOpenRequestsAreLimited(t *testing.T) {
 	for _, c := range []struct {
 		name, path, bearer string
 		bound              int
@@ -190,7 +192,7 @@ func TestPlacesAreBounded(t *testing.T) {
 		{"anonymous long polls", "/v1/agent/register/status?poll_token=never&wait=60", "", 4096, "/v1/audit?wait=1", "viewer"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := &patient{fake: new(fake)}
+			f := &blockingService{fake: new(fake)}
 			a := httpapi.New(f, httpapi.Options{})
 			ask := func(ctx context.Context, path, bearer string) *httptest.ResponseRecorder {
 				r := httptest.NewRequestWithContext(ctx, "GET", path, nil)
@@ -231,36 +233,38 @@ func TestPlacesAreBounded(t *testing.T) {
 }
 
 // blockingService counts the requests that are blocked in it.
-type patient struct {
+type blockingService struct {
 	*fake
 	waiting atomic.Int64
 }
 
-func (p *patient) As(api.Caller) httpapi.Session { return waitingRoom{session{f: p.fake}, p} }
-
-type waitingRoom struct {
-	session
-	p *patient
+func (p *blockingService) As(api.Caller) httpapi.Session {
+	return blockingSession{session{f: p.fake}, p}
 }
 
-func (r waitingRoom) wait(c ctx) error {
+type blockingSession struct {
+	session
+	p *blockingService
+}
+
+func (r blockingSession) wait(c ctx) error {
 	r.p.waiting.Add(1)
 	<-c.Done()
 	return c.Err()
 }
 
-func (r waitingRoom) Events(c ctx, _ api.EventQuery, _ func(api.FeedEvent) error) error {
+func (r blockingSession) Events(c ctx, _ api.EventQuery, _ func(api.FeedEvent) error) error {
 	return r.wait(c)
 }
 
-func (r waitingRoom) Audit(c ctx, q api.AuditFilter) ([]api.AuditEntry, error) {
+func (r blockingSession) Audit(c ctx, q api.AuditFilter) ([]api.AuditEntry, error) {
 	if q.Subject == "never" && q.Wait > 0 {
 		return nil, r.wait(c)
 	}
 	return nil, nil
 }
 
-func (r waitingRoom) RegisterStatus(c ctx, token string, _ time.Duration) (api.RegisterStatus, error) {
+func (r blockingSession) RegisterStatus(c ctx, token string, _ time.Duration) (api.RegisterStatus, error) {
 	if token == "never" {
 		return api.RegisterStatus{}, r.wait(c)
 	}

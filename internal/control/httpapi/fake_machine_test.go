@@ -3,43 +3,43 @@ package httpapi_test
 import "muster.internal/api"
 
 func (s session) Machines(_ ctx, f api.MachineFilter) ([]api.Machine, error) {
-	return answer[[]api.Machine](s.f, "Machines", f)
+	return fakeResult[[]api.Machine](s.f, "Machines", f)
 }
 
 func (s session) Machine(_ ctx, id string) (api.Machine, error) {
-	return answer[api.Machine](s.f, "Machine", id)
+	return fakeResult[api.Machine](s.f, "Machine", id)
 }
 
 func (s session) TransitionMachine(_ ctx, id string, e api.Event) (api.Machine, error) {
-	return answer[api.Machine](s.f, "TransitionMachine", id, e)
+	return fakeResult[api.Machine](s.f, "TransitionMachine", id, e)
 }
 
 func (s session) SharedIdentities(ctx) ([]api.SharedIdentity, error) {
-	return answer[[]api.SharedIdentity](s.f, "SharedIdentities")
+	return fakeResult[[]api.SharedIdentity](s.f, "SharedIdentities")
 }
 
 func (s session) AddSharedIdentity(_ ctx, a api.SharedIdentity) (api.SharedIdentity, error) {
-	return answer[api.SharedIdentity](s.f, "AddSharedIdentity", a)
+	return fakeResult[api.SharedIdentity](s.f, "AddSharedIdentity", a)
 }
 
 func (s session) RemoveSharedIdentity(_ ctx, kind api.SharedKind, value string) error {
-	return s.f.note("RemoveSharedIdentity", kind, value)
+	return s.f.recordCall("RemoveSharedIdentity", kind, value)
 }
 
 func (s session) NetworkUsage(ctx) ([]api.NetworkUsage, error) {
-	return answer[[]api.NetworkUsage](s.f, "NetworkUsage")
+	return fakeResult[[]api.NetworkUsage](s.f, "NetworkUsage")
 }
 
 func (s session) DiscoveryQuotas(ctx) ([]api.DiscoveryQuota, error) {
-	return answer[[]api.DiscoveryQuota](s.f, "DiscoveryQuotas")
+	return fakeResult[[]api.DiscoveryQuota](s.f, "DiscoveryQuotas")
 }
 
 func (s session) ExpectedMachines(ctx) ([]api.ExpectedMachine, error) {
-	return answer[[]api.ExpectedMachine](s.f, "ExpectedMachines")
+	return fakeResult[[]api.ExpectedMachine](s.f, "ExpectedMachines")
 }
 
 func (s session) ImportMachines(_ ctx, i api.MachineImport) (api.ImportedMachines, error) {
-	return answer[api.ImportedMachines](s.f, "ImportMachines", i)
+	return fakeResult[api.ImportedMachines](s.f, "ImportMachines", i)
 }
 
-func (s session) RemoveExpected(_ ctx, id string) error { return s.f.note("RemoveExpected", id) }
+func (s session) RemoveExpected(_ ctx, id string) error { return s.f.recordCall("RemoveExpected", id) }

@@ -3,63 +3,63 @@ package httpapi_test
 import "muster.internal/api"
 
 func (s session) AddModule(_ ctx, n api.AddModuleRequest) (api.ModuleVersion, error) {
-	return answer[api.ModuleVersion](s.f, "AddModule", n)
+	return fakeResult[api.ModuleVersion](s.f, "AddModule", n)
 }
 func (s session) Modules(ctx) ([]api.ModuleVersion, error) {
-	return answer[[]api.ModuleVersion](s.f, "Modules")
+	return fakeResult[[]api.ModuleVersion](s.f, "Modules")
 }
 func (s session) Module(_ ctx, name string) ([]api.ModuleVersion, error) {
-	return answer[[]api.ModuleVersion](s.f, "Module", name)
+	return fakeResult[[]api.ModuleVersion](s.f, "Module", name)
 }
 func (s session) SetDesiredVersion(_ ctx, name string, version int64) (api.ModuleVersion, error) {
-	return answer[api.ModuleVersion](s.f, "SetDesiredVersion", name, version)
+	return fakeResult[api.ModuleVersion](s.f, "SetDesiredVersion", name, version)
 }
-func (s session) RemoveModule(_ ctx, name string) error { return s.f.note("RemoveModule", name) }
+func (s session) RemoveModule(_ ctx, name string) error { return s.f.recordCall("RemoveModule", name) }
 func (s session) Blueprints(_ ctx, before int64, limit int) ([]api.BlueprintEntry, error) {
-	return answer[[]api.BlueprintEntry](s.f, "Blueprints", before, limit)
+	return fakeResult[[]api.BlueprintEntry](s.f, "Blueprints", before, limit)
 }
 func (s session) Blueprint(_ ctx, ref string) (api.BlueprintDetail, error) {
-	return answer[api.BlueprintDetail](s.f, "Blueprint", ref)
+	return fakeResult[api.BlueprintDetail](s.f, "Blueprint", ref)
 }
 func (s session) BlueprintDiff(_ ctx, from, to string) (api.BlueprintDiff, error) {
-	return answer[api.BlueprintDiff](s.f, "BlueprintDiff", from, to)
+	return fakeResult[api.BlueprintDiff](s.f, "BlueprintDiff", from, to)
 }
 func (s session) Target(ctx) (api.BlueprintTarget, error) {
-	return answer[api.BlueprintTarget](s.f, "Target")
+	return fakeResult[api.BlueprintTarget](s.f, "Target")
 }
 func (s session) SetTarget(_ ctx, n api.SetTargetRequest) (api.BlueprintEntry, error) {
-	return answer[api.BlueprintEntry](s.f, "SetTarget", n)
+	return fakeResult[api.BlueprintEntry](s.f, "SetTarget", n)
 }
 func (s session) SetPlanning(_ ctx, c api.PlanningChange) (api.BlueprintTarget, error) {
-	return answer[api.BlueprintTarget](s.f, "SetPlanning", c)
+	return fakeResult[api.BlueprintTarget](s.f, "SetPlanning", c)
 }
 func (s session) PruneBlueprints(_ ctx, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
-	return answer[api.BlueprintsPruned](s.f, "PruneBlueprints", p)
+	return fakeResult[api.BlueprintsPruned](s.f, "PruneBlueprints", p)
 }
 func (s session) Placements(_ ctx, f api.PlacementFilter) ([]api.PlacementRecord, error) {
-	return answer[[]api.PlacementRecord](s.f, "Placements", f)
+	return fakeResult[[]api.PlacementRecord](s.f, "Placements", f)
 }
 func (s session) Placement(_ ctx, id string) (api.PlacementDetail, error) {
-	return answer[api.PlacementDetail](s.f, "Placement", id)
+	return fakeResult[api.PlacementDetail](s.f, "Placement", id)
 }
 func (s session) HookCalls(_ ctx, f api.HookFilter) ([]api.HookCall, error) {
-	return answer[[]api.HookCall](s.f, "HookCalls", f)
+	return fakeResult[[]api.HookCall](s.f, "HookCalls", f)
 }
 func (s session) HandOver(_ ctx, id string) (api.Node, error) {
-	return answer[api.Node](s.f, "HandOver", id)
+	return fakeResult[api.Node](s.f, "HandOver", id)
 }
 func (s session) Plan(_ ctx, w api.WhatIf) (api.PlanPreview, error) {
-	return answer[api.PlanPreview](s.f, "Plan", w)
+	return fakeResult[api.PlanPreview](s.f, "Plan", w)
 }
 func (s session) Explain(_ ctx, kind api.Subject, id string) (api.Explanation, error) {
-	return answer[api.Explanation](s.f, "Explain", kind, id)
+	return fakeResult[api.Explanation](s.f, "Explain", kind, id)
 }
 func (s session) Moves(_ ctx, f api.MoveFilter) ([]api.MoveRecord, error) {
-	return answer[[]api.MoveRecord](s.f, "Moves", f)
+	return fakeResult[[]api.MoveRecord](s.f, "Moves", f)
 }
 func (s session) RegistrationHistory(_ ctx, uuid string) ([]api.Period, error) {
-	return answer[[]api.Period](s.f, "RegistrationHistory", uuid)
+	return fakeResult[[]api.Period](s.f, "RegistrationHistory", uuid)
 }
 func (s session) RemoveNode(_ ctx, id string, r api.RemoveNodeRequest) (api.Node, error) {
-	return answer[api.Node](s.f, "RemoveNode", id, r)
+	return fakeResult[api.Node](s.f, "RemoveNode", id, r)
 }

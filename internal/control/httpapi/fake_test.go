@@ -40,7 +40,7 @@ type fake struct {
 	ready error
 }
 
-func (f *fake) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.Caller, error) {
+func (f *fake) Authenticate(_ context.Context, p httpapi.Credentials, _ string) (api.Caller, error) {
 	if c, ok := bearers[p.Bearer]; ok && p.Certificate == nil {
 		return c, nil
 	}
@@ -54,14 +54,14 @@ func (f *fake) Authenticate(_ context.Context, p httpapi.Proof, _ string) (api.C
 
 func (f *fake) As(api.Caller) httpapi.Session { return session{f: f} }
 func (f *fake) Ready(context.Context) error   { return f.ready }
-func (f *fake) asked() (calls []string) {
+func (f *fake) takeCalls() (calls []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	calls, f.calls = f.calls, nil
 	return calls
 }
 
-func (f *fake) note(method string, args ...any) error {
+func (f *fake) recordCall(method string, args ...any) error {
 	b, err := json.Marshal(args)
 	if err != nil {
 		panic(err)
@@ -78,20 +78,20 @@ func (f *fake) note(method string, args ...any) error {
 	return nil
 }
 
-func answer[T any](f *fake, method string, args ...any) (T, error) {
+func fakeResult[T any](f *fake, method string, args ...any) (T, error) {
 	var v T
-	if err := f.note(method, args...); err != nil {
+	if err := f.recordCall(method, args...); err != nil {
 		return v, err
 	}
 	n := len(method)
-	full(reflect.ValueOf(&v).Elem(), &n, 0)
+	fillValue(reflect.ValueOf(&v).Elem(), &n, 0)
 	return v, nil
 }
 
 var blobText = strings.Repeat("a platform image's kernel. ", 1000)
 
 // fillValue sets every field of v to a distinct value.
-func full(v reflect.Value, n *int, depth int) {
+func fillValue(v reflect.Value, n *int, depth int) {
 	*n++
 	switch v.Interface().(type) {
 	case time.Time:
@@ -113,16 +113,16 @@ func full(v reflect.Value, n *int, depth int) {
 	case reflect.Pointer:
 		if depth < 8 {
 			v.Set(reflect.New(v.Type().Elem()))
-			full(v.Elem(), n, depth+1)
+			fillValue(v.Elem(), n, depth+1)
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
-		full(v.Index(0), n, depth+1)
-		full(v.Index(1), n, depth+1)
+		fillValue(v.Index(0), n, depth+1)
+		fillValue(v.Index(1), n, depth+1)
 	case reflect.Map:
 		k, e := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
-		full(k, n, depth+1)
-		full(e, n, depth+1)
+		fillValue(k, n, depth+1)
+		fillValue(e, n, depth+1)
 		v.Set(reflect.MakeMap(v.Type()))
 		v.SetMapIndex(k, e)
 	case reflect.Struct:
@@ -130,16 +130,16 @@ func full(v reflect.Value, n *int, depth int) {
 			if v.Type().Field(i).Tag.Get("json") == "-" {
 				continue
 			}
-			full(v.Field(i), n, depth+1)
+			fillValue(v.Field(i), n, depth+1)
 		}
 	}
 }
 
 // filled returns a T with every field set.
-func fullOf[T any]() T {
+func filled[T any]() T {
 	var v T
 	n := 0
-	full(reflect.ValueOf(&v).Elem(), &n, 0)
+	fillValue(reflect.ValueOf(&v).Elem(), &n, 0)
 	return v
 }
 
@@ -158,55 +158,61 @@ type (
 )
 
 func (s session) Registrations(_ ctx, f api.RegistrationFilter) ([]reg, error) {
-	return answer[[]reg](s.f, "Registrations", f)
+	return fakeResult[[]reg](s.f, "Registrations", f)
 }
 func (s session) Registration(_ ctx, u string) (reg, error) {
-	return answer[reg](s.f, "Registration", u)
+	return fakeResult[reg](s.f, "Registration", u)
 }
 func (s session) ApproveMachine(_ ctx, uuid, c string) (reg, error) {
-	return answer[reg](s.f, "ApproveMachine", uuid, c)
+	return fakeResult[reg](s.f, "ApproveMachine", uuid, c)
 }
-func (s session) ApproveCode(_ ctx, c string) (reg, error) { return answer[reg](s.f, "ApproveCode", c) }
+func (s session) ApproveCode(_ ctx, c string) (reg, error) {
+	return fakeResult[reg](s.f, "ApproveCode", c)
+}
 func (s session) IssueTicket(_ ctx, u string, r api.TicketRequest) (api.Ticket, error) {
-	return answer[api.Ticket](s.f, "IssueTicket", u, r)
+	return fakeResult[api.Ticket](s.f, "IssueTicket", u, r)
 }
 func (s session) PlanSetup(_ ctx, u string, r api.SetupRequest) (api.SetupPlan, error) {
-	return answer[api.SetupPlan](s.f, "PlanSetup", u, r)
+	return fakeResult[api.SetupPlan](s.f, "PlanSetup", u, r)
 }
 func (s session) ApproveSetup(_ ctx, u string, a api.SetupApproval) (api.SetupGrant, error) {
-	return answer[api.SetupGrant](s.f, "ApproveSetup", u, a)
+	return fakeResult[api.SetupGrant](s.f, "ApproveSetup", u, a)
 }
 func (s session) TransitionRegistration(_ ctx, u string, e api.Event) (reg, error) {
-	return answer[reg](s.f, "TransitionRegistration", u, e)
+	return fakeResult[reg](s.f, "TransitionRegistration", u, e)
 }
-func (s session) DeleteRegistration(_ ctx, u string) error { return s.f.note("DeleteRegistration", u) }
+func (s session) DeleteRegistration(_ ctx, u string) error {
+	return s.f.recordCall("DeleteRegistration", u)
+}
 func (s session) BootRecords(_ ctx, f api.BootFilter) ([]rec, error) {
-	return answer[[]rec](s.f, "BootRecords", f)
+	return fakeResult[[]rec](s.f, "BootRecords", f)
 }
-func (s session) BootRecord(_ ctx, m string) (rec, error) { return answer[rec](s.f, "BootRecord", m) }
+func (s session) BootRecord(_ ctx, m string) (rec, error) {
+	return fakeResult[rec](s.f, "BootRecord", m)
+}
 func (s session) ExplainBoot(_ ctx, m string) (api.BootExplanation, error) {
-	return answer[api.BootExplanation](s.f, "ExplainBoot", m)
+	return fakeResult[api.BootExplanation](s.f, "ExplainBoot", m)
 }
 func (s session) ReportTraces(_ ctx, b string, x []api.BootTrace) error {
-	return s.f.note("ReportTraces", b, x)
+	return s.f.recordCall("ReportTraces", b, x)
 }
 func (s session) SetBootRecord(_ ctx, m string, c api.BootChange) (rec, error) {
-	return answer[rec](s.f, "SetBootRecord", m, c)
+	return fakeResult[rec](s.f, "SetBootRecord", m, c)
 }
 func (s session) TransitionBootRecord(_ ctx, m string, e api.Event) (rec, error) {
-	return answer[rec](s.f, "TransitionBootRecord", m, e)
+	return fakeResult[rec](s.f, "TransitionBootRecord", m, e)
 }
 func (s session) BootPolicy(ctx) (api.BootPolicy, error) {
-	return answer[api.BootPolicy](s.f, "BootPolicy")
+	return fakeResult[api.BootPolicy](s.f, "BootPolicy")
 }
 func (s session) SetBootPolicy(_ ctx, p api.BootPolicy) (api.BootPolicy, error) {
-	return answer[api.BootPolicy](s.f, "SetBootPolicy", p)
+	return fakeResult[api.BootPolicy](s.f, "SetBootPolicy", p)
 }
-func (s session) Nodes(ctx) ([]api.Node, error)      { return answer[[]api.Node](s.f, "Nodes") }
-func (s session) Images(ctx) ([]img, error)          { return answer[[]img](s.f, "Images") }
-func (s session) Image(_ ctx, r string) (img, error) { return answer[img](s.f, "Image", r) }
+func (s session) Nodes(ctx) ([]api.Node, error)      { return fakeResult[[]api.Node](s.f, "Nodes") }
+func (s session) Images(ctx) ([]img, error)          { return fakeResult[[]img](s.f, "Images") }
+func (s session) Image(_ ctx, r string) (img, error) { return fakeResult[img](s.f, "Image", r) }
 func (s session) HasBlob(_ ctx, d string) (bool, error) {
-	if err := s.f.note("HasBlob", d); err != nil {
+	if err := s.f.recordCall("HasBlob", d); err != nil {
 		if api.IsCode(err, api.CodeNotFound) {
 			return false, nil
 		}
@@ -219,286 +225,292 @@ func (s session) PutBlob(_ ctx, d string, size int64, r io.Reader) error {
 	if err != nil {
 		return err
 	}
-	return s.f.note("PutBlob", d, size, string(b))
+	return s.f.recordCall("PutBlob", d, size, string(b))
 }
-func (s session) AddImage(_ ctx, i img) (img, error) { return answer[img](s.f, "AddImage", i) }
-func (s session) RemoveImage(_ ctx, n string) error  { return s.f.note("RemoveImage", n) }
-func (s session) Keys(ctx) ([]api.APIKey, error)     { return answer[[]api.APIKey](s.f, "Keys") }
+func (s session) AddImage(_ ctx, i img) (img, error) { return fakeResult[img](s.f, "AddImage", i) }
+func (s session) RemoveImage(_ ctx, n string) error  { return s.f.recordCall("RemoveImage", n) }
+func (s session) Keys(ctx) ([]api.APIKey, error)     { return fakeResult[[]api.APIKey](s.f, "Keys") }
 func (s session) CreateKey(_ ctx, n api.CreateKeyRequest) (api.CreatedKey, error) {
-	return answer[api.CreatedKey](s.f, "CreateKey", n)
+	return fakeResult[api.CreatedKey](s.f, "CreateKey", n)
 }
-func (s session) RevokeKey(_ ctx, id string) error { return s.f.note("RevokeKey", id) }
+func (s session) RevokeKey(_ ctx, id string) error { return s.f.recordCall("RevokeKey", id) }
 func (s session) Audit(c ctx, f api.AuditFilter) ([]api.AuditEntry, error) {
 	if f.Subject == "never" { // block until the context ends
 		<-c.Done()
 		return nil, c.Err()
 	}
-	return answer[[]api.AuditEntry](s.f, "Audit", f)
+	return fakeResult[[]api.AuditEntry](s.f, "Audit", f)
 }
 func (s session) VerifyAudit(ctx) (api.AuditVerdict, error) {
-	return answer[api.AuditVerdict](s.f, "VerifyAudit")
+	return fakeResult[api.AuditVerdict](s.f, "VerifyAudit")
 }
 func (s session) Booters(ctx) ([]api.BooterStatus, error) {
-	return answer[[]api.BooterStatus](s.f, "Booters")
+	return fakeResult[[]api.BooterStatus](s.f, "Booters")
 }
-func (s session) RemoveBooter(_ ctx, n string) error { return s.f.note("RemoveBooter", n) }
-func (s session) Version(ctx) (api.Version, error)   { return answer[api.Version](s.f, "Version") }
+func (s session) RemoveBooter(_ ctx, n string) error { return s.f.recordCall("RemoveBooter", n) }
+func (s session) Version(ctx) (api.Version, error)   { return fakeResult[api.Version](s.f, "Version") }
 func (s session) Feed(_ ctx, b string, after int64, wait time.Duration) (api.BooterFeed, error) {
-	return answer[api.BooterFeed](s.f, "Feed", b, after, wait)
+	return fakeResult[api.BooterFeed](s.f, "Feed", b, after, wait)
 }
 func (s session) ReportSightings(_ ctx, b string, x []api.Sighting) ([]rec, error) {
-	return answer[[]rec](s.f, "ReportSightings", b, x)
+	return fakeResult[[]rec](s.f, "ReportSightings", b, x)
 }
-func (s session) ReportBooter(_ ctx, x api.BooterStatus) error { return s.f.note("ReportBooter", x) }
+func (s session) ReportBooter(_ ctx, x api.BooterStatus) error {
+	return s.f.recordCall("ReportBooter", x)
+}
 func (s session) ImageByDigest(_ ctx, d string) (img, error) {
-	return answer[img](s.f, "ImageByDigest", d)
+	return fakeResult[img](s.f, "ImageByDigest", d)
 }
 func (s session) Blob(_ ctx, d string) (io.ReadCloser, error) {
-	if err := s.f.note("Blob", d); err != nil {
+	if err := s.f.recordCall("Blob", d); err != nil {
 		return nil, err
 	}
 	return seekable{bytes.NewReader([]byte(blobText))}, nil
 }
 func (s session) Announce(_ ctx, a api.Announcement) (api.Announced, error) {
-	return answer[api.Announced](s.f, "Announce", a)
+	return fakeResult[api.Announced](s.f, "Announce", a)
 }
-func (s session) Survey(_ ctx, u string, x api.Survey) error { return s.f.note("Survey", u, x) }
+func (s session) Survey(_ ctx, u string, x api.Survey) error { return s.f.recordCall("Survey", u, x) }
 func (s session) SessionChanged(_ ctx, u string, x api.SessionChange) error {
-	return s.f.note("SessionChanged", u, x)
+	return s.f.recordCall("SessionChanged", u, x)
 }
 func (s session) TakeBundle(_ ctx, u string, r api.TakeRequest) (api.TakenBundle, error) {
-	return answer[api.TakenBundle](s.f, "TakeBundle", u, r)
+	return fakeResult[api.TakenBundle](s.f, "TakeBundle", u, r)
 }
 func (s session) SetupComplete(_ ctx, u string, o api.SetupOutcome) error {
-	return s.f.note("SetupComplete", u, o)
+	return s.f.recordCall("SetupComplete", u, o)
 }
 func (s session) SetupFailed(_ ctx, u string, o api.SetupOutcome) error {
-	return s.f.note("SetupFailed", u, o)
+	return s.f.recordCall("SetupFailed", u, o)
 }
 func (s session) Register(_ ctx, r api.RegisterRequest) (api.RegisterReply, error) {
-	return answer[api.RegisterReply](s.f, "Register", r)
+	return fakeResult[api.RegisterReply](s.f, "Register", r)
 }
 func (s session) RegisterStatus(_ ctx, t string, wait time.Duration) (api.RegisterStatus, error) {
-	return answer[api.RegisterStatus](s.f, "RegisterStatus", t, wait)
+	return fakeResult[api.RegisterStatus](s.f, "RegisterStatus", t, wait)
 }
 func (s session) Refresh(_ ctx, r api.RefreshRequest) (reg, error) {
-	return answer[reg](s.f, "Refresh", r)
+	return fakeResult[reg](s.f, "Refresh", r)
 }
 func (s session) Heartbeat(_ ctx, h api.Heartbeat) (api.HeartbeatReply, error) {
-	return answer[api.HeartbeatReply](s.f, "Heartbeat", h)
+	return fakeResult[api.HeartbeatReply](s.f, "Heartbeat", h)
 }
 func (s session) Login(_ ctx, l api.Login) (api.Token, error) {
-	return answer[api.Token](s.f, "Login", l)
+	return fakeResult[api.Token](s.f, "Login", l)
 }
 func (s session) Operators(ctx) ([]api.Operator, error) {
-	return answer[[]api.Operator](s.f, "Operators")
+	return fakeResult[[]api.Operator](s.f, "Operators")
 }
 func (s session) CreateOperator(_ ctx, n api.CreateOperatorRequest) (api.Operator, error) {
-	return answer[api.Operator](s.f, "CreateOperator", n)
+	return fakeResult[api.Operator](s.f, "CreateOperator", n)
 }
 
 func (s session) Window(_ ctx, k api.WindowKind) (api.Window, error) {
-	return answer[api.Window](s.f, "Window", k)
+	return fakeResult[api.Window](s.f, "Window", k)
 }
 func (s session) OpenWindow(_ ctx, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
-	return answer[api.Window](s.f, "OpenWindow", k, n)
+	return fakeResult[api.Window](s.f, "OpenWindow", k, n)
 }
-func (s session) CloseWindow(_ ctx, k api.WindowKind) error { return s.f.note("CloseWindow", k) }
+func (s session) CloseWindow(_ ctx, k api.WindowKind) error { return s.f.recordCall("CloseWindow", k) }
 func (s session) EnrollmentTokens(ctx) ([]api.EnrollmentToken, error) {
-	return answer[[]api.EnrollmentToken](s.f, "EnrollmentTokens")
+	return fakeResult[[]api.EnrollmentToken](s.f, "EnrollmentTokens")
 }
 func (s session) IssueEnrollmentToken(_ ctx, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
-	return answer[api.IssuedEnrollmentToken](s.f, "IssueEnrollmentToken", n)
+	return fakeResult[api.IssuedEnrollmentToken](s.f, "IssueEnrollmentToken", n)
 }
 func (s session) RevokeEnrollmentToken(_ ctx, id string) error {
-	return s.f.note("RevokeEnrollmentToken", id)
+	return s.f.recordCall("RevokeEnrollmentToken", id)
 }
 func (s session) Enroll(_ ctx, r api.EnrollRequest) (api.EnrollReply, error) {
-	return answer[api.EnrollReply](s.f, "Enroll", r)
+	return fakeResult[api.EnrollReply](s.f, "Enroll", r)
 }
 
 type seekable struct{ *bytes.Reader }
 
 func (seekable) Close() error { return nil }
 
-func (f *fake) Trusted(c ctx, _ httpapi.Proof, _ string) error {
+func (f *fake) Trusted(c ctx, _ httpapi.Credentials, _ string) error {
 	<-c.Done()
 	return nil
 }
 func (s session) Node(_ ctx, id string) (api.NodeDetail, error) {
-	return answer[api.NodeDetail](s.f, "Node", id)
+	return fakeResult[api.NodeDetail](s.f, "Node", id)
 }
 func (s session) TransitionNode(_ ctx, id string, e api.Event) (api.Node, error) {
-	return answer[api.Node](s.f, "TransitionNode", id, e)
+	return fakeResult[api.Node](s.f, "TransitionNode", id, e)
 }
 func (s session) ExpungeNode(_ ctx, id string, x api.ExpungeRequest) (api.NodeDetail, error) {
-	return answer[api.NodeDetail](s.f, "ExpungeNode", id, x)
+	return fakeResult[api.NodeDetail](s.f, "ExpungeNode", id, x)
 }
 func (s session) AcknowledgeForeign(_ ctx, id string) (api.NodeDetail, error) {
-	return answer[api.NodeDetail](s.f, "AcknowledgeForeign", id)
+	return fakeResult[api.NodeDetail](s.f, "AcknowledgeForeign", id)
 }
 func (s session) TransitionDisk(_ ctx, id string, e api.Event) (api.NodeDisk, error) {
-	return answer[api.NodeDisk](s.f, "TransitionDisk", id, e)
+	return fakeResult[api.NodeDisk](s.f, "TransitionDisk", id, e)
 }
 func (s session) ExpungeDisk(_ ctx, id string, x api.ExpungeRequest) (api.NodeDisk, error) {
-	return answer[api.NodeDisk](s.f, "ExpungeDisk", id, x)
+	return fakeResult[api.NodeDisk](s.f, "ExpungeDisk", id, x)
 }
 func (s session) ReplaceDisk(_ ctx, id string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
-	return answer[api.NodeDisk](s.f, "ReplaceDisk", id, r)
+	return fakeResult[api.NodeDisk](s.f, "ReplaceDisk", id, r)
 }
 func (s session) SetRootPassword(_ ctx, u string, p api.RootPassword) (api.RootPasswordSet, error) {
-	return answer[api.RootPasswordSet](s.f, "SetRootPassword", u, p)
+	return fakeResult[api.RootPasswordSet](s.f, "SetRootPassword", u, p)
 }
-func (s session) ClearRootPassword(_ ctx, u string) error { return s.f.note("ClearRootPassword", u) }
+func (s session) ClearRootPassword(_ ctx, u string) error {
+	return s.f.recordCall("ClearRootPassword", u)
+}
 func (s session) TakeRootPassword(_ ctx, m string, q api.BootSecretRequest) (api.BootSecret, error) {
-	return answer[api.BootSecret](s.f, "TakeRootPassword", m, q)
+	return fakeResult[api.BootSecret](s.f, "TakeRootPassword", m, q)
 }
 func (s session) RotateKey(_ ctx, id string, r api.KeyRotation) (api.CreatedKey, error) {
-	return answer[api.CreatedKey](s.f, "RotateKey", id, r)
+	return fakeResult[api.CreatedKey](s.f, "RotateKey", id, r)
 }
 func (s session) ChangeOperator(_ ctx, n string, c api.OperatorChange) (api.Operator, error) {
-	return answer[api.Operator](s.f, "ChangeOperator", n, c)
+	return fakeResult[api.Operator](s.f, "ChangeOperator", n, c)
 }
-func (s session) RemoveOperator(_ ctx, n string) error { return s.f.note("RemoveOperator", n) }
+func (s session) RemoveOperator(_ ctx, n string) error { return s.f.recordCall("RemoveOperator", n) }
 func (s session) ChangePassword(_ ctx, c api.PasswordChange) error {
-	return s.f.note("ChangePassword", c)
+	return s.f.recordCall("ChangePassword", c)
 }
 func (s session) Declare(_ ctx, id string, d resource.Declaration) (api.NodeDeclaration, error) {
-	return answer[api.NodeDeclaration](s.f, "Declare", id, d)
+	return fakeResult[api.NodeDeclaration](s.f, "Declare", id, d)
 }
 func (s session) Declaration(_ ctx, id string) (api.NodeDeclaration, error) {
-	return answer[api.NodeDeclaration](s.f, "Declaration", id)
+	return fakeResult[api.NodeDeclaration](s.f, "Declaration", id)
 }
 func (s session) ResolveConflict(_ ctx, id string, r api.ConflictResolution) (api.NodeDeclaration, error) {
-	return answer[api.NodeDeclaration](s.f, "ResolveConflict", id, r)
+	return fakeResult[api.NodeDeclaration](s.f, "ResolveConflict", id, r)
 }
 func (s session) NodeBriefing(_ ctx, id string) (resource.Briefing, error) {
-	return answer[resource.Briefing](s.f, "NodeBriefing", id)
+	return fakeResult[resource.Briefing](s.f, "NodeBriefing", id)
 }
 func (s session) SendCommand(_ ctx, id string, v api.CommandKind) (api.NodeCommand, error) {
-	return answer[api.NodeCommand](s.f, "SendCommand", id, v)
+	return fakeResult[api.NodeCommand](s.f, "SendCommand", id, v)
 }
 func (s session) LinkKey(ctx) (api.LinkKey, error) {
-	return answer[api.LinkKey](s.f, "LinkKey")
+	return fakeResult[api.LinkKey](s.f, "LinkKey")
 }
 func (s session) AddProvider(_ ctx, n api.AddProviderRequest) (api.Provider, error) {
-	return answer[api.Provider](s.f, "AddProvider", n)
+	return fakeResult[api.Provider](s.f, "AddProvider", n)
 }
 func (s session) Providers(ctx) ([]api.Provider, error) {
-	return answer[[]api.Provider](s.f, "Providers")
+	return fakeResult[[]api.Provider](s.f, "Providers")
 }
-func (s session) RemoveProvider(_ ctx, name string) error { return s.f.note("RemoveProvider", name) }
+func (s session) RemoveProvider(_ ctx, name string) error {
+	return s.f.recordCall("RemoveProvider", name)
+}
 
 func (s session) SetSecret(_ ctx, name string, v api.SecretValue) (api.Secret, error) {
-	return answer[api.Secret](s.f, "SetSecret", name, v)
+	return fakeResult[api.Secret](s.f, "SetSecret", name, v)
 }
 
 func (s session) Secrets(_ ctx) ([]api.Secret, error) {
-	return answer[[]api.Secret](s.f, "Secrets")
+	return fakeResult[[]api.Secret](s.f, "Secrets")
 }
 
 func (s session) RemoveSecret(_ ctx, name string) error {
-	return s.f.note("RemoveSecret", name)
+	return s.f.recordCall("RemoveSecret", name)
 }
 func (s session) GrantNode(_ ctx, id string, n api.CreateGrantRequest) (api.Grant, error) {
-	return answer[api.Grant](s.f, "GrantNode", id, n)
+	return fakeResult[api.Grant](s.f, "GrantNode", id, n)
 }
 func (s session) Claims(_ ctx, f api.ClaimFilter) ([]api.Claim, error) {
-	return answer[[]api.Claim](s.f, "Claims", f)
+	return fakeResult[[]api.Claim](s.f, "Claims", f)
 }
 func (s session) Claim(_ ctx, id string, w api.ClaimWait) (api.Claim, error) {
-	return answer[api.Claim](s.f, "Claim", id, w)
+	return fakeResult[api.Claim](s.f, "Claim", id, w)
 }
 func (s session) AddClaim(_ ctx, n api.CreateClaimRequest) (api.Claim, error) {
-	return answer[api.Claim](s.f, "AddClaim", n)
+	return fakeResult[api.Claim](s.f, "AddClaim", n)
 }
 func (s session) RenewClaim(_ ctx, id string, r api.ClaimRenewal) (api.Claim, error) {
-	return answer[api.Claim](s.f, "RenewClaim", id, r)
+	return fakeResult[api.Claim](s.f, "RenewClaim", id, r)
 }
 func (s session) ReleaseClaim(_ ctx, id string) (api.Claim, error) {
-	return answer[api.Claim](s.f, "ReleaseClaim", id)
+	return fakeResult[api.Claim](s.f, "ReleaseClaim", id)
 }
 func (s session) BreakClaim(_ ctx, id string, b api.ClaimBreak) (api.Claim, error) {
-	return answer[api.Claim](s.f, "BreakClaim", id, b)
+	return fakeResult[api.Claim](s.f, "BreakClaim", id, b)
 }
 func (s session) NodeGrants(_ ctx, id string) ([]api.Grant, error) {
-	return answer[[]api.Grant](s.f, "NodeGrants", id)
+	return fakeResult[[]api.Grant](s.f, "NodeGrants", id)
 }
 func (s session) RevokeGrant(_ ctx, id, provider string) (api.Grant, error) {
-	return answer[api.Grant](s.f, "RevokeGrant", id, provider)
+	return fakeResult[api.Grant](s.f, "RevokeGrant", id, provider)
 }
 func (s session) NodeReport(_ ctx, id string) (api.NodeReport, error) {
-	return answer[api.NodeReport](s.f, "NodeReport", id)
+	return fakeResult[api.NodeReport](s.f, "NodeReport", id)
 }
 func (s session) NodeOwned(_ ctx, id string) (api.NodeOwned, error) {
-	return answer[api.NodeOwned](s.f, "NodeOwned", id)
+	return fakeResult[api.NodeOwned](s.f, "NodeOwned", id)
 }
 func (s session) NodeProfile(_ ctx, id string) (api.NodeProfile, error) {
-	return answer[api.NodeProfile](s.f, "NodeProfile", id)
+	return fakeResult[api.NodeProfile](s.f, "NodeProfile", id)
 }
 func (s session) NodeHealth(_ ctx, id string) (api.NodeHealth, error) {
-	return answer[api.NodeHealth](s.f, "NodeHealth", id)
+	return fakeResult[api.NodeHealth](s.f, "NodeHealth", id)
 }
 func (s session) LinkCertificate(_ ctx, r api.CertificateRequest) (api.Certificate, error) {
-	return answer[api.Certificate](s.f, "LinkCertificate", r)
+	return fakeResult[api.Certificate](s.f, "LinkCertificate", r)
 }
 func (s session) LinkNext(_ ctx, p api.LinkPoll) (api.LinkResponse, error) {
-	return answer[api.LinkResponse](s.f, "LinkNext", p)
+	return fakeResult[api.LinkResponse](s.f, "LinkNext", p)
 }
-func (s session) LinkReport(_ ctx, r resource.Report) error { return s.f.note("LinkReport", r) }
-func (s session) LinkProfile(_ ctx, p api.Profile) error    { return s.f.note("LinkProfile", p) }
+func (s session) LinkReport(_ ctx, r resource.Report) error { return s.f.recordCall("LinkReport", r) }
+func (s session) LinkProfile(_ ctx, p api.Profile) error    { return s.f.recordCall("LinkProfile", p) }
 func (s session) SetLinkOwned(_ ctx, o []resource.Owned) error {
-	return s.f.note("SetLinkOwned", o)
+	return s.f.recordCall("SetLinkOwned", o)
 }
 func (s session) SetLinkHealth(_ ctx, all []api.PlacementHealth) error {
-	return s.f.note("SetLinkHealth", all)
+	return s.f.recordCall("SetLinkHealth", all)
 }
 func (s session) LinkOwned(ctx) ([]resource.Owned, error) {
-	return answer[[]resource.Owned](s.f, "LinkOwned")
+	return fakeResult[[]resource.Owned](s.f, "LinkOwned")
 }
 func (s session) LabelNode(_ ctx, id string, c api.LabelChange) (api.Node, error) {
-	return answer[api.Node](s.f, "LabelNode", id, c)
+	return fakeResult[api.Node](s.f, "LabelNode", id, c)
 }
 func (s session) LabelDisk(_ ctx, id string, c api.LabelChange) (api.NodeDisk, error) {
-	return answer[api.NodeDisk](s.f, "LabelDisk", id, c)
+	return fakeResult[api.NodeDisk](s.f, "LabelDisk", id, c)
 }
 func (s session) SetReservoir(_ ctx, id string, r module.Capacity) (api.Node, error) {
-	return answer[api.Node](s.f, "SetReservoir", id, r)
+	return fakeResult[api.Node](s.f, "SetReservoir", id, r)
 }
 func (s session) NoteNode(_ ctx, id string, n api.Note) (api.Node, error) {
-	return answer[api.Node](s.f, "NoteNode", id, n)
+	return fakeResult[api.Node](s.f, "NoteNode", id, n)
 }
 func (s session) NoteMachine(_ ctx, id string, n api.Note) (api.Machine, error) {
-	return answer[api.Machine](s.f, "NoteMachine", id, n)
+	return fakeResult[api.Machine](s.f, "NoteMachine", id, n)
 }
 func (s session) Disks(ctx) ([]api.NodeDisk, error) {
-	return answer[[]api.NodeDisk](s.f, "Disks")
+	return fakeResult[[]api.NodeDisk](s.f, "Disks")
 }
-func (s session) LinkHardware(_ ctx, h api.Hardware) error { return s.f.note("LinkHardware", h) }
+func (s session) LinkHardware(_ ctx, h api.Hardware) error { return s.f.recordCall("LinkHardware", h) }
 func (s session) NodeInventory(_ ctx, id string, n int64) (api.Collection, error) {
-	return answer[api.Collection](s.f, "NodeInventory", id, n)
+	return fakeResult[api.Collection](s.f, "NodeInventory", id, n)
 }
 func (s session) NodeInventories(_ ctx, id string) ([]api.Collection, error) {
-	return answer[[]api.Collection](s.f, "NodeInventories", id)
+	return fakeResult[[]api.Collection](s.f, "NodeInventories", id)
 }
 func (s session) DiffInventory(_ ctx, id string, from, to int64) (api.HardwareDiff, error) {
-	return answer[api.HardwareDiff](s.f, "DiffInventory", id, from, to)
+	return fakeResult[api.HardwareDiff](s.f, "DiffInventory", id, from, to)
 }
 func (s session) UnadoptedMachines(ctx) ([]api.UnadoptedMachine, error) {
-	return answer[[]api.UnadoptedMachine](s.f, "UnadoptedMachines")
+	return fakeResult[[]api.UnadoptedMachine](s.f, "UnadoptedMachines")
 }
 func (s session) UnadoptedDisks(ctx) ([]api.UnadoptedDisk, error) {
-	return answer[[]api.UnadoptedDisk](s.f, "UnadoptedDisks")
+	return fakeResult[[]api.UnadoptedDisk](s.f, "UnadoptedDisks")
 }
 func (s session) AdoptDisk(_ ctx, id string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
-	return answer[api.AdoptedDisk](s.f, "AdoptDisk", id, a)
+	return fakeResult[api.AdoptedDisk](s.f, "AdoptDisk", id, a)
 }
 func (s session) FirmwareMinimums(ctx) ([]api.FirmwareMinimum, error) {
-	return answer[[]api.FirmwareMinimum](s.f, "FirmwareMinimums")
+	return fakeResult[[]api.FirmwareMinimum](s.f, "FirmwareMinimums")
 }
 func (s session) SetFirmwareMinimum(_ ctx, m api.FirmwareMinimum) (api.FirmwareMinimum, error) {
-	return answer[api.FirmwareMinimum](s.f, "SetFirmwareMinimum", m)
+	return fakeResult[api.FirmwareMinimum](s.f, "SetFirmwareMinimum", m)
 }
 func (s session) RemoveFirmwareMinimum(_ ctx, vendor, part string) error {
-	return s.f.note("RemoveFirmwareMinimum", vendor, part)
+	return s.f.recordCall("RemoveFirmwareMinimum", vendor, part)
 }

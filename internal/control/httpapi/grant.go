@@ -15,21 +15,23 @@ func (a *API) registerGrantRoutes() {
 		ID       string `path:"id" maxLength:"64"`
 		Provider string `path:"provider" maxLength:"64"`
 	}
-	add(a, op{method: post, path: "/v1/providers", id: "add-provider", summary: "Add a grant provider and the credential used to create grants", acts: may(api.ActProviderManage), status: 201},
+	handleJSON(a, op{method: post, path: "/v1/providers", id: "add-provider", summary: "Add a grant provider and the credential used to create grants", actions: anyOf(api.ActProviderManage), status: 201},
 		func(ctx context.Context, s Session, in *body[api.AddProviderRequest]) (api.Provider, error) {
 			return s.AddProvider(ctx, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/providers", id: "list-providers", summary: "List grant providers", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) ([]api.Provider, error) { return s.Providers(ctx) })
-	do(a, op{method: remove, path: "/v1/providers/{name}", id: "remove-provider", summary: "Delete a provider that has no active grants", acts: may(api.ActProviderManage), status: 204},
+	handleJSON(a, op{method: get, path: "/v1/providers", id: "list-providers", summary: "List grant providers", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *noInput) ([]api.Provider, error) { return s.Providers(ctx) })
+	handleNoContent(a, op{method: remove, path: "/v1/providers/{name}", id: "remove-provider", summary: "Delete a provider that has no active grants", actions: anyOf(api.ActProviderManage), status: 204},
 		func(ctx context.Context, s Session, in *provider) error { return s.RemoveProvider(ctx, in.Name) })
-	add(a, op{method: post, path: "/v1/nodes/{id}/grants", id: "grant-node", summary: "Create a node's own credential at a provider", acts: may(api.ActNodeChange), status: 201},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/grants", id: "grant-node", summary: "Create a node's own credential at a provider", actions: anyOf(api.ActNodeChange), status: 201},
 		func(ctx context.Context, s Session, in *idBody[api.CreateGrantRequest]) (api.Grant, error) {
 			return s.GrantNode(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/grants", id: "list-grants", summary: "List a node's current and past grants", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, in *id) ([]api.Grant, error) { return s.NodeGrants(ctx, in.ID) })
-	add(a, op{method: remove, path: "/v1/nodes/{id}/grants/{provider}", id: "revoke-grant", summary: "Revoke a node's grant at a provider", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: get, path: "/v1/nodes/{id}/grants", id: "list-grants", summary: "List a node's current and past grants", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, in *idInput) ([]api.Grant, error) {
+			return s.NodeGrants(ctx, in.ID)
+		})
+	handleJSON(a, op{method: remove, path: "/v1/nodes/{id}/grants/{provider}", id: "revoke-grant", summary: "Revoke a node's grant at a provider", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *grant) (api.Grant, error) {
 			return s.RevokeGrant(ctx, in.ID, in.Provider)
 		})

@@ -21,59 +21,59 @@ type imageName struct {
 	Name string `path:"ref" maxLength:"128"`
 }
 
-type digest struct {
+type digestInput struct {
 	Digest string `path:"digest" maxLength:"128" doc:"sha256: followed by 64 hex digits"`
 }
 
 // uploadInput has no Body field, so that huma leaves the request body unread for
 // streaming.
-type upload struct {
+type uploadInput struct {
 	Digest string `path:"digest" maxLength:"128" doc:"sha256: followed by 64 hex digits"`
 	r      *http.Request
 }
 
 // Resolve saves the request, whose body is the blob.
-func (u *upload) Resolve(ctx huma.Context) []error {
+func (u *uploadInput) Resolve(ctx huma.Context) []error {
 	u.r, _ = humago.Unwrap(ctx)
 	return nil
 }
 
 // registerImageRoutes registers the routes for images and their blobs.
 func (a *API) registerImageRoutes() {
-	add(a, op{method: get, path: "/v1/images", id: "list-images", summary: "List images", acts: may(api.ActImageRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.Image], error) {
-			return listed(s.Images(ctx))
+	handleJSON(a, op{method: get, path: "/v1/images", id: "list-images", summary: "List images", actions: anyOf(api.ActImageRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.Image], error) {
+			return newList(s.Images(ctx))
 		})
-	add(a, op{method: post, path: "/v1/images", id: "add-image", summary: "Add an image manifest; its blobs must be uploaded first", acts: may(api.ActImageChange), status: http.StatusCreated},
+	handleJSON(a, op{method: post, path: "/v1/images", id: "add-image", summary: "Add an image manifest; its blobs must be uploaded first", actions: anyOf(api.ActImageChange), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.Image]) (api.Image, error) {
 			return s.AddImage(ctx, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/images/{ref}", id: "get-image", summary: "Get an image", acts: may(api.ActImageRead, api.ActBooterFeed)},
+	handleJSON(a, op{method: get, path: "/v1/images/{ref}", id: "get-image", summary: "Get an image", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *imageRef) (api.Image, error) {
 			if strings.HasPrefix(in.Ref, "sha256:") {
 				return s.ImageByDigest(ctx, in.Ref)
 			}
 			return s.Image(ctx, in.Ref)
 		})
-	do(a, op{method: remove, path: "/v1/images/{ref}", id: "remove-image", summary: "Remove an image by name", acts: may(api.ActImageChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/images/{ref}", id: "remove-image", summary: "Remove an image by name", actions: anyOf(api.ActImageChange)},
 		func(ctx context.Context, s Session, in *imageName) error { return s.RemoveImage(ctx, in.Name) })
-	stream(a, op{method: head, path: "/v1/blobs/{digest}", id: "has-blob", summary: "Check whether a blob exists", acts: may(api.ActImageRead, api.ActBooterFeed)},
-		func(ctx context.Context, s Session, in *digest) (func(huma.Context), error) {
+	handleStream(a, op{method: head, path: "/v1/blobs/{digest}", id: "has-blob", summary: "Check whether a blob exists", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
+		func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
 			has, err := s.HasBlob(ctx, in.Digest)
 			if err == nil && !has {
 				err = api.Problemf(api.CodeNotFound, "no blob %s", in.Digest)
 			}
 			return func(ctx huma.Context) { ctx.SetStatus(http.StatusOK) }, err
 		})
-	do(a, op{method: put, path: "/v1/blobs/{digest}", id: "put-blob", summary: "Upload a blob", acts: may(api.ActImageChange), body: "application/octet-stream"},
-		func(ctx context.Context, s Session, in *upload) error {
+	handleNoContent(a, op{method: put, path: "/v1/blobs/{digest}", id: "put-blob", summary: "Upload a blob", actions: anyOf(api.ActImageChange), body: "application/octet-stream"},
+		func(ctx context.Context, s Session, in *uploadInput) error {
 			if in.r.ContentLength <= 0 {
 				return api.Invalid("Content-Length", "is required and must be greater than 0")
 			}
 			return s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
 		})
-	stream(a, op{method: get, path: "/v1/blobs/{digest}", id: "get-blob", summary: "Download a blob", acts: may(api.ActImageRead, api.ActBooterFeed)},
-		func(ctx context.Context, s Session, in *digest) (func(huma.Context), error) {
+	handleStream(a, op{method: get, path: "/v1/blobs/{digest}", id: "get-blob", summary: "Download a blob", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
+		func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
 			blob, err := s.Blob(ctx, in.Digest)
 			if err != nil {
 				return nil, err

@@ -24,31 +24,31 @@ type (
 
 // registerInventoryRoutes registers the routes of api.InventoryService.
 func (a *API) registerInventoryRoutes() {
-	add(a, op{method: get, path: "/v1/nodes/{id}/inventory", id: "get-inventory", summary: "Get a machine's hardware inventory and firmware warnings", acts: may(api.ActNodeRead)},
+	handleJSON(a, op{method: get, path: "/v1/nodes/{id}/inventory", id: "get-inventory", summary: "Get a machine's hardware inventory and firmware warnings", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *collectionQuery) (api.Collection, error) {
 			return s.NodeInventory(ctx, in.ID, in.Number)
 		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/inventories", id: "list-inventories", summary: "List a machine's inventory collections by node ID or server UUID, newest first", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, in *id) (list[api.Collection], error) {
-			return listed(s.NodeInventories(ctx, in.ID))
+	handleJSON(a, op{method: get, path: "/v1/nodes/{id}/inventories", id: "list-inventories", summary: "List a machine's inventory collections by node ID or server UUID, newest first", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, in *idInput) (list[api.Collection], error) {
+			return newList(s.NodeInventories(ctx, in.ID))
 		})
-	add(a, op{method: get, path: "/v1/nodes/{id}/inventory-diff", id: "diff-inventory", summary: "Compare two inventory collections", acts: may(api.ActNodeRead)},
+	handleJSON(a, op{method: get, path: "/v1/nodes/{id}/inventory-diff", id: "diff-inventory", summary: "Compare two inventory collections", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *diffQuery) (api.HardwareDiff, error) {
 			return s.DiffInventory(ctx, in.ID, in.From, in.To)
 		})
-	add(a, op{method: get, path: "/v1/inventory/machines", id: "list-unadopted-machines", summary: "List known machines that are not part of the fleet", acts: may(api.ActMachineRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.UnadoptedMachine], error) {
-			return listed(s.UnadoptedMachines(ctx))
+	handleJSON(a, op{method: get, path: "/v1/inventory/machines", id: "list-unadopted-machines", summary: "List known machines that are not part of the fleet", actions: anyOf(api.ActMachineRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.UnadoptedMachine], error) {
+			return newList(s.UnadoptedMachines(ctx))
 		})
-	add(a, op{method: get, path: "/v1/firmware-minimums", id: "list-firmware-minimums", summary: "List minimum firmware versions", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.FirmwareMinimum], error) {
-			return listed(s.FirmwareMinimums(ctx))
+	handleJSON(a, op{method: get, path: "/v1/firmware-minimums", id: "list-firmware-minimums", summary: "List minimum firmware versions", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.FirmwareMinimum], error) {
+			return newList(s.FirmwareMinimums(ctx))
 		})
-	add(a, op{method: put, path: "/v1/firmware-minimums", id: "set-firmware-minimum", summary: "Set the version below which a part's firmware causes a warning", acts: may(api.ActPolicyChange)},
+	handleJSON(a, op{method: put, path: "/v1/firmware-minimums", id: "set-firmware-minimum", summary: "Set the version below which a part's firmware causes a warning", actions: anyOf(api.ActPolicyChange)},
 		func(ctx context.Context, s Session, in *body[api.FirmwareMinimum]) (api.FirmwareMinimum, error) {
 			return s.SetFirmwareMinimum(ctx, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/firmware-minimums", id: "remove-firmware-minimum", summary: "Delete a part's minimum firmware version", acts: may(api.ActPolicyChange), status: 204},
+	handleNoContent(a, op{method: remove, path: "/v1/firmware-minimums", id: "remove-firmware-minimum", summary: "Delete a part's minimum firmware version", actions: anyOf(api.ActPolicyChange), status: 204},
 		func(ctx context.Context, s Session, in *firmwareQuery) error {
 			return s.RemoveFirmwareMinimum(ctx, in.Vendor, in.Part)
 		})

@@ -10,14 +10,14 @@ import (
 
 // huma keeps only an error's text and reports its location as "body". fieldMarker
 // embeds the field name in the text, so that it can be recovered.
-const mark = "\x1f"
+const fieldMarker = "\x1f"
 
-func marked(field, format string, args ...any) error {
-	return errors.New(mark + field + mark + fmt.Sprintf(format, args...))
+func markedError(field, format string, args ...any) error {
+	return errors.New(fieldMarker + field + fieldMarker + fmt.Sprintf(format, args...))
 }
 
 func splitMark(s string) (field, msg string, ok bool) {
-	parts := strings.SplitN(s, mark, 3)
+	parts := strings.SplitN(s, fieldMarker, 3)
 	if len(parts) != 3 || parts[0] != "" {
 		return "", "", false
 	}
@@ -40,23 +40,23 @@ func unmarshalStrict(data []byte, v any) error {
 		return errors.New("must be UTF-8")
 	}
 	if into, first := v.(*any); first {
-		p := parser{data: data}
-		parsed, err := p.document()
+		p := strictParser{data: data}
+		parsed, err := p.parseDocument()
 		if err != errNotJSON {
 			*into = parsed
 			return err
 		}
 	}
 	if err := json.Unmarshal(data, v); err != nil {
-		return explain(err)
+		return describeDecodeError(err)
 	}
 	return nil
 }
 
-func explain(err error) error {
+func describeDecodeError(err error) error {
 	var wrongType *json.UnmarshalTypeError
 	if errors.As(err, &wrongType) && wrongType.Field != "" {
-		return marked(wrongType.Field, "cannot be a %s", strings.SplitN(wrongType.Value, " ", 2)[0])
+		return markedError(wrongType.Field, "cannot be a %s", strings.SplitN(wrongType.Value, " ", 2)[0])
 	}
 	var syntax *json.SyntaxError
 	if errors.As(err, &syntax) {
@@ -66,7 +66,7 @@ func explain(err error) error {
 }
 
 // A parserLevel is an object or array that encloses the current value.
-type level struct {
+type parserLevel struct {
 	object bool
 	name   string // current key
 	index  int    // current index
@@ -74,18 +74,18 @@ type level struct {
 
 // A strictParser parses JSON in one pass and reports the path of each rejected value.
 // It leaves syntax errors for encoding/json to describe.
-type parser struct {
+type strictParser struct {
 	data   []byte
-	at     int
-	in     []level
+	offset int
+	stack  []parserLevel
 	values int
 }
 
 var errNotJSON = errors.New("not JSON")
 
-func (p *parser) document() (any, error) {
-	v, err := p.value()
-	if p.next(); err == nil && p.at < len(p.data) {
+func (p *strictParser) parseDocument() (any, error) {
+	v, err := p.parseValue()
+	if p.peek(); err == nil && p.offset < len(p.data) {
 		return nil, errNotJSON
 	}
 	return v, err
@@ -93,9 +93,9 @@ func (p *parser) document() (any, error) {
 
 // peek skips whitespace and returns the next byte. It returns 0 at the end of input or
 // at a NUL, neither of which starts a value.
-func (p *parser) next() byte {
-	for ; p.at < len(p.data); p.at++ {
-		switch c := p.data[p.at]; c {
+func (p *strictParser) peek() byte {
+	for ; p.offset < len(p.data); p.offset++ {
+		switch c := p.data[p.offset]; c {
 		case ' ', '\t', '\r', '\n':
 		default:
 			return c
@@ -105,124 +105,124 @@ func (p *parser) next() byte {
 }
 
 // consume skips the next byte if it is c, and reports whether it was.
-func (p *parser) takes(c byte) bool {
-	if p.next() != c {
+func (p *strictParser) consume(c byte) bool {
+	if p.peek() != c {
 		return false
 	}
-	p.at++
+	p.offset++
 	return true
 }
 
 // inSysinfo reports whether the parser is inside a machine's sysinfo. The API does not
 // validate sysinfo against a schema, so its values are not retained.
-func (p *parser) opaque() bool { return len(p.in) > 0 && p.in[0].name == "sysinfo" }
+func (p *strictParser) inSysinfo() bool { return len(p.stack) > 0 && p.stack[0].name == "sysinfo" }
 
-func (p *parser) value() (any, error) {
-	c := p.next()
+func (p *strictParser) parseValue() (any, error) {
+	c := p.peek()
 	if c == 0 {
 		return nil, errNotJSON
 	}
 	if p.values++; p.values > maxValues {
-		return nil, marked(place(p.in[:min(len(p.in), 1)]), "contains more than %d values", maxValues)
+		return nil, markedError(fieldPath(p.stack[:min(len(p.stack), 1)]), "contains more than %d values", maxValues)
 	}
 	switch c {
 	case '{', '[':
-		if len(p.in) >= maxDepth {
-			return nil, marked(place(p.in[:1]), "is nested more than %d levels deep", maxDepth)
+		if len(p.stack) >= maxDepth {
+			return nil, markedError(fieldPath(p.stack[:1]), "is nested more than %d levels deep", maxDepth)
 		}
-		p.at++
-		p.in = append(p.in, level{object: c == '{'})
-		defer func() { p.in = p.in[:len(p.in)-1] }()
+		p.offset++
+		p.stack = append(p.stack, parserLevel{object: c == '{'})
+		defer func() { p.stack = p.stack[:len(p.stack)-1] }()
 		if c == '{' {
-			return p.object()
+			return p.parseObject()
 		}
-		return p.array()
+		return p.parseArray()
 	case '"':
-		s, err := p.text()
+		s, err := p.parseString()
 		if err == nil && strings.ContainsRune(s, 0) {
-			err = marked(place(p.in), "may not contain NUL")
+			err = markedError(fieldPath(p.stack), "may not contain NUL")
 		}
 		return s, err
 	}
-	return p.literal()
+	return p.parseLiteral()
 }
 
-func (p *parser) object() (any, error) {
+func (p *strictParser) parseObject() (any, error) {
 	all := map[string]any{}
-	if p.takes('}') {
+	if p.consume('}') {
 		return all, nil
 	}
 	for {
-		if p.next() != '"' {
+		if p.peek() != '"' {
 			return nil, errNotJSON
 		}
-		name, err := p.text()
+		name, err := p.parseString()
 		if err != nil {
 			return nil, err
 		}
-		top := len(p.in) - 1
-		p.in[top].name = name
+		top := len(p.stack) - 1
+		p.stack[top].name = name
 		if strings.ContainsRune(name, 0) {
-			return nil, marked(strings.ReplaceAll(place(p.in), "\x00", `\0`), "may not contain NUL")
+			return nil, markedError(strings.ReplaceAll(fieldPath(p.stack), "\x00", `\0`), "may not contain NUL")
 		}
 		if _, twice := all[name]; twice {
-			return nil, marked(place(p.in), "appears more than once")
+			return nil, markedError(fieldPath(p.stack), "appears more than once")
 		}
-		if !p.takes(':') {
+		if !p.consume(':') {
 			return nil, errNotJSON
 		}
-		v, err := p.value()
+		v, err := p.parseValue()
 		if err != nil {
 			return nil, err
 		}
-		if top == 0 || !p.opaque() {
+		if top == 0 || !p.inSysinfo() {
 			all[name] = v
 		}
-		if p.takes('}') {
+		if p.consume('}') {
 			return all, nil
 		}
-		if !p.takes(',') {
+		if !p.consume(',') {
 			return nil, errNotJSON
 		}
 	}
 }
 
-func (p *parser) array() (any, error) {
+func (p *strictParser) parseArray() (any, error) {
 	all := []any{}
-	if p.takes(']') {
+	if p.consume(']') {
 		return all, nil
 	}
 	for {
-		v, err := p.value()
+		v, err := p.parseValue()
 		if err != nil {
 			return nil, err
 		}
-		if !p.opaque() {
+		if !p.inSysinfo() {
 			all = append(all, v)
 		}
-		p.in[len(p.in)-1].index++
-		if p.takes(']') {
+		p.stack[len(p.stack)-1].index++
+		if p.consume(']') {
 			return all, nil
 		}
-		if !p.takes(',') {
+		if !p.consume(',') {
 			return nil, errNotJSON
 		}
 	}
 }
 
 // parseString parses a string, leaving escapes to encoding/json.
-func (p *parser) text() (s string, err error) {
-	from, plain := p.at, true
-	for p.at++; p.at < len(p.data); p.at++ {
-		switch c := p.data[p.at]; {
+func (p *strictParser) parseString() (s string, err error) {
+	from, plain := p.offset, true
+	for p.offset++; p.offset < len(p.data); p.offset++ {
+		switch c := p.data[p.offset]; {
 		case c == '\\':
 			plain = false
-			p.at++
+			p.offset++
 		case c < ' ':
 			return "", errNotJSON
 		case c == '"':
-			p.at++
-			if whole := p.data[from:p.at]; plain {
+			p.offset++
+			if whole := p.data[from:p.offset]; plain {
 				s = string(whole[1 : len(whole)-1])
 			} else if json.Unmarshal(whole, &s) != nil {
 				err = errNotJSON
@@ -234,19 +234,19 @@ func (p *parser) text() (s string, err error) {
 }
 
 // parseLiteral parses a number, true, false or null.
-func (p *parser) literal() (v any, err error) {
-	from := p.at
-	for p.at < len(p.data) && !strings.ContainsRune(" \t\r\n,:]}", rune(p.data[p.at])) {
-		p.at++
+func (p *strictParser) parseLiteral() (v any, err error) {
+	from := p.offset
+	for p.offset < len(p.data) && !strings.ContainsRune(" \t\r\n,:]}", rune(p.data[p.offset])) {
+		p.offset++
 	}
-	if json.Unmarshal(p.data[from:p.at], &v) != nil {
+	if json.Unmarshal(p.data[from:p.offset], &v) != nil {
 		return nil, errNotJSON
 	}
 	return v, nil
 }
 
 // fieldPath returns the path of the current value, such as allow[1].mac_prefix.
-func place(in []level) string {
+func fieldPath(in []parserLevel) string {
 	var b strings.Builder
 	for _, l := range in {
 		switch {

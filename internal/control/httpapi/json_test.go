@@ -38,7 +38,7 @@ func FuzzParser(f *testing.F) {
 	})
 }
 
-func TestTheParserRefuses(t *testing.T) {
+func TestStrictParserRejections(t *testing.T) {
 	deep := func(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 	for text, want := range map[string]string{
 		`{"a":1,"a":2}`:                                          "a appears more than once",
@@ -58,8 +58,8 @@ func TestTheParserRefuses(t *testing.T) {
 	} {
 		got := ""
 		if err := unmarshalStrict([]byte(text), new(any)); err != nil {
-			field, why, _ := splitMark(err.Error())
-			got = field + " " + why
+			field, reason, _ := splitMark(err.Error())
+			got = field + " " + reason
 		}
 		if got != want {
 			t.Errorf("%.60s: got %q, want %q", text, got, want)

@@ -13,18 +13,18 @@ type keyID struct {
 
 // registerKeyRoutes registers the routes of api.KeyService.
 func (a *API) registerKeyRoutes() {
-	add(a, op{method: get, path: "/v1/keys", id: "list-keys", summary: "List API keys, without their secrets", acts: may(api.ActKeyRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.APIKey], error) {
-			return listed(s.Keys(ctx))
+	handleJSON(a, op{method: get, path: "/v1/keys", id: "list-keys", summary: "List API keys, without their secrets", actions: anyOf(api.ActKeyRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.APIKey], error) {
+			return newList(s.Keys(ctx))
 		})
-	add(a, op{method: post, path: "/v1/keys", id: "create-key", summary: "Create an API key; the secret is returned only once", acts: may(api.ActKeyManage), status: http.StatusCreated},
+	handleJSON(a, op{method: post, path: "/v1/keys", id: "create-key", summary: "Create an API key; the secret is returned only once", actions: anyOf(api.ActKeyManage), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.CreateKeyRequest]) (api.CreatedKey, error) {
 			return s.CreateKey(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/keys/{id}/rotate", id: "rotate-key", summary: "Rotate an API key; the new secret is returned only once", acts: may(api.ActKeyManage)},
+	handleJSON(a, op{method: post, path: "/v1/keys/{id}/rotate", id: "rotate-key", summary: "Rotate an API key; the new secret is returned only once", actions: anyOf(api.ActKeyManage)},
 		func(ctx context.Context, s Session, in *idBody[api.KeyRotation]) (api.CreatedKey, error) {
 			return s.RotateKey(ctx, in.ID, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/keys/{id}", id: "revoke-key", summary: "Revoke an API key", acts: may(api.ActKeyManage)},
+	handleNoContent(a, op{method: remove, path: "/v1/keys/{id}", id: "revoke-key", summary: "Revoke an API key", actions: anyOf(api.ActKeyManage)},
 		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeKey(ctx, in.ID) })
 }

@@ -22,17 +22,17 @@ const (
 // Limit on concurrent anonymous bodies above largeBody bytes, to bound memory. Smaller
 // requests are not affected.
 const (
-	largeBody   = 64 << 10
-	largeAtOnce = 16
+	largeBody               = 64 << 10
+	maxAnonymousLargeBodies = 16
 )
 
 // maxLongPolls limits concurrent long polls. Anonymous machines waiting for approval
 // have a separate limit of the same size, so that they cannot crowd out booters and
 // operators.
-const pollsAtOnce = 4096
+const maxLongPolls = 4096
 
 // maxNodePolls limits concurrent link polls. Each node has one.
-const nodesAtOnce = 16384
+const maxNodePolls = 16384
 
 // bodyTimeout limits the time to read a JSON body.
 const bodyTimeout = 30 * time.Second
@@ -41,24 +41,24 @@ const bodyTimeout = 30 * time.Second
 // but an abandoned one may still be being read. A decoded body takes about six times
 // its size, so few bodies above bodyLimit are allowed in total.
 const (
-	largeOfNode = 2
-	hugeAtOnce  = 6
+	maxLargeBodiesPerNode = 2
+	maxHugeNodeBodies     = 6
 )
 
 // maxHugeOperatorBodies limits concurrent bodies above sysinfoLimit (declarations) from
 // operators and API keys. Further requests are queued.
-const hugeOfPeople = 2
+const maxHugeOperatorBodies = 2
 
 // nodeBodyLimiter counts the large bodies that nodes are sending, so that one
 // misbehaving node can neither exhaust memory nor block other nodes' large requests.
-type bodies struct {
+type nodeBodyLimiter struct {
 	mu    sync.Mutex
 	nodes map[string]int
 	huge  int
 }
 
 // acquire reserves a slot for a large body from a node. size is negative if unknown.
-func (b *bodies) enter(node string, size int64) (leave func(), p *api.Problem) {
+func (b *nodeBodyLimiter) acquire(node string, size int64) (release func(), p *api.Problem) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	huge := 0
@@ -66,10 +66,10 @@ func (b *bodies) enter(node string, size int64) (leave func(), p *api.Problem) {
 		huge = 1
 	}
 	switch {
-	case b.nodes[node] >= largeOfNode:
-		return nil, (*api.Problem)(unavailable("this node has too many large requests in progress; retry shortly"))
-	case b.huge+huge > hugeAtOnce:
-		return nil, (*api.Problem)(unavailable("too many nodes are sending very large requests; retry shortly"))
+	case b.nodes[node] >= maxLargeBodiesPerNode:
+		return nil, (*api.Problem)(unavailableProblem("this node has too many large requests in progress; retry shortly"))
+	case b.huge+huge > maxHugeNodeBodies:
+		return nil, (*api.Problem)(unavailableProblem("too many nodes are sending very large requests; retry shortly"))
 	}
 	b.nodes[node]++
 	b.huge += huge
@@ -84,51 +84,51 @@ func (b *bodies) enter(node string, size int64) (leave func(), p *api.Problem) {
 }
 
 // acquireSlot enforces the concurrency limits on large bodies and long polls.
-func (a *API) place(ctx huma.Context, caller api.Caller) (leave func(), p *api.Problem) {
-	stranger := caller.Operator == "" && caller.KeyID == ""
-	size, limit := sizeOf(ctx), ctx.Operation().MaxBodyBytes-1
+func (a *API) acquireSlot(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
+	anonymous := caller.Operator == "" && caller.KeyID == ""
+	size, limit := contentLength(ctx), ctx.Operation().MaxBodyBytes-1
 	long, _ := ctx.Operation().Metadata[longKey].(bool)
-	var room chan struct{}
-	why := "too many concurrent long polls; retry shortly, or omit wait"
+	var semaphore chan struct{}
+	reason := "too many concurrent long polls; retry shortly, or omit wait"
 	switch {
 	case takesJSON(ctx.Operation()) && size > limit: // reject by Content-Length, without reading
-		return nil, api.Problemf(api.CodeTooLarge, "%s", sentence(http.StatusRequestEntityTooLarge, ""))
+		return nil, api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
 	case takesJSON(ctx.Operation()) && caller.NodeID != "" && limit > largeBody && (size < 0 || size > largeBody):
-		return a.said.enter(caller.NodeID, size)
-	case takesJSON(ctx.Operation()) && stranger && limit > largeBody && (size < 0 || size > largeBody):
-		room, why = a.large, "too many concurrent large requests; retry shortly"
+		return a.nodeBodies.acquire(caller.NodeID, size)
+	case takesJSON(ctx.Operation()) && anonymous && limit > largeBody && (size < 0 || size > largeBody):
+		semaphore, reason = a.anonymousBodies, "too many concurrent large requests; retry shortly"
 	case takesJSON(ctx.Operation()) && limit > sysinfoLimit && (size < 0 || size > sysinfoLimit):
-		return a.turn(ctx.Context())
+		return a.waitForHugeSlot(ctx.Context())
 	case long && caller.NodeID != "":
-		room = a.nodes
-	case !long || !waits(ctx.Query("wait")):
+		semaphore = a.nodePolls
+	case !long || !requestsWait(ctx.Query("wait")):
 		return func() {}, nil
-	case stranger:
-		room = a.strange
+	case anonymous:
+		semaphore = a.anonymousPolls
 	default:
-		room = a.polls
+		semaphore = a.polls
 	}
 	select {
-	case room <- struct{}{}:
-		return func() { <-room }, nil
+	case semaphore <- struct{}{}:
+		return func() { <-semaphore }, nil
 	default:
-		return nil, (*api.Problem)(unavailable(why))
+		return nil, (*api.Problem)(unavailableProblem(reason))
 	}
 }
 
 // waitForHugeSlot queues a huge body from an operator instead of rejecting it, so that
 // declaring many nodes at once succeeds.
-func (a *API) turn(ctx context.Context) (leave func(), p *api.Problem) {
+func (a *API) waitForHugeSlot(ctx context.Context) (release func(), p *api.Problem) {
 	select {
-	case a.huge <- struct{}{}:
-		return func() { <-a.huge }, nil
+	case a.hugeBodies <- struct{}{}:
+		return func() { <-a.hugeBodies }, nil
 	case <-ctx.Done():
-		return nil, (*api.Problem)(unavailable("the request was canceled while it was queued"))
+		return nil, (*api.Problem)(unavailableProblem("the request was canceled while it was queued"))
 	}
 }
 
 // requestsWait reports whether the wait parameter of a long poll is non-zero.
-func waits(seconds string) bool { return seconds != "" && seconds != "0" }
+func requestsWait(seconds string) bool { return seconds != "" && seconds != "0" }
 
 // takesJSON reports whether o has a JSON body. Blob uploads do not, and have no size
 // limit.
@@ -138,7 +138,7 @@ func takesJSON(o *huma.Operation) bool {
 
 // contentLength returns the request's declared body size, or a negative value if it is
 // unknown.
-func sizeOf(ctx huma.Context) int64 {
+func contentLength(ctx huma.Context) int64 {
 	r, _ := humago.Unwrap(ctx)
 	return r.ContentLength
 }

@@ -12,7 +12,7 @@ import (
 
 // TestNodeLargeBodiesAreLimited checks that a node can send only two large bodies at
 // once, so that it cannot exhaust memory before the rate limit applies.
-func TestLargeBodiesOfANode(t *testing.T) {
+func TestNodeLargeBodiesAreLimited(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	const at = "/v1/link/report"
 	report := func(bytes int) string {
@@ -52,9 +52,9 @@ func TestLargeBodiesOfANode(t *testing.T) {
 
 // TestOperatorHugeBodiesAreQueued checks that two huge bodies are read at once, and
 // that others wait instead of being rejected.
-func TestHugeBodiesOfPeople(t *testing.T) { synctest.Test(t, hugeBodiesOfPeople) }
+func TestOperatorHugeBodiesAreQueued(t *testing.T) { synctest.Test(t, testOperatorHugeBodies) }
 
-func hugeBodiesOfPeople(t *testing.T) {
+func testOperatorHugeBodies(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	const at = "/v1/nodes/n1/declaration"
 	done := map[*io.PipeWriter]chan int{}

@@ -24,38 +24,38 @@ type ownedList struct {
 
 // registerLinkRoutes registers the routes that an agent calls with its node certificate.
 func (a *API) registerLinkRoutes() {
-	add(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Issue or renew a node certificate", acts: may(api.ActLinkCertificate), limit: loginLimit},
+	handleJSON(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Issue or renew a node certificate", actions: anyOf(api.ActLinkCertificate), limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.CertificateRequest]) (api.Certificate, error) {
 			return s.LinkCertificate(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for a new declaration or command", acts: may(api.ActLink), long: true, lenient: true, limit: loginLimit},
+	handleJSON(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for a new declaration or command", actions: anyOf(api.ActLink), long: true, lenient: true, limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.LinkPoll]) (api.LinkResponse, error) {
 			return s.LinkNext(ctx, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/link/key", id: "link-key", summary: "Get the next agent key after a rekey command", acts: may(api.ActLink)},
-		func(ctx context.Context, s Session, _ *nothing) (api.LinkKey, error) { return s.LinkKey(ctx) })
-	do(a, op{method: post, path: "/v1/link/report", id: "link-report", summary: "Report the result of an apply", acts: may(api.ActLink), lenient: true, limit: mirrorLimit},
+	handleJSON(a, op{method: post, path: "/v1/link/key", id: "link-key", summary: "Get the next agent key after a rekey command", actions: anyOf(api.ActLink)},
+		func(ctx context.Context, s Session, _ *noInput) (api.LinkKey, error) { return s.LinkKey(ctx) })
+	handleNoContent(a, op{method: post, path: "/v1/link/report", id: "link-report", summary: "Report the result of an apply", actions: anyOf(api.ActLink), lenient: true, limit: mirrorLimit},
 		func(ctx context.Context, s Session, in *body[resource.Report]) error {
 			return s.LinkReport(ctx, in.Body)
 		})
-	do(a, op{method: put, path: "/v1/link/profile", id: "link-profile", summary: "Report the machine's profile", acts: may(api.ActLink), lenient: true, limit: profileLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/profile", id: "link-profile", summary: "Report the machine's profile", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
 		func(ctx context.Context, s Session, in *body[api.Profile]) error {
 			return s.LinkProfile(ctx, in.Body)
 		})
-	do(a, op{method: put, path: "/v1/link/hardware", id: "link-hardware", summary: "Report the machine's hardware inventory", acts: may(api.ActLink), lenient: true, limit: profileLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/hardware", id: "link-hardware", summary: "Report the machine's hardware inventory", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
 		func(ctx context.Context, s Session, in *body[api.Hardware]) error {
 			return s.LinkHardware(ctx, in.Body)
 		})
-	do(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Replace the stored list of resources that the agent manages", acts: may(api.ActLink), lenient: true, limit: mirrorLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Replace the stored list of resources that the agent manages", actions: anyOf(api.ActLink), lenient: true, limit: mirrorLimit},
 		func(ctx context.Context, s Session, in *body[ownedList]) error {
 			return s.SetLinkOwned(ctx, in.Body.Owned)
 		})
-	do(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Replace the results of all placement health checks", acts: may(api.ActLink), lenient: true, limit: profileLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Replace the results of all placement health checks", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
 		func(ctx context.Context, s Session, in *body[healthList]) error {
 			return s.SetLinkHealth(ctx, in.Body.Health)
 		})
-	add(a, op{method: get, path: "/v1/link/owned", id: "link-owned", summary: "Get the stored list of managed resources, to recover lost agent state", acts: may(api.ActLink)},
-		func(ctx context.Context, s Session, _ *nothing) (ownedList, error) {
+	handleJSON(a, op{method: get, path: "/v1/link/owned", id: "link-owned", summary: "Get the stored list of managed resources, to recover lost agent state", actions: anyOf(api.ActLink)},
+		func(ctx context.Context, s Session, _ *noInput) (ownedList, error) {
 			owned, err := s.LinkOwned(ctx)
 			return ownedList{owned}, err
 		})

@@ -29,36 +29,36 @@ type sharedValue struct {
 
 // registerMachineRoutes registers the routes of api.MachineService.
 func (a *API) registerMachineRoutes() {
-	add(a, op{method: get, path: "/v1/machines", id: "list-machines", summary: "List machines, both registered and blocked by a conflict", acts: may(api.ActMachineRead)},
+	handleJSON(a, op{method: get, path: "/v1/machines", id: "list-machines", summary: "List machines, both registered and blocked by a conflict", actions: anyOf(api.ActMachineRead)},
 		func(ctx context.Context, s Session, in *machineQuery) (list[api.Machine], error) {
 			ms, err := s.Machines(ctx, api.MachineFilter{State: api.MachineState(in.State), After: in.After, Limit: in.Limit})
-			return paged(ms, in.Limit, func(m api.Machine) string { return m.ID }, err)
+			return newPage(ms, in.Limit, func(m api.Machine) string { return m.ID }, err)
 		})
-	add(a, op{method: get, path: "/v1/machines/{id}", id: "get-machine", summary: "Get a machine with its identity evidence and conflicts", acts: may(api.ActMachineRead)},
+	handleJSON(a, op{method: get, path: "/v1/machines/{id}", id: "get-machine", summary: "Get a machine with its identity evidence and conflicts", actions: anyOf(api.ActMachineRead)},
 		func(ctx context.Context, s Session, in *machineID) (api.Machine, error) {
 			return s.Machine(ctx, in.ID)
 		})
-	add(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "transition-machine", summary: "Resolve a conflict: accept, separate, move-nic or forget", acts: may(api.ActMachineChange)},
+	handleJSON(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "transition-machine", summary: "Resolve a conflict: accept, separate, move-nic or forget", actions: anyOf(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *machineEvent) (api.Machine, error) {
-			e, err := event(lifecycle.Machines, "a machine", in.Event)
+			e, err := parseEvent(lifecycle.Machines, "a machine", in.Event)
 			if err != nil {
 				return api.Machine{}, err
 			}
 			return s.TransitionMachine(ctx, in.ID, e)
 		})
-	add(a, op{method: put, path: "/v1/machines/{id}/note", id: "note-machine", summary: "Set a machine's note; an empty note removes it", acts: may(api.ActMachineChange)},
+	handleJSON(a, op{method: put, path: "/v1/machines/{id}/note", id: "note-machine", summary: "Set a machine's note; an empty note removes it", actions: anyOf(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Machine, error) {
 			return s.NoteMachine(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines share", acts: may(api.ActMachineRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.SharedIdentity], error) {
-			return listed(s.SharedIdentities(ctx))
+	handleJSON(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines share", actions: anyOf(api.ActMachineRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.SharedIdentity], error) {
+			return newList(s.SharedIdentities(ctx))
 		})
-	add(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Stop using a UUID, serial number or MAC address as identity evidence", acts: may(api.ActMachineChange)},
+	handleJSON(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Stop using a UUID, serial number or MAC address as identity evidence", actions: anyOf(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *body[api.SharedIdentity]) (api.SharedIdentity, error) {
 			return s.AddSharedIdentity(ctx, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", summary: "Use a value as identity evidence again", acts: may(api.ActMachineChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", summary: "Use a value as identity evidence again", actions: anyOf(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *sharedValue) error {
 			return s.RemoveSharedIdentity(ctx, api.SharedKind(in.Kind), in.Value)
 		})

@@ -8,14 +8,14 @@ import (
 
 // registerExpectedMachineRoutes registers the routes for imported machines.
 func (a *API) registerExpectedMachineRoutes() {
-	add(a, op{method: get, path: "/v1/expected-machines", id: "list-expected-machines", summary: "List imported machines and their matches", acts: may(api.ActMachineRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.ExpectedMachine], error) {
-			return listed(s.ExpectedMachines(ctx))
+	handleJSON(a, op{method: get, path: "/v1/expected-machines", id: "list-expected-machines", summary: "List imported machines and their matches", actions: anyOf(api.ActMachineRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.ExpectedMachine], error) {
+			return newList(s.ExpectedMachines(ctx))
 		})
-	add(a, op{method: post, path: "/v1/expected-machines", id: "import-machines", summary: "Import a table of expected machines atomically; a dry run reports the result of each row", acts: may(api.ActMachineChange), limit: api.MaxImportBytes},
+	handleJSON(a, op{method: post, path: "/v1/expected-machines", id: "import-machines", summary: "Import a table of expected machines atomically; a dry run reports the result of each row", actions: anyOf(api.ActMachineChange), limit: api.MaxImportBytes},
 		func(ctx context.Context, s Session, in *body[api.MachineImport]) (api.ImportedMachines, error) {
 			return s.ImportMachines(ctx, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/expected-machines/{id}", id: "remove-expected-machine", summary: "Delete an expected machine; a machine that matched it is not affected", acts: may(api.ActMachineChange), status: 204},
-		func(ctx context.Context, s Session, in *id) error { return s.RemoveExpected(ctx, in.ID) })
+	handleNoContent(a, op{method: remove, path: "/v1/expected-machines/{id}", id: "remove-expected-machine", summary: "Delete an expected machine; a machine that matched it is not affected", actions: anyOf(api.ActMachineChange), status: 204},
+		func(ctx context.Context, s Session, in *idInput) error { return s.RemoveExpected(ctx, in.ID) })
 }

@@ -16,7 +16,7 @@ type desiredVersionRequest struct {
 
 // registerModuleRoutes registers the routes of api.ModuleService.
 func (a *API) registerModuleRoutes() {
-	a.moduleSchema()
+	a.patchModuleSchema()
 	type named struct {
 		Name string `path:"name" maxLength:"64"`
 	}
@@ -28,29 +28,29 @@ func (a *API) registerModuleRoutes() {
 		Name string `path:"name" maxLength:"64"`
 		Body desiredVersionRequest
 	}
-	add(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a module version; without a number it gets the next one", acts: may(api.ActPlanChange), limit: module.MaxBytes, status: 201},
+	handleJSON(a, op{method: post, path: "/v1/modules", id: "add-module", summary: "Add a module version; without a number it gets the next one", actions: anyOf(api.ActPlanChange), limit: module.MaxBytes, status: 201},
 		func(ctx context.Context, s Session, in *added) (api.ModuleVersion, error) {
 			return s.AddModule(ctx, api.AddModuleRequest{Module: in.Body, StoreOnly: in.StoreOnly})
 		})
-	add(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each with its desired version or else its newest", acts: may(api.ActPlanRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.ModuleVersion], error) {
-			return listed(s.Modules(ctx))
+	handleJSON(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each with its desired version or else its newest", actions: anyOf(api.ActPlanRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.ModuleVersion], error) {
+			return newList(s.Modules(ctx))
 		})
-	add(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "List all versions of a module, newest first", acts: may(api.ActPlanRead)},
+	handleJSON(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "List all versions of a module, newest first", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *named) (list[api.ModuleVersion], error) {
-			return listed(s.Module(ctx, in.Name))
+			return newList(s.Module(ctx, in.Name))
 		})
-	add(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", summary: "Select a stored version of a module for deployment", acts: may(api.ActPlanChange)},
+	handleJSON(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", summary: "Select a stored version of a module for deployment", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *wanted) (api.ModuleVersion, error) {
 			return s.SetDesiredVersion(ctx, in.Name, in.Body.Version)
 		})
-	do(a, op{method: remove, path: "/v1/modules/{name}", id: "remove-module", summary: "Stop deploying a module; its placements are removed and its versions kept", acts: may(api.ActPlanChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/modules/{name}", id: "remove-module", summary: "Stop deploying a module; its placements are removed and its versions kept", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *named) error { return s.RemoveModule(ctx, in.Name) })
 }
 
 // patchModuleSchema lets each value of a module's needs be a scalar or a list, as its
 // JSON decoder does. The schema is used for both documentation and validation.
-func (a *API) moduleSchema() {
+func (a *API) patchModuleSchema() {
 	all := a.huma.OpenAPI().Components.Schemas
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
 	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{

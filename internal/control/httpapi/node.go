@@ -19,47 +19,47 @@ type commandRequest struct {
 
 // registerNodeRoutes registers the routes of api.NodeService.
 func (a *API) registerNodeRoutes() {
-	add(a, op{method: get, path: "/v1/nodes", id: "list-nodes", summary: "List nodes", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.Node], error) {
-			return listed(s.Nodes(ctx))
+	handleJSON(a, op{method: get, path: "/v1/nodes", id: "list-nodes", summary: "List nodes", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.Node], error) {
+			return newList(s.Nodes(ctx))
 		})
-	add(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Get a node with its disks, placements and claims", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, in *id) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
-	add(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "transition-node", summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Get a node with its disks, placements and claims", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "transition-node", summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *nodeEvent) (api.Node, error) {
-			e, err := event(lifecycle.Nodes, "a node", in.Event)
+			e, err := parseEvent(lifecycle.Nodes, "a node", in.Event)
 			if err != nil {
 				return api.Node{}, err
 			}
 			return s.TransitionNode(ctx, in.ID, e)
 		})
-	add(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", summary: "Remove a node gracefully, optionally keeping its boot records", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", summary: "Remove a node gracefully, optionally keeping its boot records", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.RemoveNodeRequest]) (api.Node, error) {
 			return s.RemoveNode(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/expunge", id: "expunge-node", summary: "Permanently cut a node off from the fleet", acts: may(api.ActExpunge)},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/expunge", id: "expunge-node", summary: "Permanently cut a node off from the fleet", actions: anyOf(api.ActExpunge)},
 		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDetail, error) {
 			return s.ExpungeNode(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/acknowledge-foreign", id: "acknowledge-foreign", summary: "Accept the loss of workloads that muster does not manage", acts: may(api.ActNodeChange)},
-		func(ctx context.Context, s Session, in *id) (api.NodeDetail, error) {
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/acknowledge-foreign", id: "acknowledge-foreign", summary: "Accept the loss of workloads that muster does not manage", actions: anyOf(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) {
 			return s.AcknowledgeForeign(ctx, in.ID)
 		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/hand-over", id: "hand-over", summary: "Put a manually declared node under the control of blueprints", acts: may(api.ActDeclare)},
-		func(ctx context.Context, s Session, in *id) (api.Node, error) { return s.HandOver(ctx, in.ID) })
-	add(a, op{method: patch, path: "/v1/nodes/{id}/labels", id: "label-node", summary: "Set and remove labels of a node", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/hand-over", id: "hand-over", summary: "Put a manually declared node under the control of blueprints", actions: anyOf(api.ActDeclare)},
+		func(ctx context.Context, s Session, in *idInput) (api.Node, error) { return s.HandOver(ctx, in.ID) })
+	handleJSON(a, op{method: patch, path: "/v1/nodes/{id}/labels", id: "label-node", summary: "Set and remove labels of a node", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.Node, error) {
 			return s.LabelNode(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: put, path: "/v1/nodes/{id}/reservoir", id: "set-reservoir", summary: "Withhold capacity of a node from all placements; an empty value releases it", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/reservoir", id: "set-reservoir", summary: "Withhold capacity of a node from all placements; an empty value releases it", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[module.Capacity]) (api.Node, error) {
 			return s.SetReservoir(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: put, path: "/v1/nodes/{id}/note", id: "note-node", summary: "Set a node's note; an empty note removes it", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/note", id: "note-node", summary: "Set a node's note; an empty note removes it", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Node, error) {
 			return s.NoteNode(ctx, in.ID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/nodes/{id}/commands", id: "send-command", summary: "Send a command to a node's agent (report_now, rekey, retire, reboot, reboot_drained)", acts: may(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/commands", id: "send-command", summary: "Send a command to a node's agent (report_now, rekey, retire, reboot, reboot_drained)", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[commandRequest]) (api.NodeCommand, error) {
 			return s.SendCommand(ctx, in.ID, in.Body.Kind)
 		})

@@ -15,7 +15,7 @@ import (
 
 // TestDocumentListsAllStates checks that the state filters in the document match the
 // states in package api.
-func TestStatesInTheDocument(t *testing.T) {
+func TestDocumentListsAllStates(t *testing.T) {
 	var d struct {
 		Paths map[string]struct {
 			Get struct {
@@ -56,7 +56,7 @@ func sorted[S ~string](words []S) (out []string) {
 const golden = "../../../docs/openapi.json"
 
 // documentedOperations returns the operations of docs/openapi.json as mux patterns.
-func documented(t *testing.T) (ops []string) {
+func documentedOperations(t *testing.T) (ops []string) {
 	t.Helper()
 	b, err := os.ReadFile(golden)
 	if err != nil {

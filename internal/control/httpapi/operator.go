@@ -18,25 +18,25 @@ type operatorChange struct {
 
 // registerOperatorRoutes registers the routes of api.OperatorService.
 func (a *API) registerOperatorRoutes() {
-	add(a, op{method: post, path: "/v1/login", id: "login", summary: "Exchange a password for a token", acts: may(api.ActLogin), limit: loginLimit},
+	handleJSON(a, op{method: post, path: "/v1/login", id: "login", summary: "Exchange a password for a token", actions: anyOf(api.ActLogin), limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.Login]) (api.Token, error) {
 			return s.Login(ctx, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/operators", id: "list-operators", summary: "List operators", acts: may(api.ActOperatorManage)},
-		func(ctx context.Context, s Session, _ *nothing) (list[api.Operator], error) {
-			return listed(s.Operators(ctx))
+	handleJSON(a, op{method: get, path: "/v1/operators", id: "list-operators", summary: "List operators", actions: anyOf(api.ActOperatorManage)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.Operator], error) {
+			return newList(s.Operators(ctx))
 		})
-	add(a, op{method: post, path: "/v1/operators", id: "create-operator", summary: "Create an operator", acts: may(api.ActOperatorManage), status: http.StatusCreated},
+	handleJSON(a, op{method: post, path: "/v1/operators", id: "create-operator", summary: "Create an operator", actions: anyOf(api.ActOperatorManage), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.CreateOperatorRequest]) (api.Operator, error) {
 			return s.CreateOperator(ctx, in.Body)
 		})
-	add(a, op{method: patch, path: "/v1/operators/{name}", id: "change-operator", summary: "Change an operator's role or password", acts: may(api.ActOperatorManage), limit: loginLimit},
+	handleJSON(a, op{method: patch, path: "/v1/operators/{name}", id: "change-operator", summary: "Change an operator's role or password", actions: anyOf(api.ActOperatorManage), limit: loginLimit},
 		func(ctx context.Context, s Session, in *operatorChange) (api.Operator, error) {
 			return s.ChangeOperator(ctx, in.Name, in.Body)
 		})
-	do(a, op{method: remove, path: "/v1/operators/{name}", id: "remove-operator", summary: "Delete an operator, ending their access immediately", acts: may(api.ActOperatorManage)},
+	handleNoContent(a, op{method: remove, path: "/v1/operators/{name}", id: "remove-operator", summary: "Delete an operator, ending their access immediately", actions: anyOf(api.ActOperatorManage)},
 		func(ctx context.Context, s Session, in *operatorName) error { return s.RemoveOperator(ctx, in.Name) })
-	do(a, op{method: post, path: "/v1/password", id: "change-password", summary: "Change the caller's password and invalidate their tokens", acts: may(api.ActPasswordChange), limit: loginLimit},
+	handleNoContent(a, op{method: post, path: "/v1/password", id: "change-password", summary: "Change the caller's password and invalidate their tokens", actions: anyOf(api.ActPasswordChange), limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.PasswordChange]) error {
 			return s.ChangePassword(ctx, in.Body)
 		})

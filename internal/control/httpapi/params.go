@@ -9,9 +9,9 @@ import (
 
 // Inputs that many routes share.
 type (
-	nothing     struct{}
+	noInput     struct{}
 	body[T any] struct{ Body T }
-	uuid        struct {
+	uuidInput   struct {
 		UUID string `path:"uuid" maxLength:"64"`
 	}
 	uuidBody[T any] struct {
@@ -20,7 +20,7 @@ type (
 	}
 )
 
-type id struct {
+type idInput struct {
 	ID string `path:"id" maxLength:"64"`
 }
 
@@ -35,7 +35,7 @@ type macBody[T any] struct {
 }
 
 // parseEvent returns the operator event named by the last segment of a path.
-func event(on lifecycle.Subject, what, verb string) (api.Event, error) {
+func parseEvent(on lifecycle.Subject, what, verb string) (api.Event, error) {
 	i, ok := lifecycle.ByVerb(on, verb)
 	if !ok {
 		return "", api.Problemf(api.CodeNotFound, "%s has no operator event %q", what, verb)
@@ -50,7 +50,7 @@ type list[T any] struct {
 	Next  string `json:"next,omitempty"`
 }
 
-func listed[T any](items []T, err error) (list[T], error) {
+func newList[T any](items []T, err error) (list[T], error) {
 	if items == nil {
 		items = []T{}
 	}
@@ -58,8 +58,8 @@ func listed[T any](items []T, err error) (list[T], error) {
 }
 
 // newPage returns a list that has a cursor if the page is full.
-func paged[T any](items []T, limit int, key func(T) string, err error) (list[T], error) {
-	l, err := listed(items, err)
+func newPage[T any](items []T, limit int, key func(T) string, err error) (list[T], error) {
+	l, err := newList(items, err)
 	if limit == 0 {
 		limit = 1000
 	}
@@ -69,4 +69,4 @@ func paged[T any](items []T, limit int, key func(T) string, err error) (list[T],
 	return l, err
 }
 
-func seconds(n int) time.Duration { return time.Duration(n) * time.Second }
+func secondsToDuration(n int) time.Duration { return time.Duration(n) * time.Second }

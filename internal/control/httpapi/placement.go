@@ -15,13 +15,13 @@ func (a *API) registerPlacementRoutes() {
 		After  string `query:"after" maxLength:"64"`
 		Limit  int    `query:"limit" minimum:"0" maximum:"1000"`
 	}
-	add(a, op{method: get, path: "/v1/placements", id: "list-placements", summary: "List placements", acts: may(api.ActPlanRead)},
+	handleJSON(a, op{method: get, path: "/v1/placements", id: "list-placements", summary: "List placements", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *filter) (list[api.PlacementRecord], error) {
 			ps, err := s.Placements(ctx, api.PlacementFilter{Node: in.Node, Module: in.Module, State: api.PlacementState(in.State), After: in.After, Limit: in.Limit})
-			return paged(ps, in.Limit, func(p api.PlacementRecord) string { return p.ID }, err)
+			return newPage(ps, in.Limit, func(p api.PlacementRecord) string { return p.ID }, err)
 		})
-	add(a, op{method: get, path: "/v1/placements/{id}", id: "get-placement", summary: "Get a placement and its entry in the target", acts: may(api.ActPlanRead)},
-		func(ctx context.Context, s Session, in *id) (api.PlacementDetail, error) {
+	handleJSON(a, op{method: get, path: "/v1/placements/{id}", id: "get-placement", summary: "Get a placement and its entry in the target", actions: anyOf(api.ActPlanRead)},
+		func(ctx context.Context, s Session, in *idInput) (api.PlacementDetail, error) {
 			return s.Placement(ctx, in.ID)
 		})
 	type moveFilter struct {
@@ -30,19 +30,19 @@ func (a *API) registerPlacementRoutes() {
 		After      string `query:"after" maxLength:"64"`
 		Limit      int    `query:"limit" minimum:"0" maximum:"1000"`
 	}
-	add(a, op{method: get, path: "/v1/moves", id: "list-moves", summary: "List placement moves and their outcomes", acts: may(api.ActPlanRead)},
+	handleJSON(a, op{method: get, path: "/v1/moves", id: "list-moves", summary: "List placement moves and their outcomes", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *moveFilter) (list[api.MoveRecord], error) {
 			vs, err := s.Moves(ctx, api.MoveFilter(*in))
-			return paged(vs, in.Limit, func(v api.MoveRecord) string { return v.ID }, err)
+			return newPage(vs, in.Limit, func(v api.MoveRecord) string { return v.ID }, err)
 		})
 	type hookFilter struct {
 		State string `query:"state" maxLength:"64" doc:"waiting, done or given_up; by default, all"`
 		After string `query:"after" maxLength:"64"`
 		Limit int    `query:"limit" minimum:"0" maximum:"1000"`
 	}
-	add(a, op{method: get, path: "/v1/hook-calls", id: "list-hook-calls", summary: "List webhook calls for lost placements", acts: may(api.ActPlanRead)},
+	handleJSON(a, op{method: get, path: "/v1/hook-calls", id: "list-hook-calls", summary: "List webhook calls for lost placements", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *hookFilter) (list[api.HookCall], error) {
 			cs, err := s.HookCalls(ctx, api.HookFilter{State: api.HookState(in.State), After: in.After, Limit: in.Limit})
-			return paged(cs, in.Limit, func(c api.HookCall) string { return c.ID }, err)
+			return newPage(cs, in.Limit, func(c api.HookCall) string { return c.ID }, err)
 		})
 }

@@ -59,7 +59,7 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 	if msg == "cannot read request body" { // the client disconnected or sent a wrong length
 		code = api.CodeInvalid
 	}
-	p := api.Problemf(code, "%s", sentence(status, msg))
+	p := api.Problemf(code, "%s", problemDetail(status, msg))
 	for _, err := range errs {
 		if err == nil || code == api.CodeInternal || msg == "cannot read request body" {
 			continue
@@ -67,7 +67,7 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 		if len(p.Errors) == maxErrors {
 			break
 		}
-		p.Errors = append(p.Errors, fieldOf(err))
+		p.Errors = append(p.Errors, fieldError(err))
 	}
 	if len(p.Errors) == 0 && code == api.CodeInvalid {
 		p.Errors = []api.FieldError{{Field: "body", Message: msg}}
@@ -75,7 +75,7 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 	return (*Problem)(p)
 }
 
-func sentence(status int, msg string) string {
+func problemDetail(status int, msg string) string {
 	switch status {
 	case http.StatusRequestEntityTooLarge:
 		return "the request body exceeds the limit for this route"
@@ -88,10 +88,10 @@ func sentence(status int, msg string) string {
 	return msg
 }
 
-const missing = "expected required property "
+const missingPropertyPrefix = "expected required property "
 
 // fieldError converts one of huma's errors to a FieldError.
-func fieldOf(err error) api.FieldError {
+func fieldError(err error) api.FieldError {
 	var d huma.ErrorDetailer
 	if !errors.As(err, &d) {
 		return api.FieldError{Field: "body", Message: err.Error()}
@@ -101,7 +101,7 @@ func fieldOf(err error) api.FieldError {
 	if f, m, ok := splitMark(msg); ok {
 		field, msg = "body."+f, m
 	}
-	if rest, ok := strings.CutPrefix(msg, missing); ok {
+	if rest, ok := strings.CutPrefix(msg, missingPropertyPrefix); ok {
 		name, _, _ := strings.Cut(rest, " ")
 		field, msg = field+"."+name, "is required"
 	}
@@ -119,8 +119,8 @@ func fieldOf(err error) api.FieldError {
 
 // toProblem converts a service error to a problem. Internal causes are logged, not
 // returned.
-func (a *API) problemOf(ctx context.Context, err error) *Problem {
-	q, _ := ctx.Value(askedKey{}).(*asked)
+func (a *API) toProblem(ctx context.Context, err error) *Problem {
+	q, _ := ctx.Value(requestInfoKey{}).(*requestInfo)
 	if q != nil {
 		q.err = err
 	}
@@ -132,16 +132,16 @@ func (a *API) problemOf(ctx context.Context, err error) *Problem {
 		}
 		return (*Problem)(p)
 	case a.drain.Err() != nil:
-		return unavailable("muster is shutting down; retry shortly")
+		return unavailableProblem("muster is shutting down; retry shortly")
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return unavailable("the request was canceled or timed out; retry shortly")
+		return unavailableProblem("the request was canceled or timed out; retry shortly")
 	}
 	a.log.Error("request failed", "error", err)
 	return (*Problem)(api.Problemf(api.CodeInternal, "internal error; see the musterd log for the cause"))
 }
 
-func unavailable(why string) *Problem {
-	p := api.Problemf(api.CodeUnavailable, "%s", why)
+func unavailableProblem(reason string) *Problem {
+	p := api.Problemf(api.CodeUnavailable, "%s", reason)
 	p.RetryAfter = 1
 	return (*Problem)(p)
 }
@@ -157,7 +157,7 @@ func writeProblem(w http.ResponseWriter, p *api.Problem) {
 	_ = json.NewEncoder(w).Encode(p) // the client may have disconnected
 }
 
-func (a *API) refuse(ctx huma.Context, p *api.Problem) {
+func (a *API) rejectRequest(ctx huma.Context, p *api.Problem) {
 	for k, vs := range (*Problem)(p).GetHeaders() {
 		for _, v := range vs {
 			ctx.SetHeader(k, v)

@@ -24,36 +24,36 @@ type claimCode struct {
 
 // registerRegistrationRoutes registers the routes of api.RegistrationService.
 func (a *API) registerRegistrationRoutes() {
-	add(a, op{method: get, path: "/v1/registrations", id: "list-registrations", summary: "List registrations", acts: may(api.ActRegistrationRead)},
+	handleJSON(a, op{method: get, path: "/v1/registrations", id: "list-registrations", summary: "List registrations", actions: anyOf(api.ActRegistrationRead)},
 		func(ctx context.Context, s Session, in *registrationQuery) (list[api.Registration], error) {
 			rs, err := s.Registrations(ctx, api.RegistrationFilter{State: api.RegistrationState(in.State), After: in.After, Limit: in.Limit})
-			return paged(rs, in.Limit, func(r api.Registration) string { return r.ServerUUID }, err)
+			return newPage(rs, in.Limit, func(r api.Registration) string { return r.ServerUUID }, err)
 		})
-	add(a, op{method: get, path: "/v1/registrations/{uuid}", id: "get-registration", summary: "Get a registration", acts: may(api.ActRegistrationRead)},
-		func(ctx context.Context, s Session, in *uuid) (api.Registration, error) {
+	handleJSON(a, op{method: get, path: "/v1/registrations/{uuid}", id: "get-registration", summary: "Get a registration", actions: anyOf(api.ActRegistrationRead)},
+		func(ctx context.Context, s Session, in *uuidInput) (api.Registration, error) {
 			return s.Registration(ctx, in.UUID)
 		})
-	add(a, op{method: get, path: "/v1/registrations/{uuid}/history", id: "get-registration-history", summary: "List a machine's past states, even if its registration was deleted", acts: may(api.ActRegistrationRead)},
-		func(ctx context.Context, s Session, in *uuid) (list[api.Period], error) {
-			return listed(s.RegistrationHistory(ctx, in.UUID))
+	handleJSON(a, op{method: get, path: "/v1/registrations/{uuid}/history", id: "get-registration-history", summary: "List a machine's past states, even if its registration was deleted", actions: anyOf(api.ActRegistrationRead)},
+		func(ctx context.Context, s Session, in *uuidInput) (list[api.Period], error) {
+			return newList(s.RegistrationHistory(ctx, in.UUID))
 		})
-	do(a, op{method: remove, path: "/v1/registrations/{uuid}", id: "delete-registration", summary: "Delete a registration; succeeds if it does not exist", acts: may(api.ActRegistrationChange)},
-		func(ctx context.Context, s Session, in *uuid) error { return s.DeleteRegistration(ctx, in.UUID) })
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/approve", id: "approve-machine", summary: "Approve a pending machine if the claim code is its own", acts: may(api.ActRegistrationApprove)},
+	handleNoContent(a, op{method: remove, path: "/v1/registrations/{uuid}", id: "delete-registration", summary: "Delete a registration; succeeds if it does not exist", actions: anyOf(api.ActRegistrationChange)},
+		func(ctx context.Context, s Session, in *uuidInput) error { return s.DeleteRegistration(ctx, in.UUID) })
+	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/approve", id: "approve-machine", summary: "Approve a pending machine if the claim code is its own", actions: anyOf(api.ActRegistrationApprove)},
 		func(ctx context.Context, s Session, in *uuidBody[claimCode]) (api.Registration, error) {
 			return s.ApproveMachine(ctx, in.UUID, in.Body.Code)
 		})
-	add(a, op{method: post, path: "/v1/claim-codes/approve", id: "approve-claim-code", summary: "Approve the pending registration that has this claim code", acts: may(api.ActRegistrationApprove)},
+	handleJSON(a, op{method: post, path: "/v1/claim-codes/approve", id: "approve-claim-code", summary: "Approve the pending registration that has this claim code", actions: anyOf(api.ActRegistrationApprove)},
 		func(ctx context.Context, s Session, in *body[claimCode]) (api.Registration, error) {
 			return s.ApproveCode(ctx, in.Body.Code)
 		})
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/readmit", id: "readmit", summary: "Remove the tombstone of an expunged machine", acts: may(api.ActExpunge)},
-		func(ctx context.Context, s Session, in *uuid) (api.Registration, error) {
+	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/readmit", id: "readmit", summary: "Remove the tombstone of an expunged machine", actions: anyOf(api.ActExpunge)},
+		func(ctx context.Context, s Session, in *uuidInput) (api.Registration, error) {
 			return s.TransitionRegistration(ctx, in.UUID, lifecycle.Readmit)
 		})
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "transition-registration", summary: "Apply an event to a registration (cancel-setup, disable, factory-reset)", acts: may(api.ActRegistrationChange)},
+	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "transition-registration", summary: "Apply an event to a registration (cancel-setup, disable, factory-reset)", actions: anyOf(api.ActRegistrationChange)},
 		func(ctx context.Context, s Session, in *uuidEvent) (api.Registration, error) {
-			e, err := event(lifecycle.Registrations, "a registration", in.Event)
+			e, err := parseEvent(lifecycle.Registrations, "a registration", in.Event)
 			if err != nil {
 				return api.Registration{}, err
 			}

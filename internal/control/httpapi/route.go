@@ -14,7 +14,7 @@ import (
 type op struct {
 	method, path string
 	id, summary  string
-	acts         []api.Action
+	actions      []api.Action
 	limit        int64 // body limit in bytes; 0 means bodyLimit
 	long         bool  // the operation is a long poll
 	lenient      bool  // skip schema validation, so that newer agents can send unknown fields
@@ -22,14 +22,14 @@ type op struct {
 	body         string
 }
 
-func may(acts ...api.Action) []api.Action { return acts }
+func anyOf(actions ...api.Action) []api.Action { return actions }
 
 const (
 	actionsKey = "x-muster-actions"
 	longKey    = "long"
 )
 
-func (o op) operation() huma.Operation {
+func (o op) humaOperation() huma.Operation {
 	limit := o.limit
 	if limit == 0 {
 		limit = bodyLimit
@@ -40,12 +40,12 @@ func (o op) operation() huma.Operation {
 		DefaultStatus:   o.status,
 		MaxBodyBytes:    limit + 1, // huma rejects a body of exactly this size
 		BodyReadTimeout: bodyTimeout,
-		Metadata:        map[string]any{actionsKey: o.acts, longKey: o.long},
-		Extensions:      map[string]any{actionsKey: o.acts},
+		Metadata:        map[string]any{actionsKey: o.actions, longKey: o.long},
+		Extensions:      map[string]any{actionsKey: o.actions},
 
 		SkipValidateBody: o.lenient,
 	}
-	if !mayAny(api.Caller{}, o.acts) {
+	if !mayAny(api.Caller{}, o.actions) {
 		h.Security = []map[string][]string{{"bearer": {}}}
 	}
 	if o.body != "" {
@@ -59,9 +59,9 @@ func (o op) operation() huma.Operation {
 type reply[O any] struct{ Body O }
 
 // handleJSON registers an operation that responds with a JSON body.
-func add[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (O, error)) {
-	a.routes = append(a.routes, Route{o.method, o.path, o.acts})
-	huma.Register(a.huma, o.operation(), func(ctx context.Context, in *I) (*reply[O], error) {
+func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (O, error)) {
+	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*reply[O], error) {
 		if o.long {
 			var end context.CancelFunc
 			ctx, end = a.untilDrained(ctx)
@@ -70,34 +70,34 @@ func add[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (
 			defer end()
 		}
 		out, err := f(ctx, sessionOf(ctx), in)
-		if lost := distrusted(ctx); lost != nil {
-			return nil, a.problemOf(ctx, lost)
+		if revoked := revocationCause(ctx); revoked != nil {
+			return nil, a.toProblem(ctx, revoked)
 		}
 		if err != nil {
-			return nil, a.problemOf(ctx, err)
+			return nil, a.toProblem(ctx, err)
 		}
 		return &reply[O]{out}, nil
 	})
 }
 
 // handleNoContent registers an operation whose response has no body.
-func do[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
-	a.routes = append(a.routes, Route{o.method, o.path, o.acts})
-	huma.Register(a.huma, o.operation(), func(ctx context.Context, in *I) (*struct{}, error) {
+func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
+	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*struct{}, error) {
 		if err := f(ctx, sessionOf(ctx), in); err != nil {
-			return nil, a.problemOf(ctx, err)
+			return nil, a.toProblem(ctx, err)
 		}
 		return nil, nil
 	})
 }
 
 // handleStream registers an operation that writes its own response.
-func stream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (func(huma.Context), error)) {
-	a.routes = append(a.routes, Route{o.method, o.path, o.acts})
-	huma.Register(a.huma, o.operation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
+func handleStream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (func(huma.Context), error)) {
+	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
 		write, err := f(ctx, sessionOf(ctx), in)
 		if err != nil {
-			return nil, a.problemOf(ctx, err)
+			return nil, a.toProblem(ctx, err)
 		}
 		return &huma.StreamResponse{Body: write}, nil
 	})

@@ -17,12 +17,12 @@ func (a *API) registerSecretRoutes() {
 		Name string `path:"name" maxLength:"64"`
 		Body api.SecretValue
 	}
-	add(a, op{method: put, path: "/v1/secrets/{name}", id: "set-secret", summary: "Set a secret and deliver it to the nodes that reference it", acts: may(api.ActDeclare), limit: escaped},
+	handleJSON(a, op{method: put, path: "/v1/secrets/{name}", id: "set-secret", summary: "Set a secret and deliver it to the nodes that reference it", actions: anyOf(api.ActDeclare), limit: escaped},
 		func(ctx context.Context, s Session, in *value) (api.Secret, error) {
 			return s.SetSecret(ctx, in.Name, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/secrets", id: "list-secrets", summary: "List secrets and their references, without values", acts: may(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *nothing) ([]api.Secret, error) { return s.Secrets(ctx) })
-	do(a, op{method: remove, path: "/v1/secrets/{name}", id: "remove-secret", summary: "Delete an unreferenced secret", acts: may(api.ActDeclare), status: 204},
+	handleJSON(a, op{method: get, path: "/v1/secrets", id: "list-secrets", summary: "List secrets and their references, without values", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *noInput) ([]api.Secret, error) { return s.Secrets(ctx) })
+	handleNoContent(a, op{method: remove, path: "/v1/secrets/{name}", id: "remove-secret", summary: "Delete an unreferenced secret", actions: anyOf(api.ActDeclare), status: 204},
 		func(ctx context.Context, s Session, in *secret) error { return s.RemoveSecret(ctx, in.Name) })
 }

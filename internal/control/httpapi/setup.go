@@ -20,19 +20,19 @@ type operationQuery struct {
 
 // registerSetupRoutes registers the routes of api.SetupService.
 func (a *API) registerSetupRoutes() {
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/plan-setup", id: "plan-setup", summary: "Preview the pool that an approval would build", acts: may(api.ActSetupPlan)},
+	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/plan-setup", id: "plan-setup", summary: "Preview the pool that an approval would build", actions: anyOf(api.ActSetupPlan)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupRequest]) (api.SetupPlan, error) {
 			return s.PlanSetup(ctx, in.UUID, in.Body)
 		})
-	add(a, op{method: post, path: "/v1/registrations/{uuid}/approve-setup", id: "approve-setup", summary: "Approve a setup, destroying the data on the planned disks", acts: may(api.ActSetupApprove)},
+	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/approve-setup", id: "approve-setup", summary: "Approve a setup, destroying the data on the planned disks", actions: anyOf(api.ActSetupApprove)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupApproval]) (api.SetupGrant, error) {
 			return s.ApproveSetup(ctx, in.UUID, in.Body)
 		})
-	add(a, op{method: get, path: "/v1/registrations/{uuid}/progress", id: "get-progress", summary: "Get the install log of a machine's setup", acts: may(api.ActRegistrationRead), long: true},
+	handleJSON(a, op{method: get, path: "/v1/registrations/{uuid}/progress", id: "get-progress", summary: "Get the install log of a machine's setup", actions: anyOf(api.ActRegistrationRead), long: true},
 		func(ctx context.Context, s Session, in *progressQuery) (api.InstallLog, error) {
-			return s.InstallLog(ctx, api.InstallQuery{ServerUUID: in.UUID, Epoch: in.Epoch, After: in.After, Wait: seconds(in.Wait)})
+			return s.InstallLog(ctx, api.InstallQuery{ServerUUID: in.UUID, Epoch: in.Epoch, After: in.After, Wait: secondsToDuration(in.Wait)})
 		})
-	add(a, op{method: get, path: "/v1/install-logs/{id}", id: "get-install-log", summary: "Get an install log by operation ID", acts: may(api.ActRegistrationRead)},
+	handleJSON(a, op{method: get, path: "/v1/install-logs/{id}", id: "get-install-log", summary: "Get an install log by operation ID", actions: anyOf(api.ActRegistrationRead)},
 		func(ctx context.Context, s Session, in *operationQuery) (api.InstallLog, error) {
 			return s.InstallLog(ctx, api.InstallQuery{OperationID: in.ID, After: in.After})
 		})

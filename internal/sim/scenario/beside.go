@@ -85,7 +85,7 @@ func (m *machine) clone() {
 func (l line) rekey() error {
 	m := l.machine
 	var k api.LinkKey
-	if err := m.call(callKey, nil, &k, httpapi.Proof{Certificate: l.identity.Certificate}); api.IsCode(err, api.CodeConflict) {
+	if err := m.call(callKey, nil, &k, httpapi.Credentials{Certificate: l.identity.Certificate}); api.IsCode(err, api.CodeConflict) {
 		return nil // nobody asks for it any more
 	} else if err != nil {
 		return err
@@ -119,7 +119,7 @@ func (l line) certified(id credential.Identity, key string) error {
 		return err
 	}
 	var c api.Certificate
-	if err := m.call(callCertificate, api.CertificateRequest{CSR: csr}, &c, httpapi.Proof{Bearer: key}); err != nil {
+	if err := m.call(callCertificate, api.CertificateRequest{CSR: csr}, &c, httpapi.Credentials{Bearer: key}); err != nil {
 		return err
 	}
 	if id, err = id.WithPEM(c.Certificate); err != nil {

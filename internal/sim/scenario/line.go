@@ -21,14 +21,14 @@ const callCertificate = "certificate"
 const callKey = "key"
 
 func (l line) Call(what string, in, out any) error {
-	proof := httpapi.Proof{Certificate: l.identity.Certificate}
+	proof := httpapi.Credentials{Certificate: l.identity.Certificate}
 	if what == sim.CallRefresh {
-		proof = httpapi.Proof{Bearer: l.key}
+		proof = httpapi.Credentials{Bearer: l.key}
 	}
 	return l.call(what, in, out, proof)
 }
 
-func (m *machine) call(what string, in, out any, proof httpapi.Proof) error {
+func (m *machine) call(what string, in, out any, proof httpapi.Credentials) error {
 	text, err := json.Marshal(in)
 	if err != nil {
 		return err

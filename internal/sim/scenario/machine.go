@@ -55,7 +55,7 @@ type ask struct {
 	sleep time.Duration
 	what  string // empty: time
 	text  []byte
-	proof httpapi.Proof
+	proof httpapi.Credentials
 }
 
 type reply struct {
