@@ -11,143 +11,195 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// Resources are the hands for declared resources on a real machine, for one
-// apply: what they have read of packages and accounts is not read again.
+// A driver holds the operations on one kind of resource. The key is that of the
+// resource's reference. An operation that the kind does not support is nil.
+type driver struct {
+	read    func(key string) (resource.State, error)
+	remove  func(key string) error
+	restart func(key string) error
+	stop    func(key string) error
+	halt    func(key string) error
+	restore func(o resource.Owned) error
+	// put creates r if current is nil, and updates it otherwise. text is the
+	// rendered content of a file.
+	put func(r *resource.Resource, text string, current resource.State) error
+}
+
+// newDrivers returns the driver for each kind of resource. Actions have none:
+// they go through Done and Run.
+func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver) map[resource.Kind]driver {
+	packages, services, containers := newPackageDriver(), newServiceDriver(), newContainerDriver()
+	members := poolMemberDriver{m}
+	return map[resource.Kind]driver{
+		resource.KindFile: {
+			read: paths.read,
+			put: func(r *resource.Resource, text string, current resource.State) error {
+				return paths.putFile(r.File, text, current)
+			},
+			remove:  func(key string) error { return paths.remove(resource.NewRef(resource.KindFile, key)) },
+			restore: paths.restore,
+		},
+		resource.KindDirectory: {
+			read: paths.read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return paths.putDirectory(r.Directory, current)
+			},
+			remove:  func(key string) error { return paths.remove(resource.NewRef(resource.KindDirectory, key)) },
+			restore: paths.restore,
+		},
+		resource.KindPackage: {
+			read: packages.read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return errors.Join(packages.install(r.Package), paths.reloadAccounts())
+			},
+		},
+		resource.KindService: {
+			read: services.read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				paths.pending.addUnitLinks()
+				return services.put(r.Service)
+			},
+			restart: services.restart,
+			stop: func(key string) error {
+				paths.pending.addUnitLinks()
+				return services.stop(key)
+			},
+			halt: services.halt,
+			restore: func(o resource.Owned) error {
+				paths.pending.addUnitLinks()
+				return services.restore(o.Ref.Key(), o.Found)
+			},
+		},
+		resource.KindContainer: {
+			read: containers.read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return containers.put(r.Container, current)
+			},
+			remove:  containers.remove,
+			restart: containers.restart,
+			stop:    containers.stop,
+			halt:    containers.halt,
+		},
+		resource.KindDisk: {
+			read: disks.read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return disks.put(r.Disk, current)
+			},
+			remove: disks.remove,
+		},
+		resource.KindPoolMember: {
+			read: members.readMember,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return members.addDisk(r.PoolMember)
+			},
+		},
+		resource.KindFormerMember: {
+			read: members.read,
+			put: func(r *resource.Resource, _ string, _ resource.State) error {
+				return members.detachDisk(r.FormerMember)
+			},
+			remove: members.reattachDisk,
+		},
+	}
+}
+
+// Resources implements agent.Resources for a real machine. Use a new one for
+// each apply, because it caches the installed packages and the accounts.
 type Resources struct {
-	paths      *pathDriver
-	packages   *packageDriver
-	services   *serviceDriver
-	containers *containerDriver
-	disks      *diskDriver
-	members    poolMemberDriver
+	drivers map[resource.Kind]driver
+	paths   *pathDriver
+	disks   *diskDriver
 }
 
 var _ agent.Resources = (*Resources)(nil)
 
-// NewResources are the machine's. Originals is the directory for the first
-// contents of what is adopted.
+// NewResources returns the resources of m. originals is the directory for
+// backups of adopted files, directly inside the agent's state directory.
 func NewResources(m *Machine, originals string) (*Resources, error) {
-	p, err := newPathDriver(originals)
+	paths, err := newPathDriver(originals)
 	if err != nil {
 		return nil, err
 	}
 	disks := &diskDriver{m: m, stateDir: filepath.Dir(originals)}
-	return &Resources{p, newPackageDriver(), newServiceDriver(), newContainerDriver(), disks, poolMemberDriver{m}}, nil
+	return &Resources{newDrivers(m, paths, disks), paths, disks}, nil
 }
 
-// StateOn is where a disk is mounted that could not be let go because the host's own
-// state is on it, and may be moved off it (MoveState); "": there is none.
+// StateOn returns the mount point of a disk that could not be removed because
+// it holds the agent's state, or "". MoveState can move the state off that disk.
 func (m *Resources) StateOn() string { return m.disks.stateOn }
 
 // Now returns the current time.
 func (m *Resources) Now() time.Time { return time.Now().UTC() }
 
-// Read tells what stands there.
+// Read returns the current state of ref, or nil if it does not exist.
 func (m *Resources) Read(ref resource.Ref) (resource.State, error) {
-	switch ref.Kind() {
-	case resource.KindFile, resource.KindDirectory:
-		return m.paths.read(ref.Key())
-	case resource.KindPackage:
-		return m.packages.read(ref.Key())
-	case resource.KindService:
-		return m.services.read(ref.Key())
-	case resource.KindContainer:
-		return m.containers.read(ref.Key())
-	case resource.KindDisk:
-		return m.disks.read(ref.Key())
-	case resource.KindFormerMember:
-		return m.members.read(ref.Key())
-	case resource.KindPoolMember:
-		return m.members.readMember(ref.Key())
+	read := m.drivers[ref.Kind()].read
+	if read == nil {
+		return nil, unsupportedError("read", ref)
 	}
-	return nil, fmt.Errorf("%s cannot be read", ref)
+	return read(ref.Key())
 }
 
-// Create makes what is not there.
+// Create creates a missing resource.
 func (m *Resources) Create(r *resource.Resource, text string) error {
-	return m.put(r, text, nil)
+	return m.Update(r, text, nil)
 }
 
-// Update changes what is there.
-func (m *Resources) Update(r *resource.Resource, text string, is resource.State) error {
-	return m.put(r, text, is)
-}
-
-func (m *Resources) put(r *resource.Resource, text string, is resource.State) error {
-	switch {
-	case r.File != nil:
-		return m.paths.putFile(r.File, text, is)
-	case r.Directory != nil:
-		return m.paths.putDirectory(r.Directory, is)
-	case r.Package != nil:
-		return errors.Join(m.packages.install(r.Package), m.paths.reloadAccounts())
-	case r.Service != nil:
-		m.paths.pending.addUnitLinks()
-		return m.services.put(r.Service)
-	case r.Container != nil:
-		return m.containers.put(r.Container, is)
-	case r.Disk != nil:
-		return m.disks.put(r.Disk, is)
-	case r.PoolMember != nil:
-		return m.members.addDisk(r.PoolMember)
-	case r.FormerMember != nil:
-		return m.members.detachDisk(r.FormerMember)
+// Update changes a resource from its current state to the declared one.
+func (m *Resources) Update(r *resource.Resource, text string, current resource.State) error {
+	put := m.drivers[r.Kind()].put
+	if put == nil {
+		return unsupportedError("apply", r.Ref())
 	}
-	return fmt.Errorf("%s cannot be made", r.Ref())
+	return put(r, text, current)
 }
 
-// Restart starts a service or container anew.
+// Restart restarts a service or container.
 func (m *Resources) Restart(ref resource.Ref) error {
-	if ref.Kind() == resource.KindContainer {
-		return m.containers.restart(ref.Key())
-	}
-	return m.services.restart(ref.Key())
+	return callDriver(m.drivers[ref.Kind()].restart, "restart", ref)
 }
 
-// Backup copies an original.
+// Backup copies the original of a file before it is adopted.
 func (m *Resources) Backup(ref resource.Ref) (string, error) { return m.paths.backup(ref) }
 
-// Remove removes what the host made.
+// Remove removes a resource that the agent created.
 func (m *Resources) Remove(ref resource.Ref) error {
-	switch ref.Kind() {
-	case resource.KindContainer:
-		return m.containers.remove(ref.Key())
-	case resource.KindDisk:
-		return m.disks.remove(ref.Key())
-	case resource.KindFormerMember:
-		return m.members.reattachDisk(ref.Key())
-	}
-	return m.paths.remove(ref)
+	return callDriver(m.drivers[ref.Kind()].remove, "remove", ref)
 }
 
-// Stop ends a service or container and keeps it from starting with the machine.
+// Stop stops a service or container and disables it at boot.
 func (m *Resources) Stop(ref resource.Ref) error {
-	if ref.Kind() == resource.KindContainer {
-		return m.containers.stop(ref.Key())
-	}
-	m.paths.pending.addUnitLinks()
-	return m.services.stop(ref.Key())
+	return callDriver(m.drivers[ref.Kind()].stop, "stop", ref)
 }
 
-// Halt stops a service or container for now.
+// Halt stops a service or container but leaves it enabled at boot.
 func (m *Resources) Halt(ref resource.Ref) error {
-	if ref.Kind() == resource.KindContainer {
-		return m.containers.halt(ref.Key())
-	}
-	return m.services.halt(ref.Key())
+	return callDriver(m.drivers[ref.Kind()].halt, "halt", ref)
 }
 
-// Restore gives back what was there before it was adopted.
+// Restore returns an adopted resource to its original state.
 func (m *Resources) Restore(o resource.Owned) error {
-	if o.Ref.Kind() == resource.KindService {
-		m.paths.pending.addUnitLinks()
-		return m.services.restore(o.Ref.Key(), o.Found)
+	restore := m.drivers[o.Ref.Kind()].restore
+	if restore == nil {
+		return unsupportedError("restore", o.Ref)
 	}
-	return m.paths.restore(o)
+	return restore(o)
 }
 
-// Done asks an action's "unless": zero means that it is done, and a program
-// that is not there that it is not.
+// callDriver calls op, the driver operation named verb, on ref.
+func callDriver(op func(key string) error, verb string, ref resource.Ref) error {
+	if op == nil {
+		return unsupportedError(verb, ref)
+	}
+	return op(ref.Key())
+}
+
+func unsupportedError(verb string, ref resource.Ref) error {
+	return fmt.Errorf("cannot %s %s: not supported for this kind of resource", verb, ref)
+}
+
+// Done runs an action's "unless" command and reports whether it exited with
+// status 0. A missing program means that the action is not done.
 func (m *Resources) Done(a *resource.Action) (bool, error) {
 	_, err := runBounded(a.Unless, a.TimeoutAfter(), nil)
 	var exit *exec.ExitError
