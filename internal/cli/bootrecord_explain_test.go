@@ -66,11 +66,11 @@ func bootFailures() []bootFailure {
 	}
 	return []bootFailure{
 		{title: "The control plane has no record: the booter's reports do not arrive", pcap: uefiCapture},
-		{title: "Automatic enrollment is off", pcap: uefiCapture, record: unadmitted("the boot policy does not take in machines by itself (auto_enroll is off)"),
+		{title: "Automatic enrollment is off", pcap: uefiCapture, record: unadmitted("auto_enroll is off in the boot policy"),
 			policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
-		{title: "The machine is not on the allowlist", pcap: biosCapture, record: unadmitted("the allowlist has neither its service tag nor its MAC prefix")},
+		{title: "The machine is not on the allowlist", pcap: biosCapture, record: unadmitted("neither its service tag nor its MAC prefix is on the allowlist")},
 		{title: "The network has no free addresses", pcap: uefiCapture, record: unadmitted("its network has no free address left")},
-		{title: "The request came from a network that is not in the policy", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted("it came in on none of the boot policy's networks")},
+		{title: "The request came from a network that is not in the policy", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted("it is not on any of the boot policy's networks")},
 		{title: "The boot record is decommissioned", pcap: uefiCapture, record: with(func(r *api.BootRecord) { r.State = api.BootDecommissioned })},
 		{title: "No image is set", pcap: uefiCapture, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentImage = nil }},
 		{title: "The booter has not staged the image", pcap: uefiCapture, record: admitted, change: func(s *explain.Site) { s.Image = nil },

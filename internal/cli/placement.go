@@ -198,7 +198,7 @@ func (a *app) printPlacement(w io.Writer, d api.PlacementDetail) {
 		a.warn(w, "the node is %s", sanitize(explain.Held(d.NodeHeld)))
 	}
 	if d.Health != nil {
-		fmt.Fprintf(w, "its host %s\n", sanitize(explain.Health(*d.Health)))
+		fmt.Fprintf(w, "the agent %s\n", sanitize(explain.Health(*d.Health)))
 	}
 	for _, c := range d.Hooks {
 		fmt.Fprintln(w, sanitize(explain.Hook(c)))

@@ -46,7 +46,7 @@ func TestForesight(t *testing.T) {
 
 	d, err := p.admin.Plan(ctx, api.WhatIf{Node: a.node, Event: lifecycle.Expunge})
 	f.ok(err)
-	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "begins on") {
+	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is scheduled on") {
 		t.Errorf("of an expunge it says %s", text)
 	}
 	_, err = p.admin.Plan(ctx, api.WhatIf{Node: "nobody", Event: lifecycle.Expunge})
@@ -59,7 +59,7 @@ func TestForesight(t *testing.T) {
 	f.ok(err)
 	x, err := p.admin.Explain(ctx, api.SubjectPlacement, placed[0].ID)
 	f.ok(err)
-	if x.LastChange == nil || !strings.Contains(fmt.Sprint(x.LastChange.Lines), "is up") || !strings.Contains(x.Status[0], "is placed since") || len(x.Next) != 0 {
+	if x.LastChange == nil || !strings.Contains(fmt.Sprint(x.LastChange.Lines), "is up") || !strings.Contains(x.Status[0], "has been placed since") || len(x.Next) != 0 {
 		t.Errorf("the placement: %+v", x)
 	}
 	// What its host sees of it is shown with it, and on its node.
@@ -71,7 +71,7 @@ func TestForesight(t *testing.T) {
 	f.ok(err)
 	x, err = p.admin.Explain(ctx, api.SubjectPlacement, placed[0].ID)
 	f.ok(err)
-	if shown.Health == nil || shown.Health.Reason != "port 80 refuses" || len(whole.Health) != 1 || !strings.Contains(fmt.Sprint(x.Status), "its host has not found it up since") {
+	if shown.Health == nil || shown.Health.Reason != "port 80 refuses" || len(whole.Health) != 1 || !strings.Contains(fmt.Sprint(x.Status), "the agent reports it unhealthy since") {
 		t.Errorf("health: %+v, %+v, %v", shown.Health, whole.Health, x.Status)
 	}
 	// What a module declares is settled in the module, or at the machine.

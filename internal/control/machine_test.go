@@ -36,10 +36,10 @@ func TestExplainMachine(t *testing.T) {
 	imported := must(p, p.admin.ExpectedMachines)[0].ID
 	says(imported, "is expected", "machine unexpect")
 	m.ready()
-	says(imported, "is awaiting setup since", "forgotten at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.uuid)
+	says(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.uuid)
 	m.boot()
 	g := m.approved()
-	says(m.uuid, "is setting up", "nothing was sent", in(api.SetupDeadline), "cancel-setup", "!forgotten")
+	says(m.uuid, "is setting up", "nothing has been sent", in(api.SetupDeadline), "cancel-setup", "!will be deleted")
 	p.ok(m.complete(m.opened(g.Epoch)))
 	node := p.registration(m.uuid).NodeID
 
@@ -58,10 +58,10 @@ func TestExplainMachine(t *testing.T) {
 	did(p.admin.ExpungeNode(ctx, node, api.ExpungeRequest{Confirm: m.serial, Reason: "stolen"}))
 	says(m.uuid, "stolen", "readmit", "!token issue")
 	p.ok(p.admin.DeleteRegistration(ctx, m.uuid))
-	says(m.uuid, "is forgotten", "stolen", "readmit", "!registration rm")
+	says(m.uuid, "is deleted", "stolen", "readmit", "!registration rm")
 
 	r := p.registered()
-	says(r.ServerUUID, "is pending", "good until "+in(time.Hour), "approve CODE", "!"+r.ClaimCode)
+	says(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve CODE", "!"+r.ClaimCode)
 	did(p.admin.ApproveCode(ctx, r.ClaimCode))
 	says(r.ServerUUID, "has not fetched its key")
 }

@@ -60,7 +60,7 @@ func TestWhatWasTakenBackIsSaidAndCanBeTriedAgain(t *testing.T) {
 			p.ok(h.c.LinkReport(p.Context(), resource.Report{Generation: 1, TakenBack: 2, Trigger: "timer", Started: p.clock(), Finished: p.clock(), Version: "1", Outcome: o}))
 		}
 		x, err := p.admin.Explain(p.Context(), api.SubjectNode, h.node)
-		if err != nil || !strings.Contains(strings.Join(x.Status, "\n"), "generation 2 was taken back") {
+		if err != nil || !strings.Contains(strings.Join(x.Status, "\n"), "generation 2 was reverted") {
 			p.Errorf("%q, %v", x.Status, err)
 		}
 		all, err := p.admin.Audit(p.Context(), api.AuditFilter{Subject: "node/" + h.node})

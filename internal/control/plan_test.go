@@ -44,7 +44,7 @@ func TestNodesComeAndGo(t *testing.T) {
 	f.until("the third has base modules alone", func() bool { return f.on("time") == "w1 w2 w3" })
 	a.raise(lifecycle.GracefulRemove)
 	f.until("it is said that there is no room", func() bool {
-		return f.on("db") == "w1 w2" && f.says("no node can take it")
+		return f.on("db") == "w1 w2" && f.says("cannot be moved")
 	})
 	c.raise(lifecycle.Resume)
 	f.until("the first is let go", func() bool { _, s := a.state(); return s == api.NodeDecommissioned })

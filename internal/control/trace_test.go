@@ -47,7 +47,7 @@ func TestExplainBoot(t *testing.T) {
 		}
 		// Once it is staged the same packet would be served.
 		p.ok(p.booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2", Seq: 1, Staged: []string{img.Digest}}))
-		if x = explain(rec.MAC); x.Now == nil || !x.Now.Serve || !strings.Contains(x.Summary, "would be now") {
+		if x = explain(rec.MAC); x.Now == nil || !x.Now.Serve || !strings.Contains(x.Summary, "the next one will be") {
 			p.Errorf("%+v", x)
 		}
 		// It announces itself, and waits for an operator.

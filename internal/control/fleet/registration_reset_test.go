@@ -104,13 +104,13 @@ func TestFactoryResetRefusals(t *testing.T) {
 		_, o := lookAt(t, s, other.uuid)
 		for _, c := range []struct{ name, write, undo, says, names string }{
 			{"a service is placed", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'placed', 1, 1)", "DELETE FROM placements",
-				"its node still holds placements: move them away or remove them, or expunge the node", "web (p1)"},
-			{"a service is moving", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'moving', 1, 1)", "DELETE FROM placements", "still holds placements", "web (p1)"},
+				"its node still has placements; move or remove them, or expunge the node", "web (p1)"},
+			{"a service is moving", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'moving', 1, 1)", "DELETE FROM placements", "still has placements", "web (p1)"},
 			{"a reservation is in flight", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p2', '" + m.Node.ID + "', '', 'db', 'service', 'reserved', 1, 1)", "DELETE FROM placements",
-				"about to land there: wait until it has, or want its module no longer (muster module rm)", "db (p2)"},
+				"reserved on its node; wait until it is placed, or remove its module (muster module rm)", "db (p2)"},
 			{"it is the source of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p3', '" + m.Node.ID + "', '" + o.Node.ID + "', '', 1, NULL)", "DELETE FROM moves",
-				"an unfinished move names its node: let the move end, or cancel it", "m1"},
-			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.Node.ID + "', '" + m.Node.ID + "', '', 1, NULL)", "DELETE FROM moves", "an unfinished move", "m2"},
+				"its node has a move in progress; wait for the move or cancel it", "m1"},
+			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.Node.ID + "', '" + m.Node.ID + "', '', 1, NULL)", "DELETE FROM moves", "a move in progress", "m2"},
 			{"a foreign workload runs", "INSERT INTO foreign_workloads VALUES ('" + b.uuid + "', 'vm', 'theirs', 1, NULL, '')", "DELETE FROM foreign_workloads",
 				"acknowledge them (muster node acknowledge-foreign)", "vm theirs"},
 			{"no enrollment image is set", "", "", "the boot policy has no enrollment image", ""},

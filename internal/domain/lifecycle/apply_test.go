@@ -7,8 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// TestFirstBootToInService tells the life that most machines have, from the first request
-// on the wire to the approved node.
+// TestFirstBootToInService follows a typical machine from its first boot request to an
+// in-service node.
 func TestFirstBootToInService(t *testing.T) {
 	s := State{Boots: []Boot{{}}, Disks: []Disk{{Planned: true}, {}}}
 	step := func(e api.Event, m int) {
@@ -35,7 +35,7 @@ func TestFirstBootToInService(t *testing.T) {
 		Disks: []Disk{{api.DiskPolicyInService, api.DiskInService, true}, {}},
 	}
 	if !s.Equal(want) {
-		t.Errorf("came to\n%+v, want\n%+v", s, want)
+		t.Errorf("got\n%+v, want\n%+v", s, want)
 	}
 
 	_, err := Apply(s, Delete, -1, allFacts)
@@ -49,7 +49,7 @@ func TestFirstBootToInService(t *testing.T) {
 	}
 }
 
-// TestApplyDoesNotModifyInput: callers compare before and after.
+// Callers compare the states before and after, so Apply must not modify its input.
 func TestApplyDoesNotModifyInput(t *testing.T) {
 	old := State{
 		Registration: api.SettingUp, Credential: Live, Bundle: BundleTaken, Image: Assigned,
@@ -61,6 +61,6 @@ func TestApplyDoesNotModifyInput(t *testing.T) {
 		t.Fatal(next, err)
 	}
 	if !old.Equal(before) {
-		t.Errorf("Apply wrote into the old state: %+v", old)
+		t.Errorf("Apply modified the old state: %+v", old)
 	}
 }

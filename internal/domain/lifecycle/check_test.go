@@ -9,7 +9,7 @@ import (
 	"muster.internal/api"
 )
 
-// key is a State that can be compared.
+// key is a comparable form of State.
 type key struct {
 	core  core
 	boots [2]Boot
@@ -23,7 +23,7 @@ func keyOf(s *State) (k key) {
 	return k
 }
 
-// A step is something that the rules let happen.
+// A step is one attempted transition.
 type step struct {
 	rules     *rules
 	old, next *State
@@ -33,36 +33,36 @@ type step struct {
 	f         *Facts
 }
 
-// boot is the record that the step is about, before and after.
+// boot returns the step's boot record before and after.
 func (s *step) boot() (Boot, Boot) { return s.old.Boots[s.m], s.next.Boots[s.m] }
 func (s *step) disk() (Disk, Disk) { return s.old.Disks[s.m], s.next.Disks[s.m] }
 
 func (s *step) is(es ...api.Event) bool { return slices.Contains(es, s.e) }
 
-// A checker explores worlds and collects complaints.
+// A checker is a model checker that collects invariant violations.
 type checker struct {
 	r       *rules
-	used    map[*anyRow]uint64 // which of its From states, as bits
+	used    map[*anyRow]uint64 // bit set of each row's From states that were exercised
 	reached map[string]bool
-	// stop ends the check at the first complaint.
+	// stop ends the check at the first violation.
 	stop       bool
 	now        step
 	next       State
 	violations []violation
 	states     int
 	steps      int
-	sizes      []string // of each world, for people
+	sizes      []string // size of each model, for the log
 }
 
-// A violation is what is wrong, and the shortest story that shows it.
+// A violation is a broken invariant and the shortest trace that leads to it.
 type violation struct{ message, trace string }
 
-// check explores every world; with stop, it ends at the first complaint.
+// check explores every model. If stop is set, it ends at the first violation.
 func check(r *rules, ws []model, stop bool) *checker {
 	c := &checker{r: r, stop: stop, used: map[*anyRow]uint64{},
 		reached: map[string]bool{}}
 	if c.checkStructure(); len(c.violations) > 0 {
-		return c // rules without form cannot be explored
+		return c // malformed rules cannot be explored
 	}
 	for _, w := range ws {
 		if c.done() {
@@ -82,15 +82,15 @@ func check(r *rules, ws []model, stop bool) *checker {
 
 func (c *checker) done() bool { return c.stop && len(c.violations) > 0 }
 
-// fail keeps the first story for a complaint, which is the shortest.
+// fail records a violation. It keeps only the first trace, which is the shortest.
 func (c *checker) fail(what, trace string) {
 	if !slices.ContainsFunc(c.violations, func(k violation) bool { return k.message == what }) {
 		c.violations = append(c.violations, violation{what, trace})
 	}
 }
 
-// combos are the facts with which each event is tried: a mutant is asked what
-// the real rows are.
+// combos holds the facts to try for each event. Mutants get the same facts as the real
+// table.
 var combos = func() map[api.Event][]Facts {
 	m := map[api.Event][]Facts{}
 	for _, i := range table.events {
@@ -99,8 +99,8 @@ var combos = func() map[api.Event][]Facts {
 	return m
 }()
 
-// combinations lists every way in which the outside facts that an event's rows
-// read may hold or not.
+// combinations returns every truth assignment of the caller-supplied facts that an
+// event's rows read.
 func combinations(hs []handler) []Facts {
 	var facts Facts
 	var bits []*bool
@@ -116,14 +116,14 @@ func combinations(hs []handler) []Facts {
 	var all []Facts
 	for n := range 1 << len(bits) {
 		for i, b := range bits {
-			*b = n>>i&1 == 0 // everything holds first
+			*b = n>>i&1 == 0 // the all-true assignment comes first
 		}
 		all = append(all, facts)
 	}
 	return all
 }
 
-// A path is how a state was come to.
+// A path records how a state was first reached.
 type path struct {
 	from int
 	step *step
@@ -181,7 +181,7 @@ func (c *checker) explore(w model) {
 			c.tryEvent(s, info, func(st *step) {
 				c.steps++
 				if done := postconditions[st.e]; !done(st.next, st.m) {
-					c.fail(fmt.Sprintf("%s does not lead where it should", st.e), trace(i, st.String()))
+					c.fail(fmt.Sprintf("%s violates its postcondition", st.e), trace(i, st.String()))
 				}
 				for _, p := range invariants.step {
 					if p.broken(st) {
@@ -214,8 +214,8 @@ func (c *checker) explore(w model) {
 	}
 }
 
-// tryEvent raises one event on every member and under every combination of facts.
-// The step that it hands on is good until the next.
+// tryEvent applies an event to every member under every combination of facts. The step
+// passed to the callbacks is reused.
 func (c *checker) tryEvent(s *State, info *Info, accepted, refused func(*step)) {
 	from, to := -1, 0
 	if n := info.memberCount(s); n >= 0 {
@@ -226,7 +226,7 @@ func (c *checker) tryEvent(s *State, info *Info, accepted, refused func(*step)) 
 		combos := combos[info.Event]
 		at := owner.l.at(s, m)
 		if n := len(combos); n > 2 && !slices.ContainsFunc(owner.rows, func(r *anyRow) bool { return slices.Contains(r.From, at) }) {
-			combos = []Facts{combos[0], combos[n-1]} // no fact will help
+			combos = []Facts{combos[0], combos[n-1]} // no row matches this state, whatever the facts
 		}
 		for n := range combos {
 			next, ok, _ := c.r.step(s, info, m, &combos[n])
@@ -241,7 +241,7 @@ func (c *checker) tryEvent(s *State, info *Info, accepted, refused func(*step)) 
 	}
 }
 
-// String tells a step: the event, its member, and the facts that do not hold.
+// String returns the event and its member index.
 func (s *step) String() string {
 	t := string(s.e)
 	if s.m >= 0 {
@@ -250,8 +250,8 @@ func (s *step) String() string {
 	return t
 }
 
-// checkHandlers checks that no follower is deaf, that no two rows compete, and notes
-// which rows were used.
+// checkHandlers checks that each lifecycle has exactly one matching row for the step,
+// and records which rows were used.
 func (c *checker) checkHandlers(st *step, fail func(string)) {
 	hs := c.r.handlers[st.e]
 	already := false
@@ -266,7 +266,7 @@ func (c *checker) checkHandlers(st *step, fail func(string)) {
 				}
 			}
 			if found == 0 {
-				fail(fmt.Sprintf("%s is deaf to %s in %q", h.l.name, st.e, at))
+				fail(fmt.Sprintf("%s has no row for %s in %q", h.l.name, st.e, at))
 			}
 			if found > 1 {
 				fail(fmt.Sprintf("%s has two rows for %s in %q", h.l.name, st.e, at))
@@ -278,7 +278,7 @@ func (c *checker) checkHandlers(st *step, fail func(string)) {
 	}
 }
 
-// checkUnusedRows complains of rows, and of states, that never happen.
+// checkUnusedRows reports rows and states that are never reached.
 func (c *checker) checkUnusedRows(sc scope) {
 	for _, l := range c.r.lifecycles {
 		if l.scope != sc {
@@ -288,7 +288,7 @@ func (c *checker) checkUnusedRows(sc scope) {
 			row := &l.rows[i]
 			for i, from := range row.From {
 				if c.used[row]>>i&1 == 0 {
-					c.fail(fmt.Sprintf("never happens: %s in %q hears %s", l.name, from, row.On), row.Doc)
+					c.fail(fmt.Sprintf("unused row: %s in %q on %s", l.name, from, row.On), row.Doc)
 				}
 			}
 		}
@@ -300,16 +300,16 @@ func (c *checker) checkUnusedRows(sc scope) {
 	}
 }
 
-// checkStructure checks what can be seen without exploring: who owns, who may refuse.
+// checkStructure runs the static checks: ownership, actors, exits and preconditions.
 func (c *checker) checkStructure() {
 	for _, i := range c.r.events {
 		if hs := c.r.handlers[i.Event]; len(hs) == 0 || !hs[0].owner || len(hs[0].rows) == 0 {
-			c.fail(fmt.Sprintf("nobody owns %s", i.Event), "")
+			c.fail(fmt.Sprintf("%s has no owner", i.Event), "")
 		}
 	}
 	for _, i := range c.r.events {
 		if !slices.Contains(mayRaise[i.By], i.Event) {
-			c.fail(fmt.Sprintf("%s is not for %s to raise", i.Event, i.By), "")
+			c.fail(fmt.Sprintf("%s must not be triggered by %s", i.Event, i.By), "")
 		}
 	}
 	for _, l := range c.r.lifecycles {
@@ -320,19 +320,19 @@ func (c *checker) checkStructure() {
 			}
 			want, ends := mustEnd[l.name+"/"+p.State]
 			if p.End != nil && after == 0 && p.End.Unless == nil {
-				c.fail(fmt.Sprintf("%s in %q never rests", l.name, p.State), "")
+				c.fail(fmt.Sprintf("%s in %q never becomes stable", l.name, p.State), "")
 			}
 			if ends != (p.End != nil) || after != want.after || ends && p.End.Out != want.out {
-				c.fail(fmt.Sprintf("%s in %q does not end as promised", l.name, p.State), "")
+				c.fail(fmt.Sprintf("%s in %q does not have the expected exit", l.name, p.State), "")
 			}
 		}
 		for _, row := range l.rows {
 			i := c.r.info[row.On]
 			switch {
 			case i == nil:
-				c.fail(fmt.Sprintf("%s hears %s, which is no event", l.name, row.On), "")
+				c.fail(fmt.Sprintf("%s has a row for unknown event %s", l.name, row.On), "")
 			case i.Owner != l.name && (len(row.Needs) > 0 || row.Already):
-				c.fail(fmt.Sprintf("%s has conditions on %s and does not own it", l.name, row.On), "")
+				c.fail(fmt.Sprintf("%s has preconditions on %s, which it does not own", l.name, row.On), "")
 			}
 		}
 	}

@@ -15,7 +15,7 @@ var update = flag.Bool("update", false, "rewrite docs/lifecycles.md")
 
 const page = "../../../docs/lifecycles.md"
 
-// TestDocs fails when the page is not what the rows say.
+// TestDocs checks that docs/lifecycles.md is up to date.
 func TestDocs(t *testing.T) {
 	want := []byte(Document())
 	if *update {
@@ -28,11 +28,11 @@ func TestDocs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(have, want) {
-		t.Errorf("%s is stale: go test ./lifecycle -run Docs -update", page)
+		t.Errorf("%s is stale; run go test ./internal/domain/lifecycle -run Docs -update", page)
 	}
 }
 
-// TestStateNames: the rows know the words that the nouns list, and no others.
+// TestStateNames checks that the table and package api list the same states.
 func TestStateNames(t *testing.T) {
 	same := func(name string, want ...string) {
 		t.Helper()
@@ -40,7 +40,7 @@ func TestStateNames(t *testing.T) {
 		slices.Sort(have)
 		slices.Sort(want)
 		if !slices.Equal(have, want) {
-			t.Errorf("%s: rows have %q, nouns have %q", name, have, want)
+			t.Errorf("%s: table has %q, api has %q", name, have, want)
 		}
 	}
 	same("registration", words(api.RegistrationStates)...)
@@ -50,7 +50,7 @@ func TestStateNames(t *testing.T) {
 	same("node state", "initializing", "in_service", "quiesced", "decommissioned")
 	same("disk policy", "in_service", "graceful_remove", "expunged")
 	same("disk state", "in_service", "decommissioned")
-	same("nothing of the kind")
+	same("no such lifecycle")
 }
 
 func words[S ~string](list []S) (ws []string) {
@@ -60,8 +60,8 @@ func words[S ~string](list []S) (ws []string) {
 	return ws
 }
 
-// TestDescriptions: whatever people read is a sentence, and no two facts have one
-// name.
+// TestDescriptions checks that every event, state and fact is described, and that fact
+// names are unique.
 func TestDescriptions(t *testing.T) {
 	names := map[string]*Fact{}
 	for _, i := range Events() {
@@ -72,7 +72,7 @@ func TestDescriptions(t *testing.T) {
 	for _, l := range table.lifecycles {
 		for _, p := range l.states {
 			if p.Doc == "" {
-				t.Errorf("%s %q says nothing of itself", l.name, p.State)
+				t.Errorf("%s %q has no description", l.name, p.State)
 			}
 		}
 		for _, r := range l.rows {

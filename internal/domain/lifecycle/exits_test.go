@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// checkExits complains of a state that is no rest and has no way on.
+// checkExits reports transitional states that cannot be left.
 func (c *checker) checkExits(s *State, fail func(string)) {
 	for _, l := range c.r.lifecycles {
 		for m := range l.affectedMembers(s, &Info{}, -1) {
@@ -24,26 +24,26 @@ func (c *checker) checkExits(s *State, fail func(string)) {
 			next, ok := c.applyEvent(s, l, m, end.Raises)
 			switch {
 			case !ok:
-				fail(fmt.Sprintf("%s wedges in %q: %s is refused", l.name, at, end.Raises))
+				fail(fmt.Sprintf("%s is stuck in %q: %s is refused", l.name, at, end.Raises))
 			case l.at(&next, m) != end.Leads:
 				fail(fmt.Sprintf("%s in %q: %s leads to %q", l.name, at, end.Raises, l.at(&next, m)))
 			case end.After == 0 && end.Unless != nil && !end.Unless.holds(&next, m, &allFacts):
-				fail(fmt.Sprintf("%s in %q does not rest after %s", l.name, at, end.Raises))
+				fail(fmt.Sprintf("%s in %q is not stable after %s", l.name, at, end.Raises))
 			}
 			if by := c.r.info[end.Raises].By; by != Clock && end.After > 0 || by != Control && end.After == 0 {
-				fail(fmt.Sprintf("%s in %q: %s is not for %s to raise", l.name, at, end.Raises, by))
+				fail(fmt.Sprintf("%s in %q: %s must not be triggered by %s", l.name, at, end.Raises, by))
 			}
 			if end.Out == "" {
 				continue
 			}
 			if next, ok := c.applyEvent(s, l, m, end.Out); !ok || l.at(&next, m) == at || c.r.info[end.Out].By != Operator {
-				fail(fmt.Sprintf("%s in %q: %s is no way out", l.name, at, end.Out))
+				fail(fmt.Sprintf("%s in %q: %s is not an operator exit", l.name, at, end.Out))
 			}
 		}
 	}
 }
 
-// applyEvent applies an event for member m of l, everything outside permitting.
+// applyEvent applies an event to member m of l with all facts true.
 func (c *checker) applyEvent(s *State, l *lifecycle, m int, e api.Event) (State, bool) {
 	switch n := c.r.info[e].memberCount(s); {
 	case n < 0:
@@ -64,7 +64,7 @@ func (l *lifecycle) place(at string) *anyStateDef {
 	return nil
 }
 
-// unreachable finds the first state from which none that is is can be reached.
+// unreachable returns the first state that cannot reach a state satisfying is, or -1.
 func unreachable(states []*State, edges [][]int32, is, excused func(*State) bool) int {
 	back := make([][]int32, len(states))
 	for i, es := range edges {

@@ -7,8 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// postconditions is what must be true once an event was accepted, be it new or a
-// repetition.
+// postconditions holds the condition that must be true after each accepted event,
+// including repeats.
 var postconditions = map[api.Event]func(s *State, m int) bool{
 	Register:      func(s *State, _ int) bool { return among(s.Registration, api.Pending, api.Approved) },
 	Approve:       registered(api.Approved),
@@ -83,8 +83,8 @@ func recorded(bs ...api.BootState) func(*State, int) bool {
 	return func(s *State, m int) bool { return slices.Contains(bs, s.Boots[m].State) }
 }
 
-// mustEnd are the states that are no rest: how long each may last (0: until
-// the control plane's next pass), and how an operator gets out before.
+// mustEnd lists the transitional states with their timeout (0 means the control plane's
+// next pass) and operator exit.
 var mustEnd = map[string]struct {
 	after time.Duration
 	out   api.Event
@@ -108,7 +108,7 @@ var mustEnd = map[string]struct {
 	"disk policy/expunged":        {0, ""},
 }
 
-// mayRaise is the word of whom each event is.
+// mayRaise lists the events that each actor may trigger.
 var mayRaise = map[Actor][]api.Event{
 	Operator: {Approve, ApproveSetup, CancelSetup, Disable, FactoryReset, Delete, Readmit,
 		SetRecord, Enroll, Decommission, Reactivate, RescueOn, RescueOff, Pin, Unpin, JoinNIC,
@@ -123,13 +123,13 @@ var mayRaise = map[Actor][]api.Event{
 	Control:   {Void, Admit, StartProbe, Dismiss, Confirm, Quiesced, Resumed, DecommissionNode, DecommissionDisk, Contest},
 }
 
-// repeatable are the events whose repetition, by people or by programs that
-// lost the answer, must succeed whatever else is so.
+// repeatable lists the events that must succeed when retried, regardless of other
+// facts.
 var repeatable = []api.Event{CancelSetup, Disable, Delete, SetRecord, Enroll, Decommission, Reactivate,
 	RescueOn, RescueOff, Pin, Unpin, NoProvision, Quiesce, Resume, GracefulRemove, Expunge, AdoptDisk, RemoveDisk, KeepDisk, ExpungeDisk,
 	Announce, Sight, SetupComplete, SetupFailed, Admit, StartProbe, Dismiss, DecommissionNode, DecommissionDisk, Confirm, Quiesced, Resumed}
 
-// already tells whether the step was the repetition of what had been done.
+// already reports whether the step was an idempotent repeat.
 func (s *step) already() bool {
 	owner := s.rules.handlers[s.e][0]
 	row, _ := owner.l.matchRow(owner.rows, s.old, s.m, s.f)

@@ -4,9 +4,9 @@ import (
 	"muster.internal/api"
 )
 
-// What is promised of steps that move nodes and disks.
+// Invariants of node and disk transitions.
 var nodeSteps = []stepInvariant{
-	{"a node is made, or found again, when its machine becomes approved", func(s *step) bool {
+	{"approving a machine creates or reuses a node", func(s *step) bool {
 		if !s.enters(api.Approved) || s.e == TakeOver {
 			return false
 		}
@@ -15,17 +15,17 @@ var nodeSteps = []stepInvariant{
 		}
 		return s.next.NodePolicy != s.old.NodePolicy || s.next.NodeState != s.old.NodeState
 	}},
-	{"a node is made at no other time", func(s *step) bool {
+	{"only approval creates a node", func(s *step) bool {
 		return gone(s.old) && !gone(s.next) && !s.enters(api.Approved)
 	}},
-	{"a decommissioned node stays as it is, until its machine comes back as a new one", func(s *step) bool {
+	{"a decommissioned node is unchanged until its machine rejoins", func(s *step) bool {
 		return s.old.NodeState == api.NodeDecommissioned && !s.enters(api.Approved) &&
 			(s.next.NodeState != s.old.NodeState || s.next.NodePolicy != s.old.NodePolicy)
 	}},
-	{"a node's policy is an operator's: nothing else changes it", func(s *step) bool {
+	{"only an operator changes a node's policy", func(s *step) bool {
 		return s.old.NodePolicy != s.next.NodePolicy && s.info.By != Operator && !(s.enters(api.Approved) && gone(s.old)) && s.e != Supersede
 	}},
-	{"a node's state is the control plane's: only joints and its own reports change it", func(s *step) bool {
+	{"only the control plane and cross-lifecycle transactions change a node's state", func(s *step) bool {
 		return s.old.NodeState != s.next.NodeState && s.info.By != Control && !s.enters(api.Approved) && !s.is(FactoryReset, Delete, Supersede)
 	}},
 	{"expunged is one-way", func(s *step) bool {
@@ -38,7 +38,7 @@ var nodeSteps = []stepInvariant{
 		want.NodePolicy = to
 		return is && !(s.info.By == Operator && s.next.Equal(want))
 	}},
-	{"an expunge cuts off at once: policy, tombstone, registration, image, disks", func(s *step) bool {
+	{"an expunge immediately updates policy, tombstone, registration, image and disks", func(s *step) bool {
 		return s.e == Expunge && !s.already() && !(s.info.By == Operator && s.next.NodePolicy == api.PolicyExpunged && s.next.Tombstone == Tombstoned &&
 			s.next.Registration == api.Disabled && s.next.Image == NoImage && s.next.NodeState == s.old.NodeState &&
 			!s.anyDisk(func(old, next Disk) bool {
@@ -48,11 +48,11 @@ var nodeSteps = []stepInvariant{
 				return old != next
 			}))
 	}},
-	{"a node is decommissioned when it was told to leave and holds nothing", func(s *step) bool {
+	{"a node is decommissioned only when marked for removal and empty", func(s *step) bool {
 		return s.e == DecommissionNode && !s.already() && !(s.f.NothingPlaced && s.f.Unclaimed && among(s.old.NodePolicy, api.PolicyExpunged, api.PolicyGracefulRemove) &&
 			s.next.NodeState == api.NodeDecommissioned && s.next.NodePolicy == s.old.NodePolicy && s.next.Registration == api.Disabled && s.next.Image == NoImage && s.next.Tombstone == s.old.Tombstone)
 	}},
-	{"a node that is no more has no disk in service", func(s *step) bool {
+	{"a decommissioned node has no disk in service", func(s *step) bool {
 		return s.is(DecommissionNode, FactoryReset, Delete) && !s.already() && s.anyDisk(func(old, next Disk) bool {
 			if old.State == api.DiskInService {
 				old.State, old.Policy = api.DiskDecommissioned, api.DiskPolicyExpunged
@@ -60,13 +60,13 @@ var nodeSteps = []stepInvariant{
 			return old != next
 		})
 	}},
-	{"a node is confirmed by its inventory, with a key that works", func(s *step) bool {
+	{"confirming a node needs its inventory and an active key", func(s *step) bool {
 		return s.e == Confirm && !s.already() && !(s.f.Inventory && s.old.Registration == api.Approved && s.old.NodeState == api.NodeInitializing && s.old.Credential == Live && s.next.NodeState == api.NodeInService)
 	}},
-	{"a node is quiesced when it was told to and nothing runs", func(s *step) bool {
+	{"a node is quiesced only under policy quiesce with nothing running", func(s *step) bool {
 		return s.e == Quiesced && !s.already() && !(s.f.NothingRuns && s.f.Unclaimed && s.old.NodePolicy == api.PolicyQuiesce && s.next.NodeState == api.NodeQuiesced)
 	}},
-	{"a quiesced node serves again when it was told to", func(s *step) bool {
+	{"a quiesced node returns to service only when its policy allows", func(s *step) bool {
 		return s.e == Resumed && !s.already() && !(among(s.old.NodePolicy, api.PolicyInService, api.PolicyNoProvision) && s.old.NodeState == api.NodeQuiesced && s.next.NodeState == api.NodeInService)
 	}},
 	{"the control plane's reports about a node change its state only", func(s *step) bool {
@@ -89,7 +89,7 @@ var nodeSteps = []stepInvariant{
 		}) &&
 			!(s.leaves(api.SettingUp) || s.e == AdoptDisk && s.info.By == Operator && stays(s.old))
 	}},
-	{"each disk verb does what it says", func(s *step) bool {
+	{"each disk verb sets its policy or state", func(s *step) bool {
 		if s.info.Subject != Disks || s.already() {
 			return false
 		}
@@ -109,10 +109,10 @@ var nodeSteps = []stepInvariant{
 		}
 		return next != want || s.e != AdoptDisk && old.State != api.DiskInService || s.e == KeepDisk && old.Policy == api.DiskPolicyExpunged
 	}},
-	{"no disk is told to leave that its node's pool cannot do without", func(s *step) bool {
+	{"a disk that the pool needs cannot be removed", func(s *step) bool {
 		return (s.e == RemoveDisk || s.e == ExpungeDisk) && !s.already() && !s.f.PoolSpares
 	}},
-	{"a disk is decommissioned when it was told to leave and its host confirmed", func(s *step) bool {
+	{"a disk is decommissioned only when marked for removal and confirmed by the agent", func(s *step) bool {
 		if s.e != DecommissionDisk || s.already() {
 			return false
 		}

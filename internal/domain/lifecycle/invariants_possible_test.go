@@ -4,25 +4,25 @@ import (
 	"muster.internal/api"
 )
 
-// possible says what must not be refused.
+// possible lists the transitions that must not be refused.
 var possible = []stepInvariant{
-	{"a machine may ask to be let in unless it is known and alive, or tombstoned", func(s *step) bool {
+	{"a machine can register unless it is active or tombstoned", func(s *step) bool {
 		return s.e == Register && s.f.SameMachine && s.old.Tombstone == NoTombstone && among(s.old.Registration, NoRegistration, api.Pending, api.Disabled)
 	}},
-	{"a good token lets in a machine that is not known, waits or is disabled, or whose node it names", func(s *step) bool {
+	{"a valid token enrolls a new, pending or disabled machine, or the node it names", func(s *step) bool {
 		return s.e == Redeem && s.f.TokenValid && s.f.SameMachine && s.old.Tombstone == NoTombstone &&
 			(among(s.old.Registration, NoRegistration, api.Pending, api.Disabled) || s.f.MayReplace && s.old.Registration == api.Approved)
 	}},
 	{"an open claim code can be approved", func(s *step) bool {
 		return s.e == Approve && s.old.Claim == ClaimOpen && s.f.Code
 	}},
-	{"an announcement is ruled for every state", func(s *step) bool {
+	{"an announcement is accepted in every state", func(s *step) bool {
 		return s.e == Announce && s.f.SameMachine && s.old.Tombstone == NoTombstone && (s.old.Registration != NoRegistration || s.f.Admitted)
 	}},
-	{"a machine that waits can be surveyed", func(s *step) bool {
+	{"a machine awaiting setup can be surveyed", func(s *step) bool {
 		return s.e == Survey && s.old.Registration == api.AwaitingSetup && s.f.Session
 	}},
-	{"a machine that waits can be set up", func(s *step) bool {
+	{"a machine awaiting setup can be set up", func(s *step) bool {
 		return s.e == ApproveSetup && s.old.Registration == api.AwaitingSetup && s.f.SessionAlive && s.f.Surveyed && s.f.Layout && s.f.PlanSeen && s.f.Confirmed
 	}},
 	{"an approved bundle can be taken", func(s *step) bool {
@@ -31,7 +31,7 @@ var possible = []stepInvariant{
 	{"a proved setup is complete", func(s *step) bool {
 		return s.e == SetupComplete && s.f.Epoch && s.f.Proof && (s.old.Bundle == BundleTaken || s.old.Registration == api.Approved)
 	}},
-	{"an installed machine's own key completes its setup, and refreshes it ever after", func(s *step) bool {
+	{"an installed machine's key completes its setup and later refreshes it", func(s *step) bool {
 		return s.e == Refresh && s.old.Credential == Live && (s.f.Epoch || s.old.Registration == api.Approved)
 	}},
 	{"a failure can be reported, before and after the bundle was taken, and again", func(s *step) bool {
@@ -40,19 +40,19 @@ var possible = []stepInvariant{
 	{"an impostor voids a setup", func(s *step) bool {
 		return s.e == Void && s.old.Registration == api.SettingUp && s.f.OtherSession && (s.old.Bundle == BundleReady || s.f.OtherKey)
 	}},
-	{"an approval whose bus session ended before anything was sent over it is void", func(s *step) bool {
+	{"an approval is void if its bus session ends before the bundle is taken", func(s *step) bool {
 		return s.e == Void && s.old.Registration == api.SettingUp && (s.f.SessionOver || s.f.OtherSession) && s.old.Bundle == BundleReady
 	}},
-	{"a setup can always be given up", func(s *step) bool {
+	{"a setup can always be canceled", func(s *step) bool {
 		return (s.e == CancelSetup || s.e == Expire && s.f.Overdue) && s.old.Registration == api.SettingUp
 	}},
-	{"a machine that is in, or asks to be, can be disabled", func(s *step) bool {
+	{"a pending or approved machine can be disabled", func(s *step) bool {
 		return s.e == Disable && among(s.old.Registration, api.Pending, api.Approved, api.Disabled)
 	}},
-	{"a machine out of service can be deleted when nothing is placed on it; an absent one always", func(s *step) bool {
+	{"an inactive machine without placements, or an absent one, can be deleted", func(s *step) bool {
 		return s.e == Delete && (s.old.Registration == NoRegistration || s.f.NothingPlaced && s.f.Unclaimed && among(s.old.Registration, api.Pending, api.AwaitingSetup, api.Disabled))
 	}},
-	{"a machine in or out of service can be sent back to its first boot", func(s *step) bool {
+	{"an approved or disabled machine can be factory reset", func(s *step) bool {
 		return s.e == FactoryReset && among(s.old.Registration, api.Approved, api.Disabled) && mayReset(s.f) && s.old.Tombstone == NoTombstone
 	}},
 	{"a tombstone can be lifted once the node is gone", func(s *step) bool { return s.e == Readmit && s.old.Tombstone == Tombstoned && gone(s.old) }},
@@ -73,7 +73,7 @@ var possible = []stepInvariant{
 		old, _ := s.boot()
 		return among(old.State, Unseen, api.Discovered) || old.State == api.BootDecommissioned && s.old.Tombstone == NoTombstone
 	}},
-	{"a discovered NIC can be enrolled, by policy and by hand", func(s *step) bool {
+	{"a discovered NIC can be enrolled by policy and manually", func(s *step) bool {
 		if !s.is(Admit, Enroll) {
 			return false
 		}
@@ -91,18 +91,18 @@ var possible = []stepInvariant{
 		}
 		return old.State == api.Discovered && s.f.AutoEnroll && s.f.TagWanted && (old.Address == AddressReserved || s.f.NetworkKnown && s.f.AddressFree)
 	}},
-	{"a node that is there can be told anything but to come back from expunged", func(s *step) bool {
+	{"an active node accepts every policy change except leaving expunged", func(s *step) bool {
 		return !gone(s.old) && (s.e == Expunge || s.is(NoProvision, Quiesce, GracefulRemove) && among(s.old.NodePolicy, api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce) ||
 			s.e == Resume && s.old.NodePolicy != api.PolicyExpunged)
 	}},
 	{"a node's inventory can confirm it", func(s *step) bool {
 		return s.e == Confirm && s.f.Inventory && s.old.NodeState == api.NodeInitializing && s.old.Credential == Live
 	}},
-	{"a node told to quiesce can, and told to serve can", func(s *step) bool {
+	{"a node can reach the state that its policy asks for", func(s *step) bool {
 		return s.e == Quiesced && !gone(s.old) && s.old.NodePolicy == api.PolicyQuiesce && s.f.NothingRuns && s.f.Unclaimed ||
 			s.e == Resumed && s.old.NodeState == api.NodeQuiesced && among(s.old.NodePolicy, api.PolicyInService, api.PolicyNoProvision)
 	}},
-	{"a node that leaves and holds nothing can be decommissioned", func(s *step) bool {
+	{"an empty node marked for removal can be decommissioned", func(s *step) bool {
 		return s.e == DecommissionNode && !gone(s.old) && s.f.NothingPlaced && s.f.Unclaimed && among(s.old.NodePolicy, api.PolicyExpunged, api.PolicyGracefulRemove)
 	}},
 	{"a disk can be adopted on a live node, removed, kept, expunged, decommissioned", func(s *step) bool {
@@ -127,11 +127,11 @@ var possible = []stepInvariant{
 	}},
 }
 
-// always says what stays within reach from every state.
+// always lists the conditions that must be reachable from every state.
 var always = []reachabilityInvariant{
 	{"every machine can be approved", func(s *State) bool { return s.Registration == api.Approved && s.Credential == Live }, nil},
-	{"every machine can be forgotten", func(s *State) bool { return s.Registration == NoRegistration && s.Tombstone == NoTombstone }, nil},
-	{"every node can be out of service for good", func(s *State) bool { return s.NodeState == api.NodeDecommissioned }, nil},
+	{"every machine can be deleted", func(s *State) bool { return s.Registration == NoRegistration && s.Tombstone == NoTombstone }, nil},
+	{"every node can be decommissioned", func(s *State) bool { return s.NodeState == api.NodeDecommissioned }, nil},
 	{"every NIC can be enrolled for this machine", func(s *State) bool {
 		return len(s.Boots) == 0 || s.Boots[0].State == api.Enrolled && s.Boots[0].Bound == BoundHere
 	}, nil},

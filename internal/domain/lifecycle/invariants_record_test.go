@@ -4,15 +4,15 @@ import (
 	"muster.internal/api"
 )
 
-// What is promised of steps that move boot records.
+// Invariants of boot record transitions.
 var recordSteps = []stepInvariant{
-	{"a record is enrolled by the end of a setup, or because an operator found the card in a machine that is set up, and bound to this machine", func(s *step) bool {
+	{"a record is enrolled only by a completed setup or an operator's join", func(s *step) bool {
 		return s.anyBoot(func(old, next Boot) bool {
 			return old.State != api.Enrolled && next.State == api.Enrolled &&
 				!(s.is(SetupComplete, Refresh) && old.State == api.Enrolling && next.Bound == BoundHere || s.e == JoinNIC && s.info.By == Operator)
 		})
 	}},
-	{"a card joins a machine that is set up with what the machine's others have, unless it is another's, decommissioned or without an address", func(s *step) bool {
+	{"joining gives an unbound NIC with an address the machine's image", func(s *step) bool {
 		if s.e != JoinNIC {
 			return false
 		}
@@ -24,7 +24,7 @@ var recordSteps = []stepInvariant{
 		}
 		return next != want || s.info.By != Operator
 	}},
-	{"the end of a setup enrolls every enrolling record that is not another's, if an image was pinned", func(s *step) bool {
+	{"a completed setup with a pinned image enrolls every enrolling record not bound elsewhere", func(s *step) bool {
 		return s.leaves(api.SettingUp) && s.next.Registration == api.Approved && s.anyBoot(func(old, next Boot) bool {
 			want := old
 			if old.State == api.Enrolling && old.Bound != BoundOther && s.old.Image == Assigned {
@@ -33,13 +33,13 @@ var recordSteps = []stepInvariant{
 			return next != want
 		})
 	}},
-	{"what happens to a machine never touches another machine's record", func(s *step) bool {
+	{"machine events never change another machine's record", func(s *step) bool {
 		return s.info.Subject != BootRecords && s.anyBoot(func(old, next Boot) bool { return old.Bound == BoundOther && old != next })
 	}},
-	{"what happens to a machine never changes a record's mode, and never its address", func(s *step) bool {
+	{"machine events never change a record's mode or address", func(s *step) bool {
 		return s.info.Subject != BootRecords && s.anyBoot(func(old, next Boot) bool { return old.Mode != next.Mode || old.Address != next.Address })
 	}},
-	{"what happens to one record or disk changes nothing else", func(s *step) bool {
+	{"record and disk events change only their subject", func(s *step) bool {
 		if s.m < 0 {
 			return false
 		}
@@ -51,13 +51,13 @@ var recordSteps = []stepInvariant{
 		}
 		return !rest.Equal(*s.old)
 	}},
-	{"a decommissioned record is served nothing but a rescue until an operator reactivates it", func(s *step) bool {
+	{"a decommissioned record stays so until an operator reactivates it", func(s *step) bool {
 		return s.anyBoot(func(old, next Boot) bool {
 			return old.State == api.BootDecommissioned && !(s.e == Reactivate && s.info.By == Operator) &&
 				(next.State != old.State || next.Probe != old.Probe)
 		})
 	}},
-	{"reactivating leaves a discovered record, bound to nobody, with its address, and never under a tombstone", func(s *step) bool {
+	{"reactivating leaves an unbound, discovered record with its address, and is refused under a tombstone", func(s *step) bool {
 		if s.e != Reactivate || s.already() {
 			return false
 		}
@@ -93,7 +93,7 @@ var recordSteps = []stepInvariant{
 		old.State, old.Address, old.Probe = api.Enrolling, AddressReserved, ProbeOff
 		return next != old || s.info.By != Operator || !(has || s.f.NetworkKnown && s.f.AddressFree) || !among(from, Unseen, api.Discovered)
 	}},
-	{"a sighting makes a record, and no more", func(s *step) bool {
+	{"a sighting only creates a record", func(s *step) bool {
 		if s.e != Sight {
 			return false
 		}
@@ -103,7 +103,7 @@ var recordSteps = []stepInvariant{
 		}
 		return next != old
 	}},
-	{"a probe wants a discovered NIC, a policy that takes in machines, a tag to learn, and an address", func(s *step) bool {
+	{"a probe needs a discovered NIC, auto_enroll, an unknown tag and an address", func(s *step) bool {
 		if s.e != StartProbe || s.already() {
 			return false
 		}
@@ -112,7 +112,7 @@ var recordSteps = []stepInvariant{
 		old.Probe, old.Address = ProbeOn, AddressReserved
 		return next != old || !(s.f.AutoEnroll && s.f.TagWanted && (has || s.f.NetworkKnown && s.f.AddressFree)) || old.State != api.Discovered
 	}},
-	{"a probe that ends without admission gives the address back", func(s *step) bool {
+	{"a probe that ends without admission releases the address", func(s *step) bool {
 		if !s.is(Dismiss, ExpireProbe) || s.already() {
 			return false
 		}
@@ -121,7 +121,7 @@ var recordSteps = []stepInvariant{
 		old.Probe, old.Address = ProbeOff, NoAddress
 		return next != old || was != ProbeOn || s.e == Dismiss && s.f.OnAllowlist
 	}},
-	{"an address is given back only by the end of a probe, or with a card that nobody wanted", func(s *step) bool {
+	{"an address is released only when a probe ends or a record expires", func(s *step) bool {
 		return s.anyBoot(func(old, next Boot) bool { return old.Address == AddressReserved && next.Address != AddressReserved }) && !s.is(Dismiss, ExpireProbe, ExpireRecord)
 	}},
 	{"rescue on and off change the mode, in every state, and nothing else", func(s *step) bool {
@@ -138,7 +138,7 @@ var recordSteps = []stepInvariant{
 		}
 		return modeOf(next) != want || s.e == ExpireRescue && modeOf(old) != api.RescueMode || func() bool { old.Mode, next.Mode = "", ""; return old != next }()
 	}},
-	{"settings of a record make it if there was none, and change nothing that the rows know but its image", func(s *step) bool {
+	{"setting a record creates it if needed and changes only its image", func(s *step) bool {
 		if !s.is(SetRecord, Pin, Unpin) {
 			return false
 		}

@@ -2,15 +2,14 @@ package lifecycle
 
 import "muster.internal/api"
 
-// What is promised when one node goes on in other hardware. Never two live
-// registrations of one node: whoever it leaves has neither node nor key, and
-// whoever takes it over had neither.
+// Invariants of hardware replacement. A node never has two active registrations: the
+// old machine loses its node and key, and the new machine had neither.
 var replaceSteps = []stepInvariant{
-	{"the hardware that a node leaves is out at once: no key, no node, no disk, no code, no image", func(s *step) bool {
+	{"replaced hardware immediately loses its key, node, disks, code and image", func(s *step) bool {
 		if s.e != Supersede {
 			return false
 		}
-		want := s.next.clone() // its records have a promise of their own
+		want := s.next.clone() // boot records have their own invariant
 		want.Registration, want.Credential, want.Claim, want.Image, want.Past = api.Disabled, NoCredential, NoClaim, NoImage, WasDisabled
 		want.NodePolicy, want.NodeState = NoPolicy, NoNode
 		want.Bundle, want.Tombstone, want.Machine = s.old.Bundle, s.old.Tombstone, s.old.Machine
@@ -19,12 +18,12 @@ var replaceSteps = []stepInvariant{
 		}
 		return !s.next.Equal(want)
 	}},
-	{"a node leaves its hardware by a token that names it, and only a node that is there and was not expunged", func(s *step) bool {
+	{"only a token that names an active, unexpunged node can replace its hardware", func(s *step) bool {
 		left := !gone(s.old) && s.next.NodeState == NoNode
 		return (left || s.e == Supersede) && !(left && s.e == Supersede && s.info.By == Redeemer && s.f.TokenValid && s.f.MayReplace &&
 			s.old.Tombstone == NoTombstone && s.old.NodePolicy != api.PolicyExpunged)
 	}},
-	{"other hardware takes a node over by a good token, on good evidence, if it has no node and no key", func(s *step) bool {
+	{"replacement hardware needs a valid token, no conflict, and no node or key", func(s *step) bool {
 		want := *s.old
 		want.Registration, want.Credential, want.Claim, want.Past, want.Machine = api.Approved, Live, NoClaim, NoPast, api.MachineKnown
 		want.NodePolicy, want.NodeState = inheritedPolicy(s.f), api.NodeInitializing
@@ -33,7 +32,7 @@ var replaceSteps = []stepInvariant{
 	}},
 }
 
-// inheritedPolicy is what an operator wants of the node that comes with the token.
+// inheritedPolicy returns the policy that the node keeps on its new hardware.
 func inheritedPolicy(f *Facts) api.NodePolicy {
 	switch {
 	case f.InheritsRemoval:
@@ -47,7 +46,7 @@ func inheritedPolicy(f *Facts) api.NodePolicy {
 }
 
 var replacePossible = []stepInvariant{
-	{"a node that is there can go on in other hardware, whatever its policy but expunged", func(s *step) bool {
+	{"an active node's hardware can be replaced under any policy but expunged", func(s *step) bool {
 		return s.e == Supersede && !gone(s.old) && s.old.Tombstone == NoTombstone && s.f.TokenValid && s.f.MayReplace
 	}},
 	{"hardware without a node can take one over", func(s *step) bool {

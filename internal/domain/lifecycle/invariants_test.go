@@ -6,21 +6,22 @@ import (
 	"muster.internal/api"
 )
 
-// What people may rely on, said apart from the rows.
+// The invariants, stated independently of the transition table.
 
 type (
-	// a neverPromise is broken by a state.
+	// A stateInvariant must hold in every state.
 	stateInvariant struct {
 		name   string
 		broken func(s *State) bool
 	}
-	// a stepPromise is broken by something that the rules let happen (or, in
-	// promised.possible, by something that they refuse).
+	// A stepInvariant must hold for every accepted transition or, in
+	// invariants.possible, every refused one.
 	stepInvariant struct {
 		name   string
 		broken func(s *step) bool
 	}
-	// an alwaysPromise says what stays within reach, but for the excused.
+	// A reachabilityInvariant names a condition that must be reachable from every state
+	// that is not excused.
 	reachabilityInvariant struct {
 		name    string
 		is      func(s *State) bool
@@ -35,7 +36,7 @@ var invariants = struct {
 	always   []reachabilityInvariant
 }{states, slices.Concat(machineSteps, identitySteps, replaceSteps, recordSteps, nodeSteps, allSteps), slices.Concat(possible, identityPossible, replacePossible), always}
 
-// anyBoot and anyDisk say what must be true of no member.
+// anyBoot and anyDisk build a check that is true if any member is bad.
 func anyBoot(bad func(s *State, b Boot) bool) func(*State) bool {
 	return func(s *State) bool {
 		return slices.ContainsFunc(s.Boots, func(b Boot) bool { return bad(s, b) })
@@ -50,7 +51,7 @@ func anyDisk(bad func(s *State, d Disk) bool) func(*State) bool {
 
 func gone(s *State) bool { return s.NodeState == NoNode || s.NodeState == api.NodeDecommissioned }
 
-// stays tells whether there is a node that nobody told to leave.
+// stays reports whether there is a node that is not marked for removal.
 func stays(s *State) bool {
 	return !gone(s) && !among(s.NodePolicy, api.PolicyExpunged, api.PolicyGracefulRemove)
 }
@@ -79,13 +80,13 @@ var states = []stateInvariant{
 	{"a claim code exists only for a pending machine", func(s *State) bool {
 		return s.Claim != NoClaim && s.Registration != api.Pending
 	}},
-	{"an image is pinned only from an approval on", func(s *State) bool {
+	{"an image is pinned only after an approval", func(s *State) bool {
 		return s.Image != NoImage && among(s.Registration, NoRegistration, api.AwaitingSetup)
 	}},
 	{"a tombstoned machine is disabled or deleted", func(s *State) bool {
 		return s.Tombstone == Tombstoned && !among(s.Registration, NoRegistration, api.Disabled)
 	}},
-	{"what was disabled is remembered for as long as the machine is out", func(s *State) bool {
+	{"the disabled history lasts until the machine is approved or deleted", func(s *State) bool {
 		return s.Registration == api.Disabled && s.Past != WasDisabled || s.Past == WasDisabled && among(s.Registration, NoRegistration, api.SettingUp, api.Approved)
 	}},
 	{"an approved machine has a node", func(s *State) bool {
@@ -97,10 +98,10 @@ var states = []stateInvariant{
 	{"a node has a policy and a state, or neither", func(s *State) bool {
 		return (s.NodePolicy == NoPolicy) != (s.NodeState == NoNode)
 	}},
-	{"a decommissioned node was told to leave", func(s *State) bool {
+	{"a decommissioned node was marked for removal", func(s *State) bool {
 		return s.NodeState == api.NodeDecommissioned && !among(s.NodePolicy, api.PolicyExpunged, api.PolicyGracefulRemove)
 	}},
-	{"an expunged node that is still there has a tombstone", func(s *State) bool {
+	{"an expunged node has a tombstone until it is decommissioned", func(s *State) bool {
 		return s.NodePolicy == api.PolicyExpunged && !gone(s) && s.Tombstone != Tombstoned
 	}},
 	{"an enrolled record is bound, with address and image", anyBoot(func(_ *State, b Boot) bool {
@@ -109,10 +110,10 @@ var states = []stateInvariant{
 	{"an enrolling record has an address", anyBoot(func(_ *State, b Boot) bool {
 		return b.State == api.Enrolling && b.Address == NoAddress
 	})},
-	{"a discovered record is bound to nobody", anyBoot(func(_ *State, b Boot) bool {
+	{"a discovered record is unbound", anyBoot(func(_ *State, b Boot) bool {
 		return b.State == api.Discovered && b.Bound != Unbound
 	})},
-	{"a record that was never seen holds nothing", anyBoot(func(_ *State, b Boot) bool {
+	{"an unseen record is empty", anyBoot(func(_ *State, b Boot) bool {
 		return b.State == Unseen && (b != Boot{Mode: b.Mode} || modeOf(b) != api.NormalMode)
 	})},
 	{"only a discovered record is probed, and it has an address", anyBoot(func(_ *State, b Boot) bool {
@@ -130,7 +131,7 @@ var states = []stateInvariant{
 	{"a disk in service belongs to a node", anyDisk(func(s *State, d Disk) bool {
 		return d.State == api.DiskInService && gone(s)
 	})},
-	{"a decommissioned disk was told to leave", anyDisk(func(_ *State, d Disk) bool {
+	{"a decommissioned disk was marked for removal", anyDisk(func(_ *State, d Disk) bool {
 		return d.State == api.DiskDecommissioned && d.Policy == api.DiskPolicyInService
 	})},
 	{"an expunged node's disks are expunged", anyDisk(func(s *State, d Disk) bool {
@@ -138,10 +139,10 @@ var states = []stateInvariant{
 	})},
 }
 
-// changed tells whether the step moved something of the machine itself.
+// changed reports whether the step changed the state.
 func (s *step) changed() bool { return !s.old.Equal(*s.next) }
 
-// boots and disks yield every member before and after.
+// anyBoot and anyDisk report whether any member's change is bad.
 func (s *step) anyBoot(bad func(old, next Boot) bool) bool {
 	for m := range s.old.Boots {
 		if bad(s.old.Boots[m], s.next.Boots[m]) {
@@ -160,7 +161,7 @@ func (s *step) anyDisk(bad func(old, next Disk) bool) bool {
 	return false
 }
 
-// leaves and enters speak of the registration.
+// leaves and enters refer to the registration state.
 func (s *step) leaves(r api.RegistrationState) bool {
 	return s.old.Registration == r && s.next.Registration != r
 }
@@ -169,13 +170,13 @@ func (s *step) enters(r api.RegistrationState) bool {
 	return s.old.Registration != r && s.next.Registration == r
 }
 
-// allSteps are promised of whatever happens.
+// allSteps holds the invariants of every transition.
 var allSteps = []stepInvariant{
-	{"repeating is success without change, or refused", func(s *step) bool {
+	{"a repeat changes nothing or is refused", func(s *step) bool {
 		again, ok, _ := s.rules.step(s.next, s.info, s.m, s.f)
 		return ok && !again.Equal(*s.next)
 	}},
-	{"repeating what an operator may repeat is success", func(s *step) bool {
+	{"a repeatable event succeeds when repeated", func(s *step) bool {
 		if !slices.Contains(repeatable, s.e) {
 			return false
 		}

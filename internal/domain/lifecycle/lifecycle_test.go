@@ -13,12 +13,12 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(800) // the checker makes many short-lived states
+	debug.SetGCPercent(800) // the checker allocates many short-lived states
 	os.Exit(m.Run())
 }
 
-// TestInvariants explores every state that the rows can lead to and wants every
-// promise kept. A complaint comes with the shortest story that leads to it.
+// TestInvariants checks the invariants in every reachable state. Each violation is
+// reported with its shortest trace.
 func TestInvariants(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
@@ -44,7 +44,7 @@ func TestInvariants(t *testing.T) {
 	for _, p := range invariants.always {
 		promise(p.name)
 	}
-	t.Run("nothing wedges, no row is deaf, dead or in another's way", func(t *testing.T) {
+	t.Run("no stuck states and no missing, unused or ambiguous rows", func(t *testing.T) {
 		for _, k := range c.violations {
 			t.Errorf("%s: %s", k.message, k.trace)
 		}
@@ -52,17 +52,17 @@ func TestInvariants(t *testing.T) {
 	for _, s := range c.sizes {
 		t.Log(s)
 	}
-	t.Logf("%d states, %d steps; %d promises, what each of %d events leads to, and how %d states end; %v",
+	t.Logf("%d states, %d steps; %d invariants, %d postconditions, %d exits; %v",
 		c.states, c.steps, n, len(postconditions), len(mustEnd), time.Since(start).Round(time.Millisecond))
 }
 
-// TestInvariantsCatchMutants breaks the rules in every small way and wants the
-// checker to notice each time.
+// TestInvariantsCatchMutants checks that the checker detects every small mutation of
+// the table.
 func TestInvariantsCatchMutants(t *testing.T) {
 	t.Parallel()
 	for _, sc := range []scope{perMachine, perRecord, perDisk} {
 		if c := check(table, smallModels(sc), false); len(c.violations) > 0 {
-			t.Fatal("the rules themselves break a promise in a small world:", c.violations)
+			t.Fatal("the unmodified table fails in a small model:", c.violations)
 		}
 	}
 	start := time.Now()
@@ -95,7 +95,7 @@ func TestInvariantsCatchMutants(t *testing.T) {
 			}
 		})
 	}
-	every, n := 8, 0 // of the mutants, which are all taken in the slow suite
+	every, n := 8, 0 // sample every 8th mutant, except in the slow suite
 	if os.Getenv("MUSTER_SLOW") != "" {
 		every = 1
 	}
@@ -111,18 +111,18 @@ func TestInvariantsCatchMutants(t *testing.T) {
 		r := results[kind]
 		t.Run(kind, func(t *testing.T) {
 			for _, what := range r.unnoticed {
-				t.Error("nobody noticed:", what)
+				t.Error("mutant survived:", what)
 			}
 			t.Logf("%d mutants, %d survived", r.mutants, len(r.unnoticed))
 		})
 		all.mutants, all.whole, all.unnoticed = all.mutants+r.mutants, all.whole+r.whole, append(all.unnoticed, r.unnoticed...)
 	}
-	t.Logf("%d mutants, %d survived; %d were noticed only by the whole check; %v",
+	t.Logf("%d mutants, %d survived; %d needed the full check; %v",
 		all.mutants, len(all.unnoticed), all.whole, time.Since(start).Round(time.Millisecond))
 }
 
-// detectMutant tells whether the checker complains of a mutant, and whether it took
-// the whole check.
+// detectMutant reports whether the checker detects a mutant, and whether that took the
+// full check.
 func detectMutant(m mutant) (noticed, whole bool) {
 	r := compileRules(m.events, m.rows)
 	for _, w := range smallModels(m.scope) {

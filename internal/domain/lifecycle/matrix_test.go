@@ -8,12 +8,11 @@ import (
 	"muster.internal/api"
 )
 
-// nodeProducts is what becomes of each request on each policy and state of a
-// node, written by hand: i initializing, s in service, q quiesced, d
-// decommissioned, and S, N, Q, R, E the policies in their order. A cell says
-// policy and state afterwards; = that they were so already, - that it is refused.
-// Every fact that could stand in the way is as it should be, so a refusal is of
-// policy or state alone.
+// nodeProducts is the handwritten expected result of each event for each node policy
+// and state. States are i (initializing), s (in service), q (quiesced) and d
+// (decommissioned). Policies are S, N, Q, R and E, in column order. A cell holds the
+// resulting policy and state, = for no change, or - for a refusal. All facts are true,
+// so only policy and state cause refusals.
 const nodeProducts = `
                   in_service          no_provision        quiesce             graceful_remove     expunged
                   i   s   q   d       i   s   q   d       i   s   q   d       i   s   q   d       i   s   q   d
@@ -28,7 +27,7 @@ resumed           -   =   Ss  -       -   =   Ns  -       -   =   -   -       - 
 decommission_node -   -   -   =       -   -   -   =       -   -   -   =       Rd  Rd  Rd  =       Ed  Ed  Ed  =
 `
 
-// diskProducts is the same for a disk of a live node; the first column is a disk
+// diskProducts is the same for a disk of an active node. The first column is a disk
 // that was never adopted.
 const diskProducts = `
                   none                in_service          graceful_remove     expunged
@@ -40,7 +39,7 @@ expunge_disk      -                   Es  Ed              Es  -               = 
 decommission_disk -                   -   =               Rd  =               Ed  =
 `
 
-// allTrueFacts are facts that all hold.
+// allTrueFacts returns Facts with every field set.
 func allTrueFacts() (f Facts) {
 	for v, i := reflect.ValueOf(&f).Elem(), 0; i < v.NumField(); i++ {
 		v.Field(i).SetBool(true)
@@ -48,7 +47,7 @@ func allTrueFacts() (f Facts) {
 	return f
 }
 
-// cells are a table's, without its head.
+// cells parses a table, skipping its header.
 func cells(table string) map[api.Event][]string {
 	all := map[api.Event][]string{}
 	for _, line := range strings.Split(strings.TrimSpace(table), "\n")[2:] {
@@ -89,7 +88,7 @@ func TestNodeProducts(t *testing.T) {
 			}
 			next, err := Apply(old, e, -1, allTrueFacts())
 			if got := outcome(err, next.NodePolicy == p && next.NodeState == s, policyLetter[next.NodePolicy], stateLetter[next.NodeState]); got != cell {
-				t.Errorf("%s of a node that is %s, told %s: %s, want %s (%v)", e, s, p, got, cell, err)
+				t.Errorf("%s on a node with state %s and policy %s = %s, want %s (%v)", e, s, p, got, cell, err)
 			}
 		}
 		if n := len(policies) * len(states); len(want) != n {
@@ -118,7 +117,7 @@ func TestDiskProducts(t *testing.T) {
 			next, err := Apply(old, e, 0, allTrueFacts())
 			is := next.Disks[0]
 			if got := outcome(err, is.Policy == d.Policy && is.State == d.State, policyLetter[is.Policy], stateLetter[is.State]); got != want[n] {
-				t.Errorf("%s of a disk that is %s, told %s: %s, want %s (%v)", e, d.State, d.Policy, got, want[n], err)
+				t.Errorf("%s on a disk with state %s and policy %s = %s, want %s (%v)", e, d.State, d.Policy, got, want[n], err)
 			}
 		}
 	}

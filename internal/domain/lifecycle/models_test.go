@@ -6,16 +6,16 @@ import (
 	"muster.internal/api"
 )
 
-// A model is one set of starting states that the checker explores to the end.
+// A model is a set of initial states that the checker explores exhaustively.
 type model struct {
 	name   string
 	starts []State
-	skip   []api.Event // events that are left out, to keep the product small
-	// covers is the scope whose rows all happen here or nowhere.
+	skip   []api.Event // events omitted to keep the state space small
+	// covers lists the scopes whose rows must all be exercised by this model.
 	covers []scope
 }
 
-// Events by what they are about, for worlds that leave some out.
+// Event groups that a model can skip.
 var (
 	ownRecord  = []api.Event{RescueOn, RescueOff, ExpireRescue, Pin, Unpin, SetRecord, StartProbe, Dismiss, ExpireProbe, Enroll}
 	ownDisk    = []api.Event{RemoveDisk, KeepDisk, DecommissionDisk, AdoptDisk, ExpungeDisk}
@@ -23,8 +23,8 @@ var (
 	ownMachine = []api.Event{Survey, ExpireCode, ExpireKey, Deliver, CancelSetup, SetupFailed, Void}
 )
 
-// A record of another machine, in every state that it may have there, and one
-// that nobody has seen.
+// records returns states with an unseen record, and with another machine's record in
+// each possible state.
 func records(more ...Boot) []State {
 	var ss []State
 	for _, b := range []Boot{
@@ -40,18 +40,17 @@ func records(more ...Boot) []State {
 
 func disks(d ...Disk) State { return State{Disks: d} }
 
-// The worlds that leave nothing out. What happens to records and disks moves
-// nothing of the machine, and neither looks at the other (promises say so):
-// each of these is enough for the rows of its own scope.
+// Models that skip no events. The invariants ensure that records and disks affect
+// neither the machine nor each other, so each model suffices for its own scope.
 var (
 	alone     = model{"no record, no disk", []State{{}}, nil, []scope{perMachine}}
 	oneDisk   = model{"one disk", []State{disks(Disk{Planned: true}), disks(Disk{})}, nil, []scope{perDisk}}
 	oneRecord = model{"one record", records(), nil, []scope{perRecord}}
 )
 
-// allModels have none, one and two records and disks. The second member's worlds
-// leave out the events that look at nothing but one member, or at no member,
-// which the worlds of one member explore in full.
+// allModels returns models with zero, one and two records and disks. The two-member
+// models skip the events that involve at most one member, which the smaller models
+// cover.
 func allModels() []model {
 	planned, other := Disk{Planned: true}, Disk{}
 	return []model{alone, oneDisk, oneRecord,
@@ -61,9 +60,7 @@ func allModels() []model {
 	}
 }
 
-// smallModels are enough to notice nearly everything, and quick: mutants meet
-// them first, one after the other. The scope is that of the row that was
-// changed.
+// smallModels returns quick models that catch nearly every mutant of a row in scope sc.
 func smallModels(sc scope) []model {
 	var machine []api.Event
 	for _, i := range allEvents() {

@@ -7,25 +7,25 @@ import (
 	"muster.internal/api"
 )
 
-// A mutant is the rules with one small thing changed.
+// A mutant is the transition table with one small change.
 type mutant struct {
-	kind   string // what was changed: a lifecycle, or who raises an event
+	kind   string // the changed lifecycle, or "event actor"
 	what   string
 	scope  scope
 	events []Info
 	rows   []*lifecycle
 }
 
-// mutants yields every small change of the rows: a row, one of its states or
-// conditions dropped, its target changed, one more state let in; an event
-// given to somebody else; the end of a state forgotten or sent elsewhere.
+// mutants yields every small change to the table: dropping a row, source state or
+// condition; changing a target; adding a source state; changing an event's actor; and
+// dropping or changing a state's exit.
 func mutants(yield func(mutant)) {
 	for i := range allEvents() {
 		for _, by := range Actors {
 			es := allEvents()
 			if was := es[i].By; by != was {
 				es[i].By = by
-				yield(mutant{"who raises it", fmt.Sprintf("%s raised by %s instead of %s", es[i].Event, by, was), perMachine, es, allLifecycles()})
+				yield(mutant{"event actor", fmt.Sprintf("%s raised by %s instead of %s", es[i].Event, by, was), perMachine, es, allLifecycles()})
 			}
 		}
 	}
@@ -45,7 +45,7 @@ func mutants(yield func(mutant)) {
 
 func mutateRows(l *lifecycle, yield func(string, []anyRow)) {
 	for j, r := range l.rows {
-		name := fmt.Sprintf("%q hears %s", r.From, r.On)
+		name := fmt.Sprintf("%q on %s", r.From, r.On)
 		change := func(what string, change func(*anyRow)) {
 			rows := slices.Clone(l.rows)
 			change(&rows[j])
@@ -58,19 +58,19 @@ func mutateRows(l *lifecycle, yield func(string, []anyRow)) {
 			}
 		}
 		for k, f := range r.When {
-			change("though not "+f.Name, func(r *anyRow) { r.When = slices.Delete(slices.Clone(r.When), k, k+1) })
+			change("without condition "+f.Name, func(r *anyRow) { r.When = slices.Delete(slices.Clone(r.When), k, k+1) })
 			change("unless "+f.Name, func(r *anyRow) { r.When = slices.Clone(r.When); r.When[k] = not(f) })
 		}
 		for k, f := range r.Needs {
-			change("without need of "+f.Name, func(r *anyRow) { r.Needs = slices.Delete(slices.Clone(r.Needs), k, k+1) })
-			change("needing not "+f.Name, func(r *anyRow) { r.Needs = slices.Clone(r.Needs); r.Needs[k] = not(f) })
+			change("without precondition "+f.Name, func(r *anyRow) { r.Needs = slices.Delete(slices.Clone(r.Needs), k, k+1) })
+			change("with negated precondition "+f.Name, func(r *anyRow) { r.Needs = slices.Clone(r.Needs); r.Needs[k] = not(f) })
 		}
 		for _, p := range l.states {
 			if !(r.Stay || r.Already) && p.State != r.To || (r.Stay || r.Already) && !slices.Equal(r.From, []string{p.State}) {
 				change(fmt.Sprintf("and goes to %q", p.State), func(r *anyRow) { r.To, r.Stay, r.Already = p.State, false, false })
 			}
 			if !l.owns(r.On) {
-				continue // a follower that let in one more state would only have a row that never happens
+				continue // an extra source state in a non-owner would only add an unused row
 			}
 			if heard := slices.ContainsFunc(l.rows, func(o anyRow) bool { return o.On == r.On && slices.Contains(o.From, p.State) }); !heard {
 				change(fmt.Sprintf("from %q too", p.State), func(r *anyRow) { r.From = append(slices.Clone(r.From), p.State) })
@@ -95,20 +95,20 @@ func mutateEnds(l *lifecycle, yield func(string, []anyStateDef)) {
 			yield(fmt.Sprintf("%q %s", p.State, what), places)
 		}
 		change("never ends", func(p *anyStateDef) { p.End = nil })
-		change("ends by nobody", func(p *anyStateDef) { p.End.Raises = Sight })
+		change("exits on an unrelated event", func(p *anyStateDef) { p.End.Raises = Sight })
 		if p.End.Out != "" {
-			change("has no way out", func(p *anyStateDef) { p.End.Out = "" })
-			change("has another way out", func(p *anyStateDef) { p.End.Out = SetRecord })
+			change("has no operator exit", func(p *anyStateDef) { p.End.Out = "" })
+			change("has another operator exit", func(p *anyStateDef) { p.End.Out = SetRecord })
 		}
-		change("may last another time", func(p *anyStateDef) { p.End.After += 1 })
+		change("has another timeout", func(p *anyStateDef) { p.End.After += 1 })
 		for _, q := range l.states {
 			if q.State != p.End.Leads {
 				change(fmt.Sprintf("leads to %q", q.State), func(p *anyStateDef) { p.End.Leads = q.State })
 			}
 		}
 		if p.End.Unless != nil {
-			change("never rests", func(p *anyStateDef) { p.End.Unless = nil })
-			change("rests too early", func(p *anyStateDef) { p.End.Unless = not(p.End.Unless) })
+			change("is never stable", func(p *anyStateDef) { p.End.Unless = nil })
+			change("is stable too early", func(p *anyStateDef) { p.End.Unless = not(p.End.Unless) })
 		}
 	}
 }

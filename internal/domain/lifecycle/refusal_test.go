@@ -8,7 +8,7 @@ import (
 	"muster.internal/api"
 )
 
-// TestRefusals shows what people read when something cannot happen now.
+// TestRefusals checks the message, status and alternatives of refused events.
 func TestRefusals(t *testing.T) {
 	without := func(change func(*Facts)) Facts {
 		f := allFacts
@@ -32,7 +32,7 @@ func TestRefusals(t *testing.T) {
 		{"an approval is replayed",
 			State{Registration: api.SettingUp, Credential: Reserved, Bundle: BundleReady}, ApproveSetup, -1, allFacts,
 			409, "cannot approve-setup M: the registration is setting_up", "setting_up", "cancel-setup"},
-		{"the machine went away, and its disks changed",
+		{"the machine disconnected and its disks changed",
 			State{Registration: api.AwaitingSetup}, ApproveSetup, -1, without(func(f *Facts) { f.SessionAlive, f.PlanSeen = false, false }),
 			409, "cannot approve-setup M: the machine is no longer connected to the boot bus; the disks have changed since the plan was reviewed; plan again", "awaiting_setup", "delete"},
 		{"a machine that holds placements is deleted",
@@ -50,7 +50,7 @@ func TestRefusals(t *testing.T) {
 		{"a refresh before the bundle was taken",
 			State{Registration: api.SettingUp, Credential: Reserved, Bundle: BundleReady}, Refresh, -1, allFacts,
 			409, "cannot refresh M: the bundle has not been fetched", "setting_up", ""},
-		{"a stranger registers as a live machine",
+		{"an anonymous caller registers as an active machine",
 			State{Registration: api.Approved, Credential: Live}, Register, -1, allFacts,
 			409, "cannot register M: the registration is approved", "approved", ""},
 		{"an expunged machine registers",
@@ -65,16 +65,16 @@ func TestRefusals(t *testing.T) {
 		{"quiesce a node that is being removed",
 			State{NodePolicy: api.PolicyGracefulRemove, NodeState: api.NodeInService}, Quiesce, -1, allFacts,
 			409, "cannot quiesce M: it is in service with policy graceful_remove", "in_service", "resume expunge"},
-		{"a disk that is no more is kept",
+		{"keeping a decommissioned disk",
 			State{Disks: []Disk{{Policy: api.DiskPolicyExpunged, State: api.DiskDecommissioned}}}, KeepDisk, 0, allFacts,
 			409, "cannot keep M: it is permanently decommissioned; if it is still attached, adopt it as a new disk (muster disk adopt)", "decommissioned", ""},
-		{"an expunged disk that its host still uses is kept",
+		{"keeping an expunged disk that is still in use",
 			State{Disks: []Disk{{Policy: api.DiskPolicyExpunged, State: api.DiskInService}}}, KeepDisk, 0, allFacts,
 			409, "cannot keep M: it is in service with policy expunged", "in_service", ""},
 		{"a full network",
 			State{Boots: []Boot{{State: api.Discovered}}}, Admit, 0, without(func(f *Facts) { f.AddressFree = false }),
 			409, "cannot admit M: its network has no free address left", "discovered", ""},
-		{"enrolling what was decommissioned",
+		{"enrolling a decommissioned record",
 			State{Boots: []Boot{{State: api.BootDecommissioned}}}, Enroll, 0, allFacts,
 			409, "cannot enroll M: the boot record is decommissioned", "decommissioned", "set reactivate"},
 		{"taking an enrolled record's image away",
@@ -94,12 +94,12 @@ func TestRefusals(t *testing.T) {
 		}
 		p.Allowed = nil
 		if p.Error() != c.says {
-			t.Errorf("%s: says\n%s, want\n%s", c.name, p.Error(), c.says)
+			t.Errorf("%s: got\n%s, want\n%s", c.name, p.Error(), c.says)
 		}
 	}
 }
 
-// TestUnknownEventOrMember: what does not exist is an error, not a refusal.
+// An unknown event or member is an error, not a Refusal.
 func TestUnknownEventOrMember(t *testing.T) {
 	for _, c := range []struct {
 		e api.Event
@@ -118,6 +118,6 @@ func TestUnknownEventOrMember(t *testing.T) {
 		t.Error("cancel-setup:", i)
 	}
 	if _, ok := ByVerb(BootRecords, ""); ok {
-		t.Error("an event without a verb has been found by it")
+		t.Error("ByVerb matched the empty verb")
 	}
 }

@@ -53,7 +53,7 @@ func (n *node) ineligibleReason(kind api.PlacementKind) string {
 	case n.in.Manual:
 		return "manually managed"
 	case n.in.InitrdOnlyImage != "":
-		return "with image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
+		return "running image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
 	case n.keepsPlacements():
 		return "blocked by an invalid declaration"
 	}

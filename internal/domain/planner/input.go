@@ -13,7 +13,7 @@ import (
 type Input struct {
 	// Parent is the current target blueprint, or nil if there is none.
 	Parent *api.Blueprint
-	// ID, MadeAt and Why are copied to the new blueprint, if one is created.
+	// ID, CreatedAt and Reason are copied to the new blueprint, if one is created.
 	ID     string
 	MadeAt time.Time
 	Why    string

@@ -11,29 +11,29 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Heard is the newest that was heard of a node, each part when it came: a host
-// says what it did before it says what it owns.
+// Observed holds the latest data received from a node. The parts arrive separately: the
+// agent sends its report before its list of owned resources.
 type Heard struct {
-	Holds    int64            // the generation that its host says it holds
-	Report   *resource.Report // nil: none came yet
-	Owned    []resource.Owned // what its host answers for; may be older than the report
+	Holds    int64            // the generation that the agent has received
+	Report   *resource.Report // nil if none has arrived
+	Owned    []resource.Owned // resources that the agent manages; may be older than Report
 	Profile  inventory.Profile
 	Capacity module.Capacity
-	Disks    []string // ids of its disks that are plugged in
-	// Pooled are the disks, by id, that its pool uses or may use, each with what its
-	// host is told so that it leaves.
+	Disks    []string // IDs of the attached disks
+	// Pooled maps the ID of each disk that the pool may still use to the resources that
+	// remove it from the pool.
 	Pooled map[string][]resource.Ref
-	Health []api.PlacementHealth // what its host sees of what it is told to check
+	Health []api.PlacementHealth // health check results
 }
 
-// Observe tells what of a blueprint there is on one of its nodes.
+// Observe returns the observed state of a node's part of a blueprint.
 func Observe(r *blueprint.Renderer, nodeID string, h Heard) *Seen {
 	s := &Seen{Holds: h.Holds, Profile: h.Profile, Capacity: h.Capacity}
 	o := observer{owned: map[resource.Ref]*resource.Owned{}, lines: map[resource.Ref]*resource.Line{}, health: map[string]*api.PlacementHealth{}}
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
 	}
-	var mounted []string // disks by their ids: a ref has the path
+	var mounted []string // disk IDs; a Ref has only the path
 	for i := range h.Owned {
 		own := &h.Owned[i]
 		if o.owned[own.Ref] = own; own.Ref.Kind() == resource.KindDisk {
@@ -62,25 +62,25 @@ func Observe(r *blueprint.Renderer, nodeID string, h Heard) *Seen {
 	return s
 }
 
-// inPool says why a disk is in use still, as its host has it.
+// poolReason returns the agent's reason that a disk is still in the pool.
 func (o *observer) inPool(refs []resource.Ref) string {
 	for _, ref := range refs {
 		if l := o.lines[ref]; l != nil && l.Reason != "" {
 			return l.Reason
 		}
 	}
-	return "its host has not said that the node's pool does without it"
+	return "the agent has not confirmed that the disk has left the pool"
 }
 
-// An observer holds what a host says beside what it was told.
+// An observer compares an agent's reports with its declaration.
 type observer struct {
 	owned  map[resource.Ref]*resource.Owned
 	lines  map[resource.Ref]*resource.Line
 	health map[string]*api.PlacementHealth
 }
 
-// reconciled is the generation that a report says was applied to its end and
-// read back. What was refused, cut short or taken back was not.
+// reconciledGeneration returns the generation that a report shows as fully applied and
+// verified. It returns 0 for a rejected, interrupted or reverted declaration.
 func (o *observer) reconciled(r *resource.Report) int64 {
 	if l := o.lines[resource.DeclarationRef]; l != nil && l.Outcome == resource.OutcomeFailed || r.Trigger == resource.TriggerRevert {
 		return 0
@@ -88,9 +88,8 @@ func (o *observer) reconciled(r *resource.Report) int64 {
 	return r.Generation
 }
 
-// there tells whether the host may still have something of a resource: by either
-// of the two that it says, for one of them is older. What a person at the machine
-// made is not the fleet's.
+// mayExist reports whether a resource may still exist. It consults both the owned list
+// and the report, since either may be older. Locally created resources do not count.
 func (o *observer) there(ref resource.Ref) bool {
 	if own := o.owned[ref]; own != nil {
 		return !own.Local
@@ -107,7 +106,7 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 		case p.Declared():
 			now, besides, err := r.Refs(n, p)
 			if err != nil {
-				continue // lint has said so: nobody is told of it
+				continue // not declared to the node; Lint reports the error
 			}
 			for _, ref := range now {
 				declared[ref] = true
@@ -125,7 +124,7 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 	for _, p := range ended {
 		now, besides, err := r.Refs(n, p)
 		if err != nil {
-			all = append(all, SeenPlacement{ID: p.ID, Reason: err.Error()}) // what cannot be told is not gone
+			all = append(all, SeenPlacement{ID: p.ID, Reason: err.Error()}) // without its resources it cannot be confirmed gone
 			continue
 		}
 		if left, any := o.left(now, besides, declared); any {
@@ -135,8 +134,8 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 	return all
 }
 
-// up tells of a declared placement whether its host says that all of it is as
-// declared. A report may leave out what is ok: then the host must own it.
+// observeDeclared returns the state of a declared placement and whether any of it
+// exists. A report may omit resources that are ok, provided the agent owns them.
 func (o *observer) up(p *api.BlueprintPlacement, now, besides []resource.Ref) (seen SeenPlacement, any bool) {
 	seen = SeenPlacement{ID: p.ID}
 	for _, ref := range besides {
@@ -148,16 +147,16 @@ func (o *observer) up(p *api.BlueprintPlacement, now, besides []resource.Ref) (s
 		reason := ""
 		switch {
 		case l != nil && l.LetGo():
-			reason = fmt.Sprintf("its host has let go of %s", ref)
+			reason = fmt.Sprintf("the agent no longer manages %s", ref)
 		case l != nil && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged:
 			reason = fmt.Sprintf("%s is %s%s", ref, l.Outcome, reasonSuffix(l.Reason))
 		case l != nil:
 		case own == nil:
-			reason = fmt.Sprintf("its host says nothing of %s", ref)
+			reason = fmt.Sprintf("the agent does not report %s", ref)
 		case own.Begun:
-			reason = fmt.Sprintf("its host has begun to make %s, and has not said that it is there", ref)
+			reason = fmt.Sprintf("the agent has not finished creating %s", ref)
 		case own.Conflict:
-			reason = fmt.Sprintf("%s is not as declared, and nobody has said which of the two it shall be", ref)
+			reason = fmt.Sprintf("%s differs from its declaration and the conflict is unresolved", ref)
 		}
 		if seen.Reason == "" {
 			seen.Reason = reason
@@ -168,7 +167,7 @@ func (o *observer) up(p *api.BlueprintPlacement, now, besides []resource.Ref) (s
 	return seen, any
 }
 
-// checked adds what the host sees of a placement that it is told to check.
+// applyHealth adds a placement's health check result.
 func (o *observer) checked(seen *SeenPlacement, since int64) {
 	if !seen.Healthy {
 		return
@@ -185,8 +184,8 @@ func (o *observer) checked(seen *SeenPlacement, since int64) {
 	}
 }
 
-// left tells what there still is of a placement that its node is told of no
-// longer. What another declares too stays for that one's sake.
+// findLeftover returns a remaining resource of a removed placement, if any. It ignores
+// resources that another placement declares.
 func (o *observer) left(now, besides []resource.Ref, declared map[resource.Ref]bool) (what string, any bool) {
 	for _, refs := range [][]resource.Ref{now, besides} {
 		for _, ref := range refs {

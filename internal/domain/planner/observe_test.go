@@ -79,9 +79,9 @@ func TestObserve(t *testing.T) {
 			wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 		{name: "report omits ok resources", holds: 7, report: "7 timer:", owned: all, wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 		{name: "agent owns less than was declared", holds: 7, report: "7 timer:", owned: "package:nginx file:/etc/web-1", wantHolds: 7, reconciled: 7,
-			want: "1 up; 2 its host says nothing of file:/etc/web-2"},
+			want: "1 up; 2 the agent does not report file:/etc/web-2"},
 		{name: "received but not applied", holds: 7, report: "6 timer: ok package:nginx, ok file:/etc/web-1, ok file:/etc/web-3", owned: "package:nginx file:/etc/web-1 file:/etc/web-3",
-			wantHolds: 7, reconciled: 6, want: "1 up; 2 its host says nothing of file:/etc/web-2; 3 left file:/etc/web-3"},
+			wantHolds: 7, reconciled: 6, want: "1 up; 2 the agent does not report file:/etc/web-2; 3 left file:/etc/web-3"},
 		{name: "report is ahead of the link", holds: 6, report: "7 declaration: ok file:/etc/web-1, ok file:/etc/web-2, ok package:nginx", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 		{name: "stale ownership list still has a removed resource", holds: 7, report: "7 timer: ok package:nginx, ok file:/etc/web-1, ok file:/etc/web-2, removed file:/etc/web-3",
@@ -93,8 +93,8 @@ func TestObserve(t *testing.T) {
 			want: "1 up; 2 up; 3 left file:/etc/web-3: it goes once /x does"},
 		{name: "shared resource stays for a declared placement", holds: 7, report: "7 timer: ok package:nginx, forgotten file:/etc/web-3", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
-		{name: "resources not ok", holds: 7, report: "7 timer: ok package:nginx, kept file:/etc/web-1 somebody else's, failed file:/etc/web-2 no room", owned: all,
-			wantHolds: 7, reconciled: 7, want: "1 file:/etc/web-1 is kept: somebody else's; 2 file:/etc/web-2 is failed: no room"},
+		{name: "resources not ok", holds: 7, report: "7 timer: ok package:nginx, kept file:/etc/web-1 locally modified, failed file:/etc/web-2 no space", owned: all,
+			wantHolds: 7, reconciled: 7, want: "1 file:/etc/web-1 is kept: locally modified; 2 file:/etc/web-2 is failed: no space"},
 		{name: "shared resource not ok", holds: 7, report: "7 timer: failed package:nginx locked", owned: all,
 			wantHolds: 7, reconciled: 7, want: "1 package:nginx is failed: locked; 2 package:nginx is failed: locked"},
 		{name: "unknown outcome is not healthy", holds: 7, report: "7 timer: wonderful package:nginx", owned: all,
@@ -102,11 +102,11 @@ func TestObserve(t *testing.T) {
 		{name: "declaration rejected or incomplete", holds: 7, report: "7 declaration: ok package:nginx, failed declaration the disk is full", owned: all,
 			wantHolds: 7, reconciled: 0, want: "1 up; 2 up"},
 		{name: "reverted", holds: 7, report: "7 revert: ok package:nginx, ok file:/etc/web-1", owned: "package:nginx file:/etc/web-1",
-			wantHolds: 7, reconciled: 0, want: "1 up; 2 its host says nothing of file:/etc/web-2"},
+			wantHolds: 7, reconciled: 0, want: "1 up; 2 the agent does not report file:/etc/web-2"},
 		{name: "replaced by a manual declaration", holds: 9, report: "9 declaration: removed file:/etc/web-1, forgotten package:nginx, ok file:/etc/motd", owned: "file:/etc/motd",
-			wantHolds: 9, reconciled: 9, want: "1 its host has let go of package:nginx; 2 its host has let go of package:nginx"},
+			wantHolds: 9, reconciled: 9, want: "1 the agent no longer manages package:nginx; 2 the agent no longer manages package:nginx"},
 		{name: "pending and conflicting resources", holds: 7, report: "7 timer:", owned: "package:nginx begun:file:/etc/web-1 conflict:file:/etc/web-2", wantHolds: 7, reconciled: 7,
-			want: "1 its host has begun to make file:/etc/web-1, and has not said that it is there; 2 file:/etc/web-2 is not as declared, and nobody has said which of the two it shall be"},
+			want: "1 the agent has not finished creating file:/etc/web-1; 2 file:/etc/web-2 differs from its declaration and the conflict is unresolved"},
 		{name: "created locally", holds: 7, report: "7 timer:", owned: all + " local:file:/etc/web-3", wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -224,7 +224,7 @@ func TestObservePool(t *testing.T) {
 		{Ref: "pool_member:wwn 4", Outcome: resource.OutcomeFailed, Reason: "it is not plugged in"},
 		{Ref: "former_member:wwn 3", Outcome: resource.OutcomeUnknown, Reason: "not tried"}}}}
 	s := planner.Observe(blueprint.NewRenderer(&api.Blueprint{}), "n", h)
-	if len(s.Pooled) != 3 || s.Pooled["d3"] != "it is not plugged in" || s.Pooled["d1"] != "it stays in the pool" || !strings.Contains(s.Pooled["d2"], "has not said") {
+	if len(s.Pooled) != 3 || s.Pooled["d3"] != "it is not plugged in" || s.Pooled["d1"] != "it stays in the pool" || !strings.Contains(s.Pooled["d2"], "has not confirmed") {
 		t.Errorf("%+v", s.Pooled)
 	}
 }

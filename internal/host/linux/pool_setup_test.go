@@ -106,7 +106,7 @@ func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.Poo
 	if err := l.Release(b.Pool); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := approve(t, l, public, q); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "ask for a rebuild") {
+	if _, err := approve(t, l, public, q); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "request a rebuild") {
 		t.Errorf("a second setup: %v", err)
 	}
 	// An approval covers the disks as surveyed, so it is void once the pool has
