@@ -22,7 +22,7 @@ const racks = 50
 // replicas.
 func fleet(nodes, count int) planner.Input {
 	minimum := count - 1
-	in := planner.Input{ID: "first", MadeAt: time.Unix(0, 0).UTC(), Seed: 1, Modules: []module.Module{{
+	in := planner.Input{ID: "first", CreatedAt: time.Unix(0, 0).UTC(), Seed: 1, Modules: []module.Module{{
 		Name: "job", Version: 1, Place: module.Rule{Replicas: count, Spread: "rack", Minimum: &minimum}, Moves: module.Surge,
 		Needs:     module.Needs{"arch": {"amd64"}},
 		Asks:      module.Capacity{CPUMillis: 100, MemoryMiB: 64, DiskMiB: 10},
@@ -46,7 +46,7 @@ func carriedOut(in planner.Input, b *api.Blueprint) planner.Input {
 	nodes := make([]planner.Node, len(in.Nodes))
 	for i, n := range in.Nodes {
 		s := *n.Seen
-		s.Holds, s.Reconciled = b.Nodes[i].Generation, b.Nodes[i].Generation
+		s.CurrentGeneration, s.Reconciled = b.Nodes[i].Generation, b.Nodes[i].Generation
 		for _, p := range b.Nodes[i].Placements {
 			s.Placements = append(s.Placements, planner.SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true})
 		}

@@ -25,7 +25,7 @@ type fakePlanning struct {
 
 func (m *fakeFleet) plannerInput() planner.Input {
 	p := &m.plan
-	in := planner.Input{ID: fmt.Sprintf("00000000-0000-4000-8000-%012d", len(p.blueprints)+1), MadeAt: noon, Why: "planned", Seed: 1}
+	in := planner.Input{ID: fmt.Sprintf("00000000-0000-4000-8000-%012d", len(p.blueprints)+1), CreatedAt: noon, Reason: "planned", Seed: 1}
 	for _, v := range p.versions {
 		if v.Desired {
 			in.Modules = append(in.Modules, *v.Document)
@@ -39,7 +39,7 @@ func (m *fakeFleet) plannerInput() planner.Input {
 			Seen: &planner.Seen{Capacity: module.Capacity{CPUMillis: 8000, MemoryMiB: 1 << 16, DiskMiB: 1 << 20}}}
 		if in.Parent != nil {
 			for _, bn := range in.Parent.Nodes {
-				pn.Seen.Holds, pn.Seen.Reconciled = bn.Generation, bn.Generation
+				pn.Seen.CurrentGeneration, pn.Seen.Reconciled = bn.Generation, bn.Generation
 				for _, pl := range bn.Placements {
 					if pl.Declared() {
 						pn.Seen.Placements = append(pn.Seen.Placements, planner.SeenPlacement{ID: pl.ID, Healthy: true, CaughtUp: true})

@@ -15,7 +15,7 @@ import (
 // planInput is what a plan is made of, from one moment of the store and from who
 // is linked. The renderer is of the target, and nil while there is none.
 func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
-	in := planner.Input{Parent: state.Blueprint, ID: state.Fresh, MadeAt: now.UTC().Truncate(time.Microsecond), Why: "planned", Seed: state.Seed, Modules: state.Modules,
+	in := planner.Input{Parent: state.Blueprint, ID: state.Fresh, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules,
 		Nodes: make([]planner.Node, len(state.Nodes)), Cleaned: map[string]bool{}}
 	if r == nil {
 		r = blueprint.NewRenderer(&api.Blueprint{})
@@ -76,10 +76,10 @@ func plannedDisks(from *planning.FleetNode) []planner.Disk {
 }
 
 // heard is what the host of a node has said.
-func heard(from *planning.FleetNode) planner.Heard {
-	h := planner.Heard{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
+func heard(from *planning.FleetNode) planner.Observed {
+	h := planner.Observed{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
 	if from.Link != nil {
-		h.Holds = from.Link.CurrentGeneration
+		h.CurrentGeneration = from.Link.CurrentGeneration
 	}
 	if m := from.Machine; m != nil {
 		h.Capacity = module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}

@@ -30,7 +30,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 			return *p.in.Parent, p.report
 		}
 	}
-	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.MadeAt, Reason: p.in.Why, Nodes: make([]api.BlueprintNode, len(p.nodes))}
+	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: make([]api.BlueprintNode, len(p.nodes))}
 	for i := range p.nodes {
 		b.Nodes[i] = p.nodes[i].now
 	}
@@ -104,11 +104,11 @@ func (p *plan) bumpSuperseded() {
 // and those that use their own node's address or hostname.
 func (p *plan) affectedModules() (lists, own map[key]bool) {
 	lists, own = map[key]bool{}, map[key]bool{}
-	any := false
+	found := false
 	for _, k := range p.moduleStates {
-		any = any || k.moved != nowhere
+		found = found || k.moved != nowhere
 	}
-	if !any {
+	if !found {
 		return lists, own
 	}
 	for k, m := range p.defs {

@@ -120,7 +120,7 @@ func (f *fleet) unwant(name string) {
 
 // input returns the current planner input.
 func (f *fleet) input() planner.Input {
-	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), MadeAt: time.Unix(int64(f.made), 0).UTC(), Why: "test", Seed: 7, Modules: slices.Clone(f.modules),
+	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), CreatedAt: time.Unix(int64(f.made), 0).UTC(), Reason: "test", Seed: 7, Modules: slices.Clone(f.modules),
 		Nodes: slices.Clone(f.nodes), Cleaned: map[string]bool{}}
 	for id := range f.cleaned {
 		in.Cleaned[id] = true
@@ -153,7 +153,7 @@ func (f *fleet) collectInventory(id string) {
 	if h.dead || n.Policy == api.PolicyExpunged {
 		return
 	}
-	s := &planner.Seen{Holds: h.holds, Reconciled: h.reconciled, Capacity: plenty,
+	s := &planner.Seen{CurrentGeneration: h.holds, Reconciled: h.reconciled, Capacity: plenty,
 		Profile: inventory.Profile{Arch: "amd64", OS: "debian", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"}}
 	if n.Seen != nil {
 		s.Capacity, s.Profile = n.Seen.Capacity, n.Seen.Profile
@@ -400,7 +400,7 @@ func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 		x.Generation, y.Generation = 0, 0
 		same := sameDeclaration(x, y) && declared(old) == declared(now)
 		k = slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return n.ID == old.ID })
-		behind := k >= 0 && in.Nodes[k].Seen != nil && in.Nodes[k].Seen.Holds > old.Generation
+		behind := k >= 0 && in.Nodes[k].Seen != nil && in.Nodes[k].Seen.CurrentGeneration > old.Generation
 		if same != (now.Generation == old.Generation) && !(same && (behind || usesMemberLists(b))) {
 			t.Errorf("node %s: same content %v, and generation %d → %d", now.ID, same, old.Generation, now.Generation)
 		}

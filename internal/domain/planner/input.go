@@ -14,9 +14,9 @@ type Input struct {
 	// Parent is the current target blueprint, or nil if there is none.
 	Parent *api.Blueprint
 	// ID, CreatedAt and Reason are copied to the new blueprint, if one is created.
-	ID     string
-	MadeAt time.Time
-	Why    string
+	ID        string
+	CreatedAt time.Time
+	Reason    string
 	// Seed determines placement IDs. Each node has its own stream.
 	Seed uint64
 	// Modules holds the desired version of each module.
@@ -69,12 +69,12 @@ type Disk struct {
 // Seen is a node's observed state. It may be stale, so every decision based on it must
 // check its generation first.
 type Seen struct {
-	Holds      int64 // the generation that the agent has received
-	Reconciled int64 // the generation that the agent has applied and verified
-	Profile    inventory.Profile
-	Capacity   module.Capacity
-	Disks      []SeenDisk // attached disks
-	Placements []SeenPlacement
+	CurrentGeneration int64 // the generation that the agent has received
+	Reconciled        int64 // the generation that the agent has applied and verified
+	Profile           inventory.Profile
+	Capacity          module.Capacity
+	Disks             []SeenDisk // attached disks
+	Placements        []SeenPlacement
 	// Pooled maps the ID of each disk that the pool may still use to the reason.
 	Pooled map[string]string
 }

@@ -56,7 +56,7 @@ func (n *node) generationFloor() int64 {
 		return 0
 	}
 	if s := n.in.Seen; s != nil {
-		return max(n.in.Floor, s.Holds, s.Reconciled)
+		return max(n.in.Floor, s.CurrentGeneration, s.Reconciled)
 	}
 	return n.in.Floor
 }
@@ -188,8 +188,8 @@ func (n *node) lagReason(generation int64) string {
 		return "its node's registration is not approved, so it gets no declarations"
 	case s == nil:
 		return "the agent has not reported yet"
-	case s.Holds >= generation:
-		return fmt.Sprintf("the agent has received generation %d but has only applied %d", s.Holds, s.Reconciled)
+	case s.CurrentGeneration >= generation:
+		return fmt.Sprintf("the agent has received generation %d but has only applied %d", s.CurrentGeneration, s.Reconciled)
 	default:
 		return fmt.Sprintf("the agent is at generation %d and needs %d", s.Reconciled, generation)
 	}

@@ -13,13 +13,13 @@ import (
 
 // Observed holds the latest data received from a node. The parts arrive separately: the
 // agent sends its report before its list of owned resources.
-type Heard struct {
-	Holds    int64            // the generation that the agent has received
-	Report   *resource.Report // nil if none has arrived
-	Owned    []resource.Owned // resources that the agent manages; may be older than Report
-	Profile  inventory.Profile
-	Capacity module.Capacity
-	Disks    []string // IDs of the attached disks
+type Observed struct {
+	CurrentGeneration int64            // the generation that the agent has received
+	Report            *resource.Report // nil if none has arrived
+	Owned             []resource.Owned // resources that the agent manages; may be older than Report
+	Profile           inventory.Profile
+	Capacity          module.Capacity
+	Disks             []string // IDs of the attached disks
 	// Pooled maps the ID of each disk that the pool may still use to the resources that
 	// remove it from the pool.
 	Pooled map[string][]resource.Ref
@@ -27,8 +27,8 @@ type Heard struct {
 }
 
 // Observe returns the observed state of a node's part of a blueprint.
-func Observe(r *blueprint.Renderer, nodeID string, h Heard) *Seen {
-	s := &Seen{Holds: h.Holds, Profile: h.Profile, Capacity: h.Capacity}
+func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
+	s := &Seen{CurrentGeneration: h.CurrentGeneration, Profile: h.Profile, Capacity: h.Capacity}
 	o := observer{owned: map[resource.Ref]*resource.Owned{}, lines: map[resource.Ref]*resource.Line{}, health: map[string]*api.PlacementHealth{}}
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
@@ -44,8 +44,8 @@ func Observe(r *blueprint.Renderer, nodeID string, h Heard) *Seen {
 		for i := range h.Report.Lines {
 			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
 		}
-		s.Holds = max(s.Holds, h.Report.Generation)
-		s.Reconciled = o.reconciled(h.Report)
+		s.CurrentGeneration = max(s.CurrentGeneration, h.Report.Generation)
+		s.Reconciled = o.reconciledGeneration(h.Report)
 	}
 	for _, id := range h.Disks {
 		s.Disks = append(s.Disks, SeenDisk{ID: id, InUse: slices.Contains(mounted, id)})
@@ -54,16 +54,16 @@ func Observe(r *blueprint.Renderer, nodeID string, h Heard) *Seen {
 		if s.Pooled == nil {
 			s.Pooled = map[string]string{}
 		}
-		s.Pooled[id] = o.inPool(refs)
+		s.Pooled[id] = o.poolReason(refs)
 	}
 	if n := r.Node(nodeID); n != nil {
-		s.Placements = o.placements(r, n)
+		s.Placements = o.observePlacements(r, n)
 	}
 	return s
 }
 
 // poolReason returns the agent's reason that a disk is still in the pool.
-func (o *observer) inPool(refs []resource.Ref) string {
+func (o *observer) poolReason(refs []resource.Ref) string {
 	for _, ref := range refs {
 		if l := o.lines[ref]; l != nil && l.Reason != "" {
 			return l.Reason
@@ -81,7 +81,7 @@ type observer struct {
 
 // reconciledGeneration returns the generation that a report shows as fully applied and
 // verified. It returns 0 for a rejected, interrupted or reverted declaration.
-func (o *observer) reconciled(r *resource.Report) int64 {
+func (o *observer) reconciledGeneration(r *resource.Report) int64 {
 	if l := o.lines[resource.DeclarationRef]; l != nil && l.Outcome == resource.OutcomeFailed || r.Trigger == resource.TriggerRevert {
 		return 0
 	}
@@ -90,7 +90,7 @@ func (o *observer) reconciled(r *resource.Report) int64 {
 
 // mayExist reports whether a resource may still exist. It consults both the owned list
 // and the report, since either may be older. Locally created resources do not count.
-func (o *observer) there(ref resource.Ref) bool {
+func (o *observer) mayExist(ref resource.Ref) bool {
 	if own := o.owned[ref]; own != nil {
 		return !own.Local
 	}
@@ -98,7 +98,7 @@ func (o *observer) there(ref resource.Ref) bool {
 	return l != nil && !l.LetGo()
 }
 
-func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all []SeenPlacement) {
+func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode) (all []SeenPlacement) {
 	declared := map[resource.Ref]bool{}
 	var ended []*api.BlueprintPlacement
 	for i := range n.Placements {
@@ -111,9 +111,9 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 			for _, ref := range now {
 				declared[ref] = true
 			}
-			if seen, any := o.up(p, now, besides); any {
+			if seen, found := o.observeDeclared(p, now, besides); found {
 				if r.HasHealthCheck(p) {
-					o.checked(&seen, p.Since)
+					o.applyHealth(&seen, p.Since)
 				}
 				all = append(all, seen)
 			}
@@ -127,7 +127,7 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 			all = append(all, SeenPlacement{ID: p.ID, Reason: err.Error()}) // without its resources it cannot be confirmed gone
 			continue
 		}
-		if left, any := o.left(now, besides, declared); any {
+		if left, found := o.findLeftover(now, besides, declared); found {
 			all = append(all, SeenPlacement{ID: p.ID, Reason: left})
 		}
 	}
@@ -136,14 +136,14 @@ func (o *observer) placements(r *blueprint.Renderer, n *api.BlueprintNode) (all 
 
 // observeDeclared returns the state of a declared placement and whether any of it
 // exists. A report may omit resources that are ok, provided the agent owns them.
-func (o *observer) up(p *api.BlueprintPlacement, now, besides []resource.Ref) (seen SeenPlacement, any bool) {
+func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []resource.Ref) (seen SeenPlacement, found bool) {
 	seen = SeenPlacement{ID: p.ID}
 	for _, ref := range besides {
-		any = any || o.there(ref)
+		found = found || o.mayExist(ref)
 	}
 	for _, ref := range now {
 		own, l := o.owned[ref], o.lines[ref]
-		any = any || own != nil || l != nil
+		found = found || own != nil || l != nil
 		reason := ""
 		switch {
 		case l != nil && l.LetGo():
@@ -162,13 +162,13 @@ func (o *observer) up(p *api.BlueprintPlacement, now, besides []resource.Ref) (s
 			seen.Reason = reason
 		}
 	}
-	seen.Healthy = any && seen.Reason == ""
+	seen.Healthy = found && seen.Reason == ""
 	seen.CaughtUp = seen.Healthy
-	return seen, any
+	return seen, found
 }
 
 // applyHealth adds a placement's health check result.
-func (o *observer) checked(seen *SeenPlacement, since int64) {
+func (o *observer) applyHealth(seen *SeenPlacement, since int64) {
 	if !seen.Healthy {
 		return
 	}
@@ -186,10 +186,10 @@ func (o *observer) checked(seen *SeenPlacement, since int64) {
 
 // findLeftover returns a remaining resource of a removed placement, if any. It ignores
 // resources that another placement declares.
-func (o *observer) left(now, besides []resource.Ref, declared map[resource.Ref]bool) (what string, any bool) {
+func (o *observer) findLeftover(now, besides []resource.Ref, declared map[resource.Ref]bool) (what string, found bool) {
 	for _, refs := range [][]resource.Ref{now, besides} {
 		for _, ref := range refs {
-			if declared[ref] || !o.there(ref) {
+			if declared[ref] || !o.mayExist(ref) {
 				continue
 			}
 			if l := o.lines[ref]; l != nil && l.Reason != "" {

@@ -110,7 +110,7 @@ func TestObserve(t *testing.T) {
 		{name: "created locally", holds: 7, report: "7 timer:", owned: all + " local:file:/etc/web-3", wantHolds: 7, reconciled: 7, want: "1 up; 2 up"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			h := planner.Heard{Holds: c.holds, Report: parseReport(t, c.report)}
+			h := planner.Observed{CurrentGeneration: c.holds, Report: parseReport(t, c.report)}
 			for _, word := range strings.Fields(c.owned) {
 				o := resource.Owned{Ref: resource.Ref(word)}
 				for mark, set := range map[string]*bool{"begun:": &o.Begun, "conflict:": &o.Conflict, "local:": &o.Local} {
@@ -121,8 +121,8 @@ func TestObserve(t *testing.T) {
 				h.Owned = append(h.Owned, o)
 			}
 			s := planner.Observe(observedFixture(t), "n", h)
-			if s.Holds != c.wantHolds || s.Reconciled != c.reconciled {
-				t.Errorf("received %d, reconciled %d, want %d and %d", s.Holds, s.Reconciled, c.wantHolds, c.reconciled)
+			if s.CurrentGeneration != c.wantHolds || s.Reconciled != c.reconciled {
+				t.Errorf("received %d, reconciled %d, want %d and %d", s.CurrentGeneration, s.Reconciled, c.wantHolds, c.reconciled)
 			}
 			var got []string
 			for _, p := range s.Placements {
@@ -154,12 +154,12 @@ func TestObserveDisks(t *testing.T) {
 		}
 		return resource.Owned{Ref: r.Ref(), Applied: is}
 	}
-	s := planner.Observe(observedFixture(t), "n", planner.Heard{Disks: []string{"d1", "d2"}, Owned: []resource.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
+	s := planner.Observe(observedFixture(t), "n", planner.Observed{Disks: []string{"d1", "d2"}, Owned: []resource.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
 	want := []planner.SeenDisk{{ID: "d1"}, {ID: "d2", InUse: true}}
 	if !slices.Equal(s.Disks, want) {
 		t.Errorf("got %v, want %v", s.Disks, want)
 	}
-	if s := planner.Observe(observedFixture(t), "unknown", planner.Heard{Holds: 3}); s.Holds != 3 || s.Placements != nil {
+	if s := planner.Observe(observedFixture(t), "unknown", planner.Observed{CurrentGeneration: 3}); s.CurrentGeneration != 3 || s.Placements != nil {
 		t.Errorf("node not in the blueprint: %+v", s)
 	}
 }
@@ -183,7 +183,7 @@ func TestObserveHealth(t *testing.T) {
 		{"it is down", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
 		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed"}},
 	} {
-		s := planner.Observe(r, "n", planner.Heard{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
+		s := planner.Observe(r, "n", planner.Observed{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
 		if len(s.Placements) != 1 || s.Placements[0] != c.want {
 			t.Errorf("%s: %+v", c.name, s.Placements)
 		}
@@ -209,7 +209,7 @@ hand_over:
 	p.Module, p.Name = "vm", "vm-1"
 	b := &api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 4, Placements: []api.BlueprintPlacement{p}}}}
 	for owned, want := range map[resource.Ref]int{"file:/vm/vm-1": 1, "file:/vm/vm-1.out": 1, "file:/vm/vm-1.in": 1, "file:/vm/vm-2": 0} {
-		s := planner.Observe(blueprint.NewRenderer(b), "n", planner.Heard{Report: &resource.Report{Generation: 4}, Owned: []resource.Owned{{Ref: owned}}})
+		s := planner.Observe(blueprint.NewRenderer(b), "n", planner.Observed{Report: &resource.Report{Generation: 4}, Owned: []resource.Owned{{Ref: owned}}})
 		if len(s.Placements) != want {
 			t.Errorf("%s: %+v", owned, s.Placements)
 		}
@@ -219,7 +219,7 @@ hand_over:
 // A pool disk is in use until the agent reports otherwise, and the reason comes from
 // its report.
 func TestObservePool(t *testing.T) {
-	h := planner.Heard{Pooled: map[string][]resource.Ref{"d1": {"former_member:wwn 1"}, "d2": {"former_member:wwn 2"}, "d3": {"pool_member:wwn 4", "former_member:wwn 3"}}, Report: &resource.Report{Generation: 1, Lines: []resource.Line{
+	h := planner.Observed{Pooled: map[string][]resource.Ref{"d1": {"former_member:wwn 1"}, "d2": {"former_member:wwn 2"}, "d3": {"pool_member:wwn 4", "former_member:wwn 3"}}, Report: &resource.Report{Generation: 1, Lines: []resource.Line{
 		{Ref: "former_member:wwn 1", Outcome: resource.OutcomeFailed, Reason: "it stays in the pool"},
 		{Ref: "pool_member:wwn 4", Outcome: resource.OutcomeFailed, Reason: "it is not plugged in"},
 		{Ref: "former_member:wwn 3", Outcome: resource.OutcomeUnknown, Reason: "not tried"}}}}

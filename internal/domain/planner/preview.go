@@ -89,12 +89,12 @@ func (n *Node) simulateApply(share *api.BlueprintNode) {
 			n.Disks[k].State = api.DiskDecommissioned
 		}
 	}
-	if n.Seen == nil || n.Disconnected || n.Manual || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.Holds {
+	if n.Seen == nil || n.Disconnected || n.Manual || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.CurrentGeneration {
 		return
 	}
 	n.Floor = max(n.Floor, share.Generation)
 	seen := *n.Seen
-	seen.Holds, seen.Reconciled, seen.Placements = share.Generation, share.Generation, nil
+	seen.CurrentGeneration, seen.Reconciled, seen.Placements = share.Generation, share.Generation, nil
 	used := map[string]bool{}
 	for i := range share.Placements {
 		if p := &share.Placements[i]; p.Declared() {
