@@ -1,7 +1,7 @@
-// Package credential keeps a machine's credential in a file: whole or not at
-// all, and readable by its owner alone.
+// Package credential stores a machine's credential and identity in files that are
+// written atomically and readable only by their owner.
 //
-// It must never quote what is in the file, not even in an error.
+// Errors must never quote the contents of these files.
 package credential
 
 import (
@@ -22,8 +22,8 @@ func Store(path string, c setup.Credential) error {
 	return atomicfile.Replace(path, append(b, '\n'), 0o600)
 }
 
-// Load reads one. An empty or torn file is an error, never a reason to register
-// anew; the error does not quote it.
+// Load reads a credential. An empty or truncated file is an error, not a reason to
+// register again. The error does not quote the file.
 func Load(path string) (setup.Credential, error) {
 	var c setup.Credential
 	b, err := os.ReadFile(path)
@@ -31,7 +31,7 @@ func Load(path string) (setup.Credential, error) {
 		return c, err
 	}
 	if json.Unmarshal(b, &c) != nil || c.APIKey == "" || c.URL == "" || c.ServerUUID == "" {
-		return setup.Credential{}, fmt.Errorf("%s is not a whole credential", path)
+		return setup.Credential{}, fmt.Errorf("%s is not a complete credential", path)
 	}
 	return c, nil
 }

@@ -13,7 +13,7 @@ import (
 func TestFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "state", "credential")
 	want := setup.Credential{URL: "https://m", CA: "pem", APIKey: "mus_planted", ServerUUID: "00112233-4455-6677-8899-aabbccddeea1", Epoch: 3}
-	for range 2 { // anew, and over the old one
+	for range 2 { // create, then overwrite
 		if err := credential.Store(file, want); err != nil {
 			t.Fatal(err)
 		}

@@ -28,7 +28,7 @@ func signed(t *testing.T, id Identity, from time.Time) []byte {
 func TestIdentity(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "identity")
 	if _, err := LoadIdentity(path); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("there is none: %v", err)
+		t.Errorf("loading a missing identity: %v", err)
 	}
 	id, err := NewIdentity()
 	if err != nil {
@@ -70,8 +70,8 @@ func TestIdentity(t *testing.T) {
 		}
 	}
 	other, _ := NewIdentity()
-	if _, err := other.With(signed(t, id, from)); err == nil || !strings.Contains(err.Error(), "not of this machine") {
-		t.Errorf("the certificate of another: %v", err)
+	if _, err := other.With(signed(t, id, from)); err == nil || !strings.Contains(err.Error(), "does not match") {
+		t.Errorf("another key's certificate: %v", err)
 	}
 	whole, _ := os.ReadFile(path)
 	os.WriteFile(path, whole[:100], 0o600)

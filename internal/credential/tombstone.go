@@ -10,28 +10,30 @@ import (
 	"strings"
 )
 
-// KeyID is the public part of an agent key, mus_ID_SECRET. A node's certificate
-// names it, too, so it stands for both faces of one identity.
+// KeyID returns the public ID of an agent key of the form mus_ID_SECRET. A node's
+// certificate includes it too, so it identifies both credentials.
 func KeyID(key string) string {
 	id, _, _ := strings.Cut(strings.TrimPrefix(key, "mus_"), "_")
 	return id
 }
 
-// tombstone is what is signed. It is no DER, so it cannot pass for a certificate;
-// it has no time, since a key is dead for ever and its id is never used again.
+// tombstoneDigest returns the digest that a tombstone signs. The message is not DER, so
+// it cannot pass for a certificate. It has no timestamp, because revocation is
+// permanent and key IDs are never reused.
 func tombstone(keyID string) []byte {
 	sum := sha256.Sum256([]byte("muster tombstone 1\n" + keyID))
 	return sum[:]
 }
 
-// SignTombstone is an authority's word that the machine with this key was expunged.
+// SignTombstone returns the CA's signed statement that the machine with this key was
+// expunged.
 func SignTombstone(authority *ecdsa.PrivateKey, keyID string) (string, error) {
 	signature, err := ecdsa.SignASN1(rand.Reader, authority, tombstone(keyID))
 	return base64.StdEncoding.EncodeToString(signature), err
 }
 
-// VerifyTombstone tells whether an authority of ca, which is PEM, has signed that
-// for this agent key.
+// VerifyTombstone reports whether signed is a tombstone for this agent key from one of
+// the PEM certificates in ca.
 func VerifyTombstone(ca []byte, key, signed string) bool {
 	signature, err := base64.StdEncoding.DecodeString(signed)
 	if err != nil {

@@ -27,15 +27,15 @@ import (
 	"muster.internal/internal/host/linux"
 )
 
-const showBytes = 256 << 10 // of a file in a diff
+const showBytes = 256 << 10 // maximum size of a file shown as a diff
 
-// applyFile makes the machine as a file says, beside what it was told by its
-// control plane.
+// applyFile implements "muster-host apply". It applies a local declaration alongside
+// the one from the control plane.
 func applyFile(_ context.Context, e *env) error {
 	dir, dryRun := stateDir, false
 	args, err := e.flagsAndArgs("apply", "FILE", 1, func(f *flag.FlagSet) {
-		f.StringVar(&dir, "state", stateDir, "the host's state directory")
-		f.BoolVar(&dryRun, "dry-run", false, "change nothing, and show what would be changed")
+		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
+		f.BoolVar(&dryRun, "dry-run", false, "show what would change without changing anything")
 	})
 	if err != nil {
 		return err
@@ -48,7 +48,7 @@ func applyFile(_ context.Context, e *env) error {
 	return e.applied(dir, w)
 }
 
-// declaration reads one from a file, for this machine alone.
+// loadDeclaration reads a local declaration from a file.
 func (e *env) declaration(file string) (resource.Declaration, error) {
 	text, err := e.read(file)
 	if err != nil {
@@ -56,7 +56,7 @@ func (e *env) declaration(file string) (resource.Declaration, error) {
 	}
 	d, err := resource.Parse(file, text)
 	if err == nil && d.Confirm != "" {
-		err = fmt.Errorf("%s: confirm: only what comes from a control plane can be confirmed by it", file)
+		err = fmt.Errorf("%s: confirm: only a declaration from the control plane can be confirmed", file)
 	}
 	if err == nil {
 		err = readSources(&d, file)
@@ -64,15 +64,15 @@ func (e *env) declaration(file string) (resource.Declaration, error) {
 	return d, err
 }
 
-// readSources gives files with a source the content that lies beside the
-// declaration.
+// readSources loads the content of each file resource that has a source, relative to
+// the declaration's file.
 func readSources(d *resource.Declaration, file string) error {
 	for _, r := range d.Resources {
 		if r.File == nil || r.File.Source == "" {
 			continue
 		}
 		if file == "-" {
-			return fmt.Errorf("%s: source: nothing is beside standard input; name the declaration's file", r.Ref())
+			return fmt.Errorf("%s: source: cannot resolve a source when the declaration is read from standard input; pass the declaration as a file", r.Ref())
 		}
 		text := new(strings.Builder)
 		if err := copyFile(text, filepath.Join(filepath.Dir(file), r.File.Source)); err != nil {
@@ -83,7 +83,7 @@ func readSources(d *resource.Declaration, file string) error {
 	return nil
 }
 
-// copyFile reads a file whole, and once.
+// copyFile reads a whole file into to with a single allocation.
 func copyFile(to *strings.Builder, name string) error {
 	f, err := os.Open(name)
 	if err != nil {
@@ -99,7 +99,7 @@ func copyFile(to *strings.Builder, name string) error {
 	return err
 }
 
-// read reads a file, or standard input for "-".
+// readInput reads a file, or standard input if name is "-".
 func (e *env) read(name string) ([]byte, error) {
 	in := e.in
 	b := new(bytes.Buffer)
@@ -110,7 +110,7 @@ func (e *env) read(name string) ([]byte, error) {
 		}
 		defer f.Close()
 		if i, err := f.Stat(); err == nil && i.Size() <= resource.MaxBytes {
-			b = bytes.NewBuffer(make([]byte, 0, i.Size()+bytes.MinRead)) // it is not kept twice, to grow
+			b = bytes.NewBuffer(make([]byte, 0, i.Size()+bytes.MinRead)) // presize the buffer, since growing it would briefly double the memory
 		}
 		in = f
 	}
@@ -118,11 +118,11 @@ func (e *env) read(name string) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// applied does the work and prints its report; the worst line is the exit
+// applyAndPrint applies w and prints the report. The worst outcome determines the exit
 // status.
 func (e *env) applied(dir string, w agent.Work) error {
 	defer thrift(w.Declaration)()
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // one thing after the other: more would only wake each other
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the work is sequential, so more threads only add wakeups
 	s, err := openStore(dir)
 	if err != nil {
 		return err
@@ -141,7 +141,7 @@ func (e *env) applied(dir string, w agent.Work) error {
 	return statusOf(r.Outcome)
 }
 
-// statusOf is the exit status of an outcome.
+// statusOf returns the exit status for an outcome, or nil for success.
 func statusOf(o resource.Outcome) error {
 	switch o {
 	case resource.OutcomeFailed:
@@ -152,8 +152,8 @@ func statusOf(o resource.Outcome) error {
 	return nil
 }
 
-// names are this node's facts and the declaration's values, for templates; they
-// are not gathered when there is none.
+// templateValues returns the node's facts and the declaration's values. It returns nil
+// if the declaration has no templates.
 func (e *env) names(dir string, d *resource.Declaration) map[string]string {
 	if !slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.File != nil && r.File.Template != "" }) {
 		return nil
@@ -163,8 +163,7 @@ func (e *env) names(dir string, d *resource.Declaration) map[string]string {
 	return names
 }
 
-// nodeFacts are the names that every template can use; one that cannot be told
-// is empty.
+// nodeFacts returns the facts available to every template. Unknown facts are empty.
 func (e *env) nodeFacts(dir string) map[string]string {
 	p := e.machine.Profile()
 	names := map[string]string{"address": linux.Address(), "arch": p.Arch, "firmware": p.Firmware, "kernel": p.Kernel, "os": p.OS, "os_version": p.OSVersion, "hostname": "", "node_id": "", "server_uuid": ""}
@@ -180,7 +179,7 @@ func (e *env) nodeFacts(dir string) map[string]string {
 	return names
 }
 
-// printReport shows every line that is not simply ok, then the sum.
+// printReport prints every line that is not simply ok, followed by a summary.
 func printReport(out io.Writer, r resource.Report, w agent.Work) {
 	for _, l := range r.Lines {
 		if l.Outcome == resource.OutcomeOK && l.Did == "" {
@@ -208,7 +207,8 @@ func printReport(out io.Writer, r resource.Report, w agent.Work) {
 	fmt.Fprintf(out, "%s: %s (%s)\n", what, r.Outcome, strings.Join(words, ", "))
 }
 
-// printDifferences shows a content as a diff and all else as is and want.
+// printDifferences prints a content change as a diff, and other fields as current and
+// desired values.
 func printDifferences(out io.Writer, l resource.Line, w agent.Work) {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	for _, d := range l.Differences {
@@ -221,7 +221,7 @@ func printDifferences(out io.Writer, l resource.Line, w agent.Work) {
 		}
 		is := d.Is
 		if l.Did == "created" {
-			continue // nothing is there, so all of it differs
+			continue // every field of a new resource differs
 		}
 		if is == "" {
 			is = "-"
@@ -240,8 +240,8 @@ func indent(text []byte) []byte {
 	return b.Bytes()
 }
 
-// contentDiff compares a file with its declared content; what is secret, long
-// or no text is shown by its hash alone.
+// contentDiff returns a diff between a file and its declared content. It returns false
+// for secret, large or binary files, which are shown only by hash.
 func contentDiff(ref resource.Ref, w agent.Work) ([]byte, bool) {
 	r := w.Declaration.Find(ref)
 	if r == nil || r.File == nil || r.Hides() {
@@ -255,12 +255,12 @@ func contentDiff(ref resource.Ref, w agent.Work) ([]byte, bool) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) || len(is) > showBytes || bytes.IndexByte(is, 0) >= 0 {
 		return nil, false
 	}
-	_, text, _ := bytes.Cut(diff.Diff(r.File.Path, is, r.File.Path+" (declared)", []byte(want)), []byte("\n")) // the first line names both again
+	_, text, _ := bytes.Cut(diff.Diff(r.File.Path, is, r.File.Path+" (declared)", []byte(want)), []byte("\n")) // drop the first line, which repeats the file names
 	return text, true
 }
 
-// readToShow reads a regular file, and of a long one more than is shown. Whatever
-// else is there may have no end, or wait for ever.
+// readToShow reads up to showBytes+1 bytes of a regular file. It rejects other file
+// types, which could be endless or block.
 func readToShow(name string) ([]byte, error) {
 	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {

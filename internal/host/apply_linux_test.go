@@ -16,7 +16,7 @@ import (
 	"muster.internal/internal/host/state"
 )
 
-// A bench is a place to apply things at, with what the program says there.
+// A testHost is a temporary directory, with a state directory, for running commands in.
 type bench struct {
 	t     *testing.T
 	dir   string
@@ -32,7 +32,7 @@ func newBench(t *testing.T) *bench {
 	return &bench{t, dir, filepath.Join(dir, "state")}
 }
 
-// run runs a command with DIR in its input and arguments as this place.
+// run runs a command, replacing DIR in its input and arguments with the test directory.
 func (b *bench) run(in string, args ...string) (int, string) {
 	b.t.Helper()
 	for i := range args {
@@ -44,7 +44,8 @@ func (b *bench) run(in string, args ...string) (int, string) {
 	return code, strings.ReplaceAll(out.String(), b.dir, "DIR")
 }
 
-// fill puts this place and who works here into a declaration.
+// expand replaces DIR and OWNED in a declaration with the test directory and the
+// current user.
 func (b *bench) fill(in string) string {
 	in = strings.ReplaceAll(in, "DIR", b.dir)
 	return strings.ReplaceAll(in, "OWNED", fmt.Sprintf(`owner: "%d", group: "%d"`, os.Getuid(), os.Getgid()))
@@ -53,7 +54,7 @@ func (b *bench) fill(in string) string {
 func (b *bench) expect(in string, code int, want string, args ...string) {
 	b.t.Helper()
 	if got, text := b.run(in, args...); got != code || text != want {
-		b.t.Errorf("%q: status %d, not %d\n got: %s\nwant: %s", args, got, code, text, want)
+		b.t.Errorf("%q: status %d, want %d\n got: %s\nwant: %s", args, got, code, text, want)
 	}
 }
 
@@ -74,7 +75,7 @@ changed  file:DIR/etc/motd  created
 would be: changed (2 changed)
 `, "apply", "-", "--dry-run")
 	if _, err := os.Lstat(filepath.Join(b.dir, "etc")); err == nil {
-		t.Error("a dry run made something")
+		t.Error("a dry run created something")
 	}
 	b.expect(hello, 0, "changed  directory:DIR/etc  created\nchanged  file:DIR/etc/motd  created\noutcome: changed (2 changed)\n", "apply", "-")
 	b.expect(hello, 0, "outcome: ok (2 ok)\n", "apply", "-")
@@ -82,7 +83,7 @@ would be: changed (2 changed)
 	if err := os.WriteFile(motd, []byte("hello\nby hand\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	b.expect(hello, 0, `changed  file:DIR/etc/motd  updated: it was as declared, and somebody else has changed it
+	b.expect(hello, 0, `changed  file:DIR/etc/motd  updated: changed outside muster since it was last applied
     --- DIR/etc/motd
     +++ DIR/etc/motd (declared)
     @@ -1,2 +1,1 @@
@@ -90,17 +91,17 @@ would be: changed (2 changed)
     -by hand
 would be: changed (1 ok, 1 changed)
 `, "apply", "-", "--dry-run")
-	b.expect(hello, 0, "changed  file:DIR/etc/motd  updated: it was as declared, and somebody else has changed it\noutcome: changed (1 ok, 1 changed)\n", "apply", "-")
+	b.expect(hello, 0, "changed  file:DIR/etc/motd  updated: changed outside muster since it was last applied\noutcome: changed (1 ok, 1 changed)\n", "apply", "-")
 	if text, _ := os.ReadFile(motd); string(text) != "hello\n" {
-		t.Errorf("it holds %q", text)
+		t.Errorf("the file contains %q", text)
 	}
 	if code, text := b.run("", "owned"); code != 0 || !strings.Contains(text, "file:DIR/etc/motd  created") || !strings.Contains(text, "local") {
 		t.Errorf("%d %s", code, text)
 	}
 }
 
-// What is not the host's is kept and makes the apply incomplete; adopting it
-// keeps the original, and restore gives it back.
+// An unmanaged file is kept and makes the apply incomplete. Adopting it backs up the
+// original, which restore brings back.
 func TestApplyAdoptRestore(t *testing.T) {
 	b := newBench(t)
 	path := filepath.Join(b.dir, "theirs")
@@ -109,7 +110,7 @@ func TestApplyAdoptRestore(t *testing.T) {
 	}
 	file := "resources: [{file: {path: DIR/theirs, content: \"ours\\n\", mode: \"0600\", OWNED}ADOPT}]"
 	code, text := b.run(strings.Replace(file, "ADOPT", "", 1), "apply", "-")
-	if code != exitIncomplete || !strings.Contains(text, `kept     file:DIR/theirs: this file was there before and is not the host's; "adopt": true would take it over`) || !strings.Contains(text, "-theirs\n    +ours") {
+	if code != exitIncomplete || !strings.Contains(text, `kept     file:DIR/theirs: this file already existed and is not managed by the agent; set "adopt": true to manage it`) || !strings.Contains(text, "-theirs\n    +ours") {
 		t.Errorf("%d %s", code, text)
 	}
 	adopting := strings.Replace(file, "ADOPT", ", adopt: true", 1)
@@ -117,19 +118,19 @@ func TestApplyAdoptRestore(t *testing.T) {
 		t.Errorf("%d %s", code, text)
 	}
 	if code, text := b.run(strings.ReplaceAll(adopting, "ours", "theirs"), "apply", "-"); code != 0 {
-		t.Errorf("now it is as declared: %d %s", code, text)
+		t.Errorf("with a matching declaration: %d %s", code, text)
 	}
 	os.WriteFile(path, []byte("changed\n"), 0o644)
-	b.expect("", 0, "file:DIR/theirs is again as it was found, and no longer the host's\n", "restore", "DIR/theirs")
+	b.expect("", 0, "restored the original file:DIR/theirs; it is no longer managed\n", "restore", "DIR/theirs")
 	if text, _ := os.ReadFile(path); string(text) != "theirs\n" {
-		t.Errorf("it holds %q", text)
+		t.Errorf("the file contains %q", text)
 	}
-	b.expect("", exitFailed, "muster-host: file:DIR/theirs was found by this host, not adopted: there is no original of it\n", "restore", "DIR/theirs")
-	b.expect("", exitFailed, "muster-host: this host owns no file:DIR/other; `muster-host owned` lists what it does\n", "restore", "DIR/other")
+	b.expect("", exitFailed, "muster-host: cannot restore file:DIR/theirs: it was found, not adopted, so there is no original\n", "restore", "DIR/theirs")
+	b.expect("", exitFailed, "muster-host: file:DIR/other is not managed by the agent; run `muster-host owned` to list managed resources\n", "restore", "DIR/other")
 }
 
-// What is at a path and is no file is neither taken over as one nor read: a
-// device may have no end, and a FIFO waits for ever.
+// A path that is not a regular file is neither adopted as one nor read. A device may be
+// endless, and a FIFO blocks.
 func TestAdoptWhatIsNoFile(t *testing.T) {
 	for what, plant := range map[string]func(path string) error{
 		"directory": func(path string) error { return os.MkdirAll(path+"/full", 0o755) },
@@ -147,10 +148,10 @@ func TestAdoptWhatIsNoFile(t *testing.T) {
 		}
 		file := `resources: [{file: {path: DIR/theirs, content: "ours\n", OWNED}ADOPT}]`
 		code, text := b.run(strings.Replace(file, "ADOPT", "", 1), "apply", "-")
-		if code != exitIncomplete || !strings.Contains(text, "is not the host's") || strings.Contains(text, "+ours") {
+		if code != exitIncomplete || !strings.Contains(text, "is not managed by the agent") || strings.Contains(text, "+ours") {
 			t.Errorf("%s: %d %s", what, code, text)
 		}
-		want := fmt.Sprintf("failed   file:DIR/theirs: what is there is no file (its type is %s), so it cannot be taken over\n", what)
+		want := fmt.Sprintf("failed   file:DIR/theirs: cannot adopt the existing path: want a file, found type %s\n", what)
 		adopt := strings.Replace(file, "ADOPT", ", adopt: true", 1)
 		b.expect(adopt, exitFailed, want+"would be: failed (1 failed)\n", "apply", "-", "--dry-run")
 		b.expect(adopt, exitFailed, want+"outcome: failed (1 failed)\n", "apply", "-")
@@ -158,7 +159,7 @@ func TestAdoptWhatIsNoFile(t *testing.T) {
 	}
 }
 
-// A secret content is shown nowhere.
+// Secret content never appears in any output.
 func TestApplyShowsNoSecret(t *testing.T) {
 	b := newBench(t)
 	secret := "resources: [{file: {path: DIR/key, content: hunter2, secret: true, OWNED}}]"
@@ -171,10 +172,10 @@ func TestApplyShowsNoSecret(t *testing.T) {
 
 func TestApplyBadInput(t *testing.T) {
 	b := newBench(t)
-	b.expect("", exitUsage, "muster-host apply: which FILE?\n", "apply")
+	b.expect("", exitUsage, "muster-host apply: missing FILE\n", "apply")
 	b.expect("{}", exitFailed, "muster-host: -: it has no \"resources\"; a declaration that names nothing says \"resources\":[]\n", "apply", "-")
 	b.expect("", exitFailed, "muster-host: open DIR/none: no such file or directory\n", "apply", "DIR/none")
-	b.expect(`{"confirm":"2m","resources":[]}`, exitFailed, "muster-host: -: confirm: only what comes from a control plane can be confirmed by it\n", "apply", "-")
+	b.expect(`{"confirm":"2m","resources":[]}`, exitFailed, "muster-host: -: confirm: only a declaration from the control plane can be confirmed\n", "apply", "-")
 	b.expect("resources: [{file: {path: DIR/a, mode: 644}}]", exitFailed, "muster-host: -: resource 1 (file:DIR/a): file.mode: must be a text, in quotes, not a number\n", "apply", "-")
 	d, err := state.Open(b.state, 0)
 	if err != nil {
@@ -183,7 +184,7 @@ func TestApplyBadInput(t *testing.T) {
 	defer d.Close()
 }
 
-// The report as JSON is what the link and the briefing read.
+// The JSON report has the format that the link and the briefing use.
 func TestApplyJSON(t *testing.T) {
 	b := newBench(t)
 	code, text := b.run(hello, "apply", "-", "--output", "json")
@@ -193,7 +194,7 @@ func TestApplyJSON(t *testing.T) {
 	}
 }
 
-// A conflict ends with a person's word, and only then.
+// Only an operator's decision resolves a conflict.
 func TestAdoptResolve(t *testing.T) {
 	for word, want := range map[string]string{"take": "ours\n", "keep": "theirs\n"} {
 		b := newBench(t)
@@ -211,21 +212,21 @@ func TestAdoptResolve(t *testing.T) {
 		}
 		b.run("", "adopt", "resolve", "DIR/theirs", word, "--file", file)
 		if text, _ := os.ReadFile(path); string(text) != want {
-			t.Errorf("%s: it holds %q", word, text)
+			t.Errorf("%s: the file contains %q", word, text)
 		}
-		if word == "keep" { // and what was kept can be taken later
-			if code, text := b.run("", "apply", file); code != exitIncomplete || !strings.Contains(text, "as a person decided") {
+		if word == "keep" { // a kept resource can be taken later
+			if code, text := b.run("", "apply", file); code != exitIncomplete || !strings.Contains(text, "an operator chose to keep") {
 				t.Errorf("applied again: %d %s", code, text)
 			}
 			b.run("", "adopt", "resolve", "DIR/theirs", "take", "--file", file)
 			if text, _ := os.ReadFile(path); string(text) != "ours\n" {
-				t.Errorf("taken later: it holds %q", text)
+				t.Errorf("after a later take, the file contains %q", text)
 			}
 		}
-		if code, text := b.run("", "adopt", "resolve", "DIR/theirs", word, "--file", file); code != exitFailed || !strings.Contains(text, "in no conflict") {
+		if code, text := b.run("", "adopt", "resolve", "DIR/theirs", word, "--file", file); code != exitFailed || !strings.Contains(text, "has no conflict") {
 			t.Errorf("%s again: %d %s", word, code, text)
 		}
 	}
 	b := newBench(t)
-	b.expect("", exitFailed, "muster-host: nothing was applied here yet\n", "briefing")
+	b.expect("", exitFailed, "muster-host: nothing has been applied on this machine yet\n", "briefing")
 }

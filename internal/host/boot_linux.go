@@ -22,9 +22,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// initrd is the life of the first process: it prepares the machine, then keeps
-// the host running. When that has made the node's root file system ready, the
-// first process becomes the root's init.
+// runInit runs as PID 1. It prepares the machine and supervises the agent. Once the
+// agent has mounted the node's root file system, it executes that root's init.
 func initrd() error {
 	if err := linux.PrepareInitrd(); err != nil {
 		return err
@@ -33,10 +32,10 @@ func initrd() error {
 	say("userland")
 	failed, err := linux.LoadModules("/modules.list")
 	if err != nil {
-		say("the list of kernel modules cannot be read: " + err.Error())
+		say("cannot read the list of kernel modules: " + err.Error())
 	}
 	for _, f := range failed {
-		say("a kernel module was not loaded: " + f)
+		say("cannot load kernel module " + f)
 	}
 	if err := linux.Supervise([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), say); err != nil {
 		return err
@@ -44,7 +43,7 @@ func initrd() error {
 	return linux.SwitchRoot()
 }
 
-// started finds out what this machine is, and is that.
+// runNetbooted determines the role of a netbooted machine and runs it.
 func started(ctx context.Context, e *env) error {
 	m := e.linux()
 	line, err := os.ReadFile("/proc/cmdline")
@@ -65,7 +64,7 @@ func started(ctx context.Context, e *env) error {
 		return err
 	}
 	e.say("network up: %s on %s (%s)", args.Address, nic, args.MAC)
-	m.UUID = args.UUID // empty: what the firmware says
+	m.UUID = args.UUID // if empty, the firmware's UUID is used
 	f, err := m.Facts()
 	if err != nil {
 		return err
@@ -82,19 +81,20 @@ func started(ctx context.Context, e *env) error {
 	if b.Role == agent.RoleNode {
 		e.say("pool imported")
 		password := e.rootPassword(ctx, args.Once)
-		m.UUID = cred.ServerUUID // the firmware may spell it in the other byte order
+		m.UUID = cred.ServerUUID // the firmware may report it in the other byte order
 		if err := m.SetHostname(cmp.Or(cred.Hostname, f.Hostname)); err != nil {
 			e.say("%v", err)
 		}
 		if args.Root != "" {
 			return rooted(ctx, e, b.Pool, args, password, cred)
 		}
-		// Told to enroll, it may announce itself when its credential is refused.
+		// In enroll mode, the machine announces itself again if its credential is
+		// rejected.
 		err := live(ctx, e, cred, args.Mode == string(agent.RoleEnroll))
 		if !errors.Is(err, agent.ErrRefused) {
 			return ended(ctx, err)
 		}
-		e.say("%v; nothing is changed, and the machine announces itself for another approval", err)
+		e.say("%v; leaving the machine unchanged and announcing it for a new approval", err)
 		if err := m.Release(b.Pool); err != nil {
 			return err
 		}
@@ -102,12 +102,12 @@ func started(ctx context.Context, e *env) error {
 	return enroll(ctx, e, args, f)
 }
 
-// rootAgain is how long a node lives in its initrd before it tries again to
-// live in its root file system.
+// rootRetryInterval is how long a node runs from its initrd before retrying its root
+// file system.
 const rootAgain = 2 * time.Minute
 
-// rooted is the life of a node whose image has a root file system: there, and
-// in the initrd, speaking with its own key, for as long as that cannot be.
+// enterRootWithRetry mounts the root file system of a node whose image has one. Until
+// that succeeds, the node stays in the initrd and sends heartbeats with its own key.
 func rooted(ctx context.Context, e *env, pool agent.Pool, args agent.Args, password string, c setup.Credential) error {
 	m := e.linux()
 	say := func(s string) { e.say("%s", s) }
@@ -117,10 +117,10 @@ func rooted(ctx context.Context, e *env, pool agent.Pool, args agent.Args, passw
 			err = m.EnterRoot(dir, args, password, say)
 		}
 		if err == nil {
-			e.say("its root file system %.12s is mounted; its init takes over", args.RootSum)
+			e.say("root file system %.12s is mounted; starting its init", args.RootSum)
 			return exitRootReady
 		}
-		e.say("it lives in its initrd, and tries again in %s: its root file system is not there: %v", rootAgain, err)
+		e.say("staying in the initrd and retrying in %s: the root file system is unavailable: %v", rootAgain, err)
 		part, cancel := context.WithTimeout(ctx, rootAgain)
 		err = live(part, e, c, false)
 		cancel()
@@ -131,7 +131,7 @@ func rooted(ctx context.Context, e *env, pool agent.Pool, args agent.Args, passw
 	return nil
 }
 
-// rescue leaves disks alone and gives the person at the console a shell.
+// runRescue runs a shell on the console without touching the disks.
 func rescue(ctx context.Context, e *env) error {
 	e.say("rescue: no pool was imported, nothing was started; a shell is on the console")
 	for ctx.Err() == nil {
@@ -143,8 +143,8 @@ func rescue(ctx context.Context, e *env) error {
 	return nil
 }
 
-// enroll announces this machine on the boot bus and does what it is sent, until
-// a setup asks for a restart.
+// announceAndServe announces this machine on the boot bus and runs the scripts it
+// receives, until a setup requests a reboot.
 func enroll(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
 	machine := e.linux()
 	private, public, err := setup.GenerateKey()
@@ -152,11 +152,11 @@ func enroll(ctx context.Context, e *env, args agent.Args, f inventory.Facts) err
 		return err
 	}
 	if err := keep(machine, private); err != nil {
-		return fmt.Errorf("keeping this boot's key: %w", err)
+		return fmt.Errorf("saving this boot's key: %w", err)
 	}
 	f.PublicKey = setup.EncodePublicKey(public)
 	if f.Disks, err = machine.Disks(); err != nil {
-		e.say("its disks cannot be read, and are announced by size alone: %v", err)
+		e.say("cannot read the disks' contents, announcing only their sizes: %v", err)
 		if f.Disks, err = linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {
 			return err
 		}
@@ -171,7 +171,7 @@ func enroll(ctx context.Context, e *env, args agent.Args, f inventory.Facts) err
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
 			if !said {
 				e.say("announced as %s at %s", f.UUID, args.BusAddr)
-				e.say("nothing here is changed before an operator approves: muster registration approve-setup %s", named(f))
+				e.say("waiting for approval before changing anything; run: muster registration approve-setup %s", named(f))
 				said = true
 			}
 			return f.Sysinfo(), nil
@@ -187,7 +187,7 @@ func enroll(ctx context.Context, e *env, args agent.Args, f inventory.Facts) err
 	return linux.Reboot()
 }
 
-// named is what an operator calls this machine.
+// displayName returns the name by which an operator refers to this machine.
 func named(f inventory.Facts) string {
 	if f.Serial != "" {
 		return f.Serial
@@ -195,7 +195,7 @@ func named(f inventory.Facts) string {
 	return f.UUID
 }
 
-// keep stores the key where only this boot's processes of root can read it.
+// saveBootKey stores the private key where only root can read it, until the next boot.
 func keep(m *linux.Machine, private []byte) error {
 	if err := os.MkdirAll(m.Run, 0o700); err != nil {
 		return err
@@ -203,11 +203,12 @@ func keep(m *linux.Machine, private []byte) error {
 	return os.WriteFile(filepath.Join(m.Run, keyFile), private, 0o600)
 }
 
-// runScript runs what came over the bus, as the stock agent does: from a file,
-// with the message's environment for its own. The console sees what it says.
+// runScript runs a script from the boot bus as the stock SmartOS agent does: from a
+// file, with only the message's environment. The output of a setup is also shown on the
+// console.
 func runScript(ctx context.Context, console io.Writer, m busclient.Message, report func(setup.Progress) error) busclient.Reply {
 	failed := func(err error) busclient.Reply {
-		return busclient.Reply{ExitStatus: 1, Stderr: "muster-host: the script was not run: " + err.Error() + "\n"}
+		return busclient.Reply{ExitStatus: 1, Stderr: "muster-host: cannot run the script: " + err.Error() + "\n"}
 	}
 	dir, err := os.MkdirTemp("", "ur-")
 	if err != nil {
@@ -234,7 +235,7 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 		cmd.Stdout, cmd.Stderr = io.MultiWriter(cmd.Stdout, t.writer()), io.MultiWriter(cmd.Stderr, t.writer())
 		defer t.end()
 	}
-	// Something started in the background may hold the pipes open.
+	// A background process may keep the pipes open.
 	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Run()
 	var exit *exec.ExitError
@@ -247,7 +248,7 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 	return busclient.Reply{Stdout: out.String(), Stderr: bad.String()}
 }
 
-// A tail keeps the end of what is written, twice limit at most.
+// A tailBuffer keeps the end of its input, at most twice limit bytes.
 type tail struct {
 	b     bytes.Buffer
 	limit int
@@ -263,7 +264,8 @@ func (t *tail) Write(p []byte) (int, error) {
 
 func (t *tail) String() string { return t.b.String() }
 
-// shown writes whole lines to the console, but never the proof of a sentinel.
+// A consoleWriter writes complete lines to the console, except sentinel lines, which
+// contain the secret setup proof.
 type shown struct {
 	to   io.Writer
 	line []byte

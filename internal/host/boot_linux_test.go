@@ -11,16 +11,16 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Two orders at once would build on each other's disks: the second is refused,
-// and one that comes after the end of the first, however it ended, is not.
+// A second setup is rejected while the first runs, and accepted once the first has
+// ended in any way.
 func TestOneSetupAtATime(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "run", lockFile)
 	first, err := only(name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := only(name); err == nil || !strings.Contains(err.Error(), "another setup runs") {
-		t.Errorf("beside the first: %v", err)
+	if _, err := only(name); err == nil || !strings.Contains(err.Error(), "another setup is running") {
+		t.Errorf("during the first: %v", err)
 	}
 	first.Close()
 	second, err := only(name)
@@ -38,7 +38,7 @@ func TestRunScript(t *testing.T) {
 		want         busclient.Reply
 	}{
 		{"output and status", "#!/bin/sh\necho out $A; echo bad >&2; exit 3\n", busclient.Reply{ExitStatus: 3, Stdout: "out 1\n", Stderr: "bad\n"}},
-		{"its environment is the message's", "#!/bin/sh\necho $LEAKED\n", busclient.Reply{Stdout: "\n"}},
+		{"only the message's environment", "#!/bin/sh\necho $LEAKED\n", busclient.Reply{Stdout: "\n"}},
 		{"restart", "#!/bin/sh\nexit 113\n", busclient.Reply{ExitStatus: setup.ExitReboot}},
 	} {
 		got := runScript(context.Background(), &console, busclient.Message{Type: "script", Script: c.script, Env: map[string]string{"A": "1"}}, nil)
@@ -53,7 +53,7 @@ func TestRunScript(t *testing.T) {
 		t.Errorf("killed: %+v", got)
 	}
 	if console.Len() > 0 {
-		t.Errorf("the console shows setups alone, not %q", console.String())
+		t.Errorf("only setups may write to the console, got %q", console.String())
 	}
 }
 
@@ -61,10 +61,10 @@ func TestTheConsoleShowsNoProof(t *testing.T) {
 	var b bytes.Buffer
 	s := &shown{to: &b}
 	text := "muster-host: setup 1/2 a\n" + setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1)) + "\nend\nhalf"
-	for i := range len(text) { // however it is cut
+	for i := range len(text) { // one byte at a time
 		s.Write([]byte(text[i : i+1]))
 	}
 	if b.String() != "muster-host: setup 1/2 a\nend\n" {
-		t.Errorf("it shows %q", b.String())
+		t.Errorf("the console shows %q", b.String())
 	}
 }

@@ -15,22 +15,22 @@ import (
 )
 
 const (
-	// bundleDir is where a package puts what a machine carries to raise a control
-	// plane without any network: declarations, and the files that they name.
+	// bundleDir holds the bundles that the package installs: declarations, and the
+	// files they refer to, for bootstrapping a control plane without a network.
 	bundleDir = "/usr/share/muster-host/bundle"
-	// bundleUsual is the one that is taken unless another is named.
+	// defaultBundle is used unless another bundle is named.
 	bundleUsual = "embedded"
-	// bundleRecord, in the state directory, is the file of the bundle that was
-	// begun: another one would make another control plane of a half-made one.
+	// bundleRecord names the state record that holds the path of the bundle in use.
+	// Switching bundles would turn a half-built control plane into a different one.
 	bundleRecord = "bundle"
 )
 
-// bundle is the file of the bundle to raise a control plane from; none on a
-// machine that has one.
+// selectBundle returns the bundle file to bootstrap a control plane from, or "" if the
+// machine is already a node.
 func (s *store) bundle(name string, dryRun bool) (string, error) {
 	if _, err := os.Lstat(credentialFile(s.path)); err == nil {
 		if name != "" {
-			return "", errors.New("this machine is a node already, and a bundle is for a machine that belongs to no control plane; `muster-host apply FILE` applies a file")
+			return "", errors.New("this machine is already a node, and bundles are only for machines without a control plane; use `muster-host apply FILE` to apply a file")
 		}
 		return "", nil
 	}
@@ -43,10 +43,10 @@ func (s *store) bundle(name string, dryRun bool) (string, error) {
 		return "", err
 	}
 	if begun != "" && begun != file {
-		return "", fmt.Errorf("a control plane is being raised here from %s already, so not from %s; go on with muster-host reconcile", begun, file)
+		return "", fmt.Errorf("already bootstrapping a control plane from %s, so cannot switch to %s; run muster-host reconcile to continue", begun, file)
 	}
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("no control plane has told this machine what to be, and it carries no bundle %s to raise one from (%s). `muster-host enrol` makes it a node, `muster-host apply FILE` applies a file", file, carried(filepath.Dir(file)))
+		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). Run `muster-host enrol` to make it a node, or `muster-host apply FILE` to apply a file", file, carried(filepath.Dir(file)))
 	}
 	if begun == file || dryRun {
 		return file, nil
@@ -54,7 +54,7 @@ func (s *store) bundle(name string, dryRun bool) (string, error) {
 	return file, s.dir.Save(bundleRecord, file)
 }
 
-// carried says which bundles are in a directory.
+// describeBundles lists the bundles in dir for an error message.
 func carried(dir string) string {
 	var names []string
 	files, _ := filepath.Glob(filepath.Join(dir, "*.yaml"))
@@ -62,9 +62,9 @@ func carried(dir string) string {
 		names = append(names, strings.TrimSuffix(filepath.Base(f), ".yaml"))
 	}
 	if names == nil {
-		return "package muster-bundle"
+		return "install the package muster-bundle"
 	}
-	return "it has " + strings.Join(names, ", ")
+	return "available: " + strings.Join(names, ", ")
 }
 
 func bundleFile(name, begun string) (string, error) {
@@ -79,8 +79,8 @@ func bundleFile(name, begun string) (string, error) {
 	return filepath.Join(bundleDir, name+".yaml"), nil
 }
 
-// raise makes the machine as a bundle says. That is what a person could do with
-// the same file and apply: what it made stays once the machine is a node.
+// bootstrap applies a bundle. This is equivalent to a local apply of the same file, so
+// the resources remain after the machine becomes a node.
 func (e *env) raise(dir, file string, dryRun bool) error {
 	d, err := e.declaration(file)
 	if err != nil {
@@ -88,7 +88,7 @@ func (e *env) raise(dir, file string, dryRun bool) error {
 	}
 	w := agent.Work{Declaration: &d, Trigger: "bundle", Version: api.Build, Local: true, DryRun: dryRun}
 	if !dryRun {
-		fmt.Fprintf(e.err, "muster-host: raising a control plane from %s\n", file)
+		fmt.Fprintf(e.err, "muster-host: bootstrapping a control plane from %s\n", file)
 		w.Begin = func(i int, ref resource.Ref) {
 			fmt.Fprintf(e.err, "muster-host: %d of %d: %s\n", i+1, len(d.Resources), ref)
 		}
@@ -100,7 +100,7 @@ func (e *env) raise(dir, file string, dryRun bool) error {
 	if at := e.names(dir, &d)["address"]; at != "" && d.Find(resource.NewRef(resource.KindService, "musterd.service")) != nil {
 		where = ", at https://" + net.JoinHostPort(at, "8443") + " unless /etc/muster/musterd.env says otherwise"
 	}
-	fmt.Fprintf(e.err, "muster-host: the control plane is up%s. This machine joins it like any other:\n"+
+	fmt.Fprintf(e.err, "muster-host: the control plane is up%s. To enroll this machine as a node, run:\n"+
 		"  muster token issue | muster-host enrol --token -\n", where)
 	return nil
 }

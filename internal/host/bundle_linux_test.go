@@ -9,7 +9,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A bundle of one file, with its content beside it.
+// oneBundle is a small bundle with a source file next to it.
 const oneBundle = `
 resources:
 - directory: {path: DIR/etc, OWNED}
@@ -29,22 +29,22 @@ func (b *bench) write(name, text string) {
 	}
 }
 
-// A machine that belongs to no control plane is made as its bundle says, again
-// and again, and tells how far it is.
+// A machine without a control plane applies its bundle, repeatably, and prints its
+// progress.
 func TestReconcileRaisesTheBundle(t *testing.T) {
 	b := newBench(t)
 	b.write("bundle/one.yaml", b.fill(oneBundle))
 	b.write("bundle/other.yaml", "resources: []")
 	code, text := b.run("", "reconcile", "--bundle", "DIR/bundle/one.yaml")
 	if want := "muster-host: DIR/bundle/one.yaml: file:DIR/etc/motd: source: open DIR/bundle/files/motd: no such file or directory\n"; code != exitFailed || text != want {
-		t.Errorf("without a file that it names: %d %s", code, text)
+		t.Errorf("with a missing source: %d %s", code, text)
 	}
 	b.write("bundle/files/motd", "from the bundle\n")
 	if code, text := b.run("", "reconcile", "--bundle", "DIR/bundle/one.yaml", "--dry-run"); code != 0 || strings.Contains(text, "is up") {
 		t.Errorf("%d %s", code, text)
 	}
-	begun := "muster-host: raising a control plane from DIR/bundle/one.yaml\nmuster-host: 1 of 4: directory:DIR/etc\nmuster-host: 2 of 4: file:DIR/etc/motd\nmuster-host: 3 of 4: file:DIR/etc/where\nmuster-host: 4 of 4: action:once\n"
-	up := "muster-host: the control plane is up. This machine joins it like any other:\n  muster token issue | muster-host enrol --token -\n"
+	begun := "muster-host: bootstrapping a control plane from DIR/bundle/one.yaml\nmuster-host: 1 of 4: directory:DIR/etc\nmuster-host: 2 of 4: file:DIR/etc/motd\nmuster-host: 3 of 4: file:DIR/etc/where\nmuster-host: 4 of 4: action:once\n"
+	up := "muster-host: the control plane is up. To enroll this machine as a node, run:\n  muster token issue | muster-host enrol --token -\n"
 	made := "changed  directory:DIR/etc  created\nchanged  file:DIR/etc/motd  created\nchanged  file:DIR/etc/where  created\nchanged  action:once  ran\noutcome: changed (4 changed)\n"
 	b.expect("", 0, begun+made+up, "reconcile", "--bundle", "DIR/bundle/one.yaml")
 	b.expect("", 0, begun+"outcome: ok (4 ok)\n"+up, "reconcile")
@@ -54,41 +54,43 @@ func TestReconcileRaisesTheBundle(t *testing.T) {
 	if text, _ := os.ReadFile(filepath.Join(b.dir, "etc/where")); strings.Trim(string(text), "0123456789abcdef.:") != "" || len(text) == 0 {
 		t.Errorf("the address is %q", text)
 	}
-	b.expect("", exitFailed, "muster-host: a control plane is being raised here from DIR/bundle/one.yaml already, so not from DIR/bundle/other.yaml; go on with muster-host reconcile\n",
+	b.expect("", exitFailed, "muster-host: already bootstrapping a control plane from DIR/bundle/one.yaml, so cannot switch to DIR/bundle/other.yaml; run muster-host reconcile to continue\n",
 		"reconcile", "--bundle", "DIR/bundle/other.yaml")
 	b.write("state/credential", "")
-	b.expect("", 0, "muster-host: this machine is a node, and its control plane has not told it what to be: there is nothing to do. `muster-host apply FILE` applies a file\n", "reconcile")
-	b.expect("", exitFailed, "muster-host: this machine is a node already, and a bundle is for a machine that belongs to no control plane; `muster-host apply FILE` applies a file\n",
+	b.expect("", 0, "muster-host: nothing to do: this node has not received a declaration yet. Use `muster-host apply FILE` to apply a file\n", "reconcile")
+	b.expect("", exitFailed, "muster-host: this machine is already a node, and bundles are only for machines without a control plane; use `muster-host apply FILE` to apply a file\n",
 		"reconcile", "--bundle", "DIR/bundle/one.yaml")
 }
 
-// Without a bundle it says what would help.
+// Without a bundle, the error suggests the next step.
 func TestReconcileWithoutABundle(t *testing.T) {
 	b := newBench(t)
 	code, text := b.run("", "reconcile", "--bundle", "DIR/none.yaml")
-	if code != exitFailed || !strings.Contains(text, "it carries no bundle DIR/none.yaml to raise one from (package muster-bundle). `muster-host enrol` makes it a node") {
+	if code != exitFailed || !strings.Contains(text, "no bundle DIR/none.yaml to bootstrap one from (install the package muster-bundle). Run `muster-host enrol` to make it a node") {
 		t.Errorf("%d %s", code, text)
 	}
 }
 
-// A name that is none is answered with those that are.
+// The error for an unknown bundle lists the available ones.
 func TestReconcileNamesTheBundles(t *testing.T) {
 	b := newBench(t)
 	b.write("bundle/embedded.yaml", "resources: []")
 	b.write("bundle/postgresql.yaml", "resources: []")
 	code, text := b.run("", "reconcile", "--bundle", "DIR/bundle/postgres.yaml")
-	if code != exitFailed || !strings.Contains(text, "no bundle DIR/bundle/postgres.yaml to raise one from (it has embedded, postgresql). ") {
+	if code != exitFailed || !strings.Contains(text, "no bundle DIR/bundle/postgres.yaml to bootstrap one from (available: embedded, postgresql). ") {
 		t.Errorf("%d %s", code, text)
 	}
 }
 
-// What lies beside a declaration needs a place to lie.
+// A source is relative to the declaration's file, so it cannot be used with standard
+// input.
 func TestSourceFromStandardInput(t *testing.T) {
 	b := newBench(t)
-	b.expect("resources: [{file: {path: DIR/x, source: y, OWNED}}]", exitFailed, "muster-host: file:DIR/x: source: nothing is beside standard input; name the declaration's file\n", "apply", "-")
+	b.expect("resources: [{file: {path: DIR/x, source: y, OWNED}}]", exitFailed, "muster-host: file:DIR/x: source: cannot resolve a source when the declaration is read from standard input; pass the declaration as a file\n", "apply", "-")
 }
 
-// The bundles that the package carries are sound, and name no file that it lacks.
+// The packaged bundles are valid, and the package contains every file that they refer
+// to.
 func TestBundlesAreWhole(t *testing.T) {
 	carried, err := os.ReadFile("../../packaging/muster-bundle.yaml")
 	if err != nil {

@@ -31,12 +31,12 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(command(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 	}
-	flag.Set("test.parallel", "6") // unless it is given: these wait more than they work
+	flag.Set("test.parallel", "6") // default only; these tests mostly wait
 	os.Exit(m.Run())
 }
 
-// declared applies a file as one that came over the link: what it does not name
-// is removed.
+// applyAsDeclared applies a file as if it came over the link, so undeclared resources
+// are removed.
 func declared(_ context.Context, e *env) error {
 	dir := ""
 	args, err := e.flagsAndArgs("declared", "FILE", 1, func(f *flag.FlagSet) { f.StringVar(&dir, "state", "", "") })
@@ -54,7 +54,7 @@ func declared(_ context.Context, e *env) error {
 	return e.applied(dir, agent.Work{Declaration: &d, Trigger: "declaration", Version: "test"})
 }
 
-// What the machine was before the host came, and what it is told to be.
+// The declarations that the crash tests apply in turn.
 const (
 	generation1 = `{"generation":1,"resources":[
  {"directory":{"path":"DIR/app",OWNED}},
@@ -65,7 +65,7 @@ const (
  {"file":{"path":"DIR/etc/adopted","content":"as found\n","mode":"0600",OWNED},"adopt":true},
  {"directory":{"path":"DIR/etc/dir","mode":"0750",OWNED},"adopt":true},
  {"action":{"name":"first","command":["/bin/sh","-c","echo 1 >>DIR/ran1"],"unless":["test","-s","DIR/ran1"]}}]}`
-	// Changed, taken away and new: a file, a directory, what was adopted.
+	// generation2 changes, removes and adds files, directories and adopted resources.
 	generation2 = `{"generation":2,"resources":[
  {"directory":{"path":"DIR/app","mode":"0750",OWNED}},
  {"file":{"path":"DIR/app/a","content":"one, and more\n",OWNED}},
@@ -78,7 +78,7 @@ const (
 	nothing = `{"generation":3,"resources":[]}`
 )
 
-// A step is one run of the host.
+// A step is one run of muster-host.
 type step struct {
 	name string
 	args []string
@@ -86,15 +86,16 @@ type step struct {
 
 var (
 	linked = []step{{"first", []string{"declared", "DIR.1"}}, {"second", []string{"declared", "DIR.2"}}, {"nothing", []string{"declared", "DIR.3"}}}
-	byHand = []step{{"first by hand", []string{"apply", "DIR.1"}}, {"second by hand", []string{"apply", "DIR.2"}}, {"restore", []string{"restore", "DIR/etc/adopted"}}}
+	byHand = []step{{"first, local", []string{"apply", "DIR.1"}}, {"second, local", []string{"apply", "DIR.2"}}, {"restore", []string{"restore", "DIR/etc/adopted"}}}
 )
 
-// A wreck is a machine on which the host is killed and hindered, over and over.
+// A crashFixture is a directory in which the agent is repeatedly killed or given I/O
+// errors.
 type wreck struct {
 	*testing.T
 	dir, root, state string
-	found            map[string]string // what stood there before the host came
-	untouched        string            // what must not be touched, by its numbers
+	found            map[string]string // the tree before the first apply
+	untouched        string            // inode numbers and change times of the unmanaged files
 	tracer           tracer
 	stride           map[fate]int
 	counts           map[fate]int
@@ -139,15 +140,15 @@ func (w *wreck) arguments(s step) []string {
 	return args
 }
 
-// do runs a step in this process, whole.
+// runStep runs a step to completion in this process.
 func (w *wreck) do(s step) (int, string) {
 	var out bytes.Buffer
 	code := command(context.Background(), w.arguments(s), nil, &out, &out)
 	return code, out.String()
 }
 
-// tree is what stands there, but for the state and what actions made: whose it
-// is and what it holds.
+// snapshot returns the mode, owner and content of each path, except the state directory
+// and the output of actions.
 func (w *wreck) tree() map[string]string {
 	w.Helper()
 	all := map[string]string{}
@@ -179,7 +180,8 @@ func (w *wreck) tree() map[string]string {
 	return all
 }
 
-// theirs tells whether what is not the host's was so much as written anew.
+// unmanagedFingerprint returns a value that changes if an unmanaged file is touched at
+// all.
 func (w *wreck) theirs() string {
 	b := new(strings.Builder)
 	for _, name := range []string{"etc/kept", "etc/dir/theirs", "theirs/theirs", "theirs"} {
@@ -191,7 +193,7 @@ func (w *wreck) theirs() string {
 	return b.String()
 }
 
-// copy puts a place where another was.
+// copyTree replaces the directory to with a copy of from.
 func (w *wreck) copy(from, to string) {
 	w.Helper()
 	w.must(os.RemoveAll(to))
@@ -204,15 +206,15 @@ func (w *wreck) copy(from, to string) {
 		if err != nil {
 			return err
 		}
-		return os.Chmod(to+strings.TrimPrefix(path, from), i.Mode().Perm()) // whatever the umask
+		return os.Chmod(to+strings.TrimPrefix(path, from), i.Mode().Perm()) // regardless of the umask
 	}))
 	if to == w.root {
 		w.untouched = w.theirs()
 	}
 }
 
-// befall runs a step as a process whose n-th call of those that the fate is for
-// it befalls, and the later ones when it lasts. It returns the first of them.
+// injectFault runs a step in a subprocess and injects f at the n-th eligible system
+// call, and at all later ones if f is persistent. It returns the first affected call.
 func (w *wreck) befall(s step, n int, f fate) (at point, status syscall.WaitStatus, text string) {
 	w.Helper()
 	seen := 0
@@ -231,7 +233,7 @@ func (w *wreck) befall(s step, n int, f fate) (at point, status syscall.WaitStat
 	return at, status, text
 }
 
-// watched runs a step as a process that something may befall at its calls.
+// runTraced runs a step in a subprocess, calling decide at each of its system calls.
 func (w *wreck) watched(s step, decide func(point) fate) (syscall.WaitStatus, string) {
 	w.Helper()
 	w.tracer.decide = decide
@@ -247,7 +249,7 @@ func (w *wreck) watched(s step, decide func(point) fate) (syscall.WaitStatus, st
 	return syscall.WaitStatus(w.tracer.status), string(b)
 }
 
-// for_ tells which calls a fate can befall.
+// appliesTo reports whether f can be injected at p.
 func (f fate) for_(p point) bool {
 	switch f {
 	case tear:
@@ -262,8 +264,8 @@ func (f fate) for_(p point) bool {
 
 func (f fate) lasts() bool { return f == enospc || f == erofs }
 
-// step tries every fate at each point of a step, and leaves the place as it is
-// after the step.
+// testStep injects every fault at each point of a step, and leaves the directory as
+// after a clean run.
 func (w *wreck) step(s step) {
 	before, beforeTree := filepath.Join(w.dir, "before"), w.tree()
 	w.copy(w.root, before)
@@ -287,7 +289,7 @@ func (w *wreck) step(s step) {
 				if !status.Signaled() {
 					w.Errorf("%s: it was not killed: %v %s", what, status, text)
 				}
-				if w.stride[f] == 1 || n%2 == 0 { // and while it recovers, too
+				if w.stride[f] == 1 || n%2 == 0 { // crash during recovery, too
 					w.befall(s, n*7%(n+13)+1, f)
 				}
 			} else {
@@ -303,15 +305,15 @@ func (w *wreck) step(s step) {
 	w.copy(after, w.root)
 }
 
-// hindered judges a run in which calls failed: it ends by itself, says so
-// unless all is as it should be, and leaves nothing half-made.
+// checkFailedRun checks a run with injected errors. It must exit by itself, report
+// failure unless the result is correct, and leave nothing half-made.
 func (w *wreck) hindered(what string, at point, f fate, status syscall.WaitStatus, text string, after map[string]string) {
 	if !status.Exited() || text == "" || strings.Contains(text, "goroutine ") {
 		w.Errorf("%s: %v %s", what, status, text)
 	}
 	if status.ExitStatus() == 0 {
 		if diff := cmp.Diff(after, w.tree()); diff != "" {
-			w.Errorf("%s: it said nothing of it: %s\n%s", what, text, diff)
+			w.Errorf("%s: reported success: %s\n%s", what, text, diff)
 		}
 	}
 	if f == eio && at.call.name != "unlinkat" {
@@ -319,7 +321,7 @@ func (w *wreck) hindered(what string, at point, f fate, status syscall.WaitStatu
 	}
 }
 
-// whole tells whether each thing is as it was or as it is to be.
+// checkAtomic checks that each path is in either its old or its new state.
 func (w *wreck) whole(what string, before, after map[string]string) {
 	for name, is := range w.tree() {
 		if is != before[name] && is != after[name] && !strings.Contains(name, "muster-new") {
@@ -328,11 +330,10 @@ func (w *wreck) whole(what string, before, after map[string]string) {
 	}
 }
 
-// tidy tells whether anything was left lying about, or anything touched that is
-// not the host's.
+// checkClean checks that no temporary files remain and no unmanaged file was touched.
 func (w *wreck) tidy(what string) {
 	if now := w.theirs(); now != w.untouched {
-		w.Errorf("%s: what is not the host's was touched:\n%s%s", what, w.untouched, now)
+		w.Errorf("%s: an unmanaged file was touched:\n%s%s", what, w.untouched, now)
 	}
 	w.must(filepath.WalkDir(w.root, func(path string, _ fs.DirEntry, err error) error {
 		if base := filepath.Base(path); strings.HasPrefix(base, ".") || strings.HasSuffix(base, ".new") {
@@ -342,25 +343,26 @@ func (w *wreck) tidy(what string) {
 	}))
 }
 
-// recovers runs the step again, which must end as if nothing had happened, and
-// then takes all back; and takes all back at once.
+// checkRecovery checks two ways on from a fault: removing everything at once, and
+// rerunning the step, which must end as if nothing had happened, before removing
+// everything.
 func (w *wreck) recovers(what string, s step, code int, after map[string]string) {
 	w.Helper()
 	if owned, text := w.do(step{args: []string{"owned", "--output", "json"}}); owned != 0 || !json.Valid([]byte(text)) {
-		w.Errorf("%s: the record cannot be read: %s", what, text)
+		w.Errorf("%s: cannot read the ledger: %s", what, text)
 	}
 	wrecked := filepath.Join(w.dir, "wrecked")
 	w.copy(w.root, wrecked)
 	back := linked[2:]
 	if s.args[0] != "declared" {
-		back = linked // what was made by hand must become the link's first
+		back = linked // local resources must first be taken over by a declaration
 	}
 	w.takenBack(what+", then nothing", back)
 	w.copy(wrecked, w.root)
 	for range 2 {
 		again, text := w.do(s)
 		if again != code && !(s.args[0] == "restore" && strings.Contains(text, "not adopted")) {
-			w.Errorf("%s: again: status %d, not %d: %s", what, again, code, text)
+			w.Errorf("%s: again: status %d, want %d: %s", what, again, code, text)
 		}
 		if diff := cmp.Diff(after, w.tree()); diff != "" {
 			w.Errorf("%s: again: %s\n%s", what, text, diff)
@@ -368,12 +370,13 @@ func (w *wreck) recovers(what string, s step, code int, after map[string]string)
 	}
 	w.tidy(what + ", again")
 	if again, text := w.do(s); strings.Contains(text, "changed") {
-		w.Errorf("%s: there is no end to it: %d %s", what, again, text)
+		w.Errorf("%s: apply does not converge: %d %s", what, again, text)
 	}
 	w.takenBack(what+", again", back)
 }
 
-// takenBack declares nothing, at last: all is as it was found.
+// checkRestored runs steps that end with an empty declaration, and checks that the
+// original tree is restored.
 func (w *wreck) takenBack(what string, by []step) {
 	w.Helper()
 	var said strings.Builder
@@ -382,7 +385,7 @@ func (w *wreck) takenBack(what string, by []step) {
 		said.WriteString(text)
 	}
 	if diff := cmp.Diff(w.found, w.tree()); diff != "" {
-		w.Errorf("%s: not as it was found:\n%s%s", what, &said, diff)
+		w.Errorf("%s: the original tree was not restored:\n%s%s", what, &said, diff)
 	}
 	if _, text := w.do(step{args: []string{"owned", "--output", "json"}}); strings.TrimSpace(text) != "[]" {
 		w.Errorf("%s: still owned: %s", what, text)
@@ -390,11 +393,11 @@ func (w *wreck) takenBack(what string, by []step) {
 	w.tidy(what)
 }
 
-// The host is killed, and hindered, at every call that it makes. Nothing is
-// lost, nobody else's is touched, and the next run ends as if it had not been.
+// The agent is killed or given an error at each of its system calls. Nothing is lost,
+// unmanaged files are untouched, and the next run ends as if nothing had happened.
 func TestApplyCutShort(t *testing.T) {
 	w := newWreck(t)
-	if os.Getenv("MUSTER_SOAK") == "" { // a few points of the step that has something of everything
+	if os.Getenv("MUSTER_SOAK") == "" { // sample a few points of the step that covers every kind of change
 		w.stride = map[fate]int{kill: 19, tear: 23, enospc: 37, eio: 97, erofs: 53}
 		w.do(linked[0])
 		w.step(linked[1])
@@ -402,7 +405,7 @@ func TestApplyCutShort(t *testing.T) {
 		w.stride = map[fate]int{kill: 1, tear: 1, enospc: 1, eio: 1, erofs: 1}
 		empty := filepath.Join(w.dir, "empty")
 		w.copy(w.root, empty)
-		unconfirmed := step{"first again", linked[0].args} // as when the second is taken back
+		unconfirmed := step{"first again", linked[0].args} // as when the second is reverted
 		for _, s := range []step{linked[0], linked[1], unconfirmed} {
 			w.step(s)
 		}
@@ -420,8 +423,8 @@ func TestApplyCutShort(t *testing.T) {
 	t.Logf("%d points: %v", total, w.counts)
 }
 
-// What was renamed, made, removed or given another access lasts before the record
-// says so: else it goes back in a power cut, and is taken for somebody else's change.
+// Renames, creations, removals and mode changes are durable before the ledger records
+// them. Otherwise a power loss could undo them, and they would look like drift.
 func TestLastsBeforeItIsRecorded(t *testing.T) {
 	w := newWreck(t)
 	pending, last, changed := map[string]bool{}, map[string]bool{}, 0
@@ -435,7 +438,7 @@ func TestLastsBeforeItIsRecorded(t *testing.T) {
 			}
 		case "unlinkat":
 			if !inState && !strings.HasSuffix(p.path, "muster-new") {
-				delete(pending, p.path) // nothing is in it any more
+				delete(pending, p.path) // the removed directory needs no sync
 				pending[filepath.Dir(p.path)] = true
 				changed++
 			}
@@ -443,7 +446,7 @@ func TestLastsBeforeItIsRecorded(t *testing.T) {
 			delete(pending, p.path)
 		case "write":
 			if strings.HasPrefix(p.path, filepath.Join(w.state, "owned.")) && len(pending) > 0 && !maps.Equal(last, pending) {
-				t.Errorf("%v: it is recorded, and these may go back: %v", p, pending)
+				t.Errorf("%v: the ledger was written while these were not synced: %v", p, pending)
 				last = maps.Clone(pending)
 			}
 		}
@@ -455,6 +458,6 @@ func TestLastsBeforeItIsRecorded(t *testing.T) {
 		}
 	}
 	if len(pending) > 0 || changed < 10 {
-		t.Errorf("%d changes, and at the end these may go back: %v", changed, pending)
+		t.Errorf("%d changes; not synced at the end: %v", changed, pending)
 	}
 }

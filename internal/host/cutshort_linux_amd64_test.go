@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// cut runs a command of the host as a process that is killed at the n-th call that
-// changes something below this place, or at one that the caller calls the last.
+// runAndKill runs a command in a subprocess, and kills it at the n-th system call that
+// changes the test directory, or at the first call for which last returns true.
 func (b *bench) cut(n int, last func(point) bool, env []string, args ...string) (at point, over bool, text string) {
 	b.t.Helper()
 	self, err := os.Executable()
@@ -43,8 +43,8 @@ func (b *bench) cut(n int, last func(point) bool, env []string, args ...string) 
 	return at, over || at.number == 0, string(said)
 }
 
-// Killed anywhere while it is let in, a machine is let in in the end, as one node:
-// by the same token while that was not used, else by one for that node.
+// A machine killed at any point during enrollment ends up enrolled as one node: with
+// the same token if that is unused, and otherwise with a token for that node.
 func TestEnrolCutShortForReal(t *testing.T) {
 	needReal(t)
 	t.Parallel()
@@ -69,14 +69,14 @@ func TestEnrolCutShortForReal(t *testing.T) {
 		}
 		id := p.live()
 		r := b.start(nil)
-		r.until(t, fmt.Sprintf("it is linked after it was killed at %v", at), func() bool { return p.asks(id) })
+		r.until(t, fmt.Sprintf("it connects after being killed at %v", at), func() bool { return p.asks(id) })
 		r.stop()
 		p.Close()
 	}
 }
 
-// Killed anywhere while it gives everything up, a host goes on with that when it is
-// started again, and the node is decommissioned.
+// An agent killed at any point during retirement resumes it on restart, and the node is
+// decommissioned.
 func TestRetireCutShortForReal(t *testing.T) {
 	needReal(t)
 	t.Parallel()
@@ -86,7 +86,7 @@ func TestRetireCutShortForReal(t *testing.T) {
 		p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 		r := b.start(nil)
 		p.reported(r, id, 1, "")
-		r.until(t, "it is mirrored", func() bool { o, err := p.admin.NodeOwned(t.Context(), id); return err == nil && len(o.Owned) == 1 })
+		r.until(t, "the ledger is mirrored", func() bool { o, err := p.admin.NodeOwned(t.Context(), id); return err == nil && len(o.Owned) == 1 })
 		r.stop()
 		p.order(id, "retire")
 		var at point
@@ -101,8 +101,7 @@ func TestRetireCutShortForReal(t *testing.T) {
 	}
 }
 
-// Killed anywhere while it puts the version before in the place of a bad one, it
-// does so the next time, and says why.
+// A rollback killed at any point is completed the next time, and records its reason.
 func TestRollbackCutShortForReal(t *testing.T) {
 	needReal(t)
 	t.Parallel()
@@ -136,14 +135,14 @@ func TestRollbackCutShortForReal(t *testing.T) {
 			t.Errorf("killed at %v: the program is %q, %v", at, text, err)
 		}
 		points++
-		b.cut(1<<30, nil, failed, "rollback", "--program", program) // it fails again, or is proven
+		b.cut(1<<30, nil, failed, "rollback", "--program", program) // the candidate fails again, or is already replaced
 		if text, _ := os.ReadFile(program); string(text) != "one" {
 			t.Errorf("killed at %v: after another failure the program is %q", at, text)
 		}
 		var said agent.RolledBack
 		text, err := os.ReadFile(filepath.Join(b.state, rolledBackFile))
 		if err != nil || json.Unmarshal(text, &said) != nil || said.Digest != digest || said.Reason == "" {
-			t.Errorf("killed at %v: it says %s, %v", at, text, err)
+			t.Errorf("killed at %v: the rollback record is %s, %v", at, text, err)
 		}
 	}
 	if points < 4 {

@@ -24,20 +24,21 @@ import (
 )
 
 const (
-	enrolTries = 5               // of the same redemption, when its answer was lost
-	enrolPause = 2 * time.Second // between them
+	enrolTries = 5               // attempts to redeem a token when the response is lost
+	enrolPause = 2 * time.Second // delay between attempts
 )
 
-// enrol lets this machine in by an enrolment token.
+// enrollCommand implements "muster-host enrol". It enrolls this machine with an
+// enrollment token.
 func enrol(ctx context.Context, e *env) error {
 	var from, uuid string
 	dir, again := stateDir, false
 	err := e.flags("enrol", func(f *flag.FlagSet) {
 		f.Usage = func() { enrolHelp(f) }
-		f.BoolVar(&again, "again", false, "also when this machine is enrolled already: its credential is replaced, and what it owns stays owned")
-		f.StringVar(&from, "token", "", "where the enrolment token is: - for standard input, @FILE for a file; without it, it is asked for")
-		f.StringVar(&dir, "state", stateDir, "directory to keep the credential in")
-		f.StringVar(&uuid, "uuid", "", "the machine's UUID, where its firmware has none of its own")
+		f.BoolVar(&again, "again", false, "re-enroll an enrolled machine: replace its credential but keep its managed resources")
+		f.StringVar(&from, "token", "", "where to read the enrollment token: - for standard input, or @FILE (default: prompt)")
+		f.StringVar(&dir, "state", stateDir, "directory to store the credential in")
+		f.StringVar(&uuid, "uuid", "", "the machine's UUID, if its firmware has no unique one")
 	})
 	if err != nil {
 		return err
@@ -61,7 +62,7 @@ func enrol(ctx context.Context, e *env) error {
 		}
 		e.machine.Identify(uuid)
 	}
-	// Nothing of the secret is sent before the CA was compared.
+	// Verify the CA before sending any part of the secret.
 	ca, err := authority(ctx, t.URL, hex.EncodeToString(t.Fingerprint), "")
 	if err != nil {
 		return enrolRefused(err)
@@ -69,8 +70,8 @@ func enrol(ctx context.Context, e *env) error {
 	return e.redeem(ctx, t, ca, dir)
 }
 
-// token reads the word from where it cannot be seen: whatever is an argument is
-// in the list of processes.
+// obtainToken reads the token from standard input, a file or the terminal. It is never
+// an argument, because arguments are visible in the process list.
 func (e *env) token(from string) (string, error) {
 	file, isFile := strings.CutPrefix(from, "@")
 	switch {
@@ -84,21 +85,21 @@ func (e *env) token(from string) (string, error) {
 		defer f.Close()
 		return readToken(f)
 	case from != "":
-		fmt.Fprintln(e.err, "muster-host enrol: --token takes - (standard input) or @FILE, never the token itself: everybody on this machine can read arguments; if this was one, have it revoked")
+		fmt.Fprintln(e.err, "muster-host enrol: --token takes - (standard input) or @FILE, never the token itself, because every user on this machine can read arguments; if you passed a token, revoke it")
 		return "", status(exitUsage)
 	}
 	in, ok := e.in.(*os.File)
 	if !ok || !term.IsTerminal(int(in.Fd())) {
-		fmt.Fprintln(e.err, "muster-host enrol: there is no terminal to ask for the token: --token - reads standard input, --token @FILE a file")
+		fmt.Fprintln(e.err, "muster-host enrol: cannot prompt for the token without a terminal; use --token - for standard input, or --token @FILE")
 		return "", status(exitUsage)
 	}
-	fmt.Fprint(e.err, "Enrolment token (not shown): ")
+	fmt.Fprint(e.err, "Enrollment token (not shown): ")
 	b, err := term.ReadPassword(int(in.Fd()))
 	fmt.Fprintln(e.err)
 	return string(b), err
 }
 
-// readToken reads no more than a token can have.
+// readToken reads a token, limited to the maximum token size.
 func readToken(r io.Reader) (string, error) {
 	b, err := io.ReadAll(io.LimitReader(r, 4<<10))
 	return string(b), err
@@ -120,7 +121,7 @@ func (e *env) redeem(ctx context.Context, t enrolltoken.Token, ca []byte, dir st
 	}
 	d := &door{ctx: ctx, e: e, remote: remote, facts: f, state: dir, credential: setup.Credential{URL: t.URL, CA: string(ca), ServerUUID: f.UUID}}
 	if err := d.Ready(); err != nil {
-		return fmt.Errorf("the credential could not be stored here, so the token was not used: %w", err)
+		return fmt.Errorf("the token was not used because the credential could not be stored: %w", err)
 	}
 	end, err := state.Enrolling(dir)
 	if err != nil {
@@ -140,15 +141,15 @@ func (e *env) redeem(ctx context.Context, t enrolltoken.Token, ca []byte, dir st
 		return enrolRefused(err)
 	}
 	if err := d.Store(reply.APIKey); err != nil {
-		return fmt.Errorf("the key was delivered and could not be stored, and it is delivered once: have an operator issue a token for this node (muster token issue --as %s): %w", reply.NodeID, err)
+		return fmt.Errorf("cannot store the key, which is delivered only once; ask an operator to issue a token for this node (muster token issue --as %s): %w", reply.NodeID, err)
 	}
-	e.say("let in as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
-	e.say("it hears what to be while muster-host run runs, as the package's service does")
+	e.say("enrolled as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
+	e.say("the node receives declarations while muster-host run is running; the package's service starts it")
 	return nil
 }
 
-// insist repeats a redemption whose answer did not come, with the same nonce:
-// the control plane knows it again and makes another key.
+// enrollWithRetry retries a redemption that got no response. It reuses the nonce, so
+// the control plane recognizes the retry and issues a new key.
 func (d *door) insist(q api.EnrollRequest) (reply api.EnrollReply, err error) {
 	for try := 1; ; try++ {
 		reply, err = d.remote.Enroll(d.ctx, q)
@@ -157,7 +158,7 @@ func (d *door) insist(q api.EnrollRequest) (reply api.EnrollReply, err error) {
 		if err == nil || try == enrolTries || errors.As(err, &p) && p.Status < 500 || errors.As(err, &cert) {
 			return reply, err
 		}
-		d.e.say("no answer, trying again: %v", err)
+		d.e.say("no response, retrying: %v", err)
 		if err := d.Pause(enrolPause); err != nil {
 			return reply, err
 		}

@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// Exit statuses of enrol, for whatever installs machines by the hundred. After
-// each of them the machine is as it was.
+// Exit statuses of enrol, for automated installers. Each of them leaves the machine
+// unchanged.
 const (
 	exitTokenDamaged = 10 + iota
 	exitTokenUnknown
@@ -31,50 +31,51 @@ const (
 	exitRefused
 )
 
-// enrolStatuses is the table that is shown.
+// enrollStatuses is the table of exit statuses shown in the help.
 var enrolStatuses = []struct {
 	status int
 	when   string
 }{
-	{0, "the machine is let in, and its credential is stored"},
+	{0, "the machine is enrolled and its credential is stored"},
 	{exitFailed, "something failed on this machine"},
-	{exitUsage, "the command cannot be understood"},
-	{exitTokenDamaged, "the token is cut short, mistyped or none; nothing was sent"},
-	{exitTokenUnknown, "the control plane does not know the token: it is forged, or was forgotten"},
-	{exitTokenUsed, "the token was used already"},
+	{exitUsage, "invalid command line"},
+	{exitTokenDamaged, "the token is truncated, mistyped or missing; nothing was sent"},
+	{exitTokenUnknown, "the control plane does not know the token: it is forged or was deleted"},
+	{exitTokenUsed, "the token was already used"},
 	{exitTokenExpired, "the token expired"},
 	{exitTokenRevoked, "the token was revoked"},
 	{exitUntrusted, "the server is not the control plane that the token names; nothing was sent"},
-	{exitUnreachable, "the control plane cannot be reached, or does not take anything now"},
+	{exitUnreachable, "the control plane is unreachable or temporarily unavailable"},
 	{exitClock, "this machine's clock is wrong; the token was not sent"},
-	{exitEnrolled, "this machine is enrolled already, there or elsewhere; nothing was sent"},
-	{exitRefused, "the control plane does not let this machine in, and says why"},
+	{exitEnrolled, "this machine is already enrolled, in this fleet or another; nothing was sent"},
+	{exitRefused, "the control plane rejected this machine; the message gives the reason"},
 }
 
 func enrolHelp(f *flag.FlagSet) {
 	fmt.Fprint(f.Output(), `usage: muster-host enrol [--token - | --token @FILE] [flags]
 
-Lets this machine in by an enrolment token ("muster token issue"), which names
-the control plane, the fingerprint by which it is known, and a secret that is
-good once. The fingerprint is compared before a byte is sent. Without --token,
-the token is asked for at the terminal; it is never an argument, since everybody
-on a machine can read those.
+Enrolls this machine with a token from "muster token issue". The token holds the
+control plane's URL, the fingerprint of its CA, and a single-use secret. The
+fingerprint is verified before anything is sent. Without --token, the command
+prompts for the token. The token is never an argument, because every user on a
+machine can read arguments.
 
-A machine whose registration was disabled, or whose node the token names
-("muster token issue --as NODE"), comes back as the same node, with --again;
-one whose node is decommissioned comes as a new one. Hardware of a node that is
-live and not named is refused.
+With --again, a machine re-enrolls as the same node if its registration was
+disabled or the token names its node ("muster token issue --as NODE"). If its
+node is decommissioned, it enrolls as a new node. The hardware of an active node
+is rejected unless the token names that node.
 
 flags:
 `)
 	printFlags(f)
-	fmt.Fprint(f.Output(), "\nexit statuses, of which all but 0 leave the machine as it was:\n")
+	fmt.Fprint(f.Output(), "\nexit statuses (all but 0 leave the machine unchanged):\n")
 	for _, s := range enrolStatuses {
 		fmt.Fprintf(f.Output(), "  %2d  %s\n", s.status, s.when)
 	}
 }
 
-// enrolled says that a machine has a credential already, and what can be done.
+// checkNotEnrolled returns an error with the next step if the machine already has a
+// credential.
 func enrolled(state string, t enrolltoken.Token) error {
 	path := credentialFile(state)
 	c, err := credential.Load(path)
@@ -82,18 +83,18 @@ func enrolled(state string, t enrolltoken.Token) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
-		return fmt.Errorf("this machine was enrolled before, and its credential cannot be read (%w); nothing was sent. With --again it is replaced", err)
+		return fmt.Errorf("this machine was enrolled before, but its credential cannot be read (%w); nothing was sent. Use --again to replace it", err)
 	case !sameFleet(c.CA, t.Fingerprint):
-		return fmt.Errorf("this machine has a credential already (%s), of another control plane than the token's, %s; nothing was sent. Have it retired there (muster node retire), or leave that fleet with --again", path, c.URL)
+		return fmt.Errorf("this machine already has a credential (%s) for a different control plane, %s; nothing was sent. Retire the node there (muster node retire), or use --again to leave that fleet", path, c.URL)
 	}
 	node := "NODE"
 	if id, err := credential.LoadIdentity(identityFile(state)); err == nil && id.NodeID() != "" {
 		node = id.NodeID()
 	}
-	return fmt.Errorf("this machine has a credential already (%s), of the token's control plane; nothing was sent. If its registration was disabled, or the token names its node (muster token issue --as %s), it comes back with --again, and so it does, as a new node, if it was expunged and readmitted; for a live node to come as a new one, have it retired first (muster node retire %s)", path, node, node)
+	return fmt.Errorf("this machine already has a credential (%s) for the token's control plane; nothing was sent. Use --again if its registration was disabled, if the token names its node (muster token issue --as %s), or if it was expunged and readmitted (it then becomes a new node). To enroll an active node as a new one, retire it first (muster node retire %s)", path, node, node)
 }
 
-// sameFleet tells whether a CA is the one that a token names.
+// sameFleet reports whether ca has the fingerprint in a token.
 func sameFleet(ca string, fingerprint []byte) bool {
 	block, _ := pem.Decode([]byte(ca))
 	if block == nil {
@@ -103,7 +104,7 @@ func sameFleet(ca string, fingerprint []byte) bool {
 	return subtle.ConstantTimeCompare(sum[:], fingerprint) == 1
 }
 
-// enrolRefused gives what kept a machine from being let in its status.
+// enrollmentError attaches the matching exit status to an enrollment failure.
 func enrolRefused(err error) error {
 	var p *api.Problem
 	var away *client.Unreachable
@@ -112,7 +113,7 @@ func enrolRefused(err error) error {
 	case errors.Is(err, client.ErrUntrusted), errors.As(err, &cert):
 		return exit{exitUntrusted, fmt.Errorf("nothing was sent: %w", err)}
 	case errors.As(err, &away):
-		return exit{exitUnreachable, fmt.Errorf("this machine was not let in: %w", err)}
+		return exit{exitUnreachable, fmt.Errorf("enrollment failed: %w", err)}
 	case !errors.As(err, &p):
 		return err
 	}
@@ -129,5 +130,5 @@ func enrolRefused(err error) error {
 	case p.Code == api.CodeConflict && p.State == string(api.TokenRevoked):
 		status = exitTokenRevoked
 	}
-	return exit{status, fmt.Errorf("this machine was not let in: %w", err)}
+	return exit{status, fmt.Errorf("enrollment failed: %w", err)}
 }

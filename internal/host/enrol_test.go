@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// word is a token for this control plane, with another fingerprint if wanted.
+// newToken returns a token for this control plane, modified by change if that is not
+// nil.
 func (c *controlPlane) word(t *testing.T, change func(*enrolltoken.Token)) string {
 	t.Helper()
 	sum := sha256.Sum256(c.Certificate().Raw)
@@ -44,17 +45,17 @@ func TestEnrol(t *testing.T) {
 		}
 		cred, err := credential.Load(filepath.Join(state, "credential"))
 		if err != nil || cred.APIKey != "mus_planted" || cred.URL != c.URL || cred.CA != c.ca || cred.ServerUUID != machine {
-			t.Errorf("kept %+v, %v", cred, err)
+			t.Errorf("stored %+v, %v", cred, err)
 		}
 		out.Reset()
-		if code := command(t.Context(), args, strings.NewReader(in), &out, &out); code != exitEnrolled || !strings.Contains(out.String(), "has a credential already") {
+		if code := command(t.Context(), args, strings.NewReader(in), &out, &out); code != exitEnrolled || !strings.Contains(out.String(), "already has a credential") {
 			t.Errorf("a second time: %d %s", code, out.String())
 		}
 	}
 }
 
-// TestEnrolSendsNothing to whom the token does not name, nor when the token is
-// damaged, nor when it stands where everybody can read it.
+// Nothing is sent if the server does not match the token, the token is damaged, or the
+// token is passed as an argument.
 func TestEnrolSendsNothing(t *testing.T) {
 	c := newControlPlane(t)
 	good := c.word(t, nil)
@@ -66,7 +67,7 @@ func TestEnrolSendsNothing(t *testing.T) {
 		"another fingerprint": {"-", c.word(t, func(t *enrolltoken.Token) { t.Fingerprint = make([]byte, 32) }), exitUntrusted, "does not match the pinned CA"},
 		"cut":                 {"-", good[:len(good)-9], exitTokenDamaged, "cut short"},
 		"nothing":             {"-", "", exitTokenDamaged, "no enrolment token came"},
-		"another word":        {"-", "q2qywnguwzb4\n", exitTokenDamaged, "not an enrolment token"},
+		"not a token":         {"-", "q2qywnguwzb4\n", exitTokenDamaged, "not an enrolment token"},
 		"an argument":         {good, "", exitUsage, "never the token itself"},
 		"no terminal":         {"", good, exitUsage, "--token -"},
 		"no file":             {"@/no/such", "", exitFailed, "/no/such"},
@@ -78,7 +79,7 @@ func TestEnrolSendsNothing(t *testing.T) {
 		}
 	}
 	if len(c.asked) > 0 {
-		t.Errorf("asked %q", c.asked)
+		t.Errorf("requests %q", c.asked)
 	}
 }
 
@@ -91,6 +92,6 @@ func TestEnrolIsRefused(t *testing.T) {
 		t.Errorf("status %d: %s", code, out.String())
 	}
 	if left, _ := os.ReadDir(state); len(left) != 0 || len(c.asked) != 2 {
-		t.Errorf("left %v, asked %q", left, c.asked)
+		t.Errorf("left %v, requests %q", left, c.asked)
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// files are the names and contents in a directory.
+// readFiles returns the names and contents of the files in dir.
 func files(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -37,7 +37,7 @@ func files(t *testing.T, dir string) map[string]string {
 	return all
 }
 
-// changed spells a token anew with something else in it.
+// modifyToken re-encodes a token after calling change on it.
 func changed(t *testing.T, word string, change func(*enrolltoken.Token)) string {
 	t.Helper()
 	tok, err := enrolltoken.Decode(word)
@@ -52,8 +52,8 @@ func changed(t *testing.T, word string, change func(*enrolltoken.Token)) string 
 	return s
 }
 
-// Whatever is wrong with a token or a machine has its sentence and its status,
-// and leaves the machine as it was.
+// Each problem with a token or a machine has its own message and exit status, and
+// leaves the machine unchanged.
 func TestEnrolSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	var ahead atomic.Int64
@@ -79,21 +79,21 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 	good := p.token("")
 	for name, k := range map[string]struct {
 		token    string
-		enrolled bool // the machine is
+		enrolled bool // the machine is already enrolled
 		ahead    time.Duration
 		code     int
 		says     string
 	}{
 		"truncated":             {good[:len(good)-7], false, 0, exitTokenDamaged, "cut short or mistyped"},
 		"forged":                {changed(t, good, func(t *enrolltoken.Token) { t.Secret[3]++ }), false, 0, exitTokenUnknown, "is unknown"},
-		"of another":            {changed(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "is unknown"},
+		"unknown ID":            {changed(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "is unknown"},
 		"another fingerprint":   {changed(t, good, func(t *enrolltoken.Token) { t.Fingerprint[3]++ }), false, 0, exitUntrusted, "nothing was sent: "},
 		"no route":              {changed(t, good, func(t *enrolltoken.Token) { t.URL = "https://127.0.0.1:1" }), false, 0, exitUnreachable, "cannot reach the control plane at https://127.0.0.1:1"},
 		"used":                  {used, false, 0, exitTokenUsed, "already used by this machine; if the response was lost, ask an operator to issue another for its node (muster token issue --as"},
 		"revoked":               {revoked, false, 0, exitTokenRevoked, "was revoked"},
 		"expired":               {short.Token, false, 10 * time.Minute, exitTokenExpired, "expired at"},
-		"enrolled here":         {good, true, 0, exitEnrolled, "of the token's control plane"},
-		"enrolled elsewhere":    {other.token(""), true, 0, exitEnrolled, "of another control plane than the token's, " + p.URL()},
+		"enrolled here":         {good, true, 0, exitEnrolled, "for the token's control plane"},
+		"enrolled elsewhere":    {other.token(""), true, 0, exitEnrolled, "for a different control plane, " + p.URL()},
 		"a live node not named": {good, false, 0, exitRefused, "for the node (--as " + p.live()},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -109,10 +109,10 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 				t.Errorf("status %d, want %d with %q: %s", code, k.code, k.says, out)
 			}
 			if strings.Contains(out, good[10:40]) {
-				t.Errorf("it tells the secret: %s", out)
+				t.Errorf("the output leaks the secret: %s", out)
 			}
 			if after := files(t, c.state); !maps.Equal(before, after) {
-				t.Errorf("it left %q, and there was %q", slices.Collect(maps.Keys(after)), slices.Collect(maps.Keys(before)))
+				t.Errorf("state files are %q, were %q", slices.Collect(maps.Keys(after)), slices.Collect(maps.Keys(before)))
 			}
 		})
 	}
@@ -121,8 +121,8 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// A certificate that is good only by another clock is no reason not to say so:
-// the handshake itself would fail with it.
+// A wrong clock is reported even when it is so far off that a normal TLS handshake
+// would fail.
 func TestEnrolWithAClockYearsOff(t *testing.T) {
 	t.Parallel()
 	const year = 365 * 24 * time.Hour
@@ -134,18 +134,18 @@ func TestEnrolWithAClockYearsOff(t *testing.T) {
 			if code != exitClock || len(files(t, b.state)) > 0 {
 				t.Errorf("status %d, left %v", code, files(t, b.state))
 			}
-			for _, says := range []string{"the clock of this machine is wrong: it says " + time.Now().UTC().Format("2006-"), "that of the control plane " + theirs().UTC().Format("2006-")} {
+			for _, says := range []string{"this machine's clock is wrong: it reads " + time.Now().UTC().Format("2006-"), "the control plane's reads " + theirs().UTC().Format("2006-")} {
 				if !strings.Contains(out, says) {
-					t.Errorf("it does not say %q: %s", says, out)
+					t.Errorf("the output lacks %q: %s", says, out)
 				}
 			}
 		})
 	}
 }
 
-// Hardware whose node was disabled, and a token that names the node, come back
-// as the same one; hardware whose node is decommissioned as a new one. A host
-// that runs goes on by the new credential.
+// A machine re-enrolls as the same node if it was disabled or the token names the node,
+// and as a new node if it was decommissioned. A running agent switches to the new
+// credential.
 func TestEnrolAgain(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -161,7 +161,7 @@ func TestEnrolAgain(t *testing.T) {
 		return p.live()
 	}
 	if id := again("named by the token", p.token(first)); id != first {
-		t.Errorf("named by the token it comes as %s, not %s", id, first)
+		t.Errorf("with a token for the node, it enrolled as %s, want %s", id, first)
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "two"))
 	p.reported(r, first, 2, "")
@@ -169,47 +169,49 @@ func TestEnrolAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if id := again("disabled", p.token("")); id != first {
-		t.Errorf("disabled it comes back as %s, not %s", id, first)
+		t.Errorf("after being disabled, it enrolled as %s, want %s", id, first)
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "three"))
 	p.reported(r, first, 3, "")
 	if _, err := p.admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.admin.DeleteRegistration(t.Context(), machine); err != nil { // its host is told nothing
+	if err := p.admin.DeleteRegistration(t.Context(), machine); err != nil { // the agent is not notified
 		t.Fatal(err)
 	}
 	r.until(t, "it is decommissioned", func() bool { return p.live() == "" })
 	second := again("decommissioned", p.token(""))
 	if second == first || second == "" {
-		t.Fatalf("decommissioned it comes back as %s", second)
+		t.Fatalf("after being decommissioned, it enrolled as %s", second)
 	}
-	// What it owned as the first it owns still, and gives it up when told so.
+	// It still owns the first node's resources, and removes them when they are not
+	// declared.
 	if b.motd() != "three\n" {
-		t.Errorf("it holds %q", b.motd())
+		t.Errorf("the file contains %q", b.motd())
 	}
 	p.declare(b, second, "resources: []")
 	p.reported(r, second, 1, "")
 	if b.motd() != "" {
 		t.Errorf("%q is left", b.motd())
 	}
-	// In good order it leaves only once it has given up what people declared.
+	// A graceful removal completes only after the manually declared resources are
+	// removed.
 	p.declare(b, second, strings.ReplaceAll(oneFile, "GENERATION", "four"))
 	p.reported(r, second, 2, "")
 	if _, err := p.admin.TransitionNode(t.Context(), second, lifecycle.GracefulRemove); err != nil {
 		t.Fatal(err)
 	}
-	r.until(t, "it has left", func() bool { return p.live() == "" })
+	r.until(t, "the node is removed", func() bool { return p.live() == "" })
 	if b.motd() != "" {
-		t.Errorf("it has left, and holds %q", b.motd())
+		t.Errorf("the node is removed, but the file contains %q", b.motd())
 	}
-	if _, text := r.stop(); strings.Count(text, "enrolled anew") != 3 {
-		t.Errorf("it said %s", text)
+	if _, text := r.stop(); strings.Count(text, "was re-enrolled") != 3 {
+		t.Errorf("output: %s", text)
 	}
 }
 
-// A key is delivered once: while another muster-host is at work on the machine,
-// it waits to be stored, and what that one wrote down last is forgotten.
+// A key is delivered only once, so storing it waits for another muster-host to finish.
+// The state that the other one wrote last is discarded.
 func TestEnrolledWhileBusy(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -224,14 +226,14 @@ func TestEnrolledWhileBusy(t *testing.T) {
 	go func() { stored <- anew(b.state, func(text string) { said <- text }, store) }()
 	select {
 	case text := <-said:
-		if !strings.Contains(text, "another muster-host is at work") {
+		if !strings.Contains(text, "another muster-host is busy") {
 			t.Error(text)
 		}
 	case err := <-stored:
 		t.Fatalf("it did not wait: %v", err)
 	}
 	if _, err := os.Lstat(credentialFile(b.state)); err == nil {
-		t.Error("it was stored beside the other one's work")
+		t.Error("the credential was stored while the other process held the lock")
 	}
 	if err := d.Save(heldRecord, agent.PersistedState{Newest: 57}); err != nil {
 		t.Fatal(err)

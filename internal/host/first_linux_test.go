@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// readmeCommands are the indented lines of one of the README's sections.
+// readmeCommands returns the indented lines of a README section.
 func readmeCommands(t *testing.T, section string) string {
 	t.Helper()
 	b, err := os.ReadFile("../../README.md")
@@ -33,7 +33,7 @@ func readmeCommands(t *testing.T, section string) string {
 	return all.String()
 }
 
-// ownDebian is a Debian of its own for a test, over one that all share.
+// ownDebian returns a private overlay of a shared Debian root.
 func ownDebian(t *testing.T, from string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -48,9 +48,9 @@ func ownDebian(t *testing.T, from string) string {
 	return root
 }
 
-// On an empty machine, the README's three commands make a control plane and its
-// first node: testdata/first.sh says what is done and what must be so. There is
-// no network; for PostgreSQL, apt has its packages.
+// The README's three commands turn an empty machine into a control plane and its first
+// node. testdata/first.sh has the steps and checks. There is no network; the PostgreSQL
+// packages are in apt's cache.
 func TestFirstNodeForReal(t *testing.T) {
 	dist := bundled(t)
 	for _, bundle := range bundles {
@@ -58,19 +58,19 @@ func TestFirstNodeForReal(t *testing.T) {
 			root := ownDebian(t, debian(t))
 			prepare(t, root, dist, bundle)
 			for _, start := range []string{"FIRST", "SECOND"} {
-				bootDebian(t, root, dist, start+" START WAS SO", "--suppress-sync=yes")
+				bootDebian(t, root, dist, start+" BOOT PASSED", "--suppress-sync=yes")
 			}
 		})
 	}
 }
 
-// The same in a virtual machine, with a kernel and a disk of its own. With
-// -update, what a person sees there becomes a page of the documentation.
+// This repeats TestFirstNodeForReal in a virtual machine with its own kernel and disk.
+// With -update, it writes the transcript to docs/first-node.md.
 func TestFirstNodeInVM(t *testing.T) {
 	dist := bundled(t)
-	page := "# The first node\n\nWhat the README's three commands said in a virtual machine without a network.\n" +
-		"For PostgreSQL, apt had its packages. It is recorded anew by\n" +
-		"`MUSTER_LAB=1 go test ./cmd/muster-host -run FirstNodeInVM -update`, as root.\n"
+	page := "# The first node\n\nThis is the output of the README's three commands in a virtual machine without a network.\n" +
+		"The PostgreSQL packages were already in apt's cache. To record it again, run\n" +
+		"`MUSTER_LAB=1 go test ./internal/host -run FirstNodeInVM -update` as root.\n"
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
 			root := ownDebian(t, debianVM(t))
@@ -87,7 +87,7 @@ func TestFirstNodeInVM(t *testing.T) {
 			disk := filepath.Join(t.TempDir(), "disk")
 			must(t, exec.Command("mkfs.ext4", "-q", "-d", root, disk, "3G"))
 			for _, start := range []string{"FIRST", "SECOND"} {
-				bootVM(t, root, disk, start+" START WAS SO")
+				bootVM(t, root, disk, start+" BOOT PASSED")
 			}
 			page += "\n## " + bundle + "\n\n```text\n" + onDisk(t, disk, "/shared/transcript") + "```\n"
 		})
@@ -103,7 +103,7 @@ var update = flag.Bool("update", false, "record docs/first-node.md and docs/lost
 
 var bundles = []string{"embedded", "postgresql"}
 
-// bundled builds the packages that an empty machine needs.
+// buildBundlePackages builds the packages that an empty machine needs.
 func bundled(t *testing.T) string {
 	t.Helper()
 	needReal(t)
@@ -113,8 +113,8 @@ func bundled(t *testing.T) string {
 	return dist
 }
 
-// prepare puts what a first node is made by into a Debian and into its shared
-// directory.
+// prepareFirstNode installs the test's scripts and packages in a Debian root and its
+// shared directory.
 func prepare(t *testing.T, root, shared, bundle string) {
 	t.Helper()
 	commands := readmeCommands(t, "The first node")
@@ -133,17 +133,17 @@ func prepare(t *testing.T, root, shared, bundle string) {
 	}
 }
 
-// insideUnit runs inside.sh of the shared directory once all is up, and ends
-// the machine.
+// insideUnit runs /shared/inside.sh after boot, then powers the machine off.
 const insideUnit = "[Unit]\nAfter=multi-user.target\n[Service]\nType=oneshot\nStandardOutput=append:/shared/log\nStandardError=inherit\n" +
 	"ExecStart=/bin/sh /shared/inside.sh\nExecStopPost=systemctl --no-block poweroff\n"
 
-// debianVM is a Debian with a kernel in a directory, made once.
+// debianVM returns a cached Debian root with a kernel.
 func debianVM(t *testing.T) string {
 	return cached(t, "debian-vm", "systemd-sysv,dbus,udev,initramfs-tools,linux-image-cloud-amd64")
 }
 
-// bootVM starts a virtual machine from a disk, whose script must end well.
+// bootVM boots a virtual machine from a disk, and requires its script to end with the
+// line want.
 func bootVM(t *testing.T, root, disk, want string) {
 	t.Helper()
 	console := filepath.Join(t.TempDir(), "console")
@@ -161,10 +161,10 @@ func bootVM(t *testing.T, root, disk, want string) {
 	}
 }
 
-// onDisk is a file on a disk that no machine has.
+// readFromDisk reads a file from a disk image that is not in use.
 func onDisk(t *testing.T, disk, name string) string {
 	t.Helper()
-	must(t, exec.Command("sh", "-c", `e2fsck -fp "$0" >/dev/null || [ $? = 1 ]`, disk)) // its journal
+	must(t, exec.Command("sh", "-c", `e2fsck -fp "$0" >/dev/null || [ $? = 1 ]`, disk)) // replay the journal
 	out, err := exec.Command("debugfs", "-R", "cat "+name, disk).Output()
 	if err != nil {
 		t.Fatal(err)
@@ -172,15 +172,16 @@ func onDisk(t *testing.T, disk, name string) string {
 	return string(out)
 }
 
-// fetched leaves a package in the cache of a Debian's apt, with what it needs.
+// prefetchPackage downloads a package and its dependencies into the apt cache of a
+// Debian root.
 func fetched(t *testing.T, root, name string) {
 	t.Helper()
 	must(t, exec.Command("../../scripts/nspawn", "-D", root, "--bind-ro=/etc/resolv.conf",
 		"sh", "-euc", "apt-get -qq update; apt-get -qq -y install --download-only "+name))
 }
 
-// bootDebian starts a Debian with systemd and runs inside.sh of the shared
-// directory in it, whose last line must be the one that is wanted.
+// bootDebian boots a Debian root with systemd, runs /shared/inside.sh, and requires its
+// last line to be want.
 func bootDebian(t *testing.T, root, shared, want string, more ...string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(shared, "inside.service"), []byte(insideUnit), 0o644); err != nil {

@@ -20,44 +20,45 @@ import (
 	"muster.internal/api/module"
 )
 
-// A realFleet is a real control plane, and Debians with systemd on one segment, in
-// each of which muster-host runs. Its operator has only the API.
+// A realFleet is a real control plane and a network of Debian containers that run
+// systemd and muster-host. Tests operate it only through the API.
 type realFleet struct {
 	*truePlane
-	whole    *testing.T // machines last for as long as this
-	shared   string     // what all machines see at /shared
+	whole    *testing.T // the test that owns the machines
+	shared   string     // mounted at /shared on every machine
 	debian   string
-	patience time.Duration // with each step
-	syncs    bool          // machines may write in step with their disks, as runc insists on
+	patience time.Duration // timeout for each step
+	syncs    bool          // allow sync calls, which runc requires
 	machines []*realMachine
-	left     *realMachine             // the last one that was let go, or expunged
-	always   map[string]func() string // what must hold all the way: says what does not
+	left     *realMachine             // the machine most recently removed or expunged
+	always   map[string]func() string // invariants; each returns a description of its violation, or ""
 }
 
-// A realMachine is one of them: its file system and its disks outlive its power.
+// A realMachine is one machine of a realFleet. Its file system and disks survive a
+// power cycle.
 type realMachine struct {
 	*realFleet
 	name, address, uuid string
-	node                string // which one it is now
-	dir                 string // its own part of shared
+	node                string // current node ID
+	dir                 string // this machine's subdirectory of shared
 	root                string
 	disks               []realDisk
-	system              *exec.Cmd // nil: no power
-	leader              string    // the process that systemd is
+	system              *exec.Cmd // nil while powered off
+	leader              string    // PID of its systemd
 }
 
-// A realDisk is a loop device, which a machine's /sys shows as a disk while it is
+// A realDisk is a loop device that appears as a disk in the machine's /sys while
 // plugged in.
 type realDisk struct{ device, wwn string }
 
-// diskSize is such that every file system can be on it.
+// diskSize is large enough for every file system.
 const diskSize = 400 << 20
 
-// segment is where the control plane answers.
+// segment is the address prefix of the test network.
 const segment = "10.99.0."
 
-// inNamespace runs a test again with a network and mounts of its own, and tells
-// whether this is that run.
+// inNamespace reruns the test in new network and mount namespaces, and reports whether
+// this process is that rerun.
 func inNamespace(t *testing.T) bool {
 	const mark = "MUSTER_TEST_FLEET"
 	if os.Getenv(mark) != "" {
@@ -93,8 +94,7 @@ func newRealFleet(t *testing.T) *realFleet {
 	return f
 }
 
-// machine puts a machine on the segment, with power and with disks that are not
-// plugged in yet.
+// addMachine adds a running machine whose disks are not plugged in yet.
 func (f *realFleet) machine(disks int) *realMachine {
 	f.Helper()
 	n := len(f.machines) + 1
@@ -118,7 +118,7 @@ func (f *realFleet) machine(disks int) *realMachine {
 	return m
 }
 
-// powerOn starts the machine, and its host if it was let in.
+// powerOn boots the machine, and starts the agent if it is enrolled.
 func (m *realMachine) powerOn() {
 	m.Helper()
 	args := []string{"-b", "-D", m.root, "--network-bridge=muster0", "--console=read-only", "--machine=" + m.name, "--hostname=" + m.name,
@@ -135,7 +135,7 @@ func (m *realMachine) powerOn() {
 		m.Fatal(err)
 	}
 	pid := m.system.Process.Pid
-	m.until(m.name+" has a network card", func() bool {
+	m.until(m.name+" has a NIC", func() bool {
 		child, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
 		m.leader = strings.TrimSpace(string(child))
 		return m.leader != "" && m.outside("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0") == nil
@@ -152,7 +152,7 @@ func (m *realMachine) powerOn() {
 	}
 }
 
-// powerOff takes the power away.
+// powerOff kills the machine.
 func (m *realMachine) powerOff() {
 	if m.system == nil {
 		return
@@ -162,7 +162,7 @@ func (m *realMachine) powerOff() {
 	m.system = nil
 }
 
-// outside runs a program of this system in a namespace of the machine's.
+// runInNamespace runs a program of the test system in one of the machine's namespaces.
 func (m *realMachine) outside(namespace string, args ...string) error {
 	out, err := exec.Command("nsenter", append([]string{"-t", m.leader, namespace}, args...)...).CombinedOutput()
 	if err != nil {
@@ -171,7 +171,7 @@ func (m *realMachine) outside(namespace string, args ...string) error {
 	return nil
 }
 
-// inside runs a program on the machine.
+// exec runs a program on the machine.
 func (m *realMachine) inside(args ...string) (string, error) {
 	out, err := exec.Command("nsenter", append([]string{"-t", m.leader, "-m", "-u", "-i", "-n", "-p", "-C"}, args...)...).CombinedOutput()
 	return strings.TrimSpace(string(out)), err
@@ -186,7 +186,7 @@ func (m *realMachine) do(args ...string) string {
 	return out
 }
 
-// enrol lets the machine in, with labels, and starts its host anew.
+// enroll enrolls the machine, labels it and restarts its agent.
 func (m *realMachine) enrol(labels map[string]string) {
 	m.Helper()
 	token := filepath.Join(m.dir, "token")
@@ -209,7 +209,7 @@ func (m *realMachine) enrol(labels map[string]string) {
 	m.do("systemctl", "restart", "muster-host")
 }
 
-// ok is for what an operator is not refused.
+// mustSucceed fails the test if an API call returned an error.
 func (f *realFleet) ok(_ any, err error) {
 	f.Helper()
 	if err != nil {
@@ -217,7 +217,7 @@ func (f *realFleet) ok(_ any, err error) {
 	}
 }
 
-// plug has the machine see one of its disks, and pull see it no more.
+// plug makes one of the machine's disks visible to it, and pull hides it.
 func (m *realMachine) plug(n int) {
 	m.Helper()
 	d := m.disks[n]
@@ -239,13 +239,13 @@ func (m *realMachine) pull(n int) {
 	}
 }
 
-// cable plugs the machine into the segment, or out of it.
+// setCable connects the machine to the network or disconnects it.
 func (m *realMachine) cable(in bool) {
 	m.Helper()
 	must(m.T, exec.Command("ip", "link", "set", "vb-"+m.name, map[bool]string{true: "up", false: "down"}[in]))
 }
 
-// want adds a module.
+// addModule adds a module.
 func (f *realFleet) want(text string) {
 	f.Helper()
 	m, err := module.ParseDraft("test", []byte(text))
@@ -255,7 +255,7 @@ func (f *realFleet) want(text string) {
 	f.ok(f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m}))
 }
 
-// until waits for something to be so, while all holds that always must.
+// waitUntil waits for a condition, checking the invariants as it does.
 func (f *realFleet) until(what string, so func() bool) {
 	f.Helper()
 	began, slow := time.Now(), false
@@ -263,24 +263,24 @@ func (f *realFleet) until(what string, so func() bool) {
 		done := so()
 		for _, holds := range f.always {
 			if wrong := holds(); wrong != "" {
-				f.Fatalf("while it is waited until %s: %s", what, wrong)
+				f.Fatalf("while waiting until %s: %s", what, wrong)
 			}
 		}
 		if done {
 			return
 		}
 		if took := time.Since(began); took > 20*time.Second && !slow {
-			f.Logf("it takes its time until %s", what)
+			f.Logf("still waiting until %s", what)
 			f.explain()
 			slow = true
 		} else if took > f.patience {
 			f.explain()
-			f.Fatalf("waited in vain until %s", what)
+			f.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
-// explain shows what could be the reason.
+// logDiagnostics logs the planner's waits and each machine's journal.
 func (f *realFleet) explain() {
 	report, _ := f.LastPlan()
 	for _, l := range append(report.Waits, report.Refused...) {
@@ -315,8 +315,7 @@ func (m *realMachine) expunge() {
 	m.ok(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "a test says so"}))
 }
 
-// on is what the records have on a machine: modules with states, but for what has
-// ended.
+// placementsOn returns the module and state of each current placement on a machine.
 func (f *realFleet) on(m *realMachine) string {
 	var all []string
 	for _, p := range m.detail().Placements {
@@ -326,5 +325,5 @@ func (f *realFleet) on(m *realMachine) string {
 	return strings.Join(all, ", ")
 }
 
-// serves is the service that answers on a machine, by its own word.
+// servingReplica returns the name reported by the replica on the machine, or "".
 func (m *realMachine) serves() string { return ask(net.JoinHostPort(m.address, "7000")) }

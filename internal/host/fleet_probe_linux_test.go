@@ -17,10 +17,10 @@ import (
 
 const (
 	pollEvery  = 50 * time.Millisecond
-	pollWithin = 3 * time.Second // a slow replica is no dead one, and one that has stopped refuses at once
+	pollWithin = 3 * time.Second // a slow replica is not dead; a stopped one refuses connections immediately
 )
 
-// ask opens a connection of its own and tells who answers there; empty: nobody.
+// httpGet fetches address over a new connection and returns the body, or "" on failure.
 func ask(address string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), pollWithin)
 	defer cancel()
@@ -40,7 +40,7 @@ func ask(address string) string {
 	return string(name)
 }
 
-// An outsider polls a service from outside, and knows nothing of muster but where
+// An availabilityProbe polls a service from outside. It knows only the addresses where
 // replicas could be.
 type outsider struct {
 	addresses []string
@@ -51,13 +51,13 @@ type outsider struct {
 	polls     []poll
 }
 
-// A poll is who answered at one time.
+// A poll records which replicas responded at one time.
 type poll struct {
 	at  time.Duration
 	who []string
 }
 
-// watchFrom begins to poll.
+// startProbe starts polling.
 func watchFrom(addresses []string, minimum int) *outsider {
 	o := &outsider{addresses: addresses, minimum: minimum, stop: make(chan struct{}), began: time.Now()}
 	o.done.Go(func() {
@@ -92,15 +92,14 @@ func (o *outsider) poll() poll {
 	return p
 }
 
-// end stops it and returns how few answered at any time, and each time that it saw
-// something else. Its log, with a line for each poll, is an artifact of the test
-// (go test -artifacts).
+// finish stops the probe. It returns the lowest number of replicas that responded, and
+// a line for each change. The full log is a test artifact (go test -artifacts).
 func (o *outsider) end(t *testing.T) (fewest int, changes string) {
 	t.Helper()
 	close(o.stop)
 	o.done.Wait()
 	line := func(p poll) string {
-		return fmt.Sprintf("%8.3f s  %d answer, of which %d must: %s", p.at.Seconds(), len(p.who), o.minimum, strings.Join(p.who, ", "))
+		return fmt.Sprintf("%8.3f s  %d responding, minimum %d: %s", p.at.Seconds(), len(p.who), o.minimum, strings.Join(p.who, ", "))
 	}
 	log, shown := new(strings.Builder), new(strings.Builder)
 	fewest = len(o.addresses)
@@ -111,7 +110,7 @@ func (o *outsider) end(t *testing.T) (fewest int, changes string) {
 			fmt.Fprintln(shown, line(p))
 		}
 	}
-	sum := fmt.Sprintf("%d polls in %.1f s, fewest answering %d, minimum %d", len(o.polls), time.Since(o.began).Seconds(), fewest, o.minimum)
+	sum := fmt.Sprintf("%d polls in %.1f s, fewest responding %d, minimum %d", len(o.polls), time.Since(o.began).Seconds(), fewest, o.minimum)
 	t.Logf("the probe saw:\n%s%s", shown, sum)
 	if err := os.WriteFile(filepath.Join(t.ArtifactDir(), "probe.log"), []byte(log.String()+sum+"\n"), 0o644); err != nil {
 		t.Fatal(err)

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// volumeModule serves from each disk, so that the disk cannot be let go before it
-// has stopped.
+// volumeModule runs a service on each disk, which keeps the disk busy until the service
+// stops.
 const volumeModule = `
 module: volume
 place: {each_disk: true}
@@ -27,14 +27,15 @@ resources:
 - service: {name: "{{ placement.name }}", enabled: false}
   after: ["disk:/srv/{{ disk.id }}", "file:/srv/{{ disk.id }}/owner", "file:/etc/systemd/system/{{ placement.name }}.service"]`
 
-// reported has a machine's host look at it anew.
+// requestReport makes the machine's agent send a fresh report, and waits for it.
 func (m *realMachine) reported() {
 	m.Helper()
 	m.order(m.node, api.CommandReportNow)
 	m.until(m.name+" has reported", func() bool { return m.done(m.node) })
 }
 
-// unadopted tells why a disk cannot be adopted; found: the fleet sees it.
+// unadoptedDisk returns why disk n cannot be adopted, and whether the control plane
+// lists it.
 func (m *realMachine) unadopted(n int) (refused string, found bool) {
 	m.Helper()
 	all, err := m.admin.UnadoptedDisks(m.Context())
@@ -49,7 +50,7 @@ func (m *realMachine) unadopted(n int) (refused string, found bool) {
 	return "", false
 }
 
-// adopt takes a disk that is plugged in into the fleet, and waits until it is used.
+// adoptDisk adopts a plugged-in disk and waits until it is in use.
 func (m *realMachine) adopt(n int) (id string) {
 	m.Helper()
 	m.until("the disk is seen, and empty", func() bool { refused, found := m.unadopted(n); return found && refused == "" })
@@ -72,7 +73,7 @@ func (m *realMachine) disk(id string) api.NodeDisk {
 	return api.NodeDisk{}
 }
 
-// volume is the state of what is placed on a disk.
+// volumeState returns the state of the placement on a disk.
 func (m *realMachine) volume(disk string) string {
 	m.Helper()
 	all, err := m.admin.Placements(m.Context(), api.PlacementFilter{Node: m.node, Module: "volume"})
@@ -92,14 +93,14 @@ func (m *realMachine) mounted(disk string) bool {
 	return err == nil
 }
 
-// volumes is how many services run that serve from a disk.
+// runningVolumes returns the number of running volume services.
 func (m *realMachine) volumes() int {
 	return strings.Count(m.do("systemctl", "list-units", "--plain", "--no-legend", "--state=running", "volume-*"), ".service loaded")
 }
 
-// A disk is adopted, and pulled under what runs on it: nobody decides anything of
-// it until it is put back, and nothing new comes to it. It takes a host some seconds
-// to see, in which other things are done.
+// A disk is adopted and then pulled while in use. Its policy and state stay unchanged
+// until it returns, and nothing new is placed on it. The agent takes some seconds to
+// notice, so other flows run meanwhile.
 func flowDiskPulled(t *testing.T, f *realFleet) {
 	m := f.machines[withDisks]
 	f.want(volumeModule)
@@ -116,21 +117,21 @@ func flowDiskPulled(t *testing.T, f *realFleet) {
 	}
 }
 
-const pulled = "a pulled disk is what it was"
+const pulled = "a pulled disk keeps its policy and state"
 
 func flowDiskGone(t *testing.T, f *realFleet) {
 	m := f.machines[withDisks]
 	id := m.detail().Disks[0].ID
-	f.until("the host has stopped what used it, and says that it is gone", func() bool { return m.volumes() == 0 && !m.mounted(id) && m.disk(id).MissingSince != nil })
+	f.until("the agent has stopped the disk's workloads and reports it missing", func() bool { return m.volumes() == 0 && !m.mounted(id) && m.disk(id).MissingSince != nil })
 	f.want(strings.ReplaceAll(strings.Replace(motdModule, "each_node", "each_disk", 1), "motd", "second"))
-	f.until("it is said what the second module waits for", func() bool {
+	f.until("the plan explains what the second module waits for", func() bool {
 		report, _ := f.LastPlan()
 		return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
 			return l.Module == "second" && strings.Contains(l.Text, "not plugged in")
 		})
 	})
 	if all := f.placements("second"); len(all) > 0 {
-		t.Errorf("on a disk that is not there is placed %v", all)
+		t.Errorf("placed on a missing disk: %v", all)
 	}
 	f.ok(nil, f.admin.RemoveModule(t.Context(), "second"))
 	m.plug(0)
@@ -141,26 +142,27 @@ func flowDiskBack(t *testing.T, f *realFleet) {
 	id := m.detail().Disks[0].ID
 	f.until("it serves again", func() bool { return m.volumes() == 1 && m.mounted(id) && m.disk(id).MissingSince == nil })
 	if data := m.do("cat", "/srv/"+id+"/data"); data != "data" {
-		t.Errorf("what was on it is %q", data)
+		t.Errorf("the disk's data is %q", data)
 	}
 	delete(f.always, pulled)
 }
 
-// alwaysSo has something hold in all waiting until what it returns is called.
+// addInvariant checks holds during every wait, until the returned function is called.
 func (f *realFleet) alwaysSo(name string, holds func() string) (until func()) {
 	f.always[name] = holds
 	return func() { delete(f.always, name) }
 }
 
-// expungeDisk expunges one by its id.
+// expungeDisk expunges a disk by ID.
 func (m *realMachine) expungeDisk(id string) {
 	m.Helper()
 	m.ok(m.admin.ExpungeDisk(m.Context(), id, api.ExpungeRequest{Confirm: id, Reason: "a test says so"}))
 }
 
-// confirmed has a disk be in service until its host does not use it any more.
+// requireReleaseFirst adds the invariant that a disk is not decommissioned while it is
+// in use.
 func (m *realMachine) confirmed(id string) (until func()) {
-	return m.alwaysSo("a disk is decommissioned once its host does not use it", func() string {
+	return m.alwaysSo("a disk is decommissioned only after the agent releases it", func() string {
 		if m.disk(id).State == api.DiskDecommissioned && (m.mounted(id) || m.volumes() > 0) {
 			return "it is decommissioned, and is in use"
 		}
@@ -168,8 +170,8 @@ func (m *realMachine) confirmed(id string) (until func()) {
 	})
 }
 
-// A disk is expunged while its host is there, and while it is away; adopted again,
-// after somebody has wiped it, it is another disk.
+// A disk is expunged while its agent is connected, and again while it is disconnected.
+// After a wipe it is adopted as a new disk.
 func flowDiskExpunged(t *testing.T, f *realFleet) {
 	m := f.machines[withDisks]
 	first := m.detail().Disks[0].ID
@@ -179,9 +181,9 @@ func flowDiskExpunged(t *testing.T, f *realFleet) {
 	over()
 
 	m.reported()
-	f.until("it is refused for what is on it", func() bool { refused, found := m.unadopted(0); return found && strings.Contains(refused, "ext4") })
+	f.until("adoption is refused because of the disk's contents", func() bool { refused, found := m.unadopted(0); return found && strings.Contains(refused, "ext4") })
 	m.do("wipefs", "-qa", m.disks[0].device)
-	m.do("blkdiscard", "-z", "-f", m.disks[0].device) // whole: ext4 writes to the middle of it, too
+	m.do("blkdiscard", "-z", "-f", m.disks[0].device) // zero the whole disk: ext4 also writes to the middle
 	m.reported()
 	second := m.adopt(0)
 	if second == first {
@@ -192,12 +194,12 @@ func flowDiskExpunged(t *testing.T, f *realFleet) {
 	over = m.confirmed(second)
 	m.expungeDisk(second)
 	f.want(strings.ReplaceAll(motdModule, "motd", "second"))
-	f.until("others are told something after that", func() bool {
+	f.until("other nodes receive a later declaration", func() bool {
 		_, err := f.machines[idle].inside("cat", "/etc/second.fleet")
 		return err == nil
 	})
 	if s := m.disk(second).State; s != api.DiskInService {
-		t.Errorf("its host is away, and the disk is %s", s)
+		t.Errorf("the disk is %s while its agent is disconnected", s)
 	}
 	f.ok(nil, f.admin.RemoveModule(t.Context(), "second"))
 	m.cable(true)
@@ -205,8 +207,8 @@ func flowDiskExpunged(t *testing.T, f *realFleet) {
 	over()
 }
 
-// A disk that is removed gracefully is let go by its host first, which moves its own
-// state off it.
+// During a graceful disk removal, the agent moves its own state off the disk and
+// releases it first.
 func flowDiskRemoved(t *testing.T, f *realFleet) {
 	m := f.machines[withDisk]
 	m.plug(0)
@@ -220,9 +222,9 @@ func flowDiskRemoved(t *testing.T, f *realFleet) {
 	m.ok(m.admin.TransitionDisk(t.Context(), id, lifecycle.RemoveDisk))
 	f.until("it is decommissioned", func() bool { return m.disk(id).State == api.DiskDecommissioned })
 	if all := m.do("ls", state); !strings.Contains(all, "credential") || strings.Contains(all, "moving") || m.mounted(id) {
-		t.Errorf("where the host's state was is now %q", all)
+		t.Errorf("the state directory now contains %q", all)
 	}
 	if m.state() != api.NodeInService {
-		t.Error("its node does not serve")
+		t.Error("the node is not in service")
 	}
 }

@@ -37,18 +37,17 @@ resources:
   after: ["file:/etc/systemd/system/{{ placement.name }}.service"]`
 )
 
-// The machines of the fleet, by what is done to them.
+// Indexes of the machines, by their role in the test.
 const (
-	withDisks = 0 // two disks, one after the other
+	withDisks = 0 // has two disks, used in turn
 	withDisk  = 1
-	idle      = 4 // what it has is not wanted elsewhere
+	idle      = 4 // its placements are not needed elsewhere
 )
 
-// Everything that an operator does with nodes, on machines that are real but for
-// their kernel: it takes about a minute.
+// This test covers every node operation on container machines. It takes about a minute.
 func TestFlowsForReal(t *testing.T) {
 	needReal(t)
-	debian(t) // while there is a network
+	debian(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
@@ -60,9 +59,9 @@ func TestFlowsForReal(t *testing.T) {
 		{"add nodes", flowAdd},
 		{"a disk comes and is pulled", flowDiskPulled},
 		{"no provision", flowNoProvision},
-		{"it is gone", flowDiskGone},
+		{"the disk is missing", flowDiskGone},
 		{"quiesce and back", flowQuiesce},
-		{"it is put back", flowDiskBack},
+		{"the disk is plugged in again", flowDiskBack},
 		{"a disk is expunged", flowDiskExpunged},
 		{"a disk is removed gracefully", flowDiskRemoved},
 		{"graceful removal", flowRemove},
@@ -75,14 +74,13 @@ func TestFlowsForReal(t *testing.T) {
 	}
 }
 
-// in is the fleet for a part of the test.
+// forSubtest returns the fleet bound to a subtest.
 func (f *realFleet) in(t *testing.T) *realFleet {
 	f.truePlane.T = t
 	return f
 }
 
-// A node that comes has its base modules before it serves, and nothing else
-// before that.
+// A new node gets its base modules, and nothing else, before it enters service.
 func flowAdd(t *testing.T, f *realFleet) {
 	f.want(baseModule)
 	f.want(motdModule)
@@ -90,7 +88,7 @@ func flowAdd(t *testing.T, f *realFleet) {
 	for _, disks := range []int{withDisks: 2, withDisk: 1, idle: 0} {
 		f.machine(disks)
 	}
-	f.always["nothing but base modules comes before it serves"] = func() string {
+	f.always["an initializing node has only base modules"] = func() string {
 		for _, m := range f.machines {
 			if m.node == "" {
 				continue
@@ -111,14 +109,14 @@ func flowAdd(t *testing.T, f *realFleet) {
 	for _, m := range f.machines {
 		f.until(m.name+" serves", func() bool { return m.state() == api.NodeInService })
 		if text := m.do("cat", "/etc/base"); text != "one" {
-			t.Errorf("%s serves, and its base module says %q", m.name, text)
+			t.Errorf("%s is in service, but its base file contains %q", m.name, text)
 		}
 	}
 	f.until("three replicas serve", func() bool { return len(f.serving()) == 3 })
-	f.until("all of it is known", func() bool { return f.placed("motd", 1) == len(f.machines) && f.placed("db", 1) == 3 })
+	f.until("all placements are reported", func() bool { return f.placed("motd", 1) == len(f.machines) && f.placed("db", 1) == 3 })
 }
 
-// serving are the machines on which a replica answers.
+// servingMachines returns the machines on which a replica responds.
 func (f *realFleet) serving() (all []*realMachine) {
 	for _, m := range f.machines {
 		if m.system != nil && m.serves() != "" {
@@ -128,8 +126,8 @@ func (f *realFleet) serving() (all []*realMachine) {
 	return all
 }
 
-// Two of three replicas have to leave their nodes at the same time, and two must
-// answer all the while.
+// Two of three replicas must leave their nodes at once, while two replicas keep
+// responding throughout.
 func flowRemove(t *testing.T, f *realFleet) {
 	leave := f.serving()[:2]
 	var addresses []string
@@ -146,18 +144,18 @@ func flowRemove(t *testing.T, f *realFleet) {
 	f.until("three serve again", func() bool { return len(f.serving()) == 3 })
 	fewest, changes := probe.end(t)
 	if fewest != 2 {
-		t.Errorf("at one time %d answered, and 2 must", fewest)
+		t.Errorf("the fewest responding replicas were %d, want 2", fewest)
 	}
 	recordProbe(t, changes)
 	f.left = leave[0]
 	for _, m := range leave {
 		if left := m.do("ls", "/etc/systemd/system"); strings.Contains(left, "db-") || m.serves() != "" {
-			t.Errorf("on %s is left: %s", m.name, left)
+			t.Errorf("left on %s: %s", m.name, left)
 		}
 	}
 }
 
-// recordProbe puts what the probe saw into the documentation, with -update.
+// recordProbe writes the probe's results into the documentation when -update is set.
 func recordProbe(t *testing.T, changes string) {
 	const page, begin, end = "../../docs/fleet.md", "\n```text\n", "```\n"
 	text, err := os.ReadFile(page)
@@ -167,7 +165,7 @@ func recordProbe(t *testing.T, changes string) {
 	before, rest, found := strings.Cut(string(text), begin)
 	_, after, closed := strings.Cut(rest, end)
 	if !found || !closed {
-		t.Fatalf("%s has no place for what the probe saw", page)
+		t.Fatalf("%s has no text block for the probe's results", page)
 	}
 	if !*update || t.Failed() {
 		return

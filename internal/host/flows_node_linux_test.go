@@ -19,7 +19,7 @@ module: extra
 place: {replicas: 1, minimum: 0, where: {spare: "yes"}}
 resources: [{file: {path: /etc/extra, content: "one\n"}}]`
 
-// placements are those of a module that have not ended, with where they are.
+// placements returns the name and machine of each current placement of a module.
 func (f *realFleet) placements(module string) (all []string) {
 	f.Helper()
 	ps, err := f.admin.Placements(f.Context(), api.PlacementFilter{Module: module})
@@ -36,21 +36,22 @@ func (f *realFleet) placements(module string) (all []string) {
 	return all
 }
 
-// Nothing new comes to a node, what is there stays, and base modules do come.
+// A no-provision node keeps its placements and receives base modules, but gets nothing
+// new.
 func flowNoProvision(t *testing.T, f *realFleet) {
 	m := f.machines[idle]
 	m.raise(lifecycle.NoProvision)
 	m.ok(m.admin.LabelNode(t.Context(), m.node, api.LabelChange{Set: map[string]string{"spare": "yes"}}))
 	before := f.on(m)
-	over := f.alwaysSo("nothing new comes there", func() string {
+	over := f.alwaysSo("nothing new is placed on the node", func() string {
 		if now := f.on(m); now != before && now != strings.Replace(before, "base placed", "base reserved", 1) {
-			return fmt.Sprintf("there was %s, and is %s", before, now)
+			return fmt.Sprintf("placements were %s, now %s", before, now)
 		}
 		return ""
 	})
 	f.want(extraModule)
 	f.want(strings.Replace(baseModule, "one", "two", 1))
-	f.until("it is said why it is not placed", func() bool {
+	f.until("the plan explains why the module is not placed", func() bool {
 		report, _ := f.LastPlan()
 		for _, l := range report.Refused {
 			if l.Module == "extra" {
@@ -61,15 +62,15 @@ func flowNoProvision(t *testing.T, f *realFleet) {
 	})
 	f.until("the base module is there", func() bool { return m.do("cat", "/etc/base") == "two" })
 	if m.do("cat", "/etc/motd.fleet") != "one" {
-		t.Error("what was there is not")
+		t.Error("an existing placement was removed")
 	}
 	over()
 	m.raise(lifecycle.Resume)
 	f.until("it is placed", func() bool { return m.has("/etc/extra", "one") })
 }
 
-// What can move leaves, all else stops and keeps its room, and it is all there
-// again.
+// Quiescing moves the movable placements, and stops the others while keeping their
+// reservations. Resuming restarts them.
 func flowQuiesce(t *testing.T, f *realFleet) {
 	f.want(`{"module": "cache", "place": {"replicas": 4}, "resources": [{"file": {"path": "/etc/cache", "content": "one"}}]}`)
 	f.until("all machines but one have a cache", func() bool { return f.placed("cache", 1) == 4 })
@@ -84,37 +85,37 @@ func flowQuiesce(t *testing.T, f *realFleet) {
 	m.raise(lifecycle.Quiesce)
 	f.until("it is quiesced", func() bool { return m.state() == api.NodeQuiesced })
 	if left := m.do("sh", "-c", "ls /etc/motd.fleet /etc/cache /etc/systemd/system/db-* 2>/dev/null || true"); left != "" || m.serves() != "" {
-		t.Errorf("on it is still %s", left)
+		t.Errorf("still on the node: %s", left)
 	}
 	if text := m.do("cat", "/etc/base"); text != "two" {
-		t.Errorf("its base module says %q", text)
+		t.Errorf("the base file contains %q", text)
 	}
 	if now := f.on(m); !strings.Contains(now, "motd reserved") || !strings.Contains(now, "db reserved") {
-		t.Errorf("what stops keeps its room, and it has %s", now)
+		t.Errorf("stopped placements must stay reserved, got %s", now)
 	}
 	f.until("its cache is elsewhere", func() bool { return f.placed("cache", 1) == 4 })
 	if all := append(f.placements("motd"), f.placements("db")...); len(all) != len(f.machines)+3 {
-		t.Errorf("what stopped was made elsewhere: %v", all)
+		t.Errorf("stopped placements were recreated elsewhere: %v", all)
 	}
 	m.raise(lifecycle.Resume)
 	f.until("it is back", func() bool {
 		return m.state() == api.NodeInService && m.has("/etc/motd.fleet", "one") && f.placed("db", 1) == 3
 	})
 	if m.has("/etc/cache", "one") {
-		t.Error("the replica that had left came back without a reason")
+		t.Error("the moved replica returned for no reason")
 	}
 	if err := f.admin.RemoveModule(t.Context(), "cache"); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// has tells whether a file is on the machine, with this text.
+// hasFile reports whether the machine has a file with this content.
 func (m *realMachine) has(path, want string) bool {
 	text, err := m.inside("cat", path)
 	return err == nil && text == want
 }
 
-// hooks collects what the control plane calls.
+// A webhookRecorder collects the control plane's webhook calls.
 type hooks struct {
 	sync.Mutex
 	said []string
@@ -133,8 +134,8 @@ func (h *hooks) heard(what string) bool {
 	return strings.Contains(strings.Join(h.said, "\n"), what)
 }
 
-// A node that has failed is expunged: cut off at once, replaced without waiting, and
-// told nothing when it comes back, whatever it tries.
+// A failed node is expunged. It is cut off immediately, replaced without waiting, and
+// receives nothing when it returns.
 func flowExpunge(t *testing.T, f *realFleet) {
 	l, err := net.Listen("tcp", segment+"1:9000")
 	if err != nil {
@@ -155,7 +156,7 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	f.until("there is a spare node", func() bool { return spare.state() == api.NodeInService })
 	m.powerOff()
 	f.expungedAtOnce(m)
-	f.until("its replica is elsewhere, and this was told", func() bool { return len(f.serving()) == 3 && h.heard("lost_placement") })
+	f.until("the replica has moved and the webhook was called", func() bool { return len(f.serving()) == 3 && h.heard("lost_placement") })
 	f.until("it is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 	if all := f.placements("db"); len(all) != 3 || strings.Contains(strings.Join(all, ","), name+" ") {
 		t.Errorf("there are %v, and %s was lost", all, name)
@@ -165,56 +166,58 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	seq := f.head()
 
 	m.powerOn()
-	f.until("its host has heard that it is cut off", func() bool {
-		return strings.Contains(m.do("journalctl", "-q", "-o", "cat", "-u", "muster-host"), "cut off for good")
+	f.until("the agent has learned that it is cut off", func() bool {
+		return strings.Contains(m.do("journalctl", "-q", "-o", "cat", "-u", "muster-host"), "permanently cut off")
 	})
 	f.until("its replica has stopped", func() bool { return m.serves() == "" })
 	m.powerOff()
 	m.powerOn()
-	f.until("it has stayed so over a restart", func() bool {
-		return strings.Contains(m.do("sh", "-c", "/shared/muster-host briefing || true"), "it stays stopped") && m.serves() == ""
+	f.until("it stays stopped after a reboot", func() bool {
+		return strings.Contains(m.do("sh", "-c", "/shared/muster-host briefing || true"), "remains stopped") && m.serves() == ""
 	})
 	if out, err := m.inside("sh", "-c", "/shared/muster-host enrol --again --token @/shared/"+m.name+"/token --uuid "+m.uuid); err == nil {
-		t.Errorf("it was let in again: %s", out)
+		t.Errorf("it enrolled again: %s", out)
 	}
 	if now, err := f.admin.Declaration(t.Context(), node); err != nil || now.Generation != told.Generation {
-		t.Errorf("it was told generation %d after %d: %v", now.Generation, told.Generation, err)
+		t.Errorf("it received generation %d after %d: %v", now.Generation, told.Generation, err)
 	}
 	if d := m.detail(); d.State != api.NodeDecommissioned || d.Link != nil && d.Link.Linked {
 		t.Errorf("it is %s, and its link %+v", d.State, d.Link)
 	}
 	for _, e := range f.audited(seq) {
 		if e.Subject == "node/"+node || strings.Contains(e.Subject, m.uuid) {
-			t.Errorf("something became of it: %s %s", e.Action, e.Subject)
+			t.Errorf("unexpected audit entry: %s %s", e.Action, e.Subject)
 		}
 	}
 	flowExpungeWithDisk(t, f.machines[withDisk])
 }
 
-// A disk of an expunged node is decommissioned with it: nobody asks its host.
+// The disks of an expunged node are decommissioned with it, without involving its
+// agent.
 func flowExpungeWithDisk(t *testing.T, m *realMachine) {
 	if m.state() == api.NodeDecommissioned {
 		m.enrol(nil)
 	}
 	m.do("wipefs", "-qa", m.disks[0].device)
-	m.do("blkdiscard", "-z", "-f", m.disks[0].device) // whole: ext4 writes to the middle of it, too
-	m.until("it serves", func() bool { return m.state() == api.NodeInService })
+	m.do("blkdiscard", "-z", "-f", m.disks[0].device) // zero the whole disk: ext4 also writes to the middle
+	m.until("the node is in service", func() bool { return m.state() == api.NodeInService })
 	m.reported()
 	id := m.adopt(0)
 	m.realFleet.expungedAtOnce(m)
 	m.until("the node and its disk are decommissioned", func() bool {
 		return m.state() == api.NodeDecommissioned && m.disk(id).State == api.DiskDecommissioned
 	})
-	m.until("what ran on the disk has stopped", func() bool { return m.volumes() == 0 })
+	m.until("the disk's workloads have stopped", func() bool { return m.volumes() == 0 })
 	if !m.mounted(id) {
-		t.Error("its host was told to let the disk go")
+		t.Error("the agent unmounted the disk")
 	}
 	m.ok(m.admin.TransitionRegistration(t.Context(), m.uuid, lifecycle.Readmit))
 	m.enrol(nil)
-	m.until("it serves, and has given up what it had", func() bool { return m.state() == api.NodeInService && !m.mounted(id) && m.volumes() == 0 })
+	m.until("the node is in service and has released its old resources", func() bool { return m.state() == api.NodeInService && !m.mounted(id) && m.volumes() == 0 })
 }
 
-// expungedAtOnce expunges a node, and sees what is true when the call has returned.
+// expungeAndCheck expunges a node and checks the effects that must hold when the call
+// returns.
 func (f *realFleet) expungedAtOnce(m *realMachine) {
 	f.Helper()
 	m.expunge()
@@ -248,8 +251,8 @@ func (f *realFleet) head() (seq int64) {
 	}
 }
 
-// The same hardware leaves four times, by both ways in turn, and comes back as
-// another node each time, with nothing of the one before.
+// The same hardware leaves four times, alternating between expunge and graceful
+// removal. Each time it returns as a new node that inherits nothing.
 func flowAgain(t *testing.T, f *realFleet) {
 	m := f.left
 	was := map[string]bool{m.node: true}
@@ -270,12 +273,12 @@ func flowAgain(t *testing.T, f *realFleet) {
 			t.Fatalf("it is node %s again", m.node)
 		}
 		was[m.node] = true
-		f.until("it serves", func() bool { return m.state() == api.NodeInService })
+		f.until("the node is in service", func() bool { return m.state() == api.NodeInService })
 		d := m.detail()
 		if len(d.Disks) > 0 || len(d.Labels) > 0 || d.Expunged != nil || len(d.Commands) > 0 {
-			t.Errorf("of an earlier node it has %+v", d)
+			t.Errorf("inherited from an earlier node: %+v", d)
 		}
-		f.until("there is what is placed there, and nothing else", func() bool {
+		f.until("the machine has exactly its placed files", func() bool {
 			want := []string{"/etc/base", "/etc/motd.fleet"}
 			for _, p := range f.placements("db") {
 				if name, on, _ := strings.Cut(p, " "); on == m.name {

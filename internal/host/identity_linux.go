@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/host/state"
 )
 
-// ownIdentity is this machine's key pair, which is made when there is none.
+// ownIdentity loads this machine's key pair, creating it if needed.
 func ownIdentity(dir string) (credential.Identity, error) {
 	id, err := credential.LoadIdentity(identityFile(dir))
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -24,8 +24,8 @@ func ownIdentity(dir string) (credential.Identity, error) {
 	return id, id.Store(identityFile(dir))
 }
 
-// Certify renews the certificate at half of its time. One that is good still
-// does while a new one cannot be had.
+// Certify renews the certificate halfway through its lifetime. If renewal fails, it
+// keeps using a certificate that is still valid.
 func (l *link) Certify(anew, rekey bool) error {
 	now := time.Now()
 	if anew && l.replaced() {
@@ -35,7 +35,7 @@ func (l *link) Certify(anew, rekey bool) error {
 		if err := l.takeNext(); err != nil {
 			return err
 		}
-		anew, rekey = false, false // or it is asked again
+		anew, rekey = false, false // if still needed, they are requested again
 	}
 	if rekey && l.identity.Good(now) {
 		return l.rekey()
@@ -46,7 +46,7 @@ func (l *link) Certify(anew, rekey bool) error {
 	err := l.certify()
 	if err != nil && l.identity.Good(now) && !anew && !api.IsCode(err, api.CodeUnauthenticated) && !api.IsCode(err, api.CodeGone) {
 		if !l.late {
-			l.e.say("the certificate cannot be renewed now, and is good until %s: %v", l.identity.Certificate.NotAfter.Local().Format(time.DateTime), err)
+			l.e.say("cannot renew the certificate, which is valid until %s: %v", l.identity.Certificate.NotAfter.Local().Format(time.DateTime), err)
 		}
 		l.late = true
 		return l.connect()
@@ -55,21 +55,23 @@ func (l *link) Certify(anew, rekey bool) error {
 	return err
 }
 
-// replaced tells whether the machine was enrolled anew while this ran.
+// credentialReplaced reports whether the machine was re-enrolled while the agent was
+// running.
 func (l *link) replaced() bool {
 	c, err := credential.Load(credentialFile(l.dir))
 	return err == nil && c.APIKey != l.credential.APIKey
 }
 
-// Expunged knows the next key, too: a rekeying that was cut short may have made it
-// this machine's.
+// Expunged reports whether tombstone is valid for this machine. It also checks the next
+// key, which an interrupted rekey may have activated.
 func (l *link) Expunged(tombstone string) bool {
 	of := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
 	return !l.replaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
 }
 
-// certify has the key pair signed: by the certificate there is, however old, and
-// by the agent key when there is none or that is refused.
+// renewCertificate requests a certificate for the current key pair. It authenticates
+// with the existing certificate, even an expired one, and falls back to the agent key
+// if there is none or it is rejected.
 func (l *link) certify() error {
 	next := credential.Identity{Key: l.identity.Key}
 	q, err := request(next)
@@ -97,7 +99,7 @@ func request(id credential.Identity) (q api.CertificateRequest, err error) {
 	return q, err
 }
 
-// live goes on with a certificate that was signed for a key pair.
+// installCertificate stores a newly signed certificate and reconnects with it.
 func (l *link) live(next credential.Identity, c api.Certificate) error {
 	next, err := next.WithPEM(c.Certificate)
 	if err != nil {
@@ -114,18 +116,18 @@ func (l *link) live(next credential.Identity, c api.Certificate) error {
 	return l.connect()
 }
 
-// nextFile has the credential that a rekeying brought, until it is in its place.
+// nextFile returns the path that holds the new credential during a rekey.
 func nextFile(dir string) string { return credentialFile(dir) + ".next" }
 
-// rekey asks for the next agent key, and keeps it before it uses it: the one
-// there is dies with that.
+// rotateKey requests the next agent key. It stores the key before using it, because its
+// first use revokes the current key.
 func (l *link) rekey() error {
 	if err := l.connect(); err != nil {
 		return err
 	}
 	k, err := l.line.LinkKey(l.ctx)
 	if api.IsCode(err, api.CodeConflict) {
-		return nil // nobody asks for it any more
+		return nil // the rekey is no longer requested
 	}
 	if err != nil {
 		return err
@@ -133,16 +135,16 @@ func (l *link) rekey() error {
 	next := l.credential
 	next.APIKey = k.APIKey
 	if err := l.locked(func(*state.Dir) error { return credential.Store(nextFile(l.dir), next) }); err != nil {
-		l.Log("the next key cannot be kept here, so the present one stays in use: " + err.Error())
-		return nil // the order stands, and is told again
+		l.Log("cannot store the next key, so the current one stays in use: " + err.Error())
+		return nil // the command stays pending and is delivered again
 	}
 	l.next = &next
 	return l.takeNext()
 }
 
-// takeNext uses the next agent key, for the certificate of a new key pair, then
-// puts it in its place. It begins anew however far it came before; a key that is
-// refused never became this machine's, and the one there is still is.
+// activateNextKey uses the next agent key to certify a new key pair, then makes it the
+// current key. It is safe to repeat after an interruption. If the next key is rejected,
+// it was never activated and the current key remains valid.
 func (l *link) takeNext() error {
 	key, err := client.New(l.next.URL, l.next.APIKey, client.Trust{CA: []byte(l.next.CA)})
 	if err != nil {
@@ -174,13 +176,13 @@ func (l *link) takeNext() error {
 	}
 	l.key.Close()
 	l.key, l.credential, l.next = key, *l.next, nil
-	l.e.say("the key pair, the certificate and the agent key are new ones; the old ones are dead")
+	l.e.say("rotated the key pair, certificate and agent key; the old ones are revoked")
 	return credential.Drop(nextFile(l.dir))
 }
 
 var errNoCertificate = errors.New("there is no certificate yet")
 
-// connect makes the line that speaks with the certificate.
+// connect creates the client that authenticates with the certificate, if needed.
 func (l *link) connect() (err error) {
 	if l.line == nil {
 		l.line, err = client.New(l.credential.URL, "", client.Trust{CA: []byte(l.credential.CA), Pair: l.identity.TLS()})

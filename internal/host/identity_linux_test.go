@@ -16,7 +16,8 @@ import (
 	"muster.internal/internal/host/state"
 )
 
-// link is that of the node which the machine is, certified, and moved by hand.
+// newLink returns a certified link for the enrolled machine, for the test to drive
+// directly.
 func (b *bench) link() (*link, *strings.Builder) {
 	b.t.Helper()
 	said := new(strings.Builder)
@@ -35,7 +36,7 @@ func (b *bench) link() (*link, *strings.Builder) {
 	return l, said
 }
 
-// toRekey is a node that was asked for that.
+// linkAwaitingRekey returns the link of a node with a pending rekey command.
 func (p *truePlane) toRekey(b *bench) (*link, *strings.Builder) {
 	p.Helper()
 	id := p.node(b)
@@ -48,8 +49,8 @@ func (p *truePlane) toRekey(b *bench) (*link, *strings.Builder) {
 	return l, said
 }
 
-// Whatever a host was about to do for one control plane, it does not once the machine
-// was enrolled at another.
+// After re-enrolling with another control plane, the agent does nothing more for the
+// previous one.
 func TestNothingIsDoneForTheFleetThatWasLeft(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -110,7 +111,7 @@ func TestItsStateCannotBeDeclared(t *testing.T) {
 	os.MkdirAll(b.state, 0o700)
 	os.WriteFile(credentialFile(b.state), []byte("its own"), 0o600)
 	code, text := b.run(strings.Replace(takenFile, "DIR/motd", credentialFile(b.state), 1), "apply", "-")
-	if is, _ := os.ReadFile(credentialFile(b.state)); code != exitFailed || !strings.Contains(text, "own state") || string(is) != "its own" {
-		t.Errorf("%d %s, and it holds %q", code, text, is)
+	if is, _ := os.ReadFile(credentialFile(b.state)); code != exitFailed || !strings.Contains(text, "the agent's state directory") || string(is) != "its own" {
+		t.Errorf("%d %s; the credential contains %q", code, text, is)
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// smartOS is a machine whose sysinfo prints a file.
+// smartOS returns a machine whose sysinfo prints a sample file.
 func smartOS(t *testing.T, sample string) func(*slog.Logger) system {
 	t.Helper()
 	sample, err := filepath.Abs(filepath.Join("illumos/testdata", sample))
@@ -36,8 +36,8 @@ func smartOS(t *testing.T, sample string) func(*slog.Logger) system {
 	}
 }
 
-// A SmartOS machine is let in by its code and refreshes with its key; what it
-// says is what its sysinfo says, without the passwords that stand there.
+// A SmartOS machine enrolls by claim code and refreshes with its key. It reports its
+// sysinfo with the passwords redacted.
 func TestSmartOSMachine(t *testing.T) {
 	const uuid = "00000000-0000-0000-0000-ac1f6b2c3d0a"
 	c := newControlPlane(t)
@@ -56,7 +56,7 @@ func TestSmartOSMachine(t *testing.T) {
 	}
 	cred, err := credential.Load(filepath.Join(state, "credential"))
 	if err != nil || cred.ServerUUID != uuid {
-		t.Errorf("kept for %q, %v", cred.ServerUUID, err)
+		t.Errorf("stored a credential for %q, %v", cred.ServerUUID, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	lived := &until{word: "refreshed", end: cancel}
@@ -65,7 +65,7 @@ func TestSmartOSMachine(t *testing.T) {
 		t.Fatalf("%v: %s", err, lived.String())
 	}
 	if !slices.Contains(c.asked, "POST /v1/agent/refresh Bearer mus_planted") {
-		t.Errorf("it asked %q", c.asked)
+		t.Errorf("requests %q", c.asked)
 	}
 	for _, path := range []string{"/v1/agent/register", "/v1/agent/refresh"} {
 		var asked struct {
@@ -84,7 +84,7 @@ func TestSmartOSMachine(t *testing.T) {
 		}
 		s := asked.Sysinfo
 		if s.UUID != uuid || s.SystemType != "SunOS" || s.Memory != "32676" || s.Params["admin_nic"] == "" || len(s.Muster.MACs) != 2 {
-			t.Errorf("%s says %+v", path, s)
+			t.Errorf("%s sent %+v", path, s)
 		}
 		if strings.Contains(bodies[path], "guest:guest") || strings.Contains(bodies[path], "$6$") {
 			t.Errorf("%s holds a secret: %s", path, bodies[path])
@@ -92,14 +92,14 @@ func TestSmartOSMachine(t *testing.T) {
 	}
 }
 
-// What cannot work there says so, and the same everywhere.
+// Commands that cannot work on illumos explain why.
 func TestSmartOSLimits(t *testing.T) {
 	for _, c := range []struct {
 		args string
 		code int
 		want string
 	}{
-		{"survey", exitFailed, "no approval to destroy may rest on it"},
+		{"survey", exitFailed, "cannot be used to approve destroying data"},
 		{"profile", 0, "smartos"},
 		{"inventory", 0, "firmware unknown"},
 		{"inventory --output json", 0, `"REDACTED"`},
@@ -108,7 +108,7 @@ func TestSmartOSLimits(t *testing.T) {
 		var out bytes.Buffer
 		code := commandOn(t.Context(), smartOS(t, "supermicro.json"), strings.Fields(c.args), nil, &out, &out)
 		if code != c.code || !strings.Contains(out.String(), c.want) || strings.Contains(out.String(), "guest:guest") {
-			t.Errorf("%s: status %d, want %d with %q; it said\n%s", c.args, code, c.code, c.want, out.String())
+			t.Errorf("%s: status %d, want %d with %q; output:\n%s", c.args, code, c.code, c.want, out.String())
 		}
 	}
 	for _, err := range []error{illumos.ErrSetup, illumos.ErrBoot} {
@@ -118,7 +118,7 @@ func TestSmartOSLimits(t *testing.T) {
 	}
 }
 
-// The program for illumos is built like the one for Linux, and as small.
+// The illumos binary builds like the Linux one, and is as small.
 func TestBuildsForIllumos(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds the program")

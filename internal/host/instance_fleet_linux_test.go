@@ -11,8 +11,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// containersDebian is a Debian with Podman, set up for being in a container itself, and with busybox as the image that the
-// module of an instance names: nothing is fetched from a registry.
+// containersDebian returns a Debian root with Podman configured to run nested in a
+// container. It includes a busybox image for the instance module, so nothing is pulled
+// from a registry.
 func containersDebian(t *testing.T) string {
 	return cached(t, "debian-containers", "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
 		`--customize-hook=mkdir "$1/bb" && mkdir "$1/bb/bin" "$1/bb/www" && cp "$1/bin/busybox" "$1/bb/bin/" && ln -s busybox "$1/bb/bin/httpd" && tar -C "$1/bb" -cf "$1/root/busybox.tar" . && rm -r "$1/bb"`,
@@ -20,13 +21,13 @@ func containersDebian(t *testing.T) string {
 		`--customize-hook=printf '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\ngraphroot="/var/lib/containers/storage"\n' >"$1/etc/containers/storage.conf"`)
 }
 
-// A customer's instance in a container of Podman's: up on one machine, with its data
-// from that machine's disk; when that machine is removed gracefully it is up on
-// another one first, and whoever asks all the while is answered; in a new version;
-// and nothing is left of it in the end. It runs by name: scripts/slow PlacedInstance.
+// A customer instance runs in a Podman container with data from its machine's disk.
+// During a graceful removal it starts on another machine first, so requests never fail.
+// It is then upgraded, and finally removed without leftovers. Run it by name:
+// scripts/slow PlacedInstance.
 func TestPlacedInstance(t *testing.T) {
 	needReal(t)
-	root := containersDebian(t) // while there is a network
+	root := containersDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
@@ -34,7 +35,7 @@ func TestPlacedInstance(t *testing.T) {
 	f.debian, f.patience, f.syncs = root, 4*time.Minute, true
 	for range 2 {
 		m := f.machine(0)
-		m.do("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done") // nspawn lets nobody but systemd make groups
+		m.do("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done") // nspawn otherwise lets only systemd create cgroups
 		m.do("podman", "import", "--change", "ENV PATH=/bin", "/root/busybox.tar", "docker.io/library/busybox:1")
 		m.do("systemctl", "start", "podman.socket")
 	}
@@ -75,7 +76,7 @@ func TestPlacedInstance(t *testing.T) {
 		return up(second, 2) && strings.Count(at(second), "instance-") == 1 && strings.Contains(at(second), " anew on ")
 	})
 	if fewest, _ := probe.end(t); fewest < 1 {
-		t.Error("there was a time in which nobody answered")
+		t.Error("at some point no instance responded")
 	}
 	f.ok(nil, f.admin.RemoveModule(t.Context(), "instance"))
 	f.until("nothing is left on "+second.name, func() bool { return nothingLeft(second) })

@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/credential"
 )
 
-// A killable is a muster-host that runs as a process of its own.
+// A killable is muster-host running as a subprocess.
 type killable struct {
 	*exec.Cmd
 	out lockedText
@@ -40,7 +40,7 @@ func (l *lockedText) String() string {
 	return l.b.String()
 }
 
-// process starts a command of the host; before comes before it, as unshare(1) may.
+// startProcess starts a muster-host command, prefixed by before, such as unshare(1).
 func (b *bench) process(before []string, args ...string) *killable {
 	b.t.Helper()
 	self, err := os.Executable()
@@ -59,14 +59,14 @@ func (b *bench) process(before []string, args ...string) *killable {
 	return k
 }
 
-// kill ends it as a power cut does.
+// kill stops the process abruptly, like a power loss.
 func (k *killable) kill() {
 	_ = k.Process.Kill()
 	_ = k.Wait()
 }
 
-// rebooted starts the host as after a restart of the machine: the kernel names
-// another run, which has just begun.
+// startRebooted starts the agent as if after a reboot, with a new boot ID and an uptime
+// near zero.
 func (b *bench) rebooted(args ...string) *killable {
 	b.t.Helper()
 	boot := filepath.Join(b.dir, "boot-id")
@@ -82,18 +82,18 @@ func (b *bench) rebooted(args ...string) *killable {
 		"sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, boot}, args...)
 }
 
-// waitFor waits until something is so, and else shows what the host said.
+// waitFor waits for a condition, and shows the agent's output on timeout.
 func (k *killable) waitFor(t *testing.T, what string, so func() bool) {
 	t.Helper()
 	for end := time.Now().Add(60 * time.Second); !so(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("waited in vain until %s: %s", what, k.out.String())
+			t.Fatalf("timed out waiting until %s: %s", what, k.out.String())
 		}
 	}
 }
 
-// A gate stands between a host and its control plane, and can be shut for whoever
-// comes anew, as by a firewall that lets be what stands.
+// A firewall is a proxy between an agent and its control plane. It can block new
+// connections while keeping existing ones.
 type gate struct {
 	net.Listener
 	to   string
@@ -140,7 +140,7 @@ func (g *gate) set(shut bool) {
 	g.shut = shut
 }
 
-// through makes the host go by a gate to its control plane.
+// routeThroughFirewall makes the agent reach its control plane through a firewall.
 func (b *bench) through(p *truePlane) *gate {
 	b.t.Helper()
 	g := newGate(b.t, strings.TrimPrefix(p.URL(), "https://"))
@@ -155,12 +155,12 @@ func (b *bench) through(p *truePlane) *gate {
 	return g
 }
 
-// With a real control plane and a real process: a declaration that cuts the
-// machine off is taken back by itself, also when the host was killed while it
-// waited, and when the whole machine was; one that it is reached after stays.
+// With a real control plane and process, a declaration that disconnects the machine is
+// reverted, even if the agent is killed or the machine reboots while waiting. A
+// declaration that is confirmed stays.
 func TestConfirmForTrue(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("a restart of the machine is played in namespaces, which needs root")
+		t.Skip("simulates a reboot with namespaces, which needs root")
 	}
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -180,14 +180,14 @@ func TestConfirmForTrue(t *testing.T) {
 				}
 			}
 			k.waitFor(t, "the first is reported", report(1, ""))
-			k.waitFor(t, "it asks for the next", func() bool {
+			k.waitFor(t, "it polls for the next generation", func() bool {
 				d, err := p.admin.Node(t.Context(), id)
 				return err == nil && d.Link != nil && d.Link.CurrentGeneration == 1
 			})
 			g.set(true)
 			p.declare(b, id, "confirm: 6s\n"+strings.ReplaceAll(oneFile, "GENERATION", "two"))
 			k.waitFor(t, "the second is applied", func() bool { return b.motd() == "two\n" })
-			k.waitFor(t, "it looks for the control plane", func() bool { return strings.Contains(k.out.String(), "waiting for it") })
+			k.waitFor(t, "it tries to reach the control plane", func() bool { return strings.Contains(k.out.String(), "request to the control plane failed") })
 			k.kill()
 			g.set(!c.reached)
 			if c.reboot {
@@ -200,53 +200,54 @@ func TestConfirmForTrue(t *testing.T) {
 				k.kill()
 				os.Remove(filepath.Join(b.dir, "motd"))
 				k = b.process(nil, "run")
-				k.waitFor(t, "it has applied what it holds", func() bool { return b.motd() != "" })
+				k.waitFor(t, "it has applied the saved declaration", func() bool { return b.motd() != "" })
 				if b.motd() != "two\n" {
-					t.Errorf("it was reached, and now holds %q: %s", b.motd(), k.out.String())
+					t.Errorf("the declaration was confirmed, but the file contains %q: %s", b.motd(), k.out.String())
 				}
 				return
 			}
-			k.waitFor(t, "it is taken back", func() bool { return b.motd() == "one\n" })
+			k.waitFor(t, "the declaration is reverted", func() bool { return b.motd() == "one\n" })
 			g.set(false)
 			k.waitFor(t, "that is reported", report(2, resource.TriggerRevert))
 			p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "three"))
-			k.waitFor(t, "it goes on", func() bool { return b.motd() == "three\n" })
-			if text := k.out.String(); !strings.Contains(text, "declaration 2 was applied: it is taken back") {
-				t.Errorf("it said %s", text)
+			k.waitFor(t, "the next declaration is applied", func() bool { return b.motd() == "three\n" })
+			if text := k.out.String(); !strings.Contains(text, "applying declaration 2; reverting it") {
+				t.Errorf("output: %s", text)
 			}
 		})
 	}
 }
 
-// asks tells whether the node's host asks what is new.
+// isConnected reports whether the node's agent is connected.
 func (p *truePlane) asks(id string) bool {
 	d, err := p.admin.Node(p.Context(), id)
 	return err == nil && d.Link != nil && d.Link.Linked
 }
 
-// A second one on the same state ends at once, and says why; the first goes on.
+// A second agent on the same state directory exits immediately with an explanation. The
+// first keeps running.
 func TestOneRunsOnAState(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
 	id := p.node(b)
 	k := b.process(nil, "run")
 	k.waitFor(t, "it is linked", func() bool { return p.asks(id) })
-	if code, text := b.run("", "run"); code != exitLived || !strings.Contains(text, "a machine has one") {
+	if code, text := b.run("", "run"); code != exitLived || !strings.Contains(text, "only one may run") {
 		t.Errorf("%d %s", code, text)
 	}
 	if code, text := b.run("", "owned"); code != 0 {
-		t.Errorf("looking is not for it: %d %s", code, text)
+		t.Errorf("a read-only command was blocked: %d %s", code, text)
 	}
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
-	k.waitFor(t, "it goes on", func() bool { return b.motd() == "one\n" })
+	k.waitFor(t, "the next declaration is applied", func() bool { return b.motd() == "one\n" })
 	k.kill()
 	k = b.process(nil, "run")
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "two"))
-	k.waitFor(t, "what was killed holds nothing", func() bool { return b.motd() == "two\n" })
+	k.waitFor(t, "the killed agent's lock is released", func() bool { return b.motd() == "two\n" })
 }
 
-// A state directory that is read-only when the host starts is reported, and not the
-// end of it; what it holds is applied as far as can be recorded, which is not at all.
+// An agent that starts with a read-only state directory reports that and keeps running.
+// It applies nothing, because nothing can be recorded.
 func TestReadOnlyStateForTrue(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("a file system is made read-only in a namespace, which needs root")
@@ -268,7 +269,7 @@ func TestReadOnlyStateForTrue(t *testing.T) {
 		return err == nil && n.Report.Outcome == resource.OutcomeFailed && strings.Contains(n.Report.Briefing().Text(), "read-only file system")
 	})
 	if k.ProcessState != nil || !p.asks(id) {
-		t.Errorf("it does not live on: %s", k.out.String())
+		t.Errorf("the agent did not keep running: %s", k.out.String())
 	}
 	for _, look := range []string{"owned", "briefing"} {
 		c := b.process(readOnly, look)

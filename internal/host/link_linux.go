@@ -27,8 +27,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// node is the life of a node with a store: it is told what to be, over the
-// link. It ends when it is told to, or with one of the errors of agent.Linked.
+// runNode runs a node that has a state directory and receives declarations over the
+// link. It returns when ctx ends, or with one of the errors of agent.Run.
 func node(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -65,7 +65,7 @@ func node(ctx context.Context, e *env, dir string, c setup.Credential, supervise
 	return cmp.Or(l.ousted, err)
 }
 
-// alone sees to it that no other muster-host lives by the state directory.
+// acquireRunLock ensures that no other "muster-host run" uses the state directory.
 func (l *link) alone() error {
 	l.end = func() error { return nil }
 	end, err := state.Live(l.dir)
@@ -73,7 +73,7 @@ func (l *link) alone() error {
 	case errors.Is(err, state.ErrLived):
 		return exit{exitLived, err}
 	case err != nil:
-		l.e.say("whether another muster-host runs on this machine cannot be told: %v", err)
+		l.e.say("cannot check whether another muster-host is running: %v", err)
 	default:
 		l.end = end
 	}
@@ -85,48 +85,50 @@ func bootID() (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-// A link is a node's store, hands and line, for package host.
+// A link implements agent.Link with the state directory, the Linux drivers and the API
+// client.
 type link struct {
 	ctx        context.Context
 	e          *env
 	dir        string
-	end        func() error // of living by that directory
-	ousted     error        // why it may live by it no longer
-	stop       func()       // ends ctx
+	end        func() error // releases the run lock
+	ousted     error        // why this process may no longer use the directory
+	stop       func()       // cancels ctx
 	credential setup.Credential
-	next       *setup.Credential // was delivered, and was not put in its place yet
+	next       *setup.Credential // delivered by a rekey but not yet activated
 	identity   credential.Identity
-	key        *client.Client // speaks with the agent key
-	line       *client.Client // speaks with the certificate; nil before there is one
+	key        *client.Client // authenticates with the agent key
+	line       *client.Client // authenticates with the certificate; nil until there is one
 	boot       string
-	// Where somebody starts this program again when it ends: its file as it was
-	// at first.
+	// program is the executable as it was at startup. It is nil unless a supervisor
+	// restarts the agent.
 	program fs.FileInfo
 
-	owned         digest // of what the ledger held last
+	owned         digest // ledger contents when last read
 	ledgerWritten time.Time
-	whole         bool   // the ledger, after the last apply
-	mirrored      digest // of what the control plane knows of it
+	whole         bool   // the ledger was intact after the last apply
+	mirrored      digest // ledger contents last sent to the control plane
 	described     digest
 	hardware      digest
-	restart       func() error // of the machine
+	restart       func() error // reboots the machine
 	describedAt   time.Duration
-	// describedDisks is what the watch saw of declared disks then: one that goes, or
-	// comes, is said at once.
+	// describedDisks is the presence of the declared disks at describedAt. A change is
+	// reported immediately.
 	describedDisks string
 	monitor        *monitor
-	told           digest // of what the control plane knows of health
-	answered       bool   // the last poll got its answer
-	late           bool   // the certificate could not be renewed in time
+	told           digest // health last sent to the control plane
+	answered       bool   // the last poll succeeded
+	late           bool   // certificate renewal is overdue
 }
 
-// A digest tells whether something is to be said again; zero: it was never said.
+// A digest identifies data that was sent, so that it is not sent again. Zero means
+// nothing was sent.
 type digest [sha256.Size]byte
 
 func digestOf(v any) digest {
 	text, err := json.Marshal(v)
 	if err != nil {
-		panic(err) // plain values
+		panic(err) // plain values always marshal
 	}
 	return sha256.Sum256(text)
 }
@@ -136,7 +138,7 @@ func (l *link) Moment() agent.Moment { return momentOf(l.boot) }
 func momentOf(boot string) agent.Moment {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t); err != nil {
-		panic(err) // every Linux has it
+		panic(err) // every Linux kernel supports this clock
 	}
 	return agent.Moment{Wall: time.Now(), Boot: boot, Up: time.Duration(t.Nano())}
 }
@@ -145,8 +147,9 @@ func (l *link) Node() string                  { return l.identity.NodeID() }
 func (l *link) Rand() float64                 { return rand.Float64() }
 func (l *link) TakeTrigger() (trigger string) { return l.monitor.takeTrigger() }
 
-// credentialEvery is how often a host that pauses looks for another credential. One
-// that is refused pauses for minutes, and is the likeliest to be enrolled anew.
+// credentialCheckInterval is how often a sleeping agent checks for a new credential. An
+// agent with a rejected credential sleeps for minutes, and is the most likely to be
+// re-enrolled.
 const credentialEvery = 5 * time.Second
 
 func (l *link) Pause(d time.Duration) error {
@@ -165,14 +168,14 @@ func (l *link) Pause(d time.Duration) error {
 	return nil
 }
 
-// Log tells a person; what fails because everything ends is no news.
+// Log prints a message, unless the agent is shutting down and failures are expected.
 func (l *link) Log(text string) {
 	if l.ctx.Err() == nil {
 		l.e.say("%s", text)
 	}
 }
 
-// with works with the store, and leaves it to others afterwards.
+// withStore calls do with the store open, and releases it afterward.
 func (l *link) with(do func(*store) error) error {
 	return l.locked(func(d *state.Dir) error {
 		ledger, err := d.Ledger()
@@ -183,8 +186,8 @@ func (l *link) with(do func(*store) error) error {
 	})
 }
 
-// locked is how a link applies and stores. An enrolment takes the same lock: after
-// it, neither is done in the name of the node that was.
+// withLock calls do with the state directory locked. Enrollment takes the same lock, so
+// after a re-enrollment nothing is applied or stored on behalf of the previous node.
 func (l *link) locked(do func(*state.Dir) error) error {
 	if l.ousted != nil {
 		return l.ousted
@@ -208,7 +211,7 @@ func (l *link) Load() (h agent.PersistedState, err error) {
 		return err
 	})
 	if errors.Is(err, state.ErrDamaged) {
-		l.e.say("what this machine was told is lost, and is asked for again: %v", err)
+		l.e.say("the saved declaration is damaged; requesting it again: %v", err)
 		return agent.PersistedState{}, nil
 	}
 	return h, err
@@ -218,8 +221,8 @@ func (l *link) Save(h agent.PersistedState) error {
 	return l.with(func(s *store) error { return s.dir.Save(heldRecord, h) })
 }
 
-// LedgerLost takes an empty record for a lost one: a node that owns nothing learns
-// that from its control plane, too. One that has given everything up need not.
+// LedgerLost treats an empty ledger as lost, so a node with no resources confirms that
+// with the control plane. A retiring node is exempt.
 func (l *link) LedgerLost() (lost bool, err error) {
 	err = l.with(func(s *store) error {
 		h, err := s.held()
@@ -230,15 +233,15 @@ func (l *link) LedgerLost() (lost bool, err error) {
 }
 
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	if d.Confirm != "" { // a connection from before proves nothing: a firewall that takes no new one leaves it be
+	if d.Confirm != "" { // an existing connection proves nothing: a firewall may block only new ones
 		defer l.hangUp()
 	}
 	defer l.busy(api.LinkBusyInterval, d.Generation)()
-	defer debug.FreeOSMemory() // the next one is minutes away
+	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer thrift(d)()
 	r, err = l.applyMoving(l.e.linux(), func(s *store) (resource.Report, error) {
 		lost := l.intact(s)
-		if lost != nil && trigger != resource.TriggerRevert { // which may be the only way back to the mirror
+		if lost != nil && trigger != resource.TriggerRevert { // a revert may be the only way to reach the mirror again
 			return resource.Report{}, lost
 		}
 		r, err := s.apply(l.e, agent.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: api.Build})
@@ -247,7 +250,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	})
 	l.monitor.setDeclaration(d, r)
 	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.OfPool() }) {
-		l.describedAt = 0 // what the machine is made of is asked for, too; and how its pool is by now is waited for
+		l.describedAt = 0 // send the inventory again: it was requested, or the pool may have changed
 	}
 	if news := r.News(); news != "" && err == nil {
 		l.Log(news)
@@ -255,8 +258,9 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	return r, err
 }
 
-// busy says now and then that this host is at work, until what it returns is
-// called: a package manager takes its time, and nobody is away who only works.
+// sendKeepalives periodically reports that the agent is busy, until done is called.
+// This keeps a slow apply, such as a package installation, from looking like a
+// disconnection.
 func (l *link) busy(every time.Duration, holds int64) (done func()) {
 	if l.line == nil || l.identity.Certificate == nil {
 		return func() {}
@@ -266,13 +270,14 @@ func (l *link) busy(every time.Duration, holds int64) (done func()) {
 	go func() {
 		defer close(ended)
 		for pause(ctx, every) == nil {
-			_, _ = line.LinkNext(ctx, l.poll(holds, true)) // it is only a sign of life
+			_, _ = line.LinkNext(ctx, l.poll(holds, true)) // only a liveness signal
 		}
 	}()
 	return func() { cancel(); <-ended }
 }
 
-// Updated and Proven are for who is started again when it ends.
+// Updated reports whether the executable was replaced. Like MarkProven, it applies only
+// to a supervised agent.
 func (l *link) Updated() bool {
 	now, err := ownProgram()
 	return l.program != nil && err == nil && !os.SameFile(now, l.program)
@@ -290,7 +295,7 @@ func (l *link) DeleteIdentity() error {
 	return l.locked(func(d *state.Dir) error { return forgetIdentity(l.dir, d) })
 }
 
-// Recover asks for the mirror and takes back what is still so.
+// Recover fetches the mirror and restores the ledger entries that are still accurate.
 func (l *link) Recover() error {
 	mirror, err := l.line.LinkOwned(l.ctx)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
@@ -301,7 +306,7 @@ func (l *link) Recover() error {
 		if err != nil {
 			return err
 		}
-		kept := func(original string) bool { // and nowhere else than where this host keeps them
+		kept := func(original string) bool { // accept only backups in the agent's own directory
 			_, err := os.Lstat(original)
 			return err == nil && filepath.Dir(original) == s.dir.Originals()
 		}
@@ -310,18 +315,19 @@ func (l *link) Recover() error {
 			return err
 		}
 		if len(mirror) > 0 {
-			l.e.say("the record of what this machine owns was lost; the control plane knew of %d resources, and %d are as they were left", len(mirror), taken)
+			l.e.say("the ledger was lost; the control plane's mirror lists %d resources, of which %d were recovered", len(mirror), taken)
 		}
 		for _, x := range left {
-			l.e.say("%s is nobody's now: %s", x.Ref, x.Reason)
+			l.e.say("%s is no longer managed: %s", x.Ref, x.Reason)
 		}
 		l.owned, l.whole = digestOf(s.ledger.All()), false
 		return s.ledger.Recovered()
 	})
 }
 
-// intact fails with agent.ErrLost when the ledger was whole, and is damaged or gone by
-// now: an apply would own nothing, and a mirror of it overwrite the last copy.
+// checkLedger returns agent.ErrLost if the ledger was intact and is now damaged or
+// missing. An apply would then own nothing, and mirroring would overwrite the last good
+// copy.
 func (l *link) intact(s *store) error {
 	if l.whole && !s.whole() {
 		return agent.ErrLost
@@ -330,8 +336,8 @@ func (l *link) intact(s *store) error {
 }
 
 func (l *link) Mirror() error {
-	if at := state.LedgerWritten(l.dir); !at.Equal(l.ledgerWritten) { // maybe by a person's command
-		if d, err := state.Open(l.dir, 0); err == nil { // which is not waited for
+	if at := state.LedgerWritten(l.dir); !at.Equal(l.ledgerWritten) { // possibly by a local command
+		if d, err := state.Open(l.dir, 0); err == nil { // do not wait for that command to finish
 			d.Close()
 			l.owned, l.ledgerWritten = digest{}, at
 		}
@@ -365,7 +371,7 @@ func (l *link) Describe() error {
 	is := l.e.machine.Profile()
 	var err error
 	if is.Pool, err = l.e.linux().Pool(); err != nil {
-		l.e.say("this machine's pool cannot be looked at: %v", err) // and nothing is said of it
+		l.e.say("cannot inspect this machine's pool: %v", err) // the profile omits the pool
 	}
 	profile, err := json.Marshal(is)
 	if err != nil {
@@ -388,7 +394,7 @@ func (l *link) Describe() error {
 	return nil
 }
 
-// Health says what the watch has seen, when that was not said.
+// Health sends the latest check results if they have changed.
 func (l *link) Health() error {
 	all, looked := l.monitor.health()
 	d := digestOf(all)
@@ -396,14 +402,14 @@ func (l *link) Health() error {
 		return nil
 	}
 	err := l.line.SetLinkHealth(l.ctx, all)
-	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane cannot be told
+	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
 		l.told, err = d, nil
 	}
 	return err
 }
 
-// describeHardware says what the machine is made of. That one cannot be read is
-// no reason not to be linked, and a control plane that does not ask for it is none.
+// describeHardware sends the hardware inventory. Unreadable hardware, or a control
+// plane that does not accept the inventory, does not break the link.
 func (l *link) describeHardware() error {
 	ours := map[string]bool{}
 	if err := l.with(func(s *store) error {
@@ -418,7 +424,7 @@ func (l *link) describeHardware() error {
 	}
 	h, err := l.e.linux().Hardware(func(name string) bool { return ours[name] })
 	if err != nil {
-		l.Log("what this machine is made of cannot be read: " + err.Error())
+		l.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
 	}
 	d := digestOf(h)
@@ -434,8 +440,8 @@ func (l *link) describeHardware() error {
 
 func (l *link) Report(r resource.Report) error { return l.line.LinkReport(l.ctx, r) }
 
-// Next waits no longer when the machine itself has news. Another credential is looked
-// for only after the answer: a host that is linked and idle is to sleep.
+// Next long-polls the control plane, and returns early on a local event. It checks for
+// a new credential only after the response, so that an idle agent stays asleep.
 func (l *link) Next(holds int64) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
@@ -463,7 +469,7 @@ func (l *link) Next(holds int64) (api.LinkResponse, error) {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if err != nil {
-		l.told = digest{} // whoever answers next may know less
+		l.told = digest{} // the next replica to respond may not have the health report
 	}
 	return a, err
 }

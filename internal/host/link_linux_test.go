@@ -32,27 +32,27 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 	p.until("it polls", func() bool { return len(p.polls) > 0 })
 	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	p.reported(1, "declaration", resource.OutcomeChanged)
-	p.until("it is mirrored", func() bool { return len(p.owned) == 1 && !p.owned[0].Begun })
+	p.until("the ledger is mirrored", func() bool { return len(p.owned) == 1 && !p.owned[0].Begun })
 	if b.motd() != "one\n" {
-		t.Errorf("it holds %q", b.motd())
+		t.Errorf("the file contains %q", b.motd())
 	}
 	p.until("it is described", func() bool { return p.profile.Facts["node_id"] == "n1" && len(p.profile.Profile) > 0 })
-	// What others change is undone, and said.
+	// Drift is reverted and reported.
 	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
 	p.mu.Lock()
 	p.orders = []api.CommandKind{api.CommandReportNow}
 	p.mu.Unlock()
 	drift := p.reported(1, "asked", resource.OutcomeChanged)
 	if b.motd() != "one\n" || len(drift.Lines) != 1 || !drift.Lines[0].Drift {
-		t.Errorf("it holds %q; %+v", b.motd(), drift)
+		t.Errorf("the file contains %q; %+v", b.motd(), drift)
 	}
-	if code, text := b.run("", "briefing"); code != 0 || !strings.Contains(text, "file:DIR/motd  updated: it was as declared") || !strings.Contains(text, "outcome: ok (1 ok, 0 kept, 0 unknown, 0 failed), generation 1") {
+	if code, text := b.run("", "briefing"); code != 0 || !strings.Contains(text, "file:DIR/motd  updated: changed outside muster") || !strings.Contains(text, "outcome: ok (1 ok, 0 kept, 0 unknown, 0 failed), generation 1") {
 		t.Errorf("%d %s", code, text)
 	}
 	if code, text := r.stop(); code != 0 || strings.Contains(text, "planted") {
 		t.Errorf("it ended with %d: %s", code, text)
 	}
-	// By hand, and with nobody to reach.
+	// A manual reconcile works without the control plane.
 	p.Close()
 	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
 	if code, text := b.run("", "reconcile"); code != 0 || b.motd() != "one\n" {
@@ -70,8 +70,8 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 	}
 }
 
-// A host that was away gets the newest; one that is started while its control
-// plane is away goes by its own store.
+// A reconnecting agent gets the newest declaration. An agent that starts while the
+// control plane is down uses its saved one.
 func TestLinkAway(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -88,11 +88,11 @@ func TestLinkAway(t *testing.T) {
 	p.start(addr)
 	p.reported(7, "declaration", resource.OutcomeChanged)
 	if _, text := r.stop(); b.motd() != "seven\n" {
-		t.Errorf("it holds %q and said %s", b.motd(), text)
+		t.Errorf("the file contains %q; output: %s", b.motd(), text)
 	}
 }
 
-// Revoked, it keeps what it has; expunged, it stops for good.
+// A revoked agent leaves the machine unchanged. An expunged agent stops permanently.
 func TestLinkRevokedAndExpunged(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -103,8 +103,8 @@ func TestLinkRevokedAndExpunged(t *testing.T) {
 	p.refusal = api.Problemf(api.CodeUnauthenticated, "the registration was disabled")
 	n := len(p.asked)
 	p.mu.Unlock()
-	p.until("it is refused", func() bool { return len(p.asked) > n+1 }) // and has taken it in
-	if code, text := r.stop(); code != 0 || !strings.Contains(text, "nothing here is changed") || b.motd() != "one\n" {
+	p.until("it is refused", func() bool { return len(p.asked) > n+1 }) // and has processed the rejection
+	if code, text := r.stop(); code != 0 || !strings.Contains(text, "leaving the machine unchanged") || b.motd() != "one\n" {
 		t.Errorf("%d %s", code, text)
 	}
 	p.mu.Lock()
@@ -117,7 +117,7 @@ func TestLinkRevokedAndExpunged(t *testing.T) {
 		_, text := b.run("", "briefing")
 		return strings.Contains(text, "(0 ok,")
 	})
-	if code, text := r.stop(); code != 0 || !strings.Contains(text, "cut off for good") || b.motd() != "one\n" {
+	if code, text := r.stop(); code != 0 || !strings.Contains(text, "permanently cut off") || b.motd() != "one\n" {
 		t.Errorf("%d %s", code, text)
 	}
 	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
@@ -126,8 +126,8 @@ func TestLinkRevokedAndExpunged(t *testing.T) {
 	}
 }
 
-// A host goes by a new credential without being restarted, whatever the control
-// plane of the old one does.
+// A running agent switches to a new credential without a restart, whatever the old
+// control plane does.
 func TestEnrolledAnewWhileItRuns(t *testing.T) {
 	t.Parallel()
 	refuse := func(p *linkPlane, why *api.Problem, times int) {
@@ -159,7 +159,7 @@ func TestEnrolledAnewWhileItRuns(t *testing.T) {
 				t.Fatal(out)
 			}
 			next.declare(b, next.live(), strings.ReplaceAll(oneFile, "GENERATION", "new"))
-			r.until(t, "it is what the new one says", func() bool { return b.motd() == "new\n" })
+			r.until(t, "the new control plane's declaration is applied", func() bool { return b.motd() == "new\n" })
 		})
 	}
 }
@@ -176,30 +176,30 @@ func TestWhoseTombstone(t *testing.T) {
 		return s
 	}
 	if !l.Expunged(signed(p, "own")) || !l.Expunged(signed(p, "next")) {
-		t.Error("its own is not believed")
+		t.Error("its own tombstone was rejected")
 	}
 	for what, s := range map[string]string{"none": "", "nonsense": "!", "another machine's": signed(p, "theirs"), "another authority's": signed(other, "own")} {
 		if l.Expunged(s) {
-			t.Errorf("%s is believed", what)
+			t.Errorf("%s was accepted", what)
 		}
 	}
 	if err := credential.Store(credentialFile(l.dir), setup.Credential{URL: p.URL, APIKey: "mus_new_secret", ServerUUID: machine}); err != nil {
 		t.Fatal(err)
 	}
 	if l.Expunged(signed(p, "own")) {
-		t.Error("that of the node which it was before is believed")
+		t.Error("the previous node's tombstone was accepted")
 	}
 }
 
-// The store is lost, and what the control plane knows of it comes back, but for
-// what has changed since; removal still works.
+// A lost ledger is recovered from the control plane, except for resources that have
+// changed since. Removal still works.
 func TestLinkLostStore(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
 	p.declare(b, 1, `resources: [{file: {path: DIR/motd, content: "one\n", OWNED}}, {file: {path: DIR/b, content: "b\n", OWNED}}]`)
 	r := b.start(p)
 	p.reported(1, "declaration", resource.OutcomeChanged)
-	p.until("it is mirrored", func() bool { return len(p.owned) == 2 && !p.owned[0].Begun && !p.owned[1].Begun })
+	p.until("the ledger is mirrored", func() bool { return len(p.owned) == 2 && !p.owned[0].Begun && !p.owned[1].Begun })
 	r.stop()
 	for _, name := range []string{"owned.a", "owned.b", "held.a", "held.b", "report.a", "report.b"} {
 		if err := os.Remove(filepath.Join(b.state, name)); err != nil {
@@ -211,19 +211,19 @@ func TestLinkLostStore(t *testing.T) {
 	r = b.start(p)
 	p.reported(2, "declaration", resource.OutcomeChanged)
 	_, text := r.stop()
-	if !strings.Contains(text, "knew of 2 resources, and 1 are as they were left") {
-		t.Errorf("it said %s", text)
+	if !strings.Contains(text, "lists 2 resources, of which 1 were recovered") {
+		t.Errorf("output: %s", text)
 	}
 	if _, err := os.Lstat(filepath.Join(b.dir, "motd")); err == nil {
-		t.Error("what it made was not removed")
+		t.Error("the managed file was not removed")
 	}
 	if text, _ := os.ReadFile(filepath.Join(b.dir, "b")); string(text) != "theirs\n" {
-		t.Error("what somebody else made by now was touched")
+		t.Error("the externally changed file was touched")
 	}
 }
 
-// A declaration that is to be confirmed is not by a connection from before: that
-// may be all that a new firewall lets through.
+// A declaration is confirmed only over a new connection, because a new firewall rule
+// may spare existing ones.
 func TestLinkConfirmedAnew(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -236,11 +236,11 @@ func TestLinkConfirmedAnew(t *testing.T) {
 	at := slices.IndexFunc(p.from, func(s string) bool { return strings.HasPrefix(s, "link/report ") })
 	_, connection, _ := strings.Cut(p.from[at], " from ")
 	if slices.Contains(p.from[:at], "link/next from "+connection) {
-		t.Errorf("it is confirmed over the connection that brought it: %q", p.from)
+		t.Errorf("confirmed over the connection that delivered it: %q", p.from)
 	}
 }
 
-// A declaration that cuts the machine off is taken back, also when it was killed
+// A declaration that disconnects the machine is reverted, even if the agent is killed
 // in between.
 func TestLinkConfirm(t *testing.T) {
 	t.Parallel()
@@ -252,10 +252,10 @@ func TestLinkConfirm(t *testing.T) {
 			r := b.start(p)
 			p.reported(1, "declaration", resource.OutcomeChanged)
 			p.declare(b, 2, "confirm: 1s\n"+strings.ReplaceAll(oneFile, "GENERATION", "two"))
-			p.reported(2, "declaration", resource.OutcomeChanged) // it is reached: this one stays
+			p.reported(2, "declaration", resource.OutcomeChanged) // confirmed, so this one stays
 			addr := p.Listener.Addr().String()
 			p.mu.Lock()
-			p.last = 3 // so that it cannot report it
+			p.last = 3 // so that the agent cannot report it
 			p.mu.Unlock()
 			p.declare(b, 3, "confirm: 3s\n"+strings.ReplaceAll(oneFile, "GENERATION", "three"))
 			p.until("it is applied", func() bool { return b.motd() == "three\n" })
@@ -264,26 +264,26 @@ func TestLinkConfirm(t *testing.T) {
 				r.stop()
 				r = b.start(p)
 			}
-			p.until("it is taken back", func() bool { return b.motd() == "two\n" })
+			p.until("the declaration is reverted", func() bool { return b.motd() == "two\n" })
 			p.mu.Lock()
 			p.refusal = nil
 			p.mu.Unlock()
 			p.start(addr)
 			p.reported(3, resource.TriggerRevert, resource.OutcomeChanged)
 			p.until("it is not sent again", func() bool { return p.polls[len(p.polls)-1].CurrentGeneration == 3 })
-			if _, text := r.stop(); !strings.Contains(text, "declaration 3 was applied: it is taken back") {
-				t.Errorf("it said %s", text)
+			if _, text := r.stop(); !strings.Contains(text, "applying declaration 3; reverting it") {
+				t.Errorf("output: %s", text)
 			}
 		})
 	}
 }
 
-// The key pair stays, the certificate is renewed by it at half of its time and
-// after it; asked to, it makes another pair.
+// The certificate is renewed with the same key pair at half its lifetime, and also
+// after it expires. A rekey command creates a new pair.
 func TestLinkCertificate(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
-	p.life = time.Minute + 2*time.Second // signed a minute ago: more than half of it is over
+	p.life = time.Minute + 2*time.Second // signed a minute ago, so more than half has elapsed
 	r := b.start(p)
 	p.until("it is renewed", func() bool { return p.issued >= 2 })
 	r.stop()
@@ -319,7 +319,7 @@ func TestLinkCertificate(t *testing.T) {
 	}
 }
 
-// Whoever is at a long apply says so now and then, and no more once it is done.
+// An agent sends keepalives during a long apply, and stops afterward.
 func TestLinkBusy(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -331,26 +331,26 @@ func TestLinkBusy(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}}
-	l.busy(time.Millisecond, 7)() // no line yet
+	l.busy(time.Millisecond, 7)() // not connected yet
 	if err := l.connect(); err != nil {
 		t.Fatal(err)
 	}
 	defer l.hangUp()
 	done := l.busy(time.Millisecond, 7)
-	p.until("it says that it is busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
+	p.until("it reports being busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
 	done()
 	p.mu.Lock()
-	said := len(p.polls) // and one may be on its way still
+	said := len(p.polls) // one more may still be in flight
 	p.mu.Unlock()
 	time.Sleep(20 * time.Millisecond)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.polls) > said+1 {
-		t.Error("it is done, and says that it is busy")
+		t.Error("keepalives continued after done")
 	}
 }
 
-// Retired, it removes what it made, says so, and is no node any more.
+// A retired agent removes its resources, reports that, and deletes its identity.
 func TestOrderRetire(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -375,7 +375,7 @@ func TestOrderRetire(t *testing.T) {
 	}
 }
 
-// Without a credential it waits, and it lives as a node as soon as one comes.
+// Without a credential the agent waits, and it runs as a node as soon as one appears.
 func TestRunHosted(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -394,17 +394,17 @@ func TestRunHosted(t *testing.T) {
 		t.Error(err)
 	}
 	if n := strings.Count(out.String(), "hosted:"); n != 1 {
-		t.Errorf("it said %d times that it waits", n)
+		t.Errorf("the waiting message was printed %d times", n)
 	}
 	ctx, cancel = context.WithCancel(t.Context())
 	out = &until{word: "hosted:", end: cancel}
 	if code := command(ctx, []string{"run", "--state", t.TempDir()}, nil, out, io.Discard); code != 0 {
-		t.Errorf("told to end while it waits: status %d", code)
+		t.Errorf("stopped while waiting: status %d", code)
 	}
 }
 
-// Killed after it had said that it owns nothing more, and before it had dropped its
-// credential, which is refused by then: it drops it.
+// An agent is killed after its final retirement report but before deleting its
+// credential, which is now rejected. It deletes the credential on restart.
 func TestLinkRetiredAndRefused(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -432,7 +432,7 @@ func TestLinkRetiredAndRefused(t *testing.T) {
 	}
 }
 
-// A host asks for what it may have missed when it starts and after a poll that failed.
+// An agent asks for anything it may have missed at startup and after a failed poll.
 func TestLinkMissed(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -444,7 +444,7 @@ func TestLinkMissed(t *testing.T) {
 		}
 		return polls >= 2
 	})
-	p.until("it has asked in vain, and again", func() bool {
+	p.until("a poll has failed and been retried", func() bool {
 		if len(p.asked) > asked {
 			p.refusal = nil
 		}

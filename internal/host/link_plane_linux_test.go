@@ -29,8 +29,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// A linkPlane speaks the control plane's half of the link, over TLS with a CA of
-// its own, and does as the test says.
+// A linkPlane is a fake control plane that serves the link API over TLS with its own
+// CA.
 type linkPlane struct {
 	*httptest.Server
 	t      *testing.T
@@ -39,21 +39,21 @@ type linkPlane struct {
 	caPEM  string
 	mu     sync.Mutex
 	issued int64
-	life   time.Duration // of the certificates it signs
+	life   time.Duration // lifetime of issued certificates
 
 	declaration *resource.Declaration
 	orders      []api.CommandKind
 	refusal     *api.Problem
-	last        int64 // the generation with whose delivery it is cut off
+	last        int64 // the agent is cut off once this generation is delivered
 	reports     []resource.Report
 	owned       []resource.Owned
 	profile     api.Profile
 	hardware    api.Hardware
-	health      [][]api.PlacementHealth // each time that it was said
-	asked       []string                // path and how the caller proved who it is
+	health      [][]api.PlacementHealth // every health report received
+	asked       []string                // path and authentication method of each request
 	polls       []api.LinkPoll
-	from        []string // path and connection
-	onOwned     func()   // when it is asked for the mirror
+	from        []string // path and remote address of each request
+	onOwned     func()   // called when the mirror is requested
 }
 
 func newLinkPlane(t *testing.T) *linkPlane {
@@ -94,7 +94,8 @@ func (p *linkPlane) start(addr string) {
 	p.StartTLS()
 }
 
-// caller is "key", "certificate" or "lapsed certificate".
+// caller returns how a request authenticated, such as "key", "certificate" or "lapsed
+// certificate".
 func (p *linkPlane) caller(r *http.Request) string {
 	if len(r.TLS.PeerCertificates) > 0 {
 		c := r.TLS.PeerCertificates[0]
@@ -160,8 +161,8 @@ type ownedList struct {
 
 var loopback = []net.IP{net.IPv4(127, 0, 0, 1)}
 
-// listen takes an address, also one that was just left: a child that was forked then
-// has the old listener until it runs its program.
+// listen listens on addr, retrying if it was only just closed. A forked child holds the
+// old listener until it calls exec.
 func listen(t *testing.T, addr string) net.Listener {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
@@ -207,7 +208,7 @@ func (p *linkPlane) next(q api.LinkPoll) api.LinkResponse {
 	return a
 }
 
-// declare tells the node what to be.
+// declare sets the node's declaration.
 func (p *linkPlane) declare(b *bench, generation int64, text string) {
 	p.t.Helper()
 	d, err := resource.Parse("test", []byte(b.fill(text)))
@@ -220,7 +221,7 @@ func (p *linkPlane) declare(b *bench, generation int64, text string) {
 	p.declaration = &d
 }
 
-// until waits for something to be so.
+// waitUntil waits for a condition.
 func (p *linkPlane) until(what string, so func() bool) {
 	p.t.Helper()
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
@@ -233,12 +234,12 @@ func (p *linkPlane) until(what string, so func() bool) {
 		if time.Now().After(end) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			p.t.Fatalf("waited in vain until %s; asked %q, reports %+v", what, p.asked, p.reports)
+			p.t.Fatalf("timed out waiting until %s; requests %q, reports %+v", what, p.asked, p.reports)
 		}
 	}
 }
 
-// reported waits for a report of that generation, trigger and outcome.
+// awaitReport waits for a report with this generation, trigger and outcome.
 func (p *linkPlane) reported(generation int64, trigger string, outcome resource.Outcome) resource.Report {
 	p.t.Helper()
 	var got resource.Report
@@ -275,7 +276,7 @@ func (b *bench) start(p *linkPlane) *process {
 	return r
 }
 
-// stop ends it and tells what it said.
+// stop stops the agent and returns its exit status and output.
 func (r *process) stop() (int, string) {
 	r.end()
 	code := <-r.done

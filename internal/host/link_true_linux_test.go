@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/control"
 )
 
-// A truePlane is a real control plane, with its first operator.
+// A realPlane is a real control plane with a logged-in administrator.
 type truePlane struct {
 	*control.Control
 	*testing.T
@@ -56,7 +56,7 @@ func newTruePlaneAt(t *testing.T, listen string, now func() time.Time) *truePlan
 	return &truePlane{c, t, anyone.WithToken(tok.Token)}
 }
 
-// token issues one, for a node when that is named.
+// issueToken issues an enrollment token, for a specific node if as is set.
 func (p *truePlane) token(as string) string {
 	p.Helper()
 	issued, err := p.admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: as})
@@ -66,14 +66,14 @@ func (p *truePlane) token(as string) string {
 	return issued.Token
 }
 
-// enrol runs the command with a token on its standard input.
+// enroll runs the enrol command with a token on standard input.
 func (b *bench) enrol(token string, more ...string) (int, string) {
 	var out bytes.Buffer
 	code := command(b.t.Context(), append([]string{"enrol", "--token", "-", "--state", b.state, "--uuid", machine}, more...), strings.NewReader(token), &out, &out)
 	return code, out.String()
 }
 
-// node lets the machine in and tells which node it is.
+// enrollNode enrolls the machine and returns its node ID.
 func (p *truePlane) node(b *bench) string {
 	p.Helper()
 	if code, out := b.enrol(p.token("")); code != 0 {
@@ -82,7 +82,7 @@ func (p *truePlane) node(b *bench) string {
 	return p.live()
 }
 
-// live is the one node that is not decommissioned.
+// activeNode returns the only node that is not decommissioned, or "".
 func (p *truePlane) live() (id string) {
 	p.Helper()
 	nodes, err := p.admin.Nodes(p.Context())
@@ -101,7 +101,7 @@ func (p *truePlane) live() (id string) {
 	return id
 }
 
-// declare tells a node what to be.
+// declare sets a node's declaration.
 func (p *truePlane) declare(b *bench, id, text string) {
 	p.Helper()
 	d, err := resource.Parse("test", []byte(b.fill(text)))
@@ -113,18 +113,18 @@ func (p *truePlane) declare(b *bench, id, text string) {
 	}
 }
 
-// until waits for something to be so, and else shows what the host said.
+// waitUntil waits for a condition, and shows the agent's output on timeout.
 func (r *process) until(t *testing.T, what string, so func() bool) {
 	t.Helper()
 	for end := time.Now().Add(40 * time.Second); !so(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			_, text := r.stop()
-			t.Fatalf("waited in vain until %s: %s", what, text)
+			t.Fatalf("timed out waiting until %s: %s", what, text)
 		}
 	}
 }
 
-// reported waits for the report of a generation.
+// awaitReport waits for the report of a generation.
 func (p *truePlane) reported(r *process, id string, generation int64, trigger string) (got api.NodeReport) {
 	p.Helper()
 	r.until(p.T, fmt.Sprintf("generation %d is reported, by %s", generation, trigger), func() bool {
@@ -135,7 +135,7 @@ func (p *truePlane) reported(r *process, id string, generation int64, trigger st
 	return got
 }
 
-// With a real control plane: a token, a declaration, its removal.
+// This test enrolls with a real control plane, applies a declaration and removes it.
 func TestLinkForTrue(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -145,7 +145,7 @@ func TestLinkForTrue(t *testing.T) {
 	if n := p.reported(r, id, 1, ""); n.Report.Outcome != resource.OutcomeChanged {
 		t.Errorf("%+v", n.Report)
 	}
-	r.until(t, "it is mirrored", func() bool {
+	r.until(t, "the ledger is mirrored", func() bool {
 		n, err := p.admin.NodeOwned(t.Context(), id)
 		return err == nil && len(n.Owned) == 1 && !n.Owned[0].Begun
 	})
@@ -153,9 +153,9 @@ func TestLinkForTrue(t *testing.T) {
 	r.until(t, "it is removed", func() bool { return b.motd() == "" })
 }
 
-// The disk with the host's state is lost. Let in again as the same node, the
-// machine learns from its control plane what it owned, and removes what was
-// declared no longer while it was away; what has changed meanwhile stays.
+// The agent's state directory is lost. After re-enrolling as the same node, the agent
+// recovers its ledger from the control plane and removes what was undeclared in the
+// meantime. Resources that were changed externally stay.
 func TestLostStoreForTrue(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -164,7 +164,7 @@ func TestLostStoreForTrue(t *testing.T) {
 	p.declare(b, id, `resources: [{file: {path: DIR/motd, content: "one\n", OWNED}}, {file: {path: DIR/theirs, content: "ours\n", OWNED}}]`)
 	r := b.start(nil)
 	p.reported(r, id, 1, "")
-	r.until(t, "it is mirrored", func() bool {
+	r.until(t, "the ledger is mirrored", func() bool {
 		n, err := p.admin.NodeOwned(t.Context(), id)
 		return err == nil && len(n.Owned) == 2 && !n.Owned[0].Begun && !n.Owned[1].Begun
 	})
@@ -184,20 +184,20 @@ func TestLostStoreForTrue(t *testing.T) {
 	r = b.start(nil)
 	n := p.reported(r, id, 2, "")
 	_, text := r.stop()
-	t.Logf("the host said:\n%s", text)
-	t.Logf("the control plane heard:\n%s", n.Report.Briefing().Text())
-	if !strings.Contains(text, "knew of 2 resources, and 1 are as they were left") {
-		t.Error("it does not say what it has back")
+	t.Logf("agent output:\n%s", text)
+	t.Logf("briefing on the control plane:\n%s", n.Report.Briefing().Text())
+	if !strings.Contains(text, "lists 2 resources, of which 1 were recovered") {
+		t.Error("the recovery was not logged")
 	}
 	if b.motd() != "" {
-		t.Error("what it had made was not removed")
+		t.Error("the managed file was not removed")
 	}
 	if left, _ := os.ReadFile(theirs); string(left) != "theirs\n" {
-		t.Errorf("what somebody else made by now is %q", left)
+		t.Errorf("the externally changed file contains %q", left)
 	}
 	if *update && !t.Failed() {
-		owned = strings.Replace(owned, strings.Repeat(" ", len(b.dir)-len("/srv")), "", 1) // the heading was as wide as the path
-		text = regexp.MustCompile(`(?m)^time=.*a disk cannot be read.*\n`).ReplaceAllString(text, "")
+		owned = strings.Replace(owned, strings.Repeat(" ", len(b.dir)-len("/srv")), "", 1) // the heading was padded to the temporary path's width
+		text = regexp.MustCompile(`(?m)^time=.*cannot read disk.*\n`).ReplaceAllString(text, "")
 		page := strings.NewReplacer(b.state, stateDir, b.dir, "/srv", "DIR", "/srv").Replace(fmt.Sprintf(strings.ReplaceAll(lostStorePage, "'", "`"), owned, out, text, n.Report.Briefing().Text()))
 		if err := os.WriteFile("../../docs/lost-store.md", []byte(page), 0o644); err != nil {
 			t.Fatal(err)
@@ -205,30 +205,31 @@ func TestLostStoreForTrue(t *testing.T) {
 	}
 }
 
-const lostStorePage = `# A lost store
+const lostStorePage = `# Recovering a lost state directory
 
-What a real host and a real control plane said, in one process; temporary directories
-are given plain names, and warnings of disks that the test may not open are left out.
-It is recorded anew by
-'go test ./cmd/muster-host -run LostStoreForTrue -update'.
+This is the output of a real agent and a real control plane, run in one process.
+Temporary directories have been given plain names, and warnings about disks that the
+test may not open are omitted. To record it again, run
+'go test ./internal/host -run TestLostStoreWithControlPlane -update'.
 
-The host has made two files:
+The agent has created two files:
 
 '''text
 # muster-host owned
 %s'''
 
-Then its state directory is lost, with its identity. While it is away, somebody writes
-something else to '/srv/theirs', and both files are declared no longer. The machine is
-let in as the node that it was, with a token of 'muster token issue --as NODE':
+Then its state directory is lost, including its identity. While the machine is
+disconnected, someone overwrites '/srv/theirs', and both files are removed from the
+declaration. The machine re-enrolls as the same node, with a token from
+'muster token issue --as NODE':
 
 '''text
 # muster-host enrol --token -
 %s# muster-host run
 %s'''
 
-What was still as the host had left it is removed; the other file stays. The control
-plane has this briefing:
+The agent removes the file that was unchanged, and leaves the other one. The control
+plane shows this briefing:
 
 '''text
 %s'''

@@ -29,7 +29,7 @@ func profile(_ context.Context, e *env) error {
 	})
 }
 
-// sysinfo is what this machine says of itself, disks included.
+// collectFacts returns this machine's facts, including its disks.
 func sysinfo(e *env) (inventory.Facts, error) {
 	f, err := e.machine.Facts()
 	if err != nil {
@@ -81,7 +81,7 @@ func printDisks(w io.Writer, disks []api.Disk) {
 	for _, d := range disks {
 		fmt.Fprintf(w, "disk     %s  %.1f GB  %s\n", d.Path, float64(d.Size)/1e9, d.Describe())
 		if d.Identity() == "" {
-			fmt.Fprintf(w, "           it could not be recognised again: no WWN, no serial number\n")
+			fmt.Fprintf(w, "           no stable identity: no WWN or serial number\n")
 		}
 		for _, c := range d.Contents {
 			stamp := ""

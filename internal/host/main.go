@@ -1,8 +1,8 @@
-// Package host is muster-host, the root process of every machine of a fleet. In the
-// initrd of a platform image it is init, too.
+// Package host implements the commands of muster-host, the agent that runs as root on
+// every machine in a fleet. In the initrd of an image it also acts as init.
 //
-// It decides nothing that package host does not, and must never run what comes
-// over the link, nor import the control plane's side, SQL or HTML.
+// Decisions belong in package agent. This package must never execute commands received
+// over the link, and must not import control plane, SQL or HTML code.
 package host
 
 import (
@@ -25,36 +25,36 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// Exit statuses, beside 0 and those of a setup.
+// Exit statuses, in addition to 0 and those of a setup.
 const (
 	exitFailed      = 1
 	exitUsage       = 2
-	exitNotApproved = 3 // register: nobody approved the code in time
-	exitIncomplete  = 4 // apply: something was kept as it is, or could not be told
-	exitLived       = 6 // run: another one runs on this state directory
-	// run --boot: the first process is to go on in the node's root file system.
+	exitNotApproved = 3 // register: the claim code was not approved in time
+	exitIncomplete  = 4 // apply: a resource was kept as it is, or its state is unknown
+	exitLived       = 6 // run: another agent is using this state directory
+	// run --boot: PID 1 should switch to the node's root file system.
 	exitRootReady status = 5
 )
 
 const usage = `usage: muster-host COMMAND [flags]
 
-  profile    what this machine's system is made of
-  inventory  what this machine is: firmware, NICs, disks
-  survey     its disks and what is on them, read-only
-  version    of this program
-  register   ask a control plane to let this machine in, by a code that is shown
-  enrol      let this machine in by an enrolment token
-  run        live as a node of the fleet (started by init or a service manager)
-  ticket     check a ticket that somebody presents to this machine
+  profile    show the operating system and its tools
+  inventory  show the hardware: firmware, NICs, disks
+  survey     show the disks and their contents (read-only)
+  version    show the version of this program
+  register   enroll this machine with a claim code that an operator approves
+  enrol      enroll this machine with an enrollment token
+  run        run the agent (started by init or a service manager)
+  ticket     verify a ticket presented to this machine
 ` + systemUsage + `
-muster-host COMMAND -h says more of a command.
+Run muster-host COMMAND -h for details.
 `
 
 func Main() {
 	if os.Getpid() == 1 || filepath.Base(os.Args[0]) == "init" {
 		fatal(initrd())
 	}
-	if os.Getenv("PATH") == "" { // a script from the bus has only what it was sent
+	if os.Getenv("PATH") == "" { // a script from the boot bus has only the environment it was sent
 		os.Setenv("PATH", toolPath)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -63,7 +63,8 @@ func Main() {
 	os.Exit(code)
 }
 
-// commands take their own flags; each returns its error or an exit status.
+// commands maps names to commands. Each parses its own flags and returns an error or an
+// exit status.
 var commands = map[string]func(ctx context.Context, e *env) error{
 	"profile":   profile,
 	"inventory": facts,
@@ -75,7 +76,7 @@ var commands = map[string]func(ctx context.Context, e *env) error{
 	"ticket":    checkTicket,
 }
 
-// An env is what a command works with.
+// An env holds a command's arguments, standard streams and machine.
 type env struct {
 	args     []string
 	in       io.Reader
@@ -84,12 +85,13 @@ type env struct {
 	output   string // json or text
 }
 
-// status is an error that has said what it had to, and ends with a status.
+// An exitStatus is an error that only sets the exit status. Any message has already
+// been printed.
 type status int
 
 func (s status) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
-// An exit is an error that ends the program with a status of its own.
+// An exitError is an error to print, with a specific exit status.
 type exit struct {
 	status int
 	error
@@ -101,7 +103,7 @@ func command(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	return commandOn(ctx, newMachine, args, in, out, errOut)
 }
 
-// commandOn runs a command on the machine that make makes.
+// runCommandOn runs a command on the machine returned by make.
 func commandOn(ctx context.Context, make func(*slog.Logger) system, args []string, in io.Reader, out, errOut io.Writer) int {
 	if len(args) == 0 || args[0] == "help" || args[0] == "-h" || args[0] == "--help" {
 		fmt.Fprint(out, usage)
@@ -112,7 +114,7 @@ func commandOn(ctx context.Context, make func(*slog.Logger) system, args []strin
 		do = systemCommands[args[0]]
 	}
 	if do == nil {
-		fmt.Fprintf(errOut, "muster-host: there is no command %q%s; `muster-host help` lists what there is\n", args[0], meant(args[0]))
+		fmt.Fprintf(errOut, "muster-host: unknown command %q%s; run `muster-host help` for a list\n", args[0], meant(args[0]))
 		return exitUsage
 	}
 	log := slog.New(slog.NewTextHandler(errOut, &slog.HandlerOptions{Level: slog.LevelInfo}))
@@ -134,7 +136,7 @@ func commandOn(ctx context.Context, make func(*slog.Logger) system, args []strin
 	return exitFailed
 }
 
-// meant asks whether a word is a command cut short, or with more to it.
+// suggestCommand suggests a command of which word is a prefix or an extension.
 func meant(word string) string {
 	for _, name := range append(slices.Sorted(maps.Keys(commands)), slices.Sorted(maps.Keys(systemCommands))...) {
 		if strings.HasPrefix(name, word) || strings.HasPrefix(word, name) {
@@ -144,13 +146,14 @@ func meant(word string) string {
 	return ""
 }
 
-// flags parses a command's flags; more adds to the usual one.
+// parseFlags parses the flags of a command without arguments. more defines flags in
+// addition to --output.
 func (e *env) flags(name string, more func(*flag.FlagSet)) error {
 	_, err := e.flagsAndArgs(name, "", 0, more)
 	return err
 }
 
-// parse reads flags that stand before or behind the arguments.
+// parseInterspersed parses flags that come before or after the arguments.
 func parse(f *flag.FlagSet, in []string) (args []string, err error) {
 	for {
 		if err := f.Parse(in); err != nil {
@@ -163,7 +166,7 @@ func parse(f *flag.FlagSet, in []string) (args []string, err error) {
 	}
 }
 
-// flagsAndArgs parses the flags of a command that takes that many arguments.
+// flagsAndArgs parses the flags of a command that takes count arguments.
 func (e *env) flagsAndArgs(name, what string, count int, more func(*flag.FlagSet)) ([]string, error) {
 	f := flag.NewFlagSet("muster-host "+name, flag.ContinueOnError)
 	f.SetOutput(e.err)
@@ -177,21 +180,21 @@ func (e *env) flagsAndArgs(name, what string, count int, more func(*flag.FlagSet
 	case errors.Is(err, flag.ErrHelp):
 		return nil, err
 	case err != nil:
-		return nil, status(exitUsage) // it was said already
+		return nil, status(exitUsage) // the flag package has printed the error
 	case len(args) > count:
-		fmt.Fprintf(e.err, "muster-host %s: what is %q?\n", name, args[count])
+		fmt.Fprintf(e.err, "muster-host %s: unexpected argument %q\n", name, args[count])
 		return nil, status(exitUsage)
 	case len(args) < count:
-		fmt.Fprintf(e.err, "muster-host %s: which %s?\n", name, what)
+		fmt.Fprintf(e.err, "muster-host %s: missing %s\n", name, what)
 		return nil, status(exitUsage)
 	case e.output != "text" && e.output != "json":
-		fmt.Fprintf(e.err, "muster-host %s: --output is text or json, not %q\n", name, e.output)
+		fmt.Fprintf(e.err, "muster-host %s: --output must be text or json, not %q\n", name, e.output)
 		return nil, status(exitUsage)
 	}
 	return args, nil
 }
 
-// print writes v as JSON, or by text.
+// print writes v as JSON or calls text, depending on --output.
 func (e *env) print(v any, text func(io.Writer)) error {
 	if e.output == "text" {
 		text(e.out)
@@ -205,7 +208,7 @@ func (e *env) print(v any, text func(io.Writer)) error {
 	return err
 }
 
-// say tells a person at the screen what happens.
+// logf prints a progress message.
 func (e *env) say(format string, args ...any) {
 	fmt.Fprintf(e.out, "muster-host: "+format+"\n", args...)
 }

@@ -27,32 +27,32 @@ func TestCommandLine(t *testing.T) {
 	}{
 		{nil, 0, "usage: muster-host"},
 		{[]string{"help"}, 0, "register"},
-		{[]string{"wipe"}, exitUsage, `no command "wipe"`},
-		{[]string{"enroll"}, exitUsage, `no command "enroll": did you mean enrol?`},
+		{[]string{"wipe"}, exitUsage, `unknown command "wipe"`},
+		{[]string{"enroll"}, exitUsage, `unknown command "enroll": did you mean enrol?`},
 		{[]string{"brief"}, exitUsage, "did you mean briefing?"},
 		{[]string{"version"}, 0, "muster-host unknown"},
 		{[]string{"version", "--output", "json"}, 0, `"capability": 7`},
 		{[]string{"version", "--output", "xml"}, exitUsage, "text or json"},
-		{[]string{"version", "now"}, exitUsage, `what is "now"`},
+		{[]string{"version", "now"}, exitUsage, `unexpected argument "now"`},
 		{[]string{"version", "--loud"}, exitUsage, "loud"},
 		{[]string{"profile"}, 0, "architecture"},
 		{[]string{"run", "--state", "/dev/null"}, exitFailed, "not a directory"},
 		{[]string{"register", "--url", "https://127.0.0.1:1"}, exitUsage, "one of --ca-fingerprint and --ca"},
-		{[]string{"setup"}, exitFailed, "MUSTER-SETUP-FAILED the order cannot be read"},
+		{[]string{"setup"}, exitFailed, "MUSTER-SETUP-FAILED cannot read the setup order"},
 	} {
 		var out bytes.Buffer
 		if code := command(context.Background(), c.args, strings.NewReader(""), &out, &out); code != c.code || !strings.Contains(out.String(), c.want) {
-			t.Errorf("%q: status %d, want %d with %q; it said\n%s", c.args, code, c.code, c.want, out.String())
+			t.Errorf("%q: status %d, want %d with %q; output:\n%s", c.args, code, c.code, c.want, out.String())
 		}
 	}
 }
 
-// A controlPlane answers the claim-code door and a node's calls.
+// A controlPlane is a fake that serves claim-code enrollment and heartbeats.
 type controlPlane struct {
 	*httptest.Server
 	ca    string
 	asked []string
-	reply map[string]any // by path; a *api.Problem is an error
+	reply map[string]any // keyed by path; a *api.Problem is sent as an error
 }
 
 func newControlPlane(t *testing.T) *controlPlane {
@@ -97,7 +97,7 @@ func TestRegister(t *testing.T) {
 	file := filepath.Join(state, "credential")
 	cred, err := credential.Load(file)
 	if err != nil || cred.APIKey != "mus_planted" || cred.URL != c.URL || cred.CA != c.ca || cred.ServerUUID != machine {
-		t.Errorf("kept %+v, %v", cred, err)
+		t.Errorf("stored %+v, %v", cred, err)
 	}
 	st, _ := os.Stat(file)
 	_, err = os.Lstat(filepath.Join(state, "claim-code"))
@@ -105,7 +105,7 @@ func TestRegister(t *testing.T) {
 		t.Errorf("%v has mode %v; the code must be gone: %v", file, st.Mode(), err)
 	}
 	out.Reset()
-	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "has a credential already") {
+	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "already has a credential") {
 		t.Errorf("a second time: %d %s", code, out.String())
 	}
 }
@@ -115,12 +115,12 @@ func TestRegisterTrustsNobodyElse(t *testing.T) {
 	var out bytes.Buffer
 	args := []string{"register", "--url", c.URL, "--ca-fingerprint", strings.Repeat("00", 32), "--state", t.TempDir(), "--uuid", machine}
 	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || len(c.asked) > 0 {
-		t.Errorf("status %d; a stranger was asked %q", code, c.asked)
+		t.Errorf("status %d; an untrusted server received %q", code, c.asked)
 	}
 	c.reply["/v1/version"] = api.Version{CA: "none"}
 	args[4] = c.fingerprint()
 	out.Reset()
-	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "does not hand out a CA") {
+	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "has no CA with the fingerprint") {
 		t.Errorf("status %d: %s", code, out.String())
 	}
 }
@@ -135,7 +135,7 @@ func TestRegisterIsRefused(t *testing.T) {
 	}
 }
 
-// A writer that ends a run when it has said something.
+// A cancelOnOutput is a writer that cancels a run once its output contains word.
 type until struct {
 	bytes.Buffer
 	word string
@@ -149,8 +149,8 @@ func (u *until) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// The root process of every machine stays small, and carries nothing of the
-// control plane.
+// The agent runs as root on every machine, so it must stay small and link no control
+// plane code.
 func TestStaysSmall(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds the program")
@@ -178,6 +178,6 @@ func TestStaysSmall(t *testing.T) {
 	st, _ := os.Stat(file)
 	t.Logf("%.2f MB", float64(st.Size())/1e6)
 	if st.Size() > 10_000_000 {
-		t.Errorf("it has %d bytes: what came in?", st.Size())
+		t.Errorf("the binary has %d bytes; check for new dependencies", st.Size())
 	}
 }

@@ -2,8 +2,9 @@ package host
 
 import "muster.internal/api/resource"
 
-// applyMoving applies, and moves the state off a disk that is to go. The one report says
-// all that was done, and why the state is still on a disk.
+// applyAndMoveState runs an apply, and moves the agent's state off a disk that is being
+// removed. It returns one report for all the work, including why the state could not be
+// moved.
 func (l *link) applyMoving(m stateMover, apply func(*store) (resource.Report, error)) (r resource.Report, err error) {
 	leaves := ""
 	once := func(s *store) (err error) {
@@ -13,7 +14,7 @@ func (l *link) applyMoving(m stateMover, apply func(*store) (resource.Report, er
 	}
 	disk, why := m.EraseOldState(l.dir)
 	if why != nil {
-		l.e.say("%v", why) // the report may reach nobody
+		l.e.say("%v", why) // log it too, since the report may never be delivered
 	}
 	if err = l.with(once); err != nil || why == nil && leaves == "" {
 		return r, err
@@ -24,9 +25,9 @@ func (l *link) applyMoving(m stateMover, apply func(*store) (resource.Report, er
 	if why != nil {
 		r.Fail(resource.NewRef(resource.KindDisk, disk), why.Error())
 	} else {
-		l.e.say("the host's own state (%s) was moved off the disk at %s, to the file system below", l.dir, disk)
+		l.e.say("moved the agent's state (%s) from the disk at %s to the file system below it", l.dir, disk)
 		first := r
-		err = l.with(once) // now the disk can go
+		err = l.with(once) // the disk can now be removed
 		if r = first.Then(r); err != nil {
 			return r, err
 		}
@@ -34,8 +35,8 @@ func (l *link) applyMoving(m stateMover, apply func(*store) (resource.Report, er
 	return r, l.with(func(s *store) error { return s.keepReport(l.e, r) })
 }
 
-// moveState lets go of the state directory for a move, since its lock keeps the disk
-// busy. A host that does not get it back ends.
+// moveState releases the run lock during the move, because the lock keeps the disk
+// busy. The agent exits if it cannot take the lock again.
 func (l *link) moveState(m stateMover, disk string) error {
 	l.end()
 	why := m.MoveState(l.dir, disk)

@@ -56,7 +56,7 @@ func TestAMoveIsReported(t *testing.T) {
 		l.end()
 		if want == "" {
 			if !errors.Is(err, state.ErrLived) || !stopped || applies != 1 {
-				t.Errorf("beside another host: %v, stopped %v, %d applies", err, stopped, applies)
+				t.Errorf("with another agent running: %v, stopped %v, %d applies", err, stopped, applies)
 			}
 			continue
 		}
@@ -65,7 +65,7 @@ func TestAMoveIsReported(t *testing.T) {
 			got += fmt.Sprintf("; %s %s%s", line.Ref, line.Did, line.Reason)
 		}
 		if got != want || err != nil || stopped {
-			t.Errorf("%s, %v; not %s", got, err, want)
+			t.Errorf("got %s, %v; want %s", got, err, want)
 		}
 	}
 }
@@ -76,7 +76,7 @@ func TestAHostDoesNotLiveByHalfACopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	cancel() // one that starts ends well at once
+	cancel() // an agent that did start would exit cleanly at once
 	if code := command(ctx, []string{"run", "--state", dir}, nil, out, out); code == 0 || !strings.Contains(out.String(), "unfinished copy") {
 		t.Errorf("%d: %s", code, out)
 	}

@@ -13,7 +13,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// older builds a muster-host that knows no directories, and of files no secrets.
+// buildOlderAgent builds a muster-host that supports neither directories nor secret
+// files.
 func older(t *testing.T) (program string) {
 	t.Helper()
 	dir, replaced := t.TempDir(), map[string]string{}
@@ -56,9 +57,9 @@ func older(t *testing.T) (program string) {
 	return program
 }
 
-// With a real control plane and an older host, which applies what it knows, says
-// what it does not, and removes nothing that this may stand for. The version
-// that comes after it goes on from there, without being told again.
+// An older agent applies what it understands, reports what it does not, and removes
+// nothing that an unknown resource might replace. A newer version then completes the
+// work without a new declaration.
 func TestAnOlderHostForReal(t *testing.T) {
 	needReal(t)
 	program := older(t)
@@ -88,11 +89,11 @@ func TestAnOlderHostForReal(t *testing.T) {
 	for _, l := range got.Lines {
 		text += strings.ReplaceAll(l.Text(), b.dir, "DIR")
 	}
-	if want := `kept     file:DIR/gone: it is declared no longer, but directory:DIR/d may stand for it, which this version of muster-host does not know; it is looked at again by one that does
+	if want := `kept     file:DIR/gone: no longer declared, but it may have been replaced by directory:DIR/d, which this version of muster-host does not understand; a newer version will check again
 changed  file:DIR/motd  created
-failed   file:DIR/key: this version of muster-host does not know the field "secret"; update it
-failed   directory:DIR/d: this version of muster-host does not know the kind "directory"; update it
-unknown  file:DIR/d/in: not tried: it depends on directory:DIR/d, which did not work
+failed   file:DIR/key: this version of muster-host does not support the field "secret"; update it
+failed   directory:DIR/d: this version of muster-host does not support the kind "directory"; update it
+unknown  file:DIR/d/in: skipped: dependency directory:DIR/d failed
 `; text != want || got.Outcome != resource.OutcomeFailed {
 		t.Errorf("%s: %s", got.Outcome, text)
 	}
@@ -107,7 +108,7 @@ unknown  file:DIR/d/in: not tried: it depends on directory:DIR/d, which did not 
 		t.Error(err)
 	}
 	now := b.start(nil)
-	now.until(t, "the newer version has made it so", func() bool {
+	now.until(t, "the newer version has applied it", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Generation == 2 && n.Report.Version == api.Build && n.Report.Outcome == resource.OutcomeChanged
 	})

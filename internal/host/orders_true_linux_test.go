@@ -22,7 +22,7 @@ func (p *truePlane) order(id string, kind api.CommandKind) {
 	}
 }
 
-// done tells whether its host has done what it was asked for.
+// commandsDone reports whether the node has no pending commands.
 func (p *truePlane) done(id string) bool {
 	d, err := p.admin.Node(p.Context(), id)
 	return err == nil && len(d.Commands) == 0
@@ -41,8 +41,8 @@ func (b *bench) credential() (string, credential.Identity) {
 	return c.APIKey, id
 }
 
-// Asked for a report, a host looks again, and what it says is kept although it
-// is what it said before.
+// A report command causes a new apply. Its report is stored even if it is identical to
+// the previous one.
 func TestReportNowForTrue(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -62,8 +62,8 @@ func TestReportNowForTrue(t *testing.T) {
 	}
 }
 
-// A host makes a new key pair; what was there before is dead once the new was
-// used, and the host goes on.
+// A rekey creates a new key pair. The old credentials are revoked once the new ones are
+// used, and the agent keeps working.
 func TestRekeyForTrue(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -79,7 +79,7 @@ func TestRekeyForTrue(t *testing.T) {
 	_, text := r.stop()
 	now, is := b.credential()
 	if now == key || is.Key.Equal(was.Key) || is.NodeID() != id || strings.Contains(text, now) {
-		t.Errorf("another key %v, another pair %v, node %s; it said %s", now != key, !is.Key.Equal(was.Key), is.NodeID(), text)
+		t.Errorf("new key %v, new pair %v, node %s; output: %s", now != key, !is.Key.Equal(was.Key), is.NodeID(), text)
 	}
 	old, err := client.New(p.URL(), "", client.Trust{CA: p.CA(), Pair: was.TLS()})
 	if err != nil {
@@ -97,8 +97,8 @@ func TestRekeyForTrue(t *testing.T) {
 	}
 }
 
-// However far a rekeying came when the machine lost power, it goes on from there
-// or begins anew, and the host is linked in the end.
+// After a power loss at any stage of a rekey, the agent resumes or restarts it and ends
+// up connected.
 func TestRekeyCutShort(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -108,15 +108,15 @@ func TestRekeyCutShort(t *testing.T) {
 	r.stop()
 	for name, cut := range map[string]func(next, line *client.Client, key string){
 		"the next key was made and its answer lost": func(_, _ *client.Client, _ string) {},
-		"it was kept":                     func(_, _ *client.Client, key string) { b.keep(key) },
-		"it was used, and nothing stored": func(next, _ *client.Client, key string) { b.keep(key); b.sign(next) },
+		"the next key was stored":                   func(_, _ *client.Client, key string) { b.keep(key) },
+		"it was used, and nothing stored":           func(next, _ *client.Client, key string) { b.keep(key); b.sign(next) },
 		"the certificate was stored, and not the key": func(next, _ *client.Client, key string) {
 			b.keep(key)
 			if err := b.sign(next).Store(identityFile(b.state)); err != nil {
 				t.Fatal(err)
 			}
 		},
-		"one that was kept is overtaken": func(_, line *client.Client, key string) {
+		"the stored key was superseded": func(_, line *client.Client, key string) {
 			b.keep(key)
 			if _, err := line.LinkKey(t.Context()); err != nil {
 				t.Fatal(err)
@@ -139,7 +139,7 @@ func TestRekeyCutShort(t *testing.T) {
 			r := b.start(nil)
 			r.until(t, "it has another key pair", func() bool { return p.done(id) })
 			p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", name))
-			r.until(t, "it is told something", func() bool { return b.motd() == name+"\n" })
+			r.until(t, "a declaration is applied", func() bool { return b.motd() == name+"\n" })
 			r.stop()
 			if now, is := b.credential(); now == before || is.Key.Equal(was.Key) {
 				t.Error("the key is the same")
@@ -148,7 +148,7 @@ func TestRekeyCutShort(t *testing.T) {
 	}
 }
 
-// keep is what a host does with its next key first.
+// storeNextKey performs the first step of a rekey.
 func (b *bench) keep(key string) {
 	b.t.Helper()
 	c, err := credential.Load(credentialFile(b.state))
@@ -161,7 +161,7 @@ func (b *bench) keep(key string) {
 	}
 }
 
-// sign has a new key pair signed.
+// signNewIdentity creates a key pair and gets a certificate for it.
 func (b *bench) sign(by *client.Client) credential.Identity {
 	b.t.Helper()
 	id, err := credential.NewIdentity()
@@ -182,9 +182,9 @@ func (b *bench) sign(by *client.Client) credential.Identity {
 	return id
 }
 
-// A retired host gives up what it was told to be, keeps what was made on the
-// machine itself, says so, and is hosted again; the node is decommissioned. One
-// that is away does it when it is back.
+// A retired agent removes its declared resources, keeps its local ones, reports that,
+// and waits for a new credential. The node is decommissioned. A disconnected agent does
+// this when it reconnects.
 func TestRetireForTrue(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -197,7 +197,7 @@ func TestRetireForTrue(t *testing.T) {
 	r := b.start(nil)
 	p.reported(r, id, 1, "")
 	r.stop()
-	p.order(id, api.CommandRetire) // it is away, though its last poll may still be told
+	p.order(id, api.CommandRetire) // the agent is stopped, though its last poll may still receive the command
 	if d, err := p.admin.Node(t.Context(), id); err != nil || len(d.Commands) != 1 || d.Policy != api.PolicyGracefulRemove {
 		t.Fatalf("%+v, %v", d, err)
 	}
@@ -212,18 +212,17 @@ func TestRetireForTrue(t *testing.T) {
 	}
 	r.until(t, "it is decommissioned", func() bool { return p.live() == "" })
 	if _, text := r.stop(); !strings.Contains(text, "was retired") || !strings.Contains(text, "hosted:") {
-		t.Errorf("it said %s", text)
+		t.Errorf("output: %s", text)
 	}
 	if code, out := b.run("", "owned"); code != 0 || !strings.Contains(out, "own") {
 		t.Errorf("%d %s", code, out)
 	}
 	if _, err := p.admin.TransitionNode(t.Context(), id, lifecycle.Resume); !api.IsCode(err, api.CodeConflict) {
-		t.Errorf("it can be taken back: %v", err)
+		t.Errorf("the retirement could be canceled: %v", err)
 	}
 }
 
-// What keeps a host from giving everything up is reported, and it is retired
-// once that is over.
+// An obstacle to retirement is reported, and the retirement completes once it is gone.
 func TestRetireWithSomethingInTheWay(t *testing.T) {
 	t.Parallel()
 	p, b := newTruePlane(t, nil), newBench(t)
@@ -242,7 +241,7 @@ func TestRetireWithSomethingInTheWay(t *testing.T) {
 	if n := p.reported(r, id, 1, resource.TriggerRetire); n.Report.Outcome != resource.OutcomeFailed || p.done(id) {
 		t.Errorf("%+v", n.Report)
 	}
-	r.stop() // and it is there again, as at a restart
+	r.stop() // restarted below, as after a reboot
 	immutable("-")
 	start := time.Now()
 	r = b.start(nil)

@@ -16,11 +16,11 @@ import (
 	"muster.internal/internal/host/linux"
 )
 
-// owned lists what the host answers for.
+// ownedCommand lists the resources that the agent manages.
 func owned(_ context.Context, e *env) error {
 	dir := stateDir
 	if err := e.flags("owned", func(f *flag.FlagSet) {
-		f.StringVar(&dir, "state", stateDir, "the host's state directory")
+		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
 	}); err != nil {
 		return err
 	}
@@ -32,7 +32,7 @@ func owned(_ context.Context, e *env) error {
 	all := s.ledger.All()
 	return e.print(all, func(out io.Writer) {
 		if s.ledger.Lost != "" {
-			fmt.Fprintf(out, "part of the record is lost: %s\n", s.ledger.Lost)
+			fmt.Fprintf(out, "part of the ledger is lost: %s\n", s.ledger.Lost)
 		}
 		t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(t, "RESOURCE\tORIGIN\tSINCE\tGENERATION\tORIGINAL")
@@ -47,11 +47,11 @@ func owned(_ context.Context, e *env) error {
 	})
 }
 
-// restore gives an adopted original back and ends the host's ownership of it.
+// restoreCommand restores the original of an adopted resource and stops managing it.
 func restore(_ context.Context, e *env) error {
 	dir := stateDir
 	args, err := e.flagsAndArgs("restore", "RESOURCE", 1, func(f *flag.FlagSet) {
-		f.StringVar(&dir, "state", stateDir, "the host's state directory")
+		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
 	})
 	if err != nil {
 		return err
@@ -65,12 +65,12 @@ func restore(_ context.Context, e *env) error {
 	o, known := s.ledger.Get(ref)
 	switch {
 	case !known:
-		return fmt.Errorf("this host owns no %s; `muster-host owned` lists what it does", ref)
+		return fmt.Errorf("%s is not managed by the agent; run `muster-host owned` to list managed resources", ref)
 	case o.Origin != resource.OriginAdopted:
-		return fmt.Errorf("%s was %s by this host, not adopted: there is no original of it", ref, o.Origin)
+		return fmt.Errorf("cannot restore %s: it was %s, not adopted, so there is no original", ref, o.Origin)
 	}
 	if h, err := s.held(); err != nil {
-		o.Overruled = true // it may say take
+		o.Overruled = true // the unreadable declaration might resolve it with take
 	} else if h.Declaration != nil {
 		r := h.Declaration.Find(ref)
 		o.Overruled = r != nil && r.Resolve == resource.ResolveTake
@@ -83,15 +83,16 @@ func restore(_ context.Context, e *env) error {
 	if line.Outcome == resource.OutcomeFailed {
 		return fmt.Errorf("%s: %s", ref, line.Reason)
 	}
-	// It is the machine's own from here on, whatever is declared.
+	// From now on the resource is unmanaged, whatever is declared.
 	o.Origin, o.Conflict, o.Resolved = resource.OriginFound, false, resource.ResolveKeep
 	if err := errors.Join(hands.Sync(), s.ledger.Write(o), s.ledger.Sync()); err != nil {
 		return err
 	}
-	return e.print(line, func(out io.Writer) { fmt.Fprintf(out, "%s is again as it was found, and no longer the host's\n", ref) })
+	return e.print(line, func(out io.Writer) { fmt.Fprintf(out, "restored the original %s; it is no longer managed\n", ref) })
 }
 
-// adopt says a person's word on a conflict, and applies what is declared.
+// adoptCommand records an operator's resolution of a conflict, then applies the
+// declaration.
 func adopt(_ context.Context, e *env) error {
 	dir, file := stateDir, ""
 	switch {
@@ -101,16 +102,16 @@ func adopt(_ context.Context, e *env) error {
 		fmt.Fprintf(e.err, "usage: muster-host %s [flags]\n", lessons["adopt resolve"].call)
 		return status(exitUsage)
 	}
-	args, err := e.flagsAndArgs("adopt resolve", "RESOURCE, and take or keep", 2, func(f *flag.FlagSet) {
-		f.StringVar(&dir, "state", stateDir, "the host's state directory")
-		f.StringVar(&file, "file", "", "the declaration it is in, when that was applied by hand")
+	args, err := e.flagsAndArgs("adopt resolve", "arguments: RESOURCE take|keep", 2, func(f *flag.FlagSet) {
+		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
+		f.StringVar(&file, "file", "", "the declaration file that contains the resource, if it was applied locally")
 	})
 	if err != nil {
 		return err
 	}
 	ref, word := resource.RefOf(args[0]), resource.Resolution(args[1])
 	if word != resource.ResolveTake && word != resource.ResolveKeep {
-		fmt.Fprintf(e.err, "muster-host adopt resolve: say take or keep, not %q\n", args[1])
+		fmt.Fprintf(e.err, "muster-host adopt resolve: the resolution must be take or keep, not %q\n", args[1])
 		return status(exitUsage)
 	}
 	s, err := openStore(dir)
@@ -128,17 +129,17 @@ func adopt(_ context.Context, e *env) error {
 	return e.applied(dir, w)
 }
 
-// resolving is the work in which a conflict is resolved.
+// resolutionWork returns the apply that resolves the conflict on ref.
 func (e *env) resolving(s *store, ref resource.Ref, file string) (agent.Work, error) {
 	w := agent.Work{Trigger: "local", Version: api.Build, Local: file != ""}
 	if o, known := s.ledger.Get(ref); !known || !o.Conflict && o.Resolved == "" {
-		return w, fmt.Errorf("%s is in no conflict; `muster-host owned` lists what is", ref)
+		return w, fmt.Errorf("%s has no conflict; run `muster-host owned` to list conflicts", ref)
 	}
 	if file != "" {
 		d, err := e.declaration(file)
 		w.Declaration = &d
 		if err == nil && d.Find(ref) == nil {
-			err = fmt.Errorf("%s does not name %s", file, ref)
+			err = fmt.Errorf("%s does not declare %s", file, ref)
 		}
 		return w, err
 	}
@@ -147,7 +148,7 @@ func (e *env) resolving(s *store, ref resource.Ref, file string) (agent.Work, er
 		return w, err
 	}
 	if w.Declaration = h.Declaration; w.Declaration == nil || w.Declaration.Find(ref) == nil {
-		return w, fmt.Errorf("%s is in no declaration of the control plane; name the file it is in with --file", ref)
+		return w, fmt.Errorf("%s is not in the control plane's declaration; use --file to name the file that declares it", ref)
 	}
 	return w, nil
 }

@@ -14,13 +14,13 @@ import (
 
 const takenFile = "resources:\n- {file: {path: DIR/motd, content: ours, OWNED}, adopt: true, resolve: take}\n"
 
-// restored is a machine whose owner has taken back a file that the host had taken.
+// takeAndRestore has the agent take over a file, then restores the original.
 func (b *bench) restored(take func()) resource.Ref {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "motd")
 	os.WriteFile(path, []byte("theirs"), 0o644)
 	if take(); b.motd() != "ours" {
-		b.t.Fatalf("taken, it holds %q", b.motd())
+		b.t.Fatalf("after take, the file contains %q", b.motd())
 	}
 	if code, text := b.run("", "restore", path); code != 0 {
 		b.t.Fatal(text)
@@ -34,11 +34,11 @@ func TestARestoreIsMirrored(t *testing.T) {
 	b.restored(func() {
 		p.declare(b, 1, takenFile)
 		b.start(p)
-		p.until("it is mirrored", func() bool { return len(p.owned) == 1 })
+		p.until("the ledger is mirrored", func() bool { return len(p.owned) == 1 })
 		n := 0
-		p.until("it rests", func() bool { n = cmp.Or(n, len(p.polls)); return len(p.polls) > n+1 })
+		p.until("the agent is idle", func() bool { n = cmp.Or(n, len(p.polls)); return len(p.polls) > n+1 })
 	})
-	p.until("it is known to be kept", func() bool { return p.owned[0].Resolved == resource.ResolveKeep })
+	p.until("the mirror shows the file as kept", func() bool { return p.owned[0].Resolved == resource.ResolveKeep })
 }
 
 func TestARestoreOutlastsAnOlderTake(t *testing.T) {
@@ -50,7 +50,7 @@ func TestARestoreOutlastsAnOlderTake(t *testing.T) {
 		t.Helper()
 		p.holds(r, id, generation)
 		if b.motd() != want {
-			t.Fatalf("with generation %d it holds %q", generation, b.motd())
+			t.Fatalf("at generation %d the file contains %q", generation, b.motd())
 		}
 	}
 	ref := b.restored(func() { p.declare(b, id, takenFile); holds(1, "ours") })
@@ -61,7 +61,7 @@ func TestARestoreOutlastsAnOlderTake(t *testing.T) {
 		return err
 	}
 	if err := resolve(resource.ResolveTake); err == nil || !strings.Contains(err.Error(), "with keep") {
-		t.Fatalf("the same word again: %v", err)
+		t.Fatalf("repeating the resolution: %v", err)
 	}
 	if err := resolve(resource.ResolveKeep); err != nil {
 		t.Fatal(err)
@@ -73,10 +73,11 @@ func TestARestoreOutlastsAnOlderTake(t *testing.T) {
 	holds(4, "ours")
 }
 
-// The control plane's copy is the last one then: removal still works by it.
+// The control plane's mirror is then the only copy of the ledger, and removal still
+// works from it.
 func TestALedgerIsLostUnderARunningHost(t *testing.T) {
 	t.Parallel()
-	for name, idle := range map[string]bool{"idle": true, "told to remove": false} {
+	for name, idle := range map[string]bool{"idle": true, "removal declared": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			p, b := newTruePlane(t, nil), newBench(t)
@@ -86,7 +87,7 @@ func TestALedgerIsLostUnderARunningHost(t *testing.T) {
 			p.holds(r, id, 1)
 			os.Remove(filepath.Join(b.state, "owned.a"))
 			os.Remove(filepath.Join(b.state, "owned.b"))
-			if idle { // an order that ends its poll, and applies nothing
+			if idle { // a command that ends the poll without an apply
 				p.order(id, api.CommandRekey)
 				r.until(t, "it is recovered", func() bool { _, text := b.run("", "owned"); return strings.Contains(text, "motd") })
 			}
@@ -115,10 +116,11 @@ func TestAMirrorWaitsForNoCommand(t *testing.T) {
 	}
 }
 
-// holds waits until a host has said all of a generation, and asks for the next.
+// awaitGeneration waits until the agent has reported a generation and polls for the
+// next.
 func (p *truePlane) holds(r *process, id string, generation int64) {
 	p.Helper()
-	r.until(p.T, "it asks for the next generation", func() bool {
+	r.until(p.T, "it polls for the next generation", func() bool {
 		d, err := p.admin.Node(p.Context(), id)
 		return err == nil && d.Link != nil && d.Link.CurrentGeneration == generation
 	})

@@ -12,7 +12,8 @@ import (
 	"testing"
 )
 
-// needReal skips what builds and installs packages where that is not wanted.
+// needReal skips a test that builds and installs packages unless MUSTER_LAB is set and
+// the user is root.
 func needReal(t *testing.T) {
 	t.Helper()
 	if os.Getenv("MUSTER_LAB") == "" {
@@ -23,8 +24,7 @@ func needReal(t *testing.T) {
 	}
 }
 
-// packaged builds the host as two versions and makes its packages of each, in
-// one directory.
+// buildTwoVersions builds the packages of two agent versions in one directory.
 func packaged(t *testing.T) string {
 	t.Helper()
 	needReal(t)
@@ -35,7 +35,7 @@ func packaged(t *testing.T) string {
 	return dist
 }
 
-// pack makes the packages of one version of a program that is muster-host.
+// buildPackages packages a program as one version of muster-host.
 func pack(t *testing.T, dist, version, program, value string) {
 	t.Helper()
 	bin := t.TempDir()
@@ -53,14 +53,14 @@ func must(t *testing.T, c *exec.Cmd, env ...string) string {
 	return string(out)
 }
 
-// The deb in a Debian that systemd has started: testdata/installed.sh says what
-// is done and what must be so.
+// This test installs the deb in a Debian booted with systemd. testdata/installed.sh has
+// the steps and checks.
 func TestInstalledForReal(t *testing.T) {
 	inDebian(t, packaged(t), "testdata/installed.sh")
 }
 
-// Versions of the host, good ones and bad ones, by a declaration. It takes minutes,
-// and runs by name: scripts/slow UpdatedByPackage.
+// This test installs good and bad agent versions through declarations. It takes
+// minutes; run it by name: scripts/slow UpdatedByPackage.
 func TestUpdatedByPackage(t *testing.T) {
 	needReal(t)
 	shared := t.TempDir()
@@ -83,8 +83,8 @@ func TestUpdatedByPackage(t *testing.T) {
 	inDebian(t, shared, "testdata/updated.sh")
 }
 
-// inDebian runs a script in a Debian that systemd has started, with a directory
-// at /shared.
+// inDebian runs a script in a Debian booted with systemd, with a directory mounted at
+// /shared.
 func inDebian(t *testing.T, shared, file string) {
 	t.Helper()
 	script, err := os.ReadFile(file)
@@ -94,14 +94,14 @@ func inDebian(t *testing.T, shared, file string) {
 	if err := os.WriteFile(filepath.Join(shared, "inside.sh"), script, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	bootDebian(t, debian(t), shared, "ALL WAS SO", "--volatile=overlay")
+	bootDebian(t, debian(t), shared, "ALL PASSED", "--volatile=overlay")
 }
 
-// debian is a Debian with systemd in a directory, made once; the tests of
-// package linux use the same.
+// debianRoot returns a cached Debian root with systemd. The tests of package linux
+// share it.
 func debian(t *testing.T) string { return cached(t, "debian-systemd", "systemd-sysv,dbus") }
 
-// cached is a Debian with more packages in a directory, made once.
+// cachedDebian returns a cached Debian root with additional packages.
 func cached(t *testing.T, name, packages string, more ...string) string {
 	t.Helper()
 	cache := os.Getenv("MUSTER_LAB_CACHE")
@@ -119,7 +119,7 @@ func cached(t *testing.T, name, packages string, more ...string) string {
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	made := filepath.Join(cache, fmt.Sprint(name, ".", os.Getpid())) // another package's tests may make the same one now
+	made := filepath.Join(cache, fmt.Sprint(name, ".", os.Getpid())) // another package's tests may be building it concurrently
 	defer os.RemoveAll(made)
 	must(t, exec.Command("mmdebstrap", append([]string{"--variant=minbase", "--include=" + packages}, append(more, "bookworm", made)...)...))
 	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -128,8 +128,8 @@ func cached(t *testing.T, name, packages string, more ...string) string {
 	return root
 }
 
-// The rpm and the Arch package by their own tools, and the tarball by tar, each
-// into a root that holds nothing else, without a network.
+// The rpm, the Arch package and the tarball are each unpacked with their own tools into
+// an empty root, and run without a network.
 func TestUnpackedForReal(t *testing.T) {
 	dist := packaged(t)
 	for name, unpack := range map[string]func(root string) []string{
@@ -170,7 +170,7 @@ func TestUnpackedForReal(t *testing.T) {
 	}
 }
 
-// The same version of the same commit is the same, to the byte.
+// Building the same version from the same commit gives identical bytes.
 func TestReproducibleForReal(t *testing.T) {
 	one, two := packaged(t), packaged(t)
 	files, err := filepath.Glob(one + "/muster-host*")

@@ -11,17 +11,18 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// What a setup may say to those who watch it: lines beyond these are left out,
-// and counted. Nobody loses them: the answer carries the end of them all.
+// Limits on the live output of a setup. Excess lines are dropped and counted. The final
+// reply still carries the end of the output.
 const (
 	tellBurst  = 200
-	tellRate   = 50  // lines a second
-	tellQueue  = 256 // lines that wait for the network
+	tellRate   = 50  // lines per second
+	tellQueue  = 256 // lines queued for sending
 	tellAtEnd  = 2 * time.Second
 	maxOneLine = 4 << 10
 )
 
-// A teller reports a running setup, line by line, and never holds it up.
+// A progressReporter streams the output of a running setup line by line, without ever
+// blocking it.
 type teller struct {
 	epoch   int64
 	report  func(setup.Progress) error
@@ -31,7 +32,8 @@ type teller struct {
 	done    chan struct{}
 }
 
-// tell starts to report the script of a message; nil when that is no setup.
+// startProgress starts a reporter for the script in m. It returns nil if the script is
+// not a setup.
 func tell(m busclient.Message, report func(setup.Progress) error) *teller {
 	epoch, err := strconv.ParseInt(m.Env[setup.EnvEpoch], 10, 64)
 	if m.Script != setup.Script || err != nil || report == nil {
@@ -58,15 +60,15 @@ func (t *teller) run() {
 		}
 		budget--
 		if n := t.lost.Swap(0); n > 0 {
-			t.report(setup.Progress{Epoch: t.epoch, Percent: t.percent, Text: fmt.Sprintf("(%d lines left out)", n)})
+			t.report(setup.Progress{Epoch: t.epoch, Percent: t.percent, Text: fmt.Sprintf("(%d lines omitted)", n)})
 		}
 		t.percent = max(t.percent, p.Percent)
 		t.report(p)
 	}
 }
 
-// end lets what waits be reported, for a moment: before the answer, after which
-// nobody listens.
+// flush waits briefly for queued lines to be sent. It must precede the reply, after
+// which progress is ignored.
 func (t *teller) end() {
 	close(t.lines)
 	select {
@@ -75,7 +77,7 @@ func (t *teller) end() {
 	}
 }
 
-// writer takes one of the script's streams.
+// newWriter returns a writer for one of the script's output streams.
 func (t *teller) writer() *told { return &told{t: t} }
 
 type told struct {

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// TestTeller: steps are always told, other lines within bounds, the proof never,
-// and a network that takes nothing holds nobody up.
+// Steps are always reported, other lines are rate limited, the proof is never sent, and
+// a stalled network does not block the setup.
 func TestTeller(t *testing.T) {
 	order := busclient.Message{Script: setup.Script, Env: map[string]string{setup.EnvEpoch: "3"}}
 	synctest.Test(t, func(t *testing.T) {
@@ -29,7 +29,7 @@ func TestTeller(t *testing.T) {
 		if len(got) != tellBurst+2 || got[0] != (setup.Progress{Epoch: 3, Step: "build", Percent: 63, Text: "building the pool"}) || got[1].Text != "half a line" || got[1].Percent != 63 {
 			t.Fatalf("%d reports, %+v", len(got), got[:2])
 		}
-		if end := got[len(got)-2:]; end[0].Text != "(302 lines left out)" || end[1].Step != "stamp" {
+		if end := got[len(got)-2:]; end[0].Text != "(302 lines omitted)" || end[1].Step != "stamp" {
 			t.Errorf("at the end %+v", end)
 		}
 	})
@@ -41,6 +41,6 @@ func TestTeller(t *testing.T) {
 		close(stuck)
 	})
 	if tell(busclient.Message{Script: setup.SurveyScript, Env: order.Env}, func(setup.Progress) error { return nil }) != nil {
-		t.Error("a survey is told of")
+		t.Error("progress was reported for a survey")
 	}
 }

@@ -14,15 +14,15 @@ import (
 	"muster.internal/internal/host/state"
 )
 
-// reconcile makes the machine as its control plane told it last, now, whether
-// that can be reached or not. A machine that belongs to none is made as the
-// bundle says that it carries: that is how the first control plane comes to be.
+// reconcileCommand applies the last declaration from the control plane now, whether or
+// not that is reachable. On a machine without a control plane it applies a bundle
+// instead, which is how the first control plane is bootstrapped.
 func reconcile(_ context.Context, e *env) error {
 	dir, name, dryRun := stateDir, "", false
 	if err := e.flags("reconcile", func(f *flag.FlagSet) {
-		f.StringVar(&dir, "state", stateDir, "the host's state directory")
-		f.StringVar(&name, "bundle", "", "on a machine that belongs to no control plane: what to raise one from, embedded or postgresql, or a file (default: the same as last time, else embedded)")
-		f.BoolVar(&dryRun, "dry-run", false, "change nothing, and show what would be changed")
+		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
+		f.StringVar(&name, "bundle", "", "bundle to bootstrap a control plane from, on a machine that has none: embedded, postgresql or a file (default: the bundle used last, else embedded)")
+		f.BoolVar(&dryRun, "dry-run", false, "show what would change without changing anything")
 	}); err != nil {
 		return err
 	}
@@ -43,25 +43,25 @@ func reconcile(_ context.Context, e *env) error {
 	case err != nil:
 		return err
 	case h.CutOff != "":
-		return fmt.Errorf("this machine was cut off for good, so nothing is applied: %s", h.CutOff)
+		return fmt.Errorf("not applying: this machine was permanently cut off from the fleet: %s", h.CutOff)
 	case lost != "":
-		return fmt.Errorf("the record of what this machine owns is not whole (%s), so nothing is applied; a running muster-host asks the control plane for what it knows of it", lost)
+		return fmt.Errorf("not applying: the ledger is incomplete (%s); muster-host run recovers it from the control plane", lost)
 	case h.Declaration == nil && file == "":
-		fmt.Fprintln(e.err, "muster-host: this machine is a node, and its control plane has not told it what to be: there is nothing to do. `muster-host apply FILE` applies a file")
+		fmt.Fprintln(e.err, "muster-host: nothing to do: this node has not received a declaration yet. Use `muster-host apply FILE` to apply a file")
 		return nil
 	case h.Declaration == nil:
 		return e.raise(dir, file, dryRun)
 	case name != "":
-		return errors.New("a control plane has told this machine what to be, and a bundle is for a machine that belongs to none; `muster-host apply FILE` applies a file beside that")
+		return errors.New("this machine has a declaration from a control plane, and bundles are only for machines without one; use `muster-host apply FILE` to apply a file as well")
 	}
 	return e.applied(dir, agent.Work{Declaration: h.Declaration, Trigger: "local", Version: api.Build, DryRun: dryRun})
 }
 
-// briefing shows how the last apply went, resource by resource.
+// briefingCommand shows the result of the last apply for each resource.
 func briefing(_ context.Context, e *env) error {
 	dir := stateDir
 	if err := e.flags("briefing", func(f *flag.FlagSet) {
-		f.StringVar(&dir, "state", stateDir, "the host's state directory")
+		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
 	}); err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func briefing(_ context.Context, e *env) error {
 	err = d.Load(reportRecord, &r)
 	d.Close()
 	if errors.Is(err, fs.ErrNotExist) {
-		return errors.New("nothing was applied here yet")
+		return errors.New("nothing has been applied on this machine yet")
 	}
 	if err != nil {
 		return err

@@ -22,27 +22,27 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// register asks to be let in by the claim-code door.
+// registerCommand enrolls this machine with a claim code.
 func register(ctx context.Context, e *env) error {
 	var url, fingerprint, caFile, uuid string
 	state := stateDir
 	err := e.flags("register", func(f *flag.FlagSet) {
-		f.StringVar(&url, "url", "", "the control plane, https://HOST:PORT")
-		f.StringVar(&fingerprint, "ca-fingerprint", "", "SHA-256 of its CA certificate, 64 hex digits")
-		f.StringVar(&caFile, "ca", "", "its CA certificate, instead of the fingerprint")
-		f.StringVar(&state, "state", stateDir, "directory to keep the credential in")
-		f.StringVar(&uuid, "uuid", "", "the machine's UUID, where its firmware has none of its own")
+		f.StringVar(&url, "url", "", "URL of the control plane, https://HOST:PORT")
+		f.StringVar(&fingerprint, "ca-fingerprint", "", "SHA-256 of the control plane's CA certificate, as 64 hex digits")
+		f.StringVar(&caFile, "ca", "", "file with the control plane's CA certificate, instead of the fingerprint")
+		f.StringVar(&state, "state", stateDir, "directory to store the credential in")
+		f.StringVar(&uuid, "uuid", "", "the machine's UUID, if its firmware has no unique one")
 	})
 	if err != nil {
 		return err
 	}
 	if url == "" || (fingerprint == "") == (caFile == "") {
-		fmt.Fprintln(e.err, "muster-host register: --url is needed, and one of --ca-fingerprint and --ca")
+		fmt.Fprintln(e.err, "muster-host register: requires --url and exactly one of --ca-fingerprint and --ca")
 		return status(exitUsage)
 	}
 	path := credentialFile(state)
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("this machine has a credential already (%s); remove it only if an operator disabled the registration", path)
+		return fmt.Errorf("this machine already has a credential (%s); remove it only if an operator disabled the registration", path)
 	}
 	if uuid != "" {
 		if uuid, err = api.ParseUUID(uuid); err != nil {
@@ -76,13 +76,13 @@ func register(ctx context.Context, e *env) error {
 	return nil
 }
 
-// clockOff is how wrong a machine's clock may be: less than what certificates
-// are dated back.
+// maxClockSkew is the tolerated clock error. It is less than the time by which
+// certificates are backdated.
 const clockOff = 30 * time.Minute
 
-// authority finds the control plane's CA: from a file, or from itself, where it
-// must have the fingerprint that was named. A clock that is wrong is told there,
-// since no certificate can be believed by it.
+// fetchCA returns the control plane's CA certificate, from a file or from the server. A
+// CA from the server must match the fingerprint. fetchCA also detects a wrong local
+// clock, with which no certificate could be validated.
 func authority(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
 	if file != "" {
 		return os.ReadFile(file)
@@ -98,7 +98,7 @@ func authority(ctx context.Context, url, fingerprint, file string) ([]byte, erro
 	}
 	if v.Time != nil {
 		if here := time.Now(); here.Sub(*v.Time).Abs() > clockOff {
-			return nil, exit{exitClock, fmt.Errorf("the clock of this machine is wrong: it says %s, and that of the control plane %s; certificates are not believed by it, so set it (timedatectl set-ntp true) and try again. Nothing was sent but the question for the time",
+			return nil, exit{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. Certificates cannot be validated, so set the clock (timedatectl set-ntp true) and try again. Only a request for the time was sent",
 				here.UTC().Format(time.RFC3339), v.Time.UTC().Format(time.RFC3339))}
 		}
 	}
@@ -106,7 +106,7 @@ func authority(ctx context.Context, url, fingerprint, file string) ([]byte, erro
 	for rest := []byte(v.CA); ; {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {
-			return nil, fmt.Errorf("the control plane at %s does not hand out a CA with the fingerprint %s", url, fingerprint)
+			return nil, fmt.Errorf("the control plane at %s has no CA with the fingerprint %s", url, fingerprint)
 		}
 		if sum := sha256.Sum256(block.Bytes); hex.EncodeToString(sum[:]) == want {
 			return pem.EncodeToMemory(block), nil
@@ -114,7 +114,7 @@ func authority(ctx context.Context, url, fingerprint, file string) ([]byte, erro
 	}
 }
 
-// A door is the claim-code door, for package host.
+// An enrollClient implements agent.ClaimClient. Token enrollment uses it too.
 type door struct {
 	ctx        context.Context
 	e          *env
@@ -137,7 +137,8 @@ func (d *door) Status(token string, wait time.Duration) (api.RegisterStatus, err
 	return d.remote.RegisterStatus(d.ctx, token, wait)
 }
 
-// Ready stores and removes something of a credential's size.
+// Ready checks that a credential can be stored, by writing and removing a file of the
+// same size.
 func (d *door) Ready() error {
 	probe := filepath.Join(d.state, "credential.try")
 	err := credential.Store(probe, d.credential)
@@ -145,8 +146,8 @@ func (d *door) Ready() error {
 	return err
 }
 
-// Store waits for as long as another muster-host is at work here: the key is
-// delivered once.
+// Store saves the credential. It waits indefinitely for another muster-host to finish,
+// because the key is delivered only once.
 func (d *door) Store(key string) error {
 	d.credential.APIKey = key
 	return anew(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
@@ -154,11 +155,11 @@ func (d *door) Store(key string) error {
 
 func (d *door) codeFile() string { return filepath.Join(d.state, "claim-code") }
 
-// ShowCode prints the code, and mirrors it as well as it can.
+// ShowCode prints the code and, if possible, writes it to a file.
 func (d *door) ShowCode(code string) {
 	fmt.Fprintf(d.e.out, "\n    Claim code:  %s\n\nApprove it within an hour:  muster registration approve %s\n\n", code, code)
 	if err := os.WriteFile(d.codeFile(), []byte(code+"\n"), 0o600); err != nil {
-		d.e.say("the code is only shown here: %v", err)
+		d.e.say("cannot write the claim code to a file: %v", err)
 	}
 }
 

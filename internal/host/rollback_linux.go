@@ -25,65 +25,65 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// The files of a supervised host, beside its records. The program that rolls back
-// must not wait for one that hangs, so none of them is behind the lock.
+// Rollback files in the state directory. They are not protected by the lock, because a
+// rollback must not wait for an agent that hangs.
 const (
-	provenFile     = "proven"           // the last version that was linked, as a program
-	candidateFile  = "candidate.json"   // agent.Candidate, while there is one
-	rolledBackFile = "rolled-back.json" // agent.RolledBack, the last
+	provenFile     = "proven"           // executable of the last version that connected
+	candidateFile  = "candidate.json"   // agent.Candidate, while a new version is unproven
+	rolledBackFile = "rolled-back.json" // agent.RolledBack for the last rollback
 )
 
-// installed is where packages have the program.
+// installedProgram is where packages install the agent.
 const installed = "/usr/bin/muster-host"
 
-// linkWithin is how long the proven version tries to reach the control plane
-// before a candidate is blamed for not having done so.
+// connectTimeout is how long the proven version tries to reach the control plane before
+// blaming a candidate for not connecting.
 const linkWithin = 20 * time.Second
 
-// A rollback is the proven version at work beside the unit of the host: before
-// each start, after each end, and now and then while another version is on trial.
+// A rollback is one rollback check. The proven version runs it before each start of the
+// agent's unit, after each exit, and periodically while a new version is unproven.
 type rollback struct {
 	e              *env
 	dir, program   string
 	within         time.Duration
-	failed         bool // the host's process just ended as it should not have
+	failed         bool // the agent has just exited abnormally
 	proven, beside string
 	last           agent.RolledBack
 }
 
-// rollBack is run by the unit of the host, never by hand.
+// rollbackCommand is run by the agent's systemd unit, not by operators.
 func rollBack(ctx context.Context, e *env) error {
 	r := rollback{e: e, failed: badResult(os.Getenv("SERVICE_RESULT"))}
 	if err := e.flags("rollback", func(f *flag.FlagSet) {
 		f.Usage = func() {
 			fmt.Fprint(f.Output(), `usage: muster-host rollback [flags]
 
-Run by the unit of the host, with the last version that was linked: it looks
-whether the version that is installed may still be tried. One that fails three
-times, or is not linked in time although this one can link, is replaced by this one,
-which then says so. What nobody can reach is nobody's fault: while this version
-cannot link either, the other one stays.
+Checks whether a newly installed version must be rolled back. The agent's systemd
+unit runs this command with the last version that connected to the control plane.
+That version replaces the new one, and reports the rollback, if the new one fails
+three times or does not connect in time. If the older version cannot connect
+either, the new one is not to blame and stays installed.
 
 flags:
 `)
 			printFlags(f)
 		}
-		f.StringVar(&r.dir, "state", stateDir, "the host's state directory")
-		f.StringVar(&r.program, "program", installed, "the installed program")
-		f.DurationVar(&r.within, "within", agent.CandidateTimeout, "how long a version may be without having linked")
+		f.StringVar(&r.dir, "state", stateDir, "the agent's state directory")
+		f.StringVar(&r.program, "program", installed, "path of the installed executable")
+		f.DurationVar(&r.within, "within", agent.CandidateTimeout, "how long a new version may take to connect")
 	}); err != nil {
 		return err
 	}
 	return r.judge(ctx)
 }
 
-// badResult reads what systemd says of how a unit's process ended; empty: it did
-// not end.
+// badResult reports whether systemd's SERVICE_RESULT shows an abnormal exit. It is
+// empty if the process has not exited.
 func badResult(result string) bool { return result != "" && result != "success" }
 
 func (r *rollback) judge(ctx context.Context) (err error) {
 	if r.beside, err = digestFile(r.program); err != nil {
-		return err // it is removed, or about to be replaced
+		return err // the program was removed or is being replaced
 	}
 	if r.proven, err = digestFile(filepath.Join(r.dir, provenFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -91,7 +91,7 @@ func (r *rollback) judge(ctx context.Context) (err error) {
 	var was agent.Candidate
 	for file, into := range map[string]any{candidateFile: &was, rolledBackFile: &r.last} {
 		if err := loadFile(filepath.Join(r.dir, file), into); err != nil {
-			r.e.say("%v", err) // as if it were not there
+			r.e.say("%v", err) // continue as if the file were missing
 		}
 	}
 	boot, err := bootID()
@@ -101,10 +101,10 @@ func (r *rollback) judge(ctx context.Context) (err error) {
 	c, verdict, why := was.Judge(r.beside, r.proven, r.last, r.failed, r.within, momentOf(boot))
 	if verdict == agent.Overdue {
 		if err := r.links(ctx); err != nil {
-			r.e.say("the installed version was not linked within %v, and neither can this one: %v", r.within, err)
+			r.e.say("the installed version did not connect within %v, but the previous one cannot either: %v", r.within, err)
 			verdict = agent.Probation
 		} else if now, err := digestFile(filepath.Join(r.dir, provenFile)); err != nil || now != r.proven {
-			return err // the other one was linked at last, while this one tried to
+			return err // the candidate connected in the meantime
 		}
 	}
 	switch {
@@ -118,7 +118,7 @@ func (r *rollback) judge(ctx context.Context) (err error) {
 	return nil
 }
 
-// links tells whether this version can speak with the control plane now.
+// tryConnect checks whether this version can reach the control plane.
 func (r *rollback) links(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, linkWithin)
 	defer cancel()
@@ -142,8 +142,8 @@ func (r *rollback) links(ctx context.Context) error {
 	return err
 }
 
-// replace puts the proven version in the place of the installed one. It is said
-// first: of what is done again after a power cut, nothing is lost.
+// restoreProven replaces the installed executable with the proven one. It records the
+// rollback first, so that repeating it after a power loss loses nothing.
 func (r *rollback) replace(why string) error {
 	if r.beside != r.last.Digest {
 		b := agent.RolledBack{Digest: r.beside, Package: packageVersion(), Reason: why, At: time.Now()}
@@ -165,8 +165,8 @@ func (r *rollback) replace(why string) error {
 	return end(r.program)
 }
 
-// packageVersion is what the package manager says is installed; empty: it says
-// nothing.
+// packageVersion returns the installed version of the muster-host package, or "" if it
+// is unknown.
 func packageVersion() string {
 	hands, err := linux.NewResources(linux.New(slog.New(slog.DiscardHandler)), "")
 	if err != nil {
@@ -179,8 +179,8 @@ func packageVersion() string {
 	return is[resource.FieldVersion]
 }
 
-// end kills what still runs the program that was replaced. Nobody asks the
-// service manager to: it starts what ended again.
+// killReplaced kills the processes still running the replaced executable. The service
+// manager then restarts the agent by itself.
 func end(program string) error {
 	links, err := filepath.Glob("/proc/[0-9]*/exe")
 	if err != nil {
@@ -201,7 +201,7 @@ func end(program string) error {
 	return nil
 }
 
-// ownProgram is the file that this program was started from.
+// ownProgram returns the file at the path that this program was started from.
 func ownProgram() (fs.FileInfo, error) {
 	path, err := os.Executable()
 	if err != nil {
@@ -210,7 +210,7 @@ func ownProgram() (fs.FileInfo, error) {
 	return os.Stat(path)
 }
 
-// keepProven keeps the program of this process as the last one that was linked.
+// saveProven saves the running executable as the last version that connected.
 func keepProven(dir string) error {
 	file := filepath.Join(dir, provenFile)
 	now, err := digestFile("/proc/self/exe")
@@ -242,7 +242,7 @@ func digestFile(path string) (string, error) {
 	return hex.EncodeToString(sum.Sum(nil)), nil
 }
 
-// loadFile reads a small file of JSON; one that is not there leaves into as it is.
+// loadFile decodes a small JSON file. If the file is missing, into is unchanged.
 func loadFile(path string, into any) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

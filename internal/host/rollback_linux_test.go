@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A version that fails is replaced by the proven one, once and for all, however
-// often it comes back and wherever the power goes in between.
+// A failing version is replaced by the proven one, however often it is reinstalled and
+// wherever power is lost.
 func TestRollback(t *testing.T) {
 	b := newBench(t)
 	b.state = t.TempDir()
@@ -44,9 +44,9 @@ func TestRollback(t *testing.T) {
 	look("")
 	write(program, "two")
 	if is := look(""); is != "two" || !there(candidateFile) {
-		t.Errorf("%q is installed, on trial: %v", is, there(candidateFile))
+		t.Errorf("%q is installed, candidate recorded: %v", is, there(candidateFile))
 	}
-	look("success") // somebody stopped it
+	look("success") // a clean stop
 	for i, want := range []string{"two", "two", "one"} {
 		if is := look("signal"); is != want {
 			t.Errorf("after failure %d %q is installed", i+1, is)
@@ -56,7 +56,7 @@ func TestRollback(t *testing.T) {
 		t.Errorf("%v %v", info, err)
 	}
 	kept, _ := os.ReadFile(filepath.Join(b.state, rolledBackFile))
-	// The package manager brings it back; or the power went before it was replaced.
+	// The package manager reinstalls it, or power was lost before it was replaced.
 	for range 2 {
 		write(program, "two")
 		if is := look(""); is != "one" {
@@ -64,9 +64,9 @@ func TestRollback(t *testing.T) {
 		}
 	}
 	if now, _ := os.ReadFile(filepath.Join(b.state, rolledBackFile)); string(now) != string(kept) || !strings.Contains(string(now), "failed 3 times") {
-		t.Errorf("it is said that %s, before %s", now, kept)
+		t.Errorf("the rollback record is %s, was %s", now, kept)
 	}
-	// What is kept is torn: it is as if there were none, and another one is tried.
+	// A torn record is ignored, and another version is tried.
 	write(filepath.Join(b.state, rolledBackFile), `{"digest":`)
 	write(program, "three")
 	if is := look(""); is != "three" {
@@ -74,8 +74,8 @@ func TestRollback(t *testing.T) {
 	}
 }
 
-// A version that is not linked in time is to blame only if the one before it can
-// link.
+// A version that does not connect in time is rolled back only if the previous one can
+// connect.
 func TestRollbackWhileNobodyIsThere(t *testing.T) {
 	p, b := newTruePlane(t, nil), newBench(t)
 	p.node(b)
@@ -105,7 +105,7 @@ func TestRollbackWhileNobodyIsThere(t *testing.T) {
 	for _, k := range []struct {
 		c          setup.Credential
 		want, says string
-	}{{away, "two", "neither can this one"}, {c, "one", "was rolled back: it was not linked within 0s, and the version before it can"}} {
+	}{{away, "two", "the previous one cannot either"}, {c, "one", "was rolled back: it did not connect within 0s, but the previous version can"}} {
 		if err := credential.Store(credentialFile(b.state), k.c); err != nil {
 			t.Fatal(err)
 		}
@@ -115,8 +115,8 @@ func TestRollbackWhileNobodyIsThere(t *testing.T) {
 	}
 }
 
-// A version that is linked at last, while the one before it looks whether it
-// could be, stays.
+// A version that finally connects while the previous one is checking connectivity stays
+// installed.
 func TestRollbackTooLate(t *testing.T) {
 	t.Parallel()
 	p, b := newLinkPlane(t), newBench(t)
@@ -137,6 +137,6 @@ func TestRollbackTooLate(t *testing.T) {
 		t.Errorf("status %d, %q is installed: %s", code, is, out)
 	}
 	if _, err := os.Lstat(filepath.Join(b.state, rolledBackFile)); err == nil {
-		t.Error("it is said to have been rolled back")
+		t.Error("a rollback was recorded")
 	}
 }

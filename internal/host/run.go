@@ -19,25 +19,25 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// stateDir is where a machine keeps its state that is not started from a
-// platform image.
+// stateDir is the state directory of a machine that was not booted from an image.
 const stateDir = "/var/lib/muster-host"
 
-// A stateMover moves the host's state off a disk, as linux.Machine does.
+// A stateMover moves the agent's state off a disk. linux.Machine implements it.
 type stateMover interface {
 	MoveState(state, at string) error
 	RecoverState(state string) error
 	EraseOldState(state string) (at string, err error)
 }
 
-// run lives as a node, with the credential of its state directory, once there
-// is one; or, in an initrd, as what the disks and the boot server say that it is.
+// runAgent implements "muster-host run". It waits for a credential in the state
+// directory and then runs as a node. In an initrd, the disks and the boot parameters
+// determine the role instead.
 func run(ctx context.Context, e *env) error {
 	state, boot, supervised := stateDir, false, false
 	err := e.flags("run", func(f *flag.FlagSet) {
-		f.StringVar(&state, "state", stateDir, "directory with the credential")
-		f.BoolVar(&supervised, "supervised", false, "it is started again when it ends: so it ends once another version of it was installed, and keeps the one that was linked, for a bad one to be rolled back to")
-		f.BoolVar(&boot, "boot", false, "this machine was started from a platform image")
+		f.StringVar(&state, "state", stateDir, "state directory that holds the credential")
+		f.BoolVar(&supervised, "supervised", false, "a supervisor restarts the agent: exit when another version is installed, and save the last version that connected for rollback")
+		f.BoolVar(&boot, "boot", false, "this machine was booted from an image")
 	})
 	if err != nil {
 		return err
@@ -45,7 +45,7 @@ func run(ctx context.Context, e *env) error {
 	if boot {
 		return started(ctx, e)
 	}
-	if m, moves := e.machine.(stateMover); moves { // before anything is read of the state
+	if m, moves := e.machine.(stateMover); moves { // must precede any read of the state
 		if err := m.RecoverState(state); err != nil {
 			return err
 		}
@@ -57,7 +57,7 @@ func run(ctx context.Context, e *env) error {
 		}
 		e.machine.Identify(c.ServerUUID)
 		if err := e.machine.Prepare(); err != nil {
-			e.say("%v", err) // it is a node without that, too
+			e.say("%v", err) // not fatal: the node works without it
 		}
 		if err = node(ctx, e, state, c, supervised); !errors.Is(err, agent.ErrRetired) && !errors.Is(err, agent.ErrReplaced) {
 			if errors.Is(err, agent.ErrUpdated) {
@@ -70,8 +70,8 @@ func run(ctx context.Context, e *env) error {
 	}
 }
 
-// hosted is the life of a machine that belongs to no fleet: nothing is asked and
-// nothing is done, until somebody gives it a credential.
+// awaitCredential blocks until a credential exists. Until then the machine is "hosted":
+// it belongs to no fleet, sends nothing and changes nothing.
 func hosted(ctx context.Context, e *env, file string) (setup.Credential, error) {
 	waited := false
 	for {
@@ -80,7 +80,7 @@ func hosted(ctx context.Context, e *env, file string) (setup.Credential, error) 
 			return c, err
 		}
 		if !waited {
-			e.say("hosted: there is no credential in %s, and nothing is done without one; `muster-host enrol` and `muster-host register` bring it", filepath.Dir(file))
+			e.say("hosted: waiting for a credential in %s; run `muster-host enrol` or `muster-host register` to get one", filepath.Dir(file))
 			waited = true
 			debug.FreeOSMemory()
 		}
@@ -90,13 +90,13 @@ func hosted(ctx context.Context, e *env, file string) (setup.Credential, error) 
 	}
 }
 
-// credentialFile is where a state directory has the credential.
+// credentialFile returns the path of the credential in a state directory.
 func credentialFile(state string) string { return filepath.Join(state, "credential") }
 
-// identityFile is where it has the key pair with its certificate.
+// identityFile returns the path of the key pair and certificate in a state directory.
 func identityFile(state string) string { return filepath.Join(state, "identity.pem") }
 
-// ended makes a wish to end no error.
+// ignoreIfCanceled returns nil if ctx is done, and err otherwise.
 func ended(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
@@ -104,8 +104,8 @@ func ended(ctx context.Context, err error) error {
 	return err
 }
 
-// live speaks to the control plane until ctx ends, and is told nothing but when
-// to speak again: the life of a node without a store.
+// runHeartbeat runs a node without a state directory. It only sends refreshes and
+// heartbeats, until ctx ends.
 func live(ctx context.Context, e *env, c setup.Credential, once bool) error {
 	remote, err := client.New(c.URL, c.APIKey, client.Trust{CA: []byte(c.CA)})
 	if err != nil {
@@ -115,18 +115,18 @@ func live(ctx context.Context, e *env, c setup.Credential, once bool) error {
 	return agent.RunHeartbeat(&line{ctx: ctx, e: e, remote: remote, epoch: c.Epoch}, once)
 }
 
-// A line is a node's line to its control plane, for package host.
+// A heartbeatClient implements agent.Transport with the API client.
 type line struct {
 	ctx    context.Context
 	e      *env
 	remote api.AgentService
 	epoch  int64
 
-	foreign []api.ForeignName // as the control plane knows them
-	looked  time.Time         // for them
+	foreign []api.ForeignName // unmanaged workloads last sent to the control plane
+	looked  time.Time         // when foreign was last checked
 }
 
-// describeEvery is how often a node looks whether it is still what it said.
+// describeInterval is how often a node checks whether its inventory has changed.
 const describeEvery = 10 * time.Minute
 
 func (l *line) Refresh() error {
@@ -137,7 +137,7 @@ func (l *line) Refresh() error {
 	f.Foreign = l.e.machine.Foreign()
 	r := api.RefreshRequest{Epoch: l.epoch, Disks: f.Disks, Version: api.Build}
 	if h, err := os.Hostname(); err == nil && h != "localhost" && api.ValidHostname(h) {
-		r.Hostname = h // else it keeps the one that was chosen for it
+		r.Hostname = h // otherwise the node keeps its assigned hostname
 	}
 	if r.Sysinfo, err = l.e.machine.Describe(f); err != nil {
 		return err
@@ -148,12 +148,13 @@ func (l *line) Refresh() error {
 	return err
 }
 
-// Beat refreshes first when workloads have come or gone: a reset goes by them.
+// Beat sends a heartbeat. It first sends a refresh if the unmanaged workloads have
+// changed, because the safety check for a reset relies on them.
 func (l *line) Beat() (int, error) {
 	if time.Since(l.looked) >= describeEvery {
 		if now := l.e.machine.Foreign(); now != nil && (l.foreign == nil || !slices.Equal(now, l.foreign)) {
 			if err := l.Refresh(); err != nil {
-				l.looked = time.Now().Add(time.Minute - describeEvery) // soon again, with heartbeats between
+				l.looked = time.Now().Add(time.Minute - describeEvery) // retry in a minute, with heartbeats in between
 				return 0, err
 			}
 		}

@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A landlord is a machine with guests, and the control plane that hears of them.
+// A guestFixture is both a machine with guests and the control plane that it reports
+// them to.
 type landlord struct {
 	system
 	api.AgentService
@@ -45,6 +46,6 @@ func TestGuestsThatComeAndGoAreSaid(t *testing.T) {
 		}
 	}
 	if !slices.Equal(m.heard, []string{"1", "0"}) {
-		t.Errorf("it heard of %v", m.heard)
+		t.Errorf("reported %v", m.heard)
 	}
 }

@@ -12,10 +12,10 @@ import (
 	"muster.internal/internal/host/linux"
 )
 
-// rootPassword fetches what was promised to this boot, once, and sets it in the
-// initrd. It returns what a root file system is to have: without a promise no
-// password, and nothing new when the promise was not kept. Errors never hold
-// the URL: its nonce is a secret until it is used.
+// setRootPassword fetches this boot's one-time root password hash and sets it in the
+// initrd. It returns the hash for the root file system: linux.NoPassword if there is no
+// URL, or "" (keep the current one) on failure. Errors never include the URL, whose
+// nonce is secret until used.
 func (e *env) rootPassword(ctx context.Context, url string) string {
 	if url == "" {
 		return linux.NoPassword
@@ -25,10 +25,10 @@ func (e *env) rootPassword(ctx context.Context, url string) string {
 		err = linux.SetRootPassword("/etc", hash)
 	}
 	if err != nil {
-		e.say("it goes on without its root password: %v", err)
+		e.say("continuing without the root password: %v", err)
 		return ""
 	}
-	e.say("its root password is set")
+	e.say("root password is set")
 	return hash
 }
 
@@ -37,20 +37,20 @@ func fetchOnce(ctx context.Context, url string) (string, error) {
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return "", errors.New("the boot server's promise cannot be read")
+		return "", errors.New("invalid URL from the boot server")
 	}
 	resp, err := http.DefaultClient.Do(r)
 	if err != nil {
-		return "", errors.New("the boot server does not answer")
+		return "", errors.New("cannot reach the boot server")
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1024))
 	if err != nil {
-		return "", errors.New("the boot server's answer was cut short")
+		return "", errors.New("the boot server's response was truncated")
 	}
 	said := strings.TrimSpace(string(body))
 	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("the boot server says: %s", said)
+		return "", fmt.Errorf("the boot server responded: %s", said)
 	}
 	return said, nil
 }

@@ -9,8 +9,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// A module's secret comes to its file, and so does the next value; nothing that
-// people read has either.
+// A module's secret, and its next value, reach the file. Neither appears in any output
+// or API response.
 func TestSecretForTrue(t *testing.T) {
 	t.Parallel()
 	p, b, ctx := newTruePlane(t, nil), newBench(t), t.Context()
@@ -41,6 +41,6 @@ resources: [{file: {path: DIR/motd, template: "{{ secret_word }}", secret: true,
 	show(p.admin.Blueprint(ctx, "target"))
 	show(p.admin.Audit(ctx, api.AuditFilter{}))
 	if _, said := r.stop(); strings.Contains(shown+said, "planted") {
-		t.Errorf("it can be read in %s\n%s", shown, said)
+		t.Errorf("the secret leaked in %s\n%s", shown, said)
 	}
 }

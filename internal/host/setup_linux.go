@@ -13,15 +13,15 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// keyFile holds this boot's private key, in memory, for the setup that the
-// announcing process starts.
+// keyFile is the in-memory file that passes this boot's private key from the announcing
+// process to the setup process.
 const keyFile = "key"
 
 // lockFile is locked while a setup runs.
 const lockFile = "setup.lock"
 
-// doSetup does what the environment describes. The last line on standard output
-// is the outcome; the exit status is for the agent, which restarts the machine.
+// setupCommand runs the setup described by the environment. The last line of standard
+// output is the outcome. The exit status tells the bus agent whether to reboot.
 func doSetup(_ context.Context, e *env) error {
 	r := trySetup(e)
 	fmt.Fprintln(e.out, r.Line)
@@ -38,10 +38,10 @@ func trySetup(e *env) agent.Result {
 	}
 	o, err := setup.ParseOrder(vars)
 	if err != nil {
-		return agent.Failed(fmt.Errorf("the order cannot be read: %w", err))
+		return agent.Failed(fmt.Errorf("cannot read the setup order: %w", err))
 	}
-	// The bus may bring another order while this one is at work, and two at
-	// once would build on each other's disks.
+	// The bus may deliver a second order during a setup, and the two would overwrite
+	// each other's disks.
 	alone, err := only(filepath.Join(m.Run, lockFile))
 	if err != nil {
 		return agent.Failed(err)
@@ -55,23 +55,23 @@ func trySetup(e *env) agent.Result {
 	}
 	r := agent.Setup(o, m, func(p agent.Progress) { e.say("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) })
 	if r.OK {
-		e.say("setup is complete; the machine restarts")
+		e.say("setup is complete; rebooting")
 	}
 	return r
 }
 
-// only locks a file until it is closed or this process ends, however it ends.
+// lockSetup locks a file until it is closed or the process exits.
 func only(name string) (*flock.Lock, error) {
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
-		return nil, fmt.Errorf("locking setups: %w", err)
+		return nil, fmt.Errorf("taking the setup lock: %w", err)
 	}
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("locking setups: %w", err)
+		return nil, fmt.Errorf("taking the setup lock: %w", err)
 	}
 	l, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		err = errors.New("another setup runs on this machine: wait for its end, or restart the machine, and approve again")
+		err = errors.New("another setup is running on this machine; wait for it to finish or reboot the machine, then approve again")
 	}
 	return l, err
 }

@@ -16,7 +16,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ship adds a module that comes with muster, with texts of it changed.
+// addShippedModule adds a module that ships with muster, after replacing pairs of
+// strings in it.
 func (f *realFleet) ship(name string, change ...string) {
 	f.Helper()
 	text, err := os.ReadFile("../cli/modules/" + name + ".yaml")
@@ -26,8 +27,8 @@ func (f *realFleet) ship(name string, change ...string) {
 	f.want(strings.NewReplacer(change...).Replace(string(text)))
 }
 
-// placed is how many of a module are up as the planner has it, in a version, on
-// machines that are still of the fleet.
+// countPlaced returns how many placements of a module version the blueprint shows as
+// placed on active nodes.
 func (f *realFleet) placed(module string, version int64) (n int) {
 	f.Helper()
 	b, err := f.admin.Blueprint(f.Context(), "target")
@@ -47,12 +48,12 @@ func (f *realFleet) placed(module string, version int64) (n int) {
 	return n
 }
 
-// An object store on each of two disks of one machine, each at a port of its own:
-// up, in a new version with what was there before, and away. It takes minutes, and
-// runs by name: scripts/slow PlacedObjects.
+// An object store runs on each of a machine's two disks, each on its own port. The
+// stores start, are upgraded with their data intact, and are removed. It takes minutes;
+// run it by name: scripts/slow PlacedObjects.
 func TestPlacedObjects(t *testing.T) {
 	needReal(t)
-	root := modulesDebian(t) // while there is a network
+	root := modulesDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
@@ -62,7 +63,7 @@ func TestPlacedObjects(t *testing.T) {
 	m.plug(0)
 	m.plug(1)
 	m.enrol(nil)
-	f.until("its host is asked what it sees", func() bool {
+	f.until("a report is requested", func() bool {
 		_, err := f.admin.SendCommand(t.Context(), m.node, api.CommandReportNow)
 		return err == nil
 	})
@@ -96,8 +97,9 @@ func TestPlacedObjects(t *testing.T) {
 	})
 }
 
-// modulesDebian is a Debian that has none of what modules install, and beside it
-// a repository from which its package manager can: machines have no other.
+// modulesDebian returns a Debian root without the packages that modules install, and
+// with a local repository that provides them. The machines have no other package
+// source.
 func modulesDebian(t *testing.T) string {
 	return cached(t, "debian-repository", "systemd-sysv,dbus",
 		`--customize-hook=chroot "$1" apt-get -y --download-only install busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client`,
@@ -106,15 +108,14 @@ func modulesDebian(t *testing.T) string {
 		`--customize-hook=echo "deb [trusted=yes] file:/srv/packages ./" >"$1/etc/apt/sources.list"`)
 }
 
-// A writer adds rows to the database for as long as it is told to, by whichever
-// machine takes writes.
+// A rowWriter inserts rows until stopped, through whichever machine accepts writes.
 type writer struct {
 	url   string
 	stop  chan struct{}
 	done  sync.WaitGroup
 	acked []int
 	tries int
-	gap   time.Duration // the longest without an acknowledged row
+	gap   time.Duration // longest time without an acknowledged row
 }
 
 func (f *realFleet) write() *writer {
@@ -141,7 +142,7 @@ func (f *realFleet) write() *writer {
 	return w
 }
 
-// insert adds rows over one connection until one is not acknowledged.
+// insert inserts one row over a new connection.
 func (w *writer) insert() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -155,7 +156,7 @@ func (w *writer) insert() error {
 	return err
 }
 
-// end stops writing, and compares what was acknowledged with what is there.
+// finish stops writing and checks that every acknowledged row exists.
 func (w *writer) end(t *testing.T) {
 	t.Helper()
 	close(w.stop)
@@ -185,7 +186,7 @@ func (w *writer) end(t *testing.T) {
 	}
 }
 
-// primary is the machine whose database takes writes; nil: none does.
+// findPrimary returns the machine whose database accepts writes, or nil.
 func (f *realFleet) primary() (found *realMachine) {
 	for _, m := range f.machines {
 		if m.system != nil && f.query(m, "select not pg_is_in_recovery()") == "t" {
@@ -198,7 +199,7 @@ func (f *realFleet) primary() (found *realMachine) {
 	return found
 }
 
-// query asks the database on a machine, from within.
+// query runs a query on a machine's local database.
 func (f *realFleet) query(m *realMachine, q string) string {
 	out, err := m.inside("timeout", "10", "runuser", "-u", "postgres", "--", "psql", "-qtAXc", q)
 	if err != nil {
@@ -207,13 +208,13 @@ func (f *realFleet) query(m *realMachine, q string) string {
 	return out
 }
 
-// PostgreSQL in three replicas over etcd, on machines with Debian: a follower's
-// is quiesced and back, that of the primary is removed gracefully, and that of the next one expunged while it is
-// cut off, and a client that writes all the while loses no row that was
-// acknowledged. It takes minutes, and runs by name: scripts/slow PlacedDatabase.
+// Three PostgreSQL replicas run over etcd on Debian machines. A follower's node is
+// quiesced and resumed, the primary's node is removed gracefully, and the next
+// primary's node is disconnected and expunged. A client that writes throughout loses no
+// acknowledged row. It takes minutes; run it by name: scripts/slow PlacedDatabase.
 func TestPlacedDatabase(t *testing.T) {
 	needReal(t)
-	root := modulesDebian(t) // while there is a network
+	root := modulesDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
@@ -251,13 +252,14 @@ func TestPlacedDatabase(t *testing.T) {
 	f.until(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
 	three("three replicas are up without " + first.name)
 	var second *realMachine
-	f.until("another takes writes, and a second one follows each", func() bool {
+	f.until("another replica is primary and has a synchronous standby", func() bool {
 		second = f.primary()
-		// PostgreSQL has a synchronous one some seconds before Patroni has written down which.
+		// PostgreSQL has a synchronous standby some seconds before Patroni records
+		// which one.
 		return second != nil && second != first && slices.ContainsFunc(f.machines, func(m *realMachine) bool { return ask(m.address+":8008/synchronous") != "" })
 	})
 	t.Logf("%s is cut off and expunged, where the primary is", second.name)
-	first.enrol(nil) // the hardware comes back, as another node
+	first.enrol(nil) // the hardware returns as a new node
 	second.cable(false)
 	second.expunge()
 	f.until(second.name+" is decommissioned", func() bool { return second.state() == api.NodeDecommissioned })
@@ -269,6 +271,6 @@ func TestPlacedDatabase(t *testing.T) {
 	f.until("another takes writes", func() bool { third = f.primary(); return third != nil && third != second })
 	w.end(t)
 	if f.query(third, "select count(*) from written where n = -1") != "1" {
-		t.Error("the row that was there first is not there")
+		t.Error("the first row is missing")
 	}
 }

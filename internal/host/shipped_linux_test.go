@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// shippedScript applies what stands beside it twice, and looks whether what it
-// declares works: the second time there is nothing to do.
+// shippedScript applies a declaration twice, checks that the second apply changes
+// nothing, and checks that the services work.
 const shippedScript = `set -eux
 /shared/muster-host apply /shared/node.json
 /shared/muster-host apply /shared/node.json | grep 'outcome: ok'
@@ -26,10 +26,10 @@ perl -MIO::Socket::INET -e '
  $s->recv(my $a, 512);
  my $ip = join(".", unpack("C4", substr($a, -4)));
  $ip eq "192.0.2.2" or die "db-2 is at $ip"'
-echo ALL WAS SO
+echo ALL PASSED
 `
 
-// Modules that come with muster, rendered for a node and applied by the host in a
+// Modules that ship with muster are rendered for a node and applied by the agent in a
 // Debian with systemd.
 func TestShippedModulesForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
@@ -60,7 +60,7 @@ func TestShippedModulesForReal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.Generation = 0 // as in a file
+	d.Generation = 0 // as in a local file
 	text, err := json.Marshal(d)
 	if err != nil {
 		t.Fatal(err)
@@ -72,10 +72,10 @@ func TestShippedModulesForReal(t *testing.T) {
 	fetched(t, root, "chrony dnsmasq-base")
 	unit := filepath.Join(root, "etc/systemd/system/chrony.service.d")
 	if err := errors.Join(os.WriteFile(filepath.Join(shared, "node.json"), text, 0o600), os.WriteFile(filepath.Join(shared, "inside.sh"), []byte(shippedScript), 0o644),
-		// A container's clock is not its own: chrony leaves it be.
+		// chrony must not adjust the clock from inside a container.
 		os.WriteFile(filepath.Join(root, "etc/default/chrony"), []byte("DAEMON_OPTS=\"-x\"\n"), 0o644), os.MkdirAll(unit, 0o755),
 		os.WriteFile(filepath.Join(unit, "container.conf"), []byte("[Unit]\nConditionCapability=\n"), 0o644)); err != nil {
 		t.Fatal(err)
 	}
-	bootDebian(t, root, shared, "ALL WAS SO", "--suppress-sync=yes")
+	bootDebian(t, root, shared, "ALL PASSED", "--suppress-sync=yes")
 }

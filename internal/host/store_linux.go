@@ -17,20 +17,22 @@ import (
 )
 
 const (
-	lockWait = 30 * time.Second // for another muster-host on this machine
+	lockWait = 30 * time.Second // time to wait for another muster-host on this machine
 
-	// How much an apply may hold: beside what it needs, percent, and in all, bytes
-	// for a declaration of a usual size. A bigger one would be collected all the time.
+	// Memory limits for an apply: the GC percentage, and a total in bytes. The total
+	// applies only up to a typical number of resources, because a larger declaration
+	// would keep the collector running constantly.
 	garbage       = 25
 	memoryUsual   = 12 << 20
 	resourceUsual = 1500
 )
 
-// thrift holds an apply to little memory, until the end that it returns. That is the
-// whole process: tests that are many hosts and their control planes in one do without.
+// limitMemory limits memory use during an apply, and returns a function that lifts the
+// limit. The limit is process-wide, so tests that run many agents and control planes in
+// one process disable it.
 var thrift = func(d *resource.Declaration) (end func()) {
 	percent := debug.SetGCPercent(garbage)
-	limit := debug.SetMemoryLimit(-1) // which only asks
+	limit := debug.SetMemoryLimit(-1) // a negative value only reads the limit
 	if len(d.Resources) <= resourceUsual {
 		debug.SetMemoryLimit(min(limit, memoryUsual))
 	}
@@ -40,18 +42,19 @@ var thrift = func(d *resource.Declaration) (end func()) {
 	}
 }
 
-// The records in the state directory, beside the ledger.
+// Names of the records stored next to the ledger.
 const (
-	heldRecord   = "held"   // agent.Held
+	heldRecord   = "held"   // agent.PersistedState
 	reportRecord = "report" // resource.Report of the last apply
 )
 
-// A store is the state directory with its ledger, for one process at a time.
+// A store is a locked state directory with its open ledger.
 type store struct {
 	path   string
 	dir    *state.Dir
 	ledger *state.Ledger
-	// leaves is where a disk is mounted that is to go, once this is moved off it.
+	// stateDisk is the mount point of a disk that can be removed once the state is
+	// moved off it.
 	leaves string
 }
 
@@ -70,10 +73,11 @@ func openStore(path string) (*store, error) {
 
 func (s *store) close() error { return errors.Join(s.ledger.Close(), s.dir.Close()) }
 
-// whole tells whether the ledger is undamaged and holds anything.
+// ledgerIntact reports whether the ledger is undamaged and not empty.
 func (s *store) whole() bool { return s.ledger.Lost == "" && s.ledger.Len() > 0 }
 
-// held is what this machine was told, and is empty when it was told nothing.
+// loadState returns the state received from the control plane, or the zero value if
+// there is none.
 func (s *store) held() (h agent.PersistedState, err error) {
 	if err = s.dir.Load(heldRecord, &h); errors.Is(err, fs.ErrNotExist) {
 		return agent.PersistedState{}, nil
@@ -81,14 +85,14 @@ func (s *store) held() (h agent.PersistedState, err error) {
 	return h, err
 }
 
-// apply does the work and keeps its report.
+// apply applies w and saves the report.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	hands, err := linux.NewResources(e.linux(), s.dir.Originals())
 	if err != nil {
 		return resource.Report{}, err
 	}
 	if err := loadFile(filepath.Join(s.path, rolledBackFile), &w.RolledBack); err != nil {
-		e.say("%v", err) // as if it were not there
+		e.say("%v", err) // continue as if the file were missing
 	}
 	if dir, err := filepath.Abs(s.path); err == nil {
 		w.StateDirs = []string{dir}
@@ -108,13 +112,13 @@ func (s *store) keepReport(e *env, r resource.Report) error {
 	err := s.dir.Save(reportRecord, r)
 	if s.path == stateDir {
 		if err := note(noteFile, r); err != nil {
-			e.say("who logs in is not told how it went: %v", err)
+			e.say("cannot update the login message: %v", err)
 		}
 	}
 	return err
 }
 
-// noteFile is shown to everybody who logs in (pam_motd(8)).
+// motdFile is shown at login (pam_motd(8)).
 const noteFile = "/run/motd.d/muster-host"
 
 func note(file string, r resource.Report) error {
@@ -124,10 +128,11 @@ func note(file string, r resource.Report) error {
 	return atomicfile.Replace(file, []byte(r.Briefing().Note()), 0o644)
 }
 
-// forgetIdentity is the end of being a node: its credential goes before its key pair
-// and what it was told, that it gives everything up: cut short, it is done again.
+// deleteIdentity completes a retirement. It deletes the credential before the key pair
+// and the saved state, which records the retirement, so that an interrupted run is
+// repeated.
 func forgetIdentity(dir string, d *state.Dir) error {
-	for _, file := range []string{candidateFile, provenFile} { // nothing is on trial where nothing is to be linked
+	for _, file := range []string{candidateFile, provenFile} { // a machine that no longer connects cannot prove a version
 		if err := credential.Drop(filepath.Join(dir, file)); err != nil {
 			return err
 		}
@@ -138,13 +143,13 @@ func forgetIdentity(dir string, d *state.Dir) error {
 	return dropNode(dir, d)
 }
 
-// anew forgets the node that the machine was, and stores what it is now, while no
-// other muster-host is at work here: it would write down again what it was told,
-// and sweep away what is half-stored.
+// replaceIdentity deletes the previous node's state and calls store to save the new
+// credential. It holds the state lock, because another muster-host could otherwise
+// write the old state back or sweep away a half-written file.
 func anew(dir string, say func(string), store func() error) error {
 	d, err := state.Open(dir, 0)
 	if errors.Is(err, state.ErrBusy) {
-		say("another muster-host is at work on this machine; what was delivered is stored once that has ended")
+		say("another muster-host is busy on this machine; waiting for it before storing the credential")
 		for errors.Is(err, state.ErrBusy) {
 			d, err = state.Open(dir, lockWait)
 		}
@@ -159,8 +164,8 @@ func anew(dir string, say func(string), store func() error) error {
 	return store()
 }
 
-// dropNode drops what belongs to one identity and must not be taken for
-// another's. What is owned stays on record.
+// deleteNodeState deletes the state that belongs to one node identity and must not
+// carry over to another. It keeps the ledger.
 func dropNode(dir string, d *state.Dir) error {
 	if err := credential.Drop(nextFile(dir)); err != nil {
 		return err

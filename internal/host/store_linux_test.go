@@ -9,8 +9,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Who logs in reads how the machine's own last apply went. The paths are the real
-// ones, in a mount namespace in which they are empty.
+// The login message shows the result of the last apply. The test uses the real paths,
+// in a mount namespace where they are empty.
 func TestBriefingAtLogin(t *testing.T) {
 	if os.Getenv("MUSTER_AT_LOGIN") == "" {
 		if err := exec.Command("unshare", "-m", "true").Run(); err != nil {
@@ -25,7 +25,7 @@ func TestBriefingAtLogin(t *testing.T) {
 	b.state = stateDir
 	b.run(hello, "apply", "-", "--dry-run")
 	if _, err := os.Stat(file); err == nil {
-		t.Error("it tells of a dry run, or of another state directory")
+		t.Error("the login message was written for a dry run or another state directory")
 	}
 	b.run(strings.Replace(hello, "hello", "planted", 1), "apply", "-")
 	text, err := os.ReadFile(file)
@@ -33,15 +33,16 @@ func TestBriefingAtLogin(t *testing.T) {
 		t.Fatalf("%v: %s", err, s)
 	}
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o644 {
-		t.Errorf("not everybody can read it: %v, %v", st, err)
+		t.Errorf("the file is not world-readable: %v, %v", st, err)
 	}
 }
 
-// asHost makes this test program be muster-host, as a process that can be
-// killed: traced, or free.
+// asHost is the environment variable that makes the test binary act as muster-host, so
+// that it can be killed. Its value is "traced" or "free".
 const asHost = "MUSTER_TEST_AS_HOST"
 
-// A process that is no host itself is many hosts at once, and their control planes.
+// The main test process runs many agents and control planes, so it must not limit its
+// memory.
 func init() {
 	if os.Getenv(asHost) == "" {
 		thrift = func(*resource.Declaration) func() { return func() {} }

@@ -8,28 +8,29 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A system is the machine that this program runs on, as far as every system can
-// tell. What only one system can do stands in the files named for it.
+// A system provides the operations that every supported operating system has. The
+// others are in the files named for each system.
 type system interface {
 	Profile() inventory.Profile
-	// Facts is what the machine is, without its disks.
+	// Facts returns the machine's facts, without its disks.
 	Facts() (inventory.Facts, error)
-	// Devices lists the disks by what the system says of them.
+	// Devices lists the disks as the operating system describes them.
 	Devices() ([]api.Disk, error)
-	// Disks says what is on them, too, as far as this system can.
+	// Disks is like Devices, but includes the disks' contents where supported.
 	Disks() ([]api.Disk, error)
-	// Survey is the list that an approval to destroy may rest on, or an error
-	// where this system can give none.
+	// Survey returns a disk list that is reliable enough to approve destroying data, or
+	// an error if this system cannot provide one.
 	Survey() ([]api.Disk, error)
-	// Foreign are the workloads that a refresh is to name; nil: it says nothing of them.
+	// Foreign returns the unmanaged workloads to include in a refresh. Nil means that
+	// they are not reported.
 	Foreign() []api.ForeignName
-	// Describe is the sysinfo object of facts, without secrets.
+	// Describe returns the sysinfo object for the facts, with secrets redacted.
 	Describe(inventory.Facts) (json.RawMessage, error)
-	// Identify makes a UUID this machine's, whatever its firmware says.
+	// Identify overrides the firmware's UUID.
 	Identify(uuid string)
-	// Await returns when a file may have come, or ctx ended. It costs nothing
-	// while nothing happens, and a look a minute where the system cannot tell.
+	// Await returns when file may have appeared or ctx is done. It uses notifications
+	// where the system has them, and polls once a minute otherwise.
 	Await(ctx context.Context, file string) error
-	// Prepare is done once before the machine lives as a node.
+	// Prepare is called once before the machine starts running as a node.
 	Prepare() error
 }

@@ -10,28 +10,28 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// toolPath is where this system keeps its tools.
+// toolPath is the search path for tools on this system.
 const toolPath = illumos.Path
 
-// systemUsage are the commands that only this system has.
-const systemUsage = `  smf        print the manifest of the service that runs muster-host here
-  setup      refuses: an illumos machine is not set up by this program
+// systemUsage lists the commands specific to this system.
+const systemUsage = `  smf        print the SMF manifest for running muster-host as a service
+  setup      always fails: muster-host does not set up illumos machines
 `
 
 var systemCommands = map[string]func(context.Context, *env) error{"setup": doSetup, "smf": smf}
 
 func newMachine(log *slog.Logger) system { return illumos.New(log) }
 
-// node is the life of a node; there is no store on this system.
+// runNode runs a node. On illumos it only sends heartbeats.
 func node(ctx context.Context, e *env, _ string, c setup.Credential, _ bool) error {
 	return live(ctx, e, c, false)
 }
 
-// anew has nothing to forget here.
+// replaceIdentity only calls store, since illumos keeps no other state.
 func anew(_ string, _ func(string), store func() error) error { return store() }
 
-// smf prints the service's manifest, for the place where this system looks for
-// those that are kept over a restart.
+// smfCommand prints the service manifest, to be saved where SmartOS imports manifests
+// at boot.
 func smf(_ context.Context, e *env) error {
 	if err := e.flags("smf", nil); err != nil {
 		return err
@@ -40,15 +40,15 @@ func smf(_ context.Context, e *env) error {
 	return err
 }
 
-// doSetup answers an order as one that failed, so that whoever sent it learns
-// why at once, and touches nothing.
+// setupCommand reports a failed setup and changes nothing, so that the sender learns
+// the reason immediately.
 func doSetup(_ context.Context, e *env) error {
 	r := agent.Failed(illumos.ErrSetup)
 	fmt.Fprintln(e.out, r.Line)
 	return status(r.Exit)
 }
 
-// started is for a machine whose first process this is, which no illumos has.
+// runNetbooted fails, because muster-host is never PID 1 on illumos.
 func started(context.Context, *env) error { return illumos.ErrBoot }
 
 func initrd() error { return illumos.ErrBoot }

@@ -10,19 +10,19 @@ import (
 	"muster.internal/internal/host/linux"
 )
 
-// toolPath is where this system keeps its tools.
+// toolPath is the search path for tools on this system.
 const toolPath = linux.Path
 
-// systemUsage are the commands that only this system has.
-const systemUsage = `  apply FILE what a declaration says, JSON or YAML, by hand (--dry-run shows it)
-  owned      what this host answers for on this machine
-  restore    an adopted file as it was found
-  adopt      resolve what was adopted and is not as declared: take or keep
-  reconcile  what the control plane declared last, now (--dry-run shows it);
-             without one, raise one from the bundle that this machine carries
-  briefing   how the last apply went, resource by resource
-  rollback   look whether the installed version may be tried (run by the unit)
-  setup      do the setup that the environment describes (sent over the boot bus)
+// systemUsage lists the commands specific to this system.
+const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (preview with --dry-run)
+  owned      list the resources that the agent manages
+  restore    restore the original of an adopted resource
+  adopt      resolve a conflict on an adopted resource: take or keep
+  reconcile  apply the last declaration from the control plane now, or bootstrap
+             a control plane from a bundle (preview with --dry-run)
+  briefing   show the result of the last apply for each resource
+  rollback   roll back a failing agent version (run by the systemd unit)
+  setup      run the setup described by the environment (sent over the boot bus)
 `
 
 var systemCommands = map[string]func(context.Context, *env) error{
@@ -33,10 +33,11 @@ var systemCommands = map[string]func(context.Context, *env) error{
 
 func newMachine(log *slog.Logger) system { return onLinux{linux.New(log)} }
 
-// onLinux is a Linux machine.
+// linuxSystem implements system for Linux.
 type onLinux struct{ *linux.Machine }
 
-// Devices and Disks say which machine this is; Survey only what there is.
+// Devices and Disks are used to identify the machine, so they omit disk identities that
+// may be shared. Survey does not.
 func (m onLinux) Devices() ([]api.Disk, error) {
 	disks, err := linux.ReadDisks(m.Sys, m.Proc, m.Dev)
 	return m.ClearSharedIdentities(disks), err
@@ -51,7 +52,8 @@ func (m onLinux) Survey() ([]api.Disk, error) { return m.Machine.Disks() }
 func (m onLinux) Identify(uuid string)        { m.UUID = uuid }
 func (m onLinux) Prepare() error              { return nil }
 
-// Foreign are named over the link here, which knows what is the host's own.
+// Foreign returns nil. On Linux, unmanaged workloads are reported over the link, which
+// has access to the ledger.
 func (m onLinux) Foreign() []api.ForeignName { return nil }
 
 func (m onLinux) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }
@@ -61,5 +63,5 @@ func (m onLinux) Describe(f inventory.Facts) (json.RawMessage, error) {
 	return inventory.Redact(f.Sysinfo())
 }
 
-// linux is the machine with all that only Linux can do.
+// linuxMachine returns the machine with its Linux-only methods.
 func (e *env) linux() *linux.Machine { return e.machine.(onLinux).Machine }

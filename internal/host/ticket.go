@@ -19,12 +19,12 @@ import (
 	"muster.internal/internal/proto/ticket"
 )
 
-// maxTicket is longer than any ticket that a control plane makes, in bytes.
+// maxTicket is an upper bound on the size of a ticket, in bytes.
 const maxTicket = 4 << 10
 
-// checkTicket tells a workload on this machine whether the control plane sent
-// whoever presents a ticket. The ticket comes on standard input, so that no
-// process list shows it.
+// checkTicket lets a workload on this machine verify that a ticket was issued by the
+// control plane. It reads the ticket from standard input to keep it out of the process
+// list.
 func checkTicket(_ context.Context, e *env) error {
 	var kind, path string
 	err := e.flags("ticket", func(f *flag.FlagSet) {
@@ -35,7 +35,7 @@ func checkTicket(_ context.Context, e *env) error {
 		return err
 	}
 	if !slices.Contains(api.TicketKinds, api.TicketKind(kind)) {
-		fmt.Fprintf(e.err, "muster-host ticket: --kind %q is none of %v\n", kind, api.TicketKinds)
+		fmt.Fprintf(e.err, "muster-host ticket: --kind %q must be one of %v\n", kind, api.TicketKinds)
 		return status(exitUsage)
 	}
 	c, err := ownCredential(path)
@@ -55,10 +55,11 @@ func checkTicket(_ context.Context, e *env) error {
 		Holder    string    `json:"holder"`
 		ExpiresAt time.Time `json:"expires_at"`
 	}{holder, until}
-	return e.print(good, func(w io.Writer) { fmt.Fprintf(w, "good until %s, held by %s\n", until.Format(time.RFC3339), holder) })
+	return e.print(good, func(w io.Writer) { fmt.Fprintf(w, "valid until %s, held by %s\n", until.Format(time.RFC3339), holder) })
 }
 
-// ownCredential finds this machine's credential.
+// ownCredential loads the credential from path or, if path is empty, from the default
+// locations.
 func ownCredential(path string) (c setup.Credential, err error) {
 	paths := []string{path}
 	if path == "" {
@@ -69,5 +70,5 @@ func ownCredential(path string) (c setup.Credential, err error) {
 			return c, err
 		}
 	}
-	return c, fmt.Errorf("this machine has no credential (looked for %s): it is not a node, or its pool is not open", strings.Join(paths, ", "))
+	return c, fmt.Errorf("this machine has no credential (checked %s): it is not a node, or its pool is not open", strings.Join(paths, ", "))
 }

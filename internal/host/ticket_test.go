@@ -34,14 +34,14 @@ func TestTicket(t *testing.T) {
 		{[]string{"--credential", file}, good + "\n", 0, "held by operator:ann"},
 		{[]string{"--credential", file, "--output", "json"}, good, 0, `"holder": "operator:ann"`},
 		{[]string{"--credential", file, "--kind", "move"}, good, exitFailed, "not made with this machine's move key"},
-		{[]string{"--credential", file, "--kind", "key"}, good, exitUsage, "is none of"},
+		{[]string{"--credential", file, "--kind", "key"}, good, exitUsage, "must be one of"},
 		{[]string{"--credential", file}, "", exitFailed, "this is not a ticket"},
 		{[]string{"--credential", file + ".absent"}, good, exitFailed, "this machine has no credential"},
 	} {
 		var out bytes.Buffer
 		code := command(context.Background(), append([]string{"ticket"}, c.args...), strings.NewReader(c.in), &out, &out)
 		if code != c.code || !strings.Contains(out.String(), c.want) {
-			t.Errorf("%q: status %d, want %d with %q; it said\n%s", c.args, code, c.code, c.want, out.String())
+			t.Errorf("%q: status %d, want %d with %q; output:\n%s", c.args, code, c.code, c.want, out.String())
 		}
 	}
 }

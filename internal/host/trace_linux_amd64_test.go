@@ -15,12 +15,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A call is a system call that reaches a file or directory: by a descriptor, or
-// by a path below one.
+// A call describes a system call that accesses a file or directory by descriptor or
+// path.
 type call struct {
 	name    string
-	fd      int // which argument is the descriptor; -1: none
-	path    int // which is the path; -1: none
+	fd      int // index of the descriptor argument, or -1
+	path    int // index of the path argument, or -1
 	changes bool
 }
 
@@ -36,28 +36,27 @@ var calls = map[uint64]call{
 	unix.SYS_FLISTXATTR: {"flistxattr", 0, -1, false}, unix.SYS_FLOCK: {"flock", 0, -1, false},
 }
 
-// A point is one system call of a traced program, below the directory that is
-// watched.
+// A point is one system call that the traced program makes under the watched directory.
 type point struct {
 	number  int
 	call    call
 	path    string
-	length  uint64 // of a write
-	creates bool   // an open that makes a file
+	length  uint64 // length of a write
+	creates bool   // an open that creates a file
 }
 
 func (p point) String() string { return fmt.Sprintf("%d, %s %s", p.number, p.call.name, p.path) }
 
-// What befalls the program at a point.
+// A fault is what the tracer injects at a point.
 type fate int
 
 const (
 	pass   fate = iota
-	kill        // it and all that it started, before the call
-	tear        // the same, after half of a write
-	enospc      // the call fails as on a full disk
-	eio         // as on a broken one
-	erofs       // as on one that the kernel has made read-only
+	kill        // kill the program and its children before the call
+	tear        // kill them after half of a write
+	enospc      // fail the call as on a full disk
+	eio         // fail the call as on a broken disk
+	erofs       // fail the call as on a disk remounted read-only
 )
 
 func (f fate) String() string {
@@ -66,7 +65,7 @@ func (f fate) String() string {
 
 var errnos = map[fate]unix.Errno{enospc: unix.ENOSPC, eio: unix.EIO, erofs: unix.EROFS}
 
-// A tracer runs a program and decides at each of its points what becomes of it.
+// A tracer runs a program and decides which fault to inject at each point.
 type tracer struct {
 	watch   string
 	decide  func(point) fate
@@ -75,10 +74,10 @@ type tracer struct {
 	status  unix.WaitStatus
 }
 
-// run ends with the program and everything that it started.
+// run returns when the program and all its children have exited.
 func (tr *tracer) run(t *testing.T, argv, env []string, out *os.File) {
 	t.Helper()
-	runtime.LockOSThread() // ptrace is between threads
+	runtime.LockOSThread() // ptrace requests must come from the tracing thread
 	defer runtime.UnlockOSThread()
 	tr.threads, tr.numbers = map[int]bool{}, 0
 	null, err := os.Open(os.DevNull)
@@ -116,7 +115,7 @@ func (tr *tracer) run(t *testing.T, argv, env []string, out *os.File) {
 			if err := unix.PtraceSetOptions(tid, options); err != nil {
 				t.Fatal(err)
 			}
-		case sig == unix.SIGTRAP|0x80: // half of a write is done
+		case sig == unix.SIGTRAP|0x80: // the half write has completed
 			tr.kill()
 		case sig == unix.SIGTRAP && ws.TrapCause() == unix.PTRACE_EVENT_SECCOMP:
 			if tr.syscall(t, tid) == tear {
@@ -127,20 +126,20 @@ func (tr *tracer) run(t *testing.T, argv, env []string, out *os.File) {
 			pass = int(sig)
 		}
 		tr.threads[tid] = true
-		_ = resume(tid, pass) // it fails when the thread was killed since
+		_ = resume(tid, pass) // fails if the thread has been killed
 	}
 }
 
-// stopAtCalls makes the kernel stop this process, and what it starts, for its
-// tracer at the calls that can be points, and at no others.
+// stopAtCalls installs a seccomp filter that stops this process and its children for
+// the tracer, only at the calls that can be points.
 func stopAtCalls() error {
-	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}} // the call's number
+	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}} // load the system call number
 	for n := range calls {
 		filter = append(filter, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: uint32(n), Jf: 1},
 			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_TRACE})
 	}
 	filter = append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW})
-	runtime.LockOSThread() // as both calls must come from one thread
+	runtime.LockOSThread() // both calls must come from the same thread
 	defer runtime.UnlockOSThread()
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return err
@@ -153,7 +152,7 @@ func stopAtCalls() error {
 	return nil
 }
 
-// syscall is called as a thread is about to make a call.
+// handleSyscall runs when a thread is about to make a system call.
 func (tr *tracer) syscall(t *testing.T, tid int) fate {
 	var info struct { // struct ptrace_syscall_info
 		op     uint8
@@ -165,7 +164,7 @@ func (tr *tracer) syscall(t *testing.T, tid int) fate {
 		_      [3]uint64
 	}
 	if _, _, e := unix.Syscall6(unix.SYS_PTRACE, unix.PTRACE_GET_SYSCALL_INFO, uintptr(tid), unsafe.Sizeof(info), uintptr(unsafe.Pointer(&info)), 0, 0); e != 0 {
-		return pass // killed since
+		return pass // the thread has been killed
 	}
 	c := calls[info.nr]
 	p := point{number: tr.numbers + 1, call: c, length: info.args[2], path: subject(tid, c, info.args)}
@@ -181,7 +180,7 @@ func (tr *tracer) syscall(t *testing.T, tid int) fate {
 		case pass:
 		case tear:
 			r.Rdx = p.length / 2
-		default: // no call at all
+		default: // skip the call
 			r.Orig_rax, r.Rax = ^uint64(0), uint64(-int64(errnos[f]))
 		}
 	})
@@ -209,7 +208,7 @@ func (tr *tracer) kill() {
 	}
 }
 
-// subject is the path that a call is about.
+// callPath returns the path that a call operates on.
 func subject(tid int, c call, args [6]uint64) string {
 	at := ""
 	if c.fd >= 0 && int32(args[c.fd]) != unix.AT_FDCWD {
@@ -225,7 +224,7 @@ func subject(tid int, c call, args [6]uint64) string {
 	return filepath.Join(at, name)
 }
 
-// text reads what ends with a zero from the memory of a thread.
+// readCString reads a NUL-terminated string from a thread's memory.
 func text(tid int, at uintptr) string {
 	var all []byte
 	for word := make([]byte, 8); len(all) < unix.PathMax; at += 8 {

@@ -6,62 +6,61 @@ import (
 	"strings"
 )
 
-// A lesson is what a command's help says before its flags: how it is called, and
-// what a person should know who calls it.
+// A helpText is the synopsis and description that a command's help shows before its
+// flags.
 type lesson struct{ call, text string }
 
-// appliedStatuses are of the commands that end as an apply does.
+// appliedStatuses describes the exit statuses of the commands that report on an apply.
 const appliedStatuses = `
-Exit statuses: 0 all is as declared; 1 something failed; 4 nothing failed, and
-something was kept as it is, or could not be told.
+Exit statuses: 0 everything is as declared; 1 something failed; 4 nothing failed,
+but a resource was kept as it is or its state is unknown.
 `
 
 var lessons = map[string]lesson{
-	"profile":   {"profile", "Shows what this machine's system is made of: what modules may need.\n"},
-	"inventory": {"inventory", "Shows what this machine is: firmware, network cards, disks. It changes nothing.\n"},
-	"survey":    {"survey", "Shows the disks of this machine and what is on them. It only reads.\n"},
-	"ticket":    {"ticket", "Tells a workload on this machine whether the control plane sent whoever presents a\nticket, and who that is. The ticket comes on standard input.\n"},
-	"register": {"register --url URL --ca-fingerprint FINGERPRINT", `Asks a control plane to let this machine in, and shows a code. An operator
-approves it by that code (muster registration approve); the command waits for
-it, and keeps the credential. Exit status 3: nobody approved it in time.
+	"profile":   {"profile", "Shows this machine's operating system and tools, which modules may require.\n"},
+	"inventory": {"inventory", "Shows this machine's hardware: firmware, NICs and disks. It changes nothing.\n"},
+	"survey":    {"survey", "Shows this machine's disks and their contents. It changes nothing.\n"},
+	"ticket":    {"ticket", "Reads a ticket from standard input, verifies that the control plane issued it for\nthis machine, and prints its holder. Workloads use it to authenticate callers.\n"},
+	"register": {"register --url URL --ca-fingerprint FINGERPRINT", `Registers this machine with a control plane and shows a claim code. The command
+waits for an operator to approve the code (muster registration approve), then
+stores the credential. Exit status 3: the code was not approved in time.
 `},
-	"run": {"run", `Lives as a node of the fleet. A service manager starts it. Without a credential
-it waits for one, and does nothing else; with one it keeps this machine as its
-control plane declared it last, whether that can be reached or not. Its log has a
-line for each apply that changed something or failed. Exit status 6: another one
-runs on this state directory already.
+	"run": {"run", `Runs the agent. A service manager normally starts it. Without a credential, the
+agent only waits for one. With a credential, it keeps this machine in line with the
+last declaration, whether or not the control plane is reachable. It logs each apply
+that changed something or failed. Exit status 6: another agent is already using
+this state directory.
 `},
-	"apply": {"apply FILE", `Makes this machine as a declaration says, JSON or YAML ("-": standard input), by
-hand and without any control plane. What the file does not name stays as it is.
-What it makes is recorded as local, and kept until a declaration of the control
-plane names it. It is safe to repeat, also after it was cut short.
+	"apply": {"apply FILE", `Applies a declaration in JSON or YAML ("-" for standard input) without a control
+plane. Resources that the file does not declare are left unchanged. New resources
+are recorded as local, and are kept until a declaration from the control plane
+takes them over. It is safe to run again, even after an interruption.
 ` + appliedStatuses},
-	"owned": {"owned", `Lists what this host answers for on this machine: since when, from which
-generation, whether it made it, adopted it or found it as declared, and where
-the original of an adopted file is. It touches nothing else.
+	"owned": {"owned", `Lists the resources that the agent manages: whether each was created, adopted or
+found as declared, since when, in which generation, and where the original of an
+adopted file is stored. The agent changes nothing that is not on this list.
 `},
-	"restore": {"restore RESOURCE", `Puts an adopted resource back as it was found, and ends the host's ownership:
-from then on it is kept as it is, until a person decides otherwise. A path alone
-names a file. muster-host owned lists what has an original.
+	"restore": {"restore RESOURCE", `Restores the original of an adopted resource and stops managing it. The agent then
+leaves it alone until an operator decides otherwise. A plain path means a file.
+Run muster-host owned to see which resources have an original.
 `},
-	"adopt resolve": {"adopt resolve RESOURCE take|keep", `What was adopted and is not as declared stays the machine's own until a person
-decides: "take" makes it as declared (its original is kept, and muster-host
-restore gives it back), "keep" leaves it as it is and ends the host's ownership.
+	"adopt resolve": {"adopt resolve RESOURCE take|keep", `Resolves a conflict. An adopted resource that differs from its declaration is left
+unchanged until you decide. "take" applies the declaration and keeps the original
+for muster-host restore. "keep" leaves the resource as it is and stops managing it.
 ` + appliedStatuses},
-	"reconcile": {"reconcile", `Makes this machine as its control plane declared it last, now, whether that can
-be reached or not. The service does the same every ten minutes by itself.
+	"reconcile": {"reconcile", `Applies the last declaration from the control plane now, whether or not the control
+plane is reachable. The service does the same every ten minutes.
 
-On a machine that belongs to no control plane it raises one, from the bundle
-that the package muster-bundle carries. It is safe to repeat, also after it was
-cut short.
+On a machine without a control plane, it bootstraps one from a bundle in the
+package muster-bundle. It is safe to run again, even after an interruption.
 ` + appliedStatuses},
-	"briefing": {"briefing", `Shows how the last apply went, every resource in one of four words: ok (it is as
-declared), kept (the machine's own stays, and differs), unknown, failed. The
-outcome is the worst of them.
+	"briefing": {"briefing", `Shows the result of the last apply. Each resource is ok (as declared), kept (it
+differs, and was left unchanged), unknown or failed. The overall outcome is the
+worst of these.
 ` + appliedStatuses},
 }
 
-// teach makes -h say what a command is for.
+// setUsage makes -h print the command's help text.
 func teach(name string, f *flag.FlagSet) {
 	l, is := lessons[name]
 	if !is {
@@ -73,7 +72,7 @@ func teach(name string, f *flag.FlagSet) {
 	}
 }
 
-// printFlags lists flags with two dashes, as every text here writes them.
+// printFlags lists the flags with two dashes, as the documentation writes them.
 func printFlags(f *flag.FlagSet) {
 	out := f.Output()
 	var list strings.Builder

@@ -7,11 +7,11 @@ import (
 	"testing"
 )
 
-// Every command says what it is for, and how it is called.
+// Every command's help shows its synopsis and purpose.
 func TestHelpTeaches(t *testing.T) {
 	all := maps.Clone(commands)
 	maps.Copy(all, systemCommands)
-	for _, name := range []string{"version", "setup", "declared"} { // for programs alone; the last is these tests'
+	for _, name := range []string{"version", "setup", "declared"} { // not for interactive use; the last exists only in tests
 		delete(all, name)
 	}
 	for name := range all {

@@ -16,16 +16,16 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// ErrReboot ends Run: a script ended with setup.ExitReboot, its reply (which
-// says 0) was read a second ago, and the machine is to restart now.
-var ErrReboot = errors.New("the script asks for a restart")
+// ErrReboot is returned by Run when the machine must reboot. A script exited with
+// setup.ExitReboot, and its reply, with status 0, was delivered a second earlier.
+var ErrReboot = errors.New("the script requested a reboot")
 
-// MaxOutput is how much of each output stream goes into a reply, in bytes; of
-// more, the end is kept.
+// MaxOutput is the maximum number of bytes of each output stream in a reply. Longer
+// output keeps its end.
 const MaxOutput = 2 << 20
 
-// A Message is a script to run. Env is its whole environment; nil means the
-// agent's own.
+// A Message is a script to run. Env is its entire environment; nil means the agent's
+// own.
 type Message struct {
 	ID     string
 	Type   string // always "script"
@@ -33,45 +33,45 @@ type Message struct {
 	Env    map[string]string
 }
 
-// A Reply is what came of a script.
+// A Reply is the result of a script.
 type Reply struct {
 	ExitStatus int
 	Stdout     string
 	Stderr     string
 }
 
-// An Agent lives on the bus until its context ends or a script asks for a
-// restart. Zero durations get the stock agent's values.
+// An Agent serves the boot bus until its context ends or a script requests a reboot.
+// Zero durations default to those of the stock SmartOS agent.
 type Agent struct {
 	Options
-	// Sysinfo is asked at every announcement.
+	// Sysinfo is called for every announcement.
 	Sysinfo func(ctx context.Context) (json.RawMessage, error)
-	// Handle runs a script; several may run at once, as with the stock agent.
+	// Handle runs a script. As with the stock agent, calls may be concurrent.
 	Handle func(ctx context.Context, m Message) Reply
 	Log    *slog.Logger
 
-	AnnounceEvery time.Duration // 60 s
-	RetryError    time.Duration // after a connection that broke or was refused: 1 s, growing to RetryClosed
-	RetryClosed   time.Duration // after one that the booter closed: 30 s
+	AnnounceEvery time.Duration // default 60 s
+	RetryError    time.Duration // delay after a broken or refused connection; default 1 s, doubling up to RetryClosed
+	RetryClosed   time.Duration // delay after the booter closes the connection; default 30 s
 
 	mu      sync.Mutex
 	conn    *Conn
-	fresh   chan struct{} // closed when there is a new connection
+	fresh   chan struct{} // closed when a new connection is established
 	replies []reply
-	seen    []string // ids of what was run, the last few
-	running []string // ids of what runs
+	seen    []string // IDs of recently run scripts
+	running []string // IDs of running scripts
 	work    sync.WaitGroup
 }
 
-// reply is kept after it was sent: the booter may have lost it. Every new
-// connection repeats the last few, with the ids that they had; the booter
-// knows what it has heard. (A stock agent forgets.)
+// A reply is kept after sending, in case the booter lost it. Each new connection
+// resends the last few with their original IDs, and the booter ignores duplicates. The
+// stock agent does not do this.
 type reply struct {
 	key  string
 	body []byte
 }
 
-// Bounds of what is kept.
+// Limits on retained replies and IDs.
 const (
 	keptReplies = 4
 	keptIDs     = 64
@@ -85,8 +85,8 @@ func or(d, otherwise time.Duration) time.Duration {
 	return d
 }
 
-// Run connects, and connects again, until ctx ends or a script asks for a
-// restart (ErrReboot). It returns when no script runs any more.
+// Run connects and reconnects until ctx ends or a script requests a reboot (ErrReboot).
+// It waits for running scripts before returning.
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -106,7 +106,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		if errors.Is(err, ErrClosed) {
 			wait = late
 		}
-		a.Log.Warn("boot bus: no connection; trying again", "error", err, "in", wait)
+		a.Log.Warn("boot bus: not connected; retrying", "error", err, "in", wait)
 		pause(ctx, wait)
 		wait = min(2*wait, late)
 	}
@@ -118,7 +118,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// live serves one connection until it ends.
+// serveConn serves one connection until it ends.
 func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, started *bool) error {
 	a.mu.Lock()
 	a.conn = c
@@ -128,7 +128,7 @@ func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Con
 	got := a.received()
 	a.mu.Unlock()
 	again := *started
-	if !*started { // once a boot, as the stock agent has it
+	if !*started { // once per boot, like the stock agent
 		if err := a.announce(ctx, c, "ur.startup."+a.UUID); err != nil {
 			return err
 		}
@@ -137,12 +137,12 @@ func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Con
 	if err := a.announce(ctx, c, "ur.sysinfo."+a.UUID+"."+nonce()); err != nil {
 		return err
 	}
-	for _, r := range kept { // after the sysinfo: the booter must know whose they are
+	for _, r := range kept { // after the sysinfo, so that the booter knows the sender
 		if err := c.Publish(r.key, r.body); err != nil {
 			return err
 		}
 	}
-	if again { // what was sent over the last connection and is not among these never comes
+	if again { // a request sent on the previous connection and missing from this list was lost
 		if err := c.Publish("ur.received."+a.UUID, got); err != nil {
 			return err
 		}
@@ -167,9 +167,8 @@ func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Con
 	}
 }
 
-// received lists the requests that reached this agent, the last few and all that
-// run; a.mu is held. It is asked between two connections, when nothing can come
-// over the one that is over.
+// receivedRequests encodes the IDs of recent and running requests. a.mu must be held.
+// It is called between connections, when the old one can deliver nothing more.
 func (a *Agent) received() []byte {
 	ids := slices.Clone(a.seen)
 	for _, id := range a.running {
@@ -181,7 +180,7 @@ func (a *Agent) received() []byte {
 		Requests []string `json:"requests"`
 	}{append([]string{}, ids...)})
 	if err != nil {
-		panic(err) // strings can be written down
+		panic(err) // strings always marshal
 	}
 	return b
 }
@@ -189,14 +188,14 @@ func (a *Agent) received() []byte {
 func (a *Agent) announce(ctx context.Context, c *Conn, key string) error {
 	info, err := a.Sysinfo(ctx)
 	if err != nil {
-		a.Log.Error("boot bus: this machine cannot say what it is; trying again", "error", err)
+		a.Log.Error("boot bus: cannot collect sysinfo; will retry", "error", err)
 		return nil
 	}
 	return c.Publish(key, info)
 }
 
-// handle takes in one message. What is not for this machine, or not understood,
-// is left alone, as the stock agent does.
+// handleDelivery processes one message. Like the stock agent, it ignores messages that
+// are malformed or addressed to another machine.
 func (a *Agent) handle(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, d Delivery) error {
 	w := strings.SplitN(d.Key, ".", 4)
 	if len(w) < 3 || w[0] != "ur" || !json.Valid(d.Body) {
@@ -236,7 +235,7 @@ func (a *Agent) pong(c *Conn, body []byte) error {
 	return c.Publish(key, b)
 }
 
-// execute runs a script beside everything else, once for each id.
+// startScript runs a script in the background, at most once per ID.
 func (a *Agent) execute(ctx context.Context, cancel context.CancelCauseFunc, id string, body []byte) {
 	var m Message
 	if json.Unmarshal(body, &m) != nil || m.Type != "script" {
@@ -265,11 +264,11 @@ func (a *Agent) execute(ctx context.Context, cancel context.CancelCauseFunc, id 
 		out := reply{"ur.execute-reply." + a.UUID + "." + id, encode(r)}
 		c := a.keep(id, out)
 		if c != nil {
-			c.Publish(out.key, out.body) // else, or if it fails, the next connection carries it
+			c.Publish(out.key, out.body) // without a connection, or on failure, the next connection resends it
 		}
 		if reboot {
 			a.delivered(ctx, out)
-			pause(ctx, time.Second) // as the stock agent does
+			pause(ctx, time.Second) // like the stock agent
 			cancel(ErrReboot)
 		}
 	}()
@@ -291,8 +290,8 @@ func (a *Agent) keep(id string, r reply) *Conn {
 	return a.conn
 }
 
-// delivered waits until the booter has read a reply, for ten seconds at most:
-// after that, the next boot is the proof.
+// awaitDelivery waits up to ten seconds for the booter to read a reply. After that, the
+// next boot serves as proof of the setup.
 func (a *Agent) delivered(ctx context.Context, r reply) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -303,15 +302,15 @@ func (a *Agent) delivered(ctx context.Context, r reply) {
 		if c.Sync(ctx) == nil {
 			return
 		}
-		select { // the new connection repeats the reply by itself
+		select { // a new connection resends the reply
 		case <-fresh:
 		case <-ctx.Done():
 		}
 	}
-	a.Log.Warn("boot bus: restarting, though the booter may not have the reply", "reply", r.key)
+	a.Log.Warn("boot bus: rebooting, although the booter may not have received the reply", "reply", r.key)
 }
 
-// encode writes a reply within the limit; of longer output the end is kept.
+// encodeReply encodes a reply within the size limit, keeping the end of long output.
 func encode(r Reply) []byte {
 	for limit := MaxOutput; ; limit /= 2 {
 		r.Stdout, r.Stderr = end(r.Stdout, limit), end(r.Stderr, limit)
@@ -346,7 +345,7 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// nonce returns random hex digits, for ids that travel in routing keys.
+// randomID returns random hex digits for use in routing keys.
 func nonce() string {
 	var b [4]byte
 	rand.Read(b[:])

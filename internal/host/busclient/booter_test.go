@@ -17,18 +17,19 @@ import (
 	"muster.internal/internal/proto/amqp"
 )
 
-// booter is the other end: a Session for each connection, with what was heard.
+// booter is a fake booter. It runs a Session per connection and records published
+// messages.
 type booter struct {
 	t     *testing.T
 	mu    sync.Mutex
 	heard []amqp.Message
 	at    []time.Time
 	dials []time.Time
-	conn  net.Conn // the connection that lives
+	conn  net.Conn // the current connection
 	sess  *amqp.Session
-	out   chan []byte // to it
-	deaf  bool        // accepts nothing
-	mute  bool        // sends no heartbeats
+	out   chan []byte // output for conn
+	deaf  bool        // refuse connections
+	mute  bool        // send no heartbeats
 }
 
 func (b *booter) connect(ctx context.Context, _ string) (net.Conn, error) {
@@ -72,7 +73,7 @@ func (b *booter) serve(c net.Conn, s *amqp.Session, out chan []byte) {
 	}
 }
 
-// speak writes, so that who reads need not wait for it, and sends heartbeats.
+// writeLoop sends output and heartbeats, so that the reader never blocks on a write.
 func (b *booter) speak(c net.Conn, out chan []byte) {
 	t := time.NewTicker(15 * time.Second)
 	defer t.Stop()
@@ -109,7 +110,7 @@ func (b *booter) flush(s *amqp.Session, out chan []byte) {
 	}
 }
 
-// do acts on the live session and sends what comes of it.
+// withSession calls f on the current session and sends the resulting output.
 func (b *booter) do(f func(*amqp.Session)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -125,14 +126,14 @@ func (b *booter) deliver(key, body string) {
 	})
 }
 
-// dialled tells when the agent connected, or tried to.
+// dialTimes returns the times of the agent's connection attempts.
 func (b *booter) dialled() []time.Time {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.dials)
 }
 
-// all returns the bodies heard under keys with a prefix.
+// published returns the keys and bodies of the messages whose key has this prefix.
 func (b *booter) all(prefix string) (keys, bodies []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -147,7 +148,7 @@ func (b *booter) all(prefix string) (keys, bodies []string) {
 	return keys, bodies
 }
 
-// inTime runs an agent beside a booter in a bubble.
+// withAgent runs an agent and a fake booter in a synctest bubble.
 func inTime(t *testing.T, handle func(context.Context, Message) Reply, test func(t *testing.T, b *booter, ended <-chan error)) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &booter{t: t}

@@ -1,10 +1,9 @@
-// Package busclient is the machine's side of the boot bus: it connects to the booter
-// as a stock SmartOS ur-agent does, says what the machine is, and runs what it
-// is sent.
+// Package busclient is the machine's side of the boot bus. Like a stock SmartOS
+// ur-agent, it connects to the booter, announces the machine and runs the scripts it
+// receives.
 //
-// It must never run one message twice, and never run anything that was not
-// addressed to this machine. It must stay small: the root process of every
-// machine carries it.
+// It must never run a message twice, or run one that is not addressed to this machine.
+// It must stay small, because it runs as root on every machine.
 package busclient
 
 import (
@@ -18,18 +17,18 @@ import (
 	"muster.internal/internal/proto/amqp"
 )
 
-// ErrClosed means that the booter ended the connection in an orderly way.
+// ErrClosed means that the booter closed the connection cleanly.
 var ErrClosed = errors.New("the boot bus closed the connection")
 
-// Options say where the bus is and who speaks.
+// Options holds the address of the bus and the identity of the client.
 type Options struct {
 	Addr      string // host:port
 	User      string
 	Password  string
-	LocalAddr net.Addr // to speak from; nil: the system chooses
-	UUID      string   // of the machine
-	MAC       string   // of the NIC it booted from, with colons
-	// Connect replaces the dialling of TCP.
+	LocalAddr net.Addr // source address; nil lets the system choose
+	UUID      string   // the machine's server UUID
+	MAC       string   // address of the boot NIC, with colons
+	// Connect, if set, replaces the TCP dialer.
 	Connect func(ctx context.Context, addr string) (net.Conn, error)
 }
 
@@ -54,26 +53,26 @@ type Conn struct {
 	buf   []byte
 	asm   map[uint16]*amqp.Assembly
 	tags  map[uint16]uint64
-	early []Delivery // came before anybody could ask for them
-	// silence ends the connection; 0 during the handshake, which ends by its
-	// context.
+	early []Delivery // messages received during the handshake
+	// readTimeout closes an idle connection. It is 0 during the handshake, which its
+	// context limits.
 	silence time.Duration
 
 	in    chan Delivery
 	quit  chan struct{}
 	ended chan struct{}
 	once  sync.Once
-	err   error // why; readable once ended is closed
+	err   error // why the connection ended; valid once ended is closed
 
 	asking sync.Mutex
 	smu    sync.Mutex
-	syncs  []chan struct{} // who waits, oldest first
+	syncs  []chan struct{} // pending Sync calls, oldest first
 
-	wmu      sync.Mutex // one writer at a time
+	wmu      sync.Mutex // serializes writes
 	frameMax int
 }
 
-// Dial connects, logs in, and takes the machine's queue name over.
+// Dial connects, logs in, and takes over the machine's queues.
 func Dial(ctx context.Context, o Options) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -135,14 +134,14 @@ func (c *Conn) handshake(o Options) error {
 	return c.listen(o)
 }
 
-// Channels, as the stock agent numbers them.
+// Channel numbers, as used by the stock agent.
 const (
 	publishing = 1
 	executing  = 2
 	pinging    = 3
 )
 
-// listen opens the channels, declares and binds the queues, and consumes.
+// subscribe opens the channels, declares and binds the queues, and starts consuming.
 func (c *Conn) listen(o Options) error {
 	request, ping := "ur.request."+o.UUID+"."+o.MAC, "ur.ping."+o.UUID
 	for _, step := range []struct {
@@ -176,15 +175,15 @@ func (c *Conn) listen(o Options) error {
 			if cl, me := amqp.ClassMethod(m); cl == class && me == method {
 				break
 			}
-			if _, ok := m.(*amqp.BasicDeliver); !ok { // a message may come between: the reader's maps have it
-				return fmt.Errorf("answers %T with %T", step.ask, m)
+			if _, ok := m.(*amqp.BasicDeliver); !ok { // a message may arrive in between; readMethod queues it
+				return fmt.Errorf("sent %T, got unexpected %T", step.ask, m)
 			}
 		}
 	}
 	return nil
 }
 
-// expect reads frames until a method comes, which must be an M.
+// expectMethod reads the next method, which must be an M.
 func expect[M amqp.Method](c *Conn) (M, error) {
 	m, err := c.method()
 	if err != nil {
@@ -193,20 +192,20 @@ func expect[M amqp.Method](c *Conn) (M, error) {
 	}
 	want, ok := m.(M)
 	if !ok {
-		return want, fmt.Errorf("it sends %T where %T is due", m, want)
+		return want, fmt.Errorf("got %T, want %T", m, want)
 	}
 	return want, nil
 }
 
-// Publish sends a JSON message. It returns when the bytes are on their way,
-// not when the booter has them; Sync tells that.
+// Publish sends a JSON message. It returns once the bytes are written; use Sync to wait
+// until the booter has read them.
 func (c *Conn) Publish(key string, body []byte) error {
 	b := amqp.AppendMethod(nil, publishing, &amqp.BasicPublish{Exchange: exchange, Key: key})
 	return c.why(c.write(amqp.AppendContent(b, publishing, amqp.JSON, body, c.frameMax)))
 }
 
-// why replaces the failure of a write by what the booter said before it closed
-// the connection, if it did.
+// closeReason replaces a write error with the reason that the connection ended, such as
+// the booter's close message.
 func (c *Conn) why(err error) error {
 	if err == nil {
 		return nil
@@ -215,12 +214,12 @@ func (c *Conn) why(err error) error {
 	return c.err
 }
 
-// Sync waits until the booter has read everything that was published before:
-// a channel's methods are answered in order. More than a few messages that come
-// first must be taken by Next meanwhile.
+// Sync waits until the booter has read everything published so far, relying on a
+// channel's methods being answered in order. If more than a few messages arrive
+// meanwhile, the caller must drain them with Next.
 func (c *Conn) Sync(ctx context.Context) error {
 	done := make(chan struct{})
-	c.asking.Lock() // the order of asking is the order of the answers
+	c.asking.Lock() // keep requests in the same order as c.syncs
 	c.smu.Lock()
 	c.syncs = append(c.syncs, done)
 	c.smu.Unlock()
@@ -239,8 +238,8 @@ func (c *Conn) Sync(ctx context.Context) error {
 	}
 }
 
-// Next returns the next message; it has been acknowledged already, so that it
-// never comes again.
+// Next returns the next message. It has already been acknowledged and will not be
+// redelivered.
 func (c *Conn) Next(ctx context.Context) (Delivery, error) {
 	select {
 	case d := <-c.in:
@@ -252,7 +251,7 @@ func (c *Conn) Next(ctx context.Context) (Delivery, error) {
 	}
 }
 
-// Close ends the connection as the stock agent does: by closing the socket.
+// Close closes the socket without an AMQP handshake, like the stock agent.
 func (c *Conn) Close() error {
 	c.once.Do(func() { close(c.quit) })
 	err := c.net.Close()
@@ -274,7 +273,7 @@ func (c *Conn) write(b []byte) error {
 	c.net.SetWriteDeadline(time.Now().Add(writeTimeout))
 	_, err := c.net.Write(b)
 	if err != nil {
-		c.net.Close() // half a frame may be out: nothing can follow
+		c.net.Close() // a partial frame may have been sent, so the stream is unusable
 	}
 	return err
 }

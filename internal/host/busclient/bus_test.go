@@ -58,7 +58,7 @@ func TestExecute(t *testing.T) {
 		mu.Lock()
 		ran = append(ran, m)
 		mu.Unlock()
-		time.Sleep(time.Minute) // in the bubble: the connection goes on living
+		time.Sleep(time.Minute) // virtual time; the connection stays alive
 		return Reply{ExitStatus: 3, Stdout: "out\xff", Stderr: "err"}
 	}, func(t *testing.T, b *booter, _ <-chan error) {
 		script := `{"type":"script","script":"#!/bin/sh\n","env":{"A":"b"}}`
@@ -88,8 +88,8 @@ func TestExecute(t *testing.T) {
 	})
 }
 
-// TestReboot: 113 is answered with 0, and the agent ends a second after the
-// booter has read that.
+// Exit status 113 is reported as 0, and the agent returns one second after the booter
+// has read the reply.
 func TestReboot(t *testing.T) {
 	inTime(t, func(context.Context, Message) Reply { return Reply{ExitStatus: setup.ExitReboot, Stdout: "done"} },
 		func(t *testing.T, b *booter, ended <-chan error) {
@@ -105,8 +105,8 @@ func TestReboot(t *testing.T) {
 		})
 }
 
-// TestRebootWithoutBooter: nobody reads the answer; the machine restarts all
-// the same, for its next boot is proof too.
+// The machine reboots even if the reply is never read, because its next boot also
+// proves the setup.
 func TestRebootWithoutBooter(t *testing.T) {
 	inTime(t, func(context.Context, Message) Reply {
 		time.Sleep(time.Minute)
@@ -128,8 +128,8 @@ func TestRebootWithoutBooter(t *testing.T) {
 	})
 }
 
-// TestReconnect: soon after an error, later after a goodbye; the startup is
-// not said again, the answers are, with their ids.
+// The agent reconnects quickly after an error and slowly after a clean close. It
+// resends its replies with their IDs, but not the startup message.
 func TestReconnect(t *testing.T) {
 	inTime(t, func(_ context.Context, m Message) Reply { return Reply{Stdout: m.ID} }, func(t *testing.T, b *booter, _ <-chan error) {
 		b.deliver("ur.execute."+uuid+".id1", `{"type":"script","script":"x"}`)
@@ -154,7 +154,7 @@ func TestReconnect(t *testing.T) {
 			t.Errorf("at last: %q", last)
 		}
 		if _, got := b.all("ur.received."); len(got) != 2 || got[1] != `{"requests":["id1"]}` {
-			t.Errorf("says that it received %q", got)
+			t.Errorf("reported receiving %q", got)
 		}
 		if keys, _ := b.all("ur.execute-reply."); len(keys) != 3 {
 			t.Errorf("answered %q", keys)
@@ -162,7 +162,7 @@ func TestReconnect(t *testing.T) {
 	})
 }
 
-// TestBooterAway: attempts grow rarer, up to one in half a minute.
+// Connection attempts back off to one every 30 seconds.
 func TestBooterAway(t *testing.T) {
 	inTime(t, nothing, func(t *testing.T, b *booter, _ <-chan error) {
 		b.mu.Lock()
@@ -185,7 +185,7 @@ func TestBooterAway(t *testing.T) {
 	})
 }
 
-// TestSilentBooter: two heartbeats without a word, and the agent tries anew.
+// The agent reconnects after two missed heartbeats.
 func TestSilentBooter(t *testing.T) {
 	inTime(t, nothing, func(t *testing.T, b *booter, _ <-chan error) {
 		b.mu.Lock()
@@ -243,7 +243,7 @@ func TestReplyFits(t *testing.T) {
 	}
 }
 
-// TestReceivedIsBounded: what runs is among it, however much came since.
+// The list of received requests is bounded, but always includes running ones.
 func TestReceivedIsBounded(t *testing.T) {
 	inTime(t, func(ctx context.Context, m Message) Reply {
 		if m.ID == "long" {
@@ -261,12 +261,12 @@ func TestReceivedIsBounded(t *testing.T) {
 		_, bodies := b.all("ur.received.")
 		var got struct{ Requests []string }
 		if len(bodies) != 1 || json.Unmarshal([]byte(bodies[0]), &got) != nil || len(got.Requests) != keptIDs+1 || !slices.Contains(got.Requests, "long") || !slices.Contains(got.Requests, fmt.Sprintf("id%d", 2*keptIDs-1)) {
-			t.Errorf("says that it received %q", bodies)
+			t.Errorf("reported receiving %q", bodies)
 		}
 	})
 }
 
-// TestKeptRepliesAreBounded: the newest is always there.
+// The retained replies are bounded, but always include the newest.
 func TestKeptRepliesAreBounded(t *testing.T) {
 	a := &Agent{}
 	for i := range 20 {
@@ -281,7 +281,7 @@ func TestKeptRepliesAreBounded(t *testing.T) {
 	}
 }
 
-// FuzzServer: whatever a server says, the client neither panics nor hangs.
+// The client neither panics nor hangs on any server input.
 func FuzzServer(f *testing.F) {
 	var hello []byte
 	for _, m := range []amqp.Method{&amqp.ConnectionStart{Minor: 9}, &amqp.ConnectionTune{FrameMax: amqp.FrameMax}, &amqp.ConnectionOpenOK{}} {
@@ -301,7 +301,7 @@ func FuzzServer(f *testing.F) {
 	f.Add(amqp.AppendContent(full, 2, amqp.JSON, []byte("{}"), amqp.FrameMax))
 	f.Fuzz(func(t *testing.T, said []byte) {
 		synctest.Test(t, func(t *testing.T) {
-			defer time.Sleep(2 * time.Second) // in the bubble: until all is over
+			defer time.Sleep(2 * time.Second) // let the bubble's goroutines finish
 			near, far := net.Pipe()
 			defer far.Close()
 			go io.Copy(io.Discard, far)

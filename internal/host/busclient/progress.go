@@ -6,9 +6,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Progress tells the booter how the script of message id fares. What cannot be
-// told now is lost, as any line of a log may be: it never holds a setup up for
-// longer than a write may take.
+// Progress reports the progress of script id to the booter. It is best effort: a report
+// that cannot be sent is dropped, and it blocks for at most one write timeout.
 func (a *Agent) Progress(id string, p setup.Progress) error {
 	a.mu.Lock()
 	c := a.conn

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/proto/amqp"
 )
 
-// frame returns the next frame, however many reads it takes.
+// readFrame reads the next complete frame.
 func (c *Conn) frame() (amqp.Frame, error) {
 	for {
 		f, ok, err := c.split.Next()
@@ -27,8 +27,8 @@ func (c *Conn) frame() (amqp.Frame, error) {
 	}
 }
 
-// step takes in one frame: it returns a method, or a message that is complete
-// with it, or neither.
+// processFrame reads one frame. It returns a method, a message that the frame
+// completes, or neither.
 func (c *Conn) step() (amqp.Method, *Delivery, error) {
 	f, err := c.frame()
 	if err != nil {
@@ -48,13 +48,13 @@ func (c *Conn) step() (amqp.Method, *Delivery, error) {
 	return nil, d, err
 }
 
-// take handles the methods that a server sends of its own accord.
+// handleMethod handles the methods that the server initiates.
 func (c *Conn) take(channel uint16, m amqp.Method) error {
 	switch m := m.(type) {
 	case *amqp.ConnectionClose:
 		c.send(0, &amqp.ConnectionCloseOK{})
 		return fmt.Errorf("%w: %d %s", ErrClosed, m.Code, m.Text)
-	case *amqp.ChannelClose: // a stock agent would agree and go on deaf; we begin anew
+	case *amqp.ChannelClose: // the stock agent would acknowledge and stop receiving; reconnect instead
 		return fmt.Errorf("the boot bus closed channel %d: %d %s", channel, m.Code, m.Text)
 	case *amqp.BasicDeliver:
 		if channel != executing && channel != pinging {
@@ -82,15 +82,15 @@ func (c *Conn) content(f amqp.Frame) (*Delivery, error) {
 		return nil, err
 	}
 	m, _ := a.Take()
-	// Acknowledged before it is looked at: it must not come again, whatever
-	// happens to us.
+	// Acknowledge before processing, so that the message is never redelivered, even
+	// after a crash.
 	if err := c.send(f.Channel, &amqp.BasicAck{DeliveryTag: c.tags[f.Channel]}); err != nil {
 		return nil, err
 	}
 	return &Delivery{m.Key, m.Body}, nil
 }
 
-// method waits for the next method; messages that come before it are kept.
+// readMethod returns the next method, and queues the messages that precede it.
 func (c *Conn) method() (amqp.Method, error) {
 	for {
 		m, d, err := c.step()
@@ -106,7 +106,7 @@ func (c *Conn) method() (amqp.Method, error) {
 	}
 }
 
-// read runs until the connection ends. Two heartbeats of silence end it.
+// readLoop reads until the connection ends or two heartbeats are missed.
 func (c *Conn) read() {
 	c.err = c.readAll()
 	c.net.Close()
@@ -148,7 +148,7 @@ func (c *Conn) hand(d Delivery) error {
 	}
 }
 
-// beat keeps the connection known to be alive.
+// heartbeatLoop sends heartbeats until the connection ends.
 func (c *Conn) beat() {
 	t := time.NewTicker(heartbeat)
 	defer t.Stop()

@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Foreign are the zones and virtual machines that vmadm(8) knows, stopped ones too:
-// their data is on the pool. Nil: it cannot be told.
+// Foreign returns the zones and virtual machines known to vmadm(8), including stopped
+// ones, whose data is still on the pool. It returns nil if they cannot be listed.
 func (m *Machine) Foreign() []api.ForeignName {
 	vmadm := filepath.Join(m.Root, "usr/sbin/vmadm")
 	if _, err := os.Stat(vmadm); errors.Is(err, fs.ErrNotExist) {
@@ -20,7 +20,7 @@ func (m *Machine) Foreign() []api.ForeignName {
 	}
 	said, err := ask(vmadm, "list", "-p", "-o", "uuid,type", "-s", "uuid")
 	if err != nil {
-		m.Log.Warn("this machine's zones cannot be listed", "error", err)
+		m.Log.Warn("cannot list zones", "error", err)
 		return nil
 	}
 	all := []api.ForeignName{}
@@ -31,7 +31,7 @@ func (m *Machine) Foreign() []api.ForeignName {
 		}
 		w := api.ForeignName{Kind: "zone"}
 		if w.Name, err = api.ParseUUID(id); err != nil {
-			m.Log.Warn("what vmadm lists cannot be read", "error", err)
+			m.Log.Warn("cannot parse the output of vmadm", "error", err)
 			return nil
 		}
 		if sort == "KVM" || sort == "BHYV" {

@@ -1,9 +1,9 @@
-// Package illumos is the host's view of a SmartOS machine: what the platform's
-// own sysinfo says of it, read and spelled for the control plane.
+// Package illumos describes a SmartOS machine to the control plane, using the
+// platform's sysinfo program.
 //
-// It has no hands: the platform builds, imports and destroys pools itself, and
-// this package must never do so. It must never pass on what sysinfo says
-// without striking out the secrets that stand among its boot parameters.
+// It has no drivers. The platform creates, imports and destroys pools itself, and this
+// package must never do so. It must redact the secrets in the boot parameters before
+// passing on any sysinfo output.
 package illumos
 
 import (
@@ -28,40 +28,40 @@ import (
 )
 
 const (
-	// Path is where SmartOS keeps its tools.
+	// Path is the search path for tools on SmartOS.
 	Path = "/usr/bin:/usr/sbin:/sbin:/smartdc/bin:/opt/local/bin:/opt/local/sbin"
-	// SysinfoVar names, in the environment, another program than SysinfoPath.
+	// SysinfoVar is the environment variable that overrides SysinfoPath.
 	SysinfoVar  = "MUSTER_SYSINFO"
 	SysinfoPath = "/usr/bin/sysinfo"
 
 	sysinfoTime = time.Minute
-	maxSysinfo  = 5 << 20 // as much as the control plane takes
+	maxSysinfo  = 5 << 20 // the control plane's limit
 )
 
-// What this program cannot do here.
+// Errors for operations that are not supported on illumos.
 var (
 	ErrSetup  = errors.New("muster-host does not set up illumos machines: a SmartOS platform builds its own pool; nothing was changed. Boot a Linux image to have muster install this machine")
-	ErrBoot   = errors.New("muster-host is the first process of Linux images alone: on illumos it is a service beside the platform's own (muster-host smf prints its manifest)")
-	ErrSurvey = errors.New("sysinfo tells neither serial numbers nor what is on a disk, so that no approval to destroy may rest on it: muster-host inventory lists the disks that it names")
+	ErrBoot   = errors.New("muster-host acts as init only in Linux images; on illumos, run it as a service (muster-host smf prints the manifest)")
+	ErrSurvey = errors.New("sysinfo reports neither serial numbers nor disk contents, so it cannot be used to approve destroying data; run muster-host inventory to list the disks")
 )
 
-// Manifest describes the service that runs muster-host here, to SMF.
+// Manifest is the SMF manifest of the muster-host service.
 //
 //go:embed muster-host.xml
 var Manifest []byte
 
-// A Machine is this machine. Make it with New; tests give it another sysinfo
-// and other files.
+// A Machine is the local machine. Create one with New. Tests substitute another sysinfo
+// program and root.
 type Machine struct {
 	Log     *slog.Logger
-	Sysinfo string // path of the program
-	UUID    string // overrides what sysinfo says
-	Root    string // where /system, /usr and /var are looked for
+	Sysinfo string // path of the sysinfo program
+	UUID    string // overrides the UUID from sysinfo
+	Root    string // directory that contains /system, /usr and /var
 
-	said []byte // what sysinfo printed last
+	said []byte // last output of sysinfo
 }
 
-// New is the machine that this program runs on.
+// New returns the machine that this program runs on.
 func New(log *slog.Logger) *Machine {
 	m := &Machine{Log: log, Sysinfo: SysinfoPath, Root: "/"}
 	if p := os.Getenv(SysinfoVar); p != "" {
@@ -70,11 +70,11 @@ func New(log *slog.Logger) *Machine {
 	return m
 }
 
-// Identify makes a UUID this machine's.
+// Identify overrides the machine's UUID.
 func (m *Machine) Identify(uuid string) { m.UUID = uuid }
 
-// Facts asks sysinfo what this machine is. The platform's UUID follows the
-// disks: the pool's stamp goes before the firmware's.
+// Facts runs sysinfo and returns the machine's facts. On SmartOS the UUID follows the
+// disks: the pool's stamp takes precedence over the firmware's UUID.
 func (m *Machine) Facts() (inventory.Facts, error) {
 	said, err := ask(m.Sysinfo)
 	if err != nil {
@@ -97,10 +97,10 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 }
 
 func (m *Machine) odd(err error) error {
-	return fmt.Errorf("what %s says of this machine cannot be used: %w", m.Sysinfo, err)
+	return fmt.Errorf("the output of %s cannot be used: %w", m.Sysinfo, err)
 }
 
-// ask runs one of the platform's programs.
+// runTool runs a platform program and returns its output.
 func ask(program string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sysinfoTime)
 	defer cancel()
@@ -112,19 +112,19 @@ func ask(program string, args ...string) ([]byte, error) {
 	err := cmd.Run()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, fmt.Errorf("there is no %s: muster-host knows SmartOS alone, not every illumos (%s names another program)", program, SysinfoVar)
+		return nil, fmt.Errorf("%s not found: SmartOS is the only supported illumos distribution (set %s to use another program)", program, SysinfoVar)
 	case ctx.Err() != nil:
-		return nil, fmt.Errorf("%s did not answer within %v", program, sysinfoTime)
+		return nil, fmt.Errorf("%s did not finish within %v", program, sysinfoTime)
 	case err != nil:
 		return nil, fmt.Errorf("%s failed: %v: %.400s", program, err, strings.Join(strings.Fields(inventory.RedactLine(bad.kept.String())), " "))
 	}
 	return out.kept.Bytes(), nil
 }
 
-// A capped keeps the beginning, and one byte more than its limit, so that who
-// reads it sees that there was more.
+// A cappedBuffer keeps the first limit+1 bytes written, so that the reader can detect
+// overflow.
 type capped struct {
-	kept  bytes.Buffer // not embedded: its ReadFrom would take everything
+	kept  bytes.Buffer // not embedded, because its ReadFrom would bypass the limit
 	limit int
 }
 
@@ -135,33 +135,33 @@ func (c *capped) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Devices lists the disks that sysinfo names: by size alone, but for those
-// whose device name holds their WWN.
+// Devices lists the disks from sysinfo. Only their size is known, plus the WWN if the
+// device name contains one.
 func (m *Machine) Devices() ([]api.Disk, error) {
 	f, err := m.Facts()
 	return f.Disks, err
 }
 
-// Disks is the same: sysinfo says nothing of what is on them.
+// Disks is the same as Devices, since sysinfo does not report disk contents.
 func (m *Machine) Disks() ([]api.Disk, error) { return m.Devices() }
 
-// Survey fails: what sysinfo says is not enough to destroy by.
+// Survey always fails: sysinfo does not report enough to approve destroying data.
 func (m *Machine) Survey() ([]api.Disk, error) { return nil, ErrSurvey }
 
-// Describe is what sysinfo said, under the UUID of the facts and without
-// secrets, with the part that our own host adds.
+// Describe returns the last sysinfo output with the UUID from f, secrets redacted, and
+// muster's own fields added.
 func (m *Machine) Describe(f inventory.Facts) (json.RawMessage, error) {
 	return inventory.Extend(m.said, f)
 }
 
-// Where the loader's file is found, and where the platform looks for the
-// configuration of a machine that has none of its own.
+// Where the boot loader puts node.config, and where the platform looks for it on a
+// machine that is not set up.
 const (
 	bootConfig = "system/boot/node.config"
 	nodeConfig = "var/tmp/node.config/node.config"
 )
 
-// Await looks again after a minute.
+// Await sleeps for a minute, so that the caller polls.
 func (m *Machine) Await(ctx context.Context, _ string) error {
 	select {
 	case <-time.After(time.Minute):
@@ -171,24 +171,24 @@ func (m *Machine) Await(ctx context.Context, _ string) error {
 	}
 }
 
-// Prepare puts the node.config that came with the boot where the platform's
-// config.sh reads it. A machine that was set up has one of its own, which goes
-// before this one and is left alone.
+// Prepare copies this boot's node.config to where the platform's config.sh reads it. A
+// machine that is set up has its own configuration, which takes precedence and is left
+// alone.
 func (m *Machine) Prepare() error {
 	b, err := os.ReadFile(filepath.Join(m.Root, bootConfig))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // it was not booted from here, or for a rescue
+		return nil // not booted by muster, or booted for rescue
 	}
 	if err == nil {
 		err = atomicfile.Replace(filepath.Join(m.Root, nodeConfig), b, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("the node.config of this boot was not put in place: %w", err)
+		return fmt.Errorf("cannot install this boot's node.config: %w", err)
 	}
 	return nil
 }
 
-// Profile is what the running system is made of.
+// Profile returns the operating system and tools of the running system.
 func (m *Machine) Profile() inventory.Profile {
 	p := inventory.Profile{Arch: runtime.GOARCH, OS: "smartos", ServiceManager: "smf", Pools: "openzfs"}
 	if _, err := os.Stat(filepath.Join(m.Root, "opt/local/bin/pkgin")); err == nil {
@@ -196,7 +196,7 @@ func (m *Machine) Profile() inventory.Profile {
 	}
 	said, err := ask(m.Sysinfo)
 	if err != nil {
-		m.Log.Warn("the profile is not whole", "error", err)
+		m.Log.Warn("the profile is incomplete", "error", err)
 		return p
 	}
 	var info struct {
@@ -211,5 +211,5 @@ func (m *Machine) Profile() inventory.Profile {
 	return p
 }
 
-// virtual are the manufacturers that virtual machines name.
+// virtualVendors lists the manufacturers that virtual machines report.
 var virtual = map[string]bool{"QEMU": true, "Bochs": true, "VMware, Inc.": true, "innotek GmbH": true, "Joyent": true, "Xen": true}

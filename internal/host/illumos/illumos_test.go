@@ -36,7 +36,7 @@ func printing(t *testing.T, sample string) *illumos.Machine {
 	return machine(t, "exec /bin/cat "+filepath.Join(wd, "testdata", sample))
 }
 
-// What real machines' sysinfo comes to.
+// The sysinfo output of real machines is parsed as in the golden files.
 func TestFacts(t *testing.T) {
 	for _, sample := range []string{"supermicro", "dell", "unsetup", "lacp"} {
 		m := printing(t, sample+".json")
@@ -80,7 +80,7 @@ func profile(m *illumos.Machine) inventory.Profile {
 	return p
 }
 
-// A sysinfo that does not behave gives a reason, and no secret.
+// A misbehaving sysinfo produces an error that contains no secrets.
 func TestOddSysinfo(t *testing.T) {
 	for name, c := range map[string]struct{ script, want string }{
 		"fails":          {"echo 'boot: rabbitmq=u:planted:1.2.3.4:5672 is odd' >&2; exit 7", "failed: exit status 7: boot: rabbitmq=REDACTED"},
@@ -112,8 +112,8 @@ func TestSysinfoIsNamedByTheEnvironment(t *testing.T) {
 	}
 }
 
-// Disks without serial numbers are no survey; a name that holds a WWN is one
-// way to know a disk again.
+// Disks without serial numbers cannot be surveyed. A WWN in the device name still
+// identifies a disk.
 func TestDisks(t *testing.T) {
 	m := printing(t, "unsetup.json")
 	m.Identify("00112233-4455-6677-8899-aabbccddeea1")
@@ -126,7 +126,7 @@ func TestDisks(t *testing.T) {
 	}
 }
 
-// The boot's node.config goes where config.sh looks when there is no other.
+// The boot's node.config is copied to the fallback location of config.sh.
 func TestPrepare(t *testing.T) {
 	m := printing(t, "dell.json")
 	if err := m.Prepare(); err != nil {
@@ -134,7 +134,7 @@ func TestPrepare(t *testing.T) {
 	}
 	from, to := filepath.Join(m.Root, "system/boot/node.config"), filepath.Join(m.Root, "var/tmp/node.config/node.config")
 	if _, err := os.Stat(to); err == nil {
-		t.Error("a file came out of nothing")
+		t.Error("node.config was created without a source")
 	}
 	os.MkdirAll(filepath.Dir(from), 0o755)
 	os.WriteFile(from, []byte("a='b'\n"), 0o444)
@@ -148,7 +148,7 @@ func TestPrepare(t *testing.T) {
 	}
 }
 
-// The manifest is XML, and names what is there.
+// The manifest is valid XML and refers to the right paths.
 func TestManifest(t *testing.T) {
 	d, starts := xml.NewDecoder(strings.NewReader(string(illumos.Manifest))), map[string]int{}
 	d.Strict = true
@@ -174,7 +174,7 @@ func TestManifest(t *testing.T) {
 	}
 }
 
-// That there are no guests is said, and that nobody can tell is not taken for it.
+// An empty list of guests is distinguished from an unknown one.
 func TestForeign(t *testing.T) {
 	const id = "00112233-4455-6677-8899-aabbccddeea"
 	for script, want := range map[string]string{

@@ -1,7 +1,7 @@
 <?xml version="1.0"?>
 <!DOCTYPE service_bundle SYSTEM "/usr/share/lib/xml/dtd/service_bundle.dtd.1">
 <!--
-  muster-host on SmartOS. The platform's root is in memory; what is kept is on
+  muster-host on SmartOS. The platform's root is in memory. Persistent files are on
   the pool, and manifests in /opt/custom/smf are imported at every boot:
 
     mkdir -p /opt/custom/bin /opt/custom/smf
@@ -38,7 +38,7 @@
     </property_group>
     <stability value="Evolving"/>
     <template>
-      <common_name><loctext xml:lang="C">muster host: this machine as a node of its fleet</loctext></common_name>
+      <common_name><loctext xml:lang="C">muster node agent</loctext></common_name>
     </template>
   </service>
 </service_bundle>

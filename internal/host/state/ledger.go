@@ -20,35 +20,35 @@ import (
 
 const (
 	ledgerName = "owned"
-	lineUsual  = 300 // bytes of one record of a file, so that the text does not grow by copying
+	lineUsual  = 300 // typical size of a file's entry in bytes, for presizing buffers
 )
 
-// An entry is one line of the ledger: a resource as it stands now, or that it
-// is forgotten.
+// An entry is one line of the ledger. It either stores a resource's current record or
+// deletes it.
 type entry struct {
 	Number int64           `json:"n"`
 	Put    *resource.Owned `json:"put,omitempty"`
 	Forget resource.Ref    `json:"forget,omitempty"`
 }
 
-// A Ledger is the record of what the host owns, a journal in two copies that
-// only grows until it is compacted.
+// A Ledger records the resources that the agent owns. It is an append-only journal,
+// kept in two copies and compacted occasionally.
 type Ledger struct {
 	dir    *Dir
 	owned  map[resource.Ref]*resource.Owned
 	files  [2]*os.File
 	sizes  [2]int64
 	number int64
-	lines  int    // in each file
-	ahead  []byte // lines that are in no file yet
+	lines  int    // lines in each file
+	ahead  []byte // lines not yet written
 	dirty  bool
-	// Lost says what could not be read back, for people; empty when all was. It
-	// is said until Recovered.
+	// Lost describes what could not be read, and is empty if the ledger is complete. It
+	// persists until Recovered is called.
 	Lost string
 }
 
-// Ledger reads it. Each copy counts up to its first line that is not whole; the
-// copy that got further wins, and both are made to be that one.
+// Ledger opens the ledger. Each copy is valid up to its first damaged line. The copy
+// with the later last entry wins, and both are rewritten to match it.
 func (d *Dir) Ledger() (*Ledger, error) {
 	l := &Ledger{dir: d, owned: map[resource.Ref]*resource.Owned{}}
 	var best, entries []entry
@@ -60,7 +60,7 @@ func (d *Dir) Ledger() (*Ledger, error) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
-		if i == 0 || !bytes.Equal(b, before) { // as a rule they are the same
+		if i == 0 || !bytes.Equal(b, before) { // the copies are usually identical
 			entries, bad = readEntries(b)
 		}
 		before = b
@@ -82,7 +82,7 @@ func (d *Dir) Ledger() (*Ledger, error) {
 		}
 	}
 	if damaged < 2 {
-		l.Lost = "" // the other copy is whole
+		l.Lost = "" // the other copy is intact
 	}
 	if err := l.keepLost(); err != nil {
 		return nil, err
@@ -96,16 +96,16 @@ func (d *Dir) Ledger() (*Ledger, error) {
 		l.number = e.Number
 	}
 	l.lines = len(best)
-	l.dirty = true // what a killed process wrote is there, and perhaps not durable
+	l.dirty = true // a killed process may have left unsynced writes
 	if damaged == 0 && last[0] == last[1] {
-		return l, nil // it is opened once there is something to write: it may be for reading alone
+		return l, nil // the files are opened on the first write, so read-only use works
 	}
 	return l, l.rewrite()
 }
 
 const lostName = "lost"
 
-// keepLost remembers a loss before the copies are made whole again.
+// persistLoss records a loss before the copies are repaired, or loads an earlier one.
 func (l *Ledger) keepLost() error {
 	if l.Lost != "" {
 		return l.dir.Save(lostName, l.Lost)
@@ -115,26 +115,25 @@ func (l *Ledger) keepLost() error {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case errors.Is(err, ErrDamaged):
-		l.Lost = "part of it was lost before"
+		l.Lost = "part of it was lost earlier"
 		return nil
 	}
 	return err
 }
 
-// Recovered ends a loss: what could be found again was.
+// Recovered clears Lost, once everything recoverable has been restored.
 func (l *Ledger) Recovered() error {
 	l.Lost = ""
 	return l.dir.Drop(lostName)
 }
 
-// How a copy is bad: its last line is cut short, as a crash leaves it, or a
-// line in between is not what was written.
+// Kinds of damage: a truncated last line, as a crash leaves, or a corrupt line.
 const (
 	atEnd  = "at its end"
 	midway = "midway"
 )
 
-// readEntries reads the lines up to the first that is not whole or out of turn.
+// readEntries parses lines up to the first that is damaged or out of sequence.
 func readEntries(b []byte) (entries []entry, bad string) {
 	for len(b) > 0 {
 		line, rest, ended := bytes.Cut(b, []byte("\n"))
@@ -188,7 +187,7 @@ func (l *Ledger) open() (err error) {
 	return nil
 }
 
-// rewrite makes both copies anew from what is known, one after the other.
+// rewrite replaces both copies, one after the other, with the current entries.
 func (l *Ledger) rewrite() error {
 	l.close()
 	var b bytes.Buffer
@@ -211,7 +210,7 @@ func (l *Ledger) rewrite() error {
 	return l.open()
 }
 
-// Get is the record of one resource.
+// Get returns the record of a resource.
 func (l *Ledger) Get(ref resource.Ref) (resource.Owned, bool) {
 	o, known := l.owned[ref]
 	if !known {
@@ -220,7 +219,7 @@ func (l *Ledger) Get(ref resource.Ref) (resource.Owned, bool) {
 	return *o, true
 }
 
-// All are the records, by name.
+// All returns all records, sorted by reference.
 func (l *Ledger) All() []resource.Owned {
 	all := make([]resource.Owned, 0, len(l.owned))
 	for _, o := range l.owned {
@@ -230,7 +229,7 @@ func (l *Ledger) All() []resource.Owned {
 	return all
 }
 
-// Write records a resource, on the disk from the next Sync on.
+// Write records a resource. The record becomes durable at the next Sync.
 func (l *Ledger) Write(o resource.Owned) error {
 	if err := l.append(entry{Put: &o}); err != nil {
 		return err
@@ -239,7 +238,7 @@ func (l *Ledger) Write(o resource.Owned) error {
 	return nil
 }
 
-// Forget takes a resource off the record, in the same way.
+// Forget deletes a resource's record. The deletion becomes durable at the next Sync.
 func (l *Ledger) Forget(ref resource.Ref) error {
 	if _, known := l.owned[ref]; !known {
 		return nil
@@ -264,14 +263,14 @@ func (l *Ledger) append(e entry) error {
 	return nil
 }
 
-// Sync writes what is to be recorded, and makes it survive a power cut.
+// Sync writes the pending entries and makes them durable.
 func (l *Ledger) Sync() error {
 	if !l.dirty {
 		return nil
 	}
 	if l.files[0] == nil {
 		if err := l.open(); err != nil {
-			return fmt.Errorf("the record of what this host owns cannot be written: %w", err)
+			return fmt.Errorf("cannot write the ledger: %w", err)
 		}
 	}
 	for _, f := range l.files {
@@ -279,10 +278,10 @@ func (l *Ledger) Sync() error {
 			break
 		}
 		if _, err := f.Write(l.ahead); err != nil {
-			for i, f := range l.files { // half a line may be there, and nothing may follow it
+			for i, f := range l.files { // remove any partial line, since nothing after it would be read
 				err = errors.Join(err, f.Truncate(l.sizes[i]))
 			}
-			return fmt.Errorf("the record of what this host owns cannot be written: %w", err)
+			return fmt.Errorf("cannot write the ledger: %w", err)
 		}
 	}
 	for i := range l.sizes {
@@ -291,15 +290,14 @@ func (l *Ledger) Sync() error {
 	l.ahead = l.ahead[:0]
 	for _, f := range l.files {
 		if err := unix.Fdatasync(int(f.Fd())); err != nil {
-			return fmt.Errorf("the record of what this host owns cannot be made durable: %w", err)
+			return fmt.Errorf("cannot sync the ledger: %w", err)
 		}
 	}
 	l.dirty = false
 	return nil
 }
 
-// Close makes what was written durable, and compacts it when most of its lines are
-// history.
+// Close syncs the ledger, and compacts it if many of its lines are obsolete.
 func (l *Ledger) Close() error {
 	if len(l.ahead) == 0 && l.files[0] == nil {
 		return nil
@@ -321,8 +319,8 @@ func (l *Ledger) close() {
 	}
 }
 
-// LedgerWritten is when anybody last wrote the ledger of a state directory, which
-// need not be locked for that; zero: that cannot be told.
+// LedgerWritten returns when the ledger in a state directory was last written, or zero
+// if that is unknown. It does not need the lock.
 func LedgerWritten(path string) (at time.Time) {
 	for _, file := range (&Dir{path: path}).copies(ledgerName) {
 		if i, err := os.Stat(file); err == nil && i.ModTime().After(at) {
@@ -332,5 +330,5 @@ func LedgerWritten(path string) (at time.Time) {
 	return at
 }
 
-// Len is how many resources are on record.
+// Len returns the number of recorded resources.
 func (l *Ledger) Len() int { return len(l.owned) }

@@ -1,10 +1,9 @@
-// Package state is what a host keeps on its disk: the ledger of what it owns,
-// the declarations it was given, and the originals of what it adopted. Each
-// record is there twice and carries a checksum; a power cut leaves the old one
-// or the new one.
+// Package state stores the agent's persistent state: the ledger of owned resources, the
+// declarations received, and the originals of adopted files. Each record is stored
+// twice with a checksum, and a power loss leaves either its old or its new version.
 //
-// It must never decide what becomes of a resource, and never hold a credential
-// (package credential does).
+// The package makes no decisions about resources, and never stores credentials (see
+// package credential).
 package state
 
 import (
@@ -27,23 +26,23 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// A Dir is a host's state directory, locked for one process.
+// A Dir is the agent's state directory, locked by this process.
 type Dir struct {
 	path string
 	lock *flock.Lock
 }
 
-// ErrBusy means that another muster-host works on this machine.
-var ErrBusy = errors.New("another muster-host is at work on this machine")
+// ErrBusy means that another muster-host holds the state lock.
+var ErrBusy = errors.New("another muster-host is busy on this machine")
 
-// Open makes the directory where it is not there, and locks it. It waits that
-// long for another process, then fails with ErrBusy.
+// Open creates the directory if needed and locks it. It waits up to wait for another
+// process, then returns ErrBusy.
 func Open(path string, wait time.Duration) (*Dir, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
 	if _, err := os.Lstat(filepath.Join(path, atomicfile.CopyMark)); err == nil {
-		return nil, fmt.Errorf("%s is an unfinished copy of the host's state, which was being moved off a disk: start muster-host run, which sees to that", path)
+		return nil, fmt.Errorf("%s is an unfinished copy of the agent's state, left by an interrupted move off a disk; start muster-host run to recover it", path)
 	}
 	f, err := lock(filepath.Join(path, "lock"))
 	if err != nil {
@@ -63,8 +62,8 @@ func Open(path string, wait time.Duration) (*Dir, error) {
 	return d, nil
 }
 
-// lock opens a file that can be locked. On a file system that is read-only it must
-// be there, and all can be read.
+// openLockFile opens a file for locking. On a read-only file system it opens an
+// existing file read-only, so that the state can still be read.
 func lock(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
 	if errors.Is(err, unix.EROFS) {
@@ -75,19 +74,21 @@ func lock(path string) (*os.File, error) {
 	return f, err
 }
 
-// Live holds a state directory for the process that lives by it, beside those that
-// work on it now and then. ErrLived means that another one does.
+// LockRun takes the lock that a running agent holds on its state directory. Short-lived
+// commands can still call Open. It returns ErrAlreadyRunning if another agent holds the
+// lock.
 func Live(path string) (end func() error, err error) { return alone(path, "live", ErrLived) }
 
-// Enrolling holds it from asking for a key to storing it: of two that were delivered
-// the first is dead, and might be stored last.
+// LockEnrollment takes the lock that is held from requesting a key until storing it.
+// With two concurrent enrollments the first key is revoked, but could be the one stored
+// last.
 func Enrolling(path string) (end func() error, err error) {
 	const name = "enrolling"
 	release, err := alone(path, name, errors.New("another muster-host is enrolling this machine"))
 	if err != nil {
 		return nil, err
 	}
-	// An enrolment that was refused leaves nothing behind.
+	// Remove the lock file, so that a rejected enrollment leaves nothing behind.
 	return func() error { return errors.Join(os.Remove(filepath.Join(path, name)), release()) }, nil
 }
 
@@ -112,37 +113,37 @@ func alone(path, name string, taken error) (end func() error, err error) {
 	return l.Close, nil
 }
 
-// ErrLived means that another muster-host lives by this state.
-var ErrLived = errors.New("another muster-host runs on this state directory, and a machine has one")
+// ErrAlreadyRunning means that another agent is using the state directory.
+var ErrLived = errors.New("another muster-host is running on this state directory; only one may run on a machine")
 
-// Close unlocks it.
+// Close unlocks the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
 
-// Originals is where the first contents of adopted files are kept.
+// Originals returns the directory that holds the originals of adopted files.
 func (d *Dir) Originals() string { return filepath.Join(d.path, "originals") }
 
-// copies are the names of the two copies of a record.
+// copyPaths returns the paths of the two copies of a record.
 func (d *Dir) copies(name string) [2]string {
 	return [2]string{filepath.Join(d.path, name+".a"), filepath.Join(d.path, name+".b")}
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// seal puts the checksum (CRC-32C) of a line before it.
+// addChecksum prefixes a line with its CRC-32C.
 func seal(line []byte) []byte {
-	b := make([]byte, 0, len(line)+len("01234567 \n")) // a record may be long: it is copied once
+	b := make([]byte, 0, len(line)+len("01234567 \n")) // a record may be large, so copy it only once
 	b = fmt.Appendf(b, "%08x ", crc32.Checksum(line, castagnoli))
 	return append(append(b, line...), '\n')
 }
 
-// unseal takes it off; false when the line is not whole.
+// stripChecksum removes the checksum from a line, and reports whether it matched.
 func unseal(line []byte) ([]byte, bool) {
 	sum, rest, found := bytes.Cut(line, []byte(" "))
 	was, err := hex.DecodeString(string(sum))
 	return rest, found && err == nil && len(was) == 4 && binary.BigEndian.Uint32(was) == crc32.Checksum(rest, castagnoli)
 }
 
-// Save keeps a record under a name, in both copies.
+// Save stores v as JSON in both copies of the named record.
 func (d *Dir) Save(name string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -157,9 +158,8 @@ func (d *Dir) Save(name string, v any) error {
 	return nil
 }
 
-// Load reads the record of that name from the first copy that is whole. It is
-// fs.ErrNotExist when there is none, and ErrDamaged when there is and no copy
-// is whole.
+// Load decodes the named record from the first intact copy. It returns fs.ErrNotExist
+// if there is no copy, and ErrDamaged if no copy is intact.
 func (d *Dir) Load(name string, v any) error {
 	there := false
 	for _, path := range d.copies(name) {
@@ -178,7 +178,7 @@ func (d *Dir) Load(name string, v any) error {
 	return fs.ErrNotExist
 }
 
-// Drop removes the record of that name.
+// Drop removes the named record.
 func (d *Dir) Drop(name string) error {
 	for _, path := range d.copies(name) {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -188,5 +188,5 @@ func (d *Dir) Drop(name string) error {
 	return nil
 }
 
-// ErrDamaged means that no copy of a record can be read whole.
+// ErrDamaged means that no copy of a record is intact.
 var ErrDamaged = errors.New("both copies of the record are damaged")

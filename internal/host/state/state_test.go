@@ -45,19 +45,19 @@ func TestLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
 	d := open(t, path)
 	if _, err := Open(path, 10*time.Millisecond); !errors.Is(err, ErrBusy) {
-		t.Errorf("a second process gets in: %v", err)
+		t.Errorf("a second Open returned %v", err)
 	}
 	d.Close()
 	open(t, path).Close()
 }
 
-// A record survives the loss of either copy, and a damaged one is said to be.
+// A record survives the loss of either copy. Damage to both is reported.
 func TestSaveLoad(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, path)
 	var got []string
 	if err := d.Load("x", &got); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("nothing was kept: %v", err)
+		t.Errorf("loading a missing record: %v", err)
 	}
 	want := []string{"a", "b\nc"}
 	for _, lose := range []string{"", "x.a", "x.b"} {
@@ -101,8 +101,8 @@ func flip(path string) error {
 
 func empty(path string) error { return os.WriteFile(path, nil, 0o600) }
 
-// Cut either copy anywhere, or both by the end of what was synced, and what was
-// recorded is there, and more can be.
+// After either copy is truncated at any point, all synced entries are still present and
+// more can be written.
 func TestLedgerCut(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		path, err := os.MkdirTemp("", "ledger")
@@ -158,12 +158,12 @@ func TestLedgerCut(t *testing.T) {
 		}
 		l.close()
 		if _, there := ledger(t, d).Get(o.Ref); !there {
-			t.Fatal("what was written after it is not there")
+			t.Fatal("an entry written after recovery is missing")
 		}
 	})
 }
 
-// When both copies are damaged, what can be read counts, and the loss is said.
+// When both copies are damaged, the readable entries are kept and the loss is reported.
 func TestLedgerLost(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, path)
@@ -184,14 +184,14 @@ func TestLedgerLost(t *testing.T) {
 	why := l.Lost
 	l.Close()
 	if l = ledger(t, d); l.Lost != why {
-		t.Errorf("the loss is said once only: %q", l.Lost)
+		t.Errorf("the loss was not persisted: %q", l.Lost)
 	}
 	if err := l.Recovered(); err != nil {
 		t.Fatal(err)
 	}
 	l.Close()
 	if l = ledger(t, d); l.Lost != "" {
-		t.Errorf("it was found again, and it says %q", l.Lost)
+		t.Errorf("after Recovered, Lost = %q", l.Lost)
 	}
 }
 
@@ -218,7 +218,7 @@ func TestLedgerCompacts(t *testing.T) {
 	}
 }
 
-// Whatever is in its files, reading the ledger neither fails nor invents.
+// For any input, readEntries returns only valid entries, in order.
 func FuzzReadEntries(f *testing.F) {
 	f.Add([]byte("00000000 {}\n"))
 	f.Add(seal([]byte(`{"n":1,"put":{"ref":"file:/a"}}`)))
@@ -235,7 +235,7 @@ func FuzzReadEntries(f *testing.F) {
 	})
 }
 
-// What a process that was killed left half-written goes, and nothing else.
+// Open removes the temporary files of a killed process, and nothing else.
 func TestSweep(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(dir, "originals"), 0o700); err != nil {

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Runs in a Debian that systemd has started, at its first start and at its
-# second; each line that is not so ends it. /shared has the packages, the
-# commands that the README names and which bundle is meant.
+# Runs on the first and second boot of a Debian with systemd, and exits at the
+# first failed check. /shared holds the packages, the README's commands and the
+# name of the bundle.
 set -eux
 export HOME=/root
 bundle=$(cat /shared/bundle)
@@ -11,21 +11,21 @@ until_true() {
 		"$@" && return
 		sleep 0.1
 	done
-	echo "in a minute it was not so: $*"
+	echo "timed out after a minute: $*"
 	exit 1
 }
 fails() {
 	if "$@"; then
-		echo "it did not fail: $*"
+		echo "unexpected success: $*"
 		exit 1
 	fi
 }
-# What the host last did here was right, and changed nothing.
+# Checks that a reconcile succeeds and changes nothing.
 nothing_to_do() {
 	muster-host reconcile --output json >/run/report
 	fails grep -E '"outcome": "(changed|kept|unknown|failed)"' /run/report
 }
-declares() { # TEXT, as the content of a file
+declares() { # TEXT: declares a file with this content and waits for it
 	echo "{\"resources\": [{\"file\": {\"path\": \"/etc/hello\", \"content\": \"$1\"}}]}" >/run/declaration
 	muster node declare "$(hostname)" /run/declaration
 	until_true grep -qx "$1" /etc/hello
@@ -33,11 +33,11 @@ declares() { # TEXT, as the content of a file
 }
 applied() { muster node report "$(hostname)" --output json | grep -Eq '"outcome": "(changed|ok)"'; }
 linked() { muster node ls --output json | grep -q '"linked": true'; }
-# A command with what it says, for people.
+# Runs a command and adds it, with its output, to the transcript.
 shown() {
 	echo "# $1" >>/shared/transcript
-	sh -euc "$1" >/run/said 2>&1 || { cat /run/said; journalctl --quiet --no-pager --unit musterd.service; exit 1; }
-	cat /run/said >>/shared/transcript
+	sh -euc "$1" >/run/output 2>&1 || { cat /run/output; journalctl --quiet --no-pager --unit musterd.service; exit 1; }
+	cat /run/output >>/shared/transcript
 }
 control_plane_is_up() {
 	systemctl --quiet is-active musterd.service
@@ -47,14 +47,14 @@ control_plane_is_up() {
 first() {
 	apt-get -qq -y install /shared/muster-host_*.deb /shared/muster-bundle_*.deb </dev/null
 
-	# Cut short anywhere, it goes on from there.
+	# An interrupted bootstrap resumes where it stopped.
 	for after in 0.05 0.2 0.4 0.8 3; do
 		timeout --signal KILL "$after" muster-host reconcile --bundle "$bundle" || true
 	done
-	# Another one would be another control plane.
+	# Switching bundles would create a different control plane.
 	fails muster-host reconcile --bundle /shared/none.yaml
 
-	# The README's three commands; the first again, which changes nothing.
+	# Run the README's three commands. Repeating the first changes nothing.
 	shown "$(sed -n 1p /shared/commands)"
 	control_plane_is_up
 	nothing_to_do
@@ -65,9 +65,9 @@ first() {
 	declares one
 	shown 'muster node report $(hostname)'
 	nothing_to_do
-	fails muster-host reconcile --bundle "$bundle" # it is a node like any other
+	fails muster-host reconcile --bundle "$bundle" # it is now an ordinary node
 
-	# The first password is nowhere but in its file.
+	# The initial password appears only in its file.
 	password=$(sed -n 's/.*"password": "\(.*\)".*/\1/p' /var/lib/musterd/first-login)
 	[ -n "$password" ]
 	[ "$(stat -c %a /var/lib/musterd/first-login)" = 600 ]
@@ -77,19 +77,19 @@ first() {
 		[ ! -e /var/lib/musterd/muster.db ]
 		runuser -u postgres -- psql -XtA -d muster -c 'SELECT tableowner FROM pg_tables' | grep -qx musterd
 	fi
-	echo FIRST START WAS SO
+	echo FIRST BOOT PASSED
 }
 
 second() {
-	# The machine has started again, and all is back.
-	echo "(the machine starts again)" >>/shared/transcript
+	# Everything comes back after the reboot.
+	echo "(the machine reboots)" >>/shared/transcript
 	until_true linked
 	shown 'muster node ls'
 	control_plane_is_up
 	declares two
 	nothing_to_do
 
-	# A newer bundle is applied by hand, and the control plane is the newer one.
+	# Applying a newer bundle manually upgrades the control plane.
 	pid=$(systemctl show --property MainPID --value musterd.service)
 	echo '# newer' >>/usr/share/muster-host/bundle/musterd.service
 	muster-host apply "/usr/share/muster-host/bundle/$bundle.yaml"
@@ -97,8 +97,8 @@ second() {
 	control_plane_is_up
 	until_true linked
 
-	# It leaves the fleet like any other: what was declared goes, what the bundle
-	# made stays, even without the host.
+	# The node retires like any other. Declared resources are removed, and those
+	# from the bundle stay, even after the agent is uninstalled.
 	id=$(muster node ls --output json | sed -n 's/.*"node_id": "\(.*\)".*/\1/p')
 	uuid=$(muster node show "$id" --output json | sed -n 's/.*"server_uuid": "\(.*\)".*/\1/p' | head -n 1)
 	serial=$(muster node show "$id" --output json | sed -n 's/.*"serial": "\(..*\)".*/\1/p' | head -n 1)
@@ -112,7 +112,7 @@ second() {
 	[ ! -e /var/lib/muster-host ]
 	control_plane_is_up
 	muster operator ls
-	echo SECOND START WAS SO
+	echo SECOND BOOT PASSED
 }
 
 if [ -e /var/lib/muster-host ]; then second; else first; fi

@@ -1,8 +1,7 @@
 #!/bin/sh
-# Runs in a Debian that systemd has started, with a control plane of its own and
-# packages of these versions in /shared: 0.0.1, 0.0.2 and 0.0.5 live, 0.0.3 dies
-# at once, 0.0.4 hangs. Each line that is not so ends it; the last word of it says
-# that all was.
+# Runs in a Debian with systemd and its own control plane. /shared has these
+# package versions: 0.0.1, 0.0.2 and 0.0.5 work, 0.0.3 crashes and 0.0.4 hangs.
+# It exits at the first failed check, and prints ALL PASSED at the end.
 set -eux
 export PATH="$PATH:/shared/bin" HOME=/root
 
@@ -15,7 +14,7 @@ until_true() {
 	set -x
 	journalctl --quiet --unit muster-host.service --unit muster-host-rollback.service | tail -40
 	muster node report "$node" || true
-	echo "in 90 seconds or more it was not so: $*"
+	echo "timed out after 90 seconds: $*"
 	exit 1
 }
 proven() { cmp -s /usr/bin/muster-host /var/lib/muster-host/proven && [ ! -e /var/lib/muster-host/candidate.json ]; }
@@ -23,10 +22,10 @@ declare_version() {
 	printf '{"resources": [{"adopt": true, "package": {"name": "muster-host", "version": "%s"}}, {"file": {"path": "/etc/hello", "content": "%s"}}]}' "$1" "$1" |
 		muster node declare "$node" -
 }
-says() { muster node report "$node" -o json >/run/report && grep -q "$1" /run/report; }
-reports() { says "\"version\": \"$1\"" && says "\"outcome\": \"$2\""; }
+report_has() { muster node report "$node" -o json >/run/report && grep -q "$1" /run/report; }
+reports() { report_has "\"version\": \"$1\"" && report_has "\"outcome\": \"$2\""; }
 runs() { [ "$(muster-host version | cut -d ' ' -f 2)" = "$1" ] && [ "$(readlink "/proc/$(systemctl show --property MainPID --value muster-host.service)/exe")" = /usr/bin/muster-host ]; }
-rolled_back() { runs "$1" && [ ! -e /var/lib/muster-host/candidate.json ] && reports "$1" failed && says "$2"; }
+rolled_back() { runs "$1" && [ ! -e /var/lib/muster-host/candidate.json ] && reports "$1" failed && report_has "$2"; }
 
 echo 'deb [trusted=yes] file:/shared ./' >/etc/apt/sources.list
 rm -f /etc/apt/sources.list.d/*
@@ -41,7 +40,7 @@ muster token issue | muster-host enrol --token -
 node=$(muster node ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
 
-# A good one: it is the declaration's package, the host ends and is started as it.
+# A good version: the agent installs it, exits, and restarts as the new version.
 declare_version 0.0.1
 until_true reports 0.0.1 changed
 declare_version 0.0.2
@@ -50,8 +49,8 @@ until_true reports 0.0.2 ok
 until_true proven
 [ "$(cat /etc/hello)" = 0.0.2 ]
 
-# One that cannot run and one that hangs: the one before it comes back, says so,
-# does the rest, and does not install it again.
+# A version that crashes and one that hangs: the previous version returns, reports
+# the rollback, applies the other resources, and does not reinstall the bad one.
 for bad in 0.0.3 0.0.4; do
 	declare_version $bad
 	until_true rolled_back 0.0.2 "version $bad was rolled back"
@@ -63,15 +62,15 @@ for bad in 0.0.3 0.0.4; do
 	runs 0.0.2
 	[ "$(systemctl show --property MainPID --value muster-host.service)" = "$pid" ]
 done
-journalctl --quiet | grep 'was rolled back: it was not linked within 10s'
+journalctl --quiet | grep 'was rolled back: it did not connect within 10s'
 
-# The owner installs it again by hand: it does not even begin.
+# A manual reinstall of the bad version is rolled back before it starts.
 apt-get -qq -y install --reinstall muster-host=0.0.4 </dev/null
 systemctl kill --signal=TERM muster-host.service
 until_true runs 0.0.2
 
-# Nobody is there: that is not the new one's fault, and what was declared last, the
-# version that was rolled back, is not installed again.
+# With the control plane down, a new version is not rolled back. The last declared
+# version, which was rolled back, is not reinstalled.
 systemctl stop musterd
 apt-get -qq -y install muster-host=0.0.5 </dev/null
 systemctl kill --signal=TERM muster-host.service
@@ -84,4 +83,4 @@ systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true proven
 declare_version 0.0.5
 until_true reports 0.0.5 ok
-echo ALL WAS SO
+echo ALL PASSED

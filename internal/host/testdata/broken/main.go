@@ -1,4 +1,4 @@
-// Command broken is a muster-host that cannot live: it dies or hangs.
+// Command broken is a fake muster-host that crashes or hangs.
 package main
 
 import (

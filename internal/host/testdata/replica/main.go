@@ -1,5 +1,5 @@
-// Command replica is a service that is worth no more than the minute it takes to
-// move: it says its name to whoever asks, once it has caught up with the others.
+// Command replica is a minimal replicated service for tests. It responds with
+// its name once it has caught up.
 package main
 
 import (
@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// catchUp is how long it takes to have what the others have.
+// catchUp is the simulated time to copy data from the other replicas.
 const catchUp = 1500 * time.Millisecond
 
 func main() {
