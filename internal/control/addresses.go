@@ -57,17 +57,17 @@ func named(n *planning.FleetNode) string {
 
 func (a *addressing) add(i int) {
 	n := &a.nodes[i]
-	if r := reachable(n.Reserved); r != "" {
+	if r := reachable(n.ReservedAddress); r != "" {
 		a.reserved[r] = i
 	}
-	source, said := reachable(n.Source), named(n)
+	source, said := reachable(n.SourceAddress), named(n)
 	a.from[source] = append(a.from[source], i)
 	a.said[said] = append(a.said[said], i)
 }
 
 func (a *addressing) of(i int) address {
 	n := &a.nodes[i]
-	if r := reachable(n.Reserved); r != "" {
+	if r := reachable(n.ReservedAddress); r != "" {
 		return address{is: r}
 	}
 	said, disputed := named(n), ""
@@ -77,7 +77,7 @@ func (a *addressing) of(i int) address {
 		}
 		disputed = fmt.Sprintf("its host says that it is at %s, which is not believed: %s", said, disputed)
 	}
-	source := reachable(n.Source)
+	source := reachable(n.SourceAddress)
 	if owner, taken := a.reserved[source]; taken && owner != i || len(a.from[source]) > 1 {
 		source = ""
 	}

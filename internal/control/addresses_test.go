@@ -34,8 +34,8 @@ func TestAddresses(t *testing.T) {
 		b := &api.Blueprint{}
 		for i, n := range c.nodes {
 			id := fmt.Sprintf("n%d", i+1)
-			nodes = append(nodes, planning.FleetNode{Node: api.Node{ID: id, State: api.NodeInService}, Reserved: n.reserved, Source: n.source,
-				Said: planning.Said{Profile: &api.Profile{Facts: map[string]string{"address": n.says}}}})
+			nodes = append(nodes, planning.FleetNode{Node: api.Node{ID: id, State: api.NodeInService}, ReservedAddress: n.reserved, SourceAddress: n.source,
+				ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": n.says}}}})
 			b.Nodes = append(b.Nodes, api.BlueprintNode{ID: id, Address: c.had[id]})
 		}
 		got := make([]string, len(nodes))

@@ -29,7 +29,7 @@ func (s session) Module(ctx context.Context, name string) ([]api.ModuleVersion, 
 }
 
 func (s session) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
-	return s.store.WantModule(ctx, s.now(), s.by, name, version)
+	return s.store.SetDesiredVersion(ctx, s.now(), s.by, name, version)
 }
 
 func (s session) RemoveModule(ctx context.Context, name string) error {
@@ -115,7 +115,7 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 		p.State = is.ID
 		return none, p
 	}
-	return s.store.SetTargetByHand(ctx, s.now(), s.by, &b, report)
+	return s.store.SetTargetManually(ctx, s.now(), s.by, &b, report)
 }
 
 func (s session) SetPlanning(ctx context.Context, c api.PlanningChange) (api.BlueprintTarget, error) {
@@ -137,7 +137,7 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 		return api.PlacementDetail{}, err
 	}
 	d := api.PlacementDetail{PlacementRecord: p}
-	if d.Hooks, err = s.store.HooksOf(ctx, id); err != nil {
+	if d.Hooks, err = s.store.PlacementHooks(ctx, id); err != nil {
 		return d, err
 	}
 	h, err := s.store.NodeHealth(ctx, p.NodeID)

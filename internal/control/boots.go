@@ -22,7 +22,7 @@ func (s session) SetBootRecord(ctx context.Context, mac string, c api.BootChange
 }
 
 func (s session) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
-	return s.store.RaiseBootRecord(ctx, s.now(), s.by, mac, e)
+	return s.store.TransitionBootRecord(ctx, s.now(), s.by, mac, e)
 }
 
 func (s session) BootPolicy(ctx context.Context) (api.BootPolicy, error) {
@@ -53,7 +53,7 @@ func (s session) ReportSightings(ctx context.Context, booter string, seen []api.
 			return nil, api.Invalid(at+".arch", "%d is no DHCP option 93", v.Arch)
 		}
 	}
-	rs, err := s.store.Sight(ctx, s.now(), s.by, booter, seen)
+	rs, err := s.store.RecordSightings(ctx, s.now(), s.by, booter, seen)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +74,7 @@ func (s session) Feed(ctx context.Context, booter string, after int64, wait time
 		return api.BooterFeed{}, err
 	}
 	if after > 0 { // it has followed so far, by its own word
-		s.store.Followed(s.now(), booter, after)
+		s.store.RecordBooterPosition(s.now(), booter, after)
 	}
 	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()

@@ -86,11 +86,11 @@ func (c *Control) whoseCertificate(ctx context.Context, now time.Time, cert *x50
 // LinkCertificate signs the key of a node's host.
 func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) (api.Certificate, error) {
 	if s.by.Expired && s.by.NodeID == "" { // it comes with its next key
-		if err := s.store.TakeKey(ctx, s.now(), s.by); err != nil {
+		if err := s.store.ActivatePendingKey(ctx, s.now(), s.by); err != nil {
 			return api.Certificate{}, err
 		}
 	}
-	nodeID, err := s.store.NodeOf(ctx, s.by)
+	nodeID, err := s.store.NodeForKey(ctx, s.by)
 	if err != nil {
 		return api.Certificate{}, err
 	}

@@ -169,7 +169,7 @@ func (c *Control) open(ctx context.Context) (err error) {
 	if c.blobs, err = image.OpenBlobs(filepath.Join(c.cfg.Dir, "blobs")); err != nil {
 		return err
 	}
-	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Dice: c.cfg.Dice, Log: c.log}); err != nil {
+	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Dice, Log: c.log}); err != nil {
 		return err
 	}
 	c.keys, c.planning = newAuthCache(c.store), newPlanning(c)
@@ -246,7 +246,7 @@ func (c *Control) Close() error {
 		if c.store != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
-			c.closed = errors.Join(c.store.FlushSeen(ctx, c.now()), c.KeepLinks(ctx), c.store.Close())
+			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.KeepLinks(ctx), c.store.Close())
 		}
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())

@@ -84,7 +84,7 @@ func TestDiskBeforeAnyBlueprint(t *testing.T) {
 	w := f.add(nil)
 	f.until("it serves", func() bool { _, s := w.state(); return s == api.NodeInService })
 	by := api.Caller{NodeID: w.node, ServerUUID: w.uuid}
-	f.ok(f.s.KeepHardware(t.Context(), time.Now(), by, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdx", Serial: "X1", Model: "m", Size: 1 << 40}}}}))
+	f.ok(f.s.SaveHardware(t.Context(), time.Now(), by, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdx", Serial: "X1", Model: "m", Size: 1 << 40}}}}))
 	d, err := f.admin().AdoptDisk(t.Context(), w.node, api.AdoptDiskRequest{Disk: "X1"})
 	f.ok(err)
 	_, err = f.admin().ExpungeDisk(t.Context(), d.ID, api.ExpungeRequest{Confirm: d.ID, Reason: "reads fail"})

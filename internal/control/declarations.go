@@ -152,7 +152,7 @@ func (s session) SendCommand(ctx context.Context, nodeID string, kind api.Comman
 	if err := checkNodeImage(node, "send a command to"); err != nil {
 		return api.NodeCommand{}, err
 	}
-	return s.store.OrderNode(ctx, s.now(), s.by, nodeID, kind)
+	return s.store.SendCommand(ctx, s.now(), s.by, nodeID, kind)
 }
 
 func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {

@@ -21,12 +21,12 @@ func (s session) CloseWindow(ctx context.Context, k api.WindowKind) error {
 }
 
 func (s session) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, error) {
-	return s.store.EnrolmentTokens(ctx, s.now())
+	return s.store.EnrollmentTokens(ctx, s.now())
 }
 
 // IssueEnrollmentToken puts the word together: the store has only a hash of it.
 func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
-	issued, secret, err := s.store.IssueEnrolmentToken(ctx, s.now(), s.by, n)
+	issued, secret, err := s.store.IssueEnrollmentToken(ctx, s.now(), s.by, n)
 	if err != nil {
 		return issued, err
 	}
@@ -39,7 +39,7 @@ func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollment
 }
 
 func (s session) RevokeEnrollmentToken(ctx context.Context, id string) error {
-	return s.store.RevokeEnrolmentToken(ctx, s.now(), s.by, id)
+	return s.store.RevokeEnrollmentToken(ctx, s.now(), s.by, id)
 }
 
 // Enroll counts wrong tokens by where they come from. One that is right lets its
@@ -47,7 +47,7 @@ func (s session) RevokeEnrollmentToken(ctx context.Context, id string) error {
 // bits.
 func (s session) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
 	now := s.now()
-	reply, err := s.store.Enrol(ctx, now, s.by, r)
+	reply, err := s.store.Enroll(ctx, now, s.by, r)
 	if api.IsCode(err, api.CodeUnauthenticated) {
 		err = s.tokens.fail(now, s.by.Source, err)
 	}

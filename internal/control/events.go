@@ -47,7 +47,7 @@ func (h *hub) subscribe(ctx context.Context) (s *subscriber, pos int64, err erro
 		if h.pos, err = h.c.store.Head(ctx); err != nil {
 			return nil, 0, err
 		}
-		if _, h.seen, err = h.c.store.Progressed(ctx, nil); err != nil {
+		if _, h.seen, err = h.c.store.InstallProgressSince(ctx, nil); err != nil {
 			return nil, 0, err
 		}
 		var running context.Context
@@ -97,7 +97,7 @@ func (h *hub) run(ctx context.Context) {
 		}
 		select {
 		case <-changed:
-		case <-h.c.store.Elsewhere():
+		case <-h.c.store.PollTimer():
 		case <-ctx.Done():
 		}
 		pauseFor(ctx, lookPause)
@@ -127,7 +127,7 @@ func (h *hub) look(ctx context.Context) error {
 				seen[d.Operation] = 0
 			}
 		}
-		logs, next, err := h.c.store.Progressed(ctx, seen)
+		logs, next, err := h.c.store.InstallProgressSince(ctx, seen)
 		if err != nil {
 			return err
 		}

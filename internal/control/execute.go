@@ -52,7 +52,7 @@ func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any 
 	}
 	for i := range b.Nodes {
 		n := nodes[b.Nodes[i].ID]
-		any = any || n != nil && n.Untold != nil
+		any = any || n != nil && n.DeliveryFailure != nil
 		if n == nil || !p.untold(n, &b.Nodes[i]) {
 			continue
 		}
@@ -103,20 +103,20 @@ func (p *planLoop) tellPools(ctx context.Context, state planning.FleetState) err
 			nodes = append(nodes, state.Nodes[i].ID)
 		}
 	}
-	return p.c.store.TellPools(ctx, p.c.now(), api.SystemCaller, nodes)
+	return p.c.store.SyncPoolMembership(ctx, p.c.now(), api.SystemCaller, nodes)
 }
 
 // untold tells whether a node is to be told now what the target says of it.
 // Nobody speaks to one that was cut off.
 func (p *planLoop) untold(n *planning.FleetNode, share *api.BlueprintNode) bool {
 	switch {
-	case share.Generation <= n.Declared, share.State == api.NodeDecommissioned:
+	case share.Generation <= n.DeclaredGeneration, share.State == api.NodeDecommissioned:
 		return false
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged, n.Manual:
 		return false
 	}
-	e := n.Untold
-	return e == nil || e.Generation != share.Generation || planning.Due(*e, p.c.now())
+	e := n.DeliveryFailure
+	return e == nil || e.Generation != share.Generation || planning.RetryDue(*e, p.c.now())
 }
 
 // tell tells one node. That somebody else did, or that the target is another by
@@ -130,7 +130,7 @@ func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) erro
 			err = tooOld(t.node.Node, d)
 		}
 		if err == nil {
-			if err = p.c.store.Realise(ctx, p.c.now(), api.SystemCaller, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
+			if err = p.c.store.PublishDeclaration(ctx, p.c.now(), api.SystemCaller, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
 				return nil // the next pass sees why
 			}
 		}
@@ -138,7 +138,7 @@ func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) erro
 	if ctx.Err() != nil || api.IsCode(err, api.CodeUnavailable) {
 		return err // nobody could be told anything
 	}
-	_, kept := p.c.store.RealiseFailed(ctx, p.c.now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
+	_, kept := p.c.store.RecordDeliveryFailure(ctx, p.c.now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
 	return kept
 }
 

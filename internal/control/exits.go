@@ -22,7 +22,7 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 }
 
 func (s session) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
-	return s.store.RaiseNode(ctx, s.now(), s.by, nodeID, e)
+	return s.store.TransitionNode(ctx, s.now(), s.by, nodeID, e)
 }
 
 func (s session) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
@@ -38,11 +38,11 @@ func (s session) AcknowledgeForeign(ctx context.Context, nodeID string) (api.Nod
 }
 
 func (s session) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
-	return s.store.RaiseDisk(ctx, s.now(), s.by, diskID, e, nil)
+	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, e, nil)
 }
 
 func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
-	return s.store.RaiseDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
+	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
 }
 
 func (s session) SetRootPassword(ctx context.Context, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {

@@ -60,7 +60,7 @@ func (c *Control) firstOperator(ctx context.Context) error {
 	if err := c.writeFirstLogin(password); err != nil {
 		return err
 	}
-	made, err := c.store.FirstOperator(ctx, c.now(), FirstOperator, password)
+	made, err := c.store.CreateFirstOperator(ctx, c.now(), FirstOperator, password)
 	if err == nil && !made { // another control plane of the same store was faster
 		return endFirstLogin(c.cfg.Dir, FirstOperator)
 	}

@@ -94,7 +94,7 @@ func (c *Control) tellFlaps(ctx context.Context) (err error) {
 	due := c.flaps.due(now)
 	for _, node := range slices.Sorted(maps.Keys(due)) {
 		n := due[node]
-		e := c.store.TellFlapping(ctx, now, node, n.untold, n.since)
+		e := c.store.EmitFlapping(ctx, now, node, n.untold, n.since)
 		c.flaps.done(node, n, e)
 		err = errors.Join(err, e)
 	}

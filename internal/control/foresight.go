@@ -94,7 +94,7 @@ func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k ex
 			return k, err
 		}
 		k.Placed, node = &p, p.NodeID
-		wanted, err := s.store.WantedModules(ctx)
+		wanted, err := s.store.DesiredModules(ctx)
 		if err != nil {
 			return k, err
 		}
@@ -148,7 +148,7 @@ func (s session) knownByUUID(ctx context.Context, uuid string) (k explain.Machin
 		return k, err
 	}
 	var machineID string
-	if k.State, machineID, err = s.store.Standing(ctx, uuid); err != nil || machineID == "" {
+	if k.State, machineID, err = s.store.MachineState(ctx, uuid); err != nil || machineID == "" {
 		return k, err
 	}
 	r, err := s.Registration(ctx, uuid)

@@ -63,7 +63,7 @@ func TestForesight(t *testing.T) {
 		t.Errorf("the placement: %+v", x)
 	}
 	// What its host sees of it is shown with it, and on its node.
-	_, err = f.s.KeepHealth(ctx, p.now, api.Caller{NodeID: a.node}, []api.PlacementHealth{{ID: placed[0].ID, Reason: "port 80 refuses", Since: p.now}}, true)
+	_, err = f.s.SaveHealth(ctx, p.now, api.Caller{NodeID: a.node}, []api.PlacementHealth{{ID: placed[0].ID, Reason: "port 80 refuses", Since: p.now}}, true)
 	f.ok(err)
 	shown, err := p.admin.Placement(ctx, placed[0].ID)
 	f.ok(err)
@@ -78,7 +78,7 @@ func TestForesight(t *testing.T) {
 	declared, err := p.admin.Declaration(ctx, a.node)
 	f.ok(err)
 	ref := declared.Declaration.Resources[0].Ref()
-	f.ok(f.s.KeepOwned(ctx, p.now, api.Caller{NodeID: a.node}, []resource.Owned{{Ref: ref, Origin: resource.OriginAdopted, Since: p.now, Conflict: true}}))
+	f.ok(f.s.SaveOwned(ctx, p.now, api.Caller{NodeID: a.node}, []resource.Owned{{Ref: ref, Origin: resource.OriginAdopted, Since: p.now, Conflict: true}}))
 	_, err = p.admin.ResolveConflict(ctx, a.node, api.ConflictResolution{Ref: ref, Resolve: resource.ResolveTake})
 	if c := p.refused(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take beside adopt: true into the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
 		t.Errorf("it says %v", c)

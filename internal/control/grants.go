@@ -56,7 +56,7 @@ func (c *Control) WorkGrants(ctx context.Context) error {
 				if ctx.Err() != nil {
 					return
 				}
-				if err := c.store.GrantDone(ctx, c.now(), w, failure); err != nil {
+				if err := c.store.RecordGrantResult(ctx, c.now(), w, failure); err != nil {
 					c.log.Warn("how a grant went could not be kept; it is tried again", "provider", w.Provider, "role", w.Name, "error", err)
 				}
 				if failure != nil {
@@ -80,5 +80,5 @@ func (c *Control) workGrant(ctx context.Context, w delivery.GrantWork) error {
 	if w.State == api.GrantRevoking {
 		return p.End(ctx, r)
 	}
-	return p.Make(ctx, r, func(ctx context.Context) error { return c.store.StillWanted(ctx, w) })
+	return p.Make(ctx, r, func(ctx context.Context) error { return c.store.CheckGrantPending(ctx, w) })
 }

@@ -103,13 +103,13 @@ func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 // may wait. What its host was told before is in the answer, too: it may not have
 // heard it.
 func (q *Poll) Look(ctx context.Context) (a api.LinkResponse, tells bool, err error) {
-	n, err := q.c.store.News(ctx, q.by.NodeID, q.said.CurrentGeneration)
+	n, err := q.c.store.PendingUpdates(ctx, q.by.NodeID, q.said.CurrentGeneration)
 	if err != nil {
 		return a, false, err
 	}
-	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Newer, NextSeconds: linkSoon()}
+	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: linkSoon()}
 	untold := false
-	for _, o := range n.Orders {
+	for _, o := range n.Commands {
 		kind := o.Kind
 		if kind == api.CommandReboot || kind == api.CommandRebootDrained {
 			if o.DeliveredAt != nil {
@@ -126,18 +126,18 @@ func (q *Poll) Look(ctx context.Context) (a api.LinkResponse, tells bool, err er
 		a.Commands, untold = append(a.Commands, kind), untold || o.DeliveredAt == nil
 	}
 	if untold {
-		err = q.c.store.TellOrders(ctx, q.c.now(), q.by, q.said.BootID)
+		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.said.BootID)
 	}
 	again := q.said.Missed && len(a.Commands) > 0
-	return a, untold || again || n.Newer != nil, err
+	return a, untold || again || n.Declaration != nil, err
 }
 
 // back ends the order to restart of a machine that was restarted.
 func (q *Poll) back(ctx context.Context) (back bool, err error) {
-	if back, err = q.c.store.Back(ctx, q.by.NodeID, q.said.BootID); err != nil || !back {
+	if back, err = q.c.store.HasRebooted(ctx, q.by.NodeID, q.said.BootID); err != nil || !back {
 		return false, err
 	}
-	return true, q.c.store.Rebooted(ctx, q.c.now(), q.by, q.said.BootID)
+	return true, q.c.store.RecordReboot(ctx, q.c.now(), q.by, q.said.BootID)
 }
 
 // Leave ends the poll.
@@ -159,7 +159,7 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if err := checkText("version", r.Version); err != nil {
 		return err
 	}
-	return s.store.KeepReport(ctx, s.now(), s.by, r)
+	return s.store.SaveReport(ctx, s.now(), s.by, r)
 }
 
 func (s session) LinkProfile(ctx context.Context, p api.Profile) error {
@@ -169,7 +169,7 @@ func (s session) LinkProfile(ctx context.Context, p api.Profile) error {
 	if err := checkProfile(p); err != nil {
 		return err
 	}
-	return s.store.KeepProfile(ctx, s.now(), s.by, p)
+	return s.store.SaveProfile(ctx, s.now(), s.by, p)
 }
 
 func (s session) LinkHardware(ctx context.Context, h api.Hardware) error {
@@ -179,7 +179,7 @@ func (s session) LinkHardware(ctx context.Context, h api.Hardware) error {
 	if err := inventory.CheckHardware(h); err != nil {
 		return api.Invalid("hardware", "%v", err)
 	}
-	return s.store.KeepHardware(ctx, s.now(), s.by, h)
+	return s.store.SaveHardware(ctx, s.now(), s.by, h)
 }
 
 func (s session) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {
@@ -189,7 +189,7 @@ func (s session) SetLinkOwned(ctx context.Context, owned []resource.Owned) error
 	if len(owned) > 2*resource.MaxResources {
 		return api.Invalid("owned", "a host answers for at most %d resources", 2*resource.MaxResources)
 	}
-	return s.store.KeepOwned(ctx, s.now(), s.by, owned)
+	return s.store.SaveOwned(ctx, s.now(), s.by, owned)
 }
 
 func (s session) LinkOwned(ctx context.Context) ([]resource.Owned, error) {
@@ -213,7 +213,7 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 	}
 	now, node := s.now(), s.by.NodeID
 	tells := s.flaps.may(now, node)
-	changes, err := s.store.KeepHealth(ctx, now, s.by, all, tells)
+	changes, err := s.store.SaveHealth(ctx, now, s.by, all, tells)
 	if err == nil {
 		s.flaps.changed(now, node, changes, tells)
 	}
@@ -224,7 +224,7 @@ func (s session) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	if err := s.says(); err != nil {
 		return k, err
 	}
-	k.APIKey, err = s.store.NextKey(ctx, s.now(), s.by)
+	k.APIKey, err = s.store.IssuePendingKey(ctx, s.now(), s.by)
 	return k, err
 }
 
@@ -284,7 +284,7 @@ func (p *presence) due(now time.Time) (seen []delivery.NodeSeen) {
 			n.last = now
 		}
 		if n.changed || n.last.Sub(n.kept) >= linkKept {
-			seen = append(seen, delivery.NodeSeen{NodeID: id, At: n.last, Said: n.said})
+			seen = append(seen, delivery.NodeSeen{NodeID: id, At: n.last, Poll: n.said})
 		}
 	}
 	return seen
@@ -299,7 +299,7 @@ func (p *presence) done(now time.Time, seen []delivery.NodeSeen) {
 		if n == nil {
 			continue // it went, and was forgotten with an earlier part
 		}
-		n.kept, n.changed = s.At, n.said != s.Said
+		n.kept, n.changed = s.At, n.said != s.Poll
 	}
 	for id, n := range p.nodes {
 		if n.polls == 0 && !n.changed && now.Sub(n.last) > linkGrace {
@@ -341,7 +341,7 @@ func (c *Control) KeepLinks(ctx context.Context) error {
 	seen := c.presence.due(now)
 	for len(seen) > 0 {
 		n := min(len(seen), linksAtOnce)
-		if err := c.store.KeepLinks(ctx, now, seen[:n]); err != nil {
+		if err := c.store.SaveLinks(ctx, now, seen[:n]); err != nil {
 			return err
 		}
 		c.presence.done(now, seen[:n])
@@ -350,6 +350,6 @@ func (c *Control) KeepLinks(ctx context.Context) error {
 	if now.Sub(c.opened) < linkGrace {
 		return nil
 	}
-	_, err := c.store.TellAway(ctx, now)
+	_, err := c.store.EmitDisconnected(ctx, now)
 	return err
 }

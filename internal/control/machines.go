@@ -15,7 +15,7 @@ func (s session) Machine(ctx context.Context, id string) (api.Machine, error) {
 }
 
 func (s session) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
-	return s.store.RaiseMachine(ctx, s.now(), s.by, id, e)
+	return s.store.TransitionMachine(ctx, s.now(), s.by, id, e)
 }
 
 func (s session) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
@@ -35,5 +35,5 @@ func (s session) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
 }
 
 func (s session) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
-	return s.store.NoiseLimits(ctx)
+	return s.store.DiscoveryQuotas(ctx)
 }

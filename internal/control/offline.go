@@ -74,7 +74,7 @@ func AdoptMasterKey(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	return store.AdoptMaster(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master}, time.Now(), Local)
+	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master}, time.Now(), Local)
 }
 
 // offline opens the store beside, or without, a running control plane.

@@ -244,7 +244,7 @@ func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, 
 	p := c.planning
 	p.pass.Lock()
 	defer p.pass.Unlock()
-	read := p.reader.ReadWhole
+	read := p.reader.ReadAll
 	if w == (api.WhatIf{}) {
 		read = p.reader.Read // while nothing was ever to be planned, nothing is
 	}
@@ -253,7 +253,7 @@ func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, 
 		return in, nil, err
 	}
 	for i := range state.Nodes {
-		if u := state.Nodes[i].Untold; u != nil && state.Nodes[i].State != api.NodeDecommissioned {
+		if u := state.Nodes[i].DeliveryFailure; u != nil && state.Nodes[i].State != api.NodeDecommissioned {
 			untold = append(untold, *u)
 		}
 	}
@@ -290,7 +290,7 @@ func (c *Control) untilNews(ctx context.Context, changed <-chan struct{}, head i
 	defer late.Stop()
 	for {
 		select {
-		case <-c.store.Elsewhere():
+		case <-c.store.PollTimer():
 			if now, err := c.store.Head(ctx); err != nil || now == head {
 				continue
 			}

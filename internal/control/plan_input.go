@@ -15,7 +15,7 @@ import (
 // planInput is what a plan is made of, from one moment of the store and from who
 // is linked. The renderer is of the target, and nil while there is none.
 func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
-	in := planner.Input{Parent: state.Blueprint, ID: state.Fresh, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules,
+	in := planner.Input{Parent: state.Blueprint, ID: state.NextBlueprintID, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules,
 		Nodes: make([]planner.Node, len(state.Nodes)), Cleaned: map[string]bool{}}
 	if r == nil {
 		r = blueprint.NewRenderer(&api.Blueprint{})
@@ -25,13 +25,13 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		from := &state.Nodes[i]
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].is, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
-			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Floor: from.Declared, Manual: from.Manual}
+			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Floor: from.DeclaredGeneration, Manual: from.Manual}
 		if n.Disconnected {
 			n.InitrdOnlyImage = from.InitrdOnlyImage
 		}
 		n.Disks = plannedDisks(from)
 		claimed(n, from.Claims)
-		if from.Arrived {
+		if from.HasInventory {
 			n.Seen = planner.Observe(r, from.ID, heard(from))
 		}
 	}
@@ -81,7 +81,7 @@ func heard(from *planning.FleetNode) planner.Observed {
 	if from.Link != nil {
 		h.CurrentGeneration = from.Link.CurrentGeneration
 	}
-	if m := from.Machine; m != nil {
+	if m := from.Capacity; m != nil {
 		h.Capacity = module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}
 	}
 	for _, d := range from.Disks {
@@ -122,7 +122,7 @@ func inPool(from *planning.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 // report, and may be from before a disk was put in.
 func reportedDone(from *planning.FleetNode, ref resource.Ref) bool {
 	r := from.Report
-	return r != nil && r.Generation >= from.Declared && r.Trigger != resource.TriggerRevert && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
+	return r != nil && r.Generation >= from.DeclaredGeneration && r.Trigger != resource.TriggerRevert && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
 		return (l.Ref == ref || l.Ref == resource.DeclarationRef) && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
 	})
 }

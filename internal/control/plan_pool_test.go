@@ -19,7 +19,7 @@ func TestAReportOutweighsAnOlderPool(t *testing.T) {
 		if refs := inPool(n, d); (refs != nil) != stays {
 			t.Errorf("%s: %v", outcome, refs)
 		}
-		if n.Declared++; inPool(n, d) == nil {
+		if n.DeclaredGeneration++; inPool(n, d) == nil {
 			t.Errorf("%s of an older declaration lets it go", outcome)
 		}
 	}

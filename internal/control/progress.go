@@ -46,7 +46,7 @@ func (s session) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 		}
 		select {
 		case <-changed:
-		case <-s.store.Elsewhere():
+		case <-s.store.PollTimer():
 		case <-waiting.Done():
 			return l, nil
 		}

@@ -39,7 +39,7 @@ func (s session) TransitionRegistration(ctx context.Context, serverUUID string, 
 	if err != nil {
 		return api.Registration{}, err
 	}
-	return s.store.RaiseRegistration(ctx, s.now(), s.by, uuid, e)
+	return s.store.TransitionRegistration(ctx, s.now(), s.by, uuid, e)
 }
 
 func (s session) DeleteRegistration(ctx context.Context, serverUUID string) error {

@@ -168,7 +168,7 @@ func (c *Control) clocks(ctx context.Context) {
 				c.log.Warn("old boot traces could not be forgotten; it is tried again", "error", err)
 			}
 		case <-flush.C:
-			if err := c.store.FlushSeen(ctx, c.now()); err != nil && ctx.Err() == nil {
+			if err := c.store.FlushLastSeen(ctx, c.now()); err != nil && ctx.Err() == nil {
 				c.log.Warn("when machines were last heard could not be written; it is kept", "error", err)
 			}
 			if err := c.KeepLinks(ctx); err != nil && ctx.Err() == nil {

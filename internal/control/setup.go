@@ -17,14 +17,14 @@ import (
 
 // A prepared setup is everything that an approval is about to be bound to.
 type prepared struct {
-	registration.Ground
+	registration.SetupInputs
 	plan api.SetupPlan
 }
 
 // prepare realizes a request against the disks that were surveyed. What it leaves
 // open is as it was imported for the machine.
 func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (p prepared, err error) {
-	if p.Ground, err = s.store.SetupGround(ctx, uuid); err != nil {
+	if p.SetupInputs, err = s.store.SetupInputs(ctx, uuid); err != nil {
 		return p, err
 	}
 	r := p.Registration
@@ -48,7 +48,7 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 		q = imported(q, x.ExpectedRow, kind)
 	}
 	q.Pool = cmp.Or(q.Pool, api.DefaultPool(kind, q.Layout))
-	if err := s.store.HostnameFree(ctx, q.Hostname, uuid); err != nil {
+	if err := s.store.CheckHostnameAvailable(ctx, q.Hostname, uuid); err != nil {
 		return p, err
 	}
 	if p.plan, err = disklayout.Realize(uuid, r.Serial, r.Disks, q); err != nil {
@@ -96,7 +96,7 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
-	if p.Session.Session != "" && p.Session.PublicKey == "" {
+	if p.Session.ID != "" && p.Session.PublicKey == "" {
 		return api.SetupGrant{}, api.Problemf(api.CodeConflict,
 			"machine %s announced no public key, so its credential could not be kept from others on the boot segment: boot it with an image made by muster", uuid)
 	}
@@ -105,13 +105,13 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 		return api.SetupGrant{}, err
 	}
 	return s.store.ApproveSetup(ctx, now, s.by, uuid, registration.Approval{
-		Plan:     p.plan,
-		Seen:     a.Plan,
-		Session:  p.Session,
-		Survey:   *p.Registration.SurveyedAt,
-		Layout:   true,
-		Confirm:  confirmed(p.Registration, a.Confirm),
-		Deadline: now.Add(api.SetupDeadline),
+		Plan:           p.plan,
+		ReviewedDigest: a.Plan,
+		Session:        p.Session,
+		SurveyedAt:     *p.Registration.SurveyedAt,
+		LayoutValid:    true,
+		Confirmed:      confirmed(p.Registration, a.Confirm),
+		Deadline:       now.Add(api.SetupDeadline),
 	})
 }
 
@@ -189,7 +189,7 @@ func (c *Control) Tick(ctx context.Context) error {
 	}
 	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters had the time to speak
 		lost := 0
-		if lost, err = c.store.LoseSilent(ctx, now); lost > 0 {
+		if lost, err = c.store.EndSilentSessions(ctx, now); lost > 0 {
 			c.log.Warn("machines count as away from the boot bus: their booters are silent", "machines", lost)
 		}
 	}

@@ -204,7 +204,7 @@ func (f *workers) settled() bool {
 	there := map[string]int{}
 	for _, n := range state.Blueprint.Nodes {
 		i := slices.IndexFunc(state.Nodes, func(s planning.FleetNode) bool { return s.ID == n.ID })
-		if i < 0 || n.State != api.NodeInService || state.Nodes[i].State != n.State || state.Nodes[i].Declared != n.Generation {
+		if i < 0 || n.State != api.NodeInService || state.Nodes[i].State != n.State || state.Nodes[i].DeclaredGeneration != n.Generation {
 			return false
 		}
 		if r := state.Nodes[i].Report; r == nil || r.Generation != n.Generation {

@@ -46,7 +46,7 @@ func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootT
 			}
 		}
 	}
-	return s.store.KeepTraces(ctx, s.now(), s.by, booter, ts)
+	return s.store.SaveTraces(ctx, s.now(), s.by, booter, ts)
 }
 
 // ExplainBoot gathers what is known of a NIC and says what it comes to.
@@ -78,7 +78,7 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 		}
 		e.Orders = d.Commands
 	}
-	if e.Waiting, err = s.store.Newcomers(ctx, mac); err != nil {
+	if e.Waiting, err = s.store.ConflictingMachines(ctx, mac); err != nil {
 		return api.BootExplanation{}, err
 	}
 	if e.Window, err = s.store.Window(ctx, e.Now, api.EnrollmentWindow); err != nil {
@@ -107,7 +107,7 @@ func (s session) machineOf(ctx context.Context, r api.BootRecord) (*api.Registra
 	uuid := r.ServerUUID
 	if uuid == "" {
 		var err error
-		if uuid, err = s.store.MachineOfCard(ctx, r.MAC); err != nil || uuid == "" {
+		if uuid, err = s.store.MachineByNIC(ctx, r.MAC); err != nil || uuid == "" {
 			return nil, err
 		}
 	}
@@ -118,7 +118,7 @@ func (s session) machineOf(ctx context.Context, r api.BootRecord) (*api.Registra
 	if err != nil {
 		return nil, err
 	}
-	if at, ok := s.store.LastHeard(uuid); ok && at.After(reg.LastSeen) {
+	if at, ok := s.store.LastHeartbeat(uuid); ok && at.After(reg.LastSeen) {
 		reg.LastSeen = at
 	}
 	return &reg, nil

@@ -142,7 +142,7 @@ func (w *watch) run(ctx context.Context, pos int64) {
 		}
 		select {
 		case <-changed:
-		case <-w.c.store.Elsewhere():
+		case <-w.c.store.PollTimer():
 		case <-ctx.Done():
 		}
 	}
@@ -152,7 +152,7 @@ func (w *watch) run(ctx context.Context, pos int64) {
 func Woken(e api.AuditEntry) (node string, wakes bool) {
 	id, of := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // and may be restarted now
-	return id, of && (e.Action == store.ActionDeclare || e.Action == store.ActionOrder || quiesced)
+	return id, of && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || quiesced)
 }
 
 func (w *watch) wake(about string) {

@@ -41,7 +41,7 @@ func (c *Control) WorkHooks(ctx context.Context) error {
 }
 
 func (c *Control) workHook(ctx context.Context, call planning.HookCall) error {
-	taken, err := c.store.TakeHook(ctx, c.now(), call)
+	taken, err := c.store.LeaseHook(ctx, c.now(), call)
 	if err != nil || !taken {
 		return err
 	}
@@ -49,7 +49,7 @@ func (c *Control) workHook(ctx context.Context, call planning.HookCall) error {
 	if ctx.Err() != nil {
 		return nil // whoever takes over calls it again
 	}
-	return c.store.HookDone(ctx, c.now(), call, failure)
+	return c.store.RecordHookResult(ctx, c.now(), call, failure)
 }
 
 // callHook posts the event. Its error names no more of the URL than its host:

@@ -249,7 +249,7 @@ func (w *worker) state() (api.NodePolicy, api.NodeState) {
 
 func (w *worker) raise(e api.Event) {
 	w.f.Helper()
-	_, err := w.f.s.RaiseNode(w.f.Context(), time.Now(), ada, w.node, e)
+	_, err := w.f.s.TransitionNode(w.f.Context(), time.Now(), ada, w.node, e)
 	w.f.ok(err)
 }
 

@@ -14,43 +14,43 @@ var (
 	LastAuditEntryQuery = Define("audit/last-of-kind", `
 SELECT at, actor, detail FROM audit WHERE subject = $1 AND action = $2 ORDER BY seq DESC LIMIT 1`)
 	HeadSeqQuery = Define("audit/head", `SELECT seq FROM audit_head WHERE id = 1`)
-	getHead      = Define("audit/get-head", `SELECT seq, hash, waiting FROM audit_head WHERE id = 1`)
-	setHead      = Define("audit/set-head", `UPDATE audit_head SET seq = $1, hash = $2, waiting = $3 WHERE id = 1 AND seq = $4`)
+	getHeadQuery = Define("audit/get-head", `SELECT seq, hash, waiting FROM audit_head WHERE id = 1`)
+	setHeadQuery = Define("audit/set-head", `UPDATE audit_head SET seq = $1, hash = $2, waiting = $3 WHERE id = 1 AND seq = $4`)
 
-	addEntries = DefineBatch("audit/add", func(n int) string {
+	addAuditEntriesQuery = DefineBatch("audit/add", func(n int) string {
 		return `
 INSERT INTO audit (seq, at, actor, action, subject, detail, prev_hash, hash) VALUES ` + ValuesList(n, entryColumns)
 	})
 
-	entriesAfter = Define("audit/after", `
+	auditAfterQuery = Define("audit/after", `
 SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit
 WHERE seq > $1 ORDER BY seq LIMIT $2`)
 
-	entriesOfSubject = Define("audit/subject", `
+	auditBySubjectQuery = Define("audit/subject", `
 SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit
 WHERE seq > $1 AND subject = $2 ORDER BY seq LIMIT $3`)
 )
 
-// chain is the head of the audit chain within a batch's transaction. It is read lazily
+// auditHead is the head of the audit chain within a batch's transaction. It is read lazily
 // with the first entry, so a transaction that writes no entry does not depend on it. It
 // also carries a counter that would otherwise need a table scan, because every change
 // reads and writes this row anyway.
-type chain struct {
-	read    bool
-	first   int64
-	seq     int64
-	hash    string
-	waiting int // number of unapproved machines
+type auditHead struct {
+	loaded     bool
+	initialSeq int64
+	seq        int64
+	hash       string
+	waiting    int // number of unapproved machines
 }
 
-// keep stores the new head of the chain.
-func (h chain) keep(ctx context.Context, c *writeConn) error {
-	if h.seq == h.first {
+// save stores the new head of the chain.
+func (h auditHead) save(ctx context.Context, c *writeConn) error {
+	if h.seq == h.initialSeq {
 		return nil
 	}
-	n, err := c.exec(ctx, setHead, h.seq, h.hash, h.waiting, h.first)
+	n, err := c.exec(ctx, setHeadQuery, h.seq, h.hash, h.waiting, h.initialSeq)
 	if err == nil && n != 1 {
-		return c.note(errLost)
+		return c.recordError(errLostRace)
 	}
 	return err
 }
@@ -86,17 +86,17 @@ func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry,
 		return e, nil, err
 	}
 	e = api.AuditEntry{
-		Seq: t.chain.seq + 1, At: t.Now, Actor: t.Caller.String(), Action: action, Subject: subject,
-		Detail: raw, PrevHash: t.chain.hash,
+		Seq: t.auditHead.seq + 1, At: t.Now, Actor: t.Caller.String(), Action: action, Subject: subject,
+		Detail: raw, PrevHash: t.auditHead.hash,
 	}
 	e.Hash = audit.Hash(e)
-	t.chain.seq, t.chain.hash = e.Seq, e.Hash
+	t.auditHead.seq, t.auditHead.hash = e.Seq, e.Hash
 	return e, []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(raw), e.PrevHash, e.Hash}, nil
 }
 
 // WriteAuditRows inserts the concatenated rows that NextAuditEntry returned.
 func (t *Tx) WriteAuditRows(rows []any) error {
-	_, err := t.ExecBatch(addEntries, entryColumns, rows)
+	_, err := t.ExecBatch(addAuditEntriesQuery, entryColumns, rows)
 	return err
 }
 
@@ -104,34 +104,34 @@ func (t *Tx) WriteAuditRows(rows []any) error {
 // with the head of the audit chain.
 func (t *Tx) WaitingMachines() (int, error) {
 	err := t.readHead()
-	return t.chain.waiting, err
+	return t.auditHead.waiting, err
 }
 
 // WaitingMachines returns the number of unapproved machines.
 func (r *ReadTx) WaitingMachines() (int, error) {
-	var h chain
-	_, err := r.Get(getHead, nil, &h.seq, &h.hash, &h.waiting)
+	var h auditHead
+	_, err := r.Get(getHeadQuery, nil, &h.seq, &h.hash, &h.waiting)
 	return h.waiting, err
 }
 
 // AddWaitingMachines adjusts the number of unapproved machines. The transaction
 // must already have appended an audit entry.
-func (t *Tx) AddWaitingMachines(delta int) { t.chain.waiting += delta }
+func (t *Tx) AddWaitingMachines(delta int) { t.auditHead.waiting += delta }
 
 func (t *Tx) readHead() error {
-	if t.chain.read {
+	if t.auditHead.loaded {
 		return nil
 	}
-	h := chain{read: true}
-	found, err := t.Get(getHead, nil, &h.seq, &h.hash, &h.waiting)
+	h := auditHead{loaded: true}
+	found, err := t.Get(getHeadQuery, nil, &h.seq, &h.hash, &h.waiting)
 	if err != nil {
 		return err
 	}
 	if !found {
 		return fmt.Errorf("the audit head row is missing")
 	}
-	h.first = h.seq
-	t.chain = h
+	h.initialSeq = h.seq
+	t.auditHead = h
 	return nil
 }
 
@@ -140,9 +140,9 @@ func (d *DB) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, er
 	es := []api.AuditEntry{}
 	err := d.Read(ctx, "listing the audit log", func(r *ReadTx) error {
 		es = es[:0]
-		q, args := entriesAfter, []any{f.After, PageLimit(f.Limit)}
+		q, args := auditAfterQuery, []any{f.After, PageLimit(f.Limit)}
 		if f.Subject != "" {
-			q, args = entriesOfSubject, []any{f.After, f.Subject, PageLimit(f.Limit)}
+			q, args = auditBySubjectQuery, []any{f.After, f.Subject, PageLimit(f.Limit)}
 		}
 		return r.Each(q, args, func(scan func(...any) error) error {
 			e, err := ScanAuditEntry(scan)
@@ -176,8 +176,8 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	var v api.AuditVerdict
 	err := d.Snapshot(ctx, "verifying the audit log", func(r *ReadTx) error {
 		v = api.AuditVerdict{OK: true}
-		var head chain
-		if found, err := r.Get(getHead, nil, &head.seq, &head.hash, &head.waiting); err != nil {
+		var head auditHead
+		if found, err := r.Get(getHeadQuery, nil, &head.seq, &head.hash, &head.waiting); err != nil {
 			return err
 		} else if !found {
 			v.OK, v.BrokenAt, v.Reason = false, 1, "the audit head row is missing"
@@ -185,7 +185,7 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 		}
 		for v.OK {
 			from := v.VerifiedTo
-			if err := r.Each(entriesAfter, []any{from, 1000}, func(scan func(...any) error) error {
+			if err := r.Each(auditAfterQuery, []any{from, 1000}, func(scan func(...any) error) error {
 				e, err := ScanAuditEntry(scan)
 				if err == nil && v.OK {
 					audit.VerifyNext(&v, e)

@@ -25,14 +25,14 @@ func newConn(ctx context.Context, e engine, pool *sql.DB) (*conn, error) {
 // locks, which its busy timeout bounds, and watching for cancellation would cost
 // a goroutine per statement.
 func (c *conn) statementContext(ctx context.Context) context.Context {
-	if c.engine.shared() {
+	if c.engine.isShared() {
 		return ctx
 	}
 	return context.Background()
 }
 
-// do runs a statement that takes no arguments and returns no rows.
-func (c *conn) do(ctx context.Context, text string) error {
+// execSimple runs a statement that takes no arguments and returns no rows.
+func (c *conn) execSimple(ctx context.Context, text string) error {
 	_, err := c.sql.ExecContext(c.statementContext(ctx), text)
 	return err
 }
@@ -41,7 +41,7 @@ func (c *conn) prepare(ctx context.Context, q *Query) (*sql.Stmt, error) {
 	if st := c.stmts[q]; st != nil {
 		return st, nil
 	}
-	st, err := c.sql.PrepareContext(ctx, c.engine.rewrite(q.Text))
+	st, err := c.sql.PrepareContext(ctx, c.engine.rewritePlaceholders(q.Text))
 	if err == nil {
 		c.stmts[q] = st
 	}
@@ -61,7 +61,7 @@ func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, e
 	return r.RowsAffected()
 }
 
-func (c *conn) rows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
+func (c *conn) queryRows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
 	ctx = c.statementContext(ctx)
 	st, err := c.prepare(ctx, q)
 	if err != nil {
@@ -75,7 +75,7 @@ func (c *conn) rows(ctx context.Context, q *Query, args []any) (*sql.Rows, error
 func (c *conn) close() {
 	// SQLite keeps the write lock until the last prepared statement is closed.
 	// PostgreSQL drops them with the connection, which may be unresponsive.
-	if !c.engine.shared() {
+	if !c.engine.isShared() {
 		for _, st := range c.stmts {
 			st.Close()
 		}

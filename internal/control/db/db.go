@@ -30,10 +30,10 @@ type DB struct {
 	writer    *groupWriter
 	log       *slog.Logger
 
-	reads   sync.Map    // *Query to *sql.Stmt, prepared on reader
-	sick    atomic.Bool // the last write failed
-	feed    *notifier
-	changes atomic.Uint64 // see ChangeCount
+	readStmts       sync.Map    // *Query to *sql.Stmt, prepared on reader
+	lastWriteFailed atomic.Bool // the last write failed
+	feed            *notifier
+	changes         atomic.Uint64 // see ChangeCount
 
 	fault func(c *sql.Conn, point string) error // see InjectFault
 }
@@ -68,7 +68,7 @@ func openPools(ctx context.Context, url string) (d *DB, err error) {
 }
 
 // Shared reports whether other processes may write to the same database.
-func (d *DB) Shared() bool { return d.engine.shared() }
+func (d *DB) Shared() bool { return d.engine.isShared() }
 
 // ChangeCount returns the number of commits by this process that changed more
 // than last-seen times.
@@ -95,13 +95,13 @@ func (d *DB) Ping(ctx context.Context) error {
 		var n int64
 		_, err := r.Get(HeadSeqQuery, nil, &n)
 		return err
-	}); err != nil || !d.sick.Load() {
+	}); err != nil || !d.lastWriteFailed.Load() {
 		return err
 	}
 	return d.Write(ctx, "ping", time.Time{}, api.SystemCaller, func(t *Tx) error {
-		_, err := t.Exec(touchHead)
+		_, err := t.Exec(touchHeadQuery)
 		return err
 	})
 }
 
-var touchHead = Define("audit/touch", `UPDATE audit_head SET seq = seq WHERE id = 1`)
+var touchHeadQuery = Define("audit/touch", `UPDATE audit_head SET seq = seq WHERE id = 1`)

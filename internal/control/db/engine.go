@@ -27,27 +27,27 @@ type engine interface {
 	connect(ctx context.Context) (*conn, error)
 	close() error
 	dialect() goose.Dialect
-	// rewrite converts $1 placeholders to the engine's syntax.
-	rewrite(text string) string
-	begin() string     // statement that starts a write transaction
-	beginRead() string // statement that starts a snapshot read
-	classify(err error) failure
-	// present returns an error if the open database was removed or replaced.
-	present() error
-	// shared reports whether other processes may write to the same database.
-	shared() bool
+	// rewritePlaceholders converts $1 placeholders to the engine's syntax.
+	rewritePlaceholders(text string) string
+	beginWriteSQL() string // statement that starts a write transaction
+	beginReadSQL() string  // statement that starts a snapshot read
+	classifyError(err error) errorClass
+	// checkPresent returns an error if the open database was removed or replaced.
+	checkPresent() error
+	// isShared reports whether other processes may write to the same database.
+	isShared() bool
 }
 
-// failure classifies a database error.
-type failure int
+// errorClass classifies a database error.
+type errorClass int
 
 const (
-	broken          failure = iota // internal error; details go only to the log
-	retryable                      // serialization conflict; the transaction can be retried
-	unavailable                    // the connection or server is unavailable
-	full                           // out of disk space or memory
-	busy                           // another process holds the lock
-	uniqueViolation                // a unique constraint rejected the row
+	internalError   errorClass = iota // internal error; details go only to the log
+	retryable                         // serialization conflict; the transaction can be retried
+	unavailable                       // the connection or server is unavailable
+	outOfSpace                        // out of disk space or memory
+	busy                              // another process holds the lock
+	uniqueViolation                   // a unique constraint rejected the row
 )
 
 // sqlite is the embedded engine. It uses WAL mode, synchronous=FULL and a single
@@ -65,11 +65,11 @@ type sqlite struct {
 // The database exists for as long as this process has it open.
 const Memory = "memory:"
 
-// errMoved prevents writes to an unlinked file, which would be lost when the process
+// errFileReplaced prevents writes to an unlinked file, which would be lost when the process
 // exits.
-var errMoved = errors.New("the database file was removed or replaced while it was open")
+var errFileReplaced = errors.New("the database file was removed or replaced while it was open")
 
-func (e *sqlite) present() error {
+func (e *sqlite) checkPresent() error {
 	if e.file == nil {
 		return nil
 	}
@@ -78,9 +78,9 @@ func (e *sqlite) present() error {
 		return nil
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("%w: %w", errMoved, err)
+		return fmt.Errorf("%w: %w", errFileReplaced, err)
 	}
-	return errMoved
+	return errFileReplaced
 }
 
 func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error) {
@@ -109,7 +109,7 @@ func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error
 
 // openMemory opens an in-memory database shared by all connections of this process.
 func (e *sqlite) openMemory(ctx context.Context, name string) (writer, reader *sql.DB, err error) {
-	e.path, e.uri = Memory+name, memoryName(name)
+	e.path, e.uri = Memory+name, memoryURI(name)
 	if writer, reader, err = e.openPools(ctx, "journal_mode(MEMORY)", "synchronous(OFF)"); err != nil {
 		return nil, nil, err
 	}
@@ -157,9 +157,9 @@ func SQLiteURI(path string) string {
 	return "file:" + (&url.URL{Path: path}).EscapedPath()
 }
 
-// memoryName returns the URI of an in-memory database. The leading slash makes it
+// memoryURI returns the URI of an in-memory database. The leading slash makes it
 // shared.
-func memoryName(name string) string {
+func memoryURI(name string) string {
 	return "file:/" + url.PathEscape(name) + "?vfs=memdb"
 }
 
@@ -171,25 +171,25 @@ func (e *sqlite) close() error {
 }
 
 func (*sqlite) dialect() goose.Dialect { return goose.DialectSQLite3 }
-func (*sqlite) begin() string          { return "BEGIN IMMEDIATE" }
-func (*sqlite) beginRead() string      { return "BEGIN DEFERRED" }
-func (*sqlite) shared() bool           { return false }
+func (*sqlite) beginWriteSQL() string  { return "BEGIN IMMEDIATE" }
+func (*sqlite) beginReadSQL() string   { return "BEGIN DEFERRED" }
+func (*sqlite) isShared() bool         { return false }
 
-// rewrite converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
+// rewritePlaceholders converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
 // $n binds in order of first appearance.
-func (*sqlite) rewrite(text string) string { return strings.ReplaceAll(text, "$", "?") }
+func (*sqlite) rewritePlaceholders(text string) string { return strings.ReplaceAll(text, "$", "?") }
 
-func (*sqlite) classify(err error) failure {
+func (*sqlite) classifyError(err error) errorClass {
 	var e *modernc.Error
 	if !errors.As(err, &e) {
-		return connection(err)
+		return classifyConnError(err)
 	}
 	code := e.Code()
 	switch code & 0xff { // the primary result code
 	case 5, 6: // BUSY, LOCKED
 		return busy
 	case 13: // FULL
-		return full
+		return outOfSpace
 	case 8, 9, 10, 14: // READONLY, INTERRUPT, IOERR, CANTOPEN
 		return unavailable
 	case 19: // CONSTRAINT
@@ -197,7 +197,7 @@ func (*sqlite) classify(err error) failure {
 			return uniqueViolation
 		}
 	}
-	return broken
+	return internalError
 }
 
 // postgres is the engine for multiple replicas. SERIALIZABLE isolation keeps their
@@ -240,7 +240,7 @@ func (p *postgres) connect(ctx context.Context) (*conn, error) {
 		// running it.
 		"SET jit = off",
 	} {
-		if err := c.do(ctx, set); err != nil {
+		if err := c.execSimple(ctx, set); err != nil {
 			c.close()
 			return nil, err
 		}
@@ -248,18 +248,18 @@ func (p *postgres) connect(ctx context.Context) (*conn, error) {
 	return c, nil
 }
 
-func (p *postgres) close() error             { p.pool.Close(); return nil }
-func (*postgres) present() error             { return nil }
-func (*postgres) dialect() goose.Dialect     { return goose.DialectPostgres }
-func (*postgres) rewrite(text string) string { return text }
-func (*postgres) begin() string              { return "BEGIN ISOLATION LEVEL SERIALIZABLE" }
-func (*postgres) beginRead() string          { return "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" }
-func (*postgres) shared() bool               { return true }
+func (p *postgres) close() error                         { p.pool.Close(); return nil }
+func (*postgres) checkPresent() error                    { return nil }
+func (*postgres) dialect() goose.Dialect                 { return goose.DialectPostgres }
+func (*postgres) rewritePlaceholders(text string) string { return text }
+func (*postgres) beginWriteSQL() string                  { return "BEGIN ISOLATION LEVEL SERIALIZABLE" }
+func (*postgres) beginReadSQL() string                   { return "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" }
+func (*postgres) isShared() bool                         { return true }
 
-func (*postgres) classify(err error) failure {
+func (*postgres) classifyError(err error) errorClass {
 	var e *pgconn.PgError
 	if !errors.As(err, &e) {
-		return connection(err)
+		return classifyConnError(err)
 	}
 	switch e.Code {
 	case "40001", "40P01":
@@ -271,7 +271,7 @@ func (*postgres) classify(err error) failure {
 		}
 		return uniqueViolation
 	case "53100", "53200": // disk full, out of memory
-		return full
+		return outOfSpace
 	case "25006": // read-only: a standby, or a server that is failing over
 		return unavailable
 	}
@@ -279,15 +279,15 @@ func (*postgres) classify(err error) failure {
 	case "08", "57", "53": // connection, operator intervention, resources
 		return unavailable
 	}
-	return broken
+	return internalError
 }
 
-// connection classifies errors that do not come from the SQL engine.
-func connection(err error) failure {
+// classifyConnError classifies errors that do not come from the SQL engine.
+func classifyConnError(err error) errorClass {
 	var n net.Error
 	var c *pgconn.ConnectError
 	switch {
-	case errors.Is(err, errLost):
+	case errors.Is(err, errLostRace):
 		return retryable
 	case errors.Is(err, driver.ErrBadConn), errors.Is(err, sql.ErrConnDone), errors.Is(err, net.ErrClosed),
 		errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled),
@@ -295,5 +295,5 @@ func connection(err error) failure {
 		strings.Contains(err.Error(), "conn closed"), strings.Contains(err.Error(), "unexpected EOF"):
 		return unavailable
 	}
-	return broken
+	return internalError
 }

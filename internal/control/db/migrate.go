@@ -18,7 +18,7 @@ var Migrations embed.FS
 // migrate brings the schema up to date. On PostgreSQL a session lock keeps two
 // control planes that start together from doing it twice.
 func migrate(ctx context.Context, db *sql.DB, e engine) error {
-	p, err := migrator(db, e)
+	p, err := newMigrator(db, e)
 	if err != nil {
 		return err
 	}
@@ -26,7 +26,7 @@ func migrate(ctx context.Context, db *sql.DB, e engine) error {
 	return err
 }
 
-func migrator(db *sql.DB, e engine) (*goose.Provider, error) {
+func newMigrator(db *sql.DB, e engine) (*goose.Provider, error) {
 	files, err := fs.Sub(Migrations, "migrations")
 	if err != nil {
 		return nil, err
@@ -34,7 +34,7 @@ func migrator(db *sql.DB, e engine) (*goose.Provider, error) {
 	// A database from a build between two releases may have run a later migration
 	// before an earlier one existed. Apply the missing one.
 	opts := []goose.ProviderOption{goose.WithAllowOutofOrder(true)}
-	if e.shared() {
+	if e.isShared() {
 		l, err := lock.NewPostgresSessionLocker()
 		if err != nil {
 			return nil, err

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// otherWriters is the interval at which waiters poll for changes by other processes.
-const otherWriters = 250 * time.Millisecond
+// sharedPollInterval is the interval at which waiters poll for changes by other processes.
+const sharedPollInterval = 250 * time.Millisecond
 
 // notifier wakes all goroutines that are waiting for a change.
 type notifier struct {
@@ -17,14 +17,14 @@ type notifier struct {
 
 func newNotifier() *notifier { return &notifier{ch: make(chan struct{})} }
 
-func (r *notifier) wake() {
+func (r *notifier) wakeAll() {
 	r.mu.Lock()
 	close(r.ch)
 	r.ch = make(chan struct{})
 	r.mu.Unlock()
 }
 
-func (r *notifier) next() <-chan struct{} {
+func (r *notifier) nextChange() <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.ch
@@ -32,7 +32,7 @@ func (r *notifier) next() <-chan struct{} {
 
 // Changed returns a channel that is closed by this process's next commit. Call it
 // before reading the state to wait on, so that no change is missed.
-func (d *DB) Changed() <-chan struct{} { return d.feed.next() }
+func (d *DB) Changed() <-chan struct{} { return d.feed.nextChange() }
 
 // Wait blocks until the feed advances past after or ctx ends, which is not an error. It
 // also detects changes by other processes on the same database.
@@ -47,8 +47,8 @@ func (d *DB) Wait(ctx context.Context, after int64) error {
 			return err
 		}
 		var tick <-chan time.Time
-		if d.engine.shared() {
-			tick = time.After(otherWriters)
+		if d.engine.isShared() {
+			tick = time.After(sharedPollInterval)
 		}
 		select {
 		case <-changed:
@@ -59,11 +59,11 @@ func (d *DB) Wait(ctx context.Context, after int64) error {
 	}
 }
 
-// Elsewhere returns a channel that fires when it is time to poll for changes by other
+// PollTimer returns a channel that fires when it is time to poll for changes by other
 // processes. It returns nil if the database is not shared.
-func (d *DB) Elsewhere() <-chan time.Time {
-	if d.engine.shared() {
-		return time.After(otherWriters)
+func (d *DB) PollTimer() <-chan time.Time {
+	if d.engine.isShared() {
+		return time.After(sharedPollInterval)
 	}
 	return nil
 }

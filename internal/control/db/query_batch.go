@@ -7,11 +7,11 @@ import (
 
 // BatchQuery is a statement that handles several rows or keys at once, prepared in one
 // variant per batch size. Round trips cost more than rows, especially over a network.
-type BatchQuery [len(atOnce)]*Query
+type BatchQuery [len(batchSizes)]*Query
 
-// atOnce lists the batch sizes in descending order. A remainder uses the next smaller
+// batchSizes lists the batch sizes in descending order. A remainder uses the next smaller
 // size.
-var atOnce = [...]int{MaxBatchRows, 10, 6, 3, 1}
+var batchSizes = [...]int{MaxBatchRows, 10, 6, 3, 1}
 
 // MaxBatchRows is the most rows that one batch statement handles.
 const MaxBatchRows = 100
@@ -19,7 +19,7 @@ const MaxBatchRows = 100
 // DefineBatch defines a batch statement. text returns the SQL for n rows.
 func DefineBatch(name string, text func(n int) string) *BatchQuery {
 	m := new(BatchQuery)
-	for i, n := range atOnce {
+	for i, n := range batchSizes {
 		m[i] = Define(fmt.Sprintf("%s-%d", name, n), text(n))
 	}
 	return m
@@ -47,9 +47,9 @@ func ValuesList(n, columns int, casts ...string) string {
 	return b.String() + ")"
 }
 
-// parts splits args into batches and calls run with each batch and its statement.
-func (m *BatchQuery) parts(columns int, args []any, run func(q *Query, args []any) error) error {
-	for i, n := range atOnce {
+// forEachBatch splits args into batches and calls run with each batch and its statement.
+func (m *BatchQuery) forEachBatch(columns int, args []any, run func(q *Query, args []any) error) error {
+	for i, n := range batchSizes {
 		for n *= columns; len(args) >= n; args = args[n:] {
 			if err := run(m[i], args[:n]); err != nil {
 				return err
@@ -61,7 +61,7 @@ func (m *BatchQuery) parts(columns int, args []any, run func(q *Query, args []an
 
 // ExecBatch executes a batch statement. args holds the rows' values in row-major order.
 func (t *Tx) ExecBatch(m *BatchQuery, columns int, args []any) (changed int64, err error) {
-	err = m.parts(columns, args, func(q *Query, part []any) error {
+	err = m.forEachBatch(columns, args, func(q *Query, part []any) error {
 		n, err := t.Exec(q, part...)
 		changed += n
 		return err
@@ -71,5 +71,5 @@ func (t *Tx) ExecBatch(m *BatchQuery, columns int, args []any) (changed int64, e
 
 // EachBatch runs a batch query for keys and calls f for each result row.
 func (t *Tx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
-	return m.parts(1, keys, func(q *Query, part []any) error { return t.Each(q, part, f) })
+	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return t.Each(q, part, f) })
 }

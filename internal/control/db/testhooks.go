@@ -17,7 +17,7 @@ func (d *DB) InjectFault(f func(c *sql.Conn, point string) error) { d.fault = f 
 func (d *DB) ReadPool() *sql.DB { return d.readPool }
 
 // SQL returns the text of q with this engine's placeholders. It is for tests.
-func (d *DB) SQL(q *Query) string { return d.engine.rewrite(q.Text) }
+func (d *DB) SQL(q *Query) string { return d.engine.rewritePlaceholders(q.Text) }
 
 // DataSource returns the name with which database/sql opens another connection
 // to this database, using the driver "pgx" or "sqlite". It is for tests.
@@ -34,7 +34,7 @@ func (d *DB) QueuedWrites() int { return len(d.writer.jobs) }
 
 // IsUniqueViolation reports whether err comes from a uniqueness constraint. It
 // is for tests.
-func (d *DB) IsUniqueViolation(err error) bool { return d.engine.classify(err) == uniqueViolation }
+func (d *DB) IsUniqueViolation(err error) bool { return d.engine.classifyError(err) == uniqueViolation }
 
 // Queries returns every statement defined by the linked packages. It is for tests.
 func Queries() []*Query { return slices.Clone(queries) }
@@ -47,7 +47,7 @@ func WithMigrator(ctx context.Context, url string, f func(*goose.Provider, *sql.
 		return err
 	}
 	defer d.closePools()
-	p, err := migrator(d.writePool, d.engine)
+	p, err := newMigrator(d.writePool, d.engine)
 	if err == nil {
 		f(p, d.writePool)
 	}

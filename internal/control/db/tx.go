@@ -15,67 +15,67 @@ import (
 
 // writeConn is the writer's connection, with its error state.
 type writeConn struct {
-	db      *DB
-	conn    *conn
-	trouble error // first database error; once set, the transaction is lost
+	db       *DB
+	conn     *conn
+	firstErr error // first database error; once set, the transaction is lost
 }
 
-// note records the first database error and returns err.
-func (c *writeConn) note(err error) error {
-	if err != nil && c.trouble == nil {
-		c.trouble = err
+// recordError records the first database error and returns err.
+func (c *writeConn) recordError(err error) error {
+	if err != nil && c.firstErr == nil {
+		c.firstErr = err
 	}
 	return err
 }
 
-// point is a fault injection point, where a test may simulate a crash.
-func (c *writeConn) point(name string) error {
+// faultPoint is a fault injection point, where a test may simulate a crash.
+func (c *writeConn) faultPoint(name string) error {
 	if c.db.fault != nil && c.db.fault(c.conn.sql, name) != nil {
-		return c.note(ErrInjectedCrash)
+		return c.recordError(ErrInjectedCrash)
 	}
 	return nil
 }
 
-func (c *writeConn) do(ctx context.Context, text string) error {
-	if err := c.point(text); err != nil {
+func (c *writeConn) execSimple(ctx context.Context, text string) error {
+	if err := c.faultPoint(text); err != nil {
 		return err
 	}
-	return c.note(c.conn.do(ctx, text))
+	return c.recordError(c.conn.execSimple(ctx, text))
 }
 
 // checkText rejects, on both engines, strings that PostgreSQL cannot store as text. It
 // is a safeguard: callers should validate their input and name the field.
 func checkText(args []any) error {
 	for _, a := range args {
-		if s, ok := a.(string); ok && !keepable(s) {
+		if s, ok := a.(string); ok && !isStorableText(s) {
 			return api.Problemf(api.CodeInvalid, "text contains a NUL or is not UTF-8: %.40q", s)
 		}
 	}
 	return nil
 }
 
-func keepable(s string) bool { return utf8.ValidString(s) && !strings.ContainsRune(s, 0) }
+func isStorableText(s string) bool { return utf8.ValidString(s) && !strings.ContainsRune(s, 0) }
 
 func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, error) {
 	if err := checkText(args); err != nil {
 		return 0, err
 	}
-	if err := c.point(q.Name); err != nil {
+	if err := c.faultPoint(q.Name); err != nil {
 		return 0, err
 	}
 	n, err := c.conn.exec(ctx, q, args)
-	return n, c.note(err)
+	return n, c.recordError(err)
 }
 
-func (c *writeConn) rows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
+func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
 	if err := checkText(args); err != nil {
 		return nil, err
 	}
-	if err := c.point(q.Name); err != nil {
+	if err := c.faultPoint(q.Name); err != nil {
 		return nil, err
 	}
-	r, err := c.conn.rows(ctx, q, args)
-	return r, c.note(err)
+	r, err := c.conn.queryRows(ctx, q, args)
+	return r, c.recordError(err)
 }
 
 // Querier runs queries. Both write transactions and reads implement it.
@@ -87,10 +87,10 @@ type Querier interface {
 // Tx is one job's view of the batch's database transaction.
 type Tx struct {
 	ctx          context.Context
-	c            *writeConn
+	conn         *writeConn
 	Now          time.Time
 	Caller       api.Caller
-	chain        chain
+	auditHead    auditHead
 	wrote        bool
 	LastSeenOnly bool // only last-seen times were written
 }
@@ -98,7 +98,7 @@ type Tx struct {
 // Exec runs a statement and returns the number of rows it changed.
 func (t *Tx) Exec(q *Query, args ...any) (int64, error) {
 	t.wrote = true
-	return t.c.exec(t.ctx, q, args...)
+	return t.conn.exec(t.ctx, q, args...)
 }
 
 // UpdateOne runs a conditional update of one row that this transaction has read. If no row
@@ -113,31 +113,31 @@ func (t *Tx) UpdateOne(q *Query, args ...any) error {
 
 // LostRace aborts the transaction because another process changed a row that it
 // had read. The transaction is retried.
-func (t *Tx) LostRace() error { return t.c.note(errLost) }
+func (t *Tx) LostRace() error { return t.conn.recordError(errLostRace) }
 
-var errLost = errors.New("a row was modified concurrently after the transaction read it")
+var errLostRace = errors.New("a row was modified concurrently after the transaction read it")
 
 // Get scans the first row of q into dest and reports whether there was one.
 func (t *Tx) Get(q *Query, args []any, dest ...any) (bool, error) {
-	rows, err := t.c.rows(t.ctx, q, args)
+	rows, err := t.conn.queryRows(t.ctx, q, args)
 	if err != nil {
 		return false, err
 	}
-	found, err := one(rows, dest)
-	return found, t.c.note(err)
+	found, err := scanOne(rows, dest)
+	return found, t.conn.recordError(err)
 }
 
 // Each calls f for every row of q. f must not run another statement.
 func (t *Tx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
-	rows, err := t.c.rows(t.ctx, q, args)
+	rows, err := t.conn.queryRows(t.ctx, q, args)
 	if err != nil {
 		return err
 	}
-	return t.c.note(all(rows, f))
+	return t.conn.recordError(scanAll(rows, f))
 }
 
-// one scans a single row and reports whether there was one.
-func one(rows *sql.Rows, dest []any) (bool, error) {
+// scanOne scans a single row and reports whether there was one.
+func scanOne(rows *sql.Rows, dest []any) (bool, error) {
 	defer rows.Close()
 	if !rows.Next() {
 		return false, rows.Err()
@@ -148,7 +148,7 @@ func one(rows *sql.Rows, dest []any) (bool, error) {
 	return true, rows.Close()
 }
 
-func all(rows *sql.Rows, f func(scan func(...any) error) error) error {
+func scanAll(rows *sql.Rows, f func(scan func(...any) error) error) error {
 	defer rows.Close()
 	for rows.Next() {
 		if err := f(rows.Scan); err != nil {
@@ -176,7 +176,7 @@ func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return one(rows, dest)
+	return scanOne(rows, dest)
 }
 
 // Each calls f for every row of q. f must not run another statement.
@@ -188,7 +188,7 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 	if err != nil {
 		return err
 	}
-	return all(rows, f)
+	return scanAll(rows, f)
 }
 
 // readTimeout is how long a read waits for a connected but unresponsive database.
@@ -201,24 +201,24 @@ func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) er
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
 	r := &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
-		st, err := d.prepared(ctx, q)
+		st, err := d.preparedRead(ctx, q)
 		if err != nil {
 			return nil, err
 		}
 		return st.QueryContext(ctx, args...)
 	}}
-	return d.reason(caller, name, d.patiently(ctx, func() error { return f(r) }))
+	return d.publicReadError(caller, name, d.retryRead(ctx, func() error { return f(r) }))
 }
 
-// patiently runs f and retries if the connection is dead. After a server restart, a
+// retryRead runs f and retries if the connection is dead. After a server restart, a
 // pool may hold several dead connections.
-func (d *DB) patiently(ctx context.Context, f func() error) error {
-	if err := d.engine.present(); err != nil {
+func (d *DB) retryRead(ctx context.Context, f func() error) error {
+	if err := d.engine.checkPresent(); err != nil {
 		return err
 	}
 	err := f()
 	for range 3 {
-		if err == nil || d.engine.classify(err) != unavailable || ctx.Err() != nil {
+		if err == nil || d.engine.classifyError(err) != unavailable || ctx.Err() != nil {
 			break
 		}
 		err = f()
@@ -226,29 +226,29 @@ func (d *DB) patiently(ctx context.Context, f func() error) error {
 	return err
 }
 
-// reason converts a read error for the caller. If the caller's context has ended, it
+// publicReadError converts a read error for the caller. If the caller's context has ended, it
 // returns the context's error.
-func (d *DB) reason(ctx context.Context, name string, err error) error {
+func (d *DB) publicReadError(ctx context.Context, name string, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}
 	if errors.Is(err, context.DeadlineExceeded) { // the read timeout, not the caller's deadline
-		err = errSilent
+		err = errReadTimeout
 	}
-	return d.explain(name, err)
+	return d.publicError(name, err)
 }
 
-var errSilent = fmt.Errorf("no response within %s: %w", readTimeout, driver.ErrBadConn)
+var errReadTimeout = fmt.Errorf("no response within %s: %w", readTimeout, driver.ErrBadConn)
 
-func (d *DB) prepared(ctx context.Context, q *Query) (*sql.Stmt, error) {
-	if st, ok := d.reads.Load(q); ok {
+func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
+	if st, ok := d.readStmts.Load(q); ok {
 		return st.(*sql.Stmt), nil
 	}
-	st, err := d.readPool.PrepareContext(ctx, d.engine.rewrite(q.Text))
+	st, err := d.readPool.PrepareContext(ctx, d.engine.rewritePlaceholders(q.Text))
 	if err != nil {
 		return nil, err
 	}
-	if old, lost := d.reads.LoadOrStore(q, st); lost {
+	if old, loaded := d.readStmts.LoadOrStore(q, st); loaded {
 		st.Close()
 		return old.(*sql.Stmt), nil
 	}
@@ -257,27 +257,27 @@ func (d *DB) prepared(ctx context.Context, q *Query) (*sql.Stmt, error) {
 
 // Snapshot runs f on a consistent snapshot of the database.
 func (d *DB) Snapshot(ctx context.Context, name string, f func(*ReadTx) error) error {
-	return d.reason(ctx, name, d.patiently(ctx, func() error { return d.snap(ctx, f) }))
+	return d.publicReadError(ctx, name, d.retryRead(ctx, func() error { return d.runSnapshot(ctx, f) }))
 }
 
-func (d *DB) snap(ctx context.Context, f func(*ReadTx) error) (err error) {
+func (d *DB) runSnapshot(ctx context.Context, f func(*ReadTx) error) (err error) {
 	c, err := d.readPool.Conn(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
-			if _, bad := c.ExecContext(context.WithoutCancel(ctx), "ROLLBACK"); bad != nil {
+			if _, rollbackErr := c.ExecContext(context.WithoutCancel(ctx), "ROLLBACK"); rollbackErr != nil {
 				c.Raw(func(any) error { return driver.ErrBadConn })
 			}
 		}
 		c.Close()
 	}()
-	if _, err := c.ExecContext(ctx, d.engine.beginRead()); err != nil {
+	if _, err := c.ExecContext(ctx, d.engine.beginReadSQL()); err != nil {
 		return err
 	}
 	if err := f(&ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
-		return c.QueryContext(ctx, d.engine.rewrite(q.Text), args...)
+		return c.QueryContext(ctx, d.engine.rewritePlaceholders(q.Text), args...)
 	}}); err != nil {
 		return err
 	}

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	groupSize    = 64               // maximum transactions per commit
-	raceTries    = 12               // maximum attempts after conflicts with another process
-	groupTimeout = 30 * time.Second // time limit for one attempt
+	maxBatchJobs      = 64               // maximum transactions per commit
+	maxCommitAttempts = 12               // maximum attempts after conflicts with another process
+	batchTimeout      = 30 * time.Second // time limit for one attempt
 )
 
 // groupWriter performs all of a process's database writes, using group commit. The
@@ -24,12 +24,12 @@ const (
 // fails after it has written, the whole batch is rerun with a savepoint around each
 // transaction.
 type groupWriter struct {
-	db   *DB
-	jobs chan *job
-	quit chan struct{}
-	gone chan struct{}
-	once sync.Once
-	conn *writeConn // nil before first use and after an error
+	db      *DB
+	jobs    chan *job
+	quit    chan struct{}
+	stopped chan struct{}
+	once    sync.Once
+	conn    *writeConn // nil before first use and after an error
 }
 
 // job is one caller's transaction.
@@ -44,14 +44,14 @@ type job struct {
 }
 
 func newGroupWriter(d *DB) *groupWriter {
-	l := &groupWriter{db: d, jobs: make(chan *job, groupSize), quit: make(chan struct{}), gone: make(chan struct{})}
+	l := &groupWriter{db: d, jobs: make(chan *job, maxBatchJobs), quit: make(chan struct{}), stopped: make(chan struct{})}
 	go l.loop()
 	return l
 }
 
 func (l *groupWriter) close() {
 	l.once.Do(func() { close(l.quit) })
-	<-l.gone
+	<-l.stopped
 }
 
 // Write runs f atomically and returns once the result is durable. f may run more than
@@ -68,7 +68,7 @@ func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Calle
 	select {
 	case <-j.done:
 		return j.err
-	case <-d.writer.gone:
+	case <-d.writer.stopped:
 		select {
 		case <-j.done:
 			return j.err
@@ -83,17 +83,17 @@ func errClosed() error {
 }
 
 func (l *groupWriter) loop() {
-	defer close(l.gone)
-	defer l.drop()
+	defer close(l.stopped)
+	defer l.discardConn()
 	for {
 		select {
 		case j := <-l.jobs:
-			l.settle(l.gather(j))
+			l.runBatch(l.nextBatch(j))
 		case <-l.quit:
 			for {
 				select {
 				case j := <-l.jobs:
-					l.settle(l.gather(j))
+					l.runBatch(l.nextBatch(j))
 				default:
 					return
 				}
@@ -102,60 +102,60 @@ func (l *groupWriter) loop() {
 	}
 }
 
-// gather yields once so that runnable callers can enqueue, then takes up to a full
+// nextBatch yields once so that runnable callers can enqueue, then takes up to a full
 // batch of jobs without blocking.
-func (l *groupWriter) gather(first *job) []*job {
+func (l *groupWriter) nextBatch(first *job) []*job {
 	runtime.Gosched()
-	group := []*job{first}
-	for len(group) < groupSize {
+	batch := []*job{first}
+	for len(batch) < maxBatchJobs {
 		select {
 		case j := <-l.jobs:
-			group = append(group, j)
+			batch = append(batch, j)
 		default:
-			return group
+			return batch
 		}
 	}
-	return group
+	return batch
 }
 
-// settle commits a batch and completes each of its jobs.
-func (l *groupWriter) settle(group []*job) {
-	err := l.persist(group)
-	if err != nil && len(group) > 1 && !errors.Is(err, ErrInjectedCrash) {
+// runBatch commits a batch and completes each of its jobs.
+func (l *groupWriter) runBatch(batch []*job) {
+	err := l.commitWithRetry(batch)
+	if err != nil && len(batch) > 1 && !errors.Is(err, ErrInjectedCrash) {
 		// One job may have caused the failure, so run each on its own.
-		for _, j := range group {
-			l.settle([]*job{j})
+		for _, j := range batch {
+			l.runBatch([]*job{j})
 		}
 		return
 	}
-	l.db.sick.Store(err != nil)
+	l.db.lastWriteFailed.Store(err != nil)
 	// Wake watchers first, so that a revoked key is no longer cached when the
 	// revocation returns.
-	l.db.feed.wake()
-	for _, j := range group {
+	l.db.feed.wakeAll()
+	for _, j := range batch {
 		if err != nil {
-			j.err = l.db.explain(j.name, err)
+			j.err = l.db.publicError(j.name, err)
 		}
 		close(j.done)
 	}
 }
 
-// persist commits a batch, retrying on serialization conflicts. It also reconnects once
+// commitWithRetry commits a batch, retrying on serialization conflicts. It also reconnects once
 // if the connection fails before the commit.
-func (l *groupWriter) persist(group []*job) error {
+func (l *groupWriter) commitWithRetry(batch []*job) error {
 	reconnected := false
 	for try := 1; ; try++ {
-		unsure, err := l.attempt(group, false)
+		outcomeUnknown, err := l.tryCommit(batch, false)
 		if err == nil {
 			return nil
 		}
-		switch f := l.db.engine.classify(err); {
-		case (f == retryable || f == uniqueViolation) && try < raceTries:
+		switch f := l.db.engine.classifyError(err); {
+		case (f == retryable || f == uniqueViolation) && try < maxCommitAttempts:
 			time.Sleep(time.Duration(rand.Int64N(int64(time.Millisecond) << min(try, 6))))
-		case f == unavailable && !unsure && !reconnected:
+		case f == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
-		case unsure:
-			return fmt.Errorf("%w: %w", errUnsure, err)
+		case outcomeUnknown:
+			return fmt.Errorf("%w: %w", errCommitUnknown, err)
 		default:
 			return err
 		}
@@ -163,23 +163,23 @@ func (l *groupWriter) persist(group []*job) error {
 }
 
 var (
-	errUnsure        = errors.New("the connection broke during a commit")
+	errCommitUnknown = errors.New("the connection broke during a commit")
 	ErrInjectedCrash = errors.New("crash injected by a test")
-	errHalf          = errors.New("a job in the batch failed after writing")
+	errPartialJob    = errors.New("a job in the batch failed after writing")
 )
 
-// attempt runs a batch in one database transaction, optionally with a savepoint per
+// tryCommit runs a batch in one database transaction, optionally with a savepoint per
 // job. After an error nothing was committed, unless the first result reports that the
 // outcome is unknown.
-func (l *groupWriter) attempt(group []*job, apart bool) (unsure bool, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), groupTimeout)
+func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown bool, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), batchTimeout)
 	defer cancel()
 	defer func() {
 		if err != nil {
-			l.drop() // rolls back; a suspect connection is never reused
+			l.discardConn() // rolls back; a suspect connection is never reused
 		}
 	}()
-	if err = l.db.engine.present(); err != nil {
+	if err = l.db.engine.checkPresent(); err != nil {
 		return false, err
 	}
 	if l.conn == nil {
@@ -190,43 +190,43 @@ func (l *groupWriter) attempt(group []*job, apart bool) (unsure bool, err error)
 		l.conn = &writeConn{db: l.db, conn: c}
 	}
 	c := l.conn
-	if err = c.do(ctx, l.db.engine.begin()); err != nil {
+	if err = c.execSimple(ctx, l.db.engine.beginWriteSQL()); err != nil {
 		return false, err
 	}
-	var chain chain
+	var chain auditHead
 	wrote, changed := false, false
-	for _, j := range group {
+	for _, j := range batch {
 		if j.err = j.ctx.Err(); j.err != nil {
 			continue
 		}
-		t := &Tx{ctx: ctx, c: c, Now: j.now.UTC().Truncate(time.Microsecond), Caller: j.by, chain: chain}
-		if err = l.apply(t, j, apart, len(group) == 1); err == errHalf {
-			if err = c.do(ctx, "ROLLBACK"); err == nil {
-				return l.attempt(group, true)
+		t := &Tx{ctx: ctx, conn: c, Now: j.now.UTC().Truncate(time.Microsecond), Caller: j.by, auditHead: chain}
+		if err = l.runJob(t, j, savepoints, len(batch) == 1); err == errPartialJob {
+			if err = c.execSimple(ctx, "ROLLBACK"); err == nil {
+				return l.tryCommit(batch, true)
 			}
 		}
 		if err != nil {
 			return false, err
 		}
 		if j.err == nil {
-			chain, wrote, changed = t.chain, wrote || t.wrote, changed || t.wrote && !t.LastSeenOnly
+			chain, wrote, changed = t.auditHead, wrote || t.wrote, changed || t.wrote && !t.LastSeenOnly
 		}
 	}
 	if !wrote {
-		return false, c.do(ctx, "ROLLBACK")
+		return false, c.execSimple(ctx, "ROLLBACK")
 	}
-	if err = chain.keep(ctx, c); err != nil {
+	if err = chain.save(ctx, c); err != nil {
 		return false, err
 	}
-	if err = l.db.engine.present(); err != nil {
+	if err = l.db.engine.checkPresent(); err != nil {
 		return false, err
 	}
-	err = c.do(ctx, "COMMIT")
+	err = c.execSimple(ctx, "COMMIT")
 	if changed {
 		l.db.changes.Add(1) // count it even on error: the commit may have succeeded
 	}
 	if err != nil {
-		return l.db.engine.classify(err) == unavailable, err
+		return l.db.engine.classifyError(err) == unavailable, err
 	}
 	if l.db.fault != nil {
 		if err = l.db.fault(c.conn.sql, "committed"); err != nil {
@@ -236,34 +236,34 @@ func (l *groupWriter) attempt(group []*job, apart bool) (unsure bool, err error)
 	return false, nil
 }
 
-// apply runs one job. A returned error fails the whole batch.
-func (l *groupWriter) apply(t *Tx, j *job, apart, alone bool) error {
-	if apart {
-		if err := t.c.do(t.ctx, "SAVEPOINT job"); err != nil {
+// runJob runs one job. A returned error fails the whole batch.
+func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
+	if savepoints {
+		if err := t.conn.execSimple(t.ctx, "SAVEPOINT job"); err != nil {
 			return err
 		}
 	}
-	err := guarded(t, j.run)
-	if t.c.trouble != nil {
-		return t.c.trouble
+	err := runRecovering(t, j.run)
+	if t.conn.firstErr != nil {
+		return t.conn.firstErr
 	}
-	if err != nil && t.wrote && !apart && !alone {
-		return errHalf
+	if err != nil && t.wrote && !savepoints && !onlyJob {
+		return errPartialJob
 	}
-	j.err = l.db.explain(j.name, err)
-	if !apart {
+	j.err = l.db.publicError(j.name, err)
+	if !savepoints {
 		return nil
 	}
 	if err != nil {
-		if err := t.c.do(t.ctx, "ROLLBACK TO SAVEPOINT job"); err != nil {
+		if err := t.conn.execSimple(t.ctx, "ROLLBACK TO SAVEPOINT job"); err != nil {
 			return err
 		}
 	}
-	return t.c.do(t.ctx, "RELEASE SAVEPOINT job")
+	return t.conn.execSimple(t.ctx, "RELEASE SAVEPOINT job")
 }
 
-// guarded runs a job's function and converts a panic into that job's error.
-func guarded(t *Tx, run func(*Tx) error) (err error) {
+// runRecovering runs a job's function and converts a panic into that job's error.
+func runRecovering(t *Tx, run func(*Tx) error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
@@ -272,16 +272,16 @@ func guarded(t *Tx, run func(*Tx) error) (err error) {
 	return run(t)
 }
 
-func (l *groupWriter) drop() {
+func (l *groupWriter) discardConn() {
 	if l.conn != nil {
 		l.conn.conn.close()
 		l.conn = nil
 	}
 }
 
-// explain converts a database error into one that is safe to show to callers, and logs
+// publicError converts a database error into one that is safe to show to callers, and logs
 // the cause.
-func (d *DB) explain(name string, err error) error {
+func (d *DB) publicError(name string, err error) error {
 	var p *api.Problem
 	if err == nil || errors.As(err, &p) || errors.Is(err, ErrInjectedCrash) {
 		return err
@@ -290,12 +290,12 @@ func (d *DB) explain(name string, err error) error {
 		return err
 	}
 	d.log.Error("database operation failed", "operation", name, "cause", err.Error())
-	switch f := d.engine.classify(err); {
-	case errors.Is(err, errUnsure):
+	switch f := d.engine.classifyError(err); {
+	case errors.Is(err, errCommitUnknown):
 		p = api.Problemf(api.CodeUnavailable, "the database connection was lost during the commit, so the change may or may not have happened; check the current state, then try again")
-	case errors.Is(err, errMoved):
-		p = api.Problemf(api.CodeUnavailable, "%v; nothing was changed: restore the file, or restart musterd to use the new one", errMoved)
-	case f == full:
+	case errors.Is(err, errFileReplaced):
+		p = api.Problemf(api.CodeUnavailable, "%v; nothing was changed: restore the file, or restart musterd to use the new one", errFileReplaced)
+	case f == outOfSpace:
 		p = api.Problemf(api.CodeUnavailable, "the database is out of space; nothing was changed: free disk space on its host, then try again")
 	case f == unavailable:
 		p = api.Problemf(api.CodeUnavailable, "the database is not responding; nothing was changed: try again")

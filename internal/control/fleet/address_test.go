@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// reservePolicy returns a policy with three small networks, selected by DHCP relay.
-func reservePolicy() api.BootPolicy {
+// threeNetworkPolicy returns a policy with three small networks, selected by DHCP relay.
+func threeNetworkPolicy() api.BootPolicy {
 	p := api.DefaultBootPolicy()
 	p.EnrollmentImage = &api.ImageRef{Name: "enroll"}
 	for i := range 3 {
@@ -25,30 +25,30 @@ func reservePolicy() api.BootPolicy {
 	return p
 }
 
-// act performs one random operation that affects reservations: a sighting, enroll,
+// randomAddressOperation performs one random operation that affects reservations: a sighting, enroll,
 // address change, decommission or reactivation. It returns the NIC's MAC address.
-func act(ctx context.Context, s *Fleet, d *rand.Rand) (mac, what string, err error) {
+func randomAddressOperation(ctx context.Context, s *Fleet, d *rand.Rand) (mac, op string, err error) {
 	mac = fmt.Sprintf("52:54:00:aa:00:%02x", d.IntN(60))
 	rack := d.IntN(3)
-	what = []string{"see", "see", "see", "see", "enroll", "decommission", "reactivate", "address"}[d.IntN(8)]
-	switch what {
+	op = []string{"see", "see", "see", "see", "enroll", "decommission", "reactivate", "address"}[d.IntN(8)]
+	switch op {
 	case "see":
-		_, err = s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: mac, Giaddr: fmt.Sprintf("10.9.%d.1", rack)}})
+		_, err = s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: mac, Giaddr: fmt.Sprintf("10.9.%d.1", rack)}})
 	case "address":
 		n := api.Networking{Address: fmt.Sprintf("10.9.%d.%d/27", rack, d.IntN(33))}
-		_, err = s.SetBootRecord(ctx, start, ada, mac, api.BootChange{Networking: &n})
+		_, err = s.SetBootRecord(ctx, startTime, ada, mac, api.BootChange{Networking: &n})
 	default:
-		_, err = s.RaiseBootRecord(ctx, start, ada, mac, api.Event(what))
+		_, err = s.TransitionBootRecord(ctx, startTime, ada, mac, api.Event(op))
 	}
-	if api.IsCode(err, api.CodeConflict) || what == "address" && api.IsCode(err, api.CodeInvalid) {
+	if api.IsCode(err, api.CodeConflict) || op == "address" && api.IsCode(err, api.CodeInvalid) {
 		err = nil
 	}
-	return mac, what, err
+	return mac, op, err
 }
 
-// reserved validates every record's address. It returns the records by MAC address, and
+// checkReservations validates every record's address. It returns the records by MAC address, and
 // the number that were denied an address.
-func reserved(t *testing.T, s *Fleet) (by map[string]api.BootRecord, full int) {
+func checkReservations(t *testing.T, s *Fleet) (by map[string]api.BootRecord, full int) {
 	t.Helper()
 	holders, by := map[string]string{}, map[string]api.BootRecord{}
 	for _, r := range must[[]api.BootRecord](t)(s.BootRecords(t.Context(), api.BootFilter{Limit: 1000})) {
@@ -71,25 +71,25 @@ func reserved(t *testing.T, s *Fleet) (by map[string]api.BootRecord, full int) {
 	return by, full
 }
 
-// TestNoAddressIsGivenTwice runs random operations, sequentially and concurrently. Each
+// TestRandomOperationsKeepAddressesUnique runs random operations, sequentially and concurrently. Each
 // address must be unique and in its network, a reactivated record must keep its
 // address, and a full network must be reported.
-func TestNoAddressIsGivenTwice(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, reservePolicy()))
+		setUpSite(t, s)
+		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, threeNetworkPolicy()))
 		d := rand.New(rand.NewPCG(7, 9))
-		before, full := reserved(t, s)
+		before, full := checkReservations(t, s)
 		for step := range 400 {
-			mac, what, err := act(ctx, s, d)
+			mac, op, err := randomAddressOperation(ctx, s, d)
 			if err != nil {
-				t.Fatalf("step %d, %s of %s: %v", step, what, mac, err)
+				t.Fatalf("step %d, %s of %s: %v", step, op, mac, err)
 			}
-			now, n := reserved(t, s)
+			now, n := checkReservations(t, s)
 			full += n
-			if was := before[mac]; was.Address != "" && what != "address" && (now[mac].Address != was.Address || now[mac].Network != was.Network || now[mac].Provenance != was.Provenance) {
-				t.Fatalf("step %d: %s changed %+v to %+v", step, what, was, now[mac])
+			if prev := before[mac]; prev.Address != "" && op != "address" && (now[mac].Address != prev.Address || now[mac].Network != prev.Network || now[mac].Provenance != prev.Provenance) {
+				t.Fatalf("step %d: %s changed %+v to %+v", step, op, prev, now[mac])
 			}
 			before = now
 		}
@@ -101,55 +101,55 @@ func TestNoAddressIsGivenTwice(t *testing.T) {
 			all.Go(func() {
 				d := rand.New(rand.NewPCG(uint64(n), 11))
 				for range 40 {
-					if mac, what, err := act(ctx, s, d); err != nil {
-						t.Errorf("%s of %s: %v", what, mac, err)
+					if mac, op, err := randomAddressOperation(ctx, s, d); err != nil {
+						t.Errorf("%s of %s: %v", op, mac, err)
 					}
 				}
 			})
 		}
 		all.Wait()
-		reserved(t, s)
-		healthy(t, s)
+		checkReservations(t, s)
+		checkStore(t, s)
 		// Expiry frees every address, except those of records that an operator
 		// modified.
-		if _, err := s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline)); err != nil {
+		if _, err := s.Expire(ctx, startTime.Add(lifecycle.UnapprovedDeadline)); err != nil {
 			t.Fatal(err)
 		}
-		reserved(t, s)
+		checkReservations(t, s)
 	})
 }
 
-// TestTenThousandCards checks that each of many NICs gets the lowest free address, and
+// TestTenThousandNICs checks that each of many NICs gets the lowest free address, and
 // none is assigned twice.
-func TestTenThousandCards(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		cards := 10_000
+func TestTenThousandNICs(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		nics := 10_000
 		if s.Shared() { // the same statements, but each costs a round trip
-			cards = 2_000
+			nics = 2_000
 		}
 		ctx := t.Context()
-		site(t, s)
+		setUpSite(t, s)
 		p := testPolicy()
 		p.Networks = []api.AdminNetwork{{Name: "wide", Prefix: "10.64.0.0/16", Start: "10.64.1.0", End: "10.64.255.0"}}
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
+		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
 		given := map[string]bool{}
 		at := netip.MustParseAddr("10.64.1.0")
-		for from := 0; from < cards; from += 500 {
+		for from := 0; from < nics; from += 500 {
 			var seen []api.Sighting
 			for i := range 500 {
 				n := from + i
 				seen = append(seen, api.Sighting{MAC: fmt.Sprintf("52:54:01:%02x:%02x:%02x", n>>16, n>>8&255, n&255)})
 			}
-			for _, r := range must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, fmt.Sprintf("b%d", from/500), seen)) {
+			for _, r := range must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, fmt.Sprintf("b%d", from/500), seen)) {
 				if r.Address != at.String() || given[r.Address] {
 					t.Fatalf("%s got %s, want %s", r.MAC, r.Address, at)
 				}
 				given[r.Address], at = true, at.Next()
 			}
 		}
-		if len(given) != cards {
-			t.Errorf("%d addresses for %d NICs", len(given), cards)
+		if len(given) != nics {
+			t.Errorf("%d addresses for %d NICs", len(given), nics)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

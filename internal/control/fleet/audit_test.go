@@ -7,12 +7,12 @@ import (
 )
 
 func TestVerifyNamesTheFirstBrokenEntry(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		for range 5 {
-			must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+			must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		}
-		healthy(t, s)
+		checkStore(t, s)
 		for _, damage := range []struct {
 			text, undo string
 			broken     int64
@@ -24,14 +24,14 @@ func TestVerifyNamesTheFirstBrokenEntry(t *testing.T) {
 			{"DELETE FROM audit WHERE seq = 5", "", 5},
 			{"DELETE FROM audit WHERE seq = 1", "", 1},
 		} {
-			meddle(t, s, damage.text)
+			execSQL(t, s, damage.text)
 			v := must[api.AuditVerdict](t)(s.VerifyAudit(ctx))
 			if v.OK || v.BrokenAt != damage.broken || v.VerifiedTo != damage.broken-1 {
 				t.Errorf("%s: %+v", damage.text, v)
 			}
 			if damage.undo != "" {
-				meddle(t, s, damage.undo)
-				healthy(t, s)
+				execSQL(t, s, damage.undo)
+				checkStore(t, s)
 			}
 		}
 	})

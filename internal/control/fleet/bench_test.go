@@ -12,13 +12,13 @@ import (
 func BenchmarkRegister(b *testing.B) {
 	for name, url := range map[string]func(testing.TB) string{"sqlite": sqliteURL, "postgres": postgresURL} {
 		b.Run(name, func(b *testing.B) {
-			s := open(b, url(b))
+			s := openFleet(b, url(b))
 			var n atomic.Int64
 			b.SetParallelism(16)
 			b.ReportAllocs()
 			b.RunParallel(func(p *testing.PB) {
 				for p.Next() {
-					if _, err := s.Register(b.Context(), start, nobody, boxNo(int(n.Add(1))&0xffff).request()); err != nil {
+					if _, err := s.Register(b.Context(), startTime, anonymous, machineNo(int(n.Add(1))&0xffff).registerRequest()); err != nil {
 						b.Fatal(err)
 					}
 				}
@@ -29,14 +29,14 @@ func BenchmarkRegister(b *testing.B) {
 
 // BenchmarkAuthenticate measures the authentication cost of every request.
 func BenchmarkAuthenticate(b *testing.B) {
-	s := open(b, sqliteURL(b))
-	k, err := s.CreateKey(b.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
+	s := openFleet(b, sqliteURL(b))
+	k, err := s.CreateKey(b.Context(), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull})
 	if err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := s.Authenticate(b.Context(), start, k.Secret, ""); err != nil {
+		if _, err := s.Authenticate(b.Context(), startTime, k.Secret, ""); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -20,27 +20,27 @@ import (
 // twoNodes enrolls two nodes and returns their sorted IDs.
 func twoNodes(t testing.TB, s *Fleet) (ids []string) {
 	t.Helper()
-	site(t, s)
+	setUpSite(t, s)
 	for i := 1; i <= 2; i++ {
-		member(t, s, boxNo(i), start)
-		ids = append(ids, must[api.Registration](t)(s.Registration(t.Context(), boxNo(i).uuid)).NodeID)
+		setUpNode(t, s, machineNo(i), startTime)
+		ids = append(ids, must[api.Registration](t)(s.Registration(t.Context(), machineNo(i).uuid)).NodeID)
 	}
 	slices.Sort(ids)
 	return ids
 }
 
-// child returns a child blueprint of parent. Each list gives one node's placements as
+// childBlueprint returns a child blueprint of parent. Each list gives one node's placements as
 // "ID STATE", or "ID STATE REPLACED" for a replacement.
-func child(parent *api.Blueprint, id string, nodes []string, on ...[]string) *api.Blueprint {
-	b := &api.Blueprint{ID: id, CreatedAt: start, Reason: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
+func childBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]string) *api.Blueprint {
+	b := &api.Blueprint{ID: id, CreatedAt: startTime, Reason: "a test", Modules: []module.Module{{Name: "web", Version: 1}}}
 	if parent != nil {
 		b.Parent = parent.ID
 	}
 	for i, n := range nodes {
 		bn := api.BlueprintNode{ID: n, State: api.NodeInService, Generation: 1, IDCounter: 9}
 		if i < len(on) {
-			for _, said := range on[i] {
-				words := append(strings.Fields(said), "")
+			for _, spec := range on[i] {
+				words := append(strings.Fields(spec), "")
 				bn.Placements = append(bn.Placements, api.BlueprintPlacement{
 					Placement: api.Placement{ID: words[0], Module: "web", Kind: api.PlacementService, State: api.PlacementState(words[1])},
 					Name:      "web-" + words[0], Version: 1, Since: 1, Replaces: words[2]})
@@ -51,13 +51,13 @@ func child(parent *api.Blueprint, id string, nodes []string, on ...[]string) *ap
 	return b
 }
 
-func (s *Fleet) mustSet(t testing.TB, b *api.Blueprint) *api.Blueprint {
+func (s *Fleet) mustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	t.Helper()
-	must[api.BlueprintEntry](t)(s.SetTarget(t.Context(), start, ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
+	must[api.BlueprintEntry](t)(s.SetTarget(t.Context(), startTime, ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
 	return b
 }
 
-func states(t testing.TB, s *Fleet) map[string]string {
+func placementStates(t testing.TB, s *Fleet) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	for _, p := range must[[]api.PlacementRecord](t)(s.Placements(t.Context(), api.PlacementFilter{State: api.PlacementAny})) {
@@ -66,10 +66,10 @@ func states(t testing.TB, s *Fleet) map[string]string {
 	return all
 }
 
-// TestTarget checks that the target can be set and read back, that placements and moves
+// TestSetTarget checks that the target can be set and read back, that placements and moves
 // follow it, and that each state change is audited.
-func TestTarget(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestSetTarget(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
 		if is, b, err := s.Target(ctx); err != nil || b != nil || is.Number != 0 || !is.Planning {
@@ -78,15 +78,15 @@ func TestTarget(t *testing.T) {
 		_, err := s.Blueprint(ctx, "target")
 		wantCode(t, err, api.CodeNotFound)
 
-		a := s.mustSet(t, child(nil, "a", nodes, []string{"p1 reserved"}))
-		b := s.mustSet(t, child(a, "b", nodes, []string{"p1 placed"}))
-		c := s.mustSet(t, child(b, "c", nodes, []string{"p1 moving"}, []string{"p2 reserved p1"}))
+		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 reserved"}))
+		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 placed"}))
+		c := s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 moving"}, []string{"p2 reserved p1"}))
 		h := must[api.NodeDetail](t)(s.Node(ctx, nodes[1]))
-		if want := []api.Move{{ID: "p2", Placement: "p1", From: nodes[0], To: nodes[1], StartedAt: start}}; !cmp.Equal(h.Moves, want) {
+		if want := []api.Move{{ID: "p2", Placement: "p1", From: nodes[0], To: nodes[1], StartedAt: startTime}}; !cmp.Equal(h.Moves, want) {
 			t.Errorf("moves %+v, want %+v", h.Moves, want)
 		}
-		d := s.mustSet(t, child(c, "d", nodes, []string{"p1 removed"}, []string{"p2 placed p1"}))
-		if got := states(t, s); !cmp.Equal(got, map[string]string{"p1": "removed", "p2": "placed"}) {
+		d := s.mustSetTarget(t, childBlueprint(c, "d", nodes, []string{"p1 removed"}, []string{"p2 placed p1"}))
+		if got := placementStates(t, s); !cmp.Equal(got, map[string]string{"p1": "removed", "p2": "placed"}) {
 			t.Error(got)
 		}
 		if h := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); len(h.Moves) != 0 {
@@ -94,20 +94,20 @@ func TestTarget(t *testing.T) {
 		}
 		// A placement that is dropped from the blueprint before it has ended, like p3,
 		// is marked removed.
-		e := s.mustSet(t, child(d, "e", nodes, []string{"p3 reserved"}, []string{"p2 placed"}))
-		s.mustSet(t, child(e, "f", nodes, nil, []string{"p2 placed"}))
-		if got := states(t, s); got["p3"] != "removed" {
+		e := s.mustSetTarget(t, childBlueprint(d, "e", nodes, []string{"p3 reserved"}, []string{"p2 placed"}))
+		s.mustSetTarget(t, childBlueprint(e, "f", nodes, nil, []string{"p2 placed"}))
+		if got := placementStates(t, s); got["p3"] != "removed" {
 			t.Error(got)
 		}
-		var said []string
+		var got []string
 		for _, id := range []string{"p1", "p2", "p3"} {
 			for _, x := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "placement/" + id})) {
-				said = append(said, id+" "+x.Action)
+				got = append(got, id+" "+x.Action)
 			}
 		}
 		if want := []string{"p1 reserved_placement", "p1 placed_placement", "p1 moving_placement", "p1 removed_placement", "p2 reserved_placement",
-			"p2 placed_placement", "p3 reserved_placement", "p3 removed_placement"}; !slices.Equal(said, want) {
-			t.Errorf("audit entries %q, want %q", said, want)
+			"p2 placed_placement", "p3 reserved_placement", "p3 removed_placement"}; !slices.Equal(got, want) {
+			t.Errorf("audit entries %q, want %q", got, want)
 		}
 
 		// Read it back with an empty cache, then list.
@@ -142,36 +142,36 @@ func TestTarget(t *testing.T) {
 		}
 
 		// Pruning never deletes the target.
-		_, err = s.PruneBlueprints(ctx, start, ada, -1)
+		_, err = s.PruneBlueprints(ctx, startTime, ada, -1)
 		wantCode(t, err, api.CodeInvalid)
 		for keep, gone := range map[int64]int64{2: 3} {
-			if n := must[int64](t)(s.PruneBlueprints(ctx, start, ada, keep)); n != gone {
+			if n := must[int64](t)(s.PruneBlueprints(ctx, startTime, ada, keep)); n != gone {
 				t.Errorf("%d pruned, want %d", n, gone)
 			}
 		}
-		if n := must[int64](t)(s.PruneBlueprints(ctx, start, ada, 0)); n != 2 || must[api.BlueprintDetail](t)(s.Blueprint(ctx, "target")).ID != "f" {
+		if n := must[int64](t)(s.PruneBlueprints(ctx, startTime, ada, 0)); n != 2 || must[api.BlueprintDetail](t)(s.Blueprint(ctx, "target")).ID != "f" {
 			t.Errorf("%d pruned", n)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // TestTargetRace checks that exactly one of two sibling blueprints becomes the target,
 // and that the other leaves no rows.
 func TestTargetRace(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
 		other := s // only PostgreSQL supports several processes
 		if s.Shared() {
-			other = open(t, s.DataSource())
+			other = openFleet(t, s.DataSource())
 		}
-		target := s.mustSet(t, child(nil, "first", nodes))
+		target := s.mustSetTarget(t, childBlueprint(nil, "first", nodes))
 		for round := range 50 {
 			var won atomic.Pointer[api.Blueprint]
-			errs := together(2, func(i int) error {
-				b := child(target, fmt.Sprintf("%d-%d", round, i), nodes, []string{fmt.Sprintf("p-%d-%d reserved", round, i)})
-				_, err := []*Fleet{s, other}[i].SetTarget(ctx, start, ada, b, api.PlanReport{})
+			errs := runConcurrently(2, func(i int) error {
+				b := childBlueprint(target, fmt.Sprintf("%d-%d", round, i), nodes, []string{fmt.Sprintf("p-%d-%d reserved", round, i)})
+				_, err := []*Fleet{s, other}[i].SetTarget(ctx, startTime, ada, b, api.PlanReport{})
 				if err == nil && !won.CompareAndSwap(nil, b) {
 					err = errors.New("both blueprints became the target")
 				}
@@ -190,57 +190,57 @@ func TestTargetRace(t *testing.T) {
 				t.Fatalf("round %d: %v %v", round, b, err)
 			}
 		}
-		if n := len(states(t, s)); n != 50 {
+		if n := len(placementStates(t, s)); n != 50 {
 			t.Errorf("%d placements, want 50", n)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestTargetRefused checks that a blueprint is rejected if its parent is unknown,
+// TestSetTargetRejectsStalePlans checks that a blueprint is rejected if its parent is unknown,
 // planning is stopped, or a node changed during planning.
-func TestTargetRefused(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestSetTargetRejectsStalePlans(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
-		refused := func(b *api.Blueprint, state, why string) {
+		refused := func(b *api.Blueprint, state, reason string) {
 			t.Helper()
-			_, err := s.SetTarget(ctx, start, ada, b, api.PlanReport{})
+			_, err := s.SetTarget(ctx, startTime, ada, b, api.PlanReport{})
 			var p *api.Problem
-			if !errors.As(err, &p) || p.Code != api.CodeConflict || p.State != state || !strings.Contains(p.Detail, why) {
-				t.Errorf("%v, want state %q and %q", err, state, why)
+			if !errors.As(err, &p) || p.Code != api.CodeConflict || p.State != state || !strings.Contains(p.Detail, reason) {
+				t.Errorf("%v, want state %q and %q", err, state, reason)
 			}
 		}
-		refused(child(&api.Blueprint{ID: "nobody"}, "x", nodes), "", "the target is none")
-		a := s.mustSet(t, child(nil, "a", nodes, []string{"p1 placed"}, []string{"p2 placed"}))
-		refused(child(nil, "x", nodes), "a", "is based on none, but the target is blueprint 1 (a)")
+		refused(childBlueprint(&api.Blueprint{ID: "nobody"}, "x", nodes), "", "the target is none")
+		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed"}, []string{"p2 placed"}))
+		refused(childBlueprint(nil, "x", nodes), "a", "is based on none, but the target is blueprint 1 (a)")
 
-		_, err := s.SetPlanning(ctx, start, ada, false, "")
+		_, err := s.SetPlanning(ctx, startTime, ada, false, "")
 		wantCode(t, err, api.CodeInvalid)
-		if is := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, start, ada, false, "the auditors are here")); is.Planning || is.SetBy != ada.String() || !is.SetAt.Equal(start) {
+		if is := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "the auditors are here")); is.Planning || is.SetBy != ada.String() || !is.SetAt.Equal(startTime) {
 			t.Errorf("%+v", is)
 		}
-		refused(child(a, "x", nodes), "a", "the auditors are here")
-		if is := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, start, ada, true, "")); !is.Planning || is.Reason != "" {
+		refused(childBlueprint(a, "x", nodes), "a", "the auditors are here")
+		if is := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, true, "")); !is.Planning || is.Reason != "" {
 			t.Errorf("%+v", is)
 		}
 
 		// Expunging a node ends its placements immediately.
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
-		refused(child(a, "x", nodes, []string{"p1 moving"}, []string{"p2 placed"}), "a", "placement web-p1 on node "+nodes[0]+" became lost during planning")
-		refused(child(a, "x", nodes, []string{"p1 placed", "p3 reserved"}, []string{"p2 placed"}), "a", "node "+nodes[0]+" cannot receive")
-		b := s.mustSet(t, child(a, "b", nodes, []string{"p1 lost"}, []string{"p2 placed"}))
-		if n := entries(t, s, "placement/p1", "lost_placement"); n != 1 {
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, nodes[0], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[0]), Reason: "its board is broken"}))
+		refused(childBlueprint(a, "x", nodes, []string{"p1 moving"}, []string{"p2 placed"}), "a", "placement web-p1 on node "+nodes[0]+" became lost during planning")
+		refused(childBlueprint(a, "x", nodes, []string{"p1 placed", "p3 reserved"}, []string{"p2 placed"}), "a", "node "+nodes[0]+" cannot receive")
+		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 lost"}, []string{"p2 placed"}))
+		if n := countAuditEntries(t, s, "placement/p1", "lost_placement"); n != 1 {
 			t.Errorf("%d lost_placement entries, want 1", n)
 		}
 		// An ended placement may be restored, but not on an expunged node.
-		c := s.mustSet(t, child(b, "c", nodes, nil, []string{"p2 removed"}))
-		refused(child(c, "x", nodes, []string{"p1 reserved"}), "c", "node "+nodes[0]+" cannot receive")
-		s.mustSet(t, child(c, "d", nodes, nil, []string{"p2 reserved"}))
-		if got := states(t, s); !cmp.Equal(got, map[string]string{"p1": "lost", "p2": "reserved"}) {
+		c := s.mustSetTarget(t, childBlueprint(b, "c", nodes, nil, []string{"p2 removed"}))
+		refused(childBlueprint(c, "x", nodes, []string{"p1 reserved"}), "c", "node "+nodes[0]+" cannot receive")
+		s.mustSetTarget(t, childBlueprint(c, "d", nodes, nil, []string{"p2 reserved"}))
+		if got := placementStates(t, s); !cmp.Equal(got, map[string]string{"p1": "lost", "p2": "reserved"}) {
 			t.Error(got)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
@@ -249,19 +249,19 @@ func serialOf(t testing.TB, s *Fleet, node string) string {
 	return must[api.NodeDetail](t)(s.Node(t.Context(), node)).Serial
 }
 
-// TestMovesEnd checks that a move ends with its new placement, including when the
+// TestMoveEndsWithPlacement checks that a move ends with its new placement, including when the
 // destination node is expunged.
-func TestMovesEnd(t *testing.T) {
+func TestMoveEndsWithPlacement(t *testing.T) {
 	for _, c := range []struct{ to, outcome string }{{"placed", "done"}, {"removed", "cancelled"}, {"lost", "failed"}, {"", "failed"}} {
 		t.Run(c.to, func(t *testing.T) {
-			s := open(t, sqliteURL(t))
+			s := openFleet(t, sqliteURL(t))
 			nodes := twoNodes(t, s)
-			a := s.mustSet(t, child(nil, "a", nodes, []string{"p1 placed"}))
-			b := s.mustSet(t, child(a, "b", nodes, []string{"p1 moving"}, []string{"p2 reserved p1"}))
+			a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed"}))
+			b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 moving"}, []string{"p2 reserved p1"}))
 			if c.to != "" {
-				s.mustSet(t, child(b, "c", nodes, []string{"p1 placed"}, []string{"p2 " + c.to}))
+				s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 placed"}, []string{"p2 " + c.to}))
 			} else {
-				must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), start, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
+				must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), startTime, ada, nodes[1], api.ExpungeRequest{Confirm: serialOf(t, s, nodes[1]), Reason: "its board is broken"}))
 			}
 			var outcome string
 			if err := s.ReadPool().QueryRow("SELECT outcome FROM moves WHERE move_id = 'p2' AND ended_at > 0").Scan(&outcome); err != nil || outcome != c.outcome {
@@ -271,67 +271,67 @@ func TestMovesEnd(t *testing.T) {
 	}
 }
 
-// TestByHand checks that a node is managed either manually or by blueprints, never
+// TestManualAndPlannedManagementAreExclusive checks that a node is managed either manually or by blueprints, never
 // both.
-func TestByHand(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestManualAndPlannedManagementAreExclusive(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
-		a := s.mustSet(t, child(nil, "a", nodes, []string{"p1 placed"}))
-		_, err := s.Declare(ctx, start, ada, nodes[0], declaration(t, "x"))
+		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed"}))
+		_, err := s.Declare(ctx, startTime, ada, nodes[0], testDeclaration(t, "x"))
 		wantCode(t, err, api.CodeConflict)
 		if err == nil || !strings.Contains(err.Error(), "pinned") {
 			t.Errorf("the error names no remedy: %v", err)
 		}
-		must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, nodes[1], declaration(t, "x")))
+		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, nodes[1], testDeclaration(t, "x")))
 		if n := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); !n.Manual {
 			t.Errorf("%+v", n.Node)
 		}
-		b := child(a, "b", nodes, []string{"p1 placed"}, []string{"p2 reserved"})
-		_, err = s.SetTarget(ctx, start, ada, b, api.PlanReport{})
+		b := childBlueprint(a, "b", nodes, []string{"p1 placed"}, []string{"p2 reserved"})
+		_, err = s.SetTarget(ctx, startTime, ada, b, api.PlanReport{})
 		wantCode(t, err, api.CodeConflict)
 		for range 2 {
-			if n := must[api.Node](t)(s.HandOver(ctx, start, ada, nodes[1])); n.Manual {
+			if n := must[api.Node](t)(s.HandOver(ctx, startTime, ada, nodes[1])); n.Manual {
 				t.Errorf("%+v", n)
 			}
 		}
-		if n := entries(t, s, store.NodeSubject(nodes[1]), delivery.ActionHandOver); n != 1 {
+		if n := countAuditEntries(t, s, store.NodeSubject(nodes[1]), delivery.ActionHandOver); n != 1 {
 			t.Errorf("handed over %d times", n)
 		}
 		// Until something is placed on the node, it can be made manual again.
-		if d := must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, nodes[1], declaration(t, "x"))); d.Generation != 2 {
+		if d := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, nodes[1], testDeclaration(t, "x"))); d.Generation != 2 {
 			t.Errorf("%+v", d)
 		}
-		must[api.Node](t)(s.HandOver(ctx, start, ada, nodes[1]))
-		s.mustSet(t, b)
-		_, err = s.HandOver(ctx, start, ada, "nobody")
+		must[api.Node](t)(s.HandOver(ctx, startTime, ada, nodes[1]))
+		s.mustSetTarget(t, b)
+		_, err = s.HandOver(ctx, startTime, ada, "nobody")
 		wantCode(t, err, api.CodeNotFound)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestTargetCost checks that unchanged placements cost no statements.
-func TestTargetCost(t *testing.T) {
-	s := open(t, sqliteURL(t))
+// TestUnchangedPlacementsCostNoStatements checks that unchanged placements cost no statements.
+func TestUnchangedPlacementsCostNoStatements(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
 	nodes := twoNodes(t, s)
 	many := make([]string, 2000)
 	for i := range many {
 		many[i] = fmt.Sprintf("p%05d placed", i)
 	}
-	a := s.mustSet(t, child(nil, "a", nodes, many))
-	b := child(a, "b", nodes, slices.Clone(many), []string{"q placed"})
+	a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, many))
+	b := childBlueprint(a, "b", nodes, slices.Clone(many), []string{"q placed"})
 	statements := 0
 	s.InjectFault(func(*sql.Conn, string) error { statements++; return nil })
-	s.mustSet(t, b)
+	s.mustSetTarget(t, b)
 	if s.InjectFault(nil); statements > 25 {
 		t.Errorf("one new placement beside %d takes %d statements", len(many), statements)
 	}
 }
 
-// TestTargetManyCost checks that adding, changing and removing placements takes a few
+// TestPlacementChangesAreBatched checks that adding, changing and removing placements takes a few
 // statements per hundred, so that 10,000 stay fast over a network.
-func TestTargetManyCost(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestPlacementChangesAreBatched(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		nodes := twoNodes(t, s)
 		const n = 1111
 		statements := 0
@@ -346,10 +346,10 @@ func TestTargetManyCost(t *testing.T) {
 				}
 				lists[0] = append(lists[0], line)
 			}
-			b := child(last, id, nodes, lists...)
+			b := childBlueprint(last, id, nodes, lists...)
 			statements = 0
 			s.InjectFault(func(*sql.Conn, string) error { statements++; return nil })
-			last = s.mustSet(t, b)
+			last = s.mustSetTarget(t, b)
 			if s.InjectFault(nil); statements > 2*n/10 {
 				t.Errorf("%s: %d changes take %d statements", id, n, statements)
 			}
@@ -359,7 +359,7 @@ func TestTargetManyCost(t *testing.T) {
 		set("move", "moving", true)
 		set("cancel the move", "placed", false)
 		count := map[string]int{}
-		for _, p := range placementsOfTest(t, s) {
+		for _, p := range allPlacements(t, s) {
 			count[string(p.State)]++
 		}
 		if count["placed"] != n || count["removed"] != n || len(count) != 2 {
@@ -369,12 +369,12 @@ func TestTargetManyCost(t *testing.T) {
 		if err := s.ReadPool().QueryRow("SELECT count(*) FROM moves WHERE outcome = 'cancelled'").Scan(&moves); err != nil || moves != n {
 			t.Errorf("%d moves were canceled, want %d: %v", moves, n, err)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// placementsOfTest returns all placements, including ended ones.
-func placementsOfTest(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
+// allPlacements returns all placements, including ended ones.
+func allPlacements(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
 	t.Helper()
 	f := api.PlacementFilter{State: api.PlacementAny}
 	for {
@@ -386,14 +386,14 @@ func placementsOfTest(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
 	}
 }
 
-// TestBlueprintsKept checks that the oldest blueprints are pruned automatically.
-func TestBlueprintsKept(t *testing.T) {
-	s := open(t, sqliteURL(t))
+// TestOldBlueprintsArePruned checks that the oldest blueprints are pruned automatically.
+func TestOldBlueprintsArePruned(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
 	nodes := twoNodes(t, s)
-	b := s.mustSet(t, child(s.mustSet(t, child(nil, "a", nodes)), "b", nodes))
-	meddle(t, s, "UPDATE blueprints SET number = 1999 WHERE number = 2")
-	meddle(t, s, "UPDATE blueprint_target SET number = 1999")
-	s.mustSet(t, child(b, "c", nodes))
+	b := s.mustSetTarget(t, childBlueprint(s.mustSetTarget(t, childBlueprint(nil, "a", nodes)), "b", nodes))
+	execSQL(t, s, "UPDATE blueprints SET number = 1999 WHERE number = 2")
+	execSQL(t, s, "UPDATE blueprint_target SET number = 1999")
+	s.mustSetTarget(t, childBlueprint(b, "c", nodes))
 	var left []string
 	for _, e := range must[[]api.BlueprintEntry](t)(s.Blueprints(t.Context(), 0, 0)) {
 		left = append(left, e.ID)
@@ -406,13 +406,13 @@ func TestBlueprintsKept(t *testing.T) {
 // TestLastChange checks that the latest change to a subject is found in an older
 // blueprint.
 func TestLastChange(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
 		var parent *api.Blueprint
 		for i, l := range []api.PlanLine{{Node: nodes[0], Placement: "p1", Text: "one"}, {Node: nodes[0], Disk: "d1", Text: "two"}, {Node: nodes[1], Text: "three"}} {
-			b := child(parent, fmt.Sprint("b", i), nodes)
-			must[api.BlueprintEntry](t)(s.SetTarget(ctx, start, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
+			b := childBlueprint(parent, fmt.Sprint("b", i), nodes)
+			must[api.BlueprintEntry](t)(s.SetTarget(ctx, startTime, ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
 			parent = b
 		}
 		for _, c := range []struct {
@@ -422,7 +422,7 @@ func TestLastChange(t *testing.T) {
 			text   string
 		}{{api.SubjectNode, nodes[0], 2, "two"}, {api.SubjectNode, nodes[1], 3, "three"}, {api.SubjectPlacement, "p1", 1, "one"}, {api.SubjectDisk, "d1", 2, "two"}} {
 			got := must[*api.ExplainedChange](t)(s.LastChange(ctx, c.kind, c.id))
-			if got == nil || got.Number != c.number || len(got.Lines) != 1 || got.Lines[0].Text != c.text || got.By != ada.String() || got.Reason != "a test" || !got.At.Equal(start) {
+			if got == nil || got.Number != c.number || len(got.Lines) != 1 || got.Lines[0].Text != c.text || got.By != ada.String() || got.Reason != "a test" || !got.At.Equal(startTime) {
 				t.Errorf("%s %s: %+v, want %q of %d", c.kind, c.id, got, c.text, c.number)
 			}
 		}

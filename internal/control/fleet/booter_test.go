@@ -13,10 +13,10 @@ import (
 // TestRemoveBooter checks that a removed booter is no longer waited for, that its
 // sessions end, and that it is added again if it reports.
 func TestRemoveBooter(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		now := start
+		setUpSite(t, s)
+		now := startTime
 		reports := func(name string, stopped bool) {
 			t.Helper()
 			if err := s.ReportBooter(ctx, now, booterCaller, api.BooterStatus{Booter: name, Stopped: stopped}); err != nil {
@@ -47,23 +47,23 @@ func TestRemoveBooter(t *testing.T) {
 
 		// On b1, one machine awaits setup, one is approved and one is being set up. A
 		// fourth is on b2.
-		waits, approved, taken, other := boxNo(1), boxNo(2), boxNo(3), boxNo(4)
-		for _, b := range []box{waits, approved, taken, other} {
-			awaiting(t, s, b, now)
+		waits, approved, taken, other := machineNo(1), machineNo(2), machineNo(3), machineNo(4)
+		for _, b := range []testMachine{waits, approved, taken, other} {
+			announceAndSurvey(t, s, b, now)
 		}
 		a := other.announcement("s2")
 		a.Booter = "b2"
 		must[api.Announced](t)(s.Announce(ctx, now, booterCaller, a))
-		for _, b := range []box{approved, taken} {
-			must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, approval(t, s, b, now)))
+		for _, b := range []testMachine{approved, taken} {
+			must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
 		}
-		var k kept
+		var k capturedSecrets
 		must[api.TakenBundle](t)(s.TakeBundle(ctx, now, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
 
 		// A booter that reports, or only follows the feed, cannot be removed.
-		now = start.Add(44 * time.Second)
+		now = startTime.Add(44 * time.Second)
 		refused("after a report", "b1", "cannot remove booter b1", "last reported 44s ago", "Stop it", "45s")
-		s.Followed(now, "b1", 3)
+		s.RecordBooterPosition(now, "b1", 3)
 		now = now.Add(store.BooterSilence - time.Second)
 		refused("while following the feed", "b1", "last reported 44s ago")
 		if got := names(); got != "b1 b2" {
@@ -84,11 +84,11 @@ func TestRemoveBooter(t *testing.T) {
 			}
 			return all
 		}
-		s.Followed(now, "b2", head)
+		s.RecordBooterPosition(now, "b2", head)
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
 			t.Errorf("confirmed: %s", got)
 		}
-		s.Followed(now.Add(-store.BooterSilence), "b1", head) // its confirmations are removed with it
+		s.RecordBooterPosition(now.Add(-store.BooterSilence), "b1", head) // its confirmations are removed with it
 		if err := s.RemoveBooter(ctx, now, ada, "b1"); err != nil {
 			t.Fatal(err)
 		}
@@ -100,21 +100,21 @@ func TestRemoveBooter(t *testing.T) {
 		if len(es) != 1 || es[0].Action != "remove_booter" || es[0].Actor != "operator:ada" || !strings.Contains(string(es[0].Detail), `"sessions_lost":3`) {
 			t.Errorf("audit: %+v", es)
 		}
-		why := "booter b1, which held its connection, was removed"
+		reason := "booter b1, which held its connection, was removed"
 		for _, c := range []struct {
-			b     box
+			b     testMachine
 			state api.RegistrationState
 			away  string
 		}{
-			{waits, api.AwaitingSetup, why}, {approved, api.AwaitingSetup, why}, {taken, api.SettingUp, why}, {other, api.AwaitingSetup, ""},
+			{waits, api.AwaitingSetup, reason}, {approved, api.AwaitingSetup, reason}, {taken, api.SettingUp, reason}, {other, api.AwaitingSetup, ""},
 		} {
 			if r := must[api.Registration](t)(s.Registration(ctx, c.b.uuid)); r.State != c.state || r.DisconnectReason != c.away {
 				t.Errorf("%s: state %s, disconnect reason %q", c.b.serial, r.State, r.DisconnectReason)
 			}
 		}
 		r := must[api.Registration](t)(s.Registration(ctx, approved.uuid))
-		if want := "after the approval " + why + "; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects"; r.LastSetupError != want ||
-			entries(t, s, store.RegistrationSubject(approved.uuid), lifecycle.Void) != 1 || entries(t, s, store.RegistrationSubject(taken.uuid), lifecycle.Void) != 0 {
+		if want := "after the approval " + reason + "; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects"; r.LastSetupError != want ||
+			countAuditEntries(t, s, store.RegistrationSubject(approved.uuid), lifecycle.Void) != 1 || countAuditEntries(t, s, store.RegistrationSubject(taken.uuid), lifecycle.Void) != 0 {
 			t.Errorf("setup error: %q", r.LastSetupError)
 		}
 
@@ -131,32 +131,32 @@ func TestRemoveBooter(t *testing.T) {
 		if got := names(); got != "b2" {
 			t.Errorf("remaining booters: %s", got)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestLoseSilent checks that a session ends when both its booter and its machine have
+// TestSilentBooterSessionsEnd checks that a session ends when both its booter and its machine have
 // been silent, before or during setup.
-func TestLoseSilent(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestSilentBooterSessionsEnd(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		waits, taken, late := boxNo(1), boxNo(2), boxNo(3)
-		awaiting(t, s, waits, start)
-		awaiting(t, s, taken, start)
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, taken.uuid, approval(t, s, taken, start)))
-		var k kept
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
-		heard := start.Add(30 * time.Second)
-		if err := s.ReportBooter(ctx, heard, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+		setUpSite(t, s)
+		waits, taken, late := machineNo(1), machineNo(2), machineNo(3)
+		announceAndSurvey(t, s, waits, startTime)
+		announceAndSurvey(t, s, taken, startTime)
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, taken.uuid, newApproval(t, s, taken, startTime)))
+		var k capturedSecrets
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, taken.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		reportedAt := startTime.Add(30 * time.Second)
+		if err := s.ReportBooter(ctx, reportedAt, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 			t.Fatal(err)
 		}
-		awaiting(t, s, late, heard.Add(40*time.Second)) // this machine announced itself later
+		announceAndSurvey(t, s, late, reportedAt.Add(40*time.Second)) // this machine announced itself later
 		for _, c := range []struct {
 			after time.Duration
 			lost  int
 		}{{44 * time.Second, 0}, {46 * time.Second, 2}, {47 * time.Second, 0}} {
-			if n := must[int](t)(s.LoseSilent(ctx, heard.Add(c.after))); n != c.lost {
+			if n := must[int](t)(s.EndSilentSessions(ctx, reportedAt.Add(c.after))); n != c.lost {
 				t.Errorf("%s after the booter's report %d sessions were lost, want %d", c.after, n, c.lost)
 			}
 		}

@@ -12,20 +12,20 @@ import (
 // TestTraces checks that each booter's latest trace per NIC is stored without advancing
 // the feed, and that the age and count limits apply.
 func TestTraces(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		head := must[int64](t)(s.Head(ctx))
-		at := func(sec int) time.Time { return start.Add(time.Duration(sec) * time.Second) }
-		keep := func(booter, mac string, sec int, asked string) {
+		at := func(sec int) time.Time { return startTime.Add(time.Duration(sec) * time.Second) }
+		keep := func(booter, mac string, sec int, request string) {
 			t.Helper()
-			if err := s.KeepTraces(ctx, at(100), ada, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Request: asked, Packet: []byte{1, 2}}}}}); err != nil {
+			if err := s.SaveTraces(ctx, at(100), ada, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Request: request, Packet: []byte{1, 2}}}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		look := func(mac string) (out []string) {
+		traces := func(mac string) (out []string) {
 			t.Helper()
 			for _, v := range must[[]api.BootTrace](t)(s.Traces(ctx, mac)) {
-				out = append(out, fmt.Sprint(v.Booter, " ", v.MAC, " ", v.Steps[0].Request, " ", v.At.Sub(start)))
+				out = append(out, fmt.Sprint(v.Booter, " ", v.MAC, " ", v.Steps[0].Request, " ", v.At.Sub(startTime)))
 			}
 			return out
 		}
@@ -34,11 +34,11 @@ func TestTraces(t *testing.T) {
 		keep("b1", "52:54:00:77:00:01", 2, "overtaken")
 		keep("b2", "52:54:00:77:00:01", 2, "other")
 		keep("b2", "52:54:00:77:00:02", 900, "from the future")
-		if got := fmt.Sprint(look("5254.0077.0001"), look("52:54:00:77:00:02")); got !=
+		if got := fmt.Sprint(traces("5254.0077.0001"), traces("52:54:00:77:00:02")); got !=
 			"[b1 52:54:00:77:00:01 third 3s b2 52:54:00:77:00:01 other 2s] [b2 52:54:00:77:00:02 from the future 1m40s]" {
 			t.Error(got)
 		}
-		if err := s.KeepTraces(ctx, at(100), ada, "b1", []api.BootTrace{{MAC: "nonsense"}}); !api.IsCode(err, api.CodeInvalid) {
+		if err := s.SaveTraces(ctx, at(100), ada, "b1", []api.BootTrace{{MAC: "nonsense"}}); !api.IsCode(err, api.CodeInvalid) {
 			t.Errorf("a trace with an invalid MAC address: %v", err)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
@@ -50,13 +50,13 @@ func TestTraces(t *testing.T) {
 		if err := s.TrimTraces(ctx, at(100), 10); err != nil {
 			t.Fatal(err)
 		}
-		if got := fmt.Sprint(len(look("52:54:00:88:00:13")), len(look("52:54:00:88:00:00")), len(look("52:54:00:77:00:01")), len(look("52:54:00:77:00:02"))); got != "1 0 0 1" {
+		if got := fmt.Sprint(len(traces("52:54:00:88:00:13")), len(traces("52:54:00:88:00:00")), len(traces("52:54:00:77:00:01")), len(traces("52:54:00:77:00:02"))); got != "1 0 0 1" {
 			t.Errorf("want the latest 10 of 23 traces: %s", got)
 		}
 		if err := s.ExpireTraces(ctx, at(100).Add(netboot.TraceRetention+time.Second)); err != nil {
 			t.Fatal(err)
 		}
-		if n := len(look("52:54:00:77:00:02")); n != 0 {
+		if n := len(traces("52:54:00:77:00:02")); n != 0 {
 			t.Error("old traces were not deleted")
 		}
 	})

@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func sighted(t testing.TB, s *Fleet, v api.Sighting) api.BootRecord {
+func mustSight(t testing.TB, s *Fleet, v api.Sighting) api.BootRecord {
 	t.Helper()
-	rs := must[[]api.BootRecord](t)(s.Sight(t.Context(), start, booterCaller, "b1", []api.Sighting{v}))
+	rs := must[[]api.BootRecord](t)(s.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{v}))
 	if len(rs) != 1 {
 		t.Fatalf("%d records for one sighting", len(rs))
 	}
@@ -23,7 +23,7 @@ func sighted(t testing.TB, s *Fleet, v api.Sighting) api.BootRecord {
 	return kept
 }
 
-func TestTheBootPolicyTakesIn(t *testing.T) {
+func TestBootPolicyAdmission(t *testing.T) {
 	two := []api.AdminNetwork{
 		{Name: "a", Prefix: "10.1.0.0/24", Start: "10.1.0.10", End: "10.1.0.20", Gateway: "10.1.0.10", Interface: "eth1"},
 		{Name: "b", Prefix: "10.2.0.0/24", Start: "10.2.0.10", End: "10.2.0.10", Giaddrs: []string{"192.0.2.7"}, CircuitID: "rack 7"},
@@ -48,15 +48,15 @@ func TestTheBootPolicyTakesIn(t *testing.T) {
 		{"its tag is allowed", func(p *api.BootPolicy) { p.Allow = []api.AllowEntry{{ServiceTag: "abc123"}} }, api.Sighting{Interface: "eth1", ServiceTag: "ABC123"}, api.Enrolling, "10.1.0.11", ""},
 		{"another tag is allowed", func(p *api.BootPolicy) { p.Allow = []api.AllowEntry{{ServiceTag: "abc123"}} }, api.Sighting{Interface: "eth1", ServiceTag: "ABC12"}, api.Discovered, "", "allowlist"},
 	} {
-		s := open(t, sqliteURL(t))
+		s := openFleet(t, sqliteURL(t))
 		p := api.DefaultBootPolicy()
 		p.Networks = two
 		if c.policy != nil {
 			c.policy(&p)
 		}
-		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, p))
-		c.seen.MAC = boxNo(1).mac
-		r := sighted(t, s, c.seen)
+		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, p))
+		c.seen.MAC = machineNo(1).mac
+		r := mustSight(t, s, c.seen)
 		if r.State != c.state || r.Address != c.addr || !strings.Contains(r.Note, c.note) || c.note == "" && r.Note != "" {
 			t.Errorf("%s: %+v", c.name, r)
 		}
@@ -65,38 +65,38 @@ func TestTheBootPolicyTakesIn(t *testing.T) {
 		}
 		// A repeated sighting changes nothing and is not audited.
 		head := must[int64](t)(s.Head(t.Context()))
-		sighted(t, s, c.seen)
+		mustSight(t, s, c.seen)
 		if now := must[int64](t)(s.Head(t.Context())); now != head {
 			t.Errorf("%s: a repeated sighting advanced the feed", c.name)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	}
 }
 
-func TestProbingForAServiceTag(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestServiceTagProbe(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		p := testPolicy()
 		p.EnrollmentImage = nil
 		p.Allow = []api.AllowEntry{{ServiceTag: "abc123"}}
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
-		good, bad, mute := boxNo(1).mac, boxNo(2).mac, boxNo(3).mac
+		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+		good, bad, mute := machineNo(1).mac, machineNo(2).mac, machineNo(3).mac
 		for _, mac := range []string{good, bad, mute} {
-			if r := sighted(t, s, api.Sighting{MAC: mac}); r.State != api.Discovered || !r.Probe || r.Address == "" {
+			if r := mustSight(t, s, api.Sighting{MAC: mac}); r.State != api.Discovered || !r.Probe || r.Address == "" {
 				t.Fatalf("not probed: %+v", r)
 			}
-			sighted(t, s, api.Sighting{MAC: mac}) // DHCP clients retransmit
+			mustSight(t, s, api.Sighting{MAC: mac}) // DHCP clients retransmit
 		}
-		if r := sighted(t, s, api.Sighting{MAC: good, ServiceTag: "ABC123"}); r.State != api.Enrolling || r.Probe || r.Address != "10.77.0.100" {
+		if r := mustSight(t, s, api.Sighting{MAC: good, ServiceTag: "ABC123"}); r.State != api.Enrolling || r.Probe || r.Address != "10.77.0.100" {
 			t.Errorf("matched: %+v", r)
 		}
-		if r := sighted(t, s, api.Sighting{MAC: bad, ServiceTag: "XYZ"}); r.State != api.Discovered || r.Probe || r.Address != "" || !strings.Contains(r.Note, "allowlist") {
+		if r := mustSight(t, s, api.Sighting{MAC: bad, ServiceTag: "XYZ"}); r.State != api.Discovered || r.Probe || r.Address != "" || !strings.Contains(r.Note, "allowlist") {
 			t.Errorf("not matched: %+v", r)
 		}
-		if r := sighted(t, s, api.Sighting{MAC: bad}); r.Probe || r.Address != "" {
+		if r := mustSight(t, s, api.Sighting{MAC: bad}); r.Probe || r.Address != "" {
 			t.Errorf("probed again though its tag is known: %+v", r)
 		}
-		if done := must[Expired](t)(s.Expire(ctx, start.Add(lifecycle.ProbeDeadline))); done != (Expired{Probes: 1}) {
+		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(lifecycle.ProbeDeadline))); done != (Expired{Probes: 1}) {
 			t.Errorf("%+v", done)
 		}
 		if r := must[api.BootRecord](t)(s.BootRecord(ctx, mute)); r.Probe || r.Address != "" || r.Note == "" {
@@ -104,29 +104,29 @@ func TestProbingForAServiceTag(t *testing.T) {
 		}
 		// Once the tag is allowed, the next request is admitted.
 		p.Allow = append(p.Allow, api.AllowEntry{ServiceTag: "xyz"})
-		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
-		if r := sighted(t, s, api.Sighting{MAC: bad}); r.State != api.Enrolling || r.Note != "" {
+		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+		if r := mustSight(t, s, api.Sighting{MAC: bad}); r.State != api.Enrolling || r.Note != "" {
 			t.Errorf("%+v", r)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-func TestOperatorsOnBootRecords(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestBootRecordOperatorActions(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		mac := boxNo(1).mac
-		r := must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, mac, lifecycle.Enroll))
+		setUpSite(t, s)
+		mac := machineNo(1).mac
+		r := must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Enroll))
 		if r.State != api.Enrolling || r.Address != "10.77.0.100" || r.Provenance != "created by operator:ada" {
 			t.Fatalf("%+v", r)
 		}
 		net := *r.Networking
 		net.Resolvers = []string{"10.77.0.2"}
 		image, rescue := "enroll", api.RescueMode
-		r = must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, mac, api.BootChange{
+		r = must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, mac, api.BootChange{
 			Mode: &rescue, AssignedImage: &image, KernelArgs: &[]string{"console=ttyS0"}, Networking: &net}))
-		if r.Mode != api.RescueMode || !r.RescueUntil.Equal(start.Add(lifecycle.RescueDefault)) || r.AssignedImage.Digest != digestNo(1) || r.KernelArgs[0] != "console=ttyS0" || r.Networking.Resolvers[0] != "10.77.0.2" {
+		if r.Mode != api.RescueMode || !r.RescueUntil.Equal(startTime.Add(lifecycle.RescueDefault)) || r.AssignedImage.Digest != digestNo(1) || r.KernelArgs[0] != "console=ttyS0" || r.Networking.Resolvers[0] != "10.77.0.2" {
 			t.Fatalf("%+v", r)
 		}
 		net.Address = "10.78.0.101/24"
@@ -140,39 +140,39 @@ func TestOperatorsOnBootRecords(t *testing.T) {
 			"no such image":   {api.BootChange{AssignedImage: &none}, "assigned_pi"},
 			"another address": {api.BootChange{Networking: &net}, "networking.address"},
 		} {
-			_, err := s.SetBootRecord(ctx, start, ada, mac, c.change)
+			_, err := s.SetBootRecord(ctx, startTime, ada, mac, c.change)
 			wantCode(t, err, api.CodeInvalid)
 			if !strings.Contains(err.Error(), c.field+":") {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
 			}
 		}
-		err := s.RemoveImage(ctx, start, ada, "enroll")
+		err := s.RemoveImage(ctx, startTime, ada, "enroll")
 		wantCode(t, err, api.CodeConflict)
 
-		r = must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, mac, lifecycle.Decommission))
+		r = must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Decommission))
 		if r.State != api.BootDecommissioned || r.Address == "" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.RaiseBootRecord(ctx, start, ada, mac, lifecycle.Enroll)
+		_, err = s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Enroll)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "reactivate") {
 			t.Errorf("the error names no remedy: %v", err)
 		}
-		r = must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, mac, lifecycle.Reactivate))
+		r = must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, mac, lifecycle.Reactivate))
 		if r.State != api.Discovered || r.Address != "10.77.0.100" || r.Provenance == "" || r.ServerUUID != "" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.RaiseBootRecord(ctx, start, ada, mac, "explode")
+		_, err = s.TransitionBootRecord(ctx, startTime, ada, mac, "explode")
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.RaiseBootRecord(ctx, start, ada, "no mac", lifecycle.Enroll)
+		_, err = s.TransitionBootRecord(ctx, startTime, ada, "no mac", lifecycle.Enroll)
 		wantCode(t, err, api.CodeInvalid)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-func TestBadPoliciesNameTheField(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		site(t, s)
+func TestInvalidPolicyNamesField(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		setUpSite(t, s)
 		for name, c := range map[string]struct {
 			change func(*api.BootPolicy)
 			field  string
@@ -201,7 +201,7 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 		} {
 			p := testPolicy()
 			c.change(&p)
-			_, err := s.SetBootPolicy(t.Context(), start, ada, p)
+			_, err := s.SetBootPolicy(t.Context(), startTime, ada, p)
 			wantCode(t, err, api.CodeInvalid)
 			if !strings.Contains(err.Error(), c.field+":") {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
@@ -209,9 +209,9 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 		}
 		// A policy that is read and written back keeps its image, even if the name now
 		// refers to a newer one.
-		must[api.Image](t)(s.AddImage(t.Context(), start, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
+		must[api.Image](t)(s.AddImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Digest: digestNo(2)}))
 		old := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
-		same := must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, old))
+		same := must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, old))
 		if *same.EnrollmentImage != *old.EnrollmentImage || same.EnrollmentImage.Digest != digestNo(1) {
 			t.Errorf("%+v became %+v", old.EnrollmentImage, same.EnrollmentImage)
 		}
@@ -224,12 +224,12 @@ func TestBadPoliciesNameTheField(t *testing.T) {
 	})
 }
 
-func TestTheFeedIsIncremental(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestBooterFeedIsIncremental(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		awaiting(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
 		all := must[api.BooterFeed](t)(s.BooterFeed(ctx, 0))
 		if len(all.Records) != 1 || all.Policy == nil || len(all.Installs) != 0 {
 			t.Fatalf("%+v", all)
@@ -238,43 +238,43 @@ func TestTheFeedIsIncremental(t *testing.T) {
 		if none.Seq != all.Seq || len(none.Records) != 0 || none.Policy != nil {
 			t.Fatalf("%+v", none)
 		}
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		f := must[api.BooterFeed](t)(s.BooterFeed(ctx, all.Seq))
-		if f.Seq != all.Seq+1 || len(f.Installs) != 1 || f.Installs[0].Session != "s1" || f.Installs[0].Taken || !f.Installs[0].Deadline.Equal(start.Add(api.SetupDeadline)) {
+		if f.Seq != all.Seq+1 || len(f.Installs) != 1 || f.Installs[0].Session != "s1" || f.Installs[0].Taken || !f.Installs[0].Deadline.Equal(startTime.Add(api.SetupDeadline)) {
 			t.Fatalf("%+v", f)
 		}
 		if f := must[api.BooterFeed](t)(s.BooterFeed(ctx, 1<<40)); len(f.Records) != 1 || f.Policy == nil {
 			t.Fatalf("a booter that is ahead of the store did not get the full state: %+v", f)
 		}
-		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Decommission))
+		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Decommission))
 		if f := must[api.BooterFeed](t)(s.BooterFeed(ctx, f.Seq)); len(f.Records) != 1 || f.Records[0].State != api.BootDecommissioned {
 			t.Fatalf("%+v", f)
 		}
-		if err := s.ReportBooter(ctx, start, booterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{digestNo(1)}}); err != nil {
+		if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{digestNo(1)}}); err != nil {
 			t.Fatal(err)
 		}
-		if bs := must[[]api.BooterStatus](t)(s.Booters(ctx)); len(bs) != 1 || bs[0].Seq != 3 || !bs[0].LastSeen.Equal(start) {
+		if bs := must[[]api.BooterStatus](t)(s.Booters(ctx)); len(bs) != 1 || bs[0].Seq != 3 || !bs[0].LastSeen.Equal(startTime) {
 			t.Fatalf("%+v", bs)
 		}
 	})
 }
 
 func TestHeartbeatsWriteNothing(t *testing.T) {
-	s := open(t, sqliteURL(t))
-	site(t, s)
-	b := boxNo(1)
-	awaiting(t, s, b, start)
-	install(t, s, b, start)
-	before, later := dump(t, behind(t, s)), start.Add(time.Hour)
+	s := openFleet(t, sqliteURL(t))
+	setUpSite(t, s)
+	b := machineNo(1)
+	announceAndSurvey(t, s, b, startTime)
+	completeSetup(t, s, b, startTime)
+	before, later := dumpDB(t, rawDB(t, s)), startTime.Add(time.Hour)
 	s.Heartbeat(later, b.uuid)
-	if dump(t, behind(t, s)) != before {
+	if dumpDB(t, rawDB(t, s)) != before {
 		t.Error("a heartbeat wrote to the database")
 	}
 	if r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid)); !r.LastSeen.Equal(later) {
 		t.Errorf("last seen %s", r.LastSeen)
 	}
 	head := must[int64](t)(s.Head(t.Context()))
-	if err := s.FlushSeen(t.Context(), later); err != nil {
+	if err := s.FlushLastSeen(t.Context(), later); err != nil {
 		t.Fatal(err)
 	}
 	if ns := must[[]api.Node](t)(s.Nodes(t.Context())); !ns[0].LastSeen.Equal(later) {
@@ -285,11 +285,11 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 	}
 }
 
-// TestSecondServersAreTold checks that a competing DHCP server is audited once, and
+// TestOtherDHCPServersAreAudited checks that a competing DHCP server is audited once, and
 // again if it disappears and returns. Another booter does not count, nor does the
 // server beside a proxy booter.
-func TestSecondServersAreTold(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestOtherDHCPServersAreAudited(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		foreign := api.OtherDHCPServer{Address: "10.77.0.66", Differs: 1, MAC: "52:54:00:77:00:01", Offered: "10.77.0.201"}
 		again, peer := foreign, api.OtherDHCPServer{Address: "10.77.0.2", Same: 7}
 		again.Differs, again.Offered = 900, "10.77.0.202"
@@ -307,10 +307,10 @@ func TestSecondServersAreTold(t *testing.T) {
 			{"gone", api.BooterStatus{Booter: "b1"}, 2},
 			{"back", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{foreign}}, 3},
 		} {
-			if err := s.ReportBooter(t.Context(), start, booterCaller, step.b); err != nil {
+			if err := s.ReportBooter(t.Context(), startTime, booterCaller, step.b); err != nil {
 				t.Fatal(err)
 			}
-			if n := entries(t, s, "booter/b1", "second_dhcp_server"); n != step.events {
+			if n := countAuditEntries(t, s, "booter/b1", "second_dhcp_server"); n != step.events {
 				t.Errorf("%s: %d events, want %d", step.name, n, step.events)
 			}
 		}

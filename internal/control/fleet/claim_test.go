@@ -12,60 +12,60 @@ import (
 
 var scheduler = api.Caller{KeyID: "kube", Scope: api.ScopeFull}
 
-// claimed creates a node with a scheduler's claim on it.
-func claimed(t *testing.T, s *Fleet) (node string, c api.Claim) {
+// newClaimedNode creates a node with a scheduler's claim on it.
+func newClaimedNode(t *testing.T, s *Fleet) (node string, c api.Claim) {
 	t.Helper()
-	site(t, s)
-	member(t, s, boxNo(1), start)
-	_, m := lookAt(t, s, boxNo(1).uuid)
-	return m.Node.ID, must[api.Claim](t)(s.AddClaim(t.Context(), start, scheduler, api.CreateClaimRequest{NodeID: m.Node.ID, Holder: "kubernetes/prod", Reason: "12 pods"}))
+	setUpSite(t, s)
+	setUpNode(t, s, machineNo(1), startTime)
+	_, m := loadMachine(t, s, machineNo(1).uuid)
+	return m.Node.ID, must[api.Claim](t)(s.AddClaim(t.Context(), startTime, scheduler, api.CreateClaimRequest{NodeID: m.Node.ID, Holder: "kubernetes/prod", Reason: "12 pods"}))
 }
 
 // TestClaims checks that only its creator can renew or release a claim, that it blocks
 // removal, and that it reflects drain requests.
 func TestClaims(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		node, c := claimed(t, s)
-		if c.State != api.ClaimHeld || c.Lease != 600 || !c.ExpiresAt.Equal(start.Add(10*time.Minute)) || c.CreatedBy != "key:kube" {
+		node, c := newClaimedNode(t, s)
+		if c.State != api.ClaimHeld || c.Lease != 600 || !c.ExpiresAt.Equal(startTime.Add(10*time.Minute)) || c.CreatedBy != "key:kube" {
 			t.Errorf("%+v", c)
 		}
-		again := must[api.Claim](t)(s.AddClaim(ctx, start.Add(time.Minute), scheduler, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60}))
-		if again.ID != c.ID || again.Lease != 60 || !again.ExpiresAt.Equal(start.Add(2*time.Minute)) {
+		again := must[api.Claim](t)(s.AddClaim(ctx, startTime.Add(time.Minute), scheduler, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60}))
+		if again.ID != c.ID || again.Lease != 60 || !again.ExpiresAt.Equal(startTime.Add(2*time.Minute)) {
 			t.Errorf("claiming again did not renew: %+v", again)
 		}
 		head := must[int64](t)(s.Head(ctx))
-		renewed := must[api.Claim](t)(s.RenewClaim(ctx, start.Add(2*time.Minute), scheduler, c.ID, api.ClaimRenewal{Reason: "3 pods"}))
-		if renewed.Lease != 60 || renewed.Reason != "3 pods" || !renewed.ExpiresAt.Equal(start.Add(3*time.Minute)) || must[int64](t)(s.Head(ctx)) != head {
+		renewed := must[api.Claim](t)(s.RenewClaim(ctx, startTime.Add(2*time.Minute), scheduler, c.ID, api.ClaimRenewal{Reason: "3 pods"}))
+		if renewed.Lease != 60 || renewed.Reason != "3 pods" || !renewed.ExpiresAt.Equal(startTime.Add(3*time.Minute)) || must[int64](t)(s.Head(ctx)) != head {
 			t.Errorf("a renewal must keep the lease length and write no audit entry: %+v", renewed)
 		}
 		for name, err := range map[string]error{
-			"another's claim":           second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})),
-			"renewal by another caller": second(s.RenewClaim(ctx, start, ada, c.ID, api.ClaimRenewal{})),
-			"release by another caller": second(s.ReleaseClaim(ctx, start, ada, c.ID)),
+			"another's claim":           errorOf(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})),
+			"renewal by another caller": errorOf(s.RenewClaim(ctx, startTime, ada, c.ID, api.ClaimRenewal{})),
+			"release by another caller": errorOf(s.ReleaseClaim(ctx, startTime, ada, c.ID)),
 		} {
 			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "key:kube") || !strings.Contains(err.Error(), "claim break") {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})) // a second holder
+		must[api.Claim](t)(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})) // a second holder
 		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{Holder: "kubernetes/prod"})); len(all) != 1 || all[0].ID != c.ID {
 			t.Errorf("%+v", all)
 		}
 
-		state := func(want api.ClaimState, why string) {
+		state := func(want api.ClaimState, reason string) {
 			t.Helper()
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != want || !strings.Contains(c.StateReason, why) {
-				t.Errorf("%+v, want %s: %s", c, want, why)
+			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != want || !strings.Contains(c.StateReason, reason) {
+				t.Errorf("%+v, want %s: %s", c, want, reason)
 			}
 		}
 		raise := func(e api.Event) {
 			t.Helper()
-			must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, e))
+			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, e))
 		}
 		is := func(want api.NodeState) {
 			t.Helper()
-			s.mustTick(t, start)
+			s.mustExpire(t, startTime)
 			if n := must[api.NodeDetail](t)(s.Node(ctx, node)); n.State != want {
 				t.Errorf("the node is %s, want %s", n.State, want)
 			}
@@ -80,99 +80,99 @@ func TestClaims(t *testing.T) {
 		raise(lifecycle.GracefulRemove)
 		state(api.ClaimDraining, "being removed from the fleet")
 		is(api.NodeInService)
-		_, err := s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "another"})
+		_, err := s.AddClaim(ctx, startTime, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "another"})
 		wantCode(t, err, api.CodeConflict) // a draining node accepts no new claim
-		_, err = s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.FactoryReset)
+		_, err = s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.FactoryReset)
 		if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "kubernetes/prod ("+c.ID+")") {
 			t.Errorf("a factory reset must wait for claims too: %v", err)
 		}
-		must[api.Claim](t)(s.ReleaseClaim(ctx, start, scheduler, c.ID))
+		must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, scheduler, c.ID))
 		is(api.NodeInService) // the second claim remains
 		nomad := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))[0]
-		_, err = s.BreakClaim(ctx, start, ada, nomad.ID, " ")
+		_, err = s.BreakClaim(ctx, startTime, ada, nomad.ID, " ")
 		wantCode(t, err, api.CodeInvalid)
-		broken := must[api.Claim](t)(s.BreakClaim(ctx, start, ada, nomad.ID, "its cluster is gone"))
+		broken := must[api.Claim](t)(s.BreakClaim(ctx, startTime, ada, nomad.ID, "its cluster is gone"))
 		if broken.Ended != api.ClaimBroken || broken.StateReason != "its cluster is gone" {
 			t.Errorf("%+v", broken)
 		}
 		is(api.NodeDecommissioned)
-		_, err = s.RenewClaim(ctx, start, scheduler, c.ID, api.ClaimRenewal{})
+		_, err = s.RenewClaim(ctx, startTime, scheduler, c.ID, api.ClaimRenewal{})
 		wantCode(t, err, api.CodeConflict)
-		if again := must[api.Claim](t)(s.ReleaseClaim(ctx, start, ada, c.ID)); again.Ended != api.ClaimReleasedByOwner {
+		if again := must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, ada, c.ID)); again.Ended != api.ClaimReleasedByOwner {
 			t.Errorf("%+v", again) // anyone may release an ended claim
 		}
 		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{NodeID: node, Ended: true})); len(all) != 2 {
 			t.Errorf("ended claims were not retained: %+v", all)
 		}
-		healthy(t, s)
-		must[Expired](t)(s.Expire(ctx, start.Add(store.EndedRetention)))
+		checkStore(t, s)
+		must[Expired](t)(s.Expire(ctx, startTime.Add(store.EndedRetention)))
 		_, err = s.Claim(ctx, c.ID)
 		wantCode(t, err, api.CodeNotFound) // purged after the retention period
 	})
 }
 
-// TestClaimsOfDisks checks that removing a disk or its node waits for a claim on the
+// TestDiskClaims checks that removing a disk or its node waits for a claim on the
 // disk, and that an expunge ends the claim with a reason.
-func TestClaimsOfDisks(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestDiskClaims(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		node, onNode := claimed(t, s)
+		node, onNode := newClaimedNode(t, s)
 		disk := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks[0].ID
-		c := must[api.Claim](t)(s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "ceph"}))
+		c := must[api.Claim](t)(s.AddClaim(ctx, startTime, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "ceph"}))
 		if c.NodeID != node || c.DiskID != disk {
 			t.Errorf("%+v", c)
 		}
 		if all := must[[]api.NodeDisk](t)(s.Disks(ctx)); len(all) == 0 || all[0].ID != disk || len(all[0].Claims) != 1 || all[0].Claims[0].ID != c.ID {
 			t.Errorf("%+v", all)
 		}
-		poolSays(t, s, node, 1, must[api.NodeDetail](t)(s.Node(ctx, node)).Disks...)
-		d := must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disk, lifecycle.RemoveDisk, nil))
+		reportPool(t, s, node, 1, must[api.NodeDetail](t)(s.Node(ctx, node)).Disks...)
+		d := must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disk, lifecycle.RemoveDisk, nil))
 		if len(d.Claims) != 1 || d.Claims[0].State != api.ClaimDraining {
 			t.Errorf("%+v", d)
 		}
-		_, err := s.AddClaim(ctx, start, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "another"})
+		_, err := s.AddClaim(ctx, startTime, scheduler, api.CreateClaimRequest{DiskID: disk, Holder: "another"})
 		wantCode(t, err, api.CodeConflict)
-		must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disk, lifecycle.KeepDisk, nil))
-		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
-		must[api.Claim](t)(s.ReleaseClaim(ctx, start, scheduler, onNode.ID))
-		s.mustTick(t, start)
+		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disk, lifecycle.KeepDisk, nil))
+		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.GracefulRemove))
+		must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, scheduler, onNode.ID))
+		s.mustExpire(t, startTime)
 		n := must[api.NodeDetail](t)(s.Node(ctx, node))
 		if n.State != api.NodeInService || len(n.Claims) != 0 || len(n.Disks[0].Claims) != 1 || n.Disks[0].Claims[0].State != api.ClaimDraining {
 			t.Errorf("%+v", n)
 		}
-		d = must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disk, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disk, Reason: "burnt"}))
+		d = must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disk, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disk, Reason: "burnt"}))
 		if len(d.Claims) != 1 || d.Claims[0].Ended != api.ClaimGone || !strings.Contains(d.Claims[0].StateReason, "does not wait for claims") {
 			t.Errorf("%+v", d)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-func TestExpungeWaitsForNoClaim(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		node, c := claimed(t, s)
-		d := must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).uuid, Reason: "burnt"}))
+func TestExpungeIgnoresClaims(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		node, c := newClaimedNode(t, s)
+		d := must[api.NodeDetail](t)(s.ExpungeNode(t.Context(), startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "burnt"}))
 		if len(d.Claims) != 1 || d.Claims[0].ID != c.ID || d.Claims[0].Ended != api.ClaimGone {
 			t.Errorf("%+v", d.Claims)
 		}
-		_, err := s.AddClaim(t.Context(), start, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})
+		_, err := s.AddClaim(t.Context(), startTime, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"})
 		wantCode(t, err, api.CodeConflict)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // TestClaimsExpire checks that expiry is audited, and never happens before the holder
 // had a full lease period in which to renew.
 func TestClaimsExpire(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		_, c := claimed(t, s)
-		look := func(after time.Duration) int {
+		_, c := newClaimedNode(t, s)
+		expire := func(after time.Duration) int {
 			t.Helper()
-			return must[Expired](t)(s.Expire(ctx, start.Add(after))).Claims
+			return must[Expired](t)(s.Expire(ctx, startTime.Add(after))).Claims
 		}
 		for at := time.Duration(0); at < 10*time.Minute; at += time.Minute {
-			if look(at) != 0 {
+			if expire(at) != 0 {
 				t.Fatalf("the claim expired after %s", at)
 			}
 			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); c.GraceUntil != nil {
@@ -181,18 +181,18 @@ func TestClaimsExpire(t *testing.T) {
 		}
 		// The control plane is down for an hour.
 		for at := time.Hour; at < time.Hour+10*time.Minute; at += time.Minute {
-			if look(at) != 0 {
+			if expire(at) != 0 {
 				t.Fatalf("the claim expired %s after a restart, within its ten-minute lease", at-time.Hour)
 			}
 			all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))
-			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); !c.Deadline(start.Add(at)).Equal(start.Add(70*time.Minute)) || !all[0].Deadline(start.Add(at)).Equal(start.Add(70*time.Minute)) || !c.Deadline(start).Equal(start.Add(10*time.Minute)) {
-				t.Fatalf("the grace period until %s is not reported: %+v", start.Add(70*time.Minute), c)
+			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); !c.Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !all[0].Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !c.Deadline(startTime).Equal(startTime.Add(10*time.Minute)) {
+				t.Fatalf("the grace period until %s is not reported: %+v", startTime.Add(70*time.Minute), c)
 			}
-			if err := second(s.ReleaseClaim(ctx, start.Add(at), ada, c.ID)); !strings.Contains(err.Error(), "expires at "+start.Add(70*time.Minute).Format(time.RFC3339)) {
+			if err := errorOf(s.ReleaseClaim(ctx, startTime.Add(at), ada, c.ID)); !strings.Contains(err.Error(), "expires at "+startTime.Add(70*time.Minute).Format(time.RFC3339)) {
 				t.Fatal(err)
 			}
 		}
-		if look(70*time.Minute) != 1 {
+		if expire(70*time.Minute) != 1 {
 			t.Fatal("the claim did not expire")
 		}
 		if c = must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != api.ClaimReleased || c.Ended != api.ClaimExpired || c.GraceUntil != nil {
@@ -202,14 +202,14 @@ func TestClaimsExpire(t *testing.T) {
 		if last := es[len(es)-1]; len(es) != 2 || last.Action != store.ActionClaimExpire || last.Actor != "system" {
 			t.Errorf("%+v", es)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestClaimsRefused checks the validation of claims and renewals.
-func TestClaimsRefused(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		node, c := claimed(t, s)
+// TestClaimValidation checks the validation of claims and renewals.
+func TestClaimValidation(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		node, c := newClaimedNode(t, s)
 		for name, n := range map[string]api.CreateClaimRequest{
 			"no subject":        {Holder: "x"},
 			"node and disk":     {NodeID: node, DiskID: "d", Holder: "x"},
@@ -222,19 +222,19 @@ func TestClaimsRefused(t *testing.T) {
 			"negative lease":    {NodeID: node, Holder: "x", Lease: -1},
 			"overflowing lease": {NodeID: node, Holder: "x", Lease: 1<<64/1_000_000_000 + 11}, // overflows to about ten seconds as a Duration
 		} {
-			if _, err := s.AddClaim(t.Context(), start, scheduler, n); !api.IsCode(err, api.CodeInvalid) {
+			if _, err := s.AddClaim(t.Context(), startTime, scheduler, n); !api.IsCode(err, api.CodeInvalid) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
 		for _, n := range []api.CreateClaimRequest{{NodeID: "none", Holder: "x"}, {DiskID: "none", Holder: "x"}} {
-			_, err := s.AddClaim(t.Context(), start, scheduler, n)
+			_, err := s.AddClaim(t.Context(), startTime, scheduler, n)
 			wantCode(t, err, api.CodeNotFound)
 		}
-		_, err := s.RenewClaim(t.Context(), start, scheduler, c.ID, api.ClaimRenewal{Lease: 86401})
+		_, err := s.RenewClaim(t.Context(), startTime, scheduler, c.ID, api.ClaimRenewal{Lease: 86401})
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.RenewClaim(t.Context(), start, scheduler, c.ID, api.ClaimRenewal{Reason: "a\nb"})
+		_, err = s.RenewClaim(t.Context(), startTime, scheduler, c.ID, api.ClaimRenewal{Reason: "a\nb"})
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.RenewClaim(t.Context(), start, scheduler, "none", api.ClaimRenewal{})
+		_, err = s.RenewClaim(t.Context(), startTime, scheduler, "none", api.ClaimRenewal{})
 		wantCode(t, err, api.CodeNotFound)
 	})
 }

@@ -18,25 +18,25 @@ import (
 // TestReplaceDisk checks the preconditions of a disk replacement, the declaration that
 // results, and that it can be canceled until the agent reports it done.
 func TestReplaceDisk(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, g := t.Context(), newRig(t, s)
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, g := t.Context(), newDiskFixture(t, s)
 		node := g.nodes[0]
 		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
-		refused := func(what, by, why string) {
+		refused := func(diskID, by, reason string) {
 			t.Helper()
-			if _, err := s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), why) {
-				t.Errorf("replacing %s with %s: got %v, want %q", what, by, err, why)
+			if _, err := s.ReplaceDisk(ctx, g.now, ada, diskID, api.ReplaceDiskRequest{By: by}); err == nil || !strings.Contains(err.Error(), reason) {
+				t.Errorf("replacing %s with %s: got %v, want %q", diskID, by, err, reason)
 			}
 		}
-		replace := func(what, by string) api.NodeDisk {
+		replace := func(diskID, by string) api.NodeDisk {
 			t.Helper()
-			return must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, what, api.ReplaceDiskRequest{By: by}))
+			return must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, diskID, api.ReplaceDiskRequest{By: by}))
 		}
-		told := func(oneOf ...string) {
+		wantDeclared := func(oneOf ...string) {
 			t.Helper()
 			refs := []string{}
-			if d := must[delivery.News](t)(s.News(ctx, node, 0)); d.Newer != nil {
-				for _, r := range d.Newer.Resources {
+			if d := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, 0)); d.Declaration != nil {
+				for _, r := range d.Declaration.Resources {
 					if refs = append(refs, string(r.Ref())); len(r.After) > 0 {
 						refs = append(refs, fmt.Sprint("after ", r.After[0]))
 					}
@@ -48,20 +48,20 @@ func TestReplaceDisk(t *testing.T) {
 				t.Errorf("got %s, want one of %q", got, oneOf)
 			}
 		}
-		x := func(name string) string { return inSlot("sd"+strings.ToLower(name[:1]), name).Identity() }
-		small, full, a, b, c := inSlot("sds", "S1"), inSlot("sdf", "F1"), inSlot("sda", "A1"), inSlot("sdb", "B1"), inSlot("sdc", "C1")
+		x := func(name string) string { return diskInSlot("sd"+strings.ToLower(name[:1]), name).Identity() }
+		small, full, a, b, c := diskInSlot("sds", "S1"), diskInSlot("sdf", "F1"), diskInSlot("sda", "A1"), diskInSlot("sdb", "B1"), diskInSlot("sdc", "C1")
 		for _, d := range []*api.HardwareDisk{&full, &a, &b, &c} {
 			d.Size = disks[0].Disk.Size
 		}
 		small.Size = disks[0].Disk.Size - 1
 		full.Contents = []api.Content{{Kind: "ext4"}}
-		g.says(0, small, full, a, b, c)
+		g.reportDisks(0, small, full, a, b, c)
 
-		linkedAs(t, s, node, 4, inventory.Profile{})
+		reportProfile(t, s, node, 4, inventory.Profile{})
 		refused(disks[0].ID, "A1", "too old to replace a pool member")
-		linkedAs(t, s, node, 5, inventory.Profile{})
+		reportProfile(t, s, node, 5, inventory.Profile{})
 		refused(disks[0].ID, "A1", "has not reported an open pool")
-		poolSays(t, s, node, 1, disks...)
+		reportPool(t, s, node, 1, disks...)
 		refused(disks[0].ID, "none", "no disk with the serial number")
 		refused(disks[0].ID, "S1", "too small")
 		refused(disks[0].ID, "F1", "it holds ext4")
@@ -73,14 +73,14 @@ func TestReplaceDisk(t *testing.T) {
 		claim := must[api.Claim](t)(s.AddClaim(ctx, g.now, scheduler, api.CreateClaimRequest{DiskID: data.ID, Holder: "ceph"}))
 		refused(disks[0].ID, data.ID, "it is claimed by ceph")
 		must[api.Claim](t)(s.ReleaseClaim(ctx, g.now, scheduler, claim.ID))
-		told("")
+		wantDeclared("")
 
 		old := replace(disks[0].ID, "A1")
-		told("pool_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("A1"))
+		wantDeclared("pool_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("A1"))
 		if old.Policy != api.DiskPolicyGracefulRemove || old.ReplacedBy == "" {
 			t.Errorf("%+v", old)
 		}
-		if d := must[api.NodeDisk](t)(diskIn(ctx, s, old.ReplacedBy)); !d.Member || d.Policy != api.DiskPolicyInService || d.Disk.Serial != "A1" {
+		if d := must[api.NodeDisk](t)(findDisk(ctx, s, old.ReplacedBy)); !d.Member || d.Policy != api.DiskPolicyInService || d.Disk.Serial != "A1" {
 			t.Errorf("%+v", d)
 		}
 		head := must[int64](t)(s.Head(ctx))
@@ -91,65 +91,65 @@ func TestReplaceDisk(t *testing.T) {
 		}
 		refused(disks[0].ID, api.ShortID(old.ReplacedBy), "use a longer prefix") // two disks were adopted at the same instant
 		refused(old.ReplacedBy, "B1", "it is replacing disk")
-		_, err := s.RaiseDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
+		_, err := s.TransitionDisk(ctx, g.now, ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
 		wantCode(t, err, api.CodeConflict)
 
 		// Choose a different, already adopted disk. The first choice must leave before
 		// it joins.
 		then := replace(disks[0].ID, data.ID)
-		told("former_member:" + x("A1") + ", pool_member:" + x("C1") + ", after former_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("C1"))
-		if d := must[api.NodeDisk](t)(diskIn(ctx, s, old.ReplacedBy)); d.Policy != api.DiskPolicyGracefulRemove || then.ReplacedBy != data.ID {
+		wantDeclared("former_member:" + x("A1") + ", pool_member:" + x("C1") + ", after former_member:" + x("A1") + ", former_member:$0, after pool_member:" + x("C1"))
+		if d := must[api.NodeDisk](t)(findDisk(ctx, s, old.ReplacedBy)); d.Policy != api.DiskPolicyGracefulRemove || then.ReplacedBy != data.ID {
 			t.Errorf("%+v %+v", d, then)
 		}
 		refused(disks[1].ID, data.ID, "as the replacement for disk "+disks[0].ID)
-		kept := must[api.NodeDisk](t)(s.RaiseDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
+		kept := must[api.NodeDisk](t)(s.TransitionDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil))
 		// Disks adopted at the same instant are ordered by their random IDs.
-		if told("former_member:"+x("A1")+", former_member:"+x("C1"), "former_member:"+x("C1")+", former_member:"+x("A1")); kept.ReplacedBy != "" || kept.Policy != api.DiskPolicyInService {
+		if wantDeclared("former_member:"+x("A1")+", former_member:"+x("C1"), "former_member:"+x("C1")+", former_member:"+x("A1")); kept.ReplacedBy != "" || kept.Policy != api.DiskPolicyInService {
 			t.Errorf("%+v", kept)
 		}
 
 		// A completed replacement cannot be canceled.
 		last := replace(disks[0].ID, "B1")
-		by := must[api.NodeDisk](t)(diskIn(ctx, s, last.ReplacedBy))
-		poolSays(t, s, node, 1, disks[1], by)
-		_, err = s.RaiseDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
+		by := must[api.NodeDisk](t)(findDisk(ctx, s, last.ReplacedBy))
+		reportPool(t, s, node, 1, disks[1], by)
+		_, err = s.TransitionDisk(ctx, g.now, ada, disks[0].ID, lifecycle.KeepDisk, nil)
 		if wantCode(t, err, api.CodeConflict); !strings.Contains(err.Error(), "has already replaced") {
 			t.Error(err)
 		}
-		meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
-		must[api.NodeDisk](t)(s.RaiseDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
-		healthy(t, s)
+		execSQL(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+disks[0].ID+"'")
+		must[api.NodeDisk](t)(s.TransitionDisk(ctx, g.now, ada, by.ID, lifecycle.RemoveDisk, nil))
+		checkStore(t, s)
 	})
 }
 
 // The agent's report decides how a replacement ends, whatever was requested meanwhile.
 // It is then no longer declared.
-func TestReplacingEnds(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, g := t.Context(), newRig(t, s)
+func TestAgentReportDecidesReplacement(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, g := t.Context(), newDiskFixture(t, s)
 		node := g.nodes[0]
 		disks := must[api.NodeDetail](t)(s.Node(ctx, node)).Disks
 		var spare []api.HardwareDisk
 		for _, name := range []string{"p", "q", "r", "s"} {
-			d := inSlot("sd"+name, name+"1")
+			d := diskInSlot("sd"+name, name+"1")
 			d.Size = disks[0].Disk.Size
 			spare = append(spare, d)
 		}
-		g.says(0, spare...)
-		poolSays(t, s, node, 1, disks...)
-		now := func(id string) api.NodeDisk { return must[api.NodeDisk](t)(diskIn(ctx, s, id)) }
+		g.reportDisks(0, spare...)
+		reportPool(t, s, node, 1, disks...)
+		now := func(id string) api.NodeDisk { return must[api.NodeDisk](t)(findDisk(ctx, s, id)) }
 		replace := func(d api.NodeDisk, by string) api.NodeDisk {
 			g.now = g.now.Add(time.Second)
 			return now(must[api.NodeDisk](t)(s.ReplaceDisk(ctx, g.now, ada, d.ID, api.ReplaceDiskRequest{By: by})).ReplacedBy)
 		}
-		keep := func(d api.NodeDisk, why string) {
+		keep := func(d api.NodeDisk, reason string) {
 			t.Helper()
-			if _, err := s.RaiseDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (why == "") || !strings.Contains(fmt.Sprint(err), why) {
-				t.Fatalf("keeping %s: got %v, want %q", d.Title(), err, why)
+			if _, err := s.TransitionDisk(ctx, g.now, ada, d.ID, lifecycle.KeepDisk, nil); (err == nil) != (reason == "") || !strings.Contains(fmt.Sprint(err), reason) {
+				t.Fatalf("keeping %s: got %v, want %q", d.Title(), err, reason)
 			}
 		}
-		told := func(d api.NodeDisk) resource.Resource {
-			for _, r := range must[delivery.News](t)(s.News(ctx, node, 0)).Newer.Resources {
+		declared := func(d api.NodeDisk) resource.Resource {
+			for _, r := range must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, 0)).Declaration.Resources {
 				if r.Ref().Key() == d.Disk.Identity() {
 					return r
 				}
@@ -158,41 +158,41 @@ func TestReplacingEnds(t *testing.T) {
 		}
 		guarded := func(d, old api.NodeDisk) {
 			t.Helper()
-			if f := told(d).FormerMember; f == nil || f.UnlessInsteadOf != old.Disk.Identity() {
+			if f := declared(d).FormerMember; f == nil || f.UnlessInsteadOf != old.Disk.Identity() {
 				t.Errorf("declared for %s: %+v", d.Title(), f)
 			}
 		}
-		took := func(d, old api.NodeDisk) {
+		wantReplaced := func(d, old api.NodeDisk) {
 			t.Helper()
-			poolSays(t, s, node, 1, disks[1], d)
+			reportPool(t, s, node, 1, disks[1], d)
 			if d, old = now(d.ID), now(old.ID); d.Policy != api.DiskPolicyInService || d.Replaces != "" || old.Policy != api.DiskPolicyGracefulRemove || old.ReplacedBy != d.ID {
 				t.Errorf("%+v\nreplacing %+v", d, old)
 			}
-			if r := told(d); r.Kind() != "" || told(old).FormerMember == nil {
-				t.Errorf("declared: %+v and %+v", r, told(old))
+			if r := declared(d); r.Kind() != "" || declared(old).FormerMember == nil {
+				t.Errorf("declared: %+v and %+v", r, declared(old))
 			}
 		}
 		decommission := func(d api.NodeDisk) {
-			meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+d.ID+"'")
+			execSQL(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+d.ID+"'")
 		}
 
 		// The old disk is kept too late.
 		p := replace(disks[0], "p1")
 		replace(disks[0], p.ID[:18]) // the ID prefix shown in its title
-		linkedAs(t, s, node, api.Capability, inventory.Profile{})
+		reportProfile(t, s, node, api.Capability, inventory.Profile{})
 		keep(disks[0], "has not reported an open pool")
-		linkedAs(t, s, node, 5, inventory.Profile{Pool: new(inventory.Pool)})
+		reportProfile(t, s, node, 5, inventory.Profile{Pool: new(inventory.Pool)})
 		keep(disks[0], "too old")
-		poolSays(t, s, node, 1, disks...)
+		reportPool(t, s, node, 1, disks...)
 		keep(disks[0], "")
 		guarded(p, disks[0])
 		keep(p, "has not confirmed the cancellation")
-		took(p, disks[0])
+		wantReplaced(p, disks[0])
 
 		// A different replacement is chosen too late.
 		q, r := replace(p, "q1"), replace(p, "r1")
 		guarded(q, p)
-		took(q, p)
+		wantReplaced(q, p)
 		guarded(r, p)
 
 		// The replacement is a disk that is adopted again.
@@ -203,15 +203,15 @@ func TestReplacingEnds(t *testing.T) {
 
 		// Decommissioning the old disk does not prove that the new one has joined.
 		decommission(q)
-		if err := s.TellPools(ctx, g.now, api.SystemCaller, []string{node}); err != nil || told(last).PoolMember == nil {
-			t.Errorf("%+v, %v", told(last), err)
+		if err := s.SyncPoolMembership(ctx, g.now, api.SystemCaller, []string{node}); err != nil || declared(last).PoolMember == nil {
+			t.Errorf("%+v, %v", declared(last), err)
 		}
-		took(last, q)
-		healthy(t, s)
+		wantReplaced(last, q)
+		checkStore(t, s)
 	})
 }
 
-func diskIn(ctx context.Context, s *Fleet, id string) (d api.NodeDisk, err error) {
+func findDisk(ctx context.Context, s *Fleet, id string) (d api.NodeDisk, err error) {
 	ds, err := s.Disks(ctx)
 	for _, k := range ds {
 		if k.ID == id {

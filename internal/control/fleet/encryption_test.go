@@ -16,46 +16,46 @@ import (
 
 // A full machine lifecycle leaves no secret in the clear in any column, the audit log
 // or the database files.
-func TestNoSecretIsKeptInTheClear(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestNoSecretIsStoredInTheClear(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
+		setUpSite(t, s)
 		password := "correct horse battery"
-		must[bool](t)(s.FirstOperator(ctx, start, "ada", password))
-		tok := must[api.Token](t)(s.Login(ctx, start, "", api.Login{Name: "ada", Password: password}))
-		key := must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
-		c := boxNo(2)
-		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, c.request()))
-		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
-		st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken))
-		open2 := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, boxNo(3).request()))
+		must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", password))
+		tok := must[api.Token](t)(s.Login(ctx, startTime, "", api.Login{Name: "ada", Password: password}))
+		key := must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		c := machineNo(2)
+		reply := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, c.registerRequest()))
+		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken))
+		open2 := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(3).registerRequest()))
 
-		b := boxNo(1)
-		awaiting(t, s, b, start)
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
-		var failed kept
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, failed.seal))
-		if err := s.SetupFailed(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		var failed capturedSecrets
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, failed.seal))
+		if err := s.SetupFailed(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
 			t.Fatal(err)
 		}
-		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
-		var k kept
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		var k capturedSecrets
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		proof := k.proof(b, g.Epoch)
 		log := "muster.bus=guest:planted-bus-password:10.0.0.1:5672\nMUSTER-SETUP-COMPLETE epoch=2 proof=" + proof + "\nok\n"
-		if err := s.SetupComplete(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: proof, Log: log}); err != nil {
+		if err := s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: proof, Log: log}); err != nil {
 			t.Fatal(err)
 		}
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, c.uuid, lifecycle.Disable))
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, c.uuid, lifecycle.Disable))
 
 		secrets := map[string]string{
 			"password": password, "token": tok.Token[17:], "key": key.Secret[17:], "agent key": st.APIKey[17:], "setup key": k.APIKey[17:], "failed setup's key": failed.APIKey[17:],
 			"poll token": reply.PollToken, "open poll token": open2.PollToken,
 			"claim code": strings.ReplaceAll(open2.ClaimCode, "-", ""), "shown claim code": open2.ClaimCode, "proof": proof,
-			"root password": "planted-shadow-hash", "bus password": "planted-bus-password", "master key": string(master),
+			"root password": "planted-shadow-hash", "bus password": "planted-bus-password", "master key": string(masterKey),
 			"console key": string(k.Tickets.Console), "move key": string(k.Tickets.Move), "metadata key": string(k.Tickets.Metadata), "proof key": string(k.ProofKey),
 		}
-		haystacks := map[string]string{"the tables": dump(t, behind(t, s))}
+		haystacks := map[string]string{"the tables": dumpDB(t, rawDB(t, s))}
 		if !s.Shared() {
 			file := sqliteFile(t, s)
 			for _, suffix := range []string{"", "-wal"} {
@@ -68,33 +68,33 @@ func TestNoSecretIsKeptInTheClear(t *testing.T) {
 		}
 		for where, text := range haystacks {
 			for name, secret := range secrets {
-				for _, spelled := range []string{secret, hex.EncodeToString([]byte(secret)), base64.StdEncoding.EncodeToString([]byte(secret)), base64.RawURLEncoding.EncodeToString([]byte(secret))} {
-					if len(spelled) >= 6 && strings.Contains(text, spelled) {
+				for _, encoded := range []string{secret, hex.EncodeToString([]byte(secret)), base64.StdEncoding.EncodeToString([]byte(secret)), base64.RawURLEncoding.EncodeToString([]byte(secret))} {
+					if len(encoded) >= 6 && strings.Contains(text, encoded) {
 						t.Errorf("the %s can be read in %s", name, where)
 					}
 				}
 			}
 		}
 		// With the master key, the ticket keys can still be read.
-		if got := must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, b.uuid, "console")).Key; !bytes.Equal(got, k.Tickets.Console) {
+		if got := must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, "console")).Key; !bytes.Equal(got, k.Tickets.Console) {
 			t.Error("the console key does not round-trip")
 		}
 		if s.Shared() {
 			return
 		}
-		stranger, err := Open(ctx, store.Options{URL: sqliteFile(t, s), MasterKey: bytes.Repeat([]byte{8}, 32), SkipMasterKeyCheck: true})
+		otherKeyStore, err := Open(ctx, store.Options{URL: sqliteFile(t, s), MasterKey: bytes.Repeat([]byte{8}, 32), SkipMasterKeyCheck: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer stranger.Close()
-		if _, err := stranger.TicketKey(ctx, start, ada, b.uuid, "console"); err == nil {
+		defer otherKeyStore.Close()
+		if _, err := otherKeyStore.TicketKey(ctx, startTime, ada, b.uuid, "console"); err == nil {
 			t.Error("a different master key decrypted the ticket key")
 		}
 	})
 }
 
-func TestTheSQLiteFileIsPrivate(t *testing.T) {
-	s := open(t, sqliteURL(t))
+func TestSQLiteFileIsPrivate(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
 	for _, suffix := range []string{"", "-wal", "-shm"} {
 		fi, err := os.Stat(sqliteFile(t, s) + suffix)
 		if err != nil {

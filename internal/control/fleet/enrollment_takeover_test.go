@@ -15,34 +15,34 @@ import (
 
 // A new board with the old one's NIC and disk becomes the node, using a token that
 // names it.
-func TestOtherHardwareTakesANodeOver(t *testing.T) {
+func TestTakeover(t *testing.T) {
 	for name, policy := range map[string]api.Event{"in service": "", "no provision": lifecycle.NoProvision, "quiesce": lifecycle.Quiesce, "graceful remove": lifecycle.GracefulRemove} {
 		t.Run(name, func(t *testing.T) {
-			engines(t, func(t *testing.T, s *Fleet) { takesOver(t, s, policy) })
+			forEachEngine(t, func(t *testing.T, s *Fleet) { testTakeover(t, s, policy) })
 		})
 	}
 }
 
-func takesOver(t *testing.T, s *Fleet, policy api.Event) {
+func testTakeover(t *testing.T, s *Fleet, policy api.Event) {
 	ctx := t.Context()
-	site(t, s)
-	a, b := boxNo(1), boxNo(2)
-	k := member(t, s, a, start)
+	setUpSite(t, s)
+	a, b := machineNo(1), machineNo(2)
+	k := setUpNode(t, s, a, startTime)
 	node := must[api.Registration](t)(s.Registration(ctx, a.uuid)).NodeID
-	place(t, s, node, "p-web", "service", "placed")
-	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, a.uuid, api.RootPassword{Password: "a root password"}))
+	insertPlacement(t, s, node, "p-web", "service", "placed")
+	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, a.uuid, api.RootPassword{Password: "a root password"}))
 	if policy != "" {
-		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, policy))
+		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, policy))
 	}
 	had := must[api.NodeDetail](t)(s.Node(ctx, node))
-	before, _ := lookAt(t, s, a.uuid)
-	tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
+	before, _ := loadMachine(t, s, a.uuid)
+	tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 	if tok.EnrollmentOutcome == nil || !strings.Contains(tok.EnrollmentOutcome.Reason, a.uuid) || !strings.Contains(tok.EnrollmentOutcome.Reason, "other hardware") {
 		t.Errorf("the token does not describe the outcome: %+v", tok.EnrollmentOutcome)
 	}
 	b.mac = a.mac // the NIC moved to the new board
-	q := b.enrolment(tok, secret, 1)
-	reply := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
+	q := b.enrollRequest(tok, secret, 1)
+	reply := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, q))
 	if reply.NodeID != node || reply.EnrollmentOutcome.Outcome != "replaces_hardware" || reply.ServerUUID != b.uuid {
 		t.Fatalf("%+v", reply)
 	}
@@ -51,7 +51,7 @@ func takesOver(t *testing.T, s *Fleet, policy api.Event) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	after, old := lookAt(t, s, a.uuid)
+	after, old := loadMachine(t, s, a.uuid)
 	after.Boots, want.Boots, want.Disks = nil, nil, nil // the NIC and the disks moved to the new machine
 	if diff := cmp.Diff(want, after); diff != "" {
 		t.Errorf("the old hardware (-want +stored):\n%s", diff)
@@ -62,7 +62,7 @@ func takesOver(t *testing.T, s *Fleet, policy api.Event) {
 	if r := must[api.BootRecord](t)(s.BootRecord(ctx, a.mac)); r.State != api.Discovered || r.ServerUUID != "" || r.Address == "" {
 		t.Errorf("the NIC's record: %+v", r)
 	}
-	_, err = s.Authenticate(ctx, start, k.APIKey, "")
+	_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
 	wantCode(t, err, api.CodeUnauthenticated)
 	// The node is unchanged, except for its hardware.
 	now := must[api.NodeDetail](t)(s.Node(ctx, node))
@@ -72,95 +72,95 @@ func takesOver(t *testing.T, s *Fleet, policy api.Event) {
 	if diff := cmp.Diff(had.Disks, now.Disks); diff != "" || len(now.Placements) != 1 || len(had.Disks) == 0 {
 		t.Errorf("disks %s, placements %+v", diff, now.Placements)
 	}
-	healthy(t, s)
+	checkStore(t, s)
 	// Its key works, and its inventory confirms the node.
-	c := must[api.Caller](t)(s.Authenticate(ctx, start, reply.APIKey, ""))
-	must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: b.sysinfo(), Version: "1"}))
+	c := must[api.Caller](t)(s.Authenticate(ctx, startTime, reply.APIKey, ""))
+	must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: b.sysinfo(), Version: "1"}))
 	if n := must[api.NodeDetail](t)(s.Node(ctx, node)); policy == "" && n.State != api.NodeInService {
 		t.Errorf("after its inventory: %+v", n.Node)
 	}
 	// A retry after a lost response works as usual, and the old hardware has no node.
-	again := must[api.EnrollReply](t)(s.Enrol(ctx, start.Add(time.Minute), nobody, q))
+	again := must[api.EnrollReply](t)(s.Enroll(ctx, startTime.Add(time.Minute), anonymous, q))
 	if again.NodeID != node || again.APIKey == reply.APIKey {
 		t.Errorf("%+v", again)
 	}
 	for _, who := range []string{store.RegistrationSubject(a.uuid), store.NodeSubject(node)} {
-		if n := entries(t, s, who, lifecycle.Supersede); n != 1 {
+		if n := countAuditEntries(t, s, who, lifecycle.Supersede); n != 1 {
 			t.Errorf("%d entries about %s", n, who)
 		}
 	}
-	if n := entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.TakeOver); n != 1 {
+	if n := countAuditEntries(t, s, store.RegistrationSubject(b.uuid), lifecycle.TakeOver); n != 1 {
 		t.Errorf("%d entries about the new hardware", n)
 	}
 	a.mac = "52:54:00:00:77:01" // its spare NIC
-	told := must[api.Registration](t)(s.Registration(ctx, a.uuid)).EnrollmentOutcome
-	r := must[api.RegisterReply](t)(s.Register(ctx, start.Add(time.Minute), nobody, a.request()))
-	back := must[api.Registration](t)(s.ApproveCode(ctx, start.Add(time.Minute), ada, r.ClaimCode))
-	if told == nil || told.Outcome != "new_node" || back.NodeID == node {
-		t.Errorf("predicted %+v, enrolled as %+v", told, back)
+	predicted := must[api.Registration](t)(s.Registration(ctx, a.uuid)).EnrollmentOutcome
+	r := must[api.RegisterReply](t)(s.Register(ctx, startTime.Add(time.Minute), anonymous, a.registerRequest()))
+	back := must[api.Registration](t)(s.ApproveCode(ctx, startTime.Add(time.Minute), ada, r.ClaimCode))
+	if predicted == nil || predicted.Outcome != "new_node" || back.NodeID == node {
+		t.Errorf("predicted %+v, enrolled as %+v", predicted, back)
 	}
-	healthy(t, s)
+	checkStore(t, s)
 }
 
 // A machine that was a node itself can take over an older node, which then counts as
 // its node.
-func TestHardwareThatWasANodeTakesOneOver(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, a, b := t.Context(), boxNo(1), boxNo(2)
-		enrol := func(at time.Duration, b box, n api.IssueEnrollmentTokenRequest) (api.EnrollReply, error) {
-			tok, secret, err := s.IssueEnrolmentToken(ctx, start, ada, n)
+func TestTakeoverByFormerNode(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, a, b := t.Context(), machineNo(1), machineNo(2)
+		enroll := func(at time.Duration, b testMachine, n api.IssueEnrollmentTokenRequest) (api.EnrollReply, error) {
+			tok, secret, err := s.IssueEnrollmentToken(ctx, startTime, ada, n)
 			if err != nil {
 				return api.EnrollReply{}, err
 			}
-			return s.Enrol(ctx, start.Add(at), nobody, b.enrolment(tok, secret, 1))
+			return s.Enroll(ctx, startTime.Add(at), anonymous, b.enrollRequest(tok, secret, 1))
 		}
-		node := must[api.EnrollReply](t)(enrol(0, a, api.IssueEnrollmentTokenRequest{})).NodeID
-		own := must[api.EnrollReply](t)(enrol(time.Second, b, api.IssueEnrollmentTokenRequest{})).NodeID
-		_, err := enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
+		node := must[api.EnrollReply](t)(enroll(0, a, api.IssueEnrollmentTokenRequest{})).NodeID
+		own := must[api.EnrollReply](t)(enroll(time.Second, b, api.IssueEnrollmentTokenRequest{})).NodeID
+		_, err := enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "live node node-1 ("+api.ShortID(own)+")") || strings.Contains(err.Error(), own) || !strings.Contains(err.Error(), "decommission node node-1") {
 			t.Errorf("takeover by a live node: %v", err)
 		}
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-		_, err = enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		_, err = enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict) // disabled, but its node still exists
-		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
 			t.Fatal(err)
 		}
-		if r := must[api.EnrollReply](t)(enrol(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})); r.NodeID != node {
+		if r := must[api.EnrollReply](t)(enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})); r.NodeID != node {
 			t.Fatalf("%+v", r)
 		}
-		if _, m := lookAt(t, s, b.uuid); m.Node.ID != node || m.Registration.NodeID != node {
+		if _, m := loadMachine(t, s, b.uuid); m.Node.ID != node || m.Registration.NodeID != node {
 			t.Errorf("the machine is node %s, but its registration has %s", m.Node.ID, m.Registration.NodeID)
 		}
-		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.NoProvision))
-		healthy(t, s)
+		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.NoProvision))
+		checkStore(t, s)
 		// An expunged node cannot be taken over.
-		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
-		_, err = s.Enrol(ctx, start, nobody, boxNo(3).enrolment(tok, secret, 1))
+		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
+		_, err = s.Enroll(ctx, startTime, anonymous, machineNo(3).enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "expunged") {
 			t.Errorf("%v", err)
 		}
-		_, err = enrol(0, boxNo(3), api.IssueEnrollmentTokenRequest{AsNode: node})
+		_, err = enroll(0, machineNo(3), api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // New hardware that reports a third machine's NIC is a conflict, even with a token.
-func TestTakingOverIsJudged(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, a, third, b := t.Context(), boxNo(1), boxNo(2), boxNo(3)
+func TestTakeoverDetectsConflicts(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, a, third, b := t.Context(), machineNo(1), machineNo(2), machineNo(3)
 		var node string
-		for _, x := range []box{third, a} {
-			tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-			node = must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, x.enrolment(tok, secret, 1))).NodeID
+		for _, x := range []testMachine{third, a} {
+			tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+			node = must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, x.enrollRequest(tok, secret, 1))).NodeID
 		}
 		b.mac = third.mac
-		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
-		_, err := s.Enrol(ctx, start, nobody, b.enrolment(tok, secret, 1))
+		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
+		_, err := s.Enroll(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != third.uuid || !strings.Contains(err.Error(), "move-nic") {
@@ -169,31 +169,31 @@ func TestTakingOverIsJudged(t *testing.T) {
 		if st := tokenState(t, s, tok.ID, 0); st != api.TokenUnused {
 			t.Errorf("the token is %s", st)
 		}
-		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, lifecycle.MoveNIC))
-		if r := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(tok, secret, 1))); r.NodeID != node {
+		must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, ms[0].ID, lifecycle.MoveNIC))
+		if r := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 1))); r.NodeID != node {
 			t.Errorf("%+v", r)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // When many machines race to take over one node, one ends up as the node and all
 // earlier keys are revoked.
-func TestManyTakeOneNodeOver(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestConcurrentTakeovers(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		first, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-		r := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, boxNo(0).enrolment(first, secret, 1)))
+		first, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+		r := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, machineNo(0).enrollRequest(first, secret, 1)))
 		const n = 12
 		keys := make([]string, n)
 		var toks [n]api.EnrollRequest
 		for i := range toks {
-			tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: r.NodeID})
-			toks[i] = boxNo(i+1).enrolment(tok, secret, i)
+			tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: r.NodeID})
+			toks[i] = machineNo(i+1).enrollRequest(tok, secret, i)
 		}
 		var won atomic.Int64
-		for _, err := range together(n, func(i int) error {
-			reply, err := s.Enrol(ctx, start, nobody, toks[i])
+		for _, err := range runConcurrently(n, func(i int) error {
+			reply, err := s.Enroll(ctx, startTime, anonymous, toks[i])
 			if keys[i] = reply.APIKey; err == nil {
 				won.Add(1)
 			}
@@ -205,7 +205,7 @@ func TestManyTakeOneNodeOver(t *testing.T) {
 		}
 		live := 0
 		for _, k := range append(keys, r.APIKey) {
-			if _, err := s.Authenticate(ctx, start, k, ""); err == nil {
+			if _, err := s.Authenticate(ctx, startTime, k, ""); err == nil {
 				live++
 			}
 		}
@@ -213,6 +213,6 @@ func TestManyTakeOneNodeOver(t *testing.T) {
 		if ns := must[[]api.Node](t)(s.Nodes(ctx)); live != 1 || len(ns) != 1 {
 			t.Errorf("%d live keys, %d nodes", live, len(ns))
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

@@ -13,14 +13,14 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (b box) enrolment(tok api.IssuedEnrollmentToken, secret []byte, nonce int) api.EnrollRequest {
+func (b testMachine) enrollRequest(tok api.IssuedEnrollmentToken, secret []byte, nonce int) api.EnrollRequest {
 	return api.EnrollRequest{TokenID: tok.ID, Secret: base64.RawURLEncoding.EncodeToString(secret), Nonce: fmt.Sprintf("%032x", nonce),
 		ServerUUID: b.uuid, Hostname: "node-1", Sysinfo: b.sysinfo()}
 }
 
-func issue(t testing.TB, s *Fleet, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, []byte) {
+func issueToken(t testing.TB, s *Fleet, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, []byte) {
 	t.Helper()
-	tok, secret, err := s.IssueEnrolmentToken(t.Context(), start, ada, n)
+	tok, secret, err := s.IssueEnrollmentToken(t.Context(), startTime, ada, n)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func issue(t testing.TB, s *Fleet, n api.IssueEnrollmentTokenRequest) (api.Issue
 
 func tokenState(t testing.TB, s *Fleet, id string, at time.Duration) api.TokenState {
 	t.Helper()
-	for _, e := range must[[]api.EnrollmentToken](t)(s.EnrolmentTokens(t.Context(), start.Add(at))) {
+	for _, e := range must[[]api.EnrollmentToken](t)(s.EnrollmentTokens(t.Context(), startTime.Add(at))) {
 		if e.ID == id {
 			return e.State
 		}
@@ -38,21 +38,21 @@ func tokenState(t testing.TB, s *Fleet, id string, at time.Duration) api.TokenSt
 	return ""
 }
 
-func TestTheTokenDoor(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, b := t.Context(), boxNo(1)
-		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
-		if tok.State != api.TokenUnused || !tok.ExpiresAt.Equal(start.Add(time.Hour)) || tok.CreatedBy != "operator:ada" {
+func TestTokenEnrollment(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), machineNo(1)
+		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
+		if tok.State != api.TokenUnused || !tok.ExpiresAt.Equal(startTime.Add(time.Hour)) || tok.CreatedBy != "operator:ada" {
 			t.Fatalf("%+v", tok)
 		}
-		q := b.enrolment(tok, secret, 1)
+		q := b.enrollRequest(tok, secret, 1)
 		wrong := q
 		wrong.Secret = base64.RawURLEncoding.EncodeToString(make([]byte, 32))
-		_, err := s.Enrol(ctx, start, nobody, wrong)
+		_, err := s.Enroll(ctx, startTime, anonymous, wrong)
 		wantCode(t, err, api.CodeUnauthenticated)
 		unknown := q
 		unknown.TokenID = "aaaaaaaaaaaa"
-		_, unknownErr := s.Enrol(ctx, start, nobody, unknown)
+		_, unknownErr := s.Enroll(ctx, startTime, anonymous, unknown)
 		if unknownErr == nil || unknownErr.Error() != err.Error() {
 			t.Errorf("a wrong secret (%v) is distinguishable from an unknown token (%v)", err, unknownErr)
 		}
@@ -60,125 +60,125 @@ func TestTheTokenDoor(t *testing.T) {
 			t.Fatalf("a wrong secret changed the token to %s", st)
 		}
 
-		reply := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
+		reply := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, q))
 		if reply.State != api.Approved || reply.NodeID == "" || reply.EnrollmentOutcome.Outcome != "new_node" || reply.EnrollmentOutcome.NodeID != reply.NodeID {
 			t.Fatalf("%+v", reply)
 		}
-		c := must[api.Caller](t)(s.Authenticate(ctx, start, reply.APIKey, ""))
+		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, reply.APIKey, ""))
 		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
 		if c.ServerUUID != b.uuid || r.EnrollmentMethod != api.EnrollByToken || r.BoundKeyID != c.KeyID || r.Hostname != "node-1" || r.NodeID != reply.NodeID {
 			t.Fatalf("%+v as %+v", r, c)
 		}
-		must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: b.sysinfo()}))
+		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: b.sysinfo()}))
 		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
 			t.Errorf("token enrollment created boot records: %+v", rs)
 		}
-		if ts := must[[]api.EnrollmentToken](t)(s.EnrolmentTokens(ctx, start)); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
+		if ts := must[[]api.EnrollmentToken](t)(s.EnrollmentTokens(ctx, startTime)); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
 			t.Errorf("%+v", ts)
 		}
 		// A used token is rejected, for other machines and for the same one.
-		_, err = s.Enrol(ctx, start, nobody, boxNo(2).enrolment(tok, secret, 1))
+		_, err = s.Enroll(ctx, startTime, anonymous, machineNo(2).enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.Enrol(ctx, start, nobody, b.enrolment(tok, secret, 2))
+		_, err = s.Enroll(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 2))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "--as "+reply.NodeID) {
 			t.Errorf("the error names no remedy: %v", err)
 		}
-		wantCode(t, s.RevokeEnrolmentToken(ctx, start, ada, tok.ID), api.CodeConflict)
-		healthy(t, s)
+		wantCode(t, s.RevokeEnrollmentToken(ctx, startTime, ada, tok.ID), api.CodeConflict)
+		checkStore(t, s)
 	})
 }
 
 // After a lost response, a timely retry with the same nonce gets a new key and revokes
 // the lost one.
-func TestALostAnswer(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, b := t.Context(), boxNo(1)
-		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-		q := b.enrolment(tok, secret, 1)
-		lost := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
-		again := must[api.EnrollReply](t)(s.Enrol(ctx, start.Add(api.EnrollmentRetryWindow-time.Second), nobody, q))
+func TestEnrollmentRetryAfterLostResponse(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), machineNo(1)
+		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+		q := b.enrollRequest(tok, secret, 1)
+		lost := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, q))
+		again := must[api.EnrollReply](t)(s.Enroll(ctx, startTime.Add(api.EnrollmentRetryWindow-time.Second), anonymous, q))
 		if again.NodeID != lost.NodeID || again.APIKey == lost.APIKey {
 			t.Fatalf("%+v after %+v", again, lost)
 		}
-		_, err := s.Authenticate(ctx, start, lost.APIKey, "")
+		_, err := s.Authenticate(ctx, startTime, lost.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		must[api.Caller](t)(s.Authenticate(ctx, start, again.APIKey, ""))
-		stolen := boxNo(2).enrolment(tok, secret, 1) // the same nonce, another machine
-		_, err = s.Enrol(ctx, start, nobody, stolen)
+		must[api.Caller](t)(s.Authenticate(ctx, startTime, again.APIKey, ""))
+		stolen := machineNo(2).enrollRequest(tok, secret, 1) // the same nonce, another machine
+		_, err = s.Enroll(ctx, startTime, anonymous, stolen)
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.Enrol(ctx, start.Add(api.EnrollmentRetryWindow), nobody, q)
+		_, err = s.Enroll(ctx, startTime.Add(api.EnrollmentRetryWindow), anonymous, q)
 		wantCode(t, err, api.CodeConflict)
 
 		// After the retry window, the machine needs a token for its node, or must be
 		// disabled and use a plain token.
-		named, namedSecret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: lost.NodeID})
+		named, namedSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: lost.NodeID})
 		if named.EnrollmentOutcome == nil || named.EnrollmentOutcome.Outcome != "same_node" {
 			t.Errorf("issued: %+v", named)
 		}
-		third := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(named, namedSecret, 3)))
+		third := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, b.enrollRequest(named, namedSecret, 3)))
 		if third.NodeID != lost.NodeID || third.EnrollmentOutcome.Outcome != "same_node" {
 			t.Fatalf("%+v", third)
 		}
-		_, err = s.Authenticate(ctx, start, again.APIKey, "")
+		_, err = s.Authenticate(ctx, startTime, again.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		// Retrying the old token must not revoke the new key.
-		_, err = s.Enrol(ctx, start.Add(time.Second), nobody, q)
+		_, err = s.Enroll(ctx, startTime.Add(time.Second), anonymous, q)
 		wantCode(t, err, api.CodeConflict)
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-		_, err = s.Enrol(ctx, start.Add(time.Second), nobody, b.enrolment(named, namedSecret, 3))
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		_, err = s.Enroll(ctx, startTime.Add(time.Second), anonymous, b.enrollRequest(named, namedSecret, 3))
 		wantCode(t, err, api.CodeConflict)
-		plain, plainSecret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-		if last := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(plain, plainSecret, 4))); last.NodeID != lost.NodeID {
+		plain, plainSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+		if last := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, b.enrollRequest(plain, plainSecret, 4))); last.NodeID != lost.NodeID {
 			t.Errorf("a machine that was only disabled enrolled as %+v", last)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-func TestTokensEnd(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, b := t.Context(), boxNo(1)
+func TestTokenExpiryAndRevocation(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), machineNo(1)
 		for _, n := range []int{-1, 1, 59, 30*24*3600 + 1} {
-			_, _, err := s.IssueEnrolmentToken(ctx, start, ada, api.IssueEnrollmentTokenRequest{ExpiresIn: n})
+			_, _, err := s.IssueEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{ExpiresIn: n})
 			wantCode(t, err, api.CodeInvalid)
 		}
-		_, _, err := s.IssueEnrolmentToken(ctx, start, ada, api.IssueEnrollmentTokenRequest{AsNode: "nowhere"})
+		_, _, err := s.IssueEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{AsNode: "nowhere"})
 		wantCode(t, err, api.CodeInvalid)
-		old, oldSecret := issue(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 60})
-		_, err = s.Enrol(ctx, start.Add(time.Minute), nobody, b.enrolment(old, oldSecret, 1))
+		old, oldSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 60})
+		_, err = s.Enroll(ctx, startTime.Add(time.Minute), anonymous, b.enrollRequest(old, oldSecret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if a, z := tokenState(t, s, old.ID, 59*time.Second), tokenState(t, s, old.ID, time.Minute); a != api.TokenUnused || z != api.TokenExpired {
 			t.Errorf("%s, then %s", a, z)
 		}
-		back, backSecret := issue(t, s, api.IssueEnrollmentTokenRequest{})
+		back, backSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		for range 2 {
-			if err := s.RevokeEnrolmentToken(ctx, start, ada, back.ID); err != nil {
+			if err := s.RevokeEnrollmentToken(ctx, startTime, ada, back.ID); err != nil {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Enrol(ctx, start, nobody, b.enrolment(back, backSecret, 1))
+		_, err = s.Enroll(ctx, startTime, anonymous, b.enrollRequest(back, backSecret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if st := tokenState(t, s, back.ID, 0); st != api.TokenRevoked {
 			t.Errorf("%s", st)
 		}
-		wantCode(t, s.RevokeEnrolmentToken(ctx, start, ada, "aaaaaaaaaaaa"), api.CodeNotFound)
-		wantCode(t, s.RevokeEnrolmentToken(ctx, start, ada, "musen1_whole-token"), api.CodeInvalid)
-		if n := entries(t, s, registration.TokenSubject(back.ID), "revoke_token"); n != 1 {
+		wantCode(t, s.RevokeEnrollmentToken(ctx, startTime, ada, "aaaaaaaaaaaa"), api.CodeNotFound)
+		wantCode(t, s.RevokeEnrollmentToken(ctx, startTime, ada, "musen1_whole-token"), api.CodeInvalid)
+		if n := countAuditEntries(t, s, registration.TokenSubject(back.ID), "revoke_token"); n != 1 {
 			t.Errorf("revoked %d times", n)
 		}
 		if rs := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{})); len(rs) != 0 {
 			t.Errorf("%+v", rs)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 func redeemRace(t *testing.T, stores ...*Fleet) {
-	tok, secret := issue(t, stores[0], api.IssueEnrollmentTokenRequest{})
+	tok, secret := issueToken(t, stores[0], api.IssueEnrollmentTokenRequest{})
 	var won atomic.Int64
-	for _, err := range together(50, func(i int) error {
-		_, err := stores[i%len(stores)].Enrol(t.Context(), start, nobody, boxNo(i).enrolment(tok, secret, i))
+	for _, err := range runConcurrently(50, func(i int) error {
+		_, err := stores[i%len(stores)].Enroll(t.Context(), startTime, anonymous, machineNo(i).enrollRequest(tok, secret, i))
 		if err == nil {
 			won.Add(1)
 		} else if api.IsCode(err, api.CodeConflict) {
@@ -195,92 +195,92 @@ func redeemRace(t *testing.T, stores ...*Fleet) {
 	if won.Load() != 1 || len(rs) != 1 {
 		t.Errorf("%d machines enrolled, want 1", won.Load())
 	}
-	healthy(t, stores[0])
+	checkStore(t, stores[0])
 }
 
-func TestFiftyRedeemOneToken(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) { redeemRace(t, s) })
+func TestConcurrentTokenRedemption(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) { redeemRace(t, s) })
 	t.Run("two processes", func(t *testing.T) {
 		url := postgresURL(t)
-		redeemRace(t, open(t, url), open(t, url))
+		redeemRace(t, openFleet(t, url), openFleet(t, url))
 	})
 }
 
-// TestReturning checks that every enrollment method follows the same re-enrollment
+// TestReenrollment checks that every enrollment method follows the same re-enrollment
 // rule.
-func TestReturning(t *testing.T) {
-	clock := start
+func TestReenrollment(t *testing.T) {
+	clock := startTime
 	now := func() time.Time { clock = clock.Add(time.Second); return clock } // distinct times order a machine's nodes
-	doors := map[string]func(t *testing.T, s *Fleet, b box) (api.EnrollmentOutcome, error){
-		"claim": func(t *testing.T, s *Fleet, b box) (api.EnrollmentOutcome, error) {
-			r, err := s.Register(t.Context(), now(), nobody, b.request())
+	methods := map[string]func(t *testing.T, s *Fleet, b testMachine) (api.EnrollmentOutcome, error){
+		"claim": func(t *testing.T, s *Fleet, b testMachine) (api.EnrollmentOutcome, error) {
+			r, err := s.Register(t.Context(), now(), anonymous, b.registerRequest())
 			if err != nil {
 				return api.EnrollmentOutcome{}, err
 			}
 			reg := must[api.Registration](t)(s.ApproveCode(t.Context(), now(), ada, r.ClaimCode))
 			return *reg.EnrollmentOutcome, nil
 		},
-		"token": func(t *testing.T, s *Fleet, b box) (api.EnrollmentOutcome, error) {
-			tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-			r, err := s.Enrol(t.Context(), now(), nobody, b.enrolment(tok, secret, 9))
+		"token": func(t *testing.T, s *Fleet, b testMachine) (api.EnrollmentOutcome, error) {
+			tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+			r, err := s.Enroll(t.Context(), now(), anonymous, b.enrollRequest(tok, secret, 9))
 			return r.EnrollmentOutcome, err
 		},
 	}
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		n := 0
-		for name, door := range doors {
+		for name, method := range methods {
 			n++
-			b, ctx := boxNo(n), t.Context()
-			first, err := door(t, s, b)
+			b, ctx := machineNo(n), t.Context()
+			first, err := method(t, s, b)
 			if err != nil || first.Outcome != "new_node" {
 				t.Fatalf("%s: %+v, %v", name, first, err)
 			}
-			_, err = door(t, s, b)
+			_, err = method(t, s, b)
 			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "disable its registration") || !strings.Contains(err.Error(), "--as "+first.NodeID) {
 				t.Errorf("%s: live node: %v", name, err)
 			}
-			must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-			told := must[api.Registration](t)(s.Registration(ctx, b.uuid)).EnrollmentOutcome
-			second, err := door(t, s, b)
-			if err != nil || told == nil || told.Outcome != "same_node" || second.Outcome != "same_node" || second.NodeID != first.NodeID {
-				t.Errorf("%s: disabled: predicted %+v, got %+v, %v", name, told, second, err)
+			must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+			predicted := must[api.Registration](t)(s.Registration(ctx, b.uuid)).EnrollmentOutcome
+			second, err := method(t, s, b)
+			if err != nil || predicted == nil || predicted.Outcome != "same_node" || second.Outcome != "same_node" || second.NodeID != first.NodeID {
+				t.Errorf("%s: disabled: predicted %+v, got %+v, %v", name, predicted, second, err)
 			}
-			must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-			if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil { // this decommissions its node
+			must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+			if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil { // this decommissions its node
 				t.Fatal(err)
 			}
-			third, err := door(t, s, b)
+			third, err := method(t, s, b)
 			if err != nil || third.Outcome != "new_node" || third.NodeID == first.NodeID || !strings.Contains(third.Reason, first.NodeID) {
 				t.Errorf("%s: decommissioned: %+v, %v", name, third, err)
 			}
 		}
 		// A token's node is validated both when it is issued and when it is redeemed.
-		a, z := boxNo(1), boxNo(2)
+		a, z := machineNo(1), machineNo(2)
 		node := must[api.Registration](t)(s.Registration(t.Context(), a.uuid)).NodeID
-		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
-		_, err := s.Enrol(t.Context(), now(), nobody, z.enrolment(tok, secret, 1))
+		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
+		_, err := s.Enroll(t.Context(), now(), anonymous, z.enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "live node") {
 			t.Errorf("a live machine redeeming another node's token: %v", err)
 		}
-		must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, a.uuid, lifecycle.Disable))
-		if err := s.DeleteRegistration(t.Context(), start, ada, a.uuid); err != nil {
+		must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, a.uuid, lifecycle.Disable))
+		if err := s.DeleteRegistration(t.Context(), startTime, ada, a.uuid); err != nil {
 			t.Fatal(err)
 		}
-		_, err = s.Enrol(t.Context(), now(), nobody, a.enrolment(tok, secret, 1))
+		_, err = s.Enroll(t.Context(), now(), anonymous, a.enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
-		_, _, err = s.IssueEnrolmentToken(t.Context(), start, ada, api.IssueEnrollmentTokenRequest{AsNode: node})
+		_, _, err = s.IssueEnrollmentToken(t.Context(), startTime, ada, api.IssueEnrollmentTokenRequest{AsNode: node})
 		wantCode(t, err, api.CodeConflict)
 		// A machine that awaits or is running setup cannot use a token.
-		site(t, s)
-		w := boxNo(41)
-		awaiting(t, s, w, start)
+		setUpSite(t, s)
+		w := machineNo(41)
+		announceAndSurvey(t, s, w, startTime)
 		if c := must[api.Registration](t)(s.Registration(t.Context(), w.uuid)).EnrollmentOutcome; c == nil || c.Outcome != "new_node" {
 			t.Errorf("awaiting setup: %+v", c)
 		}
-		plain, plainSecret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-		_, err = s.Enrol(t.Context(), now(), nobody, w.enrolment(plain, plainSecret, 1))
+		plain, plainSecret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+		_, err = s.Enroll(t.Context(), now(), anonymous, w.enrollRequest(plain, plainSecret, 1))
 		wantCode(t, err, api.CodeConflict)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

@@ -16,15 +16,15 @@ import (
 // Expired counts the items that one expiry pass ended.
 type Expired struct {
 	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
-	Conflicts, Lapsed, Cards, Tokens, Claims             int
+	Conflicts, Unapproved, NICs, Tokens, Claims          int
 }
 
 var (
-	setupsDue  = db.Define("clock/setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR setup_deadline <= $1) ORDER BY server_uuid`)
-	codesDue   = db.Define("clock/codes", `SELECT server_uuid FROM registrations WHERE claim_expires IS NOT NULL AND claim_expires <= $1 ORDER BY server_uuid`)
-	keysDue    = db.Define("clock/keys", `SELECT server_uuid FROM registrations WHERE state = 'approved' AND credential = 'undelivered' AND (approved_at IS NULL OR approved_at <= $1) ORDER BY server_uuid`)
-	rescuesDue = db.Define("clock/rescues", `SELECT mac FROM boot_records WHERE rescue_until IS NOT NULL AND rescue_until <= $1 ORDER BY mac`)
-	probesDue  = db.Define("clock/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
+	overdueSetupsQuery  = db.Define("clock/setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR setup_deadline <= $1) ORDER BY server_uuid`)
+	overdueCodesQuery   = db.Define("clock/codes", `SELECT server_uuid FROM registrations WHERE claim_expires IS NOT NULL AND claim_expires <= $1 ORDER BY server_uuid`)
+	overdueKeysQuery    = db.Define("clock/keys", `SELECT server_uuid FROM registrations WHERE state = 'approved' AND credential = 'undelivered' AND (approved_at IS NULL OR approved_at <= $1) ORDER BY server_uuid`)
+	overdueRescuesQuery = db.Define("clock/rescues", `SELECT mac FROM boot_records WHERE rescue_until IS NOT NULL AND rescue_until <= $1 ORDER BY mac`)
+	overdueProbesQuery  = db.Define("clock/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
 )
 
 // Expire ends everything whose deadline has passed. Each item gets its own transaction,
@@ -38,17 +38,17 @@ func (s *Fleet) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		count *int
 		one   func(t *store.Tx, key string) (bool, error)
 	}{
-		{setupsDue, now, &done.Setups, registration.ExpireSetup},
-		{codesDue, now, &done.Codes, registration.ExpireClaimCode},
-		{keysDue, now.Add(-lifecycle.ClaimDeadline), &done.Keys, registration.ExpireUndeliveredKey},
-		{rescuesDue, now, &done.Rescues, netboot.ExpireRescue},
+		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
+		{overdueCodesQuery, now, &done.Codes, registration.ExpireClaimCode},
+		{overdueKeysQuery, now.Add(-lifecycle.ClaimDeadline), &done.Keys, registration.ExpireUndeliveredKey},
+		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
-		{probesDue, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},
+		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},
 		{registration.OldTokensQuery, now.Add(-store.EndedRetention), &done.Tokens, registration.PurgeToken},
 		{registration.OldWindowsQuery, now.Add(-store.EndedRetention), &done.Tokens, registration.PurgeWindow},
 		{nodes.OldClaimsQuery, now.Add(-store.EndedRetention), &done.Tokens, nodes.PurgeClaim},
 		{registration.ExpiredConflictsQuery, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, registration.ExpireConflict},
-		{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Lapsed, registration.ExpireUnapproved},
+		{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Unapproved, registration.ExpireUnapproved},
 	} {
 		var keys []string
 		err := s.Read(ctx, "finding overdue items", func(r *db.ReadTx) error {
@@ -78,8 +78,8 @@ func (s *Fleet) Expire(ctx context.Context, now time.Time) (Expired, error) {
 	if done.Nodes = nodes; err != nil && first == nil {
 		first = err
 	}
-	cards, err := s.ExpireUnannouncedNICs(ctx, now)
-	if done.Cards = cards; err != nil && first == nil {
+	nics, err := s.ExpireUnannouncedNICs(ctx, now)
+	if done.NICs = nics; err != nil && first == nil {
 		first = err
 	}
 	claims, err := s.ExpireClaims(ctx, now)

@@ -10,16 +10,16 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// TestTheFileIsTakenAway checks that no operation succeeds while the database file is
+// TestDatabaseFileRemoved checks that no operation succeeds while the database file is
 // removed or replaced, since writes would be lost, and that the store recovers when it
 // is restored.
-func TestTheFileIsTakenAway(t *testing.T) {
+func TestDatabaseFileRemoved(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "m.db")
-	s := open(t, path)
-	site(t, s)
+	s := openFleet(t, path)
+	setUpSite(t, s)
 	refused := func(when string) {
 		t.Helper()
-		if _, err := s.Register(t.Context(), start, nobody, boxNo(1).request()); !api.IsCode(err, api.CodeUnavailable) {
+		if _, err := s.Register(t.Context(), startTime, anonymous, machineNo(1).registerRequest()); !api.IsCode(err, api.CodeUnavailable) {
 			t.Errorf("%s, a write: %v", when, err)
 		}
 		if _, err := s.Keys(t.Context()); !api.IsCode(err, api.CodeUnavailable) {
@@ -37,7 +37,7 @@ func TestTheFileIsTakenAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	refused("removed")
-	other := open(t, path+".other")
+	other := openFleet(t, path+".other")
 	if err := other.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -48,18 +48,18 @@ func TestTheFileIsTakenAway(t *testing.T) {
 	if err := os.Rename(away, path); err != nil {
 		t.Fatal(err)
 	}
-	must[api.RegisterReply](t)(s.Register(t.Context(), start, nobody, boxNo(1).request()))
+	must[api.RegisterReply](t)(s.Register(t.Context(), startTime, anonymous, machineNo(1).registerRequest()))
 	if err := s.Ping(t.Context()); err != nil {
 		t.Error(err)
 	}
-	healthy(t, s)
+	checkStore(t, s)
 }
 
-// TestPingRemembersAFailedWrite checks that, after a failed write, a successful read
+// TestPingFailsAfterFailedWrite checks that, after a failed write, a successful read
 // does not make the store ready.
-func TestPingRemembersAFailedWrite(t *testing.T) {
-	s := open(t, filepath.Join(t.TempDir(), "m.db"))
-	site(t, s)
+func TestPingFailsAfterFailedWrite(t *testing.T) {
+	s := openFleet(t, filepath.Join(t.TempDir(), "m.db"))
+	setUpSite(t, s)
 	broken := true
 	s.InjectFault(func(_ *sql.Conn, point string) error {
 		if broken && point == "COMMIT" {
@@ -67,7 +67,7 @@ func TestPingRemembersAFailedWrite(t *testing.T) {
 		}
 		return nil
 	})
-	if _, err := s.Register(t.Context(), start, nobody, boxNo(1).request()); err == nil {
+	if _, err := s.Register(t.Context(), startTime, anonymous, machineNo(1).registerRequest()); err == nil {
 		t.Fatal("the write did not fail")
 	}
 	if err := s.Ping(t.Context()); err == nil {
@@ -77,5 +77,5 @@ func TestPingRemembersAFailedWrite(t *testing.T) {
 	if err := s.Ping(t.Context()); err != nil {
 		t.Error(err)
 	}
-	healthy(t, s)
+	checkStore(t, s)
 }

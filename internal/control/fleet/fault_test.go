@@ -22,14 +22,14 @@ import (
 
 // On a full disk the caller gets a clear error and nothing is partly written. Writes
 // resume once there is space.
-func TestAFullDisk(t *testing.T) {
-	s := open(t, sqliteURL(t))
-	site(t, s)
+func TestFullDisk(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	setUpSite(t, s)
 	// SQLite's page limit on the write connection gives the same error as a full file
 	// system.
 	limit := func(pages int) {
 		t.Helper()
-		if err := s.Write(t.Context(), "limiting", start, ada, func(x *store.Tx) error {
+		if err := s.Write(t.Context(), "limiting", startTime, ada, func(x *store.Tx) error {
 			_, err := x.Exec(&db.Query{Name: "limit", Text: fmt.Sprintf("PRAGMA max_page_count = %d", pages)})
 			return err
 		}); err != nil {
@@ -40,32 +40,32 @@ func TestAFullDisk(t *testing.T) {
 	var before string
 	var err error
 	for i := 0; err == nil && i < 1000; i++ {
-		before = dump(t, behind(t, s))
+		before = dumpDB(t, rawDB(t, s))
 		limit(1)
-		_, err = s.Register(t.Context(), start, nobody, boxNo(i).request())
+		_, err = s.Register(t.Context(), startTime, anonymous, machineNo(i).registerRequest())
 	}
 	wantCode(t, err, api.CodeUnavailable)
 	if !strings.Contains(err.Error(), "out of space") {
 		t.Errorf("the error does not give the cause: %v", err)
 	}
-	if dump(t, behind(t, s)) != before {
+	if dumpDB(t, rawDB(t, s)) != before {
 		t.Error("the failed write changed the database")
 	}
-	healthy(t, s)
+	checkStore(t, s)
 	limit(1 << 20)
-	must[api.RegisterReply](t)(s.Register(t.Context(), start, nobody, boxNo(2000).request()))
-	healthy(t, s)
+	must[api.RegisterReply](t)(s.Register(t.Context(), startTime, anonymous, machineNo(2000).registerRequest()))
+	checkStore(t, s)
 }
 
-// wire is a TCP proxy between the store and PostgreSQL whose connections can be cut.
-type wire struct {
+// cuttableProxy is a TCP proxy between the store and PostgreSQL whose connections can be cut.
+type cuttableProxy struct {
 	mu    sync.Mutex
 	cut   bool
 	conns map[net.Conn]bool
 	to    string
 }
 
-func (w *wire) serve(l net.Listener) {
+func (w *cuttableProxy) serve(l net.Listener) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -88,7 +88,7 @@ func (w *wire) serve(l net.Listener) {
 	}
 }
 
-func (w *wire) set(cut bool) {
+func (w *cuttableProxy) setCut(cut bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cut = cut
@@ -98,7 +98,7 @@ func (w *wire) set(cut bool) {
 	clear(w.conns)
 }
 
-func TestADatabaseThatGoesAwayAndComesBack(t *testing.T) {
+func TestDatabaseOutageAndRecovery(t *testing.T) {
 	direct := postgresURL(t)
 	u, err := url.Parse(direct)
 	if err != nil {
@@ -109,39 +109,39 @@ func TestADatabaseThatGoesAwayAndComesBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	w := &wire{to: u.Host, conns: map[net.Conn]bool{}}
+	w := &cuttableProxy{to: u.Host, conns: map[net.Conn]bool{}}
 	go w.serve(l)
 	u.Host = l.Addr().String()
-	s := open(t, u.String())
+	s := openFleet(t, u.String())
 	ctx := t.Context()
-	site(t, s)
-	awaiting(t, s, boxNo(1), start)
+	setUpSite(t, s)
+	announceAndSurvey(t, s, machineNo(1), startTime)
 
-	w.set(true)
+	w.setCut(true)
 	for range 3 {
-		_, err = s.Registration(ctx, boxNo(1).uuid)
+		_, err = s.Registration(ctx, machineNo(1).uuid)
 		wantCode(t, err, api.CodeUnavailable)
-		_, err = s.Register(ctx, start, nobody, boxNo(2).request())
+		_, err = s.Register(ctx, startTime, anonymous, machineNo(2).registerRequest())
 		wantCode(t, err, api.CodeUnavailable)
 		wantCode(t, s.Ping(ctx), api.CodeUnavailable)
 	}
-	w.set(false)
+	w.setCut(false)
 	if err := s.Ping(ctx); err != nil {
 		t.Fatal(err)
 	}
-	must[api.RegisterReply](t)(s.Register(ctx, start, nobody, boxNo(2).request()))
-	install(t, s, boxNo(1), start)
+	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(2).registerRequest()))
+	completeSetup(t, s, machineNo(1), startTime)
 
 	// Cut connections repeatedly under load. No caller may get a 500, and every
 	// acknowledged write must persist.
 	var done sync.Map
-	errs := together(20, func(i int) error {
+	errs := runConcurrently(20, func(i int) error {
 		for j := range 5 {
 			if (i+j)%4 == 0 {
-				w.set(false)
+				w.setCut(false)
 			}
-			b := boxNo(100 + 5*i + j)
-			_, err := s.Register(context.Background(), start, nobody, b.request())
+			b := machineNo(100 + 5*i + j)
+			_, err := s.Register(context.Background(), startTime, anonymous, b.registerRequest())
 			if err == nil {
 				done.Store(b.uuid, true)
 			} else if !api.IsCode(err, api.CodeUnavailable) {
@@ -155,18 +155,18 @@ func TestADatabaseThatGoesAwayAndComesBack(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	told := 0
+	acknowledged := 0
 	done.Range(func(uuid, _ any) bool {
-		told++
+		acknowledged++
 		if st := stateOf(t, s, uuid.(string)); st != api.Pending {
 			t.Errorf("%s was acknowledged, but its state is %s", uuid, st)
 		}
 		return true
 	})
-	if told == 0 {
+	if acknowledged == 0 {
 		t.Error("no write succeeded")
 	}
-	healthy(t, s)
+	checkStore(t, s)
 }
 
 // TestKilledProcess is the child process for the SIGKILL test below.
@@ -175,13 +175,13 @@ func TestKilledProcess(t *testing.T) {
 	if path == "" {
 		t.Skip("runs only as a child process of the SIGKILL test")
 	}
-	s, err := Open(context.Background(), store.Options{URL: path, MasterKey: master})
+	s, err := Open(context.Background(), store.Options{URL: path, MasterKey: masterKey})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := 0; ; i++ {
-		b := boxNo(int(time.Now().UnixNano()) & 0xffff)
-		if _, err := s.Register(context.Background(), time.Now(), nobody, b.request()); err != nil {
+		b := machineNo(int(time.Now().UnixNano()) & 0xffff)
+		if _, err := s.Register(context.Background(), time.Now(), anonymous, b.registerRequest()); err != nil {
 			t.Fatal(err)
 		}
 		fmt.Printf("\ndone %s\n", b.uuid)
@@ -189,7 +189,7 @@ func TestKilledProcess(t *testing.T) {
 }
 
 // A killed process loses no write that it had acknowledged.
-func TestKillNine(t *testing.T) {
+func TestAcknowledgedWritesSurviveSIGKILL(t *testing.T) {
 	kills := 2
 	if os.Getenv("MUSTER_SOAK") != "" {
 		kills = 40
@@ -217,8 +217,8 @@ func TestKillNine(t *testing.T) {
 		}
 		cmd.Wait()
 	}
-	s := open(t, path)
-	healthy(t, s)
+	s := openFleet(t, path)
+	checkStore(t, s)
 	for uuid := range done {
 		if st := stateOf(t, s, uuid); st != api.Pending {
 			t.Errorf("%s was acknowledged, but its state is %s", uuid, st)

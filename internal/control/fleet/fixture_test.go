@@ -35,13 +35,13 @@ func emptyPostgres(t testing.TB) string {
 	t.Helper()
 	c := clusterOrSkip(t)
 	name := fmt.Sprintf("t%d", databases.Add(1))
-	c.sql(t, "CREATE DATABASE "+name+" STRATEGY file_copy")
+	c.mustExec(t, "CREATE DATABASE "+name+" STRATEGY file_copy")
 	return c.URL(name)
 }
 
-// load migrates a database to a past version, loads a fixture into it, and returns its
+// loadFixture migrates a database to a past version, loads a fixture into it, and returns its
 // rows. Fixtures are portable SQL, except that binary values use SQLite's x'00' syntax.
-func load(t testing.TB, shared bool, url string, version int64, text string) (rows map[string][]row) {
+func loadFixture(t testing.TB, shared bool, url string, version int64, text string) (rows map[string][]row) {
 	t.Helper()
 	if err := db.WithMigrator(t.Context(), url, func(p *goose.Provider, db *sql.DB) {
 		if _, err := p.UpTo(t.Context(), version); err != nil {
@@ -63,8 +63,8 @@ func load(t testing.TB, shared bool, url string, version int64, text string) (ro
 	return rows
 }
 
-// newest returns the current schema version.
-func newest(t testing.TB) (version int64) {
+// newestSchemaVersion returns the current schema version.
+func newestSchemaVersion(t testing.TB) (version int64) {
 	t.Helper()
 	files, err := fs.Glob(db.Migrations, "migrations/*.sql")
 	if err != nil {
@@ -76,25 +76,25 @@ func newest(t testing.TB) (version int64) {
 	return version
 }
 
-func fixtureOf(version int64) string { return fmt.Sprintf("testdata/schema-%05d.sql", version) }
+func fixturePath(version int64) string { return fmt.Sprintf("testdata/schema-%05d.sql", version) }
 
 // TestWriteFixture writes what this code leaves in a database of the newest
 // schema (go test ./internal/control/fleet -run WriteFixture -update), so that later code can be
 // tested on it. A fixture that is there is left alone.
 func TestWriteFixture(t *testing.T) {
-	file := fixtureOf(newest(t))
+	file := fixturePath(newestSchemaVersion(t))
 	if _, err := os.Stat(file); err == nil || !*update {
 		t.Skip("the fixture exists; to regenerate it for an unreleased schema, delete it first")
 	}
-	s, err := Open(t.Context(), store.Options{URL: sqliteURL(t), MasterKey: master, Dice: rand.NewChaCha8([32]byte{1})})
+	s, err := Open(t.Context(), store.Options{URL: sqliteURL(t), MasterKey: masterKey, Rand: rand.NewChaCha8([32]byte{1})})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	fill(t, s)
+	fillAllTables(t, s)
 	var out strings.Builder
 	out.WriteString("DELETE FROM audit_head;\nDELETE FROM blueprint_target;\n")
-	db := behind(t, s)
+	db := rawDB(t, s)
 	// Write referenced tables first.
 	written := map[string]bool{}
 	for _, table := range append([]string{"master_key", "operators", "registrations", "nodes", "install_logs", "providers"}, tables...) {
@@ -152,7 +152,7 @@ func rowsOf(t testing.TB, db *sql.DB, table string) (all []row) {
 				value = n != 0
 			}
 			r.columns = append(r.columns, c.Name())
-			r.values[c.Name()] = literal(value)
+			r.values[c.Name()] = sqlLiteral(value)
 		}
 		all = append(all, r)
 	}
@@ -162,7 +162,7 @@ func rowsOf(t testing.TB, db *sql.DB, table string) (all []row) {
 	return all
 }
 
-func literal(v any) string {
+func sqlLiteral(v any) string {
 	switch v := v.(type) {
 	case nil:
 		return "NULL"
@@ -178,67 +178,67 @@ func literal(v any) string {
 	return "'" + fmt.Sprint(v) + "'"
 }
 
-// fill performs enough operations to give every table a row.
-func fill(t testing.TB, s *Fleet) {
+// fillAllTables performs enough operations to give every table a row.
+func fillAllTables(t testing.TB, s *Fleet) {
 	t.Helper()
 	ctx := t.Context()
-	site(t, s)
-	must[bool](t)(s.FirstOperator(ctx, start, "ada", "correct horse battery"))
-	must[api.Token](t)(s.Login(ctx, start, "", api.Login{Name: "ada", Password: "correct horse battery"}))
-	must[api.CreatedKey](t)(s.CreateKey(ctx, start, ada, api.CreateKeyRequest{Scope: api.ScopeBooter}))
-	awaiting(t, s, boxNo(1), start)
-	install(t, s, boxNo(1), start)
-	awaiting(t, s, boxNo(2), start)
-	must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, boxNo(2).uuid, approval(t, s, boxNo(2), start)))
-	must[api.RegisterReply](t)(s.Register(ctx, start, nobody, boxNo(3).request()))
-	if err := s.ReportBooter(ctx, start, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+	setUpSite(t, s)
+	must[bool](t)(s.CreateFirstOperator(ctx, startTime, "ada", "correct horse battery"))
+	must[api.Token](t)(s.Login(ctx, startTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
+	must[api.CreatedKey](t)(s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeBooter}))
+	announceAndSurvey(t, s, machineNo(1), startTime)
+	completeSetup(t, s, machineNo(1), startTime)
+	announceAndSurvey(t, s, machineNo(2), startTime)
+	must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, machineNo(2).uuid, newApproval(t, s, machineNo(2), startTime)))
+	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(3).registerRequest()))
+	if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 		t.Fatal(err)
 	}
-	fillMore(t, s)
+	fillLaterTables(t, s)
 }
 
-// fillMore fills the tables that were added after the first schema.
-func fillMore(t testing.TB, s *Fleet) {
+// fillLaterTables fills the tables that were added after the first schema.
+func fillLaterTables(t testing.TB, s *Fleet) {
 	t.Helper()
 	ctx := t.Context()
-	must[api.Window](t)(s.OpenWindow(ctx, start, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
-	issue(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
-	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, boxNo(1).uuid, api.RootPassword{Password: "a root password"}))
-	must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
-	if err := s.KeepTraces(ctx, start, booterCaller, "b1", []api.BootTrace{{MAC: boxNo(1).mac, At: start, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
+	must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
+	issueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
+	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, machineNo(1).uuid, api.RootPassword{Password: "a root password"}))
+	must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
+	if err := s.SaveTraces(ctx, startTime, booterCaller, "b1", []api.BootTrace{{MAC: machineNo(1).mac, At: startTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
 		t.Fatal(err)
 	}
-	must[api.ImportedMachines](t)(s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: []api.ExpectedRow{
-		{Serial: boxNo(4).serial, Hostname: "box4"}, {Serial: "ABC123", MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "web9", Rack: "r9"}}}))
-	member(t, s, boxNo(4), start)
-	gone := must[api.Registration](t)(s.Registration(ctx, boxNo(4).uuid))
-	must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
-	node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
-	linkUp(t, s, node)
-	if err := s.KeepHardware(ctx, start, api.Caller{NodeID: node}, plug(boxNo(1), own(boxNo(1))...)); err != nil {
+	must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: []api.ExpectedRow{
+		{Serial: machineNo(4).serial, Hostname: "box4"}, {Serial: "ABC123", MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "web9", Rack: "r9"}}}))
+	setUpNode(t, s, machineNo(4), startTime)
+	gone := must[api.Registration](t)(s.Registration(ctx, machineNo(4).uuid))
+	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, gone.NodeID, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "its board is broken"}))
+	node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+	exerciseLink(t, s, node)
+	if err := s.SaveHardware(ctx, startTime, api.Caller{NodeID: node}, hardwareWith(machineNo(1), poolDisks(machineNo(1))...)); err != nil {
 		t.Fatal(err)
 	}
-	must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, start, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
-	must[api.Node](t)(s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
-	must[api.Secret](t)(s.SetSecret(ctx, start, ada, "key", api.SecretValue{Value: "a secret"}))
-	must[api.NodeDeclaration](t)(s.Declare(ctx, start, ada, node, referring("key")))
-	must[api.Node](t)(s.HandOver(ctx, start, ada, node))
-	place(t, s, node, "p1", "service", "placed")
-	must[api.Provider](t)(s.AddProvider(ctx, start, ada, appProvider))
-	must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-	must[api.Claim](t)(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
-	must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
-	must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd("hello"), true))
-	s.mustSet(t, child(nil, "b1", []string{node}, []string{"p2 placed"}))
-	must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, start, api.SystemCaller, node, 9, errors.New("its agent is too old")))
-	meddle(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
-	meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
-	meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+boxNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
-	meddle(t, s, "INSERT INTO machines_apart VALUES ('"+boxNo(1).uuid+"', '"+boxNo(8).uuid+"')")
+	must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
+	must[api.Node](t)(s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a secret"}))
+	must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key")))
+	must[api.Node](t)(s.HandOver(ctx, startTime, ada, node))
+	insertPlacement(t, s, node, "p1", "service", "placed")
+	must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
+	must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+	must[api.Claim](t)(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
+	must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
+	must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("hello"), true))
+	s.mustSetTarget(t, childBlueprint(nil, "b1", []string{node}, []string{"p2 placed"}))
+	must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
+	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
+	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
+	execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+machineNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
+	execSQL(t, s, "INSERT INTO machines_apart VALUES ('"+machineNo(1).uuid+"', '"+machineNo(8).uuid+"')")
 }
 
-// lookAt returns a machine's lifecycle state and the loaded machine.
-func lookAt(t testing.TB, s *Fleet, uuid string) (st lifecycle.State, m *store.Machine) {
+// loadMachine returns a machine's lifecycle state and the loaded machine.
+func loadMachine(t testing.TB, s *Fleet, uuid string) (st lifecycle.State, m *store.Machine) {
 	t.Helper()
 	if err := s.Snapshot(t.Context(), "looking", func(r *db.ReadTx) (err error) {
 		m, err = store.FindMachine(r, uuid)
@@ -249,9 +249,9 @@ func lookAt(t testing.TB, s *Fleet, uuid string) (st lifecycle.State, m *store.M
 	return m.State(), m
 }
 
-// rowsSay checks that the stored machine equals the result of applying events to
+// wantLifecycleState checks that the stored machine equals the result of applying events to
 // before.
-func rowsSay(t testing.TB, s *Fleet, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
+func wantLifecycleState(t testing.TB, s *Fleet, before lifecycle.State, uuid string, f lifecycle.Facts, events ...api.Event) {
 	t.Helper()
 	want := before
 	for _, e := range events {
@@ -260,7 +260,7 @@ func rowsSay(t testing.TB, s *Fleet, before lifecycle.State, uuid string, f life
 			t.Fatalf("%s: %v", e, err)
 		}
 	}
-	have, _ := lookAt(t, s, uuid)
+	have, _ := loadMachine(t, s, uuid)
 	// The lifecycle rules do not determine which disks a plan names.
 	for _, st := range []*lifecycle.State{&want, &have} {
 		for i := range st.Disks {
@@ -270,33 +270,33 @@ func rowsSay(t testing.TB, s *Fleet, before lifecycle.State, uuid string, f life
 	if diff := cmp.Diff(want, have); diff != "" {
 		t.Errorf("after %v (-want +stored):\n%s", events, diff)
 	}
-	healthy(t, s)
+	checkStore(t, s)
 }
 
-var nothing = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
+var noBlockers = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
 
-// member sets up a machine and brings its node into service.
-func member(t testing.TB, s *Fleet, b box, now time.Time) kept {
+// setUpNode sets up a machine and brings its node into service.
+func setUpNode(t testing.TB, s *Fleet, b testMachine, now time.Time) capturedSecrets {
 	t.Helper()
-	awaiting(t, s, b, now)
-	k := install(t, s, b, now)
+	announceAndSurvey(t, s, b, now)
+	k := completeSetup(t, s, b, now)
 	c := must[api.Caller](t)(s.Authenticate(t.Context(), now, k.APIKey, ""))
 	must[api.Registration](t)(s.Refresh(t.Context(), now, c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
-	if _, m := lookAt(t, s, b.uuid); m.Node.State != api.NodeInService {
+	if _, m := loadMachine(t, s, b.uuid); m.Node.State != api.NodeInService {
 		t.Fatalf("node: %+v", m.Node)
 	}
 	return k
 }
 
-func (s *Fleet) mustTick(t testing.TB, now time.Time) {
+func (s *Fleet) mustExpire(t testing.TB, now time.Time) {
 	t.Helper()
 	if _, err := s.Expire(t.Context(), now); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// place inserts a placement row directly, without a blueprint.
-func place(t testing.TB, s *Fleet, node, id, kind, state string) {
+// insertPlacement inserts a placement row directly, without a blueprint.
+func insertPlacement(t testing.TB, s *Fleet, node, id, kind, state string) {
 	t.Helper()
-	meddle(t, s, fmt.Sprintf("INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('%s', '%s', '', 'web', '%s', '%s', 1, 1)", id, node, kind, state))
+	execSQL(t, s, fmt.Sprintf("INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('%s', '%s', '', 'web', '%s', '%s', 1, 1)", id, node, kind, state))
 }

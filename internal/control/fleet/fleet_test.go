@@ -21,18 +21,18 @@ import (
 )
 
 var (
-	start  = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
-	master = bytes.Repeat([]byte{7}, 32)
-	ada    = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
+	startTime = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	masterKey = bytes.Repeat([]byte{7}, 32)
+	ada       = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
 )
 
 // slow reports whether the slow suite is running. Otherwise, tests with many cases that
 // behave the same on both engines run only a sample on PostgreSQL.
 var slow = os.Getenv("MUSTER_SLOW") != ""
 
-// engines runs a test on both database engines and, in the soak test, on in-memory
+// forEachEngine runs a test on both database engines and, in the soak test, on in-memory
 // SQLite too.
-func engines(t *testing.T, f func(t *testing.T, s *Fleet)) {
+func forEachEngine(t *testing.T, f func(t *testing.T, s *Fleet)) {
 	type engine struct {
 		name string
 		url  func(testing.TB) string
@@ -44,7 +44,7 @@ func engines(t *testing.T, f func(t *testing.T, s *Fleet)) {
 	for _, e := range all {
 		t.Run(e.name, func(t *testing.T) {
 			t.Parallel()
-			f(t, open(t, e.url(t)))
+			f(t, openFleet(t, e.url(t)))
 		})
 	}
 }
@@ -72,7 +72,7 @@ var migratedSQLite = sync.OnceValue(func() []byte {
 	}
 	defer os.RemoveAll(dir)
 	file := filepath.Join(dir, "muster.db")
-	s, err := Open(context.Background(), store.Options{URL: file, MasterKey: master})
+	s, err := Open(context.Background(), store.Options{URL: file, MasterKey: masterKey})
 	if err == nil {
 		err = s.Close() // checkpoints the WAL into the file
 	}
@@ -83,9 +83,9 @@ var migratedSQLite = sync.OnceValue(func() []byte {
 	return text
 })
 
-func open(t testing.TB, url string) *Fleet {
+func openFleet(t testing.TB, url string) *Fleet {
 	t.Helper()
-	s, err := Open(context.Background(), store.Options{URL: url, MasterKey: master, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	s, err := Open(context.Background(), store.Options{URL: url, MasterKey: masterKey, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,11 +93,11 @@ func open(t testing.TB, url string) *Fleet {
 	return s
 }
 
-// behind opens a direct connection to the store's database.
-func behind(t testing.TB, s *Fleet) *sql.DB {
+// rawDB opens a direct connection to the store's database.
+func rawDB(t testing.TB, s *Fleet) *sql.DB {
 	t.Helper()
 	if s.Shared() {
-		return startCluster().behind(must[*pgx.ConnConfig](t)(pgx.ParseConfig(s.DataSource())).Database)
+		return startCluster().rawDB(must[*pgx.ConnConfig](t)(pgx.ParseConfig(s.DataSource())).Database)
 	}
 	name := s.DataSource() + "?"
 	if strings.Contains(s.DataSource(), "?") {
@@ -111,9 +111,9 @@ func behind(t testing.TB, s *Fleet) *sql.DB {
 	return db
 }
 
-func meddle(t testing.TB, s *Fleet, text string) {
+func execSQL(t testing.TB, s *Fleet, text string) {
 	t.Helper()
-	if _, err := behind(t, s).Exec(text); err != nil {
+	if _, err := rawDB(t, s).Exec(text); err != nil {
 		t.Fatal(err)
 	}
 }

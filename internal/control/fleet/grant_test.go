@@ -15,36 +15,36 @@ var appProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreS
 // A grant is created once, retried with backoff, delivered when live, and revoked when
 // its node loses access.
 func TestGrants(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		member(t, s, boxNo(1), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		for _, bad := range []api.AddProviderRequest{
 			{Name: "App", Kind: api.ProviderPostgreSQL, URL: appProvider.URL}, {Name: "app", Kind: "mysql", URL: appProvider.URL},
 			{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://db1/app"}, {Name: "app", Kind: api.ProviderPostgreSQL, URL: "http://a:b@c/d"},
 		} {
-			_, err := s.AddProvider(ctx, start, ada, bad)
+			_, err := s.AddProvider(ctx, startTime, ada, bad)
 			wantCode(t, err, api.CodeInvalid)
 		}
-		_, err := s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
+		_, err := s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeNotFound)
-		if p := must[api.Provider](t)(s.AddProvider(ctx, start, ada, appProvider)); p.Address != "db1:6432/app" {
+		if p := must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider)); p.Address != "db1:6432/app" {
 			t.Errorf("%+v", p)
 		}
-		_, err = s.AddProvider(ctx, start, ada, appProvider)
+		_, err = s.AddProvider(ctx, startTime, ada, appProvider)
 		wantCode(t, err, api.CodeConflict)
 
-		g := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
-		again := must[api.Grant](t)(s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		g := must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		again := must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		if again.Name != g.Name || g.State != api.GrantPending {
 			t.Errorf("%+v, then %+v", g, again)
 		}
-		_, err = s.GrantNode(ctx, start, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "ro"})
+		_, err = s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "ro"})
 		wantCode(t, err, api.CodeConflict)
-		wantCode(t, s.RemoveProvider(ctx, start, ada, "app"), api.CodeConflict)
+		wantCode(t, s.RemoveProvider(ctx, startTime, ada, "app"), api.CodeConflict)
 
-		now := start
+		now := startTime
 		for i, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second, 8 * time.Second} {
 			if pause > 0 {
 				if due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now.Add(pause-time.Microsecond))); len(due) != 0 {
@@ -56,7 +56,7 @@ func TestGrants(t *testing.T) {
 			if len(due) != 1 || due[0].URL != appProvider.URL || len(due[0].Password) != 39 || due[0].Attempts != i {
 				t.Fatalf("attempt %d: %+v", i, due)
 			}
-			if err := s.GrantDone(ctx, now, due[0], errors.New("no route to host")); err != nil {
+			if err := s.RecordGrantResult(ctx, now, due[0], errors.New("no route to host")); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -67,7 +67,7 @@ func TestGrants(t *testing.T) {
 		now = now.Add(time.Hour)
 		due := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
 		for range 2 { // another replica reports the same result
-			if err := s.GrantDone(ctx, now, due[0], nil); err != nil {
+			if err := s.RecordGrantResult(ctx, now, due[0], nil); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -76,14 +76,14 @@ func TestGrants(t *testing.T) {
 		}
 
 		// Revoking the node's key revokes the grant.
-		if _, err := s.RaiseRegistration(ctx, now, ada, boxNo(1).uuid, lifecycle.Disable); err != nil {
+		if _, err := s.TransitionRegistration(ctx, now, ada, machineNo(1).uuid, lifecycle.Disable); err != nil {
 			t.Fatal(err)
 		}
 		due = must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, now))
 		if len(due) != 1 || due[0].State != api.GrantRevoking || due[0].Name != g.Name {
 			t.Fatalf("%+v", due)
 		}
-		if err := s.GrantDone(ctx, now, due[0], nil); err != nil {
+		if err := s.RecordGrantResult(ctx, now, due[0], nil); err != nil {
 			t.Fatal(err)
 		}
 		all = must[[]api.Grant](t)(s.NodeGrants(ctx, node))
@@ -99,6 +99,6 @@ func TestGrants(t *testing.T) {
 		if err := s.RemoveProvider(ctx, now, ada, "app"); err != nil {
 			t.Error(err)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

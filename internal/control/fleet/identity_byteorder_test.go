@@ -12,42 +12,42 @@ import (
 // Both byte orders of a UUID identify the same machine in enrollment, refreshes and
 // lookups.
 func TestBothByteOrdersAreOneMachine(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, asks := boxNo(1), boxNo(2)
-		k := member(t, s, b, start)
-		must[api.RegisterReply](t)(s.Register(ctx, start, nobody, asks.request()))
-		turned := func(b box) box { b.uuid = api.SwapUUID(b.uuid); return b }
+		setUpSite(t, s)
+		b, asks := machineNo(1), machineNo(2)
+		k := setUpNode(t, s, b, startTime)
+		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, asks.registerRequest()))
+		swapped := func(b testMachine) testMachine { b.uuid = api.SwapUUID(b.uuid); return b }
 		// Register and announce.
-		if r := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, turned(asks).request())); r.ServerUUID != asks.uuid || r.State != api.Pending {
+		if r := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, swapped(asks).registerRequest())); r.ServerUUID != asks.uuid || r.State != api.Pending {
 			t.Errorf("registered again as %+v", r)
 		}
-		if a := must[api.Announced](t)(s.Announce(ctx, start, booterCaller, turned(b).announcement("s2"))); a.State != api.Approved {
+		if a := must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, swapped(b).announcement("s2"))); a.State != api.Approved {
 			t.Errorf("announced as %+v", a)
 		}
 		// Refresh.
-		c := must[api.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
-		if r := must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: turned(b).sysinfo()})); r.ServerUUID != b.uuid {
+		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
+		if r := must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: swapped(b).sysinfo()})); r.ServerUUID != b.uuid {
 			t.Errorf("refreshed as %s", r.ServerUUID)
 		}
 		// Lookups, tickets, logs and root passwords.
-		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, turned(b).uuid, api.RootPassword{Password: "a root password"}))
-		if r := must[api.Registration](t)(s.Registration(ctx, turned(b).uuid)); r.ServerUUID != b.uuid || r.RootPassword == nil || len(r.Sysinfo) == 0 {
+		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, swapped(b).uuid, api.RootPassword{Password: "a root password"}))
+		if r := must[api.Registration](t)(s.Registration(ctx, swapped(b).uuid)); r.ServerUUID != b.uuid || r.RootPassword == nil || len(r.Sysinfo) == 0 {
 			t.Errorf("looked up: %+v", r)
 		}
-		own := must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, turned(b).uuid, api.TicketConsole))
-		if own.ServerUUID != b.uuid || string(own.Key) != string(must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, b.uuid, api.TicketConsole)).Key) {
+		own := must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, swapped(b).uuid, api.TicketConsole))
+		if own.ServerUUID != b.uuid || string(own.Key) != string(must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketConsole)).Key) {
 			t.Errorf("ticket key of %s", own.ServerUUID)
 		}
-		if l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: turned(b).uuid})); l.ServerUUID != b.uuid {
+		if l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: swapped(b).uuid})); l.ServerUUID != b.uuid {
 			t.Errorf("the install log of %s", l.ServerUUID)
 		}
 		// Operator actions.
-		if r := must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, turned(b).uuid, lifecycle.Disable)); r.ServerUUID != b.uuid || r.State != api.Disabled {
+		if r := must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, swapped(b).uuid, lifecycle.Disable)); r.ServerUUID != b.uuid || r.State != api.Disabled {
 			t.Errorf("disabled: %+v", r)
 		}
-		if err := s.DeleteRegistration(ctx, start, ada, turned(asks).uuid); err != nil {
+		if err := s.DeleteRegistration(ctx, startTime, ada, swapped(asks).uuid); err != nil {
 			t.Error(err)
 		}
 		rs := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{}))
@@ -55,10 +55,10 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 			t.Errorf("%+v", rs)
 		}
 		for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{})) {
-			if strings.HasSuffix(e.Subject, turned(b).uuid) || strings.HasSuffix(e.Subject, turned(asks).uuid) {
+			if strings.HasSuffix(e.Subject, swapped(b).uuid) || strings.HasSuffix(e.Subject, swapped(asks).uuid) {
 				t.Errorf("entry %d is about %s", e.Seq, e.Subject)
 			}
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

@@ -11,51 +11,51 @@ import (
 
 // A machine with another's UUID is held as a conflict, which is the only change to the
 // registered machine. Separating it assigns a new UUID.
-func TestTwoMachinesWithOneUUIDStayApart(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestDuplicateUUIDIsSeparated(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		a, b := boxNo(1), boxNo(2)
+		setUpSite(t, s)
+		a, b := machineNo(1), machineNo(2)
 		b.uuid = a.uuid
-		awaiting(t, s, a, start)
-		was := must[api.Registration](t)(s.Registration(ctx, a.uuid))
-		must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
-		_, err := s.Announce(ctx, start, booterCaller, b.announcement("s2"))
+		announceAndSurvey(t, s, a, startTime)
+		prev := must[api.Registration](t)(s.Registration(ctx, a.uuid))
+		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
+		_, err := s.Announce(ctx, startTime, booterCaller, b.announcement("s2"))
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "separate") {
 			t.Errorf("the error names no resolution: %v", err)
 		}
 		now := must[api.Registration](t)(s.Registration(ctx, api.SwapUUID(a.uuid)))
-		if now.State != was.State || now.Serial != was.Serial || len(now.MACs) != len(was.MACs) || len(now.Conflicts) != 1 {
+		if now.State != prev.State || now.Serial != prev.Serial || len(now.MACs) != len(prev.MACs) || len(now.Conflicts) != 1 {
 			t.Errorf("the registered machine changed to %+v", now)
 		}
 		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != a.uuid || ms[0].ServerUUID != "" {
 			t.Fatalf("%+v", ms)
 		}
-		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, lifecycle.Separate))
+		must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, ms[0].ID, lifecycle.Separate))
 		own := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)).AssignedUUID
 		if own == "" || api.SameUUID(own, a.uuid) {
 			t.Fatalf("assigned UUID %q", own)
 		}
 		b.uuid = own
-		must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s3")))
-		healthy(t, s)
+		must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, b.announcement("s3")))
+		checkStore(t, s)
 	})
 }
 
 // Two boards with a vendor's default UUID get distinct, stable UUIDs.
 func TestDefaultUUIDsAreReplaced(t *testing.T) {
 	const shared = "03000200-0400-0500-0006-000700080009"
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
+		setUpSite(t, s)
 		seen := map[string]bool{}
 		for i := range 2 {
-			b := boxNo(i)
+			b := machineNo(i)
 			see := func(v api.Sighting) api.BootRecord {
 				v.MAC, v.UUID = b.mac, shared
-				return must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{v}))[0]
+				return must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{v}))[0]
 			}
 			if r := see(api.Sighting{}); !r.AwaitsUUID || r.AssignedUUID != "" {
 				t.Fatalf("%+v", r)
@@ -69,42 +69,42 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 				t.Errorf("the assigned UUID changed from %s to %s", r.AssignedUUID, again.AssignedUUID)
 			}
 			b.uuid = shared
-			_, err := s.Announce(ctx, start, booterCaller, b.announcement("s1"))
+			_, err := s.Announce(ctx, startTime, booterCaller, b.announcement("s1"))
 			wantCode(t, err, api.CodeConflict)
 			b.uuid = r.AssignedUUID
-			must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s2")))
+			must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, b.announcement("s2")))
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // Unannounced NICs expire and free their addresses. A NIC whose machine announced
 // itself is kept.
-func TestNoiseExpires(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestUnannouncedNICsExpire(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		awaiting(t, s, boxNo(1), start)
+		setUpSite(t, s)
+		announceAndSurvey(t, s, machineNo(1), startTime)
 		for i := range 20 {
-			must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: boxNo(100 + i).mac}}))
+			must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(100 + i).mac}}))
 		}
-		done, err := s.Expire(ctx, start.Add(lifecycle.UnannouncedDeadline-time.Second))
-		if err != nil || done.Cards != 0 {
+		done, err := s.Expire(ctx, startTime.Add(lifecycle.UnannouncedDeadline-time.Second))
+		if err != nil || done.NICs != 0 {
 			t.Fatal(done, err)
 		}
-		done, err = s.Expire(ctx, start.Add(lifecycle.UnannouncedDeadline))
-		if err != nil || done.Cards != 20 {
+		done, err = s.Expire(ctx, startTime.Add(lifecycle.UnannouncedDeadline))
+		if err != nil || done.NICs != 20 {
 			t.Fatal(done, err)
 		}
 		u := must[[]api.NetworkUsage](t)(s.NetworkUsage(ctx))[0]
 		if u.Used != 1 || u.Unannounced != 0 {
 			t.Errorf("%+v", u)
 		}
-		healthy(t, s)
-		done, err = s.Expire(ctx, start.Add(lifecycle.UnapprovedDeadline))
-		if err != nil || done.Lapsed != 1 {
+		checkStore(t, s)
+		done, err = s.Expire(ctx, startTime.Add(lifecycle.UnapprovedDeadline))
+		if err != nil || done.Unapproved != 1 {
 			t.Fatal(done, err)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

@@ -16,8 +16,8 @@ var tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_re
 	"machines", "machines_apart", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_orders", "node_reports",
 	"nodes", "operators", "placements", "providers", "registrations", "root_passwords", "secrets", "secret_uses", "sysinfos", "ticket_keys", "tokens", "tombstones", "windows"}
 
-// dump returns the contents of the database as text.
-func dump(t testing.TB, db *sql.DB) string {
+// dumpDB returns the contents of the database as text.
+func dumpDB(t testing.TB, db *sql.DB) string {
 	t.Helper()
 	if _, pg := db.Driver().(*stdlib.Driver); pg {
 		return dumpPostgres(t, db)
@@ -70,8 +70,8 @@ func dumpPostgres(t testing.TB, db *sql.DB) (all string) {
 	return all
 }
 
-// promises maps each invariant violation to a query that finds it.
-var promises = map[string]string{
+// invariants maps each invariant violation to a query that finds it.
+var invariants = map[string]string{
 	"an agent key without its registration, or with a revoked credential": `
 SELECT k.id FROM api_keys k LEFT JOIN registrations r ON r.server_uuid = k.server_uuid AND r.key_id = k.id AND r.credential = 'live'
 WHERE k.scope = 'agent' AND r.server_uuid IS NULL`,
@@ -155,28 +155,28 @@ SELECT m.machine_id FROM machines m LEFT JOIN evidence e ON e.machine_id = m.mac
 SELECT CAST(h.seq AS text) FROM audit_head h WHERE h.seq <> (SELECT count(*) FROM audit)`,
 }
 
-func keepsPromises(t testing.TB, db *sql.DB) {
+func checkInvariants(t testing.TB, db *sql.DB) {
 	t.Helper()
-	for what, q := range promises {
+	for name, q := range invariants {
 		var key string
 		switch err := db.QueryRow(q).Scan(&key); err {
 		case sql.ErrNoRows:
 		case nil:
-			t.Fatalf("%s: %s", what, key)
+			t.Fatalf("%s: %s", name, key)
 		default:
-			t.Fatalf("%s: %v", what, err)
+			t.Fatalf("%s: %v", name, err)
 		}
 	}
 }
 
-// healthy checks the invariants that must always hold.
-func healthy(t testing.TB, s *Fleet) {
+// checkStore checks the invariants that must always hold.
+func checkStore(t testing.TB, s *Fleet) {
 	t.Helper()
-	intact(t, s)
-	historiesAgree(t, s)
+	checkIntegrity(t, s)
+	checkHistories(t, s)
 }
 
-func intact(t testing.TB, s *Fleet) {
+func checkIntegrity(t testing.TB, s *Fleet) {
 	t.Helper()
 	v, err := s.VerifyAudit(context.Background())
 	if err != nil {
@@ -185,5 +185,5 @@ func intact(t testing.TB, s *Fleet) {
 	if !v.OK {
 		t.Fatalf("the audit chain is broken: %+v", v)
 	}
-	keepsPromises(t, s.ReadPool())
+	checkInvariants(t, s.ReadPool())
 }

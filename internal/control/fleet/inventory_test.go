@@ -12,60 +12,60 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// plug returns an agent's hardware report with the given disks.
-func plug(b box, ds ...api.HardwareDisk) api.Hardware {
+// hardwareWith returns an agent's hardware report with the given disks.
+func hardwareWith(b testMachine, ds ...api.HardwareDisk) api.Hardware {
 	return api.Hardware{Vendor: "QEMU", Product: "Standard PC", Serial: b.serial, MemoryMiB: 2048, Disks: ds}
 }
 
-func inSlot(slot, serial string, contents ...api.Content) api.HardwareDisk {
+func diskInSlot(slot, serial string, contents ...api.Content) api.HardwareDisk {
 	return api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + slot, Serial: serial, Size: 10 << 30, Contents: contents}, Slot: slot, Firmware: "1.0"}
 }
 
-// own returns the pool disks that a machine was set up with.
-func own(b box) []api.HardwareDisk {
+// poolDisks returns the pool disks that a machine was set up with.
+func poolDisks(b testMachine) []api.HardwareDisk {
 	var all []api.HardwareDisk
 	for _, d := range b.disks() {
-		all = append(all, inSlot(strings.TrimPrefix(d.Path, "/dev/"), d.Serial, api.Content{Kind: "zpool", Name: "zones"}))
+		all = append(all, diskInSlot(strings.TrimPrefix(d.Path, "/dev/"), d.Serial, api.Content{Kind: "zpool", Name: "zones"}))
 	}
 	return all
 }
 
-// rig is a fixture of two nodes whose agents report hardware.
-type rig struct {
+// diskFixture is a fixture of two nodes whose agents report hardware.
+type diskFixture struct {
 	t     *testing.T
 	s     *Fleet
 	now   time.Time
 	nodes [2]string
 }
 
-func newRig(t *testing.T, s *Fleet) *rig {
-	g := &rig{t: t, s: s, now: start}
-	site(t, s)
+func newDiskFixture(t *testing.T, s *Fleet) *diskFixture {
+	g := &diskFixture{t: t, s: s, now: startTime}
+	setUpSite(t, s)
 	for i := range g.nodes {
-		member(t, s, boxNo(i+1), start)
-		g.nodes[i] = must[api.Registration](t)(s.Registration(t.Context(), boxNo(i+1).uuid)).NodeID
+		setUpNode(t, s, machineNo(i+1), startTime)
+		g.nodes[i] = must[api.Registration](t)(s.Registration(t.Context(), machineNo(i+1).uuid)).NodeID
 	}
 	return g
 }
 
-// says advances the clock by a minute and reports a node's disks, twice.
-func (g *rig) says(i int, ds ...api.HardwareDisk) {
+// reportDisks advances the clock by a minute and reports a node's disks, twice.
+func (g *diskFixture) reportDisks(i int, ds ...api.HardwareDisk) {
 	g.t.Helper()
 	g.now = g.now.Add(time.Minute)
 	for range 2 {
-		if err := g.s.KeepHardware(g.t.Context(), g.now, api.Caller{NodeID: g.nodes[i]}, plug(boxNo(i+1), append(own(boxNo(i+1)), ds...)...)); err != nil {
+		if err := g.s.SaveHardware(g.t.Context(), g.now, api.Caller{NodeID: g.nodes[i]}, hardwareWith(machineNo(i+1), append(poolDisks(machineNo(i+1)), ds...)...)); err != nil {
 			g.t.Fatal(err)
 		}
 	}
 }
 
-func (g *rig) adopt(i int, disk string) (api.AdoptedDisk, error) {
+func (g *diskFixture) adopt(i int, disk string) (api.AdoptedDisk, error) {
 	g.now = g.now.Add(time.Second)
 	return g.s.AdoptDisk(g.t.Context(), g.now, ada, g.nodes[i], api.AdoptDiskRequest{Disk: disk})
 }
 
-// held returns the node's newest disk with a serial number.
-func (g *rig) held(i int, serial string) (d api.NodeDisk) {
+// diskBySerial returns the node's newest disk with a serial number.
+func (g *diskFixture) diskBySerial(i int, serial string) (d api.NodeDisk) {
 	g.t.Helper()
 	for _, k := range must[api.NodeDetail](g.t)(g.s.Node(g.t.Context(), g.nodes[i])).Disks {
 		if k.Disk.Serial == serial {
@@ -75,7 +75,7 @@ func (g *rig) held(i int, serial string) (d api.NodeDisk) {
 	return d
 }
 
-func (g *rig) unadopted() (words []string) {
+func (g *diskFixture) unadopted() (words []string) {
 	g.t.Helper()
 	for _, u := range must[[]api.UnadoptedDisk](g.t)(g.s.UnadoptedDisks(g.t.Context())) {
 		word := u.Disk.Serial
@@ -90,7 +90,7 @@ func (g *rig) unadopted() (words []string) {
 	return words
 }
 
-func (g *rig) events(id string) (actions []string) {
+func (g *diskFixture) events(id string) (actions []string) {
 	g.t.Helper()
 	for _, e := range must[[]api.AuditEntry](g.t)(g.s.Audit(g.t.Context(), api.AuditFilter{Subject: "disk/" + id})) {
 		actions = append(actions, e.Action)
@@ -99,23 +99,23 @@ func (g *rig) events(id string) (actions []string) {
 }
 
 // decommission expunges a disk and simulates the agent's confirmation.
-func (g *rig) decommission(id string) {
+func (g *diskFixture) decommission(id string) {
 	g.t.Helper()
-	must[api.NodeDisk](g.t)(g.s.RaiseDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
-	meddle(g.t, g.s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
+	must[api.NodeDisk](g.t)(g.s.TransitionDisk(g.t.Context(), g.now, ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
+	execSQL(g.t, g.s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
 }
 
 func TestCollections(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		awaiting(t, s, boxNo(1), start)
+		setUpSite(t, s)
+		announceAndSurvey(t, s, machineNo(1), startTime)
 		before := must[[]api.UnadoptedMachine](t)(s.UnadoptedMachines(ctx))
-		if len(before) != 1 || before[0].Serial != boxNo(1).serial || before[0].Part != "Standard PC" || before[0].State != "awaiting_setup" {
+		if len(before) != 1 || before[0].Serial != machineNo(1).serial || before[0].Part != "Standard PC" || before[0].State != "awaiting_setup" {
 			t.Errorf("unadopted: %+v", before)
 		}
-		b := boxNo(2)
-		member(t, s, b, start)
+		b := machineNo(2)
+		setUpNode(t, s, b, startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
 		if all := must[[]api.UnadoptedMachine](t)(s.UnadoptedMachines(ctx)); len(all) != 1 {
 			t.Errorf("unadopted: %+v", all)
@@ -128,18 +128,18 @@ func TestCollections(t *testing.T) {
 		by := api.Caller{NodeID: node}
 		kept := int64(len(all))
 		for i := range int64(3) {
-			h := plug(b, own(b)...)
+			h := hardwareWith(b, poolDisks(b)...)
 			h.MemoryMiB = 2048 << i
 			h.ForeignScanned, h.Foreign = true, []api.ForeignName{{Kind: "container", Name: "db"}}
 			for range 2 {
-				if err := s.KeepHardware(ctx, start.Add(time.Duration(i)*time.Hour), by, h); err != nil {
+				if err := s.SaveHardware(ctx, startTime.Add(time.Duration(i)*time.Hour), by, h); err != nil {
 					t.Fatal(err)
 				}
 			}
 		}
 		// A refresh is less detailed than the agent's report, and adds no collection.
 		c := must[api.Collection](t)(s.NodeInventory(ctx, node, 0))
-		if c.Number != kept+3 || c.NodeID != node || c.Hardware.MemoryMiB != 8192 || !c.CollectedAt.Equal(start.Add(2*time.Hour)) || len(c.Warnings) != 0 {
+		if c.Number != kept+3 || c.NodeID != node || c.Hardware.MemoryMiB != 8192 || !c.CollectedAt.Equal(startTime.Add(2*time.Hour)) || len(c.Warnings) != 0 {
 			t.Errorf("newest: %+v", c)
 		}
 		if d := must[api.HardwareDiff](t)(s.DiffInventory(ctx, node, 0, 0)); d.From.Number != kept+2 || len(d.Changes) != 1 || d.Changes[0].Part != "memory" {
@@ -154,18 +154,18 @@ func TestCollections(t *testing.T) {
 		wantCode(t, err, api.CodeNotFound)
 
 		// Foreign workloads reflect the last complete scan.
-		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 || f[0].Name != "db" || !f[0].FirstSeen.Equal(start) {
+		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 || f[0].Name != "db" || !f[0].FirstSeen.Equal(startTime) {
 			t.Errorf("foreign: %+v", f)
 		}
-		h := plug(b, own(b)...)
-		if err := s.KeepHardware(ctx, start, by, h); err != nil { // no scan was made
+		h := hardwareWith(b, poolDisks(b)...)
+		if err := s.SaveHardware(ctx, startTime, by, h); err != nil { // no scan was made
 			t.Fatal(err)
 		}
 		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 1 {
 			t.Errorf("foreign: %+v", f)
 		}
 		h.ForeignScanned = true
-		if err := s.KeepHardware(ctx, start, by, h); err != nil {
+		if err := s.SaveHardware(ctx, startTime, by, h); err != nil {
 			t.Fatal(err)
 		}
 		if f := must[api.NodeDetail](t)(s.Node(ctx, node)).Foreign; len(f) != 0 {
@@ -175,30 +175,30 @@ func TestCollections(t *testing.T) {
 		// Only the newest collections are retained.
 		for i := range int64(store.MaxCollections + 2) {
 			h.MemoryMiB = 100 + i
-			if err := s.KeepHardware(ctx, start, by, h); err != nil {
+			if err := s.SaveHardware(ctx, startTime, by, h); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if all := must[[]api.Collection](t)(s.NodeInventories(ctx, node)); len(all) != store.MaxCollections {
 			t.Errorf("%d collections retained", len(all))
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // An unapproved machine has few collections, and none once it is deleted.
-func TestCollectionsOfStrangers(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestCollectionsOfUnapprovedMachines(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		awaiting(t, s, boxNo(1), start)
+		setUpSite(t, s)
+		announceAndSurvey(t, s, machineNo(1), startTime)
 		for i := range store.MaxUnadoptedCollections + 3 {
-			a := boxNo(1).announcement("s1")
+			a := machineNo(1).announcement("s1")
 			a.Sysinfo = []byte(strings.Replace(string(a.Sysinfo), `"2048"`, `"`+strings.Repeat("9", i+1)+`"`, 1))
-			must[api.Announced](t)(s.Announce(ctx, start, booterCaller, a))
+			must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, a))
 		}
 		count := func(table string) (n int) {
-			if err := behind(t, s).QueryRow("SELECT count(*) FROM " + table).Scan(&n); err != nil {
+			if err := rawDB(t, s).QueryRow("SELECT count(*) FROM " + table).Scan(&n); err != nil {
 				t.Fatal(err)
 			}
 			return n
@@ -209,7 +209,7 @@ func TestCollectionsOfStrangers(t *testing.T) {
 		if count("disk_places") == 0 {
 			t.Error("no disk locations were recorded")
 		}
-		if err := s.DeleteRegistration(ctx, start, ada, boxNo(1).uuid); err != nil {
+		if err := s.DeleteRegistration(ctx, startTime, ada, machineNo(1).uuid); err != nil {
 			t.Fatal(err)
 		}
 		if n, m := count("collections"), count("disk_places"); n+m != 0 {
@@ -220,13 +220,13 @@ func TestCollectionsOfStrangers(t *testing.T) {
 
 // An adopted disk is marked missing when it is pulled and unmarked when it returns. Its
 // policy and state do not change.
-func TestReplug(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		g := newRig(t, s)
+func TestDiskMissingAndReinserted(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g := newDiskFixture(t, s)
 		if _, err := g.adopt(0, "X1"); !api.IsCode(err, api.CodeConflict) {
 			t.Fatalf("before the agent reported its disks: %v", err)
 		}
-		g.says(0, inSlot("sdx", "X1"))
+		g.reportDisks(0, diskInSlot("sdx", "X1"))
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1"}) {
 			t.Errorf("unadopted: %q", got)
 		}
@@ -240,57 +240,57 @@ func TestReplug(t *testing.T) {
 		if again := must[api.AdoptedDisk](t)(g.adopt(0, "X1")); again.ID != first.ID {
 			t.Errorf("adopted twice: %+v", again)
 		}
-		if d := g.held(0, boxNo(1).serial+"-B"); !d.Member || d.MissingSince != nil {
+		if d := g.diskBySerial(0, machineNo(1).serial+"-B"); !d.Member || d.MissingSince != nil {
 			t.Errorf("pool member: %+v", d)
 		}
 		if got := g.unadopted(); len(got) != 0 {
 			t.Errorf("unadopted: %q", got)
 		}
 
-		g.says(0) // it was pulled
-		if d := g.held(0, "X1"); d.MissingSince == nil || !d.MissingSince.Equal(g.now) || d.Policy != first.Policy || d.State != first.State {
+		g.reportDisks(0) // it was pulled
+		if d := g.diskBySerial(0, "X1"); d.MissingSince == nil || !d.MissingSince.Equal(g.now) || d.Policy != first.Policy || d.State != first.State {
 			t.Errorf("pulled: %+v", d)
 		}
-		g.says(0, inSlot("sdq", "X1")) // put back in another slot
-		if d := g.held(0, "X1"); d.MissingSince != nil || d.ID != first.ID || d.Policy != first.Policy || d.State != first.State {
+		g.reportDisks(0, diskInSlot("sdq", "X1")) // put back in another slot
+		if d := g.diskBySerial(0, "X1"); d.MissingSince != nil || d.ID != first.ID || d.Policy != first.Policy || d.State != first.State {
 			t.Errorf("put back: %+v", d)
 		}
-		if got := g.events(first.ID); !slices.Equal(got, []string{"adopt_disk", nodes.ActionDiskMissing, nodes.ActionDiskBack}) {
+		if got := g.events(first.ID); !slices.Equal(got, []string{"adopt_disk", nodes.ActionDiskMissing, nodes.ActionDiskReturned}) {
 			t.Errorf("events: %q", got)
 		}
-		g.says(0, inSlot("sdz", "X1"))
+		g.reportDisks(0, diskInSlot("sdz", "X1"))
 		d := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[0], 0, 0))
 		if len(d.Changes) != 1 || d.Changes[0].Change != "moved" || d.Changes[0].From != "sdq" || d.Changes[0].To != "sdz" {
 			t.Errorf("the other slot: %+v", d.Changes)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // An operator can adopt an expunged disk again under a new ID. A disk that holds data
 // is always rejected.
 func TestReadoptDisk(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		g := newRig(t, s)
-		g.says(0, inSlot("sdx", "X1"))
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g := newDiskFixture(t, s)
+		g.reportDisks(0, diskInSlot("sdx", "X1"))
 		first := must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
-		must[api.NodeDisk](t)(s.RaiseDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
+		must[api.NodeDisk](t)(s.TransitionDisk(t.Context(), g.now, ada, first.ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: "X1", Reason: "reads fail"}))
 		if _, err := g.adopt(0, "X1"); !api.IsCode(err, api.CodeConflict) {
 			t.Errorf("before the agent released it: %v", err)
 		}
-		meddle(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+first.ID+"'")
-		g.says(0)
-		g.says(0, inSlot("sdx", "X1")) // reinserting it does not adopt it
+		execSQL(t, s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+first.ID+"'")
+		g.reportDisks(0)
+		g.reportDisks(0, diskInSlot("sdx", "X1")) // reinserting it does not adopt it
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1 again"}) {
 			t.Errorf("unadopted: %q", got)
 		}
-		g.says(0, inSlot("sdx", "X1", api.Content{Kind: "zpool", Name: "tank"}))
+		g.reportDisks(0, diskInSlot("sdx", "X1", api.Content{Kind: "zpool", Name: "tank"}))
 		_, err := g.adopt(0, "X1")
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "zpool tank") || !strings.Contains(err.Error(), "empty it first") {
 			t.Errorf("with an old pool: %v", err)
 		}
-		g.says(0, inSlot("sdx", "X1"))
+		g.reportDisks(0, diskInSlot("sdx", "X1"))
 		second := must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
 		if second.ID == first.ID || second.State != api.DiskInService {
 			t.Errorf("adopted again: %+v", second)
@@ -298,23 +298,23 @@ func TestReadoptDisk(t *testing.T) {
 		if d := must[api.NodeDetail](t)(s.Node(t.Context(), g.nodes[0])); len(d.Disks) != 4 {
 			t.Errorf("the decommissioned disk must stay listed: %+v", d.Disks)
 		}
-		g.says(0, inSlot("sdx", "X1"), api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdn", Size: 1}})
+		g.reportDisks(0, diskInSlot("sdx", "X1"), api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdn", Size: 1}})
 		if _, err := g.adopt(0, "/dev/sdn"); !api.IsCode(err, api.CodeConflict) {
 			t.Errorf("disk without an identity: %v", err)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // A disk that appears in another node cannot be in service on both.
 func TestDiskInAnotherNode(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		g := newRig(t, s)
-		g.says(0, inSlot("sdx", "X1"))
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g := newDiskFixture(t, s)
+		g.reportDisks(0, diskInSlot("sdx", "X1"))
 		first := must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
-		g.says(1)
-		g.says(0)
-		g.says(1, inSlot("sdy", "X1"))
+		g.reportDisks(1)
+		g.reportDisks(0)
+		g.reportDisks(1, diskInSlot("sdy", "X1"))
 		_, err := g.adopt(1, "X1")
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "disk "+first.Title()+":") {
@@ -323,75 +323,75 @@ func TestDiskInAnotherNode(t *testing.T) {
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1 refused"}) {
 			t.Errorf("unadopted: %q", got)
 		}
-		went := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[0], 0, 0))
-		if e := went.Changes[0].OtherLocation; went.Changes[0].Change != "removed" || e == nil || e.NodeID != g.nodes[1] || e.Until != nil || e.Slot != "sdy" {
-			t.Errorf("destination: %+v %+v", went.Changes, e)
+		removed := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[0], 0, 0))
+		if e := removed.Changes[0].OtherLocation; removed.Changes[0].Change != "removed" || e == nil || e.NodeID != g.nodes[1] || e.Until != nil || e.Slot != "sdy" {
+			t.Errorf("destination: %+v %+v", removed.Changes, e)
 		}
-		came := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[1], 0, 0))
-		if e := came.Changes[0].OtherLocation; came.Changes[0].Change != "added" || e == nil || e.NodeID != g.nodes[0] || e.Until == nil {
-			t.Errorf("origin: %+v %+v", came.Changes, e)
+		added := must[api.HardwareDiff](t)(s.DiffInventory(t.Context(), g.nodes[1], 0, 0))
+		if e := added.Changes[0].OtherLocation; added.Changes[0].Change != "added" || e == nil || e.NodeID != g.nodes[0] || e.Until == nil {
+			t.Errorf("origin: %+v %+v", added.Changes, e)
 		}
 		g.decommission(first.ID)
 		second := must[api.AdoptedDisk](t)(g.adopt(1, "X1"))
 		if second.NodeID != g.nodes[1] || second.ID == first.ID {
 			t.Errorf("%+v", second)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // Automatic adoption takes new, empty disks. It skips disks that were adopted before,
 // hold data, belong to another node or are removable.
 func TestAdoptByPolicy(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		g := newRig(t, s)
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g := newDiskFixture(t, s)
 		p := must[api.BootPolicy](t)(s.BootPolicy(t.Context()))
-		if p.AdoptDisks = "always"; second(s.SetBootPolicy(t.Context(), start, ada, p)) == nil {
+		if p.AdoptDisks = "always"; errorOf(s.SetBootPolicy(t.Context(), startTime, ada, p)) == nil {
 			t.Error("an invalid policy was accepted")
 		}
-		g.says(0, inSlot("sdx", "X1"))
-		if d := g.held(0, "X1"); d.ID != "" {
+		g.reportDisks(0, diskInSlot("sdx", "X1"))
+		if d := g.diskBySerial(0, "X1"); d.ID != "" {
 			t.Errorf("adopted without a request: %+v", d)
 		}
 		p.AdoptDisks = api.AdoptAuto
-		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, p))
-		stick := inSlot("sdu", "U1")
+		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, p))
+		stick := diskInSlot("sdu", "U1")
 		stick.Removable = true
-		g.says(0, inSlot("sdx", "X1"), inSlot("sdy", "Y1", api.Content{Kind: "ext4"}), stick)
-		x := g.held(0, "X1")
+		g.reportDisks(0, diskInSlot("sdx", "X1"), diskInSlot("sdy", "Y1", api.Content{Kind: "ext4"}), stick)
+		x := g.diskBySerial(0, "X1")
 		if x.State != api.DiskInService || x.Member {
 			t.Errorf("by policy: %+v", x)
 		}
 		if got := g.unadopted(); !slices.Equal(got, []string{"Y1 refused", "U1"}) {
 			t.Errorf("unadopted: %q", got)
 		}
-		g.says(1, inSlot("sdq", "X1"))
-		if d := g.held(1, "X1"); d.ID != "" {
+		g.reportDisks(1, diskInSlot("sdq", "X1"))
+		if d := g.diskBySerial(1, "X1"); d.ID != "" {
 			t.Errorf("a disk of another node: %+v", d)
 		}
 		// The data on an in-service disk is muster's own, so it does not block a
 		// repeated adoption.
-		g.says(0, inSlot("sdx", "X1", api.Content{Kind: "ext4"}))
+		g.reportDisks(0, diskInSlot("sdx", "X1", api.Content{Kind: "ext4"}))
 		if again := must[api.AdoptedDisk](t)(g.adopt(0, "X1")); again.ID != x.ID {
 			t.Errorf("adopted again: %+v", again)
 		}
 		g.decommission(x.ID)
-		g.says(0)
-		g.says(0, inSlot("sdx", "X1"))
-		if d := g.held(0, "X1"); d.ID != x.ID || d.State != api.DiskDecommissioned {
+		g.reportDisks(0)
+		g.reportDisks(0, diskInSlot("sdx", "X1"))
+		if d := g.diskBySerial(0, "X1"); d.ID != x.ID || d.State != api.DiskDecommissioned {
 			t.Errorf("previously adopted disk: %+v", d)
 		}
 		must[api.AdoptedDisk](t)(g.adopt(0, "X1"))
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 func TestFirmwareMinimums(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		g := newRig(t, s)
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g := newDiskFixture(t, s)
 		ctx := t.Context()
 		for range 2 {
-			m := must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, start, ada, api.FirmwareMinimum{Vendor: "ATA", Part: " Disk  9 ", Version: "1.1"}))
+			m := must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Vendor: "ATA", Part: " Disk  9 ", Version: "1.1"}))
 			if m.Part != "Disk 9" || m.SetBy != "operator:ada" {
 				t.Errorf("%+v", m)
 			}
@@ -399,24 +399,24 @@ func TestFirmwareMinimums(t *testing.T) {
 		if es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "firmware"})); len(es) != 1 {
 			t.Errorf("%+v", es)
 		}
-		old := inSlot("sdx", "X1")
+		old := diskInSlot("sdx", "X1")
 		old.Vendor, old.Model = "ATA", "disk 9"
-		g.says(0, old)
+		g.reportDisks(0, old)
 		if c := must[api.Collection](t)(s.NodeInventory(ctx, g.nodes[0], 0)); len(c.Warnings) != 1 || !strings.Contains(c.Warnings[0], "1.1 is the minimum") {
 			t.Errorf("%q", c.Warnings)
 		}
 		if d := must[api.AdoptedDisk](t)(g.adopt(0, "X1")); len(d.Warnings) != 1 {
 			t.Errorf("%+v", d)
 		}
-		if err := s.RemoveFirmwareMinimum(ctx, start, ada, "ATA", "Disk 9"); err != nil {
+		if err := s.RemoveFirmwareMinimum(ctx, startTime, ada, "ATA", "Disk 9"); err != nil {
 			t.Fatal(err)
 		}
-		wantCode(t, s.RemoveFirmwareMinimum(ctx, start, ada, "ATA", "Disk 9"), api.CodeNotFound)
+		wantCode(t, s.RemoveFirmwareMinimum(ctx, startTime, ada, "ATA", "Disk 9"), api.CodeNotFound)
 		if all := must[[]api.FirmwareMinimum](t)(s.FirmwareMinimums(ctx)); len(all) != 0 {
 			t.Errorf("%+v", all)
 		}
-		_, err := s.SetFirmwareMinimum(ctx, start, ada, api.FirmwareMinimum{Vendor: "ATA", Version: "1"})
+		_, err := s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Vendor: "ATA", Version: "1"})
 		wantCode(t, err, api.CodeInvalid)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

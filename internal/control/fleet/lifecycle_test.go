@@ -17,31 +17,31 @@ import (
 
 var (
 	booterCaller = api.Caller{KeyID: "booterkey001", Scope: api.ScopeBooter, Source: "192.0.2.2"}
-	nobody       = api.Caller{Source: "10.77.0.101"}
+	anonymous    = api.Caller{Source: "10.77.0.101"}
 	publicKey    = base64.StdEncoding.EncodeToString(make([]byte, 31)) // opaque to the store
 )
 
-// box is a simulated machine.
-type box struct{ uuid, mac, serial string }
+// testMachine is a simulated machine.
+type testMachine struct{ uuid, mac, serial string }
 
-func boxNo(n int) box {
-	return box{fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1), fmt.Sprintf("52:54:00:00:%02x:%02x", n>>8, n&255), fmt.Sprintf("SER%04d", n)}
+func machineNo(n int) testMachine {
+	return testMachine{fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1), fmt.Sprintf("52:54:00:00:%02x:%02x", n>>8, n&255), fmt.Sprintf("SER%04d", n)}
 }
 
-func (b box) sysinfo() json.RawMessage {
+func (b testMachine) sysinfo() json.RawMessage {
 	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Hostname":"","Manufacturer":"QEMU","Product":"Standard PC","Serial Number":%q,"MiB of Memory":"2048",
 "Boot Parameters":{"root_shadow":"$5$planted-shadow-hash"},"Network Interfaces":{"net0":{"MAC Address":%q,"ip4addr":"","Link Status":"up","NIC Names":["admin"]}}}`, b.uuid, b.serial, b.mac))
 }
 
-func (b box) announcement(session string) api.Announcement {
+func (b testMachine) announcement(session string) api.Announcement {
 	return api.Announcement{ServerUUID: b.uuid, MAC: b.mac, Session: session, Source: "10.77.0.101", PublicKey: publicKey, Booter: "b1", Sysinfo: b.sysinfo()}
 }
 
-func (b box) disks() []api.Disk {
+func (b testMachine) disks() []api.Disk {
 	return []api.Disk{{Path: "/dev/vdb", Serial: b.serial + "-B", Size: 10 << 30}, {Path: "/dev/vdc", Serial: b.serial + "-C", Size: 10 << 30}}
 }
 
-func (b box) plan(pi *api.ImageRef) api.SetupPlan {
+func (b testMachine) plan(pi *api.ImageRef) api.SetupPlan {
 	p := api.SetupPlan{ServerUUID: b.uuid, Serial: b.serial, Pool: api.ZFS, Layout: "mirror", Compression: "on", Hostname: "node-" + strings.ToLower(b.serial),
 		VDevs: []api.VDev{{Type: "mirror", Disks: b.disks()}}, Image: pi}
 	p.Digest = setup.PlanDigest(p)
@@ -57,18 +57,18 @@ func testPolicy() api.BootPolicy {
 
 func digestNo(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 
-// site adds an enrollment image and a boot policy that admits machines.
-func site(t testing.TB, s *Fleet) {
+// setUpSite adds an enrollment image and a boot policy that admits machines.
+func setUpSite(t testing.TB, s *Fleet) {
 	t.Helper()
-	must[api.Image](t)(s.AddImage(t.Context(), start, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
-	must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, testPolicy()))
+	must[api.Image](t)(s.AddImage(t.Context(), startTime, ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: digestNo(1)}))
+	must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, testPolicy()))
 }
 
-// awaiting brings a machine to awaiting_setup with its disks surveyed.
-func awaiting(t testing.TB, s *Fleet, b box, now time.Time) {
+// announceAndSurvey brings a machine to awaiting_setup with its disks surveyed.
+func announceAndSurvey(t testing.TB, s *Fleet, b testMachine, now time.Time) {
 	t.Helper()
 	ctx := t.Context()
-	rs := must[[]api.BootRecord](t)(s.Sight(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, At: now}}))
+	rs := must[[]api.BootRecord](t)(s.RecordSightings(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7, At: now}}))
 	if len(rs) != 1 || rs[0].State != api.Enrolling || rs[0].Address == "" {
 		t.Fatalf("sighted: %+v", rs)
 	}
@@ -81,40 +81,42 @@ func awaiting(t testing.TB, s *Fleet, b box, now time.Time) {
 	}
 }
 
-func approval(t testing.TB, s *Fleet, b box, now time.Time) registration.Approval {
+func newApproval(t testing.TB, s *Fleet, b testMachine, now time.Time) registration.Approval {
 	t.Helper()
-	return approvalOf(t.Context(), s, b, now)
+	return buildApproval(t.Context(), s, b, now)
 }
 
-// approvalOf builds an approval from the store's current state, ignoring errors.
-func approvalOf(ctx context.Context, s *Fleet, b box, now time.Time) registration.Approval {
+// buildApproval builds an approval from the store's current state, ignoring errors.
+func buildApproval(ctx context.Context, s *Fleet, b testMachine, now time.Time) registration.Approval {
 	r, _ := s.Registration(ctx, b.uuid)
 	p, _ := s.BootPolicy(ctx)
-	g, _ := s.SetupGround(ctx, b.uuid)
-	a := registration.Approval{Plan: b.plan(p.EnrollmentImage), Session: g.Session, Layout: true, Confirm: true, Deadline: now.Add(api.SetupDeadline)}
-	a.Seen = a.Plan.Digest
+	g, _ := s.SetupInputs(ctx, b.uuid)
+	a := registration.Approval{Plan: b.plan(p.EnrollmentImage), Session: g.Session, LayoutValid: true, Confirmed: true, Deadline: now.Add(api.SetupDeadline)}
+	a.ReviewedDigest = a.Plan.Digest
 	if r.SurveyedAt != nil {
-		a.Survey = *r.SurveyedAt
+		a.SurveyedAt = *r.SurveyedAt
 	}
 	return a
 }
 
-// kept captures the secrets of a setup bundle.
-type kept struct{ registration.Secrets }
+// capturedSecrets captures the secrets of a setup bundle.
+type capturedSecrets struct{ registration.Secrets }
 
-func (k *kept) seal(r api.Registration, key string, v registration.Secrets) (api.TakenBundle, error) {
+func (k *capturedSecrets) seal(r api.Registration, key string, v registration.Secrets) (api.TakenBundle, error) {
 	k.Secrets = v
 	return api.TakenBundle{Epoch: r.SetupEpoch, Script: setup.Script, Env: map[string]string{"MUSTER_SERVER_UUID": r.ServerUUID}}, nil
 }
 
-func (k *kept) proof(b box, epoch int64) string { return setup.Proof(k.ProofKey, b.uuid, epoch) }
+func (k *capturedSecrets) proof(b testMachine, epoch int64) string {
+	return setup.Proof(k.ProofKey, b.uuid, epoch)
+}
 
-// install runs a machine's setup, from awaiting_setup to approved.
-func install(t testing.TB, s *Fleet, b box, now time.Time) kept {
+// completeSetup runs a machine's setup, from awaiting_setup to approved.
+func completeSetup(t testing.TB, s *Fleet, b testMachine, now time.Time) capturedSecrets {
 	t.Helper()
 	ctx := t.Context()
-	g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, approval(t, s, b, now)))
-	var k kept
+	g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
+	var k capturedSecrets
 	must[api.TakenBundle](t)(s.TakeBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 	if err := s.SetupComplete(ctx, now, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
 		t.Fatal(err)
@@ -127,13 +129,13 @@ func stateOf(t testing.TB, s *Fleet, uuid string) api.RegistrationState {
 	return must[api.Registration](t)(s.Registration(t.Context(), uuid)).State
 }
 
-func TestAWholeFirstLife(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestMachineLifecycle(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(0)
-		awaiting(t, s, b, start)
-		k := install(t, s, b, start.Add(time.Minute))
+		setUpSite(t, s)
+		b := machineNo(0)
+		announceAndSurvey(t, s, b, startTime)
+		k := completeSetup(t, s, b, startTime.Add(time.Minute))
 
 		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
 		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.ApprovedAt == nil || r.SetupDeadline != nil || r.BundleTaken || r.Hostname != "node-ser0000" {
@@ -151,25 +153,25 @@ func TestAWholeFirstLife(t *testing.T) {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		for _, purpose := range []string{"console", "metadata", "move"} {
-			if key := must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, b.uuid, api.TicketKind(purpose))).Key; len(key) != 32 {
+			if key := must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketKind(purpose))).Key; len(key) != 32 {
 				t.Fatalf("%s key has %d bytes", purpose, len(key))
 			}
 		}
-		c := must[api.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
+		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
 		if c.ServerUUID != b.uuid || c.Scope != api.ScopeAgent || c.KeyID != r.BoundKeyID {
 			t.Fatalf("the agent key authenticates as %+v", c)
 		}
 		// After the second boot the agent reports, and the node enters service.
-		must[api.Registration](t)(s.Refresh(ctx, start.Add(2*time.Minute), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
+		must[api.Registration](t)(s.Refresh(ctx, startTime.Add(2*time.Minute), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
 		if ns := must[[]api.Node](t)(s.Nodes(ctx)); ns[0].State != api.NodeInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		// Disabling revokes the key, and deleting decommissions the node.
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start.Add(time.Hour), ada, b.uuid, lifecycle.Disable))
-		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime.Add(time.Hour), ada, b.uuid, lifecycle.Disable))
+		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		for range 2 {
-			if err := s.DeleteRegistration(ctx, start.Add(time.Hour), ada, b.uuid); err != nil {
+			if err := s.DeleteRegistration(ctx, startTime.Add(time.Hour), ada, b.uuid); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -181,12 +183,12 @@ func TestAWholeFirstLife(t *testing.T) {
 		if ns := must[[]api.Node](t)(s.Nodes(ctx)); ns[0].State != api.NodeDecommissioned {
 			t.Fatalf("nodes: %+v", ns)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-func TestReadsOfWhatWasNeverReported(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestReadUnknownBootRecord(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		rec := must[api.BootRecord](t)(s.BootRecord(t.Context(), "52-54-0-0-0-9"))
 		if rec.MAC != "52:54:00:00:00:09" || rec.State != api.Discovered || !rec.Synthesized {
 			t.Fatalf("%+v", rec)
@@ -205,18 +207,18 @@ func TestReadsOfWhatWasNeverReported(t *testing.T) {
 	})
 }
 
-// TestANameOutlivesAnAnnouncement checks that the approved hostname survives a canceled
+// TestHostnameSurvivesAnnouncement checks that the approved hostname survives a canceled
 // setup and a new announcement, in which a bare machine reports no hostname.
-func TestANameOutlivesAnAnnouncement(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		site(t, s)
-		b := boxNo(1)
-		awaiting(t, s, b, start)
-		a := approval(t, s, b, start)
+func TestHostnameSurvivesAnnouncement(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		setUpSite(t, s)
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
+		a := newApproval(t, s, b, startTime)
 		a.Plan.Hostname = "web2"
-		must[api.SetupGrant](t)(s.ApproveSetup(t.Context(), start, ada, b.uuid, a))
-		must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, b.uuid, lifecycle.CancelSetup))
-		must[api.Announced](t)(s.Announce(t.Context(), start, booterCaller, b.announcement("s2")))
+		must[api.SetupGrant](t)(s.ApproveSetup(t.Context(), startTime, ada, b.uuid, a))
+		must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, b.uuid, lifecycle.CancelSetup))
+		must[api.Announced](t)(s.Announce(t.Context(), startTime, booterCaller, b.announcement("s2")))
 		if r := must[api.Registration](t)(s.Registration(t.Context(), b.uuid)); r.Hostname != "web2" || r.State != api.AwaitingSetup {
 			t.Errorf("state %s, hostname %q", r.State, r.Hostname)
 		}

@@ -14,26 +14,26 @@ import (
 // Health is stored when it changes, and events list the placements that became healthy
 // or unhealthy. One that was never healthy is only starting.
 func TestHealth(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		member(t, s, boxNo(1), start)
-		member(t, s, boxNo(2), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		setUpNode(t, s, machineNo(2), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
 		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(must[[]api.NodeHealth](t)(s.Health(ctx))) != 0 {
 			t.Fatalf("before any report: %+v", h)
 		}
 		p := func(id string, healthy bool) api.PlacementHealth {
-			h := api.PlacementHealth{ID: id, Healthy: healthy, CaughtUp: healthy, Since: start}
+			h := api.PlacementHealth{ID: id, Healthy: healthy, CaughtUp: healthy, Since: startTime}
 			if !healthy {
 				h.Reason = "nothing listens at port 80"
 			}
 			return h
 		}
 		for i, c := range []struct {
-			say  []api.PlacementHealth
-			want string
+			report []api.PlacementHealth
+			want   string
 		}{
 			{[]api.PlacementHealth{p("a", false), p("b", true)}, "[placement_healthy [b]]"},
 			{[]api.PlacementHealth{p("a", false), p("b", true)}, "[]"},
@@ -42,7 +42,7 @@ func TestHealth(t *testing.T) {
 			{[]api.PlacementHealth{}, "[]"},
 		} {
 			last := must[int64](t)(s.Head(ctx))
-			if _, err := s.KeepHealth(ctx, start.Add(time.Duration(i)*time.Minute), by, c.say, true); err != nil {
+			if _, err := s.SaveHealth(ctx, startTime.Add(time.Duration(i)*time.Minute), by, c.report, true); err != nil {
 				t.Fatal(err)
 			}
 			events := []string{}
@@ -61,52 +61,52 @@ func TestHealth(t *testing.T) {
 			}
 			h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node))
 			all := must[[]api.NodeHealth](t)(s.Health(ctx))
-			want := start.Add(time.Duration(i) * time.Minute)
+			want := startTime.Add(time.Duration(i) * time.Minute)
 			if i == 1 {
-				want = start // a repeated report is not stored
+				want = startTime // a repeated report is not stored
 			}
-			if fmt.Sprint(h.Placements) != fmt.Sprint(c.say) || !h.ReportedAt.Equal(want) || fmt.Sprint(all) != fmt.Sprint([]api.NodeHealth{h}) {
+			if fmt.Sprint(h.Placements) != fmt.Sprint(c.report) || !h.ReportedAt.Equal(want) || fmt.Sprint(all) != fmt.Sprint([]api.NodeHealth{h}) {
 				t.Errorf("report %d: node health %+v, fleet health %+v", i+1, h, all)
 			}
 		}
 	})
 }
 
-func keptHealth(_ int, err error) error { return err }
+func errorOnly(_ int, err error) error { return err }
 
 // Suppressed health changes are still stored and counted. A flapping event gives their
 // number and the current health.
 func TestFlapping(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		member(t, s, boxNo(1), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node}
 		last := must[int64](t)(s.Head(ctx))
-		say := func(a, b bool, changes int) {
+		report := func(a, b bool, changes int) {
 			t.Helper()
-			if n, err := s.KeepHealth(ctx, start, by, []api.PlacementHealth{{ID: "a", Healthy: a}, {ID: "b", Healthy: b}}, false); err != nil || n != changes {
+			if n, err := s.SaveHealth(ctx, startTime, by, []api.PlacementHealth{{ID: "a", Healthy: a}, {ID: "b", Healthy: b}}, false); err != nil || n != changes {
 				t.Fatalf("%d changes, want %d: %v", n, changes, err)
 			}
 		}
-		say(true, true, 2)
-		say(false, false, 2)
-		say(false, false, 0)
-		say(true, false, 1)
+		report(true, true, 2)
+		report(false, false, 2)
+		report(false, false, 0)
+		report(true, false, 1)
 		if h := must[api.NodeHealth](t)(s.NodeHealth(ctx, node)); !h.Placements[0].Healthy || h.Placements[1].Healthy {
 			t.Errorf("stored health: %+v", h)
 		}
-		if err := s.TellFlapping(ctx, start.Add(time.Hour), node, 5, start); err != nil {
+		if err := s.EmitFlapping(ctx, startTime.Add(time.Hour), node, 5, startTime); err != nil {
 			t.Fatal(err)
 		}
 		all := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{After: last, Subject: store.NodeSubject(node)}))
 		if len(all) != 1 || all[0].Action != delivery.ActionFlapping || string(all[0].Detail) != `{"changes":5,"healthy":1,"since":"2026-05-04T10:00:00Z","unhealthy":1,"unhealthy_placements":["b"]}` {
 			t.Errorf("%+v %s", all, all[0].Detail)
 		}
-		if err := s.TellFlapping(ctx, start, "nobody", 1, start); err != nil {
+		if err := s.EmitFlapping(ctx, startTime, "nobody", 1, startTime); err != nil {
 			t.Errorf("for a deleted node: %v", err)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

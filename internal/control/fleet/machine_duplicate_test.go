@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// with returns the machine's sysinfo with an additional NIC.
-func (b box) with(mac string) json.RawMessage {
+// sysinfoWithNIC returns the machine's sysinfo with an additional NIC.
+func (b testMachine) sysinfoWithNIC(mac string) json.RawMessage {
 	var all map[string]any
 	if err := json.Unmarshal(b.sysinfo(), &all); err != nil {
 		panic(err)
@@ -38,28 +38,28 @@ func machineOfUUID(t *testing.T, s *Fleet, uuid string) api.Machine {
 
 // An authenticated machine that reports a live machine's NIC keeps working and is
 // flagged. It gets the NIC only when an operator decides so.
-func TestAMemberShowsAnothersCard(t *testing.T) {
+func TestApprovedMachineReportsDuplicateNIC(t *testing.T) {
 	for _, verb := range []api.Event{lifecycle.MoveNIC, lifecycle.Separate, lifecycle.Forget, lifecycle.Accept} {
 		t.Run(string(verb), func(t *testing.T) {
-			engines(t, func(t *testing.T, s *Fleet) {
+			forEachEngine(t, func(t *testing.T, s *Fleet) {
 				ctx := t.Context()
-				site(t, s)
-				a, b := boxNo(1), boxNo(2)
-				member(t, s, a, start)
-				k := member(t, s, b, start)
-				c := must[api.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
-				was := must[api.Registration](t)(s.Registration(ctx, a.uuid))
-				card := must[api.BootRecord](t)(s.BootRecord(ctx, a.mac))
+				setUpSite(t, s)
+				a, b := machineNo(1), machineNo(2)
+				setUpNode(t, s, a, startTime)
+				k := setUpNode(t, s, b, startTime)
+				c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
+				prev := must[api.Registration](t)(s.Registration(ctx, a.uuid))
+				nic := must[api.BootRecord](t)(s.BootRecord(ctx, a.mac))
 				refresh := func(sysinfo json.RawMessage) api.Registration {
 					t.Helper()
-					return must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: sysinfo}))
+					return must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: sysinfo}))
 				}
 				for range 2 {
-					if r := refresh(b.with(a.mac)); slices.Contains(r.MACs, a.mac) || r.State != api.Approved {
+					if r := refresh(b.sysinfoWithNIC(a.mac)); slices.Contains(r.MACs, a.mac) || r.State != api.Approved {
 						t.Fatalf("%+v", r)
 					}
 				}
-				if n := entries(t, s, "machine-of/"+b.uuid, "hardware_changed"); n != 1 {
+				if n := countAuditEntries(t, s, "machine-of/"+b.uuid, "hardware_changed"); n != 1 {
 					t.Errorf("%d entries", n)
 				}
 				m := machineOfUUID(t, s, b.uuid)
@@ -69,7 +69,7 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 				if x := machineOfUUID(t, s, a.uuid); x.Case != "" {
 					t.Errorf("the NIC's owner is flagged: %+v", x)
 				}
-				got, err := s.RaiseMachine(ctx, start, ada, m.ID, verb)
+				got, err := s.TransitionMachine(ctx, startTime, ada, m.ID, verb)
 				if verb == lifecycle.Accept {
 					wantCode(t, err, api.CodeConflict)
 					refresh(b.sysinfo()) // the NIC is no longer reported
@@ -81,19 +81,19 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 				if err != nil || got.Case != "" {
 					t.Fatalf("%+v: %v", got, err)
 				}
-				healthy(t, s)
+				checkStore(t, s)
 				now, after := must[api.Registration](t)(s.Registration(ctx, a.uuid)), must[api.BootRecord](t)(s.BootRecord(ctx, a.mac))
-				if now.State != was.State || now.NodeID != was.NodeID || now.BoundKeyID != was.BoundKeyID || after.Address != card.Address {
+				if now.State != prev.State || now.NodeID != prev.NodeID || now.BoundKeyID != prev.BoundKeyID || after.Address != nic.Address {
 					t.Errorf("the NIC's owner changed to %+v, its record to %+v", now, after)
 				}
-				r := refresh(b.with(a.mac))
+				r := refresh(b.sysinfoWithNIC(a.mac))
 				m = machineOfUUID(t, s, b.uuid)
 				switch verb {
 				case lifecycle.MoveNIC:
 					if slices.Contains(now.MACs, a.mac) || !slices.Contains(r.MACs, a.mac) || m.Case != "" {
 						t.Errorf("%v and %v, case %q", now.MACs, r.MACs, m.Case)
 					}
-					if after.State != api.Enrolled || after.ServerUUID != b.uuid || *after.AssignedImage != *card.AssignedImage {
+					if after.State != api.Enrolled || after.ServerUUID != b.uuid || *after.AssignedImage != *nic.AssignedImage {
 						t.Errorf("the NIC's record: %+v", after)
 					}
 				case lifecycle.Separate:
@@ -105,7 +105,7 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 						t.Errorf("%v, case %q, the NIC's record %+v", r.MACs, m.Case, after)
 					}
 				}
-				healthy(t, s)
+				checkStore(t, s)
 			})
 		})
 	}
@@ -113,42 +113,42 @@ func TestAMemberShowsAnothersCard(t *testing.T) {
 
 // A registered machine without a key that reports another's NIC is held as a conflict,
 // by every enrollment method. The NIC's owner is unaffected.
-func TestARegisteredMachineShowsAnothersCard(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		in, waits, asks := boxNo(1), boxNo(2), boxNo(3)
-		member(t, s, in, start)
-		awaiting(t, s, waits, start)
-		must[api.RegisterReply](t)(s.Register(ctx, start, nobody, asks.request()))
-		for door, f := range map[string]func() error{
+		setUpSite(t, s)
+		in, waits, asks := machineNo(1), machineNo(2), machineNo(3)
+		setUpNode(t, s, in, startTime)
+		announceAndSurvey(t, s, waits, startTime)
+		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, asks.registerRequest()))
+		for method, f := range map[string]func() error{
 			"boot bus": func() error {
 				a := waits.announcement("s2")
-				a.Sysinfo = waits.with(in.mac)
-				_, err := s.Announce(ctx, start, booterCaller, a)
+				a.Sysinfo = waits.sysinfoWithNIC(in.mac)
+				_, err := s.Announce(ctx, startTime, booterCaller, a)
 				return err
 			},
 			"claim code": func() error {
-				q := asks.request()
-				q.Sysinfo = asks.with(in.mac)
-				_, err := s.Register(ctx, start, nobody, q)
+				q := asks.registerRequest()
+				q.Sysinfo = asks.sysinfoWithNIC(in.mac)
+				_, err := s.Register(ctx, startTime, anonymous, q)
 				return err
 			},
 			"token": func() error {
-				tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-				q := asks.enrolment(tok, secret, 1)
-				q.Sysinfo = asks.with(in.mac)
-				_, err := s.Enrol(ctx, start, nobody, q)
+				tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+				q := asks.enrollRequest(tok, secret, 1)
+				q.Sysinfo = asks.sysinfoWithNIC(in.mac)
+				_, err := s.Enroll(ctx, startTime, anonymous, q)
 				return err
 			},
 		} {
 			err := f()
 			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "move-nic") || !strings.Contains(err.Error(), in.uuid) {
-				t.Errorf("%s: %v", door, err)
+				t.Errorf("%s: %v", method, err)
 			}
 		}
 		a := in.announcement("s3") // the owner itself, with its own NIC
-		if got, err := s.Announce(ctx, start, booterCaller, a); err != nil || got.State != api.Approved {
+		if got, err := s.Announce(ctx, startTime, booterCaller, a); err != nil || got.State != api.Approved {
 			t.Errorf("the NIC's owner: %+v, %v", got, err)
 		}
 		n := 0
@@ -158,89 +158,89 @@ func TestARegisteredMachineShowsAnothersCard(t *testing.T) {
 			}
 			n++
 			if m.UUID == waits.uuid {
-				must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, m.ID, lifecycle.MoveNIC))
+				must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, m.ID, lifecycle.MoveNIC))
 			}
 		}
 		if n != 2 {
 			t.Errorf("%d conflicting machines, want 2", n)
 		}
 		again := waits.announcement("s4")
-		again.Sysinfo = waits.with(in.mac)
-		if got, err := s.Announce(ctx, start, booterCaller, again); err != nil || got.State != api.AwaitingSetup {
+		again.Sysinfo = waits.sysinfoWithNIC(in.mac)
+		if got, err := s.Announce(ctx, startTime, booterCaller, again); err != nil || got.State != api.AwaitingSetup {
 			t.Errorf("after move-nic: %+v, %v", got, err)
 		}
 		if r := must[api.Registration](t)(s.Registration(ctx, waits.uuid)); !slices.Contains(r.MACs, in.mac) {
 			t.Errorf("%v", r.MACs)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // A node's key works on different hardware, which is flagged until an operator accepts
 // it.
-func TestEveryVerbOfKeyMoved(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestKeyMovedResolutions(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, other := boxNo(1), boxNo(2)
-		k := member(t, s, b, start)
-		c := must[api.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
+		setUpSite(t, s)
+		b, other := machineNo(1), machineNo(2)
+		k := setUpNode(t, s, b, startTime)
+		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
 		other.uuid = b.uuid
-		must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
+		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
 		m := machineOfUUID(t, s, b.uuid)
 		if m.Case != string(inventory.KeyMoved) || !slices.Equal(m.Actions, []string{inventory.VerbAccept}) {
 			t.Fatalf("%+v", m)
 		}
 		for _, e := range []api.Event{lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
-			_, err := s.RaiseMachine(ctx, start, ada, m.ID, e)
+			_, err := s.TransitionMachine(ctx, startTime, ada, m.ID, e)
 			wantCode(t, err, api.CodeConflict)
 			if p := err.(*api.Problem); !slices.Equal(p.Allowed, []string{"accept"}) {
 				t.Errorf("%s: allowed resolutions are %v", e, p.Allowed)
 			}
 		}
-		must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, m.ID, lifecycle.Accept))
-		must[api.Registration](t)(s.Refresh(ctx, start, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
+		must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, m.ID, lifecycle.Accept))
+		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: other.sysinfo()}))
 		if m = machineOfUUID(t, s, b.uuid); m.Case != "" {
 			t.Errorf("accepted, and flagged again: %+v", m)
 		}
 		for _, e := range []api.Event{lifecycle.Accept, lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
-			_, err := s.RaiseMachine(ctx, start, ada, m.ID, e)
+			_, err := s.TransitionMachine(ctx, startTime, ada, m.ID, e)
 			wantCode(t, err, api.CodeConflict)
 			if p := err.(*api.Problem); len(p.Allowed) != 0 || !strings.Contains(p.Detail, "has no identity anomaly") {
 				t.Errorf("%s: %+v", e, p)
 			}
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // If a registered machine's UUID is later marked as shared, that machine keeps it, and
 // the next machine with it is a conflict.
-func TestEveryVerbOfDefaultUUID(t *testing.T) {
+func TestDefaultUUIDResolutions(t *testing.T) {
 	for _, e := range []api.Event{lifecycle.Accept, lifecycle.Separate, lifecycle.MoveNIC, lifecycle.Forget} {
 		t.Run(string(e), func(t *testing.T) {
-			engines(t, func(t *testing.T, s *Fleet) {
+			forEachEngine(t, func(t *testing.T, s *Fleet) {
 				ctx := t.Context()
-				site(t, s)
-				in, twin := boxNo(1), boxNo(2)
+				setUpSite(t, s)
+				in, twin := machineNo(1), machineNo(2)
 				twin.uuid = api.SwapUUID(in.uuid)
-				member(t, s, in, start)
-				was := must[api.Registration](t)(s.Registration(ctx, in.uuid))
-				must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedUUID, Value: in.uuid}))
-				if got, err := s.Announce(ctx, start, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
+				setUpNode(t, s, in, startTime)
+				prev := must[api.Registration](t)(s.Registration(ctx, in.uuid))
+				must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedUUID, Value: in.uuid}))
+				if got, err := s.Announce(ctx, startTime, booterCaller, in.announcement("s2")); err != nil || got.State != api.Approved {
 					t.Errorf("the registered machine: %+v, %v", got, err)
 				}
 				if r := must[api.BootRecord](t)(s.BootRecord(ctx, in.mac)); r.AssignedUUID != "" {
 					t.Errorf("it was assigned UUID %s", r.AssignedUUID)
 				}
-				must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: twin.mac}}))
-				_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s3"))
+				must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: twin.mac}}))
+				_, err := s.Announce(ctx, startTime, booterCaller, twin.announcement("s3"))
 				wantCode(t, err, api.CodeConflict)
-				w := waitingFor(t, s, in.uuid)
+				w := conflictWith(t, s, in.uuid)
 				if w.Case != string(inventory.DefaultUUID) {
 					t.Fatalf("%+v", w)
 				}
-				_, err = s.RaiseMachine(ctx, start, ada, w.ID, e)
+				_, err = s.TransitionMachine(ctx, startTime, ada, w.ID, e)
 				own := must[api.BootRecord](t)(s.BootRecord(ctx, twin.mac)).AssignedUUID
 				switch e {
 				case lifecycle.Accept, lifecycle.MoveNIC:
@@ -250,17 +250,17 @@ func TestEveryVerbOfDefaultUUID(t *testing.T) {
 						t.Fatalf("assigned UUID %q: %v", own, err)
 					}
 					twin.uuid = own
-					must[api.Announced](t)(s.Announce(ctx, start, booterCaller, twin.announcement("s4")))
+					must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, twin.announcement("s4")))
 				default:
 					if err != nil || own != "" {
 						t.Errorf("assigned UUID %q: %v", own, err)
 					}
 				}
 				now := must[api.Registration](t)(s.Registration(ctx, in.uuid))
-				if now.State != was.State || now.NodeID != was.NodeID || now.BoundKeyID != was.BoundKeyID || !slices.Equal(now.MACs, was.MACs) || now.Serial != was.Serial {
+				if now.State != prev.State || now.NodeID != prev.NodeID || now.BoundKeyID != prev.BoundKeyID || !slices.Equal(now.MACs, prev.MACs) || now.Serial != prev.Serial {
 					t.Errorf("the registered machine changed to %+v", now)
 				}
-				healthy(t, s)
+				checkStore(t, s)
 			})
 		})
 	}

@@ -10,13 +10,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func imports(t testing.TB, s *Fleet, rows ...api.ExpectedRow) api.ImportedMachines {
+func mustImport(t testing.TB, s *Fleet, rows ...api.ExpectedRow) api.ImportedMachines {
 	t.Helper()
-	return must[api.ImportedMachines](t)(s.ImportMachines(t.Context(), start, ada, api.MachineImport{Rows: rows}))
+	return must[api.ImportedMachines](t)(s.ImportMachines(t.Context(), startTime, ada, api.MachineImport{Rows: rows}))
 }
 
-// expectedAs returns the imported machine with a hostname.
-func expectedAs(t testing.TB, s *Fleet, hostname string) api.ExpectedMachine {
+// expectedByHostname returns the imported machine with a hostname.
+func expectedByHostname(t testing.TB, s *Fleet, hostname string) api.ExpectedMachine {
 	t.Helper()
 	for _, x := range must[[]api.ExpectedMachine](t)(s.ExpectedMachines(t.Context())) {
 		if x.Hostname == hostname {
@@ -27,98 +27,98 @@ func expectedAs(t testing.TB, s *Fleet, hostname string) api.ExpectedMachine {
 	return api.ExpectedMachine{}
 }
 
-func nodeNow(t testing.TB, s *Fleet, uuid string) api.Node {
+func currentNode(t testing.TB, s *Fleet, uuid string) api.Node {
 	t.Helper()
-	_, m := lookAt(t, s, uuid)
+	_, m := loadMachine(t, s, uuid)
 	return m.Node
 }
 
 // An imported machine is matched by every enrollment method, is not approved by the
 // match, and has its labels as soon as its node exists.
-func TestAnImportedMachineComes(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestImportedMachineIsMatched(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		boots, token, claims := boxNo(1), boxNo(2), boxNo(3)
-		imports(t, s,
+		setUpSite(t, s)
+		boots, token, claims := machineNo(1), machineNo(2), machineNo(3)
+		mustImport(t, s,
 			api.ExpectedRow{Serial: strings.ToLower(boots.serial), MACs: []string{"52-54-00-00-00-01"}, Hostname: "web1", Pool: api.Btrfs, Layout: "mirror", Rack: "r1", Labels: map[string]string{"role": "web"}},
 			api.ExpectedRow{MACs: []string{token.mac}, Hostname: "web2", Rack: "r2"},
 			api.ExpectedRow{Serial: claims.serial, Hostname: "web3", Rack: "r3"})
 
-		must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: boots.mac, Arch: 7, At: start}}))
-		if x := expectedAs(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Note, boots.mac+" requested a network boot and is enrolling") {
+		must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: boots.mac, Arch: 7, At: startTime}}))
+		if x := expectedByHostname(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Note, boots.mac+" requested a network boot and is enrolling") {
 			t.Errorf("after its NIC was seen: %+v", x)
 		}
-		awaiting(t, s, boots, start)
+		announceAndSurvey(t, s, boots, startTime)
 		if st := stateOf(t, s, boots.uuid); st != api.AwaitingSetup {
 			t.Errorf("the import approved the machine: %s", st)
 		}
-		g := must[registration.Ground](t)(s.SetupGround(ctx, boots.uuid))
+		g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, boots.uuid))
 		if g.Expected == nil || g.Expected.Hostname != "web1" || g.Expected.Pool != api.Btrfs || g.Expected.Layout != "mirror" {
 			t.Errorf("setup inputs: %+v", g.Expected)
 		}
-		if x := expectedAs(t, s, "web1"); x.ServerUUID != boots.uuid || x.State != api.AwaitingSetup || x.MatchedAt == nil || x.Note != "" {
+		if x := expectedByHostname(t, s, "web1"); x.ServerUUID != boots.uuid || x.State != api.AwaitingSetup || x.MatchedAt == nil || x.Note != "" {
 			t.Errorf("after the match: %+v", x)
 		}
-		install(t, s, boots, start)
+		completeSetup(t, s, boots, startTime)
 
-		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-		must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, token.enrolment(tok, secret, 1)))
-		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, claims.request()))
+		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+		must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, token.enrollRequest(tok, secret, 1)))
+		reply := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, claims.registerRequest()))
 		if reply.State != api.Pending {
 			t.Errorf("the import approved the machine: %+v", reply)
 		}
-		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
+		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
 
-		for b, rack := range map[box]string{boots: "r1", token: "r2", claims: "r3"} {
-			if n := nodeNow(t, s, b.uuid); n.Labels["rack"] != rack {
+		for b, rack := range map[testMachine]string{boots: "r1", token: "r2", claims: "r3"} {
+			if n := currentNode(t, s, b.uuid); n.Labels["rack"] != rack {
 				t.Errorf("node of %s: labels %v, want rack=%s", b.serial, n.Labels, rack)
 			}
 		}
-		healthy(t, s)
+		checkStore(t, s)
 
 		// Deleting the machine unbinds the row, and a new node gets the labels again.
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, claims.uuid, lifecycle.Disable))
-		if err := s.DeleteRegistration(ctx, start, ada, claims.uuid); err != nil {
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, claims.uuid, lifecycle.Disable))
+		if err := s.DeleteRegistration(ctx, startTime, ada, claims.uuid); err != nil {
 			t.Fatal(err)
 		}
-		if x := expectedAs(t, s, "web3"); x.ServerUUID != "" || x.MatchedAt != nil {
+		if x := expectedByHostname(t, s, "web3"); x.ServerUUID != "" || x.MatchedAt != nil {
 			t.Errorf("still matched after deletion: %+v", x)
 		}
-		old := nodeNow(t, s, claims.uuid).ID
-		reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, claims.request()))
-		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
-		if n := nodeNow(t, s, claims.uuid); n.ID == old || n.Labels["rack"] != "r3" {
+		old := currentNode(t, s, claims.uuid).ID
+		reply = must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, claims.registerRequest()))
+		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		if n := currentNode(t, s, claims.uuid); n.ID == old || n.Labels["rack"] != "r3" {
 			t.Errorf("after enrolling again: %+v, was %s", n, old)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // An import is atomic and idempotent.
 func TestImportAllOrNothing(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
+		setUpSite(t, s)
 		rows := []api.ExpectedRow{{Serial: "A1", Hostname: "h1", Rack: "r1"}, {Serial: "A2", MACs: []string{"52:54:00:aa:00:02"}, Hostname: "h2"}}
-		db := behind(t, s)
-		empty := dump(t, db)
-		tried := must[api.ImportedMachines](t)(s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: rows, DryRun: true}))
-		if len(tried.Lines) != 2 || tried.Lines[1].Outcome != api.ImportAdds || dump(t, db) != empty {
+		db := rawDB(t, s)
+		empty := dumpDB(t, db)
+		tried := must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: rows, DryRun: true}))
+		if len(tried.Lines) != 2 || tried.Lines[1].Outcome != api.ImportAdds || dumpDB(t, db) != empty {
 			t.Fatalf("a dry run: %+v", tried)
 		}
-		imports(t, s, rows...)
-		before := dump(t, db)
-		again := imports(t, s, rows...)
-		if again.Lines[0].Outcome != api.ImportSame || dump(t, db) != before {
+		mustImport(t, s, rows...)
+		before := dumpDB(t, db)
+		again := mustImport(t, s, rows...)
+		if again.Lines[0].Outcome != api.ImportSame || dumpDB(t, db) != before {
 			t.Errorf("repeated import: %+v", again)
 		}
 		bad := append([]api.ExpectedRow{{Serial: "A3", Hostname: "h3"}}, api.ExpectedRow{Line: 9, Serial: "A1", Hostname: "h2"})
-		if tried := must[api.ImportedMachines](t)(s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: bad, DryRun: true})); tried.Refused() != 1 {
+		if tried := must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: bad, DryRun: true})); tried.Refused() != 1 {
 			t.Errorf("a dry run of a bad table: %+v", tried)
 		}
-		_, err := s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: bad})
-		if p, is := err.(*api.Problem); !is || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != "line 9, hostname" || dump(t, db) != before {
+		_, err := s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: bad})
+		if p, is := err.(*api.Problem); !is || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != "line 9, hostname" || dumpDB(t, db) != before {
 			t.Errorf("a bad table: %v", err)
 		}
 		// The error list is truncated for a table that is wrong throughout.
@@ -126,109 +126,109 @@ func TestImportAllOrNothing(t *testing.T) {
 		for i := range all {
 			all[i] = api.ExpectedRow{Serial: "A8", Hostname: "h8"}
 		}
-		_, err = s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: all})
+		_, err = s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: all})
 		if p, is := err.(*api.Problem); !is || p.Code != api.CodeInvalid || len(p.Errors) != registration.MaxImportErrors+1 || !strings.Contains(p.Errors[registration.MaxImportErrors].Message, "19896 faults more") {
 			t.Errorf("a table that is wrong throughout: %.500v", err)
 		}
 		// Two rows swap a NIC and their hostnames.
-		traded := imports(t, s, api.ExpectedRow{Serial: "A1", MACs: []string{"52:54:00:aa:00:01"}, Hostname: "h2"}, api.ExpectedRow{Serial: "A2", Hostname: "h1"})
-		if x := expectedAs(t, s, "h1"); traded.Lines[0].Outcome != api.ImportChanges || x.Serial != "A2" || len(x.MACs) != 0 {
+		traded := mustImport(t, s, api.ExpectedRow{Serial: "A1", MACs: []string{"52:54:00:aa:00:01"}, Hostname: "h2"}, api.ExpectedRow{Serial: "A2", Hostname: "h1"})
+		if x := expectedByHostname(t, s, "h1"); traded.Lines[0].Outcome != api.ImportChanges || x.Serial != "A2" || len(x.MACs) != 0 {
 			t.Errorf("after the swap: %+v, %+v", traded, x)
 		}
-		if err := s.RemoveExpected(ctx, start, ada, expectedAs(t, s, "h1").ID); err != nil {
+		if err := s.RemoveExpected(ctx, startTime, ada, expectedByHostname(t, s, "h1").ID); err != nil {
 			t.Fatal(err)
 		}
-		imports(t, s, api.ExpectedRow{Serial: "A9", Hostname: "h1"}) // the hostname is free again
-		healthy(t, s)
+		mustImport(t, s, api.ExpectedRow{Serial: "A9", Hostname: "h1"}) // the hostname is free again
+		checkStore(t, s)
 	})
 }
 
 // An import matches machines that are already registered. A hostname that a node has or
 // a row reserves cannot be reused.
 func TestImportOfKnownMachines(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		in, waits, other, old := boxNo(1), boxNo(2), boxNo(3), boxNo(4)
-		member(t, s, in, start)
-		member(t, s, old, start)
-		awaiting(t, s, waits, start)
-		m := imports(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Rack: "r7"}, api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web2"})
-		if m.Lines[0].ServerUUID != in.uuid || m.Lines[1].ServerUUID != waits.uuid || nodeNow(t, s, in.uuid).Labels["rack"] != "r7" {
+		setUpSite(t, s)
+		in, waits, other, old := machineNo(1), machineNo(2), machineNo(3), machineNo(4)
+		setUpNode(t, s, in, startTime)
+		setUpNode(t, s, old, startTime)
+		announceAndSurvey(t, s, waits, startTime)
+		m := mustImport(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Rack: "r7"}, api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web2"})
+		if m.Lines[0].ServerUUID != in.uuid || m.Lines[1].ServerUUID != waits.uuid || currentNode(t, s, in.uuid).Labels["rack"] != "r7" {
 			t.Errorf("already registered machines: %+v", m)
 		}
 		// A new import updates a matched node's labels, except those that an operator
 		// set.
-		must[api.Node](t)(s.LabelNode(ctx, start, ada, nodeNow(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"mine": "1"}}))
-		imports(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Labels: map[string]string{"role": "db"}})
-		if l := nodeNow(t, s, in.uuid).Labels; len(l) != 2 || l["role"] != "db" || l["mine"] != "1" {
+		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, currentNode(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"mine": "1"}}))
+		mustImport(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Labels: map[string]string{"role": "db"}})
+		if l := currentNode(t, s, in.uuid).Labels; len(l) != 2 || l["role"] != "db" || l["mine"] != "1" {
 			t.Errorf("labels: %v", l)
 		}
-		must[api.Node](t)(s.LabelNode(ctx, start, ada, nodeNow(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"role": "web"}}))
-		must[api.Node](t)(s.LabelNode(ctx, start, ada, nodeNow(t, s, old.uuid).ID, api.LabelChange{Set: map[string]string{"rack": "r2"}}))
-		imports(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Rack: "r8", Labels: map[string]string{"role": "cache"}},
+		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, currentNode(t, s, in.uuid).ID, api.LabelChange{Set: map[string]string{"role": "web"}}))
+		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, currentNode(t, s, old.uuid).ID, api.LabelChange{Set: map[string]string{"rack": "r2"}}))
+		mustImport(t, s, api.ExpectedRow{Serial: in.serial, Hostname: "node-" + in.serial, Rack: "r8", Labels: map[string]string{"role": "cache"}},
 			api.ExpectedRow{Serial: old.serial, Rack: "r5", Labels: map[string]string{"role": "db"}})
-		if l := nodeNow(t, s, in.uuid).Labels; l["role"] != "web" || l["rack"] != "r8" {
+		if l := currentNode(t, s, in.uuid).Labels; l["role"] != "web" || l["rack"] != "r8" {
 			t.Errorf("label changed by an operator: %v", l)
 		}
-		if l := nodeNow(t, s, old.uuid).Labels; l["role"] != "db" || l["rack"] != "r2" {
+		if l := currentNode(t, s, old.uuid).Labels; l["role"] != "db" || l["rack"] != "r2" {
 			t.Errorf("label set by an operator before the first import: %v", l)
 		}
-		refused := func(what, field, why string, row api.ExpectedRow) {
+		refused := func(name, field, reason string, row api.ExpectedRow) {
 			t.Helper()
-			_, err := s.ImportMachines(ctx, start, ada, api.MachineImport{Rows: []api.ExpectedRow{row}})
-			if p, is := err.(*api.Problem); !is || len(p.Errors) != 1 || p.Errors[0].Field != "line 1, "+field || !strings.Contains(p.Errors[0].Message, why) {
-				t.Errorf("%s: %v", what, err)
+			_, err := s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: []api.ExpectedRow{row}})
+			if p, is := err.(*api.Problem); !is || len(p.Errors) != 1 || p.Errors[0].Field != "line 1, "+field || !strings.Contains(p.Errors[0].Message, reason) {
+				t.Errorf("%s: %v", name, err)
 			}
 		}
-		refused("a node's hostname", "hostname", "node "+nodeNow(t, s, old.uuid).ID+" has the hostname", api.ExpectedRow{Serial: "X1", Hostname: "Node-" + old.serial})
+		refused("a node's hostname", "hostname", "node "+currentNode(t, s, old.uuid).ID+" has the hostname", api.ExpectedRow{Serial: "X1", Hostname: "Node-" + old.serial})
 		refused("new hostname for a matched machine", "hostname", "only its labels can be changed", api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web9"})
 		refused("partial match with a known machine", "serial", "is already known, and serial number "+other.serial+" was imported with MAC address", func() api.ExpectedRow {
-			awaiting(t, s, other, start)
+			announceAndSurvey(t, s, other, startTime)
 			return api.ExpectedRow{Serial: other.serial, MACs: []string{"52:54:00:ee:00:01"}}
 		}())
 
-		a := approval(t, s, other, start)
+		a := newApproval(t, s, other, startTime)
 		a.Plan.Hostname = "WEB2"
-		if _, err := s.ApproveSetup(ctx, start, ada, other.uuid, a); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "reserved") {
+		if _, err := s.ApproveSetup(ctx, startTime, ada, other.uuid, a); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "reserved") {
 			t.Errorf("another machine takes a reserved hostname: %v", err)
 		}
-		if err := s.HostnameFree(ctx, "web2", waits.uuid); err != nil {
+		if err := s.CheckHostnameAvailable(ctx, "web2", waits.uuid); err != nil {
 			t.Errorf("its own hostname: %v", err)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // A partial match with imported rows is an anomaly, and the operator's resolution
 // persists.
-func TestImportDiffers(t *testing.T) {
+func TestImportPartialMatch(t *testing.T) {
 	for _, e := range []api.Event{lifecycle.Accept, lifecycle.Separate, lifecycle.Forget} {
 		t.Run(string(e), func(t *testing.T) {
-			engines(t, func(t *testing.T, s *Fleet) {
+			forEachEngine(t, func(t *testing.T, s *Fleet) {
 				ctx := t.Context()
-				site(t, s)
-				b := boxNo(1)
-				imports(t, s, api.ExpectedRow{Serial: b.serial, MACs: []string{"52:54:00:aa:00:01"}, Hostname: "web1", Rack: "r1"},
+				setUpSite(t, s)
+				b := machineNo(1)
+				mustImport(t, s, api.ExpectedRow{Serial: b.serial, MACs: []string{"52:54:00:aa:00:01"}, Hostname: "web1", Rack: "r1"},
 					api.ExpectedRow{Serial: "OTHER7", MACs: []string{b.mac}, Hostname: "web2", Rack: "r2"})
-				awaiting(t, s, b, start)
+				announceAndSurvey(t, s, b, startTime)
 				ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{}))
 				if len(ms) != 1 || ms[0].Case != "import_differs" || ms[0].ServerUUID != b.uuid || len(ms[0].Actions) != 3 {
 					t.Fatalf("no anomaly: %+v", ms)
 				}
 				for _, name := range []string{"web1", "web2"} {
-					if x := expectedAs(t, s, name); x.ServerUUID != "" || !strings.Contains(x.Note, "muster machine show "+ms[0].ID) {
+					if x := expectedByHostname(t, s, name); x.ServerUUID != "" || !strings.Contains(x.Note, "muster machine show "+ms[0].ID) {
 						t.Errorf("%s: %+v", name, x)
 					}
 				}
-				if g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid)); g.Expected != nil || len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "differs from its imported row") {
+				if g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid)); g.Expected != nil || len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "differs from its imported row") {
 					t.Errorf("setup inputs: %+v", g)
 				}
-				must[api.Machine](t)(s.RaiseMachine(ctx, start, ada, ms[0].ID, e))
+				must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, ms[0].ID, e))
 				moved := b.announcement("s2") // it boots again
-				must[api.Announced](t)(s.Announce(ctx, start, booterCaller, moved))
+				must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, moved))
 				m := must[api.Machine](t)(s.Machine(ctx, ms[0].ID))
-				x1, x2 := expectedAs(t, s, "web1"), expectedAs(t, s, "web2")
+				x1, x2 := expectedByHostname(t, s, "web1"), expectedByHostname(t, s, "web2")
 				switch e {
 				case lifecycle.Accept: // the serial number selects web1
 					if m.Case != "" || x1.ServerUUID != b.uuid || x2.ServerUUID != "" || x2.Note != "" && !strings.Contains(x2.Note, "requested a network boot") {
@@ -239,7 +239,7 @@ func TestImportDiffers(t *testing.T) {
 						t.Errorf("%s: %+v, %+v, %+v", e, m, x1, x2)
 					}
 				}
-				healthy(t, s)
+				checkStore(t, s)
 			})
 		})
 	}
@@ -247,35 +247,35 @@ func TestImportDiffers(t *testing.T) {
 
 // For planning, a node that was enrolled without a setup has the capacity of its root
 // file system.
-func TestRoomOfANodeWithoutASetup(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, b := t.Context(), boxNo(1)
-		site(t, s)
-		tok, secret := issue(t, s, api.IssueEnrollmentTokenRequest{})
-		q := b.enrolment(tok, secret, 1)
+func TestCapacityOfNodeWithoutSetup(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), machineNo(1)
+		setUpSite(t, s)
+		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{})
+		q := b.enrollRequest(tok, secret, 1)
 		q.Sysinfo = []byte(strings.Replace(string(b.sysinfo()), `{"UUID"`, `{"Muster":{"root_mib":20480},"UUID"`, 1))
-		must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, q))
-		state := must[planning.FleetState](t)(s.NewFleetReader().ReadWhole(ctx, start))
-		if len(state.Nodes) != 1 || state.Nodes[0].Machine == nil || state.Nodes[0].Machine.PoolMiB != 20480 {
+		must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, q))
+		state := must[planning.FleetState](t)(s.NewFleetReader().ReadAll(ctx, startTime))
+		if len(state.Nodes) != 1 || state.Nodes[0].Capacity == nil || state.Nodes[0].Capacity.PoolMiB != 20480 {
 			t.Errorf("%+v", state.Nodes)
 		}
 	})
 }
 
 // The setup inputs warn about firmware that may be below its minimum.
-func TestSetupGroundWarnsOfFirmware(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestSetupInputsWarnOfFirmware(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		awaiting(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
 		disks := b.disks()
 		disks[0].Model = "Disk 9"
-		if err := s.Survey(ctx, start, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks}); err != nil {
+		if err := s.Survey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: disks}); err != nil {
 			t.Fatal(err)
 		}
-		must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, start, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
-		g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid))
+		must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
+		g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid))
 		if len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "is not known; 1.1 is the minimum") {
 			t.Errorf("%q", g.Warnings)
 		}

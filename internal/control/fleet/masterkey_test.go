@@ -8,13 +8,13 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// TestAnotherMasterKey checks that a different master key is rejected until it is
+// TestWrongMasterKeyIsRejectedUntilAdopted checks that a different master key is rejected until it is
 // adopted.
-func TestAnotherMasterKey(t *testing.T) {
+func TestWrongMasterKeyIsRejectedUntilAdopted(t *testing.T) {
 	for name, url := range map[string]func(*testing.T) string{
 		"sqlite": func(t *testing.T) string { return sqliteURL(t) }, "postgres": func(t *testing.T) string { return postgresURL(t) }} {
 		t.Run(name, func(t *testing.T) {
-			o := store.Options{URL: url(t), MasterKey: master} // the key that the template database was created with
+			o := store.Options{URL: url(t), MasterKey: masterKey} // the key that the template database was created with
 			other := o
 			other.MasterKey = bytes.Repeat([]byte{2}, 32)
 			try := func(o store.Options) error {
@@ -32,7 +32,7 @@ func TestAnotherMasterKey(t *testing.T) {
 			if err := try(other); !errors.Is(err, store.ErrWrongMasterKey) {
 				t.Errorf("another key: %v", err)
 			}
-			if err := store.AdoptMaster(t.Context(), other, start, ada); err != nil {
+			if err := store.AdoptMasterKey(t.Context(), other, startTime, ada); err != nil {
 				t.Fatal(err)
 			}
 			if err := try(other); err != nil {

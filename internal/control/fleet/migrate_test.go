@@ -10,9 +10,9 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// TestALateMigrationIsCaughtUp checks that a database that ran migrations out of order
+// TestOutOfOrderMigrationIsApplied checks that a database that ran migrations out of order
 // still opens and is consistent.
-func TestALateMigrationIsCaughtUp(t *testing.T) {
+func TestOutOfOrderMigrationIsApplied(t *testing.T) {
 	for _, order := range [][]int64{{6}, {7, 6}, {6, 7}} {
 		unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
 			url := at(t)
@@ -29,13 +29,13 @@ func TestALateMigrationIsCaughtUp(t *testing.T) {
 			}); err != nil {
 				t.Fatal(err)
 			}
-			s := open(t, url)
-			site(t, s)
-			awaiting(t, s, boxNo(1), start)
+			s := openFleet(t, url)
+			setUpSite(t, s)
+			announceAndSurvey(t, s, machineNo(1), startTime)
 			if ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{})); len(ms) != 1 {
 				t.Errorf("%d machines", len(ms))
 			}
-			healthy(t, s)
+			checkStore(t, s)
 		})
 	}
 }

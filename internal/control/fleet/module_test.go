@@ -11,33 +11,33 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// motd returns a module that puts a file on each node.
-func motd(text string) module.Module {
+// motdModule returns a module that puts a file on each node.
+func motdModule(text string) module.Module {
 	return module.Module{Name: "motd", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{{File: &resource.File{Path: "/etc/motd", Content: text}}}}
 }
 
 // TestModules checks that versions are immutable, that identical content adds no
 // version, that only one version is desired, and that removed versions are retained.
 func TestModules(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		add := func(m module.Module, want bool) (api.ModuleVersion, error) {
-			return s.AddModule(ctx, start, ada, m, want)
+			return s.AddModule(ctx, startTime, ada, m, want)
 		}
 		before := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))
-		if v := must[api.ModuleVersion](t)(add(motd("one"), true)); v.Version != 1 || !v.Desired || v.Place != "each node" || !v.AddedAt.Equal(start) {
+		if v := must[api.ModuleVersion](t)(add(motdModule("one"), true)); v.Version != 1 || !v.Desired || v.Place != "each node" || !v.AddedAt.Equal(startTime) {
 			t.Errorf("%+v", v)
 		}
-		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, start.Add(time.Hour), ada, motd("one"), true)); v.Version != 1 || !v.AddedAt.Equal(start) {
+		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, startTime.Add(time.Hour), ada, motdModule("one"), true)); v.Version != 1 || !v.AddedAt.Equal(startTime) {
 			t.Errorf("adding the same content again: %+v", v)
 		}
 		if n := len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))) - len(before); n != 2 {
 			t.Errorf("%d audit entries for adding and selecting a version, want 2", n)
 		}
-		if v := must[api.ModuleVersion](t)(add(motd("two"), false)); v.Version != 2 || v.Desired {
+		if v := must[api.ModuleVersion](t)(add(motdModule("two"), false)); v.Version != 2 || v.Desired {
 			t.Errorf("%+v", v)
 		}
-		wanted := must[[]module.Module](t)(s.WantedModules(ctx))
+		wanted := must[[]module.Module](t)(s.DesiredModules(ctx))
 		if len(wanted) != 1 || wanted[0].Version != 1 || wanted[0].Resources[0].File.Content != "one" {
 			t.Errorf("%+v", wanted)
 		}
@@ -47,12 +47,12 @@ func TestModules(t *testing.T) {
 
 		// A version's content is immutable, and a new explicit number must be the
 		// highest.
-		same := motd("two")
+		same := motdModule("two")
 		same.Version = 2
 		if v := must[api.ModuleVersion](t)(add(same, true)); v.Version != 2 || !v.Desired {
 			t.Errorf("%+v", v)
 		}
-		other := motd("three")
+		other := motdModule("three")
 		for version, code := range map[int64]api.Code{2: api.CodeConflict, 1: api.CodeConflict} {
 			other.Version = version
 			_, err := add(other, true)
@@ -67,47 +67,47 @@ func TestModules(t *testing.T) {
 		wantCode(t, err, api.CodeInvalid)
 
 		// Select an older version, then none.
-		if v := must[api.ModuleVersion](t)(s.WantModule(ctx, start, ada, "motd", 1)); v.Version != 1 || !v.Desired {
+		if v := must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 1)); v.Version != 1 || !v.Desired {
 			t.Errorf("%+v", v)
 		}
-		_, err = s.WantModule(ctx, start, ada, "motd", 3)
+		_, err = s.SetDesiredVersion(ctx, startTime, ada, "motd", 3)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.WantModule(ctx, start, ada, "nothing", 1)
+		_, err = s.SetDesiredVersion(ctx, startTime, ada, "nothing", 1)
 		wantCode(t, err, api.CodeNotFound)
 		for range 2 { // a repeated removal changes nothing
-			if err := s.RemoveModule(ctx, start, ada, "motd"); err != nil {
+			if err := s.RemoveModule(ctx, startTime, ada, "motd"); err != nil {
 				t.Fatal(err)
 			}
 		}
-		wantCode(t, s.RemoveModule(ctx, start, ada, "nothing"), api.CodeNotFound)
+		wantCode(t, s.RemoveModule(ctx, startTime, ada, "nothing"), api.CodeNotFound)
 		all := must[[]api.ModuleVersion](t)(s.Module(ctx, "motd"))
 		if len(all) != 3 || all[0].Version != 7 || all[0].Desired || all[2].Document.Resources[0].File.Content != "one" {
 			t.Errorf("%+v", all)
 		}
-		if wanted := must[[]module.Module](t)(s.WantedModules(ctx)); len(wanted) != 0 {
+		if wanted := must[[]module.Module](t)(s.DesiredModules(ctx)); len(wanted) != 0 {
 			t.Errorf("%+v", wanted)
 		}
 		_, err = s.Module(ctx, "nothing")
 		wantCode(t, err, api.CodeNotFound)
-		if n := entries(t, s, "module/motd", planning.ActionRemoveModule); n != 1 {
+		if n := countAuditEntries(t, s, "module/motd", planning.ActionRemoveModule); n != 1 {
 			t.Errorf("%d audit entries for one removal", n)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestModulesRefused checks that a module may contain neither resources that agents
+// TestModuleValidation checks that a module may contain neither resources that agents
 // reject over the link nor literal secrets.
-func TestModulesRefused(t *testing.T) {
-	s := open(t, sqliteURL(t))
+func TestModuleValidation(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
 	for want, r := range map[string]resource.Resource{
 		"no host takes one over the link": {Action: &resource.Action{Name: "x", Command: []string{"true"}}},
 		"muster secret set NAME":          {File: &resource.File{Path: "/etc/key", Secret: true, Content: "planted"}},
 		"must begin with /":               {File: &resource.File{Path: "relative", Content: "x"}},
 	} {
-		m := motd("x")
+		m := motdModule("x")
 		m.Resources = []resource.Resource{r}
-		_, err := s.AddModule(t.Context(), start, ada, m, true)
+		_, err := s.AddModule(t.Context(), startTime, ada, m, true)
 		wantCode(t, err, api.CodeInvalid)
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "planted") {
 			t.Errorf("%v, want %q", err, want)
@@ -120,27 +120,27 @@ func TestModulesRefused(t *testing.T) {
 		"place.where_disk: \"a b\" cannot be": {EachDisk: true, WhereDisk: map[string]string{"a b": "c"}},
 		"place.spread: \"ra\\x1bck\" cannot":  {Replicas: 1, Spread: "ra\x1bck"},
 	} {
-		m := motd("x")
+		m := motdModule("x")
 		m.Place = place
-		_, err := s.AddModule(t.Context(), start, ada, m, true)
+		_, err := s.AddModule(t.Context(), startTime, ada, m, true)
 		wantCode(t, err, api.CodeInvalid)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
-	m := motd("x")
+	m := motdModule("x")
 	m.Resources[0].File = &resource.File{Path: "/etc/key", Secret: true, Template: "{{ grant_app_password }}"}
-	must[api.ModuleVersion](t)(s.AddModule(t.Context(), start, ada, m, true))
+	must[api.ModuleVersion](t)(s.AddModule(t.Context(), startTime, ada, m, true))
 }
 
 // A dependency cycle, direct or indirect, is rejected when the module becomes desired.
-func TestModulesInACircle(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestModuleDependencyCycle(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		add := func(name string, want bool, after ...string) error {
-			m := motd(name)
+			m := motdModule(name)
 			m.Name, m.After = name, after
-			_, err := s.AddModule(ctx, start, ada, m, want)
+			_, err := s.AddModule(ctx, startTime, ada, m, want)
 			return err
 		}
 		for _, err := range []error{add("a", true, "b"), add("b", true, "c"), add("d", true, "a"), add("c", false, "a")} {
@@ -148,7 +148,7 @@ func TestModulesInACircle(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err := s.WantModule(ctx, start, ada, "c", 1)
+		_, err := s.SetDesiredVersion(ctx, startTime, ada, "c", 1)
 		for _, err := range []error{err, add("c", true, "d", "a")} {
 			if wantCode(t, err, api.CodeInvalid); !strings.Contains(err.Error(), " after a after b after c; none of these modules could start") {
 				t.Errorf("%v", err)
@@ -157,23 +157,23 @@ func TestModulesInACircle(t *testing.T) {
 		if all := must[[]api.ModuleVersion](t)(s.Module(ctx, "c")); len(all) != 1 || all[0].Desired {
 			t.Errorf("the rejected version was stored: %+v", all)
 		}
-		if err := s.RemoveModule(ctx, start, ada, "b"); err != nil {
+		if err := s.RemoveModule(ctx, startTime, ada, "b"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.WantModule(ctx, start, ada, "c", 1); err != nil {
+		if _, err := s.SetDesiredVersion(ctx, startTime, ada, "c", 1); err != nil {
 			t.Error(err)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // Listing modules reads no documents, except for versions that were stored without a
 // place summary.
 func TestModulesAreListedFromColumns(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, db := t.Context(), behind(t, s)
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, db := t.Context(), rawDB(t, s)
 		for _, text := range []string{"one", "two", "three"} {
-			must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd(text), false))
+			must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule(text), false))
 		}
 		for _, q := range []string{`UPDATE modules SET place = '' WHERE name = 'motd' AND version = 3`, `UPDATE modules SET document = 'spoiled' WHERE name = 'motd' AND version < 3`} {
 			if _, err := db.ExecContext(ctx, q); err != nil {
@@ -183,10 +183,10 @@ func TestModulesAreListedFromColumns(t *testing.T) {
 		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Place != "each node" || all[0].Document != nil {
 			t.Errorf("%+v", all)
 		}
-		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, start, ada, motd("four"), true)); v.Version != 4 || v.Document == nil {
+		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("four"), true)); v.Version != 4 || v.Document == nil {
 			t.Errorf("%+v", v)
 		}
-		if v := must[api.ModuleVersion](t)(s.WantModule(ctx, start, ada, "motd", 3)); v.Document == nil || v.Document.Resources[0].File.Content != "three" {
+		if v := must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 3)); v.Document == nil || v.Document.Resources[0].File.Content != "three" {
 			t.Errorf("%+v", v)
 		}
 		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Version != 3 {

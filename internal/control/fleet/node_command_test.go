@@ -12,102 +12,102 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// orders returns the kinds of a node's due commands.
-func orders(t testing.TB, s *Fleet, node string) string {
+// pendingCommands returns the kinds of a node's due commands.
+func pendingCommands(t testing.TB, s *Fleet, node string) string {
 	t.Helper()
 	var all []string
-	for _, o := range must[delivery.News](t)(s.News(t.Context(), node, 99)).Orders {
+	for _, o := range must[delivery.PendingUpdates](t)(s.PendingUpdates(t.Context(), node, 99)).Commands {
 		all = append(all, string(o.Kind))
 	}
 	return strings.Join(all, " ")
 }
 
 // A command is queued, delivered once, and deleted when a report completes it.
-func TestOrders(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestNodeCommands(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		member(t, s, boxNo(1), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		by := api.Caller{NodeID: node, Scope: api.ScopeAgent}
-		_, err := s.OrderNode(ctx, start, ada, node, api.CommandReportNow)
+		_, err := s.SendCommand(ctx, startTime, ada, node, api.CommandReportNow)
 		wantCode(t, err, api.CodeConflict) // the agent has never connected
-		linkUp(t, s, node)
-		_, err = s.OrderNode(ctx, start, ada, node, "run")
+		exerciseLink(t, s, node)
+		_, err = s.SendCommand(ctx, startTime, ada, node, "run")
 		wantCode(t, err, api.CodeInvalid)
 		for range 2 { // repeating it queues no second command
-			if o := must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReportNow)); !o.RequestedAt.Equal(start) || o.RequestedBy != "operator:ada" {
+			if o := must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandReportNow)); !o.RequestedAt.Equal(startTime) || o.RequestedBy != "operator:ada" {
 				t.Fatalf("%+v", o)
 			}
 		}
-		if got := orders(t, s, node); got != "report_now" {
+		if got := pendingCommands(t, s, node); got != "report_now" {
 			t.Fatalf("pending commands: %q", got)
 		}
-		if err := s.TellOrders(ctx, start.Add(time.Second), by, "b1"); err != nil {
+		if err := s.MarkCommandsDelivered(ctx, startTime.Add(time.Second), by, "b1"); err != nil {
 			t.Fatal(err)
 		}
-		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(start.Add(time.Second)) {
+		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(startTime.Add(time.Second)) {
 			t.Fatalf("%+v", d.Commands)
 		}
 		// A periodic report does not complete the command. The requested report is
 		// stored even though its content is the same.
-		r := report(time.Minute, resource.OutcomeOK)
-		if err := s.KeepReport(ctx, start.Add(time.Minute), by, r); err != nil {
+		r := testReport(time.Minute, resource.OutcomeOK)
+		if err := s.SaveReport(ctx, startTime.Add(time.Minute), by, r); err != nil {
 			t.Fatal(err)
 		}
-		if got := orders(t, s, node); got != "report_now" {
+		if got := pendingCommands(t, s, node); got != "report_now" {
 			t.Errorf("pending commands after a periodic report: %q", got)
 		}
 		r.Trigger = resource.TriggerAsked
 		for range 2 { // duplicated in transit
-			if err := s.KeepReport(ctx, start.Add(2*time.Minute), by, r); err != nil {
+			if err := s.SaveReport(ctx, startTime.Add(2*time.Minute), by, r); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if k := must[api.NodeReport](t)(s.NodeReport(ctx, node)); orders(t, s, node) != "" || k.Report.Trigger != resource.TriggerAsked || !k.ReportedAt.Equal(start.Add(2*time.Minute)) {
-			t.Errorf("pending commands %q, stored report %+v", orders(t, s, node), k)
+		if k := must[api.NodeReport](t)(s.NodeReport(ctx, node)); pendingCommands(t, s, node) != "" || k.Report.Trigger != resource.TriggerAsked || !k.ReportedAt.Equal(startTime.Add(2*time.Minute)) {
+			t.Errorf("pending commands %q, stored report %+v", pendingCommands(t, s, node), k)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // A node is retired only once its agent reports success. The retirement can be canceled
 // until the command is delivered.
 func TestRetire(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		k := member(t, s, boxNo(1), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
-		linkUp(t, s, node)
-		by := linked(t, s, k.APIKey, node)
+		setUpSite(t, s)
+		k := setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		exerciseLink(t, s, node)
+		by := nodeCaller(t, s, k.APIKey, node)
 		retire := func() {
 			t.Helper()
-			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRetire))
-			must[Expired](t)(s.Expire(ctx, start.Add(time.Hour)))
+			must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRetire))
+			must[Expired](t)(s.Expire(ctx, startTime.Add(time.Hour)))
 			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.Policy != api.PolicyGracefulRemove || d.State == api.NodeDecommissioned || len(d.Commands) != 1 {
 				t.Fatalf("%+v", d)
 			}
 		}
-		undeclarable := func(wayOut string) {
+		undeclarable := func(remedy string) {
 			t.Helper()
-			_, err := s.Declare(ctx, start, ada, node, resource.Declaration{Resources: []resource.Resource{}})
-			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), wayOut) {
+			_, err := s.Declare(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{}})
+			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), remedy) {
 				t.Errorf("declaring it: %v", err)
 			}
 		}
 		retire()
 		undeclarable("muster node resume")
-		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
-		if got := orders(t, s, node); got != "" {
+		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.Resume))
+		if got := pendingCommands(t, s, node); got != "" {
 			t.Errorf("pending commands after resume: %q", got)
 		}
 		retire()
-		if err := s.TellOrders(ctx, start, by, "b1"); err != nil {
+		if err := s.MarkCommandsDelivered(ctx, startTime, by, "b1"); err != nil {
 			t.Fatal(err)
 		}
 		undeclarable("as a new node")
-		_, err := s.RaiseNode(ctx, start, ada, node, lifecycle.Resume)
+		_, err := s.TransitionNode(ctx, startTime, ada, node, lifecycle.Resume)
 		wantCode(t, err, api.CodeConflict)
 		for _, k := range []struct {
 			trigger string
@@ -119,201 +119,201 @@ func TestRetire(t *testing.T) {
 			{resource.TriggerRetire, resource.OutcomeUnknown, ""},
 			{resource.TriggerRetire, resource.OutcomeKept, api.NodeDecommissioned},
 		} {
-			r := report(time.Minute, k.outcome)
+			r := testReport(time.Minute, k.outcome)
 			r.Trigger = k.trigger
-			if err := s.KeepReport(ctx, start.Add(time.Minute), by, r); err != nil {
+			if err := s.SaveReport(ctx, startTime.Add(time.Minute), by, r); err != nil {
 				t.Fatal(err)
 			}
 			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); (d.State == api.NodeDecommissioned) != (k.state != "") {
 				t.Errorf("after %s %s the state is %s", k.trigger, k.outcome, d.State)
 			}
 		}
-		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.OrderNode(ctx, start, ada, node, api.CommandRekey)
+		_, err = s.SendCommand(ctx, startTime, ada, node, api.CommandRekey)
 		wantCode(t, err, api.CodeConflict)
-		if got := strings.Join(actions(t, s, node, 0), " "); !strings.HasSuffix(got, "retired decommission_node") {
+		if got := strings.Join(nodeAuditActions(t, s, node, 0), " "); !strings.HasSuffix(got, "retired decommission_node") {
 			t.Errorf("audit actions: %s", got)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // A pending key can only obtain a certificate, and the old key stays valid until then.
 // Disabling the registration revokes both.
 func TestRekey(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		k := member(t, s, boxNo(1), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
-		linkUp(t, s, node)
-		by := linked(t, s, k.APIKey, node)
-		_, err := s.NextKey(ctx, start, by)
+		setUpSite(t, s)
+		k := setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		exerciseLink(t, s, node)
+		by := nodeCaller(t, s, k.APIKey, node)
+		_, err := s.IssuePendingKey(ctx, startTime, by)
 		wantCode(t, err, api.CodeConflict) // no rekey was requested
-		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
-		lost := must[string](t)(s.NextKey(ctx, start, by)) // this response is lost
-		second := must[string](t)(s.NextKey(ctx, start, by))
-		_, err = s.Authenticate(ctx, start, lost, "")
+		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
+		lost := must[string](t)(s.IssuePendingKey(ctx, startTime, by)) // this response is lost
+		second := must[string](t)(s.IssuePendingKey(ctx, startTime, by))
+		_, err = s.Authenticate(ctx, startTime, lost, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		c := must[api.Caller](t)(s.Authenticate(ctx, start, second, ""))
+		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, second, ""))
 		for _, a := range api.Actions() {
 			if c.May(a) != (a == api.ActLinkCertificate) && !(api.Caller{}).May(a) {
 				t.Errorf("the pending key may %s: %v", a, c.May(a))
 			}
 		}
-		linked(t, s, k.APIKey, node) // still valid
-		for range 2 {                // the first response is lost too
-			if err := s.TakeKey(ctx, start, c); err != nil {
+		nodeCaller(t, s, k.APIKey, node) // still valid
+		for range 2 {                    // the first response is lost too
+			if err := s.ActivatePendingKey(ctx, startTime, c); err != nil {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.AuthenticateNode(ctx, start, node, by.KeyID, "")
+		_, err = s.AuthenticateNode(ctx, startTime, node, by.KeyID, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		if now := linked(t, s, second, node); now.Expired || now.KeyID != c.KeyID || orders(t, s, node) != "" {
-			t.Errorf("%+v, pending commands %q", now, orders(t, s, node))
+		if now := nodeCaller(t, s, second, node); now.Expired || now.KeyID != c.KeyID || pendingCommands(t, s, node) != "" {
+			t.Errorf("%+v, pending commands %q", now, pendingCommands(t, s, node))
 		}
-		healthy(t, s)
+		checkStore(t, s)
 
-		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRekey))
-		third := must[string](t)(s.NextKey(ctx, start, linked(t, s, second, node)))
-		if text := dump(t, behind(t, s)); strings.Contains(text, third[len(third)-20:]) {
+		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
+		third := must[string](t)(s.IssuePendingKey(ctx, startTime, nodeCaller(t, s, second, node)))
+		if text := dumpDB(t, rawDB(t, s)); strings.Contains(text, third[len(third)-20:]) {
 			t.Error("the key is in the database, in the clear")
 		}
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.Disable))
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.Disable))
 		for _, dead := range []string{second, third} {
-			_, err = s.Authenticate(ctx, start, dead, "")
+			_, err = s.Authenticate(ctx, startTime, dead, "")
 			wantCode(t, err, api.CodeUnauthenticated)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // A reboot command completes when the boot ID changes, and a node that was drained for
 // it returns to its previous policy.
 func TestReboot(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		member(t, s, boxNo(1), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
-		linkUp(t, s, node)
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		exerciseLink(t, s, node)
 		by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
-		tell := func(boot string) {
+		deliver := func(boot string) {
 			t.Helper()
-			if err := s.TellOrders(ctx, start, by, boot); err != nil {
+			if err := s.MarkCommandsDelivered(ctx, startTime, by, boot); err != nil {
 				t.Fatal(err)
 			}
 		}
 		back := func(boot string, want bool) {
 			t.Helper()
-			if got := must[bool](t)(s.Back(ctx, node, boot)); got != want {
+			if got := must[bool](t)(s.HasRebooted(ctx, node, boot)); got != want {
 				t.Errorf("rebooted with boot ID %q: %v", boot, got)
 			}
-			if err := s.Rebooted(ctx, start, by, boot); err != nil {
+			if err := s.RecordReboot(ctx, startTime, by, boot); err != nil {
 				t.Fatal(err)
 			}
 		}
 		policy := func() api.NodePolicy { return must[api.NodeDetail](t)(s.Node(ctx, node)).Policy }
 
-		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandReboot))
+		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandReboot))
 		back("b1", false) // not delivered yet
-		tell("b1")
+		deliver("b1")
 		back("b1", false) // delivered, but not rebooted yet
 		back("", false)   // an agent that reports no boot ID
-		if got := orders(t, s, node); got != "reboot" {
+		if got := pendingCommands(t, s, node); got != "reboot" {
 			t.Errorf("pending commands: %q", got)
 		}
 		back("b2", true)
-		if got := orders(t, s, node); got != "" || policy() != api.PolicyInService {
+		if got := pendingCommands(t, s, node); got != "" || policy() != api.PolicyInService {
 			t.Errorf("pending commands %q, policy %s", got, policy())
 		}
 
 		for _, before := range []api.NodePolicy{api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce} {
 			if before != policy() {
-				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, map[api.NodePolicy]api.Event{api.PolicyNoProvision: lifecycle.NoProvision, api.PolicyQuiesce: lifecycle.Quiesce}[before]))
+				must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, map[api.NodePolicy]api.Event{api.PolicyNoProvision: lifecycle.NoProvision, api.PolicyQuiesce: lifecycle.Quiesce}[before]))
 			}
-			place(t, s, node, "p-"+string(before), "service", "placed")
-			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
-			tell("b2")
-			if got := orders(t, s, node); got != "" || policy() != api.PolicyQuiesce {
+			insertPlacement(t, s, node, "p-"+string(before), "service", "placed")
+			must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
+			deliver("b2")
+			if got := pendingCommands(t, s, node); got != "" || policy() != api.PolicyQuiesce {
 				t.Errorf("%s: pending commands %q while a placement runs, policy %s", before, got, policy())
 			}
 			back("b3", false)
-			meddle(t, s, "UPDATE placements SET state = 'removed' WHERE node_id = '"+node+"'")
-			s.mustTick(t, start.Add(time.Minute))
-			if got := orders(t, s, node); got != "reboot_drained" {
+			execSQL(t, s, "UPDATE placements SET state = 'removed' WHERE node_id = '"+node+"'")
+			s.mustExpire(t, startTime.Add(time.Minute))
+			if got := pendingCommands(t, s, node); got != "reboot_drained" {
 				t.Errorf("%s: pending commands %q once quiesced", before, got)
 			}
-			tell("b2")
+			deliver("b2")
 			back("b2", false)
 			back("b3", true)
-			if got := orders(t, s, node); got != "" || policy() != before {
+			if got := pendingCommands(t, s, node); got != "" || policy() != before {
 				t.Errorf("%s: pending commands %q, policy %s", before, got, policy())
 			}
-			s.mustTick(t, start.Add(time.Hour))
+			s.mustExpire(t, startTime.Add(time.Hour))
 			if before == api.PolicyQuiesce {
-				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
+				must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.Resume))
 			}
 		}
 
 		// Resuming the node before delivery cancels the reboot.
-		must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
-		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.Resume))
+		must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
+		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.Resume))
 		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
 			t.Errorf("%+v", d)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestRebootOfALeavingNode checks that removing a node cancels its undelivered drained
+// TestRemovalCancelsDrainedReboot checks that removing a node cancels its undelivered drained
 // reboot. Either way the node is removed and no command remains.
-func TestRebootOfALeavingNode(t *testing.T) {
+func TestRemovalCancelsDrainedReboot(t *testing.T) {
 	for _, c := range []struct {
-		name          string
-		told, expunge bool
-		voids         int
+		name               string
+		delivered, expunge bool
+		voids              int
 	}{{"removed", false, false, 1}, {"removed, delivered", true, false, 0}, {"expunged", false, true, 1}, {"expunged, delivered", true, true, 1}} {
 		t.Run(c.name, func(t *testing.T) {
 			ctx := t.Context()
-			s := open(t, sqliteURL(t))
-			site(t, s)
-			member(t, s, boxNo(1), start)
-			node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
-			linkUp(t, s, node)
+			s := openFleet(t, sqliteURL(t))
+			setUpSite(t, s)
+			setUpNode(t, s, machineNo(1), startTime)
+			node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+			exerciseLink(t, s, node)
 			by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
-			must[api.NodeCommand](t)(s.OrderNode(ctx, start, ada, node, api.CommandRebootDrained))
-			if c.told {
-				s.mustTick(t, start.Add(time.Minute))
-				if err := s.TellOrders(ctx, start, by, "b1"); err != nil {
+			must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
+			if c.delivered {
+				s.mustExpire(t, startTime.Add(time.Minute))
+				if err := s.MarkCommandsDelivered(ctx, startTime, by, "b1"); err != nil {
 					t.Fatal(err)
 				}
 			}
 			if c.expunge {
-				must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: boxNo(1).serial, Reason: "burned out"}))
+				must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).serial, Reason: "burned out"}))
 			} else {
-				must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
-				if err := s.Rebooted(ctx, start, by, "b2"); err != nil {
+				must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.GracefulRemove))
+				if err := s.RecordReboot(ctx, startTime, by, "b2"); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if got := entries(t, s, store.NodeSubject(node), store.ActionOrderVoid); got != c.voids {
+			if got := countAuditEntries(t, s, store.NodeSubject(node), store.ActionCommandCanceled); got != c.voids {
 				t.Errorf("%d command cancellations in the audit log", got)
 			}
-			if got := orders(t, s, node); got != "" {
+			if got := pendingCommands(t, s, node); got != "" {
 				t.Errorf("pending commands: %q", got)
 			}
-			s.mustTick(t, start.Add(time.Hour))
+			s.mustExpire(t, startTime.Add(time.Hour))
 			if !c.expunge {
-				givesUp(t, s, node)
+				reportRetired(t, s, node)
 			}
 			if d := must[api.NodeDetail](t)(s.Node(ctx, node)); d.State != api.NodeDecommissioned || len(d.Commands) != 0 {
 				t.Errorf("%s, %+v", d.State, d.Commands)
 			}
-			healthy(t, s)
+			checkStore(t, s)
 		})
 	}
 }

@@ -15,25 +15,25 @@ import (
 // TestExpunge checks that an expunge is atomic, and that the machine cannot return
 // without an operator.
 func TestExpunge(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		k := member(t, s, b, start)
-		before, m := lookAt(t, s, b.uuid)
-		place(t, s, m.Node.ID, "p1", "service", "placed")
-		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		setUpSite(t, s)
+		b := machineNo(1)
+		k := setUpNode(t, s, b, startTime)
+		before, m := loadMachine(t, s, b.uuid)
+		insertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
+		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"}))
 		for _, name := range []string{"b1", "b2", "b3"} {
-			if err := s.ReportBooter(ctx, start, booterCaller, api.BooterStatus{Booter: name}); err != nil {
+			if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: name}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		_, err := s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: "another", Reason: "gone"})
+		_, err := s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: "another", Reason: "gone"})
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.ExpungeNode(ctx, start, ada, "no-such-node", api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
+		_, err = s.ExpungeNode(ctx, startTime, ada, "no-such-node", api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
 		wantCode(t, err, api.CodeNotFound)
-		d := must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "stolen"}))
-		rowsSay(t, s, before, b.uuid, nothing, lifecycle.Expunge)
+		d := must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "stolen"}))
+		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.Expunge)
 		if d.Policy != api.PolicyExpunged || d.Expunged == nil || d.Expunged.Reason != "stolen" || d.Placements[0].State != api.PlacementLost {
 			t.Errorf("expunged: %+v", d)
 		}
@@ -42,10 +42,10 @@ func TestExpunge(t *testing.T) {
 		}
 
 		// Two of three booters have followed the feed to the expunge.
-		s.Followed(start, "b1", d.Expunged.Seq)
-		s.Followed(start, "b3", d.Expunged.Seq+1)
-		s.Followed(start, "b2", d.Expunged.Seq-1)
-		if err := s.FlushSeen(ctx, start); err != nil {
+		s.RecordBooterPosition(startTime, "b1", d.Expunged.Seq)
+		s.RecordBooterPosition(startTime, "b3", d.Expunged.Seq+1)
+		s.RecordBooterPosition(startTime, "b2", d.Expunged.Seq-1)
+		if err := s.FlushLastSeen(ctx, startTime); err != nil {
 			t.Fatal(err)
 		}
 		d = must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
@@ -59,154 +59,154 @@ func TestExpunge(t *testing.T) {
 
 		refused := func(when string, registered bool) {
 			t.Helper()
-			_, err := s.Authenticate(ctx, start, k.APIKey, "")
+			_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 			wantCode(t, err, api.CodeGone)
 			if p := err.(*api.Problem); p.Type != api.TypeExpunged || p.Status != 410 {
 				t.Errorf("%s: %+v", when, p)
 			}
 			wrong := k.APIKey[:len(k.APIKey)-12] + "AAAAAAAAAAAA"
-			_, err = s.Authenticate(ctx, start, wrong, "")
+			_, err = s.Authenticate(ctx, startTime, wrong, "")
 			wantCode(t, err, api.CodeUnauthenticated)
-			for what, f := range map[string]func() error{
-				"register": func() error { _, err := s.Register(ctx, start, nobody, b.request()); return err },
-				"announce": func() error { _, err := s.Announce(ctx, start, booterCaller, b.announcement("s9")); return err },
+			for name, f := range map[string]func() error{
+				"register": func() error { _, err := s.Register(ctx, startTime, anonymous, b.registerRequest()); return err },
+				"announce": func() error { _, err := s.Announce(ctx, startTime, booterCaller, b.announcement("s9")); return err },
 			} {
 				if err := f(); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "an operator must readmit it first") {
-					t.Errorf("%s, %s: %v", when, what, err)
+					t.Errorf("%s, %s: %v", when, name, err)
 				}
 			}
-			rec := must[[]api.BootRecord](t)(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac, At: start}}))
+			rec := must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac, At: startTime}}))
 			if rec[0].State != api.BootDecommissioned {
 				t.Errorf("%s: its record is %s", when, rec[0].State)
 			}
 			if registered {
-				_, err = s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate)
+				_, err = s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Reactivate)
 				wantCode(t, err, api.CodeConflict)
-				_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset)
+				_, err = s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset)
 				wantCode(t, err, api.CodeConflict)
 			}
 		}
 		refused("expunged", true)
-		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit) // its node is not decommissioned yet
+		_, err = s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Readmit) // its node is not decommissioned yet
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.RaiseNode(ctx, start, ada, m.Node.ID, lifecycle.Resume)
+		_, err = s.TransitionNode(ctx, startTime, ada, m.Node.ID, lifecycle.Resume)
 		wantCode(t, err, api.CodeConflict)
-		at, _ := lookAt(t, s, b.uuid)
-		s.mustTick(t, start)
-		rowsSay(t, s, at, b.uuid, nothing, lifecycle.DecommissionNode)
+		at, _ := loadMachine(t, s, b.uuid)
+		s.mustExpire(t, startTime)
+		wantLifecycleState(t, s, at, b.uuid, noBlockers, lifecycle.DecommissionNode)
 		refused("decommissioned", true)
-		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
 			t.Fatal(err)
 		}
 		refused("deleted", false)
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit))
-		must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
-		_, err = s.Authenticate(ctx, start, k.APIKey, "") // the old key stays revoked
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Readmit))
+		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
+		_, err = s.Authenticate(ctx, startTime, k.APIKey, "") // the old key stays revoked
 		wantCode(t, err, api.CodeGone)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestExpungedAgain checks that repeating an expunge succeeds and writes nothing, and
+// TestRepeatedExpunge checks that repeating an expunge succeeds and writes nothing, and
 // that a different reason gets an error describing the first expunge.
-func TestExpungedAgain(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestRepeatedExpunge(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		member(t, s, b, start)
-		_, m := lookAt(t, s, b.uuid)
-		_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit)
+		setUpSite(t, s)
+		b := machineNo(1)
+		setUpNode(t, s, b, startTime)
+		_, m := loadMachine(t, s, b.uuid)
+		_, err := s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Readmit)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "is not expunged") {
 			t.Error(err)
 		}
 		expunge := func(reason string) error {
-			_, err := s.ExpungeNode(ctx, start.Add(time.Hour), ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: reason})
+			_, err := s.ExpungeNode(ctx, startTime.Add(time.Hour), ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: reason})
 			return err
 		}
 		wantCode(t, expunge(""), api.CodeInvalid)
 		wantCode(t, expunge(" \t"), api.CodeInvalid)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		head := must[int64](t)(s.Head(ctx))
 		if err := expunge("stolen"); err != nil {
 			t.Errorf("again: %v", err)
 		}
 		err = expunge("sold")
 		wantCode(t, err, api.CodeConflict)
-		for _, part := range []string{"node " + m.Node.ID, "already", start.UTC().Format(time.RFC3339), ada.String(), "stolen", "nothing was changed"} {
+		for _, part := range []string{"node " + m.Node.ID, "already", startTime.UTC().Format(time.RFC3339), ada.String(), "stolen", "nothing was changed"} {
 			if !strings.Contains(err.Error(), part) {
 				t.Errorf("%q is not in: %v", part, err)
 			}
 		}
-		if d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)); d.Expunged.Reason != "stolen" || !d.Expunged.At.Equal(start) {
+		if d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)); d.Expunged.Reason != "stolen" || !d.Expunged.At.Equal(startTime) {
 			t.Errorf("its tombstone: %+v", d.Expunged)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Errorf("repetitions wrote %d entries", now-head)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestExpungedAfterItsEnd checks that a node or disk ended by a factory reset is not
+// TestExpungeAfterFactoryReset checks that a node or disk ended by a factory reset is not
 // reported as expunged, since its machine is not locked out.
-func TestExpungedAfterItsEnd(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestExpungeAfterFactoryReset(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		member(t, s, b, start)
-		_, m := lookAt(t, s, b.uuid)
+		setUpSite(t, s)
+		b := machineNo(1)
+		setUpNode(t, s, b, startTime)
+		_, m := loadMachine(t, s, b.uuid)
 		disks := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)).Disks
 		if len(disks) == 0 {
 			t.Fatal("the machine has no disk")
 		}
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
 		head := must[int64](t)(s.Head(ctx))
-		_, node := s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"})
-		_, disk := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "stolen"})
-		for what, err := range map[string]error{"node " + m.Node.ID: node, "disk " + disks[0].ID: disk} {
+		_, node := s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"})
+		_, disk := s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "stolen"})
+		for name, err := range map[string]error{"node " + m.Node.ID: node, "disk " + disks[0].ID: disk} {
 			wantCode(t, err, api.CodeConflict)
-			if !strings.Contains(err.Error(), what+" was removed") || !strings.Contains(err.Error(), "its machine is not locked out") {
-				t.Errorf("%s: %v", what, err)
+			if !strings.Contains(err.Error(), name+" was removed") || !strings.Contains(err.Error(), "its machine is not locked out") {
+				t.Errorf("%s: %v", name, err)
 			}
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Errorf("rejections wrote %d entries", now-head)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // TestDisabledThenExpunged checks that a key revoked by a disable gets the expunged
 // error once the machine is expunged.
 func TestDisabledThenExpunged(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		k := member(t, s, b, start)
-		_, m := lookAt(t, s, b.uuid)
-		before, _ := lookAt(t, s, b.uuid)
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-		rowsSay(t, s, before, b.uuid, nothing, lifecycle.Disable)
-		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		setUpSite(t, s)
+		b := machineNo(1)
+		k := setUpNode(t, s, b, startTime)
+		_, m := loadMachine(t, s, b.uuid)
+		before, _ := loadMachine(t, s, b.uuid)
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.Disable)
+		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
-		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"}))
+		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeGone)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestExpungedWhileAdopting races two expunges of a node with a disk adoption. The node
+// TestExpungeRacesWithDiskAdoption races two expunges of a node with a disk adoption. The node
 // is expunged once, and the disk is either rejected or expunged with it.
-func TestExpungedWhileAdopting(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		g := newRig(t, s)
+func TestExpungeRacesWithDiskAdoption(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g := newDiskFixture(t, s)
 		for i, node := range g.nodes {
-			g.says(i, inSlot("sdx", fmt.Sprint("X", i)))
+			g.reportDisks(i, diskInSlot("sdx", fmt.Sprint("X", i)))
 			confirm := must[api.NodeDetail](t)(s.Node(t.Context(), node)).ServerUUID
 			var all sync.WaitGroup
 			failed, now := make([]error, 3), g.now.Add(time.Second)
@@ -238,32 +238,32 @@ func TestExpungedWhileAdopting(t *testing.T) {
 			if d.Policy != api.PolicyExpunged || adopted != (failed[2] == nil) {
 				t.Errorf("policy %s, disk adopted: %v, adoption error: %v", d.Policy, adopted, failed[2])
 			}
-			if n := entries(t, s, "node/"+node, "expunge"); n != 1 {
+			if n := countAuditEntries(t, s, "node/"+node, "expunge"); n != 1 {
 				t.Errorf("it was expunged %d times", n)
 			}
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // A NIC that an expunged machine never booted from also stays blocked until the machine
 // is readmitted.
-func TestAnExpungedMachinesUnboundCard(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, b := t.Context(), boxNo(1)
-		site(t, s)
-		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll))
-		token, secret, err := s.IssueEnrolmentToken(ctx, start, ada, api.IssueEnrollmentTokenRequest{})
+func TestExpungeBlocksUnboundNIC(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), machineNo(1)
+		setUpSite(t, s)
+		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Enroll))
+		token, secret, err := s.IssueEnrollmentToken(ctx, startTime, ada, api.IssueEnrollmentTokenRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		node := must[api.EnrollReply](t)(s.Enrol(ctx, start, nobody, b.enrolment(token, secret, 0))).NodeID
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
-		must[Expired](t)(s.Expire(ctx, start))
-		if _, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate); err == nil || !strings.Contains(err.Error(), "readmit") {
+		node := must[api.EnrollReply](t)(s.Enroll(ctx, startTime, anonymous, b.enrollRequest(token, secret, 0))).NodeID
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+		must[Expired](t)(s.Expire(ctx, startTime))
+		if _, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Reactivate); err == nil || !strings.Contains(err.Error(), "readmit") {
 			t.Fatalf("reactivating it: %v", err)
 		}
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Readmit))
-		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate))
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Readmit))
+		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Reactivate))
 	})
 }

@@ -12,25 +12,25 @@ import (
 // Labels, notes and reservoirs are stored, audited once, and not inherited by a new
 // node.
 func TestLabels(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		member(t, s, boxNo(1), start)
-		node := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
-		heard := func() int64 {
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		auditLength := func() int64 {
 			return must[api.AuditVerdict](t)(s.VerifyAudit(ctx)).VerifiedTo
 		}
 		// Repeating a change has no effect and is not audited.
-		twice := func(what string, say func() error) {
+		twice := func(name string, change func() error) {
 			t.Helper()
-			before := heard()
+			before := auditLength()
 			for range 2 {
-				if err := say(); err != nil {
-					t.Fatalf("%s: %v", what, err)
+				if err := change(); err != nil {
+					t.Fatalf("%s: %v", name, err)
 				}
 			}
-			if n := heard() - before; n != 1 {
-				t.Errorf("%s: %d entries in the audit, want 1", what, n)
+			if n := auditLength() - before; n != 1 {
+				t.Errorf("%s: %d entries in the audit, want 1", name, n)
 			}
 		}
 		disks := must[[]api.NodeDisk](t)(s.Disks(ctx))
@@ -39,75 +39,75 @@ func TestLabels(t *testing.T) {
 		}
 		machines := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{}))
 		twice("labels", func() error {
-			_, err := s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
+			_, err := s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
 			return err
 		})
 		twice("label removal", func() error {
-			_, err := s.LabelNode(ctx, start, ada, node, api.LabelChange{Remove: []string{"row"}})
+			_, err := s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Remove: []string{"row"}})
 			return err
 		})
 		twice("a disk's label", func() error {
-			_, err := s.LabelDisk(ctx, start, ada, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "fast"}})
+			_, err := s.LabelDisk(ctx, startTime, ada, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "fast"}})
 			return err
 		})
 		held := module.Capacity{CPUMillis: 1500, MemoryMiB: 8192, DiskMiB: 1}
-		twice("a reservoir", func() error { _, err := s.SetReservoir(ctx, start, ada, node, held); return err })
+		twice("a reservoir", func() error { _, err := s.SetReservoir(ctx, startTime, ada, node, held); return err })
 		twice("a note", func() error {
-			_, err := s.NoteNode(ctx, start, ada, node, api.Note{Note: " fan 3\nwas changed "})
+			_, err := s.NoteNode(ctx, startTime, ada, node, api.Note{Note: " fan 3\nwas changed "})
 			return err
 		})
 		twice("a machine's note", func() error {
-			_, err := s.NoteMachine(ctx, start, ada, machines[0].ID, api.Note{Note: "lent"})
+			_, err := s.NoteMachine(ctx, startTime, ada, machines[0].ID, api.Note{Note: "lent"})
 			return err
 		})
 		n := must[api.NodeDetail](t)(s.Node(ctx, node))
 		if !maps.Equal(n.Labels, map[string]string{"rack": "r1"}) || n.Reservoir != held || n.Note != "fan 3\nwas changed" || n.Disks[0].Labels["class"] != "fast" {
 			t.Errorf("%+v", n)
 		}
-		must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, "no_provision"))
+		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, "no_provision"))
 		if all := must[[]api.Node](t)(s.Nodes(ctx)); all[0].Labels["rack"] != "r1" || all[0].Reservoir != held {
 			t.Errorf("%+v", all)
 		}
 		if m := must[api.Machine](t)(s.Machine(ctx, machines[0].ID)); m.Note != "lent" {
 			t.Errorf("%+v", m)
 		}
-		must[api.Node](t)(s.SetReservoir(ctx, start, ada, node, module.Capacity{}))
+		must[api.Node](t)(s.SetReservoir(ctx, startTime, ada, node, module.Capacity{}))
 		if n := must[api.NodeDetail](t)(s.Node(ctx, node)); n.Reservoir != (module.Capacity{}) {
 			t.Errorf("the reservoir was not cleared: %+v", n.Reservoir)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 
-		for what, err := range map[string]error{
-			"invalid label":                second(s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
-			"a reservoir of disks":         second(s.SetReservoir(ctx, start, ada, node, module.Capacity{DurableMiB: 1})),
-			"negative reservoir":           second(s.SetReservoir(ctx, start, ada, node, module.Capacity{MemoryMiB: -1})),
-			"a long note":                  second(s.NoteNode(ctx, start, ada, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
-			"note with an escape sequence": second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "\x1b[31m"})),
-			"note with a bidi override":    second(s.NoteNode(ctx, start, ada, node, api.Note{Note: "a\u202eb"})),
-			"holder with a bidi isolate":   second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
-			"reason with a line separator": second(s.AddClaim(ctx, start, ada, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
+		for name, err := range map[string]error{
+			"invalid label":                errorOf(s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
+			"a reservoir of disks":         errorOf(s.SetReservoir(ctx, startTime, ada, node, module.Capacity{DurableMiB: 1})),
+			"negative reservoir":           errorOf(s.SetReservoir(ctx, startTime, ada, node, module.Capacity{MemoryMiB: -1})),
+			"a long note":                  errorOf(s.NoteNode(ctx, startTime, ada, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
+			"note with an escape sequence": errorOf(s.NoteNode(ctx, startTime, ada, node, api.Note{Note: "\x1b[31m"})),
+			"note with a bidi override":    errorOf(s.NoteNode(ctx, startTime, ada, node, api.Note{Note: "a\u202eb"})),
+			"holder with a bidi isolate":   errorOf(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
+			"reason with a line separator": errorOf(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
 		} {
 			if !api.IsCode(err, api.CodeInvalid) {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s: %v", name, err)
 			}
 		}
-		_, err := s.LabelDisk(ctx, start, ada, "no-such-disk", api.LabelChange{})
+		_, err := s.LabelDisk(ctx, startTime, ada, "no-such-disk", api.LabelChange{})
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.NoteMachine(ctx, start, ada, "no-such-machine", api.Note{})
+		_, err = s.NoteMachine(ctx, startTime, ada, "no-such-machine", api.Note{})
 		wantCode(t, err, api.CodeNotFound)
 
 		// The machine returns as a new node, without labels or notes.
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, "factory_reset"))
-		_, err = s.LabelNode(ctx, start, ada, node, api.LabelChange{Set: map[string]string{"rack": "r9"}})
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, "factory_reset"))
+		_, err = s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r9"}})
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.LabelDisk(ctx, start, ada, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "slow"}})
+		_, err = s.LabelDisk(ctx, startTime, ada, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "slow"}})
 		wantCode(t, err, api.CodeConflict)
-		member(t, s, boxNo(1), start)
-		again := must[api.Registration](t)(s.Registration(ctx, boxNo(1).uuid)).NodeID
+		setUpNode(t, s, machineNo(1), startTime)
+		again := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
 		if n := must[api.NodeDetail](t)(s.Node(ctx, again)); again == node || len(n.Labels) != 0 || n.Note != "" || len(n.Disks[0].Labels) != 0 {
 			t.Errorf("%+v", n)
 		}
 	})
 }
 
-func second[T any](_ T, err error) error { return err }
+func errorOf[T any](_ T, err error) error { return err }

@@ -10,13 +10,13 @@ import (
 )
 
 // A node and its placements are marked held while its machine is disabled or pending.
-func TestHeld(t *testing.T) {
-	s := open(t, sqliteURL(t))
-	ctx, b := t.Context(), boxNo(1)
-	site(t, s)
-	member(t, s, b, start)
+func TestNodeIsHeldWhileUnapproved(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	ctx, b := t.Context(), machineNo(1)
+	setUpSite(t, s)
+	setUpNode(t, s, b, startTime)
 	node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
-	place(t, s, node, "p1", "service", "placed")
+	insertPlacement(t, s, node, "p1", "service", "placed")
 	is := func(want api.RegistrationState) {
 		t.Helper()
 		for where, got := range map[string]api.RegistrationState{
@@ -31,80 +31,80 @@ func TestHeld(t *testing.T) {
 		}
 	}
 	is("")
-	must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+	must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
 	is(api.Disabled)
-	must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
+	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
 	is(api.Pending)
-	must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
+	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
 	is("")
 }
 
-// givesUp sends the final report of an agent that has retired.
-func givesUp(t testing.TB, s *Fleet, node string) {
+// reportRetired sends the final report of an agent that has retired.
+func reportRetired(t testing.TB, s *Fleet, node string) {
 	t.Helper()
-	r := report(time.Hour, resource.OutcomeOK)
+	r := testReport(time.Hour, resource.OutcomeOK)
 	r.Trigger = resource.TriggerRetire
-	if err := s.KeepReport(t.Context(), start.Add(time.Hour), api.Caller{NodeID: node, Scope: api.ScopeAgent}, r); err != nil {
+	if err := s.SaveReport(t.Context(), startTime.Add(time.Hour), api.Caller{NodeID: node, Scope: api.ScopeAgent}, r); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // A manually managed node keeps its key until its agent has retired.
-func TestRemovalTakesBackWhatPeopleDeclared(t *testing.T) {
-	s, ctx := open(t, sqliteURL(t)), t.Context()
-	site(t, s)
+func TestRemovalRetiresManualNode(t *testing.T) {
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
 	for i, handedOver := range []bool{false, true} {
-		b := boxNo(i + 1)
-		k := member(t, s, b, start)
+		b := machineNo(i + 1)
+		k := setUpNode(t, s, b, startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
-		linkUp(t, s, node)
+		exerciseLink(t, s, node)
 		if handedOver {
-			must[api.Node](t)(s.HandOver(ctx, start, ada, node))
+			must[api.Node](t)(s.HandOver(ctx, startTime, ada, node))
 		}
 		for _, e := range []api.Event{lifecycle.GracefulRemove, lifecycle.Resume, lifecycle.GracefulRemove} {
-			must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, e))
-			s.mustTick(t, start)
-			s.mustTick(t, start)
-			if got := orders(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
+			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, e))
+			s.mustExpire(t, startTime)
+			s.mustExpire(t, startTime)
+			if got := pendingCommands(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
 				t.Fatalf("handed over %v: after %s the pending commands are %q", handedOver, e, got)
 			}
-			must[api.Caller](t)(s.Authenticate(ctx, start, k.APIKey, ""))
+			must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
 		}
-		givesUp(t, s, node)
-		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		reportRetired(t, s, node)
+		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 	}
-	healthy(t, s)
+	checkStore(t, s)
 }
 
 // Only the removal that asked for it keeps boot records, and an expunge never does.
 func TestKeepBootRecords(t *testing.T) {
-	s, ctx := open(t, sqliteURL(t)), t.Context()
-	site(t, s)
+	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
+	setUpSite(t, s)
 	for i, then := range []api.Event{"", lifecycle.Resume, lifecycle.Expunge} {
-		b, want := boxNo(i+1), api.BootDecommissioned
-		member(t, s, b, start)
+		b, want := machineNo(i+1), api.BootDecommissioned
+		setUpNode(t, s, b, startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
-		must[api.Node](t)(s.RemoveNode(ctx, start, ada, node, api.RemoveNodeRequest{KeepBootRecords: true}))
+		must[api.Node](t)(s.RemoveNode(ctx, startTime, ada, node, api.RemoveNodeRequest{KeepBootRecords: true}))
 		switch then {
 		case lifecycle.Resume:
-			must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, then))
-			must[api.Node](t)(s.RaiseNode(ctx, start, ada, node, lifecycle.GracefulRemove))
+			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, then))
+			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, lifecycle.GracefulRemove))
 		case lifecycle.Expunge:
-			must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
+			must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "stolen"}))
 		default:
 			want = api.Enrolled
 		}
-		s.mustTick(t, start)
-		st, m := lookAt(t, s, b.uuid)
+		s.mustExpire(t, startTime)
+		st, m := loadMachine(t, s, b.uuid)
 		if st.NodeState != api.NodeDecommissioned || st.Credential != lifecycle.NoCredential || st.Boots[m.BootRecordIndex(b.mac)].State != want {
 			t.Errorf("then %q: %+v", then, st)
 		}
-		_, err := s.RemoveNode(ctx, start, ada, node, api.RemoveNodeRequest{KeepBootRecords: then != ""})
+		_, err := s.RemoveNode(ctx, startTime, ada, node, api.RemoveNodeRequest{KeepBootRecords: then != ""})
 		wantCode(t, err, api.CodeConflict)
 	}
 	// A kept record needs no reactivation for a new setup.
-	must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, boxNo(1).uuid, lifecycle.FactoryReset))
-	member(t, s, boxNo(1), start)
-	healthy(t, s)
+	must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.FactoryReset))
+	setUpNode(t, s, machineNo(1), startTime)
+	checkStore(t, s)
 }

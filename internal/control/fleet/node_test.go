@@ -8,15 +8,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestNodeVerbs checks that the expiry pass moves a node to the state that its policy
+// TestNodeTransitions checks that the expiry pass moves a node to the state that its policy
 // requires.
-func TestNodeVerbs(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestNodeTransitions(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		k := member(t, s, b, start)
-		_, m := lookAt(t, s, b.uuid)
+		setUpSite(t, s)
+		b := machineNo(1)
+		k := setUpNode(t, s, b, startTime)
+		_, m := loadMachine(t, s, b.uuid)
 		id := m.Node.ID
 		is := func(p api.NodePolicy, st api.NodeState) {
 			t.Helper()
@@ -26,73 +26,73 @@ func TestNodeVerbs(t *testing.T) {
 		}
 		raise := func(e api.Event) {
 			t.Helper()
-			before, _ := lookAt(t, s, b.uuid)
-			must[api.Node](t)(s.RaiseNode(ctx, start, ada, id, e))
-			rowsSay(t, s, before, b.uuid, nothing, e)
+			before, _ := loadMachine(t, s, b.uuid)
+			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, id, e))
+			wantLifecycleState(t, s, before, b.uuid, noBlockers, e)
 		}
-		place(t, s, id, "p1", "service", "placed")
+		insertPlacement(t, s, id, "p1", "service", "placed")
 		raise(lifecycle.NoProvision)
 		raise(lifecycle.Quiesce)
-		s.mustTick(t, start)
+		s.mustExpire(t, startTime)
 		is(api.PolicyQuiesce, api.NodeInService) // a placement still runs
-		meddle(t, s, "UPDATE placements SET state = 'removed'")
-		s.mustTick(t, start)
+		execSQL(t, s, "UPDATE placements SET state = 'removed'")
+		s.mustExpire(t, startTime)
 		is(api.PolicyQuiesce, api.NodeQuiesced)
 		raise(lifecycle.Resume)
-		s.mustTick(t, start)
+		s.mustExpire(t, startTime)
 		is(api.PolicyInService, api.NodeInService)
-		place(t, s, id, "p2", "service", "reserved")
+		insertPlacement(t, s, id, "p2", "service", "reserved")
 		raise(lifecycle.GracefulRemove)
-		s.mustTick(t, start)
+		s.mustExpire(t, startTime)
 		is(api.PolicyGracefulRemove, api.NodeInService)
 		raise(lifecycle.Resume) // cancels the removal
 		raise(lifecycle.GracefulRemove)
-		meddle(t, s, "UPDATE placements SET state = 'removed'")
-		before, _ := lookAt(t, s, b.uuid)
-		s.mustTick(t, start)
+		execSQL(t, s, "UPDATE placements SET state = 'removed'")
+		before, _ := loadMachine(t, s, b.uuid)
+		s.mustExpire(t, startTime)
 		is(api.PolicyGracefulRemove, api.NodeDecommissioned)
-		rowsSay(t, s, before, b.uuid, nothing, lifecycle.DecommissionNode)
-		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.DecommissionNode)
+		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.RaiseNode(ctx, start, ada, id, lifecycle.Resume)
+		_, err = s.TransitionNode(ctx, startTime, ada, id, lifecycle.Resume)
 		wantCode(t, err, api.CodeConflict)
 		head := must[int64](t)(s.Head(ctx))
-		s.mustTick(t, start.Add(time.Hour))
+		s.mustExpire(t, startTime.Add(time.Hour))
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Errorf("an idle expiry pass wrote %d entries", now-head)
 		}
 	})
 }
 
-func TestDiskVerbs(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestDiskTransitions(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		member(t, s, b, start)
-		_, m := lookAt(t, s, b.uuid)
+		setUpSite(t, s)
+		b := machineNo(1)
+		setUpNode(t, s, b, startTime)
+		_, m := loadMachine(t, s, b.uuid)
 		disks := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)).Disks
 		raise := func(e api.Event, x *api.ExpungeRequest, want api.DiskPolicy) {
 			t.Helper()
-			if d := must[api.NodeDisk](t)(s.RaiseDisk(ctx, start, ada, disks[0].ID, e, x)); d.Policy != want || d.State != api.DiskInService {
+			if d := must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disks[0].ID, e, x)); d.Policy != want || d.State != api.DiskInService {
 				t.Errorf("%s: %+v", e, d)
 			}
-			healthy(t, s)
+			checkStore(t, s)
 		}
-		poolSays(t, s, m.Node.ID, 1, disks...)
+		reportPool(t, s, m.Node.ID, 1, disks...)
 		raise(lifecycle.RemoveDisk, nil, api.DiskPolicyGracefulRemove)
 		raise(lifecycle.KeepDisk, nil, api.DiskPolicyInService)
-		_, err := s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[1].Disk.Serial, Reason: "gone"})
+		_, err := s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[1].Disk.Serial, Reason: "gone"})
 		wantCode(t, err, api.CodeInvalid)
 		raise(lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].Disk.Serial, Reason: "gone"}, api.DiskPolicyExpunged)
 		raise(lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: "gone"}, api.DiskPolicyExpunged)
 		for reason, code := range map[string]api.Code{"": api.CodeInvalid, " ": api.CodeInvalid, "loud": api.CodeConflict} {
-			_, err = s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: reason})
+			_, err = s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: disks[0].ID, Reason: reason})
 			wantCode(t, err, code)
 		}
-		_, err = s.RaiseDisk(ctx, start, ada, disks[0].ID, lifecycle.KeepDisk, nil)
+		_, err = s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.KeepDisk, nil)
 		wantCode(t, err, api.CodeConflict)
-		_, err = s.RaiseDisk(ctx, start, ada, "none", lifecycle.KeepDisk, nil)
+		_, err = s.TransitionDisk(ctx, startTime, ada, "none", lifecycle.KeepDisk, nil)
 		wantCode(t, err, api.CodeNotFound)
 		if now := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)).Disks; now[1].Policy != api.DiskPolicyInService {
 			t.Error("the other disk was modified")

@@ -8,11 +8,11 @@ import (
 
 // Watchers are woken before a write returns, so that a feed consumer such as the key
 // cache is never behind the caller.
-func TestToldBeforeAnswered(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestWatchersWakeBeforeWriteReturns(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		for range 300 {
 			changed := s.Changed()
-			must[api.CreatedKey](t)(s.CreateKey(t.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeReadOnly}))
+			must[api.CreatedKey](t)(s.CreateKey(t.Context(), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeReadOnly}))
 			select {
 			case <-changed:
 			default:

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-func saysOf(t testing.TB, generation int64, motd string) resource.Declaration {
+func motdDeclaration(t testing.TB, generation int64, motd string) resource.Declaration {
 	t.Helper()
 	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/motd","content":"`+motd+`"}}]}`))
 	if err != nil {
@@ -25,75 +25,75 @@ func saysOf(t testing.TB, generation int64, motd string) resource.Declaration {
 	return d
 }
 
-// TestRealise checks that the target's declaration is published exactly once. An older
+// TestPublishDeclaration checks that the target's declaration is published exactly once. An older
 // generation, the same generation with other content, and an outdated target are all
 // rejected.
-func TestRealise(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestPublishDeclaration(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
 		n := nodes[0]
-		b1 := s.mustSet(t, child(nil, "b1", nodes))
-		tell := func(blueprint string, d resource.Declaration) error {
-			return s.Realise(ctx, start, api.SystemCaller, n, blueprint, d)
+		b1 := s.mustSetTarget(t, childBlueprint(nil, "b1", nodes))
+		publish := func(blueprint string, d resource.Declaration) error {
+			return s.PublishDeclaration(ctx, startTime, api.SystemCaller, n, blueprint, d)
 		}
-		before := entries(t, s, "node/"+n, store.ActionDeclare)
+		before := countAuditEntries(t, s, "node/"+n, store.ActionDeclare)
 		for range 2 { // a repeat succeeds without an audit entry
-			if err := tell("b1", saysOf(t, 4, "four")); err != nil {
+			if err := publish("b1", motdDeclaration(t, 4, "four")); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 4 || d.DeclaredBy != "system" {
 			t.Fatalf("%+v", d)
 		}
-		if told := entries(t, s, "node/"+n, store.ActionDeclare) - before; told != 1 {
-			t.Errorf("published %d times, want 1", told)
+		if published := countAuditEntries(t, s, "node/"+n, store.ActionDeclare) - before; published != 1 {
+			t.Errorf("published %d times, want 1", published)
 		}
-		wantCode(t, tell("b1", saysOf(t, 4, "another four")), api.CodeConflict)
-		wantCode(t, tell("b1", saysOf(t, 3, "three")), api.CodeConflict)
-		s.mustSet(t, child(b1, "b2", nodes))
-		wantCode(t, tell("b1", saysOf(t, 9, "nine")), api.CodeConflict)
-		if err := tell("b2", saysOf(t, 5, "five")); err != nil {
+		wantCode(t, publish("b1", motdDeclaration(t, 4, "another four")), api.CodeConflict)
+		wantCode(t, publish("b1", motdDeclaration(t, 3, "three")), api.CodeConflict)
+		s.mustSetTarget(t, childBlueprint(b1, "b2", nodes))
+		wantCode(t, publish("b1", motdDeclaration(t, 9, "nine")), api.CodeConflict)
+		if err := publish("b2", motdDeclaration(t, 5, "five")); err != nil {
 			t.Fatal(err)
 		}
 		// The generation that the agent reports counts too.
-		if err := s.KeepLinks(ctx, start, []delivery.NodeSeen{{NodeID: n, At: start, Said: api.LinkPoll{CurrentGeneration: 8}}}); err != nil {
+		if err := s.SaveLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: n, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 8}}}); err != nil {
 			t.Fatal(err)
 		}
-		wantCode(t, tell("b2", saysOf(t, 8, "eight")), api.CodeConflict)
-		if err := tell("b2", saysOf(t, 9, "nine")); err != nil {
+		wantCode(t, publish("b2", motdDeclaration(t, 8, "eight")), api.CodeConflict)
+		if err := publish("b2", motdDeclaration(t, 9, "nine")); err != nil {
 			t.Fatal(err)
 		}
-		gone := must[api.Node](t)(nodeOfTest(s, t, n))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start, ada, n, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "on fire"}))
-		wantCode(t, tell("b2", saysOf(t, 10, "ten")), api.CodeConflict)
+		gone := must[api.Node](t)(getNode(s, t, n))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, n, api.ExpungeRequest{Confirm: gone.ServerUUID, Reason: "on fire"}))
+		wantCode(t, publish("b2", motdDeclaration(t, 10, "ten")), api.CodeConflict)
 		if d := must[api.NodeDeclaration](t)(s.Declaration(ctx, n)); d.Generation != 9 {
 			t.Errorf("an expunged node received generation %d", d.Generation)
 		}
 	})
 }
 
-func nodeOfTest(s *Fleet, t testing.TB, id string) (api.Node, error) {
+func getNode(s *Fleet, t testing.TB, id string) (api.Node, error) {
 	d, err := s.Node(t.Context(), id)
 	return d.Node, err
 }
 
-// TestRealiseFails checks that a delivery failure is stored and retried with backoff,
+// TestDeliveryFailureBackoff checks that a delivery failure is stored and retried with backoff,
 // is audited at the first and last attempt, and is reset by a new generation or a
 // successful delivery.
-func TestRealiseFails(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestDeliveryFailureBackoff(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		n := twoNodes(t, s)[0]
-		now, last := start, time.Duration(0)
-		why := errors.New("its agent is too old")
+		now, last := startTime, time.Duration(0)
+		reason := errors.New("its agent is too old")
 		for try := 1; try <= planning.DeliveryRetryBudget; try++ {
-			e := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 3, why))
+			e := must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, now, api.SystemCaller, n, 3, reason))
 			pause := e.RetryAt.Sub(now)
-			if e.Attempts != try || e.Error != why.Error() || pause < last {
+			if e.Attempts != try || e.Error != reason.Error() || pause < last {
 				t.Fatalf("attempt %d: %+v after %v", try, e, last)
 			}
-			if again := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 3, why)); again.Attempts != try {
+			if again := must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, now, api.SystemCaller, n, 3, reason)); again.Attempts != try {
 				t.Fatalf("a concurrent attempt by another replica was counted: %+v", again)
 			}
 			now, last = e.RetryAt, pause
@@ -101,14 +101,14 @@ func TestRealiseFails(t *testing.T) {
 		if last != planning.DeliverySlowRetryInterval {
 			t.Errorf("retry interval after the budget is spent: %v", last)
 		}
-		if got := entries(t, s, "node/"+n, planning.ActionDeclareFailed); got != 2 {
+		if got := countAuditEntries(t, s, "node/"+n, planning.ActionDeclareFailed); got != 2 {
 			t.Errorf("%d failure events, want 2", got)
 		}
-		if e := must[api.DeliveryFailure](t)(s.RealiseFailed(ctx, now, api.SystemCaller, n, 4, why)); e.Attempts != 1 {
+		if e := must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, now, api.SystemCaller, n, 4, reason)); e.Attempts != 1 {
 			t.Errorf("a new generation must reset the attempts: %+v", e)
 		}
-		s.mustSet(t, child(nil, "b1", []string{n}))
-		if err := s.Realise(ctx, now, api.SystemCaller, n, "b1", saysOf(t, 4, "x")); err != nil {
+		s.mustSetTarget(t, childBlueprint(nil, "b1", []string{n}))
+		if err := s.PublishDeclaration(ctx, now, api.SystemCaller, n, "b1", motdDeclaration(t, 4, "x")); err != nil {
 			t.Fatal(err)
 		}
 		state, err := s.NewFleetReader().Read(ctx, now)
@@ -116,8 +116,8 @@ func TestRealiseFails(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, f := range state.Nodes {
-			if f.ID == n && (f.Untold != nil || f.Declared != 4) {
-				t.Errorf("failure %+v, published generation %d", f.Untold, f.Declared)
+			if f.ID == n && (f.DeliveryFailure != nil || f.DeclaredGeneration != 4) {
+				t.Errorf("failure %+v, published generation %d", f.DeliveryFailure, f.DeclaredGeneration)
 			}
 		}
 	})
@@ -126,30 +126,30 @@ func TestRealiseFails(t *testing.T) {
 // TestHooks checks that a lost placement queues its module's webhooks and events once,
 // that one replica leases a call at a time, and that retries eventually stop.
 func TestHooks(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		n := twoNodes(t, s)[0]
 		hooked := func(b *api.Blueprint) *api.Blueprint {
 			b.Modules = []module.Module{{Name: "web", Version: 1, OnExpunge: []module.Hook{{Webhook: "https://u:secret@example.net/gone?token=secret"}, {Event: "web_lost"}}}}
 			return b
 		}
-		b1 := s.mustSet(t, hooked(child(nil, "b1", []string{n}, []string{"p1 placed", "p2 placed"})))
-		b2 := s.mustSet(t, hooked(child(b1, "b2", []string{n}, []string{"p1 lost", "p2 removed"})))
-		s.mustSet(t, hooked(child(b2, "b3", []string{n}, []string{"p1 lost", "p2 removed"})))
-		if got := entries(t, s, "placement/p1", "web_lost"); got != 1 {
+		b1 := s.mustSetTarget(t, hooked(childBlueprint(nil, "b1", []string{n}, []string{"p1 placed", "p2 placed"})))
+		b2 := s.mustSetTarget(t, hooked(childBlueprint(b1, "b2", []string{n}, []string{"p1 lost", "p2 removed"})))
+		s.mustSetTarget(t, hooked(childBlueprint(b2, "b3", []string{n}, []string{"p1 lost", "p2 removed"})))
+		if got := countAuditEntries(t, s, "placement/p1", "web_lost"); got != 1 {
 			t.Errorf("%d events", got)
 		}
-		due := must[[]planning.HookCall](t)(s.HooksDue(ctx, start))
+		due := must[[]planning.HookCall](t)(s.HooksDue(ctx, startTime))
 		if len(due) != 1 || !strings.HasPrefix(due[0].ID, "p1.") || !strings.HasSuffix(due[0].ID, ".1") || due[0].URL != "https://u:secret@example.net/gone?token=secret" || !strings.Contains(string(due[0].Body), `"placement_id":"p1"`) {
 			t.Fatalf("%+v", due)
 		}
-		now := start
+		now := startTime
 		for try := 1; try <= planning.HookRetryBudget; try++ {
 			due := must[[]planning.HookCall](t)(s.HooksDue(ctx, now))
 			if len(due) != 1 {
 				t.Fatalf("attempt %d at %v: %+v", try, now, due)
 			}
-			if !must[bool](t)(s.TakeHook(ctx, now, due[0])) || must[bool](t)(s.TakeHook(ctx, now, due[0])) {
+			if !must[bool](t)(s.LeaseHook(ctx, now, due[0])) || must[bool](t)(s.LeaseHook(ctx, now, due[0])) {
 				t.Fatal("the call must be leased exactly once")
 			}
 			if again := must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(planning.HookLease-1))); len(again) != 0 {
@@ -158,7 +158,7 @@ func TestHooks(t *testing.T) {
 			if again := must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(planning.HookLease))); len(again) != 1 {
 				t.Fatal("the call is not due after its lease expired")
 			}
-			if err := s.HookDone(ctx, now, due[0], errors.New("example.net answers 500")); err != nil {
+			if err := s.RecordHookResult(ctx, now, due[0], errors.New("example.net answers 500")); err != nil {
 				t.Fatal(err)
 			}
 			now = now.Add(planning.MaxHookRetryDelay)
@@ -166,7 +166,7 @@ func TestHooks(t *testing.T) {
 		if due := must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(1000*time.Hour))); len(due) != 0 {
 			t.Errorf("an abandoned call is due: %+v", due)
 		}
-		shown := must[[]api.HookCall](t)(s.HooksOf(ctx, "p1"))
+		shown := must[[]api.HookCall](t)(s.PlacementHooks(ctx, "p1"))
 		if len(shown) != 1 || shown[0].State != api.HookGivenUp || shown[0].Attempts != planning.HookRetryBudget || shown[0].RetryAt != nil || shown[0].Error != "example.net answers 500" || shown[0].Receiver != "https://example.net" {
 			t.Errorf("%+v", shown)
 		}
@@ -175,26 +175,26 @@ func TestHooks(t *testing.T) {
 		}
 		_, err := s.HookCalls(ctx, api.HookFilter{State: "lost"})
 		wantCode(t, err, api.CodeInvalid)
-		if got := entries(t, s, "node/"+n, planning.ActionHookFailed); got != 2 {
+		if got := countAuditEntries(t, s, "node/"+n, planning.ActionHookFailed); got != 2 {
 			t.Errorf("%d failure events, want 2", got)
 		}
 	})
 }
 
-// TestHooksAgain checks that a placement that is restored and lost again calls every
+// TestHooksFireAgainAfterRestore checks that a placement that is restored and lost again calls every
 // webhook again.
-func TestHooksAgain(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestHooksFireAgainAfterRestore(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		n := twoNodes(t, s)[0]
 		hooked := func(b *api.Blueprint) *api.Blueprint {
 			b.Modules = []module.Module{{Name: "web", Version: 1, OnExpunge: []module.Hook{{Webhook: "https://one.example.net/"}, {Webhook: "https://two.example.net/"}}}}
 			return b
 		}
-		b := s.mustSet(t, hooked(child(nil, "b1", []string{n}, []string{"p1 placed"})))
+		b := s.mustSetTarget(t, hooked(childBlueprint(nil, "b1", []string{n}, []string{"p1 placed"})))
 		for i, state := range []string{"lost", "placed", "lost"} {
-			b = s.mustSet(t, hooked(child(b, fmt.Sprintf("b%d", i+2), []string{n}, []string{"p1 " + state})))
+			b = s.mustSetTarget(t, hooked(childBlueprint(b, fmt.Sprintf("b%d", i+2), []string{n}, []string{"p1 " + state})))
 		}
-		due := must[[]planning.HookCall](t)(s.HooksDue(t.Context(), start))
+		due := must[[]planning.HookCall](t)(s.HooksDue(t.Context(), startTime))
 		of := map[string]int{}
 		for _, c := range due {
 			of[c.URL]++
@@ -202,7 +202,7 @@ func TestHooksAgain(t *testing.T) {
 		if len(due) != 4 || of["https://one.example.net/"] != 2 || of["https://two.example.net/"] != 2 {
 			t.Errorf("%+v", due)
 		}
-		if shown := must[[]api.HookCall](t)(s.HooksOf(t.Context(), "p1")); len(shown) != 4 {
+		if shown := must[[]api.HookCall](t)(s.PlacementHooks(t.Context(), "p1")); len(shown) != 4 {
 			t.Errorf("%+v", shown)
 		}
 	})

@@ -54,11 +54,11 @@ func clusterOrSkip(t testing.TB) *cluster {
 func postgresURL(t testing.TB) string {
 	t.Helper()
 	c := clusterOrSkip(t)
-	name := c.take()
+	name := c.takeIdle()
 	if name == "" {
 		name = fmt.Sprintf("t%d", databases.Add(1))
-		c.sql(t, "CREATE DATABASE "+name+" TEMPLATE migrated STRATEGY file_copy")
-	} else if err := empty(c.behind(name)); err != nil {
+		c.mustExec(t, "CREATE DATABASE "+name+" TEMPLATE migrated STRATEGY file_copy")
+	} else if err := emptyDatabase(c.rawDB(name)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { // runs after the test's stores are closed
@@ -69,7 +69,7 @@ func postgresURL(t testing.TB) string {
 	return c.URL(name)
 }
 
-func (c *cluster) take() (name string) {
+func (c *cluster) takeIdle() (name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := len(c.idle); n > 0 {
@@ -78,9 +78,9 @@ func (c *cluster) take() (name string) {
 	return name
 }
 
-// behind returns a direct connection to a database. It stays open for the whole test
+// rawDB returns a direct connection to a database. It stays open for the whole test
 // binary, because connecting costs more than most tests.
-func (c *cluster) behind(name string) *sql.DB {
+func (c *cluster) rawDB(name string) *sql.DB {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.open[name] == nil {
@@ -94,8 +94,8 @@ func (c *cluster) behind(name string) *sql.DB {
 	return c.open[name]
 }
 
-// empty resets a used database to its freshly migrated state.
-func empty(db *sql.DB) error {
+// emptyDatabase resets a used database to its freshly migrated state.
+func emptyDatabase(db *sql.DB) error {
 	text := "BEGIN; SET LOCAL lock_timeout = '30s'; SET LOCAL session_replication_role = replica;"
 	for _, table := range append([]string{"master_key"}, tables...) {
 		text += "DELETE FROM " + table + ";"
@@ -105,20 +105,20 @@ func empty(db *sql.DB) error {
 	return err
 }
 
-// template creates the database that the others are copied from. Copying is faster than
+// createTemplate creates the database that the others are copied from. Copying is faster than
 // migrating.
-func (c *cluster) template(ctx context.Context) error {
+func (c *cluster) createTemplate(ctx context.Context) error {
 	if _, err := c.Admin.ExecContext(ctx, "CREATE DATABASE migrated"); err != nil {
 		return err
 	}
-	s, err := Open(ctx, store.Options{URL: c.URL("migrated"), MasterKey: master})
+	s, err := Open(ctx, store.Options{URL: c.URL("migrated"), MasterKey: masterKey})
 	if err != nil {
 		return err
 	}
 	return s.Close()
 }
 
-func (c *cluster) sql(t testing.TB, text string) {
+func (c *cluster) mustExec(t testing.TB, text string) {
 	t.Helper()
 	if _, err := c.Admin.Exec(text); err != nil {
 		t.Fatal(err)
@@ -128,22 +128,22 @@ func (c *cluster) sql(t testing.TB, text string) {
 func newCluster() *cluster {
 	c := &cluster{open: map[string]*sql.DB{}}
 	if c.Postgres, c.err = testbed.StartPostgres(); c.err == nil {
-		stopCluster, c.err = c.Stop, c.template(context.Background())
+		stopCluster, c.err = c.Stop, c.createTemplate(context.Background())
 	}
 	return c
 }
 
-// TestAnEmptiedDatabaseIsAsNew checks that a reused PostgreSQL database keeps nothing
+// TestReusedDatabaseIsEmpty checks that a reused PostgreSQL database keeps nothing
 // from the previous test.
-func TestAnEmptiedDatabaseIsAsNew(t *testing.T) {
-	s := open(t, emptyPostgres(t))
-	db := behind(t, s)
-	want := dump(t, db)
-	fill(t, s)
-	if err := empty(db); err != nil {
+func TestReusedDatabaseIsEmpty(t *testing.T) {
+	s := openFleet(t, emptyPostgres(t))
+	db := rawDB(t, s)
+	want := dumpDB(t, db)
+	fillAllTables(t, s)
+	if err := emptyDatabase(db); err != nil {
 		t.Fatal(err)
 	}
-	if have := dump(t, db); have != want {
+	if have := dumpDB(t, db); have != want {
 		t.Errorf("left behind:\n%s\nwant\n%s", have, want)
 	}
 	rows, err := db.Query(`SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT IN ('goose_db_version', 'master_key')`)

@@ -25,10 +25,10 @@ expected/list secrets/all
 clock/tokens clock/windows clock/windows-old traces/most
 `)
 
-// TestNoStatementScansATable checks each statement's query plan on both engines.
+// TestQueriesUseIndexes checks each statement's query plan on both engines.
 // Sequential scans are disabled on PostgreSQL, so that the plan does not depend on
 // table sizes.
-func TestNoStatementScansATable(t *testing.T) {
+func TestQueriesUseIndexes(t *testing.T) {
 	var found sync.Map
 	t.Cleanup(func() {
 		for _, name := range mayScan {
@@ -37,7 +37,7 @@ func TestNoStatementScansATable(t *testing.T) {
 			}
 		}
 	})
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		explain := scansSQLite
 		if s.Shared() {
 			explain = scansPostgres
@@ -54,13 +54,13 @@ func TestNoStatementScansATable(t *testing.T) {
 	})
 }
 
-// given matches SQLite's plan steps for rows that the statement itself supplies.
-var given = regexp.MustCompile(`^SCAN (\d+-ROW VALUES|(\d+ )?CONSTANT ROW|given$)`)
+// inlineRowsPattern matches SQLite's plan steps for rows that the statement itself supplies.
+var inlineRowsPattern = regexp.MustCompile(`^SCAN (\d+-ROW VALUES|(\d+ )?CONSTANT ROW|given$)`)
 
 // scansSQLite returns the tables that a statement scans in full. Scanning a partial
 // index is allowed, since it holds only matching rows.
 func scansSQLite(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
-	rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, arguments(q))...)
+	rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, countParameters(q))...)
 	if err != nil {
 		t.Fatalf("%s: %v", q.Name, err)
 	}
@@ -73,7 +73,7 @@ func scansSQLite(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 		}
 		steps = append(steps, detail)
 		m := regexp.MustCompile(`^SCAN (\w+)(?: USING (?:COVERING )?INDEX (\w+))?`).FindStringSubmatch(detail)
-		if m != nil && !given.MatchString(detail) && !slices.Contains(steps, "CO-ROUTINE "+m[1]) && !partial(t, s, m[2]) {
+		if m != nil && !inlineRowsPattern.MatchString(detail) && !slices.Contains(steps, "CO-ROUTINE "+m[1]) && !isPartialIndex(t, s, m[2]) {
 			scanned = append(scanned, m[1])
 		}
 	}
@@ -83,8 +83,8 @@ func scansSQLite(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 	return scanned
 }
 
-// arguments returns the number of a statement's parameters.
-func arguments(q *db.Query) (n int) {
+// countParameters returns the number of a statement's parameters.
+func countParameters(q *db.Query) (n int) {
 	for _, m := range regexp.MustCompile(`\$(\d+)`).FindAllStringSubmatch(q.Text, -1) {
 		i, _ := strconv.Atoi(m[1])
 		n = max(n, i)
@@ -92,8 +92,8 @@ func arguments(q *db.Query) (n int) {
 	return n
 }
 
-// partial reports whether an index is partial.
-func partial(t *testing.T, s *Fleet, index string) bool {
+// isPartialIndex reports whether an index is partial.
+func isPartialIndex(t *testing.T, s *Fleet, index string) bool {
 	text := "SELECT count(*) FROM sqlite_schema WHERE type = 'index' AND name = ? AND sql LIKE '% WHERE %'"
 	if s.Shared() {
 		text = "SELECT count(*) FROM pg_indexes WHERE indexname = $1 AND indexdef LIKE '% WHERE %'"
@@ -105,13 +105,13 @@ func partial(t *testing.T, s *Fleet, index string) bool {
 	return n > 0
 }
 
-// planned is one node of a PostgreSQL query plan.
-type planned struct {
-	Node  string    `json:"Node Type"`
-	Table string    `json:"Relation Name"`
-	Index string    `json:"Index Name"`
-	Cond  string    `json:"Index Cond"`
-	Under []planned `json:"Plans"`
+// planNode is one node of a PostgreSQL query plan.
+type planNode struct {
+	Node  string     `json:"Node Type"`
+	Table string     `json:"Relation Name"`
+	Index string     `json:"Index Name"`
+	Cond  string     `json:"Index Cond"`
+	Under []planNode `json:"Plans"`
 }
 
 func scansPostgres(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
@@ -121,7 +121,7 @@ func scansPostgres(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 	}
 	defer c.Close()
 	nulls := ""
-	if n := arguments(q); n > 0 {
+	if n := countParameters(q); n > 0 {
 		nulls = "(NULL" + strings.Repeat(", NULL", n-1) + ")"
 	}
 	var text string
@@ -136,13 +136,13 @@ func scansPostgres(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 	if _, err := c.ExecContext(t.Context(), "DEALLOCATE asked"); err != nil {
 		t.Fatal(err)
 	}
-	var plans []struct{ Plan planned }
+	var plans []struct{ Plan planNode }
 	if err := json.Unmarshal([]byte(text), &plans); err != nil {
 		t.Fatal(err)
 	}
-	var walk func(p planned)
-	walk = func(p planned) {
-		index := strings.Contains(p.Node, "Index") && p.Cond == "" && !partial(t, s, p.Index)
+	var walk func(p planNode)
+	walk = func(p planNode) {
+		index := strings.Contains(p.Node, "Index") && p.Cond == "" && !isPartialIndex(t, s, p.Index)
 		if p.Node == "Seq Scan" || index {
 			scanned = append(scanned, p.Table)
 		}
@@ -156,10 +156,10 @@ func scansPostgres(t *testing.T, s *Fleet, q *db.Query) (scanned []string) {
 
 // The queries that run every second must use an index, so that an idle fleet costs no
 // table scan.
-func TestDueByIndex(t *testing.T) {
-	s := open(t, sqliteURL(t))
-	for q, index := range map[*db.Query]string{keysDue: "registrations_undelivered", nodes.DueNodesQuery: "nodes_by_policy"} {
-		rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, arguments(q))...)
+func TestPeriodicQueriesUseIndexes(t *testing.T) {
+	s := openFleet(t, sqliteURL(t))
+	for q, index := range map[*db.Query]string{overdueKeysQuery: "registrations_undelivered", nodes.DueNodesQuery: "nodes_by_policy"} {
+		rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, countParameters(q))...)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,7 +7,7 @@ import (
 )
 
 func TestEveryStatementPreparesOnBothEngines(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		names := map[string]bool{}
 		for _, q := range db.Queries() {
 			if names[q.Name] {

@@ -15,8 +15,8 @@ import (
 
 const callers = 50
 
-// together runs f in n goroutines at once and returns their errors.
-func together(n int, f func(i int) error) []error {
+// runConcurrently runs f in n goroutines at once and returns their errors.
+func runConcurrently(n int, f func(i int) error) []error {
 	errs := make([]error, n)
 	gate := make(chan struct{})
 	var wg sync.WaitGroup
@@ -31,8 +31,8 @@ func together(n int, f func(i int) error) []error {
 	return errs
 }
 
-// entries counts a subject's audit entries with the given action.
-func entries(t testing.TB, s *Fleet, subject string, action api.Event) int {
+// countAuditEntries counts a subject's audit entries with the given action.
+func countAuditEntries(t testing.TB, s *Fleet, subject string, action api.Event) int {
 	t.Helper()
 	n := 0
 	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{Subject: subject})) {
@@ -43,14 +43,14 @@ func entries(t testing.TB, s *Fleet, subject string, action api.Event) int {
 	return n
 }
 
-func TestFiftyCallersOfEachTransition(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestConcurrentTransitions(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, c := boxNo(1), boxNo(2)
-		awaiting(t, s, b, start)
-		appr := approval(t, s, b, start)
-		var k kept
+		setUpSite(t, s)
+		b, c := machineNo(1), machineNo(2)
+		announceAndSurvey(t, s, b, startTime)
+		appr := newApproval(t, s, b, startTime)
+		var k capturedSecrets
 		var reply api.RegisterReply
 		keys := make(chan string, callers)
 		for _, tr := range []struct {
@@ -61,27 +61,27 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 			repeats bool
 		}{
 			{lifecycle.ApproveSetup, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.ApproveSetup(ctx, start, ada, b.uuid, appr)
+				_, err := s.ApproveSetup(ctx, startTime, ada, b.uuid, appr)
 				return err
 			}, false},
 			{lifecycle.Take, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
+				_, err := s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
 				return err
 			}, false},
 			{lifecycle.SetupComplete, store.RegistrationSubject(b.uuid), func(int) error {
-				return s.SetupComplete(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
+				return s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
 			}, true},
 			{lifecycle.Disable, store.RegistrationSubject(b.uuid), func(int) error {
-				_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable)
+				_, err := s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable)
 				return err
 			}, true},
-			{lifecycle.Delete, store.RegistrationSubject(b.uuid), func(int) error { return s.DeleteRegistration(ctx, start, ada, b.uuid) }, true},
+			{lifecycle.Delete, store.RegistrationSubject(b.uuid), func(int) error { return s.DeleteRegistration(ctx, startTime, ada, b.uuid) }, true},
 			{lifecycle.Approve, store.RegistrationSubject(c.uuid), func(int) error {
-				_, err := s.ApproveCode(ctx, start, ada, reply.ClaimCode)
+				_, err := s.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
 				return err
 			}, false},
 			{lifecycle.Deliver, store.RegistrationSubject(c.uuid), func(int) error {
-				st, err := s.RegisterStatus(ctx, start, nobody, reply.PollToken)
+				st, err := s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken)
 				if st.APIKey != "" {
 					keys <- st.APIKey
 				} else if err == nil && !st.Delivered {
@@ -90,23 +90,23 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 				return err
 			}, true},
 			{lifecycle.Reactivate, store.BootRecordSubject(b.mac), func(int) error {
-				_, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Reactivate)
+				_, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Reactivate)
 				return err
 			}, true},
 			{lifecycle.Enroll, store.BootRecordSubject(b.mac), func(int) error {
-				_, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll)
+				_, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Enroll)
 				return err
 			}, true},
 			{lifecycle.Decommission, store.BootRecordSubject(b.mac), func(int) error {
-				_, err := s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Decommission)
+				_, err := s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Decommission)
 				return err
 			}, true},
 		} {
 			if tr.event == lifecycle.Approve {
-				reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()}))
+				reply = must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, api.RegisterRequest{ServerUUID: c.uuid, Sysinfo: c.sysinfo()}))
 			}
 			won := 0
-			for _, err := range together(callers, tr.do) {
+			for _, err := range runConcurrently(callers, tr.do) {
 				switch {
 				case err == nil:
 					won++
@@ -117,10 +117,10 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 			if tr.repeats && won != callers || !tr.repeats && won != 1 {
 				t.Errorf("%s: %d of %d callers succeeded", tr.event, won, callers)
 			}
-			if n := entries(t, s, tr.subject, tr.event); n != 1 {
+			if n := countAuditEntries(t, s, tr.subject, tr.event); n != 1 {
 				t.Errorf("%s happened %d times", tr.event, n)
 			}
-			healthy(t, s)
+			checkStore(t, s)
 		}
 		if len(keys) != 1 {
 			t.Errorf("the key was delivered %d times", len(keys))
@@ -130,20 +130,20 @@ func TestFiftyCallersOfEachTransition(t *testing.T) {
 
 // When an expunge races with a graceful removal, the node is expunged, each event is
 // audited at most once, and its placement is lost once.
-func TestExpungeAndGracefulRemoveAtOnce(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestExpungeRacesWithGracefulRemove(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		k := member(t, s, b, start)
-		_, m := lookAt(t, s, b.uuid)
-		place(t, s, m.Node.ID, "p1", "service", "placed")
-		errs := together(6, func(i int) error {
+		setUpSite(t, s)
+		b := machineNo(1)
+		k := setUpNode(t, s, b, startTime)
+		_, m := loadMachine(t, s, b.uuid)
+		insertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
+		errs := runConcurrently(6, func(i int) error {
 			if i%2 == 0 {
-				_, err := s.RaiseNode(ctx, start, ada, m.Node.ID, lifecycle.GracefulRemove)
+				_, err := s.TransitionNode(ctx, startTime, ada, m.Node.ID, lifecycle.GracefulRemove)
 				return err
 			}
-			_, err := s.ExpungeNode(ctx, start, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
+			_, err := s.ExpungeNode(ctx, startTime, ada, m.Node.ID, api.ExpungeRequest{Confirm: b.serial, Reason: "gone"})
 			return err
 		})
 		for i, err := range errs {
@@ -155,32 +155,32 @@ func TestExpungeAndGracefulRemoveAtOnce(t *testing.T) {
 		if d.Policy != api.PolicyExpunged {
 			t.Errorf("its policy is %s", d.Policy)
 		}
-		if n := entries(t, s, store.NodeSubject(m.Node.ID), lifecycle.Expunge); n != 1 {
+		if n := countAuditEntries(t, s, store.NodeSubject(m.Node.ID), lifecycle.Expunge); n != 1 {
 			t.Errorf("it was expunged %d times", n)
 		}
-		if n := entries(t, s, store.NodeSubject(m.Node.ID), lifecycle.GracefulRemove); n > 1 {
+		if n := countAuditEntries(t, s, store.NodeSubject(m.Node.ID), lifecycle.GracefulRemove); n > 1 {
 			t.Errorf("%d graceful_remove entries", n)
 		}
-		if n := entries(t, s, "placement/p1", "lost_placement"); n != 1 {
+		if n := countAuditEntries(t, s, "placement/p1", "lost_placement"); n != 1 {
 			t.Errorf("its placement was lost %d times", n)
 		}
-		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeGone)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 func TestNoAddressIsReservedTwice(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		site(t, s)
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		setUpSite(t, s)
 		const room, kept = 100, 12 // addresses in the test network, and those reserved for operators
 		var mu sync.Mutex
 		at := map[string]string{}
-		for _, err := range together(callers, func(i int) error {
+		for _, err := range runConcurrently(callers, func(i int) error {
 			for j := range 3 { // 150 machines for 100 addresses, each seen twice
-				b := boxNo(3*i + j)
+				b := machineNo(3*i + j)
 				for range 2 {
-					rs, err := s.Sight(t.Context(), start, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
+					rs, err := s.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac, Arch: 7}})
 					if err != nil {
 						return err
 					}
@@ -209,8 +209,8 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 		if len(at) != room-kept {
 			t.Errorf("%d addresses were reserved of %d", len(at), room-kept)
 		}
-		for i, err := range together(kept, func(i int) error {
-			r, err := s.RaiseBootRecord(t.Context(), start, ada, boxNo(200+i).mac, lifecycle.Enroll)
+		for i, err := range runConcurrently(kept, func(i int) error {
+			r, err := s.TransitionBootRecord(t.Context(), startTime, ada, machineNo(200+i).mac, lifecycle.Enroll)
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil && (r.Address == "" || at[r.Address] != "") {
@@ -223,24 +223,24 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 				t.Error(i, err)
 			}
 		}
-		_, err := s.RaiseBootRecord(t.Context(), start, ada, boxNo(300).mac, lifecycle.Enroll)
+		_, err := s.TransitionBootRecord(t.Context(), startTime, ada, machineNo(300).mac, lifecycle.Enroll)
 		wantCode(t, err, api.CodeConflict)
 		u := must[[]api.NetworkUsage](t)(s.NetworkUsage(t.Context()))[0]
 		if u.Total != room || u.Used != room || u.Free != 0 || u.Unannounced != room-kept || u.UnannouncedCap != room-kept || u.Note == "" {
 			t.Errorf("%+v", u)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 		// Existing NICs keep their addresses, and a wider range admits the rest.
 		p := testPolicy()
 		p.Networks[0].Start, p.Networks[0].End = "10.77.0.40", "10.77.0.250"
-		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), start, ada, p))
+		must[api.BootPolicy](t)(s.SetBootPolicy(t.Context(), startTime, ada, p))
 		for i := range 150 {
-			rs := must[[]api.BootRecord](t)(s.Sight(t.Context(), start, booterCaller, "b1", []api.Sighting{{MAC: boxNo(i).mac}}))
+			rs := must[[]api.BootRecord](t)(s.RecordSightings(t.Context(), startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(i).mac}}))
 			if rs[0].State != api.Enrolling || rs[0].Note != "" {
 				t.Fatalf("%+v", rs[0])
 			}
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
@@ -248,17 +248,17 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 // happen twice.
 func TestTwoProcessesShareOneDatabase(t *testing.T) {
 	url := postgresURL(t)
-	stores := []*Fleet{open(t, url), open(t, url)}
-	site(t, stores[0])
+	stores := []*Fleet{openFleet(t, url), openFleet(t, url)}
+	setUpSite(t, stores[0])
 	for i := range 6 {
-		awaiting(t, stores[i%2], boxNo(i), start)
+		announceAndSurvey(t, stores[i%2], machineNo(i), startTime)
 	}
 	var appr [6]registration.Approval
 	for i := range appr {
-		appr[i] = approval(t, stores[0], boxNo(i), start)
+		appr[i] = newApproval(t, stores[0], machineNo(i), startTime)
 	}
-	errs := together(24, func(i int) error {
-		_, err := stores[i%2].ApproveSetup(context.Background(), start, ada, boxNo(i/4).uuid, appr[i/4])
+	errs := runConcurrently(24, func(i int) error {
+		_, err := stores[i%2].ApproveSetup(context.Background(), startTime, ada, machineNo(i/4).uuid, appr[i/4])
 		return err
 	})
 	won := 0
@@ -272,23 +272,23 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 	if won != 6 {
 		t.Errorf("%d approvals for 6 machines", won)
 	}
-	for _, err := range together(20, func(i int) error {
-		_, err := stores[i%2].Sight(context.Background(), start, booterCaller, "b1", []api.Sighting{{MAC: boxNo(100 + i).mac}})
+	for _, err := range runConcurrently(20, func(i int) error {
+		_, err := stores[i%2].RecordSightings(context.Background(), startTime, booterCaller, "b1", []api.Sighting{{MAC: machineNo(100 + i).mac}})
 		return err
 	}) {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	healthy(t, stores[0])
+	checkStore(t, stores[0])
 
 	// Each replica sees the other's changes.
 	head := must[int64](t)(stores[0].Head(t.Context()))
-	heard := make(chan error)
-	go func() { heard <- stores[0].Wait(t.Context(), head) }()
-	must[api.CreatedKey](t)(stores[1].CreateKey(t.Context(), start, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+	woken := make(chan error)
+	go func() { woken <- stores[0].Wait(t.Context(), head) }()
+	must[api.CreatedKey](t)(stores[1].CreateKey(t.Context(), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 	select {
-	case err := <-heard:
+	case err := <-woken:
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -21,9 +21,9 @@ import (
 // must succeed or fail with a known code, the invariants must hold, and the stored
 // state must follow the lifecycle rules.
 func TestRandomWalks(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		site(t, s)
-		w, most := &walk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, 40
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		setUpSite(t, s)
+		w, most := &randomWalk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, 40
 		if s.Shared() {
 			most = 10 // the rules are the same, and this engine is slower
 		}
@@ -35,12 +35,12 @@ func TestRandomWalks(t *testing.T) {
 			if n >= most && !failed {
 				return
 			}
-			was := failed
+			prev := failed
 			failed = true // after a failure, run every walk so that rapid can shrink it
 			w.run(r)
-			n, failed = n+1, was || r.Failed()
+			n, failed = n+1, prev || r.Failed()
 		})
-		healthy(t, s)
+		checkStore(t, s)
 		t.Logf("%d events, %d rejected", w.done+w.refused, w.refused)
 		if w.done == 0 || w.refused == 0 {
 			t.Error("the walk needs both accepted and rejected events")
@@ -48,7 +48,7 @@ func TestRandomWalks(t *testing.T) {
 	})
 }
 
-type walk struct {
+type randomWalk struct {
 	s             *Fleet
 	outer         *testing.T
 	steps         int
@@ -56,34 +56,34 @@ type walk struct {
 
 	reader   *planning.FleetReader
 	now      time.Time
-	boxes    []box
+	boxes    []testMachine
 	sessions map[string]string
-	kept     map[string]*kept
+	secrets  map[string]*capturedSecrets
 	replies  map[string]api.RegisterReply
 	offset   int
 }
 
-func (w *walk) run(r *rapid.T) {
+func (w *randomWalk) run(r *rapid.T) {
 	// Each walk uses its own machines in the shared store.
 	w.offset += 3
-	w.now = start.Add(time.Duration(w.offset) * time.Hour)
-	w.boxes = []box{boxNo(w.offset), boxNo(w.offset + 1)}
-	twin := boxNo(w.offset + 2)
+	w.now = startTime.Add(time.Duration(w.offset) * time.Hour)
+	w.boxes = []testMachine{machineNo(w.offset), machineNo(w.offset + 1)}
+	twin := machineNo(w.offset + 2)
 	twin.uuid = w.boxes[0].uuid // two machines, one UUID
 	w.boxes = append(w.boxes, twin)
-	w.sessions, w.kept, w.replies = map[string]string{}, map[string]*kept{}, map[string]api.RegisterReply{}
+	w.sessions, w.secrets, w.replies = map[string]string{}, map[string]*capturedSecrets{}, map[string]api.RegisterReply{}
 	expunged := map[string]bool{} // ever expunged: the key stays revoked after a readmit
 	for range rapid.IntRange(1, w.steps).Draw(r, "steps") {
 		b := w.boxes[rapid.IntRange(0, 2).Draw(r, "machine")]
 		w.now = w.now.Add(time.Duration(rapid.IntRange(0, 1200).Draw(r, "seconds")) * time.Second)
 		// An event affects the machine's own records, and some events add one.
-		before, own := w.look(b.uuid)
-		more, with := w.look(b.uuid, b.mac)
-		name, err := w.raise(r, b)
-		agrees(w.outer, w.s, w.reader, w.now)
-		after, _ := w.look(b.uuid, own...)
-		afterMore, _ := w.look(b.uuid, with...)
-		if !reachable(before, after, steps[name]) && !reachable(more, afterMore, steps[name]) {
+		before, own := w.machineState(b.uuid)
+		more, with := w.machineState(b.uuid, b.mac)
+		name, err := w.randomEvent(r, b)
+		checkFleetCache(w.outer, w.s, w.reader, w.now)
+		after, _ := w.machineState(b.uuid, own...)
+		afterMore, _ := w.machineState(b.uuid, with...)
+		if !reachable(before, after, eventsByCall[name]) && !reachable(more, afterMore, eventsByCall[name]) {
 			r.Fatalf("%s on %s (%v) led from %+v to %+v, which the lifecycle rules do not allow", name, b.uuid, err, before, after)
 		}
 		switch {
@@ -98,14 +98,14 @@ func (w *walk) run(r *rapid.T) {
 			r.Fatalf("%s on %s: %v", name, b.uuid, err)
 		}
 	}
-	keepsPromises(w.outer, w.s.ReadPool())
+	checkInvariants(w.outer, w.s.ReadPool())
 	if w.outer.Failed() {
 		r.Fatal("an invariant was violated")
 	}
 }
 
-// steps lists the lifecycle events that each call may apply, in any order.
-var steps = map[string][]api.Event{
+// eventsByCall lists the lifecycle events that each call may apply, in any order.
+var eventsByCall = map[string][]api.Event{
 	"sight":          {lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss},
 	"announce":       {lifecycle.Void, lifecycle.Announce},
 	"survey":         {lifecycle.Survey},
@@ -133,9 +133,9 @@ var steps = map[string][]api.Event{
 	"expire":         {lifecycle.Expire, lifecycle.ExpireCode, lifecycle.ExpireKey, lifecycle.ExpireProbe, lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode},
 }
 
-// look returns the machine's lifecycle state, including the records of its NICs and of
+// machineState returns the machine's lifecycle state, including the records of its NICs and of
 // macs, and those records' MAC addresses.
-func (w *walk) look(uuid string, macs ...string) (st lifecycle.State, of []string) {
+func (w *randomWalk) machineState(uuid string, macs ...string) (st lifecycle.State, of []string) {
 	if err := w.s.Write(w.outer.Context(), "looking", w.now, ada, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid, macs...)
 		if err != nil {
@@ -171,7 +171,7 @@ func reachable(from, to lifecycle.State, events []api.Event) bool {
 			}
 		}
 		for _, m := range members {
-			for _, f := range outside {
+			for _, f := range externalFacts {
 				next, err := lifecycle.Apply(from, e, m, f)
 				if err == nil && !next.Equal(from) && reachable(next, to, rest) {
 					return true
@@ -182,9 +182,9 @@ func reachable(from, to lifecycle.State, events []api.Event) bool {
 	return false
 }
 
-// outside lists the external facts to try: all true, and with each fact that can block
+// externalFacts lists the external facts to try: all true, and with each fact that can block
 // a transition false.
-var outside = func() []lifecycle.Facts {
+var externalFacts = func() []lifecycle.Facts {
 	all := lifecycle.Facts{Epoch: true, Session: true, SessionAlive: true, SessionOver: true, OtherSession: true, OtherKey: true, Proof: true, Surveyed: true, PlanSeen: true,
 		Layout: true, Confirmed: true, EnrollmentImage: true, Code: true, SameMachine: true, Overdue: true, WindowOpen: true, Admitted: true, TokenValid: true, MayReplace: true, AutoEnroll: true, OnAllowlist: true,
 		TagWanted: true, NetworkKnown: true, AddressFree: true, NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, Inventory: true, NothingRuns: true, Unclaimed: true, HostConfirmed: true,
@@ -196,7 +196,7 @@ var outside = func() []lifecycle.Facts {
 	return []lifecycle.Facts{all, notListed, noWindow}
 }()
 
-func (w *walk) nodeOf(uuid string) string {
+func (w *randomWalk) nodeOf(uuid string) string {
 	ns, err := w.s.Nodes(w.outer.Context())
 	if err != nil {
 		w.outer.Fatal(err)
@@ -210,21 +210,21 @@ func (w *walk) nodeOf(uuid string) string {
 	return id
 }
 
-func (w *walk) raise(r *rapid.T, b box) (string, error) {
+func (w *randomWalk) randomEvent(r *rapid.T, b testMachine) (string, error) {
 	s, ctx, now := w.s, w.outer.Context(), w.now
 	epoch := int64(0)
 	if reg, err := s.Registration(ctx, b.uuid); err == nil {
 		epoch = reg.SetupEpoch - int64(rapid.IntRange(0, 4).Draw(r, "stale")/4)
 	}
 	session := w.sessions[b.mac]
-	k := w.kept[b.mac]
+	k := w.secrets[b.mac]
 	if k == nil {
-		k = &kept{}
-		w.kept[b.mac] = k
+		k = &capturedSecrets{}
+		w.secrets[b.mac] = k
 	}
 	switch rapid.IntRange(0, 23).Draw(r, "event") {
 	case 0, 1:
-		_, err := s.Sight(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac}})
+		_, err := s.RecordSightings(ctx, now, booterCaller, "b1", []api.Sighting{{MAC: b.mac}})
 		return "sight", err
 	case 2, 3:
 		if session == "" || rapid.IntRange(0, 3).Draw(r, "reconnect") == 0 {
@@ -236,7 +236,7 @@ func (w *walk) raise(r *rapid.T, b box) (string, error) {
 	case 4, 5:
 		return "survey", s.Survey(ctx, now, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()})
 	case 6, 7:
-		a := approvalOf(ctx, s, b, now)
+		a := buildApproval(ctx, s, b, now)
 		_, err := s.ApproveSetup(ctx, now, ada, b.uuid, a)
 		return "approve_setup", err
 	case 8:
@@ -255,12 +255,12 @@ func (w *walk) raise(r *rapid.T, b box) (string, error) {
 		return "refresh", err
 	case 12:
 		e := rapid.SampledFrom([]api.Event{lifecycle.Disable, lifecycle.CancelSetup}).Draw(r, "verb")
-		_, err := s.RaiseRegistration(ctx, now, ada, b.uuid, e)
+		_, err := s.TransitionRegistration(ctx, now, ada, b.uuid, e)
 		return string(e), err
 	case 13:
 		return "delete", s.DeleteRegistration(ctx, now, ada, b.uuid)
 	case 14:
-		reply, err := s.Register(ctx, now, nobody, b.request())
+		reply, err := s.Register(ctx, now, anonymous, b.registerRequest())
 		if err == nil {
 			w.replies[b.uuid] = reply
 		}
@@ -270,7 +270,7 @@ func (w *walk) raise(r *rapid.T, b box) (string, error) {
 		if err != nil {
 			return "approve", err
 		}
-		st, err := s.RegisterStatus(ctx, now, nobody, w.replies[b.uuid].PollToken)
+		st, err := s.RegisterStatus(ctx, now, anonymous, w.replies[b.uuid].PollToken)
 		if st.APIKey != "" {
 			k.APIKey = st.APIKey
 		}
@@ -287,32 +287,32 @@ func (w *walk) raise(r *rapid.T, b box) (string, error) {
 		if reg, err := s.Registration(ctx, b.uuid); err == nil && rapid.Bool().Draw(r, "named") {
 			n.AsNode = reg.NodeID
 		}
-		tok, secret, err := s.IssueEnrolmentToken(ctx, now, ada, n)
+		tok, secret, err := s.IssueEnrollmentToken(ctx, now, ada, n)
 		if err != nil {
 			return "window", err
 		}
-		reply, err := s.Enrol(ctx, now, nobody, b.enrolment(tok, secret, 0))
+		reply, err := s.Enroll(ctx, now, anonymous, b.enrollRequest(tok, secret, 0))
 		if err == nil {
 			k.APIKey = reply.APIKey
 		}
 		return "redeem", err
 	case 16:
 		e := rapid.SampledFrom([]api.Event{lifecycle.Enroll, lifecycle.Decommission, lifecycle.Reactivate}).Draw(r, "record")
-		_, err := s.RaiseBootRecord(ctx, now, ada, b.mac, e)
+		_, err := s.TransitionBootRecord(ctx, now, ada, b.mac, e)
 		return string(e), err
 	case 19:
-		_, err := s.RaiseRegistration(ctx, now, ada, b.uuid, lifecycle.FactoryReset)
+		_, err := s.TransitionRegistration(ctx, now, ada, b.uuid, lifecycle.FactoryReset)
 		return "factory_reset", err
 	case 20:
 		if rapid.IntRange(0, 2).Draw(r, "mercy") > 0 {
-			_, err := s.RaiseRegistration(ctx, now, ada, b.uuid, lifecycle.Readmit)
+			_, err := s.TransitionRegistration(ctx, now, ada, b.uuid, lifecycle.Readmit)
 			return "readmit", err
 		}
 		_, err := s.ExpungeNode(ctx, now, ada, w.nodeOf(b.uuid), api.ExpungeRequest{Confirm: b.uuid, Reason: "gone"})
 		return "expunge", err
 	case 21:
 		e := rapid.SampledFrom(nodes.OperatorEvents).Draw(r, "policy")
-		_, err := s.RaiseNode(ctx, now, ada, w.nodeOf(b.uuid), e)
+		_, err := s.TransitionNode(ctx, now, ada, w.nodeOf(b.uuid), e)
 		return "node", err
 	}
 	_, err := s.Expire(ctx, now)

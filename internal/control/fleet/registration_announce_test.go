@@ -13,33 +13,33 @@ import (
 )
 
 // The cases cover how another connection under the machine's name affects an approval.
-func TestTheSessionRule(t *testing.T) {
-	mallory := api.SessionChange{Session: "s6", MAC: boxNo(6).mac, Source: "10.77.0.66"}
-	refused := api.SessionChange{MAC: boxNo(6).mac, Source: "10.77.0.66", Reason: "its address is not the reserved one"}
-	announce := func(session, key string) func(t *testing.T, s *Fleet, b box) {
-		return func(t *testing.T, s *Fleet, b box) {
+func TestSessionChangeVoidsApproval(t *testing.T) {
+	mallory := api.SessionChange{Session: "s6", MAC: machineNo(6).mac, Source: "10.77.0.66"}
+	refused := api.SessionChange{MAC: machineNo(6).mac, Source: "10.77.0.66", Reason: "its address is not the reserved one"}
+	announce := func(session, key string) func(t *testing.T, s *Fleet, b testMachine) {
+		return func(t *testing.T, s *Fleet, b testMachine) {
 			a := b.announcement(session)
 			a.Source, a.PublicKey = "10.77.0.66", key
-			must[api.Announced](t)(s.Announce(t.Context(), start, booterCaller, a))
+			must[api.Announced](t)(s.Announce(t.Context(), startTime, booterCaller, a))
 		}
 	}
-	changed := func(c api.SessionChange) func(t *testing.T, s *Fleet, b box) {
-		return func(t *testing.T, s *Fleet, b box) {
-			if err := s.SessionChanged(t.Context(), start, booterCaller, b.uuid, c); err != nil {
+	changed := func(c api.SessionChange) func(t *testing.T, s *Fleet, b testMachine) {
+		return func(t *testing.T, s *Fleet, b testMachine) {
+			if err := s.SessionChanged(t.Context(), startTime, booterCaller, b.uuid, c); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
 	withKey := mallory
 	withKey.PublicKey = "another"
-	lost := api.SessionChange{Lost: "s1", MAC: boxNo(1).mac, Reason: "its connection from 10.77.0.66 ended"}
-	older := api.SessionChange{Lost: "s0", MAC: boxNo(1).mac}
-	engines(t, func(t *testing.T, s *Fleet) {
-		site(t, s)
+	lost := api.SessionChange{Lost: "s1", MAC: machineNo(1).mac, Reason: "its connection from 10.77.0.66 ended"}
+	older := api.SessionChange{Lost: "s0", MAC: machineNo(1).mac}
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		setUpSite(t, s)
 		for i, c := range []struct {
 			name  string
 			taken bool
-			then  func(t *testing.T, s *Fleet, b box)
+			then  func(t *testing.T, s *Fleet, b testMachine)
 			want  api.RegistrationState
 		}{
 			{"same session again", false, announce("s1", publicKey), api.SettingUp},
@@ -55,12 +55,12 @@ func TestTheSessionRule(t *testing.T) {
 			{"an older session ended, before the fetch", false, changed(older), api.SettingUp},
 			{"its own session ended after the fetch", true, changed(lost), api.SettingUp},
 		} {
-			b := boxNo(10 + i)
-			awaiting(t, s, b, start)
-			must[api.SetupGrant](t)(s.ApproveSetup(t.Context(), start, ada, b.uuid, approval(t, s, b, start)))
-			var k kept
+			b := machineNo(10 + i)
+			announceAndSurvey(t, s, b, startTime)
+			must[api.SetupGrant](t)(s.ApproveSetup(t.Context(), startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+			var k capturedSecrets
 			take := func() error {
-				_, err := s.TakeBundle(t.Context(), start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
+				_, err := s.TakeBundle(t.Context(), startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal)
 				return err
 			}
 			if c.taken {
@@ -74,14 +74,14 @@ func TestTheSessionRule(t *testing.T) {
 				t.Errorf("%s: %s", c.name, r.State)
 			}
 			if void := c.want == api.AwaitingSetup; void {
-				if !strings.Contains(r.LastSetupError, "10.77.0.66") || entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Void) != 1 {
+				if !strings.Contains(r.LastSetupError, "10.77.0.66") || countAuditEntries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Void) != 1 {
 					t.Errorf("%s: setup error %q", c.name, r.LastSetupError)
 				}
 				if err := take(); !api.IsCode(err, api.CodeConflict) {
 					t.Errorf("%s: the bundle could still be fetched: %v", c.name, err)
 				}
 				if c.taken {
-					_, err := s.Authenticate(t.Context(), start, k.APIKey, "")
+					_, err := s.Authenticate(t.Context(), startTime, k.APIKey, "")
 					wantCode(t, err, api.CodeUnauthenticated)
 				}
 			} else if c.taken {
@@ -89,80 +89,80 @@ func TestTheSessionRule(t *testing.T) {
 				if c.name == "same key after the fetch: a reconnection" {
 					back = 1
 				}
-				if n := entries(t, s, store.RegistrationSubject(b.uuid), "reconnected"); n != back {
+				if n := countAuditEntries(t, s, store.RegistrationSubject(b.uuid), "reconnected"); n != back {
 					t.Errorf("%s: %d reconnection entries", c.name, n)
 				}
 				o := api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)}
-				if err := s.SetupComplete(t.Context(), start, booterCaller, b.uuid, o); err != nil {
+				if err := s.SetupComplete(t.Context(), startTime, booterCaller, b.uuid, o); err != nil {
 					t.Errorf("%s: %v", c.name, err)
 				}
 			}
-			healthy(t, s)
+			checkStore(t, s)
 		}
 	})
 }
 
-func TestAnApprovalNeedsWhatTheOperatorSaw(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestApprovalMustMatchReviewedPlan(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		awaiting(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
 		for name, c := range map[string]struct {
 			change func(*registration.Approval)
 			want   api.Code
 		}{
-			"another plan":    {func(a *registration.Approval) { a.Seen = "sha256:other" }, api.CodeConflict},
-			"another session": {func(a *registration.Approval) { a.Session.Session = "s2" }, api.CodeConflict},
+			"another plan":    {func(a *registration.Approval) { a.ReviewedDigest = "sha256:other" }, api.CodeConflict},
+			"another session": {func(a *registration.Approval) { a.Session.ID = "s2" }, api.CodeConflict},
 			"another key":     {func(a *registration.Approval) { a.Session.PublicKey = "other" }, api.CodeConflict},
-			"another survey":  {func(a *registration.Approval) { a.Survey = start.Add(1e9) }, api.CodeConflict},
+			"another survey":  {func(a *registration.Approval) { a.SurveyedAt = startTime.Add(1e9) }, api.CodeConflict},
 			"another image":   {func(a *registration.Approval) { a.Plan.Image = nil }, api.CodeConflict},
-			"not confirmed":   {func(a *registration.Approval) { a.Confirm = false }, api.CodeInvalid},
-			"bad layout":      {func(a *registration.Approval) { a.Layout = false }, api.CodeInvalid},
+			"not confirmed":   {func(a *registration.Approval) { a.Confirmed = false }, api.CodeInvalid},
+			"bad layout":      {func(a *registration.Approval) { a.LayoutValid = false }, api.CodeInvalid},
 		} {
-			a := approval(t, s, b, start)
+			a := newApproval(t, s, b, startTime)
 			c.change(&a)
-			if _, err := s.ApproveSetup(ctx, start, ada, b.uuid, a); !api.IsCode(err, c.want) {
+			if _, err := s.ApproveSetup(ctx, startTime, ada, b.uuid, a); !api.IsCode(err, c.want) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
 		// After a disconnection, approval must wait until the machine reconnects and
 		// its disks are surveyed again.
-		good := approval(t, s, b, start)
-		if err := s.SessionChanged(ctx, start, booterCaller, b.uuid, api.SessionChange{Lost: "s1", MAC: b.mac}); err != nil {
+		good := newApproval(t, s, b, startTime)
+		if err := s.SessionChanged(ctx, startTime, booterCaller, b.uuid, api.SessionChange{Lost: "s1", MAC: b.mac}); err != nil {
 			t.Fatal(err)
 		}
-		_, err := s.ApproveSetup(ctx, start, ada, b.uuid, good)
+		_, err := s.ApproveSetup(ctx, startTime, ada, b.uuid, good)
 		wantCode(t, err, api.CodeConflict)
-		if a := must[api.Announced](t)(s.Announce(ctx, start, booterCaller, b.announcement("s2"))); !a.Survey {
+		if a := must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, b.announcement("s2"))); !a.Survey {
 			t.Fatalf("%+v", a)
 		}
-		_, err = s.ApproveSetup(ctx, start, ada, b.uuid, good)
+		_, err = s.ApproveSetup(ctx, startTime, ada, b.uuid, good)
 		wantCode(t, err, api.CodeConflict)
-		err = s.Survey(ctx, start, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()})
+		err = s.Survey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: "s1", Disks: b.disks()})
 		wantCode(t, err, api.CodeConflict)
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // Reading the setup inputs writes nothing. In a state that allows no approval, it fails
 // as an approval would.
-func TestSetupGround(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestSetupInputs(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
+		setUpSite(t, s)
 		p := must[api.BootPolicy](t)(s.BootPolicy(ctx))
-		b := boxNo(1)
-		_, err := s.SetupGround(ctx, b.uuid)
+		b := machineNo(1)
+		_, err := s.SetupInputs(ctx, b.uuid)
 		wantCode(t, err, api.CodeNotFound)
-		awaiting(t, s, b, start)
-		g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid))
-		if g.Session.Session != "s1" || *g.Image != *p.EnrollmentImage || len(g.Registration.Disks) != len(b.disks()) {
+		announceAndSurvey(t, s, b, startTime)
+		g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid))
+		if g.Session.ID != "s1" || *g.Image != *p.EnrollmentImage || len(g.Registration.Disks) != len(b.disks()) {
 			t.Errorf("%+v", g)
 		}
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		head := must[int64](t)(s.Head(ctx))
-		_, err = s.SetupGround(ctx, b.uuid)
+		_, err = s.SetupInputs(ctx, b.uuid)
 		var no *api.Problem
 		if !errors.As(err, &no) || no.Code != api.CodeConflict || no.State != "setting_up" || !slices.Contains(no.Allowed, "cancel-setup") {
 			t.Errorf("%v", err)
@@ -176,15 +176,15 @@ func TestSetupGround(t *testing.T) {
 // Two machines with one UUID are never merged, and neither is set up by the other's
 // approval.
 func TestTwoMachinesWithOneUUID(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, twin := boxNo(1), boxNo(2)
+		setUpSite(t, s)
+		b, twin := machineNo(1), machineNo(2)
 		twin.uuid = b.uuid
-		awaiting(t, s, b, start)
+		announceAndSurvey(t, s, b, startTime)
 		before := must[api.Registration](t)(s.Registration(ctx, b.uuid))
 		for range 3 { // it announces itself every minute
-			_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s2"))
+			_, err := s.Announce(ctx, startTime, booterCaller, twin.announcement("s2"))
 			wantCode(t, err, api.CodeConflict)
 			if !strings.Contains(err.Error(), "another machine") {
 				t.Errorf("the error gives no reason: %v", err)
@@ -197,55 +197,55 @@ func TestTwoMachinesWithOneUUID(t *testing.T) {
 		if len(r.Conflicts) != 1 || r.Conflicts[0].MAC != twin.mac || r.Conflicts[0].Serial != twin.serial || r.Conflicts[0].Reason == "" {
 			t.Fatalf("conflicts: %+v", r.Conflicts)
 		}
-		if n := entries(t, s, store.RegistrationSubject(b.uuid), "conflict"); n != 1 {
+		if n := countAuditEntries(t, s, store.RegistrationSubject(b.uuid), "conflict"); n != 1 {
 			t.Errorf("%d conflict entries, want 1", n)
 		}
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
-		_, err := s.Announce(ctx, start, booterCaller, twin.announcement("s3"))
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		_, err := s.Announce(ctx, startTime, booterCaller, twin.announcement("s3"))
 		wantCode(t, err, api.CodeConflict)
 		if st := stateOf(t, s, b.uuid); st != api.SettingUp {
 			t.Errorf("a conflicting machine ended the registered machine's setup: %s", st)
 		}
 		a := twin.announcement("s4") // the same, but from the registered machine's NIC
 		a.MAC = b.mac
-		_, err = s.Announce(ctx, start, booterCaller, a)
+		_, err = s.Announce(ctx, startTime, booterCaller, a)
 		wantCode(t, err, api.CodeConflict)
 		if st := stateOf(t, s, b.uuid); st != api.AwaitingSetup {
 			t.Errorf("an approval survived a second connection under the machine's name: %s", st)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-func TestAnnouncementsElsewhereOnlyMoveLastSeen(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestAnnouncementAfterSetupOnlyUpdatesLastSeen(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		awaiting(t, s, b, start)
-		install(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
+		completeSetup(t, s, b, startTime)
 		a := b.announcement("s2")
 		a.Sysinfo = []byte(strings.Replace(string(a.Sysinfo), "Standard PC", "Impostor PC", 1))
 		head := must[int64](t)(s.Head(ctx))
-		got := must[api.Announced](t)(s.Announce(ctx, start.Add(5e9), booterCaller, a))
+		got := must[api.Announced](t)(s.Announce(ctx, startTime.Add(5e9), booterCaller, a))
 		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
-		if got.State != api.Approved || got.Survey || r.Product != "Standard PC" || !r.LastSeen.Equal(start.Add(5e9)) {
+		if got.State != api.Approved || got.Survey || r.Product != "Standard PC" || !r.LastSeen.Equal(startTime.Add(5e9)) {
 			t.Fatalf("%+v %+v", got, r)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Error("a repeated announcement advanced the feed")
 		}
-		_, err := s.Announce(ctx, start, booterCaller, api.Announcement{ServerUUID: b.uuid, MAC: b.mac, Session: "s", Sysinfo: []byte(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)})
+		_, err := s.Announce(ctx, startTime, booterCaller, api.Announcement{ServerUUID: b.uuid, MAC: b.mac, Session: "s", Sysinfo: []byte(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)})
 		wantCode(t, err, api.CodeInvalid)
 	})
 }
 
 // A machine that reconnected during its setup must be surveyed again on its new session
 // before the next approval.
-func TestSurveyedAgainAfterASetupThatItCameBackIn(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		ctx, b := t.Context(), boxNo(1)
-		site(t, s)
+func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, b := t.Context(), machineNo(1)
+		setUpSite(t, s)
 		ok := func(_ any, err error) {
 			t.Helper()
 			if err != nil {
@@ -254,17 +254,17 @@ func TestSurveyedAgainAfterASetupThatItCameBackIn(t *testing.T) {
 		}
 		approve := func(session string) {
 			t.Helper()
-			if got, err := s.Announce(ctx, start, booterCaller, b.announcement(session)); err != nil || !got.Survey {
+			if got, err := s.Announce(ctx, startTime, booterCaller, b.announcement(session)); err != nil || !got.Survey {
 				t.Fatalf("no survey was requested on session %s: %v", session, err)
 			}
-			ok(nil, s.Survey(ctx, start, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()}))
-			ok(s.ApproveSetup(ctx, start, ada, b.uuid, approvalOf(ctx, s, b, start)))
+			ok(nil, s.Survey(ctx, startTime, booterCaller, b.uuid, api.Survey{Session: session, Disks: b.disks()}))
+			ok(s.ApproveSetup(ctx, startTime, ada, b.uuid, buildApproval(ctx, s, b, startTime)))
 		}
-		ok(s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
+		ok(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: b.mac}}))
 		approve("s1")
-		ok(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, new(kept).seal))
-		ok(s.Announce(ctx, start, booterCaller, b.announcement("s2")))
-		ok(nil, s.SetupFailed(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "the script never came"}))
+		ok(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, new(capturedSecrets).seal))
+		ok(s.Announce(ctx, startTime, booterCaller, b.announcement("s2")))
+		ok(nil, s.SetupFailed(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "the script never came"}))
 		approve("s2")
 	})
 }

@@ -11,71 +11,71 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (b box) request() api.RegisterRequest {
+func (b testMachine) registerRequest() api.RegisterRequest {
 	return api.RegisterRequest{ServerUUID: b.uuid, Hostname: "node-1", Sysinfo: b.sysinfo()}
 }
 
-func TestTheClaimDoor(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestClaimCodeEnrollment(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		b := boxNo(1)
-		first := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
-		if first.State != api.Pending || len(first.ClaimCode) != 7 || len(first.PollToken) != 32 || !first.ClaimCodeExpires.Equal(start.Add(time.Hour)) {
+		b := machineNo(1)
+		first := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
+		if first.State != api.Pending || len(first.ClaimCode) != 7 || len(first.PollToken) != 32 || !first.ClaimCodeExpires.Equal(startTime.Add(time.Hour)) {
 			t.Fatalf("%+v", first)
 		}
 		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
 			t.Fatalf("claim code enrollment must create no boot record, got %+v", rs)
 		}
 		// Registering again invalidates the earlier code and poll token.
-		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
-		_, err := s.ApproveCode(ctx, start, ada, first.ClaimCode)
+		reply := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
+		_, err := s.ApproveCode(ctx, startTime, ada, first.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.RegisterStatus(ctx, start, nobody, first.PollToken)
+		_, err = s.RegisterStatus(ctx, startTime, anonymous, first.PollToken)
 		wantCode(t, err, api.CodeNotFound)
-		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken)); st.State != api.Pending || st.APIKey != "" {
+		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken)); st.State != api.Pending || st.APIKey != "" {
 			t.Fatalf("%+v", st)
 		}
-		_, err = s.ApproveCode(ctx, start.Add(time.Hour), ada, reply.ClaimCode)
+		_, err = s.ApproveCode(ctx, startTime.Add(time.Hour), ada, reply.ClaimCode)
 		wantCode(t, err, api.CodeNotFound) // expired, although the expiry loop has not run
 
-		r := must[api.Registration](t)(s.ApproveCode(ctx, start, ada, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
+		r := must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
 		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.Hostname != "node-1" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.ApproveCode(ctx, start, ada, reply.ClaimCode)
+		_, err = s.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
 		wantCode(t, err, api.CodeConflict) // used
 
-		st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken))
-		c := must[api.Caller](t)(s.Authenticate(ctx, start, st.APIKey, ""))
+		st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken))
+		c := must[api.Caller](t)(s.Authenticate(ctx, startTime, st.APIKey, ""))
 		if c.ServerUUID != b.uuid || c.KeyID != r.BoundKeyID {
 			t.Fatalf("the key authenticates as %+v", c)
 		}
-		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken)); st.APIKey != "" || !st.Delivered {
+		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken)); st.APIKey != "" || !st.Delivered {
 			t.Fatalf("second delivery: %+v", st)
 		}
 		// Recovery from a lost response: an operator disables the machine, and it
 		// registers again as the same node.
-		_, err = s.Register(ctx, start, nobody, b.request())
+		_, err = s.Register(ctx, startTime, anonymous, b.registerRequest())
 		wantCode(t, err, api.CodeConflict)
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-		_, err = s.Authenticate(ctx, start, st.APIKey, "")
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		_, err = s.Authenticate(ctx, startTime, st.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.Refresh(ctx, start, c, api.RefreshRequest{})
+		_, err = s.Refresh(ctx, startTime, c, api.RefreshRequest{})
 		wantCode(t, err, api.CodeUnauthenticated)
-		reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, b.request()))
-		again := must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
+		reply = must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
+		again := must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
 		if again.NodeID != r.NodeID || again.BoundKeyID == r.BoundKeyID {
 			t.Fatalf("registered again as %+v", again)
 		}
-		if n := entries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Disable); n != 1 {
+		if n := countAuditEntries(t, s, store.RegistrationSubject(b.uuid), lifecycle.Disable); n != 1 {
 			t.Errorf("%d disable events in the audit", n)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-func TestBadRegistrationsNameTheField(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestInvalidRegistrationNamesField(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		head := must[int64](t)(s.Head(t.Context()))
 		pin := strings.Repeat("ab", 32)
 		for name, c := range map[string]struct {
@@ -83,7 +83,7 @@ func TestBadRegistrationsNameTheField(t *testing.T) {
 			field  string
 		}{
 			"nil UUID":          {func(q *api.RegisterRequest) { q.ServerUUID = "00000000-0000-0000-0000-000000000000" }, "server_uuid"},
-			"other UUID":        {func(q *api.RegisterRequest) { q.ServerUUID = boxNo(2).uuid }, "sysinfo.UUID"},
+			"other UUID":        {func(q *api.RegisterRequest) { q.ServerUUID = machineNo(2).uuid }, "sysinfo.UUID"},
 			"no sysinfo":        {func(q *api.RegisterRequest) { q.Sysinfo = nil }, "sysinfo"},
 			"list for sysinfo":  {func(q *api.RegisterRequest) { q.Sysinfo = []byte(`[]`) }, "sysinfo"},
 			"hostname":          {func(q *api.RegisterRequest) { q.Hostname = "a'; reboot" }, "hostname"},
@@ -93,9 +93,9 @@ func TestBadRegistrationsNameTheField(t *testing.T) {
 			"short pin":         {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 443, "abcd" }, "console_tls_spki_sha256_hex"},
 			"port out of range": {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 70000, pin }, "console_listen_port"},
 		} {
-			q := boxNo(1).request()
+			q := machineNo(1).registerRequest()
 			c.change(&q)
-			_, err := s.Register(t.Context(), start, nobody, q)
+			_, err := s.Register(t.Context(), startTime, anonymous, q)
 			wantCode(t, err, api.CodeInvalid)
 			if !strings.Contains(err.Error(), c.field+":") {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
@@ -113,88 +113,88 @@ func TestBadRegistrationsNameTheField(t *testing.T) {
 
 // An anonymous caller cannot overwrite a machine that is approved, being set up or
 // awaiting setup.
-func TestAnonymousRegistrationIsRefused(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestAnonymousRegistrationCannotOverwrite(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		awaiting(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
 		try := func(want api.RegistrationState) {
 			t.Helper()
-			before := dump(t, behind(t, s))
-			q := b.request()
+			before := dumpDB(t, rawDB(t, s))
+			q := b.registerRequest()
 			q.Hostname = "mine-now"
-			_, err := s.Register(ctx, start, nobody, q)
+			_, err := s.Register(ctx, startTime, anonymous, q)
 			wantCode(t, err, api.CodeConflict)
 			if st := stateOf(t, s, b.uuid); st != want {
 				t.Fatalf("state %s", st)
 			}
-			if dump(t, behind(t, s)) != before {
+			if dumpDB(t, rawDB(t, s)) != before {
 				t.Error("the rejected request changed the database")
 			}
 		}
 		try(api.AwaitingSetup)
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		try(api.SettingUp)
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.CancelSetup))
-		install(t, s, b, start)
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.CancelSetup))
+		completeSetup(t, s, b, startTime)
 		try(api.Approved)
 	})
 }
 
-func TestTheClock(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestExpire(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, c, d := boxNo(1), boxNo(2), boxNo(3)
-		awaiting(t, s, b, start)
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
-		var k kept
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
-		reply := must[api.RegisterReply](t)(s.Register(ctx, start, nobody, c.request()))
+		setUpSite(t, s)
+		b, c, d := machineNo(1), machineNo(2), machineNo(3)
+		announceAndSurvey(t, s, b, startTime)
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		var k capturedSecrets
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: 1, Session: "s1"}, k.seal))
+		reply := must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, c.registerRequest()))
 		rescue, hour := api.RescueMode, 3600
-		must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, d.mac, api.BootChange{Mode: &rescue, RescueFor: &hour}))
+		must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, d.mac, api.BootChange{Mode: &rescue, RescueFor: &hour}))
 
-		if done := must[Expired](t)(s.Expire(ctx, start.Add(api.SetupDeadline-time.Second))); done != (Expired{}) {
+		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(api.SetupDeadline-time.Second))); done != (Expired{}) {
 			t.Fatalf("too early: %+v", done)
 		}
-		if done := must[Expired](t)(s.Expire(ctx, start.Add(api.SetupDeadline))); done != (Expired{Setups: 1}) {
+		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(api.SetupDeadline))); done != (Expired{Setups: 1}) {
 			t.Fatalf("%+v", done)
 		}
 		r := must[api.Registration](t)(s.Registration(ctx, b.uuid))
 		if r.State != api.AwaitingSetup || r.LastSetupError != registration.SetupTimeoutReason || r.BoundKeyID != "" || r.AssignedImage != nil || r.DiskLayout != nil {
 			t.Fatalf("%+v", r)
 		}
-		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		// A report from the expired attempt is rejected.
-		err = s.SetupComplete(ctx, start, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
+		err = s.SetupComplete(ctx, startTime, booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Proof: k.proof(b, 1)})
 		wantCode(t, err, api.CodeConflict)
 
-		if done := must[Expired](t)(s.Expire(ctx, start.Add(time.Hour))); done != (Expired{Codes: 1, Rescues: 1}) {
+		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(time.Hour))); done != (Expired{Codes: 1, Rescues: 1}) {
 			t.Fatalf("%+v", done)
 		}
 		if rec := must[api.BootRecord](t)(s.BootRecord(ctx, d.mac)); rec.Mode != api.NormalMode || rec.RescueUntil != nil {
 			t.Fatalf("%+v", rec)
 		}
-		_, err = s.ApproveCode(ctx, start, ada, reply.ClaimCode)
+		_, err = s.ApproveCode(ctx, startTime, ada, reply.ClaimCode)
 		wantCode(t, err, api.CodeNotFound)
 
-		reply = must[api.RegisterReply](t)(s.Register(ctx, start, nobody, c.request()))
-		must[api.Registration](t)(s.ApproveCode(ctx, start, ada, reply.ClaimCode))
-		if done := must[Expired](t)(s.Expire(ctx, start.Add(time.Hour))); done != (Expired{Keys: 1}) {
+		reply = must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, c.registerRequest()))
+		must[api.Registration](t)(s.ApproveCode(ctx, startTime, ada, reply.ClaimCode))
+		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(time.Hour))); done != (Expired{Keys: 1}) {
 			t.Fatalf("%+v", done)
 		}
-		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, start, nobody, reply.PollToken)); st.State != api.Disabled || st.APIKey != "" {
+		if st := must[api.RegisterStatus](t)(s.RegisterStatus(ctx, startTime, anonymous, reply.PollToken)); st.State != api.Disabled || st.APIKey != "" {
 			t.Fatalf("%+v", st)
 		}
 
 		// A setup without a deadline is reverted at once.
-		must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
-		meddle(t, s, "UPDATE registrations SET setup_deadline = NULL WHERE state = 'setting_up'")
-		if done := must[Expired](t)(s.Expire(ctx, start)); done != (Expired{Setups: 1}) {
+		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
+		execSQL(t, s, "UPDATE registrations SET setup_deadline = NULL WHERE state = 'setting_up'")
+		if done := must[Expired](t)(s.Expire(ctx, startTime)); done != (Expired{Setups: 1}) {
 			t.Fatalf("%+v", done)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

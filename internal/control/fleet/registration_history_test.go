@@ -12,14 +12,14 @@ import (
 
 // Moves and state history can be found by the UUID of a deleted machine.
 func TestHistoryOutlivesTheRegistration(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx, nodes := t.Context(), twoNodes(t, s)
 		n := must[api.NodeDetail](t)(s.Node(ctx, nodes[0]))
-		a := s.mustSet(t, child(nil, "a", nodes, []string{"p1 placed", "p3 placed"}))
-		b := s.mustSet(t, child(a, "b", nodes, []string{"p1 moving", "p3 moving"}, []string{"p2 reserved p1", "p4 reserved p3"}))
-		s.mustSet(t, child(b, "c", nodes, []string{"p1 removed", "p3 placed"}, []string{"p2 placed", "p4 removed"}))
-		must[api.NodeDetail](t)(s.ExpungeNode(ctx, start.Add(time.Hour), ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
-		if err := s.DeleteRegistration(ctx, start.Add(3*time.Hour), ada, n.ServerUUID); err != nil {
+		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed", "p3 placed"}))
+		b := s.mustSetTarget(t, childBlueprint(a, "b", nodes, []string{"p1 moving", "p3 moving"}, []string{"p2 reserved p1", "p4 reserved p3"}))
+		s.mustSetTarget(t, childBlueprint(b, "c", nodes, []string{"p1 removed", "p3 placed"}, []string{"p2 placed", "p4 removed"}))
+		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime.Add(time.Hour), ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
+		if err := s.DeleteRegistration(ctx, startTime.Add(3*time.Hour), ada, n.ServerUUID); err != nil {
 			t.Fatal(err)
 		}
 		const first, second = "web-p1 done;", "web-p3 cancelled;"
@@ -33,7 +33,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 			{api.MoveFilter{ServerUUID: n.ServerUUID, Limit: 1}, first},
 			{api.MoveFilter{ServerUUID: api.SwapUUID(n.ServerUUID), Node: nodes[1]}, first + second},
 			{api.MoveFilter{ServerUUID: n.ServerUUID, Node: "another"}, ""},
-			{api.MoveFilter{ServerUUID: boxNo(9).uuid}, ""},
+			{api.MoveFilter{ServerUUID: machineNo(9).uuid}, ""},
 		} {
 			got := ""
 			for _, v := range must[[]api.MoveRecord](t)(s.Moves(ctx, c.f)) {
@@ -54,14 +54,14 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 		if got := strings.Join(lines, " "); got != "announce>awaiting_setup approve_setup>setting_up setup_complete>approved expunge>disabled(burnt,2h0m0s) delete>" {
 			t.Error(got)
 		}
-		_, err := s.RegistrationHistory(ctx, boxNo(9).uuid)
+		_, err := s.RegistrationHistory(ctx, machineNo(9).uuid)
 		wantCode(t, err, api.CodeNotFound)
 	})
 }
 
-// historiesAgree checks that each machine's audited history ends in its current state,
+// checkHistories checks that each machine's audited history ends in its current state,
 // so that no state change is missing from the audit log.
-func historiesAgree(t testing.TB, s *Fleet) {
+func checkHistories(t testing.TB, s *Fleet) {
 	t.Helper()
 	rows, err := s.ReadPool().Query(`SELECT a.subject, a.action, a.detail, COALESCE(r.state, '') FROM audit a
 LEFT JOIN registrations r ON r.server_uuid = substr(a.subject, 14) WHERE a.subject LIKE 'registration/%' ORDER BY a.seq`)

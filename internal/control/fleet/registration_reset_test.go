@@ -14,37 +14,37 @@ import (
 )
 
 func TestFactoryReset(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, other := boxNo(1), boxNo(2)
-		k := member(t, s, b, start)
-		member(t, s, other, start)
+		setUpSite(t, s)
+		b, other := machineNo(1), machineNo(2)
+		k := setUpNode(t, s, b, startTime)
+		setUpNode(t, s, other, startTime)
 		// Add a second, decommissioned record of the machine. It and all unrelated
 		// records must stay unchanged.
 		second := "52:54:00:00:99:01"
-		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, second, lifecycle.Enroll))
-		must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, second, lifecycle.Decommission))
-		meddle(t, s, "UPDATE boot_records SET server_uuid = '"+b.uuid+"' WHERE mac = '"+second+"'")
-		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"}))
-		before, m := lookAt(t, s, b.uuid)
-		place(t, s, m.Node.ID, "p-base", "base", "placed")
-		place(t, s, m.Node.ID, "p-disk", "per_disk", "placed")
+		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, second, lifecycle.Enroll))
+		must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, second, lifecycle.Decommission))
+		execSQL(t, s, "UPDATE boot_records SET server_uuid = '"+b.uuid+"' WHERE mac = '"+second+"'")
+		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		before, m := loadMachine(t, s, b.uuid)
+		insertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
+		insertPlacement(t, s, m.Node.ID, "p-disk", "per_disk", "placed")
 		records := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{}))
-		_, otherBefore := lookAt(t, s, other.uuid)
+		_, otherBefore := loadMachine(t, s, other.uuid)
 
-		r := must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
-		rowsSay(t, s, before, b.uuid, nothing, lifecycle.FactoryReset)
+		r := must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
+		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.FactoryReset)
 		if r.State != api.AwaitingSetup || r.ApprovedAt != nil || r.AssignedImage != nil || r.DiskLayout != nil || r.SetupDeadline != nil ||
 			r.OperationID != "" || r.BoundKeyID != "" || r.NodeID != "" || r.SurveyedAt != nil || r.RootPassword != nil {
 			t.Errorf("setup state remains after the reset: %+v", r)
 		}
-		if g := must[registration.Ground](t)(s.SetupGround(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
+		if g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid)); g.Registration.DisconnectReason == "" {
 			t.Error("no disconnect reason, although the machine must announce itself before approval")
 		}
-		_, err := s.Authenticate(ctx, start, k.APIKey, "")
+		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.TicketKey(ctx, start, ada, b.uuid, api.TicketConsole)
+		_, err = s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketConsole)
 		wantCode(t, err, api.CodeConflict)
 
 		for i, now := range must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})) {
@@ -56,7 +56,7 @@ func TestFactoryReset(t *testing.T) {
 				t.Errorf("record %s (-want +have):\n%s", want.MAC, diff)
 			}
 		}
-		if _, after := lookAt(t, s, other.uuid); after.Node.State != otherBefore.Node.State || after.Node.Policy != otherBefore.Node.Policy || after.Registration.Seq != otherBefore.Registration.Seq {
+		if _, after := loadMachine(t, s, other.uuid); after.Node.State != otherBefore.Node.State || after.Node.Policy != otherBefore.Node.Policy || after.Registration.Seq != otherBefore.Registration.Seq {
 			t.Error("another machine was modified")
 		}
 		d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID))
@@ -64,19 +64,19 @@ func TestFactoryReset(t *testing.T) {
 			t.Errorf("its node: %+v", d)
 		}
 		seq := must[int64](t)(s.Head(ctx))
-		_, err = s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset) // it already awaits setup
+		_, err = s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset) // it already awaits setup
 		wantCode(t, err, api.CodeConflict)
 		if now := must[int64](t)(s.Head(ctx)); now != seq {
 			t.Errorf("a rejected reset wrote %d entries", now-seq)
 		}
 		// The machine returns as a new node.
-		later := start.Add(time.Hour)
+		later := startTime.Add(time.Hour)
 		a := b.announcement("s2")
 		must[api.Announced](t)(s.Announce(ctx, later, booterCaller, a))
 		if err := s.Survey(ctx, later, booterCaller, b.uuid, api.Survey{Session: "s2", Disks: b.disks()}); err != nil {
 			t.Fatal(err)
 		}
-		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, later, ada, b.uuid, approval(t, s, b, later)))
+		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, later, ada, b.uuid, newApproval(t, s, b, later)))
 		if g.Epoch != 2 {
 			t.Errorf("epoch %d: an epoch must not be reused", g.Epoch)
 		}
@@ -84,25 +84,25 @@ func TestFactoryReset(t *testing.T) {
 		if err := s.SetupComplete(ctx, later, booterCaller, b.uuid, api.SetupOutcome{Epoch: g.Epoch, Proof: k.proof(b, g.Epoch), MACs: []string{b.mac}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, again := lookAt(t, s, b.uuid); again.Node.ID == m.Node.ID || again.Node.State != api.NodeInitializing {
+		if _, again := loadMachine(t, s, b.uuid); again.Node.ID == m.Node.ID || again.Node.State != api.NodeInitializing {
 			t.Errorf("node after the second setup: %+v", again.Node)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
-// TestFactoryResetRefusals checks that each blocker is reported on its own, with its
+// TestFactoryResetBlockers checks that each blocker is reported on its own, with its
 // name and remedy.
-func TestFactoryResetRefusals(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestFactoryResetBlockers(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, other := boxNo(1), boxNo(2)
-		member(t, s, b, start)
-		member(t, s, other, start)
-		before, m := lookAt(t, s, b.uuid)
-		_, o := lookAt(t, s, other.uuid)
-		for _, c := range []struct{ name, write, undo, says, names string }{
+		setUpSite(t, s)
+		b, other := machineNo(1), machineNo(2)
+		setUpNode(t, s, b, startTime)
+		setUpNode(t, s, other, startTime)
+		before, m := loadMachine(t, s, b.uuid)
+		_, o := loadMachine(t, s, other.uuid)
+		for _, c := range []struct{ name, write, undo, message, names string }{
 			{"a service is placed", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'placed', 1, 1)", "DELETE FROM placements",
 				"its node still has placements; move or remove them, or expunge the node", "web (p1)"},
 			{"a service is moving", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'moving', 1, 1)", "DELETE FROM placements", "still has placements", "web (p1)"},
@@ -120,84 +120,84 @@ func TestFactoryResetRefusals(t *testing.T) {
 			if c.write == "" {
 				p := testPolicy()
 				p.EnrollmentImage = nil
-				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, p))
+				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
 			} else {
-				meddle(t, s, c.write)
+				execSQL(t, s, c.write)
 			}
-			_, err := s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset)
+			_, err := s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset)
 			wantCode(t, err, api.CodeConflict)
-			if !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), c.names) {
+			if !strings.Contains(err.Error(), c.message) || !strings.Contains(err.Error(), c.names) {
 				t.Errorf("%s: got\n%v", c.name, err)
 			}
 			if n := strings.Count(err.Error(), "; "); c.names != "" && n != 1 {
 				t.Errorf("%s: more than one reason: %v", c.name, err)
 			}
 			if c.write == "" {
-				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, start, ada, testPolicy()))
+				must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, testPolicy()))
 			} else {
-				meddle(t, s, c.undo)
+				execSQL(t, s, c.undo)
 			}
-			if now, _ := lookAt(t, s, b.uuid); !now.Equal(before) {
+			if now, _ := loadMachine(t, s, b.uuid); !now.Equal(before) {
 				t.Errorf("%s: the rejected reset changed the machine", c.name)
 			}
 		}
 		// These do not block a reset: per-node placements, ended placements and moves,
 		// and acknowledged workloads.
-		place(t, s, m.Node.ID, "p-base", "base", "placed")
-		place(t, s, m.Node.ID, "p-node", "per_node", "reserved")
-		place(t, s, m.Node.ID, "p-old", "service", "removed")
-		place(t, s, m.Node.ID, "p-lost", "service", "lost")
-		place(t, s, o.Node.ID, "p-other", "service", "placed")
-		meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m3', 'p-old', '"+m.Node.ID+"', '"+o.Node.ID+"', 'done', 1, 2)")
-		meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
-		d := must[api.NodeDetail](t)(s.AcknowledgeForeign(ctx, start, ada, m.Node.ID))
+		insertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
+		insertPlacement(t, s, m.Node.ID, "p-node", "per_node", "reserved")
+		insertPlacement(t, s, m.Node.ID, "p-old", "service", "removed")
+		insertPlacement(t, s, m.Node.ID, "p-lost", "service", "lost")
+		insertPlacement(t, s, o.Node.ID, "p-other", "service", "placed")
+		execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m3', 'p-old', '"+m.Node.ID+"', '"+o.Node.ID+"', 'done', 1, 2)")
+		execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
+		d := must[api.NodeDetail](t)(s.AcknowledgeForeign(ctx, startTime, ada, m.Node.ID))
 		if len(d.Foreign) != 1 || d.Foreign[0].AcknowledgedBy != "operator:ada" {
 			t.Errorf("acknowledged: %+v", d.Foreign)
 		}
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.FactoryReset))
-		rowsSay(t, s, before, b.uuid, nothing, lifecycle.FactoryReset)
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
+		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.FactoryReset)
 	})
 }
 
-// TestDelete checks the preconditions and effects of deleting a registration.
-func TestDelete(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+// TestDeleteRegistration checks the preconditions and effects of deleting a registration.
+func TestDeleteRegistration(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+		setUpSite(t, s)
+		b := machineNo(1)
+		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
 			t.Errorf("deleting an unknown registration: %v", err)
 		}
-		k := member(t, s, b, start)
-		_, m := lookAt(t, s, b.uuid)
-		err := s.DeleteRegistration(ctx, start, ada, b.uuid)
+		k := setUpNode(t, s, b, startTime)
+		_, m := loadMachine(t, s, b.uuid)
+		err := s.DeleteRegistration(ctx, startTime, ada, b.uuid)
 		wantCode(t, err, api.CodeConflict)
 		if p := err.(*api.Problem); p.State != "approved" || !slices.Contains(p.Allowed, "disable") {
 			t.Errorf("rejection: %+v", p)
 		}
-		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"}))
-		place(t, s, m.Node.ID, "p-base", "base", "placed")
-		place(t, s, m.Node.ID, "p1", "service", "placed")
-		meddle(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
-		meddle(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', '"+m.Node.ID+"', 'n2', 'failed', 1, 2)")
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-		err = s.DeleteRegistration(ctx, start, ada, b.uuid)
+		must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"}))
+		insertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
+		insertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
+		execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.uuid+"', 'vm', 'theirs', 1, NULL, '')")
+		execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', '"+m.Node.ID+"', 'n2', 'failed', 1, 2)")
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		err = s.DeleteRegistration(ctx, startTime, ada, b.uuid)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "web (p1)") || !strings.Contains(err.Error(), "expunge the node") {
 			t.Errorf("got %v", err)
 		}
-		meddle(t, s, "DELETE FROM placements WHERE placement_id = 'p1'")
-		before, _ := lookAt(t, s, b.uuid)
+		execSQL(t, s, "DELETE FROM placements WHERE placement_id = 'p1'")
+		before, _ := loadMachine(t, s, b.uuid)
 		for range 2 {
-			if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+			if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
 				t.Fatal(err)
 			}
 		}
 		_, err = s.Registration(ctx, b.uuid)
 		wantCode(t, err, api.CodeNotFound)
-		_, err = s.Authenticate(ctx, start, k.APIKey, "")
+		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
-		text := dump(t, behind(t, s))
+		text := dumpDB(t, rawDB(t, s))
 		for _, table := range []string{"sysinfos", "ticket_keys", "root_passwords", "foreign_workloads", "dead_keys"} {
 			if strings.Contains(text, "\n"+table+" ") {
 				t.Errorf("%s has a row left", table)
@@ -215,13 +215,13 @@ func TestDelete(t *testing.T) {
 		if rec.State != api.BootDecommissioned || rec.Address == "" {
 			t.Errorf("its record: %+v", rec)
 		}
-		want, err := lifecycle.Apply(before, lifecycle.Delete, -1, nothing)
+		want, err := lifecycle.Apply(before, lifecycle.Delete, -1, noBlockers)
 		if err != nil || want.NodeState != api.NodeDecommissioned {
 			t.Fatal(want, err)
 		}
 		if d := must[api.NodeDetail](t)(s.Node(ctx, m.Node.ID)); d.State != want.NodeState || d.Policy != want.NodePolicy {
 			t.Errorf("its node: %+v", d)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

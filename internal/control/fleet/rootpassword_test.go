@@ -9,23 +9,23 @@ import (
 )
 
 func TestRootPassword(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b, other := boxNo(1), boxNo(2)
-		_, err := s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Password: "a root password"})
+		setUpSite(t, s)
+		b, other := machineNo(1), machineNo(2)
+		_, err := s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Password: "a root password"})
 		wantCode(t, err, api.CodeNotFound)
-		member(t, s, b, start)
-		member(t, s, other, start)
+		setUpNode(t, s, b, startTime)
+		setUpNode(t, s, other, startTime)
 		for _, p := range []api.RootPassword{{}, {Password: "short"}, {Password: "two\nlines of it"}, {Hash: "$1$md5$abc"}, {Password: "a root password", Hash: "$6$x$y"},
 			{Hash: "$6$salt$" + strings.Repeat("a", 85) + "|"}, {Hash: "$6$sa&t$" + strings.Repeat("a", 86)}, {Hash: "$6$salt$" + strings.Repeat("a", 86) + "\n"}, {Hash: "$6$salt,$" + strings.Repeat("a", 86)}} {
-			_, err := s.SetRootPassword(ctx, start, ada, b.uuid, p)
+			_, err := s.SetRootPassword(ctx, startTime, ada, b.uuid, p)
 			wantCode(t, err, api.CodeInvalid)
 		}
 		feed := must[api.BooterFeed](t)(s.BooterFeed(ctx, 0))
 		hash := "$6$salt$" + strings.Repeat("Zz", 43)
-		set := must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, start, ada, b.uuid, api.RootPassword{Hash: hash}))
-		if set.SetBy != "operator:ada" || !set.SetAt.Equal(start) {
+		set := must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, b.uuid, api.RootPassword{Hash: hash}))
+		if set.SetBy != "operator:ada" || !set.SetAt.Equal(startTime) {
 			t.Errorf("set: %+v", set)
 		}
 		// The booter feed marks the record that has a root password.
@@ -35,7 +35,7 @@ func TestRootPassword(t *testing.T) {
 		}
 		nonce := strings.Repeat("ab", 16)
 		take := func(mac, nonce string) (string, error) {
-			v, err := s.TakeRootPassword(ctx, start, booterCaller, mac, api.BootSecretRequest{Booter: "b1", Nonce: nonce})
+			v, err := s.TakeRootPassword(ctx, startTime, booterCaller, mac, api.BootSecretRequest{Booter: "b1", Nonce: nonce})
 			return v.RootPasswordHash, err
 		}
 		_, err = take(other.mac, nonce)
@@ -51,28 +51,28 @@ func TestRootPassword(t *testing.T) {
 		if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); r.RootPassword == nil || r.RootPassword.FetchedAt == nil {
 			t.Errorf("shown: %+v", r.RootPassword)
 		}
-		if text := dump(t, behind(t, s)); strings.Contains(text, hash) || strings.Contains(text, strings.Repeat("Zz", 20)) {
+		if text := dumpDB(t, rawDB(t, s)); strings.Contains(text, hash) || strings.Contains(text, strings.Repeat("Zz", 20)) {
 			t.Error("the hash is stored in the clear")
 		}
 		// Only a normal boot of an approved machine gets it: not a rescue boot or a
 		// disabled machine.
 		mode := api.RescueMode
-		must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, b.mac, api.BootChange{Mode: &mode}))
+		must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, api.BootChange{Mode: &mode}))
 		_, err = take(b.mac, nonce)
 		wantCode(t, err, api.CodeConflict)
 		mode = api.NormalMode
-		must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, b.mac, api.BootChange{Mode: &mode}))
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+		must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, api.BootChange{Mode: &mode}))
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
 		_, err = take(b.mac, nonce)
 		wantCode(t, err, api.CodeNotFound)
 		for range 2 {
-			if err := s.ClearRootPassword(ctx, start, ada, b.uuid); err != nil {
+			if err := s.ClearRootPassword(ctx, startTime, ada, b.uuid); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); r.RootPassword != nil {
 			t.Error("the root password was not cleared")
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

@@ -11,9 +11,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestChecksSayWhatTheRowsSay checks that each CHECK constraint lists exactly the
+// TestCheckConstraintsMatchGoValues checks that each CHECK constraint lists exactly the
 // values of its lifecycle or API type.
-func TestChecksSayWhatTheRowsSay(t *testing.T) {
+func TestCheckConstraintsMatchGoValues(t *testing.T) {
 	orNone := func(words []string) []string { return append(words, "") }
 	want := map[string][]string{
 		"registrations.state":      lifecycle.StateNames("registration"),

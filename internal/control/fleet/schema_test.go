@@ -53,7 +53,7 @@ func TestReleasedMigrationsNeverChange(t *testing.T) {
 }
 
 // The schema's CHECK constraints list exactly the lifecycle states.
-func TestChecksNameTheStatesOfTheRows(t *testing.T) {
+func TestCheckConstraintsMatchLifecycleStates(t *testing.T) {
 	b, err := db.Migrations.ReadFile("migrations/00001_first_life.sql")
 	if err != nil {
 		t.Fatal(err)
@@ -104,36 +104,36 @@ func TestChecksNameTheStatesOfTheRows(t *testing.T) {
 // A database written by any earlier version opens, is consistent and accepts writes.
 // Every schema's fixture is kept, and a new migration needs a new one.
 func TestEveryPastSchemaOpens(t *testing.T) {
-	for version := int64(1); version <= newest(t); version++ {
-		text, err := os.ReadFile(fixtureOf(version))
+	for version := int64(1); version <= newestSchemaVersion(t); version++ {
+		text, err := os.ReadFile(fixturePath(version))
 		if err != nil {
 			t.Errorf("schema %d has no fixture: go test ./internal/control/fleet -run WriteFixture -update makes one (%v)", version, err)
 			continue
 		}
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
 			unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
-				if shared && !slow && version%8 != 1 && version != newest(t) {
+				if shared && !slow && version%8 != 1 && version != newestSchemaVersion(t) {
 					t.Skip("the slow suite runs all cases on PostgreSQL")
 				}
 				url := at(t)
-				before := load(t, shared, url, version, string(text))
-				s, healthy := open(t, url), healthy
+				before := loadFixture(t, shared, url, version, string(text))
+				s, healthy := openFleet(t, url), checkStore
 				if version == 2 { // this fixture has a machine that was disabled without an audit entry
-					healthy = intact
+					healthy = checkIntegrity
 				}
 				healthy(t, s)
-				survived(t, before, s)
-				upgraded(t, s, version)
-				ctx, b := t.Context(), boxNo(1)
+				checkRowsSurvived(t, before, s)
+				checkMigratedData(t, s, version)
+				ctx, b := t.Context(), machineNo(1)
 				if st := stateOf(t, s, b.uuid); st != api.Approved {
 					t.Fatalf("%s: %s", b.uuid, st)
 				}
-				if key := must[registration.OwnKey](t)(s.TicketKey(ctx, start, ada, b.uuid, "move")).Key; len(key) != 32 {
+				if key := must[registration.TicketKey](t)(s.TicketKey(ctx, startTime, ada, b.uuid, "move")).Key; len(key) != 32 {
 					t.Errorf("its ticket key has %d bytes", len(key))
 				}
-				awaiting(t, s, boxNo(40), start)
-				install(t, s, boxNo(40), start)
-				must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
+				announceAndSurvey(t, s, machineNo(40), startTime)
+				completeSetup(t, s, machineNo(40), startTime)
+				must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
 				healthy(t, s)
 			})
 		})
@@ -145,60 +145,60 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 func TestRewrittenSQLiteSchemaOpens(t *testing.T) {
 	file := path.Join(t.TempDir(), "muster.db")
 	raw := must[*sql.DB](t)(sql.Open("sqlite", file))
-	for _, fixture := range []string{"testdata/sqlite-rewritten-00027.sql", fixtureOf(27)} {
+	for _, fixture := range []string{"testdata/sqlite-rewritten-00027.sql", fixturePath(27)} {
 		must[sql.Result](t)(raw.Exec("BEGIN;\n" + string(must[[]byte](t)(os.ReadFile(fixture))) + "COMMIT"))
 	}
 	before := map[string][]row{"audit": rowsOf(t, raw, "audit"), "evidence": rowsOf(t, raw, "evidence")}
 	if err := raw.Close(); err != nil {
 		t.Fatal(err)
 	}
-	s := open(t, file)
-	healthy(t, s)
-	survived(t, before, s)
-	awaiting(t, s, boxNo(40), start)
-	install(t, s, boxNo(40), start)
-	must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, boxNo(1).uuid, lifecycle.Disable))
-	healthy(t, s)
+	s := openFleet(t, file)
+	checkStore(t, s)
+	checkRowsSurvived(t, before, s)
+	announceAndSurvey(t, s, machineNo(40), startTime)
+	completeSetup(t, s, machineNo(40), startTime)
+	must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, machineNo(1).uuid, lifecycle.Disable))
+	checkStore(t, s)
 }
 
 // The database rejects a value that a CHECK constraint does not list.
 func TestCheckConstraintRejectsUnknownEvidenceKind(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		meddle(t, s, "INSERT INTO evidence VALUES ('mac', '1', 'm')")
-		if _, err := behind(t, s).Exec("INSERT INTO evidence VALUES ('nose', '2', 'm')"); err == nil {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		execSQL(t, s, "INSERT INTO evidence VALUES ('mac', '1', 'm')")
+		if _, err := rawDB(t, s).Exec("INSERT INTO evidence VALUES ('nose', '2', 'm')"); err == nil {
 			t.Error("evidence of an unknown kind was accepted")
 		}
 	})
 }
 
-// survived checks that every row from before the migration still exists, comparing its
+// checkRowsSurvived checks that every row from before the migration still exists, comparing its
 // original columns.
-func survived(t *testing.T, before map[string][]row, s *Fleet) {
+func checkRowsSurvived(t *testing.T, before map[string][]row, s *Fleet) {
 	t.Helper()
-	db := behind(t, s)
+	db := rawDB(t, s)
 	for table, rows := range before {
 		after := rowsOf(t, db, table)
-		for _, was := range rows {
+		for _, prev := range rows {
 			if !slices.ContainsFunc(after, func(is row) bool {
-				for c, v := range was.values {
+				for c, v := range prev.values {
 					if have, there := is.values[c]; there && have != v {
 						return false
 					}
 				}
 				return true
 			}) {
-				t.Errorf("%s: lost or changed: %v", table, was.values)
+				t.Errorf("%s: lost or changed: %v", table, prev.values)
 			}
 		}
 	}
 }
 
-// upgraded checks the data that migrations derived from a fixture's rows.
-func upgraded(t *testing.T, s *Fleet, version int64) {
+// checkMigratedData checks the data that migrations derived from a fixture's rows.
+func checkMigratedData(t *testing.T, s *Fleet, version int64) {
 	t.Helper()
 	for _, c := range []struct {
 		from, before int64 // range of fixture versions that the check applies to
-		what, text   string
+		name, text   string
 		want         int64
 	}{
 		{1, 3, "registrations whose enrollment method was stored under another name", "SELECT count(*) FROM registrations WHERE door = 'netboot'", 2},
@@ -209,7 +209,7 @@ func upgraded(t *testing.T, s *Fleet, version int64) {
 		{1, 5, "machine rows backfilled from registrations", "SELECT count(*) FROM machines WHERE state = 'known'", 3},
 		{4, 5, "boot records modified by an operator", "SELECT count(*) FROM boot_records WHERE touched = 1", 1},
 		{1, 10, "node links from before links existed", "SELECT count(*) FROM node_links", 0},
-		{1, 9, "master key fingerprints", "SELECT count(*) FROM master_key WHERE mark = '" + store.MasterKeyFingerprint(master) + "'", 1},
+		{1, 9, "master key fingerprints", "SELECT count(*) FROM master_key WHERE mark = '" + store.MasterKeyFingerprint(masterKey) + "'", 1},
 	} {
 		if version < c.from || version >= c.before {
 			continue
@@ -219,25 +219,25 @@ func upgraded(t *testing.T, s *Fleet, version int64) {
 			t.Fatal(err)
 		}
 		if have != c.want {
-			t.Errorf("%s: %d, want %d", c.what, have, c.want)
+			t.Errorf("%s: %d, want %d", c.name, have, c.want)
 		}
 	}
 }
 
 // A database constraint rejects a second live registration for a node, independently of
 // the code.
-func TestANodeHasOneLiveRegistration(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
-		site(t, s)
-		member(t, s, boxNo(1), start)
-		member(t, s, boxNo(2), start)
-		node := must[api.Registration](t)(s.Registration(t.Context(), boxNo(1).uuid)).NodeID
-		take := "UPDATE registrations SET node_id = '" + node + "' WHERE server_uuid = '" + boxNo(2).uuid + "'"
-		_, err := behind(t, s).Exec(take)
+func TestNodeHasOneLiveRegistration(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		setUpNode(t, s, machineNo(2), startTime)
+		node := must[api.Registration](t)(s.Registration(t.Context(), machineNo(1).uuid)).NodeID
+		take := "UPDATE registrations SET node_id = '" + node + "' WHERE server_uuid = '" + machineNo(2).uuid + "'"
+		_, err := rawDB(t, s).Exec(take)
 		if err == nil || !s.IsUniqueViolation(err) {
 			t.Fatalf("a second live registration of a node: %v", err)
 		}
-		must[api.Registration](t)(s.RaiseRegistration(t.Context(), start, ada, boxNo(1).uuid, lifecycle.Disable))
-		meddle(t, s, take)
+		must[api.Registration](t)(s.TransitionRegistration(t.Context(), startTime, ada, machineNo(1).uuid, lifecycle.Disable))
+		execSQL(t, s, take)
 	})
 }

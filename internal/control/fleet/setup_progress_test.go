@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-func said1(l api.InstallLog) string {
+func logSteps(l api.InstallLog) string {
 	var out []string
 	for _, s := range l.Lines {
 		out = append(out, fmt.Sprintf("%d %s", s.N, s.Step))
@@ -24,78 +24,78 @@ func said1(l api.InstallLog) string {
 // and ends with it. It can be found by machine, epoch or operation, even after the
 // machine is deleted.
 func TestInstallLog(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(0)
-		awaiting(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(0)
+		announceAndSurvey(t, s, b, startTime)
 		_, err := s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid})
 		wantCode(t, err, api.CodeNotFound)
-		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, start, ada, b.uuid, approval(t, s, b, start)))
+		g := must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		report := api.SetupProgress{Epoch: g.Epoch, Session: "s1", Steps: []api.SetupStep{
-			{At: start.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
+			{At: startTime.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
 			{Text: setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1))}}, Dropped: 7}
-		wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, report), api.CodeConflict) // the bundle has not been fetched yet
-		var k kept
-		must[api.TakenBundle](t)(s.TakeBundle(ctx, start, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
+		wantCode(t, s.SetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict) // the bundle has not been fetched yet
+		var k capturedSecrets
+		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		head := must[int64](t)(s.Head(ctx))
-		if err := s.SetupProgress(ctx, start, booterCaller, b.uuid, report); err != nil {
+		if err := s.SetupProgress(ctx, startTime, booterCaller, b.uuid, report); err != nil {
 			t.Fatal(err)
 		}
 		for _, wrong := range []api.SetupProgress{{Epoch: 2, Session: "s1"}, {Epoch: 1, Session: "s2"}, {Epoch: 1}} {
-			wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, wrong), api.CodeConflict)
+			wantCode(t, s.SetupProgress(ctx, startTime, booterCaller, b.uuid, wrong), api.CodeConflict)
 		}
-		wantCode(t, s.SetupProgress(ctx, start, booterCaller, boxNo(9).uuid, report), api.CodeNotFound)
+		wantCode(t, s.SetupProgress(ctx, startTime, booterCaller, machineNo(9).uuid, report), api.CodeNotFound)
 		if now := must[int64](t)(s.Head(ctx)); now != head {
 			t.Errorf("progress moved the feed from %d to %d", head, now)
 		}
 		l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{OperationID: g.OperationID}))
-		if l.Outcome != api.InstallRunning || l.Step != "build" || l.StepText != "building" || l.Percent != 60 || said1(l) != "1 approved, 2 taken, 10 build, 11 , 12 " || l.Last != 12 {
+		if l.Outcome != api.InstallRunning || l.Step != "build" || l.StepText != "building" || l.Percent != 60 || logSteps(l) != "1 approved, 2 taken, 10 build, 11 , 12 " || l.Last != 12 {
 			t.Errorf("%+v", l)
 		}
 		if all := fmt.Sprint(l.Lines); strings.Contains(all, "secret") || strings.Contains(all, "=x") || strings.Contains(all, "proof=") || len(l.Lines[3].Text) > api.MaxProgressText {
 			t.Errorf("the lines are %s", all)
 		}
 		secret := "MUSTER_X root_shadow=$6$abc\nmus_abcdefghijkl_secretsecret\n" + strings.Repeat("x", store.MaxInstallOutput) + "\nthe end"
-		if err := s.SetupFailed(ctx, start.Add(time.Minute), booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
+		if err := s.SetupFailed(ctx, startTime.Add(time.Minute), booterCaller, b.uuid, api.SetupOutcome{Epoch: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
 			t.Fatal(err)
 		}
 		l = must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, After: 11}))
-		if l.Outcome != api.InstallFailed || l.Reason != "no luck" || l.EndedAt == nil || l.Percent != 60 || said1(l) != "12 , 13 failed" || l.Stdout != "out" ||
+		if l.Outcome != api.InstallFailed || l.Reason != "no luck" || l.EndedAt == nil || l.Percent != 60 || logSteps(l) != "12 , 13 failed" || l.Stdout != "out" ||
 			!strings.HasSuffix(l.Stderr, "the end") || len(l.Stderr) > store.MaxInstallOutput {
 			t.Errorf("%+v", l)
 		}
-		wantCode(t, s.SetupProgress(ctx, start, booterCaller, b.uuid, report), api.CodeConflict)
+		wantCode(t, s.SetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict)
 
 		// The next setup succeeds.
-		k = install(t, s, b, start.Add(time.Hour))
+		k = completeSetup(t, s, b, startTime.Add(time.Hour))
 		l = must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid}))
-		if l.Epoch != 2 || l.Outcome != api.InstallComplete || l.Percent != 100 || said1(l) != "1 approved, 2 taken, 3 complete" {
+		if l.Epoch != 2 || l.Outcome != api.InstallComplete || l.Percent != 100 || logSteps(l) != "1 approved, 2 taken, 3 complete" {
 			t.Errorf("%+v", l)
 		}
-		must[api.Registration](t)(s.RaiseRegistration(ctx, start, ada, b.uuid, lifecycle.Disable))
-		if err := s.DeleteRegistration(ctx, start, ada, b.uuid); err != nil {
+		must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
+		if err := s.DeleteRegistration(ctx, startTime, ada, b.uuid); err != nil {
 			t.Fatal(err)
 		}
 		if l := must[api.InstallLog](t)(s.InstallLog(ctx, api.InstallQuery{ServerUUID: b.uuid, Epoch: 1})); l.OperationID != g.OperationID {
 			t.Errorf("%+v", l)
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // TestInstallLogsAreBounded checks the limits on the number of logs and on their lines,
 // and that the first lines are kept.
 func TestInstallLogsAreBounded(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(0)
-		awaiting(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(0)
+		announceAndSurvey(t, s, b, startTime)
 		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
-			now := start.Add(time.Duration(epoch) * time.Hour)
-			must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, approval(t, s, b, now)))
-			var k kept
+			now := startTime.Add(time.Duration(epoch) * time.Hour)
+			must[api.SetupGrant](t)(s.ApproveSetup(ctx, now, ada, b.uuid, newApproval(t, s, b, now)))
+			var k capturedSecrets
 			must[api.TakenBundle](t)(s.TakeBundle(ctx, now, booterCaller, b.uuid, api.TakeRequest{Epoch: epoch, Session: "s1"}, k.seal))
 			if epoch == 1 {
 				seen := map[string]int64{}
@@ -107,7 +107,7 @@ func TestInstallLogsAreBounded(t *testing.T) {
 					if err := s.SetupProgress(ctx, now, booterCaller, b.uuid, api.SetupProgress{Epoch: 1, Session: "s1", Steps: steps}); err != nil {
 						t.Fatal(err)
 					}
-					logs, next, err := s.Progressed(ctx, seen)
+					logs, next, err := s.InstallProgressSince(ctx, seen)
 					if err != nil || len(logs) != 1 || len(logs[0].Lines) < 100 || logs[0].Lines[len(logs[0].Lines)-1].N != logs[0].Last {
 						t.Fatalf("followed: %v %v", logs, err)
 					}
@@ -128,6 +128,6 @@ func TestInstallLogsAreBounded(t *testing.T) {
 				t.Errorf("log of setup %d: %v", epoch, err)
 			}
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }

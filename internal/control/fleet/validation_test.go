@@ -17,12 +17,12 @@ func fieldOf(err error) string {
 	return err.Error()
 }
 
-// unchanged checks that each call is rejected as invalid, names the field that its key
+// wantRejected checks that each call is rejected as invalid, names the field that its key
 // starts with, and writes nothing.
-func unchanged(t *testing.T, s *Fleet, why string, calls map[string]func() error) {
+func wantRejected(t *testing.T, s *Fleet, reason string, calls map[string]func() error) {
 	t.Helper()
-	db := behind(t, s)
-	before := dump(t, db)
+	db := rawDB(t, s)
+	before := dumpDB(t, db)
 	for name, call := range calls {
 		err := call()
 		if err == nil || !api.IsCode(err, api.CodeInvalid) {
@@ -30,38 +30,38 @@ func unchanged(t *testing.T, s *Fleet, why string, calls map[string]func() error
 			continue
 		}
 		field, _, _ := strings.Cut(name, ",")
-		if text := fieldOf(err); !strings.HasPrefix(text, field+": ") || !strings.Contains(text, why) {
+		if text := fieldOf(err); !strings.HasPrefix(text, field+": ") || !strings.Contains(text, reason) {
 			t.Errorf("%s: %s", name, text)
 		}
 	}
-	if dump(t, db) != before {
-		t.Errorf("a rejected call (%s) changed the database", why)
+	if dumpDB(t, db) != before {
+		t.Errorf("a rejected call (%s) changed the database", reason)
 	}
 }
 
 // An IPv6 address is rejected in every field and in every notation.
-func TestIPv6IsRefusedEverywhere(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestIPv6IsRejected(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		awaiting(t, s, boxNo(1), start)
-		mac := boxNo(1).mac
+		setUpSite(t, s)
+		announceAndSurvey(t, s, machineNo(1), startTime)
+		mac := machineNo(1).mac
 		for _, a := range []string{"fd00::1", "::ffff:10.77.0.5", "fe80::1%eth0", "[fd00::1]", "2001:db8:0:0:0:0:0:1"} {
 			network := func(change func(*api.AdminNetwork)) func() error {
 				return func() error {
 					p := testPolicy()
 					change(&p.Networks[0])
-					_, err := s.SetBootPolicy(ctx, start, ada, p)
+					_, err := s.SetBootPolicy(ctx, startTime, ada, p)
 					return err
 				}
 			}
 			record := func(n api.Networking) func() error {
 				return func() error {
-					_, err := s.SetBootRecord(ctx, start, ada, mac, api.BootChange{Networking: &n})
+					_, err := s.SetBootRecord(ctx, startTime, ada, mac, api.BootChange{Networking: &n})
 					return err
 				}
 			}
-			unchanged(t, s, "IPv6", map[string]func() error{
+			wantRejected(t, s, "IPv6", map[string]func() error{
 				"networks[0].prefix":       network(func(n *api.AdminNetwork) { n.Prefix = a + "/64" }),
 				"networks[0].start":        network(func(n *api.AdminNetwork) { n.Start = a }),
 				"networks[0].end":          network(func(n *api.AdminNetwork) { n.End = a }),
@@ -73,9 +73,9 @@ func TestIPv6IsRefusedEverywhere(t *testing.T) {
 				"networking.gateway":       record(api.Networking{Gateway: a}),
 				"networking.resolvers[0]":  record(api.Networking{Resolvers: []string{a}}),
 				"admin_ip": func() error {
-					q := boxNo(2).request()
+					q := machineNo(2).registerRequest()
 					q.AdminIP = a
-					_, err := s.Register(ctx, start, nobody, q)
+					_, err := s.Register(ctx, startTime, anonymous, q)
 					return err
 				},
 			})
@@ -84,45 +84,45 @@ func TestIPv6IsRefusedEverywhere(t *testing.T) {
 }
 
 // A MAC address that no NIC can have is rejected in every field.
-func TestWhatIsNoCardIsRefusedEverywhere(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestInvalidMACIsRejected(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
-		awaiting(t, s, b, start)
+		setUpSite(t, s)
+		b := machineNo(1)
+		announceAndSurvey(t, s, b, startTime)
 		hostname := api.BootChange{Networking: &api.Networking{Hostname: "web1"}}
-		for mac, why := range map[string]string{"00:00:00:00:00:00": "all zeros", "ff-ff-ff-ff-ff-ff": "broadcast", "0100.5e00.00fb": "multicast", "33:33:0:0:0:1": "multicast"} {
+		for mac, reason := range map[string]string{"00:00:00:00:00:00": "all zeros", "ff-ff-ff-ff-ff-ff": "broadcast", "0100.5e00.00fb": "multicast", "33:33:0:0:0:1": "multicast"} {
 			calls := map[string]func() error{
 				"mac, read": func() error { _, err := s.BootRecord(ctx, mac); return err },
-				"mac, set":  func() error { _, err := s.SetBootRecord(ctx, start, ada, mac, hostname); return err },
+				"mac, set":  func() error { _, err := s.SetBootRecord(ctx, startTime, ada, mac, hostname); return err },
 				"mac, sighting": func() error {
-					_, err := s.Sight(ctx, start, booterCaller, "b1", []api.Sighting{{MAC: mac}})
+					_, err := s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: mac}})
 					return err
 				},
-				"mac, conflicting machines": func() error { _, err := s.Newcomers(ctx, mac); return err },
+				"mac, conflicting machines": func() error { _, err := s.ConflictingMachines(ctx, mac); return err },
 				"value, shared": func() error {
-					_, err := s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedMAC, Value: mac})
+					_, err := s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedMAC, Value: mac})
 					return err
 				},
-				"value, shared, remove": func() error { return s.RemoveSharedIdentity(ctx, start, ada, api.SharedMAC, mac) },
+				"value, shared, remove": func() error { return s.RemoveSharedIdentity(ctx, startTime, ada, api.SharedMAC, mac) },
 				"mac, announcement": func() error {
 					a := b.announcement("s2")
 					a.MAC = mac
-					_, err := s.Announce(ctx, start, booterCaller, a)
+					_, err := s.Announce(ctx, startTime, booterCaller, a)
 					return err
 				},
 			}
 			for _, e := range []api.Event{lifecycle.Enroll, lifecycle.Decommission, lifecycle.Reactivate} {
-				calls["mac, "+string(e)] = func() error { _, err := s.RaiseBootRecord(ctx, start, ada, mac, e); return err }
+				calls["mac, "+string(e)] = func() error { _, err := s.TransitionBootRecord(ctx, startTime, ada, mac, e); return err }
 			}
-			unchanged(t, s, why, calls)
+			wantRejected(t, s, reason, calls)
 		}
-		for prefix, why := range map[string]string{"01:00:5e": "multicast", "ff:ff": "multicast"} {
-			unchanged(t, s, why, map[string]func() error{
+		for prefix, reason := range map[string]string{"01:00:5e": "multicast", "ff:ff": "multicast"} {
+			wantRejected(t, s, reason, map[string]func() error{
 				"allow[0].mac_prefix": func() error {
 					p := testPolicy()
 					p.Allow = []api.AllowEntry{{MACPrefix: prefix}}
-					_, err := s.SetBootPolicy(ctx, start, ada, p)
+					_, err := s.SetBootPolicy(ctx, startTime, ada, p)
 					return err
 				},
 			})
@@ -131,25 +131,25 @@ func TestWhatIsNoCardIsRefusedEverywhere(t *testing.T) {
 		// and the rest of the report is accepted.
 		for _, mac := range []string{"00:00:00:00:00:00", "01:00:5e:00:00:fb"} {
 			a := b.announcement("s3")
-			a.Sysinfo = b.with(mac)
-			must[api.Announced](t)(s.Announce(ctx, start, booterCaller, a))
+			a.Sysinfo = b.sysinfoWithNIC(mac)
+			must[api.Announced](t)(s.Announce(ctx, startTime, booterCaller, a))
 			if r := must[api.Registration](t)(s.Registration(ctx, b.uuid)); len(r.MACs) != 1 {
 				t.Errorf("%v", r.MACs)
 			}
 		}
-		healthy(t, s)
+		checkStore(t, s)
 	})
 }
 
 // Setting networking without a reserved address fails and names the remedy. With one it
 // succeeds and keeps the address.
-func TestNetworkingWantsAnAddress(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestNetworkingRequiresAddress(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
-		site(t, s)
-		b := boxNo(1)
+		setUpSite(t, s)
+		b := machineNo(1)
 		hostname := api.BootChange{Networking: &api.Networking{Hostname: "web1", Gateway: "10.77.0.2"}}
-		_, err := s.SetBootRecord(ctx, start, ada, b.mac, hostname)
+		_, err := s.SetBootRecord(ctx, startTime, ada, b.mac, hostname)
 		wantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "muster boot enroll "+b.mac) || strings.Contains(err.Error(), "networking.address") {
 			t.Error(err)
@@ -157,8 +157,8 @@ func TestNetworkingWantsAnAddress(t *testing.T) {
 		if r := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); !r.Synthesized {
 			t.Errorf("a rejected change created %+v", r)
 		}
-		had := must[api.BootRecord](t)(s.RaiseBootRecord(ctx, start, ada, b.mac, lifecycle.Enroll))
-		got := must[api.BootRecord](t)(s.SetBootRecord(ctx, start, ada, b.mac, hostname))
+		had := must[api.BootRecord](t)(s.TransitionBootRecord(ctx, startTime, ada, b.mac, lifecycle.Enroll))
+		got := must[api.BootRecord](t)(s.SetBootRecord(ctx, startTime, ada, b.mac, hostname))
 		if got.Address != had.Address || got.Networking.Address != had.Networking.Address || got.Networking.Hostname != "web1" || got.Networking.Gateway != "10.77.0.2" {
 			t.Errorf("%+v, %+v", got, got.Networking)
 		}
@@ -166,19 +166,19 @@ func TestNetworkingWantsAnAddress(t *testing.T) {
 }
 
 // A validation error for a shared identity names the offending field.
-func TestSharedNamesTheField(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestInvalidSharedIdentityNamesField(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		add := func(kind, value string) func() error {
 			return func() error {
-				_, err := s.AddSharedIdentity(ctx, start, ada, api.SharedIdentity{Kind: api.SharedKind(kind), Value: value})
+				_, err := s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedKind(kind), Value: value})
 				return err
 			}
 		}
-		unchanged(t, s, "uuid, serial, mac", map[string]func() error{
+		wantRejected(t, s, "uuid, serial, mac", map[string]func() error{
 			"kind": add("ip", "10.0.0.1"), "kind, empty": add("", "x"),
-			"kind, remove": func() error { return s.RemoveSharedIdentity(ctx, start, ada, "nic", "x") },
+			"kind, remove": func() error { return s.RemoveSharedIdentity(ctx, startTime, ada, "nic", "x") },
 		})
-		unchanged(t, s, "UUID", map[string]func() error{"value": add("uuid", "x")})
+		wantRejected(t, s, "UUID", map[string]func() error{"value": add("uuid", "x")})
 	})
 }

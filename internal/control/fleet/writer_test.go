@@ -14,8 +14,8 @@ import (
 
 // Concurrent callers share a commit but get their own results. The writes of a failed
 // job are rolled back, and no others.
-func TestOneRefusalInAGroup(t *testing.T) {
-	engines(t, func(t *testing.T, s *Fleet) {
+func TestFailedJobDoesNotAffectBatch(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		entry := func(name string, refused error) func(*store.Tx) error {
 			return func(x *store.Tx) error {
@@ -44,7 +44,7 @@ func TestOneRefusalInAGroup(t *testing.T) {
 		busy, free := make(chan struct{}), make(chan struct{})
 		all := []chan error{make(chan error, 1)}
 		go func() {
-			all[0] <- s.Write(ctx, "blocking the writer", start, ada, func(x *store.Tx) error {
+			all[0] <- s.Write(ctx, "blocking the writer", startTime, ada, func(x *store.Tx) error {
 				if _, err := x.Audit("zeroth", "group/test", db.Detail{}); err != nil {
 					return err
 				}
@@ -57,7 +57,7 @@ func TestOneRefusalInAGroup(t *testing.T) {
 		for i, j := range jobs {
 			done := make(chan error, 1)
 			all = append(all, done)
-			go func() { done <- s.Write(ctx, fmt.Sprint("job ", i), start, ada, j.run) }()
+			go func() { done <- s.Write(ctx, fmt.Sprint("job ", i), startTime, ada, j.run) }()
 			for s.QueuedWrites() <= i {
 				time.Sleep(time.Millisecond)
 			}

@@ -11,9 +11,9 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// reserve assigns an address to the record, along with the network's gateway and
+// reserveAddress assigns an address to the record, along with the network's gateway and
 // resolvers.
-func (r *BootRecord) reserve(net *api.AdminNetwork, at netip.Addr) {
+func (r *BootRecord) reserveAddress(net *api.AdminNetwork, at netip.Addr) {
 	prefix := netip.MustParsePrefix(net.Prefix) // validated when the policy was set
 	r.Network, r.Address = net.Name, at.String()
 	hostname := ""
@@ -25,10 +25,10 @@ func (r *BootRecord) reserve(net *api.AdminNetwork, at netip.Addr) {
 	}
 }
 
-// network selects the admin network for a request by DHCP option 82, then by relay,
+// selectNetwork selects the admin network for a request by DHCP option 82, then by relay,
 // then by interface. If the policy has a single network with no selector, that network
 // is the default.
-func (a *Admission) network(v api.Sighting) *api.AdminNetwork {
+func (a *Admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	ns := a.Policy.Networks
 	by := func(is func(n *api.AdminNetwork) bool) *api.AdminNetwork {
 		for i := range ns {
@@ -60,65 +60,65 @@ func (a *Admission) network(v api.Sighting) *api.AdminNetwork {
 	return nil
 }
 
-// lowestFree returns the lowest unreserved address in the network. The single writer
+// lowestFreeAddress returns the lowest unreserved address in the network. The single writer
 // and the unique index on addresses prevent an address from being assigned twice.
-func (a *Admission) lowestFree(n *api.AdminNetwork) (netip.Addr, error) {
-	if a.taken == nil {
-		a.taken = map[netip.Addr]bool{}
-		if err := a.Tx.Each(addressesTaken, nil, func(scan func(...any) error) error {
+func (a *Admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
+	if a.reserved == nil {
+		a.reserved = map[netip.Addr]bool{}
+		if err := a.Tx.Each(reservedAddressesQuery, nil, func(scan func(...any) error) error {
 			var s string
 			if err := scan(&s); err != nil {
 				return err
 			}
 			at, err := netip.ParseAddr(s)
-			a.taken[at] = err == nil
+			a.reserved[at] = err == nil
 			return err
 		}); err != nil {
 			return netip.Addr{}, err
 		}
 	}
-	if a.hosts == nil {
+	if a.booterAddrs == nil {
 		hosts, err := BooterAddresses(a.Tx)
 		if err != nil {
 			return netip.Addr{}, err
 		}
-		a.hosts = append([]string{}, hosts...)
+		a.booterAddrs = append([]string{}, hosts...)
 	}
-	p := NewAddressPool(n, a.hosts)
+	p := NewAddressPool(n, a.booterAddrs)
 	for at := p.from; !p.to.Less(at); at = at.Next() {
-		if !a.taken[at] && !p.never[at] {
+		if !a.reserved[at] && !p.excluded[at] {
 			return at, nil
 		}
 	}
 	return netip.Addr{}, nil
 }
 
-// forPolicy returns the lowest free address for an automatically discovered NIC. NICs
+// addressForDiscovered returns the lowest free address for an automatically discovered NIC. NICs
 // with no identified machine may not use the part of the network that is reserved for
 // operators; in that case it returns a reason instead of an address.
-func (a *Admission) forPolicy(n *api.AdminNetwork) (free netip.Addr, crowded string, err error) {
-	free, err = a.lowestFree(n)
+func (a *Admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, quotaReason string, err error) {
+	free, err = a.lowestFreeAddress(n)
 	if err != nil || !free.IsValid() {
 		return free, "", err
 	}
-	count, err := a.count()
+	count, err := a.unannouncedCounts()
 	if err != nil {
 		return netip.Addr{}, "", err
 	}
-	p := NewAddressPool(n, a.hosts)
+	p := NewAddressPool(n, a.booterAddrs)
 	if held := count.ByNetwork[n.Name]; held >= p.total-p.reserve {
 		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by NICs with no identified machine, and the rest are reserved for operators; run muster boot enroll %s to assign a reserved one", held, n.Name, "NIC"), nil
 	}
 	return free, "", nil
 }
 
-const reserveAtMost = 64 // addresses per network reserved for operators, up to an eighth of the range
+const maxOperatorReserve = 64 // addresses per network reserved for operators, up to an eighth of the range
 
 // AddressPool is the assignable address range of one network.
 type AddressPool struct {
 	Network  *api.AdminNetwork
 	from, to netip.Addr
-	never    map[netip.Addr]bool // addresses in the range that infrastructure uses
+	excluded map[netip.Addr]bool // addresses in the range that infrastructure uses
 	total    int
 	reserve  int // addresses reserved for operators
 }
@@ -126,20 +126,22 @@ type AddressPool struct {
 // NewAddressPool returns a network's address pool, excluding the gateway, resolvers, relays
 // and booters. A validated range never includes the network or broadcast address.
 func NewAddressPool(n *api.AdminNetwork, booters []string) AddressPool {
-	p := AddressPool{Network: n, from: netip.MustParseAddr(n.Start), to: netip.MustParseAddr(n.End), never: map[netip.Addr]bool{}}
+	p := AddressPool{Network: n, from: netip.MustParseAddr(n.Start), to: netip.MustParseAddr(n.End), excluded: map[netip.Addr]bool{}}
 	for _, s := range slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, booters) {
-		if at, err := netip.ParseAddr(s); err == nil && p.holds(at) {
-			p.never[at] = true
+		if at, err := netip.ParseAddr(s); err == nil && p.contains(at) {
+			p.excluded[at] = true
 		}
 	}
-	p.total = size(p.from, p.to) - len(p.never)
-	p.reserve = min(reserveAtMost, p.total/8)
+	p.total = rangeSize(p.from, p.to) - len(p.excluded)
+	p.reserve = min(maxOperatorReserve, p.total/8)
 	return p
 }
 
-func (p AddressPool) holds(at netip.Addr) bool { return at.Is4() && !at.Less(p.from) && !p.to.Less(at) }
+func (p AddressPool) contains(at netip.Addr) bool {
+	return at.Is4() && !at.Less(p.from) && !p.to.Less(at)
+}
 
-func size(from, to netip.Addr) int {
+func rangeSize(from, to netip.Addr) int {
 	a, b := from.As4(), to.As4()
 	n := func(o [4]byte) int { return int(o[0])<<24 | int(o[1])<<16 | int(o[2])<<8 | int(o[3]) }
 	return n(b) - n(a) + 1
@@ -169,7 +171,7 @@ func (p AddressPool) Usage(used map[netip.Addr]string, unannounced int) api.Netw
 	u := api.NetworkUsage{Name: p.Network.Name, Total: p.total, Unannounced: unannounced, UnannouncedCap: p.total - p.reserve}
 	for at, network := range used {
 		switch {
-		case p.holds(at) && !p.never[at]:
+		case p.contains(at) && !p.excluded[at]:
 			u.Used++
 		case network == p.Network.Name:
 			u.Outside++

@@ -14,19 +14,19 @@ import (
 const SelectBlueprints = `SELECT number, blueprint_id, parent_id, made_at, made_by, why, changes`
 
 var (
-	theTarget   = db.Define("blueprints/target", `SELECT number, blueprint_id, planning, set_at, set_by, reason FROM blueprint_target WHERE id = 1`)
-	blueprintBy = db.Define("blueprints/by-id", SelectBlueprints+`, document, report FROM blueprints WHERE blueprint_id = $1`)
-	blueprintNo = db.Define("blueprints/by-number", SelectBlueprints+`, document, report FROM blueprints WHERE number = $1`)
+	getTargetQuery         = db.Define("blueprints/target", `SELECT number, blueprint_id, planning, set_at, set_by, reason FROM blueprint_target WHERE id = 1`)
+	blueprintByIDQuery     = db.Define("blueprints/by-id", SelectBlueprints+`, document, report FROM blueprints WHERE blueprint_id = $1`)
+	blueprintByNumberQuery = db.Define("blueprints/by-number", SelectBlueprints+`, document, report FROM blueprints WHERE number = $1`)
 )
 
-// theTargetRef is the blueprint reference that selects the current target.
-const theTargetRef = "target"
+// targetRef is the blueprint reference that selects the current target.
+const targetRef = "target"
 
 // FindTarget returns the reference to the target blueprint. Its ID is empty if there is
 // none.
 func FindTarget(from db.Querier) (t api.BlueprintTarget, err error) {
 	var at *int64
-	found, err := from.Get(theTarget, nil, &t.Number, &t.ID, &t.Planning, &at, &t.SetBy, &t.Reason)
+	found, err := from.Get(getTargetQuery, nil, &t.Number, &t.ID, &t.Planning, &at, &t.SetBy, &t.Reason)
 	if err == nil && !found {
 		err = fmt.Errorf("the blueprint target row is missing")
 	}
@@ -57,11 +57,11 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 	if err != nil {
 		return d, err
 	}
-	q, arg := blueprintBy, any(ref)
-	if n, bad := strconv.ParseInt(ref, 10, 64); bad == nil {
-		q, arg = blueprintNo, n
-	} else if ref == theTargetRef {
-		q, arg = blueprintNo, is.Number
+	q, arg := blueprintByIDQuery, any(ref)
+	if n, parseErr := strconv.ParseInt(ref, 10, 64); parseErr == nil {
+		q, arg = blueprintByNumberQuery, n
+	} else if ref == targetRef {
+		q, arg = blueprintByNumberQuery, is.Number
 	}
 	found := false
 	err = r.Each(q, []any{arg}, func(scan func(...any) error) error {
@@ -78,7 +78,7 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 		return DecodeCompressed(report, &d.Report)
 	})
 	if d.Target = d.Number == is.Number; err == nil && !found {
-		if ref == theTargetRef {
+		if ref == targetRef {
 			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
 		}
 		err = api.Problemf(api.CodeNotFound, "there is no blueprint %.64q; use a number, an ID or \"target\" (old blueprints are pruned)", ref)

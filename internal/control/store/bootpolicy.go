@@ -8,14 +8,14 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-var getPolicy = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
+var getPolicyQuery = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 
 // FindBootPolicy returns the boot policy, or the default if none was set.
 func FindBootPolicy(from db.Querier) (api.BootPolicy, error) {
 	p := api.DefaultBootPolicy()
 	var document string
 	var seq int64
-	found, err := from.Get(getPolicy, nil, &document, &seq)
+	found, err := from.Get(getPolicyQuery, nil, &document, &seq)
 	if err != nil || !found {
 		return p, err
 	}

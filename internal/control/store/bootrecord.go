@@ -14,19 +14,19 @@ const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, net
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, own_uuid, awaits_uuid, origin, touched`
 
 var (
-	getRecord        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
-	recordsOfMachine = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
+	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
+	recordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
 
-	addRecord = db.Define("boot-records/add", `
+	addRecordQuery = db.Define("boot-records/add", `
 INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 24)+`)`)
-	setRecord = db.Define("boot-records/set", `
+	setRecordQuery = db.Define("boot-records/set", `
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, own_uuid, awaits_uuid, origin, touched) = (`+Placeholders(2, 24)+`)
 WHERE mac = $1 AND state = $25 AND seq = $26`)
-	recordSeen = db.Define("boot-records/seen", `
+	touchRecordQuery = db.Define("boot-records/seen", `
 UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)
 
-	addressesTaken = db.Define("boot-records/addresses", `SELECT address FROM boot_records WHERE address <> ''`)
+	reservedAddressesQuery = db.Define("boot-records/addresses", `SELECT address FROM boot_records WHERE address <> ''`)
 )
 
 // BootRecord is a boot record, or a placeholder with state lifecycle.Unseen for a NIC that
@@ -44,9 +44,9 @@ func newRecord(mac string) *BootRecord {
 	return &BootRecord{BootRecord: api.BootRecord{MAC: mac, State: lifecycle.Unseen, Mode: api.NormalMode}}
 }
 
-// look returns the record's lifecycle state relative to the machine with the given
+// lifecycleState returns the record's lifecycle state relative to the machine with the given
 // UUID.
-func (r *BootRecord) look(uuid string) lifecycle.Boot {
+func (r *BootRecord) lifecycleState(uuid string) lifecycle.Boot {
 	b := lifecycle.Boot{State: r.State, Mode: r.Mode}
 	switch {
 	case r.ServerUUID == "":
@@ -77,7 +77,7 @@ func (r *BootRecord) Public() api.BootRecord {
 	return b
 }
 
-func (r *BootRecord) values() ([]any, error) {
+func (r *BootRecord) rowValues() ([]any, error) {
 	args := r.KernelArgs
 	if args == nil {
 		args = []string{}
@@ -98,7 +98,7 @@ func (r *BootRecord) values() ([]any, error) {
 	return []any{
 		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
 		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
-		r.AssignedUUID, bit(r.AwaitsUUID), r.origin, bit(r.Touched),
+		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.origin, boolToInt(r.Touched),
 	}, nil
 }
 
@@ -120,7 +120,7 @@ func scanRecord(scan func(...any) error) (*BootRecord, error) {
 	r.AwaitsUUID, r.Touched = awaits != 0, touched != 0
 	r.RescueUntil, r.ProbeSince = db.FromNullableMicros(rescue), db.FromNullableMicros(probe)
 	r.FirstSeen, r.LastSeen = db.FromNullableMicros(first), db.FromNullableMicros(last)
-	r.AssignedImage, r.Probe = unref(piName, piDigest), r.ProbeSince != nil
+	r.AssignedImage, r.Probe = imageRefOrNil(piName, piDigest), r.ProbeSince != nil
 	if err := json.Unmarshal([]byte(args), &r.KernelArgs); err != nil {
 		return nil, fmt.Errorf("boot record %s: kernel arguments: %w", r.MAC, err)
 	}
@@ -138,7 +138,7 @@ func scanRecord(scan func(...any) error) (*BootRecord, error) {
 // FindBootRecord returns a NIC's boot record, or a placeholder if there is none.
 func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
 	r := newRecord(mac)
-	err := from.Each(getRecord, []any{mac}, func(scan func(...any) error) (err error) {
+	err := from.Each(getRecordQuery, []any{mac}, func(scan func(...any) error) (err error) {
 		r, err = scanRecord(scan)
 		return err
 	})
@@ -158,27 +158,27 @@ func FindBootRecords(from db.Querier, q *db.Query, args ...any) ([]*BootRecord, 
 
 // PutBootRecord writes the record at a new feed position.
 func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
-	was, wasSeq := r.StoredState, r.StoredSeq
-	if was == lifecycle.Unseen && r.FirstSeen == nil {
+	prev, wasSeq := r.StoredState, r.StoredSeq
+	if prev == lifecycle.Unseen && r.FirstSeen == nil {
 		r.FirstSeen, r.Provenance = &t.Now, "created by "+t.Caller.String()
 		r.Touched = true
 	}
 	r.Seq, r.Probe = seq, r.ProbeSince != nil
-	vs, err := r.values()
+	vs, err := r.rowValues()
 	if err != nil {
 		return err
 	}
-	if was == lifecycle.Unseen {
-		_, err = t.Exec(addRecord, vs...)
+	if prev == lifecycle.Unseen {
+		_, err = t.Exec(addRecordQuery, vs...)
 	} else {
-		err = t.UpdateOne(setRecord, append(vs, string(was), wasSeq)...)
+		err = t.UpdateOne(setRecordQuery, append(vs, string(prev), wasSeq)...)
 	}
 	r.StoredState, r.StoredSeq = r.State, seq
 	return err
 }
 
-// bit encodes a boolean as an integer, which both engines can store.
-func bit(is bool) int64 {
+// boolToInt encodes a boolean as an integer, which both engines can store.
+func boolToInt(is bool) int64 {
 	if is {
 		return 1
 	}

@@ -67,9 +67,9 @@ func (c *BootRecordChange) Enroll() error {
 	}
 	f := lifecycle.Facts{NetworkKnown: net != nil}
 	var free netip.Addr
-	had := c.Record.Address
-	if net != nil && had == "" {
-		if free, err = a.lowestFree(net); err != nil {
+	oldAddress := c.Record.Address
+	if net != nil && oldAddress == "" {
+		if free, err = a.lowestFreeAddress(net); err != nil {
 			return err
 		}
 		f.AddressFree = free.IsValid()
@@ -78,8 +78,8 @@ func (c *BootRecordChange) Enroll() error {
 	if err != nil {
 		return err
 	}
-	if next.Address == lifecycle.AddressReserved && had == "" {
-		c.Record.reserve(net, free)
+	if next.Address == lifecycle.AddressReserved && oldAddress == "" {
+		c.Record.reserveAddress(net, free)
 	}
 	if c.Touched {
 		c.Record.Note = ""
@@ -95,7 +95,7 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 		}
 	}
 	if b.AssignedImage != nil {
-		if err := c.pin(*b.AssignedImage); err != nil {
+		if err := c.pinImage(*b.AssignedImage); err != nil {
 			return err
 		}
 	}
@@ -138,7 +138,7 @@ func (c *BootRecordChange) setMode(mode api.BootMode, seconds *int) error {
 	return nil
 }
 
-func (c *BootRecordChange) pin(name string) error {
+func (c *BootRecordChange) pinImage(name string) error {
 	if name == "" {
 		_, err := c.Transition(lifecycle.Unpin, lifecycle.Facts{})
 		return err
@@ -165,7 +165,7 @@ func (c *BootRecordChange) setNetworking(n api.Networking) error {
 	}
 	p := netip.MustParsePrefix(n.Address) // already validated
 	if at := p.Addr().String(); at != c.Record.Address {
-		if err := c.choose(p); err != nil {
+		if err := c.checkChosenAddress(p); err != nil {
 			return err
 		}
 		c.Record.Address = at
@@ -174,10 +174,10 @@ func (c *BootRecordChange) setNetworking(n api.Networking) error {
 	return nil
 }
 
-// choose validates an address that an operator chose to replace the reserved one. It
+// checkChosenAddress validates an address that an operator chose to replace the reserved one. It
 // must be an unused host address in the record's network. The unique index on addresses
 // is the final safeguard.
-func (c *BootRecordChange) choose(want netip.Prefix) error {
+func (c *BootRecordChange) checkChosenAddress(want netip.Prefix) error {
 	policy, err := FindBootPolicy(c.Tx)
 	if err != nil {
 		return err
@@ -199,11 +199,11 @@ func (c *BootRecordChange) choose(want netip.Prefix) error {
 		return api.Invalid("networking.address", "%s is used by a gateway, name server, relay or booter", at)
 	}
 	var holder string
-	taken, err := c.Tx.Get(addressHolder, []any{at.String()}, &holder)
+	taken, err := c.Tx.Get(addressHolderQuery, []any{at.String()}, &holder)
 	if err == nil && taken && holder != c.Record.MAC {
 		err = api.Problemf(api.CodeConflict, "%s is reserved for NIC %s", at, holder)
 	}
 	return err
 }
 
-var addressHolder = db.Define("boot-records/holder", `SELECT mac FROM boot_records WHERE address = $1 AND address <> ''`)
+var addressHolderQuery = db.Define("boot-records/holder", `SELECT mac FROM boot_records WHERE address = $1 AND address <> ''`)

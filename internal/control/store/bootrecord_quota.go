@@ -22,7 +22,7 @@ const UnannouncedCondition = `touched = 0 AND server_uuid = '' AND state IN ('di
  AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
 
 var (
-	noiseCards = db.Define("noise/cards", `
+	countUnannouncedQuery = db.Define("noise/cards", `
 SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+UnannouncedCondition+`
 GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
 	CountUnapprovedByMACQuery = db.Define("noise/of-mac", `SELECT count(*) FROM registrations WHERE state = 'awaiting_setup' AND boot_mac = $1`)
@@ -38,7 +38,7 @@ type UnannouncedCounts struct {
 // CountUnannounced counts the NICs that have no identified machine.
 func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
 	n := UnannouncedCounts{ByBooter: map[string]int{}, ByNetwork: map[string]int{}}
-	err := from.Each(noiseCards, nil, func(scan func(...any) error) error {
+	err := from.Each(countUnannouncedQuery, nil, func(scan func(...any) error) error {
 		var origin, network string
 		var has, count int
 		if err := scan(&origin, &network, &has, &count); err != nil {
@@ -55,21 +55,21 @@ func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
 	return n, err
 }
 
-// count returns the counts of unannounced NICs, loading them once per transaction.
-func (a *Admission) count() (*UnannouncedCounts, error) {
-	if a.noise == nil {
+// unannouncedCounts returns the counts of unannounced NICs, loading them once per transaction.
+func (a *Admission) unannouncedCounts() (*UnannouncedCounts, error) {
+	if a.unannounced == nil {
 		n, err := CountUnannounced(a.Tx)
 		if err != nil {
 			return nil, err
 		}
-		a.noise = &n
+		a.unannounced = &n
 	}
-	return a.noise, nil
+	return a.unannounced, nil
 }
 
-// roomForCard reports whether the quotas allow another NIC, and counts it if so.
-func (a *Admission) roomForCard() (bool, error) {
-	n, err := a.count()
+// takeNICQuota reports whether the quotas allow another NIC, and counts it if so.
+func (a *Admission) takeNICQuota() (bool, error) {
+	n, err := a.unannouncedCounts()
 	if err != nil || n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= MaxDiscoveredNICsPerBooter {
 		return false, err
 	}

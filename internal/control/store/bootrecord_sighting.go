@@ -15,13 +15,13 @@ import (
 
 // Admission applies the boot policy within one transaction.
 type Admission struct {
-	Tx     *Tx
-	Policy api.BootPolicy
-	Booter string
-	taken  map[netip.Addr]bool // all reserved addresses, loaded on first use
-	Shared *inventory.Shared
-	noise  *UnannouncedCounts // loaded on first use
-	hosts  []string           // the booters' own addresses, loaded on first use
+	Tx          *Tx
+	Policy      api.BootPolicy
+	Booter      string
+	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
+	Shared      *inventory.Shared
+	unannounced *UnannouncedCounts // loaded on first use
+	booterAddrs []string           // the booters' own addresses, loaded on first use
 }
 
 // RecordSighting applies one sighting, advancing its record as far as the lifecycle rules allow.
@@ -30,9 +30,9 @@ func (a *Admission) RecordSighting(v api.Sighting) (*BootRecord, error) {
 	if err != nil {
 		return nil, err
 	}
-	fresh := r.StoredState == lifecycle.Unseen
-	if fresh {
-		if room, err := a.roomForCard(); err != nil || !room {
+	isNew := r.StoredState == lifecycle.Unseen
+	if isNew {
+		if allowed, err := a.takeNICQuota(); err != nil || !allowed {
 			return nil, err // over quota; muster boot limits shows this
 		}
 	}
@@ -52,33 +52,33 @@ func (a *Admission) RecordSighting(v api.Sighting) (*BootRecord, error) {
 	if tagged {
 		r.ServiceTag = v.ServiceTag
 	}
-	if fresh {
-		r.FirstSeen, r.Provenance, r.origin = &at, provenance(a.Booter, v), a.Booter
+	if isNew {
+		r.FirstSeen, r.Provenance, r.origin = &at, describeProvenance(a.Booter, v), a.Booter
 	}
 	r.State = next.State
-	identified, err := a.identify(r, v)
+	identified, err := a.assignUniqueUUID(r, v)
 	if err != nil {
 		return nil, err
 	}
 	e := api.Event("")
 	if r.State == api.Discovered {
-		if e, err = a.admit(r, a.network(v)); err != nil {
+		if e, err = a.applyPolicy(r, a.selectNetwork(v)); err != nil {
 			return nil, err
 		}
 	}
-	if e == "" && !fresh && !tagged && !identified {
+	if e == "" && !isNew && !tagged && !identified {
 		// Only the last-seen data changed, so write no audit entry.
-		_, err := a.Tx.Exec(recordSeen, r.MAC, db.Micros(at), r.Arch, r.SeenUUID)
+		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, db.Micros(at), r.Arch, r.SeenUUID)
 		return r, err
 	}
 	if e == "" {
 		e = lifecycle.Sight
 	}
-	return r, a.put(r, e)
+	return r, a.saveRecord(r, e)
 }
 
-// put writes the record and its audit entry.
-func (a *Admission) put(r *BootRecord, e api.Event) error {
+// saveRecord writes the record and its audit entry.
+func (a *Admission) saveRecord(r *BootRecord, e api.Event) error {
 	seq, err := a.Tx.Audit(string(e), BootRecordSubject(r.MAC), db.Detail{
 		"state": r.State, "address": r.Address, "network": r.Network, "service_tag": r.ServiceTag, "uuid": r.SeenUUID,
 		"booter": a.Booter, "note": r.Note})
@@ -88,17 +88,17 @@ func (a *Admission) put(r *BootRecord, e api.Event) error {
 	return a.Tx.PutBootRecord(r, seq)
 }
 
-// admit tries the policy's transitions on a discovered record, in order. It returns the
+// applyPolicy tries the policy's transitions on a discovered record, in order. It returns the
 // event that was applied, or "". It returns the sight event if only the reason for not
 // serving the NIC changed.
-func (a *Admission) admit(r *BootRecord, net *api.AdminNetwork) (api.Event, error) {
+func (a *Admission) applyPolicy(r *BootRecord, net *api.AdminNetwork) (api.Event, error) {
 	f := lifecycle.Facts{AutoEnroll: a.Policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
-	f.OnAllowlist, f.TagWanted = a.allowed(r)
+	f.OnAllowlist, f.TagWanted = a.checkAllowlist(r)
 	var free netip.Addr
-	crowded := ""
+	quotaReason := ""
 	if net != nil && r.Address == "" {
 		var err error
-		if free, crowded, err = a.forPolicy(net); err != nil {
+		if free, quotaReason, err = a.addressForDiscovered(net); err != nil {
 			return "", err
 		}
 		f.AddressFree = free.IsValid()
@@ -112,13 +112,13 @@ func (a *Admission) admit(r *BootRecord, net *api.AdminNetwork) (api.Event, erro
 		second = lifecycle.Dismiss
 	}
 	for _, e := range []api.Event{lifecycle.Admit, second} {
-		old := r.look("")
+		old := r.lifecycleState("")
 		next, err := r.Transition(e, f)
 		var no *lifecycle.Refusal
 		if errors.As(err, &no) {
 			if e == lifecycle.Admit {
-				if note = no.Reason(); crowded != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
-					note = crowded
+				if note = no.Reason(); quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
+					note = quotaReason
 				}
 			}
 			continue
@@ -129,7 +129,7 @@ func (a *Admission) admit(r *BootRecord, net *api.AdminNetwork) (api.Event, erro
 		if next == old {
 			return "", nil
 		}
-		a.apply(r, e, next, net, free, note)
+		a.applyTransition(r, e, next, net, free, note)
 		return e, nil
 	}
 	if r.Note == note {
@@ -139,25 +139,25 @@ func (a *Admission) admit(r *BootRecord, net *api.AdminNetwork) (api.Event, erro
 	return lifecycle.Sight, nil
 }
 
-func (a *Admission) apply(r *BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {
+func (a *Admission) applyTransition(r *BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {
 	hadAddress := r.Address
 	r.ApplyState(next, "", nil)
 	if next.Address == lifecycle.AddressReserved && hadAddress == "" {
-		r.reserve(net, free)
-		a.taken[free] = true
-		if a.noise != nil {
-			a.noise.ByNetwork[net.Name]++
-			a.noise.ByBooter[r.origin]--
+		r.reserveAddress(net, free)
+		a.reserved[free] = true
+		if a.unannounced != nil {
+			a.unannounced.ByNetwork[net.Name]++
+			a.unannounced.ByBooter[r.origin]--
 		}
 	}
 	if next.Address == lifecycle.NoAddress && hadAddress != "" {
-		if old, err := netip.ParseAddr(hadAddress); err == nil && a.taken != nil {
-			delete(a.taken, old)
+		if old, err := netip.ParseAddr(hadAddress); err == nil && a.reserved != nil {
+			delete(a.reserved, old)
 		}
 	}
 	r.Note = ""
 	if r.AwaitsUUID {
-		r.Note = awaitsUUID
+		r.Note = awaitsUUIDNote
 	}
 	switch e {
 	case lifecycle.StartProbe:
@@ -171,7 +171,7 @@ func (a *Admission) apply(r *BootRecord, e api.Event, next lifecycle.Boot, net *
 // Transition returns the state that results from applying an event to the record alone,
 // without its machine.
 func (r *BootRecord) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
-	next, err := lifecycle.Apply(lifecycle.State{Boots: []lifecycle.Boot{r.look(r.ServerUUID)}}, e, 0, f)
+	next, err := lifecycle.Apply(lifecycle.State{Boots: []lifecycle.Boot{r.lifecycleState(r.ServerUUID)}}, e, 0, f)
 	var no *lifecycle.Refusal
 	if errors.As(err, &no) {
 		no.Subject = "boot record " + r.MAC
@@ -182,9 +182,9 @@ func (r *BootRecord) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot,
 	return next.Boots[0], nil
 }
 
-// allowed reports whether the allowlist admits the record, and whether the answer
+// checkAllowlist reports whether the allowlist admits the record, and whether the answer
 // depends on a service tag that is not known yet.
-func (a *Admission) allowed(r *BootRecord) (on, tagWanted bool) {
+func (a *Admission) checkAllowlist(r *BootRecord) (on, tagWanted bool) {
 	if len(a.Policy.Allow) == 0 {
 		return true, false
 	}
@@ -199,41 +199,41 @@ func (a *Admission) allowed(r *BootRecord) (on, tagWanted bool) {
 	return false, tags && r.ServiceTag == ""
 }
 
-const awaitsUUID = "its UUID is shared by many boards; waiting for its first boot to report its serial number, from which a unique UUID is derived"
+const awaitsUUIDNote = "its UUID is shared by many boards; waiting for its first boot to report its serial number, from which a unique UUID is derived"
 
-// identify assigns a unique UUID to a machine whose firmware reports a vendor default.
+// assignUniqueUUID assigns a unique UUID to a machine whose firmware reports a vendor default.
 // The UUID is derived once and stored.
-func (a *Admission) identify(r *BootRecord, v api.Sighting) (changed bool, err error) {
+func (a *Admission) assignUniqueUUID(r *BootRecord, v api.Sighting) (changed bool, err error) {
 	row, is := a.Shared.UUID(v.UUID)
 	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !is && !r.AwaitsUUID {
 		return false, nil
 	}
-	was, note := r.AwaitsUUID, r.Note
+	prev, note := r.AwaitsUUID, r.Note
 	r.AwaitsUUID = is
 	if !is {
 		return true, nil
 	}
-	own, err := a.known(r.MAC)
+	assigned, err := a.machineForNIC(r.MAC)
 	if err != nil {
 		return false, err
 	}
-	if own == "" && (v.Script || v.ServiceTag != "") {
-		own, _ = a.Shared.Own(v.ServiceTag, r.MAC)
-		if own == "" {
+	if assigned == "" && (v.Script || v.ServiceTag != "") {
+		assigned, _ = a.Shared.Own(v.ServiceTag, r.MAC)
+		if assigned == "" {
 			r.Note = fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC)
 		}
 	}
-	if own != "" {
-		r.AssignedUUID, r.AwaitsUUID, r.Note = own, false, ""
+	if assigned != "" {
+		r.AssignedUUID, r.AwaitsUUID, r.Note = assigned, false, ""
 	} else if r.State == api.Enrolling && r.Note == "" {
-		r.Note = awaitsUUID
+		r.Note = awaitsUUIDNote
 	}
-	return was != r.AwaitsUUID || note != r.Note || own != "", nil
+	return prev != r.AwaitsUUID || note != r.Note || assigned != "", nil
 }
 
-// known returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
+// machineForNIC returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
 // or has no single owner.
-func (a *Admission) known(mac string) (uuid string, err error) {
+func (a *Admission) machineForNIC(mac string) (uuid string, err error) {
 	if _, is := a.Shared.MAC(mac); is {
 		return "", nil
 	}
@@ -254,7 +254,7 @@ func (t *Tx) MACOwner(mac string) (uuid string, err error) {
 	return uuid, err
 }
 
-func provenance(booter string, v api.Sighting) string {
+func describeProvenance(booter string, v api.Sighting) string {
 	s := "seen by booter " + booter
 	if v.Interface != "" && ValidateLines("", v.Interface) == nil {
 		s += " on " + v.Interface

@@ -9,30 +9,30 @@ const SelectClaims = `
 SELECT c.claim_id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.why, c.ended, c.made_at, c.made_by, c.lease_seconds, c.expires_at FROM claims c`
 
 var (
-	setClaim        = db.Define("claims/set", `UPDATE claims SET state = $2, since = $3, why = $4, ended = $5 WHERE claim_id = $1 AND state = $6`)
-	LiveClaimsQuery = db.Define("claims/live", SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
-	NodeClaimsQuery = db.Define("claims/of", SelectClaims+` WHERE c.node_id = $1 ORDER BY c.made_at, c.claim_id`)
-	nodeWants       = db.Define("claims/node", `SELECT policy, state FROM nodes WHERE node_id = $1`)
-	disksWant       = db.Define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)
+	setClaimQuery     = db.Define("claims/set", `UPDATE claims SET state = $2, since = $3, why = $4, ended = $5 WHERE claim_id = $1 AND state = $6`)
+	LiveClaimsQuery   = db.Define("claims/live", SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
+	NodeClaimsQuery   = db.Define("claims/of", SelectClaims+` WHERE c.node_id = $1 ORDER BY c.made_at, c.claim_id`)
+	nodePolicyQuery   = db.Define("claims/node", `SELECT policy, state FROM nodes WHERE node_id = $1`)
+	diskPoliciesQuery = db.Define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)
 )
 
 // Audit actions for claims. Renewals are not audited, because no watcher depends on
 // them.
 const (
-	ActionClaimDrain   = "drain_claim"
-	ActionClaimKeep    = "keep_claim" // the drain request was withdrawn
-	ActionClaimRelease = "release_claim"
-	ActionClaimBreak   = "break_claim"
-	ActionClaimExpire  = "expire_claim"
-	ActionClaimEnd     = "end_claim" // the claimed node or disk left the fleet
+	ActionClaimDrain       = "drain_claim"
+	ActionClaimCancelDrain = "keep_claim" // the drain request was withdrawn
+	ActionClaimRelease     = "release_claim"
+	ActionClaimBreak       = "break_claim"
+	ActionClaimExpire      = "expire_claim"
+	ActionClaimEnd         = "end_claim" // the claimed node or disk left the fleet
 )
 
 func ClaimSubject(id string) string { return "claim/" + id }
 
 func scanClaim(scan func(...any) error) (c api.Claim, err error) {
-	var since, made, expires int64
-	err = scan(&c.ID, &c.NodeID, &c.DiskID, &c.Holder, &c.Reason, &c.State, &since, &c.StateReason, &c.Ended, &made, &c.CreatedBy, &c.Lease, &expires)
-	c.Since, c.CreatedAt, c.ExpiresAt = db.FromMicros(since), db.FromMicros(made), db.FromMicros(expires)
+	var since, created, expires int64
+	err = scan(&c.ID, &c.NodeID, &c.DiskID, &c.Holder, &c.Reason, &c.State, &since, &c.StateReason, &c.Ended, &created, &c.CreatedBy, &c.Lease, &expires)
+	c.Since, c.CreatedAt, c.ExpiresAt = db.FromMicros(since), db.FromMicros(created), db.FromMicros(expires)
 	return c, err
 }
 
@@ -55,26 +55,26 @@ func ClaimDetail(c *api.Claim, d db.Detail) db.Detail {
 	return d
 }
 
-var claimEnds = map[api.ClaimEnd]string{
+var claimEndActions = map[api.ClaimEnd]string{
 	api.ClaimReleasedByOwner: ActionClaimRelease, api.ClaimBroken: ActionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: ActionClaimEnd,
 }
 
 // EndClaim releases a claim and records how it ended.
-func (t *Tx) EndClaim(c *api.Claim, how api.ClaimEnd, why string) error {
+func (t *Tx) EndClaim(c *api.Claim, how api.ClaimEnd, reason string) error {
 	c.Ended = how
-	return t.moveClaim(c, api.ClaimReleased, why, claimEnds[how])
+	return t.setClaimState(c, api.ClaimReleased, reason, claimEndActions[how])
 }
 
-func (t *Tx) moveClaim(c *api.Claim, to api.ClaimState, why, action string) error {
-	was := c.State
+func (t *Tx) setClaimState(c *api.Claim, to api.ClaimState, reason, action string) error {
+	prev := c.State
 	if c.State != to {
 		c.Since = t.Now
 	}
-	c.State, c.StateReason = to, why
-	if err := t.UpdateOne(setClaim, c.ID, string(to), db.Micros(c.Since), why, string(c.Ended), string(was)); err != nil {
+	c.State, c.StateReason = to, reason
+	if err := t.UpdateOne(setClaimQuery, c.ID, string(to), db.Micros(c.Since), reason, string(c.Ended), string(prev)); err != nil {
 		return err
 	}
-	_, err := t.Audit(action, ClaimSubject(c.ID), ClaimDetail(c, db.Detail{"from": was, "to": to, "why": why}))
+	_, err := t.Audit(action, ClaimSubject(c.ID), ClaimDetail(c, db.Detail{"from": prev, "to": to, "why": reason}))
 	return err
 }
 
@@ -82,10 +82,10 @@ func (t *Tx) moveClaim(c *api.Claim, to api.ClaimState, why, action string) erro
 type ClaimStates struct {
 	policy api.NodePolicy
 	state  api.NodeState
-	disks  map[string]diskWant
+	disks  map[string]diskStatus
 }
 
-type diskWant struct {
+type diskStatus struct {
 	policy api.DiskPolicy
 	state  api.DiskState
 }
@@ -93,13 +93,13 @@ type diskWant struct {
 // DesiredClaimStates returns the states that claims on a node and its disks should
 // have.
 func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
-	if _, err = t.Get(nodeWants, []any{nodeID}, &w.policy, &w.state); err != nil {
+	if _, err = t.Get(nodePolicyQuery, []any{nodeID}, &w.policy, &w.state); err != nil {
 		return w, err
 	}
-	w.disks = map[string]diskWant{}
-	return w, t.Each(disksWant, []any{nodeID}, func(scan func(...any) error) error {
+	w.disks = map[string]diskStatus{}
+	return w, t.Each(diskPoliciesQuery, []any{nodeID}, func(scan func(...any) error) error {
 		var id string
-		var d diskWant
+		var d diskStatus
 		err := scan(&id, &d.policy, &d.state)
 		w.disks[id] = d
 		return err
@@ -129,9 +129,9 @@ func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
 	return api.ClaimHeld, ""
 }
 
-// tellClaims updates the claims on a node and its disks to match their current
+// syncClaims updates the claims on a node and its disks to match their current
 // policies.
-func (t *Tx) tellClaims(nodeID string) error {
+func (t *Tx) syncClaims(nodeID string) error {
 	all, err := FindClaims(t, NodeClaimsQuery, nodeID)
 	if err != nil {
 		return err
@@ -147,16 +147,16 @@ func (t *Tx) tellClaims(nodeID string) error {
 				return err
 			}
 		}
-		state, why := w.For(c.DiskID)
+		state, reason := w.For(c.DiskID)
 		switch {
-		case state == c.State && why == c.StateReason:
+		case state == c.State && reason == c.StateReason:
 			continue
 		case state == api.ClaimReleased:
-			err = t.EndClaim(c, api.ClaimGone, why)
+			err = t.EndClaim(c, api.ClaimGone, reason)
 		case state == api.ClaimDraining:
-			err = t.moveClaim(c, state, why, ActionClaimDrain)
+			err = t.setClaimState(c, state, reason, ActionClaimDrain)
 		default:
-			err = t.moveClaim(c, state, why, ActionClaimKeep)
+			err = t.setClaimState(c, state, reason, ActionClaimCancelDrain)
 		}
 		if err != nil {
 			return err

@@ -24,7 +24,7 @@ type BusSession struct {
 	EndReason   string
 }
 
-var linksOf = db.Define("links/of-booter", `
+var booterSessionsQuery = db.Define("links/of-booter", `
 SELECT server_uuid, session, session_run FROM registrations
 WHERE session_booter = $1 AND session <> '' AND session_seq <= $2 AND state IN ('awaiting_setup', 'setting_up') ORDER BY server_uuid`)
 
@@ -43,32 +43,32 @@ func (r *Registration) UnreachableReason() string {
 // ExplainUnreachable replaces a rejected approval's message with the reason and remedy if the
 // machine is disconnected.
 func (m *Machine) ExplainUnreachable(err error) error {
-	why := m.Registration.UnreachableReason()
+	reason := m.Registration.UnreachableReason()
 	var p *api.Problem
-	if why == "" || m.StoredState != api.AwaitingSetup || !errors.As(err, &p) || p.Code != api.CodeConflict {
+	if reason == "" || m.StoredState != api.AwaitingSetup || !errors.As(err, &p) || p.Code != api.CodeConflict {
 		return err
 	}
 	q := *p
 	q.Detail = fmt.Sprintf("machine %s is disconnected: %s. Nothing was approved. If it is powered on, it reconnects within a minute of its booter's return; otherwise restart it. "+
-		"When \"muster registration show\" reports it connected, plan again", m.UUID, why)
+		"When \"muster registration show\" reports it connected, plan again", m.UUID, reason)
 	return &q
 }
 
 // EndBusSession records that a machine's bus session ended. It voids an approval whose bundle
 // was not fetched, since the bundle can no longer be fetched. A setup that may be
 // running continues until the machine reconnects or the deadline passes.
-func (t *Tx) EndBusSession(uuid, why string) error {
+func (t *Tx) EndBusSession(uuid, reason string) error {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
 		return err
 	}
-	return t.RecordSessionLoss(m, why, db.Detail{"booter": m.Registration.Bus.Booter})
+	return t.RecordSessionLoss(m, reason, db.Detail{"booter": m.Registration.Bus.Booter})
 }
 
 // RecordSessionLoss ends a machine's bus session. It voids an approval whose bundle was
 // not yet fetched.
-func (t *Tx) RecordSessionLoss(m *Machine, why string, d db.Detail) error {
-	m.Registration.SessionID, m.Registration.Bus.EndReason = "", setup.CutReason(why)
+func (t *Tx) RecordSessionLoss(m *Machine, reason string, d db.Detail) error {
+	m.Registration.SessionID, m.Registration.Bus.EndReason = "", setup.CutReason(reason)
 	d["reason"] = m.Registration.Bus.EndReason
 	seq, err := t.Audit("session_lost", RegistrationSubject(m.UUID), d)
 	if err != nil {
@@ -80,7 +80,7 @@ func (t *Tx) RecordSessionLoss(m *Machine, why string, d db.Detail) error {
 	}
 	if m.StoredState == api.SettingUp && !m.Registration.BundleTaken {
 		return t.EndWithReason(m, lifecycle.Void, lifecycle.Facts{SessionOver: true}, setup.CutReason(fmt.Sprintf(
-			"after the approval %s; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects", why)))
+			"after the approval %s; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects", reason)))
 	}
 	return t.AppendSetupMessage(m, "the machine disconnected from the boot bus: "+m.Registration.Bus.EndReason)
 }
@@ -99,7 +99,7 @@ type HeldSession struct{ UUID, Booter, Session, Run string }
 
 // BooterSessions returns the sessions announced through a booter up to a feed position.
 func (t *Tx) BooterSessions(booter string, upTo int64) (all []HeldSession, err error) {
-	err = t.Each(linksOf, []any{booter, upTo}, func(scan func(...any) error) error {
+	err = t.Each(booterSessionsQuery, []any{booter, upTo}, func(scan func(...any) error) error {
 		h := HeldSession{Booter: booter}
 		err := scan(&h.UUID, &h.Session, &h.Run)
 		all = append(all, h)
@@ -119,23 +119,23 @@ func (t *Tx) ReconcileBusSessions(b api.BooterStatus) error {
 		return err
 	}
 	for _, h := range all {
-		why := fmt.Sprintf("booter %s no longer holds its connection", b.Booter)
+		reason := fmt.Sprintf("booter %s no longer holds its connection", b.Booter)
 		switch {
 		case slices.Contains(b.Sessions, h.Session):
 			continue
 		case h.Run != b.Run:
-			why = restarted(b.Booter)
+			reason = booterRestartedReason(b.Booter)
 		case b.Stopped:
-			why = fmt.Sprintf("booter %s was stopped, which ended the machine's connection to it", b.Booter)
+			reason = fmt.Sprintf("booter %s was stopped, which ended the machine's connection to it", b.Booter)
 		}
-		if err := t.EndBusSession(h.UUID, why); err != nil {
+		if err := t.EndBusSession(h.UUID, reason); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func restarted(booter string) string {
+func booterRestartedReason(booter string) string {
 	return fmt.Sprintf("booter %s was restarted, which ended the machine's connection to it", booter)
 }
 
@@ -146,7 +146,7 @@ func (r *Registration) PreviousSessionEndReason(a api.Announcement) string {
 	case r.SessionID == "":
 		return r.Bus.EndReason
 	case r.Bus.Booter == a.Booter && r.Bus.Run != "" && a.Run != "" && r.Bus.Run != a.Run:
-		return restarted(a.Booter)
+		return booterRestartedReason(a.Booter)
 	}
 	return ""
 }

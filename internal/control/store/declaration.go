@@ -13,13 +13,13 @@ import (
 )
 
 var (
-	newestDeclaration = db.Define("declarations/newest", `
+	newestDeclarationQuery = db.Define("declarations/newest", `
 SELECT generation, declared_at, declared_by, digest, sealed FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	LatestGenerationQuery = db.Define("declarations/generation", `
 SELECT generation FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
-	addDeclaration = db.Define("declarations/add", `
+	addDeclarationQuery = db.Define("declarations/add", `
 INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed) VALUES ($1, $2, $3, $4, $5, $6)`)
-	oldDeclarations = db.Define("declarations/forget", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
+	pruneDeclarationsQuery = db.Define("declarations/forget", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
 )
 
 // ActionDeclare is the audit action for declaring a node.
@@ -49,7 +49,7 @@ func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRo
 	var at int64
 	var sealed []byte
 	d.NodeID = nodeID
-	found, err := from.Get(newestDeclaration, []any{nodeID}, &d.Generation, &at, &d.DeclaredBy, &d.Digest, &sealed)
+	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &at, &d.DeclaredBy, &d.Digest, &sealed)
 	if err != nil || !found {
 		return d, err
 	}
@@ -78,16 +78,16 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, d resource.Declaration, t
 	sum := sha256.Sum256(text)
 	out = api.NodeDeclaration{NodeID: nodeID, Generation: next, DeclaredAt: t.Now, DeclaredBy: t.Caller.String(), Declaration: d}
 	out.Declaration.Generation = next
-	if _, err := t.Exec(addDeclaration, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], t.Store.Vault.Seal(nonce, text, declarationOwner(nodeID, next))); err != nil {
+	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], t.Store.Vault.Seal(nonce, text, declarationOwner(nodeID, next))); err != nil {
 		return out, err
 	}
-	if _, err := t.Exec(oldDeclarations, nodeID, next-MaxDeclarations); err != nil {
+	if _, err := t.Exec(pruneDeclarationsQuery, nodeID, next-MaxDeclarations); err != nil {
 		return out, err
 	}
-	if err := t.useSecrets(nodeID, d.Secrets()); err != nil {
+	if err := t.saveSecretUses(nodeID, d.Secrets()); err != nil {
 		return out, err
 	}
-	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), declaredDetail(d, next, sum[:]))
+	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), declarationDetail(d, next, sum[:]))
 	return out, err
 }
 
@@ -112,26 +112,26 @@ func (m *Machine) CheckNodeActive() error {
 // database restored from backup may lack the most recent declarations, so the agent's
 // reports count too.
 func (t *Tx) NextGeneration(nodeID string, last int64) (int64, error) {
-	var held, reported int64
-	if _, err := t.Get(heldGeneration, []any{nodeID}, &held); err != nil {
+	var current, reported int64
+	if _, err := t.Get(agentGenerationQuery, []any{nodeID}, &current); err != nil {
 		return 0, err
 	}
-	_, err := t.Get(reportedGeneration, []any{nodeID}, &reported)
-	return max(last, held, reported) + 1, err
+	_, err := t.Get(reportedGenerationQuery, []any{nodeID}, &reported)
+	return max(last, current, reported) + 1, err
 }
 
-// declaredDetail returns a declaration's audit detail: counts and a digest, but no
+// declarationDetail returns a declaration's audit detail: counts and a digest, but no
 // content.
-func declaredDetail(d resource.Declaration, generation int64, sum []byte) db.Detail {
+func declarationDetail(d resource.Declaration, generation int64, sum []byte) db.Detail {
 	kinds := map[resource.Kind]int{}
 	for i := range d.Resources {
 		kinds[d.Resources[i].Kind()]++
 	}
-	said := db.Detail{"generation": generation, "resources": kinds, "digest": "sha256:" + hex.EncodeToString(sum)}
+	detail := db.Detail{"generation": generation, "resources": kinds, "digest": "sha256:" + hex.EncodeToString(sum)}
 	if d.Confirm != "" {
-		said["confirm"] = d.Confirm
+		detail["confirm"] = d.Confirm
 	}
-	return said
+	return detail
 }
 
 // AmendDeclaration publishes a new generation for changes that originate in the store: secrets,

@@ -14,11 +14,11 @@ import (
 )
 
 var (
-	disksOfNode = db.Define("disks/node", `
+	disksOfNodeQuery = db.Define("disks/node", `
 SELECT disk_id, identity, policy, state, missing_since FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
-	addDisk = db.Define("disks/add", `
+	addDiskQuery = db.Define("disks/add", `
 INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_at, seq, member) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
-	setDisk = db.Define("disks/set", `
+	setDiskQuery = db.Define("disks/set", `
 UPDATE disks SET policy = $2, state = $3, seq = $4 WHERE disk_id = $1 AND policy = $5 AND state = $6`)
 )
 
@@ -40,7 +40,7 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 	var ds []*Disk
 	at := map[string]*Disk{}
 	if nodeID != "" {
-		if err := from.Each(disksOfNode, []any{nodeID}, func(scan func(...any) error) error {
+		if err := from.Each(disksOfNodeQuery, []any{nodeID}, func(scan func(...any) error) error {
 			d := new(Disk)
 			var missing *int64
 			if err := scan(&d.ID, &d.Identity, &d.Policy, &d.State, &missing); err != nil {
@@ -76,18 +76,18 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 // PutDisks creates or updates the machine's disks to match next. A decommissioned disk
 // that returns to service gets a new row.
 func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
-	told := false
+	changed := false
 	for i, d := range m.Disks {
 		to := next.Disks[i]
 		if to.Policy == d.Policy && to.State == d.State {
 			continue
 		}
 		if d.State == api.DiskInService || d.ID != "" && to.State != api.DiskInService {
-			if err := t.UpdateOne(setDisk, d.ID, string(to.Policy), string(to.State), seq, string(d.Policy), string(d.State)); err != nil {
+			if err := t.UpdateOne(setDiskQuery, d.ID, string(to.Policy), string(to.State), seq, string(d.Policy), string(d.State)); err != nil {
 				return err
 			}
 			d.Policy, d.State = to.Policy, to.State
-			told = true
+			changed = true
 			continue
 		}
 		adopted := cmp.Or(d.ToAdopt, d.planned)
@@ -106,12 +106,12 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 			return err
 		}
 		d.ID, d.Policy, d.State = id, to.Policy, to.State
-		if _, err := t.Exec(addDisk, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), db.Micros(t.Now), seq, d.ToAdopt == nil); err != nil {
+		if _, err := t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), db.Micros(t.Now), seq, d.ToAdopt == nil); err != nil {
 			return err
 		}
 	}
-	if told {
-		return t.tellClaims(m.Node.ID)
+	if changed {
+		return t.syncClaims(m.Node.ID)
 	}
 	return nil
 }
@@ -119,14 +119,14 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, instead_of`
 
 var (
-	diskByID       = db.Define("disks/get", `SELECT `+DiskColumns+` FROM disks WHERE disk_id = $1`)
+	diskByIDQuery  = db.Define("disks/get", `SELECT `+DiskColumns+` FROM disks WHERE disk_id = $1`)
 	NodeDisksQuery = db.Define("disks/shown", `SELECT `+DiskColumns+` FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
 )
 
 // FindDiskByID returns a disk, or a not-found error.
 func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
 	found := false
-	err = from.Each(diskByID, []any{diskID}, func(scan func(...any) error) (err error) {
+	err = from.Each(diskByIDQuery, []any{diskID}, func(scan func(...any) error) (err error) {
 		found = true
 		d, err = ScanNodeDisk(scan)
 		return err

@@ -12,9 +12,9 @@ import (
 )
 
 // PoolFromProfile returns the pool in an agent's profile, or nil.
-func PoolFromProfile(said api.Profile) *inventory.Pool {
+func PoolFromProfile(profile api.Profile) *inventory.Pool {
 	var is inventory.Profile
-	if json.Unmarshal(said.Profile, &is) != nil {
+	if json.Unmarshal(profile.Profile, &is) != nil {
 		return nil
 	}
 	return is.Pool
@@ -32,10 +32,10 @@ func FindPoolMembers(from db.Querier, nodeID string) (all []api.NodeDisk, err er
 	return all, err
 }
 
-// membership returns the resources that declare which disks leave a node's pool and
+// poolMembershipResources returns the resources that declare which disks leave a node's pool and
 // which replace them. A completed replacement is no longer declared: that would let the
 // agent overwrite the new disk whenever the pool loses it.
-func membership(from db.Querier, nodeID string) (all []resource.Resource, err error) {
+func poolMembershipResources(from db.Querier, nodeID string) (all []resource.Resource, err error) {
 	disks, err := FindPoolMembers(from, nodeID)
 	if err != nil || !slices.ContainsFunc(disks, func(d api.NodeDisk) bool { return d.Policy != api.DiskPolicyInService }) {
 		return nil, err
@@ -81,8 +81,8 @@ func membership(from db.Querier, nodeID string) (all []resource.Resource, err er
 func formerMembers(disks []api.NodeDisk, claims []api.Claim, replacing func(api.NodeDisk) bool) (out []api.NodeDisk) {
 	counts := map[string]api.NodeDisk{} // the deciding row for each identity
 	for _, d := range disks {
-		was, known := counts[d.Disk.Identity()]
-		if !known || d.State == api.DiskInService || was.State != api.DiskInService && replacing(d) {
+		prev, known := counts[d.Disk.Identity()]
+		if !known || d.State == api.DiskInService || prev.State != api.DiskInService && replacing(d) {
 			counts[d.Disk.Identity()] = d
 		}
 	}
@@ -99,7 +99,7 @@ func formerMembers(disks []api.NodeDisk, claims []api.Claim, replacing func(api.
 // CompleteDeclaration returns a node's complete declaration: d plus the pool membership changes. It
 // also returns the JSON encoding, without a generation.
 func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.Declaration) (resource.Declaration, []byte, error) {
-	pool, err := membership(from, nodeID)
+	pool, err := poolMembershipResources(from, nodeID)
 	if err != nil {
 		return d, nil, err
 	}
@@ -117,16 +117,16 @@ func (t *Tx) RedeclarePool(m *Machine) error {
 	if m.CheckNodeActive() != nil {
 		return nil
 	}
-	was, err := t.Store.FindDeclaration(t, m.Node.ID)
+	prev, err := t.Store.FindDeclaration(t, m.Node.ID)
 	if err != nil {
 		return err
 	}
-	d, text, err := t.Store.CompleteDeclaration(t, m.Node.ID, was.Declaration)
+	d, text, err := t.Store.CompleteDeclaration(t, m.Node.ID, prev.Declaration)
 	if err != nil {
 		return err
 	}
-	if sum := sha256.Sum256(text); ConstantTimeEqual(was.Digest, sum[:]) || was.Generation == 0 && len(d.Resources) == 0 {
+	if sum := sha256.Sum256(text); ConstantTimeEqual(prev.Digest, sum[:]) || prev.Generation == 0 && len(d.Resources) == 0 {
 		return nil
 	}
-	return t.AmendDeclaration(m.Node, was.Generation, d, text)
+	return t.AmendDeclaration(m.Node, prev.Generation, d, text)
 }

@@ -26,7 +26,7 @@ func (t *Tx) WithdrawReplacement(m *Machine, d api.NodeDisk) error {
 	if at < 0 {
 		return nil
 	}
-	seq, err := t.Audit(ActionReplaceOver, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ReplacedBy})
+	seq, err := t.Audit(ActionReplaceCanceled, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ReplacedBy})
 	if err != nil {
 		return err
 	}
@@ -58,22 +58,22 @@ func (t *Tx) FinishDiskReplacements(nodeID string, pool *inventory.Pool) error {
 			continue
 		}
 		g, _ := pool.Find(d.Disk.Identity())
-		if err := t.tookPlace(d, old, !g.Uneven); err != nil {
+		if err := t.recordReplacement(d, old, !g.Uneven); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// tookPlace records that d has replaced old in the pool. The replacement stays open
+// recordReplacement records that d has replaced old in the pool. The replacement stays open
 // until the pool is balanced, because the agent still has work to do.
-func (t *Tx) tookPlace(d, old api.NodeDisk, even bool) error {
+func (t *Tx) recordReplacement(d, old api.NodeDisk, even bool) error {
 	m, err := t.LoadMachineByNode(d.NodeID)
 	if err != nil {
 		return err
 	}
 	if IsWithdrawnReplacement(d) {
-		if err := t.reinstate(m, d, old); err != nil {
+		if err := t.reinstateReplacement(m, d, old); err != nil {
 			return err
 		}
 	}
@@ -89,9 +89,9 @@ func (t *Tx) tookPlace(d, old api.NodeDisk, even bool) error {
 	return t.RedeclarePool(m)
 }
 
-// reinstate keeps a replacement disk whose cancellation came too late. The old disk is
+// reinstateReplacement keeps a replacement disk whose cancellation came too late. The old disk is
 // removed after all, as is any disk chosen to replace it since.
-func (t *Tx) reinstate(m *Machine, d, old api.NodeDisk) error {
+func (t *Tx) reinstateReplacement(m *Machine, d, old api.NodeDisk) error {
 	if err := t.WithdrawReplacement(m, old); err != nil {
 		return err
 	}
@@ -119,9 +119,9 @@ var (
 
 // Audit actions for starting, canceling and completing a disk replacement.
 const (
-	ActionReplaceDisk = "replace_disk"
-	ActionReplaceOver = "cancel_replace_disk"
-	ActionReplaced    = "disk_replaced"
+	ActionReplaceDisk     = "replace_disk"
+	ActionReplaceCanceled = "cancel_replace_disk"
+	ActionReplaced        = "disk_replaced"
 )
 
 // TransitionPoolMember removes or keeps a pool member when the pool is known not to lose data.

@@ -51,15 +51,15 @@ func (m *Machine) CanEnroll() bool {
 	return m.StoredState != api.Approved && m.StoredState != api.SettingUp
 }
 
-// nodesOfOut selects the live nodes of pending and disabled machines. There are few,
+// unapprovedLiveNodesQuery selects the live nodes of pending and disabled machines. There are few,
 // regardless of fleet size.
-var nodesOfOut = db.Define("nodes/of-out", `
+var unapprovedLiveNodesQuery = db.Define("nodes/of-out", `
 SELECT n.server_uuid, n.node_id, n.state FROM registrations r JOIN nodes n ON n.server_uuid = r.server_uuid AND n.state <> 'decommissioned'
 WHERE r.state IN ('pending', 'disabled')`)
 
-func liveNodes(from db.Querier) (map[string]api.Node, error) {
+func findUnapprovedLiveNodes(from db.Querier) (map[string]api.Node, error) {
 	all := map[string]api.Node{}
-	err := from.Each(nodesOfOut, nil, func(scan func(...any) error) error {
+	err := from.Each(unapprovedLiveNodesQuery, nil, func(scan func(...any) error) error {
 		var n api.Node
 		err := scan(&n.ServerUUID, &n.ID, &n.State)
 		all[n.ServerUUID] = n
@@ -68,15 +68,15 @@ func liveNodes(from db.Querier) (map[string]api.Node, error) {
 	return all, err
 }
 
-// listedAs predicts a machine's enrollment outcome for a listing. It ignores
+// listedOutcome predicts a machine's enrollment outcome for a listing. It ignores
 // decommissioned nodes.
-func listedAs(r *Registration, live api.Node, buried *api.Expunged) *api.EnrollmentOutcome {
+func listedOutcome(r *Registration, live api.Node, tombstone *api.Expunged) *api.EnrollmentOutcome {
 	m := &Machine{UUID: r.ServerUUID, Registration: r, StoredState: r.State, Node: live}
 	if !m.CanEnroll() {
 		return nil
 	}
-	if buried != nil {
-		m.Tombstone = &Tombstone{Expunged: *buried}
+	if tombstone != nil {
+		m.Tombstone = &Tombstone{Expunged: *tombstone}
 	}
 	c := m.EnrollmentOutcome(false)
 	return &c

@@ -9,15 +9,15 @@ import (
 // ReleaseEvidence removes the NICs and disks that the replacement hardware reports from a
 // machine's evidence, so that the two do not conflict later. It returns the removed
 // NICs.
-func (m *Machine) ReleaseEvidence(what Sysinfo) (cards []string) {
-	for _, mac := range what.Facts.MACs {
+func (m *Machine) ReleaseEvidence(info Sysinfo) (cards []string) {
+	for _, mac := range info.Facts.MACs {
 		if i := m.BootRecordIndex(mac); slices.Contains(m.Registration.MACs, mac) || i >= 0 && m.BootRecords[i].ServerUUID == m.UUID {
 			cards = append(cards, mac)
 		}
 	}
 	m.Registration.MACs = slices.DeleteFunc(slices.Clone(m.Registration.MACs), func(mac string) bool { return slices.Contains(cards, mac) })
-	theirs := DiskIdentities(what.Facts.Disks)
-	m.Registration.Disks = slices.DeleteFunc(slices.Clone(m.Registration.Disks), func(d api.Disk) bool { return slices.Contains(theirs, d.Identity()) })
+	moved := DiskIdentities(info.Facts.Disks)
+	m.Registration.Disks = slices.DeleteFunc(slices.Clone(m.Registration.Disks), func(d api.Disk) bool { return slices.Contains(moved, d.Identity()) })
 	return cards
 }
 

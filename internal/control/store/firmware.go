@@ -10,11 +10,11 @@ import (
 // below a configured minimum.
 const ActionFirmwareWarning = "firmware_warning"
 
-// warnOfFirmware audits firmware warnings for the nodes created in this transaction. It
+// auditFirmwareWarnings audits firmware warnings for the nodes created in this transaction. It
 // runs last, because some enrollment methods create the node before they store its
 // inventory. The warning is an event because most enrollment methods are unattended.
-func (t *Tx) warnOfFirmware() error {
-	for _, n := range t.adopted {
+func (t *Tx) auditFirmwareWarnings() error {
+	for _, n := range t.newNodes {
 		below, err := FirmwareWarnings(t, n.ServerUUID)
 		if err == nil && len(below) > 0 {
 			_, err = t.Audit(ActionFirmwareWarning, NodeSubject(n.ID), db.Detail{"server_uuid": n.ServerUUID, "warnings": below})
@@ -26,12 +26,12 @@ func (t *Tx) warnOfFirmware() error {
 	return nil
 }
 
-var allMinimums = db.Define("firmware/list", `SELECT vendor, part, version, set_at, set_by FROM firmware_minimums ORDER BY vendor, part`)
+var listFirmwareMinimumsQuery = db.Define("firmware/list", `SELECT vendor, part, version, set_at, set_by FROM firmware_minimums ORDER BY vendor, part`)
 
 // FindFirmwareMinimums returns all configured firmware minimums.
 func FindFirmwareMinimums(from db.Querier) ([]api.FirmwareMinimum, error) {
 	all := []api.FirmwareMinimum{}
-	err := from.Each(allMinimums, nil, func(scan func(...any) error) error {
+	err := from.Each(listFirmwareMinimumsQuery, nil, func(scan func(...any) error) error {
 		var m api.FirmwareMinimum
 		var at int64
 		err := scan(&m.Vendor, &m.Part, &m.Version, &at, &m.SetBy)

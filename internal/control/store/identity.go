@@ -6,12 +6,12 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-var sharedAll = db.Define("shared/list", `SELECT kind, value, vendor, comment, added_by, added_at FROM shared_identities ORDER BY kind, value`)
+var listSharedIdentitiesQuery = db.Define("shared/list", `SELECT kind, value, vendor, comment, added_by, added_at FROM shared_identities ORDER BY kind, value`)
 
 // FindSharedIdentities returns the stored identities that several machines may share.
 func FindSharedIdentities(from db.Querier) ([]api.SharedIdentity, error) {
 	var rows []api.SharedIdentity
-	err := from.Each(sharedAll, nil, func(scan func(...any) error) error {
+	err := from.Each(listSharedIdentitiesQuery, nil, func(scan func(...any) error) error {
 		var r api.SharedIdentity
 		var at int64
 		err := scan(&r.Kind, &r.Value, &r.Vendor, &r.Comment, &r.AddedBy, &at)

@@ -20,23 +20,23 @@ const (
 )
 
 var (
-	newestCollection = db.Define("collections/newest", `
+	newestCollectionQuery = db.Define("collections/newest", `
 SELECT number, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
-	addCollection  = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	trimCollection = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
+	addCollectionQuery  = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	trimCollectionQuery = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
 	// Keep the collections of a former node as its history.
-	dropCollections = db.Define("collections/drop", `
+	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
 
-	placesOf = db.Define("disk-places/machine", `SELECT identity, slot, until FROM disk_places WHERE server_uuid = $1`)
-	setPlace = db.Define("disk-places/set", `
+	diskLocationsQuery   = db.Define("disk-places/machine", `SELECT identity, slot, until FROM disk_places WHERE server_uuid = $1`)
+	setDiskLocationQuery = db.Define("disk-places/set", `
 INSERT INTO disk_places (identity, server_uuid, slot, since, until) VALUES ($1, $2, $3, $4, NULL)
 ON CONFLICT (identity, server_uuid) DO UPDATE SET slot = excluded.slot, since = excluded.since, until = NULL`)
-	leavePlace = db.Define("disk-places/leave", `UPDATE disk_places SET until = $3 WHERE identity = $1 AND server_uuid = $2`)
-	dropPlaces = db.Define("disk-places/drop", `DELETE FROM disk_places WHERE server_uuid = $1`)
-	addForeign = db.Define("foreign/add", `
+	endDiskLocationQuery    = db.Define("disk-places/leave", `UPDATE disk_places SET until = $3 WHERE identity = $1 AND server_uuid = $2`)
+	dropDiskLocationsQuery  = db.Define("disk-places/drop", `DELETE FROM disk_places WHERE server_uuid = $1`)
+	addForeignWorkloadQuery = db.Define("foreign/add", `
 INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged_at, acknowledged_by) VALUES ($1, $2, $3, $4, NULL, '') ON CONFLICT DO NOTHING`)
-	forgetForeign = db.Define("foreign/forget", `DELETE FROM foreign_workloads WHERE server_uuid = $1 AND kind = $2 AND name = $3`)
+	dropForeignWorkloadQuery = db.Define("foreign/forget", `DELETE FROM foreign_workloads WHERE server_uuid = $1 AND kind = $2 AND name = $3`)
 )
 
 // EncodeHardware returns the JSON encoding of h and its SHA-256 digest.
@@ -57,7 +57,7 @@ type Collection struct {
 // FindLatestCollection returns a machine's newest inventory. Its Number is 0 if there
 // is none.
 func FindLatestCollection(from db.Querier, uuid string) (n Collection, err error) {
-	_, err = from.Get(newestCollection, []any{uuid}, &n.Number, &n.Source, &n.Digest, &n.document)
+	_, err = from.Get(newestCollectionQuery, []any{uuid}, &n.Number, &n.Source, &n.Digest, &n.document)
 	return n, err
 }
 
@@ -81,23 +81,23 @@ func (t *Tx) SaveCollection(m *Machine, from api.CollectionSource, h api.Hardwar
 	if err != nil {
 		return err
 	}
-	node, kept := m.Node.ID, int64(MaxCollections)
+	node, limit := m.Node.ID, int64(MaxCollections)
 	if m.Node.State == api.NodeDecommissioned {
 		node = ""
 	}
 	if node == "" {
-		kept = MaxUnadoptedCollections
+		limit = MaxUnadoptedCollections
 	}
 	if ConstantTimeEqual(last.Digest, digest) && last.Source == from || node != "" && last.Source == api.SourceHost && from != api.SourceHost {
 		return nil
 	}
-	if _, err := t.Exec(addCollection, m.UUID, last.Number+1, node, string(from), db.Micros(t.Now), digest, document); err != nil {
+	if _, err := t.Exec(addCollectionQuery, m.UUID, last.Number+1, node, string(from), db.Micros(t.Now), digest, document); err != nil {
 		return err
 	}
-	if last.Number < kept {
+	if last.Number < limit {
 		return nil
 	}
-	_, err = t.Exec(trimCollection, m.UUID, last.Number+1-kept)
+	_, err = t.Exec(trimCollectionQuery, m.UUID, last.Number+1-limit)
 	return err
 }
 
@@ -128,40 +128,40 @@ func (t *Tx) SaveSurvey(m *Machine, disks []api.Disk) error {
 // SaveDiskLocations updates the location history of the machine's disks.
 func (t *Tx) SaveDiskLocations(m *Machine, h api.Hardware) error {
 	type place struct {
-		slot string
-		gone bool
+		slot    string
+		removed bool
 	}
 	known := map[string]place{}
-	if err := t.Each(placesOf, []any{m.UUID}, func(scan func(...any) error) error {
+	if err := t.Each(diskLocationsQuery, []any{m.UUID}, func(scan func(...any) error) error {
 		var identity string
 		var p place
 		var until *int64
 		err := scan(&identity, &p.slot, &until)
-		p.gone = until != nil
+		p.removed = until != nil
 		known[identity] = p
 		return err
 	}); err != nil {
 		return err
 	}
-	there := map[string]bool{}
+	exists := map[string]bool{}
 	for _, d := range h.Disks {
 		identity := d.Identity()
-		if identity == "" || there[identity] {
+		if identity == "" || exists[identity] {
 			continue
 		}
-		there[identity] = true
-		if was, is := known[identity]; is && !was.gone && was.slot == d.Slot {
+		exists[identity] = true
+		if prev, is := known[identity]; is && !prev.removed && prev.slot == d.Slot {
 			continue
 		}
-		if _, err := t.Exec(setPlace, identity, m.UUID, d.Slot, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(setDiskLocationQuery, identity, m.UUID, d.Slot, db.Micros(t.Now)); err != nil {
 			return err
 		}
 	}
 	for _, identity := range slices.Sorted(maps.Keys(known)) {
-		if known[identity].gone || there[identity] {
+		if known[identity].removed || exists[identity] {
 			continue
 		}
-		if _, err := t.Exec(leavePlace, identity, m.UUID, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(endDiskLocationQuery, identity, m.UUID, db.Micros(t.Now)); err != nil {
 			return err
 		}
 	}
@@ -174,19 +174,19 @@ func (t *Tx) SaveForeignWorkloads(m *Machine, h api.Hardware) error {
 	if !h.ForeignScanned && len(h.Foreign) == 0 {
 		return nil
 	}
-	held, err := FindRemovalBlockers(t, m)
+	blockers, err := FindRemovalBlockers(t, m)
 	if err != nil {
 		return err
 	}
-	for _, w := range held.Foreign {
+	for _, w := range blockers.Foreign {
 		if h.ForeignScanned && !slices.Contains(h.Foreign, api.ForeignName{Kind: w.Kind, Name: w.Name}) {
-			if _, err := t.Exec(forgetForeign, m.UUID, w.Kind, w.Name); err != nil {
+			if _, err := t.Exec(dropForeignWorkloadQuery, m.UUID, w.Kind, w.Name); err != nil {
 				return err
 			}
 		}
 	}
 	for _, w := range h.Foreign {
-		if _, err := t.Exec(addForeign, m.UUID, w.Kind, w.Name, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(addForeignWorkloadQuery, m.UUID, w.Kind, w.Name, db.Micros(t.Now)); err != nil {
 			return err
 		}
 	}

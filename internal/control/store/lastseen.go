@@ -12,7 +12,7 @@ import (
 var (
 	TouchRegistrationQuery = db.Define("registrations/seen", `
 UPDATE registrations SET last_seen = $2 WHERE server_uuid = $1 AND last_seen < $2`)
-	nodeSeen = db.Define("nodes/seen", `
+	touchNodeQuery = db.Define("nodes/seen", `
 UPDATE nodes SET last_seen = $2 WHERE server_uuid = $1 AND state <> 'decommissioned'`)
 )
 
@@ -30,7 +30,7 @@ type LastSeenBuffer struct {
 type FeedPosition struct {
 	Seq   int64
 	At    time.Time
-	moved bool // changed since the last flush
+	dirty bool // changed since the last flush
 }
 
 // RecordBooter records how far a booter has followed the feed.
@@ -40,8 +40,8 @@ func (s *LastSeenBuffer) RecordBooter(name string, seq int64, now time.Time) {
 	if s.booters == nil {
 		s.booters = map[string]FeedPosition{}
 	}
-	was := s.booters[name]
-	s.booters[name] = FeedPosition{seq, now, was.moved || was.Seq != seq}
+	prev := s.booters[name]
+	s.booters[name] = FeedPosition{seq, now, prev.dirty || prev.Seq != seq}
 }
 
 // BooterPosition returns a booter's buffered feed position, if there is one.
@@ -59,15 +59,15 @@ func (s *LastSeenBuffer) DeleteBooter(booter string) {
 	delete(s.booters, booter)
 }
 
-// movedBooters returns the positions that changed since the previous call.
-func (s *LastSeenBuffer) movedBooters() map[string]FeedPosition {
+// takeChangedBooters returns the positions that changed since the previous call.
+func (s *LastSeenBuffer) takeChangedBooters() map[string]FeedPosition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	moved := map[string]FeedPosition{}
 	for name, p := range s.booters {
-		if p.moved {
+		if p.dirty {
 			moved[name] = p
-			p.moved = false
+			p.dirty = false
 			s.booters[name] = p
 		}
 	}
@@ -75,9 +75,9 @@ func (s *LastSeenBuffer) movedBooters() map[string]FeedPosition {
 }
 
 // RecordKeyUse records when an API key was last used.
-func (s *LastSeenBuffer) RecordKeyUse(id string, now time.Time) { s.note(&s.keys, id, now) }
+func (s *LastSeenBuffer) RecordKeyUse(id string, now time.Time) { s.recordTime(&s.keys, id, now) }
 
-func (s *LastSeenBuffer) note(m *map[string]time.Time, id string, now time.Time) {
+func (s *LastSeenBuffer) recordTime(m *map[string]time.Time, id string, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if *m == nil {
@@ -88,7 +88,7 @@ func (s *LastSeenBuffer) note(m *map[string]time.Time, id string, now time.Time)
 	}
 }
 
-func (s *LastSeenBuffer) take() (keys, machines map[string]time.Time) {
+func (s *LastSeenBuffer) takeTimes() (keys, machines map[string]time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	keys, machines = s.keys, s.machines
@@ -99,21 +99,21 @@ func (s *LastSeenBuffer) take() (keys, machines map[string]time.Time) {
 // Heartbeat records in memory that a machine is alive. A periodic flush writes it to
 // the database.
 func (s *Store) Heartbeat(now time.Time, serverUUID string) {
-	s.Seen.note(&s.Seen.machines, serverUUID, now)
+	s.Seen.recordTime(&s.Seen.machines, serverUUID, now)
 }
 
-// LastHeard returns the time of a machine's latest heartbeat that has not been flushed.
-func (s *Store) LastHeard(serverUUID string) (time.Time, bool) {
+// LastHeartbeat returns the time of a machine's latest heartbeat that has not been flushed.
+func (s *Store) LastHeartbeat(serverUUID string) (time.Time, bool) {
 	s.Seen.mu.Lock()
 	defer s.Seen.mu.Unlock()
 	at, ok := s.Seen.machines[serverUUID]
 	return at, ok
 }
 
-// FlushSeen writes the buffered timestamps and positions, without audit entries.
-func (s *Store) FlushSeen(ctx context.Context, now time.Time) error {
-	keys, machines := s.Seen.take()
-	booters := s.Seen.movedBooters()
+// FlushLastSeen writes the buffered timestamps and positions, without audit entries.
+func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
+	keys, machines := s.Seen.takeTimes()
+	booters := s.Seen.takeChangedBooters()
 	if len(keys)+len(machines)+len(booters) == 0 {
 		return nil
 	}
@@ -125,7 +125,7 @@ func (s *Store) FlushSeen(ctx context.Context, now time.Time) error {
 			}
 		}
 		for name, p := range booters {
-			if _, err := t.Exec(booterMoved, name, p.Seq, db.Micros(p.At)); err != nil {
+			if _, err := t.Exec(setBooterPositionQuery, name, p.Seq, db.Micros(p.At)); err != nil {
 				return err
 			}
 		}
@@ -133,7 +133,7 @@ func (s *Store) FlushSeen(ctx context.Context, now time.Time) error {
 			if _, err := t.Exec(TouchRegistrationQuery, id, db.Micros(at)); err != nil {
 				return err
 			}
-			if _, err := t.Exec(nodeSeen, id, db.Micros(at)); err != nil {
+			if _, err := t.Exec(touchNodeQuery, id, db.Micros(at)); err != nil {
 				return err
 			}
 		}
@@ -153,6 +153,6 @@ func (s *Store) FlushSeen(ctx context.Context, now time.Time) error {
 	return err
 }
 
-var booterMoved = db.Define("booters/moved", `UPDATE booters SET followed = $2, last_seen = $3 WHERE name = $1`)
+var setBooterPositionQuery = db.Define("booters/moved", `UPDATE booters SET followed = $2, last_seen = $3 WHERE name = $1`)
 
 var TouchKeyQuery = db.Define("keys/used", `UPDATE api_keys SET last_used = $2 WHERE id = $1`)

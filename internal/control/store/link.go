@@ -8,9 +8,9 @@ import (
 )
 
 var (
-	heldGeneration = db.Define("links/holds", `SELECT holds FROM node_links WHERE node_id = $1`)
-	getLink        = db.Define("links/get", `SELECT linked_at, told, holds, version, capability FROM node_links WHERE node_id = $1`)
-	allLinks       = db.Define("links/list", `SELECT node_id, linked_at, told, holds, version, capability FROM node_links`)
+	agentGenerationQuery = db.Define("links/holds", `SELECT holds FROM node_links WHERE node_id = $1`)
+	getLinkQuery         = db.Define("links/get", `SELECT linked_at, told, holds, version, capability FROM node_links WHERE node_id = $1`)
+	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, told, holds, version, capability FROM node_links`)
 )
 
 // RetryHorizon returns the latest plausible retry time, given the longest backoff. A later
@@ -35,7 +35,7 @@ func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 // FindLinks returns the link of every node that has ever connected.
 func FindLinks(from db.Querier) (map[string]*api.NodeLink, error) {
 	all := map[string]*api.NodeLink{}
-	err := from.Each(allLinks, nil, func(scan func(...any) error) error {
+	err := from.Each(allLinksQuery, nil, func(scan func(...any) error) error {
 		var id string
 		l, err := scanLink(scan, &id)
 		all[id] = l
@@ -46,7 +46,7 @@ func FindLinks(from db.Querier) (map[string]*api.NodeLink, error) {
 
 // FindLink returns a node's link, or nil if it has never connected.
 func FindLink(from db.Querier, nodeID string) (l *api.NodeLink, err error) {
-	err = from.Each(getLink, []any{nodeID}, func(scan func(...any) error) error {
+	err = from.Each(getLinkQuery, []any{nodeID}, func(scan func(...any) error) error {
 		l, err = scanLink(scan)
 		return err
 	})

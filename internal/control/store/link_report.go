@@ -11,10 +11,10 @@ import (
 )
 
 var (
-	getReport = db.Define("reports/get", `
+	getReportQuery = db.Define("reports/get", `
 SELECT generation, finished_at, reported_at, digest, document FROM node_reports WHERE node_id = $1 AND slot = $2`)
-	reportedGeneration = db.Define("reports/generation", `SELECT generation FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
-	MirrorQuery        = db.Define("mirrors/get", `SELECT said_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
+	reportedGenerationQuery = db.Define("reports/generation", `SELECT generation FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
+	MirrorQuery             = db.Define("mirrors/get", `SELECT said_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 )
 
 // Report slots and mirror kinds.
@@ -30,7 +30,7 @@ const (
 // delayed only if it is slightly older and arrives soon after; otherwise it is
 // accepted.
 const (
-	lateReport       = time.Hour
+	maxLateReportAge = time.Hour
 	LateReportWindow = 2 * time.Minute
 )
 
@@ -49,7 +49,7 @@ type StoredReport struct {
 func FindReport(from db.Querier, nodeID, slot string) (k StoredReport, err error) {
 	var finished, reported int64
 	var document string
-	if k.Found, err = from.Get(getReport, []any{nodeID, slot}, &k.generation, &finished, &reported, &k.Digest, &document); err != nil || !k.Found {
+	if k.Found, err = from.Get(getReportQuery, []any{nodeID, slot}, &k.generation, &finished, &reported, &k.Digest, &document); err != nil || !k.Found {
 		return k, err
 	}
 	k.finished, k.ReportedAt = db.FromMicros(finished), db.FromMicros(reported)
@@ -62,7 +62,7 @@ func FindReport(from db.Querier, nodeID, slot string) (k StoredReport, err error
 // IsLate reports whether r may have been overtaken by the stored report. A report for a
 // newer generation was not: the machine's clock was set back in between.
 func (k StoredReport) IsLate(r resource.Report, now time.Time) bool {
-	return k.Found && r.Generation <= k.generation && r.Finished.Before(k.finished) && k.finished.Sub(r.Finished) < lateReport &&
+	return k.Found && r.Generation <= k.generation && r.Finished.Before(k.finished) && k.finished.Sub(r.Finished) < maxLateReportAge &&
 		now.Sub(k.ReportedAt).Abs() < LateReportWindow
 }
 

@@ -50,17 +50,17 @@ func FindMachine(from db.Querier, uuid string, macs ...string) (*Machine, error)
 		// A tombstone outlives its registration and applies to both byte orders of the
 		// UUID.
 		other := api.SwapUUID(uuid)
-		buried, err := FindTombstone(from, other)
+		tombstone, err := FindTombstone(from, other)
 		if err != nil {
 			return nil, err
 		}
-		if buried != nil {
+		if tombstone != nil {
 			uuid, m.UUID = other, other
 		}
 		reg = &Registration{Registration: api.Registration{ServerUUID: uuid}}
 	}
 	m.Registration, m.StoredState = reg, reg.State
-	if m.BootRecords, err = FindBootRecords(from, recordsOfMachine, uuid); err != nil {
+	if m.BootRecords, err = FindBootRecords(from, recordsOfMachineQuery, uuid); err != nil {
 		return nil, err
 	}
 	for _, mac := range slices.Concat(reg.MACs, macs) {
@@ -113,7 +113,7 @@ func (m *Machine) State() lifecycle.State {
 		s.Image = lifecycle.Assigned
 	}
 	for _, r := range m.BootRecords {
-		s.Boots = append(s.Boots, r.look(m.UUID))
+		s.Boots = append(s.Boots, r.lifecycleState(m.UUID))
 	}
 	for _, d := range m.Disks {
 		s.Disks = append(s.Disks, lifecycle.Disk{Policy: d.Policy, State: d.State, Planned: d.planned != nil})
@@ -146,7 +146,7 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.saveTombstone(m, next, seq); err != nil {
 		return err
 	}
-	if leaves(old, next) {
+	if endsMembership(old, next) {
 		if _, err := t.Exec(DeleteRootPasswordQuery, m.UUID); err != nil {
 			return err
 		}
@@ -166,16 +166,16 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.PutDisks(m, next, seq); err != nil {
 		return err
 	}
-	was := m.StoredState
+	prev := m.StoredState
 	if err := t.saveRegistration(m, next, seq); err != nil {
 		return err
 	}
-	return t.logSetup(m, was, next.Registration)
+	return t.syncInstallLog(m, prev, next.Registration)
 }
 
-// leaves reports whether a transition ends the machine's membership in the fleet. If
+// endsMembership reports whether a transition ends the machine's membership in the fleet. If
 // the machine returns, it must not inherit its old root password.
-func leaves(old, next lifecycle.State) bool {
+func endsMembership(old, next lifecycle.State) bool {
 	return next.Registration == lifecycle.NoRegistration ||
 		next.Registration == api.AwaitingSetup && (old.Registration == api.Approved || old.Registration == api.Disabled) ||
 		old.NodeState != api.NodeDecommissioned && next.NodeState == api.NodeDecommissioned ||
@@ -188,7 +188,7 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		// Remember the revoked key of an approved machine: if the machine is expunged
 		// later, a request with that key must get the expunged error.
 		if m.StoredState == api.Approved {
-			if _, err := t.Exec(buryKey, m.UUID, db.Micros(t.Now)); err != nil {
+			if _, err := t.Exec(recordRevokedKeyQuery, m.UUID, db.Micros(t.Now)); err != nil {
 				return err
 			}
 		}
@@ -215,9 +215,9 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		r.ApprovedAt = nil
 	}
 	r.Seq = seq
-	t.countWaiting(m.StoredState, r.State)
+	t.updateWaitingCount(m.StoredState, r.State)
 	if m.Tombstone != nil {
-		if _, err := t.Exec(expungeKeys, m.UUID); err != nil {
+		if _, err := t.Exec(markKeysExpungedQuery, m.UUID); err != nil {
 			return err
 		}
 	}
@@ -225,33 +225,33 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		if m.StoredState == lifecycle.NoRegistration {
 			return nil
 		}
-		for _, q := range []*db.Query{dropForeign, forgetKeys, dropCollections, dropPlaces} {
+		for _, q := range []*db.Query{dropForeignWorkloadsQuery, dropRevokedKeysQuery, dropCollectionsQuery, dropDiskLocationsQuery} {
 			if _, err := t.Exec(q, m.UUID); err != nil {
 				return err
 			}
 		}
-		if _, err := t.Exec(dropSysinfo, m.UUID); err != nil {
+		if _, err := t.Exec(dropSysinfoQuery, m.UUID); err != nil {
 			return err
 		}
-		if err := t.dropMachine(m.UUID); err != nil {
+		if err := t.deleteEvidence(m.UUID); err != nil {
 			return err
 		}
-		return t.UpdateOne(dropRegistration, m.UUID, r.rev, string(m.StoredState))
+		return t.UpdateOne(dropRegistrationQuery, m.UUID, r.rev, string(m.StoredState))
 	}
-	was := m.StoredState
+	prev := m.StoredState
 	m.StoredState = r.State
-	return t.PutRegistration(r, was)
+	return t.PutRegistration(r, prev)
 }
 
-// countWaiting updates the count of unapproved machines.
-func (t *Tx) countWaiting(was, is api.RegistrationState) {
+// updateWaitingCount updates the count of unapproved machines.
+func (t *Tx) updateWaitingCount(prev, is api.RegistrationState) {
 	waits := func(s api.RegistrationState) int {
 		if s == api.Pending || s == api.AwaitingSetup {
 			return 1
 		}
 		return 0
 	}
-	t.AddWaitingMachines(waits(is) - waits(was))
+	t.AddWaitingMachines(waits(is) - waits(prev))
 }
 
 // DeleteCredentials deletes a machine's agent key and ticket keys, which are invalid from
@@ -260,7 +260,7 @@ func (t *Tx) DeleteCredentials(uuid string) error {
 	if _, err := t.Exec(DeleteAgentKeyQuery, uuid); err != nil {
 		return err
 	}
-	_, err := t.Exec(dropTickets, uuid)
+	_, err := t.Exec(dropTicketsQuery, uuid)
 	return err
 }
 

@@ -41,8 +41,8 @@ func (t *Tx) SaveEvidence(r *Registration) error {
 	if err != nil {
 		return err
 	}
-	fresh := m == nil
-	if fresh {
+	isNew := m == nil
+	if isNew {
 		id, err := t.Store.NewUUID(t.Now.UnixMilli())
 		if err != nil {
 			return err
@@ -51,15 +51,15 @@ func (t *Tx) SaveEvidence(r *Registration) error {
 	}
 	m.UUID, m.Serial, m.MACs, m.Disks = r.ServerUUID, r.Serial, r.MACs, DiskIdentities(r.Disks)
 	m.KeyID, m.Product, m.BootMAC, m.Source, m.LastSeen = r.BoundKeyID, r.Product, r.AnnouncedMAC, r.SourceAddress, r.LastSeen
-	if err := t.PutHardware(m, r.Seq, fresh); err != nil {
+	if err := t.PutHardware(m, r.Seq, isNew); err != nil {
 		return err
 	}
-	return t.meet(m.ID, r)
+	return t.matchImported(m.ID, r)
 }
 
-// dropMachine deletes the machine row of a registration that is ending, and the
+// deleteEvidence deletes the machine row of a registration that is ending, and the
 // machines that conflicted with it. Those are admitted at their next announcement.
-func (t *Tx) dropMachine(uuid string) error {
+func (t *Tx) deleteEvidence(uuid string) error {
 	m, err := FindHardware(t, HardwareByUUIDQuery, uuid)
 	if err != nil {
 		return err

@@ -13,14 +13,14 @@ import (
 )
 
 var (
-	setExpectedMet       = db.Define("expected/meet", `UPDATE expected_machines SET server_uuid = $2, met_at = $3, seq = $4 WHERE expected_id = $1`)
+	matchExpectedQuery   = db.Define("expected/meet", `UPDATE expected_machines SET server_uuid = $2, met_at = $3, seq = $4 WHERE expected_id = $1`)
 	UnmatchExpectedQuery = db.Define("expected/unmeet", `UPDATE expected_machines SET server_uuid = '', met_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
 )
 
-// meet matches a registered machine against the imported rows. A match neither approves
+// matchImported matches a registered machine against the imported rows. A match neither approves
 // the machine nor changes its registration; the imported values become the defaults at
 // approval. A partial match is recorded as an identity anomaly.
-func (t *Tx) meet(machineID string, r *Registration) error {
+func (t *Tx) matchImported(machineID string, r *Registration) error {
 	xs, err := FindExpectedByEvidence(t, machineID)
 	if err != nil || len(xs) == 0 {
 		return err
@@ -43,21 +43,21 @@ func (t *Tx) meet(machineID string, r *Registration) error {
 
 // SelectExpected returns the imported row that matches a machine, or a verdict
 // describing a conflict.
-func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inventory.Shared) (is api.ExpectedMachine, odd inventory.Verdict, err error) {
+func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inventory.Shared) (is api.ExpectedMachine, anomaly inventory.Verdict, err error) {
 	e := sh.EvidenceOf(r.Registration)
-	is, odd = api.ExpectedMachine{}, inventory.Verdict{Outcome: inventory.New}
+	is, anomaly = api.ExpectedMachine{}, inventory.Verdict{Outcome: inventory.New}
 	if i := slices.IndexFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID }); i >= 0 {
 		is = xs[i]
 	}
-	met := is.ID != ""
+	matched := is.ID != ""
 	for _, x := range xs {
 		if x.ServerUUID == r.ServerUUID {
 			continue
 		}
 		var key string
-		if apart, err := t.Get(SeparatedMachinesQuery, []any{x.ID, inventory.UUIDKey(r.ServerUUID)}, &key); err != nil || apart {
+		if separated, err := t.Get(SeparatedMachinesQuery, []any{x.ID, inventory.UUIDKey(r.ServerUUID)}, &key); err != nil || separated {
 			if err != nil {
-				return is, odd, err
+				return is, anomaly, err
 			}
 			continue
 		}
@@ -71,33 +71,33 @@ func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inven
 		case v.Outcome == inventory.Same && is.ID != "":
 			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("it partly matches two imported machines: %s and, by its %s, %s", inventory.ExpectedName(is.ExpectedRow), v.Reason, name)}
 		case v.Outcome == inventory.Same:
-			is, odd = x, v
+			is, anomaly = x, v
 			continue
 		}
 		v.Case = inventory.ImportDiffers
 		return is, v, nil
 	}
-	if met {
-		odd = inventory.Verdict{Outcome: inventory.New} // the existing match still holds
+	if matched {
+		anomaly = inventory.Verdict{Outcome: inventory.New} // the existing match still holds
 	}
-	return is, odd, nil
+	return is, anomaly, nil
 }
 
 // MatchExpected binds a machine to its imported row. An existing node gets the row's labels
 // now; otherwise they are applied when the node is created.
-func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, why string) error {
-	seq, err := t.Audit(ActionExpectedCame, ExpectedSubject(x.ID), db.Detail{"server_uuid": r.ServerUUID, "why": why, "door": r.EnrollmentMethod, "hostname": x.Hostname})
+func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string) error {
+	seq, err := t.Audit(ActionExpectedMatched, ExpectedSubject(x.ID), db.Detail{"server_uuid": r.ServerUUID, "why": reason, "door": r.EnrollmentMethod, "hostname": x.Hostname})
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(setExpectedMet, x.ID, r.ServerUUID, db.Micros(t.Now), seq); err != nil {
+	if _, err := t.Exec(matchExpectedQuery, x.ID, r.ServerUUID, db.Micros(t.Now), seq); err != nil {
 		return err
 	}
 	return t.UpdateImportedLabels(r.ServerUUID, nil, x.Labels)
 }
 
-// labelImported applies the machine's imported labels to its new node.
-func (t *Tx) labelImported(uuid string) error {
+// applyImportedLabels applies the machine's imported labels to its new node.
+func (t *Tx) applyImportedLabels(uuid string) error {
 	xs, err := FindExpected(t, MatchedExpectedQuery, uuid)
 	if err != nil || len(xs) == 0 {
 		return err
@@ -110,14 +110,14 @@ const ExpectedColumns = `expected_id, document, server_uuid, met_at, imported_at
 var (
 	MatchedExpectedQuery = db.Define("expected/met", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
 	// Lookups by hardware evidence: from a machine to imported rows, and the reverse.
-	expectedOf = db.Define("expected/of-machine", `
+	expectedByEvidenceQuery = db.Define("expected/of-machine", `
 SELECT x.expected_id, x.document, x.server_uuid, x.met_at, x.imported_at, x.imported_by
 FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
 WHERE e.machine_id = $1`)
 )
 
 // Audit actions for expected machines.
-const ActionExpectedCame = "expected_matched"
+const ActionExpectedMatched = "expected_matched"
 
 func ExpectedSubject(id string) string { return "expected-machine/" + id }
 
@@ -125,7 +125,7 @@ func ExpectedSubject(id string) string { return "expected-machine/" + id }
 // by ID. Sorting in Go is cheaper than in SQL: every registration runs this query, and
 // it rarely returns rows.
 func FindExpectedByEvidence(from db.Querier, machineID string) ([]api.ExpectedMachine, error) {
-	all, err := FindExpected(from, expectedOf, machineID)
+	all, err := FindExpected(from, expectedByEvidenceQuery, machineID)
 	slices.SortFunc(all, func(a, b api.ExpectedMachine) int { return strings.Compare(a.ID, b.ID) })
 	return slices.CompactFunc(all, func(a, b api.ExpectedMachine) bool { return a.ID == b.ID }), err
 }
@@ -135,12 +135,12 @@ func FindExpected(from db.Querier, q *db.Query, args ...any) (all []api.Expected
 	err = from.Each(q, args, func(scan func(...any) error) error {
 		var x api.ExpectedMachine
 		var document string
-		var met *int64
+		var matched *int64
 		var at int64
-		if err := scan(&x.ID, &document, &x.ServerUUID, &met, &at, &x.ImportedBy); err != nil {
+		if err := scan(&x.ID, &document, &x.ServerUUID, &matched, &at, &x.ImportedBy); err != nil {
 			return err
 		}
-		x.MatchedAt, x.ImportedAt = db.FromNullableMicros(met), db.FromMicros(at)
+		x.MatchedAt, x.ImportedAt = db.FromNullableMicros(matched), db.FromMicros(at)
 		if err := json.Unmarshal([]byte(document), &x.ExpectedRow); err != nil {
 			return fmt.Errorf("expected machine %s: %w", x.ID, err)
 		}
@@ -152,20 +152,20 @@ func FindExpected(from db.Querier, q *db.Query, args ...any) (all []api.Expected
 
 // UpdateImportedLabels applies a change in imported labels to the node. Labels that an operator has
 // changed or removed are left alone.
-func (t *Tx) UpdateImportedLabels(uuid string, was, now map[string]string) error {
+func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) error {
 	n, err := FindNode(t, uuid)
 	if err != nil || n.ID == "" || n.State == api.NodeDecommissioned {
 		return err
 	}
 	c := api.LabelChange{Set: map[string]string{}}
 	for key, value := range now {
-		before, imported := was[key]
+		before, imported := prev[key]
 		if has, is := n.Labels[key]; is == imported && has == before {
 			c.Set[key] = value
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(was)) {
-		if _, still := now[key]; !still && n.Labels[key] == was[key] {
+	for _, key := range slices.Sorted(maps.Keys(prev)) {
+		if _, retained := now[key]; !retained && n.Labels[key] == prev[key] {
 			c.Remove = append(c.Remove, key)
 		}
 	}

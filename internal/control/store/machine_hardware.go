@@ -19,13 +19,13 @@ var (
 	HardwareByUUIDQuery = db.Define("machines/registration", `SELECT `+HardwareColumns+`, note FROM machines WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
 	ConflictsWithQuery  = db.Define("machines/newcomers", `SELECT `+HardwareColumns+`, note FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
 	CountConflictsQuery = db.Define("machines/count", `SELECT count(*) FROM machines WHERE state = 'conflict'`)
-	setMachine          = db.Define("machines/set", `
+	setMachineQuery     = db.Define("machines/set", `
 INSERT INTO machines (`+HardwareColumns+`) VALUES (`+Placeholders(1, 18)+`)
 ON CONFLICT (machine_id) DO UPDATE SET (state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, oddity, reason,
  incumbent, boot_mac, source, first_seen, last_seen, seq) = (`+Placeholders(2, 18)+`)`)
-	dropMachineRow = db.Define("machines/drop", `DELETE FROM machines WHERE machine_id = $1`)
-	dropEvidence   = db.Define("evidence/drop", `DELETE FROM evidence WHERE machine_id = $1`)
-	addEvidence    = db.DefineBatch("evidence/add", func(n int) string {
+	dropMachineRowQuery = db.Define("machines/drop", `DELETE FROM machines WHERE machine_id = $1`)
+	dropEvidenceQuery   = db.Define("evidence/drop", `DELETE FROM evidence WHERE machine_id = $1`)
+	addEvidenceQuery    = db.DefineBatch("evidence/add", func(n int) string {
 		return `INSERT INTO evidence (kind, value, machine_id) VALUES ` + db.ValuesList(n, 3) + ` ON CONFLICT DO NOTHING`
 	})
 	EvidenceHoldersQuery = db.Define("evidence/holders", `
@@ -40,7 +40,7 @@ func MachineSubject(id string) string { return "machine/" + id }
 
 // PutHardware writes a machine row and its evidence. fresh indicates that the row does
 // not exist yet.
-func (t *Tx) PutHardware(m *api.Machine, seq int64, fresh bool) error {
+func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 	macs, err := json.Marshal(m.MACs)
 	if err != nil {
 		return err
@@ -49,24 +49,24 @@ func (t *Tx) PutHardware(m *api.Machine, seq int64, fresh bool) error {
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(setMachine, m.ID, string(m.State), m.ServerUUID, m.UUID, inventory.UUIDKey(m.UUID), m.Serial, string(macs), string(disks),
+	if _, err := t.Exec(setMachineQuery, m.ID, string(m.State), m.ServerUUID, m.UUID, inventory.UUIDKey(m.UUID), m.Serial, string(macs), string(disks),
 		m.KeyID, m.Product, m.Case, m.Reason, m.Incumbent, m.BootMAC, m.Source, db.Micros(m.FirstSeen), db.Micros(m.LastSeen), seq); err != nil {
 		return err
 	}
-	if !fresh {
-		if _, err := t.Exec(dropEvidence, m.ID); err != nil {
+	if !isNew {
+		if _, err := t.Exec(dropEvidenceQuery, m.ID); err != nil {
 			return err
 		}
 	}
 	var args []any
-	for _, e := range evidenceOf(m) {
+	for _, e := range evidenceRows(m) {
 		args = append(args, e[0], e[1], m.ID)
 	}
-	_, err = t.ExecBatch(addEvidence, 3, args)
+	_, err = t.ExecBatch(addEvidenceQuery, 3, args)
 	return err
 }
 
-func evidenceOf(m *api.Machine) (all [][2]string) {
+func evidenceRows(m *api.Machine) (all [][2]string) {
 	all = append(all, [2]string{"uuid", inventory.UUIDKey(m.UUID)})
 	if m.Serial != "" {
 		all = append(all, [2]string{"serial", strings.ToLower(m.Serial)})
@@ -81,10 +81,10 @@ func evidenceOf(m *api.Machine) (all [][2]string) {
 }
 
 func (t *Tx) DeleteHardware(id string) error {
-	if _, err := t.Exec(dropEvidence, id); err != nil {
+	if _, err := t.Exec(dropEvidenceQuery, id); err != nil {
 		return err
 	}
-	_, err := t.Exec(dropMachineRow, id)
+	_, err := t.Exec(dropMachineRowQuery, id)
 	return err
 }
 
@@ -127,8 +127,8 @@ func FindHardware(from db.Querier, q *db.Query, args ...any) (*api.Machine, erro
 }
 
 var (
-	listMachines   = db.Define("machines/list", `SELECT `+HardwareColumns+`, note FROM machines WHERE machine_id > $1 ORDER BY machine_id LIMIT $2`)
-	listMachinesIn = db.Define("machines/list-state", `SELECT `+HardwareColumns+`, note FROM machines WHERE state = $1 AND machine_id > $2 ORDER BY machine_id LIMIT $3`)
+	listMachinesQuery        = db.Define("machines/list", `SELECT `+HardwareColumns+`, note FROM machines WHERE machine_id > $1 ORDER BY machine_id LIMIT $2`)
+	listMachinesByStateQuery = db.Define("machines/list-state", `SELECT `+HardwareColumns+`, note FROM machines WHERE state = $1 AND machine_id > $2 ORDER BY machine_id LIMIT $3`)
 )
 
 // Machines returns registered and conflicting machines, sorted by ID.
@@ -141,9 +141,9 @@ func (s *Store) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machin
 	var ms []api.Machine
 	err := s.Read(ctx, "listing machines", func(r *db.ReadTx) (err error) {
 		if f.State != "" {
-			ms, err = ListHardware(r, listMachinesIn, string(f.State), f.After, db.PageLimit(f.Limit))
+			ms, err = ListHardware(r, listMachinesByStateQuery, string(f.State), f.After, db.PageLimit(f.Limit))
 		} else {
-			ms, err = ListHardware(r, listMachines, f.After, db.PageLimit(f.Limit))
+			ms, err = ListHardware(r, listMachinesQuery, f.After, db.PageLimit(f.Limit))
 		}
 		return err
 	})

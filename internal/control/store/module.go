@@ -20,9 +20,9 @@ func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVer
 	err = from.Each(q, args, func(scan func(...any) error) error {
 		var v api.ModuleVersion
 		var document string
-		var whole bool
+		var withDocument bool
 		var at int64
-		if err := scan(&v.Name, &v.Version, &document, &whole, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
+		if err := scan(&v.Name, &v.Version, &document, &withDocument, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
 			return err
 		}
 		v.AddedAt = db.FromMicros(at)
@@ -31,7 +31,7 @@ func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVer
 			if err := json.Unmarshal([]byte(document), m); err != nil {
 				return fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
 			}
-			if v.Place = m.Place.String(); whole {
+			if v.Place = m.Place.String(); withDocument {
 				v.Document = m
 			}
 		}

@@ -13,18 +13,18 @@ import (
 
 const NodeColumns = `node_id, server_uuid, hostname, policy, state, by_hand, keep_boot_records, created_at, last_seen, labels, reservoir, note,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
- COALESCE((SELECT r.state FROM registrations r WHERE ` + isHeld + `), '')`
+ COALESCE((SELECT r.state FROM registrations r WHERE ` + heldCondition + `), '')`
 
-// isHeld is the SQL condition that joins a node to its registration r when that
+// heldCondition is the SQL condition that joins a node to its registration r when that
 // registration prevents the node from serving.
-const isHeld = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
+const heldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 
 var (
-	nodesOf   = db.Define("nodes/machine", `SELECT `+NodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
-	nodesHeld = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+isHeld)
-	addNode   = db.Define("nodes/add", `
+	nodesByMachineQuery = db.Define("nodes/machine", `SELECT `+NodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
+	heldNodesQuery      = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+heldCondition)
+	addNodeQuery        = db.Define("nodes/add", `
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
-	setNode = db.Define("nodes/set", `
+	setNodeQuery = db.Define("nodes/set", `
 UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5 WHERE node_id = $1 AND policy = $6 AND state = $7`)
 )
 
@@ -55,7 +55,7 @@ func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 		}
 		return 1
 	}
-	err = from.Each(nodesOf, []any{uuid}, func(scan func(...any) error) error {
+	err = from.Each(nodesByMachineQuery, []any{uuid}, func(scan func(...any) error) error {
 		next, err := ScanNode(scan)
 		if n.ID == "" || cmp.Or(cmp.Compare(live(next), live(n)), next.CreatedAt.Compare(n.CreatedAt), cmp.Compare(next.ID, n.ID)) > 0 {
 			n = next
@@ -71,20 +71,20 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	if next.NodeState == n.State && next.NodePolicy == n.Policy && (n.ID == "" || n.Hostname == m.Registration.Hostname || m.Registration.Hostname == "") {
 		return nil
 	}
-	fresh := n.ID == "" || n.State == api.NodeDecommissioned && next.NodeState != api.NodeDecommissioned
-	if !fresh {
-		was := *n
+	isNew := n.ID == "" || n.State == api.NodeDecommissioned && next.NodeState != api.NodeDecommissioned
+	if !isNew {
+		prev := *n
 		n.Policy, n.State = next.NodePolicy, next.NodeState
 		if m.Registration.Hostname != "" && n.State != api.NodeDecommissioned {
 			n.Hostname = m.Registration.Hostname
 		}
-		if err := t.UpdateOne(setNode, n.ID, string(n.Policy), string(n.State), n.Hostname, seq, string(was.Policy), string(was.State)); err != nil {
+		if err := t.UpdateOne(setNodeQuery, n.ID, string(n.Policy), string(n.State), n.Hostname, seq, string(prev.Policy), string(prev.State)); err != nil {
 			return err
 		}
-		if err := t.voidOrders(n); err != nil {
+		if err := t.cancelObsoleteCommands(n); err != nil {
 			return err
 		}
-		return t.tellClaims(n.ID)
+		return t.syncClaims(n.ID)
 	}
 	id, err := t.Store.NewUUID(t.Now.UnixMilli())
 	if err != nil {
@@ -92,11 +92,11 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	}
 	*n = api.Node{ID: id, ServerUUID: m.Registration.ServerUUID, Hostname: m.Registration.Hostname, Policy: next.NodePolicy, State: next.NodeState, CreatedAt: t.Now, LastSeen: &t.Now}
 	m.Registration.NodeID = id
-	if _, err = t.Exec(addNode, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), db.Micros(t.Now), db.Micros(t.Now), seq); err != nil {
+	if _, err = t.Exec(addNodeQuery, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), db.Micros(t.Now), db.Micros(t.Now), seq); err != nil {
 		return err
 	}
-	t.adopted = append(t.adopted, *n)
-	return t.labelImported(n.ServerUUID)
+	t.newNodes = append(t.newNodes, *n)
+	return t.applyImportedLabels(n.ServerUUID)
 }
 
 // HeldNodes maps the nodes that their registration prevents from serving to its state.
@@ -106,7 +106,7 @@ type HeldNodes map[string]api.RegistrationState
 // FindHeldNodes returns the registration state of every held node.
 func FindHeldNodes(from db.Querier) (HeldNodes, error) {
 	all := HeldNodes{}
-	err := from.Each(nodesHeld, nil, func(scan func(...any) error) error {
+	err := from.Each(heldNodesQuery, nil, func(scan func(...any) error) error {
 		var id string
 		var state api.RegistrationState
 		err := scan(&id, &state)

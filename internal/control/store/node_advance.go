@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var anyWanted = db.Define("modules/any-wanted", `SELECT 1 FROM modules WHERE wanted LIMIT 1`)
+var anyDesiredModuleQuery = db.Define("modules/any-wanted", `SELECT 1 FROM modules WHERE wanted LIMIT 1`)
 
 // TargetShare is the target's view of one node.
 type TargetShare struct {
@@ -28,7 +28,7 @@ func (s *Store) TargetShares(from db.Querier) (of func(nodeID string) TargetShar
 	}
 	planned := b != nil
 	if !planned {
-		if planned, err = from.Get(anyWanted, nil, new(int)); err != nil {
+		if planned, err = from.Get(anyDesiredModuleQuery, nil, new(int)); err != nil {
 			return nil, err
 		}
 	}
@@ -73,7 +73,7 @@ var AutomaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lif
 // AdvanceNode applies the transitions that move a node toward its policy, as far as
 // their preconditions allow. If its agent has retired, the node can be decommissioned
 // regardless of the target.
-func (t *Tx) AdvanceNode(uuid string, gaveUp bool) (moved bool, err error) {
+func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
 		return false, err
@@ -88,40 +88,40 @@ func (t *Tx) AdvanceNode(uuid string, gaveUp bool) (moved bool, err error) {
 	}
 	s := of(m.Node.ID)
 	for _, e := range AutomaticNodeEvents {
-		if !s.AllowsTransition(m.Node, e) && !(gaveUp && e == lifecycle.DecommissionNode) {
+		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
 			continue
 		}
 		f := lifecycle.Facts{Inventory: m.Registration.RefreshedAt != nil && !m.Registration.RefreshedAt.Before(m.Node.CreatedAt), KeepRecords: m.Node.KeepBootRecords}
 		h.SetFacts(e, &f)
-		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !gaveUp {
-			if waits, err := t.awaitHost(m, f); err != nil || waits {
+		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !retired {
+			if waits, err := t.awaitAgentRetirement(m, f); err != nil || waits {
 				return moved, err
 			}
 		}
-		was := m.Node.State
+		prev := m.Node.State
 		if err := t.ApplyNodeEvent(m, e, f); err != nil && !api.IsCode(err, api.CodeConflict) {
 			return moved, err
 		}
-		moved = moved || m.Node.State != was
+		moved = moved || m.Node.State != prev
 	}
 	return moved, nil
 }
 
-// awaitHost reports whether a node's removal must wait for its agent to retire, and
+// awaitAgentRetirement reports whether a node's removal must wait for its agent to retire, and
 // queues the retire command. No blueprint removes manually declared resources, and an
 // agent without a key would enforce them forever. A delivered retire cannot be
 // canceled, so it is queued only when nothing else blocks the removal.
-func (t *Tx) awaitHost(m *Machine, f lifecycle.Facts) (bool, error) {
+func (t *Tx) awaitAgentRetirement(m *Machine, f lifecycle.Facts) (bool, error) {
 	id := m.Node.ID
 	if o, err := FindCommand(t, id, api.CommandRetire); err != nil || o != nil {
 		return true, err
 	}
-	if _, goes, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !goes {
+	if _, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !removable {
 		return false, nil
 	}
 	if !m.Node.Manual { // it may have been handed over and still have its manual declaration
-		besidePool := func(r resource.Resource) bool { return !r.OfPool() }
-		if d, err := t.Store.FindDeclaration(t, id); !errors.Is(err, ErrUndecryptable) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, besidePool)) {
+		notPoolResource := func(r resource.Resource) bool { return !r.OfPool() }
+		if d, err := t.Store.FindDeclaration(t, id); !errors.Is(err, ErrUndecryptable) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, notPoolResource)) {
 			return false, err
 		}
 	}

@@ -13,10 +13,10 @@ var (
 	// over the link.
 	EverLinkedQuery = db.Define("node-orders/linked", `
 SELECT 1 FROM nodes n WHERE node_id = $1 AND (EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = n.node_id) OR EXISTS (SELECT 1 FROM node_links l WHERE l.node_id = n.node_id))`)
-	addOrder           = db.Define("node-orders/add", `INSERT INTO node_orders (node_id, verb, asked_at, asked_by, policy) VALUES ($1, $2, $3, $4, $5)`)
+	addCommandQuery    = db.Define("node-orders/add", `INSERT INTO node_orders (node_id, verb, asked_at, asked_by, policy) VALUES ($1, $2, $3, $4, $5)`)
 	DeleteCommandQuery = db.Define("node-orders/drop", `DELETE FROM node_orders WHERE node_id = $1 AND verb = $2`)
 	// The pending key is valid only while the key that it replaces is.
-	nextKey = db.Define("node-orders/next-key", `
+	pendingKeyQuery = db.Define("node-orders/next-key", `
 SELECT o.node_id, o.key_hash, o.replaces, r.server_uuid FROM node_orders o JOIN registrations r ON r.node_id = o.node_id
 WHERE o.key_id = $1 AND o.key_id <> '' AND o.replaces <> '' AND r.key_id = o.replaces
  AND r.node_id <> '' AND r.state IN ('approved', 'setting_up')`)
@@ -24,16 +24,16 @@ WHERE o.key_id = $1 AND o.key_id <> '' AND o.replaces <> '' AND r.key_id = o.rep
 
 // Audit actions for issuing and canceling a command to an agent.
 const (
-	ActionOrder     = "command"
-	ActionOrderVoid = "command_void"
+	ActionCommand         = "command"
+	ActionCommandCanceled = "command_void"
 )
 
 // QueueCommand stores a command, with the node policy that was in effect when it was issued.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
-	if _, err := t.Exec(addOrder, nodeID, string(kind), db.Micros(t.Now), t.Caller.String(), string(wanted)); err != nil {
+	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), db.Micros(t.Now), t.Caller.String(), string(wanted)); err != nil {
 		return err
 	}
-	_, err := t.Audit(ActionOrder, NodeSubject(nodeID), db.Detail{"verb": kind})
+	_, err := t.Audit(ActionCommand, NodeSubject(nodeID), db.Detail{"verb": kind})
 	return err
 }
 
@@ -41,10 +41,10 @@ func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePo
 func FindCommands(from db.Querier, q *db.Query, nodeID string) (all []api.NodeCommand, err error) {
 	err = from.Each(q, []any{nodeID}, func(scan func(...any) error) error {
 		var o api.NodeCommand
-		var asked int64
-		var told *int64
-		err := scan(&o.Kind, &asked, &o.RequestedBy, &told)
-		o.RequestedAt, o.DeliveredAt = db.FromMicros(asked), db.FromNullableMicros(told)
+		var requestedAt int64
+		var deliveredAt *int64
+		err := scan(&o.Kind, &requestedAt, &o.RequestedBy, &deliveredAt)
+		o.RequestedAt, o.DeliveredAt = db.FromMicros(requestedAt), db.FromNullableMicros(deliveredAt)
 		all = append(all, o)
 		return err
 	})
@@ -86,12 +86,12 @@ func (t *Tx) CheckResumable(n api.Node) error {
 	return err
 }
 
-// voidOrders cancels commands that no longer apply. For an expunged or decommissioned
+// cancelObsoleteCommands cancels commands that no longer apply. For an expunged or decommissioned
 // node that is all of them. A node that is being removed never becomes quiesced, so its
 // drained reboot is canceled unless already delivered.
-func (t *Tx) voidOrders(n *api.Node) error {
-	over := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
-	if !over && n.Policy != api.PolicyGracefulRemove {
+func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
+	removed := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
+	if !removed && n.Policy != api.PolicyGracefulRemove {
 		return nil
 	}
 	all, err := FindCommands(t, NodeCommandsQuery, n.ID)
@@ -99,13 +99,13 @@ func (t *Tx) voidOrders(n *api.Node) error {
 		return err
 	}
 	for _, o := range all {
-		if !over && (o.Kind != api.CommandRebootDrained || o.DeliveredAt != nil) {
+		if !removed && (o.Kind != api.CommandRebootDrained || o.DeliveredAt != nil) {
 			continue
 		}
 		if _, err := t.Exec(DeleteCommandQuery, n.ID, string(o.Kind)); err != nil {
 			return err
 		}
-		if _, err := t.Audit(ActionOrderVoid, NodeSubject(n.ID), db.Detail{"verb": o.Kind, "told": o.DeliveredAt != nil, "policy": n.Policy}); err != nil {
+		if _, err := t.Audit(ActionCommandCanceled, NodeSubject(n.ID), db.Detail{"verb": o.Kind, "told": o.DeliveredAt != nil, "policy": n.Policy}); err != nil {
 			return err
 		}
 	}
@@ -120,6 +120,6 @@ type PendingKey struct {
 
 // FindPendingKey returns the replacement agent key with the given ID.
 func FindPendingKey(from db.Querier, id string) (n PendingKey, found bool, err error) {
-	found, err = from.Get(nextKey, []any{id}, &n.NodeID, &n.Hash, &n.Replaces, &n.UUID)
+	found, err = from.Get(pendingKeyQuery, []any{id}, &n.NodeID, &n.Hash, &n.Replaces, &n.UUID)
 	return n, found, err
 }

@@ -9,18 +9,18 @@ import (
 )
 
 var (
-	getTombstone  = db.Define("tombstones/get", `SELECT node_id, at, set_by, reason, seq FROM tombstones WHERE server_uuid = $1`)
-	allTombstones = db.Define("tombstones/list", `SELECT server_uuid, at, set_by, reason, seq FROM tombstones`)
-	addTombstone  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
-	dropTombstone = db.Define("tombstones/drop", `DELETE FROM tombstones WHERE server_uuid = $1`)
+	getTombstoneQuery  = db.Define("tombstones/get", `SELECT node_id, at, set_by, reason, seq FROM tombstones WHERE server_uuid = $1`)
+	allTombstonesQuery = db.Define("tombstones/list", `SELECT server_uuid, at, set_by, reason, seq FROM tombstones`)
+	addTombstoneQuery  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
+	dropTombstoneQuery = db.Define("tombstones/drop", `DELETE FROM tombstones WHERE server_uuid = $1`)
 
-	buryKey = db.Define("dead-keys/bury", `
+	recordRevokedKeyQuery = db.Define("dead-keys/bury", `
 INSERT INTO dead_keys (id, secret_hash, server_uuid, died_at, expunged)
 SELECT id, secret_hash, server_uuid, $2, FALSE FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
-	expungeKeys  = db.Define("dead-keys/expunge", `UPDATE dead_keys SET expunged = TRUE WHERE server_uuid = $1`)
-	forgetKeys   = db.Define("dead-keys/forget", `DELETE FROM dead_keys WHERE server_uuid = $1 AND NOT expunged`)
-	findDeadKey  = db.Define("dead-keys/get", `SELECT secret_hash, server_uuid, expunged FROM dead_keys WHERE id = $1`)
-	bootersKnown = db.Define("booters/followed", `SELECT name, followed, last_seen FROM booters ORDER BY name`)
+	markKeysExpungedQuery = db.Define("dead-keys/expunge", `UPDATE dead_keys SET expunged = TRUE WHERE server_uuid = $1`)
+	dropRevokedKeysQuery  = db.Define("dead-keys/forget", `DELETE FROM dead_keys WHERE server_uuid = $1 AND NOT expunged`)
+	getRevokedKeyQuery    = db.Define("dead-keys/get", `SELECT secret_hash, server_uuid, expunged FROM dead_keys WHERE id = $1`)
+	booterPositionsQuery  = db.Define("booters/followed", `SELECT name, followed, last_seen FROM booters ORDER BY name`)
 )
 
 // Tombstone prevents an expunged machine from enrolling again.
@@ -33,7 +33,7 @@ type Tombstone struct {
 func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
 	var x Tombstone
 	var at int64
-	found, err := from.Get(getTombstone, []any{uuid}, &x.NodeID, &at, &x.By, &x.Reason, &x.Seq)
+	found, err := from.Get(getTombstoneQuery, []any{uuid}, &x.NodeID, &at, &x.By, &x.Reason, &x.Seq)
 	if err != nil || !found {
 		return nil, err
 	}
@@ -41,10 +41,10 @@ func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
 	return &x, nil
 }
 
-// tombstones returns all tombstones, keyed by machine UUID. There are few.
-func tombstones(from db.Querier) (map[string]*api.Expunged, error) {
+// listTombstones returns all tombstones, keyed by machine UUID. There are few.
+func listTombstones(from db.Querier) (map[string]*api.Expunged, error) {
 	all := map[string]*api.Expunged{}
-	err := from.Each(allTombstones, nil, func(scan func(...any) error) error {
+	err := from.Each(allTombstonesQuery, nil, func(scan func(...any) error) error {
 		var uuid string
 		var at int64
 		x := new(api.Expunged)
@@ -68,13 +68,13 @@ func ValidateReason(reason string) error {
 
 // CheckConfirmation checks an operator's confirmation against the machine's serial number or
 // UUID.
-func (m *Machine) CheckConfirmation(said string) error {
-	want, what := m.Registration.Serial, "serial number"
+func (m *Machine) CheckConfirmation(confirmation string) error {
+	want, label := m.Registration.Serial, "serial number"
 	if want == "" {
-		want, what = m.UUID, "UUID"
+		want, label = m.UUID, "UUID"
 	}
-	if said != want && said != m.UUID {
-		return api.Invalid("confirm", "this is not the %s of machine %s", what, m.UUID)
+	if confirmation != want && confirmation != m.UUID {
+		return api.Invalid("confirm", "this is not the %s of machine %s", label, m.UUID)
 	}
 	return nil
 }
@@ -84,11 +84,11 @@ func (t *Tx) saveTombstone(m *Machine, next lifecycle.State, seq int64) error {
 	switch {
 	case next.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
 		m.Tombstone = &Tombstone{api.Expunged{At: t.Now, By: t.Caller.String(), Reason: m.ExpungeReason, Seq: seq}, m.Node.ID}
-		_, err := t.Exec(addTombstone, m.UUID, m.Node.ID, db.Micros(t.Now), t.Caller.String(), m.ExpungeReason, seq)
+		_, err := t.Exec(addTombstoneQuery, m.UUID, m.Node.ID, db.Micros(t.Now), t.Caller.String(), m.ExpungeReason, seq)
 		return err
 	case next.Tombstone == lifecycle.NoTombstone && m.Tombstone != nil:
 		m.Tombstone = nil
-		return t.UpdateOne(dropTombstone, m.UUID)
+		return t.UpdateOne(dropTombstoneQuery, m.UUID)
 	}
 	return nil
 }
@@ -113,12 +113,12 @@ func (t *Tx) Readmit(m *Machine) error {
 func CheckExpungedKey(r db.Querier, id string, given []byte) error {
 	var hash []byte
 	var uuid string
-	var gone bool
-	found, err := r.Get(findDeadKey, []any{id}, &hash, &uuid, &gone)
+	var expunged bool
+	found, err := r.Get(getRevokedKeyQuery, []any{id}, &hash, &uuid, &expunged)
 	if err != nil {
 		return err
 	}
-	if given != nil && !ConstantTimeEqual(hash, given) || !found || !gone {
+	if given != nil && !ConstantTimeEqual(hash, given) || !found || !expunged {
 		return Unauthenticated()
 	}
 	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; after an operator readmits the machine, register it again without the key", uuid)
@@ -129,7 +129,7 @@ func CheckExpungedKey(r db.Querier, id string, given []byte) error {
 // BooterConfirmations reports, for each booter, whether it has followed the feed up to seq.
 func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterConfirmation, error) {
 	cs := []api.BooterConfirmation{}
-	err := from.Each(bootersKnown, nil, func(scan func(...any) error) error {
+	err := from.Each(booterPositionsQuery, nil, func(scan func(...any) error) error {
 		var name string
 		var at, last int64
 		if err := scan(&name, &at, &last); err != nil {

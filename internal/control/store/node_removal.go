@@ -10,16 +10,16 @@ import (
 )
 
 var (
-	placementsOf = db.Define("placements/node", `
+	nodePlacementsQuery = db.Define("placements/node", `
 SELECT placement_id, module, kind, state FROM placements WHERE node_id = $1 AND state <> 'removed' ORDER BY placement_id`)
-	setPlacement = db.Define("placements/set", `UPDATE placements SET state = $2, changed_at = $3, seq = $4 WHERE placement_id = $1 AND state = $5`)
-	movesOf      = db.Define("moves/unfinished", `
+	setPlacementQuery    = db.Define("placements/set", `UPDATE placements SET state = $2, changed_at = $3, seq = $4 WHERE placement_id = $1 AND state = $5`)
+	unfinishedMovesQuery = db.Define("moves/unfinished", `
 SELECT move_id, placement_id, from_node, to_node, started_at FROM moves
 WHERE outcome = '' AND (from_node = $1 OR to_node = $1) ORDER BY started_at, move_id`)
-	failMoves = db.Define("moves/fail", `UPDATE moves SET outcome = 'failed', ended_at = $2 WHERE outcome = '' AND to_node = $1`)
-	foreignOf = db.Define("foreign/machine", `
+	failMovesQuery        = db.Define("moves/fail", `UPDATE moves SET outcome = 'failed', ended_at = $2 WHERE outcome = '' AND to_node = $1`)
+	foreignWorkloadsQuery = db.Define("foreign/machine", `
 SELECT kind, name, first_seen, acknowledged_at, acknowledged_by FROM foreign_workloads WHERE server_uuid = $1 ORDER BY kind, name`)
-	dropForeign = db.Define("foreign/drop", `DELETE FROM foreign_workloads WHERE server_uuid = $1`)
+	dropForeignWorkloadsQuery = db.Define("foreign/drop", `DELETE FROM foreign_workloads WHERE server_uuid = $1`)
 )
 
 // RemovalBlockers lists everything that can block the removal of a machine.
@@ -48,7 +48,7 @@ func FindRemovalBlockers(from db.Querier, m *Machine) (h RemovalBlockers, err er
 		}
 	}
 	h.Foreign = []api.ForeignWorkload{}
-	err = from.Each(foreignOf, []any{m.UUID}, func(scan func(...any) error) error {
+	err = from.Each(foreignWorkloadsQuery, []any{m.UUID}, func(scan func(...any) error) error {
 		var w api.ForeignWorkload
 		var first int64
 		var at *int64
@@ -63,7 +63,7 @@ func FindRemovalBlockers(from db.Querier, m *Machine) (h RemovalBlockers, err er
 // LoadForNode reads a node's placements and moves into h.
 func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) error {
 	h.Placements, h.Moves = []api.Placement{}, []api.Move{}
-	if err := from.Each(placementsOf, []any{nodeID}, func(scan func(...any) error) error {
+	if err := from.Each(nodePlacementsQuery, []any{nodeID}, func(scan func(...any) error) error {
 		var p api.Placement
 		err := scan(&p.ID, &p.Module, &p.Kind, &p.State)
 		h.Placements = append(h.Placements, p)
@@ -71,7 +71,7 @@ func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) error {
 	}); err != nil {
 		return err
 	}
-	return from.Each(movesOf, []any{nodeID}, func(scan func(...any) error) error {
+	return from.Each(unfinishedMovesQuery, []any{nodeID}, func(scan func(...any) error) error {
 		var v api.Move
 		var started int64
 		err := scan(&v.ID, &v.Placement, &v.From, &v.To, &started)
@@ -81,9 +81,9 @@ func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) error {
 	})
 }
 
-// services returns the names of the service placements that are in one of the given
+// serviceNames returns the names of the service placements that are in one of the given
 // states.
-func (h *RemovalBlockers) services(states ...api.PlacementState) (names []string) {
+func (h *RemovalBlockers) serviceNames(states ...api.PlacementState) (names []string) {
 	for _, p := range h.Placements {
 		for _, s := range states {
 			if p.Kind == api.PlacementService && p.State == s {
@@ -106,8 +106,8 @@ func (h *RemovalBlockers) Unacknowledged() (names []string) {
 // SetFacts sets the lifecycle facts that can block e. A reserved placement counts as
 // placed, except for a factory reset, whose rule checks reservations separately.
 func (h *RemovalBlockers) SetFacts(e api.Event, f *lifecycle.Facts) {
-	placed := h.services(api.PlacementPlaced, api.PlacementMoving)
-	reserved := h.services(api.PlacementReserved)
+	placed := h.serviceNames(api.PlacementPlaced, api.PlacementMoving)
+	reserved := h.serviceNames(api.PlacementReserved)
 	f.NothingPlaced = len(placed) == 0 && (e == lifecycle.FactoryReset || len(reserved) == 0)
 	f.NoReservation, f.NoMove, f.Acknowledged = len(reserved) == 0, len(h.Moves) == 0, len(h.Unacknowledged()) == 0
 	f.NothingRuns, f.Unclaimed = len(placed) == 0, len(h.claims) == 0
@@ -119,27 +119,27 @@ func (h *RemovalBlockers) Annotate(err error) error {
 	if !is || p.Code != api.CodeConflict {
 		return err
 	}
-	say := func(what string, names []string) {
+	add := func(label string, names []string) {
 		if n := len(names); n > 5 {
 			names = append(names[:5:5], fmt.Sprintf("and %d more", n-5))
 		}
 		if len(names) > 0 {
-			p.Detail += "; " + what + ": " + strings.Join(names, ", ")
+			p.Detail += "; " + label + ": " + strings.Join(names, ", ")
 		}
 	}
-	say("placed", h.services(api.PlacementPlaced, api.PlacementMoving))
-	say("reserved", h.services(api.PlacementReserved))
+	add("placed", h.serviceNames(api.PlacementPlaced, api.PlacementMoving))
+	add("reserved", h.serviceNames(api.PlacementReserved))
 	var moves []string
 	for _, v := range h.Moves {
 		moves = append(moves, v.ID)
 	}
-	say("moves", moves)
-	say("foreign", h.Unacknowledged())
+	add("moves", moves)
+	add("foreign", h.Unacknowledged())
 	var claims []string
 	for _, c := range h.claims {
 		claims = append(claims, c.Holder+" ("+c.ID+")")
 	}
-	say("claimed by", claims)
+	add("claimed by", claims)
 	return err
 }
 
@@ -161,12 +161,12 @@ func (t *Tx) EndPlacements(m *Machine, to api.PlacementState) error {
 		if err != nil {
 			return err
 		}
-		if err := t.UpdateOne(setPlacement, p.ID, string(to), db.Micros(t.Now), seq, string(p.State)); err != nil {
+		if err := t.UpdateOne(setPlacementQuery, p.ID, string(to), db.Micros(t.Now), seq, string(p.State)); err != nil {
 			return err
 		}
 	}
 	if len(h.Moves) > 0 {
-		_, err := t.Exec(failMoves, m.Node.ID, db.Micros(t.Now))
+		_, err := t.Exec(failMovesQuery, m.Node.ID, db.Micros(t.Now))
 		return err
 	}
 	return nil

@@ -25,27 +25,27 @@ const registrationColumns = `server_uuid, rev, state, door, hostname, manufactur
  session_booter, session_run, session_seq, session_over`
 
 var (
-	getRegistration = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
+	getRegistrationQuery = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
 
-	listRegistrations = db.Define("registrations/list", `
+	listRegistrationsQuery = db.Define("registrations/list", `
 SELECT `+registrationColumns+` FROM registrations WHERE server_uuid > $1 ORDER BY server_uuid LIMIT $2`)
-	listRegistrationsIn = db.Define("registrations/list-state", `
+	listRegistrationsByStateQuery = db.Define("registrations/list-state", `
 SELECT `+registrationColumns+` FROM registrations WHERE state = $1 AND server_uuid > $2 ORDER BY server_uuid LIMIT $3`)
 
-	addRegistration = db.Define("registrations/add", `
+	addRegistrationQuery = db.Define("registrations/add", `
 INSERT INTO registrations (`+registrationColumns+`)
 VALUES (`+Placeholders(1, 48)+`)`)
 
-	setRegistration = db.Define("registrations/set", `
+	setRegistrationQuery = db.Define("registrations/set", `
 UPDATE registrations SET (`+strings.TrimPrefix(registrationColumns, "server_uuid, ")+`)
  = (`+Placeholders(2, 48)+`)
 WHERE server_uuid = $1 AND rev = $49 AND state = $50`)
 
-	dropRegistration = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
+	dropRegistrationQuery = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
 
-	SysinfoQuery = db.Define("sysinfos/get", `SELECT document FROM sysinfos WHERE server_uuid = $1`)
-	dropSysinfo  = db.Define("sysinfos/drop", `DELETE FROM sysinfos WHERE server_uuid = $1`)
-	dropTickets  = db.Define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
+	SysinfoQuery     = db.Define("sysinfos/get", `SELECT document FROM sysinfos WHERE server_uuid = $1`)
+	dropSysinfoQuery = db.Define("sysinfos/drop", `DELETE FROM sysinfos WHERE server_uuid = $1`)
+	dropTicketsQuery = db.Define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
 )
 
 // Placeholders returns "$from, …, $to".
@@ -84,12 +84,12 @@ type Registration struct {
 	StoredEvidence string // last stored evidence, for change detection
 }
 
-func (r *Registration) values() ([]any, error) {
-	var bad error
+func (r *Registration) rowValues() ([]any, error) {
+	var encodeErr error
 	text := func(v any) string {
 		b, err := json.Marshal(v)
 		if err != nil {
-			bad = err
+			encodeErr = err
 		}
 		return string(b)
 	}
@@ -107,7 +107,7 @@ func (r *Registration) values() ([]any, error) {
 		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
 		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason,
-	}, bad
+	}, encodeErr
 }
 
 func nilIfEmpty(b []byte) any {
@@ -139,7 +139,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 	r.RegisteredAt, r.LastSeen = db.FromMicros(registered), db.FromMicros(seen)
 	r.ApprovedAt, r.RefreshedAt, r.ClaimCodeExpires = db.FromNullableMicros(approved), db.FromNullableMicros(refreshed), db.FromNullableMicros(claim)
 	r.SetupDeadline, r.SurveyedAt = db.FromNullableMicros(deadline), db.FromNullableMicros(surveyed)
-	r.AssignedImage = unref(piName, piDigest)
+	r.AssignedImage = imageRefOrNil(piName, piDigest)
 	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
 	r.DisconnectReason = r.UnreachableReason()
 	for _, d := range []struct {
@@ -170,7 +170,7 @@ func FindRegistrationEitherOrder(from db.Querier, uuid string) (*Registration, e
 
 // FindRegistration returns the registration with exactly this UUID, or nil.
 func FindRegistration(from db.Querier, uuid string) (r *Registration, err error) {
-	err = from.Each(getRegistration, []any{uuid}, func(scan func(...any) error) error {
+	err = from.Each(getRegistrationQuery, []any{uuid}, func(scan func(...any) error) error {
 		r, err = scanRegistration(scan)
 		return err
 	})
@@ -178,21 +178,21 @@ func FindRegistration(from db.Querier, uuid string) (r *Registration, err error)
 }
 
 // PutRegistration inserts a new registration, or updates the revision that was read.
-func (t *Tx) PutRegistration(r *Registration, was api.RegistrationState) error {
+func (t *Tx) PutRegistration(r *Registration, prev api.RegistrationState) error {
 	if err := t.SaveEvidence(r); err != nil {
 		return err
 	}
 	old := r.rev
 	r.rev++
-	vs, err := r.values()
+	vs, err := r.rowValues()
 	if err != nil {
 		return err
 	}
 	if old == 0 {
-		_, err := t.Exec(addRegistration, vs...)
+		_, err := t.Exec(addRegistrationQuery, vs...)
 		return err
 	}
-	return t.UpdateOne(setRegistration, append(vs, old, string(was))...)
+	return t.UpdateOne(setRegistrationQuery, append(vs, old, string(prev))...)
 }
 
 func (r *Registration) AddMAC(mac string) {
@@ -210,7 +210,7 @@ func ImageRefOrZero(i *api.ImageRef) api.ImageRef {
 	return *i
 }
 
-func unref(name, digest string) *api.ImageRef {
+func imageRefOrNil(name, digest string) *api.ImageRef {
 	if name == "" && digest == "" {
 		return nil
 	}
@@ -221,7 +221,7 @@ func unref(name, digest string) *api.ImageRef {
 // flushed.
 func (s *Store) PublicRegistration(r *Registration) api.Registration {
 	p := r.Registration
-	if at, ok := s.LastHeard(p.ServerUUID); ok && at.After(p.LastSeen) {
+	if at, ok := s.LastHeartbeat(p.ServerUUID); ok && at.After(p.LastSeen) {
 		p.LastSeen = at
 	}
 	return p
@@ -243,24 +243,24 @@ func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) ([]
 	rs := []api.Registration{}
 	err := s.Read(ctx, "listing registrations", func(r *db.ReadTx) error {
 		rs = rs[:0]
-		expunged, err := tombstones(r)
+		expunged, err := listTombstones(r)
 		if err != nil {
 			return err
 		}
-		live, err := liveNodes(r)
+		live, err := findUnapprovedLiveNodes(r)
 		if err != nil {
 			return err
 		}
-		q, args := listRegistrations, []any{f.After, db.PageLimit(f.Limit)}
+		q, args := listRegistrationsQuery, []any{f.After, db.PageLimit(f.Limit)}
 		if f.State != "" {
-			q, args = listRegistrationsIn, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
+			q, args = listRegistrationsByStateQuery, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
 		}
 		return r.Each(q, args, func(scan func(...any) error) error {
 			reg, err := scanRegistration(scan)
 			if err == nil {
 				p := s.PublicRegistration(reg)
 				p.Tombstone = expunged[p.ServerUUID]
-				p.EnrollmentOutcome = listedAs(reg, live[p.ServerUUID], p.Tombstone)
+				p.EnrollmentOutcome = listedOutcome(reg, live[p.ServerUUID], p.Tombstone)
 				rs = append(rs, p)
 			}
 			return err

@@ -14,14 +14,14 @@ type Sysinfo struct {
 	Redacted []byte
 }
 
-// plainName matches acceptable reported hostnames. Hostnames are inserted into
+// hostnamePattern matches acceptable reported hostnames. Hostnames are inserted into
 // templates, including scripts.
-var plainName = regexp.MustCompile(`^\w[\w.-]*$`)
+var hostnamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 
 // ApplySysinfo copies the reported facts into the registration.
 func (r *Registration) ApplySysinfo(s Sysinfo) {
 	r.Manufacturer, r.Product, r.Serial = s.Facts.Manufacturer, s.Facts.Product, s.Facts.Serial
-	if plainName.MatchString(s.Facts.Hostname) { // a bare machine reports no hostname and keeps its approved one
+	if hostnamePattern.MatchString(s.Facts.Hostname) { // a bare machine reports no hostname and keeps its approved one
 		r.Hostname = s.Facts.Hostname
 	}
 	r.MACs = append([]string{}, s.Facts.MACs...)

@@ -6,17 +6,17 @@ import (
 )
 
 var (
-	getSecret = db.Define("secrets/get", `SELECT version, set_at, set_by, sealed FROM secrets WHERE name = $1`)
+	getSecretQuery = db.Define("secrets/get", `SELECT version, set_at, set_by, sealed FROM secrets WHERE name = $1`)
 
-	addSecretUse   = db.Define("secret-uses/add", `INSERT INTO secret_uses (node_id, name) VALUES ($1, $2)`)
-	dropSecretUses = db.Define("secret-uses/drop", `DELETE FROM secret_uses WHERE node_id = $1`)
+	addSecretUseQuery   = db.Define("secret-uses/add", `INSERT INTO secret_uses (node_id, name) VALUES ($1, $2)`)
+	dropSecretUsesQuery = db.Define("secret-uses/drop", `DELETE FROM secret_uses WHERE node_id = $1`)
 )
 
 // FindSecret returns a secret and its encrypted value. The version is 0 if it does not
 // exist.
 func FindSecret(from db.Querier, name string) (x api.Secret, sealed []byte, err error) {
 	var at int64
-	_, err = from.Get(getSecret, []any{name}, &x.Version, &at, &x.SetBy, &sealed)
+	_, err = from.Get(getSecretQuery, []any{name}, &x.Version, &at, &x.SetBy, &sealed)
 	x.Name, x.SetAt = name, db.FromMicros(at)
 	return x, sealed, err
 }
@@ -34,12 +34,12 @@ func CheckSecretsExist(from db.Querier, names []string) error {
 	return nil
 }
 
-// useSecrets records the secrets that a node's latest declaration refers to.
-func (t *Tx) useSecrets(nodeID string, names []string) error {
-	_, err := t.Exec(dropSecretUses, nodeID)
+// saveSecretUses records the secrets that a node's latest declaration refers to.
+func (t *Tx) saveSecretUses(nodeID string, names []string) error {
+	_, err := t.Exec(dropSecretUsesQuery, nodeID)
 	for _, name := range names {
 		if err == nil {
-			_, err = t.Exec(addSecretUse, nodeID, name)
+			_, err = t.Exec(addSecretUseQuery, nodeID, name)
 		}
 	}
 	return err

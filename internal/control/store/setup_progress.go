@@ -21,21 +21,21 @@ const (
 const InstallLogColumns = `operation_id, server_uuid, setup_epoch, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr`
 
 var (
-	addLog = db.Define("install-logs/add", `
+	addLogQuery = db.Define("install-logs/add", `
 INSERT INTO install_logs (operation_id, server_uuid, setup_epoch, started_at, outcome, reason, step, step_text, percent, lines, stdout, stderr)
 VALUES ($1, $2, $3, $4, 'running', '', '', '', 0, 0, '', '')`)
-	runningLog = db.Define("install-logs/running-of", `SELECT `+InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND ended_at IS NULL`)
-	oldLogs    = db.Define("install-logs/old", `
+	runningLogQuery = db.Define("install-logs/running-of", `SELECT `+InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND ended_at IS NULL`)
+	oldLogsQuery    = db.Define("install-logs/old", `
 SELECT operation_id FROM install_logs WHERE server_uuid = $1 AND ended_at IS NOT NULL ORDER BY started_at DESC`)
-	moveLog = db.Define("install-logs/move", `
+	updateLogProgressQuery = db.Define("install-logs/move", `
 UPDATE install_logs SET step = $2, step_text = $3, percent = $4, lines = $5 WHERE operation_id = $1 AND lines = $6 AND ended_at IS NULL`)
-	endLog = db.Define("install-logs/end", `
+	endLogQuery = db.Define("install-logs/end", `
 UPDATE install_logs SET ended_at = $2, outcome = $3, reason = $4, percent = $5, stdout = $6, stderr = $7 WHERE operation_id = $1 AND ended_at IS NULL`)
-	dropLog = db.Define("install-logs/drop", `DELETE FROM install_logs WHERE operation_id = $1`)
+	dropLogQuery = db.Define("install-logs/drop", `DELETE FROM install_logs WHERE operation_id = $1`)
 
-	addLine   = db.Define("install-lines/add", `INSERT INTO install_lines (operation_id, n, at, step, percent, line) VALUES ($1, $2, $3, $4, $5, $6)`)
-	trimLines = db.Define("install-lines/trim", `DELETE FROM install_lines WHERE operation_id = $1 AND n > $2 AND n <= $3`)
-	dropLines = db.Define("install-lines/drop", `DELETE FROM install_lines WHERE operation_id = $1`)
+	addLineQuery   = db.Define("install-lines/add", `INSERT INTO install_lines (operation_id, n, at, step, percent, line) VALUES ($1, $2, $3, $4, $5, $6)`)
+	trimLinesQuery = db.Define("install-lines/trim", `DELETE FROM install_lines WHERE operation_id = $1 AND n > $2 AND n <= $3`)
+	dropLinesQuery = db.Define("install-lines/drop", `DELETE FROM install_lines WHERE operation_id = $1`)
 )
 
 // FindInstallLog returns the install log that q selects, or nil.
@@ -58,17 +58,17 @@ func ScanInstallLog(scan func(...any) error) (api.InstallLog, error) {
 	return l, err
 }
 
-// logSetup opens the install log when a registration enters setting_up and closes it
+// syncInstallLog opens the install log when a registration enters setting_up and closes it
 // when the registration leaves, in the same transaction. Every such transition passes
 // through here.
-func (t *Tx) logSetup(m *Machine, was, is api.RegistrationState) error {
+func (t *Tx) syncInstallLog(m *Machine, prev, is api.RegistrationState) error {
 	switch {
-	case was != api.SettingUp && is == api.SettingUp:
+	case prev != api.SettingUp && is == api.SettingUp:
 		if err := t.beginLog(m); err != nil {
 			return err
 		}
 		return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Step: "approved", Text: "approved by " + t.Caller.String()}}, 0)
-	case was == api.SettingUp && is != api.SettingUp:
+	case prev == api.SettingUp && is != api.SettingUp:
 		return t.finishLog(m, is)
 	}
 	return nil
@@ -76,7 +76,7 @@ func (t *Tx) logSetup(m *Machine, was, is api.RegistrationState) error {
 
 func (t *Tx) beginLog(m *Machine) error {
 	var old []string
-	if err := t.Each(oldLogs, []any{m.UUID}, func(scan func(...any) error) error {
+	if err := t.Each(oldLogsQuery, []any{m.UUID}, func(scan func(...any) error) error {
 		var id string
 		err := scan(&id)
 		old = append(old, id)
@@ -85,19 +85,19 @@ func (t *Tx) beginLog(m *Machine) error {
 		return err
 	}
 	for _, id := range old[min(len(old), MaxInstallLogs-1):] {
-		if _, err := t.Exec(dropLines, id); err != nil {
+		if _, err := t.Exec(dropLinesQuery, id); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropLog, id); err != nil {
+		if _, err := t.Exec(dropLogQuery, id); err != nil {
 			return err
 		}
 	}
-	_, err := t.Exec(addLog, m.Registration.OperationID, m.UUID, m.Registration.SetupEpoch, db.Micros(t.Now))
+	_, err := t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupEpoch, db.Micros(t.Now))
 	return err
 }
 
 func (t *Tx) finishLog(m *Machine, is api.RegistrationState) error {
-	l, err := FindInstallLog(t, runningLog, m.UUID)
+	l, err := FindInstallLog(t, runningLogQuery, m.UUID)
 	if err != nil || l == nil { // the setup was approved before install logs existed
 		return err
 	}
@@ -116,13 +116,13 @@ func (t *Tx) finishLog(m *Machine, is api.RegistrationState) error {
 	if err := t.AppendSetupSteps(m.UUID, []api.SetupStep{last}, 0); err != nil {
 		return err
 	}
-	_, err = t.Exec(endLog, l.OperationID, db.Micros(t.Now), string(outcome), reason, percent, OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
+	_, err = t.Exec(endLogQuery, l.OperationID, db.Micros(t.Now), string(outcome), reason, percent, OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
 	return err
 }
 
 // AppendSetupSteps appends lines to the log of a machine's running setup.
 func (t *Tx) AppendSetupSteps(uuid string, steps []api.SetupStep, dropped int) error {
-	l, err := FindInstallLog(t, runningLog, uuid)
+	l, err := FindInstallLog(t, runningLogQuery, uuid)
 	if err != nil || l == nil {
 		return err
 	}
@@ -130,29 +130,29 @@ func (t *Tx) AppendSetupSteps(uuid string, steps []api.SetupStep, dropped int) e
 	l.Last += int64(dropped)
 	for _, s := range steps {
 		l.Last++
-		text := lineText(s.Text)
+		text := sanitizeLine(s.Text)
 		if s.Step != "" {
-			l.Step, l.StepText = lineText(s.Step), text
+			l.Step, l.StepText = sanitizeLine(s.Step), text
 		}
 		l.Percent = max(l.Percent, min(max(s.Percent, 0), 100))
 		if s.At.IsZero() {
 			s.At = t.Now
 		}
-		if _, err := t.Exec(addLine, l.OperationID, l.Last, db.Micros(s.At), lineText(s.Step), l.Percent, text); err != nil {
+		if _, err := t.Exec(addLineQuery, l.OperationID, l.Last, db.Micros(s.At), sanitizeLine(s.Step), l.Percent, text); err != nil {
 			return err
 		}
 	}
 	if l.Last-InstallLogTailLines > InstallLogHeadLines {
-		if _, err := t.Exec(trimLines, l.OperationID, int64(InstallLogHeadLines), l.Last-InstallLogTailLines); err != nil {
+		if _, err := t.Exec(trimLinesQuery, l.OperationID, int64(InstallLogHeadLines), l.Last-InstallLogTailLines); err != nil {
 			return err
 		}
 	}
-	return t.UpdateOne(moveLog, l.OperationID, l.Step, l.StepText, l.Percent, l.Last, before)
+	return t.UpdateOne(updateLogProgressQuery, l.OperationID, l.Step, l.StepText, l.Percent, l.Last, before)
 }
 
-// lineText redacts, sanitizes and truncates a line of machine output for storage and
+// sanitizeLine redacts, sanitizes and truncates a line of machine output for storage and
 // display.
-func lineText(s string) string {
+func sanitizeLine(s string) string {
 	if _, _, secret := setup.ParseSentinel(s); secret {
 		return "(success token redacted)"
 	}

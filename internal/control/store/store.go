@@ -34,9 +34,9 @@ type Options struct {
 	// MasterKey is 32 bytes. It encrypts stored secrets and declarations, and keys the
 	// hash of claim codes. Losing it loses only those.
 	MasterKey []byte
-	// Dice is the source of randomness for secrets and IDs. If nil, crypto/rand is
+	// Rand is the source of randomness for secrets and IDs. If nil, crypto/rand is
 	// used.
-	Dice io.Reader
+	Rand io.Reader
 	// Log receives the error causes that are hidden from callers. If nil, they are
 	// discarded.
 	Log *slog.Logger
@@ -49,8 +49,8 @@ type Store struct {
 	*db.DB
 	Vault Vault
 
-	dice   io.Reader
-	diceMu sync.Mutex
+	rand   io.Reader
+	randMu sync.Mutex
 
 	Seen LastSeenBuffer
 	// CachedTarget caches the most recent target blueprint.
@@ -67,12 +67,12 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{DB: d, Vault: v, dice: o.Dice}
-	if s.dice == nil {
-		s.dice = rand.Reader
+	s := &Store{DB: d, Vault: v, rand: o.Rand}
+	if s.rand == nil {
+		s.rand = rand.Reader
 	}
 	if !o.SkipMasterKeyCheck {
-		if err := s.knowMaster(ctx, MasterKeyFingerprint(o.MasterKey)); err != nil {
+		if err := s.verifyMasterKey(ctx, MasterKeyFingerprint(o.MasterKey)); err != nil {
 			return nil, errors.Join(fmt.Errorf("open the store: %w", err), s.Close())
 		}
 	}
@@ -84,7 +84,7 @@ type Tx struct {
 	*db.Tx
 	Store *Store
 
-	adopted []api.Node // nodes created in this transaction
+	newNodes []api.Node // nodes created in this transaction
 }
 
 // Write runs f in a transaction and returns once it is durable. f may run more
@@ -95,6 +95,6 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		if err := f(t); err != nil {
 			return err
 		}
-		return t.warnOfFirmware()
+		return t.auditFirmwareWarnings()
 	})
 }

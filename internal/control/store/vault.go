@@ -19,8 +19,8 @@ import (
 
 // Vault holds the two keys derived from the master key.
 type Vault struct {
-	codes []byte // HMAC key for claim codes, which are short enough to guess
-	seals cipher.AEAD
+	claimCodeKey []byte // HMAC key for claim codes, which are short enough to guess
+	aead         cipher.AEAD
 }
 
 // NewVault derives a vault from a 32-byte master key.
@@ -28,7 +28,7 @@ func NewVault(master []byte) (Vault, error) {
 	if len(master) != 32 {
 		return Vault{}, fmt.Errorf("the master key has %d bytes, not 32", len(master))
 	}
-	block, err := aes.NewCipher(derive(master, "muster ticket keys"))
+	block, err := aes.NewCipher(deriveKey(master, "muster ticket keys"))
 	if err != nil {
 		return Vault{}, err
 	}
@@ -36,22 +36,22 @@ func NewVault(master []byte) (Vault, error) {
 	if err != nil {
 		return Vault{}, err
 	}
-	return Vault{codes: derive(master, "muster claim codes"), seals: gcm}, nil
+	return Vault{claimCodeKey: deriveKey(master, "muster claim codes"), aead: gcm}, nil
 }
 
-// derive derives a separate key for each purpose, so that no key has two uses.
-func derive(master []byte, purpose string) []byte {
+// deriveKey derives a separate key for each purpose, so that no key has two uses.
+func deriveKey(master []byte, purpose string) []byte {
 	m := hmac.New(sha256.New, master)
 	io.WriteString(m, purpose)
 	return m.Sum(nil)
 }
 
 // NonceSize returns the length of the nonce that Seal takes.
-func (v Vault) NonceSize() int { return v.seals.NonceSize() }
+func (v Vault) NonceSize() int { return v.aead.NonceSize() }
 
 // HashClaimCode returns the keyed hash under which a claim code is stored.
 func (v Vault) HashClaimCode(code string) []byte {
-	m := hmac.New(sha256.New, v.codes)
+	m := hmac.New(sha256.New, v.claimCodeKey)
 	io.WriteString(m, code)
 	return m.Sum(nil)
 }
@@ -59,16 +59,16 @@ func (v Vault) HashClaimCode(code string) []byte {
 // Seal encrypts a secret and binds it to owner, so that it cannot be decrypted if moved
 // to another row.
 func (v Vault) Seal(nonce, secret []byte, owner string) []byte {
-	return v.seals.Seal(nonce, nonce, secret, []byte(owner))
+	return v.aead.Seal(nonce, nonce, secret, []byte(owner))
 }
 
 // Open decrypts a secret that was sealed for owner.
 func (v Vault) Open(sealed []byte, owner string) ([]byte, error) {
-	n := v.seals.NonceSize()
+	n := v.aead.NonceSize()
 	if len(sealed) < n {
 		return nil, fmt.Errorf("sealed secret of %s is truncated", owner)
 	}
-	return v.seals.Open(nil, sealed[:n], sealed[n:], []byte(owner))
+	return v.aead.Open(nil, sealed[:n], sealed[n:], []byte(owner))
 }
 
 // HashSecret returns the SHA-256 hash under which a random secret is stored.
@@ -82,9 +82,9 @@ func ConstantTimeEqual(a, b []byte) bool { return subtle.ConstantTimeCompare(a, 
 // RandomBytes returns n random bytes. An error aborts the transaction.
 func (s *Store) RandomBytes(n int) ([]byte, error) {
 	b := make([]byte, n)
-	s.diceMu.Lock()
-	defer s.diceMu.Unlock()
-	if _, err := io.ReadFull(s.dice, b); err != nil {
+	s.randMu.Lock()
+	defer s.randMu.Unlock()
+	if _, err := io.ReadFull(s.rand, b); err != nil {
 		return nil, fmt.Errorf("reading random bytes: %w", err)
 	}
 	return b, nil

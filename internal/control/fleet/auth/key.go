@@ -10,21 +10,21 @@ import (
 )
 
 var (
-	keyByID = db.Define("keys/get", `
+	keyByIDQuery = db.Define("keys/get", `
 SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash
 FROM api_keys WHERE id = $1`)
 
-	keysAll = db.Define("keys/list", `
+	listKeysQuery = db.Define("keys/list", `
 SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash
 FROM api_keys ORDER BY created_at, id`)
 
-	dropKey   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
-	nodeOfKey = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
+	dropKeyQuery   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
+	nodeOfKeyQuery = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
 )
 
-// keyAtMost is the maximum key lifetime. A much larger value would overflow and give
+// maxKeyTTL is the maximum key lifetime. A much larger value would overflow and give
 // the key the wrong expiry.
-const keyAtMost = 100 * 365 * 24 * time.Hour
+const maxKeyTTL = 100 * 365 * 24 * time.Hour
 
 // CreateKey creates an API key for a program. Agent keys are created only by approving
 // a machine.
@@ -38,8 +38,8 @@ func (s *Service) CreateKey(ctx context.Context, now time.Time, by api.Caller, n
 	if n.ExpiresIn < 0 {
 		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime must not be negative")
 	}
-	if n.ExpiresIn > int(keyAtMost/time.Second) {
-		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(keyAtMost/time.Second))
+	if n.ExpiresIn > int(maxKeyTTL/time.Second) {
+		return api.CreatedKey{}, api.Invalid("expires_in_seconds", "a key's lifetime is at most a hundred years (%d s); omit it for a key that never expires", int(maxKeyTTL/time.Second))
 	}
 	if len(n.Comment) > 200 || !api.Printable(n.Comment) {
 		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
@@ -69,7 +69,7 @@ func (s *Service) Keys(ctx context.Context) ([]api.APIKey, error) {
 	ks := []api.APIKey{}
 	err := s.Read(ctx, "listing keys", func(r *db.ReadTx) error {
 		ks = ks[:0]
-		return r.Each(keysAll, nil, func(scan func(...any) error) error {
+		return r.Each(listKeysQuery, nil, func(scan func(...any) error) error {
 			k, _, err := scanKey(scan)
 			ks = append(ks, k)
 			return err
@@ -101,7 +101,7 @@ func (s *Service) RevokeKey(ctx context.Context, now time.Time, by api.Caller, i
 		if k.Scope == api.ScopeAgent {
 			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s; disable its registration instead, which revokes the key", id, k.ServerUUID)
 		}
-		if _, err := t.Exec(dropKey, id); err != nil {
+		if _, err := t.Exec(dropKeyQuery, id); err != nil {
 			return err
 		}
 		_, err = t.Audit("revoke_key", "key/"+id, db.Detail{"scope": k.Scope})
@@ -115,7 +115,7 @@ func findKey(r db.Querier, id string) (api.APIKey, bool, error) {
 }
 
 func findKeyHash(r db.Querier, id string) (k api.APIKey, hash []byte, found bool, err error) {
-	err = r.Each(keyByID, []any{id}, func(scan func(...any) error) error {
+	err = r.Each(keyByIDQuery, []any{id}, func(scan func(...any) error) error {
 		found = true
 		k, hash, err = scanKey(scan)
 		return err
@@ -151,7 +151,7 @@ func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, k
 	if err != nil {
 		return c, err
 	}
-	is, err := s.NodeOf(ctx, c)
+	is, err := s.NodeForKey(ctx, c)
 	if err == nil && (is == "" || is != nodeID) {
 		err = store.Unauthenticated()
 	}
@@ -162,13 +162,13 @@ func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, k
 	return c, nil
 }
 
-// NodeOf returns the ID of the node that an agent key belongs to, or "".
-func (s *Service) NodeOf(ctx context.Context, c api.Caller) (nodeID string, err error) {
+// NodeForKey returns the ID of the node that an agent key belongs to, or "".
+func (s *Service) NodeForKey(ctx context.Context, c api.Caller) (nodeID string, err error) {
 	if c.Scope != api.ScopeAgent || c.ServerUUID == "" {
 		return "", nil
 	}
 	err = s.Read(ctx, "finding a key's node", func(r *db.ReadTx) error {
-		_, err := r.Get(nodeOfKey, []any{c.ServerUUID, c.KeyID}, &nodeID)
+		_, err := r.Get(nodeOfKeyQuery, []any{c.ServerUUID, c.KeyID}, &nodeID)
 		return err
 	})
 	return nodeID, err
@@ -194,7 +194,7 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			return store.CheckExpungedKey(r, id, given)
 		}
 		if until = k.ExpiresAt; given != nil {
-			until, err = secretEnds(r, k, hash, given)
+			until, err = secretExpiry(r, k, hash, given)
 		}
 		if err != nil {
 			return err
@@ -213,10 +213,10 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 }
 
 var (
-	rotateKey = db.Define("keys/rotate", `
+	rotateKeyQuery = db.Define("keys/rotate", `
 UPDATE api_keys SET old_hash = secret_hash, secret_hash = $2, rotated_at = $3, old_until = $4
 WHERE id = $1`)
-	oldSecret = db.Define("keys/old", `SELECT old_hash, old_until FROM api_keys WHERE id = $1`)
+	oldSecretQuery = db.Define("keys/old", `SELECT old_hash, old_until FROM api_keys WHERE id = $1`)
 )
 
 // RotateKey gives a key a new secret. The previous secret stays valid for the requested
@@ -249,7 +249,7 @@ func (s *Service) RotateKey(ctx context.Context, now time.Time, by api.Caller, i
 			at := t.Now.Add(overlap)
 			old.OldUntil = &at
 		}
-		if err := t.UpdateOne(rotateKey, id, hash, db.Micros(t.Now), db.NullableMicros(old.OldUntil)); err != nil {
+		if err := t.UpdateOne(rotateKeyQuery, id, hash, db.Micros(t.Now), db.NullableMicros(old.OldUntil)); err != nil {
 			return err
 		}
 		k = api.CreatedKey{APIKey: old, Secret: secret}
@@ -259,15 +259,15 @@ func (s *Service) RotateKey(ctx context.Context, now time.Time, by api.Caller, i
 	return k, err
 }
 
-// secretEnds returns when a presented secret expires: the current secret with its key,
+// secretExpiry returns when a presented secret expires: the current secret with its key,
 // the previous one at the end of the overlap. Any other secret is rejected.
-func secretEnds(from db.Querier, k api.APIKey, now, given []byte) (*time.Time, error) {
+func secretExpiry(from db.Querier, k api.APIKey, now, given []byte) (*time.Time, error) {
 	if store.ConstantTimeEqual(now, given) {
 		return k.ExpiresAt, nil
 	}
 	var old []byte
 	var until *int64
-	if _, err := from.Get(oldSecret, []any{k.ID}, &old, &until); err != nil {
+	if _, err := from.Get(oldSecretQuery, []any{k.ID}, &old, &until); err != nil {
 		return nil, err
 	}
 	at := db.FromNullableMicros(until)

@@ -13,31 +13,31 @@ import (
 )
 
 var (
-	insertOperator = db.Define("operators/add", `
+	insertOperatorQuery = db.Define("operators/add", `
 INSERT INTO operators (name, role, password_hash, created_at) VALUES ($1, $2, $3, $4)`)
-	operatorByName = db.Define("operators/get", `
+	operatorByNameQuery = db.Define("operators/get", `
 SELECT name, role, password_hash, created_at, last_login FROM operators WHERE name = $1`)
-	operatorsAll = db.Define("operators/list", `
+	listOperatorsQuery = db.Define("operators/list", `
 SELECT name, role, password_hash, created_at, last_login FROM operators ORDER BY name`)
-	operatorCount = db.Define("operators/count", `SELECT count(*) FROM operators`)
-	operatorLogin = db.Define("operators/login", `UPDATE operators SET last_login = $2 WHERE name = $1`)
+	operatorCountQuery = db.Define("operators/count", `SELECT count(*) FROM operators`)
+	operatorLoginQuery = db.Define("operators/login", `UPDATE operators SET last_login = $2 WHERE name = $1`)
 
-	addToken = db.Define("tokens/add", `
+	addTokenQuery = db.Define("tokens/add", `
 INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($1, $2, $3, $4, $5)`)
-	tokenByID = db.Define("tokens/get", `
+	tokenByIDQuery = db.Define("tokens/get", `
 SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
-	dropOldTokens = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
+	dropOldTokensQuery = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
 )
 
-// tokenLife is the lifetime of an operator token.
-const tokenLife = 12 * time.Hour
+// tokenTTL is the lifetime of an operator token.
+const tokenTTL = 12 * time.Hour
 
 // passwordCost is the bcrypt cost. One guess takes about 50 ms.
 const passwordCost = 10
 
-// nobodysPassword is the hash checked for unknown operators, so that the response takes
+// dummyPasswordHash is the hash checked for unknown operators, so that the response takes
 // the same time.
-var nobodysPassword = sync.OnceValue(func() string {
+var dummyPasswordHash = sync.OnceValue(func() string {
 	h, err := bcrypt.GenerateFromPassword([]byte("nobody"), passwordCost)
 	if err != nil {
 		panic(err) // bcrypt rejects only an invalid cost, which is a constant
@@ -45,8 +45,8 @@ var nobodysPassword = sync.OnceValue(func() string {
 	return string(h)
 })
 
-// FirstOperator creates an admin if no operator exists yet, and reports whether it did.
-func (s *Service) FirstOperator(ctx context.Context, now time.Time, name, password string) (made bool, err error) {
+// CreateFirstOperator creates an admin if no operator exists yet, and reports whether it did.
+func (s *Service) CreateFirstOperator(ctx context.Context, now time.Time, name, password string) (created bool, err error) {
 	n := api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: password}
 	hash, err := checkOperator(n)
 	if err != nil {
@@ -54,15 +54,15 @@ func (s *Service) FirstOperator(ctx context.Context, now time.Time, name, passwo
 	}
 	err = s.Write(ctx, "creating the first operator", now, api.SystemCaller, func(t *store.Tx) error {
 		var count int64
-		if _, err := t.Get(operatorCount, nil, &count); err != nil {
+		if _, err := t.Get(operatorCountQuery, nil, &count); err != nil {
 			return err
 		}
-		if made = count == 0; !made {
+		if created = count == 0; !created {
 			return nil
 		}
 		return addOperator(t, n, hash)
 	})
-	return made && err == nil, err
+	return created && err == nil, err
 }
 
 // CreateOperator creates an operator account.
@@ -98,7 +98,7 @@ func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 }
 
 func addOperator(t *store.Tx, n api.CreateOperatorRequest, hash []byte) error {
-	if _, err := t.Exec(insertOperator, n.Name, string(n.Role), string(hash), db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(insertOperatorQuery, n.Name, string(n.Role), string(hash), db.Micros(t.Now)); err != nil {
 		return err
 	}
 	_, err := t.Audit("create_operator", "operator/"+n.Name, db.Detail{"role": n.Role})
@@ -110,7 +110,7 @@ func (s *Service) Operators(ctx context.Context) ([]api.Operator, error) {
 	os := []api.Operator{}
 	err := s.Read(ctx, "listing operators", func(r *db.ReadTx) error {
 		os = os[:0]
-		return r.Each(operatorsAll, nil, func(scan func(...any) error) error {
+		return r.Each(listOperatorsQuery, nil, func(scan func(...any) error) error {
 			o, _, err := scanOperator(scan)
 			os = append(os, o)
 			return err
@@ -128,7 +128,7 @@ func scanOperator(scan func(...any) error) (o api.Operator, hash string, err err
 }
 
 func findOperator(r db.Querier, name string) (o api.Operator, hash string, found bool, err error) {
-	err = r.Each(operatorByName, []any{name}, func(scan func(...any) error) error {
+	err = r.Each(operatorByNameQuery, []any{name}, func(scan func(...any) error) error {
 		found = true
 		o, hash, err = scanOperator(scan)
 		return err
@@ -140,7 +140,7 @@ func findOperator(r db.Querier, name string) (o api.Operator, hash string, found
 // the same error and take the same time.
 func (s *Service) Login(ctx context.Context, now time.Time, source string, l api.Login) (api.Token, error) {
 	var o api.Operator
-	hash := nobodysPassword()
+	hash := dummyPasswordHash()
 	err := s.Read(ctx, "logging in", func(r *db.ReadTx) error {
 		found, h, ok, err := findOperator(r, l.Name)
 		if ok {
@@ -166,14 +166,14 @@ func (s *Service) Login(ctx context.Context, now time.Time, source string, l api
 		if err != nil {
 			return err
 		}
-		tok = api.Token{Token: secret, Operator: o.Name, Role: o.Role, ExpiresAt: t.Now.Add(tokenLife)}
-		if _, err := t.Exec(dropOldTokens, db.Micros(t.Now)); err != nil {
+		tok = api.Token{Token: secret, Operator: o.Name, Role: o.Role, ExpiresAt: t.Now.Add(tokenTTL)}
+		if _, err := t.Exec(dropOldTokensQuery, db.Micros(t.Now)); err != nil {
 			return err
 		}
-		if _, err := t.Exec(addToken, id, o.Name, hash, db.Micros(t.Now), db.Micros(tok.ExpiresAt)); err != nil {
+		if _, err := t.Exec(addTokenQuery, id, o.Name, hash, db.Micros(t.Now), db.Micros(tok.ExpiresAt)); err != nil {
 			return err
 		}
-		if _, err := t.Exec(operatorLogin, o.Name, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(operatorLoginQuery, o.Name, db.Micros(t.Now)); err != nil {
 			return err
 		}
 		_, err = t.Audit("login", "operator/"+o.Name, db.Detail{"token": id, "expires_at": tok.ExpiresAt})
@@ -186,8 +186,8 @@ func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secr
 	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
 		var hash []byte
 		var expires int64
-		who := api.Caller{Source: source}
-		found, err := r.Get(tokenByID, []any{id}, &hash, &expires, &who.Operator, &who.Role)
+		caller := api.Caller{Source: source}
+		found, err := r.Get(tokenByIDQuery, []any{id}, &hash, &expires, &caller.Operator, &caller.Role)
 		if err != nil {
 			return err
 		}
@@ -195,15 +195,15 @@ func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secr
 		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !now.Before(at) {
 			return store.Unauthenticated()
 		}
-		c, until = who, &at
+		c, until = caller, &at
 		return nil
 	})
 	return c, until, err
 }
 
 var (
-	setPassword  = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
-	dropTokensOf = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
+	setPasswordQuery        = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
+	dropOperatorTokensQuery = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
 )
 
 // ResetPassword sets an operator's password and revokes their tokens.
@@ -218,10 +218,10 @@ func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Calle
 		} else if !found {
 			return api.Problemf(api.CodeNotFound, "there is no operator %s", name)
 		}
-		if err := t.UpdateOne(setPassword, name, string(hash)); err != nil {
+		if err := t.UpdateOne(setPasswordQuery, name, string(hash)); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropTokensOf, name); err != nil {
+		if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
 			return err
 		}
 		_, err := t.Audit("reset_password", "operator/"+name, nil)
@@ -230,12 +230,12 @@ func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Calle
 }
 
 var (
-	setOperator  = db.Define("operators/set", `UPDATE operators SET role = $2, password_hash = $3 WHERE name = $1 AND role = $4 AND password_hash = $5`)
-	dropOperator = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
-	otherAdmins  = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND name <> $1`)
+	setOperatorQuery  = db.Define("operators/set", `UPDATE operators SET role = $2, password_hash = $3 WHERE name = $1 AND role = $4 AND password_hash = $5`)
+	dropOperatorQuery = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
+	otherAdminsQuery  = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND name <> $1`)
 )
 
-func operator(t *store.Tx, name string) (api.Operator, string, error) {
+func requireOperator(t *store.Tx, name string) (api.Operator, string, error) {
 	o, hash, found, err := findOperator(t, name)
 	if err == nil && !found {
 		err = api.Problemf(api.CodeNotFound, "there is no operator %.64q", name)
@@ -243,16 +243,16 @@ func operator(t *store.Tx, name string) (api.Operator, string, error) {
 	return o, hash, err
 }
 
-// lastAdmin rejects a change that would leave no admin.
-func lastAdmin(t *store.Tx, o api.Operator, what string) error {
+// checkNotLastAdmin rejects a change that would leave no admin.
+func checkNotLastAdmin(t *store.Tx, o api.Operator, action string) error {
 	var others int64
 	if o.Role != api.Admin {
 		return nil
 	}
-	if _, err := t.Get(otherAdmins, []any{o.Name}, &others); err != nil || others > 0 {
+	if _, err := t.Get(otherAdminsQuery, []any{o.Name}, &others); err != nil || others > 0 {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin; create another admin first", o.Name, what)
+	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin; create another admin first", o.Name, action)
 }
 
 // ChangeOperator changes an operator's role or password. A password change revokes
@@ -269,42 +269,42 @@ func (s *Service) ChangeOperator(ctx context.Context, now time.Time, by api.Call
 	if c.Password == "" {
 		check.Password = "not changed at all"
 	}
-	fresh, err := checkOperator(check)
+	newHash, err := checkOperator(check)
 	if err != nil {
 		return o, err
 	}
 	err = s.Write(ctx, "changing an operator", now, by, func(t *store.Tx) error {
-		was, hash, err := operator(t, name)
+		prev, hash, err := requireOperator(t, name)
 		if err != nil {
 			return err
 		}
-		o = was
+		o = prev
 		next := hash
 		if c.Role != "" {
 			o.Role = c.Role
 		}
 		if c.Password != "" {
-			next = string(fresh)
+			next = string(newHash)
 		}
-		if o.Role == was.Role && next == hash {
+		if o.Role == prev.Role && next == hash {
 			return nil
 		}
-		if o.Role != was.Role {
-			if err := lastAdmin(t, was, "made a viewer"); err != nil {
+		if o.Role != prev.Role {
+			if err := checkNotLastAdmin(t, prev, "made a viewer"); err != nil {
 				return err
 			}
 		}
-		if err := t.UpdateOne(setOperator, name, string(o.Role), next, string(was.Role), hash); err != nil {
+		if err := t.UpdateOne(setOperatorQuery, name, string(o.Role), next, string(prev.Role), hash); err != nil {
 			return err
 		}
 		if next != hash {
-			if _, err := t.Exec(dropTokensOf, name); err != nil {
+			if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
 				return err
 			}
 		}
 		d := db.Detail{"password": next != hash}
-		if o.Role != was.Role {
-			d["from"], d["to"] = was.Role, o.Role
+		if o.Role != prev.Role {
+			d["from"], d["to"] = prev.Role, o.Role
 		}
 		_, err = t.Audit("change_operator", "operator/"+name, d)
 		return err
@@ -315,17 +315,17 @@ func (s *Service) ChangeOperator(ctx context.Context, now time.Time, by api.Call
 // RemoveOperator deletes an operator and revokes their tokens immediately.
 func (s *Service) RemoveOperator(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an operator", now, by, func(t *store.Tx) error {
-		o, _, err := operator(t, name)
+		o, _, err := requireOperator(t, name)
 		if err != nil {
 			return err
 		}
-		if err := lastAdmin(t, o, "removed"); err != nil {
+		if err := checkNotLastAdmin(t, o, "removed"); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropTokensOf, name); err != nil {
+		if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
 			return err
 		}
-		if err := t.UpdateOne(dropOperator, name); err != nil {
+		if err := t.UpdateOne(dropOperatorQuery, name); err != nil {
 			return err
 		}
 		_, err = t.Audit("remove_operator", "operator/"+name, db.Detail{"role": o.Role})
@@ -336,7 +336,7 @@ func (s *Service) RemoveOperator(ctx context.Context, now time.Time, by api.Call
 // ChangePassword changes the caller's own password, given the old one, and revokes all
 // their tokens.
 func (s *Service) ChangePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
-	fresh, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
+	newHash, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
 	if api.IsCode(err, api.CodeInvalid) {
 		return api.Invalid("new", "a password must be 12 to 72 bytes long")
 	}
@@ -354,17 +354,17 @@ func (s *Service) ChangePassword(ctx context.Context, now time.Time, by api.Call
 		return api.Problemf(api.CodeForbidden, "the old password is wrong; nothing was changed")
 	}
 	return s.Write(ctx, "changing a password", now, by, func(t *store.Tx) error {
-		o, hash, err := operator(t, by.Operator)
+		o, hash, err := requireOperator(t, by.Operator)
 		if err != nil {
 			return err
 		}
 		if hash != old {
 			return api.Problemf(api.CodeConflict, "the password of %s was changed in the meantime; log in again", o.Name)
 		}
-		if err := t.UpdateOne(setOperator, o.Name, string(o.Role), string(fresh), string(o.Role), hash); err != nil {
+		if err := t.UpdateOne(setOperatorQuery, o.Name, string(o.Role), string(newHash), string(o.Role), hash); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropTokensOf, o.Name); err != nil {
+		if _, err := t.Exec(dropOperatorTokensQuery, o.Name); err != nil {
 			return err
 		}
 		_, err = t.Audit("change_password", "operator/"+o.Name, nil)

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var setByHand = db.Define("nodes/by-hand", `UPDATE nodes SET by_hand = $2 WHERE node_id = $1`)
+var setManualQuery = db.Define("nodes/by-hand", `UPDATE nodes SET by_hand = $2 WHERE node_id = $1`)
 
 // ActionHandOver is the audit action for returning a node to the planner.
 const ActionHandOver = "hand_over"
@@ -31,18 +31,18 @@ func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nod
 		if err := m.CheckNodeActive(); err != nil {
 			return err
 		}
-		if err := retiring(t, m.Node); err != nil {
+		if err := checkNotRetiring(t, m.Node); err != nil {
 			return err
 		}
-		if err := declaredByBlueprint(t, nodeID); err != nil {
+		if err := checkNoPlacements(t, nodeID); err != nil {
 			return err
 		}
-		was, err := s.FindDeclaration(t, nodeID)
+		prev, err := s.FindDeclaration(t, nodeID)
 		if err != nil && !errors.Is(err, store.ErrUndecryptable) {
 			return err
 		}
-		if seen != 0 && seen != was.Generation {
-			return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", m.Node.Title(), was.Generation, seen, api.ShortID(nodeID))
+		if seen != 0 && seen != prev.Generation {
+			return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", m.Node.Title(), prev.Generation, seen, api.ShortID(nodeID))
 		}
 		if err := store.CheckSecretsExist(t, d.Secrets()); err != nil {
 			return err
@@ -51,27 +51,27 @@ func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nod
 		if err != nil {
 			return err
 		}
-		said, err := store.FindReport(t, nodeID, store.NewestReportSlot)
+		latest, err := store.FindReport(t, nodeID, store.NewestReportSlot)
 		if err != nil {
 			return err
 		}
 		sum := sha256.Sum256(text)
-		if was.Generation > 0 && store.ConstantTimeEqual(was.Digest, sum[:]) && m.Node.Manual && said.Report.TakenBack != was.Generation {
-			out = was.NodeDeclaration
+		if prev.Generation > 0 && store.ConstantTimeEqual(prev.Digest, sum[:]) && m.Node.Manual && latest.Report.TakenBack != prev.Generation {
+			out = prev.NodeDeclaration
 			return nil
 		}
-		if _, err := t.Exec(setByHand, nodeID, true); err != nil {
+		if _, err := t.Exec(setManualQuery, nodeID, true); err != nil {
 			return err
 		}
-		out, err = t.PutDeclaration(nodeID, was.Generation, d, text)
+		out, err = t.PutDeclaration(nodeID, prev.Generation, d, text)
 		return err
 	})
 	return out, err
 }
 
-// declaredByBlueprint rejects a manual declaration for a node that has placements in
+// checkNoPlacements rejects a manual declaration for a node that has placements in
 // the target.
-func declaredByBlueprint(t *store.Tx, nodeID string) error {
+func checkNoPlacements(t *store.Tx, nodeID string) error {
 	live := 0
 	if _, err := t.Get(store.LivePlacementsQuery, []any{nodeID}, &live); err != nil || live == 0 {
 		return err
@@ -93,7 +93,7 @@ func (s *Service) HandOver(ctx context.Context, now time.Time, by api.Caller, no
 			return nil
 		}
 		n.Manual = false
-		if err := t.UpdateOne(setByHand, nodeID, false); err != nil {
+		if err := t.UpdateOne(setManualQuery, nodeID, false); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionHandOver, store.NodeSubject(nodeID), nil)
@@ -119,21 +119,21 @@ func (s *Service) Declaration(ctx context.Context, nodeID string) (api.NodeDecla
 	return d.NodeDeclaration, err
 }
 
-// News holds the updates that a node's agent has not received yet.
-type News struct {
-	Generation int64                 // generation of the latest declaration, or 0
-	Newer      *resource.Declaration // set if newer than the agent's current generation
-	Orders     []api.NodeCommand     // commands waiting for the agent
+// PendingUpdates holds the updates that a node's agent has not received yet.
+type PendingUpdates struct {
+	Generation  int64                 // generation of the latest declaration, or 0
+	Declaration *resource.Declaration // set if newer than the agent's current generation
+	Commands    []api.NodeCommand     // commands waiting for the agent
 }
 
-// News returns the pending updates for a node, given its agent's current generation.
-func (s *Service) News(ctx context.Context, nodeID string, holds int64) (n News, err error) {
+// PendingUpdates returns the pending updates for a node, given its agent's current generation.
+func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
 	err = s.Read(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
-		n = News{}
-		if n.Orders, err = store.FindCommands(r, ordersDue, nodeID); err != nil {
+		n = PendingUpdates{}
+		if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
 			return err
 		}
-		if _, err := r.Get(store.LatestGenerationQuery, []any{nodeID}, &n.Generation); err != nil || n.Generation <= holds {
+		if _, err := r.Get(store.LatestGenerationQuery, []any{nodeID}, &n.Generation); err != nil || n.Generation <= agentGeneration {
 			return err
 		}
 		d, err := s.FindDeclaration(r, nodeID)
@@ -143,7 +143,7 @@ func (s *Service) News(ctx context.Context, nodeID string, holds int64) (n News,
 		if err == nil {
 			err = s.addSecrets(r, &d.Declaration)
 		}
-		n.Generation, n.Newer = d.Generation, &d.Declaration
+		n.Generation, n.Declaration = d.Generation, &d.Declaration
 		return err
 	})
 	return n, err

@@ -18,26 +18,26 @@ import (
 )
 
 var (
-	addProvider   = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6)`)
-	allProviders  = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by FROM providers ORDER BY name`)
-	providerBy    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by FROM providers WHERE name = $1`)
-	dropProvider  = db.Define("providers/drop", `DELETE FROM providers WHERE name = $1`)
-	standingThere = db.Define("grants/standing-there", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
-	dropRevoked   = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
+	addProviderQuery       = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6)`)
+	allProvidersQuery      = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by FROM providers ORDER BY name`)
+	providerByNameQuery    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by FROM providers WHERE name = $1`)
+	dropProviderQuery      = db.Define("providers/drop", `DELETE FROM providers WHERE name = $1`)
+	countActiveGrantsQuery = db.Define("grants/standing-there", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
+	dropRevokedQuery       = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
 
-	addGrant = db.Define("grants/add", `
+	addGrantQuery = db.Define("grants/add", `
 INSERT INTO grants (name, provider, node_id, member_of, state, sealed, made_at, made_by, changed_at, tries, again_at, error)
 VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
-	updateGrant = db.Define("grants/set", `
+	updateGrantQuery = db.Define("grants/set", `
 UPDATE grants SET state = $2, changed_at = $3, tries = $4, again_at = $5, error = $6, sealed = $7 WHERE name = $1`)
-	grantsOf = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.made_at, g.name`)
-	grantBy  = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
+	nodeGrantsQuery  = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.made_at, g.name`)
+	grantByNameQuery = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
 	// Grants of nodes that have left the fleet or whose registration is not approved.
-	grantsOver = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
+	grantsToRevokeQuery = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
  SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
  WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
-	grantsDue = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.again_at <= $1 OR g.again_at > $2) ORDER BY g.again_at, g.name`)
-	keyOfNode = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
+	grantsDueQuery = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.again_at <= $1 OR g.again_at > $2) ORDER BY g.again_at, g.name`)
+	keyOfNodeQuery = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
 )
 
 const grantColumns = `
@@ -53,9 +53,9 @@ const (
 	ActionGrantFailed  = "grant_failed"
 )
 
-// granted is a row of the grants table, with the credentials needed to call its
+// grantRow is a row of the grants table, with the credentials needed to call its
 // provider.
-type granted struct {
+type grantRow struct {
 	api.Grant
 	secret, provider []byte // encrypted
 }
@@ -73,7 +73,7 @@ func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller,
 		return p, api.Invalid("url", "must have the form postgres://USER:PASSWORD@HOST:PORT/DATABASE") // do not quote the URL: it contains a password
 	}
 	err = s.Write(ctx, "adding a provider", now, by, func(t *store.Tx) error {
-		found, err := provider(t, n.Name)
+		found, err := findProvider(t, n.Name)
 		if err != nil {
 			return err
 		}
@@ -85,7 +85,7 @@ func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		p = api.Provider{Name: n.Name, Kind: n.Kind, Address: u.Host + u.Path, AddedAt: t.Now, AddedBy: by.String()}
-		if _, err := t.Exec(addProvider, p.Name, string(p.Kind), p.Address, s.Vault.Seal(nonce, []byte(n.URL), providerOwner(p.Name)), db.Micros(t.Now), p.AddedBy); err != nil {
+		if _, err := t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, s.Vault.Seal(nonce, []byte(n.URL), providerOwner(p.Name)), db.Micros(t.Now), p.AddedBy); err != nil {
 			return err
 		}
 		_, err = t.Audit("add_provider", "provider/"+p.Name, db.Detail{"kind": p.Kind, "address": p.Address})
@@ -101,8 +101,8 @@ func scanProvider(scan func(...any) error) (p api.Provider, sealed []byte, err e
 	return p, sealed, err
 }
 
-func provider(t *store.Tx, name string) (found *api.Provider, err error) {
-	err = t.Each(providerBy, []any{name}, func(scan func(...any) error) error {
+func findProvider(t *store.Tx, name string) (found *api.Provider, err error) {
+	err = t.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) error {
 		p, _, err := scanProvider(scan)
 		found = &p
 		return err
@@ -114,7 +114,7 @@ func provider(t *store.Tx, name string) (found *api.Provider, err error) {
 func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error) {
 	err = s.Read(ctx, "listing providers", func(r *db.ReadTx) error {
 		all = []api.Provider{}
-		return r.Each(allProviders, nil, func(scan func(...any) error) error {
+		return r.Each(allProvidersQuery, nil, func(scan func(...any) error) error {
 			p, _, err := scanProvider(scan)
 			all = append(all, p)
 			return err
@@ -126,24 +126,24 @@ func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error)
 // RemoveProvider deletes a provider and its revoked grants.
 func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing a provider", now, by, func(t *store.Tx) error {
-		found, err := provider(t, name)
+		found, err := findProvider(t, name)
 		if err != nil {
 			return err
 		}
 		if found == nil {
 			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
 		}
-		standing := 0
-		if _, err := t.Get(standingThere, []any{name}, &standing); err != nil {
+		active := 0
+		if _, err := t.Get(countActiveGrantsQuery, []any{name}, &active); err != nil {
 			return err
 		}
-		if standing > 0 {
-			return api.Problemf(api.CodeConflict, "%s at provider %s; revoke first, and wait for the revocation to finish", api.Count(standing, "grant is active", "grants are active"), name)
+		if active > 0 {
+			return api.Problemf(api.CodeConflict, "%s at provider %s; revoke first, and wait for the revocation to finish", api.Count(active, "grant is active", "grants are active"), name)
 		}
-		if _, err := t.Exec(dropRevoked, name); err != nil {
+		if _, err := t.Exec(dropRevokedQuery, name); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropProvider, name); err != nil {
+		if _, err := t.Exec(dropProviderQuery, name); err != nil {
 			return err
 		}
 		_, err = t.Audit("remove_provider", "provider/"+name, nil)
@@ -169,56 +169,56 @@ func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, n
 			p.State = string(m.Registration.State)
 			return p
 		}
-		at, err := provider(t, n.Provider)
+		at, err := findProvider(t, n.Provider)
 		if err != nil {
 			return err
 		}
 		if at == nil {
 			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", n.Provider)
 		}
-		standing, err := findStanding(t, nodeID, n.Provider)
+		active, err := findActiveGrant(t, nodeID, n.Provider)
 		if err != nil {
 			return err
 		}
-		if standing != nil {
-			if g = standing.Grant; g.MemberOf == n.MemberOf && g.State != api.GrantRevoking {
+		if active != nil {
+			if g = active.Grant; g.MemberOf == n.MemberOf && g.State != api.GrantRevoking {
 				return nil // the same grant already exists
 			}
 			p := api.Problemf(api.CodeConflict, "node %s already has a grant of %s at %s, which is %s; revoke it first, and wait for the revocation to finish", m.Node.Title(), g.MemberOf, n.Provider, g.State)
 			p.State = string(g.State)
 			return p
 		}
-		g, err = makeGrant(t, m.Node.ID, *at, n.MemberOf)
+		g, err = createGrant(t, m.Node.ID, *at, n.MemberOf)
 		return err
 	})
 	return g, err
 }
 
-func makeGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (g api.Grant, err error) {
-	dice, err := t.Store.RandomBytes(t.Store.Vault.NonceSize() + 32)
+func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (g api.Grant, err error) {
+	random, err := t.Store.RandomBytes(t.Store.Vault.NonceSize() + 32)
 	if err != nil {
 		return g, err
 	}
-	nonce, dice := dice[:t.Store.Vault.NonceSize()], dice[t.Store.Vault.NonceSize():]
-	words := base32.StdEncoding.WithPadding(base32.NoPadding)
-	g = api.Grant{NodeID: nodeID, Provider: at.Name, Kind: at.Kind, Name: "muster_" + strings.ToLower(words.EncodeToString(dice[:8])), MemberOf: memberOf,
+	nonce, random := random[:t.Store.Vault.NonceSize()], random[t.Store.Vault.NonceSize():]
+	encoding := base32.StdEncoding.WithPadding(base32.NoPadding)
+	g = api.Grant{NodeID: nodeID, Provider: at.Name, Kind: at.Kind, Name: "muster_" + strings.ToLower(encoding.EncodeToString(random[:8])), MemberOf: memberOf,
 		State: api.GrantPending, CreatedAt: t.Now, CreatedBy: t.Caller.String(), ChangedAt: t.Now, RetryAt: &t.Now}
-	password := words.EncodeToString(dice[8:])
-	if _, err := t.Exec(addGrant, g.Name, g.Provider, nodeID, memberOf, t.Store.Vault.Seal(nonce, []byte(password), grantOwner(g.Name)), db.Micros(t.Now), g.CreatedBy); err != nil {
+	password := encoding.EncodeToString(random[8:])
+	if _, err := t.Exec(addGrantQuery, g.Name, g.Provider, nodeID, memberOf, t.Store.Vault.Seal(nonce, []byte(password), grantOwner(g.Name)), db.Micros(t.Now), g.CreatedBy); err != nil {
 		return g, err
 	}
 	_, err = t.Audit(ActionGrant, store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})
 	return g, err
 }
 
-func findGrants(from db.Querier, q *db.Query, args ...any) (all []granted, err error) {
+func findGrants(from db.Querier, q *db.Query, args ...any) (all []grantRow, err error) {
 	err = from.Each(q, args, func(scan func(...any) error) error {
-		var g granted
-		var made, changed, again int64
-		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &made, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &again, &g.secret, &g.provider)
-		g.CreatedAt, g.ChangedAt = db.FromMicros(made), db.FromMicros(changed)
+		var g grantRow
+		var created, changed, retryAt int64
+		err := scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &created, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &retryAt, &g.secret, &g.provider)
+		g.CreatedAt, g.ChangedAt = db.FromMicros(created), db.FromMicros(changed)
 		if g.State == api.GrantPending || g.State == api.GrantRevoking {
-			g.RetryAt = db.FromNullableMicros(&again)
+			g.RetryAt = db.FromNullableMicros(&retryAt)
 		}
 		all = append(all, g)
 		return err
@@ -226,9 +226,9 @@ func findGrants(from db.Querier, q *db.Query, args ...any) (all []granted, err e
 	return all, err
 }
 
-// findStanding returns the node's unrevoked grant at a provider, or nil.
-func findStanding(from db.Querier, nodeID, provider string) (*granted, error) {
-	all, err := findGrants(from, grantsOf, nodeID)
+// findActiveGrant returns the node's unrevoked grant at a provider, or nil.
+func findActiveGrant(from db.Querier, nodeID, provider string) (*grantRow, error) {
+	all, err := findGrants(from, nodeGrantsQuery, nodeID)
 	for i := range all {
 		if all[i].Provider == provider && all[i].State != api.GrantRevoked {
 			return &all[i], err
@@ -246,20 +246,20 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 			return err
 		}
 		key := ""
-		if _, err := r.Get(keyOfNode, []any{nodeID}, &key); err != nil {
+		if _, err := r.Get(keyOfNodeQuery, []any{nodeID}, &key); err != nil {
 			return err
 		}
-		own := api.Grant{NodeID: nodeID, Name: key, State: api.GrantLive, CreatedAt: n.CreatedAt, ChangedAt: n.CreatedAt}
+		implicit := api.Grant{NodeID: nodeID, Name: key, State: api.GrantLive, CreatedAt: n.CreatedAt, ChangedAt: n.CreatedAt}
 		if key == "" || n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged {
-			own.State = api.GrantRevoked
+			implicit.State = api.GrantRevoked
 		}
 		all = nil
 		for _, kind := range []api.ProviderKind{api.ProviderAPIKey, api.ProviderLink} {
-			own.Kind, own.Provider = kind, string(kind)
-			all = append(all, own)
+			implicit.Kind, implicit.Provider = kind, string(kind)
+			all = append(all, implicit)
 		}
-		made, err := findGrants(r, grantsOf, nodeID)
-		for _, g := range made {
+		stored, err := findGrants(r, nodeGrantsQuery, nodeID)
+		for _, g := range stored {
 			all = append(all, g.Grant)
 		}
 		return err
@@ -273,20 +273,20 @@ func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller,
 		if _, err := store.FindNodeByID(t, nodeID); err != nil {
 			return err
 		}
-		standing, err := findStanding(t, nodeID, provider)
+		active, err := findActiveGrant(t, nodeID, provider)
 		if err != nil {
 			return err
 		}
-		if standing == nil {
+		if active == nil {
 			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), provider)
 		}
-		g, err = revoke(t, standing)
+		g, err = startRevocation(t, active)
 		return err
 	})
 	return g, err
 }
 
-func revoke(t *store.Tx, g *granted) (api.Grant, error) {
+func startRevocation(t *store.Tx, g *grantRow) (api.Grant, error) {
 	if g.State == api.GrantRevoking {
 		return g.Grant, nil
 	}
@@ -298,12 +298,12 @@ func revoke(t *store.Tx, g *granted) (api.Grant, error) {
 	return g.Grant, err
 }
 
-func setGrant(t *store.Tx, g *granted) error {
-	again := t.Now
+func setGrant(t *store.Tx, g *grantRow) error {
+	retryAt := t.Now
 	if g.RetryAt != nil {
-		again = *g.RetryAt
+		retryAt = *g.RetryAt
 	}
-	_, err := t.Exec(updateGrant, g.Name, string(g.State), db.Micros(g.ChangedAt), g.Attempts, db.Micros(again), g.Error, g.secret)
+	_, err := t.Exec(updateGrantQuery, g.Name, string(g.State), db.Micros(g.ChangedAt), g.Attempts, db.Micros(retryAt), g.Error, g.secret)
 	return err
 }
 
@@ -317,12 +317,12 @@ type GrantWork struct {
 // GrantsDue revokes the grants of nodes that have lost access, and returns the provider
 // operations that are due.
 func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, err error) {
-	if err := s.revokeOver(ctx, now); err != nil {
+	if err := s.revokeIneligibleGrants(ctx, now); err != nil {
 		return nil, err
 	}
-	var all []granted
+	var all []grantRow
 	if err := s.Read(ctx, "finding due grants", func(r *db.ReadTx) (err error) {
-		all, err = findGrants(r, grantsDue, db.Micros(now), db.Micros(store.RetryHorizon(now, grantAgainMax)))
+		all, err = findGrants(r, grantsDueQuery, db.Micros(now), db.Micros(store.RetryHorizon(now, maxGrantRetryDelay)))
 		return err
 	}); err != nil {
 		return nil, err
@@ -343,11 +343,11 @@ func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork
 	return due, nil
 }
 
-// StillWanted returns an error if a grant that was due for creation is no longer
+// CheckGrantPending returns an error if a grant that was due for creation is no longer
 // desired.
-func (s *Service) StillWanted(ctx context.Context, w GrantWork) error {
+func (s *Service) CheckGrantPending(ctx context.Context, w GrantWork) error {
 	return s.Read(ctx, "reading a grant", func(r *db.ReadTx) error {
-		all, err := findGrants(r, grantBy, w.Name)
+		all, err := findGrants(r, grantByNameQuery, w.Name)
 		if err == nil && (len(all) == 0 || all[0].State != api.GrantPending) {
 			err = api.Problemf(api.CodeConflict, "role %s no longer needs to be created", w.Name)
 		}
@@ -355,20 +355,20 @@ func (s *Service) StillWanted(ctx context.Context, w GrantWork) error {
 	})
 }
 
-func (s *Service) revokeOver(ctx context.Context, now time.Time) error {
-	any := false
+func (s *Service) revokeIneligibleGrants(ctx context.Context, now time.Time) error {
+	found := false
 	if err := s.Read(ctx, "finding grants to revoke", func(r *db.ReadTx) error {
-		over, err := findGrants(r, grantsOver)
-		any = len(over) > 0
+		grants, err := findGrants(r, grantsToRevokeQuery)
+		found = len(grants) > 0
 		return err
-	}); err != nil || !any {
+	}); err != nil || !found {
 		return err
 	}
 	return s.Write(ctx, "revoking grants", now, api.SystemCaller, func(t *store.Tx) error {
-		over, err := findGrants(t, grantsOver)
-		for i := range over {
+		grants, err := findGrants(t, grantsToRevokeQuery)
+		for i := range grants {
 			if err == nil {
-				_, err = revoke(t, &over[i])
+				_, err = startRevocation(t, &grants[i])
 			}
 		}
 		return err
@@ -377,15 +377,15 @@ func (s *Service) revokeOver(ctx context.Context, now time.Time) error {
 
 // Backoff for provider operations.
 const (
-	grantAgain    = time.Second
-	grantAgainMax = time.Minute
+	grantRetryDelay    = time.Second
+	maxGrantRetryDelay = time.Minute
 )
 
-// GrantDone records the result of a provider operation. When a grant becomes live or
+// RecordGrantResult records the result of a provider operation. When a grant becomes live or
 // revoked, the agent receives the change in a new generation of its declaration.
-func (s *Service) GrantDone(ctx context.Context, now time.Time, w GrantWork, failure error) error {
+func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantWork, failure error) error {
 	return s.Write(ctx, "recording a grant's result", now, api.SystemCaller, func(t *store.Tx) error {
-		all, err := findGrants(t, grantBy, w.Name)
+		all, err := findGrants(t, grantByNameQuery, w.Name)
 		if err != nil || len(all) == 0 || all[0].State != w.State {
 			return err // the grant changed in the meantime
 		}
@@ -395,8 +395,8 @@ func (s *Service) GrantDone(ctx context.Context, now time.Time, w GrantWork, fai
 		switch {
 		case failure != nil:
 			g.Attempts, g.Error = g.Attempts+1, failure.Error()
-			again := t.Now.Add(min(grantAgain<<min(g.Attempts, 10), grantAgainMax))
-			g.RetryAt = &again
+			retryAt := t.Now.Add(min(grantRetryDelay<<min(g.Attempts, 10), maxGrantRetryDelay))
+			g.RetryAt = &retryAt
 			if err := setGrant(t, g); err != nil || g.Attempts > 1 {
 				return err
 			}
@@ -415,13 +415,13 @@ func (s *Service) GrantDone(ctx context.Context, now time.Time, w GrantWork, fai
 		if _, err := t.Audit(action, store.NodeSubject(g.NodeID), d); err != nil {
 			return err
 		}
-		return declareAgain(t, g.NodeID)
+		return redeclareNode(t, g.NodeID)
 	})
 }
 
-// declareAgain republishes a node's declaration under a new generation, because values
+// redeclareNode republishes a node's declaration under a new generation, because values
 // that its templates use have changed.
-func declareAgain(t *store.Tx, nodeID string) error {
+func redeclareNode(t *store.Tx, nodeID string) error {
 	m, err := t.LoadMachineByNode(nodeID)
 	if api.IsCode(err, api.CodeConflict) || err == nil && m.CheckNodeActive() != nil {
 		return nil // the node no longer receives declarations
@@ -448,7 +448,7 @@ func declareAgain(t *store.Tx, nodeID string) error {
 // addGrants adds the credentials of a node's live grants to the values of its
 // declaration.
 func (s *Service) addGrants(from db.Querier, nodeID string, d *resource.Declaration) error {
-	all, err := findGrants(from, grantsOf, nodeID)
+	all, err := findGrants(from, nodeGrantsQuery, nodeID)
 	if err != nil {
 		return err
 	}

@@ -11,113 +11,113 @@ import (
 )
 
 var (
-	someLinks = db.DefineBatch("links/some", func(n int) string {
+	linksByNodeQuery = db.DefineBatch("links/some", func(n int) string {
 		return `SELECT node_id, linked_at, told FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
 	})
-	putLinks = db.DefineBatch("links/put", func(n int) string {
+	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
 INSERT INTO node_links (node_id, linked_at, told, holds, version, capability, boot_id) VALUES ` + db.ValuesList(n, 7) + `
 ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, told = excluded.told, holds = excluded.holds, version = excluded.version,
  capability = excluded.capability, boot_id = excluded.boot_id`
 	})
-	linksAway = db.Define("links/away", `
+	disconnectedLinksQuery = db.Define("links/away", `
 SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
 WHERE l.linked_at <= $1 AND l.told < $2 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY l.linked_at`)
-	linksAhead = db.Define("links/ahead", `SELECT 1 FROM node_links WHERE linked_at > $1 LIMIT 1`)
-	setBack    = db.Define("links/set-back", `UPDATE node_links SET linked_at = $1 WHERE linked_at > $2`)
-	tellLink   = db.Define("links/tell", `UPDATE node_links SET told = $2 WHERE node_id = $1 AND told < $2 AND linked_at = $3`)
+	futureLinksQuery      = db.Define("links/ahead", `SELECT 1 FROM node_links WHERE linked_at > $1 LIMIT 1`)
+	resetFutureLinksQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $1 WHERE linked_at > $2`)
+	markLinkReportedQuery = db.Define("links/tell", `UPDATE node_links SET told = $2 WHERE node_id = $1 AND told < $2 AND linked_at = $3`)
 )
 
 // NodeSeen records when a node's agent last polled its link, and the poll's contents.
 type NodeSeen struct {
 	NodeID string
 	At     time.Time
-	Said   api.LinkPoll
+	Poll   api.LinkPoll
 }
 
-// AwayAfter lists the durations of disconnection after which an event is emitted.
-var AwayAfter = []time.Duration{5 * time.Minute, time.Hour, 24 * time.Hour, 7 * 24 * time.Hour}
+// DisconnectThresholds lists the durations of disconnection after which an event is emitted.
+var DisconnectThresholds = []time.Duration{5 * time.Minute, time.Hour, 24 * time.Hour, 7 * 24 * time.Hour}
 
-// KeepLinks stores when nodes were last connected. It emits a reconnection event for
+// SaveLinks stores when nodes were last connected. It emits a reconnection event for
 // nodes that were reported as disconnected.
-func (s *Service) KeepLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
+func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
 	return s.Write(ctx, "saving node link times", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
-		var keys, fresh []any
+		var keys, rows []any
 		for _, n := range seen {
 			keys = append(keys, n.NodeID)
 		}
-		type link struct{ at, told int64 }
-		had := map[string]link{}
-		if err := t.EachBatch(someLinks, keys, func(scan func(...any) error) error {
+		type link struct{ at, reportedAfter int64 }
+		stored := map[string]link{}
+		if err := t.EachBatch(linksByNodeQuery, keys, func(scan func(...any) error) error {
 			var id string
 			var l link
-			err := scan(&id, &l.at, &l.told)
-			had[id] = l
+			err := scan(&id, &l.at, &l.reportedAfter)
+			stored[id] = l
 			return err
 		}); err != nil {
 			return err
 		}
 		for _, n := range seen {
-			was := had[n.NodeID]
-			if was.at > db.Micros(n.At) && was.at <= db.Micros(now.Add(store.MaxClockSkew)) {
+			prev := stored[n.NodeID]
+			if prev.at > db.Micros(n.At) && prev.at <= db.Micros(now.Add(store.MaxClockSkew)) {
 				continue // another replica has a later timestamp
 			}
-			fresh = append(fresh, n.NodeID, db.Micros(n.At), 0, n.Said.CurrentGeneration, n.Said.Version, n.Said.Capability, n.Said.BootID)
-			if was.told == 0 {
+			rows = append(rows, n.NodeID, db.Micros(n.At), 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID)
+			if prev.reportedAfter == 0 {
 				continue
 			}
-			if _, err := t.Audit("reconnected", store.NodeSubject(n.NodeID), db.Detail{"away_since": db.FromMicros(was.at)}); err != nil {
+			if _, err := t.Audit("reconnected", store.NodeSubject(n.NodeID), db.Detail{"away_since": db.FromMicros(prev.at)}); err != nil {
 				return err
 			}
 		}
-		_, err := t.ExecBatch(putLinks, 7, fresh)
+		_, err := t.ExecBatch(putLinksQuery, 7, rows)
 		return err
 	})
 }
 
-// TellAway emits an event for each disconnected node, once per threshold in AwayAfter.
+// EmitDisconnected emits an event for each disconnected node, once per threshold in AwayAfter.
 // It returns the number of events.
-func (s *Service) TellAway(ctx context.Context, now time.Time) (told int, err error) {
-	if err := s.setLinksBack(ctx, now); err != nil {
+func (s *Service) EmitDisconnected(ctx context.Context, now time.Time) (emitted int, err error) {
+	if err := s.resetFutureLinkTimes(ctx, now); err != nil {
 		return 0, err
 	}
-	for _, limit := range slices.Backward(AwayAfter) { // longest first, so a node that is gone for a week gets no one-hour event
-		n, err := s.tellAway(ctx, now, limit)
-		if told += n; err != nil {
-			return told, err
+	for _, limit := range slices.Backward(DisconnectThresholds) { // longest first, so a node that is gone for a week gets no one-hour event
+		n, err := s.emitDisconnectedAfter(ctx, now, limit)
+		if emitted += n; err != nil {
+			return emitted, err
 		}
 	}
-	return told, nil
+	return emitted, nil
 }
 
-// setLinksBack resets link times that lie in the future to now. They came from a clock
+// resetFutureLinkTimes resets link times that lie in the future to now. They came from a clock
 // that was ahead, so the true time is unknown.
-func (s *Service) setLinksBack(ctx context.Context, now time.Time) error {
-	ahead, ever := false, db.Micros(now.Add(store.MaxClockSkew))
+func (s *Service) resetFutureLinkTimes(ctx context.Context, now time.Time) error {
+	ahead, horizon := false, db.Micros(now.Add(store.MaxClockSkew))
 	if err := s.Read(ctx, "finding link times in the future", func(r *db.ReadTx) (err error) {
-		ahead, err = r.Get(linksAhead, []any{ever}, new(int))
+		ahead, err = r.Get(futureLinksQuery, []any{horizon}, new(int))
 		return err
 	}); err != nil || !ahead {
 		return err
 	}
 	return s.Write(ctx, "resetting link times in the future", now, api.SystemCaller, func(t *store.Tx) error {
-		_, err := t.Exec(setBack, db.Micros(now), ever)
+		_, err := t.Exec(resetFutureLinksQuery, db.Micros(now), horizon)
 		return err
 	})
 }
 
-func (s *Service) tellAway(ctx context.Context, now time.Time, limit time.Duration) (told int, err error) {
-	type away struct {
+func (s *Service) emitDisconnectedAfter(ctx context.Context, now time.Time, limit time.Duration) (emitted int, err error) {
+	type disconnected struct {
 		node string
 		at   int64
 	}
-	var due []away
+	var due []disconnected
 	seconds := int64(limit / time.Second)
 	if err := s.Read(ctx, "finding disconnected nodes", func(r *db.ReadTx) error {
 		due = due[:0]
-		return r.Each(linksAway, []any{db.Micros(now.Add(-limit)), seconds}, func(scan func(...any) error) error {
-			var a away
+		return r.Each(disconnectedLinksQuery, []any{db.Micros(now.Add(-limit)), seconds}, func(scan func(...any) error) error {
+			var a disconnected
 			err := scan(&a.node, &a.at)
 			due = append(due, a)
 			return err
@@ -126,23 +126,23 @@ func (s *Service) tellAway(ctx context.Context, now time.Time, limit time.Durati
 		return 0, err
 	}
 	err = s.Write(ctx, "recording disconnected nodes", now, api.SystemCaller, func(t *store.Tx) error {
-		told = 0
+		emitted = 0
 		for _, a := range due {
-			n, err := t.Exec(tellLink, a.node, seconds, a.at)
+			n, err := t.Exec(markLinkReportedQuery, a.node, seconds, a.at)
 			if err != nil {
 				return err
 			}
 			if n == 0 {
 				continue // it reconnected, or another replica emitted the event
 			}
-			told++
+			emitted++
 			if _, err := t.Audit("disconnected", store.NodeSubject(a.node), db.Detail{"since": db.FromMicros(a.at), "seconds": seconds}); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
-	return told, err
+	return emitted, err
 }
 
 // RecordCertificate audits the issuance of a node certificate.

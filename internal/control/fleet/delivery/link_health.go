@@ -11,49 +11,49 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var allMirrors = db.Define("mirrors/all", `SELECT node_id, said_at, document FROM node_mirrors WHERE kind = $1 ORDER BY node_id`)
+var allMirrorsQuery = db.Define("mirrors/all", `SELECT node_id, said_at, document FROM node_mirrors WHERE kind = $1 ORDER BY node_id`)
 
 // ActionFlapping is the audit action that summarizes a node's health changes when they
 // are too frequent to audit individually.
 const ActionFlapping = "placements_flapping"
 
-// KeepHealth stores the complete placement health report of the caller's agent, and
+// SaveHealth stores the complete placement health report of the caller's agent, and
 // returns the number of placements whose health changed. It audits the changes unless
 // the caller suppresses that. A placement that has never been healthy is still starting
 // and does not count as a change.
-func (s *Service) KeepHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, tells bool) (changes int, err error) {
-	err = s.keepMirror(ctx, now, by, store.HealthMirror, all, func(t *store.Tx, document string) error {
-		var was []api.PlacementHealth
-		if err := json.Unmarshal([]byte(document), &was); err != nil {
+func (s *Service) SaveHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool) (changes int, err error) {
+	err = s.saveMirror(ctx, now, by, store.HealthMirror, all, func(t *store.Tx, document string) error {
+		var prev []api.PlacementHealth
+		if err := json.Unmarshal([]byte(document), &prev); err != nil {
 			return fmt.Errorf("health of node %s: %w", by.NodeID, err)
 		}
 		up := map[string]bool{}
-		for _, p := range was {
+		for _, p := range prev {
 			up[p.ID] = p.Healthy
 		}
-		var came, went []api.PlacementHealth
+		var nowHealthy, nowUnhealthy []api.PlacementHealth
 		for _, p := range all {
 			switch {
 			case p.Healthy && !up[p.ID]:
-				came = append(came, p)
+				nowHealthy = append(nowHealthy, p)
 			case !p.Healthy && up[p.ID]:
-				went = append(went, p)
+				nowUnhealthy = append(nowUnhealthy, p)
 			}
 		}
-		if changes = len(came) + len(went); !tells {
+		if changes = len(nowHealthy) + len(nowUnhealthy); !emitEvents {
 			return nil
 		}
-		if err := tellHealth(t, "placement_healthy", came); err != nil {
+		if err := emitHealthEvent(t, "placement_healthy", nowHealthy); err != nil {
 			return err
 		}
-		return tellHealth(t, "placement_unhealthy", went)
+		return emitHealthEvent(t, "placement_unhealthy", nowUnhealthy)
 	})
 	return changes, err
 }
 
-// TellFlapping audits how often a node's placements changed health since a given time,
+// EmitFlapping audits how often a node's placements changed health since a given time,
 // and their current health.
-func (s *Service) TellFlapping(ctx context.Context, now time.Time, nodeID string, changes int, since time.Time) error {
+func (s *Service) EmitFlapping(ctx context.Context, now time.Time, nodeID string, changes int, since time.Time) error {
 	return s.Write(ctx, "recording flapping placements", now, api.SystemCaller, func(t *store.Tx) error {
 		var document string
 		var is []api.PlacementHealth
@@ -75,7 +75,7 @@ func (s *Service) TellFlapping(ctx context.Context, now time.Time, nodeID string
 	})
 }
 
-func tellHealth(t *store.Tx, action string, all []api.PlacementHealth) error {
+func emitHealthEvent(t *store.Tx, action string, all []api.PlacementHealth) error {
 	if len(all) == 0 {
 		return nil
 	}
@@ -97,7 +97,7 @@ func tellHealth(t *store.Tx, action string, all []api.PlacementHealth) error {
 // NodeHealth returns the placement health that a node's agent last reported.
 func (s *Service) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
-	at, _, _, err := s.mirror(ctx, nodeID, store.HealthMirror, &out.Placements)
+	at, _, _, err := s.readMirror(ctx, nodeID, store.HealthMirror, &out.Placements)
 	out.ReportedAt = at
 	return out, err
 }
@@ -107,14 +107,14 @@ func (s *Service) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth
 func (s *Service) Health(ctx context.Context) (all []api.NodeHealth, err error) {
 	err = s.Read(ctx, "reading the health of placements", func(r *db.ReadTx) error {
 		all = nil
-		return r.Each(allMirrors, []any{store.HealthMirror}, func(scan func(...any) error) error {
-			var said int64
+		return r.Each(allMirrorsQuery, []any{store.HealthMirror}, func(scan func(...any) error) error {
+			var reportedAt int64
 			var document string
 			h := api.NodeHealth{}
-			if err := scan(&h.NodeID, &said, &document); err != nil {
+			if err := scan(&h.NodeID, &reportedAt, &document); err != nil {
 				return err
 			}
-			h.ReportedAt = db.FromMicros(said)
+			h.ReportedAt = db.FromMicros(reportedAt)
 			all = append(all, h)
 			return json.Unmarshal([]byte(document), &all[len(all)-1].Placements)
 		})

@@ -15,42 +15,42 @@ import (
 )
 
 var (
-	putReport = db.Define("reports/put", `
+	putReportQuery = db.Define("reports/put", `
 INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at, reported_at = excluded.reported_at,
  digest = excluded.digest, document = excluded.document`)
-	putMirror = db.Define("mirrors/put", `
+	putMirrorQuery = db.Define("mirrors/put", `
 INSERT INTO node_mirrors (node_id, kind, said_at, digest, document) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (node_id, kind) DO UPDATE SET said_at = excluded.said_at, digest = excluded.digest, document = excluded.document`)
 )
 
-// notableReport is the slot of the last notable report.
-const notableReport = "notable"
+// notableReportSlot is the slot of the last notable report.
+const notableReportSlot = "notable"
 
-// says returns a report's digest, excluding its times and trigger, so that repeated
+// reportDigest returns a report's digest, excluding its times and trigger, so that repeated
 // applies with the same result compare equal.
-func says(r resource.Report) ([]byte, error) {
+func reportDigest(r resource.Report) ([]byte, error) {
 	r.Started, r.Finished, r.Trigger = time.Time{}, time.Time{}, ""
 	text, err := json.Marshal(r)
 	sum := sha256.Sum256(text)
 	return sum[:], err
 }
 
-// KeepReport stores an apply report from the caller's agent. A duplicate or overtaken
+// SaveReport stores an apply report from the caller's agent. A duplicate or overtaken
 // report changes nothing.
-func (s *Service) KeepReport(ctx context.Context, now time.Time, by api.Caller, r resource.Report) error {
-	digest, err := says(r)
+func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, r resource.Report) error {
+	digest, err := reportDigest(r)
 	if err != nil {
 		return err
 	}
-	var was store.StoredReport
-	var asked *api.NodeCommand
+	var prev store.StoredReport
+	var command *api.NodeCommand
 	if err := s.Read(ctx, "reading a report", func(from *db.ReadTx) (err error) {
-		if asked, err = store.FindCommand(from, by.NodeID, answers(r)); err == nil {
-			was, err = store.FindReport(from, by.NodeID, store.NewestReportSlot)
+		if command, err = store.FindCommand(from, by.NodeID, commandAnsweredBy(r)); err == nil {
+			prev, err = store.FindReport(from, by.NodeID, store.NewestReportSlot)
 		}
 		return err
-	}); err != nil || was.Found && store.ConstantTimeEqual(was.Digest, digest) && asked == nil {
+	}); err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && command == nil {
 		return err
 	}
 	document, err := json.Marshal(r)
@@ -58,54 +58,54 @@ func (s *Service) KeepReport(ctx context.Context, now time.Time, by api.Caller, 
 		return err
 	}
 	return s.Write(ctx, "saving a report", now, by, func(t *store.Tx) error {
-		was, err := store.FindReport(t, by.NodeID, store.NewestReportSlot)
-		if err != nil || was.Found && store.ConstantTimeEqual(was.Digest, digest) && asked == nil {
+		prev, err := store.FindReport(t, by.NodeID, store.NewestReportSlot)
+		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && command == nil {
 			return err
 		}
-		if was.IsLate(r, t.Now) {
-			return was.SupersededError(r, t.Now)
+		if prev.IsLate(r, t.Now) {
+			return prev.SupersededError(r, t.Now)
 		}
 		slots := []string{store.NewestReportSlot}
 		if r.Outcome != resource.OutcomeOK {
-			slots = append(slots, notableReport)
+			slots = append(slots, notableReportSlot)
 		}
 		for _, slot := range slots {
-			if _, err := t.Exec(putReport, by.NodeID, slot, r.Generation, db.Micros(r.Finished), db.Micros(t.Now), digest, string(document)); err != nil {
+			if _, err := t.Exec(putReportQuery, by.NodeID, slot, r.Generation, db.Micros(r.Finished), db.Micros(t.Now), digest, string(document)); err != nil {
 				return err
 			}
 		}
-		if err := tellReport(t, was.Report, r); err != nil {
+		if err := emitReportEvents(t, prev.Report, r); err != nil {
 			return err
 		}
-		return fulfil(t, r)
+		return completeCommand(t, r)
 	})
 }
 
 // Limits on the number and byte length of resource names in an event. The audit log is
 // permanent, and agent reports are untrusted.
 const (
-	MaxEventRefs = 20
-	maxToldRef   = 256
+	MaxEventRefs     = 20
+	maxEventRefBytes = 256
 )
 
-// tellReport emits events for the conditions that are new since the previous report:
+// emitReportEvents emits events for the conditions that are new since the previous report:
 // recurring drift, failed resources and reverted declarations.
-func tellReport(t *store.Tx, was, is resource.Report) error {
+func emitReportEvents(t *store.Tx, prev, is resource.Report) error {
 	for _, e := range []struct {
 		action string
 		lines  func(resource.Report) []resource.Ref
 	}{
-		{"recurring_drift", refs(func(l resource.Line) bool { return l.Fought })},
-		{"apply_failed", refs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed })},
+		{"recurring_drift", selectRefs(func(l resource.Line) bool { return l.Fought })},
+		{"apply_failed", selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed })},
 		{"reverted", func(r resource.Report) []resource.Ref {
 			if r.Trigger != resource.TriggerRevert {
 				return nil
 			}
-			return refs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeChanged })(r)
+			return selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeChanged })(r)
 		}},
 	} {
-		before, now := e.lines(was), e.lines(is)
-		if now == nil || before != nil && was.Generation == is.Generation && slices.Equal(before, now) {
+		before, now := e.lines(prev), e.lines(is)
+		if now == nil || before != nil && prev.Generation == is.Generation && slices.Equal(before, now) {
 			continue
 		}
 		d := db.Detail{"generation": is.Generation, "count": len(now), "resources": EventRefs(now)}
@@ -113,7 +113,7 @@ func tellReport(t *store.Tx, was, is resource.Report) error {
 			return err
 		}
 	}
-	if is.TakenBack > was.TakenBack && is.Trigger != resource.TriggerRevert { // the revert's own report never arrived
+	if is.TakenBack > prev.TakenBack && is.Trigger != resource.TriggerRevert { // the revert's own report never arrived
 		_, err := t.Audit("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": is.TakenBack})
 		return err
 	}
@@ -124,16 +124,16 @@ func tellReport(t *store.Tx, was, is resource.Report) error {
 func EventRefs(all []resource.Ref) []string {
 	names := make([]string, min(len(all), MaxEventRefs))
 	for i := range names {
-		if names[i] = string(all[i]); len(names[i]) > maxToldRef {
-			names[i] = strings.ToValidUTF8(names[i][:maxToldRef], "") + "…"
+		if names[i] = string(all[i]); len(names[i]) > maxEventRefBytes {
+			names[i] = strings.ToValidUTF8(names[i][:maxEventRefBytes], "") + "…"
 		}
 	}
 	return names
 }
 
-// refs returns a function that selects the resources of a report's matching lines, or
+// selectRefs returns a function that selects the resources of a report's matching lines, or
 // nil if none match.
-func refs(so func(resource.Line) bool) func(resource.Report) []resource.Ref {
+func selectRefs(so func(resource.Line) bool) func(resource.Report) []resource.Ref {
 	return func(r resource.Report) (all []resource.Ref) {
 		for _, l := range r.Lines {
 			if so(l) {
@@ -160,7 +160,7 @@ func (s *Service) NodeReport(ctx context.Context, nodeID string) (api.NodeReport
 		if !newest.Found {
 			return api.Problemf(api.CodeNotFound, "the agent of node %s has not reported yet", n.Title())
 		}
-		notable, err := store.FindReport(r, nodeID, notableReport)
+		notable, err := store.FindReport(r, nodeID, notableReportSlot)
 		out.ReportedAt, out.Report, out.Notable = newest.ReportedAt, newest.Report, nil
 		if notable.Found {
 			out.Notable = &notable.Report
@@ -170,9 +170,9 @@ func (s *Service) NodeReport(ctx context.Context, nodeID string) (api.NodeReport
 	return out, err
 }
 
-// keepMirror stores a document reported by an agent, if it has changed. The optional
+// saveMirror stores a document reported by an agent, if it has changed. The optional
 // callback runs in the same transaction and receives the previous document.
-func (s *Service) keepMirror(ctx context.Context, now time.Time, by api.Caller, kind string, v any, tell func(t *store.Tx, was string) error) error {
+func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, kind string, v any, onChange func(t *store.Tx, prev string) error) error {
 	document, err := json.Marshal(v)
 	if err != nil {
 		return err
@@ -186,56 +186,56 @@ func (s *Service) keepMirror(ctx context.Context, now time.Time, by api.Caller, 
 		return err
 	}
 	return s.Write(ctx, "saving an agent's reported state", now, by, func(t *store.Tx) error {
-		if tell != nil {
-			was := "null"
-			if _, err := t.Get(store.MirrorQuery, []any{by.NodeID, kind}, new(int64), new([]byte), &was); err != nil {
+		if onChange != nil {
+			prev := "null"
+			if _, err := t.Get(store.MirrorQuery, []any{by.NodeID, kind}, new(int64), new([]byte), &prev); err != nil {
 				return err
 			}
-			if err := tell(t, was); err != nil {
+			if err := onChange(t, prev); err != nil {
 				return err
 			}
 		}
-		_, err := t.Exec(putMirror, by.NodeID, kind, db.Micros(t.Now), sum[:], string(document))
+		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, db.Micros(t.Now), sum[:], string(document))
 		return err
 	})
 }
 
-// mirror decodes a document reported by a node's agent into v.
-func (s *Service) mirror(ctx context.Context, nodeID, kind string, v any) (at time.Time, title string, found bool, err error) {
+// readMirror decodes a document reported by a node's agent into v.
+func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (at time.Time, title string, found bool, err error) {
 	err = s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
 		if err != nil {
 			return err
 		}
 		title = n.Title()
-		var said int64
+		var reportedAt int64
 		var document string
-		if found, err = r.Get(store.MirrorQuery, []any{nodeID, kind}, &said, new([]byte), &document); err != nil || !found {
+		if found, err = r.Get(store.MirrorQuery, []any{nodeID, kind}, &reportedAt, new([]byte), &document); err != nil || !found {
 			return err
 		}
-		at = db.FromMicros(said)
+		at = db.FromMicros(reportedAt)
 		return json.Unmarshal([]byte(document), v)
 	})
 	return at, title, found, err
 }
 
-// KeepOwned stores the complete list of resources that the caller's agent manages.
-func (s *Service) KeepOwned(ctx context.Context, now time.Time, by api.Caller, owned []resource.Owned) error {
-	return s.keepMirror(ctx, now, by, store.OwnedMirror, owned, nil)
+// SaveOwned stores the complete list of resources that the caller's agent manages.
+func (s *Service) SaveOwned(ctx context.Context, now time.Time, by api.Caller, owned []resource.Owned) error {
+	return s.saveMirror(ctx, now, by, store.OwnedMirror, owned, nil)
 }
 
 // NodeOwned returns the resources that a node's agent manages. If the agent has never
 // reported them, the list is empty and the time is zero.
 func (s *Service) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
 	out := api.NodeOwned{NodeID: nodeID, Owned: []resource.Owned{}}
-	at, _, _, err := s.mirror(ctx, nodeID, store.OwnedMirror, &out.Owned)
+	at, _, _, err := s.readMirror(ctx, nodeID, store.OwnedMirror, &out.Owned)
 	out.MirroredAt = at
 	return out, err
 }
 
-// KeepProfile stores the machine profile reported by the caller's agent.
-func (s *Service) KeepProfile(ctx context.Context, now time.Time, by api.Caller, p api.Profile) error {
-	return s.keepMirror(ctx, now, by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
+// SaveProfile stores the machine profile reported by the caller's agent.
+func (s *Service) SaveProfile(ctx context.Context, now time.Time, by api.Caller, p api.Profile) error {
+	return s.saveMirror(ctx, now, by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
 		return t.FinishDiskReplacements(by.NodeID, store.PoolFromProfile(p))
 	})
 }
@@ -243,7 +243,7 @@ func (s *Service) KeepProfile(ctx context.Context, now time.Time, by api.Caller,
 // NodeProfile returns the machine profile that a node's agent last reported.
 func (s *Service) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfile, error) {
 	out := api.NodeProfile{NodeID: nodeID}
-	at, title, found, err := s.mirror(ctx, nodeID, store.ProfileMirror, &out.Profile)
+	at, title, found, err := s.readMirror(ctx, nodeID, store.ProfileMirror, &out.Profile)
 	if out.ProfiledAt = at; err == nil && !found {
 		err = api.Problemf(api.CodeNotFound, "the agent of node %s has not reported a profile yet", title)
 	}

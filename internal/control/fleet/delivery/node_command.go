@@ -12,28 +12,28 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// dueNow is the SQL condition for a command that may be delivered. Retire waits until
+// commandDueCondition is the SQL condition for a command that may be delivered. Retire waits until
 // the node has no placements or claims; a drained reboot waits until the node is
 // quiesced.
-const dueNow = `(o.verb <> 'retire' OR NOT EXISTS (
+const commandDueCondition = `(o.verb <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
  AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')) AND (o.verb <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
 
 var (
-	ordersDue = db.Define("node-orders/due", `
-SELECT verb, asked_at, asked_by, told_at FROM node_orders o WHERE node_id = $1 AND `+dueNow+`
+	dueCommandsQuery = db.Define("node-orders/due", `
+SELECT verb, asked_at, asked_by, told_at FROM node_orders o WHERE node_id = $1 AND `+commandDueCondition+`
 ORDER BY verb`)
-	tellOrder = db.Define("node-orders/tell", `
-UPDATE node_orders AS o SET told_at = $2, boot_id = $3 WHERE node_id = $1 AND told_at IS NULL AND `+dueNow)
-	toldReboots = db.Define("node-orders/reboots", `
+	markCommandsDeliveredQuery = db.Define("node-orders/tell", `
+UPDATE node_orders AS o SET told_at = $2, boot_id = $3 WHERE node_id = $1 AND told_at IS NULL AND `+commandDueCondition)
+	deliveredRebootsQuery = db.Define("node-orders/reboots", `
 SELECT verb, boot_id, policy FROM node_orders WHERE node_id = $1 AND verb IN ('reboot', 'reboot_drained') AND told_at IS NOT NULL ORDER BY verb`)
-	setNextKey = db.Define("node-orders/key", `UPDATE node_orders SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND verb = 'rekey'`)
+	setPendingKeyQuery = db.Define("node-orders/key", `UPDATE node_orders SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND verb = 'rekey'`)
 )
 
-// OrderNode queues a command for a node's agent, to be delivered when it next polls.
+// SendCommand queues a command for a node's agent, to be delivered when it next polls.
 // Repeating a pending command has no effect. Retire also starts the node's graceful
 // removal.
-func (s *Service) OrderNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
+func (s *Service) SendCommand(ctx context.Context, now time.Time, by api.Caller, nodeID string, kind api.CommandKind) (o api.NodeCommand, err error) {
 	if err := api.OneOf("kind", kind, api.CommandKinds); err != nil {
 		return o, err
 	}
@@ -80,17 +80,17 @@ func (s *Service) OrderNode(ctx context.Context, now time.Time, by api.Caller, n
 	return o, err
 }
 
-// TellOrders marks the due commands of the caller's node as delivered during the given
+// MarkCommandsDelivered marks the due commands of the caller's node as delivered during the given
 // boot.
-func (s *Service) TellOrders(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
+func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
 	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
-		_, err := t.Exec(tellOrder, by.NodeID, db.Micros(t.Now), bootID)
+		_, err := t.Exec(markCommandsDeliveredQuery, by.NodeID, db.Micros(t.Now), bootID)
 		return err
 	})
 }
 
-// answers returns the command that a report completes, or "" if there is none.
-func answers(r resource.Report) api.CommandKind {
+// commandAnsweredBy returns the command that a report completes, or "" if there is none.
+func commandAnsweredBy(r resource.Report) api.CommandKind {
 	switch {
 	case r.Trigger == resource.TriggerAsked:
 		return api.CommandReportNow
@@ -100,10 +100,10 @@ func answers(r resource.Report) api.CommandKind {
 	return ""
 }
 
-// fulfil deletes the command that a report completes. After a completed retire, it
+// completeCommand deletes the command that a report completes. After a completed retire, it
 // advances the node's removal.
-func fulfil(t *store.Tx, r resource.Report) error {
-	kind := answers(r)
+func completeCommand(t *store.Tx, r resource.Report) error {
+	kind := commandAnsweredBy(r)
 	if kind == "" {
 		return nil
 	}
@@ -122,8 +122,8 @@ func fulfil(t *store.Tx, r resource.Report) error {
 	return err
 }
 
-// retiring rejects a declaration for a node that has a retire command.
-func retiring(t *store.Tx, n api.Node) error {
+// checkNotRetiring rejects a declaration for a node that has a retire command.
+func checkNotRetiring(t *store.Tx, n api.Node) error {
 	o, err := store.FindCommand(t, n.ID, api.CommandRetire)
 	if err != nil || o == nil {
 		return err
@@ -137,20 +137,20 @@ func retiring(t *store.Tx, n api.Node) error {
 	return p
 }
 
-// Rebooted completes the reboot commands that were delivered during an earlier boot. A
+// RecordReboot completes the reboot commands that were delivered during an earlier boot. A
 // node that was drained for the reboot returns to its previous policy.
-func (s *Service) Rebooted(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
+func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
 	return s.Write(ctx, "recording a reboot", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(by.NodeID)
 		if err != nil {
 			return err
 		}
-		told, err := findReboots(t, by.NodeID)
+		reboots, err := findReboots(t, by.NodeID)
 		if err != nil {
 			return err
 		}
-		for _, r := range told {
-			if !r.over(bootID) {
+		for _, r := range reboots {
+			if !r.isComplete(bootID) {
 				continue
 			}
 			if _, err := t.Exec(store.DeleteCommandQuery, by.NodeID, string(r.kind)); err != nil {
@@ -175,41 +175,43 @@ func (s *Service) Rebooted(ctx context.Context, now time.Time, by api.Caller, bo
 	})
 }
 
-// reboot is a reboot command that has been delivered.
-type reboot struct {
+// deliveredReboot is a reboot command that has been delivered.
+type deliveredReboot struct {
 	kind   api.CommandKind
-	boot   string // boot ID at delivery
+	bootID string // boot ID at delivery
 	policy api.NodePolicy
 }
 
-// over reports whether the machine has rebooted since the delivery.
-func (r reboot) over(bootID string) bool { return r.boot != "" && bootID != "" && r.boot != bootID }
+// isComplete reports whether the machine has rebooted since the delivery.
+func (r deliveredReboot) isComplete(bootID string) bool {
+	return r.bootID != "" && bootID != "" && r.bootID != bootID
+}
 
-func findReboots(from db.Querier, nodeID string) (all []reboot, err error) {
-	err = from.Each(toldReboots, []any{nodeID}, func(scan func(...any) error) error {
-		var r reboot
-		err := scan(&r.kind, &r.boot, &r.policy)
+func findReboots(from db.Querier, nodeID string) (all []deliveredReboot, err error) {
+	err = from.Each(deliveredRebootsQuery, []any{nodeID}, func(scan func(...any) error) error {
+		var r deliveredReboot
+		err := scan(&r.kind, &r.bootID, &r.policy)
 		all = append(all, r)
 		return err
 	})
 	return all, err
 }
 
-// Back reports whether a node's machine has rebooted since it received a reboot
+// HasRebooted reports whether a node's machine has rebooted since it received a reboot
 // command.
-func (s *Service) Back(ctx context.Context, nodeID, bootID string) (back bool, err error) {
+func (s *Service) HasRebooted(ctx context.Context, nodeID, bootID string) (rebooted bool, err error) {
 	err = s.Read(ctx, "checking for a reboot", func(r *db.ReadTx) error {
-		told, err := findReboots(r, nodeID)
-		back = slices.ContainsFunc(told, func(r reboot) bool { return r.over(bootID) })
+		reboots, err := findReboots(r, nodeID)
+		rebooted = slices.ContainsFunc(reboots, func(r deliveredReboot) bool { return r.isComplete(bootID) })
 		return err
 	})
-	return back, err
+	return rebooted, err
 }
 
-// NextKey issues a pending agent key to a node that has a rekey command. The current
+// IssuePendingKey issues a pending agent key to a node that has a rekey command. The current
 // key is revoked when a certificate is signed for the new one. Until then, each call
 // replaces the pending key.
-func (s *Service) NextKey(ctx context.Context, now time.Time, by api.Caller) (secret string, err error) {
+func (s *Service) IssuePendingKey(ctx context.Context, now time.Time, by api.Caller) (secret string, err error) {
 	err = s.Write(ctx, "creating a node's next key", now, by, func(t *store.Tx) error {
 		o, err := store.FindCommand(t, by.NodeID, api.CommandRekey)
 		if err != nil {
@@ -226,7 +228,7 @@ func (s *Service) NextKey(ctx context.Context, now time.Time, by api.Caller) (se
 		if secret, hash, err = s.NewSecret(store.KeyPrefix, id); err != nil {
 			return err
 		}
-		if err := t.UpdateOne(setNextKey, by.NodeID, id, hash, by.KeyID); err != nil {
+		if err := t.UpdateOne(setPendingKeyQuery, by.NodeID, id, hash, by.KeyID); err != nil {
 			return err
 		}
 		_, err = t.Audit("next_key", store.NodeSubject(by.NodeID), db.Detail{"api_key": id, "replaces": by.KeyID})
@@ -235,9 +237,9 @@ func (s *Service) NextKey(ctx context.Context, now time.Time, by api.Caller) (se
 	return secret, err
 }
 
-// TakeKey makes the caller's pending key its machine's agent key. The old key, and
+// ActivatePendingKey makes the caller's pending key its machine's agent key. The old key, and
 // every certificate issued for it, is invalid from the commit on.
-func (s *Service) TakeKey(ctx context.Context, now time.Time, by api.Caller) error {
+func (s *Service) ActivatePendingKey(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "changing a node's key", now, by, func(t *store.Tx) error {
 		n, found, err := store.FindPendingKey(t, by.KeyID)
 		if err != nil || !found {

@@ -14,12 +14,12 @@ import (
 )
 
 var (
-	allSecrets = db.Define("secrets/all", `SELECT name, version, set_at, set_by FROM secrets ORDER BY name`)
-	putSecret  = db.Define("secrets/put", `
+	allSecretsQuery = db.Define("secrets/all", `SELECT name, version, set_at, set_by FROM secrets ORDER BY name`)
+	putSecretQuery  = db.Define("secrets/put", `
 INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
-	dropSecret  = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
-	secretUsers = db.Define("secret-uses/nodes", `
+	dropSecretQuery  = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
+	secretUsersQuery = db.Define("secret-uses/nodes", `
 SELECT u.node_id, (SELECT count(*) FROM executions e WHERE e.node_id = u.node_id) > 0
  OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
 FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
@@ -35,8 +35,8 @@ const (
 
 func secretOwner(name string) string { return "secret " + name }
 
-// findUses fills in the modules and nodes that refer to each secret.
-func findUses(from db.Querier, all ...*api.Secret) error {
+// findSecretUses fills in the modules and nodes that refer to each secret.
+func findSecretUses(from db.Querier, all ...*api.Secret) error {
 	wanted, err := store.FindModules(from, store.DesiredModulesQuery)
 	if err != nil {
 		return err
@@ -47,7 +47,7 @@ func findUses(from db.Querier, all ...*api.Secret) error {
 				x.Modules = append(x.Modules, v.Name)
 			}
 		}
-		if err := from.Each(secretUsers, []any{x.Name}, func(scan func(...any) error) error {
+		if err := from.Each(secretUsersQuery, []any{x.Name}, func(scan func(...any) error) error {
 			var node string
 			var unreached bool
 			err := scan(&node, &unreached)
@@ -73,10 +73,10 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 		if x, sealed, err = store.FindSecret(t, name); err != nil {
 			return err
 		}
-		if err := findUses(t, &x); err != nil {
+		if err := findSecretUses(t, &x); err != nil {
 			return err
 		}
-		if was, err := s.Vault.Open(sealed, secretOwner(name)); err == nil && store.ConstantTimeEqual(was, []byte(v.Value)) {
+		if prev, err := s.Vault.Open(sealed, secretOwner(name)); err == nil && store.ConstantTimeEqual(prev, []byte(v.Value)) {
 			return nil
 		}
 		nonce, err := s.RandomBytes(s.Vault.NonceSize())
@@ -84,14 +84,14 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 			return err
 		}
 		x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, by.String()
-		if _, err := t.Exec(putSecret, name, x.Version, s.Vault.Seal(nonce, []byte(v.Value), secretOwner(name)), db.Micros(t.Now), x.SetBy); err != nil {
+		if _, err := t.Exec(putSecretQuery, name, x.Version, s.Vault.Seal(nonce, []byte(v.Value), secretOwner(name)), db.Micros(t.Now), x.SetBy); err != nil {
 			return err
 		}
 		if _, err := t.Audit(ActionSetSecret, "secret/"+name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)}); err != nil {
 			return err
 		}
 		for _, node := range x.Nodes {
-			if err := declareAgain(t, node); err != nil {
+			if err := redeclareNode(t, node); err != nil {
 				return err
 			}
 		}
@@ -104,7 +104,7 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 func (s *Service) Secrets(ctx context.Context) (all []api.Secret, err error) {
 	err = s.Snapshot(ctx, "listing secrets", func(r *db.ReadTx) error {
 		var found []*api.Secret
-		if err := r.Each(allSecrets, nil, func(scan func(...any) error) error {
+		if err := r.Each(allSecretsQuery, nil, func(scan func(...any) error) error {
 			var at int64
 			x := new(api.Secret)
 			err := scan(&x.Name, &x.Version, &at, &x.SetBy)
@@ -113,7 +113,7 @@ func (s *Service) Secrets(ctx context.Context) (all []api.Secret, err error) {
 		}); err != nil {
 			return err
 		}
-		err := findUses(r, found...)
+		err := findSecretUses(r, found...)
 		all = make([]api.Secret, len(found))
 		for i, x := range found {
 			all[i] = *x
@@ -128,7 +128,7 @@ func (s *Service) RemoveSecret(ctx context.Context, now time.Time, by api.Caller
 	return s.Write(ctx, "removing a secret", now, by, func(t *store.Tx) error {
 		x, _, err := store.FindSecret(t, name)
 		if err == nil {
-			err = findUses(t, &x)
+			err = findSecretUses(t, &x)
 		}
 		switch {
 		case err != nil:
@@ -140,7 +140,7 @@ func (s *Service) RemoveSecret(ctx context.Context, now time.Time, by api.Caller
 		case len(x.Nodes) > 0:
 			return secretInUse("secret %s is used by %s, such as %s; first declare them without it, or wait until the placements that use it are removed", name, api.Count(len(x.Nodes), "node"), store.NodeTitle(t, x.Nodes[0]))
 		}
-		if err := t.UpdateOne(dropSecret, name); err != nil {
+		if err := t.UpdateOne(dropSecretQuery, name); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionRemoveSecret, "secret/"+name, nil)

@@ -14,16 +14,16 @@ import (
 )
 
 var (
-	installsNow = db.Define("feed/installs", `
+	runningInstallsQuery = db.Define("feed/installs", `
 SELECT server_uuid, setup_epoch, setup_session, bundle, setup_deadline, operation_id FROM registrations
 WHERE state = 'setting_up' ORDER BY server_uuid`)
 
-	setBooter = db.Define("booters/set", `
+	setBooterQuery = db.Define("booters/set", `
 INSERT INTO booters (name, document, last_seen) VALUES ($1, $2, $3)
 ON CONFLICT (name) DO UPDATE SET document = excluded.document, last_seen = excluded.last_seen`)
-	booterNamed  = db.Define("booters/get", `SELECT document FROM booters WHERE name = $1`)
-	booterStands = db.Define("booters/stands", `SELECT document, followed, last_seen FROM booters WHERE name = $1`)
-	dropBooter   = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
+	booterByNameQuery = db.Define("booters/get", `SELECT document FROM booters WHERE name = $1`)
+	booterStateQuery  = db.Define("booters/stands", `SELECT document, followed, last_seen FROM booters WHERE name = $1`)
+	dropBooterQuery   = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
 )
 
 // BooterFeed returns a consistent snapshot of the changes after a feed position. A
@@ -39,11 +39,11 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 		if from > f.Seq {
 			from = 0
 		}
-		found, err := store.FindBootRecords(r, recordsAfter, from)
+		found, err := store.FindBootRecords(r, recordsAfterQuery, from)
 		if err != nil {
 			return err
 		}
-		f.Records = bare(found)
+		f.Records = apiRecords(found)
 		if err := markPasswords(r, f.Records); err != nil {
 			return err
 		}
@@ -54,7 +54,7 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 		if from == 0 || p.Seq > from {
 			f.Policy = &p
 		}
-		return r.Each(installsNow, nil, func(scan func(...any) error) error {
+		return r.Each(runningInstallsQuery, nil, func(scan func(...any) error) error {
 			var i api.Install
 			var bundle string
 			var deadline *int64
@@ -85,36 +85,36 @@ func (s *Service) ReportBooter(ctx context.Context, now time.Time, by api.Caller
 		}
 		b := b
 		b.LastSeen, b.SessionCount, b.Sessions = nil, len(b.Sessions), nil
-		if err := noteServers(t, b); err != nil {
+		if err := auditOtherDHCPServers(t, b); err != nil {
 			return err
 		}
 		document, err := json.Marshal(b)
 		if err != nil {
 			return err
 		}
-		_, err = t.Exec(setBooter, b.Booter, string(document), db.Micros(t.Now))
+		_, err = t.Exec(setBooterQuery, b.Booter, string(document), db.Micros(t.Now))
 		return err
 	})
 }
 
-// noteServers audits each competing DHCP server that was absent from the booter's
+// auditOtherDHCPServers audits each competing DHCP server that was absent from the booter's
 // previous report.
-func noteServers(t *store.Tx, b api.BooterStatus) error {
+func auditOtherDHCPServers(t *store.Tx, b api.BooterStatus) error {
 	unwanted := b.ConflictingServers()
 	if len(unwanted) == 0 {
 		return nil
 	}
-	var was api.BooterStatus
+	var prev api.BooterStatus
 	var document string
-	found, err := t.Get(booterNamed, []any{b.Booter}, &document)
+	found, err := t.Get(booterByNameQuery, []any{b.Booter}, &document)
 	if err == nil && found {
-		err = json.Unmarshal([]byte(document), &was)
+		err = json.Unmarshal([]byte(document), &prev)
 	}
 	if err != nil {
 		return err
 	}
 	for _, o := range unwanted {
-		known := slices.ContainsFunc(was.ConflictingServers(), func(k api.OtherDHCPServer) bool { return k.Address == o.Address })
+		known := slices.ContainsFunc(prev.ConflictingServers(), func(k api.OtherDHCPServer) bool { return k.Address == o.Address })
 		if known {
 			continue
 		}
@@ -133,7 +133,7 @@ func (s *Service) RemoveBooter(ctx context.Context, now time.Time, by api.Caller
 		var document string
 		var b api.BooterStatus
 		var followed, last int64
-		found, err := t.Get(booterStands, []any{name}, &document, &followed, &last)
+		found, err := t.Get(booterStateQuery, []any{name}, &document, &followed, &last)
 		if err != nil {
 			return err
 		}
@@ -165,7 +165,7 @@ func (s *Service) RemoveBooter(ctx context.Context, now time.Time, by api.Caller
 				return err
 			}
 		}
-		return t.UpdateOne(dropBooter, name)
+		return t.UpdateOne(dropBooterQuery, name)
 	})
 	if err == nil {
 		s.Seen.DeleteBooter(name)

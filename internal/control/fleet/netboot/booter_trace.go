@@ -14,37 +14,37 @@ import (
 // Retention limits for boot traces, by age and count. The oldest are deleted first.
 const (
 	TraceRetention = 14 * 24 * time.Hour
-	traceMost      = 20_000
+	maxTraces      = 20_000
 )
 
 var (
 	// Ignore a report that is older than the same booter's stored one. Timestamps are
 	// comparable only within one booter.
-	setTrace = db.Define("traces/set", `
+	setTraceQuery = db.Define("traces/set", `
 INSERT INTO boot_traces (booter, mac, at, document) VALUES ($1, $2, $3, $4)
 ON CONFLICT (booter, mac) DO UPDATE SET at = excluded.at, document = excluded.document WHERE boot_traces.at <= excluded.at`)
-	tracesOf   = db.Define("traces/card", `SELECT document FROM boot_traces WHERE mac = $1 ORDER BY booter`)
-	tracesDue  = db.Define("traces/due", `SELECT mac FROM boot_traces WHERE at < $1 LIMIT 1`)
-	tracesOld  = db.Define("traces/expire", `DELETE FROM boot_traces WHERE at < $1`)
-	tracesMark = db.Define("traces/most", `SELECT at FROM boot_traces ORDER BY at DESC LIMIT 1 OFFSET $1`)
+	tracesByMACQuery   = db.Define("traces/card", `SELECT document FROM boot_traces WHERE mac = $1 ORDER BY booter`)
+	anyOldTraceQuery   = db.Define("traces/due", `SELECT mac FROM boot_traces WHERE at < $1 LIMIT 1`)
+	dropOldTracesQuery = db.Define("traces/expire", `DELETE FROM boot_traces WHERE at < $1`)
+	traceCutoffQuery   = db.Define("traces/most", `SELECT at FROM boot_traces ORDER BY at DESC LIMIT 1 OFFSET $1`)
 
-	machineOfCard = db.Define("traces/machine", `SELECT server_uuid FROM registrations WHERE boot_mac = $1 AND boot_mac <> '' ORDER BY last_seen DESC, server_uuid LIMIT 1`)
+	machineByNICQuery = db.Define("traces/machine", `SELECT server_uuid FROM registrations WHERE boot_mac = $1 AND boot_mac <> '' ORDER BY last_seen DESC, server_uuid LIMIT 1`)
 )
 
-// MachineOfCard returns the UUID of the machine that last announced itself from a NIC,
+// MachineByNIC returns the UUID of the machine that last announced itself from a NIC,
 // or "".
-func (s *Service) MachineOfCard(ctx context.Context, mac string) (uuid string, err error) {
+func (s *Service) MachineByNIC(ctx context.Context, mac string) (uuid string, err error) {
 	err = s.Read(ctx, "finding a NIC's machine", func(r *db.ReadTx) error {
-		_, err := r.Get(machineOfCard, []any{mac}, &uuid)
+		_, err := r.Get(machineByNICQuery, []any{mac}, &uuid)
 		return err
 	})
 	return uuid, err
 }
 
-// KeepTraces stores a booter's boot traces. They are not audited and do not advance the
+// SaveTraces stores a booter's boot traces. They are not audited and do not advance the
 // feed. Future times are clamped to now, so that rows from a booter with a wrong clock
 // still expire.
-func (s *Service) KeepTraces(ctx context.Context, now time.Time, by api.Caller, booter string, ts []api.BootTrace) error {
+func (s *Service) SaveTraces(ctx context.Context, now time.Time, by api.Caller, booter string, ts []api.BootTrace) error {
 	type row struct {
 		mac, document string
 		at            time.Time
@@ -67,7 +67,7 @@ func (s *Service) KeepTraces(ctx context.Context, now time.Time, by api.Caller, 
 	}
 	return s.Write(ctx, "saving boot traces", now, by, func(t *store.Tx) error {
 		for _, r := range rows {
-			if _, err := t.Exec(setTrace, booter, r.mac, db.Micros(r.at), r.document); err != nil {
+			if _, err := t.Exec(setTraceQuery, booter, r.mac, db.Micros(r.at), r.document); err != nil {
 				return err
 			}
 		}
@@ -84,7 +84,7 @@ func (s *Service) Traces(ctx context.Context, mac string) ([]api.BootTrace, erro
 	var ts []api.BootTrace
 	err = s.Read(ctx, "reading boot traces", func(r *db.ReadTx) error {
 		ts = ts[:0]
-		return r.Each(tracesOf, []any{mac}, func(scan func(...any) error) error {
+		return r.Each(tracesByMACQuery, []any{mac}, func(scan func(...any) error) error {
 			var document string
 			if err := scan(&document); err != nil {
 				return err
@@ -103,25 +103,25 @@ func (s *Service) Traces(ctx context.Context, mac string) ([]api.BootTrace, erro
 // ExpireTraces deletes the traces that exceed the age or count limit. It writes nothing
 // if there are none.
 func (s *Service) ExpireTraces(ctx context.Context, now time.Time) error {
-	return s.TrimTraces(ctx, now, traceMost)
+	return s.TrimTraces(ctx, now, maxTraces)
 }
 
 // TrimTraces deletes the boot traces that are past retention or beyond the newest most.
-func (s *Service) TrimTraces(ctx context.Context, now time.Time, most int) error {
+func (s *Service) TrimTraces(ctx context.Context, now time.Time, maxCount int) error {
 	return s.Write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *store.Tx) error {
 		limit := db.Micros(now.Add(-TraceRetention))
-		var mark int64
-		over, err := t.Get(tracesMark, []any{most - 1}, &mark)
+		var cutoff int64
+		overLimit, err := t.Get(traceCutoffQuery, []any{maxCount - 1}, &cutoff)
 		if err != nil {
 			return err
 		}
-		if over {
-			limit = max(limit, mark)
+		if overLimit {
+			limit = max(limit, cutoff)
 		}
 		var mac string
-		due, err := t.Get(tracesDue, []any{limit}, &mac)
+		due, err := t.Get(anyOldTraceQuery, []any{limit}, &mac)
 		if err == nil && due {
-			_, err = t.Exec(tracesOld, limit)
+			_, err = t.Exec(dropOldTracesQuery, limit)
 		}
 		return err
 	})

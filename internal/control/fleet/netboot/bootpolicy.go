@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-var setPolicy = db.Define("policy/set", `
+var setPolicyQuery = db.Define("policy/set", `
 INSERT INTO boot_policy (id, document, seq) VALUES (1, $1, $2)
 ON CONFLICT (id) DO UPDATE SET document = excluded.document, seq = excluded.seq`)
 
@@ -57,7 +57,7 @@ func (s *Service) SetBootPolicy(ctx context.Context, now time.Time, by api.Calle
 		if err != nil {
 			return err
 		}
-		_, err = t.Exec(setPolicy, string(document), seq)
+		_, err = t.Exec(setPolicyQuery, string(document), seq)
 		return err
 	})
 	return set, err
@@ -117,11 +117,11 @@ func checkAllow(field string, a *api.AllowEntry) error {
 		return nil
 	}
 	octets := strings.Split(a.MACPrefix, ":")
-	whole, err := api.ParseMAC(a.MACPrefix + strings.Repeat(":01", max(6-len(octets), 0)))
+	padded, err := api.ParseMAC(a.MACPrefix + strings.Repeat(":01", max(6-len(octets), 0)))
 	if errors.Is(err, api.ErrNotNICAddress) {
 		return api.Invalid(field+".mac_prefix", "no NIC address can begin with %.20s: %v", a.MACPrefix, err)
 	}
-	if err != nil || len(a.MACPrefix) != 3*len(octets)-1 || !strings.HasPrefix(whole, strings.ToLower(a.MACPrefix)) {
+	if err != nil || len(a.MACPrefix) != 3*len(octets)-1 || !strings.HasPrefix(padded, strings.ToLower(a.MACPrefix)) {
 		return api.Invalid(field+".mac_prefix", "%q is not a MAC address prefix in canonical form, like 52:54:00", a.MACPrefix)
 	}
 	a.MACPrefix = strings.ToLower(a.MACPrefix)
@@ -129,19 +129,19 @@ func checkAllow(field string, a *api.AllowEntry) error {
 }
 
 func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
-	none := netip.Prefix{}
+	zero := netip.Prefix{}
 	if !api.ValidStamp(n.Name) {
-		return none, api.Invalid(field+".name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
+		return zero, api.Invalid(field+".name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	prefix, err := netip.ParsePrefix(n.Prefix)
 	if store.LooksLikeIPv6(n.Prefix) {
-		return none, store.IPv6Unsupported(field+".prefix", n.Prefix)
+		return zero, store.IPv6Unsupported(field+".prefix", n.Prefix)
 	}
 	if err != nil || !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30 {
-		return none, api.Invalid(field+".prefix", "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", n.Prefix)
+		return zero, api.Invalid(field+".prefix", "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", n.Prefix)
 	}
 	if prefix != prefix.Masked() {
-		return none, api.Invalid(field+".prefix", "%s has host bits set; did you mean %s?", prefix, prefix.Masked())
+		return zero, api.Invalid(field+".prefix", "%s has host bits set; did you mean %s?", prefix, prefix.Masked())
 	}
 	inside := func(name, s string) (netip.Addr, error) {
 		a, err := store.ParseIPv4(field+"."+name, s)
@@ -155,32 +155,32 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 	}
 	from, err := inside("start", n.Start)
 	if err != nil {
-		return none, err
+		return zero, err
 	}
 	to, err := inside("end", n.End)
 	if err != nil {
-		return none, err
+		return zero, err
 	}
 	if to.Less(from) {
-		return none, api.Invalid(field+".end", "%s is lower than the start address %s", to, from)
+		return zero, api.Invalid(field+".end", "%s is lower than the start address %s", to, from)
 	}
 	if n.Gateway != "" {
 		if _, err := inside("gateway", n.Gateway); err != nil {
-			return none, err
+			return zero, err
 		}
 	}
 	for name, list := range map[string][]string{"resolvers": n.Resolvers, "giaddrs": n.Giaddrs} {
 		for i, s := range list {
 			if _, err := store.ParseIPv4(fmt.Sprintf("%s.%s[%d]", field, name, i), s); err != nil {
-				return none, err
+				return zero, err
 			}
 		}
 	}
 	if n.Lease < 0 || n.Lease != 0 && n.Lease < 60 {
-		return none, api.Invalid(field+".lease_seconds", "a lease must last at least a minute")
+		return zero, api.Invalid(field+".lease_seconds", "a lease must last at least a minute")
 	}
 	if len(n.Interface) > 15 || len(n.CircuitID) > 255 || !api.Printable(n.Interface+n.CircuitID) {
-		return none, api.Invalid(field+".interface", "interface or circuit_id is too long or not printable")
+		return zero, api.Invalid(field+".interface", "interface or circuit_id is too long or not printable")
 	}
 	return prefix, nil
 }

@@ -23,18 +23,18 @@ func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) ([]api.Boot
 	}
 	var rs []api.BootRecord
 	err := s.Read(ctx, "listing boot records", func(r *db.ReadTx) error {
-		q, args := listRecords, []any{f.After, db.PageLimit(f.Limit)}
+		q, args := listRecordsQuery, []any{f.After, db.PageLimit(f.Limit)}
 		if f.State != "" {
-			q, args = listRecordsIn, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
+			q, args = listRecordsByStateQuery, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
 		}
 		found, err := store.FindBootRecords(r, q, args...)
-		rs = bare(found)
+		rs = apiRecords(found)
 		return err
 	})
 	return rs, err
 }
 
-func bare(found []*store.BootRecord) []api.BootRecord {
+func apiRecords(found []*store.BootRecord) []api.BootRecord {
 	rs := make([]api.BootRecord, 0, len(found))
 	for _, r := range found {
 		rs = append(rs, r.BootRecord)
@@ -60,8 +60,8 @@ func (s *Service) BootRecord(ctx context.Context, mac string) (api.BootRecord, e
 	return b, err
 }
 
-// RaiseBootRecord applies an enroll, decommission or reactivate event to a boot record.
-func (s *Service) RaiseBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, e api.Event) (api.BootRecord, error) {
+// TransitionBootRecord applies an enroll, decommission or reactivate event to a boot record.
+func (s *Service) TransitionBootRecord(ctx context.Context, now time.Time, by api.Caller, mac string, e api.Event) (api.BootRecord, error) {
 	var b api.BootRecord
 	mac, err := store.ParseMAC(mac)
 	if err != nil {
@@ -162,12 +162,12 @@ func checkChange(c api.BootChange) error {
 		}
 	}
 	if c.RescueFor != nil {
-		most := int(lifecycle.MaxRescue / time.Second)
+		maxSeconds := int(lifecycle.MaxRescue / time.Second)
 		if c.Mode == nil || *c.Mode != api.RescueMode {
 			return api.Invalid("rescue_seconds", "requires mode rescue")
 		}
-		if *c.RescueFor < 60 || *c.RescueFor > most {
-			return api.Invalid("rescue_seconds", "a rescue must last from 60 to %d seconds", most)
+		if *c.RescueFor < 60 || *c.RescueFor > maxSeconds {
+			return api.Invalid("rescue_seconds", "a rescue must last from 60 to %d seconds", maxSeconds)
 		}
 	}
 	if c.AssignedUUID != nil && *c.AssignedUUID != "" {
@@ -222,10 +222,10 @@ func checkNetworking(n *api.Networking) error {
 }
 
 var (
-	recordsAfter = db.Define("boot-records/feed", `SELECT `+store.BootRecordColumns+` FROM boot_records WHERE seq > $1 ORDER BY seq`)
+	recordsAfterQuery = db.Define("boot-records/feed", `SELECT `+store.BootRecordColumns+` FROM boot_records WHERE seq > $1 ORDER BY seq`)
 
-	listRecords = db.Define("boot-records/list", `
+	listRecordsQuery = db.Define("boot-records/list", `
 SELECT `+store.BootRecordColumns+` FROM boot_records WHERE mac > $1 ORDER BY mac LIMIT $2`)
-	listRecordsIn = db.Define("boot-records/list-state", `
+	listRecordsByStateQuery = db.Define("boot-records/list-state", `
 SELECT `+store.BootRecordColumns+` FROM boot_records WHERE state = $1 AND mac > $2 ORDER BY mac LIMIT $3`)
 )

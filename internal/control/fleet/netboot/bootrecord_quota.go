@@ -14,12 +14,12 @@ import (
 )
 
 var (
-	isAnnounced = db.Define("noise/announced", `SELECT machine_id FROM evidence WHERE kind = 'mac' AND value = $1 LIMIT 1`)
-	cardsDue    = db.Define("clock/cards", `
+	isAnnouncedQuery = db.Define("noise/announced", `SELECT machine_id FROM evidence WHERE kind = 'mac' AND value = $1 LIMIT 1`)
+	expiredNICsQuery = db.Define("clock/cards", `
 SELECT mac FROM boot_records WHERE `+store.UnannouncedCondition+` AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
  AND last_seen <= CASE WHEN state = 'enrolling' THEN CAST($1 AS bigint) ELSE CAST($2 AS bigint) END ORDER BY last_seen, mac LIMIT 5000`)
-	dropRecord    = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
-	networksInUse = db.Define("networks/use", `SELECT network, address FROM boot_records WHERE address <> ''`)
+	dropRecordQuery    = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
+	usedAddressesQuery = db.Define("networks/use", `SELECT network, address FROM boot_records WHERE address <> ''`)
 )
 
 // NetworkUsage returns address usage for every admin network.
@@ -40,7 +40,7 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 			return err
 		}
 		used := map[netip.Addr]string{}
-		if err := r.Each(networksInUse, nil, func(scan func(...any) error) error {
+		if err := r.Each(usedAddressesQuery, nil, func(scan func(...any) error) error {
 			var network, address string
 			if err := scan(&network, &address); err != nil {
 				return err
@@ -60,27 +60,27 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 	return all, err
 }
 
-// NoiseLimits returns the usage of each discovery quota.
-func (s *Service) NoiseLimits(ctx context.Context) ([]api.DiscoveryQuota, error) {
+// DiscoveryQuotas returns the usage of each discovery quota.
+func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
 	var all []api.DiscoveryQuota
 	err := s.Snapshot(ctx, "reading discovery quotas", func(r *db.ReadTx) error {
 		n, err := store.CountUnannounced(r)
 		if err != nil {
 			return err
 		}
-		var newcomers int
+		var conflicts int
 		waiting, err := r.WaitingMachines()
 		if err != nil {
 			return err
 		}
-		if _, err := r.Get(store.CountConflictsQuery, nil, &newcomers); err != nil {
+		if _, err := r.Get(store.CountConflictsQuery, nil, &conflicts); err != nil {
 			return err
 		}
 		seconds := func(d time.Duration) int { return int(d / time.Second) }
 		all = []api.DiscoveryQuota{
 			{Name: "NICs with no identified machine", Used: n.Total, Cap: store.MaxUnannouncedNICs, Expires: seconds(lifecycle.UnannouncedDeadline)},
 			{Name: "machines waiting for approval", Used: waiting, Cap: store.MaxUnapprovedMachines, Expires: seconds(lifecycle.UnapprovedDeadline)},
-			{Name: "conflicting machines", Used: newcomers, Cap: store.MaxConflictingMachines, Expires: seconds(lifecycle.ConflictDeadline)},
+			{Name: "conflicting machines", Used: conflicts, Cap: store.MaxConflictingMachines, Expires: seconds(lifecycle.ConflictDeadline)},
 		}
 		for _, b := range slices.Sorted(maps.Keys(n.ByBooter)) {
 			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: store.MaxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
@@ -95,35 +95,35 @@ func (s *Service) NoiseLimits(ctx context.Context) ([]api.DiscoveryQuota, error)
 	return all, err
 }
 
-// cardsPerEntry is the maximum number of expired NICs per transaction and audit entry.
-const cardsPerEntry = 500
+// nicsPerAuditEntry is the maximum number of expired NICs per transaction and audit entry.
+const nicsPerAuditEntry = 500
 
 // ExpireUnannouncedNICs deletes expired unannounced NICs in batches, which frees their addresses.
 func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int, error) {
 	var macs []string
 	err := s.Read(ctx, "finding expired NICs", func(r *db.ReadTx) error {
 		macs = macs[:0]
-		return r.Each(cardsDue, []any{db.Micros(now.Add(-lifecycle.UnannouncedDeadline)), db.Micros(now.Add(-lifecycle.UnapprovedDeadline))}, func(scan func(...any) error) error {
+		return r.Each(expiredNICsQuery, []any{db.Micros(now.Add(-lifecycle.UnannouncedDeadline)), db.Micros(now.Add(-lifecycle.UnapprovedDeadline))}, func(scan func(...any) error) error {
 			macs = append(macs, "")
 			return scan(&macs[len(macs)-1])
 		})
 	})
 	n := 0
-	for chunk := range slices.Chunk(macs, cardsPerEntry) {
-		gone := 0
+	for chunk := range slices.Chunk(macs, nicsPerAuditEntry) {
+		deleted := 0
 		if e := s.Write(ctx, "deleting expired NICs", now, api.SystemCaller, func(t *store.Tx) (err error) {
-			gone, err = forgetCards(t, chunk)
+			deleted, err = deleteExpiredNICs(t, chunk)
 			return err
 		}); e != nil {
 			err = e
 		}
-		n += gone
+		n += deleted
 	}
 	return n, err
 }
 
-func forgetCards(t *store.Tx, macs []string) (int, error) {
-	var gone []string
+func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
+	var deleted []string
 	freed := 0
 	for _, mac := range macs {
 		r, err := store.FindBootRecord(t, mac)
@@ -131,7 +131,7 @@ func forgetCards(t *store.Tx, macs []string) (int, error) {
 			return 0, err
 		}
 		var of string
-		announced, err := t.Get(isAnnounced, []any{mac}, &of)
+		announced, err := t.Get(isAnnouncedQuery, []any{mac}, &of)
 		if err != nil {
 			return 0, err
 		}
@@ -143,17 +143,17 @@ func forgetCards(t *store.Tx, macs []string) (int, error) {
 		if err != nil || next.State != lifecycle.Unseen {
 			continue // seen or modified since the query
 		}
-		if err := t.UpdateOne(dropRecord, mac, string(r.StoredState), r.StoredSeq); err != nil {
+		if err := t.UpdateOne(dropRecordQuery, mac, string(r.StoredState), r.StoredSeq); err != nil {
 			return 0, err
 		}
-		gone = append(gone, mac)
+		deleted = append(deleted, mac)
 		if r.Address != "" {
 			freed++
 		}
 	}
-	if len(gone) == 0 {
+	if len(deleted) == 0 {
 		return 0, nil
 	}
-	_, err := t.Audit(string(lifecycle.ExpireRecord), "boot-records", db.Detail{"macs": gone, "addresses_freed": freed})
-	return len(gone), err
+	_, err := t.Audit(string(lifecycle.ExpireRecord), "boot-records", db.Detail{"macs": deleted, "addresses_freed": freed})
+	return len(deleted), err
 }

@@ -9,10 +9,10 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// Sight records the boot requests that a booter saw, applies the boot policy, and
+// RecordSightings records the boot requests that a booter saw, applies the boot policy, and
 // returns the resulting boot records. One invalid sighting rejects the whole call,
 // since booters validate before they report.
-func (s *Service) Sight(ctx context.Context, now time.Time, by api.Caller, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
+func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Caller, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	if err := store.ValidateLines("booter", booter); err != nil {
 		return nil, err
 	}

@@ -12,16 +12,16 @@ import (
 )
 
 var (
-	imagesAll   = db.Define("images/list", `SELECT manifest, digest, added_at FROM images WHERE current ORDER BY name`)
-	imagesNamed = db.Define("images/named", `SELECT manifest, digest, added_at FROM images WHERE name = $1 ORDER BY digest`)
+	listImagesQuery   = db.Define("images/list", `SELECT manifest, digest, added_at FROM images WHERE current ORDER BY name`)
+	imagesByNameQuery = db.Define("images/named", `SELECT manifest, digest, added_at FROM images WHERE name = $1 ORDER BY digest`)
 
-	retireImage = db.Define("images/retire", `UPDATE images SET current = false WHERE name = $1 AND current`)
-	addImage    = db.Define("images/add", `
+	retireImageQuery = db.Define("images/retire", `UPDATE images SET current = false WHERE name = $1 AND current`)
+	addImageQuery    = db.Define("images/add", `
 INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ($1, $2, true, $3, $4, $5)
 ON CONFLICT (digest) DO UPDATE SET current = true`)
-	dropImage = db.Define("images/drop", `DELETE FROM images WHERE digest = $1`)
+	dropImageQuery = db.Define("images/drop", `DELETE FROM images WHERE digest = $1`)
 
-	imageUsers = db.Define("images/users", `
+	imageUsersQuery = db.Define("images/users", `
 SELECT 'boot record ' || mac FROM boot_records WHERE pi_digest = $1 AND state <> 'decommissioned'
 UNION ALL SELECT 'machine ' || server_uuid FROM registrations WHERE pi_digest = $1
 ORDER BY 1 LIMIT 4`)
@@ -32,7 +32,7 @@ func (s *Service) Images(ctx context.Context) ([]api.Image, error) {
 	is := []api.Image{}
 	err := s.Read(ctx, "listing images", func(r *db.ReadTx) error {
 		is = is[:0]
-		return r.Each(imagesAll, nil, func(scan func(...any) error) error {
+		return r.Each(listImagesQuery, nil, func(scan func(...any) error) error {
 			i, err := store.ScanImage(scan)
 			is = append(is, i)
 			return err
@@ -100,10 +100,10 @@ func (s *Service) AddImage(ctx context.Context, now time.Time, by api.Caller, i 
 		if err != nil {
 			return err
 		}
-		if _, err := t.Exec(retireImage, i.Name); err != nil {
+		if _, err := t.Exec(retireImageQuery, i.Name); err != nil {
 			return err
 		}
-		if _, err := t.Exec(addImage, i.Digest, i.Name, string(i.Kind), string(manifest), db.Micros(*added.AddedAt)); err != nil {
+		if _, err := t.Exec(addImageQuery, i.Digest, i.Name, string(i.Kind), string(manifest), db.Micros(*added.AddedAt)); err != nil {
 			return err
 		}
 		_, err = t.Audit("add_image", "image/"+i.Name, db.Detail{"digest": i.Digest, "kind": i.Kind})
@@ -116,27 +116,27 @@ func (s *Service) AddImage(ctx context.Context, now time.Time, by api.Caller, i 
 // use.
 func (s *Service) RemoveImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an image", now, by, func(t *store.Tx) error {
-		var gone []api.Image
-		if err := t.Each(imagesNamed, []any{name}, func(scan func(...any) error) error {
+		var deleted []api.Image
+		if err := t.Each(imagesByNameQuery, []any{name}, func(scan func(...any) error) error {
 			i, err := store.ScanImage(scan)
-			gone = append(gone, i)
+			deleted = append(deleted, i)
 			return err
 		}); err != nil {
 			return err
 		}
-		if len(gone) == 0 {
+		if len(deleted) == 0 {
 			return nil
 		}
 		var digests []string
-		for _, i := range gone {
-			users, err := users(t, i.Digest)
+		for _, i := range deleted {
+			users, err := findImageUsers(t, i.Digest)
 			if err != nil {
 				return err
 			}
 			if len(users) > 0 {
 				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; assign another image first", name, i.Digest, strings.Join(users, ", "))
 			}
-			if _, err := t.Exec(dropImage, i.Digest); err != nil {
+			if _, err := t.Exec(dropImageQuery, i.Digest); err != nil {
 				return err
 			}
 			digests = append(digests, i.Digest)
@@ -146,8 +146,8 @@ func (s *Service) RemoveImage(ctx context.Context, now time.Time, by api.Caller,
 	})
 }
 
-// users returns a few of the policies, boot records and machines that use the image.
-func users(t *store.Tx, digest string) ([]string, error) {
+// findImageUsers returns a few of the policies, boot records and machines that use the image.
+func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 	p, err := store.FindBootPolicy(t)
 	if err != nil {
 		return nil, err
@@ -156,10 +156,10 @@ func users(t *store.Tx, digest string) ([]string, error) {
 	if store.ImageRefOrZero(p.EnrollmentImage).Digest == digest || store.ImageRefOrZero(p.RescueImage).Digest == digest {
 		users = append(users, "the boot policy")
 	}
-	err = t.Each(imageUsers, []any{digest}, func(scan func(...any) error) error {
-		var who string
-		err := scan(&who)
-		users = append(users, who)
+	err = t.Each(imageUsersQuery, []any{digest}, func(scan func(...any) error) error {
+		var user string
+		err := scan(&user)
+		users = append(users, user)
 		return err
 	})
 	return users, err

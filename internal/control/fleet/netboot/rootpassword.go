@@ -13,20 +13,20 @@ import (
 )
 
 var (
-	setRootPassword = db.Define("root-passwords/set", `
+	setRootPasswordQuery = db.Define("root-passwords/set", `
 INSERT INTO root_passwords (server_uuid, sealed, set_at, set_by) VALUES ($1, $2, $3, $4)
 ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by, last_nonce = NULL, fetched_at = NULL`)
-	rootPasswordTaken = db.Define("root-passwords/taken", `UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
-	haveRootPassword  = db.Define("root-passwords/machines", `SELECT server_uuid FROM root_passwords`)
+	markRootPasswordFetchedQuery = db.Define("root-passwords/taken", `UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
+	rootPasswordMachinesQuery    = db.Define("root-passwords/machines", `SELECT server_uuid FROM root_passwords`)
 )
 
-const rootPurpose = "root-password"
+const rootPasswordPurpose = "root-password"
 
 // SetRootPassword stores the encrypted hash of a machine's root password. The hash is
 // never displayed, and is released only to a boot of that machine.
 func (s *Service) SetRootPassword(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
 	var set api.RootPasswordSet
-	hash, err := s.rootHash(p)
+	hash, err := s.rootPasswordHash(p)
 	if err != nil {
 		return set, err
 	}
@@ -51,21 +51,21 @@ func (s *Service) SetRootPassword(ctx context.Context, now time.Time, by api.Cal
 			return err
 		}
 		set = api.RootPasswordSet{SetAt: t.Now, SetBy: by.String()}
-		if _, err := t.Exec(setRootPassword, m.UUID, s.Vault.Seal(nonce, []byte(hash), store.TicketOwner(m.UUID, rootPurpose)), db.Micros(t.Now), set.SetBy); err != nil {
+		if _, err := t.Exec(setRootPasswordQuery, m.UUID, s.Vault.Seal(nonce, []byte(hash), store.TicketOwner(m.UUID, rootPasswordPurpose)), db.Micros(t.Now), set.SetBy); err != nil {
 			return err
 		}
-		return passwordChanged(t, m, "set_root_password")
+		return recordPasswordChange(t, m, "set_root_password")
 	})
 	return set, err
 }
 
-// rootHash validates the given hash, or hashes the given password.
-func (s *Service) rootHash(p api.RootPassword) (string, error) {
+// rootPasswordHash validates the given hash, or hashes the given password.
+func (s *Service) rootPasswordHash(p api.RootPassword) (string, error) {
 	switch {
 	case (p.Password == "") == (p.Hash == ""):
 		return "", api.Invalid("password", "give either a password or its hash, not both")
 	case p.Hash != "":
-		if !cryptHash.MatchString(p.Hash) {
+		if !cryptHashPattern.MatchString(p.Hash) {
 			return "", api.Invalid("hash", "not a SHA-512 crypt(3) hash: expected $6$SALT$ and 86 characters, without rounds=, as printed by mkpasswd -m sha-512 or openssl passwd -6")
 		}
 		return p.Hash, nil
@@ -78,9 +78,9 @@ func (s *Service) rootHash(p api.RootPassword) (string, error) {
 	}
 	salt := make([]byte, len(b))
 	for i := range b {
-		salt[i] = cryptLetters[b[i]&63]
+		salt[i] = cryptAlphabet[b[i]&63]
 	}
-	return sha512crypt(p.Password, string(salt)), nil
+	return sha512Crypt(p.Password, string(salt)), nil
 }
 
 // ClearRootPassword deletes a machine's root password. It succeeds if there is none.
@@ -90,19 +90,19 @@ func (s *Service) ClearRootPassword(ctx context.Context, now time.Time, by api.C
 		if err != nil {
 			return err
 		}
-		if had, err := store.FindRootPassword(t, m.UUID); err != nil || had == nil {
+		if current, err := store.FindRootPassword(t, m.UUID); err != nil || current == nil {
 			return err
 		}
 		if _, err := t.Exec(store.DeleteRootPasswordQuery, m.UUID); err != nil {
 			return err
 		}
-		return passwordChanged(t, m, "clear_root_password")
+		return recordPasswordChange(t, m, "clear_root_password")
 	})
 }
 
-// passwordChanged audits a root password change and republishes the machine's boot
+// recordPasswordChange audits a root password change and republishes the machine's boot
 // records, so that booters learn of it.
-func passwordChanged(t *store.Tx, m *store.Machine, action string) error {
+func recordPasswordChange(t *store.Tx, m *store.Machine, action string) error {
 	seq, err := t.Audit(action, store.RegistrationSubject(m.UUID), nil)
 	if err != nil {
 		return err
@@ -123,7 +123,7 @@ func passwordChanged(t *store.Tx, m *store.Machine, action string) error {
 // password.
 func markPasswords(from db.Querier, rs []api.BootRecord) error {
 	have := map[string]bool{}
-	err := from.Each(haveRootPassword, nil, func(scan func(...any) error) error {
+	err := from.Each(rootPasswordMachinesQuery, nil, func(scan func(...any) error) error {
 		var uuid string
 		err := scan(&uuid)
 		have[uuid] = true
@@ -185,11 +185,11 @@ func (s *Service) TakeRootPassword(ctx context.Context, now time.Time, by api.Ca
 		if store.ConstantTimeEqual(last, store.HashSecret(q.Nonce)) {
 			return api.Problemf(api.CodeConflict, "this boot of %s has already received the root password, which is delivered only once", mac)
 		}
-		hash, err := s.Vault.Open(sealed, store.TicketOwner(b.ServerUUID, rootPurpose))
+		hash, err := s.Vault.Open(sealed, store.TicketOwner(b.ServerUUID, rootPasswordPurpose))
 		if err != nil {
 			return fmt.Errorf("root password of %s: %w (was the master key changed?)", b.ServerUUID, err)
 		}
-		if _, err := t.Exec(rootPasswordTaken, b.ServerUUID, store.HashSecret(q.Nonce), db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(markRootPasswordFetchedQuery, b.ServerUUID, store.HashSecret(q.Nonce), db.Micros(t.Now)); err != nil {
 			return err
 		}
 		secret = api.BootSecret{RootPasswordHash: string(hash)}

@@ -12,15 +12,15 @@ import (
 )
 
 var (
-	addClaim = db.Define("claims/add", `
+	addClaimQuery = db.Define("claims/add", `
 INSERT INTO claims (claim_id, node_id, disk_id, holder, reason, state, since, why, ended, made_at, made_by, lease_seconds, expires_at)
 VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
-	renewClaim     = db.Define("claims/renew", `UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4 WHERE claim_id = $1 AND state <> 'released'`)
-	dropClaim      = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
-	claimByID      = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
-	claimsAll      = db.Define("claims/all", store.SelectClaims+` ORDER BY c.made_at, c.claim_id`)
-	claimsDue      = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
-	OldClaimsQuery = db.Define("clock/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
+	renewClaimQuery    = db.Define("claims/renew", `UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4 WHERE claim_id = $1 AND state <> 'released'`)
+	dropClaimQuery     = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
+	claimByIDQuery     = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
+	listClaimsQuery    = db.Define("claims/all", store.SelectClaims+` ORDER BY c.made_at, c.claim_id`)
+	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
+	OldClaimsQuery     = db.Define("clock/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
 )
 
 // Audit actions for claims. Renewals are not audited, because no watcher depends on
@@ -28,7 +28,7 @@ VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
 const ActionClaim = "claim"
 
 func findClaim(from db.Querier, id string) (api.Claim, error) {
-	all, err := store.FindClaims(from, claimByID, id)
+	all, err := store.FindClaims(from, claimByIDQuery, id)
 	if err == nil && len(all) == 0 {
 		err = api.Problemf(api.CodeNotFound, "there is no claim %.64q; ended claims are kept for %d days", id, store.EndedRetention/(24*time.Hour))
 	}
@@ -46,13 +46,13 @@ func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (all []api.Clai
 	case f.NodeID != "":
 		q, args = store.NodeClaimsQuery, []any{f.NodeID}
 	case f.Ended:
-		q = claimsAll
+		q = listClaimsQuery
 	}
 	err = s.Read(ctx, "listing claims", func(r *db.ReadTx) error {
 		found, err := store.FindClaims(r, q, args...)
 		all = []api.Claim{}
 		for _, c := range found {
-			s.grace.apply(&c)
+			s.grace.setGraceUntil(&c)
 			if (f.Ended || c.Live()) && (f.Holder == "" || f.Holder == c.Holder) {
 				all = append(all, c)
 			}
@@ -68,25 +68,25 @@ func (s *Service) Claim(ctx context.Context, id string) (c api.Claim, err error)
 		c, err = findClaim(r, id)
 		return err
 	})
-	s.grace.apply(&c)
+	s.grace.setGraceUntil(&c)
 	return c, err
 }
 
-// waitedFor returns the claims that block the removal of a node or of one of its disks.
+// blockingClaims returns the claims that block the removal of a node or of one of its disks.
 // After the removal it returns the claims that the removal ended.
-func waitedFor(all []api.Claim, diskID string, over bool) []api.Claim {
+func blockingClaims(all []api.Claim, diskID string, removed bool) []api.Claim {
 	found := []api.Claim{}
 	for _, c := range all {
-		if c.DiskID == diskID && (c.Live() || over && c.Ended == api.ClaimGone) {
+		if c.DiskID == diskID && (c.Live() || removed && c.Ended == api.ClaimGone) {
 			found = append(found, c)
 		}
 	}
 	return found
 }
 
-// leaseOf validates a requested lease in seconds. Zero selects the given default.
-func leaseOf(seconds int, otherwise time.Duration) (time.Duration, error) {
-	d := otherwise
+// leaseDuration validates a requested lease in seconds. Zero selects the given default.
+func leaseDuration(seconds int, defaultLease time.Duration) (time.Duration, error) {
+	d := defaultLease
 	if seconds != 0 {
 		const most = int(api.MaxClaimLease/time.Second) + 1 // larger values could overflow a Duration
 		d = time.Duration(min(max(seconds, -1), most)) * time.Second
@@ -104,11 +104,11 @@ func checkClaim(n api.CreateClaimRequest) error {
 	case strings.TrimSpace(n.Holder) == "" || len(n.Holder) > 64 || !api.Printable(n.Holder):
 		return api.Invalid("holder", "name the scheduler, such as kubernetes/prod, in one line of at most 64 bytes")
 	}
-	return checkHas(n.Reason)
+	return checkClaimReason(n.Reason)
 }
 
-// checkHas validates the reason given for a claim.
-func checkHas(reason string) error {
+// checkClaimReason validates the reason given for a claim.
+func checkClaimReason(reason string) error {
 	if len(reason) > 512 || !api.Printable(reason) {
 		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
 	}
@@ -121,7 +121,7 @@ func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n 
 	if err := checkClaim(n); err != nil {
 		return c, err
 	}
-	lease, err := leaseOf(n.Lease, api.DefaultClaimLease)
+	lease, err := leaseDuration(n.Lease, api.DefaultClaimLease)
 	if err != nil {
 		return c, err
 	}
@@ -144,10 +144,10 @@ func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n 
 		}
 		for _, c = range live {
 			if c.Live() && c.DiskID == n.DiskID && c.Holder == n.Holder {
-				return s.claimAgain(t, &c, lease, n.Reason)
+				return s.extendClaim(t, &c, lease, n.Reason)
 			}
 		}
-		if err := claimable(t, m, n.DiskID); err != nil {
+		if err := checkClaimable(t, m, n.DiskID); err != nil {
 			return err
 		}
 		id, err := s.NewUUID(t.Now.UnixMilli())
@@ -156,7 +156,7 @@ func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n 
 		}
 		c = api.Claim{ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimHeld, Since: t.Now,
 			CreatedAt: t.Now, CreatedBy: by.String(), Lease: int(lease / time.Second), ExpiresAt: t.Now.Add(lease)}
-		if _, err := t.Exec(addClaim, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, db.Micros(t.Now), c.CreatedBy, c.Lease, db.Micros(c.ExpiresAt)); err != nil {
+		if _, err := t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, db.Micros(t.Now), c.CreatedBy, c.Lease, db.Micros(c.ExpiresAt)); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionClaim, store.ClaimSubject(id), store.ClaimDetail(&c, db.Detail{"reason": c.Reason, "lease_seconds": c.Lease}))
@@ -165,8 +165,8 @@ func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n 
 	return c, err
 }
 
-// claimable returns an error if the node or disk has been removed or is draining.
-func claimable(t *store.Tx, m *store.Machine, diskID string) error {
+// checkClaimable returns an error if the node or disk has been removed or is draining.
+func checkClaimable(t *store.Tx, m *store.Machine, diskID string) error {
 	if err := m.CheckNodeActive(); err != nil {
 		return err
 	}
@@ -174,36 +174,36 @@ func claimable(t *store.Tx, m *store.Machine, diskID string) error {
 	if err != nil {
 		return err
 	}
-	what := "node " + m.Node.Title()
+	label := "node " + m.Node.Title()
 	if diskID != "" {
-		what = "disk " + diskTitleOf(t, diskID)
+		label = "disk " + diskTitle(t, diskID)
 	}
-	if state, why := w.For(diskID); state != api.ClaimHeld {
-		p := api.Problemf(api.CodeConflict, "cannot claim %s: %s", what, why)
+	if state, reason := w.For(diskID); state != api.ClaimHeld {
+		p := api.Problemf(api.CodeConflict, "cannot claim %s: %s", label, reason)
 		p.State = string(m.Node.State)
 		return p
 	}
 	return nil
 }
 
-// claimAgain renews the caller's existing claim instead of creating a duplicate.
-func (s *Service) claimAgain(t *store.Tx, c *api.Claim, lease time.Duration, reason string) error {
-	if err := s.own(t, c); err != nil {
+// extendClaim renews the caller's existing claim instead of creating a duplicate.
+func (s *Service) extendClaim(t *store.Tx, c *api.Claim, lease time.Duration, reason string) error {
+	if err := s.checkClaimOwner(t, c); err != nil {
 		return err
 	}
 	c.Lease, c.ExpiresAt = int(lease/time.Second), t.Now.Add(lease)
 	if reason != "" {
 		c.Reason = reason
 	}
-	return t.UpdateOne(renewClaim, c.ID, c.Lease, db.Micros(c.ExpiresAt), c.Reason)
+	return t.UpdateOne(renewClaimQuery, c.ID, c.Lease, db.Micros(c.ExpiresAt), c.Reason)
 }
 
-// own returns an error unless the caller created the claim.
-func (s *Service) own(t *store.Tx, c *api.Claim) error {
+// checkClaimOwner returns an error unless the caller created the claim.
+func (s *Service) checkClaimOwner(t *store.Tx, c *api.Claim) error {
 	if c.CreatedBy == t.Caller.String() {
 		return nil
 	}
-	s.grace.apply(c)
+	s.grace.setGraceUntil(c)
 	p := api.Problemf(api.CodeConflict, "claim %s of %s was created by %s, and only its creator can renew or release it; it expires at %s unless renewed, and an operator can end it now (muster claim break)",
 		c.ID, c.Holder, c.CreatedBy, c.Deadline(t.Now).Format(time.RFC3339))
 	p.State = string(c.State)
@@ -212,7 +212,7 @@ func (s *Service) own(t *store.Tx, c *api.Claim) error {
 
 // RenewClaim starts a new lease for a claim, beginning now.
 func (s *Service) RenewClaim(ctx context.Context, now time.Time, by api.Caller, id string, r api.ClaimRenewal) (c api.Claim, err error) {
-	if err := checkHas(r.Reason); err != nil {
+	if err := checkClaimReason(r.Reason); err != nil {
 		return c, err
 	}
 	err = s.Write(ctx, "renewing a claim", now, by, func(t *store.Tx) error {
@@ -224,11 +224,11 @@ func (s *Service) RenewClaim(ctx context.Context, now time.Time, by api.Caller, 
 			p.State = string(c.State)
 			return p
 		}
-		lease, err := leaseOf(r.Lease, time.Duration(c.Lease)*time.Second)
+		lease, err := leaseDuration(r.Lease, time.Duration(c.Lease)*time.Second)
 		if err != nil {
 			return err
 		}
-		return s.claimAgain(t, &c, lease, r.Reason)
+		return s.extendClaim(t, &c, lease, r.Reason)
 	})
 	return c, err
 }
@@ -239,7 +239,7 @@ func (s *Service) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller
 		if c, err = findClaim(t, id); err != nil || !c.Live() {
 			return err
 		}
-		if err := s.own(t, &c); err != nil {
+		if err := s.checkClaimOwner(t, &c); err != nil {
 			return err
 		}
 		return t.EndClaim(&c, api.ClaimReleasedByOwner, "its holder released it")
@@ -269,31 +269,31 @@ type leaseGrace struct {
 	since, last time.Time
 }
 
-// chancePause is the longest gap between checks that does not count as an outage.
-const chancePause = time.Minute
+// maxCheckGap is the longest gap between checks that does not count as an outage.
+const maxCheckGap = time.Minute
 
-// observe records a successful check and returns the time since which holders have been
+// recordCheck records a successful check and returns the time since which holders have been
 // able to renew.
-func (c *leaseGrace) observe(now time.Time) time.Time {
+func (c *leaseGrace) recordCheck(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now = now.Round(0) // use the wall clock, as leases do: if it jumps, holders had no time to renew
-	if c.last.IsZero() || now.Sub(c.last) > chancePause || now.Before(c.last) {
+	if c.last.IsZero() || now.Sub(c.last) > maxCheckGap || now.Before(c.last) {
 		c.since = now
 	}
 	c.last = now
 	return c.since
 }
 
-// fail records that a check could not reach the database.
-func (c *leaseGrace) fail() {
+// recordFailure records that a check could not reach the database.
+func (c *leaseGrace) recordFailure() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = time.Time{}
 }
 
-// apply sets the end of the grace period on a claim, if that is later than its lease.
-func (c *leaseGrace) apply(k *api.Claim) {
+// setGraceUntil sets the end of the grace period on a claim, if that is later than its lease.
+func (c *leaseGrace) setGraceUntil(k *api.Claim) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.last.IsZero() || !k.Live() {
@@ -309,27 +309,27 @@ func (c *leaseGrace) apply(k *api.Claim) {
 func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, err error) {
 	var due []api.Claim
 	if err := s.Read(ctx, "finding expired claims", func(r *db.ReadTx) (err error) {
-		due, err = store.FindClaims(r, claimsDue, db.Micros(now))
+		due, err = store.FindClaims(r, expiredClaimsQuery, db.Micros(now))
 		return err
 	}); err != nil {
-		s.grace.fail()
+		s.grace.recordFailure()
 		return 0, err
 	}
-	since := s.grace.observe(now)
+	since := s.grace.recordCheck(now)
 	for _, d := range due {
 		if now.Sub(since) < time.Duration(d.Lease)*time.Second {
 			continue
 		}
-		over := false
+		expired := false
 		if e := s.Write(ctx, "ending a claim", now, api.SystemCaller, func(t *store.Tx) error {
 			c, err := findClaim(t, d.ID)
-			if over = err == nil && c.Live() && !t.Now.Before(c.ExpiresAt); !over {
+			if expired = err == nil && c.Live() && !t.Now.Before(c.ExpiresAt); !expired {
 				return err
 			}
 			return t.EndClaim(&c, api.ClaimExpired, "its holder did not renew it")
 		}); e != nil {
 			err = e
-		} else if over {
+		} else if expired {
 			ended++
 		}
 	}
@@ -337,4 +337,4 @@ func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, e
 }
 
 // PurgeClaim deletes an ended claim that is past retention.
-func PurgeClaim(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropClaim, id) }
+func PurgeClaim(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropClaimQuery, id) }

@@ -6,26 +6,26 @@ import (
 	"unsafe"
 )
 
-// TestChanceOfALeap checks that a forward jump of the wall clock restarts the grace
+// TestLeaseGraceRestartsOnClockJump checks that a forward jump of the wall clock restarts the grace
 // period. Leases use the wall clock, so holders had no time to renew, however long the
 // process has run.
-func TestChanceOfALeap(t *testing.T) {
+func TestLeaseGraceRestartsOnClockJump(t *testing.T) {
 	var c leaseGrace
 	now := time.Now()
-	c.observe(now)
+	c.recordCheck(now)
 	now = now.Add(time.Second)
-	leapt := leap(now, time.Hour)
-	if leapt.Sub(now) != 0 || leapt.Unix() != now.Unix()+3600 {
-		t.Fatalf("%v is not a wall clock jump from %v", leapt, now)
+	jumped := jumpWallClock(now, time.Hour)
+	if jumped.Sub(now) != 0 || jumped.Unix() != now.Unix()+3600 {
+		t.Fatalf("%v is not a wall clock jump from %v", jumped, now)
 	}
-	if since := c.observe(leapt); since.Unix() != leapt.Unix() {
-		t.Errorf("grace period starts at %v, want %v", since, leapt)
+	if since := c.recordCheck(jumped); since.Unix() != jumped.Unix() {
+		t.Errorf("grace period starts at %v, want %v", since, jumped)
 	}
 }
 
-// leap returns the time that time.Now would give after the wall clock is set forward:
+// jumpWallClock returns the time that time.Now would give after the wall clock is set forward:
 // the monotonic reading is unchanged. Package time offers no way to construct one.
-func leap(at time.Time, by time.Duration) time.Time {
+func jumpWallClock(at time.Time, by time.Duration) time.Time {
 	(*struct {
 		wall uint64 // seconds above bit 30
 		ext  int64
@@ -34,7 +34,7 @@ func leap(at time.Time, by time.Duration) time.Time {
 	return at
 }
 
-func TestChance(t *testing.T) {
+func TestLeaseGrace(t *testing.T) {
 	var c leaseGrace
 	start := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
 	for _, step := range []struct {
@@ -46,8 +46,8 @@ func TestChance(t *testing.T) {
 		{at: time.Minute, since: time.Minute}, // the clock was set back
 	} {
 		if step.fail {
-			c.fail()
-		} else if got := c.observe(start.Add(step.at)).Sub(start); got != step.since {
+			c.recordFailure()
+		} else if got := c.recordCheck(start.Add(step.at)).Sub(start); got != step.since {
 			t.Errorf("at %s: since %s, want %s", step.at, got, step.since)
 		}
 	}

@@ -11,11 +11,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var disksAll = db.Define("disks/list", `SELECT `+store.DiskColumns+` FROM disks ORDER BY node_id, created_at, disk_id`)
+var listDisksQuery = db.Define("disks/list", `SELECT `+store.DiskColumns+` FROM disks ORDER BY node_id, created_at, disk_id`)
 
-// diskTitleOf returns a disk's display name for error messages, or its ID if the disk
+// diskTitle returns a disk's display name for error messages, or its ID if the disk
 // cannot be read.
-func diskTitleOf(from db.Querier, diskID string) string {
+func diskTitle(from db.Querier, diskID string) string {
 	if d, err := store.FindDiskByID(from, diskID); err == nil {
 		return d.Title()
 	}
@@ -24,26 +24,26 @@ func diskTitleOf(from db.Querier, diskID string) string {
 
 var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk}
 
-// RaiseDisk applies an operator event to a disk. An expunge requires confirm, which
+// TransitionDisk applies an operator event to a disk. An expunge requires confirm, which
 // must hold the disk's serial number or ID.
-func (s *Service) RaiseDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
+func (s *Service) TransitionDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
 	var d api.NodeDisk
 	if !slices.Contains(diskEvents, e) || (e == lifecycle.ExpungeDisk) != (confirm != nil) {
 		return d, api.Problemf(api.CodeNotFound, "a disk has no event %s without parameters", e)
 	}
 	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) (err error) {
-		d, err = moveDisk(t, diskID, e, confirm)
+		d, err = applyDiskEvent(t, diskID, e, confirm)
 		return err
 	})
 	return d, err
 }
 
-func moveDisk(t *store.Tx, diskID string, e api.Event, confirm *api.ExpungeRequest) (d api.NodeDisk, err error) {
+func applyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.ExpungeRequest) (d api.NodeDisk, err error) {
 	d, m, at, err := t.LoadDisk(diskID)
 	if err != nil {
 		return d, err
 	}
-	said := db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "from": d.Policy}
+	detail := db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "from": d.Policy}
 	if confirm != nil {
 		if confirm.Confirm != diskID && (d.Disk.Serial == "" || confirm.Confirm != d.Disk.Serial) {
 			return d, api.Invalid("confirm", "this is not the serial number of disk %s", api.ShortID(diskID))
@@ -51,37 +51,37 @@ func moveDisk(t *store.Tx, diskID string, e api.Event, confirm *api.ExpungeReque
 		if err := store.ValidateReason(confirm.Reason); err != nil {
 			return d, err
 		}
-		said["reason"] = confirm.Reason
+		detail["reason"] = confirm.Reason
 	}
 	if store.IsWithdrawnReplacement(d) && e != lifecycle.RemoveDisk {
-		p := api.Problemf(api.CodeConflict, "cannot keep or expunge disk %s: %s", d.Title(), takesPlace(t, d))
+		p := api.Problemf(api.CodeConflict, "cannot keep or expunge disk %s: %s", d.Title(), describePendingReplacement(t, d))
 		p.State = string(d.State)
 		return d, p
 	}
-	why := ""
-	if takesOut(e) {
-		if why, err = poolNeeds(t, d); err != nil {
+	reason := ""
+	if removesFromPool(e) {
+		if reason, err = reasonPoolNeedsDisk(t, d); err != nil {
 			return d, err
 		}
 	}
 	if e == lifecycle.KeepDisk && d.ReplacedBy != "" && d.State == api.DiskInService {
-		if err := takeBack(t, m, d); err != nil {
+		if err := cancelReplacement(t, m, d); err != nil {
 			return d, err
 		}
 		d.ReplacedBy = ""
 	}
 	old := m.State()
-	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: why == ""})
+	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: reason == ""})
 	switch {
 	case err != nil:
-		return d, needed(store.RefusalProblem(err, "disk "+d.Title()), why)
+		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Title()), reason)
 	case next.Equal(old) && confirm != nil:
-		return d, expungedAgain(t, e, "disk/"+diskID, confirm.Reason)
+		return d, checkRepeatedExpunge(t, e, "disk/"+diskID, confirm.Reason)
 	case next.Equal(old):
 		return d, nil
 	}
-	said["to"] = next.Disks[at].Policy
-	seq, err := t.Audit(string(e), "disk/"+diskID, said)
+	detail["to"] = next.Disks[at].Policy
+	seq, err := t.Audit(string(e), "disk/"+diskID, detail)
 	if err != nil {
 		return d, err
 	}
@@ -95,7 +95,7 @@ func moveDisk(t *store.Tx, diskID string, e api.Event, confirm *api.ExpungeReque
 		}
 	}
 	claims, err := store.FindClaims(t, store.NodeClaimsQuery, d.NodeID)
-	d.Claims = waitedFor(claims, diskID, confirm != nil)
+	d.Claims = blockingClaims(claims, diskID, confirm != nil)
 	return d, err
 }
 
@@ -111,7 +111,7 @@ func (s *Service) Disks(ctx context.Context) (ds []api.NodeDisk, err error) {
 		for _, c := range live {
 			on[c.DiskID] = append(on[c.DiskID], c)
 		}
-		return r.Each(disksAll, nil, func(scan func(...any) error) error {
+		return r.Each(listDisksQuery, nil, func(scan func(...any) error) error {
 			d, err := store.ScanNodeDisk(scan)
 			d.Claims = on[d.ID]
 			ds = append(ds, d)

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var disksByIdentity = db.Define("disks/identity", `
+var disksByIdentityQuery = db.Define("disks/identity", `
 SELECT disk_id, node_id, state FROM disks WHERE identity = $1 ORDER BY created_at DESC, disk_id DESC`)
 
 // AdoptDisk adds a disk reported by a node's agent to the fleet. A previously
@@ -37,15 +37,15 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 		if err != nil {
 			return err
 		}
-		d, err := pluggedAs(m.Node, h, a.Disk)
+		d, err := findAttachedDisk(m.Node, h, a.Disk)
 		if err != nil {
 			return err
 		}
-		serves := slices.ContainsFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == d.Identity() && k.State == api.DiskInService })
-		if why := inventory.Occupied(d.Disk); why != "" && !serves { // the data on an in-service disk is muster's own
-			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Describe(), m.Node.Title(), why)
+		inService := slices.ContainsFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == d.Identity() && k.State == api.DiskInService })
+		if reason := inventory.Occupied(d.Disk); reason != "" && !inService { // the data on an in-service disk is muster's own
+			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Describe(), m.Node.Title(), reason)
 		}
-		id, err := adopt(t, m, d)
+		id, err := adoptDisk(t, m, d)
 		if err != nil {
 			return err
 		}
@@ -59,12 +59,12 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 	return out, err
 }
 
-// pluggedAs finds an attached disk by serial number, WWN, identity or path.
-func pluggedAs(n api.Node, h api.Hardware, name string) (d api.HardwareDisk, err error) {
+// findAttachedDisk finds an attached disk by serial number, WWN, identity or path.
+func findAttachedDisk(n api.Node, h api.Hardware, name string) (d api.HardwareDisk, err error) {
 	var found []api.HardwareDisk
 	for _, d := range h.Disks {
-		for _, word := range []string{d.Serial, d.WWN, d.Identity(), d.Path} {
-			if word != "" && strings.EqualFold(word, strings.TrimSpace(name)) {
+		for _, id := range []string{d.Serial, d.WWN, d.Identity(), d.Path} {
+			if id != "" && strings.EqualFold(id, strings.TrimSpace(name)) {
 				found = append(found, d)
 				break
 			}
@@ -79,17 +79,17 @@ func pluggedAs(n api.Node, h api.Hardware, name string) (d api.HardwareDisk, err
 	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; use the WWN or path instead", name, len(found), n.Title())
 }
 
-// adopt applies the adopt event to a disk that the caller has found to be unoccupied.
+// adoptDisk applies the adopt event to a disk that the caller has found to be unoccupied.
 // It fails if the transition table forbids the event or the disk is in service on
 // another node.
-func adopt(t *store.Tx, m *store.Machine, d api.HardwareDisk) (id string, err error) {
+func adoptDisk(t *store.Tx, m *store.Machine, d api.HardwareDisk) (id string, err error) {
 	identity := d.Identity()
-	other, err := heldElsewhere(t, identity, m.Node.ID)
+	other, err := findInServiceElsewhere(t, identity, m.Node.ID)
 	if err != nil {
 		return "", err
 	}
 	if other != "" {
-		return "", api.Problemf(api.CodeConflict, "disk %s is still in service on another node, as disk %s; expunge it there first, or put it back", d.Describe(), diskTitleOf(t, other))
+		return "", api.Problemf(api.CodeConflict, "disk %s is still in service on another node, as disk %s; expunge it there first, or put it back", d.Describe(), diskTitle(t, other))
 	}
 	at := slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == identity })
 	if at < 0 {
@@ -104,16 +104,16 @@ func adopt(t *store.Tx, m *store.Machine, d api.HardwareDisk) (id string, err er
 	if next.Equal(old) {
 		return m.Disks[at].ID, nil
 	}
-	was := m.Disks[at].ID
+	prev := m.Disks[at].ID
 	m.Disks[at].ToAdopt = &d.Disk
-	said := db.Detail{"node_id": m.Node.ID, "server_uuid": m.UUID, "serial": d.Serial, "disk": d.Describe()}
-	if was != "" {
-		said["before"] = was
+	detail := db.Detail{"node_id": m.Node.ID, "server_uuid": m.UUID, "serial": d.Serial, "disk": d.Describe()}
+	if prev != "" {
+		detail["before"] = prev
 	}
 	if id, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
 		return "", err
 	}
-	seq, err := t.Audit(string(lifecycle.AdoptDisk), "disk/"+id, said)
+	seq, err := t.Audit(string(lifecycle.AdoptDisk), "disk/"+id, detail)
 	if err != nil {
 		return "", err
 	}
@@ -121,14 +121,14 @@ func adopt(t *store.Tx, m *store.Machine, d api.HardwareDisk) (id string, err er
 	return id, t.PutDisks(m, next, seq)
 }
 
-// heldElsewhere returns the ID of an in-service disk with the same identity on another
+// findInServiceElsewhere returns the ID of an in-service disk with the same identity on another
 // node, or "".
-func heldElsewhere(from db.Querier, identity, but string) (id string, err error) {
-	err = from.Each(disksByIdentity, []any{identity}, func(scan func(...any) error) error {
+func findInServiceElsewhere(from db.Querier, identity, except string) (id string, err error) {
+	err = from.Each(disksByIdentityQuery, []any{identity}, func(scan func(...any) error) error {
 		var disk, node string
 		var state api.DiskState
 		err := scan(&disk, &node, &state)
-		if node != but && state == api.DiskInService {
+		if node != except && state == api.DiskInService {
 			id = disk
 		}
 		return err
@@ -149,7 +149,7 @@ func adoptByPolicy(t *store.Tx, m *store.Machine, h api.Hardware) error {
 		if known || d.Removable || inventory.Occupied(d.Disk) != "" {
 			continue
 		}
-		if _, err := adopt(t, m, d); err != nil && !api.IsCode(err, api.CodeConflict) {
+		if _, err := adoptDisk(t, m, d); err != nil && !api.IsCode(err, api.CodeConflict) {
 			return err
 		}
 	}
@@ -161,7 +161,7 @@ func adoptByPolicy(t *store.Tx, m *store.Machine, h api.Hardware) error {
 func (s *Service) UnadoptedDisks(ctx context.Context) (all []api.UnadoptedDisk, err error) {
 	err = s.Snapshot(ctx, "listing unadopted disks", func(r *db.ReadTx) error {
 		all = []api.UnadoptedDisk{}
-		return r.Each(collectionsNow, nil, func(scan func(...any) error) error {
+		return r.Each(latestCollectionsQuery, nil, func(scan func(...any) error) error {
 			var node, hostname, document string
 			if err := scan(&node, &hostname, &document); err != nil {
 				return err
@@ -179,19 +179,19 @@ func (s *Service) UnadoptedDisks(ctx context.Context) (all []api.UnadoptedDisk, 
 	if err != nil {
 		return nil, err
 	}
-	held, err := s.Disks(ctx)
+	adopted, err := s.Disks(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return unadopted(all, held), nil
+	return filterUnadopted(all, adopted), nil
 }
 
-// unadopted filters out in-service disks, and annotates disks that were adopted before
+// filterUnadopted filters out in-service disks, and annotates disks that were adopted before
 // or are in service elsewhere.
-func unadopted(seen []api.UnadoptedDisk, held []api.NodeDisk) []api.UnadoptedDisk {
+func filterUnadopted(seen []api.UnadoptedDisk, adopted []api.NodeDisk) []api.UnadoptedDisk {
 	type key struct{ node, identity string }
 	live, before, elsewhere := map[key]bool{}, map[key]string{}, map[string]api.NodeDisk{}
-	for _, d := range held {
+	for _, d := range adopted {
 		k := key{d.NodeID, d.Disk.Identity()}
 		if before[k] = d.ID; d.State == api.DiskInService {
 			live[k], elsewhere[k.identity] = true, d
@@ -226,7 +226,7 @@ func (s *Service) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine
 				continue
 			}
 			all = append(all, api.UnadoptedMachine{ServerUUID: r.ServerUUID, Vendor: r.Manufacturer, Part: r.Product, Serial: r.Serial, Hostname: r.Hostname,
-				State: string(r.State), LastSeen: r.LastSeen, Next: wayIn[r.State]})
+				State: string(r.State), LastSeen: r.LastSeen, Next: nextEnrollmentStep[r.State]})
 		}
 		if len(rs) < db.PageLimit(0) {
 			break
@@ -240,12 +240,12 @@ func (s *Service) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine
 	return all, err
 }
 
-// wayIn maps a registration state to the next step that brings the machine into the
+// nextEnrollmentStep maps a registration state to the next step that brings the machine into the
 // fleet.
-var wayIn = map[api.RegistrationState]string{
+var nextEnrollmentStep = map[api.RegistrationState]string{
 	api.Pending:       "muster registration approve CODE, with the code the machine displays",
 	api.AwaitingSetup: "muster registration approve-setup",
 	api.SettingUp:     "wait for its setup to finish",
 }
 
-func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
+func collapseSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }

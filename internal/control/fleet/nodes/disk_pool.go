@@ -21,16 +21,16 @@ func findPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 	if err != nil {
 		return nil, "", err
 	}
-	if why := link.PoolStatusBlocker(); why != "" {
-		return nil, why, nil
+	if reason := link.PoolStatusBlocker(); reason != "" {
+		return nil, reason, nil
 	}
 	document := ""
 	if _, err := from.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
 		return nil, "", err
 	}
-	var said api.Profile
-	if json.Unmarshal([]byte(document), &said) == nil {
-		p = store.PoolFromProfile(said)
+	var profile api.Profile
+	if json.Unmarshal([]byte(document), &profile) == nil {
+		p = store.PoolFromProfile(profile)
 	}
 	if p == nil {
 		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
@@ -38,14 +38,14 @@ func findPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 	return p, "", nil
 }
 
-// poolNeeds returns the reason why a disk cannot leave its node's pool. It returns ""
+// reasonPoolNeedsDisk returns the reason why a disk cannot leave its node's pool. It returns ""
 // if it can, or if it is not a member.
-func poolNeeds(from db.Querier, d api.NodeDisk) (why string, err error) {
+func reasonPoolNeedsDisk(from db.Querier, d api.NodeDisk) (reason string, err error) {
 	if !d.Member || d.ReplacedBy != "" {
 		return "", nil
 	}
-	if why := takesPlace(from, d); why != "" {
-		return why, nil
+	if reason := describePendingReplacement(from, d); reason != "" {
+		return reason, nil
 	}
 	p, unknown, err := findPool(from, d.NodeID)
 	if err != nil || unknown != "" {
@@ -61,27 +61,29 @@ func poolNeeds(from db.Querier, d api.NodeDisk) (why string, err error) {
 	return p.Without(d.Disk.Identity(), leaving), err
 }
 
-// takesOut reports whether an event removes a disk from its pool.
-func takesOut(e api.Event) bool { return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk }
+// removesFromPool reports whether an event removes a disk from its pool.
+func removesFromPool(e api.Event) bool {
+	return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk
+}
 
-// TellPools brings the pool membership in the given nodes' declarations up to date,
+// SyncPoolMembership brings the pool membership in the given nodes' declarations up to date,
 // including disks whose claims have ended.
-func (s *Service) TellPools(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
+func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	for _, id := range nodeIDs {
-		told := false
+		upToDate := false
 		if err := s.Read(ctx, "checking declared pool membership", func(r *db.ReadTx) error {
-			was, err := s.FindDeclaration(r, id)
+			prev, err := s.FindDeclaration(r, id)
 			if err != nil {
 				return err
 			}
-			_, text, err := s.CompleteDeclaration(r, id, was.Declaration)
+			_, text, err := s.CompleteDeclaration(r, id, prev.Declaration)
 			sum := sha256.Sum256(text)
-			told = store.ConstantTimeEqual(was.Digest, sum[:])
+			upToDate = store.ConstantTimeEqual(prev.Digest, sum[:])
 			return err
 		}); err != nil {
 			return err
 		}
-		if told {
+		if upToDate {
 			continue
 		}
 		if err := s.Write(ctx, "publishing pool membership", now, by, func(t *store.Tx) error {
@@ -97,11 +99,11 @@ func (s *Service) TellPools(ctx context.Context, now time.Time, by api.Caller, n
 	return nil
 }
 
-// needed adds to a conflict the reason why the pool needs a disk, and the alternatives.
-func needed(err error, why string) error {
+// explainPoolRejection adds to a conflict the reason why the pool needs a disk, and the alternatives.
+func explainPoolRejection(err error, reason string) error {
 	p, is := err.(*api.Problem)
-	if is && p.Code == api.CodeConflict && why != "" {
-		p.Detail += ": " + why + ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
+	if is && p.Code == api.CodeConflict && reason != "" {
+		p.Detail += ": " + reason + ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
 		p.Allowed = append(slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" }), "replace")
 	}
 	return err

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var servesOn = db.Define("placements/on-disk", `
+var placementsOnDiskQuery = db.Define("placements/on-disk", `
 SELECT name, module, placement_id FROM placements
 WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving') AND (disk_id = $2 OR transient_id = $2) ORDER BY placement_id`)
 
@@ -28,56 +28,56 @@ func (s *Service) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		d = old
-		other, unknown := namedDisk(t, m, r.By)
+		other, unknown := findNamedDisk(t, m, r.By)
 		if d.ReplacedBy != "" {
-			was, err := store.FindDiskByID(t, d.ReplacedBy)
-			if err != nil || goesBy(was, r.By) || unknown == nil && other.Identity() == was.Disk.Identity() {
+			prev, err := store.FindDiskByID(t, d.ReplacedBy)
+			if err != nil || diskHasName(prev, r.By) || unknown == nil && other.Identity() == prev.Disk.Identity() {
 				return err
 			}
 		}
-		if err := cmp.Or(replaceable(t, m, d), unknown); err != nil {
+		if err := cmp.Or(checkReplaceable(t, m, d), unknown); err != nil {
 			return err
 		}
-		if err := fits(t, m, d, other); err != nil {
+		if err := checkReplacementDisk(t, m, d, other); err != nil {
 			return err
 		}
-		return replace(t, m, at, &d, other)
+		return startReplacement(t, m, at, &d, other)
 	})
 	return d, err
 }
 
-// goesBy reports whether name identifies an adopted disk, whether or not the disk is
+// diskHasName reports whether name identifies an adopted disk, whether or not the disk is
 // attached.
-func goesBy(d api.NodeDisk, name string) bool {
-	return name != "" && slices.ContainsFunc([]string{d.ID, d.Disk.Serial, d.Disk.WWN, d.Disk.Identity()}, func(own string) bool { return strings.EqualFold(own, name) })
+func diskHasName(d api.NodeDisk, name string) bool {
+	return name != "" && slices.ContainsFunc([]string{d.ID, d.Disk.Serial, d.Disk.WWN, d.Disk.Identity()}, func(id string) bool { return strings.EqualFold(id, name) })
 }
 
-// replaceable returns an error if the disk cannot be replaced.
-func replaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
-	refused := func(why string) error {
-		p := api.Problemf(api.CodeConflict, "disk %s cannot be replaced: %s", d.Title(), why)
+// checkReplaceable returns an error if the disk cannot be replaced.
+func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
+	refused := func(reason string) error {
+		p := api.Problemf(api.CodeConflict, "disk %s cannot be replaced: %s", d.Title(), reason)
 		p.State = string(d.State)
 		return p
 	}
 	if !d.Member {
 		return refused("it is not in its node's pool; to move its placements, use muster disk graceful-remove")
 	}
-	if why := takesPlace(t, d); why != "" {
-		return refused(why)
+	if reason := describePendingReplacement(t, d); reason != "" {
+		return refused(reason)
 	}
-	leaves := m.Node.Policy.Describe()
+	status := m.Node.Policy.Describe()
 	if m.Node.State == api.NodeDecommissioned {
-		leaves = "is decommissioned"
+		status = "is decommissioned"
 	}
 	if m.Node.State == api.NodeDecommissioned || m.Node.Policy == api.PolicyExpunged || m.Node.Policy == api.PolicyGracefulRemove {
-		return refused("its node " + m.Node.Title() + " " + leaves)
+		return refused("its node " + m.Node.Title() + " " + status)
 	}
 	link, err := store.FindLink(t, d.NodeID)
 	if err != nil {
 		return err
 	}
-	if why := link.DiskReplaceBlocker(); why != "" {
-		return refused("its pool cannot be checked or changed: " + why)
+	if reason := link.DiskReplaceBlocker(); reason != "" {
+		return refused("its pool cannot be checked or changed: " + reason)
 	}
 	pool, unknown, err := findPool(t, d.NodeID)
 	if err != nil {
@@ -86,15 +86,15 @@ func replaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if unknown != "" {
 		return refused("its pool cannot be checked or changed: " + unknown)
 	}
-	if why := pool.Replaceable(d.Disk.Identity()); why != "" {
-		return refused(why)
+	if reason := pool.Replaceable(d.Disk.Identity()); reason != "" {
+		return refused(reason)
 	}
 	return nil
 }
 
-// namedDisk finds the attached disk that an operator named. It also accepts a disk ID
+// findNamedDisk finds the attached disk that an operator named. It also accepts a disk ID
 // prefix at least as long as the short ID.
-func namedDisk(t *store.Tx, m *store.Machine, name string) (d api.HardwareDisk, err error) {
+func findNamedDisk(t *store.Tx, m *store.Machine, name string) (d api.HardwareDisk, err error) {
 	last, err := store.FindLatestCollection(t, m.UUID)
 	if err != nil {
 		return d, err
@@ -114,17 +114,17 @@ func namedDisk(t *store.Tx, m *store.Machine, name string) (d api.HardwareDisk, 
 	}
 	switch len(found) {
 	case 0:
-		return pluggedAs(m.Node, h, name)
+		return findAttachedDisk(m.Node, h, name)
 	case 1:
-		return pluggedAs(m.Node, h, found[0])
+		return findAttachedDisk(m.Node, h, found[0])
 	}
 	return d, api.Problemf(api.CodeConflict, "the IDs of %d disks of node %s begin with %s; use a longer prefix or the serial number", len(found), m.Node.Title(), name)
 }
 
-// fits returns an error if d cannot replace old.
-func fits(t *store.Tx, m *store.Machine, old api.NodeDisk, d api.HardwareDisk) error {
-	refused := func(why string) error {
-		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Describe(), m.Node.Title(), old.Title(), why)
+// checkReplacementDisk returns an error if d cannot replace old.
+func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d api.HardwareDisk) error {
+	refused := func(reason string) error {
+		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Describe(), m.Node.Title(), old.Title(), reason)
 	}
 	if d.Identity() == old.Disk.Identity() {
 		return refused("it is the same disk")
@@ -133,25 +133,25 @@ func fits(t *store.Tx, m *store.Machine, old api.NodeDisk, d api.HardwareDisk) e
 		if k.Identity != d.Identity() || k.State != api.DiskInService {
 			continue
 		}
-		why, err := serving(t, k.ID)
+		reason, err := describeDiskUse(t, k.ID)
 		if err != nil {
 			return err
 		}
-		if why != "" {
-			return refused(why)
+		if reason != "" {
+			return refused(reason)
 		}
 	}
-	switch why := inventory.Occupied(d.Disk); {
-	case why != "":
-		return refused(why)
+	switch reason := inventory.Occupied(d.Disk); {
+	case reason != "":
+		return refused(reason)
 	case d.Size < old.Disk.Size:
 		return refused(fmt.Sprintf("it is too small: it has %d bytes and needs %d", d.Size, old.Disk.Size))
 	}
 	return nil
 }
 
-// serving returns a description of how an adopted disk is in use, or "" if it is free.
-func serving(t *store.Tx, diskID string) (why string, err error) {
+// describeDiskUse returns a description of how an adopted disk is in use, or "" if it is free.
+func describeDiskUse(t *store.Tx, diskID string) (reason string, err error) {
 	d, err := store.FindDiskByID(t, diskID)
 	switch {
 	case err != nil:
@@ -167,22 +167,22 @@ func serving(t *store.Tx, diskID string) (why string, err error) {
 	if err != nil {
 		return "", err
 	}
-	for _, c := range waitedFor(claims, diskID, false) {
+	for _, c := range blockingClaims(claims, diskID, false) {
 		return "it is claimed by " + c.Holder + " (muster claim ls)", nil
 	}
-	err = t.Each(servesOn, []any{d.NodeID, diskID}, func(scan func(...any) error) error {
+	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, diskID}, func(scan func(...any) error) error {
 		var name, module, id string
 		err := scan(&name, &module, &id)
-		why = "module " + module + " is placed on it (" + id + "); drain it first (muster disk graceful-remove)"
+		reason = "module " + module + " is placed on it (" + id + "); drain it first (muster disk graceful-remove)"
 		return err
 	})
-	return why, err
+	return reason, err
 }
 
-// replace starts a validated disk replacement, canceling any earlier one for the same
+// startReplacement starts a validated disk replacement, canceling any earlier one for the same
 // disk.
-func replace(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other api.HardwareDisk) error {
-	if err := takeBack(t, m, *d); err != nil {
+func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other api.HardwareDisk) error {
+	if err := cancelReplacement(t, m, *d); err != nil {
 		return err
 	}
 	id := ""
@@ -191,7 +191,7 @@ func replace(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other api.H
 	}
 	if id == "" {
 		var err error
-		if id, err = adopt(t, m, other); err != nil {
+		if id, err = adoptDisk(t, m, other); err != nil {
 			return err
 		}
 	}
@@ -214,21 +214,21 @@ func replace(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other api.H
 	return t.RedeclarePool(m)
 }
 
-// takesPlace describes the unfinished replacement in which d is the new disk, and the
+// describePendingReplacement describes the unfinished replacement in which d is the new disk, and the
 // operator's options. It returns "" if there is none.
-func takesPlace(from db.Querier, d api.NodeDisk) string {
+func describePendingReplacement(from db.Querier, d api.NodeDisk) string {
 	switch {
 	case d.Replaces == "":
 		return ""
 	case store.IsWithdrawnReplacement(d):
-		return "it was to replace disk " + diskTitleOf(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster explain disk)"
+		return "it was to replace disk " + diskTitle(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster explain disk)"
 	}
-	return "it is replacing disk " + diskTitleOf(from, d.Replaces) + ", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
+	return "it is replacing disk " + diskTitle(from, d.Replaces) + ", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
 }
 
-// takeBack cancels the replacement of d, unless it is known to be complete. The pool
+// cancelReplacement cancels the replacement of d, unless it is known to be complete. The pool
 // report may be minutes old, so the agent makes the final decision.
-func takeBack(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
+func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if m.LiveDiskIndex(d.ReplacedBy) < 0 {
 		return nil
 	}
@@ -247,8 +247,8 @@ func takeBack(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if by.Replaces != d.ID || pool != nil && pool.TookPlace(by.Disk.Identity(), d.Disk.Identity()) {
 		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Title(), d.Title())
 	}
-	if why := cmp.Or(unknown, link.CancelReplaceBlocker()); why != "" {
-		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), why)
+	if reason := cmp.Or(unknown, link.CancelReplaceBlocker()); reason != "" {
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), reason)
 	}
 	return t.WithdrawReplacement(m, d)
 }

@@ -10,16 +10,16 @@ import (
 )
 
 var (
-	setMinimum = db.Define("firmware/set", `
+	setMinimumQuery = db.Define("firmware/set", `
 INSERT INTO firmware_minimums (vendor, part, version, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (vendor, part) DO UPDATE SET version = excluded.version, set_at = excluded.set_at, set_by = excluded.set_by`)
-	dropMinimum = db.Define("firmware/drop", `DELETE FROM firmware_minimums WHERE vendor = $1 AND part = $2`)
+	dropMinimumQuery = db.Define("firmware/drop", `DELETE FROM firmware_minimums WHERE vendor = $1 AND part = $2`)
 )
 
 // Audit actions for firmware minimums.
 const (
-	ActionMinimum   = "set_firmware_minimum"
-	ActionNoMinimum = "remove_firmware_minimum"
+	ActionSetFirmwareMinimum    = "set_firmware_minimum"
+	ActionRemoveFirmwareMinimum = "remove_firmware_minimum"
 )
 
 // FirmwareMinimums returns all configured firmware minimums.
@@ -33,7 +33,7 @@ func (s *Service) FirmwareMinimums(ctx context.Context) (all []api.FirmwareMinim
 
 // SetFirmwareMinimum sets the minimum firmware version for a part. It is idempotent.
 func (s *Service) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.Caller, m api.FirmwareMinimum) (api.FirmwareMinimum, error) {
-	m.Vendor, m.Part = oneLine(m.Vendor), oneLine(m.Part)
+	m.Vendor, m.Part = collapseSpaces(m.Vendor), collapseSpaces(m.Part)
 	if err := store.ValidateLines("vendor", m.Vendor, "part", m.Part, "version", m.Version); err != nil {
 		return m, err
 	}
@@ -52,10 +52,10 @@ func (s *Service) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.
 			}
 		}
 		m.SetAt, m.SetBy = t.Now, by.String()
-		if _, err := t.Exec(setMinimum, m.Vendor, m.Part, m.Version, db.Micros(t.Now), m.SetBy); err != nil {
+		if _, err := t.Exec(setMinimumQuery, m.Vendor, m.Part, m.Version, db.Micros(t.Now), m.SetBy); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionMinimum, "firmware", db.Detail{"vendor": m.Vendor, "part": m.Part, "version": m.Version})
+		_, err = t.Audit(ActionSetFirmwareMinimum, "firmware", db.Detail{"vendor": m.Vendor, "part": m.Part, "version": m.Version})
 		return err
 	})
 	return m, err
@@ -63,16 +63,16 @@ func (s *Service) SetFirmwareMinimum(ctx context.Context, now time.Time, by api.
 
 // RemoveFirmwareMinimum removes the minimum firmware version for a part.
 func (s *Service) RemoveFirmwareMinimum(ctx context.Context, now time.Time, by api.Caller, vendor, part string) error {
-	vendor, part = oneLine(vendor), oneLine(part)
+	vendor, part = collapseSpaces(vendor), collapseSpaces(part)
 	return s.Write(ctx, "removing a firmware minimum", now, by, func(t *store.Tx) error {
-		n, err := t.Exec(dropMinimum, vendor, part)
+		n, err := t.Exec(dropMinimumQuery, vendor, part)
 		if err != nil {
 			return err
 		}
 		if n == 0 {
 			return api.Problemf(api.CodeNotFound, "no firmware minimum is set for part %.80q of vendor %.80q", part, vendor)
 		}
-		_, err = t.Audit(ActionNoMinimum, "firmware", db.Detail{"vendor": vendor, "part": part})
+		_, err = t.Audit(ActionRemoveFirmwareMinimum, "firmware", db.Detail{"vendor": vendor, "part": part})
 		return err
 	})
 }

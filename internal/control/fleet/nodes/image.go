@@ -5,4 +5,4 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var machineImages = db.Define("images/of-machine", store.SelectSetupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)
+var machineImagesQuery = db.Define("images/of-machine", store.SelectSetupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)

@@ -11,29 +11,29 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// inventoried identifies the machine whose inventory is requested.
-type inventoried struct{ uuid, title string }
+// inventoryTarget identifies the machine whose inventory is requested.
+type inventoryTarget struct{ uuid, title string }
 
-// findInventoried resolves a node ID, or the UUID of a machine that need not be a node.
-func findInventoried(from db.Querier, id string) (inventoried, error) {
+// findInventoryTarget resolves a node ID, or the UUID of a machine that need not be a node.
+func findInventoryTarget(from db.Querier, id string) (inventoryTarget, error) {
 	n, err := store.FindNodeByID(from, id)
-	if uuid, bad := api.ParseUUID(id); bad == nil && api.IsCode(err, api.CodeNotFound) {
+	if uuid, parseErr := api.ParseUUID(id); parseErr == nil && api.IsCode(err, api.CodeNotFound) {
 		r, err := store.FindRegistrationEitherOrder(from, uuid)
 		if err != nil {
-			return inventoried{}, err
+			return inventoryTarget{}, err
 		}
 		if r != nil {
-			return inventoried{r.ServerUUID, "machine " + r.ServerUUID}, nil
+			return inventoryTarget{r.ServerUUID, "machine " + r.ServerUUID}, nil
 		}
 	}
-	return inventoried{n.ServerUUID, "the machine of node " + n.Title()}, err
+	return inventoryTarget{n.ServerUUID, "the machine of node " + n.Title()}, err
 }
 
 // NodeInventory returns one inventory collection of a node's machine. Number 0 selects
 // the newest.
 func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64) (c api.Collection, err error) {
 	err = s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
-		n, err := findInventoried(r, nodeID)
+		n, err := findInventoryTarget(r, nodeID)
 		if err != nil {
 			return err
 		}
@@ -54,9 +54,9 @@ func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64
 	return c, err
 }
 
-func findCollection(from db.Querier, n inventoried, number int64) (c api.Collection, err error) {
+func findCollection(from db.Querier, n inventoryTarget, number int64) (c api.Collection, err error) {
 	found := false
-	err = from.Each(collectionBy, []any{n.uuid, number}, func(scan func(...any) error) error {
+	err = from.Each(collectionByNumberQuery, []any{n.uuid, number}, func(scan func(...any) error) error {
 		found = true
 		c, err = scanCollection(scan)
 		return err
@@ -88,12 +88,12 @@ func scanCollection(scan func(...any) error) (c api.Collection, err error) {
 // hardware.
 func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.Collection, err error) {
 	err = s.Snapshot(ctx, "listing inventories", func(r *db.ReadTx) error {
-		n, err := findInventoried(r, nodeID)
+		n, err := findInventoryTarget(r, nodeID)
 		if err != nil {
 			return err
 		}
 		cs = []api.Collection{}
-		return r.Each(collectionsOf, []any{n.uuid}, func(scan func(...any) error) error {
+		return r.Each(machineCollectionsQuery, []any{n.uuid}, func(scan func(...any) error) error {
 			c, err := scanCollection(scan)
 			c.Hardware = nil
 			cs = append(cs, c)
@@ -111,12 +111,12 @@ func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int
 		if err != nil {
 			return d, err
 		}
-		if from, to, err = lastTwo(nodeID, all, from, to); err != nil {
+		if from, to, err = defaultDiffRange(nodeID, all, from, to); err != nil {
 			return d, err
 		}
 	}
 	err = s.Snapshot(ctx, "comparing inventories", func(r *db.ReadTx) error {
-		n, err := findInventoried(r, nodeID)
+		n, err := findInventoryTarget(r, nodeID)
 		if err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int
 		d.From.Hardware, d.To.Hardware = nil, nil
 		for i, c := range d.Changes {
 			if c.Identity != "" && (c.Change == "added" || c.Change == "removed") {
-				if d.Changes[i].OtherLocation, err = elsewhere(r, c.Identity, n.uuid); err != nil {
+				if d.Changes[i].OtherLocation, err = findOtherLocation(r, c.Identity, n.uuid); err != nil {
 					return err
 				}
 			}
@@ -140,7 +140,7 @@ func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int
 	return d, err
 }
 
-func lastTwo(nodeID string, all []api.Collection, from, to int64) (int64, int64, error) {
+func defaultDiffRange(nodeID string, all []api.Collection, from, to int64) (int64, int64, error) {
 	if len(all) == 0 || from == 0 && len(all) < 2 {
 		return 0, 0, api.Problemf(api.CodeNotFound, "%s has %s; a comparison needs two", nodeID, api.Count(len(all), "collection"))
 	}
@@ -159,10 +159,10 @@ func lastTwo(nodeID string, all []api.Collection, from, to int64) (int64, int64,
 	return from, to, nil
 }
 
-// elsewhere returns the other machine that has a disk now or had it most recently, or
+// findOtherLocation returns the other machine that has a disk now or had it most recently, or
 // nil.
-func elsewhere(from db.Querier, identity, but string) (at *api.DiskLocation, err error) {
-	if err = from.Each(placesBy, []any{identity, but}, func(scan func(...any) error) error {
+func findOtherLocation(from db.Querier, identity, except string) (at *api.DiskLocation, err error) {
+	if err = from.Each(otherDiskLocationsQuery, []any{identity, except}, func(scan func(...any) error) error {
 		if at != nil {
 			return nil
 		}

@@ -13,26 +13,26 @@ import (
 const collectionColumns = `server_uuid, number, node_id, source, collected_at, document`
 
 var (
-	collectionBy   = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
-	collectionsOf  = db.Define("collections/of", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
-	collectionsNow = db.Define("collections/now", `
+	collectionByNumberQuery = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
+	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
+	latestCollectionsQuery  = db.Define("collections/now", `
 SELECT n.node_id, n.hostname, c.document FROM nodes n JOIN collections c ON c.server_uuid = n.server_uuid
 WHERE n.state <> 'decommissioned' AND c.source = 'host' AND c.node_id = n.node_id AND
  c.number = (SELECT max(x.number) FROM collections x WHERE x.server_uuid = n.server_uuid) ORDER BY n.created_at, n.node_id`)
-	placesBy = db.Define("disk-places/disk", `SELECT server_uuid, slot, until FROM disk_places WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
+	otherDiskLocationsQuery = db.Define("disk-places/disk", `SELECT server_uuid, slot, until FROM disk_places WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
 
-	setMissing = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
+	setDiskMissingQuery = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
 )
 
 // Audit actions for adopted disks that disappear and reappear.
 const (
-	ActionDiskMissing = "disk_missing"
-	ActionDiskBack    = "disk_returned"
+	ActionDiskMissing  = "disk_missing"
+	ActionDiskReturned = "disk_returned"
 )
 
-// KeepHardware stores the hardware inventory reported by the caller's agent, if it has
+// SaveHardware stores the hardware inventory reported by the caller's agent, if it has
 // changed.
-func (s *Service) KeepHardware(ctx context.Context, now time.Time, by api.Caller, h api.Hardware) error {
+func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller, h api.Hardware) error {
 	_, digest, err := store.EncodeHardware(h)
 	if err != nil {
 		return err
@@ -60,7 +60,7 @@ func (s *Service) KeepHardware(ctx context.Context, now time.Time, by api.Caller
 		if err := t.SaveDiskLocations(m, h); err != nil {
 			return err
 		}
-		if err := missDisks(t, m, h); err != nil {
+		if err := updateMissingDisks(t, m, h); err != nil {
 			return err
 		}
 		if err := t.SaveForeignWorkloads(m, h); err != nil {
@@ -70,9 +70,9 @@ func (s *Service) KeepHardware(ctx context.Context, now time.Time, by api.Caller
 	})
 }
 
-// missDisks records which of the node's disks have gone missing or reappeared. It
+// updateMissingDisks records which of the node's disks have gone missing or reappeared. It
 // changes neither policy nor state, because a pulled disk may be put back.
-func missDisks(t *store.Tx, m *store.Machine, h api.Hardware) error {
+func updateMissingDisks(t *store.Tx, m *store.Machine, h api.Hardware) error {
 	slots := map[string]string{}
 	for _, d := range h.Disks {
 		slots[d.Identity()] = cmp.Or(d.Slot, d.Path)
@@ -81,20 +81,20 @@ func missDisks(t *store.Tx, m *store.Machine, h api.Hardware) error {
 		if d.ID == "" || d.State != api.DiskInService {
 			continue
 		}
-		slot, there := slots[d.Identity]
-		if there == (d.MissingSince == nil) {
+		slot, exists := slots[d.Identity]
+		if exists == (d.MissingSince == nil) {
 			continue
 		}
 		action, since := ActionDiskMissing, any(db.Micros(t.Now))
-		what := db.Detail{"node_id": m.Node.ID, "disk": d.Identity}
-		if there {
-			action, since = ActionDiskBack, nil
-			what["slot"], what["missing_since"] = slot, d.MissingSince
+		detail := db.Detail{"node_id": m.Node.ID, "disk": d.Identity}
+		if exists {
+			action, since = ActionDiskReturned, nil
+			detail["slot"], detail["missing_since"] = slot, d.MissingSince
 		}
-		if _, err := t.Audit(action, "disk/"+d.ID, what); err != nil {
+		if _, err := t.Audit(action, "disk/"+d.ID, detail); err != nil {
 			return err
 		}
-		if err := t.UpdateOne(setMissing, d.ID, since); err != nil {
+		if err := t.UpdateOne(setDiskMissingQuery, d.ID, since); err != nil {
 			return err
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var nodesAll = db.Define("nodes/list", `SELECT `+store.NodeColumns+` FROM nodes ORDER BY created_at, node_id`)
+var listNodesQuery = db.Define("nodes/list", `SELECT `+store.NodeColumns+` FROM nodes ORDER BY created_at, node_id`)
 
 // Nodes returns every node, oldest first, including decommissioned ones.
 func (s *Service) Nodes(ctx context.Context) ([]api.Node, error) {
@@ -22,9 +22,9 @@ func (s *Service) Nodes(ctx context.Context) ([]api.Node, error) {
 		if err != nil {
 			return err
 		}
-		return r.Each(nodesAll, nil, func(scan func(...any) error) error {
+		return r.Each(listNodesQuery, nil, func(scan func(...any) error) error {
 			n, err := store.ScanNode(scan)
-			if at, ok := s.LastHeard(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
+			if at, ok := s.LastHeartbeat(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
 				n.LastSeen = &at
 			}
 			n.Link = links[n.ID]
@@ -37,8 +37,8 @@ func (s *Service) Nodes(ctx context.Context) ([]api.Node, error) {
 
 var OperatorEvents = []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, lifecycle.GracefulRemove}
 
-// RaiseNode applies an operator event that takes no parameters to a node.
-func (s *Service) RaiseNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, e api.Event) (api.Node, error) {
+// TransitionNode applies an operator event that takes no parameters to a node.
+func (s *Service) TransitionNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, e api.Event) (api.Node, error) {
 	var n api.Node
 	if !slices.Contains(OperatorEvents, e) {
 		return n, api.Problemf(api.CodeNotFound, "a node has no event %s without parameters", e)
@@ -55,7 +55,7 @@ func (s *Service) RaiseNode(ctx context.Context, now time.Time, by api.Caller, n
 		}
 		n, err = m.Node, t.ApplyNodeEvent(m, e, lifecycle.Facts{})
 		if err == nil && e == lifecycle.Resume {
-			err = keepRecords(t, m, false) // that option applied only to the canceled removal
+			err = setKeepBootRecords(t, m, false) // that option applied only to the canceled removal
 		}
 		if err == nil {
 			n = m.Node
@@ -74,7 +74,7 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 			return err
 		}
 		d = api.NodeDetail{Node: n, Disks: []api.NodeDisk{}, Placements: []api.Placement{}, Moves: []api.Move{}, Foreign: []api.ForeignWorkload{}, Commands: []api.NodeCommand{}, Claims: []api.Claim{}}
-		if at, ok := s.LastHeard(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
+		if at, ok := s.LastHeartbeat(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
 			d.LastSeen = &at
 		}
 		if d.Link, err = store.FindLink(r, nodeID); err != nil {
@@ -91,10 +91,10 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 		if err != nil {
 			return err
 		}
-		d.Claims = waitedFor(claims, "", n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned)
+		d.Claims = blockingClaims(claims, "", n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned)
 		for i := range d.Disks {
 			k := &d.Disks[i]
-			k.Claims = waitedFor(claims, k.ID, k.Policy == api.DiskPolicyExpunged || k.State == api.DiskDecommissioned)
+			k.Claims = blockingClaims(claims, k.ID, k.Policy == api.DiskPolicyExpunged || k.State == api.DiskDecommissioned)
 		}
 		m, err := store.FindMachine(r, n.ServerUUID)
 		if err != nil {
@@ -111,7 +111,7 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 			}
 			d.Foreign = h.Foreign
 			if n.Policy != api.PolicyExpunged {
-				images, err := store.FindInitrdOnlyImages(r, machineImages, n.ServerUUID)
+				images, err := store.FindInitrdOnlyImages(r, machineImagesQuery, n.ServerUUID)
 				if err != nil {
 					return err
 				}
@@ -148,7 +148,7 @@ func (s *Service) AcknowledgeForeign(ctx context.Context, now time.Time, by api.
 		if err != nil || len(names) == 0 {
 			return err
 		}
-		if _, err := t.Exec(acknowledge, m.UUID, db.Micros(t.Now), by.String()); err != nil {
+		if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, db.Micros(t.Now), by.String()); err != nil {
 			return err
 		}
 		_, err = t.Audit("acknowledge_foreign", store.NodeSubject(nodeID), db.Detail{"server_uuid": m.UUID, "workloads": names})

@@ -37,14 +37,14 @@ func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int,
 		}
 		due = slices.DeleteFunc(due, func(n api.Node) bool {
 			s := of(n.ID)
-			return !slices.ContainsFunc(store.AutomaticNodeEvents, func(e api.Event) bool { return raises(n, e) && s.AllowsTransition(n, e) })
+			return !slices.ContainsFunc(store.AutomaticNodeEvents, func(e api.Event) bool { return eventApplies(n, e) && s.AllowsTransition(n, e) })
 		})
 		return nil
 	}); err != nil {
 		return 0, err
 	}
-	for some := range slices.Chunk(due, settleAtOnce) {
-		n, e := s.settleSome(ctx, now, some)
+	for some := range slices.Chunk(due, advanceBatchSize) {
+		n, e := s.advanceBatch(ctx, now, some)
 		if settled += n; err == nil {
 			err = e
 		}
@@ -52,13 +52,13 @@ func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int,
 	return settled, err
 }
 
-// settleAtOnce is the number of nodes advanced per transaction. Without batching,
+// advanceBatchSize is the number of nodes advanced per transaction. Without batching,
 // thousands of nodes that join together would each wait for a commit.
-const settleAtOnce = 50
+const advanceBatchSize = 50
 
-// settleSome advances nodes in one transaction. If that fails, it retries each node in
+// advanceBatch advances nodes in one transaction. If that fails, it retries each node in
 // its own.
-func (s *Service) settleSome(ctx context.Context, now time.Time, some []api.Node) (settled int, err error) {
+func (s *Service) advanceBatch(ctx context.Context, now time.Time, some []api.Node) (settled int, err error) {
 	err = s.Write(ctx, "advancing nodes", now, api.SystemCaller, func(t *store.Tx) error {
 		settled = 0
 		for _, n := range some {
@@ -82,7 +82,7 @@ func (s *Service) settleSome(ctx context.Context, now time.Time, some []api.Node
 	}
 	settled, err = 0, nil
 	for i := range some {
-		n, e := s.settleSome(ctx, now, some[i:i+1])
+		n, e := s.advanceBatch(ctx, now, some[i:i+1])
 		if settled += n; err == nil {
 			err = e
 		}
@@ -90,8 +90,8 @@ func (s *Service) settleSome(ctx context.Context, now time.Time, some []api.Node
 	return settled, err
 }
 
-// raises reports whether an event could change the node.
-func raises(n api.Node, e api.Event) bool {
+// eventApplies reports whether an event could change the node.
+func eventApplies(n api.Node, e api.Event) bool {
 	switch e {
 	case lifecycle.Confirm:
 		return n.State == api.NodeInitializing

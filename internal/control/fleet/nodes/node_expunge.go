@@ -18,8 +18,8 @@ func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, er
 	var found *api.Expunged
 	err := s.Read(ctx, "reading a tombstone", func(r *db.ReadTx) error {
 		found = nil
-		for _, spelled := range []string{uuid, api.SwapUUID(uuid)} {
-			x, err := store.FindTombstone(r, spelled)
+		for _, form := range []string{uuid, api.SwapUUID(uuid)} {
+			x, err := store.FindTombstone(r, form)
 			if err != nil {
 				return err
 			}
@@ -53,9 +53,9 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		if !changed {
-			return expungedAgain(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
+			return checkRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
 		}
-		return expunge(t, m, next, x.Reason)
+		return expungeMachine(t, m, next, x.Reason)
 	})
 	if err != nil {
 		return api.NodeDetail{}, err
@@ -63,21 +63,21 @@ func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller,
 	return s.Node(ctx, nodeID)
 }
 
-// expungedAgain handles a repeated expunge. It succeeds if the reason is the same,
+// checkRepeatedExpunge handles a repeated expunge. It succeeds if the reason is the same,
 // since the first response may have been lost. A different reason would not be stored,
 // so the caller is told who expunged first. If a factory reset or deletion ended the
 // subject instead, it returns a conflict: the caller must not assume that the machine
 // is locked out.
-func expungedAgain(t *store.Tx, e api.Event, subject, reason string) error {
+func checkRepeatedExpunge(t *store.Tx, e api.Event, subject, reason string) error {
 	var at int64
 	var by, text string
 	found, err := t.Get(db.LastAuditEntryQuery, []any{subject, string(e)}, &at, &by, &text)
 	if err != nil {
 		return err
 	}
-	what := strings.Replace(subject, "/", " ", 1)
+	label := strings.Replace(subject, "/", " ", 1)
 	if !found {
-		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", what)
+		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", label)
 		p.State = string(api.PolicyExpunged)
 		return p
 	}
@@ -86,12 +86,12 @@ func expungedAgain(t *store.Tx, e api.Event, subject, reason string) error {
 		return err
 	}
 	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
-		what, db.FromMicros(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
+		label, db.FromMicros(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
 	p.State = string(api.PolicyExpunged)
 	return p
 }
 
-func expunge(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) error {
+func expungeMachine(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) error {
 	d := db.Detail{"from": m.Node.Policy, "node_id": m.Node.ID, "server_uuid": m.UUID, "registration": m.StoredState, "serial": m.Registration.Serial, "reason": reason}
 	if m.Registration.BoundKeyID != "" {
 		d["revoked_key"] = m.Registration.BoundKeyID
@@ -110,8 +110,8 @@ func expunge(t *store.Tx, m *store.Machine, next lifecycle.State, reason string)
 	return t.SaveMachine(m, next, seq)
 }
 
-// Followed records a booter's feed position in memory. A periodic flush writes it to
+// RecordBooterPosition records a booter's feed position in memory. A periodic flush writes it to
 // the database.
-func (s *Service) Followed(now time.Time, booter string, seq int64) {
+func (s *Service) RecordBooterPosition(now time.Time, booter string, seq int64) {
 	s.Seen.RecordBooter(booter, seq, now)
 }

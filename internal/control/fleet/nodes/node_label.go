@@ -12,10 +12,10 @@ import (
 )
 
 var (
-	setReservoir   = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
-	setNodeNote    = db.Define("nodes/note", `UPDATE nodes SET note = $2, seq = $3 WHERE node_id = $1`)
-	setDiskLabels  = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
-	setMachineNote = db.Define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
+	setReservoirQuery   = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
+	setNodeNoteQuery    = db.Define("nodes/note", `UPDATE nodes SET note = $2, seq = $3 WHERE node_id = $1`)
+	setDiskLabelsQuery  = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
+	setMachineNoteQuery = db.Define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
 )
 
 // Audit actions for reservoirs and notes.
@@ -26,7 +26,7 @@ const (
 
 // LabelNode sets and removes labels on a node. It is idempotent.
 func (s *Service) LabelNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, c api.LabelChange) (api.Node, error) {
-	return s.sayOfNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
+	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
 		next, changed, err := c.Apply(n.Labels)
 		if err != nil || !changed {
 			return err
@@ -45,33 +45,33 @@ func (s *Service) SetReservoir(ctx context.Context, now time.Time, by api.Caller
 	if min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0 || max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > most {
 		return api.Node{}, api.Invalid("reservoir", "values must be between 0 and %d", int64(most))
 	}
-	return s.sayOfNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
+	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
 		if n.Reservoir == r {
 			return nil
 		}
 		d := db.Detail{"from": n.Reservoir, "to": r}
 		n.Reservoir = r
-		return t.SetAuditedField(ActionReservoir, store.NodeSubject(n.ID), d, setReservoir, n.ID, r)
+		return t.SetAuditedField(ActionReservoir, store.NodeSubject(n.ID), d, setReservoirQuery, n.ID, r)
 	})
 }
 
 // NoteNode sets the note on a node.
 func (s *Service) NoteNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, note api.Note) (api.Node, error) {
-	text, err := noteText(note)
+	text, err := normalizeNote(note)
 	if err != nil {
 		return api.Node{}, err
 	}
-	return s.sayOfNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
+	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
 		if n.Note == text {
 			return nil
 		}
 		n.Note = text
-		return setNote(t, store.NodeSubject(n.ID), setNodeNote, n.ID, text)
+		return setNote(t, store.NodeSubject(n.ID), setNodeNoteQuery, n.ID, text)
 	})
 }
 
-// sayOfNode runs f on a node in a write transaction. It rejects decommissioned nodes.
-func (s *Service) sayOfNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, f func(*store.Tx, *api.Node) error) (n api.Node, err error) {
+// updateNode runs f on a node in a write transaction. It rejects decommissioned nodes.
+func (s *Service) updateNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, f func(*store.Tx, *api.Node) error) (n api.Node, err error) {
 	err = s.Write(ctx, "updating a node", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
@@ -103,7 +103,7 @@ func (s *Service) LabelDisk(ctx context.Context, now time.Time, by api.Caller, d
 			return err
 		}
 		d.Labels = next
-		return t.SetAuditedField(store.ActionLabel, "disk/"+d.ID, store.LabelDetail(c), setDiskLabels, d.ID, next)
+		return t.SetAuditedField(store.ActionLabel, "disk/"+d.ID, store.LabelDetail(c), setDiskLabelsQuery, d.ID, next)
 	})
 	return d, err
 }
@@ -111,7 +111,7 @@ func (s *Service) LabelDisk(ctx context.Context, now time.Time, by api.Caller, d
 // NoteMachine sets the note on a machine.
 func (s *Service) NoteMachine(ctx context.Context, now time.Time, by api.Caller, id string, note api.Note) (api.Machine, error) {
 	var found api.Machine
-	text, err := noteText(note)
+	text, err := normalizeNote(note)
 	if err != nil {
 		return found, err
 	}
@@ -127,7 +127,7 @@ func (s *Service) NoteMachine(ctx context.Context, now time.Time, by api.Caller,
 			return nil
 		}
 		found.Note = text
-		return setNote(t, store.MachineSubject(id), setMachineNote, id, text)
+		return setNote(t, store.MachineSubject(id), setMachineNoteQuery, id, text)
 	})
 	return found, err
 }
@@ -141,8 +141,8 @@ func setNote(t *store.Tx, subject string, q *db.Query, id, text string) error {
 	return t.UpdateOne(q, id, text, seq)
 }
 
-// noteText validates a note and returns it without surrounding white space.
-func noteText(n api.Note) (string, error) {
+// normalizeNote validates a note and returns it without surrounding white space.
+func normalizeNote(n api.Note) (string, error) {
 	text := strings.TrimSpace(n.Note)
 	if len(text) > api.MaxNoteBytes || !api.Printable(strings.NewReplacer("\n", " ", "\t", " ").Replace(text)) {
 		return "", api.Invalid("note", "a note must be at most %d bytes, without control or invisible characters", api.MaxNoteBytes)

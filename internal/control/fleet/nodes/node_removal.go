@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var setKeepRecords = db.Define("nodes/keep-records", `UPDATE nodes SET keep_boot_records = $2 WHERE node_id = $1`)
+var setKeepBootRecordsQuery = db.Define("nodes/keep-records", `UPDATE nodes SET keep_boot_records = $2 WHERE node_id = $1`)
 
 // RemoveNode starts a graceful removal and stores its options in the same transaction,
 // because an empty node may be decommissioned by the very next one.
@@ -23,14 +23,14 @@ func (s *Service) RemoveNode(ctx context.Context, now time.Time, by api.Caller, 
 		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
 			return err
 		}
-		err = keepRecords(t, m, r.KeepBootRecords)
+		err = setKeepBootRecords(t, m, r.KeepBootRecords)
 		n = m.Node
 		return err
 	})
 	return n, err
 }
 
-func keepRecords(t *store.Tx, m *store.Machine, keep bool) error {
+func setKeepBootRecords(t *store.Tx, m *store.Machine, keep bool) error {
 	n := &m.Node
 	if n.KeepBootRecords == keep {
 		return nil
@@ -41,12 +41,12 @@ func keepRecords(t *store.Tx, m *store.Machine, keep bool) error {
 		return p
 	}
 	n.KeepBootRecords = keep
-	if err := t.UpdateOne(setKeepRecords, n.ID, keep); err != nil {
+	if err := t.UpdateOne(setKeepBootRecordsQuery, n.ID, keep); err != nil {
 		return err
 	}
 	_, err := t.Audit("keep_boot_records", store.NodeSubject(n.ID), db.Detail{"server_uuid": m.UUID, "keep": keep})
 	return err
 }
 
-var acknowledge = db.Define("foreign/acknowledge", `
+var acknowledgeForeignQuery = db.Define("foreign/acknowledge", `
 UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND acknowledged_at IS NULL`)

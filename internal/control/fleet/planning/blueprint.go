@@ -14,14 +14,14 @@ import (
 )
 
 var (
-	blueprintsPage = db.Define("blueprints/list", store.SelectBlueprints+` FROM blueprints WHERE number < $1 ORDER BY number DESC LIMIT $2`)
-	reportsBack    = db.Define("blueprints/reports", `SELECT number, made_at, made_by, why, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
-	addBlueprint   = db.Define("blueprints/add", `
+	blueprintsPageQuery = db.Define("blueprints/list", store.SelectBlueprints+` FROM blueprints WHERE number < $1 ORDER BY number DESC LIMIT $2`)
+	recentReportsQuery  = db.Define("blueprints/reports", `SELECT number, made_at, made_by, why, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
+	addBlueprintQuery   = db.Define("blueprints/add", `
 INSERT INTO blueprints (number, blueprint_id, parent_id, made_at, made_by, why, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
-	oldBlueprints = db.Define("blueprints/forget", `DELETE FROM blueprints WHERE number < $1`)
+	pruneBlueprintsQuery = db.Define("blueprints/forget", `DELETE FROM blueprints WHERE number < $1`)
 	// Compare-and-swap: the parent must still be the target.
-	setTarget   = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
-	setPlanning = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
+	setTargetQuery   = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
+	setPlanningQuery = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
 )
 
 // Audit actions for blueprints.
@@ -44,18 +44,18 @@ func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b
 	return s.setTarget(ctx, now, by, b, report, false)
 }
 
-// SetTargetByHand is like SetTarget, but requires planning to be stopped. Operators use
+// SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
 // it to restore an older blueprint.
-func (s *Service) SetTargetByHand(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
+func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
 	return s.setTarget(ctx, now, by, b, report, true)
 }
 
-func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, byHand bool) (e api.BlueprintEntry, err error) {
-	document, err := pack(b)
+func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, manual bool) (e api.BlueprintEntry, err error) {
+	document, err := encodeCompressed(b)
 	if err != nil {
 		return e, err
 	}
-	said, err := pack(report)
+	encodedReport, err := encodeCompressed(report)
 	if err != nil {
 		return e, err
 	}
@@ -66,45 +66,45 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 	if parent == nil && b.Parent != "" {
 		d, err := s.Blueprint(ctx, b.Parent)
 		if api.IsCode(err, api.CodeNotFound) {
-			return e, s.staleNow(ctx, b)
+			return e, s.staleParentErrorFromDB(ctx, b)
 		} else if err != nil {
 			return e, err
 		}
 		parent = &d.Blueprint
 	}
 	err = s.Write(ctx, "setting the target", now, by, func(t *store.Tx) error {
-		was, err := store.FindTarget(t)
+		prev, err := store.FindTarget(t)
 		if err != nil {
 			return err
 		}
-		if was.ID != b.Parent {
-			return stale(b, was)
+		if prev.ID != b.Parent {
+			return staleParentError(b, prev)
 		}
-		for i := 0; byHand && i < len(b.Modules); i++ { // an older blueprint may refer to deleted secrets
+		for i := 0; manual && i < len(b.Modules); i++ { // an older blueprint may refer to deleted secrets
 			if err := store.CheckSecretsExist(t, b.Modules[i].Secrets()); err != nil {
 				return err
 			}
 		}
-		if err := mayFollow(was, byHand); err != nil {
+		if err := checkPlanningMode(prev, manual); err != nil {
 			return err
 		}
-		e = api.BlueprintEntry{Number: was.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: by.String(), Reason: b.Reason, Changes: int64(len(report.Done)), Target: true}
-		if _, err := t.Exec(addBlueprint, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, document, said); err != nil {
+		e = api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: by.String(), Reason: b.Reason, Changes: int64(len(report.Done)), Target: true}
+		if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, document, encodedReport); err != nil {
 			return err
 		}
 		seq, err := t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
 		if err != nil {
 			return err
 		}
-		if err := t.UpdateOne(setTarget, e.Number, e.ID, seq, was.Number, was.ID); err != nil {
+		if err := t.UpdateOne(setTargetQuery, e.Number, e.ID, seq, prev.Number, prev.ID); err != nil {
 			return err
 		}
 		if e.Number%100 == 0 {
-			if _, err := t.Exec(oldBlueprints, e.Number-blueprintsKept); err != nil {
+			if _, err := t.Exec(pruneBlueprintsQuery, e.Number-maxBlueprints); err != nil {
 				return err
 			}
 		}
-		return follow(t, parent, b, seq, was)
+		return syncPlacements(t, parent, b, seq, prev)
 	})
 	if err == nil {
 		s.CachedTarget.Store(b)
@@ -112,30 +112,30 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 	return e, err
 }
 
-// mayFollow checks that the planner sets the target only while planning is enabled, and
+// checkPlanningMode checks that the planner sets the target only while planning is enabled, and
 // operators only while it is stopped.
-func mayFollow(was api.BlueprintTarget, byHand bool) error {
-	if was.Planning != byHand {
+func checkPlanningMode(prev api.BlueprintTarget, manual bool) error {
+	if prev.Planning != manual {
 		return nil
 	}
-	p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s", was.SetBy, was.Reason, named(was))
-	if byHand {
+	p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s", prev.SetBy, prev.Reason, describeTarget(prev))
+	if manual {
 		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster blueprint disable --reason WHY), or select other modules (muster module wanted)")
 	}
-	p.State = was.ID
+	p.State = prev.ID
 	return p
 }
 
-func named(t api.BlueprintTarget) string {
+func describeTarget(t api.BlueprintTarget) string {
 	if t.Number == 0 {
 		return "none"
 	}
 	return fmt.Sprintf("blueprint %d (%s)", t.Number, t.ID)
 }
 
-// stale returns the conflict for a blueprint whose parent is no longer the target.
-func stale(b *api.Blueprint, is api.BlueprintTarget) error {
-	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; it was discarded and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), named(is))
+// staleParentError returns the conflict for a blueprint whose parent is no longer the target.
+func staleParentError(b *api.Blueprint, is api.BlueprintTarget) error {
+	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; it was discarded and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), describeTarget(is))
 	p.State = is.ID
 	return p
 }
@@ -147,7 +147,7 @@ func orNone(id string) string {
 	return id
 }
 
-func (s *Service) staleNow(ctx context.Context, b *api.Blueprint) error {
+func (s *Service) staleParentErrorFromDB(ctx context.Context, b *api.Blueprint) error {
 	var is api.BlueprintTarget
 	if err := s.Read(ctx, "reading the target", func(r *db.ReadTx) (err error) {
 		is, err = store.FindTarget(r)
@@ -155,7 +155,7 @@ func (s *Service) staleNow(ctx context.Context, b *api.Blueprint) error {
 	}); err != nil {
 		return err
 	}
-	return stale(b, is)
+	return staleParentError(b, is)
 }
 
 // Target returns the target and its blueprint, which is nil if there is none yet. The
@@ -177,36 +177,36 @@ func (s *Service) Blueprint(ctx context.Context, ref string) (d api.BlueprintDet
 	return d, err
 }
 
-// blueprintsKept is the number of the target's ancestors that automatic pruning
+// maxBlueprints is the number of the target's ancestors that automatic pruning
 // retains. Pruning runs once per 100 blueprints.
-const blueprintsKept = 1000
+const maxBlueprints = 1000
 
-// lookBack is the number of recent blueprints searched for a subject's last change.
-const lookBack = 200
+// lastChangeSearchDepth is the number of recent blueprints searched for a subject's last change.
+const lastChangeSearchDepth = 200
 
 // LastChange returns the most recent planned change to a node, disk or placement, or
 // nil if no recent blueprint changed it.
 func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (found *api.ExplainedChange, err error) {
-	about := map[api.Subject]func(l *api.PlanLine) bool{
+	matches := map[api.Subject]func(l *api.PlanLine) bool{
 		api.SubjectNode:      func(l *api.PlanLine) bool { return l.Node == id },
 		api.SubjectDisk:      func(l *api.PlanLine) bool { return l.Disk == id },
 		api.SubjectPlacement: func(l *api.PlanLine) bool { return l.Placement == id },
 	}[kind]
 	err = s.Read(ctx, "finding the last change", func(r *db.ReadTx) error {
 		found = nil
-		return r.Each(reportsBack, []any{lookBack}, func(scan func(...any) error) error {
+		return r.Each(recentReportsQuery, []any{lastChangeSearchDepth}, func(scan func(...any) error) error {
 			c := &api.ExplainedChange{}
 			var at int64
-			var said []byte
-			if err := scan(&c.Number, &at, &c.By, &c.Reason, &said); err != nil || found != nil {
+			var encodedReport []byte
+			if err := scan(&c.Number, &at, &c.By, &c.Reason, &encodedReport); err != nil || found != nil {
 				return err
 			}
 			var report api.PlanReport
-			if err := store.DecodeCompressed(said, &report); err != nil {
+			if err := store.DecodeCompressed(encodedReport, &report); err != nil {
 				return err
 			}
 			for i := range report.Done {
-				if about(&report.Done[i]) {
+				if matches(&report.Done[i]) {
 					c.Lines = append(c.Lines, report.Done[i])
 				}
 			}
@@ -221,7 +221,7 @@ func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (
 
 // Blueprints returns the blueprints numbered below before, newest first. If before is
 // 0, it starts at the newest.
-func (s *Service) Blueprints(ctx context.Context, before int64, most int) (all []api.BlueprintEntry, err error) {
+func (s *Service) Blueprints(ctx context.Context, before int64, limit int) (all []api.BlueprintEntry, err error) {
 	if before <= 0 {
 		before = 1<<63 - 1
 	}
@@ -231,7 +231,7 @@ func (s *Service) Blueprints(ctx context.Context, before int64, most int) (all [
 			return err
 		}
 		all = []api.BlueprintEntry{}
-		return r.Each(blueprintsPage, []any{before, db.PageLimit(most)}, func(scan func(...any) error) error {
+		return r.Each(blueprintsPageQuery, []any{before, db.PageLimit(limit)}, func(scan func(...any) error) error {
 			e, err := store.ScanBlueprint(scan)
 			e.Target = e.Number == is.Number
 			all = append(all, e)
@@ -253,7 +253,7 @@ func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		is.Planning, is.SetAt, is.SetBy, is.Reason = on, &t.Now, by.String(), reason
-		if err := t.UpdateOne(setPlanning, on, db.Micros(t.Now), is.SetBy, reason); err != nil {
+		if err := t.UpdateOne(setPlanningQuery, on, db.Micros(t.Now), is.SetBy, reason); err != nil {
 			return err
 		}
 		_, err := t.Audit(ActionPlanning, "blueprint/target", db.Detail{"planning": on, "reason": reason})
@@ -267,7 +267,7 @@ func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller,
 func (s *Service) Generations(ctx context.Context) (all map[string]int64, err error) {
 	err = s.Read(ctx, "reading generations", func(r *db.ReadTx) error {
 		all = map[string]int64{}
-		return r.Each(fleetGenerations, nil, func(scan func(...any) error) error {
+		return r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {
 			var id string
 			var n int64
 			err := scan(&id, &n)
@@ -280,7 +280,7 @@ func (s *Service) Generations(ctx context.Context) (all map[string]int64, err er
 
 // PruneBlueprints deletes all blueprints except the target and its most recent
 // ancestors. It returns the number deleted.
-func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Caller, ancestors int64) (forgotten int64, err error) {
+func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Caller, ancestors int64) (deleted int64, err error) {
 	if ancestors < 0 {
 		return 0, api.Invalid("keep", "must be 0 or more; the target itself is always kept")
 	}
@@ -289,18 +289,18 @@ func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		if forgotten, err = t.Exec(oldBlueprints, is.Number-ancestors); err != nil || forgotten == 0 {
+		if deleted, err = t.Exec(pruneBlueprintsQuery, is.Number-ancestors); err != nil || deleted == 0 {
 			return err
 		}
-		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": forgotten, "ancestors": ancestors})
+		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": deleted, "ancestors": ancestors})
 		return err
 	})
-	return forgotten, err
+	return deleted, err
 }
 
-// pack encodes v as gzipped JSON. A blueprint with 10,000 placements shrinks to a tenth
+// encodeCompressed encodes v as gzipped JSON. A blueprint with 10,000 placements shrinks to a tenth
 // of its size.
-func pack(v any) ([]byte, error) {
+func encodeCompressed(v any) ([]byte, error) {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return nil, err

@@ -5,4 +5,4 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var fleetImages = db.Define("fleet/images", store.SelectSetupImages+` ORDER BY b.mac`)
+var fleetImagesQuery = db.Define("fleet/images", store.SelectSetupImages+` ORDER BY b.mac`)

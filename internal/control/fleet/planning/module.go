@@ -17,28 +17,28 @@ import (
 
 // Module documents can be large, so listings omit them, except for versions that were
 // stored without a place summary.
-const moduleListed = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, wanted, added_at, added_by FROM modules `
+const selectModuleSummaries = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, wanted, added_at, added_by FROM modules `
 
 var (
-	modulesAll    = db.Define("modules/list", moduleListed+`ORDER BY name, version DESC`)
-	modulesNamed  = db.Define("modules/named", moduleListed+`WHERE name = $1 ORDER BY version DESC`)
-	moduleShown   = db.Define("modules/show", store.SelectModules+`WHERE name = $1 ORDER BY version DESC`)
-	moduleVersion = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
-	addModule     = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, wanted, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	wantNone      = db.Define("modules/want-none", `UPDATE modules SET wanted = false WHERE name = $1 AND wanted`)
-	wantModule    = db.Define("modules/want", `UPDATE modules SET wanted = true WHERE name = $1 AND version = $2`)
+	listModulesQuery     = db.Define("modules/list", selectModuleSummaries+`ORDER BY name, version DESC`)
+	modulesByNameQuery   = db.Define("modules/named", selectModuleSummaries+`WHERE name = $1 ORDER BY version DESC`)
+	moduleDocumentsQuery = db.Define("modules/show", store.SelectModules+`WHERE name = $1 ORDER BY version DESC`)
+	moduleVersionQuery   = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
+	addModuleQuery       = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, wanted, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	clearDesiredQuery    = db.Define("modules/want-none", `UPDATE modules SET wanted = false WHERE name = $1 AND wanted`)
+	setDesiredQuery      = db.Define("modules/want", `UPDATE modules SET wanted = true WHERE name = $1 AND version = $2`)
 )
 
 // Audit actions for modules.
 const (
-	ActionAddModule    = "add_module"
-	ActionWantModule   = "set_desired_version"
-	ActionRemoveModule = "remove_module"
+	ActionAddModule        = "add_module"
+	ActionSetDesiredModule = "set_desired_version"
+	ActionRemoveModule     = "remove_module"
 )
 
-// wholeModule loads the document of a module version.
-func wholeModule(from db.Querier, v *api.ModuleVersion) error {
-	all, err := store.FindModules(from, moduleVersion, v.Name, v.Version)
+// loadModuleDocument loads the document of a module version.
+func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
+	all, err := store.FindModules(from, moduleVersionQuery, v.Name, v.Version)
 	if err == nil && len(all) == 1 {
 		v.Document = all[0].Document
 	}
@@ -50,12 +50,12 @@ func wholeModule(from db.Querier, v *api.ModuleVersion) error {
 // content is identical.
 func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, want bool) (v api.ModuleVersion, err error) {
 	err = s.Write(ctx, "adding a module", now, by, func(t *store.Tx) error {
-		all, err := store.FindModules(t, modulesNamed, m.Name)
+		all, err := store.FindModules(t, modulesByNameQuery, m.Name)
 		if err != nil {
 			return err
 		}
-		if i := sameAs(m, all); i >= 0 {
-			if err := wholeModule(t, &all[i]); err != nil {
+		if i := duplicateCandidate(m, all); i >= 0 {
+			if err := loadModuleDocument(t, &all[i]); err != nil {
 				return err
 			}
 		}
@@ -76,9 +76,9 @@ func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m
 	return v, err
 }
 
-// sameAs returns the index of the version that m could duplicate: the one it names, or
+// duplicateCandidate returns the index of the version that m could duplicate: the one it names, or
 // else the newest. It returns -1 if there is none.
-func sameAs(m module.Module, all []api.ModuleVersion) int {
+func duplicateCandidate(m module.Module, all []api.ModuleVersion) int {
 	if m.Version == 0 {
 		return min(len(all), 1) - 1
 	}
@@ -92,7 +92,7 @@ func nextVersion(m module.Module, all []api.ModuleVersion) (is module.Module, fo
 	if len(all) > 0 {
 		newest = all[0].Version
 	}
-	if i := sameAs(m, all); i >= 0 {
+	if i := duplicateCandidate(m, all); i >= 0 {
 		same := m
 		same.Version = all[i].Version
 		if all[i].Document.Equal(&same) {
@@ -159,7 +159,7 @@ func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 		return v, err
 	}
 	v = api.ModuleVersion{Name: m.Name, Version: m.Version, Place: m.Place.String(), AddedAt: t.Now, AddedBy: t.Caller.String(), Document: &m}
-	if _, err := t.Exec(addModule, v.Name, v.Version, string(document), v.Place, false, db.Micros(t.Now), v.AddedBy); err != nil {
+	if _, err := t.Exec(addModuleQuery, v.Name, v.Version, string(document), v.Place, false, db.Micros(t.Now), v.AddedBy); err != nil {
 		return v, err
 	}
 	_, err = t.Audit(ActionAddModule, "module/"+v.Name, db.Detail{"version": v.Version, "place": v.Place, "resources": len(m.Resources)})
@@ -168,7 +168,7 @@ func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 
 // setDesiredModule makes v the only desired version of its module.
 func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
-	all, err := store.FindModules(t, modulesNamed, v.Name)
+	all, err := store.FindModules(t, modulesByNameQuery, v.Name)
 	if err != nil {
 		return err
 	}
@@ -181,26 +181,26 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if v.Desired = true; from == v.Version {
 		return nil
 	}
-	if err := inCircle(t, v.Document); err != nil {
+	if err := checkNoDependencyCycle(t, v.Document); err != nil {
 		return err
 	}
 	if err := store.CheckSecretsExist(t, v.Document.Secrets()); err != nil {
 		return err
 	}
 	if from != 0 {
-		if err := t.UpdateOne(wantNone, v.Name); err != nil {
+		if err := t.UpdateOne(clearDesiredQuery, v.Name); err != nil {
 			return err
 		}
 	}
-	if err := t.UpdateOne(wantModule, v.Name, v.Version); err != nil {
+	if err := t.UpdateOne(setDesiredQuery, v.Name, v.Version); err != nil {
 		return err
 	}
-	_, err = t.Audit(ActionWantModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
+	_, err = t.Audit(ActionSetDesiredModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
 	return err
 }
 
-// inCircle rejects a module that would create a dependency cycle.
-func inCircle(t *store.Tx, m *module.Module) error {
+// checkNoDependencyCycle rejects a module that would create a dependency cycle.
+func checkNoDependencyCycle(t *store.Tx, m *module.Module) error {
 	if m == nil || len(m.After) == 0 {
 		return nil
 	}
@@ -212,28 +212,28 @@ func inCircle(t *store.Tx, m *module.Module) error {
 	for _, v := range all {
 		wanted = append(wanted, *v.Document)
 	}
-	if circle := module.Circle(m, wanted); circle != nil {
-		return api.Invalid("after", "dependency cycle: %s; none of these modules could start, so remove one of the dependencies", strings.Join(circle, " after "))
+	if cycle := module.Circle(m, wanted); cycle != nil {
+		return api.Invalid("after", "dependency cycle: %s; none of these modules could start, so remove one of the dependencies", strings.Join(cycle, " after "))
 	}
 	return nil
 }
 
-// WantModule makes an existing version the desired version of its module.
-func (s *Service) WantModule(ctx context.Context, now time.Time, by api.Caller, name string, version int64) (v api.ModuleVersion, err error) {
+// SetDesiredVersion makes an existing version the desired version of its module.
+func (s *Service) SetDesiredVersion(ctx context.Context, now time.Time, by api.Caller, name string, version int64) (v api.ModuleVersion, err error) {
 	err = s.Write(ctx, "selecting a module version", now, by, func(t *store.Tx) error {
-		all, err := store.FindModules(t, modulesNamed, name)
+		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
 			return err
 		}
 		i := slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Version == version })
 		switch {
 		case len(all) == 0:
-			return noModule(name)
+			return moduleNotFound(name)
 		case i < 0:
 			return api.Problemf(api.CodeNotFound, "module %s has no version %d; the newest is %d", name, version, all[0].Version)
 		}
 		v = all[i]
-		if err := wholeModule(t, &v); err != nil {
+		if err := loadModuleDocument(t, &v); err != nil {
 			return err
 		}
 		return setDesiredModule(t, &v)
@@ -241,7 +241,7 @@ func (s *Service) WantModule(ctx context.Context, now time.Time, by api.Caller, 
 	return v, err
 }
 
-func noModule(name string) error {
+func moduleNotFound(name string) error {
 	return api.Problemf(api.CodeNotFound, "there is no module %.64q", name)
 }
 
@@ -249,18 +249,18 @@ func noModule(name string) error {
 // placements. The versions are retained.
 func (s *Service) RemoveModule(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing a module", now, by, func(t *store.Tx) error {
-		all, err := store.FindModules(t, modulesNamed, name)
+		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
 			return err
 		}
 		if len(all) == 0 {
-			return noModule(name)
+			return moduleNotFound(name)
 		}
 		i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired })
 		if i < 0 {
 			return nil
 		}
-		if err := t.UpdateOne(wantNone, name); err != nil {
+		if err := t.UpdateOne(clearDesiredQuery, name); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionRemoveModule, "module/"+name, db.Detail{"from": all[i].Version})
@@ -272,7 +272,7 @@ func (s *Service) RemoveModule(ctx context.Context, now time.Time, by api.Caller
 // without documents.
 func (s *Service) Modules(ctx context.Context) (all []api.ModuleVersion, err error) {
 	err = s.Read(ctx, "listing modules", func(r *db.ReadTx) error {
-		found, err := store.FindModules(r, modulesAll)
+		found, err := store.FindModules(r, listModulesQuery)
 		all = []api.ModuleVersion{}
 		for _, v := range found {
 			switch last := len(all) - 1; {
@@ -290,16 +290,16 @@ func (s *Service) Modules(ctx context.Context) (all []api.ModuleVersion, err err
 // Module returns every version of a module, newest first.
 func (s *Service) Module(ctx context.Context, name string) (all []api.ModuleVersion, err error) {
 	err = s.Read(ctx, "reading a module", func(r *db.ReadTx) (err error) {
-		if all, err = store.FindModules(r, moduleShown, name); err == nil && len(all) == 0 {
-			err = noModule(name)
+		if all, err = store.FindModules(r, moduleDocumentsQuery, name); err == nil && len(all) == 0 {
+			err = moduleNotFound(name)
 		}
 		return err
 	})
 	return all, err
 }
 
-// WantedModules returns the desired module versions, sorted by name.
-func (s *Service) WantedModules(ctx context.Context) (all []module.Module, err error) {
+// DesiredModules returns the desired module versions, sorted by name.
+func (s *Service) DesiredModules(ctx context.Context) (all []module.Module, err error) {
 	err = s.Read(ctx, "reading the desired modules", func(r *db.ReadTx) error {
 		found, err := store.FindModules(r, store.DesiredModulesQuery)
 		all = make([]module.Module, 0, len(found))

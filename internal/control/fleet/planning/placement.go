@@ -14,139 +14,139 @@ import (
 const placementColumns = `
 SELECT placement_id, module, kind, state, node_id, name, version, disk_id, transient_id, created_at, changed_at FROM placements `
 
-// inState is the SQL condition for paging ($1) and the state filter ($2): one state,
+// placementStateFilter is the SQL condition for paging ($1) and the state filter ($2): one state,
 // "any", or "" for active placements.
-const inState = ` AND placement_id > $1 AND ($2 = 'any' OR state = $2 OR $2 = '' AND state IN ('reserved', 'placed', 'moving')) `
+const placementStateFilter = ` AND placement_id > $1 AND ($2 = 'any' OR state = $2 OR $2 = '' AND state IN ('reserved', 'placed', 'moving')) `
 
 var (
-	placementsPage  = db.Define("placements/list", placementColumns+`WHERE placement_id <> ''`+inState+`ORDER BY placement_id LIMIT $3`)
-	placementsThere = db.Define("placements/list-node", placementColumns+`WHERE node_id = $4`+inState+`AND ($5 = '' OR module = $5) ORDER BY placement_id LIMIT $3`)
-	placementsNamed = db.Define("placements/list-module", placementColumns+`WHERE module = $4`+inState+`ORDER BY placement_id LIMIT $3`)
-	placementBy     = db.Define("placements/by-id", placementColumns+`WHERE placement_id = $1`)
-	somePlacements  = db.DefineBatch("placements/some", func(n int) string {
+	placementsPageQuery     = db.Define("placements/list", placementColumns+`WHERE placement_id <> ''`+placementStateFilter+`ORDER BY placement_id LIMIT $3`)
+	placementsByNodeQuery   = db.Define("placements/list-node", placementColumns+`WHERE node_id = $4`+placementStateFilter+`AND ($5 = '' OR module = $5) ORDER BY placement_id LIMIT $3`)
+	placementsByModuleQuery = db.Define("placements/list-module", placementColumns+`WHERE module = $4`+placementStateFilter+`ORDER BY placement_id LIMIT $3`)
+	placementByIDQuery      = db.Define("placements/by-id", placementColumns+`WHERE placement_id = $1`)
+	placementsByIDQuery     = db.DefineBatch("placements/some", func(n int) string {
 		return placementColumns + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
 	})
 	// The join skips nodes that were expunged, decommissioned or made manual since the
 	// plan was computed.
-	addPlacements = db.DefineBatch("placements/add", func(n int) string {
+	addPlacementsQuery = db.DefineBatch("placements/add", func(n int) string {
 		return `
 INSERT INTO placements (placement_id, node_id, disk_id, transient_id, module, kind, name, version, state, created_at, changed_at, seq)
 SELECT given.column1, nodes.node_id, given.column3, given.column4, given.column5, given.column6, given.column7, given.column8, given.column9, given.column10, given.column10, given.column11
 FROM (VALUES ` + db.ValuesList(n, 11, "text", "text", "text", "text", "text", "text", "text", "bigint", "text", "bigint", "bigint") + `) AS given
 JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged' AND NOT nodes.by_hand`
 	})
-	updatePlacements = db.DefineBatch("placements/update", func(n int) string {
+	updatePlacementsQuery = db.DefineBatch("placements/update", func(n int) string {
 		return `
 UPDATE placements SET disk_id = given.column2, transient_id = given.column3, version = given.column4,
  changed_at = CASE WHEN placements.state = given.column5 THEN placements.changed_at ELSE given.column6 END, state = given.column5, seq = given.column7
 FROM (VALUES ` + db.ValuesList(n, 8, "text", "text", "text", "bigint", "text", "bigint", "bigint", "text") + `) AS given
 WHERE placements.placement_id = given.column1 AND placements.state = given.column8`
 	})
-	mayBePlaced = db.Define("placements/may-be", `
+	nodeAcceptsPlacementsQuery = db.Define("placements/may-be", `
 SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged' AND NOT by_hand`)
-	addMoves = db.DefineBatch("moves/add", func(n int) string {
+	addMovesQuery = db.DefineBatch("moves/add", func(n int) string {
 		return `
 INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, from_machine, to_machine)
 SELECT given.column1, given.column2, given.column3, given.column4, given.column5, given.column6,
  COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column3), ''), COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column4), '')
 FROM (VALUES ` + db.ValuesList(n, 6, "text", "text", "text", "text", "text", "bigint") + `) AS given`
 	})
-	endMoves = db.DefineBatch("moves/end", func(n int) string {
+	endMovesQuery = db.DefineBatch("moves/end", func(n int) string {
 		return `
 UPDATE moves SET outcome = given.column2, ended_at = given.column3 FROM (VALUES ` + db.ValuesList(n, 3, "text", "text", "bigint") + `) AS given
 WHERE moves.move_id = given.column1 AND moves.outcome = ''`
 	})
 )
 
-// follower updates the placements and moves tables to match a new target, in batches.
-type follower struct {
+// placementSync updates the placements and moves tables to match a new target, in batches.
+type placementSync struct {
 	*store.Tx
-	was, is *api.Blueprint
-	seq     int64               // sequence number of the new target's audit entry
-	target  api.BlueprintTarget // the previous target
-	nodes   map[string]string   // node ID by placement ID, for finding a move's source
-	changes []placing           // changes not yet written
+	prev, next *api.Blueprint
+	seq        int64               // sequence number of the new target's audit entry
+	target     api.BlueprintTarget // the previous target
+	nodes      map[string]string   // node ID by placement ID, for finding a move's source
+	changes    []placementChange   // changes not yet written
 }
 
-// placing is a placement that differs from the previous target.
-type placing struct {
+// placementChange is a placement that differs from the previous target.
+type placementChange struct {
 	node string
-	was  *api.BlueprintPlacement // nil if the placement is new
-	is   *api.BlueprintPlacement
+	prev *api.BlueprintPlacement // nil if the placement is new
+	next *api.BlueprintPlacement
 }
 
-// follow writes the placement differences between two targets. Unchanged placements
+// syncPlacements writes the placement differences between two targets. Unchanged placements
 // cost no queries.
-func follow(t *store.Tx, was, is *api.Blueprint, seq int64, target api.BlueprintTarget) error {
-	if was == nil {
-		was = &api.Blueprint{}
+func syncPlacements(t *store.Tx, prev, is *api.Blueprint, seq int64, target api.BlueprintTarget) error {
+	if prev == nil {
+		prev = &api.Blueprint{}
 	}
-	f := &follower{Tx: t, was: was, is: is, seq: seq, target: target}
+	f := &placementSync{Tx: t, prev: prev, next: is, seq: seq, target: target}
 	byID := func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
 	for i := range is.Nodes {
 		n := &is.Nodes[i]
-		had := &api.BlueprintNode{}
-		if k, found := slices.BinarySearchFunc(was.Nodes, n.ID, byID); found {
-			had = &was.Nodes[k]
+		prevNode := &api.BlueprintNode{}
+		if k, found := slices.BinarySearchFunc(prev.Nodes, n.ID, byID); found {
+			prevNode = &prev.Nodes[k]
 		}
-		if n.Generation > had.Generation {
-			if err := f.untaken(n); err != nil {
+		if n.Generation > prevNode.Generation {
+			if err := f.checkGenerationUnused(n); err != nil {
 				return err
 			}
 		}
-		f.node(n.ID, had.Placements, n.Placements)
+		f.diffNode(n.ID, prevNode.Placements, n.Placements)
 	}
-	for i := range was.Nodes {
-		if n := &was.Nodes[i]; len(n.Placements) > 0 {
-			if _, stays := slices.BinarySearchFunc(is.Nodes, n.ID, byID); !stays {
-				f.node(n.ID, n.Placements, nil)
+	for i := range prev.Nodes {
+		if n := &prev.Nodes[i]; len(n.Placements) > 0 {
+			if _, found := slices.BinarySearchFunc(is.Nodes, n.ID, byID); !found {
+				f.diffNode(n.ID, n.Placements, nil)
 			}
 		}
 	}
 	for part := range slices.Chunk(f.changes, db.MaxBatchRows) {
-		if err := f.turn(part); err != nil {
+		if err := f.applyBatch(part); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// untaken rejects a plan whose generation for a node was used during planning, for
+// checkGenerationUnused rejects a plan whose generation for a node was used during planning, for
 // example by a secret update. The planned declaration would otherwise look delivered
 // and never be sent.
-func (f *follower) untaken(n *api.BlueprintNode) error {
+func (f *placementSync) checkGenerationUnused(n *api.BlueprintNode) error {
 	var newest int64
 	if _, err := f.Get(store.LatestGenerationQuery, []any{n.ID}, &newest); err != nil || newest != n.Generation {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, n.ID), newest, f.is.ID)
+	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, n.ID), newest, f.next.ID)
 	p.State = f.target.ID
 	return p
 }
 
-// node collects the changed placements of one node. An unchanged list is the same slice
+// diffNode collects the changed placements of one node. An unchanged list is the same slice
 // in both blueprints; otherwise a placement usually keeps its index.
-func (f *follower) node(id string, was, is []api.BlueprintPlacement) {
-	if len(was) == len(is) && (len(is) == 0 || &was[0] == &is[0]) {
+func (f *placementSync) diffNode(id string, prev, is []api.BlueprintPlacement) {
+	if len(prev) == len(is) && (len(is) == 0 || &prev[0] == &is[0]) {
 		return
 	}
 	for i := range is {
 		p := &is[i]
-		old := in(was, p.ID, i)
+		old := placementInList(prev, p.ID, i)
 		if old == nil || old.State != p.State || old.Version != p.Version || old.Disk != p.Disk || old.Transient != p.Transient {
-			f.changes = append(f.changes, placing{id, old, p})
+			f.changes = append(f.changes, placementChange{id, old, p})
 		}
 	}
-	for i := range was {
-		if old := &was[i]; !store.PlacementEnded(old.State) && in(is, old.ID, i) == nil {
-			gone := *old
-			gone.State = api.PlacementRemoved
-			f.changes = append(f.changes, placing{id, old, &gone})
+	for i := range prev {
+		if old := &prev[i]; !store.PlacementEnded(old.State) && placementInList(is, old.ID, i) == nil {
+			removed := *old
+			removed.State = api.PlacementRemoved
+			f.changes = append(f.changes, placementChange{id, old, &removed})
 		}
 	}
 }
 
-func in(all []api.BlueprintPlacement, id string, at int) *api.BlueprintPlacement {
+func placementInList(all []api.BlueprintPlacement, id string, at int) *api.BlueprintPlacement {
 	if at < len(all) && all[at].ID == id {
 		return &all[at]
 	}
@@ -157,33 +157,33 @@ func in(all []api.BlueprintPlacement, id string, at int) *api.BlueprintPlacement
 	return &all[i]
 }
 
-// turn writes a batch of placement changes with their audit entries, and triggers hooks
+// applyBatch writes a batch of placement changes with their audit entries, and triggers hooks
 // for lost placements.
-func (f *follower) turn(all []placing) error {
+func (f *placementSync) applyBatch(all []placementChange) error {
 	var ids []any
 	for _, c := range all {
-		ids = append(ids, c.is.ID)
+		ids = append(ids, c.next.ID)
 	}
-	had := map[string]*api.PlacementRecord{}
-	if err := f.EachBatch(somePlacements, ids, func(scan func(...any) error) error {
+	stored := map[string]*api.PlacementRecord{}
+	if err := f.EachBatch(placementsByIDQuery, ids, func(scan func(...any) error) error {
 		p, err := scanPlacement(scan)
-		had[p.ID] = &p
+		stored[p.ID] = &p
 		return err
 	}); err != nil {
 		return err
 	}
-	w := new(placed)
+	w := new(placementWrites)
 	for _, c := range all {
-		if err := f.decide(w, c, had[c.is.ID]); err != nil {
+		if err := f.bufferChange(w, c, stored[c.next.ID]); err != nil {
 			return err
 		}
 	}
-	if err := f.write(w); err != nil {
+	if err := f.flushWrites(w); err != nil {
 		return err
 	}
 	for _, c := range all {
-		if c.is.State == api.PlacementLost && (c.was == nil || c.was.State != c.is.State) {
-			if err := f.hooks(c.node, c.is); err != nil {
+		if c.next.State == api.PlacementLost && (c.prev == nil || c.prev.State != c.next.State) {
+			if err := f.triggerHooks(c.node, c.next); err != nil {
 				return err
 			}
 		}
@@ -191,129 +191,129 @@ func (f *follower) turn(all []placing) error {
 	return nil
 }
 
-// placed buffers the rows of one batch of placement changes.
-type placed struct {
-	entries                    []any
-	begun, turned, moves, over []any
-	begins                     []placing
+// placementWrites buffers the rows of one batch of placement changes.
+type placementWrites struct {
+	auditRows                                          []any
+	insertRows, updateRows, newMoveRows, endedMoveRows []any
+	inserted                                           []placementChange
 }
 
-// decide buffers the writes for one placement, given its stored row or nil. A new
+// bufferChange buffers the writes for one placement, given its stored row or nil. A new
 // placement that already has a row is being restored from an older blueprint. A
 // placement that ended after planning, for example because its node was expunged, stays
 // ended.
-func (f *follower) decide(w *placed, c placing, row *api.PlacementRecord) error {
-	p := c.is
+func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row *api.PlacementRecord) error {
+	p := c.next
 	switch {
-	case c.was == nil && store.PlacementEnded(p.State), c.was != nil && row == nil:
+	case c.prev == nil && store.PlacementEnded(p.State), c.prev != nil && row == nil:
 		return nil
 	case row == nil:
-		return f.begin(w, c)
-	case c.was != nil && store.PlacementEnded(row.State) && !store.PlacementEnded(c.was.State):
+		return f.bufferInsert(w, c)
+	case c.prev != nil && store.PlacementEnded(row.State) && !store.PlacementEnded(c.prev.State):
 		if !store.PlacementEnded(p.State) {
-			return f.meanwhile("placement %s on node %s became %s during planning", p.Name, c.node, row.State)
+			return f.stalePlanError("placement %s on node %s became %s during planning", p.Name, c.node, row.State)
 		}
 		f.endMove(w, p)
 		return nil
 	case store.PlacementEnded(row.State) && !store.PlacementEnded(p.State):
-		if may, err := f.Get(mayBePlaced, []any{c.node}, new(int)); err != nil || !may {
-			return errors.Join(err, f.noPlace(c.node, p))
+		if accepts, err := f.Get(nodeAcceptsPlacementsQuery, []any{c.node}, new(int)); err != nil || !accepts {
+			return errors.Join(err, f.nodeUnavailableError(c.node, p))
 		}
 	}
 	seq := f.seq
 	if row.State != p.State {
 		var err error
-		if seq, err = f.entry(w, c.node, p, row.State); err != nil {
+		if seq, err = f.bufferAuditEntry(w, c.node, p, row.State); err != nil {
 			return err
 		}
 		f.endMove(w, p)
 	}
-	w.turned = append(w.turned, p.ID, p.Disk, p.Transient, p.Version, string(p.State), db.Micros(f.Now), seq, string(row.State))
+	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), db.Micros(f.Now), seq, string(row.State))
 	return nil
 }
 
-// begin buffers the rows for a new placement.
-func (f *follower) begin(w *placed, c placing) error {
-	p := c.is
-	seq, err := f.entry(w, c.node, p, "")
+// bufferInsert buffers the rows for a new placement.
+func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) error {
+	p := c.next
+	seq, err := f.bufferAuditEntry(w, c.node, p, "")
 	if err != nil {
 		return err
 	}
-	w.begins = append(w.begins, c)
-	w.begun = append(w.begun, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), db.Micros(f.Now), seq)
+	w.inserted = append(w.inserted, c)
+	w.insertRows = append(w.insertRows, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), db.Micros(f.Now), seq)
 	if from := f.nodeOf(p.Replaces); from != "" && from != c.node {
-		w.moves = append(w.moves, p.ID, p.Replaces, from, c.node, "", db.Micros(f.Now))
+		w.newMoveRows = append(w.newMoveRows, p.ID, p.Replaces, from, c.node, "", db.Micros(f.Now))
 	}
 	return nil
 }
 
 // endMove ends the move that targets a placement, once the placement is placed, removed
 // or lost.
-func (f *follower) endMove(w *placed, p *api.BlueprintPlacement) {
+func (f *placementSync) endMove(w *placementWrites, p *api.BlueprintPlacement) {
 	outcome := map[api.PlacementState]api.MoveOutcome{api.PlacementPlaced: api.MoveDone, api.PlacementRemoved: api.MoveCancelled, api.PlacementLost: api.MoveFailed}[p.State]
 	if outcome != "" {
-		w.over = append(w.over, p.ID, string(outcome), db.Micros(f.Now))
+		w.endedMoveRows = append(w.endedMoveRows, p.ID, string(outcome), db.Micros(f.Now))
 	}
 }
 
-func (f *follower) entry(w *placed, node string, p *api.BlueprintPlacement, from api.PlacementState) (int64, error) {
-	e, row, err := f.NextAuditEntry(store.ActionPlacement(p.State), "placement/"+p.ID, db.Detail{"module": p.Module, "name": p.Name, "node_id": node, "from": from, "to": p.State, "blueprint_id": f.is.ID})
-	w.entries = append(w.entries, row...)
+func (f *placementSync) bufferAuditEntry(w *placementWrites, node string, p *api.BlueprintPlacement, from api.PlacementState) (int64, error) {
+	e, row, err := f.NextAuditEntry(store.ActionPlacement(p.State), "placement/"+p.ID, db.Detail{"module": p.Module, "name": p.Name, "node_id": node, "from": from, "to": p.State, "blueprint_id": f.next.ID})
+	w.auditRows = append(w.auditRows, row...)
 	return e.Seq, err
 }
 
-// write executes the buffered writes.
-func (f *follower) write(w *placed) error {
-	if err := f.WriteAuditRows(w.entries); err != nil {
+// flushWrites executes the buffered writes.
+func (f *placementSync) flushWrites(w *placementWrites) error {
+	if err := f.WriteAuditRows(w.auditRows); err != nil {
 		return err
 	}
-	if n, err := f.ExecBatch(addPlacements, 11, w.begun); err != nil {
+	if n, err := f.ExecBatch(addPlacementsQuery, 11, w.insertRows); err != nil {
 		return err
-	} else if n != int64(len(w.begins)) {
-		return f.barred(w.begins)
+	} else if n != int64(len(w.inserted)) {
+		return f.explainRejectedInsert(w.inserted)
 	}
-	if n, err := f.ExecBatch(updatePlacements, 8, w.turned); err != nil {
+	if n, err := f.ExecBatch(updatePlacementsQuery, 8, w.updateRows); err != nil {
 		return err
-	} else if n != int64(len(w.turned)/8) {
+	} else if n != int64(len(w.updateRows)/8) {
 		return f.LostRace()
 	}
-	if _, err := f.ExecBatch(addMoves, 6, w.moves); err != nil {
+	if _, err := f.ExecBatch(addMovesQuery, 6, w.newMoveRows); err != nil {
 		return err
 	}
-	_, err := f.ExecBatch(endMoves, 3, w.over)
+	_, err := f.ExecBatch(endMovesQuery, 3, w.endedMoveRows)
 	return err
 }
 
-// barred returns an error for the first new placement whose node no longer accepts
+// explainRejectedInsert returns an error for the first new placement whose node no longer accepts
 // placements.
-func (f *follower) barred(all []placing) error {
+func (f *placementSync) explainRejectedInsert(all []placementChange) error {
 	for _, c := range all {
-		if may, err := f.Get(mayBePlaced, []any{c.node}, new(int)); err != nil || !may {
-			return errors.Join(err, f.noPlace(c.node, c.is))
+		if accepts, err := f.Get(nodeAcceptsPlacementsQuery, []any{c.node}, new(int)); err != nil || !accepts {
+			return errors.Join(err, f.nodeUnavailableError(c.node, c.next))
 		}
 	}
 	return f.LostRace()
 }
 
-func (f *follower) noPlace(node string, p *api.BlueprintPlacement) error {
-	return f.meanwhile("node %s cannot receive %s: it was expunged, decommissioned or became manually managed during planning", node, p.Name)
+func (f *placementSync) nodeUnavailableError(node string, p *api.BlueprintPlacement) error {
+	return f.stalePlanError("node %s cannot receive %s: it was expunged, decommissioned or became manually managed during planning", node, p.Name)
 }
 
-// meanwhile returns the conflict for a plan that is based on outdated state.
-func (f *follower) meanwhile(format string, args ...any) error {
+// stalePlanError returns the conflict for a plan that is based on outdated state.
+func (f *placementSync) stalePlanError(format string, args ...any) error {
 	p := api.Problemf(api.CodeConflict, format+"; nothing was changed: plan again", args...)
 	p.State = f.target.ID
 	return p
 }
 
 // nodeOf returns the node of a placement in the new or the previous target.
-func (f *follower) nodeOf(placement string) string {
+func (f *placementSync) nodeOf(placement string) string {
 	if placement == "" {
 		return ""
 	}
 	if f.nodes == nil {
 		f.nodes = map[string]string{}
-		for _, b := range []*api.Blueprint{f.was, f.is} {
+		for _, b := range []*api.Blueprint{f.prev, f.next} {
 			for i := range b.Nodes {
 				for k := range b.Nodes[i].Placements {
 					f.nodes[b.Nodes[i].Placements[k].ID] = b.Nodes[i].ID
@@ -325,7 +325,7 @@ func (f *follower) nodeOf(placement string) string {
 }
 
 func findPlacement(from db.Querier, id string) (found *api.PlacementRecord, err error) {
-	err = from.Each(placementBy, []any{id}, func(scan func(...any) error) error {
+	err = from.Each(placementByIDQuery, []any{id}, func(scan func(...any) error) error {
 		p, err := scanPlacement(scan)
 		found = &p
 		return err
@@ -346,12 +346,12 @@ func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (all []
 	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
 		return nil, api.OneOf("state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
 	}
-	q, args := placementsPage, []any{f.After, string(f.State), db.PageLimit(f.Limit)}
+	q, args := placementsPageQuery, []any{f.After, string(f.State), db.PageLimit(f.Limit)}
 	switch {
 	case f.Node != "":
-		q, args = placementsThere, append(args, f.Node, f.Module)
+		q, args = placementsByNodeQuery, append(args, f.Node, f.Module)
 	case f.Module != "":
-		q, args = placementsNamed, append(args, f.Module)
+		q, args = placementsByModuleQuery, append(args, f.Module)
 	}
 	err = s.Read(ctx, "listing placements", func(r *db.ReadTx) error {
 		all = []api.PlacementRecord{}

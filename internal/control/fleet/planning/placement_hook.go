@@ -14,25 +14,25 @@ import (
 )
 
 var (
-	addHook = db.Define("hooks/add", `
+	addHookQuery = db.Define("hooks/add", `
 INSERT INTO hook_calls (call_id, placement_id, node_id, module, url, body, made_at, tries, again_at, error) VALUES ($1, $2, $3, $4, $5, $6, $7, 0, $7, '')
 ON CONFLICT (call_id) DO NOTHING`)
 	// Limit the calls per receiver, so that an unresponsive one cannot starve the
 	// others.
-	hooksDue = db.Define("hooks/due", `
+	hooksDueQuery = db.Define("hooks/due", `
 SELECT call_id, node_id, url, body, tries, again_at FROM (
  SELECT call_id, node_id, url, body, tries, again_at, ROW_NUMBER() OVER (PARTITION BY url ORDER BY again_at, call_id) AS place
  FROM hook_calls WHERE done_at IS NULL AND (again_at <= $1 OR again_at > $2)) due
 WHERE place <= 64 ORDER BY again_at, call_id`)
-	takeHook = db.Define("hooks/take", `UPDATE hook_calls SET tries = tries + 1, again_at = $2 WHERE call_id = $1 AND again_at = $3 AND done_at IS NULL`)
+	leaseHookQuery = db.Define("hooks/take", `UPDATE hook_calls SET tries = tries + 1, again_at = $2 WHERE call_id = $1 AND again_at = $3 AND done_at IS NULL`)
 	// A call ID starts with its placement ID, so one placement's calls sort directly
 	// after that ID in any collation.
-	hooksPage = db.Define("hooks/list", `
+	hooksPageQuery = db.Define("hooks/list", `
 SELECT call_id, placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = hook_calls.placement_id), ''),
  node_id, module, url, made_at, tries, again_at, error, done_at FROM hook_calls
 WHERE call_id > $1 AND ($2 = '' OR $2 = CASE WHEN done_at IS NOT NULL THEN 'done' WHEN again_at IS NULL THEN 'given_up' ELSE 'waiting' END)
 ORDER BY call_id LIMIT $3`)
-	setHook = db.Define("hooks/set", `UPDATE hook_calls SET done_at = $2, again_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
+	setHookQuery = db.Define("hooks/set", `UPDATE hook_calls SET done_at = $2, again_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
 )
 
 // Audit actions for webhook calls.
@@ -45,38 +45,38 @@ const (
 // Backoff and attempt budget for webhook calls. Retries span about ten hours.
 const (
 	HookLease         = time.Minute // after this, another replica may take the call
-	hookAgain         = time.Second
+	hookRetryDelay    = time.Second
 	MaxHookRetryDelay = 30 * time.Minute
 	HookRetryBudget   = 30
 )
 
 // HookCall is a pending webhook call. Delivery is at least once.
 type HookCall struct {
-	ID     string // lets the receiver detect duplicates
-	NodeID string
-	URL    string
-	Body   []byte
-	Tries  int // number of attempts
-	again  int64
+	ID       string // lets the receiver detect duplicates
+	NodeID   string
+	URL      string
+	Body     []byte
+	Attempts int // number of attempts
+	retryAt  int64
 }
 
-// hooks triggers a module's hooks for a lost placement. Event hooks are audited
+// triggerHooks triggers a module's hooks for a lost placement. Event hooks are audited
 // immediately; webhook calls are queued for delivery.
-func (f *follower) hooks(node string, p *api.BlueprintPlacement) error {
-	m := moduleOf(f.is, p)
+func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) error {
+	m := moduleOf(f.next, p)
 	if m == nil {
-		m = moduleOf(f.was, p)
+		m = moduleOf(f.prev, p)
 	}
 	if m == nil {
 		return nil
 	}
-	said := db.Detail{"placement_id": p.ID, "name": p.Name, "module": p.Module, "version": p.Version, "node_id": node, "blueprint_id": f.is.ID}
+	detail := db.Detail{"placement_id": p.ID, "name": p.Name, "module": p.Module, "version": p.Version, "node_id": node, "blueprint_id": f.next.ID}
 	if p.Disk != "" {
-		said["disk_id"] = p.Disk
+		detail["disk_id"] = p.Disk
 	}
 	for i, h := range m.OnExpunge {
 		if h.Event != "" {
-			if _, err := f.Audit(h.Event, "placement/"+p.ID, said); err != nil {
+			if _, err := f.Audit(h.Event, "placement/"+p.ID, detail); err != nil {
 				return err
 			}
 			continue
@@ -89,11 +89,11 @@ func (f *follower) hooks(node string, p *api.BlueprintPlacement) error {
 			Event string    `json:"event"`
 			At    time.Time `json:"at"`
 			Lost  db.Detail `json:"lost"`
-		}{id, string(api.PlacementLost) + "_placement", f.Now, said})
+		}{id, string(api.PlacementLost) + "_placement", f.Now, detail})
 		if err != nil {
 			return err
 		}
-		n, err := f.Exec(addHook, id, p.ID, node, p.Module, h.Webhook, string(body), db.Micros(f.Now))
+		n, err := f.Exec(addHookQuery, id, p.ID, node, p.Module, h.Webhook, string(body), db.Micros(f.Now))
 		if err != nil {
 			return err
 		}
@@ -120,10 +120,10 @@ func moduleOf(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
 func (s *Service) HooksDue(ctx context.Context, now time.Time) (due []HookCall, err error) {
 	err = s.Read(ctx, "finding due webhook calls", func(r *db.ReadTx) error {
 		due = due[:0]
-		return r.Each(hooksDue, []any{db.Micros(now), db.Micros(store.RetryHorizon(now, MaxHookRetryDelay))}, func(scan func(...any) error) error {
+		return r.Each(hooksDueQuery, []any{db.Micros(now), db.Micros(store.RetryHorizon(now, MaxHookRetryDelay))}, func(scan func(...any) error) error {
 			var c HookCall
 			var body string
-			err := scan(&c.ID, &c.NodeID, &c.URL, &body, &c.Tries, &c.again)
+			err := scan(&c.ID, &c.NodeID, &c.URL, &body, &c.Attempts, &c.retryAt)
 			c.Body = []byte(body)
 			due = append(due, c)
 			return err
@@ -141,7 +141,7 @@ func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (all []api.Ho
 	}
 	err = s.Read(ctx, "listing webhook calls", func(r *db.ReadTx) error {
 		all = []api.HookCall{}
-		return r.Each(hooksPage, []any{f.After, string(f.State), db.PageLimit(f.Limit)}, func(scan func(...any) error) error {
+		return r.Each(hooksPageQuery, []any{f.After, string(f.State), db.PageLimit(f.Limit)}, func(scan func(...any) error) error {
 			c, err := scanHookCall(scan)
 			all = append(all, c)
 			return err
@@ -150,8 +150,8 @@ func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (all []api.Ho
 	return all, err
 }
 
-// HooksOf returns the webhook calls for one placement.
-func (s *Service) HooksOf(ctx context.Context, placementID string) ([]api.HookCall, error) {
+// PlacementHooks returns the webhook calls for one placement.
+func (s *Service) PlacementHooks(ctx context.Context, placementID string) ([]api.HookCall, error) {
 	all, err := s.HookCalls(ctx, api.HookFilter{After: placementID})
 	i := slices.IndexFunc(all, func(c api.HookCall) bool { return c.Placement != placementID })
 	if i >= 0 {
@@ -162,14 +162,14 @@ func (s *Service) HooksOf(ctx context.Context, placementID string) ([]api.HookCa
 
 func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	var address string
-	var made int64
-	var again, done *int64
-	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.Module, &address, &made, &c.Attempts, &again, &c.Error, &done)
-	c.Receiver, c.CreatedAt, c.RetryAt, c.DoneAt = module.Receiver(address), db.FromMicros(made), db.FromNullableMicros(again), db.FromNullableMicros(done)
+	var created int64
+	var retryAt, done *int64
+	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.Module, &address, &created, &c.Attempts, &retryAt, &c.Error, &done)
+	c.Receiver, c.CreatedAt, c.RetryAt, c.DoneAt = module.Receiver(address), db.FromMicros(created), db.FromNullableMicros(retryAt), db.FromNullableMicros(done)
 	switch {
 	case done != nil:
 		c.State = api.HookDone
-	case again == nil:
+	case retryAt == nil:
 		c.State = api.HookGivenUp
 	default:
 		c.State = api.HookWaiting
@@ -177,38 +177,38 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	return c, err
 }
 
-// TakeHook leases a call to the caller, and reports false if another replica took it
+// LeaseHook leases a call to the caller, and reports false if another replica took it
 // first. If the caller dies, the lease expires.
-func (s *Service) TakeHook(ctx context.Context, now time.Time, c HookCall) (taken bool, err error) {
+func (s *Service) LeaseHook(ctx context.Context, now time.Time, c HookCall) (taken bool, err error) {
 	err = s.Write(ctx, "leasing a webhook call", now, api.SystemCaller, func(t *store.Tx) error {
-		n, err := t.Exec(takeHook, c.ID, db.Micros(t.Now.Add(HookLease)), c.again)
+		n, err := t.Exec(leaseHookQuery, c.ID, db.Micros(t.Now.Add(HookLease)), c.retryAt)
 		taken = n == 1
 		return err
 	})
 	return taken, err
 }
 
-// HookDone records the result of a leased call.
-func (s *Service) HookDone(ctx context.Context, now time.Time, c HookCall, failure error) error {
+// RecordHookResult records the result of a leased call.
+func (s *Service) RecordHookResult(ctx context.Context, now time.Time, c HookCall, failure error) error {
 	return s.Write(ctx, "recording a webhook's result", now, api.SystemCaller, func(t *store.Tx) error {
-		done, tries, text := db.Micros(t.Now), c.Tries+1, ""
+		done, attempts, text := db.Micros(t.Now), c.Attempts+1, ""
 		if failure == nil {
-			if n, err := t.Exec(setHook, c.ID, &done, nil, ""); err != nil || n == 0 {
+			if n, err := t.Exec(setHookQuery, c.ID, &done, nil, ""); err != nil || n == 0 {
 				return err
 			}
-			_, err := t.Audit(ActionHookDone, store.NodeSubject(c.NodeID), db.Detail{"call": c.ID, "tries": tries})
+			_, err := t.Audit(ActionHookDone, store.NodeSubject(c.NodeID), db.Detail{"call": c.ID, "tries": attempts})
 			return err
 		}
 		text = failure.Error()
-		again := db.Micros(t.Now.Add(min(hookAgain<<min(tries-1, 20), MaxHookRetryDelay)))
-		next := &again
-		if tries >= HookRetryBudget {
+		retryAt := db.Micros(t.Now.Add(min(hookRetryDelay<<min(attempts-1, 20), MaxHookRetryDelay)))
+		next := &retryAt
+		if attempts >= HookRetryBudget {
 			next = nil
 		}
-		if n, err := t.Exec(setHook, c.ID, nil, next, text); err != nil || n == 0 || tries != 1 && tries != HookRetryBudget {
+		if n, err := t.Exec(setHookQuery, c.ID, nil, next, text); err != nil || n == 0 || attempts != 1 && attempts != HookRetryBudget {
 			return err
 		}
-		_, err := t.Audit(ActionHookFailed, store.NodeSubject(c.NodeID), db.Detail{"call": c.ID, "tries": tries, "error": text, "given_up": next == nil})
+		_, err := t.Audit(ActionHookFailed, store.NodeSubject(c.NodeID), db.Detail{"call": c.ID, "tries": attempts, "error": text, "given_up": next == nil})
 		return err
 	})
 }

@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	allExecutions = db.Define("executions/all", `SELECT node_id, generation, tries, again_at, error FROM executions ORDER BY node_id`)
-	putExecution  = db.Define("executions/put", `
+	listDeliveryFailuresQuery = db.Define("executions/all", `SELECT node_id, generation, tries, again_at, error FROM executions ORDER BY node_id`)
+	putDeliveryFailureQuery   = db.Define("executions/put", `
 INSERT INTO executions (node_id, generation, tries, again_at, error) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, tries = excluded.tries, again_at = excluded.again_at, error = excluded.error`)
-	dropExecution = db.Define("executions/drop", `DELETE FROM executions WHERE node_id = $1`)
+	dropDeliveryFailureQuery = db.Define("executions/drop", `DELETE FROM executions WHERE node_id = $1`)
 )
 
 // ActionDeclareFailed is the audit action for a failed declaration delivery.
@@ -29,14 +29,14 @@ const ActionDeclareFailed = "declare_failed"
 // Backoff for delivering a declaration. After the attempt budget is spent, retries are
 // infrequent. A newer generation in the target is attempted immediately.
 const (
-	executeAgain              = 2 * time.Second
-	executeAgainMax           = 5 * time.Minute
+	deliveryRetryDelay        = 2 * time.Second
+	maxDeliveryRetryDelay     = 5 * time.Minute
 	DeliveryRetryBudget       = 12
 	DeliverySlowRetryInterval = time.Hour
 )
 
-func findUntold(from db.Querier) (all []api.DeliveryFailure, err error) {
-	err = from.Each(allExecutions, nil, func(scan func(...any) error) error {
+func findDeliveryFailures(from db.Querier) (all []api.DeliveryFailure, err error) {
+	err = from.Each(listDeliveryFailuresQuery, nil, func(scan func(...any) error) error {
 		e, err := store.ScanDeliveryFailure(scan)
 		all = append(all, e)
 		return err
@@ -44,32 +44,32 @@ func findUntold(from db.Querier) (all []api.DeliveryFailure, err error) {
 	return all, err
 }
 
-// Realise publishes a blueprint's declaration for a node, with exactly d's generation.
+// PublishDeclaration publishes a blueprint's declaration for a node, with exactly d's generation.
 // It returns a conflict if the blueprint is no longer the target, if the node cannot
 // receive planned declarations, or if the node already has a newer generation or the
 // same generation with different content. It is idempotent.
-func (s *Service) Realise(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
+func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
 	generation := d.Generation
-	stands := func(from db.Querier) (was store.DeclarationRow, all resource.Declaration, text []byte, same bool, err error) {
-		if was, err = s.FindDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
-			return was, all, nil, false, err
+	loadCurrent := func(from db.Querier) (prev store.DeclarationRow, all resource.Declaration, text []byte, same bool, err error) {
+		if prev, err = s.FindDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
+			return prev, all, nil, false, err
 		}
 		all, text, err = s.CompleteDeclaration(from, nodeID, d)
 		sum := sha256.Sum256(text)
-		return was, all, text, was.Generation == generation && store.ConstantTimeEqual(was.Digest, sum[:]), err
+		return prev, all, text, prev.Generation == generation && store.ConstantTimeEqual(prev.Digest, sum[:]), err
 	}
-	told := false
+	published := false
 	if err := s.Read(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
-		_, _, _, told, err = stands(r)
+		_, _, _, published, err = loadCurrent(r)
 		return err
-	}); err != nil || told {
+	}); err != nil || published {
 		return err
 	}
 	return s.Write(ctx, "publishing a declaration", now, by, func(t *store.Tx) error {
 		if is, err := store.FindTarget(t); err != nil {
 			return err
 		} else if is.ID != blueprintID {
-			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, named(is), store.NodeTitle(t, nodeID))
+			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, describeTarget(is), store.NodeTitle(t, nodeID))
 		}
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
@@ -81,18 +81,18 @@ func (s *Service) Realise(ctx context.Context, now time.Time, by api.Caller, nod
 		if m.Node.Manual {
 			return api.Problemf(api.CodeConflict, "node %s is manually managed; it receives nothing from blueprint %s until it is handed over", m.Node.Title(), blueprintID)
 		}
-		was, all, text, told, err := stands(t)
-		if err != nil || told {
+		prev, all, text, published, err := loadCurrent(t)
+		if err != nil || published {
 			return err
 		}
-		next, err := t.NextGeneration(nodeID, was.Generation)
+		next, err := t.NextGeneration(nodeID, prev.Generation)
 		if err != nil {
 			return err
 		}
 		if generation < next {
-			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, and generation %d of blueprint %s is not newer; the next plan assigns a newer one", m.Node.Title(), next-1, declarer(was), generation, blueprintID)
+			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, and generation %d of blueprint %s is not newer; the next plan assigns a newer one", m.Node.Title(), next-1, declarationAuthor(prev), generation, blueprintID)
 		}
-		if _, err := t.Exec(dropExecution, nodeID); err != nil {
+		if _, err := t.Exec(dropDeliveryFailureQuery, nodeID); err != nil {
 			return err
 		}
 		_, err = t.PutDeclaration(nodeID, generation-1, all, text)
@@ -100,39 +100,39 @@ func (s *Service) Realise(ctx context.Context, now time.Time, by api.Caller, nod
 	})
 }
 
-func declarer(d store.DeclarationRow) string {
+func declarationAuthor(d store.DeclarationRow) string {
 	if d.DeclaredBy == "" {
 		return "its own report"
 	}
 	return d.DeclaredBy
 }
 
-// Due reports whether a failed delivery should be retried now.
-func Due(e api.DeliveryFailure, now time.Time) bool {
+// RetryDue reports whether a failed delivery should be retried now.
+func RetryDue(e api.DeliveryFailure, now time.Time) bool {
 	return !e.RetryAt.After(now) || e.RetryAt.After(store.RetryHorizon(now, DeliverySlowRetryInterval))
 }
 
-// RealiseFailed records a failed delivery and schedules the retry.
-func (s *Service) RealiseFailed(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.DeliveryFailure, err error) {
+// RecordDeliveryFailure records a failed delivery and schedules the retry.
+func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.DeliveryFailure, err error) {
 	err = s.Write(ctx, "recording a delivery failure", now, by, func(t *store.Tx) error {
 		e = api.DeliveryFailure{NodeID: nodeID}
-		if was, err := store.FindDeliveryFailure(t, nodeID); err != nil {
+		if prev, err := store.FindDeliveryFailure(t, nodeID); err != nil {
 			return err
-		} else if was != nil {
-			e = *was
+		} else if prev != nil {
+			e = *prev
 		}
 		if e.Generation != generation {
 			e.Attempts = 0
-		} else if !Due(e, t.Now) {
+		} else if !RetryDue(e, t.Now) {
 			return nil // another replica recorded a concurrent attempt
 		}
 		e.Generation, e.Error, e.Attempts = generation, failure.Error(), e.Attempts+1
-		pause := min(executeAgain<<min(e.Attempts-1, 20), executeAgainMax)
+		pause := min(deliveryRetryDelay<<min(e.Attempts-1, 20), maxDeliveryRetryDelay)
 		if e.Attempts >= DeliveryRetryBudget {
 			pause = DeliverySlowRetryInterval
 		}
 		e.RetryAt = t.Now.Add(pause)
-		if _, err := t.Exec(putExecution, nodeID, generation, e.Attempts, db.Micros(e.RetryAt), e.Error); err != nil || e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {
+		if _, err := t.Exec(putDeliveryFailureQuery, nodeID, generation, e.Attempts, db.Micros(e.RetryAt), e.Error); err != nil || e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {
 			return err
 		}
 		_, err := t.Audit(ActionDeclareFailed, store.NodeSubject(nodeID), db.Detail{"generation": generation, "tries": e.Attempts, "error": e.Error})

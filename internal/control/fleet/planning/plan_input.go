@@ -19,45 +19,45 @@ import (
 )
 
 var (
-	fleetNodes = db.Define("fleet/nodes", `
+	fleetNodesQuery = db.Define("fleet/nodes", `
 SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
-	fleetRegistrations = db.Define("fleet/registrations", `
+	fleetRegistrationsQuery = db.Define("fleet/registrations", `
 SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> ''`)
-	fleetAddresses   = db.Define("fleet/addresses", `SELECT server_uuid, address FROM boot_records WHERE server_uuid <> '' AND address <> '' ORDER BY mac`)
-	fleetDisks       = db.Define("fleet/disks", `SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by FROM disks WHERE state <> 'decommissioned' ORDER BY node_id, disk_id`)
-	fleetReports     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
-	fleetMirrors     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
-	fleetGenerations = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
-	anyDiskLeaves    = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
-	firstEntry       = db.Define("audit/first", `SELECT hash FROM audit WHERE seq = 1`)
+	fleetAddressesQuery   = db.Define("fleet/addresses", `SELECT server_uuid, address FROM boot_records WHERE server_uuid <> '' AND address <> '' ORDER BY mac`)
+	fleetDisksQuery       = db.Define("fleet/disks", `SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by FROM disks WHERE state <> 'decommissioned' ORDER BY node_id, disk_id`)
+	fleetReportsQuery     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
+	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
+	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
+	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
+	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM audit WHERE seq = 1`)
 )
 
 // FleetState is a consistent snapshot of the planner's inputs. The data it points to is
 // shared with later snapshots and must not be modified, except that the reader's owner
 // may update the nodes' links.
 type FleetState struct {
-	Planned   bool // false if there is nothing to plan
-	Target    api.BlueprintTarget
-	Blueprint *api.Blueprint  // nil if there is no target yet
-	Modules   []module.Module // the desired module versions
-	Seed      uint64          // constant for the lifetime of the fleet
-	Fresh     string          // ID for a blueprint planned from this state
-	Nodes     []FleetNode     // nodes in the fleet or in the blueprint, sorted by ID
-	Version   int64           // unchanged for as long as the state is unchanged
+	Planned         bool // false if there is nothing to plan
+	Target          api.BlueprintTarget
+	Blueprint       *api.Blueprint  // nil if there is no target yet
+	Modules         []module.Module // the desired module versions
+	Seed            uint64          // constant for the lifetime of the fleet
+	NextBlueprintID string          // ID for a blueprint planned from this state
+	Nodes           []FleetNode     // nodes in the fleet or in the blueprint, sorted by ID
+	Version         int64           // unchanged for as long as the state is unchanged
 }
 
 // FleetNode is a node together with its agent's latest reports.
 type FleetNode struct {
 	api.Node
-	Registration api.RegistrationState
-	Reserved     string // address reserved in its boot record
-	Source       string // address that it registered from
-	Arrived      bool   // the machine has reported inventory since this node was created
-	Disks        []api.NodeDisk
-	Claims       []api.Claim // claims by other schedulers on the node or its disks
-	Declared     int64       // latest published generation
-	Untold       *api.DeliveryFailure
-	Said
+	Registration       api.RegistrationState
+	ReservedAddress    string // address reserved in its boot record
+	SourceAddress      string // address that it registered from
+	HasInventory       bool   // the machine has reported inventory since this node was created
+	Disks              []api.NodeDisk
+	Claims             []api.Claim // claims by other schedulers on the node or its disks
+	DeclaredGeneration int64       // latest published generation
+	DeliveryFailure    *api.DeliveryFailure
+	ReportedState
 
 	InitrdOnlyImage string // as in api.NodeDetail
 }
@@ -67,7 +67,7 @@ type FleetNode struct {
 // changed. It is not safe for concurrent use.
 type FleetReader struct {
 	s     *Service
-	known map[string]*known // keyed by node ID
+	cache map[string]*nodeCache // keyed by node ID
 	disks map[string]api.NodeDisk
 	seed  uint64
 
@@ -81,38 +81,38 @@ type FleetReader struct {
 // audit head is unchanged. Agent reports to other replicas do not advance the head.
 const SharedRefreshInterval = 10 * time.Second
 
-// known caches a node's decoded reports, with the revision and digests that they came
+// nodeCache caches a node's decoded reports, with the revision and digests that they came
 // from.
-type known struct {
-	reg                            int64
+type nodeCache struct {
+	registrationRev                int64
 	report, owned, profile, health []byte // digests
-	said                           Said
+	reported                       ReportedState
 }
 
 // NewFleetReader returns a reader with an empty cache.
 func (s *Service) NewFleetReader() *FleetReader {
 	f := &FleetReader{s: s}
-	f.forget()
+	f.resetCache()
 	return f
 }
 
-func (f *FleetReader) forget() {
-	f.known, f.disks, f.last = map[string]*known{}, map[string]api.NodeDisk{}, FleetState{Version: f.last.Version}
+func (f *FleetReader) resetCache() {
+	f.cache, f.disks, f.last = map[string]*nodeCache{}, map[string]api.NodeDisk{}, FleetState{Version: f.last.Version}
 }
 
 // Read returns the current fleet state. If there has never been anything to plan, it
 // omits the nodes.
 func (f *FleetReader) Read(ctx context.Context, now time.Time) (state FleetState, err error) {
-	return f.reading(ctx, now, false)
+	return f.readCached(ctx, now, false)
 }
 
-// ReadWhole is like Read, but always includes the nodes.
-func (f *FleetReader) ReadWhole(ctx context.Context, now time.Time) (state FleetState, err error) {
-	return f.reading(ctx, now, true)
+// ReadAll is like Read, but always includes the nodes.
+func (f *FleetReader) ReadAll(ctx context.Context, now time.Time) (state FleetState, err error) {
+	return f.readCached(ctx, now, true)
 }
 
-func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (state FleetState, err error) {
-	fresh, err := f.s.NewUUID(now.UnixMilli())
+func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNodes bool) (state FleetState, err error) {
+	nextID, err := f.s.NewUUID(now.UnixMilli())
 	if err != nil {
 		return state, err
 	}
@@ -124,12 +124,12 @@ func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (s
 		}
 		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.Shared() || now.Sub(f.at).Abs() < SharedRefreshInterval) {
 			state = f.last
-			state.Fresh = fresh
+			state.NextBlueprintID = nextID
 			return nil
 		}
-		state = FleetState{Fresh: fresh, Version: f.last.Version + 1}
-		if err := f.read(r, &state, whole); err != nil {
-			f.forget() // the cache may be partly updated
+		state = FleetState{NextBlueprintID: nextID, Version: f.last.Version + 1}
+		if err := f.loadState(r, &state, includeNodes); err != nil {
+			f.resetCache() // the cache may be partly updated
 			return err
 		}
 		f.last, f.at, f.head, f.changes = state, now, head, changes
@@ -138,7 +138,7 @@ func (f *FleetReader) reading(ctx context.Context, now time.Time, whole bool) (s
 	return state, err
 }
 
-func (f *FleetReader) read(r *db.ReadTx, state *FleetState, whole bool) (err error) {
+func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bool) (err error) {
 	if state.Seed, err = f.readSeed(r); err != nil {
 		return err
 	}
@@ -154,12 +154,12 @@ func (f *FleetReader) read(r *db.ReadTx, state *FleetState, whole bool) (err err
 	}
 	state.Planned = state.Blueprint != nil || len(wanted) > 0
 	if !state.Planned {
-		state.Planned, err = r.Get(anyDiskLeaves, nil, new(int))
+		state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int))
 	}
-	if err != nil || !state.Planned && !whole {
+	if err != nil || !state.Planned && !includeNodes {
 		return err
 	}
-	state.Nodes, err = f.nodes(r, state.Blueprint)
+	state.Nodes, err = f.loadNodes(r, state.Blueprint)
 	return err
 }
 
@@ -170,7 +170,7 @@ func (f *FleetReader) readSeed(r *db.ReadTx) (uint64, error) {
 		return f.seed, nil
 	}
 	hash := ""
-	if found, err := r.Get(firstEntry, nil, &hash); err != nil || !found {
+	if found, err := r.Get(firstAuditEntryQuery, nil, &hash); err != nil || !found {
 		return 0, err
 	}
 	sum := sha256.Sum256([]byte(hash))
@@ -178,7 +178,7 @@ func (f *FleetReader) readSeed(r *db.ReadTx) (uint64, error) {
 	return f.seed, nil
 }
 
-func (f *FleetReader) nodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error) {
+func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error) {
 	at := map[string]int{} // index by node ID
 	var all []FleetNode
 	add := func(scan func(...any) error) error {
@@ -187,13 +187,13 @@ func (f *FleetReader) nodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error)
 		all = append(all, FleetNode{Node: n})
 		return err
 	}
-	if err := r.Each(fleetNodes, nil, add); err != nil {
+	if err := r.Each(fleetNodesQuery, nil, add); err != nil {
 		return nil, err
 	}
 	live := len(all)
 	if b != nil {
 		for i := range b.Nodes {
-			if _, there := at[b.Nodes[i].ID]; there {
+			if _, exists := at[b.Nodes[i].ID]; exists {
 				continue
 			}
 			if err := r.Each(store.NodeByIDQuery, []any{b.Nodes[i].ID}, add); err != nil {
@@ -201,20 +201,20 @@ func (f *FleetReader) nodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error)
 			}
 		}
 	}
-	if err := f.registrations(r, all); err != nil {
+	if err := f.loadRegistrations(r, all); err != nil {
 		return nil, err
 	}
-	for _, read := range []func(*db.ReadTx, []FleetNode, map[string]int) error{f.links, f.says} {
+	for _, read := range []func(*db.ReadTx, []FleetNode, map[string]int) error{f.loadLinks, f.loadReports} {
 		if err := read(r, all, at); err != nil {
 			return nil, err
 		}
 	}
-	if err := f.allDisks(r, all, at, b); err != nil {
+	if err := f.loadDisks(r, all, at, b); err != nil {
 		return nil, err
 	}
-	for id := range f.known {
-		if _, there := at[id]; !there {
-			delete(f.known, id)
+	for id := range f.cache {
+		if _, exists := at[id]; !exists {
+			delete(f.cache, id)
 		}
 	}
 	if live < len(all) {
@@ -223,33 +223,33 @@ func (f *FleetReader) nodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error)
 	return all, nil
 }
 
-// registrations fills in each node's registration state, addresses and capacity.
-func (f *FleetReader) registrations(r *db.ReadTx, all []FleetNode) error {
+// loadRegistrations fills in each node's registration state, addresses and capacity.
+func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
 	of := map[string]int{} // index of each machine's live node
 	for i := range all {
 		if all[i].State != api.NodeDecommissioned {
 			of[all[i].ServerUUID] = i
 		}
 	}
-	if err := r.Each(fleetAddresses, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetAddressesQuery, nil, func(scan func(...any) error) error {
 		var uuid, address string
 		err := scan(&uuid, &address)
-		if i, there := of[uuid]; there && all[i].Reserved == "" {
-			all[i].Reserved = address
+		if i, exists := of[uuid]; exists && all[i].ReservedAddress == "" {
+			all[i].ReservedAddress = address
 		}
 		return err
 	}); err != nil {
 		return err
 	}
-	images, err := store.FindInitrdOnlyImages(r, fleetImages)
+	images, err := store.FindInitrdOnlyImages(r, fleetImagesQuery)
 	if err != nil {
 		return err
 	}
 	for uuid, i := range of {
 		all[i].InitrdOnlyImage = images[uuid]
 	}
-	var fresh []int
-	if err := r.Each(fleetRegistrations, nil, func(scan func(...any) error) error {
+	var outdated []int
+	if err := r.Each(fleetRegistrationsQuery, nil, func(scan func(...any) error) error {
 		var uuid, source string
 		var state api.RegistrationState
 		var rev int64
@@ -258,33 +258,33 @@ func (f *FleetReader) registrations(r *db.ReadTx, all []FleetNode) error {
 		if err := scan(&uuid, &state, &rev, &source, &refreshed, &layout); err != nil {
 			return err
 		}
-		i, there := of[uuid]
-		if !there {
+		i, exists := of[uuid]
+		if !exists {
 			return nil
 		}
 		n := &all[i]
-		n.Registration, n.Source = state, source
-		n.Arrived = refreshed != nil && !db.FromMicros(*refreshed).Before(n.CreatedAt)
-		k := f.of(n.ID)
-		if k.reg == rev {
+		n.Registration, n.SourceAddress = state, source
+		n.HasInventory = refreshed != nil && !db.FromMicros(*refreshed).Before(n.CreatedAt)
+		k := f.cacheFor(n.ID)
+		if k.registrationRev == rev {
 			return nil
 		}
-		m, err := machinery(layout)
+		m, err := capacityFromLayout(layout)
 		if err != nil {
 			return fmt.Errorf("registration %s: %w", uuid, err)
 		}
-		k.reg, k.said.Machine = rev, m
-		fresh = append(fresh, i)
+		k.registrationRev, k.reported.Capacity = rev, m
+		outdated = append(outdated, i)
 		return nil
 	}); err != nil {
 		return err
 	}
-	for _, i := range fresh {
+	for _, i := range outdated {
 		document := ""
 		if found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document); err != nil || !found {
 			return err
 		}
-		m := f.of(all[i].ID).said.Machine
+		m := f.cacheFor(all[i].ID).reported.Capacity
 		facts, err := inventory.Parse([]byte(document))
 		if err != nil {
 			continue // the parse error was reported on receipt
@@ -294,17 +294,17 @@ func (f *FleetReader) registrations(r *db.ReadTx, all []FleetNode) error {
 	return nil
 }
 
-func (f *FleetReader) of(node string) *known {
-	k := f.known[node]
+func (f *FleetReader) cacheFor(node string) *nodeCache {
+	k := f.cache[node]
 	if k == nil {
-		k = new(known)
-		f.known[node] = k
+		k = new(nodeCache)
+		f.cache[node] = k
 	}
 	return k
 }
 
-// links fills in each node's link, published generation, claims and delivery failure.
-func (f *FleetReader) links(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+// loadLinks fills in each node's link, published generation, claims and delivery failure.
+func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	linked, err := store.FindLinks(r)
 	if err != nil {
 		return err
@@ -312,12 +312,12 @@ func (f *FleetReader) links(r *db.ReadTx, all []FleetNode, at map[string]int) er
 	for id, i := range at {
 		all[i].Link = linked[id]
 	}
-	if err := r.Each(fleetGenerations, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {
 		var id string
 		var generation int64
 		err := scan(&id, &generation)
-		if i, there := at[id]; there {
-			all[i].Declared = generation
+		if i, exists := at[id]; exists {
+			all[i].DeclaredGeneration = generation
 		}
 		return err
 	}); err != nil {
@@ -328,29 +328,29 @@ func (f *FleetReader) links(r *db.ReadTx, all []FleetNode, at map[string]int) er
 		return err
 	}
 	for _, c := range claims {
-		if i, there := at[c.NodeID]; there {
+		if i, exists := at[c.NodeID]; exists {
 			all[i].Claims = append(all[i].Claims, c)
 		}
 	}
-	failing, err := findUntold(r)
+	failing, err := findDeliveryFailures(r)
 	for i := range failing {
-		if k, there := at[failing[i].NodeID]; there {
-			all[k].Untold = &failing[i]
+		if k, exists := at[failing[i].NodeID]; exists {
+			all[k].DeliveryFailure = &failing[i]
 		}
 	}
 	return err
 }
 
-// allDisks fills in the disks that are in service or still named by the blueprint.
-func (f *FleetReader) allDisks(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
-	var fresh []string
+// loadDisks fills in the disks that are in service or still named by the blueprint.
+func (f *FleetReader) loadDisks(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+	var toLoad []string
 	seen := map[string]bool{}
 	add := func(d api.NodeDisk) {
-		if i, there := at[d.NodeID]; there {
+		if i, exists := at[d.NodeID]; exists {
 			all[i].Disks = append(all[i].Disks, d)
 		}
 	}
-	if err := r.Each(fleetDisks, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetDisksQuery, nil, func(scan func(...any) error) error {
 		var d api.NodeDisk
 		var labels string
 		var missing *int64
@@ -360,7 +360,7 @@ func (f *FleetReader) allDisks(r *db.ReadTx, all []FleetNode, at map[string]int,
 		seen[d.ID], d.MissingSince = true, db.FromNullableMicros(missing)
 		old, read := f.disks[d.ID]
 		if !read {
-			fresh = append(fresh, d.ID)
+			toLoad = append(toLoad, d.ID)
 			return nil
 		}
 		if d.Disk, d.CreatedAt = old.Disk, old.CreatedAt; labels != "{}" {
@@ -382,12 +382,12 @@ func (f *FleetReader) allDisks(r *db.ReadTx, all []FleetNode, at map[string]int,
 		for i := range b.Nodes {
 			for _, d := range b.Nodes[i].Disks {
 				if !seen[d.ID] {
-					fresh = append(fresh, d.ID)
+					toLoad = append(toLoad, d.ID)
 				}
 			}
 		}
 	}
-	for _, id := range fresh {
+	for _, id := range toLoad {
 		d, err := store.FindDiskByID(r, id)
 		if err != nil {
 			return err
@@ -395,7 +395,7 @@ func (f *FleetReader) allDisks(r *db.ReadTx, all []FleetNode, at map[string]int,
 		f.disks[id] = d
 		add(d)
 	}
-	if len(fresh) > 0 {
+	if len(toLoad) > 0 {
 		for i := range all {
 			slices.SortFunc(all[i].Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.ID, b.ID) })
 		}

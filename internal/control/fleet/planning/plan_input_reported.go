@@ -11,25 +11,25 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Said holds the decoded reports of a node's agent.
-type Said struct {
-	Report  *resource.Report // nil if there is no report
-	Owned   []resource.Owned
-	Profile *api.Profile      // nil if the agent has never connected
-	System  inventory.Profile // decoded from Profile
-	Health  []api.PlacementHealth
-	Machine *Machinery // nil if the sysinfo is missing or unreadable
+// ReportedState holds the decoded reports of a node's agent.
+type ReportedState struct {
+	Report   *resource.Report // nil if there is no report
+	Owned    []resource.Owned
+	Profile  *api.Profile      // nil if the agent has never connected
+	System   inventory.Profile // decoded from Profile
+	Health   []api.PlacementHealth
+	Capacity *Capacity // nil if the sysinfo is missing or unreadable
 }
 
-// Machinery is a machine's capacity as the planner sees it.
-type Machinery struct {
+// Capacity is a machine's capacity as the planner sees it.
+type Capacity struct {
 	CPUs, MemoryMiB, PoolMiB int64
 }
 
-// machinery returns the pool capacity from a machine's setup plan. Without a plan the
+// capacityFromLayout returns the pool capacity from a machine's setup plan. Without a plan the
 // capacity is zero, and the caller uses the size of the root file system.
-func machinery(layout *string) (*Machinery, error) {
-	m := new(Machinery)
+func capacityFromLayout(layout *string) (*Capacity, error) {
+	m := new(Capacity)
 	if layout == nil {
 		return m, nil
 	}
@@ -39,58 +39,58 @@ func machinery(layout *string) (*Machinery, error) {
 	return m, err
 }
 
-// says reloads the agent reports whose digests have changed.
-func (f *FleetReader) says(r *db.ReadTx, all []FleetNode, at map[string]int) error {
-	type news struct{ node, kind string }
-	var fresh []news
-	changed := func(kind string, was *[]byte, id string, digest []byte) {
-		if !bytes.Equal(*was, digest) {
-			fresh = append(fresh, news{id, kind})
-			*was = digest
+// loadReports reloads the agent reports whose digests have changed.
+func (f *FleetReader) loadReports(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+	type reportKey struct{ node, kind string }
+	var outdated []reportKey
+	changed := func(kind string, prev *[]byte, id string, digest []byte) {
+		if !bytes.Equal(*prev, digest) {
+			outdated = append(outdated, reportKey{id, kind})
+			*prev = digest
 		}
 	}
-	if err := r.Each(fleetReports, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetReportsQuery, nil, func(scan func(...any) error) error {
 		var id string
 		var digest []byte
 		err := scan(&id, &digest)
-		if _, there := at[id]; there {
-			changed(store.NewestReportSlot, &f.of(id).report, id, digest)
+		if _, exists := at[id]; exists {
+			changed(store.NewestReportSlot, &f.cacheFor(id).report, id, digest)
 		}
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := r.Each(fleetMirrors, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetMirrorsQuery, nil, func(scan func(...any) error) error {
 		var id, kind string
 		var digest []byte
 		err := scan(&id, &kind, &digest)
-		if _, there := at[id]; there {
-			k := f.of(id)
-			if was := map[string]*[]byte{store.OwnedMirror: &k.owned, store.ProfileMirror: &k.profile, store.HealthMirror: &k.health}[kind]; was != nil {
-				changed(kind, was, id, digest)
+		if _, exists := at[id]; exists {
+			k := f.cacheFor(id)
+			if prev := map[string]*[]byte{store.OwnedMirror: &k.owned, store.ProfileMirror: &k.profile, store.HealthMirror: &k.health}[kind]; prev != nil {
+				changed(kind, prev, id, digest)
 			}
 		}
 		return err
 	}); err != nil {
 		return err
 	}
-	for _, n := range fresh {
-		if err := f.hear(r, n.node, n.kind); err != nil {
+	for _, n := range outdated {
+		if err := f.loadReport(r, n.node, n.kind); err != nil {
 			return err
 		}
 	}
 	for id, i := range at {
-		all[i].Said = f.of(id).said
+		all[i].ReportedState = f.cacheFor(id).reported
 	}
 	return nil
 }
 
-// hear loads and decodes one kind of report for a node.
-func (f *FleetReader) hear(r *db.ReadTx, node, kind string) error {
-	said := &f.of(node).said
+// loadReport loads and decodes one kind of report for a node.
+func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
+	reported := &f.cacheFor(node).reported
 	if kind == store.NewestReportSlot {
-		kept, err := store.FindReport(r, node, store.NewestReportSlot)
-		said.Report = &kept.Report
+		stored, err := store.FindReport(r, node, store.NewestReportSlot)
+		reported.Report = &stored.Report
 		return err
 	}
 	document := ""
@@ -99,19 +99,19 @@ func (f *FleetReader) hear(r *db.ReadTx, node, kind string) error {
 	}
 	switch kind {
 	case store.OwnedMirror:
-		said.Owned = nil
-		return json.Unmarshal([]byte(document), &said.Owned)
+		reported.Owned = nil
+		return json.Unmarshal([]byte(document), &reported.Owned)
 	case store.HealthMirror:
-		said.Health = nil
-		return json.Unmarshal([]byte(document), &said.Health)
+		reported.Health = nil
+		return json.Unmarshal([]byte(document), &reported.Health)
 	}
 	p := new(api.Profile)
 	if err := json.Unmarshal([]byte(document), p); err != nil {
 		return err
 	}
-	said.Profile, said.System = p, inventory.Profile{}
-	if len(p.Profile) > 0 && json.Unmarshal(p.Profile, &said.System) != nil {
-		said.System = inventory.Profile{} // from a newer agent; treat an unreadable profile as absent
+	reported.Profile, reported.System = p, inventory.Profile{}
+	if len(p.Profile) > 0 && json.Unmarshal(p.Profile, &reported.System) != nil {
+		reported.System = inventory.Profile{} // from a newer agent; treat an unreadable profile as absent
 	}
 	return nil
 }

@@ -12,17 +12,17 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-var linksSilent = db.Define("links/silent", `
+var silentSessionsQuery = db.Define("links/silent", `
 SELECT server_uuid, session_booter FROM registrations r LEFT JOIN booters b ON b.name = r.session_booter
 WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup', 'setting_up')
  AND r.last_seen <= $1 AND COALESCE(b.last_seen, 0) <= $1 ORDER BY server_uuid`)
 
-// LoseSilent ends the sessions of booters that have not reported for BooterSilence.
+// EndSilentSessions ends the sessions of booters that have not reported for BooterSilence.
 // After startup, give booters time to report before calling it.
-func (s *Service) LoseSilent(ctx context.Context, now time.Time) (lost int, err error) {
+func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost int, err error) {
 	since := db.Micros(now.Add(-store.BooterSilence))
 	silent := func(from db.Querier) (all []store.HeldSession, err error) {
-		err = from.Each(linksSilent, []any{since}, func(scan func(...any) error) error {
+		err = from.Each(silentSessionsQuery, []any{since}, func(scan func(...any) error) error {
 			var h store.HeldSession
 			err := scan(&h.UUID, &h.Booter)
 			all = append(all, h)
@@ -53,10 +53,10 @@ func (s *Service) LoseSilent(ctx context.Context, now time.Time) (lost int, err 
 	return lost, err
 }
 
-// newcomer voids an approval when another connection claims the machine's name, if the
+// voidOnOtherConnection voids an approval when another connection claims the machine's name, if the
 // lifecycle rules allow it. The last argument is the reason why the approved connection
 // ended, or "" if it may still be open.
-func newcomer(t *store.Tx, m *store.Machine, c api.SessionChange, gone string) error {
+func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, endReason string) error {
 	if m.StoredState != api.SettingUp || c.Session != "" && (c.Session == m.Registration.SetupSession || c.Session == m.Registration.SessionID) {
 		return nil
 	}
@@ -65,8 +65,8 @@ func newcomer(t *store.Tx, m *store.Machine, c api.SessionChange, gone string) e
 		return nil // the same machine reconnected
 	}
 	reason := fmt.Sprintf("another connection from %s (NIC %s) claimed this machine's name on the boot bus after the approval", c.Source, c.MAC)
-	if gone != "" {
-		reason = fmt.Sprintf("after the approval %s; an approval is valid for one connection only, and the machine reconnected from %s (NIC %s)", gone, c.Source, c.MAC)
+	if endReason != "" {
+		reason = fmt.Sprintf("after the approval %s; an approval is valid for one connection only, and the machine reconnected from %s (NIC %s)", endReason, c.Source, c.MAC)
 		switch {
 		case !m.Registration.BundleTaken && f.OtherKey:
 			reason += ", after a reboot; nothing was run on it: check its disks and approve again"

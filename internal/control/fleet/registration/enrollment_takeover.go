@@ -11,36 +11,36 @@ import (
 )
 
 // The condition ensures that a node moves from its old machine only once.
-var handNode = db.Define("nodes/hand", `
+var transferNodeQuery = db.Define("nodes/hand", `
 UPDATE nodes SET server_uuid = $2, state = $4, seq = $5 WHERE node_id = $1 AND server_uuid = $3 AND state <> 'decommissioned'`)
 
 // takeOver enrolls different hardware as the node that its token names. The old machine
 // is removed in the same transaction, so the two are never both that node. A rejection
 // is returned separately from err when its side effects must be committed.
-func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.EnrollmentToken, q api.EnrollRequest, what store.Sysinfo) (reply api.EnrollReply, refused, err error) {
+func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.EnrollmentToken, q api.EnrollRequest, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
 	// Ignore conflicts with the replaced machine: a new board may carry all its NICs
 	// and disks.
-	incumbent, verdict, err := judge(t, m, sh, what, old.UUID)
+	existing, verdict, err := checkIdentity(t, m, sh, info, old.UUID)
 	if err != nil {
 		return reply, nil, err
 	}
-	f := lifecycle.Facts{TokenValid: true, MayReplace: true, SameMachine: incumbent == nil,
+	f := lifecycle.Facts{TokenValid: true, MayReplace: true, SameMachine: existing == nil,
 		InheritsRemoval:     old.Node.Policy == api.PolicyGracefulRemove,
 		InheritsQuiesce:     old.Node.Policy == api.PolicyQuiesce,
 		InheritsNoProvision: old.Node.Policy == api.PolicyNoProvision}
 	next, _, err := m.Transition(lifecycle.TakeOver, f)
 	if err != nil {
-		if incumbent != nil && m.BlockedOnlyByEvidence(lifecycle.TakeOver, f) {
-			return reply, waiting(err, verdict), contest(t, incumbent, m.UUID, what, verdict, bootMACOf(what), t.Caller.Source)
+		if existing != nil && m.BlockedOnlyByEvidence(lifecycle.TakeOver, f) {
+			return reply, explainConflict(err, verdict), recordConflict(t, existing, m.UUID, info, verdict, bootMACOf(info), t.Caller.Source)
 		}
 		return reply, nil, m.ExplainTakeoverRefusal(e, old, err)
 	}
 	if m.StoredState == lifecycle.NoRegistration {
-		if err := roomForMachine(t, ""); err != nil {
+		if err := checkMachineQuota(t, ""); err != nil {
 			return reply, nil, err
 		}
 	}
-	if err := settledIn(t, m, bootMACOf(what)); err != nil {
+	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
 	if old, err = t.LoadMachine(old.UUID); err != nil { // reload: its conflict entry may have been removed
@@ -48,20 +48,20 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 	}
 	as := api.EnrollmentOutcome{Outcome: string(lifecycle.AsReplacement), NodeID: e.AsNode,
 		Reason: fmt.Sprintf("it is now node %s, with its placements, disks and labels; the node's previous machine %s has left the fleet and its key is revoked", e.AsNode, old.UUID)}
-	was, layout := old.UUID, old.Registration.DiskLayout
+	prev, layout := old.UUID, old.Registration.DiskLayout
 	n := old.Node
-	if err := supersede(t, old, f, m.UUID, e, what); err != nil {
+	if err := supersedeMachine(t, old, f, m.UUID, e, info); err != nil {
 		return reply, nil, err
 	}
 	n.ServerUUID, n.State = m.UUID, next.NodeState
 	m.Node, m.Disks = n, nil // the disks move with their node, unchanged
 	m.Registration.NodeID, m.Registration.DiskLayout, m.Registration.RefreshedAt = n.ID, layout, nil
-	reply, err = redeem(t, m, next, redemption{event: lifecycle.TakeOver, token: e, request: q, what: what, as: as, replaces: was})
+	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.TakeOver, token: e, request: q, info: info, outcome: as, replaces: prev})
 	return reply, nil, err
 }
 
-// supersede detaches a node from its old machine and revokes that machine's access.
-func supersede(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e store.EnrollmentToken, what store.Sysinfo) error {
+// supersedeMachine detaches a node from its old machine and revokes that machine's access.
+func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e store.EnrollmentToken, info store.Sysinfo) error {
 	next, _, err := old.Transition(lifecycle.Supersede, f)
 	if err != nil {
 		return err
@@ -77,7 +77,7 @@ func supersede(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e 
 	if err != nil {
 		return err
 	}
-	if err := t.UpdateOne(handNode, old.Node.ID, by, old.UUID, string(api.NodeInitializing), seq); err != nil {
+	if err := t.UpdateOne(transferNodeQuery, old.Node.ID, by, old.UUID, string(api.NodeInitializing), seq); err != nil {
 		return err
 	}
 	if _, err := t.Exec(store.DeleteRootPasswordQuery, old.UUID); err != nil {
@@ -85,12 +85,12 @@ func supersede(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e 
 	}
 	old.Node, old.Disks = api.Node{}, nil
 	old.Registration.NodeID, old.Registration.DiskLayout = "", nil
-	moved := old.ReleaseEvidence(what)
+	moved := old.ReleaseEvidence(info)
 	if err := t.SaveMachine(old, next, seq); err != nil {
 		return err
 	}
 	for _, mac := range moved {
-		if err := startOver(t, mac, old.UUID); err != nil {
+		if err := resetBootRecord(t, mac, old.UUID); err != nil {
 			return err
 		}
 	}

@@ -14,23 +14,23 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const enrolmentColumns = `id, secret_hash, comment, as_node, created_at, created_by, expires_at, used_at, used_by, nonce_hash, key_id, revoked_at, revoked_by`
+const tokenColumns = `id, secret_hash, comment, as_node, created_at, created_by, expires_at, used_at, used_by, nonce_hash, key_id, revoked_at, revoked_by`
 
 var (
-	addEnrolment = db.Define("enrolment-tokens/add", `
-INSERT INTO enrolment_tokens (`+enrolmentColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
-	getEnrolment  = db.Define("enrolment-tokens/get", `SELECT `+enrolmentColumns+` FROM enrolment_tokens WHERE id = $1`)
-	enrolmentsAll = db.Define("enrolment-tokens/list", `SELECT `+enrolmentColumns+` FROM enrolment_tokens ORDER BY created_at DESC, id`)
+	addTokenQuery = db.Define("enrolment-tokens/add", `
+INSERT INTO enrolment_tokens (`+tokenColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
+	getTokenQuery   = db.Define("enrolment-tokens/get", `SELECT `+tokenColumns+` FROM enrolment_tokens WHERE id = $1`)
+	listTokensQuery = db.Define("enrolment-tokens/list", `SELECT `+tokenColumns+` FROM enrolment_tokens ORDER BY created_at DESC, id`)
 	// The condition makes a token single-use, even with concurrent redemptions.
-	useEnrolment = db.Define("enrolment-tokens/use", `
+	useTokenQuery = db.Define("enrolment-tokens/use", `
 UPDATE enrolment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
-	renewEnrolment  = db.Define("enrolment-tokens/renew", `UPDATE enrolment_tokens SET key_id = $3 WHERE id = $1 AND key_id = $2`)
-	revokeEnrolment = db.Define("enrolment-tokens/revoke", `
+	replaceTokenKeyQuery = db.Define("enrolment-tokens/renew", `UPDATE enrolment_tokens SET key_id = $3 WHERE id = $1 AND key_id = $2`)
+	revokeTokenQuery     = db.Define("enrolment-tokens/revoke", `
 UPDATE enrolment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
 )
 
-func scanEnrolment(scan func(...any) error, now time.Time) (e store.EnrollmentToken, err error) {
+func scanToken(scan func(...any) error, now time.Time) (e store.EnrollmentToken, err error) {
 	var created, expires int64
 	var used, revoked *int64
 	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &created, &e.CreatedBy, &expires, &used, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &revoked, &e.RevokedBy)
@@ -48,10 +48,10 @@ func scanEnrolment(scan func(...any) error, now time.Time) (e store.EnrollmentTo
 	return e, err
 }
 
-func findEnrolment(from db.Querier, id string, now time.Time) (e store.EnrollmentToken, found bool, err error) {
-	err = from.Each(getEnrolment, []any{id}, func(scan func(...any) error) error {
+func findToken(from db.Querier, id string, now time.Time) (e store.EnrollmentToken, found bool, err error) {
+	err = from.Each(getTokenQuery, []any{id}, func(scan func(...any) error) error {
 		found = true
-		e, err = scanEnrolment(scan, now)
+		e, err = scanToken(scan, now)
 		return err
 	})
 	return e, found, err
@@ -59,13 +59,13 @@ func findEnrolment(from db.Querier, id string, now time.Time) (e store.Enrollmen
 
 func TokenSubject(id string) string { return "enrollment-token/" + id }
 
-// EnrolmentTokens returns every enrollment token, newest first, without secrets.
-func (s *Service) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.EnrollmentToken, error) {
+// EnrollmentTokens returns every enrollment token, newest first, without secrets.
+func (s *Service) EnrollmentTokens(ctx context.Context, now time.Time) ([]api.EnrollmentToken, error) {
 	ts := []api.EnrollmentToken{}
 	err := s.Read(ctx, "listing enrollment tokens", func(r *db.ReadTx) error {
 		ts = ts[:0]
-		return r.Each(enrolmentsAll, nil, func(scan func(...any) error) error {
-			e, err := scanEnrolment(scan, now)
+		return r.Each(listTokensQuery, nil, func(scan func(...any) error) error {
+			e, err := scanToken(scan, now)
 			ts = append(ts, e.EnrollmentToken)
 			return err
 		})
@@ -73,13 +73,13 @@ func (s *Service) EnrolmentTokens(ctx context.Context, now time.Time) ([]api.Enr
 	return ts, err
 }
 
-// IssueEnrolmentToken creates an enrollment token and returns its secret, which is not
+// IssueEnrollmentToken creates an enrollment token and returns its secret, which is not
 // stored. If the token names a node, that node must be live.
-func (s *Service) IssueEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
-	life := time.Duration(n.ExpiresIn) * time.Second
+func (s *Service) IssueEnrollmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+	ttl := time.Duration(n.ExpiresIn) * time.Second
 	switch {
 	case n.ExpiresIn == 0:
-		life = api.DefaultEnrollmentTokenTTL
+		ttl = api.DefaultEnrollmentTokenTTL
 	case n.ExpiresIn < 60 || n.ExpiresIn > int(api.MaxEnrollmentTokenTTL/time.Second):
 		return issued, nil, api.Invalid("expires_in_seconds", "a token's lifetime must be from a minute to 30 days (2592000 s)")
 	}
@@ -87,15 +87,15 @@ func (s *Service) IssueEnrolmentToken(ctx context.Context, now time.Time, by api
 		return issued, nil, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
 	}
 	err = s.Write(ctx, "issuing an enrollment token", now, by, func(t *store.Tx) error {
-		issued, secret, err = issue(t, n, life)
+		issued, secret, err = issueToken(t, n, ttl)
 		return err
 	})
 	return issued, secret, err
 }
 
-func issue(t *store.Tx, n api.IssueEnrollmentTokenRequest, life time.Duration) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duration) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
 	if n.AsNode != "" {
-		m, err := named(t, n.AsNode)
+		m, err := loadTokenNode(t, n.AsNode)
 		if err != nil {
 			return issued, nil, err
 		}
@@ -111,17 +111,17 @@ func issue(t *store.Tx, n api.IssueEnrollmentTokenRequest, life time.Duration) (
 		return issued, nil, err
 	}
 	issued.EnrollmentToken = api.EnrollmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
-		CreatedAt: t.Now, CreatedBy: t.Caller.String(), ExpiresAt: t.Now.Add(life)}
-	if _, err := t.Exec(addEnrolment, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(t.Now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
+		CreatedAt: t.Now, CreatedBy: t.Caller.String(), ExpiresAt: t.Now.Add(ttl)}
+	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(t.Now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
 		return issued, nil, err
 	}
 	_, err = t.Audit("issue_token", TokenSubject(id), db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode})
 	return issued, secret, err
 }
 
-// named loads the machine of the node that a token names. The node must not be
+// loadTokenNode loads the machine of the node that a token names. The node must not be
 // decommissioned or expunged.
-func named(t *store.Tx, node string) (*store.Machine, error) {
+func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
 	var n api.Node
 	if err := t.Each(store.NodeByIDQuery, []any{node}, func(scan func(...any) error) (err error) {
 		n, err = store.ScanNode(scan)
@@ -141,14 +141,14 @@ func named(t *store.Tx, node string) (*store.Machine, error) {
 	return t.LoadMachine(n.ServerUUID)
 }
 
-// RevokeEnrolmentToken revokes an unused token. It is idempotent, and returns a
+// RevokeEnrollmentToken revokes an unused token. It is idempotent, and returns a
 // conflict for a used token.
-func (s *Service) RevokeEnrolmentToken(ctx context.Context, now time.Time, by api.Caller, id string) error {
+func (s *Service) RevokeEnrollmentToken(ctx context.Context, now time.Time, by api.Caller, id string) error {
 	if !store.KeyIDPattern.MatchString(id) {
 		return api.Invalid("id", "a token ID is 12 letters and digits; see muster token ls")
 	}
 	return s.Write(ctx, "revoking an enrollment token", now, by, func(t *store.Tx) error {
-		e, found, err := findEnrolment(t, id, t.Now)
+		e, found, err := findToken(t, id, t.Now)
 		switch {
 		case err != nil:
 			return err
@@ -162,43 +162,43 @@ func (s *Service) RevokeEnrolmentToken(ctx context.Context, now time.Time, by ap
 		if _, err := t.Audit("revoke_token", TokenSubject(id), db.Detail{"comment": e.Comment}); err != nil {
 			return err
 		}
-		return t.UpdateOne(revokeEnrolment, id, db.Micros(t.Now), by.String())
+		return t.UpdateOne(revokeTokenQuery, id, db.Micros(t.Now), by.String())
 	})
 }
 
-// Enrol enrolls a machine with a token and returns its agent key. It creates no boot
+// Enroll enrolls a machine with a token and returns its agent key. It creates no boot
 // record.
-func (s *Service) Enrol(ctx context.Context, now time.Time, by api.Caller, q api.EnrollRequest) (reply api.EnrollReply, err error) {
-	secret, err := checkEnrol(q)
+func (s *Service) Enroll(ctx context.Context, now time.Time, by api.Caller, q api.EnrollRequest) (reply api.EnrollReply, err error) {
+	secret, err := checkEnrollRequest(q)
 	if err != nil {
 		return reply, err
 	}
 	// Reject wrong tokens with a read, so that guessing cannot occupy the writer.
 	if err := s.Read(ctx, "checking an enrollment token", func(r *db.ReadTx) error {
-		_, err := redeemable(r, q.TokenID, secret, now)
+		_, err := authenticateToken(r, q.TokenID, secret, now)
 		return err
 	}); err != nil {
 		return reply, err
 	}
-	uuid, what, err := read(q.ServerUUID, q.Sysinfo)
+	uuid, info, err := parseSysinfo(q.ServerUUID, q.Sysinfo)
 	if err != nil {
 		return reply, err
 	}
 	if err := checkRegister(api.RegisterRequest{Hostname: q.Hostname, ConsolePort: q.ConsolePort, ConsolePin: q.ConsolePin}); err != nil {
 		return reply, err
 	}
-	var refused error
+	var rejection error
 	err = s.Write(ctx, "redeeming an enrollment token", now, by, func(t *store.Tx) error {
-		reply, refused, err = enrol(t, uuid, q, secret, what)
+		reply, rejection, err = enrollWithToken(t, uuid, q, secret, info)
 		return err
 	})
 	if err == nil {
-		err = refused
+		err = rejection
 	}
 	return reply, err
 }
 
-func checkEnrol(q api.EnrollRequest) (secret []byte, err error) {
+func checkEnrollRequest(q api.EnrollRequest) (secret []byte, err error) {
 	if !store.KeyIDPattern.MatchString(q.TokenID) {
 		return nil, api.Invalid("token_id", "a token ID is 12 letters and digits")
 	}
@@ -211,21 +211,21 @@ func checkEnrol(q api.EnrollRequest) (secret []byte, err error) {
 	return secret, nil
 }
 
-// redeemable returns the token that matches id and secret, whatever its state.
-func redeemable(from db.Querier, id string, secret []byte, now time.Time) (store.EnrollmentToken, error) {
-	e, found, err := findEnrolment(from, id, now)
+// authenticateToken returns the token that matches id and secret, whatever its state.
+func authenticateToken(from db.Querier, id string, secret []byte, now time.Time) (store.EnrollmentToken, error) {
+	e, found, err := findToken(from, id, now)
 	if err == nil && (!store.ConstantTimeEqual(e.SecretHash, store.HashSecret(string(secret))) || !found) {
 		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster token issue)")
 	}
 	return e, err
 }
 
-// enrol redeems a token. A caller without the secret learns nothing; a caller with it
+// enrollWithToken redeems a token. A caller without the secret learns nothing; a caller with it
 // gets the exact reason for a rejection. A rejected attempt does not use up the token.
 // A conflict is returned separately from err because the conflicting machine must be
 // committed.
-func enrol(t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, what store.Sysinfo) (reply api.EnrollReply, refused, err error) {
-	e, err := redeemable(t, q.TokenID, secret, t.Now)
+func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
+	e, err := authenticateToken(t, q.TokenID, secret, t.Now)
 	if err != nil {
 		return reply, nil, err
 	}
@@ -242,29 +242,29 @@ func enrol(t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, what st
 		return reply, nil, err
 	}
 	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
-		return reply, nil, sharedUUID(uuid, row)
+		return reply, nil, sharedUUIDError(uuid, row)
 	}
 	if e.AsNode != "" {
-		old, err := named(t, e.AsNode)
+		old, err := loadTokenNode(t, e.AsNode)
 		if err != nil {
 			return reply, nil, err
 		}
 		if old.UUID != m.UUID {
-			return takeOver(t, old, m, sh, e, q, what)
+			return takeOver(t, old, m, sh, e, q, info)
 		}
 	}
 	f := lifecycle.Facts{TokenValid: true, SameMachine: true, MayReplace: e.AsNode != "" || retry}
-	var incumbent *store.Machine
+	var existing *store.Machine
 	var verdict inventory.Verdict
 	if e.AsNode == "" {
-		if incumbent, verdict, err = judge(t, m, sh, what); err != nil {
+		if existing, verdict, err = checkIdentity(t, m, sh, info); err != nil {
 			return reply, nil, err
 		}
-		f.SameMachine = incumbent == nil
+		f.SameMachine = existing == nil
 	} else { // the token vouches for the node's hardware, but not for other machines' NICs
-		odd, err := withhold(t, m, sh, &what)
+		anomaly, err := withholdForeignNICs(t, m, sh, &info)
 		if err == nil {
-			err = t.RecordIdentityAnomaly(m.UUID, odd, what.Facts)
+			err = t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts)
 		}
 		if err != nil {
 			return reply, nil, err
@@ -273,20 +273,20 @@ func enrol(t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, what st
 	as := m.EnrollmentOutcome(f.MayReplace)
 	next, _, err := m.Transition(lifecycle.Redeem, f)
 	if err != nil {
-		if incumbent != nil && m.InConflict(lifecycle.Redeem, f) {
-			return reply, waiting(err, verdict), contest(t, incumbent, uuid, what, verdict, bootMACOf(what), t.Caller.Source)
+		if existing != nil && m.InConflict(lifecycle.Redeem, f) {
+			return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
 		}
 		return reply, nil, m.SuggestReenrollment(err)
 	}
 	if m.StoredState == lifecycle.NoRegistration {
-		if err := roomForMachine(t, ""); err != nil {
+		if err := checkMachineQuota(t, ""); err != nil {
 			return reply, nil, err
 		}
 	}
-	if err := settledIn(t, m, bootMACOf(what)); err != nil {
+	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
-	reply, err = redeem(t, m, next, redemption{event: lifecycle.Redeem, token: e, request: q, what: what, as: as, retry: retry})
+	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.Redeem, token: e, request: q, info: info, outcome: as, retry: retry})
 	return reply, nil, err
 }
 
@@ -295,18 +295,18 @@ type redemption struct {
 	event    api.Event
 	token    store.EnrollmentToken
 	request  api.EnrollRequest
-	what     store.Sysinfo
-	as       api.EnrollmentOutcome
+	info     store.Sysinfo
+	outcome  api.EnrollmentOutcome
 	retry    bool
 	replaces string // UUID of the node's previous machine, for a takeover
 }
 
-// redeem completes an enrollment by token. For a takeover, the node must already be
+// completeRedemption completes an enrollment by token. For a takeover, the node must already be
 // attached to m.
-func redeem(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
-	e, q, what, as := x.token, x.request, x.what, x.as
+func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
+	e, q, info, as := x.token, x.request, x.info, x.outcome
 	r := m.Registration
-	r.ApplySysinfo(what)
+	r.ApplySysinfo(info)
 	if q.Hostname != "" {
 		r.Hostname = q.Hostname
 	}
@@ -331,9 +331,9 @@ func redeem(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (
 	}
 	if x.retry {
 		d["again"] = true
-		err = t.UpdateOne(renewEnrolment, e.ID, e.AgentKeyID, r.BoundKeyID)
+		err = t.UpdateOne(replaceTokenKeyQuery, e.ID, e.AgentKeyID, r.BoundKeyID)
 	} else {
-		err = t.UpdateOne(useEnrolment, e.ID, db.Micros(t.Now), m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
+		err = t.UpdateOne(useTokenQuery, e.ID, db.Micros(t.Now), m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
 	}
 	if err != nil {
 		return reply, err
@@ -347,5 +347,5 @@ func redeem(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (
 	}
 	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.UUID, r.State, r.NodeID, as
 	reply.EnrollmentOutcome.NodeID = m.Node.ID
-	return reply, keepSysinfo(t, m, what)
+	return reply, saveSysinfo(t, m, info)
 }

@@ -11,24 +11,24 @@ import (
 )
 
 var (
-	getWindow = db.Define("windows/get", `
+	getWindowQuery = db.Define("windows/get", `
 SELECT opened_by, opened_at, closes_at, slots, taken, ended, ended_at FROM windows WHERE kind = $1`)
-	setWindow = db.Define("windows/set", `
+	setWindowQuery = db.Define("windows/set", `
 INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, taken, ended, ended_at, seq)
 VALUES ($1, $2, $3, $4, $5, 0, '', NULL, $6)
 ON CONFLICT (kind) DO UPDATE SET opened_by = excluded.opened_by, opened_at = excluded.opened_at,
  closes_at = excluded.closes_at, slots = excluded.slots, taken = 0, ended = '', ended_at = NULL, seq = excluded.seq`)
 	// The WHERE condition, not an earlier read, guarantees that the slot is available.
-	useWindowSlot = db.Define("windows/take", `
+	useWindowSlotQuery = db.Define("windows/take", `
 UPDATE windows SET taken = taken + 1, seq = $3
 WHERE kind = $1 AND ended = '' AND closes_at > $2 AND (slots IS NULL OR taken < slots)`)
-	markWindowEnded = db.Define("windows/end", `
+	markWindowEndedQuery = db.Define("windows/end", `
 UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended = ''`)
 	ExpiredWindowsQuery = db.Define("clock/windows", `SELECT kind FROM windows WHERE ended = '' AND closes_at <= $1 ORDER BY kind`)
 )
 
-// longestWindow is the maximum window duration in seconds.
-const longestWindow = int(api.MaxWindowDuration / time.Second)
+// maxWindowSeconds is the maximum window duration in seconds.
+const maxWindowSeconds = int(api.MaxWindowDuration / time.Second)
 
 func WindowSubject(k api.WindowKind) string { return "window/" + string(k) }
 
@@ -38,7 +38,7 @@ func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, e
 	w := api.Window{Kind: k}
 	var opened, closes int64
 	var slots, ended *int64
-	found, err := from.Get(getWindow, []any{string(k)}, &w.OpenedBy, &opened, &closes, &slots, &w.Used, &w.Ended, &ended)
+	found, err := from.Get(getWindowQuery, []any{string(k)}, &w.OpenedBy, &opened, &closes, &slots, &w.Used, &w.Ended, &ended)
 	if err != nil || !found {
 		return w, err
 	}
@@ -57,7 +57,7 @@ func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, e
 	return w, nil
 }
 
-func checkKind(k api.WindowKind) error {
+func checkWindowKind(k api.WindowKind) error {
 	if !slices.Contains(api.WindowKinds, k) {
 		return api.Problemf(api.CodeNotFound, "there is no window %q; the windows are %s", k, api.JoinList(api.WindowKinds))
 	}
@@ -66,7 +66,7 @@ func checkKind(k api.WindowKind) error {
 
 // Window returns a window's state at now.
 func (s *Service) Window(ctx context.Context, now time.Time, k api.WindowKind) (w api.Window, err error) {
-	if err := checkKind(k); err != nil {
+	if err := checkWindowKind(k); err != nil {
 		return w, err
 	}
 	err = s.Read(ctx, "reading a window", func(r *db.ReadTx) error {
@@ -80,16 +80,16 @@ func (s *Service) Window(ctx context.Context, now time.Time, k api.WindowKind) (
 // capped at one day.
 func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	var w api.Window
-	if err := checkKind(k); err != nil {
+	if err := checkWindowKind(k); err != nil {
 		return w, err
 	}
 	if n.Duration < 1 {
-		return w, api.Invalid("duration_seconds", "a window must be open for 1 to %d seconds", longestWindow)
+		return w, api.Invalid("duration_seconds", "a window must be open for 1 to %d seconds", maxWindowSeconds)
 	}
 	if n.Count != nil && (*n.Count < 1 || *n.Count > 1_000_000) {
 		return w, api.Invalid("count", "a window must have 1 to 1000000 slots; omit count to limit it by time only")
 	}
-	seconds := min(n.Duration, longestWindow)
+	seconds := min(n.Duration, maxWindowSeconds)
 	err := s.Write(ctx, "opening a window", now, by, func(t *store.Tx) error {
 		old, err := findWindow(t, k, t.Now)
 		if err != nil {
@@ -111,7 +111,7 @@ func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, 
 		if n.Count != nil {
 			slots = int64(*n.Count)
 		}
-		if _, err := t.Exec(setWindow, string(k), by.String(), db.Micros(t.Now), db.Micros(closes), slots, seq); err != nil {
+		if _, err := t.Exec(setWindowQuery, string(k), by.String(), db.Micros(t.Now), db.Micros(closes), slots, seq); err != nil {
 			return err
 		}
 		w, err = findWindow(t, k, t.Now)
@@ -123,7 +123,7 @@ func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, 
 
 // CloseWindow closes a window. It does nothing if the window is not open.
 func (s *Service) CloseWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind) error {
-	if err := checkKind(k); err != nil {
+	if err := checkWindowKind(k); err != nil {
 		return err
 	}
 	return s.Write(ctx, "closing a window", now, by, func(t *store.Tx) error {
@@ -144,7 +144,7 @@ func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) er
 	if how == api.WindowExpired {
 		at = *w.ClosesAt
 	}
-	return t.UpdateOne(markWindowEnded, string(w.Kind), string(how), db.Micros(at), seq)
+	return t.UpdateOne(markWindowEndedQuery, string(w.Kind), string(how), db.Micros(at), seq)
 }
 
 // ExpireWindow records that a window has expired. This is only for the audit log, since
@@ -172,7 +172,7 @@ func takeSlot(t *store.Tx, w api.Window, uuid string) error {
 	if err != nil {
 		return err
 	}
-	if err := t.UpdateOne(useWindowSlot, string(w.Kind), db.Micros(t.Now), seq); err != nil || !last {
+	if err := t.UpdateOne(useWindowSlotQuery, string(w.Kind), db.Micros(t.Now), seq); err != nil || !last {
 		return err
 	}
 	return endWindow(t, w, api.WindowUsedUp, "use_up_window")

@@ -25,7 +25,7 @@ func ExpireConflict(t *store.Tx, id string) (bool, error) {
 	if _, err := t.Audit(string(lifecycle.ExpireConflict), store.MachineSubject(id), db.Detail{"uuid": n.UUID, "mac": n.BootMAC, "incumbent": n.Incumbent}); err != nil {
 		return false, err
 	}
-	return true, forgetNewcomer(t, n)
+	return true, deleteConflict(t, n)
 }
 
 // ExpireUnapproved deletes an unapproved machine that has stopped contacting the control plane.
@@ -77,14 +77,14 @@ func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 var (
 	OldTokensQuery = db.Define("clock/tokens", `
 SELECT id FROM enrolment_tokens WHERE coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY id LIMIT 5000`)
-	dropToken = db.Define("enrolment-tokens/drop", `
+	dropTokenQuery = db.Define("enrolment-tokens/drop", `
 DELETE FROM enrolment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, expires_at) <= $2`)
 	OldWindowsQuery = db.Define("clock/windows-old", `SELECT kind FROM windows WHERE ended <> '' AND ended_at <= $1 ORDER BY kind`)
-	dropWindow      = db.Define("windows/drop", `DELETE FROM windows WHERE kind = $1 AND ended <> '' AND ended_at <= $2`)
+	dropWindowQuery = db.Define("windows/drop", `DELETE FROM windows WHERE kind = $1 AND ended <> '' AND ended_at <= $2`)
 )
 
 // PurgeToken deletes an ended enrollment token that is past retention.
-func PurgeToken(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropToken, id) }
+func PurgeToken(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropTokenQuery, id) }
 
 // PurgeWindow deletes an ended window that is past retention.
-func PurgeWindow(t *store.Tx, kind string) (bool, error) { return t.PurgeEnded(dropWindow, kind) }
+func PurgeWindow(t *store.Tx, kind string) (bool, error) { return t.PurgeEnded(dropWindowQuery, kind) }

@@ -11,8 +11,8 @@ import (
 )
 
 var (
-	sharedAdd  = db.Define("shared/add", `INSERT INTO shared_identities (kind, value, vendor, comment, added_by, added_at) VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT DO NOTHING`)
-	sharedDrop = db.Define("shared/drop", `DELETE FROM shared_identities WHERE kind = $1 AND value = $2`)
+	addSharedIdentityQuery  = db.Define("shared/add", `INSERT INTO shared_identities (kind, value, vendor, comment, added_by, added_at) VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT DO NOTHING`)
+	dropSharedIdentityQuery = db.Define("shared/drop", `DELETE FROM shared_identities WHERE kind = $1 AND value = $2`)
 )
 
 var timeZero time.Time
@@ -29,8 +29,8 @@ func (s *Service) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, e
 	return all, err
 }
 
-// sharedValue validates a shared identity value and returns its canonical form.
-func sharedValue(kind api.SharedKind, value string) (string, error) {
+// canonicalSharedValue validates a shared identity value and returns its canonical form.
+func canonicalSharedValue(kind api.SharedKind, value string) (string, error) {
 	if err := api.OneOf("kind", kind, api.SharedKinds); err != nil {
 		return "", err
 	}
@@ -44,7 +44,7 @@ func sharedValue(kind api.SharedKind, value string) (string, error) {
 // AddSharedIdentity marks a value as shared, so that it does not count as identity
 // evidence. It is idempotent.
 func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.Caller, a api.SharedIdentity) (api.SharedIdentity, error) {
-	value, err := sharedValue(a.Kind, a.Value)
+	value, err := canonicalSharedValue(a.Kind, a.Value)
 	if err != nil {
 		return a, err
 	}
@@ -53,7 +53,7 @@ func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.C
 	}
 	a.Value, a.Builtin, a.AddedBy, a.AddedAt = value, false, by.String(), &now
 	err = s.Write(ctx, "adding a shared identity", now, by, func(t *store.Tx) error {
-		if n, err := t.Exec(sharedAdd, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, db.Micros(now)); err != nil || n == 0 {
+		if n, err := t.Exec(addSharedIdentityQuery, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, db.Micros(now)); err != nil || n == 0 {
 			return err
 		}
 		_, err := t.Audit("share", "shared-identity/"+string(a.Kind)+"/"+a.Value, db.Detail{"vendor": a.Vendor, "comment": a.Comment})
@@ -65,12 +65,12 @@ func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.C
 // RemoveSharedIdentity makes a value count as evidence again. Built-in values cannot be
 // removed.
 func (s *Service) RemoveSharedIdentity(ctx context.Context, now time.Time, by api.Caller, kind api.SharedKind, value string) error {
-	v, err := sharedValue(kind, value)
+	v, err := canonicalSharedValue(kind, value)
 	if err != nil {
 		return err
 	}
 	return s.Write(ctx, "removing a shared identity", now, by, func(t *store.Tx) error {
-		n, err := t.Exec(sharedDrop, string(kind), v)
+		n, err := t.Exec(dropSharedIdentityQuery, string(kind), v)
 		if err != nil {
 			return err
 		}

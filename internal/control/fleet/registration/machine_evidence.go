@@ -13,15 +13,15 @@ import (
 
 const (
 	MaxConflictsPerMAC = 4  // maximum number of conflicting machines per boot NIC
-	evidenceAsked      = 64 // maximum NICs, and disks, per machine checked for conflicts
+	maxEvidenceLookups = 64 // maximum NICs, and disks, per machine checked for conflicts
 )
 
-// rival returns the registered machine whose NICs or disks conflict with an
+// findConflict returns the registered machine whose NICs or disks conflict with an
 // unregistered machine's evidence, or nil. Machines whose UUID is in the trailing
 // arguments are ignored.
-func rival(t *store.Tx, uuid string, sh *inventory.Shared, new inventory.Evidence, but ...string) (*store.Machine, inventory.Verdict, error) {
+func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inventory.Evidence, except ...string) (*store.Machine, inventory.Verdict, error) {
 	var holders []string
-	ask := func(kind, value string) error {
+	lookUp := func(kind, value string) error {
 		return t.Each(store.EvidenceHoldersQuery, []any{kind, value}, func(scan func(...any) error) error {
 			var u string
 			if err := scan(&u); err != nil {
@@ -33,23 +33,23 @@ func rival(t *store.Tx, uuid string, sh *inventory.Shared, new inventory.Evidenc
 			return nil
 		})
 	}
-	for kind, values := range map[string][]string{"mac": new.MACs, "disk": new.Disks, "uuid": new.Stamps} {
-		for _, v := range values[:min(len(values), evidenceAsked)] {
+	for kind, values := range map[string][]string{"mac": evidence.MACs, "disk": evidence.Disks, "uuid": evidence.Stamps} {
+		for _, v := range values[:min(len(values), maxEvidenceLookups)] {
 			if kind == "uuid" {
 				v = inventory.UUIDKey(v)
 			}
-			if err := ask(kind, v); err != nil {
+			if err := lookUp(kind, v); err != nil {
 				return nil, inventory.Verdict{}, err
 			}
 		}
 	}
 	slices.Sort(holders) // map iteration order is random
 	for _, h := range holders {
-		if api.SameUUID(h, uuid) || slices.Contains(but, h) {
+		if api.SameUUID(h, uuid) || slices.Contains(except, h) {
 			continue
 		}
 		var key string
-		if apart, err := t.Get(store.SeparatedMachinesQuery, []any{h, inventory.UUIDKey(uuid)}, &key); err != nil || apart {
+		if separated, err := t.Get(store.SeparatedMachinesQuery, []any{h, inventory.UUIDKey(uuid)}, &key); err != nil || separated {
 			if err != nil {
 				return nil, inventory.Verdict{}, err
 			}
@@ -62,24 +62,24 @@ func rival(t *store.Tx, uuid string, sh *inventory.Shared, new inventory.Evidenc
 		if m.StoredState == lifecycle.NoRegistration {
 			continue
 		}
-		if v := inventory.Judge(sh.EvidenceOf(m.Registration.Registration), new); v.Outcome == inventory.Conflict {
+		if v := inventory.Judge(sh.EvidenceOf(m.Registration.Registration), evidence); v.Outcome == inventory.Conflict {
 			return m, v, nil
 		}
 	}
 	return nil, inventory.Verdict{}, nil
 }
 
-// contest records a conflicting machine, which waits without a registration. If a
+// recordConflict records a conflicting machine, which waits without a registration. If a
 // booter relayed the announcement, the conflict is also listed on the existing
 // registration, which is otherwise unchanged.
-func contest(t *store.Tx, m *store.Machine, uuid string, what store.Sysinfo, v inventory.Verdict, mac, from string) error {
+func recordConflict(t *store.Tx, m *store.Machine, uuid string, info store.Sysinfo, v inventory.Verdict, mac, from string) error {
 	// Anonymous callers may not write to another machine's registration.
 	if t.Caller.KeyID != "" {
-		if err := noteConflict(t, m, api.Conflict{MAC: mac, Serial: what.Facts.Serial, Source: from, Reason: v.Reason, At: t.Now}); err != nil {
+		if err := addConflictEntry(t, m, api.Conflict{MAC: mac, Serial: info.Facts.Serial, Source: from, Reason: v.Reason, At: t.Now}); err != nil {
 			return err
 		}
 	}
-	n, err := store.FindHardware(t, newcomerOf, inventory.UUIDKey(uuid), mac)
+	n, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(uuid), mac)
 	if err != nil {
 		return err
 	}
@@ -90,10 +90,10 @@ func contest(t *store.Tx, m *store.Machine, uuid string, what store.Sysinfo, v i
 	if _, err := lifecycle.Apply(state, lifecycle.Contest, -1, lifecycle.Facts{}); err != nil {
 		return err
 	}
-	fresh := n == nil
-	if fresh {
-		room, err := roomForNewcomer(t, mac)
-		if err != nil || !room {
+	isNew := n == nil
+	if isNew {
+		allowed, err := makeRoomForConflict(t, mac)
+		if err != nil || !allowed {
 			return err
 		}
 		id, err := t.Store.NewUUID(t.Now.UnixMilli())
@@ -102,28 +102,28 @@ func contest(t *store.Tx, m *store.Machine, uuid string, what store.Sysinfo, v i
 		}
 		n = &api.Machine{ID: id, State: api.MachineConflict, FirstSeen: t.Now}
 	}
-	was := *n
-	n.UUID, n.Serial, n.MACs, n.Disks = uuid, what.Facts.Serial, what.Facts.MACs, store.DiskIdentities(what.Facts.Disks)
-	n.Product, n.BootMAC, n.Source, n.LastSeen = what.Facts.Product, mac, from, t.Now
+	prev := *n
+	n.UUID, n.Serial, n.MACs, n.Disks = uuid, info.Facts.Serial, info.Facts.MACs, store.DiskIdentities(info.Facts.Disks)
+	n.Product, n.BootMAC, n.Source, n.LastSeen = info.Facts.Product, mac, from, t.Now
 	n.Case, n.Reason, n.Incumbent = string(v.Case), v.Reason, m.UUID
 	_, seq, err := hardwareSeq(t, n.ID)
 	if err != nil {
 		return err
 	}
-	if fresh || was.Case != n.Case || was.Incumbent != n.Incumbent || t.Now.Sub(was.LastSeen) >= conflictAgain {
+	if isNew || prev.Case != n.Case || prev.Incumbent != n.Incumbent || t.Now.Sub(prev.LastSeen) >= conflictAuditInterval {
 		if seq, err = t.Audit(string(lifecycle.Contest), store.MachineSubject(n.ID), db.Detail{"uuid": uuid, "serial": n.Serial, "macs": n.MACs, "mac": mac,
 			"address": from, "case": n.Case, "reason": n.Reason, "incumbent": n.Incumbent}); err != nil {
 			return err
 		}
 	}
-	return t.PutHardware(n, seq, fresh)
+	return t.PutHardware(n, seq, isNew)
 }
 
-// roomForNewcomer enforces the limits on conflicting machines and reports whether
+// makeRoomForConflict enforces the limits on conflicting machines and reports whether
 // another may be stored. At the per-NIC limit it evicts the least recently seen. At the
 // overall limit nothing is stored, but the rejection still gives the reason.
-func roomForNewcomer(t *store.Tx, mac string) (bool, error) {
-	same, err := store.ListHardware(t, newcomersBy, mac)
+func makeRoomForConflict(t *store.Tx, mac string) (bool, error) {
+	same, err := store.ListHardware(t, conflictsByNICQuery, mac)
 	if err != nil {
 		return false, err
 	}
@@ -140,28 +140,28 @@ func roomForNewcomer(t *store.Tx, mac string) (bool, error) {
 	return n < store.MaxConflictingMachines, err
 }
 
-// settledIn deletes the pending conflict of a machine that now has a registration.
-func settledIn(t *store.Tx, m *store.Machine, mac string) error {
-	n, err := store.FindHardware(t, newcomerOf, inventory.UUIDKey(m.UUID), mac)
+// clearOwnConflict deletes the pending conflict of a machine that now has a registration.
+func clearOwnConflict(t *store.Tx, m *store.Machine, mac string) error {
+	n, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(m.UUID), mac)
 	if err != nil || n == nil {
 		return err
 	}
 	if n.Incumbent != m.UUID {
-		return forgetNewcomer(t, n)
+		return deleteConflict(t, n)
 	}
 	// The conflict was with this same registration, which the caller has loaded and
 	// will save.
-	m.Registration.Conflicts = withoutNewcomer(m.Registration.Conflicts, n)
+	m.Registration.Conflicts = withoutConflict(m.Registration.Conflicts, n)
 	return t.DeleteHardware(n.ID)
 }
 
-func withoutNewcomer(cs []api.Conflict, n *api.Machine) []api.Conflict {
+func withoutConflict(cs []api.Conflict, n *api.Machine) []api.Conflict {
 	return slices.DeleteFunc(slices.Clone(cs), func(c api.Conflict) bool { return c.MAC == n.BootMAC })
 }
 
-// forgetNewcomer deletes a conflicting machine and its entry on the existing
+// deleteConflict deletes a conflicting machine and its entry on the existing
 // registration.
-func forgetNewcomer(t *store.Tx, n *api.Machine) error {
+func deleteConflict(t *store.Tx, n *api.Machine) error {
 	if err := t.DeleteHardware(n.ID); err != nil {
 		return err
 	}
@@ -169,11 +169,11 @@ func forgetNewcomer(t *store.Tx, n *api.Machine) error {
 	if err != nil || reg == nil {
 		return err
 	}
-	kept := withoutNewcomer(reg.Conflicts, n)
-	if len(kept) == len(reg.Conflicts) {
+	remaining := withoutConflict(reg.Conflicts, n)
+	if len(remaining) == len(reg.Conflicts) {
 		return nil
 	}
-	reg.Conflicts = kept
+	reg.Conflicts = remaining
 	return t.PutRegistration(reg, reg.State)
 }
 
@@ -183,7 +183,7 @@ func (s *Service) BackfillMachines(ctx context.Context) error {
 	var uuids []string
 	if err := s.Read(ctx, "finding registrations without a machine row", func(r *db.ReadTx) error {
 		uuids = uuids[:0]
-		return r.Each(unknownYet, nil, func(scan func(...any) error) error {
+		return r.Each(registrationsWithoutMachineQuery, nil, func(scan func(...any) error) error {
 			uuids = append(uuids, "")
 			return scan(&uuids[len(uuids)-1])
 		})
@@ -214,11 +214,11 @@ func (s *Service) BackfillMachines(ctx context.Context) error {
 }
 
 var (
-	newcomerOf            = db.Define("machines/newcomer", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
-	newcomersBy           = db.Define("machines/by-card", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
-	ExpiredConflictsQuery = db.Define("clock/conflicts", `SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
-	setApart              = db.Define("machines/apart-set", `INSERT INTO machines_apart (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
-	unknownYet            = db.Define("machines/unknown", `
+	conflictByUUIDQuery              = db.Define("machines/newcomer", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
+	conflictsByNICQuery              = db.Define("machines/by-card", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
+	ExpiredConflictsQuery            = db.Define("clock/conflicts", `SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
+	markSeparatedQuery               = db.Define("machines/apart-set", `INSERT INTO machines_apart (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
+	registrationsWithoutMachineQuery = db.Define("machines/unknown", `
 SELECT server_uuid FROM registrations r WHERE NOT EXISTS (SELECT 1 FROM machines m WHERE m.server_uuid = r.server_uuid AND m.server_uuid <> '') ORDER BY server_uuid`)
 )
 

@@ -14,32 +14,32 @@ import (
 )
 
 var (
-	expectedAll      = db.Define("expected/list", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
-	expectedByID     = db.Define("expected/get", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
-	expectedHostname = db.Define("expected/hostname", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
-	machinesExpected = db.Define("expected/machines", `
+	listExpectedQuery             = db.Define("expected/list", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
+	expectedByIDQuery             = db.Define("expected/get", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
+	expectedByHostnameQuery       = db.Define("expected/hostname", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
+	machinesMatchingExpectedQuery = db.Define("expected/machines", `
 SELECT DISTINCT m.machine_id, m.server_uuid FROM expected_evidence w JOIN evidence e ON e.kind = w.kind AND e.value = w.value JOIN machines m ON m.machine_id = e.machine_id
 WHERE w.expected_id = $1 AND m.state = 'known' ORDER BY m.machine_id`)
-	putExpected = db.Define("expected/put", `
+	putExpectedQuery = db.Define("expected/put", `
 INSERT INTO expected_machines (expected_id, document, hostname, imported_at, imported_by, seq) VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (expected_id) DO UPDATE SET document = excluded.document, hostname = excluded.hostname, imported_at = excluded.imported_at,
  imported_by = excluded.imported_by, seq = excluded.seq`)
-	dropExpected         = db.Define("expected/drop", `DELETE FROM expected_machines WHERE expected_id = $1`)
-	addExpectedEvidence  = db.Define("expected/evidence-add", `INSERT INTO expected_evidence (kind, value, expected_id) VALUES ($1, $2, $3)`)
-	dropExpectedEvidence = db.Define("expected/evidence-drop", `DELETE FROM expected_evidence WHERE expected_id = $1`)
-	hostnamesNow         = db.Define("expected/hostnames", `SELECT node_id, server_uuid, hostname FROM nodes WHERE state <> 'decommissioned' AND hostname <> ''`)
+	dropExpectedQuery         = db.Define("expected/drop", `DELETE FROM expected_machines WHERE expected_id = $1`)
+	addExpectedEvidenceQuery  = db.Define("expected/evidence-add", `INSERT INTO expected_evidence (kind, value, expected_id) VALUES ($1, $2, $3)`)
+	dropExpectedEvidenceQuery = db.Define("expected/evidence-drop", `DELETE FROM expected_evidence WHERE expected_id = $1`)
+	liveHostnamesQuery        = db.Define("expected/hostnames", `SELECT node_id, server_uuid, hostname FROM nodes WHERE state <> 'decommissioned' AND hostname <> ''`)
 
 	// Progress of expected machines. These use subqueries because with a join
 	// PostgreSQL may scan all registrations to find a few.
-	expectedRegistered = db.Define("expected/registered", `
+	expectedRegisteredQuery = db.Define("expected/registered", `
 SELECT expected_id, state, node_id FROM (
 	SELECT x.expected_id, (SELECT r.state FROM registrations r WHERE r.server_uuid = x.server_uuid) AS state,
 		(SELECT r.node_id FROM registrations r WHERE r.server_uuid = x.server_uuid) AS node_id
 	FROM expected_machines x WHERE x.server_uuid <> ''
 ) came WHERE state IS NOT NULL`)
-	expectedSeen = db.Define("expected/seen", `
+	expectedBootRecordsQuery = db.Define("expected/seen", `
 SELECT w.expected_id, b.mac, b.state FROM expected_evidence w JOIN boot_records b ON b.mac = w.value WHERE w.kind = 'mac' ORDER BY b.mac`)
-	expectedOdd = db.Define("expected/odd", `
+	expectedAnomaliesQuery = db.Define("expected/odd", `
 SELECT DISTINCT w.expected_id, m.machine_id, m.server_uuid, m.reason
 FROM machines m JOIN evidence e ON e.machine_id = m.machine_id JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value
 WHERE m.oddity = $1 AND m.oddity <> '' ORDER BY m.machine_id`)
@@ -47,23 +47,23 @@ WHERE m.oddity = $1 AND m.oddity <> '' ORDER BY m.machine_id`)
 
 // Audit actions for expected machines.
 const (
-	ActionExpect         = "expect"
-	ActionExpectOther    = "change_expected"
-	ActionExpectNoLonger = "remove_expected"
+	ActionAddExpected    = "expect"
+	ActionChangeExpected = "change_expected"
+	ActionRemoveExpected = "remove_expected"
 )
 
 // ExpectedMachines returns the imported machines and what has been observed of each
 // since.
 func (s *Service) ExpectedMachines(ctx context.Context) (all []api.ExpectedMachine, err error) {
 	err = s.Snapshot(ctx, "listing expected machines", func(r *db.ReadTx) error {
-		if all, err = store.FindExpected(r, expectedAll); err != nil {
+		if all, err = store.FindExpected(r, listExpectedQuery); err != nil {
 			return err
 		}
 		at := map[string]*api.ExpectedMachine{}
 		for i := range all {
 			at[all[i].ID] = &all[i]
 		}
-		return seenOfExpected(r, at)
+		return addExpectedProgress(r, at)
 	})
 	if all == nil {
 		all = []api.ExpectedMachine{}
@@ -71,16 +71,16 @@ func (s *Service) ExpectedMachines(ctx context.Context) (all []api.ExpectedMachi
 	return all, err
 }
 
-func seenOfExpected(from db.Querier, at map[string]*api.ExpectedMachine) error {
+func addExpectedProgress(from db.Querier, at map[string]*api.ExpectedMachine) error {
 	var id, a, b, c string
-	if err := from.Each(expectedRegistered, nil, func(scan func(...any) error) error {
+	if err := from.Each(expectedRegisteredQuery, nil, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b)
 		at[id].State, at[id].NodeID = api.RegistrationState(a), b
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := from.Each(expectedSeen, nil, func(scan func(...any) error) error {
+	if err := from.Each(expectedBootRecordsQuery, nil, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b)
 		if x := at[id]; x.ServerUUID == "" {
 			x.Note = fmt.Sprintf("NIC %s requested a network boot and is %s", a, b)
@@ -89,7 +89,7 @@ func seenOfExpected(from db.Querier, at map[string]*api.ExpectedMachine) error {
 	}); err != nil {
 		return err
 	}
-	return from.Each(expectedOdd, []any{string(inventory.ImportDiffers)}, func(scan func(...any) error) error {
+	return from.Each(expectedAnomaliesQuery, []any{string(inventory.ImportDiffers)}, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b, &c)
 		if x := at[id]; x.ServerUUID != b {
 			x.Note = fmt.Sprintf("machine %s has appeared: %s (muster machine show %s)", b, c, a)
@@ -98,8 +98,8 @@ func seenOfExpected(from db.Querier, at map[string]*api.ExpectedMachine) error {
 	})
 }
 
-// errOnlyTried rolls back the transaction of a dry run or a rejected import.
-var errOnlyTried = api.Problemf(api.CodeConflict, "dry run: nothing was changed")
+// errRollBackImport rolls back the transaction of a dry run or a rejected import.
+var errRollBackImport = api.Problemf(api.CodeConflict, "dry run: nothing was changed")
 
 // ImportMachines imports all rows or none. A dry run performs the import and rolls it
 // back.
@@ -114,25 +114,25 @@ func (s *Service) ImportMachines(ctx context.Context, now time.Time, by api.Call
 			out.Lines = append(out.Lines, steps[k].Line)
 		}
 		if err == nil && (i.DryRun || out.Refused() > 0) {
-			err = errOnlyTried
+			err = errRollBackImport
 		}
 		return err
 	})
 	switch {
-	case err != errOnlyTried:
+	case err != errRollBackImport:
 		return out, err
 	case i.DryRun:
 		return out, nil
 	}
-	return out, refusedImport(out)
+	return out, importError(out)
 }
 
 // MaxImportErrors is the maximum number of errors listed for a rejected import. A dry run
 // lists all of them.
 const MaxImportErrors = 100
 
-// refusedImport returns an error that lists the rejected values by line and column.
-func refusedImport(m api.ImportedMachines) error {
+// importError returns an error that lists the rejected values by line and column.
+func importError(m api.ImportedMachines) error {
 	p := api.Problemf(api.CodeInvalid, "nothing was imported: %d of %s rejected", m.Refused(), api.Count(len(m.Lines), "line"))
 	for _, l := range m.Lines {
 		for _, e := range l.Errors {
@@ -146,7 +146,7 @@ func refusedImport(m api.ImportedMachines) error {
 }
 
 func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep, error) {
-	before, err := store.FindExpected(t, expectedAll)
+	before, err := store.FindExpected(t, listExpectedQuery)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +155,7 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 		return nil, err
 	}
 	steps := sh.PlanImport(before, rows)
-	if err := refuseNamesakes(t, steps); err != nil {
+	if err := rejectDuplicateHostnames(t, steps); err != nil {
 		return steps, err
 	}
 	changing := func(st *inventory.ImportStep) bool {
@@ -163,14 +163,14 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 	}
 	for i := range steps { // delete old evidence first, because two rows may swap a NIC
 		if st := &steps[i]; st.Old != nil && changing(st) {
-			if _, err := t.Exec(dropExpectedEvidence, st.Old.ID); err != nil {
+			if _, err := t.Exec(dropExpectedEvidenceQuery, st.Old.ID); err != nil {
 				return steps, err
 			}
 		}
 	}
 	for i := range steps {
 		if st := &steps[i]; changing(st) {
-			if err := expect(t, st, sh); err != nil {
+			if err := saveExpected(t, st, sh); err != nil {
 				return steps, err
 			}
 		}
@@ -178,11 +178,11 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 	return steps, nil
 }
 
-// refuseNamesakes rejects rows whose hostname belongs to a different existing node.
-func refuseNamesakes(t *store.Tx, steps []inventory.ImportStep) error {
+// rejectDuplicateHostnames rejects rows whose hostname belongs to a different existing node.
+func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 	type holder struct{ node, uuid string }
 	of := map[string]holder{}
-	if err := t.Each(hostnamesNow, nil, func(scan func(...any) error) error {
+	if err := t.Each(liveHostnamesQuery, nil, func(scan func(...any) error) error {
 		var h holder
 		var name string
 		err := scan(&h.node, &h.uuid, &name)
@@ -209,8 +209,8 @@ func refuseNamesakes(t *store.Tx, steps []inventory.ImportStep) error {
 	return nil
 }
 
-// expect stores one imported row and matches it against known machines.
-func expect(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) error {
+// saveExpected stores one imported row and matches it against known machines.
+func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) error {
 	r := st.Row
 	r.Line = 0
 	document, err := json.Marshal(r)
@@ -218,10 +218,10 @@ func expect(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) error {
 		return err
 	}
 	x := api.ExpectedMachine{ExpectedRow: r}
-	action, d := ActionExpect, db.Detail{"machine": r}
+	action, d := ActionAddExpected, db.Detail{"machine": r}
 	if st.Old != nil {
 		x.ID, x.ServerUUID = st.Old.ID, st.Old.ServerUUID
-		action, d = ActionExpectOther, db.Detail{"machine": r, "changes": st.Line.Changes}
+		action, d = ActionChangeExpected, db.Detail{"machine": r, "changes": st.Line.Changes}
 	} else if x.ID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
 		return err
 	}
@@ -229,7 +229,7 @@ func expect(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) error {
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(putExpected, x.ID, string(document), r.Hostname, db.Micros(t.Now), t.Caller.String(), seq); err != nil {
+	if _, err := t.Exec(putExpectedQuery, x.ID, string(document), r.Hostname, db.Micros(t.Now), t.Caller.String(), seq); err != nil {
 		return err
 	}
 	if err := putExpectedEvidence(t, x); err != nil {
@@ -238,17 +238,17 @@ func expect(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) error {
 	if x.ServerUUID != "" {
 		return t.UpdateImportedLabels(x.ServerUUID, st.Old.Labels, r.Labels)
 	}
-	return knownAlready(t, &x, st, sh)
+	return matchKnownMachines(t, &x, st, sh)
 }
 
 func putExpectedEvidence(t *store.Tx, x api.ExpectedMachine) error {
 	if x.Serial != "" {
-		if _, err := t.Exec(addExpectedEvidence, "serial", strings.ToLower(x.Serial), x.ID); err != nil {
+		if _, err := t.Exec(addExpectedEvidenceQuery, "serial", strings.ToLower(x.Serial), x.ID); err != nil {
 			return err
 		}
 	}
 	for _, mac := range x.MACs {
-		if _, err := t.Exec(addExpectedEvidence, "mac", mac, x.ID); err != nil {
+		if _, err := t.Exec(addExpectedEvidenceQuery, "mac", mac, x.ID); err != nil {
 			return err
 		}
 	}
@@ -258,20 +258,20 @@ func putExpectedEvidence(t *store.Tx, x api.ExpectedMachine) error {
 // RemoveExpected deletes an expected machine. It succeeds if the row does not exist.
 func (s *Service) RemoveExpected(ctx context.Context, now time.Time, by api.Caller, id string) error {
 	return s.Write(ctx, "removing an expected machine", now, by, func(t *store.Tx) error {
-		xs, err := store.FindExpected(t, expectedByID, id)
+		xs, err := store.FindExpected(t, expectedByIDQuery, id)
 		if err != nil || len(xs) == 0 {
 			return err
 		}
-		if _, err := t.Exec(dropExpectedEvidence, id); err != nil {
+		if _, err := t.Exec(dropExpectedEvidenceQuery, id); err != nil {
 			return err
 		}
 		if _, err := t.Exec(store.DeleteSeparationsQuery, id); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropExpected, id); err != nil {
+		if _, err := t.Exec(dropExpectedQuery, id); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionExpectNoLonger, store.ExpectedSubject(id), db.Detail{"machine": xs[0].ExpectedRow, "server_uuid": xs[0].ServerUUID})
+		_, err = t.Audit(ActionRemoveExpected, store.ExpectedSubject(id), db.Detail{"machine": xs[0].ExpectedRow, "server_uuid": xs[0].ServerUUID})
 		return err
 	})
 }

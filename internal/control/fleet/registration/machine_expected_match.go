@@ -10,12 +10,12 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// knownAlready binds a row to a machine that registered before the import. It rejects a
+// matchKnownMachines binds a row to a machine that registered before the import. It rejects a
 // row that partly matches another machine.
-func knownAlready(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep, sh *inventory.Shared) error {
+func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep, sh *inventory.Shared) error {
 	type known struct{ machine, uuid string }
 	var all []known
-	if err := t.Each(machinesExpected, []any{x.ID}, func(scan func(...any) error) error {
+	if err := t.Each(machinesMatchingExpectedQuery, []any{x.ID}, func(scan func(...any) error) error {
 		var k known
 		err := scan(&k.machine, &k.uuid)
 		all = append(all, k)
@@ -37,7 +37,7 @@ func knownAlready(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep,
 		case err != nil:
 			return err
 		case v.Outcome == inventory.Conflict:
-			st.Refuse(columnOf(*x), "machine %s is already known, and %s", k.uuid, v.Reason)
+			st.Refuse(identifyingColumn(*x), "machine %s is already known, and %s", k.uuid, v.Reason)
 		case v.Outcome == inventory.Same && is.ID == x.ID:
 			st.Line.ServerUUID = k.uuid
 			if err := t.MatchExpected(*x, r, v.Reason); err != nil {
@@ -48,17 +48,17 @@ func knownAlready(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep,
 	return nil
 }
 
-// columnOf returns the name of the column that identifies a row.
-func columnOf(x api.ExpectedMachine) string {
+// identifyingColumn returns the name of the column that identifies a row.
+func identifyingColumn(x api.ExpectedMachine) string {
 	if x.Serial != "" {
 		return "serial"
 	}
 	return "macs"
 }
 
-// settleExpected applies an operator's decision about a machine that partly matches
+// resolveImportMismatch applies an operator's decision about a machine that partly matches
 // imported rows: it is the imported machine (accept), or it is none of them (separate).
-func settleExpected(t *store.Tx, n *api.Machine, same bool) error {
+func resolveImportMismatch(t *store.Tx, n *api.Machine, same bool) error {
 	xs, err := store.FindExpectedByEvidence(t, n.ID)
 	if err != nil {
 		return err
@@ -85,24 +85,24 @@ func settleExpected(t *store.Tx, n *api.Machine, same bool) error {
 			n.Reason = "it is " + inventory.ExpectedName(x.ExpectedRow) + ", as imported"
 			continue
 		}
-		if _, err := t.Exec(setApart, x.ID, inventory.UUIDKey(r.ServerUUID)); err != nil {
+		if _, err := t.Exec(markSeparatedQuery, x.ID, inventory.UUIDKey(r.ServerUUID)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// HostnameFree returns a conflict if the hostname was imported for another machine.
-func (s *Service) HostnameFree(ctx context.Context, hostname, uuid string) error {
+// CheckHostnameAvailable returns a conflict if the hostname was imported for another machine.
+func (s *Service) CheckHostnameAvailable(ctx context.Context, hostname, uuid string) error {
 	if hostname == "" {
 		return nil
 	}
-	return s.Read(ctx, "checking a hostname reservation", func(r *db.ReadTx) error { return reservedTo(r, hostname, uuid) })
+	return s.Read(ctx, "checking a hostname reservation", func(r *db.ReadTx) error { return checkHostnameNotReserved(r, hostname, uuid) })
 }
 
-// reservedTo returns a conflict if the hostname was imported for another machine.
-func reservedTo(from db.Querier, hostname, uuid string) error {
-	xs, err := store.FindExpected(from, expectedHostname, inventory.Hostname(hostname))
+// checkHostnameNotReserved returns a conflict if the hostname was imported for another machine.
+func checkHostnameNotReserved(from db.Querier, hostname, uuid string) error {
+	xs, err := store.FindExpected(from, expectedByHostnameQuery, inventory.Hostname(hostname))
 	if err != nil {
 		return err
 	}

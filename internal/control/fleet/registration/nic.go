@@ -11,10 +11,10 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// giveCards assigns a UUID to a conflicting machine's NICs: the boot NIC, and every
+// assignUUIDToNICs assigns a UUID to a conflicting machine's NICs: the boot NIC, and every
 // other NIC that has been seen and does not belong to another machine.
-func giveCards(t *store.Tx, n *api.Machine, uuid, why string) error {
-	for _, mac := range cardsOf(n) {
+func assignUUIDToNICs(t *store.Tx, n *api.Machine, uuid, reason string) error {
+	for _, mac := range machineMACs(n) {
 		r, err := store.FindBootRecord(t, mac)
 		if err != nil {
 			return err
@@ -34,15 +34,15 @@ func giveCards(t *store.Tx, n *api.Machine, uuid, why string) error {
 			r.ApplyState(next, "", nil)
 		}
 		r.Touched = true
-		if err := give(t, r, uuid, why); err != nil {
+		if err := assignUUID(t, r, uuid, reason); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// cardsOf returns the MAC addresses that a machine reported, including its boot NIC.
-func cardsOf(n *api.Machine) []string {
+// machineMACs returns the MAC addresses that a machine reported, including its boot NIC.
+func machineMACs(n *api.Machine) []string {
 	if n.BootMAC == "" || slices.Contains(n.MACs, n.BootMAC) {
 		return n.MACs
 	}
@@ -53,21 +53,21 @@ func cardsOf(n *api.Machine) []string {
 // them.
 func moveNIC(t *store.Tx, n *api.Machine, of string) error {
 	n.Reason = "it now owns its NICs and will be admitted at its next announcement"
-	return takeCards(t, n, of)
+	return detachNICs(t, n, of)
 }
 
-// moveToKnown transfers NICs from another machine to the registered machine that now
+// moveNICsToRegistered transfers NICs from another machine to the registered machine that now
 // reports them.
-func moveToKnown(t *store.Tx, n *api.Machine, of string, cards []string) error {
-	n.MACs = cards
-	if err := takeCards(t, n, of); err != nil {
+func moveNICsToRegistered(t *store.Tx, n *api.Machine, of string, macs []string) error {
+	n.MACs = macs
+	if err := detachNICs(t, n, of); err != nil {
 		return err
 	}
-	m, err := t.LoadMachine(n.ServerUUID, cards...)
+	m, err := t.LoadMachine(n.ServerUUID, macs...)
 	if err != nil {
 		return err
 	}
-	for _, mac := range cards {
+	for _, mac := range macs {
 		m.Registration.AddMAC(mac)
 	}
 	if m.Registration.Seq, err = t.Audit("evidence", store.RegistrationSubject(m.UUID), db.Detail{"macs": m.Registration.MACs, "from": of}); err != nil {
@@ -77,12 +77,12 @@ func moveToKnown(t *store.Tx, n *api.Machine, of string, cards []string) error {
 	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
 		return err
 	}
-	return joinCards(t, m.UUID, cards)
+	return enrollNewNICs(t, m.UUID, macs)
 }
 
-// takeCards removes the NICs that n reports from their previous owner. Their boot
+// detachNICs removes the NICs that n reports from their previous owner. Their boot
 // records are reset and keep their addresses.
-func takeCards(t *store.Tx, n *api.Machine, of string) error {
+func detachNICs(t *store.Tx, n *api.Machine, of string) error {
 	m, err := t.LoadMachine(of, n.MACs...)
 	if err != nil {
 		return err
@@ -107,16 +107,16 @@ func takeCards(t *store.Tx, n *api.Machine, of string) error {
 		return err
 	}
 	for _, mac := range moved {
-		if err := startOver(t, mac, m.UUID); err != nil {
+		if err := resetBootRecord(t, mac, m.UUID); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// startOver resets a bound boot record to discovered by decommissioning and
+// resetBootRecord resets a bound boot record to discovered by decommissioning and
 // reactivating it.
-func startOver(t *store.Tx, mac, of string) error {
+func resetBootRecord(t *store.Tx, mac, of string) error {
 	m, i, err := t.LoadMachineByMAC(mac)
 	if err != nil {
 		return err
@@ -136,20 +136,20 @@ func startOver(t *store.Tx, mac, of string) error {
 	return c.Save(lifecycle.MoveNIC, db.Detail{"state": c.Record.State, "address": c.Record.Address, "from": of})
 }
 
-// joinCards enrolls new NICs of a machine that is already set up, with the same image
+// enrollNewNICs enrolls new NICs of a machine that is already set up, with the same image
 // as its other NICs. Nothing else would enroll them, because setup does not run again.
 // NICs marked as shared are skipped.
-func joinCards(t *store.Tx, uuid string, cards []string) error {
+func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 	sh, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
-	m, err := t.LoadMachine(uuid, cards...)
+	m, err := t.LoadMachine(uuid, macs...)
 	if err != nil {
 		return err
 	}
 	image := m.BootImage()
-	for _, mac := range cards {
+	for _, mac := range macs {
 		c := &store.BootRecordChange{Tx: t, Machine: m, Index: m.BootRecordIndex(mac), Record: m.BootRecords[m.BootRecordIndex(mac)]}
 		if _, is := sh.MAC(mac); is || c.Record.StoredState == lifecycle.Unseen {
 			continue
@@ -168,84 +168,84 @@ func joinCards(t *store.Tx, uuid string, cards []string) error {
 	return nil
 }
 
-// holder returns the registered machine that owns a NIC which m reports for the first
+// findNICOwner returns the registered machine that owns a NIC which m reports for the first
 // time, along with the affected NICs. It returns nil if there is none.
-func holder(t *store.Tx, m *store.Machine, sh *inventory.Shared, what store.Sysinfo, but ...string) (*store.Machine, []string, inventory.Verdict, error) {
-	new := slices.DeleteFunc(sh.Evidence(what.Facts).MACs, func(mac string) bool { return slices.Contains(m.Registration.MACs, mac) })
-	h, v, err := rival(t, m.UUID, sh, inventory.Evidence{UUID: m.UUID, MACs: new}, but...)
+func findNICOwner(t *store.Tx, m *store.Machine, sh *inventory.Shared, info store.Sysinfo, except ...string) (*store.Machine, []string, inventory.Verdict, error) {
+	newMACs := slices.DeleteFunc(sh.Evidence(info.Facts).MACs, func(mac string) bool { return slices.Contains(m.Registration.MACs, mac) })
+	h, v, err := findConflict(t, m.UUID, sh, inventory.Evidence{UUID: m.UUID, MACs: newMACs}, except...)
 	if err != nil || h == nil {
 		return nil, nil, v, err
 	}
-	cards := slices.DeleteFunc(new, func(mac string) bool { return !slices.Contains(h.Registration.MACs, mac) })
+	macs := slices.DeleteFunc(newMACs, func(mac string) bool { return !slices.Contains(h.Registration.MACs, mac) })
 	v.Case, v.Reason = inventory.NICTwice, fmt.Sprintf("NIC %s belongs to machine %s, but registered machine %s also reports it; the NIC or dongle was moved, or two machines share a MAC address",
-		cards[0], h.UUID, m.UUID)
-	return h, cards, v, nil
+		macs[0], h.UUID, m.UUID)
+	return h, macs, v, nil
 }
 
-// withhold removes NICs owned by other machines from a machine's report, until an
+// withholdForeignNICs removes NICs owned by other machines from a machine's report, until an
 // operator decides who owns them. It returns the resulting anomaly.
-func withhold(t *store.Tx, m *store.Machine, sh *inventory.Shared, what *store.Sysinfo) (odd inventory.Verdict, err error) {
+func withholdForeignNICs(t *store.Tx, m *store.Machine, sh *inventory.Shared, info *store.Sysinfo) (anomaly inventory.Verdict, err error) {
 	for {
-		h, cards, v, err := holder(t, m, sh, *what)
+		h, macs, v, err := findNICOwner(t, m, sh, *info)
 		if err != nil || h == nil {
-			return odd, err
+			return anomaly, err
 		}
-		if odd.Case == "" {
-			odd = v
+		if anomaly.Case == "" {
+			anomaly = v
 		}
-		theirs := func(mac string) bool { return slices.Contains(cards, mac) }
-		what.Facts.MACs = slices.DeleteFunc(slices.Clone(what.Facts.MACs), theirs)
-		if theirs(what.Facts.AdminMAC) {
-			what.Facts.AdminMAC = ""
+		isForeign := func(mac string) bool { return slices.Contains(macs, mac) }
+		info.Facts.MACs = slices.DeleteFunc(slices.Clone(info.Facts.MACs), isForeign)
+		if isForeign(info.Facts.AdminMAC) {
+			info.Facts.AdminMAC = ""
 		}
-		m.BootRecords = slices.DeleteFunc(m.BootRecords, func(r *store.BootRecord) bool { return theirs(r.MAC) && r.ServerUUID != m.UUID })
+		m.BootRecords = slices.DeleteFunc(m.BootRecords, func(r *store.BootRecord) bool { return isForeign(r.MAC) && r.ServerUUID != m.UUID })
 	}
 }
 
-// odd records identity anomalies of a machine that authenticated with its key: the key
+// recordAnomalies records identity anomalies of a machine that authenticated with its key: the key
 // is used on different hardware (the key is stronger evidence, so the machine is still
 // accepted), or the machine reports another machine's NICs.
-func odd(t *store.Tx, m *store.Machine, what *store.Sysinfo) error {
-	if len(what.Redacted) == 0 {
+func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
+	if len(info.Redacted) == 0 {
 		return nil
 	}
 	sh, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
-	known, now := sh.EvidenceOf(m.Registration.Registration), sh.Evidence(what.Facts)
+	known, now := sh.EvidenceOf(m.Registration.Registration), sh.Evidence(info.Facts)
 	known.Key, now.Key = m.Registration.BoundKeyID, m.Registration.BoundKeyID
-	odd, err := withhold(t, m, sh, what)
+	anomaly, err := withholdForeignNICs(t, m, sh, info)
 	if err != nil {
 		return err
 	}
 	if v := inventory.Judge(known, now); v.Outcome == inventory.SameKeyNewHardware {
-		odd = v
+		anomaly = v
 	}
-	return t.RecordIdentityAnomaly(m.UUID, odd, what.Facts)
+	return t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts)
 }
 
-// twice uses a registered machine's latest sysinfo to find the other machine whose NICs
+// findDuplicateNICOwner uses a registered machine's latest sysinfo to find the other machine whose NICs
 // it reports, and those NICs. It returns an empty machine if the other one no longer
 // exists.
-func twice(t *store.Tx, n *api.Machine, sh *inventory.Shared) (*store.Machine, []string, error) {
-	none := &store.Machine{Registration: &store.Registration{}}
+func findDuplicateNICOwner(t *store.Tx, n *api.Machine, sh *inventory.Shared) (*store.Machine, []string, error) {
+	empty := &store.Machine{Registration: &store.Registration{}}
 	var document string
 	found, err := t.Get(store.SysinfoQuery, []any{n.ServerUUID}, &document)
 	if err != nil || !found {
-		return none, nil, err
+		return empty, nil, err
 	}
 	f, err := inventory.Parse([]byte(document))
 	if err != nil {
-		return none, nil, err
+		return empty, nil, err
 	}
 	m, err := t.LoadMachine(n.ServerUUID)
 	if err != nil {
-		return none, nil, err
+		return empty, nil, err
 	}
-	h, cards, _, err := holder(t, m, sh, store.Sysinfo{Facts: f})
+	h, macs, _, err := findNICOwner(t, m, sh, store.Sysinfo{Facts: f})
 	if h == nil {
-		h = none
+		h = empty
 	}
-	return h, cards, err
+	return h, macs, err
 }

@@ -14,17 +14,17 @@ import (
 )
 
 var (
-	registrationByClaim = db.Define("registrations/by-claim", `SELECT server_uuid, claim_hash FROM registrations WHERE claim_hash = $1`)
-	registrationByUsed  = db.Define("registrations/by-used-claim", `SELECT server_uuid, claim_used FROM registrations WHERE claim_used = $1 LIMIT 1`)
-	claimTaken          = db.Define("registrations/claim-taken", `
+	registrationByClaimQuery     = db.Define("registrations/by-claim", `SELECT server_uuid, claim_hash FROM registrations WHERE claim_hash = $1`)
+	registrationByUsedClaimQuery = db.Define("registrations/by-used-claim", `SELECT server_uuid, claim_used FROM registrations WHERE claim_used = $1 LIMIT 1`)
+	claimCodeInUseQuery          = db.Define("registrations/claim-taken", `
 SELECT 1 FROM registrations WHERE claim_hash = $1 UNION ALL SELECT 1 FROM registrations WHERE claim_used = $1 LIMIT 1`)
-	registrationByPoll = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
-	setSysinfo         = db.Define("sysinfos/set", `
+	registrationByPollQuery = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
+	setSysinfoQuery         = db.Define("sysinfos/set", `
 INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
 ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
 
-	setTicket = db.Define("tickets/add", `INSERT INTO ticket_keys (server_uuid, purpose, sealed) VALUES ($1, $2, $3)`)
-	getTicket = db.Define("tickets/get", `SELECT sealed FROM ticket_keys WHERE server_uuid = $1 AND purpose = $2`)
+	setTicketQuery = db.Define("tickets/add", `INSERT INTO ticket_keys (server_uuid, purpose, sealed) VALUES ($1, $2, $3)`)
+	getTicketQuery = db.Define("tickets/get", `SELECT sealed FROM ticket_keys WHERE server_uuid = $1 AND purpose = $2`)
 )
 
 // Registration returns one registration, including its sysinfo.
@@ -71,9 +71,9 @@ var operatorEvents = map[api.Event]string{
 	lifecycle.CancelSetup:  "the setup was canceled by an operator",
 }
 
-// RaiseRegistration applies an operator event that takes no parameters to a
+// TransitionRegistration applies an operator event that takes no parameters to a
 // registration.
-func (s *Service) RaiseRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string, e api.Event) (api.Registration, error) {
+func (s *Service) TransitionRegistration(ctx context.Context, now time.Time, by api.Caller, serverUUID string, e api.Event) (api.Registration, error) {
 	reason, known := operatorEvents[e]
 	if !known {
 		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s without parameters", e)
@@ -94,7 +94,7 @@ func (s *Service) RaiseRegistration(ctx context.Context, now time.Time, by api.C
 		}
 		switch e {
 		case lifecycle.FactoryReset:
-			err = reset(t, m)
+			err = factoryReset(t, m)
 		case lifecycle.Readmit:
 			err = api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
 			err.(*api.Problem).State = string(m.StoredState)
@@ -145,9 +145,9 @@ func (s *Service) DeleteRegistration(ctx context.Context, now time.Time, by api.
 	})
 }
 
-// reset performs a factory reset, returning a machine to awaiting setup. It erases no
+// factoryReset performs a factory reset, returning a machine to awaiting setup. It erases no
 // data itself.
-func reset(t *store.Tx, m *store.Machine) error {
+func factoryReset(t *store.Tx, m *store.Machine) error {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return err
@@ -192,27 +192,27 @@ func reset(t *store.Tx, m *store.Machine) error {
 	return t.SaveMachine(m, next, seq)
 }
 
-// keepSysinfo stores a machine's redacted sysinfo and adds it to the inventory.
-func keepSysinfo(t *store.Tx, m *store.Machine, what store.Sysinfo) error {
-	if len(what.Redacted) == 0 {
+// saveSysinfo stores a machine's redacted sysinfo and adds it to the inventory.
+func saveSysinfo(t *store.Tx, m *store.Machine, info store.Sysinfo) error {
+	if len(info.Redacted) == 0 {
 		return nil
 	}
-	if _, err := t.Exec(setSysinfo, m.UUID, string(what.Redacted)); err != nil {
+	if _, err := t.Exec(setSysinfoQuery, m.UUID, string(info.Redacted)); err != nil {
 		return err
 	}
-	return t.SaveCollection(m, api.SourceSysinfo, inventory.HardwareOf(what.Facts))
+	return t.SaveCollection(m, api.SourceSysinfo, inventory.HardwareOf(info.Facts))
 }
 
-// OwnKey is a ticket key together with the UUID that its machine uses.
-type OwnKey struct {
+// TicketKey is a ticket key together with the UUID that its machine uses.
+type TicketKey struct {
 	ServerUUID string
 	Key        []byte
 }
 
 // TicketKey decrypts one of a machine's ticket keys (console, metadata or move) so that
 // the caller can issue a ticket. The request is audited.
-func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, kind api.TicketKind) (OwnKey, error) {
-	k := OwnKey{ServerUUID: serverUUID}
+func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, kind api.TicketKind) (TicketKey, error) {
+	k := TicketKey{ServerUUID: serverUUID}
 	err := s.Write(ctx, "issuing a ticket", now, by, func(t *store.Tx) error {
 		reg, err := store.FindRegistrationEitherOrder(t, serverUUID)
 		if err != nil {
@@ -222,7 +222,7 @@ func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, s
 			k.ServerUUID = reg.ServerUUID
 		}
 		var sealed []byte
-		found, err := t.Get(getTicket, []any{k.ServerUUID, string(kind)}, &sealed)
+		found, err := t.Get(getTicketQuery, []any{k.ServerUUID, string(kind)}, &sealed)
 		if err != nil {
 			return err
 		}

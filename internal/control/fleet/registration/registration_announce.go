@@ -19,9 +19,9 @@ const (
 	// MaxConflictsPerMachine is the maximum number of conflicting machines recorded on one
 	// registration.
 	MaxConflictsPerMachine = 8
-	// conflictAgain is the minimum interval between audit entries for one conflicting
+	// conflictAuditInterval is the minimum interval between audit entries for one conflicting
 	// machine, which announces itself every minute.
-	conflictAgain = time.Hour
+	conflictAuditInterval = time.Hour
 )
 
 // Announce processes a machine's announcement from the boot bus. If the hardware
@@ -29,12 +29,12 @@ const (
 // conflict is recorded on the existing registration.
 func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
 	var reply api.Announced
-	uuid, what, err := read(a.ServerUUID, a.Sysinfo)
+	uuid, info, err := parseSysinfo(a.ServerUUID, a.Sysinfo)
 	if err != nil {
 		return reply, err
 	}
-	if what.Facts.UUID != uuid {
-		return reply, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", what.Facts.UUID, uuid)
+	if info.Facts.UUID != uuid {
+		return reply, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", info.Facts.UUID, uuid)
 	}
 	if a.MAC, err = api.ParseMAC(a.MAC); err != nil {
 		return reply, api.Invalid("mac", "%v", err)
@@ -46,27 +46,27 @@ func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a 
 		return reply, err
 	}
 	if a.PublicKey == "" {
-		a.PublicKey = what.Facts.PublicKey
+		a.PublicKey = info.Facts.PublicKey
 	}
-	what.Facts.AdminMAC = a.MAC
-	if !slices.Contains(what.Facts.MACs, a.MAC) {
-		what.Facts.MACs = append(what.Facts.MACs, a.MAC)
+	info.Facts.AdminMAC = a.MAC
+	if !slices.Contains(info.Facts.MACs, a.MAC) {
+		info.Facts.MACs = append(info.Facts.MACs, a.MAC)
 	}
-	var refused error
+	var rejection error
 	err = s.Write(ctx, "announcing", now, by, func(t *store.Tx) error {
-		reply, refused, err = announce(t, uuid, a, what)
+		reply, rejection, err = applyAnnouncement(t, uuid, a, info)
 		return err
 	})
 	if err == nil {
-		err = refused
+		err = rejection
 	}
 	return reply, err
 }
 
-// announce applies an announcement. It returns a rejection separately from err because
+// applyAnnouncement applies an announcement. It returns a rejection separately from err because
 // a rejection's side effects must be committed: the conflict on the existing
 // registration, and the voiding of an approval.
-func announce(t *store.Tx, uuid string, a api.Announcement, what store.Sysinfo) (reply api.Announced, refused, err error) {
+func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.Sysinfo) (reply api.Announced, rejection, err error) {
 	m, err := t.LoadMachine(uuid, a.MAC)
 	if err != nil {
 		return reply, nil, err
@@ -76,17 +76,17 @@ func announce(t *store.Tx, uuid string, a api.Announcement, what store.Sysinfo) 
 		return reply, nil, err
 	}
 	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
-		refused, err = defaultUUID(t, m, uuid, row, sh, a.MAC, what)
-		return reply, refused, err
+		rejection, err = rejectDefaultUUID(t, m, uuid, row, sh, a.MAC, info)
+		return reply, rejection, err
 	}
-	incumbent, verdict, err := judge(t, m, sh, what)
+	existing, verdict, err := checkIdentity(t, m, sh, info)
 	if err != nil {
 		return reply, nil, err
 	}
-	f := lifecycle.Facts{SameMachine: incumbent == nil, Admitted: true}
+	f := lifecycle.Facts{SameMachine: existing == nil, Admitted: true}
 	var slot *api.Window
 	if m.StoredState == lifecycle.NoRegistration {
-		if slot, f.Admitted, err = admitted(t); err != nil {
+		if slot, f.Admitted, err = checkAdmission(t); err != nil {
 			return reply, nil, err
 		}
 	}
@@ -94,7 +94,7 @@ func announce(t *store.Tx, uuid string, a api.Announcement, what store.Sysinfo) 
 	// receives anything from the existing machine's setup, and it must not be able to
 	// end that setup: otherwise two machines with one UUID could never be set up.
 	if f.SameMachine || a.MAC == m.Registration.AnnouncedMAC {
-		if err := newcomer(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
+		if err := voidOnOtherConnection(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
 			return reply, nil, err
 		}
 	}
@@ -103,13 +103,13 @@ func announce(t *store.Tx, uuid string, a api.Announcement, what store.Sysinfo) 
 		if !api.IsCode(err, api.CodeConflict) || f.SameMachine {
 			return reply, nil, err
 		}
-		return reply, waiting(err, verdict), contest(t, incumbent, uuid, what, verdict, a.MAC, a.Source)
+		return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, a.MAC, a.Source)
 	}
-	if err := settledIn(t, m, a.MAC); err != nil {
+	if err := clearOwnConflict(t, m, a.MAC); err != nil {
 		return reply, nil, err
 	}
 	if m.StoredState == lifecycle.NoRegistration {
-		if err := roomForMachine(t, a.MAC); err != nil {
+		if err := checkMachineQuota(t, a.MAC); err != nil {
 			return reply, nil, err
 		}
 	}
@@ -118,16 +118,16 @@ func announce(t *store.Tx, uuid string, a api.Announcement, what store.Sysinfo) 
 			return reply, nil, err
 		}
 	}
-	reply, err = listen(t, m, next, a, what)
+	reply, err = saveAnnouncement(t, m, next, a, info)
 	return reply, nil, err
 }
 
-// listen stores an accepted announcement. In awaiting_setup it stores the full sysinfo.
+// saveAnnouncement stores an accepted announcement. In awaiting_setup it stores the full sysinfo.
 // In other states it updates last_seen, and rebinds the bus session during setup.
-func listen(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, what store.Sysinfo) (reply api.Announced, err error) {
+func saveAnnouncement(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo) (reply api.Announced, err error) {
 	reply.State = next.Registration
 	if next.Registration == api.AwaitingSetup {
-		reply.Survey, err = hear(t, m, next, a, what)
+		reply.Survey, err = saveAwaitingMachine(t, m, next, a, info)
 		return reply, err
 	}
 	if _, err := t.Exec(store.TouchRegistrationQuery, m.UUID, db.Micros(t.Now)); err != nil {
@@ -135,15 +135,15 @@ func listen(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcem
 	}
 	if m.StoredState == api.SettingUp && m.Registration.SessionID != a.Session {
 		// The machine reconnected during its setup.
-		return reply, rebind(t, m, a)
+		return reply, rebindSession(t, m, a)
 	}
 	return reply, nil
 }
 
-// admitted reports whether a new machine may announce itself, either because the policy
+// checkAdmission reports whether a new machine may announce itself, either because the policy
 // allows it or because an enrollment window is open. In the second case it returns the
 // window, and the caller takes a slot. Admission does not approve the machine.
-func admitted(t *store.Tx) (slot *api.Window, ok bool, err error) {
+func checkAdmission(t *store.Tx) (slot *api.Window, ok bool, err error) {
 	p, err := store.FindBootPolicy(t)
 	if err != nil || p.AutoEnroll {
 		return nil, err == nil, err
@@ -155,25 +155,25 @@ func admitted(t *store.Tx) (slot *api.Window, ok bool, err error) {
 	return &w, true, nil
 }
 
-// judge returns the registered machine that the announcing machine conflicts with, or
+// checkIdentity returns the registered machine that the announcing machine conflicts with, or
 // nil. That is the owner of its UUID, NICs or disks or, if m is already registered, the
 // owner of a NIC that m reports for the first time. Machines whose UUID is in the
 // trailing arguments are ignored.
-func judge(t *store.Tx, m *store.Machine, sh *inventory.Shared, what store.Sysinfo, but ...string) (*store.Machine, inventory.Verdict, error) {
+func checkIdentity(t *store.Tx, m *store.Machine, sh *inventory.Shared, info store.Sysinfo, except ...string) (*store.Machine, inventory.Verdict, error) {
 	if m.StoredState == lifecycle.NoRegistration {
-		return rival(t, m.UUID, sh, sh.Evidence(what.Facts), but...)
+		return findConflict(t, m.UUID, sh, sh.Evidence(info.Facts), except...)
 	}
-	v := inventory.Judge(sh.EvidenceOf(m.Registration.Registration), sh.Evidence(what.Facts))
+	v := inventory.Judge(sh.EvidenceOf(m.Registration.Registration), sh.Evidence(info.Facts))
 	if v.Outcome == inventory.Conflict {
 		return m, v, nil
 	}
-	h, _, v, err := holder(t, m, sh, what, but...)
+	h, _, v, err := findNICOwner(t, m, sh, info, except...)
 	return h, v, err
 }
 
-// waiting adds the reason for a conflict, and the actions that resolve it, to a
+// explainConflict adds the reason for a conflict, and the actions that resolve it, to a
 // rejection.
-func waiting(err error, v inventory.Verdict) error {
+func explainConflict(err error, v inventory.Verdict) error {
 	var p *api.Problem
 	if !errors.As(err, &p) {
 		return err
@@ -184,14 +184,14 @@ func waiting(err error, v inventory.Verdict) error {
 	return &q
 }
 
-// defaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
+// rejectDefaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
 // UUID for its next boot.
-func defaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, what store.Sysinfo) (refused, err error) {
-	own, ok := sh.Own(what.Facts.Serial, mac)
+func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, info store.Sysinfo) (rejection, err error) {
+	assigned, ok := sh.Own(info.Facts.Serial, mac)
 	if i := m.BootRecordIndex(mac); i >= 0 && m.BootRecords[i].StoredState != lifecycle.Unseen && m.BootRecords[i].AssignedUUID != "" {
-		own, ok = m.BootRecords[i].AssignedUUID, true
+		assigned, ok = m.BootRecords[i].AssignedUUID, true
 	} else if i >= 0 && ok && m.BootRecords[i].StoredState != lifecycle.Unseen {
-		if err := give(t, m.BootRecords[i], own, "its UUID "+uuid+" is shared by many boards"); err != nil {
+		if err := assignUUID(t, m.BootRecords[i], assigned, "its UUID "+uuid+" is shared by many boards"); err != nil {
 			return nil, err
 		}
 	}
@@ -202,37 +202,37 @@ func defaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdent
 	if !ok {
 		return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s), and neither the machine's serial number nor its MAC address is unique; assign a UUID with muster boot set %s --uuid UUID, and restart the machine", uuid, vendor, mac), nil
 	}
-	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); restart the machine so that it uses its assigned UUID %s", uuid, vendor, own), nil
+	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); restart the machine so that it uses its assigned UUID %s", uuid, vendor, assigned), nil
 }
 
-// give records the UUID that the machine behind a NIC must use.
-func give(t *store.Tx, r *store.BootRecord, own, why string) error {
-	r.AssignedUUID, r.AwaitsUUID = own, false
-	seq, err := t.Audit("assign_uuid", store.BootRecordSubject(r.MAC), db.Detail{"own_uuid": own, "why": why})
+// assignUUID records the UUID that the machine behind a NIC must use.
+func assignUUID(t *store.Tx, r *store.BootRecord, assigned, reason string) error {
+	r.AssignedUUID, r.AwaitsUUID = assigned, false
+	seq, err := t.Audit("assign_uuid", store.BootRecordSubject(r.MAC), db.Detail{"own_uuid": assigned, "why": reason})
 	if err != nil {
 		return err
 	}
 	return t.PutBootRecord(r, seq)
 }
 
-// spell handles a machine that announced its UUID in the opposite byte order, by
+// fixUUIDByteOrder handles a machine that announced its UUID in the opposite byte order, by
 // assigning it the registered form for its next boot.
-func spell(t *store.Tx, m *store.Machine, a api.Announcement) error {
+func fixUUIDByteOrder(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	i := m.BootRecordIndex(a.MAC)
-	if said, err := api.ParseUUID(a.ServerUUID); err != nil || said == m.UUID || i < 0 || m.BootRecords[i].StoredState == lifecycle.Unseen || m.BootRecords[i].AssignedUUID != "" {
+	if announced, err := api.ParseUUID(a.ServerUUID); err != nil || announced == m.UUID || i < 0 || m.BootRecords[i].StoredState == lifecycle.Unseen || m.BootRecords[i].AssignedUUID != "" {
 		return nil
 	}
-	return give(t, m.BootRecords[i], m.UUID, "it announced its UUID in the opposite byte order")
+	return assignUUID(t, m.BootRecords[i], m.UUID, "it announced its UUID in the opposite byte order")
 }
 
-// hear stores the announcement of a machine that awaits setup. It reports whether a
+// saveAwaitingMachine stores the announcement of a machine that awaits setup. It reports whether a
 // disk survey is needed: a survey is valid only for the bus session that it was made
 // on.
-func hear(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, what store.Sysinfo) (survey bool, err error) {
+func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo) (survey bool, err error) {
 	r := m.Registration
 	isNew := m.StoredState == lifecycle.NoRegistration
 	moved := isNew || r.SessionID != a.Session || r.AnnouncedKey != a.PublicKey
-	r.ApplySysinfo(what)
+	r.ApplySysinfo(info)
 	if isNew {
 		r.EnrollmentMethod = api.EnrollByNetboot
 	}
@@ -252,14 +252,14 @@ func hear(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcemen
 	if err := t.SaveMachine(m, next, seq); err != nil {
 		return false, err
 	}
-	if err := spell(t, m, a); err != nil {
+	if err := fixUUIDByteOrder(t, m, a); err != nil {
 		return false, err
 	}
-	return r.SurveyedAt == nil, keepSysinfo(t, m, what)
+	return r.SurveyedAt == nil, saveSysinfo(t, m, info)
 }
 
-// rebind records the new bus session of a machine that reconnected during its setup.
-func rebind(t *store.Tx, m *store.Machine, a api.Announcement) error {
+// rebindSession records the new bus session of a machine that reconnected during its setup.
+func rebindSession(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	m.Registration.LastSeen = t.Now
 	m.Registration.AttachSession(a)
 	seq, err := t.Audit("reconnected", store.RegistrationSubject(m.UUID), db.Detail{"mac": a.MAC, "address": a.Source, "booter": a.Booter})
@@ -273,13 +273,13 @@ func rebind(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	return t.AppendSetupMessage(m, "the machine reconnected to the boot bus at booter "+a.Booter)
 }
 
-func noteConflict(t *store.Tx, m *store.Machine, c api.Conflict) error {
+func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
 	if m.StoredState == lifecycle.NoRegistration {
 		return nil
 	}
 	r := m.Registration
 	same := func(o api.Conflict) bool { return o.MAC == c.MAC && o.Source == c.Source && o.Serial == c.Serial }
-	if i := slices.IndexFunc(r.Conflicts, same); i >= 0 && c.At.Sub(r.Conflicts[i].At) < conflictAgain {
+	if i := slices.IndexFunc(r.Conflicts, same); i >= 0 && c.At.Sub(r.Conflicts[i].At) < conflictAuditInterval {
 		return nil
 	}
 	r.Conflicts = slices.DeleteFunc(r.Conflicts, same)
@@ -337,11 +337,11 @@ func (s *Service) SessionChanged(ctx context.Context, now time.Time, by api.Call
 			return err
 		}
 		if c.Session != "" || c.Lost == "" {
-			gone := ""
+			endReason := ""
 			if m.Registration.SessionID == "" {
-				gone = m.Registration.Bus.EndReason
+				endReason = m.Registration.Bus.EndReason
 			}
-			if err := newcomer(t, m, c, gone); err != nil {
+			if err := voidOnOtherConnection(t, m, c, endReason); err != nil {
 				return err
 			}
 		}

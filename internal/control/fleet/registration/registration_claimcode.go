@@ -13,9 +13,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// read parses a machine's sysinfo and checks it against the UUID that the machine
+// parseSysinfo parses a machine's sysinfo and checks it against the UUID that the machine
 // presented.
-func read(serverUUID string, sysinfo []byte) (string, store.Sysinfo, error) {
+func parseSysinfo(serverUUID string, sysinfo []byte) (string, store.Sysinfo, error) {
 	uuid, err := api.ParseUUID(serverUUID)
 	if err != nil {
 		return "", store.Sysinfo{}, api.Invalid("server_uuid", "%v", err)
@@ -34,20 +34,20 @@ func read(serverUUID string, sysinfo []byte) (string, store.Sysinfo, error) {
 // While an auto-approve window is open, it takes a slot instead of issuing a code.
 func (s *Service) Register(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
 	var reply api.RegisterReply
-	uuid, what, err := read(q.ServerUUID, q.Sysinfo)
+	uuid, info, err := parseSysinfo(q.ServerUUID, q.Sysinfo)
 	if err != nil {
 		return reply, err
 	}
 	if err := checkRegister(q); err != nil {
 		return reply, err
 	}
-	var refused error
+	var rejection error
 	err = s.Write(ctx, "registering", now, by, func(t *store.Tx) error {
-		reply, refused, err = register(t, uuid, q, what)
+		reply, rejection, err = applyRegistration(t, uuid, q, info)
 		return err
 	})
 	if err == nil {
-		err = refused
+		err = rejection
 	}
 	return reply, err
 }
@@ -73,7 +73,7 @@ func checkRegister(q api.RegisterRequest) error {
 	return nil
 }
 
-func register(t *store.Tx, uuid string, q api.RegisterRequest, what store.Sysinfo) (reply api.RegisterReply, refused, err error) {
+func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info store.Sysinfo) (reply api.RegisterReply, rejection, err error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
 		return reply, nil, err
@@ -87,32 +87,32 @@ func register(t *store.Tx, uuid string, q api.RegisterRequest, what store.Sysinf
 		return reply, nil, err
 	}
 	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
-		return reply, sharedUUID(uuid, row), nil
+		return reply, sharedUUIDError(uuid, row), nil
 	}
-	incumbent, verdict, err := judge(t, m, sh, what)
+	existing, verdict, err := checkIdentity(t, m, sh, info)
 	if err != nil {
 		return reply, nil, err
 	}
-	next, _, err := m.Transition(lifecycle.Register, lifecycle.Facts{SameMachine: incumbent == nil, WindowOpen: w.Open})
-	if api.IsCode(err, api.CodeConflict) && incumbent != nil && m.InConflict(lifecycle.Register, lifecycle.Facts{WindowOpen: w.Open}) {
-		return reply, waiting(err, verdict), contest(t, incumbent, uuid, what, verdict, bootMACOf(what), t.Caller.Source)
+	next, _, err := m.Transition(lifecycle.Register, lifecycle.Facts{SameMachine: existing == nil, WindowOpen: w.Open})
+	if api.IsCode(err, api.CodeConflict) && existing != nil && m.InConflict(lifecycle.Register, lifecycle.Facts{WindowOpen: w.Open}) {
+		return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
 	}
 	if err != nil {
 		return reply, nil, m.SuggestReenrollment(err)
 	}
 	if m.StoredState == lifecycle.NoRegistration {
-		if err := roomForMachine(t, ""); err != nil {
+		if err := checkMachineQuota(t, ""); err != nil {
 			return reply, nil, err
 		}
 	}
-	reply, err = takeIn(t, m, next, w, q, what)
+	reply, err = saveNewRegistration(t, m, next, w, q, info)
 	return reply, nil, err
 }
 
-// takeIn stores an accepted registration, either approving it with a window slot or
+// saveNewRegistration stores an accepted registration, either approving it with a window slot or
 // issuing a claim code.
-func takeIn(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, what store.Sysinfo) (reply api.RegisterReply, err error) {
-	if err := settledIn(t, m, bootMACOf(what)); err != nil {
+func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, info store.Sysinfo) (reply api.RegisterReply, err error) {
+	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, err
 	}
 	token, err := t.Store.RandomHex(16)
@@ -120,7 +120,7 @@ func takeIn(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q
 		return reply, err
 	}
 	r := m.Registration
-	r.ApplySysinfo(what)
+	r.ApplySysinfo(info)
 	if q.Hostname != "" {
 		r.Hostname = q.Hostname
 	}
@@ -137,7 +137,7 @@ func takeIn(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q
 		if err := takeSlot(t, w, m.UUID); err != nil {
 			return reply, err
 		}
-	} else if reply, err = showCode(t, r); err != nil {
+	} else if reply, err = issueClaimCode(t, r); err != nil {
 		return reply, err
 	}
 	seq, err := t.Audit(string(lifecycle.Register), store.RegistrationSubject(m.UUID), d)
@@ -147,22 +147,22 @@ func takeIn(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q
 	if err := t.SaveMachine(m, next, seq); err != nil {
 		return reply, err
 	}
-	if err := keepSysinfo(t, m, what); err != nil {
+	if err := saveSysinfo(t, m, info); err != nil {
 		return reply, err
 	}
 	reply.ServerUUID, reply.State, reply.PollToken = m.UUID, r.State, token
 	return reply, nil
 }
 
-// sharedUUID returns the error for a machine with a vendor default UUID that enrolls
+// sharedUUIDError returns the error for a machine with a vendor default UUID that enrolls
 // without a boot record.
-func sharedUUID(uuid string, row api.SharedIdentity) error {
+func sharedUUIDError(uuid string, row api.SharedIdentity) error {
 	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); run muster-host register --uuid with a unique UUID", uuid, row.Vendor)
 }
 
-// showCode issues a claim code for the machine to display.
-func showCode(t *store.Tx, r *store.Registration) (reply api.RegisterReply, err error) {
-	code, err := freeCode(t)
+// issueClaimCode issues a claim code for the machine to display.
+func issueClaimCode(t *store.Tx, r *store.Registration) (reply api.RegisterReply, err error) {
+	code, err := newClaimCode(t)
 	if err != nil {
 		return reply, err
 	}
@@ -171,22 +171,22 @@ func showCode(t *store.Tx, r *store.Registration) (reply api.RegisterReply, err 
 	return api.RegisterReply{ClaimCode: api.FormatClaimCode(code), ClaimCodeExpires: &expires}, nil
 }
 
-func bootMACOf(what store.Sysinfo) string {
-	if what.Facts.AdminMAC == "" && len(what.Facts.MACs) > 0 {
-		return what.Facts.MACs[0]
+func bootMACOf(info store.Sysinfo) string {
+	if info.Facts.AdminMAC == "" && len(info.Facts.MACs) > 0 {
+		return info.Facts.MACs[0]
 	}
-	return what.Facts.AdminMAC
+	return info.Facts.AdminMAC
 }
 
-// freeCode generates a claim code that is not in use.
-func freeCode(t *store.Tx) (string, error) {
+// newClaimCode generates a claim code that is not in use.
+func newClaimCode(t *store.Tx) (string, error) {
 	for range 100 {
 		n, err := t.Store.RandomUint32()
 		if err != nil {
 			return "", err
 		}
 		code := api.ClaimCode(n)
-		taken, err := t.Get(claimTaken, []any{t.Store.Vault.HashClaimCode(code)}, new(int))
+		taken, err := t.Get(claimCodeInUseQuery, []any{t.Store.Vault.HashClaimCode(code)}, new(int))
 		if err != nil || !taken {
 			return code, err
 		}
@@ -194,12 +194,12 @@ func freeCode(t *store.Tx) (string, error) {
 	return "", errors.New("no unused claim code found in 100 attempts")
 }
 
-// bySecret finds the machine that a secret's hash belongs to. It confirms the index
+// findBySecretHash finds the machine that a secret's hash belongs to. It confirms the index
 // lookup with a constant-time comparison.
-func bySecret(t *store.Tx, q *db.Query, hash []byte) (uuid string, found bool, err error) {
-	var kept []byte
-	found, err = t.Get(q, []any{hash}, &uuid, &kept)
-	return uuid, found && store.ConstantTimeEqual(kept, hash), err
+func findBySecretHash(t *store.Tx, q *db.Query, hash []byte) (uuid string, found bool, err error) {
+	var stored []byte
+	found, err = t.Get(q, []any{hash}, &uuid, &stored)
+	return uuid, found && store.ConstantTimeEqual(stored, hash), err
 }
 
 // ApproveCode approves the machine that displays the claim code. Wrong and expired
@@ -210,19 +210,19 @@ func (s *Service) ApproveCode(ctx context.Context, now time.Time, by api.Caller,
 
 // ApproveMachine approves a claim code only if it belongs to the given machine; an
 // empty UUID matches any. Another machine's code is treated as unknown.
-func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Caller, meant, code string) (api.Registration, error) {
+func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
 	var approved api.Registration
 	plain, err := api.ParseClaimCode(code)
 	if err != nil {
 		return approved, api.Invalid("code", "%v", err)
 	}
 	err = s.Write(ctx, "approving a claim code", now, by, func(t *store.Tx) error {
-		uuid, found, err := bySecret(t, registrationByClaim, s.Vault.HashClaimCode(plain))
+		uuid, found, err := findBySecretHash(t, registrationByClaimQuery, s.Vault.HashClaimCode(plain))
 		if err != nil {
 			return err
 		}
-		if meant != "" && !(found && api.SameUUID(uuid, meant)) {
-			return api.Problemf(api.CodeNotFound, "machine %s is not showing this claim code; codes are single-use and last an hour, so check the code on that machine", meant)
+		if wantUUID != "" && !(found && api.SameUUID(uuid, wantUUID)) {
+			return api.Problemf(api.CodeNotFound, "machine %s is not showing this claim code; codes are single-use and last an hour, so check the code on that machine", wantUUID)
 		}
 		if !found {
 			return rejectClaimCode(t, plain)
@@ -232,10 +232,10 @@ func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Call
 			return err
 		}
 		if m.Registration.ClaimCodeExpires == nil || !t.Now.Before(*m.Registration.ClaimCodeExpires) {
-			return wrongCode()
+			return unknownCodeError()
 		}
 		as := m.EnrollmentOutcome(false)
-		if err := approve(t, m); err != nil {
+		if err := approveRegistration(t, m); err != nil {
 			return err
 		}
 		as.NodeID = m.Node.ID
@@ -249,12 +249,12 @@ func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Call
 // rejectClaimCode returns the error for a claim code that is not open, distinguishing one
 // that was already used.
 func rejectClaimCode(t *store.Tx, code string) error {
-	uuid, found, err := bySecret(t, registrationByUsed, t.Store.Vault.HashClaimCode(code))
+	uuid, found, err := findBySecretHash(t, registrationByUsedClaimQuery, t.Store.Vault.HashClaimCode(code))
 	if err != nil {
 		return err
 	}
 	if !found {
-		return wrongCode()
+		return unknownCodeError()
 	}
 	reg, err := store.FindRegistration(t, uuid)
 	if err != nil || reg == nil {
@@ -265,11 +265,11 @@ func rejectClaimCode(t *store.Tx, code string) error {
 	return p
 }
 
-func wrongCode() error {
+func unknownCodeError() error {
 	return api.Problemf(api.CodeNotFound, "no machine is showing this claim code; codes are single-use and last an hour, so check the code on the machine")
 }
 
-func approve(t *store.Tx, m *store.Machine) error {
+func approveRegistration(t *store.Tx, m *store.Machine) error {
 	next, _, err := m.Transition(lifecycle.Approve, lifecycle.Facts{Code: true})
 	if err != nil {
 		return err
@@ -293,28 +293,28 @@ func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Call
 	var status api.RegisterStatus
 	due := false
 	if err := s.Read(ctx, "polling a registration", func(r *db.ReadTx) error {
-		reg, err := byPoll(r, hash)
+		reg, err := findByPollToken(r, hash)
 		if err == nil {
-			status, due = statusOf(reg), reg.CredentialState == lifecycle.Undelivered
+			status, due = registerStatus(reg), reg.CredentialState == lifecycle.Undelivered
 		}
 		return err
 	}); err != nil || !due {
 		return status, err
 	}
 	err := s.Write(ctx, "delivering a key", now, by, func(t *store.Tx) error {
-		reg, err := byPoll(t, hash)
+		reg, err := findByPollToken(t, hash)
 		if err != nil {
 			return err
 		}
 		if reg.CredentialState != lifecycle.Undelivered { // a concurrent poll received the key
-			status = statusOf(reg)
+			status = registerStatus(reg)
 			return nil
 		}
 		m, err := t.LoadMachine(reg.ServerUUID)
 		if err != nil {
 			return err
 		}
-		status, err = deliver(t, m)
+		status, err = deliverAgentKey(t, m)
 		return err
 	})
 	return status, err
@@ -322,30 +322,30 @@ func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Call
 
 // PollSubject returns the feed subject of the registration that a poll token belongs
 // to, or a not_found error.
-func (s *Service) PollSubject(ctx context.Context, pollToken string) (about string, err error) {
+func (s *Service) PollSubject(ctx context.Context, pollToken string) (subject string, err error) {
 	err = s.Read(ctx, "polling a registration", func(r *db.ReadTx) error {
-		reg, err := byPoll(r, store.HashSecret(pollToken))
+		reg, err := findByPollToken(r, store.HashSecret(pollToken))
 		if err == nil {
-			about = store.RegistrationSubject(reg.ServerUUID)
+			subject = store.RegistrationSubject(reg.ServerUUID)
 		}
 		return err
 	})
-	return about, err
+	return subject, err
 }
 
-func statusOf(r *store.Registration) api.RegisterStatus {
+func registerStatus(r *store.Registration) api.RegisterStatus {
 	return api.RegisterStatus{State: r.State, Delivered: r.CredentialState == lifecycle.Live}
 }
 
-func byPoll(from db.Querier, hash []byte) (*store.Registration, error) {
+func findByPollToken(from db.Querier, hash []byte) (*store.Registration, error) {
 	var uuid string
-	var kept []byte
-	found, err := from.Get(registrationByPoll, []any{hash}, &uuid, &kept)
+	var stored []byte
+	found, err := from.Get(registrationByPollQuery, []any{hash}, &uuid, &stored)
 	if err != nil {
 		return nil, err
 	}
 	unknown := api.Problemf(api.CodeNotFound, "this poll token is unknown or no longer valid; register again")
-	if !found || !store.ConstantTimeEqual(kept, hash) {
+	if !found || !store.ConstantTimeEqual(stored, hash) {
 		return nil, unknown
 	}
 	reg, err := store.FindRegistration(from, uuid)
@@ -355,7 +355,7 @@ func byPoll(from db.Querier, hash []byte) (*store.Registration, error) {
 	return reg, err
 }
 
-func deliver(t *store.Tx, m *store.Machine) (status api.RegisterStatus, err error) {
+func deliverAgentKey(t *store.Tx, m *store.Machine) (status api.RegisterStatus, err error) {
 	next, _, err := m.Transition(lifecycle.Deliver, lifecycle.Facts{})
 	if err != nil {
 		return status, err

@@ -9,29 +9,29 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const movesAfter = `
+const selectMovesAfter = `
 SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at, COALESCE(p.module, ''), COALESCE(p.name, '')
 FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id WHERE v.move_id > $1 `
 
 var (
-	movesPage   = db.Define("moves/list", movesAfter+`ORDER BY v.move_id LIMIT $2`)
-	movesOfNode = db.Define("moves/list-node", movesAfter+`
+	movesPageQuery   = db.Define("moves/list", selectMovesAfter+`ORDER BY v.move_id LIMIT $2`)
+	movesOfNodeQuery = db.Define("moves/list-node", selectMovesAfter+`
  AND v.move_id IN (SELECT move_id FROM moves WHERE from_node = $3 UNION SELECT move_id FROM moves WHERE to_node = $3) ORDER BY v.move_id LIMIT $2`)
-	movesOfMachine = db.Define("moves/list-machine", movesAfter+`AND $3 IN ('', v.from_node, v.to_node)
+	movesOfMachineQuery = db.Define("moves/list-machine", selectMovesAfter+`AND $3 IN ('', v.from_node, v.to_node)
  AND v.move_id IN (SELECT move_id FROM moves WHERE from_machine IN ($4, $5) UNION SELECT move_id FROM moves WHERE to_machine IN ($4, $5)) ORDER BY v.move_id LIMIT $2`)
-	entriesOfMachine = db.Define("audit/machine", `
+	machineAuditQuery = db.Define("audit/machine", `
 SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE subject IN ($1, $2) ORDER BY seq`)
 )
 
 // Moves returns moves sorted by ID. The machine filter matches either byte order of the
 // UUID.
 func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (all []api.MoveRecord, err error) {
-	q, args := movesPage, []any{f.After, db.PageLimit(f.Limit)}
+	q, args := movesPageQuery, []any{f.After, db.PageLimit(f.Limit)}
 	switch {
 	case f.ServerUUID != "":
-		q, args = movesOfMachine, append(args, f.Node, f.ServerUUID, api.SwapUUID(f.ServerUUID))
+		q, args = movesOfMachineQuery, append(args, f.Node, f.ServerUUID, api.SwapUUID(f.ServerUUID))
 	case f.Node != "":
-		q, args = movesOfNode, append(args, f.Node)
+		q, args = movesOfNodeQuery, append(args, f.Node)
 	}
 	err = s.Read(ctx, "listing moves", func(r *db.ReadTx) error {
 		all = []api.MoveRecord{}
@@ -54,7 +54,7 @@ func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (all []api.MoveRe
 func (s *Service) RegistrationHistory(ctx context.Context, uuid string) (all []api.Period, err error) {
 	err = s.Read(ctx, "reading a registration's history", func(r *db.ReadTx) error {
 		all = nil
-		return r.Each(entriesOfMachine, []any{store.RegistrationSubject(uuid), store.RegistrationSubject(api.SwapUUID(uuid))}, func(scan func(...any) error) error {
+		return r.Each(machineAuditQuery, []any{store.RegistrationSubject(uuid), store.RegistrationSubject(api.SwapUUID(uuid))}, func(scan func(...any) error) error {
 			e, err := db.ScanAuditEntry(scan)
 			if err == nil {
 				all, err = lifecycle.Extend(all, e)

@@ -83,7 +83,7 @@ func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 		if err != nil {
 			return v, err
 		}
-		if _, err := t.Exec(setTicket, m.UUID, k.purpose, t.Store.Vault.Seal(nonce, *k.key, store.TicketOwner(m.UUID, k.purpose))); err != nil {
+		if _, err := t.Exec(setTicketQuery, m.UUID, k.purpose, t.Store.Vault.Seal(nonce, *k.key, store.TicketOwner(m.UUID, k.purpose))); err != nil {
 			return v, err
 		}
 	}
@@ -98,7 +98,7 @@ func (s *Service) SetupComplete(ctx context.Context, now time.Time, by api.Calle
 		return err
 	}
 	return s.Write(ctx, "completing a setup", now, by, func(t *store.Tx) error {
-		macs, err := unclaimed(t, serverUUID, macs)
+		macs, err := excludeClaimedMACs(t, serverUUID, macs)
 		if err != nil {
 			return err
 		}
@@ -119,21 +119,21 @@ func (s *Service) SetupComplete(ctx context.Context, now time.Time, by api.Calle
 		if err != nil || !changed {
 			return err
 		}
-		return join(t, m, next, lifecycle.SetupComplete, macs, o.Log)
+		return saveCompletedSetup(t, m, next, lifecycle.SetupComplete, macs, o.Log)
 	})
 }
 
-var machineByMAC = db.Define("registrations/other-by-mac", `
+var machineByMACQuery = db.Define("registrations/other-by-mac", `
 SELECT server_uuid FROM registrations WHERE server_uuid <> $1 AND macs LIKE $2 LIMIT 1`)
 
-// unclaimed drops the NICs that another machine has reported as its own. The UUID in a
+// excludeClaimedMACs drops the NICs that another machine has reported as its own. The UUID in a
 // boot request is untrusted: anyone on the segment could combine one machine's MAC with
 // another's UUID and so bind the record to the wrong machine.
-func unclaimed(t *store.Tx, uuid string, macs []string) ([]string, error) {
+func excludeClaimedMACs(t *store.Tx, uuid string, macs []string) ([]string, error) {
 	var left []string
 	for _, mac := range macs {
 		var other string
-		found, err := t.Get(machineByMAC, []any{uuid, `%"` + mac + `"%`}, &other)
+		found, err := t.Get(machineByMACQuery, []any{uuid, `%"` + mac + `"%`}, &other)
 		if err != nil {
 			return nil, err
 		}
@@ -159,9 +159,9 @@ func parseMACs(macs []string) ([]string, error) {
 	return canonical, nil
 }
 
-// join saves the end of a successful setup. It is the only place where that updates
+// saveCompletedSetup saves the end of a successful setup. It is the only place where that updates
 // boot records, node and disks.
-func join(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, macs []string, log string) error {
+func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, macs []string, log string) error {
 	old := m.State()
 	var enrolled []string
 	for i, b := range m.BootRecords {
@@ -210,10 +210,10 @@ func (s *Service) SetupFailed(ctx context.Context, now time.Time, by api.Caller,
 // Refresh processes a report from an installed machine, authenticated with its agent
 // key. It can also complete a setup, if the booter's report of success has not arrived.
 func (s *Service) Refresh(ctx context.Context, now time.Time, by api.Caller, q api.RefreshRequest) (api.Registration, error) {
-	var what store.Sysinfo
+	var info store.Sysinfo
 	var err error
 	if len(q.Sysinfo) > 0 {
-		if _, what, err = read(by.ServerUUID, q.Sysinfo); err != nil {
+		if _, info, err = parseSysinfo(by.ServerUUID, q.Sysinfo); err != nil {
 			return api.Registration{}, err
 		}
 	}
@@ -222,14 +222,14 @@ func (s *Service) Refresh(ctx context.Context, now time.Time, by api.Caller, q a
 	}
 	var found api.Registration
 	err = s.Write(ctx, "refreshing", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(by.ServerUUID, what.Facts.MACs...)
+		m, err := t.LoadMachine(by.ServerUUID, info.Facts.MACs...)
 		if err != nil {
 			return err
 		}
 		if m.StoredState == lifecycle.NoRegistration || m.Registration.BoundKeyID != by.KeyID || m.Registration.CredentialState != lifecycle.Live {
 			return store.Unauthenticated() // revoked since the request was authenticated
 		}
-		if err := refresh(t, m, q, what); err != nil {
+		if err := applyRefresh(t, m, q, info); err != nil {
 			return err
 		}
 		found = m.Registration.Registration
@@ -238,8 +238,8 @@ func (s *Service) Refresh(ctx context.Context, now time.Time, by api.Caller, q a
 	return found, err
 }
 
-func refresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, what store.Sysinfo) error {
-	if err := odd(t, m, &what); err != nil {
+func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info store.Sysinfo) error {
+	if err := recordAnomalies(t, m, &info); err != nil {
 		return err
 	}
 	next, changed, err := m.Transition(lifecycle.Refresh, lifecycle.Facts{Epoch: q.Epoch == m.Registration.SetupEpoch})
@@ -247,8 +247,8 @@ func refresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, what store.Sys
 		return err
 	}
 	r := m.Registration
-	if len(what.Redacted) > 0 {
-		r.ApplySysinfo(what)
+	if len(info.Redacted) > 0 {
+		r.ApplySysinfo(info)
 	}
 	if q.Hostname != "" {
 		r.Hostname = q.Hostname
@@ -258,7 +258,7 @@ func refresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, what store.Sys
 	}
 	r.RefreshedAt, r.LastSeen, r.AgentVersion = &t.Now, t.Now, q.Version
 	if changed {
-		err = join(t, m, next, lifecycle.Refresh, nil, "")
+		err = saveCompletedSetup(t, m, next, lifecycle.Refresh, nil, "")
 	} else {
 		var seq int64
 		if seq, err = t.Audit(string(lifecycle.Refresh), store.RegistrationSubject(m.UUID), db.Detail{"version": q.Version}); err == nil {
@@ -268,18 +268,18 @@ func refresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, what store.Sys
 	if err != nil {
 		return err
 	}
-	if err := keepSysinfo(t, m, what); err != nil {
+	if err := saveSysinfo(t, m, info); err != nil {
 		return err
 	}
-	if err := t.SaveForeignWorkloads(m, inventory.HardwareOf(what.Facts)); err != nil {
+	if err := t.SaveForeignWorkloads(m, inventory.HardwareOf(info.Facts)); err != nil {
 		return err
 	}
-	return confirm(t, m, len(what.Redacted) > 0)
+	return confirmNode(t, m, len(info.Redacted) > 0)
 }
 
-// confirm puts an initializing node into service once its inventory has arrived, unless
+// confirmNode puts an initializing node into service once its inventory has arrived, unless
 // the target must allow that first.
-func confirm(t *store.Tx, m *store.Machine, arrived bool) error {
+func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	if m.Node.State != api.NodeInitializing {
 		return nil
 	}

@@ -14,12 +14,12 @@ import (
 
 // Session identifies one boot bus session of a machine.
 type Session struct {
-	Session   string // empty if the machine is not connected
+	ID        string // empty if the machine is not connected
 	PublicKey string
 }
 
-// Ground is a consistent snapshot of the inputs for planning one machine's setup.
-type Ground struct {
+// SetupInputs is a consistent snapshot of the inputs for planning one machine's setup.
+type SetupInputs struct {
 	Registration api.Registration
 	Session      Session       // the session that an approval would be bound to
 	Image        *api.ImageRef // the image that an approval would pin
@@ -29,10 +29,10 @@ type Ground struct {
 	Warnings []string
 }
 
-// SetupGround returns the inputs for planning a setup. If the machine's state does not
+// SetupInputs returns the inputs for planning a setup. If the machine's state does not
 // allow an approval, it returns the lifecycle error.
-func (s *Service) SetupGround(ctx context.Context, serverUUID string) (Ground, error) {
-	var g Ground
+func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInputs, error) {
+	var g SetupInputs
 	err := s.Snapshot(ctx, "reading setup inputs", func(r *db.ReadTx) error {
 		m, err := store.FindMachine(r, serverUUID)
 		if err != nil {
@@ -50,20 +50,20 @@ func (s *Service) SetupGround(ctx context.Context, serverUUID string) (Ground, e
 		if err != nil {
 			return err
 		}
-		g = Ground{Registration: m.Registration.Registration, Session: Session{m.Registration.SessionID, m.Registration.AnnouncedKey}, Image: policy.EnrollmentImage}
+		g = SetupInputs{Registration: m.Registration.Registration, Session: Session{m.Registration.SessionID, m.Registration.AnnouncedKey}, Image: policy.EnrollmentImage}
 		g.Registration.DisconnectReason = m.Registration.UnreachableReason()
 		for _, b := range m.BootRecords {
 			if b.State == api.BootDecommissioned {
 				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
 			}
 		}
-		return g.look(r)
+		return g.loadImportAndWarnings(r)
 	})
 	return g, err
 }
 
-// look adds the machine's imported row and its warnings.
-func (g *Ground) look(r *db.ReadTx) error {
+// loadImportAndWarnings adds the machine's imported row and its warnings.
+func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 	uuid := g.Registration.ServerUUID
 	xs, err := store.FindExpected(r, store.MatchedExpectedQuery, uuid)
 	if err != nil {
@@ -87,13 +87,13 @@ func (g *Ground) look(r *db.ReadTx) error {
 // Approval is an operator's approval of a setup plan, computed and validated by the
 // caller. The store binds it to the bus session that it was computed for.
 type Approval struct {
-	Plan     api.SetupPlan
-	Seen     string  // digest of the plan that the operator saw
-	Session  Session // session of the survey that the plan is based on
-	Survey   time.Time
-	Layout   bool // the layout can be built from the surveyed disks
-	Confirm  bool // the operator confirmed the serial number
-	Deadline time.Time
+	Plan           api.SetupPlan
+	ReviewedDigest string  // digest of the plan that the operator saw
+	Session        Session // session of the survey that the plan is based on
+	SurveyedAt     time.Time
+	LayoutValid    bool // the layout can be built from the surveyed disks
+	Confirmed      bool // the operator confirmed the serial number
+	Deadline       time.Time
 }
 
 // ApproveSetup approves a setup. It is the only transition into setting_up. It
@@ -119,16 +119,16 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err != nil {
 		return grant, err
 	}
-	if err := reservedTo(t, a.Plan.Hostname, m.UUID); err != nil {
+	if err := checkHostnameNotReserved(t, a.Plan.Hostname, m.UUID); err != nil {
 		return grant, err
 	}
 	r := m.Registration
 	next, _, err := m.Transition(lifecycle.ApproveSetup, lifecycle.Facts{
-		SessionAlive:    r.SessionID != "" && r.SessionID == a.Session.Session && r.AnnouncedKey == a.Session.PublicKey,
+		SessionAlive:    r.SessionID != "" && r.SessionID == a.Session.ID && r.AnnouncedKey == a.Session.PublicKey,
 		Surveyed:        r.SurveyedAt != nil && r.SurveySession == r.SessionID,
-		Layout:          a.Layout,
-		PlanSeen:        a.Seen == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.Survey) && store.ImageRefOrZero(a.Plan.Image) == store.ImageRefOrZero(policy.EnrollmentImage),
-		Confirmed:       a.Confirm,
+		Layout:          a.LayoutValid,
+		PlanSeen:        a.ReviewedDigest == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.SurveyedAt) && store.ImageRefOrZero(a.Plan.Image) == store.ImageRefOrZero(policy.EnrollmentImage),
+		Confirmed:       a.Confirmed,
 		EnrollmentImage: policy.EnrollmentImage != nil,
 	})
 	if err != nil {

@@ -11,13 +11,13 @@ import (
 )
 
 var (
-	logByOp   = db.Define("install-logs/by-operation", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE operation_id = $1`)
-	newestLog = db.Define("install-logs/newest", `
+	logByOperationQuery = db.Define("install-logs/by-operation", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE operation_id = $1`)
+	newestLogQuery      = db.Define("install-logs/newest", `
 SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 ORDER BY started_at DESC, setup_epoch DESC LIMIT 1`)
-	logByEpoch = db.Define("install-logs/by-epoch", `
+	logByEpochQuery = db.Define("install-logs/by-epoch", `
 SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND setup_epoch = $2 ORDER BY started_at DESC LIMIT 1`)
-	logsRunning = db.Define("install-logs/running", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
-	linesAfter  = db.Define("install-lines/after", `SELECT n, at, step, percent, line FROM install_lines WHERE operation_id = $1 AND n > $2 ORDER BY n`)
+	runningLogsQuery = db.Define("install-logs/running", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
+	linesAfterQuery  = db.Define("install-lines/after", `SELECT n, at, step, percent, line FROM install_lines WHERE operation_id = $1 AND n > $2 ORDER BY n`)
 )
 
 // SetupProgress appends progress lines to a running setup's log. They are not audited
@@ -42,32 +42,32 @@ func (s *Service) SetupProgress(ctx context.Context, now time.Time, by api.Calle
 func (s *Service) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	var l api.InstallLog
 	err := s.Snapshot(ctx, "reading an install log", func(r *db.ReadTx) error {
-		which, args := newestLog, []any{q.ServerUUID}
+		query, args := newestLogQuery, []any{q.ServerUUID}
 		switch {
 		case q.OperationID != "":
-			which, args = logByOp, []any{q.OperationID}
+			query, args = logByOperationQuery, []any{q.OperationID}
 		case q.Epoch > 0:
-			which, args = logByEpoch, []any{q.ServerUUID, q.Epoch}
+			query, args = logByEpochQuery, []any{q.ServerUUID, q.Epoch}
 		}
-		found, err := store.FindInstallLog(r, which, args...)
+		found, err := store.FindInstallLog(r, query, args...)
 		if err == nil && found == nil && q.OperationID == "" {
 			args[0] = api.SwapUUID(q.ServerUUID) // logs outlive registrations
-			found, err = store.FindInstallLog(r, which, args...)
+			found, err = store.FindInstallLog(r, query, args...)
 		}
 		if err != nil {
 			return err
 		}
 		if found == nil {
-			return noLog(q)
+			return logNotFound(q)
 		}
 		l = *found
-		l.Lines, err = linesOf(r, l.OperationID, q.After)
+		l.Lines, err = findLogLines(r, l.OperationID, q.After)
 		return err
 	})
 	return l, err
 }
 
-func noLog(q api.InstallQuery) error {
+func logNotFound(q api.InstallQuery) error {
 	switch {
 	case q.OperationID != "":
 		return api.Problemf(api.CodeNotFound, "no install log has operation %s", q.OperationID)
@@ -77,9 +77,9 @@ func noLog(q api.InstallQuery) error {
 	return api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup was ever approved for it", q.ServerUUID)
 }
 
-func linesOf(from db.Querier, operation string, after int64) ([]api.InstallLine, error) {
+func findLogLines(from db.Querier, operation string, after int64) ([]api.InstallLine, error) {
 	lines := []api.InstallLine{}
-	err := from.Each(linesAfter, []any{operation, after}, func(scan func(...any) error) error {
+	err := from.Each(linesAfterQuery, []any{operation, after}, func(scan func(...any) error) error {
 		var l api.InstallLine
 		var at int64
 		err := scan(&l.N, &at, &l.Step, &l.Percent, &l.Text)
@@ -90,14 +90,14 @@ func linesOf(from db.Querier, operation string, after int64) ([]api.InstallLine,
 	return lines, err
 }
 
-// Progressed returns the lines added to running installs since seen, which maps
+// InstallProgressSince returns the lines added to running installs since seen, which maps
 // operation IDs to the last line number read. Installs that ended in the meantime are
 // returned through their last line. Pass next as seen in the following call.
-func (s *Service) Progressed(ctx context.Context, seen map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
+func (s *Service) InstallProgressSince(ctx context.Context, seen map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
 	err = s.Snapshot(ctx, "following installs", func(r *db.ReadTx) error {
 		logs, next = nil, map[string]int64{}
 		var moved []api.InstallLog
-		if err := r.Each(logsRunning, nil, func(scan func(...any) error) error {
+		if err := r.Each(runningLogsQuery, nil, func(scan func(...any) error) error {
 			l, err := store.ScanInstallLog(scan)
 			next[l.OperationID] = l.Last
 			if l.Last > seen[l.OperationID] {
@@ -108,10 +108,10 @@ func (s *Service) Progressed(ctx context.Context, seen map[string]int64) (logs [
 			return err
 		}
 		for id := range seen {
-			if _, runs := next[id]; runs {
+			if _, running := next[id]; running {
 				continue
 			}
-			l, err := store.FindInstallLog(r, logByOp, id)
+			l, err := store.FindInstallLog(r, logByOperationQuery, id)
 			if err != nil {
 				return err
 			}
@@ -121,7 +121,7 @@ func (s *Service) Progressed(ctx context.Context, seen map[string]int64) (logs [
 		}
 		for _, l := range moved {
 			var err error
-			if l.Lines, err = linesOf(r, l.OperationID, seen[l.OperationID]); err != nil {
+			if l.Lines, err = findLogLines(r, l.OperationID, seen[l.OperationID]); err != nil {
 				return err
 			}
 			logs = append(logs, l)
