@@ -120,7 +120,7 @@ func (id Identity) Fresh(now time.Time) bool {
 }
 
 // Valid reports whether the certificate exists and has not expired.
-func (id Identity) Good(now time.Time) bool {
+func (id Identity) Valid(now time.Time) bool {
 	return id.Certificate != nil && now.Before(id.Certificate.NotAfter)
 }
 

@@ -41,7 +41,7 @@ func TestIdentity(t *testing.T) {
 		t.Errorf("others can read it: %v", st.Mode())
 	}
 	back, err := LoadIdentity(path)
-	if err != nil || !back.Key.Equal(id.Key) || back.NodeID() != "" || back.Good(time.Now()) || back.Fresh(time.Now()) {
+	if err != nil || !back.Key.Equal(id.Key) || back.NodeID() != "" || back.Valid(time.Now()) || back.Fresh(time.Now()) {
 		t.Errorf("before it is signed: %+v, %v", back, err)
 	}
 	text, err := id.Request()
@@ -65,8 +65,8 @@ func TestIdentity(t *testing.T) {
 	}
 	for day, want := range map[int][2]bool{14: {true, true}, 16: {false, true}, 31: {false, false}} {
 		now := from.Add(time.Duration(day) * 24 * time.Hour)
-		if back.Fresh(now) != want[0] || back.Good(now) != want[1] {
-			t.Errorf("day %d: fresh %v, good %v", day, back.Fresh(now), back.Good(now))
+		if back.Fresh(now) != want[0] || back.Valid(now) != want[1] {
+			t.Errorf("day %d: fresh %v, good %v", day, back.Fresh(now), back.Valid(now))
 		}
 	}
 	other, _ := NewIdentity()

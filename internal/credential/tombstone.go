@@ -20,7 +20,7 @@ func KeyID(key string) string {
 // tombstoneDigest returns the digest that a tombstone signs. The message is not DER, so
 // it cannot pass for a certificate. It has no timestamp, because revocation is
 // permanent and key IDs are never reused.
-func tombstone(keyID string) []byte {
+func tombstoneDigest(keyID string) []byte {
 	sum := sha256.Sum256([]byte("muster tombstone 1\n" + keyID))
 	return sum[:]
 }
@@ -28,7 +28,7 @@ func tombstone(keyID string) []byte {
 // SignTombstone returns the CA's signed statement that the machine with this key was
 // expunged.
 func SignTombstone(authority *ecdsa.PrivateKey, keyID string) (string, error) {
-	signature, err := ecdsa.SignASN1(rand.Reader, authority, tombstone(keyID))
+	signature, err := ecdsa.SignASN1(rand.Reader, authority, tombstoneDigest(keyID))
 	return base64.StdEncoding.EncodeToString(signature), err
 }
 
@@ -44,7 +44,7 @@ func VerifyTombstone(ca []byte, key, signed string) bool {
 		if err != nil {
 			continue
 		}
-		if public, is := c.PublicKey.(*ecdsa.PublicKey); is && ecdsa.VerifyASN1(public, tombstone(KeyID(key)), signature) {
+		if public, is := c.PublicKey.(*ecdsa.PublicKey); is && ecdsa.VerifyASN1(public, tombstoneDigest(KeyID(key)), signature) {
 			return true
 		}
 	}

@@ -40,17 +40,17 @@ func applyFile(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	d, err := e.declaration(args[0])
+	d, err := e.loadDeclaration(args[0])
 	if err != nil {
 		return err
 	}
 	w := agent.Work{Declaration: &d, Trigger: "local", Version: api.Build, Local: true, DryRun: dryRun}
-	return e.applied(dir, w)
+	return e.applyAndPrint(dir, w)
 }
 
 // loadDeclaration reads a local declaration from a file.
-func (e *env) declaration(file string) (resource.Declaration, error) {
-	text, err := e.read(file)
+func (e *env) loadDeclaration(file string) (resource.Declaration, error) {
+	text, err := e.readInput(file)
 	if err != nil {
 		return resource.Declaration{}, err
 	}
@@ -100,7 +100,7 @@ func copyFile(to *strings.Builder, name string) error {
 }
 
 // readInput reads a file, or standard input if name is "-".
-func (e *env) read(name string) ([]byte, error) {
+func (e *env) readInput(name string) ([]byte, error) {
 	in := e.in
 	b := new(bytes.Buffer)
 	if name != "-" {
@@ -120,14 +120,14 @@ func (e *env) read(name string) ([]byte, error) {
 
 // applyAndPrint applies w and prints the report. The worst outcome determines the exit
 // status.
-func (e *env) applied(dir string, w agent.Work) error {
-	defer thrift(w.Declaration)()
+func (e *env) applyAndPrint(dir string, w agent.Work) error {
+	defer limitMemory(w.Declaration)()
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the work is sequential, so more threads only add wakeups
 	s, err := openStore(dir)
 	if err != nil {
 		return err
 	}
-	w.Names = e.names(dir, w.Declaration)
+	w.Names = e.templateValues(dir, w.Declaration)
 	r, err := s.apply(e, w)
 	if e := s.close(); err == nil {
 		err = e
@@ -145,16 +145,16 @@ func (e *env) applied(dir string, w agent.Work) error {
 func statusOf(o resource.Outcome) error {
 	switch o {
 	case resource.OutcomeFailed:
-		return status(exitFailed)
+		return exitStatus(exitFailed)
 	case resource.OutcomeKept, resource.OutcomeUnknown:
-		return status(exitIncomplete)
+		return exitStatus(exitIncomplete)
 	}
 	return nil
 }
 
 // templateValues returns the node's facts and the declaration's values. It returns nil
 // if the declaration has no templates.
-func (e *env) names(dir string, d *resource.Declaration) map[string]string {
+func (e *env) templateValues(dir string, d *resource.Declaration) map[string]string {
 	if !slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.File != nil && r.File.Template != "" }) {
 		return nil
 	}

@@ -17,41 +17,41 @@ import (
 )
 
 // A testHost is a temporary directory, with a state directory, for running commands in.
-type bench struct {
+type testHost struct {
 	t     *testing.T
 	dir   string
 	state string
 }
 
-func newBench(t *testing.T) *bench {
+func newTestHost(t *testing.T) *testHost {
 	t.Helper()
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &bench{t, dir, filepath.Join(dir, "state")}
+	return &testHost{t, dir, filepath.Join(dir, "state")}
 }
 
 // run runs a command, replacing DIR in its input and arguments with the test directory.
-func (b *bench) run(in string, args ...string) (int, string) {
+func (b *testHost) run(in string, args ...string) (int, string) {
 	b.t.Helper()
 	for i := range args {
 		args[i] = strings.ReplaceAll(args[i], "DIR", b.dir)
 	}
-	in = b.fill(in)
+	in = b.expand(in)
 	var out bytes.Buffer
-	code := command(context.Background(), append(args, "--state", b.state), strings.NewReader(in), &out, &out)
+	code := runCommand(context.Background(), append(args, "--state", b.state), strings.NewReader(in), &out, &out)
 	return code, strings.ReplaceAll(out.String(), b.dir, "DIR")
 }
 
 // expand replaces DIR and OWNED in a declaration with the test directory and the
 // current user.
-func (b *bench) fill(in string) string {
+func (b *testHost) expand(in string) string {
 	in = strings.ReplaceAll(in, "DIR", b.dir)
 	return strings.ReplaceAll(in, "OWNED", fmt.Sprintf(`owner: "%d", group: "%d"`, os.Getuid(), os.Getgid()))
 }
 
-func (b *bench) expect(in string, code int, want string, args ...string) {
+func (b *testHost) expect(in string, code int, want string, args ...string) {
 	b.t.Helper()
 	if got, text := b.run(in, args...); got != code || text != want {
 		b.t.Errorf("%q: status %d, want %d\n got: %s\nwant: %s", args, got, code, text, want)
@@ -65,7 +65,7 @@ resources:
 `
 
 func TestApplyFile(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	b.expect(hello, 0, `changed  directory:DIR/etc  created
 changed  file:DIR/etc/motd  created
     --- DIR/etc/motd
@@ -103,7 +103,7 @@ would be: changed (1 ok, 1 changed)
 // An unmanaged file is kept and makes the apply incomplete. Adopting it backs up the
 // original, which restore brings back.
 func TestApplyAdoptRestore(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	path := filepath.Join(b.dir, "theirs")
 	if err := os.WriteFile(path, []byte("theirs\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -131,7 +131,7 @@ func TestApplyAdoptRestore(t *testing.T) {
 
 // A path that is not a regular file is neither adopted as one nor read. A device may be
 // endless, and a FIFO blocks.
-func TestAdoptWhatIsNoFile(t *testing.T) {
+func TestAdoptRejectsNonRegularFile(t *testing.T) {
 	for what, plant := range map[string]func(path string) error{
 		"directory": func(path string) error { return os.MkdirAll(path+"/full", 0o755) },
 		"symlink":   func(path string) error { return os.Symlink("/etc/hostname", path) },
@@ -142,7 +142,7 @@ func TestAdoptWhatIsNoFile(t *testing.T) {
 			return unix.Mkfifo(path, 0o600)
 		},
 	} {
-		b := newBench(t)
+		b := newTestHost(t)
 		if err := plant(filepath.Join(b.dir, "theirs")); err != nil {
 			t.Fatal(err)
 		}
@@ -161,7 +161,7 @@ func TestAdoptWhatIsNoFile(t *testing.T) {
 
 // Secret content never appears in any output.
 func TestApplyShowsNoSecret(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	secret := "resources: [{file: {path: DIR/key, content: hunter2, secret: true, OWNED}}]"
 	for _, args := range [][]string{{"apply", "-", "--dry-run"}, {"apply", "-"}, {"apply", "-", "--output", "json"}, {"owned", "--output", "json"}} {
 		if code, text := b.run(secret, args...); code != 0 || strings.Contains(text, "hunter2") {
@@ -171,7 +171,7 @@ func TestApplyShowsNoSecret(t *testing.T) {
 }
 
 func TestApplyBadInput(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	b.expect("", exitUsage, "muster-host apply: missing FILE\n", "apply")
 	b.expect("{}", exitFailed, "muster-host: -: it has no \"resources\"; a declaration that names nothing says \"resources\":[]\n", "apply", "-")
 	b.expect("", exitFailed, "muster-host: open DIR/none: no such file or directory\n", "apply", "DIR/none")
@@ -186,7 +186,7 @@ func TestApplyBadInput(t *testing.T) {
 
 // The JSON report has the format that the link and the briefing use.
 func TestApplyJSON(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	code, text := b.run(hello, "apply", "-", "--output", "json")
 	var r resource.Report
 	if err := json.Unmarshal([]byte(text), &r); err != nil || code != 0 || r.Outcome != resource.OutcomeChanged || len(r.Lines) != 2 || r.Trigger != "local" || r.Finished.Before(r.Started) {
@@ -197,10 +197,10 @@ func TestApplyJSON(t *testing.T) {
 // Only an operator's decision resolves a conflict.
 func TestAdoptResolve(t *testing.T) {
 	for word, want := range map[string]string{"take": "ours\n", "keep": "theirs\n"} {
-		b := newBench(t)
+		b := newTestHost(t)
 		path, file := filepath.Join(b.dir, "theirs"), filepath.Join(b.dir, "declared.yaml")
 		os.WriteFile(path, []byte("theirs\n"), 0o600)
-		os.WriteFile(file, []byte(b.fill(`resources: [{file: {path: DIR/theirs, content: "ours\n", mode: "0600", OWNED}, adopt: true}]`)), 0o600)
+		os.WriteFile(file, []byte(b.expand(`resources: [{file: {path: DIR/theirs, content: "ours\n", mode: "0600", OWNED}, adopt: true}]`)), 0o600)
 		if code, text := b.run("", "apply", file); code != exitIncomplete {
 			t.Fatalf("%d %s", code, text)
 		}
@@ -227,6 +227,6 @@ func TestAdoptResolve(t *testing.T) {
 			t.Errorf("%s again: %d %s", word, code, text)
 		}
 	}
-	b := newBench(t)
+	b := newTestHost(t)
 	b.expect("", exitFailed, "muster-host: nothing has been applied on this machine yet\n", "briefing")
 }

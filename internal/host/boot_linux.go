@@ -24,28 +24,28 @@ import (
 
 // runInit runs as PID 1. It prepares the machine and supervises the agent. Once the
 // agent has mounted the node's root file system, it executes that root's init.
-func initrd() error {
+func runInit() error {
 	if err := linux.PrepareInitrd(); err != nil {
 		return err
 	}
-	say := func(s string) { fmt.Println("muster-host: " + s) }
-	say("userland")
+	logf := func(s string) { fmt.Println("muster-host: " + s) }
+	logf("userland")
 	failed, err := linux.LoadModules("/modules.list")
 	if err != nil {
-		say("cannot read the list of kernel modules: " + err.Error())
+		logf("cannot read the list of kernel modules: " + err.Error())
 	}
 	for _, f := range failed {
-		say("cannot load kernel module " + f)
+		logf("cannot load kernel module " + f)
 	}
-	if err := linux.Supervise([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), say); err != nil {
+	if err := linux.Supervise([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), logf); err != nil {
 		return err
 	}
 	return linux.SwitchRoot()
 }
 
 // runNetbooted determines the role of a netbooted machine and runs it.
-func started(ctx context.Context, e *env) error {
-	m := e.linux()
+func runNetbooted(ctx context.Context, e *env) error {
+	m := e.linuxMachine()
 	line, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func started(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	e.say("network up: %s on %s (%s)", args.Address, nic, args.MAC)
+	e.logf("network up: %s on %s (%s)", args.Address, nic, args.MAC)
 	m.UUID = args.UUID // if empty, the firmware's UUID is used
 	f, err := m.Facts()
 	if err != nil {
@@ -74,55 +74,55 @@ func started(ctx context.Context, e *env) error {
 		return err
 	}
 	if args.Mode == string(agent.RoleRescue) {
-		return rescue(ctx, e)
+		return runRescue(ctx, e)
 	}
 	b, cred := agent.Start(args.Mode, f.UUID, m)
-	e.say("this machine (%s) starts as %s: %s", f.UUID, b.Role, b.Reason)
+	e.logf("this machine (%s) starts as %s: %s", f.UUID, b.Role, b.Reason)
 	if b.Role == agent.RoleNode {
-		e.say("pool imported")
-		password := e.rootPassword(ctx, args.Once)
+		e.logf("pool imported")
+		password := e.setRootPassword(ctx, args.Once)
 		m.UUID = cred.ServerUUID // the firmware may report it in the other byte order
 		if err := m.SetHostname(cmp.Or(cred.Hostname, f.Hostname)); err != nil {
-			e.say("%v", err)
+			e.logf("%v", err)
 		}
 		if args.Root != "" {
-			return rooted(ctx, e, b.Pool, args, password, cred)
+			return enterRootWithRetry(ctx, e, b.Pool, args, password, cred)
 		}
 		// In enroll mode, the machine announces itself again if its credential is
 		// rejected.
-		err := live(ctx, e, cred, args.Mode == string(agent.RoleEnroll))
+		err := runHeartbeat(ctx, e, cred, args.Mode == string(agent.RoleEnroll))
 		if !errors.Is(err, agent.ErrRefused) {
-			return ended(ctx, err)
+			return ignoreIfCanceled(ctx, err)
 		}
-		e.say("%v; leaving the machine unchanged and announcing it for a new approval", err)
+		e.logf("%v; leaving the machine unchanged and announcing it for a new approval", err)
 		if err := m.Release(b.Pool); err != nil {
 			return err
 		}
 	}
-	return enroll(ctx, e, args, f)
+	return announceAndServe(ctx, e, args, f)
 }
 
 // rootRetryInterval is how long a node runs from its initrd before retrying its root
 // file system.
-const rootAgain = 2 * time.Minute
+const rootRetryInterval = 2 * time.Minute
 
 // enterRootWithRetry mounts the root file system of a node whose image has one. Until
 // that succeeds, the node stays in the initrd and sends heartbeats with its own key.
-func rooted(ctx context.Context, e *env, pool agent.Pool, args agent.Args, password string, c setup.Credential) error {
-	m := e.linux()
-	say := func(s string) { e.say("%s", s) }
+func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent.Args, password string, c setup.Credential) error {
+	m := e.linuxMachine()
+	logf := func(s string) { e.logf("%s", s) }
 	for ctx.Err() == nil {
-		dir, err := m.OpenRoot(ctx, pool, args.Root, args.RootSum, say)
+		dir, err := m.OpenRoot(ctx, pool, args.Root, args.RootSum, logf)
 		if err == nil {
-			err = m.EnterRoot(dir, args, password, say)
+			err = m.EnterRoot(dir, args, password, logf)
 		}
 		if err == nil {
-			e.say("root file system %.12s is mounted; starting its init", args.RootSum)
+			e.logf("root file system %.12s is mounted; starting its init", args.RootSum)
 			return exitRootReady
 		}
-		e.say("staying in the initrd and retrying in %s: the root file system is unavailable: %v", rootAgain, err)
-		part, cancel := context.WithTimeout(ctx, rootAgain)
-		err = live(part, e, c, false)
+		e.logf("staying in the initrd and retrying in %s: the root file system is unavailable: %v", rootRetryInterval, err)
+		part, cancel := context.WithTimeout(ctx, rootRetryInterval)
+		err = runHeartbeat(part, e, c, false)
 		cancel()
 		if part.Err() == nil {
 			return err
@@ -132,8 +132,8 @@ func rooted(ctx context.Context, e *env, pool agent.Pool, args agent.Args, passw
 }
 
 // runRescue runs a shell on the console without touching the disks.
-func rescue(ctx context.Context, e *env) error {
-	e.say("rescue: no pool was imported, nothing was started; a shell is on the console")
+func runRescue(ctx context.Context, e *env) error {
+	e.logf("rescue: no pool was imported, nothing was started; a shell is on the console")
 	for ctx.Err() == nil {
 		sh := exec.CommandContext(ctx, "/bin/sh")
 		sh.Stdin, sh.Stdout, sh.Stderr = os.Stdin, os.Stdout, os.Stderr
@@ -145,34 +145,34 @@ func rescue(ctx context.Context, e *env) error {
 
 // announceAndServe announces this machine on the boot bus and runs the scripts it
 // receives, until a setup requests a reboot.
-func enroll(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
-	machine := e.linux()
+func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
+	machine := e.linuxMachine()
 	private, public, err := setup.GenerateKey()
 	if err != nil {
 		return err
 	}
-	if err := keep(machine, private); err != nil {
+	if err := saveBootKey(machine, private); err != nil {
 		return fmt.Errorf("saving this boot's key: %w", err)
 	}
 	f.PublicKey = setup.EncodePublicKey(public)
 	if f.Disks, err = machine.Disks(); err != nil {
-		e.say("cannot read the disks' contents, announcing only their sizes: %v", err)
+		e.logf("cannot read the disks' contents, announcing only their sizes: %v", err)
 		if f.Disks, err = linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {
 			return err
 		}
 	}
 	f.Revisions = machine.Revisions(f.Disks)
-	said := false
+	output := false
 	var agent *busclient.Agent
 	agent = &busclient.Agent{
 		Options: busclient.Options{Addr: args.BusAddr, User: args.BusUser, Password: args.BusPassword, UUID: f.UUID, MAC: args.MAC,
 			LocalAddr: &net.TCPAddr{IP: args.Address.Addr().AsSlice()}},
 		Log: machine.Log,
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
-			if !said {
-				e.say("announced as %s at %s", f.UUID, args.BusAddr)
-				e.say("waiting for approval before changing anything; run: muster registration approve-setup %s", named(f))
-				said = true
+			if !output {
+				e.logf("announced as %s at %s", f.UUID, args.BusAddr)
+				e.logf("waiting for approval before changing anything; run: muster registration approve-setup %s", displayName(f))
+				output = true
 			}
 			return f.Sysinfo(), nil
 		},
@@ -181,14 +181,14 @@ func enroll(ctx context.Context, e *env, args agent.Args, f inventory.Facts) err
 		},
 	}
 	if err := agent.Run(ctx); !errors.Is(err, busclient.ErrReboot) {
-		return ended(ctx, err)
+		return ignoreIfCanceled(ctx, err)
 	}
-	e.say("restarting")
+	e.logf("restarting")
 	return linux.Reboot()
 }
 
 // displayName returns the name by which an operator refers to this machine.
-func named(f inventory.Facts) string {
+func displayName(f inventory.Facts) string {
 	if f.Serial != "" {
 		return f.Serial
 	}
@@ -196,7 +196,7 @@ func named(f inventory.Facts) string {
 }
 
 // saveBootKey stores the private key where only root can read it, until the next boot.
-func keep(m *linux.Machine, private []byte) error {
+func saveBootKey(m *linux.Machine, private []byte) error {
 	if err := os.MkdirAll(m.Run, 0o700); err != nil {
 		return err
 	}
@@ -226,14 +226,14 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 			cmd.Env = append(cmd.Env, k+"="+v)
 		}
 	}
-	out, bad := &tail{limit: busclient.MaxOutput}, &tail{limit: busclient.MaxOutput}
+	out, bad := &tailBuffer{limit: busclient.MaxOutput}, &tailBuffer{limit: busclient.MaxOutput}
 	cmd.Stdout, cmd.Stderr = out, bad
 	if m.Script == setup.Script {
-		cmd.Stdout, cmd.Stderr = io.MultiWriter(out, &shown{to: console}), io.MultiWriter(bad, &shown{to: console})
+		cmd.Stdout, cmd.Stderr = io.MultiWriter(out, &consoleWriter{to: console}), io.MultiWriter(bad, &consoleWriter{to: console})
 	}
-	if t := tell(m, report); t != nil {
-		cmd.Stdout, cmd.Stderr = io.MultiWriter(cmd.Stdout, t.writer()), io.MultiWriter(cmd.Stderr, t.writer())
-		defer t.end()
+	if t := startProgress(m, report); t != nil {
+		cmd.Stdout, cmd.Stderr = io.MultiWriter(cmd.Stdout, t.newWriter()), io.MultiWriter(cmd.Stderr, t.newWriter())
+		defer t.flush()
 	}
 	// A background process may keep the pipes open.
 	cmd.WaitDelay = 5 * time.Second
@@ -249,12 +249,12 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 }
 
 // A tailBuffer keeps the end of its input, at most twice limit bytes.
-type tail struct {
+type tailBuffer struct {
 	b     bytes.Buffer
 	limit int
 }
 
-func (t *tail) Write(p []byte) (int, error) {
+func (t *tailBuffer) Write(p []byte) (int, error) {
 	t.b.Write(p)
 	if over := t.b.Len() - 2*t.limit; over > 0 {
 		t.b.Next(t.b.Len() - t.limit)
@@ -262,16 +262,16 @@ func (t *tail) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (t *tail) String() string { return t.b.String() }
+func (t *tailBuffer) String() string { return t.b.String() }
 
 // A consoleWriter writes complete lines to the console, except sentinel lines, which
 // contain the secret setup proof.
-type shown struct {
+type consoleWriter struct {
 	to   io.Writer
 	line []byte
 }
 
-func (s *shown) Write(p []byte) (int, error) {
+func (s *consoleWriter) Write(p []byte) (int, error) {
 	s.line = append(s.line, p...)
 	for {
 		i := bytes.IndexByte(s.line, '\n')

@@ -15,15 +15,15 @@ import (
 // ended in any way.
 func TestOneSetupAtATime(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "run", lockFile)
-	first, err := only(name)
+	first, err := lockSetup(name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := only(name); err == nil || !strings.Contains(err.Error(), "another setup is running") {
+	if _, err := lockSetup(name); err == nil || !strings.Contains(err.Error(), "another setup is running") {
 		t.Errorf("during the first: %v", err)
 	}
 	first.Close()
-	second, err := only(name)
+	second, err := lockSetup(name)
 	if err != nil {
 		t.Fatalf("after the first: %v", err)
 	}
@@ -57,9 +57,9 @@ func TestRunScript(t *testing.T) {
 	}
 }
 
-func TestTheConsoleShowsNoProof(t *testing.T) {
+func TestConsoleHidesProof(t *testing.T) {
 	var b bytes.Buffer
-	s := &shown{to: &b}
+	s := &consoleWriter{to: &b}
 	text := "muster-host: setup 1/2 a\n" + setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1)) + "\nend\nhalf"
 	for i := range len(text) { // one byte at a time
 		s.Write([]byte(text[i : i+1]))

@@ -19,7 +19,7 @@ const (
 	// files they refer to, for bootstrapping a control plane without a network.
 	bundleDir = "/usr/share/muster-host/bundle"
 	// defaultBundle is used unless another bundle is named.
-	bundleUsual = "embedded"
+	defaultBundle = "embedded"
 	// bundleRecord names the state record that holds the path of the bundle in use.
 	// Switching bundles would turn a half-built control plane into a different one.
 	bundleRecord = "bundle"
@@ -27,7 +27,7 @@ const (
 
 // selectBundle returns the bundle file to bootstrap a control plane from, or "" if the
 // machine is already a node.
-func (s *store) bundle(name string, dryRun bool) (string, error) {
+func (s *store) selectBundle(name string, dryRun bool) (string, error) {
 	if _, err := os.Lstat(credentialFile(s.path)); err == nil {
 		if name != "" {
 			return "", errors.New("this machine is already a node, and bundles are only for machines without a control plane; use `muster-host apply FILE` to apply a file")
@@ -46,7 +46,7 @@ func (s *store) bundle(name string, dryRun bool) (string, error) {
 		return "", fmt.Errorf("already bootstrapping a control plane from %s, so cannot switch to %s; run muster-host reconcile to continue", begun, file)
 	}
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). Run `muster-host enrol` to make it a node, or `muster-host apply FILE` to apply a file", file, carried(filepath.Dir(file)))
+		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). Run `muster-host enrol` to make it a node, or `muster-host apply FILE` to apply a file", file, describeBundles(filepath.Dir(file)))
 	}
 	if begun == file || dryRun {
 		return file, nil
@@ -55,7 +55,7 @@ func (s *store) bundle(name string, dryRun bool) (string, error) {
 }
 
 // describeBundles lists the bundles in dir for an error message.
-func carried(dir string) string {
+func describeBundles(dir string) string {
 	var names []string
 	files, _ := filepath.Glob(filepath.Join(dir, "*.yaml"))
 	for _, f := range files {
@@ -72,7 +72,7 @@ func bundleFile(name, begun string) (string, error) {
 	case name == "" && begun != "":
 		return begun, nil
 	case name == "":
-		name = bundleUsual
+		name = defaultBundle
 	case strings.ContainsRune(name, filepath.Separator):
 		return filepath.Abs(name)
 	}
@@ -81,8 +81,8 @@ func bundleFile(name, begun string) (string, error) {
 
 // bootstrap applies a bundle. This is equivalent to a local apply of the same file, so
 // the resources remain after the machine becomes a node.
-func (e *env) raise(dir, file string, dryRun bool) error {
-	d, err := e.declaration(file)
+func (e *env) bootstrap(dir, file string, dryRun bool) error {
+	d, err := e.loadDeclaration(file)
 	if err != nil {
 		return err
 	}
@@ -93,11 +93,11 @@ func (e *env) raise(dir, file string, dryRun bool) error {
 			fmt.Fprintf(e.err, "muster-host: %d of %d: %s\n", i+1, len(d.Resources), ref)
 		}
 	}
-	if err := e.applied(dir, w); err != nil || dryRun {
+	if err := e.applyAndPrint(dir, w); err != nil || dryRun {
 		return err
 	}
 	where := ""
-	if at := e.names(dir, &d)["address"]; at != "" && d.Find(resource.NewRef(resource.KindService, "musterd.service")) != nil {
+	if at := e.templateValues(dir, &d)["address"]; at != "" && d.Find(resource.NewRef(resource.KindService, "musterd.service")) != nil {
 		where = ", at https://" + net.JoinHostPort(at, "8443") + " unless /etc/muster/musterd.env says otherwise"
 	}
 	fmt.Fprintf(e.err, "muster-host: the control plane is up%s. To enroll this machine as a node, run:\n"+

@@ -18,7 +18,7 @@ resources:
 - action: {name: once, command: [sh, -c, "echo ran >> DIR/ran"], unless: [test, -e, DIR/ran]}
 `
 
-func (b *bench) write(name, text string) {
+func (b *testHost) write(name, text string) {
 	b.t.Helper()
 	name = filepath.Join(b.dir, name)
 	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
@@ -31,9 +31,9 @@ func (b *bench) write(name, text string) {
 
 // A machine without a control plane applies its bundle, repeatably, and prints its
 // progress.
-func TestReconcileRaisesTheBundle(t *testing.T) {
-	b := newBench(t)
-	b.write("bundle/one.yaml", b.fill(oneBundle))
+func TestReconcileAppliesBundle(t *testing.T) {
+	b := newTestHost(t)
+	b.write("bundle/one.yaml", b.expand(oneBundle))
 	b.write("bundle/other.yaml", "resources: []")
 	code, text := b.run("", "reconcile", "--bundle", "DIR/bundle/one.yaml")
 	if want := "muster-host: DIR/bundle/one.yaml: file:DIR/etc/motd: source: open DIR/bundle/files/motd: no such file or directory\n"; code != exitFailed || text != want {
@@ -64,7 +64,7 @@ func TestReconcileRaisesTheBundle(t *testing.T) {
 
 // Without a bundle, the error suggests the next step.
 func TestReconcileWithoutABundle(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	code, text := b.run("", "reconcile", "--bundle", "DIR/none.yaml")
 	if code != exitFailed || !strings.Contains(text, "no bundle DIR/none.yaml to bootstrap one from (install the package muster-bundle). Run `muster-host enrol` to make it a node") {
 		t.Errorf("%d %s", code, text)
@@ -73,7 +73,7 @@ func TestReconcileWithoutABundle(t *testing.T) {
 
 // The error for an unknown bundle lists the available ones.
 func TestReconcileNamesTheBundles(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	b.write("bundle/embedded.yaml", "resources: []")
 	b.write("bundle/postgresql.yaml", "resources: []")
 	code, text := b.run("", "reconcile", "--bundle", "DIR/bundle/postgres.yaml")
@@ -85,13 +85,13 @@ func TestReconcileNamesTheBundles(t *testing.T) {
 // A source is relative to the declaration's file, so it cannot be used with standard
 // input.
 func TestSourceFromStandardInput(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	b.expect("resources: [{file: {path: DIR/x, source: y, OWNED}}]", exitFailed, "muster-host: file:DIR/x: source: cannot resolve a source when the declaration is read from standard input; pass the declaration as a file\n", "apply", "-")
 }
 
 // The packaged bundles are valid, and the package contains every file that they refer
 // to.
-func TestBundlesAreWhole(t *testing.T) {
+func TestPackagedBundlesAreComplete(t *testing.T) {
 	carried, err := os.ReadFile("../../packaging/muster-bundle.yaml")
 	if err != nil {
 		t.Fatal(err)

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (p *truePlane) order(id string, kind api.CommandKind) {
+func (p *realPlane) sendCommand(id string, kind api.CommandKind) {
 	p.Helper()
 	if _, err := p.admin.SendCommand(p.Context(), id, kind); err != nil {
 		p.Fatal(err)
@@ -23,12 +23,12 @@ func (p *truePlane) order(id string, kind api.CommandKind) {
 }
 
 // commandsDone reports whether the node has no pending commands.
-func (p *truePlane) done(id string) bool {
+func (p *realPlane) commandsDone(id string) bool {
 	d, err := p.admin.Node(p.Context(), id)
 	return err == nil && len(d.Commands) == 0
 }
 
-func (b *bench) credential() (string, credential.Identity) {
+func (b *testHost) credential() (string, credential.Identity) {
 	b.t.Helper()
 	c, err := credential.Load(credentialFile(b.state))
 	if err != nil {
@@ -43,19 +43,19 @@ func (b *bench) credential() (string, credential.Identity) {
 
 // A report command causes a new apply. Its report is stored even if it is identical to
 // the previous one.
-func TestReportNowForTrue(t *testing.T) {
+func TestReportNowWithControlPlane(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(nil)
-	first := p.reported(r, id, 1, "")
-	p.order(id, api.CommandReportNow)
-	second := p.reported(r, id, 1, resource.TriggerAsked)
-	p.order(id, api.CommandReportNow)
-	r.until(t, "it has reported again", func() bool {
+	first := p.awaitReport(r, id, 1, "")
+	p.sendCommand(id, api.CommandReportNow)
+	second := p.awaitReport(r, id, 1, resource.TriggerAsked)
+	p.sendCommand(id, api.CommandReportNow)
+	r.waitUntil(t, "it has reported again", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)
-		return err == nil && n.ReportedAt.After(second.ReportedAt) && p.done(id)
+		return err == nil && n.ReportedAt.After(second.ReportedAt) && p.commandsDone(id)
 	})
 	if !second.ReportedAt.After(first.ReportedAt) {
 		t.Errorf("reported at %v, then at %v", first.ReportedAt, second.ReportedAt)
@@ -64,18 +64,18 @@ func TestReportNowForTrue(t *testing.T) {
 
 // A rekey creates a new key pair. The old credentials are revoked once the new ones are
 // used, and the agent keeps working.
-func TestRekeyForTrue(t *testing.T) {
+func TestRekeyWithControlPlane(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	r := b.start(nil)
 	linked := func() bool { d, err := p.admin.Node(t.Context(), id); return err == nil && d.Link != nil }
-	r.until(t, "it is linked", linked)
+	r.waitUntil(t, "it is linked", linked)
 	key, was := b.credential()
-	p.order(id, api.CommandRekey)
-	r.until(t, "it has another key pair", func() bool { return p.done(id) })
+	p.sendCommand(id, api.CommandRekey)
+	r.waitUntil(t, "it has another key pair", func() bool { return p.commandsDone(id) })
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
-	p.reported(r, id, 1, "")
+	p.awaitReport(r, id, 1, "")
 	_, text := r.stop()
 	now, is := b.credential()
 	if now == key || is.Key.Equal(was.Key) || is.NodeID() != id || strings.Contains(text, now) {
@@ -99,25 +99,25 @@ func TestRekeyForTrue(t *testing.T) {
 
 // After a power loss at any stage of a rekey, the agent resumes or restarts it and ends
 // up connected.
-func TestRekeyCutShort(t *testing.T) {
+func TestRekeyInterrupted(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	r := b.start(nil)
-	r.until(t, "it is linked", func() bool { d, err := p.admin.Node(t.Context(), id); return err == nil && d.Link != nil })
+	r.waitUntil(t, "it is linked", func() bool { d, err := p.admin.Node(t.Context(), id); return err == nil && d.Link != nil })
 	r.stop()
 	for name, cut := range map[string]func(next, line *client.Client, key string){
 		"the next key was made and its answer lost": func(_, _ *client.Client, _ string) {},
-		"the next key was stored":                   func(_, _ *client.Client, key string) { b.keep(key) },
-		"it was used, and nothing stored":           func(next, _ *client.Client, key string) { b.keep(key); b.sign(next) },
+		"the next key was stored":                   func(_, _ *client.Client, key string) { b.storeNextKey(key) },
+		"it was used, and nothing stored":           func(next, _ *client.Client, key string) { b.storeNextKey(key); b.signNewIdentity(next) },
 		"the certificate was stored, and not the key": func(next, _ *client.Client, key string) {
-			b.keep(key)
-			if err := b.sign(next).Store(identityFile(b.state)); err != nil {
+			b.storeNextKey(key)
+			if err := b.signNewIdentity(next).Store(identityFile(b.state)); err != nil {
 				t.Fatal(err)
 			}
 		},
 		"the stored key was superseded": func(_, line *client.Client, key string) {
-			b.keep(key)
+			b.storeNextKey(key)
 			if _, err := line.LinkKey(t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -125,7 +125,7 @@ func TestRekeyCutShort(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			before, was := b.credential()
-			p.order(id, api.CommandRekey)
+			p.sendCommand(id, api.CommandRekey)
 			line, err := client.New(p.URL(), "", client.Trust{CA: p.CA(), Pair: was.TLS()})
 			if err != nil {
 				t.Fatal(err)
@@ -137,9 +137,9 @@ func TestRekeyCutShort(t *testing.T) {
 			}
 			cut(line.WithToken(k.APIKey), line, k.APIKey)
 			r := b.start(nil)
-			r.until(t, "it has another key pair", func() bool { return p.done(id) })
+			r.waitUntil(t, "it has another key pair", func() bool { return p.commandsDone(id) })
 			p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", name))
-			r.until(t, "a declaration is applied", func() bool { return b.motd() == name+"\n" })
+			r.waitUntil(t, "a declaration is applied", func() bool { return b.motd() == name+"\n" })
 			r.stop()
 			if now, is := b.credential(); now == before || is.Key.Equal(was.Key) {
 				t.Error("the key is the same")
@@ -149,7 +149,7 @@ func TestRekeyCutShort(t *testing.T) {
 }
 
 // storeNextKey performs the first step of a rekey.
-func (b *bench) keep(key string) {
+func (b *testHost) storeNextKey(key string) {
 	b.t.Helper()
 	c, err := credential.Load(credentialFile(b.state))
 	if err != nil {
@@ -162,13 +162,13 @@ func (b *bench) keep(key string) {
 }
 
 // signNewIdentity creates a key pair and gets a certificate for it.
-func (b *bench) sign(by *client.Client) credential.Identity {
+func (b *testHost) signNewIdentity(by *client.Client) credential.Identity {
 	b.t.Helper()
 	id, err := credential.NewIdentity()
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	q, err := request(id)
+	q, err := newCertificateRequest(id)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -185,24 +185,24 @@ func (b *bench) sign(by *client.Client) credential.Identity {
 // A retired agent removes its declared resources, keeps its local ones, reports that,
 // and waits for a new credential. The node is decommissioned. A disconnected agent does
 // this when it reconnects.
-func TestRetireForTrue(t *testing.T) {
+func TestRetireWithControlPlane(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	own := filepath.Join(b.dir, "own")
-	if code, out := b.run(b.fill(`resources: [{file: {path: DIR/own, content: "own\n", OWNED}}]`), "apply", "-"); code != 0 {
+	if code, out := b.run(b.expand(`resources: [{file: {path: DIR/own, content: "own\n", OWNED}}]`), "apply", "-"); code != 0 {
 		t.Fatal(out)
 	}
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(nil)
-	p.reported(r, id, 1, "")
+	p.awaitReport(r, id, 1, "")
 	r.stop()
-	p.order(id, api.CommandRetire) // the agent is stopped, though its last poll may still receive the command
+	p.sendCommand(id, api.CommandRetire) // the agent is stopped, though its last poll may still receive the command
 	if d, err := p.admin.Node(t.Context(), id); err != nil || len(d.Commands) != 1 || d.Policy != api.PolicyGracefulRemove {
 		t.Fatalf("%+v, %v", d, err)
 	}
 	r = b.start(nil)
-	r.until(t, "it is hosted again", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
+	r.waitUntil(t, "it is hosted again", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
 	n, err := p.admin.NodeReport(t.Context(), id)
 	if err != nil || n.Report.Trigger != resource.TriggerRetire || len(n.Report.Lines) != 2 || n.Report.Outcome != resource.OutcomeKept {
 		t.Errorf("%+v, %v", n.Report, err)
@@ -210,7 +210,7 @@ func TestRetireForTrue(t *testing.T) {
 	if text, err := os.ReadFile(own); b.motd() != "" || string(text) != "own\n" {
 		t.Errorf("left %q and %q, %v", b.motd(), text, err)
 	}
-	r.until(t, "it is decommissioned", func() bool { return p.live() == "" })
+	r.waitUntil(t, "it is decommissioned", func() bool { return p.activeNode() == "" })
 	if _, text := r.stop(); !strings.Contains(text, "was retired") || !strings.Contains(text, "hosted:") {
 		t.Errorf("output: %s", text)
 	}
@@ -223,13 +223,13 @@ func TestRetireForTrue(t *testing.T) {
 }
 
 // An obstacle to retirement is reported, and the retirement completes once it is gone.
-func TestRetireWithSomethingInTheWay(t *testing.T) {
+func TestRetireBlockedByImmutableFile(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(nil)
-	p.reported(r, id, 1, "")
+	p.awaitReport(r, id, 1, "")
 	immutable := func(sign string) {
 		if out, err := exec.Command("chattr", sign+"i", filepath.Join(b.dir, "motd")).CombinedOutput(); err != nil {
 			t.Fatalf("chattr: %s", out)
@@ -237,14 +237,14 @@ func TestRetireWithSomethingInTheWay(t *testing.T) {
 	}
 	immutable("+")
 	t.Cleanup(func() { exec.Command("chattr", "-i", filepath.Join(b.dir, "motd")).Run() })
-	p.order(id, api.CommandRetire)
-	if n := p.reported(r, id, 1, resource.TriggerRetire); n.Report.Outcome != resource.OutcomeFailed || p.done(id) {
+	p.sendCommand(id, api.CommandRetire)
+	if n := p.awaitReport(r, id, 1, resource.TriggerRetire); n.Report.Outcome != resource.OutcomeFailed || p.commandsDone(id) {
 		t.Errorf("%+v", n.Report)
 	}
 	r.stop() // restarted below, as after a reboot
 	immutable("-")
 	start := time.Now()
 	r = b.start(nil)
-	r.until(t, "it is decommissioned", func() bool { return p.live() == "" })
+	r.waitUntil(t, "it is decommissioned", func() bool { return p.activeNode() == "" })
 	t.Logf("retired %v after its start", time.Since(start))
 }

@@ -22,14 +22,14 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	systemCommands["declared"] = declared
+	systemCommands["declared"] = applyAsDeclared
 	if as := os.Getenv(asHost); as != "" {
 		if as == "traced" {
 			if err := stopAtCalls(); err != nil {
 				fatal(err)
 			}
 		}
-		os.Exit(command(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+		os.Exit(runCommand(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 	}
 	flag.Set("test.parallel", "6") // default only; these tests mostly wait
 	os.Exit(m.Run())
@@ -37,13 +37,13 @@ func TestMain(m *testing.M) {
 
 // applyAsDeclared applies a file as if it came over the link, so undeclared resources
 // are removed.
-func declared(_ context.Context, e *env) error {
+func applyAsDeclared(_ context.Context, e *env) error {
 	dir := ""
 	args, err := e.flagsAndArgs("declared", "FILE", 1, func(f *flag.FlagSet) { f.StringVar(&dir, "state", "", "") })
 	if err != nil {
 		return err
 	}
-	text, err := e.read(args[0])
+	text, err := e.readInput(args[0])
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func declared(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	return e.applied(dir, agent.Work{Declaration: &d, Trigger: "declaration", Version: "test"})
+	return e.applyAndPrint(dir, agent.Work{Declaration: &d, Trigger: "declaration", Version: "test"})
 }
 
 // The declarations that the crash tests apply in turn.
@@ -85,25 +85,25 @@ type step struct {
 }
 
 var (
-	linked = []step{{"first", []string{"declared", "DIR.1"}}, {"second", []string{"declared", "DIR.2"}}, {"nothing", []string{"declared", "DIR.3"}}}
-	byHand = []step{{"first, local", []string{"apply", "DIR.1"}}, {"second, local", []string{"apply", "DIR.2"}}, {"restore", []string{"restore", "DIR/etc/adopted"}}}
+	linkSteps  = []step{{"first", []string{"declared", "DIR.1"}}, {"second", []string{"declared", "DIR.2"}}, {"nothing", []string{"declared", "DIR.3"}}}
+	localSteps = []step{{"first, local", []string{"apply", "DIR.1"}}, {"second, local", []string{"apply", "DIR.2"}}, {"restore", []string{"restore", "DIR/etc/adopted"}}}
 )
 
 // A crashFixture is a directory in which the agent is repeatedly killed or given I/O
 // errors.
-type wreck struct {
+type crashFixture struct {
 	*testing.T
 	dir, root, state string
 	found            map[string]string // the tree before the first apply
 	untouched        string            // inode numbers and change times of the unmanaged files
 	tracer           tracer
-	stride           map[fate]int
-	counts           map[fate]int
+	stride           map[fault]int
+	counts           map[fault]int
 }
 
-func newWreck(t *testing.T) *wreck {
-	dir := newBench(t).dir
-	w := &wreck{T: t, dir: dir, root: filepath.Join(dir, "root"), counts: map[fate]int{}}
+func newCrashFixture(t *testing.T) *crashFixture {
+	dir := newTestHost(t).dir
+	w := &crashFixture{T: t, dir: dir, root: filepath.Join(dir, "root"), counts: map[fault]int{}}
 	w.state = filepath.Join(w.root, "state")
 	w.tracer.watch = w.root
 	for _, d := range []struct {
@@ -121,18 +121,18 @@ func newWreck(t *testing.T) *wreck {
 		text = strings.ReplaceAll(text, "OWNED", fmt.Sprintf(`"owner":"%d","group":"%d"`, os.Getuid(), os.Getgid()))
 		w.must(os.WriteFile(fmt.Sprintf("%s.%d", w.root, i+1), []byte(text), 0o600))
 	}
-	w.found = w.tree()
+	w.found = w.snapshot()
 	return w
 }
 
-func (w *wreck) must(err error) {
+func (w *crashFixture) must(err error) {
 	w.Helper()
 	if err != nil {
 		w.Fatal(err)
 	}
 }
 
-func (w *wreck) arguments(s step) []string {
+func (w *crashFixture) arguments(s step) []string {
 	args := append(slices.Clone(s.args), "--state", w.state)
 	for i := range args {
 		args[i] = strings.ReplaceAll(args[i], "DIR", w.root)
@@ -141,15 +141,15 @@ func (w *wreck) arguments(s step) []string {
 }
 
 // runStep runs a step to completion in this process.
-func (w *wreck) do(s step) (int, string) {
+func (w *crashFixture) runStep(s step) (int, string) {
 	var out bytes.Buffer
-	code := command(context.Background(), w.arguments(s), nil, &out, &out)
+	code := runCommand(context.Background(), w.arguments(s), nil, &out, &out)
 	return code, out.String()
 }
 
 // snapshot returns the mode, owner and content of each path, except the state directory
 // and the output of actions.
-func (w *wreck) tree() map[string]string {
+func (w *crashFixture) snapshot() map[string]string {
 	w.Helper()
 	all := map[string]string{}
 	w.must(filepath.WalkDir(w.root, func(path string, d fs.DirEntry, err error) error {
@@ -182,7 +182,7 @@ func (w *wreck) tree() map[string]string {
 
 // unmanagedFingerprint returns a value that changes if an unmanaged file is touched at
 // all.
-func (w *wreck) theirs() string {
+func (w *crashFixture) unmanagedFingerprint() string {
 	b := new(strings.Builder)
 	for _, name := range []string{"etc/kept", "etc/dir/theirs", "theirs/theirs", "theirs"} {
 		i, err := os.Lstat(filepath.Join(w.root, name))
@@ -194,7 +194,7 @@ func (w *wreck) theirs() string {
 }
 
 // copyTree replaces the directory to with a copy of from.
-func (w *wreck) copy(from, to string) {
+func (w *crashFixture) copyTree(from, to string) {
 	w.Helper()
 	w.must(os.RemoveAll(to))
 	w.must(os.CopyFS(to, os.DirFS(from)))
@@ -209,23 +209,23 @@ func (w *wreck) copy(from, to string) {
 		return os.Chmod(to+strings.TrimPrefix(path, from), i.Mode().Perm()) // regardless of the umask
 	}))
 	if to == w.root {
-		w.untouched = w.theirs()
+		w.untouched = w.unmanagedFingerprint()
 	}
 }
 
 // injectFault runs a step in a subprocess and injects f at the n-th eligible system
 // call, and at all later ones if f is persistent. It returns the first affected call.
-func (w *wreck) befall(s step, n int, f fate) (at point, status syscall.WaitStatus, text string) {
+func (w *crashFixture) injectFault(s step, n int, f fault) (at point, status syscall.WaitStatus, text string) {
 	w.Helper()
 	seen := 0
-	status, text = w.watched(s, func(p point) fate {
-		if !f.for_(p) {
+	status, text = w.runTraced(s, func(p point) fault {
+		if !f.appliesTo(p) {
 			return pass
 		}
 		if seen++; seen == n {
 			at = p
 		}
-		if seen == n || seen > n && f.lasts() {
+		if seen == n || seen > n && f.isPersistent() {
 			return f
 		}
 		return pass
@@ -234,7 +234,7 @@ func (w *wreck) befall(s step, n int, f fate) (at point, status syscall.WaitStat
 }
 
 // runTraced runs a step in a subprocess, calling decide at each of its system calls.
-func (w *wreck) watched(s step, decide func(point) fate) (syscall.WaitStatus, string) {
+func (w *crashFixture) runTraced(s step, decide func(point) fault) (syscall.WaitStatus, string) {
 	w.Helper()
 	w.tracer.decide = decide
 	out, err := os.Create(filepath.Join(w.dir, "out"))
@@ -250,7 +250,7 @@ func (w *wreck) watched(s step, decide func(point) fate) (syscall.WaitStatus, st
 }
 
 // appliesTo reports whether f can be injected at p.
-func (f fate) for_(p point) bool {
+func (f fault) appliesTo(p point) bool {
 	switch f {
 	case tear:
 		return p.call.name == "write" && p.length > 1
@@ -262,24 +262,24 @@ func (f fate) for_(p point) bool {
 	return p.call.changes
 }
 
-func (f fate) lasts() bool { return f == enospc || f == erofs }
+func (f fault) isPersistent() bool { return f == enospc || f == erofs }
 
 // testStep injects every fault at each point of a step, and leaves the directory as
 // after a clean run.
-func (w *wreck) step(s step) {
-	before, beforeTree := filepath.Join(w.dir, "before"), w.tree()
-	w.copy(w.root, before)
-	code, text := w.do(s)
+func (w *crashFixture) testStep(s step) {
+	before, beforeTree := filepath.Join(w.dir, "before"), w.snapshot()
+	w.copyTree(w.root, before)
+	code, text := w.runStep(s)
 	if code != 0 && code != exitIncomplete {
 		w.Fatalf("%s: status %d: %s", s.name, code, text)
 	}
-	afterTree := w.tree()
+	afterTree := w.snapshot()
 	after := filepath.Join(w.dir, "after")
-	w.copy(w.root, after)
+	w.copyTree(w.root, after)
 	for f := kill; f <= erofs; f++ {
 		for n := 1; ; n += w.stride[f] {
-			w.copy(before, w.root)
-			at, status, text := w.befall(s, n, f)
+			w.copyTree(before, w.root)
+			at, status, text := w.injectFault(s, n, f)
 			if at.number == 0 {
 				break
 			}
@@ -290,40 +290,40 @@ func (w *wreck) step(s step) {
 					w.Errorf("%s: it was not killed: %v %s", what, status, text)
 				}
 				if w.stride[f] == 1 || n%2 == 0 { // crash during recovery, too
-					w.befall(s, n*7%(n+13)+1, f)
+					w.injectFault(s, n*7%(n+13)+1, f)
 				}
 			} else {
-				w.hindered(what, at, f, status, text, afterTree)
+				w.checkFailedRun(what, at, f, status, text, afterTree)
 			}
-			w.whole(what, beforeTree, afterTree)
-			w.recovers(what, s, code, afterTree)
+			w.checkAtomic(what, beforeTree, afterTree)
+			w.checkRecovery(what, s, code, afterTree)
 			if w.Failed() {
 				w.FailNow()
 			}
 		}
 	}
-	w.copy(after, w.root)
+	w.copyTree(after, w.root)
 }
 
 // checkFailedRun checks a run with injected errors. It must exit by itself, report
 // failure unless the result is correct, and leave nothing half-made.
-func (w *wreck) hindered(what string, at point, f fate, status syscall.WaitStatus, text string, after map[string]string) {
+func (w *crashFixture) checkFailedRun(what string, at point, f fault, status syscall.WaitStatus, text string, after map[string]string) {
 	if !status.Exited() || text == "" || strings.Contains(text, "goroutine ") {
 		w.Errorf("%s: %v %s", what, status, text)
 	}
 	if status.ExitStatus() == 0 {
-		if diff := cmp.Diff(after, w.tree()); diff != "" {
+		if diff := cmp.Diff(after, w.snapshot()); diff != "" {
 			w.Errorf("%s: reported success: %s\n%s", what, text, diff)
 		}
 	}
 	if f == eio && at.call.name != "unlinkat" {
-		w.tidy(what)
+		w.checkClean(what)
 	}
 }
 
 // checkAtomic checks that each path is in either its old or its new state.
-func (w *wreck) whole(what string, before, after map[string]string) {
-	for name, is := range w.tree() {
+func (w *crashFixture) checkAtomic(what string, before, after map[string]string) {
+	for name, is := range w.snapshot() {
 		if is != before[name] && is != after[name] && !strings.Contains(name, "muster-new") {
 			w.Errorf("%s: %s is neither old nor new: %s", what, name, is)
 		}
@@ -331,8 +331,8 @@ func (w *wreck) whole(what string, before, after map[string]string) {
 }
 
 // checkClean checks that no temporary files remain and no unmanaged file was touched.
-func (w *wreck) tidy(what string) {
-	if now := w.theirs(); now != w.untouched {
+func (w *crashFixture) checkClean(what string) {
+	if now := w.unmanagedFingerprint(); now != w.untouched {
 		w.Errorf("%s: an unmanaged file was touched:\n%s%s", what, w.untouched, now)
 	}
 	w.must(filepath.WalkDir(w.root, func(path string, _ fs.DirEntry, err error) error {
@@ -346,74 +346,74 @@ func (w *wreck) tidy(what string) {
 // checkRecovery checks two ways on from a fault: removing everything at once, and
 // rerunning the step, which must end as if nothing had happened, before removing
 // everything.
-func (w *wreck) recovers(what string, s step, code int, after map[string]string) {
+func (w *crashFixture) checkRecovery(what string, s step, code int, after map[string]string) {
 	w.Helper()
-	if owned, text := w.do(step{args: []string{"owned", "--output", "json"}}); owned != 0 || !json.Valid([]byte(text)) {
+	if owned, text := w.runStep(step{args: []string{"owned", "--output", "json"}}); owned != 0 || !json.Valid([]byte(text)) {
 		w.Errorf("%s: cannot read the ledger: %s", what, text)
 	}
 	wrecked := filepath.Join(w.dir, "wrecked")
-	w.copy(w.root, wrecked)
-	back := linked[2:]
+	w.copyTree(w.root, wrecked)
+	back := linkSteps[2:]
 	if s.args[0] != "declared" {
-		back = linked // local resources must first be taken over by a declaration
+		back = linkSteps // local resources must first be taken over by a declaration
 	}
-	w.takenBack(what+", then nothing", back)
-	w.copy(wrecked, w.root)
+	w.checkRestored(what+", then nothing", back)
+	w.copyTree(wrecked, w.root)
 	for range 2 {
-		again, text := w.do(s)
+		again, text := w.runStep(s)
 		if again != code && !(s.args[0] == "restore" && strings.Contains(text, "not adopted")) {
 			w.Errorf("%s: again: status %d, want %d: %s", what, again, code, text)
 		}
-		if diff := cmp.Diff(after, w.tree()); diff != "" {
+		if diff := cmp.Diff(after, w.snapshot()); diff != "" {
 			w.Errorf("%s: again: %s\n%s", what, text, diff)
 		}
 	}
-	w.tidy(what + ", again")
-	if again, text := w.do(s); strings.Contains(text, "changed") {
+	w.checkClean(what + ", again")
+	if again, text := w.runStep(s); strings.Contains(text, "changed") {
 		w.Errorf("%s: apply does not converge: %d %s", what, again, text)
 	}
-	w.takenBack(what+", again", back)
+	w.checkRestored(what+", again", back)
 }
 
 // checkRestored runs steps that end with an empty declaration, and checks that the
 // original tree is restored.
-func (w *wreck) takenBack(what string, by []step) {
+func (w *crashFixture) checkRestored(what string, by []step) {
 	w.Helper()
-	var said strings.Builder
+	var output strings.Builder
 	for _, s := range by {
-		_, text := w.do(s)
-		said.WriteString(text)
+		_, text := w.runStep(s)
+		output.WriteString(text)
 	}
-	if diff := cmp.Diff(w.found, w.tree()); diff != "" {
-		w.Errorf("%s: the original tree was not restored:\n%s%s", what, &said, diff)
+	if diff := cmp.Diff(w.found, w.snapshot()); diff != "" {
+		w.Errorf("%s: the original tree was not restored:\n%s%s", what, &output, diff)
 	}
-	if _, text := w.do(step{args: []string{"owned", "--output", "json"}}); strings.TrimSpace(text) != "[]" {
+	if _, text := w.runStep(step{args: []string{"owned", "--output", "json"}}); strings.TrimSpace(text) != "[]" {
 		w.Errorf("%s: still owned: %s", what, text)
 	}
-	w.tidy(what)
+	w.checkClean(what)
 }
 
 // The agent is killed or given an error at each of its system calls. Nothing is lost,
 // unmanaged files are untouched, and the next run ends as if nothing had happened.
-func TestApplyCutShort(t *testing.T) {
-	w := newWreck(t)
+func TestApplyInterrupted(t *testing.T) {
+	w := newCrashFixture(t)
 	if os.Getenv("MUSTER_SOAK") == "" { // sample a few points of the step that covers every kind of change
-		w.stride = map[fate]int{kill: 19, tear: 23, enospc: 37, eio: 97, erofs: 53}
-		w.do(linked[0])
-		w.step(linked[1])
+		w.stride = map[fault]int{kill: 19, tear: 23, enospc: 37, eio: 97, erofs: 53}
+		w.runStep(linkSteps[0])
+		w.testStep(linkSteps[1])
 	} else {
-		w.stride = map[fate]int{kill: 1, tear: 1, enospc: 1, eio: 1, erofs: 1}
+		w.stride = map[fault]int{kill: 1, tear: 1, enospc: 1, eio: 1, erofs: 1}
 		empty := filepath.Join(w.dir, "empty")
-		w.copy(w.root, empty)
-		unconfirmed := step{"first again", linked[0].args} // as when the second is reverted
-		for _, s := range []step{linked[0], linked[1], unconfirmed} {
-			w.step(s)
+		w.copyTree(w.root, empty)
+		unconfirmed := step{"first again", linkSteps[0].args} // as when the second is reverted
+		for _, s := range []step{linkSteps[0], linkSteps[1], unconfirmed} {
+			w.testStep(s)
 		}
-		w.do(linked[1])
-		w.step(linked[2])
-		w.copy(empty, w.root)
-		for _, s := range byHand {
-			w.step(s)
+		w.runStep(linkSteps[1])
+		w.testStep(linkSteps[2])
+		w.copyTree(empty, w.root)
+		for _, s := range localSteps {
+			w.testStep(s)
 		}
 	}
 	total := 0
@@ -425,10 +425,10 @@ func TestApplyCutShort(t *testing.T) {
 
 // Renames, creations, removals and mode changes are durable before the ledger records
 // them. Otherwise a power loss could undo them, and they would look like drift.
-func TestLastsBeforeItIsRecorded(t *testing.T) {
-	w := newWreck(t)
+func TestChangesAreDurableBeforeLedger(t *testing.T) {
+	w := newCrashFixture(t)
 	pending, last, changed := map[string]bool{}, map[string]bool{}, 0
-	watch := func(p point) fate {
+	watch := func(p point) fault {
 		inState := strings.HasPrefix(p.path+"/", w.state+"/")
 		switch p.call.name {
 		case "renameat2", "mkdirat":
@@ -452,8 +452,8 @@ func TestLastsBeforeItIsRecorded(t *testing.T) {
 		}
 		return pass
 	}
-	for _, s := range linked {
-		if status, out := w.watched(s, watch); status.ExitStatus() != 0 && status.ExitStatus() != exitIncomplete {
+	for _, s := range linkSteps {
+		if status, out := w.runTraced(s, watch); status.ExitStatus() != 0 && status.ExitStatus() != exitIncomplete {
 			t.Fatalf("%s: %v %s", s.name, status, out)
 		}
 	}

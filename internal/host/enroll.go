@@ -24,17 +24,17 @@ import (
 )
 
 const (
-	enrolTries = 5               // attempts to redeem a token when the response is lost
-	enrolPause = 2 * time.Second // delay between attempts
+	enrollAttempts   = 5               // attempts to redeem a token when the response is lost
+	enrollRetryDelay = 2 * time.Second // delay between attempts
 )
 
 // enrollCommand implements "muster-host enrol". It enrolls this machine with an
 // enrollment token.
-func enrol(ctx context.Context, e *env) error {
+func enrollCommand(ctx context.Context, e *env) error {
 	var from, uuid string
 	dir, again := stateDir, false
-	err := e.flags("enrol", func(f *flag.FlagSet) {
-		f.Usage = func() { enrolHelp(f) }
+	err := e.parseFlags("enrol", func(f *flag.FlagSet) {
+		f.Usage = func() { printEnrollHelp(f) }
 		f.BoolVar(&again, "again", false, "re-enroll an enrolled machine: replace its credential but keep its managed resources")
 		f.StringVar(&from, "token", "", "where to read the enrollment token: - for standard input, or @FILE (default: prompt)")
 		f.StringVar(&dir, "state", stateDir, "directory to store the credential in")
@@ -43,17 +43,17 @@ func enrol(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	word, err := e.token(from)
+	word, err := e.obtainToken(from)
 	if err != nil {
 		return err
 	}
 	t, err := enrolltoken.Decode(word)
 	if err != nil {
-		return exit{exitTokenDamaged, err}
+		return exitError{exitTokenDamaged, err}
 	}
 	if !again {
-		if err := enrolled(dir, t); err != nil {
-			return exit{exitEnrolled, err}
+		if err := checkNotEnrolled(dir, t); err != nil {
+			return exitError{exitEnrolled, err}
 		}
 	}
 	if uuid != "" {
@@ -63,16 +63,16 @@ func enrol(ctx context.Context, e *env) error {
 		e.machine.Identify(uuid)
 	}
 	// Verify the CA before sending any part of the secret.
-	ca, err := authority(ctx, t.URL, hex.EncodeToString(t.Fingerprint), "")
+	ca, err := fetchCA(ctx, t.URL, hex.EncodeToString(t.Fingerprint), "")
 	if err != nil {
-		return enrolRefused(err)
+		return enrollmentError(err)
 	}
-	return e.redeem(ctx, t, ca, dir)
+	return e.redeemToken(ctx, t, ca, dir)
 }
 
 // obtainToken reads the token from standard input, a file or the terminal. It is never
 // an argument, because arguments are visible in the process list.
-func (e *env) token(from string) (string, error) {
+func (e *env) obtainToken(from string) (string, error) {
 	file, isFile := strings.CutPrefix(from, "@")
 	switch {
 	case from == "-":
@@ -86,12 +86,12 @@ func (e *env) token(from string) (string, error) {
 		return readToken(f)
 	case from != "":
 		fmt.Fprintln(e.err, "muster-host enrol: --token takes - (standard input) or @FILE, never the token itself, because every user on this machine can read arguments; if you passed a token, revoke it")
-		return "", status(exitUsage)
+		return "", exitStatus(exitUsage)
 	}
 	in, ok := e.in.(*os.File)
 	if !ok || !term.IsTerminal(int(in.Fd())) {
 		fmt.Fprintln(e.err, "muster-host enrol: cannot prompt for the token without a terminal; use --token - for standard input, or --token @FILE")
-		return "", status(exitUsage)
+		return "", exitStatus(exitUsage)
 	}
 	fmt.Fprint(e.err, "Enrollment token (not shown): ")
 	b, err := term.ReadPassword(int(in.Fd()))
@@ -105,7 +105,7 @@ func readToken(r io.Reader) (string, error) {
 	return string(b), err
 }
 
-func (e *env) redeem(ctx context.Context, t enrolltoken.Token, ca []byte, dir string) error {
+func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, dir string) error {
 	remote, err := client.New(t.URL, "", client.Trust{CA: ca})
 	if err != nil {
 		return err
@@ -119,11 +119,11 @@ func (e *env) redeem(ctx context.Context, t enrolltoken.Token, ca []byte, dir st
 	if f.Disks, err = e.machine.Devices(); err != nil {
 		return err
 	}
-	d := &door{ctx: ctx, e: e, remote: remote, facts: f, state: dir, credential: setup.Credential{URL: t.URL, CA: string(ca), ServerUUID: f.UUID}}
+	d := &enrollClient{ctx: ctx, e: e, remote: remote, facts: f, state: dir, credential: setup.Credential{URL: t.URL, CA: string(ca), ServerUUID: f.UUID}}
 	if err := d.Ready(); err != nil {
 		return fmt.Errorf("the token was not used because the credential could not be stored: %w", err)
 	}
-	end, err := state.Enrolling(dir)
+	end, err := state.LockEnrollment(dir)
 	if err != nil {
 		return fmt.Errorf("the token was not used: %w", err)
 	}
@@ -136,30 +136,30 @@ func (e *env) redeem(ctx context.Context, t enrolltoken.Token, ca []byte, dir st
 	rand.Read(nonce)
 	q := api.EnrollRequest{TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: hex.EncodeToString(nonce),
 		ServerUUID: f.UUID, Hostname: f.Hostname, AdminIP: f.AdminIP, Sysinfo: info}
-	reply, err := d.insist(q)
+	reply, err := d.enrollWithRetry(q)
 	if err != nil {
-		return enrolRefused(err)
+		return enrollmentError(err)
 	}
 	if err := d.Store(reply.APIKey); err != nil {
 		return fmt.Errorf("cannot store the key, which is delivered only once; ask an operator to issue a token for this node (muster token issue --as %s): %w", reply.NodeID, err)
 	}
-	e.say("enrolled as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
-	e.say("the node receives declarations while muster-host run is running; the package's service starts it")
+	e.logf("enrolled as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
+	e.logf("the node receives declarations while muster-host run is running; the package's service starts it")
 	return nil
 }
 
 // enrollWithRetry retries a redemption that got no response. It reuses the nonce, so
 // the control plane recognizes the retry and issues a new key.
-func (d *door) insist(q api.EnrollRequest) (reply api.EnrollReply, err error) {
+func (d *enrollClient) enrollWithRetry(q api.EnrollRequest) (reply api.EnrollReply, err error) {
 	for try := 1; ; try++ {
 		reply, err = d.remote.Enroll(d.ctx, q)
 		var p *api.Problem
 		var cert *tls.CertificateVerificationError
-		if err == nil || try == enrolTries || errors.As(err, &p) && p.Status < 500 || errors.As(err, &cert) {
+		if err == nil || try == enrollAttempts || errors.As(err, &p) && p.Status < 500 || errors.As(err, &cert) {
 			return reply, err
 		}
-		d.e.say("no response, retrying: %v", err)
-		if err := d.Pause(enrolPause); err != nil {
+		d.e.logf("no response, retrying: %v", err)
+		if err := d.Pause(enrollRetryDelay); err != nil {
 			return reply, err
 		}
 	}

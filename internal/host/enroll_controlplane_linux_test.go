@@ -20,7 +20,7 @@ import (
 )
 
 // readFiles returns the names and contents of the files in dir.
-func files(t *testing.T, dir string) map[string]string {
+func readFiles(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	entries, err := os.ReadDir(dir)
@@ -38,7 +38,7 @@ func files(t *testing.T, dir string) map[string]string {
 }
 
 // modifyToken re-encodes a token after calling change on it.
-func changed(t *testing.T, word string, change func(*enrolltoken.Token)) string {
+func modifyToken(t *testing.T, word string, change func(*enrolltoken.Token)) string {
 	t.Helper()
 	tok, err := enrolltoken.Decode(word)
 	if err != nil {
@@ -54,17 +54,17 @@ func changed(t *testing.T, word string, change func(*enrolltoken.Token)) string 
 
 // Each problem with a token or a machine has its own message and exit status, and
 // leaves the machine unchanged.
-func TestEnrolSaysWhatIsWrong(t *testing.T) {
+func TestEnrollErrors(t *testing.T) {
 	t.Parallel()
 	var ahead atomic.Int64
-	p := newTruePlane(t, func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) })
-	other := newTruePlane(t, nil)
-	b := newBench(t)
-	used := p.token("")
-	if code, out := b.enrol(used); code != 0 {
+	p := newRealPlane(t, func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) })
+	other := newRealPlane(t, nil)
+	b := newTestHost(t)
+	used := p.issueToken("")
+	if code, out := b.enroll(used); code != 0 {
 		t.Fatal(out)
 	}
-	revoked := p.token("")
+	revoked := p.issueToken("")
 	tok, err := enrolltoken.Decode(revoked)
 	if err != nil {
 		t.Fatal(err)
@@ -76,42 +76,42 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	good := p.token("")
+	good := p.issueToken("")
 	for name, k := range map[string]struct {
 		token    string
 		enrolled bool // the machine is already enrolled
 		ahead    time.Duration
 		code     int
-		says     string
+		wantText string
 	}{
 		"truncated":             {good[:len(good)-7], false, 0, exitTokenDamaged, "cut short or mistyped"},
-		"forged":                {changed(t, good, func(t *enrolltoken.Token) { t.Secret[3]++ }), false, 0, exitTokenUnknown, "is unknown"},
-		"unknown ID":            {changed(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "is unknown"},
-		"another fingerprint":   {changed(t, good, func(t *enrolltoken.Token) { t.Fingerprint[3]++ }), false, 0, exitUntrusted, "nothing was sent: "},
-		"no route":              {changed(t, good, func(t *enrolltoken.Token) { t.URL = "https://127.0.0.1:1" }), false, 0, exitUnreachable, "cannot reach the control plane at https://127.0.0.1:1"},
+		"forged":                {modifyToken(t, good, func(t *enrolltoken.Token) { t.Secret[3]++ }), false, 0, exitTokenUnknown, "is unknown"},
+		"unknown ID":            {modifyToken(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "is unknown"},
+		"another fingerprint":   {modifyToken(t, good, func(t *enrolltoken.Token) { t.Fingerprint[3]++ }), false, 0, exitUntrusted, "nothing was sent: "},
+		"no route":              {modifyToken(t, good, func(t *enrolltoken.Token) { t.URL = "https://127.0.0.1:1" }), false, 0, exitUnreachable, "cannot reach the control plane at https://127.0.0.1:1"},
 		"used":                  {used, false, 0, exitTokenUsed, "already used by this machine; if the response was lost, ask an operator to issue another for its node (muster token issue --as"},
 		"revoked":               {revoked, false, 0, exitTokenRevoked, "was revoked"},
 		"expired":               {short.Token, false, 10 * time.Minute, exitTokenExpired, "expired at"},
 		"enrolled here":         {good, true, 0, exitEnrolled, "for the token's control plane"},
-		"enrolled elsewhere":    {other.token(""), true, 0, exitEnrolled, "for a different control plane, " + p.URL()},
-		"a live node not named": {good, false, 0, exitRefused, "for the node (--as " + p.live()},
+		"enrolled elsewhere":    {other.issueToken(""), true, 0, exitEnrolled, "for a different control plane, " + p.URL()},
+		"a live node not named": {good, false, 0, exitRefused, "for the node (--as " + p.activeNode()},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newBench(t)
+			c := newTestHost(t)
 			if k.enrolled {
 				c.state = b.state
 			}
-			before := files(t, c.state)
+			before := readFiles(t, c.state)
 			ahead.Store(int64(k.ahead))
 			defer ahead.Store(0)
-			code, out := c.enrol(k.token)
-			if code != k.code || !strings.Contains(out, k.says) {
-				t.Errorf("status %d, want %d with %q: %s", code, k.code, k.says, out)
+			code, out := c.enroll(k.token)
+			if code != k.code || !strings.Contains(out, k.wantText) {
+				t.Errorf("status %d, want %d with %q: %s", code, k.code, k.wantText, out)
 			}
 			if strings.Contains(out, good[10:40]) {
 				t.Errorf("the output leaks the secret: %s", out)
 			}
-			if after := files(t, c.state); !maps.Equal(before, after) {
+			if after := readFiles(t, c.state); !maps.Equal(before, after) {
 				t.Errorf("state files are %q, were %q", slices.Collect(maps.Keys(after)), slices.Collect(maps.Keys(before)))
 			}
 		})
@@ -123,20 +123,20 @@ func TestEnrolSaysWhatIsWrong(t *testing.T) {
 
 // A wrong clock is reported even when it is so far off that a normal TLS handshake
 // would fail.
-func TestEnrolWithAClockYearsOff(t *testing.T) {
+func TestEnrollWithWrongClock(t *testing.T) {
 	t.Parallel()
 	const year = 365 * 24 * time.Hour
 	for name, ahead := range map[string]time.Duration{"behind": 30 * year, "ahead": -30 * year} {
 		t.Run(name, func(t *testing.T) {
 			theirs := func() time.Time { return time.Now().Add(ahead) }
-			p, b := newTruePlane(t, theirs), newBench(t)
-			code, out := b.enrol(p.token(""))
-			if code != exitClock || len(files(t, b.state)) > 0 {
-				t.Errorf("status %d, left %v", code, files(t, b.state))
+			p, b := newRealPlane(t, theirs), newTestHost(t)
+			code, out := b.enroll(p.issueToken(""))
+			if code != exitClock || len(readFiles(t, b.state)) > 0 {
+				t.Errorf("status %d, left %v", code, readFiles(t, b.state))
 			}
-			for _, says := range []string{"this machine's clock is wrong: it reads " + time.Now().UTC().Format("2006-"), "the control plane's reads " + theirs().UTC().Format("2006-")} {
-				if !strings.Contains(out, says) {
-					t.Errorf("the output lacks %q: %s", says, out)
+			for _, wantText := range []string{"this machine's clock is wrong: it reads " + time.Now().UTC().Format("2006-"), "the control plane's reads " + theirs().UTC().Format("2006-")} {
+				if !strings.Contains(out, wantText) {
+					t.Errorf("the output lacks %q: %s", wantText, out)
 				}
 			}
 		})
@@ -146,41 +146,41 @@ func TestEnrolWithAClockYearsOff(t *testing.T) {
 // A machine re-enrolls as the same node if it was disabled or the token names the node,
 // and as a new node if it was decommissioned. A running agent switches to the new
 // credential.
-func TestEnrolAgain(t *testing.T) {
+func TestReenroll(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	first := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	first := p.enrollNode(b)
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(nil)
-	p.reported(r, first, 1, "")
+	p.awaitReport(r, first, 1, "")
 	again := func(what, token string) string {
 		t.Helper()
-		if code, out := b.enrol(token, "--again"); code != 0 {
+		if code, out := b.enroll(token, "--again"); code != 0 {
 			t.Fatalf("%s: status %d: %s", what, code, out)
 		}
-		return p.live()
+		return p.activeNode()
 	}
-	if id := again("named by the token", p.token(first)); id != first {
+	if id := again("named by the token", p.issueToken(first)); id != first {
 		t.Errorf("with a token for the node, it enrolled as %s, want %s", id, first)
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "two"))
-	p.reported(r, first, 2, "")
+	p.awaitReport(r, first, 2, "")
 	if _, err := p.admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
-	if id := again("disabled", p.token("")); id != first {
+	if id := again("disabled", p.issueToken("")); id != first {
 		t.Errorf("after being disabled, it enrolled as %s, want %s", id, first)
 	}
 	p.declare(b, first, strings.ReplaceAll(oneFile, "GENERATION", "three"))
-	p.reported(r, first, 3, "")
+	p.awaitReport(r, first, 3, "")
 	if _, err := p.admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.admin.DeleteRegistration(t.Context(), machine); err != nil { // the agent is not notified
 		t.Fatal(err)
 	}
-	r.until(t, "it is decommissioned", func() bool { return p.live() == "" })
-	second := again("decommissioned", p.token(""))
+	r.waitUntil(t, "it is decommissioned", func() bool { return p.activeNode() == "" })
+	second := again("decommissioned", p.issueToken(""))
 	if second == first || second == "" {
 		t.Fatalf("after being decommissioned, it enrolled as %s", second)
 	}
@@ -190,18 +190,18 @@ func TestEnrolAgain(t *testing.T) {
 		t.Errorf("the file contains %q", b.motd())
 	}
 	p.declare(b, second, "resources: []")
-	p.reported(r, second, 1, "")
+	p.awaitReport(r, second, 1, "")
 	if b.motd() != "" {
 		t.Errorf("%q is left", b.motd())
 	}
 	// A graceful removal completes only after the manually declared resources are
 	// removed.
 	p.declare(b, second, strings.ReplaceAll(oneFile, "GENERATION", "four"))
-	p.reported(r, second, 2, "")
+	p.awaitReport(r, second, 2, "")
 	if _, err := p.admin.TransitionNode(t.Context(), second, lifecycle.GracefulRemove); err != nil {
 		t.Fatal(err)
 	}
-	r.until(t, "the node is removed", func() bool { return p.live() == "" })
+	r.waitUntil(t, "the node is removed", func() bool { return p.activeNode() == "" })
 	if b.motd() != "" {
 		t.Errorf("the node is removed, but the file contains %q", b.motd())
 	}
@@ -214,18 +214,18 @@ func TestEnrolAgain(t *testing.T) {
 // The state that the other one wrote last is discarded.
 func TestEnrolledWhileBusy(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newTestHost(t)
 	d, err := state.Open(b.state, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	said, stored := make(chan string, 1), make(chan error, 1)
+	output, stored := make(chan string, 1), make(chan error, 1)
 	store := func() error {
 		return credential.Store(credentialFile(b.state), setup.Credential{APIKey: "mus_planted"})
 	}
-	go func() { stored <- anew(b.state, func(text string) { said <- text }, store) }()
+	go func() { stored <- replaceIdentity(b.state, func(text string) { output <- text }, store) }()
 	select {
-	case text := <-said:
+	case text := <-output:
 		if !strings.Contains(text, "another muster-host is busy") {
 			t.Error(text)
 		}
@@ -235,7 +235,7 @@ func TestEnrolledWhileBusy(t *testing.T) {
 	if _, err := os.Lstat(credentialFile(b.state)); err == nil {
 		t.Error("the credential was stored while the other process held the lock")
 	}
-	if err := d.Save(heldRecord, agent.PersistedState{Newest: 57}); err != nil {
+	if err := d.Save(stateRecord, agent.PersistedState{Newest: 57}); err != nil {
 		t.Fatal(err)
 	}
 	d.Close()
@@ -245,7 +245,7 @@ func TestEnrolledWhileBusy(t *testing.T) {
 	if _, err := os.Lstat(credentialFile(b.state)); err != nil {
 		t.Error(err)
 	}
-	if left, _ := filepath.Glob(filepath.Join(b.state, heldRecord+".*")); len(left) > 0 {
+	if left, _ := filepath.Glob(filepath.Join(b.state, stateRecord+".*")); len(left) > 0 {
 		t.Errorf("left %q", left)
 	}
 }

@@ -32,7 +32,7 @@ const (
 )
 
 // enrollStatuses is the table of exit statuses shown in the help.
-var enrolStatuses = []struct {
+var enrollStatuses = []struct {
 	status int
 	when   string
 }{
@@ -51,7 +51,7 @@ var enrolStatuses = []struct {
 	{exitRefused, "the control plane rejected this machine; the message gives the reason"},
 }
 
-func enrolHelp(f *flag.FlagSet) {
+func printEnrollHelp(f *flag.FlagSet) {
 	fmt.Fprint(f.Output(), `usage: muster-host enrol [--token - | --token @FILE] [flags]
 
 Enrolls this machine with a token from "muster token issue". The token holds the
@@ -69,14 +69,14 @@ flags:
 `)
 	printFlags(f)
 	fmt.Fprint(f.Output(), "\nexit statuses (all but 0 leave the machine unchanged):\n")
-	for _, s := range enrolStatuses {
+	for _, s := range enrollStatuses {
 		fmt.Fprintf(f.Output(), "  %2d  %s\n", s.status, s.when)
 	}
 }
 
 // checkNotEnrolled returns an error with the next step if the machine already has a
 // credential.
-func enrolled(state string, t enrolltoken.Token) error {
+func checkNotEnrolled(state string, t enrolltoken.Token) error {
 	path := credentialFile(state)
 	c, err := credential.Load(path)
 	switch {
@@ -105,15 +105,15 @@ func sameFleet(ca string, fingerprint []byte) bool {
 }
 
 // enrollmentError attaches the matching exit status to an enrollment failure.
-func enrolRefused(err error) error {
+func enrollmentError(err error) error {
 	var p *api.Problem
 	var away *client.Unreachable
 	var cert *tls.CertificateVerificationError
 	switch {
 	case errors.Is(err, client.ErrUntrusted), errors.As(err, &cert):
-		return exit{exitUntrusted, fmt.Errorf("nothing was sent: %w", err)}
+		return exitError{exitUntrusted, fmt.Errorf("nothing was sent: %w", err)}
 	case errors.As(err, &away):
-		return exit{exitUnreachable, fmt.Errorf("enrollment failed: %w", err)}
+		return exitError{exitUnreachable, fmt.Errorf("enrollment failed: %w", err)}
 	case !errors.As(err, &p):
 		return err
 	}
@@ -130,5 +130,5 @@ func enrolRefused(err error) error {
 	case p.Code == api.CodeConflict && p.State == string(api.TokenRevoked):
 		status = exitTokenRevoked
 	}
-	return exit{status, fmt.Errorf("enrollment failed: %w", err)}
+	return exitError{status, fmt.Errorf("enrollment failed: %w", err)}
 }

@@ -15,7 +15,7 @@ import (
 
 // newToken returns a token for this control plane, modified by change if that is not
 // nil.
-func (c *controlPlane) word(t *testing.T, change func(*enrolltoken.Token)) string {
+func (c *controlPlane) newToken(t *testing.T, change func(*enrolltoken.Token)) string {
 	t.Helper()
 	sum := sha256.Sum256(c.Certificate().Raw)
 	tok := enrolltoken.Token{URL: c.URL, Fingerprint: sum[:], ID: "q2qywnguwzb4", Secret: bytes.Repeat([]byte{7}, 32)}
@@ -29,18 +29,18 @@ func (c *controlPlane) word(t *testing.T, change func(*enrolltoken.Token)) strin
 	return s
 }
 
-func TestEnrol(t *testing.T) {
+func TestEnroll(t *testing.T) {
 	c := newControlPlane(t)
 	c.reply["/v1/agent/enrol"] = api.EnrollReply{NodeID: "N1", APIKey: "mus_planted"}
 	file := filepath.Join(t.TempDir(), "token")
-	if err := os.WriteFile(file, []byte(c.word(t, nil)+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(c.newToken(t, nil)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for from, in := range map[string]string{"-": c.word(t, nil) + "\n", "@" + file: ""} {
+	for from, in := range map[string]string{"-": c.newToken(t, nil) + "\n", "@" + file: ""} {
 		state := t.TempDir()
 		var out bytes.Buffer
 		args := []string{"enrol", "--token", from, "--state", state, "--uuid", machine}
-		if code := command(t.Context(), args, strings.NewReader(in), &out, &out); code != 0 || !strings.Contains(out.String(), "node N1") || strings.Contains(out.String(), "planted") {
+		if code := runCommand(t.Context(), args, strings.NewReader(in), &out, &out); code != 0 || !strings.Contains(out.String(), "node N1") || strings.Contains(out.String(), "planted") {
 			t.Fatalf("%s: status %d\n%s", from, code, out.String())
 		}
 		cred, err := credential.Load(filepath.Join(state, "credential"))
@@ -48,7 +48,7 @@ func TestEnrol(t *testing.T) {
 			t.Errorf("stored %+v, %v", cred, err)
 		}
 		out.Reset()
-		if code := command(t.Context(), args, strings.NewReader(in), &out, &out); code != exitEnrolled || !strings.Contains(out.String(), "already has a credential") {
+		if code := runCommand(t.Context(), args, strings.NewReader(in), &out, &out); code != exitEnrolled || !strings.Contains(out.String(), "already has a credential") {
 			t.Errorf("a second time: %d %s", code, out.String())
 		}
 	}
@@ -56,15 +56,15 @@ func TestEnrol(t *testing.T) {
 
 // Nothing is sent if the server does not match the token, the token is damaged, or the
 // token is passed as an argument.
-func TestEnrolSendsNothing(t *testing.T) {
+func TestEnrollSendsNothing(t *testing.T) {
 	c := newControlPlane(t)
-	good := c.word(t, nil)
+	good := c.newToken(t, nil)
 	for name, k := range map[string]struct {
 		from, in string
 		code     int
-		says     string
+		wantText string
 	}{
-		"another fingerprint": {"-", c.word(t, func(t *enrolltoken.Token) { t.Fingerprint = make([]byte, 32) }), exitUntrusted, "does not match the pinned CA"},
+		"another fingerprint": {"-", c.newToken(t, func(t *enrolltoken.Token) { t.Fingerprint = make([]byte, 32) }), exitUntrusted, "does not match the pinned CA"},
 		"cut":                 {"-", good[:len(good)-9], exitTokenDamaged, "cut short"},
 		"nothing":             {"-", "", exitTokenDamaged, "no enrolment token came"},
 		"not a token":         {"-", "q2qywnguwzb4\n", exitTokenDamaged, "not an enrolment token"},
@@ -73,25 +73,25 @@ func TestEnrolSendsNothing(t *testing.T) {
 		"no file":             {"@/no/such", "", exitFailed, "/no/such"},
 	} {
 		var out bytes.Buffer
-		code := command(t.Context(), []string{"enrol", "--token", k.from, "--state", t.TempDir(), "--uuid", machine}, strings.NewReader(k.in), &out, &out)
-		if code != k.code || !strings.Contains(out.String(), k.says) || strings.Contains(out.String(), good[10:40]) {
+		code := runCommand(t.Context(), []string{"enrol", "--token", k.from, "--state", t.TempDir(), "--uuid", machine}, strings.NewReader(k.in), &out, &out)
+		if code != k.code || !strings.Contains(out.String(), k.wantText) || strings.Contains(out.String(), good[10:40]) {
 			t.Errorf("%s: status %d: %s", name, code, out.String())
 		}
 	}
-	if len(c.asked) > 0 {
-		t.Errorf("requests %q", c.asked)
+	if len(c.requests) > 0 {
+		t.Errorf("requests %q", c.requests)
 	}
 }
 
-func TestEnrolIsRefused(t *testing.T) {
+func TestEnrollRejected(t *testing.T) {
 	c := newControlPlane(t)
 	c.reply["/v1/agent/enrol"] = api.Problemf(api.CodeConflict, "enrolment token q2qywnguwzb4 was used already")
 	state := t.TempDir()
 	var out bytes.Buffer
-	if code := command(t.Context(), []string{"enrol", "--token", "-", "--state", state, "--uuid", machine}, strings.NewReader(c.word(t, nil)), &out, &out); code != exitRefused || !strings.Contains(out.String(), "used already") {
+	if code := runCommand(t.Context(), []string{"enrol", "--token", "-", "--state", state, "--uuid", machine}, strings.NewReader(c.newToken(t, nil)), &out, &out); code != exitRefused || !strings.Contains(out.String(), "used already") {
 		t.Errorf("status %d: %s", code, out.String())
 	}
-	if left, _ := os.ReadDir(state); len(left) != 0 || len(c.asked) != 2 {
-		t.Errorf("left %v, requests %q", left, c.asked)
+	if left, _ := os.ReadDir(state); len(left) != 0 || len(c.requests) != 2 {
+		t.Errorf("left %v, requests %q", left, c.requests)
 	}
 }

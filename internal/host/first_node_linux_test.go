@@ -52,11 +52,11 @@ func ownDebian(t *testing.T, from string) string {
 // node. testdata/first.sh has the steps and checks. There is no network; the PostgreSQL
 // packages are in apt's cache.
 func TestFirstNodeForReal(t *testing.T) {
-	dist := bundled(t)
+	dist := buildBundlePackages(t)
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
-			root := ownDebian(t, debian(t))
-			prepare(t, root, dist, bundle)
+			root := ownDebian(t, debianRoot(t))
+			prepareFirstNode(t, root, dist, bundle)
 			for _, start := range []string{"FIRST", "SECOND"} {
 				bootDebian(t, root, dist, start+" BOOT PASSED", "--suppress-sync=yes")
 			}
@@ -67,7 +67,7 @@ func TestFirstNodeForReal(t *testing.T) {
 // This repeats TestFirstNodeForReal in a virtual machine with its own kernel and disk.
 // With -update, it writes the transcript to docs/first-node.md.
 func TestFirstNodeInVM(t *testing.T) {
-	dist := bundled(t)
+	dist := buildBundlePackages(t)
 	page := "# The first node\n\nThis is the output of the README's three commands in a virtual machine without a network.\n" +
 		"The PostgreSQL packages were already in apt's cache. To record it again, run\n" +
 		"`MUSTER_LAB=1 go test ./internal/host -run FirstNodeInVM -update` as root.\n"
@@ -78,7 +78,7 @@ func TestFirstNodeInVM(t *testing.T) {
 			if err := os.CopyFS(shared, os.DirFS(dist)); err != nil {
 				t.Fatal(err)
 			}
-			prepare(t, root, shared, bundle)
+			prepareFirstNode(t, root, shared, bundle)
 			for _, name := range []string{"inside.service", "multi-user.target.wants/inside.service"} {
 				if err := os.Symlink("/shared/inside.service", filepath.Join(root, "etc/systemd/system", name)); err != nil {
 					t.Fatal(err)
@@ -89,7 +89,7 @@ func TestFirstNodeInVM(t *testing.T) {
 			for _, start := range []string{"FIRST", "SECOND"} {
 				bootVM(t, root, disk, start+" BOOT PASSED")
 			}
-			page += "\n## " + bundle + "\n\n```text\n" + onDisk(t, disk, "/shared/transcript") + "```\n"
+			page += "\n## " + bundle + "\n\n```text\n" + readFromDisk(t, disk, "/shared/transcript") + "```\n"
 		})
 	}
 	if *update && !t.Failed() {
@@ -104,7 +104,7 @@ var update = flag.Bool("update", false, "record docs/first-node.md and docs/lost
 var bundles = []string{"embedded", "postgresql"}
 
 // buildBundlePackages builds the packages that an empty machine needs.
-func bundled(t *testing.T) string {
+func buildBundlePackages(t *testing.T) string {
 	t.Helper()
 	needReal(t)
 	dist, bin := t.TempDir(), t.TempDir()
@@ -115,12 +115,12 @@ func bundled(t *testing.T) string {
 
 // prepareFirstNode installs the test's scripts and packages in a Debian root and its
 // shared directory.
-func prepare(t *testing.T, root, shared, bundle string) {
+func prepareFirstNode(t *testing.T, root, shared, bundle string) {
 	t.Helper()
 	commands := readmeCommands(t, "The first node")
 	if bundle == "postgresql" {
 		commands = strings.Replace(commands, "muster-host reconcile\n", "muster-host reconcile --bundle postgresql\n", 1)
-		fetched(t, root, "postgresql")
+		prefetchPackage(t, root, "postgresql")
 	}
 	script, err := os.ReadFile("testdata/first.sh")
 	if err != nil {
@@ -139,7 +139,7 @@ const insideUnit = "[Unit]\nAfter=multi-user.target\n[Service]\nType=oneshot\nSt
 
 // debianVM returns a cached Debian root with a kernel.
 func debianVM(t *testing.T) string {
-	return cached(t, "debian-vm", "systemd-sysv,dbus,udev,initramfs-tools,linux-image-cloud-amd64")
+	return cachedDebian(t, "debian-vm", "systemd-sysv,dbus,udev,initramfs-tools,linux-image-cloud-amd64")
 }
 
 // bootVM boots a virtual machine from a disk, and requires its script to end with the
@@ -153,16 +153,16 @@ func bootVM(t *testing.T, root, disk, want string) {
 	late := time.AfterFunc(30*time.Minute, func() { vm.Process.Kill() })
 	out, err := vm.CombinedOutput()
 	late.Stop()
-	log := onDisk(t, disk, "/shared/log")
+	log := readFromDisk(t, disk, "/shared/log")
 	t.Logf("%s", log)
 	if !strings.HasSuffix(log, "\n"+want+"\n") {
-		said, _ := os.ReadFile(console)
-		t.Fatalf("%v %s\n%s", err, out, said[max(0, len(said)-4000):])
+		output, _ := os.ReadFile(console)
+		t.Fatalf("%v %s\n%s", err, out, output[max(0, len(output)-4000):])
 	}
 }
 
 // readFromDisk reads a file from a disk image that is not in use.
-func onDisk(t *testing.T, disk, name string) string {
+func readFromDisk(t *testing.T, disk, name string) string {
 	t.Helper()
 	must(t, exec.Command("sh", "-c", `e2fsck -fp "$0" >/dev/null || [ $? = 1 ]`, disk)) // replay the journal
 	out, err := exec.Command("debugfs", "-R", "cat "+name, disk).Output()
@@ -174,7 +174,7 @@ func onDisk(t *testing.T, disk, name string) string {
 
 // prefetchPackage downloads a package and its dependencies into the apt cache of a
 // Debian root.
-func fetched(t *testing.T, root, name string) {
+func prefetchPackage(t *testing.T, root, name string) {
 	t.Helper()
 	must(t, exec.Command("../../scripts/nspawn", "-D", root, "--bind-ro=/etc/resolv.conf",
 		"sh", "-euc", "apt-get -qq update; apt-get -qq -y install --download-only "+name))
@@ -191,8 +191,8 @@ func bootDebian(t *testing.T, root, shared, want string, more ...string) {
 	boot := exec.Command("../../scripts/nspawn", append([]string{"-b", "-D", root, "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-%d", os.Getpid()), "--bind=" + shared + ":/shared", "--bind-ro=" + shared + "/inside.service:/etc/systemd/system/inside.service"},
 		append(more, "systemd.wants=inside.service")...)...)
-	said := &bytes.Buffer{}
-	boot.Stdout, boot.Stderr = said, said
+	output := &bytes.Buffer{}
+	boot.Stdout, boot.Stderr = output, output
 	boot.WaitDelay = 10 * time.Second
 	late := time.AfterFunc(15*time.Minute, func() { boot.Process.Kill() })
 	err := boot.Run()
@@ -200,6 +200,6 @@ func bootDebian(t *testing.T, root, shared, want string, more ...string) {
 	log, _ := os.ReadFile(filepath.Join(shared, "log"))
 	t.Logf("%s", log)
 	if !strings.HasSuffix(string(log), "\n"+want+"\n") {
-		t.Fatalf("%v\n%.2000s", err, said)
+		t.Fatalf("%v\n%.2000s", err, output)
 	}
 }

@@ -23,15 +23,15 @@ import (
 // A realFleet is a real control plane and a network of Debian containers that run
 // systemd and muster-host. Tests operate it only through the API.
 type realFleet struct {
-	*truePlane
-	whole    *testing.T // the test that owns the machines
-	shared   string     // mounted at /shared on every machine
-	debian   string
-	patience time.Duration // timeout for each step
-	syncs    bool          // allow sync calls, which runc requires
-	machines []*realMachine
-	left     *realMachine             // the machine most recently removed or expunged
-	always   map[string]func() string // invariants; each returns a description of its violation, or ""
+	*realPlane
+	whole      *testing.T // the test that owns the machines
+	shared     string     // mounted at /shared on every machine
+	debian     string
+	timeout    time.Duration // timeout for each step
+	syncs      bool          // allow sync calls, which runc requires
+	machines   []*realMachine
+	left       *realMachine             // the machine most recently removed or expunged
+	invariants map[string]func() string // invariants; each returns a description of its violation, or ""
 }
 
 // A realMachine is one machine of a realFleet. Its file system and disks survive a
@@ -88,14 +88,14 @@ func newRealFleet(t *testing.T) *realFleet {
 	for _, c := range []string{"link set lo up", "link add muster0 type bridge", "addr add " + segment + "1/24 dev muster0", "link set muster0 up"} {
 		must(t, exec.Command("ip", strings.Fields(c)...))
 	}
-	f := &realFleet{whole: t, shared: t.TempDir(), debian: debian(t), patience: 2 * time.Minute, always: map[string]func() string{}}
+	f := &realFleet{whole: t, shared: t.TempDir(), debian: debianRoot(t), timeout: 2 * time.Minute, invariants: map[string]func() string{}}
 	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
-	f.truePlane = newTruePlaneAt(t, segment+"1:8443", nil)
+	f.realPlane = newRealPlaneAt(t, segment+"1:8443", nil)
 	return f
 }
 
 // addMachine adds a running machine whose disks are not plugged in yet.
-func (f *realFleet) machine(disks int) *realMachine {
+func (f *realFleet) addMachine(disks int) *realMachine {
 	f.Helper()
 	n := len(f.machines) + 1
 	m := &realMachine{realFleet: f, name: fmt.Sprintf("n%d", n), address: fmt.Sprint(segment, 10+n), uuid: fmt.Sprintf("5ca1ab1e-0000-4000-8000-0000000000%02d", n)}
@@ -135,20 +135,20 @@ func (m *realMachine) powerOn() {
 		m.Fatal(err)
 	}
 	pid := m.system.Process.Pid
-	m.until(m.name+" has a NIC", func() bool {
+	m.waitUntil(m.name+" has a NIC", func() bool {
 		child, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
 		m.leader = strings.TrimSpace(string(child))
-		return m.leader != "" && m.outside("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0") == nil
+		return m.leader != "" && m.runInNamespace("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0") == nil
 	})
-	if err := m.outside("-n", "ip", "link", "set", "host0", "up"); err != nil {
+	if err := m.runInNamespace("-n", "ip", "link", "set", "host0", "up"); err != nil {
 		m.Fatal(err)
 	}
-	m.until("systemd has started "+m.name, func() bool {
-		_, err := m.inside("systemctl", "is-system-running")
+	m.waitUntil("systemd has started "+m.name, func() bool {
+		_, err := m.exec("systemctl", "is-system-running")
 		return err == nil
 	})
 	if _, err := os.Lstat(filepath.Join(m.root, stateDir, "credential")); err == nil {
-		m.do("systemctl", "start", "muster-host")
+		m.mustExec("systemctl", "start", "muster-host")
 	}
 }
 
@@ -163,7 +163,7 @@ func (m *realMachine) powerOff() {
 }
 
 // runInNamespace runs a program of the test system in one of the machine's namespaces.
-func (m *realMachine) outside(namespace string, args ...string) error {
+func (m *realMachine) runInNamespace(namespace string, args ...string) error {
 	out, err := exec.Command("nsenter", append([]string{"-t", m.leader, namespace}, args...)...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%v: %w: %s", args, err, out)
@@ -172,14 +172,14 @@ func (m *realMachine) outside(namespace string, args ...string) error {
 }
 
 // exec runs a program on the machine.
-func (m *realMachine) inside(args ...string) (string, error) {
+func (m *realMachine) exec(args ...string) (string, error) {
 	out, err := exec.Command("nsenter", append([]string{"-t", m.leader, "-m", "-u", "-i", "-n", "-p", "-C"}, args...)...).CombinedOutput()
 	return strings.TrimSpace(string(out)), err
 }
 
-func (m *realMachine) do(args ...string) string {
+func (m *realMachine) mustExec(args ...string) string {
 	m.Helper()
-	out, err := m.inside(args...)
+	out, err := m.exec(args...)
 	if err != nil {
 		m.Fatalf("%s: %v: %v: %s", m.name, args, err, out)
 	}
@@ -187,13 +187,13 @@ func (m *realMachine) do(args ...string) string {
 }
 
 // enroll enrolls the machine, labels it and restarts its agent.
-func (m *realMachine) enrol(labels map[string]string) {
+func (m *realMachine) enroll(labels map[string]string) {
 	m.Helper()
 	token := filepath.Join(m.dir, "token")
-	if err := os.WriteFile(token, []byte(m.token("")), 0o600); err != nil {
+	if err := os.WriteFile(token, []byte(m.issueToken("")), 0o600); err != nil {
 		m.Fatal(err)
 	}
-	m.do("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)
+	m.mustExec("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)
 	nodes, err := m.admin.Nodes(m.Context())
 	if err != nil {
 		m.Fatal(err)
@@ -204,13 +204,13 @@ func (m *realMachine) enrol(labels map[string]string) {
 		}
 	}
 	if len(labels) > 0 {
-		m.ok(m.admin.LabelNode(m.Context(), m.node, api.LabelChange{Set: labels}))
+		m.mustSucceed(m.admin.LabelNode(m.Context(), m.node, api.LabelChange{Set: labels}))
 	}
-	m.do("systemctl", "restart", "muster-host")
+	m.mustExec("systemctl", "restart", "muster-host")
 }
 
 // mustSucceed fails the test if an API call returned an error.
-func (f *realFleet) ok(_ any, err error) {
+func (f *realFleet) mustSucceed(_ any, err error) {
 	f.Helper()
 	if err != nil {
 		f.Fatal(err)
@@ -240,28 +240,28 @@ func (m *realMachine) pull(n int) {
 }
 
 // setCable connects the machine to the network or disconnects it.
-func (m *realMachine) cable(in bool) {
+func (m *realMachine) setCable(in bool) {
 	m.Helper()
 	must(m.T, exec.Command("ip", "link", "set", "vb-"+m.name, map[bool]string{true: "up", false: "down"}[in]))
 }
 
 // addModule adds a module.
-func (f *realFleet) want(text string) {
+func (f *realFleet) addModule(text string) {
 	f.Helper()
 	m, err := module.ParseDraft("test", []byte(text))
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.ok(f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m}))
+	f.mustSucceed(f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m}))
 }
 
 // waitUntil waits for a condition, checking the invariants as it does.
-func (f *realFleet) until(what string, so func() bool) {
+func (f *realFleet) waitUntil(what string, cond func() bool) {
 	f.Helper()
 	began, slow := time.Now(), false
 	for ; ; time.Sleep(50 * time.Millisecond) {
-		done := so()
-		for _, holds := range f.always {
+		done := cond()
+		for _, holds := range f.invariants {
 			if wrong := holds(); wrong != "" {
 				f.Fatalf("while waiting until %s: %s", what, wrong)
 			}
@@ -271,25 +271,25 @@ func (f *realFleet) until(what string, so func() bool) {
 		}
 		if took := time.Since(began); took > 20*time.Second && !slow {
 			f.Logf("still waiting until %s", what)
-			f.explain()
+			f.logDiagnostics()
 			slow = true
-		} else if took > f.patience {
-			f.explain()
+		} else if took > f.timeout {
+			f.logDiagnostics()
 			f.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
 // logDiagnostics logs the planner's waits and each machine's journal.
-func (f *realFleet) explain() {
+func (f *realFleet) logDiagnostics() {
 	report, _ := f.LastPlan()
 	for _, l := range append(report.Waits, report.Refused...) {
 		f.Log(l.Text)
 	}
 	for _, m := range f.machines {
 		if m.system != nil && m.node != "" {
-			log, _ := m.inside("journalctl", "-q", "-o", "cat", "-n", "60", "-u", "muster-host", "-u", "etcd", "-u", "patroni")
-			f.Logf("%s (%s): %s\n%s", m.name, m.node, f.on(m), log)
+			log, _ := m.exec("journalctl", "-q", "-o", "cat", "-n", "60", "-u", "muster-host", "-u", "etcd", "-u", "patroni")
+			f.Logf("%s (%s): %s\n%s", m.name, m.node, f.placementsOn(m), log)
 		}
 	}
 }
@@ -305,18 +305,18 @@ func (m *realMachine) detail() api.NodeDetail {
 
 func (m *realMachine) state() api.NodeState { return m.detail().State }
 
-func (m *realMachine) raise(e api.Event) {
+func (m *realMachine) transition(e api.Event) {
 	m.Helper()
-	m.ok(m.admin.TransitionNode(m.Context(), m.node, e))
+	m.mustSucceed(m.admin.TransitionNode(m.Context(), m.node, e))
 }
 
 func (m *realMachine) expunge() {
 	m.Helper()
-	m.ok(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "a test says so"}))
+	m.mustSucceed(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "a test says so"}))
 }
 
 // placementsOn returns the module and state of each current placement on a machine.
-func (f *realFleet) on(m *realMachine) string {
+func (f *realFleet) placementsOn(m *realMachine) string {
 	var all []string
 	for _, p := range m.detail().Placements {
 		all = append(all, p.Module+" "+string(p.State))
@@ -326,4 +326,4 @@ func (f *realFleet) on(m *realMachine) string {
 }
 
 // servingReplica returns the name reported by the replica on the machine, or "".
-func (m *realMachine) serves() string { return ask(net.JoinHostPort(m.address, "7000")) }
+func (m *realMachine) servingReplica() string { return httpGet(net.JoinHostPort(m.address, "7000")) }

@@ -21,7 +21,7 @@ const (
 )
 
 // httpGet fetches address over a new connection and returns the body, or "" on failure.
-func ask(address string) string {
+func httpGet(address string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), pollWithin)
 	defer cancel()
 	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address, nil)
@@ -42,7 +42,7 @@ func ask(address string) string {
 
 // An availabilityProbe polls a service from outside. It knows only the addresses where
 // replicas could be.
-type outsider struct {
+type availabilityProbe struct {
 	addresses []string
 	minimum   int
 	stop      chan struct{}
@@ -58,8 +58,8 @@ type poll struct {
 }
 
 // startProbe starts polling.
-func watchFrom(addresses []string, minimum int) *outsider {
-	o := &outsider{addresses: addresses, minimum: minimum, stop: make(chan struct{}), began: time.Now()}
+func startProbe(addresses []string, minimum int) *availabilityProbe {
+	o := &availabilityProbe{addresses: addresses, minimum: minimum, stop: make(chan struct{}), began: time.Now()}
 	o.done.Go(func() {
 		tick := time.NewTicker(pollEvery)
 		defer tick.Stop()
@@ -75,12 +75,12 @@ func watchFrom(addresses []string, minimum int) *outsider {
 	return o
 }
 
-func (o *outsider) poll() poll {
+func (o *availabilityProbe) poll() poll {
 	p := poll{at: time.Since(o.began)}
 	who := make([]string, len(o.addresses))
 	var all sync.WaitGroup
 	for i, address := range o.addresses {
-		all.Go(func() { who[i] = ask(address) })
+		all.Go(func() { who[i] = httpGet(address) })
 	}
 	all.Wait()
 	for i, name := range who {
@@ -94,7 +94,7 @@ func (o *outsider) poll() poll {
 
 // finish stops the probe. It returns the lowest number of replicas that responded, and
 // a line for each change. The full log is a test artifact (go test -artifacts).
-func (o *outsider) end(t *testing.T) (fewest int, changes string) {
+func (o *availabilityProbe) finish(t *testing.T) (fewest int, changes string) {
 	t.Helper()
 	close(o.stop)
 	o.done.Wait()

@@ -28,15 +28,15 @@ resources:
   after: ["disk:/srv/{{ disk.id }}", "file:/srv/{{ disk.id }}/owner", "file:/etc/systemd/system/{{ placement.name }}.service"]`
 
 // requestReport makes the machine's agent send a fresh report, and waits for it.
-func (m *realMachine) reported() {
+func (m *realMachine) requestReport() {
 	m.Helper()
-	m.order(m.node, api.CommandReportNow)
-	m.until(m.name+" has reported", func() bool { return m.done(m.node) })
+	m.sendCommand(m.node, api.CommandReportNow)
+	m.waitUntil(m.name+" has reported", func() bool { return m.commandsDone(m.node) })
 }
 
 // unadoptedDisk returns why disk n cannot be adopted, and whether the control plane
 // lists it.
-func (m *realMachine) unadopted(n int) (refused string, found bool) {
+func (m *realMachine) unadoptedDisk(n int) (refused string, found bool) {
 	m.Helper()
 	all, err := m.admin.UnadoptedDisks(m.Context())
 	if err != nil {
@@ -51,14 +51,14 @@ func (m *realMachine) unadopted(n int) (refused string, found bool) {
 }
 
 // adoptDisk adopts a plugged-in disk and waits until it is in use.
-func (m *realMachine) adopt(n int) (id string) {
+func (m *realMachine) adoptDisk(n int) (id string) {
 	m.Helper()
-	m.until("the disk is seen, and empty", func() bool { refused, found := m.unadopted(n); return found && refused == "" })
+	m.waitUntil("the disk is seen, and empty", func() bool { refused, found := m.unadoptedDisk(n); return found && refused == "" })
 	d, err := m.admin.AdoptDisk(m.Context(), m.node, api.AdoptDiskRequest{Disk: m.disks[n].wwn})
 	if err != nil {
 		m.Fatal(err)
 	}
-	m.until("the disk is served from", func() bool { return m.volume(d.ID) == "placed" && m.mounted(d.ID) && m.volumes() == 1 })
+	m.waitUntil("the disk is served from", func() bool { return m.volumeState(d.ID) == "placed" && m.mounted(d.ID) && m.runningVolumes() == 1 })
 	return d.ID
 }
 
@@ -74,7 +74,7 @@ func (m *realMachine) disk(id string) api.NodeDisk {
 }
 
 // volumeState returns the state of the placement on a disk.
-func (m *realMachine) volume(disk string) string {
+func (m *realMachine) volumeState(disk string) string {
 	m.Helper()
 	all, err := m.admin.Placements(m.Context(), api.PlacementFilter{Node: m.node, Module: "volume"})
 	if err != nil {
@@ -89,13 +89,13 @@ func (m *realMachine) volume(disk string) string {
 }
 
 func (m *realMachine) mounted(disk string) bool {
-	_, err := m.inside("mountpoint", "-q", "/srv/"+disk)
+	_, err := m.exec("mountpoint", "-q", "/srv/"+disk)
 	return err == nil
 }
 
 // runningVolumes returns the number of running volume services.
-func (m *realMachine) volumes() int {
-	return strings.Count(m.do("systemctl", "list-units", "--plain", "--no-legend", "--state=running", "volume-*"), ".service loaded")
+func (m *realMachine) runningVolumes() int {
+	return strings.Count(m.mustExec("systemctl", "list-units", "--plain", "--no-legend", "--state=running", "volume-*"), ".service loaded")
 }
 
 // A disk is adopted and then pulled while in use. Its policy and state stay unchanged
@@ -103,13 +103,13 @@ func (m *realMachine) volumes() int {
 // notice, so other flows run meanwhile.
 func flowDiskPulled(t *testing.T, f *realFleet) {
 	m := f.machines[withDisks]
-	f.want(volumeModule)
+	f.addModule(volumeModule)
 	m.plug(0)
-	m.reported()
-	id := m.adopt(0)
-	m.do("sh", "-c", "echo data >/srv/"+id+"/data")
+	m.requestReport()
+	id := m.adoptDisk(0)
+	m.mustExec("sh", "-c", "echo data >/srv/"+id+"/data")
 	m.pull(0)
-	f.always[pulled] = func() string {
+	f.invariants[pulled] = func() string {
 		if d := m.disk(id); d.Policy != api.DiskPolicyInService || d.State != api.DiskInService {
 			return fmt.Sprintf("it is %s, %s", d.Policy, d.State)
 		}
@@ -122,9 +122,9 @@ const pulled = "a pulled disk keeps its policy and state"
 func flowDiskGone(t *testing.T, f *realFleet) {
 	m := f.machines[withDisks]
 	id := m.detail().Disks[0].ID
-	f.until("the agent has stopped the disk's workloads and reports it missing", func() bool { return m.volumes() == 0 && !m.mounted(id) && m.disk(id).MissingSince != nil })
-	f.want(strings.ReplaceAll(strings.Replace(motdModule, "each_node", "each_disk", 1), "motd", "second"))
-	f.until("the plan explains what the second module waits for", func() bool {
+	f.waitUntil("the agent has stopped the disk's workloads and reports it missing", func() bool { return m.runningVolumes() == 0 && !m.mounted(id) && m.disk(id).MissingSince != nil })
+	f.addModule(strings.ReplaceAll(strings.Replace(motdModule, "each_node", "each_disk", 1), "motd", "second"))
+	f.waitUntil("the plan explains what the second module waits for", func() bool {
 		report, _ := f.LastPlan()
 		return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
 			return l.Module == "second" && strings.Contains(l.Text, "not plugged in")
@@ -133,37 +133,37 @@ func flowDiskGone(t *testing.T, f *realFleet) {
 	if all := f.placements("second"); len(all) > 0 {
 		t.Errorf("placed on a missing disk: %v", all)
 	}
-	f.ok(nil, f.admin.RemoveModule(t.Context(), "second"))
+	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "second"))
 	m.plug(0)
 }
 
 func flowDiskBack(t *testing.T, f *realFleet) {
 	m := f.machines[withDisks]
 	id := m.detail().Disks[0].ID
-	f.until("it serves again", func() bool { return m.volumes() == 1 && m.mounted(id) && m.disk(id).MissingSince == nil })
-	if data := m.do("cat", "/srv/"+id+"/data"); data != "data" {
+	f.waitUntil("it serves again", func() bool { return m.runningVolumes() == 1 && m.mounted(id) && m.disk(id).MissingSince == nil })
+	if data := m.mustExec("cat", "/srv/"+id+"/data"); data != "data" {
 		t.Errorf("the disk's data is %q", data)
 	}
-	delete(f.always, pulled)
+	delete(f.invariants, pulled)
 }
 
 // addInvariant checks holds during every wait, until the returned function is called.
-func (f *realFleet) alwaysSo(name string, holds func() string) (until func()) {
-	f.always[name] = holds
-	return func() { delete(f.always, name) }
+func (f *realFleet) addInvariant(name string, holds func() string) (until func()) {
+	f.invariants[name] = holds
+	return func() { delete(f.invariants, name) }
 }
 
 // expungeDisk expunges a disk by ID.
 func (m *realMachine) expungeDisk(id string) {
 	m.Helper()
-	m.ok(m.admin.ExpungeDisk(m.Context(), id, api.ExpungeRequest{Confirm: id, Reason: "a test says so"}))
+	m.mustSucceed(m.admin.ExpungeDisk(m.Context(), id, api.ExpungeRequest{Confirm: id, Reason: "a test says so"}))
 }
 
 // requireReleaseFirst adds the invariant that a disk is not decommissioned while it is
 // in use.
-func (m *realMachine) confirmed(id string) (until func()) {
-	return m.alwaysSo("a disk is decommissioned only after the agent releases it", func() string {
-		if m.disk(id).State == api.DiskDecommissioned && (m.mounted(id) || m.volumes() > 0) {
+func (m *realMachine) requireReleaseFirst(id string) (until func()) {
+	return m.addInvariant("a disk is decommissioned only after the agent releases it", func() string {
+		if m.disk(id).State == api.DiskDecommissioned && (m.mounted(id) || m.runningVolumes() > 0) {
 			return "it is decommissioned, and is in use"
 		}
 		return ""
@@ -175,35 +175,35 @@ func (m *realMachine) confirmed(id string) (until func()) {
 func flowDiskExpunged(t *testing.T, f *realFleet) {
 	m := f.machines[withDisks]
 	first := m.detail().Disks[0].ID
-	over := m.confirmed(first)
+	over := m.requireReleaseFirst(first)
 	m.expungeDisk(first)
-	f.until("it is decommissioned", func() bool { return m.disk(first).State == api.DiskDecommissioned })
+	f.waitUntil("it is decommissioned", func() bool { return m.disk(first).State == api.DiskDecommissioned })
 	over()
 
-	m.reported()
-	f.until("adoption is refused because of the disk's contents", func() bool { refused, found := m.unadopted(0); return found && strings.Contains(refused, "ext4") })
-	m.do("wipefs", "-qa", m.disks[0].device)
-	m.do("blkdiscard", "-z", "-f", m.disks[0].device) // zero the whole disk: ext4 also writes to the middle
-	m.reported()
-	second := m.adopt(0)
+	m.requestReport()
+	f.waitUntil("adoption is refused because of the disk's contents", func() bool { refused, found := m.unadoptedDisk(0); return found && strings.Contains(refused, "ext4") })
+	m.mustExec("wipefs", "-qa", m.disks[0].device)
+	m.mustExec("blkdiscard", "-z", "-f", m.disks[0].device) // zero the whole disk: ext4 also writes to the middle
+	m.requestReport()
+	second := m.adoptDisk(0)
 	if second == first {
 		t.Error("it is the same disk again")
 	}
 
-	m.cable(false)
-	over = m.confirmed(second)
+	m.setCable(false)
+	over = m.requireReleaseFirst(second)
 	m.expungeDisk(second)
-	f.want(strings.ReplaceAll(motdModule, "motd", "second"))
-	f.until("other nodes receive a later declaration", func() bool {
-		_, err := f.machines[idle].inside("cat", "/etc/second.fleet")
+	f.addModule(strings.ReplaceAll(motdModule, "motd", "second"))
+	f.waitUntil("other nodes receive a later declaration", func() bool {
+		_, err := f.machines[idle].exec("cat", "/etc/second.fleet")
 		return err == nil
 	})
 	if s := m.disk(second).State; s != api.DiskInService {
 		t.Errorf("the disk is %s while its agent is disconnected", s)
 	}
-	f.ok(nil, f.admin.RemoveModule(t.Context(), "second"))
-	m.cable(true)
-	f.until("it is decommissioned", func() bool { return m.disk(second).State == api.DiskDecommissioned })
+	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "second"))
+	m.setCable(true)
+	f.waitUntil("it is decommissioned", func() bool { return m.disk(second).State == api.DiskDecommissioned })
 	over()
 }
 
@@ -212,16 +212,16 @@ func flowDiskExpunged(t *testing.T, f *realFleet) {
 func flowDiskRemoved(t *testing.T, f *realFleet) {
 	m := f.machines[withDisk]
 	m.plug(0)
-	m.reported()
-	id := m.adopt(0)
-	defer m.confirmed(id)()
+	m.requestReport()
+	id := m.adoptDisk(0)
+	defer m.requireReleaseFirst(id)()
 	state := "/srv/" + id + "/host"
-	m.do("systemctl", "stop", "muster-host")
-	m.do("sh", "-ec", "mv /var/lib/muster-host "+state+" && ln -s "+state+" /var/lib/muster-host")
-	m.do("systemctl", "start", "muster-host")
-	m.ok(m.admin.TransitionDisk(t.Context(), id, lifecycle.RemoveDisk))
-	f.until("it is decommissioned", func() bool { return m.disk(id).State == api.DiskDecommissioned })
-	if all := m.do("ls", state); !strings.Contains(all, "credential") || strings.Contains(all, "moving") || m.mounted(id) {
+	m.mustExec("systemctl", "stop", "muster-host")
+	m.mustExec("sh", "-ec", "mv /var/lib/muster-host "+state+" && ln -s "+state+" /var/lib/muster-host")
+	m.mustExec("systemctl", "start", "muster-host")
+	m.mustSucceed(m.admin.TransitionDisk(t.Context(), id, lifecycle.RemoveDisk))
+	f.waitUntil("it is decommissioned", func() bool { return m.disk(id).State == api.DiskDecommissioned })
+	if all := m.mustExec("ls", state); !strings.Contains(all, "credential") || strings.Contains(all, "moving") || m.mounted(id) {
 		t.Errorf("the state directory now contains %q", all)
 	}
 	if m.state() != api.NodeInService {

@@ -47,7 +47,7 @@ const (
 // This test covers every node operation on container machines. It takes about a minute.
 func TestFlowsForReal(t *testing.T) {
 	needReal(t)
-	debian(t) // while the network is still available
+	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
@@ -68,27 +68,27 @@ func TestFlowsForReal(t *testing.T) {
 		{"nodes are expunged", flowExpunge},
 		{"the same hardware four times", flowAgain},
 	} {
-		if !t.Run(flow.name, func(t *testing.T) { flow.do(t, f.in(t)) }) {
+		if !t.Run(flow.name, func(t *testing.T) { flow.do(t, f.forSubtest(t)) }) {
 			return
 		}
 	}
 }
 
 // forSubtest returns the fleet bound to a subtest.
-func (f *realFleet) in(t *testing.T) *realFleet {
-	f.truePlane.T = t
+func (f *realFleet) forSubtest(t *testing.T) *realFleet {
+	f.realPlane.T = t
 	return f
 }
 
 // A new node gets its base modules, and nothing else, before it enters service.
 func flowAdd(t *testing.T, f *realFleet) {
-	f.want(baseModule)
-	f.want(motdModule)
-	f.want(dbReplicas)
+	f.addModule(baseModule)
+	f.addModule(motdModule)
+	f.addModule(dbReplicas)
 	for _, disks := range []int{withDisks: 2, withDisk: 1, idle: 0} {
-		f.machine(disks)
+		f.addMachine(disks)
 	}
-	f.always["an initializing node has only base modules"] = func() string {
+	f.invariants["an initializing node has only base modules"] = func() string {
 		for _, m := range f.machines {
 			if m.node == "" {
 				continue
@@ -104,22 +104,22 @@ func flowAdd(t *testing.T, f *realFleet) {
 		return ""
 	}
 	for i, m := range f.machines {
-		m.enrol(map[string]string{"rack": fmt.Sprint("r", i)})
+		m.enroll(map[string]string{"rack": fmt.Sprint("r", i)})
 	}
 	for _, m := range f.machines {
-		f.until(m.name+" serves", func() bool { return m.state() == api.NodeInService })
-		if text := m.do("cat", "/etc/base"); text != "one" {
+		f.waitUntil(m.name+" serves", func() bool { return m.state() == api.NodeInService })
+		if text := m.mustExec("cat", "/etc/base"); text != "one" {
 			t.Errorf("%s is in service, but its base file contains %q", m.name, text)
 		}
 	}
-	f.until("three replicas serve", func() bool { return len(f.serving()) == 3 })
-	f.until("all placements are reported", func() bool { return f.placed("motd", 1) == len(f.machines) && f.placed("db", 1) == 3 })
+	f.waitUntil("three replicas serve", func() bool { return len(f.servingMachines()) == 3 })
+	f.waitUntil("all placements are reported", func() bool { return f.countPlaced("motd", 1) == len(f.machines) && f.countPlaced("db", 1) == 3 })
 }
 
 // servingMachines returns the machines on which a replica responds.
-func (f *realFleet) serving() (all []*realMachine) {
+func (f *realFleet) servingMachines() (all []*realMachine) {
 	for _, m := range f.machines {
-		if m.system != nil && m.serves() != "" {
+		if m.system != nil && m.servingReplica() != "" {
 			all = append(all, m)
 		}
 	}
@@ -129,27 +129,27 @@ func (f *realFleet) serving() (all []*realMachine) {
 // Two of three replicas must leave their nodes at once, while two replicas keep
 // responding throughout.
 func flowRemove(t *testing.T, f *realFleet) {
-	leave := f.serving()[:2]
+	leave := f.servingMachines()[:2]
 	var addresses []string
 	for _, m := range f.machines {
 		addresses = append(addresses, net.JoinHostPort(m.address, "7000"))
 	}
-	probe := watchFrom(addresses, 2)
+	probe := startProbe(addresses, 2)
 	for _, m := range leave {
-		m.raise(lifecycle.GracefulRemove)
+		m.transition(lifecycle.GracefulRemove)
 	}
 	for _, m := range leave {
-		f.until(m.name+" is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
+		f.waitUntil(m.name+" is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 	}
-	f.until("three serve again", func() bool { return len(f.serving()) == 3 })
-	fewest, changes := probe.end(t)
+	f.waitUntil("three serve again", func() bool { return len(f.servingMachines()) == 3 })
+	fewest, changes := probe.finish(t)
 	if fewest != 2 {
 		t.Errorf("the fewest responding replicas were %d, want 2", fewest)
 	}
 	recordProbe(t, changes)
 	f.left = leave[0]
 	for _, m := range leave {
-		if left := m.do("ls", "/etc/systemd/system"); strings.Contains(left, "db-") || m.serves() != "" {
+		if left := m.mustExec("ls", "/etc/systemd/system"); strings.Contains(left, "db-") || m.servingReplica() != "" {
 			t.Errorf("left on %s: %s", m.name, left)
 		}
 	}

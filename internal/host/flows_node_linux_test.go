@@ -40,18 +40,18 @@ func (f *realFleet) placements(module string) (all []string) {
 // new.
 func flowNoProvision(t *testing.T, f *realFleet) {
 	m := f.machines[idle]
-	m.raise(lifecycle.NoProvision)
-	m.ok(m.admin.LabelNode(t.Context(), m.node, api.LabelChange{Set: map[string]string{"spare": "yes"}}))
-	before := f.on(m)
-	over := f.alwaysSo("nothing new is placed on the node", func() string {
-		if now := f.on(m); now != before && now != strings.Replace(before, "base placed", "base reserved", 1) {
+	m.transition(lifecycle.NoProvision)
+	m.mustSucceed(m.admin.LabelNode(t.Context(), m.node, api.LabelChange{Set: map[string]string{"spare": "yes"}}))
+	before := f.placementsOn(m)
+	over := f.addInvariant("nothing new is placed on the node", func() string {
+		if now := f.placementsOn(m); now != before && now != strings.Replace(before, "base placed", "base reserved", 1) {
 			return fmt.Sprintf("placements were %s, now %s", before, now)
 		}
 		return ""
 	})
-	f.want(extraModule)
-	f.want(strings.Replace(baseModule, "one", "two", 1))
-	f.until("the plan explains why the module is not placed", func() bool {
+	f.addModule(extraModule)
+	f.addModule(strings.Replace(baseModule, "one", "two", 1))
+	f.waitUntil("the plan explains why the module is not placed", func() bool {
 		report, _ := f.LastPlan()
 		for _, l := range report.Refused {
 			if l.Module == "extra" {
@@ -60,48 +60,48 @@ func flowNoProvision(t *testing.T, f *realFleet) {
 		}
 		return false
 	})
-	f.until("the base module is there", func() bool { return m.do("cat", "/etc/base") == "two" })
-	if m.do("cat", "/etc/motd.fleet") != "one" {
+	f.waitUntil("the base module is there", func() bool { return m.mustExec("cat", "/etc/base") == "two" })
+	if m.mustExec("cat", "/etc/motd.fleet") != "one" {
 		t.Error("an existing placement was removed")
 	}
 	over()
-	m.raise(lifecycle.Resume)
-	f.until("it is placed", func() bool { return m.has("/etc/extra", "one") })
+	m.transition(lifecycle.Resume)
+	f.waitUntil("it is placed", func() bool { return m.hasFile("/etc/extra", "one") })
 }
 
 // Quiescing moves the movable placements, and stops the others while keeping their
 // reservations. Resuming restarts them.
 func flowQuiesce(t *testing.T, f *realFleet) {
-	f.want(`{"module": "cache", "place": {"replicas": 4}, "resources": [{"file": {"path": "/etc/cache", "content": "one"}}]}`)
-	f.until("all machines but one have a cache", func() bool { return f.placed("cache", 1) == 4 })
-	serving := f.serving()
-	m := serving[slices.IndexFunc(serving, func(m *realMachine) bool { return m != f.machines[withDisks] && m.has("/etc/cache", "one") })]
-	defer f.alwaysSo("two serve", func() string {
-		if n := len(f.serving()); n < 2 {
+	f.addModule(`{"module": "cache", "place": {"replicas": 4}, "resources": [{"file": {"path": "/etc/cache", "content": "one"}}]}`)
+	f.waitUntil("all machines but one have a cache", func() bool { return f.countPlaced("cache", 1) == 4 })
+	serving := f.servingMachines()
+	m := serving[slices.IndexFunc(serving, func(m *realMachine) bool { return m != f.machines[withDisks] && m.hasFile("/etc/cache", "one") })]
+	defer f.addInvariant("two serve", func() string {
+		if n := len(f.servingMachines()); n < 2 {
 			return fmt.Sprintf("%d serve", n)
 		}
 		return ""
 	})()
-	m.raise(lifecycle.Quiesce)
-	f.until("it is quiesced", func() bool { return m.state() == api.NodeQuiesced })
-	if left := m.do("sh", "-c", "ls /etc/motd.fleet /etc/cache /etc/systemd/system/db-* 2>/dev/null || true"); left != "" || m.serves() != "" {
+	m.transition(lifecycle.Quiesce)
+	f.waitUntil("it is quiesced", func() bool { return m.state() == api.NodeQuiesced })
+	if left := m.mustExec("sh", "-c", "ls /etc/motd.fleet /etc/cache /etc/systemd/system/db-* 2>/dev/null || true"); left != "" || m.servingReplica() != "" {
 		t.Errorf("still on the node: %s", left)
 	}
-	if text := m.do("cat", "/etc/base"); text != "two" {
+	if text := m.mustExec("cat", "/etc/base"); text != "two" {
 		t.Errorf("the base file contains %q", text)
 	}
-	if now := f.on(m); !strings.Contains(now, "motd reserved") || !strings.Contains(now, "db reserved") {
+	if now := f.placementsOn(m); !strings.Contains(now, "motd reserved") || !strings.Contains(now, "db reserved") {
 		t.Errorf("stopped placements must stay reserved, got %s", now)
 	}
-	f.until("its cache is elsewhere", func() bool { return f.placed("cache", 1) == 4 })
+	f.waitUntil("its cache is elsewhere", func() bool { return f.countPlaced("cache", 1) == 4 })
 	if all := append(f.placements("motd"), f.placements("db")...); len(all) != len(f.machines)+3 {
 		t.Errorf("stopped placements were recreated elsewhere: %v", all)
 	}
-	m.raise(lifecycle.Resume)
-	f.until("it is back", func() bool {
-		return m.state() == api.NodeInService && m.has("/etc/motd.fleet", "one") && f.placed("db", 1) == 3
+	m.transition(lifecycle.Resume)
+	f.waitUntil("it is back", func() bool {
+		return m.state() == api.NodeInService && m.hasFile("/etc/motd.fleet", "one") && f.countPlaced("db", 1) == 3
 	})
-	if m.has("/etc/cache", "one") {
+	if m.hasFile("/etc/cache", "one") {
 		t.Error("the moved replica returned for no reason")
 	}
 	if err := f.admin.RemoveModule(t.Context(), "cache"); err != nil {
@@ -110,28 +110,28 @@ func flowQuiesce(t *testing.T, f *realFleet) {
 }
 
 // hasFile reports whether the machine has a file with this content.
-func (m *realMachine) has(path, want string) bool {
-	text, err := m.inside("cat", path)
+func (m *realMachine) hasFile(path, want string) bool {
+	text, err := m.exec("cat", path)
 	return err == nil && text == want
 }
 
 // A webhookRecorder collects the control plane's webhook calls.
-type hooks struct {
+type webhookRecorder struct {
 	sync.Mutex
-	said []string
+	bodies []string
 }
 
-func (h *hooks) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
+func (h *webhookRecorder) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 	text, _ := io.ReadAll(r.Body)
 	h.Lock()
 	defer h.Unlock()
-	h.said = append(h.said, string(text))
+	h.bodies = append(h.bodies, string(text))
 }
 
-func (h *hooks) heard(what string) bool {
+func (h *webhookRecorder) received(what string) bool {
 	h.Lock()
 	defer h.Unlock()
-	return strings.Contains(strings.Join(h.said, "\n"), what)
+	return strings.Contains(strings.Join(h.bodies, "\n"), what)
 }
 
 // A failed node is expunged. It is cut off immediately, replaced without waiting, and
@@ -141,41 +141,41 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var h hooks
+	var h webhookRecorder
 	server := &http.Server{Handler: &h}
 	go server.Serve(l)
 	defer server.Close()
 	spare := f.left
-	spare.enrol(nil)
-	m := f.serving()[0]
+	spare.enroll(nil)
+	m := f.servingMachines()[0]
 	if m == f.machines[withDisk] {
-		m = f.serving()[1]
+		m = f.servingMachines()[1]
 	}
 	f.left = m
-	name, node := m.serves(), m.node
-	f.until("there is a spare node", func() bool { return spare.state() == api.NodeInService })
+	name, node := m.servingReplica(), m.node
+	f.waitUntil("there is a spare node", func() bool { return spare.state() == api.NodeInService })
 	m.powerOff()
-	f.expungedAtOnce(m)
-	f.until("the replica has moved and the webhook was called", func() bool { return len(f.serving()) == 3 && h.heard("lost_placement") })
-	f.until("it is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
+	f.expungeAndCheck(m)
+	f.waitUntil("the replica has moved and the webhook was called", func() bool { return len(f.servingMachines()) == 3 && h.received("lost_placement") })
+	f.waitUntil("it is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 	if all := f.placements("db"); len(all) != 3 || strings.Contains(strings.Join(all, ","), name+" ") {
 		t.Errorf("there are %v, and %s was lost", all, name)
 	}
 	told, err := f.admin.Declaration(t.Context(), node)
-	f.ok(nil, err)
+	f.mustSucceed(nil, err)
 	seq := f.head()
 
 	m.powerOn()
-	f.until("the agent has learned that it is cut off", func() bool {
-		return strings.Contains(m.do("journalctl", "-q", "-o", "cat", "-u", "muster-host"), "permanently cut off")
+	f.waitUntil("the agent has learned that it is cut off", func() bool {
+		return strings.Contains(m.mustExec("journalctl", "-q", "-o", "cat", "-u", "muster-host"), "permanently cut off")
 	})
-	f.until("its replica has stopped", func() bool { return m.serves() == "" })
+	f.waitUntil("its replica has stopped", func() bool { return m.servingReplica() == "" })
 	m.powerOff()
 	m.powerOn()
-	f.until("it stays stopped after a reboot", func() bool {
-		return strings.Contains(m.do("sh", "-c", "/shared/muster-host briefing || true"), "remains stopped") && m.serves() == ""
+	f.waitUntil("it stays stopped after a reboot", func() bool {
+		return strings.Contains(m.mustExec("sh", "-c", "/shared/muster-host briefing || true"), "remains stopped") && m.servingReplica() == ""
 	})
-	if out, err := m.inside("sh", "-c", "/shared/muster-host enrol --again --token @/shared/"+m.name+"/token --uuid "+m.uuid); err == nil {
+	if out, err := m.exec("sh", "-c", "/shared/muster-host enrol --again --token @/shared/"+m.name+"/token --uuid "+m.uuid); err == nil {
 		t.Errorf("it enrolled again: %s", out)
 	}
 	if now, err := f.admin.Declaration(t.Context(), node); err != nil || now.Generation != told.Generation {
@@ -196,29 +196,29 @@ func flowExpunge(t *testing.T, f *realFleet) {
 // agent.
 func flowExpungeWithDisk(t *testing.T, m *realMachine) {
 	if m.state() == api.NodeDecommissioned {
-		m.enrol(nil)
+		m.enroll(nil)
 	}
-	m.do("wipefs", "-qa", m.disks[0].device)
-	m.do("blkdiscard", "-z", "-f", m.disks[0].device) // zero the whole disk: ext4 also writes to the middle
-	m.until("the node is in service", func() bool { return m.state() == api.NodeInService })
-	m.reported()
-	id := m.adopt(0)
-	m.realFleet.expungedAtOnce(m)
-	m.until("the node and its disk are decommissioned", func() bool {
+	m.mustExec("wipefs", "-qa", m.disks[0].device)
+	m.mustExec("blkdiscard", "-z", "-f", m.disks[0].device) // zero the whole disk: ext4 also writes to the middle
+	m.waitUntil("the node is in service", func() bool { return m.state() == api.NodeInService })
+	m.requestReport()
+	id := m.adoptDisk(0)
+	m.realFleet.expungeAndCheck(m)
+	m.waitUntil("the node and its disk are decommissioned", func() bool {
 		return m.state() == api.NodeDecommissioned && m.disk(id).State == api.DiskDecommissioned
 	})
-	m.until("the disk's workloads have stopped", func() bool { return m.volumes() == 0 })
+	m.waitUntil("the disk's workloads have stopped", func() bool { return m.runningVolumes() == 0 })
 	if !m.mounted(id) {
 		t.Error("the agent unmounted the disk")
 	}
-	m.ok(m.admin.TransitionRegistration(t.Context(), m.uuid, lifecycle.Readmit))
-	m.enrol(nil)
-	m.until("the node is in service and has released its old resources", func() bool { return m.state() == api.NodeInService && !m.mounted(id) && m.volumes() == 0 })
+	m.mustSucceed(m.admin.TransitionRegistration(t.Context(), m.uuid, lifecycle.Readmit))
+	m.enroll(nil)
+	m.waitUntil("the node is in service and has released its old resources", func() bool { return m.state() == api.NodeInService && !m.mounted(id) && m.runningVolumes() == 0 })
 }
 
 // expungeAndCheck expunges a node and checks the effects that must hold when the call
 // returns.
-func (f *realFleet) expungedAtOnce(m *realMachine) {
+func (f *realFleet) expungeAndCheck(m *realMachine) {
 	f.Helper()
 	m.expunge()
 	if d := m.detail(); d.Policy != api.PolicyExpunged || d.Link != nil && d.Link.Linked {
@@ -259,33 +259,33 @@ func flowAgain(t *testing.T, f *realFleet) {
 	for i := range 4 {
 		if m.state() != api.NodeDecommissioned {
 			if i%2 == 0 {
-				f.expungedAtOnce(m)
+				f.expungeAndCheck(m)
 			} else {
-				m.raise(lifecycle.GracefulRemove)
+				m.transition(lifecycle.GracefulRemove)
 			}
-			f.until("it is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
+			f.waitUntil("it is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 		}
 		if m.detail().Expunged != nil {
-			m.ok(m.admin.TransitionRegistration(t.Context(), m.uuid, lifecycle.Readmit))
+			m.mustSucceed(m.admin.TransitionRegistration(t.Context(), m.uuid, lifecycle.Readmit))
 		}
-		m.enrol(nil)
+		m.enroll(nil)
 		if was[m.node] {
 			t.Fatalf("it is node %s again", m.node)
 		}
 		was[m.node] = true
-		f.until("the node is in service", func() bool { return m.state() == api.NodeInService })
+		f.waitUntil("the node is in service", func() bool { return m.state() == api.NodeInService })
 		d := m.detail()
 		if len(d.Disks) > 0 || len(d.Labels) > 0 || d.Expunged != nil || len(d.Commands) > 0 {
 			t.Errorf("inherited from an earlier node: %+v", d)
 		}
-		f.until("the machine has exactly its placed files", func() bool {
+		f.waitUntil("the machine has exactly its placed files", func() bool {
 			want := []string{"/etc/base", "/etc/motd.fleet"}
 			for _, p := range f.placements("db") {
 				if name, on, _ := strings.Cut(p, " "); on == m.name {
 					want = append(want, "/etc/systemd/system/"+name+".service")
 				}
 			}
-			return m.do("sh", "-c", "ls -d /etc/base /etc/motd.fleet /etc/extra /etc/systemd/system/db-* 2>/dev/null || true") == strings.Join(want, "\n")
+			return m.mustExec("sh", "-c", "ls -d /etc/base /etc/motd.fleet /etc/extra /etc/systemd/system/db-* 2>/dev/null || true") == strings.Join(want, "\n")
 		})
 	}
 }

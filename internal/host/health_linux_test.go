@@ -65,7 +65,7 @@ func TestProbe(t *testing.T) {
 // change.
 func TestLinkHealth(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	var down atomic.Bool
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if down.Load() {
@@ -77,7 +77,7 @@ func TestLinkHealth(t *testing.T) {
 	up := portOf(t, s.Listener)
 	p.declare(b, 1, fmt.Sprintf("resources: []\nchecks: [{id: p1, port: %d, path: /up}, {id: p2, port: %d}]", up, none))
 	r := b.start(p)
-	said := func() string {
+	output := func() string {
 		text := ""
 		for _, all := range p.health {
 			for _, h := range all {
@@ -87,10 +87,10 @@ func TestLinkHealth(t *testing.T) {
 		}
 		return text
 	}
-	p.until("health is reported", func() bool { return said() == "; p1=true/true p2=false/false;" })
+	p.waitUntil("health is reported", func() bool { return output() == "; p1=true/true p2=false/false;" })
 	down.Store(true)
-	p.until("the change is reported", func() bool {
-		return said() == "; p1=true/true p2=false/false; p1=false/false p2=false/false;"
+	p.waitUntil("the change is reported", func() bool {
+		return output() == "; p1=true/true p2=false/false; p1=false/false p2=false/false;"
 	})
 	p.mu.Lock()
 	if got, want := p.health[2][0].Reason, fmt.Sprintf("GET /up on port %d returned 500", up); got != want {
@@ -98,7 +98,7 @@ func TestLinkHealth(t *testing.T) {
 	}
 	p.mu.Unlock()
 	p.declare(b, 2, `resources: []`)
-	p.until("empty health is reported", func() bool { return strings.HasSuffix(said(), "p2=false/false;;") })
+	p.waitUntil("empty health is reported", func() bool { return strings.HasSuffix(output(), "p2=false/false;;") })
 	if code, text := r.stop(); code != 0 {
 		t.Errorf("%d %s", code, text)
 	}

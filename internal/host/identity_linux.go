@@ -26,38 +26,38 @@ func ownIdentity(dir string) (credential.Identity, error) {
 
 // Certify renews the certificate halfway through its lifetime. If renewal fails, it
 // keeps using a certificate that is still valid.
-func (l *link) Certify(anew, rekey bool) error {
+func (l *link) Certify(renew, rekey bool) error {
 	now := time.Now()
-	if anew && l.replaced() {
+	if renew && l.credentialReplaced() {
 		return agent.ErrReplaced
 	}
 	if l.next != nil {
-		if err := l.takeNext(); err != nil {
+		if err := l.activateNextKey(); err != nil {
 			return err
 		}
-		anew, rekey = false, false // if still needed, they are requested again
+		renew, rekey = false, false // if still needed, they are requested again
 	}
-	if rekey && l.identity.Good(now) {
-		return l.rekey()
+	if rekey && l.identity.Valid(now) {
+		return l.rotateKey()
 	}
-	if l.identity.Fresh(now) && !anew {
+	if l.identity.Fresh(now) && !renew {
 		return l.connect()
 	}
-	err := l.certify()
-	if err != nil && l.identity.Good(now) && !anew && !api.IsCode(err, api.CodeUnauthenticated) && !api.IsCode(err, api.CodeGone) {
-		if !l.late {
-			l.e.say("cannot renew the certificate, which is valid until %s: %v", l.identity.Certificate.NotAfter.Local().Format(time.DateTime), err)
+	err := l.renewCertificate()
+	if err != nil && l.identity.Valid(now) && !renew && !api.IsCode(err, api.CodeUnauthenticated) && !api.IsCode(err, api.CodeGone) {
+		if !l.renewalOverdue {
+			l.e.logf("cannot renew the certificate, which is valid until %s: %v", l.identity.Certificate.NotAfter.Local().Format(time.DateTime), err)
 		}
-		l.late = true
+		l.renewalOverdue = true
 		return l.connect()
 	}
-	l.late = false
+	l.renewalOverdue = false
 	return err
 }
 
 // credentialReplaced reports whether the machine was re-enrolled while the agent was
 // running.
-func (l *link) replaced() bool {
+func (l *link) credentialReplaced() bool {
 	c, err := credential.Load(credentialFile(l.dir))
 	return err == nil && c.APIKey != l.credential.APIKey
 }
@@ -66,15 +66,15 @@ func (l *link) replaced() bool {
 // key, which an interrupted rekey may have activated.
 func (l *link) Expunged(tombstone string) bool {
 	of := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
-	return !l.replaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
+	return !l.credentialReplaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
 }
 
 // renewCertificate requests a certificate for the current key pair. It authenticates
 // with the existing certificate, even an expired one, and falls back to the agent key
 // if there is none or it is rejected.
-func (l *link) certify() error {
+func (l *link) renewCertificate() error {
 	next := credential.Identity{Key: l.identity.Key}
-	q, err := request(next)
+	q, err := newCertificateRequest(next)
 	if err != nil {
 		return err
 	}
@@ -82,36 +82,36 @@ func (l *link) certify() error {
 	err = errNoCertificate
 	if l.identity.Certificate != nil {
 		if err = l.connect(); err == nil {
-			c, err = l.line.LinkCertificate(l.ctx, q)
+			c, err = l.certClient.LinkCertificate(l.ctx, q)
 		}
 	}
 	if errors.Is(err, errNoCertificate) || api.IsCode(err, api.CodeUnauthenticated) {
-		c, err = l.key.LinkCertificate(l.ctx, q)
+		c, err = l.keyClient.LinkCertificate(l.ctx, q)
 	}
 	if err != nil {
 		return err
 	}
-	return l.live(next, c)
+	return l.installCertificate(next, c)
 }
 
-func request(id credential.Identity) (q api.CertificateRequest, err error) {
+func newCertificateRequest(id credential.Identity) (q api.CertificateRequest, err error) {
 	q.CSR, err = id.Request()
 	return q, err
 }
 
 // installCertificate stores a newly signed certificate and reconnects with it.
-func (l *link) live(next credential.Identity, c api.Certificate) error {
+func (l *link) installCertificate(next credential.Identity, c api.Certificate) error {
 	next, err := next.WithPEM(c.Certificate)
 	if err != nil {
 		return err
 	}
-	if err := l.locked(func(*state.Dir) error { return next.Store(identityFile(l.dir)) }); err != nil {
+	if err := l.withLock(func(*state.Dir) error { return next.Store(identityFile(l.dir)) }); err != nil {
 		return err
 	}
 	if l.identity.NodeID() != next.NodeID() {
-		l.e.say("linked as node %s", next.NodeID())
+		l.e.logf("linked as node %s", next.NodeID())
 	}
-	l.hangUp()
+	l.disconnect()
 	l.identity = next
 	return l.connect()
 }
@@ -121,11 +121,11 @@ func nextFile(dir string) string { return credentialFile(dir) + ".next" }
 
 // rotateKey requests the next agent key. It stores the key before using it, because its
 // first use revokes the current key.
-func (l *link) rekey() error {
+func (l *link) rotateKey() error {
 	if err := l.connect(); err != nil {
 		return err
 	}
-	k, err := l.line.LinkKey(l.ctx)
+	k, err := l.certClient.LinkKey(l.ctx)
 	if api.IsCode(err, api.CodeConflict) {
 		return nil // the rekey is no longer requested
 	}
@@ -134,18 +134,18 @@ func (l *link) rekey() error {
 	}
 	next := l.credential
 	next.APIKey = k.APIKey
-	if err := l.locked(func(*state.Dir) error { return credential.Store(nextFile(l.dir), next) }); err != nil {
+	if err := l.withLock(func(*state.Dir) error { return credential.Store(nextFile(l.dir), next) }); err != nil {
 		l.Log("cannot store the next key, so the current one stays in use: " + err.Error())
 		return nil // the command stays pending and is delivered again
 	}
 	l.next = &next
-	return l.takeNext()
+	return l.activateNextKey()
 }
 
 // activateNextKey uses the next agent key to certify a new key pair, then makes it the
 // current key. It is safe to repeat after an interruption. If the next key is rejected,
 // it was never activated and the current key remains valid.
-func (l *link) takeNext() error {
+func (l *link) activateNextKey() error {
 	key, err := client.New(l.next.URL, l.next.APIKey, client.Trust{CA: []byte(l.next.CA)})
 	if err != nil {
 		return err
@@ -154,7 +154,7 @@ func (l *link) takeNext() error {
 	if err != nil {
 		return err
 	}
-	q, err := request(id)
+	q, err := newCertificateRequest(id)
 	if err != nil {
 		return err
 	}
@@ -168,15 +168,15 @@ func (l *link) takeNext() error {
 		key.Close()
 		return err
 	}
-	if err := l.live(id, c); err != nil {
+	if err := l.installCertificate(id, c); err != nil {
 		return err
 	}
-	if err := l.locked(func(*state.Dir) error { return credential.Store(credentialFile(l.dir), *l.next) }); err != nil {
+	if err := l.withLock(func(*state.Dir) error { return credential.Store(credentialFile(l.dir), *l.next) }); err != nil {
 		return err
 	}
-	l.key.Close()
-	l.key, l.credential, l.next = key, *l.next, nil
-	l.e.say("rotated the key pair, certificate and agent key; the old ones are revoked")
+	l.keyClient.Close()
+	l.keyClient, l.credential, l.next = key, *l.next, nil
+	l.e.logf("rotated the key pair, certificate and agent key; the old ones are revoked")
 	return credential.Drop(nextFile(l.dir))
 }
 
@@ -184,15 +184,15 @@ var errNoCertificate = errors.New("there is no certificate yet")
 
 // connect creates the client that authenticates with the certificate, if needed.
 func (l *link) connect() (err error) {
-	if l.line == nil {
-		l.line, err = client.New(l.credential.URL, "", client.Trust{CA: []byte(l.credential.CA), Pair: l.identity.TLS()})
+	if l.certClient == nil {
+		l.certClient, err = client.New(l.credential.URL, "", client.Trust{CA: []byte(l.credential.CA), Pair: l.identity.TLS()})
 	}
 	return err
 }
 
-func (l *link) hangUp() {
-	if l.line != nil {
-		l.line.Close()
-		l.line = nil
+func (l *link) disconnect() {
+	if l.certClient != nil {
+		l.certClient.Close()
+		l.certClient = nil
 	}
 }

@@ -51,7 +51,7 @@ func TestSmartOSMachine(t *testing.T) {
 	state := t.TempDir()
 	var out bytes.Buffer
 	args := []string{"register", "--url", c.URL, "--ca-fingerprint", c.fingerprint(), "--state", state}
-	if code := commandOn(t.Context(), smartOS(t, "supermicro.json"), args, nil, &out, &out); code != 0 {
+	if code := runCommandOn(t.Context(), smartOS(t, "supermicro.json"), args, nil, &out, &out); code != 0 {
 		t.Fatalf("status %d\n%s", code, out.String())
 	}
 	cred, err := credential.Load(filepath.Join(state, "credential"))
@@ -59,13 +59,13 @@ func TestSmartOSMachine(t *testing.T) {
 		t.Errorf("stored a credential for %q, %v", cred.ServerUUID, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	lived := &until{word: "refreshed", end: cancel}
+	lived := &cancelOnOutput{word: "refreshed", end: cancel}
 	m := smartOS(t, "supermicro.json")(slog.New(slog.DiscardHandler))
-	if err := ended(ctx, live(ctx, &env{machine: m, out: lived, err: &out}, cred, false)); err != nil {
+	if err := ignoreIfCanceled(ctx, runHeartbeat(ctx, &env{machine: m, out: lived, err: &out}, cred, false)); err != nil {
 		t.Fatalf("%v: %s", err, lived.String())
 	}
-	if !slices.Contains(c.asked, "POST /v1/agent/refresh Bearer mus_planted") {
-		t.Errorf("requests %q", c.asked)
+	if !slices.Contains(c.requests, "POST /v1/agent/refresh Bearer mus_planted") {
+		t.Errorf("requests %q", c.requests)
 	}
 	for _, path := range []string{"/v1/agent/register", "/v1/agent/refresh"} {
 		var asked struct {
@@ -106,7 +106,7 @@ func TestSmartOSLimits(t *testing.T) {
 		{"run --state /dev/null", exitFailed, "not a directory"},
 	} {
 		var out bytes.Buffer
-		code := commandOn(t.Context(), smartOS(t, "supermicro.json"), strings.Fields(c.args), nil, &out, &out)
+		code := runCommandOn(t.Context(), smartOS(t, "supermicro.json"), strings.Fields(c.args), nil, &out, &out)
 		if code != c.code || !strings.Contains(out.String(), c.want) || strings.Contains(out.String(), "guest:guest") {
 			t.Errorf("%s: status %d, want %d with %q; output:\n%s", c.args, code, c.code, c.want, out.String())
 		}

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-func profile(_ context.Context, e *env) error {
-	if err := e.flags("profile", nil); err != nil {
+func profileCommand(_ context.Context, e *env) error {
+	if err := e.parseFlags("profile", nil); err != nil {
 		return err
 	}
 	p := e.machine.Profile()
@@ -30,7 +30,7 @@ func profile(_ context.Context, e *env) error {
 }
 
 // collectFacts returns this machine's facts, including its disks.
-func sysinfo(e *env) (inventory.Facts, error) {
+func collectFacts(e *env) (inventory.Facts, error) {
 	f, err := e.machine.Facts()
 	if err != nil {
 		return f, err
@@ -40,11 +40,11 @@ func sysinfo(e *env) (inventory.Facts, error) {
 	return f, err
 }
 
-func facts(_ context.Context, e *env) error {
-	if err := e.flags("inventory", nil); err != nil {
+func inventoryCommand(_ context.Context, e *env) error {
+	if err := e.parseFlags("inventory", nil); err != nil {
 		return err
 	}
-	f, err := sysinfo(e)
+	f, err := collectFacts(e)
 	if err != nil {
 		return err
 	}
@@ -53,9 +53,9 @@ func facts(_ context.Context, e *env) error {
 		return err
 	}
 	return e.print(info, func(w io.Writer) {
-		said := func(text string) string { return cmp.Or(strings.TrimSpace(text), "unknown") }
+		output := func(text string) string { return cmp.Or(strings.TrimSpace(text), "unknown") }
 		fmt.Fprintf(w, "UUID     %s\nmachine  %s\nserial   %s\nmemory   %d MiB\nCPUs     %d\nfirmware %s\n",
-			said(f.UUID), said(f.Manufacturer+" "+f.Product), said(f.Serial), f.MemoryMiB, f.CPUs, said(f.Firmware))
+			output(f.UUID), output(f.Manufacturer+" "+f.Product), output(f.Serial), f.MemoryMiB, f.CPUs, output(f.Firmware))
 		for _, m := range f.MACs {
 			fmt.Fprintf(w, "NIC      %s\n", m)
 		}
@@ -63,8 +63,8 @@ func facts(_ context.Context, e *env) error {
 	})
 }
 
-func survey(_ context.Context, e *env) error {
-	if err := e.flags("survey", nil); err != nil {
+func surveyCommand(_ context.Context, e *env) error {
+	if err := e.parseFlags("survey", nil); err != nil {
 		return err
 	}
 	if _, err := e.machine.Facts(); err != nil {

@@ -15,7 +15,7 @@ import (
 // container. It includes a busybox image for the instance module, so nothing is pulled
 // from a registry.
 func containersDebian(t *testing.T) string {
-	return cached(t, "debian-containers", "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
+	return cachedDebian(t, "debian-containers", "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
 		`--customize-hook=mkdir "$1/bb" && mkdir "$1/bb/bin" "$1/bb/www" && cp "$1/bin/busybox" "$1/bb/bin/" && ln -s busybox "$1/bb/bin/httpd" && tar -C "$1/bb" -cf "$1/root/busybox.tar" . && rm -r "$1/bb"`,
 		`--customize-hook=printf '[containers]\nkeyring=false\ndefault_ulimits=["nofile=1024:1024","nproc=1000:1000"]\n[engine]\nruntime="runc"\ncgroup_manager="cgroupfs"\nevents_logger="file"\n' >"$1/etc/containers/containers.conf"`,
 		`--customize-hook=printf '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\ngraphroot="/var/lib/containers/storage"\n' >"$1/etc/containers/storage.conf"`)
@@ -32,16 +32,16 @@ func TestPlacedInstance(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.patience, f.syncs = root, 4*time.Minute, true
+	f.debian, f.timeout, f.syncs = root, 4*time.Minute, true
 	for range 2 {
-		m := f.machine(0)
-		m.do("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done") // nspawn otherwise lets only systemd create cgroups
-		m.do("podman", "import", "--change", "ENV PATH=/bin", "/root/busybox.tar", "docker.io/library/busybox:1")
-		m.do("systemctl", "start", "podman.socket")
+		m := f.addMachine(0)
+		m.mustExec("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done") // nspawn otherwise lets only systemd create cgroups
+		m.mustExec("podman", "import", "--change", "ENV PATH=/bin", "/root/busybox.tar", "docker.io/library/busybox:1")
+		m.mustExec("systemctl", "start", "podman.socket")
 	}
 	first, second := f.machines[0], f.machines[1]
-	first.enrol(nil)
-	f.ship("instance")
+	first.enroll(nil)
+	f.addShippedModule("instance")
 	addresses := func(m *realMachine) (all []string) {
 		for port := range 2 { // the old one and the new one
 			all = append(all, fmt.Sprintf("%s:%d", m.address, 20100+port))
@@ -49,35 +49,35 @@ func TestPlacedInstance(t *testing.T) {
 		return all
 	}
 	at := func(m *realMachine) string {
-		said := ""
+		output := ""
 		for _, a := range addresses(m) {
-			said += strings.TrimSpace(ask(a))
+			output += strings.TrimSpace(httpGet(a))
 		}
-		return said
+		return output
 	}
 	up := func(m *realMachine, version int64) bool {
-		return f.placed("instance", version) == 1 && strings.HasPrefix(at(m), "instance-") && strings.Contains(at(m), " on "+m.name)
+		return f.countPlaced("instance", version) == 1 && strings.HasPrefix(at(m), "instance-") && strings.Contains(at(m), " on "+m.name)
 	}
-	f.until("the instance is up on "+first.name, func() bool { return up(first, 1) })
-	second.enrol(nil)
-	f.until(second.name+" serves", func() bool { return second.state() == api.NodeInService })
-	probe := watchFrom(append(addresses(first), addresses(second)...), 1)
-	first.raise(lifecycle.GracefulRemove)
-	f.until(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
-	f.until("the instance is up on "+second.name, func() bool { return up(second, 1) })
+	f.waitUntil("the instance is up on "+first.name, func() bool { return up(first, 1) })
+	second.enroll(nil)
+	f.waitUntil(second.name+" serves", func() bool { return second.state() == api.NodeInService })
+	probe := startProbe(append(addresses(first), addresses(second)...), 1)
+	first.transition(lifecycle.GracefulRemove)
+	f.waitUntil(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
+	f.waitUntil("the instance is up on "+second.name, func() bool { return up(second, 1) })
 	nothingLeft := func(m *realMachine) bool {
-		ps, err := m.inside("podman", "ps", "-aq")
+		ps, err := m.exec("podman", "ps", "-aq")
 		files, _ := filepath.Glob(filepath.Join(m.root, "srv/instance-*"))
 		return err == nil && ps == "" && len(files) == 0 && at(m) == ""
 	}
-	f.until("nothing is left on "+first.name, func() bool { return nothingLeft(first) })
-	f.ship("instance", " on {{ node.hostname }}", " anew on {{ node.hostname }}")
-	f.until("the instance is up in its new version", func() bool {
+	f.waitUntil("nothing is left on "+first.name, func() bool { return nothingLeft(first) })
+	f.addShippedModule("instance", " on {{ node.hostname }}", " anew on {{ node.hostname }}")
+	f.waitUntil("the instance is up in its new version", func() bool {
 		return up(second, 2) && strings.Count(at(second), "instance-") == 1 && strings.Contains(at(second), " anew on ")
 	})
-	if fewest, _ := probe.end(t); fewest < 1 {
+	if fewest, _ := probe.finish(t); fewest < 1 {
 		t.Error("at some point no instance responded")
 	}
-	f.ok(nil, f.admin.RemoveModule(t.Context(), "instance"))
-	f.until("nothing is left on "+second.name, func() bool { return nothingLeft(second) })
+	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "instance"))
+	f.waitUntil("nothing is left on "+second.name, func() bool { return nothingLeft(second) })
 }

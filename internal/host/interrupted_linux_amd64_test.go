@@ -13,7 +13,7 @@ import (
 
 // runAndKill runs a command in a subprocess, and kills it at the n-th system call that
 // changes the test directory, or at the first call for which last returns true.
-func (b *bench) cut(n int, last func(point) bool, env []string, args ...string) (at point, over bool, text string) {
+func (b *testHost) runAndKill(n int, last func(point) bool, env []string, args ...string) (at point, over bool, text string) {
 	b.t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -25,7 +25,7 @@ func (b *bench) cut(n int, last func(point) bool, env []string, args ...string) 
 	}
 	defer out.Close()
 	seen := 0
-	tr := tracer{watch: b.dir, decide: func(p point) fate {
+	tr := tracer{watch: b.dir, decide: func(p point) fault {
 		if p.call.changes {
 			seen++
 		}
@@ -36,40 +36,40 @@ func (b *bench) cut(n int, last func(point) bool, env []string, args ...string) 
 		return kill
 	}}
 	tr.run(b.t, append(append([]string{self}, args...), "--state", b.state), append(append(os.Environ(), asHost+"=traced"), env...), out)
-	said, err := os.ReadFile(out.Name())
+	output, err := os.ReadFile(out.Name())
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	return at, over || at.number == 0, string(said)
+	return at, over || at.number == 0, string(output)
 }
 
 // A machine killed at any point during enrollment ends up enrolled as one node: with
 // the same token if that is unused, and otherwise with a token for that node.
-func TestEnrolCutShortForReal(t *testing.T) {
+func TestEnrollInterruptedForReal(t *testing.T) {
 	needReal(t)
 	t.Parallel()
 	for n, over := 1, false; !over; n += 5 {
-		p, b := newTruePlane(t, nil), newBench(t)
+		p, b := newRealPlane(t, nil), newTestHost(t)
 		token := filepath.Join(t.TempDir(), "token")
-		word := p.token("")
+		word := p.issueToken("")
 		if err := os.WriteFile(token, []byte(word), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		var at point
 		var text string
-		at, over, text = b.cut(n, nil, nil, "enrol", "--token", "@"+token, "--uuid", machine)
-		switch code, out := b.enrol(word); code {
+		at, over, text = b.runAndKill(n, nil, nil, "enrol", "--token", "@"+token, "--uuid", machine)
+		switch code, out := b.enroll(word); code {
 		case 0, exitEnrolled:
 		case exitTokenUsed:
-			if code, out := b.enrol(p.token(p.live())); code != 0 {
+			if code, out := b.enroll(p.issueToken(p.activeNode())); code != 0 {
 				t.Errorf("killed at %v, then with another token: %d %s", at, code, out)
 			}
 		default:
 			t.Errorf("killed at %v (%s), then: %d %s", at, text, code, out)
 		}
-		id := p.live()
+		id := p.activeNode()
 		r := b.start(nil)
-		r.until(t, fmt.Sprintf("it connects after being killed at %v", at), func() bool { return p.asks(id) })
+		r.waitUntil(t, fmt.Sprintf("it connects after being killed at %v", at), func() bool { return p.isConnected(id) })
 		r.stop()
 		p.Close()
 	}
@@ -77,23 +77,23 @@ func TestEnrolCutShortForReal(t *testing.T) {
 
 // An agent killed at any point during retirement resumes it on restart, and the node is
 // decommissioned.
-func TestRetireCutShortForReal(t *testing.T) {
+func TestRetireInterruptedForReal(t *testing.T) {
 	needReal(t)
 	t.Parallel()
 	for n, over := 5, false; !over; n += 28 {
-		p, b := newTruePlane(t, nil), newBench(t)
-		id := p.node(b)
+		p, b := newRealPlane(t, nil), newTestHost(t)
+		id := p.enrollNode(b)
 		p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 		r := b.start(nil)
-		p.reported(r, id, 1, "")
-		r.until(t, "the ledger is mirrored", func() bool { o, err := p.admin.NodeOwned(t.Context(), id); return err == nil && len(o.Owned) == 1 })
+		p.awaitReport(r, id, 1, "")
+		r.waitUntil(t, "the ledger is mirrored", func() bool { o, err := p.admin.NodeOwned(t.Context(), id); return err == nil && len(o.Owned) == 1 })
 		r.stop()
-		p.order(id, "retire")
+		p.sendCommand(id, "retire")
 		var at point
-		at, over, _ = b.cut(n, func(p point) bool { return p.call.name == "unlinkat" && p.path == credentialFile(b.state) }, nil, "run")
+		at, over, _ = b.runAndKill(n, func(p point) bool { return p.call.name == "unlinkat" && p.path == credentialFile(b.state) }, nil, "run")
 		r = b.start(nil)
-		r.until(t, fmt.Sprintf("it is decommissioned after it was killed at %v", at), func() bool { return p.live() == "" })
-		r.until(t, "it is hosted again", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
+		r.waitUntil(t, fmt.Sprintf("it is decommissioned after it was killed at %v", at), func() bool { return p.activeNode() == "" })
+		r.waitUntil(t, "it is hosted again", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
 		if r.stop(); b.motd() != "" {
 			t.Errorf("killed at %v: left %q", at, b.motd())
 		}
@@ -102,12 +102,12 @@ func TestRetireCutShortForReal(t *testing.T) {
 }
 
 // A rollback killed at any point is completed the next time, and records its reason.
-func TestRollbackCutShortForReal(t *testing.T) {
+func TestRollbackInterruptedForReal(t *testing.T) {
 	needReal(t)
 	t.Parallel()
 	points := 0
 	for n, over := 1, false; !over; n += 3 {
-		b := newBench(t)
+		b := newTestHost(t)
 		program := filepath.Join(b.dir, "muster-host")
 		for path, text := range map[string]string{program: "two", filepath.Join(b.state, provenFile): "one"} {
 			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
@@ -130,18 +130,18 @@ func TestRollbackCutShortForReal(t *testing.T) {
 		}
 		failed := []string{"SERVICE_RESULT=signal"}
 		var at point
-		at, over, _ = b.cut(n, nil, failed, "rollback", "--program", program)
+		at, over, _ = b.runAndKill(n, nil, failed, "rollback", "--program", program)
 		if text, err := os.ReadFile(program); string(text) != "two" && string(text) != "one" {
 			t.Errorf("killed at %v: the program is %q, %v", at, text, err)
 		}
 		points++
-		b.cut(1<<30, nil, failed, "rollback", "--program", program) // the candidate fails again, or is already replaced
+		b.runAndKill(1<<30, nil, failed, "rollback", "--program", program) // the candidate fails again, or is already replaced
 		if text, _ := os.ReadFile(program); string(text) != "one" {
 			t.Errorf("killed at %v: after another failure the program is %q", at, text)
 		}
-		var said agent.RolledBack
+		var output agent.RolledBack
 		text, err := os.ReadFile(filepath.Join(b.state, rolledBackFile))
-		if err != nil || json.Unmarshal(text, &said) != nil || said.Digest != digest || said.Reason == "" {
+		if err != nil || json.Unmarshal(text, &output) != nil || output.Digest != digest || output.Reason == "" {
 			t.Errorf("killed at %v: the rollback record is %s, %v", at, text, err)
 		}
 	}

@@ -41,7 +41,7 @@ func (l *lockedText) String() string {
 }
 
 // startProcess starts a muster-host command, prefixed by before, such as unshare(1).
-func (b *bench) process(before []string, args ...string) *killable {
+func (b *testHost) startProcess(before []string, args ...string) *killable {
 	b.t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -67,7 +67,7 @@ func (k *killable) kill() {
 
 // startRebooted starts the agent as if after a reboot, with a new boot ID and an uptime
 // near zero.
-func (b *bench) rebooted(args ...string) *killable {
+func (b *testHost) startRebooted(args ...string) *killable {
 	b.t.Helper()
 	boot := filepath.Join(b.dir, "boot-id")
 	if err := os.WriteFile(boot, []byte("0b007000-0000-4000-8000-000000000001\n"), 0o644); err != nil {
@@ -78,14 +78,14 @@ func (b *bench) rebooted(args ...string) *killable {
 		b.t.Fatal(err)
 	}
 	seconds, _, _ := strings.Cut(string(up), ".")
-	return b.process([]string{"unshare", "--mount", "--time", "--fork", "--kill-child=SIGKILL", "--boottime=-" + seconds,
+	return b.startProcess([]string{"unshare", "--mount", "--time", "--fork", "--kill-child=SIGKILL", "--boottime=-" + seconds,
 		"sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, boot}, args...)
 }
 
 // waitFor waits for a condition, and shows the agent's output on timeout.
-func (k *killable) waitFor(t *testing.T, what string, so func() bool) {
+func (k *killable) waitFor(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(60 * time.Second); !so(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(60 * time.Second); !cond(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting until %s: %s", what, k.out.String())
 		}
@@ -94,16 +94,16 @@ func (k *killable) waitFor(t *testing.T, what string, so func() bool) {
 
 // A firewall is a proxy between an agent and its control plane. It can block new
 // connections while keeping existing ones.
-type gate struct {
+type firewall struct {
 	net.Listener
 	to   string
 	mu   sync.Mutex
 	shut bool
 }
 
-func newGate(t *testing.T, to string) *gate {
+func newFirewall(t *testing.T, to string) *firewall {
 	t.Helper()
-	g := &gate{Listener: listen(t, "127.0.0.1:0"), to: to}
+	g := &firewall{Listener: listen(t, "127.0.0.1:0"), to: to}
 	t.Cleanup(func() { g.Close() })
 	go func() {
 		for {
@@ -117,7 +117,7 @@ func newGate(t *testing.T, to string) *gate {
 	return g
 }
 
-func (g *gate) pass(c net.Conn) {
+func (g *firewall) pass(c net.Conn) {
 	defer c.Close()
 	g.mu.Lock()
 	shut := g.shut
@@ -134,16 +134,16 @@ func (g *gate) pass(c net.Conn) {
 	io.Copy(c, far)
 }
 
-func (g *gate) set(shut bool) {
+func (g *firewall) set(shut bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.shut = shut
 }
 
 // routeThroughFirewall makes the agent reach its control plane through a firewall.
-func (b *bench) through(p *truePlane) *gate {
+func (b *testHost) routeThroughFirewall(p *realPlane) *firewall {
 	b.t.Helper()
-	g := newGate(b.t, strings.TrimPrefix(p.URL(), "https://"))
+	g := newFirewall(b.t, strings.TrimPrefix(p.URL(), "https://"))
 	c, err := credential.Load(credentialFile(b.state))
 	if err == nil {
 		c.URL = "https://" + g.Addr().String()
@@ -158,7 +158,7 @@ func (b *bench) through(p *truePlane) *gate {
 // With a real control plane and process, a declaration that disconnects the machine is
 // reverted, even if the agent is killed or the machine reboots while waiting. A
 // declaration that is confirmed stays.
-func TestConfirmForTrue(t *testing.T) {
+func TestConfirmWithControlPlane(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("simulates a reboot with namespaces, which needs root")
 	}
@@ -168,11 +168,11 @@ func TestConfirmForTrue(t *testing.T) {
 	}{"killed": {false, false}, "restarted": {true, false}, "restarted and reached": {true, true}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p, b := newTruePlane(t, nil), newBench(t)
-			id := p.node(b)
-			g := b.through(p)
+			p, b := newRealPlane(t, nil), newTestHost(t)
+			id := p.enrollNode(b)
+			g := b.routeThroughFirewall(p)
 			p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
-			k := b.process(nil, "run")
+			k := b.startProcess(nil, "run")
 			report := func(generation int64, trigger string) func() bool {
 				return func() bool {
 					n, err := p.admin.NodeReport(t.Context(), id)
@@ -191,15 +191,15 @@ func TestConfirmForTrue(t *testing.T) {
 			k.kill()
 			g.set(!c.reached)
 			if c.reboot {
-				k = b.rebooted("run")
+				k = b.startRebooted("run")
 			} else {
-				k = b.process(nil, "run")
+				k = b.startProcess(nil, "run")
 			}
 			if c.reached {
 				k.waitFor(t, "the second is reported", report(2, ""))
 				k.kill()
 				os.Remove(filepath.Join(b.dir, "motd"))
-				k = b.process(nil, "run")
+				k = b.startProcess(nil, "run")
 				k.waitFor(t, "it has applied the saved declaration", func() bool { return b.motd() != "" })
 				if b.motd() != "two\n" {
 					t.Errorf("the declaration was confirmed, but the file contains %q: %s", b.motd(), k.out.String())
@@ -219,20 +219,20 @@ func TestConfirmForTrue(t *testing.T) {
 }
 
 // isConnected reports whether the node's agent is connected.
-func (p *truePlane) asks(id string) bool {
+func (p *realPlane) isConnected(id string) bool {
 	d, err := p.admin.Node(p.Context(), id)
 	return err == nil && d.Link != nil && d.Link.Linked
 }
 
 // A second agent on the same state directory exits immediately with an explanation. The
 // first keeps running.
-func TestOneRunsOnAState(t *testing.T) {
+func TestOneAgentPerStateDirectory(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
-	k := b.process(nil, "run")
-	k.waitFor(t, "it is linked", func() bool { return p.asks(id) })
-	if code, text := b.run("", "run"); code != exitLived || !strings.Contains(text, "only one may run") {
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
+	k := b.startProcess(nil, "run")
+	k.waitFor(t, "it is linked", func() bool { return p.isConnected(id) })
+	if code, text := b.run("", "run"); code != exitAlreadyRunning || !strings.Contains(text, "only one may run") {
 		t.Errorf("%d %s", code, text)
 	}
 	if code, text := b.run("", "owned"); code != 0 {
@@ -241,44 +241,44 @@ func TestOneRunsOnAState(t *testing.T) {
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	k.waitFor(t, "the next declaration is applied", func() bool { return b.motd() == "one\n" })
 	k.kill()
-	k = b.process(nil, "run")
+	k = b.startProcess(nil, "run")
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "two"))
 	k.waitFor(t, "the killed agent's lock is released", func() bool { return b.motd() == "two\n" })
 }
 
 // An agent that starts with a read-only state directory reports that and keeps running.
 // It applies nothing, because nothing can be recorded.
-func TestReadOnlyStateForTrue(t *testing.T) {
+func TestReadOnlyStateIsReported(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("a file system is made read-only in a namespace, which needs root")
 	}
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
-	k := b.process(nil, "run")
+	k := b.startProcess(nil, "run")
 	k.waitFor(t, "it is applied", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Generation == 1
 	})
 	k.kill()
 	readOnly := []string{"unshare", "--mount", "--fork", "--kill-child=SIGKILL", "sh", "-c", `mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" && exec "$@"`, b.state}
-	k = b.process(readOnly, "run")
+	k = b.startProcess(readOnly, "run")
 	k.waitFor(t, "it is reported", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Outcome == resource.OutcomeFailed && strings.Contains(n.Report.Briefing().Text(), "read-only file system")
 	})
-	if k.ProcessState != nil || !p.asks(id) {
+	if k.ProcessState != nil || !p.isConnected(id) {
 		t.Errorf("the agent did not keep running: %s", k.out.String())
 	}
 	for _, look := range []string{"owned", "briefing"} {
-		c := b.process(readOnly, look)
+		c := b.startProcess(readOnly, look)
 		if err := c.Wait(); err != nil && look == "owned" {
 			t.Errorf("%s: %v %s", look, err, c.out.String())
 		}
 	}
 	k.kill()
-	k = b.process(nil, "run")
+	k = b.startProcess(nil, "run")
 	k.waitFor(t, "all is well again", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Outcome == resource.OutcomeOK

@@ -19,18 +19,18 @@ import (
 )
 
 // A realPlane is a real control plane with a logged-in administrator.
-type truePlane struct {
+type realPlane struct {
 	*control.Control
 	*testing.T
 	admin *client.Client
 }
 
-func newTruePlane(t *testing.T, now func() time.Time) *truePlane {
+func newRealPlane(t *testing.T, now func() time.Time) *realPlane {
 	t.Helper()
-	return newTruePlaneAt(t, "127.0.0.1:0", now)
+	return newRealPlaneAt(t, "127.0.0.1:0", now)
 }
 
-func newTruePlaneAt(t *testing.T, listen string, now func() time.Time) *truePlane {
+func newRealPlaneAt(t *testing.T, listen string, now func() time.Time) *realPlane {
 	t.Helper()
 	dir := t.TempDir()
 	c, err := control.Open(t.Context(), control.Config{Dir: dir, Listen: listen, Now: now, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
@@ -53,11 +53,11 @@ func newTruePlaneAt(t *testing.T, listen string, now func() time.Time) *truePlan
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &truePlane{c, t, anyone.WithToken(tok.Token)}
+	return &realPlane{c, t, anyone.WithToken(tok.Token)}
 }
 
 // issueToken issues an enrollment token, for a specific node if as is set.
-func (p *truePlane) token(as string) string {
+func (p *realPlane) issueToken(as string) string {
 	p.Helper()
 	issued, err := p.admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: as})
 	if err != nil {
@@ -67,23 +67,23 @@ func (p *truePlane) token(as string) string {
 }
 
 // enroll runs the enrol command with a token on standard input.
-func (b *bench) enrol(token string, more ...string) (int, string) {
+func (b *testHost) enroll(token string, more ...string) (int, string) {
 	var out bytes.Buffer
-	code := command(b.t.Context(), append([]string{"enrol", "--token", "-", "--state", b.state, "--uuid", machine}, more...), strings.NewReader(token), &out, &out)
+	code := runCommand(b.t.Context(), append([]string{"enrol", "--token", "-", "--state", b.state, "--uuid", machine}, more...), strings.NewReader(token), &out, &out)
 	return code, out.String()
 }
 
 // enrollNode enrolls the machine and returns its node ID.
-func (p *truePlane) node(b *bench) string {
+func (p *realPlane) enrollNode(b *testHost) string {
 	p.Helper()
-	if code, out := b.enrol(p.token("")); code != 0 {
+	if code, out := b.enroll(p.issueToken("")); code != 0 {
 		p.Fatal(out)
 	}
-	return p.live()
+	return p.activeNode()
 }
 
 // activeNode returns the only node that is not decommissioned, or "".
-func (p *truePlane) live() (id string) {
+func (p *realPlane) activeNode() (id string) {
 	p.Helper()
 	nodes, err := p.admin.Nodes(p.Context())
 	if err != nil {
@@ -102,9 +102,9 @@ func (p *truePlane) live() (id string) {
 }
 
 // declare sets a node's declaration.
-func (p *truePlane) declare(b *bench, id, text string) {
+func (p *realPlane) declare(b *testHost, id, text string) {
 	p.Helper()
-	d, err := resource.Parse("test", []byte(b.fill(text)))
+	d, err := resource.Parse("test", []byte(b.expand(text)))
 	if err != nil {
 		p.Fatal(err)
 	}
@@ -114,9 +114,9 @@ func (p *truePlane) declare(b *bench, id, text string) {
 }
 
 // waitUntil waits for a condition, and shows the agent's output on timeout.
-func (r *process) until(t *testing.T, what string, so func() bool) {
+func (r *process) waitUntil(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(40 * time.Second); !so(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(40 * time.Second); !cond(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			_, text := r.stop()
 			t.Fatalf("timed out waiting until %s: %s", what, text)
@@ -125,9 +125,9 @@ func (r *process) until(t *testing.T, what string, so func() bool) {
 }
 
 // awaitReport waits for the report of a generation.
-func (p *truePlane) reported(r *process, id string, generation int64, trigger string) (got api.NodeReport) {
+func (p *realPlane) awaitReport(r *process, id string, generation int64, trigger string) (got api.NodeReport) {
 	p.Helper()
-	r.until(p.T, fmt.Sprintf("generation %d is reported, by %s", generation, trigger), func() bool {
+	r.waitUntil(p.T, fmt.Sprintf("generation %d is reported, by %s", generation, trigger), func() bool {
 		n, err := p.admin.NodeReport(p.Context(), id)
 		got = n
 		return err == nil && n.Report.Generation == generation && (trigger == "" || n.Report.Trigger == trigger)
@@ -136,35 +136,35 @@ func (p *truePlane) reported(r *process, id string, generation int64, trigger st
 }
 
 // This test enrolls with a real control plane, applies a declaration and removes it.
-func TestLinkForTrue(t *testing.T) {
+func TestLinkWithControlPlane(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(nil)
-	if n := p.reported(r, id, 1, ""); n.Report.Outcome != resource.OutcomeChanged {
+	if n := p.awaitReport(r, id, 1, ""); n.Report.Outcome != resource.OutcomeChanged {
 		t.Errorf("%+v", n.Report)
 	}
-	r.until(t, "the ledger is mirrored", func() bool {
+	r.waitUntil(t, "the ledger is mirrored", func() bool {
 		n, err := p.admin.NodeOwned(t.Context(), id)
 		return err == nil && len(n.Owned) == 1 && !n.Owned[0].Begun
 	})
 	p.declare(b, id, "resources: []")
-	r.until(t, "it is removed", func() bool { return b.motd() == "" })
+	r.waitUntil(t, "it is removed", func() bool { return b.motd() == "" })
 }
 
 // The agent's state directory is lost. After re-enrolling as the same node, the agent
 // recovers its ledger from the control plane and removes what was undeclared in the
 // meantime. Resources that were changed externally stay.
-func TestLostStoreForTrue(t *testing.T) {
+func TestLostStoreWithControlPlane(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	theirs := filepath.Join(b.dir, "theirs")
 	p.declare(b, id, `resources: [{file: {path: DIR/motd, content: "one\n", OWNED}}, {file: {path: DIR/theirs, content: "ours\n", OWNED}}]`)
 	r := b.start(nil)
-	p.reported(r, id, 1, "")
-	r.until(t, "the ledger is mirrored", func() bool {
+	p.awaitReport(r, id, 1, "")
+	r.waitUntil(t, "the ledger is mirrored", func() bool {
 		n, err := p.admin.NodeOwned(t.Context(), id)
 		return err == nil && len(n.Owned) == 2 && !n.Owned[0].Begun && !n.Owned[1].Begun
 	})
@@ -177,12 +177,12 @@ func TestLostStoreForTrue(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.declare(b, id, "resources: []")
-	code, out := b.enrol(p.token(id))
-	if code != 0 || p.live() != id {
+	code, out := b.enroll(p.issueToken(id))
+	if code != 0 || p.activeNode() != id {
 		t.Fatalf("status %d: %s", code, out)
 	}
 	r = b.start(nil)
-	n := p.reported(r, id, 2, "")
+	n := p.awaitReport(r, id, 2, "")
 	_, text := r.stop()
 	t.Logf("agent output:\n%s", text)
 	t.Logf("briefing on the control plane:\n%s", n.Report.Briefing().Text())

@@ -33,13 +33,13 @@ import (
 // CA.
 type linkPlane struct {
 	*httptest.Server
-	t      *testing.T
-	key    *ecdsa.PrivateKey
-	ca     *x509.Certificate
-	caPEM  string
-	mu     sync.Mutex
-	issued int64
-	life   time.Duration // lifetime of issued certificates
+	t       *testing.T
+	key     *ecdsa.PrivateKey
+	ca      *x509.Certificate
+	caPEM   string
+	mu      sync.Mutex
+	issued  int64
+	certTTL time.Duration // lifetime of issued certificates
 
 	declaration *resource.Declaration
 	orders      []api.CommandKind
@@ -50,7 +50,7 @@ type linkPlane struct {
 	profile     api.Profile
 	hardware    api.Hardware
 	health      [][]api.PlacementHealth // every health report received
-	asked       []string                // path and authentication method of each request
+	requests    []string                // path and authentication method of each request
 	polls       []api.LinkPoll
 	from        []string // path and remote address of each request
 	onOwned     func()   // called when the mirror is requested
@@ -58,7 +58,7 @@ type linkPlane struct {
 
 func newLinkPlane(t *testing.T) *linkPlane {
 	t.Helper()
-	p := &linkPlane{t: t, life: 30 * 24 * time.Hour}
+	p := &linkPlane{t: t, certTTL: 30 * 24 * time.Hour}
 	var err error
 	if p.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
 		t.Fatal(err)
@@ -115,7 +115,7 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 	defer p.mu.Unlock()
 	who := p.caller(r)
 	p.from = append(p.from, strings.TrimPrefix(r.URL.Path, "/v1/")+" from "+r.RemoteAddr)
-	p.asked = append(p.asked, strings.TrimPrefix(r.URL.Path, "/v1/")+" by "+who)
+	p.requests = append(p.requests, strings.TrimPrefix(r.URL.Path, "/v1/")+" by "+who)
 	refuse := p.refusal
 	if refuse == nil && (who == "nobody" || who == "stranger" || who != "certificate" && strings.HasPrefix(r.URL.Path, "/v1/link/") && r.URL.Path != "/v1/link/certificate") {
 		refuse = api.Problemf(api.CodeUnauthenticated, "a certificate is needed, not a %s", who)
@@ -128,26 +128,26 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	switch r.Method + " " + r.URL.Path {
 	case "POST /v1/link/certificate":
-		json.NewEncoder(w).Encode(p.certificate(take[api.CertificateRequest](r)))
+		json.NewEncoder(w).Encode(p.certificate(decodeBody[api.CertificateRequest](r)))
 	case "POST /v1/link/next":
-		json.NewEncoder(w).Encode(p.next(take[api.LinkPoll](r)))
+		json.NewEncoder(w).Encode(p.next(decodeBody[api.LinkPoll](r)))
 	case "POST /v1/link/report":
-		p.reports = append(p.reports, take[resource.Report](r))
+		p.reports = append(p.reports, decodeBody[resource.Report](r))
 	case "POST /v1/link/key":
 		json.NewEncoder(w).Encode(api.LinkKey{APIKey: "mus_planted_next"})
 	case "PUT /v1/link/owned":
-		p.owned = take[ownedList](r).Owned
+		p.owned = decodeBody[ownedList](r).Owned
 	case "GET /v1/link/owned":
 		if p.onOwned != nil {
 			p.onOwned()
 		}
 		json.NewEncoder(w).Encode(ownedList{p.owned})
 	case "PUT /v1/link/health":
-		p.health = append(p.health, take[struct{ Health []api.PlacementHealth }](r).Health)
+		p.health = append(p.health, decodeBody[struct{ Health []api.PlacementHealth }](r).Health)
 	case "PUT /v1/link/profile":
-		p.profile = take[api.Profile](r)
+		p.profile = decodeBody[api.Profile](r)
 	case "PUT /v1/link/hardware":
-		p.hardware = take[api.Hardware](r)
+		p.hardware = decodeBody[api.Hardware](r)
 	case "POST /v1/agent/refresh":
 		json.NewEncoder(w).Encode(api.Registration{})
 	default:
@@ -176,7 +176,7 @@ func listen(t *testing.T, addr string) net.Listener {
 	}
 }
 
-func take[T any](r *http.Request) (v T) {
+func decodeBody[T any](r *http.Request) (v T) {
 	if err := json.NewDecoder(r.Body).Decode(&v); err != nil {
 		panic(err)
 	}
@@ -191,7 +191,7 @@ func (p *linkPlane) certificate(q api.CertificateRequest) api.Certificate {
 	}
 	p.issued++
 	from := time.Now().Add(-time.Minute)
-	c := p.sign(&x509.Certificate{SerialNumber: big.NewInt(100 + p.issued), Subject: pkix.Name{CommonName: "n1"}, NotBefore: from, NotAfter: from.Add(p.life)}, p.ca, csr.PublicKey)
+	c := p.sign(&x509.Certificate{SerialNumber: big.NewInt(100 + p.issued), Subject: pkix.Name{CommonName: "n1"}, NotBefore: from, NotAfter: from.Add(p.certTTL)}, p.ca, csr.PublicKey)
 	return api.Certificate{Certificate: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})), NodeID: "n1"}
 }
 
@@ -209,9 +209,9 @@ func (p *linkPlane) next(q api.LinkPoll) api.LinkResponse {
 }
 
 // declare sets the node's declaration.
-func (p *linkPlane) declare(b *bench, generation int64, text string) {
+func (p *linkPlane) declare(b *testHost, generation int64, text string) {
 	p.t.Helper()
-	d, err := resource.Parse("test", []byte(b.fill(text)))
+	d, err := resource.Parse("test", []byte(b.expand(text)))
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -222,11 +222,11 @@ func (p *linkPlane) declare(b *bench, generation int64, text string) {
 }
 
 // waitUntil waits for a condition.
-func (p *linkPlane) until(what string, so func() bool) {
+func (p *linkPlane) waitUntil(what string, cond func() bool) {
 	p.t.Helper()
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		p.mu.Lock()
-		ok := so()
+		ok := cond()
 		p.mu.Unlock()
 		if ok {
 			return
@@ -234,16 +234,16 @@ func (p *linkPlane) until(what string, so func() bool) {
 		if time.Now().After(end) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			p.t.Fatalf("timed out waiting until %s; requests %q, reports %+v", what, p.asked, p.reports)
+			p.t.Fatalf("timed out waiting until %s; requests %q, reports %+v", what, p.requests, p.reports)
 		}
 	}
 }
 
 // awaitReport waits for a report with this generation, trigger and outcome.
-func (p *linkPlane) reported(generation int64, trigger string, outcome resource.Outcome) resource.Report {
+func (p *linkPlane) awaitReport(generation int64, trigger string, outcome resource.Outcome) resource.Report {
 	p.t.Helper()
 	var got resource.Report
-	p.until(fmt.Sprintf("report %d %s %s", generation, trigger, outcome), func() bool {
+	p.waitUntil(fmt.Sprintf("report %d %s %s", generation, trigger, outcome), func() bool {
 		for _, r := range p.reports {
 			if r.Generation == generation && r.Trigger == trigger && r.Outcome == outcome {
 				got = r
@@ -262,7 +262,7 @@ type process struct {
 	out  bytes.Buffer
 }
 
-func (b *bench) start(p *linkPlane) *process {
+func (b *testHost) start(p *linkPlane) *process {
 	b.t.Helper()
 	if _, err := os.Lstat(credentialFile(b.state)); err != nil {
 		if err := credential.Store(credentialFile(b.state), setup.Credential{URL: p.URL, CA: p.caPEM, APIKey: "mus_planted", ServerUUID: machine}); err != nil {
@@ -271,7 +271,7 @@ func (b *bench) start(p *linkPlane) *process {
 	}
 	ctx, cancel := context.WithCancel(b.t.Context())
 	r := &process{end: cancel, done: make(chan int, 1)}
-	go func() { r.done <- command(ctx, []string{"run", "--state", b.state}, nil, &r.out, &r.out) }()
+	go func() { r.done <- runCommand(ctx, []string{"run", "--state", b.state}, nil, &r.out, &r.out) }()
 	b.t.Cleanup(func() { r.stop() })
 	return r
 }

@@ -29,16 +29,16 @@ import (
 
 // runNode runs a node that has a state directory and receives declarations over the
 // link. It returns when ctx ends, or with one of the errors of agent.Run.
-func node(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
+func runNode(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	l := &link{ctx: ctx, stop: stop, e: e, dir: dir, credential: c, restart: e.linux().Restart}
-	if err := l.alone(); err != nil {
+	l := &link{ctx: ctx, stop: stop, e: e, dir: dir, credential: c, restart: e.linuxMachine().Restart}
+	if err := l.acquireRunLock(); err != nil {
 		return err
 	}
-	defer func() { l.end() }()
+	defer func() { l.releaseRunLock() }()
 	var err error
-	l.key, err = client.New(c.URL, c.APIKey, client.Trust{CA: []byte(c.CA)})
+	l.keyClient, err = client.New(c.URL, c.APIKey, client.Trust{CA: []byte(c.CA)})
 	if err != nil {
 		return err
 	}
@@ -53,29 +53,29 @@ func node(ctx context.Context, e *env, dir string, c setup.Credential, supervise
 	if l.identity, err = ownIdentity(dir); err != nil {
 		return err
 	}
-	l.monitor = newMonitor(l.boot, e.linux().DiskPresence)
+	l.monitor = newMonitor(l.boot, e.linuxMachine().DiskPresence)
 	defer l.monitor.run(ctx)()
-	defer func() { l.hangUp(); l.key.Close() }()
+	defer func() { l.disconnect(); l.keyClient.Close() }()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	err = agent.Run(l)
-	return cmp.Or(l.ousted, err)
+	return cmp.Or(l.fatalErr, err)
 }
 
 // acquireRunLock ensures that no other "muster-host run" uses the state directory.
-func (l *link) alone() error {
-	l.end = func() error { return nil }
-	end, err := state.Live(l.dir)
+func (l *link) acquireRunLock() error {
+	l.releaseRunLock = func() error { return nil }
+	end, err := state.LockRun(l.dir)
 	switch {
-	case errors.Is(err, state.ErrLived):
-		return exit{exitLived, err}
+	case errors.Is(err, state.ErrAlreadyRunning):
+		return exitError{exitAlreadyRunning, err}
 	case err != nil:
-		l.e.say("cannot check whether another muster-host is running: %v", err)
+		l.e.logf("cannot check whether another muster-host is running: %v", err)
 	default:
-		l.end = end
+		l.releaseRunLock = end
 	}
 	return nil
 }
@@ -88,37 +88,37 @@ func bootID() (string, error) {
 // A link implements agent.Link with the state directory, the Linux drivers and the API
 // client.
 type link struct {
-	ctx        context.Context
-	e          *env
-	dir        string
-	end        func() error // releases the run lock
-	ousted     error        // why this process may no longer use the directory
-	stop       func()       // cancels ctx
-	credential setup.Credential
-	next       *setup.Credential // delivered by a rekey but not yet activated
-	identity   credential.Identity
-	key        *client.Client // authenticates with the agent key
-	line       *client.Client // authenticates with the certificate; nil until there is one
-	boot       string
+	ctx            context.Context
+	e              *env
+	dir            string
+	releaseRunLock func() error // releases the run lock
+	fatalErr       error        // why this process may no longer use the directory
+	stop           func()       // cancels ctx
+	credential     setup.Credential
+	next           *setup.Credential // delivered by a rekey but not yet activated
+	identity       credential.Identity
+	keyClient      *client.Client // authenticates with the agent key
+	certClient     *client.Client // authenticates with the certificate; nil until there is one
+	boot           string
 	// program is the executable as it was at startup. It is nil unless a supervisor
 	// restarts the agent.
 	program fs.FileInfo
 
-	owned         digest // ledger contents when last read
-	ledgerWritten time.Time
-	whole         bool   // the ledger was intact after the last apply
-	mirrored      digest // ledger contents last sent to the control plane
-	described     digest
-	hardware      digest
-	restart       func() error // reboots the machine
-	describedAt   time.Duration
+	owned           digest // ledger contents when last read
+	ledgerWritten   time.Time
+	ledgerWasIntact bool   // the ledger was intact after the last apply
+	mirrored        digest // ledger contents last sent to the control plane
+	described       digest
+	hardware        digest
+	restart         func() error // reboots the machine
+	describedAt     time.Duration
 	// describedDisks is the presence of the declared disks at describedAt. A change is
 	// reported immediately.
 	describedDisks string
 	monitor        *monitor
-	told           digest // health last sent to the control plane
+	sentHealth     digest // health last sent to the control plane
 	answered       bool   // the last poll succeeded
-	late           bool   // certificate renewal is overdue
+	renewalOverdue bool   // certificate renewal is overdue
 }
 
 // A digest identifies data that was sent, so that it is not sent again. Zero means
@@ -150,18 +150,18 @@ func (l *link) TakeTrigger() (trigger string) { return l.monitor.takeTrigger() }
 // credentialCheckInterval is how often a sleeping agent checks for a new credential. An
 // agent with a rejected credential sleeps for minutes, and is the most likely to be
 // re-enrolled.
-const credentialEvery = 5 * time.Second
+const credentialCheckInterval = 5 * time.Second
 
 func (l *link) Pause(d time.Duration) error {
-	for ; d > 0; d -= credentialEvery {
+	for ; d > 0; d -= credentialCheckInterval {
 		select {
-		case <-time.After(min(d, credentialEvery)):
+		case <-time.After(min(d, credentialCheckInterval)):
 		case <-l.monitor.updates:
 			return nil
 		case <-l.ctx.Done():
 			return l.ctx.Err()
 		}
-		if l.replaced() {
+		if l.credentialReplaced() {
 			return agent.ErrReplaced
 		}
 	}
@@ -171,13 +171,13 @@ func (l *link) Pause(d time.Duration) error {
 // Log prints a message, unless the agent is shutting down and failures are expected.
 func (l *link) Log(text string) {
 	if l.ctx.Err() == nil {
-		l.e.say("%s", text)
+		l.e.logf("%s", text)
 	}
 }
 
 // withStore calls do with the store open, and releases it afterward.
-func (l *link) with(do func(*store) error) error {
-	return l.locked(func(d *state.Dir) error {
+func (l *link) withStore(do func(*store) error) error {
+	return l.withLock(func(d *state.Dir) error {
 		ledger, err := d.Ledger()
 		if err != nil {
 			return err
@@ -188,44 +188,44 @@ func (l *link) with(do func(*store) error) error {
 
 // withLock calls do with the state directory locked. Enrollment takes the same lock, so
 // after a re-enrollment nothing is applied or stored on behalf of the previous node.
-func (l *link) locked(do func(*state.Dir) error) error {
-	if l.ousted != nil {
-		return l.ousted
+func (l *link) withLock(do func(*state.Dir) error) error {
+	if l.fatalErr != nil {
+		return l.fatalErr
 	}
 	d, err := state.Open(l.dir, lockWait)
 	if err != nil {
 		return err
 	}
 	defer d.Close()
-	if l.replaced() {
-		l.ousted = agent.ErrReplaced
+	if l.credentialReplaced() {
+		l.fatalErr = agent.ErrReplaced
 		l.stop()
-		return l.ousted
+		return l.fatalErr
 	}
 	return do(d)
 }
 
 func (l *link) Load() (h agent.PersistedState, err error) {
-	err = l.with(func(s *store) (err error) {
-		h, err = s.held()
+	err = l.withStore(func(s *store) (err error) {
+		h, err = s.loadState()
 		return err
 	})
 	if errors.Is(err, state.ErrDamaged) {
-		l.e.say("the saved declaration is damaged; requesting it again: %v", err)
+		l.e.logf("the saved declaration is damaged; requesting it again: %v", err)
 		return agent.PersistedState{}, nil
 	}
 	return h, err
 }
 
 func (l *link) Save(h agent.PersistedState) error {
-	return l.with(func(s *store) error { return s.dir.Save(heldRecord, h) })
+	return l.withStore(func(s *store) error { return s.dir.Save(stateRecord, h) })
 }
 
 // LedgerLost treats an empty ledger as lost, so a node with no resources confirms that
 // with the control plane. A retiring node is exempt.
 func (l *link) LedgerLost() (lost bool, err error) {
-	err = l.with(func(s *store) error {
-		h, err := s.held()
+	err = l.withStore(func(s *store) error {
+		h, err := s.loadState()
 		lost = s.ledger.Lost != "" || len(s.ledger.All()) == 0 && (err != nil || !h.Retiring)
 		return nil
 	})
@@ -234,18 +234,18 @@ func (l *link) LedgerLost() (lost bool, err error) {
 
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
 	if d.Confirm != "" { // an existing connection proves nothing: a firewall may block only new ones
-		defer l.hangUp()
+		defer l.disconnect()
 	}
-	defer l.busy(api.LinkBusyInterval, d.Generation)()
+	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
 	defer debug.FreeOSMemory() // the next apply is minutes away
-	defer thrift(d)()
-	r, err = l.applyMoving(l.e.linux(), func(s *store) (resource.Report, error) {
-		lost := l.intact(s)
+	defer limitMemory(d)()
+	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
+		lost := l.checkLedger(s)
 		if lost != nil && trigger != resource.TriggerRevert { // a revert may be the only way to reach the mirror again
 			return resource.Report{}, lost
 		}
-		r, err := s.apply(l.e, agent.Work{Declaration: d, Names: l.e.names(l.dir, d), Trigger: trigger, Version: api.Build})
-		l.whole = lost != nil || s.whole()
+		r, err := s.apply(l.e, agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), Trigger: trigger, Version: api.Build})
+		l.ledgerWasIntact = lost != nil || s.ledgerIntact()
 		return r, cmp.Or(lost, err)
 	})
 	l.monitor.setDeclaration(d, r)
@@ -261,16 +261,16 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 // sendKeepalives periodically reports that the agent is busy, until done is called.
 // This keeps a slow apply, such as a package installation, from looking like a
 // disconnection.
-func (l *link) busy(every time.Duration, holds int64) (done func()) {
-	if l.line == nil || l.identity.Certificate == nil {
+func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
+	if l.certClient == nil || l.identity.Certificate == nil {
 		return func() {}
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
-	line, ended := l.line, make(chan struct{})
+	line, ended := l.certClient, make(chan struct{})
 	go func() {
 		defer close(ended)
 		for pause(ctx, every) == nil {
-			_, _ = line.LinkNext(ctx, l.poll(holds, true)) // only a liveness signal
+			_, _ = line.LinkNext(ctx, l.newPollRequest(holds, true)) // only a liveness signal
 		}
 	}()
 	return func() { cancel(); <-ended }
@@ -287,22 +287,22 @@ func (l *link) MarkProven() error {
 	if l.program == nil {
 		return nil
 	}
-	return keepProven(l.dir)
+	return saveProven(l.dir)
 }
 
 func (l *link) Reboot() error { return l.restart() }
 func (l *link) DeleteIdentity() error {
-	return l.locked(func(d *state.Dir) error { return forgetIdentity(l.dir, d) })
+	return l.withLock(func(d *state.Dir) error { return deleteIdentity(l.dir, d) })
 }
 
 // Recover fetches the mirror and restores the ledger entries that are still accurate.
 func (l *link) Recover() error {
-	mirror, err := l.line.LinkOwned(l.ctx)
+	mirror, err := l.certClient.LinkOwned(l.ctx)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return err
 	}
-	return l.with(func(s *store) error {
-		hands, err := linux.NewResources(l.e.linux(), s.dir.Originals())
+	return l.withStore(func(s *store) error {
+		drivers, err := linux.NewResources(l.e.linuxMachine(), s.dir.Originals())
 		if err != nil {
 			return err
 		}
@@ -310,17 +310,17 @@ func (l *link) Recover() error {
 			_, err := os.Lstat(original)
 			return err == nil && filepath.Dir(original) == s.dir.Originals()
 		}
-		taken, left, err := agent.Recover(mirror, hands, s.ledger, kept)
+		taken, left, err := agent.Recover(mirror, drivers, s.ledger, kept)
 		if err != nil {
 			return err
 		}
 		if len(mirror) > 0 {
-			l.e.say("the ledger was lost; the control plane's mirror lists %d resources, of which %d were recovered", len(mirror), taken)
+			l.e.logf("the ledger was lost; the control plane's mirror lists %d resources, of which %d were recovered", len(mirror), taken)
 		}
 		for _, x := range left {
-			l.e.say("%s is no longer managed: %s", x.Ref, x.Reason)
+			l.e.logf("%s is no longer managed: %s", x.Ref, x.Reason)
 		}
-		l.owned, l.whole = digestOf(s.ledger.All()), false
+		l.owned, l.ledgerWasIntact = digestOf(s.ledger.All()), false
 		return s.ledger.Recovered()
 	})
 }
@@ -328,8 +328,8 @@ func (l *link) Recover() error {
 // checkLedger returns agent.ErrLost if the ledger was intact and is now damaged or
 // missing. An apply would then own nothing, and mirroring would overwrite the last good
 // copy.
-func (l *link) intact(s *store) error {
-	if l.whole && !s.whole() {
+func (l *link) checkLedger(s *store) error {
+	if l.ledgerWasIntact && !s.ledgerIntact() {
 		return agent.ErrLost
 	}
 	return nil
@@ -346,16 +346,16 @@ func (l *link) Mirror() error {
 		return nil
 	}
 	all := []resource.Owned{}
-	if err := l.with(func(s *store) error {
+	if err := l.withStore(func(s *store) error {
 		all = s.ledger.All()
-		return l.intact(s)
+		return l.checkLedger(s)
 	}); err != nil {
 		return err
 	}
 	if l.owned = digestOf(all); l.owned == l.mirrored {
 		return nil
 	}
-	if err := l.line.SetLinkOwned(l.ctx, all); err != nil {
+	if err := l.certClient.SetLinkOwned(l.ctx, all); err != nil {
 		return err
 	}
 	l.mirrored = l.owned
@@ -365,13 +365,13 @@ func (l *link) Mirror() error {
 func (l *link) Describe() error {
 	up := l.Moment().Up
 	disks := l.monitor.lastDiskPresence()
-	if l.describedAt != 0 && up-l.describedAt < describeEvery && disks == l.describedDisks {
+	if l.describedAt != 0 && up-l.describedAt < describeInterval && disks == l.describedDisks {
 		return nil
 	}
 	is := l.e.machine.Profile()
 	var err error
-	if is.Pool, err = l.e.linux().Pool(); err != nil {
-		l.e.say("cannot inspect this machine's pool: %v", err) // the profile omits the pool
+	if is.Pool, err = l.e.linuxMachine().Pool(); err != nil {
+		l.e.logf("cannot inspect this machine's pool: %v", err) // the profile omits the pool
 	}
 	profile, err := json.Marshal(is)
 	if err != nil {
@@ -379,10 +379,10 @@ func (l *link) Describe() error {
 	}
 	p := api.Profile{Profile: profile, Facts: l.e.nodeFacts(l.dir)}
 	if d := digestOf(p); d != l.described {
-		if err := (&line{ctx: l.ctx, e: l.e, remote: l.key, epoch: l.credential.Epoch}).Refresh(); err != nil {
+		if err := (&heartbeatClient{ctx: l.ctx, e: l.e, remote: l.keyClient, epoch: l.credential.Epoch}).Refresh(); err != nil {
 			return err
 		}
-		if err := l.line.LinkProfile(l.ctx, p); err != nil {
+		if err := l.certClient.LinkProfile(l.ctx, p); err != nil {
 			return err
 		}
 		l.described = d
@@ -398,12 +398,12 @@ func (l *link) Describe() error {
 func (l *link) Health() error {
 	all, looked := l.monitor.health()
 	d := digestOf(all)
-	if !looked || d == l.told {
+	if !looked || d == l.sentHealth {
 		return nil
 	}
-	err := l.line.SetLinkHealth(l.ctx, all)
+	err := l.certClient.SetLinkHealth(l.ctx, all)
 	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
-		l.told, err = d, nil
+		l.sentHealth, err = d, nil
 	}
 	return err
 }
@@ -412,7 +412,7 @@ func (l *link) Health() error {
 // plane that does not accept the inventory, does not break the link.
 func (l *link) describeHardware() error {
 	ours := map[string]bool{}
-	if err := l.with(func(s *store) error {
+	if err := l.withStore(func(s *store) error {
 		for _, o := range s.ledger.All() {
 			if name, is := strings.CutPrefix(string(o.Ref), "container:"); is {
 				ours[name] = true
@@ -422,7 +422,7 @@ func (l *link) describeHardware() error {
 	}); err != nil {
 		return err
 	}
-	h, err := l.e.linux().Hardware(func(name string) bool { return ours[name] })
+	h, err := l.e.linuxMachine().Hardware(func(name string) bool { return ours[name] })
 	if err != nil {
 		l.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
@@ -431,14 +431,14 @@ func (l *link) describeHardware() error {
 	if d == l.hardware {
 		return nil
 	}
-	if err := l.line.LinkHardware(l.ctx, h); err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
+	if err := l.certClient.LinkHardware(l.ctx, h); err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
 		return err
 	}
 	l.hardware = d
 	return nil
 }
 
-func (l *link) Report(r resource.Report) error { return l.line.LinkReport(l.ctx, r) }
+func (l *link) Report(r resource.Report) error { return l.certClient.LinkReport(l.ctx, r) }
 
 // Next long-polls the control plane, and returns early on a local event. It checks for
 // a new credential only after the response, so that an idle agent stays asleep.
@@ -456,24 +456,24 @@ func (l *link) Next(holds int64) (api.LinkResponse, error) {
 		case <-ctx.Done():
 		}
 	}()
-	q := l.poll(holds, false)
+	q := l.newPollRequest(holds, false)
 	q.Missed = !l.answered
-	a, err := l.line.LinkNext(ctx, q)
+	a, err := l.certClient.LinkNext(ctx, q)
 	l.answered = err == nil
 	cancel()
 	<-heard
-	if l.replaced() {
+	if l.credentialReplaced() {
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
 	if err != nil && woken && l.ctx.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if err != nil {
-		l.told = digest{} // the next replica to respond may not have the health report
+		l.sentHealth = digest{} // the next replica to respond may not have the health report
 	}
 	return a, err
 }
 
-func (l *link) poll(holds int64, busy bool) api.LinkPoll {
+func (l *link) newPollRequest(holds int64, busy bool) api.LinkPoll {
 	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Busy: busy}
 }

@@ -20,29 +20,29 @@ import (
 
 const oneFile = `resources: [{file: {path: DIR/motd, content: "GENERATION\n", OWNED}}]`
 
-func (b *bench) motd() string {
+func (b *testHost) motd() string {
 	text, _ := os.ReadFile(filepath.Join(b.dir, "motd"))
 	return string(text)
 }
 
 func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	r := b.start(p)
-	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
-	p.reported(1, "declaration", resource.OutcomeChanged)
-	p.until("the ledger is mirrored", func() bool { return len(p.owned) == 1 && !p.owned[0].Begun })
+	p.awaitReport(1, "declaration", resource.OutcomeChanged)
+	p.waitUntil("the ledger is mirrored", func() bool { return len(p.owned) == 1 && !p.owned[0].Begun })
 	if b.motd() != "one\n" {
 		t.Errorf("the file contains %q", b.motd())
 	}
-	p.until("it is described", func() bool { return p.profile.Facts["node_id"] == "n1" && len(p.profile.Profile) > 0 })
+	p.waitUntil("it is described", func() bool { return p.profile.Facts["node_id"] == "n1" && len(p.profile.Profile) > 0 })
 	// Drift is reverted and reported.
 	os.WriteFile(filepath.Join(b.dir, "motd"), []byte("by hand\n"), 0o644)
 	p.mu.Lock()
 	p.orders = []api.CommandKind{api.CommandReportNow}
 	p.mu.Unlock()
-	drift := p.reported(1, "asked", resource.OutcomeChanged)
+	drift := p.awaitReport(1, "asked", resource.OutcomeChanged)
 	if b.motd() != "one\n" || len(drift.Lines) != 1 || !drift.Lines[0].Drift {
 		t.Errorf("the file contains %q; %+v", b.motd(), drift)
 	}
@@ -60,7 +60,7 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, a := range p.asked {
+	for _, a := range p.requests {
 		if strings.Contains(a, "nobody") || strings.Contains(a, "stranger") || strings.HasPrefix(a, "link/") && strings.HasSuffix(a, "key") && !strings.HasPrefix(a, "link/certificate") {
 			t.Errorf("asked for %s", a)
 		}
@@ -72,21 +72,21 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 
 // A reconnecting agent gets the newest declaration. An agent that starts while the
 // control plane is down uses its saved one.
-func TestLinkAway(t *testing.T) {
+func TestLinkReconnect(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(p)
-	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.awaitReport(1, "declaration", resource.OutcomeChanged)
 	r.stop()
 	addr := p.Listener.Addr().String()
 	p.Close()
 	os.Remove(filepath.Join(b.dir, "motd"))
 	r = b.start(p)
-	p.until("it is there again", func() bool { return b.motd() == "one\n" })
+	p.waitUntil("it is there again", func() bool { return b.motd() == "one\n" })
 	p.declare(b, 7, strings.ReplaceAll(oneFile, "GENERATION", "seven"))
 	p.start(addr)
-	p.reported(7, "declaration", resource.OutcomeChanged)
+	p.awaitReport(7, "declaration", resource.OutcomeChanged)
 	if _, text := r.stop(); b.motd() != "seven\n" {
 		t.Errorf("the file contains %q; output: %s", b.motd(), text)
 	}
@@ -95,15 +95,15 @@ func TestLinkAway(t *testing.T) {
 // A revoked agent leaves the machine unchanged. An expunged agent stops permanently.
 func TestLinkRevokedAndExpunged(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(p)
-	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.awaitReport(1, "declaration", resource.OutcomeChanged)
 	p.mu.Lock()
 	p.refusal = api.Problemf(api.CodeUnauthenticated, "the registration was disabled")
-	n := len(p.asked)
+	n := len(p.requests)
 	p.mu.Unlock()
-	p.until("it is refused", func() bool { return len(p.asked) > n+1 }) // and has processed the rejection
+	p.waitUntil("it is refused", func() bool { return len(p.requests) > n+1 }) // and has processed the rejection
 	if code, text := r.stop(); code != 0 || !strings.Contains(text, "leaving the machine unchanged") || b.motd() != "one\n" {
 		t.Errorf("%d %s", code, text)
 	}
@@ -113,7 +113,7 @@ func TestLinkRevokedAndExpunged(t *testing.T) {
 	p.refusal.Tombstone, _ = credential.SignTombstone(p.key, "planted")
 	p.mu.Unlock()
 	r = b.start(p)
-	r.until(t, "it has stopped its work", func() bool {
+	r.waitUntil(t, "it has stopped its work", func() bool {
 		_, text := b.run("", "briefing")
 		return strings.Contains(text, "(0 ok,")
 	})
@@ -128,43 +128,43 @@ func TestLinkRevokedAndExpunged(t *testing.T) {
 
 // A running agent switches to a new credential without a restart, whatever the old
 // control plane does.
-func TestEnrolledAnewWhileItRuns(t *testing.T) {
+func TestReenrollWhileRunning(t *testing.T) {
 	t.Parallel()
-	refuse := func(p *linkPlane, why *api.Problem, times int) {
+	refuse := func(p *linkPlane, cause *api.Problem, times int) {
 		p.mu.Lock()
-		p.refusal = why
-		n := len(p.asked)
+		p.refusal = cause
+		n := len(p.requests)
 		p.mu.Unlock()
-		p.until("it is refused", func() bool { return len(p.asked) >= n+times })
+		p.waitUntil("it is refused", func() bool { return len(p.requests) >= n+times })
 	}
 	for name, befall := range map[string]func(*linkPlane){
 		"linked":   func(*linkPlane) {},
 		"away":     func(p *linkPlane) { p.Close() },
 		"disabled": func(p *linkPlane) { refuse(p, api.Problemf(api.CodeUnauthenticated, "disabled"), 2) },
 		"expunged": func(p *linkPlane) {
-			why := api.Problemf(api.CodeGone, "expunged")
-			why.Type = api.TypeExpunged
-			why.Tombstone, _ = credential.SignTombstone(p.key, "planted")
-			refuse(p, why, 1)
+			cause := api.Problemf(api.CodeGone, "expunged")
+			cause.Type = api.TypeExpunged
+			cause.Tombstone, _ = credential.SignTombstone(p.key, "planted")
+			refuse(p, cause, 1)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			old, next, b := newLinkPlane(t), newTruePlane(t, nil), newBench(t)
+			old, next, b := newLinkPlane(t), newRealPlane(t, nil), newTestHost(t)
 			old.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "old"))
 			r := b.start(old)
-			old.reported(1, "declaration", resource.OutcomeChanged)
+			old.awaitReport(1, "declaration", resource.OutcomeChanged)
 			befall(old)
-			if code, out := b.enrol(next.token(""), "--again"); code != 0 {
+			if code, out := b.enroll(next.issueToken(""), "--again"); code != 0 {
 				t.Fatal(out)
 			}
-			next.declare(b, next.live(), strings.ReplaceAll(oneFile, "GENERATION", "new"))
-			r.until(t, "the new control plane's declaration is applied", func() bool { return b.motd() == "new\n" })
+			next.declare(b, next.activeNode(), strings.ReplaceAll(oneFile, "GENERATION", "new"))
+			r.waitUntil(t, "the new control plane's declaration is applied", func() bool { return b.motd() == "new\n" })
 		})
 	}
 }
 
-func TestWhoseTombstone(t *testing.T) {
+func TestTombstoneVerification(t *testing.T) {
 	t.Parallel()
 	p, other := newLinkPlane(t), newLinkPlane(t)
 	l := &link{dir: t.TempDir(), credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}}
@@ -195,11 +195,11 @@ func TestWhoseTombstone(t *testing.T) {
 // changed since. Removal still works.
 func TestLinkLostStore(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	p.declare(b, 1, `resources: [{file: {path: DIR/motd, content: "one\n", OWNED}}, {file: {path: DIR/b, content: "b\n", OWNED}}]`)
 	r := b.start(p)
-	p.reported(1, "declaration", resource.OutcomeChanged)
-	p.until("the ledger is mirrored", func() bool { return len(p.owned) == 2 && !p.owned[0].Begun && !p.owned[1].Begun })
+	p.awaitReport(1, "declaration", resource.OutcomeChanged)
+	p.waitUntil("the ledger is mirrored", func() bool { return len(p.owned) == 2 && !p.owned[0].Begun && !p.owned[1].Begun })
 	r.stop()
 	for _, name := range []string{"owned.a", "owned.b", "held.a", "held.b", "report.a", "report.b"} {
 		if err := os.Remove(filepath.Join(b.state, name)); err != nil {
@@ -209,7 +209,7 @@ func TestLinkLostStore(t *testing.T) {
 	os.WriteFile(filepath.Join(b.dir, "b"), []byte("theirs\n"), 0o644)
 	p.declare(b, 2, `resources: []`)
 	r = b.start(p)
-	p.reported(2, "declaration", resource.OutcomeChanged)
+	p.awaitReport(2, "declaration", resource.OutcomeChanged)
 	_, text := r.stop()
 	if !strings.Contains(text, "lists 2 resources, of which 1 were recovered") {
 		t.Errorf("output: %s", text)
@@ -224,13 +224,13 @@ func TestLinkLostStore(t *testing.T) {
 
 // A declaration is confirmed only over a new connection, because a new firewall rule
 // may spare existing ones.
-func TestLinkConfirmedAnew(t *testing.T) {
+func TestLinkConfirmsOverNewConnection(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	b.start(p)
-	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	p.declare(b, 1, "confirm: 1m\n"+strings.ReplaceAll(oneFile, "GENERATION", "one"))
-	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.awaitReport(1, "declaration", resource.OutcomeChanged)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at := slices.IndexFunc(p.from, func(s string) bool { return strings.HasPrefix(s, "link/report ") })
@@ -247,30 +247,30 @@ func TestLinkConfirm(t *testing.T) {
 	for name, kill := range map[string]bool{"alive": false, "killed": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p, b := newLinkPlane(t), newBench(t)
+			p, b := newLinkPlane(t), newTestHost(t)
 			p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 			r := b.start(p)
-			p.reported(1, "declaration", resource.OutcomeChanged)
+			p.awaitReport(1, "declaration", resource.OutcomeChanged)
 			p.declare(b, 2, "confirm: 1s\n"+strings.ReplaceAll(oneFile, "GENERATION", "two"))
-			p.reported(2, "declaration", resource.OutcomeChanged) // confirmed, so this one stays
+			p.awaitReport(2, "declaration", resource.OutcomeChanged) // confirmed, so this one stays
 			addr := p.Listener.Addr().String()
 			p.mu.Lock()
 			p.last = 3 // so that the agent cannot report it
 			p.mu.Unlock()
 			p.declare(b, 3, "confirm: 3s\n"+strings.ReplaceAll(oneFile, "GENERATION", "three"))
-			p.until("it is applied", func() bool { return b.motd() == "three\n" })
+			p.waitUntil("it is applied", func() bool { return b.motd() == "three\n" })
 			p.Close()
 			if kill {
 				r.stop()
 				r = b.start(p)
 			}
-			p.until("the declaration is reverted", func() bool { return b.motd() == "two\n" })
+			p.waitUntil("the declaration is reverted", func() bool { return b.motd() == "two\n" })
 			p.mu.Lock()
 			p.refusal = nil
 			p.mu.Unlock()
 			p.start(addr)
-			p.reported(3, resource.TriggerRevert, resource.OutcomeChanged)
-			p.until("it is not sent again", func() bool { return p.polls[len(p.polls)-1].CurrentGeneration == 3 })
+			p.awaitReport(3, resource.TriggerRevert, resource.OutcomeChanged)
+			p.waitUntil("it is not sent again", func() bool { return p.polls[len(p.polls)-1].CurrentGeneration == 3 })
 			if _, text := r.stop(); !strings.Contains(text, "applying declaration 3; reverting it") {
 				t.Errorf("output: %s", text)
 			}
@@ -282,31 +282,31 @@ func TestLinkConfirm(t *testing.T) {
 // after it expires. A rekey command creates a new pair.
 func TestLinkCertificate(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
-	p.life = time.Minute + 2*time.Second // signed a minute ago, so more than half has elapsed
+	p, b := newLinkPlane(t), newTestHost(t)
+	p.certTTL = time.Minute + 2*time.Second // signed a minute ago, so more than half has elapsed
 	r := b.start(p)
-	p.until("it is renewed", func() bool { return p.issued >= 2 })
+	p.waitUntil("it is renewed", func() bool { return p.issued >= 2 })
 	r.stop()
 	first, err := credential.LoadIdentity(identityFile(b.state))
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.mu.Lock()
-	p.life, p.asked, p.polls = 30*24*time.Hour, nil, nil
+	p.certTTL, p.requests, p.polls = 30*24*time.Hour, nil, nil
 	p.mu.Unlock()
 	time.Sleep(time.Until(first.Certificate.NotAfter.Add(time.Second)))
 	r = b.start(p)
-	p.until("it polls", func() bool { return len(p.polls) > 0 })
-	p.until("it was renewed by the key pair", func() bool {
-		return strings.Contains(strings.Join(p.asked, ","), "link/certificate by lapsed certificate")
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
+	p.waitUntil("it was renewed by the key pair", func() bool {
+		return strings.Contains(strings.Join(p.requests, ","), "link/certificate by lapsed certificate")
 	})
 	p.mu.Lock()
 	n := p.issued
 	p.orders = []api.CommandKind{api.CommandRekey}
 	p.mu.Unlock()
-	p.until("another is signed", func() bool { return p.issued > n })
+	p.waitUntil("another is signed", func() bool { return p.issued > n })
 	polls := -1
-	p.until("it polls", func() bool {
+	p.waitUntil("it polls", func() bool {
 		if polls < 0 {
 			polls = len(p.polls)
 		}
@@ -322,46 +322,46 @@ func TestLinkCertificate(t *testing.T) {
 // An agent sends keepalives during a long apply, and stops afterward.
 func TestLinkBusy(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	r := b.start(p)
-	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	r.stop()
 	id, err := credential.LoadIdentity(identityFile(b.state))
 	if err != nil {
 		t.Fatal(err)
 	}
 	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}}
-	l.busy(time.Millisecond, 7)() // not connected yet
+	l.sendKeepalives(time.Millisecond, 7)() // not connected yet
 	if err := l.connect(); err != nil {
 		t.Fatal(err)
 	}
-	defer l.hangUp()
-	done := l.busy(time.Millisecond, 7)
-	p.until("it reports being busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
+	defer l.disconnect()
+	done := l.sendKeepalives(time.Millisecond, 7)
+	p.waitUntil("it reports being busy", func() bool { q := p.polls[len(p.polls)-1]; return q.Busy && q.CurrentGeneration == 7 })
 	done()
 	p.mu.Lock()
-	said := len(p.polls) // one more may still be in flight
+	output := len(p.polls) // one more may still be in flight
 	p.mu.Unlock()
 	time.Sleep(20 * time.Millisecond)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.polls) > said+1 {
+	if len(p.polls) > output+1 {
 		t.Error("keepalives continued after done")
 	}
 }
 
 // A retired agent removes its resources, reports that, and deletes its identity.
-func TestOrderRetire(t *testing.T) {
+func TestRetireCommand(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	r := b.start(p)
-	p.reported(1, "declaration", resource.OutcomeChanged)
+	p.awaitReport(1, "declaration", resource.OutcomeChanged)
 	p.mu.Lock()
 	p.orders = []api.CommandKind{api.CommandRetire}
 	p.mu.Unlock()
-	p.reported(1, "retire", resource.OutcomeChanged)
-	p.until("its credential is gone", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
+	p.awaitReport(1, "retire", resource.OutcomeChanged)
+	p.waitUntil("its credential is gone", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
 	if code, text := r.stop(); code != 0 || !strings.Contains(text, "hosted") && !strings.Contains(text, "was retired") {
 		t.Errorf("%d %s", code, text)
 	}
@@ -378,16 +378,16 @@ func TestOrderRetire(t *testing.T) {
 // Without a credential the agent waits, and it runs as a node as soon as one appears.
 func TestRunHosted(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	out := &until{word: "linked as node n1", end: cancel}
+	out := &cancelOnOutput{word: "linked as node n1", end: cancel}
 	stored := make(chan error, 1)
-	waits := &until{word: "hosted:", end: sync.OnceFunc(func() {
+	waits := &cancelOnOutput{word: "hosted:", end: sync.OnceFunc(func() {
 		go func() {
 			stored <- credential.Store(credentialFile(b.state), setup.Credential{URL: p.URL, CA: p.caPEM, APIKey: "mus_planted", ServerUUID: machine})
 		}()
 	})}
-	if code := command(ctx, []string{"run", "--state", b.state}, nil, io.MultiWriter(waits, out), io.Discard); code != 0 || !strings.HasPrefix(out.String(), "muster-host: hosted: ") {
+	if code := runCommand(ctx, []string{"run", "--state", b.state}, nil, io.MultiWriter(waits, out), io.Discard); code != 0 || !strings.HasPrefix(out.String(), "muster-host: hosted: ") {
 		t.Errorf("status %d: %s", code, out.String())
 	}
 	if err := <-stored; err != nil {
@@ -397,8 +397,8 @@ func TestRunHosted(t *testing.T) {
 		t.Errorf("the waiting message was printed %d times", n)
 	}
 	ctx, cancel = context.WithCancel(t.Context())
-	out = &until{word: "hosted:", end: cancel}
-	if code := command(ctx, []string{"run", "--state", t.TempDir()}, nil, out, io.Discard); code != 0 {
+	out = &cancelOnOutput{word: "hosted:", end: cancel}
+	if code := runCommand(ctx, []string{"run", "--state", t.TempDir()}, nil, out, io.Discard); code != 0 {
 		t.Errorf("stopped while waiting: status %d", code)
 	}
 }
@@ -407,17 +407,17 @@ func TestRunHosted(t *testing.T) {
 // credential, which is now rejected. It deletes the credential on restart.
 func TestLinkRetiredAndRefused(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	r := b.start(p)
-	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	r.stop()
 	s, err := openStore(b.state)
 	if err != nil {
 		t.Fatal(err)
 	}
-	h, err := s.held()
+	h, err := s.loadState()
 	if err == nil {
-		err = errors.Join(s.dir.Save(heldRecord, h.Retired()), s.close())
+		err = errors.Join(s.dir.Save(stateRecord, h.Retired()), s.close())
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -426,7 +426,7 @@ func TestLinkRetiredAndRefused(t *testing.T) {
 	p.refusal = api.Problemf(api.CodeUnauthenticated, "it was decommissioned")
 	p.mu.Unlock()
 	r = b.start(p)
-	p.until("its credential is gone", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
+	p.waitUntil("its credential is gone", func() bool { _, err := os.Lstat(credentialFile(b.state)); return err != nil })
 	if code, text := r.stop(); code != 0 || !strings.Contains(text, "was retired") {
 		t.Errorf("%d %s", code, text)
 	}
@@ -435,17 +435,17 @@ func TestLinkRetiredAndRefused(t *testing.T) {
 // An agent asks for anything it may have missed at startup and after a failed poll.
 func TestLinkMissed(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	b.start(p)
 	var polls, asked int
-	p.until("it has asked twice", func() bool {
-		if polls, asked = len(p.polls), len(p.asked); polls >= 2 {
+	p.waitUntil("it has asked twice", func() bool {
+		if polls, asked = len(p.polls), len(p.requests); polls >= 2 {
 			p.refusal = api.Problemf(api.CodeUnavailable, "not now")
 		}
 		return polls >= 2
 	})
-	p.until("a poll has failed and been retried", func() bool {
-		if len(p.asked) > asked {
+	p.waitUntil("a poll has failed and been retried", func() bool {
+		if len(p.requests) > asked {
 			p.refusal = nil
 		}
 		return len(p.polls) > polls

@@ -27,13 +27,13 @@ import (
 
 // Exit statuses, in addition to 0 and those of a setup.
 const (
-	exitFailed      = 1
-	exitUsage       = 2
-	exitNotApproved = 3 // register: the claim code was not approved in time
-	exitIncomplete  = 4 // apply: a resource was kept as it is, or its state is unknown
-	exitLived       = 6 // run: another agent is using this state directory
+	exitFailed         = 1
+	exitUsage          = 2
+	exitNotApproved    = 3 // register: the claim code was not approved in time
+	exitIncomplete     = 4 // apply: a resource was kept as it is, or its state is unknown
+	exitAlreadyRunning = 6 // run: another agent is using this state directory
 	// run --boot: PID 1 should switch to the node's root file system.
-	exitRootReady status = 5
+	exitRootReady exitStatus = 5
 )
 
 const usage = `usage: muster-host COMMAND [flags]
@@ -52,13 +52,13 @@ Run muster-host COMMAND -h for details.
 
 func Main() {
 	if os.Getpid() == 1 || filepath.Base(os.Args[0]) == "init" {
-		fatal(initrd())
+		fatal(runInit())
 	}
 	if os.Getenv("PATH") == "" { // a script from the boot bus has only the environment it was sent
 		os.Setenv("PATH", toolPath)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := command(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
+	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
 }
@@ -66,13 +66,13 @@ func Main() {
 // commands maps names to commands. Each parses its own flags and returns an error or an
 // exit status.
 var commands = map[string]func(ctx context.Context, e *env) error{
-	"profile":   profile,
-	"inventory": facts,
-	"survey":    survey,
-	"version":   version,
-	"register":  register,
-	"enrol":     enrol,
-	"run":       run,
+	"profile":   profileCommand,
+	"inventory": inventoryCommand,
+	"survey":    surveyCommand,
+	"version":   versionCommand,
+	"register":  registerCommand,
+	"enrol":     enrollCommand,
+	"run":       runAgent,
 	"ticket":    checkTicket,
 }
 
@@ -87,24 +87,24 @@ type env struct {
 
 // An exitStatus is an error that only sets the exit status. Any message has already
 // been printed.
-type status int
+type exitStatus int
 
-func (s status) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
+func (s exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
 // An exitError is an error to print, with a specific exit status.
-type exit struct {
+type exitError struct {
 	status int
 	error
 }
 
-func (e exit) Unwrap() error { return e.error }
+func (e exitError) Unwrap() error { return e.error }
 
-func command(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
-	return commandOn(ctx, newMachine, args, in, out, errOut)
+func runCommand(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
+	return runCommandOn(ctx, newMachine, args, in, out, errOut)
 }
 
 // runCommandOn runs a command on the machine returned by make.
-func commandOn(ctx context.Context, make func(*slog.Logger) system, args []string, in io.Reader, out, errOut io.Writer) int {
+func runCommandOn(ctx context.Context, make func(*slog.Logger) system, args []string, in io.Reader, out, errOut io.Writer) int {
 	if len(args) == 0 || args[0] == "help" || args[0] == "-h" || args[0] == "--help" {
 		fmt.Fprint(out, usage)
 		return 0
@@ -114,12 +114,12 @@ func commandOn(ctx context.Context, make func(*slog.Logger) system, args []strin
 		do = systemCommands[args[0]]
 	}
 	if do == nil {
-		fmt.Fprintf(errOut, "muster-host: unknown command %q%s; run `muster-host help` for a list\n", args[0], meant(args[0]))
+		fmt.Fprintf(errOut, "muster-host: unknown command %q%s; run `muster-host help` for a list\n", args[0], suggestCommand(args[0]))
 		return exitUsage
 	}
 	log := slog.New(slog.NewTextHandler(errOut, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	err := do(ctx, &env{args: args[1:], in: in, out: out, err: errOut, machine: make(log)})
-	var s status
+	var s exitStatus
 	switch {
 	case err == nil || errors.Is(err, flag.ErrHelp):
 		return 0
@@ -130,14 +130,14 @@ func commandOn(ctx context.Context, make func(*slog.Logger) system, args []strin
 		return exitNotApproved
 	}
 	fmt.Fprintf(errOut, "muster-host: %v\n", err)
-	if x := (exit{}); errors.As(err, &x) {
+	if x := (exitError{}); errors.As(err, &x) {
 		return x.status
 	}
 	return exitFailed
 }
 
 // suggestCommand suggests a command of which word is a prefix or an extension.
-func meant(word string) string {
+func suggestCommand(word string) string {
 	for _, name := range append(slices.Sorted(maps.Keys(commands)), slices.Sorted(maps.Keys(systemCommands))...) {
 		if strings.HasPrefix(name, word) || strings.HasPrefix(word, name) {
 			return ": did you mean " + name + "?"
@@ -148,13 +148,13 @@ func meant(word string) string {
 
 // parseFlags parses the flags of a command without arguments. more defines flags in
 // addition to --output.
-func (e *env) flags(name string, more func(*flag.FlagSet)) error {
+func (e *env) parseFlags(name string, more func(*flag.FlagSet)) error {
 	_, err := e.flagsAndArgs(name, "", 0, more)
 	return err
 }
 
 // parseInterspersed parses flags that come before or after the arguments.
-func parse(f *flag.FlagSet, in []string) (args []string, err error) {
+func parseInterspersed(f *flag.FlagSet, in []string) (args []string, err error) {
 	for {
 		if err := f.Parse(in); err != nil {
 			return nil, err
@@ -171,25 +171,25 @@ func (e *env) flagsAndArgs(name, what string, count int, more func(*flag.FlagSet
 	f := flag.NewFlagSet("muster-host "+name, flag.ContinueOnError)
 	f.SetOutput(e.err)
 	f.StringVar(&e.output, "output", "text", "text or json")
-	teach(name, f)
+	setUsage(name, f)
 	if more != nil {
 		more(f)
 	}
-	args, err := parse(f, e.args)
+	args, err := parseInterspersed(f, e.args)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
 		return nil, err
 	case err != nil:
-		return nil, status(exitUsage) // the flag package has printed the error
+		return nil, exitStatus(exitUsage) // the flag package has printed the error
 	case len(args) > count:
 		fmt.Fprintf(e.err, "muster-host %s: unexpected argument %q\n", name, args[count])
-		return nil, status(exitUsage)
+		return nil, exitStatus(exitUsage)
 	case len(args) < count:
 		fmt.Fprintf(e.err, "muster-host %s: missing %s\n", name, what)
-		return nil, status(exitUsage)
+		return nil, exitStatus(exitUsage)
 	case e.output != "text" && e.output != "json":
 		fmt.Fprintf(e.err, "muster-host %s: --output must be text or json, not %q\n", name, e.output)
-		return nil, status(exitUsage)
+		return nil, exitStatus(exitUsage)
 	}
 	return args, nil
 }
@@ -209,7 +209,7 @@ func (e *env) print(v any, text func(io.Writer)) error {
 }
 
 // logf prints a progress message.
-func (e *env) say(format string, args ...any) {
+func (e *env) logf(format string, args ...any) {
 	fmt.Fprintf(e.out, "muster-host: "+format+"\n", args...)
 }
 
@@ -218,8 +218,8 @@ func fatal(err error) {
 	os.Exit(exitFailed)
 }
 
-func version(_ context.Context, e *env) error {
-	if err := e.flags("version", nil); err != nil {
+func versionCommand(_ context.Context, e *env) error {
+	if err := e.parseFlags("version", nil); err != nil {
 		return err
 	}
 	v := api.Version{Version: api.Build, Capability: api.Capability}

@@ -41,7 +41,7 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"setup"}, exitFailed, "MUSTER-SETUP-FAILED cannot read the setup order"},
 	} {
 		var out bytes.Buffer
-		if code := command(context.Background(), c.args, strings.NewReader(""), &out, &out); code != c.code || !strings.Contains(out.String(), c.want) {
+		if code := runCommand(context.Background(), c.args, strings.NewReader(""), &out, &out); code != c.code || !strings.Contains(out.String(), c.want) {
 			t.Errorf("%q: status %d, want %d with %q; output:\n%s", c.args, code, c.code, c.want, out.String())
 		}
 	}
@@ -50,15 +50,15 @@ func TestCommandLine(t *testing.T) {
 // A controlPlane is a fake that serves claim-code enrollment and heartbeats.
 type controlPlane struct {
 	*httptest.Server
-	ca    string
-	asked []string
-	reply map[string]any // keyed by path; a *api.Problem is sent as an error
+	ca       string
+	requests []string
+	reply    map[string]any // keyed by path; a *api.Problem is sent as an error
 }
 
 func newControlPlane(t *testing.T) *controlPlane {
 	c := &controlPlane{reply: map[string]any{}}
 	c.Server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c.asked = append(c.asked, r.Method+" "+r.URL.Path+" "+r.Header.Get("Authorization"))
+		c.requests = append(c.requests, r.Method+" "+r.URL.Path+" "+r.Header.Get("Authorization"))
 		switch v := c.reply[r.URL.Path].(type) {
 		case *api.Problem:
 			w.Header().Set("Content-Type", "application/problem+json")
@@ -91,7 +91,7 @@ func TestRegister(t *testing.T) {
 	state := t.TempDir()
 	args := []string{"register", "--url", c.URL, "--ca-fingerprint", c.fingerprint(), "--state", state, "--uuid", machine}
 	var out bytes.Buffer
-	if code := command(t.Context(), args, nil, &out, &out); code != 0 || !strings.Contains(out.String(), "ABC-123") || strings.Contains(out.String(), "planted") {
+	if code := runCommand(t.Context(), args, nil, &out, &out); code != 0 || !strings.Contains(out.String(), "ABC-123") || strings.Contains(out.String(), "planted") {
 		t.Fatalf("status %d\n%s", code, out.String())
 	}
 	file := filepath.Join(state, "credential")
@@ -105,22 +105,22 @@ func TestRegister(t *testing.T) {
 		t.Errorf("%v has mode %v; the code must be gone: %v", file, st.Mode(), err)
 	}
 	out.Reset()
-	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "already has a credential") {
+	if code := runCommand(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "already has a credential") {
 		t.Errorf("a second time: %d %s", code, out.String())
 	}
 }
 
-func TestRegisterTrustsNobodyElse(t *testing.T) {
+func TestRegisterVerifiesFingerprint(t *testing.T) {
 	c := newControlPlane(t)
 	var out bytes.Buffer
 	args := []string{"register", "--url", c.URL, "--ca-fingerprint", strings.Repeat("00", 32), "--state", t.TempDir(), "--uuid", machine}
-	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || len(c.asked) > 0 {
-		t.Errorf("status %d; an untrusted server received %q", code, c.asked)
+	if code := runCommand(t.Context(), args, nil, &out, &out); code != exitFailed || len(c.requests) > 0 {
+		t.Errorf("status %d; an untrusted server received %q", code, c.requests)
 	}
 	c.reply["/v1/version"] = api.Version{CA: "none"}
 	args[4] = c.fingerprint()
 	out.Reset()
-	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "has no CA with the fingerprint") {
+	if code := runCommand(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "has no CA with the fingerprint") {
 		t.Errorf("status %d: %s", code, out.String())
 	}
 }
@@ -130,19 +130,19 @@ func TestRegisterIsRefused(t *testing.T) {
 	c.reply["/v1/agent/register"] = api.Problemf(api.CodeConflict, "machine %s is approved", machine)
 	var out bytes.Buffer
 	args := []string{"register", "--url", c.URL, "--ca-fingerprint", c.fingerprint(), "--state", t.TempDir(), "--uuid", machine}
-	if code := command(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "is approved") {
+	if code := runCommand(t.Context(), args, nil, &out, &out); code != exitFailed || !strings.Contains(out.String(), "is approved") {
 		t.Errorf("status %d: %s", code, out.String())
 	}
 }
 
 // A cancelOnOutput is a writer that cancels a run once its output contains word.
-type until struct {
+type cancelOnOutput struct {
 	bytes.Buffer
 	word string
 	end  context.CancelFunc
 }
 
-func (u *until) Write(p []byte) (int, error) {
+func (u *cancelOnOutput) Write(p []byte) (int, error) {
 	if u.Buffer.Write(p); strings.Contains(u.String(), u.word) {
 		u.end()
 	}

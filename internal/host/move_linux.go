@@ -5,46 +5,46 @@ import "muster.internal/api/resource"
 // applyAndMoveState runs an apply, and moves the agent's state off a disk that is being
 // removed. It returns one report for all the work, including why the state could not be
 // moved.
-func (l *link) applyMoving(m stateMover, apply func(*store) (resource.Report, error)) (r resource.Report, err error) {
-	leaves := ""
+func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Report, error)) (r resource.Report, err error) {
+	stateDisk := ""
 	once := func(s *store) (err error) {
 		r, err = apply(s)
-		l.owned, leaves = digestOf(s.ledger.All()), s.leaves
+		l.owned, stateDisk = digestOf(s.ledger.All()), s.stateDisk
 		return err
 	}
-	disk, why := m.EraseOldState(l.dir)
-	if why != nil {
-		l.e.say("%v", why) // log it too, since the report may never be delivered
+	disk, cause := m.EraseOldState(l.dir)
+	if cause != nil {
+		l.e.logf("%v", cause) // log it too, since the report may never be delivered
 	}
-	if err = l.with(once); err != nil || why == nil && leaves == "" {
+	if err = l.withStore(once); err != nil || cause == nil && stateDisk == "" {
 		return r, err
 	}
-	if why == nil {
-		disk, why = leaves, l.moveState(m, leaves)
+	if cause == nil {
+		disk, cause = stateDisk, l.moveState(m, stateDisk)
 	}
-	if why != nil {
-		r.Fail(resource.NewRef(resource.KindDisk, disk), why.Error())
+	if cause != nil {
+		r.Fail(resource.NewRef(resource.KindDisk, disk), cause.Error())
 	} else {
-		l.e.say("moved the agent's state (%s) from the disk at %s to the file system below it", l.dir, disk)
+		l.e.logf("moved the agent's state (%s) from the disk at %s to the file system below it", l.dir, disk)
 		first := r
-		err = l.with(once) // the disk can now be removed
+		err = l.withStore(once) // the disk can now be removed
 		if r = first.Then(r); err != nil {
 			return r, err
 		}
 	}
-	return r, l.with(func(s *store) error { return s.keepReport(l.e, r) })
+	return r, l.withStore(func(s *store) error { return s.saveReport(l.e, r) })
 }
 
 // moveState releases the run lock during the move, because the lock keeps the disk
 // busy. The agent exits if it cannot take the lock again.
 func (l *link) moveState(m stateMover, disk string) error {
-	l.end()
-	why := m.MoveState(l.dir, disk)
-	if l.ousted = m.RecoverState(l.dir); l.ousted == nil {
-		l.ousted = l.alone()
+	l.releaseRunLock()
+	cause := m.MoveState(l.dir, disk)
+	if l.fatalErr = m.RecoverState(l.dir); l.fatalErr == nil {
+		l.fatalErr = l.acquireRunLock()
 	}
-	if l.ousted != nil {
+	if l.fatalErr != nil {
 		l.stop()
 	}
-	return why
+	return cause
 }

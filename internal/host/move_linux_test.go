@@ -29,9 +29,9 @@ func (m fakeMover) MoveState(dir, _ string) error {
 	return m.refuse
 }
 
-func TestAMoveIsReported(t *testing.T) {
+func TestStateMoveIsReported(t *testing.T) {
 	rival := func(dir string) {
-		end, err := state.Live(dir)
+		end, err := state.LockRun(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -44,18 +44,18 @@ func TestAMoveIsReported(t *testing.T) {
 		"": {meanwhile: rival},
 	} {
 		stopped, applies := false, 0
-		l := &link{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, end: func() error { return nil }}
-		r, err := l.applyMoving(m, func(s *store) (resource.Report, error) {
+		l := &link{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, releaseRunLock: func() error { return nil }}
+		r, err := l.applyAndMoveState(m, func(s *store) (resource.Report, error) {
 			if applies++; applies > 1 {
 				return resource.Report{Outcome: "ok", Lines: []resource.Line{{Ref: "disk:/d", Outcome: "ok", Did: "forgotten"}, {Ref: "file:/new", Outcome: "ok"}}}, nil
 			}
-			s.leaves = "/d"
+			s.stateDisk = "/d"
 			return resource.Report{Outcome: "failed", Lines: []resource.Line{
 				{Ref: "file:/old", Outcome: "changed", Did: "removed"}, {Ref: "disk:/d", Outcome: "failed"}, {Ref: "file:/new", Outcome: "changed", Did: "created"}}}, nil
 		})
-		l.end()
+		l.releaseRunLock()
 		if want == "" {
-			if !errors.Is(err, state.ErrLived) || !stopped || applies != 1 {
+			if !errors.Is(err, state.ErrAlreadyRunning) || !stopped || applies != 1 {
 				t.Errorf("with another agent running: %v, stopped %v, %d applies", err, stopped, applies)
 			}
 			continue
@@ -70,14 +70,14 @@ func TestAMoveIsReported(t *testing.T) {
 	}
 }
 
-func TestAHostDoesNotLiveByHalfACopy(t *testing.T) {
+func TestRunRejectsUnfinishedStateCopy(t *testing.T) {
 	dir, out := t.TempDir(), new(strings.Builder)
 	if err := os.Symlink(`{"disk":{"identity":"wwn none"}}`, filepath.Join(dir, atomicfile.CopyMark)); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // an agent that did start would exit cleanly at once
-	if code := command(ctx, []string{"run", "--state", dir}, nil, out, out); code == 0 || !strings.Contains(out.String(), "unfinished copy") {
+	if code := runCommand(ctx, []string{"run", "--state", dir}, nil, out, out); code == 0 || !strings.Contains(out.String(), "unfinished copy") {
 		t.Errorf("%d: %s", code, out)
 	}
 }

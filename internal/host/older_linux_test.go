@@ -15,7 +15,7 @@ import (
 
 // buildOlderAgent builds a muster-host that supports neither directories nor secret
 // files.
-func older(t *testing.T) (program string) {
+func buildOlderAgent(t *testing.T) (program string) {
 	t.Helper()
 	dir, replaced := t.TempDir(), map[string]string{}
 	for name, known := range map[string][][2]string{
@@ -60,11 +60,11 @@ func older(t *testing.T) (program string) {
 // An older agent applies what it understands, reports what it does not, and removes
 // nothing that an unknown resource might replace. A newer version then completes the
 // work without a new declaration.
-func TestAnOlderHostForReal(t *testing.T) {
+func TestOlderAgentForReal(t *testing.T) {
 	needReal(t)
-	program := older(t)
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	program := buildOlderAgent(t)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	p.declare(b, id, "resources: [{file: {path: DIR/gone, OWNED}}, {file: {path: DIR/key, content: old, OWNED}}]")
 	r := new(process)
 	r.done = make(chan int, 1)
@@ -79,12 +79,12 @@ func TestAnOlderHostForReal(t *testing.T) {
 		r.done <- c.ProcessState.ExitCode()
 	}()
 	t.Cleanup(func() { r.stop() })
-	if n := p.reported(r, id, 1, ""); n.Report.Outcome != resource.OutcomeChanged {
+	if n := p.awaitReport(r, id, 1, ""); n.Report.Outcome != resource.OutcomeChanged {
 		t.Errorf("%+v", n.Report)
 	}
 	p.declare(b, id, `resources: [{file: {path: DIR/motd, content: two, OWNED}}, {file: {path: DIR/key, content: new, secret: true, OWNED}},
  {directory: {path: DIR/d, OWNED}}, {file: {path: DIR/d/in, OWNED}}]`)
-	got := p.reported(r, id, 2, "").Report
+	got := p.awaitReport(r, id, 2, "").Report
 	text := ""
 	for _, l := range got.Lines {
 		text += strings.ReplaceAll(l.Text(), b.dir, "DIR")
@@ -108,7 +108,7 @@ unknown  file:DIR/d/in: skipped: dependency directory:DIR/d failed
 		t.Error(err)
 	}
 	now := b.start(nil)
-	now.until(t, "the newer version has applied it", func() bool {
+	now.waitUntil(t, "the newer version has applied it", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)
 		return err == nil && n.Report.Generation == 2 && n.Report.Version == api.Build && n.Report.Outcome == resource.OutcomeChanged
 	})

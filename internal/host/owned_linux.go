@@ -17,9 +17,9 @@ import (
 )
 
 // ownedCommand lists the resources that the agent manages.
-func owned(_ context.Context, e *env) error {
+func ownedCommand(_ context.Context, e *env) error {
 	dir := stateDir
-	if err := e.flags("owned", func(f *flag.FlagSet) {
+	if err := e.parseFlags("owned", func(f *flag.FlagSet) {
 		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
 	}); err != nil {
 		return err
@@ -48,7 +48,7 @@ func owned(_ context.Context, e *env) error {
 }
 
 // restoreCommand restores the original of an adopted resource and stops managing it.
-func restore(_ context.Context, e *env) error {
+func restoreCommand(_ context.Context, e *env) error {
 	dir := stateDir
 	args, err := e.flagsAndArgs("restore", "RESOURCE", 1, func(f *flag.FlagSet) {
 		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
@@ -69,23 +69,23 @@ func restore(_ context.Context, e *env) error {
 	case o.Origin != resource.OriginAdopted:
 		return fmt.Errorf("cannot restore %s: it was %s, not adopted, so there is no original", ref, o.Origin)
 	}
-	if h, err := s.held(); err != nil {
+	if h, err := s.loadState(); err != nil {
 		o.Overruled = true // the unreadable declaration might resolve it with take
 	} else if h.Declaration != nil {
 		r := h.Declaration.Find(ref)
 		o.Overruled = r != nil && r.Resolve == resource.ResolveTake
 	}
-	hands, err := linux.NewResources(e.linux(), s.dir.Originals())
+	drivers, err := linux.NewResources(e.linuxMachine(), s.dir.Originals())
 	if err != nil {
 		return err
 	}
-	line := agent.Remove(o, hands, false)
+	line := agent.Remove(o, drivers, false)
 	if line.Outcome == resource.OutcomeFailed {
 		return fmt.Errorf("%s: %s", ref, line.Reason)
 	}
 	// From now on the resource is unmanaged, whatever is declared.
 	o.Origin, o.Conflict, o.Resolved = resource.OriginFound, false, resource.ResolveKeep
-	if err := errors.Join(hands.Sync(), s.ledger.Write(o), s.ledger.Sync()); err != nil {
+	if err := errors.Join(drivers.Sync(), s.ledger.Write(o), s.ledger.Sync()); err != nil {
 		return err
 	}
 	return e.print(line, func(out io.Writer) { fmt.Fprintf(out, "restored the original %s; it is no longer managed\n", ref) })
@@ -93,14 +93,14 @@ func restore(_ context.Context, e *env) error {
 
 // adoptCommand records an operator's resolution of a conflict, then applies the
 // declaration.
-func adopt(_ context.Context, e *env) error {
+func adoptCommand(_ context.Context, e *env) error {
 	dir, file := stateDir, ""
 	switch {
 	case len(e.args) > 0 && e.args[0] == "resolve":
 		e.args = e.args[1:]
 	case len(e.args) == 0 || !strings.HasPrefix(e.args[0], "-"):
-		fmt.Fprintf(e.err, "usage: muster-host %s [flags]\n", lessons["adopt resolve"].call)
-		return status(exitUsage)
+		fmt.Fprintf(e.err, "usage: muster-host %s [flags]\n", helpTexts["adopt resolve"].synopsis)
+		return exitStatus(exitUsage)
 	}
 	args, err := e.flagsAndArgs("adopt resolve", "arguments: RESOURCE take|keep", 2, func(f *flag.FlagSet) {
 		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
@@ -112,13 +112,13 @@ func adopt(_ context.Context, e *env) error {
 	ref, word := resource.RefOf(args[0]), resource.Resolution(args[1])
 	if word != resource.ResolveTake && word != resource.ResolveKeep {
 		fmt.Fprintf(e.err, "muster-host adopt resolve: the resolution must be take or keep, not %q\n", args[1])
-		return status(exitUsage)
+		return exitStatus(exitUsage)
 	}
 	s, err := openStore(dir)
 	if err != nil {
 		return err
 	}
-	w, err := e.resolving(s, ref, file)
+	w, err := e.resolutionWork(s, ref, file)
 	if e := s.close(); err == nil {
 		err = e
 	}
@@ -126,24 +126,24 @@ func adopt(_ context.Context, e *env) error {
 		return err
 	}
 	w.Resolve = map[resource.Ref]resource.Resolution{ref: word}
-	return e.applied(dir, w)
+	return e.applyAndPrint(dir, w)
 }
 
 // resolutionWork returns the apply that resolves the conflict on ref.
-func (e *env) resolving(s *store, ref resource.Ref, file string) (agent.Work, error) {
+func (e *env) resolutionWork(s *store, ref resource.Ref, file string) (agent.Work, error) {
 	w := agent.Work{Trigger: "local", Version: api.Build, Local: file != ""}
 	if o, known := s.ledger.Get(ref); !known || !o.Conflict && o.Resolved == "" {
 		return w, fmt.Errorf("%s has no conflict; run `muster-host owned` to list conflicts", ref)
 	}
 	if file != "" {
-		d, err := e.declaration(file)
+		d, err := e.loadDeclaration(file)
 		w.Declaration = &d
 		if err == nil && d.Find(ref) == nil {
 			err = fmt.Errorf("%s does not declare %s", file, ref)
 		}
 		return w, err
 	}
-	h, err := s.held()
+	h, err := s.loadState()
 	if err != nil {
 		return w, err
 	}

@@ -15,7 +15,7 @@ import (
 const takenFile = "resources:\n- {file: {path: DIR/motd, content: ours, OWNED}, adopt: true, resolve: take}\n"
 
 // takeAndRestore has the agent take over a file, then restores the original.
-func (b *bench) restored(take func()) resource.Ref {
+func (b *testHost) takeAndRestore(take func()) resource.Ref {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "motd")
 	os.WriteFile(path, []byte("theirs"), 0o644)
@@ -28,32 +28,32 @@ func (b *bench) restored(take func()) resource.Ref {
 	return resource.RefOf(path)
 }
 
-func TestARestoreIsMirrored(t *testing.T) {
+func TestRestoreIsMirrored(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
-	b.restored(func() {
+	p, b := newLinkPlane(t), newTestHost(t)
+	b.takeAndRestore(func() {
 		p.declare(b, 1, takenFile)
 		b.start(p)
-		p.until("the ledger is mirrored", func() bool { return len(p.owned) == 1 })
+		p.waitUntil("the ledger is mirrored", func() bool { return len(p.owned) == 1 })
 		n := 0
-		p.until("the agent is idle", func() bool { n = cmp.Or(n, len(p.polls)); return len(p.polls) > n+1 })
+		p.waitUntil("the agent is idle", func() bool { n = cmp.Or(n, len(p.polls)); return len(p.polls) > n+1 })
 	})
-	p.until("the mirror shows the file as kept", func() bool { return p.owned[0].Resolved == resource.ResolveKeep })
+	p.waitUntil("the mirror shows the file as kept", func() bool { return p.owned[0].Resolved == resource.ResolveKeep })
 }
 
-func TestARestoreOutlastsAnOlderTake(t *testing.T) {
+func TestRestoreOverridesEarlierTake(t *testing.T) {
 	t.Parallel()
-	p, b := newTruePlane(t, nil), newBench(t)
-	id := p.node(b)
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
 	r := b.start(nil)
 	holds := func(generation int64, want string) {
 		t.Helper()
-		p.holds(r, id, generation)
+		p.awaitGeneration(r, id, generation)
 		if b.motd() != want {
 			t.Fatalf("at generation %d the file contains %q", generation, b.motd())
 		}
 	}
-	ref := b.restored(func() { p.declare(b, id, takenFile); holds(1, "ours") })
+	ref := b.takeAndRestore(func() { p.declare(b, id, takenFile); holds(1, "ours") })
 	p.declare(b, id, takenFile+"- {file: {path: DIR/other, content: x, OWNED}}\n")
 	holds(2, "theirs")
 	resolve := func(word resource.Resolution) error {
@@ -75,33 +75,33 @@ func TestARestoreOutlastsAnOlderTake(t *testing.T) {
 
 // The control plane's mirror is then the only copy of the ledger, and removal still
 // works from it.
-func TestALedgerIsLostUnderARunningHost(t *testing.T) {
+func TestLedgerLostWhileRunning(t *testing.T) {
 	t.Parallel()
 	for name, idle := range map[string]bool{"idle": true, "removal declared": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p, b := newTruePlane(t, nil), newBench(t)
-			id := p.node(b)
+			p, b := newRealPlane(t, nil), newTestHost(t)
+			id := p.enrollNode(b)
 			p.declare(b, id, oneFile)
 			r := b.start(nil)
-			p.holds(r, id, 1)
+			p.awaitGeneration(r, id, 1)
 			os.Remove(filepath.Join(b.state, "owned.a"))
 			os.Remove(filepath.Join(b.state, "owned.b"))
 			if idle { // a command that ends the poll without an apply
-				p.order(id, api.CommandRekey)
-				r.until(t, "it is recovered", func() bool { _, text := b.run("", "owned"); return strings.Contains(text, "motd") })
+				p.sendCommand(id, api.CommandRekey)
+				r.waitUntil(t, "it is recovered", func() bool { _, text := b.run("", "owned"); return strings.Contains(text, "motd") })
 			}
 			p.declare(b, id, "resources: []")
-			r.until(t, "its file is removed", func() bool { return b.motd() == "" })
+			r.waitUntil(t, "its file is removed", func() bool { return b.motd() == "" })
 		})
 	}
 }
 
-func TestAMirrorWaitsForNoCommand(t *testing.T) {
+func TestMirrorDoesNotWaitForLocalCommand(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	newTruePlane(t, nil).node(b)
-	l, _ := b.link()
+	b := newTestHost(t)
+	newRealPlane(t, nil).enrollNode(b)
+	l, _ := b.newLink()
 	if err := l.Mirror(); err != nil {
 		t.Fatal(err)
 	}
@@ -118,9 +118,9 @@ func TestAMirrorWaitsForNoCommand(t *testing.T) {
 
 // awaitGeneration waits until the agent has reported a generation and polls for the
 // next.
-func (p *truePlane) holds(r *process, id string, generation int64) {
+func (p *realPlane) awaitGeneration(r *process, id string, generation int64) {
 	p.Helper()
-	r.until(p.T, "it polls for the next generation", func() bool {
+	r.waitUntil(p.T, "it polls for the next generation", func() bool {
 		d, err := p.admin.Node(p.Context(), id)
 		return err == nil && d.Link != nil && d.Link.CurrentGeneration == generation
 	})

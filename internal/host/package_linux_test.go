@@ -25,18 +25,18 @@ func needReal(t *testing.T) {
 }
 
 // buildTwoVersions builds the packages of two agent versions in one directory.
-func packaged(t *testing.T) string {
+func buildTwoVersions(t *testing.T) string {
 	t.Helper()
 	needReal(t)
 	dist := t.TempDir()
 	for _, version := range []string{"0.0.1", "0.0.2"} {
-		pack(t, dist, version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
+		buildPackages(t, dist, version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
 	}
 	return dist
 }
 
 // buildPackages packages a program as one version of muster-host.
-func pack(t *testing.T, dist, version, program, value string) {
+func buildPackages(t *testing.T, dist, version, program, value string) {
 	t.Helper()
 	bin := t.TempDir()
 	must(t, exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w -X "+value, "-o", bin+"/muster-host", program), "CGO_ENABLED=0")
@@ -56,7 +56,7 @@ func must(t *testing.T, c *exec.Cmd, env ...string) string {
 // This test installs the deb in a Debian booted with systemd. testdata/installed.sh has
 // the steps and checks.
 func TestInstalledForReal(t *testing.T) {
-	inDebian(t, packaged(t), "testdata/installed.sh")
+	inDebian(t, buildTwoVersions(t), "testdata/installed.sh")
 }
 
 // This test installs good and bad agent versions through declarations. It takes
@@ -65,10 +65,10 @@ func TestUpdatedByPackage(t *testing.T) {
 	needReal(t)
 	shared := t.TempDir()
 	for _, version := range []string{"0.0.1", "0.0.2", "0.0.5"} {
-		pack(t, shared, version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
+		buildPackages(t, shared, version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
 	}
 	for version, how := range map[string]string{"0.0.3": "dies", "0.0.4": "hangs"} {
-		pack(t, shared, version, "./testdata/broken", "main.how="+how)
+		buildPackages(t, shared, version, "./testdata/broken", "main.how="+how)
 	}
 	must(t, exec.Command("go", "build", "-o", shared+"/bin/", "../../cmd/musterd", "../../cmd/muster"), "CGO_ENABLED=0")
 	scan := exec.Command("dpkg-scanpackages", "--multiversion", ".")
@@ -94,15 +94,15 @@ func inDebian(t *testing.T, shared, file string) {
 	if err := os.WriteFile(filepath.Join(shared, "inside.sh"), script, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	bootDebian(t, debian(t), shared, "ALL PASSED", "--volatile=overlay")
+	bootDebian(t, debianRoot(t), shared, "ALL PASSED", "--volatile=overlay")
 }
 
 // debianRoot returns a cached Debian root with systemd. The tests of package linux
 // share it.
-func debian(t *testing.T) string { return cached(t, "debian-systemd", "systemd-sysv,dbus") }
+func debianRoot(t *testing.T) string { return cachedDebian(t, "debian-systemd", "systemd-sysv,dbus") }
 
 // cachedDebian returns a cached Debian root with additional packages.
-func cached(t *testing.T, name, packages string, more ...string) string {
+func cachedDebian(t *testing.T, name, packages string, more ...string) string {
 	t.Helper()
 	cache := os.Getenv("MUSTER_LAB_CACHE")
 	if cache == "" {
@@ -131,7 +131,7 @@ func cached(t *testing.T, name, packages string, more ...string) string {
 // The rpm, the Arch package and the tarball are each unpacked with their own tools into
 // an empty root, and run without a network.
 func TestUnpackedForReal(t *testing.T) {
-	dist := packaged(t)
+	dist := buildTwoVersions(t)
 	for name, unpack := range map[string]func(root string) []string{
 		"rpm": func(root string) []string {
 			return []string{"rpm", "--root", root, "--install", "--nodeps", "--noscripts", "--ignoreos", dist + "/muster-host-0.0.1-1.x86_64.rpm"}
@@ -172,7 +172,7 @@ func TestUnpackedForReal(t *testing.T) {
 
 // Building the same version from the same commit gives identical bytes.
 func TestReproducibleForReal(t *testing.T) {
-	one, two := packaged(t), packaged(t)
+	one, two := buildTwoVersions(t), buildTwoVersions(t)
 	files, err := filepath.Glob(one + "/muster-host*")
 	if err != nil || len(files) != 8 {
 		t.Fatal(files, err)

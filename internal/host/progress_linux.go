@@ -14,16 +14,16 @@ import (
 // Limits on the live output of a setup. Excess lines are dropped and counted. The final
 // reply still carries the end of the output.
 const (
-	tellBurst  = 200
-	tellRate   = 50  // lines per second
-	tellQueue  = 256 // lines queued for sending
-	tellAtEnd  = 2 * time.Second
-	maxOneLine = 4 << 10
+	progressBurst        = 200
+	progressRate         = 50  // lines per second
+	progressQueue        = 256 // lines queued for sending
+	progressFlushTimeout = 2 * time.Second
+	maxOneLine           = 4 << 10
 )
 
 // A progressReporter streams the output of a running setup line by line, without ever
 // blocking it.
-type teller struct {
+type progressReporter struct {
 	epoch   int64
 	report  func(setup.Progress) error
 	lines   chan string
@@ -34,22 +34,22 @@ type teller struct {
 
 // startProgress starts a reporter for the script in m. It returns nil if the script is
 // not a setup.
-func tell(m busclient.Message, report func(setup.Progress) error) *teller {
+func startProgress(m busclient.Message, report func(setup.Progress) error) *progressReporter {
 	epoch, err := strconv.ParseInt(m.Env[setup.EnvEpoch], 10, 64)
 	if m.Script != setup.Script || err != nil || report == nil {
 		return nil
 	}
-	t := &teller{epoch: epoch, report: report, lines: make(chan string, tellQueue), done: make(chan struct{})}
+	t := &progressReporter{epoch: epoch, report: report, lines: make(chan string, progressQueue), done: make(chan struct{})}
 	go t.run()
 	return t
 }
 
-func (t *teller) run() {
+func (t *progressReporter) run() {
 	defer close(t.done)
-	budget, last := float64(tellBurst), time.Now()
+	budget, last := float64(progressBurst), time.Now()
 	for line := range t.lines {
 		now := time.Now()
-		budget, last = min(tellBurst, budget+now.Sub(last).Seconds()*tellRate), now
+		budget, last = min(progressBurst, budget+now.Sub(last).Seconds()*progressRate), now
 		p, ok := setup.ParseLine(t.epoch, t.percent, line)
 		if !ok {
 			continue
@@ -69,23 +69,23 @@ func (t *teller) run() {
 
 // flush waits briefly for queued lines to be sent. It must precede the reply, after
 // which progress is ignored.
-func (t *teller) end() {
+func (t *progressReporter) flush() {
 	close(t.lines)
 	select {
 	case <-t.done:
-	case <-time.After(tellAtEnd):
+	case <-time.After(progressFlushTimeout):
 	}
 }
 
 // newWriter returns a writer for one of the script's output streams.
-func (t *teller) writer() *told { return &told{t: t} }
+func (t *progressReporter) newWriter() *progressWriter { return &progressWriter{t: t} }
 
-type told struct {
-	t    *teller
+type progressWriter struct {
+	t    *progressReporter
 	part []byte
 }
 
-func (w *told) Write(b []byte) (int, error) {
+func (w *progressWriter) Write(b []byte) (int, error) {
 	w.part = append(w.part, b...)
 	for {
 		line, rest, whole := bytes.Cut(w.part, []byte("\n"))

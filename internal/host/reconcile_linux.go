@@ -17,9 +17,9 @@ import (
 // reconcileCommand applies the last declaration from the control plane now, whether or
 // not that is reachable. On a machine without a control plane it applies a bundle
 // instead, which is how the first control plane is bootstrapped.
-func reconcile(_ context.Context, e *env) error {
+func reconcileCommand(_ context.Context, e *env) error {
 	dir, name, dryRun := stateDir, "", false
-	if err := e.flags("reconcile", func(f *flag.FlagSet) {
+	if err := e.parseFlags("reconcile", func(f *flag.FlagSet) {
 		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
 		f.StringVar(&name, "bundle", "", "bundle to bootstrap a control plane from, on a machine that has none: embedded, postgresql or a file (default: the bundle used last, else embedded)")
 		f.BoolVar(&dryRun, "dry-run", false, "show what would change without changing anything")
@@ -30,11 +30,11 @@ func reconcile(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	h, err := s.held()
+	h, err := s.loadState()
 	lost := s.ledger.Lost
 	file := ""
 	if err == nil && h.Declaration == nil && h.CutOff == "" && lost == "" {
-		file, err = s.bundle(name, dryRun)
+		file, err = s.selectBundle(name, dryRun)
 	}
 	if e := s.close(); err == nil {
 		err = e
@@ -50,17 +50,17 @@ func reconcile(_ context.Context, e *env) error {
 		fmt.Fprintln(e.err, "muster-host: nothing to do: this node has not received a declaration yet. Use `muster-host apply FILE` to apply a file")
 		return nil
 	case h.Declaration == nil:
-		return e.raise(dir, file, dryRun)
+		return e.bootstrap(dir, file, dryRun)
 	case name != "":
 		return errors.New("this machine has a declaration from a control plane, and bundles are only for machines without one; use `muster-host apply FILE` to apply a file as well")
 	}
-	return e.applied(dir, agent.Work{Declaration: h.Declaration, Trigger: "local", Version: api.Build, DryRun: dryRun})
+	return e.applyAndPrint(dir, agent.Work{Declaration: h.Declaration, Trigger: "local", Version: api.Build, DryRun: dryRun})
 }
 
 // briefingCommand shows the result of the last apply for each resource.
-func briefing(_ context.Context, e *env) error {
+func briefingCommand(_ context.Context, e *env) error {
 	dir := stateDir
-	if err := e.flags("briefing", func(f *flag.FlagSet) {
+	if err := e.parseFlags("briefing", func(f *flag.FlagSet) {
 		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
 	}); err != nil {
 		return err

@@ -23,10 +23,10 @@ import (
 )
 
 // registerCommand enrolls this machine with a claim code.
-func register(ctx context.Context, e *env) error {
+func registerCommand(ctx context.Context, e *env) error {
 	var url, fingerprint, caFile, uuid string
 	state := stateDir
-	err := e.flags("register", func(f *flag.FlagSet) {
+	err := e.parseFlags("register", func(f *flag.FlagSet) {
 		f.StringVar(&url, "url", "", "URL of the control plane, https://HOST:PORT")
 		f.StringVar(&fingerprint, "ca-fingerprint", "", "SHA-256 of the control plane's CA certificate, as 64 hex digits")
 		f.StringVar(&caFile, "ca", "", "file with the control plane's CA certificate, instead of the fingerprint")
@@ -38,7 +38,7 @@ func register(ctx context.Context, e *env) error {
 	}
 	if url == "" || (fingerprint == "") == (caFile == "") {
 		fmt.Fprintln(e.err, "muster-host register: requires --url and exactly one of --ca-fingerprint and --ca")
-		return status(exitUsage)
+		return exitStatus(exitUsage)
 	}
 	path := credentialFile(state)
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -50,7 +50,7 @@ func register(ctx context.Context, e *env) error {
 		}
 		e.machine.Identify(uuid)
 	}
-	ca, err := authority(ctx, url, fingerprint, caFile)
+	ca, err := fetchCA(ctx, url, fingerprint, caFile)
 	if err != nil {
 		return err
 	}
@@ -67,23 +67,23 @@ func register(ctx context.Context, e *env) error {
 	if f.Disks, err = e.machine.Devices(); err != nil {
 		return err
 	}
-	d := &door{ctx: ctx, e: e, remote: remote, facts: f, start: time.Now(), state: state,
+	d := &enrollClient{ctx: ctx, e: e, remote: remote, facts: f, start: time.Now(), state: state,
 		credential: setup.Credential{URL: url, CA: string(ca), ServerUUID: f.UUID}}
 	if err := agent.Claim(d); err != nil {
 		return err
 	}
-	e.say("approved; the credential is in %s", path)
+	e.logf("approved; the credential is in %s", path)
 	return nil
 }
 
 // maxClockSkew is the tolerated clock error. It is less than the time by which
 // certificates are backdated.
-const clockOff = 30 * time.Minute
+const maxClockSkew = 30 * time.Minute
 
 // fetchCA returns the control plane's CA certificate, from a file or from the server. A
 // CA from the server must match the fingerprint. fetchCA also detects a wrong local
 // clock, with which no certificate could be validated.
-func authority(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
+func fetchCA(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
 	if file != "" {
 		return os.ReadFile(file)
 	}
@@ -97,8 +97,8 @@ func authority(ctx context.Context, url, fingerprint, file string) ([]byte, erro
 		return nil, err
 	}
 	if v.Time != nil {
-		if here := time.Now(); here.Sub(*v.Time).Abs() > clockOff {
-			return nil, exit{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. Certificates cannot be validated, so set the clock (timedatectl set-ntp true) and try again. Only a request for the time was sent",
+		if here := time.Now(); here.Sub(*v.Time).Abs() > maxClockSkew {
+			return nil, exitError{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. Certificates cannot be validated, so set the clock (timedatectl set-ntp true) and try again. Only a request for the time was sent",
 				here.UTC().Format(time.RFC3339), v.Time.UTC().Format(time.RFC3339))}
 		}
 	}
@@ -115,7 +115,7 @@ func authority(ctx context.Context, url, fingerprint, file string) ([]byte, erro
 }
 
 // An enrollClient implements agent.ClaimClient. Token enrollment uses it too.
-type door struct {
+type enrollClient struct {
 	ctx        context.Context
 	e          *env
 	remote     api.AgentService
@@ -125,7 +125,7 @@ type door struct {
 	credential setup.Credential
 }
 
-func (d *door) Register() (api.RegisterReply, error) {
+func (d *enrollClient) Register() (api.RegisterReply, error) {
 	info, err := d.e.machine.Describe(d.facts)
 	if err != nil {
 		return api.RegisterReply{}, err
@@ -133,13 +133,13 @@ func (d *door) Register() (api.RegisterReply, error) {
 	return d.remote.Register(d.ctx, api.RegisterRequest{ServerUUID: d.facts.UUID, Hostname: d.facts.Hostname, AdminIP: d.facts.AdminIP, Sysinfo: info})
 }
 
-func (d *door) Status(token string, wait time.Duration) (api.RegisterStatus, error) {
+func (d *enrollClient) Status(token string, wait time.Duration) (api.RegisterStatus, error) {
 	return d.remote.RegisterStatus(d.ctx, token, wait)
 }
 
 // Ready checks that a credential can be stored, by writing and removing a file of the
 // same size.
-func (d *door) Ready() error {
+func (d *enrollClient) Ready() error {
 	probe := filepath.Join(d.state, "credential.try")
 	err := credential.Store(probe, d.credential)
 	os.Remove(probe)
@@ -148,22 +148,22 @@ func (d *door) Ready() error {
 
 // Store saves the credential. It waits indefinitely for another muster-host to finish,
 // because the key is delivered only once.
-func (d *door) Store(key string) error {
+func (d *enrollClient) Store(key string) error {
 	d.credential.APIKey = key
-	return anew(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
+	return replaceIdentity(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
 }
 
-func (d *door) codeFile() string { return filepath.Join(d.state, "claim-code") }
+func (d *enrollClient) codeFile() string { return filepath.Join(d.state, "claim-code") }
 
 // ShowCode prints the code and, if possible, writes it to a file.
-func (d *door) ShowCode(code string) {
+func (d *enrollClient) ShowCode(code string) {
 	fmt.Fprintf(d.e.out, "\n    Claim code:  %s\n\nApprove it within an hour:  muster registration approve %s\n\n", code, code)
 	if err := os.WriteFile(d.codeFile(), []byte(code+"\n"), 0o600); err != nil {
-		d.e.say("cannot write the claim code to a file: %v", err)
+		d.e.logf("cannot write the claim code to a file: %v", err)
 	}
 }
 
-func (d *door) HideCode()                   { os.Remove(d.codeFile()) }
-func (d *door) Log(text string)             { d.e.say("%s", text) }
-func (d *door) Elapsed() time.Duration      { return time.Since(d.start) }
-func (d *door) Pause(t time.Duration) error { return pause(d.ctx, t) }
+func (d *enrollClient) HideCode()                   { os.Remove(d.codeFile()) }
+func (d *enrollClient) Log(text string)             { d.e.logf("%s", text) }
+func (d *enrollClient) Elapsed() time.Duration      { return time.Since(d.start) }
+func (d *enrollClient) Pause(t time.Duration) error { return pause(d.ctx, t) }

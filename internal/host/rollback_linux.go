@@ -34,27 +34,27 @@ const (
 )
 
 // installedProgram is where packages install the agent.
-const installed = "/usr/bin/muster-host"
+const installedProgram = "/usr/bin/muster-host"
 
 // connectTimeout is how long the proven version tries to reach the control plane before
 // blaming a candidate for not connecting.
-const linkWithin = 20 * time.Second
+const connectTimeout = 20 * time.Second
 
 // A rollback is one rollback check. The proven version runs it before each start of the
 // agent's unit, after each exit, and periodically while a new version is unproven.
 type rollback struct {
-	e              *env
-	dir, program   string
-	within         time.Duration
-	failed         bool // the agent has just exited abnormally
-	proven, beside string
-	last           agent.RolledBack
+	e                 *env
+	dir, program      string
+	within            time.Duration
+	failed            bool // the agent has just exited abnormally
+	proven, installed string
+	last              agent.RolledBack
 }
 
 // rollbackCommand is run by the agent's systemd unit, not by operators.
-func rollBack(ctx context.Context, e *env) error {
+func rollbackCommand(ctx context.Context, e *env) error {
 	r := rollback{e: e, failed: badResult(os.Getenv("SERVICE_RESULT"))}
-	if err := e.flags("rollback", func(f *flag.FlagSet) {
+	if err := e.parseFlags("rollback", func(f *flag.FlagSet) {
 		f.Usage = func() {
 			fmt.Fprint(f.Output(), `usage: muster-host rollback [flags]
 
@@ -69,20 +69,20 @@ flags:
 			printFlags(f)
 		}
 		f.StringVar(&r.dir, "state", stateDir, "the agent's state directory")
-		f.StringVar(&r.program, "program", installed, "path of the installed executable")
+		f.StringVar(&r.program, "program", installedProgram, "path of the installed executable")
 		f.DurationVar(&r.within, "within", agent.CandidateTimeout, "how long a new version may take to connect")
 	}); err != nil {
 		return err
 	}
-	return r.judge(ctx)
+	return r.check(ctx)
 }
 
 // badResult reports whether systemd's SERVICE_RESULT shows an abnormal exit. It is
 // empty if the process has not exited.
 func badResult(result string) bool { return result != "" && result != "success" }
 
-func (r *rollback) judge(ctx context.Context) (err error) {
-	if r.beside, err = digestFile(r.program); err != nil {
+func (r *rollback) check(ctx context.Context) (err error) {
+	if r.installed, err = digestFile(r.program); err != nil {
 		return err // the program was removed or is being replaced
 	}
 	if r.proven, err = digestFile(filepath.Join(r.dir, provenFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -91,17 +91,17 @@ func (r *rollback) judge(ctx context.Context) (err error) {
 	var was agent.Candidate
 	for file, into := range map[string]any{candidateFile: &was, rolledBackFile: &r.last} {
 		if err := loadFile(filepath.Join(r.dir, file), into); err != nil {
-			r.e.say("%v", err) // continue as if the file were missing
+			r.e.logf("%v", err) // continue as if the file were missing
 		}
 	}
 	boot, err := bootID()
 	if err != nil {
 		return err
 	}
-	c, verdict, why := was.Judge(r.beside, r.proven, r.last, r.failed, r.within, momentOf(boot))
+	c, verdict, cause := was.Judge(r.installed, r.proven, r.last, r.failed, r.within, momentOf(boot))
 	if verdict == agent.Overdue {
-		if err := r.links(ctx); err != nil {
-			r.e.say("the installed version did not connect within %v, but the previous one cannot either: %v", r.within, err)
+		if err := r.tryConnect(ctx); err != nil {
+			r.e.logf("the installed version did not connect within %v, but the previous one cannot either: %v", r.within, err)
 			verdict = agent.Probation
 		} else if now, err := digestFile(filepath.Join(r.dir, provenFile)); err != nil || now != r.proven {
 			return err // the candidate connected in the meantime
@@ -109,7 +109,7 @@ func (r *rollback) judge(ctx context.Context) (err error) {
 	}
 	switch {
 	case verdict == agent.Rejected || verdict == agent.Overdue:
-		return r.replace(why)
+		return r.restoreProven(cause)
 	case verdict == agent.Proven:
 		return credential.Drop(filepath.Join(r.dir, candidateFile))
 	case c != was:
@@ -119,8 +119,8 @@ func (r *rollback) judge(ctx context.Context) (err error) {
 }
 
 // tryConnect checks whether this version can reach the control plane.
-func (r *rollback) links(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, linkWithin)
+func (r *rollback) tryConnect(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	c, err := credential.Load(credentialFile(r.dir))
 	if err != nil {
@@ -144,9 +144,9 @@ func (r *rollback) links(ctx context.Context) error {
 
 // restoreProven replaces the installed executable with the proven one. It records the
 // rollback first, so that repeating it after a power loss loses nothing.
-func (r *rollback) replace(why string) error {
-	if r.beside != r.last.Digest {
-		b := agent.RolledBack{Digest: r.beside, Package: packageVersion(), Reason: why, At: time.Now()}
+func (r *rollback) restoreProven(cause string) error {
+	if r.installed != r.last.Digest {
+		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(), Reason: cause, At: time.Now()}
 		if err := storeFile(filepath.Join(r.dir, rolledBackFile), b); err != nil {
 			return err
 		}
@@ -158,21 +158,21 @@ func (r *rollback) replace(why string) error {
 	if err := atomicfile.Replace(r.program, program, 0o755); err != nil {
 		return err
 	}
-	r.e.say("the installed version of muster-host was rolled back: %s", why)
+	r.e.logf("the installed version of muster-host was rolled back: %s", cause)
 	if err := credential.Drop(filepath.Join(r.dir, candidateFile)); err != nil {
 		return err
 	}
-	return end(r.program)
+	return killReplaced(r.program)
 }
 
 // packageVersion returns the installed version of the muster-host package, or "" if it
 // is unknown.
 func packageVersion() string {
-	hands, err := linux.NewResources(linux.New(slog.New(slog.DiscardHandler)), "")
+	drivers, err := linux.NewResources(linux.New(slog.New(slog.DiscardHandler)), "")
 	if err != nil {
 		return ""
 	}
-	is, err := hands.Read(resource.NewRef(resource.KindPackage, "muster-host"))
+	is, err := drivers.Read(resource.NewRef(resource.KindPackage, "muster-host"))
 	if err != nil {
 		return ""
 	}
@@ -181,7 +181,7 @@ func packageVersion() string {
 
 // killReplaced kills the processes still running the replaced executable. The service
 // manager then restarts the agent by itself.
-func end(program string) error {
+func killReplaced(program string) error {
 	links, err := filepath.Glob("/proc/[0-9]*/exe")
 	if err != nil {
 		return err
@@ -211,7 +211,7 @@ func ownProgram() (fs.FileInfo, error) {
 }
 
 // saveProven saves the running executable as the last version that connected.
-func keepProven(dir string) error {
+func saveProven(dir string) error {
 	file := filepath.Join(dir, provenFile)
 	now, err := digestFile("/proc/self/exe")
 	if err != nil {

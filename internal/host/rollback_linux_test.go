@@ -13,7 +13,7 @@ import (
 // A failing version is replaced by the proven one, however often it is reinstalled and
 // wherever power is lost.
 func TestRollback(t *testing.T) {
-	b := newBench(t)
+	b := newTestHost(t)
 	b.state = t.TempDir()
 	program := filepath.Join(b.dir, "muster-host")
 	write := func(path, text string) {
@@ -76,12 +76,12 @@ func TestRollback(t *testing.T) {
 
 // A version that does not connect in time is rolled back only if the previous one can
 // connect.
-func TestRollbackWhileNobodyIsThere(t *testing.T) {
-	p, b := newTruePlane(t, nil), newBench(t)
-	p.node(b)
+func TestRollbackRequiresReachableControlPlane(t *testing.T) {
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	p.enrollNode(b)
 	program := filepath.Join(b.dir, "muster-host")
 	r := b.start(nil)
-	r.until(t, "it has a certificate", func() bool {
+	r.waitUntil(t, "it has a certificate", func() bool {
 		id, err := credential.LoadIdentity(identityFile(b.state))
 		return err == nil && id.Certificate != nil
 	})
@@ -103,13 +103,13 @@ func TestRollbackWhileNobodyIsThere(t *testing.T) {
 	away := c
 	away.URL = "https://127.0.0.1:1"
 	for _, k := range []struct {
-		c          setup.Credential
-		want, says string
+		c              setup.Credential
+		want, wantText string
 	}{{away, "two", "the previous one cannot either"}, {c, "one", "was rolled back: it did not connect within 0s, but the previous version can"}} {
 		if err := credential.Store(credentialFile(b.state), k.c); err != nil {
 			t.Fatal(err)
 		}
-		if is, out := look(); is != k.want || !strings.Contains(out, k.says) {
+		if is, out := look(); is != k.want || !strings.Contains(out, k.wantText) {
 			t.Errorf("%s: %q is installed: %s", k.c.URL, is, out)
 		}
 	}
@@ -119,9 +119,9 @@ func TestRollbackWhileNobodyIsThere(t *testing.T) {
 // installed.
 func TestRollbackTooLate(t *testing.T) {
 	t.Parallel()
-	p, b := newLinkPlane(t), newBench(t)
+	p, b := newLinkPlane(t), newTestHost(t)
 	r := b.start(p)
-	p.until("it polls", func() bool { return len(p.polls) > 0 })
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	r.stop()
 	program, proven := filepath.Join(b.dir, "muster-host"), filepath.Join(b.state, provenFile)
 	for path, text := range map[string]string{program: "two", proven: "one"} {

@@ -16,7 +16,7 @@ import (
 // initrd. It returns the hash for the root file system: linux.NoPassword if there is no
 // URL, or "" (keep the current one) on failure. Errors never include the URL, whose
 // nonce is secret until used.
-func (e *env) rootPassword(ctx context.Context, url string) string {
+func (e *env) setRootPassword(ctx context.Context, url string) string {
 	if url == "" {
 		return linux.NoPassword
 	}
@@ -25,10 +25,10 @@ func (e *env) rootPassword(ctx context.Context, url string) string {
 		err = linux.SetRootPassword("/etc", hash)
 	}
 	if err != nil {
-		e.say("continuing without the root password: %v", err)
+		e.logf("continuing without the root password: %v", err)
 		return ""
 	}
-	e.say("root password is set")
+	e.logf("root password is set")
 	return hash
 }
 
@@ -48,9 +48,9 @@ func fetchOnce(ctx context.Context, url string) (string, error) {
 	if err != nil {
 		return "", errors.New("the boot server's response was truncated")
 	}
-	said := strings.TrimSpace(string(body))
+	output := strings.TrimSpace(string(body))
 	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("the boot server responded: %s", said)
+		return "", fmt.Errorf("the boot server responded: %s", output)
 	}
-	return said, nil
+	return output, nil
 }

@@ -32,9 +32,9 @@ type stateMover interface {
 // runAgent implements "muster-host run". It waits for a credential in the state
 // directory and then runs as a node. In an initrd, the disks and the boot parameters
 // determine the role instead.
-func run(ctx context.Context, e *env) error {
+func runAgent(ctx context.Context, e *env) error {
 	state, boot, supervised := stateDir, false, false
-	err := e.flags("run", func(f *flag.FlagSet) {
+	err := e.parseFlags("run", func(f *flag.FlagSet) {
 		f.StringVar(&state, "state", stateDir, "state directory that holds the credential")
 		f.BoolVar(&supervised, "supervised", false, "a supervisor restarts the agent: exit when another version is installed, and save the last version that connected for rollback")
 		f.BoolVar(&boot, "boot", false, "this machine was booted from an image")
@@ -43,7 +43,7 @@ func run(ctx context.Context, e *env) error {
 		return err
 	}
 	if boot {
-		return started(ctx, e)
+		return runNetbooted(ctx, e)
 	}
 	if m, moves := e.machine.(stateMover); moves { // must precede any read of the state
 		if err := m.RecoverState(state); err != nil {
@@ -51,28 +51,28 @@ func run(ctx context.Context, e *env) error {
 		}
 	}
 	for {
-		c, err := hosted(ctx, e, credentialFile(state))
+		c, err := awaitCredential(ctx, e, credentialFile(state))
 		if err != nil {
-			return ended(ctx, err)
+			return ignoreIfCanceled(ctx, err)
 		}
 		e.machine.Identify(c.ServerUUID)
 		if err := e.machine.Prepare(); err != nil {
-			e.say("%v", err) // not fatal: the node works without it
+			e.logf("%v", err) // not fatal: the node works without it
 		}
-		if err = node(ctx, e, state, c, supervised); !errors.Is(err, agent.ErrRetired) && !errors.Is(err, agent.ErrReplaced) {
+		if err = runNode(ctx, e, state, c, supervised); !errors.Is(err, agent.ErrRetired) && !errors.Is(err, agent.ErrReplaced) {
 			if errors.Is(err, agent.ErrUpdated) {
-				e.say("%v", err)
+				e.logf("%v", err)
 				return nil
 			}
-			return ended(ctx, err)
+			return ignoreIfCanceled(ctx, err)
 		}
-		e.say("%v", err)
+		e.logf("%v", err)
 	}
 }
 
 // awaitCredential blocks until a credential exists. Until then the machine is "hosted":
 // it belongs to no fleet, sends nothing and changes nothing.
-func hosted(ctx context.Context, e *env, file string) (setup.Credential, error) {
+func awaitCredential(ctx context.Context, e *env, file string) (setup.Credential, error) {
 	waited := false
 	for {
 		c, err := credential.Load(file)
@@ -80,7 +80,7 @@ func hosted(ctx context.Context, e *env, file string) (setup.Credential, error) 
 			return c, err
 		}
 		if !waited {
-			e.say("hosted: waiting for a credential in %s; run `muster-host enrol` or `muster-host register` to get one", filepath.Dir(file))
+			e.logf("hosted: waiting for a credential in %s; run `muster-host enrol` or `muster-host register` to get one", filepath.Dir(file))
 			waited = true
 			debug.FreeOSMemory()
 		}
@@ -97,7 +97,7 @@ func credentialFile(state string) string { return filepath.Join(state, "credenti
 func identityFile(state string) string { return filepath.Join(state, "identity.pem") }
 
 // ignoreIfCanceled returns nil if ctx is done, and err otherwise.
-func ended(ctx context.Context, err error) error {
+func ignoreIfCanceled(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -106,31 +106,31 @@ func ended(ctx context.Context, err error) error {
 
 // runHeartbeat runs a node without a state directory. It only sends refreshes and
 // heartbeats, until ctx ends.
-func live(ctx context.Context, e *env, c setup.Credential, once bool) error {
+func runHeartbeat(ctx context.Context, e *env, c setup.Credential, once bool) error {
 	remote, err := client.New(c.URL, c.APIKey, client.Trust{CA: []byte(c.CA)})
 	if err != nil {
 		return err
 	}
 	defer remote.Close()
-	return agent.RunHeartbeat(&line{ctx: ctx, e: e, remote: remote, epoch: c.Epoch}, once)
+	return agent.RunHeartbeat(&heartbeatClient{ctx: ctx, e: e, remote: remote, epoch: c.Epoch}, once)
 }
 
 // A heartbeatClient implements agent.Transport with the API client.
-type line struct {
+type heartbeatClient struct {
 	ctx    context.Context
 	e      *env
 	remote api.AgentService
 	epoch  int64
 
-	foreign []api.ForeignName // unmanaged workloads last sent to the control plane
-	looked  time.Time         // when foreign was last checked
+	foreign   []api.ForeignName // unmanaged workloads last sent to the control plane
+	checkedAt time.Time         // when foreign was last checked
 }
 
 // describeInterval is how often a node checks whether its inventory has changed.
-const describeEvery = 10 * time.Minute
+const describeInterval = 10 * time.Minute
 
-func (l *line) Refresh() error {
-	f, err := sysinfo(l.e)
+func (l *heartbeatClient) Refresh() error {
+	f, err := collectFacts(l.e)
 	if err != nil {
 		return err
 	}
@@ -143,30 +143,30 @@ func (l *line) Refresh() error {
 		return err
 	}
 	if _, err = l.remote.Refresh(l.ctx, r); err == nil {
-		l.foreign, l.looked = f.Foreign, time.Now()
+		l.foreign, l.checkedAt = f.Foreign, time.Now()
 	}
 	return err
 }
 
 // Beat sends a heartbeat. It first sends a refresh if the unmanaged workloads have
 // changed, because the safety check for a reset relies on them.
-func (l *line) Beat() (int, error) {
-	if time.Since(l.looked) >= describeEvery {
+func (l *heartbeatClient) Beat() (int, error) {
+	if time.Since(l.checkedAt) >= describeInterval {
 		if now := l.e.machine.Foreign(); now != nil && (l.foreign == nil || !slices.Equal(now, l.foreign)) {
 			if err := l.Refresh(); err != nil {
-				l.looked = time.Now().Add(time.Minute - describeEvery) // retry in a minute, with heartbeats in between
+				l.checkedAt = time.Now().Add(time.Minute - describeInterval) // retry in a minute, with heartbeats in between
 				return 0, err
 			}
 		}
-		l.looked = time.Now()
+		l.checkedAt = time.Now()
 	}
 	r, err := l.remote.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
 	return r.NextSeconds, err
 }
 
-func (l *line) Log(text string)             { l.e.say("%s", text) }
-func (l *line) Rand() float64               { return rand.Float64() }
-func (l *line) Pause(d time.Duration) error { return pause(l.ctx, d) }
+func (l *heartbeatClient) Log(text string)             { l.e.logf("%s", text) }
+func (l *heartbeatClient) Rand() float64               { return rand.Float64() }
+func (l *heartbeatClient) Pause(d time.Duration) error { return pause(l.ctx, d) }
 
 func pause(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)

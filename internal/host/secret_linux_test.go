@@ -11,10 +11,10 @@ import (
 
 // A module's secret, and its next value, reach the file. Neither appears in any output
 // or API response.
-func TestSecretForTrue(t *testing.T) {
+func TestSecretWithControlPlane(t *testing.T) {
 	t.Parallel()
-	p, b, ctx := newTruePlane(t, nil), newBench(t), t.Context()
-	id := p.node(b)
+	p, b, ctx := newRealPlane(t, nil), newTestHost(t), t.Context()
+	id := p.enrollNode(b)
 	shown := ""
 	show := func(v any, err error) {
 		t.Helper()
@@ -25,22 +25,22 @@ func TestSecretForTrue(t *testing.T) {
 		shown += string(text)
 	}
 	show(p.admin.SetSecret(ctx, "word", api.SecretValue{Value: "planted {{ one }}"}))
-	m, err := module.ParseDraft("test", []byte(b.fill(`
+	m, err := module.ParseDraft("test", []byte(b.expand(`
 module: motd
 place: {pinned: [`+id+`]}
 resources: [{file: {path: DIR/motd, template: "{{ secret_word }}", secret: true, OWNED}}]`)))
 	show(m, err)
 	show(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m}))
 	r := b.start(nil)
-	r.until(t, "it is there", func() bool { return b.motd() == "planted {{ one }}" })
+	r.waitUntil(t, "it is there", func() bool { return b.motd() == "planted {{ one }}" })
 	show(p.admin.SetSecret(ctx, "word", api.SecretValue{Value: "planted two"}))
-	r.until(t, "it has changed", func() bool { return b.motd() == "planted two" })
+	r.waitUntil(t, "it has changed", func() bool { return b.motd() == "planted two" })
 	show(p.admin.Declaration(ctx, id))
 	show(p.admin.NodeReport(ctx, id))
 	show(p.admin.NodeOwned(ctx, id))
 	show(p.admin.Blueprint(ctx, "target"))
 	show(p.admin.Audit(ctx, api.AuditFilter{}))
-	if _, said := r.stop(); strings.Contains(shown+said, "planted") {
-		t.Errorf("the secret leaked in %s\n%s", shown, said)
+	if _, output := r.stop(); strings.Contains(shown+output, "planted") {
+		t.Errorf("the secret leaked in %s\n%s", shown, output)
 	}
 }

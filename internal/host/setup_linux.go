@@ -22,14 +22,14 @@ const lockFile = "setup.lock"
 
 // setupCommand runs the setup described by the environment. The last line of standard
 // output is the outcome. The exit status tells the bus agent whether to reboot.
-func doSetup(_ context.Context, e *env) error {
+func setupCommand(_ context.Context, e *env) error {
 	r := trySetup(e)
 	fmt.Fprintln(e.out, r.Line)
-	return status(r.Exit)
+	return exitStatus(r.Exit)
 }
 
 func trySetup(e *env) agent.Result {
-	m := e.linux()
+	m := e.linuxMachine()
 	vars := map[string]string{}
 	for _, v := range os.Environ() {
 		if k, value, _ := strings.Cut(v, "="); strings.HasPrefix(k, "MUSTER_") {
@@ -42,7 +42,7 @@ func trySetup(e *env) agent.Result {
 	}
 	// The bus may deliver a second order during a setup, and the two would overwrite
 	// each other's disks.
-	alone, err := only(filepath.Join(m.Run, lockFile))
+	alone, err := lockSetup(filepath.Join(m.Run, lockFile))
 	if err != nil {
 		return agent.Failed(err)
 	}
@@ -53,15 +53,15 @@ func trySetup(e *env) agent.Result {
 	if m.Key, err = os.ReadFile(filepath.Join(m.Run, keyFile)); err != nil {
 		return agent.Failed(fmt.Errorf("this boot's key: %w", err))
 	}
-	r := agent.Setup(o, m, func(p agent.Progress) { e.say("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) })
+	r := agent.Setup(o, m, func(p agent.Progress) { e.logf("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) })
 	if r.OK {
-		e.say("setup is complete; rebooting")
+		e.logf("setup is complete; rebooting")
 	}
 	return r
 }
 
 // lockSetup locks a file until it is closed or the process exits.
-func only(name string) (*flock.Lock, error) {
+func lockSetup(name string) (*flock.Lock, error) {
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
 		return nil, fmt.Errorf("taking the setup lock: %w", err)
 	}

@@ -18,18 +18,18 @@ import (
 
 // addShippedModule adds a module that ships with muster, after replacing pairs of
 // strings in it.
-func (f *realFleet) ship(name string, change ...string) {
+func (f *realFleet) addShippedModule(name string, change ...string) {
 	f.Helper()
 	text, err := os.ReadFile("../cli/modules/" + name + ".yaml")
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.want(strings.NewReplacer(change...).Replace(string(text)))
+	f.addModule(strings.NewReplacer(change...).Replace(string(text)))
 }
 
 // countPlaced returns how many placements of a module version the blueprint shows as
 // placed on active nodes.
-func (f *realFleet) placed(module string, version int64) (n int) {
+func (f *realFleet) countPlaced(module string, version int64) (n int) {
 	f.Helper()
 	b, err := f.admin.Blueprint(f.Context(), "target")
 	if err != nil {
@@ -58,41 +58,41 @@ func TestPlacedObjects(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.patience = root, 15*time.Minute // each machine installs packages
-	m := f.machine(2)
+	f.debian, f.timeout = root, 15*time.Minute // each machine installs packages
+	m := f.addMachine(2)
 	m.plug(0)
 	m.plug(1)
-	m.enrol(nil)
-	f.until("a report is requested", func() bool {
+	m.enroll(nil)
+	f.waitUntil("a report is requested", func() bool {
 		_, err := f.admin.SendCommand(t.Context(), m.node, api.CommandReportNow)
 		return err == nil
 	})
-	f.until("both disks can be adopted", func() bool {
+	f.waitUntil("both disks can be adopted", func() bool {
 		all, err := f.admin.UnadoptedDisks(t.Context())
 		return err == nil && len(all) == 2
 	})
 	for _, d := range m.disks {
-		f.ok(f.admin.AdoptDisk(t.Context(), m.node, api.AdoptDiskRequest{Disk: d.device}))
+		f.mustSucceed(f.admin.AdoptDisk(t.Context(), m.node, api.AdoptDiskRequest{Disk: d.device}))
 	}
-	f.ship("objects")
-	owner := func(n int) string { return strings.TrimSpace(ask(fmt.Sprintf("%s:%d/owner", m.address, 20000+n))) }
+	f.addShippedModule("objects")
+	owner := func(n int) string { return strings.TrimSpace(httpGet(fmt.Sprintf("%s:%d/owner", m.address, 20000+n))) }
 	up := func(version int64) bool {
-		return f.placed("objects", version) == 2 && strings.HasPrefix(owner(0), "objects-") && strings.HasPrefix(owner(1), "objects-") && owner(0) != owner(1)
+		return f.countPlaced("objects", version) == 2 && strings.HasPrefix(owner(0), "objects-") && strings.HasPrefix(owner(1), "objects-") && owner(0) != owner(1)
 	}
-	f.until("an object store is up on each disk", func() bool { return up(1) })
-	m.do("sh", "-c", "for d in /srv/disks/*/objects; do echo kept >$d/one; mountpoint -q ${d%/objects}; done")
-	f.ship("objects", "Objects on disk", "Objects, anew, on disk")
-	f.until("each has its new version", func() bool { return up(2) })
+	f.waitUntil("an object store is up on each disk", func() bool { return up(1) })
+	m.mustExec("sh", "-c", "for d in /srv/disks/*/objects; do echo kept >$d/one; mountpoint -q ${d%/objects}; done")
+	f.addShippedModule("objects", "Objects on disk", "Objects, anew, on disk")
+	f.waitUntil("each has its new version", func() bool { return up(2) })
 	for n := range m.disks {
-		if got := ask(fmt.Sprintf("%s:%d/one", m.address, 20000+n)); got != "kept\n" {
+		if got := httpGet(fmt.Sprintf("%s:%d/one", m.address, 20000+n)); got != "kept\n" {
 			t.Errorf("disk %d has %q", n, got)
 		}
 	}
 	if err := f.admin.RemoveModule(t.Context(), "objects"); err != nil {
 		t.Fatal(err)
 	}
-	f.until("nothing is left of them", func() bool {
-		left, err := m.inside("sh", "-c", "! grep /srv/disks /proc/mounts && ! ls -d /etc/systemd/system/objects-*")
+	f.waitUntil("nothing is left of them", func() bool {
+		left, err := m.exec("sh", "-c", "! grep /srv/disks /proc/mounts && ! ls -d /etc/systemd/system/objects-*")
 		return err == nil && left != "" && owner(0)+owner(1) == ""
 	})
 }
@@ -101,7 +101,7 @@ func TestPlacedObjects(t *testing.T) {
 // with a local repository that provides them. The machines have no other package
 // source.
 func modulesDebian(t *testing.T) string {
-	return cached(t, "debian-repository", "systemd-sysv,dbus",
+	return cachedDebian(t, "debian-repository", "systemd-sysv,dbus",
 		`--customize-hook=chroot "$1" apt-get -y --download-only install busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client`,
 		`--customize-hook=mkdir "$1/srv/packages" && mv "$1"/var/cache/apt/archives/*.deb "$1/srv/packages"`,
 		`--customize-hook=cd "$1/srv/packages" && dpkg-scanpackages --multiversion . >Packages`,
@@ -109,7 +109,7 @@ func modulesDebian(t *testing.T) string {
 }
 
 // A rowWriter inserts rows until stopped, through whichever machine accepts writes.
-type writer struct {
+type rowWriter struct {
 	url   string
 	stop  chan struct{}
 	done  sync.WaitGroup
@@ -118,12 +118,12 @@ type writer struct {
 	gap   time.Duration // longest time without an acknowledged row
 }
 
-func (f *realFleet) write() *writer {
+func (f *realFleet) write() *rowWriter {
 	var addresses []string
 	for _, m := range f.machines {
 		addresses = append(addresses, m.address+":5432")
 	}
-	w := &writer{url: "postgres://postgres@" + strings.Join(addresses, ",") + "/postgres?target_session_attrs=read-write&connect_timeout=2", stop: make(chan struct{})}
+	w := &rowWriter{url: "postgres://postgres@" + strings.Join(addresses, ",") + "/postgres?target_session_attrs=read-write&connect_timeout=2", stop: make(chan struct{})}
 	w.done.Go(func() {
 		last := time.Now()
 		for {
@@ -143,7 +143,7 @@ func (f *realFleet) write() *writer {
 }
 
 // insert inserts one row over a new connection.
-func (w *writer) insert() error {
+func (w *rowWriter) insert() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	c, err := pgx.Connect(ctx, w.url)
@@ -157,7 +157,7 @@ func (w *writer) insert() error {
 }
 
 // finish stops writing and checks that every acknowledged row exists.
-func (w *writer) end(t *testing.T) {
+func (w *rowWriter) finish(t *testing.T) {
 	t.Helper()
 	close(w.stop)
 	w.done.Wait()
@@ -187,7 +187,7 @@ func (w *writer) end(t *testing.T) {
 }
 
 // findPrimary returns the machine whose database accepts writes, or nil.
-func (f *realFleet) primary() (found *realMachine) {
+func (f *realFleet) findPrimary() (found *realMachine) {
 	for _, m := range f.machines {
 		if m.system != nil && f.query(m, "select not pg_is_in_recovery()") == "t" {
 			if found != nil {
@@ -201,7 +201,7 @@ func (f *realFleet) primary() (found *realMachine) {
 
 // query runs a query on a machine's local database.
 func (f *realFleet) query(m *realMachine, q string) string {
-	out, err := m.inside("timeout", "10", "runuser", "-u", "postgres", "--", "psql", "-qtAXc", q)
+	out, err := m.exec("timeout", "10", "runuser", "-u", "postgres", "--", "psql", "-qtAXc", q)
 	if err != nil {
 		return ""
 	}
@@ -219,57 +219,57 @@ func TestPlacedDatabase(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.patience = root, 15*time.Minute // each machine installs packages
-	f.ship("etcd")
-	f.ship("postgres")
+	f.debian, f.timeout = root, 15*time.Minute // each machine installs packages
+	f.addShippedModule("etcd")
+	f.addShippedModule("postgres")
 	for range 3 {
-		f.machine(0).enrol(nil)
+		f.addMachine(0).enroll(nil)
 	}
 	three := func(what string) {
 		t.Helper()
-		f.until(what, func() bool { return f.placed("etcd", 1) == 3 && f.placed("postgres", 1) == 3 })
+		f.waitUntil(what, func() bool { return f.countPlaced("etcd", 1) == 3 && f.countPlaced("postgres", 1) == 3 })
 	}
 	three("three replicas are up")
 	var first *realMachine
-	f.until("one takes writes", func() bool { first = f.primary(); return first != nil })
+	f.waitUntil("one takes writes", func() bool { first = f.findPrimary(); return first != nil })
 	if f.query(first, "create table written (n integer primary key); insert into written values (-1); select 1") != "1" {
 		t.Fatal("no table was made")
 	}
-	f.machine(0).enrol(nil)
+	f.addMachine(0).enroll(nil)
 	w := f.write()
 	time.Sleep(2 * time.Second)
 	follower := f.machines[slices.IndexFunc(f.machines, func(m *realMachine) bool { return m != first })]
 	t.Logf("%s is quiesced, and comes back", follower.name)
-	follower.raise(lifecycle.Quiesce)
-	f.until(follower.name+" is quiesced", func() bool { return follower.state() == api.NodeQuiesced })
-	if on := f.on(f.machines[3]); on != "" {
+	follower.transition(lifecycle.Quiesce)
+	f.waitUntil(follower.name+" is quiesced", func() bool { return follower.state() == api.NodeQuiesced })
+	if on := f.placementsOn(f.machines[3]); on != "" {
 		t.Errorf("a quiesced node's data is copied to the spare one: %s", on)
 	}
-	follower.raise(lifecycle.Resume)
+	follower.transition(lifecycle.Resume)
 	three("three replicas are up again")
 	t.Logf("%s is removed, where the primary is", first.name)
-	first.raise(lifecycle.GracefulRemove)
-	f.until(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
+	first.transition(lifecycle.GracefulRemove)
+	f.waitUntil(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
 	three("three replicas are up without " + first.name)
 	var second *realMachine
-	f.until("another replica is primary and has a synchronous standby", func() bool {
-		second = f.primary()
+	f.waitUntil("another replica is primary and has a synchronous standby", func() bool {
+		second = f.findPrimary()
 		// PostgreSQL has a synchronous standby some seconds before Patroni records
 		// which one.
-		return second != nil && second != first && slices.ContainsFunc(f.machines, func(m *realMachine) bool { return ask(m.address+":8008/synchronous") != "" })
+		return second != nil && second != first && slices.ContainsFunc(f.machines, func(m *realMachine) bool { return httpGet(m.address+":8008/synchronous") != "" })
 	})
 	t.Logf("%s is cut off and expunged, where the primary is", second.name)
-	first.enrol(nil) // the hardware returns as a new node
-	second.cable(false)
+	first.enroll(nil) // the hardware returns as a new node
+	second.setCable(false)
 	second.expunge()
-	f.until(second.name+" is decommissioned", func() bool { return second.state() == api.NodeDecommissioned })
+	f.waitUntil(second.name+" is decommissioned", func() bool { return second.state() == api.NodeDecommissioned })
 	three("three replicas are up without " + second.name)
-	if said, err := second.inside("timeout", "5", "runuser", "-u", "postgres", "--", "psql", "-c", "insert into written values (-2)"); err == nil {
-		t.Errorf("%s is cut off, and has taken a row: %s", second.name, said)
+	if output, err := second.exec("timeout", "5", "runuser", "-u", "postgres", "--", "psql", "-c", "insert into written values (-2)"); err == nil {
+		t.Errorf("%s is cut off, and has taken a row: %s", second.name, output)
 	}
 	var third *realMachine
-	f.until("another takes writes", func() bool { third = f.primary(); return third != nil && third != second })
-	w.end(t)
+	f.waitUntil("another takes writes", func() bool { third = f.findPrimary(); return third != nil && third != second })
+	w.finish(t)
 	if f.query(third, "select count(*) from written where n = -1") != "1" {
 		t.Error("the first row is missing")
 	}

@@ -65,11 +65,11 @@ func TestShippedModulesForReal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shared, root := t.TempDir(), ownDebian(t, debian(t))
+	shared, root := t.TempDir(), ownDebian(t, debianRoot(t))
 	build := exec.Command("go", "build", "-o", filepath.Join(shared, "muster-host"), "../../cmd/muster-host")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	must(t, build)
-	fetched(t, root, "chrony dnsmasq-base")
+	prefetchPackage(t, root, "chrony dnsmasq-base")
 	unit := filepath.Join(root, "etc/systemd/system/chrony.service.d")
 	if err := errors.Join(os.WriteFile(filepath.Join(shared, "node.json"), text, 0o600), os.WriteFile(filepath.Join(shared, "inside.sh"), []byte(shippedScript), 0o644),
 		// chrony must not adjust the clock from inside a container.

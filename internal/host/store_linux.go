@@ -22,19 +22,19 @@ const (
 	// Memory limits for an apply: the GC percentage, and a total in bytes. The total
 	// applies only up to a typical number of resources, because a larger declaration
 	// would keep the collector running constantly.
-	garbage       = 25
-	memoryUsual   = 12 << 20
-	resourceUsual = 1500
+	applyGCPercent       = 25
+	applyMemoryLimit     = 12 << 20
+	typicalResourceCount = 1500
 )
 
 // limitMemory limits memory use during an apply, and returns a function that lifts the
 // limit. The limit is process-wide, so tests that run many agents and control planes in
 // one process disable it.
-var thrift = func(d *resource.Declaration) (end func()) {
-	percent := debug.SetGCPercent(garbage)
+var limitMemory = func(d *resource.Declaration) (end func()) {
+	percent := debug.SetGCPercent(applyGCPercent)
 	limit := debug.SetMemoryLimit(-1) // a negative value only reads the limit
-	if len(d.Resources) <= resourceUsual {
-		debug.SetMemoryLimit(min(limit, memoryUsual))
+	if len(d.Resources) <= typicalResourceCount {
+		debug.SetMemoryLimit(min(limit, applyMemoryLimit))
 	}
 	return func() {
 		debug.SetGCPercent(percent)
@@ -44,7 +44,7 @@ var thrift = func(d *resource.Declaration) (end func()) {
 
 // Names of the records stored next to the ledger.
 const (
-	heldRecord   = "held"   // agent.PersistedState
+	stateRecord  = "held"   // agent.PersistedState
 	reportRecord = "report" // resource.Report of the last apply
 )
 
@@ -55,7 +55,7 @@ type store struct {
 	ledger *state.Ledger
 	// stateDisk is the mount point of a disk that can be removed once the state is
 	// moved off it.
-	leaves string
+	stateDisk string
 }
 
 func openStore(path string) (*store, error) {
@@ -74,12 +74,12 @@ func openStore(path string) (*store, error) {
 func (s *store) close() error { return errors.Join(s.ledger.Close(), s.dir.Close()) }
 
 // ledgerIntact reports whether the ledger is undamaged and not empty.
-func (s *store) whole() bool { return s.ledger.Lost == "" && s.ledger.Len() > 0 }
+func (s *store) ledgerIntact() bool { return s.ledger.Lost == "" && s.ledger.Len() > 0 }
 
 // loadState returns the state received from the control plane, or the zero value if
 // there is none.
-func (s *store) held() (h agent.PersistedState, err error) {
-	if err = s.dir.Load(heldRecord, &h); errors.Is(err, fs.ErrNotExist) {
+func (s *store) loadState() (h agent.PersistedState, err error) {
+	if err = s.dir.Load(stateRecord, &h); errors.Is(err, fs.ErrNotExist) {
 		return agent.PersistedState{}, nil
 	}
 	return h, err
@@ -87,12 +87,12 @@ func (s *store) held() (h agent.PersistedState, err error) {
 
 // apply applies w and saves the report.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
-	hands, err := linux.NewResources(e.linux(), s.dir.Originals())
+	drivers, err := linux.NewResources(e.linuxMachine(), s.dir.Originals())
 	if err != nil {
 		return resource.Report{}, err
 	}
 	if err := loadFile(filepath.Join(s.path, rolledBackFile), &w.RolledBack); err != nil {
-		e.say("%v", err) // continue as if the file were missing
+		e.logf("%v", err) // continue as if the file were missing
 	}
 	if dir, err := filepath.Abs(s.path); err == nil {
 		w.StateDirs = []string{dir}
@@ -100,28 +100,28 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 			w.StateDirs = append(w.StateDirs, target)
 		}
 	}
-	r, err := agent.Apply(w, hands, s.ledger)
-	s.leaves = hands.StateOn()
+	r, err := agent.Apply(w, drivers, s.ledger)
+	s.stateDisk = drivers.StateOn()
 	if err == nil && !w.DryRun {
-		err = s.keepReport(e, r)
+		err = s.saveReport(e, r)
 	}
 	return r, err
 }
 
-func (s *store) keepReport(e *env, r resource.Report) error {
+func (s *store) saveReport(e *env, r resource.Report) error {
 	err := s.dir.Save(reportRecord, r)
 	if s.path == stateDir {
-		if err := note(noteFile, r); err != nil {
-			e.say("cannot update the login message: %v", err)
+		if err := writeMOTD(motdFile, r); err != nil {
+			e.logf("cannot update the login message: %v", err)
 		}
 	}
 	return err
 }
 
 // motdFile is shown at login (pam_motd(8)).
-const noteFile = "/run/motd.d/muster-host"
+const motdFile = "/run/motd.d/muster-host"
 
-func note(file string, r resource.Report) error {
+func writeMOTD(file string, r resource.Report) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func note(file string, r resource.Report) error {
 // deleteIdentity completes a retirement. It deletes the credential before the key pair
 // and the saved state, which records the retirement, so that an interrupted run is
 // repeated.
-func forgetIdentity(dir string, d *state.Dir) error {
+func deleteIdentity(dir string, d *state.Dir) error {
 	for _, file := range []string{candidateFile, provenFile} { // a machine that no longer connects cannot prove a version
 		if err := credential.Drop(filepath.Join(dir, file)); err != nil {
 			return err
@@ -140,16 +140,16 @@ func forgetIdentity(dir string, d *state.Dir) error {
 	if err := credential.Drop(credentialFile(dir)); err != nil {
 		return err
 	}
-	return dropNode(dir, d)
+	return deleteNodeState(dir, d)
 }
 
 // replaceIdentity deletes the previous node's state and calls store to save the new
 // credential. It holds the state lock, because another muster-host could otherwise
 // write the old state back or sweep away a half-written file.
-func anew(dir string, say func(string), store func() error) error {
+func replaceIdentity(dir string, logf func(string), store func() error) error {
 	d, err := state.Open(dir, 0)
 	if errors.Is(err, state.ErrBusy) {
-		say("another muster-host is busy on this machine; waiting for it before storing the credential")
+		logf("another muster-host is busy on this machine; waiting for it before storing the credential")
 		for errors.Is(err, state.ErrBusy) {
 			d, err = state.Open(dir, lockWait)
 		}
@@ -158,7 +158,7 @@ func anew(dir string, say func(string), store func() error) error {
 		return err
 	}
 	defer d.Close()
-	if err := dropNode(dir, d); err != nil {
+	if err := deleteNodeState(dir, d); err != nil {
 		return err
 	}
 	return store()
@@ -166,11 +166,11 @@ func anew(dir string, say func(string), store func() error) error {
 
 // deleteNodeState deletes the state that belongs to one node identity and must not
 // carry over to another. It keeps the ledger.
-func dropNode(dir string, d *state.Dir) error {
+func deleteNodeState(dir string, d *state.Dir) error {
 	if err := credential.Drop(nextFile(dir)); err != nil {
 		return err
 	}
-	if err := d.Drop(heldRecord); err != nil {
+	if err := d.Drop(stateRecord); err != nil {
 		return err
 	}
 	return credential.Drop(identityFile(dir))

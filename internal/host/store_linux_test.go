@@ -20,7 +20,7 @@ func TestBriefingAtLogin(t *testing.T) {
 		return
 	}
 	const file = "/run/motd.d/muster-host" // where pam_motd looks
-	b := newBench(t)
+	b := newTestHost(t)
 	b.run(hello, "apply", "-")
 	b.state = stateDir
 	b.run(hello, "apply", "-", "--dry-run")
@@ -45,6 +45,6 @@ const asHost = "MUSTER_TEST_AS_HOST"
 // memory.
 func init() {
 	if os.Getenv(asHost) == "" {
-		thrift = func(*resource.Declaration) func() { return func() {} }
+		limitMemory = func(*resource.Declaration) func() { return func() {} }
 	}
 }

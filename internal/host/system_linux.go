@@ -26,42 +26,42 @@ const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (pre
 `
 
 var systemCommands = map[string]func(context.Context, *env) error{
-	"setup": doSetup, "apply": applyFile, "owned": owned, "restore": restore,
-	"adopt": adopt, "reconcile": reconcile, "briefing": briefing,
-	"rollback": rollBack,
+	"setup": setupCommand, "apply": applyFile, "owned": ownedCommand, "restore": restoreCommand,
+	"adopt": adoptCommand, "reconcile": reconcileCommand, "briefing": briefingCommand,
+	"rollback": rollbackCommand,
 }
 
-func newMachine(log *slog.Logger) system { return onLinux{linux.New(log)} }
+func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }
 
 // linuxSystem implements system for Linux.
-type onLinux struct{ *linux.Machine }
+type linuxSystem struct{ *linux.Machine }
 
 // Devices and Disks are used to identify the machine, so they omit disk identities that
 // may be shared. Survey does not.
-func (m onLinux) Devices() ([]api.Disk, error) {
+func (m linuxSystem) Devices() ([]api.Disk, error) {
 	disks, err := linux.ReadDisks(m.Sys, m.Proc, m.Dev)
 	return m.ClearSharedIdentities(disks), err
 }
 
-func (m onLinux) Disks() ([]api.Disk, error) {
+func (m linuxSystem) Disks() ([]api.Disk, error) {
 	disks, err := m.Machine.Disks()
 	return m.ClearSharedIdentities(disks), err
 }
 
-func (m onLinux) Survey() ([]api.Disk, error) { return m.Machine.Disks() }
-func (m onLinux) Identify(uuid string)        { m.UUID = uuid }
-func (m onLinux) Prepare() error              { return nil }
+func (m linuxSystem) Survey() ([]api.Disk, error) { return m.Machine.Disks() }
+func (m linuxSystem) Identify(uuid string)        { m.UUID = uuid }
+func (m linuxSystem) Prepare() error              { return nil }
 
 // Foreign returns nil. On Linux, unmanaged workloads are reported over the link, which
 // has access to the ledger.
-func (m onLinux) Foreign() []api.ForeignName { return nil }
+func (m linuxSystem) Foreign() []api.ForeignName { return nil }
 
-func (m onLinux) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }
+func (m linuxSystem) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }
 
-func (m onLinux) Describe(f inventory.Facts) (json.RawMessage, error) {
+func (m linuxSystem) Describe(f inventory.Facts) (json.RawMessage, error) {
 	f.RootMiB, f.Revisions = linux.RootMiB(), m.Revisions(f.Disks)
 	return inventory.Redact(f.Sysinfo())
 }
 
 // linuxMachine returns the machine with its Linux-only methods.
-func (e *env) linux() *linux.Machine { return e.machine.(onLinux).Machine }
+func (e *env) linuxMachine() *linux.Machine { return e.machine.(linuxSystem).Machine }

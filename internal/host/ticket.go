@@ -27,7 +27,7 @@ const maxTicket = 4 << 10
 // list.
 func checkTicket(_ context.Context, e *env) error {
 	var kind, path string
-	err := e.flags("ticket", func(f *flag.FlagSet) {
+	err := e.parseFlags("ticket", func(f *flag.FlagSet) {
 		f.StringVar(&kind, "kind", string(api.TicketMetadata), "console, metadata or move")
 		f.StringVar(&path, "credential", "", "file with this machine's credential (default: on its pool, else in "+stateDir+")")
 	})
@@ -36,7 +36,7 @@ func checkTicket(_ context.Context, e *env) error {
 	}
 	if !slices.Contains(api.TicketKinds, api.TicketKind(kind)) {
 		fmt.Fprintf(e.err, "muster-host ticket: --kind %q must be one of %v\n", kind, api.TicketKinds)
-		return status(exitUsage)
+		return exitStatus(exitUsage)
 	}
 	c, err := ownCredential(path)
 	if err != nil {

@@ -39,7 +39,7 @@ func TestTicket(t *testing.T) {
 		{[]string{"--credential", file + ".absent"}, good, exitFailed, "this machine has no credential"},
 	} {
 		var out bytes.Buffer
-		code := command(context.Background(), append([]string{"ticket"}, c.args...), strings.NewReader(c.in), &out, &out)
+		code := runCommand(context.Background(), append([]string{"ticket"}, c.args...), strings.NewReader(c.in), &out, &out)
 		if code != c.code || !strings.Contains(out.String(), c.want) {
 			t.Errorf("%q: status %d, want %d with %q; output:\n%s", c.args, code, c.code, c.want, out.String())
 		}

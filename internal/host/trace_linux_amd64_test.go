@@ -48,27 +48,27 @@ type point struct {
 func (p point) String() string { return fmt.Sprintf("%d, %s %s", p.number, p.call.name, p.path) }
 
 // A fault is what the tracer injects at a point.
-type fate int
+type fault int
 
 const (
-	pass   fate = iota
-	kill        // kill the program and its children before the call
-	tear        // kill them after half of a write
-	enospc      // fail the call as on a full disk
-	eio         // fail the call as on a broken disk
-	erofs       // fail the call as on a disk remounted read-only
+	pass   fault = iota
+	kill         // kill the program and its children before the call
+	tear         // kill them after half of a write
+	enospc       // fail the call as on a full disk
+	eio          // fail the call as on a broken disk
+	erofs        // fail the call as on a disk remounted read-only
 )
 
-func (f fate) String() string {
+func (f fault) String() string {
 	return []string{"nothing", "kill", "tear", "ENOSPC", "EIO", "EROFS"}[f]
 }
 
-var errnos = map[fate]unix.Errno{enospc: unix.ENOSPC, eio: unix.EIO, erofs: unix.EROFS}
+var errnos = map[fault]unix.Errno{enospc: unix.ENOSPC, eio: unix.EIO, erofs: unix.EROFS}
 
 // A tracer runs a program and decides which fault to inject at each point.
 type tracer struct {
 	watch   string
-	decide  func(point) fate
+	decide  func(point) fault
 	numbers int
 	threads map[int]bool
 	status  unix.WaitStatus
@@ -118,7 +118,7 @@ func (tr *tracer) run(t *testing.T, argv, env []string, out *os.File) {
 		case sig == unix.SIGTRAP|0x80: // the half write has completed
 			tr.kill()
 		case sig == unix.SIGTRAP && ws.TrapCause() == unix.PTRACE_EVENT_SECCOMP:
-			if tr.syscall(t, tid) == tear {
+			if tr.handleSyscall(t, tid) == tear {
 				resume = unix.PtraceSyscall
 			}
 		case sig == unix.SIGSTOP && !tr.threads[tid], sig == unix.SIGTRAP: // a new thread or program
@@ -153,7 +153,7 @@ func stopAtCalls() error {
 }
 
 // handleSyscall runs when a thread is about to make a system call.
-func (tr *tracer) syscall(t *testing.T, tid int) fate {
+func (tr *tracer) handleSyscall(t *testing.T, tid int) fault {
 	var info struct { // struct ptrace_syscall_info
 		op     uint8
 		_      [3]uint8
@@ -167,7 +167,7 @@ func (tr *tracer) syscall(t *testing.T, tid int) fate {
 		return pass // the thread has been killed
 	}
 	c := calls[info.nr]
-	p := point{number: tr.numbers + 1, call: c, length: info.args[2], path: subject(tid, c, info.args)}
+	p := point{number: tr.numbers + 1, call: c, length: info.args[2], path: callPath(tid, c, info.args)}
 	if p.path != tr.watch && !strings.HasPrefix(p.path, tr.watch+"/") {
 		return pass
 	}
@@ -209,7 +209,7 @@ func (tr *tracer) kill() {
 }
 
 // callPath returns the path that a call operates on.
-func subject(tid int, c call, args [6]uint64) string {
+func callPath(tid int, c call, args [6]uint64) string {
 	at := ""
 	if c.fd >= 0 && int32(args[c.fd]) != unix.AT_FDCWD {
 		at, _ = os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", tid, int32(args[c.fd])))
@@ -217,7 +217,7 @@ func subject(tid int, c call, args [6]uint64) string {
 	if c.path < 0 {
 		return at
 	}
-	name := text(tid, uintptr(args[c.path]))
+	name := readCString(tid, uintptr(args[c.path]))
 	if filepath.IsAbs(name) {
 		return filepath.Clean(name)
 	}
@@ -225,7 +225,7 @@ func subject(tid int, c call, args [6]uint64) string {
 }
 
 // readCString reads a NUL-terminated string from a thread's memory.
-func text(tid int, at uintptr) string {
+func readCString(tid int, at uintptr) string {
 	var all []byte
 	for word := make([]byte, 8); len(all) < unix.PathMax; at += 8 {
 		if n, err := unix.PtracePeekData(tid, at, word); err != nil || n < len(word) {

@@ -8,7 +8,7 @@ import (
 
 // A helpText is the synopsis and description that a command's help shows before its
 // flags.
-type lesson struct{ call, text string }
+type helpText struct{ synopsis, text string }
 
 // appliedStatuses describes the exit statuses of the commands that report on an apply.
 const appliedStatuses = `
@@ -16,7 +16,7 @@ Exit statuses: 0 everything is as declared; 1 something failed; 4 nothing failed
 but a resource was kept as it is or its state is unknown.
 `
 
-var lessons = map[string]lesson{
+var helpTexts = map[string]helpText{
 	"profile":   {"profile", "Shows this machine's operating system and tools, which modules may require.\n"},
 	"inventory": {"inventory", "Shows this machine's hardware: firmware, NICs and disks. It changes nothing.\n"},
 	"survey":    {"survey", "Shows this machine's disks and their contents. It changes nothing.\n"},
@@ -61,13 +61,13 @@ worst of these.
 }
 
 // setUsage makes -h print the command's help text.
-func teach(name string, f *flag.FlagSet) {
-	l, is := lessons[name]
+func setUsage(name string, f *flag.FlagSet) {
+	l, is := helpTexts[name]
 	if !is {
 		return
 	}
 	f.Usage = func() {
-		fmt.Fprintf(f.Output(), "usage: muster-host %s [flags]\n\n%s\nflags:\n", l.call, l.text)
+		fmt.Fprintf(f.Output(), "usage: muster-host %s [flags]\n\n%s\nflags:\n", l.synopsis, l.text)
 		printFlags(f)
 	}
 }

@@ -50,9 +50,9 @@ type Agent struct {
 	Handle func(ctx context.Context, m Message) Reply
 	Log    *slog.Logger
 
-	AnnounceEvery time.Duration // default 60 s
-	RetryError    time.Duration // delay after a broken or refused connection; default 1 s, doubling up to RetryClosed
-	RetryClosed   time.Duration // delay after the booter closes the connection; default 30 s
+	AnnounceInterval time.Duration // default 60 s
+	RetryError       time.Duration // delay after a broken or refused connection; default 1 s, doubling up to RetryClosed
+	RetryClosed      time.Duration // delay after the booter closes the connection; default 30 s
 
 	mu      sync.Mutex
 	conn    *Conn
@@ -78,7 +78,7 @@ const (
 	maxReply    = 5 << 20
 )
 
-func or(d, otherwise time.Duration) time.Duration {
+func durationOr(d, otherwise time.Duration) time.Duration {
 	if d == 0 {
 		return otherwise
 	}
@@ -91,13 +91,13 @@ func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	a.fresh = make(chan struct{})
-	soon, late := or(a.RetryError, time.Second), or(a.RetryClosed, 30*time.Second)
+	soon, late := durationOr(a.RetryError, time.Second), durationOr(a.RetryClosed, 30*time.Second)
 	started := false
 	for wait := soon; ctx.Err() == nil; {
 		c, err := Dial(ctx, a.Options)
 		if err == nil {
 			wait = soon
-			err = a.live(ctx, cancel, c, &started)
+			err = a.serveConn(ctx, cancel, c, &started)
 			c.Close()
 		}
 		if ctx.Err() != nil {
@@ -119,13 +119,13 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // serveConn serves one connection until it ends.
-func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, started *bool) error {
+func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, started *bool) error {
 	a.mu.Lock()
 	a.conn = c
 	close(a.fresh)
 	a.fresh = make(chan struct{})
 	kept := append([]reply(nil), a.replies...)
-	got := a.received()
+	got := a.receivedRequests()
 	a.mu.Unlock()
 	again := *started
 	if !*started { // once per boot, like the stock agent
@@ -134,7 +134,7 @@ func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Con
 		}
 		*started = true
 	}
-	if err := a.announce(ctx, c, "ur.sysinfo."+a.UUID+"."+nonce()); err != nil {
+	if err := a.announce(ctx, c, "ur.sysinfo."+a.UUID+"."+randomID()); err != nil {
 		return err
 	}
 	for _, r := range kept { // after the sysinfo, so that the booter knows the sender
@@ -147,15 +147,15 @@ func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Con
 			return err
 		}
 	}
-	t := time.NewTicker(or(a.AnnounceEvery, time.Minute))
+	t := time.NewTicker(durationOr(a.AnnounceInterval, time.Minute))
 	defer t.Stop()
 	for {
 		var err error
 		select {
 		case d := <-c.in:
-			err = a.handle(ctx, cancel, c, d)
+			err = a.handleDelivery(ctx, cancel, c, d)
 		case <-t.C:
-			err = a.announce(ctx, c, "ur.sysinfo."+a.UUID+"."+nonce())
+			err = a.announce(ctx, c, "ur.sysinfo."+a.UUID+"."+randomID())
 		case <-c.ended:
 			return c.err
 		case <-ctx.Done():
@@ -169,7 +169,7 @@ func (a *Agent) live(ctx context.Context, cancel context.CancelCauseFunc, c *Con
 
 // receivedRequests encodes the IDs of recent and running requests. a.mu must be held.
 // It is called between connections, when the old one can deliver nothing more.
-func (a *Agent) received() []byte {
+func (a *Agent) receivedRequests() []byte {
 	ids := slices.Clone(a.seen)
 	for _, id := range a.running {
 		if !slices.Contains(ids, id) {
@@ -196,7 +196,7 @@ func (a *Agent) announce(ctx context.Context, c *Conn, key string) error {
 
 // handleDelivery processes one message. Like the stock agent, it ignores messages that
 // are malformed or addressed to another machine.
-func (a *Agent) handle(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, d Delivery) error {
+func (a *Agent) handleDelivery(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, d Delivery) error {
 	w := strings.SplitN(d.Key, ".", 4)
 	if len(w) < 3 || w[0] != "ur" || !json.Valid(d.Body) {
 		return nil
@@ -209,14 +209,14 @@ func (a *Agent) handle(ctx context.Context, cancel context.CancelCauseFunc, c *C
 	case w[1] == "broadcast" && w[2] == "sysinfo" && id != "":
 		return a.announce(ctx, c, "ur.execute-reply."+a.UUID+"."+id)
 	case w[1] == "ping" && w[2] == a.UUID:
-		return a.pong(c, d.Body)
+		return a.answerPing(c, d.Body)
 	case w[1] == "execute" && id != "" && (w[2] == a.UUID || w[2] == a.UUID+"-"+a.MAC):
-		a.execute(ctx, cancel, id, d.Body)
+		a.startScript(ctx, cancel, id, d.Body)
 	}
 	return nil
 }
 
-func (a *Agent) pong(c *Conn, body []byte) error {
+func (a *Agent) answerPing(c *Conn, body []byte) error {
 	var ping struct {
 		ClientID string `json:"client_id"`
 		ID       string `json:"id"`
@@ -236,7 +236,7 @@ func (a *Agent) pong(c *Conn, body []byte) error {
 }
 
 // startScript runs a script in the background, at most once per ID.
-func (a *Agent) execute(ctx context.Context, cancel context.CancelCauseFunc, id string, body []byte) {
+func (a *Agent) startScript(ctx context.Context, cancel context.CancelCauseFunc, id string, body []byte) {
 	var m Message
 	if json.Unmarshal(body, &m) != nil || m.Type != "script" {
 		return
@@ -261,20 +261,20 @@ func (a *Agent) execute(ctx context.Context, cancel context.CancelCauseFunc, id 
 		if reboot {
 			r.ExitStatus = 0
 		}
-		out := reply{"ur.execute-reply." + a.UUID + "." + id, encode(r)}
-		c := a.keep(id, out)
+		out := reply{"ur.execute-reply." + a.UUID + "." + id, encodeReply(r)}
+		c := a.retainReply(id, out)
 		if c != nil {
 			c.Publish(out.key, out.body) // without a connection, or on failure, the next connection resends it
 		}
 		if reboot {
-			a.delivered(ctx, out)
+			a.awaitDelivery(ctx, out)
 			pause(ctx, time.Second) // like the stock agent
 			cancel(ErrReboot)
 		}
 	}()
 }
 
-func (a *Agent) keep(id string, r reply) *Conn {
+func (a *Agent) retainReply(id string, r reply) *Conn {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.running = slices.DeleteFunc(a.running, func(is string) bool { return is == id })
@@ -292,7 +292,7 @@ func (a *Agent) keep(id string, r reply) *Conn {
 
 // awaitDelivery waits up to ten seconds for the booter to read a reply. After that, the
 // next boot serves as proof of the setup.
-func (a *Agent) delivered(ctx context.Context, r reply) {
+func (a *Agent) awaitDelivery(ctx context.Context, r reply) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	for ctx.Err() == nil {
@@ -311,9 +311,9 @@ func (a *Agent) delivered(ctx context.Context, r reply) {
 }
 
 // encodeReply encodes a reply within the size limit, keeping the end of long output.
-func encode(r Reply) []byte {
+func encodeReply(r Reply) []byte {
 	for limit := MaxOutput; ; limit /= 2 {
-		r.Stdout, r.Stderr = end(r.Stdout, limit), end(r.Stderr, limit)
+		r.Stdout, r.Stderr = lastBytes(r.Stdout, limit), lastBytes(r.Stderr, limit)
 		b, err := json.Marshal(struct {
 			ExitStatus int    `json:"exit_status"`
 			Stdout     string `json:"stdout"`
@@ -325,7 +325,7 @@ func encode(r Reply) []byte {
 	}
 }
 
-func end(s string, n int) string {
+func lastBytes(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
@@ -346,7 +346,7 @@ func pause(ctx context.Context, d time.Duration) {
 }
 
 // randomID returns random hex digits for use in routing keys.
-func nonce() string {
+func randomID() string {
 	var b [4]byte
 	rand.Read(b[:])
 	return hex.EncodeToString(b[:])

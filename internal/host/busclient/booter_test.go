@@ -20,30 +20,30 @@ import (
 // booter is a fake booter. It runs a Session per connection and records published
 // messages.
 type booter struct {
-	t     *testing.T
-	mu    sync.Mutex
-	heard []amqp.Message
-	at    []time.Time
-	dials []time.Time
-	conn  net.Conn // the current connection
-	sess  *amqp.Session
-	out   chan []byte // output for conn
-	deaf  bool        // refuse connections
-	mute  bool        // send no heartbeats
+	t        *testing.T
+	mu       sync.Mutex
+	messages []amqp.Message
+	at       []time.Time
+	dials    []time.Time
+	conn     net.Conn // the current connection
+	sess     *amqp.Session
+	out      chan []byte // output for conn
+	refuse   bool        // refuse connections
+	mute     bool        // send no heartbeats
 }
 
 func (b *booter) connect(ctx context.Context, _ string) (net.Conn, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.dials = append(b.dials, time.Now())
-	if b.deaf {
+	if b.refuse {
 		return nil, errors.New("connection refused")
 	}
 	near, far := net.Pipe()
 	s := amqp.NewSession(amqp.Policy{Login: func(u, p string) bool { return u == "u" && p == "p" }})
 	b.conn, b.sess, b.out = far, s, make(chan []byte, 1000)
 	go b.serve(far, s, b.out)
-	go b.speak(far, b.out)
+	go b.writeLoop(far, b.out)
 	return near, nil
 }
 
@@ -65,7 +65,7 @@ func (b *booter) serve(c net.Conn, s *amqp.Session, out chan []byte) {
 		b.mu.Lock()
 		for _, e := range s.Receive(buf[:n]) {
 			if p, ok := e.(amqp.Published); ok {
-				b.heard, b.at = append(b.heard, p.Message), append(b.at, time.Now())
+				b.messages, b.at = append(b.messages, p.Message), append(b.at, time.Now())
 			}
 		}
 		b.flush(s, out)
@@ -74,7 +74,7 @@ func (b *booter) serve(c net.Conn, s *amqp.Session, out chan []byte) {
 }
 
 // writeLoop sends output and heartbeats, so that the reader never blocks on a write.
-func (b *booter) speak(c net.Conn, out chan []byte) {
+func (b *booter) writeLoop(c net.Conn, out chan []byte) {
 	t := time.NewTicker(15 * time.Second)
 	defer t.Stop()
 	for {
@@ -111,7 +111,7 @@ func (b *booter) flush(s *amqp.Session, out chan []byte) {
 }
 
 // withSession calls f on the current session and sends the resulting output.
-func (b *booter) do(f func(*amqp.Session)) {
+func (b *booter) withSession(f func(*amqp.Session)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	f(b.sess)
@@ -119,7 +119,7 @@ func (b *booter) do(f func(*amqp.Session)) {
 }
 
 func (b *booter) deliver(key, body string) {
-	b.do(func(s *amqp.Session) {
+	b.withSession(func(s *amqp.Session) {
 		if _, err := s.Deliver(amqp.Message{Exchange: "amq.topic", Key: key, Properties: amqp.JSON, Body: []byte(body)}); err != nil {
 			b.t.Error(err)
 		}
@@ -127,17 +127,17 @@ func (b *booter) deliver(key, body string) {
 }
 
 // dialTimes returns the times of the agent's connection attempts.
-func (b *booter) dialled() []time.Time {
+func (b *booter) dialTimes() []time.Time {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.dials)
 }
 
 // published returns the keys and bodies of the messages whose key has this prefix.
-func (b *booter) all(prefix string) (keys, bodies []string) {
+func (b *booter) published(prefix string) (keys, bodies []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, m := range b.heard {
+	for _, m := range b.messages {
 		if strings.HasPrefix(m.Key, prefix) {
 			if m.ContentType != "application/json" || m.Exchange != "amq.topic" {
 				b.t.Errorf("published %+v", m)
@@ -149,7 +149,7 @@ func (b *booter) all(prefix string) (keys, bodies []string) {
 }
 
 // withAgent runs an agent and a fake booter in a synctest bubble.
-func inTime(t *testing.T, handle func(context.Context, Message) Reply, test func(t *testing.T, b *booter, ended <-chan error)) {
+func withAgent(t *testing.T, handle func(context.Context, Message) Reply, test func(t *testing.T, b *booter, ended <-chan error)) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &booter{t: t}
 		a := &Agent{
@@ -172,4 +172,4 @@ func inTime(t *testing.T, handle func(context.Context, Message) Reply, test func
 	})
 }
 
-func nothing(context.Context, Message) Reply { return Reply{} }
+func emptyHandler(context.Context, Message) Reply { return Reply{} }

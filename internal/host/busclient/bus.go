@@ -56,7 +56,7 @@ type Conn struct {
 	early []Delivery // messages received during the handshake
 	// readTimeout closes an idle connection. It is 0 during the handshake, which its
 	// context limits.
-	silence time.Duration
+	readTimeout time.Duration
 
 	in    chan Delivery
 	quit  chan struct{}
@@ -101,9 +101,9 @@ func Dial(ctx context.Context, o Options) (*Conn, error) {
 		return nil, fmt.Errorf("the boot bus at %s: %w", o.Addr, err)
 	}
 	nc.SetDeadline(time.Time{})
-	c.silence = 2 * heartbeat
-	go c.read()
-	go c.beat()
+	c.readTimeout = 2 * heartbeat
+	go c.readLoop()
+	go c.heartbeatLoop()
 	return c, nil
 }
 
@@ -111,14 +111,14 @@ func (c *Conn) handshake(o Options) error {
 	if _, err := c.net.Write([]byte(amqp.Header)); err != nil {
 		return err
 	}
-	if _, err := expect[*amqp.ConnectionStart](c); err != nil {
+	if _, err := expectMethod[*amqp.ConnectionStart](c); err != nil {
 		return err
 	}
 	client := amqp.Table{{Name: "product", Value: "muster-host"}}
 	if err := c.send(0, &amqp.ConnectionStartOK{Properties: client, Mechanism: "AMQPLAIN", Response: amqp.Login("AMQPLAIN", o.User, o.Password), Locale: "en_US"}); err != nil {
 		return err
 	}
-	tune, err := expect[*amqp.ConnectionTune](c)
+	tune, err := expectMethod[*amqp.ConnectionTune](c)
 	if err != nil {
 		return err
 	}
@@ -128,10 +128,10 @@ func (c *Conn) handshake(o Options) error {
 	if err := c.send(0, &amqp.ConnectionTuneOK{FrameMax: uint32(c.frameMax), Heartbeat: uint16(heartbeat / time.Second)}, &amqp.ConnectionOpen{VirtualHost: "/"}); err != nil {
 		return err
 	}
-	if _, err := expect[*amqp.ConnectionOpenOK](c); err != nil {
+	if _, err := expectMethod[*amqp.ConnectionOpenOK](c); err != nil {
 		return err
 	}
-	return c.listen(o)
+	return c.subscribe(o)
 }
 
 // Channel numbers, as used by the stock agent.
@@ -142,7 +142,7 @@ const (
 )
 
 // subscribe opens the channels, declares and binds the queues, and starts consuming.
-func (c *Conn) listen(o Options) error {
+func (c *Conn) subscribe(o Options) error {
 	request, ping := "ur.request."+o.UUID+"."+o.MAC, "ur.ping."+o.UUID
 	for _, step := range []struct {
 		channel uint16
@@ -168,7 +168,7 @@ func (c *Conn) listen(o Options) error {
 		}
 		class, method := amqp.ClassMethod(step.answer)
 		for {
-			m, err := c.method()
+			m, err := c.readMethod()
 			if err != nil {
 				return err
 			}
@@ -184,8 +184,8 @@ func (c *Conn) listen(o Options) error {
 }
 
 // expectMethod reads the next method, which must be an M.
-func expect[M amqp.Method](c *Conn) (M, error) {
-	m, err := c.method()
+func expectMethod[M amqp.Method](c *Conn) (M, error) {
+	m, err := c.readMethod()
 	if err != nil {
 		var none M
 		return none, err
@@ -201,12 +201,12 @@ func expect[M amqp.Method](c *Conn) (M, error) {
 // until the booter has read them.
 func (c *Conn) Publish(key string, body []byte) error {
 	b := amqp.AppendMethod(nil, publishing, &amqp.BasicPublish{Exchange: exchange, Key: key})
-	return c.why(c.write(amqp.AppendContent(b, publishing, amqp.JSON, body, c.frameMax)))
+	return c.closeReason(c.write(amqp.AppendContent(b, publishing, amqp.JSON, body, c.frameMax)))
 }
 
 // closeReason replaces a write error with the reason that the connection ended, such as
 // the booter's close message.
-func (c *Conn) why(err error) error {
+func (c *Conn) closeReason(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -226,7 +226,7 @@ func (c *Conn) Sync(ctx context.Context) error {
 	err := c.send(publishing, &amqp.BasicQos{PrefetchCount: 1})
 	c.asking.Unlock()
 	if err != nil {
-		return c.why(err)
+		return c.closeReason(err)
 	}
 	select {
 	case <-done:

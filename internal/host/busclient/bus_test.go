@@ -24,28 +24,28 @@ const (
 	mac  = "52:54:00:aa:00:01"
 )
 
-func TestWhatAnAgentSays(t *testing.T) {
-	inTime(t, nothing, func(t *testing.T, b *booter, _ <-chan error) {
-		keys, bodies := b.all("ur.")
+func TestAnnouncementsAndPings(t *testing.T) {
+	withAgent(t, emptyHandler, func(t *testing.T, b *booter, _ <-chan error) {
+		keys, bodies := b.published("ur.")
 		if len(keys) != 2 || keys[0] != "ur.startup."+uuid || !strings.HasPrefix(keys[1], "ur.sysinfo."+uuid+".") || bodies[0] != bodies[1] {
 			t.Errorf("at the start: %q %q", keys, bodies)
 		}
 		time.Sleep(10*time.Minute + time.Second)
 		synctest.Wait()
-		if keys, _ := b.all("ur.sysinfo."); len(keys) != 11 {
+		if keys, _ := b.published("ur.sysinfo."); len(keys) != 11 {
 			t.Errorf("%d announcements in ten minutes", len(keys)-1)
 		}
-		if len(b.dialled()) != 1 {
-			t.Errorf("dialled %d times, though the booter sent heartbeats", len(b.dialled()))
+		if len(b.dialTimes()) != 1 {
+			t.Errorf("dialled %d times, though the booter sent heartbeats", len(b.dialTimes()))
 		}
 		b.deliver("ur.broadcast.sysinfo.77", "{}")
 		b.deliver("ur.broadcast.other.78", "{}")
 		b.deliver("ur.ping."+uuid, `{"client_id":"cn","id":"5"}`)
 		synctest.Wait()
-		if keys, bodies := b.all("ur.execute-reply."); len(keys) != 1 || keys[0] != "ur.execute-reply."+uuid+".77" || bodies[0] != `{"UUID":"`+uuid+`"}` {
+		if keys, bodies := b.published("ur.execute-reply."); len(keys) != 1 || keys[0] != "ur.execute-reply."+uuid+".77" || bodies[0] != `{"UUID":"`+uuid+`"}` {
 			t.Errorf("to a broadcast: %q %q", keys, bodies)
 		}
-		if keys, bodies := b.all("ur.ack"); len(keys) != 1 || keys[0] != "ur.ackcn."+uuid || !strings.Contains(bodies[0], `"req_id":"5"`) {
+		if keys, bodies := b.published("ur.ack"); len(keys) != 1 || keys[0] != "ur.ackcn."+uuid || !strings.Contains(bodies[0], `"req_id":"5"`) {
 			t.Errorf("to a ping: %q %q", keys, bodies)
 		}
 	})
@@ -54,7 +54,7 @@ func TestWhatAnAgentSays(t *testing.T) {
 func TestExecute(t *testing.T) {
 	var mu sync.Mutex
 	var ran []Message
-	inTime(t, func(_ context.Context, m Message) Reply {
+	withAgent(t, func(_ context.Context, m Message) Reply {
 		mu.Lock()
 		ran = append(ran, m)
 		mu.Unlock()
@@ -81,7 +81,7 @@ func TestExecute(t *testing.T) {
 			t.Errorf("ran %+v", ran)
 		}
 		time.Sleep(2 * time.Minute)
-		keys, bodies := b.all("ur.execute-reply.")
+		keys, bodies := b.published("ur.execute-reply.")
 		if len(keys) != 2 || bodies[0] != `{"exit_status":3,"stdout":"out\ufffd","stderr":"err"}` {
 			t.Errorf("answered %q %q", keys, bodies)
 		}
@@ -91,14 +91,14 @@ func TestExecute(t *testing.T) {
 // Exit status 113 is reported as 0, and the agent returns one second after the booter
 // has read the reply.
 func TestReboot(t *testing.T) {
-	inTime(t, func(context.Context, Message) Reply { return Reply{ExitStatus: setup.ExitReboot, Stdout: "done"} },
+	withAgent(t, func(context.Context, Message) Reply { return Reply{ExitStatus: setup.ExitReboot, Stdout: "done"} },
 		func(t *testing.T, b *booter, ended <-chan error) {
 			start := time.Now()
 			b.deliver("ur.execute."+uuid+".id1", `{"type":"script","script":"x"}`)
 			if err := <-ended; err != ErrReboot {
 				t.Errorf("ended with %v", err)
 			}
-			_, bodies := b.all("ur.execute-reply.")
+			_, bodies := b.published("ur.execute-reply.")
 			if d := time.Since(start); d != time.Second || len(bodies) != 1 || bodies[0] != `{"exit_status":0,"stdout":"done","stderr":""}` {
 				t.Errorf("after %v: %q", d, bodies)
 			}
@@ -108,14 +108,14 @@ func TestReboot(t *testing.T) {
 // The machine reboots even if the reply is never read, because its next boot also
 // proves the setup.
 func TestRebootWithoutBooter(t *testing.T) {
-	inTime(t, func(context.Context, Message) Reply {
+	withAgent(t, func(context.Context, Message) Reply {
 		time.Sleep(time.Minute)
 		return Reply{ExitStatus: setup.ExitReboot}
 	}, func(t *testing.T, b *booter, ended <-chan error) {
 		b.deliver("ur.execute."+uuid+".id1", `{"type":"script","script":"x"}`)
 		synctest.Wait()
 		b.mu.Lock()
-		b.deaf = true
+		b.refuse = true
 		b.conn.Close()
 		b.mu.Unlock()
 		start := time.Now()
@@ -131,7 +131,7 @@ func TestRebootWithoutBooter(t *testing.T) {
 // The agent reconnects quickly after an error and slowly after a clean close. It
 // resends its replies with their IDs, but not the startup message.
 func TestReconnect(t *testing.T) {
-	inTime(t, func(_ context.Context, m Message) Reply { return Reply{Stdout: m.ID} }, func(t *testing.T, b *booter, _ <-chan error) {
+	withAgent(t, func(_ context.Context, m Message) Reply { return Reply{Stdout: m.ID} }, func(t *testing.T, b *booter, _ <-chan error) {
 		b.deliver("ur.execute."+uuid+".id1", `{"type":"script","script":"x"}`)
 		synctest.Wait()
 		b.mu.Lock()
@@ -139,47 +139,47 @@ func TestReconnect(t *testing.T) {
 		b.mu.Unlock()
 		time.Sleep(1500 * time.Millisecond)
 		synctest.Wait()
-		b.do(func(s *amqp.Session) { s.Close(amqp.ConnectionForced, "the booter stops") })
+		b.withSession(func(s *amqp.Session) { s.Close(amqp.ConnectionForced, "the booter stops") })
 		time.Sleep(31 * time.Second)
 		synctest.Wait()
-		if d := b.dialled(); len(d) != 3 || d[1].Sub(d[0]) != time.Second || d[2].Sub(d[1]) != 30*time.Second+500*time.Millisecond {
+		if d := b.dialTimes(); len(d) != 3 || d[1].Sub(d[0]) != time.Second || d[2].Sub(d[1]) != 30*time.Second+500*time.Millisecond {
 			t.Errorf("dialled at %v", d)
 		}
-		if keys, _ := b.all("ur.startup."); len(keys) != 1 {
+		if keys, _ := b.published("ur.startup."); len(keys) != 1 {
 			t.Errorf("started %d times", len(keys))
 		}
-		keys, _ := b.all("ur.")
+		keys, _ := b.published("ur.")
 		last := keys[len(keys)-3:]
 		if !strings.HasPrefix(last[0], "ur.sysinfo.") || last[1] != "ur.execute-reply."+uuid+".id1" || last[2] != "ur.received."+uuid {
 			t.Errorf("at last: %q", last)
 		}
-		if _, got := b.all("ur.received."); len(got) != 2 || got[1] != `{"requests":["id1"]}` {
+		if _, got := b.published("ur.received."); len(got) != 2 || got[1] != `{"requests":["id1"]}` {
 			t.Errorf("reported receiving %q", got)
 		}
-		if keys, _ := b.all("ur.execute-reply."); len(keys) != 3 {
+		if keys, _ := b.published("ur.execute-reply."); len(keys) != 3 {
 			t.Errorf("answered %q", keys)
 		}
 	})
 }
 
 // Connection attempts back off to one every 30 seconds.
-func TestBooterAway(t *testing.T) {
-	inTime(t, nothing, func(t *testing.T, b *booter, _ <-chan error) {
+func TestReconnectBackoff(t *testing.T) {
+	withAgent(t, emptyHandler, func(t *testing.T, b *booter, _ <-chan error) {
 		b.mu.Lock()
-		b.deaf = true
+		b.refuse = true
 		b.conn.Close()
 		b.mu.Unlock()
 		time.Sleep(10 * time.Minute)
 		b.mu.Lock()
 		n := len(b.dials)
-		b.deaf = false
+		b.refuse = false
 		b.mu.Unlock()
 		if n < 20 || n > 30 {
 			t.Errorf("%d attempts in ten minutes", n)
 		}
 		time.Sleep(31 * time.Second)
 		synctest.Wait()
-		if keys, _ := b.all("ur.sysinfo."); len(keys) != 2 {
+		if keys, _ := b.published("ur.sysinfo."); len(keys) != 2 {
 			t.Errorf("announced %q", keys)
 		}
 	})
@@ -187,19 +187,19 @@ func TestBooterAway(t *testing.T) {
 
 // The agent reconnects after two missed heartbeats.
 func TestSilentBooter(t *testing.T) {
-	inTime(t, nothing, func(t *testing.T, b *booter, _ <-chan error) {
+	withAgent(t, emptyHandler, func(t *testing.T, b *booter, _ <-chan error) {
 		b.mu.Lock()
 		b.mute = true
 		b.mu.Unlock()
 		time.Sleep(59 * time.Second)
 		synctest.Wait()
-		if len(b.dialled()) != 1 {
+		if len(b.dialTimes()) != 1 {
 			t.Error("gave up too early")
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		if len(b.dialled()) != 2 {
-			t.Errorf("dialled %d times", len(b.dialled()))
+		if len(b.dialTimes()) != 2 {
+			t.Errorf("dialled %d times", len(b.dialTimes()))
 		}
 	})
 }
@@ -231,7 +231,7 @@ func TestReplyFits(t *testing.T) {
 	for _, unit := range []string{"x", "\x01", "\xff", "é", "\"", "line\n"} {
 		for _, n := range []int{0, 1, 50 << 10, MaxOutput + 1} {
 			out := strings.Repeat(unit, n/len(unit)) + "END"
-			b := encode(Reply{ExitStatus: 1, Stdout: out, Stderr: out})
+			b := encodeReply(Reply{ExitStatus: 1, Stdout: out, Stderr: out})
 			var got struct{ Stdout string }
 			if len(b) > maxReply || !utf8.Valid(b) || json.Unmarshal(b, &got) != nil || !strings.HasSuffix(got.Stdout, "END") {
 				t.Errorf("%d bytes of %q make a reply of %d", n, unit, len(b))
@@ -245,7 +245,7 @@ func TestReplyFits(t *testing.T) {
 
 // The list of received requests is bounded, but always includes running ones.
 func TestReceivedIsBounded(t *testing.T) {
-	inTime(t, func(ctx context.Context, m Message) Reply {
+	withAgent(t, func(ctx context.Context, m Message) Reply {
 		if m.ID == "long" {
 			<-ctx.Done()
 		}
@@ -256,9 +256,9 @@ func TestReceivedIsBounded(t *testing.T) {
 			b.deliver(fmt.Sprintf("ur.execute.%s.id%d", uuid, i), `{"type":"script","script":"x"}`)
 			synctest.Wait()
 		}
-		b.do(func(s *amqp.Session) { s.Close(amqp.ConnectionForced, "the booter stops") })
+		b.withSession(func(s *amqp.Session) { s.Close(amqp.ConnectionForced, "the booter stops") })
 		time.Sleep(2 * time.Minute)
-		_, bodies := b.all("ur.received.")
+		_, bodies := b.published("ur.received.")
 		var got struct{ Requests []string }
 		if len(bodies) != 1 || json.Unmarshal([]byte(bodies[0]), &got) != nil || len(got.Requests) != keptIDs+1 || !slices.Contains(got.Requests, "long") || !slices.Contains(got.Requests, fmt.Sprintf("id%d", 2*keptIDs-1)) {
 			t.Errorf("reported receiving %q", bodies)
@@ -270,7 +270,7 @@ func TestReceivedIsBounded(t *testing.T) {
 func TestKeptRepliesAreBounded(t *testing.T) {
 	a := &Agent{}
 	for i := range 20 {
-		a.keep("", reply{key: string(rune('a' + i)), body: make([]byte, (i%7)<<20)})
+		a.retainReply("", reply{key: string(rune('a' + i)), body: make([]byte, (i%7)<<20)})
 		size := 0
 		for _, r := range a.replies {
 			size += len(r.body)
@@ -299,13 +299,13 @@ func FuzzServer(f *testing.F) {
 		full = amqp.AppendMethod(full, m.c, m.m)
 	}
 	f.Add(amqp.AppendContent(full, 2, amqp.JSON, []byte("{}"), amqp.FrameMax))
-	f.Fuzz(func(t *testing.T, said []byte) {
+	f.Fuzz(func(t *testing.T, input []byte) {
 		synctest.Test(t, func(t *testing.T) {
 			defer time.Sleep(2 * time.Second) // let the bubble's goroutines finish
 			near, far := net.Pipe()
 			defer far.Close()
 			go io.Copy(io.Discard, far)
-			go func() { far.Write(said); time.Sleep(time.Second); far.Close() }()
+			go func() { far.Write(input); time.Sleep(time.Second); far.Close() }()
 			c, err := Dial(t.Context(), Options{UUID: uuid, MAC: mac, Connect: func(context.Context, string) (net.Conn, error) { return near, nil }})
 			if err != nil {
 				return

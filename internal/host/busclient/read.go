@@ -10,14 +10,14 @@ import (
 )
 
 // readFrame reads the next complete frame.
-func (c *Conn) frame() (amqp.Frame, error) {
+func (c *Conn) readFrame() (amqp.Frame, error) {
 	for {
 		f, ok, err := c.split.Next()
 		if err != nil || ok {
 			return f, err
 		}
-		if c.silence != 0 {
-			c.net.SetReadDeadline(time.Now().Add(c.silence))
+		if c.readTimeout != 0 {
+			c.net.SetReadDeadline(time.Now().Add(c.readTimeout))
 		}
 		n, err := c.net.Read(c.buf)
 		c.split.Push(c.buf[:n])
@@ -29,8 +29,8 @@ func (c *Conn) frame() (amqp.Frame, error) {
 
 // processFrame reads one frame. It returns a method, a message that the frame
 // completes, or neither.
-func (c *Conn) step() (amqp.Method, *Delivery, error) {
-	f, err := c.frame()
+func (c *Conn) processFrame() (amqp.Method, *Delivery, error) {
+	f, err := c.readFrame()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -40,16 +40,16 @@ func (c *Conn) step() (amqp.Method, *Delivery, error) {
 	case amqp.FrameMethod:
 		m, err := amqp.ParseMethod(f.Payload)
 		if err == nil {
-			err = c.take(f.Channel, m)
+			err = c.handleMethod(f.Channel, m)
 		}
 		return m, nil, err
 	}
-	d, err := c.content(f)
+	d, err := c.handleContent(f)
 	return nil, d, err
 }
 
 // handleMethod handles the methods that the server initiates.
-func (c *Conn) take(channel uint16, m amqp.Method) error {
+func (c *Conn) handleMethod(channel uint16, m amqp.Method) error {
 	switch m := m.(type) {
 	case *amqp.ConnectionClose:
 		c.send(0, &amqp.ConnectionCloseOK{})
@@ -66,7 +66,7 @@ func (c *Conn) take(channel uint16, m amqp.Method) error {
 	return nil
 }
 
-func (c *Conn) content(f amqp.Frame) (*Delivery, error) {
+func (c *Conn) handleContent(f amqp.Frame) (*Delivery, error) {
 	a := c.asm[f.Channel]
 	if a == nil {
 		return nil, errors.New("content on a channel that does not consume")
@@ -91,9 +91,9 @@ func (c *Conn) content(f amqp.Frame) (*Delivery, error) {
 }
 
 // readMethod returns the next method, and queues the messages that precede it.
-func (c *Conn) method() (amqp.Method, error) {
+func (c *Conn) readMethod() (amqp.Method, error) {
 	for {
-		m, d, err := c.step()
+		m, d, err := c.processFrame()
 		if err != nil {
 			return nil, err
 		}
@@ -107,7 +107,7 @@ func (c *Conn) method() (amqp.Method, error) {
 }
 
 // readLoop reads until the connection ends or two heartbeats are missed.
-func (c *Conn) read() {
+func (c *Conn) readLoop() {
 	c.err = c.readAll()
 	c.net.Close()
 	close(c.ended)
@@ -115,15 +115,15 @@ func (c *Conn) read() {
 
 func (c *Conn) readAll() error {
 	for _, d := range c.early {
-		if err := c.hand(d); err != nil {
+		if err := c.enqueue(d); err != nil {
 			return err
 		}
 	}
 	c.early = nil
 	for {
-		m, d, err := c.step()
+		m, d, err := c.processFrame()
 		if err == nil && d != nil {
-			err = c.hand(*d)
+			err = c.enqueue(*d)
 		}
 		if err != nil {
 			return err
@@ -139,7 +139,7 @@ func (c *Conn) readAll() error {
 	}
 }
 
-func (c *Conn) hand(d Delivery) error {
+func (c *Conn) enqueue(d Delivery) error {
 	select {
 	case c.in <- d:
 		return nil
@@ -149,7 +149,7 @@ func (c *Conn) hand(d Delivery) error {
 }
 
 // heartbeatLoop sends heartbeats until the connection ends.
-func (c *Conn) beat() {
+func (c *Conn) heartbeatLoop() {
 	t := time.NewTicker(heartbeat)
 	defer t.Stop()
 	for {

@@ -18,13 +18,13 @@ func (m *Machine) Foreign() []api.ForeignName {
 	if _, err := os.Stat(vmadm); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	said, err := ask(vmadm, "list", "-p", "-o", "uuid,type", "-s", "uuid")
+	output, err := runTool(vmadm, "list", "-p", "-o", "uuid,type", "-s", "uuid")
 	if err != nil {
 		m.Log.Warn("cannot list zones", "error", err)
 		return nil
 	}
 	all := []api.ForeignName{}
-	for line := range strings.Lines(string(said)) {
+	for line := range strings.Lines(string(output)) {
 		id, sort, _ := strings.Cut(strings.TrimSpace(line), ":")
 		if id == "" {
 			continue

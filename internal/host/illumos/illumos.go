@@ -34,8 +34,8 @@ const (
 	SysinfoVar  = "MUSTER_SYSINFO"
 	SysinfoPath = "/usr/bin/sysinfo"
 
-	sysinfoTime = time.Minute
-	maxSysinfo  = 5 << 20 // the control plane's limit
+	sysinfoTimeout = time.Minute
+	maxSysinfo     = 5 << 20 // the control plane's limit
 )
 
 // Errors for operations that are not supported on illumos.
@@ -58,7 +58,7 @@ type Machine struct {
 	UUID    string // overrides the UUID from sysinfo
 	Root    string // directory that contains /system, /usr and /var
 
-	said []byte // last output of sysinfo
+	lastSysinfo []byte // last output of sysinfo
 }
 
 // New returns the machine that this program runs on.
@@ -76,35 +76,35 @@ func (m *Machine) Identify(uuid string) { m.UUID = uuid }
 // Facts runs sysinfo and returns the machine's facts. On SmartOS the UUID follows the
 // disks: the pool's stamp takes precedence over the firmware's UUID.
 func (m *Machine) Facts() (inventory.Facts, error) {
-	said, err := ask(m.Sysinfo)
+	output, err := runTool(m.Sysinfo)
 	if err != nil {
 		return inventory.Facts{}, err
 	}
 	if m.UUID != "" {
-		if said, err = inventory.Rename(said, m.UUID); err != nil {
-			return inventory.Facts{}, m.odd(err)
+		if output, err = inventory.Rename(output, m.UUID); err != nil {
+			return inventory.Facts{}, m.sysinfoError(err)
 		}
 	}
-	f, err := inventory.Parse(said)
+	f, err := inventory.Parse(output)
 	if err != nil {
-		return f, m.odd(err)
+		return f, m.sysinfoError(err)
 	}
 	if !api.ValidHostname(f.Hostname) {
 		f.Hostname = "" // the control plane chooses one
 	}
-	m.said = said
+	m.lastSysinfo = output
 	return f, nil
 }
 
-func (m *Machine) odd(err error) error {
+func (m *Machine) sysinfoError(err error) error {
 	return fmt.Errorf("the output of %s cannot be used: %w", m.Sysinfo, err)
 }
 
 // runTool runs a platform program and returns its output.
-func ask(program string, args ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), sysinfoTime)
+func runTool(program string, args ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), sysinfoTimeout)
 	defer cancel()
-	out, bad := &capped{limit: maxSysinfo}, &capped{limit: 4 << 10}
+	out, bad := &cappedBuffer{limit: maxSysinfo}, &cappedBuffer{limit: 4 << 10}
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
 	cmd.Stdout, cmd.Stderr = out, bad
@@ -114,7 +114,7 @@ func ask(program string, args ...string) ([]byte, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Errorf("%s not found: SmartOS is the only supported illumos distribution (set %s to use another program)", program, SysinfoVar)
 	case ctx.Err() != nil:
-		return nil, fmt.Errorf("%s did not finish within %v", program, sysinfoTime)
+		return nil, fmt.Errorf("%s did not finish within %v", program, sysinfoTimeout)
 	case err != nil:
 		return nil, fmt.Errorf("%s failed: %v: %.400s", program, err, strings.Join(strings.Fields(inventory.RedactLine(bad.kept.String())), " "))
 	}
@@ -123,12 +123,12 @@ func ask(program string, args ...string) ([]byte, error) {
 
 // A cappedBuffer keeps the first limit+1 bytes written, so that the reader can detect
 // overflow.
-type capped struct {
+type cappedBuffer struct {
 	kept  bytes.Buffer // not embedded, because its ReadFrom would bypass the limit
 	limit int
 }
 
-func (c *capped) Write(p []byte) (int, error) {
+func (c *cappedBuffer) Write(p []byte) (int, error) {
 	if room := c.limit + 1 - c.kept.Len(); room > 0 {
 		c.kept.Write(p[:min(len(p), room)])
 	}
@@ -151,7 +151,7 @@ func (m *Machine) Survey() ([]api.Disk, error) { return nil, ErrSurvey }
 // Describe returns the last sysinfo output with the UUID from f, secrets redacted, and
 // muster's own fields added.
 func (m *Machine) Describe(f inventory.Facts) (json.RawMessage, error) {
-	return inventory.Extend(m.said, f)
+	return inventory.Extend(m.lastSysinfo, f)
 }
 
 // Where the boot loader puts node.config, and where the platform looks for it on a
@@ -194,7 +194,7 @@ func (m *Machine) Profile() inventory.Profile {
 	if _, err := os.Stat(filepath.Join(m.Root, "opt/local/bin/pkgin")); err == nil {
 		p.PackageManager = "pkgin"
 	}
-	said, err := ask(m.Sysinfo)
+	output, err := runTool(m.Sysinfo)
 	if err != nil {
 		m.Log.Warn("the profile is incomplete", "error", err)
 		return p
@@ -204,12 +204,12 @@ func (m *Machine) Profile() inventory.Profile {
 		Manufacturer string
 		Product      string
 	}
-	if json.Unmarshal(said, &info) == nil {
+	if json.Unmarshal(output, &info) == nil {
 		p.OSVersion = info.Image
-		p.Virtualised = virtual[info.Manufacturer] || strings.Contains(info.Product, "HVM") || strings.HasPrefix(info.Product, "VMware")
+		p.Virtualised = virtualVendors[info.Manufacturer] || strings.Contains(info.Product, "HVM") || strings.HasPrefix(info.Product, "VMware")
 	}
 	return p
 }
 
 // virtualVendors lists the manufacturers that virtual machines report.
-var virtual = map[string]bool{"QEMU": true, "Bochs": true, "VMware, Inc.": true, "innotek GmbH": true, "Joyent": true, "Xen": true}
+var virtualVendors = map[string]bool{"QEMU": true, "Bochs": true, "VMware, Inc.": true, "innotek GmbH": true, "Joyent": true, "Xen": true}

@@ -81,7 +81,7 @@ func profile(m *illumos.Machine) inventory.Profile {
 }
 
 // A misbehaving sysinfo produces an error that contains no secrets.
-func TestOddSysinfo(t *testing.T) {
+func TestInvalidSysinfo(t *testing.T) {
 	for name, c := range map[string]struct{ script, want string }{
 		"fails":          {"echo 'boot: rabbitmq=u:planted:1.2.3.4:5672 is odd' >&2; exit 7", "failed: exit status 7: boot: rabbitmq=REDACTED"},
 		"prints nothing": {"exit 0", "not JSON"},
@@ -188,8 +188,8 @@ func TestForeign(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.Foreign = m.Foreign()
-		said, _ := m.Describe(f)
-		f, err = inventory.Parse(said)
+		output, _ := m.Describe(f)
+		f, err = inventory.Parse(output)
 		if got, _ := json.Marshal(f.Foreign); err != nil || string(got) != want {
 			t.Errorf("%s: %s, %v", script, got, err)
 		}

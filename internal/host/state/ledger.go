@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	ledgerName = "owned"
-	lineUsual  = 300 // typical size of a file's entry in bytes, for presizing buffers
+	ledgerName      = "owned"
+	typicalLineSize = 300 // typical size of a file's entry in bytes, for presizing buffers
 )
 
 // An entry is one line of the ledger. It either stores a resource's current record or
@@ -34,14 +34,14 @@ type entry struct {
 // A Ledger records the resources that the agent owns. It is an append-only journal,
 // kept in two copies and compacted occasionally.
 type Ledger struct {
-	dir    *Dir
-	owned  map[resource.Ref]*resource.Owned
-	files  [2]*os.File
-	sizes  [2]int64
-	number int64
-	lines  int    // lines in each file
-	ahead  []byte // lines not yet written
-	dirty  bool
+	dir     *Dir
+	owned   map[resource.Ref]*resource.Owned
+	files   [2]*os.File
+	sizes   [2]int64
+	number  int64
+	lines   int    // lines in each file
+	pending []byte // lines not yet written
+	dirty   bool
 	// Lost describes what could not be read, and is empty if the ledger is complete. It
 	// persists until Recovered is called.
 	Lost string
@@ -55,7 +55,7 @@ func (d *Dir) Ledger() (*Ledger, error) {
 	var last [2]int64
 	var before []byte
 	bad, damaged := "", 0
-	for i, path := range d.copies(ledgerName) {
+	for i, path := range d.copyPaths(ledgerName) {
 		b, err := os.ReadFile(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
@@ -84,7 +84,7 @@ func (d *Dir) Ledger() (*Ledger, error) {
 	if damaged < 2 {
 		l.Lost = "" // the other copy is intact
 	}
-	if err := l.keepLost(); err != nil {
+	if err := l.persistLoss(); err != nil {
 		return nil, err
 	}
 	for _, e := range best {
@@ -106,7 +106,7 @@ func (d *Dir) Ledger() (*Ledger, error) {
 const lostName = "lost"
 
 // persistLoss records a loss before the copies are repaired, or loads an earlier one.
-func (l *Ledger) keepLost() error {
+func (l *Ledger) persistLoss() error {
 	if l.Lost != "" {
 		return l.dir.Save(lostName, l.Lost)
 	}
@@ -141,8 +141,8 @@ func readEntries(b []byte) (entries []entry, bad string) {
 			return entries, atEnd
 		}
 		var e entry
-		text, whole := unseal(line)
-		if !whole || e.unmarshal(text) != nil || (e.Put == nil || e.Put.Ref == "") == (e.Forget == "") {
+		text, intact := stripChecksum(line)
+		if !intact || e.unmarshal(text) != nil || (e.Put == nil || e.Put.Ref == "") == (e.Forget == "") {
 			return entries, midway
 		}
 		if n := len(entries); n > 0 && e.Number <= entries[n-1].Number {
@@ -158,8 +158,8 @@ func readEntries(b []byte) (entries []entry, bad string) {
 func (e *entry) unmarshal(text []byte) (err error) {
 	number, put, puts := bytes.Cut(text, []byte(`,"put":`))
 	digits, numbered := bytes.CutPrefix(number, []byte(`{"n":`))
-	put, whole := bytes.CutSuffix(put, []byte("}"))
-	if puts && numbered && whole && json.Unmarshal(digits, &e.Number) == nil {
+	put, intact := bytes.CutSuffix(put, []byte("}"))
+	if puts && numbered && intact && json.Unmarshal(digits, &e.Number) == nil {
 		if e.Put, err = resource.UnmarshalOwned(put); err == nil {
 			return nil
 		}
@@ -174,7 +174,7 @@ func (l *Ledger) open() (err error) {
 			l.close()
 		}
 	}()
-	for i, path := range l.dir.copies(ledgerName) {
+	for i, path := range l.dir.copyPaths(ledgerName) {
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|unix.O_NOFOLLOW, 0o600)
 		if err != nil {
 			return err
@@ -191,7 +191,7 @@ func (l *Ledger) open() (err error) {
 func (l *Ledger) rewrite() error {
 	l.close()
 	var b bytes.Buffer
-	b.Grow(len(l.owned) * lineUsual)
+	b.Grow(len(l.owned) * typicalLineSize)
 	l.lines = 0
 	for _, o := range l.All() {
 		l.number++
@@ -200,9 +200,9 @@ func (l *Ledger) rewrite() error {
 		if err != nil {
 			return err
 		}
-		b.Write(seal(line))
+		b.Write(addChecksum(line))
 	}
-	for _, path := range l.dir.copies(ledgerName) {
+	for _, path := range l.dir.copyPaths(ledgerName) {
 		if err := atomicfile.Replace(path, b.Bytes(), 0o600); err != nil {
 			return err
 		}
@@ -256,7 +256,7 @@ func (l *Ledger) append(e entry) error {
 	if err != nil {
 		return err
 	}
-	l.ahead = append(l.ahead, seal(line)...)
+	l.pending = append(l.pending, addChecksum(line)...)
 	l.dirty = true
 	l.number++
 	l.lines++
@@ -274,10 +274,10 @@ func (l *Ledger) Sync() error {
 		}
 	}
 	for _, f := range l.files {
-		if len(l.ahead) == 0 {
+		if len(l.pending) == 0 {
 			break
 		}
-		if _, err := f.Write(l.ahead); err != nil {
+		if _, err := f.Write(l.pending); err != nil {
 			for i, f := range l.files { // remove any partial line, since nothing after it would be read
 				err = errors.Join(err, f.Truncate(l.sizes[i]))
 			}
@@ -285,9 +285,9 @@ func (l *Ledger) Sync() error {
 		}
 	}
 	for i := range l.sizes {
-		l.sizes[i] += int64(len(l.ahead))
+		l.sizes[i] += int64(len(l.pending))
 	}
-	l.ahead = l.ahead[:0]
+	l.pending = l.pending[:0]
 	for _, f := range l.files {
 		if err := unix.Fdatasync(int(f.Fd())); err != nil {
 			return fmt.Errorf("cannot sync the ledger: %w", err)
@@ -299,7 +299,7 @@ func (l *Ledger) Sync() error {
 
 // Close syncs the ledger, and compacts it if many of its lines are obsolete.
 func (l *Ledger) Close() error {
-	if len(l.ahead) == 0 && l.files[0] == nil {
+	if len(l.pending) == 0 && l.files[0] == nil {
 		return nil
 	}
 	err := l.Sync()
@@ -322,7 +322,7 @@ func (l *Ledger) close() {
 // LedgerWritten returns when the ledger in a state directory was last written, or zero
 // if that is unknown. It does not need the lock.
 func LedgerWritten(path string) (at time.Time) {
-	for _, file := range (&Dir{path: path}).copies(ledgerName) {
+	for _, file := range (&Dir{path: path}).copyPaths(ledgerName) {
 		if i, err := os.Stat(file); err == nil && i.ModTime().After(at) {
 			at = i.ModTime()
 		}

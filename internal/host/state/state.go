@@ -44,7 +44,7 @@ func Open(path string, wait time.Duration) (*Dir, error) {
 	if _, err := os.Lstat(filepath.Join(path, atomicfile.CopyMark)); err == nil {
 		return nil, fmt.Errorf("%s is an unfinished copy of the agent's state, left by an interrupted move off a disk; start muster-host run to recover it", path)
 	}
-	f, err := lock(filepath.Join(path, "lock"))
+	f, err := openLockFile(filepath.Join(path, "lock"))
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func Open(path string, wait time.Duration) (*Dir, error) {
 
 // openLockFile opens a file for locking. On a read-only file system it opens an
 // existing file read-only, so that the state can still be read.
-func lock(path string) (*os.File, error) {
+func openLockFile(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
 	if errors.Is(err, unix.EROFS) {
 		if f, e := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0); e == nil {
@@ -77,14 +77,16 @@ func lock(path string) (*os.File, error) {
 // LockRun takes the lock that a running agent holds on its state directory. Short-lived
 // commands can still call Open. It returns ErrAlreadyRunning if another agent holds the
 // lock.
-func Live(path string) (end func() error, err error) { return alone(path, "live", ErrLived) }
+func LockRun(path string) (end func() error, err error) {
+	return lockExclusive(path, "live", ErrAlreadyRunning)
+}
 
 // LockEnrollment takes the lock that is held from requesting a key until storing it.
 // With two concurrent enrollments the first key is revoked, but could be the one stored
 // last.
-func Enrolling(path string) (end func() error, err error) {
+func LockEnrollment(path string) (end func() error, err error) {
 	const name = "enrolling"
-	release, err := alone(path, name, errors.New("another muster-host is enrolling this machine"))
+	release, err := lockExclusive(path, name, errors.New("another muster-host is enrolling this machine"))
 	if err != nil {
 		return nil, err
 	}
@@ -92,11 +94,11 @@ func Enrolling(path string) (end func() error, err error) {
 	return func() error { return errors.Join(os.Remove(filepath.Join(path, name)), release()) }, nil
 }
 
-func alone(path, name string, taken error) (end func() error, err error) {
+func lockExclusive(path, name string, taken error) (end func() error, err error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
-	f, err := lock(filepath.Join(path, name))
+	f, err := openLockFile(filepath.Join(path, name))
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +116,7 @@ func alone(path, name string, taken error) (end func() error, err error) {
 }
 
 // ErrAlreadyRunning means that another agent is using the state directory.
-var ErrLived = errors.New("another muster-host is running on this state directory; only one may run on a machine")
+var ErrAlreadyRunning = errors.New("another muster-host is running on this state directory; only one may run on a machine")
 
 // Close unlocks the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
@@ -123,21 +125,21 @@ func (d *Dir) Close() error { return d.lock.Close() }
 func (d *Dir) Originals() string { return filepath.Join(d.path, "originals") }
 
 // copyPaths returns the paths of the two copies of a record.
-func (d *Dir) copies(name string) [2]string {
+func (d *Dir) copyPaths(name string) [2]string {
 	return [2]string{filepath.Join(d.path, name+".a"), filepath.Join(d.path, name+".b")}
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // addChecksum prefixes a line with its CRC-32C.
-func seal(line []byte) []byte {
+func addChecksum(line []byte) []byte {
 	b := make([]byte, 0, len(line)+len("01234567 \n")) // a record may be large, so copy it only once
 	b = fmt.Appendf(b, "%08x ", crc32.Checksum(line, castagnoli))
 	return append(append(b, line...), '\n')
 }
 
 // stripChecksum removes the checksum from a line, and reports whether it matched.
-func unseal(line []byte) ([]byte, bool) {
+func stripChecksum(line []byte) ([]byte, bool) {
 	sum, rest, found := bytes.Cut(line, []byte(" "))
 	was, err := hex.DecodeString(string(sum))
 	return rest, found && err == nil && len(was) == 4 && binary.BigEndian.Uint32(was) == crc32.Checksum(rest, castagnoli)
@@ -149,8 +151,8 @@ func (d *Dir) Save(name string, v any) error {
 	if err != nil {
 		return err
 	}
-	b = seal(b)
-	for _, path := range d.copies(name) {
+	b = addChecksum(b)
+	for _, path := range d.copyPaths(name) {
 		if err := atomicfile.Replace(path, b, 0o600); err != nil {
 			return err
 		}
@@ -161,18 +163,18 @@ func (d *Dir) Save(name string, v any) error {
 // Load decodes the named record from the first intact copy. It returns fs.ErrNotExist
 // if there is no copy, and ErrDamaged if no copy is intact.
 func (d *Dir) Load(name string, v any) error {
-	there := false
-	for _, path := range d.copies(name) {
+	exists := false
+	for _, path := range d.copyPaths(name) {
 		b, err := os.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		there = true
-		if line, whole := unseal(bytes.TrimSuffix(b, []byte("\n"))); err == nil && whole && json.Unmarshal(line, v) == nil {
+		exists = true
+		if line, intact := stripChecksum(bytes.TrimSuffix(b, []byte("\n"))); err == nil && intact && json.Unmarshal(line, v) == nil {
 			return nil
 		}
 	}
-	if there {
+	if exists {
 		return fmt.Errorf("%w: %s", ErrDamaged, filepath.Join(d.path, name))
 	}
 	return fs.ErrNotExist
@@ -180,7 +182,7 @@ func (d *Dir) Load(name string, v any) error {
 
 // Drop removes the named record.
 func (d *Dir) Drop(name string) error {
-	for _, path := range d.copies(name) {
+	for _, path := range d.copyPaths(name) {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -103,7 +103,7 @@ func empty(path string) error { return os.WriteFile(path, nil, 0o600) }
 
 // After either copy is truncated at any point, all synced entries are still present and
 // more can be written.
-func TestLedgerCut(t *testing.T) {
+func TestLedgerTruncated(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		path, err := os.MkdirTemp("", "ledger")
 		if err != nil {
@@ -157,7 +157,7 @@ func TestLedgerCut(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.close()
-		if _, there := ledger(t, d).Get(o.Ref); !there {
+		if _, exists := ledger(t, d).Get(o.Ref); !exists {
 			t.Fatal("an entry written after recovery is missing")
 		}
 	})
@@ -213,7 +213,7 @@ func TestLedgerCompacts(t *testing.T) {
 	if n := bytes.Count(a, []byte("\n")); n != 1 || !bytes.Equal(a, b) {
 		t.Errorf("%d lines; the copies are the same: %v", n, bytes.Equal(a, b))
 	}
-	if _, there := ledger(t, d).Get("file:/a"); !there {
+	if _, exists := ledger(t, d).Get("file:/a"); !exists {
 		t.Error("gone")
 	}
 }
@@ -221,10 +221,10 @@ func TestLedgerCompacts(t *testing.T) {
 // For any input, readEntries returns only valid entries, in order.
 func FuzzReadEntries(f *testing.F) {
 	f.Add([]byte("00000000 {}\n"))
-	f.Add(seal([]byte(`{"n":1,"put":{"ref":"file:/a"}}`)))
-	f.Add(append(seal([]byte(`{"n":1,"put":{"ref":"file:/a"}}`)), seal([]byte(`{"n":2,"forget":"file:/a"}`))...))
-	f.Add(seal([]byte(`{"n":1,"put":null}`)))
-	f.Add(seal([]byte(`{"n":1,"put":{}}`)))
+	f.Add(addChecksum([]byte(`{"n":1,"put":{"ref":"file:/a"}}`)))
+	f.Add(append(addChecksum([]byte(`{"n":1,"put":{"ref":"file:/a"}}`)), addChecksum([]byte(`{"n":2,"forget":"file:/a"}`))...))
+	f.Add(addChecksum([]byte(`{"n":1,"put":null}`)))
+	f.Add(addChecksum([]byte(`{"n":1,"put":{}}`)))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		entries, _ := readEntries(b)
 		for i, e := range entries {
@@ -252,13 +252,13 @@ func TestSweep(t *testing.T) {
 	}
 	defer d.Close()
 	for pattern, want := range map[string]int{".*": 0, "originals/.*": 0, "originals/*": 1, "other": 1} {
-		if there, _ := filepath.Glob(filepath.Join(dir, pattern)); len(there) != want {
-			t.Errorf("%s: %v", pattern, there)
+		if exists, _ := filepath.Glob(filepath.Join(dir, pattern)); len(exists) != want {
+			t.Errorf("%s: %v", pattern, exists)
 		}
 	}
 }
 
-func TestAnUnfinishedCopyIsNotOpened(t *testing.T) {
+func TestOpenRejectsUnfinishedCopy(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, atomicfile.CopyMark), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -269,7 +269,7 @@ func TestAnUnfinishedCopyIsNotOpened(t *testing.T) {
 }
 
 // A forked child has a copy of each descriptor until it runs its program.
-func TestAChildKeepsNoLock(t *testing.T) {
+func TestChildProcessDoesNotKeepLock(t *testing.T) {
 	dir := t.TempDir()
 	for range 2 {
 		d, err := Open(dir, 0)

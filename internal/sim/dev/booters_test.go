@@ -187,7 +187,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 			surveys.Add(1)
 			return m.execute(msg, func(setup.Progress) {})
 		},
-		RetryError: time.Second, RetryClosed: time.Second, AnnounceEvery: time.Hour,
+		RetryError: time.Second, RetryClosed: time.Second, AnnounceInterval: time.Hour,
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var work sync.WaitGroup

@@ -217,7 +217,7 @@ func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 			}
 			return r
 		},
-		RetryError: m.wire.scaled(time.Second), RetryClosed: m.wire.scaled(10 * time.Second), AnnounceEvery: m.wire.scaled(time.Minute),
+		RetryError: m.wire.scaled(time.Second), RetryClosed: m.wire.scaled(10 * time.Second), AnnounceInterval: m.wire.scaled(time.Minute),
 	}
 	err := agent.Run(ctx)
 	if cause := context.Cause(ctx); errors.Is(cause, sim.ErrPower) {

@@ -49,7 +49,7 @@ func (l line) Certify(anew, rekey bool) error {
 	if m.nextKey != "" {
 		return l.takeNext()
 	}
-	if rekey && m.identity.Good(now) {
+	if rekey && m.identity.Valid(now) {
 		return l.rekey()
 	}
 	id := m.identity
@@ -60,7 +60,7 @@ func (l line) Certify(anew, rekey bool) error {
 		}
 	}
 	err := l.certified(id, m.key)
-	if err != nil && m.identity.Good(now) && !anew && !rekey {
+	if err != nil && m.identity.Valid(now) && !anew && !rekey {
 		return nil // it is tried again
 	}
 	return err
