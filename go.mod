@@ -18,7 +18,7 @@ require (
 	github.com/spf13/pflag v1.0.10 // flags that say what they take
 	go.yaml.in/yaml/v3 v3.0.6 // policies written by hand
 	golang.org/x/crypto v0.59.0 // bcrypt
-	golang.org/x/net v0.62.0 // router advertisements in the lab
+	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
 	golang.org/x/term v0.48.0 // passwords without echo, how wide a terminal is
 	k8s.io/api v0.36.6 // Kubernetes nodes, pods and evictions

@@ -70,7 +70,7 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 
 func TestTokenNodeIgnoresInitrdOnlyEnrollmentImage(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
+	p := newPlace(t, postgresURL(t))
 	p.setEnrollmentImage(p.content(), "tiny", api.LinuxImage, "kernel", "initrd")
 	id := p.newWorkers().add(nil).node
 	node, err := p.admin.Node(t.Context(), id)

@@ -201,6 +201,8 @@ func ownFiles() tree {
 	t := tree{}
 	t.text("usr/lib/systemd/system/muster-host.service", packaging.HostUnit)
 	t.link("etc/systemd/system/multi-user.target.wants/muster-host.service", "/lib/systemd/system/muster-host.service")
+	// Translated package descriptions would add half to every index refresh.
+	t.text("etc/apt/apt.conf.d/50muster", "Acquire::Languages \"none\";\n")
 	t.text("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
 	t.text("usr/lib/systemd/system/ssh.service.d/muster.conf", `[Service]
 ExecStartPre=

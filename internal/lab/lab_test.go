@@ -17,22 +17,29 @@ import (
 	"muster.internal/internal/image"
 )
 
-// built is what every site needs and is the same for all: the programs, static,
-// from this source tree, and the image with this muster-host in it. Only
-// downloaded packages are shared with other runs.
-var built = sync.OnceValues(func() (b struct{ programs, image string }, err error) {
+// builtPrograms returns the directory of the static programs, built once from this
+// source tree.
+var builtPrograms = sync.OnceValues(func() (dir string, err error) {
 	if builtDir, err = os.MkdirTemp("", "muster-lab"); err != nil {
+		return "", err
+	}
+	if err := os.Chmod(builtDir, 0o711); err != nil { // the unprivileged booter must reach its loaders
+		return "", err
+	}
+	if prebuilt := os.Getenv("MUSTER_LAB_PROGRAMS"); prebuilt != "" {
+		return prebuilt, nil
+	}
+	dir = filepath.Join(builtDir, "bin")
+	return dir, buildPrograms(dir)
+})
+
+// built returns the programs and an initrd-only image that contains their agent.
+// All sites share both. Only downloaded packages are shared with other runs.
+var built = sync.OnceValues(func() (b struct{ programs, image string }, err error) {
+	if b.programs, err = builtPrograms(); err != nil {
 		return
 	}
-	if err = os.Chmod(builtDir, 0o711); err != nil { // a booter without root finds its loaders
-		return
-	}
-	b.programs, b.image = filepath.Join(builtDir, "bin"), filepath.Join(builtDir, "image")
-	if p := os.Getenv("MUSTER_LAB_PROGRAMS"); p != "" { // built already
-		b.programs = p
-	} else if err = buildPrograms(b.programs); err != nil {
-		return
-	}
+	b.image = filepath.Join(builtDir, "image")
 	_, err = image.Build(context.Background(), image.Options{Name: "lab", InitrdOnly: true, Arches: arches(Firmwares), Out: b.image, Cache: labCache(),
 		Host: filepath.Join(b.programs, "muster-host"), Progress: os.Stderr})
 	return

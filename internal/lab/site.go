@@ -129,6 +129,11 @@ func (s *Site) startControl(ctx context.Context) error {
 	if _, err := s.Control.WaitFor(ctx, 0, regexp.MustCompile(`msg=serving`)); err != nil {
 		return err
 	}
+	return s.login(ctx, dir)
+}
+
+// login connects s.Operator to the running control plane whose state is in dir.
+func (s *Site) login(ctx context.Context, dir string) error {
 	outside, err := s.Forward(ServerIP + ":" + controlPort)
 	if err != nil {
 		return err
