@@ -188,6 +188,9 @@ func (it *Node) Pool(p Pool) *inventory.Pool {
 	found := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
 	for _, v := range p.VDevs {
 		g := inventory.PoolGroup{Type: v.Type, Bears: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
+		if p.Kind == api.Btrfs {
+			g.Bears = min(g.Bears, 1) // btrfs keeps two copies, however many disks it has
+		}
 		for _, d := range v.Disks {
 			m := it.holder(inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline})
 			out := resource.Resource{FormerMember: &resource.FormerMember{Identity: m.Identity}}
