@@ -80,7 +80,7 @@ func (a *app) runDev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 	printLine := func(format string, args ...any) {
 		screen.Tell(dev.Happening{At: a.now(), Stage: dev.StageControl, Text: fmt.Sprintf(format, args...)})
 	}
-	printLine("control plane at %s, log in %s", d.URL(), logFile.Name())
+	printLine("control plane at %s, logging to %s", d.URL(), logFile.Name())
 	printLine("in another shell: . %s && muster registration ls", d.Env())
 	screen.Foot = fmt.Sprintf("in another shell: . %s, then muster registration approve-setup SERIAL; Ctrl-C stops", filepath.Join(cfg.Dir, "dev.env"))
 	err = d.Run(c.Context())
