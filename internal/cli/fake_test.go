@@ -278,7 +278,7 @@ func (m *fakeFleet) TransitionRegistration(_ context.Context, uuid string, e api
 	case e == lifecycle.Readmit && r.Tombstone != nil:
 		r.Tombstone = nil
 	case e == lifecycle.CancelSetup && r.State == api.SettingUp:
-		r.State, r.LastSetupError = api.AwaitingSetup, "the setup was cancelled by an operator"
+		r.State, r.LastSetupError = api.AwaitingSetup, "the setup was canceled by an operator"
 	default:
 		return api.Registration{}, conflictError(string(r.State), "", "machine %s is not in a state for %s", uuid, e)
 	}
