@@ -128,10 +128,10 @@ const (
 // operators by role, to keys by scope, and to nodes by certificate. expired admits
 // expired credentials as well.
 var accessTable = map[Action]struct {
-	anonymous    bool
-	roles        []Role
-	scopes       []Scope
-	node, lapsed bool
+	anonymous     bool
+	roles         []Role
+	scopes        []Scope
+	node, expired bool
 }{
 	ActHealth:              {anonymous: true},
 	ActLogin:               {anonymous: true},
@@ -174,7 +174,7 @@ var accessTable = map[Action]struct {
 	ActPlanRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
 	ActPlanChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActLink:                {node: true},
-	ActLinkCertificate:     {scopes: []Scope{ScopeAgent}, node: true, lapsed: true},
+	ActLinkCertificate:     {scopes: []Scope{ScopeAgent}, node: true, expired: true},
 }
 
 // May reports whether c is permitted to perform a. Unknown actions are always denied.
@@ -192,10 +192,10 @@ func (c Caller) May(a Action) bool {
 		return false
 	}
 	if c.NodeID != "" {
-		return row.node && (row.lapsed || !c.Expired)
+		return row.node && (row.expired || !c.Expired)
 	}
 	for _, s := range row.scopes {
-		if c.KeyID != "" && s == c.Scope && (row.lapsed || !c.Expired) {
+		if c.KeyID != "" && s == c.Scope && (row.expired || !c.Expired) {
 			return true
 		}
 	}

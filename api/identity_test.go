@@ -183,7 +183,7 @@ func TestDiskIdentity(t *testing.T) {
 		name string
 		d    api.Disk
 		id   string
-		says string
+		want string
 	}{
 		{"WWN first", api.Disk{Path: "/dev/sda", Vendor: "ATA", Model: "X", Serial: "S1", WWN: "0x5000C500A1B2C3D4"}, "wwn 0x5000c500a1b2c3d4", "ATA X serial S1"},
 		{"then vendor, model, serial", api.Disk{Path: "/dev/sda", Vendor: "ATA ", Model: "Samsung  SSD", Serial: " S1"}, "serial ata|samsung ssd|s1", "ATA Samsung SSD serial S1"},
@@ -195,8 +195,8 @@ func TestDiskIdentity(t *testing.T) {
 		if got := c.d.Identity(); got != c.id {
 			t.Errorf("%s: identity %q, want %q", c.name, got, c.id)
 		}
-		if got := c.d.Describe(); got != c.says {
-			t.Errorf("%s: described as %q, want %q", c.name, got, c.says)
+		if got := c.d.Describe(); got != c.want {
+			t.Errorf("%s: described as %q, want %q", c.name, got, c.want)
 		}
 	}
 }

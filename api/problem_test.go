@@ -14,15 +14,15 @@ func TestProblems(t *testing.T) {
 	for _, c := range []struct {
 		p      *api.Problem
 		status int
-		says   string
+		want   string
 	}{
 		{api.Problemf(api.CodeNotFound, "no machine has the UUID %s", "u"), 404, "no machine has the UUID u"},
 		{api.Invalid("mac", "%q is not a MAC address", "x"), 400, `the request is not valid; mac: "x" is not a MAC address`},
 		{conflict, 409, "cannot delete M: it is approved (allowed now: disable, factory-reset)"},
 		{&api.Problem{Title: "too large"}, 0, "too large"},
 	} {
-		if c.p.Status != c.status || c.p.Error() != c.says {
-			t.Errorf("%d %q, want %d %q", c.p.Status, c.p.Error(), c.status, c.says)
+		if c.p.Status != c.status || c.p.Error() != c.want {
+			t.Errorf("%d %q, want %d %q", c.p.Status, c.p.Error(), c.status, c.want)
 		}
 	}
 	for _, code := range []api.Code{api.CodeInvalid, api.CodeUnauthenticated, api.CodeForbidden, api.CodeNotFound, api.CodeNotAllowed,
