@@ -11,8 +11,7 @@ import (
 	"muster.internal/api/module"
 )
 
-// TestFleetPage: the examples of docs/fleet.md are modules, and its table has
-// every field.
+// The examples in the modules page parse, and the page mentions every field.
 func TestFleetPage(t *testing.T) {
 	text, err := os.ReadFile("../../docs/fleet.md")
 	if err != nil {
@@ -32,7 +31,7 @@ func TestFleetPage(t *testing.T) {
 		for i := range reflect.TypeOf(v).NumField() {
 			name, _, _ := strings.Cut(reflect.TypeOf(v).Field(i).Tag.Get("json"), ",")
 			if !strings.Contains(page, "`"+name+"`") {
-				t.Errorf("the page says nothing of `%s`", name)
+				t.Errorf("the page does not mention `%s`", name)
 			}
 		}
 	}

@@ -5,12 +5,12 @@ import (
 	"strings"
 )
 
-// Receiver is what may be shown of a webhook's URL, its scheme and host: names, paths
-// and queries may hold secrets.
+// Receiver returns the scheme and host of a webhook URL. The user name, path and query
+// may hold secrets.
 func Receiver(address string) string {
 	scheme, rest, is := strings.Cut(address, "://")
 	if !is {
-		return "a URL that cannot be read"
+		return "(invalid URL)"
 	}
 	if end := strings.IndexAny(rest, `/?#\`); end >= 0 {
 		rest = rest[:end]
@@ -18,8 +18,8 @@ func Receiver(address string) string {
 	return scheme + "://" + rest[strings.LastIndexByte(rest, '@')+1:]
 }
 
-// Redacted is a module as it is shown to whoever may not change it: of its webhooks
-// with the receivers alone.
+// Redacted returns a copy of m for read-only callers, with webhook URLs reduced to
+// their scheme and host.
 func (m Module) Redacted() Module {
 	m.OnExpunge = slices.Clone(m.OnExpunge)
 	for i := range m.OnExpunge {

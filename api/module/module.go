@@ -1,13 +1,11 @@
-// Package module holds modules: what can be placed on nodes. A module is a
-// named and versioned list of resources with a rule that says where, and how
-// many. What the control plane itself needs, customers' instances and replicas of
-// volumes are all modules; there is no second mechanism.
+// Package module defines modules: named, versioned lists of resources with a rule for
+// where to place them and how many. Every workload that muster schedules is a module.
 //
-// Its resources are templates: names with a dot, such as {{ placement.name }},
-// are filled in when a node's declaration is made, all others by the host.
+// Resources are templates. The control plane substitutes dotted variables, such as {{
+// placement.name }}, when it renders a node's declaration; the agent substitutes the
+// rest.
 //
-// It must never look at a fleet: no I/O, no clock, no dice. Which node gets what
-// is package planner's to say.
+// The package does no I/O. Package planner chooses the nodes.
 package module
 
 import (
@@ -19,119 +17,117 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Module is one version of it. What a version means never changes.
+// A Module is one immutable version of a module.
 type Module struct {
 	Name    string `json:"module"`
 	Version int64  `json:"version,omitempty"`
-	// Base modules are part of being a node: they come first, while the node is
-	// still initializing, and the node serves only once they are up.
+	// Base modules are placed first, while a node is initializing. The node enters
+	// service only once they are healthy.
 	Base  bool     `json:"base,omitempty"`
 	Place Rule     `json:"place"`
 	Needs Needs    `json:"needs,omitempty"`
 	Asks  Capacity `json:"asks,omitzero"`
-	// Moves is how a replica comes to another node, or to another version.
+	// Moves is the strategy for moving a replica to another node or version.
 	Moves    Movement  `json:"moves,omitempty"`
 	HandOver *HandOver `json:"hand_over,omitempty"`
 	Health   *Health   `json:"health,omitempty"`
-	// Ports are the numbers of which each placement gets one for itself, that no
-	// other on its node has.
+	// Ports is a range from which each placement gets a port that is unique on its
+	// node.
 	Ports     *PortRange `json:"ports,omitempty"`
 	OnExpunge []Hook     `json:"on_expunge,omitempty"`
-	// After are modules that must be up somewhere before this one is placed. On a
-	// node that has both, theirs come first.
+	// After lists modules that must be available somewhere before this one is placed.
+	// On a node that runs both, their resources are applied first.
 	After     []string            `json:"after,omitempty"`
 	Resources []resource.Resource `json:"resources"`
 }
 
-// A Rule says where a module's placements go. It is exactly one of the first
-// four.
+// A Rule determines where a module is placed. Exactly one of EachNode, EachDisk,
+// Replicas and Pinned is set.
 type Rule struct {
 	EachNode bool     `json:"each_node,omitempty"`
 	EachDisk bool     `json:"each_disk,omitempty"`
 	Replicas int      `json:"replicas,omitempty"`
-	Pinned   []string `json:"pinned,omitempty"` // ids of nodes
+	Pinned   []string `json:"pinned,omitempty"` // node IDs
 
-	// Spread is the label over whose values replicas are spread, such as rack;
-	// over nodes they always are.
+	// Spread is a label, such as rack, across whose values replicas are spread.
+	// Replicas are always spread across nodes.
 	Spread string `json:"spread,omitempty"`
-	// Minimum is how many must stay available whenever muster itself takes one
-	// away; absent, one less than there are replicas.
+	// Minimum is the number of placements that must stay available when muster stops
+	// one. The default is Replicas - 1.
 	Minimum *int `json:"minimum,omitempty"`
-	// Where and WhereDisk are labels that a node, or a disk, must have.
+	// Where and WhereDisk are labels that the node and the disk must have.
 	Where     map[string]string `json:"where,omitempty"`
 	WhereDisk map[string]string `json:"where_disk,omitempty"`
 }
 
-// Capacity is what a placement asks for, or a node has.
+// Capacity is the resources that a placement requests or a node offers.
 type Capacity struct {
-	CPUMillis int64 `json:"cpu_millis,omitempty"` // thousandths of a processor
+	CPUMillis int64 `json:"cpu_millis,omitempty"` // thousandths of a CPU
 	MemoryMiB int64 `json:"memory_mib,omitempty"`
-	DiskMiB   int64 `json:"disk_mib,omitempty"` // of the node's pool
-	// DurableMiB and TransientMiB are of one disk each, which the placement then
-	// names. What is lost with a durable disk is lost; a placement that loses its
-	// transient disk is started again on the same node.
+	DiskMiB   int64 `json:"disk_mib,omitempty"` // space in the node's pool
+	// DurableMiB and TransientMiB each request space on one disk. Losing the durable
+	// disk loses the placement. Losing the transient disk restarts it on the same node.
 	DurableMiB   int64 `json:"durable_mib,omitempty"`
 	TransientMiB int64 `json:"transient_mib,omitempty"`
 }
 
-// Plus adds what is taken of the node itself.
+// Plus returns c with the CPU, memory and pool space of o added.
 func (c Capacity) Plus(o Capacity) Capacity {
 	c.CPUMillis, c.MemoryMiB, c.DiskMiB = c.CPUMillis+o.CPUMillis, c.MemoryMiB+o.MemoryMiB, c.DiskMiB+o.DiskMiB
 	return c
 }
 
-// Minus takes from what the node itself has.
+// Minus returns c with the CPU, memory and pool space of o subtracted.
 func (c Capacity) Minus(o Capacity) Capacity {
 	c.CPUMillis, c.MemoryMiB, c.DiskMiB = c.CPUMillis-o.CPUMillis, c.MemoryMiB-o.MemoryMiB, c.DiskMiB-o.DiskMiB
 	return c
 }
 
-// A Movement is how a replica moves.
+// A Movement is a strategy for moving a replica.
 type Movement string
 
 const (
-	// Restart: it ends in the old place before it begins in the new one. There
-	// are never more than were asked for.
+	// Restart stops the old replica before it starts the new one, so the replica count
+	// is never exceeded.
 	Restart Movement = "restart"
-	// Surge: it is up, healthy and caught up in the new place before the old one
-	// goes.
+	// Surge stops the old replica only after the new one is healthy and caught up.
 	Surge Movement = "surge"
-	// Live is Surge with a hand-over.
+	// Live is Surge with a handover phase.
 	Live Movement = "live"
 )
 
-// Movements are all of them.
+// Movements lists every strategy.
 var Movements = []Movement{Restart, Surge, Live}
 
-// A HandOver is what both ends are told while a live move runs; afterwards the
-// new end is told the module's own resources.
+// A HandOver holds the resources declared on the source and destination during a live
+// move. Afterwards the destination gets the module's regular resources.
 type HandOver struct {
 	Leaving  []resource.Resource `json:"leaving"`
 	Arriving []resource.Resource `json:"arriving"`
 }
 
-// Health says how to see that a placement is up; its node's host looks. Without
-// it, one is healthy as soon as its resources are as declared. A host that is too
-// old to look leaves it unhealthy.
+// Health is a check that the agent runs for each placement. Without one, a placement is
+// healthy once its resources match the declaration. With an agent too old to run
+// checks, it never becomes healthy.
 type Health struct {
-	// Port, of the node, must take a TCP connection; absent, it is the placement's
-	// own, of Ports.
+	// Port is the TCP port on the node that must accept connections. The default is the
+	// placement's port from Ports.
 	Port int    `json:"port,omitempty"`
-	Path string `json:"path,omitempty"` // which answers over HTTP with success
-	// CaughtUp is a second path, of a replica that holds data: it answers with
-	// success once the replica has what the others have.
+	Path string `json:"path,omitempty"` // optional HTTP path that must return 2xx
+	// CaughtUp is an optional HTTP path that returns 2xx once a stateful replica is in
+	// sync with its peers.
 	CaughtUp string `json:"caught_up,omitempty"`
 }
 
-// A PortRange is port numbers, its ends included. Each placement has one of them
-// for life, told to nobody else on its node: {{ placement.port }}, the port of a
-// health check that names none, and the host's of a container's that names none.
+// A PortRange is an inclusive range of ports. Each placement keeps one, unique on its
+// node. It is available as {{ placement.port }}, and is the default for the health
+// check and for a container's host port.
 type PortRange struct {
 	From int `json:"from"`
 	To   int `json:"to"`
 }
 
-// String is a range for people.
+// String formats the range for messages.
 func (r *PortRange) String() string {
 	if r == nil {
 		return "no ports"
@@ -139,27 +135,27 @@ func (r *PortRange) String() string {
 	return fmt.Sprintf("ports %d to %d", r.From, r.To)
 }
 
-// A Hook is what the control plane does when a placement is lost with its node
-// or disk. It is exactly one of these, and never a command.
+// A Hook runs on the control plane when a placement is lost with its node or disk.
+// Exactly one field is set. Hooks cannot run commands.
 type Hook struct {
-	Webhook string `json:"webhook,omitempty"` // a URL that is sent the event
-	Event   string `json:"event,omitempty"`   // an event of this name
+	Webhook string `json:"webhook,omitempty"` // URL to post the event to
+	Event   string `json:"event,omitempty"`   // name of an event to emit
 }
 
-// Surges tells whether a new replica comes before the old one goes.
+// Surges reports whether a new replica starts before the old one stops.
 func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
 
-// HoldsData tells whether a placement has something that another would have to
-// copy: it has a durable disk, or must catch up.
+// HoldsData reports whether placements are stateful: they have a durable disk or a
+// caught_up check.
 func (m *Module) HoldsData() bool {
 	return m.Asks.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != ""
 }
 
-// Movable tells whether its placements can leave a node that is only quiesced:
-// nothing ties them to it.
+// Movable reports whether placements are stateless replicas, which can leave a quiesced
+// node.
 func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.HoldsData() }
 
-// Minimum is how many must stay available.
+// Minimum returns the number of placements that must stay available.
 func (m *Module) Minimum() int {
 	switch {
 	case m.Place.Minimum != nil:
@@ -170,7 +166,7 @@ func (m *Module) Minimum() int {
 	return 0
 }
 
-// Selects tells whether a node, or a disk, has the labels that are asked for.
+// Selects reports whether labels contains every pair in want.
 func Selects(want, labels map[string]string) bool {
 	for k, v := range want {
 		if labels[k] != v {
@@ -180,7 +176,7 @@ func Selects(want, labels map[string]string) bool {
 	return true
 }
 
-// Find is the module of that name in a list, or nil.
+// Find returns the module with the given name, or nil.
 func Find(all []Module, name string) *Module {
 	i := slices.IndexFunc(all, func(m Module) bool { return m.Name == name })
 	if i < 0 {
@@ -189,7 +185,7 @@ func Find(all []Module, name string) *Module {
 	return &all[i]
 }
 
-// String is the rule for people.
+// String formats the rule for messages.
 func (r Rule) String() string {
 	var words string
 	switch {

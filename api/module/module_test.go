@@ -39,74 +39,74 @@ func TestParse(t *testing.T) {
 	text, _ := json.Marshal(m)
 	again, err := module.Parse("again", text)
 	if err != nil || !m.Equal(&again) {
-		t.Errorf("it does not survive: %v\n%s", err, text)
+		t.Errorf("round trip failed: %v\n%s", err, text)
 	}
 	again.Version++
 	if m.Equal(&again) {
-		t.Error("another version is equal")
+		t.Error("different versions compare equal")
 	}
 	if got, want := m.Names(), []string{"disk.id", "module.time.names", "peers.addresses", "placement.name"}; !slices.Equal(got, want) {
 		t.Errorf("names %v, want %v", got, want)
 	}
 }
 
-// TestErrors: each names the file, the module and the field.
+// Each error names the file, the module and the field.
 func TestErrors(t *testing.T) {
 	const rest = `,"resources":[{"package":{"name":"x"}}]}`
 	for _, c := range []struct{ text, want string }{
-		{``, `m: it must be an object with "resources"`},
-		{`[]`, `m: it must be an object with "resources"`},
-		{`{"module":"a","version":"x"}`, `m: module a: version: must be a whole number, not a string`},
+		{``, `m: input must be an object with "resources"`},
+		{`[]`, `m: input must be an object with "resources"`},
+		{`{"module":"a","version":"x"}`, `m: module a: version: must be an integer, not a string`},
 		{`{"module":"a","versoin":1}`, `m: module a: unknown field "versoin"`},
-		{`{"module":"a"`, `m: line 1: it ends too early`},
-		{`{"module":"a"} {}`, `m: module a: something follows after its end`},
-		{`{"module":"A","version":1,"place":{"replicas":1}` + rest, `m: module A: module: "A" cannot be its name: at most 40 small letters, digits and hyphens, the first a letter`},
-		{`{"module":"fleet","version":1,"place":{"replicas":1}` + rest, `m: module fleet: module: "fleet" means something else in templates`},
-		{`{"module":"a","place":{"replicas":1}` + rest, `m: module a: version: 0 is no version: they are counted from 1; left out of what is added, the control plane gives it the next one`},
-		{`{"module":"a","version":-1,"place":{"replicas":1}` + rest, `m: module a: version: -1 is no version: they are counted from 1; left out of what is added, the control plane gives it the next one`},
-		{`{"module":"a","version":9223372036854775807,"place":{"replicas":1}` + rest, `m: module a: version: must be at most 1000000000000, so that a next one is possible`},
-		{`{"module":"a","version":1` + rest, `m: module a: place: must be one of each_node, each_disk, replicas and pinned, and is 0 of them`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"each_node":true}` + rest, `m: module a: place: must be one of each_node, each_disk, replicas and pinned, and is 2 of them`},
+		{`{"module":"a"`, `m: line 1: unexpected end of input`},
+		{`{"module":"a"} {}`, `m: module a: unexpected data after the closing brace`},
+		{`{"module":"A","version":1,"place":{"replicas":1}` + rest, `m: module A: module: invalid name "A": use at most 40 lowercase letters, digits and hyphens, starting with a letter`},
+		{`{"module":"fleet","version":1,"place":{"replicas":1}` + rest, `m: module fleet: module: "fleet" is reserved for template variables`},
+		{`{"module":"a","place":{"replicas":1}` + rest, `m: module a: version: invalid version 0: versions start at 1; omit it to get the next one`},
+		{`{"module":"a","version":-1,"place":{"replicas":1}` + rest, `m: module a: version: invalid version -1: versions start at 1; omit it to get the next one`},
+		{`{"module":"a","version":9223372036854775807,"place":{"replicas":1}` + rest, `m: module a: version: must be at most 1000000000000`},
+		{`{"module":"a","version":1` + rest, `m: module a: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 0`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"each_node":true}` + rest, `m: module a: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 2`},
 		{`{"module":"a","version":1,"place":{"replicas":-1}` + rest, `m: module a: place.replicas: -1 must be from 1 to 100,000`},
-		{`{"module":"a","version":1,"place":{"replicas":1},"resources":[{"file":{"path":"/x","source":"y"}}]}`, `m: module a: resources: file:/x may not be declared from afar: actions, and files with a source, come to a machine with a bundle, or with a file and muster-host apply`},
-		{`{"module":"a","version":1,"base":true,"place":{"replicas":1}` + rest, `m: module a: base: a base module is on each_node`},
+		{`{"module":"a","version":1,"place":{"replicas":1},"resources":[{"file":{"path":"/x","source":"y"}}]}`, `m: module a: resources: file:/x cannot be declared remotely: actions and files with a source are allowed only in a bundle or with muster-host apply`},
+		{`{"module":"a","version":1,"base":true,"place":{"replicas":1}` + rest, `m: module a: base: a base module must use each_node`},
 		{`{"module":"a","version":1,"place":{"each_node":true,"spread":"rack"}` + rest, `m: module a: place.spread: only replicas can be spread`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":3},"moves":"surge"` + rest, `m: module a: place.minimum: 3 cannot stay available of 2`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":3},"moves":"surge"` + rest, `m: module a: place.minimum: 3 is more than the 2 placements`},
 		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":-1}` + rest, `m: module a: place.minimum: must not be negative`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":2}` + rest, `m: module a: place.minimum: when all of 2 must stay available, none can ever be moved or get a new version: say less, or let it surge`},
-		{`{"module":"a","version":1,"place":{"pinned":["x","x"]}` + rest, `m: module a: place.pinned: "x" must be a node's id, once`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"where_disk":{"a":"b"}}` + rest, `m: module a: place.where_disk: it uses no disk`},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"asks":{"transient_mib":1}` + rest, `m: module a: asks.transient_mib: a module on each disk has that disk, and no other`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":2}` + rest, `m: module a: place.minimum: keeping all 2 available would block every move and update; lower the minimum or set moves: surge`},
+		{`{"module":"a","version":1,"place":{"pinned":["x","x"]}` + rest, `m: module a: place.pinned: "x" must be a node ID, listed once`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"where_disk":{"a":"b"}}` + rest, `m: module a: place.where_disk: the module uses no disk`},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"asks":{"transient_mib":1}` + rest, `m: module a: asks.transient_mib: an each_disk module cannot request a second disk`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"asks":{"cpu_millis":-1}` + rest, `m: module a: asks.cpu_millis: -1 must be from 0 to 2^40`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"fly"` + rest, `m: module a: moves: "fly" is none of restart, surge and live`},
-		{`{"module":"a","version":1,"place":{"each_node":true},"moves":"surge"` + rest, `m: module a: moves: only replicas can surge: what is on each node, on each disk or pinned is where it is`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"live"` + rest, `m: module a: hand_over: a live move needs what both ends are told meanwhile`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"colour":"red"}` + rest, `m: module a: needs: a profile has no "colour"; it has arch, container_runtime, firmware, graphical_session, kernel, os, os_version, package_manager, service_manager, virtualised, zfs`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"arch":[]}` + rest, `m: module a: needs: arch: say a word, several as a list, or any`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"fly"` + rest, `m: module a: moves: must be restart, surge or live, not "fly"`},
+		{`{"module":"a","version":1,"place":{"each_node":true},"moves":"surge"` + rest, `m: module a: moves: surge requires replicas; each_node, each_disk and pinned placements do not move`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"live"` + rest, `m: module a: hand_over: is required for moves: live`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"colour":"red"}` + rest, `m: module a: needs: unknown profile field "colour"; valid fields are arch, container_runtime, firmware, graphical_session, kernel, os, os_version, package_manager, service_manager, virtualised, zfs`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"arch":[]}` + rest, `m: module a: needs: arch: must be a value, a list of values, or any`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"health":{"port":0}` + rest, `m: module a: health.port: 0 must be from 1 to 65535`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":2,"to":1}` + rest, `m: module a: ports: must be from a number to one that is not less, from 1 to 65535, at most 1000 of them`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":65000,"to":65536}` + rest, `m: module a: ports: must be from`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":1,"to":1001}` + rest, `m: module a: ports: must be from`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.port }}"}}]}`, `m: module a: resources: file:/x: nothing is called "placement.port"; there is`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":2,"to":1}` + rest, `m: module a: ports: must be an ascending range of at most 1000 ports between 1 and 65535`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":65000,"to":65536}` + rest, `m: module a: ports: must be an ascending range`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":1,"to":1001}` + rest, `m: module a: ports: must be an ascending range`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.port }}"}}]}`, `m: module a: resources: file:/x: unknown variable "placement.port"; available:`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"container":{"name":"xx","image":"x","ports":[{"container":80}]}}]}`, `container.ports: port 1: host and container must be from 1 to 65535`},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"health":{"port":80}` + rest, `m: module a: place: two disks of one node would both have port 80/tcp: name it by {{ disk.id }}, or declare ports`},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"ports":{"from":80,"to":80}` + rest, `m: module a: place: two disks of one node would both have port 80: `},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/x","template":"{{ disk.id }}"}}]}`, `m: module a: place: two disks of one node would both have file:/x: `},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"health":{"port":80}` + rest, `m: module a: place: two disks on one node would both use port 80/tcp; include {{ disk.id }} in its name, or declare ports`},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"ports":{"from":80,"to":80}` + rest, `m: module a: place: two disks on one node would both use port 80; `},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/x","template":"{{ disk.id }}"}}]}`, `m: module a: place: two disks on one node would both use file:/x; `},
 		{`{"module":"a","version":1,"place":{"replicas":2},"health":{"port":1,"path":"x"}` + rest, `m: module a: health.path: "x" must be a path that begins with /`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{}]` + rest, `m: module a: on_expunge: hook 1 must be one of webhook and event`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"rm -rf /"}]` + rest, `m: module a: on_expunge: hook 1: "rm -rf /" is no http or https URL`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://"}]` + rest, `m: module a: on_expunge: hook 1: "https://" is no http or https URL`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://a b/%zz"}]` + rest, `m: module a: on_expunge: hook 1: "https://a b/%zz" is no http or https URL`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"after":["a"]` + rest, `m: module a: after: "a" cannot be a module that comes before it, once`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{}]` + rest, `m: module a: on_expunge: hook 1 must have exactly one of webhook and event`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"rm -rf /"}]` + rest, `m: module a: on_expunge: hook 1: "rm -rf /" is not an http or https URL`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://"}]` + rest, `m: module a: on_expunge: hook 1: "https://" is not an http or https URL`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://a b/%zz"}]` + rest, `m: module a: on_expunge: hook 1: "https://a b/%zz" is not an http or https URL`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"after":["a"]` + rest, `m: module a: after: "a" must be the name of another module, listed once`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[]}`, `m: module a: resources: must name at least one resource`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"action":{"name":"x","command":["true"]}}]}`, `m: module a: resources: resource 1 (action:x): a module may not carry an action: no host takes one over the link`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","content":"at {{ placement.name }}"}}]}`, `m: module a: resources: resource 1 (file:/x): a file's content is written as it is, {{ placement.name }} too: write it as the template of the file`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"action":{"name":"x","command":["true"]}}]}`, `m: module a: resources: resource 1 (action:x): modules cannot contain actions, because agents reject them from the control plane`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","content":"at {{ placement.name }}"}}]}`, `m: module a: resources: resource 1 (file:/x): content is written verbatim, including {{ placement.name }}; use template instead`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"etc"}}]}`, `m: module a: resources: resource 1 (file:etc): file.path: "etc" must begin with /`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"container":{"name":"xx","image":"x","command":["{{ hostname }}"]}}]}`, `{{ hostname }}: only a file's template is filled in by the host`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.colour }}"}}]}`, `m: module a: resources: file:/x: nothing is called "placement.colour"; there is disk.id, disk.identity, node.address,`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ module.b.names }}"}}]}`, `nothing is called "module.b.names"`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ colour }}"}}]}`, `m: module a: resources: resource 1 (file:/x): file.template: line 1: nothing is called "colour"`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/{{x","template":"x"}}]}`, `it is not closed`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"container":{"name":"xx","image":"x","command":["{{ hostname }}"]}}]}`, `{{ hostname }}: node facts can be used only in a file's template`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.colour }}"}}]}`, `m: module a: resources: file:/x: unknown variable "placement.colour"; available: disk.id, disk.identity, node.address,`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ module.b.names }}"}}]}`, `unknown variable "module.b.names"`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ colour }}"}}]}`, `m: module a: resources: resource 1 (file:/x): file.template: line 1: unknown variable "colour"`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/{{x","template":"x"}}]}`, `is not closed`},
 	} {
 		_, err := module.Parse("m", []byte(c.text))
 		if err == nil || !strings.Contains(err.Error(), c.want) {
@@ -115,12 +115,12 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// TestNeedNames: what a module can need is what a profile says.
+// NeedNames matches the fields of a profile.
 func TestNeedNames(t *testing.T) {
 	var names []string
 	for f := range reflect.TypeFor[inventory.Profile]().Fields() {
 		if f.Type.Kind() == reflect.Pointer {
-			continue // no word, and not what a module asks for
+			continue // not a simple value
 		}
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		names = append(names, name)
@@ -149,7 +149,7 @@ func TestLacks(t *testing.T) {
 	}
 }
 
-// TestTwice: whether two can be on one node follows from what they declare.
+// A module's resources determine whether two placements fit on one node.
 func TestTwice(t *testing.T) {
 	for _, c := range []struct {
 		resources string
@@ -178,8 +178,8 @@ func TestTwice(t *testing.T) {
 	}
 }
 
-// TestFill: names with a dot are filled in, all others are left to the host, and
-// the module stays as it was.
+// Fill substitutes dotted variables, leaves the others for the agent, and does not
+// modify the module.
 func TestFill(t *testing.T) {
 	m, err := module.Parse("m", []byte(whole))
 	if err != nil {
@@ -201,7 +201,7 @@ func TestFill(t *testing.T) {
 	}
 }
 
-// TestValuesAreNoTemplates: a machine gets no secret by calling itself after it.
+// A machine cannot obtain a secret by putting template syntax in its hostname.
 func TestValuesAreNoTemplates(t *testing.T) {
 	for _, name := range []string{"{{secret_other}}", "{{", "{secret_other}}{", `"}}{{ secret_other }}`} {
 		file := resource.Resource{File: &resource.File{Path: "/a", Template: "{{ node.hostname }}{{ node.hostname }}{{ os }}"}}
@@ -211,13 +211,12 @@ func TestValuesAreNoTemplates(t *testing.T) {
 		}
 		d := resource.Declaration{Resources: filled}
 		if text, err := filled[0].File.Text(map[string]string{"os": "x"}); text != name+name+"x" || err != nil || len(d.Secrets()) > 0 {
-			t.Errorf("%s comes to %q with the secrets %v: %v", name, text, d.Secrets(), err)
+			t.Errorf("%s rendered as %q with secrets %v: %v", name, text, d.Secrets(), err)
 		}
 	}
 }
 
-// TestFillUnits: a unit that is named by its placement is called in full, as its
-// host calls it.
+// A templated unit name gets its .service suffix.
 func TestFillUnits(t *testing.T) {
 	m, err := module.Parse("m", []byte(`{"module":"m","version":1,"place":{"replicas":2},"resources":[{"service":{"name":"{{ placement.name }}"}},
  {"container":{"name":"cache","image":"x","restart_on":["service:{{ placement.name }}"]},"after":["service:{{ placement.name }}"]}]}`))
@@ -236,7 +235,7 @@ func TestFillUnits(t *testing.T) {
 	const want = resource.Ref("service:m-1.service")
 	for _, got := range []resource.Ref{ref, filled[0].Ref(), filled[1].After[0], filled[1].Container.RestartOn[0]} {
 		if got != want {
-			t.Errorf("it is called %s, want %s", got, want)
+			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }
@@ -248,7 +247,7 @@ func FuzzParse(f *testing.F) {
 		m, err := module.Parse("fuzz", text)
 		if err != nil {
 			if !strings.HasPrefix(err.Error(), "fuzz: ") {
-				t.Errorf("it does not name the source: %v", err)
+				t.Errorf("error does not name the source: %v", err)
 			}
 			return
 		}
@@ -258,7 +257,7 @@ func FuzzParse(f *testing.F) {
 		}
 		again, err := module.Parse("again", b)
 		if err != nil || !m.Equal(&again) {
-			t.Errorf("what was parsed cannot be: %v\n%s", err, b)
+			t.Errorf("round trip failed: %v\n%s", err, b)
 		}
 		m.Twice()
 	})

@@ -6,22 +6,21 @@ import (
 	"strings"
 )
 
-// Needs are what a node's profile must say: for each of NeedNames the words of
-// which one must be there.
+// Needs maps fields of a node's profile (see NeedNames) to their acceptable values.
 type Needs map[string]Words
 
-// Words are alternatives. In JSON and YAML one alone needs no list.
+// Words is a list of acceptable values. In JSON and YAML, a single value needs no list.
 type Words []string
 
-// Any stands for every word but none at all.
+// Any matches every non-empty value.
 const Any = "any"
 
-// NeedNames are the fields of a profile, which is all that can be needed. What
-// is true or false is "true" or "false".
+// NeedNames lists the profile fields that a module can require. Booleans are "true" or
+// "false".
 var NeedNames = []string{"arch", "container_runtime", "firmware", "graphical_session", "kernel", "os", "os_version", "package_manager",
 	"service_manager", "virtualised", "zfs"}
 
-// UnmarshalJSON reads a word or a list of words, and true and false as words.
+// UnmarshalJSON accepts a string, a list of strings or a boolean.
 func (w *Words) UnmarshalJSON(b []byte) error {
 	if len(b) > 0 && b[0] == '[' {
 		return json.Unmarshal(b, (*[]string)(w))
@@ -36,9 +35,9 @@ func (w *Words) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// Lacks says what a profile has not, for people; empty when it has everything.
+// Lacks describes the first requirement that profile does not meet, or returns "".
 func (n Needs) Lacks(profile func(name string) string) string {
-	first := "" // by the alphabet; it is asked of every node, so nothing is sorted
+	first := "" // alphabetically first; avoids sorting, because this runs for every node
 	for name, words := range n {
 		have := profile(name)
 		if (first == "" || name < first) && !slices.Contains(words, have) && (have == "" || !slices.Contains(words, Any)) {

@@ -15,11 +15,11 @@ import (
 	"muster.internal/api/resource"
 )
 
-// MaxBytes is how long a module may be.
+// MaxBytes is the maximum size of a module.
 const MaxBytes = 4 << 20
 
-// Parse reads a module, JSON or YAML, and checks the whole of it. Every error
-// names the source, the module and the field; all of them are said.
+// Parse decodes and validates a module written in JSON or YAML. The error lists every
+// problem with its source, module and field.
 func Parse(source string, text []byte) (Module, error) {
 	m, err := decode(text)
 	if err != nil {
@@ -31,11 +31,11 @@ func Parse(source string, text []byte) (Module, error) {
 	return m, nil
 }
 
-// maxVersion leaves room for the changes of all times to come.
+// maxVersion leaves room to increment the version without overflow.
 const maxVersion = 1_000_000_000_000
 
-// ParseDraft is Parse of a module that need not say its version: whoever keeps
-// versions gives it the next one.
+// ParseDraft is like Parse but allows the version to be omitted. The control plane then
+// assigns the next one.
 func ParseDraft(source string, text []byte) (Module, error) {
 	m, err := decode(text)
 	if err != nil {
@@ -54,7 +54,7 @@ func ParseDraft(source string, text []byte) (Module, error) {
 	return m, nil
 }
 
-// checked is all that is wrong, as one error.
+// checked returns all validation errors joined, each prefixed with source.
 func (m *Module) checked(source string) error {
 	errs := m.Check()
 	for i, err := range errs {
@@ -65,7 +65,7 @@ func (m *Module) checked(source string) error {
 
 func decode(text []byte) (m Module, err error) {
 	if len(text) > MaxBytes {
-		return m, fmt.Errorf("a module is at most %d MiB long", MaxBytes>>20)
+		return m, fmt.Errorf("module is larger than %d MiB", MaxBytes>>20)
 	}
 	if text, err = resource.JSON(text); err != nil {
 		return m, err
@@ -76,7 +76,7 @@ func decode(text []byte) (m Module, err error) {
 		return m, fmt.Errorf("%s%w", m.title(), resource.Wrong(err, text))
 	}
 	if _, err := in.Token(); err != io.EOF {
-		return m, fmt.Errorf("%ssomething follows after its end", m.title())
+		return m, fmt.Errorf("%sunexpected data after the closing brace", m.title())
 	}
 	return m, nil
 }
@@ -88,28 +88,28 @@ func (m *Module) title() string {
 	return "module " + m.Name + ": "
 }
 
-// Check says everything that is wrong with a module.
+// Check returns every validation error in m.
 func (m *Module) Check() (errs []error) {
 	found := func(field, format string, args ...any) {
 		errs = append(errs, fmt.Errorf("%s%s: %s", m.title(), field, fmt.Sprintf(format, args...)))
 	}
 	if !isName(m.Name) {
-		found("module", "%q cannot be its name: at most 40 small letters, digits and hyphens, the first a letter", m.Name)
+		found("module", "invalid name %q: use at most 40 lowercase letters, digits and hyphens, starting with a letter", m.Name)
 	} else if m.Name == Peers || m.Name == Fleet || m.Name == "placement" || m.Name == "node" {
-		found("module", "%q means something else in templates", m.Name)
+		found("module", "%q is reserved for template variables", m.Name)
 	}
 	if m.Version < 1 {
-		found("version", "%d is no version: they are counted from 1; left out of what is added, the control plane gives it the next one", m.Version)
+		found("version", "invalid version %d: versions start at 1; omit it to get the next one", m.Version)
 	} else if m.Version > maxVersion {
-		found("version", "must be at most %d, so that a next one is possible", int64(maxVersion))
+		found("version", "must be at most %d", int64(maxVersion))
 	}
 	m.checkPlace(found)
 	m.checkMoves(found)
 	for name, words := range m.Needs {
 		if !slices.Contains(NeedNames, name) {
-			found("needs", "a profile has no %q; it has %s", name, strings.Join(NeedNames, ", "))
+			found("needs", "unknown profile field %q; valid fields are %s", name, strings.Join(NeedNames, ", "))
 		} else if len(words) == 0 || slices.Contains(words, "") {
-			found("needs", "%s: say a word, several as a list, or %s", name, Any)
+			found("needs", "%s: must be a value, a list of values, or %s", name, Any)
 		}
 	}
 	for _, a := range []struct {
@@ -124,12 +124,12 @@ func (m *Module) Check() (errs []error) {
 	m.checkHealth(found)
 	for i, name := range m.After {
 		if !isName(name) || name == m.Name || slices.Index(m.After, name) < i {
-			found("after", "%q cannot be a module that comes before it, once", name)
+			found("after", "%q must be the name of another module, listed once", name)
 		}
 	}
 	m.checkResources(found)
 	if what := m.clash(); len(errs) == 0 && m.Place.EachDisk && what != "" {
-		found("place", "two disks of one node would both have %s: name it by {{ disk.id }}, or declare ports", what)
+		found("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", what)
 	}
 	return errs
 }
@@ -156,49 +156,49 @@ func (m *Module) checkPlace(found finding) {
 	most := max(r.Replicas, len(r.Pinned))
 	switch {
 	case rules != 1:
-		found("place", "must be one of each_node, each_disk, replicas and pinned, and is %d of them", rules)
+		found("place", "must have exactly one of each_node, each_disk, replicas and pinned, but has %d", rules)
 	case r.Replicas < 0 || r.Replicas > 100_000:
 		found("place.replicas", "%d must be from 1 to 100,000", r.Replicas)
 	case m.Base && !r.EachNode:
-		found("base", "a base module is on each_node")
+		found("base", "a base module must use each_node")
 	case r.Spread != "" && r.Replicas == 0:
 		found("place.spread", "only replicas can be spread")
 	case r.Minimum != nil && *r.Minimum < 0:
 		found("place.minimum", "must not be negative")
 	case r.Minimum != nil && most > 0 && *r.Minimum > most:
-		found("place.minimum", "%d cannot stay available of %d", *r.Minimum, most)
+		found("place.minimum", "%d is more than the %d placements", *r.Minimum, most)
 	case r.Minimum != nil && most > 0 && *r.Minimum == most && !m.Surges():
-		found("place.minimum", "when all of %d must stay available, none can ever be moved or get a new version: say less, or let it surge", most)
+		found("place.minimum", "keeping all %d available would block every move and update; lower the minimum or set moves: surge", most)
 	}
 	for i, id := range r.Pinned {
 		if id == "" || slices.Index(r.Pinned, id) < i {
-			found("place.pinned", "%q must be a node's id, once", id)
+			found("place.pinned", "%q must be a node ID, listed once", id)
 		}
 	}
 	if r.WhereDisk != nil && !r.EachDisk && m.Asks.DurableMiB == 0 && m.Asks.TransientMiB == 0 {
-		found("place.where_disk", "it uses no disk")
+		found("place.where_disk", "the module uses no disk")
 	}
 	if r.EachDisk && m.Asks.TransientMiB > 0 {
-		found("asks.transient_mib", "a module on each disk has that disk, and no other")
+		found("asks.transient_mib", "an each_disk module cannot request a second disk")
 	}
 }
 
 func (m *Module) checkMoves(found finding) {
 	switch {
 	case m.Moves != "" && !slices.Contains(Movements, m.Moves):
-		found("moves", "%q is none of restart, surge and live", m.Moves)
+		found("moves", "must be restart, surge or live, not %q", m.Moves)
 	case m.Surges() && m.Place.Replicas == 0:
-		found("moves", "only replicas can %s: what is on each node, on each disk or pinned is where it is", m.Moves)
+		found("moves", "%s requires replicas; each_node, each_disk and pinned placements do not move", m.Moves)
 	case m.Moves == Live && m.HandOver == nil:
-		found("hand_over", "a live move needs what both ends are told meanwhile")
+		found("hand_over", "is required for moves: live")
 	case m.Moves != Live && m.HandOver != nil:
-		found("hand_over", "only a live move has one")
+		found("hand_over", "is allowed only with moves: live")
 	}
 }
 
 func (m *Module) checkPorts(found finding) {
 	if r := m.Ports; r != nil && (r.From < 1 || r.To > 65535 || r.To < r.From || r.To-r.From >= 1000) {
-		found("ports", "must be from a number to one that is not less, from 1 to 65535, at most 1000 of them")
+		found("ports", "must be an ascending range of at most 1000 ports between 1 and 65535")
 	}
 }
 
@@ -213,16 +213,16 @@ func (m *Module) checkHealth(found finding) {
 	for i, h := range m.OnExpunge {
 		switch {
 		case (h.Webhook == "") == (h.Event == ""):
-			found("on_expunge", "hook %d must be one of webhook and event", i+1)
+			found("on_expunge", "hook %d must have exactly one of webhook and event", i+1)
 		case h.Webhook != "" && !isWebhook(h.Webhook):
-			found("on_expunge", "hook %d: %q is no http or https URL", i+1, h.Webhook)
+			found("on_expunge", "hook %d: %q is not an http or https URL", i+1, h.Webhook)
 		case h.Event != "" && !isName(strings.ReplaceAll(h.Event, "_", "-")):
-			found("on_expunge", "hook %d: %q cannot be the name of an event", i+1, h.Event)
+			found("on_expunge", "hook %d: invalid event name %q", i+1, h.Event)
 		}
 	}
 }
 
-// isWebhook tells whether something can be posted there.
+// isWebhook reports whether text is an http or https URL with a host.
 func isWebhook(text string) bool {
 	rest, secure := strings.CutPrefix(text, "https://")
 	if !secure {
@@ -235,8 +235,7 @@ func isWebhook(text string) bool {
 	return host != "" && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })
 }
 
-// checkResources declares an imaginary placement, and has the declaration
-// checked.
+// checkResources renders the resources for a sample placement and validates the result.
 func (m *Module) checkResources(found finding) {
 	for i, list := range m.Lists() {
 		field := []string{"resources", "hand_over.leaving", "hand_over.arriving"}[i]
@@ -246,21 +245,21 @@ func (m *Module) checkResources(found finding) {
 		}
 		for k := range list {
 			if list[k].OfPool() {
-				found(field, "resource %d (%s): a module says nothing of its nodes' pools: muster disk --help", k+1, list[k].Ref())
+				found(field, "resource %d (%s): modules cannot change a node's pool; see muster disk --help", k+1, list[k].Ref())
 				return
 			}
 			if list[k].Action != nil {
-				found(field, "resource %d (%s): a module may not carry an action: no host takes one over the link", k+1, list[k].Ref())
+				found(field, "resource %d (%s): modules cannot contain actions, because agents reject them from the control plane", k+1, list[k].Ref())
 				return
 			}
 			if name := literal(&list[k], m.sample("sample-1", "1")); name != "" {
-				found(field, "resource %d (%s): a file's content is written as it is, {{ %s }} too: write it as the template of the file, which is filled in (and there, what is to stay as it is, as {{ \"{{\" }})", k+1, list[k].Ref(), name)
+				found(field, "resource %d (%s): content is written verbatim, including {{ %s }}; use template instead (where {{ \"{{\" }} writes literal braces)", k+1, list[k].Ref(), name)
 				return
 			}
 		}
 		filled, err := Fill(list, m.sample("sample-1", "1"))
 		if err != nil {
-			found(field, "%v; there is %s", err, strings.Join(append(slices.Clone(placementNames), "and the addresses, endpoints, hosts and names of peers, of fleet, and of module.NAME that it comes after"), ", "))
+			found(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
 			continue
 		}
 		text, err := json.Marshal(resource.Declaration{Resources: filled})
@@ -280,8 +279,8 @@ func (m *Module) checkResources(found finding) {
 	}
 }
 
-// literal is a name that a file's content has in braces and that a template would
-// be filled in with: whoever wrote it meant one.
+// literal returns a known variable that appears in a file's content, where the author
+// probably meant to use template.
 func literal(r *resource.Resource, value Value) string {
 	if r.File == nil {
 		return ""
@@ -296,7 +295,7 @@ func literal(r *resource.Resource, value Value) string {
 	return ""
 }
 
-// sample is an imaginary placement.
+// sample returns the variables of a sample placement.
 func (m *Module) sample(own, number string) Value {
 	return func(name string) (string, bool) {
 		of, what, isList := ListOf(name)
@@ -311,7 +310,7 @@ func (m *Module) sample(own, number string) Value {
 		case isList:
 			return "name", true
 		case strings.HasPrefix(name, "node."), name == "placement.first", name == "placement.module", name == "placement.version":
-			return "1", slices.Contains(placementNames, name) // the same for two on one node
+			return "1", slices.Contains(placementNames, name) // equal for two placements on one node
 		}
 		its := own
 		switch name {
@@ -331,18 +330,18 @@ func (m *Module) sample(own, number string) Value {
 	}
 }
 
-// A Hold is something of a node that one alone can have: a resource by its name,
-// or a port. Two who want the same of a resource share it.
+// A Hold is a resource, path or port that a placement occupies on its node. Two
+// placements can share it only if their Want is equal and not empty.
 type Hold struct {
-	Name string // file:/etc/motd, port 80/tcp
-	Want string // what it is to be; empty: nobody shares it
+	Name string // such as "file:/etc/motd" or "port 80/tcp"
+	Want string // desired state; empty means exclusive
 }
 
-// ownPorts is what is wanted of each port of a range: others may want a number of
-// it, too, for who is given one looks at all that are taken on the node.
+// ownPorts is the Want of each port in a range. Ranges may overlap, because the planner
+// assigns only ports that are free on the node.
 const ownPorts = "one for each placement"
 
-// Holds are what placements of it take of their node, whichever they are.
+// Holds returns the resources, paths and ports that any placement of m occupies.
 func (m *Module) Holds() []Hold {
 	all := m.holds(m.Name+"-1", "1")
 	if r := m.Ports; r != nil {
@@ -359,29 +358,29 @@ func holdPort(port int, protocol, want string) Hold {
 	return Hold{fmt.Sprintf("port %d/%s", port, cmp.Or(protocol, "tcp")), want}
 }
 
-// holdPath is what is taken by being at a path: one kind of thing is there, and of
-// a file's nothing is below it. Empty: it is at none.
+// holdPath returns the occupancies that a resource at a path implies: the path has one kind,
+// and a file has nothing below it.
 func holdPath(at string, kind resource.Kind) (all []Hold) {
 	if at == "" {
 		return nil
 	}
-	all = append(all, Hold{"what is at " + at, string(kind)})
+	all = append(all, Hold{"the path " + at, string(kind)})
 	if kind == resource.KindFile {
-		all = append(all, Hold{"what is below " + at, "nothing"})
+		all = append(all, Hold{"the paths below " + at, "nothing"})
 	}
 	for dir := path.Dir(at); len(dir) > 1; dir = path.Dir(dir) {
-		all = append(all, Hold{"what is below " + dir, "something"})
+		all = append(all, Hold{"the paths below " + dir, "something"})
 	}
 	return all
 }
 
-// holds are what an imaginary placement takes, but for its own port.
+// holds returns the occupancies of a sample placement, without its assigned port.
 func (m *Module) holds(name, number string) (all []Hold) {
 	if m.Health != nil && m.Health.Port != 0 {
 		all = append(all, holdPort(m.Health.Port, "tcp", ""))
 	}
 	for _, list := range m.Lists() {
-		filled, _ := Fill(list, m.sample(name, number)) // Parse has seen that it can be
+		filled, _ := Fill(list, m.sample(name, number)) // validated by Parse
 		for i := range filled {
 			text, _ := json.Marshal(filled[i])
 			all = append(all, Hold{string(filled[i].Ref()), string(text)})
@@ -398,8 +397,8 @@ func (m *Module) holds(name, number string) (all []Hold) {
 	return all
 }
 
-// Twice tells whether two placements of it can be on one node: what they take
-// is different, or the same and shared, and not all of it shared.
+// Twice reports whether one node can run two placements of m: they do not conflict, and
+// they are not identical.
 func (m *Module) Twice() bool {
 	first, all := map[string]bool{}, true
 	for _, h := range m.holds(m.Name+"-1", "1") {
@@ -411,8 +410,7 @@ func (m *Module) Twice() bool {
 	return !all && m.clash() == ""
 }
 
-// clash is what two placements on one node would both take, and not alike; empty:
-// nothing.
+// clash returns an occupancy that two placements on one node would conflict over, or "".
 func (m *Module) clash() string {
 	if m.Ports != nil && m.Ports.From == m.Ports.To {
 		return fmt.Sprintf("port %d", m.Ports.From)
@@ -429,17 +427,17 @@ func (m *Module) clash() string {
 	return ""
 }
 
-// Same tells whether two resources declare the same.
+// Same reports whether two resources are identical.
 func Same(a, b *resource.Resource) bool {
 	x, errX := json.Marshal(a)
 	y, errY := json.Marshal(b)
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
 
-// Equal tells whether two modules are the same, word by word.
+// Equal reports whether two modules are identical.
 func (m *Module) Equal(o *Module) bool {
 	if m == o || m.Name == o.Name && m.Version == o.Version && len(m.Resources) > 0 && len(m.Resources) == len(o.Resources) && &m.Resources[0] == &o.Resources[0] {
-		return true // one was copied from the other
+		return true // shallow copies of each other
 	}
 	x, errX := json.Marshal(m)
 	y, errY := json.Marshal(o)

@@ -6,30 +6,30 @@ import (
 	"time"
 )
 
-// A Briefing is a report as a person reads it after an adoption: of each
-// resource whether it is as declared, was kept as it is, cannot be told or
-// failed. Programs read it too, so its fields and words stay.
+// A Briefing summarizes a report for a person who has just adopted a machine. Each
+// resource is ok, kept, unknown or failed. Scripts read it too, so its fields and
+// values are stable.
 type Briefing struct {
 	Generation int64           `json:"generation"`
 	Trigger    string          `json:"trigger"`
 	Finished   time.Time       `json:"finished"`
 	Version    string          `json:"version"`
-	Outcome    Outcome         `json:"outcome"` // the worst of the lines
-	Sum        map[Outcome]int `json:"sum"`     // all four are there
+	Outcome    Outcome         `json:"outcome"` // worst outcome among Lines
+	Sum        map[Outcome]int `json:"sum"`     // number of lines per outcome; all four keys are present
 	Lines      []BriefingLine  `json:"lines"`
 }
 
-// A BriefingLine is one resource's.
+// A BriefingLine is the result for one resource.
 type BriefingLine struct {
 	Ref     Ref     `json:"ref"`
 	Outcome Outcome `json:"outcome"` // ok, kept, unknown or failed
 	Did     string  `json:"did,omitempty"`
 	Reason  string  `json:"reason,omitempty"`
-	// Differences are between the machine and the declaration, where it was kept.
+	// Differences lists how a kept resource differs from its declaration.
 	Differences []Difference `json:"differences,omitempty"`
 }
 
-// Briefing says a report in four words: what was changed is as declared.
+// Briefing summarizes r. A changed resource counts as ok.
 func (r Report) Briefing() Briefing {
 	b := Briefing{Generation: r.Generation, Trigger: r.Trigger, Finished: r.Finished, Version: r.Version, Outcome: brief(r.Outcome), Lines: []BriefingLine{},
 		Sum: map[Outcome]int{OutcomeOK: 0, OutcomeKept: 0, OutcomeUnknown: 0, OutcomeFailed: 0}}
@@ -44,7 +44,7 @@ func (r Report) Briefing() Briefing {
 	return b
 }
 
-// Text is the briefing as people read it.
+// Text formats the briefing for a terminal.
 func (b Briefing) Text() string {
 	t := new(strings.Builder)
 	for _, l := range b.Lines {
@@ -61,7 +61,7 @@ func (b Briefing) Text() string {
 }
 
 func (b Briefing) sum() string {
-	generation := "applied by hand"
+	generation := "applied locally"
 	if b.Generation > 0 {
 		generation = fmt.Sprintf("generation %d", b.Generation)
 	}
@@ -69,14 +69,14 @@ func (b Briefing) sum() string {
 		b.Sum[OutcomeUnknown], b.Sum[OutcomeFailed], generation, b.Finished.Local().Format(time.DateTime))
 }
 
-// noteLines is how many resources a note names.
+// noteLines is the number of resources that the login note lists.
 const noteLines = 10
 
-// Note is the briefing as everybody reads it who logs in: what is not as
-// declared, without reasons and differences, which may be of files that are not
-// theirs to read.
+// Note formats the briefing for the login banner. It lists the resources that are not
+// ok, but omits reasons and differences, which may concern files that the user cannot
+// read.
 func (b Briefing) Note() string {
-	t, named := "This machine is looked after by muster-host; "+b.sum(), 0
+	t, named := "This machine is managed by muster-host; "+b.sum(), 0
 	for _, l := range b.Lines {
 		if l.Outcome == OutcomeOK {
 			continue
@@ -89,15 +89,15 @@ func (b Briefing) Note() string {
 		t += fmt.Sprintf("and %d more\n", named-noteLines)
 	}
 	if named > 0 {
-		t += "As root, `muster-host briefing` says why.\n"
+		t += "Run `muster-host briefing` as root for details.\n"
 	}
 	return t
 }
 
-// newsMost is how many resources a log's line names.
+// newsMost is the number of resources that a log line lists.
 const newsMost = 5
 
-// News is one line for a log; empty when nothing was changed and nothing failed.
+// News returns a one-line summary for the log, or "" if nothing changed or failed.
 func (r Report) News() string {
 	sum, words := r.Sum(), []string{}
 	for _, o := range []Outcome{OutcomeChanged, OutcomeFailed, OutcomeUnknown} {
@@ -122,7 +122,7 @@ func (r Report) News() string {
 	return text
 }
 
-// Text is one line of a report as people read it.
+// Text formats the line for a terminal.
 func (l Line) Text() string { return lineText(l.Outcome, l.Ref, l.Did, l.Reason) }
 
 func lineText(o Outcome, ref Ref, did, reason string) string {

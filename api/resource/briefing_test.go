@@ -12,7 +12,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// TestBriefing pins the words and fields that programs read.
+// TestBriefing pins the fields and values that scripts read.
 func TestBriefing(t *testing.T) {
 	differ := []resource.Difference{{Field: "mode", Is: "0644", Want: "0600"}}
 	r := resource.Report{Generation: 3, Trigger: "start", Started: time.Unix(1, 0).UTC(), Finished: time.Unix(2, 0).UTC(), Version: "v1", Outcome: resource.OutcomeFailed, Lines: []resource.Line{
@@ -34,11 +34,11 @@ func TestBriefing(t *testing.T) {
 		t.Error(err, diff)
 	}
 	if b := (resource.Report{Outcome: resource.OutcomeChanged}).Briefing(); b.Outcome != resource.OutcomeOK || b.Lines == nil || len(b.Sum) != 4 {
-		t.Errorf("of nothing: %+v", b)
+		t.Errorf("empty report: %+v", b)
 	}
 }
 
-// TestNote pins what everybody may read: no reason, no difference.
+// The login note is readable by all users, so it omits reasons and differences.
 func TestNote(t *testing.T) {
 	r := resource.Report{Generation: 3, Finished: time.Unix(2, 0), Outcome: resource.OutcomeFailed, Lines: []resource.Line{
 		{Ref: "file:/a", Outcome: resource.OutcomeChanged, Did: "updated"},
@@ -46,9 +46,9 @@ func TestNote(t *testing.T) {
 		{Ref: "file:/c", Outcome: resource.OutcomeFailed, Reason: "planted"},
 	}}
 	sum := func(words string) string {
-		return "This machine is looked after by muster-host; outcome: " + words + ", generation 3, " + time.Unix(2, 0).Format(time.DateTime) + "\n"
+		return "This machine is managed by muster-host; outcome: " + words + ", generation 3, " + time.Unix(2, 0).Format(time.DateTime) + "\n"
 	}
-	want := sum("failed (1 ok, 1 kept, 0 unknown, 1 failed)") + "kept     file:/b\nfailed   file:/c\nAs root, `muster-host briefing` says why.\n"
+	want := sum("failed (1 ok, 1 kept, 0 unknown, 1 failed)") + "kept     file:/b\nfailed   file:/c\nRun `muster-host briefing` as root for details.\n"
 	if diff := cmp.Diff(want, r.Briefing().Note()); diff != "" {
 		t.Error(diff)
 	}

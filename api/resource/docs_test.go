@@ -11,8 +11,8 @@ import (
 
 const declarationsPage = "../../docs/declarations.md"
 
-// The page on declarations is true: its examples are declarations, its table is
-// the code's, and no field is missing.
+// The examples in the declarations page parse, its removal table matches the code, and
+// it mentions every field.
 func TestDeclarationsPage(t *testing.T) {
 	text, err := os.ReadFile(declarationsPage)
 	if err != nil {
@@ -48,7 +48,7 @@ func TestDeclarationsPage(t *testing.T) {
 		for i := range reflect.TypeOf(v).NumField() {
 			name, _, _ := strings.Cut(reflect.TypeOf(v).Field(i).Tag.Get("json"), ",")
 			if name != "-" && !regexp.MustCompile(`\b`+name+`\b`).MatchString(page) {
-				t.Errorf("%s does not tell of %s of a %T", declarationsPage, name, v)
+				t.Errorf("%s does not mention field %s of %T", declarationsPage, name, v)
 			}
 		}
 	}

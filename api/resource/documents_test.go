@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestOneDocument: of a file that holds several the others would be dropped, and
-// what a machine owns by them removed.
+// A file with several documents is rejected. Dropping the others would remove their
+// resources from the machine.
 func TestOneDocument(t *testing.T) {
 	const one = "resources:\n  - file: {path: /a, content: x}\n"
 	for text, refused := range map[string]bool{

@@ -2,84 +2,86 @@ package resource
 
 import "time"
 
-// An Origin is how the host came to own a resource.
+// An Origin records how the agent came to own a resource.
 type Origin string
 
 const (
-	// OriginCreated: nothing was there, and the host made it.
+	// OriginCreated means that the agent created the resource.
 	OriginCreated Origin = "created"
-	// OriginAdopted: it was there, and a declaration said to take it over.
+	// OriginAdopted means that the resource existed and a declaration adopted it.
 	OriginAdopted Origin = "adopted"
-	// OriginFound: it was there as wanted, and the host has only looked at it.
+	// OriginFound means that the resource already matched its declaration, so the agent
+	// never changed it.
 	OriginFound Origin = "found"
 )
 
-// An Owned is what the host knows of one resource that it answers for. It is
-// what the journal keeps and the control plane mirrors, so it holds hashes of
-// contents and never a content.
+// An Owned is the agent's ledger entry for one resource. The control plane mirrors the
+// ledger, so entries hold hashes of contents, never the contents.
 type Owned struct {
 	Ref    Ref    `json:"ref"`
 	Origin Origin `json:"origin"`
-	// Local resources came from a file on the machine; a declaration that does
-	// not name them leaves them.
+	// Local marks a resource that was applied from a file on the machine. Declarations
+	// from the control plane do not remove it.
 	Local      bool      `json:"local,omitempty"`
 	Since      time.Time `json:"since"`
-	Generation int64     `json:"generation"` // that last changed or confirmed it
-	// Begun is an intent: the host was about to make this, and has not said
-	// that it did.
+	Generation int64     `json:"generation"` // generation that last changed or confirmed the resource
+	// Begun marks a write-ahead entry: the agent was about to change the resource and
+	// has not recorded the result.
 	Begun bool `json:"begun,omitempty"`
-	// Applied is what was last made to stand; Found what was there before.
+	// Applied is the state last applied. Found is the state before the agent's first
+	// change.
 	Applied State `json:"applied,omitempty"`
 	Found   State `json:"found,omitempty"`
-	// Original is where an adopted file's first content is kept, under the
-	// host's state directory.
+	// Original is the path of an adopted file's backup, relative to the agent's state
+	// directory.
 	Original string `json:"original,omitempty"`
-	// Conflict: it was adopted and differs from the declaration, and nobody has
-	// resolved which of the two it shall be.
+	// Conflict marks an adopted resource that differs from its declaration and awaits a
+	// resolution.
 	Conflict bool `json:"conflict,omitempty"`
-	// Resolved is "keep" where a person decided, at Generation, that the
-	// machine's own stays.
+	// Resolved is "keep" if an operator chose, at Generation, to keep the machine's
+	// version.
 	Resolved Resolution `json:"resolved,omitempty"`
-	// Overruled: that was decided at the machine while the declaration said "take",
-	// which counts again only after a declaration that does not say so.
+	// Overruled means that "keep" was chosen on the machine while the declaration had
+	// "take". The declared resolution applies again only after a declaration without
+	// it.
 	Overruled bool `json:"overruled,omitempty"`
-	// Halted: the host stopped it, for a disk that it comes after is not there, or the
-	// machine was expunged.
+	// Halted means that the agent stopped the resource, because a disk it depends on is
+	// missing or the machine was expunged.
 	Halted bool `json:"halted,omitempty"`
-	// Undone counts how often the host undid the same change by somebody else,
-	// Drift, the hash of what it found; UndoneAt is when it last did.
+	// RevertCount counts how often the agent has reverted the same outside change. Drift is
+	// the hash of the state it found, and RevertedAt the time of the last revert.
 	Undone   int        `json:"undone,omitempty"`
 	Drift    string     `json:"drift,omitempty"`
 	UndoneAt *time.Time `json:"undone_at,omitempty"`
-	// Triggers is what a service's or container's restart_on stood at when it
-	// was last started; empty: it must be restarted.
+	// Triggers is a digest of the restart_on resources when the service or container
+	// last started. Empty means that a restart is pending.
 	Triggers string `json:"triggers,omitempty"`
 }
 
-// A Removal is what becomes of a resource that is declared no longer.
+// A Removal is the action taken on a resource that is no longer declared.
 type Removal string
 
 const (
-	RemovalRemove  Removal = "remove"  // it goes: the host made it
-	RemovalRestore Removal = "restore" // it is again what it was before
-	RemovalStop    Removal = "stop"    // a service ends; its unit stays
-	RemovalForget  Removal = "forget"  // it stays, and is nobody's
-	RemovalUnmount Removal = "unmount" // a disk is let go; what is on it stays
-	RemovalRejoin  Removal = "rejoin"  // a disk has its place in the pool again, if that was kept
+	RemovalRemove  Removal = "remove"  // delete a resource that the agent created
+	RemovalRestore Removal = "restore" // restore the state before adoption
+	RemovalStop    Removal = "stop"    // stop the service and keep its unit
+	RemovalForget  Removal = "forget"  // leave the resource in place, unmanaged
+	RemovalUnmount Removal = "unmount" // unmount the disk and keep its data
+	RemovalRejoin  Removal = "rejoin"  // return the disk to the pool, if its slot still exists
 )
 
-// removals is the whole table; what is not in it is forgotten.
+// removals gives the action by kind and origin. Missing entries mean RemovalForget.
 var removals = map[Kind]map[Origin]Removal{
 	KindFile:      {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindDirectory: {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindService:   {OriginCreated: RemovalStop, OriginAdopted: RemovalRestore},
 	KindContainer: {OriginCreated: RemovalRemove, OriginAdopted: RemovalForget},
-	KindDisk:      {OriginCreated: RemovalUnmount, OriginAdopted: RemovalUnmount, OriginFound: RemovalUnmount}, // its id makes it the host's
+	KindDisk:      {OriginCreated: RemovalUnmount, OriginAdopted: RemovalUnmount, OriginFound: RemovalUnmount}, // the file system ID proves ownership
 
 	KindFormerMember: {OriginCreated: RemovalRejoin, OriginAdopted: RemovalRejoin, OriginFound: RemovalRejoin},
 }
 
-// OriginText says how the host came to it, and what is unfinished about that.
+// OriginText returns the origin, followed by any pending or conflict status.
 func (o Owned) OriginText() string {
 	switch {
 	case o.Begun:
@@ -92,9 +94,9 @@ func (o Owned) OriginText() string {
 	return string(o.Origin)
 }
 
-// Removal is what becomes of it when it is declared no longer. A package is
-// forgotten, never removed: what runs may need it. What was found as wanted is
-// left as it was found.
+// Removal returns the action to take when the resource is no longer declared. Packages
+// are never uninstalled, because running software may need them. Resources that the
+// agent never changed are left alone.
 func (o Owned) Removal() Removal {
 	if r := removals[o.Ref.Kind()][o.Origin]; r != "" {
 		return r

@@ -14,16 +14,15 @@ import (
 )
 
 const (
-	// MaxBytes is how long a declaration may be.
+	// MaxBytes is the maximum size of a declaration.
 	MaxBytes = 32 << 20
-	// MaxResources is how many resources it may have.
+	// MaxResources is the maximum number of resources in a declaration.
 	MaxResources = 20_000
 	maxConfirm   = time.Hour
 )
 
-// Parse reads a declaration that a person wrote, JSON or YAML, and checks the
-// whole of it; nothing in it may be unknown. Every error names the source, the
-// resource and the field; all of them are said.
+// Parse decodes and validates a declaration written in JSON or YAML. It rejects unknown
+// fields. The error lists every problem with its source, resource and field.
 func Parse(source string, text []byte) (Declaration, error) {
 	d, errs := decode(text)
 	if len(errs) == 0 {
@@ -40,10 +39,10 @@ func Parse(source string, text []byte) (Declaration, error) {
 
 func decode(text []byte) (Declaration, []error) {
 	if len(text) > MaxBytes {
-		return Declaration{}, []error{fmt.Errorf("a declaration is at most %d MiB long", MaxBytes>>20)}
+		return Declaration{}, []error{fmt.Errorf("declaration is larger than %d MiB", MaxBytes>>20)}
 	}
 	if len(bytes.TrimSpace(text)) == 0 {
-		return Declaration{}, []error{errors.New("it is empty; a declaration that names nothing is {\"resources\":[]}")}
+		return Declaration{}, []error{errors.New("input is empty; to declare no resources, use {\"resources\":[]}")}
 	}
 	text, err := JSON(text)
 	if err != nil {
@@ -52,7 +51,7 @@ func decode(text []byte) (Declaration, []error) {
 	return decodeJSON(text, false)
 }
 
-// JSON is an object that people wrote, JSON or YAML, as JSON.
+// JSON converts a JSON or YAML object to JSON.
 func JSON(text []byte) ([]byte, error) {
 	if t := bytes.TrimSpace(text); len(t) > 0 && t[0] == '{' {
 		return text, nil
@@ -60,34 +59,26 @@ func JSON(text []byte) ([]byte, error) {
 	var doc, another any
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	if err := d.Decode(&doc); err != nil && err != io.EOF {
-		return nil, fmt.Errorf("neither JSON nor YAML: %w", err)
+		return nil, fmt.Errorf("invalid JSON or YAML: %w", err)
 	}
-	// Who wrote a second document wants it, and would miss it silently.
+	// A second document must not be dropped silently.
 	if err := d.Decode(&another); another != nil || err != nil && err != io.EOF {
-		return nil, errors.New("there is more than one document in this YAML (a line with --- begins another): write each into a file of its own")
+		return nil, errors.New("more than one document (separated by ---); put each in its own file")
 	}
 	if _, is := doc.(map[string]any); !is {
-		return nil, errors.New(`it must be an object with "resources"`)
+		return nil, errors.New(`input must be an object with "resources"`)
 	}
 	text, err := json.Marshal(doc)
 	if err != nil {
-		return nil, fmt.Errorf("this YAML says more than JSON can: %w", err)
+		return nil, fmt.Errorf("cannot convert YAML to JSON: %w", err)
 	}
 	return text, nil
 }
 
-// decodeJSON reads one resource after the other, so that an error can name its
-// place and a long declaration is never in memory twice. With newer, what the
-// program that wrote it may know and this one does not is no error.
+// decodeJSON decodes resources one at a time, so that errors can name their position
+// and a large declaration is not in memory twice. If newer is set, it tolerates fields
+// and kinds from newer versions.
 func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
-	if d, is := plainDeclaration(text); is {
-		return d, nil
-	}
-	return decodeAny(text, newer)
-}
-
-// decodeAny is decodeJSON by the library, which says what is wrong.
-func decodeAny(text []byte, newer bool) (d Declaration, errs []error) {
 	in := json.NewDecoder(bytes.NewReader(text))
 	in.DisallowUnknownFields()
 	if _, err := in.Token(); err != nil { // the opening brace
@@ -101,7 +92,7 @@ func decodeAny(text []byte, newer bool) (d Declaration, errs []error) {
 		}
 		field, _ := t.(string)
 		if seen[field] {
-			return d, []error{fmt.Errorf("%q is there twice", field)}
+			return d, []error{fmt.Errorf("duplicate field %q", field)}
 		}
 		seen[field] = true
 		switch field {
@@ -120,36 +111,37 @@ func decodeAny(text []byte, newer bool) (d Declaration, errs []error) {
 				err = in.Decode(new(json.RawMessage))
 				break
 			}
-			return d, []error{fmt.Errorf("it has an unknown field %q; there is generation, confirm, values, resources and checks", field)}
+			return d, []error{fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)}
 		}
 		if err != nil {
 			return d, []error{fmt.Errorf("%s: %w", field, Wrong(err, text))}
 		}
 	}
-	if _, err := in.Token(); err != nil { // the closing one
+	if _, err := in.Token(); err != nil { // the closing brace
 		return d, []error{Wrong(err, text)}
 	}
 	if _, err := in.Token(); err != io.EOF {
-		return d, []error{errors.New("something follows after its end")}
+		return d, []error{errors.New("unexpected data after the closing brace")}
 	}
 	if !seen["resources"] {
-		errs = append(errs, errors.New(`it has no "resources"; a declaration that names nothing says "resources":[]`))
+		errs = append(errs, errors.New(`missing "resources"; to declare none, use "resources":[]`))
 	}
 	return d, errs
 }
 
-// decodeResources collects what is wrong with each or, with newer, keeps it
-// unread; the second error means that reading cannot go on.
+// decodeResources returns the errors of individual resources in errs or, if newer is
+// set, keeps those resources as unknown. A non-nil err means that decoding cannot
+// continue.
 func decodeResources(in *json.Decoder, text []byte, d *Declaration, newer bool) (errs []error, err error) {
 	if t, err := in.Token(); err != nil {
 		return nil, err
 	} else if t != json.Delim('[') {
 		return nil, errors.New("must be a list")
 	}
-	d.Resources = []Resource{} // an empty list is not an absent one
+	d.Resources = []Resource{} // distinguish an empty list from a missing one
 	for in.More() {
 		if len(d.Resources) == MaxResources {
-			return errs, fmt.Errorf("there are more than %d", MaxResources)
+			return errs, fmt.Errorf("more than %d entries", MaxResources)
 		}
 		d.Resources = append(d.Resources, Resource{})
 		from := in.InputOffset()
@@ -169,7 +161,7 @@ func decodeResources(in *json.Decoder, text []byte, d *Declaration, newer bool) 
 	return errs, err
 }
 
-// place says which resource it is, for an error.
+// place identifies resource i in an error message.
 func (d *Declaration) place(i int) string {
 	if ref := d.Resources[i].Ref(); ref.Key() != "" {
 		return fmt.Sprintf("resource %d (%s)", i+1, ref)
@@ -177,7 +169,8 @@ func (d *Declaration) place(i int) string {
 	return fmt.Sprintf("resource %d", i+1)
 }
 
-// Wrong says an error of reading JSON for people, and where in the text it was.
+// Wrong rewrites an encoding/json error for operators, with the line number in text if
+// it is known.
 func Wrong(err error, text []byte) error {
 	at := int64(len(text))
 	var syntax *json.SyntaxError
@@ -189,12 +182,13 @@ func Wrong(err error, text []byte) error {
 	return fmt.Errorf("line %d: %w", 1+bytes.Count(text[:at], []byte("\n")), forPeople(err))
 }
 
-// forPeople takes the library's word off an error and names the field first.
+// forPeople rewrites an encoding/json error so that it starts with the field and does
+// not mention Go types.
 func forPeople(err error) error {
 	var t *json.UnmarshalTypeError
 	switch {
 	case errors.As(err, &t):
-		what := map[string]string{"string": "a text, in quotes", "bool": "true or false", "int": "a whole number", "int64": "a whole number"}[t.Type.String()]
+		what := map[string]string{"string": "a quoted string", "bool": "true or false", "int": "an integer", "int64": "an integer"}[t.Type.String()]
 		if what == "" {
 			what = map[bool]string{true: "a list", false: "an object"}[strings.HasPrefix(t.Type.String(), "[]")]
 		}
@@ -202,7 +196,7 @@ func forPeople(err error) error {
 		is := map[string]string{"object": "an object", "array": "a list"}[t.Value]
 		return fmt.Errorf("%smust be %s, not %s", strings.TrimPrefix(field, ": "), what, cmp.Or(is, "a "+t.Value))
 	case errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, io.EOF):
-		return errors.New("it ends too early")
+		return errors.New("unexpected end of input")
 	}
 	return errors.New(strings.TrimPrefix(err.Error(), "json: "))
 }

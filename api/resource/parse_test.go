@@ -35,17 +35,17 @@ func TestParse(t *testing.T) {
 		t.Error(diff)
 	}
 	if got := d.Resources[4].After; got[0] != "service:chrony.service" {
-		t.Errorf("a reference to a service is not in full: %v", got)
+		t.Errorf("service reference was not expanded: %v", got)
 	}
 	if d.ConfirmWithin().Seconds() != 120 || d.Resources[5].Action.TimeoutAfter().Seconds() != 10 {
-		t.Error("times are not read")
+		t.Error("wrong confirm or action timeout")
 	}
 	if got := d.LocalOnly(); len(got) != 1 || got[0] != "action:migrate" {
-		t.Errorf("for a local file alone: %v", got)
+		t.Errorf("LocalOnly = %v", got)
 	}
 }
 
-// The same by hand, in YAML.
+// YAML and JSON give the same declaration.
 func TestParseYAML(t *testing.T) {
 	y := `
 generation: 7
@@ -91,94 +91,94 @@ checks: [{id: p1, port: 8080, path: /up, caught_up: /caught-up}]
 	}
 }
 
-// Every mistake names the source, the resource and the field.
+// Every error names the source, the resource and the field.
 func TestParseMistakes(t *testing.T) {
 	file := func(fields string) string { return `{"resources":[{"file":{` + fields + `}}]}` }
-	disk := func(field string) string { // the last of two fields counts
+	disk := func(field string) string { // the later of two duplicate fields wins
 		return `{"resources":[{"disk":{"id":"00112233-4455-4677-8899-aabbccddeeff","identity":"wwn 1","path":"/a","filesystem":"xfs",` + field + `}}]}`
 	}
 	for _, c := range []struct{ text, want string }{
-		{``, `d: it is empty; a declaration that names nothing is {"resources":[]}`},
-		{`[]`, `d: it must be an object with "resources"`},
-		{`{}`, `d: it has no "resources"; a declaration that names nothing says "resources":[]`},
+		{``, `d: input is empty; to declare no resources, use {"resources":[]}`},
+		{`[]`, `d: input must be an object with "resources"`},
+		{`{}`, `d: missing "resources"; to declare none, use "resources":[]`},
 		{"{\"resources\":[\n{\"file\":{\"path\":\"/a\",}}]}", `d: resources: line 2: invalid character '}' looking for beginning of object key string`},
-		{"{\"resources\":[\n", `d: resources: line 2: it ends too early`},
-		{`{"resources":[]} x`, `d: something follows after its end`},
-		{`{"resources":[],"resources":[]}`, `d: "resources" is there twice`},
-		{`{"resource":[]}`, `d: it has an unknown field "resource"; there is generation, confirm, values, resources and checks`},
+		{"{\"resources\":[\n", `d: resources: line 2: unexpected end of input`},
+		{`{"resources":[]} x`, `d: unexpected data after the closing brace`},
+		{`{"resources":[],"resources":[]}`, `d: duplicate field "resources"`},
+		{`{"resource":[]}`, `d: unknown field "resource"; valid fields are generation, confirm, values, resources and checks`},
 		{`{"resources":{}}`, `d: resources: must be a list`},
-		{file(`"path":"/a","template":"{{ grant_app_password }}"`), `d: resource 1 (file:/a): file.secret: its template uses a grant, so it must be "secret": true`},
-		{file(`"path":"/a","template":"{{ secret_key }}"`), `d: resource 1 (file:/a): file.secret: its template uses a secret, so it must be "secret": true`},
-		{file(`"path":"/a","template":"{{ grant_app_salt }}","secret":true`), `d: resource 1 (file:/a): file.template: line 1: nothing is called "grant_app_salt"; there is address, arch, firmware, hostname, kernel, node_id, os, os_version, server_uuid`},
-		{`{"resources":[{}]}`, `d: resource 1: kind: it must be one of file, directory, package, service, container, action and disk, and is 0 of them`},
-		{`{"resources":[{"file":{"path":"/a"},"directory":{"path":"/b"}}]}`, `d: resource 1 (file:/a): kind: it must be one of file, directory, package, service, container, action and disk, and is 2 of them`},
+		{file(`"path":"/a","template":"{{ grant_app_password }}"`), `d: resource 1 (file:/a): file.secret: the template uses a grant; set "secret": true`},
+		{file(`"path":"/a","template":"{{ secret_key }}"`), `d: resource 1 (file:/a): file.secret: the template uses a secret; set "secret": true`},
+		{file(`"path":"/a","template":"{{ grant_app_salt }}","secret":true`), `d: resource 1 (file:/a): file.template: line 1: unknown variable "grant_app_salt"; available: address, arch, firmware, hostname, kernel, node_id, os, os_version, server_uuid`},
+		{`{"resources":[{}]}`, `d: resource 1: kind: must have exactly one of file, directory, package, service, container, action and disk, but has 0`},
+		{`{"resources":[{"file":{"path":"/a"},"directory":{"path":"/b"}}]}`, `d: resource 1 (file:/a): kind: must have exactly one of file, directory, package, service, container, action and disk, but has 2`},
 		{`{"resources":[{"fiel":{}}]}`, `d: resource 1: unknown field "fiel"`},
-		{file(`"path":"/a","mode":644`), `d: resource 1 (file:/a): file.mode: must be a text, in quotes, not a number`},
-		{file(`"path":"/a","mode":"0888"`), `d: resource 1 (file:/a): file.mode: "0888" is no mode; say it in octal, such as "0644"`},
-		{file(`"path":"/a","mode":"rw"`), `d: resource 1 (file:/a): file.mode: "rw" is no mode; say it in octal, such as "0644"`},
-		{file(`"path":""`), `d: resource 1: file.path: must be said`},
+		{file(`"path":"/a","mode":644`), `d: resource 1 (file:/a): file.mode: must be a quoted string, not a number`},
+		{file(`"path":"/a","mode":"0888"`), `d: resource 1 (file:/a): file.mode: invalid mode "0888"; use octal, such as "0644"`},
+		{file(`"path":"/a","mode":"rw"`), `d: resource 1 (file:/a): file.mode: invalid mode "rw"; use octal, such as "0644"`},
+		{file(`"path":""`), `d: resource 1: file.path: is required`},
 		{file(`"path":"etc/a"`), `d: resource 1 (file:etc/a): file.path: "etc/a" must begin with /`},
-		{file(`"path":"/etc/../a"`), `d: resource 1 (file:/etc/../a): file.path: "/etc/../a" must be a plain path, without . or .. or a slash at its end`},
-		{file(`"path":"/proc/sys/kernel"`), `d: resource 1 (file:/proc/sys/kernel): file.path: /proc is not for declarations`},
-		{file(`"path":"/var/lib/muster-host/x"`), `d: resource 1 (file:/var/lib/muster-host/x): file.path: /var/lib/muster-host is not for declarations`},
-		{file(`"path":"/a","owner":"a:b"`), `d: resource 1 (file:/a): file.owner: "a:b" cannot be the name or number of an account`},
-		{file(`"path":"/a","content":"x","template":"y"`), `d: resource 1 (file:/a): file.template: a file has a content or a template, not both`},
-		{file(`"path":"/a","content":"x","source":"y"`), `d: resource 1 (file:/a): file.source: a file has a source, a content or a template, and only one of them`},
-		{file(`"path":"/a","source":"/etc/shadow"`), `d: resource 1 (file:/a): file.source: "/etc/shadow" must be a plain path to a file beside the declaration`},
-		{file(`"path":"/a","source":"../b"`), `d: resource 1 (file:/a): file.source: "../b" must be a plain path to a file beside the declaration`},
-		{file(`"path":"/a","source":"b/../c"`), `d: resource 1 (file:/a): file.source: "b/../c" must be a plain path to a file beside the declaration`},
-		{file(`"path":"/a","template":"x\n{{ hostnam }}"`), `d: resource 1 (file:/a): file.template: line 2: nothing is called "hostnam"; there is address, arch, firmware, hostname, kernel, node_id, os, os_version, server_uuid`},
+		{file(`"path":"/etc/../a"`), `d: resource 1 (file:/etc/../a): file.path: "/etc/../a" must be a clean path, without ., .. or a trailing slash`},
+		{file(`"path":"/proc/sys/kernel"`), `d: resource 1 (file:/proc/sys/kernel): file.path: paths in /proc cannot be declared`},
+		{file(`"path":"/var/lib/muster-host/x"`), `d: resource 1 (file:/var/lib/muster-host/x): file.path: paths in /var/lib/muster-host cannot be declared`},
+		{file(`"path":"/a","owner":"a:b"`), `d: resource 1 (file:/a): file.owner: "a:b" is not a valid user or group name or ID`},
+		{file(`"path":"/a","content":"x","template":"y"`), `d: resource 1 (file:/a): file.template: content and template are mutually exclusive`},
+		{file(`"path":"/a","content":"x","source":"y"`), `d: resource 1 (file:/a): file.source: source, content and template are mutually exclusive`},
+		{file(`"path":"/a","source":"/etc/shadow"`), `d: resource 1 (file:/a): file.source: "/etc/shadow" must be a clean relative path below the declaration's directory`},
+		{file(`"path":"/a","source":"../b"`), `d: resource 1 (file:/a): file.source: "../b" must be a clean relative path below the declaration's directory`},
+		{file(`"path":"/a","source":"b/../c"`), `d: resource 1 (file:/a): file.source: "b/../c" must be a clean relative path below the declaration's directory`},
+		{file(`"path":"/a","template":"x\n{{ hostnam }}"`), `d: resource 1 (file:/a): file.template: line 2: unknown variable "hostnam"; available: address, arch, firmware, hostname, kernel, node_id, os, os_version, server_uuid`},
 		{file(`"path":"/a","template":"{{ hostname"`), `d: resource 1 (file:/a): file.template: line 1: {{ is not closed`},
-		{`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a"}}]}`, `d: resource 2 (file:/a): file.path: resource 1 is file:/a, too`},
-		{`{"resources":[{"file":{"path":"/a"}},{"directory":{"path":"/a"}}]}`, `d: resource 2 (directory:/a): directory.path: resource 1 is at this path, too`},
-		{`{"resources":[{"file":{"path":"/a/b"}},{"directory":{"path":"/a"}}]}`, `d: resource 1 (file:/a/b): file.path: its directory /a comes later, as resource 2; put it first`},
-		{`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a/b"}}]}`, `d: resource 2 (file:/a/b): file.path: it is inside of /a, which resource 1 makes a file`},
-		{`{"resources":[{"package":{"name":"a b"}}]}`, `d: resource 1 (package:a b): package.name: "a b" cannot be the name of a package`},
-		{`{"resources":[{"package":{"name":"-y"}}]}`, `d: resource 1 (package:-y): package.name: "-y" cannot be the name of a package`},
+		{`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a"}}]}`, `d: resource 2 (file:/a): file.path: resource 1 already declares file:/a`},
+		{`{"resources":[{"file":{"path":"/a"}},{"directory":{"path":"/a"}}]}`, `d: resource 2 (directory:/a): directory.path: resource 1 already uses this path`},
+		{`{"resources":[{"file":{"path":"/a/b"}},{"directory":{"path":"/a"}}]}`, `d: resource 1 (file:/a/b): file.path: its directory /a is declared later, as resource 2; move the directory first`},
+		{`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a/b"}}]}`, `d: resource 2 (file:/a/b): file.path: is below /a, which resource 1 declares as a file`},
+		{`{"resources":[{"package":{"name":"a b"}}]}`, `d: resource 1 (package:a b): package.name: "a b" is not a valid name for a package`},
+		{`{"resources":[{"package":{"name":"-y"}}]}`, `d: resource 1 (package:-y): package.name: "-y" is not a valid name for a package`},
 		{`{"resources":[{"package":{"name":"a","replaces":["a"]}}]}`, `d: resource 1 (package:a): package.replaces: a package cannot replace itself`},
-		{`{"resources":[{"package":{"name":"a","version":"--force"}}]}`, `d: resource 1 (package:a): package.version: "--force" is no version`},
-		{`{"resources":[{"service":{"name":"a/b"}}]}`, `d: resource 1 (service:a/b.service): service.name: "a/b.service" cannot be the name of a unit`},
+		{`{"resources":[{"package":{"name":"a","version":"--force"}}]}`, `d: resource 1 (package:a): package.version: invalid version "--force"`},
+		{`{"resources":[{"service":{"name":"a/b"}}]}`, `d: resource 1 (service:a/b.service): service.name: "a/b.service" is not a valid name for a unit`},
 		{`{"resources":[{"service":{"name":"a","running":"yes"}}]}`, `d: resource 1 (service:a): service.running: must be true or false, not a string`},
-		{`{"resources":[{"service":{"name":"a","restart_on":["file:/a"]}}]}`, `d: resource 1 (service:a.service): service.restart_on: there is no file:/a in this declaration`},
-		{`{"resources":[{"service":{"name":"a"},"after":["file:/a"]},{"file":{"path":"/a"}}]}`, `d: resource 1 (service:a.service): after: file:/a comes later; put it first`},
-		{`{"resources":[{"service":{"name":"a"},"after":["/a"]}]}`, `d: resource 1 (service:a.service): after: "/a" names no resource; say KIND:NAME, such as file:/etc/motd`},
-		{`{"resources":[{"container":{"name":"aa","image":""}}]}`, `d: resource 1 (container:aa): container.image: "" cannot be the name of an image`},
+		{`{"resources":[{"service":{"name":"a","restart_on":["file:/a"]}}]}`, `d: resource 1 (service:a.service): service.restart_on: file:/a is not in this declaration`},
+		{`{"resources":[{"service":{"name":"a"},"after":["file:/a"]},{"file":{"path":"/a"}}]}`, `d: resource 1 (service:a.service): after: file:/a is declared later; move it before this resource`},
+		{`{"resources":[{"service":{"name":"a"},"after":["/a"]}]}`, `d: resource 1 (service:a.service): after: invalid resource reference "/a"; use KIND:NAME, such as file:/etc/motd`},
+		{`{"resources":[{"container":{"name":"aa","image":""}}]}`, `d: resource 1 (container:aa): container.image: invalid image name ""`},
 		{`{"resources":[{"container":{"name":"aa","image":"i","ports":[{"host":0,"container":80}]}}]}`, `d: resource 1 (container:aa): container.ports: port 1: host and container must be from 1 to 65535`},
-		{`{"resources":[{"container":{"name":"aa","image":"i","restart":"sometimes"}}]}`, `d: resource 1 (container:aa): container.restart: is one of no, on-failure, always, unless-stopped, not "sometimes"`},
-		{`{"resources":[{"container":{"name":"aa","image":"i","mounts":[{"source":"data","target":"/d"}]}}]}`, `d: resource 1 (container:aa): container.mounts: mount 1: "data" must be a plain path that begins with /`},
+		{`{"resources":[{"container":{"name":"aa","image":"i","restart":"sometimes"}}]}`, `d: resource 1 (container:aa): container.restart: must be one of no, on-failure, always, unless-stopped, not "sometimes"`},
+		{`{"resources":[{"container":{"name":"aa","image":"i","mounts":[{"source":"data","target":"/d"}]}}]}`, `d: resource 1 (container:aa): container.mounts: mount 1: "data" must be a clean absolute path`},
 		{`{"resources":[{"action":{"name":"a","command":"ls"}}]}`, `d: resource 1 (action:a): action.command: must be a list, not a string`},
 		{`{"resources":[{"action":{"name":"a","command":[]}}]}`, `d: resource 1 (action:a): action.command: must be a program and its arguments, as a list`},
-		{`{"resources":[{"action":{"name":"a","command":["x"],"timeout":"2"}}]}`, `d: resource 1 (action:a): action.timeout: "2" must be a time such as "2m", from 1s to 24h0m0s`},
-		{`{"resources":[{"action":{"name":"a","command":["x"]},"adopt":true}]}`, `d: resource 1 (action:a): adopt: an action leaves nothing that could be adopted`},
-		{disk(`"id":"x"`), `d: resource 1 (disk:/a): disk.id: "x" must be a UUID, in small letters`},
-		{disk(`"identity":"/dev/sda"`), `d: resource 1 (disk:/a): disk.identity: "/dev/sda" must be "wwn …" or "serial …", as muster inventory shows it`},
-		{disk(`"path":"/dev/x"`), `d: resource 1 (disk:/dev/x): disk.path: /dev is not for declarations`},
-		{disk(`"filesystem":"zfs"`), `d: resource 1 (disk:/a): disk.filesystem: is one of xfs, ext4, btrfs, not "zfs"`},
-		{`{"resources":[{"former_member":{"identity":"sda"}}]}`, `d: resource 1 (former_member:sda): former_member.identity: "sda" must be "wwn …" or "serial …", as muster inventory shows it`},
-		{`{"resources":[{"pool_member":{"identity":"wwn 1"}}]}`, `d: resource 1 (pool_member:wwn 1): pool_member.instead_of: "" must be "wwn …" or "serial …", as muster inventory shows it`},
-		{`{"resources":[{"former_member":{"identity":"wwn 1"},"adopt":true}]}`, `d: resource 1 (former_member:wwn 1): adopt: a member of the pool is the host's already`},
-		{strings.Replace(disk(`"path":"/b"`), `}}]`, `},"adopt":true}]`, 1), `d: resource 1 (disk:/b): adopt: a disk that carries its id is the host's, and no other is touched`},
-		{strings.Replace(disk(`"path":"/b"`), `]`, `,{"directory":{"path":"/b"}}]`, 1), `d: resource 2 (directory:/b): directory.path: resource 1 is at this path, too`},
-		{strings.Replace(disk(`"path":"/b"`), `[`, `[{"directory":{"path":"/b/c"}},`, 1), `d: resource 1 (directory:/b/c): directory.path: its directory /b comes later, as resource 2; put it first`},
-		{`{"resources":[],"checks":[{"id":"","port":1}]}`, `d: check 1 (): id: must be the placement's, at most 64 bytes`},
-		{`{"resources":[],"checks":[{"id":"a","port":1},{"id":"a","port":1}]}`, `d: check 2 (a): id: is there twice`},
+		{`{"resources":[{"action":{"name":"a","command":["x"],"timeout":"2"}}]}`, `d: resource 1 (action:a): action.timeout: "2" must be a duration such as "2m", from 1s to 24h0m0s`},
+		{`{"resources":[{"action":{"name":"a","command":["x"]},"adopt":true}]}`, `d: resource 1 (action:a): adopt: actions cannot be adopted`},
+		{disk(`"id":"x"`), `d: resource 1 (disk:/a): disk.id: "x" must be a lowercase UUID`},
+		{disk(`"identity":"/dev/sda"`), `d: resource 1 (disk:/a): disk.identity: "/dev/sda" must be "wwn …" or "serial …", as shown by muster inventory`},
+		{disk(`"path":"/dev/x"`), `d: resource 1 (disk:/dev/x): disk.path: paths in /dev cannot be declared`},
+		{disk(`"filesystem":"zfs"`), `d: resource 1 (disk:/a): disk.filesystem: must be one of xfs, ext4, btrfs, not "zfs"`},
+		{`{"resources":[{"former_member":{"identity":"sda"}}]}`, `d: resource 1 (former_member:sda): former_member.identity: "sda" must be "wwn …" or "serial …", as shown by muster inventory`},
+		{`{"resources":[{"pool_member":{"identity":"wwn 1"}}]}`, `d: resource 1 (pool_member:wwn 1): pool_member.instead_of: "" must be "wwn …" or "serial …", as shown by muster inventory`},
+		{`{"resources":[{"former_member":{"identity":"wwn 1"},"adopt":true}]}`, `d: resource 1 (former_member:wwn 1): adopt: pool members cannot be adopted; the agent already manages them`},
+		{strings.Replace(disk(`"path":"/b"`), `}}]`, `},"adopt":true}]`, 1), `d: resource 1 (disk:/b): adopt: disks cannot be adopted; a disk is recognized by its file system ID`},
+		{strings.Replace(disk(`"path":"/b"`), `]`, `,{"directory":{"path":"/b"}}]`, 1), `d: resource 2 (directory:/b): directory.path: resource 1 already uses this path`},
+		{strings.Replace(disk(`"path":"/b"`), `[`, `[{"directory":{"path":"/b/c"}},`, 1), `d: resource 1 (directory:/b/c): directory.path: its directory /b is declared later, as resource 2; move the directory first`},
+		{`{"resources":[],"checks":[{"id":"","port":1}]}`, `d: check 1 (): id: must be a placement ID of at most 64 bytes`},
+		{`{"resources":[],"checks":[{"id":"a","port":1},{"id":"a","port":1}]}`, `d: check 2 (a): id: is a duplicate`},
 		{`{"resources":[],"checks":[{"id":"a","port":0}]}`, `d: check 1 (a): port: 0 must be from 1 to 65535`},
 		{`{"resources":[],"checks":[{"id":"a","port":1,"caught_up":"x y"}]}`, `d: check 1 (a): caught_up: "x y" must be a path that begins with /`},
 		{`{"resources":[],"checks":[{"id":"a","port":1,"prot":2}]}`, `d: checks: unknown field "prot"`},
-		{`{"confirm":"2h","resources":[]}`, `d: confirm: "2h" must be a time such as "2m", from 1s to 1h0m0s`},
-		{`{"values":{"os":"x"},"resources":[]}`, `d: values: "os" cannot be a name: small letters, digits, dots and underlines, and none of the facts`},
-		{"resources:\n- file: {path: /a, mode: 0644}\n", `d: resource 1 (file:/a): file.mode: must be a text, in quotes, not a number`},
+		{`{"confirm":"2h","resources":[]}`, `d: confirm: "2h" must be a duration such as "2m", from 1s to 1h0m0s`},
+		{`{"values":{"os":"x"},"resources":[]}`, `d: values: invalid name "os": use lowercase letters, digits, dots and underscores, and not the name of a fact`},
+		{"resources:\n- file: {path: /a, mode: 0644}\n", `d: resource 1 (file:/a): file.mode: must be a quoted string, not a number`},
 	} {
 		_, err := Parse("d", []byte(c.text))
 		if err == nil {
-			t.Errorf("%s\nis taken", c.text)
+			t.Errorf("%s\nwas accepted", c.text)
 		} else if err.Error() != c.want {
 			t.Errorf("%s\n got: %v\nwant: %s", c.text, err, c.want)
 		}
 	}
 }
 
-// All that is wrong is said at once.
+// All errors are reported at once.
 func TestParseAllMistakes(t *testing.T) {
 	_, err := Parse("d", []byte(`{"resources":[{"file":{"path":"a"}},{"file":{"path":"/b","mode":"9"}},{"package":{"name":""}}]}`))
 	if n := len(strings.Split(err.Error(), "\n")); n != 3 {
@@ -187,7 +187,7 @@ func TestParseAllMistakes(t *testing.T) {
 }
 
 func TestParseTooLarge(t *testing.T) {
-	if _, err := Parse("d", make([]byte, MaxBytes+1)); err == nil || !strings.Contains(err.Error(), "at most 32 MiB") {
+	if _, err := Parse("d", make([]byte, MaxBytes+1)); err == nil || !strings.Contains(err.Error(), "larger than 32 MiB") {
 		t.Error(err)
 	}
 	many := `{"resources":[` + strings.Repeat(`{"package":{"name":"a"}},`, MaxResources) + `{"package":{"name":"a"}}]}`
@@ -196,8 +196,8 @@ func TestParseTooLarge(t *testing.T) {
 	}
 }
 
-// What was taken keeps its promises: names are unique, references point back,
-// everything wanted can be said, and it survives being written and read.
+// An accepted declaration has unique names and only backward references, has a desired
+// state for each resource, and survives a round trip.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(whole))
 	f.Add([]byte(`{"resources":[]}`))
@@ -207,7 +207,7 @@ func FuzzParse(f *testing.F) {
 		d, err := Parse("d", text)
 		if err != nil {
 			if len(d.Resources) != 0 {
-				t.Error("an error, and resources")
+				t.Error("got both an error and resources")
 			}
 			return
 		}
@@ -222,7 +222,7 @@ func FuzzParse(f *testing.F) {
 		for i := range d.Resources {
 			r := &d.Resources[i]
 			if seen[r.Ref()] {
-				t.Errorf("%s is there twice", r.Ref())
+				t.Errorf("%s is a duplicate", r.Ref())
 			}
 			for _, ref := range append(r.After, r.RestartOn()...) {
 				if !seen[ref] {
@@ -236,7 +236,7 @@ func FuzzParse(f *testing.F) {
 		}
 		again, err := Parse("again", mustJSON(t, d))
 		if err != nil {
-			t.Fatalf("what was taken is not taken again: %v", err)
+			t.Fatalf("round trip failed: %v", err)
 		}
 		if diff := cmp.Diff(d, again, cmpopts.EquateEmpty()); diff != "" {
 			t.Error(diff)

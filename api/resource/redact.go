@@ -7,11 +7,10 @@ import (
 	"slices"
 )
 
-// Redacted is the declaration as it is shown: in place of what may be secret
-// stands its hash, so that two can still be compared. That is the content or
-// template of a secret file, the values that such a template uses, and what
-// containers have in their environment. Of what this version cannot read only
-// the name is shown.
+// Redacted returns a copy of d for display, with hashes in place of possible secrets so
+// that two declarations can still be compared. It covers the content and template of
+// secret files, the values those templates use, and container environments. Unknown
+// resources are reduced to their name.
 func (d Declaration) Redacted() Declaration {
 	secret := d.secretValues()
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
@@ -20,7 +19,7 @@ func (d Declaration) Redacted() Declaration {
 	}
 	for i := range d.Resources {
 		r := &d.Resources[i]
-		if r.Unread != nil { // nobody knows what of it is secret
+		if r.Unread != nil { // any field could be a secret
 			u := *r.Unread
 			u.Text, _ = json.Marshal(map[string]Ref{"unread": u.Ref})
 			r.Unread = &u
@@ -42,7 +41,7 @@ func (d Declaration) Redacted() Declaration {
 	return d
 }
 
-// secretValues are the names of the values that secret templates use.
+// secretValues returns the names of the values that secret templates use.
 func (d *Declaration) secretValues() []string {
 	names := map[string]bool{}
 	for i := range d.Resources {
@@ -50,8 +49,8 @@ func (d *Declaration) secretValues() []string {
 		if !r.Hides() {
 			continue
 		}
-		// A template was checked when it was parsed; one that cannot be read, such
-		// as a hash, uses nothing.
+		// Templates were validated when parsed. One that is already a hash uses no
+		// values.
 		_ = eachTag(r.File.Template, func(string) {}, func(name string) error {
 			if _, is := d.Values[name]; is {
 				names[name] = true
@@ -62,7 +61,7 @@ func (d *Declaration) secretValues() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// hidden is a text's hash. What is one already, or empty, stays.
+// hidden returns the hash of text, or text itself if it is empty or already a hash.
 func hidden(text string) string {
 	if text == "" || isHash(text) {
 		return text
@@ -70,14 +69,14 @@ func hidden(text string) string {
 	return Hash(text)
 }
 
-// CheckWhole refuses a declaration that was shown and is sent back: the hashes
-// in it would become contents.
+// CheckWhole returns an error if d came from Redacted, because applying it would write
+// hashes as contents.
 func (d *Declaration) CheckWhole() error {
-	const say = "is a hash, as declarations are shown with; say what it is the hash of"
+	const say = "is a hash from redacted output; replace it with the real value"
 	for i := range d.Resources {
 		r := &d.Resources[i]
 		if r.Hides() && (isHash(r.File.Content) || isHash(r.File.Template)) {
-			return fmt.Errorf("%s: file.content: it %s", d.place(i), say)
+			return fmt.Errorf("%s: file.content %s", d.place(i), say)
 		}
 		if r.Container == nil {
 			continue

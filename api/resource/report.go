@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// An Outcome is how one resource fared, or all of them.
+// An Outcome is the result of applying one resource or a whole declaration.
 type Outcome string
 
-// The outcomes, from the best to the worst.
+// The outcomes, from best to worst.
 const (
-	OutcomeOK      Outcome = "ok"      // it was as wanted
-	OutcomeChanged Outcome = "changed" // and now is
-	OutcomeKept    Outcome = "kept"    // it is not as wanted, and the host may not touch it
-	OutcomeUnknown Outcome = "unknown" // it could not be told, or was not tried
+	OutcomeOK      Outcome = "ok"      // already matched the declaration
+	OutcomeChanged Outcome = "changed" // changed to match the declaration
+	OutcomeKept    Outcome = "kept"    // differs, but the agent is not allowed to change it
+	OutcomeUnknown Outcome = "unknown" // could not be determined, or was skipped
 	OutcomeFailed  Outcome = "failed"
 )
 
 var outcomes = []Outcome{OutcomeOK, OutcomeChanged, OutcomeKept, OutcomeUnknown, OutcomeFailed}
 
-// Worst is the worst of them; ok when there are none. A word of a newer host
-// counts as unknown.
+// Worst returns the worst of the outcomes, or OutcomeOK if there are none. An
+// unrecognized outcome from a newer agent counts as OutcomeUnknown.
 func Worst(all ...Outcome) Outcome {
 	worst := 0
 	for _, o := range all {
@@ -33,53 +33,54 @@ func Worst(all ...Outcome) Outcome {
 	return outcomes[worst]
 }
 
-// A Line is how one resource fared.
+// A Line is the result of applying one resource.
 type Line struct {
 	Ref     Ref     `json:"ref"`
 	Outcome Outcome `json:"outcome"`
-	// Did says what was done, in one word: created, updated, adopted, removed,
-	// restored, stopped, unmounted, forgotten, restarted,
-	// mounted, started, ran.
+	// Did is the action taken: created, updated, adopted, removed, restored, stopped,
+	// unmounted, forgotten, restarted, mounted, started or ran.
 	Did    string `json:"did,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Differences are what was, or would be, changed. Contents are hashes.
+	// Differences lists the fields that were changed, or would be in a dry run.
+	// Contents appear as hashes.
 	Differences []Difference `json:"differences,omitempty"`
-	// Drift: it had been as wanted, and somebody else has changed it since.
+	// Drift means that the resource matched its declaration and was then changed
+	// outside muster.
 	Drift bool `json:"drift,omitempty"`
-	// Fought: the same change has come back after the host undid it.
+	// Fought means that the same drift came back after the agent reverted it.
 	Fought bool `json:"fought,omitempty"`
 }
 
-// LetGo tells whether the host answers for it no longer, as of this line.
+// LetGo reports whether the line records that the agent no longer owns the resource.
 func (l Line) LetGo() bool {
 	return slices.Contains([]string{"removed", "stopped", "restored", "unmounted", "forgotten"}, l.Did)
 }
 
-// DeclarationRef is what the line of a report is about that says why a
-// declaration was not applied, or not to its end.
+// DeclarationRef is the Ref of the report line that explains why a declaration was not
+// applied, or was applied only in part.
 const DeclarationRef Ref = "declaration"
 
-// TriggerRevert is the trigger of a report that says how a declaration was taken
-// back, because it had cut the machine off.
+// TriggerRevert is the trigger of the report for a declaration that was reverted
+// because it cut the machine off from the control plane.
 const TriggerRevert = "revert"
 
-// Triggers of reports that answer what a host was asked for.
+// Triggers of the reports that answer a command.
 const (
 	TriggerAsked  = "asked"
 	TriggerRetire = "retire"
 )
 
-// A Report is what one apply did.
+// A Report is the result of one apply.
 type Report struct {
 	Generation int64     `json:"generation"`
 	Trigger    string    `json:"trigger"` // start, declaration, timer, reconnect, local, revert
 	Started    time.Time `json:"started"`
 	Finished   time.Time `json:"finished"`
-	Version    string    `json:"version"` // of the host that ran, not the one installed
+	Version    string    `json:"version"` // version of the running agent, which may differ from the installed one
 	Outcome    Outcome   `json:"outcome"`
 	Lines      []Line    `json:"lines,omitempty"`
-	// TakenBack is the generation of the newest declaration for as long as the host goes
-	// by what stood before that one, which was not confirmed.
+	// TakenBack is the generation that was reverted because it was not confirmed. It
+	// stays set while the agent uses the previous declaration.
 	TakenBack int64 `json:"taken_back,omitempty"`
 }
 
@@ -92,8 +93,8 @@ func (r Report) Sum() map[Outcome]int {
 	return n
 }
 
-// Then is the report of two applies in a row: how the second ended, and what the first
-// did that left the second nothing to do.
+// Then merges the reports of two consecutive applies. It returns next, plus the actions
+// of r on resources that next found already in order.
 func (r Report) Then(next Report) Report {
 	next.Started, next.Lines = r.Started, slices.Clone(next.Lines)
 	for _, l := range r.Lines {
@@ -107,12 +108,12 @@ func (r Report) Then(next Report) Report {
 	return next
 }
 
-// Fail says that a resource has failed, in place of what was said of it.
+// Fail marks a resource as failed, replacing its line.
 func (r *Report) Fail(ref Ref, reason string) {
 	*r.line(ref), r.Outcome = Line{Ref: ref, Outcome: OutcomeFailed, Reason: reason}, OutcomeFailed
 }
 
-// line is that of a resource; one that says "ok" is added if there is none.
+// line returns the line for ref, adding an ok line if there is none.
 func (r *Report) line(ref Ref) *Line {
 	i := slices.IndexFunc(r.Lines, func(l Line) bool { return l.Ref == ref })
 	if i < 0 {

@@ -1,9 +1,10 @@
-// Package resource holds declarations: the ordered list of what a machine is
-// told to have, how it is parsed, what each kind wants to stand there, how that
-// differs from what does, and what becomes of it when it is told no longer.
+// Package resource defines declarations: ordered lists of the files, packages,
+// services, containers and disks that a machine should have. It parses and validates
+// them, compares desired and actual state, and defines the reports that the agent
+// sends.
 //
-// It must never read a machine or change one: no I/O, no clock, no dice. The
-// hands are in package linux, the order of steps in package host.
+// The package does no I/O. Package agent orders the steps of an apply, and package
+// linux performs them.
 package resource
 
 import (
@@ -13,10 +14,10 @@ import (
 	"time"
 )
 
-// A Kind is one of the kinds of resource.
+// A Kind is a type of resource.
 type Kind string
 
-// The kinds, by their wire names.
+// The resource kinds, as named in JSON.
 const (
 	KindFile      Kind = "file"
 	KindDirectory Kind = "directory"
@@ -26,25 +27,26 @@ const (
 	KindAction    Kind = "action"
 	KindDisk      Kind = "disk"
 
-	// KindPoolMember and KindFormerMember are declared by the control plane alone.
+	// Only the control plane declares KindPoolMember and KindFormerMember.
 	KindPoolMember   Kind = "pool_member"
 	KindFormerMember Kind = "former_member"
 )
 
-// Kinds are all of them.
+// Kinds lists every resource kind.
 var Kinds = []Kind{KindFile, KindDirectory, KindPackage, KindService, KindContainer, KindAction, KindDisk, KindPoolMember, KindFormerMember}
 
-// since is the capability (api.Capability) of the first hosts that know a
-// kind. A new kind comes with a new capability.
+// since gives the lowest agent capability (api.Capability) that supports each kind. A
+// new kind needs a new capability.
 var since = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5}
 
-// A Ref names a resource on its machine: "file:/etc/motd", "package:chrony".
+// A Ref identifies a resource on a machine, such as "file:/etc/motd" or
+// "package:chrony".
 type Ref string
 
-// NewRef makes one.
+// NewRef returns the Ref for a kind and a path or name.
 func NewRef(k Kind, key string) Ref { return Ref(string(k) + ":" + key) }
 
-// RefOf is the resource that a person names; a path alone is a file's.
+// RefOf converts user input to a Ref. A bare absolute path means a file.
 func RefOf(text string) Ref {
 	if strings.HasPrefix(text, "/") {
 		return NewRef(KindFile, text)
@@ -52,44 +54,44 @@ func RefOf(text string) Ref {
 	return Ref(text)
 }
 
-// Kind is what comes before the colon.
+// Kind returns the part before the colon.
 func (r Ref) Kind() Kind {
 	k, _, _ := strings.Cut(string(r), ":")
 	return Kind(k)
 }
 
-// Key is what comes after: a path or a name.
+// Key returns the path or name after the colon.
 func (r Ref) Key() string {
 	_, key, _ := strings.Cut(string(r), ":")
 	return key
 }
 
-// A Declaration is what one machine is told to be.
+// A Declaration is the desired state of one machine.
 type Declaration struct {
-	// Generation grows with every declaration of a node; zero in a local file.
+	// Generation increases with each declaration of a node. It is zero in a local file.
 	Generation int64 `json:"generation,omitempty"`
-	// Confirm, such as "2m", makes the host undo this declaration by itself
-	// when it cannot reach the control plane that long after applying it.
+	// Confirm is a duration such as "2m". If the agent cannot reach the control plane
+	// within it after the apply, the agent reverts the declaration.
 	Confirm string `json:"confirm,omitempty"`
-	// Values are names that templates can use, beside the node's facts.
+	// Values are template variables, in addition to the node's facts.
 	Values    map[string]string `json:"values,omitempty"`
 	Resources []Resource        `json:"resources"`
-	// Checks are how the host sees that placements are up. One that is older than
-	// api.Capability 3 passes over them, and says nothing of health.
+	// Checks are the health checks of the node's placements. Agents below capability 3
+	// ignore them and report no health.
 	Checks []Check `json:"checks,omitempty"`
 }
 
-// A Check says how to see, on the machine itself, that a placement is up.
+// A Check is a health check that the agent runs locally for one placement.
 type Check struct {
-	ID   string `json:"id"`             // of the placement
-	Port int    `json:"port"`           // must take a TCP connection,
-	Path string `json:"path,omitempty"` // or answer this path over HTTP with success
-	// CaughtUp is a second path, which answers with success once the placement has
-	// what its peers have.
+	ID   string `json:"id"`             // placement ID
+	Port int    `json:"port"`           // TCP port that must accept connections
+	Path string `json:"path,omitempty"` // optional HTTP path that must return 2xx
+	// CaughtUp is an optional HTTP path that returns 2xx once the replica is in sync
+	// with its peers.
 	CaughtUp string `json:"caught_up,omitempty"`
 }
 
-// A Resource is one of the kinds, and what holds for all of them.
+// A Resource has exactly one kind field set, plus options that apply to all kinds.
 type Resource struct {
 	File      *File      `json:"file,omitempty"`
 	Directory *Directory `json:"directory,omitempty"`
@@ -102,48 +104,49 @@ type Resource struct {
 	PoolMember   *PoolMember   `json:"pool_member,omitempty"`
 	FormerMember *FormerMember `json:"former_member,omitempty"`
 
-	// Adopt takes ownership of what is there already. Without it an existing
-	// file, directory, running service or container is kept as it is.
+	// Adopt takes ownership of an existing resource. Without it, an existing file,
+	// directory, running service or container is left unchanged.
 	Adopt bool `json:"adopt,omitempty"`
-	// Resolve is a person's word on an adopted resource that is not as declared;
-	// without it the machine's own stays until there is one.
+	// Resolve settles a conflict between an adopted resource and its declaration. Until
+	// it is set, the machine's version stays.
 	Resolve Resolution `json:"resolve,omitempty"`
-	// After are earlier resources that must have worked before this is tried.
-	// A path always comes after the declared directories it is in.
+	// After lists earlier resources that must succeed before this one is applied. A
+	// path implicitly depends on its declared parent directories.
 	After []Ref `json:"after,omitempty"`
 
-	// Unread is there instead of a kind: this version cannot read it.
+	// Unread is set in place of a kind if this version cannot decode the resource.
 	Unread *Unread `json:"-"`
 }
 
-// A Resolution is a person's word on a conflict.
+// A Resolution is an operator's decision on a conflict.
 type Resolution string
 
 const (
-	ResolveTake Resolution = "take" // the declaration wins
-	ResolveKeep Resolution = "keep" // the machine's own stays; the host owns nothing there
+	ResolveTake Resolution = "take" // overwrite the machine's version
+	ResolveKeep Resolution = "keep" // keep the machine's version, unmanaged
 )
 
-// A File is a regular file with a content.
+// A File is a regular file.
 type File struct {
 	Path string `json:"path"`
-	// Content, or Template with {{ names }} of facts and values.
+	// Content is written verbatim. Template is written with each {{ name }} replaced by
+	// a fact or value.
 	Content  string `json:"content,omitempty"`
 	Template string `json:"template,omitempty"`
-	// Source is a file with the content, beside the declaration's own; over the
-	// link nothing is beside it.
+	// Source is a file to copy, relative to the declaration. Only local declarations
+	// and bundles can use it.
 	Source string `json:"source,omitempty"`
-	Mode   string `json:"mode,omitempty"`  // octal, DefaultMode when absent
-	Owner  string `json:"owner,omitempty"` // name or number, "root" when absent
+	Mode   string `json:"mode,omitempty"`  // octal; see DefaultMode
+	Owner  string `json:"owner,omitempty"` // name or numeric ID; default "root"
 	Group  string `json:"group,omitempty"`
-	// Secret contents are shown nowhere, only their hash.
+	// Secret makes output and reports show only a hash of the content.
 	Secret bool `json:"secret,omitempty"`
 }
 
-// A Directory is a directory; what is in it is not meant.
+// A Directory is a directory. Its contents are not managed.
 type Directory struct {
 	Path  string `json:"path"`
-	Mode  string `json:"mode,omitempty"` // octal, "0755" when absent
+	Mode  string `json:"mode,omitempty"` // octal; default "0755"
 	Owner string `json:"owner,omitempty"`
 	Group string `json:"group,omitempty"`
 }
@@ -151,19 +154,19 @@ type Directory struct {
 // A Package is installed by the machine's own package manager.
 type Package struct {
 	Name    string `json:"name"`
-	Version string `json:"version,omitempty"` // any when absent
+	Version string `json:"version,omitempty"` // default: any version
 	// Replaces names the packages that may be removed if they conflict with this
 	// one. No other package is ever removed. Only apt supports it.
 	Replaces []string `json:"replaces,omitempty"`
 }
 
-// A Service is a unit of the machine's service manager.
+// A Service is a systemd unit.
 type Service struct {
-	Name    string `json:"name"`              // without a suffix it is a .service
-	Enabled *bool  `json:"enabled,omitempty"` // starts with the machine; true when absent
-	Running *bool  `json:"running,omitempty"` // true when absent
-	// RestartOn are earlier resources; when one has changed, a running service
-	// is restarted, once, after all of them.
+	Name    string `json:"name"`              // ".service" is appended if there is no suffix
+	Enabled *bool  `json:"enabled,omitempty"` // start at boot; default true
+	Running *bool  `json:"running,omitempty"` // default true
+	// RestartOn lists earlier resources. If any of them changed, a running service is
+	// restarted once.
 	RestartOn []Ref `json:"restart_on,omitempty"`
 }
 
@@ -175,64 +178,63 @@ type Container struct {
 	Environment map[string]string `json:"environment,omitempty"`
 	Mounts      []Mount           `json:"mounts,omitempty"`
 	Ports       []Port            `json:"ports,omitempty"`
-	Network     string            `json:"network,omitempty"` // of the runtime; its default when absent
-	Restart     string            `json:"restart,omitempty"` // no, on-failure, always, unless-stopped; always when absent
+	Network     string            `json:"network,omitempty"` // default: the runtime's default network
+	Restart     string            `json:"restart,omitempty"` // no, on-failure, always (default) or unless-stopped
 	RestartOn   []Ref             `json:"restart_on,omitempty"`
 }
 
-// A Mount shows a path of the machine inside a container.
+// A Mount binds a path on the machine into a container.
 type Mount struct {
 	Source   string `json:"source"`
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 }
 
-// A Port of a container, reachable at the machine's.
+// A Port publishes a container port on the machine.
 type Port struct {
 	Host      int    `json:"host"`
 	Container int    `json:"container"`
-	Protocol  string `json:"protocol,omitempty"` // tcp or udp; tcp when absent
+	Protocol  string `json:"protocol,omitempty"` // tcp (default) or udp
 }
 
-// An Action is a command. It comes from a bundle or a local file, never over
-// the link.
+// An Action runs a command. It is allowed in bundles and local files, never in a
+// declaration from the control plane.
 type Action struct {
 	Name    string   `json:"name"`
 	Command []string `json:"command"`
-	Unless  []string `json:"unless,omitempty"`  // done already when this ends with zero
-	Timeout string   `json:"timeout,omitempty"` // "5m" when absent
+	Unless  []string `json:"unless,omitempty"`  // skip the action if this command exits 0
+	Timeout string   `json:"timeout,omitempty"` // default "5m"
 }
 
-// A DataDisk is a whole disk with one file system, which carries the disk's id as its
-// own and is mounted. A blank disk is given one; nothing else is ever written to.
+// A DataDisk is a whole disk with one mounted file system whose UUID is the disk's ID.
+// The agent formats blank disks only, and never writes to a disk with other contents.
 type DataDisk struct {
 	ID string `json:"id"` // a UUID
-	// Identity is how the disk is found: "wwn …" or "serial …", as an inventory has
-	// it.
+	// Identity locates the disk: "wwn …" or "serial …", as in the inventory.
 	Identity   string `json:"identity"`
-	Path       string `json:"path"` // where it is mounted
+	Path       string `json:"path"` // mount point
 	Filesystem string `json:"filesystem"`
 }
 
-// A PoolMember is a disk that is to be in the machine's own pool, in the place of
-// another. Its host puts it there only when it is blank; told so no longer, it stays.
+// A PoolMember is a disk that replaces another in the machine's pool. The agent adds it
+// only if it is blank, and leaves it in the pool when it is no longer declared.
 type PoolMember struct {
-	Identity  string `json:"identity"` // as of a DataDisk
+	Identity  string `json:"identity"` // as in DataDisk
 	InsteadOf string `json:"instead_of"`
 }
 
-// A FormerMember is a disk that is to be no part of the machine's own pool any more.
-// Its host takes it out only while all data stays readable without it, and writes
-// nothing to it beyond what that takes. Told so no longer, the host gives it its
-// place back, where the pool kept that.
+// A FormerMember is a disk to remove from the machine's pool. The agent removes it only
+// if all data stays readable, and does not erase it. When it is no longer declared, the
+// disk rejoins the pool if its slot still exists.
 type FormerMember struct {
-	Identity string `json:"identity"` // as of a DataDisk
-	// UnlessInsteadOf is the disk whose place it was to take: if it has, it stays.
+	Identity string `json:"identity"` // as in DataDisk
+	// UnlessInsteadOf is the disk that this one was meant to replace. If the
+	// replacement has completed, this disk stays.
 	UnlessInsteadOf string `json:"unless_instead_of,omitempty"`
 }
 
-// Kind is which of them it is; empty when it is none, another word when this
-// version cannot read it.
+// Kind returns the resource's kind, or "" if none is set. An unknown resource may
+// return a kind that is not in Kinds.
 func (r *Resource) Kind() Kind {
 	switch {
 	case r.File != nil:
@@ -259,10 +261,10 @@ func (r *Resource) Kind() Kind {
 	return ""
 }
 
-// Ref names it on its machine.
+// Ref returns the identifier of the resource.
 func (r *Resource) Ref() Ref { return NewRef(r.Kind(), r.key()) }
 
-// key is its path or name.
+// key returns the resource's path or name.
 func (r *Resource) key() string {
 	switch {
 	case r.File != nil:
@@ -289,7 +291,7 @@ func (r *Resource) key() string {
 	return ""
 }
 
-// RestartOn are the resources whose change restarts it.
+// RestartOn returns the resources whose change restarts r.
 func (r *Resource) RestartOn() []Ref {
 	switch {
 	case r.Service != nil:
@@ -300,19 +302,20 @@ func (r *Resource) RestartOn() []Ref {
 	return nil
 }
 
-// OfDisks tells whether it says of a disk what that is: what is so already is the
-// host's, and that a disk comes and goes is nobody's work against it.
+// OfDisks reports whether r describes a data disk or pool membership. The agent owns
+// such a resource even if it already matches, and a disk that comes and goes is not
+// drift.
 func (r *Resource) OfDisks() bool {
 	return r.Disk != nil || r.OfPool()
 }
 
-// OfPool tells whether it says which disks a node's own pool has.
+// OfPool reports whether r describes membership in the node's pool.
 func (r *Resource) OfPool() bool { return r.PoolMember != nil || r.FormerMember != nil }
 
-// Hides tells whether its content must not be shown.
+// Hides reports whether r is a secret file.
 func (r *Resource) Hides() bool { return r.File != nil && r.File.Secret }
 
-// Find is the resource of that name, or nil.
+// Find returns the resource with the given Ref, or nil.
 func (d *Declaration) Find(ref Ref) *Resource {
 	i := slices.IndexFunc(d.Resources, func(r Resource) bool { return r.Ref() == ref })
 	if i < 0 {
@@ -321,8 +324,8 @@ func (d *Declaration) Find(ref Ref) *Resource {
 	return &d.Resources[i]
 }
 
-// LocalOnly is what only a bundle or a local file may hold, and a link must
-// refuse: actions, and files whose content lies beside the declaration.
+// LocalOnly returns the resources that only a bundle or a local file may contain:
+// actions, and files with a source.
 func (d *Declaration) LocalOnly() []Ref {
 	var all []Ref
 	for i := range d.Resources {
@@ -333,7 +336,7 @@ func (d *Declaration) LocalOnly() []Ref {
 	return all
 }
 
-// since is the capability of the first hosts that know all of it.
+// since returns the lowest agent capability that supports every field that r uses.
 func (r *Resource) since() int {
 	if r.Package != nil && len(r.Package.Replaces) > 0 {
 		return 7
@@ -344,7 +347,8 @@ func (r *Resource) since() int {
 	return since[r.Kind()]
 }
 
-// Beyond is what a host of that capability does not know.
+// Beyond returns the resources that an agent with the given capability does not
+// support.
 func (d *Declaration) Beyond(capability int) []Ref {
 	var all []Ref
 	for i := range d.Resources {
@@ -355,23 +359,24 @@ func (d *Declaration) Beyond(capability int) []Ref {
 	return all
 }
 
-// CheckRemote refuses what may not come over the link.
+// CheckRemote returns an error if d contains a resource that the control plane may not
+// deliver.
 func (d *Declaration) CheckRemote() error {
 	if local := d.LocalOnly(); len(local) > 0 {
-		return fmt.Errorf("%s may not be declared from afar: actions, and files with a source, come to a machine with a bundle, or with a file and muster-host apply", local[0])
+		return fmt.Errorf("%s cannot be declared remotely: actions and files with a source are allowed only in a bundle or with muster-host apply", local[0])
 	}
 	return nil
 }
 
-// ConfirmWithin is Confirm as a time, and zero without.
+// ConfirmWithin returns Confirm as a duration, or zero if it is not set.
 func (d *Declaration) ConfirmWithin() time.Duration {
-	t, _ := time.ParseDuration(d.Confirm) // it was checked when it was parsed
+	t, _ := time.ParseDuration(d.Confirm) // validated when parsed
 	return t
 }
 
 const actionTimeout = 5 * time.Minute
 
-// TimeoutAfter is Timeout as a time.
+// TimeoutAfter returns Timeout as a duration, or the default.
 func (a *Action) TimeoutAfter() time.Duration {
 	if t, err := time.ParseDuration(a.Timeout); err == nil {
 		return t
@@ -381,7 +386,7 @@ func (a *Action) TimeoutAfter() time.Duration {
 
 func (r Ref) valid() error {
 	if !slices.Contains(Kinds, r.Kind()) || r.Key() == "" {
-		return fmt.Errorf("%q names no resource; say KIND:NAME, such as file:/etc/motd", string(r))
+		return fmt.Errorf("invalid resource reference %q; use KIND:NAME, such as file:/etc/motd", string(r))
 	}
 	return nil
 }

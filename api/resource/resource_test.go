@@ -16,7 +16,7 @@ func mustJSON(t *testing.T, v any) []byte {
 	return b
 }
 
-// The removal table, whole.
+// TestRemoval covers every kind and origin.
 func TestRemoval(t *testing.T) {
 	want := map[Kind]map[Origin]Removal{
 		KindFile:      {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
@@ -49,7 +49,7 @@ func TestWorst(t *testing.T) {
 		{[]Outcome{"kept", "changed"}, "kept"},
 		{[]Outcome{"kept", "unknown"}, "unknown"},
 		{[]Outcome{"failed", "unknown", "ok"}, "failed"},
-		{[]Outcome{"ok", "a word of tomorrow"}, "unknown"},
+		{[]Outcome{"ok", "future outcome"}, "unknown"},
 	} {
 		if got := Worst(c.all...); got != c.want {
 			t.Errorf("%v: %s, not %s", c.all, got, c.want)
@@ -64,8 +64,8 @@ func TestText(t *testing.T) {
 		{"a {{hostname}} b {{ peer }}{{hostname}}", "a db1 b 10.0.0.2db1", ""},
 		{`{{ "{{" }} {{ "a" }}`, "{{ a", ""},
 		{"}} {", "}} {", ""},
-		{"{{ os }}", "", `line 1: nothing is called "os"; there is hostname, peer`},
-		{"\n\n{{ }}", "", `line 3: nothing is called ""; there is hostname, peer`},
+		{"{{ os }}", "", `line 1: unknown variable "os"; available: hostname, peer`},
+		{"\n\n{{ }}", "", `line 3: unknown variable ""; available: hostname, peer`},
 		{"{{ hostname\n}}", "", "line 1: {{ is not closed"},
 	} {
 		got, err := (&File{Template: c.template}).Text(names)
@@ -129,11 +129,11 @@ func TestDifferences(t *testing.T) {
 		t.Error("Satisfies is wrong")
 	}
 	if len(Differences(nil, want)) != 3 {
-		t.Error("what is absent differs in every field")
+		t.Error("an absent resource should differ in every field")
 	}
 }
 
-// Two spellings of the same container appear the same.
+// Equivalent containers have equal states.
 func TestContainerState(t *testing.T) {
 	a := Container{Name: "aa", Image: "nginx", Network: "bridge", Mounts: []Mount{{"/b", "/b", false}, {"/z", "/a", true}}, Ports: []Port{{80, 80, ""}, {53, 53, "udp"}, {53, 53, "tcp"}}}
 	b := Container{Name: "aa", Image: "docker.io/library/nginx:latest", Restart: "always", Mounts: []Mount{{"/z", "/a", true}, {"/b", "/b", false}}, Ports: []Port{{53, 53, "tcp"}, {53, 53, "udp"}, {80, 80, "tcp"}}}

@@ -5,11 +5,11 @@ import (
 	"strings"
 )
 
-// SecretPrefix and a secret's name are what a template calls it. The control plane
-// delivers it as one more value, so hosts of every version can fill it in.
+// SecretPrefix precedes a secret's name in templates. The control plane delivers
+// secrets as ordinary values, so agents of every version can render them.
 const SecretPrefix = "secret_"
 
-// IsSecretName tells whether a secret can be called so.
+// IsSecretName reports whether name is a valid secret name.
 func IsSecretName(name string) bool { return secretName.fits(name) }
 
 func isSecretValue(name string) bool {
@@ -17,9 +17,10 @@ func isSecretValue(name string) bool {
 	return is && IsSecretName(rest)
 }
 
-// secretsIn are the secrets that a template refers to; a name among the values is none.
+// secretsIn returns the secrets that a template refers to, except names that values
+// defines.
 func secretsIn(template string, values map[string]string) (names []string) {
-	_ = eachTag(template, func(string) {}, func(name string) error { // mistakes are told elsewhere
+	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
 		if _, given := values[name]; !given && isSecretValue(name) {
 			names = append(names, strings.TrimPrefix(name, SecretPrefix))
 		}
@@ -28,7 +29,7 @@ func secretsIn(template string, values map[string]string) (names []string) {
 	return names
 }
 
-// Secrets are the names of those that its secret files refer to, in order.
+// Secrets returns the sorted names of the secrets that d's secret files refer to.
 func (d *Declaration) Secrets() (names []string) {
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Hides() {

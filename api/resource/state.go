@@ -12,18 +12,18 @@ import (
 	"strings"
 )
 
-// A State is what stands on a machine, or should, as named fields with values
-// for people. Nil means that there is nothing.
+// A State is the actual or desired state of a resource, as readable values by field
+// name. A nil State means that the resource is absent.
 type State map[string]string
 
-// The fields, by their wire names.
+// The field names of a State.
 const (
-	FieldType        = "type" // file, directory, symlink, other: what is at a path
+	FieldType        = "type" // for a path: file, directory, symlink or other
 	FieldContent     = "content"
 	FieldMode        = "mode"
 	FieldOwner       = "owner"
 	FieldGroup       = "group"
-	FieldOwnerID     = "owner_id" // the same as a number, where it was declared as one
+	FieldOwnerID     = "owner_id" // used in place of FieldOwner if the owner was declared numerically
 	FieldGroupID     = "group_id"
 	FieldVersion     = "version"
 	FieldEnabled     = "enabled"
@@ -35,20 +35,20 @@ const (
 	FieldPorts       = "ports"
 	FieldNetwork     = "network"
 	FieldRestart     = "restart"
-	FieldIdentity    = "identity"   // of a disk
-	FieldFilesystem  = "filesystem" // that a disk carries
-	FieldID          = "id"         // of that file system; Gone: its disk is not there any more
-	FieldDone        = "done"       // of an action: yes when its unless says so
+	FieldIdentity    = "identity"   // disk WWN or serial number
+	FieldFilesystem  = "filesystem" // file system type on a disk
+	FieldID          = "id"         // file system UUID, or Gone if the disk is missing
+	FieldDone        = "done"       // Yes if an action's unless command succeeds
 )
 
-// Values of fields that are one of two.
+// Common field values.
 const (
 	Yes  = "yes"
 	No   = "no"
 	Gone = "gone"
 )
 
-// YesNo spells a truth.
+// YesNo returns Yes or No.
 func YesNo(b bool) string {
 	if b {
 		return Yes
@@ -56,10 +56,11 @@ func YesNo(b bool) string {
 	return No
 }
 
-// Hash is how a content appears in a state.
+// Hash returns "sha256:" and the hex digest of content, which is how contents appear in
+// a State.
 func Hash(content string) string {
 	sum := sha256.New()
-	var part [1 << 10]byte // so that a long content is not in memory twice
+	var part [1 << 10]byte // avoids copying a large content
 	for len(content) > 0 {
 		n := copy(part[:], content)
 		sum.Write(part[:n])
@@ -68,7 +69,7 @@ func Hash(content string) string {
 	return FormatHash([sha256.Size]byte(sum.Sum(part[:0])))
 }
 
-// FormatHash spells a SHA-256 as Hash does.
+// FormatHash formats a SHA-256 digest as Hash does.
 func FormatHash(sum [sha256.Size]byte) string {
 	const word = "sha256:"
 	var text [len(word) + 2*len(sum)]byte
@@ -76,15 +77,15 @@ func FormatHash(sum [sha256.Size]byte) string {
 	return string(text[:])
 }
 
-// A Difference is one field that is not as it should be.
+// A Difference is a field whose actual value differs from the desired one.
 type Difference struct {
 	Field string `json:"field"`
 	Is    string `json:"is,omitempty"`
 	Want  string `json:"want,omitempty"`
 }
 
-// Differences are the fields in which what stands there is not as wanted, by
-// name. Fields that are not wanted do not count.
+// Differences returns the fields of want that differ in is, sorted by name. Other
+// fields of is are ignored.
 func Differences(is, want State) []Difference {
 	var all []Difference
 	for _, f := range slices.Sorted(maps.Keys(want)) {
@@ -95,7 +96,7 @@ func Differences(is, want State) []Difference {
 	return all
 }
 
-// Satisfies tells whether what stands there is as wanted, field by field.
+// Satisfies reports whether the state matches every field of want.
 func (is State) Satisfies(want State) bool {
 	if is == nil {
 		return len(want) == 0
@@ -108,8 +109,8 @@ func (is State) Satisfies(want State) bool {
 	return true
 }
 
-// Want is what should stand on the machine. Names are for the template of a
-// file.
+// Want returns the desired state of r. names supplies the variables for a file's
+// template.
 func (r *Resource) Want(names map[string]string) (State, error) {
 	switch {
 	case r.File != nil:
@@ -144,7 +145,7 @@ func pathState(kind, mode, usual, owner, group, content string) State {
 	if mode == "" {
 		mode = usual
 	}
-	perm, _ := ParseMode(mode) // it was checked when it was parsed
+	perm, _ := ParseMode(mode) // validated when parsed
 	s := State{FieldType: kind, FieldMode: FormatMode(perm)}
 	s[account(owner, FieldOwner, FieldOwnerID)] = orRoot(owner)
 	s[account(group, FieldGroup, FieldGroupID)] = orRoot(group)
@@ -154,17 +155,16 @@ func pathState(kind, mode, usual, owner, group, content string) State {
 	return s
 }
 
-// State is how a container appears, when it is as this says and runs or not.
-// Two that are the same spell the same: lists whose order means nothing are in
-// one order, names that runtimes spell in more than one way in one. The
-// environment may hold secrets, so it appears as a hash.
+// State returns the container's state in canonical form, so that equivalent containers
+// compare equal: unordered lists are sorted and names are normalized. The environment
+// may hold secrets and appears as a hash.
 func (c *Container) State(running bool) State {
 	restart, network := c.Restart, c.Network
 	if restart == "" {
 		restart = "always"
 	}
 	if network == "default" || network == "bridge" {
-		network = "" // both runtimes' own
+		network = "" // the default network of both Docker and Podman
 	}
 	mounts := slices.SortedFunc(slices.Values(c.Mounts), func(a, b Mount) int { return strings.Compare(a.Target, b.Target) })
 	return State{
@@ -187,8 +187,8 @@ func (c *Container) ports() []Port {
 	return all
 }
 
-// imageName spells the name of an image as people do, with its tag: runtimes
-// add where it comes from, each in its own way.
+// imageName normalizes an image name: it drops the Docker Hub prefix, which runtimes
+// add in different ways, and adds the default tag.
 func imageName(name string) string {
 	for _, where := range []string{"docker.io/library/", "index.docker.io/library/", "docker.io/", "index.docker.io/"} {
 		if rest, is := strings.CutPrefix(name, where); is && rest != "" {
@@ -202,40 +202,41 @@ func imageName(name string) string {
 	return name
 }
 
-// environmentHash is how a container's environment appears in a state.
+// environmentHash returns the hash of a container's environment, or "" if it is empty.
 func environmentHash(env map[string]string) string {
 	if len(env) == 0 {
 		return ""
 	}
-	b, _ := json.Marshal(env) // a map of strings always can be, in order
+	b, _ := json.Marshal(env) // cannot fail, and sorts the keys
 	return Hash(string(b))
 }
 
-// list spells values as JSON, and nothing as nothing.
+// list returns all as JSON, or "" if it is empty.
 func list[T any](all []T) string {
 	if len(all) == 0 {
 		return ""
 	}
-	b, _ := json.Marshal(all) // of strings and numbers
+	b, _ := json.Marshal(all) // cannot fail for strings and numbers
 	return string(b)
 }
 
-// ParseMode reads permission bits in octal.
+// ParseMode parses permission bits in octal, such as "0644".
 func ParseMode(s string) (uint32, error) {
 	n, err := strconv.ParseUint(s, 8, 32)
 	if err != nil || n > 0o7777 || len(s) < 3 {
-		return 0, fmt.Errorf("%q is no mode; say it in octal, such as \"0644\"", s)
+		return 0, fmt.Errorf("invalid mode %q; use octal, such as \"0644\"", s)
 	}
 	return uint32(n), nil
 }
 
-// FormatMode spells permission bits in octal, with four digits.
+// FormatMode formats permission bits as four octal digits.
 func FormatMode(m uint32) string {
 	digit := func(n uint32) byte { return byte('0' + n&7) }
 	return string([]byte{digit(m >> 9), digit(m >> 6), digit(m >> 3), digit(m)})
 }
 
-// account is the field that an account is compared by: as it was declared.
+// account returns the field to compare an account by: byNumber if it was declared as an
+// ID, otherwise byName.
 func account(name, byName, byNumber string) string {
 	if name != "" && name[0] >= '0' && name[0] <= '9' {
 		return byNumber
@@ -252,7 +253,8 @@ func orRoot(name string) string {
 	return name
 }
 
-// DefaultMode is that of a file which says none: a secret is its owner's alone.
+// DefaultMode returns the mode used if Mode is empty: "0600" for a secret file,
+// otherwise "0644".
 func (f *File) DefaultMode() string {
 	if f.Secret {
 		return "0600"

@@ -7,16 +7,16 @@ import (
 	"strings"
 )
 
-// factNames are the node's facts that a template can use. A declaration's own
-// values come beside them.
+// factNames lists the node facts that templates can use, in addition to a declaration's
+// values.
 var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "node_id", "os", "os_version", "server_uuid"}
 
-// Text is the file's content, with names put in. A template knows names and
-// nothing else, no conditions and no loops: what differs between machines in
-// more than a value is decided where declarations are made.
+// Text returns the file's content, rendering its template with names. Templates only
+// substitute variables. They have no conditions or loops; larger differences between
+// machines belong in separate declarations.
 func (f *File) Text(names map[string]string) (string, error) {
 	if f.Source != "" {
-		return "", fmt.Errorf("its source %s was not read", f.Source)
+		return "", fmt.Errorf("source %s has not been loaded", f.Source)
 	}
 	if f.Template == "" {
 		return f.Content, nil
@@ -33,7 +33,7 @@ func (f *File) Text(names map[string]string) (string, error) {
 	return out.String(), err
 }
 
-// checkTemplate tells whether every name in it is a fact or one of the values.
+// checkTemplate returns an error for invalid syntax or an unknown variable.
 func checkTemplate(template string, values map[string]string) error {
 	if template == "" {
 		return nil
@@ -48,7 +48,7 @@ func checkTemplate(template string, values map[string]string) error {
 }
 
 func usesGrant(template string) (uses bool) {
-	_ = eachTag(template, func(string) {}, func(name string) error { // mistakes are told elsewhere
+	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
 		uses = uses || isGrantValue(name)
 		return nil
 	})
@@ -56,11 +56,11 @@ func usesGrant(template string) (uses bool) {
 }
 
 func unknownName(name string, known []string) error {
-	return fmt.Errorf("nothing is called %q; there is %s", name, strings.Join(known, ", "))
+	return fmt.Errorf("unknown variable %q; available: %s", name, strings.Join(known, ", "))
 }
 
-// eachTag goes through a template. {{ name }} is a name, {{ "text" }} the text
-// itself, so that two braces can be written, too.
+// eachTag scans a template, calling name for each {{ name }} and text for everything
+// else. {{ "text" }} is a literal, which allows writing two braces.
 func eachTag(template string, text func(string), name func(string) error) error {
 	for rest, line := template, 1; ; {
 		before, after, found := strings.Cut(rest, "{{")

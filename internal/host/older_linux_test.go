@@ -20,7 +20,6 @@ func buildOlderAgent(t *testing.T) (program string) {
 	dir, replaced := t.TempDir(), map[string]string{}
 	for name, known := range map[string][][2]string{
 		"resource.go": {{`json:"directory,omitempty"`, `json:"-"`}, {`json:"secret,omitempty"`, `json:"-"`}, {"{KindFile, KindDirectory,", "{KindFile,"}},
-		"plain.go":    {{`string(name) == "directory"`, "false"}, {`case "secret":`, `case "-":`}},
 	} {
 		file, err := filepath.Abs("../../api/resource/" + name)
 		if err != nil {

@@ -142,7 +142,7 @@ func readEntries(b []byte) (entries []entry, bad string) {
 		}
 		var e entry
 		text, intact := stripChecksum(line)
-		if !intact || e.unmarshal(text) != nil || (e.Put == nil || e.Put.Ref == "") == (e.Forget == "") {
+		if !intact || json.Unmarshal(text, &e) != nil || (e.Put == nil || e.Put.Ref == "") == (e.Forget == "") {
 			return entries, midway
 		}
 		if n := len(entries); n > 0 && e.Number <= entries[n-1].Number {
@@ -151,21 +151,6 @@ func readEntries(b []byte) (entries []entry, bad string) {
 		entries, b = append(entries, e), rest
 	}
 	return entries, ""
-}
-
-// unmarshal reads a line; one that puts a resource, as nearly all do, faster than
-// the library.
-func (e *entry) unmarshal(text []byte) (err error) {
-	number, put, puts := bytes.Cut(text, []byte(`,"put":`))
-	digits, numbered := bytes.CutPrefix(number, []byte(`{"n":`))
-	put, intact := bytes.CutSuffix(put, []byte("}"))
-	if puts && numbered && intact && json.Unmarshal(digits, &e.Number) == nil {
-		if e.Put, err = resource.UnmarshalOwned(put); err == nil {
-			return nil
-		}
-	}
-	*e = entry{}
-	return json.Unmarshal(text, e)
 }
 
 func (l *Ledger) open() (err error) {

@@ -2,9 +2,8 @@ package module
 
 import "slices"
 
-// Circle is the way from a module over those that it comes after back to itself,
-// itself at both ends; nil: there is none. Among the others its own name is not
-// looked for.
+// Circle returns a dependency cycle through m, starting and ending with m's name, or
+// nil if there is none. m takes the place of any module of the same name in others.
 func Circle(m *Module, others []Module) []string {
 	after := map[string][]string{}
 	for i := range others {

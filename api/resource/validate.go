@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// forbidden is where no declaration reaches: the kernel's own file systems, and
-// the host's state, which is no resource.
+// forbidden lists the paths that declarations cannot manage: the kernel's file systems
+// and the agent's own state.
 var forbidden = []string{"/proc", "/sys", "/dev", "/var/lib/muster-host"}
 
 var (
@@ -18,15 +18,16 @@ var (
 	restarts    = []string{"", "no", "on-failure", "always", "unless-stopped"}
 )
 
-// A finding is what is wrong with one field.
+// A finding reports a validation error in one field.
 type finding func(field, format string, args ...any)
 
-// Check says everything that is wrong with a declaration that was not parsed
-// but decoded, and puts names in their full form. What is unread is not looked at.
+// Check validates a declaration that was decoded rather than parsed, and returns all
+// errors joined. It also expands unit names to their full form. Unknown resources are
+// skipped.
 func (d *Declaration) Check() error { return errors.Join(d.check()...) }
 
 func (d *Declaration) check() (errs []error) {
-	at := -1 // the resource, if it is one's
+	at := -1 // index of the resource being validated, or -1
 	found := func(field, format string, args ...any) {
 		if at >= 0 {
 			field = d.place(at) + ": " + field
@@ -41,11 +42,11 @@ func (d *Declaration) check() (errs []error) {
 	}
 	for name := range d.Values {
 		if !valueName.fits(name) || slices.Contains(factNames, name) {
-			found("values", "%q cannot be a name: small letters, digits, dots and underlines, and none of the facts", name)
+			found("values", "invalid name %q: use lowercase letters, digits, dots and underscores, and not the name of a fact", name)
 		}
 	}
 	if len(d.Resources) > MaxResources {
-		found("resources", "there are more than %d", MaxResources)
+		found("resources", "more than %d entries", MaxResources)
 	}
 	earlier := make(map[Ref]int, len(d.Resources))
 	paths := d.paths()
@@ -53,7 +54,7 @@ func (d *Declaration) check() (errs []error) {
 		r := &d.Resources[i]
 		at = i
 		if kinds := r.kinds(); kinds != 1 && r.Unread == nil {
-			found("kind", "it must be one of file, directory, package, service, container, action and disk, and is %d of them", kinds)
+			found("kind", "must have exactly one of file, directory, package, service, container, action and disk, but has %d", kinds)
 			continue
 		}
 		if r.Service != nil {
@@ -62,9 +63,9 @@ func (d *Declaration) check() (errs []error) {
 		r.check(d.Values, found)
 		ref := r.Ref()
 		if first, twice := earlier[ref]; twice {
-			found(keyField(r.Kind()), "resource %d is %s, too", first+1, ref)
+			found(keyField(r.Kind()), "resource %d already declares %s", first+1, ref)
 		} else if first := paths[r.Path()]; r.Path() != "" && first != i {
-			found(keyField(r.Kind()), "resource %d is at this path, too", first+1)
+			found(keyField(r.Kind()), "resource %d already uses this path", first+1)
 		}
 		d.checkRefs("after", r.After, i, earlier, found)
 		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), i, earlier, found)
@@ -96,7 +97,7 @@ func keyField(k Kind) string {
 	return string(k) + ".name"
 }
 
-// UnitName is the full name of a unit.
+// UnitName returns a systemd unit name with ".service" appended if it has no suffix.
 func UnitName(name string) string {
 	if name == "" || strings.Contains(name, ".") {
 		return name
@@ -104,7 +105,7 @@ func UnitName(name string) string {
 	return name + ".service"
 }
 
-// Path is where it is in the file system, if it is there.
+// Path returns the path of a file, directory or disk mount, and "" for other kinds.
 func (r *Resource) Path() string {
 	if k := r.Kind(); k == KindFile || k == KindDirectory || k == KindDisk {
 		return r.key()
@@ -112,7 +113,7 @@ func (r *Resource) Path() string {
 	return ""
 }
 
-// checkRefs sees that what it depends on comes before it.
+// checkRefs verifies that each referenced resource is declared earlier.
 func (d *Declaration) checkRefs(field string, refs []Ref, i int, earlier map[Ref]int, found finding) {
 	for k, ref := range refs {
 		if ref.Kind() == KindService {
@@ -123,16 +124,16 @@ func (d *Declaration) checkRefs(field string, refs []Ref, i int, earlier map[Ref
 			continue
 		}
 		if d.Find(ref) != nil {
-			found(field, "%s comes later; put it first", ref)
+			found(field, "%s is declared later; move it before this resource", ref)
 		} else if err := ref.valid(); err != nil {
 			found(field, "%v", err)
 		} else {
-			found(field, "there is no %s in this declaration", ref)
+			found(field, "%s is not in this declaration", ref)
 		}
 	}
 }
 
-// paths are where its files and directories are; the first of two counts.
+// paths maps each declared path to the index of the first resource that uses it.
 func (d *Declaration) paths() map[string]int {
 	all := make(map[string]int, len(d.Resources))
 	for i := range d.Resources {
@@ -144,7 +145,8 @@ func (d *Declaration) paths() map[string]int {
 	return all
 }
 
-// checkPlace sees that a path is not inside a file, nor before its directory.
+// checkPlace verifies that resource i is not below a declared file and does not precede
+// its declared directory.
 func (d *Declaration) checkPlace(i int, paths map[string]int, found finding) {
 	p := d.Resources[i].Path()
 	if !path.IsAbs(p) {
@@ -155,9 +157,9 @@ func (d *Declaration) checkPlace(i int, paths map[string]int, found finding) {
 		switch {
 		case !declared:
 		case d.Resources[k].Kind() == KindFile:
-			found(keyField(d.Resources[i].Kind()), "it is inside of %s, which resource %d makes a file", dir, k+1)
+			found(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares as a file", dir, k+1)
 		case k > i:
-			found(keyField(d.Resources[i].Kind()), "its directory %s comes later, as resource %d; put it first", dir, k+1)
+			found(keyField(d.Resources[i].Kind()), "its directory %s is declared later, as resource %d; move the directory first", dir, k+1)
 		}
 	}
 }
@@ -174,7 +176,7 @@ func (r *Resource) check(values map[string]string, found finding) {
 	case r.Package != nil:
 		checkWord(r.Package.Name, packageName, "name", "a package", in)
 		if v := r.Package.Version; v != "" && !versionText.fits(v) {
-			in("version", "%q is no version", v)
+			in("version", "invalid version %q", v)
 		}
 		for _, name := range r.Package.Replaces {
 			checkWord(name, packageName, "replaces", "a package", in)
@@ -189,18 +191,18 @@ func (r *Resource) check(values map[string]string, found finding) {
 	case r.Action != nil:
 		r.Action.check(in)
 		if r.Adopt {
-			found("adopt", "an action leaves nothing that could be adopted")
+			found("adopt", "actions cannot be adopted")
 		}
 	case r.Disk != nil:
 		r.Disk.check(in)
 		if r.Adopt {
-			found("adopt", "a disk that carries its id is the host's, and no other is touched")
+			found("adopt", "disks cannot be adopted; a disk is recognized by its file system ID")
 		}
 	case r.PoolMember != nil:
 		checkIdentity(r.PoolMember.Identity, "identity", in)
 		checkIdentity(r.PoolMember.InsteadOf, "instead_of", in)
 		if r.Adopt {
-			found("adopt", "a member of the pool is the host's already")
+			found("adopt", "pool members cannot be adopted; the agent already manages them")
 		}
 	case r.FormerMember != nil:
 		checkIdentity(r.FormerMember.Identity, "identity", in)
@@ -208,21 +210,21 @@ func (r *Resource) check(values map[string]string, found finding) {
 			checkIdentity(other, "unless_instead_of", in)
 		}
 		if r.Adopt {
-			found("adopt", "a member of the pool is the host's already")
+			found("adopt", "pool members cannot be adopted; the agent already manages them")
 		}
 	}
 	switch {
 	case r.Resolve == "":
 	case r.Resolve != ResolveTake && r.Resolve != ResolveKeep:
-		found("resolve", "%q is neither take nor keep", r.Resolve)
+		found("resolve", "must be take or keep, not %q", r.Resolve)
 	case !r.Adopt:
-		found("resolve", "only what is adopted can be in a conflict: it needs \"adopt\": true")
+		found("resolve", "requires \"adopt\": true, because only adopted resources can conflict")
 	}
 }
 
 func checkWord(word string, shape shape, field, what string, found finding) {
 	if !shape.fits(word) {
-		found(field, "%q cannot be the name of %s", word, what)
+		found(field, "%q is not a valid name for %s", word, what)
 	}
 }
 
@@ -230,42 +232,42 @@ func (f *File) check(values map[string]string, found finding) {
 	checkPath(f.Path, found)
 	checkAccess(f.Mode, f.Owner, f.Group, found)
 	if f.Content != "" && f.Template != "" {
-		found("template", "a file has a content or a template, not both")
+		found("template", "content and template are mutually exclusive")
 	}
 	switch {
 	case f.Source == "":
 	case f.Content != "" || f.Template != "":
-		found("source", "a file has a source, a content or a template, and only one of them")
+		found("source", "source, content and template are mutually exclusive")
 	case path.IsAbs(f.Source) || path.Clean(f.Source) != f.Source || f.Source == "." || strings.HasPrefix(f.Source, ".."):
-		found("source", "%q must be a plain path to a file beside the declaration", f.Source)
+		found("source", "%q must be a clean relative path below the declaration's directory", f.Source)
 	}
 	if err := checkTemplate(f.Template, values); err != nil {
 		found("template", "%v", err)
 	}
 	if !f.Secret && len(secretsIn(f.Template, values)) > 0 {
-		found("secret", "its template uses a secret, so it must be \"secret\": true")
+		found("secret", "the template uses a secret; set \"secret\": true")
 	}
 	if !f.Secret && usesGrant(f.Template) {
-		found("secret", "its template uses a grant, so it must be \"secret\": true")
+		found("secret", "the template uses a grant; set \"secret\": true")
 	}
 }
 
 func checkPath(p string, found finding) {
 	switch {
 	case p == "":
-		found("path", "must be said")
+		found("path", "is required")
 	case !path.IsAbs(p):
 		found("path", "%q must begin with /", p)
 	case p == "/" || path.Clean(p) != p:
-		found("path", "%q must be a plain path, without . or .. or a slash at its end", p)
+		found("path", "%q must be a clean path, without ., .. or a trailing slash", p)
 	case strings.ContainsFunc(p, func(r rune) bool { return r < ' ' || r == 0x7f }):
-		found("path", "%q has characters that cannot be printed", p)
+		found("path", "%q contains control characters", p)
 	case len(p) > 4095:
 		found("path", "is longer than 4095 bytes")
 	default:
 		for _, f := range forbidden {
 			if p == f || strings.HasPrefix(p, f+"/") {
-				found("path", "%s is not for declarations", f)
+				found("path", "paths in %s cannot be declared", f)
 			}
 		}
 	}
@@ -279,31 +281,31 @@ func checkAccess(mode, owner, group string, found finding) {
 	}
 	for _, a := range []struct{ field, name string }{{"owner", owner}, {"group", group}} {
 		if a.name != "" && !isAccount(a.name) {
-			found(a.field, "%q cannot be the name or number of an account", a.name)
+			found(a.field, "%q is not a valid user or group name or ID", a.name)
 		}
 	}
 }
 
 func checkDuration(s string, most time.Duration, field string, found finding) {
 	if t, err := time.ParseDuration(s); err != nil || t < time.Second || t > most {
-		found(field, "%q must be a time such as \"2m\", from 1s to %v", s, most)
+		found(field, "%q must be a duration such as \"2m\", from 1s to %v", s, most)
 	}
 }
 
 func (c *Container) check(found finding) {
 	checkWord(c.Name, containerName, "name", "a container", found)
 	if c.Image == "" || strings.ContainsFunc(c.Image, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
-		found("image", "%q cannot be the name of an image", c.Image)
+		found("image", "invalid image name %q", c.Image)
 	}
 	for name, value := range c.Environment {
 		if !variableName.fits(name) || strings.ContainsRune(value, 0) {
-			found("environment", "%q cannot be a variable", name)
+			found("environment", "variable %q has an invalid name or value", name)
 		}
 	}
 	for i, m := range c.Mounts {
 		for _, p := range []string{m.Source, m.Target} {
 			if !path.IsAbs(p) || path.Clean(p) != p || strings.ContainsAny(p, ":\x00") {
-				found("mounts", "mount %d: %q must be a plain path that begins with /", i+1, p)
+				found("mounts", "mount %d: %q must be a clean absolute path", i+1, p)
 			}
 		}
 	}
@@ -312,11 +314,11 @@ func (c *Container) check(found finding) {
 			found("ports", "port %d: host and container must be from 1 to 65535", i+1)
 		}
 		if !slices.Contains([]string{"", "tcp", "udp"}, p.Protocol) {
-			found("ports", "port %d: protocol is tcp or udp, not %q", i+1, p.Protocol)
+			found("ports", "port %d: protocol must be tcp or udp, not %q", i+1, p.Protocol)
 		}
 	}
 	if !slices.Contains(restarts, c.Restart) {
-		found("restart", "is one of %s, not %q", strings.Join(restarts[1:], ", "), c.Restart)
+		found("restart", "must be one of %s, not %q", strings.Join(restarts[1:], ", "), c.Restart)
 	}
 }
 
@@ -335,27 +337,27 @@ func (a *Action) check(found finding) {
 
 func (k *DataDisk) check(found finding) {
 	if !isUUID(k.ID) {
-		found("id", "%q must be a UUID, in small letters", k.ID)
+		found("id", "%q must be a lowercase UUID", k.ID)
 	}
 	checkIdentity(k.Identity, "identity", found)
 	checkPath(k.Path, found)
 	if !slices.Contains(filesystems, k.Filesystem) {
-		found("filesystem", "is one of %s, not %q", strings.Join(filesystems, ", "), k.Filesystem)
+		found("filesystem", "must be one of %s, not %q", strings.Join(filesystems, ", "), k.Filesystem)
 	}
 }
 
 func checkIdentity(identity, field string, found finding) {
 	if kind, which, _ := strings.Cut(identity, " "); kind != "wwn" && kind != "serial" || which == "" || len(identity) > 300 {
-		found(field, "%q must be \"wwn …\" or \"serial …\", as muster inventory shows it", identity)
+		found(field, "%q must be \"wwn …\" or \"serial …\", as shown by muster inventory", identity)
 	}
 }
 
-// MaxChecks is how many checks a declaration may have.
+// MaxChecks is the maximum number of health checks in a declaration.
 const MaxChecks = 1000
 
 func (d *Declaration) checkChecks(found finding) {
 	if len(d.Checks) > MaxChecks {
-		found("checks", "there are more than %d", MaxChecks)
+		found("checks", "more than %d entries", MaxChecks)
 	}
 	seen := map[string]bool{}
 	for i, c := range d.Checks {
@@ -364,16 +366,17 @@ func (d *Declaration) checkChecks(found finding) {
 		}
 		switch {
 		case c.ID == "" || len(c.ID) > 64:
-			in("id", "must be the placement's, at most 64 bytes")
+			in("id", "must be a placement ID of at most 64 bytes")
 		case seen[c.ID]:
-			in("id", "is there twice")
+			in("id", "is a duplicate")
 		}
 		seen[c.ID] = true
 		CheckProbe(c.Port, c.Path, c.CaughtUp, in)
 	}
 }
 
-// CheckProbe says what is wrong with how to see that something is up.
+// CheckProbe validates the port and paths of a health check, and calls found for each
+// error.
 func CheckProbe(port int, path, caughtUp string, found func(field, format string, args ...any)) {
 	if port < 1 || port > 65535 {
 		found("port", "%d must be from 1 to 65535", port)

@@ -9,24 +9,24 @@ import (
 	"strings"
 )
 
-// An Unread is a resource that a newer control plane declared and that this
-// version cannot read. It is never applied, and stays as it was written, for the
-// next version of this program to read what was held.
+// An Unread is a resource from a newer control plane that this version cannot decode.
+// It is never applied. Its JSON is preserved so that an updated agent can apply it.
 type Unread struct {
 	Text json.RawMessage
 	Ref  Ref
-	// Why says what this version does not know.
+	// Why names the kind or field that this version does not support.
 	Why string
-	// Unclear: which resource of the machine it stands for cannot be told.
+	// Unclear means that Ref is a guess, so the resource could correspond to anything
+	// on the machine.
 	Unclear bool
 }
 
-// notRead keeps a resource, the place-th, that could not be decoded. What can be
-// told of it all the same is what it is, and what it comes after.
+// notRead wraps a resource that failed to decode, recovering its Ref and dependencies
+// if possible. place is its position, counted from 1.
 func notRead(text []byte, place int, err error) Resource {
-	u := &Unread{Text: text, Unclear: true, Why: fmt.Sprintf("what this means: %v", forPeople(err))}
+	u := &Unread{Text: text, Unclear: true, Why: fmt.Sprintf("this value (%v)", forPeople(err))}
 	var fields map[string]json.RawMessage
-	_ = json.Unmarshal(text, &fields) // of what is no object nothing can be told
+	_ = json.Unmarshal(text, &fields) // fields stays empty if text is not an object
 	r := Resource{Unread: u}
 	_ = json.Unmarshal(fields["after"], &r.After)
 	kind, known := kindAmong(fields)
@@ -49,8 +49,8 @@ func notRead(text []byte, place int, err error) Resource {
 	return r
 }
 
-// kindAmong is the kind that an object's fields name: a known one or, without
-// any, the only one that has fields of its own.
+// kindAmong guesses the kind of a JSON object: its only known kind or, failing that,
+// its only field that is an object.
 func kindAmong(fields map[string]json.RawMessage) (kind Kind, known bool) {
 	var all, others []Kind
 	for name, value := range fields {
@@ -70,7 +70,7 @@ func kindAmong(fields map[string]json.RawMessage) (kind Kind, known bool) {
 	return "", false
 }
 
-// keyAmong is the path or name that a resource has among its fields.
+// keyAmong returns the path or name in a resource's JSON.
 func keyAmong(kind Kind, known bool, text json.RawMessage) (key string) {
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields)
@@ -90,8 +90,8 @@ func keyAmong(kind Kind, known bool, text json.RawMessage) (key string) {
 	return key
 }
 
-// Unclear names a resource of which this version cannot tell what on the machine
-// it stands for; empty: there is none.
+// Unclear returns the first unknown resource whose target on the machine cannot be
+// identified, or "".
 func (d *Declaration) Unclear() Ref {
 	for i := range d.Resources {
 		if u := d.Resources[i].Unread; u != nil && u.Unclear {
@@ -101,16 +101,16 @@ func (d *Declaration) Unclear() Ref {
 	return ""
 }
 
-// MarshalJSON writes what was not read as it came.
+// MarshalJSON encodes r. An unknown resource is written exactly as it was received.
 func (r Resource) MarshalJSON() ([]byte, error) {
 	if r.Unread != nil {
 		return r.Unread.Text, nil
 	}
-	type plain Resource // without this method
+	type plain Resource // has no MarshalJSON method
 	return marshal(plain(r))
 }
 
-// marshal leaves it to who asked whether HTML is escaped.
+// marshal encodes v without HTML escaping; the outer encoder applies its own setting.
 func marshal(v any) ([]byte, error) {
 	var b bytes.Buffer
 	out := json.NewEncoder(&b)
@@ -119,10 +119,10 @@ func marshal(v any) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// UnmarshalJSON reads what another program of the fleet wrote, which may be
-// newer than this one: a resource that cannot be read stays in its place,
-// Unread, and beside the resources an unknown field is passed over. What people
-// write is for Parse. Only Check tells whether the whole makes sense.
+// UnmarshalJSON decodes a declaration from another muster program, which may be newer.
+// It keeps resources that it cannot decode as UnknownResource, and ignores unknown
+// top-level fields. It does not validate; call Validate. Use Parse for files that
+// people write.
 func (d *Declaration) UnmarshalJSON(text []byte) error {
 	read, errs := decodeJSON(text, true)
 	*d = read

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// What words are made of. They are no regular expressions, which each process
-// would compile anew: all of them took some 4 ms of its CPU.
+// Character sets for names. They replace regular expressions, which cost about 4 ms of
+// CPU to compile at each start.
 const (
 	small   = "abcdefghijklmnopqrstuvwxyz"
 	letters = small + "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
@@ -14,8 +14,8 @@ const (
 	hexes   = digits + "abcdef"
 )
 
-// A shape is which characters a word begins with, which may follow beside those,
-// and how long it is.
+// A shape describes a valid name: the characters allowed first, those also allowed
+// later, and the length limits.
 type shape struct {
 	first, beside string
 	least, most   int
@@ -40,30 +40,30 @@ func (s shape) fits(word string) bool {
 		strings.Contains(s.first, word[:1]) && only(word, s.first+s.beside)
 }
 
-// only tells whether a word is made of these characters alone, which are ASCII.
+// only reports whether word consists of the given ASCII characters.
 func only(word, characters string) bool { return strings.Trim(word, characters) == "" }
 
-// isAccount: accounts of machines end in a dollar sign (useradd(8)).
+// isAccount reports whether word is a user or group name or ID. Machine accounts end in
+// "$" (useradd(8)).
 func isAccount(word string) bool {
 	return accountName.fits(strings.TrimSuffix(word, "$")) || accountNumber.fits(word)
 }
 
-// isUUID tells whether it is one, in small letters.
+// isUUID reports whether word is a lowercase UUID.
 func isUUID(word string) bool {
 	parts := strings.Split(word, "-")
 	lengths := []int{8, 4, 4, 4, 12}
 	return slices.EqualFunc(parts, lengths, func(part string, n int) bool { return len(part) == n && only(part, hexes) })
 }
 
-// isHash tells whether it is one as Hash spells them.
+// isHash reports whether text has the format of Hash.
 func isHash(text string) bool {
 	sum, is := strings.CutPrefix(text, "sha256:")
 	return is && len(sum) == 64 && only(sum, hexes)
 }
 
-// isGrantValue tells whether a name is one that the control plane gives a value
-// when it delivers the declaration: a part of what the node was granted at a
-// provider.
+// isGrantValue reports whether name refers to a field of a grant, which the control
+// plane fills in on delivery.
 func isGrantValue(name string) bool {
 	rest, is := strings.CutPrefix(name, "grant_")
 	at := strings.LastIndexByte(rest, '_')

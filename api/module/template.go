@@ -10,24 +10,25 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Placement names, which a template can use besides those of other modules.
+// placementNames lists the template variables that describe the placement itself.
 var placementNames = []string{"disk.id", "disk.identity", "node.address", "node.hostname", "node.id", "placement.first", "placement.id", "placement.module", "placement.name",
 	"placement.number", "placement.port", "placement.version", "transient.id", "transient.identity"}
 
-// What is said of many placements: names, addresses, and addresses with ports of
-// their own with commas between them, hosts as the lines of a hosts file.
+// listNames lists the variables that describe a group of placements. Names, addresses
+// and endpoints (address:port) are comma-separated; hosts are lines for a hosts file.
 var listNames = []string{"addresses", "endpoints", "hosts", "names"}
 
-// The lists that are not of a module by its name.
+// Groups of placements that templates can refer to, in addition to named modules.
 const (
 	Peers = "peers" // the other placements of the same module
 	Fleet = "fleet" // every placement of every module
 )
 
-// A Value is what stands for a name; false: there is none of that name.
+// A Value looks up a template variable, and reports whether it exists.
 type Value func(name string) (string, bool)
 
-// Fill puts values into resources and leaves them as they were.
+// Fill returns copies of the resources with the module's template variables
+// substituted.
 func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	out := make([]resource.Resource, len(all))
 	for i := range all {
@@ -55,8 +56,8 @@ func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	return out, nil
 }
 
-// whole is a reference as declarations have it: a template's name of a unit gets its
-// suffix once it is filled in.
+// whole expands a service reference to the full unit name. A templated name gets its
+// suffix only after substitution.
 func whole(ref resource.Ref) resource.Ref {
 	if ref.Kind() == resource.KindService {
 		return resource.NewRef(resource.KindService, resource.UnitName(ref.Key()))
@@ -64,24 +65,24 @@ func whole(ref resource.Ref) resource.Ref {
 	return ref
 }
 
-// ownPort gives a container's ports that name none of the host's the placement's
-// own, if it has one.
+// ownPort uses the placement's port for each container port that has no host port.
 func ownPort(ports []resource.Port, value Value) {
 	for i := range ports {
 		if ports[i].Host == 0 {
 			text, _ := value("placement.port")
-			ports[i].Host, _ = strconv.Atoi(text) // 0 is refused when it is checked
+			ports[i].Host, _ = strconv.Atoi(text) // validation rejects 0
 		}
 	}
 }
 
-// FillRef is what a resource is called once it is filled in.
+// FillRef returns the Ref of r after substitution.
 func FillRef(r *resource.Resource, value Value) (resource.Ref, error) {
 	ref, err := fill(string(r.Ref()), value, false)
 	return whole(resource.Ref(ref)), err
 }
 
-// fill replaces names with a dot. Other tags are the host's, in a template.
+// fill substitutes the variables that contain a dot. In a file template, it leaves the
+// others for the agent.
 func fill(text string, value Value, template bool) (string, error) {
 	if !strings.Contains(text, "{{") {
 		return text, nil
@@ -97,18 +98,18 @@ func fill(text string, value Value, template bool) (string, error) {
 		name := strings.TrimSpace(inside)
 		switch {
 		case !closed:
-			return "", fmt.Errorf("{{%.20s: it is not closed", inside)
+			return "", fmt.Errorf("{{%.20s is not closed", inside)
 		case strings.HasPrefix(name, `"`) || !strings.Contains(name, "."):
 			if !template {
-				return "", fmt.Errorf("{{ %s }}: only a file's template is filled in by the host", name)
+				return "", fmt.Errorf("{{ %s }}: node facts can be used only in a file's template", name)
 			}
 			out.WriteString("{{" + inside + "}}")
 		default:
 			v, ok := value(name)
 			if !ok {
-				return "", fmt.Errorf("nothing is called %q", name)
+				return "", fmt.Errorf("unknown variable %q", name)
 			}
-			if template { // it is read once more, and some values are a machine's own words
+			if template { // escape: the agent renders it again, and values can come from an untrusted machine
 				v = strings.ReplaceAll(v, "{", `{{ "{" }}`)
 			}
 			out.WriteString(v)
@@ -117,7 +118,7 @@ func fill(text string, value Value, template bool) (string, error) {
 	}
 }
 
-// eachText goes through the texts that may hold names.
+// eachText calls do for each field of r that may contain variables.
 func eachText(r *resource.Resource, do func(field string, text *string, template bool) error) error {
 	var err error
 	say := func(field string, text *string) {
@@ -170,7 +171,7 @@ func eachRef(refs []resource.Ref, say func(string, *string)) {
 	}
 }
 
-// clone copies what eachText may write to.
+// clone copies the parts of r that substitution modifies.
 func clone(r resource.Resource) resource.Resource {
 	r.After = slices.Clone(r.After)
 	switch {
@@ -196,7 +197,8 @@ func clone(r resource.Resource) resource.Resource {
 	return r
 }
 
-// Lists are all that it declares: itself, and both ends of a hand-over.
+// Lists returns the module's resources, followed by those for both ends of a live move,
+// if any.
 func (m *Module) Lists() [][]resource.Resource {
 	if m.HandOver == nil {
 		return [][]resource.Resource{m.Resources}
@@ -204,17 +206,17 @@ func (m *Module) Lists() [][]resource.Resource {
 	return [][]resource.Resource{m.Resources, m.HandOver.Leaving, m.HandOver.Arriving}
 }
 
-// Secrets are the names of those that it refers to, in order.
+// Secrets returns the sorted names of the secrets that the module refers to.
 func (m *Module) Secrets() []string {
 	all := resource.Declaration{Resources: slices.Concat(m.Lists()...)}
 	return all.Secrets()
 }
 
-// Names are the names with a dot that its templates use, in order.
+// Names returns the sorted dotted variables that the module uses.
 func (m *Module) Names() []string {
 	names := map[string]bool{}
 	for _, list := range m.Lists() {
-		Fill(list, func(name string) (string, bool) { // its errors are Parse's to say
+		Fill(list, func(name string) (string, bool) { // Parse reports errors
 			names[name] = true
 			return "x", true
 		})
@@ -222,8 +224,8 @@ func (m *Module) Names() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// ListOf splits a name that says something of many placements: of whom, and
-// what.
+// ListOf splits a group variable, such as "peers.addresses", into the group and the
+// field. is reports whether name is a group variable.
 func ListOf(name string) (of, what string, is bool) {
 	name = strings.TrimPrefix(name, "module.")
 	i := strings.LastIndexByte(name, '.')

@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-// Words of every kind are what these expressions say, which are easier to read.
+// Each shape accepts the same names as an equivalent regular expression.
 func TestShapes(t *testing.T) {
 	for _, c := range []struct {
 		expression string
 		most       int
 		is         func(string) bool
-		words      string // of which longer ones are made
+		words      string // fragments to build longer names from
 	}{
 		{`^[A-Za-z0-9][A-Za-z0-9+._@:-]*$`, 128, packageName.fits, "aZ0 + . _ @ : - ~"},
 		{`^[A-Za-z0-9][A-Za-z0-9.+:~_^-]*$`, 128, versionText.fits, "aZ0 . + : ~ _ ^ - @"},
@@ -32,7 +32,7 @@ func TestShapes(t *testing.T) {
 		check := func(word string) {
 			want := len(word) <= c.most && expression.MatchString(word)
 			if got := c.is(word); got != want {
-				t.Errorf("%q: %t, %s says %t", word, got, c.expression, want)
+				t.Errorf("%q: got %t, but %s gives %t", word, got, c.expression, want)
 			}
 			if want {
 				fits++
@@ -60,7 +60,7 @@ func TestShapes(t *testing.T) {
 			}
 		}
 		if fits < 10 {
-			t.Errorf("%s: only %d words of this test are such", c.expression, fits)
+			t.Errorf("%s: only %d test inputs match", c.expression, fits)
 		}
 	}
 }

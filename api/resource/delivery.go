@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// CheckSent says what a host that is told a declaration over the link would find
-// wrong with it: of many things the first, and how many there are.
+// CheckSent validates d as an agent would on delivery. It returns the first error and
+// the number of others.
 func (d *Declaration) CheckSent() error { return d.checkSent(MaxBytes) }
 
 func (d *Declaration) checkSent(limit int) error {
@@ -26,12 +26,13 @@ func (d *Declaration) checkSent(limit int) error {
 	return fmt.Errorf("%w (and %d more)", errs[0], len(errs)-1)
 }
 
-// checkSize writes a declaration only if it may be longer than a limit.
+// checkSize returns an error if the JSON form of d exceeds limit bytes. It encodes d
+// only if a cheap upper bound reaches the limit.
 func (d *Declaration) checkSize(limit int) error {
 	const (
-		around  = 4 << 10 // of a resource, besides the texts and lists that may be long
+		around  = 4 << 10 // bound on a resource's JSON, without its variable-length fields
 		check   = 16 << 10
-		escaped = 6 // bytes of JSON for one of a text
+		escaped = 6 // worst-case JSON bytes per input byte
 	)
 	most := check * len(d.Checks)
 	for i := range d.Resources {
@@ -43,12 +44,12 @@ func (d *Declaration) checkSize(limit int) error {
 	if text, err := json.Marshal(d); err != nil || len(text) <= limit {
 		return err
 	}
-	return fmt.Errorf("it is longer than %d MiB", limit>>20)
+	return fmt.Errorf("declaration is larger than %d MiB", limit>>20)
 }
 
-// length is that of the texts and lists that may be long.
+// length returns the total size of r's variable-length fields.
 func (r *Resource) length() (n int) {
-	const each = 64 // of a list, for what is around it
+	const each = 64 // JSON overhead per list element
 	add := func(texts ...string) {
 		for _, t := range texts {
 			n += each + len(t)

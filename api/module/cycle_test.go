@@ -10,13 +10,13 @@ import (
 func TestCircle(t *testing.T) {
 	for _, c := range []struct{ after, others, want string }{
 		{"", "", ""},
-		{"b", "", ""}, // nobody has added it yet
+		{"b", "", ""}, // the dependency does not exist yet
 		{"b", "b:", ""},
 		{"b", "b:a", "a b a"},
 		{"b c", "b: c:d d:e e:a", "a c d e a"},
-		{"b", "b:c c:b", ""}, // of others it is not asked
+		{"b", "b:c c:b", ""}, // a cycle that does not include a
 		{"b c", "b:c c:b d:a", ""},
-		{"", "a:b b:a", ""}, // what it came after before
+		{"", "a:b b:a", ""}, // the previous version's dependencies are ignored
 		{"a", "", "a a"},
 	} {
 		m := module.Module{Name: "a", After: strings.Fields(c.after)}

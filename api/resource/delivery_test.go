@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// What no host would take is said before it is sent: each bound, and the first of
-// several mistakes. The length is held to a small limit here: what is long takes
-// long to write.
+// CheckSent enforces each limit and reports the first of several errors. A small size
+// limit keeps the test fast.
 func TestCheckSent(t *testing.T) {
 	const limit = 1 << 20
 	files := func(n int, content string) (d Declaration) {
@@ -28,14 +27,14 @@ func TestCheckSent(t *testing.T) {
 		d    Declaration
 		want string
 	}{
-		{"it is good", files(3, "x"), ""},
-		{"escapes make it long", files(9, strings.Repeat("\x01", limit/50)), "it is longer than 1 MiB"},
-		{"it might have been long", files(9, strings.Repeat("x", limit/50)), ""},
-		{"paths make it long", paths, "it is longer than 1 MiB"},
-		{"a list is long", long, "it is longer than 1 MiB"},
-		{"too many", many, "resources: there are more than 20000 (and 20001 more)"},
-		{"from afar", Declaration{Resources: []Resource{{Action: &Action{Name: "a", Command: []string{"true"}}}}}, "may not be declared from afar"},
-		{"an empty path", Declaration{Resources: []Resource{{File: &File{}}}}, "must be said"},
+		{"valid", files(3, "x"), ""},
+		{"too large after escaping", files(9, strings.Repeat("\x01", limit/50)), "declaration is larger than 1 MiB"},
+		{"upper bound exceeds the limit, but the size does not", files(9, strings.Repeat("x", limit/50)), ""},
+		{"paths make it long", paths, "declaration is larger than 1 MiB"},
+		{"a list is long", long, "declaration is larger than 1 MiB"},
+		{"too many", many, "resources: more than 20000 entries (and 20001 more)"},
+		{"local-only resource", Declaration{Resources: []Resource{{Action: &Action{Name: "a", Command: []string{"true"}}}}}, "cannot be declared remotely"},
+		{"an empty path", Declaration{Resources: []Resource{{File: &File{}}}}, "is required"},
 	} {
 		err := c.d.checkSent(limit)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
